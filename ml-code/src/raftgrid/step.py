@@ -173,6 +173,9 @@ class Step:
         it doesn't count. If the workers are the job's aggregators, it returns OFFERED, and the
         gradient becomes durable with its round. It is safe to push the same gradient again.
 
+        A gradient that isn't finite is skipped: its rows count as used, and the shard keeps its earlier
+        state. 20 rounds in a row with one pause the job.
+
         Args:
             grads: an array for each parameter, with the same shape and dtype, as a dict or a tree.
                 For a `torch.nn.Module`, the `.grad` of its parameters, and its buffers. The next

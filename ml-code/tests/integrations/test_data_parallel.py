@@ -86,12 +86,18 @@ def clip_twice(network):
         clip_grad_norm_(layer.parameters(), 1.0)
 
 
+def clip_and_scale(network):
+    CLIPS["all"](network)
+    network.first.weight.grad.data /= 2
+
+
 @pytest.mark.parametrize(
     "optimizer, clip, why",
     [
         (torch.optim.RMSprop, CLIPS["none"], "but not torch.optim.rmsprop.RMSprop"),
         (lambda groups: torch.optim.Adam(groups, amsgrad=True), CLIPS["none"], "setting amsgrad"),
         (lambda groups: torch.optim.Adam(groups[:1]), CLIPS["all"], r"py:\d+: .* only what the optimizer trains"),
+        (torch.optim.Adam, clip_and_scale, "of the final gradient"),
         (torch.optim.Adam, clip_twice, r"test_data_parallel.py:\d+: DataParallel clips once"),
         (torch.optim.Adam, lambda network: clip_grad_value_(network.parameters(), 1.0), "only with clip_grad_norm_"),
         (torch.optim.Adam, lambda network: clip_grad_norm_(network.parameters(), 1.0, "inf"), "Euclidean"),

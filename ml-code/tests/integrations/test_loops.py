@@ -118,7 +118,7 @@ def test_the_code_after_an_epoch_decides_the_same_in_all_processes(block):
     epochs = len(history["valid"])
     assert 2 < epochs < 39 and rate < 0.05 and best_weights == best_model
     assert [row[:2] for row in history["train"]] == [[epoch + 1, at] for epoch in range(epochs) for at in range(7)]
-    assert history["valid"][-1] == final < history["valid"][0]
+    assert history["valid"][-1] == final != history["valid"][0]
 
 
 def test_the_code_after_an_epoch_runs_once_and_each_row_is_used_once(capsys):

@@ -35,8 +35,8 @@ with raftgrid.DiLoCo(model, optimizer, every=int(sys.argv[1])) as run:
     "loop, mode, counts",
     [
         ("plain", "gradients", "4 complete steps"),
-        ("trainer", "diloco", "12 updates and 4 complete steps"),
-        ("lightning_module", "diloco", "12 updates and 4 complete steps"),
+        ("trainer", "diloco", "8 updates and 4 complete steps"),
+        ("lightning_module", "diloco", "8 updates and 4 complete steps"),
     ],
 )
 def test_a_loop_gives_equal_bits_in_both_orders(run_selftest, tmp_path, loop, mode, counts):

@@ -127,9 +127,28 @@ def test_a_rejected_gradient_ends_the_run():
     assert first.push(model()).outcome is Outcome.DUPLICATE
     assert first.push({"w": np.zeros((2, 2), np.float32)}).outcome is Outcome.MISMATCH
     second = next(steps)
-    assert second.push({"w": np.full((2, 2), np.inf, np.float32)}).outcome is Outcome.REJECTED
-    with pytest.raises(raftgrid.RaftgridError, match="round 0 shard 1 was rejected: tensor `w` is not finite"):
+    assert second.push({"w": np.zeros(3, np.float32)}).outcome is Outcome.REJECTED
+    with pytest.raises(raftgrid.RaftgridError, match="round 0 shard 1 was rejected: tensor `w` has shape"):
         next(steps)
+
+
+@pytest.mark.parametrize("encoding", [None, "i4"])
+def test_a_step_that_is_not_finite_uses_its_rows_and_changes_nothing_else(encoding):
+    job, seen = raftgrid.init(rounds=3, num_shards=2), []
+    job.init_model({"w": np.zeros(1, np.float32)}, raftgrid.SGD(1.0))
+    for step in job.rounds():
+        step.load()
+        is_bad = step.round == 1 or (step.round, step.shard) == (0, 1)
+        seen.append((step.shard, step.state, int(step.rows(6, 1)[0])))
+        step.push({"w": np.float32([np.nan if is_bad else 7])}, encoding=encoding, state=step.round)
+    assert job.load_final()["w"] == -14
+    assert [state for _, state, _ in seen] == [None, None, 0, None, 0, None]
+    assert sorted(row for *_, row in seen) == list(range(6))
+
+    job = job_of(rounds=99, num_shards=1)
+    with pytest.raises(raftgrid.RaftgridError, match="20 rounds in a row"):
+        for step in job.rounds():
+            step.push_delta(None, {"w": np.full((2, 2), np.inf, np.float32)})
 
 
 def test_wrong_arguments_are_refused():

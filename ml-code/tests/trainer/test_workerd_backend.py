@@ -108,12 +108,10 @@ def test_outcomes_are_returned_and_not_raised(workerd):
     steps = job.rounds()
     first = next(steps)
     good = grads_of(first, model)
-    nan = dict(good, b=np.array([1.0, np.nan]))
-    rejected = first.push(nan)
+    wrong = dict(good, b=np.ones(3))
+    rejected = first.push(wrong)
     assert (
-        rejected.outcome is Outcome.REJECTED
-        and rejected.reason == "tensor `b` is not finite: element 1 is nan"
-        and not rejected.ok
+        rejected.outcome is Outcome.REJECTED and rejected.reason.startswith("tensor `b` has shape") and not rejected.ok
     )
     with pytest.raises(raftgrid.RaftgridError, match="rejected twice: tensor `w` has dtype F64, the model's has F32"):
         first.push({name: array.astype(np.float64) for name, array in good.items()})
@@ -447,24 +445,24 @@ def test_a_second_rejection_raises_although_another_step_came_between(workerd):
     job = raftgrid.init()
     job.init_model(params())
     steps = job.rounds()
-    nan = dict(params(), b=np.array([1.0, np.nan]))
+    wrong = dict(params(), b=np.ones(3))
     first = next(steps)
-    assert first.push(nan).outcome is Outcome.REJECTED
+    assert first.push(wrong).outcome is Outcome.REJECTED
     second = next(steps)
-    assert second.shard != first.shard and second.push(nan).outcome is Outcome.REJECTED
+    assert second.shard != first.shard and second.push(wrong).outcome is Outcome.REJECTED
     with pytest.raises(raftgrid.RaftgridError, match="rejected twice"):
-        first.push(nan)
+        first.push(wrong)
 
 
 def test_a_push_that_does_not_count_is_logged(workerd, caplog):
     job = raftgrid.init()
     job.init_model(params())
     step = next(job.rounds())
-    step.push(dict(params(), b=np.array([1.0, np.nan])))
+    step.push(dict(params(), b=np.ones(3)))
     assert step.push(params()).ok
     (warning,) = [record for record in caplog.records if "doesn't count" in record.getMessage()]
     assert warning.levelname == "WARNING"
-    assert repr(step) in warning.getMessage() and "tensor `b` is not finite" in warning.getMessage()
+    assert repr(step) in warning.getMessage() and "tensor `b` has shape" in warning.getMessage()
 
 
 def test_a_step_without_a_push_is_an_error(workerd):

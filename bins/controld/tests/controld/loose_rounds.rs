@@ -101,5 +101,5 @@ fn a_paused_job_keeps_its_trainers_and_continues_when_resumed() {
     assert!(["yes", "unverified"].contains(&reproducible), "a deadline for all shards only extends: {audit}");
     let (code, _, errors) = cluster.gridctl(&["job", "resume", "paused"]);
     assert_eq!(code, 1);
-    assert!(errors.contains("it is COMPLETED"), "{errors}");
+    assert!(errors.contains("has trained 3 rounds"), "{errors}");
 }

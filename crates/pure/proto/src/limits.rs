@@ -75,6 +75,9 @@ pub const LOOP_STATE_BYTES_MAX: usize = 16 << 10;
 /// Artifacts of the state of a loop.
 pub const LOOP_ARTIFACTS_MAX: usize = 64;
 
+/// A job pauses if so many rounds or updates in a row have a gradient that isn't finite.
+pub const SKIPPED_IN_A_ROW_MAX: u32 = 20;
+
 /// Bytes of the sketch of a gradient.
 pub const SKETCH_BYTES_MAX: usize = 256;
 /// Largest gRPC message at the slice port of a worker, in bytes.

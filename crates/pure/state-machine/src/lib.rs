@@ -52,7 +52,7 @@ pub use coding::Code;
 pub use commands::{
     BUNDLE_KIND, CLUSTER_VERSION, InvalidTraining, InvalidTxn, LOG_KIND, SHARD_STATE_KIND, UPDATE_KIND, check_kv_txn,
     check_training, has_files, has_puts, may_offer, minimum_version, recipe_inputs, report_digest,
-    required_inputs_of_job, required_inputs_of_task,
+    required_inputs_of_job, required_inputs_of_task, tasks_of_element,
 };
 pub use disk_space::frees_space;
 pub use error::ApplyError;

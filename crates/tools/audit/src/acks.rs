@@ -33,6 +33,8 @@ struct AckLine {
     shard: u32,
     digest: String,
     outcome: String,
+    #[serde(default)]
+    at_ms: i64,
 }
 
 impl AckLine {
@@ -48,8 +50,8 @@ struct InvalidLine {
     error: serde_json::Error,
 }
 
-/// Compares the lines of all files with the ledger in `answer`.
-pub(crate) fn check_files(files: &[PathBuf], job: &str, answer: &AuditJobResponse) -> Result<Acks> {
+/// Compares the lines of all files with the ledger in `answer`. Those before `since_ms` are left out.
+pub(crate) fn check_files(files: &[PathBuf], job: &str, since_ms: i64, answer: &AuditJobResponse) -> Result<Acks> {
     let ledger = answer.get_contributions();
     let mut total = Acks::default();
     for file in files {
@@ -61,7 +63,7 @@ pub(crate) fn check_files(files: &[PathBuf], job: &str, answer: &AuditJobRespons
             return Err(failed(format!("longer than {} MiB", ACKS_BYTES_MAX >> 20)));
         }
         let text = fs::read_to_string(file).map_err(|error| failed(error.to_string()))?;
-        let found = check_acks(&text, job, ledger, answer.get_verified_from_round())
+        let found = check_acks(&text, job, ledger, (answer.get_verified_from_round(), since_ms))
             .map_err(|line| failed(format!("line {}: {}", line.number, line.error)))?;
         total.acknowledged += found.acknowledged;
         total.offered += found.offered;
@@ -77,7 +79,7 @@ fn check_acks(
     text: &str,
     job: &str,
     ledger: &[Contribution],
-    first_round: u64,
+    (first_round, since_ms): (u64, i64),
 ) -> std::result::Result<Acks, InvalidLine> {
     let accepted: BTreeMap<(u64, u32), String> = ledger
         .iter()
@@ -95,7 +97,7 @@ fn check_acks(
             Err(error) => return Err(InvalidLine { number: number + 1, error }),
         };
         acks.offered += u64::from(ack.job == job && ack.outcome == "OFFERED");
-        if ack.job != job || !ack.acknowledged() || ack.round < first_round {
+        if ack.job != job || !ack.acknowledged() || ack.round < first_round || ack.at_ms < since_ms {
             continue;
         }
         acks.acknowledged += 1;
@@ -142,7 +144,7 @@ mod tests {
             ack("other", 9, 9, "dddd", "ACCEPTED"),
         ]
         .concat();
-        let acks = check_acks(&text, "digits", &ledger, 0).expect("it parses");
+        let acks = check_acks(&text, "digits", &ledger, (0, 0)).expect("it parses");
         assert_eq!((acks.acknowledged, acks.in_ledger), (4, 2));
         assert_eq!(acks.missing.len(), 2);
         assert!(
@@ -154,7 +156,7 @@ mod tests {
     #[test]
     fn rounds_that_the_ledger_has_deleted_are_not_missing() {
         let text = [ack("digits", 4, 0, "aaaa", "ACCEPTED"), ack("digits", 5, 0, "aaaa", "ACCEPTED")].concat();
-        let acks = check_acks(&text, "digits", &[], 5).expect("it parses");
+        let acks = check_acks(&text, "digits", &[], (5, 0)).expect("it parses");
         assert_eq!(acks.missing, ["round 5 shard 0: the ledger has none"]);
     }
 
@@ -163,10 +165,10 @@ mod tests {
         let ledger = [contribution(0, 0, 0xaa, "ACCEPTED")];
         let good = ack("digits", 0, 0, "aaaa", "ACCEPTED");
         assert_eq!(
-            check_acks(&format!("{good}{{\"job\":\"dig"), "digits", &ledger, 0).expect("forgiven").acknowledged,
+            check_acks(&format!("{good}{{\"job\":\"dig"), "digits", &ledger, (0, 0)).expect("forgiven").acknowledged,
             1
         );
-        let error = check_acks(&format!("{{\"job\":\"dig\n{good}"), "digits", &ledger, 0).unwrap_err();
+        let error = check_acks(&format!("{{\"job\":\"dig\n{good}"), "digits", &ledger, (0, 0)).unwrap_err();
         assert_eq!(error.number, 1);
     }
 }

@@ -32,7 +32,12 @@ impl Report {
             let cause = format!("job {name} has no audit: only training jobs and Flower runs have one");
             return Err(Failure::new(cause, format!("gridctl job describe {name}")));
         }
-        let acks = if files.is_empty() { None } else { Some(check_files(files, name, &answer)?) };
+        if files.is_empty() {
+            return Ok(Self { answer, acks: None });
+        }
+        // A job that has returned to a round has discarded the later ones.
+        let job = client.get_job(name)?.take_job();
+        let acks = Some(check_files(files, name, if job.first_round > 0 { job.created_at_ms } else { 0 }, &answer)?);
         Ok(Self { answer, acks })
     }
 
@@ -72,6 +77,7 @@ impl Report {
             "refused_duplicates": answer.get_refused_duplicates(),
             "stale": answer.get_stale(),
             "rejected": answer.get_rejected(),
+            "skipped": answer.get_skipped(),
             "mismatches": answer.get_mismatches(),
             "compared": answer.get_compared(),
             "within_tolerance": answer.get_within_tolerance(),
@@ -128,6 +134,14 @@ impl Report {
             ("sent again", format!("{} times, not counted", answer.get_refused_duplicates())),
             ("stale", answer.get_stale().to_string()),
             ("rejected", answer.get_rejected().to_string()),
+            (
+                "skipped",
+                if answer.skipped > 0 {
+                    format!("{} steps that were not finite", answer.skipped)
+                } else {
+                    String::new()
+                },
+            ),
             ("compared", compared(answer.get_compared(), answer.get_within_tolerance(), answer.get_mismatches())),
             (
                 "acks",

@@ -91,6 +91,9 @@ LOOP_STATE_BYTES_MAX = 16 << 10
 LOOP_ARTIFACTS_MAX = 64
 """Artifacts of the state of a loop."""
 
+SKIPPED_IN_A_ROW_MAX = 20
+"""A job pauses if so many rounds or updates in a row have a gradient that isn't finite."""
+
 SKETCH_BYTES_MAX = 256
 """Bytes of the sketch of a gradient."""
 

@@ -48,7 +48,7 @@ class Delta:
         self.dtype, self.shape = before.dtype.newbyteorder("="), before.shape
 
     def __array__(self, dtype: Any = None, copy: Optional[bool] = None) -> np.ndarray:
-        with np.errstate(all="ignore"):  # a delta that isn't finite is rejected later, with the tensor's name
+        with np.errstate(all="ignore"):
             return np.asarray(self._before - self._after, dtype)
 
 
@@ -268,6 +268,14 @@ def difference(model: Mapping[str, np.ndarray], other: Mapping[str, np.ndarray])
     if len(other) > len(model):
         return f"tensor `{min(set(other) - set(model))}` is unknown: the model does not have it"
     return None
+
+
+def are_finite(values: Values) -> bool:
+    """Reads each array once, and needs no memory. Of a delta, it reads only the new values."""
+    arrays = (np.asarray(each._after if isinstance(each, Delta) else each) for each in values.values())  # noqa: SLF001
+    with np.errstate(all="ignore"):
+        # A sum is finite only if its terms are, but it can also overflow.
+        return all(it.dtype.kind != "f" or np.isfinite(it.sum()) or np.isfinite(it).all() for it in arrays)
 
 
 def not_finite(params: Mapping[str, np.ndarray]) -> Optional[str]:

@@ -9,7 +9,8 @@ import time
 from typing import Any, Mapping, NamedTuple, Optional, Tuple
 
 from .._aggregation.weighted_mean import mean_metrics
-from .._tensors import gradient_encoding, nested_values, sketch, tensor_file
+from .._common.limits import NEGLIGIBLE_WEIGHT
+from .._tensors import gradient_encoding, hyperparameters, nested_values, sketch, tensor_file
 from .._tensors.tensor_file import Params, Values
 from ..errors import FrameError, RaftgridError
 from .backend import GradientInfo, Outcome, PushResult, StepInfo
@@ -50,7 +51,7 @@ class Assignment:
     def __init__(self, trainer: Trainer, info: StepInfo, before: Held, is_continued: bool) -> None:
         self.trainer, self.info, self.before, self.is_continued = trainer, info, before, is_continued
         self.is_replay = bool(info.gradient_digest)
-        self.is_answered = False
+        self.is_answered = self.is_skipped = False
         self.after: Optional[Held] = None
         """The state after this step, once its gradient counts."""
         self.loop_files: Optional[Files] = None
@@ -130,6 +131,11 @@ class Assignment:
             # It doesn't count, but the file must fit the model.
             frame = tensor_file.to_file(gradient_encoding.unchanged(self.model()))
             state = ShardState(script or before.script, before.residual)
+        elif not tensor_file.are_finite(contribution):
+            _log.warning("%s is skipped, because its gradient isn't finite", self.info)
+            settings = {name: array for name, array in contribution.items() if name == hyperparameters.NAME}
+            frame = tensor_file.to_file({**gradient_encoding.unchanged(self.model()), **settings})
+            self.is_skipped, weight, metrics, state = True, NEGLIGIBLE_WEIGHT, "{}", before
         else:
             self.trainer.check_model_was_loaded(self.info)
             try:
@@ -165,7 +171,7 @@ class Assignment:
         rows = self.rows.span if weight > 0.0 and self.rows.span.length else None
         loop = trainer.loop_states.write(self.loop_files) if self.loop_files and info.shard == 0 else None
         result = trainer.backend.push(
-            info, frame, GradientInfo(weight, metrics, stored, rows, compute_s, loop, self._sketch)
+            info, frame, GradientInfo(weight, metrics, stored, rows, compute_s, loop, self._sketch, self.is_skipped)
         )
         with trainer.states.keeping:
             if result.outcome is Outcome.OFFERED or stored.replayed_rounds:

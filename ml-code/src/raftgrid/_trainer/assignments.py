@@ -68,7 +68,8 @@ def _of_first_rank(trainer: Trainer) -> Iterator[Assignment]:
         trainer.states.begin_step(info, before)
         assignment = Assignment(trainer, info, before, is_continued=before is last)
         yield assignment
-        last = assignment.after
+        # After a skipped step, the script must load the state from before it.
+        last = None if assignment.is_skipped else assignment.after
     trainer.keep_last_round()
 
 
@@ -93,5 +94,5 @@ def _restore(trainer: Trainer, info: StepInfo) -> Generator[Assignment, None, Op
         yield replay
         if replay.after is None:
             return None
-        held = last = replay.after
+        held, last = replay.after, None if replay.is_skipped else replay.after
     return held, last

@@ -25,7 +25,7 @@ class Outcome(enum.Enum):
     STALE = "STALE"
     """The round is closed, or a private job has this shard already. Continue with the next step."""
     REJECTED = "REJECTED"
-    """It isn't finite, is too large, or has other shapes or dtypes than the model."""
+    """It is too large, or has other shapes or dtypes than the model."""
     MISMATCH = "MISMATCH"
     """Other bytes were accepted for this shard, and they count. The script isn't reproducible."""
 
@@ -120,6 +120,8 @@ class GradientInfo(NamedTuple):
     compute_s: float
     loop_state: Optional[LoopState] = None
     sketch: bytes = b""
+    is_skipped: bool = False
+    """The step's gradient wasn't finite, so the file changes nothing."""
 
 
 class Backend(Protocol):

@@ -14,6 +14,7 @@ from typing import Dict, List, NamedTuple, Optional, Tuple
 from .._aggregation import weighted_mean
 from .._aggregation.round_rule import RoundRule
 from .._common.limits import ROUNDS_UNLIMITED
+from .._generated.wire_limits import SKIPPED_IN_A_ROW_MAX
 from .._tensors import gradient_encoding, tensor_file
 from ..errors import FrameError, RaftgridError
 from ..seeds import shard_seed
@@ -28,6 +29,7 @@ class _Accepted(NamedTuple):
     weight: float
     data: bytes
     metrics_json: str
+    is_skipped: bool
 
 
 class LocalBackend:
@@ -47,6 +49,7 @@ class LocalBackend:
         self._row_total = 0
         self._cursors = [0] * info.num_shards
         self._rejection = ""
+        self._skipping_rounds = 0
         self._is_stopped = False
         self._loop_state = self._next_loop_state = LoopState(b"", ())
         self._loop_artifacts: Dict[str, Snapshot] = {}
@@ -108,6 +111,9 @@ class LocalBackend:
         with_data = [accepted for accepted in in_order if accepted.weight > 0.0]
         if not with_data:
             raise RaftgridError(f"no shard had data in round {len(self._models) - 1}")
+        self._skipping_rounds = self._skipping_rounds + 1 if any(it.is_skipped for it in with_data) else 0
+        if self._skipping_rounds >= SKIPPED_IN_A_ROW_MAX:
+            raise RaftgridError(f"{self._skipping_rounds} rounds in a row had a gradient that wasn't finite")
         contributions = [(accepted.weight, accepted.data) for accepted in with_data]
         model, self._state = self._rule.next_model(self._models[-1], self._state, contributions, len(self._models) - 1)
         metrics = weighted_mean.mean_metrics([(accepted.weight, accepted.metrics_json) for accepted in with_data])
@@ -169,7 +175,7 @@ class LocalBackend:
         except FrameError as error:
             self._rejection = str(error)
             return PushResult(Outcome.REJECTED, self._rejection)
-        self._accepted[step.shard] = _Accepted(gradient.weight, data, gradient.metrics_json)
+        self._accepted[step.shard] = _Accepted(gradient.weight, data, gradient.metrics_json, gradient.is_skipped)
         if (rows := gradient.rows) is not None:
             self._row_total, self._cursors[step.shard] = rows.total, rows.first + rows.length
         self._next_loop_state = gradient.loop_state or self._next_loop_state

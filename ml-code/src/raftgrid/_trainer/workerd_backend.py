@@ -292,6 +292,7 @@ class WorkerdBackend:
             replayed_rounds=gradient.state.replayed_rounds,
             compute_ms=min(round(gradient.compute_s * 1000), 2**32 - 1),
             sketch=gradient.sketch,
+            skipped=gradient.is_skipped,
         )
         if (rows := gradient.rows) is not None:
             first["rows"] = types_pb2.RowSpan(

@@ -10,6 +10,7 @@ from typing import Any, Callable, Dict, List
 import torch
 from torch.nn.utils import clip_grad
 
+from .._tensors.torch_module import is_sharded
 from ..errors import RaftgridError
 from . import _checks
 
@@ -25,12 +26,11 @@ class ClipHook(ExitStack):
         self._optimizer, self._place = optimizer, place
         self.limits: Dict[Any, float] = {}
         """For each parameter that this step has clipped. The step must clear it."""
-        self._norm: Any = None
-        self._is_measuring = False
+        self._norm = 0.0
         self._replace(clip_grad.clip_grad_norm_, self._clip_norm)
-        for name in ("clip_grad_value_", "_clip_grads_with_norm_"):
-            if hasattr(clip_grad, name):
-                self._replace(getattr(clip_grad, name), self._clip_otherwise)
+        self._replace(clip_grad.clip_grad_value_, self._clip_value)
+        if hasattr(clip_grad, "_clip_grads_with_norm_"):  # Accelerate calls it, since PyTorch 2.6
+            self._replace(clip_grad._clip_grads_with_norm_, self._clip_with_norm)  # noqa: SLF001
 
     def _replace(self, public: Any, own: Callable[..., Any]) -> None:
         """Replaces the function inside of its decorator, because scripts import it by name before the block."""
@@ -39,38 +39,54 @@ class ClipHook(ExitStack):
         cell.cell_contents = partial(own, original)
         self.callback(setattr, cell, "cell_contents", original)
 
-    def _clip_norm(
-        self, original: Any, parameters: Any, max_norm: float, norm_type: float = 2.0, *args: Any, **kwargs: Any
-    ) -> Any:
-        parameters, own = _as_list(parameters), set(_checks.parameters(self._optimizer))
-        is_own = not own.isdisjoint(parameters)
-        if is_own and float(max_norm) != math.inf:
-            self._check(parameters, float(max_norm), float(norm_type))
-            self.limits = dict.fromkeys(parameters, float(max_norm))
-        self._is_measuring = True
-        try:
-            norm = original(parameters, math.inf if is_own else max_norm, norm_type, *args, **kwargs)
-        finally:
-            self._is_measuring = False
-        self._norm = norm if is_own else self._norm
+    def _clip_norm(self, original: Any, parameters: Any, max_norm: float, *args: Any, **kwargs: Any) -> Any:
+        parameters = _as_list(parameters)
+        if not self._has_own(parameters):
+            return original(parameters, max_norm, *args, **kwargs)
+        norm = original(parameters, math.inf, *args, **kwargs)
+        self._note(parameters, float(max_norm), norm)
         return norm
 
-    def _check(self, parameters: List[Any], max_norm: float, norm_type: float) -> None:
-        if norm_type != 2.0 or not max_norm > 0.0:
-            raise self._refusal("clips only the Euclidean norm, to a limit above 0")
+    def _clip_with_norm(
+        self, original: Any, parameters: Any, max_norm: float, total_norm: Any, foreach: Any = None
+    ) -> None:
+        parameters = _as_list(parameters)
+        if self._has_own(parameters):
+            self._note(parameters, float(max_norm), total_norm)
+        else:
+            original(parameters, max_norm, total_norm, foreach)
+
+    def _clip_value(self, original: Any, parameters: Any, *args: Any, **kwargs: Any) -> None:
+        parameters = _as_list(parameters)
+        if self._has_own(parameters):
+            raise self._refusal("clips only with clip_grad_norm_")
+        original(parameters, *args, **kwargs)
+
+    def _has_own(self, parameters: List[Any]) -> bool:
+        return not set(_checks.parameters(self._optimizer)).isdisjoint(parameters)
+
+    def _note(self, parameters: List[Any], max_norm: float, norm: Any) -> None:
+        if max_norm == math.inf:
+            return
+        if not max_norm > 0.0:
+            raise self._refusal("clips only to a limit above 0")
         # A script may drop a gradient that isn't finite, and go on with the next batch.
-        if self.limits and self._norm.isfinite():
+        if self.limits and math.isfinite(self._norm):
             raise self._refusal("clips once in an update: call clip_grad_norm_ only before optimizer.step()")
         if any(each.grad is not None for each in set(parameters).difference(_checks.parameters(self._optimizer))):
             raise self._refusal("clips only what the optimizer trains: leave out or freeze the other parameters")
+        self.limits, self._norm = dict.fromkeys(parameters, max_norm), _as_float(norm)
 
-    def _clip_otherwise(self, original: Any, parameters: Any, *args: Any, **kwargs: Any) -> Any:
-        parameters = _as_list(parameters)
-        if set(_checks.parameters(self._optimizer)).isdisjoint(parameters):
-            return original(parameters, *args, **kwargs)
-        if not self._is_measuring:
-            raise self._refusal("clips only with clip_grad_norm_")
-        return None
+    def check_update(self) -> None:
+        """Raises RaftgridError unless `optimizer.step()` gets the gradients that the script has clipped."""
+        if not self.limits or not math.isfinite(self._norm):
+            return
+        norm = _as_float(clip_grad.clip_grad_norm_(list(self.limits), math.inf))
+        is_scaled = getattr(self._optimizer, "grad_scale", None) is not None
+        if is_scaled or not math.isclose(norm, self._norm, rel_tol=1e-3):
+            raise self._refusal(
+                "clips the Euclidean norm of the final gradient: clip after backward, scaling and unscale_"
+            )
 
     def _refusal(self, why: str) -> RaftgridError:
         return RaftgridError(f"{self._place()}: DataParallel {why}, or use raftgrid.DiLoCo")
@@ -78,3 +94,7 @@ class ClipHook(ExitStack):
 
 def _as_list(parameters: Any) -> List[Any]:
     return [parameters] if torch.is_tensor(parameters) else list(parameters)
+
+
+def _as_float(norm: Any) -> float:
+    return float(norm.full_tensor() if is_sharded(norm) else norm)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Dict, List, Tuple
 
+from .._common.limits import NEGLIGIBLE_WEIGHT
 from .._tensors.hyperparameters import TensorSettings
 from .._tensors.torch_module import WithSettings
 from ..errors import RaftgridError
@@ -11,9 +12,6 @@ from ..job import Step
 from . import _checks, _frames, _groups
 from ._clipping import ClipHook
 from ._run import Run
-
-_WEIGHT_WITHOUT_GRADIENT = 1e-30
-"""Such a step doesn't count beside another one. With 0, the job would fail if no shard has a gradient."""
 
 
 class DataParallel(Run):
@@ -71,6 +69,7 @@ class DataParallel(Run):
         """Takes the gradients away, so that the optimizer changes nothing."""
         if self._batch_has_update:
             raise RaftgridError("DataParallel takes one optimizer.step() for a batch: use DiLoCo")
+        self._clipping.check_update()
         super()._update()
         self._settings = _groups.settings(self.optimizer, self._algorithm, self._clipping.limits)
         found = [(each, each.grad) for each in _checks.parameters(self.optimizer) if each.grad is not None]
@@ -88,6 +87,4 @@ class DataParallel(Run):
             parameter.grad = gradient
         # The first shard's settings count for all, even if it has skipped its update.
         settings = self._settings or _groups.settings(self.optimizer, self._algorithm, self._clipping.limits)
-        step.push(
-            WithSettings(self.model, settings), weight if gradients else _WEIGHT_WITHOUT_GRADIENT, metrics, state=state
-        )
+        step.push(WithSettings(self.model, settings), weight if gradients else NEGLIGIBLE_WEIGHT, metrics, state=state)

@@ -7,7 +7,7 @@ from typing import Any, Callable, Dict, List, Tuple
 
 import torch
 
-from .._common.limits import SKIPPED_UPDATES_MAX
+from .._generated.wire_limits import SKIPPED_IN_A_ROW_MAX
 from .._tensors.torch_module import is_sharded
 from ..errors import RaftgridError
 from . import _checks
@@ -57,7 +57,7 @@ class BadBatches:
             buffer.copy_(torch.where(buffer.isfinite(), buffer, at_start))
         self.in_step, self.in_a_row = self.in_step + 1, self.in_a_row + 1
         _log.warning("raftgrid: an update is skipped, because its gradient isn't finite")
-        if self.in_a_row >= SKIPPED_UPDATES_MAX:
+        if self.in_a_row >= SKIPPED_IN_A_ROW_MAX:
             raise RaftgridError(
                 f"{self.in_a_row} gradients in a row weren't finite: correct the data or the learning rate, "
                 "and continue with `gridctl job resume`"

@@ -62,8 +62,8 @@ pub(crate) struct View {
     /// Sequences of finished tasks whose dependents are not all resolved.
     pub(crate) unresolved: BTreeSet<u64>,
     pub(crate) schedules: BTreeMap<String, ScheduleRow>,
-    /// The groups that have as many tasks as their quota allows.
-    pub(crate) full_groups: BTreeSet<String>,
+    /// How many more tasks each group with a row may have.
+    pub(crate) tasks_left: BTreeMap<String, u64>,
     pub(crate) kv: KvStateRow,
     /// The log position at which each lease of keys was granted.
     pub(crate) kv_leases: BTreeMap<i64, u64>,
@@ -167,13 +167,11 @@ impl View {
     }
 
     fn apply_group(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<Touched, RowsError> {
-        let row = decode::<GroupRow>(value)?.unwrap_or_default();
         let group = String::from_utf8_lossy(key).into_owned();
-        if views::tasks_left(row.get_group()) == 0 {
-            self.full_groups.insert(group);
-        } else {
-            self.full_groups.remove(&group);
-        }
+        match decode::<GroupRow>(value)? {
+            Some(row) => self.tasks_left.insert(group, views::tasks_left(row.get_group())),
+            None => self.tasks_left.remove(&group),
+        };
         Ok(Touched::Nothing)
     }
 

@@ -23,6 +23,7 @@ pub(crate) use access::tokens::check_proof;
 pub use artifacts::artifact_deletion::{LOG_KIND, SHARD_STATE_KIND, UPDATE_KIND};
 pub use artifacts::artifact_use::{BUNDLE_KIND, required_inputs_of_job, required_inputs_of_task};
 pub use artifacts::derived_artifacts::{has_files, recipe_inputs};
+pub use jobs::arrays::tasks_of_element;
 pub use kv::txn::has_puts;
 pub(crate) use kv::txn::transact as read_txn;
 pub use kv::txn_check::{InvalidTxn, check_kv_txn};

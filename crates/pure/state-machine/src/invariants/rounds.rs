@@ -41,7 +41,7 @@ pub(super) fn check_assignments(
     Ok(())
 }
 
-/// The job lists the rounds that it keeps. While it runs, all their artifacts exist.
+/// The job lists the rounds that it keeps. Until it has ended once, all their artifacts exist.
 pub(super) fn check_kept(rows: &dyn Rows, job_row: &JobRow, violations: &mut Vec<String>) -> Result<(), RowsError> {
     let (job, prefix, mut kept) = (job_row.get_job(), keys::number(job_row.sequence), Vec::new());
     read::each(rows, Table::KeptRound, &prefix, &keys::after_prefix(&prefix), |row: KeptRoundRow| {
@@ -54,7 +54,7 @@ pub(super) fn check_kept(rows: &dyn Rows, job_row: &JobRow, violations: &mut Vec
     {
         violations.push(format!("21: job {} lists other kept rounds than it has", job.job_id));
     }
-    for row in kept.iter().filter(|row| !is_over(job.phase) && row.round > job.first_round) {
+    for row in kept.iter().filter(|_| !is_over(job.phase) && job.lineage.is_empty()) {
         if !kept_rounds::has_artifacts(rows, row)? {
             violations.push(format!("7: job {} keeps round {} without its artifacts", job.job_id, row.round));
         }

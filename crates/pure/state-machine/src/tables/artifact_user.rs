@@ -79,7 +79,15 @@ impl ArtifactUsers {
 
     /// Returns a derived artifact that is computed from this one.
     pub(crate) fn find_recipe(rows: &dyn Rows, artifact_id: u64) -> Result<Option<u64>, RowsError> {
-        let (prefix, mut found) = ([&keys::number(artifact_id)[..], &[RECIPE]].concat(), None);
+        Self::find(rows, artifact_id, RECIPE)
+    }
+
+    pub(crate) fn is_in_kept_round(rows: &dyn Rows, artifact_id: u64) -> Result<bool, RowsError> {
+        Ok(Self::find(rows, artifact_id, KEPT_ROUND)?.is_some())
+    }
+
+    fn find(rows: &dyn Rows, artifact_id: u64, kind: u8) -> Result<Option<u64>, RowsError> {
+        let (prefix, mut found) = ([&keys::number(artifact_id)[..], &[kind]].concat(), None);
         rows.scan(Table::ArtifactUser, &prefix, &keys::after_prefix(&prefix), &mut |key, _| {
             found = keys::last_number(key);
             false
@@ -103,13 +111,15 @@ impl ArtifactUsers {
             let (kind, id) = user.split_at(1);
             let live = match kind[0] {
                 SCHEDULE => Some(format!("schedule {}", String::from_utf8_lossy(id))),
-                RECIPE | KEPT_ROUND => None,
-                JOB => match keys::last_number(id).map(|sequence| read::job(rows, sequence)).transpose()?.flatten() {
-                    Some(row) if !job_phase::is_over(row.get_job().phase) => {
-                        Some(format!("job {}", row.get_job().job_id))
+                RECIPE => None,
+                JOB | KEPT_ROUND => {
+                    match keys::first_number(id).map(|sequence| read::job(rows, sequence)).transpose()?.flatten() {
+                        Some(row) if !job_phase::is_over(row.get_job().phase) => {
+                            Some(format!("job {}", row.get_job().job_id))
+                        }
+                        Some(_) | None => None,
                     }
-                    Some(_) | None => None,
-                },
+                }
                 _ => match keys::last_number(id).map(|sequence| read::task(rows, sequence)).transpose()?.flatten() {
                     Some(row) if !is_over(row.get_task()) => Some(format!("task {}", row.get_task().task_id)),
                     Some(_) | None => None,

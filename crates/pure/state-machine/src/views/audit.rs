@@ -81,6 +81,7 @@ pub fn audit(rows: &dyn Rows, job_id: &str, with_contributions: bool) -> Result<
         rows: used_rows.into(),
         lineage: job.lineage.clone(),
         within_tolerance: job.within_tolerance,
+        skipped: job.skipped,
         ..AuditJobResponse::default()
     }))
 }

@@ -133,3 +133,30 @@ fn a_branch_refuses_an_optimizer_with_another_state() {
     world.ok(Kind::commit_model(commit));
     assert_eq!((world.job("branch").get_optimizer().learning_rate, world.job("branch").rounds_committed), (7.0, 2));
 }
+
+#[test]
+fn no_removal_takes_the_origin_from_a_job() {
+    let (mut world, _) = after(LEDGER_ROUNDS + 9, |_| ());
+    let round = world.job(JOB).kept_rounds[0];
+    let (model, name) = (format!("{JOB}/model@{round}"), "best".to_owned());
+    let remove =
+        |artifact: &str| Kind::remove_artifact(RemoveArtifact { artifact: artifact.into(), ..Default::default() });
+    world.ok(Kind::name_artifact(NameArtifact { from: model.clone(), name, ..NameArtifact::default() }));
+    world.ok(remove("best"));
+    world.ok(branch(&format!("{JOB}@{round}"), |_| ()));
+    cancel_job(&mut world, JOB);
+    world.must(remove(&model), Outcome::PRECONDITION);
+    begin_training(&mut world, "branch");
+}
+
+#[test]
+fn a_deleted_job_gives_its_group_all_bytes_back() {
+    let (mut world, mut spec) = (World::with_nodes(), train_spec(JOB));
+    (spec.mut_train().trainers, spec.mut_train().keep_bytes) = (1, 0);
+    world.ok_as(ANNA, submit_job(spec));
+    let epoch = begin_training(&mut world, JOB);
+    (0..2).for_each(|round| world.whole_round(JOB, round, epoch));
+    cancel_job(&mut world, JOB);
+    delete_jobs(&mut world, &[1]);
+    assert_eq!(world.usage("a").record_bytes, 0);
+}

@@ -718,3 +718,20 @@ fn a_second_computation_counts_as_a_mismatch_only_beyond_the_tolerance() {
         assert_eq!(send(&format!("{sketch:?}"), sketch), ("no".into(), 1, mismatches));
     }
 }
+
+#[test]
+fn many_rounds_in_a_row_with_a_skipped_step_pause_the_job() {
+    let mut world = World::with_nodes();
+    let epoch = world.training("bad", |it| (it.shards, it.trainers, it.rounds) = (1, 1, 99))[0];
+    for round in 0..24 {
+        assert_eq!(world.job("bad").phase, JobPhase::JOB_RUNNING);
+        let artifact = world.begin("bad", "gradient", &format!("g{round}"));
+        let kind = gradient("bad", round, 0, &trainer("bad", 0), epoch, artifact, &format!("g{round}"));
+        let Kind::commit_gradient(mut commit) = kind else { unreachable!() };
+        commit.mut_description().skipped = round != 3;
+        world.ok(Kind::commit_gradient(commit));
+        let model = world.next_model("bad", round);
+        world.ok(Kind::commit_model(model));
+    }
+    assert_eq!((world.job("bad").phase, world.audit("bad").skipped), (JobPhase::JOB_PAUSED, 23));
+}

@@ -51,6 +51,7 @@ fn a_pipeline_continues_its_failed_training_and_waits_for_the_trainers() {
     world.whole_round(FIT, 1, epoch);
     assert_eq!((world.job(FIT).phase, world.task("pipe/check").phase), (JobPhase::JOB_COMPLETED, Phase::PHASE_BLOCKED));
     end_trainer(&mut world, FIT, epoch);
+    world.must(Kind::remove_job(RemoveJob { job_id: FIT.into(), ..RemoveJob::default() }), Outcome::PRECONDITION);
     world.end("pipe/check", TaskStatus::COMPLETED);
     assert_eq!(world.job("pipe").phase, JobPhase::JOB_COMPLETED);
 
@@ -67,6 +68,20 @@ fn a_cancel_of_the_pipeline_or_of_its_training_ends_the_other() {
         assert_eq!((world.job("pipe").phase, world.job(FIT).phase), (phases, JobPhase::JOB_CANCELLED));
         world.check();
     }
+}
+
+#[test]
+fn a_pipeline_is_resumed_only_when_its_trainers_have_stopped() {
+    let mut world = pipeline(|_| ());
+    first_round(&mut world, FIT);
+    world.ok(Kind::fail_job(FailJob { job_id: FIT.into(), phase: JobPhase::JOB_PAUSED, ..FailJob::default() }));
+    assert_eq!(world.job(FIT).phase, JobPhase::JOB_FAILED);
+    world.ok(Kind::cancel_job(CancelJob { job_id: "pipe".into(), ..CancelJob::default() }));
+    let resume = Kind::resume_job(ResumeJob { job_id: "pipe".into(), ..ResumeJob::default() });
+    world.must(resume.clone(), Outcome::PRECONDITION);
+    world.ok(cancel(&trainer(FIT, 0), true));
+    world.ok(resume);
+    assert_eq!((world.job(FIT).phase, world.job(FIT).rounds_committed), (JobPhase::JOB_RUNNING, 1));
 }
 
 #[test]
@@ -87,9 +102,10 @@ fn each_element_of_a_sweep_trains_with_its_parameters() {
         values: vec!["1".into(), "2".into()].into(),
         ..Default::default()
     });
-    world.ok(submit_job(spec));
-    world.ok(next_elements("sweep", 0, 2));
-    for (job, parameters) in [("sweep/0", r#"{"lr":1}"#), ("sweep/1", r#"{"lr":2}"#)] {
+    world.ok(set_quota("a", |quota| quota.open_tasks = 3));
+    world.ok_as(ANNA, submit_job(spec));
+    for (index, job, parameters) in [(0, "sweep/0", r#"{"lr":1}"#), (1, "sweep/1", r#"{"lr":2}"#)] {
+        assert_eq!(world.ok(next_elements("sweep", index, 2)).number, 1, "the quota has room for one");
         assert!(String::from_utf8_lossy(&world.task(&trainer(job, 0)).task_data).contains(parameters));
         let epoch = first_round(&mut world, job);
         end_trainer(&mut world, job, epoch);

@@ -123,6 +123,7 @@ impl UploadChunk for GradientChunk {
             replayed_rounds: self.replayed_rounds,
             compute_ms: self.compute_ms,
             sketch: self.take_sketch(),
+            skipped: self.skipped,
             ..GradientDescription::default()
         };
         let meta = GradientMeta {

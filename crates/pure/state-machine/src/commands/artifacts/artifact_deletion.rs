@@ -210,7 +210,7 @@ pub(crate) fn remove_version(machine: &mut Machine<'_>, name: &str, version: u64
     names::drop_version(machine, name, version, true)?;
     row.names = left.into();
     let artifact_id = row.artifact_id;
-    if row.names.is_empty() && ends_with_last_name(&row) {
+    if row.names.is_empty() && ends_with_last_name(&machine.rows, &row)? {
         start_deleting(machine, row)?;
     } else {
         ArtifactTable::put(machine, &row)?;
@@ -219,15 +219,16 @@ pub(crate) fn remove_version(machine: &mut Machine<'_>, name: &str, version: u64
 }
 
 /// Whether the artifact is deleted with its last name: it was begun with a name, or its job or task
-/// has released it.
-fn ends_with_last_name(row: &ArtifactRow) -> bool {
-    (row.released || !row.name.is_empty()) && row.key.is_empty()
+/// has released it, and no kept round has it.
+fn ends_with_last_name(rows: &dyn Rows, row: &ArtifactRow) -> Result<bool, RowsError> {
+    let is_free = (row.released || !row.name.is_empty()) && row.key.is_empty();
+    Ok(is_free && !ArtifactUsers::is_in_kept_round(rows, row.artifact_id)?)
 }
 
 /// Returns who needs this version's bytes, if the removal would delete them.
 pub(crate) fn needed_by(rows: &dyn Rows, name: &str, version: u64) -> Result<Option<String>, RowsError> {
     let Some((_, row)) = names::version_of(rows, name, version)? else { return Ok(None) };
-    if !ends_with_last_name(&row) || row.names.len() > 1 {
+    if !ends_with_last_name(rows, &row)? || row.names.len() > 1 {
         return Ok(None);
     }
     find_user(rows, row.artifact_id)

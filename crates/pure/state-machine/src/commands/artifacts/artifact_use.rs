@@ -59,6 +59,12 @@ pub(crate) fn inputs_of_task(task_type: &str, task_data: &[u8]) -> Vec<String> {
 pub(crate) fn inputs_of_job(spec: &JobSpec) -> Vec<String> {
     let mut inputs = inputs_of_task(&spec.field_type, &spec.task_data);
     inputs.extend(spec.dag.iter().flat_map(|task| inputs_of_task(&task.field_type, &task.task_data)));
+    // Its trainings start later. Until then, their origins must not be removed or rewound.
+    for train in spec.dag.iter().map(|task| task.get_train()).chain([spec.get_array().get_train()]) {
+        let job_id = train.origin.split('@').next().filter(|job_id| !job_id.is_empty());
+        inputs.extend(job_id.map(|job_id| format!("{job_id}/model")));
+        inputs.push(train.initial_model.clone());
+    }
     inputs
 }
 

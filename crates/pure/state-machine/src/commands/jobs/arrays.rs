@@ -38,10 +38,14 @@ pub(crate) fn element_count(spec: &JobSpec) -> u32 {
     u32::try_from(combinations.fold(1_u64, u64::saturating_mul)).unwrap_or(u32::MAX)
 }
 
+/// Returns the tasks that one element opens: itself, and the trainers of a job that it stands for.
+pub fn tasks_of_element(spec: &JobSpec) -> u32 {
+    1 + spec.get_array().get_train().trainers
+}
+
 /// Returns how many elements may be open tasks at a time.
 pub(crate) fn window(spec: &JobSpec) -> u32 {
-    // An element that stands for a train job has all its trainers.
-    let tasks = spec.get_array().get_train().trainers.max(1);
+    let tasks = tasks_of_element(spec);
     match spec.get_array().max_parallel {
         0 => (ARRAY_WINDOW_DEFAULT / tasks).max(1),
         most => most.min(ARRAY_WINDOW_MAX / tasks),

@@ -6,7 +6,7 @@
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::v1::{CommandReply, JobPhase, JobRow, MaterializeElements, Outcome, RetryElements};
 
-use super::arrays::{element, element_count, element_data, is_array, is_marked, mark, window};
+use super::arrays::{element, element_count, element_data, is_array, is_marked, mark, tasks_of_element, window};
 use super::job_end::end_job;
 use super::job_phase::{phase_name, require_running};
 use crate::commands::access::group_quotas;
@@ -42,7 +42,7 @@ pub(crate) fn materialize(machine: &mut Machine<'_>, command: &MaterializeElemen
         return Err(precondition(format!("job {} has as many open tasks as its window allows", command.job_id)));
     }
     let group = group_of(&row.get_job().principal);
-    let most = most.min(group_quotas::tasks_left(machine, group)?);
+    let most = most.min(group_quotas::tasks_left(machine, group)? / tasks_of_element(row.get_job().get_spec()));
     if most == 0 {
         return Err(precondition(format!("group {group} has as many tasks as its quota allows")));
     }

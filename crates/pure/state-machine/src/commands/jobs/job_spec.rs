@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use raftgrid_proto::limits::{ID_BYTES_MAX, TASK_DATA_BYTES_MAX};
+use raftgrid_proto::groups::group_of;
+use raftgrid_proto::limits::{ID_BYTES_MAX, JOB_NAME_BYTES_MAX, TASK_DATA_BYTES_MAX};
 use raftgrid_proto::v1::{JobSpec, Outcome, TrainSpec};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -14,6 +15,7 @@ use crate::commands::lookup;
 use crate::commands::tasks::dependencies;
 use crate::commands::tasks::placement_spec::check_gang;
 use crate::commands::training::hyperparameters::{check_combine, check_optimizer};
+use crate::commands::training::origins::Origin;
 use crate::commands::training::round_settings;
 use crate::error::Fault;
 use crate::limits::{DAG_TASKS_MAX, NOTE_BYTES_MAX, ROUNDS_MAX, SHARDS_MAX, TRAINERS_MAX};
@@ -113,23 +115,29 @@ fn check_shape(machine: &Machine<'_>, spec: &JobSpec) -> Result<(), Fault> {
 
 /// Checks the tasks that stand for train jobs.
 fn check_trainings(machine: &Machine<'_>, spec: &JobSpec) -> Result<(), Fault> {
-    let own = ("spec.array.train".to_owned(), &spec.field_type, spec.get_array().train.as_ref(), &spec.task_data);
-    let steps = spec
-        .dag
-        .iter()
-        .map(|it| (format!("spec.dag.{}.train", it.name), &it.field_type, it.train.as_ref(), &it.task_data));
+    let last_element = arrays::element_count(spec).saturating_sub(1).to_string();
+    let own = (&last_element, &spec.field_type, spec.get_array().train.as_ref(), &spec.task_data);
+    let steps = spec.dag.iter().map(|it| (&it.name, &it.field_type, it.train.as_ref(), &it.task_data));
     let mut trainers = 0;
-    for (field, task_type, train, task_data) in steps.chain([own]) {
-        if task_type == TRAINING {
-            check_train(machine, train.ok_or_else(|| invalid(&field, format!("is missing for the type {TRAINING}")))?)?;
-            trainer_data(&JobSpec { task_data: task_data.clone(), ..JobSpec::default() })?;
-        } else if train.is_some() {
-            return Err(invalid(&field, format!("is only for the type {TRAINING}")));
+    for (name, task_type, train, task_data) in steps.chain([own]) {
+        let field = if spec.dag.is_empty() { "spec.array.train".to_owned() } else { format!("spec.dag.{name}.train") };
+        if train.is_some() != (task_type == TRAINING) {
+            return Err(invalid(&field, format!("must be set if the type is {TRAINING}, and only then")));
         }
-        trainers += train.map_or(0, |train| train.trainers as usize);
+        let Some(train) = train else { continue };
+        check_bytes("the name of a training, JOB/TASK", dag::task_id(spec, name).len(), JOB_NAME_BYTES_MAX)?;
+        check_train(machine, train)?;
+        trainer_data(&JobSpec { task_data: task_data.clone(), ..JobSpec::default() })?;
+        Origin::check_for_later(machine, train)?;
+        groups::check_artifact(machine, group_of(machine.principal), &train.initial_model)?;
+        // The states of an origin cost about as much as trainers.
+        trainers += train.trainers.max(if train.origin.is_empty() { 0 } else { train.shards }) as usize;
     }
     if trainers > DAG_TASKS_MAX {
-        return Err(invalid("spec.dag", format!("has {trainers} trainers, at most {DAG_TASKS_MAX} are allowed")));
+        return Err(invalid(
+            "spec.dag",
+            format!("has {trainers} trainers or shards, at most {DAG_TASKS_MAX} are allowed"),
+        ));
     }
     Ok(())
 }

@@ -95,9 +95,8 @@ fn remove_task(machine: &mut Machine<'_>, row: &TaskRow, user: User<'_>, left: &
     // The job that it stands for stays only if it runs again, or if its model is needed.
     if let Some(job) = stand_ins::job_of(machine, row)?
         && is_over(job.get_job().phase)
-        && job.open_tasks == 0
         && find_model_user(machine, &job)?.is_none()
-        && !remove_part(machine, job, left)?
+        && (job.open_tasks > 0 || !remove_part(machine, job, left)?)
     {
         return Ok(false);
     }
@@ -118,7 +117,9 @@ fn remove_task(machine: &mut Machine<'_>, row: &TaskRow, user: User<'_>, left: &
 fn remove_part(machine: &mut Machine<'_>, mut row: JobRow, left: &mut usize) -> Result<bool, Fault> {
     let sequence = row.sequence;
     row.deleting = true;
-    let emptied = kept_rounds::remove(machine, &mut row, left)?
+    let has_no_rounds = kept_rounds::remove(machine, &mut row, left)?;
+    let mut row = JobTable::put_and_count(machine, row)?;
+    let emptied = has_no_rounds
         && remove_artifacts(machine, sequence, left)?
         && remove_tasks(machine, &mut row, left)?
         && remove_rows(machine, Table::Contribution, sequence, left)?

@@ -17,7 +17,7 @@ use crate::commands::lookup;
 use crate::commands::tasks::dependents;
 use crate::commands::tasks::launch::{NewTask, Predecessor, create};
 use crate::commands::tasks::stand_ins;
-use crate::commands::training::origins::Origin;
+use crate::commands::training::origins::{self, Origin};
 use crate::commands::training::{deadlines, quarantine, round_settings, rounds};
 use crate::error::{Fault, Handled};
 use crate::keys;
@@ -147,8 +147,7 @@ fn rewind(machine: &mut Machine<'_>, old: &JobRow, changes: &JobChanges) -> Hand
     if let Some(user) = ArtifactUsers::find_live(&machine.rows, ArtifactUsers::models_of(old.sequence))? {
         return Err(in_use(user.clone(), format!("{user} needs a model of job {}; cancel it first", job.job_id)));
     }
-    let mut spec = changed.get_job().get_spec().clone();
-    spec.mut_train().initial_model.clear();
+    let spec = changed.get_job().get_spec().clone();
     JobTable::put_and_count(machine, changed)?;
     if !is_over(job.phase) {
         job_end::end_job(machine, old.sequence, JobPhase::JOB_CANCELLED, "")?;
@@ -158,8 +157,13 @@ fn rewind(machine: &mut Machine<'_>, old: &JobRow, changes: &JobChanges) -> Hand
     (replaced.mut_job().job_id, replaced.deleting) = (format!("{}#{}", job.job_id, old.sequence), true);
     machine.put_bytes(Table::JobById, replaced.get_job().job_id.clone().into_bytes(), keys::number(old.sequence));
     JobTable::put(machine, JobRow { parent_sequence: 0, ..replaced });
-    let new = submission::make_job(machine, &spec, &job.principal, Some(&origin))?;
-    JobTable::put(machine, JobRow { parent_sequence: old.parent_sequence, ..new.clone() });
+    let new = submission::make_job(machine, &spec, (&job.principal, old.parent_sequence), Some(&origin))?;
+    if !spec.get_train().initial_model.is_empty() {
+        // Its spec names the optimizer, and its script may offer no model.
+        let mut row = new.clone();
+        row.mut_job().optimizer = job.optimizer.clone();
+        origins::begin_training(machine, row, &origin.row)?;
+    }
     for task in read::tasks_of_job(&machine.rows, old.sequence)? {
         check_is_resolved(machine, &task)?;
         TaskTable::delete(machine, &task)?;
@@ -170,7 +174,8 @@ fn rewind(machine: &mut Machine<'_>, old: &JobRow, changes: &JobChanges) -> Hand
 }
 
 fn check_is_resolved(machine: &Machine<'_>, row: &TaskRow) -> Result<(), Fault> {
-    if dependents::are_unresolved(machine, row.sequence)? {
+    let is_stopping = |job: JobRow| is_over(job.get_job().phase) && job.open_tasks > 0;
+    if dependents::are_unresolved(machine, row.sequence)? || stand_ins::job_of(machine, row)?.is_some_and(is_stopping) {
         let job_id = &row.get_task().job_id;
         return Err(precondition(format!("tasks of job {job_id} are still stopping; try again in a moment")));
     }

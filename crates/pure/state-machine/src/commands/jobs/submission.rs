@@ -41,12 +41,12 @@ pub(crate) fn submit(machine: &mut Machine<'_>, command: &SubmitJob) -> Handled 
         Some(row) => return submitted_before(machine, asked, &row),
         None => {}
     }
-    let row = create(machine, asked)?;
+    let row = create(machine, asked, 0)?;
     Ok(CommandReply { id: asked.name.clone(), number: row.sequence, ..machine.ok() })
 }
 
-/// Makes a job whose name is unused, and returns its row.
-pub(super) fn create(machine: &mut Machine<'_>, asked: &JobSpec) -> Result<JobRow, Fault> {
+/// Makes a job whose name is unused, and returns its row. `parent_sequence` is that of the row.
+pub(super) fn create(machine: &mut Machine<'_>, asked: &JobSpec, parent_sequence: u64) -> Result<JobRow, Fault> {
     let spec = checked(machine, asked)?;
     let origin = Origin::of_spec(machine, spec.get_train())?;
     let ids = task_ids(&spec);
@@ -55,7 +55,7 @@ pub(super) fn create(machine: &mut Machine<'_>, asked: &JobSpec) -> Result<JobRo
         // Its elements wait for the quota. They would wait forever if their records can't fit.
         let group = group_of(machine.principal);
         let each = row_bytes(spec.get_task()) + spec.task_data.len() as u64;
-        group_quotas::check(machine, group, Resource::OpenTasks, 1)?;
+        group_quotas::check(machine, group, Resource::OpenTasks, arrays::tasks_of_element(&spec).into())?;
         group_quotas::check(machine, group, Resource::RecordBytes, each * u64::from(arrays::element_count(&spec)))?;
     }
     // These refusals come before the tasks are made, because making them can take a tenth of a second.
@@ -64,7 +64,7 @@ pub(super) fn create(machine: &mut Machine<'_>, asked: &JobSpec) -> Result<JobRo
     let first_model = (!first_model.is_empty())
         .then(|| lookup::committed_artifact(machine, "spec.train.initial_model", first_model))
         .transpose()?;
-    let row = make_job(machine, &spec, machine.principal, origin.as_ref())?;
+    let row = make_job(machine, &spec, (machine.principal, parent_sequence), origin.as_ref())?;
     if dag::is_graph(&spec) {
         make_dag_tasks(machine, &spec, row.sequence)?;
     } else {
@@ -138,7 +138,7 @@ fn task_ids(spec: &JobSpec) -> Vec<String> {
 pub(super) fn make_job(
     machine: &mut Machine<'_>,
     spec: &JobSpec,
-    principal: &str,
+    (principal, parent_sequence): (&str, u64),
     origin: Option<&Origin>,
 ) -> Result<JobRow, Fault> {
     let (train, ids) = (spec.field_type == TRAIN, task_ids(spec));
@@ -163,7 +163,7 @@ pub(super) fn make_job(
     };
     let init_task = if train && spec.get_train().initial_model.is_empty() { ids[0].clone() } else { String::new() };
     let job = SingularPtrField::some(job);
-    let mut row = JobRow { sequence, init_task, spec_digest, job, inputs, ..JobRow::default() };
+    let mut row = JobRow { sequence, init_task, spec_digest, job, inputs, parent_sequence, ..JobRow::default() };
     if let Some(origin) = origin {
         let start = origin.hand_over(machine, &mut row)?;
         lineage::add(row.mut_job(), start, origin.job_row.get_job().get_spec());
@@ -262,7 +262,9 @@ pub(crate) fn cancel(machine: &mut Machine<'_>, command: &CancelJob) -> Handled 
 /// tasks, but gets no assignments and no models.
 pub(crate) fn fail(machine: &mut Machine<'_>, command: &FailJob) -> Handled {
     let mut row = lookup::job(machine, &command.job_id)?;
-    let (phase, job) = (command.phase, row.get_job());
+    // A pipeline or sweep would wait for a paused job without a word.
+    let must_end = command.phase == JobPhase::JOB_PAUSED && row.parent_sequence != 0;
+    let (phase, job) = (if must_end { JobPhase::JOB_FAILED } else { command.phase }, row.get_job());
     if phase == job.phase {
         return Ok(CommandReply { id: job.job_id.clone(), ..machine.existing(job.revision) });
     }

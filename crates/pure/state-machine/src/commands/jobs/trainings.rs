@@ -1,7 +1,7 @@
 //! Starts and ends the train jobs that tasks stand for (decision 0074).
 
 use protobuf::Message;
-use raftgrid_proto::v1::{JobChanges, JobPhase, JobRow, JobSpec, Phase, ResumeJob, TaskRow, TaskStatus, TrainSpec};
+use raftgrid_proto::v1::{JobChanges, JobPhase, JobSpec, Phase, ResumeJob, TaskRow, TaskStatus, TrainSpec};
 
 use super::job_phase::is_over;
 use super::job_types::TRAIN;
@@ -13,7 +13,7 @@ use crate::machine::{Machine, TrainingEvent};
 use crate::read;
 use crate::reply::precondition;
 use crate::rows::RowsError;
-use crate::tables::{self, JobTable};
+use crate::tables::{self, ArtifactUsers, JobTable, User};
 
 pub(crate) fn handle(machine: &mut Machine<'_>, event: TrainingEvent) -> Result<(), Fault> {
     let task = |sequence| read::task(&machine.rows, sequence);
@@ -45,8 +45,14 @@ fn start(machine: &mut Machine<'_>, row: &TaskRow) -> Handled {
         let (name, field_type, task_data) = (task.task_id.clone(), TRAIN.to_owned(), task.task_data.clone());
         let (task, train) = (Some(own).into(), Some(train).into());
         let spec = JobSpec { name, field_type, task_data, task, train, ..JobSpec::default() };
-        let job_row = submission::create(machine, &spec)?;
-        JobTable::put(machine, JobRow { parent_sequence: row.job_sequence, ..job_row });
+        let models = ArtifactUsers::models_of(submission::create(machine, &spec, row.job_sequence)?.sequence);
+        let mut parent = JobTable::get(machine, row.job_sequence)?;
+        if row.dependents > 0 {
+            // Later steps may need its model.
+            ArtifactUsers::add(machine, models, User::Job(parent.sequence));
+            parent.inputs.push(models);
+            JobTable::put(machine, parent);
+        }
         return Ok(machine.ok());
     };
     if old.parent_sequence != row.job_sequence || old.deleting {

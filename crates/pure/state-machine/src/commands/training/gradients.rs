@@ -144,7 +144,7 @@ pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitGradient) -> Han
         && trainer_of(machine, &job_row, &command.task_id, command.epoch).is_ok()
         && shard_states::add_later(machine, &mut job_row, &mut contribution, command.get_description())?;
     if adds_state {
-        job_row = JobTable::put(machine, job_row);
+        job_row = JobTable::put_and_count(machine, job_row)?;
     }
     if by_winner && contribution.digest == command.digest {
         // Usually a retry after a lost reply. It is valid even if the lease has ended since.

@@ -20,4 +20,5 @@ pub(crate) mod rounds;
 pub(crate) mod row_cursors;
 pub(crate) mod shard_states;
 mod sketches;
+mod skipped_steps;
 pub(crate) mod trainers;

@@ -14,7 +14,7 @@ use raftgrid_proto::v1::{
 use super::hyperparameters::{check_combine, check_optimizer};
 use super::rounds::{record_fingerprint, train_job};
 use super::trainers::trainer_of;
-use super::{curves, kept_rounds, offers, origins, round_retention, round_times, rounds};
+use super::{curves, kept_rounds, offers, origins, round_retention, round_times, rounds, skipped_steps};
 use crate::commands::access::group_quotas;
 use crate::commands::artifacts::artifact_deletion::{self, UPDATE_KIND};
 use crate::commands::artifacts::{derived_artifacts, inline_artifacts, uploads};
@@ -252,6 +252,7 @@ fn advance(
 ) -> Result<(), Fault> {
     job_row.optimizer_state_digest = state.digest.clone();
     update_counters(&mut job_row, round);
+    skipped_steps::count(&mut job_row, contributions);
     let job = job_row.mut_job();
     job.rounds_committed = command.version;
     job.model_version = command.version;
@@ -267,6 +268,7 @@ fn advance(
         return job_end::done(machine, job_row);
     }
     rounds::open(machine, job_row.sequence, command.version, model, Some(state));
+    skipped_steps::pause_if_many(&mut job_row);
     group_quotas::pause_if_exceeded(machine, job_row.mut_job())?;
     JobTable::put_and_count(machine, job_row)?;
     Ok(())

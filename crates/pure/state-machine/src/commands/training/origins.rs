@@ -8,9 +8,11 @@ use raftgrid_proto::v1::{JobPhase, JobRow, KeptRoundRow, Optimizer, TrainSpec};
 
 use super::{curves, kept_rounds, rounds};
 use crate::commands::access::groups;
+use crate::commands::jobs::job_phase::is_over;
 use crate::commands::lookup;
 use crate::error::Fault;
 use crate::machine::Machine;
+use crate::read;
 use crate::reply::{invalid, precondition};
 use crate::tables::JobTable;
 use crate::text::{parse_number, short_hex};
@@ -18,7 +20,7 @@ use crate::text::{parse_number, short_hex};
 /// A complete round of a job.
 pub(crate) struct Origin {
     pub(crate) job_row: JobRow,
-    row: KeptRoundRow,
+    pub(crate) row: KeptRoundRow,
     /// The new job also keeps the rounds before it.
     is_own_past: bool,
 }
@@ -39,6 +41,17 @@ impl Origin {
             number => parse_number(number).ok_or_else(|| invalid("spec.train.origin", "must be JOB or JOB@ROUND"))?,
         };
         Self::find(machine, job_row, round, train).map(Some)
+    }
+
+    /// Checks the origin of a training that starts later. An earlier step may still have to make it.
+    pub(crate) fn check_for_later(machine: &Machine<'_>, train: &TrainSpec) -> Result<(), Fault> {
+        let (job_id, round) = train.origin.split_once('@').unwrap_or((&train.origin, "latest"));
+        let Some(source) = read::job_by_id(&machine.rows, job_id)? else { return Ok(()) };
+        Self::of_spec(machine, train)?;
+        if round == "latest" && !is_over(source.get_job().phase) {
+            return Err(invalid("spec.train.origin", format!("must name a round, because job {job_id} hasn't ended")));
+        }
+        Ok(())
     }
 
     /// Finds a round to which a job returns. The row must have the job's new spec.
@@ -87,7 +100,10 @@ impl Origin {
             kept_rounds::put(machine, new, &row);
         }
         kept_rounds::put(machine, new, &self.row);
-        curves::copy(machine, self.job_row.sequence, round, new)?;
+        // One command may start many trainings of a pipeline or sweep.
+        if new.parent_sequence == 0 || self.is_own_past {
+            curves::copy(machine, self.job_row.sequence, round, new)?;
+        }
         (new.mut_job().first_round, new.mut_job().lineage) = (round, old.lineage.clone());
         let model = lookup::artifact(machine, self.row.model_artifact)?;
         let (model, ledger) = (short_hex(&model.digest), short_hex(&self.row.ledger_hash));
@@ -100,7 +116,7 @@ impl Origin {
 }
 
 /// Starts the job with its origin, and opens that round.
-pub(super) fn begin_training(machine: &mut Machine<'_>, mut row: JobRow, origin: &KeptRoundRow) -> Result<(), Fault> {
+pub(crate) fn begin_training(machine: &mut Machine<'_>, mut row: JobRow, origin: &KeptRoundRow) -> Result<(), Fault> {
     check_state_fits(origin.get_optimizer(), row.get_job().get_optimizer())?;
     let model = lookup::committed_artifact(machine, "origin", &origin.model_artifact.to_string())?;
     let state = lookup::committed_artifact(machine, "origin", &origin.optimizer_state_artifact.to_string())?;
