@@ -30,7 +30,7 @@ class ClipHook(ExitStack):
         self._replace(clip_grad.clip_grad_norm_, self._clip_norm)
         self._replace(clip_grad.clip_grad_value_, self._clip_value)
         if hasattr(clip_grad, "_clip_grads_with_norm_"):  # Accelerate calls it, since PyTorch 2.6
-            self._replace(clip_grad._clip_grads_with_norm_, self._clip_with_norm)  # noqa: SLF001
+            self._replace(clip_grad._clip_grads_with_norm_, self._clip_with_norm)
 
     def _replace(self, public: Any, own: Callable[..., Any]) -> None:
         """Replaces the function inside of its decorator, because scripts import it by name before the block."""
