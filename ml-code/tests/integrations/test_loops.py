@@ -319,6 +319,22 @@ def test_a_counter_may_begin_as_an_attribute_of_its_class():
     assert same_in_all_processes(script) == 7
 
 
+@pytest.mark.parametrize("first", [1, torch.ones(())], ids=["number", "tensor"])
+def test_a_shard_does_not_see_an_attribute_that_another_shard_has_created(first):
+    class Counter:
+        def next(self):
+            self.batches = getattr(self, "batches", 0) + first
+            return self.batches
+
+    def script(job):
+        (model, optimizer), counter = network(), Counter()
+        with raftgrid.DiLoCo(model, optimizer, every=3, job=job):
+            for x, y in data.DataLoader(ROWS, 4):
+                update(model, optimizer, x * counter.next(), y)
+
+    same_in_all_processes(script)
+
+
 def test_a_new_process_refuses_an_object_that_an_earlier_epoch_has_made(caplog):
     def script(job):
         (model, optimizer), criterion = network(), nn.MSELoss()

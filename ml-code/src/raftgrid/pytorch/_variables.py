@@ -10,6 +10,8 @@ from functools import partial
 from types import FrameType
 from typing import Any, Callable, Dict, FrozenSet, List, Mapping, NamedTuple, Optional, Sequence, Set, Tuple
 
+import torch
+
 from .._common.limits import FIRST_COPY_BYTES_MAX, SMALL_STATE_BYTES_MAX
 from .._tensors.torch_module import unwrapped
 from .._trainer.loop_states import Files
@@ -159,6 +161,7 @@ class Variables:
         ]
         for path in reset:
             self._reset(path, slots.found[path])
+        dropped = self._drop_new_attributes(slots, wanted)
         for path in sorted(wanted):
             assign = slots.setter(path)
             if assign is None and is_in_loop:
@@ -172,7 +175,7 @@ class Variables:
                 assign(scalars[path])
             elif not self._has(path, old, files[stored[path]]):
                 self._assign(path, old, assign, _values.unpack(files[stored[path]]), stored[path].startswith(_CHANGED))
-        found = (self.search() if reset or stored or carried else slots).found
+        found = (self.search() if reset or dropped or stored or carried else slots).found
         self._first.update({path: found[path] for path in reset if path in found})
         self._packed = {
             path: (found[path].mark, files[name])
@@ -210,6 +213,21 @@ class Variables:
             self._assign(path, slot, slot.assign, _values.unpack(file), in_place=True)
         else:
             raise RaftgridError(f"the loop changes the large variable {_name(path)}: pass it in keep=[…]")
+
+    def _drop_new_attributes(self, slots: Slots, wanted: Set[str]) -> bool:
+        """Deletes the attributes that the loop has created after a state. Returns whether there were any."""
+        new = slots.found.keys() - self._first.keys() - wanted
+        # A state leaves out the arrays from before the loop, whichever variable refers to them.
+        constants = {id(it.value) for it in self._first.values() if _values.arrays(it.value)} if new else set()
+        has_dropped = False
+        for path in new:
+            owner_path, _, name = path.rpartition(".")
+            owner = slots.objects.get(owner_path)
+            is_old = owner is self._first_objects.get(owner_path) and not isinstance(owner, torch.nn.Module)
+            if is_old and name in getattr(owner, "__dict__", ()) and id(slots.found[path].value) not in constants:
+                del vars(owner)[name]
+                has_dropped = True
+        return has_dropped
 
     def _with_objects(self, kinds: Dict[str, str], wanted: Set[str], is_in_loop: bool) -> Slots:
         """Makes and drops objects, so that the variables have those of a state. Returns the search after it."""
