@@ -83,6 +83,7 @@ pub const MUTANTS: &[Mutant] = &[
     mutant("update_deleted_early", "an update is deleted although no checkpoint follows it"),
     mutant("behind_says_never", "a replica that is behind says that a model doesn't exist"),
     mutant("state_of_before", "a model is committed with the optimizer state of the round before"),
+    mutant("origin_without_cursors", "a job that begins at a kept round reads its data from the start"),
     mutant("watch_gap", "the controllers miss a change"),
     mutant("replaced_version_read", "a range at an older revision returns a version that this revision replaced"),
     mutant("last_compare_decides", "only the last comparison of a transaction counts"),

@@ -119,6 +119,8 @@ pub struct RunSpec {
     pub train_jobs: u64,
     /// Share of train jobs with unruly trainers. These sometimes send wrong gradients.
     pub unruly: u64,
+    /// Commands that stop, cancel, resume, rewind or branch train jobs.
+    pub interruption: MeanIntervalMs,
     /// Number of clients that use keys, with transactions, leases and watches.
     pub kv_clients: u32,
     /// Whether a client creates, uses and revokes tokens. Needs `kv_clients` 0, because the checker of
@@ -230,6 +232,7 @@ impl RunSpec {
         } else {
             plan.late_decisions = Draw { rng, strength: strength / 2 }.share(300);
         }
+        plan.interruption = Draw { rng, strength }.interval((200, 2_000));
         plan
     }
 
@@ -297,6 +300,7 @@ impl RunSpec {
             start_timeout_ms: 0,
             train_jobs: 0,
             unruly: 200,
+            interruption: 0,
             kv_clients: 0,
             tokens: false,
             all_inline: false,

@@ -12,10 +12,11 @@ use std::collections::BTreeMap;
 use raftgrid_aggregation::frame::f32s;
 use raftgrid_aggregation::hyperparameters::HYPERPARAMETERS_NAME;
 use raftgrid_aggregation::{Aggregator, Dtype, Frame, Layout, RoundRule, TensorSpec, TrainError, shard_seed};
-use raftgrid_proto::aggregators;
 use raftgrid_proto::v1::{
-    Combine, Command_oneof_kind as Kind, JobSpec, LearningRateSchedule, Optimizer, SubmitJob, TrainSpec,
+    Combine, Command_oneof_kind as Kind, DagEdge, DagTask, JobSpec, LearningRateSchedule, Optimizer, SubmitJob,
+    TrainSpec,
 };
+use raftgrid_proto::{aggregators, task_types};
 use raftgrid_state_machine::limits::RETAIN_ROUNDS_MIN;
 
 use crate::digest::{blake3, sha256};
@@ -26,6 +27,10 @@ const PREFIX: &str = "train-";
 /// Follows `PREFIX` in the names of jobs with unruly trainers, which sometimes send wrong
 /// gradients.
 const UNRULY: &str = "unruly-";
+/// Follows the name of a pipeline in that of its train job.
+const STEP: &str = "/fit";
+/// Follows the first job's name in that of a branch, before a number.
+const BRANCH: &str = "-branch-";
 /// Retries of a trainer. The limit is high because faults end many attempts.
 const RETRIES_MAX: u32 = 50;
 
@@ -34,7 +39,10 @@ pub struct TrainScenario {
     pub name: String,
     /// Number of shards in each round.
     pub shards: u32,
+    /// Rounds in the end.
     pub rounds: u64,
+    /// Rounds with which it is submitted. Its owner adds the others.
+    first_rounds: u64,
     /// Its trainers sometimes send different gradients, or gradients with NaN.
     pub is_unruly: bool,
     /// Otherwise each attempt computes other gradients.
@@ -88,13 +96,15 @@ impl TrainScenario {
     /// Returns a new, unique name.
     pub fn name(client: usize, made: u64, is_unruly: bool, rng: &mut Rng) -> String {
         let unruly = if is_unruly { UNRULY } else { "" };
-        format!("{PREFIX}{unruly}{client}-{made}-{:012x}", rng.next() >> 16)
+        let number = rng.next() >> 16;
+        let step = if number.is_multiple_of(5) { STEP } else { "" };
+        format!("{PREFIX}{unruly}{client}-{made}-{number:012x}{step}")
     }
 
     /// Returns the job with this name, or `None` if it isn't the name of a train job.
     pub fn new(name: &str) -> Option<Self> {
         let rest = name.strip_prefix(PREFIX)?;
-        let mut rng = Rng::new(hash_bytes(name.as_bytes()));
+        let mut rng = Rng::new(hash_bytes(family(name).as_bytes()));
         let shards = u32::try_from(rng.between(1, 6)).unwrap_or(1);
         let sums_on_workers = rng.chance(400);
         let shapes = match rng.below(if sums_on_workers { 6 } else { 3 }) {
@@ -107,11 +117,12 @@ impl TrainScenario {
         let optimizer = optimizer(&mut rng);
         let combine = rng.chance(400).then(|| combine(&mut rng));
         let in_spec = rng.chance(500);
+        // Some jobs are long enough for a checkpoint.
+        let rounds = if rng.chance(200) { rng.between(6, 9) } else { rng.between(2, 5) };
         Some(Self {
             name: name.to_owned(),
             shards,
-            // Some jobs are long enough for a checkpoint.
-            rounds: if rng.chance(200) { rng.between(6, 9) } else { rng.between(2, 5) },
+            rounds,
             is_unruly: rest.starts_with(UNRULY),
             sums_on_workers,
             optimizer,
@@ -123,11 +134,39 @@ impl TrainScenario {
             is_deterministic: !rng.chance(if sums_on_workers { 500 } else { 200 }),
             retain_rounds: if rng.chance(500) { RETAIN_ROUNDS_MIN } else { 0 },
             shapes,
+            first_rounds: if rng.chance(150) { rng.between(1, rounds) } else { rounds },
         })
     }
 
-    /// Returns the command that submits the job.
+    /// Returns the name of the pipeline of which the job is a step.
+    pub fn pipeline(&self) -> Option<String> {
+        self.name.strip_suffix(STEP).map(str::to_owned)
+    }
+
+    /// Returns the command that submits the job, or its pipeline.
     pub fn submit(&self) -> Kind {
+        let mut own = self.spec();
+        own.mut_train().rounds = self.first_rounds;
+        let Some(name) = self.pipeline() else { return submit(own) };
+        let step =
+            |name: &str, kind: &str| DagTask { name: name.into(), field_type: kind.into(), ..Default::default() };
+        let (mut fit, mut after) = (step(&STEP[1..], task_types::TRAINING), step("after", "command"));
+        (fit.task_data, fit.train) = (own.task_data, own.train);
+        after.depends_on.push(DagEdge { name: fit.name.clone(), ..DagEdge::default() });
+        let (field_type, dag) = ("dag".to_owned(), vec![fit, after].into());
+        submit(JobSpec { name, field_type, dag, task: own.task, ..JobSpec::default() })
+    }
+
+    /// Returns the command that submits a job which begins at a round of this one, and gives the same
+    /// models. `number` makes its name unique.
+    pub fn submit_branch(&self, round: u64, number: u64) -> Kind {
+        let mut spec = self.spec();
+        spec.name = format!("{}{BRANCH}{number}", family(&self.name));
+        spec.mut_train().origin = format!("{}@{round}", self.name);
+        submit(spec)
+    }
+
+    fn spec(&self) -> JobSpec {
         let mut train = TrainSpec { shards: self.shards, trainers: self.workers, ..TrainSpec::default() };
         (train.rounds, train.seed, train.verify) = (self.rounds, self.seed, self.verify);
         train.aggregators = if self.sums_on_workers { aggregators::WORKERS } else { aggregators::REPLICAS }.to_owned();
@@ -140,7 +179,7 @@ impl TrainScenario {
         // A high priority, so that the job runs while faults are injected and not only after them.
         spec.mut_task().set_priority(100);
         spec.set_train(train);
-        Kind::submit_job(SubmitJob { spec: Some(spec).into(), ..SubmitJob::default() })
+        spec
     }
 
     /// Returns model 0, which depends only on the job's seed.
@@ -206,6 +245,15 @@ impl TrainScenario {
         }
         Ok(expected)
     }
+}
+
+/// Returns the part of a name that a job shares with its pipeline and its branches.
+fn family(name: &str) -> &str {
+    name.split_once(STEP).or_else(|| name.split_once(BRANCH)).map_or(name, |(first, _)| first)
+}
+
+fn submit(spec: JobSpec) -> Kind {
+    Kind::submit_job(SubmitJob { spec: Some(spec).into(), ..SubmitJob::default() })
 }
 
 /// Adds settings that differ between tensors and between rounds. All but the first tensor are clipped.

@@ -120,6 +120,24 @@ fn train_jobs_give_the_same_models_with_and_without_faults() {
 }
 
 #[test]
+fn trainings_that_are_stopped_rewound_and_branched_give_the_same_models() {
+    let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
+    for seed in 1..=scaled(TRAINING_SEEDS).max(TRAINING_SEEDS) {
+        let mut rng = Rng::new(seed);
+        let mut plan = RunSpec::without_faults(&mut rng);
+        plan.focus_on(Focus::Training, &mut rng);
+        (plan.interruption, plan.all_inline) = (200, seed.is_multiple_of(3));
+        let report = run_plan(Options { seed, nodes: 3, tasks: 0, sink: None }, plan);
+        assert_eq!(report.violations, Vec::<String>::new(), "seed {seed}\n{}", report.tail);
+        report.counts.iter().for_each(|(what, count)| *counts.entry(*what).or_default() += count);
+    }
+    println!("{counts:?}");
+    for what in ["resumed", "returned", "branched", "train job of a pipeline"] {
+        assert!(counts.get(what).is_some_and(|count| *count > 0), "no {what}: {counts:?}");
+    }
+}
+
+#[test]
 fn small_rounds_in_one_log_entry_give_the_same_models() {
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     for seed in 1..=TRAINING_SEEDS {

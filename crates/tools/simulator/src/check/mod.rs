@@ -71,6 +71,14 @@ impl Checks {
     /// Checks the whole history of the clients' operations.
     pub fn check_history(&mut self) {
         let mut found: Vec<String> = Vec::new();
+        // After a resumption, a trainer's id stands for several tasks. Each of them may succeed.
+        for event in &mut self.task_events {
+            if let TaskEvent::Reported { task, epoch, .. } = event
+                && task.rsplit_once('/').is_some_and(|(job, _)| self.training.interrupted.contains(job))
+            {
+                *task = format!("{task} under lease {epoch}");
+            }
+        }
         found.extend(check_positions(&self.history).iter().map(|violation| format!("history: {violation}")));
         found.extend(check_tasks(&self.task_events).iter().map(|violation| format!("tasks: {violation}")));
         let searched = search(&self.history);

@@ -30,13 +30,17 @@ pub fn tally(rows: &dyn Rows) -> Result<BTreeMap<&'static str, u64>, RowsError> 
             add("gradient stale", row.get_job().stale);
             add("gradient again", row.get_job().duplicates);
             add("gradient refused", row.get_job().mismatches + row.get_job().rejected);
+            for event in ["resumed", "returned", "branched"] {
+                add(event, row.get_job().lineage.iter().filter(|line| line.contains(event)).count() as u64);
+            }
+            add("train job of a pipeline", u64::from(row.parent_sequence != 0));
             jobs.push(row.clone());
         }
         add("gang placed", u64::from(row.get_job().gang_generation > 0));
         true
     })?;
     for job in &jobs {
-        for round in 0..job.get_job().rounds_committed {
+        for round in job.get_job().first_round..job.get_job().rounds_committed {
             let ledger = views::contributions(rows, &job.get_job().job_id, round)?;
             let refused = ledger.iter().flat_map(|row| &row.refused);
             add("gradient withdrawn", refused.filter(|one| one.outcome == "WITHDRAWN").count() as u64);

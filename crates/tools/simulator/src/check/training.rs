@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftgrid_proto::v1::{Ack, AuditJobResponse, JobPhase, JobRow};
+use raftgrid_proto::v1::{Ack, AuditJobResponse, Job, JobPhase, JobRow};
 use raftgrid_state_machine::{Rows, RowsError, views};
 
 use crate::train_scenario::{Expected, TrainScenario};
@@ -34,6 +34,10 @@ pub struct Training {
     /// Jobs for which a gradient with NaN was sent. Two refusals for a shard end a job, so there is
     /// only one per job.
     pub not_finite: BTreeSet<String>,
+    /// Jobs that may have been resumed. New trainers then have the ids of the old ones.
+    pub interrupted: BTreeSet<String>,
+    /// Jobs that may have returned to an earlier round, which discards acknowledged gradients.
+    pub rewound: BTreeSet<String>,
 }
 
 impl Training {
@@ -53,15 +57,8 @@ impl Training {
 
     /// Returns the violations of all train jobs at the end of a run.
     pub fn check(&self, rows: &dyn Rows) -> Result<Vec<String>, RowsError> {
-        let mut jobs = Vec::new();
-        views::job_rows(rows, |row| {
-            if row.get_job().get_spec().field_type == "train" {
-                jobs.push(row);
-            }
-            true
-        })?;
         let mut broken = Vec::new();
-        for job in jobs {
+        for job in train_jobs(rows)? {
             let name = job.get_job().get_spec().name.clone();
             let Some(scenario) = TrainScenario::new(&name) else {
                 broken.push(format!("{name} was never submitted"));
@@ -75,9 +72,9 @@ impl Training {
 
     fn check_job(&self, rows: &dyn Rows, row: &JobRow, scenario: &TrainScenario) -> Result<Vec<String>, RowsError> {
         let job = row.get_job();
-        let mut broken = self.lost(rows, scenario)?;
+        let mut broken = self.lost(rows, job)?;
         let mut epochs = BTreeMap::new();
-        for round in 0..job.rounds_committed {
+        for round in job.first_round..job.rounds_committed {
             let ledger = views::contributions(rows, &scenario.name, round)?;
             epochs.extend(ledger.iter().map(|row| ((round, row.shard), row.epoch)));
         }
@@ -85,7 +82,7 @@ impl Training {
             Ok(expected) => expected,
             Err(error) => return Ok(vec![format!("its scenario is invalid: {error}")]),
         };
-        for round in 0..job.rounds_committed {
+        for round in job.first_round..job.rounds_committed {
             broken.extend(check_round(rows, row, scenario, &expected, round)?);
         }
         let may_be_refused = self.not_finite.contains(&scenario.name);
@@ -110,10 +107,10 @@ impl Training {
     }
 
     /// Returns the acknowledged gradients that aren't in the ledger.
-    fn lost(&self, rows: &dyn Rows, scenario: &TrainScenario) -> Result<Vec<String>, RowsError> {
+    fn lost(&self, rows: &dyn Rows, job: &Job) -> Result<Vec<String>, RowsError> {
         let mut broken = Vec::new();
-        let first = (scenario.name.clone(), 0, 0);
-        let of_job = self.acks.range(first..).take_while(|((job, ..), _)| *job == scenario.name);
+        let first = (job.job_id.clone(), job.first_round, 0);
+        let of_job = self.acks.range(first..).take_while(|((id, ..), _)| *id == job.job_id);
         for ((job, round, shard), digest) in of_job {
             let there = views::contributions(rows, job, *round)?;
             if !there.iter().any(|row| row.shard == *shard && row.digest == digest) {
@@ -122,6 +119,18 @@ impl Training {
         }
         Ok(broken)
     }
+}
+
+/// Returns the train jobs, except those that a rewind has replaced.
+pub fn train_jobs(rows: &dyn Rows) -> Result<Vec<JobRow>, RowsError> {
+    let mut jobs = Vec::new();
+    views::job_rows(rows, |row| {
+        if row.get_job().get_spec().field_type == "train" && !row.deleting {
+            jobs.push(row);
+        }
+        true
+    })?;
+    Ok(jobs)
 }
 
 /// Compares a committed round with the run without faults: each shard contributed exactly once, and

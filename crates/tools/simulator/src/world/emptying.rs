@@ -2,10 +2,9 @@
 //! again.
 
 use raftgrid_proto::v1::{
-    ArtifactState, Command_oneof_kind as Kind, CommandBatch, DeleteEnded, DeleteSchedule, RemoveArtifact, RemoveJob,
-    TaskStatus,
+    ArtifactState, Command_oneof_kind as Kind, DeleteEnded, DeleteSchedule, RemoveArtifact, RemoveJob, TaskStatus,
 };
-use raftgrid_state_machine::{Rows, RowsError, Table, command, views};
+use raftgrid_state_machine::{Rows, RowsError, Table, views};
 
 use super::World;
 use crate::check::state::States;
@@ -69,13 +68,7 @@ impl World {
             self.count("state emptied");
             return true;
         }
-        let commands = deletions(view.rows.as_ref()).unwrap_or_default();
-        self.run_on(leader, |live| {
-            let commands = commands.into_iter().map(command).collect::<Vec<_>>().into();
-            let batch = CommandBatch { commands, ..CommandBatch::default() };
-            live.stepped.replica.proposals().propose_local(batch, Box::new(|_| ()));
-            Ok(())
-        });
+        self.propose(leader, deletions(view.rows.as_ref()).unwrap_or_default());
         false
     }
 }

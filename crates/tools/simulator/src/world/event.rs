@@ -75,10 +75,11 @@ pub(super) enum Fault {
     WorkerDeath,
     WorkerPause,
     WorkerLeave,
+    Interruption,
 }
 
 impl Fault {
-    pub(super) const ALL: [Self; 17] = [
+    pub(super) const ALL: [Self; 18] = [
         Self::Partition,
         Self::Crash,
         Self::CrashAll,
@@ -96,6 +97,7 @@ impl Fault {
         Self::WorkerDeath,
         Self::WorkerPause,
         Self::WorkerLeave,
+        Self::Interruption,
     ];
 
     pub(super) fn interval_ms(self, plan: &RunSpec) -> MeanIntervalMs {
@@ -117,6 +119,7 @@ impl Fault {
             Self::WorkerDeath => plan.worker_death,
             Self::WorkerPause => plan.worker_pause,
             Self::WorkerLeave => plan.worker_leave,
+            Self::Interruption => plan.interruption,
         }
     }
 
@@ -140,6 +143,7 @@ impl Fault {
             Self::WorkerDeath => "worker-death",
             Self::WorkerPause => "worker-pause",
             Self::WorkerLeave => "worker-leave",
+            Self::Interruption => "interruption",
         }
     }
 }

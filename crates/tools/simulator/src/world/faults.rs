@@ -100,6 +100,7 @@ impl World {
             }
             Fault::WorkerDeath | Fault::WorkerPause => self.disturb_worker(fault == Fault::WorkerDeath),
             Fault::WorkerLeave => self.shut_down_worker(),
+            Fault::Interruption => self.interrupt_trainings(),
         }
     }
 

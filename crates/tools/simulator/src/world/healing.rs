@@ -77,7 +77,8 @@ impl World {
             self.reading = Some(reading);
             return self.enqueue_after(CHECK_INTERVAL_US, Event::CheckConvergence);
         }
-        match self.unfinished() {
+        let short = self.resume_trainings().map(|job| format!("job {job} has not trained all its rounds"));
+        match self.unfinished().or(short) {
             None => {
                 self.finish();
                 self.reading = self.begin_reading();

@@ -8,7 +8,7 @@
 //! - `workers` runs the workers, `kv` the clients of keys, and `tokens` the client of tokens.
 //! - `faults` injects faults, and `members` changes the membership.
 //! - `healing` ends the faults and checks that everything converges.
-//! - `training` checks the artifacts of train jobs.
+//! - `owners` interrupts train jobs, and `training` checks their artifacts.
 //! - `emptying` deletes everything at the end.
 
 mod decisions;
@@ -18,6 +18,7 @@ mod faults;
 mod healing;
 mod kv;
 mod members;
+mod owners;
 mod questions;
 mod tokens;
 mod traffic;
@@ -27,8 +28,9 @@ mod workers;
 
 use std::collections::BTreeMap;
 
-use raftgrid_proto::v1::Lease;
+use raftgrid_proto::v1::{Command_oneof_kind as Kind, CommandBatch, Lease};
 use raftgrid_raft_driver::{ChangeError, Index, MembershipChange, Role, Status};
+use raftgrid_state_machine::command;
 use raftgrid_store::BootMode;
 use slog::Logger;
 
@@ -435,6 +437,19 @@ impl World {
     fn leader(&self) -> Option<std::sync::Arc<Status>> {
         let up = self.nodes.keys().filter_map(|node| self.status(*node));
         up.filter(|status| status.role == Role::Leader).max_by_key(|status| status.term)
+    }
+
+    /// Lets a replica propose commands. Nobody waits for their replies.
+    fn propose(&mut self, node: u64, commands: Vec<Kind>) {
+        if commands.is_empty() {
+            return;
+        }
+        self.run_on(node, |live| {
+            let batch =
+                CommandBatch { commands: commands.into_iter().map(command).collect(), ..CommandBatch::default() };
+            live.stepped.replica.proposals().propose_local(batch, Box::new(|_| ()));
+            Ok(())
+        });
     }
 
     /// Wakes a client or worker at `at_us`, unless an earlier wake-up is already enqueued.

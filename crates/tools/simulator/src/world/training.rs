@@ -58,6 +58,9 @@ impl World {
         let rows = view.rows.as_ref();
         let given = views::contributions(rows, job, *round)?;
         let Some(given) = given.iter().find(|row| row.shard == *shard && row.digest == acked.digest) else {
+            if self.checks.training.rewound.contains(job) {
+                return Ok(()); // the ledger must have it again in the end
+            }
             return Err(Violation(format!(
                 "7: {what} was acknowledged, and is not in the ledger at {}",
                 acked.position

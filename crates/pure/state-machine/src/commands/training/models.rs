@@ -53,6 +53,11 @@ fn compare(machine: &Machine<'_>, command: &CommitModel, job_row: &JobRow) -> Ha
     } else {
         match read::round(&machine.rows, job_row.sequence, command.version)? {
             Some(round) => round.input_model_digest,
+            // The trainer continues with the job's model. A job with an origin never had a round 0.
+            None if command.version == 0 => {
+                let message = format!("the job continues with model {}", job.model_version);
+                return Ok(CommandReply { message, ..machine.existing(job.revision) });
+            }
             None => return Err(refuse(Outcome::STALE, format!("model {} is no longer kept", command.version))),
         }
     };

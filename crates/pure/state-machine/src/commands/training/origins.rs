@@ -123,6 +123,9 @@ pub(crate) fn begin_training(machine: &mut Machine<'_>, mut row: JobRow, origin:
     (row.retained_from_round, row.models_from_round) = (origin.round, origin.round);
     (row.row_total, row.counts_batches) = (origin.row_total, origin.counts_batches);
     (row.row_cursors, row.pruned_rows) = (origin.row_cursors.clone(), origin.row_cursors.clone());
+    if raftgrid_base::mutant::on("origin_without_cursors") {
+        row.row_cursors.fill(0);
+    }
     row.optimizer_state_digest = state.digest.clone();
     let job = row.mut_job();
     (job.phase, job.has_model, job.ledger_hash) = (JobPhase::JOB_RUNNING, true, origin.ledger_hash.clone());
