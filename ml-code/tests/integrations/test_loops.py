@@ -197,6 +197,21 @@ def test_the_shards_keep_their_own_hidden_states():
     same_in_all_processes(script, rounds=12)
 
 
+def test_a_hidden_state_ends_with_its_epoch_also_in_a_shard_with_fewer_batches():
+    def script(job):
+        model, optimizer = network()
+        batches = raftgrid.split(list(data.DataLoader(ROWS, 10)), job)
+        with raftgrid.DataParallel(model, optimizer, job=job) as run:
+            for _ in range(3):
+                hidden = torch.zeros(10, 3)
+                for x, y in batches:
+                    assert run.global_step % 3 or not hidden.any()
+                    hidden = hidden + x
+                    update(model, optimizer, hidden, y)
+
+    same_in_all_processes(script)
+
+
 @pytest.mark.parametrize("block", BLOCKS)
 def test_a_moving_average_has_one_value(block):
     def script(job):

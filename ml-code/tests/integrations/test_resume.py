@@ -102,8 +102,11 @@ def test_a_training_that_fails_stops_and_ends_continues_to_the_bits_of_a_whole_o
     grid.run("train", code(), "--name", "whole", "--rounds", 50, *flags.split(), "--watch")
     failed = grid.run("train", code(fail=10), "--name", "parts", "--rounds", 30, *flags.split(), "--watch", check=False)
     assert described() == ("paused", 10) and "gridctl job resume parts" in failed.stderr
+    assert "round 10/30" in grid.run("job", "watch", "parts", check=False).stdout
     grid.run("job", "resume", "parts", "--folder", code(stop=20).parent, "--watch")
     assert described() == ("completed", 20)
+    (tmp_path / "targets.txt").write_text("0 0 0 0 0 0 0")
+    grid.run("artifact", "push", tmp_path / "targets.txt", "targets")  # the job keeps the first version
     grid.run("dev", "kill", "leader")
     grid.run("job", "resume", "parts", "--folder", code().parent, "--watch")
     assert described() == ("completed", 30)
@@ -114,6 +117,11 @@ def test_a_training_that_fails_stops_and_ends_continues_to_the_bits_of_a_whole_o
     assert (parts["model_sha256"], parts["rows"], parts["accepted"]) == (whole["model_sha256"], whole["rows"], 100)
     assert parts["ledger_verified"] and len(parts["lineage"]) == 3
     assert output(grid, "parts/outputs/last.txt", tmp_path) == output(grid, "whole/outputs/last.txt", tmp_path)
+
+    back = ("job", "resume", "parts", "--from-round", 49, "--watch", "--input")
+    assert "NAME@VERSION" in grid.run(*back, "targets.txt=targets", check=False).stderr
+    grid.run(*back, "targets.txt=targets@2")
+    assert grid.json("job", "audit", "parts")["model_sha256"] != whole["model_sha256"]
 
     grid.run("job", "resume", "parts", "--rounds", 1_000_000)
     while described()[1] < 60:
@@ -261,6 +269,7 @@ def test_trainings_are_steps_of_a_pipeline_and_elements_of_a_sweep(cluster, tmp_
     grid.run("job", "submit", code / "pipe.toml")
     failed = ended(grid, "pipe")
     assert failed["phase"] == "failed" and "pipe/second" in failed["reason"] and "a fault" in failed["reason"]
+    assert "pipe/second/trainer-0 | " in grid.run("job", "logs", "pipe").stdout
     write(code, "FAIL = None" + SMALL)
     grid.run("job", "resume", "pipe", "--folder", code)
     assert ended(grid, "pipe")["result"] == {"w": [-5.0] * 3}

@@ -52,6 +52,8 @@ class Assignment:
         self.trainer, self.info, self.before, self.is_continued = trainer, info, before, is_continued
         self.is_replay = bool(info.gradient_digest)
         self.is_answered = self.is_skipped = False
+        self.keeps_state = False
+        """True if the shard keeps its state from before this step, whatever the script has now."""
         self.after: Optional[Held] = None
         """The state after this step, once its gradient counts."""
         self.loop_files: Optional[Files] = None
@@ -130,12 +132,13 @@ class Assignment:
         if weight == 0.0:
             # It doesn't count, but the file must fit the model.
             frame = tensor_file.to_file(gradient_encoding.unchanged(self.model()))
-            state = ShardState(script or before.script, before.residual)
+            state, self.keeps_state = ShardState(script or before.script, before.residual), not script
         elif not tensor_file.are_finite(contribution):
             _log.warning("%s is skipped, because its gradient isn't finite", self.info)
             settings = {name: array for name, array in contribution.items() if name == hyperparameters.NAME}
             frame = tensor_file.to_file({**gradient_encoding.unchanged(self.model()), **settings})
-            self.is_skipped, weight, metrics, state = True, NEGLIGIBLE_WEIGHT, "{}", before
+            self.is_skipped = self.keeps_state = True
+            weight, metrics, state = NEGLIGIBLE_WEIGHT, "{}", before
         else:
             self.trainer.check_model_was_loaded(self.info)
             try:

@@ -68,8 +68,7 @@ def _of_first_rank(trainer: Trainer) -> Iterator[Assignment]:
         trainer.states.begin_step(info, before)
         assignment = Assignment(trainer, info, before, is_continued=before is last)
         yield assignment
-        # After a skipped step, the script must load the state from before it.
-        last = None if assignment.is_skipped else assignment.after
+        last = None if assignment.keeps_state else assignment.after
     trainer.keep_last_round()
 
 
@@ -94,5 +93,5 @@ def _restore(trainer: Trainer, info: StepInfo) -> Generator[Assignment, None, Op
         yield replay
         if replay.after is None:
             return None
-        held, last = replay.after, None if replay.is_skipped else replay.after
+        held, last = replay.after, None if replay.keeps_state else replay.after
     return held, last

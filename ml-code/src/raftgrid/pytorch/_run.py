@@ -423,7 +423,8 @@ class Run(ABC):
         )
         for holder, state in zip(self._holders, states):
             _states.load(holder, state, self.model)
-        self._loop.restore(files, self._own.get("carried", {}))
+        # A shard that has skipped or missed the last round of an epoch still has values of that one.
+        self._loop.restore(files, self._own.get("carried", {}) if Progress.of(files).batches else {})
         self._bad_batches.begin_step(self._own.get("skipped", 0))
         self.step, self._updates, self._logged, self._ends_epoch = step, 0, {}, False
         self._groups, self._pauses = len(self.optimizer.param_groups), False

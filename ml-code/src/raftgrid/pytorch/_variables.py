@@ -224,8 +224,9 @@ class Variables:
             owner_path, _, name = path.rpartition(".")
             owner = slots.objects.get(owner_path)
             is_old = owner is self._first_objects.get(owner_path) and not isinstance(owner, torch.nn.Module)
-            if is_old and name in getattr(owner, "__dict__", ()) and id(slots.found[path].value) not in constants:
-                del vars(owner)[name]
+            attributes = getattr(owner, "__dict__", None) if is_old else None
+            if type(attributes) is dict and name in attributes and id(attributes[name]) not in constants:
+                del attributes[name]
                 has_dropped = True
         return has_dropped
 

@@ -28,10 +28,12 @@ fn branch(origin: &str, change: impl FnOnce(&mut TrainSpec)) -> Kind {
     submit_job(spec)
 }
 
-/// Lets the trainer offer its own model. Returns its epoch.
+/// Lets the trainer offer its own model twice, as after a lost reply. Returns its epoch.
 fn begin_training(world: &mut World, job: &str) -> u64 {
     let (epoch, model) = (world.assign(&trainer(job, 0), NODES[0]), world.begin(job, "model", "unused"));
     world.ok(model_0(job, epoch, model, "unused"));
+    let again = world.must(model_0(job, epoch, model, "unused"), Outcome::EXISTING);
+    assert_eq!(again.message.is_empty(), world.job(job).first_round == 0, "a worker caches its model without one");
     epoch
 }
 
@@ -86,6 +88,16 @@ fn a_branch_continues_the_hash_chain_of_a_round_that_has_left_the_ledger() {
     cancel_job(&mut world, "branch");
     delete_jobs(&mut world, &[2]);
     assert_eq!([Table::KeptRound, Table::ArtifactUser].map(|table| count(&world, table)), [0, 0]);
+}
+
+#[test]
+fn a_branch_has_the_seed_of_its_origin_unless_it_names_another() {
+    for (named, expected) in [(0, 7), (8, 8)] {
+        let (mut world, _) = after(2, |it| it.seed = 7);
+        world.ok(branch(&format!("{JOB}@1"), |it| it.seed = named));
+        assert_eq!(world.job("branch").get_spec().get_train().seed, expected);
+        world.must(branch(&format!("{JOB}@1"), |it| it.seed = named), Outcome::EXISTING);
+    }
 }
 
 #[test]

@@ -27,6 +27,7 @@ mod logs;
 mod nodes;
 mod offers;
 mod older_attempts;
+mod pinned_inputs;
 mod placement;
 mod premises;
 mod properties;

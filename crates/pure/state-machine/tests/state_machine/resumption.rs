@@ -74,6 +74,18 @@ fn a_job_without_trainers_pauses_and_keeps_the_gradients_of_its_round() {
 }
 
 #[test]
+fn a_stop_without_trainers_says_that_the_outputs_are_old() {
+    let (mut world, mut spec) = (World::with_nodes(), train_spec(JOB));
+    (spec.mut_train().trainers, spec.mut_train().rounds) = (1, 2);
+    spec.mut_task().outputs.push("best.pt".into());
+    let epoch = world.training_of(spec)[0];
+    world.whole_round(JOB, 0, epoch);
+    end_trainer(&mut world, epoch);
+    world.ok(Kind::stop_job(StopJob { job_id: JOB.into(), ..StopJob::default() }));
+    assert!(world.job(JOB).reason.contains("earlier round"), "{}", world.job(JOB).reason);
+}
+
+#[test]
 fn a_trainer_with_a_lease_stops_its_job_as_a_success() {
     let (mut world, epoch) = after_one_round();
     world.gradient(JOB, 1, 0, 0, epoch, "first");

@@ -5,6 +5,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use raftgrid_client::Client;
+use raftgrid_proto::task_types;
 use raftgrid_proto::v1::{ListTasksRequest, Task};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::{Output, line};
@@ -24,10 +25,7 @@ pub(crate) fn run(context: &Context, client: &Client, name: &str, follow: bool) 
     loop {
         // Ask for the job before its tasks, so that no task is missing when the job has ended.
         let answer = client.get_job(name)?;
-        // `get_job` has only the open tasks of an array.
-        let request = ListTasksRequest { job_id: name.to_owned(), ..ListTasksRequest::default() };
-        let (tasks, _) = task_table::list(client, request, usize::MAX)?;
-        for task in tasks.iter().filter(|task| has_run(task)) {
+        for task in tasks_of(client, name)?.iter().filter(|task| has_run(task)) {
             let id = task.get_task_id().to_owned();
             if readers.contains_key(&id) {
                 continue;
@@ -50,6 +48,21 @@ pub(crate) fn run(context: &Context, client: &Client, name: &str, follow: bool) 
         reader.join().unwrap_or_else(panicked).map_err(|failure| failure.about(format!("log of task {id}")))?;
     }
     Ok(())
+}
+
+/// Returns the tasks of a job, and the trainers of its trainings. `get_job` has only the open tasks of
+/// an array.
+fn tasks_of(client: &Client, name: &str) -> Result<Vec<Task>> {
+    let request = ListTasksRequest { job_id: name.to_owned(), ..ListTasksRequest::default() };
+    let mut tasks = Vec::new();
+    for task in task_table::list(client, request, usize::MAX)?.0 {
+        // A training that hasn't started is no job yet.
+        if task.get_task_type() == task_types::TRAINING && client.get_job(task.get_task_id()).is_ok() {
+            tasks.extend(tasks_of(client, task.get_task_id())?);
+        }
+        tasks.push(task);
+    }
+    Ok(tasks)
 }
 
 fn start(client: Client, output: Output, task: String, follow: bool) -> Result<JoinHandle<Result<()>>> {

@@ -1,6 +1,5 @@
 //! `gridctl job resume`: continues a job, also with more rounds or with corrected code.
 
-use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::thread;
 use std::time::Duration;
@@ -13,7 +12,7 @@ use raftgrid_terminal::output::{Output, json_or_text, word};
 use structopt::StructOpt;
 
 use super::submit::add_bundle;
-use super::{job_json, rounds};
+use super::{job_json, rounds, train};
 use crate::context::Context;
 use crate::task::resources::Resources;
 
@@ -30,10 +29,13 @@ pub struct Resume {
     pub rounds: Option<u64>,
     /// Return to this kept round first, and discard the later ones
     #[structopt(long, value_name = "N")]
-    pub from_round: Option<NonZeroU64>,
+    pub from_round: Option<u64>,
     /// Folder with corrected code, which replaces that of the job
     #[structopt(long, parse(from_os_str), value_name = "DIR")]
     pub folder: Option<PathBuf>,
+    /// Give the trainers another artifact, such as `tokens@2`; repeatable
+    #[structopt(long = "input", value_name = "FILE=ARTIFACT", number_of_values = 1)]
+    pub inputs: Vec<String>,
     /// Which machines train from now on
     #[structopt(long, value_name = "KIND", possible_values = &[platforms::SAME, platforms::PORTABLE, platforms::ANY])]
     pub platform: Option<String>,
@@ -48,6 +50,9 @@ pub struct Resume {
 }
 
 pub fn run(context: &Context, args: &Resume) -> Result<()> {
+    if args.from_round == Some(0) {
+        return Err(Failure::usage("--from-round must be at least 1", format!("gridctl job rerun {}", args.name)));
+    }
     let (client, name) = (context.client()?, &args.name);
     let mut old = ended_tasks(context, &client, name)?.take_job();
     let trained = old.get_rounds_committed();
@@ -80,17 +85,12 @@ fn ended_tasks(context: &Context, client: &Client, name: &str) -> Result<GetJobR
 /// Uploads the new code, if there is any.
 fn changes(client: &Client, args: &Resume, mut spec: JobSpec, output: Output) -> Result<JobChanges> {
     let (rounds, platform) = (args.rounds.unwrap_or(0), args.platform.clone().unwrap_or_default());
-    let mut changes = JobChanges {
-        rounds,
-        platform,
-        from_round: args.from_round.map_or(0, NonZeroU64::get),
-        ..JobChanges::default()
-    };
+    let mut changes =
+        JobChanges { rounds, platform, from_round: args.from_round.unwrap_or(0), ..JobChanges::default() };
     let (old_task, mut data) = (spec.get_task().clone(), json_or_text(&String::from_utf8_lossy(&spec.task_data)));
-    let resources = args.resources.message();
-    if !spec.has_train()
-        && (args.rounds.is_some() || args.from_round.is_some() || !args.args.is_empty() || resources.is_some())
-    {
+    let has_resources = args.resources.are_given();
+    let changes_data = !args.args.is_empty() || !args.inputs.is_empty();
+    if !spec.has_train() && (args.rounds.is_some() || args.from_round.is_some() || changes_data || has_resources) {
         return Err(Failure::usage(format!("job {} is no training", args.name), "only --folder"));
     }
     if let Some(folder) = &args.folder {
@@ -102,11 +102,20 @@ fn changes(client: &Client, args: &Resume, mut spec: JobSpec, output: Output) ->
         add_bundle(client, script.as_slice(), Some(folder), &mut spec, output)?;
     }
     args.resources.put(spec.mut_task());
-    if *spec.get_task() != old_task && (args.folder.is_some() || resources.is_some()) {
+    if *spec.get_task() != old_task && (args.folder.is_some() || has_resources) {
         changes.set_task(spec.take_task());
     }
-    if let Some(object) = data.as_object_mut().filter(|_| !args.args.is_empty()) {
-        object.insert("args".to_owned(), args.args.clone().into());
+    if changes_data && data.is_object() {
+        if !args.args.is_empty() {
+            data["args"] = args.args.clone().into();
+        }
+        for (file, artifact) in train::inputs(&args.inputs)? {
+            if data["inputs"][file] == artifact {
+                let cause = format!("job {} keeps the version that {artifact} meant at its start", args.name);
+                return Err(Failure::new(cause, format!("--input {file}=NAME@VERSION, from gridctl artifact ls")));
+            }
+            data["inputs"][file] = artifact.into();
+        }
         changes.set_task_data(data.to_string().into_bytes());
     }
     Ok(changes)

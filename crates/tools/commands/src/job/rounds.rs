@@ -172,7 +172,7 @@ pub(crate) fn verdict(job: &Job) -> Result<()> {
     }
     let reason = if job.get_reason().is_empty() { "no reason is recorded" } else { job.get_reason() };
     let mut hint = format!("gridctl job describe {name}, and gridctl job logs {name}");
-    if job.get_rounds_committed() > 0 || job.get_spec().get_field_type() == "dag" {
+    if job.get_rounds_committed().max(job.get_first_round()) > 0 || job.get_spec().get_field_type() == "dag" {
         hint += &format!("; to continue it: gridctl job resume {name}");
     } else if is_over(job.get_phase()) {
         hint += &format!("; to run it again: gridctl job rerun {name}");
@@ -229,7 +229,8 @@ pub(crate) fn follow(context: &Context, client: &Client, name: &str, lines: bool
             has_warned = true;
             drawing.above(|| warn_of_mismatches(context, name));
         }
-        if job.get_phase() == JobPhase::JOB_PAUSED && is_idle(&client.get_job(name)?) {
+        let has_all_rounds = rounds.newest >= job.get_rounds_committed();
+        if job.get_phase() == JobPhase::JOB_PAUSED && has_all_rounds && is_idle(&client.get_job(name)?) {
             break;
         }
     }

@@ -163,14 +163,23 @@ pub(crate) fn submit(client: &Client, args: &Train, output: Output) -> Result<Su
     Ok(Submitted { job_id: answer.get_job_id().to_owned(), at, bundle, existing: answer.get_existing() })
 }
 
-/// Turns the flags into a job file, so that `--set` has the same keys.
-fn spec(args: &Train, folder: &Path) -> Result<JobSpec> {
+/// Returns the artifacts of `--input` by their file names.
+pub(super) fn inputs(flags: &[String]) -> Result<BTreeMap<&str, &str>> {
     let mut inputs = BTreeMap::new();
-    for text in &args.inputs {
-        let invalid = || Failure::usage(format!("invalid input \"{text}\" for --input"), "--input tokens.bin=tokens");
-        let (file, artifact) = text.split_once('=').ok_or_else(invalid)?;
+    for text in flags {
+        let is_new_file = |(file, _): &(&str, &str)| !file.contains('/') && !inputs.contains_key(file);
+        let Some((file, artifact)) = text.split_once('=').filter(is_new_file) else {
+            let hint = "--input tokens.bin=tokens, once for each file name";
+            return Err(Failure::usage(format!("invalid input \"{text}\" for --input"), hint));
+        };
         inputs.insert(file, artifact);
     }
+    Ok(inputs)
+}
+
+/// Turns the flags into a job file, so that `--set` has the same keys.
+fn spec(args: &Train, folder: &Path) -> Result<JobSpec> {
+    let inputs = inputs(&args.inputs)?;
     let mut file = json!({"type": "train", "folder": folder.display().to_string(), "train": {
         "script": args.script.display().to_string(), "args": args.args, "shards": args.shards,
         "trainers": args.trainers, "rounds": args.rounds, "quorum": args.quorum.unwrap_or(0), "verify": args.verify,

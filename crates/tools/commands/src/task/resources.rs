@@ -25,7 +25,7 @@ pub struct Resources {
 }
 
 impl Resources {
-    /// Returns `None` if no flag was given.
+    /// Returns `None` if no flag was given, or all are 0.
     pub(crate) fn message(&self) -> Option<ResourcesMessage> {
         let mut message = ResourcesMessage::new();
         message.set_cpu_milli(self.cpu_milli.unwrap_or_default());
@@ -35,9 +35,14 @@ impl Resources {
         (message != ResourcesMessage::new()).then_some(message)
     }
 
+    /// Returns whether any flag was given, also with 0.
+    pub(crate) fn are_given(&self) -> bool {
+        self.cpu_milli.or(self.memory).is_some() || self.gpus.or(self.slots).is_some()
+    }
+
     /// Replaces the resources of a task for which a flag was given.
     pub(crate) fn put(&self, spec: &mut TaskSpec) {
-        if self.message().is_none() {
+        if !self.are_given() {
             return;
         }
         let old = spec.mut_resources();
@@ -46,7 +51,7 @@ impl Resources {
         old.gpus = self.gpus.unwrap_or(old.gpus);
         old.slots = self.slots.unwrap_or(old.slots);
         // The memory that a task reserves is also the most that it may take.
-        if let Some(bytes) = self.memory.filter(|bytes| *bytes > 0) {
+        if let Some(bytes) = self.memory {
             spec.mut_limits().set_memory_bytes(bytes);
         }
     }
@@ -67,6 +72,15 @@ pub(crate) fn cores(cpu_milli: u64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn zero_removes_what_a_task_had() {
+        let mut spec = TaskSpec::new();
+        for bytes in [7, 0] {
+            Resources { memory: Some(bytes), ..Resources::default() }.put(&mut spec);
+            assert_eq!((spec.get_resources().memory_bytes, spec.get_limits().memory_bytes), (bytes, bytes));
+        }
+    }
 
     #[test]
     fn cores_are_counted_in_thousandths() {

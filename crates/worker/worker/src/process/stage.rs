@@ -16,7 +16,7 @@ use raftgrid_os::clock::boottime_ms;
 use raftgrid_proto::aggregators;
 use raftgrid_proto::exit_code;
 use raftgrid_proto::groups::{group_of, key_prefix};
-use raftgrid_proto::v1::{GangPlace, Job, Task};
+use raftgrid_proto::v1::{GangPlace, Job, Label, Task};
 
 use super::attempt::Control;
 use super::environment::{Variables, add_element, add_python, add_task_variables, add_training};
@@ -127,7 +127,7 @@ pub(crate) fn stage(
         && !python.inputs.is_empty()
     {
         let inputs = folder.join(INPUTS_FOLDER);
-        fetch_inputs(control_plane.as_ref(), control, &inputs, &python.inputs)?;
+        fetch_inputs(control_plane.as_ref(), control, &inputs, &python.inputs, &task.pinned_inputs)?;
         variables.insert("RAFTGRID_INPUTS".to_owned(), inputs.to_string_lossy().into_owned());
         if !python.model.is_empty() {
             let model = inputs.join(MODEL_FILE).to_string_lossy().into_owned();
@@ -185,9 +185,11 @@ fn fetch_inputs(
     control: &Control,
     folder: &Path,
     inputs: &BTreeMap<String, String>,
+    pinned: &[Label],
 ) -> Result<(), SetupError> {
     fs::create_dir_all(folder).map_err(os_error("make a folder"))?;
     for (name, artifact) in inputs {
+        let artifact = pinned.iter().find(|it| it.key == *artifact).map_or(artifact, |it| &it.value);
         let begun_ms = boottime_ms();
         loop {
             let mut file = fs::File::create(folder.join(name)).map_err(os_error("store an input"))?;

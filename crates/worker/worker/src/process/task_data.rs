@@ -226,18 +226,13 @@ fn check(plan: &Workload) -> Result<(), SetupError> {
             Some(program) if !program.is_empty() => no_zero_bytes(command.argv.iter(), &command.env),
             _ => Err(invalid("argv: the program is missing")),
         },
-        Workload::Python(python) => {
+        Workload::Train(train) if train.script.is_empty() => Err(invalid("script is missing")),
+        Workload::Python(python) | Workload::Train(python) => {
             if python.script.is_empty() == python.code.is_empty() {
                 return Err(invalid("either script or code must be given"));
             }
             check_inputs(&python.inputs)?;
             no_zero_bytes(python.args.iter().chain([&python.script]), &python.env)
-        }
-        Workload::Train(train) => {
-            if train.script.is_empty() {
-                return Err(invalid("script is missing"));
-            }
-            no_zero_bytes(train.args.iter().chain([&train.script]), &train.env)
         }
         Workload::Torchrun(torchrun) => {
             if torchrun.nproc_per_node == 0 {
@@ -370,8 +365,9 @@ mod tests {
 
     #[test]
     fn each_mistake_is_one_line_that_names_it() {
-        let cases: [(&str, &[u8], i32, &str); 13] = [
+        let cases: [(&str, &[u8], i32, &str); 14] = [
             ("python", br#"{"code":"1","inputs":{"../x":"7"}}"#, exit_code::DATA, "`../x` must be a file name"),
+            ("train", br#"{"script":"a.py","inputs":{"/tmp/x":"7"}}"#, exit_code::DATA, "`/tmp/x` must be a file name"),
             ("python", br#"{"code":"1","inputs":{"x":""}}"#, exit_code::DATA, "its value an artifact"),
             ("eval", br#"{"code":"1"}"#, exit_code::DATA, "model is missing"),
             ("matmul", b"{}", exit_code::DATA, "missing field"),

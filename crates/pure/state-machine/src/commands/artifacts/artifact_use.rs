@@ -3,8 +3,8 @@
 //! A bundle is deleted with its last user, because it was uploaded for it. Any other artifact is
 //! deleted then only if its own job has released it before.
 //!
-//! Inputs may be given by name, and the meaning of a name changes. So they are resolved once, at the
-//! submission, and the user's row has the result.
+//! Inputs may be given by name, and the meaning of a name changes. So the user's row lists the ids
+//! that it keeps. `pinned_inputs` decides which ones a task gets.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -7,5 +7,6 @@ pub(crate) mod disk_quota;
 pub(crate) mod inline_artifacts;
 pub(crate) mod name_versions;
 pub(crate) mod names;
+pub(crate) mod pinned_inputs;
 pub(crate) mod recode;
 pub(crate) mod uploads;

@@ -72,6 +72,12 @@ pub(crate) fn stop(machine: &mut Machine<'_>, command: &StopJob) -> Handled {
     }
     job.stopped = true;
     job.reason.clear();
+    let runs = |task: &TaskRow| task.get_task().status == TaskStatus::RUNNING;
+    let trainers = read::tasks_of_job(&machine.rows, row.sequence)?;
+    let job = row.mut_job();
+    if !job.get_spec().get_task().outputs.is_empty() && !trainers.iter().any(runs) {
+        job.reason = "no trainer ran at the stop, so the outputs may be missing, or those of an earlier round".into();
+    }
     done(machine, row)?;
     Ok(CommandReply { id: job_id, ..machine.ok() })
 }

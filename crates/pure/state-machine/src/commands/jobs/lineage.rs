@@ -17,10 +17,13 @@ pub(super) fn add(job: &mut Job, mut line: String, old: &JobSpec) {
             &format!(", with the code {} instead of {}", short_hex(&spec.bundle_digest), short_hex(&old.bundle_digest));
     }
     if spec.task_data != old.task_data {
-        line += ", with other arguments";
+        line += ", with other arguments or inputs";
     }
     if train.seed != old_train.seed {
-        line += &format!(", with the seed {} instead of {}", train.seed, old_train.seed);
+        line += &format!(
+            ", with the seed {} instead of {}, which reorders the rows of that epoch",
+            train.seed, old_train.seed
+        );
     }
     if train.platform != old_train.platform {
         line += &format!(", on the platform {}", train.platform);

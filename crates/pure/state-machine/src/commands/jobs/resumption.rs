@@ -12,7 +12,7 @@ use super::job_spec::{fill_bundle_digest, trainer_data};
 use super::job_types::TRAIN;
 use super::{dag, job_end, job_spec, lineage, submission};
 use crate::commands::access::groups;
-use crate::commands::artifacts::artifact_use;
+use crate::commands::artifacts::{artifact_use, pinned_inputs};
 use crate::commands::lookup;
 use crate::commands::tasks::dependents;
 use crate::commands::tasks::launch::{NewTask, Predecessor, create};
@@ -78,7 +78,9 @@ pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled 
 fn check_may_restart(row: &JobRow) -> Result<(), Fault> {
     let job = row.get_job();
     let (id, phase, spec) = (&job.job_id, phase_name(job.phase), job.get_spec());
-    let why = if spec.field_type != TRAIN && !dag::is_graph(spec) {
+    let why = if row.has_trainings && !dag::is_graph(spec) {
+        format!("job {id} is a sweep; resume each of its trainings, such as {id}/0, or retry the failed ones")
+    } else if spec.field_type != TRAIN && !dag::is_graph(spec) {
         format!("job {id} is {phase}, and only trainings and pipelines can begin in the middle; run it again")
     } else if dag::is_graph(spec) && job.phase == JobPhase::JOB_COMPLETED {
         format!("job {id} is {phase}, so it has no failed step")
@@ -157,7 +159,9 @@ fn rewind(machine: &mut Machine<'_>, old: &JobRow, changes: &JobChanges) -> Hand
     (replaced.mut_job().job_id, replaced.deleting) = (format!("{}#{}", job.job_id, old.sequence), true);
     machine.put_bytes(Table::JobById, replaced.get_job().job_id.clone().into_bytes(), keys::number(old.sequence));
     JobTable::put(machine, JobRow { parent_sequence: 0, ..replaced });
-    let new = submission::make_job(machine, &spec, (&job.principal, old.parent_sequence), Some(&origin))?;
+    let mut new = submission::make_job(machine, &spec, (&job.principal, old.parent_sequence), Some(&origin))?;
+    old.pinned_inputs.iter().for_each(|pinned| pinned_inputs::add(machine, &mut new, pinned.clone()));
+    let new = JobTable::put(machine, new);
     if !spec.get_train().initial_model.is_empty() {
         // Its spec names the optimizer, and its script may offer no model.
         let mut row = new.clone();

@@ -47,8 +47,11 @@ pub(crate) fn submit(machine: &mut Machine<'_>, command: &SubmitJob) -> Handled 
 
 /// Makes a job whose name is unused, and returns its row. `parent_sequence` is that of the row.
 pub(super) fn create(machine: &mut Machine<'_>, asked: &JobSpec, parent_sequence: u64) -> Result<JobRow, Fault> {
-    let spec = checked(machine, asked)?;
+    let mut spec = checked(machine, asked)?;
     let origin = Origin::of_spec(machine, spec.get_train())?;
+    if let Some(origin) = &origin {
+        inherit_seed(&mut spec, origin.job_row.get_job());
+    }
     let ids = task_ids(&spec);
     check_ids_unused(machine, ids.iter().cloned())?;
     if arrays::is_array(&spec) {
@@ -76,6 +79,13 @@ pub(super) fn create(machine: &mut Machine<'_>, asked: &JobSpec, parent_sequence
     JobTable::get(machine, row.sequence)
 }
 
+/// A position in the data means other rows with another seed. So a branch has its origin's by default.
+fn inherit_seed(spec: &mut JobSpec, other: &Job) {
+    if !spec.get_train().origin.is_empty() && spec.get_train().seed == 0 {
+        spec.mut_train().seed = other.get_spec().get_train().seed;
+    }
+}
+
 /// Refuses a job if the least that its tasks need exceeds the quota. `listed` is the number of `task_ids`.
 fn check_room_for_tasks(machine: &Machine<'_>, spec: &JobSpec, listed: usize) -> Result<(), Fault> {
     let common = row_bytes(spec.get_task());
@@ -97,6 +107,7 @@ fn check_room_for_tasks(machine: &Machine<'_>, spec: &JobSpec, listed: usize) ->
 fn submitted_before(machine: &Machine<'_>, asked: &JobSpec, row: &JobRow) -> Handled {
     let job = row.get_job();
     let mut asked = asked.clone();
+    inherit_seed(&mut asked, job);
     if asked.bundle_digest.is_empty() {
         asked.bundle_digest = job.get_spec().bundle_digest.clone();
     }

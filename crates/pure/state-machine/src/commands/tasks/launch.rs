@@ -14,7 +14,7 @@ use super::{dependencies, dependents, gangs};
 use crate::affinity;
 use crate::attempts;
 use crate::commands::access::groups;
-use crate::commands::artifacts::artifact_use;
+use crate::commands::artifacts::{artifact_use, pinned_inputs};
 use crate::commands::jobs::arrays::Element;
 use crate::commands::lookup;
 use crate::error::{Fault, Handled};
@@ -120,6 +120,9 @@ pub(crate) fn create_member(
         row.inputs = artifact_use::begin_inputs(machine, &inputs, user)?;
     }
     let unsatisfiable = dependencies::block(machine, &mut row)?;
+    if row.unmet == 0 && unsatisfiable.is_none() {
+        pinned_inputs::pin(machine, &mut row)?;
+    }
     let row = TaskTable::put(machine, row)?;
     match unsatisfiable {
         Some(unsatisfiable) => dependents::fail_unsatisfiable(machine, row, &unsatisfiable),
@@ -242,6 +245,9 @@ fn assign_one(machine: &mut Machine<'_>, assignment: &Assignment, places: &mut g
     affinity::guard(machine, &row, node_id)?;
     check_quota(machine, task)?;
 
+    if !task.get_spec().depends_on.is_empty() {
+        pinned_inputs::pin(machine, &mut row)?;
+    }
     row.open_epoch = machine.position.get();
     row.not_before_ms = 0;
     let place: Option<GangPlace> = places.remove(&row.sequence);
