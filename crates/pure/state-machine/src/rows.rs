@@ -95,12 +95,10 @@ pub enum Table {
     RemovalCursor = 42,
     /// (job sequence, round): `KeptRoundRow`.
     KeptRound = 43,
-    /// By `GROUP/NAME`: `SecretRow`.
-    Secret = 44,
 }
 
 /// All tables, by number.
-pub const TABLES: [Table; 43] = [
+pub const TABLES: [Table; 42] = [
     Table::Meta,
     Table::Task,
     Table::TaskById,
@@ -143,7 +141,6 @@ pub const TABLES: [Table; 43] = [
     Table::Group,
     Table::RemovalCursor,
     Table::KeptRound,
-    Table::Secret,
 ];
 
 /// The tables can't be read: the disk failed or a row is corrupt. The replica must stop.

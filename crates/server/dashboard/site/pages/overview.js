@@ -71,8 +71,7 @@ function verdict({ state, members, answering, nodes, healthy }) {
     ]);
   }
   const silent = members.filter((member) => !answering.includes(member));
-  // Nodes come and go. One that is only silent disappears by itself.
-  const unhealthy = nodes.items.filter((node) => node.status && (node.problem || !healthy.length)).length;
+  const unhealthy = nodes.items.length - healthy.length;
   const problems = [
     ...silent.map((member) => `Replica ${member.nodeId} doesn't answer.`),
     state.lacksDiskSpace && 'Disks are almost full, so the replica refuses new data.',

@@ -1,7 +1,5 @@
-//! Commands for what the cluster stores: keys, artifacts and secrets.
+//! Commands for what the cluster stores: keys and artifacts.
 
 pub mod artifact;
 pub mod kv;
 pub(crate) mod kv_import;
-pub(crate) mod local_file;
-pub mod secret;

@@ -3,5 +3,4 @@
 pub(crate) mod maintenance;
 pub(crate) mod members;
 pub(crate) mod nodes;
-pub(crate) mod suspicion;
 pub(crate) mod version;
