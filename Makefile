@@ -48,6 +48,8 @@ endif
 
 VENV := $(CURDIR)/.venv
 PYTHON := $(VENV)/bin/python
+# For uv, in tests of workers that use the machine's Python.
+export PATH := $(PATH):$(VENV)/bin
 # The browser's driver and other frameworks have environments of their own, so that `make demo`
 # doesn't install them.
 BROWSER_VENV := $(CURDIR)/.venv-browser
@@ -133,9 +135,9 @@ LONG_TEST := nextest run --profile campaign --run-ignored all --no-capture
 LONG_TEST_OF_CONTROLD = cargo $(LONG_TEST) --release $(LOCKED) --workspace --test controld
 
 # The shortest come first. Example: make campaigns PARTS='chaos storm'
-PARTS ?= floods kubernetes patroni hostile sim-tasks watches many-tasks sim-long sim-mutants upgrade test-torch frameworks chaos prove-bits storm fuzz soak
+PARTS ?= floods kubernetes patroni hostile sim-tasks watches many-tasks systemd images schedulers sim-long sim-mutants upgrade test-torch frameworks chaos prove-bits storm fuzz soak
 .PHONY: campaigns
-campaigns: ## Run all long tests, or continue them; writes docs/reference/campaigns.md (six hours)
+campaigns: ## Run all long tests, or continue them; writes docs/reference/campaigns.md (eight hours)
 	@MAKE='$(MAKE)' python3 scripts/campaigns.py docs/reference/campaigns.md target/campaigns $(PARTS)
 
 lint: lint-rust lint-python ## Formatting, clippy, ruff, mypy and import-linter; warnings are errors
@@ -222,10 +224,10 @@ frameworks: build test-programs nextest $(INTEGRATIONS_VENV)/.made ## Run the lo
 
 .PHONY: kubernetes patroni
 kubernetes: build ## Run kube-apiserver on a secured cluster, with kills and 200 MB of secrets; needs micromamba
-	python3 -B scripts/etcd-clients/run_kubernetes.py '$(BIN)' '$(CARGO_TARGET_DIR)/etcd-clients'
+	PYTHONPATH=scripts python3 -B scripts/etcd-clients/run_kubernetes.py '$(BIN)' '$(CARGO_TARGET_DIR)/etcd-clients'
 
 patroni: build ## Run PostgreSQL under Patroni on a secured cluster, with a failover; needs micromamba
-	python3 -B scripts/etcd-clients/run_patroni.py '$(BIN)' '$(CARGO_TARGET_DIR)/etcd-clients'
+	PYTHONPATH=scripts python3 -B scripts/etcd-clients/run_patroni.py '$(BIN)' '$(CARGO_TARGET_DIR)/etcd-clients'
 
 .PHONY: etcd-e2e
 etcd-e2e: build ## Run etcd's own end-to-end tests against controld; needs Go (docs/reference/etcd-api.md)
@@ -299,6 +301,21 @@ package: build ## Build Debian packages, a Python wheel and a container image in
 package-test: package ## Install each package in a clean Debian system and train a model there; needs root or sudo
 	@sh scripts/system-deps.sh --package-test
 	sh scripts/package/test.sh '$(DIST)'
+
+# Runs a script of scripts/platforms, as root, with the packages.
+define on_platforms
+@sh scripts/system-deps.sh --platforms
+PYTHONPATH=scripts python3 -B scripts/platforms/$(1).py '$(DIST)' '$(CARGO_TARGET_DIR)/platforms'
+endef
+.PHONY: schedulers images systemd
+schedulers: package ## Install the Helm chart, and train one job across a plain worker, Slurm and a pod; needs root
+	$(call on_platforms,run_schedulers)
+
+images: package ## Run tasks and a training in podman and apptainer, and behind a proxy; needs root
+	$(call on_platforms,run_images)
+
+systemd: package ## Boot Debian with systemd and cgroups, and run the packaged units; needs root
+	$(call on_platforms,run_systemd)
 
 bench: system-deps ## Run the benchmarks (docs/reference/benchmarks.md)
 	cargo bench $(LOCKED) -p raftgrid-benches

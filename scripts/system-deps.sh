@@ -1,6 +1,6 @@
 #!/bin/sh
 # Installs the Debian packages that the build needs and that are missing. Safe to repeat.
-# usage: system-deps.sh [--tests | --package | --package-test]
+# usage: system-deps.sh [--tests | --package | --package-test | --platforms]
 set -eu
 
 missing=
@@ -28,6 +28,10 @@ need_packages() {
 case ${1:-} in
 --package) need_packages build-essential debhelper mmdebstrap python3-venv uidmap umoci ;;
 --package-test) need_packages iproute2 lintian mmdebstrap python3-venv umoci ;;
+--platforms)
+  need_packages containerd containernetworking-plugins docker-registry iproute2 iptables munge openssl podman runc \
+    qemu-system-x86 skopeo slurm-client slurmctld slurmd tinyproxy-bin
+  ;;
 esac
 
 if ! command -v cargo >/dev/null 2>&1; then

@@ -11,7 +11,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from secured import TIMEOUT_S, Cluster, arguments, as_flags, check, install, run, secured_cluster, wait_for
+from secured import Cluster, arguments, as_flags, secured_cluster
+from steps import TIMEOUT_S, check, install, run, wait_for
 
 PACKAGES = ["kubernetes-server=1.34.3", "etcd=3.4", "openssl>=3"]
 MAPS = "/api/v1/namespaces/default/configmaps"

@@ -5,7 +5,8 @@ import json
 import os
 import signal
 
-from secured import Cluster, arguments, check, install, run, secured_cluster, wait_for
+from secured import Cluster, arguments, secured_cluster
+from steps import check, install, run, wait_for
 
 PACKAGES = ["postgresql=18", "python=3.12", "pip", "openssl>=3"]
 PYPI = ["patroni[etcd3,psycopg3]==4.1.5", "etcd3gw==2.8.0"]

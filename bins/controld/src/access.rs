@@ -9,6 +9,7 @@ use raftgrid_api::{AccessConfig, Anonymous};
 use raftgrid_client::AccessFile;
 use raftgrid_replica_settings::{ADMIN_FILE, AnonymousRule, StartupConfig, local_address};
 use raftgrid_rpc::local_user::SameUser;
+use raftgrid_rpc::secrets_key::SecretsKey;
 use raftgrid_rpc::tls::Tls;
 use raftgrid_rpc::token::{Token, TokenKind};
 use raftgrid_telemetry::{Format, Rotation, file_logger};
@@ -19,6 +20,12 @@ use crate::jwt;
 const AUDIT_DIR: &str = "audit";
 const CHANGES_ROTATION: Rotation = Rotation { bytes_max: 64 << 20, keep: 7 };
 const REFUSALS_ROTATION: Rotation = Rotation { bytes_max: 16 << 20, keep: 3 };
+
+/// Returns `None` if the replica has no key for secrets.
+pub(crate) fn secrets_key(config: &StartupConfig) -> Result<Option<SecretsKey>> {
+    let Some(path) = &config.secrets_key_file else { return Ok(None) };
+    SecretsKey::read(path).map(Some).with_context(|| format!("failed to use --secrets-key-file {}", path.display()))
+}
 
 /// Applies a rule to the gRPC port that listens on `address`.
 pub(crate) fn anonymous(rule: AnonymousRule, address: &str) -> Result<Anonymous> {

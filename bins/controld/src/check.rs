@@ -11,7 +11,7 @@ use raftgrid_store::{BootMode, Store};
 use raftgrid_store_rocks::RocksDisk;
 use raftgrid_worker_rpc::check_worker;
 
-use crate::{gossip, tls, worker};
+use crate::{access, gossip, tls, worker};
 
 /// Returns the first problem that would end a start with this configuration.
 pub(crate) fn check(
@@ -21,6 +21,7 @@ pub(crate) fn check(
 ) -> Result<()> {
     let logger = raftgrid_telemetry::silent();
     paths::check_file(origin!(settings.log.log))?;
+    access::secrets_key(config)?;
     if let Some(worker) = worker {
         let worker = worker::probe(worker, &logger)?;
         // The replica writes the join file when it starts.

@@ -316,6 +316,7 @@ fn open_ports(
             progress_interval: config.progress_interval,
             client_tls: config.access.client_tls,
             raft_tls: tls.is_some(),
+            secrets_key: access::secrets_key(config)?,
         },
         ports,
     )?;

@@ -20,6 +20,7 @@ use raftgrid_commands::cluster::{self, Cluster};
 use raftgrid_commands::context::{Context, Global};
 use raftgrid_commands::data::artifact::{self, Artifact};
 use raftgrid_commands::data::kv::{self, Kv};
+use raftgrid_commands::data::secret::{self, Secret};
 use raftgrid_commands::job::apply::{self, Apply};
 use raftgrid_commands::job::flower::{self, Flower};
 use raftgrid_commands::job::schedule::{self, Schedule};
@@ -77,6 +78,9 @@ pub(crate) enum Command {
     /// Stored files, such as models: push, get, tag, ls, describe, rm, verify
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Artifact(Artifact),
+    /// Tokens and passwords that only tasks get: put, ls, rm
+    #[structopt(setting = AppSettings::SubcommandRequired)]
+    Secret(Secret),
     /// Replicas of the control plane: list, add, promote, demote, remove, replace
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Member(Member),
@@ -146,6 +150,7 @@ impl Command {
             Self::Queue(command) => about("gridctl queue ls", "gridctl task ls --queue", command.object()),
             Self::Kv(command) => about("gridctl kv ls", "gridctl kv get", command.object()),
             Self::Artifact(command) => about("gridctl artifact ls", "gridctl artifact describe", command.object()),
+            Self::Secret(_) => ("gridctl secret ls", String::new()),
             Self::Member(_) | Self::Cluster(_) | Self::Debug(_) => {
                 ("gridctl member list", "gridctl cluster status".to_owned())
             }
@@ -167,6 +172,7 @@ impl Command {
             Self::Apply(args) => apply::run(context, &args),
             Self::Kv(command) => kv::run(context, command),
             Self::Artifact(command) => artifact::run(context, command),
+            Self::Secret(command) => secret::run(context, command),
             Self::Member(command) => member::run(context, command),
             Self::Cluster(command) => cluster::run(context, command),
             Self::Login(args) => login::login(context, &args),

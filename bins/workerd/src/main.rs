@@ -18,7 +18,7 @@ use raftgrid_crashpoint::{Owner, arm_from_environment};
 use raftgrid_gossip::{Gossip, Role};
 use raftgrid_http::{Site, Systemd};
 use raftgrid_worker::settings::chosen_python;
-use raftgrid_worker::{WorkerConfig, WorkerEnd, look_at_gpus, look_at_python};
+use raftgrid_worker::{Notices, WorkerConfig, WorkerEnd, look_at_gpus, look_at_python};
 use raftgrid_worker_rpc::{Access, AccessOptions, DrainTriggers, Hints, check_worker, run_worker};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use slog::{Logger, info};
@@ -100,7 +100,9 @@ fn run(settings: &Settings, mut config: WorkerConfig) -> Result<()> {
     let server =
         settings.http_addr.0.as_ref().map(|address| http::open(&address.to_string(), required, &site, &logger));
     let _server = server.transpose()?;
-    look_at_gpus(&mut config, &logger);
+    look_at_gpus(&mut config, &logger)?;
+    let notices =
+        Notices::watch(settings.notice_file.clone(), &config.cloud_provider, &settings.metadata_url, &logger)?;
     let gossip = gossip_config(settings, &access).map(|it| Gossip::start(&it, Role::Worker, &site.registry, &logger));
     let gossip = gossip.transpose()?;
     if let Some(hints) = gossip.as_ref().map(hints) {
@@ -120,10 +122,12 @@ fn run(settings: &Settings, mut config: WorkerConfig) -> Result<()> {
         }
         access = access.with_hints(hints);
     }
+    if settings.drain_wait.0 == 0 {
+        config.is_signalled = asked.clone();
+    }
     let handle = run_worker(config, access, &logger)?;
     site.on_started(handle.monitor());
-    let triggers =
-        DrainTriggers { asked: &asked, wait: settings.drain_wait.into(), notice_file: settings.notice_file.as_deref() };
+    let triggers = DrainTriggers { asked: &asked, wait: settings.drain_wait.into(), notices: &notices };
     match handle.supervise(&triggers, &logger, || systemd.report(site.healthy())) {
         WorkerEnd::Drained => Ok(()),
         WorkerEnd::Failed(reason) => Err(anyhow::anyhow!(reason)),

@@ -11,7 +11,7 @@ use raftgrid_worker::process::shim::{RunTask, run_task};
 /// First argument that selects this command.
 pub(crate) const COMMAND: &str = "run-task";
 
-const USAGE: &str = "usage: workerd run-task --parent PID --tag TAG [--cgroup DIR] [--limits D,C,O,F] [--user U:G] \
+const USAGE: &str = "usage: workerd run-task --parent PID --tag TAG [--cgroup DIR] [--limits C,O,F] [--user U:G] \
     (exec -- PROGRAM [ARGUMENTS] | matmul N SEED)
        workerd run-task guard GENERATION FOLDER";
 
@@ -62,13 +62,10 @@ mod tests {
         assert_eq!(parsed("--parent 4 --tag 5 exec -- python3 --parent 7"), Some((4, RunTask::Exec(argv))));
         assert_eq!(parsed("--parent 4 --tag 5 matmul 64 7"), Some((4, RunTask::Matmul { n: 64, seed: 7 })));
         let limited = parse(
-            &"--parent 4 --tag 5 --limits 1,2,3,4 exec -- x --limits 9"
-                .split(' ')
-                .map(str::to_owned)
-                .collect::<Vec<_>>(),
+            &"--parent 4 --tag 5 --limits 1,3,4 exec -- x --limits 9".split(' ').map(str::to_owned).collect::<Vec<_>>(),
         );
         let (_, _, confinement, what) = limited.expect("well formed");
-        assert_eq!((confinement.data_bytes, confinement.file_bytes), (1, 4));
+        assert_eq!((confinement.cpu_seconds, confinement.file_bytes), (1, 4));
         assert_eq!(what, RunTask::Exec(["x", "--limits", "9"].map(str::to_owned).to_vec()));
         assert_eq!(parsed("--parent 4 --tag 5 exec --"), None);
         assert_eq!(parsed("--parent 4 matmul 64 7"), None);

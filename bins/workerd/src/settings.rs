@@ -53,6 +53,12 @@ pub(crate) struct WorkerdSettings {
     /// Drain as soon as this file exists, for spot and maintenance notices.
     #[structopt(long, value_name = "FILE")]
     pub notice_file: Option<PathBuf>,
+    /// Metadata service of `--cloud-provider`, which announces the end of this machine.
+    #[structopt(long, value_name = "URL", default_value = "http://169.254.169.254")]
+    pub metadata_url: String,
+    /// Exit after so long without a task. Default: never.
+    #[structopt(long, value_name = "TIME")]
+    exit_when_idle: Option<Millis>,
     /// [Timing](controld.md#timing-presets), the same as the replicas': `local`, `lan` or `wan`.
     #[structopt(long, value_name = "NAME", default_value = "lan")]
     preset: Preset,
@@ -69,6 +75,7 @@ pub(crate) fn worker_config(settings: &Settings, shim: PathBuf) -> Result<Worker
     let host_name = || rustix::system::uname().nodename().to_string_lossy().into_owned();
     let mut config = WorkerConfig::new(settings.node_id.clone().unwrap_or_else(host_name), &settings.dir, shim);
     config.gpus = settings.gpus_simulated.clone().unwrap_or_default().0;
+    config.idle_exit_ms = settings.exit_when_idle.map(|Millis(ms)| ms);
     config.with_settings(&settings.part(&settings.worker), settings.preset)
 }
 

@@ -3,8 +3,8 @@ use std::fmt::Write;
 use std::path::Path;
 
 const FILES: &[&str] = &[
-    "artifact", "auth", "cluster", "command", "job", "kv", "ml", "peer", "queue", "quorum", "row", "schedule", "slice",
-    "task", "types", "workerd",
+    "artifact", "auth", "cluster", "command", "job", "kv", "ml", "peer", "queue", "quorum", "row", "schedule",
+    "secret", "slice", "task", "types", "workerd",
 ];
 
 const COMPAT: &[&str] = &["api", "raftpb", "reflection"];

@@ -117,12 +117,18 @@ class Job:
 
     @property
     def should_stop(self) -> bool:
-        """True when the task is cancelled or its worker drains. Save your work, and end the
-        process. It asks the worker at most twice a second, so you can use it in an inner loop.
+        """True when the task must end: at a cancel, a drain, a preemption, a spot notice or its time
+        limit. Save your work, and end the process. It is cheap enough for an inner loop.
+
+        After the main thread has read it once, SIGTERM sets it and no longer ends the process.
 
         Raises:
             LeaseLost: the task has ended, or belongs to another attempt.
         """
+        self._trainer.drain.leave_to_script()
+        return self._trainer.drain.was_signalled or self._worker_asks_to_stop()
+
+    def _worker_asks_to_stop(self) -> bool:
         now_s = time.monotonic()
         if now_s - self._should_stop_asked_s >= SHOULD_STOP_CACHE_S:
             self._should_stop = self._backend.should_stop()
@@ -254,7 +260,7 @@ class Job:
                 step, self._assignment = Step(assignment), assignment
                 seed_generators(new_secret() if self.is_private else step.seed)
                 yield step
-                if not assignment.is_answered and self._last_round is None and not self.should_stop:
+                if not assignment.is_answered and self._last_round is None and not self._worker_asks_to_stop():
                     # The cluster would wait for this shard forever.
                     hint = "call step.push, or step.skip if the shard has no data"
                     raise RaftgridError(f"{step!r} was not pushed: {hint}")

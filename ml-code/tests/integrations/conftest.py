@@ -10,6 +10,6 @@ def marks(tmp_path, monkeypatch):
     It must come before `cluster`, because the workers inherit it.
     """
     (tmp_path / "site").mkdir()
-    monkeypatch.setenv("TMPDIR", str(tmp_path / "site"))
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "site"))
     monkeypatch.setenv("FLOWER_MARKS", str(tmp_path))
     return tmp_path

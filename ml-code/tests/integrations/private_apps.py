@@ -28,7 +28,7 @@ EPSILON, DELTA = 0.1, 1e-5
 def move_once(node):
     """Dies, and leaves the next attempt no state, as on another machine."""
     if not (MARKS / "moved").exists():
-        for path in Path(os.environ["TMPDIR"]).glob(f"*-{node}-*.state"):
+        for path in Path(os.environ["XDG_STATE_HOME"]).glob(f"*-{node}-*.state"):
             path.unlink()
         die_once("moved")
 

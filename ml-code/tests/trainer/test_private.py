@@ -79,7 +79,7 @@ def test_a_cluster_gets_no_gradient_with_public_noise_of_opacus(monkeypatch):
 
 @pytest.fixture
 def folder(tmp_path, monkeypatch):
-    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     return tmp_path
 
 
@@ -110,6 +110,6 @@ def test_the_files_of_a_site_are_limited(folder):
 
 
 def test_a_site_without_a_folder_says_what_to_set(folder, monkeypatch):
-    monkeypatch.setenv("TMPDIR", str(folder / "missing"))
-    with pytest.raises(raftgrid.RaftgridError, match="No such file or directory; set TMPDIR"):
+    monkeypatch.setenv("XDG_STATE_HOME", str(folder / "missing"))
+    with pytest.raises(raftgrid.RaftgridError, match="No such file or directory; set XDG_STATE_HOME"):
         Site("job", 0)

@@ -129,7 +129,9 @@ fn gpus_are_read_from_nvidia_smi_and_a_missing_one_is_a_problem() {
     command.env("PATH", format!("{}:{}", folder.display(), std::env::var("PATH").unwrap_or_default()));
     let _worker = cluster.spawn("w1", &mut command);
     let node = node_with(&cluster, "w1", "healthy");
-    assert_eq!(node["gpus"][1], serde_json::json!({"model": "NVIDIA H100", "memory_bytes": 81_559_u64 << 20}));
+    let gpu =
+        serde_json::json!({"id": "1", "model": "NVIDIA H100", "memory_bytes": 81_559_u64 << 20, "is_taken": false});
+    assert_eq!(node["gpus"][1], gpu);
     let data = r#"{"argv":["sh","-c","echo $CUDA_VISIBLE_DEVICES"]}"#;
     let done =
         json(&cluster, &["task", "submit", "--type", "command", "--gpus", "2", "--data", data, "--wait"]).to_string();

@@ -27,10 +27,13 @@ const NOT_RUN: &[&str] = &[
     // They need another machine, a bucket or GPUs.
     "aws ",
     "cd raftgrid",
+    "gridctl flower run my-app",
     "gridctl job submit resnet.toml",
     "scp ",
     "ssh ",
     "torchrun ",
+    // Not every machine has it.
+    "openssl rand ",
     // They install packages.
     ".venv/bin/pip ",
     "/opt/raftgrid/bin/pip ",
@@ -44,6 +47,14 @@ const NOT_RUN: &[&str] = &[
     "target/release/raftgrid-chaos ",
 ];
 
+/// Pages that need a cloud, or what the campaigns `schedulers` and `images` start.
+const ON_PLATFORMS: &[&str] = &[
+    "docs/how-to/run-on-kubernetes.md",
+    "docs/how-to/run-on-skypilot.md",
+    "docs/how-to/run-on-slurm.md",
+    "docs/how-to/use-images.md",
+];
+
 /// Prepares what a page takes for granted, and runs all of its commands.
 type Scenario = fn(&mut Session);
 
@@ -51,7 +62,9 @@ const SCENARIOS: &[(&str, Scenario)] = &[
     ("docs/how-to/call-python-functions.md", call_python_functions),
     ("docs/how-to/deploy.md", deploy),
     ("docs/how-to/mirror-artifacts.md", mirror_artifacts),
+    ("docs/how-to/train-across-sites.md", sites),
     ("docs/how-to/upgrade.md", upgrade),
+    ("docs/how-to/use-secrets.md", secrets),
     ("docs/reference/etcd-api.md", etcd_api),
     ("docs/reference/job-files.md", job_files),
     ("docs/how-to/recover-from-a-lost-majority.md", recover),
@@ -179,7 +192,7 @@ fn the_commands_for_other_machines_run_on_this_one() {
 
 #[test]
 fn every_console_command_runs_or_has_a_reason_not_to() {
-    for page in pages() {
+    for page in pages().into_iter().filter(|page| !ON_PLATFORMS.contains(&page.as_str())) {
         let commands = runnable_commands(&page);
         let has_scenario = SCENARIOS.iter().any(|(path, _)| *path == page);
         assert!(has_scenario || commands.is_empty(), "add {page} to SCENARIOS, or these to NOT_RUN: {commands:?}");
@@ -283,6 +296,33 @@ type = "command"
 command.argv = ["sh", "-c", "mkdir out && echo 1 > out/a && echo 2 > loss.png"]
 task.outputs = ["loss.png", "out"]
 "#;
+
+fn secrets(session: &mut Session) {
+    session.start_cluster(1, 1);
+    session.sandbox.write("token", "open-sesame\n");
+    session.sandbox.write("job/download.py", "import os; print(os.environ['HF_TOKEN'].upper())");
+    session.replace("~/.cache/huggingface/token", "token");
+    session.replace("download.py", "job/download.py");
+    session.run("cat token | gridctl secret put");
+    assert!(session.run("gridctl task run").contains("OPEN-SESAME"));
+}
+
+fn sites(session: &mut Session) {
+    session.start_cluster(1, 0);
+    session.succeed("gridctl node invite --uses 3 --out join.json");
+    session.sandbox.write("job/train.py", include_str!("../../../controld/tests/scripts/line.py"));
+    session.replace("train.py", "job/train.py");
+    session.replace("workerd ", "workerd --python .venv/bin/python --preset local ");
+    let worker = session.take("workerd");
+    let named = |command: &str, name: &str| command.replace("--dir worker", &format!("--dir {name} --node-id {name}"));
+    session.spawn(&named(&worker, "a"));
+    session.spawn(&named(&worker, "b").replace("north", "south"));
+    session.run("gridctl train");
+    session.succeed("gridctl job wait a");
+    let choosy = session.take("workerd");
+    session.spawn(&named(&choosy, "choosy"));
+    session.repeat_until("gridctl node ls", |nodes| nodes.contains("choosy"));
+}
 
 fn job_files(session: &mut Session) {
     session.start_cluster(1, 1);

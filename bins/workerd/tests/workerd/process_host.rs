@@ -50,14 +50,29 @@ fn the_outputs_of_a_task_are_stored_also_if_it_fails() {
 }
 
 #[test]
-fn the_log_of_a_task_that_succeeds_names_a_missing_output() {
+fn a_missing_output_fails_the_task_unless_it_is_optional() {
     let mut bench = bench();
-    let mut task = task(7, "command", r#"{"argv":["true"]}"#);
+    let mut task = shell(7, "true");
     task.mut_spec().set_outputs(vec!["missing".to_owned()].into());
     let exit = bench.run(task);
-    let log = bench.control_plane.change(|script| script.kept[&exit.log_artifact].clone());
-    let log = String::from_utf8(log).expect("text");
-    assert!(log.contains("output missing is not stored: No such file"), "{log}");
+    assert!(exit.code == 66 && exit.reason.starts_with("output missing is not stored: No such file"), "{exit:?}");
+    let mut task = shell(8, "true");
+    task.mut_spec().set_optional_outputs(vec!["missing".to_owned()].into());
+    assert_eq!(bench.run(task).code, 0);
+}
+
+#[test]
+fn an_output_waits_until_the_cluster_takes_it_and_lost_files_are_named() {
+    let mut bench = bench();
+    bench.control_plane.change(|script| script.failed_uploads = Some(0));
+    let mut task = shell(7, "echo 1 > model; echo 2 > forgotten.pt");
+    task.mut_spec().set_outputs(vec!["model".to_owned()].into());
+    bench.launch(task);
+    bench.control_plane.wait("uploads", |script| script.failed_uploads.take_if(|count| *count > 2));
+    let exit = bench.exit();
+    let log = bench.kept(&exit);
+    assert!(exit.code == 0 && log.contains("waits to store the output model") && log.contains("forgotten.pt"), "{log}");
+    assert_eq!(bench.control_plane.change(|script| script.stored["task-7/outputs/model"].clone()), b"1\n");
 }
 
 #[test]
@@ -70,7 +85,7 @@ fn an_attempt_that_is_stopped_before_its_output_is_stored_is_incomplete() {
     bench.control_plane.wait("an upload", |script| script.failed_uploads.filter(|count| *count > 0));
     bench.host.stop(&lease, StopSignal::Kill, &StopReason::Fenced);
     let exit = bench.exit();
-    assert_eq!((exit.code, exit.complete), (0, false), "{exit:?}");
+    assert!(!exit.complete, "{exit:?}");
 }
 
 #[test]
@@ -143,6 +158,31 @@ fn a_task_may_handle_sigterm() {
     bench.host.stop(&lease, StopSignal::Terminate, &StopReason::Cancelled);
     let exit = bench.exit();
     assert_eq!((exit.code, json(&exit.result_data)["stdout_tail"].as_str()), (5, Some("saved\n")), "{exit:?}");
+}
+
+#[test]
+fn a_script_can_save_behind_a_shell_or_a_pipe() {
+    let code = "import os, signal, time\n\
+                signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])\n\
+                parent = os.getppid()\n\
+                print(1, file=open(os.environ['READY'], 'w'), flush=True)\n\
+                signal.sigwait([signal.SIGTERM])\n\
+                while os.getppid() == parent: time.sleep(0.01)\n\
+                print('x' * 200_000, flush=True)\n\
+                open('saved', 'w').close()";
+    let mut bench = bench();
+    for (epoch, line) in (1..).zip(["python3 -c \"$CODE\"; true", "python3 -c \"$CODE\" 2>&1 | tee out; true"]) {
+        let ready = bench.folder.path().join(format!("ready-{epoch}"));
+        let data = serde_json::json!({"argv": ["sh", "-c", line], "env": {"CODE": code, "READY": ready}});
+        let mut task = task(epoch, "command", &data.to_string());
+        task.mut_spec().set_outputs(vec!["saved".to_owned()].into());
+        let lease = bench.launch(task);
+        numbers_in(&ready, 1);
+        bench.host.stop(&lease, StopSignal::Terminate, &StopReason::Drained);
+        let exit = bench.exit();
+        let name = format!("task-{epoch}/outputs/saved");
+        assert!(bench.control_plane.change(|script| script.stored.contains_key(&name)), "{line}: {}", exit.reason);
+    }
 }
 
 #[test]

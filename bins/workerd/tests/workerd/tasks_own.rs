@@ -11,8 +11,10 @@ use raftgrid_worker::executor::{StopReason, StopSignal};
 use raftgrid_worker::host::Host;
 use raftgrid_worker::machine::gpus::simulated;
 
-fn with_gpus(mut task: Task, gpus: u32) -> Task {
-    task.mut_spec().mut_resources().set_gpus(gpus);
+/// The cluster gives the task so many of three cards.
+fn with_gpus(mut task: Task, gpus: u64) -> Task {
+    let first = if gpus == 1 { 0 } else { task.lease_epoch };
+    task.gpu_ids = (first..first + gpus).map(|number| (number % 3).to_string()).collect();
     task
 }
 
@@ -29,7 +31,7 @@ fn tasks_that_run_at_once_never_see_the_same_gpu() {
     );
     let tasks = 12;
     for epoch in 1..=tasks {
-        bench.launch(with_gpus(shell(epoch, &line), 1 + (epoch % 2) as u32));
+        bench.launch(with_gpus(shell(epoch, &line), 1 + epoch % 2));
     }
     let mut used = std::collections::BTreeSet::new();
     for _ in 0..tasks {
@@ -41,12 +43,10 @@ fn tasks_that_run_at_once_never_see_the_same_gpu() {
 }
 
 #[test]
-fn a_task_that_asks_for_no_gpu_sees_none_and_one_that_asks_for_too_many_goes_elsewhere() {
+fn a_task_that_asks_for_no_gpu_sees_none() {
     let mut bench = bench_with(|config| config.gpus = simulated(2, "simulated", 0).expect("a few"));
     let exit = bench.run(shell(1, "echo \"[$CUDA_VISIBLE_DEVICES]\""));
     assert_eq!(bench.kept(&exit), "[]\n");
-    let exit = bench.run(with_gpus(shell(2, "true"), 3));
-    assert!(exit.code != 0 && exit.node_failed && exit.reason.contains("has 2 GPUs"), "{exit:?}");
 }
 
 #[test]
@@ -67,13 +67,55 @@ fn gpus_of_an_attempt_that_is_killed_are_free_for_the_next() {
 #[test]
 fn a_task_over_its_memory_limit_fails_and_says_so() {
     let mut bench = bench();
-    let mut greedy = python(1, "x = bytearray(600 << 20)");
-    greedy.mut_spec().mut_limits().set_memory_bytes(256 << 20);
-    let exit = bench.run(greedy);
+    let mut run = |epoch, code: &str| {
+        let mut task = python(epoch, code);
+        task.mut_spec().mut_limits().set_memory_bytes(256 << 20);
+        bench.run(task)
+    };
+    let exit = run(1, "import os, time\nos.fork(), os.fork()\nx = b'x' * (100 << 20)\ntime.sleep(600)");
     assert!(exit.code != 0 && exit.reason.contains("over its memory limit of 268435456 bytes"), "{exit:?}");
-    let mut modest = python(2, "x = bytearray(16 << 20)");
-    modest.mut_spec().mut_limits().set_memory_bytes(256 << 20);
-    assert_eq!(bench.run(modest).code, 0);
+    let unused = "import mmap, time\nx = mmap.mmap(-1, 1 << 30, mmap.MAP_PRIVATE)\ntime.sleep(0.3)";
+    let shared = "import os, time\nx = b'x' * (100 << 20)\nos.fork(), os.fork()\ntime.sleep(0.3)";
+    assert_eq!([run(2, unused).code, run(3, shared).code], [0, 0]);
+}
+
+#[test]
+fn each_attempt_has_its_own_tmpdir_and_threads_but_the_cache_of_its_group() {
+    let mut bench = bench();
+    let task = shell(1, "touch $TMPDIR/a $RAFTGRID_CACHE/b");
+    assert_eq!(bench.run(task).code, 0);
+    assert_eq!(bench.run(shell(2, "test ! -e $TMPDIR/a && test -e $RAFTGRID_CACHE/b")).code, 0);
+    let mut task = shell(3, "test ! -e $RAFTGRID_CACHE/b && echo $OMP_NUM_THREADS");
+    task.set_principal("vision/anna".to_owned());
+    task.mut_spec().mut_resources().set_cpu_milli(3_000);
+    let exit = bench.run(task);
+    assert_eq!(bench.kept(&exit), "3\n");
+}
+
+#[test]
+fn an_input_is_downloaded_once_and_again_if_a_task_has_changed_it() {
+    let mut bench = bench();
+    bench.control_plane.change(|script| script.artifact = b"rows".to_vec());
+    let mut run = |epoch, line: &str| {
+        let data = serde_json::json!({"argv": ["sh", "-c", line], "inputs": {"data": "9"}});
+        let code = bench.run(task(epoch, "command", &data.to_string())).code;
+        (code, bench.control_plane.change(|script| script.artifact_fetches))
+    };
+    let read = "test $(cat $RAFTGRID_INPUTS/data) = rows";
+    assert_eq!([run(1, read), run(2, read)], [(0, 1), (0, 1)]);
+    assert_eq!(run(3, "chmod u+w $RAFTGRID_INPUTS/data; echo more >> $RAFTGRID_INPUTS/data"), (1, 1));
+    assert_eq!(run(4, read), (0, 2));
+}
+
+#[test]
+fn a_secret_reaches_only_the_task_that_names_it_and_not_its_log() {
+    let mut bench = bench();
+    let mut task = shell(1, &format!("test $KEY = {SECRET} && echo a $KEY && echo b $KEY >&2; exit 3"));
+    task.mut_spec().set_secrets(vec!["KEY".to_owned()].into());
+    let exit = bench.run(task);
+    let seen = format!("{exit:?} {}", bench.kept(&exit));
+    assert!(exit.reason.starts_with("b ") && !seen.contains(SECRET), "{seen}");
+    assert_eq!(bench.run(shell(2, "test -z \"$KEY\"")).code, 0);
 }
 
 #[test]
@@ -153,10 +195,7 @@ fn requirements_are_installed_once_and_imported() {
     let (first, second) = (bench.exit(), bench.exit());
     assert_eq!((first.code, second.code), (0, 0), "{first:?} {second:?} {}", bench.kept(&first));
     let logs = [bench.kept(&first), bench.kept(&second)];
-    let installed = logs.iter().filter(|log| {
-        log.contains("Successfully installed raftgrid_test_extra-1.0")
-            || log.contains("Successfully installed raftgrid-test-extra-1.0")
-    });
+    let installed = logs.iter().filter(|log| log.contains("+ raftgrid-test-extra==1.0"));
     assert_eq!(installed.count(), 1, "{logs:?}");
     let last = |log: &String| log.lines().last().unwrap_or_default().to_owned();
     assert!(last(&logs[0]).starts_with("41 ") && last(&logs[0]) == last(&logs[1]), "{logs:?}");
@@ -171,16 +210,16 @@ fn requirements_are_installed_once_and_imported() {
         std::fs::read_dir(bench.folder.path().join("venvs")).expect("there").flatten().find(|it| it.path().is_dir());
     std::fs::remove_file(folder.expect("one").path().join("raftgrid-complete")).expect("complete");
     let again = bench.run(ask(4, &requirements));
-    assert!(again.code == 0 && bench.kept(&again).contains("Successfully installed"), "{again:?}");
+    assert!(again.code == 0 && bench.kept(&again).contains("+ raftgrid-test-extra==1.0"), "{again:?}");
 }
 
 #[test]
-fn requirements_that_cannot_be_met_fail_the_task_with_one_line_and_pips_words_in_its_log() {
+fn requirements_that_cannot_be_met_fail_the_task_with_one_line_and_the_words_of_uv_in_its_log() {
     let mut bench = bench();
     let mut task = python(1, "print('never')");
     task.mut_spec().set_requirements("--no-index\nraftgrid-test-nothing==9\n".to_owned());
     let exit = bench.run(task);
-    assert!(exit.code != 0 && exit.reason.starts_with("requirements: failed to install: ERROR:"), "{exit:?}");
+    assert!(exit.code != 0 && exit.reason.starts_with("requirements: failed to resolve them: "), "{exit:?}");
     let log = bench.kept(&exit);
     assert!(log.contains("raftgrid-test-nothing") && !log.contains("never\n"), "{log}");
 }

@@ -16,7 +16,7 @@ fn start(control_plane: &Arc<FakeControlPlane>, folder: &tempfile::TempDir) -> W
 /// A task that writes its pid and ignores SIGTERM.
 fn stubborn(epoch: u64, folder: &tempfile::TempDir) -> (raftgrid_proto::v1::Task, std::path::PathBuf) {
     let pids = folder.path().join(format!("pid-{epoch}"));
-    let script = format!("trap '' TERM; echo $$ > {}; while :; do sleep 0.05; done", pids.display());
+    let script = format!("trap '' TERM; echo $$ > {}; exec sleep 600", pids.display());
     let data = serde_json::json!({"argv": ["sh", "-c", script]}).to_string();
     (task(epoch, "command", &data), pids)
 }
@@ -56,7 +56,7 @@ fn a_task_is_started_run_logged_and_reported_once() {
 }
 
 #[test]
-fn a_disconnected_worker_kills_its_tasks_and_returns_them_later() {
+fn a_disconnected_worker_freezes_its_tasks_until_it_knows_their_leases() {
     let (control_plane, folder) = (control_plane(), tempfile::tempdir().expect("a folder"));
     control_plane.change(|script| script.lease_ttl_ms = Some(6_000));
     let _worker = start(&control_plane, &folder);
@@ -64,10 +64,14 @@ fn a_disconnected_worker_kills_its_tasks_and_returns_them_later() {
     control_plane.change(|script| script.tasks.push_back(task));
     let pid = numbers_in(&pids, 1)[0];
     control_plane.change(|script| script.silent = true);
+    wait_until_frozen(pid, true);
+    control_plane.change(|script| script.silent = false);
+    wait_until_frozen(pid, false);
+    control_plane.change(|script| script.silent = true);
+    wait_until_frozen(pid, true);
+    control_plane.change(|script| (script.silent, script.revoked) = (false, vec![lease(7)]));
     wait_until_dead(pid);
-    let report = control_plane.report_of(7);
-    assert_eq!((report.final_status, report.exit_code), (TaskStatus::FAILED, 75));
-    assert!(report.reason.contains("fenced") && !report.infrastructure, "retried without a limit: {report:?}");
+    control_plane.change(|script| assert!(script.reports.is_empty(), "{:?}", script.reports));
 }
 
 #[test]
@@ -122,4 +126,20 @@ fn a_drained_worker_returns_its_tasks() {
     assert_eq!((report.exit_code, report.reason.as_str()), (75, "drained"));
     assert!(!report.infrastructure, "retried without a limit");
     control_plane.change(|script| assert!(script.deregistered));
+}
+
+#[test]
+fn a_task_that_gets_the_signal_of_its_worker_is_returned_even_if_it_exits_with_0() {
+    let (control_plane, folder) = (control_plane(), tempfile::tempdir().expect("a folder"));
+    let (config, dir) = (config(folder.path().to_owned()), WorkerDir::take(folder.path(), &silent()).expect("free"));
+    let is_signalled = config.is_signalled.clone();
+    let _worker = Worker::start(config, dir, String::new(), control_plane.clone(), TaskTable::new(), &silent());
+    let pids = folder.path().join("pids");
+    let script = format!("trap 'exit 0' TERM; echo $$ > {}; sleep 600 & wait", pids.display());
+    control_plane.change(|it| it.tasks.push_back(crate::bench::shell(7, &script)));
+    let pid = numbers_in(&pids, 1)[0];
+    is_signalled.store(true, std::sync::atomic::Ordering::SeqCst);
+    std::process::Command::new("sh").args(["-c", &format!("kill {pid}")]).status().expect("a shell");
+    let report = control_plane.report_of(7);
+    assert_eq!((report.final_status, report.reason.as_str()), (TaskStatus::FAILED, "drained"));
 }

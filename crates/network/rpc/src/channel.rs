@@ -8,6 +8,7 @@ use std::time::Duration;
 use grpcio::{Channel, ChannelBuilder, Environment};
 use raftgrid_proto::limits::MESSAGE_BYTES_MAX;
 
+use crate::proxy;
 use crate::tls::{Tls, Trust};
 
 /// Maximum number of completion threads of an environment. More threads mostly wake each other,
@@ -111,17 +112,21 @@ fn bulk_options(env: &Arc<Environment>) -> ChannelBuilder {
 
 /// Like `channel`, to a client port. With `trust`, the other end must be a replica of that cluster.
 pub fn api_channel(env: &Arc<Environment>, address: &str, trust: Option<&Trust>) -> Channel {
-    trusted(client_options(env), trust).connect(address)
+    trusted(proxied(client_options(env), address), trust).connect(address)
 }
 
 /// Like `bulk_channel`, with `trust` as in `api_channel`. On a slow link, a ping waits long behind the
 /// data of a transfer. So this connection takes a minute to notice a server that hangs.
 pub fn bulk_api_channel(env: &Arc<Environment>, address: &str, trust: Option<&Trust>) -> Channel {
-    trusted(slow_link_options(env), trust).connect(address)
+    trusted(proxied(slow_link_options(env), address), trust).connect(address)
 }
 
 pub(crate) fn slow_link_options(env: &Arc<Environment>) -> ChannelBuilder {
     bulk_options(env).keepalive_time(Duration::from_secs(10)).keepalive_timeout(Duration::from_secs(50))
+}
+
+fn proxied(options: ChannelBuilder, address: &str) -> ChannelBuilder {
+    options.enable_http_proxy(!is_loopback(address) && proxy::is_needed(address))
 }
 
 fn trusted(options: ChannelBuilder, trust: Option<&Trust>) -> ChannelBuilder {

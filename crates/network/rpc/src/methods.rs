@@ -82,6 +82,8 @@ methods! {
     REPORT_TASK_RESULT [Work, audited]: Unary "/raftgrid.v1.NodeService/ReportTaskResult" (ReportTaskResultRequest) -> ReportTaskResultResponse, "/raftpb.NodeService/ReportTaskResult";
     START_TASK [Work, audited]: Unary "/raftgrid.v1.NodeService/StartTask" (StartTaskRequest) -> StartTaskResponse;
     APPEND_LOG [Work]: Unary "/raftgrid.v1.NodeService/AppendLog" (AppendLogRequest) -> AppendLogResponse;
+    PIN [Work, audited]: Unary "/raftgrid.v1.NodeService/Pin" (PinRequest) -> PinResponse;
+    GET_SECRETS [Work, audited]: Unary "/raftgrid.v1.NodeService/GetSecrets" (GetSecretsRequest) -> GetSecretsResponse;
     LIST_NODES [Read]: Unary "/raftgrid.v1.NodeService/ListNodes" (ListNodesRequest) -> ListNodesResponse;
     DRAIN_NODE [Operate, audited]: Unary "/raftgrid.v1.NodeService/DrainNode" (DrainNodeRequest) -> DrainNodeResponse;
     DEREGISTER [Work, audited]: Unary "/raftgrid.v1.NodeService/Deregister" (DeregisterRequest) -> DeregisterResponse;
@@ -129,6 +131,9 @@ methods! {
     QUEUE_PUT [Operate, audited]: Unary "/raftgrid.v1.QueueService/Put" (PutQueueRequest) -> PutQueueResponse;
     QUEUE_LIST [Read]: Unary "/raftgrid.v1.QueueService/List" (ListQueuesRequest) -> ListQueuesResponse;
     QUEUE_DELETE [Operate, audited]: Unary "/raftgrid.v1.QueueService/Delete" (DeleteQueueRequest) -> DeleteQueueResponse;
+    PUT_SECRET [Submit, audited]: Unary "/raftgrid.v1.SecretService/Put" (PutSecretRequest) -> PutSecretResponse;
+    LIST_SECRETS [Read]: Unary "/raftgrid.v1.SecretService/List" (ListSecretsRequest) -> ListSecretsResponse;
+    DELETE_SECRET [Submit, audited]: Unary "/raftgrid.v1.SecretService/Delete" (DeleteSecretRequest) -> DeleteSecretResponse;
 
     CLUSTER_STATE [Status]: Unary "/raftgrid.v1.ClusterService/State" (StateRequest) -> StateResponse;
     CLUSTER_STATS [Operate]: Unary "/raftgrid.v1.ClusterService/Stats" (StatsRequest) -> StatsResponse;

@@ -1,7 +1,8 @@
 //! Ends cancelled tasks that do not stop in time, and tasks that exceed a timeout or deadline.
 //! Proposes CancelTask and ExpireLease.
 //!
-//! The worker normally ends a task in STOPPING. If it has not done so within `cancel_grace_ms`, the
+//! The worker normally ends a task in STOPPING. If it has not done so within `cancel_grace_ms` and its own
+//! grace period, the
 //! leader confirms the cancel itself. The worker's lease epoch is then closed, so late reports of
 //! that attempt are refused.
 //!
@@ -10,10 +11,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftgrid_proto::v1::{Command_oneof_kind, ExpireLease, Phase, TaskRow, TaskStatus};
+use raftgrid_proto::v1::{CancelTask, Command_oneof_kind, ExpireLease, Phase, TaskRow, TaskStatus};
 
 use crate::jitter::Jitter;
-use crate::limits::{DEADLINE_CHECK_MS, RETRY_PAUSE_MS};
+use crate::limits::{DEADLINE_CHECK_MS, RETRY_PAUSE_MS, STOP_EXTRA_MS, STOP_GRACE_MS_MAX};
 use crate::liveness::Liveness;
 use crate::outbox::{Outbox, Subject};
 use crate::step_context::StepContext;
@@ -42,7 +43,10 @@ impl Cancel {
         self.timed.remove(&task);
         let Some(row) = view.tasks.get(&task) else { return };
         if row.get_task().phase == Phase::PHASE_STOPPING {
-            self.stopping.set(task, row.stop_requested_ms + config.cancel_grace_ms);
+            let node = view.nodes.get(row.get_task().get_assigned_node_id());
+            let own_ms = node.map_or(0, |node| node.get_node().stop_grace_ms.min(STOP_GRACE_MS_MAX));
+            let grace_ms = config.cancel_grace_ms.max(if own_ms == 0 { 0 } else { own_ms + STOP_EXTRA_MS });
+            self.stopping.set(task, row.stop_requested_ms + grace_ms);
         } else if is_timed(row) {
             self.timed.insert(task);
         }
@@ -113,7 +117,13 @@ enum End {
 impl End {
     fn command(&self, row: &TaskRow, backoff_ms: u64) -> Command_oneof_kind {
         match self {
-            End::Cancel(reason) => cancel(row, reason, row.open_epoch == 0),
+            End::Cancel(reason) => Command_oneof_kind::cancel_task(CancelTask {
+                task_id: row.get_task().task_id.clone(),
+                reason: (*reason).to_owned(),
+                confirmed: row.open_epoch == 0,
+                overdue: true,
+                ..CancelTask::default()
+            }),
             End::Expire(reason) => Command_oneof_kind::expire_lease(ExpireLease {
                 task_id: row.get_task().task_id.clone(),
                 epoch: row.open_epoch,

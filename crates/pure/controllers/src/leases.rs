@@ -6,7 +6,8 @@
 //! worker without a free slot may start a task long after its assignment.
 //!
 //! Leases that a new leader finds get the election grace. A new lease gets its TTL from the first
-//! step that sees it.
+//! step that sees it. So do all leases after the leader itself was stopped, for example on a laptop
+//! that slept: it couldn't have received their renewals.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,6 +40,8 @@ pub(crate) struct Leases {
     started: BTreeSet<u64>,
     /// Leases for which ExpireLease is in flight or will be retried.
     expiring: BTreeSet<u64>,
+    /// When the next step is due at the latest, while there are leases.
+    next_step: Option<Millis>,
 }
 
 impl Leases {
@@ -69,6 +72,10 @@ impl Leases {
     /// Sets the deadline of leases seen since the last call to `ttl` from now. Leases whose attempt
     /// started since then get at least the same.
     pub(crate) fn start_timers(&mut self, now: Millis, ttl: Millis) {
+        if self.next_step.is_some_and(|due| now > due + ttl * 2 / 3) {
+            self.started.extend(self.open.keys().filter(|task| !self.expiring.contains(task)));
+        }
+        self.next_step = (!self.open.is_empty()).then_some(now + ttl / 3);
         for task in std::mem::take(&mut self.fresh) {
             self.deadlines.set(task, now + ttl);
         }
@@ -173,7 +180,7 @@ impl Leases {
     }
 
     pub(crate) fn next_wake(&self) -> Option<Millis> {
-        self.deadlines.next()
+        [self.deadlines.next(), self.next_step].into_iter().flatten().min()
     }
 }
 

@@ -155,3 +155,10 @@ pub const DELETE_CONFIRM_MS: Millis = 30_000;
 const _: () = assert!(BATCH_BYTES_MAX < COMMAND_BYTES_MAX);
 const _: () = assert!(ASSIGNMENTS_PER_COMMAND_MAX * 200 < COMMAND_BYTES_MAX);
 const _: () = assert!(3 * DELETED_PER_STEP_MAX <= raftgrid_state_machine::limits::ENDED_PER_COMMAND_MAX);
+
+/// A node without heartbeats and leases is deleted after this time, in milliseconds.
+pub const GONE_AFTER_MS: u64 = 10 * 60 * 1_000;
+/// Time for a worker to store outputs and to report, after the grace period of its task, in milliseconds.
+pub const STOP_EXTRA_MS: u64 = 2_000;
+/// Longest grace period of a worker that the leader waits for, in milliseconds.
+pub const STOP_GRACE_MS_MAX: u64 = 60 * 60 * 1_000;

@@ -8,14 +8,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_proto::v1::{
-    Command_oneof_kind, Deregister, LoadReport, Node, NodeLoad, NodeRow, NodeStatus, NodeStatusChange, RegisterNode,
+    Command_oneof_kind, Deregister, Eligibility, LoadReport, Node, NodeLoad, NodeRow, NodeStatus, NodeStatusChange,
+    RegisterNode,
 };
-use raftgrid_state_machine::predicates::overtaken;
+use raftgrid_state_machine::predicates::{is_unresponsive, overtaken};
 
 use crate::leases::Leases;
 use crate::limits::{
-    IDLE_HEARTBEAT_MS_MAX, LOAD_REPORT_EVERY_MS, LOAD_REPORT_IDLE_MS, LOAD_STEP, LOADS_PER_REPORT_MAX, NODES_MAX,
-    PENDING_HEARTBEATS_MAX, RETRY_PAUSE_MS, SMALL_FLEET,
+    GONE_AFTER_MS, IDLE_HEARTBEAT_MS_MAX, LOAD_REPORT_EVERY_MS, LOAD_REPORT_IDLE_MS, LOAD_STEP, LOADS_PER_REPORT_MAX,
+    NODES_MAX, PENDING_HEARTBEATS_MAX, RETRY_PAUSE_MS, SMALL_FLEET,
 };
 use crate::outbox::{Outbox, Subject};
 use crate::step_context::StepContext;
@@ -249,7 +250,7 @@ impl Liveness {
         &mut self,
         context: &StepContext<'_>,
         leases: &mut Leases,
-        outbox: &Outbox,
+        outbox: &mut Outbox,
         pending: &Pending,
     ) -> HeartbeatAnswer {
         let node_id = &pending.heartbeat.node_id;
@@ -257,6 +258,10 @@ impl Liveness {
         // recorded now.
         if self.contacts.get(node_id).is_some_and(|contact| !contact.heard) {
             self.record(context, pending.arrived, &pending.heartbeat);
+        }
+        let known_gpus = context.view.nodes.get(node_id).map_or(0, |row| row.get_node().gpus.len());
+        if pending.heartbeat.node.as_ref().is_some_and(|node| node.gpus.len() > known_gpus) {
+            register(context.view, outbox, &pending.heartbeat);
         }
         let idle = pending.heartbeat.held.is_empty() && context.view.leases_of_node(node_id).is_empty();
         let config = context.config;
@@ -278,6 +283,11 @@ impl Liveness {
             contact.last.get_or_insert(self.grace_until.max(context.now));
             if let Some(at) = contact.next_check(context) {
                 self.silence_timers.set(node_id.clone(), at);
+            }
+            if contact.is_gone(context, row) {
+                deregister(context.view, outbox, &node_id);
+                self.silence_timers.set(node_id, context.now + RETRY_PAUSE_MS);
+                continue;
             }
             let Some((status, problem)) = contact.new_status(context, row.get_node()) else { continue };
             let subject = Subject::Node(node_id.clone());
@@ -343,6 +353,13 @@ impl Contact {
         self.unknown_after(config).max(config.lease_ttl_ms)
     }
 
+    /// An operator who has cordoned or drained a node expects it back, and the row has that setting.
+    fn is_gone(&self, context: &StepContext<'_>, row: &NodeRow) -> bool {
+        let node = row.get_node();
+        let is_kept = node.eligibility != Eligibility::ELIGIBLE || row.open_tasks > 0;
+        !is_kept && is_unresponsive(row) && self.last.is_some_and(|last| context.now >= last + GONE_AFTER_MS)
+    }
+
     /// Returns the status and problem that the row should show, or `None` if the row is up to date.
     /// Missing heartbeats never improve a status.
     fn new_status(&self, context: &StepContext<'_>, node: &Node) -> Option<(NodeStatus, String)> {
@@ -370,7 +387,8 @@ impl Contact {
     /// Returns when missing heartbeats next change the node's status.
     fn next_check(&self, context: &StepContext<'_>) -> Option<Millis> {
         let last = self.last?;
-        let checks = [last + self.unknown_after(context.config), last + self.unhealthy_after(context.config)];
+        let checks = [self.unknown_after(context.config), self.unhealthy_after(context.config), GONE_AFTER_MS];
+        let checks = checks.map(|after| last + after);
         checks.into_iter().filter(|at| *at > context.now).min()
     }
 

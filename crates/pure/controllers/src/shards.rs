@@ -7,15 +7,18 @@
 //! A shard stays with its trainer of the round before, as far as an even load allows (`keep`). The
 //! other shards are assigned in order, each to the trainer with the least unfinished work.
 //!
+//! If the job has sites, only the trainers at a shard's site can get it.
+//!
 //! A shard gets a further trainer if its node is lost, or if it is `overdue`. An offered gradient is
 //! withdrawn when the lease of its holder ends. In a sealed round, the sum notices that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use protobuf::RepeatedField;
+use raftgrid_proto::sites;
 use raftgrid_proto::v1::{
-    AssignShards, AssignmentRow, Command_oneof_kind, JobPhase, NodeStatus, Phase, RoundPhase, ShardAssignment, TaskRow,
-    WithdrawGradient,
+    AssignShards, AssignmentRow, Command_oneof_kind, JobPhase, NodeStatus, Phase, RoundPhase, SealRound,
+    ShardAssignment, Task, TaskRow, TrainSpec, WithdrawGradient,
 };
 use raftgrid_state_machine::{PLATFORM, RoundPolicy, WITHDRAWN};
 
@@ -42,9 +45,15 @@ struct Trainer<'a> {
     unfinished: usize,
     /// It gets a shard only if no other trainer can take it.
     may_hang: bool,
+    task: &'a Task,
+    train: &'a TrainSpec,
 }
 
 impl Trainer<'_> {
+    fn may_compute(&self, shard: u32) -> bool {
+        sites::may_compute(self.train, self.task, shard)
+    }
+
     /// Counts the shard as unfinished work, and returns its assignment.
     fn take(&mut self, shard: u32, verify: bool) -> ShardAssignment {
         self.unfinished += 1;
@@ -119,6 +128,12 @@ impl Shards {
             }
             if let Some(command) = assign_shards(job, head.row.round, plan.assignments) {
                 outbox.put(subject, Command_oneof_kind::assign_shards(command));
+                continue;
+            }
+            if are_sites_away(context, job, sequence, head, &policy, &trainers) {
+                let (job_id, round) = (job.row.get_job().job_id.clone(), head.row.round);
+                let seal = SealRound { job_id, round, sites_are_away: true, ..SealRound::default() };
+                outbox.put(subject, Command_oneof_kind::seal_round(seal));
                 continue;
             }
             wake = [wake, plan.next_check].into_iter().flatten().min();
@@ -197,6 +212,28 @@ pub(crate) fn plan_next(
     assign_shards(job, round, assignments)
 }
 
+/// Returns whether the round has its minimum, and no trainer can compute one of its missing shards. The
+/// first round also waits for trainers that are still starting.
+fn are_sites_away(
+    context: &StepContext<'_>,
+    job: &JobView,
+    sequence: u64,
+    head: &RoundView,
+    policy: &RoundPolicy,
+    trainers: &[Trainer<'_>],
+) -> bool {
+    let job = job.row.get_job();
+    if job.get_spec().get_train().sites.is_empty() || policy.counted(&head.row) < policy.minimum {
+        return false;
+    }
+    let is_starting = |(_, row): (u64, &TaskRow)| row.open_epoch != 0 && !row.ready;
+    if head.row.round == job.first_round && context.view.tasks_of_job(sequence).any(is_starting) {
+        return false;
+    }
+    let mut missing = (0..policy.shards).filter(|shard| !head.has_contribution(*shard));
+    missing.all(|shard| !trainers.iter().any(|trainer| trainer.may_compute(shard)))
+}
+
 fn withdraw_lost(view: &View, job: &JobView, head: &RoundView) -> Option<WithdrawGradient> {
     let lost = head.submitted.values().find(|row| row.has_holder() && !view.lease_is_open(&row.task_id, row.epoch))?;
     Some(WithdrawGradient {
@@ -226,6 +263,8 @@ fn assign_shards(job: &JobView, round: u64, mut assignments: Vec<ShardAssignment
 /// Returns the job's trainers that can take assignments, ordered by sequence, with no work counted
 /// yet. Trainers on nodes quarantined for the job are included only if there are no others.
 fn trainers<'a>(context: &StepContext<'a>, liveness: &Liveness, job: u64) -> Vec<Trainer<'a>> {
+    let Some(job_row) = context.view.jobs.get(&job).map(|job| job.row.get_job()) else { return Vec::new() };
+    let train = job_row.get_spec().get_train();
     let mut trainers: Vec<Trainer<'a>> = context
         .view
         .tasks_of_job(job)
@@ -238,11 +277,12 @@ fn trainers<'a>(context: &StepContext<'a>, liveness: &Liveness, job: u64) -> Vec
             epoch: row.open_epoch,
             unfinished: 0,
             may_hang: false,
+            task: row.get_task(),
+            train,
         })
         .collect();
-    let quarantined = context.view.jobs.get(&job).map(|job| job.row.get_job().get_quarantined_nodes());
-    let trusted = |trainer: &Trainer<'_>| !quarantined.is_some_and(|nodes| nodes.iter().any(|n| n == trainer.node_id));
-    if trainers.iter().any(trusted) {
+    let trusted = |trainer: &Trainer<'_>| !job_row.quarantined_nodes.iter().any(|node| node == trainer.node_id);
+    if train.sites.is_empty() && trainers.iter().any(trusted) {
         trainers.retain(trusted);
     }
     trainers
@@ -327,7 +367,7 @@ fn plan_open(
     for shard in free {
         if let Some(assignment) = assign_first(head, policy, trainers, shard) {
             plan.assignments.push(assignment);
-        } else if !trainers.is_empty() {
+        } else if trainers.iter().any(|trainer| trainer.may_compute(shard)) {
             plan.refused_by_all = Some(shard);
         }
     }
@@ -501,7 +541,7 @@ fn assign(
 ) -> Option<ShardAssignment> {
     let trainer = trainers
         .iter_mut()
-        .filter(|trainer| may(trainer))
+        .filter(|trainer| trainer.may_compute(shard) && may(trainer))
         .min_by_key(|trainer| (trainer.may_hang, trainer.unfinished, trainer.sequence))?;
     Some(trainer.take(shard, verify))
 }

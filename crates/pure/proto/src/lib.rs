@@ -6,8 +6,11 @@ pub mod erasure_code;
 pub mod exit_code;
 pub mod groups;
 pub mod limits;
+pub mod outputs;
+pub mod pins;
 pub mod platforms;
 pub mod round_times;
+pub mod sites;
 pub mod task_types;
 
 #[allow(warnings, clippy::all, reason = "generated")]

@@ -115,3 +115,8 @@ pub const LOG_APPEND_BYTES_MAX: usize = 256 << 10;
 pub const KEPT_LOG_HEAD_BYTES: u64 = 256 << 10;
 /// Bytes that are kept of the end of a longer log after the task has ended.
 pub const KEPT_LOG_TAIL_BYTES: u64 = 768 << 10;
+
+/// Largest value of a secret, in bytes.
+pub const SECRET_BYTES_MAX: usize = 64 << 10;
+/// Largest value of a pin, in bytes. That is a list of about 1,000 packages.
+pub const PIN_BYTES_MAX: usize = 32 << 10;

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use raftgrid_proto::v1::{Constraint, Node, Operator};
+use raftgrid_proto::v1::{Constraint, Gpu, Node, Operator};
 
 /// Attributes of each GPU of a node.
 const GPU_ATTRIBUTES: [&str; 2] = ["gpu_model", "gpu_memory_bytes"];
@@ -34,15 +34,16 @@ pub fn attribute<'a>(node: &'a Node, key: &str) -> Option<Cow<'a, str>> {
 }
 
 /// Checks whether the node satisfies the constraint. The error is the node's value, or `None` if it
-/// doesn't have the attribute.
+/// doesn't have the attribute. One of its GPUs is enough.
 pub(crate) fn check_constraint(node: &Node, constraint: &Constraint) -> Result<(), Option<String>> {
     let key = constraint.key.as_str();
-    let labelled = || node.labels.iter().any(|label| label.key == key);
-    if GPU_ATTRIBUTES.contains(&key) && !labelled() && !node.gpus.is_empty() {
-        return node.gpus.iter().try_for_each(|gpu| {
-            let found = if key == "gpu_model" { gpu.model.clone() } else { gpu.memory_bytes.to_string() };
-            if matches(constraint, Some(&found)) { Ok(()) } else { Err(Some(found)) }
-        });
+    if is_about_gpus(node, constraint) {
+        let mut values: Vec<String> = node.gpus.iter().map(|gpu| value_of_gpu(gpu, key)).collect();
+        if values.iter().any(|value| matches(constraint, Some(value))) {
+            return Ok(());
+        }
+        values.dedup();
+        return Err(Some(values.join(" and ")));
     }
     let found = attribute(node, key);
     if matches(constraint, found.as_deref()) {
@@ -51,7 +52,18 @@ pub(crate) fn check_constraint(node: &Node, constraint: &Constraint) -> Result<(
     Err(found.map(Cow::into_owned))
 }
 
-fn matches(constraint: &Constraint, found: Option<&str>) -> bool {
+/// Whether the constraint applies to each card of the node.
+pub(crate) fn is_about_gpus(node: &Node, constraint: &Constraint) -> bool {
+    let key = constraint.key.as_str();
+    GPU_ATTRIBUTES.contains(&key) && !node.gpus.is_empty() && !node.labels.iter().any(|label| label.key == key)
+}
+
+/// `key` is one of `GPU_ATTRIBUTES`.
+pub(crate) fn value_of_gpu(gpu: &Gpu, key: &str) -> String {
+    if key == "gpu_model" { gpu.model.clone() } else { gpu.memory_bytes.to_string() }
+}
+
+pub(crate) fn matches(constraint: &Constraint, found: Option<&str>) -> bool {
     let wanted = constraint.value.as_str();
     match constraint.operator {
         Operator::OP_EQUAL => found == Some(wanted),
@@ -126,7 +138,7 @@ pub(crate) fn wanted(constraint: &Constraint) -> String {
 #[cfg(test)]
 mod tests {
     use protobuf::RepeatedField;
-    use raftgrid_proto::v1::{Gpu, Label};
+    use raftgrid_proto::v1::Label;
 
     use super::*;
 
@@ -175,7 +187,8 @@ mod tests {
             ("node", O::OP_EQUAL, &["a"], true),
             ("gpu_model", O::OP_EQUAL, &["T4"], true),
             ("gpu_memory_bytes", O::OP_AT_LEAST, &["16"], true),
-            ("gpu_memory_bytes", O::OP_AT_LEAST, &["24"], false),
+            ("gpu_memory_bytes", O::OP_AT_LEAST, &["24"], true),
+            ("gpu_memory_bytes", O::OP_AT_LEAST, &["25"], false),
         ];
         for (key, operator, values, satisfied) in cases {
             let constraint = constraint(key, *operator, values);

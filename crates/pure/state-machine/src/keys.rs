@@ -186,6 +186,10 @@ pub fn after_prefix(prefix: &[u8]) -> Vec<u8> {
     end
 }
 
+pub(crate) fn secret(group: &str, name: &str) -> Vec<u8> {
+    format!("{group}/{name}").into_bytes()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

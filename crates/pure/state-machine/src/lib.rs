@@ -21,6 +21,7 @@ mod disk_space;
 mod error;
 mod feed;
 pub mod force_new_cluster;
+mod gpus;
 mod invariants;
 pub mod keys;
 mod kv_write;

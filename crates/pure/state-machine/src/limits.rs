@@ -302,3 +302,20 @@ const _: () = assert!(RETAIN_ROUNDS_DEFAULT >= RETAIN_ROUNDS_MIN);
 const _: () = assert!(LEDGER_ROUNDS > RETAIN_ROUNDS_DEFAULT);
 const _: () = assert!(CURVE_ROUNDS.is_power_of_two() && CURVE_ROUNDS > LEDGER_ROUNDS);
 const _: () = assert!(REQUEST_AHEAD_MS_MAX < REQUEST_AGE_MS_MIN);
+
+/// Secrets of one group.
+pub(crate) const SECRETS_MAX: usize = 256;
+/// Secrets that one task names. The answer with their values must fit into a message.
+pub(crate) const TASK_SECRETS_MAX: usize = 32;
+/// What encryption adds to a secret, at most, in bytes.
+pub(crate) const SECRET_OVERHEAD_BYTES: usize = 64;
+/// Bytes of all pins of a job.
+pub(crate) const PINS_BYTES_MAX: usize = 128 << 10;
+/// A node is avoided when so many tasks in a row have failed there and completed on another node.
+pub const SUSPICIOUS_FAILURES_MAX: u32 = 5;
+/// How long it is avoided, in milliseconds.
+pub(crate) const AVOIDED_MS: u64 = 10 * 60 * 1_000;
+/// Pending tasks that the metrics of the demand look at: the oldest ones.
+pub(crate) const DEMAND_TASKS_MAX: usize = 10_000;
+/// Shapes that they tell apart.
+pub(crate) const DEMAND_SHAPES_MAX: usize = 64;

@@ -9,6 +9,7 @@ use raftgrid_proto::v1::{Eligibility, Node, NodeRow, NodeStatus, Resources, Task
 
 pub use crate::attributes::attribute;
 use crate::attributes::{check_constraint, wanted};
+use crate::gpus;
 use raftgrid_base::mutant;
 
 /// Why a node can't run a task.
@@ -33,9 +34,11 @@ pub enum Unfit {
     Unable(String),
     /// The node is for tasks of other types.
     TaskType(String),
+    /// The task has an image, and the node can't run containers.
+    NoEngine,
     /// The node doesn't have enough free resources.
     Capacity {
-        /// `slots`, `cpu_milli`, `memory_bytes` or `gpus`.
+        /// `slots`, `cpu_milli`, `memory_bytes`, `gpus` or `suitable gpus`.
         resource: &'static str,
         /// What the task needs.
         wanted: u64,
@@ -60,6 +63,7 @@ impl fmt::Display for Unfit {
             Self::Group(group) => write!(f, "runs no tasks of group {group}"),
             Self::Unable(task_type) => write!(f, "cannot run tasks of type {task_type}; see its log"),
             Self::TaskType(task_type) => write!(f, "runs no tasks of type {task_type}"),
+            Self::NoEngine => f.write_str("has neither podman nor apptainer to run an image"),
             Self::Capacity { resource, wanted, free } => write!(f, "{resource}: {free} free, wanted {wanted}"),
         }
     }
@@ -94,11 +98,15 @@ pub fn eligible(task: &Task, node: &Node) -> Result<(), Unfit> {
     check_constraints(task, node)
 }
 
-/// Checks the group and the constraints of the task.
+/// Checks the group, the image and the constraints of the task.
 fn check_constraints(task: &Task, node: &Node) -> Result<(), Unfit> {
     let group = group_of(&task.principal);
-    if !node.groups.is_empty() && !node.groups.iter().any(|admitted| admitted == group) {
+    let excludes = |groups: &[String]| !groups.is_empty() && !groups.iter().any(|admitted| admitted == group);
+    if excludes(&node.groups) || excludes(&node.accepted_groups) {
         return Err(Unfit::Group(group.to_owned()));
+    }
+    if !task.get_spec().image.is_empty() && node.container_engine.is_empty() {
+        return Err(Unfit::NoEngine);
     }
     for constraint in task.get_spec().get_constraints() {
         check_constraint(node, constraint).map_err(|found| Unfit::Constraint {
@@ -107,7 +115,22 @@ fn check_constraints(task: &Task, node: &Node) -> Result<(), Unfit> {
             found,
         })?;
     }
-    Ok(())
+    check_gpus(task, gpus::count_suitable(task, node))
+}
+
+/// Fails if the task needs more GPUs than `suitable`.
+fn check_gpus(task: &Task, suitable: Option<u64>) -> Result<(), Unfit> {
+    let wanted = u64::from(task.get_spec().get_resources().gpus);
+    match suitable {
+        Some(free) if free < wanted => Err(Unfit::Capacity { resource: "suitable gpus", wanted, free }),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Checks whether the node has enough free resources, and enough free GPUs that suit the task.
+pub fn has_room(task: &Task, node: &Node) -> Result<(), Unfit> {
+    fits(task.get_spec().get_resources(), node)?;
+    check_gpus(task, gpus::count_free(task, node))
 }
 
 /// Checks whether the node could run the task if it were healthy, eligible and empty.
@@ -128,6 +151,7 @@ pub fn capacity_for(task: &Task, node: &Node) -> u64 {
     let counts = [
         (u64::from(capacity.slots), u64::from(wanted.slots.max(1)), true),
         (u64::from(capacity.gpus), u64::from(wanted.gpus), true),
+        (gpus::count_suitable(task, node).unwrap_or(u64::MAX), u64::from(wanted.gpus), true),
         (capacity.cpu_milli, wanted.cpu_milli, capacity.cpu_milli != 0),
         (capacity.memory_bytes, wanted.memory_bytes, capacity.memory_bytes != 0),
     ];
@@ -146,7 +170,7 @@ pub fn preference(task: &Task, node: &Node) -> i64 {
 
 /// Checks whether the node has enough free resources. Every task needs at least one slot. A node
 /// with a capacity of 0 for CPU or memory isn't limited in it.
-pub fn fits(resources: &Resources, node: &Node) -> Result<(), Unfit> {
+fn fits(resources: &Resources, node: &Node) -> Result<(), Unfit> {
     let (capacity, allocated) = (node.get_capacity(), node.get_allocated());
     let checks = [
         ("slots", u64::from(resources.slots.max(1)), u64::from(capacity.slots), u64::from(allocated.slots), true),

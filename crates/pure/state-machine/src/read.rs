@@ -3,7 +3,7 @@
 use protobuf::Message;
 use raftgrid_proto::v1::{
     ArrayChunkRow, ArtifactRow, AssignmentRow, ContributionRow, GroupInfo, GroupRow, JobRow, KeptRoundRow, KvLeaseRow,
-    KvRow, KvStateRow, MemberRow, MetaRow, NameRow, NodeRow, QueueRow, RequestRow, RoundRow, ScheduleRow,
+    KvRow, KvStateRow, MemberRow, MetaRow, NameRow, NodeRow, QueueRow, RequestRow, RoundRow, ScheduleRow, SecretRow,
     ShardAssignment, TaskRow, TaskStatus, TokenRow, UsageRow,
 };
 
@@ -287,6 +287,10 @@ pub(crate) fn token(rows: &dyn Rows, token_id: &str) -> Result<Option<TokenRow>,
 
 pub(crate) fn token_of_node(rows: &dyn Rows, node_id: &str) -> Result<Option<TokenRow>, RowsError> {
     rows.get(Table::TokenByNode, node_id.as_bytes())?.map_or(Ok(None), |token_id| row(rows, Table::Token, &token_id))
+}
+
+pub(crate) fn secret(rows: &dyn Rows, group: &str, name: &str) -> Result<Option<SecretRow>, RowsError> {
+    row(rows, Table::Secret, &keys::secret(group, name))
 }
 
 /// A group without a row has no quota and uses nothing.

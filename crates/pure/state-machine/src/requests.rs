@@ -6,7 +6,7 @@
 
 use raftgrid_proto::limits::ID_BYTES_MAX;
 use raftgrid_proto::v1::{
-    BeginArtifact, Command, Command_oneof_kind, CommandReply, CommitArtifact, MetaRow, Outcome, RequestRow,
+    BeginArtifact, Command, Command_oneof_kind, CommandReply, CommitArtifact, MetaRow, Outcome, PutSecret, RequestRow,
 };
 
 use crate::error::Fault;
@@ -63,6 +63,11 @@ fn digest(command: &Command) -> Vec<u8> {
                 value.receipts.clear();
             }
             Command { kind: Some(Command_oneof_kind::kv_txn(same)), ..Command::default() }
+        }
+        // Each try encrypts the value with another nonce.
+        Some(Command_oneof_kind::put_secret(put)) => {
+            let same = PutSecret { ciphertext: Vec::new(), ..put.clone() };
+            Command { kind: Some(Command_oneof_kind::put_secret(same)), ..Command::default() }
         }
         kind => Command { kind: kind.clone(), ..Command::default() },
     };

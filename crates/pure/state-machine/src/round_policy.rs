@@ -15,7 +15,7 @@ pub struct RoundPolicy {
     pub rounds: u64,
     /// Contributions that close a round.
     pub quorum: u32,
-    /// Contributions that close a round after its deadline.
+    /// Contributions that close a round after its deadline, or while the other sites are away.
     pub minimum: u32,
     /// How long a round waits for its quorum, in cluster time. It counts from the commit of the
     /// round's model or the last extension. 0: forever.
@@ -66,9 +66,14 @@ impl RoundPolicy {
         if round.accepted >= self.shards { round.accepted } else { round.accepted.saturating_sub(round.without_data) }
     }
 
+    /// The contributions that a sealed round has at least.
+    pub(crate) fn least(&self, round: &RoundRow) -> u32 {
+        if [BY_DEADLINE, BY_ABSENCE].contains(&round.get_sealed_by()) { self.minimum } else { self.quorum }
+    }
+
     /// Returns whether a round can close without all shards.
     pub fn closes_early(&self) -> bool {
-        self.quorum < self.shards || (self.deadline_ms > 0 && self.minimum < self.shards)
+        self.quorum.min(self.minimum) < self.shards
     }
 
     /// The order in which the shards of a round are assigned and computed. If a round can close
@@ -92,10 +97,11 @@ impl RoundPolicy {
                 self.quorum, self.shards
             )));
         }
-        if self.deadline_ms > 0 && self.minimum < self.shards {
+        if self.minimum < self.shards {
             let (minimum, shards) = (self.minimum, self.shards);
+            let cause = if self.deadline_ms > 0 { "deadline" } else { "sites" };
             return Err(Nondeterministic(format!(
-                "rounds may be sealed without all shards: deadline with {minimum} of {shards}"
+                "rounds may be sealed without all shards: {cause} with {minimum} of {shards}"
             )));
         }
         Ok(())
@@ -107,3 +113,4 @@ pub(crate) const FAIL: &str = "fail";
 /// Values of `RoundRow.sealed_by`.
 pub(crate) const BY_QUORUM: &str = "quorum";
 pub(crate) const BY_DEADLINE: &str = "deadline";
+pub(crate) const BY_ABSENCE: &str = "absence";

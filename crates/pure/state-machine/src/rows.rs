@@ -95,10 +95,12 @@ pub enum Table {
     RemovalCursor = 42,
     /// (job sequence, round): `KeptRoundRow`.
     KeptRound = 43,
+    /// By `GROUP/NAME`: `SecretRow`.
+    Secret = 44,
 }
 
 /// All tables, by number.
-pub const TABLES: [Table; 42] = [
+pub const TABLES: [Table; 43] = [
     Table::Meta,
     Table::Task,
     Table::TaskById,
@@ -141,6 +143,7 @@ pub const TABLES: [Table; 42] = [
     Table::Group,
     Table::RemovalCursor,
     Table::KeptRound,
+    Table::Secret,
 ];
 
 /// The tables can't be read: the disk failed or a row is corrupt. The replica must stop.

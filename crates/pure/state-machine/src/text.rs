@@ -1,15 +1,18 @@
 //! Checks and cuts texts that come from users.
 
+use std::collections::BTreeMap;
+
 use protobuf::Message;
 use raftgrid_base::hex;
 use raftgrid_proto::limits::{
     CPU_MILLI_MAX, GPUS_MAX, ID_BYTES_MAX, PRIORITY_MAX, REASON_BYTES_MAX, REQUIREMENTS_BYTES_MAX, SLOTS_MAX,
 };
+use raftgrid_proto::outputs;
 use raftgrid_proto::v1::{Limits, Resources, TaskSpec};
 use sha2::{Digest as _, Sha256};
 
 use crate::error::Fault;
-use crate::limits::{LABELS_MAX, LIMIT_MAX, MEMORY_BYTES_MAX, NOTE_BYTES_MAX, SPEC_BYTES_MAX};
+use crate::limits::{LABELS_MAX, LIMIT_MAX, MEMORY_BYTES_MAX, NOTE_BYTES_MAX, SPEC_BYTES_MAX, TASK_SECRETS_MAX};
 use crate::reply::invalid;
 
 fn plain(byte: u8) -> bool {
@@ -42,6 +45,16 @@ pub(crate) fn parse_number(text: &str) -> Option<u64> {
 /// Checks the id of a task or node. It can also have `/`, `:` and `@`.
 pub(crate) fn check_id(field: &str, id: &str) -> Result<(), Fault> {
     check_name(field, id, ID_BYTES_MAX, b"/:@")
+}
+
+/// Checks the name of a secret, which is also that of an environment variable.
+pub(crate) fn check_variable(field: &str, name: &str) -> Result<(), Fault> {
+    check_bytes(field, name.len(), ID_BYTES_MAX)?;
+    let is_known = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    if !is_known || !name.starts_with(|first: char| first.is_ascii_alphabetic()) || name.starts_with("RAFTGRID_") {
+        return Err(invalid(field, "must be a name such as HF_TOKEN, and must not begin with RAFTGRID_"));
+    }
+    Ok(())
 }
 
 pub(crate) fn check_bytes(field: &str, bytes: usize, bytes_max: usize) -> Result<(), Fault> {
@@ -118,6 +131,40 @@ pub(crate) fn check_spec(field: &str, spec: &TaskSpec) -> Result<(), Fault> {
     }
     if !matches!(spec.on_disconnect.as_str(), "" | "stop" | "continue") {
         return Err(invalid(&format!("{field}.on_disconnect"), "\"stop\" or \"continue\""));
+    }
+    if spec.secrets.len() > TASK_SECRETS_MAX {
+        let why = format!("at most {TASK_SECRETS_MAX}, is {}", spec.secrets.len());
+        return Err(invalid(&format!("{field}.secrets"), why));
+    }
+    spec.secrets.iter().try_for_each(|name| check_variable(&format!("{field}.secrets"), name))?;
+    check_image(field, spec)?;
+    check_outputs(field, spec)
+}
+
+fn check_image(field: &str, spec: &TaskSpec) -> Result<(), Fault> {
+    if spec.image.is_empty() {
+        return Ok(());
+    }
+    let field = format!("{field}.image");
+    if check_name(&field, &spec.image, NOTE_BYTES_MAX, b"/:@").is_err() || spec.image.contains(":/") {
+        return Err(invalid(&field, "must name an image in a registry, such as docker.io/library/python:3.12"));
+    }
+    if !spec.requirements.is_empty() || !spec.requirements_file.is_empty() {
+        return Err(invalid(&field, "excludes requirements; install the packages in the image"));
+    }
+    Ok(())
+}
+
+/// Refuses outputs that would replace each other.
+fn check_outputs(field: &str, spec: &TaskSpec) -> Result<(), Fault> {
+    let mut paths = BTreeMap::new();
+    for path in spec.outputs.iter().chain(&spec.optional_outputs) {
+        let why = match paths.insert(outputs::name_of(path), path) {
+            _ if outputs::name_of(path).is_empty() => format!("`{path}` must end with the name of a file or folder"),
+            Some(other) if other != path => format!("`{other}` and `{path}` would get the same name; rename one"),
+            Some(_) | None => continue,
+        };
+        return Err(invalid(&format!("{field}.outputs"), why));
     }
     Ok(())
 }

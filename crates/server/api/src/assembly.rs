@@ -11,7 +11,8 @@ use crate::ports::Ports;
 use crate::resources::log_files::LogStore;
 use crate::services::health::ReplicaHealth;
 use crate::services::{
-    artifact, auth, backup, cluster, job, kv, logs, ml, node, queue, reflection, schedule, session, task, torchft,
+    artifact, auth, backup, cluster, job, kv, logs, ml, node, queue, reflection, schedule, secret, session, task,
+    torchft,
 };
 use crate::serving::forward::Forwarded;
 use crate::serving::router::Router;
@@ -64,7 +65,7 @@ impl Services {
         let router = node::register(task::register(router));
         let router = queue::register(schedule::register(job::register(ml::register(router))));
         let router = etcd::register(session::register(kv::register(router)));
-        let router = torchft::register(router);
+        let router = secret::register(torchft::register(router));
         backup::register(cluster::register(artifact::register(router)))
     }
 }

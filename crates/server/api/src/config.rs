@@ -1,6 +1,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use raftgrid_rpc::secrets_key::SecretsKey;
 use raftgrid_telemetry::Registry;
 use slog::Logger;
 
@@ -23,4 +24,6 @@ pub struct ApiConfig {
     /// Whether the client port and the Raft port have TLS. The addresses in the etcd API say so.
     pub client_tls: bool,
     pub raft_tls: bool,
+    /// `None`: this replica can neither store nor read secrets.
+    pub secrets_key: Option<SecretsKey>,
 }

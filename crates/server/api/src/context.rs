@@ -8,6 +8,7 @@ use raftgrid_proto::v1::{AccessRole, CallerIdentity, Command, CommandProof, Comm
 use raftgrid_replica::ports::{CallError, Caller, ReadView};
 use raftgrid_rpc::local_user::peer_address;
 use raftgrid_rpc::relay::Relayed;
+use raftgrid_rpc::secrets_key::SecretsKey;
 use raftgrid_rpc::status::no_leader;
 use slog::Logger;
 
@@ -169,12 +170,13 @@ pub(crate) struct Core {
     pub(crate) metrics: Metrics,
     pub(crate) etcd: EtcdState,
     pub(crate) lighthouses: Lighthouses,
+    pub(crate) secrets_key: Option<SecretsKey>,
 }
 
 impl Core {
     pub(crate) fn new(ports: Arc<Ports>, config: ApiConfig, logs: LogStore) -> Self {
         let etcd = EtcdState::new(&config);
-        let ApiConfig { access, node_id, logger, metrics, stall_timeout, .. } = config;
+        let ApiConfig { access, node_id, logger, metrics, stall_timeout, secrets_key, .. } = config;
         Self {
             ports,
             access: Access::new(access, &metrics),
@@ -204,6 +206,7 @@ impl Core {
             metrics: Metrics::new(&metrics),
             etcd,
             lighthouses: Lighthouses::new(),
+            secrets_key,
         }
     }
 

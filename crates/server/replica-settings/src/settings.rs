@@ -89,6 +89,10 @@ pub struct ControldSettings {
     /// `none` or a role. Default: `same-user`; `admin` with `--insecure`.
     #[structopt(long, value_name = "RULE")]
     pub anonymous: Option<AnonymousRule>,
+    /// File with the key that encrypts [secrets](../how-to/use-secrets.md): 32 or more random bytes,
+    /// the same on all replicas.
+    #[structopt(long, value_name = "FILE")]
+    pub secrets_key_file: Option<PathBuf>,
     /// Certificate of this replica, in PEM. Addresses other than loopback need it.
     /// `gridctl cluster certs` creates it, its key and the authority.
     #[structopt(long, name = "tls.cert", value_name = "FILE")]

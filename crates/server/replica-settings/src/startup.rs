@@ -34,6 +34,8 @@ pub struct StartupConfig {
     /// `None`: no port has TLS.
     pub tls: Option<TlsFiles>,
     pub access: AccessRules,
+    /// `None`: the replica serves no secrets.
+    pub secrets_key_file: Option<PathBuf>,
     /// `None`: gossip is off.
     pub gossip: Option<raftgrid_gossip::Config>,
     /// How long a bootstrap member waits for the others before it creates the cluster without them.
@@ -75,6 +77,7 @@ impl StartupConfig {
             gossip: gossip(settings, &addresses.raft),
             bootstrap_wait: timing::bootstrap_wait(settings, membership.peers_to_ask.len(), driver.election_timeout_ms),
             streams_max: settings.grpc_max_concurrent_streams,
+            secrets_key_file: settings.secrets_key_file.clone(),
             progress_interval: settings.kv_progress_interval.into(),
             snapshot_bytes_per_second: settings.raft_snapshot_bytes_per_second.0,
             cluster_version: settings.raft_cluster_version_max.unwrap_or(CLUSTER_VERSION),

@@ -478,6 +478,7 @@ pub fn start_with(node: u64, leader: u64, stall_timeout: Duration) -> TestServer
         metrics: metrics.clone(),
         stall_timeout,
         progress_interval: Duration::from_millis(50),
+        secrets_key: None,
         client_tls: false,
         raft_tls: false,
     };

@@ -92,6 +92,8 @@ impl Report {
             "extensions": answer.get_extensions(),
             "shard_rounds": answer.get_shard_rounds(),
             "lineage": answer.get_lineage(),
+            "rounds_by_absence": answer.get_rounds_by_absence(),
+            "environments": answer.get_environments(),
             "rows": answer.rows.as_ref().map(epochs::json),
         });
         if let Some(acks) = &self.acks {
@@ -122,9 +124,15 @@ impl Report {
             ("rounds", answer.get_rounds_committed().to_string()),
             (
                 "ended by",
-                ended_by(answer.get_rounds_committed(), answer.get_rounds_by_deadline(), answer.get_extensions()),
+                ended_by(
+                    answer.rounds_committed,
+                    answer.rounds_by_deadline,
+                    answer.rounds_by_absence,
+                    answer.extensions,
+                ),
             ),
             ("lineage", answer.get_lineage().join("; ")),
+            ("environment", answer.get_environments().join("; ")),
             ("shards", shares(answer)),
             ("expected", format!("{} gradients", answer.get_expected())),
             ("accepted", answer.get_accepted().to_string()),
@@ -159,9 +167,10 @@ impl Report {
 }
 
 /// Summarizes how the rounds of a job ended.
-pub fn ended_by(rounds: u64, by_deadline: u64, extensions: u64) -> String {
-    let by_quorum = rounds.saturating_sub(by_deadline);
-    format!("{by_quorum} by quorum, {by_deadline} by deadline, {extensions} extensions")
+pub fn ended_by(rounds: u64, by_deadline: u64, by_absence: u64, extensions: u64) -> String {
+    let by_quorum = rounds.saturating_sub(by_deadline + by_absence);
+    let absence = if by_absence == 0 { String::new() } else { format!("{by_absence} without a site, ") };
+    format!("{by_quorum} by quorum, {by_deadline} by deadline, {absence}{extensions} extensions")
 }
 
 /// Says how many gradients were computed twice, and with what outcome.

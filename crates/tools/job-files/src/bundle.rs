@@ -2,8 +2,9 @@
 //! executable bit.
 //!
 //! So a folder has the same digest on every machine, and is uploaded again only after a change. What
-//! a symbolic link leads to is packed in its place. Files that programs generate and those that a
-//! file `.raftgridignore` names are left out.
+//! a symbolic link leads to is packed in its place. Left out are files that programs generate, that git or
+//! a file `.raftgridignore` ignores, or that look like credentials. A line `!NAME` in the latter brings the
+//! last two kinds back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -11,9 +12,12 @@ use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use ignore::gitignore::Gitignore;
 use ignore::{DirEntry, WalkBuilder};
 use raftgrid_terminal::failure::{Failure, Result};
 use sha2::{Digest, Sha256};
+
+use crate::credentials;
 
 /// Bytes of a bundle: a script and its folder, as tar.
 const BUNDLE_BYTES_MAX: u64 = 64 * 1024 * 1024;
@@ -30,15 +34,13 @@ const LARGEST_NAMED: usize = 3;
 /// A script with its folder.
 #[derive(Debug)]
 pub struct Bundle {
-    /// Path of the script inside the tar.
-    pub script: String,
     pub tar: Vec<u8>,
     /// SHA-256 of `tar`.
     pub digest: [u8; 32],
     pub files: usize,
     /// Broken links, links in a circle, pipes and sockets, relative to the folder.
     pub left_out: Vec<PathBuf>,
-    /// Names of the files and folders that are generated or ignored, each once.
+    /// Names of the files and folders that are generated, ignored or credentials, each once.
     pub ignored: Vec<String>,
 }
 
@@ -48,13 +50,12 @@ pub fn folder_of(script: &Path) -> &Path {
 }
 
 /// Returns the path of `script` inside `folder`.
-pub(crate) fn place(script: &Path, folder: &Path) -> Result<String> {
+pub fn place(script: &Path, folder: &Path) -> Result<String> {
     // The script itself may be a link.
     let parent = folder_of(script).canonicalize().ok().zip(folder.canonicalize().ok());
     let parent = parent.and_then(|(parent, folder)| parent.strip_prefix(folder).ok().map(Path::to_owned));
     let inside = parent.zip(script.file_name()).map(|(parent, name)| parent.join(name));
-    let outside =
-        || Failure::usage(format!("script {} is not in {}", script.display(), folder.display()), "--folder .");
+    let outside = || Failure::usage(format!("{} is not in {}", script.display(), folder.display()), "--folder .");
     let inside = inside.ok_or_else(outside)?;
     let name = inside.to_str().map(str::to_owned);
     name.ok_or_else(|| {
@@ -62,33 +63,23 @@ pub(crate) fn place(script: &Path, folder: &Path) -> Result<String> {
     })
 }
 
-/// Packs `folder`, which contains `script`.
-pub fn pack(script: &Path, folder: &Path) -> Result<Bundle> {
-    let hint = "give the path of a Python script, for example ml-code/examples/digits_mlp.py";
-    let metadata = fs::metadata(script).map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => Failure::new(format!("script {} does not exist", script.display()), hint),
-        _ => Failure::new(format!("failed to read script {}: {error}", script.display()), hint),
-    })?;
-    if !metadata.is_file() {
-        return Err(Failure::new(format!("script {} is not a file", script.display()), hint));
+/// Packs `folder`. The files `needed` are in it, and travel in any case. The paths `inputs` travel as
+/// artifacts of their own.
+pub fn pack(folder: &Path, needed: &[PathBuf], inputs: &[PathBuf]) -> Result<Bundle> {
+    if let Some(file) = needed.iter().find(|file| !file.is_file()) {
+        let cause = format!("{} {}", file.display(), if file.exists() { "is not a file" } else { "does not exist" });
+        return Err(Failure::new(cause, "the path of a file; in a job file, relative to its folder"));
     }
-    let name = place(script, folder)?;
-    pack_folder(folder, name)
-}
-
-/// Packs `folder`. `script` is a path inside it, or empty.
-pub fn pack_folder(folder: &Path, script: String) -> Result<Bundle> {
-    let content = FolderContent::read(folder)?;
-    if !script.is_empty() && !content.files.contains_key(Path::new(&script)) {
-        let cause = format!("script {script} is left out by a file {IGNORE_FILE} in {}", folder.display());
-        return Err(Failure::new(cause, format!("!{script} as the last line of that file")));
+    let mut content = FolderContent::read(folder, inputs)?;
+    for file in needed {
+        content.files.insert(place(file, folder)?.into(), file.clone());
     }
     let tar = write_tar(&content).map_err(|error| {
         Failure::new(format!("failed to pack {}: {error}", folder.display()), "make every file in that folder readable")
     })?;
     let digest = Sha256::digest(&tar).into();
     let ignored = content.ignored(folder);
-    Ok(Bundle { script, tar, digest, files: content.files.len(), left_out: content.left_out, ignored })
+    Ok(Bundle { tar, digest, files: content.files.len(), left_out: content.left_out, ignored })
 }
 
 #[derive(Default)]
@@ -102,10 +93,17 @@ struct FolderContent {
 }
 
 impl FolderContent {
-    fn read(folder: &Path) -> Result<Self> {
+    fn read(folder: &Path, inputs: &[PathBuf]) -> Result<Self> {
         let mut walk = WalkBuilder::new(folder);
-        walk.standard_filters(false).add_custom_ignore_filename(IGNORE_FILE).follow_links(true);
-        walk.filter_entry(|entry| entry.depth() == 0 || !is_generated(entry));
+        walk.hidden(false).ignore(false).add_custom_ignore_filename(IGNORE_FILE).follow_links(true);
+        let inputs: Vec<PathBuf> = inputs.iter().filter_map(|input| input.canonicalize().ok()).collect();
+        let (rules, _no_such_file) = Gitignore::new(folder.join(IGNORE_FILE));
+        walk.filter_entry(move |entry| {
+            let path = entry.path();
+            let is_input = !inputs.is_empty() && path.canonicalize().is_ok_and(|path| inputs.contains(&path));
+            let is_wanted = rules.matched(path, path.is_dir()).is_whitelist();
+            entry.depth() == 0 || !(is_generated(entry) || is_input || (!is_wanted && credentials::look_like(path)))
+        });
         let (mut content, mut bytes) = (Self::default(), 0_u64);
         for entry in walk.build() {
             let entry = match entry.map_err(|error| (bad_link(&error), error)) {
@@ -147,10 +145,7 @@ impl FolderContent {
                 folder.display(),
                 content.largest()
             ),
-            format!(
-                "name them in {}, and `gridctl artifact push` data that the tasks need",
-                folder.join(IGNORE_FILE).display()
-            ),
+            format!("name them in {}, or as inputs, which may have any size", folder.join(IGNORE_FILE).display()),
         ))
     }
 
@@ -241,7 +236,7 @@ mod tests {
     use super::*;
 
     fn pack(script: &Path) -> Result<Bundle> {
-        super::pack(script, folder_of(script))
+        super::pack(folder_of(script), &[script.to_owned()], &[])
     }
 
     fn folder(order: &[&str]) -> tempfile::TempDir {
@@ -270,7 +265,7 @@ mod tests {
         assert_eq!(one.digest, two.digest);
         assert_eq!(one.tar, two.tar);
         assert_eq!(names(&one.tar), ["lib/a.py", "lib/b.py", "train.py"]);
-        assert_eq!((one.script.as_str(), one.files), ("train.py", 3));
+        assert_eq!(one.files, 3);
     }
 
     #[test]
@@ -300,6 +295,22 @@ mod tests {
     }
 
     #[test]
+    fn credentials_inputs_and_what_git_ignores_travel_only_on_request() {
+        let files =
+            [".git/HEAD", "train.py", "secrets.py", ".env", ".env.example", "a/.aws/config", "run.log", "data/rows"];
+        let folder = folder(&files);
+        let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).expect("written");
+        write(".gitignore", "*.log\ntrain.py\n.gitignore\n.raftgridignore\n");
+        write("mine", "-----BEGIN OPENSSH PRIVATE KEY-----");
+        write("me.json", r#"{"token": "rgu_1"}"#);
+        let (script, inputs) = ([folder.path().join("train.py")], [folder.path().join("data")]);
+        let packed = || names(&super::pack(folder.path(), &script, &inputs).unwrap().tar).join(" ");
+        assert_eq!(packed(), "a .env.example secrets.py train.py");
+        write(IGNORE_FILE, "!.env\n!run.log\n");
+        assert_eq!(packed(), "a .env .env.example run.log secrets.py train.py");
+    }
+
+    #[test]
     fn links_and_empty_folders_travel_and_what_cannot_is_named() {
         let (folder, shared) = (folder(&["train.py"]), folder(&["helpers/words.py"]));
         let link = |to: &Path, name: &str| std::os::unix::fs::symlink(to, folder.path().join(name)).expect("linked");
@@ -320,10 +331,10 @@ mod tests {
         let folder = folder(&["src/train.py", "data/rows.csv", "data/huge.bin", "models/.raftgridignore"]);
         fs::write(folder.path().join(".raftgridignore"), "*.bin\n").expect("written");
         fs::write(folder.path().join("models/.raftgridignore"), "*\n").expect("written");
-        let bundle = super::pack(&folder.path().join("src/train.py"), folder.path()).unwrap();
+        let script = [folder.path().join("src/train.py")];
+        let bundle = super::pack(folder.path(), &script, &[]).unwrap();
         assert_eq!(names(&bundle.tar), ["models", ".raftgridignore", "data/rows.csv", "src/train.py"]);
-        assert_eq!(bundle.script, "src/train.py");
-        let line = super::pack(&folder.path().join("src/train.py"), &folder.path().join("data")).unwrap_err();
+        let line = super::pack(&folder.path().join("data"), &script, &[]).unwrap_err();
         assert!(line.to_string().contains("is not in"), "{line}");
     }
 
@@ -339,7 +350,7 @@ mod tests {
     #[test]
     fn a_missing_script_is_named() {
         let line = pack(Path::new("/nowhere/train.py")).unwrap_err().to_string();
-        assert!(line.starts_with("script /nowhere/train.py does not exist; try: "), "{line}");
+        assert!(line.starts_with("/nowhere/train.py does not exist; try: "), "{line}");
         assert!(pack(Path::new("/")).is_err());
     }
 

@@ -5,15 +5,14 @@ use std::path::{Path, PathBuf};
 use raftgrid_proto::limits::TASK_DATA_BYTES_MAX;
 use raftgrid_proto::task_types::TRAINING;
 use raftgrid_proto::v1::{
-    ArraySpec, Constraint, DagEdge, DagTask, Dependency, GangSpec, JobSpec, Label, Schedule, SweepParameter, TaskSpec,
-    TrainSpec,
+    ArraySpec, DagEdge, DagTask, Dependency, GangSpec, JobSpec, Label, Schedule, SweepParameter, TaskSpec, TrainSpec,
 };
 use raftgrid_terminal::failure::{Failure, Result};
 use serde::Serialize;
 use serde_json::{Map, Value as Json, json};
 use toml::{Table, Value};
 
-use crate::{bundle, keys};
+use crate::{bundle, constraints, inputs, keys, requirements};
 
 /// Bytes of a job file.
 const JOB_FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
@@ -26,7 +25,7 @@ pub struct JobFile {
     pub spec: JobSpec,
     /// Paths of the scripts of all tasks.
     pub scripts: Vec<PathBuf>,
-    /// The folder that the tasks get. `None`: that of the scripts.
+    /// The folder that the tasks get, if any.
     pub folder: Option<PathBuf>,
     /// The section [schedule].
     pub schedule: Option<Schedule>,
@@ -63,7 +62,6 @@ pub fn parse(text: &str, folder: &Path, settings: &[String]) -> Result<JobFile> 
     let mut spec = JobSpec {
         name: file.name.unwrap_or_default(),
         field_type: file.job_type,
-        task: file.task.map(task_spec).into(),
         array: file.array.map(array).into(),
         gang: file.gang.map(gang).into(),
         sweep: file.sweep.into_iter().flatten().map(sweep_parameter).collect(),
@@ -84,15 +82,27 @@ pub fn parse(text: &str, folder: &Path, settings: &[String]) -> Result<JobFile> 
         TRAINING.clone_into(&mut spec.field_type);
         spec.mut_array().train = spec.train.take().into();
     }
+    let mut own_sections = Vec::new();
     match file.dag {
         Some(dag) => {
-            let tasks = dag.into_iter().map(|(name, task)| dag_task(name, task, &mut scripts));
-            spec.dag = tasks.collect::<Result<_>>()?;
+            for (name, mut task) in dag {
+                own_sections.push(task.task.take());
+                spec.dag.push(dag_task(name, task, &mut scripts)?);
+            }
         }
         None => spec.task_data = task_data(work, "the job's data")?,
     }
+    // The scripts decide the folder, which may have the requirements.
+    for (step, task) in spec.dag.iter_mut().zip(own_sections) {
+        step.spec = task.map(|task| task_spec(task, &mut scripts)).transpose()?.into();
+    }
+    let task = file.task.or_else(|| scripts.project_file().map(|_| keys::Task::default()));
+    spec.task = task.map(|task| task_spec(task, &mut scripts)).transpose()?.into();
+    inputs::keep_within_run(&mut spec);
+    inputs::anchor(&mut spec, folder)
+        .map_err(|error| Failure::new(format!("failed to find the inputs: {error}"), ""))?;
     let schedule = file.schedule.map(schedule);
-    Ok(JobFile { spec, scripts: scripts.paths, folder: scripts.root, schedule })
+    Ok(JobFile { spec, folder: scripts.travelling().map(Path::to_owned), scripts: scripts.paths, schedule })
 }
 
 /// Sets `a.b=value`. The value is text if it is no TOML, or if it is a variable or a constraint.
@@ -104,7 +114,8 @@ fn set(table: &mut Table, setting: &str) -> Result<()> {
     let mut parts: Vec<&str> = key.trim().split('.').collect();
     let last = parts.pop().filter(|last| !last.is_empty()).ok_or_else(|| wrong("there is no key"))?;
     // As a number, 3.10 would become 3.1.
-    let is_text = matches!(parts[..], [_, "env" | "constraints"] | ["dag", _, _, "env" | "constraints"]);
+    let is_text =
+        matches!(parts[..], [_, "env" | "constraints" | "labels"] | ["dag", _, _, "env" | "constraints" | "labels"]);
     let parsed = parsed.filter(|parsed| !is_text || parsed.is_str());
     let parsed = parsed.unwrap_or_else(|| Value::String(value.to_owned()));
     let mut at = table;
@@ -139,6 +150,22 @@ struct Scripts<'a> {
 }
 
 impl Scripts<'_> {
+    /// The folder that the tasks get.
+    fn travelling(&self) -> Option<&Path> {
+        self.root.as_deref().or_else(|| self.paths.first().map(|script| bundle::folder_of(script)))
+    }
+
+    fn project_file(&self) -> Option<&'static str> {
+        requirements::find(self.travelling()?)
+    }
+
+    /// Returns the place of a requirements file in the bundle. A job without scripts gets the file's folder.
+    fn add_requirements(&mut self, file: &str) -> Result<String> {
+        let path = self.folder.join(file);
+        let root = self.travelling().unwrap_or_else(|| bundle::folder_of(&path)).to_owned();
+        bundle::place(&path, self.root.insert(root))
+    }
+
     /// Returns the section of the job's type. The others must be null. `place` is "" or `dag.NAME.`.
     fn work<const N: usize>(
         &mut self,
@@ -203,7 +230,7 @@ impl Scripts<'_> {
     }
 }
 
-fn task_spec(task: keys::Task) -> TaskSpec {
+fn task_spec(task: keys::Task, scripts: &mut Scripts<'_>) -> Result<TaskSpec> {
     let mut spec = TaskSpec {
         priority: task.priority,
         max_retries: task.max_retries.unwrap_or_default(),
@@ -217,10 +244,20 @@ fn task_spec(task: keys::Task) -> TaskSpec {
         queue: task.queue,
         preemptible: task.preemptible,
         spread_over: task.spread_over,
-        requirements: task.requirements.join("\n"),
+        secrets: task.secrets.into(),
+        image: task.image,
         outputs: task.outputs.into(),
+        optional_outputs: task.optional_outputs.into(),
         ..TaskSpec::default()
     };
+    match task.requirements {
+        Some(keys::Requirements::Lines(lines)) => spec.requirements = lines.join("\n"),
+        Some(keys::Requirements::File(file)) => spec.requirements_file = scripts.add_requirements(&file)?,
+        None if spec.image.is_empty() => {
+            scripts.project_file().unwrap_or_default().clone_into(&mut spec.requirements_file)
+        }
+        None => {}
+    }
     let resources = spec.mut_resources();
     resources.cpu_milli = task.cpu.0;
     resources.memory_bytes = task.memory.0;
@@ -229,13 +266,16 @@ fn task_spec(task: keys::Task) -> TaskSpec {
     if let Some(limit) = task.memory_limit {
         spec.mut_limits().memory_bytes = limit.0;
     }
-    let constraint = |(key, keys::Text(value))| Constraint { key, value, ..Constraint::default() };
-    spec.constraints = task.constraints.into_iter().map(constraint).collect();
-    let variable = |(key, keys::Text(value))| Label { key, value, ..Label::default() };
-    spec.env = task.env.into_iter().map(variable).collect();
+    let of_table = task.constraints.iter().map(|(key, value)| constraints::of_table(key, &value.0));
+    let required = task.require.iter().map(|text| constraints::constraint("require", text));
+    spec.constraints = of_table.chain(required).collect::<Result<_>>()?;
+    spec.preferences = task.prefer.iter().map(|text| constraints::preference("prefer", text)).collect::<Result<_>>()?;
+    let label = |(key, keys::Text(value))| Label { key, value, ..Label::default() };
+    spec.env = task.env.into_iter().map(label).collect();
+    spec.labels = task.labels.into_iter().map(label).collect();
     let dependency = |(task_id, condition)| Dependency { task_id, condition, ..Dependency::default() };
     spec.depends_on = task.depends_on.into_iter().map(keys::Dependency::into_parts).map(dependency).collect();
-    spec
+    Ok(spec)
 }
 
 fn trainer_data(train: &keys::Train) -> Json {
@@ -264,6 +304,7 @@ fn train(train: keys::Train) -> TrainSpec {
         origin: train.from,
         keep_bytes: train.keep_bytes.0,
         tolerance: train.tolerance,
+        sites: train.sites.into_iter().map(|site| site.0).collect(),
         ..TrainSpec::default()
     }
 }
@@ -284,7 +325,6 @@ fn dag_task(name: String, task: keys::DagTask, scripts: &mut Scripts<'_>) -> Res
         field_type: if task.train.is_some() { TRAINING.to_owned() } else { task.job_type },
         train: task.train.map(train).into(),
         task_data: task_data(work, &place)?,
-        spec: task.task.map(task_spec).into(),
         depends_on: task.depends_on.into_iter().map(keys::Dependency::into_parts).map(edge).collect(),
         ..DagTask::default()
     })

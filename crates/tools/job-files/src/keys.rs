@@ -48,13 +48,26 @@ pub(crate) struct Task {
     pub(crate) queue_ttl: Milliseconds,
     pub(crate) deadline_unix_ms: u64,
     pub(crate) constraints: BTreeMap<String, Text>,
+    pub(crate) require: Vec<String>,
+    pub(crate) prefer: Vec<String>,
+    pub(crate) labels: BTreeMap<String, Text>,
     pub(crate) preferred_nodes: Vec<String>,
     pub(crate) spread_over: String,
     pub(crate) env: BTreeMap<String, Text>,
-    pub(crate) requirements: Vec<String>,
+    pub(crate) secrets: Vec<String>,
+    pub(crate) image: String,
+    pub(crate) requirements: Option<Requirements>,
     pub(crate) outputs: Vec<String>,
+    pub(crate) optional_outputs: Vec<String>,
     pub(crate) on_disconnect: String,
     pub(crate) depends_on: Vec<Dependency>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(untagged, expecting = "expected the path of a file, or a list of packages")]
+pub(crate) enum Requirements {
+    File(String),
+    Lines(Vec<String>),
 }
 
 // The sections of the types with one task become the JSON of that task.
@@ -65,6 +78,7 @@ pub(crate) struct Command {
     argv: Vec<String>,
     env: Option<BTreeMap<String, Text>>,
     stdin: Option<String>,
+    inputs: Option<BTreeMap<String, String>>,
 }
 
 #[derive(Debug, Deserialize, Serialize)]
@@ -157,6 +171,8 @@ pub(crate) struct Train {
     pub(crate) keep_bytes: Bytes,
     #[serde(default)]
     pub(crate) tolerance: f64,
+    #[serde(default)]
+    pub(crate) sites: Vec<Text>,
 }
 
 #[derive(Debug, Deserialize)]

@@ -9,7 +9,11 @@
 //! ```
 
 pub mod bundle;
+pub mod constraints;
+mod credentials;
+pub mod inputs;
 mod job_file;
 mod keys;
+pub mod requirements;
 
 pub use job_file::{JobFile, parse, read};

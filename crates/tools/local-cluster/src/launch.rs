@@ -124,7 +124,9 @@ pub fn lay_out(directory: &Path, plan: &ClusterSpec) -> Result<DevState> {
     // The name is unique, so that a replica of another directory that later gets the same port is
     // not taken for a member.
     let cluster_name = format!("dev-{:016x}", uuid::Uuid::new_v4().as_u64_pair().0);
-    let replicas = ReplicaSpec::many(directory, plan.replicas as usize)?;
+    let mut replicas = ReplicaSpec::many(directory, plan.replicas as usize)?;
+    let key_flag = ["--secrets-key-file".to_owned(), make_secrets_key(directory)?.display().to_string()];
+    replicas.iter_mut().for_each(|replica| replica.flags.extend(key_flag.clone()));
     let peers = spec::peers(&replicas);
     let nodes = replicas.iter().map(|it| Node::replica(it, &controld, it.arguments(&cluster_name, PRESET, &peers)));
     let mut state = DevState::new(cluster_name.clone(), nodes.collect());
@@ -135,6 +137,16 @@ pub fn lay_out(directory: &Path, plan: &ClusterSpec) -> Result<DevState> {
         state.nodes.push(Node { name, kind: Kind::Worker, process: None, program: workerd.clone(), arguments, log });
     }
     Ok(state)
+}
+
+/// Writes a new key for secrets, and returns its file.
+fn make_secrets_key(directory: &Path) -> Result<PathBuf> {
+    let path = directory.join("secrets.key");
+    let key = [(); 3].map(|()| uuid::Uuid::new_v4().simple().to_string()).concat();
+    raftgrid_os::durable::replace_private(&path, key.as_bytes()).map_err(|error| {
+        Failure::new(format!("failed to write {}: {error}", path.display()), "--dir DIR, which you may write")
+    })?;
+    Ok(path)
 }
 
 /// The interpreter of the workers. None if there is no worker.

@@ -4,7 +4,7 @@
 
 mod trainers;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_proto::v1::{
     Command, Command_oneof_kind as Kind, CommandReply, HeartbeatRequest, Node, Outcome as CommandOutcome,
@@ -57,6 +57,8 @@ pub struct Worker {
     next_call: u64,
     wake_ms: u64,
     processes: BTreeMap<LeaseId, (u64, Exit)>,
+    /// Frozen processes make no calls, and don't end.
+    frozen: BTreeSet<LeaseId>,
     /// The running trainers, by lease.
     trainers: BTreeMap<LeaseId, Trainer>,
     /// Pushes of dead trainers that the worker will still send.
@@ -65,6 +67,8 @@ pub struct Worker {
     process_ms: u64,
     /// Processes that have started since the simulation last took them.
     pub launched: Vec<LeaseId>,
+    /// The same for processes that were frozen and continue.
+    pub thawed: Vec<LeaseId>,
     /// All processes end quickly.
     pub quick: bool,
     /// It is paused or down until then.
@@ -86,11 +90,13 @@ impl Worker {
             next_call: 1,
             wake_ms: 0,
             processes: BTreeMap::new(),
+            frozen: BTreeSet::new(),
             trainers: BTreeMap::new(),
             orphaned_pushes: Vec::new(),
             slots: plan.slots,
             process_ms: plan.process_ms,
             launched: Vec::new(),
+            thawed: Vec::new(),
             quick: false,
             away_until_us: 0,
         }
@@ -101,6 +107,7 @@ impl Worker {
         self.executor = None;
         self.pending.clear();
         self.processes.clear();
+        self.frozen.clear();
         for trainer in std::mem::take(&mut self.trainers).into_values() {
             self.orphan_push(&trainer);
         }
@@ -115,7 +122,12 @@ impl Worker {
 
     /// Returns another lease under which the task of `lease` also runs here.
     pub fn other_lease_of_task(&self, lease: &LeaseId) -> Option<&LeaseId> {
-        self.processes.keys().find(|other| other.task_id == lease.task_id && *other != lease)
+        self.running(&self.processes).map(|it| it.0).find(|other| other.task_id == lease.task_id && *other != lease)
+    }
+
+    /// Leaves out what is frozen.
+    fn running<'a, T>(&'a self, all: &'a BTreeMap<LeaseId, T>) -> impl Iterator<Item = (&'a LeaseId, &'a T)> {
+        all.iter().filter(|(lease, _)| !self.frozen.contains(lease))
     }
 
     /// Makes all current and future processes end quickly.
@@ -134,8 +146,8 @@ impl Worker {
     /// Returns when it must be woken at the latest.
     pub fn wake_us(&self) -> u64 {
         let pending = self.pending.values().map(|(deadline_ms, _)| *deadline_ms);
-        let exits = self.processes.values().map(|(exit_ms, _)| *exit_ms);
-        let trainers = self.trainers.values().map(Trainer::due_ms);
+        let exits = self.running(&self.processes).map(|(_, (exit_ms, _))| *exit_ms);
+        let trainers = self.running(&self.trainers).map(|(_, trainer)| trainer.due_ms());
         let at_ms = pending.chain(exits).chain(trainers).min().unwrap_or(u64::MAX).min(self.wake_ms);
         at_ms.saturating_mul(1_000).max(self.away_until_us)
     }
@@ -147,7 +159,8 @@ impl Worker {
         if self.executor.is_none() {
             self.boot_nonce = self.rng.next() | 1;
             self.generation += 1;
-            let settings = Settings { slots: self.slots, stop_grace_ms: 1_000, lease_ttl_ms: 3_000 };
+            let settings =
+                Settings { slots: self.slots, stop_grace_ms: 1_000, lease_ttl_ms: 3_000, idle_exit_ms: None };
             self.executor = Some(Executor::new(settings));
             self.wake_ms = now;
         }
@@ -158,7 +171,7 @@ impl Worker {
             self.complete_call(now, number, None, nodes, checks, &mut calls);
         }
         let over: Vec<LeaseId> =
-            self.processes.iter().filter(|(_, (at, _))| *at <= now).map(|(lease, _)| lease.clone()).collect();
+            self.running(&self.processes).filter(|(_, (at, _))| *at <= now).map(|(lease, _)| lease.clone()).collect();
         for lease in over {
             if let Some((_, exit)) = self.processes.remove(&lease) {
                 if let Some(trainer) = self.trainers.remove(&lease) {
@@ -285,7 +298,13 @@ impl Worker {
                 }
             }
             Output::Stop { lease, signal, .. } => self.stop(now, &lease, signal),
+            Output::Freeze { lease, is_frozen: true } => drop(self.frozen.insert(lease)),
+            Output::Freeze { lease, is_frozen: false } => {
+                self.frozen.remove(&lease);
+                self.thawed.push(lease);
+            }
             Output::Forget { lease } => {
+                self.frozen.remove(&lease);
                 self.processes.remove(&lease);
                 self.trainers.remove(&lease);
             }
@@ -314,6 +333,11 @@ impl Worker {
     }
 
     fn stop(&mut self, now: u64, lease: &LeaseId, signal: StopSignal) {
+        if self.frozen.remove(lease) {
+            // It ends without running again.
+            self.trainers.remove(lease);
+            self.processes.insert(lease.clone(), (now, Exit::default()));
+        }
         let heeds = signal == StopSignal::Kill || self.rng.chance(700);
         if let (true, Some((at, exit))) = (heeds, self.processes.get_mut(lease)) {
             *at = (*at).min(now + self.rng.below(KILL_TAKES_MS));

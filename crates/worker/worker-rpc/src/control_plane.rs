@@ -181,6 +181,24 @@ impl ControlPlane for GrpcControlPlane {
         self.own_calls().call(&DEREGISTER, request, timeout).map(|_| ()).map_err(control_plane_error)
     }
 
+    fn pin(&self, lease: &LeaseId, key: &str, value: &str) -> Result<String, ControlPlaneError> {
+        let pin = Some(Label { key: key.to_owned(), value: value.to_owned(), ..Label::default() }).into();
+        let request =
+            PinRequest { task_id: lease.task_id.clone(), lease_epoch: lease.epoch, pin, ..Default::default() };
+        Ok(self.own_calls().call(&PIN, &request, ATTEMPT_EXTRA).map_err(control_plane_error)?.value)
+    }
+
+    fn secrets(&self, lease: &LeaseId) -> Result<Vec<Label>, ControlPlaneError> {
+        let request =
+            GetSecretsRequest { task_id: lease.task_id.clone(), lease_epoch: lease.epoch, ..Default::default() };
+        Ok(self
+            .own_calls()
+            .call(&GET_SECRETS, &request, ATTEMPT_EXTRA)
+            .map_err(control_plane_error)?
+            .secrets
+            .into_vec())
+    }
+
     fn put_log(&self, bytes: Vec<u8>) -> Result<String, ControlPlaneError> {
         let upload = Upload { name: String::new(), kind: "log".to_owned(), ..Upload::default() };
         let mut source = std::io::Cursor::new(bytes);
@@ -227,6 +245,15 @@ impl ControlPlane for GrpcControlPlane {
     fn init_model(&self, head: &InitModelChunk, body: &mut dyn ReadSeek) -> Result<Ack, ControlPlaneError> {
         let timeout = self.transfers.config().transfer_timeout;
         self.transfers.init_model_once(head, &mut &mut *body, timeout).map_err(control_plane_error)
+    }
+
+    fn stat_artifact(&self, artifact: &str) -> Result<ArtifactInfo, ControlPlaneError> {
+        let request = StatArtifactRequest { artifact: artifact.to_owned(), ..Default::default() };
+        let mut response = self.calls.call(&STAT_ARTIFACT, &request, ATTEMPT_EXTRA).map_err(control_plane_error)?;
+        let is_there = response.found && response.get_artifact().state == "committed";
+        is_there
+            .then(|| response.take_artifact())
+            .ok_or_else(|| ControlPlaneError::NotFound("it is not stored".to_owned()))
     }
 
     fn get_artifact(&self, artifact: &str, target: &mut dyn Write) -> Result<Vec<u8>, ControlPlaneError> {

@@ -1,15 +1,17 @@
 //! Starts a worker with its directory, control plane, task API and executor, for workerd and
 //! `controld --with-worker`.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use grpcio::Environment;
+use raftgrid_rpc::route::local_ip_for_any;
 use raftgrid_rpc::slices::GrpcSliceClient;
 use raftgrid_worker::files::model_cache::Models;
-use raftgrid_worker::{ControlPlane, HostError, Monitor, TaskTable, Worker, WorkerConfig, WorkerDir, WorkerEnd};
+use raftgrid_worker::{
+    ControlPlane, HostError, Monitor, Notices, TaskTable, Worker, WorkerConfig, WorkerDir, WorkerEnd,
+};
 use slog::{Logger, info, o};
 
 use crate::access::{Access, IDENTITY_FILE};
@@ -26,8 +28,8 @@ pub struct DrainTriggers<'a> {
     /// When it is set, running tasks may continue for `wait`.
     pub asked: &'a AtomicBool,
     pub wait: Duration,
-    /// When this file exists, the machine is about to disappear. So the worker doesn't wait for tasks.
-    pub notice_file: Option<&'a Path>,
+    /// After a notice, the machine is about to disappear. So the worker doesn't wait for tasks.
+    pub notices: &'a Notices,
 }
 
 /// A running worker. Dropping it drains the worker and waits for its end.
@@ -60,7 +62,7 @@ impl Handle {
         let (mut leaving, mut draining) = (false, false);
         while !self.is_finished() {
             tick();
-            if !draining && triggers.notice_file.is_some_and(Path::exists) {
+            if !draining && triggers.notices.is_given() {
                 draining = true;
                 info!(logger, "draining"; "by_notice" => true);
                 self.drain();
@@ -89,6 +91,12 @@ pub fn check_worker(config: &WorkerConfig) -> Result<(), RunError> {
     Ok(())
 }
 
+/// Returns the IP that leads to the replicas. Behind a proxy there is none, and the host's name must do.
+fn own_address(endpoints: &[String]) -> String {
+    let host_name = || rustix::system::uname().nodename().to_string_lossy().into_owned();
+    local_ip_for_any(endpoints).map_or_else(host_name, |ip| ip.to_string())
+}
+
 /// Starts a worker with its own gRPC environment. `config.shim` is the path of workerd. Doesn't wait
 /// for the cluster.
 pub fn run_worker(config: WorkerConfig, access: Access, logger: &Logger) -> Result<Handle, RunError> {
@@ -104,6 +112,9 @@ pub fn run_worker_in(
 ) -> Result<Handle, RunError> {
     (config.node_id, config.endpoints) = (access.node_id.clone(), access.endpoints.clone());
     check_worker(&config)?;
+    if config.address.is_empty() {
+        config.address = own_address(&config.endpoints);
+    }
     let dir = WorkerDir::take(&config.dir, logger)?;
     let io_error = |cause| HostError::Io { dir: config.dir.clone(), cause };
     let client_config = access.client_config();

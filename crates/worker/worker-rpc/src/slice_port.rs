@@ -3,8 +3,7 @@
 //!
 //! The token of a call names an attempt. The handlers read no request without one.
 
-use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures::FutureExt;
@@ -15,6 +14,7 @@ use raftgrid_aggregation::slices::{SliceCall, SliceClient};
 use raftgrid_proto::v1::{SlicePort, SliceResponse};
 use raftgrid_rpc::methods::{GET_SLICE, SUM_SLICE};
 use raftgrid_rpc::request::answer_single;
+use raftgrid_rpc::route::local_ip_for_any;
 use raftgrid_rpc::serve::{Handlers, ListenError};
 use raftgrid_rpc::slices::{TOKEN_KEY, listen};
 use raftgrid_rpc::status::status;
@@ -83,8 +83,7 @@ impl SliceServer {
     fn listen(&self) -> Result<(Server, SlicePort), ListenError> {
         let mut address = self.address;
         if address.ip().is_unspecified() {
-            let found =
-                self.endpoints.iter().filter_map(|endpoint| local_ip(endpoint).ok()).min_by_key(IpAddr::is_loopback);
+            let found = local_ip_for_any(&self.endpoints);
             let cause = "no interface leads to a replica".to_owned();
             address.set_ip(found.ok_or_else(|| ListenError { address: address.to_string(), cause })?);
         }
@@ -98,15 +97,6 @@ impl SliceServer {
         address.set_port(port);
         Ok((server, SlicePort { address: address.to_string(), certificate, ..SlicePort::default() }))
     }
-}
-
-/// Returns the IP from which this machine sends to `endpoint` (host:port). It sends nothing.
-fn local_ip(endpoint: &str) -> io::Result<IpAddr> {
-    let remote = endpoint.to_socket_addrs()?.next().ok_or(io::ErrorKind::NotFound)?;
-    let any: IpAddr = if remote.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0))?;
-    socket.connect(remote)?;
-    Ok(socket.local_addr()?.ip())
 }
 
 #[cfg(test)]
@@ -129,7 +119,7 @@ mod tests {
         let layout = Layout::new(vec![TensorSpec { name: "w".to_owned(), dtype: Dtype::F32, shape: vec![1] }]).unwrap();
         let bytes = layout.write_concatenated(&[0, 0, 128, 63]).unwrap();
         let mut spool = Spools::new(folder.path().to_owned()).unwrap().begin(bytes.len() as u64);
-        io::Write::write_all(&mut spool, &bytes).unwrap();
+        std::io::Write::write_all(&mut spool, &bytes).unwrap();
         let file = SharedBody { body: Mutex::new(Body::Spool(spool)), total_bytes: bytes.len() as u64 };
         holder.hold(0, b"digest", layout, Arc::new(file)).expect("it is valid");
 

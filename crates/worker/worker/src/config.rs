@@ -2,11 +2,15 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use raftgrid_proto::limits::SLOTS_MAX;
 use raftgrid_proto::v1::Label;
 
+use crate::machine::engine::Engine;
 use crate::machine::gpus::Gpu;
+use crate::machine::offer;
 use crate::machine::task_user::TaskUser;
 
 #[derive(Clone, Debug)]
@@ -33,8 +37,7 @@ pub struct WorkerConfig {
     pub region: String,
     /// Matched by placement constraints.
     pub labels: Vec<Label>,
-    /// Time between SIGTERM and SIGKILL for cancelled and drained tasks, in milliseconds. Must be
-    /// shorter than the leader's own grace period.
+    /// Time between SIGTERM and SIGKILL for cancelled and drained tasks, in milliseconds.
     pub stop_grace_ms: u64,
     /// How long a poll waits for a task, in milliseconds.
     pub poll_wait_ms: u64,
@@ -42,10 +45,35 @@ pub struct WorkerConfig {
     pub version: String,
     /// Addresses (host:port) of the replicas that tasks get as RAFTGRID_ENDPOINTS.
     pub endpoints: Vec<String>,
-    /// GPUs for tasks. Each is used by one attempt at a time.
+    /// GPUs for tasks, as of the start. Each is used by one attempt at a time.
     pub gpus: Vec<Gpu>,
-    /// nvidia-smi found the GPUs, so health checks look for them again.
+    /// The machine has nvidia-smi, so health checks look for GPUs again.
     pub gpus_are_real: bool,
+    /// Numbers or UUIDs of the GPUs that the worker may use. `None`: what its environment says.
+    pub allowed_gpus: Option<Vec<String>>,
+    /// The most that the worker offers, in thousandths of a core. `None`: all that it was given.
+    pub cpu_milli: Option<u64>,
+    /// The same for memory.
+    pub memory_bytes: Option<u64>,
+    /// Bytes of the cached inputs that no task uses.
+    pub cache_bytes: u64,
+    /// IP address or host name at which the other members of a gang reach this machine.
+    pub address: String,
+    /// The worker ends after so long without a task, in milliseconds.
+    pub idle_exit_ms: Option<u64>,
+    /// Set by a signal that drains the worker at once. Slurm sends it to the tasks, too, so they may end
+    /// before the drain begins.
+    pub is_signalled: Arc<AtomicBool>,
+    /// Runs the tasks that have an image.
+    pub engine: Option<Engine>,
+    /// Folders that tasks with an image see, too.
+    pub mounts: Vec<String>,
+    /// The folder of the Python package raftgrid, for tasks with an image.
+    pub package_folder: Option<PathBuf>,
+    /// It runs only the tasks of these groups. Empty: all.
+    pub accepted_groups: Vec<String>,
+    /// File with the digests of the code that it runs. `None`: it runs any code.
+    pub accepted_code: Option<PathBuf>,
     /// Credentials in this worker's environment that tasks inherit, although others don't.
     pub pass_env: Vec<String>,
     /// Folder of the jobs' virtual environments, which all workers of a machine may share. `None`
@@ -76,6 +104,18 @@ impl WorkerConfig {
             endpoints: Vec::new(),
             gpus: Vec::new(),
             gpus_are_real: false,
+            allowed_gpus: None,
+            cpu_milli: None,
+            memory_bytes: None,
+            cache_bytes: 100 << 30,
+            address: String::new(),
+            idle_exit_ms: None,
+            is_signalled: Arc::default(),
+            engine: None,
+            mounts: Vec::new(),
+            package_folder: None,
+            accepted_groups: Vec::new(),
+            accepted_code: None,
             pass_env: Vec::new(),
             venvs: None,
             task_user: None,
@@ -84,8 +124,8 @@ impl WorkerConfig {
 
     /// Returns the number of slots, with 0 replaced by the number of cores.
     pub fn slots_or_cores(&self) -> u32 {
-        let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get());
-        let slots = if self.slots == 0 { u32::try_from(cores).unwrap_or(1) } else { self.slots };
+        let cores = u32::try_from(offer::cpu_milli(self.cpu_milli) / 1_000).unwrap_or(1).max(1);
+        let slots = if self.slots == 0 { cores } else { self.slots };
         slots.min(SLOTS_MAX)
     }
 
@@ -98,6 +138,7 @@ impl WorkerConfig {
         }
         let folders = self.python_path.split(':').filter(|folder| !folder.is_empty()).map(absolute);
         self.python_path = folders.collect::<io::Result<Vec<_>>>()?.join(":");
+        self.mounts = self.mounts.iter().map(|folder| absolute(folder)).collect::<io::Result<_>>()?;
         if let Some(venvs) = &mut self.venvs {
             *venvs = std::path::absolute(&*venvs)?;
         }

@@ -79,7 +79,7 @@ pub fn control_plane_of(worker: &Arc<dyn ControlPlane>, lease: &LeaseId) -> Arc<
 /// Every call blocks. Heartbeats, other small calls and bulk data use separate connections, so that
 /// none delays another.
 ///
-/// The worker makes the calls up to `deregister` in its own name. Those after it belong to an
+/// The worker makes the calls up to `secrets` in its own name. Those after it belong to an
 /// attempt, and need the plane that `plane_of` returns.
 pub trait ControlPlane: Send + Sync {
     /// Returns the addresses of the replicas for a new task, or `None` if it gets the configured ones.
@@ -112,6 +112,15 @@ pub trait ControlPlane: Send + Sync {
     fn append_log(&self, request: &AppendLogRequest) -> Result<AppendLogResponse, ControlPlaneError>;
     /// Removes this worker's registration.
     fn deregister(&self, request: &DeregisterRequest, timeout: Duration) -> Result<(), ControlPlaneError>;
+    /// Gives a key its value for the attempt's job, unless it has one or `value` is empty. Returns the
+    /// value that counts.
+    fn pin(&self, _lease: &LeaseId, _key: &str, value: &str) -> Result<String, ControlPlaneError> {
+        Ok(value.to_owned())
+    }
+    /// Returns the secrets that the attempt's task names.
+    fn secrets(&self, _lease: &LeaseId) -> Result<Vec<Label>, ControlPlaneError> {
+        Err(ControlPlaneError::Unimplemented("this control plane has no secrets".to_owned()))
+    }
     /// Stores a log and returns its artifact id. Takes at most `LOG_UPLOAD_MS`.
     fn put_log(&self, _bytes: Vec<u8>) -> Result<String, ControlPlaneError> {
         Err(ControlPlaneError::Unimplemented("this control plane does not store logs".to_owned()))
@@ -127,6 +136,10 @@ pub trait ControlPlane: Send + Sync {
     fn send_gradients(&self, head: &GradientChunk, body: &mut dyn ReadSeek) -> Result<Ack, ControlPlaneError>;
     /// Sends model 0 in the same way.
     fn init_model(&self, head: &InitModelChunk, body: &mut dyn ReadSeek) -> Result<Ack, ControlPlaneError>;
+    /// Describes an artifact.
+    fn stat_artifact(&self, artifact: &str) -> Result<ArtifactInfo, ControlPlaneError> {
+        Err(ControlPlaneError::NotFound(artifact.to_owned()))
+    }
     /// Writes an artifact into `target` and verifies it. Returns its SHA-256.
     fn get_artifact(&self, artifact: &str, target: &mut dyn std::io::Write) -> Result<Vec<u8>, ControlPlaneError>;
     /// Stores `body` under `name`, instead of what had this name. Returns the artifact id once the data

@@ -1,17 +1,18 @@
 //! Runs tasks on this machine: the trait `Host` that the runtime uses, and its implementation with
 //! real processes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
-use crossbeam::channel::{Sender, bounded};
+use crossbeam::channel::Sender;
+use parking_lot::Mutex;
 use raftgrid_os::clock::unix_ms;
 use raftgrid_proto::exit_code;
-use raftgrid_proto::groups::group_of;
-use raftgrid_proto::v1::{Limits, Task};
+use raftgrid_proto::v1::Task;
 use rustix::fs::{FlockOperation, flock};
 use slog::{Logger, info, warn};
 
@@ -19,28 +20,32 @@ use crate::config::WorkerConfig;
 use crate::control_plane::ControlPlane;
 use crate::executor::{Exit, LeaseId, StopReason, StopSignal};
 use crate::files::bundle::Bundles;
-use crate::files::folders;
+use crate::files::home::Home;
+use crate::files::inputs::Inputs;
 use crate::files::logs::LogShipper;
 use crate::files::venvs::Venvs;
+use crate::files::{disk, folders};
 use crate::generation;
-use crate::limits::TASK_DIRS_KEPT;
-use crate::machine::cgroup::{self, Cgroup, Cgroups};
-use crate::machine::gpus::GpuPool;
+use crate::limits::CLEANUP_EVERY_MS;
+use crate::machine::gpu_pool::GpuPool;
 use crate::machine::group_users::GroupUsers;
-use crate::machine::task_user::{self, TaskUser};
-use crate::process::attempt::{self, Control};
-use crate::process::environment::{Variables, inherited};
+use crate::machine::task_user;
+use crate::process::attempt;
+use crate::process::control::Control;
 use crate::process::guard::Guard;
 use crate::process::orphans;
-use crate::process::task_data::{SetupError, os_error};
+use crate::process::task_data::SetupError;
+use crate::shared::Shared;
 use crate::table::TaskTable;
 
 /// Runs tasks. Every `launch` is followed by exactly one `Exited`.
 pub trait Host: Send {
     /// Starts a task. Doesn't block.
     fn launch(&mut self, lease: &LeaseId, task: Task);
-    /// Signals the task's process group, now or as soon as it exists.
+    /// Signals the task's processes, now or as soon as they exist.
     fn stop(&mut self, lease: &LeaseId, signal: StopSignal, why: &StopReason);
+    /// Stops the task's processes with SIGSTOP, or lets them continue.
+    fn freeze(&mut self, lease: &LeaseId, is_frozen: bool);
     /// Frees what belongs to an attempt that is over.
     fn forget(&mut self, lease: &LeaseId);
 }
@@ -62,111 +67,15 @@ pub enum HostError {
     Io { dir: PathBuf, cause: std::io::Error },
 }
 
-/// State that all attempts share.
-pub(crate) struct Shared {
-    pub(crate) config: WorkerConfig,
-    pub(crate) task_api_address: String,
-    pub(crate) control_plane: Arc<dyn ControlPlane>,
-    pub(crate) table: Arc<TaskTable>,
-    pub(crate) bundles: Bundles,
-    pub(crate) shipper: LogShipper,
-    pub(crate) gpus: GpuPool,
-    pub(crate) venvs: Venvs,
-    pub(crate) logger: Logger,
-    pub(crate) notes_folder: PathBuf,
-    /// As in `WorkerDir`.
-    pub(crate) generation: u64,
-    /// Process id of the guard; 0 if there is none.
-    guard: u32,
-    cgroups: OnceLock<Option<Cgroups>>,
-    /// `None` if tasks have the worker's user.
-    users: Option<GroupUsers>,
-    tasks_folder: PathBuf,
-    homes_folder: PathBuf,
-}
-
-impl Shared {
-    /// Returns the attempt's own folder.
-    pub(crate) fn attempt_folder(&self, lease: &LeaseId) -> PathBuf {
-        self.tasks_folder.join(lease.file_name())
-    }
-
-    /// Returns the folder with the attempt's access file, which is also its HOME if tasks have their own
-    /// user. It is outside the attempt's folder, so that it is never part of an output.
-    pub(crate) fn home(&self, lease: &LeaseId) -> PathBuf {
-        self.homes_folder.join(lease.file_name())
-    }
-
-    /// Returns the variables that all processes of the attempt start from.
-    pub(crate) fn variables(&self, lease: &LeaseId, user: Option<&TaskUser>) -> Variables {
-        let mut variables = inherited(&self.config.pass_env);
-        if let Some(user) = user {
-            user.add_variables(&mut variables, &self.home(lease));
+/// Starts the thread that frees the disk. Deleting a folder with a million files must not delay the
+/// executor, which renews the leases of all tasks. The thread ends with the host and its attempts.
+fn start_cleanup(shared: Weak<Shared>) -> std::io::Result<()> {
+    let clean = move || {
+        while shared.upgrade().inspect(|shared| shared.free_space(0)).is_some() {
+            std::thread::sleep(Duration::from_millis(CLEANUP_EVERY_MS));
         }
-        variables
-    }
-
-    /// Returns the user of a task, if that isn't the worker's.
-    pub(crate) fn user_of(&self, task: &Task) -> Result<Option<TaskUser>, SetupError> {
-        let user = self.users.as_ref().map(|users| users.of(group_of(task.get_principal())));
-        user.transpose().map_err(os_error("choose a user for the task's group"))
-    }
-
-    /// Creates a cgroup if `limits` need one. Returns `None` if they don't, or if this machine has
-    /// no usable cgroups.
-    pub(crate) fn cgroup(&self, lease: &LeaseId, limits: &Limits) -> Option<Cgroup> {
-        let (memory, processes, cpu) = (limits.get_memory_bytes(), limits.get_processes(), limits.get_cpu_milli());
-        if memory == 0 && processes == 0 && cpu == 0 {
-            return None;
-        }
-        let cgroups = self.cgroups.get_or_init(|| {
-            let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-            let found = Cgroups::open(Path::new(cgroup::ROOT), &own, self.guard);
-            match &found {
-                Ok(_) => info!(self.logger, "task limits are enforced by cgroups"),
-                Err(why) => info!(self.logger, "no cgroups: memory limits apply to each process by itself, \
-                    process and CPU limits are not enforced"; "why" => %why),
-            }
-            found.ok()
-        });
-        match cgroups.as_ref()?.make(&lease.file_name(), limits) {
-            Ok(cgroup) => Some(cgroup),
-            Err(error) => {
-                warn!(self.logger, "failed to create a cgroup, the task runs without one"; "epoch" => lease.epoch, "error" => %error);
-                None
-            }
-        }
-    }
-}
-
-/// Starts the thread that deletes folders of earlier attempts. Deleting a folder with a million
-/// files must not delay the executor, which renews the leases of all tasks. The thread ends when
-/// the sender is dropped.
-fn start_folder_gc(tasks_folder: PathBuf) -> std::io::Result<Sender<BTreeSet<u64>>> {
-    // One waiting request is enough: it covers everything that finished while a folder was being
-    // deleted.
-    let (orders, inbox) = bounded::<BTreeSet<u64>>(1);
-    std::thread::Builder::new().name("cleanup".to_owned()).spawn(move || {
-        for running in inbox {
-            prune(&tasks_folder, &running);
-        }
-    })?;
-    Ok(orders)
-}
-
-/// Deletes the folders of the oldest attempts that have ended. Folders are named by
-/// [`LeaseId::file_name`], which begins with the epoch.
-fn prune(tasks_folder: &Path, running: &BTreeSet<u64>) {
-    let entries = fs::read_dir(tasks_folder).into_iter().flatten().flatten();
-    let mut folders: Vec<(u64, PathBuf)> = entries
-        .filter_map(|entry| Some((entry.file_name().to_str()?.split('-').next()?.parse().ok()?, entry.path())))
-        .filter(|(epoch, _)| !running.contains(epoch))
-        .collect();
-    folders.sort_unstable();
-    for (_, folder) in folders.iter().take(folders.len().saturating_sub(TASK_DIRS_KEPT)) {
-        // A folder that can't be deleted now is tried again after the next task.
-        let _ = folders::remove(folder);
-    }
+    };
+    std::thread::Builder::new().name("cleanup".to_owned()).spawn(clean).map(drop)
 }
 
 /// Exclusive use of a worker's directory. No other worker uses it, and all processes of earlier
@@ -200,6 +109,11 @@ impl WorkerDir {
         if killed > 0 {
             warn!(logger, "killed processes of an earlier worker"; "count" => killed);
         }
+        // The worker must be able to start on a disk that its tasks have filled.
+        for home in fs::read_dir(path.join("homes")).into_iter().flatten().flatten() {
+            Home::remove(&home.path());
+        }
+        disk::remove_ended(&path.join("tasks"), 0, &|_| false);
         let generation = generation::next(&path.join("generation"), unix_ms()).map_err(failed)?;
         Ok(Self { path, generation, _lock: lock })
     }
@@ -220,7 +134,6 @@ pub struct ProcessHost {
     shared: Arc<Shared>,
     running: BTreeMap<LeaseId, Arc<Control>>,
     exits: Sender<Exited>,
-    folder_gc: Sender<BTreeSet<u64>>,
     logger: Logger,
     // Dropped before the directory is free for the next worker.
     _guard: Option<Guard>,
@@ -243,9 +156,12 @@ impl ProcessHost {
         let bundles = Bundles::new(dir.join("bundles")).map_err(failed)?;
         let (homes_folder, venvs) = (dir.join("homes"), config.venvs.clone().unwrap_or_else(|| dir.join("venvs")));
         folders::make_empty(&homes_folder).map_err(failed)?;
+        let (inputs_folder, caches_folder) = (dir.join("inputs"), dir.join("caches"));
+        let inputs = Inputs::open(inputs_folder.clone(), config.cache_bytes).map_err(failed)?;
         let mut users = None;
         if let Some(user) = &config.task_user {
-            let entrances = vec![dir.path.clone(), tasks_folder.clone(), homes_folder.clone(), venvs.clone()];
+            let entrances = [&dir.path, &tasks_folder, &homes_folder, &venvs, &inputs_folder, &caches_folder];
+            let entrances = Vec::from(entrances.map(PathBuf::clone));
             // A worker that was killed has left the folders of its attempts open.
             for entry in fs::read_dir(&tasks_folder).map_err(failed)?.flatten() {
                 task_user::close(&entry.path()).map_err(failed)?;
@@ -260,7 +176,6 @@ impl ProcessHost {
             );
         }
         let shipper = LogShipper::start(control_plane.clone(), logger).map_err(failed)?;
-        let folder_gc = start_folder_gc(tasks_folder.clone()).map_err(failed)?;
         let guard = Guard::start(&config.shim, &notes_folder, dir.generation());
         let guard = guard.map_err(|error| {
             warn!(logger, "failed to start the guard: if this worker is killed, processes that its tasks started may \
@@ -268,7 +183,10 @@ impl ProcessHost {
         });
         let guard = guard.ok();
         let shared = Shared {
-            gpus: GpuPool::new(&config.gpus),
+            gpus: GpuPool::default(),
+            inputs,
+            caches_folder,
+            running: Mutex::default(),
             venvs: Venvs::new(venvs, config.python.clone()),
             logger: logger.clone(),
             cgroups: OnceLock::new(),
@@ -285,16 +203,9 @@ impl ProcessHost {
             tasks_folder,
             homes_folder,
         };
-        let logger = logger.clone();
-        Ok(Self {
-            shared: Arc::new(shared),
-            running: BTreeMap::new(),
-            exits,
-            folder_gc,
-            logger,
-            _guard: guard,
-            _dir: dir,
-        })
+        let (shared, logger) = (Arc::new(shared), logger.clone());
+        start_cleanup(Arc::downgrade(&shared)).map_err(|cause| HostError::Io { dir: dir.path.clone(), cause })?;
+        Ok(Self { shared, running: BTreeMap::new(), exits, logger, _guard: guard, _dir: dir })
     }
 }
 
@@ -304,6 +215,7 @@ impl Host for ProcessHost {
         self.running.insert(lease.clone(), control.clone());
         let (shared, exits, lease) = (self.shared.clone(), self.exits.clone(), lease.clone());
         let id = lease.clone();
+        shared.running.lock().insert(lease.file_name());
         let started = std::thread::Builder::new().name(format!("task-{}", lease.epoch)).spawn(move || {
             // An attempt that panics must end like any other. Otherwise its slot and its lease stay
             // taken.
@@ -313,10 +225,12 @@ impl Host for ProcessHost {
             });
             let (folder, home) = (shared.attempt_folder(&lease), shared.home(&lease));
             // Fails if the worker is ending.
-            let _ = exits.send(Exited { lease, exit });
+            let _ = exits.send(Exited { lease: lease.clone(), exit });
             attempt::clean(&folder, &home);
+            shared.running.lock().remove(&lease.file_name());
         });
         if let Err(error) = started {
+            self.shared.running.lock().remove(&id.file_name());
             let reason = format!("failed to start a thread for the task: {error}");
             let exit = Exit { code: exit_code::TRY_AGAIN, reason, ..Exit::default() };
             let _ = self.exits.send(Exited { lease: id, exit });
@@ -342,11 +256,18 @@ impl Host for ProcessHost {
         }
     }
 
+    fn freeze(&mut self, lease: &LeaseId, is_frozen: bool) {
+        let what =
+            if is_frozen { "freezing task: its lease was not renewed" } else { "task continues: it has its lease" };
+        warn!(self.logger, "{}", what; "task_id" => &lease.task_id, "epoch" => lease.epoch);
+        if let Some(control) = self.running.get(lease) {
+            control.freeze(is_frozen);
+        }
+    }
+
     fn forget(&mut self, lease: &LeaseId) {
         self.shared.table.remove(lease);
         self.running.remove(lease);
-        // If the queue is full, the waiting request covers this attempt too.
-        let _ = self.folder_gc.try_send(self.running.keys().map(|lease| lease.epoch).collect());
     }
 }
 
@@ -355,23 +276,5 @@ impl Drop for ProcessHost {
         for control in self.running.values() {
             control.stop(StopSignal::Kill);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_newest_folders_and_those_of_running_attempts_are_kept() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let lease = |epoch| LeaseId { task_id: format!("task {epoch}"), epoch };
-        let last = TASK_DIRS_KEPT as u64 + 10;
-        (1..=last).for_each(|epoch| fs::create_dir(folder.path().join(lease(epoch).file_name())).expect("writable"));
-        prune(folder.path(), &BTreeSet::from([3]));
-        let exists = |epoch: &u64| folder.path().join(lease(*epoch).file_name()).exists();
-        let kept: Vec<u64> = (1..=last).filter(exists).collect();
-        let expected: Vec<u64> = [3].into_iter().chain(11..=last).collect();
-        assert_eq!(kept, expected);
     }
 }

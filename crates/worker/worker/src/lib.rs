@@ -6,7 +6,7 @@
 //! `worker-rpc` implements `ControlPlane` over gRPC.
 //!
 //! Invariants:
-//! - A process is killed at the latest ⅔ TTL after the last acknowledged heartbeat was *sent*.
+//! - A process is frozen at the latest ⅔ TTL after the last acknowledged heartbeat was *sent*.
 //! - Nothing starts until every process that an earlier worker left behind is dead.
 //! - When an attempt is reported, all its processes are dead, or the kernel can't kill them.
 //! - An attempt ends with one report, or with none if its lease went to another attempt.
@@ -26,6 +26,7 @@ pub mod process;
 mod random;
 pub mod runtime;
 pub mod settings;
+mod shared;
 pub mod table;
 pub mod update_slices;
 
@@ -33,8 +34,9 @@ pub use config::WorkerConfig;
 pub use control_plane::{ControlPlane, ControlPlaneError, Fetch, ReadSeek, control_plane_of};
 pub use executor::LeaseId;
 pub use host::{HostError, WorkerDir};
-pub use machine::health::look_at_gpus;
+pub use machine::gpus::look_at_gpus;
 pub use machine::interpreter::{Interpreter, UnusablePython, look_at_python};
+pub use machine::notices::Notices;
 pub use machine::task_user::{TaskUser, TaskUserError};
 pub use monitor::Monitor;
 pub use runtime::{Worker, WorkerEnd};

@@ -68,7 +68,7 @@ pub const RUN_DIE_MS: u64 = 1_000;
 pub const INTERPRETER_PROBE_MS: u64 = 20_000;
 /// Unpacked bundles that are kept on one machine.
 pub const BUNDLES_KEPT: usize = 16;
-/// Artifacts that one Python task may have as inputs.
+/// Artifacts that one task may have as inputs.
 pub const INPUTS_MAX: usize = 64;
 /// How long an input may be missing on the replica that was asked, in milliseconds. That replica
 /// may lag behind the one that assigned the task.
@@ -78,8 +78,6 @@ pub const INPUT_MISSING_MS: u64 = 10_000;
 pub const GPU_PROBE_MS: u64 = 10_000;
 /// How long an attempt waits for GPUs of an attempt that is ending, in milliseconds.
 pub const GPU_WAIT_MS: u64 = 10_000;
-/// Tasks for which the pool remembers the GPUs of the last attempt.
-pub const GPU_TASKS_REMEMBERED_MAX: usize = 1_024;
 /// Virtual environments that are kept on one machine.
 pub const VENVS_KEPT: usize = 8;
 /// Timeout for asking a Python interpreter for its version and paths, in milliseconds.
@@ -96,6 +94,32 @@ pub const DISK_FREE_BYTES_MIN: u64 = 64 * 1024 * 1024;
 pub const CLOCK_SKEW_MS_MAX: u64 = 10_000;
 /// How often disk and GPUs are checked, in milliseconds.
 pub const CHECK_EVERY_MS: u64 = 10_000;
+/// Free space for which the folders of ended attempts are deleted: a quarter of the disk, within these bytes.
+pub const DISK_SPARE_BYTES: (u64, u64) = (128 << 20, 16 << 30);
+/// Free space for which caches are deleted, too: a fiftieth of the disk, within these bytes.
+pub const DISK_SHORT_BYTES: (u64, u64) = (128 << 20, 2 << 30);
+/// How often the free space is checked, in milliseconds.
+pub const CLEANUP_EVERY_MS: u64 = 1_000;
+/// How long a frozen task keeps its memory and its GPUs, in milliseconds.
+pub const FROZEN_MS_MAX: u64 = 60 * 60 * 1_000;
+/// How often the memory of a task is measured if it has no cgroup, in milliseconds.
+pub const MEMORY_POLL_MS: u64 = 100;
+/// How often the processes of a task that stops are looked for, in milliseconds.
+pub const STOP_POLL_MS: u64 = 20;
+/// Pauses between the attempts to store an output.
+pub const OUTPUT_BACKOFF: Backoff = Backoff { first_ms: 50, max_ms: 15_000 };
+/// How long the outputs of a program that failed are tried, in milliseconds.
+pub const FAILED_OUTPUT_MS: u64 = 300_000;
+/// Entries of a task's folder that are searched for files that it loses.
+pub const LEFTOVERS_SEEN_MAX: usize = 20_000;
+/// Such files that its log names.
+pub const LEFTOVERS_NAMED_MAX: usize = 5;
+/// Longest TMPDIR, in bytes. Python adds 32 for a socket, and the kernel allows 107.
+pub const TMPDIR_BYTES_MAX: usize = 60;
+/// Largest uv.lock or pyproject.toml, in bytes.
+pub const LOCK_FILE_BYTES_MAX: u64 = 16 << 20;
+/// How often a cloud is asked for a notice, and how long it may take to answer, in milliseconds.
+pub const NOTICE_POLL_MS: (u64, u64) = (1_000, 5_000);
 
 const _: () = assert!(STDOUT_TAIL_BYTES_MAX < RESULT_BYTES_MAX);
 const _: () = assert!(HEARTBEAT_RETRY_FIRST_MS < HEARTBEAT_DEFAULT_MS && HEARTBEAT_DEFAULT_MS < HEARTBEAT_MAX_MS);

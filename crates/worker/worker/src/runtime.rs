@@ -4,6 +4,7 @@
 //! that none delays another.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -193,10 +194,11 @@ impl MainLoop {
             slots: self.config.slots_or_cores(),
             stop_grace_ms: self.config.stop_grace_ms,
             lease_ttl_ms: LEASE_TTL_DEFAULT_MS,
+            idle_exit_ms: self.config.idle_exit_ms,
         };
         info!(self.logger, "starting worker"; "slots" => settings.slots, "dir" => %self.config.dir.display());
         let mut executor = Executor::new(settings);
-        let mut input = Input::Tick;
+        let (mut input, mut postponed, mut is_drained) = (Input::Tick, None, false);
         loop {
             // Read the clock before the step, so that a heartbeat never counts as sent later than
             // it was.
@@ -215,18 +217,25 @@ impl MainLoop {
             }
             self.monitor.set_tasks(executor.held_count());
             let wait = wake_at.map_or(1_000, |at| at.saturating_sub(boottime_ms()).min(1_000));
-            input = select! {
-                recv(inputs) -> input => input.unwrap_or(Input::Tick),
-                recv(exits) -> exited => match exited {
-                    Ok(Exited { lease, exit }) => {
-                        info!(self.logger, "task ended"; "task_id" => &lease.task_id, "epoch" => lease.epoch,
-                            "exit_code" => exit.code, "reason" => &exit.reason);
-                        Input::Exited { lease, exit }
-                    }
-                    Err(_) => Input::Drain,
-                },
-                default(Duration::from_millis(wait)) => Input::Tick,
-            };
+            input = postponed.take().unwrap_or_else(|| self.receive(inputs, exits, Duration::from_millis(wait)));
+            if !is_drained && self.config.is_signalled.load(Ordering::SeqCst) {
+                (is_drained, postponed) = (true, Some(std::mem::replace(&mut input, Input::Drain)));
+            }
+        }
+    }
+
+    fn receive(&self, inputs: &Receiver<Input>, exits: &Receiver<Exited>, timeout: Duration) -> Input {
+        select! {
+            recv(inputs) -> input => input.unwrap_or(Input::Tick),
+            recv(exits) -> exited => match exited {
+                Ok(Exited { lease, exit }) => {
+                    info!(self.logger, "task ended"; "task_id" => &lease.task_id, "epoch" => lease.epoch,
+                        "exit_code" => exit.code, "reason" => &exit.reason);
+                    Input::Exited { lease, exit }
+                }
+                Err(_) => Input::Drain,
+            },
+            default(timeout) => Input::Tick,
         }
     }
 
@@ -254,6 +263,7 @@ impl MainLoop {
                 self.host.launch(&lease, *task);
             }
             Output::Stop { lease, signal, why } => self.host.stop(&lease, signal, &why),
+            Output::Freeze { lease, is_frozen } => self.host.freeze(&lease, is_frozen),
             Output::Forget { lease } => self.host.forget(&lease),
             Output::Finished { .. } | Output::WakeAt(_) => {}
         }
@@ -282,8 +292,10 @@ impl MainLoop {
         request.set_held(held.iter().map(LeaseId::message).collect());
         request.set_problem(self.checks.problem(&self.logger));
         self.monitor.set_problem(request.get_problem());
-        if with_description {
-            request.set_node(describe(&self.config));
+        // The leader doesn't confirm that it has the new GPUs, so each heartbeat repeats them.
+        let gpus = self.checks.gpus();
+        if with_description || gpus.len() > self.config.gpus.len() {
+            request.set_node(describe(&self.config, &gpus));
         }
         request
     }

@@ -4,12 +4,13 @@
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use raftgrid_config::values::{Malformed, Millis, Preset};
+use raftgrid_config::values::{Bytes, Malformed, Millis, Preset};
 use raftgrid_config::{Settings, SettingsError, origin, size};
 use raftgrid_proto::v1::Label;
 use structopt::StructOpt;
 
 use crate::config::WorkerConfig;
+use crate::machine::engine::Engine;
 use crate::machine::gpus::{Gpu, simulated};
 use crate::machine::task_user::TaskUser;
 
@@ -19,6 +20,37 @@ pub struct WorkerSettings {
     /// Tasks that the worker runs at once; 0 means one per core.
     #[structopt(long, value_name = "N", default_value = "0")]
     pub worker_slots: u32,
+    /// Cores that the worker offers at most. Default: [what it was given](workerd.md#what-a-worker-offers).
+    #[structopt(long, value_name = "CORES")]
+    pub worker_cpus: Option<f64>,
+    /// Memory that the worker offers at most. Default: what it was given.
+    #[structopt(long, value_name = "SIZE")]
+    pub worker_memory: Option<Bytes>,
+    /// GPUs that the worker offers: numbers of `nvidia-smi` or UUIDs, separated by commas, or `none`.
+    /// Default: those of `CUDA_VISIBLE_DEVICES`, else all.
+    #[structopt(long, value_name = "LIST")]
+    pub worker_gpus: Vec<String>,
+    /// IP address or host name at which the other members of a gang reach this machine. Default: the
+    /// IP that leads to the replicas.
+    #[structopt(long, value_name = "HOST")]
+    pub worker_advertise_addr: Option<String>,
+    /// Size of the cache for inputs that no running task needs.
+    #[structopt(long, value_name = "SIZE", default_value = "100GiB")]
+    pub worker_cache_size: Bytes,
+    /// Program that runs [images](../how-to/use-images.md): `podman` or `apptainer`. Default: the first
+    /// of them in `PATH`.
+    #[structopt(long, value_name = "NAME")]
+    pub worker_engine: Option<Engine>,
+    /// Folders of this machine that tasks with an image see, separated by commas.
+    #[structopt(long, value_name = "DIRS")]
+    pub worker_mounts: Vec<String>,
+    /// Run only the tasks of these groups, separated by commas. Default: all that its invitation allows.
+    #[structopt(long, value_name = "GROUPS")]
+    pub worker_accept_groups: Vec<String>,
+    /// Run only the [code that this file lists](../how-to/train-across-sites.md#accept-only-known-code).
+    /// Default: any code.
+    #[structopt(long, value_name = "FILE")]
+    pub worker_accept_code: Option<PathBuf>,
     /// Interpreter of Python tasks: a path, or a name that is in `PATH`.
     #[structopt(long, value_name = "FILE", default_value = "python3")]
     pub worker_python: String,
@@ -46,7 +78,8 @@ pub struct WorkerSettings {
     /// Label of the worker, for constraints of tasks. Can be repeated.
     #[structopt(long = "worker-label", value_name = "KEY=VALUE", number_of_values = 1, parse(try_from_str = label))]
     pub worker_labels: Vec<Label>,
-    /// Cloud provider of the worker, for constraints of tasks.
+    /// Cloud provider of the worker, for constraints of tasks. With `aws`, `gcp` or `azure`, `workerd`
+    /// reads its [notices](workerd.md#time-to-save).
     #[structopt(long, value_name = "NAME")]
     pub cloud_provider: Option<String>,
     /// Region of the worker, for constraints of tasks.
@@ -62,7 +95,19 @@ impl WorkerConfig {
             Preset::Lan | Preset::Wan => (self.stop_grace_ms, self.poll_wait_ms),
         };
         let task_user = settings.worker_task_user.as_deref().map(TaskUser::find).transpose();
+        if settings.worker_cpus.is_some_and(|cores| !(0.001..1e6).contains(&cores)) {
+            return Err(origin!(settings.worker_cpus).invalid("must be a number of cores above 0"));
+        }
         Ok(Self {
+            cpu_milli: settings.worker_cpus.map(|cores| (cores * 1_000.0).round() as u64),
+            memory_bytes: settings.worker_memory.map(|Bytes(bytes)| bytes),
+            allowed_gpus: Some(settings.worker_gpus.clone()).filter(|gpus| !gpus.is_empty()),
+            address: settings.worker_advertise_addr.clone().unwrap_or_default(),
+            cache_bytes: settings.worker_cache_size.0,
+            engine: settings.worker_engine.or_else(Engine::find),
+            mounts: settings.worker_mounts.clone(),
+            accepted_groups: settings.worker_accept_groups.clone(),
+            accepted_code: settings.worker_accept_code.clone(),
             slots: settings.worker_slots,
             python: settings.worker_python.clone(),
             python_path: settings.worker_python_path.clone().unwrap_or_default(),

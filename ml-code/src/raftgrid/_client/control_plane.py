@@ -35,7 +35,7 @@ from .._common.services import Service
 from .._generated import cluster_pb2, kv_pb2, types_pb2
 from .._generated.wire_limits import MESSAGE_BYTES_MAX
 from ..errors import AccessDenied, RaftgridError, Unavailable
-from . import call_status
+from . import call_status, proxy
 from .access_file import Access, find_access
 from .tokens import Token
 
@@ -51,7 +51,6 @@ _OPTIONS = {
     "grpc.initial_reconnect_backoff_ms": 50,
     "grpc.min_reconnect_backoff_ms": 50,
     "grpc.max_reconnect_backoff_ms": 1000,
-    "grpc.enable_http_proxy": 0,
     "grpc.enable_retries": 0,  # gRPC doesn't know which calls are safe to retry
     # The timeout of a transfer is long, so pings must find a replica that hangs.
     "grpc.keepalive_time_ms": int(PING_INTERVAL_S * 1000),
@@ -91,10 +90,11 @@ def request_id() -> str:
 
 
 def _connect(endpoint: str, access: Access) -> grpc.Channel:
+    common = {**_OPTIONS, "grpc.enable_http_proxy": int(proxy.is_needed(endpoint))}
     if not access.ca:
-        return grpc.insecure_channel(endpoint, options=list(_OPTIONS.items()))
+        return grpc.insecure_channel(endpoint, options=list(common.items()))
     options = {
-        **_OPTIONS,
+        **common,
         # Only the replicas of the cluster have this name, whatever their address is.
         "grpc.ssl_target_name_override": f"api.{access.cluster}",
         # In spite of its name, this is the time for a connection, including the handshake.

@@ -27,7 +27,7 @@ JOB_PAUSED: JobPhase
 JOB_REJECTED: JobPhase
 
 class TrainSpec(_message.Message):
-    __slots__ = ("shards", "trainers", "rounds", "quorum", "seed", "verify", "platform", "openblas_coretype", "retain_rounds", "initial_model", "optimizer", "combine", "norm_limit", "private", "aggregators", "processes", "origin", "keep_bytes", "tolerance", "min_contributions", "round_deadline_ms", "extensions_max", "on_shortfall")
+    __slots__ = ("shards", "trainers", "rounds", "quorum", "seed", "verify", "platform", "openblas_coretype", "retain_rounds", "initial_model", "optimizer", "combine", "norm_limit", "private", "aggregators", "processes", "origin", "keep_bytes", "tolerance", "sites", "min_contributions", "round_deadline_ms", "extensions_max", "on_shortfall")
     SHARDS_FIELD_NUMBER: _ClassVar[int]
     TRAINERS_FIELD_NUMBER: _ClassVar[int]
     ROUNDS_FIELD_NUMBER: _ClassVar[int]
@@ -47,6 +47,7 @@ class TrainSpec(_message.Message):
     ORIGIN_FIELD_NUMBER: _ClassVar[int]
     KEEP_BYTES_FIELD_NUMBER: _ClassVar[int]
     TOLERANCE_FIELD_NUMBER: _ClassVar[int]
+    SITES_FIELD_NUMBER: _ClassVar[int]
     MIN_CONTRIBUTIONS_FIELD_NUMBER: _ClassVar[int]
     ROUND_DEADLINE_MS_FIELD_NUMBER: _ClassVar[int]
     EXTENSIONS_MAX_FIELD_NUMBER: _ClassVar[int]
@@ -70,11 +71,12 @@ class TrainSpec(_message.Message):
     origin: str
     keep_bytes: int
     tolerance: float
+    sites: _containers.RepeatedScalarFieldContainer[str]
     min_contributions: int
     round_deadline_ms: int
     extensions_max: int
     on_shortfall: str
-    def __init__(self, shards: _Optional[int] = ..., trainers: _Optional[int] = ..., rounds: _Optional[int] = ..., quorum: _Optional[int] = ..., seed: _Optional[int] = ..., verify: _Optional[float] = ..., platform: _Optional[str] = ..., openblas_coretype: _Optional[str] = ..., retain_rounds: _Optional[int] = ..., initial_model: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., norm_limit: _Optional[float] = ..., private: bool = ..., aggregators: _Optional[str] = ..., processes: _Optional[int] = ..., origin: _Optional[str] = ..., keep_bytes: _Optional[int] = ..., tolerance: _Optional[float] = ..., min_contributions: _Optional[int] = ..., round_deadline_ms: _Optional[int] = ..., extensions_max: _Optional[int] = ..., on_shortfall: _Optional[str] = ...) -> None: ...
+    def __init__(self, shards: _Optional[int] = ..., trainers: _Optional[int] = ..., rounds: _Optional[int] = ..., quorum: _Optional[int] = ..., seed: _Optional[int] = ..., verify: _Optional[float] = ..., platform: _Optional[str] = ..., openblas_coretype: _Optional[str] = ..., retain_rounds: _Optional[int] = ..., initial_model: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., norm_limit: _Optional[float] = ..., private: bool = ..., aggregators: _Optional[str] = ..., processes: _Optional[int] = ..., origin: _Optional[str] = ..., keep_bytes: _Optional[int] = ..., tolerance: _Optional[float] = ..., sites: _Optional[_Iterable[str]] = ..., min_contributions: _Optional[int] = ..., round_deadline_ms: _Optional[int] = ..., extensions_max: _Optional[int] = ..., on_shortfall: _Optional[str] = ...) -> None: ...
 
 class JobSpec(_message.Message):
     __slots__ = ("name", "type", "task_data", "task", "train", "bundle_digest", "gang", "dag", "array", "sweep")
@@ -143,7 +145,7 @@ class SweepParameter(_message.Message):
     def __init__(self, name: _Optional[str] = ..., values: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Job(_message.Message):
-    __slots__ = ("job_id", "spec", "phase", "reason", "created_at_ms", "finished_at_ms", "rounds_committed", "model_version", "model_digest", "model_artifact", "optimizer_state_artifact", "optimizer", "result_json", "metrics_json", "accepted", "duplicates", "stale", "rejected", "mismatches", "compared", "task_ids", "revision", "ledger_hash", "has_model", "principal", "gang_generation", "gang_user_failures", "gang_infrastructure_failures", "elements", "combine", "quarantined_nodes", "rounds_by_deadline", "extensions", "last_round_times", "total_round_times", "stopped", "lineage", "first_round", "kept_rounds", "within_tolerance", "largest_distance", "skipped")
+    __slots__ = ("job_id", "spec", "phase", "reason", "created_at_ms", "finished_at_ms", "rounds_committed", "model_version", "model_digest", "model_artifact", "optimizer_state_artifact", "optimizer", "result_json", "metrics_json", "accepted", "duplicates", "stale", "rejected", "mismatches", "compared", "task_ids", "revision", "ledger_hash", "has_model", "principal", "gang_generation", "gang_user_failures", "gang_infrastructure_failures", "elements", "combine", "quarantined_nodes", "rounds_by_deadline", "extensions", "last_round_times", "total_round_times", "stopped", "lineage", "first_round", "kept_rounds", "within_tolerance", "largest_distance", "skipped", "pins", "rounds_by_absence")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     SPEC_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
@@ -186,6 +188,8 @@ class Job(_message.Message):
     WITHIN_TOLERANCE_FIELD_NUMBER: _ClassVar[int]
     LARGEST_DISTANCE_FIELD_NUMBER: _ClassVar[int]
     SKIPPED_FIELD_NUMBER: _ClassVar[int]
+    PINS_FIELD_NUMBER: _ClassVar[int]
+    ROUNDS_BY_ABSENCE_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     spec: JobSpec
     phase: JobPhase
@@ -228,7 +232,9 @@ class Job(_message.Message):
     within_tolerance: int
     largest_distance: float
     skipped: int
-    def __init__(self, job_id: _Optional[str] = ..., spec: _Optional[_Union[JobSpec, _Mapping]] = ..., phase: _Optional[_Union[JobPhase, str]] = ..., reason: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., rounds_committed: _Optional[int] = ..., model_version: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., model_artifact: _Optional[str] = ..., optimizer_state_artifact: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., result_json: _Optional[str] = ..., metrics_json: _Optional[str] = ..., accepted: _Optional[int] = ..., duplicates: _Optional[int] = ..., stale: _Optional[int] = ..., rejected: _Optional[int] = ..., mismatches: _Optional[int] = ..., compared: _Optional[int] = ..., task_ids: _Optional[_Iterable[str]] = ..., revision: _Optional[int] = ..., ledger_hash: _Optional[bytes] = ..., has_model: bool = ..., principal: _Optional[str] = ..., gang_generation: _Optional[int] = ..., gang_user_failures: _Optional[int] = ..., gang_infrastructure_failures: _Optional[int] = ..., elements: _Optional[_Union[ElementCounts, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., quarantined_nodes: _Optional[_Iterable[str]] = ..., rounds_by_deadline: _Optional[int] = ..., extensions: _Optional[int] = ..., last_round_times: _Optional[_Union[RoundTimes, _Mapping]] = ..., total_round_times: _Optional[_Union[RoundTimes, _Mapping]] = ..., stopped: bool = ..., lineage: _Optional[_Iterable[str]] = ..., first_round: _Optional[int] = ..., kept_rounds: _Optional[_Iterable[int]] = ..., within_tolerance: _Optional[int] = ..., largest_distance: _Optional[float] = ..., skipped: _Optional[int] = ...) -> None: ...
+    pins: _containers.RepeatedCompositeFieldContainer[_types_pb2.Label]
+    rounds_by_absence: int
+    def __init__(self, job_id: _Optional[str] = ..., spec: _Optional[_Union[JobSpec, _Mapping]] = ..., phase: _Optional[_Union[JobPhase, str]] = ..., reason: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., rounds_committed: _Optional[int] = ..., model_version: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., model_artifact: _Optional[str] = ..., optimizer_state_artifact: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., result_json: _Optional[str] = ..., metrics_json: _Optional[str] = ..., accepted: _Optional[int] = ..., duplicates: _Optional[int] = ..., stale: _Optional[int] = ..., rejected: _Optional[int] = ..., mismatches: _Optional[int] = ..., compared: _Optional[int] = ..., task_ids: _Optional[_Iterable[str]] = ..., revision: _Optional[int] = ..., ledger_hash: _Optional[bytes] = ..., has_model: bool = ..., principal: _Optional[str] = ..., gang_generation: _Optional[int] = ..., gang_user_failures: _Optional[int] = ..., gang_infrastructure_failures: _Optional[int] = ..., elements: _Optional[_Union[ElementCounts, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., quarantined_nodes: _Optional[_Iterable[str]] = ..., rounds_by_deadline: _Optional[int] = ..., extensions: _Optional[int] = ..., last_round_times: _Optional[_Union[RoundTimes, _Mapping]] = ..., total_round_times: _Optional[_Union[RoundTimes, _Mapping]] = ..., stopped: bool = ..., lineage: _Optional[_Iterable[str]] = ..., first_round: _Optional[int] = ..., kept_rounds: _Optional[_Iterable[int]] = ..., within_tolerance: _Optional[int] = ..., largest_distance: _Optional[float] = ..., skipped: _Optional[int] = ..., pins: _Optional[_Iterable[_Union[_types_pb2.Label, _Mapping]]] = ..., rounds_by_absence: _Optional[int] = ...) -> None: ...
 
 class RoundTimes(_message.Message):
     __slots__ = ("computing_ms", "sending_ms", "waiting_ms", "summing_ms", "storing_ms")
@@ -527,7 +533,7 @@ class Contribution(_message.Message):
     def __init__(self, round: _Optional[int] = ..., shard: _Optional[int] = ..., node_id: _Optional[str] = ..., task_id: _Optional[str] = ..., attempt: _Optional[int] = ..., digest: _Optional[bytes] = ..., weight: _Optional[float] = ..., artifact: _Optional[str] = ..., outcome: _Optional[str] = ..., reason: _Optional[str] = ..., platform_fingerprint: _Optional[bytes] = ...) -> None: ...
 
 class AuditJobResponse(_message.Message):
-    __slots__ = ("job_id", "phase", "rounds_committed", "expected", "accepted", "lost", "duplicated", "refused_duplicates", "stale", "rejected", "mismatches", "compared", "reproducible", "reproducible_reason", "model_digest", "model_version", "ledger_hash", "ledger_hash_verified", "verified_from_round", "contributions", "retained_from_round", "is_train_job", "rounds_by_deadline", "extensions", "shard_rounds", "rows", "lineage", "within_tolerance", "skipped")
+    __slots__ = ("job_id", "phase", "rounds_committed", "expected", "accepted", "lost", "duplicated", "refused_duplicates", "stale", "rejected", "mismatches", "compared", "reproducible", "reproducible_reason", "model_digest", "model_version", "ledger_hash", "ledger_hash_verified", "verified_from_round", "contributions", "retained_from_round", "is_train_job", "rounds_by_deadline", "extensions", "shard_rounds", "rows", "lineage", "within_tolerance", "skipped", "environments", "rounds_by_absence")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
     ROUNDS_COMMITTED_FIELD_NUMBER: _ClassVar[int]
@@ -557,6 +563,8 @@ class AuditJobResponse(_message.Message):
     LINEAGE_FIELD_NUMBER: _ClassVar[int]
     WITHIN_TOLERANCE_FIELD_NUMBER: _ClassVar[int]
     SKIPPED_FIELD_NUMBER: _ClassVar[int]
+    ENVIRONMENTS_FIELD_NUMBER: _ClassVar[int]
+    ROUNDS_BY_ABSENCE_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     phase: JobPhase
     rounds_committed: int
@@ -586,7 +594,9 @@ class AuditJobResponse(_message.Message):
     lineage: _containers.RepeatedScalarFieldContainer[str]
     within_tolerance: int
     skipped: int
-    def __init__(self, job_id: _Optional[str] = ..., phase: _Optional[_Union[JobPhase, str]] = ..., rounds_committed: _Optional[int] = ..., expected: _Optional[int] = ..., accepted: _Optional[int] = ..., lost: _Optional[int] = ..., duplicated: _Optional[int] = ..., refused_duplicates: _Optional[int] = ..., stale: _Optional[int] = ..., rejected: _Optional[int] = ..., mismatches: _Optional[int] = ..., compared: _Optional[int] = ..., reproducible: _Optional[str] = ..., reproducible_reason: _Optional[str] = ..., model_digest: _Optional[bytes] = ..., model_version: _Optional[int] = ..., ledger_hash: _Optional[bytes] = ..., ledger_hash_verified: bool = ..., verified_from_round: _Optional[int] = ..., contributions: _Optional[_Iterable[_Union[Contribution, _Mapping]]] = ..., retained_from_round: _Optional[int] = ..., is_train_job: bool = ..., rounds_by_deadline: _Optional[int] = ..., extensions: _Optional[int] = ..., shard_rounds: _Optional[_Iterable[int]] = ..., rows: _Optional[_Union[RowAudit, _Mapping]] = ..., lineage: _Optional[_Iterable[str]] = ..., within_tolerance: _Optional[int] = ..., skipped: _Optional[int] = ...) -> None: ...
+    environments: _containers.RepeatedScalarFieldContainer[str]
+    rounds_by_absence: int
+    def __init__(self, job_id: _Optional[str] = ..., phase: _Optional[_Union[JobPhase, str]] = ..., rounds_committed: _Optional[int] = ..., expected: _Optional[int] = ..., accepted: _Optional[int] = ..., lost: _Optional[int] = ..., duplicated: _Optional[int] = ..., refused_duplicates: _Optional[int] = ..., stale: _Optional[int] = ..., rejected: _Optional[int] = ..., mismatches: _Optional[int] = ..., compared: _Optional[int] = ..., reproducible: _Optional[str] = ..., reproducible_reason: _Optional[str] = ..., model_digest: _Optional[bytes] = ..., model_version: _Optional[int] = ..., ledger_hash: _Optional[bytes] = ..., ledger_hash_verified: bool = ..., verified_from_round: _Optional[int] = ..., contributions: _Optional[_Iterable[_Union[Contribution, _Mapping]]] = ..., retained_from_round: _Optional[int] = ..., is_train_job: bool = ..., rounds_by_deadline: _Optional[int] = ..., extensions: _Optional[int] = ..., shard_rounds: _Optional[_Iterable[int]] = ..., rows: _Optional[_Union[RowAudit, _Mapping]] = ..., lineage: _Optional[_Iterable[str]] = ..., within_tolerance: _Optional[int] = ..., skipped: _Optional[int] = ..., environments: _Optional[_Iterable[str]] = ..., rounds_by_absence: _Optional[int] = ...) -> None: ...
 
 class RowAudit(_message.Message):
     __slots__ = ("total", "epochs", "fault", "counts_batches")

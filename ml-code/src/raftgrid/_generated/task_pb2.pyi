@@ -421,6 +421,38 @@ class ReportTaskResultResponse(_message.Message):
     def __init__(self, acknowledged: bool = ..., outcome: _Optional[_Union[ReportOutcome, str]] = ...) -> None: ...
 
 class StartTaskRequest(_message.Message):
+    __slots__ = ("task_id", "lease_epoch", "pending_reason")
+    TASK_ID_FIELD_NUMBER: _ClassVar[int]
+    LEASE_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    PENDING_REASON_FIELD_NUMBER: _ClassVar[int]
+    task_id: str
+    lease_epoch: int
+    pending_reason: str
+    def __init__(self, task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., pending_reason: _Optional[str] = ...) -> None: ...
+
+class StartTaskResponse(_message.Message):
+    __slots__ = ("acknowledged",)
+    ACKNOWLEDGED_FIELD_NUMBER: _ClassVar[int]
+    acknowledged: bool
+    def __init__(self, acknowledged: bool = ...) -> None: ...
+
+class PinRequest(_message.Message):
+    __slots__ = ("task_id", "lease_epoch", "pin")
+    TASK_ID_FIELD_NUMBER: _ClassVar[int]
+    LEASE_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    PIN_FIELD_NUMBER: _ClassVar[int]
+    task_id: str
+    lease_epoch: int
+    pin: _types_pb2.Label
+    def __init__(self, task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., pin: _Optional[_Union[_types_pb2.Label, _Mapping]] = ...) -> None: ...
+
+class PinResponse(_message.Message):
+    __slots__ = ("value",)
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    value: str
+    def __init__(self, value: _Optional[str] = ...) -> None: ...
+
+class GetSecretsRequest(_message.Message):
     __slots__ = ("task_id", "lease_epoch")
     TASK_ID_FIELD_NUMBER: _ClassVar[int]
     LEASE_EPOCH_FIELD_NUMBER: _ClassVar[int]
@@ -428,11 +460,11 @@ class StartTaskRequest(_message.Message):
     lease_epoch: int
     def __init__(self, task_id: _Optional[str] = ..., lease_epoch: _Optional[int] = ...) -> None: ...
 
-class StartTaskResponse(_message.Message):
-    __slots__ = ("acknowledged",)
-    ACKNOWLEDGED_FIELD_NUMBER: _ClassVar[int]
-    acknowledged: bool
-    def __init__(self, acknowledged: bool = ...) -> None: ...
+class GetSecretsResponse(_message.Message):
+    __slots__ = ("secrets",)
+    SECRETS_FIELD_NUMBER: _ClassVar[int]
+    secrets: _containers.RepeatedCompositeFieldContainer[_types_pb2.Label]
+    def __init__(self, secrets: _Optional[_Iterable[_Union[_types_pb2.Label, _Mapping]]] = ...) -> None: ...
 
 class AppendLogRequest(_message.Message):
     __slots__ = ("task_id", "lease_epoch", "offset", "data")

@@ -224,7 +224,7 @@ class Dependency(_message.Message):
     def __init__(self, task_id: _Optional[str] = ..., condition: _Optional[_Union[Condition, str]] = ...) -> None: ...
 
 class TaskSpec(_message.Message):
-    __slots__ = ("resources", "max_retries", "retries_given", "start_timeout_ms", "run_timeout_ms", "deadline_unix_ms", "queue_ttl_ms", "constraints", "priority", "env", "bundle_artifact", "on_disconnect", "preferred_nodes", "queue", "preferences", "spread_over", "affinities", "preemptible", "labels", "depends_on", "limits", "requirements", "requirements_file", "legacy_agents", "outputs")
+    __slots__ = ("resources", "max_retries", "retries_given", "start_timeout_ms", "run_timeout_ms", "deadline_unix_ms", "queue_ttl_ms", "constraints", "priority", "env", "bundle_artifact", "on_disconnect", "preferred_nodes", "queue", "preferences", "spread_over", "affinities", "preemptible", "labels", "depends_on", "limits", "requirements", "requirements_file", "legacy_agents", "outputs", "optional_outputs", "image", "secrets")
     RESOURCES_FIELD_NUMBER: _ClassVar[int]
     MAX_RETRIES_FIELD_NUMBER: _ClassVar[int]
     RETRIES_GIVEN_FIELD_NUMBER: _ClassVar[int]
@@ -250,6 +250,9 @@ class TaskSpec(_message.Message):
     REQUIREMENTS_FILE_FIELD_NUMBER: _ClassVar[int]
     LEGACY_AGENTS_FIELD_NUMBER: _ClassVar[int]
     OUTPUTS_FIELD_NUMBER: _ClassVar[int]
+    OPTIONAL_OUTPUTS_FIELD_NUMBER: _ClassVar[int]
+    IMAGE_FIELD_NUMBER: _ClassVar[int]
+    SECRETS_FIELD_NUMBER: _ClassVar[int]
     resources: Resources
     max_retries: int
     retries_given: bool
@@ -275,7 +278,10 @@ class TaskSpec(_message.Message):
     requirements_file: str
     legacy_agents: bool
     outputs: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, resources: _Optional[_Union[Resources, _Mapping]] = ..., max_retries: _Optional[int] = ..., retries_given: bool = ..., start_timeout_ms: _Optional[int] = ..., run_timeout_ms: _Optional[int] = ..., deadline_unix_ms: _Optional[int] = ..., queue_ttl_ms: _Optional[int] = ..., constraints: _Optional[_Iterable[_Union[Constraint, _Mapping]]] = ..., priority: _Optional[int] = ..., env: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., bundle_artifact: _Optional[str] = ..., on_disconnect: _Optional[str] = ..., preferred_nodes: _Optional[_Iterable[str]] = ..., queue: _Optional[str] = ..., preferences: _Optional[_Iterable[_Union[Preference, _Mapping]]] = ..., spread_over: _Optional[str] = ..., affinities: _Optional[_Iterable[_Union[Affinity, _Mapping]]] = ..., preemptible: bool = ..., labels: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., depends_on: _Optional[_Iterable[_Union[Dependency, _Mapping]]] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., requirements: _Optional[str] = ..., requirements_file: _Optional[str] = ..., legacy_agents: bool = ..., outputs: _Optional[_Iterable[str]] = ...) -> None: ...
+    optional_outputs: _containers.RepeatedScalarFieldContainer[str]
+    image: str
+    secrets: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, resources: _Optional[_Union[Resources, _Mapping]] = ..., max_retries: _Optional[int] = ..., retries_given: bool = ..., start_timeout_ms: _Optional[int] = ..., run_timeout_ms: _Optional[int] = ..., deadline_unix_ms: _Optional[int] = ..., queue_ttl_ms: _Optional[int] = ..., constraints: _Optional[_Iterable[_Union[Constraint, _Mapping]]] = ..., priority: _Optional[int] = ..., env: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., bundle_artifact: _Optional[str] = ..., on_disconnect: _Optional[str] = ..., preferred_nodes: _Optional[_Iterable[str]] = ..., queue: _Optional[str] = ..., preferences: _Optional[_Iterable[_Union[Preference, _Mapping]]] = ..., spread_over: _Optional[str] = ..., affinities: _Optional[_Iterable[_Union[Affinity, _Mapping]]] = ..., preemptible: bool = ..., labels: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., depends_on: _Optional[_Iterable[_Union[Dependency, _Mapping]]] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., requirements: _Optional[str] = ..., requirements_file: _Optional[str] = ..., legacy_agents: bool = ..., outputs: _Optional[_Iterable[str]] = ..., optional_outputs: _Optional[_Iterable[str]] = ..., image: _Optional[str] = ..., secrets: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Limits(_message.Message):
     __slots__ = ("memory_bytes", "cpu_seconds", "open_files", "file_bytes", "processes", "cpu_milli")
@@ -294,7 +300,7 @@ class Limits(_message.Message):
     def __init__(self, memory_bytes: _Optional[int] = ..., cpu_seconds: _Optional[int] = ..., open_files: _Optional[int] = ..., file_bytes: _Optional[int] = ..., processes: _Optional[int] = ..., cpu_milli: _Optional[int] = ...) -> None: ...
 
 class Task(_message.Message):
-    __slots__ = ("task_id", "task_type", "status", "assigned_node_id", "task_data", "created_at", "started_at", "completed_at", "result_data", "phase", "attempt", "lease_epoch", "failure_reason", "pending_reason", "spec", "job_id", "parent_task_id", "revision", "principal", "queue", "result_artifact", "log_artifact", "gang_place", "array_index", "array_count", "parameters", "train", "pinned_inputs")
+    __slots__ = ("task_id", "task_type", "status", "assigned_node_id", "task_data", "created_at", "started_at", "completed_at", "result_data", "phase", "attempt", "lease_epoch", "failure_reason", "pending_reason", "spec", "job_id", "parent_task_id", "revision", "principal", "queue", "result_artifact", "log_artifact", "gang_place", "array_index", "array_count", "parameters", "train", "pinned_inputs", "gpu_ids", "pins")
     TASK_ID_FIELD_NUMBER: _ClassVar[int]
     TASK_TYPE_FIELD_NUMBER: _ClassVar[int]
     STATUS_FIELD_NUMBER: _ClassVar[int]
@@ -323,6 +329,8 @@ class Task(_message.Message):
     PARAMETERS_FIELD_NUMBER: _ClassVar[int]
     TRAIN_FIELD_NUMBER: _ClassVar[int]
     PINNED_INPUTS_FIELD_NUMBER: _ClassVar[int]
+    GPU_IDS_FIELD_NUMBER: _ClassVar[int]
+    PINS_FIELD_NUMBER: _ClassVar[int]
     task_id: str
     task_type: str
     status: TaskStatus
@@ -351,18 +359,24 @@ class Task(_message.Message):
     parameters: _containers.RepeatedCompositeFieldContainer[Label]
     train: bytes
     pinned_inputs: _containers.RepeatedCompositeFieldContainer[Label]
-    def __init__(self, task_id: _Optional[str] = ..., task_type: _Optional[str] = ..., status: _Optional[_Union[TaskStatus, str]] = ..., assigned_node_id: _Optional[str] = ..., task_data: _Optional[bytes] = ..., created_at: _Optional[int] = ..., started_at: _Optional[int] = ..., completed_at: _Optional[int] = ..., result_data: _Optional[str] = ..., phase: _Optional[_Union[Phase, str]] = ..., attempt: _Optional[int] = ..., lease_epoch: _Optional[int] = ..., failure_reason: _Optional[str] = ..., pending_reason: _Optional[str] = ..., spec: _Optional[_Union[TaskSpec, _Mapping]] = ..., job_id: _Optional[str] = ..., parent_task_id: _Optional[str] = ..., revision: _Optional[int] = ..., principal: _Optional[str] = ..., queue: _Optional[str] = ..., result_artifact: _Optional[str] = ..., log_artifact: _Optional[str] = ..., gang_place: _Optional[_Union[GangPlace, _Mapping]] = ..., array_index: _Optional[int] = ..., array_count: _Optional[int] = ..., parameters: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., train: _Optional[bytes] = ..., pinned_inputs: _Optional[_Iterable[_Union[Label, _Mapping]]] = ...) -> None: ...
+    gpu_ids: _containers.RepeatedScalarFieldContainer[str]
+    pins: _containers.RepeatedCompositeFieldContainer[Label]
+    def __init__(self, task_id: _Optional[str] = ..., task_type: _Optional[str] = ..., status: _Optional[_Union[TaskStatus, str]] = ..., assigned_node_id: _Optional[str] = ..., task_data: _Optional[bytes] = ..., created_at: _Optional[int] = ..., started_at: _Optional[int] = ..., completed_at: _Optional[int] = ..., result_data: _Optional[str] = ..., phase: _Optional[_Union[Phase, str]] = ..., attempt: _Optional[int] = ..., lease_epoch: _Optional[int] = ..., failure_reason: _Optional[str] = ..., pending_reason: _Optional[str] = ..., spec: _Optional[_Union[TaskSpec, _Mapping]] = ..., job_id: _Optional[str] = ..., parent_task_id: _Optional[str] = ..., revision: _Optional[int] = ..., principal: _Optional[str] = ..., queue: _Optional[str] = ..., result_artifact: _Optional[str] = ..., log_artifact: _Optional[str] = ..., gang_place: _Optional[_Union[GangPlace, _Mapping]] = ..., array_index: _Optional[int] = ..., array_count: _Optional[int] = ..., parameters: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., train: _Optional[bytes] = ..., pinned_inputs: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., gpu_ids: _Optional[_Iterable[str]] = ..., pins: _Optional[_Iterable[_Union[Label, _Mapping]]] = ...) -> None: ...
 
 class Gpu(_message.Message):
-    __slots__ = ("model", "memory_bytes")
+    __slots__ = ("model", "memory_bytes", "id", "is_taken")
     MODEL_FIELD_NUMBER: _ClassVar[int]
     MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    IS_TAKEN_FIELD_NUMBER: _ClassVar[int]
     model: str
     memory_bytes: int
-    def __init__(self, model: _Optional[str] = ..., memory_bytes: _Optional[int] = ...) -> None: ...
+    id: str
+    is_taken: bool
+    def __init__(self, model: _Optional[str] = ..., memory_bytes: _Optional[int] = ..., id: _Optional[str] = ..., is_taken: bool = ...) -> None: ...
 
 class Node(_message.Message):
-    __slots__ = ("node_id", "address", "cloud_provider", "region", "status", "last_heartbeat", "cpu_usage", "memory_usage", "active_tasks", "labels", "capacity", "allocated", "eligibility", "incarnation", "version", "gpus", "unable", "arch", "os", "maintenance_until_ms", "problem", "task_types", "legacy", "groups")
+    __slots__ = ("node_id", "address", "cloud_provider", "region", "status", "last_heartbeat", "cpu_usage", "memory_usage", "active_tasks", "labels", "capacity", "allocated", "eligibility", "incarnation", "version", "gpus", "unable", "arch", "os", "maintenance_until_ms", "problem", "task_types", "legacy", "groups", "accepted_groups", "container_engine", "stop_grace_ms", "suspicious_failures")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     CLOUD_PROVIDER_FIELD_NUMBER: _ClassVar[int]
@@ -387,6 +401,10 @@ class Node(_message.Message):
     TASK_TYPES_FIELD_NUMBER: _ClassVar[int]
     LEGACY_FIELD_NUMBER: _ClassVar[int]
     GROUPS_FIELD_NUMBER: _ClassVar[int]
+    ACCEPTED_GROUPS_FIELD_NUMBER: _ClassVar[int]
+    CONTAINER_ENGINE_FIELD_NUMBER: _ClassVar[int]
+    STOP_GRACE_MS_FIELD_NUMBER: _ClassVar[int]
+    SUSPICIOUS_FAILURES_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     address: str
     cloud_provider: str
@@ -411,7 +429,11 @@ class Node(_message.Message):
     task_types: _containers.RepeatedScalarFieldContainer[str]
     legacy: bool
     groups: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, node_id: _Optional[str] = ..., address: _Optional[str] = ..., cloud_provider: _Optional[str] = ..., region: _Optional[str] = ..., status: _Optional[_Union[NodeStatus, str]] = ..., last_heartbeat: _Optional[int] = ..., cpu_usage: _Optional[float] = ..., memory_usage: _Optional[float] = ..., active_tasks: _Optional[int] = ..., labels: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., capacity: _Optional[_Union[Resources, _Mapping]] = ..., allocated: _Optional[_Union[Resources, _Mapping]] = ..., eligibility: _Optional[_Union[Eligibility, str]] = ..., incarnation: _Optional[int] = ..., version: _Optional[str] = ..., gpus: _Optional[_Iterable[_Union[Gpu, _Mapping]]] = ..., unable: _Optional[_Iterable[str]] = ..., arch: _Optional[str] = ..., os: _Optional[str] = ..., maintenance_until_ms: _Optional[int] = ..., problem: _Optional[str] = ..., task_types: _Optional[_Iterable[str]] = ..., legacy: bool = ..., groups: _Optional[_Iterable[str]] = ...) -> None: ...
+    accepted_groups: _containers.RepeatedScalarFieldContainer[str]
+    container_engine: str
+    stop_grace_ms: int
+    suspicious_failures: int
+    def __init__(self, node_id: _Optional[str] = ..., address: _Optional[str] = ..., cloud_provider: _Optional[str] = ..., region: _Optional[str] = ..., status: _Optional[_Union[NodeStatus, str]] = ..., last_heartbeat: _Optional[int] = ..., cpu_usage: _Optional[float] = ..., memory_usage: _Optional[float] = ..., active_tasks: _Optional[int] = ..., labels: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., capacity: _Optional[_Union[Resources, _Mapping]] = ..., allocated: _Optional[_Union[Resources, _Mapping]] = ..., eligibility: _Optional[_Union[Eligibility, str]] = ..., incarnation: _Optional[int] = ..., version: _Optional[str] = ..., gpus: _Optional[_Iterable[_Union[Gpu, _Mapping]]] = ..., unable: _Optional[_Iterable[str]] = ..., arch: _Optional[str] = ..., os: _Optional[str] = ..., maintenance_until_ms: _Optional[int] = ..., problem: _Optional[str] = ..., task_types: _Optional[_Iterable[str]] = ..., legacy: bool = ..., groups: _Optional[_Iterable[str]] = ..., accepted_groups: _Optional[_Iterable[str]] = ..., container_engine: _Optional[str] = ..., stop_grace_ms: _Optional[int] = ..., suspicious_failures: _Optional[int] = ...) -> None: ...
 
 class Lease(_message.Message):
     __slots__ = ("task_id", "epoch")

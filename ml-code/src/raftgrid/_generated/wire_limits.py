@@ -144,3 +144,9 @@ KEPT_LOG_HEAD_BYTES = 256 << 10
 
 KEPT_LOG_TAIL_BYTES = 768 << 10
 """Bytes that are kept of the end of a longer log after the task has ended."""
+
+SECRET_BYTES_MAX = 64 << 10
+"""Largest value of a secret, in bytes."""
+
+PIN_BYTES_MAX = 32 << 10
+"""Largest value of a pin, in bytes. That is a list of about 1,000 packages."""

@@ -23,6 +23,17 @@ class Drain:
         self._pid = os.getpid()
         self._previous: Any = None
         self._saving: Optional[threading.Thread] = None
+        self.was_signalled = False
+        """Whether a SIGTERM has come since `leave_to_script`."""
+
+    def leave_to_script(self) -> None:
+        """SIGTERM no longer ends the process: it sets `was_signalled`. A handler of the script stays."""
+        if self._previous is signal.SIG_DFL:
+            self._previous = self._note_signal
+        elif (
+            threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
+        ):
+            signal.signal(signal.SIGTERM, self._note_signal)
 
     def watch(self) -> None:
         """Installs the handler, if Python allows that on this thread. Call it only if there is
@@ -40,6 +51,12 @@ class Drain:
             self._previous = None
         if self._saving is not None:
             self._saving.join()
+
+    def _note_signal(self, number: int, _frame: Optional[FrameType]) -> None:
+        self.was_signalled = True
+        if os.getpid() != self._pid:  # a pool ends its forks with this signal
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+            signal.raise_signal(number)
 
     def _on_signal(self, number: int, frame: Optional[FrameType]) -> None:
         previous = self._previous

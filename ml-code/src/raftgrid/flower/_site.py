@@ -24,11 +24,11 @@ _ID_BYTES = 16
 
 
 class Site:
-    """The files of one SuperNode, in TMPDIR or /var/tmp. Only their owner can read them. Raises
+    """The files of one SuperNode, in XDG_STATE_HOME or /var/tmp. Only their owner can read them. Raises
     RaftgridError if they can't be written."""
 
     def __init__(self, job: str, node: int) -> None:
-        self._folder = Path(os.environ.get("TMPDIR") or "/var/tmp").absolute()
+        self._folder = Path(os.environ.get("XDG_STATE_HOME") or "/var/tmp").absolute()
         self._name = f"{_PREFIX}{job}-{node}-"
         self.state_id: Optional[str] = None
         """Names the file of the current state. None if the state is empty."""
@@ -105,7 +105,7 @@ class Site:
         except OSError as error:
             raise RaftgridError(
                 f"failed to keep the files of this SuperNode in {self._folder}: {error.strerror}; "
-                "set TMPDIR of the worker to a folder that its tasks can write"
+                "set XDG_STATE_HOME of the worker to a folder that its tasks can write"
             ) from error
 
 

@@ -41,7 +41,7 @@ class Driver:
     def warn_if_job_has_ended(self, steps: int) -> bool:
         """Call it if the block has ended before the framework. Returns False if the job goes on without
         this process."""
-        has_ended = not self._run.job.should_stop and self._run._rounds.state_before(None) is not None
+        has_ended = not self._run.job._worker_asks_to_stop() and self._run._rounds.state_before(None) is not None
         if has_ended:
             _log.warning("raftgrid: the job has ended after %d steps, before the Trainer: it needs more rounds", steps)
         return has_ended

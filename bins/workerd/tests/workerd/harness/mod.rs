@@ -17,6 +17,9 @@ use sha2::{Digest, Sha256};
 /// Timeout for everything that a test waits for.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The value of the secret `KEY`.
+pub(crate) const SECRET: &str = "open-sesame";
+
 #[derive(Default)]
 pub(crate) struct Script {
     /// Returned by the next poll.
@@ -155,6 +158,14 @@ impl ControlPlane for FakeControlPlane {
     fn init_model(&self, _: &InitModelChunk, _: &mut dyn ReadSeek) -> Result<Ack, ControlPlaneError> {
         Err(ControlPlaneError::Unimplemented("not in this test".to_owned()))
     }
+    fn secrets(&self, _: &LeaseId) -> Result<Vec<Label>, ControlPlaneError> {
+        Ok(vec![Label { key: "KEY".to_owned(), value: SECRET.to_owned(), ..Label::default() }])
+    }
+    fn stat_artifact(&self, artifact: &str) -> Result<ArtifactInfo, ControlPlaneError> {
+        let bytes = self.change(|script| script.artifact.clone());
+        let (total_bytes, digest) = (bytes.len() as u64, Sha256::digest(&bytes).to_vec());
+        Ok(ArtifactInfo { artifact_id: artifact.to_owned(), total_bytes, digest, ..ArtifactInfo::default() })
+    }
     fn get_artifact(&self, artifact: &str, target: &mut dyn Write) -> Result<Vec<u8>, ControlPlaneError> {
         let bytes = self.change(|script| {
             script.artifact_fetches += 1;
@@ -225,6 +236,15 @@ pub(crate) fn control_plane() -> Arc<FakeControlPlane> {
 pub(crate) fn is_running(pid: i32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit_once(')').is_some_and(|(_, rest)| !matches!(rest.trim_start().chars().next(), Some('Z' | 'X') | None))
+}
+
+/// Waits until the process is stopped by a signal, or no longer.
+pub(crate) fn wait_until_frozen(pid: i32, is_frozen: bool) {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("it lives").contains(") T ") != is_frozen {
+        assert!(Instant::now() < deadline, "process {pid} is not in that state");
+        std::thread::sleep(Duration::from_millis(5));
+    }
 }
 
 /// Waits until the process has ended.

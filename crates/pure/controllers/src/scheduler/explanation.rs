@@ -138,7 +138,7 @@ impl Planner {
         let task = &shape.task;
         let unfit = predicates::eligible(task, node)
             .and_then(|()| predicates::supports_type(task, node))
-            .and_then(|()| predicates::fits(task.get_spec().get_resources(), node));
+            .and_then(|()| predicates::has_room(task, node));
         if let Err(unfit) = unfit {
             return Some(unfit.to_string());
         }

@@ -427,7 +427,7 @@ impl Hosts {
     }
 }
 
-/// Compares the properties that change only when a node is reconfigured.
+/// Compares the properties that change only when a node is reconfigured, or a GPU is taken or freed.
 fn same_node(a: &Node, b: &Node) -> bool {
     a.labels == b.labels
         && a.capacity == b.capacity
@@ -437,6 +437,8 @@ fn same_node(a: &Node, b: &Node) -> bool {
         && a.task_types == b.task_types
         && a.legacy == b.legacy
         && a.groups == b.groups
+        && a.accepted_groups == b.accepted_groups
+        && a.container_engine == b.container_engine
         && a.arch == b.arch
         && a.os == b.os
         && a.gpus == b.gpus

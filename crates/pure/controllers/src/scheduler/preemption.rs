@@ -285,5 +285,5 @@ fn fits_with(task: &raftgrid_proto::v1::Task, node: &Node, freed: Usage) -> bool
     };
     left.subtract(freed);
     node.set_allocated(left.resources());
-    predicates::fits(task.get_spec().get_resources(), &node).is_ok()
+    predicates::has_room(task, &node).is_ok()
 }

@@ -133,7 +133,7 @@ pub(super) fn fits(
 ) -> bool {
     let kept = |requester: &Requester| reserved.iter().any(|hold| hold.excludes(host, requester));
     !requester.is_some_and(kept)
-        && predicates::fits(task.get_spec().get_resources(), node).is_ok()
+        && predicates::has_room(task, node).is_ok()
         && predicates::eligible(task, node).is_ok()
         && predicates::supports_type(task, node).is_ok()
 }

@@ -131,6 +131,7 @@ fn placement_task(row: &TaskRow) -> Task {
         constraints: spec.constraints.clone(),
         preferred_nodes: spec.preferred_nodes.clone(),
         priority: spec.priority,
+        image: spec.image.clone(),
         legacy_agents: spec.legacy_agents,
         preferences: spec.preferences.clone(),
         spread_over: spec.spread_over.clone(),

@@ -51,7 +51,7 @@ pub(crate) struct View {
     avoided: BTreeMap<u64, Vec<Avoided>>,
     pub(crate) queues: BTreeMap<String, Queue>,
     pub(crate) nodes: BTreeMap<String, NodeRow>,
-    /// The nodes that are draining.
+    /// The nodes that are draining, or that are cordoned for some time.
     pub(crate) draining: BTreeSet<String>,
     pub(crate) jobs: BTreeMap<u64, JobView>,
     /// The jobs of `driven_jobs`.
@@ -128,6 +128,7 @@ impl View {
             }
             Table::KvLease => self.apply_kv_lease(number(&change.key, 0)? as i64, value),
             Table::OpenElement
+            | Table::Secret
             | Table::Token
             | Table::TokenByNode
             | Table::ArrayChunk
@@ -283,7 +284,7 @@ impl View {
         match decode::<NodeRow>(value)? {
             Some(row) => {
                 self.observe(row.get_node().incarnation);
-                if row.get_node().eligibility == Eligibility::DRAINING {
+                if row.get_node().eligibility == Eligibility::DRAINING || row.get_node().maintenance_until_ms != 0 {
                     self.draining.insert(node_id.clone());
                 } else {
                     self.draining.remove(&node_id);

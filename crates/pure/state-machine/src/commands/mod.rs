@@ -56,6 +56,7 @@ pub fn minimum_version(kind: &Kind) -> u64 {
         Kind::submit_task(_)
         | Kind::assign(_)
         | Kind::start(_)
+        | Kind::pin(_)
         | Kind::report_result(_)
         | Kind::expire_lease(_)
         | Kind::cancel_task(_)
@@ -113,6 +114,8 @@ pub fn minimum_version(kind: &Kind) -> u64 {
         | Kind::create_token(_)
         | Kind::revoke_token(_)
         | Kind::join_node(_)
+        | Kind::put_secret(_)
+        | Kind::delete_secret(_)
         | Kind::set_group_quota(_) => 1,
     }
 }
@@ -139,6 +142,7 @@ fn handle(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
         Kind::submit_task(command) => tasks::launch::submit(machine, command),
         Kind::assign(command) => tasks::launch::assign(machine, command),
         Kind::start(command) => tasks::launch::start(machine, command),
+        Kind::pin(command) => tasks::pins::pin(machine, command),
         Kind::report_result(command) => tasks::task_results::report(machine, command),
         Kind::expire_lease(command) => tasks::task_results::expire(machine, command),
         Kind::cancel_task(command) => tasks::task_stops::cancel(machine, command),
@@ -196,6 +200,8 @@ fn handle(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
         Kind::revoke_token(command) => access::tokens::revoke(machine, command),
         Kind::join_node(command) => access::tokens::join(machine, command.get_request()),
         Kind::set_group_quota(command) => access::group_quotas::set(machine, command),
+        Kind::put_secret(command) => access::secrets::put(machine, command),
+        Kind::delete_secret(command) => access::secrets::delete(machine, command),
         Kind::retry_elements(command) => jobs::elements::retry(machine, command),
     }
 }

@@ -6,7 +6,7 @@ use crate::commands::jobs::job_phase::is_over;
 use crate::commands::training::kept_rounds;
 use crate::keys;
 use crate::read;
-use crate::round_policy::{BY_DEADLINE, RoundPolicy};
+use crate::round_policy::RoundPolicy;
 use crate::rows::{Rows, RowsError, Table};
 
 pub(super) fn check_rules(job_row: &JobRow, rounds: &[RoundRow], violations: &mut Vec<String>) {
@@ -65,7 +65,7 @@ pub(super) fn check_kept(rows: &dyn Rows, job_row: &JobRow, violations: &mut Vec
 /// The round had enough contributions when it was closed, and no more extensions than the job
 /// allows.
 fn check_seal(policy: &RoundPolicy, round: &RoundRow, name: &str, violations: &mut Vec<String>) {
-    let least = if round.sealed_by == BY_DEADLINE { policy.minimum } else { policy.quorum };
+    let least = policy.least(round);
     if round.phase != RoundPhase::ROUND_OPEN && round.accepted < least {
         violations.push(format!("6: {name} was sealed with {} of {least} contributions", round.accepted));
     }

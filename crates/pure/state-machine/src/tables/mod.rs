@@ -14,6 +14,6 @@ pub(crate) use artifact_user::{ArtifactUsers, User};
 pub(crate) use group::GroupTable;
 pub(crate) use job::JobTable;
 pub(crate) use kv::{KvTable, kv_bytes};
-pub(crate) use node::NodeTable;
+pub(crate) use node::{NodeTable, demand};
 pub(crate) use queue::QueueTable;
-pub(crate) use task::{TaskTable, demand, is_over};
+pub(crate) use task::{TaskTable, is_over};

@@ -1,13 +1,21 @@
 //! Writes node rows, and what open leases reserve on them.
 
-use raftgrid_proto::v1::{NodeRow, Resources};
+use raftgrid_proto::v1::{NodeRow, Resources, Task};
 
 use crate::error::Fault;
+use crate::gpus;
 use crate::keys;
 use crate::machine::Machine;
 use crate::predicates::over_capacity;
 use crate::read;
 use crate::rows::{RowsError, Table};
+
+/// The resources that the task reserves on its node, with at least one slot.
+pub(crate) fn demand(task: &Task) -> Resources {
+    let mut resources = task.get_spec().get_resources().clone();
+    resources.slots = resources.slots.max(1);
+    resources
+}
 
 pub(crate) struct NodeTable;
 
@@ -17,8 +25,10 @@ impl NodeTable {
     }
 
     /// Reserves resources for a new lease.
-    pub(crate) fn take(machine: &mut Machine<'_>, node_id: &str, demand: &Resources) -> Result<(), Fault> {
+    pub(crate) fn take(machine: &mut Machine<'_>, node_id: &str, task: &Task) -> Result<(), Fault> {
+        let demand = demand(task);
         Self::change(machine, node_id, |row| {
+            gpus::mark(row.mut_node(), &task.gpu_ids, true);
             row.open_tasks += 1;
             let allocated = row.mut_node().mut_allocated();
             allocated.cpu_milli += demand.cpu_milli;
@@ -30,9 +40,11 @@ impl NodeTable {
     }
 
     /// Releases the resources of a lease that ended.
-    pub(crate) fn release(machine: &mut Machine<'_>, node_id: &str, demand: &Resources) -> Result<(), Fault> {
+    pub(crate) fn release(machine: &mut Machine<'_>, node_id: &str, task: &Task) -> Result<(), Fault> {
         const TAKEN: &str = "a lease releases what it reserved";
+        let demand = demand(task);
         Self::change(machine, node_id, |row| {
+            gpus::mark(row.mut_node(), &task.gpu_ids, false);
             row.open_tasks = row.open_tasks.checked_sub(1).expect(TAKEN);
             let allocated = row.mut_node().mut_allocated();
             allocated.cpu_milli = allocated.cpu_milli.checked_sub(demand.cpu_milli).expect(TAKEN);

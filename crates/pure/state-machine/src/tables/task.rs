@@ -4,7 +4,7 @@
 //! Asserts that a task has at most one open lease (invariant 1), that an ended task never changes
 //! (3), and that the lease epochs of a task rise (4).
 
-use raftgrid_proto::v1::{Resources, RetentionClass, Task, TaskRow, TaskStatus};
+use raftgrid_proto::v1::{RetentionClass, Task, TaskRow, TaskStatus};
 
 use crate::error::Fault;
 use crate::keys;
@@ -12,13 +12,6 @@ use crate::machine::Machine;
 use crate::read;
 use crate::rows::{RowsError, Table};
 use crate::tables::{GroupTable, JobTable, NodeTable, QueueTable};
-
-/// The resources that the task reserves on its node, with at least one slot.
-pub(crate) fn demand(task: &Task) -> Resources {
-    let mut resources = task.get_spec().get_resources().clone();
-    resources.slots = resources.slots.max(1);
-    resources
-}
 
 /// Returns whether the task has ended.
 pub(crate) fn is_over(task: &Task) -> bool {
@@ -64,10 +57,10 @@ impl TaskTable {
         let after = lease_holder(&row);
         if before != after {
             if let Some(node_id) = before {
-                NodeTable::release(machine, node_id, &demand(row.get_task()))?;
+                NodeTable::release(machine, node_id, row.get_task())?;
             }
             if let Some(node_id) = after {
-                NodeTable::take(machine, node_id, &demand(row.get_task()))?;
+                NodeTable::take(machine, node_id, row.get_task())?;
             }
         }
         QueueTable::count_task(machine, old.as_ref(), &row)?;

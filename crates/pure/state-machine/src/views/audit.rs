@@ -6,14 +6,16 @@
 use std::collections::BTreeSet;
 
 use protobuf::RepeatedField;
+use raftgrid_base::hex;
+use raftgrid_proto::pins;
 use raftgrid_proto::v1::{
-    ArtifactState, AuditJobResponse, Contribution, ContributionRow, JobRow, RefusedResult, RoundPhase, RoundRow,
+    ArtifactState, AuditJobResponse, Contribution, ContributionRow, JobRow, Label, RefusedResult, RoundPhase, RoundRow,
 };
 
 use crate::keys;
 use crate::ledger::{MISMATCH, RoundInputs, chain_hash, round_inputs_hash};
 use crate::read;
-use crate::round_policy::{BY_DEADLINE, RoundPolicy};
+use crate::round_policy::RoundPolicy;
 use crate::rows::{Rows, RowsError, Table};
 use crate::text::short_hex;
 use crate::views::data_rows;
@@ -76,10 +78,12 @@ pub fn audit(rows: &dyn Rows, job_id: &str, with_contributions: bool) -> Result<
         retained_from_round: job_row.retained_from_round,
         is_train_job: job.get_spec().has_train(),
         rounds_by_deadline: job.rounds_by_deadline,
+        rounds_by_absence: job.rounds_by_absence,
         extensions: job.extensions,
         shard_rounds: scan.shard_rounds,
         rows: used_rows.into(),
         lineage: job.lineage.clone(),
+        environments: job.pins.iter().map(environment).collect(),
         within_tolerance: job.within_tolerance,
         skipped: job.skipped,
         ..AuditJobResponse::default()
@@ -89,7 +93,7 @@ pub fn audit(rows: &dyn Rows, job_id: &str, with_contributions: bool) -> Result<
 /// The number of contributions that a committed round must have.
 fn expected_contributions(job_row: &JobRow, round: Option<&RoundRow>) -> u64 {
     let policy = RoundPolicy::from_job(job_row);
-    let least = if round.is_some_and(|round| round.sealed_by == BY_DEADLINE) { policy.minimum } else { policy.quorum };
+    let least = round.map_or(policy.quorum, |round| policy.least(round));
     u64::from(round.map_or(0, |round| round.accepted).max(least))
 }
 
@@ -276,5 +280,14 @@ fn refused(row: &ContributionRow, result: &RefusedResult) -> Contribution {
         outcome: result.outcome.clone(),
         reason: result.reason.clone(),
         ..Contribution::default()
+    }
+}
+
+/// Describes a pin in one line.
+fn environment(pin: &Label) -> String {
+    match pin.key.starts_with(pins::IMAGE) {
+        true => format!("image {}", pin.value),
+        false if pin.value.starts_with("sha256:") => format!("uv.lock {}", pin.value),
+        false => format!("packages sha256:{}", hex::encode(&crate::text::sha256(pin.value.as_bytes()))),
     }
 }

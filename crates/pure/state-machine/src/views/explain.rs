@@ -6,7 +6,7 @@ use raftgrid_proto::v1::{Condition, ExplainTaskResponse, NodeRow, Phase, TaskRow
 
 use crate::commands::tasks::dependencies::pending_reason;
 use crate::limits::EXPLAINED_NODES_MAX;
-use crate::predicates::{eligible, fits, no_node_runs, supports_type};
+use crate::predicates::{eligible, has_room, no_node_runs, supports_type};
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
 use crate::tables::is_over;
@@ -22,7 +22,9 @@ pub fn explain_task(rows: &dyn Rows, task_id: &str) -> Result<Option<ExplainTask
         TaskStatus::ASSIGNED | TaskStatus::RUNNING => {
             let what = if task.phase == Phase::PHASE_STOPPING { "is being stopped" } else { "has its lease" };
             let node = &task.assigned_node_id;
-            (format!("attempt {} {what} on node {node} (epoch {})", task.attempt, row.open_epoch), failures(&row))
+            let waits = Some(task.pending_reason.clone()).filter(|reason| !reason.is_empty());
+            let reasons = waits.into_iter().chain(failures(&row)).collect();
+            (format!("attempt {} {what} on node {node} (epoch {})", task.attempt, row.open_epoch), reasons)
         }
         TaskStatus::COMPLETED => (format!("completed in attempt {}", task.attempt), failures(&row)),
         TaskStatus::FAILED => (format!("failed: {}", task.failure_reason), failures(&row)),
@@ -86,9 +88,7 @@ fn explain_waiting(rows: &dyn Rows, row: &TaskRow) -> Result<(String, Vec<String
         let node = node_row.get_node();
         nodes += 1;
         of_type += usize::from(supports_type(task, node).is_ok());
-        let fit = eligible(task, node)
-            .and_then(|()| supports_type(task, node))
-            .and_then(|()| fits(task.get_spec().get_resources(), node));
+        let fit = eligible(task, node).and_then(|()| supports_type(task, node)).and_then(|()| has_room(task, node));
         match fit {
             Ok(()) => able += 1,
             Err(why) if reasons.len() < EXPLAINED_NODES_MAX => reasons.push(format!("node {}: {why}", node.node_id)),

@@ -7,6 +7,7 @@ mod audit;
 mod cluster;
 mod curves;
 mod data_rows;
+mod demand;
 mod encoded;
 mod explain;
 mod groups;
@@ -18,6 +19,7 @@ mod nodes;
 mod open_round;
 mod queues;
 mod schedules;
+mod secrets;
 mod tasks;
 mod timeline;
 mod tokens;
@@ -33,6 +35,7 @@ pub use audit::audit;
 pub use cluster::{digest, members, members_with_removed, meta};
 pub use curves::job_curves;
 pub use data_rows::row_cursor;
+pub use demand::{Shape, demand};
 pub use encoded::EncodedTask;
 pub use explain::explain_task;
 pub(crate) use groups::group_limit;
@@ -52,6 +55,7 @@ pub use open_round::open_round;
 pub use queues::{get_queue, list_queues};
 use raftgrid_proto::limits::PAGE_ROWS_MAX;
 pub use schedules::{SchedulePage, list_schedules, schedule_row};
+pub use secrets::{list_secrets, secret_ciphertext};
 pub use tasks::{
     TaskFilter, TaskPage, count_tasks, encoded_task, get_task, list_encoded_tasks, list_tasks, task_row, task_rows,
     tasks_of_job, tasks_of_node,

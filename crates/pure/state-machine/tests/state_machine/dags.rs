@@ -227,3 +227,17 @@ fn a_failed_dag_continues_at_its_failed_step() {
     world.must(resume(), Outcome::PRECONDITION);
     world.check();
 }
+
+#[test]
+fn a_step_names_the_outputs_of_an_earlier_step_of_its_own_run() {
+    let mut world = World::with_nodes();
+    let pipeline = |name: &str, after: &[(&str, Condition)]| {
+        let mut second = task("b", after);
+        second.task_data = br#"{"argv":["true"],"inputs":{"x":"a/outputs/x"}}"#.to_vec();
+        let dag = vec![task("a", &[]), second].into();
+        submit_job(JobSpec { name: name.into(), field_type: "dag".into(), dag, ..JobSpec::default() })
+    };
+    world.must(pipeline("racy", &[]), Outcome::INVALID);
+    world.ok(pipeline("run-2", &[("a", WHEN_COMPLETED)]));
+    assert!(String::from_utf8_lossy(&world.task("run-2/b").task_data).contains("\"run-2/a/outputs/x\""));
+}

@@ -183,14 +183,14 @@ fn each_task_of_a_dag_counts_its_copy_of_the_spec_as_it_is_in_memory() {
     let mut world = World::new();
     let dag = |name: &str, tasks: u32| {
         let mut spec = JobSpec { name: name.into(), field_type: "dag".into(), ..JobSpec::default() };
-        // 30 KB in the log, and more than ten times as much in memory.
-        spec.mut_task().outputs = vec![String::new(); 10_000].into();
+        // 32 KB in the log, and many times as much in memory.
+        spec.mut_task().outputs = vec!["a".to_owned(); 8_000].into();
         let task = |n| DagTask { name: format!("t{n}"), field_type: "command".into(), ..DagTask::default() };
         spec.dag = (0..tasks).map(task).collect();
         submit_job(spec)
     };
     world.ok(set_quota("a", |quota| quota.spec_bytes = 2 << 20));
-    assert!(world.must_as(ANNA, dag("fat", 8), PRECONDITION).message.contains("bytes of specs"));
+    assert!(world.must_as(ANNA, dag("fat", 10), PRECONDITION).message.contains("bytes of specs"));
     world.ok_as(ANNA, dag("slim", 2));
     world.ok_as(ANNA, Kind::cancel_job(CancelJob { job_id: "slim".into(), ..CancelJob::default() }));
     assert_eq!(world.usage("a").spec_bytes, 0);

@@ -192,3 +192,20 @@ fn a_load_report_ignores_unknown_nodes() {
     let many = vec![NodeLoad::default(); 5_000];
     world.must(Kind::load_report(LoadReport { loads: many.into(), ..LoadReport::default() }), Outcome::INVALID);
 }
+
+#[test]
+fn a_node_is_avoided_if_the_tasks_that_fail_there_complete_elsewhere() {
+    let mut world = World::with_nodes();
+    let mut run_twice = |task_id: &str, second: TaskStatus| {
+        world.submit(task_id);
+        for (node_id, status) in [("node-a", TaskStatus::FAILED), ("node-b", second)] {
+            world.now_ms += 600_000;
+            let epoch = world.assign(task_id, node_id);
+            world.ok(report(task_id, epoch, status, |it| it.exit_code = i32::from(status == TaskStatus::FAILED)));
+        }
+        world.node("node-a").eligibility
+    };
+    assert!((0..9).all(|n| run_twice(&format!("broken-{n}"), TaskStatus::FAILED) == Eligibility::ELIGIBLE));
+    let seen: Vec<_> = (0..5).map(|n| run_twice(&format!("good-{n}"), TaskStatus::COMPLETED)).collect();
+    assert_eq!(seen[3..], [Eligibility::ELIGIBLE, Eligibility::CORDONED]);
+}

@@ -198,6 +198,9 @@ impl Runner {
         });
         let payload = encode_batch(self.world.now_ms, commands.collect());
         self.world.entry(vec![payload]);
+        for node in NODES.iter().filter_map(|id| views::get_node(&self.world.rows, id).expect("memory")) {
+            assert_eq!(node.gpus.iter().filter(|gpu| gpu.is_taken).count(), node.get_allocated().gpus as usize);
+        }
     }
 
     fn kinds(&mut self, step: &Step) -> Vec<Kind> {
@@ -208,6 +211,7 @@ impl Runner {
             Step::Submit(t, priority, _) => {
                 vec![submit(&format!("t{}", t % 3), |spec| {
                     spec.priority = i32::from(priority / 7);
+                    spec.mut_resources().gpus = u32::from(priority % 4 / 2);
                     if t % 3 > 0 {
                         spec.queue = "q".to_owned();
                     }
@@ -252,6 +256,8 @@ impl Runner {
             Step::Register(n, boot) => {
                 let mut named = Node { node_id: node(*n), ..Node::default() };
                 named.mut_capacity().slots = 1 + u32::from(boot % 4);
+                named.mut_capacity().gpus = 2;
+                named.gpus = vec![Gpu::new(); 2].into();
                 let mut register = RegisterNode { boot_nonce: u64::from(boot / 4), ..RegisterNode::default() };
                 register.set_node(named);
                 vec![Kind::register_node(register)]

@@ -98,7 +98,7 @@ targets! {
 
     HeartbeatRequest => |it| [Target::Node(it.node_id.clone()), given(&it.get_node().node_id).map(Target::Node)];
     PollTaskRequest, DeregisterRequest => |it| [Target::Node(it.node_id.clone())];
-    StartTaskRequest, ReportTaskResultRequest, AppendLogRequest, NextShardsRequest
+    StartTaskRequest, ReportTaskResultRequest, AppendLogRequest, NextShardsRequest, PinRequest, GetSecretsRequest
         => |it| [attempt(&it.task_id, it.lease_epoch)];
     DrainNodeRequest, SetMaintenanceRequest, JoinRequest => |it| [named("node", &it.node_id)];
 
@@ -121,6 +121,8 @@ targets! {
     GetScheduleRequest, PauseScheduleRequest, DeleteScheduleRequest, TriggerScheduleRequest
         => |it| [Target::Schedule(it.schedule_id.clone())];
     PutQueueRequest => |it| [named("queue", &it.get_queue().name)];
+    PutSecretRequest, DeleteSecretRequest => |it| [named("secret", &it.name)];
+    ListSecretsRequest => |_| [];
     DeleteQueueRequest => |it| [named("queue", &it.name)];
 
     ChangeMemberRequest => |it| [named("replica", &it.node_id.to_string())];

@@ -33,6 +33,8 @@ async fn submit(core: Arc<Core>, context: Context, mut request: SubmitJobRequest
     validate::job(request.get_spec())?;
     validate::optional_name("request_id", request.get_request_id())?;
     inputs::check_job(&core, request.get_spec()).await?;
+    let steps = request.get_spec().dag.iter().map(|step| step.get_spec());
+    super::secret::check_exist(&core, &context, Vec::from_iter(steps.chain([request.get_spec().get_task()]))).await?;
     if request.get_fail_fast() {
         fail_fast::job(&core, &context, request.get_spec()).await?;
     }

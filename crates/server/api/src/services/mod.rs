@@ -13,6 +13,7 @@ pub(crate) mod node;
 pub(crate) mod queue;
 pub(crate) mod reflection;
 pub(crate) mod schedule;
+pub(crate) mod secret;
 pub(crate) mod session;
 pub(crate) mod task;
 pub(crate) mod torchft;

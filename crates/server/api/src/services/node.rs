@@ -27,6 +27,7 @@ pub(crate) fn register(router: Router) -> Router {
         .unary(&methods::REPORT_TASK_RESULT, report)
         .unary(&methods::START_TASK, start)
         .unary(&methods::APPEND_LOG, logs::append)
+        .unary(&methods::PIN, pin)
         .unary(&methods::LIST_NODES, list)
         .unary(&methods::DRAIN_NODE, drain)
         .unary(&methods::DEREGISTER, deregister)
@@ -133,8 +134,16 @@ async fn start(core: Arc<Core>, context: Context, request: StartTaskRequest) -> 
 /// Builds the command that marks a task as running.
 pub(crate) fn start_command(mut request: StartTaskRequest) -> Answer<Command_oneof_kind> {
     validate::name("task_id", request.get_task_id())?;
-    let epoch = request.get_lease_epoch();
-    Ok(Command_oneof_kind::start(Start { task_id: request.take_task_id(), epoch, ..Start::default() }))
+    validate::size("pending_reason", request.pending_reason.len(), REASON_BYTES_MAX)?;
+    let (task_id, epoch, pending_reason) = (request.take_task_id(), request.lease_epoch, request.pending_reason);
+    Ok(Command_oneof_kind::start(Start { task_id, epoch, pending_reason, ..Start::default() }))
+}
+
+async fn pin(core: Arc<Core>, context: Context, request: PinRequest) -> Answer<PinResponse> {
+    validate::name("task_id", &request.task_id)?;
+    let pin = Pin { task_id: request.task_id, epoch: request.lease_epoch, pin: request.pin, ..Pin::default() };
+    let reply = propose(&core, &context, "", Command_oneof_kind::pin(pin)).await?;
+    Ok(PinResponse { value: String::from_utf8_lossy(&reply.data).into_owned(), ..PinResponse::default() })
 }
 
 pub(crate) fn start_response() -> StartTaskResponse {

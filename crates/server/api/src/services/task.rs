@@ -61,6 +61,7 @@ pub(crate) async fn submit_command(
         return Err(invalid("task_id", "must not contain ':' or '@', because the names of the outputs begin with it"));
     }
     inputs::check_task(core, &request).await?;
+    super::secret::check_exist(core, context, vec![request.get_spec()]).await?;
     if request.get_fail_fast() {
         fail_fast::task(core, context, request.get_task_type(), request.get_spec()).await?;
     }

@@ -71,7 +71,8 @@ function verdict({ state, members, answering, nodes, healthy }) {
     ]);
   }
   const silent = members.filter((member) => !answering.includes(member));
-  const unhealthy = nodes.items.length - healthy.length;
+  // Nodes come and go. One that is only silent disappears by itself.
+  const unhealthy = nodes.items.filter((node) => node.status && (node.problem || !healthy.length)).length;
   const problems = [
     ...silent.map((member) => `Replica ${member.nodeId} doesn't answer.`),
     state.lacksDiskSpace && 'Disks are almost full, so the replica refuses new data.',

@@ -44,12 +44,13 @@ pub(super) struct CountsByState {
     tasks: BTreeMap<&'static str, u64>,
     nodes: BTreeMap<&'static str, u64>,
     jobs: BTreeMap<&'static str, u64>,
+    demand: BTreeMap<views::Shape, u64>,
     training: TrainMetrics,
 }
 
 impl CountsByState {
     pub(super) fn from_rows(rows: &dyn Rows) -> Result<Self, RowsError> {
-        let mut counts = Self::default();
+        let mut counts = Self { demand: views::demand(rows)?, ..Self::default() };
         for status in TaskStatus::values() {
             counts.tasks.insert(task_state(*status), views::count_tasks(rows, *status)?);
         }
@@ -73,6 +74,7 @@ impl CountsByState {
 
     pub(super) fn export(&self, registry: &Registry) {
         self.training.export(registry);
+        self.export_demand(registry);
         let families = [
             ("raftgrid_tasks_count", "tasks by status", &self.tasks),
             ("raftgrid_workers_count", "registered workers by status", &self.nodes),
@@ -84,6 +86,20 @@ impl CountsByState {
                 labels.iter().zip(counts.values()).map(|(labels, count)| (labels.as_slice(), *count as f64)).collect();
             registry.sampled(name, help, &values);
         }
+    }
+
+    fn export_demand(&self, registry: &Registry) {
+        let names = ["queue", "cpu_milli", "memory_bytes", "gpus", "constraints"];
+        let texts = |it: &views::Shape| {
+            let numbers = [it.cpu_milli, it.memory_bytes, it.gpus.into()].map(|number| number.to_string());
+            [&[it.queue.clone()][..], &numbers, std::slice::from_ref(&it.constraints)].concat()
+        };
+        let texts: Vec<Vec<String>> = self.demand.keys().map(texts).collect();
+        let labels: Vec<Vec<(&str, &str)>> =
+            texts.iter().map(|texts| names.into_iter().zip(texts.iter().map(String::as_str)).collect()).collect();
+        let values: Vec<(&[(&str, &str)], f64)> =
+            labels.iter().zip(self.demand.values()).map(|(labels, count)| (labels.as_slice(), *count as f64)).collect();
+        registry.sampled("raftgrid_demand_tasks_count", "tasks that wait for a node, by what they need", &values);
     }
 }
 
@@ -148,5 +164,8 @@ mod tests {
         let registry = Registry::new();
         counts.export(&registry);
         assert!(registry.exposition().contains("raftgrid_tasks_count{state=\"pending\"} 2\n"));
+        let text = registry.exposition();
+        let demand = text.lines().find(|line| line.starts_with("raftgrid_demand_tasks_count{")).expect("two wait");
+        assert!(demand.contains("gpus=\"0\"") && demand.ends_with("} 2"), "{demand}");
     }
 }

@@ -321,7 +321,10 @@ fn workers(survey: &Survey) -> Vec<Finding> {
     }
     // An operator has already taken a cordoned or drained worker out of service.
     let in_service = nodes.rows.iter().filter(|node| node.get_eligibility() == Eligibility::ELIGIBLE);
-    for node in in_service.filter(|node| node.get_status() == NodeStatus::UNHEALTHY) {
+    // Workers come and go. One that is only silent disappears by itself.
+    for node in
+        in_service.filter(|node| node.status == NodeStatus::UNHEALTHY && (!node.problem.is_empty() || healthy == 0))
+    {
         let cause = if node.get_problem().is_empty() { "it sends no heartbeats" } else { node.get_problem() };
         let text = format!("{} is unhealthy ({cause})", node.get_node_id());
         findings.push(problem(text, &format!("repair or start it, or gridctl node cordon {}", node.get_node_id())));

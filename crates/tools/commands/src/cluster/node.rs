@@ -119,7 +119,7 @@ fn describe(context: &Context, client: &Client, id: &str) -> Result<()> {
     let pairs = vec![
         ("node", id.to_owned()),
         ("status", word(node.get_status(), "")),
-        ("problem", node.get_problem().to_owned()),
+        ("problem", problem(node)),
         ("eligibility", word(node.get_eligibility(), "")),
         ("heartbeat", ago(node.get_last_heartbeat())),
         ("address", node.get_address().to_owned()),
@@ -138,6 +138,7 @@ fn describe(context: &Context, client: &Client, id: &str) -> Result<()> {
             ),
         ),
         ("gpus", gpus(node)),
+        ("engine", node.container_engine.clone()),
         ("task types", node.get_task_types().join(", ")),
         ("cannot run", node.get_unable().join(", ")),
         ("labels", labels.join(", ")),
@@ -162,9 +163,18 @@ fn row(node: &NodeMessage) -> Vec<String> {
         node.get_region().to_owned(),
         gpus(node),
         node.get_unable().join(", "),
-        node.get_problem().to_owned(),
+        problem(node),
         ago(node.get_last_heartbeat()),
     ]
+}
+
+fn problem(node: &NodeMessage) -> String {
+    match node.suspicious_failures {
+        failures @ 2.. if node.problem.is_empty() => {
+            format!("{failures} tasks in a row failed here, but not elsewhere")
+        }
+        _ => node.problem.clone(),
+    }
 }
 
 /// Counts the GPUs of each model, such as `4×H100`.
@@ -199,7 +209,13 @@ fn node_json(node: &NodeMessage) -> Value {
         "groups": node.get_groups().to_vec(),
         "unable": node.get_unable().to_vec(),
         "problem": node.get_problem(),
-        "gpus": node.get_gpus().iter().map(|gpu| json!({"model": gpu.get_model(), "memory_bytes": gpu.get_memory_bytes()})).collect::<Vec<_>>(),
+        "gpus": node.get_gpus().iter().map(|gpu| json!({
+            "id": gpu.id, "model": gpu.model, "memory_bytes": gpu.memory_bytes, "is_taken": gpu.is_taken,
+        })).collect::<Vec<_>>(),
+        "cpu_milli": node.get_capacity().cpu_milli,
+        "memory_bytes": node.get_capacity().memory_bytes,
+        "engine": node.container_engine,
+        "suspicious_failures": node.suspicious_failures,
         "labels": node.get_labels().iter().map(|it| (it.get_key().to_owned(), json!(it.get_value()))).collect::<serde_json::Map<_, _>>(),
     })
 }

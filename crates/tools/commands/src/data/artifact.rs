@@ -14,6 +14,7 @@ use raftgrid_terminal::output::{Progress, thousands};
 use serde_json::{Value, json};
 use structopt::StructOpt;
 
+use super::local_file;
 use crate::context::Context;
 
 /// Artifacts of one call.
@@ -23,9 +24,9 @@ const OF_THE_CLUSTER: [&str; 7] = ["bundle", "gradient", "log", "model", "shard-
 
 #[derive(Debug, StructOpt)]
 pub enum Artifact {
-    /// Upload a file; with a name, it becomes the next version of that name
+    /// Upload a file or folder; with a name, it becomes the next version of that name
     Push {
-        /// File to upload
+        /// File to upload; a folder becomes a tar file, which tasks get as a folder
         #[structopt(parse(from_os_str), value_name = "FILE")]
         file: PathBuf,
         /// Name; without one, the artifact has only an id
@@ -219,17 +220,9 @@ fn push(context: &Context, client: &Client, file: &Path, name: Option<String>, k
     if keep != 0 && name.is_none() {
         return Err(Failure::usage("--keep needs a name", "gridctl artifact push FILE NAME --keep N"));
     }
-    let failed = |error| Failure::new(format!("failed to read {}: {error}", file.display()), "the path of a file");
-    let mut source = File::open(file).map_err(failed)?;
-    if !source.metadata().map_err(failed)?.is_file() {
-        return Err(Failure::new(format!("{} is not a file", file.display()), "the path of a file"));
-    }
-    let versioned = name.is_some();
-    let upload = Upload { name: name.clone().unwrap_or_default(), kind: "file".to_owned(), versioned, keep };
-    let progress = Progress::bytes("uploading", context.output);
-    let stored = client.put_artifact(&upload, &mut source, &mut |done, all| progress.set(done, all));
-    progress.finish();
-    let stored = stored?;
+    let upload =
+        Upload { name: name.clone().unwrap_or_default(), versioned: name.is_some(), keep, ..Upload::default() };
+    let stored = local_file::put(client, file, upload, context.output)?;
     let (id, digest) = (stored.get_artifact_id(), hex::encode(stored.get_digest()));
     let (version, existing) = (stored.get_version(), stored.get_existing());
     let json = json!({"artifact": id, "sha256": digest, "existing": existing, "name": name, "version": version});

@@ -17,6 +17,7 @@ use crate::context::Context;
 #[derive(Debug, StructOpt)]
 pub enum Kv {
     /// Set the value of a key
+    #[structopt(setting = structopt::clap::AppSettings::AllowNegativeNumbers)]
     Put(Put),
     /// Print the value of a key
     Get(Key),

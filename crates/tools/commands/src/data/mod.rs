@@ -1,5 +1,7 @@
-//! Commands for what the cluster stores: keys and artifacts.
+//! Commands for what the cluster stores: keys, artifacts and secrets.
 
 pub mod artifact;
 pub mod kv;
 pub(crate) mod kv_import;
+pub(crate) mod local_file;
+pub mod secret;

@@ -135,13 +135,13 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use raftgrid_job_files::bundle::pack_folder;
+    use raftgrid_job_files::bundle;
 
     #[test]
     fn changed_new_and_missing_files_are_named() {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).expect("written");
-        let pack = || files(&pack_folder(folder.path(), String::new()).expect("packed").tar).expect("a tar");
+        let pack = || files(&bundle::pack(folder.path(), &[], &[]).expect("packed").tar).expect("a tar");
         write("train.py", "lr = 0.1");
         write("same.py", "");
         write("old.csv", "");

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use raftgrid_client::Client;
+use raftgrid_proto::sites;
 use raftgrid_proto::v1::LogChunk;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
@@ -12,7 +13,8 @@ use raftgrid_terminal::output::{Output, raw};
 use serde_json::json;
 use structopt::StructOpt;
 
-use super::submit::{add_bundle, submit_spec};
+use super::submit::submit_spec;
+use super::upload::upload;
 use super::waiting::WaitingReasons;
 use super::{job_json, rounds};
 use crate::context::Context;
@@ -46,6 +48,9 @@ pub struct Run {
     /// SuperNodes, which run the ClientApp
     #[structopt(long, default_value = "2", value_name = "N")]
     pub nodes: u32,
+    /// Keep SuperNode i at the i-th of these sites, such as north,south
+    #[structopt(long, value_name = "SITES", require_delimiter = true)]
+    pub sites: Vec<String>,
     /// Values for the run config, such as 'rounds=3 lr=0.1'; repeatable
     #[structopt(long, value_name = "VALUES", number_of_values = 1)]
     pub run_config: Vec<String>,
@@ -76,10 +81,10 @@ pub fn run(context: &Context, command: Flower) -> Result<()> {
         let cause = format!("{} has no pyproject.toml", args.app.display());
         return Err(Failure::usage(cause, "the folder of a Flower app"));
     }
-    let mut spec = job_file(&args)?.spec;
+    let mut file = job_file(&args)?;
     let (client, output) = (context.client()?, context.output);
-    let bundle = add_bundle(&client, &[], Some(args.app.as_path()), &mut spec, output)?;
-    let answer = submit_spec(&client, spec, bundle.as_ref(), false)?;
+    let bundle = upload(&client, &mut file, output)?;
+    let answer = submit_spec(&client, file.spec, bundle.as_ref(), false)?;
     let name = answer.get_job_id();
     if args.reproducible {
         output.note(EXPOSED);
@@ -108,6 +113,9 @@ fn job_file(args: &Run) -> Result<JobFile> {
     if !(1..=SUPERNODES_MAX).contains(&args.nodes) {
         return Err(Failure::usage(format!("--nodes must be 1 to {SUPERNODES_MAX}"), "--nodes 2"));
     }
+    if args.sites.len() > args.nodes as usize {
+        return Err(Failure::usage("each site needs a SuperNode", format!("--nodes {}", args.sites.len())));
+    }
     if args.seed.is_some() && !args.reproducible {
         let cause = "--seed needs --reproducible, because a private run has only secret random numbers";
         return Err(Failure::usage(cause, "without --seed, or with --reproducible if the data need no privacy"));
@@ -135,16 +143,23 @@ fn job_file(args: &Run) -> Result<JobFile> {
     let mut file = raftgrid_job_files::parse(&text, Path::new("."), &args.settings)?;
     file.spec.name =
         args.name.clone().unwrap_or_else(|| format!("flower-{}", raftgrid_os::clock::unix_time().as_secs()));
+    file.folder = Some(args.app.clone());
     let shared = file.spec.get_task().clone();
-    if let Some(server) = file.spec.mut_dag().iter_mut().find(|task| task.get_name() == SERVER_TASK) {
-        if !server.has_spec() {
-            server.set_spec(shared);
+    for task in file.spec.dag.iter_mut() {
+        let node = task.name.strip_prefix("supernode-").and_then(|number| number.parse::<usize>().ok());
+        let site = node.and_then(|node| args.sites.get(node.checked_rem(args.sites.len())?));
+        if node.is_some() && site.is_none() {
+            continue;
         }
-        let outputs = server.mut_spec().mut_outputs();
-        outputs.push(ARRAYS_FILE.to_owned());
-        for path in &args.outputs {
-            outputs.push(path.clone());
+        let mut spec = task.spec.take().unwrap_or_else(|| shared.clone());
+        if let Some(site) = site {
+            spec.constraints.push(sites::constraint(site));
+        } else if task.name == SERVER_TASK {
+            // A ServerApp may end without arrays.
+            spec.optional_outputs.push(ARRAYS_FILE.to_owned());
+            spec.outputs.extend(args.outputs.iter().cloned());
         }
+        task.set_spec(spec);
     }
     Ok(file)
 }
@@ -194,8 +209,15 @@ mod tests {
 
         let server = spec.get_dag()[0].get_spec();
         assert_eq!((server.get_max_retries(), server.get_resources().get_gpus()), (RETRIES, 1));
-        assert_eq!(server.get_outputs().join(" "), "arrays.safetensors model.pt");
+        assert_eq!([&server.optional_outputs[0], &server.outputs[0]], ["arrays.safetensors", "model.pt"]);
         assert!(spec.get_task().get_outputs().is_empty() && !spec.get_dag()[1].has_spec());
+    }
+
+    #[test]
+    fn each_supernode_stays_at_its_site() {
+        let spec = job(&["--nodes", "3", "--sites", "north,south"]).expect("valid").spec;
+        let constraints = spec.dag.iter().map(|task| task.get_spec().constraints.first().map(|it| it.get_value()));
+        assert_eq!(constraints.collect::<Vec<_>>(), [None, Some("north"), Some("south"), Some("north")]);
     }
 
     #[test]

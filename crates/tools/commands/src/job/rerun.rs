@@ -91,6 +91,7 @@ fn spec_of(mut old: GetJobResponse) -> JobSpec {
     if spec.get_field_type() == "dag" {
         spec.dag = old.take_tasks().into_iter().map(|task| dag_task(&job_id, task)).collect();
     }
+    raftgrid_job_files::inputs::keep_within_run(&mut spec);
     if let Some(task) = spec.task.as_mut() {
         // The tasks that it waited for have ended.
         task.depends_on.clear();

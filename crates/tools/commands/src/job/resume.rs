@@ -5,13 +5,14 @@ use std::thread;
 use std::time::Duration;
 
 use raftgrid_client::Client;
+use raftgrid_job_files::JobFile;
 use raftgrid_proto::platforms;
 use raftgrid_proto::v1::{GetJobResponse, JobChanges, JobSpec};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::{Output, json_or_text, word};
 use structopt::StructOpt;
 
-use super::submit::add_bundle;
+use super::upload::{upload, upload_inputs};
 use super::{job_json, rounds, train};
 use crate::context::Context;
 use crate::task::resources::Resources;
@@ -99,7 +100,10 @@ fn changes(client: &Client, args: &Resume, mut spec: JobSpec, output: Output) ->
             let cause = format!("the job runs {}, and {} does not exist", data["script"], script.display());
             return Err(Failure::new(cause, "--folder DIR, with the script at its old place"));
         }
-        add_bundle(client, script.as_slice(), Some(folder), &mut spec, output)?;
+        let mut file =
+            JobFile { spec, scripts: script.into_iter().collect(), folder: Some(folder.clone()), schedule: None };
+        upload(client, &mut file, output)?;
+        spec = file.spec;
     }
     args.resources.put(spec.mut_task());
     if *spec.get_task() != old_task && (args.folder.is_some() || has_resources) {
@@ -116,7 +120,9 @@ fn changes(client: &Client, args: &Resume, mut spec: JobSpec, output: Output) ->
             }
             data["inputs"][file] = artifact.into();
         }
-        changes.set_task_data(data.to_string().into_bytes());
+        spec.set_task_data(data.to_string().into_bytes());
+        upload_inputs(client, &mut spec, output)?;
+        changes.set_task_data(spec.task_data);
     }
     Ok(changes)
 }

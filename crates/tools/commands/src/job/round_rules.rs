@@ -9,7 +9,7 @@ use structopt::StructOpt;
 
 #[derive(Clone, Debug, Default, StructOpt)]
 pub struct RoundRules {
-    /// Gradients that close a round after its deadline [default: the quorum]
+    /// Gradients that suffice after a deadline or without a site [default: the quorum]
     #[structopt(long, value_name = "K")]
     pub min_contributions: Option<u32>,
     /// How long a round waits for its quorum, such as 90s [default: no limit]
@@ -37,7 +37,7 @@ pub(crate) fn put_rules(rules: &RoundRules, quorum: u32, train: &mut TrainSpec) 
         return wrong("--round-deadline must be at least 1ms".to_owned(), "--round-deadline 90s");
     }
     let needs_deadline = [
-        ("--min-contributions", rules.min_contributions.is_some()),
+        ("--min-contributions", rules.min_contributions.is_some() && train.sites.is_empty()),
         ("--extensions", rules.extensions.is_some()),
         ("--on-shortfall", rules.on_shortfall.is_some()),
     ];
@@ -66,6 +66,9 @@ pub(crate) fn text(train: &TrainSpec) -> String {
             train.get_round_deadline_ms(),
             train.get_extensions_max()
         ));
+    }
+    if !train.sites.is_empty() {
+        parts.push(format!("sites {}", train.sites.join(", ")));
     }
     parts.join("; ")
 }

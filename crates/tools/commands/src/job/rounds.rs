@@ -167,6 +167,9 @@ pub(crate) fn phase_in_words(phase: JobPhase) -> &'static str {
 /// Fails unless the job has succeeded.
 pub(crate) fn verdict(job: &Job) -> Result<()> {
     let (name, how) = (job.get_job_id(), phase_in_words(job.get_phase()));
+    if job.get_reason().starts_with(raftgrid_proto::outputs::MISSING) {
+        return Err(Failure::new(format!("job {name}: {}", job.get_reason()), format!("gridctl job logs {name}")));
+    }
     if job.get_phase() == JobPhase::JOB_COMPLETED {
         return Ok(());
     }

@@ -7,7 +7,8 @@ use raftgrid_terminal::output::{ago, word};
 use serde_json::{Value, json};
 use structopt::StructOpt;
 
-use super::submit::{FileArgs, add_bundle};
+use super::submit::FileArgs;
+use super::upload::upload;
 use crate::context::Context;
 use raftgrid_job_files::JobFile;
 
@@ -86,18 +87,17 @@ pub fn run(context: &Context, command: Schedule) -> Result<()> {
 }
 
 /// Creates or changes the schedule of a job file. Its id is the name in the file.
-pub(crate) fn put(context: &Context, file: JobFile) -> Result<()> {
-    let JobFile { mut spec, scripts, folder, schedule } = file;
-    let Some(mut schedule) = schedule else {
+pub(crate) fn put(context: &Context, mut file: JobFile) -> Result<()> {
+    let Some(mut schedule) = file.schedule.take() else {
         return Err(Failure::usage(
             "the job file has no section [schedule]",
             "[schedule] with cron = \"0 3 * * *\", or gridctl job submit",
         ));
     };
-    schedule.schedule_id = std::mem::take(&mut spec.name);
+    schedule.schedule_id = std::mem::take(&mut file.spec.name);
     let client = context.client()?;
-    add_bundle(&client, &scripts, folder.as_deref(), &mut spec, context.output)?;
-    schedule.set_job(spec);
+    upload(&client, &mut file, context.output)?;
+    schedule.set_job(file.spec);
     let schedule = client.put_schedule(schedule)?;
     done(context, &format!("is set; next run: {}", next(&schedule)), &schedule);
     Ok(())

@@ -11,10 +11,10 @@ use serde_json::json;
 use structopt::StructOpt;
 
 use super::existing;
-use super::upload::{describe, upload};
+use super::upload::upload;
 use crate::context::Context;
 use raftgrid_job_files::JobFile;
-use raftgrid_job_files::bundle::{self, Bundle};
+use raftgrid_job_files::bundle::Bundle;
 
 // Flattened into job submit, schedule apply and apply; see `context::Global`.
 #[derive(Clone, Debug, StructOpt)]
@@ -86,10 +86,10 @@ pub fn run(context: &Context, args: &Submit) -> Result<()> {
 }
 
 /// Submits the job of a file. If `wait`, waits until the job ends.
-pub(crate) fn submit(context: &Context, file: JobFile, wait: bool) -> Result<()> {
+pub(crate) fn submit(context: &Context, mut file: JobFile, wait: bool) -> Result<()> {
     let client = context.client()?;
-    let mut spec = file.spec;
-    let bundle = add_bundle(&client, &file.scripts, file.folder.as_deref(), &mut spec, context.output)?;
+    let bundle = upload(&client, &mut file, context.output)?;
+    let spec = file.spec;
     note_unused_gpus(&client, &spec, context.output);
     let answer = submit_spec(&client, spec, bundle.as_ref(), false)?;
     let name = answer.get_job_id().to_owned();
@@ -105,10 +105,10 @@ pub(crate) fn submit(context: &Context, file: JobFile, wait: bool) -> Result<()>
 
 /// Submits the job of a file, unless the same job exists, even if it has ended. So a script can apply its
 /// files again and again.
-pub(crate) fn apply(context: &Context, file: JobFile) -> Result<()> {
+pub(crate) fn apply(context: &Context, mut file: JobFile) -> Result<()> {
     let client = context.client()?;
-    let mut spec = file.spec;
-    let bundle = add_bundle(&client, &file.scripts, file.folder.as_deref(), &mut spec, context.output)?;
+    let bundle = upload(&client, &mut file, context.output)?;
+    let spec = file.spec;
     let answer = submit_or_explain(&client, spec, bundle.as_ref(), false)?;
     let (name, existing) = (answer.get_job_id(), answer.get_existing());
     let what = if existing { "exists already" } else { "submitted" };
@@ -211,31 +211,4 @@ fn by_flags(job_type: &str, words: &[String], folder: Option<&Path>, settings: &
     }
     table.insert(job_type.to_owned(), section.into());
     raftgrid_job_files::parse(&table.to_string(), Path::new("."), settings)
-}
-
-/// Packs and uploads the folder of the scripts, if the job has any. Returns what it packed.
-pub(crate) fn add_bundle(
-    client: &Client,
-    scripts: &[PathBuf],
-    folder: Option<&Path>,
-    spec: &mut JobSpec,
-    output: Output,
-) -> Result<Option<Bundle>> {
-    let (first, folder) = match (scripts.first(), folder) {
-        (None, None) => return Ok(None),
-        (None, Some(folder)) => (None, folder),
-        (Some(first), folder) => (Some(first), folder.unwrap_or_else(|| bundle::folder_of(first))),
-    };
-    if let Some(script) = scripts.iter().find(|script| !script.is_file()) {
-        let cause = format!("script {} does not exist", script.display());
-        return Err(Failure::new(cause, "the path of a script, relative to the folder of the job file"));
-    }
-    let bundle = match first {
-        Some(script) => bundle::pack(script, folder)?,
-        None => bundle::pack_folder(folder, String::new())?,
-    };
-    spec.mut_task().set_bundle_artifact(upload(client, &bundle, output)?);
-    describe(&bundle, folder, output);
-    spec.set_bundle_digest(bundle.digest.to_vec());
-    Ok(Some(bundle))
 }

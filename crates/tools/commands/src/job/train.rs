@@ -7,7 +7,7 @@ use std::time::Instant;
 use raftgrid_base::hex;
 use raftgrid_client::Client;
 use raftgrid_proto::limits::JOB_NAME_BYTES_MAX;
-use raftgrid_proto::v1::{JobSpec, TrainSpec};
+use raftgrid_proto::v1::TrainSpec;
 use raftgrid_proto::{aggregators, platforms};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
@@ -18,9 +18,10 @@ use structopt::StructOpt;
 use super::round_rules::{RoundRules, put_rules};
 use super::rounds;
 use super::submit::{note_unused_gpus, submit_spec};
-use super::upload::{describe, upload};
+use super::upload::upload;
 use crate::context::Context;
 use crate::task::submit::SpecFlags;
+use raftgrid_job_files::JobFile;
 use raftgrid_job_files::bundle::{self, Bundle};
 
 #[derive(Clone, Debug, StructOpt)]
@@ -28,7 +29,7 @@ pub struct Train {
     /// Python script; its whole folder is uploaded
     #[structopt(parse(from_os_str), value_name = "SCRIPT")]
     pub script: PathBuf,
-    /// Folder that the tasks get, and in which the script starts [default: the script's]
+    /// Folder that the tasks get and start in [default: the script's]
     #[structopt(long, parse(from_os_str), value_name = "DIR")]
     pub folder: Option<PathBuf>,
     /// Name of the job
@@ -72,7 +73,10 @@ pub struct Train {
     /// Processes of each trainer, for DDP or FSDP2 on one machine [default: 1]
     #[structopt(long, value_name = "N")]
     pub processes: Option<u32>,
-    /// Fetch an artifact into the folder RAFTGRID_INPUTS of each trainer; repeatable
+    /// Keep shard i at the i-th of these sites, such as north,south
+    #[structopt(long, value_name = "SITES", require_delimiter = true)]
+    pub sites: Vec<String>,
+    /// Put an artifact or ./PATH into each trainer's RAFTGRID_INPUTS; repeatable
     #[structopt(long = "input", value_name = "FILE=ARTIFACT", number_of_values = 1)]
     pub inputs: Vec<String>,
     /// How often to run a trainer again if it fails without progress [default: 3]
@@ -142,7 +146,8 @@ pub(crate) fn check(args: &Train) -> Result<()> {
             "without --quorum, which means all shards",
         );
     }
-    put_rules(&args.rules, args.quorum.unwrap_or(args.shards), &mut TrainSpec::new())?;
+    let mut train = TrainSpec { sites: args.sites.clone().into(), ..TrainSpec::default() };
+    put_rules(&args.rules, args.quorum.unwrap_or(args.shards), &mut train)?;
     if !(0.0..=1.0).contains(&args.verify) {
         return wrong("--verify is a share between 0 and 1", "--verify 0.01");
     }
@@ -151,12 +156,9 @@ pub(crate) fn check(args: &Train) -> Result<()> {
 
 /// Uploads the bundle and submits the job.
 pub(crate) fn submit(client: &Client, args: &Train, output: Output) -> Result<Submitted> {
-    let folder = args.folder.as_deref().unwrap_or_else(|| bundle::folder_of(&args.script));
-    let bundle = bundle::pack(&args.script, folder)?;
-    let mut spec = spec(args, folder)?;
-    spec.mut_task().set_bundle_artifact(upload(client, &bundle, output)?);
-    describe(&bundle, folder, output);
-    spec.set_bundle_digest(bundle.digest.to_vec());
+    let mut file = job_file(args)?;
+    let bundle = upload(client, &mut file, output)?.expect("a job with a script has a folder");
+    let spec = file.spec;
     note_unused_gpus(client, &spec, output);
     let at = Instant::now();
     let answer = submit_spec(client, spec, Some(&bundle), args.task.placement.fail_fast)?;
@@ -164,7 +166,7 @@ pub(crate) fn submit(client: &Client, args: &Train, output: Output) -> Result<Su
 }
 
 /// Returns the artifacts of `--input` by their file names.
-pub(super) fn inputs(flags: &[String]) -> Result<BTreeMap<&str, &str>> {
+pub(crate) fn inputs(flags: &[String]) -> Result<BTreeMap<&str, &str>> {
     let mut inputs = BTreeMap::new();
     for text in flags {
         let is_new_file = |(file, _): &(&str, &str)| !file.contains('/') && !inputs.contains_key(file);
@@ -178,35 +180,37 @@ pub(super) fn inputs(flags: &[String]) -> Result<BTreeMap<&str, &str>> {
 }
 
 /// Turns the flags into a job file, so that `--set` has the same keys.
-fn spec(args: &Train, folder: &Path) -> Result<JobSpec> {
+fn job_file(args: &Train) -> Result<JobFile> {
+    let folder = args.folder.as_deref().unwrap_or_else(|| bundle::folder_of(&args.script));
     let inputs = inputs(&args.inputs)?;
     let mut file = json!({"type": "train", "folder": folder.display().to_string(), "train": {
         "script": args.script.display().to_string(), "args": args.args, "shards": args.shards,
         "trainers": args.trainers, "rounds": args.rounds, "quorum": args.quorum.unwrap_or(0), "verify": args.verify,
         "private": args.private, "aggregators": args.aggregators.clone().unwrap_or_default(),
         "processes": args.processes.unwrap_or(0), "platform": args.platform.clone().unwrap_or_default(),
-        "from": args.from.clone().unwrap_or_default(), "tolerance": args.tolerance,
+        "from": args.from.clone().unwrap_or_default(), "tolerance": args.tolerance, "sites": args.sites,
     }});
     if !inputs.is_empty() {
         file["train"]["inputs"] = json!(inputs);
     }
     let text = toml::to_string(&file).map_err(|error| Failure::usage(error.to_string(), "smaller numbers"))?;
-    let mut spec = raftgrid_job_files::parse(&text, Path::new(""), &args.settings)?.spec;
+    let mut file = raftgrid_job_files::parse(&text, Path::new(""), &args.settings)?;
+    let spec = &mut file.spec;
     spec.set_name(args.name.clone());
     let train = if spec.has_train() { spec.mut_train() } else { spec.mut_array().mut_train() };
     // TOML has no numbers above 2^63.
     if args.seed != 0 {
         train.set_seed(args.seed);
     }
-    if args.rules.round_deadline.is_some() {
+    if args.rules.round_deadline.is_some() || args.rules.min_contributions.is_some() {
         put_rules(&args.rules, args.quorum.unwrap_or(args.shards), train)?;
     }
-    let mut task = args.task.put(spec.take_task())?;
+    let mut task = args.task.put(spec.take_task(), Some(folder))?;
     if let Some(retries) = args.retries {
         (task.max_retries, task.retries_given) = (retries, true);
     }
     spec.set_task(task);
-    Ok(spec)
+    Ok(file)
 }
 
 #[cfg(test)]
@@ -223,7 +227,7 @@ mod tests {
         let line = "train src/lib.rs --name a --shards 2 --trainers 2 --rounds 3 --gpus 1 --require zone=a --retries 0 \
                     --input data.bin=tokens --set task.cpu=2 --set train.config.lr=0.5 -- --fast";
         let args = Train::from_iter_safe(line.split_whitespace()).expect("it is well formed");
-        let spec = spec(&args, Path::new("src")).expect("it is complete");
+        let spec = job_file(&args).expect("it is complete").spec;
         let task = spec.get_task();
         assert_eq!((task.get_resources().gpus, task.get_resources().cpu_milli), (1, 2_000));
         assert_eq!((task.constraints[0].get_value(), task.retries_given), ("a", true));

@@ -1,30 +1,79 @@
-//! Uploads the folder of a job's scripts.
+//! Uploads what a job needs from this machine: the folder of its scripts, and its inputs.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Cursor;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use raftgrid_client::{Client, Upload};
-use raftgrid_job_files::bundle::Bundle;
-use raftgrid_terminal::failure::Result;
+use raftgrid_job_files::bundle::{self, Bundle};
+use raftgrid_job_files::{JobFile, inputs};
+use raftgrid_proto::v1::{JobSpec, TaskSpec};
+use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::{Output, Progress};
 
 use super::existing::named;
+use crate::data::local_file;
 
-/// Uploads a bundle. Returns the id of its artifact.
-pub(crate) fn upload(client: &Client, bundle: &Bundle, output: Output) -> Result<String> {
-    let upload = Upload { kind: "bundle".to_owned(), ..Upload::default() };
-    let progress = Progress::bytes("uploading", output);
-    let stored = client.put_artifact(&upload, &mut Cursor::new(&bundle.tar), &mut |done, all| progress.set(done, all));
-    progress.finish();
-    Ok(stored?.take_artifact_id())
+/// Parts of the names of variables that usually hold a credential.
+const CREDENTIAL_WORDS: [&str; 5] = ["_TOKEN", "_SECRET", "PASSWORD", "API_KEY", "ACCESS_KEY"];
+
+/// Uploads the files of a job, and names their artifacts in its spec. Returns the folder that it packed.
+pub(crate) fn upload(client: &Client, file: &mut JobFile, output: Output) -> Result<Option<Bundle>> {
+    let spec = &mut file.spec;
+    warn_of_credentials(spec, output);
+    let pack = |folder: &Path| bundle::pack(folder, &needed(spec, &file.scripts, folder), &inputs::local_paths(spec));
+    let bundle = file.folder.as_deref().map(pack).transpose()?;
+    upload_inputs(client, spec, output)?;
+    if let Some((bundle, folder)) = bundle.as_ref().zip(file.folder.as_deref()) {
+        let upload = Upload { kind: "bundle".to_owned(), ..Upload::default() };
+        let progress = Progress::bytes("uploading", output);
+        let stored =
+            client.put_artifact(&upload, &mut Cursor::new(&bundle.tar), &mut |done, all| progress.set(done, all));
+        progress.finish();
+        spec.mut_task().set_bundle_artifact(stored?.take_artifact_id());
+        spec.set_bundle_digest(bundle.digest.to_vec());
+        describe(bundle, folder, spec.get_task(), output);
+    }
+    Ok(bundle)
+}
+
+/// Replaces the inputs that are paths with artifacts.
+pub(super) fn upload_inputs(client: &Client, spec: &mut JobSpec, output: Output) -> Result<()> {
+    let mut ids = BTreeMap::new();
+    for path in BTreeSet::from_iter(inputs::local_paths(spec)) {
+        let id = local_file::put_by_content(client, &path, output)?;
+        ids.insert(path, id);
+    }
+    inputs::replace::<Failure>(spec, |input| Ok(ids.get(Path::new(input)).cloned()))
+}
+
+fn tasks(spec: &JobSpec) -> impl Iterator<Item = &TaskSpec> {
+    spec.dag.iter().filter_map(|step| step.spec.as_ref()).chain(spec.task.as_ref())
+}
+
+/// The files without which no task can start.
+fn needed(spec: &JobSpec, scripts: &[PathBuf], folder: &Path) -> Vec<PathBuf> {
+    let requirements = tasks(spec).map(TaskSpec::get_requirements_file).filter(|file| !file.is_empty());
+    scripts.iter().cloned().chain(requirements.map(|file| folder.join(file))).collect()
 }
 
 /// Says which folder travels, and what of it doesn't.
-pub(super) fn describe(bundle: &Bundle, folder: &Path, output: Output) {
-    let without = if bundle.ignored.is_empty() { "" } else { ", without generated and ignored files" };
+fn describe(bundle: &Bundle, folder: &Path, task: &TaskSpec, output: Output) {
+    let without = if bundle.ignored.is_empty() { "" } else { ", without credentials, generated and ignored files" };
     let (folder, ignored) = (folder.display(), named(bundle.ignored.clone()));
     output.note(format_args!("the tasks get the folder {folder} ({} files){without}{ignored}", bundle.files));
+    if !task.requirements_file.is_empty() {
+        output.note(format_args!("they get the packages of its {}", task.requirements_file));
+    }
     for path in &bundle.left_out {
         output.note(format_args!("warning: {} is left out: it is no file or folder", path.display()));
+    }
+}
+
+fn warn_of_credentials(spec: &JobSpec, output: Output) {
+    for name in tasks(spec).flat_map(|task| &task.env).map(|variable| variable.get_key()) {
+        if CREDENTIAL_WORDS.iter().any(|word| name.ends_with(word)) {
+            output.note(format_args!("warning: all who may read the job see {name}; use gridctl secret put {name}"));
+        }
     }
 }

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use raftgrid_client::Client;
-use raftgrid_proto::v1::{GetJobResponse, JobPhase, NodeStatus, OpenRound, StateResponse, TaskStatus};
+use raftgrid_proto::v1::{GetJobResponse, JobPhase, NodeStatus, OpenRound, StateResponse, Task, TaskStatus};
 use raftgrid_terminal::output::{Output, ago, word};
 
 /// Time between two looks. Most jobs start earlier than the first.
@@ -23,7 +23,7 @@ impl WaitingReasons {
         let (mut told, mut rounds) = (String::new(), RoundWatch::default());
         Self::repeat(move || {
             let Ok(answer) = client.get_job(&job) else { return };
-            let reason = if is_running(&answer) {
+            let reason = if is_running(&answer) && held_up(&answer).is_none() {
                 let stuck = answer.round.as_ref().is_some_and(|round| rounds.is_stuck(round));
                 stuck.then(|| round_reason(&client, &answer)).flatten()
             } else {
@@ -38,7 +38,7 @@ impl WaitingReasons {
     pub(crate) fn for_task(client: Client, id: String, output: Output) -> Self {
         let mut told = String::new();
         Self::repeat(move || {
-            if client.get_task(&id).is_ok_and(|task| task.get_status() == TaskStatus::PENDING)
+            if client.get_task(&id).is_ok_and(|task| task.get_status() == TaskStatus::PENDING || is_held_up(&task))
                 && let Some(reason) = if_new(&mut told, task_reason(&client, &id))
             {
                 output.note(reason);
@@ -112,11 +112,23 @@ fn is_running(answer: &GetJobResponse) -> bool {
         && answer.get_job().get_phase() != JobPhase::JOB_PAUSED
 }
 
+/// Whether a task has a node, but waits there: for its image, for example, or for room for its outputs.
+fn is_held_up(task: &Task) -> bool {
+    task.get_status() == TaskStatus::RUNNING && !task.pending_reason.is_empty()
+}
+
+fn held_up(answer: &GetJobResponse) -> Option<&Task> {
+    answer.get_tasks().iter().find(|task| is_held_up(task))
+}
+
 /// Returns what the job waits for, or `None` if its tasks run and it doesn't train.
 pub(crate) fn reason(client: &Client, answer: &GetJobResponse) -> Option<String> {
     let (job, message) = (answer.get_job().get_job_id(), answer.get_job());
     if message.get_phase() == JobPhase::JOB_PAUSED {
         return Some(format!("paused ({}); continue with: gridctl job resume {job}", message.get_reason()));
+    }
+    if let Some(task) = held_up(answer) {
+        return task_reason(client, task.get_task_id());
     }
     if is_running(answer) {
         return round_reason(client, answer);

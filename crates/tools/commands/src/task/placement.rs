@@ -1,6 +1,7 @@
 //! The flags that say where a task runs, which resources it needs, and when it runs.
 
-use raftgrid_proto::v1::{Constraint, GangSpec, Label, Operator, Preference, TaskSpec};
+use raftgrid_job_files::constraints::{constraint, preference};
+use raftgrid_proto::v1::{GangSpec, Label, TaskSpec};
 use raftgrid_terminal::failure::{Failure, Result};
 use structopt::StructOpt;
 
@@ -49,9 +50,7 @@ impl Placement {
             spec.mut_constraints().push(constraint("--require", text)?);
         }
         for text in &self.prefer {
-            let preference =
-                Preference { wanted: Some(constraint("--prefer", text)?).into(), weight: 1, ..Default::default() };
-            spec.mut_preferences().push(preference);
+            spec.mut_preferences().push(preference("--prefer", text)?);
         }
         for text in &self.label {
             let (key, value) = text.split_once('=').ok_or_else(|| {
@@ -74,57 +73,9 @@ pub(crate) fn gang(text: &str) -> Result<GangSpec> {
     Ok(GangSpec { min_members: number(min)?, max_members: number(max)?, ..GangSpec::default() })
 }
 
-/// Reads `KEY`, `!KEY`, `KEY=VALUE`, `KEY=A|B`, `KEY!=VALUE`, `KEY>=N` or `KEY<=N`.
-fn constraint(flag: &str, text: &str) -> Result<Constraint> {
-    let operators = [
-        ("!=", Operator::OP_NOT_EQUAL),
-        (">=", Operator::OP_AT_LEAST),
-        ("<=", Operator::OP_AT_MOST),
-        ("=", Operator::OP_EQUAL),
-    ];
-    let split = operators.iter().find_map(|(sign, operator)| {
-        let (key, value) = text.split_once(sign)?;
-        Some((key, *operator, value))
-    });
-    let (key, operator, value) = match (split, text.strip_prefix('!')) {
-        (Some(split), _) => split,
-        (None, Some(key)) => (key, Operator::OP_NOT_EXISTS, ""),
-        (None, None) => (text, Operator::OP_EXISTS, ""),
-    };
-    if key.trim().is_empty() {
-        let why = format!("{flag} {text} names no attribute");
-        return Err(Failure::usage(why, format!("{flag} region=eu")));
-    }
-    let mut constraint = Constraint { key: key.trim().to_owned(), operator, ..Constraint::default() };
-    if operator == Operator::OP_EQUAL && value.contains('|') {
-        constraint.operator = Operator::OP_IN;
-        constraint.values = value.split('|').map(|value| value.trim().to_owned()).collect();
-    } else {
-        constraint.value = value.trim().to_owned();
-    }
-    Ok(constraint)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_constraint_is_read_as_it_is_written() {
-        let read = |text: &str| {
-            let constraint = constraint("--require", text).expect("well formed");
-            (constraint.key, constraint.operator, constraint.value, constraint.values.into_vec())
-        };
-        let is = |key: &str, operator, value: &str| (key.to_owned(), operator, value.to_owned(), Vec::new());
-        assert_eq!(read("region=eu"), is("region", Operator::OP_EQUAL, "eu"));
-        assert_eq!(read("arch!=arm64"), is("arch", Operator::OP_NOT_EQUAL, "arm64"));
-        assert_eq!(read("rack >= 7"), is("rack", Operator::OP_AT_LEAST, "7"));
-        assert_eq!(read("rack<=7"), is("rack", Operator::OP_AT_MOST, "7"));
-        assert_eq!(read("ssd"), is("ssd", Operator::OP_EXISTS, ""));
-        assert_eq!(read("!spot"), is("spot", Operator::OP_NOT_EXISTS, ""));
-        assert_eq!(read("zone=a|b").3, ["a", "b"]);
-        assert!(constraint("--require", "=x").unwrap_err().to_string().contains("names no attribute"));
-    }
 
     #[test]
     fn a_gang_has_a_least_and_a_greatest_number_of_members() {

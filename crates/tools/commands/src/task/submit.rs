@@ -20,7 +20,7 @@ use crate::context::Context;
 use crate::job::upload::upload;
 use crate::job::waiting::WaitingReasons;
 use crate::job::{self, logs};
-use raftgrid_job_files::bundle;
+use raftgrid_job_files::{JobFile, bundle, requirements};
 use raftgrid_proto::limits::TASK_DATA_BYTES_MAX;
 
 /// Time between two requests for the status of a task.
@@ -42,12 +42,21 @@ pub struct TaskFlags {
 // Flattened into commands; see `context::Global`.
 #[derive(Clone, Debug, Default, StructOpt)]
 pub struct SpecFlags {
-    /// Install the Python packages of this requirements file for the task
+    /// Python packages [default: the folder's uv.lock or pyproject.toml]
     #[structopt(long, parse(from_os_str), value_name = "FILE")]
     pub requirements: Option<PathBuf>,
+    /// Run in this container image, with the node's podman or apptainer
+    #[structopt(long, value_name = "IMAGE", conflicts_with = "requirements")]
+    pub image: Option<String>,
+    /// Give the task this secret as a variable; repeatable
+    #[structopt(long = "secret", value_name = "NAME", number_of_values = 1)]
+    pub secrets: Vec<String>,
     /// Store this file or folder of the task when it ends; repeatable
     #[structopt(long, value_name = "PATH", number_of_values = 1)]
     pub outputs: Vec<String>,
+    /// Like --outputs, but the task succeeds without it; repeatable
+    #[structopt(long, value_name = "PATH", number_of_values = 1)]
+    pub optional_outputs: Vec<String>,
     #[structopt(flatten)]
     pub placement: Placement,
 }
@@ -59,6 +68,9 @@ pub struct Run {
     /// How often to run the task again if it fails
     #[structopt(long, default_value = "0", value_name = "N")]
     pub retries: u32,
+    /// Put an artifact or ./PATH into the folder RAFTGRID_INPUTS; repeatable
+    #[structopt(long = "input", value_name = "FILE=ARTIFACT", number_of_values = 1)]
+    pub inputs: Vec<String>,
     /// Print the id of the task and do not wait
     #[structopt(short, long)]
     pub detach: bool,
@@ -113,20 +125,26 @@ pub(crate) fn submit(context: &Context, args: &Submit) -> Result<()> {
 }
 
 pub fn run(context: &Context, args: &Run) -> Result<()> {
-    let mut spec = args.flags.spec()?;
-    spec.set_max_retries(args.retries);
-    spec.set_retries_given(true);
     let script = python_script(&args.words);
-    let bundle = script.map(|script| bundle::pack(script, bundle::folder_of(script))).transpose()?;
-    let client = context.client()?;
-    let (task_type, data) = match &bundle {
-        Some(bundle) => {
-            spec.set_bundle_artifact(upload(&client, bundle, context.output)?);
-            ("python", json!({"script": bundle.script, "args": args.words[2..]}))
+    let folder = script.map(bundle::folder_of);
+    let mut task = TaskSpec { max_retries: args.retries, retries_given: true, ..TaskSpec::default() };
+    task.set_requirements_file(folder.and_then(requirements::find).unwrap_or_default().to_owned());
+    let (task_type, mut data) = match script.zip(folder) {
+        Some((script, folder)) => {
+            ("python", json!({"script": bundle::place(script, folder)?, "args": args.words[2..]}))
         }
         None => ("command", json!({"argv": args.words})),
     };
-    match args.flags.submit(context, &client, task_type, data.to_string().into_bytes(), spec)? {
+    if !args.inputs.is_empty() {
+        data["inputs"] = json!(job::train::inputs(&args.inputs)?);
+    }
+    let mut spec = JobSpec { task_data: data.to_string().into_bytes(), ..JobSpec::default() };
+    spec.set_task(args.flags.spec.put(task, folder)?);
+    let scripts = script.map(Path::to_owned).into_iter().collect();
+    let mut file = JobFile { spec, scripts, folder: folder.map(Path::to_owned), schedule: None };
+    let client = context.client()?;
+    upload(&client, &mut file, context.output)?;
+    match args.flags.submit(context, &client, task_type, file.spec.take_task_data(), file.spec.take_task())? {
         Submitted::Task(id, json) | Submitted::Gang(id, json) if args.detach => {
             context.output.done(id, &json);
             Ok(())
@@ -160,24 +178,35 @@ fn python_script(words: &[String]) -> Option<&Path> {
 }
 
 impl SpecFlags {
-    /// Adds the flags that were given to a spec.
-    pub(crate) fn put(&self, spec: TaskSpec) -> Result<TaskSpec> {
+    /// Adds the flags that were given to a spec. The task gets `folder`.
+    pub(crate) fn put(&self, spec: TaskSpec, folder: Option<&Path>) -> Result<TaskSpec> {
         let mut spec = self.placement.put(spec)?;
-        if let Some(path) = &self.requirements {
-            let text = fs::read_to_string(path).map_err(|error| {
+        if self.image.is_some() || self.requirements.is_some() {
+            spec.clear_requirements_file();
+        }
+        spec.image = self.image.clone().unwrap_or(spec.image);
+        match &self.requirements {
+            Some(path) if requirements::is_project_file(path) => {
+                let no_folder =
+                    || Failure::usage(format!("{} needs a folder", path.display()), "python SCRIPT, or a job file");
+                spec.set_requirements_file(bundle::place(path, folder.ok_or_else(no_folder)?)?);
+            }
+            Some(path) => spec.set_requirements(fs::read_to_string(path).map_err(|error| {
                 let cause = format!("failed to read {}: {error}", path.display());
                 Failure::usage(cause, "--requirements FILE, as pip takes it")
-            })?;
-            spec.set_requirements(text);
+            })?),
+            None => {}
         }
+        spec.secrets.extend(self.secrets.iter().cloned());
         spec.outputs.extend(self.outputs.iter().cloned());
+        spec.optional_outputs.extend(self.optional_outputs.iter().cloned());
         Ok(spec)
     }
 }
 
 impl TaskFlags {
     fn spec(&self) -> Result<TaskSpec> {
-        self.spec.put(TaskSpec::new())
+        self.spec.put(TaskSpec::new(), None)
     }
 
     fn submit(

@@ -222,3 +222,41 @@ fn variables_from_the_command_line_arrive_as_typed() {
         assert_eq!(json_of(&file.spec.task_data)["env"]["V"], value);
     }
 }
+
+#[test]
+fn the_project_file_of_the_folder_counts_unless_the_task_says_otherwise() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let write = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).expect("written");
+    let file_of = |more: &str| {
+        let file = parse(&format!("type = 'python'\npython.script = 'a.py'\n{more}"), folder.path(), &[]).expect(more);
+        file.spec.get_task().requirements_file.clone()
+    };
+    write("pyproject.toml", "[tool.ruff]");
+    assert_eq!(file_of(""), "");
+    write("pyproject.toml", "project.dependencies = ['numpy']");
+    assert_eq!(file_of(""), "pyproject.toml");
+    write("uv.lock", "");
+    assert_eq!(file_of("task.cpu = 1"), "uv.lock");
+    assert_eq!(file_of("task.requirements = 'mine.txt'"), "mine.txt");
+    for more in ["task.requirements = []", "task.requirements = ['numpy']", "task.image = 'debian'"] {
+        assert_eq!(file_of(more), "", "{more}");
+    }
+}
+
+#[test]
+fn inputs_are_paths_beside_the_file_or_artifacts_of_the_same_run() {
+    let file = parsed(
+        r#"
+        name = "a"
+        type = "dag"
+        dag.one = { type = "command", command.argv = ["true"] }
+        [dag.two]
+        type = "command"
+        command.argv = ["true"]
+        command.inputs = { data = "./data", own = "a/one/outputs/x", other = "b/one/outputs/x" }
+        "#,
+    );
+    let wanted = json!({"data": "/jobs/data", "own": "one/outputs/x", "other": "b/one/outputs/x"});
+    assert_eq!(json_of(&file.spec.dag[1].task_data)["inputs"], wanted);
+    assert_eq!(inputs::local_paths(&file.spec), [Path::new("/jobs/data")]);
+}

@@ -38,7 +38,7 @@ impl Worker {
         }
         let compute_ms = if self.quick { QUICK_GRADIENT_MS } else { self.process_ms / 4 };
         let due: Vec<LeaseId> =
-            self.trainers.iter().filter(|(_, it)| it.due_ms() <= now).map(|(lease, _)| lease.clone()).collect();
+            self.running(&self.trainers).filter(|(_, it)| it.due_ms() <= now).map(|(lease, _)| lease.clone()).collect();
         for lease in due {
             let request = self.trainers.get_mut(&lease).and_then(|it| it.wake(now, compute_ms, checks));
             if let Some(request) = request {

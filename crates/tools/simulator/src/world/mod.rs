@@ -439,7 +439,7 @@ impl World {
         up.filter(|status| status.role == Role::Leader).max_by_key(|status| status.term)
     }
 
-    /// Lets a replica propose commands. Nobody waits for their replies.
+    /// Lets a replica propose commands, and ignores their replies.
     fn propose(&mut self, node: u64, commands: Vec<Kind>) {
         if commands.is_empty() {
             return;

@@ -33,7 +33,7 @@ impl World {
             return None;
         }
         self.checks.training.interrupted.insert(job_id.clone());
-        // A new job lacks the ledger before its origin, which says whose gradients count.
+        // A new job lacks the ledger before its origin, with the attempts that have computed the gradients.
         let may_return = scenario.is_deterministic && !scenario.is_unruly;
         let kept = self.rng.pick(&job.kept_rounds).copied().filter(|round| may_return && *round < scenario.rounds);
         let is_running = matches!(job.phase, JobPhase::JOB_INIT | JobPhase::JOB_RUNNING);

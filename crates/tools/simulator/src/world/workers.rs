@@ -40,9 +40,11 @@ impl World {
         let leader_waits = self.plan.cancel_grace_ms >= raftgrid_controllers::Config::local().cancel_grace_ms;
         let Some(worker) = self.workers.get_mut(number) else { return };
         let launched: Vec<LeaseId> = std::mem::take(&mut worker.launched);
-        for lease in launched {
-            self.count("process");
-            self.note("process", [number as u64, lease.epoch, hash_bytes(lease.task_id.as_bytes()), 0]);
+        let thawed: Vec<LeaseId> = std::mem::take(&mut worker.thawed);
+        let all = launched.into_iter().map(|it| (it, "process")).chain(thawed.into_iter().map(|it| (it, "thaw")));
+        for (lease, what) in all {
+            self.count(what);
+            self.note(what, [number as u64, lease.epoch, hash_bytes(lease.task_id.as_bytes()), 0]);
             let is_active = |other: &&Worker| other.away_until_us + KILL_TAKES_MS * 1_000 <= self.now_us;
             let duplicate = self
                 .workers

@@ -9,6 +9,7 @@
 //! - A renewal counts from the time its heartbeat was *sent*.
 //! - Only a heartbeat that named a lease renews it, and only if the response neither revoked nor
 //!   skipped it.
+//! - A process runs only while its lease is certainly valid. Otherwise it is frozen.
 //! - A fenced or revoked attempt is never reported as a success.
 
 mod heartbeat;
@@ -40,6 +41,8 @@ pub struct Executor {
     /// time.
     leave_at: Option<Millis>,
     drain_until: Option<Millis>,
+    /// Since when the worker has held no task.
+    idle_since: Option<Millis>,
     superseded: Option<String>,
     finished: bool,
 }
@@ -56,6 +59,7 @@ impl Executor {
             poll_not_before: 0,
             leave_at: None,
             drain_until: None,
+            idle_since: None,
             superseded: None,
             finished: false,
         }
@@ -78,10 +82,10 @@ impl Executor {
             Input::HeartbeatFailed { number, refused } => {
                 self.heartbeats.failed(now, number);
                 if let Some(reason) = refused {
-                    self.supersede(reason, &mut out);
+                    self.refused(reason, &mut out);
                 }
             }
-            Input::Polled { tasks } => self.polled(now, tasks),
+            Input::Polled { tasks } => self.polled(now, tasks, &mut out),
             Input::StartAnswered { lease, answer } => self.start_answered(now, &lease, answer, &mut out),
             Input::Exited { lease, exit } => self.exited(now, &lease, exit, &mut out),
             Input::ReportAnswered { lease, answer } => self.report_answered(now, &lease, answer, &mut out),
@@ -97,6 +101,11 @@ impl Executor {
     fn advance(&mut self, now: Millis, out: &mut Vec<Output>) {
         if self.leave_at.is_some_and(|at| now >= at || self.held.is_empty()) {
             self.leave_at = None;
+            self.drain(now, out);
+        }
+        self.idle_since = self.held.is_empty().then(|| self.idle_since.unwrap_or(now));
+        let idle_exit_at = self.idle_since.zip(self.settings.idle_exit_ms).map(|(since, ms)| since.saturating_add(ms));
+        if idle_exit_at.is_some_and(|at| now >= at) {
             self.drain(now, out);
         }
         let fence_after_ms = self.fence_after_ms();
@@ -115,7 +124,7 @@ impl Executor {
             wake = wake.min(self.heartbeats.advance(now, &self.held, out));
             wake = wake.min(self.advance_poll(now, out));
         }
-        for at in [self.leave_at, self.drain_until].into_iter().flatten() {
+        for at in [self.leave_at, self.drain_until, idle_exit_at].into_iter().flatten() {
             wake = wake.min(at);
         }
         if wake != Millis::MAX {
@@ -123,7 +132,7 @@ impl Executor {
         }
     }
 
-    /// How long after its last renewal was sent a task is killed.
+    /// How long after its last renewal was sent a task is frozen.
     fn fence_after_ms(&self) -> u64 {
         self.heartbeats.lease_ttl_ms * 2 / 3
     }
@@ -149,7 +158,7 @@ impl Executor {
         Millis::MAX
     }
 
-    fn polled(&mut self, now: Millis, tasks: Option<Vec<Task>>) {
+    fn polled(&mut self, now: Millis, tasks: Option<Vec<Task>>, out: &mut Vec<Output>) {
         let sent_at = self.poll_sent_at.take().unwrap_or(now);
         let prompt = now.saturating_sub(sent_at) < POLL_PROMPT_MS;
         let mut new = 0;
@@ -159,6 +168,11 @@ impl Executor {
                 continue;
             }
             new += 1;
+            // A frozen attempt of this task may still have its files and ports.
+            let is_older = |old: &&LeaseId| old.task_id == lease.task_id && old.epoch < lease.epoch;
+            for old in self.held.keys().filter(is_older).cloned().collect::<Vec<_>>() {
+                self.revoke(&old, out);
+            }
             let mut held = HeldTask::new(task, now);
             if self.is_leaving() {
                 held.return_unstarted(StopReason::Drained);
@@ -273,8 +287,21 @@ impl Executor {
         }
     }
 
+    /// The leader deletes a node that was silent for long. So a worker that was registered tries once more.
+    fn refused(&mut self, reason: String, out: &mut Vec<Output>) {
+        if !self.heartbeats.registered || self.is_leaving() {
+            return self.supersede(reason, out);
+        }
+        (self.heartbeats.registered, self.heartbeats.incarnation) = (false, 0);
+        self.revoke_all(out);
+    }
+
     fn supersede(&mut self, reason: String, out: &mut Vec<Output>) {
         self.superseded = Some(reason);
+        self.revoke_all(out);
+    }
+
+    fn revoke_all(&mut self, out: &mut Vec<Output>) {
         for lease in self.held.keys().cloned().collect::<Vec<_>>() {
             self.revoke(&lease, out);
         }

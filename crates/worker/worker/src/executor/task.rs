@@ -4,7 +4,7 @@ use raftgrid_proto::exit_code;
 use raftgrid_proto::v1::{Task, TaskStatus};
 
 use super::{Exit, LeaseId, Millis, Output, Report, StopReason, StopSignal};
-use crate::limits::CALL_BACKOFF;
+use crate::limits::{CALL_BACKOFF, FROZEN_MS_MAX};
 
 /// State of a call that is retried until it succeeds.
 #[derive(Debug)]
@@ -27,6 +27,10 @@ pub(super) enum State {
         call: Call,
     },
     Running {
+        since: Millis,
+    },
+    /// Another attempt may have the lease. A renewal shows that it hasn't.
+    Frozen {
         since: Millis,
     },
     /// SIGTERM was sent.
@@ -62,7 +66,7 @@ impl HeldTask {
     pub(super) fn has_process(&self) -> bool {
         match self.state {
             State::Starting { .. } | State::Reporting { .. } => false,
-            State::Running { .. } | State::Stopping { .. } | State::Killing { .. } => true,
+            State::Running { .. } | State::Frozen { .. } | State::Stopping { .. } | State::Killing { .. } => true,
         }
     }
 
@@ -76,8 +80,19 @@ impl HeldTask {
         out: &mut Vec<Output>,
     ) -> Millis {
         let fence_at = self.fence_at(fence_after_ms);
-        if self.has_process() && now >= fence_at {
-            self.kill(lease, StopReason::Fenced, out);
+        let give_up_at = fence_at.saturating_add(FROZEN_MS_MAX);
+        match (&self.state, now >= fence_at) {
+            (&State::Running { since }, true) => {
+                out.push(Output::Freeze { lease: lease.clone(), is_frozen: true });
+                self.state = State::Frozen { since };
+            }
+            (&State::Frozen { since }, false) => {
+                out.push(Output::Freeze { lease: lease.clone(), is_frozen: false });
+                self.state = State::Running { since };
+            }
+            (State::Frozen { .. }, true) if now < give_up_at => {}
+            (_, true) => self.kill(lease, StopReason::Fenced, out),
+            (_, false) => {}
         }
         let timeout_ms = self.task.get_spec().get_run_timeout_ms();
         if let State::Running { since } = self.state
@@ -93,6 +108,7 @@ impl HeldTask {
             }
             State::Running { since } if timeout_ms != 0 => fence_at.min(since.saturating_add(timeout_ms)),
             State::Running { .. } => fence_at,
+            State::Frozen { .. } => give_up_at,
             State::Stopping { kill_at, why } => {
                 if now >= *kill_at {
                     let why = why.clone();
@@ -131,6 +147,9 @@ impl HeldTask {
                 out.push(Output::Stop { lease: lease.clone(), signal: StopSignal::Terminate, why: why.clone() });
                 self.state = State::Stopping { kill_at: now + grace_ms, why };
             }
+            State::Frozen { .. } if why == StopReason::Drained => self.kill(lease, why, out),
+            // The next heartbeat repeats a cancellation. Then the task can use its grace period.
+            State::Frozen { .. } => {}
             // A cancellation replaces the reason of a drain, so that the task isn't retried.
             State::Stopping { why: ref mut present, .. } if why == StopReason::Cancelled => *present = why,
             State::Stopping { .. } | State::Killing { .. } | State::Reporting { .. } => {}
@@ -145,7 +164,7 @@ impl HeldTask {
                     *present = why;
                 }
             }
-            State::Running { .. } | State::Stopping { .. } => {
+            State::Running { .. } | State::Frozen { .. } | State::Stopping { .. } => {
                 out.push(Output::Stop { lease: lease.clone(), signal: StopSignal::Kill, why: why.clone() });
                 self.state = State::Killing { why };
             }
@@ -163,7 +182,7 @@ impl HeldTask {
     /// The process group has ended. Returns false if there is nothing to report.
     pub(super) fn exited(&mut self, now: Millis, exit: Exit) -> bool {
         let report = match &self.state {
-            State::Running { .. } => Some(report_of_finished(exit)),
+            State::Running { .. } | State::Frozen { .. } => Some(report_of_finished(exit)),
             State::Stopping { why, .. } | State::Killing { why } if exit.complete && *why != StopReason::Revoked => {
                 Some(report_of_finished(exit))
             }
@@ -191,6 +210,7 @@ impl HeldTask {
             State::Reporting { .. }
             | State::Starting { .. }
             | State::Running { .. }
+            | State::Frozen { .. }
             | State::Stopping { .. }
             | State::Killing { .. } => false,
         }
@@ -204,7 +224,7 @@ impl HeldTask {
                 call.next_at = now + CALL_BACKOFF.delay_ms(call.failures);
                 call.failures = call.failures.saturating_add(1);
             }
-            State::Running { .. } | State::Stopping { .. } | State::Killing { .. } => {}
+            State::Running { .. } | State::Frozen { .. } | State::Stopping { .. } | State::Killing { .. } => {}
         }
     }
 }

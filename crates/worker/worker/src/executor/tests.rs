@@ -9,7 +9,7 @@ const TTL: u64 = 3_000;
 const GRACE: u64 = 500;
 
 fn executor() -> Executor {
-    Executor::new(Settings { slots: 2, stop_grace_ms: GRACE, lease_ttl_ms: TTL })
+    Executor::new(Settings { slots: 2, stop_grace_ms: GRACE, lease_ttl_ms: TTL, idle_exit_ms: None })
 }
 
 fn task(id: &str, epoch: u64) -> Task {
@@ -44,6 +44,10 @@ fn answered(number: u64, answer: HeartbeatResponse) -> Input {
 
 fn has_kill(out: &[Output]) -> bool {
     out.iter().any(|output| matches!(output, Output::Stop { signal: StopSignal::Kill, .. }))
+}
+
+fn freezes(out: &[Output]) -> bool {
+    out.iter().any(|output| matches!(output, Output::Freeze { is_frozen: true, .. }))
 }
 
 fn report(out: &[Output]) -> Option<Report> {
@@ -85,39 +89,54 @@ fn the_first_heartbeat_describes_the_node_and_must_succeed_before_a_poll() {
 }
 
 #[test]
-fn a_task_is_killed_two_thirds_of_the_ttl_after_the_sending_of_its_last_renewal() {
+fn a_task_is_frozen_two_thirds_of_the_ttl_after_the_sending_of_its_last_renewal() {
     let (mut executor, number) = running();
     executor.step(1_010, answered(number, answer()));
     // The next heartbeat, sent at 1,250, gets no response.
     let out = executor.step(1_250, Input::Tick);
     heartbeat_number(&out);
-    assert!(!has_kill(&executor.step(2_999, Input::Tick)), "one millisecond is left");
+    assert!(!freezes(&executor.step(2_999, Input::Tick)), "one millisecond is left");
     let out = executor.step(3_000, Input::Tick);
-    let kill = Output::Stop { lease: lease("a", 5), signal: StopSignal::Kill, why: StopReason::Fenced };
-    assert!(out.contains(&kill), "{out:?}");
+    assert!(freezes(&out) && !has_kill(&out), "{out:?}");
 }
 
 #[test]
 fn a_late_response_renews_from_the_time_of_sending() {
     let (mut executor, number) = running();
     // Sent at 1,000 and answered at 2,900: the lease still ends at 3,000, not at 4,900.
-    let out = executor.step(2_900, answered(number, answer()));
-    assert!(!has_kill(&out));
-    let out = executor.step(3_000, Input::Tick);
-    assert!(has_kill(&out), "{out:?}");
+    assert!(!freezes(&executor.step(2_900, answered(number, answer()))));
+    assert!(freezes(&executor.step(3_000, Input::Tick)));
 }
 
 #[test]
-fn a_response_after_the_fence_renews_nothing() {
+fn only_the_response_to_a_new_heartbeat_lets_a_frozen_task_continue() {
     let (mut executor, number) = running();
     // The process was suspended: the response was queued while the clock continued.
     let out = executor.step(60_000, answered(number, answer()));
-    assert!(has_kill(&out), "{out:?}");
+    assert!(freezes(&out), "{out:?}");
+    let out = executor.step(60_010, answered(heartbeat_number(&out), answer()));
+    assert!(out.contains(&Output::Freeze { lease: lease("a", 5), is_frozen: false }), "{out:?}");
+}
+
+#[test]
+fn a_task_that_stays_frozen_is_killed_and_has_no_result() {
+    let (mut executor, _) = running();
+    assert!(freezes(&executor.step(3_000, Input::Tick)));
+    let end = 3_000 + crate::limits::FROZEN_MS_MAX;
+    assert!(!has_kill(&executor.step(end - 1, Input::Tick)) && has_kill(&executor.step(end, Input::Tick)));
     let exit = Exit { result_data: "{\"accuracy\":1}".to_owned(), ..Exit::default() };
-    let out = executor.step(60_010, Input::Exited { lease: lease("a", 5), exit });
-    let report = report(&out).expect("the attempt is given back");
-    assert_eq!((report.status, report.exit_code), (TaskStatus::FAILED, 75));
-    assert_eq!(report.result_data, "", "a fenced attempt has no result");
+    let report = report(&executor.step(end, Input::Exited { lease: lease("a", 5), exit })).expect("it is given back");
+    assert_eq!((report.status, report.exit_code, report.result_data.as_str()), (TaskStatus::FAILED, 75, ""));
+}
+
+#[test]
+fn a_worker_exits_when_it_has_been_idle_for_long_enough() {
+    let finishes = |out: Vec<Output>| matches!(out.last(), Some(Output::Finished { error: None, .. }));
+    let (mut executor, _) = running();
+    executor.settings.idle_exit_ms = Some(100);
+    assert!(!finishes(executor.step(1_500, Input::Exited { lease: lease("a", 5), exit: Exit::default() })));
+    assert!(!finishes(executor.step(1_700, Input::ReportAnswered { lease: lease("a", 5), answer: Answer::Done })));
+    assert!(!finishes(executor.step(1_799, Input::Tick)) && finishes(executor.step(1_800, Input::Tick)));
 }
 
 #[test]
@@ -150,8 +169,8 @@ fn a_lease_that_the_leader_does_not_know_yet_is_kept_but_not_renewed() {
     let (mut executor, number) = running();
     let mut response = answer();
     response.set_not_renewed(RepeatedField::from_vec(vec![lease("a", 5).message()]));
-    assert!(!has_kill(&executor.step(1_500, answered(number, response))));
-    assert!(has_kill(&executor.step(3_000, Input::Tick)));
+    assert!(!freezes(&executor.step(1_500, answered(number, response))));
+    assert!(freezes(&executor.step(3_000, Input::Tick)));
 }
 
 #[test]
@@ -162,14 +181,14 @@ fn a_heartbeat_renews_only_the_leases_that_it_named() {
     executor.step(1_200, answered(number, answer()));
     executor.step(1_200, Input::StartAnswered { lease: lease("b", 6), answer: Answer::Done });
     let out = executor.step(3_100, Input::Tick);
-    let killed: Vec<_> = out
+    let frozen: Vec<_> = out
         .iter()
         .filter_map(|output| match output {
-            Output::Stop { lease, signal: StopSignal::Kill, .. } => Some(lease.task_id.as_str()),
+            Output::Freeze { lease, is_frozen: true } => Some(lease.task_id.as_str()),
             _ => None,
         })
         .collect();
-    assert_eq!(killed, ["a", "b"], "b came at 1,100 and was never renewed; a was renewed at 1,000");
+    assert_eq!(frozen, ["a", "b"], "b came at 1,100 and was never renewed; a was renewed at 1,000");
 }
 
 #[test]
@@ -179,7 +198,7 @@ fn an_unacknowledged_answer_renews_nothing() {
     let mut response = answer();
     response.set_acknowledged(false);
     executor.step(1_260, answered(number, response));
-    assert!(has_kill(&executor.step(3_000, Input::Tick)));
+    assert!(freezes(&executor.step(3_000, Input::Tick)));
 }
 
 #[test]
@@ -327,13 +346,14 @@ fn a_drain_ends_without_responses_to_the_reports() {
 }
 
 #[test]
-fn a_superseded_worker_kills_its_tasks_and_ends_with_the_reason() {
+fn a_refused_worker_kills_its_tasks_registers_once_more_and_ends_with_the_reason() {
     let (mut executor, number) = running();
-    let out =
-        executor.step(1_100, Input::HeartbeatFailed { number, refused: Some("incarnation 9 is over".to_owned()) });
-    assert!(has_kill(&out));
-    let out = executor.step(1_110, Input::Exited { lease: lease("a", 5), exit: Exit::default() });
-    let end = Output::Finished { error: Some("incarnation 9 is over".to_owned()), incarnation: 9 };
+    let refused = |number| Input::HeartbeatFailed { number, refused: Some("incarnation 9 is over".to_owned()) };
+    assert!(has_kill(&executor.step(1_100, refused(number))));
+    let out = executor.step(2_000, Input::Exited { lease: lease("a", 5), exit: Exit::default() });
+    assert!(out.iter().any(|output| matches!(output, Output::Heartbeat { describe: true, .. })), "{out:?}");
+    let out = executor.step(2_010, refused(heartbeat_number(&out)));
+    let end = Output::Finished { error: Some("incarnation 9 is over".to_owned()), incarnation: 0 };
     assert_eq!(out.last(), Some(&end));
 }
 
@@ -382,7 +402,7 @@ fn a_task_with_on_disconnect_continue_runs_until_it_is_revoked() {
     let mut lasting = task("a", 5);
     lasting.mut_spec().set_on_disconnect("continue".to_owned());
     let (mut executor, number) = running_task(lasting);
-    assert!(!has_kill(&executor.step(100_000, Input::Tick)));
+    assert!(!freezes(&executor.step(100_000, Input::Tick)));
     let mut response = answer();
     response.set_revoked(RepeatedField::from_vec(vec![lease("a", 5).message()]));
     assert!(has_kill(&executor.step(100_010, answered(number, response))));

@@ -46,6 +46,8 @@ pub struct Settings {
     pub stop_grace_ms: u64,
     /// Lease TTL until the leader announces one.
     pub lease_ttl_ms: u64,
+    /// The worker finishes after so long without a task; `None`: never.
+    pub idle_exit_ms: Option<u64>,
 }
 
 /// How a process, or the attempt to start it, ended.
@@ -89,7 +91,7 @@ pub struct Report {
 /// Why a process is stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StopReason {
-    /// No renewal was acknowledged for ⅔ TTL.
+    /// No renewal was acknowledged for ⅔ TTL, and the process can't stay frozen.
     Fenced,
     /// Another attempt has the lease.
     Revoked,
@@ -113,7 +115,7 @@ impl std::fmt::Display for StopReason {
     }
 }
 
-/// Signal for a task's whole process group.
+/// Signal for all processes of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StopSignal {
     /// SIGTERM.
@@ -145,8 +147,8 @@ pub enum Input {
     /// The heartbeat with this number failed.
     HeartbeatFailed {
         number: u64,
-        /// Why the leader refused it, if it did: the node has a newer incarnation elsewhere, or the
-        /// worker's token is not valid.
+        /// Why the leader refused it, if it did: the node was deleted or has a newer incarnation
+        /// elsewhere, or the worker's token is not valid.
         refused: Option<String>,
     },
     /// Response to `Output::Poll`.
@@ -201,6 +203,8 @@ pub enum Output {
     /// Signal the process group. If the reason is `Fenced` or `Revoked`, also refuse all further
     /// calls of the process.
     Stop { lease: LeaseId, signal: StopSignal, why: StopReason },
+    /// Stop the task's processes with SIGSTOP, or let them continue.
+    Freeze { lease: LeaseId, is_frozen: bool },
     /// Send the result; the response is `Input::ReportAnswered`.
     Report { lease: LeaseId, report: Report },
     /// The attempt is over. Free its resources.

@@ -1,11 +1,17 @@
 //! The files of tasks: code, environments, models, logs and outputs.
 
 pub mod bundle;
+pub(crate) mod disk;
 pub(crate) mod folders;
+pub(crate) mod home;
+pub(crate) mod inputs;
+pub(crate) mod leftovers;
 pub(crate) mod logs;
 pub mod model_cache;
 mod model_files;
 pub(crate) mod output_files;
+pub(crate) mod outputs;
+pub(crate) mod packages;
 pub(crate) mod pinned;
 pub mod sealed;
 pub(crate) mod venvs;

@@ -1,17 +1,13 @@
-//! Stores the files that a task declares as its outputs, when its process has ended.
-//!
-//! Each becomes the artifact `TASK/outputs/NAME`. The last attempt replaces the files of earlier
-//! ones. What can't be stored is a line in the task's log, and doesn't change how the task ended.
-//! But if the worker stops the attempt before an output is stored, the attempt counts as interrupted.
+//! Opens the files and folders that a task has written, without following its links anywhere.
 
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use super::logs::AttemptLog;
+use raftgrid_proto::outputs::FOLDER_SUFFIX;
+
 use super::pinned::Pinned;
-use crate::executor::LeaseId;
 use crate::limits::OUTPUT_DEPTH_MAX;
 
 /// The files of an attempt.
@@ -24,7 +20,7 @@ pub(crate) struct TaskFiles<'a> {
 
 impl TaskFiles<'_> {
     /// A task with its own user must not get more from the worker than it can read itself.
-    fn pin(&self, path: &Path) -> io::Result<Pinned> {
+    pub(super) fn pin(&self, path: &Path) -> io::Result<Pinned> {
         let Some(uid) = self.uid else { return Pinned::new(path) };
         let pinned = Pinned::inside(self.folder, path)?;
         // It could be a hard link.
@@ -35,40 +31,8 @@ impl TaskFiles<'_> {
     }
 }
 
-/// Stores `outputs`, which are paths in `folder`, with `put`. It gets the name of an artifact and its file.
-pub(crate) fn store(
-    lease: &LeaseId,
-    log: &AttemptLog,
-    files: &TaskFiles<'_>,
-    folder: &Path,
-    outputs: &[String],
-    mut put: impl FnMut(&str, &mut File) -> io::Result<()>,
-) {
-    for output in outputs {
-        let line = match store_one(&lease.task_id, files, &folder.join(output), &mut put) {
-            Ok(name) => format!("\nraftgrid: {output} is stored; get it with: gridctl artifact get {name} FILE\n"),
-            Err(why) => format!("\nraftgrid: output {output} is not stored: {why}\n"),
-        };
-        log.append(line.as_bytes());
-    }
-}
-
-/// Returns the name of the artifact.
-fn store_one(
-    task_id: &str,
-    files: &TaskFiles<'_>,
-    path: &Path,
-    put: impl FnOnce(&str, &mut File) -> io::Result<()>,
-) -> io::Result<String> {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let (mut file, extension) = open(files, path)?;
-    let artifact = format!("{task_id}/outputs/{name}{extension}");
-    put(&artifact, &mut file)?;
-    Ok(artifact)
-}
-
 /// Opens a file, or packs a folder. Returns what its name gets at the end.
-fn open(files: &TaskFiles<'_>, path: &Path) -> io::Result<(File, &'static str)> {
+pub(super) fn open(files: &TaskFiles<'_>, path: &Path) -> io::Result<(File, &'static str)> {
     let pinned = files.pin(path)?;
     if !pinned.metadata()?.is_dir() {
         return Ok((pinned.read()?, ""));
@@ -76,7 +40,7 @@ fn open(files: &TaskFiles<'_>, path: &Path) -> io::Result<(File, &'static str)> 
     // It has no name, so it disappears when it is closed.
     let mut tar = tar::Builder::new(tempfile::tempfile_in(files.folder)?);
     pack(&mut tar, files, path, Path::new(path.file_name().unwrap_or_default()))?;
-    Ok((tar.into_inner()?, ".tar"))
+    Ok((tar.into_inner()?, FOLDER_SUFFIX))
 }
 
 /// Adds a folder under this name. Leaves out sockets, pipes and devices, which have no content.
@@ -120,15 +84,13 @@ mod tests {
         let files = TaskFiles { folder: folder.path(), uid: None };
         let mut stored = Vec::new();
         let mut store = |output: &str| {
-            store_one("digits/trainer-0", &files, &folder.path().join(output), |_, file| {
-                let mut bytes = Vec::new();
-                file.rewind().and_then(|()| file.read_to_end(&mut bytes)).expect("readable");
-                stored.push(bytes);
-                Ok(())
-            })
+            let (mut file, suffix) = open(&files, &folder.path().join(output))?;
+            let mut bytes = Vec::new();
+            file.rewind().and_then(|()| file.read_to_end(&mut bytes)).expect("readable");
+            stored.push(bytes);
+            io::Result::Ok(suffix)
         };
-        assert_eq!(store("out/loss.csv").expect("stored"), "digits/trainer-0/outputs/loss.csv");
-        assert_eq!(store("out").expect("stored"), "digits/trainer-0/outputs/out.tar");
+        assert_eq!([store("out/loss.csv").expect("a file"), store("out").expect("a folder")], ["", ".tar"]);
         assert!(store("missing").expect_err("missing").to_string().contains("No such file"));
         assert_eq!(stored[0], b"0.5");
         let target = tempfile::tempdir().expect("a folder");

@@ -1,6 +1,6 @@
 //! Virtual environments of jobs.
 //!
-//! There is one environment for each combination of group, requirements and Python on a machine. It
+//! There is one environment for each combination of group, packages and Python on a machine. It
 //! serves one job at a time: the job's attempts share it, and other jobs get a copy, `HASH-1`. The
 //! least recently used ones are removed.
 //!
@@ -16,8 +16,6 @@
 //! Files in the folder: `HASH/` is the environment. `HASH.lock` is locked exclusively to build or
 //! remove it, and shared to use it. `HASH.job` names a job, and that job's attempts lock it shared.
 //! This works across the workers of a machine.
-//!
-//! pip uses the machine's own settings, such as the index, certificates and folders of wheels.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -29,7 +27,6 @@ use std::time::{Duration, SystemTime};
 use parking_lot::Mutex;
 use raftgrid_base::hex;
 use raftgrid_proto::exit_code;
-use raftgrid_proto::limits::REQUIREMENTS_BYTES_MAX;
 use rustix::fs::{FlockOperation, flock};
 use sha2::{Digest, Sha256};
 
@@ -37,7 +34,8 @@ use super::folders;
 use crate::limits::{VENV_PROBE_MS, VENVS_KEPT};
 use crate::machine::probe;
 use crate::machine::task_user::{self, TaskUser};
-use crate::process::output::one_line;
+use crate::process::environment::{Variables, inherited};
+use crate::process::helper::{Helper, Run};
 use crate::process::task_data::{SetupError, os_error};
 
 const MARKER: &str = "raftgrid-complete";
@@ -56,24 +54,24 @@ print(sys.prefix)
 for path in site.getsitepackages():
     print(path)
 ";
-/// Writes its argument into a `.pth` file, which adds folders after the environment's own packages.
+/// Writes a `.pth` file that adds the folders of its argument after the environment's own packages. Their
+/// own `.pth` files count, too, because raftgrid may be installed as editable.
 const ADD_PACKAGES: &str = "\
 import pathlib, sys, sysconfig
-pathlib.Path(sysconfig.get_path('purelib'), 'raftgrid-machine.pth').write_text(sys.argv[1])
+lines = [f'import site; site.addsitedir({path!r})' + chr(10) for path in sys.argv[1].splitlines()]
+pathlib.Path(sysconfig.get_path('purelib'), 'zz-raftgrid-machine.pth').write_text(''.join(lines))
 ";
 
-/// Runs a program for an attempt and writes its output into the attempt's log. Returns the exit
-/// code and the reason found in stderr.
-pub(crate) type Run<'a> = &'a mut dyn FnMut(&[String], &Path) -> Result<(i32, Option<String>), SetupError>;
+/// Installs packages into the environment with this folder.
+pub(crate) type Install<'a> = &'a dyn Fn(&Path, Run<'_>) -> Result<(), SetupError>;
 
 /// The environment that a task asks for.
 pub(crate) struct VenvRequest<'a> {
-    /// Content of a requirements file.
-    pub(crate) requirements: &'a str,
-    /// Relative paths in the requirements start here.
+    /// Differs if `install` has another result.
+    pub(crate) packages: &'a str,
+    pub(crate) install: Install<'a>,
+    /// The programs that build the environment run here.
     pub(crate) folder: &'a Path,
-    /// SHA-256 of the task's bundle; may be empty. It matters only if the requirements name files.
-    pub(crate) bundle: &'a str,
     /// Id of the task's job. It is empty for tasks without a job, so they share an environment.
     pub(crate) job: &'a str,
     /// The task's group. A package can run any code while it is installed, so groups share nothing.
@@ -94,6 +92,8 @@ pub(crate) struct Venvs {
 struct Identity {
     text: String,
     packages: Vec<String>,
+    /// The machine's settings for pip, such as `index-url`.
+    pip_settings: Variables,
 }
 
 /// An environment in use. It isn't removed before this is dropped.
@@ -121,7 +121,8 @@ impl Venv {
         self.folder.join("bin/python").to_string_lossy().into_owned()
     }
 
-    pub(crate) fn folder(&self) -> &Path {
+    #[cfg(test)]
+    fn folder(&self) -> &Path {
         &self.folder
     }
 }
@@ -129,6 +130,15 @@ impl Venv {
 impl Venvs {
     pub(crate) fn new(folder: PathBuf, python: String) -> Self {
         Self { folder, python, identities: Mutex::default() }
+    }
+
+    /// The machine's interpreter.
+    pub(crate) fn python(&self) -> &str {
+        &self.python
+    }
+
+    pub(crate) fn pip_settings(&self, user: Option<&TaskUser>) -> Result<Variables, SetupError> {
+        Ok(self.identity(user)?.pip_settings)
     }
 
     /// Returns the environment and builds it first if necessary. `stopped` ends the wait for
@@ -139,10 +149,6 @@ impl Venvs {
         stopped: &dyn Fn() -> bool,
         run: Run<'_>,
     ) -> Result<Venv, SetupError> {
-        if wanted.requirements.len() > REQUIREMENTS_BYTES_MAX {
-            let reason = format!("requirements: at most {REQUIREMENTS_BYTES_MAX} bytes");
-            return Err(SetupError::new(exit_code::DATA, reason));
-        }
         let identity = self.identity(wanted.user)?;
         fs::create_dir_all(&self.folder).map_err(os_error("create the folder of environments"))?;
         let hash = name(wanted, &identity);
@@ -192,7 +198,7 @@ impl Venvs {
             lock_until_stopped(&lock, FlockOperation::NonBlockingLockShared, stopped)?;
             if is_intact(&folder) {
                 touch(&folder);
-                self.prune(name);
+                self.prune(&|| false);
                 return Ok(Some(Venv { folder, _lock: lock, _claim: claim }));
             }
             // Unlock first. Two attempts with shared locks would wait for each other.
@@ -218,11 +224,13 @@ impl Venvs {
         })?;
         let packages = text.lines().skip(2).map(str::to_owned).collect();
         let text = text.lines().take(2).collect::<Vec<_>>().join("\n");
-        Ok(self.identities.lock().entry(uid).or_insert(Identity { text, packages }).clone())
+        let pip_settings = pip_settings(task_user::command(user, &self.python));
+        Ok(self.identities.lock().entry(uid).or_insert(Identity { text, packages, pip_settings }).clone())
     }
 
-    /// Removes the least recently used environments beyond `VENVS_KEPT`, except those in use.
-    fn prune(&self, keep: &str) {
+    /// Removes the least recently used environments beyond `VENVS_KEPT`, and more while the disk
+    /// `is_short`. Those in use stay.
+    pub(crate) fn prune(&self, is_short: &dyn Fn() -> bool) {
         let mut found: Vec<(SystemTime, String)> = fs::read_dir(&self.folder)
             .into_iter()
             .flatten()
@@ -232,7 +240,10 @@ impl Venvs {
             .collect();
         found.sort();
         let excess = found.len().saturating_sub(VENVS_KEPT);
-        for (_, name) in found.iter().filter(|(_, name)| name != keep).take(excess) {
+        for (at, (_, name)) in found.iter().enumerate() {
+            if at >= excess && !is_short() {
+                return;
+            }
             let Ok(lock) = self.open_lock(&format!("{name}.lock")) else { continue };
             if flock(&lock, FlockOperation::NonBlockingLockExclusive).is_err() {
                 continue;
@@ -248,24 +259,12 @@ impl Venvs {
 /// Returns the folder name of an environment: a hash of everything that determines its content.
 fn name(wanted: &VenvRequest<'_>, identity: &Identity) -> String {
     let mut hash = Sha256::new();
-    let bundle = if names_files(wanted) { wanted.bundle } else { "" };
     let readers = wanted.user.map(|user| user.gid.to_string()).unwrap_or_default();
-    for part in [wanted.requirements, &identity.text, bundle, wanted.group, &readers] {
+    for part in [wanted.packages, &identity.text, wanted.group, &readers] {
         hash.update((part.len() as u64).to_be_bytes());
         hash.update(part.as_bytes());
     }
     hex::encode(&hash.finalize()[..16])
-}
-
-/// Whether the requirements name files. Then the content of the bundle matters too.
-fn names_files(wanted: &VenvRequest<'_>) -> bool {
-    wanted.requirements.lines().map(str::trim).any(|line| {
-        let is_file = |word: &str| !word.is_empty() && wanted.folder.join(word).exists();
-        line.starts_with(['-', '.'])
-            || line.contains("./")
-            || line.contains("file:")
-            || line.split([' ', '@', '[', ';', '#']).any(is_file)
-    })
 }
 
 fn is_complete(folder: &Path) -> bool {
@@ -332,41 +331,22 @@ fn make(
     run: Run<'_>,
 ) -> Result<(), SetupError> {
     folders::remove(folder).map_err(os_error("remove a broken environment"))?;
-    let (user, list) = (wanted.user, folder.join("requirements.txt"));
-    fs::create_dir(folder)
-        .and_then(|()| fs::write(&list, wanted.requirements))
-        .map_err(os_error("write the requirements"))?;
+    let user = wanted.user;
+    fs::create_dir(folder).map_err(os_error("prepare an environment"))?;
     if let Some(user) = user {
         user.give_privately(folder).map_err(os_error("prepare an environment"))?;
     }
-    let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<String>>();
-    let target = folder.to_string_lossy().into_owned();
-    let own = folder.join("bin/python").to_string_lossy().into_owned();
-    let mut step = |argv: &[String], what: &str| -> Result<(), SetupError> {
-        match run(argv, wanted.folder)? {
-            (0, _) => Ok(()),
-            (code, said) => {
-                let said = said.unwrap_or_else(|| format!("exit code {code}"));
-                Err(SetupError::new(1, format!("requirements: failed to {what}: {said}")))
-            }
-        }
+    let (target, own) = (folder.display().to_string(), folder.join("bin/python").display().to_string());
+    let step = |run: Run<'_>, words: &[&str]| {
+        let failure = |why| SetupError::new(1, format!("requirements: failed to make an environment: {why}"));
+        run(Helper::new(wanted.folder, words))?.map_err(|failed| failure(failed.reason))
     };
     // Isolated (-I): the steps run in the folder of the bundle, and its modules must not replace
-    // those of pip or Python. Other jobs use the environment, too.
-    step(&words(&[python, "-I", "-m", "venv", "--without-pip", &target]), "make an environment")?;
-    let list = list.to_string_lossy().into_owned();
-    let install =
-        ["install", "--disable-pip-version-check", "--no-input", "--no-color", "--progress-bar", "off", "-r", &list];
+    // those of Python. Other jobs use the environment, too.
+    step(run, &[python, "-I", "-m", "venv", "--without-pip", &target])?;
+    (wanted.install)(folder, run)?;
     // The environment also sees the machine's own packages, such as raftgrid, with lower priority.
-    let packages = identity.packages.join("\n") + "\n";
-    step(&words(&[own.as_str(), "-I", "-c", ADD_PACKAGES, packages.as_str()]), "prepare an environment")?;
-    let with_machines_pip = words(&[&[python, "-I", "-m", "pip", "--python", &own], &install[..]].concat());
-    if has_pip(task_user::command(user, python)) {
-        step(&with_machines_pip, "install")?;
-    } else {
-        step(&words(&[&own, "-I", "-m", "ensurepip", "--default-pip"]), "get pip")?;
-        step(&words(&[&[own.as_str(), "-I", "-m", "pip"], &install[..]].concat()), "install")?;
-    }
+    step(run, &[&own, "-I", "-c", ADD_PACKAGES, &(identity.packages.join("\n") + "\n")])?;
     if let Some(user) = user {
         // A marker that a package wrote must not become root's.
         folders::remove(&folder.join(MARKER))
@@ -380,46 +360,30 @@ fn make(
         .map_err(os_error("complete an environment"))
 }
 
-/// Whether the interpreter's pip can install into another environment, which needs version 22.3.
-fn has_pip(mut python: std::process::Command) -> bool {
-    python.args(["-I", "-m", "pip", "--version"]);
-    let Ok(text) = probe::output_of(python, VENV_PROBE_MS) else { return false };
-    let version = text.strip_prefix("pip ").and_then(|rest| rest.split_whitespace().next()).unwrap_or_default();
-    let mut numbers = version.split('.').map_while(|part| part.parse::<u32>().ok());
-    (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) >= (22, 3)
-}
-
-/// Reads a requirements file from the bundle.
-pub(crate) fn read_requirements_file(name: &str, bundle: Option<&Path>) -> Result<String, SetupError> {
-    // The worker reads the file itself. So a path on its machine could name its token.
-    if bundle.is_none() {
-        let reason = format!("requirements: `{name}` needs a bundle; or give its text as `requirements`");
-        return Err(SetupError::new(exit_code::NO_INPUT, reason));
-    }
-    let path = crate::process::task_data::script_path(name, bundle)?;
-    let size = fs::metadata(&path).map(|it| it.len()).unwrap_or(0);
-    if size > REQUIREMENTS_BYTES_MAX as u64 {
-        return Err(SetupError::new(
-            exit_code::DATA,
-            format!("requirements: `{name}` has more than {REQUIREMENTS_BYTES_MAX} bytes"),
-        ));
-    }
-    fs::read_to_string(&path).map_err(|error| {
-        let error = one_line(&error.to_string());
-        SetupError::new(exit_code::NO_INPUT, format!("requirements: failed to read `{name}` of the bundle: {error}"))
-    })
+/// Reads pip's files, if the interpreter has pip, and then its variables.
+fn pip_settings(mut python: std::process::Command) -> Variables {
+    python.args(["-I", "-m", "pip", "config", "list"]);
+    let text = probe::output_of(python, VENV_PROBE_MS).unwrap_or_default();
+    // A line is `global.index-url='…'`, and `install` comes after `global`.
+    let parse = |line: &str| {
+        let (key, value) = line.strip_prefix("global.").or(line.strip_prefix("install."))?.split_once('=')?;
+        Some((key.to_owned(), value.trim_matches('\'').replace("\\n", " ")))
+    };
+    let of_variable =
+        |(key, value): (String, String)| Some((key.strip_prefix("PIP_")?.to_lowercase().replace('_', "-"), value));
+    text.lines().filter_map(parse).chain(inherited(&[]).into_iter().filter_map(of_variable)).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn wanted<'a>(requirements: &'a str, bundle: &'a str) -> VenvRequest<'a> {
-        VenvRequest { requirements, folder: Path::new("/"), bundle, job: "", group: "a", user: None }
+    fn wanted(packages: &str) -> VenvRequest<'_> {
+        VenvRequest { packages, install: &|_, _| Ok(()), folder: Path::new("/"), job: "", group: "a", user: None }
     }
 
     fn identity(text: &str) -> Identity {
-        Identity { text: text.to_owned(), packages: Vec::new() }
+        Identity { text: text.to_owned(), packages: Vec::new(), pip_settings: Variables::new() }
     }
 
     #[test]
@@ -441,31 +405,11 @@ mod tests {
     }
 
     #[test]
-    fn the_name_depends_on_requirements_python_and_a_bundle_with_named_files() {
-        let base = name(&wanted("numpy==1", "b1"), &identity("3.11"));
-        assert_eq!(base, name(&wanted("numpy==1", "b2"), &identity("3.11")));
-        assert_ne!(base, name(&wanted("numpy==2", "b1"), &identity("3.11")));
-        assert_ne!(base, name(&wanted("numpy==1", "b1"), &identity("3.12")));
-        assert_ne!(base, name(&VenvRequest { group: "b", ..wanted("numpy==1", "b1") }, &identity("3.11")));
-        for text in ["./wheels/a.whl", "--find-links wheels\nnumpy", "-r more.txt"] {
-            assert_ne!(
-                name(&wanted(text, "b1"), &identity("3.11")),
-                name(&wanted(text, "b2"), &identity("3.11")),
-                "{text}"
-            );
-        }
-    }
-
-    #[test]
-    fn a_requirements_file_is_only_read_from_the_bundle() {
-        let (bundle, secret) =
-            (tempfile::tempdir().expect("a folder"), tempfile::NamedTempFile::new().expect("a file"));
-        fs::write(bundle.path().join("list.txt"), "numpy").expect("writable");
-        assert_eq!(read_requirements_file("list.txt", Some(bundle.path())).expect("in the bundle"), "numpy");
-        for bundle in [None, Some(bundle.path())] {
-            let error = read_requirements_file(&secret.path().to_string_lossy(), bundle).expect_err("outside");
-            assert_eq!(error.code, exit_code::NO_INPUT);
-        }
+    fn the_name_depends_on_packages_python_and_group() {
+        let base = name(&wanted("numpy==1"), &identity("3.11"));
+        assert_ne!(base, name(&wanted("numpy==2"), &identity("3.11")));
+        assert_ne!(base, name(&wanted("numpy==1"), &identity("3.12")));
+        assert_ne!(base, name(&VenvRequest { group: "b", ..wanted("numpy==1") }, &identity("3.11")));
     }
 
     #[test]
@@ -474,7 +418,7 @@ mod tests {
         let venvs = Venvs::new(folder.path().to_owned(), "python3".to_owned());
         let mut calls = Vec::new();
         let get = |calls: &mut Vec<String>| {
-            let mut run = |argv: &[String], _: &Path| {
+            let mut run = |Helper { argv, .. }: Helper<'_>| {
                 calls.push(argv.join(" "));
                 if let Some(at) = argv.iter().position(|word| word == "--without-pip") {
                     let bin = Path::new(&argv[at + 1]).join("bin");
@@ -482,9 +426,9 @@ mod tests {
                     fs::create_dir_all(Path::new(&argv[at + 1]).join("lib/python3/site-packages")).expect("writable");
                     fs::write(bin.join("python"), "").expect("writable");
                 }
-                Ok((0, None))
+                Ok(Ok(String::new()))
             };
-            venvs.get(&wanted("x", ""), &|| false, &mut run).expect("made")
+            venvs.get(&wanted("x"), &|| false, &mut run).expect("made")
         };
         let venv = get(&mut calls);
         let made = calls.len();
@@ -501,8 +445,10 @@ mod tests {
     fn a_failure_is_one_line_and_leaves_nothing_that_counts_as_complete() {
         let folder = tempfile::tempdir().expect("a folder");
         let venvs = Venvs::new(folder.path().to_owned(), "python3".to_owned());
-        let mut run = |_: &[String], _: &Path| Ok((1, Some("ERROR: No matching distribution found for x".to_owned())));
-        let error = venvs.get(&wanted("x", ""), &|| false, &mut run).expect_err("it failed");
+        let mut run = |_: Helper<'_>| {
+            Ok(Err(crate::process::helper::Failed { code: 1, reason: "ERROR: No matching".to_owned() }))
+        };
+        let error = venvs.get(&wanted("x"), &|| false, &mut run).expect_err("it failed");
         assert!(error.reason.starts_with("requirements: failed to make an environment: ERROR: No matching"), "{error}");
         let complete = fs::read_dir(folder.path()).expect("there").flatten().any(|entry| is_complete(&entry.path()));
         assert!(!complete);
@@ -520,22 +466,24 @@ mod tests {
         }
         let used = File::create(folder.path().join("v00.lock")).expect("writable");
         flock(&used, FlockOperation::NonBlockingLockShared).expect("free");
-        venvs.prune("v01");
+        venvs.prune(&|| false);
         let there = |name: &str| folder.path().join(name).exists();
-        assert!(there("v00") && there("v01") && !there("v02") && !there("v03") && there("v05"));
+        assert!(there("v00") && !there("v01") && !there("v02") && there("v03"));
+        venvs.prune(&|| true);
+        assert!(there("v00") && !there("v10"), "the disk is full");
     }
 
     fn get_for(venvs: &Venvs, job: &str) -> Venv {
-        let mut run = |argv: &[String], _: &Path| {
+        let mut run = |Helper { argv, .. }: Helper<'_>| {
             if let Some(at) = argv.iter().position(|word| word == "--without-pip") {
                 let target = Path::new(&argv[at + 1]);
                 fs::create_dir_all(target.join("bin")).expect("writable");
                 fs::create_dir_all(target.join("lib/__pycache__")).expect("writable");
                 fs::write(target.join("bin/python"), "").expect("writable");
             }
-            Ok((0, None))
+            Ok(Ok(String::new()))
         };
-        venvs.get(&VenvRequest { job, ..wanted("x", "") }, &|| false, &mut run).expect("made")
+        venvs.get(&VenvRequest { job, ..wanted("x") }, &|| false, &mut run).expect("made")
     }
 
     #[test]
@@ -570,17 +518,5 @@ mod tests {
         assert_ne!(get().folder(), first.folder(), "the first task has broken its environment");
         drop(first);
         assert!(!extra(&get()).exists(), "after its end");
-    }
-
-    #[test]
-    fn an_environment_with_a_local_wheel_or_folder_belongs_to_its_bundle() {
-        let folder = tempfile::tempdir().expect("a folder");
-        fs::create_dir(folder.path().join("mine")).expect("writable");
-        fs::write(folder.path().join("mine/a.whl"), "").expect("writable");
-        for requirements in ["mine/a.whl", "mine/", "mine[extra]", "a @ mine/a.whl", "numpy\nmine/a.whl # ours"] {
-            let [first, second] =
-                ["b1", "b2"].map(|bundle| VenvRequest { folder: folder.path(), ..wanted(requirements, bundle) });
-            assert_ne!(name(&first, &identity("3.11")), name(&second, &identity("3.11")), "{requirements}");
-        }
     }
 }

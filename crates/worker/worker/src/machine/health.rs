@@ -13,28 +13,10 @@ use raftgrid_base::Unhealthy;
 use rustix::fs::statvfs;
 use slog::{Logger, info, warn};
 
-use super::gpus;
+use super::gpus::{self, Gpu};
 use crate::config::WorkerConfig;
 use crate::limits::{CHECK_EVERY_MS, CLOCK_SKEW_MS_MAX, DISK_FREE_BYTES_MIN};
 use crate::process::output::one_line;
-
-/// Detects the machine's GPUs, unless the configuration names some. If nvidia-smi fails, the
-/// machine counts as one without GPUs.
-pub fn look_at_gpus(config: &mut WorkerConfig, logger: &Logger) {
-    if !config.gpus.is_empty() {
-        return;
-    }
-    match gpus::detect() {
-        Ok(found) => {
-            config.gpus_are_real = !found.is_empty();
-            config.gpus = found;
-        }
-        Err(cause) => warn!(logger, "failed to detect GPUs; this node accepts no tasks with GPUs"; "cause" => %cause),
-    }
-    if let Some(first) = config.gpus.first() {
-        info!(logger, "GPUs found"; "count" => config.gpus.len(), "model" => &first.model);
-    }
-}
 
 /// The checks run on a thread of their own, because a GPU driver that hangs must not delay
 /// heartbeats.
@@ -46,6 +28,8 @@ pub(crate) struct Checks {
 struct State {
     /// Problem with the disk or the GPUs, as of the last check.
     machine: Option<String>,
+    /// The GPUs that the worker offers. It only gets more.
+    gpus: Vec<Gpu>,
     /// The leader's clock minus this machine's, in milliseconds, as of the last heartbeat.
     skew_ms: i64,
     leaving: bool,
@@ -56,15 +40,17 @@ struct State {
 impl Checks {
     /// Runs the checks once, then periodically on a thread until the value is dropped.
     pub(crate) fn start(config: &WorkerConfig) -> std::io::Result<Arc<Self>> {
-        let checks = Arc::new(Self { state: Mutex::default() });
-        checks.state.lock().machine = detect(config);
+        let mut gpus = config.gpus.clone();
+        let machine = detect(config, &mut gpus);
+        let checks = Arc::new(Self { state: Mutex::new(State { machine, gpus: gpus.clone(), ..State::default() }) });
         let (weak, config) = (Arc::downgrade(&checks), config.clone());
         std::thread::Builder::new().name("checks".to_owned()).spawn(move || {
             loop {
                 std::thread::sleep(Duration::from_millis(CHECK_EVERY_MS));
-                let found = detect(&config);
+                let found = detect(&config, &mut gpus);
                 let Some(checks) = weak.upgrade() else { return };
-                checks.state.lock().machine = found;
+                let mut state = checks.state.lock();
+                (state.machine, state.gpus) = (found, gpus.clone());
             }
         })?;
         Ok(checks)
@@ -79,6 +65,10 @@ impl Checks {
         let clamped = leader_unix_ms.clamp(sent_unix_ms.min(now_unix_ms), now_unix_ms.max(sent_unix_ms));
         let number = |time: u64| i64::try_from(time).unwrap_or(i64::MAX);
         self.state.lock().skew_ms = number(leader_unix_ms) - number(clamped);
+    }
+
+    pub(crate) fn gpus(&self) -> Vec<Gpu> {
+        self.state.lock().gpus.clone()
     }
 
     /// Reports the node as draining from now on.
@@ -106,8 +96,8 @@ impl Checks {
     }
 }
 
-fn detect(config: &WorkerConfig) -> Option<String> {
-    let checks = [check_disk(&config.dir), check_writable(&config.dir), check_gpus(config)];
+fn detect(config: &WorkerConfig, gpus: &mut Vec<Gpu>) -> Option<String> {
+    let checks = [check_disk(&config.dir), check_writable(&config.dir), check_gpus(config, gpus)];
     let wrong: Vec<String> = checks.into_iter().filter_map(Result::err).map(|why| why.0).collect();
     (!wrong.is_empty()).then(|| wrong.join("; "))
 }
@@ -131,22 +121,24 @@ fn check_writable(dir: &Path) -> Result<(), Unhealthy> {
     written.map_err(|error| Unhealthy(format!("its folder cannot be written: {error}")))
 }
 
-/// Finds GPUs that have disappeared since the start, because a driver or a device failed.
-fn check_gpus(config: &WorkerConfig) -> Result<(), Unhealthy> {
+/// Adds GPUs that have appeared, and fails if one has disappeared because a driver or a device failed.
+fn check_gpus(config: &WorkerConfig, known: &mut Vec<Gpu>) -> Result<(), Unhealthy> {
     if !config.gpus_are_real {
         return Ok(());
     }
-    let found = gpus::detect().map_err(|cause| Unhealthy(format!("failed to detect its GPUs: {cause}")))?;
-    let missing: Vec<String> = config
-        .gpus
-        .iter()
-        .filter(|gpu| !found.iter().any(|other| other.index == gpu.index))
-        .map(|gpu| gpu.index.to_string())
-        .collect();
-    if missing.is_empty() {
-        return Ok(());
+    let found = match gpus::detect(config) {
+        Ok(found) => found,
+        // The driver may come later.
+        Err(_) if known.is_empty() => return Ok(()),
+        Err(cause) => return Err(Unhealthy(format!("failed to detect its GPUs: {cause}"))),
+    };
+    let is_gone = |gpu: &&Gpu| !found.iter().any(|other| other.id == gpu.id);
+    let missing: Vec<&str> = known.iter().filter(is_gone).map(|gpu| gpu.id.as_str()).collect();
+    if !missing.is_empty() {
+        return Err(Unhealthy(format!("GPU {} is gone", missing.join(", "))));
     }
-    Err(Unhealthy(format!("GPU {} is gone", missing.join(", "))))
+    *known = found;
+    Ok(())
 }
 
 #[cfg(test)]
@@ -157,9 +149,9 @@ mod tests {
     fn a_healthy_machine_has_no_problem_and_one_without_its_folder_has() {
         let folder = tempfile::tempdir().expect("a folder");
         let config = WorkerConfig::new("n", folder.path(), "/s");
-        assert_eq!(detect(&config), None);
+        assert_eq!(detect(&config, &mut Vec::new()), None);
         let config = WorkerConfig::new("n", "/nowhere", "/s");
-        assert!(detect(&config).expect("a problem").contains("its folder cannot be written"));
+        assert!(detect(&config, &mut Vec::new()).expect("a problem").contains("its folder cannot be written"));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! a wrong interpreter fails at the start and not in every task.
 
 use std::io::Read;
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use slog::{Logger, warn};
@@ -75,6 +76,9 @@ pub fn look_at_python(config: &mut WorkerConfig, chosen: Option<&str>, logger: &
     let command = task_user::command(config.task_user.as_ref(), &config.python);
     let found = Interpreter::probe_with(command, &config.python_path);
     config.unable = found.unable();
+    if config.engine.is_some() && found == Interpreter::Ready {
+        config.package_folder = package_folder(config);
+    }
     let python = &config.python;
     match (found, chosen) {
         (Interpreter::Ready, _) => {}
@@ -92,6 +96,15 @@ pub fn look_at_python(config: &mut WorkerConfig, chosen: Option<&str>, logger: &
         }
     }
     Ok(())
+}
+
+/// Returns where the package raftgrid is.
+fn package_folder(config: &WorkerConfig) -> Option<PathBuf> {
+    let script = "import importlib.util as u, sys; sys.path[0:1] = sys.argv[1].split(':') if sys.argv[1] else []; \
+                  print(*u.find_spec('raftgrid').submodule_search_locations)";
+    let mut command = task_user::command(config.task_user.as_ref(), &config.python);
+    command.args(["-B", "-c", script, &config.python_path]);
+    std::path::absolute(probe::output_of(command, INTERPRETER_PROBE_MS).ok()?.trim()).ok()
 }
 
 /// Whether a Python program failed because one of `PACKAGES` is missing. Then the node is at fault,

@@ -3,23 +3,27 @@
 use raftgrid_proto::task_types::TASK_TYPES;
 use raftgrid_proto::v1::{Gpu, Label, Node, Resources};
 
+use super::engine::Engine;
+use super::offer;
 use crate::config::WorkerConfig;
 
 /// Returns the description that the worker registers with.
-pub(crate) fn describe(config: &WorkerConfig) -> Node {
-    let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
+pub(crate) fn describe(config: &WorkerConfig, gpus: &[super::gpus::Gpu]) -> Node {
     let mut capacity = Resources::new();
-    capacity.set_cpu_milli(cores * 1_000);
-    capacity.set_memory_bytes(memory().map_or(0, |(total, _)| total));
+    capacity.set_cpu_milli(offer::cpu_milli(config.cpu_milli));
+    capacity.set_memory_bytes(memory().map_or(0, |(total, _)| offer::memory_bytes(config.memory_bytes, total)));
     capacity.set_slots(config.slots_or_cores());
-    capacity.set_gpus(u32::try_from(config.gpus.len()).unwrap_or(u32::MAX));
+    capacity.set_gpus(u32::try_from(gpus.len()).unwrap_or(u32::MAX));
     let mut node = Node::new();
     node.set_node_id(config.node_id.clone());
-    node.set_address(rustix::system::uname().nodename().to_string_lossy().into_owned());
+    node.set_address(config.address.clone());
+    node.set_accepted_groups(config.accepted_groups.clone().into());
+    node.set_container_engine(config.engine.map(Engine::name).unwrap_or_default().to_owned());
+    node.set_stop_grace_ms(config.stop_grace_ms);
     node.set_cloud_provider(config.cloud_provider.clone());
     node.set_region(config.region.clone());
     node.set_labels(labels(config));
-    node.set_gpus(config.gpus.iter().map(gpu).collect());
+    node.set_gpus(gpus.iter().map(gpu).collect());
     node.set_capacity(capacity);
     node.set_version(config.version.clone());
     node.set_unable(config.unable.iter().cloned().collect());
@@ -28,7 +32,7 @@ pub(crate) fn describe(config: &WorkerConfig) -> Node {
 }
 
 fn gpu(gpu: &super::gpus::Gpu) -> Gpu {
-    Gpu { model: gpu.model.clone(), memory_bytes: gpu.memory_bytes, ..Gpu::default() }
+    Gpu { id: gpu.id.clone(), model: gpu.model.clone(), memory_bytes: gpu.memory_bytes, ..Gpu::default() }
 }
 
 /// The configured labels, plus `arch` and `os` unless the configuration sets them.
@@ -93,7 +97,7 @@ mod tests {
         let mut config = WorkerConfig::new("n", "/d", "/s");
         config.gpus = crate::machine::gpus::simulated(2, "H100", 80 << 30).expect("a few");
         config.labels.push(Label { key: "os".to_owned(), value: "mine".to_owned(), ..Label::default() });
-        let node = describe(&config);
+        let node = describe(&config, &config.gpus);
         assert_eq!((node.get_capacity().get_gpus(), node.get_gpus()[1].get_model()), (2, "H100"));
         let label = |key: &str| node.get_labels().iter().find(|it| it.get_key() == key).map(|it| it.get_value());
         assert_eq!((label("arch"), label("os")), (Some(std::env::consts::ARCH), Some("mine")));

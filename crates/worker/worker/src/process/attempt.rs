@@ -1,108 +1,50 @@
 //! Runs one attempt from its task to its exit, on a thread of its own: prepares the files, starts
-//! the process through the shim, reads its output, waits for it, and kills the processes it left
-//! behind.
-//!
-//! The process group is signalled only until its leader is reaped. After that, the kernel may give
-//! its id to another group.
+//! the process through the shim, waits for it, and stores its outputs and its log.
 
 use std::fs::{self, File};
-use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::sync::atomic::Ordering;
 
-use crossbeam::channel::{Receiver, bounded};
-use parking_lot::Mutex;
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_proto::exit_code;
+use raftgrid_proto::groups::group_of;
+use raftgrid_proto::task_types::TRAIN;
 use raftgrid_proto::v1::Task;
-use rustix::io::Errno;
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 use slog::{debug, warn};
 
 use super::confinement::{Confinement, exceeded_limit};
-use super::environment::for_shim;
-use super::failure_reason::ReasonParser;
+use super::control::Control;
+use super::environment::{Variables, for_shim, inherited};
+use super::helper::{Failed, Helper};
 use super::orphans::{self, Note, Tag};
-use super::output::{Tail, command_result, failure_reason, one_line};
+use super::output::{command_result, failure_reason, one_line};
 use super::program;
-use super::stage::{CODE_FOLDER, INPUTS_FOLDER, Program, Staged, retry_until_stopped, stage};
+use super::redaction::Redaction;
+use super::stage::{CODE_FOLDER, INPUTS_FOLDER, Program, Stage, Staged};
+use super::supervisor::{Ended, Supervisor};
 use super::task_data::{SetupError, os_error};
-use crate::control_plane::{ControlPlane, ControlPlaneError, control_plane_of};
-use crate::executor::{Exit, LeaseId, StopSignal};
-use crate::files::folders;
+use crate::control_plane::control_plane_of;
+use crate::executor::{Exit, LeaseId};
+use crate::files::home::Home;
+use crate::files::leftovers::Leftovers;
 use crate::files::logs::AttemptLog;
-use crate::files::output_files::{self, TaskFiles};
-use crate::host::Shared;
-use crate::limits::{OUTPUT_LINGER_MS, STDOUT_TAIL_BYTES_MAX};
+use crate::files::output_files::TaskFiles;
+use crate::files::outputs::Outputs;
+use crate::files::{disk, folders};
 use crate::machine::cgroup::Cgroup;
 use crate::machine::interpreter::lacks_package;
 use crate::machine::task_user::{self, TaskUser};
-use crate::table::TaskContext;
-
-/// Stops an attempt, whether or not it has a process yet.
-#[derive(Default)]
-pub(crate) struct Control {
-    state: Mutex<ControlState>,
-}
-
-#[derive(Default)]
-struct ControlState {
-    group: Option<Pid>,
-    stop: Option<StopSignal>,
-    lost: bool,
-}
-
-impl Control {
-    /// Signals the process group, now or as soon as it exists.
-    pub(crate) fn stop(&self, signal: StopSignal) {
-        let mut state = self.state.lock();
-        state.stop = Some(signal);
-        if let Some(group) = state.group {
-            // Fails if the group has ended. Then its exit is already being handled.
-            let _ = kill_process_group(group, number(signal));
-        }
-    }
-
-    pub(crate) fn stopped(&self) -> bool {
-        self.state.lock().stop.is_some()
-    }
-
-    /// Marks the lease as lost: another attempt may have it. Nothing more of this attempt is sent.
-    pub(crate) fn lose(&self) {
-        self.state.lock().lost = true;
-    }
-
-    pub(crate) fn is_lost(&self) -> bool {
-        self.state.lock().lost
-    }
-
-    /// Starts a process in a group of its own, unless the attempt was stopped.
-    fn start(&self, command: Command) -> Result<Child, SetupError> {
-        let mut state = self.state.lock();
-        if state.stop.is_some() {
-            return Err(SetupError::new(exit_code::CANCELLED, "stopped before it was started"));
-        }
-        let child = super::spawner::spawn(command).map_err(os_error("start the process"))?;
-        state.group = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
-        Ok(child)
-    }
-}
-
-fn number(signal: StopSignal) -> Signal {
-    match signal {
-        StopSignal::Terminate => Signal::TERM,
-        StopSignal::Kill => Signal::KILL,
-    }
-}
+use crate::shared::Shared;
 
 /// Runs the attempt and returns how it ended.
 pub(crate) fn run(shared: &Shared, lease: &LeaseId, task: &Task, control: &Control) -> Exit {
+    shared.free_space(0);
     let folder = shared.attempt_folder(lease);
-    let mut open = match AttemptResources::new(shared, lease, task, &folder) {
-        Ok(open) => open,
+    let mut attempt = match Attempt::new(shared, lease, task, control, &folder) {
+        Ok(attempt) => attempt,
         Err(error) => return error.exit(),
     };
     if task.get_attempt() > 1 {
@@ -111,115 +53,17 @@ pub(crate) fn run(shared: &Shared, lease: &LeaseId, task: &Task, control: &Contr
             reason => one_line(reason),
         };
         let line = format!("[raftgrid: the task starts again; attempt {} ended: {why}]\n", task.get_attempt() - 1);
-        open.log.append(line.as_bytes());
+        attempt.log.append(line.as_bytes());
     }
-    let mut exit = attempt(lease, task, control, &mut open, &folder).unwrap_or_else(SetupError::exit);
-    if open.user.is_some() {
+    let mut exit = attempt.run().unwrap_or_else(SetupError::exit);
+    if attempt.user.is_some() {
         // The folder stays for a while, and later tasks of the group have the same user.
         if let Err(error) = task_user::close(&folder) {
             warn!(shared.logger, "failed to close a folder to tasks"; "folder" => %folder.display(), "error" => %error);
         }
     }
-    exit.log_artifact = open.keep_log(lease, control);
+    exit.log_artifact = attempt.keep_log();
     exit
-}
-
-fn attempt(
-    lease: &LeaseId,
-    task: &Task,
-    control: &Control,
-    open: &mut AttemptResources<'_>,
-    folder: &Path,
-) -> Result<Exit, SetupError> {
-    let shared = open.shared;
-    let wanted = task.get_spec().get_resources().get_gpus();
-    // Held until all processes of the attempt are dead, which is when this function returns.
-    let mut gpus = shared.gpus.take(lease, wanted, &|| control.stopped())?;
-    let visible = (!shared.gpus.is_empty()).then(|| gpus.visible());
-    let mut helper = |argv: &[String], at: &Path| run_helper(open, lease, control, argv, at);
-    let (staged, context) = stage(shared, lease, task, control, folder, visible, &mut helper)?;
-    let exit = start_and_wait(lease, task, control, open, &staged, &context, folder);
-    let mut complete = !control.stopped();
-    let (control_plane, files) = (
-        control_plane_of(&shared.control_plane, lease),
-        TaskFiles { folder, uid: open.user.as_ref().map(|user| user.uid) },
-    );
-    if let Ok(ended) = &exit {
-        let mut outputs = task.get_spec().get_outputs().to_vec();
-        // A program that failed is expected to lack outputs, and its log should end with its error.
-        outputs.retain(|output| ended.code == 0 || staged.folder.join(output).exists());
-        output_files::store(lease, &open.log, &files, &staged.folder, &outputs, |name, file| {
-            let stored = upload(control_plane.as_ref(), control, name, file);
-            // Otherwise the task would succeed without this output.
-            complete &= stored.is_ok() || !control.stopped();
-            stored
-        });
-    }
-    if open.keep_note {
-        gpus.keep();
-    }
-    exit.map(|exit| Exit { complete, ..exit })
-}
-
-/// How long the same output is tried again.
-const OUTPUT_RETRIES_MAX: Duration = Duration::from_secs(300);
-
-/// Stores an output of the attempt.
-fn upload(control_plane: &dyn ControlPlane, control: &Control, name: &str, file: &mut File) -> io::Result<()> {
-    let deadline = Instant::now() + OUTPUT_RETRIES_MAX;
-    let mut source = LeasedFile { file, control };
-    let stored = retry_until_stopped(control, || match control_plane.put_artifact(name, &mut source) {
-        // There is no space for it. The task must not keep its slot until there is.
-        Err(error) if Instant::now() > deadline => Err(ControlPlaneError::Internal(error.to_string())),
-        other => other,
-    });
-    stored.map(|_| ()).map_err(io::Error::other)
-}
-
-/// A file that can't be read any more when the lease is lost. Otherwise a slow upload could replace the files
-/// of the next attempt.
-struct LeasedFile<'a> {
-    file: &'a mut File,
-    control: &'a Control,
-}
-
-impl Read for LeasedFile<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        match self.control.is_lost() {
-            true => Err(io::Error::other("another attempt may run now")),
-            false => self.file.read(buffer),
-        }
-    }
-}
-
-impl Seek for LeasedFile<'_> {
-    fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
-        self.file.seek(position)
-    }
-}
-
-/// Runs a program that prepares the attempt. It stops with the attempt, and its output goes to the
-/// attempt's log.
-fn run_helper(
-    open: &AttemptResources<'_>,
-    lease: &LeaseId,
-    control: &Control,
-    argv: &[String],
-    folder: &Path,
-) -> Result<(i32, Option<String>), SetupError> {
-    let mut command = Command::new(&open.shared.config.shim);
-    let confinement = Confinement::default().with_user(open.user.as_ref());
-    command.args(shim_words(open.tag)).args(confinement.words()).args(["exec", "--"]).args(argv);
-    command.env_clear().envs(for_shim(&open.shared.variables(lease, open.user.as_ref()))).current_dir(folder);
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
-    let child = control.start(command)?;
-    let ended = wait(child, control, &open.log, open.tag).map_err(os_error("wait for a program"))?;
-    Ok((code_of(ended.status), ended.reason))
-}
-
-/// Returns the first arguments of the shim.
-fn shim_words(tag: Tag) -> [String; 5] {
-    ["run-task", "--parent", &std::process::id().to_string(), "--tag", &tag.to_string()].map(str::to_owned)
 }
 
 /// Deletes what an attempt no longer needs after its end. Its log and the files it wrote into its
@@ -229,27 +73,35 @@ pub(crate) fn clean(folder: &Path, home: &Path) {
     for part in [CODE_FOLDER, INPUTS_FOLDER] {
         let _ = folders::remove(&folder.join(part));
     }
-    // The next start of the worker deletes the rest.
-    let _ = folders::remove(home);
+    Home::remove(home);
 }
 
-/// Resources of a running attempt besides its process. Dropping it releases them.
-struct AttemptResources<'a> {
+/// A running attempt. Dropping it ends its log, and removes its note.
+struct Attempt<'a> {
     shared: &'a Shared,
-    /// `LeaseId::file_name`.
-    attempt: String,
+    lease: &'a LeaseId,
+    task: &'a Task,
+    control: &'a Control,
+    folder: &'a Path,
     user: Option<TaskUser>,
     tag: Tag,
     log: Arc<AttemptLog>,
+    redaction: Redaction,
     /// A process of the attempt can't be killed. Its note remains for the next worker that starts
     /// here.
     keep_note: bool,
 }
 
-impl<'a> AttemptResources<'a> {
+impl<'a> Attempt<'a> {
     /// Creates the attempt's folder and log, and the note by which the next worker finds its
     /// processes if this one dies.
-    fn new(shared: &'a Shared, lease: &LeaseId, task: &Task, folder: &Path) -> Result<Self, SetupError> {
+    fn new(
+        shared: &'a Shared,
+        lease: &'a LeaseId,
+        task: &'a Task,
+        control: &'a Control,
+        folder: &'a Path,
+    ) -> Result<Self, SetupError> {
         let user = shared.user_of(task)?;
         // Epochs are unique in one cluster, but the worker's directory may have been used with
         // another one.
@@ -258,211 +110,206 @@ impl<'a> AttemptResources<'a> {
             user.let_through(folder).map_err(os_error("make a folder"))?;
         }
         let log = Arc::new(AttemptLog::create(&folder.join("log")).map_err(os_error("open the log"))?);
-        let open = Self { shared, attempt: lease.file_name(), user, tag: Tag::random(), log, keep_note: false };
-        let note = Note { tag: open.tag, worker: shared.generation };
-        orphans::write(&shared.notes_folder, &open.attempt, note).map_err(os_error("note the process"))?;
-        shared.shipper.add(lease.clone(), open.log.clone());
-        Ok(open)
+        let (tag, redaction) = (Tag::random(), Redaction::default());
+        let attempt = Self { shared, lease, task, control, folder, user, tag, log, redaction, keep_note: false };
+        let note = Note { tag, worker: shared.generation };
+        orphans::write(&shared.notes_folder, &lease.file_name(), note).map_err(os_error("note the process"))?;
+        shared.shipper.add(lease.clone(), attempt.log.clone());
+        Ok(attempt)
+    }
+
+    fn run(&mut self) -> Result<Exit, SetupError> {
+        let Self { shared, lease, task, control, folder, .. } = *self;
+        // Held until all processes of the attempt are dead, which is when this function returns.
+        let mut gpus = shared.gpus.take(&task.gpu_ids, &|| control.stopped())?;
+        let secrets = self.fetch_secrets()?;
+        self.redaction = Redaction::new(secrets.values());
+        let (user, cache) = (self.user.clone(), shared.cache(group_of(task.get_principal())));
+        let home = Home::make(shared.home(lease), cache, shared.control_plane.access_file(lease), user.as_ref());
+        let home = home.map_err(os_error("make a home folder"))?;
+        let stage = Stage { shared, lease, task, control, folder, home: &home, user: user.as_ref(), secrets: &secrets };
+        let staged = stage.prepare(&mut |helper| self.run_helper(helper, &home, &secrets))?;
+        let files = TaskFiles { folder, uid: user.as_ref().map(|user| user.uid) };
+        let leftovers = Leftovers::before_start(&files, &staged.folder);
+        let mut exit = self.start_and_wait(&staged);
+        if self.keep_note {
+            gpus.keep();
+        }
+        if let Ok(exit) = &mut exit {
+            self.finish(exit, &staged, &files, &leftovers);
+        }
+        exit
+    }
+
+    /// A secret that is missing makes the task wait, without using up a retry.
+    fn fetch_secrets(&self) -> Result<Variables, SetupError> {
+        if self.task.get_spec().secrets.is_empty() {
+            return Ok(Variables::new());
+        }
+        let secrets = self.control.retry(|| self.shared.control_plane.secrets(self.lease))?;
+        Ok(secrets.into_iter().map(|secret| (secret.key, secret.value)).collect())
+    }
+
+    /// Stores the outputs. A program that has succeeded fails without them.
+    fn finish(&self, exit: &mut Exit, staged: &Staged, files: &TaskFiles<'_>, leftovers: &Leftovers) {
+        let (spec, has_succeeded) = (self.task.get_spec(), exit.code == 0);
+        exit.complete = !self.control.stopped() && !self.shared.config.is_signalled.load(Ordering::SeqCst);
+        let outputs = Outputs {
+            control_plane: &self.shared.control_plane,
+            lease: self.lease,
+            control: self.control,
+            log: &self.log,
+            files,
+            folder: &staged.folder,
+        };
+        // Any task of a training or a gang may write an output. The cluster checks that one has.
+        let is_alone = self.task.task_type != TRAIN && !self.task.has_gang_place();
+        let stored = outputs.store(spec, has_succeeded, has_succeeded && is_alone);
+        if !has_succeeded {
+            return;
+        }
+        let changed = staged.inputs.iter().find(|input| input.was_changed());
+        let changed = changed.map(|input| {
+            SetupError::new(1, format!("a task has changed the input {}; copy it to change it", input.name()))
+        });
+        if let Some(error) = stored.err().or(changed) {
+            *exit = Exit { complete: exit.complete && !self.control.stopped(), ..error.exit() };
+        } else if let Some(line) = leftovers.describe(files, &staged.folder, &staged.context.outputs) {
+            self.log.append(self.redaction.apply(&line).as_bytes());
+        }
+    }
+
+    fn run_helper(
+        &self,
+        helper: Helper<'_>,
+        home: &Home,
+        secrets: &Variables,
+    ) -> Result<Result<String, Failed>, SetupError> {
+        let user = self.user.as_ref().filter(|_| !helper.is_privileged);
+        let mut variables = helper.variables;
+        if helper.is_privileged {
+            variables.extend(inherited(&[]));
+        } else {
+            // An index of packages may need a secret.
+            variables.extend(self.shared.variables(home, user).into_iter().chain(secrets.clone()));
+        }
+        let program = Program::Exec(helper.argv);
+        let mut command = self.command(&program, &Confinement::default().with_user(user), &variables, helper.folder);
+        command.stdin(Stdio::null());
+        let supervisor = Supervisor { logs_stdout: false, ..self.supervisor() };
+        let ended = supervisor.wait(self.control.start(command)?).map_err(os_error("wait for a program"))?;
+        Ok(match ended.code() {
+            0 => Ok(ended.stdout),
+            code => Err(Failed { code, reason: failure_reason(ended.reason, ended.status.signal(), code) }),
+        })
+    }
+
+    fn supervisor(&self) -> Supervisor<'_> {
+        let Self { control, tag, ref log, ref redaction, .. } = *self;
+        Supervisor { control, tag, log, redaction, logs_stdout: true, memory_limit: None }
+    }
+
+    /// Returns the command that starts a program through the shim.
+    fn command(&self, program: &Program, confinement: &Confinement, variables: &Variables, folder: &Path) -> Command {
+        let mut command = Command::new(&self.shared.config.shim);
+        command.args(["run-task", "--parent", &std::process::id().to_string(), "--tag", &self.tag.to_string()]);
+        command.args(confinement.words());
+        match program {
+            Program::Exec(argv) => command.arg("exec").arg("--").args(argv),
+            Program::Matmul { n, seed } => command.arg("matmul").arg(n.to_string()).arg(seed.to_string()),
+        };
+        command.env_clear().envs(for_shim(variables)).current_dir(folder);
+        command.stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
+        command
+    }
+
+    fn start_and_wait(&mut self, staged: &Staged) -> Result<Exit, SetupError> {
+        let limits = self.task.get_spec().get_limits();
+        // podman moves the processes into a cgroup of its own.
+        let cgroup = if staged.is_privileged() { None } else { self.shared.cgroup(self.lease, limits) };
+        let user = self.user.as_ref().filter(|_| !staged.is_privileged());
+        let confinement = Confinement::from_limits(limits, cgroup.as_ref().map(Cgroup::folder)).with_user(user);
+        if let Program::Exec(argv) = &staged.program {
+            let path = staged.variables.get("PATH").map_or("/bin:/usr/bin", String::as_str);
+            if let Err(error) = program::check(argv.first().map_or("", String::as_str), path, &staged.folder) {
+                return Ok(Exit { result_data: command_result(error.code, ""), ..error.exit() });
+            }
+        }
+        let mut command = self.command(&staged.program, &confinement, &staged.variables, &staged.folder);
+        command.stdin(self.stdin(staged).map_err(os_error("prepare the process"))?);
+        if let Some(user) = &self.user {
+            // From here on, the worker writes no file by its path in this folder.
+            user.give_privately(self.folder).map_err(os_error("give the task its folder"))?;
+        }
+        reach(Point::ProcessNoted);
+        let child = self.control.start(command)?;
+        reach(Point::ProcessStarted);
+        let memory_limit = Some(limits.memory_bytes).filter(|bytes| *bytes > 0 && cgroup.is_none());
+        let ended = Supervisor { memory_limit, ..self.supervisor() }.wait(child);
+        let ended = ended.map_err(os_error("wait for the process"))?;
+        self.keep_note = !ended.all_dead;
+        let oom_kills = cgroup.as_ref().map_or(0, Cgroup::oom_kills);
+        let limit = match ended.memory_used {
+            Some(used) => Some(format!("over its memory limit of {} bytes: it used {used}", limits.memory_bytes)),
+            None => exceeded_limit(limits, oom_kills, ended.status.signal(), ended.reason.as_deref().unwrap_or("")),
+        };
+        Ok(self.exit_of(staged, ended, limit))
+    }
+
+    /// A file, not a pipe: a task that doesn't read its stdin must not block the worker.
+    fn stdin(&self, staged: &Staged) -> std::io::Result<Stdio> {
+        let Some(text) = &staged.stdin else { return Ok(Stdio::null()) };
+        let path = self.folder.join("stdin");
+        fs::write(&path, text)?;
+        File::open(path).map(Stdio::from)
+    }
+
+    /// `limit` is the one that the task exceeded, as a reason.
+    fn exit_of(&self, staged: &Staged, ended: Ended, limit: Option<String>) -> Exit {
+        let (code, Ended { status, stdout, reason, .. }) = (ended.code(), ended);
+        if code == 0 {
+            let result_data = match staged.context.result() {
+                Some(result) => self.redaction.apply(&result),
+                None if matches!(staged.program, Program::Matmul { .. }) => stdout.trim().to_owned(),
+                None => command_result(code, &stdout),
+            };
+            return Exit { code, result_data, ..Exit::default() };
+        }
+        let said = reason.as_deref().unwrap_or_default();
+        let lacks_space = said.contains("No space left on device") && disk::is_short(self.folder);
+        // A program may end with TRY_AGAIN each time, so its retries are limited. Those after a
+        // failure of the worker with this code are not.
+        let node_failed = code == exit_code::TRY_AGAIN || lacks_space || (staged.is_python && lacks_package(said));
+        let mut reason = limit.unwrap_or_else(|| failure_reason(reason, status.signal(), code));
+        if code == exit_code::TRY_AGAIN {
+            reason = one_line(&format!("the program asked for another attempt with exit code {code}: {reason}"));
+        }
+        Exit { code, reason, result_data: command_result(code, &stdout), node_failed, ..Exit::default() }
     }
 
     /// Stores the log where it outlives this worker. Returns its artifact id, or "" if it wasn't
     /// stored.
-    fn keep_log(&self, lease: &LeaseId, control: &Control) -> String {
+    fn keep_log(&self) -> String {
         let kept = self.log.kept();
-        if kept.is_empty() || control.is_lost() {
+        if kept.is_empty() || !self.control.has_lease() {
             return String::new();
         }
-        let stored = control_plane_of(&self.shared.control_plane, lease).put_log(kept);
+        let stored = control_plane_of(&self.shared.control_plane, self.lease).put_log(kept);
         stored.unwrap_or_else(|error| {
-            debug!(self.shared.logger, "failed to store a log"; "task_id" => &lease.task_id, "error" => %error);
+            debug!(self.shared.logger, "failed to store a log"; "task_id" => &self.lease.task_id, "error" => %error);
             String::new()
         })
     }
 }
 
-impl Drop for AttemptResources<'_> {
+impl Drop for Attempt<'_> {
     fn drop(&mut self) {
         self.log.end();
         if std::thread::panicking() {
             self.keep_note = !orphans::kill_attempt(self.tag);
         }
         if !self.keep_note {
-            orphans::remove(&self.shared.notes_folder, &self.attempt);
+            orphans::remove(&self.shared.notes_folder, &self.lease.file_name());
         }
     }
-}
-
-fn start_and_wait(
-    lease: &LeaseId,
-    task: &Task,
-    control: &Control,
-    open: &mut AttemptResources<'_>,
-    staged: &Staged,
-    context: &TaskContext,
-    folder: &Path,
-) -> Result<Exit, SetupError> {
-    let shared = open.shared;
-    let limits = task.get_spec().get_limits();
-    let (cgroup, user) = (shared.cgroup(lease, limits), open.user.as_ref());
-    let confinement = Confinement::from_limits(limits, cgroup.as_ref().map(Cgroup::folder)).with_user(user);
-    if let Program::Exec(argv) = &staged.program {
-        let path = staged.variables.get("PATH").map_or("/bin:/usr/bin", String::as_str);
-        if let Err(error) = program::check(argv.first().map_or("", String::as_str), path, &staged.folder) {
-            return Ok(Exit { result_data: command_result(error.code, ""), ..error.exit() });
-        }
-    }
-    let command = command(shared, staged, folder, open.tag, &confinement).map_err(os_error("prepare the process"))?;
-    if let Some(user) = user {
-        // From here on, the worker writes no file by its path in this folder.
-        user.give_privately(folder).map_err(os_error("give the task its folder"))?;
-    }
-    reach(Point::ProcessNoted);
-    let child = control.start(command)?;
-    reach(Point::ProcessStarted);
-    let mut ended = wait(child, control, &open.log, open.tag).map_err(os_error("wait for the process"))?;
-    open.keep_note = !ended.all_dead;
-    let oom_kills = cgroup.as_ref().map_or(0, Cgroup::oom_kills);
-    let said = ended.reason.clone().unwrap_or_default();
-    if let Some(met) = exceeded_limit(limits, oom_kills, ended.status.signal(), &said) {
-        ended.limit = Some(met);
-    }
-    Ok(exit_of(staged, context, ended))
-}
-
-fn command(
-    shared: &Shared,
-    staged: &Staged,
-    folder: &Path,
-    tag: Tag,
-    confinement: &Confinement,
-) -> std::io::Result<Command> {
-    let mut command = Command::new(&shared.config.shim);
-    command.args(shim_words(tag)).args(confinement.words());
-    match &staged.program {
-        Program::Exec(argv) => command.arg("exec").arg("--").args(argv),
-        Program::Matmul { n, seed } => command.arg("matmul").arg(n.to_string()).arg(seed.to_string()),
-    };
-    let stdin = match &staged.stdin {
-        None => Stdio::null(),
-        Some(text) => {
-            // A file, not a pipe: a task that doesn't read its stdin must not block the worker.
-            let path = folder.join("stdin");
-            fs::write(&path, text)?;
-            Stdio::from(File::open(path)?)
-        }
-    };
-    command
-        .env_clear()
-        .envs(for_shim(&staged.variables))
-        .current_dir(&staged.folder)
-        .stdin(stdin)
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .process_group(0);
-    Ok(command)
-}
-
-/// How a process ended.
-struct Ended {
-    status: ExitStatus,
-    stdout: String,
-    /// The reason found in stderr.
-    reason: Option<String>,
-    /// Whether all processes of the attempt are dead.
-    all_dead: bool,
-    /// The limit that the task exceeded, as a reason.
-    limit: Option<String>,
-}
-
-/// Waits for the group's leader and kills the rest of the group before reaping the leader. Then
-/// kills the processes that left the group.
-fn wait(mut child: Child, control: &Control, log: &Arc<AttemptLog>, tag: Tag) -> std::io::Result<Ended> {
-    let stdout = child.stdout.take().map(|pipe| {
-        follow(pipe, log.clone(), Tail::new(STDOUT_TAIL_BYTES_MAX), |tail, data| tail.push(data), |tail| tail.text())
-    });
-    let stderr = child.stderr.take().map(|pipe| {
-        follow(pipe, log.clone(), ReasonParser::default(), |reason, data| reason.push(data), ReasonParser::finish)
-    });
-    let group = control.state.lock().group;
-    if let Some(leader) = group {
-        let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
-        while matches!(waitid(WaitId::Pid(leader), options), Err(Errno::INTR)) {}
-    }
-    let status = {
-        let mut state = control.state.lock();
-        if let Some(group) = state.group.take() {
-            // The leader is a zombie, so the id still belongs to this group.
-            let _ = kill_process_group(group, Signal::KILL);
-        }
-        child.wait()?
-    };
-    let all_dead = orphans::kill_attempt(tag);
-    Ok(Ended {
-        status,
-        stdout: take(stdout).unwrap_or_default(),
-        reason: take(stderr).flatten(),
-        all_dead,
-        limit: None,
-    })
-}
-
-/// Returns what the reader of a pipe collected. Doesn't wait long, because an unknown process may
-/// hold the pipe open.
-fn take<T>(found: Option<Receiver<T>>) -> Option<T> {
-    found.and_then(|found| found.recv_timeout(Duration::from_millis(OUTPUT_LINGER_MS)).ok())
-}
-
-/// Copies a pipe into the log and into `sink`, then sends the result of `finish`.
-fn follow<S: Send + 'static, T: Send + 'static>(
-    mut pipe: impl Read + Send + 'static,
-    log: Arc<AttemptLog>,
-    mut sink: S,
-    push: fn(&mut S, &[u8]),
-    finish: fn(S) -> T,
-) -> Receiver<T> {
-    let (sender, receiver) = bounded(1);
-    std::thread::spawn(move || {
-        let mut buffer = vec![0; 16 * 1024];
-        loop {
-            match pipe.read(&mut buffer) {
-                Ok(0) => break,
-                Ok(count) => {
-                    log.append(&buffer[..count]);
-                    push(&mut sink, &buffer[..count]);
-                }
-                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
-                Err(_) => break,
-            }
-        }
-        // Fails if `take` has given up.
-        let _ = sender.send(finish(sink));
-    });
-    receiver
-}
-
-/// Returns the exit code, or 128 + the signal, as shells do.
-fn code_of(status: ExitStatus) -> i32 {
-    status.code().or_else(|| status.signal().map(|signal| 128 + signal)).unwrap_or(exit_code::OS)
-}
-
-fn exit_of(staged: &Staged, context: &TaskContext, ended: Ended) -> Exit {
-    let Ended { status, stdout, reason, all_dead: _, limit } = ended;
-    let code = code_of(status);
-    if code != 0 {
-        // A program may end with TRY_AGAIN each time, so its retries are limited. Those after a
-        // failure of the worker with this code are not.
-        let node_failed =
-            code == exit_code::TRY_AGAIN || (staged.is_python && reason.as_deref().is_some_and(lacks_package));
-        let mut reason = limit.unwrap_or_else(|| failure_reason(reason, status.signal(), code));
-        if code == exit_code::TRY_AGAIN {
-            reason = one_line(&format!("the program asked for another attempt with exit code {code}: {reason}"));
-        }
-        return Exit { code, reason, result_data: command_result(code, &stdout), node_failed, ..Exit::default() };
-    }
-    let result_data = match context.result() {
-        Some(result) => result,
-        None if staged.result_is_stdout => stdout.trim().to_owned(),
-        None => command_result(code, &stdout),
-    };
-    Exit { code, result_data, ..Exit::default() }
 }

@@ -1,8 +1,7 @@
 //! Resource limits of a task's processes, and the messages for tasks that exceed one.
 //!
-//! With cgroups, the memory limit applies to all processes of an attempt together. Otherwise it
-//! applies to the data of each process (`RLIMIT_DATA`): writable memory, not address space that
-//! drivers and runtimes only reserve.
+//! The memory limit applies to what all processes of an attempt have in use together. Its cgroup enforces
+//! it, or else `supervisor`.
 
 use std::fs;
 use std::io;
@@ -23,8 +22,6 @@ const CPU_GRACE_S: u64 = 2;
 pub struct Confinement {
     /// The attempt's cgroup, if it has one.
     pub cgroup: Option<PathBuf>,
-    /// Data of each process.
-    pub data_bytes: u64,
     /// CPU time of each process.
     pub cpu_seconds: u64,
     /// Open files of each process.
@@ -36,11 +33,10 @@ pub struct Confinement {
 }
 
 impl Confinement {
-    /// Selects the limits that the shim sets. With a cgroup, the memory limit is not among them.
+    /// Selects the limits that the shim sets.
     pub(crate) fn from_limits(limits: &Limits, cgroup: Option<&Path>) -> Self {
         Self {
             cgroup: cgroup.map(Path::to_owned),
-            data_bytes: if cgroup.is_some() { 0 } else { limits.get_memory_bytes() },
             cpu_seconds: limits.get_cpu_seconds(),
             open_files: limits.get_open_files(),
             file_bytes: limits.get_file_bytes(),
@@ -58,7 +54,7 @@ impl Confinement {
         if let Some(cgroup) = &self.cgroup {
             words.extend(["--cgroup".to_owned(), cgroup.to_string_lossy().into_owned()]);
         }
-        let numbers = [self.data_bytes, self.cpu_seconds, self.open_files, self.file_bytes];
+        let numbers = [self.cpu_seconds, self.open_files, self.file_bytes];
         if numbers.iter().any(|number| *number > 0) {
             words.push("--limits".to_owned());
             words.push(numbers.map(|number| number.to_string()).join(","));
@@ -78,8 +74,8 @@ impl Confinement {
         }
         if let ["--limits", numbers, rest @ ..] = words {
             let numbers: Vec<u64> = numbers.split(',').map(str::parse).collect::<Result<_, _>>().ok()?;
-            let [data_bytes, cpu_seconds, open_files, file_bytes] = numbers.try_into().ok()?;
-            confinement = Self { data_bytes, cpu_seconds, open_files, file_bytes, ..confinement };
+            let [cpu_seconds, open_files, file_bytes] = numbers.try_into().ok()?;
+            confinement = Self { cpu_seconds, open_files, file_bytes, ..confinement };
             words = rest;
         }
         if let ["--user", ids, rest @ ..] = words {
@@ -97,7 +93,6 @@ impl Confinement {
                 .map_err(|error| io::Error::other(format!("failed to enter the cgroup: {error}")))?;
         }
         let limits = [
-            (Resource::Data, self.data_bytes, 0),
             (Resource::Cpu, self.cpu_seconds, CPU_GRACE_S),
             (Resource::Nofile, self.open_files, 0),
             (Resource::Fsize, self.file_bytes, 0),
@@ -131,9 +126,6 @@ pub(crate) fn exceeded_limit(limits: &Limits, oom_kills: u64, signal: Option<i32
         return Some(format!("over its limit of {} bytes of a file", limits.get_file_bytes()));
     }
     let any = |words: &[&str]| words.iter().any(|word| said.to_ascii_lowercase().contains(word));
-    if memory > 0 && any(&["memoryerror", "cannot allocate memory", "bad_alloc", "out of memory"]) {
-        return Some(one_line(&format!("over its memory limit of {memory} bytes: {said}")));
-    }
     if limits.get_file_bytes() > 0 && any(&["file too large"]) {
         return Some(one_line(&format!("over its limit of {} bytes of a file: {said}", limits.get_file_bytes())));
     }
@@ -151,7 +143,6 @@ mod tests {
     fn arguments_for_the_shim_parse_to_the_same_limits() {
         let all = Confinement {
             cgroup: Some(PathBuf::from("/sys/fs/cgroup/x")),
-            data_bytes: 1,
             cpu_seconds: 2,
             open_files: 3,
             file_bytes: 4,
@@ -163,8 +154,8 @@ mod tests {
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
             assert_eq!(Confinement::parse(&words), Some((confinement, &["exec"][..])));
         }
-        assert_eq!(Confinement::parse(&["--limits", "1,2,3", "exec"]), None);
-        assert_eq!(Confinement::parse(&["--limits", "1,2,3,x"]), None);
+        assert_eq!(Confinement::parse(&["--limits", "1,2", "exec"]), None);
+        assert_eq!(Confinement::parse(&["--limits", "1,2,x"]), None);
     }
 
     #[test]
@@ -175,7 +166,7 @@ mod tests {
         limits.set_cpu_seconds(3);
         let said = |oom, signal, said| exceeded_limit(&limits, oom, signal, said).unwrap_or_default();
         assert!(said(1, Some(9), "").starts_with("over its memory limit of 100 bytes"));
-        assert!(said(0, None, "MemoryError").contains("memory limit of 100 bytes: MemoryError"));
+        assert_eq!(said(0, None, "torch.OutOfMemoryError: CUDA out of memory."), "");
         assert_eq!(said(0, Some(24), ""), "over its limit of 3 s of processor time");
         assert_eq!(said(0, None, "ValueError: bad"), "");
         assert_eq!(said(0, Some(25), "OSError: [Errno 27] File too large"), "");

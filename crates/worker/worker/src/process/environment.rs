@@ -1,10 +1,11 @@
-//! Environment variables of a task's process. Pure functions.
+//! Environment variables of a task's process.
 //!
 //! Later sources override earlier ones: the worker's environment without RAFTGRID_* and
 //! credentials, the task's spec, the task's JSON, the reproducible settings, raftgrid's own
 //! variables.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::process::Command;
 
 use raftgrid_proto::platforms::PORTABLE;
@@ -129,18 +130,47 @@ pub(crate) fn add_element(variables: &mut Variables, task: &Task) {
     }
 }
 
-/// Adds the settings of `train` tasks. A trainer that reserves cores gets as many threads, unless its
-/// spec chooses a number. If the job sets no `openblas_coretype`, OpenBLAS detects the machine's.
-pub(crate) fn add_training(variables: &mut Variables, train: &TrainSpec, spec: &TaskSpec) {
-    let is_portable = train.platform == PORTABLE;
-    let cores = spec.get_resources().cpu_milli.div_ceil(1_000 * u64::from(train.processes.max(1)));
-    let has_threads = spec.env.iter().any(|label| THREADS.contains(&label.get_key()));
-    if is_portable || (cores > 0 && !has_threads) {
-        let threads = if is_portable { 1 } else { cores };
+/// Limits the threads of each of a task's `processes`, unless its spec chooses a number. Together they get
+/// the cores that it reserves, or else `offered_milli`, if the worker has only a part of the machine.
+pub(crate) fn add_threads(variables: &mut Variables, spec: &TaskSpec, processes: u32, offered_milli: Option<u64>) {
+    let is_set = THREADS.iter().any(|key| variables.contains_key(*key));
+    let reserved = Some(spec.get_resources().cpu_milli).filter(|milli| *milli > 0);
+    let Some(milli) = reserved.or(offered_milli.filter(|_| !is_set)) else { return };
+    if !spec.env.iter().any(|label| THREADS.contains(&label.get_key())) {
+        let threads = milli.div_ceil(1_000 * u64::from(processes.max(1)));
         variables.extend(THREADS.map(|key| (key.to_owned(), threads.to_string())));
     }
-    if is_portable {
+}
+
+/// Makes the programs of an interpreter's environment, such as `python`, the first in PATH.
+pub(crate) fn activate(variables: &mut Variables, python: &Path) {
+    let Some(programs) = python.parent().filter(|_| python.is_absolute()) else { return };
+    let path = variables.get("PATH").map_or("/usr/local/bin:/usr/bin:/bin", String::as_str);
+    variables.insert("PATH".to_owned(), format!("{}:{path}", programs.display()));
+    if let Some(venv) = programs.parent().filter(|folder| folder.join("pyvenv.cfg").exists()) {
+        variables.insert("VIRTUAL_ENV".to_owned(), venv.display().to_string());
+        variables.remove("PYTHONHOME");
+    }
+}
+
+/// Returns the worker's variables that also apply inside an image.
+pub(crate) fn for_container(mut inherited: Variables, pass_env: &[String]) -> Variables {
+    let applies = |key: &String| key.to_ascii_lowercase().ends_with("_proxy") || THREADS.contains(&key.as_str());
+    inherited.retain(|key, _| applies(key) || key == "PYTHONUNBUFFERED" || pass_env.contains(key));
+    inherited
+}
+
+/// Adds the settings of `train` tasks. If the job sets no `openblas_coretype`, OpenBLAS detects the machine's.
+pub(crate) fn add_training(variables: &mut Variables, train: &TrainSpec) {
+    if train.platform == PORTABLE {
+        variables.extend(THREADS.map(|key| (key.to_owned(), "1".to_owned())));
         variables.insert("MKL_CBWR".to_owned(), "COMPATIBLE".to_owned());
+    }
+    if train.private {
+        variables.insert("RAFTGRID_PRIVATE".to_owned(), "1".to_owned());
+    }
+    if train.tolerance > 0.0 {
+        variables.insert("RAFTGRID_TOLERANCE".to_owned(), train.tolerance.to_string());
     }
     variables.extend(REPRODUCIBLE.map(|(key, value)| (key.to_owned(), value.to_owned())));
     if !train.platform.is_empty() {
@@ -212,8 +242,9 @@ mod tests {
         let settings = |platform: &str, cpu_milli: u64, env: &[(&str, &str)]| {
             let (mut variables, mut spec) = (Variables::new(), spec(env));
             spec.mut_resources().cpu_milli = cpu_milli;
+            add_threads(&mut variables, &spec, 1, None);
             add_task_variables(&mut variables, &spec, &BTreeMap::new());
-            add_training(&mut variables, &TrainSpec { platform: platform.to_owned(), ..TrainSpec::default() }, &spec);
+            add_training(&mut variables, &TrainSpec { platform: platform.to_owned(), ..TrainSpec::default() });
             ["OMP_NUM_THREADS", "MKL_CBWR"].map(|key| variables.remove(key).unwrap_or_default())
         };
         let own = [("OMP_NUM_THREADS", "8")];
@@ -226,7 +257,7 @@ mod tests {
     #[test]
     fn the_core_type_of_the_worker_s_shell_does_not_leak_into_a_job() {
         let mut variables = Variables::from([("OPENBLAS_CORETYPE".to_owned(), "Zen".to_owned())]);
-        add_training(&mut variables, &TrainSpec::new(), &TaskSpec::new());
+        add_training(&mut variables, &TrainSpec::new());
         assert!(!variables.contains_key("OPENBLAS_CORETYPE"));
     }
 

@@ -1,14 +1,29 @@
 //! Finds out from stderr why a process failed.
 //!
 //! The reason is the line with the type and message of the last Python exception, or else the last
-//! line. The parser works on the stream and keeps at most three lines, however long the output is.
+//! line. An exception that only reports the failure of another process doesn't replace an earlier one.
+//! The parser works on the stream and keeps at most four lines, however long the output is.
 
 use raftgrid_proto::limits::REASON_BYTES_MAX;
 
 use super::output::one_line;
 
-/// First line of a traceback. In an exception group, other characters precede it.
+/// First line of a traceback. A progress bar or the frame of an exception group may precede it.
 const HEAD: &str = "Traceback (most recent call last):";
+
+/// Parts of the exceptions of launchers, and of ranks that have lost another rank.
+const CONSEQUENCES: [&str; 10] = [
+    "ChildFailedError",
+    "ProcessExitedException",
+    "SignalException",
+    "CalledProcessError",
+    "BrokenProcessPool",
+    "DistNetworkError",
+    "Connection closed by peer",
+    "Connection reset by peer",
+    "NCCL communicator was aborted",
+    "ncclRemoteError",
+];
 
 /// Parses the stderr of one process.
 #[derive(Debug, Default)]
@@ -21,13 +36,16 @@ pub(crate) struct ReasonParser {
     raised: Option<String>,
     /// Last non-empty line after `raised`, or of everything if there was no exception.
     last: Option<String>,
+    /// The exception before a consequence of it.
+    cause: Option<String>,
 }
 
 impl ReasonParser {
+    /// A progress bar ends each of its states with a carriage return.
     pub(crate) fn push(&mut self, data: &[u8]) {
-        for part in data.split_inclusive(|byte| *byte == b'\n') {
+        for part in data.split_inclusive(|byte| matches!(byte, b'\n' | b'\r')) {
             let (text, ended) = match part.split_last() {
-                Some((b'\n', text)) => (text, true),
+                Some((b'\n' | b'\r', text)) => (text, true),
                 _ => (part, false),
             };
             let room = (2 * REASON_BYTES_MAX).saturating_sub(self.line.len());
@@ -39,40 +57,61 @@ impl ReasonParser {
     }
 
     fn end_line(&mut self) {
-        let line = String::from_utf8_lossy(&std::mem::take(&mut self.line)).into_owned();
+        let line = without_colors(&String::from_utf8_lossy(&std::mem::take(&mut self.line)));
+        let line = without_rank(&line);
         // An exception group draws a frame around its traceback.
-        let bare = line.strip_prefix("  | ").unwrap_or(&line);
-        let words = bare.trim_matches([' ', '\r', '|', '+', '-']);
-        if words.is_empty() {
+        let bare = line.strip_prefix("  | ").unwrap_or(line);
+        if bare.trim_matches([' ', '|', '+', '-', '=']).is_empty() {
             return;
         }
         if bare.trim_end().ends_with(HEAD) {
             // The parts of a group have tracebacks of their own. The group itself is the reason.
-            let part = line.starts_with("    ") || line.starts_with("  +-");
-            if !part {
-                (self.in_frames, self.raised, self.last) = (true, None, None);
-            }
+            self.in_frames |= !line.starts_with("    ") && !line.starts_with("  +-");
         } else if self.in_frames {
             // Frames and their source lines are indented.
-            if !bare.starts_with([' ', '\t']) {
-                (self.in_frames, self.raised) = (false, Some(one_line(bare)));
+            if !bare.starts_with([' ', '\t']) && !is_progress(bare) {
+                self.in_frames = false;
+                self.raise(one_line(bare));
             }
-        } else if self.raised.is_some() && line.trim_start().starts_with(['|', '+']) {
-            // A part of a group.
-        } else {
+        } else if self.raised.is_none() || !(line.trim_start().starts_with(['|', '+']) || is_progress(bare)) {
             self.last = Some(one_line(bare));
         }
+    }
+
+    fn raise(&mut self, exception: String) {
+        let is_consequence = CONSEQUENCES.iter().any(|part| exception.contains(part));
+        let earlier = self.raised.replace(exception);
+        (self.cause, self.last) = (self.cause.take().or(earlier).filter(|_| is_consequence), None);
     }
 
     /// Returns the reason in one line, or `None` if there was no output.
     pub(crate) fn finish(mut self) -> Option<String> {
         self.end_line();
-        match (self.raised, self.last) {
+        match (self.cause, self.raised, self.last) {
+            (Some(cause), ..) => Some(cause),
             // `last` is the rest of the message or later output.
-            (Some(raised), Some(last)) => Some(one_line(&format!("{raised} … {last}"))),
-            (raised, last) => raised.or(last),
+            (None, Some(raised), Some(last)) => Some(one_line(&format!("{raised} … {last}"))),
+            (None, raised, last) => raised.or(last),
         }
     }
+}
+
+/// Whether the line is a bar of tqdm. It draws itself once more after an exception.
+fn is_progress(line: &str) -> bool {
+    ["%|", "% |", "it/s]", "s/it]"].iter().any(|part| line.contains(part))
+}
+
+/// Removes `[rank0]: `, which PyTorch puts before each line of a traceback.
+fn without_rank(line: &str) -> &str {
+    let rest = line.strip_prefix("[rank").and_then(|rest| rest.split_once("]:"));
+    rest.map_or(line, |(_, rest)| rest.strip_prefix(' ').unwrap_or(rest))
+}
+
+/// Removes the escape sequences of terminals, which end with a letter.
+fn without_colors(line: &str) -> String {
+    let mut parts = line.split("\u{1b}[");
+    let first = parts.next().into_iter();
+    first.chain(parts.filter_map(|part| Some(part.split_once(|it: char| it.is_ascii_alphabetic())?.1))).collect()
 }
 
 #[cfg(test)]
@@ -134,6 +173,25 @@ mod tests {
                     +-+---------------- 1 ----------------\n    | ValueError: 1\n    +---------------- 2 ----------------\n    \
                     | TypeError: 2\n    +------------------------------------\n";
         assert_eq!(reason(text).as_deref(), Some("ExceptionGroup: eg (2 sub-exceptions)"));
+    }
+
+    #[test]
+    fn launchers_other_ranks_and_progress_bars_do_not_hide_the_exception() {
+        let traceback = |prefix: &str, exception: &str| {
+            [HEAD, "  File \"x.py\", line 1", exception].map(|line| format!("{prefix}{line}\n")).concat()
+        };
+        let own = traceback("[rank1]: ", "ValueError: 9 classes");
+        let peer = traceback("[rank0]: ", "RuntimeError: [gloo/pair.cc:534] Connection closed by peer");
+        let launcher = traceback("", "torch.distributed.elastic.multiprocessing.errors.ChildFailedError: ") + "====\n";
+        let outer = traceback("", "subprocess.CalledProcessError: Command 'torchrun' returned non-zero exit status 1.");
+        let bar = "\r 50%|#####     | 5/10 [00:01<00:01, 4.9it/s]".repeat(200);
+        let colored = traceback("", "\u{1b}[1;35mValueError\u{1b}[0m: 9 classes");
+        let plain = traceback("", "ValueError: 9 classes");
+        for text in [format!("{own}{peer}{launcher}{outer}"), format!("{bar}{plain}{bar}\n"), colored] {
+            assert_eq!(reason(&text).as_deref(), Some("ValueError: 9 classes"), "{text}");
+        }
+        assert!(reason(&outer).expect("an exception").starts_with("subprocess.CalledProcessError"));
+        assert_eq!(reason("\r1/2\r2/2").as_deref(), Some("2/2"));
     }
 
     #[test]

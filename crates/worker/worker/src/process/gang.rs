@@ -34,6 +34,14 @@ pub(crate) fn add(variables: &mut Variables, place: &Place) {
     variables.extend(own.map(|(key, value)| (key.to_owned(), value)));
 }
 
+/// Makes Gloo listen on the interface with this address. Otherwise it looks up the host's name.
+pub(crate) fn add_interface(variables: &mut Variables, address: &str) {
+    let has_address = |interface: &if_addrs::Interface| address.parse() == Ok(interface.ip());
+    if let Some(interface) = if_addrs::get_if_addrs().into_iter().flatten().find(has_address) {
+        variables.entry("GLOO_SOCKET_IFNAME".to_owned()).or_insert(interface.name);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

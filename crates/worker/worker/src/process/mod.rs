@@ -2,15 +2,22 @@
 
 pub(crate) mod attempt;
 pub mod confinement;
+pub(crate) mod container;
+pub(crate) mod control;
 pub(crate) mod environment;
 pub(crate) mod failure_reason;
 pub(crate) mod gang;
 pub mod guard;
+pub(crate) mod helper;
 mod island;
+mod members;
 pub mod orphans;
 pub(crate) mod output;
 pub(crate) mod program;
+mod redaction;
 pub mod shim;
 pub(crate) mod spawner;
 pub(crate) mod stage;
+mod supervisor;
 pub mod task_data;
+mod termination;

@@ -160,22 +160,25 @@ fn kill_tagged(tags: &BTreeSet<Tag>, within_ms: u64) -> Killed {
     }
 }
 
-/// Scans /proc once. Sends SIGKILL to each process with one of these tags and returns them.
+/// Sends SIGKILL to each process with one of these tags and returns them.
 fn kill_once(tags: &BTreeSet<Tag>) -> Vec<Pid> {
-    let mut alive = Vec::new();
-    for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
-        let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()).and_then(Pid::from_raw) else {
-            continue;
-        };
-        // Fails if the process has ended since.
-        let Ok(limits) = fs::read_to_string(entry.path().join("limits")) else { continue };
-        if Tag::from_limits(&limits).is_some_and(|tag| tags.contains(&tag)) && is_alive(&entry.path()) {
-            // Fails if the process has just ended. The next scan shows it.
-            let _ = kill_process(pid, Signal::KILL);
-            alive.push(pid);
-        }
+    let alive = find(tags);
+    for pid in &alive {
+        // Fails if the process has just ended. The next scan shows it.
+        let _ = kill_process(*pid, Signal::KILL);
     }
     alive
+}
+
+/// Scans /proc once, and returns the running processes with one of these tags.
+pub(super) fn find(tags: &BTreeSet<Tag>) -> Vec<Pid> {
+    let tagged = |entry: fs::DirEntry| {
+        let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
+        // Fails if the process has ended since.
+        let tag = Tag::from_limits(&fs::read_to_string(entry.path().join("limits")).ok()?)?;
+        (tags.contains(&tag) && is_alive(&entry.path())).then_some(pid)
+    };
+    fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(tagged).collect()
 }
 
 /// Whether a process in /proc runs. A zombie doesn't, unless only its first thread has ended.

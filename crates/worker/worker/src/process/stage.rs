@@ -6,41 +6,39 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
-use raftgrid_os::clock::boottime_ms;
 use raftgrid_proto::aggregators;
 use raftgrid_proto::exit_code;
 use raftgrid_proto::groups::{group_of, key_prefix};
-use raftgrid_proto::v1::{GangPlace, Job, Label, Task};
+use raftgrid_proto::v1::{GangPlace, Job, Task};
 
-use super::attempt::Control;
-use super::environment::{Variables, add_element, add_python, add_task_variables, add_training};
+use super::container::{self, Container, Mount};
+use super::control::Control;
+use super::environment::{self, Variables, add_element, add_python, add_task_variables, add_threads, add_training};
 use super::gang::{self, Place};
+use super::helper::{Pin, Run};
 use super::island;
 use super::task_data::{MODEL_FILE, PythonWorkload, SetupError, Workload, os_error, plan, script_path};
-use crate::control_plane::{ControlPlane, ControlPlaneError, control_plane_of};
+use crate::control_plane::{ControlPlane, control_plane_of};
 use crate::executor::LeaseId;
-use crate::files::folders;
-use crate::files::venvs::{self, Run, Venv, VenvRequest};
+use crate::files::home::{self, Home};
+use crate::files::inputs::{Input, InputRequest};
+use crate::files::packages::{self, Project};
+use crate::files::venvs::Venv;
 use crate::holder::Holder;
-use crate::host::Shared;
-use crate::limits::INPUT_MISSING_MS;
+use crate::machine::engine::Engine;
 use crate::machine::task_user::TaskUser;
+use crate::machine::{offer, policy};
+use crate::shared::Shared;
 use crate::table::{TaskContext, TaskFacts};
 
 /// Folder in the attempt's folder with its copy of the bundle.
 pub(crate) const CODE_FOLDER: &str = "code";
 
-/// Folder in the attempt's folder with its input artifacts.
+/// Folder in the attempt's folder with links to its inputs.
 pub(crate) const INPUTS_FOLDER: &str = "inputs";
-
-/// File in the attempt's home with its token.
-const ACCESS_FILE: &str = "access.json";
 
 /// What the shim runs.
 pub(crate) enum Program {
@@ -55,176 +53,216 @@ pub(crate) struct Staged {
     /// The process's working directory.
     pub(crate) folder: PathBuf,
     pub(crate) stdin: Option<String>,
-    /// Whether the last line of stdout is the result, as JSON.
-    pub(crate) result_is_stdout: bool,
-    /// Whether the program is Python code that needs the package raftgrid.
+    pub(crate) context: Arc<TaskContext>,
+    /// Whether the program needs the packages of the worker's Python.
     pub(crate) is_python: bool,
+    /// The cache keeps them while this exists.
+    pub(crate) inputs: Vec<Arc<Input>>,
+    pub(crate) container: Option<Container>,
     /// Keeps the virtual environment from being removed.
     _venv: Option<Venv>,
 }
 
-/// Prepares the attempt. `run` executes helper programs.
-pub(crate) fn stage(
-    shared: &Shared,
-    lease: &LeaseId,
-    task: &Task,
-    control: &Control,
-    folder: &Path,
-    visible_gpus: Option<String>,
-    run: Run<'_>,
-) -> Result<(Staged, Arc<TaskContext>), SetupError> {
-    let plan = plan(task.get_task_type(), task.get_task_data())?;
-    let (control_plane, group) = (control_plane_of(&shared.control_plane, lease), group_of(task.get_principal()));
-    let user = shared.user_of(task)?;
-    let access_file = make_home(shared, lease, user.as_ref()).map_err(os_error("make a home folder"))?;
-    let job = match &plan {
-        Workload::Train(_) => Some(retry_until_stopped(control, || control_plane.job(task.get_job_id()))?),
-        Workload::Command(_) | Workload::Python(_) | Workload::Matmul(_) | Workload::Torchrun(_) => None,
-    };
-    let code = folder.join(CODE_FOLDER);
-    let digest = match task.get_spec().get_bundle_artifact() {
-        "" => None,
-        artifact => Some(shared.bundles.copy_to(group, artifact, control_plane.as_ref(), &code)?),
-    };
-    let bundle = digest.is_some().then_some(code);
-    let digest = digest.unwrap_or_default();
-    let venv = prepare_venv(shared, task, bundle.as_deref(), &digest, folder, control, run)?;
-    let python_program = venv.as_ref().map_or_else(|| shared.config.python.clone(), Venv::python);
-    let context = Arc::new(context(shared, lease, task, job.as_ref(), &plan, user.as_ref()));
-    let mut variables = shared.variables(lease, user.as_ref());
-    if let Some(file) = access_file {
-        variables.insert("RAFTGRID_ACCESS".to_owned(), file.to_string_lossy().into_owned());
-        variables.insert("RAFTGRID_KEY_PREFIX".to_owned(), key_prefix(group));
+impl Staged {
+    /// Whether the process changes its user by itself.
+    pub(crate) fn is_privileged(&self) -> bool {
+        self.container.as_ref().is_some_and(|container| container.engine == Engine::Podman)
     }
-    let token = crate::random::random_token();
-    let (program, stdin) = match &plan {
-        Workload::Command(command) => {
-            add_task_variables(&mut variables, task.get_spec(), &command.env);
-            (Program::Exec(command.argv.clone()), command.stdin.clone())
-        }
-        Workload::Python(python) | Workload::Train(python) => {
-            add_task_variables(&mut variables, task.get_spec(), &python.env);
-            let bundle_text = bundle.as_ref().map(|path| path.to_string_lossy().into_owned());
-            add_python(&mut variables, bundle_text.as_deref(), &shared.config.python_path);
-            let argv = python_argv(python_program, python, bundle.as_deref(), folder)?;
-            let processes = job.as_ref().map_or(0, |job| job.get_spec().get_train().processes);
-            let argv = island::prepare(argv, &mut variables, processes, shared.config.stop_grace_ms);
-            (Program::Exec(argv), python.stdin.clone())
-        }
-        Workload::Torchrun(torchrun) => {
-            let python = &torchrun.python;
-            add_task_variables(&mut variables, task.get_spec(), &python.env);
-            let bundle_text = bundle.as_ref().map(|path| path.to_string_lossy().into_owned());
-            add_python(&mut variables, bundle_text.as_deref(), &shared.config.python_path);
-            let argv = python_argv(python_program, python, bundle.as_deref(), folder)?;
-            let place = place_of(task);
-            let nodes = place.as_ref().map_or(1, |place| place.world_size);
-            (Program::Exec(torchrun.argv(argv, nodes, &rendezvous_id(task))), python.stdin.clone())
-        }
-        Workload::Matmul(matmul) => (Program::Matmul { n: matmul.n, seed: matmul.seed }, None),
-    };
-    if let Workload::Python(python) | Workload::Train(python) = &plan
-        && !python.inputs.is_empty()
-    {
-        let inputs = folder.join(INPUTS_FOLDER);
-        fetch_inputs(control_plane.as_ref(), control, &inputs, &python.inputs, &task.pinned_inputs)?;
-        variables.insert("RAFTGRID_INPUTS".to_owned(), inputs.to_string_lossy().into_owned());
-        if !python.model.is_empty() {
-            let model = inputs.join(MODEL_FILE).to_string_lossy().into_owned();
-            variables.insert("RAFTGRID_MODEL".to_owned(), model);
-        }
-    }
-    add_element(&mut variables, task);
-    if let Some(train) = job.as_ref().map(|job| job.get_spec().get_train()) {
-        add_training(&mut variables, train, task.get_spec());
-        if train.get_private() {
-            variables.insert("RAFTGRID_PRIVATE".to_owned(), "1".to_owned());
-        }
-        if train.get_tolerance() > 0.0 {
-            variables.insert("RAFTGRID_TOLERANCE".to_owned(), train.get_tolerance().to_string());
-        }
-    }
-    if let Some(venv) = &venv {
-        add_venv(&mut variables, venv);
-    }
-    if let Some(place) = place_of(task).filter(|_| !matches!(plan, Workload::Torchrun(_))) {
-        gang::add(&mut variables, &place);
-    }
-    if let Some(visible) = visible_gpus {
-        // Empty if the task asked for none, so that it can't use the GPUs of others.
-        variables.insert("CUDA_VISIBLE_DEVICES".to_owned(), visible);
-    }
-    add_raftgrid_variables(&mut variables, shared, &context, &token, digest, folder);
-    shared.table.insert(token, context.clone());
-    let result_is_stdout = matches!(plan, Workload::Matmul(_));
-    let is_python = matches!(plan, Workload::Python(_) | Workload::Train(_) | Workload::Torchrun(_));
-    let folder = bundle.unwrap_or_else(|| folder.to_owned());
-    Ok((Staged { program, variables, folder, stdin, result_is_stdout, is_python, _venv: venv }, context))
 }
 
-/// Creates the attempt's home if it needs one. Returns the path of its access file, if it has a token.
-fn make_home(shared: &Shared, lease: &LeaseId, user: Option<&TaskUser>) -> io::Result<Option<PathBuf>> {
-    let (home, access) = (shared.home(lease), shared.control_plane.access_file(lease));
-    if access.is_none() && user.is_none() {
-        return Ok(None);
-    }
-    folders::make_empty(&home)?;
-    let path = home.join(ACCESS_FILE);
-    if let Some(access) = &access {
-        fs::File::options().write(true).create_new(true).mode(0o600).open(&path)?.write_all(access.as_bytes())?;
-    }
-    if let Some(user) = user {
-        user.give_privately(&home)?;
-    }
-    Ok(access.is_some().then_some(path))
+/// An attempt that is being prepared.
+pub(crate) struct Stage<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) lease: &'a LeaseId,
+    pub(crate) task: &'a Task,
+    pub(crate) control: &'a Control,
+    pub(crate) folder: &'a Path,
+    pub(crate) home: &'a Home,
+    pub(crate) user: Option<&'a TaskUser>,
+    /// Values by name.
+    pub(crate) secrets: &'a Variables,
 }
 
-/// Fetches artifacts into `folder`. Each is verified against its digest.
-fn fetch_inputs(
-    control_plane: &dyn ControlPlane,
-    control: &Control,
-    folder: &Path,
-    inputs: &BTreeMap<String, String>,
-    pinned: &[Label],
-) -> Result<(), SetupError> {
-    fs::create_dir_all(folder).map_err(os_error("make a folder"))?;
-    for (name, artifact) in inputs {
-        let artifact = pinned.iter().find(|it| it.key == *artifact).map_or(artifact, |it| &it.value);
-        let begun_ms = boottime_ms();
-        loop {
-            let mut file = fs::File::create(folder.join(name)).map_err(os_error("store an input"))?;
-            match control_plane.get_artifact(artifact, &mut file) {
-                Ok(_) => break,
-                // The replica may lag behind the one that assigned the task.
-                Err(ControlPlaneError::NotFound(_))
-                    if boottime_ms() - begun_ms < INPUT_MISSING_MS && !control.stopped() => {}
-                Err(ControlPlaneError::NotFound(cause)) => {
-                    let reason = format!("input `{name}`: there is no artifact `{artifact}` ({cause})");
-                    return Err(SetupError::new(exit_code::NO_INPUT, reason));
-                }
-                Err(ControlPlaneError::Denied(why)) => {
-                    return Err(SetupError::new(exit_code::NO_INPUT, format!("input `{name}`: {why}")));
-                }
-                Err(error) if error.retryable() && !control.stopped() => {}
-                Err(error) => return Err(SetupError::new(exit_code::TRY_AGAIN, format!("input `{name}`: {error}"))),
+impl Stage<'_> {
+    /// Prepares the attempt. `run` executes helper programs.
+    pub(crate) fn prepare(&self, run: Run<'_>) -> Result<Staged, SetupError> {
+        let Self { shared, lease, task, control, folder, .. } = *self;
+        let plan = plan(task.get_task_type(), task.get_task_data())?;
+        let (control_plane, group) = (control_plane_of(&shared.control_plane, lease), group_of(task.get_principal()));
+        let is_trainer = matches!(plan, Workload::Train(_));
+        let job = is_trainer.then(|| control.retry(|| control_plane.job(task.get_job_id()))).transpose()?;
+        let code = folder.join(CODE_FOLDER);
+        let digest = match task.get_spec().get_bundle_artifact() {
+            "" => String::new(),
+            artifact => shared.bundles.copy_to(group, artifact, control_plane.as_ref(), &code)?,
+        };
+        policy::check(&shared.config, task, &digest)?;
+        let bundle = (!digest.is_empty()).then_some(code.as_path());
+        let pin = |key: &str, value: &str| control.retry(|| shared.control_plane.pin(lease, key, value));
+        let project = Project { task, attempt_folder: folder, bundle, bundle_digest: &digest, user: self.user };
+        let venv = packages::prepare(&shared.venvs, &project, &|| control.stopped(), &pin, run)?;
+        let inputs = self.fetch_inputs(&plan, control_plane.as_ref())?;
+        let container = self.container(&plan, &inputs, &pin, run)?;
+
+        let of_worker = shared.variables(self.home, self.user);
+        let (mut variables, python) = match (&container, &venv) {
+            (Some(_), _) => (self.variables_in_container(of_worker.clone()), "python3".to_owned()),
+            (None, Some(venv)) => (of_worker.clone(), venv.python()),
+            (None, None) => (of_worker.clone(), shared.config.python.clone()),
+        };
+        let (mut program, stdin) = self.program(&plan, job.as_ref(), python.clone(), bundle, &mut variables)?;
+        if venv.is_some() {
+            environment::activate(&mut variables, Path::new(&python));
+        }
+        let context = Arc::new(context(shared, lease, task, job.as_ref(), &plan, self.user));
+        let token = crate::random::random_token();
+        self.add_variables(&mut variables, &plan, job.as_ref());
+        add_raftgrid_variables(&mut variables, shared, &context, &token, digest.clone(), folder);
+        let folder = bundle.unwrap_or(folder).to_owned();
+        if let (Some(container), Program::Exec(argv)) = (&container, &mut program) {
+            let file = self.home.variables_file();
+            container::write_variables(&file, &variables, self.user).map_err(os_error("write the task's variables"))?;
+            *argv = container.argv(std::mem::take(argv), &folder, &file, self.user);
+            let is_privileged = container.engine == Engine::Podman;
+            variables = if is_privileged { environment::inherited(&[]) } else { of_worker };
+        }
+        shared.table.insert(token, context.clone());
+        let is_python = plan.python().is_some() && container.is_none();
+        Ok(Staged { program, variables, folder, stdin, context, is_python, inputs, container, _venv: venv })
+    }
+
+    /// Returns the program and its standard input. Adds the variables that the task has chosen.
+    fn program(
+        &self,
+        plan: &Workload,
+        job: Option<&Job>,
+        python: String,
+        bundle: Option<&Path>,
+        variables: &mut Variables,
+    ) -> Result<(Program, Option<String>), SetupError> {
+        let (config, spec) = (&self.shared.config, self.task.get_spec());
+        let processes = match plan {
+            Workload::Torchrun(torchrun) => torchrun.nproc_per_node,
+            _ => job.map_or(1, |job| job.get_spec().get_train().processes),
+        };
+        let offered = Some(offer::cpu_milli(config.cpu_milli)).filter(|milli| *milli < offer::affinity() * 1_000);
+        add_threads(variables, spec, processes, offered);
+        let script = match plan {
+            Workload::Matmul(matmul) => return Ok((Program::Matmul { n: matmul.n, seed: matmul.seed }, None)),
+            Workload::Command(command) => {
+                add_task_variables(variables, spec, &command.env);
+                return Ok((Program::Exec(command.argv.clone()), command.stdin.clone()));
             }
-            std::thread::sleep(Duration::from_millis(50));
+            Workload::Python(script) | Workload::Train(script) => script,
+            Workload::Torchrun(torchrun) => &torchrun.python,
+        };
+        add_task_variables(variables, spec, &script.env);
+        let python_path = if spec.image.is_empty() { config.python_path.as_str() } else { "" };
+        add_python(variables, bundle.map(Path::to_string_lossy).as_deref(), python_path);
+        let argv = python_argv(python, script, bundle, self.folder)?;
+        let argv = match plan {
+            Workload::Torchrun(torchrun) => {
+                let mut torchrun = torchrun.clone();
+                if torchrun.local_addr.is_empty() {
+                    torchrun.local_addr.clone_from(&config.address);
+                }
+                gang::add_interface(variables, &torchrun.local_addr);
+                torchrun.argv(argv, place_of(self.task).map_or(1, |place| place.world_size), &rendezvous_id(self.task))
+            }
+            _ => island::prepare(argv, variables, processes),
+        };
+        Ok((Program::Exec(argv), script.stdin.clone()))
+    }
+
+    /// Adds the variables that the task can't change.
+    fn add_variables(&self, variables: &mut Variables, plan: &Workload, job: Option<&Job>) {
+        let (config, task) = (&self.shared.config, self.task);
+        variables.extend(self.secrets.clone());
+        // Otherwise torchrun kills its ranks after 30 s, while they store their states.
+        let grace_s = config.stop_grace_ms.div_ceil(1_000).max(1).to_string();
+        variables.entry("TORCH_ELASTIC_SHUTDOWN_TIMEOUT".to_owned()).or_insert(grace_s);
+        let mut set = |key: &str, value: &dyn std::fmt::Display| variables.insert(key.to_owned(), value.to_string());
+        set("RAFTGRID_CACHE", &self.home.cache.display());
+        if let Some(file) = &self.home.access_file {
+            set("RAFTGRID_ACCESS", &file.display());
+            set("RAFTGRID_KEY_PREFIX", &key_prefix(group_of(task.get_principal())));
+        }
+        let inputs = self.folder.join(INPUTS_FOLDER);
+        if plan.inputs().next().is_some() {
+            set("RAFTGRID_INPUTS", &inputs.display());
+        }
+        if plan.python().is_some_and(|python| !python.model.is_empty()) {
+            set("RAFTGRID_MODEL", &inputs.join(MODEL_FILE).display());
+        }
+        if config.gpus_are_real || !config.gpus.is_empty() {
+            // Empty if the task asked for none, so that it can't use the GPUs of others.
+            set("CUDA_VISIBLE_DEVICES", &task.gpu_ids.join(","));
+            set("CUDA_DEVICE_ORDER", &"PCI_BUS_ID");
+        }
+        add_element(variables, task);
+        if let Some(job) = job {
+            add_training(variables, job.get_spec().get_train());
+        }
+        if let Some(place) = place_of(task).filter(|_| !matches!(plan, Workload::Torchrun(_))) {
+            gang::add(variables, &place);
+            gang::add_interface(variables, &config.address);
         }
     }
-    Ok(())
-}
 
-/// Repeats a call until it gets a response or the attempt is stopped.
-pub(crate) fn retry_until_stopped<T>(
-    control: &Control,
-    mut ask: impl FnMut() -> Result<T, ControlPlaneError>,
-) -> Result<T, SetupError> {
-    loop {
-        match ask() {
-            Ok(value) => return Ok(value),
-            Err(error) if error.retryable() && !control.stopped() => std::thread::sleep(Duration::from_millis(50)),
-            Err(error) => return Err(SetupError::new(exit_code::TRY_AGAIN, error.to_string())),
+    /// Puts a link to each input into the attempt's folder.
+    fn fetch_inputs(&self, plan: &Workload, control_plane: &dyn ControlPlane) -> Result<Vec<Arc<Input>>, SetupError> {
+        let pinned: BTreeMap<&String, &String> =
+            self.task.pinned_inputs.iter().map(|it| (&it.key, &it.value)).collect();
+        let (folder, group) = (self.folder.join(INPUTS_FOLDER), group_of(self.task.get_principal()));
+        let fetch = |(name, artifact): (&String, &String)| {
+            let artifact = pinned.get(artifact).unwrap_or(&artifact);
+            let request = InputRequest { name, artifact, group, user: self.user, control_plane, control: self.control };
+            let input = self.shared.inputs.get(&request, &|bytes| self.shared.free_space(bytes))?;
+            let linked =
+                fs::create_dir_all(&folder).and_then(|()| std::os::unix::fs::symlink(&input.path, folder.join(name)));
+            linked.map(|()| input).map_err(os_error("link an input"))
+        };
+        plan.inputs().map(fetch).collect()
+    }
+
+    /// Returns `None` if the task has no image.
+    fn container(
+        &self,
+        plan: &Workload,
+        inputs: &[Arc<Input>],
+        pin: Pin<'_>,
+        run: Run<'_>,
+    ) -> Result<Option<Container>, SetupError> {
+        let (config, image) = (&self.shared.config, self.task.get_spec().get_image());
+        if image.is_empty() || matches!(plan, Workload::Matmul(_)) {
+            return Ok(None);
         }
+        let no_engine = || SetupError::new(exit_code::TRY_AGAIN, "this worker has neither podman nor apptainer");
+        let engine = config.engine.ok_or_else(no_engine)?;
+        let image = container::pull(engine, image, Path::new("/"), pin, run)?;
+        let own = [self.folder, &self.home.folder, &self.home.cache].map(|folder| Mount::same(folder, true));
+        let mut mounts = Vec::from(own);
+        mounts.extend(config.mounts.iter().map(|folder| Mount::same(folder, true)));
+        mounts.extend(inputs.iter().map(|input| Mount::same(&input.path, false)));
+        // The task's user could replace a folder inside it by a link, which root's podman would follow.
+        mounts.push(Mount { target: container::HOME.into(), ..Mount::same(&self.home.folder, true) });
+        let package = config.package_folder.iter().map(|folder| Mount::same(folder, false));
+        mounts.extend(package.map(|mount| Mount { target: container::PACKAGE.into(), ..mount }));
+        let name = format!("raftgrid-{}-{}", self.lease.file_name(), self.shared.generation);
+        Ok(Some(Container { engine, image, name, mounts, gpu_ids: self.task.gpu_ids.to_vec() }))
+    }
+
+    fn variables_in_container(&self, of_worker: Variables) -> Variables {
+        let mut variables = environment::for_container(of_worker, &self.shared.config.pass_env);
+        let python_path = Path::new(container::PACKAGE).parent().unwrap_or(Path::new("/"));
+        let own = [
+            ("HOME", self.home.folder.as_path()),
+            ("XDG_CACHE_HOME", &self.home.cache),
+            ("TMPDIR", &Path::new(container::HOME).join(home::TMP)),
+            ("PYTHONPATH", python_path),
+        ];
+        variables.extend(own.map(|(key, path)| (key.to_owned(), path.display().to_string())));
+        variables
     }
 }
 
@@ -237,11 +275,7 @@ fn context(
     user: Option<&TaskUser>,
 ) -> TaskContext {
     let train = job.map(|job| job.get_spec().get_train());
-    let (config, init) = match plan {
-        Workload::Python(python) | Workload::Train(python) => (python.config.clone(), python.init),
-        Workload::Torchrun(torchrun) => (torchrun.python.config.clone(), false),
-        Workload::Command(_) | Workload::Matmul(_) => (None, false),
-    };
+    let (config, init) = plan.python().map_or((None, false), |python| (python.config.clone(), python.init));
     // The first trainer creates model 0, unless the job was submitted with one.
     let first = job.is_some_and(|job| job.get_task_ids().first().is_some_and(|first| *first == lease.task_id));
     let given = train.is_some_and(|train| !train.get_initial_model().is_empty());
@@ -259,56 +293,13 @@ fn context(
         seed: train.map_or(0, |train| train.get_seed()),
         config_json: config.map_or_else(|| "{}".to_owned(), |config| config.to_string()),
         optimizer: job.and_then(|job| job.optimizer.clone().into_option()),
-        outputs: task.get_spec().outputs.to_vec(),
+        outputs: [task.get_spec().get_outputs(), task.get_spec().get_optional_outputs()].concat(),
         init_task: init || (first && !given),
         holder: train
             .filter(|train| train.aggregators == aggregators::WORKERS)
             .map(|train| Arc::new(Holder::new(crate::random::random_token(), shared.config.dir.clone(), train))),
     };
     TaskContext::from(facts)
-}
-
-/// Prepares the virtual environment that the task asks for. Returns `None` if it asks for none;
-/// then the machine's Python is used as it is.
-fn prepare_venv(
-    shared: &Shared,
-    task: &Task,
-    bundle: Option<&Path>,
-    digest: &str,
-    folder: &Path,
-    control: &Control,
-    run: Run<'_>,
-) -> Result<Option<Venv>, SetupError> {
-    let spec = task.get_spec();
-    let requirements = match (spec.get_requirements(), spec.get_requirements_file()) {
-        ("", "") => return Ok(None),
-        ("", file) => venvs::read_requirements_file(file, bundle)?,
-        (text, _) => text.to_owned(),
-    };
-    let user = shared.user_of(task)?;
-    if let (Some(user), Some(bundle)) = (&user, bundle) {
-        // pip writes into the folders of the packages that it builds.
-        user.give(bundle).map_err(os_error("give the task its code"))?;
-    }
-    let (folder, group) = (bundle.unwrap_or(folder), group_of(task.get_principal()));
-    let wanted = VenvRequest {
-        requirements: &requirements,
-        folder,
-        bundle: digest,
-        job: task.get_job_id(),
-        group,
-        user: user.as_ref(),
-    };
-    shared.venvs.get(&wanted, &|| control.stopped(), run).map(Some)
-}
-
-/// Makes the environment's programs, such as `python`, the first in PATH.
-fn add_venv(variables: &mut Variables, venv: &Venv) {
-    let folder = venv.folder().to_string_lossy().into_owned();
-    let path = variables.get("PATH").cloned().unwrap_or_default();
-    variables.insert("PATH".to_owned(), format!("{folder}/bin:{path}"));
-    variables.insert("VIRTUAL_ENV".to_owned(), folder);
-    variables.remove("PYTHONHOME");
 }
 
 /// Returns the task's place in its gang, or `None` if it is not in a gang.

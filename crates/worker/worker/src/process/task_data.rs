@@ -50,6 +50,9 @@ pub struct CommandWorkload {
     /// Standard input; empty if there is none.
     #[serde(default)]
     pub stdin: Option<String>,
+    /// As in `PythonWorkload`.
+    #[serde(default)]
+    pub inputs: BTreeMap<String, String>,
 }
 
 /// `python`: {"script": "x.py", "args": […]} or {"code": "…"};
@@ -117,7 +120,7 @@ pub struct TorchrunWorkload {
     /// More options of the rendezvous: KEY=VALUE,…
     #[serde(default)]
     pub rdzv_conf: String,
-    /// Address at which other nodes reach this one. The default is its host name.
+    /// Address at which other nodes reach this one. The default is the worker's.
     #[serde(default)]
     pub local_addr: String,
 }
@@ -160,6 +163,23 @@ pub enum Workload {
     Train(PythonWorkload),
     /// An agent of torchrun, which is one node of an elastic job.
     Torchrun(TorchrunWorkload),
+}
+
+impl Workload {
+    /// Returns the script, if the task is Python code that needs the package raftgrid.
+    pub(crate) fn python(&self) -> Option<&PythonWorkload> {
+        match self {
+            Self::Python(python) | Self::Train(python) => Some(python),
+            Self::Torchrun(torchrun) => Some(&torchrun.python),
+            Self::Command(_) | Self::Matmul(_) => None,
+        }
+    }
+
+    /// Returns the artifacts by file name.
+    pub(crate) fn inputs(&self) -> impl Iterator<Item = (&String, &String)> {
+        let of_command = if let Self::Command(command) = self { Some(&command.inputs) } else { None };
+        self.python().map(|python| &python.inputs).or(of_command).into_iter().flatten()
+    }
 }
 
 /// Parses the JSON of a task.
@@ -223,7 +243,10 @@ fn invalid(reason: impl std::fmt::Display) -> SetupError {
 fn check(plan: &Workload) -> Result<(), SetupError> {
     match plan {
         Workload::Command(command) => match command.argv.first() {
-            Some(program) if !program.is_empty() => no_zero_bytes(command.argv.iter(), &command.env),
+            Some(program) if !program.is_empty() => {
+                check_inputs(&command.inputs)?;
+                no_zero_bytes(command.argv.iter(), &command.env)
+            }
             _ => Err(invalid("argv: the program is missing")),
         },
         Workload::Train(train) if train.script.is_empty() => Err(invalid("script is missing")),

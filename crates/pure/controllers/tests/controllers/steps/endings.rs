@@ -232,5 +232,5 @@ fn wake_at_names_the_earliest_timer() {
     artifact(&mut world, 1, ArtifactState::ARTIFACT_BEGUN, expires);
     assert_eq!(wake(&world.step(vec![])), Some(world.now + 7_000));
     world.task(running(1, "node-0", 1_000));
-    assert_eq!(wake(&world.step(vec![])), Some(world.now + Config::local().lease_ttl_ms));
+    assert_eq!(wake(&world.step(vec![])), Some(world.now + Config::local().lease_ttl_ms / 3));
 }

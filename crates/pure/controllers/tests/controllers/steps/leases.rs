@@ -205,3 +205,15 @@ fn a_new_agent_that_names_no_lease_renews_none() {
     world.heartbeat(heartbeat("node-0"));
     assert_eq!(expired(&world.at(seen + ttl())), vec![("task-1".to_owned(), 1_000)]);
 }
+
+#[test]
+fn a_leader_that_was_stopped_gives_each_lease_its_ttl_again() {
+    let mut world = World::settled();
+    world.live_node("node-0");
+    world.task(running(1, "node-0", 1_000));
+    world.step(vec![]);
+    world.now += 10 * ttl();
+    let woke = world.now;
+    assert_eq!(expired(&world.step(vec![])), vec![]);
+    assert_eq!(expired(&world.at(woke + ttl())), vec![("task-1".to_owned(), 1_000)]);
+}

@@ -277,3 +277,13 @@ fn a_node_is_unhealthy_while_it_reports_a_problem() {
     let (_, inputs) = world.heartbeat_input(troubled(""));
     assert_eq!(changes(&world.step(inputs)), vec![(NodeStatus::HEALTHY, String::new())]);
 }
+
+#[test]
+fn a_node_that_stays_silent_disappears() {
+    let mut world = World::settled();
+    world.live_node("node-0");
+    let gone_at = world.now + raftgrid_controllers::limits::GONE_AFTER_MS;
+    world.put(Table::Node, b"node-0".to_vec(), &node_row("node-0", NodeStatus::UNHEALTHY));
+    let deletes = |actions: Vec<Action>| decisions(&actions).iter().any(|kind| matches!(kind, Kind::deregister(_)));
+    assert!(!deletes(world.at(gone_at - 1)) && deletes(world.at(gone_at)));
+}

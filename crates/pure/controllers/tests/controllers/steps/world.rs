@@ -8,7 +8,7 @@ use raftgrid_proto::v1::{
     Node, NodeRow, NodeStatus, Phase, RetentionClass, RoundPhase, RoundRow, ShardAssignment, Task, TaskRow, TaskSpec,
     TaskStatus, TrainSpec,
 };
-use raftgrid_state_machine::{Change, MemRows, Table, keys, views};
+use raftgrid_state_machine::{Change, MemRows, Rows, Table, keys, views};
 
 /// Cluster time at the world's start.
 pub(crate) const CLUSTER_MS: u64 = 1_700_000_000_000;
@@ -70,9 +70,22 @@ impl World {
         self.control.step(self.now, inputs)
     }
 
+    /// Lets time pass, and returns all actions until `now`. With leases, it makes steps on the way, because
+    /// a leader takes a long pause for a stop of its process.
     pub(crate) fn at(&mut self, now: Millis) -> Vec<Action> {
+        let (pause_ms, mut has_leases, mut actions) = (Config::local().lease_ttl_ms, false, Vec::new());
+        let mut look = |_: &[u8], row: &[u8]| {
+            has_leases = TaskRow::parse_from_bytes(row).expect("a task").open_epoch != 0;
+            !has_leases
+        };
+        self.rows.scan(Table::Task, &[], &[0xff], &mut look).expect("memory does not fail");
+        while has_leases && self.now + pause_ms < now {
+            self.now += pause_ms;
+            actions.extend(self.step(vec![]).into_iter().filter(|action| !matches!(action, Action::WakeAt(_))));
+        }
         self.now = now;
-        self.step(vec![])
+        actions.extend(self.step(vec![]));
+        actions
     }
 
     /// Writes a healthy node with 8 slots.

@@ -2,4 +2,5 @@
 
 pub(crate) mod group_quotas;
 pub(crate) mod groups;
+pub(crate) mod secrets;
 pub(crate) mod tokens;

@@ -12,7 +12,7 @@ use raftgrid_proto::v1::{ArtifactState, JobSpec, Schedule, TaskSpec};
 use serde::Deserialize;
 
 use super::artifact_deletion;
-use crate::commands::jobs::job_types::{EVAL, PYTHON, TORCHRUN, TRAIN, TRAINING};
+use crate::commands::jobs::job_types::{COMMAND, EVAL, PYTHON, TORCHRUN, TRAIN, TRAINING};
 use crate::error::Fault;
 use crate::machine::Machine;
 use crate::read;
@@ -48,7 +48,7 @@ struct ScriptData {
 /// Returns the ids and names of the artifacts that a worker fetches for a task. Invalid data have
 /// none: the worker refuses them.
 pub(crate) fn inputs_of_task(task_type: &str, task_data: &[u8]) -> Vec<String> {
-    if ![PYTHON, EVAL, TORCHRUN, TRAIN, TRAINING].contains(&task_type) {
+    if ![COMMAND, PYTHON, EVAL, TORCHRUN, TRAIN, TRAINING].contains(&task_type) {
         return Vec::new();
     }
     let Ok(data) = serde_json::from_slice::<ScriptData>(task_data) else { return Vec::new() };

@@ -3,4 +3,5 @@
 pub(crate) mod maintenance;
 pub(crate) mod members;
 pub(crate) mod nodes;
+pub(crate) mod suspicion;
 pub(crate) mod version;

@@ -1,6 +1,8 @@
 //! RegisterNode, NodeStatusChange, SetEligibility, Deregister and LoadReport. Heartbeats aren't
 //! commands: only the leader keeps them, in memory.
 
+use std::collections::BTreeSet;
+
 use protobuf::SingularPtrField;
 use raftgrid_proto::limits::{GPUS_MAX, ID_BYTES_MAX};
 use raftgrid_proto::v1::{
@@ -12,7 +14,7 @@ use crate::commands::lookup;
 use crate::commands::tasks::lifecycle::{Interruption, interrupt};
 use crate::error::{Fault, Handled};
 use crate::keys;
-use crate::limits::{LABELS_MAX, LOADS_MAX, NOTE_BYTES_MAX, SLOTS_DEFAULT};
+use crate::limits::{LABELS_MAX, LOADS_MAX, NODE_GROUPS_MAX, NOTE_BYTES_MAX, SLOTS_DEFAULT};
 use crate::machine::Machine;
 use crate::predicates::{over_capacity, overtaken};
 use crate::read;
@@ -30,6 +32,7 @@ fn check_node(node: &Node) -> Result<(), Fault> {
         ("node.version", &node.version),
         ("node.arch", &node.arch),
         ("node.os", &node.os),
+        ("node.container_engine", &node.container_engine),
     ];
     for (field, text) in texts {
         check_bytes(field, text.len(), NOTE_BYTES_MAX)?;
@@ -47,6 +50,16 @@ fn check_node(node: &Node) -> Result<(), Fault> {
     node.task_types.iter().try_for_each(|name| check_name("node.task_types", name, ID_BYTES_MAX, b"/:"))?;
     if node.gpus.len() > GPUS_MAX as usize {
         return Err(invalid("node.gpus", format!("must be at most {GPUS_MAX}, is {}", node.gpus.len())));
+    }
+    let mut ids = BTreeSet::new();
+    for gpu in node.gpus.iter().filter(|gpu| !gpu.id.is_empty()) {
+        check_id("node.gpus.id", &gpu.id)?;
+        if !ids.insert(&gpu.id) {
+            return Err(invalid("node.gpus.id", format!("{} occurs twice", gpu.id)));
+        }
+    }
+    if node.accepted_groups.len() > NODE_GROUPS_MAX {
+        return Err(invalid("node.accepted_groups", format!("must be at most {NODE_GROUPS_MAX}")));
     }
     check_resources("node.capacity", node.get_capacity())
 }
@@ -73,6 +86,13 @@ fn merge_report(machine: &Machine<'_>, reported: &Node, known: Option<&NodeRow>)
         capacity.gpus = gpus;
     }
     let known = known.map(|row| row.get_node()).unwrap_or_default();
+    for (index, gpu) in node.gpus.iter_mut().enumerate() {
+        if gpu.id.is_empty() {
+            gpu.id = index.to_string();
+        }
+        gpu.is_taken = known.gpus.iter().any(|old| old.id == gpu.id && old.is_taken);
+    }
+    node.suspicious_failures = known.suspicious_failures;
     node.eligibility = known.eligibility;
     node.active_tasks = known.active_tasks;
     node.allocated = SingularPtrField::some(known.get_allocated().clone());

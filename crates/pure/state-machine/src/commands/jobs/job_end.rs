@@ -5,7 +5,7 @@ use raftgrid_proto::v1::{CommandReply, JobPhase, JobRow, Phase, RoundPhase, Stop
 
 use super::job_phase::{JobEnd, is_over, phase_name};
 use super::job_types::{EVAL, TRAIN};
-use super::{arrays, dag};
+use super::{arrays, dag, outputs};
 use crate::commands::kv::writes;
 use crate::commands::lookup;
 use crate::commands::tasks::{gangs, lifecycle};
@@ -109,7 +109,11 @@ pub(crate) fn end_by_task(machine: &mut Machine<'_>, job_sequence: u64, end: Opt
         None => Ok(()),
         Some(JobEnd::Done) => {
             let row = JobTable::get(machine, job_sequence)?;
-            done(machine, row)
+            let is_gang = row.get_job().get_spec().has_gang();
+            match is_gang.then(|| outputs::missing(machine, row.get_job())).transpose()?.flatten() {
+                Some(reason) => end_job(machine, job_sequence, JobPhase::JOB_FAILED, &reason),
+                None => done(machine, row),
+            }
         }
         Some(JobEnd::Failed(reason)) => end_job(machine, job_sequence, JobPhase::JOB_FAILED, &reason),
         Some(JobEnd::Cancelled(reason)) => end_job(machine, job_sequence, JobPhase::JOB_CANCELLED, &reason),
@@ -193,12 +197,17 @@ fn trainer_ended(machine: &mut Machine<'_>, task_row: &TaskRow, mut job_row: Job
     let (task, job) = (task_row.get_task(), job_row.get_job());
     let completed = task.status == TaskStatus::COMPLETED;
     if job.phase == JobPhase::JOB_COMPLETED {
-        if completed && job.result_json.is_empty() && !task.result_data.is_empty() {
-            job_row.mut_job().result_json = task.result_data.clone();
-            JobTable::put(machine, job_row);
-        } else if let Some(reason) = late_failure(task_row).filter(|_| job.reason.is_empty()) {
-            // The model is final, so the job stays done.
-            job_row.mut_job().reason = cut(&reason);
+        let old = job.clone();
+        let missing = (job_row.open_tasks == 0).then(|| outputs::missing(machine, job)).transpose()?.flatten();
+        let job = job_row.mut_job();
+        if completed && job.result_json.is_empty() {
+            job.result_json.clone_from(&task.result_data);
+        }
+        // The model is final, so the job stays completed.
+        if let Some(reason) = late_failure(task_row).or(missing).filter(|_| job.reason.is_empty()) {
+            job.reason = cut(&reason);
+        }
+        if *job != old {
             JobTable::put(machine, job_row);
         }
         return Ok(None);

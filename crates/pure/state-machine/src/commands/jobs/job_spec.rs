@@ -9,14 +9,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::job_types::{DAG, TASK_TYPES, TRAIN, TRAINING};
-use super::{arrays, dag};
+use super::{arrays, dag, step_inputs};
 use crate::commands::access::groups;
 use crate::commands::lookup;
 use crate::commands::tasks::dependencies;
 use crate::commands::tasks::placement_spec::check_gang;
 use crate::commands::training::hyperparameters::{check_combine, check_optimizer};
 use crate::commands::training::origins::Origin;
-use crate::commands::training::round_settings;
+use crate::commands::training::{round_settings, sites};
 use crate::error::Fault;
 use crate::limits::{DAG_TASKS_MAX, NOTE_BYTES_MAX, ROUNDS_MAX, SHARDS_MAX, TRAINERS_MAX};
 use crate::machine::Machine;
@@ -51,13 +51,16 @@ struct TrainerData<'a> {
     parameters: Option<Value>,
 }
 
-/// Checks a spec except its name, and returns it with the digest of its bundle filled in.
+/// Checks a spec except its name, and returns it with the digest of its bundle and the full names of its inputs.
 pub(crate) fn checked(machine: &Machine<'_>, spec: &JobSpec) -> Result<JobSpec, Fault> {
     check_bytes("spec.task_data", spec.task_data.len(), TASK_DATA_BYTES_MAX)?;
     check_spec("spec.task", spec.get_task())?;
     check_gang(spec)?;
-    groups::check_job_spec(machine, spec)?;
     let mut spec = spec.clone();
+    if spec.dag.len() <= DAG_TASKS_MAX {
+        step_inputs::resolve(&mut spec)?;
+    }
+    groups::check_job_spec(machine, &spec)?;
     fill_bundle_digest(machine, &mut spec)?;
     if spec.field_type == TRAIN {
         let train = spec.train.as_ref().ok_or_else(|| invalid("spec.train", "is missing for a job of type train"))?;
@@ -212,6 +215,7 @@ fn check_train(machine: &Machine<'_>, train: &TrainSpec) -> Result<(), Fault> {
         check_optimizer("spec.train.optimizer", train.get_optimizer())?;
     }
     check_combine("spec.train.combine", train.get_combine())?;
+    sites::check(train)?;
     round_settings::check(train)
 }
 

@@ -5,6 +5,8 @@ pub(crate) use raftgrid_proto::task_types::{TRAIN, TRAINING};
 use crate::error::Fault;
 use crate::reply::invalid;
 
+/// A program.
+pub(crate) const COMMAND: &str = "command";
 /// Its tasks run a Python script.
 pub(crate) const PYTHON: &str = "python";
 /// Its tasks run torchrun.
@@ -14,7 +16,7 @@ pub(crate) const DAG: &str = "dag";
 /// Its result becomes the metrics of the job.
 pub(crate) const EVAL: &str = "eval";
 /// Types of tasks that aren't trainers.
-pub(crate) const TASK_TYPES: [&str; 6] = ["command", PYTHON, "matmul", EVAL, TORCHRUN, TRAINING];
+pub(crate) const TASK_TYPES: [&str; 6] = [COMMAND, PYTHON, "matmul", EVAL, TORCHRUN, TRAINING];
 
 pub(crate) fn check_task_type(field: &str, task_type: &str) -> Result<(), Fault> {
     if !TASK_TYPES.contains(&task_type) {

@@ -18,7 +18,7 @@ use crate::commands::tasks::dependents;
 use crate::commands::tasks::launch::{NewTask, Predecessor, create};
 use crate::commands::tasks::stand_ins;
 use crate::commands::training::origins::{self, Origin};
-use crate::commands::training::{deadlines, quarantine, round_settings, rounds};
+use crate::commands::training::{deadlines, quarantine, round_settings, rounds, sites};
 use crate::error::{Fault, Handled};
 use crate::keys;
 use crate::machine::Machine;
@@ -161,6 +161,7 @@ fn rewind(machine: &mut Machine<'_>, old: &JobRow, changes: &JobChanges) -> Hand
     JobTable::put(machine, JobRow { parent_sequence: 0, ..replaced });
     let mut new = submission::make_job(machine, &spec, (&job.principal, old.parent_sequence), Some(&origin))?;
     old.pinned_inputs.iter().for_each(|pinned| pinned_inputs::add(machine, &mut new, pinned.clone()));
+    new.mut_job().pins = job.pins.clone();
     let new = JobTable::put(machine, new);
     if !spec.get_train().initial_model.is_empty() {
         // Its spec names the optimizer, and its script may offer no model.
@@ -218,7 +219,7 @@ fn restart_tasks(machine: &mut Machine<'_>, job_row: &JobRow, old_bundle: &str) 
 fn restart(machine: &mut Machine<'_>, job: &JobSpec, old_bundle: &str, mut old: TaskRow) -> Result<(), Fault> {
     let mut task = old.take_task();
     let (mut spec, task_data) = match job.field_type == TRAIN {
-        true => (job.get_task().clone(), trainer_data(job)?),
+        true => (sites::spec_of_trainer(job, &task.task_id), trainer_data(job)?),
         false => (task.take_spec(), task.task_data),
     };
     if job.field_type != TRAIN && spec.bundle_artifact == old_bundle {

@@ -13,14 +13,14 @@ use super::job_end::end_job;
 use super::job_phase::{is_over, phase_name};
 use super::job_spec::{check_ids_unused, checked, trainer_data};
 use super::job_types::TRAIN;
-use super::{arrays, dag, job_end, lineage};
+use super::{arrays, dag, job_end, lineage, step_inputs};
 use crate::commands::access::group_quotas;
 use crate::commands::artifacts::artifact_use;
 use crate::commands::lookup;
 use crate::commands::tasks::launch::{self, NewTask, create_member};
 use crate::commands::tasks::stand_ins;
 use crate::commands::training::origins::Origin;
-use crate::commands::training::rounds;
+use crate::commands::training::{rounds, sites};
 use crate::error::{Fault, Handled};
 use crate::keys;
 use crate::machine::Machine;
@@ -45,7 +45,7 @@ pub(crate) fn submit(machine: &mut Machine<'_>, command: &SubmitJob) -> Handled 
     Ok(CommandReply { id: asked.name.clone(), number: row.sequence, ..machine.ok() })
 }
 
-/// Makes a job whose name is unused, and returns its row. `parent_sequence` is that of the row.
+/// Makes a job with a new name, and returns its row. `parent_sequence` is that of the row.
 pub(super) fn create(machine: &mut Machine<'_>, asked: &JobSpec, parent_sequence: u64) -> Result<JobRow, Fault> {
     let mut spec = checked(machine, asked)?;
     let origin = Origin::of_spec(machine, spec.get_train())?;
@@ -108,6 +108,7 @@ fn submitted_before(machine: &Machine<'_>, asked: &JobSpec, row: &JobRow) -> Han
     let job = row.get_job();
     let mut asked = asked.clone();
     inherit_seed(&mut asked, job);
+    step_inputs::resolve(&mut asked)?;
     if asked.bundle_digest.is_empty() {
         asked.bundle_digest = job.get_spec().bundle_digest.clone();
     }
@@ -192,11 +193,15 @@ fn make_tasks(machine: &mut Machine<'_>, spec: &JobSpec, sequence: u64, ids: Vec
             max_members: gang.max_members,
             ..GangMember::default()
         });
+        let mut own = spec.task.clone();
+        if !spec.get_train().sites.is_empty() {
+            own = Some(sites::spec_of_trainer(spec, &task_id)).into();
+        }
         let new = NewTask {
             task_id,
             task_type: spec.field_type.clone(),
             task_data: task_data.clone(),
-            spec: spec.task.clone(),
+            spec: own,
             parent_task_id: String::new(),
             principal: machine.principal.to_owned(),
             job: (spec.name.clone(), sequence),

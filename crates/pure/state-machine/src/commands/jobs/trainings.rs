@@ -94,7 +94,9 @@ fn pass_on_end(machine: &mut Machine<'_>, job_sequence: u64) -> Result<(), Fault
     let trainers = read::tasks_of_job(&machine.rows, job_sequence)?;
     let has_outputs = job.reason.is_empty() || trainers.iter().any(|it| it.get_task().status == TaskStatus::COMPLETED);
     match job.phase {
-        JobPhase::JOB_COMPLETED if has_outputs => lifecycle::complete(machine, row, result)?,
+        JobPhase::JOB_COMPLETED if has_outputs && !job.reason.starts_with(raftgrid_proto::outputs::MISSING) => {
+            lifecycle::complete(machine, row, result)?
+        }
         JobPhase::JOB_CANCELLED => lifecycle::fail(machine, row, Phase::PHASE_CANCELLED, &job.reason)?,
         _ => lifecycle::fail(machine, row, Phase::PHASE_ERROR, &job.reason)?,
     };

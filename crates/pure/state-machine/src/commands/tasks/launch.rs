@@ -18,17 +18,18 @@ use crate::commands::artifacts::{artifact_use, pinned_inputs};
 use crate::commands::jobs::arrays::Element;
 use crate::commands::lookup;
 use crate::error::{Fault, Handled};
+use crate::gpus;
 use crate::keys;
 use crate::limits::ASSIGNMENTS_MAX;
 use crate::machine::Machine;
-use crate::predicates::{eligible, fits, supports_type};
+use crate::predicates::{eligible, has_room, supports_type};
 use crate::quota::within_quota;
 use crate::read;
 use crate::reply::{invalid, precondition, refuse};
 use crate::requests;
 use crate::rows::{Rows as _, Table};
 use crate::tables::{TaskTable, User, demand};
-use crate::text::{check_bytes, check_id, check_name, check_spec, encode, hash_parts, short_hex};
+use crate::text::{check_bytes, check_id, check_name, check_spec, cut, encode, hash_parts, short_hex};
 
 /// A task to be created.
 pub(crate) struct NewTask {
@@ -240,7 +241,7 @@ fn assign_one(machine: &mut Machine<'_>, assignment: &Assignment, places: &mut g
     let node = lookup::node(machine, node_id)?;
     eligible(task, node.get_node())
         .and_then(|()| supports_type(task, node.get_node()))
-        .and_then(|()| fits(task.get_spec().get_resources(), node.get_node()))
+        .and_then(|()| has_room(task, node.get_node()))
         .map_err(|why| precondition(format!("node {node_id} cannot take task {task_id}: {why}")))?;
     affinity::guard(machine, &row, node_id)?;
     check_quota(machine, task)?;
@@ -253,6 +254,7 @@ fn assign_one(machine: &mut Machine<'_>, assignment: &Assignment, places: &mut g
     let place: Option<GangPlace> = places.remove(&row.sequence);
     let task = row.mut_task();
     task.gang_place = place.into();
+    task.gpu_ids = gpus::choose(task, node.get_node()).into();
     task.status = TaskStatus::ASSIGNED;
     task.phase = Phase::PHASE_LEASED;
     task.assigned_node_id = node_id.clone();
@@ -283,7 +285,13 @@ fn check_quota(machine: &Machine<'_>, task: &Task) -> Result<(), Fault> {
 pub(crate) fn start(machine: &mut Machine<'_>, command: &Start) -> Handled {
     let mut row = lookup::leased_task(machine, &command.task_id, command.epoch)?;
     if row.get_task().status == TaskStatus::RUNNING {
-        return Ok(machine.existing(row.get_task().revision));
+        let reason = cut(&command.pending_reason);
+        if reason.is_empty() || reason == row.get_task().pending_reason {
+            return Ok(machine.existing(row.get_task().revision));
+        }
+        row.mut_task().pending_reason = reason;
+        TaskTable::put(machine, row)?;
+        return Ok(machine.ok());
     }
     let now = machine.now_s();
     let task = row.mut_task();

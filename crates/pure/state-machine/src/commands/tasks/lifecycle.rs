@@ -296,7 +296,8 @@ fn return_to_pending(
 /// Ends a task that must not run any more. An empty `reason` keeps the one that was given with the
 /// stop.
 fn cancelled(machine: &mut Machine<'_>, row: TaskRow, reason: &str) -> Result<TaskRow, Fault> {
-    let phase = if past_deadline(&row, machine.now_ms()) { Phase::PHASE_DEADLINE } else { Phase::PHASE_CANCELLED };
+    let is_late = row.overdue || past_deadline(&row, machine.now_ms());
+    let phase = if is_late { Phase::PHASE_DEADLINE } else { Phase::PHASE_CANCELLED };
     let task = row.get_task();
     let given = if task.phase == Phase::PHASE_STOPPING { task.failure_reason.clone() } else { String::new() };
     let reason = match (reason, given.as_str()) {

@@ -5,6 +5,7 @@ pub(crate) mod dependents;
 pub(crate) mod gangs;
 pub(crate) mod launch;
 pub(crate) mod lifecycle;
+pub(crate) mod pins;
 pub(crate) mod placement_spec;
 pub(crate) mod preemption;
 pub(crate) mod queues;

@@ -11,6 +11,7 @@ use raftgrid_proto::v1::{CommandReply, ExpireLease, LastReport, Outcome, Phase, 
 use super::lifecycle::{Interruption, complete, interrupt, user_failure};
 use crate::attempts;
 use crate::commands::access::groups;
+use crate::commands::cluster::suspicion;
 use crate::commands::lookup;
 use crate::error::{Fault, Handled};
 use crate::limits::{NODE_FAILURES_FREE, NOTE_BYTES_MAX};
@@ -92,6 +93,7 @@ pub(crate) fn report(machine: &mut Machine<'_>, command: &ReportResult) -> Handl
     row.mut_task().result_artifact = result_artifact;
     attempts::logged(&mut row, &log_artifact);
     if command.final_status == TaskStatus::COMPLETED {
+        suspicion::task_completed(machine, &row)?;
         complete(machine, row, &command.result_data)?;
     } else {
         row.mut_task().result_data = command.result_data.clone();

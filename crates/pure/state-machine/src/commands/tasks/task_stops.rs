@@ -22,10 +22,10 @@ use crate::usage::Resource;
 /// `confirmed` also ends a stop for another purpose. Then the task becomes what it was stopped for.
 pub(crate) fn cancel(machine: &mut Machine<'_>, command: &CancelTask) -> Handled {
     let task_id = &command.task_id;
-    let row = lookup::task(machine, task_id)?;
+    let mut row = lookup::task(machine, task_id)?;
     let task = row.get_task();
     if is_over(task) {
-        if task.phase == Phase::PHASE_CANCELLED {
+        if task.phase == Phase::PHASE_CANCELLED || row.overdue {
             return Ok(CommandReply { id: task_id.clone(), ..machine.existing(task.revision) });
         }
         return Err(precondition(format!("task {task_id} has ended already: it is {:?}", task.status)));
@@ -34,6 +34,7 @@ pub(crate) fn cancel(machine: &mut Machine<'_>, command: &CancelTask) -> Handled
     if cancelling && !command.confirmed {
         return Ok(CommandReply { id: task_id.clone(), ..machine.existing(task.revision) });
     }
+    row.overdue |= command.overdue;
     if command.confirmed {
         stopped(machine, row, &command.reason)?;
     } else {

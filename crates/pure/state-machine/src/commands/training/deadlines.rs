@@ -17,12 +17,12 @@ use crate::limits::MISSING_SHARDS_NAMED;
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{precondition, refuse};
-use crate::round_policy::{BY_DEADLINE, RoundPolicy};
+use crate::round_policy::{BY_ABSENCE, BY_DEADLINE, RoundPolicy};
 use crate::tables::JobTable;
 use crate::text::cut;
 
-/// Seals a round with at least its minimum of contributions. A job without a deadline needs its
-/// quorum.
+/// Seals a round with at least its minimum of contributions. A job without a deadline or sites
+/// needs its quorum.
 pub(crate) fn seal(machine: &mut Machine<'_>, command: &SealRound) -> Handled {
     let job_row = train_job(machine, &command.job_id)?;
     let mut round = find_round(machine, &job_row, command.round)?;
@@ -33,8 +33,9 @@ pub(crate) fn seal(machine: &mut Machine<'_>, command: &SealRound) -> Handled {
         RoundPhase::ROUND_OPEN => require_running(job_row.get_job().phase, &command.job_id)?,
     }
     let policy = RoundPolicy::from_job(&job_row);
-    let needed = if policy.deadline_ms == 0 { policy.quorum } else { policy.minimum };
-    if policy.deadline_ms > 0 {
+    let is_absence = command.sites_are_away && !job_row.get_job().get_spec().get_train().sites.is_empty();
+    let needed = if policy.deadline_ms == 0 && !is_absence { policy.quorum } else { policy.minimum };
+    if policy.deadline_ms > 0 && !is_absence {
         check_due(machine, &policy, &round, command.extension)?;
     }
     let counted = policy.counted(&round);
@@ -42,7 +43,7 @@ pub(crate) fn seal(machine: &mut Machine<'_>, command: &SealRound) -> Handled {
         let why = format!("round {} has {counted} of {needed} contributions", round.round);
         return Err(precondition(why));
     }
-    rounds::seal(&mut round, BY_DEADLINE, machine.now_ms());
+    rounds::seal(&mut round, if is_absence { BY_ABSENCE } else { BY_DEADLINE }, machine.now_ms());
     rounds::put(machine, job_row.sequence, &round);
     Ok(machine.ok())
 }

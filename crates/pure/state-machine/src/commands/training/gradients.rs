@@ -66,6 +66,10 @@ impl Ledger {
 
     /// Returns why the attempt may not contribute to its shard, or `None` if it may.
     fn check_lease_holder(&self, machine: &Machine<'_>) -> Result<Option<String>, Fault> {
+        let (train, shard) = (self.job_row.get_job().get_spec().get_train(), self.attempt.shard);
+        if !raftgrid_proto::sites::may_compute(train, self.task_row.get_task(), shard) {
+            return Ok(Some(format!("shard {shard} belongs to another site")));
+        }
         Ok(assignment_holder::refusal(&machine.rows, &self.job_row, &self.contribution, &self.attempt)?)
     }
 
@@ -285,7 +289,9 @@ fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledge
 fn is_other_platform(job_row: &JobRow, fingerprint: &[u8]) -> bool {
     let (train, first) = (job_row.get_job().get_spec().get_train(), &job_row.platform_fingerprint);
     let is_reproducible = !train.private && RoundPolicy::from_job(job_row).check_deterministic().is_ok();
-    let is_pinned = is_reproducible && ["", platforms::SAME].contains(&train.platform.as_str());
+    // No other machine can compute the shard of a site.
+    let is_pinned =
+        is_reproducible && train.sites.is_empty() && ["", platforms::SAME].contains(&train.platform.as_str());
     is_pinned && !first.is_empty() && !fingerprint.is_empty() && first != fingerprint
 }
 

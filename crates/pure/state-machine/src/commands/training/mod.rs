@@ -19,6 +19,7 @@ pub(crate) mod round_times;
 pub(crate) mod rounds;
 pub(crate) mod row_cursors;
 pub(crate) mod shard_states;
+pub(crate) mod sites;
 mod sketches;
 mod skipped_steps;
 pub(crate) mod trainers;

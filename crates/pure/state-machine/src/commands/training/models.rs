@@ -27,7 +27,7 @@ use crate::limits::UPDATE_PARTS_MAX;
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, precondition, refuse};
-use crate::round_policy::BY_DEADLINE;
+use crate::round_policy::{BY_ABSENCE, BY_DEADLINE};
 use crate::tables::JobTable;
 use crate::text::{check_bytes, check_digest, short_hex};
 
@@ -284,5 +284,6 @@ fn update_counters(job_row: &mut JobRow, round: &RoundRow) {
     job_row.sealed_contributions += u64::from(round.accepted);
     let job = job_row.mut_job();
     job.rounds_by_deadline += u64::from(round.sealed_by == BY_DEADLINE);
+    job.rounds_by_absence += u64::from(round.sealed_by == BY_ABSENCE);
     job.extensions += u64::from(round.extensions);
 }

@@ -46,7 +46,7 @@ pub(crate) fn check(train: &TrainSpec) -> Result<(), Fault> {
     }
     if train.round_deadline_ms == 0 {
         let unused = [
-            ("min_contributions", train.min_contributions != 0),
+            ("min_contributions", train.min_contributions != 0 && train.sites.is_empty()),
             ("extensions_max", train.extensions_max != 0),
             ("on_shortfall", !train.on_shortfall.is_empty()),
         ];

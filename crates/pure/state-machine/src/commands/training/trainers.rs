@@ -1,6 +1,7 @@
 //! TrainerReady and AssignShards: which trainer computes which shard of a round.
 
 use protobuf::SingularPtrField;
+use raftgrid_proto::sites;
 use raftgrid_proto::v1::{
     AssignShards, AssignmentRow, ContributionRow, JobRow, RoundPhase, RoundRow, ShardAssignment, TaskRow, TrainerReady,
 };
@@ -85,7 +86,10 @@ fn assign_one(
     if shard >= shards {
         return Err(invalid("assignments.shard", format!("must be below {shards}, is {shard}")));
     }
-    trainer_of(machine, job_row, &assignment.task_id, assignment.epoch)?;
+    let trainer = trainer_of(machine, job_row, &assignment.task_id, assignment.epoch)?;
+    if !sites::may_compute(job_row.get_job().get_spec().get_train(), trainer.get_task(), shard) {
+        return Err(precondition(format!("shard {shard} belongs to another site than {}", assignment.task_id)));
+    }
     let held = assignments.iter().position(|held| is_same_attempt(held.get_assignment(), assignment));
     if held.is_some_and(|at| !assignments[at].answered && !assignments[at].taken) {
         return Ok(());

@@ -63,7 +63,7 @@ pub fn run(context: &Context, args: &Demo) -> Result<()> {
             "gridctl demo in a checkout of raftgrid, or --script with the path of a script",
         ));
     }
-    pack(&args.script, folder_of(&args.script))?;
+    pack(folder_of(&args.script), std::slice::from_ref(&args.script), &[])?;
     let python = launch::python(args.python.as_deref())?;
     let missing = launch::missing_modules(&python, &["raftgrid", "numpy", "grpc", "safetensors", "sklearn"])?;
     if !missing.is_empty() {
@@ -145,6 +145,7 @@ fn training(args: &Demo, name: &str, workers: u32) -> Train {
         aggregators: None,
         platform: None,
         processes: None,
+        sites: Vec::new(),
         inputs: Vec::new(),
         retries: None,
         task: Default::default(),

@@ -1,0 +1,60 @@
+//! The inputs of a job's tasks. Each is an artifact, or a path on the machine that submits the job.
+
+use std::convert::Infallible;
+use std::path::{Path, PathBuf};
+
+use raftgrid_proto::v1::JobSpec;
+use serde_json::{Map, Value};
+
+/// Returns the path if the input is one: it begins with `/`, `./` or `../`.
+pub fn local_path(input: &str) -> Option<&Path> {
+    ["/", "./", "../"].iter().any(|start| input.starts_with(start)).then(|| Path::new(input))
+}
+
+/// Replaces each input of each task for which `new` returns a value.
+pub fn replace<E>(spec: &mut JobSpec, mut new: impl FnMut(&str) -> Result<Option<String>, E>) -> Result<(), E> {
+    for data in spec.dag.iter_mut().map(|step| &mut step.task_data).chain([&mut spec.task_data]) {
+        let Ok(old) = serde_json::from_slice::<Map<String, Value>>(data) else { continue };
+        let mut work = old.clone();
+        let inputs = work.iter_mut().flat_map(|(key, value)| match (key.as_str(), value) {
+            ("inputs", Value::Object(inputs)) => inputs.values_mut().collect(),
+            ("model", model) => vec![model],
+            _ => Vec::new(),
+        });
+        for input in inputs {
+            if let Some(text) = input.as_str().map(&mut new).transpose()?.flatten() {
+                *input = text.into();
+            }
+        }
+        if work != old {
+            *data = Value::Object(work).to_string().into_bytes();
+        }
+    }
+    Ok(())
+}
+
+/// Returns the paths among the inputs.
+pub fn local_paths(spec: &JobSpec) -> Vec<PathBuf> {
+    let mut paths = Vec::new();
+    let Ok(()) = replace::<Infallible>(&mut spec.clone(), |input| {
+        paths.extend(local_path(input).map(Path::to_owned));
+        Ok(None)
+    });
+    paths
+}
+
+/// Takes the pipeline's name off the inputs that its own steps make. So a copy with another name
+/// reads its own results.
+pub fn keep_within_run(spec: &mut JobSpec) {
+    let job = format!("{}/", spec.name);
+    let steps: Vec<String> = spec.dag.iter().map(|step| format!("{}/", step.name)).collect();
+    let is_of_step = |rest: &&str| steps.iter().any(|step| rest.starts_with(step));
+    let Ok(()) =
+        replace::<Infallible>(spec, |input| Ok(input.strip_prefix(&job).filter(is_of_step).map(str::to_owned)));
+}
+
+/// Makes paths that are relative to `folder` absolute.
+pub(crate) fn anchor(spec: &mut JobSpec, folder: &Path) -> std::io::Result<()> {
+    let absolute = |path: &Path| Ok(std::path::absolute(folder.join(path))?.display().to_string());
+    replace(spec, |input| local_path(input).map(absolute).transpose())
+}

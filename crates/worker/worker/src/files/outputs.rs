@@ -1,0 +1,128 @@
+//! Stores the files that a task declares as its outputs, when its process has ended.
+//!
+//! Each becomes the artifact `TASK/outputs/NAME`, and replaces that of an earlier attempt. If the program
+//! has succeeded, the attempt waits until the cluster takes them. It has the only copy.
+
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use raftgrid_os::clock::boottime_ms;
+use raftgrid_proto::exit_code;
+use raftgrid_proto::outputs::artifact_of;
+use raftgrid_proto::v1::{StartTaskRequest, TaskSpec};
+
+use super::logs::AttemptLog;
+use super::output_files::{self, TaskFiles};
+use crate::control_plane::{ControlPlane, ControlPlaneError, control_plane_of};
+use crate::executor::LeaseId;
+use crate::limits::{CALL_TIMEOUT_MS, FAILED_OUTPUT_MS, OUTPUT_BACKOFF};
+use crate::process::control::Control;
+use crate::process::output::one_line;
+use crate::process::task_data::SetupError;
+
+pub(crate) struct Outputs<'a> {
+    /// That of the worker.
+    pub(crate) control_plane: &'a Arc<dyn ControlPlane>,
+    pub(crate) lease: &'a LeaseId,
+    pub(crate) control: &'a Control,
+    pub(crate) log: &'a AttemptLog,
+    pub(crate) files: &'a TaskFiles<'a>,
+    /// The paths of the outputs start here.
+    pub(crate) folder: &'a Path,
+}
+
+impl Outputs<'_> {
+    /// Stores as many outputs as it can, and returns the first failure. One that doesn't exist is a failure
+    /// only if the task `must_write` it.
+    pub(crate) fn store(&self, spec: &TaskSpec, has_succeeded: bool, must_write: bool) -> Result<(), SetupError> {
+        let required = spec.outputs.iter().map(|output| (output, must_write));
+        let mut first_failure = None;
+        for (output, is_required) in required.chain(spec.optional_outputs.iter().map(|output| (output, false))) {
+            let line = match self.store_one(output, has_succeeded) {
+                Ok(name) => format!("{output} is stored; get it with: gridctl artifact get {name} FILE"),
+                Err(error) if error.kind() == io::ErrorKind::NotFound && !is_required => continue,
+                Err(error) => {
+                    let (code, hint) = match error.kind() {
+                        io::ErrorKind::NotFound => (exit_code::NO_INPUT, "; write it, or list it in optional_outputs"),
+                        io::ErrorKind::StorageFull => (exit_code::OS, ""),
+                        _ => (exit_code::DATA, ""),
+                    };
+                    let line = format!("output {output} is not stored: {error}{hint}");
+                    first_failure.get_or_insert_with(|| SetupError::new(code, &line));
+                    line
+                }
+            };
+            self.log.append(format!("\nraftgrid: {line}\n").as_bytes());
+        }
+        first_failure.map_or(Ok(()), Err)
+    }
+
+    /// Returns the name of the artifact.
+    fn store_one(&self, output: &str, has_succeeded: bool) -> io::Result<String> {
+        let (mut file, suffix) = output_files::open(self.files, &self.folder.join(output))?;
+        let name = artifact_of(&self.lease.task_id, output) + suffix;
+        let (own_plane, begun_ms) = (control_plane_of(self.control_plane, self.lease), boottime_ms());
+        let mut source = LeasedFile { file: &mut file, control: self.control };
+        let (mut failures, mut told) = (0, String::new());
+        loop {
+            let Err(error) = own_plane.put_artifact(&name, &mut source) else { return Ok(name) };
+            let may_pass = match error {
+                ControlPlaneError::Unavailable(_) => has_succeeded || boottime_ms() - begun_ms < FAILED_OUTPUT_MS,
+                // The quota of a group is a precondition.
+                ControlPlaneError::Precondition(_) | ControlPlaneError::Denied(_) | ControlPlaneError::Internal(_) => {
+                    has_succeeded
+                }
+                ControlPlaneError::StaleLease(_)
+                | ControlPlaneError::NotFound(_)
+                | ControlPlaneError::Invalid(_)
+                | ControlPlaneError::Unimplemented(_) => false,
+            };
+            if !may_pass || !self.control.pause(OUTPUT_BACKOFF.delay(failures)) {
+                return Err(io::Error::other(error));
+            }
+            failures = failures.saturating_add(1);
+            let reason = one_line(&format!("waits to store the output {output}: {error}"));
+            if reason != told && self.tell(&reason) {
+                told = reason;
+            }
+        }
+    }
+
+    /// Shows users why the task doesn't end. Returns whether the cluster has the reason.
+    fn tell(&self, reason: &str) -> bool {
+        let (task_id, lease_epoch) = (self.lease.task_id.clone(), self.lease.epoch);
+        let request =
+            StartTaskRequest { task_id, lease_epoch, pending_reason: reason.to_owned(), ..Default::default() };
+        let is_told = self.control_plane.start_task(&request, Duration::from_millis(CALL_TIMEOUT_MS)).is_ok();
+        if is_told {
+            self.log.append(format!("\nraftgrid: the task {reason}\n").as_bytes());
+        }
+        is_told
+    }
+}
+
+/// A file that can be read only with the lease. Otherwise a slow upload could replace the files of the next
+/// attempt.
+struct LeasedFile<'a> {
+    file: &'a mut File,
+    control: &'a Control,
+}
+
+impl Read for LeasedFile<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.control.has_lease() {
+            self.file.read(buffer)
+        } else {
+            Err(io::Error::other("another attempt may run now"))
+        }
+    }
+}
+
+impl Seek for LeasedFile<'_> {
+    fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
+        self.file.seek(position)
+    }
+}

@@ -1,0 +1,258 @@
+//! The Python packages of a task. uv resolves and installs them.
+//!
+//! The first attempt of a job resolves its requirements for all platforms, and pins the result in the
+//! cluster. All other attempts install those versions. A `uv.lock` has them already.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use raftgrid_base::hex;
+use raftgrid_proto::groups::group_of;
+use raftgrid_proto::limits::PIN_BYTES_MAX;
+use raftgrid_proto::v1::Task;
+use raftgrid_proto::{exit_code, pins};
+use sha2::{Digest, Sha256};
+
+use super::venvs::{Venv, VenvRequest, Venvs};
+use crate::limits::LOCK_FILE_BYTES_MAX;
+use crate::machine::task_user::TaskUser;
+use crate::process::environment::Variables;
+use crate::process::helper::{Helper, Pin, Run};
+use crate::process::task_data::{SetupError, os_error, script_path};
+
+/// Tasks always get this package from the worker, because both must have the same version.
+const OWN_PACKAGE: &str = "raftgrid";
+/// The file for requirements that a task has as text.
+const TEXT_FILE: &str = ".raftgrid-requirements.txt";
+/// A task must not change what uv has cached, so an environment has copies.
+const SETTINGS: [(&str, &str); 5] = [
+    ("UV_LINK_MODE", "copy"),
+    ("UV_COMPILE_BYTECODE", "1"),
+    ("UV_PYTHON_DOWNLOADS", "never"),
+    ("UV_NO_PROGRESS", "1"),
+    ("UV_NO_WRAP", "1"),
+];
+/// Settings of pip, the variables with which uv takes them, and what separates their values there.
+const FROM_PIP: [(&str, &str, &str); 5] = [
+    ("index-url", "UV_INDEX_URL", " "),
+    ("extra-index-url", "UV_EXTRA_INDEX_URL", " "),
+    ("find-links", "UV_FIND_LINKS", ","),
+    ("trusted-host", "UV_INSECURE_HOST", " "),
+    ("cert", "SSL_CERT_FILE", " "),
+];
+
+/// The files of an attempt.
+pub(crate) struct Project<'a> {
+    pub(crate) task: &'a Task,
+    pub(crate) attempt_folder: &'a Path,
+    pub(crate) bundle: Option<&'a Path>,
+    /// SHA-256 of the bundle; may be empty.
+    pub(crate) bundle_digest: &'a str,
+    pub(crate) user: Option<&'a TaskUser>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Format {
+    Lock,
+    Pyproject,
+    Requirements,
+}
+
+/// A file that names packages.
+struct Source {
+    format: Format,
+    /// In the working folder.
+    path: String,
+    text: String,
+}
+
+impl Source {
+    /// Returns `None` if the task asks for no packages.
+    fn read(project: &Project<'_>, folder: &Path) -> Result<Option<Self>, SetupError> {
+        let spec = project.task.get_spec();
+        let path = spec.requirements_file.clone();
+        if !spec.requirements.is_empty() {
+            write_readable(&folder.join(TEXT_FILE), &spec.requirements)?;
+            let (path, text) = (TEXT_FILE.to_owned(), spec.requirements.clone());
+            return Ok(Some(Self { format: Format::Requirements, path, text }));
+        } else if path.is_empty() {
+            return Ok(None);
+        }
+        let missing =
+            |why: &dyn std::fmt::Display| SetupError::new(exit_code::NO_INPUT, format!("requirements: {why}"));
+        // The worker reads the file itself. So a path on its machine could name its token.
+        let bundle = project.bundle.ok_or_else(|| missing(&format!("`{path}` needs a bundle")))?;
+        let file = script_path(&path, Some(bundle)).map_err(|_| missing(&format!("`{path}` is not in the bundle")))?;
+        if fs::metadata(&file).is_ok_and(|found| found.len() > LOCK_FILE_BYTES_MAX) {
+            return Err(missing(&format!("`{path}` has more than {LOCK_FILE_BYTES_MAX} bytes")));
+        }
+        let format = match file.file_name().and_then(|name| name.to_str()) {
+            Some("uv.lock") => Format::Lock,
+            Some("pyproject.toml") => Format::Pyproject,
+            _ => Format::Requirements,
+        };
+        let text = fs::read_to_string(file).map_err(|error| missing(&format!("failed to read `{path}`: {error}")))?;
+        Ok(Some(Self { format, path, text }))
+    }
+
+    /// The folder with the file, as uv takes it.
+    fn project_folder(&self) -> String {
+        format!("./{}", Path::new(&self.path).parent().unwrap_or(Path::new("")).display())
+    }
+
+    fn is_package(&self) -> bool {
+        self.format == Format::Pyproject && self.text.contains("[build-system]")
+    }
+
+    /// Whether packages come from the bundle. Then its content matters too.
+    fn names_files(&self, folder: &Path) -> bool {
+        if self.format != Format::Requirements {
+            let keys = ["editable =", "directory =", "path =", "workspace", "file:"];
+            return self.is_package() || keys.iter().any(|key| self.text.contains(key));
+        }
+        self.text.lines().map(str::trim).any(|line| {
+            let is_file = |word: &str| !word.is_empty() && folder.join(word).exists();
+            line.starts_with(['-', '.'])
+                || line.contains("./")
+                || line.contains("file:")
+                || line.split([' ', '@', '[', ';', '#']).any(is_file)
+        })
+    }
+}
+
+/// Returns the virtual environment that the task asks for, or `None` if it uses the machine's Python.
+pub(crate) fn prepare(
+    venvs: &Venvs,
+    project: &Project<'_>,
+    stopped: &dyn Fn() -> bool,
+    pin: Pin<'_>,
+    run: Run<'_>,
+) -> Result<Option<Venv>, SetupError> {
+    let (task, user, folder) = (project.task, project.user, project.bundle.unwrap_or(project.attempt_folder));
+    let Some(source) = Source::read(project, folder)? else { return Ok(None) };
+    let bundle = if source.names_files(folder) { project.bundle_digest } else { "" };
+    let key = format!("{}{}", pins::PACKAGES, sha256(&format!("{bundle} {}", source.text)));
+    if let (Some(user), Some(bundle)) = (user, project.bundle) {
+        // uv writes into the folders of the packages that it builds.
+        user.give(bundle).map_err(os_error("give the task its code"))?;
+    }
+    let uv = Uv::new(folder, &venvs.pip_settings(user)?);
+    let [excludes, versions] = ["excludes.txt", "versions.txt"].map(|name| project.attempt_folder.join(name));
+    write_readable(&excludes, OWN_PACKAGE)?;
+    let (excludes_flag, inside) = (format!("--excludes={}", excludes.display()), source.project_folder());
+    let known = if source.format == Format::Lock { format!("sha256:{}", sha256(&source.text)) } else { String::new() };
+    let mut pinned = pin(&key, &known)?;
+    if pinned.is_empty() {
+        let plain = ["--universal", "--no-header", "--no-annotate", "--quiet"];
+        let words =
+            [&["pip", "compile", "--python", venvs.python(), &excludes_flag], &plain[..], &["--", &source.path]];
+        pinned = pin(&key, &versions_in(&uv.run(run, "resolve them", &words.concat(), Variables::new())?)?)?;
+    }
+    write_readable(&versions, &pinned)?;
+    let install = |venv: &Path, run: Run<'_>| {
+        let (python, versions) = (venv.join("bin/python").display().to_string(), versions.display().to_string());
+        let mut words = match source.format {
+            Format::Lock => vec!["sync", "--frozen", "--project", &inside, "--no-install-package", OWN_PACKAGE],
+            _ => vec!["pip", "install", "-r", &source.path, "-c", &versions, &excludes_flag],
+        };
+        words.extend(source.is_package().then_some(inside.as_str()));
+        words.extend(["--no-editable", "--python", &python]);
+        let target = [("UV_PROJECT_ENVIRONMENT".to_owned(), venv.display().to_string())];
+        uv.run(run, "install them", &words, target.into()).map(drop)
+    };
+    let (packages, group) = (format!("{key}\n{pinned}"), group_of(task.get_principal()));
+    let wanted = VenvRequest { packages: &packages, install: &install, folder, job: task.get_job_id(), group, user };
+    venvs.get(&wanted, stopped, run).map(Some)
+}
+
+/// Keeps the lines of a resolution that are the same on all machines.
+fn versions_in(resolution: &str) -> Result<String, SetupError> {
+    let is_remote = |line: &&str| line.contains("==") || (line.contains(" @ ") && line.contains("://"));
+    let lines = resolution
+        .lines()
+        .filter(|line| is_remote(line) && !line.contains("file:") && !line.starts_with(['.', '-', '/']));
+    let versions: String = ["# resolved by uv"].into_iter().chain(lines).flat_map(|line| [line, "\n"]).collect();
+    if versions.len() > PIN_BYTES_MAX {
+        let why = format!("requirements: their versions have more than {PIN_BYTES_MAX} bytes; use a uv.lock");
+        return Err(SetupError::new(exit_code::DATA, why));
+    }
+    Ok(versions)
+}
+
+/// Runs uv with the machine's settings for pip, such as a mirror of the index.
+struct Uv<'a> {
+    folder: &'a Path,
+    variables: Variables,
+    has_no_index: bool,
+}
+
+impl<'a> Uv<'a> {
+    fn new(folder: &'a Path, of_pip: &Variables) -> Self {
+        let mut variables: Variables = SETTINGS.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+        for (setting, variable, separator) in FROM_PIP {
+            let values = of_pip.get(setting).map(|values| values.split_whitespace().collect::<Vec<_>>());
+            variables.extend(values.map(|values| (variable.to_owned(), values.join(separator))));
+        }
+        let has_no_index = of_pip.get("no-index").is_some_and(|it| ["1", "true", "yes", "on"].contains(&it.as_str()));
+        Self { folder, variables, has_no_index }
+    }
+
+    /// `what` is a verb with its object. Returns stdout.
+    fn run(&self, run: Run<'_>, what: &str, words: &[&str], mut variables: Variables) -> Result<String, SetupError> {
+        let mut words = [&["uv"], words].concat();
+        if self.has_no_index && words[1] == "pip" {
+            words.insert(3, "--no-index");
+        }
+        variables.extend(self.variables.clone());
+        run(Helper { variables, ..Helper::new(self.folder, &words) })?.map_err(|failed| match failed.code {
+            exit_code::NOT_FOUND => {
+                SetupError::new(exit_code::TRY_AGAIN, "requirements: the worker has no uv; pip install uv there")
+            }
+            _ => SetupError::new(1, format!("requirements: failed to {what}: {}", failed.reason)),
+        })
+    }
+}
+
+fn sha256(text: &str) -> String {
+    hex::encode(&Sha256::digest(text))
+}
+
+/// The task's user must be able to read it. It doesn't own the folder yet.
+fn write_readable(path: &Path, text: &str) -> Result<(), SetupError> {
+    let written = fs::write(path, text).and_then(|()| fs::set_permissions(path, Permissions::from_mode(0o644)));
+    written.map_err(os_error("write the requirements"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_environment_with_a_local_wheel_or_folder_belongs_to_its_bundle() {
+        let folder = tempfile::tempdir().expect("a folder");
+        fs::create_dir(folder.path().join("mine")).expect("writable");
+        fs::write(folder.path().join("mine/a.whl"), "").expect("writable");
+        let names_files =
+            |format, text: &str| Source { format, path: String::new(), text: text.into() }.names_files(folder.path());
+        for text in ["mine/a.whl", "mine/", "mine[extra]", "a @ mine/a.whl", "numpy\nmine/a.whl # ours", "-r more.txt"]
+        {
+            assert!(names_files(Format::Requirements, text), "{text}");
+        }
+        assert!(!names_files(Format::Requirements, "numpy==1"));
+        assert!(names_files(Format::Lock, "source = { editable = \".\" }"));
+        assert!(!names_files(Format::Lock, "source = { virtual = \".\" }"));
+    }
+
+    #[test]
+    fn a_requirements_file_is_only_read_from_the_bundle() {
+        let (folder, secret) =
+            (tempfile::tempdir().expect("a folder"), tempfile::NamedTempFile::new().expect("a file"));
+        let mut task = Task::default();
+        task.mut_spec().set_requirements_file(secret.path().display().to_string());
+        for bundle in [None, Some(folder.path())] {
+            let project = Project { task: &task, attempt_folder: folder.path(), bundle, bundle_digest: "", user: None };
+            assert_eq!(Source::read(&project, folder.path()).err().map(|error| error.code), Some(exit_code::NO_INPUT));
+        }
+    }
+}

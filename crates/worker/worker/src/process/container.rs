@@ -1,0 +1,187 @@
+//! Runs a task in an image, with the machine's podman or apptainer.
+//!
+//! The container shares the network and the process ids of the machine, and inherits the attempt's tag.
+//! So the worker serves, measures, freezes and stops its processes like any others.
+//!
+//! The engine never gets the task's variables. They could steer it, and it would show secrets. A shell in
+//! the container reads them from a file.
+
+use std::fs;
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use raftgrid_proto::{exit_code, pins};
+
+use super::environment::Variables;
+use super::helper::{Helper, Pin, Run};
+use super::task_data::SetupError;
+use crate::limits::USER_PROBE_MS;
+use crate::machine::engine::Engine;
+use crate::machine::probe;
+use crate::machine::task_user::TaskUser;
+
+/// Where the container has the worker's Python package, below a folder in PYTHONPATH.
+pub(crate) const PACKAGE: &str = "/raftgrid/python/raftgrid";
+/// A second place of the attempt's home, so that its TMPDIR has a short path.
+pub(crate) const HOME: &str = "/raftgrid/home";
+/// Reads the variables, and becomes the program.
+const SHELL: [&str; 2] = ["-c", r#". "$0" && exec "$@""#];
+
+/// Downloads the image, and returns its name with the digest that it has for this job. If it is missing,
+/// the task waits without using up a retry.
+pub(crate) fn pull(
+    engine: Engine,
+    image: &str,
+    folder: &Path,
+    pin: Pin<'_>,
+    run: Run<'_>,
+) -> Result<String, SetupError> {
+    let key = format!("{}{image}", pins::IMAGE);
+    let mut ask = |words: &[&str]| {
+        let answer = run(Helper { is_privileged: engine == Engine::Podman, ..Helper::new(folder, words) })?;
+        let missing = |why: String| SetupError::new(exit_code::TRY_AGAIN, format!("image {image} is missing: {why}"));
+        answer.map(|stdout| stdout.trim().to_owned()).map_err(|failed| missing(failed.reason))
+    };
+    let mut pinned = pin(&key, if image.contains('@') { image } else { "" })?;
+    if pinned.is_empty() {
+        let source = format!("docker://{image}");
+        let digest = match engine {
+            Engine::Podman => {
+                let id = ask(&["podman", "pull", "--quiet", &source])?;
+                ask(&["podman", "image", "inspect", "--format", "{{.Digest}}", &id])?
+            }
+            // Apptainer can't tell a digest.
+            Engine::Apptainer => ask(&["skopeo", "inspect", "--no-tags", "--format", "{{.Digest}}", &source])?,
+        };
+        pinned = pin(&key, &format!("{}@{digest}", without_tag(image)))?;
+    }
+    let source = format!("docker://{pinned}");
+    match engine {
+        Engine::Podman if ask(&["podman", "image", "exists", &pinned]).is_ok() => {}
+        Engine::Podman => drop(ask(&["podman", "pull", "--quiet", &source])?),
+        Engine::Apptainer => drop(ask(&["apptainer", "--silent", "exec", "--contain", &source, "/bin/sh", "-c", ":"])?),
+    }
+    Ok(pinned)
+}
+
+/// A colon before a slash belongs to the port of a registry.
+fn without_tag(image: &str) -> &str {
+    image.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(image, |(name, _)| name)
+}
+
+/// A folder of the machine in a container.
+pub(crate) struct Mount {
+    pub(crate) source: PathBuf,
+    pub(crate) target: PathBuf,
+    pub(crate) is_writable: bool,
+}
+
+impl Mount {
+    /// A folder that has the same path inside.
+    pub(crate) fn same(folder: impl Into<PathBuf>, is_writable: bool) -> Self {
+        let source = folder.into();
+        Self { target: source.clone(), source, is_writable }
+    }
+}
+
+/// The container of one attempt. Dropping it removes what a killed engine has left.
+pub(crate) struct Container {
+    pub(crate) engine: Engine,
+    /// With its digest.
+    pub(crate) image: String,
+    /// Unique on this machine.
+    pub(crate) name: String,
+    pub(crate) mounts: Vec<Mount>,
+    pub(crate) gpu_ids: Vec<String>,
+}
+
+impl Container {
+    /// Returns the command that runs `program` in `folder`. `variables` is the file of `write_variables`.
+    pub(crate) fn argv(
+        &self,
+        program: Vec<String>,
+        folder: &Path,
+        variables: &Path,
+        user: Option<&TaskUser>,
+    ) -> Vec<String> {
+        let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
+        let mount = |it: &Mount| {
+            format!("{}:{}:{}", it.source.display(), it.target.display(), if it.is_writable { "rw" } else { "ro" })
+        };
+        let mut argv;
+        match self.engine {
+            Engine::Podman => {
+                argv = words("podman run --rm --interactive --pull=never --log-driver=none --entrypoint=/bin/sh");
+                argv.extend(words("--network=host --pid=host --ipc=host --uts=host --pids-limit=-1"));
+                argv.extend(words("--security-opt=no-new-privileges --security-opt=label=disable"));
+                argv.extend([format!("--name={}", self.name), format!("--workdir={}", folder.display())]);
+                // Without root, the container's root is the worker's user.
+                argv.push(user.map_or("--user=0:0".to_owned(), |user| format!("--user={}:{}", user.uid, user.gid)));
+                argv.extend(self.mounts.iter().map(|it| format!("--volume={}", mount(it))));
+                argv.extend(self.gpu_ids.iter().map(|id| format!("--device=nvidia.com/gpu={id}")));
+                argv.push(self.image.clone());
+            }
+            Engine::Apptainer => {
+                argv = words("apptainer --silent exec --cleanenv --no-home --no-eval");
+                argv.push(format!("--pwd={}", folder.display()));
+                argv.extend(self.mounts.iter().map(|it| format!("--bind={}", mount(it))));
+                argv.extend((!self.gpu_ids.is_empty()).then(|| "--nv".to_owned()));
+                argv.extend([format!("docker://{}", self.image), "/bin/sh".to_owned()]);
+            }
+        }
+        argv.extend(SHELL.map(str::to_owned));
+        argv.push(variables.display().to_string());
+        argv.extend(program);
+        argv
+    }
+}
+
+impl Drop for Container {
+    fn drop(&mut self) {
+        if self.engine == Engine::Podman {
+            let mut command = Command::new("podman");
+            command.args(["rm", "--force", "--ignore", "--time=0", &self.name]);
+            // Its processes are dead. So only its record stays if this fails.
+            let _ = probe::output_of(command, USER_PROBE_MS);
+        }
+    }
+}
+
+/// Writes a shell script that sets the variables. The image's own PYTHONPATH comes after the task's.
+pub(crate) fn write_variables(path: &Path, variables: &Variables, user: Option<&TaskUser>) -> io::Result<()> {
+    let mut file = fs::File::options().write(true).create_new(true).mode(0o600).open(path)?;
+    std::os::unix::fs::fchown(&file, user.map(|user| user.uid), None)?;
+    let is_name = |key: &str| {
+        key.chars().all(|it| it.is_ascii_alphanumeric() || it == '_')
+            && !key.starts_with(|it: char| it.is_ascii_digit())
+    };
+    for (key, value) in variables.iter().filter(|(key, _)| is_name(key)) {
+        let more = if key == "PYTHONPATH" { r#""${PYTHONPATH:+:$PYTHONPATH}""# } else { "" };
+        writeln!(file, "export {key}='{}'{more}", value.replace('\'', r"'\''"))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_shell_gives_the_program_its_variables_as_they_are() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let (path, value) = (folder.path().join("variables"), "it's $(a)\n`b` \\ \"c\"");
+        let variables =
+            [("A", value), ("B;rm", "x"), ("PYTHONPATH", "/code")].map(|(a, b)| (a.to_owned(), b.to_owned()));
+        write_variables(&path, &variables.into(), None).expect("writable");
+        let mut shell = Command::new("/bin/sh");
+        shell.env("PYTHONPATH", "/image").args(SHELL).arg(&path).args(["printenv", "A", "PYTHONPATH"]);
+        assert_eq!(probe::output_of(shell, 60_000), Ok(format!("{value}\n/code:/image\n")));
+    }
+
+    #[test]
+    fn the_port_of_a_registry_is_no_tag() {
+        assert_eq!(["a:1", "host:5000/a", "host:5000/a:1"].map(without_tag), ["a", "host:5000/a", "host:5000/a"]);
+    }
+}

@@ -1,0 +1,53 @@
+//! The running processes of one attempt, as /proc shows them.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::orphans::{self, Tag};
+
+/// Scans for a signal. A task that forks without end is never seen whole.
+const SCANS_MAX: usize = 16;
+
+pub(super) fn find(tag: Tag) -> Vec<Pid> {
+    orphans::find(&BTreeSet::from([tag]))
+}
+
+/// Returns the content of /proc/PID/NAME. It is empty if the process has ended.
+pub(super) fn read(pid: Pid, name: &str) -> String {
+    String::from_utf8_lossy(&fs::read(format!("/proc/{}/{name}", pid.as_raw_nonzero())).unwrap_or_default()).into()
+}
+
+/// Sends a signal to each process once, also to those that start during the scan.
+pub(super) fn signal_all(tag: Tag, signal: Signal) {
+    let mut done = Vec::new();
+    for _ in 0..SCANS_MAX {
+        let new: Vec<Pid> = find(tag).into_iter().filter(|pid| !done.contains(pid)).collect();
+        if new.is_empty() {
+            return;
+        }
+        // Fails if the process has just ended.
+        new.iter().for_each(|pid| _ = kill_process(*pid, signal));
+        done.extend(new);
+    }
+}
+
+/// Returns the bytes that the processes have in use together, if they are more than `limit`. Mapped files
+/// don't count, because the kernel can drop their pages.
+pub(super) fn memory_above(tag: Tag, limit: u64) -> Option<u64> {
+    let pids = find(tag);
+    let resident = |pid: &Pid| sum_of_fields(&read(*pid, "status"), &["RssAnon:", "RssShmem:", "VmSwap:"]).unwrap_or(0);
+    if pids.iter().map(resident).sum::<u64>() <= limit {
+        return None;
+    }
+    // Forks share pages, and this slower file divides them among the processes.
+    let shared = |pid: &Pid| sum_of_fields(&read(*pid, "smaps_rollup"), &["Pss_Anon:", "Pss_Shmem:", "SwapPss:"]);
+    Some(pids.iter().map(|pid| shared(pid).unwrap_or_else(|| resident(pid))).sum()).filter(|used| *used > limit)
+}
+
+/// Returns bytes. The file has KiB. `None` if a field is missing.
+fn sum_of_fields(text: &str, names: &[&str]) -> Option<u64> {
+    let field = |name: &&str| text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next();
+    names.iter().map(|name| Some(field(name)?.parse::<u64>().ok()? << 10)).sum()
+}

@@ -1,0 +1,156 @@
+//! Watches a process of an attempt until it and all that it started have ended. Reads its output,
+//! carries out the orders of `Control`, and enforces a memory limit if no cgroup does.
+
+use std::io::{self, Read};
+use std::os::unix::process::ExitStatusExt;
+use std::process::{Child, ExitStatus};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crossbeam::channel::{Receiver, bounded};
+use raftgrid_proto::exit_code;
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, waitid};
+
+use super::control::{Control, Orders};
+use super::failure_reason::ReasonParser;
+use super::members;
+use super::orphans::{self, Tag};
+use super::output::Tail;
+use super::redaction::Redaction;
+use super::termination::Termination;
+use crate::executor::StopSignal;
+use crate::files::logs::AttemptLog;
+use crate::limits::{MEMORY_POLL_MS, OUTPUT_LINGER_MS, STDOUT_TAIL_BYTES_MAX, STOP_POLL_MS};
+
+/// How long it waits for orders if nothing else is due.
+const IDLE: Duration = Duration::from_secs(60);
+
+pub(super) struct Supervisor<'a> {
+    pub(super) control: &'a Control,
+    pub(super) tag: Tag,
+    pub(super) log: &'a Arc<AttemptLog>,
+    pub(super) redaction: &'a Redaction,
+    /// Whether stdout goes into the log, too.
+    pub(super) logs_stdout: bool,
+    /// For all processes together, in bytes.
+    pub(super) memory_limit: Option<u64>,
+}
+
+/// How a process ended.
+pub(super) struct Ended {
+    pub(super) status: ExitStatus,
+    pub(super) stdout: String,
+    /// The reason found in stderr.
+    pub(super) reason: Option<String>,
+    /// Whether all processes of the attempt are dead.
+    pub(super) all_dead: bool,
+    /// The bytes in use, if they were above `memory_limit`.
+    pub(super) memory_used: Option<u64>,
+}
+
+impl Ended {
+    /// Returns the exit code, or 128 + the signal, as shells do.
+    pub(super) fn code(&self) -> i32 {
+        self.status.code().or_else(|| self.status.signal().map(|signal| 128 + signal)).unwrap_or(exit_code::OS)
+    }
+}
+
+impl Supervisor<'_> {
+    pub(super) fn wait(&self, mut child: Child) -> io::Result<Ended> {
+        let stdout = child.stdout.take().map(|pipe| {
+            let tail = Tail::new(STDOUT_TAIL_BYTES_MAX);
+            self.follow(pipe, self.logs_stdout, tail, Tail::push, |tail| tail.text())
+        });
+        let stderr = child.stderr.take();
+        let stderr = stderr
+            .map(|pipe| self.follow(pipe, true, ReasonParser::default(), ReasonParser::push, ReasonParser::finish));
+        let leader = Pid::from_child(&child);
+        let memory_used = std::thread::scope(|scope| {
+            scope.spawn(|| {
+                // The leader stays a zombie, so that its id still belongs to the group.
+                let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+                while matches!(waitid(WaitId::Pid(leader), options), Err(Errno::INTR)) {}
+                self.control.note_end_of_leader();
+            });
+            self.watch(leader)
+        });
+        self.control.close_group();
+        let status = child.wait()?;
+        let all_dead = orphans::kill_attempt(self.tag);
+        Ok(Ended {
+            status,
+            stdout: take(stdout).unwrap_or_default(),
+            reason: take(stderr).flatten(),
+            all_dead,
+            memory_used,
+        })
+    }
+
+    /// Returns when the leader has ended. After SIGTERM, it also waits for the other processes.
+    fn watch(&self, leader: Pid) -> Option<u64> {
+        let (mut seen, mut termination, mut memory_used) = (Orders::default(), None, None);
+        let mut redaction = self.redaction.clone();
+        loop {
+            let timeout = match (&termination, self.memory_limit) {
+                (Some(_), _) => Duration::from_millis(STOP_POLL_MS),
+                (None, Some(_)) => Duration::from_millis(MEMORY_POLL_MS),
+                (None, None) => IDLE,
+            };
+            let orders = self.control.next(seen, timeout);
+            if orders.is_frozen != seen.is_frozen {
+                members::signal_all(self.tag, if orders.is_frozen { Signal::STOP } else { Signal::CONT });
+            }
+            seen = orders;
+            let is_saving = orders.stop == Some(StopSignal::Terminate) && {
+                let termination = termination.get_or_insert_with(|| Termination::new(self.tag, leader));
+                termination.step(&mut |data| self.log.append(&redaction.push(data)))
+            };
+            if orders.leader_has_ended && !is_saving {
+                return memory_used;
+            }
+            if let Some(used) = self.memory_limit.and_then(|limit| members::memory_above(self.tag, limit)) {
+                memory_used = Some(used);
+                members::signal_all(self.tag, Signal::KILL);
+            }
+        }
+    }
+
+    /// Copies a pipe into `sink`, and into the log if it `is_logged`. Then sends the result of `finish`.
+    fn follow<S: Send + 'static, T: Send + 'static>(
+        &self,
+        mut pipe: impl Read + Send + 'static,
+        is_logged: bool,
+        mut sink: S,
+        push: fn(&mut S, &[u8]),
+        finish: fn(S) -> T,
+    ) -> Receiver<T> {
+        let (sender, receiver) = bounded(1);
+        let (log, mut redaction) = (is_logged.then(|| self.log.clone()), self.redaction.clone());
+        std::thread::spawn(move || {
+            let mut show = |data: Vec<u8>| {
+                log.iter().for_each(|log| log.append(&data));
+                push(&mut sink, &data);
+            };
+            let mut buffer = vec![0; 16 * 1024];
+            loop {
+                match pipe.read(&mut buffer) {
+                    Ok(0) => break,
+                    Ok(count) => show(redaction.push(&buffer[..count])),
+                    Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                    Err(_) => break,
+                }
+            }
+            show(redaction.finish());
+            // Fails if `take` has given up.
+            let _ = sender.send(finish(sink));
+        });
+        receiver
+    }
+}
+
+/// Returns what the reader of a pipe collected. Doesn't wait long, because an unknown process may
+/// hold the pipe open.
+fn take<T>(found: Option<Receiver<T>>) -> Option<T> {
+    found.and_then(|found| found.recv_timeout(Duration::from_millis(OUTPUT_LINGER_MS)).ok())
+}

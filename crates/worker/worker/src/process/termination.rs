@@ -1,0 +1,114 @@
+//! Sends SIGTERM to the processes of an attempt, so that each of them can save its work.
+//!
+//! * A process that its parent manages gets the signal when that parent has ended. These are forks, such
+//!   as the workers of a data loader, and the ranks of a launcher, which passes the signal on itself.
+//! * In `python train.py | tee log`, tee ends at once. The worker then reads the pipe in its place, so
+//!   that the next `print` doesn't end the script.
+
+use std::fs::{self, File};
+use std::io::Read;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+
+use rustix::fs::{Mode, OFlags};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+
+use super::members;
+use super::orphans::Tag;
+
+/// Processes of container engines. They end with the container, and carry its output until then.
+const ENGINES: [&str; 7] =
+    ["podman", "conmon", "starter", "starter-suid", "squashfuse", "squashfuse_ll", "fuse-overlayfs"];
+/// Bytes that one step reads from a pipe.
+const PIPE_BYTES_MAX: u64 = 1 << 20;
+
+struct Process {
+    pid: Pid,
+    parent: i32,
+    group: i32,
+    command_line: String,
+    is_signalled: bool,
+}
+
+impl Process {
+    fn read(pid: Pid) -> Option<Self> {
+        let stat = members::read(pid, "stat");
+        let (name, fields) = stat.split_once('(')?.1.rsplit_once(')')?;
+        let mut numbers = fields.split_whitespace().skip(1).map_while(|word| word.parse().ok());
+        let (parent, group, command_line) = (numbers.next()?, numbers.next()?, members::read(pid, "cmdline"));
+        (!ENGINES.contains(&name)).then_some(Self { pid, parent, group, command_line, is_signalled: false })
+    }
+
+    fn is_managed_by(&self, parent: &Self) -> bool {
+        let is_pool = ["--multiprocessing-fork", "multiprocessing.forkserver"].map(|it| self.command_line.contains(it));
+        self.group != parent.group || self.command_line == parent.command_line || is_pool.contains(&true)
+    }
+}
+
+/// The standard input of some processes.
+struct Pipe {
+    inode: u64,
+    file: File,
+    readers: Vec<Pid>,
+}
+
+pub(super) struct Termination {
+    tag: Tag,
+    /// Those that ran at the start. What they start to save their work gets no signal.
+    processes: Vec<Process>,
+    pipes: Vec<Pipe>,
+}
+
+impl Termination {
+    /// `leader` is the first process of the attempt.
+    pub(super) fn new(tag: Tag, leader: Pid) -> Self {
+        let pids = members::find(tag);
+        if pids.is_empty() {
+            // The shim has just started, or this kernel has no tags.
+            let _ = kill_process_group(leader, Signal::TERM);
+        }
+        let processes: Vec<Process> = pids.into_iter().filter_map(Process::read).collect();
+        let mut pipes: Vec<Pipe> = Vec::new();
+        for (pid, (inode, file)) in processes.iter().filter_map(|it| Some((it.pid, open_input(it.pid)?))) {
+            match pipes.iter_mut().find(|pipe| pipe.inode == inode) {
+                Some(pipe) => pipe.readers.push(pid),
+                None => pipes.push(Pipe { inode, file, readers: vec![pid] }),
+            }
+        }
+        Self { tag, processes, pipes }
+    }
+
+    /// Sends the signals that are due, and passes what nobody reads to `sink`. Returns whether a process
+    /// is left.
+    pub(super) fn step(&mut self, sink: &mut dyn FnMut(&[u8])) -> bool {
+        let alive = members::find(self.tag);
+        self.processes.retain(|process| alive.contains(&process.pid));
+        while let Some(at) = self.processes.iter().position(|process| self.is_due(process)) {
+            self.processes[at].is_signalled = true;
+            // Fails if the process has just ended.
+            let _ = kill_process(self.processes[at].pid, Signal::TERM);
+        }
+        for pipe in self.pipes.iter().filter(|pipe| !pipe.readers.iter().any(|pid| alive.contains(pid))) {
+            let mut data = Vec::new();
+            // Fails when the pipe is empty.
+            let _ = (&pipe.file).take(PIPE_BYTES_MAX).read_to_end(&mut data);
+            sink(&data);
+        }
+        !alive.is_empty()
+    }
+
+    fn is_due(&self, process: &Process) -> bool {
+        let parent = || self.processes.iter().find(|other| other.pid.as_raw_nonzero().get() == process.parent);
+        !process.is_signalled && parent().is_none_or(|parent| parent.is_signalled && !process.is_managed_by(parent))
+    }
+}
+
+/// Opens the standard input of a process, if it is a pipe. Returns it with its inode.
+fn open_input(pid: Pid) -> Option<(u64, File)> {
+    let path = format!("/proc/{}/fd/0", pid.as_raw_nonzero());
+    fs::read_link(&path).ok().filter(|target| target.to_string_lossy().starts_with("pipe:"))?;
+    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC | OFlags::NOCTTY;
+    let file = File::from(rustix::fs::open(&path, flags, Mode::empty()).ok()?);
+    // The process may have replaced it since.
+    let found = file.metadata().ok().filter(|found| found.file_type().is_fifo())?;
+    Some((found.ino(), file))
+}

@@ -1,0 +1,137 @@
+//! What the attempts of a worker share: settings, connections, folders and caches.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+use raftgrid_base::hex;
+use raftgrid_proto::groups::group_of;
+use raftgrid_proto::v1::{Limits, Task};
+use sha2::{Digest, Sha256};
+use slog::{Logger, info, warn};
+
+use crate::config::WorkerConfig;
+use crate::control_plane::ControlPlane;
+use crate::executor::LeaseId;
+use crate::files::bundle::Bundles;
+use crate::files::disk;
+use crate::files::home::Home;
+use crate::files::inputs::Inputs;
+use crate::files::logs::LogShipper;
+use crate::files::venvs::Venvs;
+use crate::machine::cgroup::{self, Cgroup, Cgroups};
+use crate::machine::gpu_pool::GpuPool;
+use crate::machine::group_users::GroupUsers;
+use crate::machine::task_user::TaskUser;
+use crate::process::environment::{Variables, activate, inherited};
+use crate::process::task_data::{SetupError, os_error};
+use crate::table::TaskTable;
+
+pub(crate) struct Shared {
+    pub(crate) config: WorkerConfig,
+    pub(crate) task_api_address: String,
+    pub(crate) control_plane: Arc<dyn ControlPlane>,
+    pub(crate) table: Arc<TaskTable>,
+    pub(crate) bundles: Bundles,
+    pub(crate) shipper: LogShipper,
+    pub(crate) gpus: GpuPool,
+    pub(crate) venvs: Venvs,
+    pub(crate) inputs: Inputs,
+    pub(crate) logger: Logger,
+    pub(crate) notes_folder: PathBuf,
+    /// As in `WorkerDir`.
+    pub(crate) generation: u64,
+    /// Process id of the guard; 0 if there is none.
+    pub(crate) guard: u32,
+    pub(crate) cgroups: OnceLock<Option<Cgroups>>,
+    /// `None` if tasks have the worker's user.
+    pub(crate) users: Option<GroupUsers>,
+    pub(crate) tasks_folder: PathBuf,
+    pub(crate) homes_folder: PathBuf,
+    pub(crate) caches_folder: PathBuf,
+    /// The attempts that need their folders, by `LeaseId::file_name`.
+    pub(crate) running: Mutex<BTreeSet<String>>,
+}
+
+impl Shared {
+    /// Returns the attempt's own folder.
+    pub(crate) fn attempt_folder(&self, lease: &LeaseId) -> PathBuf {
+        self.tasks_folder.join(lease.file_name())
+    }
+
+    /// Returns the folder of the attempt's `Home`.
+    pub(crate) fn home(&self, lease: &LeaseId) -> PathBuf {
+        self.homes_folder.join(lease.file_name())
+    }
+
+    /// Returns the folder that outlives the attempts of a group. Text from users is never part of a path.
+    pub(crate) fn cache(&self, group: &str) -> PathBuf {
+        self.caches_folder.join(hex::encode(&Sha256::digest(group)[..8]))
+    }
+
+    /// Returns the variables that all processes of an attempt start from.
+    pub(crate) fn variables(&self, home: &Home, user: Option<&TaskUser>) -> Variables {
+        let mut variables = inherited(&self.config.pass_env);
+        if let Some(user) = user {
+            user.add_variables(&mut variables, &home.folder);
+            variables.insert("XDG_CACHE_HOME".to_owned(), home.cache.display().to_string());
+        }
+        variables.insert("TMPDIR".to_owned(), home.tmpdir.display().to_string());
+        activate(&mut variables, Path::new(&self.config.python));
+        variables
+    }
+
+    /// Deletes what no attempt needs, until `needed` bytes fit on the disk. What is cheapest to lose goes first.
+    pub(crate) fn free_space(&self, needed: u64) {
+        disk::remove_ended(&self.tasks_folder, needed, &|name| self.running.lock().contains(name));
+        let is_short = || disk::is_short_of(&self.tasks_folder, needed);
+        self.inputs.prune(&is_short);
+        if !is_short() {
+            return;
+        }
+        self.venvs.prune(&is_short);
+        // Any running task may use a cache. So they are moved aside while none can start.
+        let running = self.running.lock();
+        if running.is_empty() && is_short() {
+            for entry in fs::read_dir(&self.caches_folder).into_iter().flatten().flatten() {
+                // The next call deletes it like the folder of the oldest attempt.
+                let _ =
+                    fs::rename(entry.path(), self.tasks_folder.join(format!("0-{}", crate::random::random_token())));
+            }
+        }
+    }
+
+    /// Returns the user of a task, if that isn't the worker's.
+    pub(crate) fn user_of(&self, task: &Task) -> Result<Option<TaskUser>, SetupError> {
+        let user = self.users.as_ref().map(|users| users.of(group_of(task.get_principal())));
+        user.transpose().map_err(os_error("choose a user for the task's group"))
+    }
+
+    /// Creates a cgroup if `limits` need one. Returns `None` if they don't, or if this machine has
+    /// no usable cgroups.
+    pub(crate) fn cgroup(&self, lease: &LeaseId, limits: &Limits) -> Option<Cgroup> {
+        let (memory, processes, cpu) = (limits.get_memory_bytes(), limits.get_processes(), limits.get_cpu_milli());
+        if memory == 0 && processes == 0 && cpu == 0 {
+            return None;
+        }
+        let cgroups = self.cgroups.get_or_init(|| {
+            let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+            let found = Cgroups::open(Path::new(cgroup::ROOT), &own, self.guard);
+            match &found {
+                Ok(_) => info!(self.logger, "task limits are enforced by cgroups"),
+                Err(why) => info!(self.logger, "no cgroups: the worker measures memory itself, and \
+                    process and CPU limits are not enforced"; "why" => %why),
+            }
+            found.ok()
+        });
+        match cgroups.as_ref()?.make(&lease.file_name(), limits) {
+            Ok(cgroup) => Some(cgroup),
+            Err(error) => {
+                warn!(self.logger, "failed to create a cgroup, the task runs without one"; "epoch" => lease.epoch, "error" => %error);
+                None
+            }
+        }
+    }
+}

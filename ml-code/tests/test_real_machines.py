@@ -1,0 +1,190 @@
+"""Secrets, inputs, packages, sites and stops, on a cluster of real processes."""
+
+import os
+import subprocess
+import sys
+import textwrap
+import time
+import zipfile
+
+import pytest
+from dev_cluster import BIN, COMMAND_TIMEOUT_S
+
+pytestmark = pytest.mark.processes
+
+AT_A_SITE = """
+    import os, numpy as np, raftgrid
+    job = raftgrid.init()
+    job.init_model({"w": np.zeros(2, np.float32)}, optimizer=raftgrid.SGD(lr=0.1))
+    for step in job.rounds():
+        with open(job.config["steps"], "a") as file:
+            print(job.node_id, step.shard, file=file)
+        step.push({"w": np.ones(2, np.float32)})
+"""
+
+
+def write(path, text):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(textwrap.dedent(text))
+    return path
+
+
+def wait_until(look):
+    deadline = time.monotonic() + COMMAND_TIMEOUT_S
+    while not look():
+        assert time.monotonic() < deadline
+        time.sleep(0.05)
+
+
+@pytest.fixture
+def worker(tmp_path):
+    """Returns a function that adds a worker to a cluster."""
+    started = []
+
+    def start(grid, name, *flags, **variables):
+        own = ["--dir", tmp_path / name, "--node-id", name, "--endpoints", grid.endpoints(), "--python", sys.executable]
+        words = [f"{BIN}/workerd", *own, "--preset", "local", "--http-addr", "off", *flags]
+        started.append(subprocess.Popen(words, env={**grid.environ, **variables}))
+        wait_until(lambda: any(node["node"] == name for node in grid.json("node", "ls")))
+        return started[-1]
+
+    yield start
+    for process in started:
+        process.kill()
+        process.wait()
+
+
+def test_a_secret_reaches_its_task_and_no_file_of_the_cluster(cluster, tmp_path):
+    grid, value = cluster(workers=1), os.urandom(12).hex()
+    task = ["task", "run", "--secret", "KEY", "--", "sh", "-c", "echo $KEY; echo $KEY | tr a-f A-F"]
+    assert 'secret "KEY" does not exist' in grid.run(*task, check=False).stderr
+    subprocess.run(grid.command("secret", "put", "KEY"), input=f"{value}\n", text=True, check=True)
+    printed = grid.run(*task).stdout
+    assert value.upper() in printed and value not in printed
+    assert [it["secret"] for it in grid.json("secret", "ls")] == ["KEY"]
+    found = subprocess.run(["grep", "-rl", value, tmp_path], capture_output=True, text=True, check=False)
+    assert found.stdout == ""
+
+
+def test_a_rerun_reads_its_own_outputs_and_a_folder_travels_by_content(cluster, tmp_path):
+    grid = cluster(workers=1)
+    write(tmp_path / "job/data/part/rows", "7")
+    job = """
+        name = "first"
+        type = "dag"
+        [dag.make]
+        type = "command"
+        command.argv = ["sh", "-c", "echo $RAFTGRID_JOB $(cat $RAFTGRID_INPUTS/data/part/rows) >table"]
+        command.inputs.data = "./data"
+        task.outputs = ["table"]
+        [dag.use]
+        type = "command"
+        depends_on = ["make"]
+        command.argv = ["sh", "-c", "cat $RAFTGRID_INPUTS/table"]
+        command.inputs.table = "make/outputs/table"
+    """
+    path = write(tmp_path / "job/job.toml", job)
+    grid.run("job", "submit", path, "--wait")
+    grid.run("job", "rerun", "first", "--name", "again", "--wait")
+    assert grid.run("task", "logs", "again/use").stdout == "again 7\n"
+    os.utime(tmp_path / "job/data/part/rows", (1, 1))
+    grid.run("job", "submit", path, "--name", "third", "--wait")
+    assert [it["kind"] for it in grid.json("artifact", "ls")].count("folder") == 1
+
+
+def test_all_tasks_of_a_job_get_the_packages_that_the_first_has_resolved(cluster, tmp_path):
+    grid, index = cluster(workers=1, slots=1), tmp_path / "index"
+
+    def wheel(folder, version):
+        folder.mkdir(exist_ok=True)
+        with zipfile.ZipFile(folder / f"moving-{version}-py3-none-any.whl", "w") as file:
+            file.writestr("moving.py", f"VERSION = {version}")
+            info = f"moving-{version}.dist-info"
+            file.writestr(f"{info}/METADATA", f"Metadata-Version: 2.1\nName: moving\nVersion: {version}\n")
+            file.writestr(f"{info}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
+            file.writestr(f"{info}/RECORD", "")
+
+    wheel(index, 1)
+    wheel(tmp_path / "later", 2)
+    # A new version appears, and the next task needs a new environment.
+    show = "python -c 'import moving; print(moving.VERSION)'"
+    line = f"{show}; cp {tmp_path}/later/* {index}; rm $VIRTUAL_ENV/raftgrid-complete"
+    requirements = f'task.requirements=["--no-index", "--find-links {index}", "moving"]'
+    for name, version in (("old", "1"), ("new", "2")):
+        flags = ["--name", name, "--type", "command", "--array", 2, "--set", requirements, "--wait"]
+        grid.run("job", "submit", *flags, "--", "sh", "-c", line)
+        assert [grid.run("task", "logs", f"{name}/{index}").stdout.split()[-1] for index in (0, 1)] == [version] * 2
+
+
+def test_a_folder_with_a_lock_file_gets_its_own_environment(cluster, tmp_path):
+    grid, folder = cluster(workers=1), tmp_path / "job"
+    write(folder / "pyproject.toml", "[project]\nname = 'mine'\nversion = '1'\nrequires-python = '>=3.9'\n")
+    subprocess.run([sys.executable, "-m", "uv", "lock", "--offline"], cwd=folder, check=True)
+    script = write(folder / "a.py", "import os, sys; print(os.environ['VIRTUAL_ENV'] == sys.prefix)")
+    done = grid.run("task", "run", "python", script)
+    assert done.stdout.endswith("True\n") and "packages of its uv.lock" in done.stderr
+
+
+def test_a_shard_stays_at_its_site_and_rounds_go_on_without_one(cluster, worker, tmp_path):
+    grid, steps = cluster(workers=1), tmp_path / "steps"
+    worker(grid, "north", "--label", "site=north")
+    south = worker(grid, "south", "--label", "site=south")
+    script = write(tmp_path / "job/train.py", AT_A_SITE)
+    flags = ["--shards", 2, "--trainers", 2, "--rounds", 5, "--sites", "north,south", "--verify", 1]
+    flags += ["--set", f"train.config.steps={steps}", "--watch"]
+    grid.run("train", script, "--name", "both", *flags)
+    south.terminate()
+    south.wait()
+    grid.run("train", script, "--name", "one", "--min-contributions", 1, *flags)
+    assert set(steps.read_text().splitlines()) == {"north 0", "south 1"}
+    assert [grid.json("job", "audit", name)["rounds_by_absence"] for name in ("both", "one")] == [0, 5]
+
+
+def test_a_site_runs_only_the_code_that_its_owner_has_listed(cluster, worker, tmp_path):
+    grid, accepted = cluster(workers=1), write(tmp_path / "accepted", "")
+    worker(grid, "clinic", "--accept-code", accepted)
+    grid.run("task", "run", "--detach", "--id", "a", "--require", "node=clinic", "--", "touch", tmp_path / "ran")
+    wait_until(lambda: "does not accept the code" in grid.run("task", "describe", "a").stdout)
+    assert not (tmp_path / "ran").exists()
+    accepted.write_text(grid.run("task", "describe", "a").stdout.split("accept the code ")[1][:64])
+    wait_until((tmp_path / "ran").exists)
+
+
+def test_should_stop_lets_a_script_save_at_a_notice(cluster, worker, tmp_path):
+    grid = cluster(workers=1)
+    spot = worker(grid, "spot", "--notice-file", tmp_path / "notice", "--stop-grace", "10m")
+    script = f"""
+        import pathlib, time, raftgrid
+        job = raftgrid.init()
+        while not job.should_stop:
+            pathlib.Path("{tmp_path}/notice").touch()
+            time.sleep(0.01)
+        pathlib.Path("saved").write_text("all")
+    """
+    script = write(tmp_path / "job/a.py", script)
+    grid.run("task", "run", "--detach", "--id", "a", "--require", "node=spot", "--outputs", "saved", "python", script)
+    assert spot.wait() == 0
+    assert grid.json("artifact", "describe", "a/outputs/saved")["bytes"] == 3
+    assert grid.json("task", "describe", "a")["status"] == "pending"
+
+
+def test_a_job_has_failed_after_its_time_limit_or_without_its_output(cluster, tmp_path):
+    grid = cluster(workers=1)
+    limit = ["--set", "task.run_timeout=1s", "--set", "task.max_retries=0"]
+    grid.run("job", "submit", "--name", "slow", "--type", "command", *limit, "--wait", "--", "sleep", 600, check=False)
+    assert grid.json("job", "describe", "slow")["phase"] == "failed"
+    script = write(tmp_path / "job/train.py", AT_A_SITE)
+    flags = ["--shards", 1, "--trainers", 1, "--rounds", 1, "--set", f"train.config.steps={tmp_path}/steps"]
+    done = grid.run("train", script, "--name", "a", *flags, "--outputs", "model.pt", "--watch", check=False)
+    assert done.returncode != 0 and "no task has stored the output model.pt" in done.stderr
+
+
+def test_a_worker_offers_the_gpus_that_it_was_given_when_their_driver_appears(cluster, worker, tmp_path):
+    grid, cards = cluster(workers=1), tmp_path / "cards"
+    write(tmp_path / "bin/nvidia-smi", f"#!/bin/sh\ncat {cards}").chmod(0o755)
+    variables = {"PATH": f"{tmp_path}/bin:{os.environ['PATH']}", "CUDA_VISIBLE_DEVICES": "GPU-b,GPU-c"}
+    worker(grid, "desk", "--memory", "1GiB", **variables)
+    cards.write_text("0, GPU-a, Large, 49140\n1, GPU-b, Small, 2048\n2, GPU-c, Large, 49140\n")
+    task = ["--gpus", 1, "--require", "gpu_memory_bytes>=40GiB", "printenv", "CUDA_VISIBLE_DEVICES"]
+    assert grid.run("task", "run", *task).stdout == "GPU-c\n"
+    assert grid.json("node", "describe", "desk")["memory_bytes"] == 1 << 30
