@@ -82,9 +82,13 @@ impl Site {
         Self::completed_for(&self.anna, id)
     }
 
-    fn completed_for(user: &Client, id: &str) -> Task {
+    fn ended_for(user: &Client, id: &str) -> Task {
         let has_ended = |task: &Task| matches!(task.get_status(), TaskStatus::COMPLETED | TaskStatus::FAILED);
-        let task = wait_for("the task's end", || user.get_task(id).ok().filter(has_ended));
+        wait_for("the task's end", || user.get_task(id).ok().filter(has_ended))
+    }
+
+    fn completed_for(user: &Client, id: &str) -> Task {
+        let task = Self::ended_for(user, id);
         assert_eq!(task.get_status(), TaskStatus::COMPLETED, "{task:?}");
         task
     }
@@ -248,11 +252,14 @@ fn a_task_with_its_own_user_gets_no_secret_of_the_worker() {
         for folder in .. ../.. ../../run ../../bundles ../../models ../../venvs ../../homes ../../users; do
             if ls $folder; then exit 64; fi
         done
-        ln -s own near; ln -s ../../identity.json link; ln -s ../.. up; mkfifo pipe"#;
-    let first = site.run("first", line, &["near", "link", "up/lock", "pipe"]);
+        ln -s own near"#;
+    let first = site.run("first", line, &["near"]);
     assert_eq!(site.artifact("first/outputs/near").expect("a link within the folder"), "mine\n");
+    site.submit("thief", "ln -s ../../identity.json link; ln -s ../.. up; mkfifo pipe", &["link", "up/lock", "pipe"]);
+    let thief = Site::ended_for(&site.anna, "thief");
+    assert!(thief.get_failure_reason().starts_with("output link is not stored"), "{thief:?}");
     for name in ["link", "lock", "pipe"] {
-        assert!(matches!(site.artifact(&format!("first/outputs/{name}")), Err(ClientError::NotFound(_))), "{name}");
+        assert!(matches!(site.artifact(&format!("thief/outputs/{name}")), Err(ClientError::NotFound(_))), "{name}");
     }
     let result: serde_json::Value = serde_json::from_str(first.get_result_data()).expect("JSON");
     let folder = result["stdout_tail"].as_str().expect("text").trim();
