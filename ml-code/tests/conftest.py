@@ -6,7 +6,7 @@ import subprocess
 import sys
 
 import pytest
-from dev_cluster import BIN, SOURCES, DevCluster
+from dev_cluster import BIN, SOURCES, DevCluster, wait_until
 
 
 @pytest.fixture(autouse=True)
@@ -73,3 +73,21 @@ def run_selftest(monkeypatch, capfd):
         return code, *(text.splitlines() for text in capfd.readouterr())
 
     return run
+
+
+@pytest.fixture
+def worker(tmp_path):
+    """Returns a function that adds a worker to a cluster."""
+    started = []
+
+    def start(grid, name, *flags, **variables):
+        own = ["--dir", tmp_path / name, "--node-id", name, "--endpoints", grid.endpoints(), "--python", sys.executable]
+        words = [f"{BIN}/workerd", *own, "--preset", "local", "--http-addr", "off", *flags]
+        started.append(subprocess.Popen(words, env={**grid.environ, **variables}))
+        wait_until(lambda: any(node["node"] == name for node in grid.json("node", "ls")))
+        return started[-1]
+
+    yield start
+    for process in started:
+        process.kill()
+        process.wait()

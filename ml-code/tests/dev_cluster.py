@@ -45,3 +45,10 @@ class DevCluster:
         while not (leader := self.json("dev", "status")["leader"]):
             assert time.monotonic() < deadline, "no replica becomes the leader"
         return leader["name"]
+
+
+def wait_until(look):
+    deadline = time.monotonic() + COMMAND_TIMEOUT_S
+    while not look():
+        assert time.monotonic() < deadline
+        time.sleep(0.05)

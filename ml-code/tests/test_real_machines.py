@@ -4,11 +4,10 @@ import os
 import subprocess
 import sys
 import textwrap
-import time
 import zipfile
 
 import pytest
-from dev_cluster import BIN, COMMAND_TIMEOUT_S
+from dev_cluster import wait_until
 
 pytestmark = pytest.mark.processes
 
@@ -29,31 +28,6 @@ def write(path, text):
     return path
 
 
-def wait_until(look):
-    deadline = time.monotonic() + COMMAND_TIMEOUT_S
-    while not look():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
-
-
-@pytest.fixture
-def worker(tmp_path):
-    """Returns a function that adds a worker to a cluster."""
-    started = []
-
-    def start(grid, name, *flags, **variables):
-        own = ["--dir", tmp_path / name, "--node-id", name, "--endpoints", grid.endpoints(), "--python", sys.executable]
-        words = [f"{BIN}/workerd", *own, "--preset", "local", "--http-addr", "off", *flags]
-        started.append(subprocess.Popen(words, env={**grid.environ, **variables}))
-        wait_until(lambda: any(node["node"] == name for node in grid.json("node", "ls")))
-        return started[-1]
-
-    yield start
-    for process in started:
-        process.kill()
-        process.wait()
-
-
 def test_a_secret_reaches_its_task_and_no_file_of_the_cluster(cluster, tmp_path):
     grid, value = cluster(workers=1), os.urandom(12).hex()
     task = ["task", "run", "--secret", "KEY", "--", "sh", "-c", "echo $KEY; echo $KEY | tr a-f A-F"]
@@ -69,12 +43,13 @@ def test_a_secret_reaches_its_task_and_no_file_of_the_cluster(cluster, tmp_path)
 def test_a_rerun_reads_its_own_outputs_and_a_folder_travels_by_content(cluster, tmp_path):
     grid = cluster(workers=1)
     write(tmp_path / "job/data/part/rows", "7")
+    write(tmp_path / "job/data/part/.env", "secret")
     job = """
         name = "first"
         type = "dag"
         [dag.make]
         type = "command"
-        command.argv = ["sh", "-c", "echo $RAFTGRID_JOB $(cat $RAFTGRID_INPUTS/data/part/rows) >table"]
+        command.argv = ["sh", "-c", "echo $RAFTGRID_JOB $(find $RAFTGRID_INPUTS/data/ -type f | xargs cat) >table"]
         command.inputs.data = "./data"
         task.outputs = ["table"]
         [dag.use]
@@ -177,6 +152,23 @@ def test_a_job_has_failed_after_its_time_limit_or_without_its_output(cluster, tm
     flags = ["--shards", 1, "--trainers", 1, "--rounds", 1, "--set", f"train.config.steps={tmp_path}/steps"]
     done = grid.run("train", script, "--name", "a", *flags, "--outputs", "model.pt", "--watch", check=False)
     assert done.returncode != 0 and "no task has stored the output model.pt" in done.stderr
+    assert grid.json("job", "describe", "a")["phase"] == "failed"
+
+
+def test_a_trainer_that_is_lost_after_the_last_round_still_stores_its_output(cluster, tmp_path):
+    grid, mark = cluster(workers=2), tmp_path / "mark"
+    after = f"""
+    if not os.path.exists("{mark}"):
+        open("{mark}", "w").close()
+        os.kill(os.getppid(), 9)
+        os.kill(os.getpid(), 9)
+    open("final", "w").write(str(job.load_final()["w"]))
+    """
+    script = write(tmp_path / "job/train.py", AT_A_SITE + after)
+    flags = ["--shards", 1, "--trainers", 1, "--rounds", 2, "--set", f"train.config.steps={tmp_path}/steps"]
+    grid.run("train", script, "--name", "a", *flags, "--outputs", "final", "--watch")
+    grid.run("artifact", "get", "a/outputs/final", tmp_path / "final")
+    assert (tmp_path / "final").read_text() == "[-0.2 -0.2]"
 
 
 def test_a_worker_offers_the_gpus_that_it_was_given_when_their_driver_appears(cluster, worker, tmp_path):

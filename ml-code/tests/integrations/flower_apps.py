@@ -131,3 +131,14 @@ def stuck(grid, context):
         grid.send_and_receive([ask(node, "config") for node in grid.get_node_ids() for _ in range(300)])
     (MARKS / "sent").touch()
     wait_for("nothing")
+
+
+def without_a_site(grid, context):
+    """Asks while the second SuperNode is away, and after it has come. It dies once in between."""
+    nodes = grid.get_node_ids()
+    first = told(grid.send_and_receive([ask(node, "count") for node in nodes]))
+    die_once("server died")
+    (MARKS / "asked").touch()
+    while (second := told(grid.send_and_receive([ask(nodes[1], "count")]))) == first[1:2]:
+        time.sleep(0.5)
+    (MARKS / "seen").write_text(json.dumps(first + second))

@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 import safetensors.numpy
 
-pytest.importorskip("flwr")
+ErrorCode = pytest.importorskip("flwr.common.constant").ErrorCode
 
 EXAMPLES = Path(__file__).parents[2] / "examples" / "flower"
 KILLS = int(os.environ.get("RAFTGRID_FLOWER_KILLS", "4"))
@@ -220,6 +220,18 @@ def test_a_cancelled_run_leaves_no_keys_when_its_job_is_deleted(marks, cluster):
     again = ["flower", "run", make_app(marks, "raises"), "--name", "stuck", "--set", "task.gpus=1", "--detach"]
     until(lambda: grid.run(*again, check=False).returncode == 0)
     assert [word for word in grid.run("kv", "ls").stdout.split() if "stuck/" in word] == ["flower/stuck/note"]
+
+
+def test_a_run_goes_on_without_sites_that_are_away(marks, cluster, worker):
+    grid = cluster(workers=1)
+    worker(grid, "north", "--label", "site=north")
+    flags = ["--name", "a", "--nodes", 3, "--sites", "north,south,never", "--min-nodes", 1, "--detach"]
+    grid.run("flower", "run", make_app(marks, "without_a_site"), *flags)
+    until((marks / "asked").exists)
+    worker(grid, "south", "--label", "site=south")
+    grid.run("job", "wait", "a")
+    away = ErrorCode.NODE_UNAVAILABLE
+    assert json.loads((marks / "seen").read_text()) == [{"count": 1}, away, away, {"count": 1}]
 
 
 def test_a_model_that_is_built_at_import_is_seeded(marks, cluster):

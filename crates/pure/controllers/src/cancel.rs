@@ -2,15 +2,15 @@
 //! Proposes CancelTask and ExpireLease.
 //!
 //! The worker normally ends a task in STOPPING. If it has not done so within `cancel_grace_ms` and its own
-//! grace period, the
-//! leader confirms the cancel itself. The worker's lease epoch is then closed, so late reports of
-//! that attempt are refused.
+//! grace period, the leader confirms the cancel itself. The worker's lease epoch is then closed, so late
+//! reports of that attempt are refused. A task that only stores its outputs gets more time.
 //!
 //! A gang member whose node is unreachable keeps its lease until it expires. Only the expiry shows
 //! that the gang has lost a node, and did not fail by itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use raftgrid_proto::limits::STORING_MS_MAX;
 use raftgrid_proto::v1::{CancelTask, Command_oneof_kind, ExpireLease, Phase, TaskRow, TaskStatus};
 
 use crate::jitter::Jitter;
@@ -46,7 +46,8 @@ impl Cancel {
             let node = view.nodes.get(row.get_task().get_assigned_node_id());
             let own_ms = node.map_or(0, |node| node.get_node().stop_grace_ms.min(STOP_GRACE_MS_MAX));
             let grace_ms = config.cancel_grace_ms.max(if own_ms == 0 { 0 } else { own_ms + STOP_EXTRA_MS });
-            self.stopping.set(task, row.stop_requested_ms + grace_ms);
+            self.stopping
+                .set(task, row.stop_requested_ms + grace_ms + if is_storing(row) { STORING_MS_MAX } else { 0 });
         } else if is_timed(row) {
             self.timed.insert(task);
         }
@@ -98,6 +99,11 @@ impl Cancel {
         let check = (!self.timed.is_empty()).then_some(self.next_check);
         [stopping, check].into_iter().flatten().min()
     }
+}
+
+/// Whether the worker has said that the task's processes have ended.
+fn is_storing(row: &TaskRow) -> bool {
+    !row.get_task().pending_reason.is_empty()
 }
 
 fn is_timed(row: &TaskRow) -> bool {
@@ -155,7 +161,9 @@ fn overdue(row: &TaskRow, cluster_ms: u64, leased_ms: u64, ran_ms: u64) -> Optio
             Some(End::Cancel("queue_ttl passed"))
         }
         TaskStatus::ASSIGNED if passed(spec.start_timeout_ms, leased_ms) => Some(End::Expire(START_TIMEOUT_PASSED)),
-        TaskStatus::RUNNING if passed(spec.run_timeout_ms, ran_ms) => Some(End::Cancel("run_timeout passed")),
+        TaskStatus::RUNNING if passed(spec.run_timeout_ms, ran_ms) && !is_storing(row) => {
+            Some(End::Cancel("run_timeout passed"))
+        }
         TaskStatus::PENDING
         | TaskStatus::ASSIGNED
         | TaskStatus::RUNNING

@@ -36,6 +36,7 @@ use crate::rounds::Rounds;
 use crate::scheduler::Scheduler;
 use crate::schedules::Schedules;
 use crate::shards::{self, Shards};
+use crate::site_deadlocks::SiteDeadlocks;
 use crate::step_context::StepContext;
 use crate::types::{Action, Config, Input, Millis, Outage};
 use crate::view::{Touched, View, number};
@@ -65,6 +66,7 @@ struct Controllers {
     scheduler: Scheduler,
     cancel: Cancel,
     shards: Shards,
+    site_deadlocks: SiteDeadlocks,
     rounds: Rounds,
     artifact_expiry: ArtifactExpiry,
     schedules: Schedules,
@@ -83,6 +85,7 @@ impl Control {
                 scheduler: Scheduler::default(),
                 cancel: Cancel::default(),
                 shards: Shards::default(),
+                site_deadlocks: SiteDeadlocks::default(),
                 rounds: Rounds::default(),
                 artifact_expiry: ArtifactExpiry::default(),
                 schedules: Schedules::default(),
@@ -317,6 +320,7 @@ impl Controllers {
         let deadlines_wake = deadlines::step(context, outbox);
         self.rounds.step(context, &self.liveness, outbox, actions);
         let shards_wake = self.shards.step(context, &self.liveness, outbox);
+        let sites_wake = loaded.then(|| self.site_deadlocks.step(context, outbox)).flatten();
         // With only a part of the queue, it would pass over tasks with a higher priority.
         if loaded {
             self.scheduler.step(context, &self.liveness, outbox);
@@ -329,6 +333,7 @@ impl Controllers {
             drains_wake,
             deadlines_wake,
             shards_wake,
+            sites_wake,
             self.liveness.next_wake(context.config),
             self.leases.next_wake(),
             self.cancel.next_wake(context),

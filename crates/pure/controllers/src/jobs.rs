@@ -12,16 +12,13 @@ use crate::step_context::StepContext;
 use crate::stop_commands::{cancel, fail};
 use crate::view::{JobView, View};
 
-/// Returns whether the task may be placed: its job must be neither over nor paused.
+/// Returns whether the task may be placed: its job must be neither over nor paused, or lack its outputs.
 pub(crate) fn wants_tasks(view: &View, row: &TaskRow) -> bool {
     let Some(job) = view.jobs.get(&row.job_sequence) else { return true };
     match job.row.get_job().phase {
         JobPhase::JOB_INIT | JobPhase::JOB_RUNNING => true,
-        JobPhase::JOB_COMPLETED
-        | JobPhase::JOB_FAILED
-        | JobPhase::JOB_CANCELLED
-        | JobPhase::JOB_PAUSED
-        | JobPhase::JOB_REJECTED => false,
+        JobPhase::JOB_COMPLETED => job.row.restarts_trainers,
+        JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED | JobPhase::JOB_PAUSED | JobPhase::JOB_REJECTED => false,
     }
 }
 
@@ -29,6 +26,7 @@ pub(crate) fn step(context: &StepContext<'_>, outbox: &mut Outbox) {
     let view = context.view;
     for (sequence, job) in view.driven_jobs() {
         match job.row.get_job().phase {
+            JobPhase::JOB_COMPLETED if job.row.restarts_trainers => {}
             JobPhase::JOB_COMPLETED => {
                 cancel_tasks(view, sequence, "the job has completed", |row| row.open_epoch == 0, outbox)
             }

@@ -30,6 +30,7 @@ mod rounds;
 mod scheduler;
 mod schedules;
 mod shards;
+mod site_deadlocks;
 mod step_context;
 mod stop_commands;
 mod suspects;

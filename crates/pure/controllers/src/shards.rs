@@ -212,8 +212,8 @@ pub(crate) fn plan_next(
     assign_shards(job, round, assignments)
 }
 
-/// Returns whether the round has its minimum, and no trainer can compute one of its missing shards. The
-/// first round also waits for trainers that are still starting.
+/// Returns whether the round has its minimum, and no trainer can compute one of its missing shards. It
+/// waits for trainers that start for the first time since the job began or was resumed.
 fn are_sites_away(
     context: &StepContext<'_>,
     job: &JobView,
@@ -226,8 +226,9 @@ fn are_sites_away(
     if job.get_spec().get_train().sites.is_empty() || policy.counted(&head.row) < policy.minimum {
         return false;
     }
-    let is_starting = |(_, row): (u64, &TaskRow)| row.open_epoch != 0 && !row.ready;
-    if head.row.round == job.first_round && context.view.tasks_of_job(sequence).any(is_starting) {
+    let is_first = |row: &TaskRow| row.user_failures == 0 && row.infrastructure_failures == 0;
+    let is_starting = |(_, row): (u64, &TaskRow)| row.open_epoch != 0 && !row.ready && is_first(row);
+    if context.view.tasks_of_job(sequence).any(is_starting) {
         return false;
     }
     let mut missing = (0..policy.shards).filter(|shard| !head.has_contribution(*shard));

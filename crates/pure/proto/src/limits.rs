@@ -120,3 +120,6 @@ pub const KEPT_LOG_TAIL_BYTES: u64 = 768 << 10;
 pub const SECRET_BYTES_MAX: usize = 64 << 10;
 /// Largest value of a pin, in bytes. That is a list of about 1,000 packages.
 pub const PIN_BYTES_MAX: usize = 32 << 10;
+
+/// How long a task that was stopped may take to store its outputs, in milliseconds.
+pub const STORING_MS_MAX: u64 = 30 * 60 * 1_000;

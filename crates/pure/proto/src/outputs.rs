@@ -1,11 +1,11 @@
 //! The names of the artifacts with a task's outputs.
 
+use crate::v1::DagTask;
+
 /// Ends the name of an output that is a folder.
 pub const FOLDER_SUFFIX: &str = ".tar";
 /// The kind of an uploaded artifact that is a folder as a tar file.
 pub const FOLDER_KIND: &str = "folder";
-/// Begins the reason of a training or gang that has ended without a required output.
-pub const MISSING: &str = "no task has stored the output";
 
 /// Returns the last part of an output's path. It is empty if the path names no file, such as `.`.
 pub fn name_of(path: &str) -> &str {
@@ -15,4 +15,16 @@ pub fn name_of(path: &str) -> &str {
 /// Returns the name of the artifact for an output that is a file.
 pub fn artifact_of(task_id: &str, path: &str) -> String {
     format!("{task_id}/outputs/{}", name_of(path))
+}
+
+/// Returns whether a name without its pipeline means a result of this step: `STEP/outputs/FILE`, or
+/// anything below a training, such as `STEP/model`.
+pub fn is_result_of(step: &DagTask, artifact: &str) -> bool {
+    let rest = artifact.strip_prefix(step.get_name()).and_then(|rest| rest.strip_prefix('/'));
+    rest.is_some_and(|rest| rest.starts_with("outputs/") || step.has_train())
+}
+
+/// Returns whether `STEP` or `STEP@ROUND` means this training.
+pub fn is_origin_in(step: &DagTask, origin: &str) -> bool {
+    step.has_train() && origin.split('@').next() == Some(step.get_name())
 }

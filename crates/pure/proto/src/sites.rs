@@ -15,9 +15,12 @@ pub fn constraint(site: &str) -> Constraint {
     Constraint { key: LABEL.to_owned(), value: site.to_owned(), ..Constraint::default() }
 }
 
+/// Returns the site of a trainer of a job with sites. The state machine adds it after the constraints of the user.
+pub fn of_trainer(trainer: &Task) -> &str {
+    trainer.get_spec().constraints.last().map_or("", Constraint::get_value)
+}
+
 /// Returns whether this trainer of the job may compute the shard.
 pub fn may_compute(train: &TrainSpec, trainer: &Task, shard: u32) -> bool {
-    // The state machine adds the trainer's site after the constraints of the user.
-    let own = trainer.get_spec().constraints.last().map(Constraint::get_value);
-    of_index(train, shard).is_none_or(|site| own == Some(site))
+    of_index(train, shard).is_none_or(|site| site == of_trainer(trainer))
 }

@@ -258,7 +258,8 @@ fn check_job(rows: &dyn Rows, row: &JobRow, tasks: &[TaskRow], violations: &mut 
     }
     let rounds = job.get_spec().get_train().rounds;
     let is_done = job.rounds_committed == rounds || job.stopped;
-    if job.get_spec().train.is_some() && (job.phase == JobPhase::JOB_COMPLETED) != is_done {
+    let lacks_outputs = is_done && job.phase == JobPhase::JOB_FAILED && !job.get_spec().get_task().outputs.is_empty();
+    if job.get_spec().train.is_some() && (job.phase == JobPhase::JOB_COMPLETED || lacks_outputs) != is_done {
         violations.push(format!("6: job {id} is {:?} after {} of {rounds} rounds", job.phase, job.rounds_committed));
     }
     if arrays::is_array(job.get_spec()) {

@@ -31,7 +31,8 @@ const CONTENTS: &[&str] = &["PRIVATE KEY-----", "\"rgu_", "\"rgj_", "\"rgn_"];
 /// Only files up to this size are read.
 const READ_BYTES_MAX: u64 = 32 * 1024;
 
-pub(crate) fn look_like(path: &Path) -> bool {
+/// Judges a file or folder by its name, and a small file also by its content.
+pub fn look_like(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let ends_in = |endings: &[&str]| endings.iter().any(|ending| name.ends_with(ending));
     // A package can have such a name, and code can mention keys.

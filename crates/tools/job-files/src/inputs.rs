@@ -3,7 +3,8 @@
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 
-use raftgrid_proto::v1::JobSpec;
+use raftgrid_proto::outputs::{is_origin_in, is_result_of};
+use raftgrid_proto::v1::{DagTask, JobSpec};
 use serde_json::{Map, Value};
 
 /// Returns the path if the input is one: it begins with `/`, `./` or `../`.
@@ -46,11 +47,16 @@ pub fn local_paths(spec: &JobSpec) -> Vec<PathBuf> {
 /// Takes the pipeline's name off the inputs that its own steps make. So a copy with another name
 /// reads its own results.
 pub fn keep_within_run(spec: &mut JobSpec) {
-    let job = format!("{}/", spec.name);
-    let steps: Vec<String> = spec.dag.iter().map(|step| format!("{}/", step.name)).collect();
-    let is_of_step = |rest: &&str| steps.iter().any(|step| rest.starts_with(step));
-    let Ok(()) =
-        replace::<Infallible>(spec, |input| Ok(input.strip_prefix(&job).filter(is_of_step).map(str::to_owned)));
+    let (job, steps) = (format!("{}/", spec.name), spec.dag.clone());
+    let shorten = |name: &str, is_of: fn(&DagTask, &str) -> bool| {
+        name.strip_prefix(&job).filter(|rest| steps.iter().any(|step| is_of(step, rest))).map(str::to_owned)
+    };
+    let Ok(()) = replace::<Infallible>(spec, |input| Ok(shorten(input, is_result_of)));
+    for train in spec.dag.iter_mut().filter_map(|step| step.train.as_mut()) {
+        if let Some(origin) = shorten(&train.origin, is_origin_in) {
+            train.origin = origin;
+        }
+    }
 }
 
 /// Makes paths that are relative to `folder` absolute.

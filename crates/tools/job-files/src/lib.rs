@@ -10,7 +10,7 @@
 
 pub mod bundle;
 pub mod constraints;
-mod credentials;
+pub mod credentials;
 pub mod inputs;
 mod job_file;
 mod keys;

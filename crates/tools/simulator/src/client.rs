@@ -246,7 +246,7 @@ impl Client {
         if self.rng.chance(self.settings.train_jobs) {
             let made = self.name();
             let unruly = self.rng.chance(self.settings.unruly);
-            let name = TrainScenario::name(self.number, made, unruly, &mut self.rng);
+            let name = TrainScenario::name(self.number, made, unruly, self.settings.workers, &mut self.rng);
             if let Some(scenario) = TrainScenario::new(&name) {
                 return Operation::Work(self.command(now, scenario.submit()));
             }

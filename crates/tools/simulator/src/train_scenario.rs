@@ -27,6 +27,10 @@ const PREFIX: &str = "train-";
 /// Follows `PREFIX` in the names of jobs with unruly trainers, which sometimes send wrong
 /// gradients.
 const UNRULY: &str = "unruly-";
+/// Is in the names of jobs that tie their shards to `SITES`.
+const AT_SITES: &str = "sites-";
+/// The workers are at these sites, in turn.
+pub const SITES: [&str; 2] = ["north", "south"];
 /// Follows the name of a pipeline in that of its train job.
 const STEP: &str = "/fit";
 /// Follows the first job's name in that of a branch, before a number.
@@ -93,12 +97,13 @@ fn number(rng: &mut Rng) -> f32 {
 }
 
 impl TrainScenario {
-    /// Returns a new, unique name.
-    pub fn name(client: usize, made: u64, is_unruly: bool, rng: &mut Rng) -> String {
+    /// Returns a new, unique name, for a cluster with so many workers.
+    pub fn name(client: usize, made: u64, is_unruly: bool, workers: u64, rng: &mut Rng) -> String {
         let unruly = if is_unruly { UNRULY } else { "" };
         let number = rng.next() >> 16;
         let step = if number.is_multiple_of(5) { STEP } else { "" };
-        format!("{PREFIX}{unruly}{client}-{made}-{number:012x}{step}")
+        let sites = if number.is_multiple_of(4) && workers > 1 { AT_SITES } else { "" };
+        format!("{PREFIX}{unruly}{sites}{client}-{made}-{number:012x}{step}")
     }
 
     /// Returns the job with this name, or `None` if it isn't the name of a train job.
@@ -138,6 +143,11 @@ impl TrainScenario {
         })
     }
 
+    /// Returns the site of each shard in turn, or none.
+    pub fn sites(&self) -> &'static [&'static str] {
+        &SITES[..if self.name.contains(AT_SITES) { self.shards.min(self.workers).min(2) as usize } else { 0 }]
+    }
+
     /// Returns the name of the pipeline of which the job is a step.
     pub fn pipeline(&self) -> Option<String> {
         self.name.strip_suffix(STEP).map(str::to_owned)
@@ -171,6 +181,7 @@ impl TrainScenario {
         (train.rounds, train.seed, train.verify) = (self.rounds, self.seed, self.verify);
         train.aggregators = if self.sums_on_workers { aggregators::WORKERS } else { aggregators::REPLICAS }.to_owned();
         train.retain_rounds = self.retain_rounds;
+        train.sites = self.sites().iter().map(|site| (*site).to_owned()).collect();
         train.combine = self.combine_of_spec.clone().into();
         let mut spec = JobSpec { name: self.name.clone(), field_type: "train".to_owned(), ..JobSpec::default() };
         spec.task_data = b"{\"script\":\"simulated.py\"}".to_vec();
@@ -324,7 +335,7 @@ mod tests {
         let mut rng = Rng::new(7);
         let (mut algorithms, mut models) = (BTreeSet::new(), BTreeSet::new());
         for made in 0..300 {
-            let name = TrainScenario::name(1, made, rng.chance(300), &mut rng);
+            let name = TrainScenario::name(1, made, rng.chance(300), 2, &mut rng);
             let scenario = TrainScenario::new(&name).expect("a train job's name");
             let combine = scenario.combine_of_spec.clone().or(scenario.combine.clone()).unwrap_or_default();
             check_training(&scenario.optimizer, &combine).unwrap_or_else(|why| panic!("{name}: {why}"));
@@ -344,7 +355,7 @@ mod tests {
     #[test]
     fn wrong_gradients_always_differ_from_the_correct_one() {
         let mut rng = Rng::new(3);
-        let scenario = TrainScenario::new(&TrainScenario::name(0, 1, true, &mut rng)).expect("a train job's name");
+        let scenario = TrainScenario::new(&TrainScenario::name(0, 1, true, 2, &mut rng)).expect("a train job's name");
         let model = scenario.first_model();
         let all = [Payload::Correct, Payload::Different, Payload::NotFinite]
             .map(|payload| scenario.gradient(&model, (1, 0), 7, payload));

@@ -22,6 +22,7 @@ use crate::orders::node_of;
 use crate::plan::RunSpec;
 use crate::rng::Rng;
 use crate::slice_ports::SlicePorts;
+use crate::train_scenario::SITES;
 use crate::train_scenario::TrainScenario;
 use crate::trainer::{Push, Trainer};
 
@@ -357,7 +358,9 @@ impl Worker {
         if describe {
             let capacity =
                 Resources { cpu_milli: u64::from(self.slots) * 1_000, slots: self.slots, ..Default::default() };
-            let node = Node { node_id: self.id(), capacity: Some(capacity).into(), ..Default::default() };
+            let mut node = Node { node_id: self.id(), capacity: Some(capacity).into(), ..Default::default() };
+            let (key, value) = (raftgrid_proto::sites::LABEL.to_owned(), SITES[self.number % SITES.len()].to_owned());
+            node.labels.push(raftgrid_proto::v1::Label { key, value, ..Default::default() });
             request.set_node(node);
         }
         request

@@ -98,6 +98,7 @@ fn train_jobs_give_the_same_models_with_and_without_faults() {
     println!("{counts:?}");
     let happened = [
         "train job done",
+        "job with sites",
         "round committed",
         "gradient acknowledged under fire",
         "gradient again",

@@ -150,3 +150,6 @@ SECRET_BYTES_MAX = 64 << 10
 
 PIN_BYTES_MAX = 32 << 10
 """Largest value of a pin, in bytes. That is a list of about 1,000 packages."""
+
+STORING_MS_MAX = 30 * 60 * 1_000
+"""How long a task that was stopped may take to store its outputs, in milliseconds."""

@@ -21,12 +21,14 @@ from flwr.supercore.run import Run
 
 from ._app import from_bytes
 from ._exit import ending_on_faults
-from ._limits import LOSSES_MAX, SENDERS_MAX
-from ._mail import Mail, reply_key
+from ._limits import LOSSES_MAX, SENDERS_MAX, TASK_CHECK_S
+from ._mail import Mail, missed_key, reply_key
 from ._outbox import Outbox
-from ._settings import FIRST_NODE_ID
+from ._settings import FIRST_NODE_ID, Settings
+from ._tasks import may_go_on_without
 
 _EXPIRED = {"error": [ErrorCode.MESSAGE_UNAVAILABLE, "the TTL of the message ended before its reply came"]}
+_AWAY = {"error": [ErrorCode.NODE_UNAVAILABLE, "the SuperNode is away"]}
 
 
 class _Open(NamedTuple):
@@ -46,15 +48,16 @@ class _Open(NamedTuple):
 class DurableGrid(Grid):
     """It is safe to use from several threads."""
 
-    def __init__(self, mail: Mail, run: Run, nodes: int, attempt: int) -> None:
+    def __init__(self, mail: Mail, run: Run, settings: Settings, attempt: int) -> None:
+        self._settings = settings
         self._mail = mail
         self._run = run
-        self._node_ids = range(FIRST_NODE_ID, FIRST_NODE_ID + nodes)
+        self._node_ids = range(FIRST_NODE_ID, FIRST_NODE_ID + settings.nodes)
         self._is_restarted = attempt > 1
         self._senders = ThreadPoolExecutor(SENDERS_MAX, "raftgrid-send")
         self._open: Dict[str, _Open] = {}
         self._empty_answers: Counter[str] = Counter()
-        self.outbox = Outbox(mail, nodes, attempt)
+        self.outbox = Outbox(mail, settings.nodes, attempt)
         self.depends_on_timing = False
         """Whether an answer lacked a reply that wasn't there yet."""
         self.error_replies = 0
@@ -75,7 +78,7 @@ class DurableGrid(Grid):
         return Message(content, dst_node_id, message_type, ttl=ttl, group_id=group_id)
 
     def get_node_ids(self) -> List[int]:
-        """Returns all SuperNodes. The messages of one that is down wait for it."""
+        """Returns all SuperNodes. The messages of one that is down wait for it, or fail."""
         return list(self._node_ids)
 
     def push_messages(self, messages: Iterable[Message]) -> List[str]:
@@ -142,16 +145,34 @@ class DurableGrid(Grid):
     def _collect(self, key: str, wanted: List[_Open], deadline: float) -> Dict[str, Any]:
         replies = {}
         for sent in wanted:
-            reply = self._mail.wait(reply_key(sent.node, sent.number), min(deadline, sent.expires))
+            reply = self._wait(sent, min(deadline, sent.expires))
             if reply is not None or time.monotonic() >= sent.expires:
                 replies[sent.id] = _EXPIRED if reply is None else reply
         expired = [id for id, reply in replies.items() if reply is _EXPIRED]
+        away = [id for id, reply in replies.items() if reply is _AWAY]
         empty = self._empty_answers[key]
-        if empty or expired or len(replies) < len(wanted):
+        if empty or expired or away or len(replies) < len(wanted):
             self.depends_on_timing = True
             # One key counts the empty answers to a question, and has the answer that followed them.
-            self._mail.put(key, {"empty": empty + (not replies), "ids": list(replies), "expired": expired})
+            self._mail.put(
+                key, {"empty": empty + (not replies), "ids": list(replies), "expired": expired, "away": away}
+            )
         return replies
+
+    def _wait(self, sent: _Open, deadline: float) -> Any:
+        """Returns None if there is no reply at the deadline."""
+        key = reply_key(sent.node, sent.number)
+        if self._settings.min_nodes is None:
+            return self._mail.wait(key, deadline)
+        reply = self._mail.get(key)
+        while reply is None:
+            if may_go_on_without(self._mail, self._settings, sent.node):
+                self._mail.put(missed_key(sent.node, sent.number), True)
+                return _AWAY
+            if time.monotonic() >= deadline:
+                break
+            reply = self._mail.wait(key, min(deadline, time.monotonic() + TASK_CHECK_S))
+        return reply
 
     def _replay(self, key: str, wanted: List[_Open]) -> Optional[Dict[str, Any]]:
         """Returns None if no answer is recorded."""
@@ -161,8 +182,9 @@ class DurableGrid(Grid):
         self.depends_on_timing = True
         if self._empty_answers[key] < record["empty"]:
             return {}
+        errors = {**dict.fromkeys(record["expired"], _EXPIRED), **dict.fromkeys(record["away"], _AWAY)}
         replies = {
-            sent.id: _EXPIRED if sent.id in record["expired"] else self._mail.get(reply_key(sent.node, sent.number))
+            sent.id: errors.get(sent.id) or self._mail.get(reply_key(sent.node, sent.number))
             for sent in wanted
             if sent.id in record["ids"]
         }

@@ -3,6 +3,7 @@
     to/NODE/NUMBER     a message to a SuperNode; each SuperNode has its own numbers, from 0
     from/NODE/NUMBER   the reply; in a reproducible run also the SuperNode's state after it
     released/NODE/last the last reply that a private SuperNode began to send, and the id of its state
+    missed/NODE/NUMBER the ServerApp went on without the reply, because the SuperNode was away
     secret             the seed of a private ServerApp
     answer/HASH        an answer of the grid that depended on timing
     differences        where a restarted ServerApp differed
@@ -47,6 +48,10 @@ def reply_key(node: int, number: int) -> str:
     return f"from/{node}/{number}"
 
 
+def missed_key(node: int, number: int) -> str:
+    return f"missed/{node}/{number}"
+
+
 def release_key(node: int) -> str:
     return f"released/{node}/last"
 
@@ -69,7 +74,7 @@ class Mail:
     def _find(self, key: str) -> Tuple[Keys, str]:
         """Returns the keys that `key` belongs to, and its name there."""
         kind, number = key.partition("/")[0], key.rpartition("/")[2]
-        if kind in ("answer", "released") or (kind in ("to", "from") and int(number) >= self._first_messages):
+        if kind in ("answer", "missed", "released") or (kind in ("to", "from") and int(number) >= self._first_messages):
             return self._keys.without_job(), self._checkpoint_key(key)
         return self._keys, self._prefix + key
 

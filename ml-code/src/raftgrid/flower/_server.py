@@ -37,7 +37,7 @@ def run_server(job: Job, settings: Settings) -> None:
     run.override_config = app.overrides
     with ending_on_faults():
         mail = Mail(settings, settings.server_task)
-        grid = DurableGrid(mail, run, settings.nodes, job.attempt)
+        grid = DurableGrid(mail, run, settings, job.attempt)
         seed = _seed(mail, settings)
     in_background(fail_with_a_supernode, mail, settings)
     if job.attempt > 1:

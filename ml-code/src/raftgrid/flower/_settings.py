@@ -20,6 +20,8 @@ class Settings:
     node_config: List[str]
     seed: Optional[int] = None
     """None if the run is private."""
+    min_nodes: Optional[int] = None
+    """While so many SuperNodes run, the messages to the others fail. None: they wait."""
     node: Optional[int] = None
     """Number of this SuperNode, from 0. None for the ServerApp."""
 

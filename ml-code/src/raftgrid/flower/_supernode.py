@@ -14,7 +14,7 @@ from ..seeds import new_secret, shard_seed
 from ._app import App, fail_for_missing_module, from_bytes, to_bytes
 from ._exit import ending_on_faults
 from ._limits import ERROR_CHARACTERS_MAX
-from ._mail import Mail, Payload, message_key, release_key, reply_key
+from ._mail import Mail, Payload, message_key, missed_key, release_key, reply_key
 from ._seeds import Seeder
 from ._settings import FIRST_NODE_ID, Settings
 from ._site import Site
@@ -63,6 +63,9 @@ def _answer_privately(
     """state: None if it is lost. released: the last message whose reply an earlier attempt began to send."""
     for number in itertools.count(_count_replies(mail, node)):
         sent = mail.wait(message_key(node, number))
+        if client.settings.min_nodes is not None and mail.get(missed_key(node, number)):
+            mail.put(reply_key(node, number), _error(ErrorCode.NODE_UNAVAILABLE, "the SuperNode was away"))
+            continue
         if state is None or number == released:
             reason = _STATE_LOST if state is None else _REPLY_LOST
             mail.put(reply_key(node, number), {**_error(ErrorCode.NODE_UNAVAILABLE, reason), "is_loss": True})
@@ -94,7 +97,7 @@ class _Client:
     """Calls the ClientApp, and turns its exceptions into error replies."""
 
     def __init__(self, settings: Settings, node: int) -> None:
-        self._settings = settings
+        self.settings = settings
         self._node = node
         self._app = App(settings)
         self._seeder = Seeder()
@@ -103,7 +106,7 @@ class _Client:
 
     def _seed(self, step: int) -> None:
         """Step 0 is the import, and the messages follow. Shard 0 is the ServerApp."""
-        public = self._settings.seed
+        public = self.settings.seed
         self._seeder.seed(new_secret() if public is None else shard_seed(public, step, self._node + 1))
 
     def _load(self) -> Optional[Dict[str, Any]]:
@@ -124,7 +127,7 @@ class _Client:
         if self._load_error:
             return self._load_error, b"", state
         metadata = Metadata(
-            run_id=self._settings.run_id,
+            run_id=self.settings.run_id,
             message_id=f"{self._node}/{number}",
             src_node_id=SUPERLINK_NODE_ID,
             dst_node_id=FIRST_NODE_ID + self._node,

@@ -1,4 +1,4 @@
-"""Lets the tasks of a run notice each other's end. Each function is for a thread of its own."""
+"""Lets the tasks of a run notice each other's end. A function that waits is for a thread of its own."""
 
 from __future__ import annotations
 
@@ -34,9 +34,17 @@ def end_after_the_server(mail: Mail, settings: Settings, node: int, clean_up: Ca
         mail.discard_keys("answer/")
     mail.discard_keys(f"to/{node}/")
     mail.discard_keys(f"from/{node}/")
+    mail.discard_keys(f"missed/{node}/")
     mail.discard_keys(f"released/{node}/")
     mail.discard_all(settings.node_task(node))
     exit_now(0)
+
+
+def may_go_on_without(mail: Mail, settings: Settings, node: int) -> bool:
+    """Returns whether this SuperNode has no worker, and `min_nodes` others have one."""
+    tasks = mail.client.call(Service(job_pb2, "JobService"), "Get", job_pb2.GetJobRequest(job_id=settings.job)).tasks
+    away = {task.task_id for task in tasks if task.status == types_pb2.PENDING}
+    return settings.node_task(node) in away and settings.nodes - len(away) >= (settings.min_nodes or settings.nodes)
 
 
 def fail_with_a_supernode(mail: Mail, settings: Settings) -> None:

@@ -77,6 +77,7 @@ pub(super) struct Allocation {
     pub(super) is_leased: bool,
     pub(super) is_stopping: bool,
     pub(super) epoch: u64,
+    pub(super) gpu_ids: Vec<String>,
     tags: Vec<Tag>,
 }
 
@@ -440,6 +441,7 @@ impl Planner {
         let entry = self.shapes.get_mut(shape);
         entry.blocked_since = None;
         let template = Allocation {
+            gpu_ids: Vec::new(),
             node_id: Arc::default(),
             usage: Usage::task(&entry.demand),
             queue: entry.queue.clone(),
@@ -458,6 +460,7 @@ impl Planner {
                 node_id: node_id.clone(),
                 tags: template.tags.clone(),
                 queue: template.queue.clone(),
+                gpu_ids: Vec::new(),
                 ..template
             };
             self.keep(*task, held);
@@ -522,6 +525,7 @@ fn allocation_of(row: &TaskRow) -> Allocation {
         is_leased: true,
         is_stopping: task.phase == raftgrid_proto::v1::Phase::PHASE_STOPPING,
         epoch: row.open_epoch,
+        gpu_ids: task.gpu_ids.to_vec(),
         tags: tags(task),
     }
 }

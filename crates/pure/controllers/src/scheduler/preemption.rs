@@ -174,12 +174,13 @@ impl Planner {
         }
         candidates.sort_by_key(Victim::harm);
         let fits_without = |victims: &[Victim]| {
-            let mut freed = Usage::default();
-            victims
-                .iter()
-                .flat_map(|victim| &victim.tasks)
-                .for_each(|task| freed.add(self.usage_on(*task, &entry.node)));
-            fits_with(task, &entry.node, freed)
+            let (mut node, mut freed) = (entry.node.clone(), Usage::default());
+            let held = victims.iter().flat_map(|victim| &victim.tasks).filter_map(|task| self.held.get(task));
+            for held in held.filter(|held| held.node_id == entry.id) {
+                freed.add(held.usage);
+                node.gpus.iter_mut().filter(|gpu| held.gpu_ids.contains(&gpu.id)).for_each(|gpu| gpu.is_taken = false);
+            }
+            fits_with(task, node, freed)
         };
         let mut chosen: Vec<Victim> = Vec::new();
         for victim in candidates {
@@ -235,11 +236,6 @@ impl Planner {
         mine.share_with(&capacity, more, Usage::default()) <= theirs.share_with(&capacity, Usage::default(), less)
     }
 
-    fn usage_on(&self, task: u64, node: &Node) -> Usage {
-        let held = self.held.get(&task).filter(|held| *held.node_id == *node.node_id);
-        held.map(|held| held.usage).unwrap_or_default()
-    }
-
     fn simulate_eviction(&mut self, _host: HostId, victims: Vec<Victim>, freed_capacity: &mut FreedCapacity) {
         for victim in victims {
             for task in &victim.tasks {
@@ -273,8 +269,7 @@ impl Planner {
 }
 
 /// Returns whether one more task fits the node after `freed` was released.
-fn fits_with(task: &raftgrid_proto::v1::Task, node: &Node, freed: Usage) -> bool {
-    let mut node = node.clone();
+fn fits_with(task: &raftgrid_proto::v1::Task, mut node: Node, freed: Usage) -> bool {
     let allocated = node.get_allocated().clone();
     let mut left = Usage {
         tasks: 0,

@@ -47,6 +47,11 @@ impl JobTable {
         GroupTable::count(&mut machine.rows, Some(row), None)
     }
 
+    /// Reads the pipeline or sweep that has started a training. The training may outlive it.
+    pub(crate) fn parent(machine: &Machine<'_>, row: &JobRow) -> Result<Option<JobRow>, RowsError> {
+        Ok(read::job(&machine.rows, row.parent_sequence)?.filter(|parent| !parent.deleting))
+    }
+
     /// Reads the row of a job that must exist.
     pub(crate) fn get(machine: &Machine<'_>, sequence: u64) -> Result<JobRow, Fault> {
         Ok(read::job(&machine.rows, sequence)?.ok_or_else(|| RowsError(format!("job {sequence} has no row")))?)

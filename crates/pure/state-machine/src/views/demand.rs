@@ -48,7 +48,7 @@ pub fn demand(rows: &dyn Rows) -> Result<BTreeMap<Shape, u64>, RowsError> {
         let Some(task) = read::task(rows, sequence)?.map(|mut row| row.take_task()) else { continue };
         let shape = Shape::of(&task);
         let has_room = counts.len() < DEMAND_SHAPES_MAX || counts.contains_key(&shape);
-        if matches!(task.phase, Phase::PHASE_QUEUED | Phase::PHASE_BACKOFF) && has_room {
+        if task.phase == Phase::PHASE_QUEUED && has_room {
             *counts.entry(shape).or_default() += 1;
         }
     }

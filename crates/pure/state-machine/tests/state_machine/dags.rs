@@ -241,3 +241,30 @@ fn a_step_names_the_outputs_of_an_earlier_step_of_its_own_run() {
     world.ok(pipeline("run-2", &[("a", WHEN_COMPLETED)]));
     assert!(String::from_utf8_lossy(&world.task("run-2/b").task_data).contains("\"run-2/a/outputs/x\""));
 }
+
+#[test]
+fn a_step_begins_at_a_training_of_its_own_run() {
+    let training = |name: &str, after: &[(&str, Condition)], origin: &str| {
+        let (mut own, mut step) = (train_spec(""), task(name, after));
+        own.mut_train().origin = origin.to_owned();
+        (step.field_type, step.task_data, step.train) = ("training".into(), own.task_data, own.train);
+        step
+    };
+    let mut world = World::with_nodes();
+    world.ok(submit_job(dag("run", vec![training("a", &[], ""), training("b", &[("a", WHEN_COMPLETED)], "a@1")])));
+    assert!(String::from_utf8_lossy(&world.task("run/b").train).contains("run/a@1"));
+}
+
+#[test]
+fn a_dag_does_not_wait_for_an_auxiliary_step_without_a_node() {
+    for is_lost_later in [false, true] {
+        let (mut world, mut spec) = (World::with_nodes(), dag("d", vec![task("main", &[]), task("help", &[])]));
+        spec.mut_task().auxiliary = true;
+        spec.dag[1].spec.clear();
+        world.ok(submit_job(spec));
+        let epoch = is_lost_later.then(|| world.assign("d/help", NODES[0]));
+        world.end("d/main", COMPLETED);
+        epoch.map(|epoch| world.ok(expire("d/help", epoch)));
+        assert_eq!(world.job("d").phase, JobPhase::JOB_COMPLETED);
+    }
+}

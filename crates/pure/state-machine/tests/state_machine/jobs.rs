@@ -313,22 +313,6 @@ fn a_failure_after_the_last_round_is_recorded_and_the_job_stays_done() {
 }
 
 #[test]
-fn a_job_says_so_if_a_trainer_is_lost_before_it_has_stored_its_outputs() {
-    let lost = "digits/trainer-0 was interrupted at the end, so its outputs may be missing";
-    for (outputs, reason) in [(vec![], ""), (vec!["final".to_owned()], lost)] {
-        let (mut world, mut spec) = (World::with_nodes(), train_spec("digits"));
-        spec.mut_task().set_outputs(outputs.into());
-        let epochs = world.training_of(spec);
-        for round in 0..3 {
-            world.whole_round("digits", round, epochs[0]);
-        }
-        world.ok(expire("digits/trainer-0", epochs[0]));
-        let job = world.job("digits");
-        assert_eq!((job.phase, job.reason.as_str()), (JobPhase::JOB_COMPLETED, reason));
-    }
-}
-
-#[test]
 fn cancel_and_fail_end_a_job_once() {
     let mut world = World::with_nodes();
     let epochs = world.training("digits", |_| ());

@@ -28,6 +28,7 @@ mod logs;
 mod nodes;
 mod offers;
 mod older_attempts;
+mod outputs;
 mod pinned_inputs;
 mod pins;
 mod placement;

@@ -39,3 +39,12 @@ fn a_round_closes_without_a_site_only_if_the_job_allows_it() {
         assert_eq!(world.round("job", 0).sealed_by == "absence", closes);
     }
 }
+
+#[test]
+fn a_job_ends_if_the_trainer_of_a_site_that_it_needs_has_failed() {
+    for (min_contributions, phase) in [(0, JobPhase::JOB_FAILED), (1, JobPhase::JOB_RUNNING)] {
+        let (mut world, epochs) = federation(min_contributions);
+        world.ok(report(&trainer("job", 1), epochs[1], TaskStatus::FAILED, |it| it.exit_code = 65));
+        assert_eq!(world.job("job").phase, phase);
+    }
+}

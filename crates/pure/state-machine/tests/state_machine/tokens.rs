@@ -2,7 +2,7 @@
 
 use crate::common::*;
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
-use raftgrid_state_machine::limits::{INVITATION_USES_MAX, JOIN_GRACE_MS, TOKENS_MAX};
+use raftgrid_state_machine::limits::{INVITATION_USES_MAX, JOIN_GRACE_MS, TOKENS_MAX, TOKENS_WITHOUT_NODE_MAX};
 use raftgrid_state_machine::{Change, Table, views};
 
 fn invitation(change: impl FnOnce(&mut CreateTokenRequest)) -> Kind {
@@ -133,4 +133,18 @@ fn a_worker_takes_the_name_only_of_a_dead_or_revoked_one() {
 
     world.ok(revoke_token(&third));
     world.ok(join_node("n", "fourth"));
+}
+
+#[test]
+fn only_the_newest_tokens_of_workers_that_have_left_stay() {
+    let mut world = World::with_nodes();
+    world.unchecked = true;
+    let names = [NODES[0].to_owned()].into_iter().chain((0..=TOKENS_WITHOUT_NODE_MAX).map(|at| format!("pod-{at}")));
+    let mut ids = Vec::new();
+    for name in names {
+        world.now_ms += 1;
+        ids.push(world.ok(join_node(&name, &name)).id);
+    }
+    world.ok(invitation(|_| ()));
+    assert_eq!([0, 1, 2].map(|at| token(&world, &ids[at]).is_some()), [true, false, true]);
 }

@@ -112,3 +112,27 @@ fn each_element_of_a_sweep_trains_with_its_parameters() {
     }
     assert_eq!(world.job("sweep").phase, JobPhase::JOB_COMPLETED);
 }
+
+#[test]
+fn a_training_that_outlives_its_pipeline_can_pin() {
+    let mut world = pipeline(|train| train.rounds = 1);
+    let epoch = first_round(&mut world, FIT);
+    end_trainer(&mut world, FIT, epoch);
+    world.end("pipe/check", TaskStatus::COMPLETED);
+    let changes = Some(JobChanges { rounds: 2, ..JobChanges::default() }).into();
+    world.ok(Kind::resume_job(ResumeJob { job_id: FIT.into(), changes, ..ResumeJob::default() }));
+    world.ok(Kind::remove_job(RemoveJob { job_id: "pipe".into(), ..RemoveJob::default() }));
+    let epoch = world.assign(&trainer(FIT, 0), NODES[0]);
+    let pin = Some(Label { key: "image".into(), value: "1".into(), ..Label::default() }).into();
+    world.ok(Kind::pin(Pin { task_id: trainer(FIT, 0), epoch, pin, ..Pin::default() }));
+}
+
+#[test]
+fn a_training_fails_after_its_time_limit() {
+    let mut world = World::with_nodes();
+    let epochs = world.training("job", |train| train.trainers = 1);
+    world.whole_round("job", 0, epochs[0]);
+    let task_id = trainer("job", 0);
+    world.ok(Kind::cancel_task(CancelTask { task_id, confirmed: true, overdue: true, ..CancelTask::default() }));
+    assert_eq!(world.job("job").phase, JobPhase::JOB_FAILED);
+}

@@ -98,6 +98,7 @@ pub(crate) async fn report_command(
         result_artifact: request.take_result_artifact(),
         infrastructure: request.get_infrastructure(),
         log_artifact: request.take_log_artifact(),
+        missing_outputs: request.take_missing_outputs(),
         ..ReportResult::default()
     }))
 }

@@ -55,6 +55,9 @@ async fn put(core: Arc<Core>, context: Context, mut request: PutScheduleRequest)
     }
     validate::outputs("task.spec.outputs", schedule.get_task().get_spec())?;
     validate::json("task.task_data", schedule.get_task().get_task_data(), TASK_DATA_BYTES_MAX)?;
+    let steps = schedule.get_job().dag.iter().map(|step| step.get_spec());
+    let specs = steps.chain([schedule.get_job().get_task(), schedule.get_task().get_spec()]).collect();
+    super::secret::check_exist(&core, &context, specs).await?;
     let view = read(&core, Consistency::LOCAL).await?;
     let now_ms = views::cluster_time_ms(&*view.rows)?;
     // The message begins with the name of the field.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use grpcio::RpcStatusCode;
 use raftgrid_proto::v1::{Consistency, JobSpec, Task, TaskSpec};
+use raftgrid_proto::{sites, task_types};
 use raftgrid_rpc::status::status;
 use raftgrid_state_machine::views;
 
@@ -22,7 +23,25 @@ pub(crate) async fn task(core: &Arc<Core>, context: &Context, task_type: &str, s
 /// Checks the tasks of a job; for a gang, all its members at once.
 pub(crate) async fn job(core: &Arc<Core>, context: &Context, spec: &JobSpec) -> Answer<()> {
     let members = u64::from(spec.get_gang().min_members.max(1));
-    require(core, context, spec.get_field_type(), spec.get_task(), members).await
+    let own = spec.dag.is_empty().then(|| (spec.get_field_type(), spec.get_task(), spec.get_train()));
+    let steps = spec.dag.iter().map(|step| {
+        let task_type = if step.has_train() { task_types::TRAIN } else { step.get_field_type() };
+        (task_type, step.spec.as_ref().unwrap_or(spec.get_task()), step.get_train())
+    });
+    // Most steps have the same needs.
+    let mut checked = Vec::new();
+    for (task_type, task, train) in Vec::from_iter(steps.chain(own)) {
+        for index in 0..train.sites.len().max(1) {
+            let mut task = task.clone();
+            task.constraints.extend(train.sites.get(index).map(|site| sites::constraint(site)));
+            let needs = (task_type, task);
+            if !checked.contains(&needs) {
+                require(core, context, task_type, &needs.1, members).await?;
+                checked.push(needs);
+            }
+        }
+    }
+    Ok(())
 }
 
 async fn require(core: &Arc<Core>, context: &Context, task_type: &str, spec: &TaskSpec, members: u64) -> Answer<()> {

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use raftgrid_base::hex;
 use raftgrid_client::{Client, Upload};
+use raftgrid_job_files::credentials;
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::outputs::FOLDER_KIND;
 use raftgrid_proto::v1::PutArtifactResponse;
@@ -15,13 +16,13 @@ use sha2::{Digest, Sha256};
 
 /// Sets the kind of `upload`.
 pub(crate) fn put(client: &Client, path: &Path, upload: Upload, output: Output) -> Result<PutArtifactResponse> {
-    let (kind, source) = open(path)?;
+    let (kind, source) = open(path, output)?;
     send(client, source, &Upload { kind: kind.to_owned(), ..upload }, output)
 }
 
 /// Returns the id of the artifact `input/GROUP/HASH`. So the cluster gets equal content only once.
 pub(crate) fn put_by_content(client: &Client, path: &Path, output: Output) -> Result<String> {
-    let (kind, mut source) = open(path)?;
+    let (kind, mut source) = open(path, output)?;
     let mut hash = Sha256::new_with_prefix(kind);
     let read = source.rewind().and_then(|()| io::copy(&mut source, &mut hash));
     read.map_err(|error| Failure::new(format!("failed to read {}: {error}", path.display()), ""))?;
@@ -32,13 +33,13 @@ pub(crate) fn put_by_content(client: &Client, path: &Path, output: Output) -> Re
 }
 
 /// Returns the kind of the artifact, and its bytes. A folder becomes a temporary tar file.
-fn open(path: &Path) -> Result<(&'static str, File)> {
+fn open(path: &Path, output: Output) -> Result<(&'static str, File)> {
     let hint = "the path of a file or folder";
     let failed = |error| Failure::new(format!("failed to read {}: {error}", path.display()), hint);
     let found = fs::metadata(path).map_err(failed)?;
     Ok(if found.is_dir() {
         let failed = |error| Failure::new(format!("failed to pack {}: {error}", path.display()), "TMPDIR=LARGER_DISK");
-        (FOLDER_KIND, pack(path).map_err(failed)?)
+        (FOLDER_KIND, pack(path, output).map_err(failed)?)
     } else if found.is_file() {
         ("file", File::open(path).map_err(failed)?)
     } else {
@@ -53,8 +54,9 @@ fn send(client: &Client, mut source: File, upload: &Upload, output: Output) -> R
     Ok(stored?)
 }
 
-/// The bytes depend only on names, contents and the executable bit. Links are followed.
-fn pack(folder: &Path) -> io::Result<File> {
+/// The bytes depend only on names, contents and the executable bit. Links are followed, and credentials
+/// are left out.
+fn pack(folder: &Path, output: Output) -> io::Result<File> {
     let folder = folder.canonicalize()?;
     let mut builder = tar::Builder::new(BufWriter::new(tempfile::tempfile()?));
     builder.mode(tar::HeaderMode::Deterministic);
@@ -63,6 +65,11 @@ fn pack(folder: &Path) -> io::Result<File> {
     while let Some(inside) = open.pop() {
         let path = folder.join(inside.iter().skip(1).collect::<std::path::PathBuf>());
         let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+        if path != folder && credentials::look_like(&path) {
+            let hint = "to send it, name the file itself";
+            output.note(format_args!("warning: {} is left out: it looks like a credential; {hint}", path.display()));
+            continue;
+        }
         builder.append_path_with_name(&path, &inside).map_err(named)?;
         if path.is_dir() {
             let names = fs::read_dir(&path).map_err(named)?.map(|entry| Ok(inside.join(entry?.file_name())));

@@ -19,7 +19,7 @@ use super::waiting::WaitingReasons;
 use super::{job_json, rounds};
 use crate::context::Context;
 use raftgrid_audit::SERVER_TASK;
-use raftgrid_job_files::JobFile;
+use raftgrid_job_files::{JobFile, requirements};
 
 /// A dag has at most 1,024 tasks.
 const SUPERNODES_MAX: u32 = 1_000;
@@ -51,6 +51,9 @@ pub struct Run {
     /// Keep SuperNode i at the i-th of these sites, such as north,south
     #[structopt(long, value_name = "SITES", require_delimiter = true)]
     pub sites: Vec<String>,
+    /// Go on without absent SuperNodes, while so many are there
+    #[structopt(long, value_name = "N", conflicts_with = "reproducible")]
+    pub min_nodes: Option<u32>,
     /// Values for the run config, such as 'rounds=3 lr=0.1'; repeatable
     #[structopt(long, value_name = "VALUES", number_of_values = 1)]
     pub run_config: Vec<String>,
@@ -116,14 +119,18 @@ fn job_file(args: &Run) -> Result<JobFile> {
     if args.sites.len() > args.nodes as usize {
         return Err(Failure::usage("each site needs a SuperNode", format!("--nodes {}", args.sites.len())));
     }
+    if args.min_nodes.is_some_and(|count| !(1..=args.nodes).contains(&count)) {
+        return Err(Failure::usage(format!("--min-nodes must be 1 to {}", args.nodes), "--min-nodes 1"));
+    }
     if args.seed.is_some() && !args.reproducible {
         let cause = "--seed needs --reproducible, because a private run has only secret random numbers";
         return Err(Failure::usage(cause, "without --seed, or with --reproducible if the data need no privacy"));
     }
     // A run without a seed is private.
     let seed = if args.reproducible { format!("seed = {}, ", args.seed.unwrap_or(0)) } else { String::new() };
+    let min_nodes = args.min_nodes.map(|count| format!("min_nodes = {count}, ")).unwrap_or_default();
     let config = format!(
-        "nodes = {}, {seed}run_config = {}, node_config = {}",
+        "nodes = {}, {seed}{min_nodes}run_config = {}, node_config = {}",
         args.nodes,
         toml::Value::from(args.run_config.clone()),
         toml::Value::from(args.node_config.clone()),
@@ -144,7 +151,14 @@ fn job_file(args: &Run) -> Result<JobFile> {
     file.spec.name =
         args.name.clone().unwrap_or_else(|| format!("flower-{}", raftgrid_os::clock::unix_time().as_secs()));
     file.folder = Some(args.app.clone());
-    let shared = file.spec.get_task().clone();
+    let shared = file.spec.mut_task();
+    shared.auxiliary = args.min_nodes.is_some();
+    // Each app has a pyproject.toml, so that alone doesn't ask for an environment.
+    let has_packages = args.settings.iter().any(|it| it.contains("requirements")) || !shared.image.is_empty();
+    if !has_packages && args.app.join(requirements::LOCK).is_file() {
+        shared.requirements_file = requirements::LOCK.to_owned();
+    }
+    let shared = shared.clone();
     for task in file.spec.dag.iter_mut() {
         let node = task.name.strip_prefix("supernode-").and_then(|number| number.parse::<usize>().ok());
         let site = node.and_then(|node| args.sites.get(node.checked_rem(args.sites.len())?));
@@ -155,6 +169,7 @@ fn job_file(args: &Run) -> Result<JobFile> {
         if let Some(site) = site {
             spec.constraints.push(sites::constraint(site));
         } else if task.name == SERVER_TASK {
+            spec.auxiliary = false;
             // A ServerApp may end without arrays.
             spec.optional_outputs.push(ARRAYS_FILE.to_owned());
             spec.outputs.extend(args.outputs.iter().cloned());

@@ -23,7 +23,7 @@ use raftgrid_client::{Client, ClientError};
 use raftgrid_proto::v1::{GetJobResponse, Job as JobMessage};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
-use raftgrid_terminal::output::{Output, ago, json_or_text, line, word};
+use raftgrid_terminal::output::{Output, ago, json_or_text, line};
 use serde_json::{Value, json};
 use structopt::StructOpt;
 
@@ -108,7 +108,7 @@ impl Job {
 pub fn run(context: &Context, command: Job) -> Result<()> {
     exit_on_interrupt();
     let changed = |job: &JobMessage| {
-        let text = format!("job {} is {}", job.get_job_id(), word(job.get_phase(), "JOB_"));
+        let text = format!("job {} is {}", job.get_job_id(), rounds::phase_word(job));
         context.output.done(text, &job_json(job));
         Ok(())
     };
@@ -175,7 +175,7 @@ pub(crate) fn wait(context: &Context, client: &Client, name: &str) -> Result<()>
     let job = rounds::follow(context, client, name, false)?;
     let result = brief(job.get_result_json());
     let result = if result.is_empty() { result } else { format!(": {result}") };
-    context.output.done(format!("job {name} is {}{result}", word(job.get_phase(), "JOB_")), &job_json(&job));
+    context.output.done(format!("job {name} is {}{result}", rounds::phase_word(&job)), &job_json(&job));
     rounds::verdict(&job)
 }
 
@@ -188,7 +188,7 @@ fn row(job: &JobMessage) -> Vec<String> {
     vec![
         job.get_job_id().to_owned(),
         job.get_spec().get_field_type().to_owned(),
-        word(job.get_phase(), "JOB_"),
+        rounds::phase_word(job),
         rounds,
         ago(job.get_created_at_ms() / 1_000),
         job.get_reason().to_owned(),
@@ -200,7 +200,7 @@ pub(crate) fn job_json(job: &JobMessage) -> Value {
     json!({
         "job": job.get_job_id(),
         "type": job.get_spec().get_field_type(),
-        "phase": word(job.get_phase(), "JOB_"),
+        "phase": rounds::phase_word(job),
         "reason": job.get_reason(),
         "stopped": job.get_stopped(),
         "created_at_ms": job.get_created_at_ms(),
@@ -270,7 +270,7 @@ fn show(context: &Context, response: &GetJobResponse, waits: String) {
     let mut pairs = vec![
         ("job", job.get_job_id().to_owned()),
         ("type", job.get_spec().get_field_type().to_owned()),
-        ("phase", word(job.get_phase(), "JOB_")),
+        ("phase", rounds::phase_word(job)),
         ("reason", job.get_reason().to_owned()),
         ("waits", waits),
         ("created", ago(job.get_created_at_ms() / 1_000)),

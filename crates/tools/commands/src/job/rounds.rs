@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 
 use super::drawing::Drawing;
 use super::waiting::WaitingReasons;
+use super::waiting::is_held_up;
 use crate::context::Context;
 use raftgrid_plots::numbers;
 
@@ -23,8 +24,6 @@ const LEADER_INTERVAL: Duration = Duration::from_millis(150);
 /// How long the trainers of a finished job may take to report their results. Longer than a lease
 /// and its retry.
 const RESULT_TIMEOUT: Duration = Duration::from_secs(15);
-/// The same if they store outputs.
-const OUTPUTS_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The current leader. A thread asks for it, so that printing a round never waits for an
 /// unresponsive replica.
@@ -164,18 +163,21 @@ pub(crate) fn phase_in_words(phase: JobPhase) -> &'static str {
     }
 }
 
+/// Returns the phase of a job for tables and JSON. It isn't `completed` before the outputs are stored.
+pub(crate) fn phase_word(job: &Job) -> String {
+    if job.awaits_outputs { "storing".to_owned() } else { word(job.get_phase(), "JOB_") }
+}
+
 /// Fails unless the job has succeeded.
 pub(crate) fn verdict(job: &Job) -> Result<()> {
     let (name, how) = (job.get_job_id(), phase_in_words(job.get_phase()));
-    if job.get_reason().starts_with(raftgrid_proto::outputs::MISSING) {
-        return Err(Failure::new(format!("job {name}: {}", job.get_reason()), format!("gridctl job logs {name}")));
-    }
     if job.get_phase() == JobPhase::JOB_COMPLETED {
         return Ok(());
     }
     let reason = if job.get_reason().is_empty() { "no reason is recorded" } else { job.get_reason() };
     let mut hint = format!("gridctl job describe {name}, and gridctl job logs {name}");
-    if job.get_rounds_committed().max(job.get_first_round()) > 0 || job.get_spec().get_field_type() == "dag" {
+    let has_more = (1..job.get_spec().get_train().rounds).contains(&job.rounds_committed.max(job.first_round));
+    if has_more || job.get_spec().get_field_type() == "dag" {
         hint += &format!("; to continue it: gridctl job resume {name}");
     } else if is_over(job.get_phase()) {
         hint += &format!("; to run it again: gridctl job rerun {name}");
@@ -239,7 +241,7 @@ pub(crate) fn follow(context: &Context, client: &Client, name: &str, lines: bool
     }
     let job = settled(client, &job)?;
     if lines && !context.output.is_json() {
-        drawing.end(|| line(format_args!("job {name} is {}", word(job.get_phase(), "JOB_"))));
+        drawing.end(|| line(format_args!("job {name} is {}", phase_word(&job))));
     }
     // A second computation may arrive after the last round.
     if job.get_mismatches() > 0 && !has_warned {
@@ -266,18 +268,18 @@ fn round_json(round: &Round, leader: &str) -> Value {
 }
 
 /// Waits for the results of a finished job, which its trainers report shortly after the last round.
+/// Its outputs may take any time.
 pub(crate) fn settled(client: &Client, job: &Job) -> Result<Job> {
-    let begin = Instant::now();
-    let timeout = match job.get_spec().get_task().get_outputs().is_empty() {
-        true => RESULT_TIMEOUT,
-        false => OUTPUTS_TIMEOUT,
-    };
+    let mut begin = Instant::now();
     loop {
         let mut answer = client.get_job(job.get_job_id())?;
+        if answer.get_job().awaits_outputs || answer.get_tasks().iter().any(is_held_up) {
+            begin = Instant::now();
+        }
         let all_over = answer.get_tasks().iter().all(has_ended);
         let done = answer.get_job().get_phase() == JobPhase::JOB_COMPLETED;
         // Only jobs that succeed have a result.
-        if all_over || !done || begin.elapsed() > timeout {
+        if all_over || !done || begin.elapsed() > RESULT_TIMEOUT {
             return Ok(answer.take_job());
         }
         thread::sleep(LEADER_INTERVAL / 3);

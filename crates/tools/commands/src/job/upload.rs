@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use raftgrid_client::{Client, Upload};
 use raftgrid_job_files::bundle::{self, Bundle};
-use raftgrid_job_files::{JobFile, inputs};
+use raftgrid_job_files::{JobFile, inputs, requirements};
 use raftgrid_proto::v1::{JobSpec, TaskSpec};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::{Output, Progress};
@@ -21,6 +21,11 @@ const CREDENTIAL_WORDS: [&str; 5] = ["_TOKEN", "_SECRET", "PASSWORD", "API_KEY",
 pub(crate) fn upload(client: &Client, file: &mut JobFile, output: Output) -> Result<Option<Bundle>> {
     let spec = &mut file.spec;
     warn_of_credentials(spec, output);
+    for lock in file.folder.iter().flat_map(|folder| needed(spec, &[], folder)) {
+        if let Some(package) = requirements::unlocked(&lock) {
+            return Err(Failure::new(format!("{} lacks {package} of its pyproject.toml", lock.display()), "uv lock"));
+        }
+    }
     let pack = |folder: &Path| bundle::pack(folder, &needed(spec, &file.scripts, folder), &inputs::local_paths(spec));
     let bundle = file.folder.as_deref().map(pack).transpose()?;
     upload_inputs(client, spec, output)?;

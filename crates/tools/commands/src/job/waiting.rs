@@ -112,8 +112,8 @@ fn is_running(answer: &GetJobResponse) -> bool {
         && answer.get_job().get_phase() != JobPhase::JOB_PAUSED
 }
 
-/// Whether a task has a node, but waits there: for its image, for example, or for room for its outputs.
-fn is_held_up(task: &Task) -> bool {
+/// Whether the program of a task has ended, but its outputs aren't stored yet.
+pub(super) fn is_held_up(task: &Task) -> bool {
     task.get_status() == TaskStatus::RUNNING && !task.pending_reason.is_empty()
 }
 

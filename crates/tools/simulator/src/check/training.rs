@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raftgrid_proto::v1::{Ack, AuditJobResponse, Job, JobPhase, JobRow};
 use raftgrid_state_machine::{Rows, RowsError, views};
 
-use crate::train_scenario::{Expected, TrainScenario};
+use crate::train_scenario::{Expected, SITES, TrainScenario};
 use crate::trainer::Push;
 
 /// Job, round and shard.
@@ -157,6 +157,9 @@ fn check_round(
     given.retain(|row| !row.digest.is_empty());
     require(given.len() == gradients.len(), "its ledger does not have each shard exactly once");
     for (row, digest) in given.iter().zip(gradients) {
+        let worker: Option<usize> = row.node_id.rsplit('-').next().and_then(|number| number.parse().ok());
+        let site = (row.shard as usize).checked_rem(scenario.sites().len());
+        require(site.is_none() || site == worker.map(|number| number % SITES.len()), "a shard has left its site");
         let weight = scenario.weight(number, row.shard).to_bits();
         require(
             row.digest == digest && row.get_description().weight_bits == weight,

@@ -1,6 +1,6 @@
 //! Which tasks are preempted, and which never are.
 
-use raftgrid_proto::v1::{Node, TaskSpec};
+use raftgrid_proto::v1::{Gpu, Node, TaskSpec};
 
 use crate::planner::world::*;
 
@@ -166,4 +166,25 @@ fn a_queue_below_its_share_preempts_one_above_without_oscillation() {
         }
     }
     assert_eq!(moves, 2, "two of four slots change owner, once");
+}
+
+#[test]
+fn a_task_keeps_a_card_that_would_not_suit_the_one_that_waits() {
+    for (card, victims) in [("small", vec![]), ("large", vec![1])] {
+        let (mut world, mut node) = (World::default(), empty("a", 4));
+        let gpu = |id: &str| Gpu { id: id.into(), model: id.into(), is_taken: true, ..Gpu::default() };
+        node.gpus = ["small", "large"].into_iter().map(gpu).collect();
+        node.mut_capacity().gpus = 2;
+        node.mut_allocated().gpus = 2;
+        let mut running = row(1, preemptible(1));
+        running.mut_task().mut_spec().mut_resources().gpus = 1;
+        running.mut_task().gpu_ids.push(card.to_owned());
+        world.lease(&mut running, &mut node);
+        world.waits(10, |spec| {
+            spec.priority = 50;
+            spec.mut_resources().gpus = 1;
+            spec.constraints.push(equal("gpu_model", "large"));
+        });
+        assert_eq!(world.plan().victims, victims);
+    }
 }

@@ -54,6 +54,22 @@ fn the_leader_confirms_a_cancel_after_its_grace() {
     assert!(cancel.confirmed && cancel.task_id == "task-1" && cancel.reason.is_empty(), "{cancel:?}");
 }
 
+#[test]
+fn a_task_that_stores_its_outputs_outlives_its_grace_and_its_time_limit() {
+    for phase in [Phase::PHASE_STOPPING, Phase::PHASE_ACTIVE] {
+        let mut world = World::settled();
+        world.live_node("node-0");
+        let mut row = with_times(running(1, "node-0", 1_000), |spec| spec.run_timeout_ms = 1);
+        row.stop_requested_ms = cluster(&world);
+        let task = row.mut_task();
+        (task.phase, task.pending_reason) = (phase, "stores its outputs".to_owned());
+        world.task(row);
+        for at in (world.now..world.now + 2 * Config::local().cancel_grace_ms).step_by(250) {
+            assert_eq!(cancels(&renewed(&mut world, at)), vec![]);
+        }
+    }
+}
+
 fn with_times(row: TaskRow, change: impl FnOnce(&mut raftgrid_proto::v1::TaskSpec)) -> TaskRow {
     let mut row = row;
     change(row.mut_task().mut_spec());

@@ -9,7 +9,7 @@ use raftgrid_proto::v1::{
 
 use crate::commands::cluster::nodes;
 use crate::error::{Fault, Handled};
-use crate::limits::{INVITATION_USES_MAX, JOIN_GRACE_MS, NODE_GROUPS_MAX, TOKENS_MAX};
+use crate::limits::{INVITATION_USES_MAX, JOIN_GRACE_MS, NODE_GROUPS_MAX, TOKENS_MAX, TOKENS_WITHOUT_NODE_MAX};
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, not_found, precondition, refuse, stale_lease};
@@ -78,17 +78,29 @@ fn check_request(request: &CreateTokenRequest) -> Result<(), Fault> {
 }
 
 /// Returns the number of the remaining tokens of users and invitations.
+///
+/// Each batch job and each pod leaves the token of its worker. So only the newest tokens without a node stay.
 fn delete_expired(machine: &mut Machine<'_>) -> Result<usize, Fault> {
-    let (mut expired, mut remaining) = (Vec::new(), 0);
+    let (mut expired, mut of_workers, mut remaining) = (Vec::new(), Vec::new(), 0);
     read::each(&machine.rows, Table::Token, &[], &[], |mut row: TokenRow| {
         let token = row.take_token();
         if has_expired(token.expires_ms, machine.now_ms()) {
             expired.push(token);
         } else if token.role != AccessRole::ROLE_WORKER {
             remaining += 1;
+        } else {
+            of_workers.push(token);
         }
         true
     })?;
+    let mut unused = Vec::new();
+    for token in of_workers {
+        if read::node(&machine.rows, &token.node_id)?.is_none() {
+            unused.push(token);
+        }
+    }
+    unused.sort_by_key(|token| std::cmp::Reverse(token.created_ms));
+    expired.extend(unused.into_iter().skip(TOKENS_WITHOUT_NODE_MAX));
     expired.iter().for_each(|token| remove(machine, token));
     Ok(remaining)
 }

@@ -60,7 +60,7 @@ pub(crate) fn add(machine: &mut Machine<'_>, job: &mut JobRow, pinned: Label) {
 /// The trainings of a sweep leave the decision to it.
 fn deciding_job(machine: &Machine<'_>, sequence: u64) -> Result<JobRow, Fault> {
     let own = JobTable::get(machine, sequence)?;
-    let parent = (own.parent_sequence != 0).then(|| JobTable::get(machine, own.parent_sequence)).transpose()?;
+    let parent = JobTable::parent(machine, &own)?;
     Ok(parent.filter(|parent| arrays::is_array(parent.get_job().get_spec())).unwrap_or(own))
 }
 

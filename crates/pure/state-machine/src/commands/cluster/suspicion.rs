@@ -21,8 +21,10 @@ pub(crate) fn task_completed(machine: &mut Machine<'_>, task: &TaskRow) -> Resul
         row.mut_node().suspicious_failures = 0;
         NodeTable::put(machine, &row);
     }
+    let has_failed =
+        |end| end == AttemptEnd::ATTEMPT_FAILED || (end == AttemptEnd::ATTEMPT_GIVEN_BACK && task.node_faults > 0);
     // The member of a gang also fails because of the others.
-    let failed = task.attempts.iter().filter(|it| it.end == AttemptEnd::ATTEMPT_FAILED && task.gang.is_none());
+    let failed = task.attempts.iter().filter(|it| has_failed(it.end) && task.gang.is_none());
     for node_id in failed.map(|it| it.get_node_id()).filter(|node_id| *node_id != own).collect::<BTreeSet<_>>() {
         let Some(mut row) = read::node(&machine.rows, node_id)? else { continue };
         let node = row.mut_node();

@@ -13,6 +13,7 @@ use serde_json::{Map, Value};
 use super::job_phase::JobEnd;
 use super::job_types::{DAG, check_task_type};
 use crate::commands::tasks::dependencies;
+use crate::commands::tasks::lifecycle;
 use crate::error::Fault;
 use crate::limits::{DAG_EDGES_MAX, DAG_NAME_BYTES_MAX, DAG_TASKS_MAX, DEPENDENCIES_MAX};
 use crate::machine::Machine;
@@ -127,7 +128,8 @@ pub(crate) fn task_id(spec: &JobSpec, name: &str) -> String {
 /// It isn't if another task of the job waits for this failure, or if the task itself was only
 /// needed for a failure that didn't happen.
 fn is_unexpected(machine: &Machine<'_>, row: &TaskRow) -> Result<bool, Fault> {
-    if row.get_task().status == TaskStatus::COMPLETED || row.unneeded {
+    let was_idle = row.get_task().get_spec().auxiliary && row.get_task().phase == Phase::PHASE_CANCELLED;
+    if row.get_task().status == TaskStatus::COMPLETED || row.unneeded || was_idle {
         return Ok(false);
     }
     for other in dependencies::waiting_for_failure(machine, row.sequence)? {
@@ -155,6 +157,12 @@ pub(crate) fn task_ended(
         job_row = JobTable::put(machine, job_row);
     }
     if job_row.open_tasks > 0 {
+        if !task.get_spec().auxiliary {
+            let waits = |row: &TaskRow| row.get_task().status == TaskStatus::PENDING;
+            for row in idle_auxiliaries(machine, &job_row)?.into_iter().filter(waits) {
+                lifecycle::stop(machine, row, "the steps that it serves have ended")?;
+            }
+        }
         return Ok(None);
     }
     if job_row.failed_tasks == 0 {
@@ -169,6 +177,17 @@ pub(crate) fn task_ended(
         false => format!("{failed} tasks failed or could not run; the first: {first}"),
     };
     Ok(Some(JobEnd::Failed(reason)))
+}
+
+/// Returns the open steps if all of them are auxiliary. The job's own task spec says whether it has any.
+pub(crate) fn idle_auxiliaries(machine: &Machine<'_>, job_row: &JobRow) -> Result<Vec<TaskRow>, Fault> {
+    let spec = job_row.get_job().get_spec();
+    if !is_graph(spec) || !spec.get_task().auxiliary {
+        return Ok(Vec::new());
+    }
+    let mut open = read::tasks_of_job(&machine.rows, job_row.sequence)?;
+    open.retain(|row| !crate::tables::is_over(row.get_task()));
+    Ok(if open.iter().all(|row| row.get_task().get_spec().auxiliary) { open } else { Vec::new() })
 }
 
 /// Returns the result of the task that no other task depends on. If there are several, returns an

@@ -1,6 +1,7 @@
 //! StopJob, and the other ends of jobs. It also decides whether a job ends with one of its tasks.
 
 use raftgrid_proto::limits::METRICS_BYTES_MAX;
+use raftgrid_proto::sites;
 use raftgrid_proto::v1::{CommandReply, JobPhase, JobRow, Phase, RoundPhase, StopJob, TaskRow, TaskStatus};
 
 use super::job_phase::{JobEnd, is_over, phase_name};
@@ -40,14 +41,25 @@ pub(crate) fn end_job(
 }
 
 /// Ends a job successfully. Running trainers may finish by themselves. Tasks that wait for a node
-/// are cancelled.
+/// are cancelled, unless they must store the outputs of a training.
 pub(crate) fn done(machine: &mut Machine<'_>, mut row: JobRow) -> Result<(), Fault> {
-    let sequence = row.sequence;
-    let now = machine.now_ms() as i64;
-    row.mut_job().phase = JobPhase::JOB_COMPLETED;
-    row.mut_job().finished_at_ms = now;
-    JobTable::put_and_count(machine, row)?;
+    let (sequence, has_trainers) = (row.sequence, row.open_tasks > 0);
+    let job = row.mut_job();
+    (job.phase, job.finished_at_ms) = (JobPhase::JOB_COMPLETED, machine.now_ms() as i64);
+    let has_outputs = job.get_spec().field_type == TRAIN && !job.get_spec().get_task().outputs.is_empty();
+    if has_outputs && job.stopped && !has_trainers {
+        job.reason =
+            "no trainer was left at the stop, so the outputs may be missing, or those of an earlier round".into();
+    } else if has_outputs {
+        job.awaits_outputs = true;
+        row.restarts_trainers = true;
+        outputs::settle(machine, &mut row, None)?;
+    }
+    let row = JobTable::put_and_count(machine, row)?;
     writes::delete_keys_of_job(machine, sequence)?;
+    if row.restarts_trainers {
+        return Ok(());
+    }
     stop_tasks(machine, sequence, "the job completed before this trainer was placed", false)
 }
 
@@ -72,17 +84,16 @@ pub(crate) fn stop(machine: &mut Machine<'_>, command: &StopJob) -> Handled {
     }
     job.stopped = true;
     job.reason.clear();
-    let runs = |task: &TaskRow| task.get_task().status == TaskStatus::RUNNING;
-    let trainers = read::tasks_of_job(&machine.rows, row.sequence)?;
-    let job = row.mut_job();
-    if !job.get_spec().get_task().outputs.is_empty() && !trainers.iter().any(runs) {
-        job.reason = "no trainer ran at the stop, so the outputs may be missing, or those of an earlier round".into();
-    }
     done(machine, row)?;
     Ok(CommandReply { id: job_id, ..machine.ok() })
 }
 
-fn stop_tasks(machine: &mut Machine<'_>, job_sequence: u64, reason: &str, also_running: bool) -> Result<(), Fault> {
+pub(super) fn stop_tasks(
+    machine: &mut Machine<'_>,
+    job_sequence: u64,
+    reason: &str,
+    also_running: bool,
+) -> Result<(), Fault> {
     let job_row = JobTable::get(machine, job_sequence)?;
     note_for_parent(machine, &job_row);
     let rows = if arrays::is_array(job_row.get_job().get_spec()) {
@@ -110,7 +121,7 @@ pub(crate) fn end_by_task(machine: &mut Machine<'_>, job_sequence: u64, end: Opt
         Some(JobEnd::Done) => {
             let row = JobTable::get(machine, job_sequence)?;
             let is_gang = row.get_job().get_spec().has_gang();
-            match is_gang.then(|| outputs::missing(machine, row.get_job())).transpose()?.flatten() {
+            match is_gang.then(|| outputs::missing(machine, &row)).transpose()?.flatten() {
                 Some(reason) => end_job(machine, job_sequence, JobPhase::JOB_FAILED, &reason),
                 None => done(machine, row),
             }
@@ -178,39 +189,43 @@ fn has_all_contributions(machine: &Machine<'_>, job_row: &JobRow) -> Result<bool
     Ok(true)
 }
 
-/// Describes the end of a trainer after the last round, if its user must know about it.
-fn late_failure(row: &TaskRow) -> Option<String> {
-    let task = row.get_task();
-    if task.phase == Phase::PHASE_ERROR {
-        return Some(format!("{} failed after the last round: {}", task.task_id, task.failure_reason));
+/// Returns whether the sites that still have a trainer can't close a round.
+fn lacks_sites(machine: &Machine<'_>, job_row: &JobRow) -> Result<bool, Fault> {
+    let train = job_row.get_job().get_spec().get_train();
+    if train.sites.is_empty() {
+        return Ok(false);
     }
-    let was_interrupted = task.phase == Phase::PHASE_CANCELLED && row.infrastructure_failures > 0;
-    (was_interrupted && !task.get_spec().outputs.is_empty())
-        .then(|| format!("{} was interrupted at the end, so its outputs may be missing", task.task_id))
+    let mut trainers = read::tasks_of_job(&machine.rows, job_row.sequence)?;
+    trainers.retain(|row| !tables::is_over(row.get_task()));
+    let has_trainer = |shard: &u32| trainers.iter().any(|row| sites::may_compute(train, row.get_task(), *shard));
+    Ok((0..train.shards).filter(has_trainer).count() < RoundPolicy::from_job(job_row).minimum as usize)
+}
+
+/// Records the end of a trainer after the last round. The model is final, so only a missing output fails the job.
+fn trainer_ended_late(machine: &mut Machine<'_>, task_row: &TaskRow, mut job_row: JobRow) -> Result<(), Fault> {
+    let (task, old) = (task_row.get_task(), job_row.clone());
+    let job = job_row.mut_job();
+    if task.status == TaskStatus::COMPLETED && job.result_json.is_empty() {
+        job.result_json.clone_from(&task.result_data);
+    }
+    if matches!(task.phase, Phase::PHASE_ERROR | Phase::PHASE_DEADLINE) && job.reason.is_empty() {
+        job.reason = cut(&format!("{} failed after the last round: {}", task.task_id, task.failure_reason));
+    }
+    outputs::settle(machine, &mut job_row, Some(task_row))?;
+    if job_row != old {
+        JobTable::put_and_count(machine, job_row)?;
+    }
+    Ok(())
 }
 
 /// Fails the job if the init task ended without an error and without a model, because the script
-/// makes none. If this was the last trainer and contributions are missing, it pauses the job, or fails
-/// one that has trained nothing. Otherwise the other trainers take over: the shards, and the first
-/// model too.
+/// makes none. If the other trainers can't give the missing contributions, it pauses the job, or fails
+/// one that has trained nothing. Otherwise they take over: the shards, and the first model too.
 fn trainer_ended(machine: &mut Machine<'_>, task_row: &TaskRow, mut job_row: JobRow) -> Result<Option<JobEnd>, Fault> {
     let (task, job) = (task_row.get_task(), job_row.get_job());
     let completed = task.status == TaskStatus::COMPLETED;
     if job.phase == JobPhase::JOB_COMPLETED {
-        let old = job.clone();
-        let missing = (job_row.open_tasks == 0).then(|| outputs::missing(machine, job)).transpose()?.flatten();
-        let job = job_row.mut_job();
-        if completed && job.result_json.is_empty() {
-            job.result_json.clone_from(&task.result_data);
-        }
-        // The model is final, so the job stays completed.
-        if let Some(reason) = late_failure(task_row).or(missing).filter(|_| job.reason.is_empty()) {
-            job.reason = cut(&reason);
-        }
-        if *job != old {
-            JobTable::put(machine, job_row);
-        }
-        return Ok(None);
+        return trainer_ended_late(machine, task_row, job_row).map(|()| None);
     }
     if is_over(job.phase) {
         return Ok(None);
@@ -221,11 +236,17 @@ fn trainer_ended(machine: &mut Machine<'_>, task_row: &TaskRow, mut job_row: Job
         format!("{id}, which was to make model 0, {ended}")
     } else if job_row.open_tasks == 0 && !has_all_contributions(machine, &job_row)? {
         format!("no trainer is left after {} of {rounds} rounds; the last, {id}, {ended}", job.rounds_committed)
+    } else if job.phase != JobPhase::JOB_PAUSED
+        && lacks_sites(machine, &job_row)?
+        && !has_all_contributions(machine, &job_row)?
+    {
+        format!("too few sites are left after {} of {rounds} rounds; {id} {ended}", job.rounds_committed)
     } else {
         return Ok(None);
     };
+    let was_stopped = matches!(task.phase, Phase::PHASE_CANCELLED | Phase::PHASE_DEADLINE);
     // A pipeline or sweep would wait for a paused job without a word.
-    if job.rounds_committed == 0 || task.phase == Phase::PHASE_CANCELLED || job_row.parent_sequence != 0 {
+    if job.rounds_committed == 0 || was_stopped || job_row.parent_sequence != 0 {
         return Ok(Some(JobEnd::Failed(reason)));
     }
     (job_row.mut_job().phase, job_row.mut_job().reason) = (JobPhase::JOB_PAUSED, cut(&reason));

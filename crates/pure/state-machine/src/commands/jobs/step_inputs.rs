@@ -1,10 +1,11 @@
 //! Inputs that are the results of other steps of the same pipeline.
 //!
-//! A step names them without the job: `STEP/outputs/FILE` or `STEP/model`. So a rerun and each run of a
-//! schedule read their own.
+//! A step names them without the job: `STEP/outputs/FILE`, `STEP/model`, or `STEP` as its origin. So a rerun
+//! and each run of a schedule read their own.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use raftgrid_proto::outputs::{is_origin_in, is_result_of};
 use raftgrid_proto::v1::{DagTask, JobSpec};
 use serde_json::{Map, Value};
 
@@ -16,21 +17,33 @@ pub(super) fn resolve(spec: &mut JobSpec) -> Result<(), Fault> {
     let steps: BTreeMap<&str, &DagTask> = spec.dag.iter().map(|step| (step.get_name(), step)).collect();
     let mut changed = Vec::new();
     for (at, step) in spec.dag.iter().enumerate() {
-        // The worker refuses invalid data.
-        let Ok(mut data) = serde_json::from_slice::<Map<String, Value>>(&step.task_data) else { continue };
         let mut earlier = None;
-        for artifact in artifacts(&mut data) {
-            let Some(source) = step_of(artifact).filter(|source| steps.contains_key(source)) else { continue };
-            if !earlier.get_or_insert_with(|| ancestors(&steps, step)).contains(source) {
-                let why = format!("must have {source}, because the step needs {artifact}");
+        let mut complete = |name: &mut String, is_of: fn(&DagTask, &str) -> bool| {
+            let first = name.split(['/', '@']).next().unwrap_or_default();
+            let Some(source) = steps.get(first).filter(|source| is_of(source, name)) else { return Ok(false) };
+            if !earlier.get_or_insert_with(|| ancestors(&steps, step)).contains(source.get_name()) {
+                let why = format!("must have {}, because the step needs {name}", source.name);
                 return Err(invalid(&format!("spec.dag.{}.depends_on", step.name), why));
             }
-            *artifact = format!("{}/{artifact}", spec.name);
+            *name = format!("{}/{name}", spec.name);
+            Ok(true)
+        };
+        // The worker refuses invalid data.
+        let mut data = serde_json::from_slice::<Map<String, Value>>(&step.task_data).unwrap_or_default();
+        let (mut has_inputs, mut origin) = (false, step.get_train().origin.clone());
+        for artifact in artifacts(&mut data) {
+            has_inputs |= complete(artifact, is_result_of)?;
         }
-        changed.extend(earlier.map(|_| (at, Value::Object(data).to_string().into_bytes())));
+        let origin = complete(&mut origin, is_origin_in)?.then_some(origin);
+        changed.push((at, has_inputs.then(|| Value::Object(data).to_string().into_bytes()), origin));
     }
-    for (at, data) in changed {
-        spec.dag[at].task_data = data;
+    for (at, data, origin) in changed {
+        if let Some(data) = data {
+            spec.dag[at].task_data = data;
+        }
+        if let Some(origin) = origin {
+            spec.dag[at].mut_train().origin = origin;
+        }
     }
     Ok(())
 }
@@ -42,12 +55,6 @@ fn artifacts(data: &mut Map<String, Value>) -> impl Iterator<Item = &mut String>
         _ => Vec::new(),
     });
     values.filter_map(|value| if let Value::String(text) = value { Some(text) } else { None })
-}
-
-/// Returns the first part of `NAME/outputs/…` or `NAME/model…`.
-fn step_of(artifact: &str) -> Option<&str> {
-    let (first, rest) = artifact.split_once('/')?;
-    (rest.starts_with("outputs/") || rest.split('@').next() == Some("model")).then_some(first)
 }
 
 /// Returns the steps that end before `step` starts.

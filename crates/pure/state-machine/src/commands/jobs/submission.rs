@@ -266,11 +266,14 @@ pub(crate) fn cancel(machine: &mut Machine<'_>, command: &CancelJob) -> Handled 
     if job.phase == JobPhase::JOB_CANCELLED {
         return Ok(CommandReply { id: job.job_id.clone(), ..machine.existing(job.revision) });
     }
-    if is_over(job.phase) {
-        return Err(precondition(format!("job {} has ended already: it is {}", job.job_id, phase_name(job.phase))));
-    }
     let reason = if command.reason.is_empty() { "cancelled" } else { &command.reason };
-    end_job(machine, row.sequence, JobPhase::JOB_CANCELLED, reason)?;
+    if job.awaits_outputs {
+        job_end::stop_tasks(machine, row.sequence, reason, true)?;
+    } else if is_over(job.phase) {
+        return Err(precondition(format!("job {} has ended already: it is {}", job.job_id, phase_name(job.phase))));
+    } else {
+        end_job(machine, row.sequence, JobPhase::JOB_CANCELLED, reason)?;
+    }
     Ok(CommandReply { id: command.job_id.clone(), ..machine.ok() })
 }
 

@@ -1,7 +1,7 @@
 //! Starts and ends the train jobs that tasks stand for (decision 0074).
 
 use protobuf::Message;
-use raftgrid_proto::v1::{JobChanges, JobPhase, JobSpec, Phase, ResumeJob, TaskRow, TaskStatus, TrainSpec};
+use raftgrid_proto::v1::{JobChanges, JobPhase, JobSpec, Phase, ResumeJob, TaskRow, TrainSpec};
 
 use super::job_phase::is_over;
 use super::job_types::TRAIN;
@@ -90,13 +90,8 @@ fn pass_on_end(machine: &mut Machine<'_>, job_sequence: u64) -> Result<(), Fault
     };
     let Some(row) = read::task_by_id(&machine.rows, &job.job_id)?.filter(waits) else { return Ok(()) };
     let result = if job.result_json.is_empty() { &job.metrics_json } else { &job.result_json };
-    // A completed job has a reason if a trainer has failed at the end. Each trainer stores the outputs.
-    let trainers = read::tasks_of_job(&machine.rows, job_sequence)?;
-    let has_outputs = job.reason.is_empty() || trainers.iter().any(|it| it.get_task().status == TaskStatus::COMPLETED);
     match job.phase {
-        JobPhase::JOB_COMPLETED if has_outputs && !job.reason.starts_with(raftgrid_proto::outputs::MISSING) => {
-            lifecycle::complete(machine, row, result)?
-        }
+        JobPhase::JOB_COMPLETED => lifecycle::complete(machine, row, result)?,
         JobPhase::JOB_CANCELLED => lifecycle::fail(machine, row, Phase::PHASE_CANCELLED, &job.reason)?,
         _ => lifecycle::fail(machine, row, Phase::PHASE_ERROR, &job.reason)?,
     };

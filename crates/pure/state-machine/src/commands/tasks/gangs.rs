@@ -69,7 +69,9 @@ pub(crate) fn place_gangs(machine: &mut Machine<'_>, command: &Assign) -> Result
 fn host(node: &Node) -> &str {
     let address = node.address.as_str();
     match address.rsplit_once(':') {
-        Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => {
+        Some((host, port))
+            if (!host.contains(':') || host.ends_with(']')) && port.bytes().all(|byte| byte.is_ascii_digit()) =>
+        {
             host.trim_start_matches('[').trim_end_matches(']')
         }
         _ => address,

@@ -9,7 +9,7 @@ use raftgrid_proto::v1::{AttemptEnd, GangFailure, Phase, RetryWindow, StopFor, T
 use super::gangs::FailureCause;
 use super::{dependencies, gangs};
 use crate::attempts;
-use crate::commands::jobs::{job_end, job_phase};
+use crate::commands::jobs::{dag, job_end, job_phase};
 use crate::error::Fault;
 use crate::limits::{BACKOFF_MS_MAX, MAX_RETRIES_DEFAULT, RETRIES_TOTAL_FACTOR, RETRY_WINDOW_MS};
 use crate::machine::Machine;
@@ -129,9 +129,14 @@ fn past_deadline(row: &TaskRow, at_ms: u64) -> bool {
     deadline != 0 && at_ms >= deadline
 }
 
-/// Whether the job has ended. Its tasks aren't tried again.
+/// Whether the job has ended, or needs the task no more. Then it isn't tried again.
 fn job_has_ended(machine: &Machine<'_>, row: &TaskRow) -> Result<bool, Fault> {
-    Ok(row.job_sequence != 0 && job_phase::is_over(JobTable::get(machine, row.job_sequence)?.get_job().phase))
+    if row.job_sequence == 0 {
+        return Ok(false);
+    }
+    let job = JobTable::get(machine, row.job_sequence)?;
+    let is_unneeded = row.get_task().get_spec().auxiliary && !dag::idle_auxiliaries(machine, &job)?.is_empty();
+    Ok(is_unneeded || (job_phase::is_over(job.get_job().phase) && !job.restarts_trainers))
 }
 
 /// Ends a lease for a reason that isn't the task's own failure. The task is tried again until its
@@ -184,7 +189,7 @@ pub(crate) fn user_failure(
         return back_off(machine, row, AttemptEnd::ATTEMPT_FAILED, backoff_ms, reason);
     }
     let exhausted = count_user_failure(machine, &mut row, retryable)?;
-    if job_has_ended(machine, &row)? {
+    if row.job_sequence != 0 && job_phase::is_over(JobTable::get(machine, row.job_sequence)?.get_job().phase) {
         // A trainer runs on after the last round. Its failure is final, and keeps its reason.
         return fail(machine, row, Phase::PHASE_ERROR, reason);
     }

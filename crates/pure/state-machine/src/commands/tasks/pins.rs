@@ -2,7 +2,7 @@
 //! any time, and all tasks of a job must run the same code.
 
 use raftgrid_proto::limits::PIN_BYTES_MAX;
-use raftgrid_proto::v1::{CommandReply, JobRow, Label, Pin};
+use raftgrid_proto::v1::{CommandReply, Label, Pin};
 
 use crate::commands::lookup;
 use crate::error::{Fault, Handled};
@@ -22,9 +22,8 @@ pub(crate) fn pin(machine: &mut Machine<'_>, command: &Pin) -> Handled {
         }
     } else {
         // The trainings of a sweep or a pipeline share its decision, and their audits show it.
-        let parent = JobTable::get(machine, row.job_sequence)?.parent_sequence;
-        for sequence in [parent, row.job_sequence].into_iter().filter(|sequence| *sequence != 0) {
-            let mut job: JobRow = JobTable::get(machine, sequence)?;
+        let own = JobTable::get(machine, row.job_sequence)?;
+        for mut job in JobTable::parent(machine, &own)?.into_iter().chain([own]) {
             if add(job.mut_job().mut_pins(), &mut pin)? {
                 JobTable::put(machine, job);
             }

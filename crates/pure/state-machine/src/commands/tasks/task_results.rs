@@ -93,6 +93,8 @@ pub(crate) fn report(machine: &mut Machine<'_>, command: &ReportResult) -> Handl
     row.mut_task().result_artifact = result_artifact;
     attempts::logged(&mut row, &log_artifact);
     if command.final_status == TaskStatus::COMPLETED {
+        let required = row.get_task().get_spec().outputs.iter();
+        row.missing_outputs = required.filter(|output| command.missing_outputs.contains(output)).cloned().collect();
         suspicion::task_completed(machine, &row)?;
         complete(machine, row, &command.result_data)?;
     } else {
