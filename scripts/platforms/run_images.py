@@ -11,7 +11,8 @@ REGISTRY = "version: 0.1\nstorage: {filesystem: {rootdirectory: /var/lib/blobs}}
 ENGINE = '[engine]\ncgroup_manager = "cgroupfs"\nevents_logger = "file"\nruntime = "runc"\n'
 # The interface of NVIDIA's toolkit.
 CDI = '{"cdiVersion":"0.3.0","kind":"nvidia.com/gpu","devices":[{"name":"0","containerEdits":{"env":["CARD=0"]}}]}'
-SAVES = "trap 'sleep 1; touch saved; exit' TERM; echo ready; sleep 600 & wait"
+# The outer shell and `cat` end at once.
+SAVES = "(trap 'sleep 1; touch saved; exit' TERM; echo ready; sleep 600 & wait) | cat; true"
 
 
 def start_cluster() -> None:
@@ -67,9 +68,11 @@ def start_worker_behind_proxy() -> None:
     shell("""
         ip netns add site; ip link add near type veth peer name far netns site
         ip addr add 198.51.100.1/24 dev near; ip link set near up
-        ip -n site addr add 198.51.100.2/24 dev far; ip -n site link set far up; ip -n site link set lo up""")
+        ip -n site addr add 198.51.100.2/24 dev far; ip -n site link set far up; ip -n site link set lo up
+        # It has a route, but its gateway forwards nothing.
+        ip -n site route add default via 198.51.100.3""")
     start("proxy", "tinyproxy -d -c proxy.conf")
-    there = "ip netns exec site env https_proxy=http://198.51.100.1:3128"
+    there = "ip netns exec site env HTTPS_PROXY=http://198.51.100.1:3128"
     start("site", f"{there} workerd --join join.json --dir site --node-id site")
 
 

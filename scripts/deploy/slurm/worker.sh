@@ -16,6 +16,11 @@ export RAFTGRID_NODE_ID=slurm-${SLURM_CLUSTER_NAME:-cluster}-$SLURM_JOB_ID-${SLU
 export RAFTGRID_EXIT_WHEN_IDLE=${RAFTGRID_EXIT_WHEN_IDLE:-10m}
 export RAFTGRID_HTTP_ADDR=off
 
+# sbatch passes on the variables of the login shell, and tasks would inherit them.
+for name in $(compgen -e); do
+  case $name in *TOKEN* | *SECRET* | *PASSWORD* | *_KEY | SSH_* | KRB5*) unset "$name" ;; esac
+done
+
 dir=$(mktemp -d -t raftgrid-worker.XXXXXX) || exit
 trap 'chmod -R u+w "$dir"; rm -rf "$dir"' EXIT
 # USR1 comes before the time limit. At a preemption, the worker gets its own SIGTERM. A second one

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use crossbeam::channel::{Receiver, unbounded};
 use raftgrid_proto::v1::Task;
-use raftgrid_worker::executor::Exit;
-use raftgrid_worker::host::{Exited, Host, ProcessHost};
+use raftgrid_worker::executor::{Exit, Input};
+use raftgrid_worker::host::{Host, ProcessHost};
 use raftgrid_worker::{LeaseId, TaskTable, WorkerConfig, WorkerDir};
 
 use crate::harness::*;
@@ -13,7 +13,7 @@ use crate::harness::*;
 pub(crate) struct Bench {
     pub(crate) host: ProcessHost,
     pub(crate) generation: u64,
-    pub(crate) exits: Receiver<Exited>,
+    pub(crate) exits: Receiver<Input>,
     pub(crate) control_plane: Arc<FakeControlPlane>,
     pub(crate) table: Arc<TaskTable>,
     pub(crate) folder: tempfile::TempDir,
@@ -42,7 +42,10 @@ impl Bench {
     }
 
     pub(crate) fn exit(&self) -> Exit {
-        self.exits.recv_timeout(WAIT_TIMEOUT).expect("it ends").exit
+        match self.exits.recv_timeout(WAIT_TIMEOUT).expect("it ends") {
+            Input::Exited { exit, .. } => exit,
+            _ => self.exit(),
+        }
     }
 
     pub(crate) fn run(&mut self, task: Task) -> Exit {

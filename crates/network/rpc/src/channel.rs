@@ -126,7 +126,10 @@ pub(crate) fn slow_link_options(env: &Arc<Environment>) -> ChannelBuilder {
 }
 
 fn proxied(options: ChannelBuilder, address: &str) -> ChannelBuilder {
-    options.enable_http_proxy(!is_loopback(address) && proxy::is_needed(address))
+    match (!is_loopback(address)).then(|| CString::new(proxy::find(address)?).ok()).flatten() {
+        Some(url) => options.enable_http_proxy(true).raw_cfg_string(option_name("grpc.http_proxy"), url),
+        None => options,
+    }
 }
 
 fn trusted(options: ChannelBuilder, trust: Option<&Trust>) -> ChannelBuilder {

@@ -107,6 +107,7 @@ pub fn worker_arguments(dir: &Path, name: &str, endpoints: &[String], slots: u32
         ("--endpoints", &endpoints.join(",")),
         ("--dir", &dir.join(name).display().to_string()),
         ("--slots", &slots.to_string()),
+        ("--advertise-addr", "127.0.0.1"),
         ("--preset", preset),
     ])
 }

@@ -1,12 +1,13 @@
 //! Starts a worker with its directory, control plane, task API and executor, for workerd and
 //! `controld --with-worker`.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use grpcio::Environment;
-use raftgrid_rpc::route::local_ip_for_any;
+use raftgrid_rpc::route::{local_ip, local_ip_for_any};
 use raftgrid_rpc::slices::GrpcSliceClient;
 use raftgrid_worker::files::model_cache::Models;
 use raftgrid_worker::{
@@ -91,10 +92,15 @@ pub fn check_worker(config: &WorkerConfig) -> Result<(), RunError> {
     Ok(())
 }
 
+/// An address for documentation (RFC 5737). The default route leads there.
+const ANY_OTHER_MACHINE: &str = "203.0.113.1:9";
+
 /// Returns the IP that leads to the replicas. Behind a proxy there is none, and the host's name must do.
 fn own_address(endpoints: &[String]) -> String {
     let host_name = || rustix::system::uname().nodename().to_string_lossy().into_owned();
-    local_ip_for_any(endpoints).map_or_else(host_name, |ip| ip.to_string())
+    // A replica on this machine, or a tunnel, says nothing about the way from other workers.
+    let outside = |ip: IpAddr| if ip.is_loopback() { local_ip(ANY_OTHER_MACHINE).unwrap_or(ip) } else { ip };
+    local_ip_for_any(endpoints).map_or_else(host_name, |ip| outside(ip).to_string())
 }
 
 /// Starts a worker with its own gRPC environment. `config.shim` is the path of workerd. Doesn't wait

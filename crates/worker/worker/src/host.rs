@@ -12,13 +12,14 @@ use crossbeam::channel::Sender;
 use parking_lot::Mutex;
 use raftgrid_os::clock::unix_ms;
 use raftgrid_proto::exit_code;
+use raftgrid_proto::groups::group_of;
 use raftgrid_proto::v1::Task;
 use rustix::fs::{FlockOperation, flock};
 use slog::{Logger, info, warn};
 
 use crate::config::WorkerConfig;
 use crate::control_plane::ControlPlane;
-use crate::executor::{Exit, LeaseId, StopReason, StopSignal};
+use crate::executor::{Exit, Input, LeaseId, StopReason, StopSignal};
 use crate::files::bundle::Bundles;
 use crate::files::home::Home;
 use crate::files::inputs::Inputs;
@@ -38,7 +39,7 @@ use crate::process::task_data::SetupError;
 use crate::shared::Shared;
 use crate::table::TaskTable;
 
-/// Runs tasks. Every `launch` is followed by exactly one `Exited`.
+/// Runs tasks. Every `launch` is followed by exactly one `Input::Exited`.
 pub trait Host: Send {
     /// Starts a task. Doesn't block.
     fn launch(&mut self, lease: &LeaseId, task: Task);
@@ -48,13 +49,6 @@ pub trait Host: Send {
     fn freeze(&mut self, lease: &LeaseId, is_frozen: bool);
     /// Frees what belongs to an attempt that is over.
     fn forget(&mut self, lease: &LeaseId);
-}
-
-/// An attempt's process group has ended.
-#[derive(Debug)]
-pub struct Exited {
-    pub lease: LeaseId,
-    pub exit: Exit,
 }
 
 /// Why a worker cannot start.
@@ -71,7 +65,7 @@ pub enum HostError {
 /// executor, which renews the leases of all tasks. The thread ends with the host and its attempts.
 fn start_cleanup(shared: Weak<Shared>) -> std::io::Result<()> {
     let clean = move || {
-        while shared.upgrade().inspect(|shared| shared.free_space(0)).is_some() {
+        while shared.upgrade().inspect(|shared| shared.free_space(0, None)).is_some() {
             std::thread::sleep(Duration::from_millis(CLEANUP_EVERY_MS));
         }
     };
@@ -133,7 +127,6 @@ impl WorkerDir {
 pub struct ProcessHost {
     shared: Arc<Shared>,
     running: BTreeMap<LeaseId, Arc<Control>>,
-    exits: Sender<Exited>,
     logger: Logger,
     // Dropped before the directory is free for the next worker.
     _guard: Option<Guard>,
@@ -148,7 +141,7 @@ impl ProcessHost {
         task_api_address: String,
         control_plane: Arc<dyn ControlPlane>,
         table: Arc<TaskTable>,
-        exits: Sender<Exited>,
+        exits: Sender<Input>,
         logger: &Logger,
     ) -> Result<Self, HostError> {
         let failed = |cause| HostError::Io { dir: config.dir.clone(), cause };
@@ -187,6 +180,7 @@ impl ProcessHost {
             inputs,
             caches_folder,
             running: Mutex::default(),
+            exits,
             venvs: Venvs::new(venvs, config.python.clone()),
             logger: logger.clone(),
             cgroups: OnceLock::new(),
@@ -205,7 +199,7 @@ impl ProcessHost {
         };
         let (shared, logger) = (Arc::new(shared), logger.clone());
         start_cleanup(Arc::downgrade(&shared)).map_err(|cause| HostError::Io { dir: dir.path.clone(), cause })?;
-        Ok(Self { shared, running: BTreeMap::new(), exits, logger, _guard: guard, _dir: dir })
+        Ok(Self { shared, running: BTreeMap::new(), logger, _guard: guard, _dir: dir })
     }
 }
 
@@ -213,9 +207,9 @@ impl Host for ProcessHost {
     fn launch(&mut self, lease: &LeaseId, task: Task) {
         let control = Arc::new(Control::default());
         self.running.insert(lease.clone(), control.clone());
-        let (shared, exits, lease) = (self.shared.clone(), self.exits.clone(), lease.clone());
+        let (shared, lease) = (self.shared.clone(), lease.clone());
         let id = lease.clone();
-        shared.running.lock().insert(lease.file_name());
+        shared.running.lock().insert(lease.file_name(), shared.cache(group_of(&task.principal)));
         let started = std::thread::Builder::new().name(format!("task-{}", lease.epoch)).spawn(move || {
             // An attempt that panics must end like any other. Otherwise its slot and its lease stay
             // taken.
@@ -225,7 +219,7 @@ impl Host for ProcessHost {
             });
             let (folder, home) = (shared.attempt_folder(&lease), shared.home(&lease));
             // Fails if the worker is ending.
-            let _ = exits.send(Exited { lease: lease.clone(), exit });
+            let _ = shared.exits.send(Input::Exited { lease: lease.clone(), exit });
             attempt::clean(&folder, &home);
             shared.running.lock().remove(&lease.file_name());
         });
@@ -233,7 +227,7 @@ impl Host for ProcessHost {
             self.shared.running.lock().remove(&id.file_name());
             let reason = format!("failed to start a thread for the task: {error}");
             let exit = Exit { code: exit_code::TRY_AGAIN, reason, ..Exit::default() };
-            let _ = self.exits.send(Exited { lease: id, exit });
+            let _ = self.shared.exits.send(Input::Exited { lease: id, exit });
         }
     }
 

@@ -106,6 +106,10 @@ pub const FROZEN_MS_MAX: u64 = 60 * 60 * 1_000;
 pub const MEMORY_POLL_MS: u64 = 100;
 /// How often the processes of a task that stops are looked for, in milliseconds.
 pub const STOP_POLL_MS: u64 = 20;
+/// The cluster learns of outputs that take longer than this, in milliseconds.
+pub const STORING_NOTICE_MS: u64 = 500;
+/// How long the worker's own SIGTERM may come after that of a task, in milliseconds.
+pub const SIGNAL_DELAY_MS: u64 = 1_500;
 /// Pauses between the attempts to store an output.
 pub const OUTPUT_BACKOFF: Backoff = Backoff { first_ms: 50, max_ms: 15_000 };
 /// How long the outputs of a program that failed are tried, in milliseconds.

@@ -18,7 +18,7 @@ use slog::{Logger, debug, error, info, o, warn};
 use crate::config::WorkerConfig;
 use crate::control_plane::{ControlPlane, ControlPlaneError};
 use crate::executor::{Answer, Executor, Input, LeaseId, Output, Report, Settings};
-use crate::host::{Exited, Host, HostError, ProcessHost, WorkerDir};
+use crate::host::{Host, HostError, ProcessHost, WorkerDir};
 use crate::limits::{CALL_THREADS, CALL_TIMEOUT_MS, EVENTS_MAX};
 use crate::machine::health::Checks;
 use crate::machine::node::{Usage, describe};
@@ -96,7 +96,7 @@ impl Worker {
         control_plane: Arc<dyn ControlPlane>,
         table: Arc<TaskTable>,
         host: Box<dyn Host>,
-        exits: Receiver<Exited>,
+        exits: Receiver<Input>,
         logger: &Logger,
     ) -> Result<Self, HostError> {
         let failed = |cause| HostError::Io { dir: config.dir.clone(), cause };
@@ -189,7 +189,7 @@ struct MainLoop {
 }
 
 impl MainLoop {
-    fn run(&mut self, inputs: &Receiver<Input>, exits: &Receiver<Exited>) -> WorkerEnd {
+    fn run(&mut self, inputs: &Receiver<Input>, exits: &Receiver<Input>) -> WorkerEnd {
         let settings = Settings {
             slots: self.config.slots_or_cores(),
             stop_grace_ms: self.config.stop_grace_ms,
@@ -224,16 +224,16 @@ impl MainLoop {
         }
     }
 
-    fn receive(&self, inputs: &Receiver<Input>, exits: &Receiver<Exited>, timeout: Duration) -> Input {
+    fn receive(&self, inputs: &Receiver<Input>, exits: &Receiver<Input>, timeout: Duration) -> Input {
         select! {
             recv(inputs) -> input => input.unwrap_or(Input::Tick),
             recv(exits) -> exited => match exited {
-                Ok(Exited { lease, exit }) => {
+                Ok(Input::Exited { lease, exit }) => {
                     info!(self.logger, "task ended"; "task_id" => &lease.task_id, "epoch" => lease.epoch,
                         "exit_code" => exit.code, "reason" => &exit.reason);
                     Input::Exited { lease, exit }
                 }
-                Err(_) => Input::Drain,
+                other => other.unwrap_or(Input::Drain),
             },
             default(timeout) => Input::Tick,
         }
@@ -437,6 +437,7 @@ fn call(order: CallOrder, control_plane: &dyn ControlPlane, logger: &Logger) -> 
             request.set_result_data(report.result_data);
             request.set_infrastructure(report.node_failed);
             request.set_log_artifact(report.log_artifact);
+            request.set_missing_outputs(report.missing_outputs.into());
             reach(Point::ResultBeforeReport);
             let answer = control_plane.report(&request, timeout).map(|_| ());
             if answer.is_ok() {

@@ -1,10 +1,11 @@
 //! What the attempts of a worker share: settings, connections, folders and caches.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
+use crossbeam::channel::Sender;
 use parking_lot::Mutex;
 use raftgrid_base::hex;
 use raftgrid_proto::groups::group_of;
@@ -14,7 +15,7 @@ use slog::{Logger, info, warn};
 
 use crate::config::WorkerConfig;
 use crate::control_plane::ControlPlane;
-use crate::executor::LeaseId;
+use crate::executor::{Input, LeaseId};
 use crate::files::bundle::Bundles;
 use crate::files::disk;
 use crate::files::home::Home;
@@ -51,8 +52,10 @@ pub(crate) struct Shared {
     pub(crate) tasks_folder: PathBuf,
     pub(crate) homes_folder: PathBuf,
     pub(crate) caches_folder: PathBuf,
-    /// The attempts that need their folders, by `LeaseId::file_name`.
-    pub(crate) running: Mutex<BTreeSet<String>>,
+    /// The attempts that need their folders, by `LeaseId::file_name`, with their caches.
+    pub(crate) running: Mutex<BTreeMap<String, PathBuf>>,
+    /// Tells the executor about the ends of attempts.
+    pub(crate) exits: Sender<Input>,
 }
 
 impl Shared {
@@ -77,6 +80,7 @@ impl Shared {
         if let Some(user) = user {
             user.add_variables(&mut variables, &home.folder);
             variables.insert("XDG_CACHE_HOME".to_owned(), home.cache.display().to_string());
+            variables.insert("APPTAINER_CACHEDIR".to_owned(), home.cache.join("apptainer").display().to_string());
         }
         variables.insert("TMPDIR".to_owned(), home.tmpdir.display().to_string());
         activate(&mut variables, Path::new(&self.config.python));
@@ -84,22 +88,32 @@ impl Shared {
     }
 
     /// Deletes what no attempt needs, until `needed` bytes fit on the disk. What is cheapest to lose goes first.
-    pub(crate) fn free_space(&self, needed: u64) {
-        disk::remove_ended(&self.tasks_folder, needed, &|name| self.running.lock().contains(name));
+    /// The attempt `caller` has no process yet, so it needs no cache.
+    pub(crate) fn free_space(&self, needed: u64, caller: Option<&LeaseId>) {
+        let remove_ended =
+            || disk::remove_ended(&self.tasks_folder, needed, &|it| self.running.lock().contains_key(it));
+        remove_ended();
         let is_short = || disk::is_short_of(&self.tasks_folder, needed);
         self.inputs.prune(&is_short);
-        if !is_short() {
-            return;
+        if is_short() {
+            self.venvs.prune(&is_short);
         }
-        self.venvs.prune(&is_short);
-        // Any running task may use a cache. So they are moved aside while none can start.
-        let running = self.running.lock();
-        if running.is_empty() && is_short() {
-            for entry in fs::read_dir(&self.caches_folder).into_iter().flatten().flatten() {
-                // The next call deletes it like the folder of the oldest attempt.
-                let _ =
-                    fs::rename(entry.path(), self.tasks_folder.join(format!("0-{}", crate::random::random_token())));
-            }
+        if is_short() {
+            self.give_up_caches(caller);
+            remove_ended();
+        }
+    }
+
+    /// Moves the content of unused caches among the folders of ended attempts, while no task can start.
+    fn give_up_caches(&self, caller: Option<&LeaseId>) {
+        let (running, caller) = (self.running.lock(), caller.map(LeaseId::file_name));
+        let is_unused = |cache: &PathBuf| running.iter().all(|(name, it)| it != cache || Some(name) == caller.as_ref());
+        let list = |folder: &Path| fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+        for entry in list(&self.caches_folder).filter(is_unused).flat_map(|cache| list(&cache)) {
+            let aside = self.tasks_folder.join(format!("0-{}", crate::random::random_token()));
+            // What can't be moved now is tried again later.
+            let _ =
+                if entry.is_dir() && !entry.is_symlink() { fs::rename(&entry, aside) } else { fs::remove_file(&entry) };
         }
     }
 

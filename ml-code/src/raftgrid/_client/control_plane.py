@@ -90,7 +90,8 @@ def request_id() -> str:
 
 
 def _connect(endpoint: str, access: Access) -> grpc.Channel:
-    common = {**_OPTIONS, "grpc.enable_http_proxy": int(proxy.is_needed(endpoint))}
+    url = proxy.find(endpoint)
+    common = {**_OPTIONS, **({"grpc.http_proxy": url} if url else {"grpc.enable_http_proxy": 0})}
     if not access.ca:
         return grpc.insecure_channel(endpoint, options=list(common.items()))
     options = {

@@ -64,6 +64,8 @@ class Drain:
         if os.getpid() != self._pid:  # a fork has nothing to save
             signal.raise_signal(number)
             return
+        if previous is signal.SIG_DFL:  # on Slurm, the signal comes from Slurm and from the worker
+            signal.signal(signal.SIGTERM, signal.SIG_IGN)
         self._saving = threading.Thread(target=self._run, args=(previous is signal.SIG_DFL,), name="raftgrid-drain")
         self._saving.start()
         if callable(previous):
@@ -76,4 +78,4 @@ class Drain:
             _log.warning("the next trainer repeats some steps, because this one failed to save them: %s", error)
         finally:
             if ends_process:
-                os.kill(self._pid, signal.SIGTERM)
+                os._exit(128 + signal.SIGTERM)

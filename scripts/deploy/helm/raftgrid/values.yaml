@@ -35,9 +35,8 @@ workers:
   # A worker offers its limits. Add nvidia.com/gpu for GPUs.
   resources:
     limits: {cpu: 2, memory: 4Gi}
-  # The volume for code, inputs and caches.
-  dataVolume:
-    emptyDir: {}
+  # The volume for code, inputs and caches. The default is an emptyDir.
+  dataVolume: {}
   # Further volumes, for example with data sets.
   volumes: []
   volumeMounts: []

@@ -76,6 +76,9 @@ impl Executor {
         if self.finished {
             return out;
         }
+        if self.held.values().any(HeldTask::delays_drain) {
+            self.drain_until = self.drain_until.map(|until| until.max(now + DRAIN_EXTRA_MS));
+        }
         match input {
             Input::Tick => {}
             Input::HeartbeatAnswered { number, answer } => self.heartbeat_answered(now, number, &answer, &mut out),
@@ -87,6 +90,7 @@ impl Executor {
             }
             Input::Polled { tasks } => self.polled(now, tasks, &mut out),
             Input::StartAnswered { lease, answer } => self.start_answered(now, &lease, answer, &mut out),
+            Input::Storing { lease } => self.held.get_mut(&lease).into_iter().for_each(HeldTask::begin_storing),
             Input::Exited { lease, exit } => self.exited(now, &lease, exit, &mut out),
             Input::ReportAnswered { lease, answer } => self.report_answered(now, &lease, answer, &mut out),
             Input::Stale { lease } => self.revoke(&lease, &mut out),

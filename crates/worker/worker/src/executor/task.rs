@@ -1,6 +1,7 @@
 //! One task that the worker holds, from its assignment to its report.
 
 use raftgrid_proto::exit_code;
+use raftgrid_proto::limits::STORING_MS_MAX;
 use raftgrid_proto::v1::{Task, TaskStatus};
 
 use super::{Exit, LeaseId, Millis, Output, Report, StopReason, StopSignal};
@@ -55,11 +56,22 @@ pub(super) struct HeldTask {
     /// When the heartbeat that last renewed the lease was sent; at first, when the task arrived.
     pub(super) renewed_at: Millis,
     pub(super) state: State,
+    /// Only the outputs are left. They are the only copy, so the time limits for processes don't apply.
+    is_storing: bool,
 }
 
 impl HeldTask {
     pub(super) fn new(task: Task, now: Millis) -> Self {
-        Self { task, renewed_at: now, state: State::Starting { call: Call::new() } }
+        Self { task, renewed_at: now, state: State::Starting { call: Call::new() }, is_storing: false }
+    }
+
+    pub(super) fn begin_storing(&mut self) {
+        self.is_storing = true;
+    }
+
+    /// Whether a worker that drains waits for it beyond the grace period.
+    pub(super) fn delays_drain(&self) -> bool {
+        self.is_storing && matches!(self.state, State::Stopping { .. })
     }
 
     /// Whether the task has or may have a process.
@@ -94,7 +106,7 @@ impl HeldTask {
             (_, true) => self.kill(lease, StopReason::Fenced, out),
             (_, false) => {}
         }
-        let timeout_ms = self.task.get_spec().get_run_timeout_ms();
+        let timeout_ms = if self.is_storing { 0 } else { self.task.get_spec().get_run_timeout_ms() };
         if let State::Running { since } = self.state
             && timeout_ms != 0
             && now >= since.saturating_add(timeout_ms)
@@ -110,12 +122,13 @@ impl HeldTask {
             State::Running { .. } => fence_at,
             State::Frozen { .. } => give_up_at,
             State::Stopping { kill_at, why } => {
-                if now >= *kill_at {
+                let kill_at = *kill_at + if self.is_storing { STORING_MS_MAX } else { 0 };
+                if now >= kill_at {
                     let why = why.clone();
                     self.kill(lease, why, out);
                     return Millis::MAX;
                 }
-                fence_at.min(*kill_at)
+                fence_at.min(kill_at)
             }
             State::Killing { .. } => Millis::MAX,
         }
@@ -200,10 +213,8 @@ impl HeldTask {
         match &mut self.state {
             State::Reporting { report, call } if report.exit_code != exit_code::DATA => {
                 let reason = crate::process::output::one_line(&format!("the control plane refused the result: {why}"));
-                let (status, exit_code) = (TaskStatus::FAILED, exit_code::DATA);
                 let log_artifact = std::mem::take(&mut report.log_artifact);
-                *report =
-                    Report { status, exit_code, reason, result_data: String::new(), node_failed: false, log_artifact };
+                *report = report_of_finished(Exit { code: exit_code::DATA, reason, log_artifact, ..Exit::default() });
                 *call = Call::new();
                 true
             }
@@ -244,8 +255,8 @@ fn advance_call(call: &mut Call, now: Millis, make: impl FnOnce() -> Output, out
 /// Report of a process that ended by itself.
 fn report_of_finished(exit: Exit) -> Report {
     let status = if exit.code == 0 { TaskStatus::COMPLETED } else { TaskStatus::FAILED };
-    let Exit { code: exit_code, reason, result_data, node_failed, log_artifact, complete: _ } = exit;
-    Report { status, exit_code, reason, result_data, node_failed, log_artifact }
+    let Exit { code: exit_code, reason, result_data, node_failed, log_artifact, missing_outputs, complete: _ } = exit;
+    Report { status, exit_code, reason, result_data, node_failed, log_artifact, missing_outputs }
 }
 
 /// Report of a process that the worker stopped. It is a failure even if the exit code is 0, because
@@ -261,7 +272,6 @@ fn report_of_stopped(why: &StopReason, exit: &Exit) -> Option<Report> {
         StopReason::Cancelled | StopReason::TimedOut(_) => exit.result_data.clone(),
         StopReason::Fenced | StopReason::Drained | StopReason::Revoked => String::new(),
     };
-    let log_artifact = exit.log_artifact.clone();
-    let status = TaskStatus::FAILED;
-    Some(Report { status, exit_code, reason: why.to_string(), result_data, node_failed: false, log_artifact })
+    let (reason, log_artifact) = (why.to_string(), exit.log_artifact.clone());
+    Some(report_of_finished(Exit { code: exit_code, reason, result_data, log_artifact, ..Exit::default() }))
 }

@@ -418,3 +418,19 @@ fn polls_that_return_at_once_are_followed_by_a_pause() {
     let out = executor.step(3 + POLL_PAUSE_MS, Input::Tick);
     assert!(out.iter().any(|output| matches!(output, Output::Poll { .. })), "{out:?}");
 }
+
+#[test]
+fn a_drain_waits_for_outputs_beyond_the_grace_period_and_the_time_limit() {
+    let mut limited = task("a", 5);
+    limited.mut_spec().run_timeout_ms = 100;
+    limited.mut_spec().on_disconnect = "continue".to_owned();
+    let (mut executor, _) = running_task(limited);
+    let ends = |out: &[Output]| out.iter().any(|it| matches!(it, Output::Stop { .. } | Output::Finished { .. }));
+    executor.step(1_050, Input::Storing { lease: lease("a", 5) });
+    assert!(!ends(&executor.step(2_000, Input::Tick)));
+    executor.step(2_000, Input::Drain);
+    assert!(!ends(&executor.step(60_000, Input::Tick)));
+    let out =
+        executor.step(90_000, Input::Exited { lease: lease("a", 5), exit: Exit { complete: true, ..Exit::default() } });
+    assert_eq!((report(&out).map(|it| it.status), ends(&out)), (Some(TaskStatus::COMPLETED), false));
+}

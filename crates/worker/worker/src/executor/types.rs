@@ -64,6 +64,8 @@ pub struct Exit {
     pub node_failed: bool,
     /// Artifact id of the attempt's log; empty if none was stored.
     pub log_artifact: String,
+    /// Required outputs that the task left to other trainers or members.
+    pub missing_outputs: Vec<String>,
     /// The process ended by itself. A later stop makes the result incomplete only if it prevents an output
     /// from being stored.
     pub complete: bool,
@@ -86,6 +88,8 @@ pub struct Report {
     pub node_failed: bool,
     /// Artifact id of the attempt's log; empty if none was stored.
     pub log_artifact: String,
+    /// See `Exit`.
+    pub missing_outputs: Vec<String>,
 }
 
 /// Why a process is stopped.
@@ -158,7 +162,9 @@ pub enum Input {
     },
     /// Response to `Output::ConfirmStart`.
     StartAnswered { lease: LeaseId, answer: Answer },
-    /// The attempt's process group has ended, or was never started.
+    /// The attempt's processes have ended, and it stores its outputs. `Exited` follows.
+    Storing { lease: LeaseId },
+    /// The attempt is over, or was never started.
     Exited { lease: LeaseId, exit: Exit },
     /// Response to `Output::Report`.
     ReportAnswered { lease: LeaseId, answer: Answer },

@@ -22,6 +22,11 @@ pub(crate) fn is_short_of(folder: &Path, needed: u64) -> bool {
     lacks(folder, needed, 50, DISK_SHORT_BYTES)
 }
 
+/// Whether so many bytes can be written at all.
+pub(crate) fn fits(folder: &Path, bytes: u64) -> bool {
+    !lacks(folder, bytes, 1, (0, 0))
+}
+
 pub(crate) fn is_short(folder: &Path) -> bool {
     is_short_of(folder, 0)
 }

@@ -22,7 +22,7 @@ use raftgrid_proto::v1::ArtifactInfo;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::folders;
+use super::{disk, folders};
 use crate::control_plane::{ControlPlane, ControlPlaneError};
 use crate::limits::INPUT_MISSING_MS;
 use crate::machine::task_user::TaskUser;
@@ -219,7 +219,12 @@ impl Inputs {
             let _ = File::open(input.entry.join(MARKER)).and_then(|file| file.set_modified(SystemTime::now()));
             return Ok(input.clone());
         }
-        make_room(info.total_bytes.saturating_mul(if is_folder { 2 } else { 1 }));
+        let bytes = info.total_bytes.saturating_mul(if is_folder { 2 } else { 1 });
+        make_room(bytes);
+        if !disk::fits(&self.folder, bytes) {
+            let why = format!("input `{}`: the disk of this worker has no room for {bytes} bytes", request.name);
+            return Err(SetupError::new(exit_code::TRY_AGAIN, why));
+        }
         let entry = self.folder.join(crate::random::random_token());
         let input = download(request, &info, &entry, key).inspect_err(|_| drop(folders::remove(&entry)))?;
         Ok(slot.insert(Arc::new(input)).clone())

@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use raftgrid_os::clock::boottime_ms;
 use raftgrid_proto::exit_code;
 use raftgrid_proto::outputs::artifact_of;
@@ -18,7 +19,7 @@ use super::logs::AttemptLog;
 use super::output_files::{self, TaskFiles};
 use crate::control_plane::{ControlPlane, ControlPlaneError, control_plane_of};
 use crate::executor::LeaseId;
-use crate::limits::{CALL_TIMEOUT_MS, FAILED_OUTPUT_MS, OUTPUT_BACKOFF};
+use crate::limits::{CALL_TIMEOUT_MS, FAILED_OUTPUT_MS, OUTPUT_BACKOFF, STORING_NOTICE_MS};
 use crate::process::control::Control;
 use crate::process::output::one_line;
 use crate::process::task_data::SetupError;
@@ -35,15 +36,37 @@ pub(crate) struct Outputs<'a> {
 }
 
 impl Outputs<'_> {
-    /// Stores as many outputs as it can, and returns the first failure. One that doesn't exist is a failure
-    /// only if the task `must_write` it.
-    pub(crate) fn store(&self, spec: &TaskSpec, has_succeeded: bool, must_write: bool) -> Result<(), SetupError> {
+    /// Stores as many outputs as it can. Returns the first failure, or the required outputs that don't exist.
+    /// Those are a failure if the task `must_write` them.
+    pub(crate) fn store(
+        &self,
+        spec: &TaskSpec,
+        has_succeeded: bool,
+        must_write: bool,
+    ) -> Result<Vec<String>, SetupError> {
+        std::thread::scope(|scope| {
+            let (reasons, receiver) = unbounded();
+            scope.spawn(move || self.keep_informed(&receiver));
+            self.store_all(spec, has_succeeded, must_write, &reasons)
+        })
+    }
+
+    fn store_all(
+        &self,
+        spec: &TaskSpec,
+        has_succeeded: bool,
+        must_write: bool,
+        reasons: &Sender<String>,
+    ) -> Result<Vec<String>, SetupError> {
         let required = spec.outputs.iter().map(|output| (output, must_write));
-        let mut first_failure = None;
+        let (mut first_failure, mut missing) = (None, Vec::new());
         for (output, is_required) in required.chain(spec.optional_outputs.iter().map(|output| (output, false))) {
-            let line = match self.store_one(output, has_succeeded) {
+            let line = match self.store_one(output, has_succeeded, reasons) {
                 Ok(name) => format!("{output} is stored; get it with: gridctl artifact get {name} FILE"),
-                Err(error) if error.kind() == io::ErrorKind::NotFound && !is_required => continue,
+                Err(error) if error.kind() == io::ErrorKind::NotFound && !is_required => {
+                    missing.extend(spec.outputs.contains(output).then(|| output.clone()));
+                    continue;
+                }
                 Err(error) => {
                     let (code, hint) = match error.kind() {
                         io::ErrorKind::NotFound => (exit_code::NO_INPUT, "; write it, or list it in optional_outputs"),
@@ -57,50 +80,62 @@ impl Outputs<'_> {
             };
             self.log.append(format!("\nraftgrid: {line}\n").as_bytes());
         }
-        first_failure.map_or(Ok(()), Err)
+        first_failure.map_or(Ok(missing), Err)
     }
 
     /// Returns the name of the artifact.
-    fn store_one(&self, output: &str, has_succeeded: bool) -> io::Result<String> {
+    fn store_one(&self, output: &str, has_succeeded: bool, reasons: &Sender<String>) -> io::Result<String> {
         let (mut file, suffix) = output_files::open(self.files, &self.folder.join(output))?;
         let name = artifact_of(&self.lease.task_id, output) + suffix;
         let (own_plane, begun_ms) = (control_plane_of(self.control_plane, self.lease), boottime_ms());
         let mut source = LeasedFile { file: &mut file, control: self.control };
-        let (mut failures, mut told) = (0, String::new());
+        let mut failures = 0;
         loop {
             let Err(error) = own_plane.put_artifact(&name, &mut source) else { return Ok(name) };
             let may_pass = match error {
                 ControlPlaneError::Unavailable(_) => has_succeeded || boottime_ms() - begun_ms < FAILED_OUTPUT_MS,
                 // The quota of a group is a precondition.
                 ControlPlaneError::Precondition(_) | ControlPlaneError::Denied(_) | ControlPlaneError::Internal(_) => {
-                    has_succeeded
+                    has_succeeded && !self.control.stopped()
                 }
                 ControlPlaneError::StaleLease(_)
                 | ControlPlaneError::NotFound(_)
                 | ControlPlaneError::Invalid(_)
                 | ControlPlaneError::Unimplemented(_) => false,
             };
-            if !may_pass || !self.control.pause(OUTPUT_BACKOFF.delay(failures)) {
+            if !may_pass || !self.control.pause_unless_killed(OUTPUT_BACKOFF.delay(failures)) {
                 return Err(io::Error::other(error));
             }
             failures = failures.saturating_add(1);
-            let reason = one_line(&format!("waits to store the output {output}: {error}"));
-            if reason != told && self.tell(&reason) {
-                told = reason;
+            // The receiver lives longer.
+            let _ = reasons.send(one_line(&format!("waits to store the output {output}: {error}")));
+        }
+    }
+
+    /// Tells the cluster if storing takes long, and the newest reason. The leader then gives the task time.
+    fn keep_informed(&self, reasons: &Receiver<String>) {
+        let (mut reason, mut told) = ("stores its outputs".to_owned(), String::new());
+        loop {
+            match reasons.recv_timeout(Duration::from_millis(STORING_NOTICE_MS)) {
+                Ok(new) if new != reason => {
+                    self.log.append(format!("\nraftgrid: the task {new}\n").as_bytes());
+                    reason = new;
+                }
+                Ok(_) | Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return,
+            }
+            if reason != told && reasons.is_empty() && self.tell(&reason) {
+                told.clone_from(&reason);
             }
         }
     }
 
-    /// Shows users why the task doesn't end. Returns whether the cluster has the reason.
+    /// Returns whether the cluster has the reason.
     fn tell(&self, reason: &str) -> bool {
         let (task_id, lease_epoch) = (self.lease.task_id.clone(), self.lease.epoch);
         let request =
             StartTaskRequest { task_id, lease_epoch, pending_reason: reason.to_owned(), ..Default::default() };
-        let is_told = self.control_plane.start_task(&request, Duration::from_millis(CALL_TIMEOUT_MS)).is_ok();
-        if is_told {
-            self.log.append(format!("\nraftgrid: the task {reason}\n").as_bytes());
-        }
-        is_told
+        self.control_plane.start_task(&request, Duration::from_millis(CALL_TIMEOUT_MS)).is_ok()
     }
 }
 

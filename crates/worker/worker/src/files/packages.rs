@@ -50,6 +50,8 @@ pub(crate) struct Project<'a> {
     /// SHA-256 of the bundle; may be empty.
     pub(crate) bundle_digest: &'a str,
     pub(crate) user: Option<&'a TaskUser>,
+    /// Whether a pin may name a URL. Another worker may have made it.
+    pub(crate) trusts_pins: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -138,28 +140,38 @@ pub(crate) fn prepare(
         user.give(bundle).map_err(os_error("give the task its code"))?;
     }
     let uv = Uv::new(folder, &venvs.pip_settings(user)?);
-    let [excludes, versions] = ["excludes.txt", "versions.txt"].map(|name| project.attempt_folder.join(name));
+    let [excludes, versions, urls] =
+        ["excludes.txt", "versions.txt", "urls.txt"].map(|name| project.attempt_folder.join(name));
     write_readable(&excludes, OWN_PACKAGE)?;
     let (excludes_flag, inside) = (format!("--excludes={}", excludes.display()), source.project_folder());
     let known = if source.format == Format::Lock { format!("sha256:{}", sha256(&source.text)) } else { String::new() };
     let mut pinned = pin(&key, &known)?;
     if pinned.is_empty() {
-        let plain = ["--universal", "--no-header", "--no-annotate", "--quiet"];
+        let plain = ["--universal", "--no-header", "--no-annotate", "--no-strip-extras", "--quiet"];
         let words =
             [&["pip", "compile", "--python", venvs.python(), &excludes_flag], &plain[..], &["--", &source.path]];
         pinned = pin(&key, &versions_in(&uv.run(run, "resolve them", &words.concat(), Variables::new())?)?)?;
     }
-    write_readable(&versions, &pinned)?;
+    // As a constraint, the commit of a repository would conflict with its branch.
+    let lines = pinned.lines().filter(|line| line.starts_with(|it: char| it.is_ascii_alphanumeric()));
+    let (with_url, plain): (Vec<&str>, Vec<&str>) = lines.partition(|line| line.contains(['@', '/']));
+    write_readable(&versions, &plain.join("\n"))?;
+    write_readable(&urls, &if project.trusts_pins { with_url.join("\n") } else { String::new() })?;
+    let urls_flag = format!("--overrides={}", urls.display());
     let install = |venv: &Path, run: Run<'_>| {
         let (python, versions) = (venv.join("bin/python").display().to_string(), versions.display().to_string());
         let mut words = match source.format {
             Format::Lock => vec!["sync", "--frozen", "--project", &inside, "--no-install-package", OWN_PACKAGE],
             _ => vec!["pip", "install", "-r", &source.path, "-c", &versions, &excludes_flag],
         };
+        words.extend((source.format != Format::Lock && !with_url.is_empty()).then_some(urls_flag.as_str()));
         words.extend(source.is_package().then_some(inside.as_str()));
         words.extend(["--no-editable", "--python", &python]);
         let target = [("UV_PROJECT_ENVIRONMENT".to_owned(), venv.display().to_string())];
-        uv.run(run, "install them", &words, target.into()).map(drop)
+        // The versions exist, so a failure is probably this machine's: its disk, its network or its Python.
+        let of_node =
+            |error: SetupError| SetupError { code: if error.code == 1 { exit_code::OS } else { error.code }, ..error };
+        uv.run(run, "install them", &words, target.into()).map(drop).map_err(of_node)
     };
     let (packages, group) = (format!("{key}\n{pinned}"), group_of(task.get_principal()));
     let wanted = VenvRequest { packages: &packages, install: &install, folder, job: task.get_job_id(), group, user };
@@ -251,7 +263,14 @@ mod tests {
         let mut task = Task::default();
         task.mut_spec().set_requirements_file(secret.path().display().to_string());
         for bundle in [None, Some(folder.path())] {
-            let project = Project { task: &task, attempt_folder: folder.path(), bundle, bundle_digest: "", user: None };
+            let project = Project {
+                task: &task,
+                attempt_folder: folder.path(),
+                bundle,
+                bundle_digest: "",
+                user: None,
+                trusts_pins: true,
+            };
             assert_eq!(Source::read(&project, folder.path()).err().map(|error| error.code), Some(exit_code::NO_INPUT));
         }
     }

@@ -122,17 +122,23 @@ fn allowed(config: &WorkerConfig, all: Vec<Gpu>) -> Result<Vec<Gpu>, GpuError> {
     }
 }
 
+/// Whether nvidia-smi is installed. That may happen after the worker's start.
+pub(crate) fn has_driver() -> bool {
+    std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default())
+        .any(|folder| folder.join("nvidia-smi").exists())
+}
+
 /// Returns the GPUs that the worker may use now.
 pub(crate) fn detect(config: &WorkerConfig) -> Result<Vec<Gpu>, GpuError> {
-    allowed(config, ask_nvidia_smi().unwrap_or(Ok(Vec::new()))?)
+    ask_nvidia_smi().map_or(Ok(Vec::new()), |found| allowed(config, found?))
 }
 
 /// Detects the GPUs, unless the configuration has simulated ones. If nvidia-smi fails, the worker starts
 /// without GPUs. Fails if it isn't clear which ones the worker may use.
 pub fn look_at_gpus(config: &mut WorkerConfig, logger: &Logger) -> Result<(), GpuError> {
     if config.gpus.is_empty() {
-        let Some(found) = ask_nvidia_smi() else { return Ok(()) };
         config.gpus_are_real = true;
+        let Some(found) = ask_nvidia_smi() else { return Ok(()) };
         match found {
             Ok(all) => config.gpus = allowed(config, all)?,
             Err(cause) => warn!(logger, "failed to detect GPUs; trying again later"; "cause" => %cause),

@@ -79,9 +79,11 @@ impl Metadata {
 /// Version 2 of the service needs a token. The path of the notice exists only after one.
 fn aws(metadata: &Metadata) -> Result<bool, ureq::Error> {
     let request = metadata.agent.put(format!("{}/latest/api/token", metadata.url));
-    let token =
-        request.header("X-aws-ec2-metadata-token-ttl-seconds", "60").send_empty()?.body_mut().read_to_string()?;
-    match metadata.get("/latest/meta-data/spot/instance-action", ("X-aws-ec2-metadata-token", &token)) {
+    let answer = request.header("X-aws-ec2-metadata-token-ttl-seconds", "60").send_empty();
+    // By default, a container gets no token. Version 1 may still answer.
+    let token = answer.and_then(|mut answer| answer.body_mut().read_to_string());
+    let header = token.as_ref().map_or(("Accept", "*/*"), |token| ("X-aws-ec2-metadata-token", token));
+    match metadata.get("/latest/meta-data/spot/instance-action", header) {
         Err(ureq::Error::StatusCode(404)) => Ok(false),
         answer => answer.map(|_| true),
     }
@@ -140,9 +142,10 @@ mod tests {
     fn aws_has_a_notice_when_its_path_exists() {
         let token = ("PUT /latest/api/token", "X-aws-ec2-metadata-token-ttl-seconds: 60", "t");
         let notice = ("GET /latest/meta-data/spot/instance-action", "X-aws-ec2-metadata-token: t", "{}");
+        let without_token = (notice.0, "Accept: */*", "{}");
         assert_eq!(
-            [vec![], vec![token], vec![token, notice]].map(|it| ask("aws", it)),
-            [None, Some(false), Some(true)]
+            [vec![token], vec![token, notice], vec![without_token]].map(|it| ask("aws", it)),
+            [Some(false), Some(true), Some(true)]
         );
     }
 

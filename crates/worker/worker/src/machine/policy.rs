@@ -4,7 +4,7 @@
 use raftgrid_base::hex;
 use raftgrid_proto::exit_code;
 use raftgrid_proto::groups::group_of;
-use raftgrid_proto::v1::Task;
+use raftgrid_proto::v1::{Job, Task};
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
@@ -15,7 +15,7 @@ use crate::process::task_data::SetupError;
 const PARAMETERS: [&str; 7] = ["args", "config", "parameters", "array_index", "array_count", "job", "init"];
 
 /// Returns the task to the scheduler unless it is accepted. `bundle` is the SHA-256 of its files.
-pub(crate) fn check(config: &WorkerConfig, task: &Task, bundle: &str) -> Result<(), SetupError> {
+pub(crate) fn check(config: &WorkerConfig, task: &Task, job: Option<&Job>, bundle: &str) -> Result<(), SetupError> {
     let refusal = |why: String| SetupError::new(exit_code::TRY_AGAIN, format!("node {} {why}", config.node_id));
     let group = group_of(&task.principal);
     if !config.accepted_groups.is_empty() && !config.accepted_groups.iter().any(|accepted| accepted == group) {
@@ -25,22 +25,24 @@ pub(crate) fn check(config: &WorkerConfig, task: &Task, bundle: &str) -> Result<
     // It is read for each task, so a change needs no restart.
     let list =
         std::fs::read_to_string(path).map_err(|error| refusal(format!("can't read its list of code: {error}")))?;
-    let digest = code_digest(task, bundle);
+    let digest = code_digest(task, bundle, job.is_some_and(|job| job.get_spec().get_train().private));
     if list.lines().any(|line| line.split_whitespace().next() == Some(&digest)) {
         return Ok(());
     }
     Err(refusal(format!("does not accept the code {digest}; its owner can add that to {}", path.display())))
 }
 
-/// Returns the SHA-256 of all that decides which code runs, and which files leave the machine.
-fn code_digest(task: &Task, bundle: &str) -> String {
+/// Returns the SHA-256 of all that decides which code runs, and what leaves the machine.
+fn code_digest(task: &Task, bundle: &str, is_private: bool) -> String {
     let mut data: Map<String, Value> = serde_json::from_slice(&task.task_data).unwrap_or_default();
+    // A seed makes a run of Flower public.
+    let privacy = [is_private, data.get("config").is_some_and(|config| config.get("seed").is_some())];
     data.retain(|key, _| !PARAMETERS.contains(&key.as_str()));
     let spec = task.get_spec();
     let variables: Vec<[&str; 2]> = spec.env.iter().map(|it| [it.get_key(), it.get_value()]).collect();
     let packages = [&spec.requirements, &spec.requirements_file, &spec.image];
     let lists = [spec.get_secrets(), spec.get_outputs(), spec.get_optional_outputs()];
-    hex::encode(&Sha256::digest(json!([task.task_type, bundle, data, variables, packages, lists]).to_string()))
+    hex::encode(&Sha256::digest(json!([task.task_type, bundle, data, variables, packages, lists, privacy]).to_string()))
 }
 
 #[cfg(test)]
@@ -54,13 +56,14 @@ mod tests {
         let digest = |bundle: &str, data: &str, change: fn(&mut Task)| {
             let mut task = Task { task_type: "python".to_owned(), task_data: data.into(), ..Task::default() };
             change(&mut task);
-            code_digest(&task, bundle)
+            code_digest(&task, bundle, false)
         };
         let script = r#"{"script":"a.py"}"#;
         let accepted = digest("1", script, |_| ());
         assert_eq!(digest("1", r#"{"args":["--lr"],"job":"b","script":"a.py"}"#, |_| ()), accepted);
         let others = [
             digest("2", script, |_| ()),
+            digest("1", r#"{"script":"a.py","config":{"seed":0}}"#, |_| ()),
             digest("1", r#"{"script":"b.py"}"#, |_| ()),
             digest("1", r#"{"script":"a.py","env":{"LD_PRELOAD":"x"}}"#, |_| ()),
             digest("1", script, |task| task.mut_spec().env.push(Label::default())),

@@ -27,7 +27,7 @@ use super::stage::{CODE_FOLDER, INPUTS_FOLDER, Program, Stage, Staged};
 use super::supervisor::{Ended, Supervisor};
 use super::task_data::{SetupError, os_error};
 use crate::control_plane::control_plane_of;
-use crate::executor::{Exit, LeaseId};
+use crate::executor::{Exit, Input, LeaseId};
 use crate::files::home::Home;
 use crate::files::leftovers::Leftovers;
 use crate::files::logs::AttemptLog;
@@ -41,7 +41,7 @@ use crate::shared::Shared;
 
 /// Runs the attempt and returns how it ended.
 pub(crate) fn run(shared: &Shared, lease: &LeaseId, task: &Task, control: &Control) -> Exit {
-    shared.free_space(0);
+    shared.free_space(0, Some(lease));
     let folder = shared.attempt_folder(lease);
     let mut attempt = match Attempt::new(shared, lease, task, control, &folder) {
         Ok(attempt) => attempt,
@@ -164,7 +164,12 @@ impl<'a> Attempt<'a> {
         };
         // Any task of a training or a gang may write an output. The cluster checks that one has.
         let is_alone = self.task.task_type != TRAIN && !self.task.has_gang_place();
-        let stored = outputs.store(spec, has_succeeded, has_succeeded && is_alone);
+        let mut stored = Ok(Vec::new());
+        if !staged.context.outputs.is_empty() {
+            // Fails if the worker is ending.
+            let _ = self.shared.exits.send(Input::Storing { lease: self.lease.clone() });
+            stored = outputs.store(spec, has_succeeded, has_succeeded && is_alone);
+        }
         if !has_succeeded {
             return;
         }
@@ -172,7 +177,7 @@ impl<'a> Attempt<'a> {
         let changed = changed.map(|input| {
             SetupError::new(1, format!("a task has changed the input {}; copy it to change it", input.name()))
         });
-        if let Some(error) = stored.err().or(changed) {
+        if let Some(error) = stored.map(|missing| exit.missing_outputs = missing).err().or(changed) {
             *exit = Exit { complete: exit.complete && !self.control.stopped(), ..error.exit() };
         } else if let Some(line) = leftovers.describe(files, &staged.folder, &staged.context.outputs) {
             self.log.append(self.redaction.apply(&line).as_bytes());
@@ -206,7 +211,8 @@ impl<'a> Attempt<'a> {
 
     fn supervisor(&self) -> Supervisor<'_> {
         let Self { control, tag, ref log, ref redaction, .. } = *self;
-        Supervisor { control, tag, log, redaction, logs_stdout: true, memory_limit: None }
+        let is_signalled = &self.shared.config.is_signalled;
+        Supervisor { control, tag, log, redaction, is_signalled, logs_stdout: true, memory_limit: None }
     }
 
     /// Returns the command that starts a program through the shim.

@@ -12,6 +12,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use raftgrid_proto::v1::Limits;
 use raftgrid_proto::{exit_code, pins};
 
 use super::environment::Variables;
@@ -26,8 +27,9 @@ use crate::machine::task_user::TaskUser;
 pub(crate) const PACKAGE: &str = "/raftgrid/python/raftgrid";
 /// A second place of the attempt's home, so that its TMPDIR has a short path.
 pub(crate) const HOME: &str = "/raftgrid/home";
-/// Reads the variables, and becomes the program.
-const SHELL: [&str; 2] = ["-c", r#". "$0" && exec "$@""#];
+/// Reads the variables, and runs the program. The engine ends the container with this shell. So after SIGTERM,
+/// it stops itself until `termination` sees that the other processes have ended.
+pub(super) const FIRST_PROCESS: &str = r#". "$0" || exit; is_ending=; trap is_ending=1 TERM; (exec "$@"); code=$?; [ -z "$is_ending" ] || kill -STOP $$; exit $code"#;
 
 /// Downloads the image, and returns its name with the digest that it has for this job. If it is missing,
 /// the task waits without using up a retry.
@@ -44,7 +46,9 @@ pub(crate) fn pull(
         let missing = |why: String| SetupError::new(exit_code::TRY_AGAIN, format!("image {image} is missing: {why}"));
         answer.map(|stdout| stdout.trim().to_owned()).map_err(|failed| missing(failed.reason))
     };
-    let mut pinned = pin(&key, if image.contains('@') { image } else { "" })?;
+    let (name, digest) = image.split_once('@').map_or((image, None), |(name, digest)| (name, Some(digest)));
+    let exact = |digest: &str| format!("{}@{digest}", without_tag(name));
+    let mut pinned = pin(&key, &digest.map(exact).unwrap_or_default())?;
     if pinned.is_empty() {
         let source = format!("docker://{image}");
         let digest = match engine {
@@ -55,8 +59,10 @@ pub(crate) fn pull(
             // Apptainer can't tell a digest.
             Engine::Apptainer => ask(&["skopeo", "inspect", "--no-tags", "--format", "{{.Digest}}", &source])?,
         };
-        pinned = pin(&key, &format!("{}@{digest}", without_tag(image)))?;
+        pinned = pin(&key, &exact(&digest))?;
     }
+    // Another worker may have made the pin. It can choose only among the versions that the task allows.
+    let pinned = exact(digest.or(pinned.rsplit('@').next()).unwrap_or_default());
     let source = format!("docker://{pinned}");
     match engine {
         Engine::Podman if ask(&["podman", "image", "exists", &pinned]).is_ok() => {}
@@ -95,6 +101,7 @@ pub(crate) struct Container {
     pub(crate) name: String,
     pub(crate) mounts: Vec<Mount>,
     pub(crate) gpu_ids: Vec<String>,
+    pub(crate) limits: Limits,
 }
 
 impl Container {
@@ -114,7 +121,8 @@ impl Container {
         match self.engine {
             Engine::Podman => {
                 argv = words("podman run --rm --interactive --pull=never --log-driver=none --entrypoint=/bin/sh");
-                argv.extend(words("--network=host --pid=host --ipc=host --uts=host --pids-limit=-1"));
+                argv.extend(words("--network=host --pid=host --ipc=host --uts=host"));
+                argv.extend(podman_limits(&self.limits));
                 argv.extend(words("--security-opt=no-new-privileges --security-opt=label=disable"));
                 argv.extend([format!("--name={}", self.name), format!("--workdir={}", folder.display())]);
                 // Without root, the container's root is the worker's user.
@@ -131,11 +139,27 @@ impl Container {
                 argv.extend([format!("docker://{}", self.image), "/bin/sh".to_owned()]);
             }
         }
-        argv.extend(SHELL.map(str::to_owned));
+        argv.extend(["-c", FIRST_PROCESS].map(str::to_owned));
         argv.push(variables.display().to_string());
         argv.extend(program);
         argv
     }
+}
+
+/// podman replaces the cgroup and the limits that a process inherits. The worker measures the memory itself.
+fn podman_limits(limits: &Limits) -> Vec<String> {
+    let ulimit = |name: &str, value: u64| (value > 0).then(|| format!("--ulimit={name}={value}:{value}"));
+    let flags = [
+        Some(format!(
+            "--pids-limit={}",
+            if limits.processes > 0 { limits.processes.to_string() } else { "-1".to_owned() }
+        )),
+        (limits.cpu_milli > 0).then(|| format!("--cpus={}.{:03}", limits.cpu_milli / 1_000, limits.cpu_milli % 1_000)),
+        ulimit("nofile", limits.open_files),
+        ulimit("fsize", limits.file_bytes),
+        ulimit("cpu", limits.cpu_seconds),
+    ];
+    flags.into_iter().flatten().collect()
 }
 
 impl Drop for Container {
@@ -176,7 +200,7 @@ mod tests {
             [("A", value), ("B;rm", "x"), ("PYTHONPATH", "/code")].map(|(a, b)| (a.to_owned(), b.to_owned()));
         write_variables(&path, &variables.into(), None).expect("writable");
         let mut shell = Command::new("/bin/sh");
-        shell.env("PYTHONPATH", "/image").args(SHELL).arg(&path).args(["printenv", "A", "PYTHONPATH"]);
+        shell.env("PYTHONPATH", "/image").args(["-c", FIRST_PROCESS]).arg(&path).args(["printenv", "A", "PYTHONPATH"]);
         assert_eq!(probe::output_of(shell, 60_000), Ok(format!("{value}\n/code:/image\n")));
     }
 

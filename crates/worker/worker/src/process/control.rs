@@ -91,6 +91,14 @@ impl Control {
         state.stop.is_none()
     }
 
+    /// Like `pause`, for work that goes on after SIGTERM.
+    pub(crate) fn pause_unless_killed(&self, time: Duration) -> bool {
+        let mut state = self.state.lock();
+        let seen = state.stop;
+        self.changed.wait_while_for(&mut state, |state| state.stop == seen && seen != Some(StopSignal::Kill), time);
+        state.stop != Some(StopSignal::Kill)
+    }
+
     /// Repeats a call until it gets a response or the attempt is stopped.
     pub(crate) fn retry<T>(&self, mut ask: impl FnMut() -> Result<T, ControlPlaneError>) -> Result<T, SetupError> {
         loop {

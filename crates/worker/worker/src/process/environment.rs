@@ -41,6 +41,9 @@ const CREDENTIALS: [&str; 16] = [
 /// With these, a task could report to systemd in the name of the worker.
 const SYSTEMD: [&str; 3] = ["NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC"];
 
+/// Beginnings of the variables of the worker's own batch job. Frameworks would take their ranks from them.
+const BATCH_JOB: [&str; 4] = ["SLURM_", "PMI_", "PMIX_", "OMPI_COMM_"];
+
 /// Variables of the dynamic linker begin with this.
 const LINKER: &str = "LD_";
 
@@ -62,7 +65,9 @@ pub(crate) fn inherited(pass_env: &[String]) -> Variables {
 }
 
 fn inherited_from(own: impl Iterator<Item = (String, String)>, pass_env: &[String]) -> Variables {
-    let is_secret = |key: &String| CREDENTIALS.contains(&key.as_str()) && !pass_env.contains(key);
+    let is_of_batch_job = |key: &String| BATCH_JOB.iter().any(|start| key.starts_with(start));
+    let is_secret =
+        |key: &String| (CREDENTIALS.contains(&key.as_str()) || is_of_batch_job(key)) && !pass_env.contains(key);
     let is_private = |key: &String| key.starts_with("RAFTGRID_") || SYSTEMD.contains(&key.as_str());
     let mut variables: Variables = own.filter(|(key, _)| !is_private(key) && !is_secret(key)).collect();
     variables.entry("PYTHONUNBUFFERED".to_owned()).or_insert_with(|| "1".to_owned());
@@ -211,7 +216,8 @@ mod tests {
     #[test]
     fn credentials_of_the_worker_are_not_inherited_unless_they_are_named() {
         let own = || {
-            let names = ["PATH", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_REGION", "RAFTGRID_DIR"];
+            let names =
+                ["PATH", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_REGION", "RAFTGRID_DIR", "SLURM_PROCID"];
             names.into_iter().map(|name| (name.to_owned(), "x".to_owned()))
         };
         let names = |pass: &[&str]| {

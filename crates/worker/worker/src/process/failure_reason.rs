@@ -25,6 +25,18 @@ const CONSEQUENCES: [&str; 10] = [
     "ncclRemoteError",
 ];
 
+/// Python prints this before an exception that ends nothing, such as one in `__del__`.
+const IGNORED: &str = "Exception ignored ";
+/// An exception that is so many lines old was handled, and is the cause of no later one.
+const CAUSE_LINES_MAX: usize = 200;
+
+/// Returns the last exception of a task that writes its errors to stdout.
+pub(crate) fn exception_in(stdout: &str) -> Option<String> {
+    let mut parser = ReasonParser::default();
+    parser.push(stdout.as_bytes());
+    parser.finish().filter(|_| stdout.contains(HEAD))
+}
+
 /// Parses the stderr of one process.
 #[derive(Debug, Default)]
 pub(crate) struct ReasonParser {
@@ -38,6 +50,10 @@ pub(crate) struct ReasonParser {
     last: Option<String>,
     /// The exception before a consequence of it.
     cause: Option<String>,
+    /// Lines since `raised`.
+    age: usize,
+    /// The next traceback follows `IGNORED`.
+    ignores_next: bool,
 }
 
 impl ReasonParser {
@@ -64,22 +80,27 @@ impl ReasonParser {
         if bare.trim_matches([' ', '|', '+', '-', '=']).is_empty() {
             return;
         }
-        if bare.trim_end().ends_with(HEAD) {
+        if bare.contains(IGNORED) && self.raised.is_some() {
+            self.ignores_next = true;
+        } else if bare.trim_end().ends_with(HEAD) {
             // The parts of a group have tracebacks of their own. The group itself is the reason.
             self.in_frames |= !line.starts_with("    ") && !line.starts_with("  +-");
         } else if self.in_frames {
             // Frames and their source lines are indented.
             if !bare.starts_with([' ', '\t']) && !is_progress(bare) {
                 self.in_frames = false;
-                self.raise(one_line(bare));
+                if !std::mem::take(&mut self.ignores_next) {
+                    self.raise(one_line(bare));
+                }
             }
         } else if self.raised.is_none() || !(line.trim_start().starts_with(['|', '+']) || is_progress(bare)) {
-            self.last = Some(one_line(bare));
+            (self.last, self.age, self.ignores_next) = (Some(one_line(bare)), self.age + 1, false);
         }
     }
 
     fn raise(&mut self, exception: String) {
-        let is_consequence = CONSEQUENCES.iter().any(|part| exception.contains(part));
+        let is_recent = std::mem::take(&mut self.age) < CAUSE_LINES_MAX;
+        let is_consequence = is_recent && CONSEQUENCES.iter().any(|part| exception.contains(part));
         let earlier = self.raised.replace(exception);
         (self.cause, self.last) = (self.cause.take().or(earlier).filter(|_| is_consequence), None);
     }
@@ -140,6 +161,17 @@ mod tests {
         );
         assert_eq!(reason(&chained).as_deref(), Some("ValueError: b"));
         assert_eq!(reason(&format!("warming up\n{head}KeyboardInterrupt\n")).as_deref(), Some("KeyboardInterrupt"));
+    }
+
+    #[test]
+    fn an_exception_that_ended_nothing_is_not_the_reason() {
+        let raise = |what: &str| format!("{HEAD}\n  File \"x.py\"\n{what}\n");
+        let at_exit =
+            format!("{}Exception ignored in: <function __del__>\n{}", raise("ValueError: a"), raise("OSError"));
+        assert_eq!(reason(&at_exit).as_deref(), Some("ValueError: a"));
+        let handled = raise("KeyError") + &"step\n".repeat(CAUSE_LINES_MAX) + &raise("CalledProcessError: b");
+        assert_eq!(reason(&handled).as_deref(), Some("CalledProcessError: b"));
+        assert_eq!([exception_in(&raise("KeyError")), exception_in("loss 1")], [Some("KeyError".to_owned()), None]);
     }
 
     #[test]

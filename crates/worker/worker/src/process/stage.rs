@@ -30,7 +30,7 @@ use crate::files::venvs::Venv;
 use crate::holder::Holder;
 use crate::machine::engine::Engine;
 use crate::machine::task_user::TaskUser;
-use crate::machine::{offer, policy};
+use crate::machine::{gpus, offer, policy};
 use crate::shared::Shared;
 use crate::table::{TaskContext, TaskFacts};
 
@@ -96,10 +96,11 @@ impl Stage<'_> {
             "" => String::new(),
             artifact => shared.bundles.copy_to(group, artifact, control_plane.as_ref(), &code)?,
         };
-        policy::check(&shared.config, task, &digest)?;
+        policy::check(&shared.config, task, job.as_ref(), &digest)?;
         let bundle = (!digest.is_empty()).then_some(code.as_path());
         let pin = |key: &str, value: &str| control.retry(|| shared.control_plane.pin(lease, key, value));
-        let project = Project { task, attempt_folder: folder, bundle, bundle_digest: &digest, user: self.user };
+        let (user, trusts_pins) = (self.user, shared.config.accepted_code.is_none());
+        let project = Project { task, attempt_folder: folder, bundle, bundle_digest: &digest, user, trusts_pins };
         let venv = packages::prepare(&shared.venvs, &project, &|| control.stopped(), &pin, run)?;
         let inputs = self.fetch_inputs(&plan, control_plane.as_ref())?;
         let container = self.container(&plan, &inputs, &pin, run)?;
@@ -194,7 +195,7 @@ impl Stage<'_> {
         if plan.python().is_some_and(|python| !python.model.is_empty()) {
             set("RAFTGRID_MODEL", &inputs.join(MODEL_FILE).display());
         }
-        if config.gpus_are_real || !config.gpus.is_empty() {
+        if !config.gpus.is_empty() || !task.gpu_ids.is_empty() || (config.gpus_are_real && gpus::has_driver()) {
             // Empty if the task asked for none, so that it can't use the GPUs of others.
             set("CUDA_VISIBLE_DEVICES", &task.gpu_ids.join(","));
             set("CUDA_DEVICE_ORDER", &"PCI_BUS_ID");
@@ -217,7 +218,7 @@ impl Stage<'_> {
         let fetch = |(name, artifact): (&String, &String)| {
             let artifact = pinned.get(artifact).unwrap_or(&artifact);
             let request = InputRequest { name, artifact, group, user: self.user, control_plane, control: self.control };
-            let input = self.shared.inputs.get(&request, &|bytes| self.shared.free_space(bytes))?;
+            let input = self.shared.inputs.get(&request, &|bytes| self.shared.free_space(bytes, Some(self.lease)))?;
             let linked =
                 fs::create_dir_all(&folder).and_then(|()| std::os::unix::fs::symlink(&input.path, folder.join(name)));
             linked.map(|()| input).map_err(os_error("link an input"))
@@ -249,7 +250,8 @@ impl Stage<'_> {
         let package = config.package_folder.iter().map(|folder| Mount::same(folder, false));
         mounts.extend(package.map(|mount| Mount { target: container::PACKAGE.into(), ..mount }));
         let name = format!("raftgrid-{}-{}", self.lease.file_name(), self.shared.generation);
-        Ok(Some(Container { engine, image, name, mounts, gpu_ids: self.task.gpu_ids.to_vec() }))
+        let (gpu_ids, limits) = (self.task.gpu_ids.to_vec(), self.task.get_spec().get_limits().clone());
+        Ok(Some(Container { engine, image, name, mounts, gpu_ids, limits }))
     }
 
     fn variables_in_container(&self, of_worker: Variables) -> Variables {

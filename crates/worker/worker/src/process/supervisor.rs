@@ -5,15 +5,16 @@ use std::io::{self, Read};
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, ExitStatus};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crossbeam::channel::{Receiver, bounded};
 use raftgrid_proto::exit_code;
-use rustix::io::Errno;
+use rustix::io::retry_on_intr;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, waitid};
 
 use super::control::{Control, Orders};
-use super::failure_reason::ReasonParser;
+use super::failure_reason::{ReasonParser, exception_in};
 use super::members;
 use super::orphans::{self, Tag};
 use super::output::Tail;
@@ -21,7 +22,7 @@ use super::redaction::Redaction;
 use super::termination::Termination;
 use crate::executor::StopSignal;
 use crate::files::logs::AttemptLog;
-use crate::limits::{MEMORY_POLL_MS, OUTPUT_LINGER_MS, STDOUT_TAIL_BYTES_MAX, STOP_POLL_MS};
+use crate::limits::{MEMORY_POLL_MS, OUTPUT_LINGER_MS, SIGNAL_DELAY_MS, STDOUT_TAIL_BYTES_MAX, STOP_POLL_MS};
 
 /// How long it waits for orders if nothing else is due.
 const IDLE: Duration = Duration::from_secs(60);
@@ -31,6 +32,8 @@ pub(super) struct Supervisor<'a> {
     pub(super) tag: Tag,
     pub(super) log: &'a Arc<AttemptLog>,
     pub(super) redaction: &'a Redaction,
+    /// Whether the worker itself has got SIGTERM.
+    pub(super) is_signalled: &'a AtomicBool,
     /// Whether stdout goes into the log, too.
     pub(super) logs_stdout: bool,
     /// For all processes together, in bytes.
@@ -70,7 +73,12 @@ impl Supervisor<'_> {
             scope.spawn(|| {
                 // The leader stays a zombie, so that its id still belongs to the group.
                 let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
-                while matches!(waitid(WaitId::Pid(leader), options), Err(Errno::INTR)) {}
+                let status = retry_on_intr(|| waitid(WaitId::Pid(leader), options)).ok().flatten();
+                let got_sigterm = status.is_some_and(|it| it.terminating_signal() == Some(Signal::TERM.as_raw()));
+                // Slurm signals all processes at once. A shell ends first, and its children still save.
+                if (got_sigterm || self.is_signalled.load(Ordering::SeqCst)) && !members::find(self.tag).is_empty() {
+                    self.control.pause(Duration::from_millis(SIGNAL_DELAY_MS));
+                }
                 self.control.note_end_of_leader();
             });
             self.watch(leader)
@@ -78,13 +86,9 @@ impl Supervisor<'_> {
         self.control.close_group();
         let status = child.wait()?;
         let all_dead = orphans::kill_attempt(self.tag);
-        Ok(Ended {
-            status,
-            stdout: take(stdout).unwrap_or_default(),
-            reason: take(stderr).flatten(),
-            all_dead,
-            memory_used,
-        })
+        let stdout = take(stdout).unwrap_or_default();
+        let reason = take(stderr).flatten().or_else(|| exception_in(&stdout));
+        Ok(Ended { status, stdout, reason, all_dead, memory_used })
     }
 
     /// Returns when the leader has ended. After SIGTERM, it also waits for the other processes.

@@ -2,6 +2,7 @@
 //!
 //! * A process that its parent manages gets the signal when that parent has ended. These are forks, such
 //!   as the workers of a data loader, and the ranks of a launcher, which passes the signal on itself.
+//!   A shell manages nothing.
 //! * In `python train.py | tee log`, tee ends at once. The worker then reads the pipe in its place, so
 //!   that the next `print` doesn't end the script.
 
@@ -12,12 +13,13 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
-use super::members;
 use super::orphans::Tag;
+use super::{container, members};
 
 /// Processes of container engines. They end with the container, and carry its output until then.
 const ENGINES: [&str; 7] =
     ["podman", "conmon", "starter", "starter-suid", "squashfuse", "squashfuse_ll", "fuse-overlayfs"];
+const SHELLS: [&str; 6] = ["sh", "bash", "dash", "ash", "ksh", "zsh"];
 /// Bytes that one step reads from a pipe.
 const PIPE_BYTES_MAX: u64 = 1 << 20;
 
@@ -40,7 +42,16 @@ impl Process {
 
     fn is_managed_by(&self, parent: &Self) -> bool {
         let is_pool = ["--multiprocessing-fork", "multiprocessing.forkserver"].map(|it| self.command_line.contains(it));
-        self.group != parent.group || self.command_line == parent.command_line || is_pool.contains(&true)
+        let is_fork = self.command_line == parent.command_line;
+        !parent.is_shell() && (self.group != parent.group || is_fork || is_pool.contains(&true))
+    }
+
+    fn is_shell(&self) -> bool {
+        self.command_line
+            .split('\0')
+            .next()
+            .and_then(|path| path.rsplit('/').next())
+            .is_some_and(|it| SHELLS.contains(&it))
     }
 }
 
@@ -93,7 +104,19 @@ impl Termination {
             let _ = (&pipe.file).take(PIPE_BYTES_MAX).read_to_end(&mut data);
             sink(&data);
         }
+        self.release_container(&alive);
         !alive.is_empty()
+    }
+
+    /// Lets the first process of a container end if no other is left.
+    fn release_container(&self, alive: &[Pid]) {
+        let is_first =
+            |process: &&Process| process.is_shell() && process.command_line.contains(container::FIRST_PROCESS);
+        let Some(first) = self.processes.iter().find(is_first) else { return };
+        if alive.iter().all(|pid| *pid == first.pid || Process::read(*pid).is_none()) {
+            // Fails if the process has just ended.
+            let _ = kill_process(first.pid, Signal::CONT);
+        }
     }
 
     fn is_due(&self, process: &Process) -> bool {

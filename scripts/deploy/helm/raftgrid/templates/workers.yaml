@@ -54,7 +54,7 @@ spec:
             - {{ toJson . }}
             {{- end }}
       volumes:
-        - {{ toJson (merge (dict "name" "data") .Values.workers.dataVolume) }}
+        - {{ toJson (merge (dict "name" "data") (.Values.workers.dataVolume | default (dict "emptyDir" dict))) }}
         - name: join
           secret: {secretName: {{ .Values.workers.secret }}, defaultMode: 0400}
         - name: shm
