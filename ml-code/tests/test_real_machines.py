@@ -115,6 +115,26 @@ def test_a_shard_stays_at_its_site_and_rounds_go_on_without_one(cluster, worker,
     assert [grid.json("job", "audit", name)["rounds_by_absence"] for name in ("both", "one")] == [0, 5]
 
 
+def test_a_job_with_a_mistyped_site_is_warned_and_gives_way(cluster, worker, tmp_path):
+    grid = cluster(workers=1)
+    for site in ("north", "south"):
+        worker(grid, site, "--label", f"site={site}", "--slots", "1")
+    script = write(tmp_path / "job/train.py", AT_A_SITE)
+    flags = ["--shards", 2, "--trainers", 2, "--rounds", 2, "--set", f"train.config.steps={tmp_path}/steps"]
+    assert "suoth" in grid.run("train", script, "--name", "typo", "--sites", "north,suoth", *flags).stderr
+    grid.run("train", script, "--name", "good", "--sites", "north,south", *flags, "--watch")
+    assert "suoth" in grid.json("job", "describe", "typo")["waits"]
+
+
+def test_a_file_that_came_with_the_folder_is_no_output(cluster, tmp_path):
+    grid = cluster(workers=1)
+    write(tmp_path / "job/model.pt", "old")
+    for name, is_written in (("model.pt", True), ("modle.pt", False)):
+        script = write(tmp_path / "job/a.py", f"open('{name}', 'w').write('old')")
+        done = grid.run("task", "run", "--outputs", "model.pt", "python", script, check=False)
+        assert (done.returncode == 0) == is_written, done.stderr
+
+
 def test_a_site_runs_only_the_code_that_its_owner_has_listed(cluster, worker, tmp_path):
     grid, accepted = cluster(workers=1), write(tmp_path / "accepted", "")
     worker(grid, "clinic", "--accept-code", accepted)

@@ -224,11 +224,11 @@ def test_a_cancelled_run_leaves_no_keys_when_its_job_is_deleted(marks, cluster):
 
 def test_a_run_goes_on_without_sites_that_are_away(marks, cluster, worker):
     grid = cluster(workers=1)
-    worker(grid, "north", "--label", "site=north")
+    worker(grid, "north", "--label", "site=north", "--slots", "1")
     flags = ["--name", "a", "--nodes", 3, "--sites", "north,south,never", "--min-nodes", 1, "--detach"]
     grid.run("flower", "run", make_app(marks, "without_a_site"), *flags)
     until((marks / "asked").exists)
-    worker(grid, "south", "--label", "site=south")
+    worker(grid, "south", "--label", "site=south", "--slots", "1")
     grid.run("job", "wait", "a")
     away = ErrorCode.NODE_UNAVAILABLE
     assert json.loads((marks / "seen").read_text()) == [{"count": 1}, away, away, {"count": 1}]

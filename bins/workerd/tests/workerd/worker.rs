@@ -146,15 +146,17 @@ fn a_task_that_gets_the_signal_of_its_worker_is_returned_even_if_it_exits_with_0
 
 #[test]
 fn a_program_saves_behind_a_shell_that_has_a_trap_or_that_dies_of_the_signal_of_slurm() {
-    for (trap, is_slurm) in [("trap : TERM;", false), ("", true)] {
+    for (before, is_slurm) in [("trap : TERM; ", false), ("said=$", false), ("", true)] {
         let (control_plane, folder) = (control_plane(), tempfile::tempdir().expect("a folder"));
         let config = raftgrid_worker::WorkerConfig { stop_grace_ms: 600_000, ..config(folder.path().to_owned()) };
         let (is_signalled, dir) =
             (config.is_signalled.clone(), WorkerDir::take(folder.path(), &silent()).expect("free"));
         let worker = Worker::start(config, dir, String::new(), control_plane.clone(), TaskTable::new(), &silent());
         let (worker, at) = (worker.expect("it starts"), folder.path().display());
-        let saves = format!("trap 'sleep 0.3; touch {at}/saved; exit' TERM; echo $$ > {at}/pids; sleep 600 & wait");
-        control_plane.change(|it| it.tasks.push_back(crate::bench::shell(7, &format!("{trap} ({saves}); true"))));
+        let saves = format!(
+            "trap 'sleep 0.3; echo saving; touch {at}/saved; exit' TERM; echo $$ > {at}/pids; sleep 600 & wait"
+        );
+        control_plane.change(|it| it.tasks.push_back(crate::bench::shell(7, &format!("{before}({saves}); true"))));
         let shell = numbers_in(&folder.path().join("pids"), 1)[0];
         if is_slurm {
             is_signalled.store(true, std::sync::atomic::Ordering::SeqCst);

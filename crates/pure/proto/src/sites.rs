@@ -15,12 +15,12 @@ pub fn constraint(site: &str) -> Constraint {
     Constraint { key: LABEL.to_owned(), value: site.to_owned(), ..Constraint::default() }
 }
 
-/// Returns the site of a trainer of a job with sites. The state machine adds it after the constraints of the user.
-pub fn of_trainer(trainer: &Task) -> &str {
-    trainer.get_spec().constraints.last().map_or("", Constraint::get_value)
+/// Returns the site to which a task is tied. Its job adds that after the constraints of the user.
+pub fn of_task(task: &Task) -> Option<&str> {
+    task.get_spec().constraints.last().filter(|it| it.key == LABEL).map(Constraint::get_value)
 }
 
 /// Returns whether this trainer of the job may compute the shard.
 pub fn may_compute(train: &TrainSpec, trainer: &Task, shard: u32) -> bool {
-    of_index(train, shard).is_none_or(|site| site == of_trainer(trainer))
+    of_index(train, shard).is_none_or(|site| Some(site) == of_task(trainer))
 }

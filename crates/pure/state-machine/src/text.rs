@@ -159,9 +159,9 @@ fn check_image(field: &str, spec: &TaskSpec) -> Result<(), Fault> {
 fn check_outputs(field: &str, spec: &TaskSpec) -> Result<(), Fault> {
     let mut paths = BTreeMap::new();
     for path in spec.outputs.iter().chain(&spec.optional_outputs) {
-        let why = match paths.insert(outputs::name_of(path), path) {
+        let why = match paths.insert(outputs::name_of(path).trim_end_matches(outputs::FOLDER_SUFFIX), path) {
             _ if outputs::name_of(path).is_empty() => format!("`{path}` must end with the name of a file or folder"),
-            Some(other) if other != path => format!("`{other}` and `{path}` would get the same name; rename one"),
+            Some(other) if other != path => format!("`{other}` and `{path}` may get the same name; rename one"),
             Some(_) | None => continue,
         };
         return Err(invalid(&format!("{field}.outputs"), why));

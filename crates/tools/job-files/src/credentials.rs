@@ -16,6 +16,7 @@ const NAMES: &[&str] = &[
     ".pypirc",
     ".ssh",
     "credentials",
+    "credentials.csv",
     "credentials.json",
     "kaggle.json",
     "secrets.json",

@@ -1,8 +1,9 @@
 //! The file in a job's folder that names its Python packages.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
-use toml::Table;
+use toml::{Table, Value};
 
 /// The lock file of uv.
 pub const LOCK: &str = "uv.lock";
@@ -24,20 +25,32 @@ pub fn find(folder: &Path) -> Option<&'static str> {
     (!dependencies.is_empty()).then_some(PYPROJECT)
 }
 
-/// Returns a dependency that the `pyproject.toml` beside this `uv.lock` has, and the lock lacks. Tasks would
-/// import it from the worker's Python.
+/// Returns a dependency of the `pyproject.toml` beside this `uv.lock` that is newer than the lock. `uv lock
+/// --check` can't tell, because it also finds fault with another mirror of the index.
 pub fn unlocked(lock: &Path) -> Option<String> {
     let read = |path: &Path| std::fs::read_to_string(path).ok()?.parse::<Table>().ok();
     let (locked, pyproject) = (read(lock).filter(|_| lock.ends_with(LOCK))?, read(&lock.with_file_name(PYPROJECT))?);
-    let names: Vec<&str> =
-        locked.get("package")?.as_array()?.iter().filter_map(|it| it.get("name")?.as_str()).collect();
-    let name_in = |line: &str| {
-        let name = line.trim().split(|it: char| !it.is_ascii_alphanumeric() && !"-_.".contains(it)).next();
-        name.unwrap_or_default().to_lowercase().replace(['_', '.'], "-")
+    let (project, normal) = (pyproject.get("project")?, |name: &str| name.to_lowercase().replace(['_', '.'], "-"));
+    let text = |table: &Value, key: &str| table.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
+    let own =
+        locked.get("package")?.as_array()?.iter().find(|it| text(it, "name") == normal(&text(project, "name")))?;
+    let known = own.get("metadata").and_then(|it| it.get("requires-dist")?.as_array().cloned()).unwrap_or_default();
+    let clauses = |versions: &str| versions.replace(' ', "").split(',').map(str::to_owned).collect::<BTreeSet<_>>();
+    let is_locked = |line: &&str| {
+        let line = line.trim();
+        let end = line.find(|it: char| !it.is_ascii_alphanumeric() && !"-_.".contains(it)).unwrap_or(line.len());
+        let versions = line[end..].rsplit(']').next().unwrap_or_default();
+        // uv rewrites other versions, and drops those of a package that has a source.
+        let is_plain = versions.chars().all(|it| it.is_ascii_digit() || ".<>=!~,* ".contains(it));
+        let has_source = |it: &Value| {
+            ["git", "url", "path", "directory", "editable", "virtual"].iter().any(|key| it.get(key).is_some())
+        };
+        let mut same = known.iter().filter(|it| text(it, "name") == normal(&line[..end]));
+        same.any(|it| !is_plain || has_source(it) || clauses(&text(it, "specifier")) == clauses(versions))
     };
-    let lines = pyproject.get("project")?.get("dependencies")?.as_array()?.iter().filter_map(|line| line.as_str());
+    let mut lines = project.get("dependencies")?.as_array()?.iter().filter_map(Value::as_str);
     // uv leaves out a dependency if its marker is never true.
-    lines.filter(|line| !line.contains(';')).map(name_in).find(|name| !names.contains(&name.as_str()))
+    lines.find(|line| !is_locked(line) && !line.contains(';')).map(str::to_owned)
 }
 
 #[cfg(test)]
@@ -48,9 +61,11 @@ mod tests {
     fn a_dependency_that_was_added_after_the_lock_is_found() {
         let folder = tempfile::tempdir().expect("a folder");
         let lock = folder.path().join(LOCK);
-        std::fs::write(&lock, "[[package]]\nname = 'scikit-learn'").expect("writable");
-        for (more, missing) in [("", None), ("'six==1'", Some("six"))] {
-            let text = format!("[project]\ndependencies = ['Scikit_Learn[a]>=1', {more}]");
+        let known = "metadata.requires-dist = [{ name = 'scikit-learn', specifier = '>=1,<2' }]";
+        std::fs::write(&lock, format!("[[package]]\nname = 'mine'\n{known}")).expect("writable");
+        for (line, is_new) in [("Scikit_Learn[a] <2, >=1", false), ("scikit-learn==1", true), ("six", true)] {
+            let (text, missing) =
+                (format!("[project]\nname = 'Mine'\ndependencies = ['{line}']"), is_new.then_some(line));
             std::fs::write(folder.path().join(PYPROJECT), text).expect("writable");
             assert_eq!(unlocked(&lock).as_deref(), missing);
         }

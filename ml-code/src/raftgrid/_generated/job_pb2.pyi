@@ -79,7 +79,7 @@ class TrainSpec(_message.Message):
     def __init__(self, shards: _Optional[int] = ..., trainers: _Optional[int] = ..., rounds: _Optional[int] = ..., quorum: _Optional[int] = ..., seed: _Optional[int] = ..., verify: _Optional[float] = ..., platform: _Optional[str] = ..., openblas_coretype: _Optional[str] = ..., retain_rounds: _Optional[int] = ..., initial_model: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., norm_limit: _Optional[float] = ..., private: bool = ..., aggregators: _Optional[str] = ..., processes: _Optional[int] = ..., origin: _Optional[str] = ..., keep_bytes: _Optional[int] = ..., tolerance: _Optional[float] = ..., sites: _Optional[_Iterable[str]] = ..., min_contributions: _Optional[int] = ..., round_deadline_ms: _Optional[int] = ..., extensions_max: _Optional[int] = ..., on_shortfall: _Optional[str] = ...) -> None: ...
 
 class JobSpec(_message.Message):
-    __slots__ = ("name", "type", "task_data", "task", "train", "bundle_digest", "gang", "dag", "array", "sweep")
+    __slots__ = ("name", "type", "task_data", "task", "train", "bundle_digest", "gang", "dag", "array", "sweep", "min_at_sites")
     NAME_FIELD_NUMBER: _ClassVar[int]
     TYPE_FIELD_NUMBER: _ClassVar[int]
     TASK_DATA_FIELD_NUMBER: _ClassVar[int]
@@ -90,6 +90,7 @@ class JobSpec(_message.Message):
     DAG_FIELD_NUMBER: _ClassVar[int]
     ARRAY_FIELD_NUMBER: _ClassVar[int]
     SWEEP_FIELD_NUMBER: _ClassVar[int]
+    MIN_AT_SITES_FIELD_NUMBER: _ClassVar[int]
     name: str
     type: str
     task_data: bytes
@@ -100,7 +101,8 @@ class JobSpec(_message.Message):
     dag: _containers.RepeatedCompositeFieldContainer[DagTask]
     array: ArraySpec
     sweep: _containers.RepeatedCompositeFieldContainer[SweepParameter]
-    def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ..., task_data: _Optional[bytes] = ..., task: _Optional[_Union[_types_pb2.TaskSpec, _Mapping]] = ..., train: _Optional[_Union[TrainSpec, _Mapping]] = ..., bundle_digest: _Optional[bytes] = ..., gang: _Optional[_Union[_types_pb2.GangSpec, _Mapping]] = ..., dag: _Optional[_Iterable[_Union[DagTask, _Mapping]]] = ..., array: _Optional[_Union[ArraySpec, _Mapping]] = ..., sweep: _Optional[_Iterable[_Union[SweepParameter, _Mapping]]] = ...) -> None: ...
+    min_at_sites: int
+    def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ..., task_data: _Optional[bytes] = ..., task: _Optional[_Union[_types_pb2.TaskSpec, _Mapping]] = ..., train: _Optional[_Union[TrainSpec, _Mapping]] = ..., bundle_digest: _Optional[bytes] = ..., gang: _Optional[_Union[_types_pb2.GangSpec, _Mapping]] = ..., dag: _Optional[_Iterable[_Union[DagTask, _Mapping]]] = ..., array: _Optional[_Union[ArraySpec, _Mapping]] = ..., sweep: _Optional[_Iterable[_Union[SweepParameter, _Mapping]]] = ..., min_at_sites: _Optional[int] = ...) -> None: ...
 
 class DagTask(_message.Message):
     __slots__ = ("name", "type", "task_data", "spec", "depends_on", "train")

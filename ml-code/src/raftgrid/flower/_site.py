@@ -34,6 +34,7 @@ class Site:
         """Names the file of the current state. None if the state is empty."""
         self.log = self._path(secrets.token_hex(_ID_BYTES), ".log")
         with self._writing():
+            self._folder.mkdir(0o700, parents=True, exist_ok=True)
             self._log_fd = _create(self.log)
         self._delete_old_files()
 

@@ -83,9 +83,9 @@ impl View {
         Some((sequence, self.jobs.get(&sequence)?))
     }
 
-    /// Returns the jobs for which controllers may have something to do: train jobs, arrays that have
-    /// elements left, and ended jobs with open tasks. The others only wait for their tasks, and there
-    /// may be many.
+    /// Returns the jobs for which controllers may have something to do: train jobs, jobs with sites,
+    /// arrays that have elements left, and ended jobs with open tasks. The others only wait for their
+    /// tasks, and there may be many.
     pub(crate) fn driven_jobs(&self) -> impl Iterator<Item = (u64, &JobView)> {
         self.driven.iter().filter_map(|sequence| Some((*sequence, self.jobs.get(sequence)?)))
     }
@@ -430,7 +430,10 @@ fn is_live(phase: JobPhase) -> bool {
 
 fn is_driven(row: &JobRow) -> bool {
     let job = row.get_job();
-    !is_live(job.phase) || job.get_spec().has_train() || views::next_elements(row).is_some()
+    !is_live(job.phase)
+        || job.get_spec().has_train()
+        || job.get_spec().min_at_sites > 0
+        || views::next_elements(row).is_some()
 }
 
 fn remove_member<K: Ord>(index: &mut BTreeMap<K, BTreeSet<u64>>, key: &K, member: u64) {

@@ -234,10 +234,13 @@ fn a_step_names_the_outputs_of_an_earlier_step_of_its_own_run() {
     let pipeline = |name: &str, after: &[(&str, Condition)]| {
         let mut second = task("b", after);
         second.task_data = br#"{"argv":["true"],"inputs":{"x":"a/outputs/x"}}"#.to_vec();
-        let dag = vec![task("a", &[]), second].into();
+        let mut first = task("a", &[]);
+        first.mut_spec().outputs.extend((name != "typo").then(|| "out/x".to_owned()));
+        let dag = vec![first, second].into();
         submit_job(JobSpec { name: name.into(), field_type: "dag".into(), dag, ..JobSpec::default() })
     };
     world.must(pipeline("racy", &[]), Outcome::INVALID);
+    world.must(pipeline("typo", &[("a", WHEN_COMPLETED)]), Outcome::INVALID);
     world.ok(pipeline("run-2", &[("a", WHEN_COMPLETED)]));
     assert!(String::from_utf8_lossy(&world.task("run-2/b").task_data).contains("\"run-2/a/outputs/x\""));
 }

@@ -32,7 +32,7 @@ pub(crate) async fn job(core: &Arc<Core>, context: &Context, spec: &JobSpec) -> 
     let mut checked = Vec::new();
     for (task_type, task, train) in Vec::from_iter(steps.chain(own)) {
         for index in 0..train.sites.len().max(1) {
-            let mut task = task.clone();
+            let mut task = TaskSpec { env: Default::default(), outputs: Default::default(), ..task.clone() };
             task.constraints.extend(train.sites.get(index).map(|site| sites::constraint(site)));
             let needs = (task_type, task);
             if !checked.contains(&needs) {

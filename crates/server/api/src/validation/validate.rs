@@ -133,7 +133,7 @@ pub(crate) fn changes(changes: &raftgrid_proto::v1::JobChanges) -> Answer<()> {
 pub(crate) fn outputs(field: &str, spec: &TaskSpec) -> Answer<()> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     let mut names = BTreeSet::new();
-    for path in spec.get_outputs() {
+    for path in spec.outputs.iter().chain(spec.optional_outputs.iter().filter(|it| !spec.outputs.contains(it))) {
         required(field, path)?;
         line(field, path, limits::OUTPUT_PATH_BYTES_MAX)?;
         plain_parts(field, path)?;

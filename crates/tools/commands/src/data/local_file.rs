@@ -38,7 +38,10 @@ fn open(path: &Path, output: Output) -> Result<(&'static str, File)> {
     let failed = |error| Failure::new(format!("failed to read {}: {error}", path.display()), hint);
     let found = fs::metadata(path).map_err(failed)?;
     Ok(if found.is_dir() {
-        let failed = |error| Failure::new(format!("failed to pack {}: {error}", path.display()), "TMPDIR=LARGER_DISK");
+        let failed = |error: io::Error| {
+            let hint = if error.kind() == io::ErrorKind::StorageFull { "TMPDIR=LARGER_DISK" } else { "" };
+            Failure::new(format!("failed to pack {}: {error}", path.display()), hint)
+        };
         (FOLDER_KIND, pack(path, output).map_err(failed)?)
     } else if found.is_file() {
         ("file", File::open(path).map_err(failed)?)

@@ -20,6 +20,7 @@ use super::{job_json, rounds};
 use crate::context::Context;
 use raftgrid_audit::SERVER_TASK;
 use raftgrid_job_files::{JobFile, requirements};
+use raftgrid_proto::v1::{Constraint, Operator, Preference};
 
 /// A dag has at most 1,024 tasks.
 const SUPERNODES_MAX: u32 = 1_000;
@@ -87,7 +88,7 @@ pub fn run(context: &Context, command: Flower) -> Result<()> {
     let mut file = job_file(&args)?;
     let (client, output) = (context.client()?, context.output);
     let bundle = upload(&client, &mut file, output)?;
-    let answer = submit_spec(&client, file.spec, bundle.as_ref(), false)?;
+    let answer = submit_spec(&client, file.spec, bundle.as_ref(), false, context.output)?;
     let name = answer.get_job_id();
     if args.reproducible {
         output.note(EXPOSED);
@@ -159,6 +160,11 @@ fn job_file(args: &Run) -> Result<JobFile> {
         shared.requirements_file = requirements::LOCK.to_owned();
     }
     let shared = shared.clone();
+    if !args.sites.is_empty() {
+        file.spec.min_at_sites = args.min_nodes.unwrap_or(args.nodes);
+        // Earlier steps are placed first.
+        file.spec.dag.sort_by_key(|step| step.name == SERVER_TASK);
+    }
     for task in file.spec.dag.iter_mut() {
         let node = task.name.strip_prefix("supernode-").and_then(|number| number.parse::<usize>().ok());
         let site = node.and_then(|node| args.sites.get(node.checked_rem(args.sites.len())?));
@@ -170,6 +176,15 @@ fn job_file(args: &Run) -> Result<JobFile> {
             spec.constraints.push(sites::constraint(site));
         } else if task.name == SERVER_TASK {
             spec.auxiliary = false;
+            // A site may have room only for its SuperNode.
+            if !args.sites.is_empty() {
+                let wanted = Constraint {
+                    key: sites::LABEL.to_owned(),
+                    operator: Operator::OP_NOT_EXISTS,
+                    ..Constraint::default()
+                };
+                spec.preferences.push(Preference { wanted: Some(wanted).into(), weight: 100, ..Preference::default() });
+            }
             // A ServerApp may end without arrays.
             spec.optional_outputs.push(ARRAYS_FILE.to_owned());
             spec.outputs.extend(args.outputs.iter().cloned());

@@ -91,7 +91,7 @@ pub(crate) fn submit(context: &Context, mut file: JobFile, wait: bool) -> Result
     let bundle = upload(&client, &mut file, context.output)?;
     let spec = file.spec;
     note_unused_gpus(&client, &spec, context.output);
-    let answer = submit_spec(&client, spec, bundle.as_ref(), false)?;
+    let answer = submit_spec(&client, spec, bundle.as_ref(), false, context.output)?;
     let name = answer.get_job_id().to_owned();
     let known = if answer.get_existing() { " (it exists already)" } else { "" };
     if wait {
@@ -109,7 +109,7 @@ pub(crate) fn apply(context: &Context, mut file: JobFile) -> Result<()> {
     let client = context.client()?;
     let bundle = upload(&client, &mut file, context.output)?;
     let spec = file.spec;
-    let answer = submit_or_explain(&client, spec, bundle.as_ref(), false)?;
+    let answer = submit_or_explain(&client, spec, bundle.as_ref(), false, context.output)?;
     let (name, existing) = (answer.get_job_id(), answer.get_existing());
     let what = if existing { "exists already" } else { "submitted" };
     let json = json!({"job": name, "existing": existing, "position": answer.get_position()});
@@ -124,8 +124,9 @@ pub(crate) fn submit_spec(
     spec: JobSpec,
     bundle: Option<&Bundle>,
     fail_fast: bool,
+    output: Output,
 ) -> Result<SubmitJobResponse> {
-    let answer = submit_or_explain(client, spec, bundle, fail_fast)?;
+    let answer = submit_or_explain(client, spec, bundle, fail_fast, output)?;
     if answer.get_existing() {
         existing::check_runs(client, answer.get_job_id())?;
     }
@@ -138,10 +139,9 @@ fn submit_or_explain(
     spec: JobSpec,
     bundle: Option<&Bundle>,
     fail_fast: bool,
+    output: Output,
 ) -> Result<SubmitJobResponse> {
-    let (spec_field, request_id) = (Some(spec.clone()).into(), raftgrid_client::request_id());
-    let request = SubmitJobRequest { spec: spec_field, request_id, fail_fast, ..SubmitJobRequest::default() };
-    match client.call(&SUBMIT_JOB, &request, client.config().timeout) {
+    match send(client, &spec, fail_fast, output) {
         Ok(answer) => Ok(answer),
         Err(error @ ClientError::AlreadyExists(_)) => match client.get_job(spec.get_name()) {
             Ok(old) => Err(existing::other_spec(client, old.get_job(), &spec, bundle)?),
@@ -149,6 +149,34 @@ fn submit_or_explain(
             Err(_) => Err(error.into()),
         },
         Err(error) => Err(error.into()),
+    }
+}
+
+/// Sends a job to the cluster.
+pub(crate) fn send(
+    client: &Client,
+    spec: &JobSpec,
+    fail_fast: bool,
+    output: Output,
+) -> std::result::Result<SubmitJobResponse, ClientError> {
+    warn_if_unplaceable(fail_fast, output, |fail_fast| {
+        let (spec, request_id) = (Some(spec.clone()).into(), raftgrid_client::request_id());
+        let request = SubmitJobRequest { spec, request_id, fail_fast, ..SubmitJobRequest::default() };
+        client.call(&SUBMIT_JOB, &request, client.config().timeout)
+    })
+}
+
+/// Calls `submit` with `fail_fast` first. Unless the user has chosen that, its refusal is only a warning.
+pub(crate) fn warn_if_unplaceable<T>(
+    fail_fast: bool,
+    output: Output,
+    submit: impl Fn(bool) -> std::result::Result<T, ClientError>,
+) -> std::result::Result<T, ClientError> {
+    match submit(true) {
+        Err(ClientError::Precondition(why)) if !fail_fast => {
+            submit(false).inspect(|_| output.note(format_args!("warning: it waits for another node: {why}")))
+        }
+        answer => answer,
     }
 }
 

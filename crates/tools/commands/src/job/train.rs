@@ -161,7 +161,7 @@ pub(crate) fn submit(client: &Client, args: &Train, output: Output) -> Result<Su
     let spec = file.spec;
     note_unused_gpus(client, &spec, output);
     let at = Instant::now();
-    let answer = submit_spec(client, spec, Some(&bundle), args.task.placement.fail_fast)?;
+    let answer = submit_spec(client, spec, Some(&bundle), args.task.placement.fail_fast, output)?;
     Ok(Submitted { job_id: answer.get_job_id().to_owned(), at, bundle, existing: answer.get_existing() })
 }
 

@@ -65,10 +65,14 @@ fn needed(spec: &JobSpec, scripts: &[PathBuf], folder: &Path) -> Vec<PathBuf> {
 /// Says which folder travels, and what of it doesn't.
 fn describe(bundle: &Bundle, folder: &Path, task: &TaskSpec, output: Output) {
     let without = if bundle.ignored.is_empty() { "" } else { ", without credentials, generated and ignored files" };
+    let has_list = folder.join("requirements.txt").is_file();
     let (folder, ignored) = (folder.display(), named(bundle.ignored.clone()));
     output.note(format_args!("the tasks get the folder {folder} ({} files){without}{ignored}", bundle.files));
     if !task.requirements_file.is_empty() {
         output.note(format_args!("they get the packages of its {}", task.requirements_file));
+    }
+    if task.requirements.is_empty() && task.requirements_file.is_empty() && task.image.is_empty() && has_list {
+        output.note("they use the packages of the worker; for those of the folder: --requirements requirements.txt");
     }
     for path in &bundle.left_out {
         output.note(format_args!("warning: {} is left out: it is no file or folder", path.display()));

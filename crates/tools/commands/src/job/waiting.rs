@@ -174,6 +174,10 @@ fn disk_text(states: &[StateResponse]) -> String {
 /// Returns what the open round waits for, or `None` if the job has none.
 pub(crate) fn round_reason(client: &Client, answer: &GetJobResponse) -> Option<String> {
     let round = answer.round.as_ref()?;
+    let at_sites = !answer.get_job().get_spec().get_train().sites.is_empty();
+    if let Some(task) = answer.get_tasks().iter().find(|task| at_sites && task.get_status() == TaskStatus::PENDING) {
+        return task_reason(client, task.get_task_id());
+    }
     let running = answer.get_tasks().iter().find(|task| task.get_status() == TaskStatus::RUNNING);
     let awaited = round.get_missing().iter().map(|missing| missing.get_task_id()).find(|id| !id.is_empty());
     let trainer = if round.get_missing().is_empty() { running.map(|task| task.get_task_id()) } else { awaited };

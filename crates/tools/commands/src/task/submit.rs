@@ -6,8 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use raftgrid_client::Client;
-use raftgrid_proto::v1::{GangSpec, JobSpec, SubmitJobRequest, SubmitTaskRequest, Task, TaskSpec, TaskStatus};
-use raftgrid_rpc::methods::SUBMIT_JOB;
+use raftgrid_proto::v1::{GangSpec, JobSpec, SubmitTaskRequest, Task, TaskSpec, TaskStatus};
 use raftgrid_terminal::failure::{FAILED, Failure, Result};
 use raftgrid_terminal::output::{Output, ago, json_or_text, line};
 use serde_json::{Value, json};
@@ -224,11 +223,11 @@ impl TaskFlags {
         request.set_task_type(task_type.to_owned());
         request.set_task_data(data);
         request.set_task_id(self.id.clone().unwrap_or_default());
-        request.set_fail_fast(self.spec.placement.fail_fast);
         if spec != TaskSpec::new() {
             request.set_spec(spec);
         }
-        let answer = client.submit_task(request)?;
+        let submit = |fail_fast| client.submit_task(SubmitTaskRequest { fail_fast, ..request.clone() });
+        let answer = job::submit::warn_if_unplaceable(self.spec.placement.fail_fast, context.output, submit)?;
         let id = answer.get_task_id().to_owned();
         if answer.get_existing() {
             check_not_ended(&client.get_task(&id)?)?;
@@ -251,11 +250,7 @@ impl TaskFlags {
         spec.set_field_type(task_type.to_owned());
         spec.set_gang(gang);
         spec.set_task(task);
-        let mut request = SubmitJobRequest::new();
-        request.set_spec(spec);
-        request.set_request_id(raftgrid_client::request_id());
-        request.set_fail_fast(self.spec.placement.fail_fast);
-        let answer = client.call(&SUBMIT_JOB, &request, context.global.timeout())?;
+        let answer = job::submit::send(client, &spec, self.spec.placement.fail_fast, context.output)?;
         if answer.get_existing() {
             job::existing::check_runs(client, &name)?;
         }

@@ -197,7 +197,13 @@ impl Inputs {
 
     /// Returns an input, and downloads it first if necessary. Calls `make_room` with the bytes for that.
     pub(crate) fn get(&self, request: &InputRequest<'_>, make_room: &dyn Fn(u64)) -> Result<Arc<Input>, SetupError> {
-        let info = request.ask(|| request.control_plane.stat_artifact(request.artifact))?;
+        let stat = |name: &str| request.control_plane.stat_artifact(name);
+        let info = request.ask(|| match stat(request.artifact) {
+            Err(error @ ControlPlaneError::NotFound(_)) if request.artifact.contains("/outputs/") => {
+                stat(&format!("{}{FOLDER_SUFFIX}", request.artifact)).or(Err(error))
+            }
+            answer => answer,
+        })?;
         let (readers, is_folder) = (request.user.map(|user| user.gid), request.is_folder(&info));
         let key = format!("{} {readers:?} {is_folder} {} {}", request.group, hex::encode(&info.digest), request.name);
         let key = hex::encode(&Sha256::digest(key)[..16]);

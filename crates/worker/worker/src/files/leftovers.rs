@@ -12,7 +12,15 @@ use crate::limits::{LEFTOVERS_NAMED_MAX, LEFTOVERS_SEEN_MAX};
 const OWN: [&str; 2] = ["log", "stdin"];
 
 /// The files of a task's working folder before it starts, with their sizes and times.
-pub(crate) struct Leftovers(BTreeMap<PathBuf, (u64, Option<SystemTime>)>);
+pub(crate) struct Leftovers {
+    found: BTreeMap<PathBuf, (u64, Option<SystemTime>)>,
+    is_whole: bool,
+}
+
+fn inside(folder: &Path, output: &str) -> PathBuf {
+    let path = Path::new(output).strip_prefix(folder).unwrap_or(Path::new(output));
+    path.components().filter(|part| *part != Component::CurDir).collect()
+}
 
 impl Leftovers {
     pub(crate) fn before_start(files: &TaskFiles<'_>, folder: &Path) -> Self {
@@ -35,18 +43,25 @@ impl Leftovers {
                 }
             }
         }
-        Self(found)
+        Self { found, is_whole: seen < LEFTOVERS_SEEN_MAX }
+    }
+
+    /// Whether an output has only the files that it had before the task started.
+    pub(crate) fn is_untouched(&self, files: &TaskFiles<'_>, folder: &Path, output: &str) -> bool {
+        let output = inside(folder, output);
+        let below = |all: &Self| Vec::from_iter(all.found.clone().into_iter().filter(|it| it.0.starts_with(&output)));
+        let before = below(self);
+        // A list that was cut short can miss a change.
+        !before.is_empty()
+            && self.is_whole
+            && Some(Self::list(files, folder)).is_some_and(|now| now.is_whole && below(&now) == before)
     }
 
     /// Returns a line for the log that names the largest new or changed files, if there are any.
     pub(crate) fn describe(&self, files: &TaskFiles<'_>, folder: &Path, outputs: &[String]) -> Option<String> {
-        let inside = |output: &String| {
-            let path = Path::new(output).strip_prefix(folder).unwrap_or(Path::new(output));
-            path.components().filter(|part| *part != Component::CurDir).collect::<PathBuf>()
-        };
-        let outputs: Vec<PathBuf> = outputs.iter().map(inside).collect();
-        let mut lost: Vec<_> = Self::list(files, folder).0.into_iter().collect();
-        lost.retain(|(path, now)| self.0.get(path) != Some(now) && !outputs.iter().any(|it| path.starts_with(it)));
+        let outputs: Vec<PathBuf> = outputs.iter().map(|output| inside(folder, output)).collect();
+        let mut lost: Vec<_> = Self::list(files, folder).found.into_iter().collect();
+        lost.retain(|(path, now)| self.found.get(path) != Some(now) && !outputs.iter().any(|it| path.starts_with(it)));
         lost.retain(|(_, (bytes, _))| *bytes > 0);
         lost.sort_by_key(|(_, (bytes, _))| std::cmp::Reverse(*bytes));
         let names: Vec<String> = lost.iter().take(LEFTOVERS_NAMED_MAX).map(|it| it.0.display().to_string()).collect();

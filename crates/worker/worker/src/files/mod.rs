@@ -12,6 +12,7 @@ mod model_files;
 pub(crate) mod output_files;
 pub(crate) mod outputs;
 pub(crate) mod packages;
+mod packed_folder;
 pub(crate) mod pinned;
 pub mod sealed;
 pub(crate) mod venvs;

@@ -1,14 +1,14 @@
 //! Opens the files and folders that a task has written, without following its links anywhere.
 
-use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use raftgrid_proto::outputs::FOLDER_SUFFIX;
 
+use super::packed_folder::PackedFolder;
 use super::pinned::Pinned;
-use crate::limits::OUTPUT_DEPTH_MAX;
+use crate::control_plane::ReadSeek;
 
 /// The files of an attempt.
 pub(crate) struct TaskFiles<'a> {
@@ -31,44 +31,18 @@ impl TaskFiles<'_> {
     }
 }
 
-/// Opens a file, or packs a folder. Returns what its name gets at the end.
-pub(super) fn open(files: &TaskFiles<'_>, path: &Path) -> io::Result<(File, &'static str)> {
+/// Opens a file, or a folder as a tar file. Returns what its name gets at the end.
+pub(super) fn open<'a>(files: &'a TaskFiles<'a>, path: &Path) -> io::Result<(Box<dyn ReadSeek + 'a>, &'static str)> {
     let pinned = files.pin(path)?;
-    if !pinned.metadata()?.is_dir() {
-        return Ok((pinned.read()?, ""));
-    }
-    // It has no name, so it disappears when it is closed.
-    let mut tar = tar::Builder::new(tempfile::tempfile_in(files.folder)?);
-    pack(&mut tar, files, path, Path::new(path.file_name().unwrap_or_default()))?;
-    Ok((tar.into_inner()?, FOLDER_SUFFIX))
-}
-
-/// Adds a folder under this name. Leaves out sockets, pipes and devices, which have no content.
-fn pack(tar: &mut tar::Builder<File>, files: &TaskFiles<'_>, folder: &Path, name: &Path) -> io::Result<()> {
-    if name.components().count() > OUTPUT_DEPTH_MAX {
-        return Err(io::Error::other(format!("it has more than {OUTPUT_DEPTH_MAX} levels of folders")));
-    }
-    let pinned = files.pin(folder)?;
-    tar.append_dir(name, pinned.path())?;
-    let mut entries = fs::read_dir(pinned.path())?.collect::<io::Result<Vec<_>>>()?;
-    entries.sort_by_key(fs::DirEntry::file_name);
-    for entry in entries {
-        let (found, path, name) = (entry.metadata()?, folder.join(entry.file_name()), name.join(entry.file_name()));
-        if found.is_dir() {
-            pack(tar, files, &path, &name)?;
-        } else if found.is_file() {
-            tar.append_file(name, &mut files.pin(&path)?.read()?)?;
-        } else if found.is_symlink() {
-            let mut header = tar::Header::new_gnu();
-            header.set_metadata(&found);
-            tar.append_link(&mut header, name, fs::read_link(entry.path())?)?;
-        }
-    }
-    Ok(())
+    Ok(match pinned.metadata()?.is_dir() {
+        true => (Box::new(PackedFolder::new(files, path)?), FOLDER_SUFFIX),
+        false => (Box::new(pinned.read()?), ""),
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::io::{Read, Seek};
 
     use super::*;
@@ -81,6 +55,9 @@ mod tests {
         fs::write(folder.path().join("out/plots/a.png"), "png").expect("written");
         std::os::unix::net::UnixListener::bind(folder.path().join("out/socket")).expect("made");
         std::os::unix::fs::symlink("plots/a.png", folder.path().join("out/newest")).expect("made");
+        let (long, large) = (format!("out/{}", "n".repeat(150)), vec![7; 70_001]);
+        fs::write(folder.path().join("outside"), &large).expect("written");
+        std::os::unix::fs::symlink("../outside", folder.path().join(&long)).expect("made");
         let files = TaskFiles { folder: folder.path(), uid: None };
         let mut stored = Vec::new();
         let mut store = |output: &str| {
@@ -97,5 +74,6 @@ mod tests {
         tar::Archive::new(&stored[1][..]).unpack(target.path()).expect("a tar");
         assert_eq!(fs::read(target.path().join("out/plots/a.png")).expect("unpacked"), b"png");
         assert_eq!(fs::read_link(target.path().join("out/newest")).expect("a link"), Path::new("plots/a.png"));
+        assert_eq!(fs::read(target.path().join(long)).expect("the link was followed"), large);
     }
 }

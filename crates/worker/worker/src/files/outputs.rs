@@ -3,7 +3,6 @@
 //! Each becomes the artifact `TASK/outputs/NAME`, and replaces that of an earlier attempt. If the program
 //! has succeeded, the attempt waits until the cluster takes them. It has the only copy.
 
-use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
 use std::sync::Arc;
@@ -15,9 +14,10 @@ use raftgrid_proto::exit_code;
 use raftgrid_proto::outputs::artifact_of;
 use raftgrid_proto::v1::{StartTaskRequest, TaskSpec};
 
+use super::leftovers::Leftovers;
 use super::logs::AttemptLog;
 use super::output_files::{self, TaskFiles};
-use crate::control_plane::{ControlPlane, ControlPlaneError, control_plane_of};
+use crate::control_plane::{ControlPlane, ControlPlaneError, ReadSeek, control_plane_of};
 use crate::executor::LeaseId;
 use crate::limits::{CALL_TIMEOUT_MS, FAILED_OUTPUT_MS, OUTPUT_BACKOFF, STORING_NOTICE_MS};
 use crate::process::control::Control;
@@ -31,6 +31,7 @@ pub(crate) struct Outputs<'a> {
     pub(crate) control: &'a Control,
     pub(crate) log: &'a AttemptLog,
     pub(crate) files: &'a TaskFiles<'a>,
+    pub(crate) leftovers: &'a Leftovers,
     /// The paths of the outputs start here.
     pub(crate) folder: &'a Path,
 }
@@ -70,7 +71,6 @@ impl Outputs<'_> {
                 Err(error) => {
                     let (code, hint) = match error.kind() {
                         io::ErrorKind::NotFound => (exit_code::NO_INPUT, "; write it, or list it in optional_outputs"),
-                        io::ErrorKind::StorageFull => (exit_code::OS, ""),
                         _ => (exit_code::DATA, ""),
                     };
                     let line = format!("output {output} is not stored: {error}{hint}");
@@ -86,9 +86,12 @@ impl Outputs<'_> {
     /// Returns the name of the artifact.
     fn store_one(&self, output: &str, has_succeeded: bool, reasons: &Sender<String>) -> io::Result<String> {
         let (mut file, suffix) = output_files::open(self.files, &self.folder.join(output))?;
+        if self.leftovers.is_untouched(self.files, self.folder, output) {
+            return Err(io::Error::new(io::ErrorKind::NotFound, "it came with the job's folder, and is unchanged"));
+        }
         let name = artifact_of(&self.lease.task_id, output) + suffix;
         let (own_plane, begun_ms) = (control_plane_of(self.control_plane, self.lease), boottime_ms());
-        let mut source = LeasedFile { file: &mut file, control: self.control };
+        let mut source = LeasedFile { file: &mut *file, control: self.control };
         let mut failures = 0;
         loop {
             let Err(error) = own_plane.put_artifact(&name, &mut source) else { return Ok(name) };
@@ -142,7 +145,7 @@ impl Outputs<'_> {
 /// A file that can be read only with the lease. Otherwise a slow upload could replace the files of the next
 /// attempt.
 struct LeasedFile<'a> {
-    file: &'a mut File,
+    file: &'a mut dyn ReadSeek,
     control: &'a Control,
 }
 

@@ -167,7 +167,7 @@ pub(crate) fn prepare(
         words.extend((source.format != Format::Lock && !with_url.is_empty()).then_some(urls_flag.as_str()));
         words.extend(source.is_package().then_some(inside.as_str()));
         words.extend(["--no-editable", "--python", &python]);
-        let target = [("UV_PROJECT_ENVIRONMENT".to_owned(), venv.display().to_string())];
+        let target = ["UV_PROJECT_ENVIRONMENT", "VIRTUAL_ENV"].map(|key| (key.to_owned(), venv.display().to_string()));
         // The versions exist, so a failure is probably this machine's: its disk, its network or its Python.
         let of_node =
             |error: SetupError| SetupError { code: if error.code == 1 { exit_code::OS } else { error.code }, ..error };
@@ -220,6 +220,10 @@ impl<'a> Uv<'a> {
         run(Helper { variables, ..Helper::new(self.folder, &words) })?.map_err(|failed| match failed.code {
             exit_code::NOT_FOUND => {
                 SetupError::new(exit_code::TRY_AGAIN, "requirements: the worker has no uv; pip install uv there")
+            }
+            // No retry finds other versions.
+            _ if failed.reason.contains("unsatisfiable") && !failed.reason.contains("Python") => {
+                SetupError::new(exit_code::DATA, format!("requirements: {}", failed.reason))
             }
             _ => SetupError::new(1, format!("requirements: failed to {what}: {}", failed.reason)),
         })

@@ -160,6 +160,7 @@ impl<'a> Attempt<'a> {
             control: self.control,
             log: &self.log,
             files,
+            leftovers,
             folder: &staged.folder,
         };
         // Any task of a training or a gang may write an output. The cluster checks that one has.

@@ -20,6 +20,7 @@ use super::{container, members};
 const ENGINES: [&str; 7] =
     ["podman", "conmon", "starter", "starter-suid", "squashfuse", "squashfuse_ll", "fuse-overlayfs"];
 const SHELLS: [&str; 6] = ["sh", "bash", "dash", "ash", "ksh", "zsh"];
+const SHELL_DESCRIPTORS: u32 = 10;
 /// Bytes that one step reads from a pipe.
 const PIPE_BYTES_MAX: u64 = 1 << 20;
 
@@ -46,6 +47,12 @@ impl Process {
         !parent.is_shell() && (self.group != parent.group || is_fork || is_pool.contains(&true))
     }
 
+    /// A shell also reads the output of `$(…)`, at one of its first descriptors.
+    fn open_inputs(&self) -> impl Iterator<Item = (Pid, (u64, File))> + '_ {
+        let count = if self.is_shell() { SHELL_DESCRIPTORS } else { 1 };
+        (0..count).filter_map(|descriptor| Some((self.pid, open_input(self.pid, descriptor)?)))
+    }
+
     fn is_shell(&self) -> bool {
         self.command_line
             .split('\0')
@@ -55,7 +62,7 @@ impl Process {
     }
 }
 
-/// The standard input of some processes.
+/// An input of some processes.
 struct Pipe {
     inode: u64,
     file: File,
@@ -79,7 +86,7 @@ impl Termination {
         }
         let processes: Vec<Process> = pids.into_iter().filter_map(Process::read).collect();
         let mut pipes: Vec<Pipe> = Vec::new();
-        for (pid, (inode, file)) in processes.iter().filter_map(|it| Some((it.pid, open_input(it.pid)?))) {
+        for (pid, (inode, file)) in processes.iter().flat_map(Process::open_inputs) {
             match pipes.iter_mut().find(|pipe| pipe.inode == inode) {
                 Some(pipe) => pipe.readers.push(pid),
                 None => pipes.push(Pipe { inode, file, readers: vec![pid] }),
@@ -125,9 +132,11 @@ impl Termination {
     }
 }
 
-/// Opens the standard input of a process, if it is a pipe. Returns it with its inode.
-fn open_input(pid: Pid) -> Option<(u64, File)> {
-    let path = format!("/proc/{}/fd/0", pid.as_raw_nonzero());
+/// Opens a descriptor of a process, if it reads a pipe. Returns it with its inode.
+fn open_input(pid: Pid, descriptor: u32) -> Option<(u64, File)> {
+    let path = format!("/proc/{}/fd/{descriptor}", pid.as_raw_nonzero());
+    // The link has the permissions with which the file is open.
+    fs::symlink_metadata(&path).ok().filter(|link| link.mode() & 0o200 == 0)?;
     fs::read_link(&path).ok().filter(|target| target.to_string_lossy().starts_with("pipe:"))?;
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC | OFlags::NOCTTY;
     let file = File::from(rustix::fs::open(&path, flags, Mode::empty()).ok()?);

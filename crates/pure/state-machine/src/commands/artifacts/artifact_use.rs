@@ -86,6 +86,8 @@ pub fn required_inputs_of_job(spec: &JobSpec) -> BTreeSet<String> {
     for task in spec.dag.iter().filter(|task| task.depends_on.is_empty()) {
         inputs.extend(required_inputs_of_task(&task.field_type, &task.task_data, task.get_spec()));
     }
+    // The refusal of a missing `depends_on` is more useful.
+    inputs.retain(|input| !spec.dag.iter().any(|step| raftgrid_proto::outputs::is_result_of(step, input)));
     inputs
 }
 

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftgrid_proto::outputs::{is_origin_in, is_result_of};
+use raftgrid_proto::outputs::{FOLDER_SUFFIX, is_origin_in, is_result_of, name_of};
 use raftgrid_proto::v1::{DagTask, JobSpec};
 use serde_json::{Map, Value};
 
@@ -24,6 +24,14 @@ pub(super) fn resolve(spec: &mut JobSpec) -> Result<(), Fault> {
             if !earlier.get_or_insert_with(|| ancestors(&steps, step)).contains(source.get_name()) {
                 let why = format!("must have {}, because the step needs {name}", source.name);
                 return Err(invalid(&format!("spec.dag.{}.depends_on", step.name), why));
+            }
+            let declared = source.spec.as_ref().unwrap_or(spec.get_task());
+            let mut declared = declared.outputs.iter().chain(&declared.optional_outputs).map(|path| name_of(path));
+            if let Some((_, file)) = name.split_once("/outputs/").filter(|_| !name.contains('@'))
+                && !declared.any(|it| it == file || Some(it) == file.strip_suffix(FOLDER_SUFFIX))
+            {
+                let why = format!("must have {file}, because step {} needs it", step.name);
+                return Err(invalid(&format!("spec.dag.{}.outputs", source.name), why));
             }
             *name = format!("{}/{name}", spec.name);
             Ok(true)
