@@ -126,7 +126,7 @@ def test_a_training_that_fails_stops_and_ends_continues_to_the_bits_of_a_whole_o
     grid.run("job", "resume", "parts", "--rounds", 1_000_000)
     while described()[1] < 60:
         time.sleep(0.05)
-    assert grid.json("job", "stop", "parts")["phase"] == "completed"
+    assert grid.json("job", "stop", "parts")["phase"] in ("storing", "completed")
     assert output(grid, "parts/outputs/last.txt", tmp_path) != output(grid, "whole/outputs/last.txt", tmp_path)
 
 

@@ -110,6 +110,6 @@ def test_the_files_of_a_site_are_limited(folder):
 
 
 def test_a_site_without_a_folder_says_what_to_set(folder, monkeypatch):
-    monkeypatch.setenv("XDG_STATE_HOME", str(folder / "missing"))
-    with pytest.raises(raftgrid.RaftgridError, match="No such file or directory; set XDG_STATE_HOME"):
+    monkeypatch.setenv("XDG_STATE_HOME", "/dev/null/state")
+    with pytest.raises(raftgrid.RaftgridError, match="Not a directory; set XDG_STATE_HOME"):
         Site("job", 0)

@@ -247,7 +247,7 @@ mod tests {
     fn each_supernode_stays_at_its_site() {
         let spec = job(&["--nodes", "3", "--sites", "north,south"]).expect("valid").spec;
         let constraints = spec.dag.iter().map(|task| task.get_spec().constraints.first().map(|it| it.get_value()));
-        assert_eq!(constraints.collect::<Vec<_>>(), [None, Some("north"), Some("south"), Some("north")]);
+        assert_eq!(constraints.collect::<Vec<_>>(), [Some("north"), Some("south"), Some("north"), None]);
     }
 
     #[test]

@@ -159,7 +159,7 @@ pub(crate) fn send(
     fail_fast: bool,
     output: Output,
 ) -> std::result::Result<SubmitJobResponse, ClientError> {
-    warn_if_unplaceable(fail_fast, output, |fail_fast| {
+    warn_if_unplaceable(fail_fast, output, SubmitJobResponse::get_existing, |fail_fast| {
         let (spec, request_id) = (Some(spec.clone()).into(), raftgrid_client::request_id());
         let request = SubmitJobRequest { spec, request_id, fail_fast, ..SubmitJobRequest::default() };
         client.call(&SUBMIT_JOB, &request, client.config().timeout)
@@ -170,11 +170,16 @@ pub(crate) fn send(
 pub(crate) fn warn_if_unplaceable<T>(
     fail_fast: bool,
     output: Output,
+    is_existing: fn(&T) -> bool,
     submit: impl Fn(bool) -> std::result::Result<T, ClientError>,
 ) -> std::result::Result<T, ClientError> {
     match submit(true) {
         Err(ClientError::Precondition(why)) if !fail_fast => {
-            submit(false).inspect(|_| output.note(format_args!("warning: it waits for another node: {why}")))
+            let answer = submit(false)?;
+            if !is_existing(&answer) {
+                output.note(format_args!("warning: it waits for another node: {why}"));
+            }
+            Ok(answer)
         }
         answer => answer,
     }

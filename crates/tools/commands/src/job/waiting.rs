@@ -133,8 +133,12 @@ pub(crate) fn reason(client: &Client, answer: &GetJobResponse) -> Option<String>
     if is_running(answer) {
         return round_reason(client, answer);
     }
-    let waiting = answer.get_tasks().iter().find(|task| task.get_status() == TaskStatus::PENDING)?;
-    task_reason(client, waiting.get_task_id())
+    task_reason(client, longest_waiting(answer)?.get_task_id())
+}
+
+/// A task that has had no node yet is more likely the cause than one that waits for its next attempt.
+fn longest_waiting(answer: &GetJobResponse) -> Option<&Task> {
+    answer.get_tasks().iter().filter(|task| task.get_status() == TaskStatus::PENDING).min_by_key(|task| task.attempt)
 }
 
 fn task_reason(client: &Client, id: &str) -> Option<String> {
@@ -175,7 +179,7 @@ fn disk_text(states: &[StateResponse]) -> String {
 pub(crate) fn round_reason(client: &Client, answer: &GetJobResponse) -> Option<String> {
     let round = answer.round.as_ref()?;
     let at_sites = !answer.get_job().get_spec().get_train().sites.is_empty();
-    if let Some(task) = answer.get_tasks().iter().find(|task| at_sites && task.get_status() == TaskStatus::PENDING) {
+    if let Some(task) = longest_waiting(answer).filter(|_| at_sites) {
         return task_reason(client, task.get_task_id());
     }
     let running = answer.get_tasks().iter().find(|task| task.get_status() == TaskStatus::RUNNING);

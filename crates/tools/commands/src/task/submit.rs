@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use raftgrid_client::Client;
-use raftgrid_proto::v1::{GangSpec, JobSpec, SubmitTaskRequest, Task, TaskSpec, TaskStatus};
+use raftgrid_proto::v1::{GangSpec, JobSpec, SubmitTaskRequest, SubmitTaskResponse, Task, TaskSpec, TaskStatus};
 use raftgrid_terminal::failure::{FAILED, Failure, Result};
 use raftgrid_terminal::output::{Output, ago, json_or_text, line};
 use serde_json::{Value, json};
@@ -227,7 +227,12 @@ impl TaskFlags {
             request.set_spec(spec);
         }
         let submit = |fail_fast| client.submit_task(SubmitTaskRequest { fail_fast, ..request.clone() });
-        let answer = job::submit::warn_if_unplaceable(self.spec.placement.fail_fast, context.output, submit)?;
+        let answer = job::submit::warn_if_unplaceable(
+            self.spec.placement.fail_fast,
+            context.output,
+            SubmitTaskResponse::get_existing,
+            submit,
+        )?;
         let id = answer.get_task_id().to_owned();
         if answer.get_existing() {
             check_not_ended(&client.get_task(&id)?)?;

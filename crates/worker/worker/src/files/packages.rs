@@ -223,7 +223,7 @@ impl<'a> Uv<'a> {
             }
             // No retry finds other versions.
             _ if failed.reason.contains("unsatisfiable") && !failed.reason.contains("Python") => {
-                SetupError::new(exit_code::DATA, format!("requirements: {}", failed.reason))
+                SetupError::new(exit_code::DATA, format!("requirements: failed to {what}: {}", failed.reason))
             }
             _ => SetupError::new(1, format!("requirements: failed to {what}: {}", failed.reason)),
         })

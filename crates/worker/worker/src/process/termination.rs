@@ -95,8 +95,8 @@ impl Termination {
         Self { tag, processes, pipes }
     }
 
-    /// Sends the signals that are due, and passes what nobody reads to `sink`. Returns whether a process
-    /// is left.
+    /// Sends the signals that are due, and passes the content of pipes without a reader to `sink`. Returns
+    /// whether a process is left.
     pub(super) fn step(&mut self, sink: &mut dyn FnMut(&[u8])) -> bool {
         let alive = members::find(self.tag);
         self.processes.retain(|process| alive.contains(&process.pid));
