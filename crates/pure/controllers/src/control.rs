@@ -320,10 +320,12 @@ impl Controllers {
         let deadlines_wake = deadlines::step(context, outbox);
         self.rounds.step(context, &self.liveness, outbox, actions);
         let shards_wake = self.shards.step(context, &self.liveness, outbox);
-        let sites_wake = loaded.then(|| self.site_deadlocks.step(context, outbox)).flatten();
         // With only a part of the queue, it would pass over tasks with a higher priority.
         if loaded {
-            self.scheduler.step(context, &self.liveness, outbox);
+            if self.site_deadlocks.step(context, outbox) {
+                self.scheduler.on_wake(context.view);
+            }
+            self.scheduler.step(context, &self.liveness, &self.site_deadlocks, outbox);
         }
         self.artifact_expiry.step(context, outbox);
         self.job_retention.step(context, outbox);
@@ -333,7 +335,7 @@ impl Controllers {
             drains_wake,
             deadlines_wake,
             shards_wake,
-            sites_wake,
+            self.site_deadlocks.next_wake(),
             self.liveness.next_wake(context.config),
             self.leases.next_wake(),
             self.cancel.next_wake(context),

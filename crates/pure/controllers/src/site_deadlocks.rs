@@ -1,14 +1,15 @@
 //! Ends deadlocks between jobs with sites. Proposes PreemptTask.
 //!
 //! Their tasks are placed one by one, so each of two jobs can hold a site that the other waits for. The job
-//! that comes later in the queue then gives way there. It loses nothing, because it can't close a round
-//! either. This is the wound-wait rule of databases. A job that waits for a site without a worker comes last.
+//! that comes later in the queue then gives way there, and the site is reserved for the other. It loses
+//! nothing, because it can't close a round either. This is the wound-wait rule of databases. A job that waits
+//! for a site without a worker comes last.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_proto::sites;
-use raftgrid_proto::v1::{Command_oneof_kind, JobPhase, Phase, PreemptTask, TaskRow};
+use raftgrid_proto::v1::{Command_oneof_kind, JobPhase, Node, NodeRow, Phase, PreemptTask, TaskRow};
 use raftgrid_state_machine::{RoundPolicy, predicates};
 
 use crate::limits::SITE_WAIT_LEASES;
@@ -52,8 +53,12 @@ impl<'a> Blocked<'a> {
 
     /// Whether one of its tasks would wait even if no other job ran.
     fn lacks_a_worker(&self, view: &View) -> bool {
-        let has_node =
-            |row: &TaskRow| view.nodes.values().any(|it| predicates::eligible(row.get_task(), it.get_node()).is_ok());
+        let has_node = |row: &TaskRow| {
+            let task = row.get_task();
+            let mut nodes = view.nodes.values().map(NodeRow::get_node);
+            nodes
+                .any(|node| predicates::eligible(task, node).is_ok() && predicates::has_room(task, &idle(node)).is_ok())
+        };
         !self.waiting.iter().all(|(_, row)| has_node(row))
     }
 }
@@ -62,42 +67,60 @@ fn sites_of<'a>(tasks: &[(u64, &'a TaskRow)]) -> BTreeSet<&'a str> {
     tasks.iter().filter_map(|(_, row)| sites::of_task(row.get_task())).collect()
 }
 
+fn idle(node: &Node) -> Node {
+    let mut node = node.clone();
+    node.clear_allocated();
+    node.gpus.iter_mut().for_each(|gpu| gpu.is_taken = false);
+    node
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct SiteDeadlocks {
-    /// By job: when it may next take a site from others. The scheduler gets its chance first.
-    due: BTreeMap<u64, Millis>,
+    /// When jobs that are blocked next take sites from others. The scheduler gets its chance first.
+    due: Option<Millis>,
+    /// By site: the blocked job that gets it next.
+    reserved: BTreeMap<String, u64>,
 }
 
 impl SiteDeadlocks {
-    /// Returns when to run again.
-    pub(crate) fn step(&mut self, context: &StepContext<'_>, outbox: &mut Outbox) -> Option<Millis> {
+    /// Returns whether the reservations have changed.
+    pub(crate) fn step(&mut self, context: &StepContext<'_>, outbox: &mut Outbox) -> bool {
         let (view, later) = (context.view, context.now + SITE_WAIT_LEASES * context.config.lease_ttl_ms);
         let mut blocked: Vec<_> = view.driven_jobs().filter_map(|(id, job)| Blocked::of(view, id, job)).collect();
-        self.due = blocked.iter().map(|job| (job.sequence, *self.due.get(&job.sequence).unwrap_or(&later))).collect();
-        if self.due.values().any(|due| *due <= context.now) {
-            blocked.sort_by_cached_key(|job| (job.lacks_a_worker(view), Reverse(job.priority), job.sequence));
-            for (at, job) in blocked.iter().enumerate() {
-                let Some(due) = self.due.get_mut(&job.sequence).filter(|due| **due <= context.now) else { continue };
-                *due = later;
-                if !job.lacks_a_worker(view) {
-                    make_way(job, &blocked[at + 1..], outbox);
-                }
+        let old = std::mem::take(&mut self.reserved);
+        self.due = (!blocked.is_empty()).then(|| self.due.unwrap_or(later));
+        if self.due.is_none_or(|due| context.now < due) {
+            self.reserved
+                .extend(old.clone().into_iter().filter(|(_, id)| blocked.iter().any(|job| job.sequence == *id)));
+            return self.reserved != old;
+        }
+        self.due = Some(later);
+        blocked.sort_by_cached_key(|job| (job.lacks_a_worker(view), Reverse(job.priority), job.sequence));
+        for job in &blocked {
+            job.placed.iter().filter(|(_, row)| !self.admits(row)).for_each(|(id, row)| give_way(*id, row, outbox));
+            for site in sites_of(&job.waiting).into_iter().filter(|_| !job.lacks_a_worker(view)) {
+                self.reserved.entry(site.to_owned()).or_insert(job.sequence);
             }
         }
-        self.due.values().copied().min()
+        self.reserved != old
+    }
+
+    /// Whether the task's site isn't reserved for another job.
+    pub(crate) fn admits(&self, row: &TaskRow) -> bool {
+        let job = sites::of_task(row.get_task()).and_then(|site| self.reserved.get(site));
+        job.is_none_or(|job| *job == row.job_sequence)
+    }
+
+    pub(crate) fn next_wake(&self) -> Option<Millis> {
+        self.due
     }
 }
 
-fn make_way(job: &Blocked<'_>, others: &[Blocked<'_>], outbox: &mut Outbox) {
-    let wanted = sites_of(&job.waiting);
-    for (sequence, row) in others.iter().flat_map(|other| &other.placed) {
-        let (task, subject) = (row.get_task(), Subject::Task(*sequence));
-        let is_in_the_way = sites::of_task(task).is_some_and(|site| wanted.contains(site));
-        if is_in_the_way && task.phase != Phase::PHASE_STOPPING && outbox.is_free(&subject) {
-            let (task_id, reason) = (task.task_id.clone(), "another job waits for its site".to_owned());
-            let preempt =
-                PreemptTask { task_id, epoch: row.open_epoch, reason, gives_way: true, ..PreemptTask::default() };
-            outbox.put(subject, Command_oneof_kind::preempt_task(preempt));
-        }
+fn give_way(sequence: u64, row: &TaskRow, outbox: &mut Outbox) {
+    let subject = Subject::Task(sequence);
+    if row.get_task().phase != Phase::PHASE_STOPPING && outbox.is_free(&subject) {
+        let (task_id, reason) = (row.get_task().task_id.clone(), "another job waits for its site".to_owned());
+        let preempt = PreemptTask { task_id, epoch: row.open_epoch, reason, ..PreemptTask::default() };
+        outbox.put(subject, Command_oneof_kind::preempt_task(preempt));
     }
 }

@@ -257,8 +257,6 @@ pub const EXPLAINED_NODES_MAX: usize = 100;
 
 /// Tokens of users and invitations. Those of workers don't count.
 pub const TOKENS_MAX: usize = 10_000;
-/// How long a task that gave way to another job stays out of the queue, in milliseconds.
-pub const GIVE_WAY_MS: u64 = 5_000;
 /// Tokens of workers that have left, and that a new user or invitation doesn't delete.
 pub const TOKENS_WITHOUT_NODE_MAX: usize = 4_096;
 /// Workers that can join with one invitation.

@@ -121,6 +121,18 @@ fn train_jobs_give_the_same_models_with_and_without_faults() {
 }
 
 #[test]
+fn jobs_that_hold_each_other_s_sites_all_complete() {
+    for seed in 21..=20 + scaled(8) {
+        let mut rng = Rng::new(seed);
+        let mut plan = RunSpec::without_faults(&mut rng);
+        plan.focus_on(Focus::Training, &mut rng);
+        (plan.workers, plan.slots, plan.train_jobs) = (2, 1, 400);
+        let report = run_plan(Options { seed, nodes: 3, tasks: 0, sink: None }, plan);
+        assert_eq!(report.violations, Vec::<String>::new(), "seed {seed}\n{}", report.tail);
+    }
+}
+
+#[test]
 fn trainings_that_are_stopped_rewound_and_branched_give_the_same_models() {
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     for seed in 1..=scaled(TRAINING_SEEDS).max(TRAINING_SEEDS) {

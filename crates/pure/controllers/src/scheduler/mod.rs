@@ -37,6 +37,7 @@ use crate::jobs;
 use crate::limits::{HELD_BACK_CHECK_MS, HOSTS_REINDEXED_MAX, PASS_PLACED_MAX};
 use crate::liveness::Liveness;
 use crate::outbox::{Outbox, Subject, Verdict};
+use crate::site_deadlocks::SiteDeadlocks;
 use crate::step_context::StepContext;
 use crate::suspects;
 use crate::timers::Timers;
@@ -69,6 +70,7 @@ pub(crate) struct Scheduler {
 struct LeaderGate<'a> {
     context: &'a StepContext<'a>,
     liveness: &'a Liveness,
+    sites: &'a SiteDeadlocks,
     outbox: &'a Outbox,
 }
 
@@ -81,7 +83,10 @@ impl Gate for LeaderGate<'_> {
         let view = self.context.view;
         let Some(row) = view.tasks.get(&task) else { return false };
         let gang_is_free = row.gang.is_none() || self.outbox.is_free(&Subject::Job(row.job_sequence));
-        gang_is_free && self.outbox.is_free(&Subject::Task(task)) && jobs::wants_tasks(view, row)
+        gang_is_free
+            && self.outbox.is_free(&Subject::Task(task))
+            && jobs::wants_tasks(view, row)
+            && self.sites.admits(row)
     }
 }
 
@@ -153,7 +158,7 @@ impl Scheduler {
         self.requeue(view, tasks);
     }
 
-    /// A subject became free.
+    /// A subject or a site became free.
     pub(crate) fn on_wake(&mut self, view: &View) {
         let tasks = std::mem::take(&mut self.not_admitted);
         self.requeue(view, tasks);
@@ -180,7 +185,13 @@ impl Scheduler {
     }
 
     /// Runs one scheduling pass.
-    pub(crate) fn step(&mut self, context: &StepContext<'_>, liveness: &Liveness, outbox: &mut Outbox) {
+    pub(crate) fn step(
+        &mut self,
+        context: &StepContext<'_>,
+        liveness: &Liveness,
+        sites: &SiteDeadlocks,
+        outbox: &mut Outbox,
+    ) {
         let view = context.view;
         let is_reachable = |node_id: &str| liveness.is_reachable(context, node_id);
         for task in self.backoffs.pop_due(context.cluster_ms()) {
@@ -198,7 +209,7 @@ impl Scheduler {
         if !self.planner.has_work() || !outbox.has_capacity() {
             return;
         }
-        let mut gate = LeaderGate { context, liveness, outbox };
+        let mut gate = LeaderGate { context, liveness, sites, outbox };
         let plan = self.planner.plan(context.now, PASS_PLACED_MAX, &mut gate);
         self.more = plan.more || unread;
         plan.not_admitted.iter().for_each(|task| self.postpone(view, *task));

@@ -97,15 +97,17 @@ impl World {
         }
     }
 
-    /// Extends the time to converge if tasks have ended since the last extension. The plan may
-    /// contain more work than the workers can finish in the usual time, but clients no longer
+    /// Extends the time to converge if tasks or rounds have ended since the last extension. The plan
+    /// may contain more work than the workers can finish in the usual time, but clients no longer
     /// submit any.
     fn has_more_time(&mut self) -> bool {
         let Some(leader) = self.leader() else { return false };
         let Some(live) = self.nodes.get(&leader.node).and_then(|machine| machine.live.as_ref()) else { return false };
         let view = live.stepped.replica.view();
         let ended = |status| views::count_tasks(view.rows.as_ref(), status).unwrap_or(0);
-        let ended = ended(TaskStatus::COMPLETED) + ended(TaskStatus::FAILED);
+        let jobs = crate::check::training::train_jobs(view.rows.as_ref()).unwrap_or_default();
+        let rounds: u64 = jobs.iter().map(|job| job.get_job().rounds_committed).sum();
+        let ended = ended(TaskStatus::COMPLETED) + ended(TaskStatus::FAILED) + rounds;
         let more = ended > self.ended_tasks;
         (self.ended_tasks, self.converged_until_us) = (ended, self.now_us + HEAL_MORE_MS * 1_000);
         more

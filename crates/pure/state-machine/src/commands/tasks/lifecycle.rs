@@ -11,7 +11,7 @@ use super::{dependencies, gangs};
 use crate::attempts;
 use crate::commands::jobs::{dag, job_end, job_phase};
 use crate::error::Fault;
-use crate::limits::{BACKOFF_MS_MAX, GIVE_WAY_MS, MAX_RETRIES_DEFAULT, RETRIES_TOTAL_FACTOR, RETRY_WINDOW_MS};
+use crate::limits::{BACKOFF_MS_MAX, MAX_RETRIES_DEFAULT, RETRIES_TOTAL_FACTOR, RETRY_WINDOW_MS};
 use crate::machine::Machine;
 use crate::read;
 use crate::tables::{JobTable, TaskTable, is_over};
@@ -38,7 +38,6 @@ fn close_lease(machine: &Machine<'_>, row: &mut TaskRow, end: AttemptEnd, reason
     row.model_given_version = 0;
     row.model_given_position = 0;
     row.stop_requested_ms = 0;
-    row.gives_way = false;
     row.stop_for = StopFor::STOP_FOR_CANCEL;
     row.not_before_ms = 0;
 }
@@ -253,10 +252,6 @@ pub(crate) fn stopped(machine: &mut Machine<'_>, row: TaskRow, reason: &str) -> 
     let over = past_deadline(&row, machine.now_ms()) || job_has_ended(machine, &row)?;
     match row.stop_for {
         StopFor::STOP_FOR_SUSPEND if !over => suspended(machine, row, reason),
-        StopFor::STOP_FOR_REQUEUE if !over && row.gives_way => {
-            let reason = row.get_task().failure_reason.clone();
-            back_off(machine, row, AttemptEnd::ATTEMPT_REQUEUED, GIVE_WAY_MS, &reason)
-        }
         StopFor::STOP_FOR_REQUEUE if !over => queued(machine, row),
         StopFor::STOP_FOR_CANCEL | StopFor::STOP_FOR_SUSPEND | StopFor::STOP_FOR_REQUEUE => {
             cancelled(machine, row, reason)
