@@ -10,8 +10,8 @@ const TONES = {
 export const hasJobEnded = (job) =>
   ['JOB_COMPLETED', 'JOB_FAILED', 'JOB_CANCELLED', 'JOB_REJECTED'].includes(job.phase);
 
-export const jobBadge = ({ phase, awaits_outputs: isStoring }) =>
-  isStoring ? badge('busy', 'storing') : badge(TONES[phase] ?? 'idle', phase ? enumWords(phase) : 'starting');
+export const jobBadge = ({ phase, awaitsOutputs }) =>
+  awaitsOutputs ? badge('busy', 'storing') : badge(TONES[phase] ?? 'idle', phase ? enumWords(phase) : 'starting');
 
 export const jobDuration = (job) => duration((job.finishedAtMs ?? Date.now()) - job.createdAtMs);
 
