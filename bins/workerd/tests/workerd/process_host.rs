@@ -1,6 +1,8 @@
 //! The process host with real processes.
 
 use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::bench::*;
 use crate::harness::*;
@@ -8,6 +10,7 @@ use raftgrid_proto::v1::Job;
 use raftgrid_worker::executor::{StopReason, StopSignal};
 use raftgrid_worker::host::Host;
 use raftgrid_worker::{HostError, LeaseId, WorkerDir};
+use rustix::process::{Pid, Signal, kill_process_group};
 
 fn json(text: &str) -> serde_json::Value {
     serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text}"))
@@ -183,6 +186,48 @@ fn a_script_can_save_behind_a_shell_or_a_pipe() {
         let name = format!("task-{epoch}/outputs/saved");
         assert!(bench.control_plane.change(|script| script.stored.contains_key(&name)), "{line}: {}", exit.reason);
     }
+}
+
+/// Starts `python3 | READER`, and returns the id of its process group. `code` runs once the host has opened
+/// that pipe.
+fn launch_behind_pipe(bench: &mut Bench, code: &str, reader: &str) -> (LeaseId, i32) {
+    let (ready, host) = (bench.folder.path().join("ready"), std::process::id());
+    let code = format!(
+        "import os, signal, time\n\
+         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])\n\
+         while os.system(f'ls -l /proc/{host}/fd | grep -qF {{os.readlink(\"/proc/self/fd/1\")}}'): time.sleep(0.1)\n\
+         print(os.getpgrp(), file=open(os.environ['READY'], 'w'), flush=True)\n\
+         {code}"
+    );
+    let line = format!("python3 -c \"$CODE\" | {reader}");
+    let data = serde_json::json!({"argv": ["sh", "-c", line], "env": {"CODE": code, "READY": ready}});
+    let lease = bench.launch(task(7, "command", &data.to_string()));
+    (lease, numbers_in(&ready, 1)[0])
+}
+
+#[test]
+fn a_script_can_save_behind_a_pipe_if_slurm_signals_all_processes() {
+    let code = "signal.sigwait([signal.SIGTERM])\n\
+                print('x' * 200_000, flush=True)\n\
+                open(os.environ['READY'] + '-saved', 'w').close()";
+    let is_signalled = Arc::new(AtomicBool::new(false));
+    let mut bench = bench_with(|config| config.is_signalled = is_signalled.clone());
+    let (lease, group) = launch_behind_pipe(&mut bench, code, "sh -c 'echo $$ > $READY-tee; exec tee out'");
+    let tee = numbers_in(&bench.folder.path().join("ready-tee"), 1)[0];
+    is_signalled.store(true, Ordering::SeqCst);
+    kill_process_group(Pid::from_raw(group).expect("a pid"), Signal::TERM).expect("ours");
+    wait_until_dead(tee);
+    bench.host.stop(&lease, StopSignal::Terminate, &StopReason::Drained);
+    let exit = bench.exit();
+    assert!(bench.folder.path().join("ready-saved").exists(), "{}", bench.kept(&exit));
+}
+
+#[test]
+fn the_writer_of_a_pipe_still_ends_with_its_reader() {
+    let mut bench = bench();
+    launch_behind_pipe(&mut bench, "while True: print('y')", "head -n 1");
+    let exit = bench.exit();
+    assert!(exit.code == 0 && bench.kept(&exit).contains("BrokenPipeError"), "{exit:?}");
 }
 
 #[test]

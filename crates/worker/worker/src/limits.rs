@@ -104,6 +104,8 @@ pub const CLEANUP_EVERY_MS: u64 = 1_000;
 pub const FROZEN_MS_MAX: u64 = 60 * 60 * 1_000;
 /// How often the memory of a task is measured if it has no cgroup, in milliseconds.
 pub const MEMORY_POLL_MS: u64 = 100;
+/// How often the pipes of a task are looked for, in milliseconds. SIGPIPE comes up to so much later.
+pub const PIPE_POLL_MS: u64 = 2_000;
 /// How often the processes of a task that stops are looked for, in milliseconds.
 pub const STOP_POLL_MS: u64 = 20;
 /// The cluster learns of outputs that take longer than this, in milliseconds.

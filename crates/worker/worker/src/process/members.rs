@@ -9,6 +9,7 @@ use super::orphans::{self, Tag};
 
 /// Scans for a signal. A task that forks without end is never seen whole.
 const SCANS_MAX: usize = 16;
+const SHELLS: [&str; 6] = ["sh", "bash", "dash", "ash", "ksh", "zsh"];
 
 pub(super) fn find(tag: Tag) -> Vec<Pid> {
     orphans::find(&BTreeSet::from([tag]))
@@ -17,6 +18,11 @@ pub(super) fn find(tag: Tag) -> Vec<Pid> {
 /// Returns the content of /proc/PID/NAME. It is empty if the process has ended.
 pub(super) fn read(pid: Pid, name: &str) -> String {
     String::from_utf8_lossy(&fs::read(format!("/proc/{}/{name}", pid.as_raw_nonzero())).unwrap_or_default()).into()
+}
+
+/// `command_line` is the content of /proc/PID/cmdline.
+pub(super) fn is_shell(command_line: &str) -> bool {
+    command_line.split('\0').next().and_then(|path| path.rsplit('/').next()).is_some_and(|it| SHELLS.contains(&it))
 }
 
 /// Sends a signal to each process once, also to those that start during the scan.

@@ -13,6 +13,7 @@ mod island;
 mod members;
 pub mod orphans;
 pub(crate) mod output;
+mod pipes;
 pub(crate) mod program;
 mod redaction;
 pub mod shim;

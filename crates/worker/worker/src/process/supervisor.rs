@@ -6,7 +6,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, ExitStatus};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, bounded};
 use raftgrid_proto::exit_code;
@@ -18,14 +18,16 @@ use super::failure_reason::{ReasonParser, exception_in};
 use super::members;
 use super::orphans::{self, Tag};
 use super::output::Tail;
+use super::pipes::Pipes;
 use super::redaction::Redaction;
 use super::termination::Termination;
 use crate::executor::StopSignal;
 use crate::files::logs::AttemptLog;
-use crate::limits::{MEMORY_POLL_MS, OUTPUT_LINGER_MS, SIGNAL_DELAY_MS, STDOUT_TAIL_BYTES_MAX, STOP_POLL_MS};
+use crate::limits::{
+    MEMORY_POLL_MS, OUTPUT_LINGER_MS, PIPE_POLL_MS, SIGNAL_DELAY_MS, STDOUT_TAIL_BYTES_MAX, STOP_POLL_MS,
+};
 
-/// How long it waits for orders if nothing else is due.
-const IDLE: Duration = Duration::from_secs(60);
+const PIPE_POLL: Duration = Duration::from_millis(PIPE_POLL_MS);
 
 pub(super) struct Supervisor<'a> {
     pub(super) control: &'a Control,
@@ -94,12 +96,12 @@ impl Supervisor<'_> {
     /// Returns when the leader has ended. After SIGTERM, it also waits for the other processes.
     fn watch(&self, leader: Pid) -> Option<u64> {
         let (mut seen, mut termination, mut memory_used) = (Orders::default(), None, None);
-        let mut redaction = self.redaction.clone();
+        let (mut redaction, mut pipes, mut pipes_seen_at) = (self.redaction.clone(), Pipes::default(), Instant::now());
         loop {
             let timeout = match (&termination, self.memory_limit) {
                 (Some(_), _) => Duration::from_millis(STOP_POLL_MS),
                 (None, Some(_)) => Duration::from_millis(MEMORY_POLL_MS),
-                (None, None) => IDLE,
+                (None, None) => PIPE_POLL,
             };
             let orders = self.control.next(seen, timeout);
             if orders.is_frozen != seen.is_frozen {
@@ -107,11 +109,17 @@ impl Supervisor<'_> {
             }
             seen = orders;
             let is_saving = orders.stop == Some(StopSignal::Terminate) && {
-                let termination = termination.get_or_insert_with(|| Termination::new(self.tag, leader));
+                let start = || Termination::new(self.tag, leader, std::mem::take(&mut pipes));
+                let termination = termination.get_or_insert_with(start);
                 termination.step(&mut |data| self.log.append(&redaction.push(data)))
             };
             if orders.leader_has_ended && !is_saving {
                 return memory_used;
+            }
+            // Slurm ends their readers before the worker acts, so it keeps the pipes open ahead of time.
+            if pipes_seen_at.elapsed() >= PIPE_POLL && !is_saving && !self.is_signalled.load(Ordering::SeqCst) {
+                (pipes, pipes_seen_at) = (Pipes::default(), Instant::now());
+                pipes.add(members::find(self.tag));
             }
             if let Some(used) = self.memory_limit.and_then(|limit| members::memory_above(self.tag, limit)) {
                 memory_used = Some(used);

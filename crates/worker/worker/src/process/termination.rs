@@ -1,28 +1,18 @@
 //! Sends SIGTERM to the processes of an attempt, so that each of them can save its work.
 //!
-//! * A process that its parent manages gets the signal when that parent has ended. These are forks, such
-//!   as the workers of a data loader, and the ranks of a launcher, which passes the signal on itself.
-//!   A shell manages nothing.
-//! * In `python train.py | tee log`, tee ends at once. The worker then reads the pipe in its place, so
-//!   that the next `print` doesn't end the script.
+//! A process that its parent manages gets the signal when that parent has ended. These are forks, such as
+//! the workers of a data loader, and the ranks of a launcher, which passes the signal on itself. A shell
+//! manages nothing.
 
-use std::fs::{self, File};
-use std::io::Read;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
-
-use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 use super::orphans::Tag;
+use super::pipes::Pipes;
 use super::{container, members};
 
 /// Processes of container engines. They end with the container, and carry its output until then.
 const ENGINES: [&str; 7] =
     ["podman", "conmon", "starter", "starter-suid", "squashfuse", "squashfuse_ll", "fuse-overlayfs"];
-const SHELLS: [&str; 6] = ["sh", "bash", "dash", "ash", "ksh", "zsh"];
-const SHELL_DESCRIPTORS: u32 = 10;
-/// Bytes that one step reads from a pipe.
-const PIPE_BYTES_MAX: u64 = 1 << 20;
 
 struct Process {
     pid: Pid,
@@ -47,51 +37,28 @@ impl Process {
         !parent.is_shell() && (self.group != parent.group || is_fork || is_pool.contains(&true))
     }
 
-    /// A shell also reads the output of `$(…)`, at one of its first descriptors.
-    fn open_inputs(&self) -> impl Iterator<Item = (Pid, (u64, File))> + '_ {
-        let count = if self.is_shell() { SHELL_DESCRIPTORS } else { 1 };
-        (0..count).filter_map(|descriptor| Some((self.pid, open_input(self.pid, descriptor)?)))
-    }
-
     fn is_shell(&self) -> bool {
-        self.command_line
-            .split('\0')
-            .next()
-            .and_then(|path| path.rsplit('/').next())
-            .is_some_and(|it| SHELLS.contains(&it))
+        members::is_shell(&self.command_line)
     }
-}
-
-/// An input of some processes.
-struct Pipe {
-    inode: u64,
-    file: File,
-    readers: Vec<Pid>,
 }
 
 pub(super) struct Termination {
     tag: Tag,
     /// Those that ran at the start. What they start to save their work gets no signal.
     processes: Vec<Process>,
-    pipes: Vec<Pipe>,
+    pipes: Pipes,
 }
 
 impl Termination {
-    /// `leader` is the first process of the attempt.
-    pub(super) fn new(tag: Tag, leader: Pid) -> Self {
+    /// `leader` is the first process of the attempt. `pipes` are those that the worker has open already.
+    pub(super) fn new(tag: Tag, leader: Pid, mut pipes: Pipes) -> Self {
         let pids = members::find(tag);
         if pids.is_empty() {
             // The shim has just started, or this kernel has no tags.
             let _ = kill_process_group(leader, Signal::TERM);
         }
         let processes: Vec<Process> = pids.into_iter().filter_map(Process::read).collect();
-        let mut pipes: Vec<Pipe> = Vec::new();
-        for (pid, (inode, file)) in processes.iter().flat_map(Process::open_inputs) {
-            match pipes.iter_mut().find(|pipe| pipe.inode == inode) {
-                Some(pipe) => pipe.readers.push(pid),
-                None => pipes.push(Pipe { inode, file, readers: vec![pid] }),
-            }
-        }
+        pipes.add(processes.iter().map(|process| process.pid));
         Self { tag, processes, pipes }
     }
 
@@ -105,12 +72,7 @@ impl Termination {
             // Fails if the process has just ended.
             let _ = kill_process(self.processes[at].pid, Signal::TERM);
         }
-        for pipe in self.pipes.iter().filter(|pipe| !pipe.readers.iter().any(|pid| alive.contains(pid))) {
-            let mut data = Vec::new();
-            // Fails when the pipe is empty.
-            let _ = (&pipe.file).take(PIPE_BYTES_MAX).read_to_end(&mut data);
-            sink(&data);
-        }
+        self.pipes.drain(&alive, sink);
         self.release_container(&alive);
         !alive.is_empty()
     }
@@ -130,17 +92,4 @@ impl Termination {
         let parent = || self.processes.iter().find(|other| other.pid.as_raw_nonzero().get() == process.parent);
         !process.is_signalled && parent().is_none_or(|parent| parent.is_signalled && !process.is_managed_by(parent))
     }
-}
-
-/// Opens a descriptor of a process, if it reads a pipe. Returns it with its inode.
-fn open_input(pid: Pid, descriptor: u32) -> Option<(u64, File)> {
-    let path = format!("/proc/{}/fd/{descriptor}", pid.as_raw_nonzero());
-    // The link has the permissions with which the file is open.
-    fs::symlink_metadata(&path).ok().filter(|link| link.mode() & 0o200 == 0)?;
-    fs::read_link(&path).ok().filter(|target| target.to_string_lossy().starts_with("pipe:"))?;
-    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC | OFlags::NOCTTY;
-    let file = File::from(rustix::fs::open(&path, flags, Mode::empty()).ok()?);
-    // The process may have replaced it since.
-    let found = file.metadata().ok().filter(|found| found.file_type().is_fifo())?;
-    Some((found.ino(), file))
 }
