@@ -136,6 +136,21 @@ def test_the_curve_grows_and_continues_after_a_lost_connection(page, cluster, ex
     expect(rounds.locator("td:first-child")).to_have_text(["2", "1"])
 
 
+def test_a_training_is_not_completed_before_its_outputs_are_stored(page, cluster):
+    gate = cluster.folder / "store"
+    script = cluster.folder / "late/train.py"
+    script.parent.mkdir()
+    ending = f"while not pathlib.Path('{gate}').exists(): time.sleep(0.02)\npathlib.Path('out').touch()\n"
+    script.write_text((HERE / "train.py").read_text() + ending)
+    sizes = ["--shards", "1", "--trainers", "1", "--rounds", "1"]
+    cluster.run("train", script, "--name", "late", *sizes, "--outputs", "out", "--", script.parent)
+    visit(page, cluster, "jobs/late")
+    expect(page.locator(".title .badge")).to_have_text("storing")
+    assert re.search(r"phase +storing", cluster.run("job", "audit", "late"))
+    gate.touch()
+    expect(page.locator(".title .badge")).to_have_text("completed")
+
+
 def test_a_log_is_live_and_markup_stays_text(page, cluster, expected_errors):
     expected_errors.append("ERR_INTERNET_DISCONNECTED")
     gate = cluster.folder / "print-more"

@@ -22,6 +22,8 @@ const REPRODUCIBLE_HINT: &str = "start each DataLoader's iterator in the step th
 pub struct Report {
     pub answer: AuditJobResponse,
     pub acks: Option<Acks>,
+    /// Whether the rounds are complete, but the outputs are not yet stored.
+    pub awaits_outputs: bool,
 }
 
 impl Report {
@@ -32,13 +34,15 @@ impl Report {
             let cause = format!("job {name} has no audit: only training jobs and Flower runs have one");
             return Err(Failure::new(cause, format!("gridctl job describe {name}")));
         }
-        if files.is_empty() {
-            return Ok(Self { answer, acks: None });
-        }
-        // A job that has returned to a round has discarded the later ones.
         let job = client.get_job(name)?.take_job();
-        let acks = Some(check_files(files, name, if job.first_round > 0 { job.created_at_ms } else { 0 }, &answer)?);
-        Ok(Self { answer, acks })
+        // A job that has returned to a round has discarded the later ones.
+        let since_ms = if job.first_round > 0 { job.created_at_ms } else { 0 };
+        let acks = (!files.is_empty()).then(|| check_files(files, name, since_ms, &answer)).transpose()?;
+        Ok(Self { answer, acks, awaits_outputs: job.awaits_outputs })
+    }
+
+    fn phase(&self) -> String {
+        if self.awaits_outputs { "storing".to_owned() } else { word(self.answer.get_phase(), "JOB_") }
     }
 
     /// Returns the first fault: a gradient or a row that is lost or counted twice, or a ledger with
@@ -68,7 +72,7 @@ impl Report {
         let answer = &self.answer;
         let mut json = json!({
             "job": answer.get_job_id(),
-            "phase": word(answer.get_phase(), "JOB_"),
+            "phase": self.phase(),
             "rounds": answer.get_rounds_committed(),
             "expected": answer.get_expected(),
             "accepted": answer.get_accepted(),
@@ -120,7 +124,7 @@ impl Report {
             !matches!(answer.get_phase(), JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED);
         vec![
             ("job", answer.get_job_id().to_owned()),
-            ("phase", word(answer.get_phase(), "JOB_")),
+            ("phase", self.phase()),
             ("rounds", answer.get_rounds_committed().to_string()),
             (
                 "ended by",
@@ -235,7 +239,7 @@ mod tests {
             answer.set_phase(phase);
             answer.mut_rows().set_total(9);
             answer.mut_rows().mut_epochs().push(EpochRows { used: 4, ..EpochRows::default() });
-            let pairs = Report { answer, acks: None }.pairs();
+            let pairs = Report { answer, acks: None, awaits_outputs: false }.pairs();
             pairs.into_iter().find(|(name, _)| *name == "rows").expect("it has the line").1
         };
         assert_eq!(rows(JobPhase::JOB_PAUSED), "epoch 0: 4 of 9 so far");
@@ -251,7 +255,7 @@ mod tests {
         answer.set_reproducible("yes".to_owned());
         answer.set_model_digest(vec![0xab; 32]);
         answer.set_ledger_hash_verified(true);
-        let mut report = Report { answer, acks: None };
+        let mut report = Report { answer, acks: None, awaits_outputs: false };
         assert_eq!(report.broken(), None);
         let json = report.json();
         assert_eq!(

@@ -157,7 +157,7 @@ fn node_json(node: &Node) -> Value {
 
 fn job_json(job: &Job) -> Value {
     json!({
-        "job": job.get_job_id(), "phase": word(job.get_phase(), "JOB_"),
+        "job": job.get_job_id(), "phase": crate::job::rounds::phase_word(job),
         "created_at_ms": job.get_created_at_ms(), "finished_at_ms": job.get_finished_at_ms(),
         "rounds_committed": job.get_rounds_committed(), "accepted": job.get_accepted(),
         "stale": job.get_stale(), "rejected": job.get_rejected(), "mismatches": job.get_mismatches(),

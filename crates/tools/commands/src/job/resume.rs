@@ -9,7 +9,7 @@ use raftgrid_job_files::JobFile;
 use raftgrid_proto::platforms;
 use raftgrid_proto::v1::{GetJobResponse, JobChanges, JobSpec};
 use raftgrid_terminal::failure::{Failure, Result};
-use raftgrid_terminal::output::{Output, json_or_text, word};
+use raftgrid_terminal::output::{Output, json_or_text};
 use structopt::StructOpt;
 
 use super::upload::{upload, upload_inputs};
@@ -64,7 +64,7 @@ pub fn run(context: &Context, args: &Resume) -> Result<()> {
     }
     let changes = changes(&client, args, old.take_spec(), context.output)?;
     let job = client.resume_job(name, changes)?;
-    context.output.done(format!("job {name} is {}", word(job.get_phase(), "JOB_")), &job_json(&job));
+    context.output.done(format!("job {name} is {}", rounds::phase_word(&job)), &job_json(&job));
     if args.watch { rounds::verdict(&rounds::follow(context, &client, name, true)?) } else { Ok(()) }
 }
 

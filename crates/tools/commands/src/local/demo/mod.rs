@@ -278,6 +278,7 @@ mod tests {
             report: Report {
                 answer,
                 acks: Some(Acks { offered: 0, acknowledged: 360, in_ledger: 360, missing: Vec::new() }),
+                awaits_outputs: false,
             },
         }
     }
