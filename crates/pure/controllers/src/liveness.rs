@@ -353,7 +353,8 @@ impl Contact {
         self.unknown_after(config).max(config.lease_ttl_ms)
     }
 
-    /// An operator who has cordoned or drained a node expects it back, and the row has that setting.
+    /// Returns whether the node's row can be removed. A cordoned or drained node stays, because its row has
+    /// that setting.
     fn is_gone(&self, context: &StepContext<'_>, row: &NodeRow) -> bool {
         let node = row.get_node();
         let is_kept = node.eligibility != Eligibility::ELIGIBLE || row.open_tasks > 0;

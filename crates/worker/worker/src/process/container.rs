@@ -205,6 +205,26 @@ mod tests {
     }
 
     #[test]
+    fn a_digest_counts_more_than_a_tag_or_a_pin() {
+        let mut asked = Vec::new();
+        let mut run = |helper: Helper<'_>| {
+            asked.push(helper.argv.join(" "));
+            Ok(Ok(String::new()))
+        };
+        let pin = |_: &str, _: &str| Ok("other/image@sha256:bb".to_owned());
+        let image = pull(Engine::Podman, "host:5000/a:1@sha256:aa", Path::new("/"), &pin, &mut run);
+        assert_eq!(image.expect("it exists"), "host:5000/a@sha256:aa");
+        assert_eq!(asked, ["podman image exists host:5000/a@sha256:aa"]);
+    }
+
+    #[test]
+    fn podman_gets_the_limits_of_the_task_instead_of_its_own() {
+        assert_eq!(podman_limits(&Limits::new()), ["--pids-limit=-1"]);
+        let limits = Limits { cpu_milli: 1_050, processes: 9, open_files: 64, ..Limits::default() };
+        assert_eq!(podman_limits(&limits), ["--pids-limit=9", "--cpus=1.050", "--ulimit=nofile=64:64"]);
+    }
+
+    #[test]
     fn the_port_of_a_registry_is_no_tag() {
         assert_eq!(["a:1", "host:5000/a", "host:5000/a:1"].map(without_tag), ["a", "host:5000/a", "host:5000/a"]);
     }
