@@ -320,6 +320,7 @@ impl Executor {
             return;
         }
         self.leave_at = Some(now.saturating_add(wait_ms));
+        self.announce_leaving(now);
         for held in self.held.values_mut() {
             if matches!(held.state, State::Starting { .. }) {
                 held.return_unstarted(StopReason::Drained);
@@ -332,8 +333,14 @@ impl Executor {
             return;
         }
         self.drain_until = Some(now + self.settings.stop_grace_ms + DRAIN_EXTRA_MS);
+        self.announce_leaving(now);
         for (lease, held) in &mut self.held {
             held.stop(lease, now, self.settings.stop_grace_ms, StopReason::Drained, out);
         }
+    }
+
+    /// The leader learns it from a heartbeat. Until then, it fills each slot that becomes free.
+    fn announce_leaving(&mut self, now: Millis) {
+        self.heartbeats.due_at(now);
     }
 }

@@ -302,6 +302,16 @@ fn a_drain_stops_polling_returns_running_tasks_and_ends() {
 }
 
 #[test]
+fn a_worker_that_leaves_sends_a_heartbeat_before_it_frees_a_slot() {
+    let beats = |input| {
+        let (mut executor, number) = running();
+        executor.step(1_010, answered(number, answer()));
+        executor.step(1_100, input).iter().any(|it| matches!(it, Output::Heartbeat { .. }))
+    };
+    assert_eq!([Input::Tick, Input::Drain, Input::Leave { wait_ms: 500 }].map(beats), [false, true, true]);
+}
+
+#[test]
 fn a_leaving_worker_accepts_no_tasks_and_lets_running_ones_finish() {
     let (mut executor, _) = running();
     let out = executor.step(1_100, Input::Leave { wait_ms: 500 });
