@@ -77,7 +77,7 @@ impl ReasonParser {
         let line = without_rank(&line);
         // An exception group draws a frame around its traceback.
         let bare = line.strip_prefix("  | ").unwrap_or(line);
-        if bare.trim_matches([' ', '|', '+', '-', '=']).is_empty() {
+        if bare.trim_matches([' ', '|', '+', '-', '=', '^']).is_empty() {
             return;
         }
         if bare.contains(IGNORED) && self.raised.is_some() {
@@ -93,6 +93,8 @@ impl ReasonParser {
                     self.raise(one_line(bare));
                 }
             }
+        } else if let Some(error) = self.last.as_ref().filter(|last| explains(last, bare)) {
+            self.last = Some(one_line(&format!("{error} {}", bare.trim())));
         } else if self.raised.is_none() || !(line.trim_start().starts_with(['|', '+']) || is_progress(bare)) {
             (self.last, self.age, self.ignores_next) = (Some(one_line(bare)), self.age + 1, false);
         }
@@ -115,6 +117,11 @@ impl ReasonParser {
             (None, raised, last) => raised.or(last),
         }
     }
+}
+
+/// Whether `line` belongs to the error before it. uv and compilers write such lines.
+fn explains(error: &str, line: &str) -> bool {
+    error.starts_with("error: ") && (line.starts_with("  ") || line.starts_with("hint: "))
 }
 
 /// Whether the line is a bar of tqdm. It draws itself once more after an exception.
@@ -196,6 +203,15 @@ mod tests {
         // The program caught and printed the exception. The reason why it ended follows.
         let caught = "Traceback (most recent call last):\n  File \"x\"\nKeyError: 'a'\ngiving up: no data\n";
         assert_eq!(reason(caught).as_deref(), Some("KeyError: 'a' … giving up: no data"));
+    }
+
+    #[test]
+    fn an_error_of_uv_keeps_its_cause() {
+        let text =
+            "error: Couldn't parse requirement\n  cause: no such operator\n     numpy=1\n          ^^\n\nhint: a\n";
+        let whole = "error: Couldn't parse requirement cause: no such operator numpy=1 hint: a";
+        assert_eq!(reason(text).as_deref(), Some(whole));
+        assert_eq!(reason(&format!("{text}giving up\n")).as_deref(), Some("giving up"));
     }
 
     #[test]
