@@ -146,13 +146,25 @@ fn check_image(field: &str, spec: &TaskSpec) -> Result<(), Fault> {
         return Ok(());
     }
     let field = format!("{field}.image");
-    if check_name(&field, &spec.image, NOTE_BYTES_MAX, b"/:@").is_err() || spec.image.contains(":/") {
+    if check_name(&field, &spec.image, NOTE_BYTES_MAX, b"/:@").is_err() || !is_image(&spec.image) {
         return Err(invalid(&field, "must name an image in a registry, such as docker.io/library/python:3.12"));
     }
     if !spec.requirements.is_empty() || !spec.requirements_file.is_empty() {
         return Err(invalid(&field, "excludes requirements; install the packages in the image"));
     }
     Ok(())
+}
+
+/// Whether the text has the form `[HOST/]path[:TAG][@sha256:DIGEST]`.
+fn is_image(text: &str) -> bool {
+    let (name, digest) = text.split_once('@').map_or((text, None), |(name, digest)| (name, Some(digest)));
+    let is_digest = |hex: &str| hex.len() == 64 && hex.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'));
+    let is_host = |(host, _): &(&str, &str)| host.contains(['.', ':']) && !host.ends_with(':');
+    let rest = name.split_once('/').filter(is_host).map_or(name, |(_, rest)| rest);
+    let (path, tag) = rest.split_once(':').unwrap_or((rest, "latest"));
+    path.split('/').all(|part| !part.is_empty() && !part.contains(char::is_uppercase))
+        && !(tag.is_empty() || tag.contains([':', '/']))
+        && digest.is_none_or(|digest| digest.strip_prefix("sha256:").is_some_and(is_digest))
 }
 
 /// Refuses outputs that would replace each other.
@@ -205,4 +217,20 @@ pub(crate) fn short_hex(bytes: &[u8]) -> String {
 
 pub(crate) fn encode(message: &impl Message) -> Vec<u8> {
     message.write_to_bytes().expect("a message without required fields always encodes")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_names_that_an_engine_can_pull_are_images() {
+        let digest = format!("sha256:{}", "0f".repeat(32));
+        for text in ["a", "a/b:V1", "Host:5000/a", &format!("a.io/b/c:1@{digest}"), &format!("a@{digest}")] {
+            assert!(is_image(text), "{text}");
+        }
+        for text in ["UPPER/a", "a.io/B", "a@sha256:abc", "docker://a", "a:", "a:1:2", "a//b", "/a", "a.io/"] {
+            assert!(!is_image(text), "{text}");
+        }
+    }
 }

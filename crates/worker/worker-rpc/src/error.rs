@@ -20,6 +20,8 @@ pub enum RunError {
     /// The program that starts tasks doesn't exist.
     #[error("the program {0}, which starts tasks, does not exist; build workerd, or set --worker-shim")]
     Shim(PathBuf),
+    #[error("{0} in the worker's mounts does not exist; create it, or remove it from that list")]
+    Mount(String),
     /// The join file or the identity file can't be used.
     #[error(transparent)]
     Access(#[from] AccessFileError),

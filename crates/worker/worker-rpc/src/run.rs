@@ -89,7 +89,8 @@ pub fn check_worker(config: &WorkerConfig) -> Result<(), RunError> {
     if !config.shim.is_file() {
         return Err(RunError::Shim(config.shim.clone()));
     }
-    Ok(())
+    let missing = config.mounts.iter().find(|folder| !std::path::Path::new(folder).exists());
+    missing.map_or(Ok(()), |folder| Err(RunError::Mount(folder.clone())))
 }
 
 /// An address for documentation (RFC 5737). The default route leads there.
@@ -139,4 +140,16 @@ pub fn run_worker_in(
     let task_api = TaskApiServer::start(env, &dir.join(""), parts)?;
     let worker = Worker::start(config, dir, task_api.address(), control_plane, table, logger)?;
     Ok(Handle { worker, _task_api: task_api })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_worker_with_a_missing_mount_does_not_start() {
+        let mounts = ["/", "/no/such/folder"].map(str::to_owned).into();
+        let config = WorkerConfig { mounts, ..WorkerConfig::new("a", "a", "/bin/sh") };
+        assert!(matches!(check_worker(&config), Err(RunError::Mount(folder)) if folder == "/no/such/folder"));
+    }
 }
