@@ -18,12 +18,13 @@ IN_POD = "kubectl exec raftgrid-1 -- gridctl --access /var/lib/raftgrid/data/adm
 
 def install_chart() -> None:
     shell(f"""
-        gridctl cluster certs --nodes 1,2,3 --dir certs
+        umask 077
+        pods=$(seq -s, -f raftgrid-%g.raftgrid.default.svc.cluster.local 3)
+        gridctl cluster certs --nodes 1,2,3 --dir certs --hosts $pods
         mv certs/ca-key.pem .
         openssl rand -hex 32 >certs/secrets.key
         kubectl create secret generic raftgrid-replicas --from-file certs
         helm install {CHART} --set image={IMAGE} {SMALL}
-        umask 077
         {IN_POD} user add me --role admin >me.json
         {IN_POD} node invite --uses 1000 --ttl 90d >join.json
         kubectl create secret generic raftgrid-join --from-file join.json
@@ -31,6 +32,14 @@ def install_chart() -> None:
         gridctl login me.json""")
     allowed = "kubectl get pdb raftgrid -o jsonpath={.status.disruptionsAllowed}"
     wait_for("the budget allows the disruption of one replica", lambda: shell(allowed) == "1")
+
+
+def check_values() -> None:
+    template = f"helm template {DEPLOY}/helm/raftgrid --set image=a --set"
+    for value in ("worker.count=1", "replicas.count=2", "replicas.clientAddresses={a:1}", "workers.dataVolume.nfs=a"):
+        check(shell(f"{template} '{value}' >/dev/null 2>&1 || echo no").strip() == "no", f"the chart refuses {value}")
+    text = shell(f"{template} replicas.count=0,workers.autoscaled=true,workers.dataVolume.emptyDir.sizeLimit=9Gi")
+    check("replicas:" not in text and "9Gi" in text, "the chart leaves the number of workers to an autoscaler")
 
 
 def workers() -> dict[str, Any]:
@@ -41,6 +50,7 @@ def workers() -> dict[str, Any]:
 def schedulers(image: Path) -> None:
     start_slurm()
     start_kubernetes(image)
+    check_values()
     install_chart()
     start("plain", "workerd --join join.json --dir plain --slots 1 --label kind=plain")
     shell(f"sbatch --cpus-per-task 1 --mem 1G {DEPLOY}/slurm/worker.sh join.json --label kind=slurm")
@@ -66,6 +76,7 @@ def schedulers(image: Path) -> None:
     check(model_of("across") == calm, f"the model is that of the calm run: {calm}")
     shell("kubectl rollout status statefulset raftgrid --timeout 5m")
     wait_for("the deleted replica is back with its volume", lambda: shell("gridctl cluster doctor"))
+    shell(f"helm upgrade {CHART} --reuse-values --set workers.stopGraceSeconds=20")
 
 
 if __name__ == "__main__":

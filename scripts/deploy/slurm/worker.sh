@@ -15,6 +15,8 @@ shift
 export RAFTGRID_NODE_ID=slurm-${SLURM_CLUSTER_NAME:-cluster}-$SLURM_JOB_ID-${SLURM_RESTART_COUNT:-0}
 export RAFTGRID_EXIT_WHEN_IDLE=${RAFTGRID_EXIT_WHEN_IDLE:-10m}
 export RAFTGRID_HTTP_ADDR=off
+# podman may move a container out of the batch job and its limits.
+if command -v apptainer >/dev/null; then export RAFTGRID_ENGINE=${RAFTGRID_ENGINE:-apptainer}; fi
 
 # sbatch passes on the variables of the login shell, and tasks would inherit them.
 for name in $(compgen -e); do

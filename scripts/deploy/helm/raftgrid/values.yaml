@@ -26,8 +26,9 @@ replicas:
   args: []
 
 workers:
-  # null leaves the number to an autoscaler.
   count: 0
+  # true leaves the number to an autoscaler.
+  autoscaled: false
   # Has join.json.
   secret: raftgrid-join
   # Time between SIGTERM and SIGKILL of a task.
@@ -35,7 +36,7 @@ workers:
   # A worker offers its limits. Add nvidia.com/gpu for GPUs.
   resources:
     limits: {cpu: 2, memory: 4Gi}
-  # The volume for code, inputs and caches. The default is an emptyDir.
+  # Each pod's own volume for code, inputs and caches: `emptyDir`, the default, or `ephemeral`.
   dataVolume: {}
   # Further volumes, for example with data sets.
   volumes: []

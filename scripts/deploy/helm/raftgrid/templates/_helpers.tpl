@@ -6,6 +6,9 @@ app.kubernetes.io/component: {{ last . }}
 {{- end }}
 
 {{- define "raftgrid.peers" -}}
+{{- if not (has (len .Values.replicas.clientAddresses) (list 0 (int .Values.replicas.count))) }}
+{{- fail "replicas.clientAddresses must have one address for each replica" }}
+{{- end }}
 {{- $peers := list }}
 {{- range $index := until (int .Values.replicas.count) }}
 {{- $id := add1 $index }}

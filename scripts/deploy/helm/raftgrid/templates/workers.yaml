@@ -5,9 +5,12 @@ metadata:
   name: {{ .Release.Name }}-worker
   labels: {{- $labels | nindent 4 }}
 spec:
-  {{- if not (kindIs "invalid" .Values.workers.count) }}
+  {{- if not .Values.workers.autoscaled }}
   replicas: {{ .Values.workers.count }}
   {{- end }}
+  # An old pod goes first, because it may have the last GPU.
+  strategy:
+    rollingUpdate: {maxSurge: 0, maxUnavailable: 25%}
   selector:
     matchLabels: {{- $labels | nindent 6 }}
   template:
