@@ -60,6 +60,8 @@ pub struct Worker {
     processes: BTreeMap<LeaseId, (u64, Exit)>,
     /// Frozen processes make no calls, and don't end.
     frozen: BTreeSet<LeaseId>,
+    /// These end without running again.
+    killed_frozen: BTreeSet<LeaseId>,
     /// The running trainers, by lease.
     trainers: BTreeMap<LeaseId, Trainer>,
     /// Pushes of dead trainers that the worker will still send.
@@ -92,6 +94,7 @@ impl Worker {
             wake_ms: 0,
             processes: BTreeMap::new(),
             frozen: BTreeSet::new(),
+            killed_frozen: BTreeSet::new(),
             trainers: BTreeMap::new(),
             orphaned_pushes: Vec::new(),
             slots: plan.slots,
@@ -109,6 +112,7 @@ impl Worker {
         self.pending.clear();
         self.processes.clear();
         self.frozen.clear();
+        self.killed_frozen.clear();
         for trainer in std::mem::take(&mut self.trainers).into_values() {
             self.orphan_push(&trainer);
         }
@@ -123,7 +127,8 @@ impl Worker {
 
     /// Returns another lease under which the task of `lease` also runs here.
     pub fn other_lease_of_task(&self, lease: &LeaseId) -> Option<&LeaseId> {
-        self.running(&self.processes).map(|it| it.0).find(|other| other.task_id == lease.task_id && *other != lease)
+        let mut running = self.running(&self.processes).map(|it| it.0).filter(|it| !self.killed_frozen.contains(it));
+        running.find(|other| other.task_id == lease.task_id && *other != lease)
     }
 
     /// Leaves out what is frozen.
@@ -306,6 +311,7 @@ impl Worker {
             }
             Output::Forget { lease } => {
                 self.frozen.remove(&lease);
+                self.killed_frozen.remove(&lease);
                 self.processes.remove(&lease);
                 self.trainers.remove(&lease);
             }
@@ -335,7 +341,7 @@ impl Worker {
 
     fn stop(&mut self, now: u64, lease: &LeaseId, signal: StopSignal) {
         if self.frozen.remove(lease) {
-            // It ends without running again.
+            self.killed_frozen.insert(lease.clone());
             self.trainers.remove(lease);
             self.processes.insert(lease.clone(), (now, Exit::default()));
         }
