@@ -132,8 +132,8 @@ impl ClientError {
         let message = status.message().to_owned();
         match status.code() {
             // A server that shuts down cancels its calls. This client never looks at calls that it
-            // has cancelled itself.
-            RpcStatusCode::UNAVAILABLE | RpcStatusCode::CANCELLED => Self::Unavailable {
+            // has cancelled itself. gRPC says UNKNOWN if a call has lost its channel or stream.
+            RpcStatusCode::UNAVAILABLE | RpcStatusCode::CANCELLED | RpcStatusCode::UNKNOWN => Self::Unavailable {
                 endpoints: endpoint.to_owned(),
                 waited_ms: 0,
                 cause: message,
@@ -190,6 +190,7 @@ mod tests {
             RpcStatusCode::UNAVAILABLE,
             RpcStatusCode::DEADLINE_EXCEEDED,
             RpcStatusCode::CANCELLED,
+            RpcStatusCode::UNKNOWN,
             RpcStatusCode::RESOURCE_EXHAUSTED,
             RpcStatusCode::DATA_LOSS,
         ] {

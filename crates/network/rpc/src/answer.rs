@@ -26,7 +26,10 @@ where
     Resp: Send + 'static,
 {
     let mut answers = client.server_streaming(method, request, option)?;
+    let client = client.clone();
     Ok(async move {
+        // Dropping the last client would end a call that waits for its connection.
+        let _client = client;
         let Some(answer) = answers.try_next().await? else {
             let why = "the call ended without a response".to_owned();
             return Err(Error::RpcFailure(RpcStatus::with_message(RpcStatusCode::UNAVAILABLE, why)));
@@ -48,4 +51,25 @@ where
     Resp: Send + 'static,
 {
     block_on(Box::pin(ask(client, method, request, option)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use raftgrid_proto::v1::WhoamiRequest;
+
+    use super::*;
+
+    #[test]
+    fn a_call_that_waits_for_its_connection_outlives_its_client() {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let address = silent.local_addr().expect("it is bound").to_string();
+        let client = Client::new(crate::channel::api_channel(&crate::environment("test"), &address, None));
+        let option = CallOption::default().timeout(Duration::from_millis(200));
+        let answer = ask(&client, &crate::methods::WHOAMI.method, &WhoamiRequest::new(), option).expect("it starts");
+        drop(client);
+        let Err(Error::RpcFailure(status)) = block_on(answer) else { panic!("the port is silent") };
+        assert_eq!(status.code(), RpcStatusCode::DEADLINE_EXCEEDED, "{status}");
+    }
 }

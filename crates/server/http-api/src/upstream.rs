@@ -36,6 +36,7 @@ impl Upstream {
         Self::Secure(PerCertificate::new(tls, connect))
     }
 
+    /// A call that waits for its connection fails when its last client is dropped.
     fn client(&self) -> Arc<Client> {
         match self {
             Self::Plain(client) => client.clone(),
@@ -45,13 +46,14 @@ impl Upstream {
 
     /// Fails if the client port doesn't know the caller.
     pub(crate) async fn role(&self, caller: CallOption) -> Answer<AccessRole> {
-        let request = WhoamiRequest::new();
-        let call = self.client().unary_call_async(&WHOAMI.method, &request, caller.timeout(CALL_TIMEOUT))?;
+        let (client, request) = (self.client(), WhoamiRequest::new());
+        let call = client.unary_call_async(&WHOAMI.method, &request, caller.timeout(CALL_TIMEOUT))?;
         Ok(call.await?.get_identity().role)
     }
 
     pub(crate) async fn unary(&self, method: &Method, caller: CallOption, request: Encoded) -> Answer<Encoded> {
-        let call = self.client().unary_call_async(&raw(method), &request, caller.timeout(CALL_TIMEOUT))?;
+        let client = self.client();
+        let call = client.unary_call_async(&raw(method), &request, caller.timeout(CALL_TIMEOUT))?;
         Ok(call.await?)
     }
 

@@ -82,19 +82,16 @@ impl PeerClients {
         let unknown = || CallError::Unavailable(format!("replica {node} has no known address"));
         let address = self.book.get(node).ok_or_else(unknown)?;
         let key = (address, self.dialer.generation());
-        let known =
-            self.clients.lock().get(&(node, kind)).filter(|known| known.key == key).map(|known| known.client.clone());
-        let client = known.unwrap_or_else(|| {
-            let channel = match kind {
-                ChannelKind::Control => self.dialer.channel(node, &key.0),
-                ChannelKind::Bulk => self.dialer.bulk_channel(node, &key.0),
-                ChannelKind::Patient => self.dialer.patient_channel(node, &key.0),
-            };
-            let client = Client::new(channel);
-            let connection = Connection { key, client: client.clone(), since: Instant::now() };
-            self.clients.lock().insert((node, kind), connection);
-            client
+        let mut clients = self.clients.lock();
+        if let Some(known) = clients.get(&(node, kind)).filter(|known| known.key == key) {
+            return Ok(known.client.clone());
+        }
+        let client = Client::new(match kind {
+            ChannelKind::Control => self.dialer.channel(node, &key.0),
+            ChannelKind::Bulk => self.dialer.bulk_channel(node, &key.0),
+            ChannelKind::Patient => self.dialer.patient_channel(node, &key.0),
         });
+        clients.insert((node, kind), Connection { key, client: client.clone(), since: Instant::now() });
         Ok(client)
     }
 

@@ -94,6 +94,9 @@ pub(crate) fn from_grpc(error: grpcio::Error, served: bool) -> CallError {
             RpcStatusCode::UNAVAILABLE | RpcStatusCode::CANCELLED | RpcStatusCode::DEADLINE_EXCEEDED if served => {
                 CallError::Unknown
             }
+            // No replica sends this code. gRPC gives it to a call that has lost its channel or stream.
+            RpcStatusCode::UNKNOWN if served => CallError::Unknown,
+            RpcStatusCode::UNKNOWN => CallError::Unavailable(status.message().to_owned()),
             // gRPC also gives this code to a response that is too large.
             RpcStatusCode::RESOURCE_EXHAUSTED if served => CallError::Unknown,
             RpcStatusCode::DEADLINE_EXCEEDED => CallError::Unavailable("the peer did not answer in time".to_owned()),
@@ -112,6 +115,13 @@ mod tests {
     fn a_response_that_is_too_large_leaves_the_outcome_open() {
         let error = grpcio::Error::RpcFailure(status(RpcStatusCode::RESOURCE_EXHAUSTED, "larger than max"));
         assert_eq!(from_grpc(error, true), CallError::Unknown);
+    }
+
+    #[test]
+    fn a_lost_channel_is_no_fault_of_the_peer() {
+        let error = || grpcio::Error::RpcFailure(status(RpcStatusCode::UNKNOWN, "Channel Destroyed"));
+        assert_eq!(from_grpc(error(), true), CallError::Unknown);
+        assert_eq!(from_grpc(error(), false), CallError::Unavailable("Channel Destroyed".to_owned()));
     }
 
     #[test]
