@@ -1,5 +1,7 @@
 //! Reads job files (TOML) into the messages of the API.
 
+use std::fs::File;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use raftgrid_proto::limits::TASK_DATA_BYTES_MAX;
@@ -31,18 +33,27 @@ pub struct JobFile {
     pub schedule: Option<Schedule>,
 }
 
-/// Reads a file. `settings` are KEY=VALUE and replace values of the file.
+/// Reads a file, or standard input if `path` is `-`. `settings` are KEY=VALUE and replace values of the file.
 pub fn read(path: &Path, settings: &[String]) -> Result<JobFile> {
     let unreadable = |cause: String| {
         Failure::new(format!("failed to read job file {}: {cause}", path.display()), "gridctl job submit FILE.toml")
     };
-    let size = std::fs::metadata(path).map_err(|error| unreadable(error.to_string()))?.len();
-    if size > JOB_FILE_BYTES_MAX {
-        return Err(unreadable(format!("it has {size} bytes, more than {} MiB", JOB_FILE_BYTES_MAX >> 20)));
+    let is_stdin = path == Path::new("-");
+    let bytes = if is_stdin { read_limited(std::io::stdin()) } else { File::open(path).and_then(read_limited) };
+    let bytes = bytes.map_err(|error| unreadable(error.to_string()))?;
+    if bytes.len() as u64 > JOB_FILE_BYTES_MAX {
+        return Err(unreadable(format!("it has more than {} MiB", JOB_FILE_BYTES_MAX >> 20)));
     }
-    let text = std::fs::read_to_string(path).map_err(|error| unreadable(error.to_string()))?;
+    let text = String::from_utf8(bytes).map_err(|error| unreadable(error.to_string()))?;
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    parse(&text, folder, settings).map_err(|failure| failure.about(path.display()))
+    parse(&text, folder, settings).map_err(|failure| if is_stdin { failure } else { failure.about(path.display()) })
+}
+
+/// Reads at most one byte more than a job file may have.
+fn read_limited(source: impl Read) -> std::io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    source.take(JOB_FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    Ok(bytes)
 }
 
 /// `folder` is where the scripts are.

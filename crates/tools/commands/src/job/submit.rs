@@ -19,7 +19,7 @@ use raftgrid_job_files::bundle::Bundle;
 // Flattened into job submit, schedule apply and apply; see `context::Global`.
 #[derive(Clone, Debug, StructOpt)]
 pub struct FileArgs {
-    /// Job file (docs/reference/job-files.md)
+    /// Job file (docs/reference/job-files.md), or - for standard input
     #[structopt(parse(from_os_str), value_name = "FILE")]
     pub path: Option<PathBuf>,
     /// Job file, the same as the argument
