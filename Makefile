@@ -212,7 +212,7 @@ $(BROWSER_VENV)/.made: crates/server/dashboard/tests/requirements.txt | system-d
 	'$(BROWSER_VENV)/bin/python' -m pip install --quiet --disable-pip-version-check --requirement '$<'
 	@touch '$@'
 
-$(INTEGRATIONS_VENV)/.made: scripts/venv-integrations.sh $(wildcard ml-code/tests/integrations/requirements*.txt) | system-deps
+$(INTEGRATIONS_VENV)/.made: ml-code/pyproject.toml scripts/venv-integrations.sh $(wildcard ml-code/tests/integrations/requirements*.txt) | system-deps
 	$(call say,Flower and torchft and PyTorch into .venv-integrations)
 	@sh scripts/venv-integrations.sh '$(INTEGRATIONS_VENV)'
 	@touch '$@'

@@ -91,3 +91,23 @@ def worker(tmp_path):
     for process in started:
         process.kill()
         process.wait()
+
+
+@pytest.fixture
+def programs(monkeypatch, tmp_path):
+    """Lets `raftgrid.Client` find gridctl, and makes an empty folder the current one."""
+    if not BIN:
+        pytest.skip("RAFTGRID_BIN must name the folder with gridctl, controld and workerd")
+    monkeypatch.setenv("PATH", f"{BIN}:{os.environ['PATH']}")
+    monkeypatch.setenv("PYTHONPATH", str(SOURCES))
+    (tmp_path / "work").mkdir()
+    monkeypatch.chdir(tmp_path / "work")
+
+
+@pytest.fixture
+def local(programs):
+    """A local cluster with three replicas, and two workers of two slots."""
+    import raftgrid
+
+    with raftgrid.local_cluster(workers=2) as client:
+        yield client

@@ -115,3 +115,33 @@ def test_each_error_is_one_line_that_says_what_to_do(jobs, tmp_path, monkeypatch
     assert "gridctl job ls" in error("other", "--mlflow")
     jobs.job.spec.type = "command"
     assert "only train jobs" in error("digits", "--mlflow")
+
+
+@pytest.mark.processes
+def test_wandb_gets_each_round_once_in_its_offline_mode(jobs, tmp_path, monkeypatch, spawn):
+    pytest.importorskip("wandb")
+    from wandb.proto.wandb_internal_pb2 import Record
+
+    for name in ("DIR", "CACHE_DIR", "CONFIG_DIR", "DATA_DIR"):
+        monkeypatch.setenv(f"WANDB_{name}", str(tmp_path))
+    monkeypatch.setenv("WANDB_MODE", "offline")
+    monkeypatch.setenv("WANDB_ERROR_REPORTING", "false")
+    jobs.job.spec.task_data = b'{"config": {"lr": 0.5}}'
+    jobs.changes = [{}, {"rounds_committed": 5, "phase": job_pb2.JOB_FAILED}]
+    assert spawn("-m", "raftgrid.export", "digits", "--wandb", "tests", "--follow").wait() == 0
+    (file,) = tmp_path.glob("wandb/offline-run-*/*.wandb")
+    # After a header of 7 bytes, it has the log format of LevelDB. This one is shorter than a block.
+    data, records = file.read_bytes()[7:], []
+    while data:
+        (size,) = struct.unpack_from("<H", data, 4)
+        records, data = [*records, Record.FromString(data[7 : 7 + size])], data[7 + size :]
+    rows = [
+        {"".join([it.key, *it.nested_key]): json.loads(it.value_json) for it in record.history.item}
+        for record in records
+    ]
+    found = [(row["_step"], row["_timestamp"], row["loss"]) for row in rows if row]
+    assert found == [(number + 1, number + 1, number / 2) for number in range(5)]
+    run = next(record.run for record in records if record.HasField("run"))
+    config = {it.key: it.value_json for it in run.config.update}
+    assert (run.project, run.display_name, config["lr"], config["shards"]) == ("tests", "digits", "0.5", "6")
+    assert [record.exit.exit_code for record in records if record.HasField("exit")] == [1]

@@ -16,18 +16,35 @@ The final model depends only on the script, the job's seed and the number of sha
 number of workers and the order of gradients don't change a bit of it. For that, `compute` must
 return the same bytes for the same arguments. Each step seeds the global generators of `random`, NumPy
 and PyTorch. Seed your own from `step.seed`.
+
+`Client` submits jobs, and `Executor` runs calls of functions on a cluster.
 """
 
 from typing import TYPE_CHECKING, Any
 
 from ._version import __version__
-from .errors import AccessDenied, FrameError, LeaseLost, RaftgridError, TransferError
+from .errors import (
+    AccessDenied,
+    FrameError,
+    JobFailed,
+    LeaseLost,
+    NotFound,
+    NotPicklable,
+    RaftgridError,
+    Refused,
+    RemoteError,
+    TransferError,
+    Unavailable,
+    WorkerFailed,
+)
 
 if TYPE_CHECKING:
     from . import schedule
     from ._diloco import DiLoCo
     from .checkpoint import Checkpoint
+    from .client import Client, JobHandle, local_cluster
     from .combine import Clipped, Mean, Median, TrimmedMean
+    from .executor._executor import Executor
     from .job import Job, Outcome, PushResult, Step, init
     from .optimizer import SGD, Adam, AdamW, FedAdam, FedAvg, FedAvgM
     from .pytorch import DataParallel as DataParallel
@@ -40,13 +57,16 @@ _MODULES = {
     "Adam": "optimizer",
     "AdamW": "optimizer",
     "Checkpoint": "checkpoint",
+    "Client": "client",
     "Clipped": "combine",
     "DataParallel": "pytorch",
     "DiLoCo": "_diloco",
+    "Executor": "executor._executor",
     "FedAdam": "optimizer",
     "FedAvg": "optimizer",
     "FedAvgM": "optimizer",
     "Job": "job",
+    "JobHandle": "client",
     "Mean": "combine",
     "Median": "combine",
     "Outcome": "job",
@@ -55,6 +75,7 @@ _MODULES = {
     "Step": "job",
     "TrimmedMean": "combine",
     "init": "job",
+    "local_cluster": "client",
     "schedule": "schedule",
     "shard_seed": "seeds",
     "split": "pytorch",
@@ -79,24 +100,35 @@ __all__ = [
     "Adam",
     "AdamW",
     "Checkpoint",
+    "Client",
     "Clipped",
     "DiLoCo",
+    "Executor",
     "FedAdam",
     "FedAvg",
     "FedAvgM",
     "FrameError",
     "Job",
+    "JobFailed",
+    "JobHandle",
     "LeaseLost",
     "Mean",
     "Median",
+    "NotFound",
+    "NotPicklable",
     "Outcome",
     "PushResult",
     "RaftgridError",
+    "Refused",
+    "RemoteError",
     "Step",
     "TransferError",
     "TrimmedMean",
+    "Unavailable",
+    "WorkerFailed",
     "__version__",
     "init",
+    "local_cluster",
     "schedule",
     "shard_seed",
 ]

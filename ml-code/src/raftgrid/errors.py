@@ -29,3 +29,29 @@ class TransferError(RaftgridError):
 
 class Unavailable(RaftgridError):
     """No replica answered in time. The request may have taken effect."""
+
+
+class NotFound(RaftgridError, LookupError):
+    """The job or the artifact doesn't exist."""
+
+
+class Refused(RaftgridError):
+    """A request is invalid, or the state of the cluster doesn't allow it. It had no effect."""
+
+
+class JobFailed(RaftgridError):
+    """A job has failed, was cancelled, or is paused without tasks. The message has the reason."""
+
+
+class NotPicklable(RaftgridError):
+    """A call of an `Executor`, or its result, can't be pickled or unpickled."""
+
+
+class WorkerFailed(RaftgridError):
+    """The workers can't run a call of an `Executor`: they have another Python or lack a module, or the
+    call ends its process. If you submit the call again, it runs again."""
+
+
+class RemoteError(RaftgridError):
+    """The traceback of a call of an `Executor`. It is the `__cause__` of the call's exception, and takes
+    the place of an exception that can't be pickled."""

@@ -1,8 +1,9 @@
-"""Writes the model of a train job to a folder, or its metrics to TensorBoard or MLflow.
+"""Writes the model of a train job to a folder, or its metrics to TensorBoard, MLflow or W&B.
 
     python -m raftgrid.export JOB --model DIR
     python -m raftgrid.export JOB --tensorboard DIR
     python -m raftgrid.export JOB --mlflow URI --follow
+    python -m raftgrid.export JOB --wandb PROJECT
 
 It reads the job's curves from the cluster. So it can start at any time, and a tracking server that
 is slow or down never delays the training.
@@ -12,21 +13,23 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import itertools
 import json
 import os
 import re
 import sys
 import time
 from pathlib import Path
-from typing import Any, Iterator, List, NamedTuple, Optional, Sequence
+from typing import Any, Dict, Iterator, List, NamedTuple, Optional, Sequence
 
 import grpc
 
 from ._client import model_export
-from ._client.access_file import DEFAULT_ENDPOINT, find_access
+from ._client.access_file import DEFAULT_ENDPOINT
 from ._client.control_plane import Client
 from ._common.services import Service
 from ._generated import job_pb2
+from .client import find_cluster
 from .errors import RaftgridError
 
 _POLL_INTERVAL_S = 1.0
@@ -98,8 +101,7 @@ class _Mlflow:
             tags = {"raftgrid.job": identity}
             run = runs[0] if runs else client.create_run(experiment_id, job.created_at_ms, tags, job.job_id)
             self._run_id = run.info.run_id
-            names = ("shards", "trainers", "rounds", "seed")
-            params = [entities.Param(name, str(getattr(job.spec.train, name))) for name in names]
+            params = [entities.Param(name, str(value)) for name, value in _settings(job).items()]
             client.log_batch(self._run_id, params=params)
         self.next_round = int(run.data.tags.get(self._NEXT_ROUND, 0))
         self.destination = f"MLflow run {self._run_id}"
@@ -123,6 +125,43 @@ class _Mlflow:
         if job.phase in _ENDED and self.next_round >= job.rounds_committed:
             with self._calls():
                 self._client.set_terminated(self._run_id, _ENDED[job.phase], job.finished_at_ms)
+
+
+class _Wandb:
+    """Writes one run for each job. Online, it continues the run of an earlier export."""
+
+    def __init__(self, project: str, job: job_pb2.Job) -> None:
+        with _needs("wandb"):
+            import wandb
+        config = json.loads(job.spec.task_data or "{}").get("config")
+        try:
+            self._run = wandb.init(
+                project=project,
+                name=job.job_id,
+                # The name of a deleted job can be used again.
+                id=f"{job.job_id.replace('/', '.')}-{job.created_at_ms}",
+                resume="allow",
+                config={**(config if isinstance(config, dict) else {}), **_settings(job)},
+                # These would describe this process, and not the training.
+                settings=wandb.Settings(console="off", x_disable_stats=True, x_disable_meta=True, disable_git=True),
+            )
+        except wandb.Error as error:
+            raise RaftgridError(f"failed to write to W&B: {error}; try: wandb login, or WANDB_MODE=offline") from error
+        # `step` is the next step of the run, and steps count rounds from 1.
+        self.next_round = max(self._run.step - 1, 0)
+        self.destination = f"W&B run {self._run.id}"
+
+    def write(self, points: List[_Point], next_round: int) -> None:
+        for (step, time_ms), of_round in itertools.groupby(points, lambda it: (it.step, it.time_ms)):
+            values = {"_timestamp": time_ms / 1000, **{it.name: it.value for it in of_round}}
+            self._run.log(values, step=step, commit=True)
+
+    def close(self, job: job_pb2.Job) -> None:
+        self._run.finish(exit_code=int(job.phase in _ENDED and job.phase != job_pb2.JOB_COMPLETED))
+
+
+def _settings(job: job_pb2.Job) -> Dict[str, int]:
+    return {name: getattr(job.spec.train, name) for name in ("shards", "trainers", "rounds", "seed")}
 
 
 def _mlflow_name(name: str) -> str:
@@ -189,6 +228,7 @@ def main(argv: Optional[Sequence[str]] = None) -> int:
     targets.add_argument("--model", metavar="DIR", help="write the newest model, or its adapter, into DIR")
     targets.add_argument("--tensorboard", metavar="DIR", help="write the run DIR/JOB")
     targets.add_argument("--mlflow", metavar="URI", help="tracking URI, for example http://localhost:5000")
+    targets.add_argument("--wandb", metavar="PROJECT", help="write a run into this project of Weights & Biases")
     parser.add_argument(
         "--experiment",
         metavar="NAME",
@@ -199,7 +239,7 @@ def main(argv: Optional[Sequence[str]] = None) -> int:
     parser.add_argument(
         "--endpoints",
         metavar="LIST",
-        help=f"client addresses of the replicas (default: RAFTGRID_ENDPOINTS, the access file, {DEFAULT_ENDPOINT})",
+        help=f"client addresses of the replicas (default: those that gridctl uses, else {DEFAULT_ENDPOINT})",
     )
     parser.add_argument(
         "--access", metavar="FILE", default="", help="access file (default: RAFTGRID_ACCESS, that of gridctl login)"
@@ -208,7 +248,7 @@ def main(argv: Optional[Sequence[str]] = None) -> int:
     if options.model is not None and options.follow:
         parser.error("--follow is only for metrics; to wait for the final model, run gridctl job wait first")
     try:
-        access = find_access(options.access, options.endpoints, DEFAULT_ENDPOINT)
+        access = find_cluster(options.access, options.endpoints, DEFAULT_ENDPOINT)
     except (ValueError, RaftgridError) as error:
         parser.error(str(error))
     try:
@@ -220,6 +260,8 @@ def main(argv: Optional[Sequence[str]] = None) -> int:
             return 0
         if options.tensorboard is not None:
             target: Any = _TensorBoard(options.tensorboard, job)
+        elif options.wandb is not None:
+            target = _Wandb(options.wandb, job)
         else:
             target = _Mlflow(options.mlflow, options.experiment, job)
         count = _export(Client(access, waits=options.follow), job, target, options.follow)

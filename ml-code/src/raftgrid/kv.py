@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import os
 import time
-from typing import Any, Dict, NamedTuple, Optional, Tuple, Union
+from typing import Any, Dict, Iterator, NamedTuple, Optional, Tuple, Union
 
 import grpc
 
@@ -19,6 +19,7 @@ from ._client.control_plane import Client, RequestTooLarge, client_from_environm
 from ._common.limits import ATTEMPT_TIMEOUT_S, CALL_TIMEOUT_S, KEY_WATCH_S
 from ._common.services import Service
 from ._generated import kv_pb2
+from ._generated.wire_limits import PAGE_ROWS_MAX
 from .errors import RaftgridError
 
 _KV = Service(kv_pb2, "KvService")
@@ -93,6 +94,17 @@ class Keys:
         response = self._client.call_any(_KV, "Get", request, self._timeout_s)
         return Value(response.data, response.revision) if response.found else None
 
+    def items(self, prefix: str, with_data: bool = True) -> Iterator[Tuple[str, Value]]:
+        """Yields the keys that begin with `prefix`, in the order of their bytes. It reads them in pages,
+        so it may miss a key that is written in the meantime."""
+        request = kv_pb2.ListRequest(prefix=self.prefix + prefix, limit=PAGE_ROWS_MAX, with_data=with_data)
+        while True:
+            page = self._client.call(_KV, "List", request, self._timeout_s)
+            yield from ((it.key[len(self.prefix) :], Value(it.data, it.revision)) for it in page.keys)
+            if not page.next_page_token:
+                return
+            request.page_token = page.next_page_token
+
     def put(self, key: str, data: Union[bytes, str]) -> int:
         """Sets the key, and returns its new revision. A text is stored as UTF-8."""
         request = kv_pb2.AddRequest(
@@ -133,11 +145,14 @@ class Keys:
                 return value
             self.watch(key, min(left_s, KEY_WATCH_S))
 
-    def watch(self, key: str, timeout_s: float) -> Optional[Value]:
+    def watch(self, key: str, timeout_s: float, after: int = 0) -> Optional[Value]:
         """Returns the value as soon as one replica has it, which may be an old one. Returns None
-        after the timeout, in whole seconds and at least one, or when the replica fails."""
+        after the timeout, in whole seconds and at least one, or when the replica fails. With `after`,
+        the value must have a higher revision."""
         endpoint = self._client.preferred
-        request = kv_pb2.WatchRequest(key=self.prefix + key, timeout_seconds=max(1, round(timeout_s)))
+        request = kv_pb2.WatchRequest(
+            key=self.prefix + key, timeout_seconds=max(1, round(timeout_s)), from_revision=after
+        )
         stream = self._client.stub(_KV, endpoint).Watch(request, timeout=timeout_s + ATTEMPT_TIMEOUT_S)
         try:
             for change in stream:

@@ -70,11 +70,14 @@ class Access:
 
     def write(self, path: Path) -> None:
         """Stores the file with `token`, privately and durably. Raises OSError."""
-        replace_durably(path, self._to_json())
+        replace_durably(path, self.to_json())
 
-    def _to_json(self) -> Hidden:
+    def to_json(self, with_token_file: bool = False) -> Hidden:
+        """Returns the content of the file, with the token."""
         token = self.token and self.token.secret
         fields = dict(cluster=self.cluster, endpoints=list(self.endpoints), ca=self.ca, token=token)
+        if with_token_file:
+            fields["token_file"] = self.token_file
         return Hidden(json.dumps({name: value for name, value in fields.items() if value}, indent=2) + "\n")
 
     def with_token(self, token: Token) -> Access:

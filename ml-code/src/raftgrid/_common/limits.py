@@ -111,3 +111,41 @@ SELFTEST_FOLDER_BYTES_MAX = 1 << 30
 """Bytes of the folder that the self-test copies for each run."""
 SELFTEST_FOLDER_FILES_MAX = 20_000
 """Files and folders in it."""
+
+CLIENT_TIMEOUT_S = 30.0
+"""How long a `Client` retries a call. It is the default of gridctl."""
+JOB_POLL_S = 0.1
+"""Time between two reads of a job that a client waits for."""
+WAITING_REASON_EVERY_S = 4.0
+"""Time without progress after which a progress bar shows what the job waits for."""
+RESULT_TIMEOUT_S = 15.0
+"""How long the trainers of a completed job may take to report its result."""
+
+EXECUTOR_NAME_MAX = 40
+"""Characters of the name of an executor. Names of jobs and artifacts contain it."""
+RUNNERS_MAX = 256
+"""Runners of one pool. They all write one key."""
+BATCH_CALLS_MAX = 2_048
+"""Calls in one key."""
+BATCH_BYTES_MAX = 1 << 20
+"""A key with calls or outcomes gets no further one when it has this size."""
+BLOB_BYTES_MIN = 64 << 10
+"""A pickle or an array of this size is stored as an artifact."""
+BLOB_CACHE_BYTES_MAX = 4 << 30
+"""Bytes of arguments that a runner keeps for later calls."""
+UNSTORED_BYTES_MAX = 64 << 20
+"""Bytes of calls that a pool hasn't stored yet. Above them, `submit` waits."""
+CLAIM_MIN_S = 0.1
+"""A runner starts the calls of a claim for this long. Then it stores the outcomes, and returns the rest."""
+CLAIM_MAX_S = 1.0
+"""Claims grow up to this time if their writes are slow, or if many runners compete."""
+CLAIM_OVERHEAD = 0.1
+"""Share of its time that a runner may spend on these writes."""
+RUNNER_IDLE_S = 5.0
+"""A runner without calls ends after this time, and frees its resources."""
+RUNNER_CHECK_S = 0.5
+"""Time between two checks of the runners of a pool."""
+CRASHES_MAX = 3
+"""A call fails when its process has ended so many times."""
+UNFIT_NODES_MAX = 8
+"""A pool starts no further runners when they have failed on so many nodes."""

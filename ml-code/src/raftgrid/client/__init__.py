@@ -1,0 +1,18 @@
+"""Submits jobs to a cluster, follows them, and moves artifacts.
+
+    with raftgrid.local_cluster() as client:        # or: client = raftgrid.Client()
+        job = client.train("train.py", name="digits", shards=6, trainers=3, rounds=60)
+        print(job.wait().metrics)
+        client.download("digits/model@latest", "model.safetensors")
+
+The program `gridctl` reads job files and packs folders, so both accept the same jobs. The wheel
+contains it.
+"""
+
+from ._client import Client
+from ._job_handle import JobHandle
+from ._job_status import JobStatus, LogLine, Round
+from ._local_cluster import LocalCluster, local_cluster
+from ._lookup import find_cluster
+
+__all__ = ["Client", "JobHandle", "JobStatus", "LocalCluster", "LogLine", "Round", "find_cluster", "local_cluster"]

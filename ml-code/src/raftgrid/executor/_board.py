@@ -1,0 +1,110 @@
+"""Says which calls of a pool wait, and which runner has which. It knows no cluster and no clock.
+
+Calls have numbers from 0. A call below `submitted` that neither waits nor is claimed is over.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass, field
+from typing import Dict, Iterable, List, NamedTuple, Optional, Tuple
+
+
+class Span(NamedTuple):
+    """The calls from `start` to before `end`."""
+
+    start: int
+    end: int
+    batch: int
+    """The first call of the stored batch that has the call `start`."""
+
+
+class Claim(NamedTuple):
+    """Calls of one batch that belong to one attempt of a runner."""
+
+    span: Span
+    epoch: int
+
+
+@dataclass
+class Board:
+    submitted: int = 0
+    waiting: List[Span] = field(default_factory=list)
+    """In ascending order."""
+    claims: Dict[str, Claim] = field(default_factory=dict)
+    """By the id of the runner's task."""
+    jobs: List[str] = field(default_factory=list)
+    """The jobs of the runners."""
+    is_closed: bool = False
+    """No further calls are expected, so idle runners end at once."""
+
+    @classmethod
+    def decode(cls, data: bytes) -> Board:
+        fields = json.loads(data)
+        fields["waiting"] = [Span(*span) for span in fields["waiting"]]
+        fields["claims"] = {task: Claim(Span(*span), epoch) for task, (span, epoch) in fields["claims"].items()}
+        return cls(**fields)
+
+    def encode(self) -> bytes:
+        return json.dumps(vars(self), separators=(",", ":")).encode()
+
+    def append(self, start: int, end: int) -> None:
+        """Adds a stored batch, unless it has it."""
+        if self.submitted == start:
+            self.submitted, self.is_closed = end, False
+            self._put_back(Span(start, end, start))
+
+    def claim(self, task: str, epoch: int, count: int, batch_end: int) -> None:
+        """Gives a runner the first waiting calls, up to the end of their batch."""
+        start, end, batch = self.waiting.pop(0)
+        cut = min(start + count, end, batch_end)
+        self.claims[task] = Claim(Span(start, cut, batch), epoch)
+        self._put_back(Span(cut, end, cut if cut == batch_end else batch))
+
+    def release(self, task: str, first_open: int, keep: int = 0) -> None:
+        """Ends a claim whose calls before `first_open` are over. The runner keeps the next `keep` calls,
+        and the others wait again."""
+        (_, end, batch), epoch = self.claims.pop(task)
+        cut = min(first_open + keep, end)
+        if cut > first_open:
+            self.claims[task] = Claim(Span(first_open, cut, batch), epoch)
+        self._put_back(Span(cut, end, batch))
+
+    def withdraw(self, numbers: Iterable[int], batch_of: Dict[int, int]) -> List[int]:
+        """Ends those of the calls that wait, and returns them. `batch_of` has the batch of each open call."""
+        kept: List[Span] = []
+        withdrawn: List[int] = []
+        left = sorted(numbers, reverse=True)
+        for start, end, batch in self.waiting:
+            while left and left[-1] < end:
+                number = left.pop()
+                if number >= start:
+                    withdrawn.append(number)
+                    kept.append(Span(start, number, batch))
+                    start, batch = number + 1, batch_of.get(number + 1, -1)
+            kept.append(Span(start, end, batch))
+        self.waiting = [span for span in kept if span.start < span.end]
+        return withdrawn
+
+    def is_waiting(self, number: int) -> bool:
+        return any(span.start <= number < span.end for span in self.waiting)
+
+    def first_batch(self) -> Optional[int]:
+        """Returns the batch of the first waiting call."""
+        return self.waiting[0].batch if self.waiting else None
+
+    def open_ranges(self) -> List[Tuple[int, int]]:
+        """Returns the calls that aren't over, as ascending pairs of start and end."""
+        return sorted(span[:2] for span in self.waiting + [claim.span for claim in self.claims.values()])
+
+    def open_count(self) -> int:
+        return sum(end - start for start, end in self.open_ranges())
+
+    def _put_back(self, span: Span) -> None:
+        joined: List[Span] = []
+        for it in sorted([*self.waiting, span]):
+            if joined and joined[-1].end == it.start:
+                joined[-1] = joined[-1]._replace(end=it.end)
+            elif it.start < it.end:
+                joined.append(it)
+        self.waiting = joined

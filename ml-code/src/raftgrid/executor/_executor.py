@@ -1,0 +1,237 @@
+"""The public class: names calls, and finds the pool of each."""
+
+from __future__ import annotations
+
+import atexit
+import concurrent.futures
+import contextlib
+import functools
+import json
+import os
+import re
+import secrets
+import threading
+from collections import Counter
+from concurrent.futures import Future
+from typing import TYPE_CHECKING, Any, Callable, Dict, Optional, Tuple, TypeVar
+
+from .._common.limits import EXECUTOR_NAME_MAX, RUNNERS_MAX
+from ..client._client import Client, StrPath
+from ..client._job_file import plain
+from ..errors import NotPicklable, Unavailable, WorkerFailed
+from ._blobs import Blobs
+from ._fingerprint import code_fingerprint, fingerprint
+from ._fleet import Fleet, PoolSpec
+from ._messages import Call
+from ._pickling import Invocation, dump_call
+from ._pool import Pool
+from ._runner import python_version
+from ._store import Deleted, Store
+
+if TYPE_CHECKING:
+    from typing_extensions import ParamSpec
+
+    P = ParamSpec("P")
+T = TypeVar("T")
+
+_STATES = ("failed", "waiting", "running", "finished")
+
+
+class Executor(concurrent.futures.Executor):
+    """Runs calls on the workers of a cluster. Functions, arguments and results are pickled with cloudpickle.
+
+    A call whose worker dies runs again. A call whose future was complete never does. If a function
+    raises an exception, its future raises it too, with the worker's traceback as its `__cause__`.
+
+    Args:
+        name: with a name, calls and results stay in the cluster until `delete`. If the script runs
+            again, each equal call gets its earlier future. Without a name, `shutdown` deletes them.
+        client: the cluster. The default is `Client()`.
+        max_workers: calls with equal options that run at once, at most 256. The default is the number
+            of slots in the cluster.
+        folder: has your own modules. The workers get it, and run the calls in it.
+        task: keys of the section [task] of a job file, such as `gpus=1` or `requirements=["scipy"]`.
+
+    Raises:
+        ValueError: the name, `max_workers` or `folder` is invalid.
+        Unavailable: no replica answered in time. Open futures raise it too.
+    """
+
+    def __init__(
+        self,
+        name: Optional[str] = None,
+        *,
+        client: Optional[Client] = None,
+        max_workers: Optional[int] = None,
+        folder: Optional[StrPath] = None,
+        **task: Any,
+    ) -> None:
+        if isinstance(name, int):
+            raise ValueError(f"the first argument is a name; try: Executor(max_workers={name})")
+        if name is not None and not re.fullmatch(rf"[^\W_][\w.-]{{0,{EXECUTOR_NAME_MAX - 1}}}", name, re.ASCII):
+            raise ValueError(f"invalid name {name!r}: use up to {EXECUTOR_NAME_MAX} letters, digits, '.', '_' and '-'")
+        if max_workers is not None and not 1 <= max_workers <= RUNNERS_MAX:
+            raise ValueError(f"max_workers is {max_workers}: it must be from 1 to {RUNNERS_MAX}")
+        if folder is not None and not os.path.isdir(folder):
+            raise ValueError(f"folder {os.fspath(folder)!r} doesn't exist")
+        self._connection = connection = (client or Client()).connection
+        self.name = name
+        self.max_workers = max_workers or min(max(connection.slots(), 1), RUNNERS_MAX)
+        self._id = name or f"executor-{secrets.token_hex(6)}"
+        self._keys = connection.keys(f"{connection.key_prefix()}executors/{self._id}/")
+        self._blobs = Blobs(connection.replicas, f"executors/{connection.group()}/{self._id}/")
+        path = "" if folder is None else os.path.abspath(folder)
+        self._spec = PoolSpec(plain(task), path, path and code_fingerprint(path), python_version())
+        self._spec_text = json.dumps(self._spec, sort_keys=True)
+        self._lock = threading.RLock()
+        self._is_shut_down = False
+        self._pools: Dict[str, Pool] = {}
+        self._counts: Counter[str] = Counter()
+        self._futures: Dict[str, Future[Any]] = {}
+        for _, value in self._keys.items("specs/"):
+            self._pool(value.data.decode())
+        atexit.register(self._at_exit)
+
+    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+        """Pickles the call, uploads its large arguments, and returns. `flush` waits until it is durable.
+
+        Raises:
+            NotPicklable: the function or an argument can't be pickled.
+            RuntimeError: the executor is shut down.
+        """
+        return self._submit(self._spec_text, None, (fn, args, kwargs))
+
+    def options(self, *, key: Optional[str] = None, **task: Any) -> concurrent.futures.Executor:
+        """Returns a view whose `submit` and `map` use other options.
+
+        Args:
+            key: identifies a call when the script runs again, in place of its function and arguments.
+                Further calls with this key are `KEY#1`, `KEY#2` and so on.
+            task: replace keys of the section [task], such as `gpus=1, memory="16GiB"`.
+        """
+        if key is not None and ("#" in key or not key):
+            raise ValueError(f"invalid key {key!r}: it must not be empty or contain '#'")
+        spec = self._spec._replace(task={**self._spec.task, **plain(task)})
+        return _View(functools.partial(self._submit, json.dumps(spec, sort_keys=True), key))
+
+    def futures(self) -> Dict[str, Future[Any]]:
+        """Returns the futures of all calls of an executor with a name, by key. It includes earlier runs."""
+        with self._lock:
+            for key in [key for pool in self._pools.values() for key in pool.earlier]:
+                if key not in self._futures:
+                    pool, number, _ = self._best_earlier(key, None)
+                    self._futures[key] = pool.adopt(number)
+            return dict(self._futures)
+
+    def flush(self) -> None:
+        """Waits until all calls are durable and have runners. They then run even if this process ends."""
+        for pool in list(self._pools.values()):
+            pool.flush()
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
+        """Accepts no further calls. With `wait`, it returns when all futures are complete."""
+        with self._lock:
+            self._is_shut_down = True
+        for pool in self._pools.values() if cancel_futures else ():
+            pool.cancel_all()
+        if wait:
+            self._close(detach=False)
+
+    def delete(self) -> None:
+        """Shuts down without waiting, ends the runners, and deletes all calls and results."""
+        self.shutdown(wait=False, cancel_futures=True)
+        self._close(detach=True, deletes=True)
+
+    def __exit__(self, kind: Any, error: Any, traceback: Any) -> None:
+        """After Ctrl-C or `sys.exit`, it doesn't wait. Calls with a name then continue."""
+        if error is None or isinstance(error, Exception):
+            self.shutdown()
+        elif self.name is None:
+            self.delete()
+        else:
+            self.shutdown(wait=False)
+            self._close(detach=True)
+
+    def _at_exit(self) -> None:
+        """Like the standard executors, it waits for the calls. Those with a name continue instead."""
+        self._close(detach=self.name is not None)
+
+    def _close(self, detach: bool, deletes: bool = False) -> None:
+        atexit.unregister(self._at_exit)
+        # The futures have their outcomes, and idle runners end by themselves.
+        with contextlib.suppress(Deleted, *([] if deletes else [Unavailable])):
+            for pool in self._pools.values():
+                pool.close(detach)
+                if deletes:
+                    pool.cancel_runners()
+            if deletes or (self.name is None and not any(pool.is_unavailable for pool in self._pools.values())):
+                for key, _ in list(self._keys.items("", with_data=False)):
+                    self._keys.delete(key)
+                if deletes or self._blobs.known:
+                    self._blobs.delete_all()
+
+    def _pool(self, text: str) -> Pool:
+        """`text` is a PoolSpec as JSON."""
+        with self._lock:
+            if text not in self._pools:
+                pool_id = fingerprint(text)[:16]
+                self._keys.compare_and_set(f"specs/{pool_id}", text, 0)
+                store = Store(self._connection.keys(f"{self._keys.prefix}{pool_id}/"))
+                fleet = Fleet(self._connection, store, self._id, PoolSpec(*json.loads(text)), self._blobs.prefix)
+                pool = Pool(store, self._blobs, fleet, self.max_workers, keeps=self.name is not None)
+                pool.attach()
+                self._pools[text] = pool
+            return self._pools[text]
+
+    def _best_earlier(self, key: str, wanted: Optional[Pool]) -> Tuple[Pool, int, str]:
+        """Returns the pool, number and state of the earlier call that has come furthest."""
+        found = [
+            (it, it.earlier[key], it.state_of(it.earlier[key])) for it in self._pools.values() if key in it.earlier
+        ]
+        return max(found, key=lambda it: (_STATES.index(it[2]), it[0] is wanted))
+
+    def _submit(self, spec_text: str, key: Optional[str], invocation: Invocation) -> Future[Any]:
+        if self._is_shut_down:
+            raise RuntimeError("cannot schedule new futures after shutdown")
+        pieces, pool = dump_call(invocation), self._pool(spec_text)
+        if self.name is None:
+            return pool.add(Call("", tuple(map(self._blobs.put_argument, pieces))))
+        try:
+            key = key or fingerprint((self._spec.code, invocation))
+        except RecursionError:
+            raise NotPicklable("the call has a set that contains itself; try: executor.options(key=...)") from None
+        with self._lock:
+            count = self._counts[key]
+            self._counts[key] += 1
+            key = f"{key}#{count}" if count else key
+            future = self._earlier_future(key, pool)
+        if future is None:
+            future = self._futures[key] = pool.add(Call(key, tuple(map(self._blobs.put_argument, pieces))))
+        return future
+
+    def _earlier_future(self, key: str, wanted: Pool) -> Optional[Future[Any]]:
+        """Returns None if the call must be submitted."""
+        if key in self._futures:
+            return None if _must_run_again(self._futures[key]) else self._futures[key]
+        if not any(key in pool.earlier for pool in self._pools.values()):
+            return None
+        pool, number, state = self._best_earlier(key, wanted)
+        if state == "failed":
+            return None
+        future = self._futures[key] = pool.adopt(number)
+        # The script asks for other resources now, and the earlier ones may not exist.
+        return None if state == "waiting" and pool is not wanted and future.cancel() else future
+
+
+def _must_run_again(future: Future[Any]) -> bool:
+    return future.done() and (future.cancelled() or isinstance(future.exception(), WorkerFailed))
+
+
+class _View(concurrent.futures.Executor):
+    """An executor with other options."""
+
+    def __init__(self, submit: Callable[[Invocation], Future[Any]]) -> None:
+        self._submit = submit
+
+    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+        return self._submit((fn, args, kwargs))

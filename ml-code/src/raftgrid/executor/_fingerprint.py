@@ -1,0 +1,75 @@
+"""Identifies a call in all runs of a script.
+
+Its pickle can't do that. It has the order of sets, random ids of classes, the addresses of tensors and
+the line numbers of code.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import pickle
+import re
+import sys
+import types
+from typing import Any
+
+import cloudpickle
+
+_CODE_FIELDS = [
+    f"co_{name}"
+    for name in "code consts names varnames freevars cellvars argcount posonlyargcount kwonlyargcount flags".split()
+] + ["co_exceptiontable"]
+_CLASS_ID = re.compile("[0-9a-f]{32}")
+
+
+class _Hasher(cloudpickle.Pickler):
+    def __init__(self) -> None:
+        self.hash = hashlib.sha256()
+        super().__init__(types.SimpleNamespace(write=self.hash.update), 5, self._add_buffer)
+
+    def _add_buffer(self, buffer: pickle.PickleBuffer) -> bool:
+        self.hash.update(hashlib.sha256(buffer.raw()).digest())
+        return False
+
+    def persistent_id(self, value: Any) -> Any:
+        kind = type(value)
+        if kind is str:
+            # A pickle shows whether two equal texts are one object.
+            return value.encode(errors="surrogatepass")
+        if kind is set or kind is frozenset:
+            return kind.__name__, sorted(map(fingerprint, value))
+        if kind is types.CodeType:
+            return [getattr(value, name, None) for name in _CODE_FIELDS]
+        if kind.__name__ in ("TypedStorage", "UntypedStorage") and kind.__module__ == "torch.storage":
+            torch = sys.modules["torch"]
+            data = torch.empty(0, dtype=torch.uint8).set_(getattr(value, "_untyped_storage", value).cpu())
+            return str(getattr(value, "dtype", "")), hashlib.sha256(data.numpy()).digest()
+        return None
+
+    def reducer_override(self, value: Any) -> Any:
+        reduced = super().reducer_override(value)
+        if isinstance(value, type) and reduced is not NotImplemented:
+            arguments = tuple(it for it in reduced[1] if not (isinstance(it, str) and _CLASS_ID.fullmatch(it)))
+            return (reduced[0], (value.__name__, *arguments), *reduced[2:])
+        return reduced
+
+
+def fingerprint(value: Any) -> str:
+    """Returns 128 bits that differ for different values, in hexadecimal digits. Of a function that a
+    module has, only the name counts."""
+    hasher = _Hasher()
+    hasher.dump(value)
+    return hasher.hash.hexdigest()[:32]
+
+
+def code_fingerprint(folder: str) -> str:
+    """Like `fingerprint`, for the Python files of a folder, without hidden folders and virtual environments."""
+    digests = []
+    for parent, folders, files in os.walk(folder):
+        folders[:] = [it for it in folders if it[0] != "." and not os.path.exists(f"{parent}/{it}/pyvenv.cfg")]
+        for path in (os.path.join(parent, name) for name in files if name.endswith(".py")):
+            if os.path.isfile(path):
+                with open(path, "rb") as file:
+                    digests.append((os.path.relpath(path, folder), hashlib.sha256(file.read()).digest()))
+    return fingerprint(sorted(digests))

@@ -1,0 +1,166 @@
+"""Starts the runners of a pool, and cleans up after those that have failed."""
+
+from __future__ import annotations
+
+import logging
+import secrets
+from typing import Any, Dict, List, NamedTuple, Optional, Set
+
+from .._client.control_plane import request_id
+from .._common.limits import UNFIT_NODES_MAX
+from .._common.services import Service
+from .._generated import job_pb2, task_pb2, types_pb2
+from .._generated.wire_limits import PAGE_ROWS_MAX
+from ..client._connection import JOBS, Connection
+from ..client._job_file import to_toml
+from ..errors import NotFound, Refused
+from . import _runner
+from ._board import Board, Claim
+from ._messages import FAILED, Outcome
+from ._store import Store
+
+_TASKS = Service(task_pb2, "TaskService")
+_PLACED = (types_pb2.ASSIGNED, types_pb2.RUNNING)
+_CODE = f"from {_runner.__name__} import main; main()"
+
+_log = logging.getLogger("raftgrid.executor")
+
+
+class PoolSpec(NamedTuple):
+    """What the runners of a pool have in common."""
+
+    task: Dict[str, Any]
+    """The section [task] of a job file."""
+    folder: str
+    code: str
+    """The fingerprint of the folder's Python files."""
+    python: str
+
+
+class Fleet:
+    """The runners of one pool. They are the elements of arrays."""
+
+    def __init__(self, connection: Connection, store: Store, name: str, spec: PoolSpec, blob_prefix: str) -> None:
+        self._connection, self._store = connection, store
+        self._name, self._spec, self._blob_prefix = name, spec, blob_prefix
+        self._own_jobs: Set[str] = set()
+        self._seen_failures: Set[str] = set()
+        self._unfit: Dict[str, str] = {}
+        """Why a runner has failed on a node, by node."""
+        self._has_warned = False
+
+    def check(self, max_workers: int) -> Optional[str]:
+        """Starts the runners that are missing. Returns the reason if no runner can run the waiting calls."""
+        jobs = [job for job in map(self._job, self._store.last_board().jobs) if job is not None]
+        own = [it.job for it in jobs if it.job.job_id in self._own_jobs]
+        for job in own:
+            if job.elements.failed:
+                self._note_failures(job.job_id)
+        placed = {task.task_id for job in jobs for task in job.tasks if task.status in _PLACED}
+        for task_id, claim in self._store.last_board().claims.items():
+            if task_id not in placed:
+                self._recover(task_id, claim)
+        live = {it.job.job_id: it for it in jobs if not it.job.finished_at_ms}
+        self._own_jobs &= set(live)
+        self._store.update(lambda board: setattr(board, "jobs", list(live)))
+        if any(job.phase == job_pb2.JOB_CANCELLED for job in own):
+            self._unfit.clear()
+            return "a user has cancelled the job of the runners"
+        count = sum(job.job.elements.waiting + job.job.elements.running for job in live.values())
+        is_hopeless = len(self._unfit) >= UNFIT_NODES_MAX
+        if count and not any(job.job.elements.running for job in live.values()):
+            is_hopeless = self._fit_nowhere([job.tasks[0] for job in live.values() if job.tasks]) and bool(self._unfit)
+            count = 0 if is_hopeless else count
+        if is_hopeless and not count:
+            self.cancel_jobs(list(live))
+            node, reason = self._unfit.popitem()
+            self._unfit.clear()
+            return f"no worker can run the call: on node {node}, {reason}"
+        board = self._store.board()
+        missing = min(max_workers, board.open_count()) - count
+        if board.waiting and missing > 0 and not is_hopeless:
+            try:
+                self._start(missing)
+            except Refused as error:
+                return f"failed to start runners: {error}"
+        return None
+
+    def close(self) -> None:
+        """Lets the runners end when no call is left, and cancels those that still wait for a node."""
+        self._store.board()
+        self._store.update(lambda board: setattr(board, "is_closed", True))
+        board = self._store.last_board()
+        if not board.open_count():
+            jobs = {name: self._job(name) for name in board.jobs}
+            self.cancel_jobs([name for name, job in jobs.items() if job and _only_waits(job.job)])
+
+    def cancel_jobs(self, names: List[str]) -> None:
+        for name in names:
+            try:
+                self._connection.call(JOBS, "Cancel", job_pb2.CancelJobRequest(job_id=name, request_id=request_id()))
+            except (NotFound, Refused):
+                pass  # it has ended
+        self._own_jobs -= set(names)
+
+    def _job(self, name: str) -> Optional[job_pb2.GetJobResponse]:
+        try:
+            return self._connection.job(name)
+        except NotFound:
+            return None
+
+    def _start(self, count: int) -> None:
+        name, task = f"{self._name}.{secrets.token_hex(4)}", dict(self._spec.task)
+        task["require"] = [*task.get("require", []), *(f"node!={node}" for node in self._unfit)]
+        arguments = [self._store.prefix, self._blob_prefix, self._spec.python]
+        job = dict(name=name, type="python", python=dict(code=_CODE, args=arguments), task=task, array={"count": count})
+        if self._spec.folder:
+            job["folder"] = self._spec.folder
+        self._store.update(lambda board: board.jobs.append(name))
+        self._connection.gridctl(["job", "submit", "-"], to_toml(job), shows_notes=False)
+        self._own_jobs.add(name)
+
+    def _note_failures(self, job: str) -> None:
+        """A runner that has failed without a claim has failed because of its node."""
+        request = task_pb2.ListTasksRequest(job_id=job, status_filter=types_pb2.FAILED, limit=PAGE_ROWS_MAX)
+        tasks = self._connection.call(_TASKS, "ListTasks", request).tasks
+        claims = self._store.board().claims
+        for task in tasks:
+            if task.task_id not in self._seen_failures and task.task_id not in claims:
+                self._unfit[task.assigned_node_id or task.task_id] = task.failure_reason
+            self._seen_failures.add(task.task_id)
+
+    def _recover(self, task_id: str, claim: Claim) -> None:
+        """Ends the claim of an attempt that has ended, unless its task is about to continue it."""
+        task = self._connection.call(_TASKS, "GetTask", task_pb2.GetTaskRequest(task_id=task_id)).task
+        if task.status in _PLACED or task.phase == types_pb2.PHASE_BACKOFF:
+            return
+        if self._store.board().claims.get(task_id) != claim:
+            return
+        number = self._store.first_open(claim)
+        if task.status == types_pb2.FAILED:
+            self._seen_failures.add(task_id)
+            if number + 1 == claim.span.end:
+                text = f"the call's runner has failed: {task.failure_reason}; try: gridctl task describe {task_id}"
+                self._store.put_outcomes(number, [Outcome(FAILED, b"", text)])
+                number += 1
+
+        def release(board: Board) -> None:
+            if board.claims.get(task_id) == claim:
+                board.release(task_id, number)
+
+        self._store.update(release)
+
+    def _fit_nowhere(self, tasks: List[types_pb2.Task]) -> bool:
+        """Returns whether no registered node could run any of the tasks. It warns of that once."""
+        requests = [task_pb2.ExplainTaskRequest(task_id=task.task_id) for task in tasks]
+        answers = [self._connection.call(_TASKS, "ExplainTask", request) for request in requests]
+        if not (answers and all(answer.never for answer in answers)):
+            return False
+        if not self._unfit and not self._has_warned:
+            self._has_warned = True
+            _log.warning("the calls wait for another node: %s", "; ".join([answers[0].summary, *answers[0].reasons]))
+        return True
+
+
+def _only_waits(job: job_pb2.Job) -> bool:
+    return bool(job.elements.waiting) and not job.elements.running

@@ -1,0 +1,130 @@
+"""Pickles calls and their outcomes, with closures and with the classes of a script."""
+
+from __future__ import annotations
+
+import functools
+import io
+import pickle
+import sys
+import traceback
+from typing import Any, Callable, Dict, List, Sequence, Tuple
+
+import cloudpickle
+
+from .._common.limits import BLOB_BYTES_MIN
+from ..errors import NotPicklable, RemoteError, WorkerFailed
+from ._messages import FAILED, NOT_PICKLABLE, RAISED, RETURNED, Outcome
+
+Invocation = Tuple[Callable[..., Any], Tuple[Any, ...], Dict[str, Any]]
+
+_TEXT_MAX = 16_000
+"""Characters of a traceback. The end of a longer one is kept."""
+
+
+class _CallPickler(cloudpickle.Pickler):
+    """Notes the classes that the script defines at its top level."""
+
+    def __init__(self, file: io.BytesIO, buffer_callback: Callable[[pickle.PickleBuffer], bool]) -> None:
+        super().__init__(file, 5, buffer_callback)
+        self.script_classes: List[type] = []
+
+    def reducer_override(self, value: Any) -> Any:
+        if isinstance(value, type) and _is_script_class(value):
+            self.script_classes.append(value)
+        return super().reducer_override(value)
+
+
+class _OutcomePickler(cloudpickle.Pickler):
+    """Refers to the classes of the script by name. A copy would be another class in its next run."""
+
+    def __init__(self, file: io.BytesIO, script_classes: Sequence[type]) -> None:
+        super().__init__(file, 5)
+        self._script_classes = script_classes
+
+    def reducer_override(self, value: Any) -> Any:
+        if isinstance(value, type) and value in self._script_classes:
+            return _script_class, (value.__name__,)
+        return super().reducer_override(value)
+
+
+def _is_script_class(kind: type) -> bool:
+    return kind.__module__ == "__main__" and getattr(sys.modules["__main__"], kind.__name__, None) is kind
+
+
+def _script_class(name: str) -> Any:
+    return getattr(sys.modules["__main__"], name)
+
+
+def dump_call(invocation: Invocation) -> List[memoryview]:
+    """Returns the pickle, and the large arrays without a copy. Raises NotPicklable."""
+    file, buffers = io.BytesIO(), []
+
+    def is_inline(buffer: pickle.PickleBuffer) -> bool:
+        if buffer.raw().nbytes < BLOB_BYTES_MIN:
+            return True
+        buffers.append(buffer.raw())
+        return False
+
+    try:
+        pickler = _CallPickler(file, is_inline)
+        pickler.dump(invocation)
+        pickler.dump(list(pickler.script_classes))
+    except Exception as error:
+        name = getattr(invocation[0], "__qualname__", type(invocation[0]).__name__)
+        raise NotPicklable(
+            f"failed to pickle the call of {name}: {error}; try: make files, locks and connections inside the function"
+        ) from error
+    return [file.getbuffer(), *buffers]
+
+
+def run_call(pieces: Sequence[Any]) -> Outcome:
+    """Calls the function of `dump_call`."""
+    try:
+        unpickler = pickle.Unpickler(io.BytesIO(pieces[0]), buffers=pieces[1:])
+        (function, args, kwargs), script_classes = unpickler.load(), unpickler.load()
+    except Exception as error:
+        hint = "Executor(folder='.') for your own modules, or Executor(requirements=[...]) for packages"
+        return Outcome(FAILED, b"", f"the worker failed to unpickle the call: {error!r}"[:_TEXT_MAX] + f"; try: {hint}")
+    dump = functools.partial(_dump_outcome, script_classes)
+    try:
+        value = function(*args, **kwargs)
+    except BaseException as error:  # also SystemExit, as in ProcessPoolExecutor
+        frames = error.__traceback__ and error.__traceback__.tb_next
+        text = "".join(traceback.format_exception(type(error), error, frames))[-_TEXT_MAX:]
+        try:
+            return Outcome(RAISED, dump(error), text)
+        except Exception:
+            return Outcome(RAISED, b"", text)
+    try:
+        return Outcome(RETURNED, dump(value))
+    except Exception as error:
+        return Outcome(
+            NOT_PICKLABLE, b"", f"failed to pickle the result: {error}"[:_TEXT_MAX] + "; try: return plain data"
+        )
+
+
+def _dump_outcome(script_classes: Sequence[type], value: Any) -> bytes:
+    file = io.BytesIO()
+    _OutcomePickler(file, script_classes).dump(value)
+    return file.getvalue()
+
+
+def load_outcome(outcome: Outcome, data: bytes) -> Tuple[Any, Any]:
+    """Returns the value and None, or None and the exception. `data` has the bytes of its piece."""
+    if outcome.kind == FAILED:
+        return None, WorkerFailed(outcome.text)
+    if outcome.kind == NOT_PICKLABLE:
+        return None, NotPicklable(outcome.text)
+    if outcome.kind == RETURNED:
+        try:
+            return pickle.loads(data), None
+        except Exception as error:
+            hint = "define its classes in this script, and install the packages of the workers"
+            return None, NotPicklable(f"failed to unpickle the result: {error!r}; try: {hint}")
+    remote = RemoteError(f"on the worker:\n{outcome.text.rstrip()}")
+    try:
+        raised = pickle.loads(data)
+        raised.__cause__ = remote
+    except Exception:
+        return None, remote
+    return None, raised

@@ -1,0 +1,135 @@
+"""Keeps the studies of Optuna in a cluster, and runs their trials there.
+
+study = optuna.create_study(study_name="lr", storage=raftgrid.optuna.storage(), load_if_exists=True)
+with raftgrid.Executor("lr") as executor:
+    raftgrid.optuna.optimize(study, objective, 100, executor)
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from concurrent.futures import FIRST_COMPLETED, Future, wait
+from typing import Any, Callable, Dict, List, Optional, Tuple, Type
+
+import optuna
+from optuna.storages.journal import BaseJournalBackend, JournalStorage
+from optuna.trial import TrialState
+
+from ._client.control_plane import client_from_environment
+from .client import Client
+from .errors import Unavailable
+from .executor._executor import Executor
+from .kv import Keys
+
+
+class JournalBackend(BaseJournalBackend):
+    """Stores entry N of a journal as the replicated key `optuna/NAME/N`. A compare-and-set gives each
+    number to one writer. A pickled copy uses the cluster of the process that loads it."""
+
+    def __init__(self, name: str, client: Optional[Client] = None) -> None:
+        if not name or "/" in name:
+            raise ValueError(f"invalid name {name!r}: it must not be empty or contain '/'")
+        connection = (client or Client()).connection
+        self._keys = connection.keys(f"{connection.key_prefix()}optuna/{name}/")
+        self._length = 0
+        """The journal has at least so many entries."""
+
+    def __getstate__(self) -> str:
+        return self._keys.prefix
+
+    def __setstate__(self, prefix: str) -> None:
+        if "RAFTGRID_TASK" in os.environ:
+            # An attempt that has lost its lease can't write.
+            self._keys = Keys.for_task(client_from_environment(waits=True)).without_job()
+            self._keys.prefix = prefix
+        else:
+            self._keys = Client().connection.keys(prefix)
+        self._length = 0
+
+    def read_logs(self, log_number_from: int) -> List[Dict[str, Any]]:
+        listed = dict(self._keys.items("")) if log_number_from == 0 else {}
+        logs: List[Dict[str, Any]] = []
+        while value := listed.get(key := _key(log_number_from + len(logs))) or self._keys.get(key):
+            logs.append(json.loads(value.data))
+        self._length = max(self._length, log_number_from + len(logs))
+        return logs
+
+    def append_logs(self, logs: List[Dict[str, Any]]) -> None:
+        for log in logs:
+            number = self._length
+            while not self._keys.compare_and_set(_key(number), json.dumps(log), 0)[0]:
+                number += 1
+            self._length = max(self._length, number + 1)
+
+
+def _key(number: int) -> str:
+    return f"{number:012}"
+
+
+def storage(name: str = "default", client: Optional[Client] = None) -> JournalStorage:
+    """Returns a storage for `optuna.create_study` and `optuna.load_study`, in scripts and in tasks.
+
+    Args:
+        name: of the storage, in the caller's group. It can have many studies, and each reader loads all.
+        client: the cluster. The default is `Client()`.
+    """
+    return JournalStorage(JournalBackend(name, client))
+
+
+def optimize(
+    study: optuna.Study,
+    objective: Callable[[optuna.Trial], Any],
+    n_trials: int,
+    executor: Executor,
+    *,
+    catch: Tuple[Type[Exception], ...] = (),
+) -> None:
+    """Runs trials on the executor until the study has `n_trials` that have ended.
+
+    A trial whose worker dies runs again, with the same parameters. If the script runs again, it takes
+    over the trials that haven't ended. So only one script may optimize a study at a time.
+
+    Args:
+        study: must use `storage`.
+        catch: exceptions that only fail their trial. Others are also raised, as by `study.optimize`.
+    """
+    if not isinstance(getattr(getattr(study, "_storage", None), "_backend", None), JournalBackend):
+        raise ValueError("the workers can't reach the study; try: create_study(storage=raftgrid.optuna.storage())")
+    running: Dict[Future[Any], optuna.Trial] = {}
+
+    def start(trial: optuna.Trial) -> None:
+        # The time tells it from the trial of a deleted study with the same name.
+        key = f"{study.study_name}/{trial.number}/{trial.datetime_start}".replace("#", "_")
+        running[executor.options(key=key).submit(_run_trial, objective, trial)] = trial
+
+    trials = study.get_trials(deepcopy=False)
+    for frozen in trials:
+        if frozen.state == TrialState.RUNNING:
+            start(optuna.Trial(study, frozen._trial_id))  # noqa: SLF001
+    left = n_trials - sum(frozen.state != TrialState.WAITING for frozen in trials)
+    while running or left > 0:
+        while left > 0 and len(running) < executor.max_workers:
+            start(study.ask())
+            left -= 1
+        for future in wait(running, return_when=FIRST_COMPLETED).done:
+            trial = running.pop(future)
+            try:
+                value = future.result()
+            except optuna.TrialPruned:
+                study.tell(trial, state=TrialState.PRUNED)
+            except Unavailable:
+                raise
+            except Exception as error:
+                study.tell(trial, state=TrialState.FAIL)
+                if not isinstance(error, catch):
+                    raise
+            else:
+                study.tell(trial, value)
+
+
+def _run_trial(objective: Callable[[optuna.Trial], Any], trial: optuna.Trial) -> Any:
+    # Each trial has a copy of the sampler, and all copies would draw the same numbers.
+    trial.study.sampler.reseed_rng()
+    # A new object also has the parameters that an earlier attempt has drawn.
+    return objective(optuna.Trial(trial.study, trial._trial_id))  # noqa: SLF001
