@@ -87,7 +87,7 @@ def optimize(
 ) -> None:
     """Runs trials on the executor until the study has `n_trials` that have ended.
 
-    A trial whose worker dies runs again, with the same parameters. If the script runs again, it takes
+    If its worker dies, a trial runs again with the same parameters. If the script runs again, it takes
     over the trials that haven't ended. So only one script may optimize a study at a time.
 
     Args:

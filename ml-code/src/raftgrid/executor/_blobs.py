@@ -15,7 +15,7 @@ from ._messages import Piece
 
 
 class Blobs:
-    """The artifacts whose names begin with `prefix`."""
+    """The artifacts with `prefix` at the start of their names."""
 
     def __init__(self, client: Client, prefix: str) -> None:
         self._client = client

@@ -62,7 +62,7 @@ class Board:
         self._put_back(Span(cut, end, cut if cut == batch_end else batch))
 
     def release(self, task: str, first_open: int, keep: int = 0) -> None:
-        """Ends a claim whose calls before `first_open` are over. The runner keeps the next `keep` calls,
+        """Ends a claim. Its calls before `first_open` are over. The runner keeps the next `keep` calls,
         and the others wait again."""
         (_, end, batch), epoch = self.claims.pop(task)
         cut = min(first_open + keep, end)

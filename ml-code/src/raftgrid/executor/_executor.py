@@ -40,7 +40,7 @@ _STATES = ("failed", "waiting", "running", "finished")
 class Executor(concurrent.futures.Executor):
     """Runs calls on the workers of a cluster. Functions, arguments and results are pickled with cloudpickle.
 
-    A call whose worker dies runs again. A call whose future was complete never does. If a function
+    If its worker dies, a call runs again. A call with a complete future never does. If a function
     raises an exception, its future raises it too, with the worker's traceback as its `__cause__`.
 
     Args:
@@ -102,7 +102,7 @@ class Executor(concurrent.futures.Executor):
         return self._submit(self._spec_text, None, (fn, args, kwargs))
 
     def options(self, *, key: Optional[str] = None, **task: Any) -> concurrent.futures.Executor:
-        """Returns a view whose `submit` and `map` use other options.
+        """Returns a view that submits with other options.
 
         Args:
             key: identifies a call when the script runs again, in place of its function and arguments.

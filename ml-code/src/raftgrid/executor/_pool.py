@@ -49,7 +49,7 @@ class Pool:
         self._board = Board()
         # Only the thread uses these.
         self._batch_of: Dict[int, int] = {}
-        """Has each stored call whose outcome wasn't read yet, in ascending order."""
+        """Has each stored call until its outcome is read, in ascending order."""
         self._open_in_batch: Dict[int, int] = {}
         self._next_number = 0
         self._check_due = 0.0

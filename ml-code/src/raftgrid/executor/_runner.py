@@ -130,7 +130,7 @@ class Runner:
         try:
             for _ in calls:
                 if not is_late and not self._has_message(process, deadline):
-                    # After the deadline, the process runs at most the call whose outcome is next.
+                    # After the deadline, the process starts no further call.
                     self._finish(start, outcomes, keep=1)
                     start, outcomes, is_late = start + len(outcomes), [], True
                 outcome = process.receive()
