@@ -100,8 +100,10 @@ programs: build
 	$(call say,Compiling the programs of campaigns and benchmarks)
 	cargo build --release $(LOCKED) --bins
 
+BANK_SOURCES := $(wildcard examples/bank/*/*.rs)
 fmt: venv ## Format the Rust and Python code
 	cargo fmt --all
+	rustfmt --edition 2024 $(BANK_SOURCES)
 	'$(VENV)/bin/ruff' format
 
 # Three tiers of tests: quick, test and campaigns (docs/explanation/tests.md).
@@ -145,6 +147,7 @@ lint: lint-rust lint-python ## Formatting, clippy, ruff, mypy and import-linter;
 lint-rust: system-deps
 	$(call say,rustfmt and clippy)
 	cargo fmt --all -- --check
+	rustfmt --edition 2024 --check $(BANK_SOURCES)
 	$(COMPILE_TESTS)
 
 lint-python: venv
@@ -174,14 +177,14 @@ test-programs: system-deps venv
 	@# Tests start hundreds of interpreters, and tasks don't write bytecode.
 	@'$(PYTHON)' -m compileall -q ml-code/src
 
-.PHONY: test-rust test-others quick-python test-python test-browser test-integrations test-benches
+.PHONY: test-rust test-others quick-python test-python test-browser test-integrations test-benches test-bank
 test-rust: test-deps nextest etcd ## Run Rust tests. Example: make test-rust ONLY=etcd_watches
 	$(call say,Rust tests)
 	$(TEST_CARGO) nextest run $(TEST_FLAGS) --test-threads $(TEST_THREADS) $(ONLY)
 
 # One after another, beside the Rust tests.
 test-others:
-	@$(MAKE) --no-print-directory --jobs=1 --keep-going test-integrations test-browser test-python test-benches
+	@$(MAKE) --no-print-directory --jobs=1 --keep-going test-integrations test-browser test-python test-benches test-bank doc
 
 quick-python: lint-python
 	$(call say,Python tests that start no process)
@@ -205,6 +208,20 @@ test-benches: system-deps
 	$(call say,Each benchmark once, and the examples in doc comments)
 	$(TEST_CARGO) test $(TEST_FLAGS) --quiet --bench '*' -- --test
 	$(TEST_CARGO) test $(TEST_FLAGS) --quiet --doc
+
+# With the workspace's versions of the dependencies, it shares the compiled gRPC and RocksDB.
+# Our own crates are compiled again, so they get no optimization.
+UNOPTIMIZED := $(foreach crate,aggregation controllers fragments proto replica simulator state-machine,--config profile.release.package.raftgrid-$(crate).opt-level=0)
+test-bank: system-deps ## Test examples/bank, which embeds our crates from outside the workspace
+	$(call say,The bank as three and four processes and in the simulator)
+	cp Cargo.lock examples/bank/Cargo.lock
+	$(TEST_CARGO) test --config .cargo/tests.toml --release --quiet $(UNOPTIMIZED) --manifest-path examples/bank/Cargo.toml
+
+.PHONY: doc
+doc: system-deps ## Build the documentation of the crates; warnings are errors
+	$(call say,rustdoc)
+	RUSTDOCFLAGS=-Dwarnings $(TEST_CARGO) doc $(TEST_FLAGS) --no-deps --lib --quiet --keep-going
+	@echo 'open $(TEST_TARGET)/doc/raftgrid_embed/index.html'
 
 $(BROWSER_VENV)/.made: crates/server/dashboard/tests/requirements.txt | system-deps
 	$(call say,The driver of the browser into .venv-browser)
@@ -329,6 +346,7 @@ SEEDS ?= 5000
 FIRST ?= 1
 sim-long: build ## Simulate clusters with SEEDS seeds, beginning with FIRST (docs/how-to/run-the-campaigns.md)
 	'$(BIN)/gridctl' sim --seed $(FIRST) --seeds $(SEEDS)
+	RAFTGRID_EMBED_SEEDS=$(SEEDS) $(TEST_CARGO) test $(TEST_FLAGS) --test embedded a_correct_state_machine
 
 TASKS ?= 10000
 sim-tasks: build ## Simulate ten clusters under constant faults until each has finished TASKS tasks
@@ -337,6 +355,7 @@ sim-tasks: build ## Simulate ten clusters under constant faults until each has f
 sim-mutants: system-deps ## Plant known bugs, one at a time; fails if the simulator doesn't find one
 	cargo run --release $(LOCKED) -p raftgrid-simulator --features mutants --example mutants
 	cargo test --release $(LOCKED) -p raftgrid-simulator --features mutants --test regressions
+	cargo test --release $(LOCKED) -p raftgrid-simulator --features mutants --test embedded -- --nocapture bugs_planted
 
 .PHONY: hostile
 hostile: test-programs nextest ## Send a million invalid messages to replicas, without and with TLS (`make test` sends 50,000)

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use raftgrid_gossip::{Config, Gossip, Replica, Role};
-use raftgrid_peer_rpc::Hints;
 use raftgrid_raft_driver::NodeId;
 use raftgrid_replica_settings::StartupConfig;
 use raftgrid_store::{BootMode, Store};
 use raftgrid_store_rocks::RocksDisk;
+use raftgrid_transport::Hints;
 use slog::Logger;
 
 /// Returns the cluster id of the data directory, if it has one.

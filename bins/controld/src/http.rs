@@ -7,12 +7,12 @@ use anyhow::Result;
 use raftgrid_api::Services;
 use raftgrid_http::{HttpServer, HttpServerError, Site, Unhealthy};
 use raftgrid_http_api::{EtcdSite, Gateway, GatewayConfig, WithoutToken};
-use raftgrid_peer_rpc::ReplacedPeers;
 use raftgrid_replica::Replica;
 use raftgrid_replica_settings::{AnonymousRule, StartupConfig, local_address};
 use raftgrid_rpc::grpcio::Environment;
 use raftgrid_rpc::tls::Tls;
 use raftgrid_telemetry::{Registry, sample_process};
+use raftgrid_transport::ReplacedPeers;
 use slog::{Logger, info, warn};
 
 /// Opens the port, if one is configured.

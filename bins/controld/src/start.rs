@@ -15,10 +15,7 @@ use raftgrid_gossip::Gossip;
 use raftgrid_http::HttpServer;
 use raftgrid_mirror::Mirror;
 use raftgrid_os::clock::SystemClock;
-use raftgrid_peer_rpc::{
-    AddressBook, BootstrapCheck, Dialer, DurableStores, Hints, Identity, KnownStores, PeerClients, PeerService,
-    PeerTransport, RaftSlot, ReplacedPeers, StoredSnapshots, Superseded, TransportConfig, handshakes_failed,
-};
+use raftgrid_peer_rpc::{PeerClients, PeerService};
 use raftgrid_replica::{DiskGauge, RecycleLimits, Replica, ReplicaCluster, ReplicaConfig};
 use raftgrid_replica_settings::{SNAPSHOT_TIMEOUT_MS, StartupConfig};
 use raftgrid_rpc::grpcio::{Environment, Server};
@@ -27,6 +24,10 @@ use raftgrid_rpc::tls::Tls;
 use raftgrid_store::limits::BALLAST_BYTES;
 use raftgrid_store::{BootMode, Booted, DiskSpaceMonitor, PeerStores, Store, StoreError};
 use raftgrid_store_rocks::RocksDisk;
+use raftgrid_transport::{
+    AddressBook, BootstrapCheck, Dialer, DurableStores, Hints, Identity, KnownStores, PeerTransport, RaftService,
+    RaftSlot, ReplacedPeers, StoredSnapshots, Superseded, TransportConfig, handshakes_failed,
+};
 use slog::{Logger, error, info, warn};
 
 use crate::access::{self, anonymous, peer_rule};
@@ -325,8 +326,7 @@ fn open_ports(
         proposals: replica.proposals().clone(),
         replica: replica.clone(),
     };
-    let service =
-        PeerService::new(identity, known_stores, raft_slot, snapshots, replica.clone(), forwarding, logger.clone());
+    let service = RaftService::new(identity, known_stores, raft_slot, snapshots, logger.clone());
     // Python agents have no certificate. If the Raft port requires one, they use the client port.
     let mut raft_services = if tls.is_none() {
         services.agents(anonymous(config.access.anonymous, &config.raft_addr)?)
@@ -336,7 +336,9 @@ fn open_ports(
     let service =
         service.with_metrics(&config.driver.metrics).with_versions(replica.versions().clone()).with_book(book);
     let service = service.with_conflicts(superseded, replaced.clone());
-    raft_services.push(service.with_tls(tls.clone()).with_same_user(peer_rule(config)?).build());
+    let (service, gate) = service.with_tls(tls.clone()).with_same_user(peer_rule(config)?).build();
+    let peer_service = PeerService::new(gate, replica.clone(), forwarding, &config.driver.metrics, logger.clone());
+    raft_services.extend([service, peer_service.build()]);
     let (raft_server, _) = listen_mutual(raft_env, &config.raft_addr, raft_services, tls.as_ref())?;
     let listen = |address: &str, rule, tls| -> Result<Server> {
         let public = services.public(anonymous(rule, address)?);
@@ -391,6 +393,6 @@ fn run(
         artifacts: config.artifacts,
         cluster_version_max: config.cluster_version,
     };
-    let workers = Arc::new(raftgrid_rpc::slices::GrpcSliceClient::default());
+    let workers = Arc::new(raftgrid_slice_rpc::GrpcSliceClient::default());
     Ok(Replica::start(replica, booted, transport, (peers, workers), Arc::new(SystemClock::default()), logger)?)
 }

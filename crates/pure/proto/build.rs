@@ -3,8 +3,24 @@ use std::fmt::Write;
 use std::path::Path;
 
 const FILES: &[&str] = &[
-    "artifact", "auth", "cluster", "command", "job", "kv", "ml", "peer", "queue", "quorum", "row", "schedule",
-    "secret", "slice", "task", "types", "workerd",
+    "artifact",
+    "auth",
+    "cluster",
+    "command",
+    "job",
+    "kv",
+    "ml",
+    "peer",
+    "queue",
+    "quorum",
+    "row",
+    "schedule",
+    "secret",
+    "slice",
+    "task",
+    "transport",
+    "types",
+    "workerd",
 ];
 
 const COMPAT: &[&str] = &["api", "raftpb", "reflection"];
@@ -27,18 +43,10 @@ fn main() {
     std::fs::write(Path::new(&out).join("protos/mod.rs"), modules()).expect("OUT_DIR is writable");
     // The lighthouse warns about unknown fields of torchft, so those stay.
     for file in [FILES, COMPAT, ETCD].concat() {
-        skip_unknown_fields(&Path::new(&out).join(format!("protos/{file}.rs")));
+        let file = Path::new(&out).join(format!("protos/{file}.rs"));
+        let code = std::fs::read_to_string(&file).expect("the file was generated");
+        std::fs::write(file, raftgrid_base::skipping_unknown_fields(&code)).expect("OUT_DIR is writable");
     }
-}
-
-/// Makes the generated parsers skip unknown fields. Otherwise each one would take a hundred bytes
-/// of memory, and be copied into the log and the state. The generator has no option for this.
-fn skip_unknown_fields(file: &Path) {
-    const KEEP: &str =
-        "::protobuf::rt::read_unknown_or_skip_group(field_number, wire_type, is, self.mut_unknown_fields())";
-    let code = std::fs::read_to_string(file).expect("the file was generated");
-    assert_eq!(code.matches(KEEP).count(), code.matches("fn merge_from(").count(), "the generator has changed");
-    std::fs::write(file, code.replace(KEEP, "is.skip_field(wire_type)")).expect("OUT_DIR is writable");
 }
 
 /// Declares the generated files, and the modules `v1`, `etcd` and `torchft` with all that is in them.
@@ -47,7 +55,11 @@ fn modules() -> String {
     for (module, groups) in [("v1", [FILES, COMPAT]), ("etcd", [ETCD, &[]]), ("torchft", [TORCHFT, &[]])] {
         let files = groups.concat();
         for file in &files {
-            let _ = writeln!(text, "mod {file};");
+            let _ = match *file {
+                // Embedders compile only these messages.
+                "transport" => writeln!(text, "use raftgrid_transport_proto as transport;"),
+                _ => writeln!(text, "mod {file};"),
+            };
         }
         let all: String = files.iter().map(|file| format!("pub use super::{file}::*; ")).collect();
         let _ = writeln!(text, "pub mod {module} {{ {all}}}");

@@ -1,5 +1,15 @@
 //! A blocking client of the control plane.
 //!
+//! ```no_run
+//! use raftgrid_client::{Client, ClientConfig};
+//!
+//! let client = Client::new(ClientConfig::new(["10.0.0.1:40051", "10.0.0.2:40051"]))?;
+//! for job in client.list_jobs()? {
+//!     println!("{}", job.get_job_id());
+//! }
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
 //! It chooses the endpoint of each call, retries, and verifies the bytes of uploads and downloads.
 //! All attempts of a call have the same request id, so a retry is safe. No attempt starts after the
 //! deadline of its call.

@@ -1,8 +1,8 @@
 //! All RPCs: who may call them, and their paths, aliases and message types. A call without a
 //! handler returns UNIMPLEMENTED.
 
-use grpcio::{Marshaller, Method, MethodType};
-use protobuf::Message;
+use grpcio::{Method, MethodType};
+pub use raftgrid_grpc::method::at;
 use raftgrid_proto::v1::*;
 use raftgrid_proto::{etcd, torchft};
 
@@ -28,15 +28,6 @@ pub fn open_paths() -> impl Iterator<Item = &'static str> {
     let open = PATHS.iter().zip(RULES).filter(|(_, (.., rule))| rule.need == Need::Open);
     let open = open.flat_map(|((path, aliases), _)| std::iter::once(path).chain(*aliases)).copied();
     open.chain([HEALTH_CHECK, HEALTH_WATCH, REFLECTION])
-}
-
-const fn marshaller<T: Message>() -> Marshaller<T> {
-    Marshaller { ser: grpcio::pb_ser, de: grpcio::pb_de }
-}
-
-/// Returns a method with these message types at another path.
-pub const fn at<Req: Message, Resp: Message>(ty: MethodType, name: &'static str) -> Method<Req, Resp> {
-    Method { ty, name, req_mar: marshaller(), resp_mar: marshaller() }
 }
 
 macro_rules! rule {
@@ -169,6 +160,7 @@ methods! {
     PEER_PROPOSE [OtherPort]: Unary "/raftgrid.v1.PeerService/Propose" (ProposeRequest) -> ProposeResponse;
     PEER_READ_INDEX [OtherPort]: Unary "/raftgrid.v1.PeerService/ReadIndex" (ReadIndexRequest) -> ReadIndexResponse;
     PEER_FORWARD [OtherPort]: Unary "/raftgrid.v1.PeerService/Forward" (ForwardRequest) -> ForwardResponse;
+    PEER_EMBEDDED [OtherPort]: Unary "/raftgrid.v1.PeerService/Embedded" (EmbeddedRequest) -> EmbeddedResponse;
 
     KV_ADD [Write, audited]: Unary "/raftgrid.v1.KvService/Add" (AddRequest) -> AddResponse, "/Example/Add";
     KV_GET [Read]: Unary "/raftgrid.v1.KvService/Get" (GetRequest) -> GetResponse, "/Example/Get";

@@ -1,72 +1,20 @@
-//! Reads requests, so that a caller can hold neither a slot of the port nor much memory.
-//!
-//! For a method with a single request, grpcio waits for that request before it shows the call, and
-//! holds one of the port's 1,024 slots until then. So servers register all methods with a stream of
-//! requests, which looks the same on the wire. They identify the caller first, and then read.
+//! Parses requests, so that a caller can't take much memory.
 
 use std::collections::HashMap;
-use std::future::Future;
 use std::io::Read;
 use std::sync::LazyLock;
 
-use futures::{FutureExt, TryStreamExt};
-use grpcio::{ClientStreamingSink, MessageReader, RequestStream, RpcStatus, RpcStatusCode};
+use grpcio::MessageReader;
 use protobuf::descriptor::FieldDescriptorProto_Label::LABEL_REPEATED;
 use protobuf::descriptor::FieldDescriptorProto_Type::TYPE_MESSAGE;
 use protobuf::descriptor::FileDescriptorSet;
 use protobuf::wire_format::WireType;
 use protobuf::{CodedInputStream, Message, ProtobufResult};
+use raftgrid_grpc::request::TooManyEntries;
+pub use raftgrid_grpc::request::{LIST_ENTRIES_MAX, answer_single, read_single, receive_error, unreadable};
 
-use crate::status::status;
-
-/// Entries of all lists in a request. One takes two bytes on the wire, and hundreds in memory.
-pub const LIST_ENTRIES_MAX: usize = 65_536;
 /// The parser refuses deeper messages.
 const DEPTH_MAX: usize = 100;
-
-/// Returns the first request of a call.
-pub async fn read_single<T>(stream: &mut RequestStream<T>) -> Result<T, RpcStatus> {
-    let request = stream.try_next().await.map_err(unreadable)?;
-    request.ok_or_else(|| status(RpcStatusCode::INTERNAL, "the call has no request"))
-}
-
-/// Returns the status for an error of a stream of requests.
-pub fn unreadable(error: grpcio::Error) -> RpcStatus {
-    match error {
-        grpcio::Error::Codec(error) if error.is::<TooManyEntries>() => {
-            status(RpcStatusCode::INVALID_ARGUMENT, error.to_string())
-        }
-        grpcio::Error::Codec(error) => {
-            let why = format!("failed to decode the request: {error}; if the client compresses it, turn that off");
-            status(RpcStatusCode::INTERNAL, why)
-        }
-        error => status(RpcStatusCode::CANCELLED, error.to_string()),
-    }
-}
-
-/// Serves a call with one request and one response. Reads nothing if `caller` is a refusal. Fails only
-/// if the caller has ended the call.
-pub async fn answer_single<Caller, Req, Resp, F: Future<Output = Result<Resp, RpcStatus>>>(
-    caller: Result<Caller, RpcStatus>,
-    (mut stream, sink): (RequestStream<Req>, ClientStreamingSink<Resp>),
-    serve: impl FnOnce(Caller, Req) -> F,
-) -> grpcio::Result<()> {
-    let answer = async {
-        let (caller, request) = (caller?, read_single(&mut stream).await?);
-        let answer = serve(caller, request).await;
-        // Takes the end of the stream. Otherwise grpcio cancels the call after its answer, which takes time.
-        let _ = stream.try_next().now_or_never();
-        answer
-    };
-    match answer.await {
-        Ok(response) => sink.success(response).await,
-        Err(status) => sink.fail(status).await,
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
-#[error("the lists of the request have more than {LIST_ENTRIES_MAX} entries; send them in several requests")]
-struct TooManyEntries;
 
 /// For each type of message and number of a field: whether it is a list, and its type if that is a message.
 type Schema = HashMap<String, HashMap<u32, (bool, Option<String>)>>;

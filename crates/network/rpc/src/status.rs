@@ -3,6 +3,7 @@
 
 use grpcio::{RpcStatus, RpcStatusCode};
 use protobuf::Message;
+pub use raftgrid_grpc::request::status;
 use raftgrid_proto::v1::{CallStatus, CallStatusDetail, ErrorInfo, FailureReason};
 
 const ERROR_INFO: &str = "type.googleapis.com/google.rpc.ErrorInfo";
@@ -18,10 +19,6 @@ const PREFIX: &str = "REASON_";
 /// Returns INVALID_ARGUMENT with a message that names the field.
 pub fn invalid(field: &str, why: impl std::fmt::Display) -> RpcStatus {
     status(RpcStatusCode::INVALID_ARGUMENT, format!("{field}: {why}"))
-}
-
-pub fn status(code: RpcStatusCode, message: impl Into<String>) -> RpcStatus {
-    RpcStatus::with_message(code, message.into())
 }
 
 /// Returns a status with a reason for programs.

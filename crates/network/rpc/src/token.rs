@@ -9,6 +9,7 @@
 use std::fmt;
 
 use raftgrid_base::hex;
+use raftgrid_grpc::tls::Fingerprint;
 use ring::rand::{SecureRandom, SystemRandom};
 use ring::{digest, hmac};
 
@@ -131,7 +132,12 @@ impl Token {
     }
 }
 
-pub(crate) fn id_of(sha256: &[u8]) -> String {
+/// Returns the id of a certificate in the list of tokens.
+pub fn certificate_id(certificate: &Fingerprint) -> String {
+    id_of(&certificate.0)
+}
+
+fn id_of(sha256: &[u8]) -> String {
     hex::encode(&sha256[..ID_BYTES])
 }
 

@@ -8,8 +8,10 @@ mod loopback;
 pub mod mutant;
 pub mod panics;
 mod splitmix;
+mod unknown_fields;
 
 pub use backoff::Backoff;
 pub use error::{BoxError, Unhealthy};
 pub use loopback::is_loopback_host;
 pub use splitmix::{SplitMix64, mix};
+pub use unknown_fields::skipping_unknown_fields;

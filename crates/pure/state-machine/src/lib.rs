@@ -1,5 +1,18 @@
 //! The replicated state machine.
 //!
+//! ```
+//! use raftgrid_proto::v1::{Command_oneof_kind, SubmitTask};
+//! use raftgrid_state_machine::{MemRows, apply, command, encode_batch, views};
+//!
+//! let (task_id, task_type) = ("first".into(), "command".into());
+//! let task = SubmitTask { task_id, task_type, task_data: b"{}".to_vec(), ..Default::default() };
+//! let payload = encode_batch(1_000, vec![command(Command_oneof_kind::submit_task(task))]);
+//! let mut rows = MemRows::default();
+//! rows.write(&apply(&rows, 2, &[payload])?.changes);
+//! assert!(views::get_task(&rows, "first")?.is_some());
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
 //! The apply thread calls [`apply`] with each committed entry, and writes the [`Change`]s that it
 //! returns. Other crates read the state through [`views`]. The scheduler uses the same
 //! [`predicates`] as the commands, so that a plan is never refused for another reason.
@@ -65,4 +78,4 @@ pub use next_version::NEWEST_KEY_BYTES_MAX;
 pub use position::Position;
 pub use quota::{OverQuota, within_quota};
 pub use round_policy::{Nondeterministic, RoundPolicy};
-pub use rows::{Change, MemRows, Rows, RowsError, TABLES, Table, Visit};
+pub use rows::{Change, MemRows, Rows, RowsError, TABLES, TAILS, Table, Visit};

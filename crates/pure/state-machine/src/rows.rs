@@ -3,6 +3,11 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use raftgrid_rows::{Direction, StoredRows};
+pub use raftgrid_rows::{RowsError, Visit};
+
+use crate::keys;
+
 /// A table of the replicated state. Its number is on disk and in the digest, so it never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
@@ -146,10 +151,37 @@ pub const TABLES: [Table; 43] = [
     Table::Secret,
 ];
 
-/// The tables can't be read: the disk failed or a row is corrupt. The replica must stop.
-#[derive(Debug, Clone, thiserror::Error)]
-#[error("failed to read the state tables; this replica must stop: {0}")]
-pub struct RowsError(pub String);
+impl From<Table> for u8 {
+    fn from(table: Table) -> u8 {
+        table as u8
+    }
+}
+
+/// Most bytes of a table's last rows that the apply thread keeps in memory.
+pub const TAIL_BYTES_MAX: usize = 256 << 10;
+
+/// The tables that a round of training reads, and those with one row, with the bytes to keep in
+/// memory. Their keys rise, so commands mostly read their last rows (decision 0060).
+pub const TAILS: [(Table, usize); 17] = [
+    (Table::Meta, TAIL_BYTES_MAX),
+    (Table::Task, TAIL_BYTES_MAX),
+    (Table::TaskById, TAIL_BYTES_MAX),
+    (Table::Job, TAIL_BYTES_MAX),
+    (Table::JobById, TAIL_BYTES_MAX),
+    (Table::Round, TAIL_BYTES_MAX),
+    (Table::Contribution, TAIL_BYTES_MAX),
+    // A job reads its inline artifacts again when it deletes them, 100 rounds later.
+    (Table::Artifact, 4 << 20),
+    (Table::Digest, TAIL_BYTES_MAX),
+    (Table::KvState, TAIL_BYTES_MAX),
+    (Table::Usage, TAIL_BYTES_MAX),
+    (Table::CurvePoint, TAIL_BYTES_MAX),
+    (Table::ArtifactByJob, TAIL_BYTES_MAX),
+    (Table::ArtifactUser, TAIL_BYTES_MAX),
+    (Table::Assignment, TAIL_BYTES_MAX),
+    (Table::Group, TAIL_BYTES_MAX),
+    (Table::KeptRound, TAIL_BYTES_MAX),
+];
 
 /// Reads the rows of one applied position.
 pub trait Rows {
@@ -173,19 +205,34 @@ pub trait Rows {
     fn note_absent(&self, _table: Table, _key: &[u8]) {}
 }
 
-/// Gets the key and the value of each row of a scan. False ends the scan.
-pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
+impl<R: StoredRows> Rows for R {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, RowsError> {
+        Ok(self.get_ref(table, key)?.map(Cow::into_owned))
+    }
+
+    fn get_ref(&self, table: Table, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, RowsError> {
+        // Each range and each watch reads this row.
+        if table == Table::KvState && key == keys::ONLY {
+            return self.hot_row(table.into(), key);
+        }
+        self.row(table.into(), key)
+    }
+
+    fn get_many(&self, table: Table, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>, RowsError> {
+        self.rows(table.into(), keys)
+    }
+
+    fn scan(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
+        self.visit(table.into(), (from, to), Direction::Up, visit)
+    }
+
+    fn scan_back(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
+        self.visit(table.into(), (from, to), Direction::Down, visit)
+    }
+}
 
 /// One row's new value, or its deletion.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Change {
-    /// The table.
-    pub table: Table,
-    /// The key in the table.
-    pub key: Vec<u8>,
-    /// `None` deletes the row.
-    pub value: Option<Vec<u8>>,
-}
+pub type Change = raftgrid_rows::Change<Table>;
 
 /// Tables in memory, for tests and tools.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

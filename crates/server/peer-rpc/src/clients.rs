@@ -1,14 +1,12 @@
 //! The replica's `Peers`: transfers fragments and forwards calls to other replicas, over separate
 //! connections for small calls and for bulk data. Everything except `read_index` blocks.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::executor::block_on;
 use futures::{SinkExt, TryStreamExt};
 use grpcio::{CallOption, Client, ClientCStreamSender, WriteFlags};
-use parking_lot::Mutex;
 use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, CHUNK_BYTES};
 use raftgrid_proto::v1::{
     CommandBatch, CommandReply, ForwardRequest, ForwardResponse, FragmentChunk, GetFragmentRequest, ProposeRequest,
@@ -21,36 +19,16 @@ use raftgrid_rpc::chunk::{Sequence, chunk_buffer};
 use raftgrid_rpc::methods::{PEER_FORWARD, PEER_GET_FRAGMENT, PEER_PROPOSE, PEER_PUT_FRAGMENT, PEER_READ_INDEX};
 use raftgrid_rpc::wait::within;
 use raftgrid_telemetry::Registry;
+use raftgrid_transport::{AddressBook, ChannelKind, ConnectError, Connections, Dialer, Identity};
 
-use crate::address_book::AddressBook;
-use crate::dialer::Dialer;
-use crate::handshake::Identity;
 use crate::hedge::Hedge;
 use crate::limits;
 use crate::metrics::Metrics;
 use crate::wire::{from_grpc, from_message};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum ChannelKind {
-    Control,
-    Bulk,
-    /// Fragments that may be large.
-    Patient,
-}
-
-struct Connection {
-    /// The address, and the generation of the certificates.
-    key: (String, u64),
-    client: Client,
-    since: Instant,
-}
-
 /// Calls other replicas.
 pub struct PeerClients {
-    dialer: Dialer,
-    identity: Identity,
-    book: Arc<AddressBook>,
-    clients: Mutex<BTreeMap<(NodeId, ChannelKind), Connection>>,
+    connections: Connections,
     hedge: Hedge,
     /// Each proposal without an answer has a clone.
     open_proposals: Arc<()>,
@@ -61,10 +39,7 @@ impl PeerClients {
     /// Creates a client without connections.
     pub fn new(dialer: impl Into<Dialer>, identity: Identity, book: Arc<AddressBook>) -> Self {
         Self {
-            dialer: dialer.into(),
-            identity,
-            book,
-            clients: Mutex::new(BTreeMap::new()),
+            connections: Connections::new(dialer.into(), identity, book),
             hedge: Hedge::default(),
             open_proposals: Arc::default(),
             metrics: Metrics::default(),
@@ -77,46 +52,21 @@ impl PeerClients {
         self
     }
 
-    /// Returns a client for this node, which may not be connected yet.
-    fn client(&self, node: NodeId, kind: ChannelKind) -> Result<Client, CallError> {
-        let unknown = || CallError::Unavailable(format!("replica {node} has no known address"));
-        let address = self.book.get(node).ok_or_else(unknown)?;
-        let key = (address, self.dialer.generation());
-        let mut clients = self.clients.lock();
-        if let Some(known) = clients.get(&(node, kind)).filter(|known| known.key == key) {
-            return Ok(known.client.clone());
-        }
-        let client = Client::new(match kind {
-            ChannelKind::Control => self.dialer.channel(node, &key.0),
-            ChannelKind::Bulk => self.dialer.bulk_channel(node, &key.0),
-            ChannelKind::Patient => self.dialer.patient_channel(node, &key.0),
-        });
-        clients.insert((node, kind), Connection { key, client: client.clone(), since: Instant::now() });
-        Ok(client)
-    }
-
     /// Returns a connected client. `Unavailable` means that nothing was sent.
     fn connected(&self, node: NodeId, kind: ChannelKind) -> Result<Client, CallError> {
-        let unavailable = |why: &str| CallError::Unavailable(format!("replica {node} {why}"));
-        let client = self.client(node, kind)?;
-        if block_on(client.channel().wait_for_connected(limits::CONNECT_TIMEOUT)) {
-            return Ok(client);
-        }
-        // A distant peer may need more time, so the next call goes on with the same connection. After a
-        // while, connect from scratch.
-        let mut clients = self.clients.lock();
-        if clients.get(&(node, kind)).is_some_and(|known| known.since.elapsed() >= limits::CONNECT_TIME_MAX) {
-            clients.remove(&(node, kind));
-        }
-        Err(unavailable("cannot be reached"))
+        block_on(self.connections.connected(node, kind)).map_err(unavailable)
     }
 
     /// Returns the error of a transfer in which no chunk moved in time. The next one connects again,
     /// because after an outage, TCP may wait long before it sends on the old connection.
     fn stalled(&self, node: NodeId, waited: Duration) -> CallError {
-        self.clients.lock().remove(&(node, ChannelKind::Patient));
+        self.connections.close(node, ChannelKind::Patient);
         CallError::Unavailable(format!("replica {node} transferred nothing for {} s", waited.as_secs()))
     }
+}
+
+fn unavailable(error: ConnectError) -> CallError {
+    CallError::Unavailable(error.to_string())
 }
 
 /// Time without a chunk after which the transfer of a fragment is abandoned.
@@ -144,7 +94,7 @@ impl Peers for PeerClients {
             .client_streaming(&PEER_PUT_FRAGMENT.method, CallOption::default())
             .map_err(|error| from_grpc(error, false))?;
         let mut first = FragmentChunk::new();
-        first.set_hello(self.dialer.hello(&self.identity, node));
+        first.set_hello(self.connections.hello(node));
         first.set_artifact_id(artifact_id);
         first.set_fragment(fragment);
         first.set_total_bytes(data.total_bytes());
@@ -177,7 +127,7 @@ impl Peers for PeerClients {
     ) -> Result<(), CallError> {
         let client = self.connected(node, ChannelKind::Patient)?;
         let mut request = GetFragmentRequest::new();
-        request.set_hello(self.dialer.hello(&self.identity, node));
+        request.set_hello(self.connections.hello(node));
         request.set_artifact_id(artifact_id);
         request.set_fragment(fragment);
         // The size is unknown before the first chunk, so each chunk has a deadline instead of the
@@ -217,7 +167,7 @@ impl Peers for PeerClients {
             Err(error) => return done(Err(error)),
         };
         let mut request = ProposeRequest::new();
-        request.set_hello(self.dialer.hello(&self.identity, node));
+        request.set_hello(self.connections.hello(node));
         request.set_batch(batch);
         let option = CallOption::default().timeout(timeout);
         let answer = match ask(&client, &PEER_PROPOSE.method, &request, option) {
@@ -236,12 +186,12 @@ impl Peers for PeerClients {
     }
 
     fn read_index(&self, node: u64, timeout: Duration, done: Callback<u64>) {
-        let client = match self.client(node, ChannelKind::Control) {
+        let client = match self.connections.client(node, ChannelKind::Control) {
             Ok(client) => client,
-            Err(error) => return done(Err(error)),
+            Err(error) => return done(Err(unavailable(error))),
         };
         let mut request = ReadIndexRequest::new();
-        request.set_hello(self.dialer.hello(&self.identity, node));
+        request.set_hello(self.connections.hello(node));
         let option = CallOption::default().timeout(timeout);
         let answer = match ask(&client, &PEER_READ_INDEX.method, &request, option) {
             Ok(answer) => answer,
@@ -258,7 +208,7 @@ impl Peers for PeerClients {
 
     fn forward(&self, node: u64, mut request: ForwardRequest, timeout: Duration) -> Result<ForwardResponse, CallError> {
         let client = self.connected(node, ChannelKind::Control)?;
-        request.set_hello(self.dialer.hello(&self.identity, node));
+        request.set_hello(self.connections.hello(node));
         let option = CallOption::default().timeout(timeout);
         // From here on the peer may have served the call, even if this call fails.
         ask_now(&client, &PEER_FORWARD.method, &request, option).map_err(|error| from_grpc(error, true))

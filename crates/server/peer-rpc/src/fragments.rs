@@ -8,13 +8,14 @@ use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, CHUNK_BYTES, CHUNK_BYTES_MAX};
 use raftgrid_proto::v1::{FragmentChunk, FragmentReceipt, GetFragmentRequest};
 use raftgrid_replica::ports::DataPlane;
 use raftgrid_rpc::chunk::{ChunkError, chunk_buffer};
+use raftgrid_rpc::request::receive_error;
 use raftgrid_rpc::status::status;
 use raftgrid_rpc::wait::within;
+use raftgrid_transport::PeerIdentity;
 
-use crate::handshake::PeerIdentity;
 use crate::limits::FRAGMENT_RECEIVE_STALL;
 use crate::metrics::Metrics;
-use crate::wire::{as_status, receive_error};
+use crate::wire::as_status;
 
 /// Stores a fragment. Returns the receipt when the fragment is durable.
 pub(crate) fn put(

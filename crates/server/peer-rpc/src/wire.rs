@@ -81,11 +81,6 @@ pub(crate) fn from_message(error: PeerError) -> CallError {
     }
 }
 
-/// The status for a stream that broke while `what` was being received.
-pub(crate) fn receive_error(what: &str, error: &grpcio::Error) -> RpcStatus {
-    status(RpcStatusCode::CANCELLED, format!("failed to receive {what}: {error}"))
-}
-
 /// Converts the error of a call. If `served` is set, the peer may have served the call, and an
 /// error that leaves this open becomes `Unknown`.
 pub(crate) fn from_grpc(error: grpcio::Error, served: bool) -> CallError {

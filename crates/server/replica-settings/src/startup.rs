@@ -6,10 +6,10 @@ use std::time::Duration;
 use raftgrid_config::values::Bytes;
 use raftgrid_config::{Origin, SettingsError, origin};
 use raftgrid_mirror::limits::BYTES_PER_SECOND_MIN;
-use raftgrid_peer_rpc::limits::SNAPSHOT_BYTES_PER_SECOND_MIN;
 use raftgrid_replica::ArtifactSettings;
 use raftgrid_rpc::tls::TlsFiles;
 use raftgrid_state_machine::CLUSTER_VERSION;
+use raftgrid_transport::limits::SNAPSHOT_BYTES_PER_SECOND_MIN;
 
 use crate::access::{AccessRules, tls_files};
 use crate::addresses::{Addresses, HttpPort};

@@ -51,7 +51,6 @@ mod test_fixture;
 
 pub use leader::control_loop::Decision;
 pub use log::disk_monitor::DiskGauge;
-pub use log::peer_versions::{PeerVersions, VersionGuard};
 pub use log::proposals::Proposals;
 pub use log::quota::ArtifactSettings;
 pub use log::recent_events::{EventLimits, RecentEvents, SharedEvent};

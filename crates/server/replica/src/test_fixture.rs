@@ -20,7 +20,7 @@ use raftgrid_proto::v1::{
     ForwardResponse,
 };
 use raftgrid_raft_driver::testing::MemoryDisk;
-use raftgrid_raft_driver::{Config, Message, Observer, RaftHandle, Status, SteppedRunner, Transport};
+use raftgrid_raft_driver::{Config, Message, Observer, PeerVersions, RaftHandle, Status, SteppedRunner, Transport};
 use raftgrid_state_machine::{Change, MemRows, Rows, Table, apply, encode_batch, keys};
 use raftgrid_telemetry::Registry;
 
@@ -30,7 +30,6 @@ use crate::artifacts::incoming::{AnnouncedFragment, IncomingFragment};
 use crate::artifacts::store::{ArtifactFiles, Artifacts};
 use crate::log::cluster_time::ClusterTime;
 use crate::log::disk_space::DiskSpace;
-use crate::log::peer_versions::PeerVersions;
 use crate::log::proposals::Proposals;
 use crate::log::views::Views;
 use crate::metrics::Metrics;

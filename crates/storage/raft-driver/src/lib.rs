@@ -1,5 +1,33 @@
 //! Runs one member of a Raft group on raft-rs, as a pure core or on threads.
 //!
+//! ```
+//! use raftgrid_raft_driver::testing::MemoryDisk;
+//! use raftgrid_raft_driver::{Config, Message, Observer, Role, Runner, Status, Transport};
+//! use std::sync::mpsc::{Sender, channel};
+//!
+//! /// A group of one sends no messages.
+//! struct Alone;
+//! impl Transport for Alone {
+//!     fn send(&mut self, _messages: Vec<Message>) {}
+//! }
+//!
+//! struct Roles(Sender<Role>);
+//! impl Observer for Roles {
+//!     fn changed(&mut self, status: &Status) {
+//!         let _ = self.0.send(status.role);
+//!     }
+//! }
+//!
+//! let (log, machine) = MemoryDisk::bootstrapped(&[1]).open();
+//! let ((changes, roles), (done, outcome)) = (channel(), channel());
+//! let logger = slog::Logger::root(slog::Discard, slog::o!());
+//! let (raft, _runner) = Runner::start(Config::new(1), log, machine, Alone, Roles(changes), logger)?;
+//! while roles.recv()? != Role::Leader {}
+//! raft.propose("hello".into(), Box::new(move |result| drop(done.send(result))));
+//! println!("applied at index {}", outcome.recv()??.index);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
 //! * [`core`]: one member as a pure object: inputs go in, effects come out. A simulator can run it
 //!   in virtual time.
 //! * [`runner`]: the same core on three threads (`raft`, `raft-sync`, `apply`), with a cloneable
@@ -14,6 +42,7 @@ mod error;
 pub mod limits;
 mod metrics;
 pub mod pack;
+mod peer_versions;
 pub mod runner;
 pub mod testing;
 mod traits;
@@ -24,6 +53,7 @@ mod waiters;
 mod tests;
 
 pub use crate::error::*;
+pub use crate::peer_versions::{PeerVersions, VersionGuard};
 pub use crate::runner::stepped::SteppedRunner;
 pub use crate::runner::{Config, Fatal, RaftHandle, Runner};
 pub use crate::traits::*;

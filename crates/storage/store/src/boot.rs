@@ -121,7 +121,7 @@ pub struct Booted<D: Disk> {
 
 impl<D: Disk> Booted<D> {
     /// Whether the replica's id belongs to another directory (`PeerStores::set_own`).
-    pub(crate) fn is_superseded(&self) -> bool {
+    pub fn is_superseded(&self) -> bool {
         let known = self.peer_stores.store_of(self.identity.node_id);
         known.is_some_and(|known| known != *self.identity.store_uuid.as_bytes())
     }
@@ -181,6 +181,11 @@ impl Store {
     /// without a node id.
     pub fn identity<D: Disk>(disk: &D, dir: &Path) -> Result<Option<Identity>, StoreError> {
         identity::read(disk, &Layout::new(dir))
+    }
+
+    /// Replaces the identity of a directory, durably. For tools that make it part of a new cluster.
+    pub fn set_identity<D: Disk>(disk: &D, dir: &Path, identity: &Identity) -> Result<(), StoreError> {
+        identity::write(disk, &Layout::new(dir), identity)
     }
 }
 
@@ -293,7 +298,7 @@ impl<D: Disk> Boot<D> {
             let snapshot_store = SnapshotStore::new(disk.clone(), layout.clone());
             let mut tables = StateTables::open(disk.clone(), layout.clone(), &state_dir, snapshot_store)?;
             if initial_conf.is_some() {
-                tables.commit(&[], (meta.index, meta.term), Some(&meta.conf))?;
+                tables.commit::<u8>(&[], (meta.index, meta.term), Some(&meta.conf))?;
             }
             tables.flush()?;
         }

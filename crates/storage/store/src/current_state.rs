@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, RwLock};
 use raftgrid_raft_driver::{Index, Term};
+use raftgrid_rows::Change;
 
 use crate::disk::{Disk, StateDb};
 use crate::layout::Layout;
@@ -18,8 +19,8 @@ struct StateDir<D: Disk> {
 pub(crate) struct SharedView<D: Disk> {
     pub(crate) rows: <D::State as StateDb>::View,
     pub(crate) applied: OnceLock<(Index, Term)>,
-    /// The row of `Table::KvState` in `rows`. Each range and each watch reads it.
-    pub(crate) kv_state: OnceLock<Option<Vec<u8>>>,
+    /// The first row that `StoredRows::hot_row` has read from `rows`.
+    pub(crate) hot_row: OnceLock<Change>,
 }
 
 /// The state directory in use, and where it is. A restored snapshot replaces it.
@@ -57,7 +58,7 @@ impl<D: Disk> CurrentState<D> {
 
     pub(crate) fn view(&self) -> Arc<SharedView<D>> {
         let new =
-            || Arc::new(SharedView { rows: self.db().view(), applied: OnceLock::new(), kv_state: OnceLock::new() });
+            || Arc::new(SharedView { rows: self.db().view(), applied: OnceLock::new(), hot_row: OnceLock::new() });
         Arc::clone(self.view.lock().get_or_insert_with(new))
     }
 

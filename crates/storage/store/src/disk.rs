@@ -10,7 +10,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-pub use raftgrid_state_machine::Visit;
+pub use raftgrid_rows::{Direction, Visit};
 
 /// Kinds of storage errors that the store treats differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,15 +86,6 @@ impl Batch {
     pub fn is_empty(&self) -> bool {
         self.ops.is_empty()
     }
-}
-
-/// The order in which a scan visits keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Direction {
-    /// Ascending.
-    Up,
-    /// Descending.
-    Down,
 }
 
 /// Reads rows. A scan sees the database at one point in time.

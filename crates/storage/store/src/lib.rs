@@ -1,5 +1,20 @@
 //! Stores the data of a replica: the raft log, the state tables, snapshots and the identity.
 //!
+//! ```
+//! use raftgrid_rows::{Change, StoredRows};
+//! use raftgrid_store::{BootMode, Store};
+//! use raftgrid_store_rocks::RocksDisk;
+//!
+//! let dir = tempfile::tempdir()?;
+//! let mode = BootMode::Bootstrap { cluster_id: "blue".into(), node_id: 1, bootstrap_members: vec![1] };
+//! let mut store = Store::open(RocksDisk::new(), dir.path(), mode)?;
+//! // The apply thread writes the rows of an entry together with its index and term.
+//! let row = Change { table: 1_u8, key: b"color".to_vec(), value: Some(b"red".to_vec()) };
+//! store.tables.commit(&[row], store.tables.applied(), None)?;
+//! assert_eq!(store.tables.view().row(1, b"color")?.as_deref(), Some(&b"red"[..]));
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
 //! A data directory belongs to one replica. [`Store::open`] opens it and returns its parts:
 //! [`RaftLog`] (the driver's `LogStore`), [`StateTables`] (rows, for the apply thread) and
 //! [`SnapshotStore`] (for the transport). The log is the only source of truth; the tables are a
@@ -15,16 +30,14 @@ mod codec;
 mod current_state;
 pub mod disk;
 mod disk_space;
+mod draft;
 mod durable_watermark;
 mod error;
-mod force_new_cluster;
 mod identity;
 mod layout;
 pub mod limits;
 mod log;
 mod peer_stores;
-mod recover;
-mod restore;
 mod rows;
 mod snapshot_store;
 mod staging;
@@ -36,14 +49,12 @@ pub use boot::{BootMode, BootReport, Booted, Store};
 pub use checkpoint::Checkpointer;
 pub use disk::{Disk, DiskError, DiskErrorKind, DiskResult};
 pub use disk_space::{DiskSpace, DiskSpaceMonitor};
+pub use draft::Draft;
 pub use error::{LOST_LOG, StoreError};
-pub use force_new_cluster::{Draft, new_cluster_id, next_base_index};
 pub use identity::Identity;
 pub use layout::is_plain_name;
 pub use log::{LogReaderImpl, RaftLog, SyncerImpl};
 pub use peer_stores::{PeerStoreStatus, PeerStores};
-pub use recover::{CommittedArtifact, Recovered, Recovery, recover};
-pub use restore::{Restoration, RestoreFile, Restored, Settle, restore};
 pub use rows::StateRows;
 pub use snapshot_store::{SnapshotFile, SnapshotReader, SnapshotStore};
 pub use staging::Staging;

@@ -10,11 +10,6 @@ pub const ENTRY_OVERHEAD_BYTES: u64 = 32;
 pub const UNFLUSHED_BYTES_MAX: u64 = 64 << 20;
 /// A flush is requested after this many unflushed row changes. A command causes about one.
 pub const UNFLUSHED_CHANGES_MAX: u64 = 200_000;
-/// Most bytes of a table's last rows that the apply thread keeps in memory.
-pub const TAIL_BYTES_MAX: usize = 256 << 10;
-/// The same for the table of artifacts. A job reads its inline artifacts again when it deletes
-/// them, 100 rounds later.
-pub const ARTIFACT_TAIL_BYTES_MAX: usize = 4 << 20;
 /// Bytes that a row in memory counts besides its key and value.
 pub const TAIL_ROW_OVERHEAD_BYTES: usize = 96;
 /// Most files in a snapshot. A sender that names more is refused.
@@ -23,16 +18,6 @@ pub const SNAPSHOT_FILES_MAX: usize = 65_536;
 pub const FILE_NAME_BYTES_MAX: usize = 128;
 /// Most bytes in one read of a snapshot file.
 pub const CHUNK_BYTES_MAX: usize = 4 << 20;
-/// Smallest distance between the end of the old log and the base of a new cluster. It covers
-/// everything that the lost replicas may have written after that end.
-pub const BASE_GAP: u64 = 1 << 32;
-/// Most indexes that a cluster uses per second. It keeps apart the bases of two clusters that were
-/// made from the same state at different times.
-pub const BASE_STEP_PER_SECOND: u64 = 1 << 14;
-/// 2026-01-01T00:00:00Z in Unix seconds. [`BASE_STEP_PER_SECOND`] counts from here.
-pub const BASE_EPOCH_UNIX_S: u64 = 1_767_225_600;
-/// Highest index of a base. Positions have 48 bits for the index.
-pub const BASE_INDEX_MAX: u64 = 1 << 47;
 /// Longest cluster id, in bytes.
 pub const CLUSTER_ID_BYTES_MAX: usize = 256;
 /// Most members of a configuration.

@@ -1,19 +1,20 @@
 //! Rows of a state database. The key of a row of table `t` is the byte `t`, followed by the row's
 //! key.
 
+use std::borrow::Cow;
 use std::path::Path;
 
 use raftgrid_raft_driver::{Index, Term};
-use raftgrid_state_machine::{Change, Rows, RowsError, Table};
+use raftgrid_rows::{Change, RowsError, StoredRows};
 
 use crate::applied_state::AppliedState;
 use crate::disk::Visit;
 use crate::disk::{Batch, DbRead, Direction, DiskError};
 use crate::error::StoreError;
 
-fn row_key(table: Table, key: &[u8]) -> Vec<u8> {
+fn row_key(table: u8, key: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(1 + key.len());
-    out.push(table as u8);
+    out.push(table);
     out.extend_from_slice(key);
     out
 }
@@ -22,32 +23,32 @@ pub(crate) fn rows_error(error: DiskError) -> RowsError {
     RowsError(error.to_string())
 }
 
-pub(crate) fn get_row(db: &impl DbRead, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, RowsError> {
+pub(crate) fn get_row(db: &impl DbRead, table: u8, key: &[u8]) -> Result<Option<Vec<u8>>, RowsError> {
     db.get(&row_key(table, key)).map_err(rows_error)
 }
 
-pub(crate) fn get_rows(db: &impl DbRead, table: Table, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>, RowsError> {
+pub(crate) fn get_rows(db: &impl DbRead, table: u8, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>, RowsError> {
     let keys: Vec<Vec<u8>> = keys.iter().map(|key| row_key(table, key)).collect();
     db.get_many(&keys).map_err(rows_error)
 }
 
 pub(crate) fn scan_rows(
     db: &impl DbRead,
-    table: Table,
+    table: u8,
     range: (&[u8], &[u8]),
     direction: Direction,
     visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
 ) -> Result<(), RowsError> {
     let from = row_key(table, range.0);
-    let to = if range.1.is_empty() { vec![table as u8 + 1] } else { row_key(table, range.1) };
+    let to = if range.1.is_empty() { vec![table + 1] } else { row_key(table, range.1) };
     db.scan(&from, &to, direction, &mut |key, value| visit(&key[1..], value)).map_err(rows_error)
 }
 
 /// Adds the changes to `batch`. Returns the length of their keys and values in bytes.
-pub(crate) fn put_changes(batch: &mut Batch, changes: &[Change]) -> usize {
+pub(crate) fn put_changes<T: Copy + Into<u8>>(batch: &mut Batch, changes: &[Change<T>]) -> usize {
     let mut bytes = 0;
     for change in changes {
-        let key = row_key(change.table, &change.key);
+        let key = row_key(change.table.into(), &change.key);
         bytes += key.len() + change.value.as_ref().map_or(0, Vec::len);
         match &change.value {
             Some(value) => batch.put(key, value.as_slice()),
@@ -73,16 +74,12 @@ impl<R: DbRead> StateRows<R> {
     }
 }
 
-impl<R: DbRead> Rows for StateRows<R> {
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, RowsError> {
-        get_row(&self.db, table, key)
+impl<R: DbRead> StoredRows for StateRows<R> {
+    fn row(&self, table: u8, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, RowsError> {
+        Ok(get_row(&self.db, table, key)?.map(Cow::Owned))
     }
 
-    fn scan(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
-        scan_rows(&self.db, table, (from, to), Direction::Up, visit)
-    }
-
-    fn scan_back(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
-        scan_rows(&self.db, table, (from, to), Direction::Down, visit)
+    fn visit(&self, table: u8, range: (&[u8], &[u8]), direction: Direction, visit: Visit<'_>) -> Result<(), RowsError> {
+        scan_rows(&self.db, table, range, direction, visit)
     }
 }

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use raftgrid_base::mutant;
 use raftgrid_raft_driver::{ConfState, Index, Snapshot, Term};
-use raftgrid_state_machine::{Change, Rows, RowsError, Table};
+use raftgrid_rows::{Change, RowsError, StoredRows};
 
 use crate::applied_state::{AppliedState, put_applied, read_flushed};
 use crate::checkpoint::Checkpointer;
@@ -55,8 +55,13 @@ impl<D: Disk> StateTables<D> {
         let applied_state = AppliedState::read(&*db, &path)?;
         snapshot_store.note_applied(applied_state.applied.0, name);
         let current = Arc::new(CurrentState::new(disk, layout, snapshot_store, Arc::clone(&db), name.to_owned()));
-        let tails = Tails::load(&*db);
+        let tails = Tails::default();
         Ok(Self { current, db, tails, applied_state, unflushed_bytes: 0, unflushed_changes: 0 })
+    }
+
+    /// Keeps the last rows of these tables in memory, each up to the given number of bytes.
+    pub fn keep_tails<T: Copy + Into<u8>>(&mut self, limits: &[(T, usize)]) {
+        self.tails = Tails::load(&*self.db, limits.iter().map(|(table, bytes_max)| ((*table).into(), *bytes_max)));
     }
 
     /// Returns the applied index and term. They are 0 on a joiner without a snapshot.
@@ -78,9 +83,9 @@ impl<D: Disk> StateTables<D> {
     /// Writes the changes of the entries up to `applied`, and their configuration if it changed, in
     /// one batch. The batch is visible at once, and durable after a later flush. This requests the
     /// flush when there are many unflushed changes.
-    pub fn commit(
+    pub fn commit<T: Copy + Into<u8>>(
         &mut self,
-        changes: &[Change],
+        changes: &[Change<T>],
         applied: (Index, Term),
         conf: Option<&ConfState>,
     ) -> Result<(), StoreError> {
@@ -174,13 +179,8 @@ impl<D: Disk> StateTables<D> {
             let cause = format!("the staged state is at {:?}, but the snapshot is {meta:?}", applied_state.applied);
             return Err(broken(cause));
         }
-        if mutant::on("request_ids_lost_in_snapshot") {
-            let mut batch = Batch::default();
-            batch.delete_range(vec![Table::Request as u8], vec![Table::Request as u8 + 1]);
-            db.write(&batch)?;
-        }
         self.current.replace(Arc::clone(&db), snapshot.name.clone());
-        self.tails = Tails::load(&*db);
+        self.tails = self.tails.reloaded(&*db);
         self.db = db;
         self.applied_state = applied_state;
         self.unflushed_bytes = 0;
@@ -192,43 +192,25 @@ impl<D: Disk> StateTables<D> {
         let _ = snapshot_store.drop_stale_states();
         Ok(())
     }
-
-    fn scan_range(
-        &self,
-        table: Table,
-        range: (&[u8], &[u8]),
-        direction: Direction,
-        visit: Visit<'_>,
-    ) -> Result<(), RowsError> {
-        match self.tails.covering(table, range.0) {
-            Some(tail) => tail.scan(range, direction, visit),
-            None => scan_rows(&*self.db, table, range, direction, visit)?,
-        }
-        Ok(())
-    }
 }
 
-impl<D: Disk> Rows for StateTables<D> {
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, RowsError> {
-        Ok(self.get_ref(table, key)?.map(Cow::into_owned))
-    }
-
-    fn get_ref(&self, table: Table, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, RowsError> {
+impl<D: Disk> StoredRows for StateTables<D> {
+    fn row(&self, table: u8, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, RowsError> {
         Ok(match self.tails.covering(table, key) {
             Some(tail) => tail.get(key).map(Cow::Borrowed),
             None => get_row(&*self.db, table, key)?.map(Cow::Owned),
         })
     }
 
-    fn get_many(&self, table: Table, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>, RowsError> {
+    fn rows(&self, table: u8, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>, RowsError> {
         get_rows(&*self.db, table, keys)
     }
 
-    fn scan(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
-        self.scan_range(table, (from, to), Direction::Up, visit)
-    }
-
-    fn scan_back(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
-        self.scan_range(table, (from, to), Direction::Down, visit)
+    fn visit(&self, table: u8, range: (&[u8], &[u8]), direction: Direction, visit: Visit<'_>) -> Result<(), RowsError> {
+        match self.tails.covering(table, range.0) {
+            Some(tail) => tail.scan(range, direction, visit),
+            None => scan_rows(&*self.db, table, range, direction, visit)?,
+        }
+        Ok(())
     }
 }

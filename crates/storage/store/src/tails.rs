@@ -1,56 +1,40 @@
 //! The last rows of some tables, in the memory of the apply thread (decision 0060).
 //!
-//! The keys of jobs, rounds and artifacts rise, so commands mostly read the end of their tables. A
-//! tail has all rows above some key. So it also answers scans, and knows which rows don't exist.
+//! If the keys of a table rise, commands mostly read its end. A tail has all rows above some key. So
+//! it also answers scans, and knows which rows don't exist.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
-use raftgrid_state_machine::{Change, RowsError, Table};
+use raftgrid_rows::{Change, RowsError};
 
 use crate::disk::{DbRead, Direction, Visit};
-use crate::limits::{ARTIFACT_TAIL_BYTES_MAX, TAIL_BYTES_MAX, TAIL_ROW_OVERHEAD_BYTES};
+use crate::limits::TAIL_ROW_OVERHEAD_BYTES;
 use crate::rows::scan_rows;
 
-/// The tables that a round of training reads, and those with one row.
-const TABLES_WITH_TAILS: [Table; 17] = [
-    Table::Meta,
-    Table::Task,
-    Table::TaskById,
-    Table::Job,
-    Table::JobById,
-    Table::Round,
-    Table::Contribution,
-    Table::Artifact,
-    Table::Digest,
-    Table::KvState,
-    Table::Usage,
-    Table::CurvePoint,
-    Table::ArtifactByJob,
-    Table::ArtifactUser,
-    Table::Assignment,
-    Table::Group,
-    Table::KeptRound,
-];
-
 /// The tails of one database. They must get each change that it gets.
-pub(crate) struct Tails(BTreeMap<Table, Tail>);
+#[derive(Default)]
+pub(crate) struct Tails(BTreeMap<u8, Tail>);
 
 impl Tails {
     /// A table that can't be read gets no tail. The error comes again when a command needs the row.
-    pub(crate) fn load(db: &impl DbRead) -> Self {
-        let load = |table: Table| Tail::load(db, table).ok().map(|tail| (table, tail));
-        Self(TABLES_WITH_TAILS.into_iter().filter_map(load).collect())
+    pub(crate) fn load(db: &impl DbRead, limits: impl Iterator<Item = (u8, usize)>) -> Self {
+        Self(limits.filter_map(|(table, bytes_max)| Some((table, Tail::load(db, table, bytes_max).ok()?))).collect())
+    }
+
+    /// Returns the tails of the same tables in another database.
+    pub(crate) fn reloaded(&self, db: &impl DbRead) -> Self {
+        Self::load(db, self.0.iter().map(|(table, tail)| (*table, tail.bytes_max)))
     }
 
     /// Returns the tail of `table` if it has all rows from `key` on.
-    pub(crate) fn covering(&self, table: Table, key: &[u8]) -> Option<&Tail> {
+    pub(crate) fn covering(&self, table: u8, key: &[u8]) -> Option<&Tail> {
         self.0.get(&table).filter(|tail| tail.covers(key))
     }
 
-    pub(crate) fn write(&mut self, changes: &[Change]) {
+    pub(crate) fn write<T: Copy + Into<u8>>(&mut self, changes: &[Change<T>]) {
         for change in changes {
-            if let Some(tail) = self.0.get_mut(&change.table) {
+            if let Some(tail) = self.0.get_mut(&change.table.into()) {
                 tail.set(&change.key, change.value.as_deref());
             }
         }
@@ -75,8 +59,8 @@ impl Tail {
         Self { rows: BTreeMap::new(), floor: None, bytes: 0, bytes_max }
     }
 
-    fn load(db: &impl DbRead, table: Table) -> Result<Self, RowsError> {
-        let mut tail = Self::new(if table == Table::Artifact { ARTIFACT_TAIL_BYTES_MAX } else { TAIL_BYTES_MAX });
+    fn load(db: &impl DbRead, table: u8, bytes_max: usize) -> Result<Self, RowsError> {
+        let mut tail = Self::new(bytes_max);
         let open: &[u8] = &[];
         scan_rows(db, table, (open, open), Direction::Down, &mut |key, value| {
             tail.set(key, Some(value));

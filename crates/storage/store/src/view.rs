@@ -1,10 +1,11 @@
 //! Read access to the tables for other threads: a handle that follows a restore, and consistent
 //! views.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use raftgrid_raft_driver::{Index, Term};
-use raftgrid_state_machine::{Rows, RowsError, Table, keys};
+use raftgrid_rows::{Change, RowsError, StoredRows};
 
 use crate::applied_state::{read_applied, read_flushed};
 use crate::current_state::{CurrentState, SharedView};
@@ -68,23 +69,27 @@ impl<D: Disk> TablesView<D> {
     }
 }
 
-impl<D: Disk> Rows for TablesView<D> {
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, RowsError> {
-        if table != Table::KvState || key != keys::ONLY {
-            return get_row(&self.inner.rows, table, key);
-        }
-        if let Some(row) = self.inner.kv_state.get() {
-            return Ok(row.clone());
-        }
-        let row = get_row(&self.inner.rows, table, key)?;
-        Ok(self.inner.kv_state.get_or_init(|| row).clone())
+impl<D: Disk> StoredRows for TablesView<D> {
+    fn row(&self, table: u8, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, RowsError> {
+        Ok(get_row(&self.inner.rows, table, key)?.map(Cow::Owned))
     }
 
-    fn scan(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
-        scan_rows(&self.inner.rows, table, (from, to), Direction::Up, visit)
+    fn hot_row(&self, table: u8, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, RowsError> {
+        let hot = match self.inner.hot_row.get() {
+            Some(hot) => hot,
+            None => {
+                let value = get_row(&self.inner.rows, table, key)?;
+                self.inner.hot_row.get_or_init(|| Change { table, key: key.to_vec(), value })
+            }
+        };
+        if hot.table == table && hot.key == key {
+            Ok(hot.value.as_deref().map(Cow::Borrowed))
+        } else {
+            self.row(table, key)
+        }
     }
 
-    fn scan_back(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
-        scan_rows(&self.inner.rows, table, (from, to), Direction::Down, visit)
+    fn visit(&self, table: u8, range: (&[u8], &[u8]), direction: Direction, visit: Visit<'_>) -> Result<(), RowsError> {
+        scan_rows(&self.inner.rows, table, range, direction, visit)
     }
 }

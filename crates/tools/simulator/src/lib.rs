@@ -1,9 +1,17 @@
 //! A deterministic simulator: runs a whole cluster in one process, in virtual time, from one seed.
 //!
+//! ```no_run
+//! use raftgrid_simulator::{Options, run};
+//!
+//! let report = run(Options { seed: 7, nodes: 3, tasks: 0, sink: None });
+//! assert_eq!(report.violations, Vec::<String>::new());
+//! ```
+//!
 //! The simulator runs the code that ships: the Raft driver, the store, the replica with its state
 //! machine and controllers, and the worker's executor. It simulates the network, the disks, the
 //! clocks and the processes. The same seed always gives the same events, byte for byte. `gridctl
 //! sim` replays a seed, and docs/how-to/run-the-campaigns.md explains how to read a failure.
+//! [`embedded`] runs the state machine of another program.
 //!
 //! To stay deterministic, this crate must not use the machine's clock, random numbers that don't
 //! come from the seed, RocksDB or gRPC. It starts threads only in `many` (one seed per thread) and
@@ -16,6 +24,7 @@ mod client;
 mod clock;
 mod digest;
 pub mod disk;
+pub mod embedded;
 mod executor;
 mod jobs;
 mod kv;

@@ -10,9 +10,14 @@ use raftgrid_proto::v1::{CommandBatch, CommandReply, ForwardRequest, ForwardResp
 use raftgrid_raft_driver::{Message, Transport};
 use raftgrid_replica::Replica;
 use raftgrid_replica::ports::{CallError, Callback, DataPlane, Download, FragmentSource, Peers};
+use raftgrid_store::{SnapshotReader, SnapshotStore};
 
+use crate::disk::SimDisk;
 use crate::executor;
 use crate::network::OUTSIDE;
+
+/// Size of the pieces in which a snapshot is sent.
+const PIECE_BYTES: usize = 8 << 10;
 
 /// Messages that a replica's process has sent and the network hasn't collected yet, in order.
 pub struct Outbox<T>(Arc<Mutex<Vec<T>>>);
@@ -48,6 +53,27 @@ impl Transport for SimTransport {
     fn send(&mut self, messages: Vec<Message>) {
         self.0.push(messages);
     }
+}
+
+/// Receives a snapshot as the `transport` crate does: file by file, then verifies all of it.
+pub fn receive_snapshot(
+    snapshot_store: &SnapshotStore<SimDisk>,
+    reader: &SnapshotReader<SimDisk>,
+) -> Result<raftgrid_raft_driver::Snapshot, raftgrid_store::StoreError> {
+    let meta = &reader.snapshot().meta;
+    let mut staging = snapshot_store.stage(meta.index, meta.term)?;
+    for file in reader.files() {
+        let mut offset = 0;
+        while offset < file.bytes {
+            let piece = reader.read(&file.name, offset, PIECE_BYTES)?;
+            if piece.is_empty() {
+                break;
+            }
+            staging.write(&file.name, offset, &piece)?;
+            offset += piece.len() as u64;
+        }
+    }
+    staging.finish()
 }
 
 /// Reads a whole download. Reading verifies the bytes.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use grpcio::Environment;
 use raftgrid_rpc::route::{local_ip, local_ip_for_any};
-use raftgrid_rpc::slices::GrpcSliceClient;
+use raftgrid_slice_rpc::GrpcSliceClient;
 use raftgrid_worker::files::model_cache::Models;
 use raftgrid_worker::{
     ControlPlane, HostError, Monitor, Notices, TaskTable, Worker, WorkerConfig, WorkerDir, WorkerEnd,

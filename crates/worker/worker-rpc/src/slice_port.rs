@@ -16,8 +16,8 @@ use raftgrid_rpc::methods::{GET_SLICE, SUM_SLICE};
 use raftgrid_rpc::request::answer_single;
 use raftgrid_rpc::route::local_ip_for_any;
 use raftgrid_rpc::serve::{Handlers, ListenError};
-use raftgrid_rpc::slices::{TOKEN_KEY, listen};
 use raftgrid_rpc::status::status;
+use raftgrid_slice_rpc::{TOKEN_KEY, listen};
 use raftgrid_worker::TaskTable;
 use raftgrid_worker::holder::Holder;
 
@@ -103,7 +103,7 @@ impl SliceServer {
 mod tests {
     use raftgrid_aggregation::slices::{SliceError, fetch_request};
     use raftgrid_aggregation::{Dtype, Layout, TensorSpec};
-    use raftgrid_rpc::slices::GrpcSliceClient;
+    use raftgrid_slice_rpc::GrpcSliceClient;
     use raftgrid_worker::{TaskContext, TaskFacts};
 
     use super::*;

@@ -46,7 +46,7 @@ fn a_certificate_is_the_user_that_an_admin_gives_it_until_it_is_revoked() {
     assert_eq!(anna.code(&ETCD_ALARM, etcd::AlarmRequest::new()), OK, "etcdctl endpoint health needs it");
     assert_eq!([connect(&secured, &same_name).whoami(), secured.connect(0).whoami()], [UNAUTHENTICATED; 2]);
 
-    secured.admin.revoke_token(&fingerprint(&own).token_id()).expect("an admin revokes");
+    secured.admin.revoke_token(&raftgrid_rpc::token::certificate_id(&fingerprint(&own))).expect("an admin revokes");
     assert_eq!(put("groups/a/k"), UNAUTHENTICATED);
 }
 

@@ -7,7 +7,7 @@ use raftgrid_proto::v1::{AccessRole, CallerIdentity, Consistency, ProofKind, Tas
 use raftgrid_rpc::relay::{Admission, Relayed};
 use raftgrid_rpc::status::status;
 use raftgrid_rpc::tls::Fingerprint;
-use raftgrid_rpc::token::{METADATA_KEY, TaskClaim, Token, TokenKind};
+use raftgrid_rpc::token::{METADATA_KEY, TaskClaim, Token, TokenKind, certificate_id};
 use raftgrid_state_machine::{Rows, views};
 
 use super::config::Anonymous;
@@ -156,9 +156,9 @@ fn verify_secret(rows: &dyn Rows, token: &Token) -> Result<CallerIdentity, Refus
 
 /// A worker chooses the SHA-256 of its own token, so only those of users count. An admin has added them.
 fn verify_certificate(rows: &dyn Rows, fingerprint: &Fingerprint) -> Result<CallerIdentity, Refusal> {
-    let mut row = valid_row(rows, &fingerprint.token_id())?;
+    let mut row = valid_row(rows, &certificate_id(fingerprint))?;
     if row.get_token().principal.is_empty() || row.sha256 != fingerprint.0 {
-        return Err(Refusal::UnknownToken(fingerprint.token_id()));
+        return Err(Refusal::UnknownToken(certificate_id(fingerprint)));
     }
     Ok(identity_of(row.take_token()))
 }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftgrid_peer_rpc::{BootstrapCheck, Identity};
 use raftgrid_raft_driver::{NodeId, Transport};
+use raftgrid_transport::{BootstrapCheck, Identity};
 
 use crate::ground::*;
 

@@ -17,6 +17,7 @@ use raftgrid_raft_driver::{Message, NodeId, Snapshot, SnapshotMeta};
 use raftgrid_replica::ports::*;
 use raftgrid_rpc::tls::Tls;
 use raftgrid_telemetry::Registry;
+use raftgrid_transport::*;
 use sha2::{Digest, Sha256};
 
 /// Ends a test that hangs. No result depends on it.
@@ -418,20 +419,14 @@ fn start_peer(
     let (fragments, disk) = (bytes.kept.clone(), bytes.disk.clone());
     let files = Arc::new(Files(snapshots.clone()));
     let registry = Registry::new();
-    let service = PeerService::new(
-        identity(cluster, node),
-        Arc::new(FirstStores::default()),
-        raft_slot,
-        files,
-        Arc::new(bytes),
-        echo,
-        logger(),
-    )
-    .with_metrics(&registry)
-    .with_tls(tls.clone())
-    .build();
+    let (service, gate) =
+        RaftService::new(identity(cluster, node), Arc::new(FirstStores::default()), raft_slot, files, logger())
+            .with_metrics(&registry)
+            .with_tls(tls.clone())
+            .build();
+    let services = vec![service, PeerService::new(gate, Arc::new(bytes), echo, &registry, logger()).build()];
     let address = format!("127.0.0.1:{port}");
-    let opened = raftgrid_rpc::serve::listen_mutual(&env, &address, vec![service], tls.as_ref());
+    let opened = raftgrid_rpc::serve::listen_mutual(&env, &address, services, tls.as_ref());
     let (server, port) = opened.expect("a free port");
     TestPeer { env, raft_calls, snapshots, fragments, disk, address: format!("127.0.0.1:{port}"), server, registry }
 }

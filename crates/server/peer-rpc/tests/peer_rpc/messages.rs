@@ -5,8 +5,7 @@ use futures::executor::block_on;
 use futures::{SinkExt, TryFutureExt};
 use grpcio::{CallOption, Client, RpcStatusCode, WriteFlags};
 use raftgrid_proto::v1::{PeerHello, RaftFrame};
-use raftgrid_raft_driver::Transport;
-use raftgrid_replica::PeerVersions;
+use raftgrid_raft_driver::{PeerVersions, Transport};
 use raftgrid_rpc::methods::PEER_RAFT;
 
 use crate::ground::*;

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use futures::SinkExt;
 use futures::executor::block_on;
 use grpcio::{CallOption, Client, RpcStatusCode, WriteFlags};
-use raftgrid_peer_rpc::AddressBook;
 use raftgrid_proto::v1::{PeerHello, SnapshotChunk, SnapshotProgressRequest};
 use raftgrid_raft_driver::{Message, Snapshot, SnapshotMeta, Transport};
 use raftgrid_rpc::methods::{PEER_SNAPSHOT, PEER_SNAPSHOT_PROGRESS};
+use raftgrid_transport::AddressBook;
 
 use crate::ground::*;
 use raftgrid_tcp_proxy::Proxy;

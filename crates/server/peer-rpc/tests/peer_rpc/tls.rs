@@ -8,13 +8,14 @@ use std::time::Instant;
 use futures::executor::block_on;
 use futures::{SinkExt, TryStreamExt};
 use grpcio::{CallOption, ChannelBuilder, ChannelCredentialsBuilder, Client, RpcStatusCode, WriteFlags};
-use raftgrid_peer_rpc::{Dialer, PeerClients};
+use raftgrid_peer_rpc::PeerClients;
 use raftgrid_proto::v1::*;
 use raftgrid_raft_driver::{NodeId, Snapshot, SnapshotMeta, Transport};
 use raftgrid_replica::ports::{CallError, Peers};
 use raftgrid_rpc::channel::{Proof, channel_to};
 use raftgrid_rpc::methods::{self, Rpc};
 use raftgrid_rpc::tls::{LOOK_EVERY, Tls, TlsFile, node_name};
+use raftgrid_transport::Dialer;
 
 use crate::certs::*;
 use crate::ground::*;

@@ -28,7 +28,7 @@ use raftgrid_proto::v1::{
     Command, Command_oneof_kind, CommandBatch, HeartbeatRequest, HeartbeatResponse, Lease, MemberRow, MetaRow,
     PutMember, SetClusterVersion,
 };
-use raftgrid_raft_driver::{RaftHandle, Role};
+use raftgrid_raft_driver::{PeerVersions, RaftHandle, Role};
 use raftgrid_state_machine::{Rows, premise, views};
 use slog::{Logger, info, warn};
 
@@ -37,8 +37,8 @@ use crate::leader::inbox::{Event, LeaderInbox};
 use crate::leader::questions::{Question, Questions};
 use crate::limits::HEARTBEAT_BATCH_MS;
 use crate::log::change_feed::{ChangeFeed, Cursor, Since};
-use crate::log::peer_versions::{PeerVersions, VersionUpgrade};
 use crate::log::proposals::Proposals;
+use crate::log::version_upgrade::VersionUpgrade;
 use crate::log::views::{Views, end_of_entry};
 use crate::metrics::seconds;
 use crate::ports::{CallError, Callback, Commands};

@@ -12,13 +12,12 @@ use raftgrid_os::clock::{Clock, receive};
 use raftgrid_os::pool::Pool;
 use raftgrid_proto::limits::COMMAND_BYTES_MAX;
 use raftgrid_proto::v1::{Command, CommandBatch, CommandReply};
-use raftgrid_raft_driver::{ProposeError, RaftHandle, Role};
+use raftgrid_raft_driver::{PeerVersions, ProposeError, RaftHandle, Role};
 use raftgrid_state_machine::minimum_version;
 
 use crate::limits::PROPOSE_WAIT_MS;
 use crate::log::cluster_time::ClusterTime;
 use crate::log::disk_space::DiskSpace;
-use crate::log::peer_versions::PeerVersions;
 use crate::metrics::Metrics;
 use crate::ports::{CallError, Callback, Commands, Peers};
 

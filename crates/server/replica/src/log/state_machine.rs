@@ -9,18 +9,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use protobuf::Message as _;
-use raftgrid_base::BoxError;
+use raftgrid_base::{BoxError, mutant};
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_os::clock::Clock;
 use raftgrid_os::pool::Pool;
 use raftgrid_proto::v1::MetaRow;
-use raftgrid_raft_driver::{Committed, ConfState, Index, Role, Snapshot, StateMachine, Term};
-use raftgrid_state_machine::{CLUSTER_VERSION, Change, Rows, Table, apply, views};
+use raftgrid_raft_driver::{Committed, ConfState, Index, PeerVersions, Role, Snapshot, StateMachine, Term};
+use raftgrid_state_machine::{CLUSTER_VERSION, Change, Rows, TAILS, Table, apply, views};
 use raftgrid_store::{Checkpointer, Disk, StateTables, TablesReader};
 use slog::{Logger, crit};
 
 use crate::log::change_feed::ChangeFeed;
-use crate::log::peer_versions::PeerVersions;
 use crate::log::proposals::{Proposals, encode_replies};
 use crate::log::views::{Views, end_of_entry};
 
@@ -60,7 +59,7 @@ pub(crate) struct TableStateMachine<D: Disk> {
 
 impl<D: Disk> TableStateMachine<D> {
     pub(crate) fn new(
-        tables: StateTables<D>,
+        mut tables: StateTables<D>,
         change_feed: ChangeFeed,
         clock: Arc<dyn Clock>,
         snapshots: Pool,
@@ -68,6 +67,7 @@ impl<D: Disk> TableStateMachine<D> {
         versions: PeerVersions,
         logger: Logger,
     ) -> Self {
+        tables.keep_tails(&TAILS);
         let checkpointer = tables.checkpointer();
         Self { tables, checkpointer, snapshots, change_feed, clock, proposals, versions, logger }
     }
@@ -119,7 +119,7 @@ impl<D: Disk> StateMachine for TableStateMachine<D> {
     }
 
     fn apply_membership(&mut self, index: Index, term: Term, conf: &ConfState, _context: &Bytes) {
-        if let Err(error) = self.tables.commit(&[], (index, term), Some(conf)) {
+        if let Err(error) = self.tables.commit::<u8>(&[], (index, term), Some(conf)) {
             self.stop_replica("write the configuration", &error);
         }
         self.change_feed.publish(end_of_entry(index), Vec::new());
@@ -153,6 +153,14 @@ impl<D: Disk> StateMachine for TableStateMachine<D> {
             self.stop_replica("switch to an installed snapshot", &error);
         }
         reach(Point::SnapshotInstalled);
+        if mutant::on("request_ids_lost_in_snapshot") {
+            let mut lost = Vec::new();
+            let _ = self.tables.scan(Table::Request, &[], &[], &mut |key, _| {
+                lost.push(Change { table: Table::Request, key: key.to_vec(), value: None });
+                true
+            });
+            let _ = self.tables.commit(&lost, self.tables.applied(), None);
+        }
         let version = views::meta(&self.tables).map_or(0, |meta| meta.cluster_version);
         if version > CLUSTER_VERSION {
             let cause = format!(

@@ -14,7 +14,7 @@ use raftgrid_proto::v1::{
     Command, Command_oneof_kind, CommandReply, ExplainTaskResponse, HeartbeatRequest, HeartbeatResponse, MemberRow,
     NextShardsRequest, NextShardsResponse, PollTaskRequest, PollTaskResponse, PutMember,
 };
-use raftgrid_raft_driver::{RaftHandle, Runner, Transport};
+use raftgrid_raft_driver::{PeerVersions, RaftHandle, Runner, Transport};
 use raftgrid_state_machine::watched::Watched;
 use raftgrid_state_machine::{Table, views};
 use raftgrid_store::{Booted, Disk};
@@ -33,7 +33,6 @@ use crate::leader::polls::Polls;
 use crate::leader::questions::Question;
 use crate::log::change_feed::ChangeFeed;
 use crate::log::disk_monitor::{self, DiskGauge};
-use crate::log::peer_versions::PeerVersions;
 use crate::log::proposals::Proposals;
 use crate::log::quota::ArtifactSettings;
 use crate::log::reads;

@@ -7,9 +7,10 @@ use crate::common::{
     Machine, RocksMachine, SimMachine, advance, append, apply_to, bootstrap, join, voters, watermark_of,
 };
 use raftgrid_raft_driver::{HardState, LogBatch, LogReader, LogStore, SnapshotAnswer, Syncer};
+use raftgrid_recovery::{Recovery, recover};
 use raftgrid_state_machine::{Rows, Table};
 use raftgrid_store::disk::{Batch, LogDb};
-use raftgrid_store::{BootMode, Disk, LOST_LOG, PeerStoreStatus, Recovery, Store, StoreError, recover};
+use raftgrid_store::{BootMode, Disk, LOST_LOG, PeerStoreStatus, Store, StoreError};
 
 fn bootstrap_writes_the_base<M: Machine>() {
     let machine = M::new();
@@ -83,14 +84,14 @@ fn a_joiner_starts_empty_and_stays_empty() {
 fn an_empty_log_beside_tables_with_a_configuration_is_refused() {
     let machine = SimMachine::new();
     let mut booted = machine.open(join(4)).unwrap();
-    booted.tables.commit(&[], (0, 0), Some(&voters(&[4]))).unwrap();
+    booted.tables.commit::<u8>(&[], (0, 0), Some(&voters(&[4]))).unwrap();
     booted.tables.flush().unwrap();
     drop(booted);
     assert!(matches!(machine.open(join(4)), Err(StoreError::Corrupt { .. })));
 
     let machine = SimMachine::new();
     let mut booted = machine.open(bootstrap(2, &[1, 2, 3])).unwrap();
-    booted.tables.commit(&[], (1, 1), Some(&voters(&[2]))).unwrap();
+    booted.tables.commit::<u8>(&[], (1, 1), Some(&voters(&[2]))).unwrap();
     booted.tables.flush().unwrap();
     drop(booted);
     assert!(matches!(machine.open(bootstrap(2, &[1, 2, 3])), Err(StoreError::Corrupt { .. })));

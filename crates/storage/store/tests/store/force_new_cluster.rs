@@ -11,11 +11,10 @@ use raftgrid_proto::v1::{
 };
 use raftgrid_raft_driver::pack::pack_front;
 use raftgrid_raft_driver::{Entry, EntryKind, HardState, LogBatch, LogReader, LogStore};
+use raftgrid_recovery::limits::{BASE_EPOCH_UNIX_S, BASE_GAP};
+use raftgrid_recovery::{Recovery, Restoration, RestoreFile, new_cluster_id, recover, restore};
 use raftgrid_state_machine::{apply, check_invariants, command, encode_batch, force_new_cluster, views};
-use raftgrid_store::limits::{BASE_EPOCH_UNIX_S, BASE_GAP};
-use raftgrid_store::{
-    BootMode, Booted, Disk, Recovery, Restoration, RestoreFile, Store, StoreError, new_cluster_id, recover, restore,
-};
+use raftgrid_store::{BootMode, Booted, Disk, Store, StoreError};
 
 const PLENTY: i64 = 1 << 40;
 const NOW: u64 = BASE_EPOCH_UNIX_S + 1_000;
@@ -217,7 +216,7 @@ fn restore_to<D: Disk>(
     node_id: u64,
     applied: (u64, u64),
     files: &[(String, Vec<u8>)],
-) -> Result<raftgrid_store::Restored, StoreError> {
+) -> Result<raftgrid_recovery::Restored, StoreError> {
     let members = bootstrap_members();
     let plan = Restoration {
         cluster_id: new_cluster_id("grid-2", 77),

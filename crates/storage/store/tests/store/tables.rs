@@ -168,7 +168,7 @@ fn flushed_follows_applied<M: Machine>() {
     // Making a snapshot flushes the tables.
     booted.tables.checkpointer().make().unwrap();
     check(&booted.tables, 6);
-    assert!(booted.tables.commit(&[], (5, 1), None).is_err(), "applied never falls");
+    assert!(booted.tables.commit::<u8>(&[], (5, 1), None).is_err(), "applied never falls");
     check(&booted.tables, 6);
 }
 
@@ -283,7 +283,7 @@ fn the_log_returns_only_snapshots_that_suit_the_receiver() {
     advance(&mut booted, 20, 2);
     let with_four = raftgrid_raft_driver::ConfState { learners: vec![4], ..voters(&[1, 2, 3]) };
     booted.log.write(append([(21, 2)], 2)).unwrap();
-    booted.tables.commit(&[], (21, 2), Some(&with_four)).unwrap();
+    booted.tables.commit::<u8>(&[], (21, 2), Some(&with_four)).unwrap();
     booted.tables.flush().unwrap();
     booted.log.compact(12).unwrap();
     assert_eq!(index(reader.snapshot(0, 3)), None, "the log no longer follows {made:?}");

@@ -7,8 +7,8 @@ use crate::common::{
     Budget, FaultDisk, Machine, RocksMachine, SimMachine, advance, bootstrap, donor, put, sync, transfer,
 };
 use raftgrid_raft_driver::{HardState, LogBatch, LogStore};
-use raftgrid_state_machine::{Change, Rows, Table};
-use raftgrid_store::limits::TAIL_BYTES_MAX;
+use raftgrid_state_machine::rows::TAIL_BYTES_MAX;
+use raftgrid_state_machine::{Change, Rows, TAILS, Table};
 use raftgrid_store::{Disk, StateTables, Store};
 
 const KEYS: u8 = 24;
@@ -49,6 +49,7 @@ fn is_in_memory(rows: &dyn Rows, key: u8) -> bool {
 fn a_table_that_outgrows_its_tail_is_read_correctly_before_and_after_a_restart() {
     let machine = RocksMachine::new();
     let mut booted = machine.open(bootstrap(2, &[1, 2, 3])).unwrap();
+    booted.tables.keep_tails(&TAILS);
     // The steps write each key several times, in a mixed order. They end with the last key.
     for step in 2..=55_u8 {
         let key = vec![(u32::from(step) * 17 % u32::from(KEYS)) as u8];
@@ -60,7 +61,8 @@ fn a_table_that_outgrows_its_tail_is_read_correctly_before_and_after_a_restart()
     assert!(is_in_memory(&booted.tables, KEYS - 1) && !is_in_memory(&booted.tables, 0));
     booted.tables.flush().unwrap();
     drop(booted);
-    let booted = machine.open(bootstrap(2, &[1, 2, 3])).unwrap();
+    let mut booted = machine.open(bootstrap(2, &[1, 2, 3])).unwrap();
+    booted.tables.keep_tails(&TAILS);
     compare(&booted.tables);
     assert!(is_in_memory(&booted.tables, KEYS - 1) && !is_in_memory(&booted.tables, 0));
 }
@@ -70,6 +72,7 @@ fn a_restore_replaces_the_rows_in_memory() {
     let (_machine, donor, made) = donor::<SimMachine>(50, 4);
     let machine = SimMachine::new();
     let mut booted = machine.open(bootstrap(2, &[1, 2, 3])).unwrap();
+    booted.tables.keep_tails(&TAILS);
     advance(&mut booted, 10, 2);
     assert!(booted.tables.get(Table::Task, b"last").unwrap().is_some());
     let received = transfer(&donor.snapshots, &made, &booted.snapshots).unwrap();
@@ -88,6 +91,7 @@ fn a_failed_commit_does_not_change_the_rows_in_memory() {
     let budget = Budget::new(1 << 40);
     let disk = FaultDisk { inner: machine.disk(), budget: budget.clone() };
     let mut booted = Store::open(disk, &machine.dir(), bootstrap(2, &[1, 2, 3])).unwrap();
+    booted.tables.keep_tails(&TAILS);
     budget.set(-1);
     assert!(booted.tables.commit(&[put(Table::Round, b"a", b"1")], (2, 1), None).is_err());
     assert_eq!(booted.tables.get(Table::Round, b"a").unwrap(), None);

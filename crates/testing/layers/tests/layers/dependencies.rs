@@ -16,7 +16,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("base", &[]),
     ("layers", &[]),
     ("tcp-proxy", &[]),
-    ("proto", &[]),
+    ("transport-proto", &[]),
+    ("proto", &["transport-proto"]),
     ("telemetry", &[]),
     // Only programs load settings. `worker` and `replica-settings` declare some.
     ("config", &[]),
@@ -26,12 +27,14 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("digest", &[]),
     ("dashboard", &[]),
     ("backup-format", &[]),
-    ("state-machine", &["proto"]),
+    ("rows", &[]),
+    ("state-machine", &["proto", "rows"]),
     ("aggregation", &["proto"]),
     ("controllers", &["state-machine", "proto"]),
     ("torchft-quorum", &["proto"]),
     ("raft-driver", &[]),
-    ("store", &["raft-driver", "state-machine", "crashpoint"]),
+    ("store", &["raft-driver", "rows", "crashpoint"]),
+    ("recovery", &["raft-driver", "state-machine", "store"]),
     ("store-rocks", &["store"]),
     ("fragments", &["proto", "crashpoint", "digest"]),
     ("worker", &["proto", "aggregation", "config", "crashpoint", "digest", "os"]),
@@ -50,13 +53,20 @@ const ARROWS: &[(&str, &[&str])] = &[
             "os",
         ],
     ),
+    ("grpc", &[]),
+    ("rpc", &["grpc", "proto", "digest"]),
     // Implements the trait through which `aggregation` fetches slices.
-    ("rpc", &["proto", "aggregation", "digest"]),
+    ("slice-rpc", &["proto", "aggregation", "grpc", "rpc"]),
+    // Implements the driver's `Transport`.
+    ("transport", &["transport-proto", "grpc", "raft-driver", "store"]),
+    // The simulator runs it, so it has neither RocksDB nor gRPC.
+    ("embed-core", &["raft-driver", "rows", "store"]),
+    ("embed", &["embed-core", "grpc", "raft-driver", "store", "store-rocks", "transport", "transport-proto"]),
     ("client", &["proto", "rpc", "digest"]),
     // Starts and stops compiled programs, and calls them to get their state.
     ("local-cluster", &["client", "os", "proto", "rpc", "terminal"]),
-    // Implements traits of driver, store and replica.
-    ("peer-rpc", &["proto", "rpc", "raft-driver", "store", "replica"]),
+    // Implements the replica's `Peers`.
+    ("peer-rpc", &["proto", "rpc", "raft-driver", "transport", "replica"]),
     // Gets rows from replica's trait `Reads`, and decodes them with the views of manifest.
     ("api", &["proto", "rpc", "replica", "state-machine", "torchft-quorum", "os"]),
     // Forwards calls of torchft to the leader.
@@ -69,10 +79,10 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("mirror", &[]),
     // Knows nothing about calls. `controld` connects it to `api`.
     ("jwt", &["proto", "os"]),
-    // Its results are only hints. The programs pass them to `peer-rpc` and `worker-rpc`.
+    // Its results are only hints. The programs pass them to `transport` and `worker-rpc`.
     ("gossip", &["os"]),
     // Forwards calls of Python programs, with the retries of `client`.
-    ("worker-rpc", &["proto", "aggregation", "rpc", "client", "worker", "crashpoint", "digest", "os"]),
+    ("worker-rpc", &["proto", "aggregation", "rpc", "slice-rpc", "client", "worker", "crashpoint", "digest", "os"]),
     // Derives the configuration of each part of `controld`, and starts none.
     (
         "replica-settings",
@@ -88,7 +98,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "worker",
             "worker-rpc",
             "replica",
-            "peer-rpc",
+            "transport",
             "jwt",
             "mirror",
         ],
@@ -96,6 +106,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "simulator",
         &[
+            "embed-core",
             "raft-driver",
             "store",
             "replica",
@@ -141,6 +152,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "local-cluster",
             "plots",
             "proto",
+            "recovery",
             "rpc",
             "simulator",
             "state-machine",
@@ -161,6 +173,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "os",
             "fragments",
             "proto",
+            "recovery",
             "state-machine",
             "store",
             "store-rocks",
@@ -200,16 +213,16 @@ const ONLY_HERE: &[(&str, &[&str])] = &[
     ("raft-proto", &["raft-driver"]),
     ("rocksdb", &["store-rocks"]),
     ("librocksdb-sys", &["store-rocks"]),
-    ("grpcio", &["rpc", "client", "peer-rpc", "api", "worker-rpc"]),
+    ("grpcio", &["grpc", "rpc", "client", "slice-rpc", "transport", "peer-rpc", "api", "worker-rpc"]),
     ("grpcio-sys", &[]),
     ("grpcio-health", &["api"]),
     // One crate checks certificates, one checks JWTs, one checks datagrams, and one hashes files.
-    ("ring", &["rpc", "jwt", "gossip", "digest"]),
+    ("ring", &["grpc", "rpc", "jwt", "gossip", "digest"]),
     ("blake3", &["digest"]),
     ("foca", &["gossip"]),
     ("jsonwebtoken", &["jwt"]),
-    ("rustls-webpki", &["rpc"]),
-    ("protobuf-build", &["proto"]),
+    ("rustls-webpki", &["grpc"]),
+    ("protobuf-build", &["proto", "transport-proto"]),
     // Only the mirror connects to an object store, and only `jwt` to an identity provider.
     ("object_store", &["mirror"]),
     ("reqwest", &["mirror", "jwt"]),
@@ -220,7 +233,8 @@ const ONLY_HERE: &[(&str, &[&str])] = &[
 ];
 
 /// Crates without clocks, threads, sockets, files, random numbers and logging.
-const PURE: &[&str] = &["base", "proto", "state-machine", "controllers", "aggregation", "torchft-quorum"];
+const PURE: &[&str] =
+    &["base", "transport-proto", "proto", "rows", "state-machine", "controllers", "aggregation", "torchft-quorum"];
 /// Libraries that pure crates may use.
 const PURE_LIBRARIES: &[&str] =
     &["protobuf", "protobuf-build", "bytes", "sha2", "thiserror", "libm", "safetensors", "serde", "serde_json"];
@@ -318,6 +332,7 @@ fn each_kind_of_breach_of_the_table_is_seen() {
         ("raftgrid-state-machine", "raftgrid-controllers"),
         ("raftgrid-controllers", "raftgrid-telemetry"),
         ("raftgrid-raft-driver", "raftgrid-state-machine"),
+        ("raftgrid-store", "raftgrid-state-machine"),
         ("raftgrid-store-rocks", "raftgrid-state-machine"),
         ("raftgrid-replica", "raftgrid-store-rocks"),
         ("raftgrid-replica", "raft"),
@@ -356,6 +371,24 @@ fn each_kind_of_breach_of_the_table_is_seen() {
         Vec::<String>::new(),
         "dev-dependencies are exempt"
     );
+}
+
+#[test]
+fn an_embedder_compiles_nothing_of_tasks_or_training() {
+    let crates = dependencies(&metadata());
+    let mut found = vec!["raftgrid-embed".to_owned()];
+    let mut at = 0;
+    while let Some(next) = found.get(at).and_then(|name| crates.get(name)) {
+        let new: Vec<_> =
+            next.iter().filter(|name| crates.contains_key(*name) && !found.contains(name)).cloned().collect();
+        found.extend(new);
+        at += 1;
+    }
+    found.sort();
+    let found: Vec<&str> = found.iter().map(|name| short(name)).collect();
+    let expected =
+        "base crashpoint embed embed-core grpc raft-driver rows store store-rocks telemetry transport transport-proto";
+    assert_eq!(found.join(" "), expected);
 }
 
 /// Returns the dependencies for which the package `name` enables the feature.

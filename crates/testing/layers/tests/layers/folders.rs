@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::source::{crates, metadata, root};
 
 /// Lowest first.
-const LAYERS: [&str; 8] = ["pure", "common", "storage", "network", "worker", "server", "tools", "testing"];
+const LAYERS: [&str; 9] = ["pure", "common", "storage", "network", "embed", "worker", "server", "tools", "testing"];
 
 /// Returns the layer of the package in `folder`. Programs are above all layers.
 fn layer(folder: &Path) -> usize {

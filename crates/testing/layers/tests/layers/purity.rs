@@ -9,12 +9,14 @@ use crate::source::{code, contains_word, root, rust_files, without_tests};
 const PURE_SOURCES: &[&str] = &[
     "crates/pure/base/src",
     "crates/pure/proto/src",
+    "crates/pure/rows/src",
     "crates/pure/state-machine/src",
     "crates/pure/controllers/src",
     "crates/pure/aggregation/src",
     "crates/pure/torchft-quorum/src",
     "crates/storage/raft-driver/src/core",
     "crates/storage/raft-driver/src/core.rs",
+    "crates/embed/embed-core/src",
     "crates/storage/fragments/src/coding",
     "crates/storage/fragments/src/coding.rs",
 ];
@@ -71,6 +73,7 @@ fn pure_sources_know_no_clock_thread_file_or_random_order() {
 fn every_pure_source_is_where_it_is_looked_for() {
     for folder in [
         "crates/pure/proto/src",
+        "crates/pure/rows/src",
         "crates/pure/state-machine/src",
         "crates/pure/controllers/src",
         "crates/pure/aggregation/src",

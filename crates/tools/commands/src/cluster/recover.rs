@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 
 use raftgrid_fragments::coding::CODE_PLAIN_COPIES;
 use raftgrid_fragments::{FragmentStore, file_number};
-use raftgrid_store::{CommittedArtifact, Recovered, Recovery, StoreError, recover};
+use raftgrid_recovery::{CommittedArtifact, Recovered, Recovery, recover};
+use raftgrid_store::StoreError;
 use raftgrid_store_rocks::RocksDisk;
 use raftgrid_terminal::failure::{Failure, Result};
 use serde_json::json;

@@ -4,7 +4,7 @@ use raftgrid_proto::v1::{HeartbeatRequest, HeartbeatResponse, Lease};
 use raftgrid_raft_driver::Message;
 use raftgrid_replica::ports::CallError;
 use raftgrid_state_machine::views;
-use raftgrid_store::{PeerStoreStatus, SnapshotReader, SnapshotStore};
+use raftgrid_store::PeerStoreStatus;
 
 use super::World;
 use super::event::{Event, Transfer, Turn};
@@ -12,12 +12,10 @@ use crate::ask::OutgoingCall;
 use crate::calls::{Caller, Request, Response, serve};
 use crate::check::wire::{self, Kind};
 use crate::client::ClientContext;
-use crate::disk::SimDisk;
 use crate::network::OUTSIDE;
+use crate::ports::receive_snapshot;
 use crate::rng::hash_bytes;
 
-/// Size of the pieces in which a snapshot is sent.
-const PIECE_BYTES: usize = 8 << 10;
 /// Mean time to send a snapshot, in microseconds.
 const SNAPSHOT_US: u64 = 200_000;
 /// Mean additional delay of a late report or first heartbeat, in microseconds.
@@ -291,7 +289,7 @@ fn may_be_late(request: &Request) -> bool {
     }
 }
 
-/// Returns whether the sender is a known peer with this store. The `peer-rpc` crate checks the
+/// Returns whether the sender is a known peer with this store. The `transport` crate checks the
 /// same when a peer connects.
 fn is_known_peer(live: &crate::node::LiveProcess, from: u64, store: [u8; 16]) -> bool {
     matches!(live.peer_stores.meet(from, store), Ok(PeerStoreStatus::Known))
@@ -309,25 +307,4 @@ fn refused(request: &Request) -> Response {
         Request::Upload(_) => Response::Upload(Err(gone())),
         Request::Kv(_) => Response::Kv(Err(gone())),
     }
-}
-
-/// Receives a snapshot as the `peer-rpc` crate does: file by file, then verifies all of it.
-fn receive_snapshot(
-    snapshot_store: &SnapshotStore<SimDisk>,
-    reader: &SnapshotReader<SimDisk>,
-) -> Result<raftgrid_raft_driver::Snapshot, raftgrid_store::StoreError> {
-    let meta = &reader.snapshot().meta;
-    let mut staging = snapshot_store.stage(meta.index, meta.term)?;
-    for file in reader.files() {
-        let mut offset = 0;
-        while offset < file.bytes {
-            let piece = reader.read(&file.name, offset, PIECE_BYTES)?;
-            if piece.is_empty() {
-                break;
-            }
-            staging.write(&file.name, offset, &piece)?;
-            offset += piece.len() as u64;
-        }
-    }
-    staging.finish()
 }

@@ -1,0 +1,21 @@
+//! What a replica needs from its process.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use raftgrid_base::BoxError;
+use raftgrid_raft_driver::NodeId;
+
+/// The clock, the threads, and the calls to other replicas. No method blocks.
+pub trait Host: Send + Sync + 'static {
+    /// Returns a future that ends `duration` after this call.
+    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()>;
+    /// Runs a job that blocks on the disk.
+    fn run_in_background(&self, job: Box<dyn FnOnce() + Send>);
+    /// Passes `request` to [`Service::serve`](crate::Service::serve) on replica `to`, and returns the
+    /// response. The request may be lost or delivered twice.
+    fn call(&self, to: NodeId, request: Bytes) -> BoxFuture<'_, Result<Bytes, BoxError>>;
+    /// Reports the host:port with which a replica was added.
+    fn set_address(&self, id: NodeId, address: String);
+}

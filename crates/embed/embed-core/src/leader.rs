@@ -1,0 +1,141 @@
+//! Serves the requests of this replica and of others. It never retries: the caller does.
+
+use std::marker::PhantomData;
+
+use bytes::Bytes;
+use raftgrid_raft_driver::{ChangeError, Index, InvalidMembership, MembershipChange, NodeId, RaftHandle};
+use raftgrid_rows::RowsError;
+use raftgrid_store::{Disk, TablesReader};
+use tokio::sync::oneshot;
+
+use crate::codec::decode;
+use crate::limits::{ADDRESS_BYTES_MAX, COMMAND_BYTES_MAX};
+use crate::members::{self, Member};
+use crate::overlay::Overlay;
+use crate::request::{Answer, Request};
+use crate::sessions::Header;
+use crate::state_machine::StateMachine;
+
+pub(crate) struct Leader<M, D: Disk> {
+    pub(crate) id: NodeId,
+    pub(crate) raft: RaftHandle,
+    pub(crate) tables: TablesReader<D>,
+    pub(crate) machine: PhantomData<fn() -> M>,
+}
+
+/// `Err` is an answer that ends the request early.
+type Step<T> = Result<T, Answer>;
+
+/// Starts a call of the driver, and waits for its callback.
+async fn outcome<T: Send + 'static>(start: impl FnOnce(Box<dyn FnOnce(T) + Send>)) -> T {
+    let (sender, receiver) = oneshot::channel();
+    start(Box::new(move |outcome| drop(sender.send(outcome))));
+    receiver.await.expect("the driver calls each callback")
+}
+
+fn refused<T>(why: impl Into<String>) -> Step<T> {
+    Err(Answer::Refused(why.into()))
+}
+
+impl<M: StateMachine, D: Disk> Leader<M, D> {
+    pub(crate) async fn serve(&self, from: NodeId, request: Request) -> Answer {
+        // A replica that removes itself may have missed the answer.
+        if !self.raft.status().conf.contains(from) && request != Request::Remove(from) {
+            return Answer::retry(format!("replica {from} is not a member"));
+        }
+        let done = match request {
+            Request::Propose(payload) => self.propose(from, payload).await,
+            Request::ReadIndex => {
+                self.read_index().await.map(|index| Answer::Done(index.to_be_bytes().to_vec().into()))
+            }
+            Request::Add(id, address) => self.add(id, &address).await,
+            Request::Remove(id) => self.remove(id).await,
+        };
+        done.unwrap_or_else(|early| early)
+    }
+
+    async fn propose(&self, from: NodeId, payload: Bytes) -> Step<Answer> {
+        let Some((_, command)) = Header::split(&payload).filter(|(header, _)| header.replica == from) else {
+            return refused("the header of the command is invalid");
+        };
+        if command.len() > COMMAND_BYTES_MAX {
+            return refused(format!("the command has {} bytes, more than {COMMAND_BYTES_MAX}", command.len()));
+        }
+        // In the log, such a command would stop every replica. An earlier leader may have accepted it.
+        if let Err(error) = decode::<M::Command>(command) {
+            return Err(Answer::retry(format!("the leader can't read the command: {error}")));
+        }
+        let done = outcome(|done| self.raft.propose(payload, done)).await.map_err(Answer::retry)?;
+        Ok(Answer::decode(done.reply))
+    }
+
+    /// Returns when the state here has everything that was acknowledged before.
+    async fn read_index(&self) -> Step<Index> {
+        outcome(|done| self.raft.read(done)).await.map_err(Answer::retry)
+    }
+
+    async fn member(&self, id: NodeId) -> Step<Option<Member>> {
+        self.read_index().await?;
+        let view = self.tables.view();
+        let rows = Overlay::new(&view);
+        let member = members::get(&rows, id);
+        rows.finish().map_err(|error: RowsError| Answer::retry(error))?;
+        Ok(member)
+    }
+
+    /// Adds a learner, which the driver promotes when it has caught up.
+    async fn add(&self, id: NodeId, address: &str) -> Step<Answer> {
+        let has_port =
+            address.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
+        if !has_port || address.len() > ADDRESS_BYTES_MAX {
+            return refused("the address is not host:port");
+        }
+        match self.member(id).await? {
+            Some(Member::Removed) => return refused(format!("replica {id} was removed; choose a new id")),
+            Some(Member::Added(known)) if known != address => {
+                return refused(format!("replica {id} is already a member, at {known}"));
+            }
+            Some(Member::Added(_)) => {}
+            None => match self.change(MembershipChange::AddLearner { node: id }, members::context(id, address)).await {
+                // An earlier attempt has just added it.
+                Err(Answer::Refused(_)) if self.member(id).await?.is_some() => {}
+                changed => changed?,
+            },
+        }
+        if self.raft.status().conf.voters.contains(&id) {
+            return Ok(Answer::Done(Bytes::new()));
+        }
+        Err(Answer::retry(format!("replica {id} is a learner, and has not caught up yet")))
+    }
+
+    async fn remove(&self, id: NodeId) -> Step<Answer> {
+        if self.member(id).await? == Some(Member::Removed) {
+            return Ok(Answer::Done(Bytes::new()));
+        }
+        if id == self.id {
+            if self.raft.status().conf.voters == [id] {
+                return refused(format!("replica {id} is the last voter"));
+            }
+            outcome(|done| self.raft.transfer_leadership(None, done)).await.map_err(Answer::retry)?;
+            return Err(Answer::retry("the leader has changed"));
+        }
+        match self.change(MembershipChange::Remove { node: id }, Bytes::new()).await {
+            // An earlier attempt has just removed it.
+            Err(Answer::Refused(_)) if self.member(id).await? == Some(Member::Removed) => {}
+            changed => changed?,
+        }
+        Ok(Answer::Done(Bytes::new()))
+    }
+
+    async fn change(&self, change: MembershipChange, context: Bytes) -> Step<()> {
+        match outcome(|done| self.raft.change_membership(change, context, done)).await {
+            Ok(_) => Ok(()),
+            // A new leader has not heard from all voters yet.
+            Err(ChangeError::Refused { reason: reason @ InvalidMembership::NoHealthyQuorum { .. } }) => {
+                Err(Answer::retry(reason))
+            }
+            Err(ChangeError::Refused { reason }) => refused(reason.to_string()),
+            Err(error) => Err(Answer::retry(error)),
+        }
+    }
+}

@@ -1,0 +1,35 @@
+//! Replicates the state machine of another program. This crate has no network, database, clock or
+//! thread of its own.
+//!
+//! Programs use it through `raftgrid-embed`, which adds RocksDB and gRPC. The simulator runs the same
+//! code with a [`Host`] and a disk of its own.
+//!
+//! | file | has |
+//! |---|---|
+//! | `state_machine`, `state` | what the embedder implements, and what it works on |
+//! | `service` | the calls of the embedder, with their retries |
+//! | `leader` | what the leader does for these calls |
+//! | `applier`, `sessions`, `members` | what a committed entry does |
+
+mod applier;
+mod codec;
+mod error;
+mod host;
+mod incarnation;
+mod leader;
+pub mod limits;
+mod members;
+mod overlay;
+mod request;
+mod service;
+mod sessions;
+mod state;
+mod state_machine;
+mod tables;
+
+pub use applier::Applier;
+pub use error::{Error, OpenError};
+pub use host::Host;
+pub use service::{LeaderObserver, Service, Settings};
+pub use state::State;
+pub use state_machine::StateMachine;

@@ -1,0 +1,15 @@
+//! Limits of this crate.
+
+use raftgrid_base::Backoff;
+use raftgrid_raft_driver::limits::PAYLOAD_BYTES_MAX;
+
+/// Largest encoded command, in bytes.
+pub const COMMAND_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - 1024;
+/// Largest encoded reply, in bytes.
+pub const REPLY_BYTES_MAX: usize = 1 << 20;
+/// Longest host:port of a replica, in bytes.
+pub const ADDRESS_BYTES_MAX: usize = 512;
+/// Most replies in the state for one replica. A call that outlasts so many later ones fails.
+pub const REPLIES_KEPT_MAX: u128 = 1 << 20;
+/// Pauses before the leader is asked again. A new leader is asked at once.
+pub const RETRY_BACKOFF: Backoff = Backoff { first_ms: 10, max_ms: 250 };

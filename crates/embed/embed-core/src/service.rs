@@ -1,0 +1,199 @@
+//! The calls of the embedder. Each one asks the leader, and asks again until it has an answer.
+
+use std::marker::PhantomData;
+use std::path::Path;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use futures::future::{BoxFuture, Either, select};
+use raftgrid_base::mutant;
+use raftgrid_raft_driver::{Index, NodeId, Observer, RaftHandle, StartError, Status, Term};
+use raftgrid_store::{Disk, StateTables};
+use tokio::sync::watch;
+
+use crate::applier::Applier;
+use crate::codec::{decode, encode};
+use crate::error::{Error, OpenError};
+use crate::host::Host;
+use crate::incarnation;
+use crate::leader::Leader;
+use crate::limits::{COMMAND_BYTES_MAX, RETRY_BACKOFF};
+use crate::overlay::Overlay;
+use crate::request::{Answer, Request};
+use crate::sessions::{self, Session};
+use crate::state::State;
+use crate::state_machine::StateMachine;
+
+/// Settings of a [`Service`].
+#[derive(Clone, Copy, Debug)]
+pub struct Settings {
+    /// Id of this replica.
+    pub id: NodeId,
+    /// A request without an answer is repeated after this time. Each further wait is twice as long.
+    pub attempt_timeout: Duration,
+    /// A call fails after this time.
+    pub call_timeout: Duration,
+}
+
+/// Tells a [`Service`] the leader and its term.
+pub struct LeaderObserver(watch::Sender<(NodeId, Term)>);
+
+impl Observer for LeaderObserver {
+    fn changed(&mut self, status: &Status) {
+        let now = (status.leader, status.term);
+        self.0.send_if_modified(|known| std::mem::replace(known, now) != now);
+    }
+}
+
+/// One replica of a state machine. `raftgrid_embed::Replica` documents the calls.
+pub struct Service<M, D: Disk> {
+    settings: Settings,
+    host: Arc<dyn Host>,
+    local: Leader<M, D>,
+    session: Session,
+    leader: watch::Receiver<(NodeId, Term)>,
+    applied: watch::Receiver<Index>,
+}
+
+/// Ends when a call must fail.
+type Deadline = BoxFuture<'static, ()>;
+
+fn unavailable(cause: impl Into<String>) -> Error {
+    Error::Unavailable { cause: cause.into() }
+}
+
+const STOPPED: &str = "this replica has stopped";
+
+impl<M: StateMachine, D: Disk> Service<M, D> {
+    /// Starts the replica of the store in `dir`. `start_driver` starts the Raft driver, with or without
+    /// threads. Returns also the runner of the driver.
+    pub fn start<R>(
+        settings: Settings,
+        (disk, dir): (&D, &Path),
+        tables: StateTables<D>,
+        host: Arc<dyn Host>,
+        start_driver: impl FnOnce(Applier<M, D>, LeaderObserver) -> Result<(RaftHandle, R), StartError>,
+    ) -> Result<(Self, R), OpenError> {
+        let id = settings.id;
+        let rows = Overlay::new(&tables);
+        let used = (sessions::floor(&rows, id) >> 64) as u64;
+        rows.finish()?;
+        let session = Session::new(id, incarnation::next(disk, dir, used)?);
+        let reader = tables.reader();
+        let (applier, applied) = Applier::new(tables, host.clone());
+        let (observer, leader) = watch::channel((0, 0));
+        let (raft, runner) = start_driver(applier, LeaderObserver(observer))?;
+        let local = Leader { id, raft, tables: reader, machine: PhantomData };
+        Ok((Self { settings, host, local, session, leader, applied }, runner))
+    }
+
+    /// Returns the driver, for the transport and for its status.
+    pub fn raft(&self) -> &RaftHandle {
+        &self.local.raft
+    }
+
+    /// Serves a request that replica `from` passed to [`Host::call`].
+    pub async fn serve(&self, from: NodeId, request: Bytes) -> Bytes {
+        match Request::decode(request) {
+            Some(request) => self.local.serve(from, request).await.encode(),
+            None => Answer::retry("the leader can't read the request").encode(),
+        }
+    }
+
+    /// Applies the command once, and returns its reply.
+    pub async fn propose(&self, command: M::Command) -> Result<M::Reply, Error> {
+        let refused = |cause| Error::Refused { cause };
+        let encoded = encode(&command).map_err(|error| refused(format!("the command can't be encoded: {error}")))?;
+        if encoded.len() > COMMAND_BYTES_MAX {
+            return Err(refused(format!("the command has {} bytes, more than {COMMAND_BYTES_MAX}", encoded.len())));
+        }
+        decode::<M::Command>(&encoded).map_err(|error| refused(format!("the command can't be decoded: {error}")))?;
+        let waiting = self.session.begin();
+        let reply = self.ask(Request::Propose(waiting.header.with(&encoded)), &mut self.deadline()).await?;
+        decode(&reply).map_err(|_| Error::Reply)
+    }
+
+    /// Calls `read` with a state that has all commands that were acknowledged before.
+    pub async fn read<T>(&self, read: impl FnOnce(&State<'_, M::Value>) -> T) -> Result<T, Error> {
+        let mut deadline = self.deadline();
+        let index = self.ask(Request::ReadIndex, &mut deadline).await?.try_get_u64();
+        let index = index.map_err(|_| unavailable("the answer of the leader has no index"))?;
+        let mut applied = self.applied.clone();
+        let caught_up =
+            async { applied.wait_for(|at| *at >= index || mutant::on("embed_read_too_early")).await.is_ok() };
+        match select(pin!(caught_up), deadline).await {
+            Either::Left((true, _)) => self.read_local(read),
+            Either::Left((false, _)) => Err(unavailable(STOPPED)),
+            Either::Right(_) => Err(unavailable("this replica lags behind the leader")),
+        }
+    }
+
+    /// Calls `read` with the state of this replica, however old it is.
+    pub fn read_local<T>(&self, read: impl FnOnce(&State<'_, M::Value>) -> T) -> Result<T, Error> {
+        let view = self.local.tables.view();
+        let state = State::new(Overlay::new(&view), view.applied()?.0);
+        let result = read(&state);
+        state.rows.finish()?;
+        Ok(result)
+    }
+
+    /// Adds a replica, and waits until it votes.
+    pub async fn add_member(&self, id: NodeId, address: &str) -> Result<(), Error> {
+        self.ask(Request::Add(id, address.to_owned()), &mut self.deadline()).await.map(drop)
+    }
+
+    /// Removes a replica for good.
+    pub async fn remove_member(&self, id: NodeId) -> Result<(), Error> {
+        self.ask(Request::Remove(id), &mut self.deadline()).await.map(drop)
+    }
+
+    fn deadline(&self) -> Deadline {
+        self.host.sleep(self.settings.call_timeout)
+    }
+
+    async fn ask(&self, request: Request, deadline: &mut Deadline) -> Result<Bytes, Error> {
+        let mut cause = "the leader has not answered".to_owned();
+        if let Either::Left((result, _)) = select(pin!(self.ask_until_answered(request, &mut cause)), deadline).await {
+            return result;
+        }
+        Err(unavailable(cause))
+    }
+
+    /// Writes the reason of each retry to `cause`.
+    async fn ask_until_answered(&self, request: Request, cause: &mut String) -> Result<Bytes, Error> {
+        let (mut leaders, mut timeout, mut failures) = (self.leader.clone(), self.settings.attempt_timeout, 0);
+        loop {
+            let (leader, _) = *leaders.borrow_and_update();
+            let pause = RETRY_BACKOFF.delay(failures);
+            let attempt = async {
+                match self.ask_once(leader, &request).await {
+                    Answer::Done(result) => return Some(Ok(result)),
+                    Answer::Refused(cause) => return Some(Err(Error::Refused { cause })),
+                    Answer::Forgotten => return Some(Err(unavailable("the cluster no longer has the reply"))),
+                    Answer::Retry(why) => *cause = why,
+                }
+                self.host.sleep(pause).await;
+                None
+            };
+            let (attempt, changed) = (pin!(attempt), pin!(leaders.changed()));
+            match select(attempt, select(changed, self.host.sleep(timeout))).await {
+                Either::Left((Some(result), _)) => return result,
+                Either::Left((None, _)) | Either::Right((Either::Left((Ok(()), _)), _)) => {}
+                Either::Right((Either::Left((Err(_), _)), _)) => return Err(unavailable(STOPPED)),
+                Either::Right((Either::Right(_), _)) => timeout = timeout.saturating_mul(2),
+            }
+            failures = failures.saturating_add(1);
+        }
+    }
+
+    async fn ask_once(&self, leader: NodeId, request: &Request) -> Answer {
+        match leader {
+            0 if !self.raft().status().conf.contains(self.settings.id) => Answer::retry("this replica is not a member"),
+            0 => Answer::retry("this replica knows no leader"),
+            _ if leader == self.settings.id => self.local.serve(leader, request.clone()).await,
+            _ => self.host.call(leader, request.encode()).await.map_or_else(Answer::retry, Answer::decode),
+        }
+    }
+}

@@ -1,0 +1,11 @@
+//! The numbers of the tables. They are on disk, so they never change. Numbers in keys and values are
+//! big-endian.
+
+/// The embedder's key → its value.
+pub(crate) const VALUES: u8 = 1;
+/// Replica id → the lowest `CallId` of its commands that may still be applied.
+pub(crate) const FLOORS: u8 = 2;
+/// (replica id, `CallId`) → the reply to a command that was applied.
+pub(crate) const REPLIES: u8 = 3;
+/// Replica id → the address with which it was added, or nothing after it was removed.
+pub(crate) const MEMBERS: u8 = 4;

@@ -1,0 +1,193 @@
+//! Builds a replica from its parts, and opens its port.
+
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use raftgrid_embed_core::{Service, Settings, StateMachine};
+use raftgrid_grpc::grpcio::{Environment, Server};
+use raftgrid_grpc::local_user::SameUser;
+use raftgrid_grpc::port::listen_mutual;
+use raftgrid_grpc::tls::{Tls, TlsFiles};
+use raftgrid_raft_driver::{self as driver, RaftHandle, Runner};
+use raftgrid_store::{Booted, PeerStores, Store, StoreError};
+use raftgrid_store_rocks::RocksDisk;
+use raftgrid_transport::{
+    AddressBook, BootstrapCheck, BootstrapError, Connections, Dialer, DurableStores, Identity, PeerTransport,
+    RaftService, RaftSlot, ReplacedPeers, StoredSnapshots, Superseded, TransportConfig,
+};
+use slog::error;
+
+use crate::config::{Config, Security};
+use crate::error::StartError;
+use crate::host::{ProcessHost, forwarded_calls};
+use crate::limits::{ELECTION_TICKS, LISTEN_ELECTION_TIMEOUTS, SNAPSHOT_TIMEOUT};
+
+/// Index of the state from which all founders start. Only a majority commits more.
+const BASE_INDEX: u64 = 1;
+
+/// A running replica. The fields are dropped in this order.
+pub(crate) struct Running<M> {
+    _runner: Runner,
+    _port: Port,
+    pub(crate) service: Arc<Service<M, RocksDisk>>,
+    /// Whether another replica knows an earlier data directory of this one.
+    pub(crate) superseded: Arc<AtomicBool>,
+}
+
+/// Lets any thread or task own a server.
+struct Port(Mutex<Option<Server>>);
+
+impl Drop for Port {
+    fn drop(&mut self) {
+        // Dropping a server runs an executor of `futures`, which panics inside another one.
+        let server = self.0.get_mut().take();
+        let _ = std::thread::spawn(move || drop(server)).join();
+    }
+}
+
+/// How this replica connects, and who may connect to it.
+struct Network {
+    env: Arc<Environment>,
+    tls: Option<Arc<Tls>>,
+    same_user: Option<SameUser>,
+}
+
+impl Network {
+    fn new(config: &Config) -> Result<Self, StartError> {
+        let (mut tls, mut same_user) = (None, None);
+        match config.security.clone() {
+            Security::SameUser => {
+                let failed = |cause| StartError::Io { action: "resolve the address to listen on", cause };
+                same_user = Some(SameUser::at(config.listen_address()).map_err(failed)?);
+            }
+            Security::MutualTls { certificate, key, authorities } => {
+                let files = TlsFiles { certificate, key, authorities, client_authorities: None };
+                tls = Some(Tls::load(files, &config.cluster, config.id, config.logger.clone())?);
+            }
+            Security::Insecure => {}
+        }
+        Ok(Self { env: raftgrid_grpc::channel::environment_of("raft-io", 1), tls, same_user })
+    }
+}
+
+/// Blocks. At the first start of a founder, it waits for the other founders.
+pub(crate) fn start<M: StateMachine>(config: &Config) -> Result<Running<M>, StartError> {
+    config.check()?;
+    let (network, disk, logger) = (Network::new(config)?, RocksDisk::new(), &config.logger);
+    let booted = open_store(config, &network, disk.clone())?;
+    let identity = identity(config, booted.identity.store_uuid.as_bytes().to_vec());
+    let stores = Arc::new(DurableStores::new(booted.peer_stores.clone()));
+    let snapshots = Arc::new(StoredSnapshots::new(booted.snapshots));
+    let dialer = Dialer::new(network.env.clone(), network.tls.clone()).with_stores(stores.clone());
+    let (book, slot) = (Arc::new(AddressBook::new(config.founders.clone())), RaftSlot::new());
+
+    let transport = TransportConfig {
+        identity: identity.clone(),
+        snapshot_bytes_per_second: 0,
+        snapshot_timeout: SNAPSHOT_TIMEOUT,
+        logger: logger.clone(),
+    };
+    let transport = PeerTransport::new(dialer.clone(), transport, book.clone(), slot.clone(), snapshots.clone());
+    let transport = transport.with_metrics(&config.metrics);
+    let host =
+        ProcessHost { connections: Connections::new(dialer, identity.clone(), book.clone()), book: book.clone() };
+    let settings =
+        Settings { id: config.id, attempt_timeout: config.election_timeout, call_timeout: config.call_timeout };
+    let (service, runner) =
+        Service::start(settings, (&disk, &config.dir), booted.tables, Arc::new(host), |applier, observer| {
+            Runner::start(driver_config(config), booted.log, applier, transport, observer, logger.clone())
+        })?;
+    let (service, superseded) = (Arc::new(service), Arc::new(AtomicBool::new(false)));
+    slot.fill(Arc::new(service.raft().clone()));
+
+    let on_superseded = on_superseded(config, service.raft().clone(), booted.peer_stores, superseded.clone());
+    let (raft_service, gate) = RaftService::new(identity, stores, slot, snapshots, logger.clone())
+        .with_metrics(&config.metrics)
+        .with_book(book)
+        .with_conflicts(on_superseded, ReplacedPeers::default())
+        .with_tls(network.tls.clone())
+        .with_same_user(network.same_user)
+        .build();
+    let services = vec![raft_service, forwarded_calls(gate, Arc::downgrade(&service))];
+    let (server, _) = listen_mutual(&network.env, config.listen_address(), services, network.tls.as_ref(), Vec::new())?;
+    Ok(Running { _runner: runner, _port: Port(Mutex::new(Some(server))), service, superseded })
+}
+
+fn identity(config: &Config, store_uuid: Vec<u8>) -> Identity {
+    Identity {
+        cluster_id: config.cluster_id(),
+        node_id: config.id,
+        store_uuid,
+        client_address: String::new(),
+        raft_address: config.address.clone(),
+        raft_address_configured: true,
+        cluster_version: 1,
+    }
+}
+
+fn driver_config(config: &Config) -> driver::Config {
+    let election_timeout_ms = config.election_timeout.as_millis() as u64;
+    driver::Config {
+        tick_ms: election_timeout_ms / ELECTION_TICKS,
+        election_timeout_ms,
+        metrics: config.metrics.clone(),
+        ..driver::Config::new(config.id)
+    }
+}
+
+/// Opens the data directory. Before a founder creates the cluster, it asks the others whether it exists.
+fn open_store(config: &Config, network: &Network, disk: RocksDisk) -> Result<Booted<RocksDisk>, StartError> {
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(&config.dir);
+    created.map_err(|cause| StartError::Io { action: "create the data directory", cause })?;
+    let mut refusal = None;
+    let booted = Store::open_with(disk, &config.dir, config.boot_mode(), |store_uuid| {
+        let check = BootstrapCheck {
+            env: network.env.clone(),
+            tls: network.tls.clone(),
+            same_user: network.same_user.clone(),
+            identity: identity(config, store_uuid.map_or_else(Vec::new, |id| id.as_bytes().to_vec())),
+            listen: config.listen_address().to_owned(),
+            members: config.founders.clone().into_iter().collect(),
+            hints: None,
+            wait: match config.founders.len() {
+                1 => config.election_timeout * LISTEN_ELECTION_TIMEOUTS,
+                _ => Duration::MAX,
+            },
+            logger: config.logger.clone(),
+        };
+        check.run().map_err(|error| refusal.insert(error).to_string().into())
+    });
+    // The texts of these errors tell operators of controld what to do.
+    booted.map_err(|error| match (refusal, error) {
+        (Some(BootstrapError::Listen(error)), _) => error.into(),
+        (Some(BootstrapError::ClusterExists { .. }), _) | (_, StoreError::Superseded { .. }) => {
+            StartError::LostData { id: config.id }
+        }
+        (None, error) => error.into(),
+    })
+}
+
+/// Returns what happens when another replica knows an earlier data directory of this one. Unless this
+/// replica has formed a majority with others, it refuses all calls and later starts.
+fn on_superseded(
+    config: &Config,
+    raft: RaftHandle,
+    stores: PeerStores<RocksDisk>,
+    flag: Arc<AtomicBool>,
+) -> Superseded {
+    let (id, logger) = (config.id, config.logger.clone());
+    Arc::new(move |from, store_uuid| {
+        let (status, Ok(store)) = (raft.status(), <[u8; 16]>::try_from(store_uuid)) else { return };
+        if (status.conf.voters.len() > 1 && status.commit > BASE_INDEX) || flag.swap(true, Ordering::SeqCst) {
+            return;
+        }
+        error!(logger, "another replica knows an earlier data directory of this one"; "replica" => from);
+        if let Err(error) = stores.set_own(id, store) {
+            error!(logger, "failed to mark the data directory as superseded"; "error" => %error);
+        }
+    })
+}

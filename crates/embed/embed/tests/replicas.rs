@@ -1,0 +1,253 @@
+//! Replicas in one process, on Tokio, with real disks and ports. examples/bank kills processes.
+
+use std::collections::BTreeSet;
+use std::net::TcpListener;
+use std::path::Path;
+use std::time::Duration;
+
+use futures::future::join_all;
+use raftgrid_embed::{Config, Error, Replica, Security, StartError, State, StateMachine};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use serde::{Deserialize, Serialize};
+use tempfile::TempDir;
+
+#[derive(Serialize, Deserialize)]
+enum Command {
+    /// Replies with the new length of the value.
+    Append(String, String),
+    /// Appends to "echo", and replies with so many bytes.
+    Echo(usize),
+}
+
+struct Texts;
+
+impl StateMachine for Texts {
+    type Command = Command;
+    type Reply = String;
+    type Value = String;
+
+    fn apply(state: &mut State<String>, command: Command) -> String {
+        match command {
+            Command::Append(key, text) => {
+                let value = state.get(&key).unwrap_or_default() + &text;
+                state.put(&key, &value);
+                value.len().to_string()
+            }
+            Command::Echo(bytes) => Self::apply(state, append("echo")).repeat(bytes),
+        }
+    }
+}
+
+fn append(key: &str) -> Command {
+    Command::Append(key.to_owned(), "x".to_owned())
+}
+
+struct Cluster {
+    dir: TempDir,
+    addresses: Vec<String>,
+    founders: u64,
+}
+
+impl Cluster {
+    fn new(founders: u64) -> Self {
+        // Outgoing connections come from 127.0.0.1, so they can't take the port of a replica that is down.
+        let host = format!("127.2.{}.{}", std::process::id() % 250, std::process::id() / 250 % 250 + 1);
+        let sockets: Vec<_> = (0..5).map(|_| TcpListener::bind((host.as_str(), 0)).unwrap()).collect();
+        let addresses = sockets.iter().map(|socket| socket.local_addr().unwrap().to_string()).collect();
+        Self { dir: TempDir::new().unwrap(), addresses, founders }
+    }
+
+    fn address(&self, id: u64) -> &str {
+        &self.addresses[id as usize - 1]
+    }
+
+    fn config(&self, id: u64) -> Config {
+        let founders = (1..=self.founders).zip(&self.addresses);
+        let mut config = Config::new("texts", id, self.address(id), self.dir.path().join(id.to_string()), founders);
+        // Only a failing test waits this long.
+        (config.election_timeout, config.call_timeout) = (Duration::from_millis(300), Duration::from_secs(200));
+        config
+    }
+
+    async fn start(&self, change: impl Fn(&mut Config)) -> Vec<Replica<Texts>> {
+        let config = |id| {
+            let mut config = self.config(id);
+            change(&mut config);
+            config
+        };
+        join_all((1..=self.founders).map(config).map(Replica::start)).await.into_iter().map(Result::unwrap).collect()
+    }
+}
+
+/// Writes the files of a new authority and of five replicas.
+fn write_certificates(dir: &Path) {
+    std::fs::create_dir_all(dir).unwrap();
+    let (mut authority, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    authority.distinguished_name.push(DnType::CommonName, "authority");
+    std::fs::write(dir.join("ca.pem"), authority.self_signed(&key).unwrap().pem()).unwrap();
+    let issuer = Issuer::new(authority, key);
+    for id in 1..=5 {
+        let (params, key) =
+            (CertificateParams::new([format!("node-{id}.texts")]).unwrap(), KeyPair::generate().unwrap());
+        std::fs::write(dir.join(format!("node-{id}.pem")), params.signed_by(&key, &issuer).unwrap().pem()).unwrap();
+        std::fs::write(dir.join(format!("node-{id}-key.pem")), key.serialize_pem()).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn concurrent_commands_count_once_while_the_leader_is_removed() {
+    let cluster = Cluster::new(3);
+    let mut replicas = cluster.start(|_| ()).await;
+    let mut leader = 0;
+    while leader == 0 {
+        replicas[0].read(|_| ()).await.unwrap();
+        leader = replicas[0].status().leader;
+    }
+    let leaving = replicas.remove(leader as usize - 1);
+    let call = |number: usize| {
+        let (writer, reader) = (replicas[number % 2].clone(), replicas[1 - number % 2].clone());
+        tokio::spawn(async move {
+            let length: usize = writer.propose(append("key")).await.unwrap().parse().unwrap();
+            assert!(reader.read(|state| state.get("key")).await.unwrap().unwrap().len() >= length);
+            length
+        })
+    };
+    let calls: Vec<_> = (0..500).map(call).collect();
+    leaving.remove_member(leader).await.unwrap();
+    let lengths: BTreeSet<usize> = join_all(calls).await.into_iter().map(Result::unwrap).collect();
+    assert_eq!(lengths, (1..=500).collect());
+    let again = replicas[0].add_member(leader, cluster.address(leader)).await.unwrap_err();
+    assert!(again.to_string().contains("was removed; choose a new id"), "{again}");
+}
+
+#[tokio::test]
+async fn only_replicas_with_a_certificate_of_the_authority_join() {
+    let cluster = Cluster::new(2);
+    let (ours, theirs) = (cluster.dir.path().join("ours"), cluster.dir.path().join("theirs"));
+    write_certificates(&ours);
+    write_certificates(&theirs);
+    // The stranger trusts the cluster.
+    std::fs::copy(ours.join("ca.pem"), theirs.join("ours.pem")).unwrap();
+    let both = ["ca.pem", "ours.pem"].map(|name| std::fs::read_to_string(theirs.join(name)).unwrap());
+    std::fs::write(theirs.join("ca.pem"), both.concat()).unwrap();
+    let replicas = cluster.start(|config| config.security = Security::mutual_tls(&ours, config.id)).await;
+    replicas[0].propose(append("secret")).await.unwrap();
+    let join = async |id, certificates: &Path, as_id| {
+        let mut config = cluster.config(id);
+        config.security = Security::mutual_tls(certificates, as_id);
+        Replica::<Texts>::start(config).await
+    };
+    assert!(matches!(join(4, &ours, 1).await, Err(StartError::Tls(_))), "the certificate of another replica");
+    let (stranger, friend) = (join(3, &theirs, 3).await.unwrap(), join(4, &ours, 4).await.unwrap());
+    let (inviter, address) = (replicas[0].clone(), cluster.address(3).to_owned());
+    let invitation = tokio::spawn(async move { inviter.add_member(3, &address).await });
+    while !replicas[1].status().conf.contains(3) {
+        replicas[1].read(|_| tokio::task::yield_now()).await.unwrap().await;
+    }
+    replicas[1].add_member(4, cluster.address(4)).await.unwrap();
+    assert_eq!(friend.read(|state| state.get("secret")).await.unwrap().as_deref(), Some("x"));
+    assert_eq!(stranger.read_local(|state| state.get("secret")).unwrap(), None);
+    assert!(!invitation.is_finished());
+}
+
+#[tokio::test]
+async fn wrong_calls_are_refused_and_harm_nothing() {
+    let cluster = Cluster::new(1);
+    let replica = cluster.start(|_| ()).await.remove(0);
+    let refused = |result: Result<(), Error>, text: &str| {
+        assert!(matches!(&result, Err(Error::Refused { cause }) if cause.contains(text)), "{result:?}");
+    };
+    refused(replica.propose(Command::Append("big".into(), "x".repeat(1 << 18))).await.map(drop), "more than 261120");
+    refused(replica.add_member(2, "nowhere").await, "not host:port");
+    refused(replica.add_member(0, "a:1").await, "0 is not a valid replica id");
+    refused(replica.add_member(1, "a:1").await, "already a member");
+    refused(replica.remove_member(7).await, "not a member");
+    refused(replica.remove_member(1).await, "the last voter");
+    assert!(matches!(replica.propose(Command::Echo(2 << 20)).await, Err(Error::Reply)));
+    for key in ["", "a", "ab", "é"] {
+        replica.propose(append(key)).await.unwrap();
+    }
+    let keys = |found: Vec<(String, String)>| found.into_iter().map(|(key, _)| key).collect::<Vec<_>>().join(",");
+    let ranges = |it: &State<String>| [it.range(.., 9), it.range("a"..="ab", 9), it.range("a".., 2), it.range(.."", 9)];
+    assert_eq!(replica.read(ranges).await.unwrap().map(keys), [",a,ab,echo,é", "a,ab", "a,ab", ""]);
+
+    let start = async |change: fn(&mut Config)| {
+        let mut config = cluster.config(1);
+        change(&mut config);
+        Replica::<Texts>::start(config).await.unwrap_err().to_string()
+    };
+    assert!(start(|_| ()).await.contains("another process has it open"));
+    assert!(start(|it| it.listen = Some("0.0.0.0:1".into())).await.contains("use Security::MutualTls"));
+    assert!(start(|it| it.cluster = "other".into()).await.contains("it belongs to cluster"));
+    assert!(start(|it| it.id = 0).await.contains("ids begin with 1"));
+    assert!(start(|it| it.dir.push("second")).await.contains("failed to listen"));
+}
+
+/// The same keys with another type of values.
+struct Numbers;
+
+impl StateMachine for Numbers {
+    type Command = Command;
+    type Reply = ();
+    type Value = u64;
+
+    fn apply(_state: &mut State<u64>, _command: Command) {}
+}
+
+#[tokio::test]
+async fn a_replica_continues_after_a_stop_and_reports_values_of_another_type() {
+    let cluster = Cluster::new(1);
+    for length in ["1", "2", "3"] {
+        let replica = cluster.start(|_| ()).await.remove(0);
+        assert_eq!(replica.propose(append("key")).await.unwrap(), length);
+    }
+    let replica = Replica::<Numbers>::start(cluster.config(1)).await.unwrap();
+    let error = replica.read(|state| state.get("key")).await.unwrap_err();
+    assert!(error.to_string().contains(r#"the value of "key" doesn't have this program's type"#), "{error}");
+}
+
+#[tokio::test]
+async fn without_a_majority_only_local_reads_work() {
+    let cluster = Cluster::new(2);
+    let replicas = cluster.start(|_| ()).await;
+    replicas[0].propose(append("key")).await.unwrap();
+    replicas[0].read(|_| ()).await.unwrap();
+    drop(replicas);
+    let mut config = cluster.config(1);
+    config.call_timeout = Duration::from_millis(500);
+    let alone = Replica::<Texts>::start(config).await.unwrap();
+    let error = alone.propose(append("key")).await.unwrap_err();
+    assert!(matches!(&error, Error::Unavailable { cause } if cause.contains("knows no leader")), "{error}");
+    assert!(matches!(alone.read(|_| ()).await, Err(Error::Unavailable { .. })));
+    assert_eq!(alone.read_local(|state| state.get("key")).unwrap().as_deref(), Some("x"));
+}
+
+#[tokio::test]
+async fn a_single_founder_that_lost_its_disk_serves_no_second_cluster() {
+    let cluster = Cluster::new(1);
+    let founder = cluster.start(|_| ()).await.remove(0);
+    let second = Replica::<Texts>::start(cluster.config(2)).await.unwrap();
+    founder.add_member(2, cluster.address(2)).await.unwrap();
+    second.propose(append("key")).await.unwrap();
+    second.read(|_| ()).await.unwrap();
+    drop(founder);
+    std::fs::remove_dir_all(cluster.config(1).dir).unwrap();
+    // The other replica calls it while it starts, or later.
+    match Replica::<Texts>::start(cluster.config(1)).await {
+        Ok(founder) => {
+            while founder.read_local(|_| ()).is_ok() {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        }
+        Err(error) => assert!(matches!(error, StartError::LostData { id: 1 }), "{error}"),
+    }
+}
+
+#[test]
+fn a_replica_starts_and_stops_without_tokio() {
+    futures::executor::block_on(async {
+        let cluster = Cluster::new(1);
+        assert_eq!(cluster.start(|_| ()).await[0].propose(append("key")).await.unwrap(), "1");
+    });
+}

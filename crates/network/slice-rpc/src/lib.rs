@@ -1,0 +1,111 @@
+//! The slice ports of workers, and the client for them (decision 0068).
+//!
+//! A port has a self-signed certificate, which its callers get from the ledger together with a token.
+//! Ports and clients have their own completion threads, so that slices never delay a lease.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use grpcio::{CallOption, Client, Environment, MetadataBuilder, Server, ServerCredentialsBuilder, Service};
+use parking_lot::Mutex;
+use raftgrid_aggregation::slices::{SliceCall, SliceCallback, SliceClient, SliceError};
+use raftgrid_grpc::port::open;
+use raftgrid_proto::limits::SLICE_MESSAGE_BYTES_MAX;
+use raftgrid_proto::v1::SlicePort;
+use raftgrid_rpc::channel::{environment, options, slow_link_options};
+use raftgrid_rpc::methods::{GET_SLICE, SUM_SLICE};
+use raftgrid_rpc::serve::{BUFFER_BYTES_MAX, ListenError, STREAMS_PER_CONNECTION_MAX, limits};
+use raftgrid_rpc::tls::{Trust, api_name};
+
+/// The metadata key of the token.
+pub const TOKEN_KEY: &str = "raftgrid-token";
+/// Takes the place of a cluster's name in the certificates.
+const NAME: &str = "slices";
+/// Connections that a client keeps. The least recently used one is closed.
+const CONNECTIONS_MAX: usize = 512;
+/// Ends a call that never gets an answer. Pings notice a silent worker much sooner.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+const MESSAGE_BYTES_MAX: i32 = SLICE_MESSAGE_BYTES_MAX as i32;
+
+static ENVIRONMENT: LazyLock<Arc<Environment>> = LazyLock::new(|| environment("slices"));
+
+/// Opens a port with a new certificate. Returns the server, its port, and the certificate as PEM.
+pub fn listen(address: &str, service: Service) -> Result<(Server, u16, String), ListenError> {
+    let made = rcgen::generate_simple_self_signed([api_name(NAME)]);
+    let made = made.map_err(|error| ListenError { address: address.to_owned(), cause: error.to_string() })?;
+    let (certificate, key) = (made.cert.pem(), made.signing_key.serialize_pem());
+    let tls = ServerCredentialsBuilder::new().add_cert(certificate.clone().into_bytes(), key.into_bytes()).build();
+    let options = options(&ENVIRONMENT).max_receive_message_len(MESSAGE_BYTES_MAX);
+    let limits = limits(STREAMS_PER_CONNECTION_MAX, BUFFER_BYTES_MAX);
+    let (server, port) = open(&ENVIRONMENT, options, address, vec![service], limits, Some(tls))?;
+    Ok((server, port, certificate))
+}
+
+/// Calls its callbacks on a completion thread.
+#[derive(Default)]
+pub struct GrpcSliceClient {
+    /// By address and certificate, the least recently used first.
+    connections: Mutex<VecDeque<(String, String, Client)>>,
+}
+
+impl GrpcSliceClient {
+    fn connection(&self, port: &SlicePort) -> Result<Client, SliceError> {
+        let mut connections = self.connections.lock();
+        let known =
+            connections.iter().position(|(address, pem, _)| *address == port.address && *pem == port.certificate);
+        let client = match known.and_then(|at| connections.remove(at)) {
+            Some((.., client)) => client,
+            None => connect(port)?,
+        };
+        connections.push_back((port.address.clone(), port.certificate.clone(), client.clone()));
+        if connections.len() > CONNECTIONS_MAX {
+            connections.pop_front();
+        }
+        Ok(client)
+    }
+}
+
+/// A trainer names the port, so only an IP address is allowed, and none of gRPC's other targets.
+fn connect(port: &SlicePort) -> Result<Client, SliceError> {
+    let address: SocketAddr =
+        port.address.parse().map_err(|_| unavailable(format!("{:?} is not IP:port", port.address)))?;
+    let trust = Trust::new(NAME, &port.certificate).map_err(unavailable)?;
+    let options = slow_link_options(&ENVIRONMENT)
+        .max_receive_message_len(MESSAGE_BYTES_MAX)
+        .max_send_message_len(MESSAGE_BYTES_MAX);
+    Ok(Client::new(trust.secured(options).connect(&address.to_string())))
+}
+
+impl SliceClient for GrpcSliceClient {
+    fn call(&self, port: &SlicePort, call: SliceCall, done: SliceCallback) {
+        let started = self.connection(port).and_then(|client| {
+            let mut metadata = MetadataBuilder::with_capacity(1);
+            metadata.add_str(TOKEN_KEY, &port.token).map_err(|_| unavailable("the token is not printable"))?;
+            let option = CallOption::default().timeout(CALL_TIMEOUT).headers(metadata.build());
+            let answer = match &call {
+                SliceCall::Get(request) => client.unary_call_async(&GET_SLICE.method, request, option),
+                SliceCall::Sum(request) => client.unary_call_async(&SUM_SLICE.method, request.as_ref(), option),
+            };
+            Ok((answer.map_err(cause)?, client))
+        });
+        match started {
+            Ok((answer, client)) => {
+                client.spawn(async move { done(answer.await.map_err(cause)) });
+            }
+            Err(error) => done(Err(error)),
+        }
+    }
+}
+
+fn unavailable(cause: impl ToString) -> SliceError {
+    SliceError::Unavailable(cause.to_string())
+}
+
+fn cause(error: grpcio::Error) -> SliceError {
+    match error {
+        grpcio::Error::RpcFailure(status) => unavailable(status.message()),
+        other => unavailable(other),
+    }
+}

@@ -1,0 +1,226 @@
+//! The last resort after the permanent loss of a majority: one replica continues alone, as a new
+//! cluster.
+//!
+//! The new cluster keeps everything that this replica has: its tables and its whole log, including
+//! entries that are not known to be committed. Such an entry may have been committed and
+//! acknowledged without this replica knowing it. If it was not, its client got no answer, so it may
+//! still take effect. Membership changes among these entries are dropped, because the new cluster
+//! has only this member. Data that only the other replicas had is lost.
+
+use std::path::Path;
+
+use raftgrid_raft_driver::{EntryKind, Index, LogReader, LogStore, NodeId, SnapshotMeta, Term, pack::unpack};
+use raftgrid_state_machine::{Rows, force_new_cluster::close_members, views};
+use raftgrid_store::{BootMode, Booted, Disk, Draft, Identity, Store, StoreError};
+
+use crate::base::{conf_with_voters, new_cluster_id, next_base_index};
+use crate::replay::apply_entry;
+
+/// Most bytes of entries to read at once.
+const READ_BYTES_MAX: u64 = 4 << 20;
+
+/// Settings of a recovery.
+#[derive(Clone, Copy, Debug)]
+pub struct Recovery {
+    /// Id of the replica to which the directory belongs.
+    pub node_id: NodeId,
+    /// Current time, in Unix seconds.
+    pub unix_s: u64,
+    /// Whether to only report what a recovery would do.
+    pub dry_run: bool,
+}
+
+/// Result of a recovery or a dry run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Recovered {
+    /// Cluster id before the recovery.
+    pub old_cluster_id: String,
+    /// Cluster id after the recovery. In a dry run, the old one.
+    pub cluster_id: String,
+    /// Voters before the recovery, including this replica.
+    pub voters: Vec<NodeId>,
+    /// Other members. Their ids are closed, and cannot be used again.
+    pub closed: Vec<NodeId>,
+    /// Highest index that this replica knows to be committed.
+    pub committed: Index,
+    /// Index and term of the end of the log. Entries that other replicas wrote after it are lost.
+    pub last: (Index, Term),
+    /// Number of uncommitted membership changes that are dropped.
+    pub changes_dropped: usize,
+    /// Index and term at which the new log starts.
+    pub base: (Index, Term),
+    /// All committed artifacts.
+    pub artifacts: Vec<CommittedArtifact>,
+}
+
+/// A committed artifact, and which files a complete copy of it has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CommittedArtifact {
+    pub id: u64,
+    /// Id of the erasure code, or 0 for plain copies.
+    pub code_id: u32,
+    /// Generation of the files.
+    pub generation: u64,
+    /// The ids that it is derived from, which are lower than its own. Empty if it has files.
+    pub inputs: Vec<u64>,
+}
+
+/// Makes the replica in `dir` the only member of a new cluster. No process may have the directory
+/// open.
+pub fn recover<D: Disk>(disk: D, dir: &Path, recovery: Recovery) -> Result<Recovered, StoreError> {
+    let refused = |cause: &str| StoreError::NewCluster {
+        action: "recover",
+        dir: dir.display().to_string(),
+        cause: cause.to_owned(),
+    };
+    let Some(identity) = Store::identity(&disk, dir)? else {
+        return Err(refused("there is no replica's data in it; check --data-dir"));
+    };
+    // Open the directory with its own cluster id. Later starts can use the new id or the original
+    // one.
+    let mode = BootMode::Join { cluster_id: identity.cluster_id.clone(), node_id: recovery.node_id };
+    let mut booted = Store::open(disk.clone(), dir, mode)?;
+    let Some(conf) = booted.tables.conf().cloned() else {
+        return Err(refused("it joined and never got any state; there is nothing to recover"));
+    };
+    if !conf.contains(recovery.node_id) {
+        return Err(refused("this replica is no longer a member of the cluster; recover one of the other members"));
+    }
+    let reader = booted.log.reader();
+    let last = reader.last_index();
+    let last_term = reader.term(last).map_err(|error| refused(&error.to_string()))?;
+    let (hard_state, applied) = (booted.log.hard_state(), booted.tables.applied().0);
+    let committed = hard_state.commit.max(applied);
+    let tail = tail(&booted, applied, last, committed)?;
+    let mut draft = Draft::from_tables(&booted, &disk, dir)?;
+    replay(&booted, &mut draft, last)?;
+    let other_members = other_members(&draft, &tail.nodes, recovery.node_id)?;
+    let only_member = conf == conf_with_voters(&[recovery.node_id]) && tail.changes_dropped == 0;
+    let (superseded, store_uuid) = (booted.is_superseded(), identity.store_uuid.into_bytes());
+    if only_member && other_members.is_empty() && !superseded {
+        return Err(refused("this replica is the only member already; start it as usual"));
+    }
+    let index =
+        next_base_index(last, recovery.unix_s).ok_or_else(|| refused("no positions are left for a new cluster"))?;
+    let base = (index, hard_state.term.max(last_term) + 1);
+    let mut voters: Vec<NodeId> = conf.voters.iter().chain(&conf.voters_outgoing).copied().collect();
+    voters.sort_unstable();
+    voters.dedup();
+    let mut done = Recovered {
+        old_cluster_id: identity.cluster_id.clone(),
+        cluster_id: identity.cluster_id.clone(),
+        voters,
+        closed: other_members,
+        committed,
+        last: (last, last_term),
+        changes_dropped: tail.changes_dropped,
+        base,
+        artifacts: committed_artifacts(&draft)?,
+    };
+    if recovery.dry_run {
+        return Ok(done);
+    }
+    if !done.closed.is_empty() {
+        apply_entry(&mut draft, last + 1, &[close_members(&done.closed)])?;
+    }
+    // Write the new id before the base. If the process stops in between, the replica is a member of
+    // the old cluster that no other replica answers, and the recovery can be repeated.
+    let bootstrap_id = identity.bootstrap_id.clone().unwrap_or_else(|| identity.cluster_id.clone());
+    done.cluster_id = new_cluster_id(&bootstrap_id, disk.nonce());
+    let renamed = Identity { cluster_id: done.cluster_id.clone(), bootstrap_id: Some(bootstrap_id), ..identity };
+    Store::set_identity(&disk, dir, &renamed)?;
+    draft.install(
+        &mut booted,
+        SnapshotMeta { index: base.0, term: base.1, conf: conf_with_voters(&[recovery.node_id]) },
+    )?;
+    if superseded {
+        // The replica with the other directory belongs to the old cluster.
+        booted.peer_stores.set_own(recovery.node_id, store_uuid)?;
+    }
+    Ok(done)
+}
+
+struct Tail {
+    changes_dropped: usize,
+    /// Members of the configuration, even if the tables have no rows about them.
+    nodes: Vec<NodeId>,
+}
+
+/// Examines the entries that are not applied yet.
+fn tail<D: Disk>(booted: &Booted<D>, applied: Index, last: Index, committed: Index) -> Result<Tail, StoreError> {
+    let mut tail = Tail { changes_dropped: 0, nodes: Vec::new() };
+    if let Some(conf) = booted.tables.conf() {
+        let lists = [&conf.voters, &conf.learners, &conf.voters_outgoing, &conf.learners_next];
+        tail.nodes = lists.into_iter().flatten().copied().collect();
+    }
+    each_entry(booted, applied, last, |entry| {
+        // A change that is committed but not applied is skipped as well. It is not counted, because
+        // it was not lost.
+        tail.changes_dropped += usize::from(entry.kind != EntryKind::Normal && entry.index > committed);
+        Ok(())
+    })?;
+    Ok(tail)
+}
+
+/// Returns the other members, from the rows and the configuration, that are not closed yet.
+fn other_members(rows: &dyn Rows, conf: &[NodeId], own: NodeId) -> Result<Vec<NodeId>, StoreError> {
+    let rows = views::members_with_removed(rows)
+        .map_err(|error| StoreError::Broken { action: "read the members", cause: error.to_string() })?;
+    let closed = |node: &NodeId| rows.iter().any(|row| row.node_id == *node && row.removed);
+    let mut nodes: Vec<NodeId> = rows.iter().map(|row| row.node_id).chain(conf.iter().copied()).collect();
+    nodes.sort_unstable();
+    nodes.dedup();
+    nodes.retain(|node| *node != own && !closed(node));
+    Ok(nodes)
+}
+
+fn committed_artifacts(rows: &dyn Rows) -> Result<Vec<CommittedArtifact>, StoreError> {
+    let mut found = Vec::new();
+    views::artifact_rows(rows, |row| {
+        if views::artifact_info(&row).state == "committed" && row.inline.is_empty() {
+            let (id, code_id, generation) = (row.artifact_id, row.code_id, row.generation);
+            found.push(CommittedArtifact {
+                id,
+                code_id,
+                generation,
+                inputs: raftgrid_state_machine::recipe_inputs(row.get_recipe()).collect(),
+            });
+        }
+        true
+    })
+    .map_err(|error| StoreError::Broken { action: "read the artifacts", cause: error.to_string() })?;
+    Ok(found)
+}
+
+/// Applies the entries that the tables do not have yet.
+fn replay<D: Disk>(booted: &Booted<D>, draft: &mut Draft<D>, last: Index) -> Result<(), StoreError> {
+    let from = draft.applied().0;
+    each_entry(booted, from, last, |entry| {
+        if entry.kind != EntryKind::Normal {
+            return Ok(());
+        }
+        let payloads = unpack(&entry.data)
+            .map_err(|error| StoreError::Broken { action: "read the log", cause: error.to_string() })?;
+        apply_entry(draft, entry.index, &payloads)
+    })
+}
+
+fn each_entry<D: Disk>(
+    booted: &Booted<D>,
+    after: Index,
+    last: Index,
+    mut visit: impl FnMut(&raftgrid_raft_driver::Entry) -> Result<(), StoreError>,
+) -> Result<(), StoreError> {
+    let reader = booted.log.reader();
+    let mut next = after + 1;
+    while next <= last {
+        let entries = reader
+            .entries(next, last + 1, READ_BYTES_MAX)
+            .map_err(|error| StoreError::Broken { action: "read the log", cause: error.to_string() })?;
+        for entry in &entries {
+            visit(entry)?;
+            next = entry.index + 1;
+        }
+    }
+    Ok(())
+}
