@@ -9,6 +9,11 @@ const STREAM_SILENCE_MS = 30_000;
 const CALLS_PER_PAGE_MAX = 20;
 /** Items per call if the browser drops most of them. */
 const SCAN_LIMIT = 500;
+/** `listAll` reads no more items than this. */
+const ITEMS_READ_MAX = 5000;
+const ITEMS_PER_CALL_MAX = 1000;
+/** A browser opens six connections to a host. Further calls would wait, and might time out. */
+const CALLS_AT_ONCE = 4;
 
 /** `code` is a gRPC status such as NOT_FOUND, or UNREACHABLE, or SILENT for a quiet stream. */
 export class ApiError extends Error {
@@ -42,6 +47,15 @@ export async function call(method, request, signal, token = session.token) {
   } catch (error) {
     throw asApiError(error);
   }
+}
+
+/** Returns what `ask` returns for each item. Only a few of these calls run at once. */
+export async function callEach(items, ask) {
+  const answers = [];
+  for (let start = 0; start < items.length; start += CALLS_AT_ONCE) {
+    answers.push(...await Promise.all(items.slice(start, start + CALLS_AT_ONCE).map((item) => ask(item))));
+  }
+  return answers;
 }
 
 /** Yields the messages of a streaming method. Returns only if the replica ends the stream. */
@@ -88,11 +102,26 @@ export async function list(source, size, pageToken, signal) {
   const items = [];
   let next = pageToken;
   for (let calls = 0; calls < CALLS_PER_PAGE_MAX && items.length < size; calls++) {
-    const limit = hasLimit && { limit: keep ? SCAN_LIMIT : size - items.length };
+    const limit = hasLimit && { limit: keep && calls > 0 ? SCAN_LIMIT : size - items.length };
     const response = await call(method, { ...request, ...limit, pageToken: next }, signal);
     items.push(...(response[field] ?? []).filter(keep ?? Boolean));
     next = response.nextPageToken;
     if (!next) break;
   }
   return { items, next };
+}
+
+/** Like `list`, but returns `{ items, isComplete }`: all items, or the oldest of a very long list. */
+export async function listAll({ method, field, request, keep = Boolean }, signal) {
+  const items = [];
+  let pageToken;
+  for (let calls = 0, read = 0; calls < CALLS_PER_PAGE_MAX && read < ITEMS_READ_MAX; calls++) {
+    const response = await call(method, { ...request, limit: ITEMS_PER_CALL_MAX, pageToken }, signal);
+    const page = response[field] ?? [];
+    items.push(...page.filter(keep));
+    read += page.length;
+    pageToken = response.nextPageToken;
+    if (!pageToken) break;
+  }
+  return { items, isComplete: !pageToken };
 }

@@ -47,6 +47,7 @@ function copyElement(target, source) {
     if (target.getAttribute(name) !== value) target.setAttribute(name, value);
   }
   target.onclick = source.onclick;
+  if (source.type === 'checkbox') target.checked = source.checked;
   copyChildren(target, source);
 }
 

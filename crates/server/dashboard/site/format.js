@@ -2,6 +2,8 @@
 
 export const NONE = '–';
 
+const FIELD_DEPTH_MAX = 3;
+
 const integers = new Intl.NumberFormat('en');
 const decimals = new Intl.NumberFormat('en', { maximumSignificantDigits: 4 });
 
@@ -45,7 +47,21 @@ export function ago(ms) {
   return hours < 48 ? `${hours} h ago` : `${Math.floor(hours / 24)} d ago`;
 }
 
-export const decodeBase64 = (text) => Uint8Array.from(atob(text ?? ''), (it) => it.charCodeAt(0));
+export const jobDuration = (job) => duration((job.finishedAtMs ?? Date.now()) - job.createdAtMs);
+
+/** Returns the type of a job, such as `train` or `python sweep`. */
+export function jobKind({ spec = {} }) {
+  const type = spec.type === 'training' ? 'train' : spec.type;
+  return [type, spec.sweep ? 'sweep' : spec.array && 'array'].filter(Boolean).join(' ');
+}
+
+export function decodeBase64(text = '') {
+  // A loop is many times faster than `Uint8Array.from`, and a download decodes megabytes.
+  const letters = atob(text);
+  const data = new Uint8Array(letters.length);
+  for (let at = 0; at < data.length; at++) data[at] = letters.charCodeAt(at);
+  return data;
+}
 
 /** Returns the first 12 hexadecimal digits of a digest. */
 export function shortDigest(base64) {
@@ -66,6 +82,34 @@ export function parseJson(text) {
 export function metrics(json) {
   const entries = Object.entries(parseJson(json) ?? {}).filter(([, it]) => Number.isFinite(it));
   return new Map(entries.sort(([a], [b]) => (b === 'loss') - (a === 'loss')));
+}
+
+/** Returns the `taskData` of a task or a job's spec, or `undefined` if it isn't JSON. */
+export const taskData = (owner) => parseJson(new TextDecoder().decode(decodeBase64(owner.taskData)));
+
+/** Returns the leaves of a JSON value as a `Map`, with names such as `test.accuracy`. */
+export function fields(value, path = []) {
+  const isObject = value !== null && typeof value === 'object' && !Array.isArray(value);
+  if (!isObject || path.length === FIELD_DEPTH_MAX) return new Map([[path.join('.') || 'value', value]]);
+  return new Map(Object.entries(value).flatMap(([name, inner]) => [...fields(inner, [...path, name])]));
+}
+
+/** Rounds a number with a fraction. */
+export function valueText(value) {
+  if (typeof value === 'number') return Number.isInteger(value) ? String(value) : metric(value);
+  return typeof value === 'string' ? value : JSON.stringify(value);
+}
+
+/** `{ lr: 0.1, net: 'small' }` becomes `lr=0.1 net=small`. */
+export function pairs(object) {
+  const text = (value) => (typeof value === 'string' ? value : JSON.stringify(value));
+  return [...fields(object ?? {})].map(([name, value]) => `${name}=${text(value)}`).join(' ');
+}
+
+/** Quotes the words as a shell needs them. */
+export function commandLine(words) {
+  const quote = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${String(word).replaceAll("'", "'\\''")}'`);
+  return Array.isArray(words) ? words.map(quote).join(' ') : undefined;
 }
 
 export function resources({ cpuMilli, memoryBytes, gpus, slots } = {}) {
