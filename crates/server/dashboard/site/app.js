@@ -5,6 +5,7 @@ import { h, update } from './dom.js';
 import { enumWords, sentence } from './format.js';
 import { DONE, Live } from './live.js';
 import { artifactsPage } from './pages/artifacts.js';
+import { comparePage } from './pages/compare.js';
 import { jobPage } from './pages/job.js';
 import { jobsPage } from './pages/jobs.js';
 import { nodesPage } from './pages/nodes.js';
@@ -13,6 +14,7 @@ import { queuesPage } from './pages/queues.js';
 import { signInPage } from './pages/sign-in.js';
 import { taskPage } from './pages/task.js';
 import { tasksPage } from './pages/tasks.js';
+import { Query } from './query.js';
 import { session } from './session.js';
 import { badge, card, empty, loading } from './widgets.js';
 
@@ -23,6 +25,7 @@ const SECTIONS = [
   { path: 'nodes', name: 'Nodes', page: nodesPage },
   { path: 'artifacts', name: 'Artifacts', page: artifactsPage },
   { path: 'queues', name: 'Queues', page: queuesPage },
+  { path: 'compare', name: 'Compare', page: comparePage, parent: 'jobs' },
 ];
 
 const main = document.querySelector('main');
@@ -31,7 +34,7 @@ let live = null;
 function parseRoute() {
   const [, path, id, query] = location.hash.match(/^#?\/?([^/?]*)\/?([^?]*)\??(.*)/);
   try {
-    return { path, id: decodeURIComponent(id), query: new URLSearchParams(query) };
+    return { path, id: decodeURIComponent(id), query: new Query(query) };
   } catch {
     return {};
   }
@@ -46,7 +49,7 @@ function showHeader(current) {
   const { identity, token } = session;
   const entry = ({ path, name }) =>
     h('a', { href: `#/${path}`, 'aria-current': path === current && 'page' }, name);
-  update(document.getElementById('sections'), identity && SECTIONS.map(entry));
+  update(document.getElementById('sections'), identity && SECTIONS.filter((it) => !it.parent).map(entry));
   update(document.getElementById('identity'), identity && [
     h('span', { class: 'principal' }, identity.principal),
     badge('plain', enumWords(identity.role ?? 'ROLE_NONE')),
@@ -77,7 +80,8 @@ function route() {
   live?.close();
   live = new Live(showFailure);
   const { path, id, query } = parseRoute();
-  showHeader(path);
+  const section = SECTIONS.find((it) => it.path === path);
+  showHeader(section?.parent ?? path);
   if (path === 'sign-in') return show('Sign in', signInPage(useToken));
   if (!session.identity) {
     show('Loading', loading());
@@ -87,7 +91,6 @@ function route() {
       return DONE;
     });
   }
-  const section = SECTIONS.find((it) => it.path === path);
   const page = id ? section?.itemPage : section?.page;
   if (page) show(id || section.name, page(live, { id, query }));
   else showFailure(new ApiError('NOT_FOUND', 'the dashboard has no such page'));

@@ -1,12 +1,12 @@
 // The parts that pages are made of.
 
-import { call, list } from './api.js';
-import { h, update } from './dom.js';
+import { call } from './api.js';
+import { h } from './dom.js';
 import { NONE, ago, number } from './format.js';
 import { refresh } from './live.js';
 import { session } from './session.js';
 
-const PAGE_SIZE = 50;
+const EXCERPT_CHARACTERS = 600;
 
 /** Returns an element that a page fills later. */
 export const slot = () => h('div', { class: 'slot' });
@@ -14,6 +14,12 @@ export const loading = () => h('div', { class: 'slot' }, h('p', { class: 'empty'
 export const code = (text) => h('code', {}, text);
 export const muted = (...text) => h('span', { class: 'muted' }, text);
 export const detail = (text) => text && h('div', { class: 'detail' }, text);
+
+/** Shows the beginning of a text as code. */
+export function excerpt(text) {
+  if (!text) return undefined;
+  return code(text.length > EXCERPT_CHARACTERS ? `${text.slice(0, EXCERPT_CHARACTERS)}…` : text);
+}
 
 /** `tone` is `good`, `busy`, `warn`, `bad` or `idle`. */
 export const badge = (tone, text) => h('span', { class: `badge ${tone}` }, text);
@@ -38,12 +44,6 @@ export function heading(title, { parent, status, note, actions } = {}) {
       h('div', { class: 'title' }, h('h1', {}, title), status),
       note && h('p', { class: 'muted' }, note)),
     h('div', { class: 'actions' }, actions));
-}
-
-/** Each choice is `[name, href, isCurrent]`. */
-export function filters(label, choices) {
-  return h('nav', { class: 'filters', 'aria-label': label }, choices.map(([name, href, isCurrent]) =>
-    h('a', { href, 'aria-current': isCurrent && 'true' }, name)));
 }
 
 export function card(title, body, aside) {
@@ -72,10 +72,14 @@ export function facts(items) {
     h('div', {}, h('dt', {}, name), h('dd', {}, value))));
 }
 
-/** Each column is `[name, cell(item), classes]`. A phone hides those of the class `wide`. */
+/**
+ * Each column is `[name, cell(item), classes, order]`. A phone hides those of the class `wide`.
+ * `order` is `ascending` or `descending` for the column that sorts the items.
+ */
 export function table(columns, items) {
   const shown = columns.filter(Boolean);
-  const head = shown.map(([name, , classes]) => h('th', { scope: 'col', class: classes }, name));
+  const head = shown.map(([name, , classes, order]) =>
+    h('th', { scope: 'col', class: classes, 'aria-sort': order }, name));
   const row = (item) => shown.map(([, cell, classes]) => h('td', { class: classes }, cell(item)));
   return h('div', { class: 'table' }, h('table', {},
     h('thead', {}, h('tr', {}, head)),
@@ -83,33 +87,12 @@ export function table(columns, items) {
 }
 
 /** Each button is `[name, onclick]`, and is disabled without `onclick`. */
-export function pager(text, buttons) {
-  if (!buttons.some(([, onclick]) => onclick)) return undefined;
+export function pager(text, buttons, isTextNeeded) {
+  if (!isTextNeeded && !buttons.some(([, onclick]) => onclick)) return undefined;
   // Not `disabled`, which would take the focus away.
   const button = ([name, onclick]) =>
     h('button', { type: 'button', 'aria-disabled': String(!onclick), onclick: onclick || null }, name);
   return h('div', { class: 'pager' }, muted(text), buttons.map(button));
-}
-
-/** Returns a table that shows one page of a list, and keeps it up to date. See `list` for `source`. */
-export function pagedTable(live, source, columns, whenEmpty) {
-  const element = loading();
-  let tokens = [];
-  const turnTo = (wanted) => () => {
-    tokens = wanted;
-    refresh();
-  };
-  live.poll(async (signal) => {
-    const { items, next } = await list(source, PAGE_SIZE, tokens.at(-1), signal);
-    const nothing = next || tokens.length ? () => empty('Nothing on this page') : whenEmpty;
-    update(element,
-      items.length ? table(columns, items) : nothing(),
-      pager(`Page ${tokens.length + 1}`, [
-        ['Previous', tokens.length > 0 && turnTo(tokens.slice(0, -1))],
-        ['Next', next && turnTo([...tokens, next])],
-      ]));
-  });
-  return element;
 }
 
 /** Returns a button that calls a method, or nothing if the user lacks `role`. */

@@ -5,6 +5,10 @@ import os
 import shutil
 import socket
 import subprocess
+import textwrap
+import time
+import urllib.error
+import urllib.request
 from pathlib import Path
 
 import pytest
@@ -12,6 +16,7 @@ from playwright.sync_api import expect, sync_playwright
 
 BIN = Path(os.environ["RAFTGRID_BIN"])
 PYTHON = os.environ["RAFTGRID_PYTHON"]
+SCRIPT = Path(__file__).parent / "train.py"
 # Only a failing test waits this long.
 TIMEOUT_S = 60
 
@@ -24,6 +29,7 @@ class Cluster:
     def __init__(self, folder):
         self.folder = folder
         self.url = None
+        self.endpoints = []
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith("RAFTGRID_")}
         self.environment["XDG_CONFIG_HOME"] = str(folder)
 
@@ -32,16 +38,85 @@ class Cluster:
         options = {"cwd": self.folder, "env": self.environment, "timeout": TIMEOUT_S}
         return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True, **options).stdout
 
+    def call(self, method, **request):
+        """Returns the response of the HTTP API. Like a page, it repeats a call that meets an election."""
+        headers = {"Content-Type": "application/json"}
+        post = urllib.request.Request(f"{self.url}v1/{method}", json.dumps(request).encode(), headers)
+        while True:
+            try:
+                with urllib.request.urlopen(post, timeout=TIMEOUT_S) as response:
+                    return json.load(response)
+            except urllib.error.HTTPError as error:
+                if error.code != 503:
+                    raise
+                time.sleep(0.2)
+
+    def code_folder(self, name):
+        """Returns a new folder with the script train.py."""
+        folder = self.folder / name
+        folder.mkdir()
+        shutil.copy(SCRIPT, folder)
+        return folder
+
+    def submit(self, name, job_file):
+        file = self.code_folder(name) / "job.toml"
+        file.write_text(f'name = "{name}"\n{textwrap.dedent(job_file)}')
+        self.run("job", "submit", file)
+
+    def train(self, name, rounds, *flags, trainers=3, gates=()):
+        """Starts a job. Returns a file for each gate: the job stops after that round until it is gone."""
+        folder = self.code_folder(name)
+        files = [folder / str(gate) for gate in gates]
+        for file in files:
+            file.touch()
+        sizes = ["--shards", str(trainers), "--trainers", str(trainers), "--rounds", str(rounds)]
+        self.run("train", folder / "train.py", "--name", name, *sizes, "--set", f"task.env.GATES={folder}", *flags)
+        return files
+
 
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory):
     cluster = Cluster(tmp_path_factory.mktemp("cluster"))
     started = cluster.run("dev", "up", "--detach", "--python", PYTHON, "-o", "json")
     try:
-        cluster.url = json.loads(started)["dashboard"]
+        cluster.url, cluster.endpoints = (json.loads(started)[key] for key in ("dashboard", "endpoints"))
         yield cluster
     finally:
         cluster.run("dev", "down")
+
+
+@pytest.fixture(scope="session")
+def work(cluster):
+    """Jobs, tasks and files that tests only read."""
+    cluster.train("classifier", 40, "--seed", "7", "--", "--data", "two clouds")
+    cluster.run("queue", "put", "research", "--max-running", "4")
+    cluster.run("task", "run", "--id", "prepare-data", "--", "echo", "wrote 6 shards")
+    cluster.run("task", "run", "-d", "--id", "render", "--queue", "research", "--require", "region=eu", "--", "true")
+    (cluster.folder / "notes.txt").write_text("notes")
+    cluster.run("artifact", "push", "notes.txt", "notes")
+    cluster.run("job", "wait", "classifier")
+
+    trainings = """
+        type = "train"
+        train = { script = "train.py", shards = 1, trainers = 1, rounds = 30 }
+        sweep = { lr = [0.1, 2.0, 0.02, 0.4] }
+    """
+    cluster.submit("rates", trainings)
+    cluster.run("job", "wait", "rates")
+    cluster.submit("too-large", trainings + 'task = { gpus = 64, requirements = ["numpy>=2"] }')
+
+
+@pytest.fixture
+def gpu_worker(cluster, tmp_path):
+    """The process of a further node, gpu-1, with four GPUs."""
+    command = [BIN / "workerd", "--node-id", "gpu-1", "--dir", tmp_path, "--endpoints", ",".join(cluster.endpoints)]
+    command += ["--gpus-simulated", "4:A100:80GiB", "--memory", "1GiB", "--preset", "local", "--http-addr", "off"]
+    command += ["--advertise-addr", "127.0.0.1"]
+    with subprocess.Popen(command, env=cluster.environment) as worker:
+        try:
+            yield worker
+        finally:
+            worker.kill()
 
 
 def free_addresses(count):
@@ -99,7 +174,14 @@ def page(browser, expected_errors):
     context.set_default_timeout(TIMEOUT_S * 1000)
     page = context.new_page()
     errors, origins = [], set()
-    page.on("console", lambda message: message.type == "error" and errors.append(message.text))
+
+    def note(message):
+        # An attempt that is new or lost may have no log. The page asks again.
+        lacks_log = "status of 404" in message.text and message.location["url"].endswith("/StreamLogs")
+        if message.type == "error" and not lacks_log:
+            errors.append(message.text)
+
+    page.on("console", note)
     page.on("pageerror", lambda error: errors.append(str(error)))
     page.on("request", lambda request: origins.add(request.url.split("/")[2]))
     yield page

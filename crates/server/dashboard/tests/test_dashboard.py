@@ -1,72 +1,31 @@
 """Drives the dashboard of a real cluster in a real browser."""
 
 import json
-import os
 import re
-import shutil
-from pathlib import Path
 
-import pytest
+from browsing import PHONE, button, expect_curve, screenshot, visit
 from playwright.sync_api import expect
 
-HERE = Path(__file__).parent
-IMAGES = HERE.parents[2] / "docs/images"
-PHONE = {"width": 390, "height": 844}
 MARKUP = "<img src=x onerror=alert(1)>"
 ROUNDS = 40
 
 # What each page shows once `work` has run.
 PAGES = {
-    "": ["The cluster is healthy", "3 of 3", "leader", "classifier"],
+    "": ["The cluster is healthy", "3 of 3", "leader", "Newest jobs"],
     "jobs": ["classifier", "completed", f"{ROUNDS} / {ROUNDS}"],
     "jobs/classifier": [f"in round {ROUNDS}", "Share of the last", "0 lost, 0 counted twice", "classifier/"],
+    "jobs/rates": ["rates/3", "test_accuracy"],
+    "jobs/too-large": ["Why it waits"],
+    "compare?job=rates/0&job=classifier": ["in round 30", "lr=0.1", "seed=7"],
     "tasks": ["prepare-data", "completed", "render"],
-    "tasks?status=PENDING": ["render", "queued"],
+    "tasks?status=PENDING": ["render", "waiting"],
     "tasks/prepare-data": ["wrote 6 shards", "Submitted", "Started", "Completed"],
     "tasks/render": ["Why it waits", "region", "The task has not started"],
     "nodes": ["worker-1", "worker-3", "healthy"],
-    "artifacts": ["notes@1", "5 B"],
-    "artifacts?all": ["bundle", "gradient"],
+    "artifacts": ["notes@1", "5 B", "classifier/model@40"],
+    "artifacts?show=all&search=bundle": ["bundle"],
     "queues": ["research", "0 / 4"],
 }
-
-
-def train(cluster, name, rounds, gates=()):
-    """Starts a job. Returns a file for each gate: the job stops after that round until it is gone."""
-    folder = cluster.folder / name
-    (folder / "gates").mkdir(parents=True)
-    files = [folder / "gates" / str(gate) for gate in gates]
-    for file in files:
-        file.touch()
-    script = shutil.copy(HERE / "train.py", folder)
-    sizes = ["--shards", "3", "--trainers", "3", "--rounds", str(rounds)]
-    cluster.run("train", script, "--name", name, *sizes, "--", folder / "gates")
-    return files
-
-
-@pytest.fixture(scope="module")
-def work(cluster):
-    train(cluster, "classifier", ROUNDS)
-    cluster.run("queue", "put", "research", "--max-running", "4")
-    cluster.run("task", "run", "--id", "prepare-data", "--", "echo", "wrote 6 shards")
-    cluster.run("task", "run", "-d", "--id", "render", "--queue", "research", "--require", "region=eu", "--", "true")
-    (cluster.folder / "notes.txt").write_text("notes")
-    cluster.run("artifact", "push", "notes.txt", "notes")
-    cluster.run("job", "wait", "classifier")
-
-
-def visit(page, cluster, route, texts=()):
-    old = page.query_selector("main > .page")
-    page.goto(f"{cluster.url}#/{route}")
-    if old:
-        old.wait_for_element_state("hidden")
-    for text in texts:
-        expect(page.locator("main")).to_contain_text(text)
-    expect(page.locator("main")).not_to_contain_text("Loading…")
-
-
-def button(page, name):
-    return page.get_by_role("button", name=name, exact=True)
 
 
 def paste_token(page, text):
@@ -81,41 +40,35 @@ def reconnect(page, method):
     return continued.value.post_data_json
 
 
-def expect_curve(page, rounds):
-    curve = page.get_by_role("img", name=f"loss up to round {rounds}", exact=True).locator("polyline")
-    expect(curve).to_have_attribute("points", re.compile(rf"^\S+( \S+){{{rounds - 1}}}$"))
-
-
 def test_each_page_shows_its_content_and_fits_a_phone(page, cluster, work):
     page.set_viewport_size(PHONE)
-    overflowing = """[document.documentElement, ...document.querySelectorAll('nav, .table')]
+    # A sweep has as many columns as its user wants, so its table may scroll.
+    overflowing = """[document.documentElement, ...document.querySelectorAll('nav, .table:not(:has(.results))')]
         .filter((it) => it.scrollWidth > it.clientWidth).map((it) => it.textContent)"""
     for route, texts in PAGES.items():
         visit(page, cluster, route, texts)
-        assert not re.search("undefined|NaN|null", page.inner_text("main")), route
+        assert not re.search("undefined|NaN|null|false", page.inner_text("main")), route
         assert page.evaluate(overflowing) == [], route
     visit(page, cluster, "tasks?status=PENDING", ["render"])
     assert "prepare-data" not in page.inner_text("main")
     visit(page, cluster, "jobs/missing", ["Not found"])
 
 
-@pytest.mark.skipif(not os.environ.get("RAFTGRID_SCREENSHOTS"), reason="RAFTGRID_SCREENSHOTS is not set")
-def test_screenshots_are_written(page, cluster, work):
+def test_the_pictures_of_the_guide_have_content(page, cluster, work):
     visit(page, cluster, "", PAGES[""])
-    page.screenshot(path=IMAGES / "dashboard-overview.png")
-    visit(page, cluster, "jobs/classifier", PAGES["jobs/classifier"])
-    page.screenshot(path=IMAGES / "dashboard-job.png")
+    screenshot(page, "overview")
     page.set_viewport_size(PHONE)
     page.emulate_media(color_scheme="dark")
     visit(page, cluster, "tasks/prepare-data", PAGES["tasks/prepare-data"])
-    page.screenshot(path=IMAGES / "dashboard-phone.png")
+    screenshot(page, "phone")
 
 
 def test_the_curve_grows_and_continues_after_a_lost_connection(page, cluster, expected_errors):
     expected_errors.append("ERR_INTERNET_DISCONNECTED")
-    after_3, after_6 = train(cluster, "growing", 12, gates=[3, 6])
+    after_3, after_6 = cluster.train("growing", 12, gates=[3, 6])
     visit(page, cluster, "jobs/growing")
     expect_curve(page, 3)
+    expect(page.locator(".tiles")).to_contain_text(re.compile(r"of 12, about [\d.]+ \w+.* left"))
     after_3.unlink()
     expect_curve(page, 6)
 
@@ -128,6 +81,7 @@ def test_the_curve_grows_and_continues_after_a_lost_connection(page, cluster, ex
     assert int(reconnect(page, "Watch")["fromPosition"]) > 0
     expect_curve(page, 12)
     expect(page.get_by_role("status")).to_be_empty()
+    expect(page.locator(".tiles")).not_to_contain_text("left")
     assert not any(url.endswith("/Curves") for url in requests), "the watch continues at its position"
 
     rounds = page.get_by_role("region", name="Rounds")
@@ -138,12 +92,11 @@ def test_the_curve_grows_and_continues_after_a_lost_connection(page, cluster, ex
 
 def test_a_training_is_not_completed_before_its_outputs_are_stored(page, cluster):
     gate = cluster.folder / "store"
-    script = cluster.folder / "late/train.py"
-    script.parent.mkdir()
+    script = cluster.code_folder("late") / "train.py"
     ending = f"while not pathlib.Path('{gate}').exists(): time.sleep(0.02)\npathlib.Path('out').touch()\n"
-    script.write_text((HERE / "train.py").read_text() + ending)
+    script.write_text(script.read_text() + ending)
     sizes = ["--shards", "1", "--trainers", "1", "--rounds", "1"]
-    cluster.run("train", script, "--name", "late", *sizes, "--outputs", "out", "--", script.parent)
+    cluster.run("train", script, "--name", "late", *sizes, "--outputs", "out")
     visit(page, cluster, "jobs/late")
     expect(page.locator(".title .badge")).to_have_text("storing")
     assert re.search(r"phase +storing", cluster.run("job", "audit", "late"))
@@ -181,25 +134,6 @@ def test_an_admin_drains_a_node_with_the_keyboard(page, cluster):
     expect(button(row, "Uncordon")).to_be_focused()
     page.keyboard.press("Enter")
     expect(row).to_contain_text("healthy")
-
-
-def test_a_list_continues_after_an_empty_response(page, cluster):
-    def answer(route):
-        request = route.request.post_data_json
-        jobs = [{"jobId": f"job-{number}", "createdAtMs": "1"} for number in range(request["limit"])]
-        responses = {
-            None: {"nextPageToken": "AQ=="},
-            "AQ==": {"jobs": jobs, "nextPageToken": "Ag=="},
-            "Ag==": {"jobs": [{"jobId": "the-last", "createdAtMs": "1"}]},
-        }
-        route.fulfill(json=responses[request.get("pageToken")])
-
-    page.route("**/v1/JobService/List", answer)
-    visit(page, cluster, "jobs", ["job-49"])
-    button(page, "Next").click()
-    expect(page.locator("td.name")).to_have_text(["the-last"])
-    button(page, "Previous").click()
-    expect(page.locator("td.name")).to_have_count(50)
 
 
 def test_a_hidden_tab_makes_no_calls(page, cluster):

@@ -1,20 +1,29 @@
-"""Learns to separate two clouds of points. Waits before round N while the file GATES/N exists."""
+"""Learns to separate two clouds of points.
 
+If $GATES names a folder, the script waits before round N while the file N exists there. It kills
+itself once if the file kill-N exists.
+"""
+
+import os
 import pathlib
-import sys
+import signal
 import time
 
 import numpy as np
 
 import raftgrid
 
-gates = pathlib.Path(sys.argv[1])
+gates = pathlib.Path(os.environ.get("GATES", "no-gates"))
 job = raftgrid.init()
 params = {"w": np.linspace(-0.3, 0.3, 8)}
-job.init_model(params, raftgrid.SGD(lr=0.4))
+job.init_model(params, raftgrid.SGD(lr=job.config.get("lr", 0.4)))
+print("learning to separate the clouds")
 for step in job.rounds():
     while (gates / str(step.round)).exists():
         time.sleep(0.02)
+    if (gates / f"kill-{step.round}").exists():
+        (gates / f"kill-{step.round}").unlink()
+        os.kill(os.getpid(), signal.SIGKILL)
     step.load(params)
     points = np.random.default_rng(step.seed).normal(size=(256, 8))
     labels = points @ np.cos(np.arange(8)) > 0
@@ -24,3 +33,6 @@ for step in job.rounds():
         "accuracy": float(((chances > 0.5) == labels).mean()),
     }
     step.push({"w": points.T @ (chances - labels) / len(labels)}, weight=len(labels), metrics=metrics)
+
+points = np.random.default_rng(0).normal(size=(4096, 8))
+job.result({"test_accuracy": float(((points @ params["w"] > 0) == (points @ np.cos(np.arange(8)) > 0)).mean())})

@@ -1,8 +1,15 @@
-import { ApiError, call } from '../api.js';
 import { h, update } from '../dom.js';
-import { NONE, count, duration, metric, metrics, number, plural, sentence, shortDigest } from '../format.js';
-import { action, card, code, empty, heading, loading, notice, pagedTable, slot, tiles, time } from '../widgets.js';
-import { hasJobEnded, jobBadge, jobDuration } from './jobs.js';
+import { modelDownload } from '../download.js';
+import {
+  NONE, count, duration, jobDuration, jobKind, metric, metrics, number, plural, sentence, shortDigest,
+} from '../format.js';
+import { pagedTable } from '../paged-table.js';
+import { hasJobEnded, jobState, stateBadge } from '../states.js';
+import { readJob } from '../waiting.js';
+import { action, card, code, empty, heading, link, loading, notice, slot, tiles, time } from '../widgets.js';
+import { definition, result } from './definition.js';
+import { sweep } from './sweep.js';
+import { taskLog } from './task-log.js';
 import { TASKS, TASK_COLUMNS } from './tasks.js';
 import { training } from './training.js';
 
@@ -12,28 +19,41 @@ const MISSING_SHARDS_SHOWN = 5;
 const METRICS_SHOWN = 4;
 const ROUND_PARTS = ['computing', 'sending', 'waiting', 'summing', 'storing'];
 
-export function jobPage(live, { id }) {
-  const [summary, details] = [loading(), slot()];
-  let newest = null;
-  let openRound;
+export function jobPage(live, { id, query }) {
+  const [summary, details, about] = [loading(), slot(), h('div', { class: 'columns' })];
+  /** The newest response of `readJob`. */
+  let read;
+  let newest, roundMs, failures;
 
-  // The poll and the watch both bring the job, in any order.
-  function showJob(job) {
+  // The poll and the watch both bring the job, in any order. Only the poll knows whether it waits.
+  function show(job) {
     if (number(job.revision) >= number(newest?.revision)) newest = job;
-    update(summary, top(newest), problem(newest, openRound), numbers(newest));
+    const shown = { ...newest, waiting: read.job.waiting };
+    update(summary, top(shown), problem(shown, read.round), numbers(shown, roundMs, failures));
+    update(about, definition(shown), (shown.resultJson || shown.spec.train) && result(shown));
+  }
+
+  function onProgress(progress) {
+    ({ roundMs, failures } = progress);
+    show(progress.job);
+  }
+
+  function parts(job) {
+    if (job.elements) return [sweep(live, query, () => read.job), about];
+    const { progress, ledger } = job.spec.train ? training(live, query, job, () => read.tasks, onProgress) : {};
+    // The steps of a dag have nothing in common, so no log stands for the job.
+    const first = job.spec.type !== 'dag' && read.tasks[0];
+    const log = first && taskLog(live, () => read.tasks[0] ?? first, `Log of ${first.taskId}`);
+    const source = { ...TASKS, request: { jobId: id } };
+    const whenEmpty = () => empty('No tasks', 'The cluster keeps ended tasks only for some time.');
+    const tasks = pagedTable(live, { source, columns: TASK_COLUMNS, whenEmpty });
+    return [progress, about, log, ledger, card('Tasks', tasks)];
   }
 
   live.poll(async (signal) => {
-    const { job, round } = await call('JobService/Get', { jobId: id }, signal);
-    if (!job) throw new ApiError('NOT_FOUND', `job ${id} does not exist`);
-    openRound = round;
-    showJob(job);
-    if (!details.hasChildNodes()) {
-      if (job.spec.train) details.append(...training(live, job, showJob));
-      const source = { ...TASKS, request: { jobId: id } };
-      const noTasks = () => empty('No tasks', 'The cluster keeps ended tasks only for some time.');
-      details.append(card('Tasks', pagedTable(live, source, TASK_COLUMNS, noTasks)));
-    }
+    read = await readJob(id, signal);
+    show(read.job);
+    if (!details.hasChildNodes()) details.append(...parts(read.job).flat().filter(Boolean));
   });
   return [summary, details];
 }
@@ -44,9 +64,10 @@ function top(job) {
   const owner = job.principal && ` by ${job.principal}`;
   return heading(job.jobId, {
     parent: h('a', { href: '#/jobs' }, 'Jobs'),
-    status: jobBadge(job),
-    note: [`${sentence(job.spec.type)} job, submitted `, time(job.createdAtMs), owner],
+    status: stateBadge(jobState(job)),
+    note: [`${sentence(jobKind(job))}${job.elements ? '' : ' job'}, submitted `, time(job.createdAtMs), owner],
     actions: [
+      job.hasModel && modelDownload('Download model', job),
       job.phase === 'JOB_PAUSED' && action('Resume', { ...common, method: 'JobService/Resume' }),
       !hasJobEnded(job) && action('Cancel job', { ...common, method: 'JobService/Cancel', question }),
     ],
@@ -59,6 +80,11 @@ function problem(job, round) {
     if (job.phase === 'JOB_PAUSED') return notice('warn', 'Why it is paused', [job.reason]);
     if (job.phase === 'JOB_COMPLETED') return notice('warn', 'The model is final, but a trainer failed', [job.reason]);
     if (hasJobEnded(job)) return notice('bad', 'Why it failed', [job.reason]);
+  }
+  if (jobState(job) === 'waiting') {
+    const { taskId, summary = '', reasons = [], never } = job.waiting;
+    const lines = [[link('tasks', taskId), `: ${summary}`], ...reasons.map(sentence)];
+    return notice(never ? 'warn' : 'idle', 'Why it waits', lines);
   }
   if (!round || hasJobEnded(job) || number(round.round) < number(job.roundsCommitted)) return undefined;
   if (round.firstModel) return notice('idle', 'The job waits for a trainer to send the first model');
@@ -76,28 +102,45 @@ function lastRound({ lastRoundTimes }) {
   if (!lastRoundTimes) return ['Last round', NONE];
   const times = ROUND_PARTS.map((part) => number(lastRoundTimes[`${part}Ms`]));
   const total = times.reduce((sum, ms) => sum + ms);
-  const shares = ROUND_PARTS.map((part, at) => `${part}\u00a0${Math.round((100 * times[at]) / (total || 1))}%`);
+  const shares = ROUND_PARTS
+    .map((part, at) => [part, Math.round((100 * times[at]) / (total || 1))])
+    .filter(([, percent]) => percent > 0)
+    .map(([part, percent]) => `${part}\u00a0${percent}%`);
   return ['Last round', duration(total), shares.join(', ')];
 }
 
-function numbers(job) {
+/** Assumes that the other rounds take as long as the recent ones. */
+function timeLeft(job, roundMs) {
+  const rounds = number(job.spec.train.rounds) - number(job.roundsCommitted);
+  return jobState(job) === 'running' && roundMs !== undefined && `, about ${duration(rounds * roundMs)} left`;
+}
+
+function elementTiles({ spec, elements }) {
+  // The API counts a training that runs as waiting, because its task has no node.
+  const counts = spec.array?.train
+    ? { 'not ended': number(elements.waiting) + number(elements.running) }
+    : { waiting: elements.waiting, running: elements.running };
+  return Object.entries({ ...counts, completed: elements.completed, failed: elements.failed })
+    .map(([name, value]) => [sentence(name), count(value), `of ${count(elements.count)}`]);
+}
+
+function numbers(job, roundMs, failures) {
   const { train } = job.spec;
   const elapsed = ['Duration', jobDuration(job), hasJobEnded(job) ? 'from submission to end' : 'since submission'];
   if (train) {
     return tiles([
-      ['Rounds', count(job.roundsCommitted), `of ${count(train.rounds)}`],
-      ['Gradients', count(job.accepted), `${plural(train.shards, 'shard')}, ${plural(train.trainers, 'trainer')}`],
+      ['Rounds', count(job.roundsCommitted), [`of ${count(train.rounds)}`, timeLeft(job, roundMs)]],
       elapsed,
       lastRound(job),
+      failures ?? ['Failures', NONE],
       job.hasModel
         ? ['Model', `v${number(job.modelVersion)}`, ['SHA-256 ', code(shortDigest(job.modelDigest))]]
         : ['Model', NONE],
     ]);
   }
   const results = [...metrics(job.metricsJson)].slice(0, METRICS_SHOWN);
-  const elements = job.elements ? ['waiting', 'running', 'completed', 'failed'] : [];
   return tiles([
-    ...elements.map((it) => [sentence(it), count(job.elements[it]), `of ${count(job.elements.count)}`]),
+    ...(job.elements ? elementTiles(job) : []),
     ...results.map(([name, value]) => [name, metric(value)]),
     elapsed,
   ]);

@@ -1,19 +1,20 @@
-import { NONE, count, duration, enumWords, metric, metrics } from '../format.js';
-import { badge, bar, card, code, detail, empty, heading, link, muted, pagedTable, time } from '../widgets.js';
+import { choice, search, toolbar } from '../controls.js';
+import { h, update } from '../dom.js';
+import { NONE, count, jobDuration, jobKind, metric, metrics, plural } from '../format.js';
+import { pagedTable } from '../paged-table.js';
+import { hasJobEnded, jobState, stateBadge } from '../states.js';
+import { withWaiting } from '../waiting.js';
+import { bar, card, code, detail, empty, heading, link, muted, time } from '../widgets.js';
+import { compareLink } from './compare.js';
 
 export const JOBS = { method: 'JobService/List', field: 'jobs' };
 
-const TONES = {
-  JOB_RUNNING: 'busy', JOB_COMPLETED: 'good', JOB_PAUSED: 'warn', JOB_FAILED: 'bad', JOB_REJECTED: 'bad',
-};
+const FILTERS = { '': 'All', open: 'Not ended', completed: 'Completed', failed: 'Failed', cancelled: 'Cancelled' };
 
-export const hasJobEnded = (job) =>
-  ['JOB_COMPLETED', 'JOB_FAILED', 'JOB_CANCELLED', 'JOB_REJECTED'].includes(job.phase);
-
-export const jobBadge = ({ phase, awaitsOutputs }) =>
-  awaitsOutputs ? badge('busy', 'storing') : badge(TONES[phase] ?? 'idle', phase ? enumWords(phase) : 'starting');
-
-export const jobDuration = (job) => duration((job.finishedAtMs ?? Date.now()) - job.createdAtMs);
+function hasStatus(job, status) {
+  if (status === 'open') return !hasJobEnded(job) || job.awaitsOutputs;
+  return !status || jobState(job) === status;
+}
 
 function progress({ spec, roundsCommitted }) {
   const rounds = spec?.train?.rounds;
@@ -26,10 +27,15 @@ function firstMetric(job) {
   return first ? [muted(first[0]), ' ', metric(first[1])] : NONE;
 }
 
+function name(job) {
+  const reason = job.waiting?.summary ?? (jobState(job) !== 'cancelled' && job.reason);
+  return [link('jobs', job.jobId), detail([job.principal, reason].filter(Boolean).join(' · '))];
+}
+
 export const JOB_COLUMNS = [
-  ['Job', (job) => [link('jobs', job.jobId), detail(job.principal)], 'name'],
-  ['Status', jobBadge],
-  ['Type', (job) => job.spec?.type, 'wide'],
+  ['Job', name, 'name'],
+  ['Status', (job) => stateBadge(jobState(job))],
+  ['Type', jobKind, 'wide'],
   ['Rounds', progress],
   ['Metric', firstMetric, 'wide'],
   ['Duration', jobDuration, 'right wide'],
@@ -39,9 +45,37 @@ export const JOB_COLUMNS = [
 export const noJobs = () =>
   empty('No jobs yet', 'Start one with ', code('gridctl train'), ' or ', code('gridctl job submit'), '.');
 
-export function jobsPage(live) {
+/** The column that selects train jobs for a comparison. */
+function selection(query) {
+  const checkbox = ({ jobId }) => {
+    const onclick = ({ target }) =>
+      query.set('job', ...query.getAll('job').filter((id) => id !== jobId), target.checked && jobId);
+    const checked = query.getAll('job').includes(jobId);
+    return h('input', { type: 'checkbox', 'aria-label': `Compare ${jobId}`, checked, onclick });
+  };
+  return [h('span', { class: 'unseen' }, 'Compare'), (job) => job.spec?.train && checkbox(job), 'select'];
+}
+
+export function jobsPage(live, { query }) {
+  const actions = h('span', {});
+  const showActions = () => {
+    const ids = query.getAll('job');
+    const text = `Compare ${plural(ids.length, 'job')}`;
+    update(actions, ids.length ? compareLink(ids, text) : muted('Select jobs to compare'));
+  };
+  query.onChange(showActions);
+  showActions();
+
+  const keep = (job) => hasStatus(job, query.get('status')) && query.finds(job.jobId, job.principal, jobKind(job));
   return [
-    heading('Jobs', { note: 'Oldest first' }),
-    card(null, pagedTable(live, JOBS, JOB_COLUMNS, noJobs)),
+    heading('Jobs', { actions }),
+    toolbar(search(query, 'Name, owner or type'), choice(query, 'status', 'Status', FILTERS)),
+    card(null, pagedTable(live, {
+      source: { ...JOBS, keep, complete: withWaiting },
+      columns: [selection(query), ...JOB_COLUMNS],
+      whenEmpty: () => (query.get('search') || query.get('status') ? empty('No matching jobs') : noJobs()),
+      query,
+      newestFirst: true,
+    })),
   ];
 }

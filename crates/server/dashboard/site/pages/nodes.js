@@ -1,26 +1,49 @@
-import { NONE, count, resources } from '../format.js';
+import { choice, search, toolbar } from '../controls.js';
+import { h } from '../dom.js';
+import { NONE, bytes, count, number, plural } from '../format.js';
+import { pagedTable } from '../paged-table.js';
 import { session } from '../session.js';
-import { action, badge, bar, card, code, detail, empty, heading, pagedTable, time } from '../widgets.js';
+import { nodeState, stateBadge } from '../states.js';
+import { action, bar, card, code, detail, empty, heading, time } from '../widgets.js';
 
 export const NODES = { method: 'NodeService/ListNodes', field: 'nodes', hasLimit: false };
 
-function status(node) {
-  if (node.status === 'UNHEALTHY') return badge('bad', 'unhealthy');
-  if (node.status === 'UNKNOWN') return badge('warn', 'late');
-  return node.eligibility ? badge('warn', node.eligibility.toLowerCase()) : badge('good', 'healthy');
-}
+export const isGone = (node) => nodeState(node) === 'gone';
+
+const FILTERS = { '': 'Present', gpus: 'With GPUs', gone: 'Gone' };
 
 function description(node) {
   const labels = (node.labels ?? []).map(({ key, value = '' }) => `${key}=${value}`);
   return [node.address, node.cloudProvider, node.region, ...labels].filter(Boolean).join(' · ');
 }
 
-function slots({ allocated, capacity }) {
-  if (!capacity?.slots) return count(allocated?.slots);
-  return bar(allocated?.slots, capacity.slots, `${count(allocated?.slots)} / ${count(capacity.slots)}`);
+const gpuModels = ({ gpus = [] }) =>
+  [...new Set(gpus.map((gpu) => [gpu.model, gpu.memoryBytes && bytes(gpu.memoryBytes)].filter(Boolean).join(' ')))];
+
+function name({ nodeId, ...node }) {
+  const href = `#/tasks?${new URLSearchParams({ node: nodeId, status: 'RUNNING' })}`;
+  return [h('a', { href }, nodeId), detail(node.problem ?? description(node))];
 }
 
-const percent = (share = 0) => `${Math.round(share * 100)} %`;
+/** Shows how much of a resource the tasks have reserved. */
+function reserved({ allocated, capacity }, resource) {
+  const [taken, all] = [allocated?.[resource], capacity?.[resource]];
+  return all ? bar(taken, all, `${count(taken)} / ${count(all)}`) : count(taken);
+}
+
+const gpus = (node) => (node.capacity?.gpus ? [reserved(node, 'gpus'), detail(gpuModels(node).join(', '))] : NONE);
+
+/** Shows the load of the whole machine, and below it what the tasks have reserved. */
+function load(node, share = 0, resource, describe) {
+  if (isGone(node)) return NONE;
+  const [taken, all] = [node.allocated?.[resource], node.capacity?.[resource]];
+  return [bar(share, 1, `${Math.round(share * 100)} %`), detail(all && `${describe(taken, all)} reserved`)];
+}
+
+const processor = (node) =>
+  load(node, node.cpuUsage, 'cpuMilli', (taken, all) => `${number(taken) / 1000} of ${plural(all / 1000, 'core')}`);
+const memory = (node) =>
+  load(node, node.memoryUsage, 'memoryBytes', (taken, all) => `${bytes(taken)} of ${bytes(all)}`);
 
 function drainButton({ nodeId, eligibility }) {
   const common = { role: 'ROLE_OPERATOR', method: 'NodeService/DrainNode' };
@@ -29,20 +52,25 @@ function drainButton({ nodeId, eligibility }) {
   return action('Drain', { ...common, request: { nodeId, eligibility: 'DRAINING' }, question });
 }
 
-export function nodesPage(live) {
+export function nodesPage(live, { query }) {
   const columns = [
-    ['Node', (node) => [node.nodeId, detail(node.problem ?? description(node))], 'name'],
-    ['Status', status],
-    ['Slots', slots],
-    ['Capacity', (node) => resources({ ...node.capacity, slots: 0 }) || NONE, 'wide'],
-    ['CPU', (node) => percent(node.cpuUsage), 'right wide'],
-    ['Memory', (node) => percent(node.memoryUsage), 'right wide'],
-    ['Heartbeat', (node) => time(node.lastHeartbeat * 1000 || 0), 'right wide'],
+    ['Node', name, 'name narrow'],
+    ['Status', (node) => [stateBadge(nodeState(node)), node.status && detail(time(node.lastHeartbeat * 1000 || 0))]],
+    ['Slots', (node) => reserved(node, 'slots'), 'wide'],
+    ['GPUs taken', gpus],
+    ['Processor load', processor, 'wide'],
+    ['Memory in use', memory, 'wide'],
     session.hasRole('ROLE_OPERATOR') && ['Action', drainButton, 'right'],
   ];
-  const noNodes = () => empty('No nodes yet', 'Start ', code('workerd'), ' on each machine that should run tasks.');
+  const keep = (node) => isGone(node) === (query.get('show') === 'gone') &&
+    (query.get('show') !== 'gpus' || node.capacity?.gpus) &&
+    query.finds(node.nodeId, nodeState(node), description(node), ...gpuModels(node));
+  const whenEmpty = () => (query.get('show') || query.get('search')
+    ? empty('No matching nodes')
+    : empty('No node is present', 'Start ', code('workerd'), ' on each machine that should run tasks.'));
   return [
     heading('Nodes', { note: 'The machines that run tasks' }),
-    card(null, pagedTable(live, NODES, columns, noNodes)),
+    toolbar(search(query, 'Name, label or GPU model'), choice(query, 'show', 'Nodes', FILTERS)),
+    card(null, pagedTable(live, { source: { ...NODES, keep }, columns, whenEmpty, query })),
   ];
 }

@@ -1,9 +1,10 @@
 import { call, list } from '../api.js';
 import { h, update } from '../dom.js';
 import { NONE, count, number, plural } from '../format.js';
+import { withWaiting } from '../waiting.js';
 import { badge, card, heading, loading, notice, slot, table, tiles } from '../widgets.js';
 import { JOBS, JOB_COLUMNS, noJobs } from './jobs.js';
-import { NODES } from './nodes.js';
+import { NODES, isGone } from './nodes.js';
 import { TASKS } from './tasks.js';
 
 const PAUSE_MS = 3000;
@@ -39,7 +40,7 @@ export function overviewPage(live) {
       token = next;
     } while (token);
     if (newest.length < JOBS_SHOWN) start = undefined;
-    update(jobs, newest.length ? table(JOB_COLUMNS, newest.reverse()) : noJobs());
+    update(jobs, newest.length ? table(JOB_COLUMNS, await withWaiting(newest.reverse(), signal)) : noJobs());
   }, PAUSE_MS);
 
   const allJobs = h('a', { href: '#/jobs' }, 'All jobs');
@@ -85,13 +86,20 @@ function verdict({ state, members, answering, nodes, healthy }) {
 
 function numbers({ state, members, answering, nodes, healthy, running, waiting }) {
   const total = ({ items, next }) => count(items.length) + (next ? '+' : '');
-  const slots = healthy.reduce((sum, node) => sum + number(node.capacity?.slots), 0);
+  const sum = (part, resource) => healthy.reduce((all, node) => all + number(node[part]?.[resource]), 0);
+  const [slots, gpus] = [sum('capacity', 'slots'), sum('capacity', 'gpus')];
+  const present = { ...nodes, items: nodes.items.filter((node) => !isGone(node)) };
+  const gone = nodes.items.length - present.items.length;
+  const nodeLink = (query, text) => h('a', { href: `#/nodes${query}` }, text);
+  const gpuNote = nodes.next ? `taken, on the first ${count(nodes.items.length)} nodes` : 'taken';
   const tasks = (status, text) => h('a', { href: `#/tasks?status=${status}` }, text);
   return tiles([
     state.leaderId
       ? ['Replicas', `${answering.length} of ${members.length}`, `replica ${state.leaderId} leads`]
       : ['Replicas', count(members.length), 'no leader'],
-    ['Nodes', h('a', { href: '#/nodes' }, `${count(healthy.length)} of ${total(nodes)}`), 'healthy'],
+    ['Nodes', nodeLink('', `${count(healthy.length)} of ${total(present)}`),
+      ['healthy', gone > 0 && [', and ', nodeLink('?show=gone', `${count(gone)} gone`)]]],
+    gpus > 0 && ['GPUs', nodeLink('?show=gpus', `${count(sum('allocated', 'gpus'))} of ${count(gpus)}`), gpuNote],
     ['Running tasks', tasks('RUNNING', total(running)), `the nodes have ${plural(slots, 'slot')}`],
     ['Waiting tasks', tasks('PENDING', total(waiting)), 'without a node'],
   ]);

@@ -4,8 +4,8 @@ import { stream } from '../api.js';
 import { h, update } from '../dom.js';
 import { decodeBase64, number } from '../format.js';
 import { DONE } from '../live.js';
+import { hasTaskEnded } from '../states.js';
 import { card, empty, muted, slot } from '../widgets.js';
-import { hasTaskEnded } from './tasks.js';
 
 /** The page drops the beginning of a longer log. */
 const CHARACTERS_MAX = 200_000;
@@ -13,7 +13,7 @@ const CHARACTERS_MAX = 200_000;
 const FOLLOW_PIXELS = 24;
 const TERMINAL_CODES = /\x1b\[[0-9;?]*[A-Za-z]/g;
 
-export function taskLog(live, getTask) {
+export function taskLog(live, getTask, title = 'Log') {
   const text = document.createTextNode('');
   const view = h('pre', { class: 'log', tabindex: 0, role: 'group', 'aria-label': 'Output' }, text);
   const [note, body] = [muted(), slot()];
@@ -52,5 +52,5 @@ export function taskLog(live, getTask) {
     if (!offset) update(body, empty('No output'));
     return DONE;
   });
-  return card('Log', body, note);
+  return card(title, body, note);
 }

@@ -1,11 +1,11 @@
 import { ApiError, call } from '../api.js';
 import { h, update } from '../dom.js';
-import { clock, count, decodeBase64, number, parseJson, resources, sentence } from '../format.js';
-import { action, card, code, detail, facts, heading, link, loading, notice, slot, time } from '../widgets.js';
+import { clock, commandLine, count, decodeBase64, number, parseJson, resources, sentence } from '../format.js';
+import { hasTaskEnded, stateBadge, taskState } from '../states.js';
+import { runsAsJob } from '../waiting.js';
+import { action, card, detail, excerpt, facts, heading, link, loading, notice, slot, time } from '../widgets.js';
 import { taskLog } from './task-log.js';
-import { hasTaskEnded, taskBadge, taskDuration } from './tasks.js';
-
-const JSON_CHARACTERS_SHOWN = 600;
+import { taskDuration } from './tasks.js';
 
 export function taskPage(live, { id }) {
   const [summary, timeline, details] = [slot(), loading(), loading()];
@@ -35,7 +35,7 @@ function top(task) {
   const question = `Cancel the task ${task.taskId}?`;
   return heading(task.taskId, {
     parent: h('a', { href: '#/tasks' }, 'Tasks'),
-    status: taskBadge(task),
+    status: stateBadge(taskState(task)),
     note: ['Submitted ', time(task.createdAt * 1000), task.principal && ` by ${task.principal}`],
     actions: [
       task.phase === 'PHASE_SUSPENDED' && action('Resume', { ...common, method: 'TaskService/ResumeTask' }),
@@ -46,6 +46,7 @@ function top(task) {
 
 function reason(task, { summary = '', reasons = [], never, roundProblem }) {
   if (roundProblem) return notice('warn', 'The leader failed to commit the next model', [roundProblem]);
+  if (runsAsJob(task)) return notice('idle', 'It waits for its train job', [link('jobs', task.taskId)]);
   if (!task.status) return notice(never ? 'warn' : 'idle', 'Why it waits', [summary, ...reasons].map(sentence));
   if (task.status !== 'FAILED' || task.phase === 'PHASE_CANCELLED') return undefined;
   return notice('bad', 'Why it failed', [task.failureReason ?? summary]);
@@ -56,11 +57,6 @@ function event({ atMs, what, attempt, nodeId, detail: text }) {
   return h('li', {},
     h('time', { title: new Date(number(atMs)).toLocaleString() }, clock(atMs)),
     h('div', {}, h('strong', {}, sentence(what)), ' ', h('span', { class: 'muted' }, place), detail(text)));
-}
-
-function excerpt(text) {
-  if (!text) return undefined;
-  return code(text.length > JSON_CHARACTERS_SHOWN ? `${text.slice(0, JSON_CHARACTERS_SHOWN)}…` : text);
 }
 
 function taskFacts(task) {
@@ -74,10 +70,11 @@ function taskFacts(task) {
     ['Node', task.assignedNodeId],
     ['Attempt', task.attempt && count(task.attempt)],
     ['Duration', task.startedAt && taskDuration(task)],
-    ['Needs', resources(task.spec?.resources)],
+    ['Reserves', resources(task.spec?.resources)],
+    ['GPUs', excerpt(task.gpuIds?.join(', '))],
     ['Priority', task.spec?.priority],
     ['Parameters', excerpt(task.parameters?.map(({ key, value }) => `${key}=${value}`).join(' '))],
-    Array.isArray(argv) ? ['Command', excerpt(argv.join(' '))] : ['Input', excerpt(input)],
+    Array.isArray(argv) ? ['Command', excerpt(commandLine(argv))] : ['Input', excerpt(input)],
     ['Result', excerpt(task.resultData)],
   ]);
 }

@@ -1,21 +1,13 @@
+import { choice, search, toolbar } from '../controls.js';
 import { h } from '../dom.js';
-import { NONE, duration, enumWords } from '../format.js';
-import { badge, card, code, detail, empty, filters, heading, link, pagedTable, time } from '../widgets.js';
+import { NONE, duration, resources } from '../format.js';
+import { pagedTable } from '../paged-table.js';
+import { stateBadge, taskState } from '../states.js';
+import { card, code, detail, empty, heading, link, time } from '../widgets.js';
 
 export const TASKS = { method: 'TaskService/ListTasks', field: 'tasks' };
 
-const FILTERS = { PENDING: 'Waiting', RUNNING: 'Running', COMPLETED: 'Completed', FAILED: 'Failed' };
-const TONES = { ASSIGNED: 'busy', RUNNING: 'busy', COMPLETED: 'good', FAILED: 'bad' };
-const PHASE_NAMES = {
-  PHASE_LEASED: 'starting', PHASE_ACTIVE: 'running', PHASE_ERROR: 'failed', PHASE_RETRIES_EXHAUSTED: 'failed',
-};
-
-export const hasTaskEnded = (task) => ['COMPLETED', 'FAILED'].includes(task.status);
-
-export function taskBadge({ status, phase = 'PHASE_QUEUED' }) {
-  const tone = phase === 'PHASE_CANCELLED' ? 'idle' : TONES[status] ?? 'idle';
-  return badge(tone, PHASE_NAMES[phase] ?? enumWords(phase));
-}
+const FILTERS = { '': 'All', PENDING: 'Waiting', RUNNING: 'Running', COMPLETED: 'Completed', FAILED: 'Failed' };
 
 export function taskDuration({ status, startedAt, completedAt }) {
   if (!startedAt || !status) return NONE;
@@ -23,36 +15,34 @@ export function taskDuration({ status, startedAt, completedAt }) {
   return seconds < 10 ? `${Math.max(0, seconds)} s` : duration(seconds * 1000);
 }
 
-function reason(task) {
+export function taskReason(task) {
   if (task.status === 'COMPLETED') return undefined;
   return (!task.status && task.pendingReason) || task.failureReason;
 }
 
 export const TASK_COLUMNS = [
-  ['Task', (task) => [link('tasks', task.taskId), detail(reason(task))], 'name'],
-  ['Status', taskBadge],
+  ['Task', (task) => [link('tasks', task.taskId), detail(taskReason(task))], 'name'],
+  ['Status', (task) => stateBadge(taskState(task))],
   ['Type', (task) => task.taskType, 'wide'],
   ['Node', (task) => task.assignedNodeId ?? NONE, 'wide'],
+  ['Reserves', (task) => resources({ ...task.spec?.resources, slots: 0 }) || NONE, 'wide'],
   ['Duration', taskDuration, 'right'],
   ['Submitted', (task) => time(task.createdAt * 1000), 'right wide'],
 ];
 
 export function tasksPage(live, { query }) {
-  const status = Object.keys(FILTERS).find((it) => it === query.get('status'));
-  const queue = query.get('queue') ?? undefined;
-  const choice = ([value, name]) => {
-    const wanted = new URLSearchParams({ ...(queue && { queue }), ...(value && { status: value }) });
-    return [name, `#/tasks?${wanted}`, value === status];
-  };
-  const whenEmpty = () => (status || queue
-    ? empty('No matching tasks', h('a', { href: '#/tasks' }, 'Show all tasks'))
+  const [queue, node] = [query.get('queue'), query.get('node')];
+  const status = () => Object.keys(FILTERS).find((it) => it && it === query.get('status'));
+  const keep = (task) => (!node || task.assignedNodeId === node) &&
+    query.finds(task.taskId, task.principal, task.taskType, task.assignedNodeId);
+  const whenEmpty = () => (status() || queue || node || query.get('search')
+    ? empty('No matching tasks')
     : empty('No tasks yet', 'Run one with ', code('gridctl task run -- echo hello'), '.'));
-  const source = { ...TASKS, request: { statusFilter: status, queue } };
+  const source = () => ({ ...TASKS, request: { statusFilter: status(), queue }, keep });
+  const scope = (queue && `In the queue ${queue}`) || (node && `On the node ${node}`);
   return [
-    heading('Tasks', {
-      note: queue ? `In the queue ${queue}, oldest first` : 'Oldest first',
-      actions: filters('Status', [[undefined, 'All'], ...Object.entries(FILTERS)].map(choice)),
-    }),
-    card(null, pagedTable(live, source, TASK_COLUMNS, whenEmpty)),
+    heading('Tasks', { note: scope && [scope, ' · ', h('a', { href: '#/tasks' }, 'Show all tasks')] }),
+    toolbar(search(query, 'Name, owner, type or node'), choice(query, 'status', 'Status', FILTERS)),
+    card(null, pagedTable(live, { source, columns: TASK_COLUMNS, whenEmpty, query, newestFirst: true })),
   ];
 }

@@ -1,73 +1,62 @@
-// The part of a job's page that only train jobs have: curves, rounds and contributors.
+// The part of a job's page that only train jobs have: curves, failures, rounds and contributors.
 
 import { call, stream } from '../api.js';
-import { Chart } from '../chart.js';
+import { Curves } from '../curves.js';
 import { h, throttled, update } from '../dom.js';
-import { NONE, clock, count, metric, metrics, number, plural } from '../format.js';
+import { Failures, withDelays } from '../failures.js';
+import { NONE, clock, count, metric, number, plural } from '../format.js';
 import { DONE } from '../live.js';
-import { badge, bar, card, empty, facts, loading, pager, table } from '../widgets.js';
-import { hasJobEnded } from './jobs.js';
+import { Rounds } from '../rounds.js';
+import { hasJobEnded } from '../states.js';
+import { badge, bar, card, empty, facts, loading, pager, slot, table } from '../widgets.js';
+import { failureList, failureMarks, failureTile } from './failure-list.js';
 
 const DRAW_PAUSE_MS = 250;
 const AUDIT_PAUSE_MS = 3000;
-const CURVES_PAGE = 1000;
-/** Beyond this, the page drops every second round of the older half. */
-const ROUNDS_MAX = 20_000;
 const ROUNDS_PER_PAGE = 10;
-const CHARTS_MAX = 12;
 const METRIC_COLUMNS_MAX = 3;
 const NODES_PER_ROUND_SHOWN = 4;
 
-/** Returns the elements, and calls `onJob` when the job changes. */
-export function training(live, job, onJob) {
+/**
+ * Returns the elements `progress` and `ledger`. `newestTasks` returns the job's trainers.
+ * `onProgress` gets the `job`, the usual `roundMs`, and the tile of the `failures` once they are known.
+ */
+export function training(live, query, job, newestTasks, onProgress) {
   const { jobId } = job;
-  const [roundList, contributors, audit] = [loading(), loading(), loading()];
-  const curves = h('div', { class: 'columns' });
-  const charts = new Map();
-  let rounds = [];
+  const [roundList, contributors, audit, failureCard] = [loading(), loading(), loading(), slot()];
+  const [curves, rounds, failures] = [new Curves(query), new Rounds(), new Failures()];
+  let [hasReadRounds, hasReadFailures] = [false, false];
   /** The accepted gradients of the rounds that the ledger still has, by round. */
   let gradients = new Map();
   /** The table shows the rounds up to this one. */
   let tableEnd = Infinity;
 
   const draw = throttled(() => {
-    const names = [...new Set(rounds.flatMap((it) => [...it.metrics.keys()]))].slice(0, CHARTS_MAX);
-    for (const name of names) {
-      if (!charts.has(name)) {
-        charts.set(name, new Chart(name));
-        curves.append(charts.get(name).element);
-      }
-      const reporting = rounds.filter((it) => it.metrics.has(name));
-      charts.get(name).show(reporting.map((it) => [it.round, it.metrics.get(name)]));
-    }
-    update(roundList, roundTable(rounds, names, gradients, tableEnd, (end) => {
+    const found = hasReadRounds ? withDelays(failures.items, rounds) : [];
+    curves.show([{ name: jobId, rounds }], failureMarks(found, job));
+    update(failureCard, failureList(found, failures.isComplete, job));
+    update(roundList, roundTable(rounds.items, rounds.metricNames, gradients, tableEnd, (end) => {
       tableEnd = end;
       draw();
     }));
-    onJob(job);
+    const tile = hasReadRounds && hasReadFailures ? failureTile(found, failures.isComplete) : undefined;
+    onProgress({ job, roundMs: rounds.usualMs(), failures: tile });
   }, DRAW_PAUSE_MS);
-
-  // The API counts rounds from 0. People and gridctl count from 1.
-  const lastRound = () => rounds.at(-1)?.round ?? 0;
-  function add(summary) {
-    const round = number(summary.round) + 1;
-    if (round <= lastRound()) return;
-    rounds.push({ ...summary, round, metrics: metrics(summary.metricsJson) });
-    if (rounds.length > ROUNDS_MAX) rounds = rounds.filter((_, at) => at % 2 === 0 || at > ROUNDS_MAX / 2);
-  }
 
   /** Reads the rounds that are missing, and returns the position at which a watch continues. */
   async function catchUp(signal) {
     job = (await call('JobService/Get', { jobId }, signal)).job ?? job;
-    let fromRound = String(lastRound());
-    while (fromRound) {
-      const page = await call('JobService/Curves', { jobId, fromRound, limit: CURVES_PAGE }, signal);
-      page.rounds?.forEach(add);
-      fromRound = page.nextRound;
-    }
+    await rounds.catchUp(jobId, signal);
+    hasReadRounds = true;
     draw();
     return job.revision;
   }
+
+  live.poll(async (signal) => {
+    await failures.read(newestTasks(), signal);
+    hasReadFailures = true;
+    draw();
+  });
 
   let fromPosition = null;
   live.follow(async (signal) => {
@@ -77,7 +66,7 @@ export function training(live, job, onJob) {
         fromPosition = null;
         return undefined;
       }
-      if (message.round) add(message.round);
+      if (message.round) rounds.add(message.round);
       job = message.job;
       fromPosition = message.position;
       draw();
@@ -97,7 +86,7 @@ export function training(live, job, onJob) {
   }, AUDIT_PAUSE_MS);
 
   const columns = h('div', { class: 'columns' }, card('Contributors', contributors), card('Audit', audit));
-  return [curves, columns, card('Rounds', roundList)];
+  return { progress: [curves.element, failureCard], ledger: [columns, card('Rounds', roundList)] };
 }
 
 function roundTable(rounds, names, gradients, end, onTurn) {
@@ -117,7 +106,7 @@ function roundTable(rounds, names, gradients, end, onTurn) {
     ...names.slice(0, METRIC_COLUMNS_MAX).map(metricColumn),
     ['Gradients', (it) => count(it.contributions), 'right'],
     ['From', nodes, 'wide'],
-    ['Committed', (it) => clock(it.committedAtMs), 'right'],
+    ['Committed', (it) => clock(it.atMs), 'right'],
   ];
   // The newest page follows new rounds.
   const newer = rounds[stop + ROUNDS_PER_PAGE] ? rounds[stop + ROUNDS_PER_PAGE - 1].round : Infinity;
