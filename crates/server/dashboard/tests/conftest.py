@@ -88,6 +88,12 @@ def cluster(tmp_path_factory):
 @pytest.fixture(scope="session")
 def work(cluster):
     """Jobs, tasks and files that tests only read."""
+    trainings = """
+        type = "train"
+        train = { script = "train.py", shards = 1, trainers = 1, rounds = 30 }
+        sweep = { lr = [0.1, 2.0, 0.02, 0.4] }
+    """
+    cluster.submit("too-large", trainings + 'task = { gpus = 64, requirements = ["numpy>=2"] }')
     cluster.train("classifier", 40, "--seed", "7", "--", "--data", "two clouds")
     cluster.run("queue", "put", "research", "--max-running", "4")
     cluster.run("task", "run", "--id", "prepare-data", "--", "echo", "wrote 6 shards")
@@ -95,15 +101,8 @@ def work(cluster):
     (cluster.folder / "notes.txt").write_text("notes")
     cluster.run("artifact", "push", "notes.txt", "notes")
     cluster.run("job", "wait", "classifier")
-
-    trainings = """
-        type = "train"
-        train = { script = "train.py", shards = 1, trainers = 1, rounds = 30 }
-        sweep = { lr = [0.1, 2.0, 0.02, 0.4] }
-    """
     cluster.submit("rates", trainings)
     cluster.run("job", "wait", "rates")
-    cluster.submit("too-large", trainings + 'task = { gpus = 64, requirements = ["numpy>=2"] }')
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ def test_lists_begin_with_the_newest_and_have_search_and_filters(page, cluster, 
     expect(names(page)).to_have_text(["rates/3", "rates/2", "rates/1", "rates/0", "rates"])
     expect(page.get_by_label("Search")).to_be_focused()
     page.get_by_label("Search").fill("train sweep")
-    expect(names(page)).to_have_text(["too-large", "rates"])
+    expect(names(page)).to_have_text(["rates", "too-large"])
     choose(page, "Completed")
     expect(names(page)).to_have_text(["rates"])
     page.reload()

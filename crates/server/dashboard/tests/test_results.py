@@ -79,8 +79,9 @@ def test_a_sweep_of_trainings_leads_to_their_curves(page, cluster, work):
 
 
 def test_jobs_of_the_list_can_be_compared(page, cluster, work):
-    visit(page, cluster, "jobs")
+    visit(page, cluster, "jobs?search=classifier")
     page.get_by_label("Compare classifier").check()
+    # The page reuses the row for another job.
     page.get_by_label("Search").fill("rates/2")
     expect(page.locator("td.name")).to_have_text(["rates/2"])
     expect(page.get_by_label("Compare rates/2")).not_to_be_checked()
