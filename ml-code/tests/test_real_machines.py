@@ -191,6 +191,45 @@ def test_a_trainer_that_is_lost_after_the_last_round_still_stores_its_output(clu
     assert (tmp_path / "final").read_text() == "[-0.2 -0.2]"
 
 
+BUSY = """
+import os, sys, time
+held = b"x" * (200 << 20)
+os.fork()  # its child shares these pages
+while time.process_time() < 1:
+    pass
+while not os.path.exists(sys.argv[1]):
+    time.sleep(0.1)
+"""
+
+
+def test_a_task_shows_what_it_uses_and_its_group_is_charged(cluster, worker, tmp_path):
+    grid = cluster(workers=1)
+    smi = """#!/bin/sh
+        case $1 in
+          *utilization*) printf 'GPU-a, 90, 1024\\nGPU-b, 50, 2048\\n' ;;
+          *) printf '0, GPU-a, Large, 49140\\n1, GPU-b, Large, 49140\\n' ;;
+        esac"""
+    write(tmp_path / "bin/nvidia-smi", smi).chmod(0o755)
+    worker(grid, "desk", PATH=f"{tmp_path}/bin:{os.environ['PATH']}")
+    grid.run("task", "run", "-d", "--id", "busy", "--gpus", 2, "--", sys.executable, "-c", BUSY, tmp_path / "stop")
+
+    def has_all_samples():
+        uses = grid.json("task", "describe", "busy")["uses"] or {}
+        return uses.get("gpu_percent") and uses["cpu_ms"] >= 1900
+
+    wait_until(has_all_samples)
+    assert "Large, 0 free" in grid.run("node", "ls").stdout
+    (tmp_path / "stop").touch()
+    wait_until(lambda: grid.json("task", "describe", "busy")["status"] == "completed")
+    uses = grid.json("task", "describe", "busy")["uses"]
+    assert (uses["gpu_mean_percent"], uses["gpu_memory_peak_bytes"]) == (70, 3 << 30)
+    assert 200 << 20 < uses["memory_peak_bytes"] < 300 << 20
+    assert "GPU load 70 %, up to 3.00 GiB of GPU memory" in grid.run("task", "describe", "busy").stdout
+    (shared,) = grid.json("usage")
+    assert shared["gpu_hours"] == pytest.approx(2 * shared["task_hours"]) and shared["task_hours"] > 0
+    assert shared["core_hours_used"] * 3_600_000 == pytest.approx(uses["cpu_ms"], abs=2)
+
+
 def test_a_worker_offers_the_gpus_that_it_was_given_when_their_driver_appears(cluster, worker, tmp_path):
     grid, cards = cluster(workers=1), tmp_path / "cards"
     write(tmp_path / "bin/nvidia-smi", f"#!/bin/sh\ncat {cards}").chmod(0o755)

@@ -13,6 +13,7 @@ use raftgrid_commands::access::group::{self, Group};
 use raftgrid_commands::access::issue::{self, User};
 use raftgrid_commands::access::login::{self, Login};
 use raftgrid_commands::access::token::{self, Token};
+use raftgrid_commands::access::usage::{self as hours, Usage};
 use raftgrid_commands::cluster::debug::{self, DebugCommand};
 use raftgrid_commands::cluster::member::{self, Member};
 use raftgrid_commands::cluster::node::{self, Node};
@@ -102,6 +103,8 @@ pub(crate) enum Command {
     /// Groups of users, with their quotas: list, quota
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Group(Group),
+    /// Show the processor and GPU hours of each group
+    Usage(Usage),
     /// Tools for developers and for repairs: stats, verify-leader, barrier, set-time
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Debug(DebugCommand),
@@ -169,6 +172,7 @@ impl Command {
             Self::Node(command) => node::run(context, command),
             Self::Schedule(command) => schedule::run(context, command),
             Self::Queue(command) => queue::run(context, command),
+            Self::Usage(args) => hours::run(context, &args),
             Self::Apply(args) => apply::run(context, &args),
             Self::Kv(command) => kv::run(context, command),
             Self::Artifact(command) => artifact::run(context, command),

@@ -12,7 +12,7 @@ use serde_json::Value;
 pub const GRIDCTL: &str = env!("CARGO_BIN_EXE_gridctl");
 
 /// What differs between two runs, and what a snapshot has in its place.
-const FILTERS: [(&str, &str); 9] = [
+const FILTERS: [(&str, &str); 10] = [
     (r"127\.0\.0\.1:\d{4,5}", "[ADDRESS]"),
     (r"\d[\d,.]* (ms|s|min)\b", "[TIME]"),
     (r"(?m)^ +\[TIME\]", "  [TIME]"),
@@ -21,6 +21,8 @@ const FILTERS: [(&str, &str); 9] = [
     (r"paused: round \d+", "paused: round [N]"),
     // So does the order in which workers register.
     ("worker-2, worker-1", "worker-1, worker-2"),
+    // And whether a task lives long enough for a sample of its memory.
+    (r", up to [\d.]+ \w+ of memory", ""),
     (r"\b[0-9a-f]{16}\b", "[ID]"),
     (r"/[^ ]*/\.tmp\w+", "[FOLDER]"),
     (r"(?m) +$", ""),

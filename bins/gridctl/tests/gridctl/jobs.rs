@@ -353,3 +353,40 @@ fn a_refused_deletion_names_the_command_that_helps() {
     dev.ok(&["artifact", "rm", "table", "--all"]);
     dev.check_transcript("refused_deletions");
 }
+
+#[test]
+fn lists_show_the_newest_jobs_why_they_wait_and_the_results_of_a_sweep() {
+    let dev = Dev::up(1, 1);
+    dev.write("score.py", "import raftgrid\njob = raftgrid.init()\nprint('one\\ntwo\\nthree')\njob.result({'score': 100 / job.config['size']})\n");
+    dev.write("sweep.toml", "name = 'sizes'\ntype = 'python'\npython.script = 'score.py'\ntask.max_retries = 0\nsweep.size = [1, 0, 50, 10]\n");
+    dev.run("job submit sweep.toml --wait");
+    dev.write("large.toml", "name = 'large'\ntype = 'command'\ncommand.argv = ['true']\ntask.gpus = 64\n");
+    dev.ok("job submit large.toml");
+    let column = |line: &str, key: &str| -> Vec<String> {
+        dev.json(line)
+            .as_array()
+            .expect("a list")
+            .iter()
+            .map(|row| row[key].as_str().expect("a text").to_owned())
+            .collect()
+    };
+    assert_eq!(column("job ls", "job"), ["large", "sizes"]);
+    assert_eq!(column("job ls --limit 1", "phase"), ["waiting"]);
+    assert_eq!(column("job ls --phase waiting", "reason"), ["no node of this cluster can ever run it"]);
+    assert_eq!(column("job ls SIZ --limit 1", "job"), ["sizes"]);
+    assert!(column("job ls --owner stranger", "job").is_empty());
+    assert_eq!(column("job results sizes --sort score", "element"), ["sizes/2", "sizes/3", "sizes/0", "sizes/1"]);
+    assert_eq!(
+        column("job results sizes --sort score --descending", "element"),
+        ["sizes/0", "sizes/3", "sizes/2", "sizes/1"]
+    );
+    let table = dev.ok("job results sizes");
+    assert_eq!(
+        table.lines().nth(3).map(|line| line.split_whitespace().collect()),
+        Some(vec!["sizes/2", "completed", "50", "2.0"]),
+        "{table}"
+    );
+    assert!(String::from_utf8_lossy(&dev.run("job results sizes --sort loss").stderr).contains("one of size, score"));
+    let tails = dev.ok("job logs sizes --tail 1");
+    assert!(tails.lines().count() == 4 && tails.contains("sizes/2 | three"), "{tails}");
+}

@@ -1,5 +1,5 @@
 use raftgrid_proto::v1::*;
-use raftgrid_rpc::methods::{CREATE_TOKEN, JOIN, LIST_GROUPS, LIST_TOKENS, REVOKE_TOKEN, SET_QUOTA, WHOAMI};
+use raftgrid_rpc::methods::{CREATE_TOKEN, GET_USAGE, JOIN, LIST_GROUPS, LIST_TOKENS, REVOKE_TOKEN, SET_QUOTA, WHOAMI};
 use raftgrid_rpc::tls::Fingerprint;
 use raftgrid_rpc::token::{Token, TokenKind};
 
@@ -78,5 +78,10 @@ impl Client {
 
     pub fn list_groups(&self) -> Result<Vec<GroupInfo>, ClientError> {
         Ok(self.call(&LIST_GROUPS, &ListGroupsRequest::new(), self.config().timeout)?.groups.into_vec())
+    }
+
+    /// Returns the time that the tasks of each group have had on nodes, in the last `days` days in UTC.
+    pub fn usage(&self, days: u32) -> Result<GetUsageResponse, ClientError> {
+        self.call(&GET_USAGE, &GetUsageRequest { days, ..Default::default() }, self.config().timeout)
     }
 }

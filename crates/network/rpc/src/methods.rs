@@ -111,6 +111,7 @@ methods! {
     RETRY_ELEMENTS [Submit, audited]: Unary "/raftgrid.v1.JobService/RetryElements" (RetryElementsRequest) -> RetryElementsResponse;
     RECOMPUTE_ROUND [Read]: Unary "/raftgrid.v1.JobService/RecomputeRound" (RecomputeRoundRequest) -> RecomputeRoundResponse;
     JOB_CURVES [Read]: Unary "/raftgrid.v1.JobService/Curves" (JobCurvesRequest) -> JobCurvesResponse;
+    JOB_FAILURES [Read]: Unary "/raftgrid.v1.JobService/Failures" (JobFailuresRequest) -> JobFailuresResponse;
     AUDIT_JOB [Read]: Unary "/raftgrid.v1.JobService/Audit" (AuditJobRequest) -> AuditJobResponse;
 
     PUT_SCHEDULE [Submit, audited]: Unary "/raftgrid.v1.ScheduleService/Put" (PutScheduleRequest) -> PutScheduleResponse;
@@ -150,6 +151,7 @@ methods! {
     JOIN [Join, audited]: Unary "/raftgrid.v1.AuthService/Join" (JoinRequest) -> JoinResponse;
     SET_QUOTA [Operate, audited]: Unary "/raftgrid.v1.AuthService/SetQuota" (SetQuotaRequest) -> SetQuotaResponse;
     LIST_GROUPS [Read]: Unary "/raftgrid.v1.AuthService/ListGroups" (ListGroupsRequest) -> ListGroupsResponse;
+    GET_USAGE [Read]: Unary "/raftgrid.v1.AuthService/GetUsage" (GetUsageRequest) -> GetUsageResponse;
 
     PEER_RAFT [OtherPort]: ClientStreaming "/raftgrid.v1.PeerService/Raft" (RaftFrame) -> RaftDone;
     PEER_SNAPSHOT [OtherPort]: ClientStreaming "/raftgrid.v1.PeerService/Snapshot" (SnapshotChunk) -> SnapshotDone;

@@ -24,6 +24,8 @@ pub const PASS_PLACED_MAX: usize = 256;
 /// Maximum number of assignments in one AssignShards command. With the longest task ids, they take
 /// less than 256 KiB.
 pub const ASSIGNMENTS_PER_COMMAND_MAX: usize = 1_024;
+/// A LoadReport ends with the node at which it reaches this size.
+pub const LOAD_REPORT_BYTES_MAX: u32 = 128 << 10;
 /// Maximum number of nodes in one LoadReport command.
 pub const LOADS_PER_REPORT_MAX: usize = 1_000;
 /// How long the log of an attempt is kept after its upload expiry.

@@ -6,17 +6,19 @@
 //! the leader answers "unavailable" after a third of the lease TTL.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Included, Unbounded};
 
+use protobuf::Message as _;
 use raftgrid_proto::v1::{
-    Command_oneof_kind, Deregister, Eligibility, LoadReport, Node, NodeLoad, NodeRow, NodeStatus, NodeStatusChange,
-    RegisterNode,
+    Command_oneof_kind, Deregister, Eligibility, LoadReport, Measurement, Node, NodeLoad, NodeRow, NodeStatus,
+    NodeStatusChange, RegisterNode,
 };
 use raftgrid_state_machine::predicates::{is_unresponsive, overtaken};
 
 use crate::leases::Leases;
 use crate::limits::{
-    GONE_AFTER_MS, IDLE_HEARTBEAT_MS_MAX, LOAD_REPORT_EVERY_MS, LOAD_REPORT_IDLE_MS, LOAD_STEP, LOADS_PER_REPORT_MAX,
-    NODES_MAX, PENDING_HEARTBEATS_MAX, RETRY_PAUSE_MS, SMALL_FLEET,
+    GONE_AFTER_MS, IDLE_HEARTBEAT_MS_MAX, LOAD_REPORT_BYTES_MAX, LOAD_REPORT_EVERY_MS, LOAD_REPORT_IDLE_MS, LOAD_STEP,
+    LOADS_PER_REPORT_MAX, NODES_MAX, PENDING_HEARTBEATS_MAX, RETRY_PAUSE_MS, SMALL_FLEET,
 };
 use crate::outbox::{Outbox, Subject};
 use crate::step_context::StepContext;
@@ -36,6 +38,7 @@ struct Contact {
     interval: Millis,
     cpu_usage: f64,
     memory_usage: f64,
+    measurements: Vec<Measurement>,
     /// The problem reported in the last heartbeat, or an empty string.
     problem: String,
     heard_unix_s: i64,
@@ -74,6 +77,8 @@ pub(crate) struct Liveness {
     pending: BTreeMap<u64, Pending>,
     confirmed: u64,
     next_load_report: Millis,
+    /// The last node of the last full load report. The next one begins after it, so that all nodes get their turn.
+    last_reported: String,
     /// Nodes that became reachable again, or whose load changed, since the scheduler last took this
     /// set.
     pub(crate) changed_nodes: BTreeSet<String>,
@@ -97,6 +102,7 @@ impl Liveness {
             interval: config.heartbeat_ms,
             cpu_usage: 0.0,
             memory_usage: 0.0,
+            measurements: Vec::new(),
             problem: String::new(),
             heard_unix_s: 0,
             reported: None,
@@ -159,6 +165,7 @@ impl Liveness {
         contact.last = Some(arrived);
         contact.cpu_usage = sanitize_load(heartbeat.cpu_usage);
         contact.memory_usage = sanitize_load(heartbeat.memory_usage);
+        contact.measurements.clone_from(&heartbeat.measurements);
         contact.problem.clone_from(&heartbeat.problem);
         contact.heard_unix_s = (context.cluster_ms() / 1_000) as i64;
         self.to_check.insert(heartbeat.node_id.clone());
@@ -306,21 +313,27 @@ impl Liveness {
         if now < self.next_load_report || !outbox.is_free(&Subject::Load) {
             return;
         }
-        let mut report = LoadReport::default();
-        for (node_id, contact) in &mut self.contacts {
-            if !contact.needs_report(now) || !context.view.nodes.contains_key(node_id) {
-                continue;
-            }
-            contact.reported = Some((now, contact.cpu_usage, contact.memory_usage));
-            report.loads.push(NodeLoad {
-                node_id: node_id.clone(),
-                cpu_usage: contact.cpu_usage,
-                memory_usage: contact.memory_usage,
-                last_heartbeat: contact.heard_unix_s,
-                ..NodeLoad::default()
-            });
-            if report.loads.len() == LOADS_PER_REPORT_MAX {
-                break;
+        let (mut report, mut bytes, last) = (LoadReport::default(), 0, self.last_reported.clone());
+        'full: for turn in [(Excluded(&last), Unbounded), (Unbounded, Included(&last))] {
+            for (node_id, contact) in self.contacts.range_mut::<String, _>(turn) {
+                if !contact.needs_report(now) || !context.view.nodes.contains_key(node_id) {
+                    continue;
+                }
+                contact.reported = Some((now, contact.cpu_usage, contact.memory_usage));
+                let load = NodeLoad {
+                    node_id: node_id.clone(),
+                    cpu_usage: contact.cpu_usage,
+                    memory_usage: contact.memory_usage,
+                    last_heartbeat: contact.heard_unix_s,
+                    measurements: contact.measurements.clone().into(),
+                    ..NodeLoad::default()
+                };
+                bytes += load.compute_size();
+                report.loads.push(load);
+                if report.loads.len() == LOADS_PER_REPORT_MAX || bytes >= LOAD_REPORT_BYTES_MAX {
+                    self.last_reported.clone_from(node_id);
+                    break 'full;
+                }
             }
         }
         if !report.loads.is_empty() && context.cluster_ms() > 0 {

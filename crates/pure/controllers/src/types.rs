@@ -101,6 +101,8 @@ pub struct Heartbeat {
     pub cpu_usage: f64,
     /// Fraction of the memory in use, from 0 to 1.
     pub memory_usage: f64,
+    /// What its running attempts use.
+    pub measurements: Vec<raftgrid_proto::v1::Measurement>,
     /// The result of the node's own health checks. The node is UNHEALTHY while this is not empty.
     pub problem: String,
     /// The node's description, for its registration. `None`: only the id is known.

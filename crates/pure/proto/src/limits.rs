@@ -9,6 +9,10 @@
 
 /// Largest gRPC message, in bytes. Clients and servers refuse larger ones.
 pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
+/// Running attempts of a node that report what they use.
+pub const MEASUREMENTS_MAX: usize = 64;
+/// Days for which the usage of groups is kept.
+pub const USAGE_DAYS_MAX: u32 = 400;
 /// Most bytes of data in one chunk of a stream.
 pub const CHUNK_BYTES_MAX: usize = 1 << 20;
 /// Bytes of data in a chunk that raftgrid sends. At 20 kB/s it takes 13 s, and a replica waits for 30 s.

@@ -1,14 +1,18 @@
 //! Records the attempts of a task in its row: where and when each one ran, and how it ended. Only
 //! the newest `ATTEMPTS_KEPT_MAX` are kept.
 
-use raftgrid_proto::v1::{AttemptEnd, AttemptRecord, TaskRow};
+use raftgrid_proto::v1::{AttemptEnd, AttemptRecord, Measurement, TaskRow};
 
+use crate::accounting::{self, Stay};
 use crate::limits::{ATTEMPT_REASON_BYTES_MAX, ATTEMPTS_KEPT_MAX};
 use crate::machine::Machine;
+use crate::rows::{Rows, RowsError};
 use crate::text::cut_to;
+use crate::{failures, read};
 
 /// Adds a record for the attempt that was just assigned. Returns the records that it displaces.
 pub(crate) fn opened(machine: &Machine<'_>, row: &mut TaskRow) -> Vec<AttemptRecord> {
+    measured(row, None);
     let task = row.get_task();
     let record = AttemptRecord {
         attempt: task.attempt,
@@ -44,11 +48,37 @@ pub(crate) fn logged(row: &mut TaskRow, artifact: &str) {
     }
 }
 
-/// Records the end of the open attempt.
-pub(crate) fn ended(machine: &Machine<'_>, row: &mut TaskRow, end: AttemptEnd, reason: &str) {
-    if let Some(record) = open_record(row) {
-        record.ended_ms = machine.now_ms();
-        record.end = end;
-        record.reason = cut_to(reason, ATTEMPT_REASON_BYTES_MAX);
+/// Records what the processes of the open attempt have used.
+pub(crate) fn measured(row: &mut TaskRow, measurement: Option<&Measurement>) {
+    let anonymous = |found: &Measurement| Measurement { task_id: String::new(), epoch: 0, ..found.clone() };
+    row.mut_task().measurement = measurement.map(anonymous).into();
+}
+
+/// Returns the newest measurement of the open attempt that its node has reported.
+pub(crate) fn newest_measurement(rows: &dyn Rows, row: &TaskRow) -> Result<Option<Measurement>, RowsError> {
+    let task = row.get_task();
+    let Some(mut node) = read::node(rows, &task.assigned_node_id)? else { return Ok(None) };
+    let is_its = |found: &Measurement| found.epoch == row.open_epoch && found.task_id == task.task_id;
+    Ok(node.take_node().measurements.into_iter().find(is_its))
+}
+
+/// Records the end of the open attempt, also in the usage of its group and in the failures of its job.
+pub(crate) fn ended(
+    machine: &mut Machine<'_>,
+    row: &mut TaskRow,
+    end: AttemptEnd,
+    reason: &str,
+) -> Result<(), RowsError> {
+    let Some(record) = open_record(row) else { return Ok(()) };
+    record.ended_ms = machine.now_ms();
+    record.end = end;
+    record.reason = cut_to(reason, ATTEMPT_REASON_BYTES_MAX);
+    let record = record.clone();
+    if row.get_last_report().epoch != row.open_epoch {
+        let measurement = newest_measurement(&machine.rows, row)?;
+        measured(row, measurement.as_ref());
     }
+    failures::attempt_ended(machine, row, &record);
+    let (task, from_ms, to_ms) = (row.get_task(), record.assigned_ms, record.ended_ms);
+    accounting::record(machine, &Stay { task, from_ms, to_ms, cpu_ms: task.get_measurement().cpu_ms })
 }

@@ -23,6 +23,7 @@
 //! [`check_invariants`] checks the whole state. Cheap invariants are also asserted where rows are
 //! written, in `tables`.
 
+mod accounting;
 mod affinity;
 mod apply;
 mod attempts;
@@ -32,6 +33,7 @@ mod commands;
 mod digest;
 mod disk_space;
 mod error;
+mod failures;
 mod feed;
 pub mod force_new_cluster;
 mod gpus;

@@ -68,6 +68,10 @@ pub const MEMORY_BYTES_MAX: u64 = 1 << 50;
 pub const SLOTS_DEFAULT: u32 = 8;
 /// Assignments in one command.
 pub const ASSIGNMENTS_MAX: usize = 1_024;
+/// Failures that are kept of each trainer, and elections of each train job.
+pub const FAILURES_KEPT_MAX: u64 = 128;
+/// Expired rows of the table `Accounting` that each new row deletes.
+pub const ACCOUNTS_DELETED_MAX: usize = 8;
 /// Nodes in one `LoadReport`.
 pub const LOADS_MAX: usize = 4_096;
 /// Queues.

@@ -102,10 +102,14 @@ pub enum Table {
     KeptRound = 43,
     /// By `GROUP/NAME`: `SecretRow`.
     Secret = 44,
+    /// (day, group): `GroupUsage`.
+    Accounting = 45,
+    /// (job sequence, task sequence or 0 for elections, place in a ring): `JobFailure`.
+    Failure = 46,
 }
 
 /// All tables, by number.
-pub const TABLES: [Table; 43] = [
+pub const TABLES: [Table; 45] = [
     Table::Meta,
     Table::Task,
     Table::TaskById,
@@ -149,6 +153,8 @@ pub const TABLES: [Table; 43] = [
     Table::RemovalCursor,
     Table::KeptRound,
     Table::Secret,
+    Table::Accounting,
+    Table::Failure,
 ];
 
 impl From<Table> for u8 {
@@ -162,7 +168,7 @@ pub const TAIL_BYTES_MAX: usize = 256 << 10;
 
 /// The tables that a round of training reads, and those with one row, with the bytes to keep in
 /// memory. Their keys rise, so commands mostly read their last rows (decision 0060).
-pub const TAILS: [(Table, usize); 17] = [
+pub const TAILS: [(Table, usize); 18] = [
     (Table::Meta, TAIL_BYTES_MAX),
     (Table::Task, TAIL_BYTES_MAX),
     (Table::TaskById, TAIL_BYTES_MAX),
@@ -181,6 +187,7 @@ pub const TAILS: [(Table, usize); 17] = [
     (Table::Assignment, TAIL_BYTES_MAX),
     (Table::Group, TAIL_BYTES_MAX),
     (Table::KeptRound, TAIL_BYTES_MAX),
+    (Table::Accounting, TAIL_BYTES_MAX),
 ];
 
 /// Reads the rows of one applied position.

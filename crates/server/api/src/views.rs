@@ -2,10 +2,10 @@
 
 use raftgrid_proto::v1::*;
 use raftgrid_state_machine::Rows;
-use raftgrid_state_machine::views::{self, EncodedTask, ListError, TaskFilter};
+use raftgrid_state_machine::views::{self, EncodedTask, ListError, Order, TaskFilter};
 pub(crate) use raftgrid_state_machine::views::{
     artifact_usage, artifact_versions, audit, element_counts, encoded_task, explain_task, get_node, job_curves,
-    job_row, open_round, schedule_row, shown_tasks, task_row,
+    job_failures, job_row, open_round, schedule_row, shown_tasks, task_row, waiting_task,
 };
 
 use crate::failure::{Answer, Failure, invalid};
@@ -21,6 +21,11 @@ pub(crate) struct TaskPage<'a> {
     pub(crate) group: Option<&'a str>,
     pub(crate) limit: usize,
     pub(crate) token: &'a [u8],
+    pub(crate) newest_first: bool,
+}
+
+fn order(newest_first: bool) -> Order {
+    if newest_first { Order::NewestFirst } else { Order::OldestFirst }
 }
 
 fn list_failure(error: ListError) -> Failure {
@@ -49,7 +54,13 @@ pub(crate) fn is_job_finished(phase: JobPhase) -> bool {
 pub(crate) fn tasks(rows: &dyn Rows, page: TaskPage<'_>) -> Answer<(Vec<EncodedTask>, Vec<u8>)> {
     let job_id = (!page.job_id.is_empty()).then(|| page.job_id.to_owned());
     let queue = (!page.queue.is_empty()).then(|| page.queue.to_owned());
-    let filter = TaskFilter { status: page.status, job_id, queue, group: page.group.map(str::to_owned) };
+    let filter = TaskFilter {
+        status: page.status,
+        job_id,
+        queue,
+        group: page.group.map(str::to_owned),
+        order: order(page.newest_first),
+    };
     let found = views::list_encoded_tasks(rows, &filter, page.token, page.limit).map_err(list_failure)?;
     Ok((found.tasks, found.next_page_token))
 }
@@ -59,8 +70,19 @@ pub(crate) fn nodes(rows: &dyn Rows, token: &[u8]) -> Answer<(Vec<Node>, Vec<u8>
     Ok((found.nodes, found.next_page_token))
 }
 
-pub(crate) fn jobs(rows: &dyn Rows, group: Option<&str>, limit: usize, token: &[u8]) -> Answer<(Vec<Job>, Vec<u8>)> {
-    let found = views::list_jobs(rows, group, token, limit).map_err(list_failure)?;
+pub(crate) fn jobs(
+    rows: &dyn Rows,
+    group: Option<&str>,
+    limit: usize,
+    request: &ListJobsRequest,
+) -> Answer<(Vec<Job>, Vec<u8>)> {
+    let order = order(request.newest_first);
+    let mut found = views::list_jobs(rows, group, &request.page_token, limit, order).map_err(list_failure)?;
+    for job in found.jobs.iter_mut().filter(|job| request.with_waiting && !is_job_finished(job.phase)) {
+        if let Some(row) = job_row(rows, &job.job_id)? {
+            job.waiting_task = waiting_task(rows, &row)?.unwrap_or_default();
+        }
+    }
     Ok((found.jobs, found.next_page_token))
 }
 
@@ -89,8 +111,9 @@ pub(crate) fn artifacts(
     group: Option<&str>,
     limit: usize,
     token: &[u8],
+    newest_first: bool,
 ) -> Answer<(Vec<ArtifactInfo>, Vec<u8>)> {
-    let found = views::list_artifacts(rows, group, token, limit).map_err(list_failure)?;
+    let found = views::list_artifacts(rows, group, token, limit, order(newest_first)).map_err(list_failure)?;
     Ok((found.artifacts, found.next_page_token))
 }
 

@@ -7,7 +7,7 @@ const CALL_TIMEOUT_MS = 15_000;
 const STREAM_SILENCE_MS = 30_000;
 /** Calls that may fill one page of a list. A response can be empty although more follow. */
 const CALLS_PER_PAGE_MAX = 20;
-/** Items per call if the browser drops most of them. */
+/** If the browser drops items, each call asks for twice as many, up to this number. */
 const SCAN_LIMIT = 500;
 /** `listAll` reads no more items than this. */
 const ITEMS_READ_MAX = 5000;
@@ -102,7 +102,7 @@ export async function list(source, size, pageToken, signal) {
   const items = [];
   let next = pageToken;
   for (let calls = 0; calls < CALLS_PER_PAGE_MAX && items.length < size; calls++) {
-    const limit = hasLimit && { limit: keep && calls > 0 ? SCAN_LIMIT : size - items.length };
+    const limit = hasLimit && { limit: Math.min((size - items.length) * (keep ? 2 ** calls : 1), SCAN_LIMIT) };
     const response = await call(method, { ...request, ...limit, pageToken: next }, signal);
     items.push(...(response[field] ?? []).filter(keep ?? Boolean));
     next = response.nextPageToken;

@@ -1,53 +1,29 @@
-// The failures of a job's trainers, and the time that they cost.
+// The failures of a train job, and the time that they cost.
 //
-// The timelines of the tasks have the failures. The API has no cost, so this file estimates it.
+// The API has no cost, so this file estimates it.
 
 import { call } from './api.js';
 import { number } from './format.js';
 
-/** The ends of an attempt that count, as a timeline names them. */
-const KINDS = ['lost', 'failed', 'given back'];
 /** A lost node has been silent for a lease. The API doesn't say how long that is: this is the longest preset. */
 const LEASE_MS_MAX = 30_000;
 /** Attempts that end on one node within this time are one failure. */
 const SAME_FAILURE_MS = 2000;
 
-export class Failures {
-  /** The `revision` and the `events` of each task that has had a failure, by its id. */
-  #timelines = new Map();
-
-  /** Reads the timelines that have changed. */
-  async read(tasks, signal) {
-    for (const { taskId, revision, attempt, failureReason } of tasks) {
-      if (!(attempt > 1 || failureReason) || this.#timelines.get(taskId)?.revision === revision) continue;
-      const { timeline = [] } = await call('TaskService/ExplainTask', { taskId }, signal);
-      this.#timelines.set(taskId, { revision, events: timeline.filter((event) => event.attempt) });
-    }
+/**
+ * Returns `{ items, isComplete }`. The items are those of `JobService/Failures`, oldest first, with `taskIds`
+ * instead of `taskId`.
+ */
+export async function readFailures(jobId, signal) {
+  const { failures = [], isIncomplete } = await call('JobService/Failures', { jobId }, signal);
+  const items = [];
+  for (const { taskId, ...end } of failures) {
+    const atMs = number(end.atMs);
+    const same = taskId && items.findLast((it) => it.nodeId === end.nodeId && it.what === end.what);
+    if (same && atMs - same.atMs < SAME_FAILURE_MS && !same.taskIds.includes(taskId)) same.taskIds.push(taskId);
+    else items.push({ ...end, atMs, sinceMs: number(end.sinceMs), taskIds: taskId ? [taskId] : [] });
   }
-
-  /** False if the cluster has forgotten some attempts. */
-  get isComplete() {
-    return [...this.#timelines.values()].every(({ events }) => !(events[0]?.attempt > 1));
-  }
-
-  /** Oldest first. Each has `what`, `nodeId`, `detail`, `taskIds`, `atMs`, and `sinceMs` of its attempt. */
-  get items() {
-    const ends = [...this.#timelines].flatMap(([taskId, { events }]) =>
-      events.filter((end) => KINDS.includes(end.what)).map((end) => ({
-        ...end,
-        taskIds: [taskId],
-        atMs: number(end.atMs),
-        sinceMs: number(events.find((event) => event.attempt === end.attempt).atMs),
-      })));
-    const failures = [];
-    for (const end of ends.sort((a, b) => a.atMs - b.atMs)) {
-      const same = failures.findLast((it) => it.nodeId === end.nodeId && it.what === end.what);
-      const isSame = same && end.atMs - same.atMs < SAME_FAILURE_MS && !same.taskIds.includes(end.taskIds[0]);
-      if (isSame) same.taskIds.push(...end.taskIds);
-      else failures.push(end);
-    }
-    return failures;
-  }
+  return { items, isComplete: !isIncomplete };
 }
 
 /**

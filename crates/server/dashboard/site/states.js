@@ -20,12 +20,11 @@ export const stateBadge = (state) => badge(TONES[state] ?? 'idle', state);
 export const hasJobEnded = (job) =>
   ['JOB_COMPLETED', 'JOB_FAILED', 'JOB_CANCELLED', 'JOB_REJECTED'].includes(job.phase);
 export const hasTaskEnded = (task) => ['COMPLETED', 'FAILED'].includes(task.status);
-export const isJobActive = (job) => !job.phase || job.phase === 'JOB_RUNNING';
+const isJobActive = (job) => !job.phase || job.phase === 'JOB_RUNNING';
 
-/** `job.waiting` is not from the API. See waiting.js. */
 export function jobState(job) {
   if (job.awaitsOutputs) return 'storing';
-  if (job.waiting && isJobActive(job)) return 'waiting';
+  if (job.waitingTask && isJobActive(job)) return 'waiting';
   if (job.phase === 'JOB_REJECTED') return 'failed';
   return job.phase ? enumWords(job.phase) : 'starting';
 }

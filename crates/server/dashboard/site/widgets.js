@@ -87,8 +87,8 @@ export function table(columns, items) {
 }
 
 /** Each button is `[name, onclick]`, and is disabled without `onclick`. */
-export function pager(text, buttons, isTextNeeded) {
-  if (!isTextNeeded && !buttons.some(([, onclick]) => onclick)) return undefined;
+export function pager(text, buttons) {
+  if (!buttons.some(([, onclick]) => onclick)) return undefined;
   // Not `disabled`, which would take the focus away.
   const button = ([name, onclick]) =>
     h('button', { type: 'button', 'aria-disabled': String(!onclick), onclick: onclick || null }, name);

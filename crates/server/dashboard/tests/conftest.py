@@ -20,6 +20,15 @@ SCRIPT = Path(__file__).parent / "train.py"
 # Only a failing test waits this long.
 TIMEOUT_S = 60
 
+NVIDIA_SMI = """#!/bin/sh
+for card in 0 1 2 3; do
+  case $1 in
+    *utilization*) echo "GPU-$card, 80, 2048" ;;
+    *) echo "$card, GPU-$card, A100, 81920" ;;
+  esac
+done
+"""
+
 expect.set_options(timeout=TIMEOUT_S * 1000)
 
 
@@ -109,9 +118,12 @@ def work(cluster):
 def gpu_worker(cluster, tmp_path):
     """The process of a further node, gpu-1, with four GPUs."""
     command = [BIN / "workerd", "--node-id", "gpu-1", "--dir", tmp_path, "--endpoints", ",".join(cluster.endpoints)]
-    command += ["--gpus-simulated", "4:A100:80GiB", "--memory", "1GiB", "--preset", "local", "--http-addr", "off"]
+    command += ["--memory", "1GiB", "--preset", "local", "--http-addr", "off"]
     command += ["--advertise-addr", "127.0.0.1"]
-    with subprocess.Popen(command, env=cluster.environment) as worker:
+    (programs := tmp_path / "programs").mkdir()
+    (programs / "nvidia-smi").write_text(NVIDIA_SMI)
+    (programs / "nvidia-smi").chmod(0o755)
+    with subprocess.Popen(command, env={**cluster.environment, "PATH": f"{programs}:{os.environ['PATH']}"}) as worker:
         try:
             yield worker
         finally:

@@ -53,6 +53,18 @@ def test_a_killed_worker_and_a_killed_trainer_are_marked_with_their_cost(page, c
     screenshot(page, "job")
 
 
+def test_an_election_is_marked_at_the_round_that_it_held_up(page, cluster):
+    (after_5,) = cluster.train("elected", 10, trainers=1, gates=[5])
+    visit(page, cluster, "jobs/elected")
+    expect_curve(page, 5)
+    cluster.run("cluster", "move-leader")
+    after_5.unlink()
+    election = row(card(page, "Failures"), "The cluster elected a leader").filter(has=page.locator("td:text-is('6')"))
+    expect(election).to_contain_text("round 6 took")
+    expect(chart(page, "loss").locator(".mark")).not_to_have_count(0)
+    cluster.run("job", "wait", "elected")
+
+
 # Rounds of 100 ms from time 0 on. Round 5 takes 2 s more, and ends at 2,500 ms.
 DELAYS = """async (failures) => {
     const [{ withDelays }, { Rounds }] = await Promise.all([import('/failures.js'), import('/rounds.js')]);

@@ -2,7 +2,7 @@
 
 import re
 
-from browsing import button, choose, fact, row, visit
+from browsing import button, choose, fact, row, screenshot, visit
 from playwright.sync_api import expect
 
 
@@ -22,6 +22,8 @@ def test_lists_begin_with_the_newest_and_have_search_and_filters(page, cluster, 
     page.reload()
     expect(names(page)).to_have_text(["rates"])
     choose(page, "Not ended")
+    expect(names(page)).to_have_text(["too-large"])
+    choose(page, "Waiting")
     expect(names(page)).to_have_text(["too-large"])
     choose(page, "Failed")
     expect(page.locator("main")).to_contain_text("No matching jobs")
@@ -43,19 +45,15 @@ def serve_jobs(page, count):
     page.route("**/v1/JobService/List", answer)
 
 
-def test_a_list_of_several_responses_begins_with_the_newest(page, cluster):
-    serve_jobs(page, 1020)
-    visit(page, cluster, "jobs", ["Page 1 of 21, newest first"])
-    expect(names(page).first).to_have_text("job-1019")
-    button(page, "Next").click()
-    expect(names(page).first).to_have_text("job-969")
-    button(page, "Previous").click()
-    expect(names(page).first).to_have_text("job-1019")
-
-
-def test_a_very_long_list_says_that_it_begins_with_the_oldest(page, cluster):
+def test_a_long_list_has_pages_and_a_search_reads_on(page, cluster):
     serve_jobs(page, 6000)
-    visit(page, cluster, "jobs", ["oldest first: the list is too long to reverse"])
+    visit(page, cluster, "jobs", ["Page 1"])
+    expect(names(page).first).to_have_text("job-0")
+    shown = names(page).count()
+    assert 50 <= shown <= 100
+    button(page, "Next").click()
+    expect(names(page).first).to_have_text(f"job-{shown}")
+    button(page, "Previous").click()
     expect(names(page).first).to_have_text("job-0")
     page.get_by_label("Search").fill("job-5999")
     expect(names(page)).to_have_text(["job-5999"])
@@ -103,6 +101,11 @@ def test_a_node_shows_its_gpus_until_it_is_gone(page, cluster, gpu_worker):
     expect(row(page, "on-gpus")).to_contain_text("256 MiB · 3 GPUs")
     names(page).click()
     expect(fact(page, "GPUs")).to_have_text(re.compile(r"^\S+, \S+, \S+$"))
+    expect(fact(page, "GPU load")).to_have_text("80 % now, 80 % on average")
+    expect(fact(page, "GPU memory")).to_have_text("6 GiB now, 6 GiB at the peak")
+    expect(fact(page, "Memory")).to_have_text(re.compile(r"[KM]iB now, .* at the peak"))
+    screenshot(page, "usage")
+    visit(page, cluster, "nodes", ["80 % load, 6 GiB in use"])
     visit(page, cluster, "")
     expect(fact(page, "GPUs")).to_have_text("3 of 4")
 

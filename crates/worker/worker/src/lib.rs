@@ -33,6 +33,7 @@ pub mod host;
 pub mod limits;
 pub mod machine;
 pub mod matmul;
+mod meter;
 mod monitor;
 pub mod process;
 mod random;

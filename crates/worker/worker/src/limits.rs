@@ -106,6 +106,9 @@ pub const FROZEN_MS_MAX: u64 = 60 * 60 * 1_000;
 pub const MEMORY_POLL_MS: u64 = 100;
 /// How often the pipes of a task are looked for, in milliseconds. SIGPIPE comes up to so much later.
 pub const PIPE_POLL_MS: u64 = 2_000;
+/// An attempt is measured at so many looks at its pipes, and then once in so many. Measuring its memory reads
+/// its page tables.
+pub const LOOKS_PER_SAMPLE: u64 = 5;
 /// How often the processes of a task that stops are looked for, in milliseconds.
 pub const STOP_POLL_MS: u64 = 20;
 /// The cluster learns of outputs that take longer than this, in milliseconds.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use crossbeam::channel::{Receiver, Sender, bounded, select, unbounded};
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_os::clock::{boottime_ms, unix_ms};
-use raftgrid_proto::limits::LEASE_TTL_DEFAULT_MS;
+use raftgrid_proto::limits::{LEASE_TTL_DEFAULT_MS, MEASUREMENTS_MAX};
 use raftgrid_proto::v1::*;
 use slog::{Logger, debug, error, info, o, warn};
 
@@ -24,7 +24,7 @@ use crate::machine::health::Checks;
 use crate::machine::node::{Usage, describe};
 use crate::monitor::Monitor;
 use crate::random::random_u64;
-use crate::table::TaskTable;
+use crate::table::{TaskContext, TaskTable};
 
 /// How a worker ended.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ struct HeartbeatCall {
 /// A start or report call to make.
 enum CallOrder {
     Start(LeaseId),
-    Report(LeaseId, Box<Report>),
+    Report(LeaseId, Box<(Report, Option<Measurement>)>),
 }
 
 /// Queues of the threads that make calls.
@@ -107,7 +107,7 @@ impl Worker {
             // same information.
             let _ = stale.try_send(Input::Stale { lease });
         }));
-        let checks = Checks::start(&config).map_err(failed)?;
+        let checks = Checks::start(&config, table.clone()).map_err(failed)?;
         let queues = start_call_threads(&control_plane, &inputs_in, &checks, logger).map_err(failed)?;
         let (logger, usage) = (logger.clone(), Usage::default());
         let boot_nonce = random_u64().max(1);
@@ -117,6 +117,7 @@ impl Worker {
             boot_nonce,
             generation,
             control_plane,
+            table,
             host,
             queues,
             logger,
@@ -180,6 +181,7 @@ struct MainLoop {
     boot_nonce: u64,
     generation: u64,
     control_plane: Arc<dyn ControlPlane>,
+    table: Arc<TaskTable>,
     host: Box<dyn Host>,
     queues: CallQueues,
     logger: Logger,
@@ -255,7 +257,10 @@ impl MainLoop {
                 self.queues.polls.send(request).expect("the poll thread lives as long as this one");
             }
             Output::ConfirmStart { lease } => self.order(CallOrder::Start(lease)),
-            Output::Report { lease, report } => self.order(CallOrder::Report(lease, Box::new(report))),
+            Output::Report { lease, report } => {
+                let measurement = self.table.find(&lease).and_then(|attempt| attempt.meter.read());
+                self.order(CallOrder::Report(lease, Box::new((report, measurement))));
+            }
             Output::Launch { lease, task } => {
                 info!(self.logger, "starting task"; "task_id" => &lease.task_id, "epoch" => lease.epoch,
                     "type" => task.get_task_type(), "attempt" => task.get_attempt());
@@ -290,6 +295,10 @@ impl MainLoop {
         request.set_generation(self.generation);
         request.set_incarnation(incarnation);
         request.set_held(held.iter().map(LeaseId::message).collect());
+        let measurement = |attempt: Arc<TaskContext>| {
+            Some(Measurement { task_id: attempt.task_id.clone(), epoch: attempt.epoch, ..attempt.meter.read()? })
+        };
+        request.measurements = self.table.all().into_iter().filter_map(measurement).take(MEASUREMENTS_MAX).collect();
         request.set_problem(self.checks.problem(&self.logger));
         self.monitor.set_problem(request.get_problem());
         // The leader doesn't confirm that it has the new GPUs, so each heartbeat repeats them.
@@ -427,8 +436,10 @@ fn call(order: CallOrder, control_plane: &dyn ControlPlane, logger: &Logger) -> 
             let answer = control_plane.start_task(&request, timeout).map(|_| ());
             Input::StartAnswered { answer: to_answer(answer, &lease, "start", logger), lease }
         }
-        CallOrder::Report(lease, report) => {
+        CallOrder::Report(lease, order) => {
+            let (report, measurement) = *order;
             let mut request = ReportTaskResultRequest::new();
+            request.measurement = measurement.into();
             request.set_task_id(lease.task_id.clone());
             request.set_lease_epoch(lease.epoch);
             request.set_final_status(report.status);

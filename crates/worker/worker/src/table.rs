@@ -12,6 +12,7 @@ use sha2::{Digest, Sha256};
 
 use crate::executor::LeaseId;
 use crate::holder::Holder;
+use crate::meter::Meter;
 
 /// Properties of an attempt that never change.
 #[derive(Clone, Debug, Default)]
@@ -41,6 +42,8 @@ pub struct TaskFacts {
     pub init_task: bool,
     /// `None` unless its train job had a model when the attempt began.
     pub optimizer: Option<Optimizer>,
+    /// The cards that only this attempt may use.
+    pub gpu_ids: Vec<String>,
     /// Paths that are stored when the task ends.
     pub outputs: Vec<String>,
     /// `None` unless the workers are the aggregators of its job.
@@ -51,6 +54,7 @@ pub struct TaskFacts {
 #[derive(Debug, Default)]
 pub struct TaskContext {
     facts: TaskFacts,
+    pub(crate) meter: Meter,
     fenced: AtomicBool,
     stop: Mutex<Option<String>>,
     result: Mutex<Option<String>>,
@@ -171,6 +175,10 @@ impl TaskTable {
     /// Returns the attempt with this lease.
     pub fn find(&self, lease: &LeaseId) -> Option<Arc<TaskContext>> {
         self.by_token.lock().values().find(|context| context.lease() == *lease).cloned()
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<TaskContext>> {
+        self.by_token.lock().values().cloned().collect()
     }
 
     /// Sets the function to call when a lease is lost.

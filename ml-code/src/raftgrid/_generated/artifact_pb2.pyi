@@ -157,16 +157,18 @@ class NameArtifactResponse(_message.Message):
     def __init__(self, artifact_id: _Optional[str] = ..., version: _Optional[int] = ..., existing: bool = ...) -> None: ...
 
 class ListArtifactsRequest(_message.Message):
-    __slots__ = ("page_token", "limit", "name", "usage")
+    __slots__ = ("page_token", "limit", "name", "usage", "newest_first")
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     USAGE_FIELD_NUMBER: _ClassVar[int]
+    NEWEST_FIRST_FIELD_NUMBER: _ClassVar[int]
     page_token: bytes
     limit: int
     name: str
     usage: bool
-    def __init__(self, page_token: _Optional[bytes] = ..., limit: _Optional[int] = ..., name: _Optional[str] = ..., usage: bool = ...) -> None: ...
+    newest_first: bool
+    def __init__(self, page_token: _Optional[bytes] = ..., limit: _Optional[int] = ..., name: _Optional[str] = ..., usage: bool = ..., newest_first: bool = ...) -> None: ...
 
 class ListArtifactsResponse(_message.Message):
     __slots__ = ("artifacts", "next_page_token", "usage")

@@ -210,3 +210,31 @@ class ListGroupsResponse(_message.Message):
     GROUPS_FIELD_NUMBER: _ClassVar[int]
     groups: _containers.RepeatedCompositeFieldContainer[GroupInfo]
     def __init__(self, groups: _Optional[_Iterable[_Union[GroupInfo, _Mapping]]] = ...) -> None: ...
+
+class GetUsageRequest(_message.Message):
+    __slots__ = ("days",)
+    DAYS_FIELD_NUMBER: _ClassVar[int]
+    days: int
+    def __init__(self, days: _Optional[int] = ...) -> None: ...
+
+class GetUsageResponse(_message.Message):
+    __slots__ = ("groups", "since_ms")
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
+    SINCE_MS_FIELD_NUMBER: _ClassVar[int]
+    groups: _containers.RepeatedCompositeFieldContainer[GroupUsage]
+    since_ms: int
+    def __init__(self, groups: _Optional[_Iterable[_Union[GroupUsage, _Mapping]]] = ..., since_ms: _Optional[int] = ...) -> None: ...
+
+class GroupUsage(_message.Message):
+    __slots__ = ("group", "task_ms", "cpu_reserved_ms", "cpu_used_ms", "gpu_ms")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    TASK_MS_FIELD_NUMBER: _ClassVar[int]
+    CPU_RESERVED_MS_FIELD_NUMBER: _ClassVar[int]
+    CPU_USED_MS_FIELD_NUMBER: _ClassVar[int]
+    GPU_MS_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    task_ms: int
+    cpu_reserved_ms: int
+    cpu_used_ms: int
+    gpu_ms: int
+    def __init__(self, group: _Optional[str] = ..., task_ms: _Optional[int] = ..., cpu_reserved_ms: _Optional[int] = ..., cpu_used_ms: _Optional[int] = ..., gpu_ms: _Optional[int] = ...) -> None: ...

@@ -147,7 +147,7 @@ class SweepParameter(_message.Message):
     def __init__(self, name: _Optional[str] = ..., values: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Job(_message.Message):
-    __slots__ = ("job_id", "spec", "phase", "reason", "created_at_ms", "finished_at_ms", "rounds_committed", "model_version", "model_digest", "model_artifact", "optimizer_state_artifact", "optimizer", "result_json", "metrics_json", "accepted", "duplicates", "stale", "rejected", "mismatches", "compared", "task_ids", "revision", "ledger_hash", "has_model", "principal", "gang_generation", "gang_user_failures", "gang_infrastructure_failures", "elements", "combine", "quarantined_nodes", "rounds_by_deadline", "extensions", "last_round_times", "total_round_times", "stopped", "lineage", "first_round", "kept_rounds", "within_tolerance", "largest_distance", "skipped", "pins", "rounds_by_absence", "awaits_outputs")
+    __slots__ = ("job_id", "spec", "phase", "reason", "created_at_ms", "finished_at_ms", "rounds_committed", "model_version", "model_digest", "model_artifact", "optimizer_state_artifact", "optimizer", "result_json", "metrics_json", "accepted", "duplicates", "stale", "rejected", "mismatches", "compared", "task_ids", "revision", "ledger_hash", "has_model", "principal", "gang_generation", "gang_user_failures", "gang_infrastructure_failures", "elements", "combine", "quarantined_nodes", "rounds_by_deadline", "extensions", "last_round_times", "total_round_times", "stopped", "lineage", "first_round", "kept_rounds", "within_tolerance", "largest_distance", "skipped", "pins", "rounds_by_absence", "awaits_outputs", "waiting_task")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     SPEC_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
@@ -193,6 +193,7 @@ class Job(_message.Message):
     PINS_FIELD_NUMBER: _ClassVar[int]
     ROUNDS_BY_ABSENCE_FIELD_NUMBER: _ClassVar[int]
     AWAITS_OUTPUTS_FIELD_NUMBER: _ClassVar[int]
+    WAITING_TASK_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     spec: JobSpec
     phase: JobPhase
@@ -238,7 +239,8 @@ class Job(_message.Message):
     pins: _containers.RepeatedCompositeFieldContainer[_types_pb2.Label]
     rounds_by_absence: int
     awaits_outputs: bool
-    def __init__(self, job_id: _Optional[str] = ..., spec: _Optional[_Union[JobSpec, _Mapping]] = ..., phase: _Optional[_Union[JobPhase, str]] = ..., reason: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., rounds_committed: _Optional[int] = ..., model_version: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., model_artifact: _Optional[str] = ..., optimizer_state_artifact: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., result_json: _Optional[str] = ..., metrics_json: _Optional[str] = ..., accepted: _Optional[int] = ..., duplicates: _Optional[int] = ..., stale: _Optional[int] = ..., rejected: _Optional[int] = ..., mismatches: _Optional[int] = ..., compared: _Optional[int] = ..., task_ids: _Optional[_Iterable[str]] = ..., revision: _Optional[int] = ..., ledger_hash: _Optional[bytes] = ..., has_model: bool = ..., principal: _Optional[str] = ..., gang_generation: _Optional[int] = ..., gang_user_failures: _Optional[int] = ..., gang_infrastructure_failures: _Optional[int] = ..., elements: _Optional[_Union[ElementCounts, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., quarantined_nodes: _Optional[_Iterable[str]] = ..., rounds_by_deadline: _Optional[int] = ..., extensions: _Optional[int] = ..., last_round_times: _Optional[_Union[RoundTimes, _Mapping]] = ..., total_round_times: _Optional[_Union[RoundTimes, _Mapping]] = ..., stopped: bool = ..., lineage: _Optional[_Iterable[str]] = ..., first_round: _Optional[int] = ..., kept_rounds: _Optional[_Iterable[int]] = ..., within_tolerance: _Optional[int] = ..., largest_distance: _Optional[float] = ..., skipped: _Optional[int] = ..., pins: _Optional[_Iterable[_Union[_types_pb2.Label, _Mapping]]] = ..., rounds_by_absence: _Optional[int] = ..., awaits_outputs: bool = ...) -> None: ...
+    waiting_task: str
+    def __init__(self, job_id: _Optional[str] = ..., spec: _Optional[_Union[JobSpec, _Mapping]] = ..., phase: _Optional[_Union[JobPhase, str]] = ..., reason: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., rounds_committed: _Optional[int] = ..., model_version: _Optional[int] = ..., model_digest: _Optional[bytes] = ..., model_artifact: _Optional[str] = ..., optimizer_state_artifact: _Optional[str] = ..., optimizer: _Optional[_Union[_ml_pb2.Optimizer, _Mapping]] = ..., result_json: _Optional[str] = ..., metrics_json: _Optional[str] = ..., accepted: _Optional[int] = ..., duplicates: _Optional[int] = ..., stale: _Optional[int] = ..., rejected: _Optional[int] = ..., mismatches: _Optional[int] = ..., compared: _Optional[int] = ..., task_ids: _Optional[_Iterable[str]] = ..., revision: _Optional[int] = ..., ledger_hash: _Optional[bytes] = ..., has_model: bool = ..., principal: _Optional[str] = ..., gang_generation: _Optional[int] = ..., gang_user_failures: _Optional[int] = ..., gang_infrastructure_failures: _Optional[int] = ..., elements: _Optional[_Union[ElementCounts, _Mapping]] = ..., combine: _Optional[_Union[_ml_pb2.Combine, _Mapping]] = ..., quarantined_nodes: _Optional[_Iterable[str]] = ..., rounds_by_deadline: _Optional[int] = ..., extensions: _Optional[int] = ..., last_round_times: _Optional[_Union[RoundTimes, _Mapping]] = ..., total_round_times: _Optional[_Union[RoundTimes, _Mapping]] = ..., stopped: bool = ..., lineage: _Optional[_Iterable[str]] = ..., first_round: _Optional[int] = ..., kept_rounds: _Optional[_Iterable[int]] = ..., within_tolerance: _Optional[int] = ..., largest_distance: _Optional[float] = ..., skipped: _Optional[int] = ..., pins: _Optional[_Iterable[_Union[_types_pb2.Label, _Mapping]]] = ..., rounds_by_absence: _Optional[int] = ..., awaits_outputs: bool = ..., waiting_task: _Optional[str] = ...) -> None: ...
 
 class RoundTimes(_message.Message):
     __slots__ = ("computing_ms", "sending_ms", "waiting_ms", "summing_ms", "storing_ms")
@@ -343,14 +345,18 @@ class MissingShard(_message.Message):
     def __init__(self, shard: _Optional[int] = ..., task_id: _Optional[str] = ..., node_id: _Optional[str] = ..., node_status: _Optional[_Union[_types_pb2.NodeStatus, str]] = ..., refusal: _Optional[str] = ...) -> None: ...
 
 class ListJobsRequest(_message.Message):
-    __slots__ = ("consistency", "limit", "page_token")
+    __slots__ = ("consistency", "limit", "page_token", "newest_first", "with_waiting")
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    NEWEST_FIRST_FIELD_NUMBER: _ClassVar[int]
+    WITH_WAITING_FIELD_NUMBER: _ClassVar[int]
     consistency: _types_pb2.Consistency
     limit: int
     page_token: bytes
-    def __init__(self, consistency: _Optional[_Union[_types_pb2.Consistency, str]] = ..., limit: _Optional[int] = ..., page_token: _Optional[bytes] = ...) -> None: ...
+    newest_first: bool
+    with_waiting: bool
+    def __init__(self, consistency: _Optional[_Union[_types_pb2.Consistency, str]] = ..., limit: _Optional[int] = ..., page_token: _Optional[bytes] = ..., newest_first: bool = ..., with_waiting: bool = ...) -> None: ...
 
 class ListJobsResponse(_message.Message):
     __slots__ = ("jobs", "next_page_token", "read_position", "age_ms")
@@ -501,6 +507,38 @@ class JobCurvesResponse(_message.Message):
     rounds: _containers.RepeatedCompositeFieldContainer[RoundSummary]
     next_round: int
     def __init__(self, rounds: _Optional[_Iterable[_Union[RoundSummary, _Mapping]]] = ..., next_round: _Optional[int] = ...) -> None: ...
+
+class JobFailuresRequest(_message.Message):
+    __slots__ = ("job_id",)
+    JOB_ID_FIELD_NUMBER: _ClassVar[int]
+    job_id: str
+    def __init__(self, job_id: _Optional[str] = ...) -> None: ...
+
+class JobFailuresResponse(_message.Message):
+    __slots__ = ("failures", "is_incomplete")
+    FAILURES_FIELD_NUMBER: _ClassVar[int]
+    IS_INCOMPLETE_FIELD_NUMBER: _ClassVar[int]
+    failures: _containers.RepeatedCompositeFieldContainer[JobFailure]
+    is_incomplete: bool
+    def __init__(self, failures: _Optional[_Iterable[_Union[JobFailure, _Mapping]]] = ..., is_incomplete: bool = ...) -> None: ...
+
+class JobFailure(_message.Message):
+    __slots__ = ("what", "at_ms", "task_id", "attempt", "node_id", "since_ms", "reason")
+    WHAT_FIELD_NUMBER: _ClassVar[int]
+    AT_MS_FIELD_NUMBER: _ClassVar[int]
+    TASK_ID_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    SINCE_MS_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    what: str
+    at_ms: int
+    task_id: str
+    attempt: int
+    node_id: str
+    since_ms: int
+    reason: str
+    def __init__(self, what: _Optional[str] = ..., at_ms: _Optional[int] = ..., task_id: _Optional[str] = ..., attempt: _Optional[int] = ..., node_id: _Optional[str] = ..., since_ms: _Optional[int] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class AuditJobRequest(_message.Message):
     __slots__ = ("job_id", "with_contributions")

@@ -67,20 +67,22 @@ class GetTaskResponse(_message.Message):
     def __init__(self, task: _Optional[_Union[_types_pb2.Task, _Mapping]] = ..., found: bool = ..., read_position: _Optional[int] = ..., age_ms: _Optional[int] = ...) -> None: ...
 
 class ListTasksRequest(_message.Message):
-    __slots__ = ("status_filter", "limit", "page_token", "consistency", "job_id", "queue")
+    __slots__ = ("status_filter", "limit", "page_token", "consistency", "job_id", "queue", "newest_first")
     STATUS_FILTER_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     QUEUE_FIELD_NUMBER: _ClassVar[int]
+    NEWEST_FIRST_FIELD_NUMBER: _ClassVar[int]
     status_filter: _types_pb2.TaskStatus
     limit: int
     page_token: bytes
     consistency: _types_pb2.Consistency
     job_id: str
     queue: str
-    def __init__(self, status_filter: _Optional[_Union[_types_pb2.TaskStatus, str]] = ..., limit: _Optional[int] = ..., page_token: _Optional[bytes] = ..., consistency: _Optional[_Union[_types_pb2.Consistency, str]] = ..., job_id: _Optional[str] = ..., queue: _Optional[str] = ...) -> None: ...
+    newest_first: bool
+    def __init__(self, status_filter: _Optional[_Union[_types_pb2.TaskStatus, str]] = ..., limit: _Optional[int] = ..., page_token: _Optional[bytes] = ..., consistency: _Optional[_Union[_types_pb2.Consistency, str]] = ..., job_id: _Optional[str] = ..., queue: _Optional[str] = ..., newest_first: bool = ...) -> None: ...
 
 class ListTasksResponse(_message.Message):
     __slots__ = ("tasks", "next_page_token", "read_position", "age_ms")
@@ -257,7 +259,7 @@ class ExplainTaskRequest(_message.Message):
     def __init__(self, task_id: _Optional[str] = ...) -> None: ...
 
 class ExplainTaskResponse(_message.Message):
-    __slots__ = ("task_id", "summary", "reasons", "queue", "position", "gang_members", "gang_fit", "never", "timeline", "round_problem")
+    __slots__ = ("task_id", "summary", "reasons", "queue", "position", "gang_members", "gang_fit", "never", "timeline", "round_problem", "measurement")
     TASK_ID_FIELD_NUMBER: _ClassVar[int]
     SUMMARY_FIELD_NUMBER: _ClassVar[int]
     REASONS_FIELD_NUMBER: _ClassVar[int]
@@ -268,6 +270,7 @@ class ExplainTaskResponse(_message.Message):
     NEVER_FIELD_NUMBER: _ClassVar[int]
     TIMELINE_FIELD_NUMBER: _ClassVar[int]
     ROUND_PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    MEASUREMENT_FIELD_NUMBER: _ClassVar[int]
     task_id: str
     summary: str
     reasons: _containers.RepeatedScalarFieldContainer[str]
@@ -278,7 +281,8 @@ class ExplainTaskResponse(_message.Message):
     never: bool
     timeline: _containers.RepeatedCompositeFieldContainer[TimelineEvent]
     round_problem: str
-    def __init__(self, task_id: _Optional[str] = ..., summary: _Optional[str] = ..., reasons: _Optional[_Iterable[str]] = ..., queue: _Optional[str] = ..., position: _Optional[int] = ..., gang_members: _Optional[int] = ..., gang_fit: _Optional[int] = ..., never: bool = ..., timeline: _Optional[_Iterable[_Union[TimelineEvent, _Mapping]]] = ..., round_problem: _Optional[str] = ...) -> None: ...
+    measurement: _types_pb2.Measurement
+    def __init__(self, task_id: _Optional[str] = ..., summary: _Optional[str] = ..., reasons: _Optional[_Iterable[str]] = ..., queue: _Optional[str] = ..., position: _Optional[int] = ..., gang_members: _Optional[int] = ..., gang_fit: _Optional[int] = ..., never: bool = ..., timeline: _Optional[_Iterable[_Union[TimelineEvent, _Mapping]]] = ..., round_problem: _Optional[str] = ..., measurement: _Optional[_Union[_types_pb2.Measurement, _Mapping]] = ...) -> None: ...
 
 class TimelineEvent(_message.Message):
     __slots__ = ("at_ms", "what", "attempt", "node_id", "detail")
@@ -319,7 +323,7 @@ class LogChunk(_message.Message):
     def __init__(self, offset: _Optional[int] = ..., data: _Optional[bytes] = ..., truncated: bool = ..., lease_epoch: _Optional[int] = ...) -> None: ...
 
 class HeartbeatRequest(_message.Message):
-    __slots__ = ("node_id", "cpu_usage", "memory_usage", "active_tasks", "boot_nonce", "incarnation", "held", "node", "problem", "generation")
+    __slots__ = ("node_id", "cpu_usage", "memory_usage", "active_tasks", "boot_nonce", "incarnation", "held", "node", "problem", "generation", "measurements")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     CPU_USAGE_FIELD_NUMBER: _ClassVar[int]
     MEMORY_USAGE_FIELD_NUMBER: _ClassVar[int]
@@ -330,6 +334,7 @@ class HeartbeatRequest(_message.Message):
     NODE_FIELD_NUMBER: _ClassVar[int]
     PROBLEM_FIELD_NUMBER: _ClassVar[int]
     GENERATION_FIELD_NUMBER: _ClassVar[int]
+    MEASUREMENTS_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     cpu_usage: float
     memory_usage: float
@@ -340,7 +345,8 @@ class HeartbeatRequest(_message.Message):
     node: _types_pb2.Node
     problem: str
     generation: int
-    def __init__(self, node_id: _Optional[str] = ..., cpu_usage: _Optional[float] = ..., memory_usage: _Optional[float] = ..., active_tasks: _Optional[int] = ..., boot_nonce: _Optional[int] = ..., incarnation: _Optional[int] = ..., held: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., node: _Optional[_Union[_types_pb2.Node, _Mapping]] = ..., problem: _Optional[str] = ..., generation: _Optional[int] = ...) -> None: ...
+    measurements: _containers.RepeatedCompositeFieldContainer[_types_pb2.Measurement]
+    def __init__(self, node_id: _Optional[str] = ..., cpu_usage: _Optional[float] = ..., memory_usage: _Optional[float] = ..., active_tasks: _Optional[int] = ..., boot_nonce: _Optional[int] = ..., incarnation: _Optional[int] = ..., held: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., node: _Optional[_Union[_types_pb2.Node, _Mapping]] = ..., problem: _Optional[str] = ..., generation: _Optional[int] = ..., measurements: _Optional[_Iterable[_Union[_types_pb2.Measurement, _Mapping]]] = ...) -> None: ...
 
 class HeartbeatResponse(_message.Message):
     __slots__ = ("acknowledged", "leader_address", "incarnation", "next_heartbeat_ms", "revoked", "endpoints", "not_renewed", "lease_ttl_ms", "stopping", "leader_time_ms")
@@ -389,7 +395,7 @@ class PollTaskResponse(_message.Message):
     def __init__(self, task: _Optional[_Union[_types_pb2.Task, _Mapping]] = ..., has_task: bool = ..., tasks: _Optional[_Iterable[_Union[_types_pb2.Task, _Mapping]]] = ...) -> None: ...
 
 class ReportTaskResultRequest(_message.Message):
-    __slots__ = ("task_id", "final_status", "result_data", "lease_epoch", "exit_code", "reason", "digest", "result_artifact", "infrastructure", "log_artifact", "missing_outputs")
+    __slots__ = ("task_id", "final_status", "result_data", "lease_epoch", "exit_code", "reason", "digest", "result_artifact", "infrastructure", "log_artifact", "missing_outputs", "measurement")
     TASK_ID_FIELD_NUMBER: _ClassVar[int]
     FINAL_STATUS_FIELD_NUMBER: _ClassVar[int]
     RESULT_DATA_FIELD_NUMBER: _ClassVar[int]
@@ -401,6 +407,7 @@ class ReportTaskResultRequest(_message.Message):
     INFRASTRUCTURE_FIELD_NUMBER: _ClassVar[int]
     LOG_ARTIFACT_FIELD_NUMBER: _ClassVar[int]
     MISSING_OUTPUTS_FIELD_NUMBER: _ClassVar[int]
+    MEASUREMENT_FIELD_NUMBER: _ClassVar[int]
     task_id: str
     final_status: _types_pb2.TaskStatus
     result_data: str
@@ -412,7 +419,8 @@ class ReportTaskResultRequest(_message.Message):
     infrastructure: bool
     log_artifact: str
     missing_outputs: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, task_id: _Optional[str] = ..., final_status: _Optional[_Union[_types_pb2.TaskStatus, str]] = ..., result_data: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., exit_code: _Optional[int] = ..., reason: _Optional[str] = ..., digest: _Optional[bytes] = ..., result_artifact: _Optional[str] = ..., infrastructure: bool = ..., log_artifact: _Optional[str] = ..., missing_outputs: _Optional[_Iterable[str]] = ...) -> None: ...
+    measurement: _types_pb2.Measurement
+    def __init__(self, task_id: _Optional[str] = ..., final_status: _Optional[_Union[_types_pb2.TaskStatus, str]] = ..., result_data: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., exit_code: _Optional[int] = ..., reason: _Optional[str] = ..., digest: _Optional[bytes] = ..., result_artifact: _Optional[str] = ..., infrastructure: bool = ..., log_artifact: _Optional[str] = ..., missing_outputs: _Optional[_Iterable[str]] = ..., measurement: _Optional[_Union[_types_pb2.Measurement, _Mapping]] = ...) -> None: ...
 
 class ReportTaskResultResponse(_message.Message):
     __slots__ = ("acknowledged", "outcome")

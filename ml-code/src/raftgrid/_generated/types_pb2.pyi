@@ -302,7 +302,7 @@ class Limits(_message.Message):
     def __init__(self, memory_bytes: _Optional[int] = ..., cpu_seconds: _Optional[int] = ..., open_files: _Optional[int] = ..., file_bytes: _Optional[int] = ..., processes: _Optional[int] = ..., cpu_milli: _Optional[int] = ...) -> None: ...
 
 class Task(_message.Message):
-    __slots__ = ("task_id", "task_type", "status", "assigned_node_id", "task_data", "created_at", "started_at", "completed_at", "result_data", "phase", "attempt", "lease_epoch", "failure_reason", "pending_reason", "spec", "job_id", "parent_task_id", "revision", "principal", "queue", "result_artifact", "log_artifact", "gang_place", "array_index", "array_count", "parameters", "train", "pinned_inputs", "gpu_ids", "pins")
+    __slots__ = ("task_id", "task_type", "status", "assigned_node_id", "task_data", "created_at", "started_at", "completed_at", "result_data", "phase", "attempt", "lease_epoch", "failure_reason", "pending_reason", "spec", "job_id", "parent_task_id", "revision", "principal", "queue", "result_artifact", "log_artifact", "gang_place", "array_index", "array_count", "parameters", "train", "pinned_inputs", "gpu_ids", "pins", "measurement")
     TASK_ID_FIELD_NUMBER: _ClassVar[int]
     TASK_TYPE_FIELD_NUMBER: _ClassVar[int]
     STATUS_FIELD_NUMBER: _ClassVar[int]
@@ -333,6 +333,7 @@ class Task(_message.Message):
     PINNED_INPUTS_FIELD_NUMBER: _ClassVar[int]
     GPU_IDS_FIELD_NUMBER: _ClassVar[int]
     PINS_FIELD_NUMBER: _ClassVar[int]
+    MEASUREMENT_FIELD_NUMBER: _ClassVar[int]
     task_id: str
     task_type: str
     status: TaskStatus
@@ -363,7 +364,32 @@ class Task(_message.Message):
     pinned_inputs: _containers.RepeatedCompositeFieldContainer[Label]
     gpu_ids: _containers.RepeatedScalarFieldContainer[str]
     pins: _containers.RepeatedCompositeFieldContainer[Label]
-    def __init__(self, task_id: _Optional[str] = ..., task_type: _Optional[str] = ..., status: _Optional[_Union[TaskStatus, str]] = ..., assigned_node_id: _Optional[str] = ..., task_data: _Optional[bytes] = ..., created_at: _Optional[int] = ..., started_at: _Optional[int] = ..., completed_at: _Optional[int] = ..., result_data: _Optional[str] = ..., phase: _Optional[_Union[Phase, str]] = ..., attempt: _Optional[int] = ..., lease_epoch: _Optional[int] = ..., failure_reason: _Optional[str] = ..., pending_reason: _Optional[str] = ..., spec: _Optional[_Union[TaskSpec, _Mapping]] = ..., job_id: _Optional[str] = ..., parent_task_id: _Optional[str] = ..., revision: _Optional[int] = ..., principal: _Optional[str] = ..., queue: _Optional[str] = ..., result_artifact: _Optional[str] = ..., log_artifact: _Optional[str] = ..., gang_place: _Optional[_Union[GangPlace, _Mapping]] = ..., array_index: _Optional[int] = ..., array_count: _Optional[int] = ..., parameters: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., train: _Optional[bytes] = ..., pinned_inputs: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., gpu_ids: _Optional[_Iterable[str]] = ..., pins: _Optional[_Iterable[_Union[Label, _Mapping]]] = ...) -> None: ...
+    measurement: Measurement
+    def __init__(self, task_id: _Optional[str] = ..., task_type: _Optional[str] = ..., status: _Optional[_Union[TaskStatus, str]] = ..., assigned_node_id: _Optional[str] = ..., task_data: _Optional[bytes] = ..., created_at: _Optional[int] = ..., started_at: _Optional[int] = ..., completed_at: _Optional[int] = ..., result_data: _Optional[str] = ..., phase: _Optional[_Union[Phase, str]] = ..., attempt: _Optional[int] = ..., lease_epoch: _Optional[int] = ..., failure_reason: _Optional[str] = ..., pending_reason: _Optional[str] = ..., spec: _Optional[_Union[TaskSpec, _Mapping]] = ..., job_id: _Optional[str] = ..., parent_task_id: _Optional[str] = ..., revision: _Optional[int] = ..., principal: _Optional[str] = ..., queue: _Optional[str] = ..., result_artifact: _Optional[str] = ..., log_artifact: _Optional[str] = ..., gang_place: _Optional[_Union[GangPlace, _Mapping]] = ..., array_index: _Optional[int] = ..., array_count: _Optional[int] = ..., parameters: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., train: _Optional[bytes] = ..., pinned_inputs: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., gpu_ids: _Optional[_Iterable[str]] = ..., pins: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., measurement: _Optional[_Union[Measurement, _Mapping]] = ...) -> None: ...
+
+class Measurement(_message.Message):
+    __slots__ = ("task_id", "epoch", "cpu_ms", "memory_bytes", "memory_peak_bytes", "gpu_samples", "gpu_percent", "gpu_mean_percent", "gpu_memory_bytes", "gpu_memory_peak_bytes")
+    TASK_ID_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    CPU_MS_FIELD_NUMBER: _ClassVar[int]
+    MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
+    MEMORY_PEAK_BYTES_FIELD_NUMBER: _ClassVar[int]
+    GPU_SAMPLES_FIELD_NUMBER: _ClassVar[int]
+    GPU_PERCENT_FIELD_NUMBER: _ClassVar[int]
+    GPU_MEAN_PERCENT_FIELD_NUMBER: _ClassVar[int]
+    GPU_MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
+    GPU_MEMORY_PEAK_BYTES_FIELD_NUMBER: _ClassVar[int]
+    task_id: str
+    epoch: int
+    cpu_ms: int
+    memory_bytes: int
+    memory_peak_bytes: int
+    gpu_samples: int
+    gpu_percent: int
+    gpu_mean_percent: int
+    gpu_memory_bytes: int
+    gpu_memory_peak_bytes: int
+    def __init__(self, task_id: _Optional[str] = ..., epoch: _Optional[int] = ..., cpu_ms: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., memory_peak_bytes: _Optional[int] = ..., gpu_samples: _Optional[int] = ..., gpu_percent: _Optional[int] = ..., gpu_mean_percent: _Optional[int] = ..., gpu_memory_bytes: _Optional[int] = ..., gpu_memory_peak_bytes: _Optional[int] = ...) -> None: ...
 
 class Gpu(_message.Message):
     __slots__ = ("model", "memory_bytes", "id", "is_taken")
@@ -378,7 +404,7 @@ class Gpu(_message.Message):
     def __init__(self, model: _Optional[str] = ..., memory_bytes: _Optional[int] = ..., id: _Optional[str] = ..., is_taken: bool = ...) -> None: ...
 
 class Node(_message.Message):
-    __slots__ = ("node_id", "address", "cloud_provider", "region", "status", "last_heartbeat", "cpu_usage", "memory_usage", "active_tasks", "labels", "capacity", "allocated", "eligibility", "incarnation", "version", "gpus", "unable", "arch", "os", "maintenance_until_ms", "problem", "task_types", "legacy", "groups", "accepted_groups", "container_engine", "stop_grace_ms", "suspicious_failures")
+    __slots__ = ("node_id", "address", "cloud_provider", "region", "status", "last_heartbeat", "cpu_usage", "memory_usage", "active_tasks", "labels", "capacity", "allocated", "eligibility", "incarnation", "version", "gpus", "unable", "arch", "os", "maintenance_until_ms", "problem", "task_types", "legacy", "groups", "accepted_groups", "container_engine", "stop_grace_ms", "suspicious_failures", "measurements")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     CLOUD_PROVIDER_FIELD_NUMBER: _ClassVar[int]
@@ -407,6 +433,7 @@ class Node(_message.Message):
     CONTAINER_ENGINE_FIELD_NUMBER: _ClassVar[int]
     STOP_GRACE_MS_FIELD_NUMBER: _ClassVar[int]
     SUSPICIOUS_FAILURES_FIELD_NUMBER: _ClassVar[int]
+    MEASUREMENTS_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     address: str
     cloud_provider: str
@@ -435,7 +462,8 @@ class Node(_message.Message):
     container_engine: str
     stop_grace_ms: int
     suspicious_failures: int
-    def __init__(self, node_id: _Optional[str] = ..., address: _Optional[str] = ..., cloud_provider: _Optional[str] = ..., region: _Optional[str] = ..., status: _Optional[_Union[NodeStatus, str]] = ..., last_heartbeat: _Optional[int] = ..., cpu_usage: _Optional[float] = ..., memory_usage: _Optional[float] = ..., active_tasks: _Optional[int] = ..., labels: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., capacity: _Optional[_Union[Resources, _Mapping]] = ..., allocated: _Optional[_Union[Resources, _Mapping]] = ..., eligibility: _Optional[_Union[Eligibility, str]] = ..., incarnation: _Optional[int] = ..., version: _Optional[str] = ..., gpus: _Optional[_Iterable[_Union[Gpu, _Mapping]]] = ..., unable: _Optional[_Iterable[str]] = ..., arch: _Optional[str] = ..., os: _Optional[str] = ..., maintenance_until_ms: _Optional[int] = ..., problem: _Optional[str] = ..., task_types: _Optional[_Iterable[str]] = ..., legacy: bool = ..., groups: _Optional[_Iterable[str]] = ..., accepted_groups: _Optional[_Iterable[str]] = ..., container_engine: _Optional[str] = ..., stop_grace_ms: _Optional[int] = ..., suspicious_failures: _Optional[int] = ...) -> None: ...
+    measurements: _containers.RepeatedCompositeFieldContainer[Measurement]
+    def __init__(self, node_id: _Optional[str] = ..., address: _Optional[str] = ..., cloud_provider: _Optional[str] = ..., region: _Optional[str] = ..., status: _Optional[_Union[NodeStatus, str]] = ..., last_heartbeat: _Optional[int] = ..., cpu_usage: _Optional[float] = ..., memory_usage: _Optional[float] = ..., active_tasks: _Optional[int] = ..., labels: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., capacity: _Optional[_Union[Resources, _Mapping]] = ..., allocated: _Optional[_Union[Resources, _Mapping]] = ..., eligibility: _Optional[_Union[Eligibility, str]] = ..., incarnation: _Optional[int] = ..., version: _Optional[str] = ..., gpus: _Optional[_Iterable[_Union[Gpu, _Mapping]]] = ..., unable: _Optional[_Iterable[str]] = ..., arch: _Optional[str] = ..., os: _Optional[str] = ..., maintenance_until_ms: _Optional[int] = ..., problem: _Optional[str] = ..., task_types: _Optional[_Iterable[str]] = ..., legacy: bool = ..., groups: _Optional[_Iterable[str]] = ..., accepted_groups: _Optional[_Iterable[str]] = ..., container_engine: _Optional[str] = ..., stop_grace_ms: _Optional[int] = ..., suspicious_failures: _Optional[int] = ..., measurements: _Optional[_Iterable[_Union[Measurement, _Mapping]]] = ...) -> None: ...
 
 class Lease(_message.Message):
     __slots__ = ("task_id", "epoch")

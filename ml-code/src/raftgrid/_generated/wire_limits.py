@@ -3,6 +3,12 @@
 MESSAGE_BYTES_MAX = 4 << 20
 """Largest gRPC message, in bytes. Clients and servers refuse larger ones."""
 
+MEASUREMENTS_MAX = 64
+"""Running attempts of a node that report what they use."""
+
+USAGE_DAYS_MAX = 400
+"""Days for which the usage of groups is kept."""
+
 CHUNK_BYTES_MAX = 1 << 20
 """Most bytes of data in one chunk of a stream."""
 

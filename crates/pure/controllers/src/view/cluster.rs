@@ -149,6 +149,8 @@ impl View {
             | Table::KvEvent
             | Table::KvByLease
             | Table::CurvePoint
+            | Table::Accounting
+            | Table::Failure
             | Table::KeptRound
             | Table::ArtifactByJob
             | Table::ArtifactUser

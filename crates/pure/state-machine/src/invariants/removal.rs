@@ -34,6 +34,7 @@ pub(super) fn check(rows: &dyn Rows, tasks: &[TaskRow], violations: &mut Vec<Str
         Table::Assignment,
         Table::Contribution,
         Table::CurvePoint,
+        Table::Failure,
         Table::ArrayChunk,
         Table::KeptRound,
     ] {

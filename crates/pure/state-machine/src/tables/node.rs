@@ -45,6 +45,7 @@ impl NodeTable {
         let demand = demand(task);
         Self::change(machine, node_id, |row| {
             gpus::mark(row.mut_node(), &task.gpu_ids, false);
+            row.mut_node().measurements.retain(|measurement| measurement.task_id != task.task_id);
             row.open_tasks = row.open_tasks.checked_sub(1).expect(TAKEN);
             let allocated = row.mut_node().mut_allocated();
             allocated.cpu_milli = allocated.cpu_milli.checked_sub(demand.cpu_milli).expect(TAKEN);

@@ -7,7 +7,7 @@ use crate::keys;
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
 use crate::text::parse_number;
-use crate::views::{ListError, PageSize, is_in_group, page_rows, page_start};
+use crate::views::{Cursor, ListError, Order, PageSize, is_in_group, page_rows};
 
 /// A page of artifacts, oldest first.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -243,12 +243,13 @@ pub fn list_artifacts(
     group: Option<&str>,
     token: &[u8],
     limit: usize,
+    order: Order,
 ) -> Result<ArtifactPage, ListError> {
-    let from = page_start(token).ok_or(ListError::Token)?;
+    let cursor = Cursor::new(token, order)?;
     let limit = page_rows(limit);
     let mut page = ArtifactPage::default();
     let (mut last, mut found, mut size) = (0, Vec::new(), PageSize::default());
-    read::each(rows, Table::Artifact, &keys::number(from), &[], |row: ArtifactRow| {
+    cursor.each(rows, Table::Artifact, |row: ArtifactRow| {
         if !is_in_group(&row.principal, group) {
             return true;
         }

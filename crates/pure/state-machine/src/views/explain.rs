@@ -4,6 +4,7 @@
 use protobuf::RepeatedField;
 use raftgrid_proto::v1::{Condition, ExplainTaskResponse, NodeRow, Phase, TaskRow, TaskStatus};
 
+use crate::attempts::newest_measurement;
 use crate::commands::tasks::dependencies::pending_reason;
 use crate::limits::EXPLAINED_NODES_MAX;
 use crate::predicates::{eligible, has_room, no_node_runs, supports_type};
@@ -34,6 +35,11 @@ pub fn explain_task(rows: &dyn Rows, task_id: &str) -> Result<Option<ExplainTask
         summary,
         reasons: RepeatedField::from_vec(reasons),
         timeline: RepeatedField::from_vec(timeline(&row)),
+        measurement: if row.open_epoch == 0 {
+            task.measurement.clone()
+        } else {
+            newest_measurement(rows, &row)?.into()
+        },
         ..ExplainTaskResponse::default()
     }))
 }

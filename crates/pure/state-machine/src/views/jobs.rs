@@ -1,7 +1,9 @@
 //! Jobs, their rounds and their ledger.
 
 use protobuf::Message;
-use raftgrid_proto::v1::{AssignmentRow, ContributionRow, ElementCounts, Job, JobPhase, JobRow, RoundRow, Task};
+use raftgrid_proto::v1::{
+    AssignmentRow, ContributionRow, ElementCounts, Job, JobPhase, JobRow, RoundRow, Task, TaskRow,
+};
 
 use crate::commands::jobs::arrays;
 use crate::commands::training::init_role;
@@ -10,9 +12,10 @@ use crate::ledger::{RoundInputs, round_inputs_hash};
 use crate::limits::{ELEMENTS_PER_COMMAND_MAX, LEDGER_ROUNDS};
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
-use crate::views::{ListError, PageSize, is_in_group, page_rows, page_start};
+use crate::tables::is_over;
+use crate::views::{Cursor, ListError, Order, PageSize, is_in_group, page_rows};
 
-/// A page of jobs, oldest first.
+/// A page of jobs.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct JobPage {
     /// The jobs.
@@ -49,12 +52,18 @@ pub fn job_rows(rows: &dyn Rows, mut visit: impl FnMut(JobRow) -> bool) -> Resul
 }
 
 /// A page of at most `limit` jobs. 0 means the maximum.
-pub fn list_jobs(rows: &dyn Rows, group: Option<&str>, token: &[u8], limit: usize) -> Result<JobPage, ListError> {
-    let from = page_start(token).ok_or(ListError::Token)?;
+pub fn list_jobs(
+    rows: &dyn Rows,
+    group: Option<&str>,
+    token: &[u8],
+    limit: usize,
+    order: Order,
+) -> Result<JobPage, ListError> {
+    let cursor = Cursor::new(token, order)?;
     let limit = page_rows(limit);
     let (mut page, mut size) = (JobPage::default(), PageSize::default());
     let mut last = 0;
-    read::each(rows, Table::Job, &keys::number(from), &[], |mut row: JobRow| {
+    cursor.each(rows, Table::Job, |mut row: JobRow| {
         if row.deleting || !is_in_group(&row.get_job().principal, group) {
             return true;
         }
@@ -71,11 +80,43 @@ pub fn list_jobs(rows: &dyn Rows, group: Option<&str>, token: &[u8], limit: usiz
 
 /// The tasks to show with a job, oldest first. For an array, only the elements that haven't ended.
 pub fn shown_tasks(rows: &dyn Rows, job: &JobRow) -> Result<Vec<Task>, RowsError> {
-    let list = match arrays::is_array(job.get_job().get_spec()) {
-        true => read::open_elements(rows, job.sequence)?,
-        false => read::tasks_of_job(rows, job.sequence)?,
-    };
-    Ok(list.into_iter().map(|mut row| row.take_task()).collect())
+    Ok(shown_rows(rows, job)?.into_iter().map(|mut row| row.take_task()).collect())
+}
+
+fn shown_rows(rows: &dyn Rows, job: &JobRow) -> Result<Vec<TaskRow>, RowsError> {
+    match arrays::is_array(job.get_job().get_spec()) {
+        true => read::open_elements(rows, job.sequence),
+        false => read::tasks_of_job(rows, job.sequence),
+    }
+}
+
+/// Whether the task stands for a train job, and waits for nothing else.
+fn runs_as_job(row: &TaskRow) -> bool {
+    !row.get_task().train.is_empty() && row.unmet == 1
+}
+
+/// If the job could go on but none of its tasks has a node, returns the task that shows why. The trainers of
+/// its trainings count as its own tasks.
+pub fn waiting_task(rows: &dyn Rows, job: &JobRow) -> Result<Option<String>, RowsError> {
+    let is_active = |job: &JobRow| matches!(job.get_job().phase, JobPhase::JOB_INIT | JobPhase::JOB_RUNNING);
+    let (mut open, mut cause) = (if is_active(job) { shown_rows(rows, job)? } else { Vec::new() }, None);
+    while let Some(mut row) = open.pop() {
+        if row.open_epoch != 0 {
+            return Ok(None);
+        }
+        if is_over(row.get_task()) {
+            continue;
+        }
+        let training = if runs_as_job(&row) { read::job_by_id(rows, &row.get_task().task_id)? } else { None };
+        if let Some(training) = training.filter(|training| training.parent_sequence == job.sequence) {
+            open.extend(shown_rows(rows, &training)?);
+            continue;
+        }
+        // A blocked task only waits for another one, and one that has had a node probably gets one again.
+        let rank = (row.unmet > 0, row.get_task().attempt, row.sequence, row.take_task().task_id);
+        cause = cause.into_iter().chain([rank]).min();
+    }
+    Ok(cause.map(|(.., task_id)| task_id))
 }
 
 /// Counts the elements of an array. Returns `None` for other jobs.
@@ -85,7 +126,7 @@ pub fn element_counts(rows: &dyn Rows, job: &JobRow) -> Result<Option<ElementCou
         return Ok(None);
     }
     let open = read::open_elements(rows, job.sequence)?;
-    let running = open.iter().filter(|row| row.open_epoch != 0).count() as u64;
+    let running = open.iter().filter(|row| row.open_epoch != 0 || runs_as_job(row)).count() as u64;
     let count = u64::from(arrays::element_count(spec));
     let tasks_yet = u64::from(job.next_element);
     Ok(Some(ElementCounts {

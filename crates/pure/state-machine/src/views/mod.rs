@@ -10,6 +10,7 @@ mod data_rows;
 mod demand;
 mod encoded;
 mod explain;
+mod failures;
 mod groups;
 mod jobs;
 mod kv;
@@ -24,6 +25,7 @@ mod tasks;
 mod timeline;
 mod tokens;
 mod unrunnable;
+mod usage;
 
 pub(crate) use artifacts::find_model;
 pub use artifacts::{
@@ -38,8 +40,10 @@ pub use data_rows::row_cursor;
 pub use demand::{Shape, demand};
 pub use encoded::EncodedTask;
 pub use explain::explain_task;
+pub use failures::job_failures;
 pub(crate) use groups::group_limit;
 pub use groups::{get_group, is_in_group, list_groups, tasks_left};
+pub use jobs::waiting_task;
 pub use jobs::{
     JobPage, assignments, assignments_of_epoch, contribution_of, contributions, element_counts, expected_inputs_hash,
     first_model_maker, get_job, get_round, job_row, job_row_by_sequence, job_rows, list_jobs, next_elements,
@@ -62,18 +66,64 @@ pub use tasks::{
 };
 pub use tokens::{has_expired, list_tokens, token_row};
 pub use unrunnable::why_unrunnable;
+pub use usage::group_usage;
 
 use crate::keys;
 use crate::limits::PAGE_BYTES_MAX;
-use crate::rows::RowsError;
+use crate::read;
+use crate::rows::{Rows, RowsError, Table, Visit};
 
-/// Returns the key where the page begins: after the row in the token. `None` if the token is
-/// invalid.
-fn page_start(token: &[u8]) -> Option<u64> {
-    match token {
-        [] => Some(0),
-        bytes if bytes.len() == 8 => keys::last_number(bytes).and_then(|last| last.checked_add(1)),
-        _ => None,
+/// The order of a list.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Order {
+    #[default]
+    OldestFirst,
+    NewestFirst,
+}
+
+/// A place in a list with rising numbers as keys.
+#[derive(Clone, Copy)]
+struct Cursor {
+    order: Order,
+    /// The number that was read last.
+    after: Option<u64>,
+}
+
+impl Cursor {
+    fn new(token: &[u8], order: Order) -> Result<Self, ListError> {
+        match token.len() {
+            0 | 8 => Ok(Self { order, after: keys::last_number(token) }),
+            _ => Err(ListError::Token),
+        }
+    }
+
+    fn token(self) -> Vec<u8> {
+        self.after.map(keys::number).unwrap_or_default()
+    }
+
+    /// Visits the further rows of a table in which the numbers follow `prefix`.
+    fn scan(self, rows: &dyn Rows, table: Table, prefix: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
+        let (last, end) = (self.after.map(|last| [prefix, &keys::number(last)].concat()), keys::after_prefix(prefix));
+        match self.order {
+            Order::OldestFirst => {
+                rows.scan(table, &last.map_or(prefix.to_vec(), |key| [&key[..], &[0]].concat()), &end, visit)
+            }
+            Order::NewestFirst => rows.scan_back(table, prefix, &last.unwrap_or(end), visit),
+        }
+    }
+
+    /// Like `scan` without a prefix, with decoded rows.
+    fn each<M: protobuf::Message>(
+        self,
+        rows: &dyn Rows,
+        table: Table,
+        mut visit: impl FnMut(M) -> bool,
+    ) -> Result<(), RowsError> {
+        let mut result = Ok(());
+        self.scan(rows, table, &[], &mut |_, row| {
+            read::decode(table, row).map(&mut visit).map_err(|error| result = Err(error)).unwrap_or(false)
+        })?;
+        result
     }
 }
 

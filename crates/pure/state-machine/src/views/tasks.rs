@@ -6,9 +6,9 @@ use crate::keys;
 use crate::limits::SCANNED_PER_WANTED;
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
-use crate::views::{EncodedTask, ListError, PageSize, is_in_group, page_rows, page_start};
+use crate::views::{Cursor, EncodedTask, ListError, Order, PageSize, is_in_group, page_rows};
 
-/// Which tasks a list includes.
+/// Which tasks a list includes, and in which order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TaskFilter {
     /// Only this status.
@@ -19,6 +19,7 @@ pub struct TaskFilter {
     pub queue: Option<String>,
     /// Only tasks of this group.
     pub group: Option<String>,
+    pub order: Order,
 }
 
 impl TaskFilter {
@@ -29,7 +30,7 @@ impl TaskFilter {
     }
 }
 
-/// A page of tasks, oldest first.
+/// A page of tasks.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TaskPage<T = Task> {
     /// The tasks.
@@ -57,11 +58,11 @@ pub fn task_row(rows: &dyn Rows, task_id: &str) -> Result<Option<TaskRow>, RowsE
 
 /// Visits the rows of all tasks with this status, oldest first, until `visit` returns false.
 pub fn task_rows(rows: &dyn Rows, status: TaskStatus, mut visit: impl FnMut(TaskRow) -> bool) -> Result<(), RowsError> {
-    let mut from = 0;
+    let mut cursor = Cursor { order: Order::OldestFirst, after: None };
     loop {
-        let numbers = sequences(rows, Table::TaskByStatus, &keys::task_status(status), from, 1_000)?;
+        let numbers = sequences(rows, Table::TaskByStatus, &keys::task_status(status), cursor, 1_000)?;
         let Some(last) = numbers.last() else { return Ok(()) };
-        from = last + 1;
+        cursor.after = Some(*last);
         for number in numbers {
             let row = read::task(rows, number)?.ok_or_else(|| only_in_index(number))?;
             if !visit(row) {
@@ -129,7 +130,7 @@ fn page<T>(
     limit: usize,
     take: impl Fn(&[u8]) -> Result<Option<T>, RowsError>,
 ) -> Result<TaskPage<T>, ListError> {
-    let mut from = page_start(token).ok_or(ListError::Token)?;
+    let mut cursor = Cursor::new(token, filter.order)?;
     let limit = page_rows(limit);
     let (mut tasks, mut next_page_token, mut size) = (Vec::new(), Vec::new(), PageSize::default());
     let (table, prefix) = match (&filter.job_id, &filter.queue, filter.status) {
@@ -142,14 +143,14 @@ fn page<T>(
         (None, None, None) => (Table::Task, Vec::new()),
     };
     loop {
-        let numbers = sequences(rows, table, &prefix, from, limit + 1)?;
+        let numbers = sequences(rows, table, &prefix, cursor, limit + 1)?;
         let more = numbers.len() > limit;
         each_of(rows, &numbers, |number, row| {
             if !size.fits(row.len(), limit) {
-                next_page_token = keys::number(from - 1);
+                next_page_token = cursor.token();
                 return Ok(false);
             }
-            from = number + 1;
+            cursor.after = Some(number);
             if let Some(task) = take(row)? {
                 size.add(row.len(), limit);
                 tasks.push(task);
@@ -162,15 +163,15 @@ fn page<T>(
     }
 }
 
-/// Visits the encoded rows of these tasks until `visit` returns false. `numbers` must be ascending.
-/// If they are close together, one scan reads all of them, which is much faster.
+/// Visits the encoded rows of these tasks until `visit` returns false. If `numbers` ascend
+/// and are close together, one scan reads all of them, which is much faster.
 fn each_of(
     rows: &dyn Rows,
     numbers: &[u64],
     mut visit: impl FnMut(u64, &[u8]) -> Result<bool, RowsError>,
 ) -> Result<(), RowsError> {
     let (Some(&first), Some(&last)) = (numbers.first(), numbers.last()) else { return Ok(()) };
-    if last - first >= SCANNED_PER_WANTED * numbers.len() as u64 {
+    if last < first || last - first >= SCANNED_PER_WANTED * numbers.len() as u64 {
         for &number in numbers {
             let row = rows.get(Table::Task, &keys::number(number))?.ok_or_else(|| only_in_index(number))?;
             if !visit(number, &row)? {
@@ -203,12 +204,10 @@ fn each_of(
     }
 }
 
-/// Reads at most `most` task sequences from `from` on, in an index, under `prefix`.
-fn sequences(rows: &dyn Rows, table: Table, prefix: &[u8], from: u64, most: usize) -> Result<Vec<u64>, RowsError> {
-    let mut start = prefix.to_vec();
-    start.extend_from_slice(&from.to_be_bytes());
+/// Reads at most `most` task sequences after the cursor, in an index, under `prefix`.
+fn sequences(rows: &dyn Rows, table: Table, prefix: &[u8], cursor: Cursor, most: usize) -> Result<Vec<u64>, RowsError> {
     let mut numbers = Vec::new();
-    rows.scan(table, &start, &keys::after_prefix(prefix), &mut |key, _| {
+    cursor.scan(rows, table, prefix, &mut |key, _| {
         numbers.extend(keys::last_number(key));
         numbers.len() < most
     })?;

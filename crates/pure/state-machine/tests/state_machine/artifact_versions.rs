@@ -250,7 +250,7 @@ fn invalid_names_are_refused() {
         let before = world.rows.clone();
         let reply = world.must(kind, outcome);
         assert!(reply.message.starts_with(start), "{}", reply.message);
-        let artifacts = |rows| views::list_artifacts(rows, None, &[], 0).expect("no token");
+        let artifacts = |rows| views::list_artifacts(rows, None, &[], 0, Default::default()).expect("no token");
         assert_eq!(artifacts(&world.rows), artifacts(&before));
     }
 }

@@ -1,5 +1,6 @@
 //! Tests of the state machine: commands and queries over rows in memory.
 
+mod accounting;
 mod arrays;
 mod artifact_versions;
 mod artifacts;
@@ -12,6 +13,7 @@ mod dags;
 mod data_rows;
 mod dependencies;
 mod derived_artifacts;
+mod failures;
 mod feed;
 mod gpus;
 mod group_quotas;

@@ -650,7 +650,7 @@ fn random_commands_reach_committed_rounds_mismatches_and_rejections() {
         let gang = views::get_job(&world.rows, "gang").expect("memory").unwrap_or_default();
         gangs += gang.gang_generation;
         taken_down += u64::from(gang.gang_user_failures + gang.gang_infrastructure_failures);
-        let jobs = views::list_jobs(&world.rows, None, &[], 0).expect("memory").jobs.len() as u64;
+        let jobs = views::list_jobs(&world.rows, None, &[], 0, Default::default()).expect("memory").jobs.len() as u64;
         removed += views::meta(&world.rows).expect("memory").next_job_sequence - 1 - jobs;
         for name in ["one", "two"] {
             let Some(job) = views::get_job(&world.rows, name).expect("memory") else { continue };

@@ -17,7 +17,7 @@ fn delete_ended(job_sequences: Vec<u64>, task_sequences: Vec<u64>) -> Kind {
 /// The number of rows that stand for work. Clocks, counters and artifacts that replicas still have
 /// to delete don't count.
 fn rows_of_work(world: &World) -> usize {
-    let others = [Table::Meta, Table::Digest, Table::Node, Table::Artifact, Table::Usage];
+    let others = [Table::Meta, Table::Digest, Table::Node, Table::Artifact, Table::Usage, Table::Accounting];
     world.rows.iter().filter(|(table, _, _)| !others.contains(table)).count()
 }
 
@@ -71,7 +71,7 @@ fn a_large_job_is_deleted_in_parts_and_cannot_be_read_meanwhile() {
     world.ok(remove(JOB));
     assert!(rows_of_work(&world) > 500);
     assert!(views::get_job(&world.rows, JOB).expect("memory").is_none());
-    assert!(views::list_jobs(&world.rows, None, &[], 0).expect("memory").jobs.is_empty());
+    assert!(views::list_jobs(&world.rows, None, &[], 0, Default::default()).expect("memory").jobs.is_empty());
     assert!(world.must(submit_job(train_spec(JOB)), Outcome::PRECONDITION).message.contains("is being deleted"));
     let mut commands = 1;
     while world.ok(delete_ended(vec![sequence], vec![])).number == 0 {

@@ -41,6 +41,14 @@ fn pages_have_every_task_once_with_any_filter() {
     assert_eq!(ids(&world, &assigned, 2), [vec!["digits/trainer-0", "digits/trainer-1"], vec!["digits/trainer-2"],]);
     assert!(ids(&world, &filter(Some(TaskStatus::FAILED), Some("digits")), 2).concat().is_empty());
     assert!(ids(&world, &filter(None, Some("none")), 2).concat().is_empty());
+    for (status, job) in [(None, None), (Some(TaskStatus::PENDING), None), (None, Some("digits"))] {
+        let newest_first = views::TaskFilter { order: views::Order::NewestFirst, ..filter(status, job) };
+        for limit in 1..=4 {
+            let mut reversed = ids(&world, &newest_first, limit).concat();
+            reversed.reverse();
+            assert_eq!(reversed, ids(&world, &filter(status, job), limit).concat());
+        }
+    }
     let wrong = views::list_tasks(&world.rows, &filter(None, None), b"x", 1);
     assert!(matches!(wrong, Err(views::ListError::Token)));
 }
@@ -52,13 +60,23 @@ fn jobs_and_artifacts_are_listed_in_pages() {
         world.ok(submit_job(train_spec(name)));
         world.begin(name, "model", name);
     }
-    let first = views::list_jobs(&world.rows, None, &[], 2).expect("a token of ours");
-    let second = views::list_jobs(&world.rows, None, &first.next_page_token, 2).expect("a token of ours");
+    let first = views::list_jobs(&world.rows, None, &[], 2, Default::default()).expect("a token of ours");
+    let second =
+        views::list_jobs(&world.rows, None, &first.next_page_token, 2, Default::default()).expect("a token of ours");
     let names = |page: &views::JobPage| page.jobs.iter().map(|job| job.job_id.clone()).collect::<Vec<_>>();
     assert_eq!((names(&first), names(&second)), (vec!["a".to_owned(), "b".into()], vec!["c".to_owned()]));
     assert!(second.next_page_token.is_empty());
-    let first = views::list_artifacts(&world.rows, None, &[], 2).expect("a token of ours");
-    let second = views::list_artifacts(&world.rows, None, &first.next_page_token, 2).expect("a token of ours");
+    let newest = |token: &[u8]| {
+        views::list_jobs(&world.rows, None, token, 2, views::Order::NewestFirst).expect("a token of ours")
+    };
+    let (first, second) = (newest(&[]), newest(&newest(&[]).next_page_token));
+    assert_eq!(
+        (names(&first).concat(), names(&second).concat(), second.next_page_token),
+        ("cb".into(), "a".into(), vec![])
+    );
+    let first = views::list_artifacts(&world.rows, None, &[], 2, Default::default()).expect("a token of ours");
+    let second = views::list_artifacts(&world.rows, None, &first.next_page_token, 2, Default::default())
+        .expect("a token of ours");
     assert_eq!((first.artifacts.len(), second.artifacts.len()), (2, 1));
 }
 
@@ -129,7 +147,7 @@ fn a_page_of_large_tasks_or_jobs_fits_into_a_message() {
     }
     let (mut token, mut jobs) = (Vec::new(), 0);
     loop {
-        let page = views::list_jobs(&world.rows, None, &token, 0).expect("a token of ours");
+        let page = views::list_jobs(&world.rows, None, &token, 0, Default::default()).expect("a token of ours");
         assert!(page.jobs.iter().map(|job| job.compute_size() as usize).sum::<usize>() < MESSAGE_BYTES_MAX);
         (token, jobs) = (page.next_page_token, jobs + page.jobs.len());
         if token.is_empty() {

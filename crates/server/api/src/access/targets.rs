@@ -87,7 +87,7 @@ macro_rules! targets {
 
 targets! {
     ListTasksRequest, ListNodesRequest, ListArtifactsRequest, ListJobsRequest, ListSchedulesRequest => |_| [];
-    ListQueuesRequest, ListTokensRequest, ListGroupsRequest, ListRequest, WhoamiRequest, StatRequest => |_| [];
+    ListQueuesRequest, ListTokensRequest, ListGroupsRequest, GetUsageRequest, ListRequest, WhoamiRequest, StatRequest => |_| [];
     StateRequest, StatsRequest, MembersRequest, LeaderRequest, SnapshotRequest, VerifyLeaderRequest => |_| [];
     BarrierRequest, SetTimeRequest, ShutdownRequest, BackupRequest => |_| [];
 
@@ -115,7 +115,7 @@ targets! {
 
     SubmitJobRequest => |it| [named("job", &it.get_spec().name)];
     GetJobRequest, CancelJobRequest, ResumeJobRequest, RemoveJobRequest, WatchJobRequest, RetryElementsRequest,
-    StopJobRequest, RecomputeRoundRequest, JobCurvesRequest, AuditJobRequest => |it| [Target::Job(it.job_id.clone())];
+    StopJobRequest, RecomputeRoundRequest, JobCurvesRequest, JobFailuresRequest, AuditJobRequest => |it| [Target::Job(it.job_id.clone())];
 
     PutScheduleRequest => |it| [named("schedule", &it.get_schedule().schedule_id)];
     GetScheduleRequest, PauseScheduleRequest, DeleteScheduleRequest, TriggerScheduleRequest

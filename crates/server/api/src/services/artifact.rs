@@ -184,8 +184,13 @@ async fn list(core: Arc<Core>, context: Context, request: ListArtifactsRequest) 
         response.set_artifacts(versions.into());
         return Ok(response);
     }
-    let (artifacts, next) =
-        views::artifacts(&*view.rows, context.group(), validate::page(request.get_limit()), request.get_page_token())?;
+    let (artifacts, next) = views::artifacts(
+        &*view.rows,
+        context.group(),
+        validate::page(request.get_limit()),
+        request.get_page_token(),
+        request.newest_first,
+    )?;
     response.set_artifacts(artifacts.into());
     response.set_next_page_token(next);
     Ok(response)

@@ -2,15 +2,18 @@
 
 use std::sync::Arc;
 
+use raftgrid_proto::limits::USAGE_DAYS_MAX;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods;
 use raftgrid_state_machine::views;
 
 use crate::calls::{propose, read, read_at};
 use crate::context::{Context, Core};
-use crate::failure::{Answer, not_found};
+use crate::failure::{Answer, invalid, not_found};
 use crate::serving::router::Router;
 use crate::validation::validate;
+
+const USAGE_DAYS_DEFAULT: u32 = 30;
 
 pub(crate) fn register(router: Router) -> Router {
     router
@@ -21,6 +24,7 @@ pub(crate) fn register(router: Router) -> Router {
         .unary(&methods::JOIN, join)
         .unary(&methods::SET_QUOTA, set_quota)
         .unary(&methods::LIST_GROUPS, list_groups)
+        .unary(&methods::GET_USAGE, usage)
 }
 
 async fn whoami(_: Arc<Core>, context: Context, _: WhoamiRequest) -> Answer<WhoamiResponse> {
@@ -79,4 +83,14 @@ async fn list_groups(core: Arc<Core>, context: Context, _: ListGroupsRequest) ->
     let view = read(&core, Consistency::LINEARIZABLE).await?;
     let groups = views::list_groups(&*view.rows, context.group())?;
     Ok(ListGroupsResponse { groups: groups.into(), ..ListGroupsResponse::default() })
+}
+
+async fn usage(core: Arc<Core>, context: Context, request: GetUsageRequest) -> Answer<GetUsageResponse> {
+    let days = match request.days {
+        0 => USAGE_DAYS_DEFAULT,
+        days @ 1..=USAGE_DAYS_MAX => days,
+        _ => return Err(invalid("days", format!("must be at most {USAGE_DAYS_MAX}"))),
+    };
+    let (rows, group) = (read(&core, Consistency::LINEARIZABLE).await?.rows, context.group().map(str::to_owned));
+    Ok(core.data_pool.run(move || views::group_usage(&*rows, group.as_deref(), days)).await??)
 }

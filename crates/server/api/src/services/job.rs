@@ -21,6 +21,7 @@ pub(crate) fn register(router: Router) -> Router {
         .unary(&methods::CANCEL_JOB, cancel)
         .unary(&methods::RETRY_ELEMENTS, retry_elements)
         .unary(&methods::JOB_CURVES, curves)
+        .unary(&methods::JOB_FAILURES, failures)
         .unary(&methods::RESUME_JOB, resume)
         .unary(&methods::STOP_JOB, stop)
         .unary(&methods::REMOVE_JOB, remove)
@@ -57,7 +58,9 @@ async fn get(core: Arc<Core>, _: Context, request: GetJobRequest) -> Answer<GetJ
         response.set_tasks(views::shown_tasks(&*view.rows, &row)?.into());
         let elements = views::element_counts(&*view.rows, &row)?;
         response.round = views::open_round(&*view.rows, &row)?.into();
+        let waiting_task = views::waiting_task(&*view.rows, &row)?;
         response.job = row.job;
+        response.mut_job().waiting_task = waiting_task.unwrap_or_default();
         response.mut_job().elements = elements.into();
         response.set_found(true);
     }
@@ -68,8 +71,9 @@ async fn get(core: Arc<Core>, _: Context, request: GetJobRequest) -> Answer<GetJ
 
 async fn list(core: Arc<Core>, context: Context, request: ListJobsRequest) -> Answer<ListJobsResponse> {
     let view = read(&core, request.get_consistency()).await?;
-    let (jobs, next) =
-        views::jobs(&*view.rows, context.group(), validate::page(request.get_limit()), request.get_page_token())?;
+    let (rows, group, is_slow) = (view.rows.clone(), context.group().map(str::to_owned), request.with_waiting);
+    let page = move || views::jobs(&*rows, group.as_deref(), validate::page(request.get_limit()), &request);
+    let (jobs, next) = if is_slow { core.data_pool.run(page).await?? } else { page()? };
     let mut response = ListJobsResponse::new();
     response.set_jobs(jobs.into());
     response.set_next_page_token(next);
@@ -148,6 +152,13 @@ async fn curves(core: Arc<Core>, _: Context, request: JobCurvesRequest) -> Answe
     let (job_id, from) = (request.get_job_id(), request.get_from_round());
     views::job_curves(&*view.rows, job_id, from, validate::page(request.get_limit()))?
         .ok_or_else(|| not_found("job", job_id))
+}
+
+async fn failures(core: Arc<Core>, _: Context, request: JobFailuresRequest) -> Answer<JobFailuresResponse> {
+    validate::name("job_id", &request.job_id)?;
+    let (rows, job_id) = (read(&core, Consistency::LINEARIZABLE).await?.rows, request.job_id.clone());
+    let found = core.data_pool.run(move || views::job_failures(&*rows, &job_id)).await??;
+    found.ok_or_else(|| not_found("job", &request.job_id))
 }
 
 async fn audit(core: Arc<Core>, _: Context, request: AuditJobRequest) -> Answer<AuditJobResponse> {

@@ -99,6 +99,7 @@ pub(crate) async fn report_command(
         infrastructure: request.get_infrastructure(),
         log_artifact: request.take_log_artifact(),
         missing_outputs: request.take_missing_outputs(),
+        measurement: request.measurement.take().into(),
         ..ReportResult::default()
     }))
 }
@@ -151,14 +152,18 @@ pub(crate) fn start_response() -> StartTaskResponse {
     StartTaskResponse { acknowledged: true, ..Default::default() }
 }
 
-async fn list(core: Arc<Core>, _: Context, mut request: ListNodesRequest) -> Answer<ListNodesResponse> {
+async fn list(core: Arc<Core>, context: Context, mut request: ListNodesRequest) -> Answer<ListNodesResponse> {
     let mut response = ListNodesResponse::new();
     let view = read(&core, request.get_consistency()).await?;
     response.set_read_position(view.position);
     response.set_age_ms(view.age_ms);
     // There can be a thousand rows, and the read may have ended on the raft thread.
     let token = request.take_page_token();
-    let (nodes, next_page_token) = core.data_pool.run(move || views::nodes(&*view.rows, &token)).await??;
+    let (mut nodes, next_page_token) = core.data_pool.run(move || views::nodes(&*view.rows, &token)).await??;
+    // A node may run the tasks of other groups.
+    if context.group().is_some() {
+        nodes.iter_mut().flat_map(|node| node.measurements.iter_mut()).for_each(|it| it.task_id.clear());
+    }
     response.set_nodes(nodes.into());
     response.set_next_page_token(next_page_token);
     Ok(response)

@@ -110,6 +110,7 @@ async fn list(core: Arc<Core>, context: Context, request: ListTasksRequest) -> A
         group: context.group(),
         limit: validate::page(request.get_limit()),
         token: request.get_page_token(),
+        newest_first: request.newest_first,
     };
     let (tasks, next) = views::tasks(&*view.rows, page)?;
     let mut response = ListTasksResponse::new();

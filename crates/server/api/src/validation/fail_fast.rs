@@ -23,7 +23,10 @@ pub(crate) async fn task(core: &Arc<Core>, context: &Context, task_type: &str, s
 /// Checks the tasks of a job; for a gang, all its members at once.
 pub(crate) async fn job(core: &Arc<Core>, context: &Context, spec: &JobSpec) -> Answer<()> {
     let members = u64::from(spec.get_gang().min_members.max(1));
-    let own = spec.dag.is_empty().then(|| (spec.get_field_type(), spec.get_task(), spec.get_train()));
+    let own = spec.dag.is_empty().then(|| match spec.get_array().train.as_ref() {
+        Some(train) => (task_types::TRAIN, spec.get_task(), train),
+        None => (spec.get_field_type(), spec.get_task(), spec.get_train()),
+    });
     let steps = spec.dag.iter().map(|step| {
         let task_type = if step.has_train() { task_types::TRAIN } else { step.get_field_type() };
         (task_type, step.spec.as_ref().unwrap_or(spec.get_task()), step.get_train())

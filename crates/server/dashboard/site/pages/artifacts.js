@@ -3,11 +3,10 @@ import { download, modelDownload } from '../download.js';
 import { NONE, bytes, number, shortDigest } from '../format.js';
 import { pagedTable } from '../paged-table.js';
 import { jobState, stateBadge } from '../states.js';
-import { withWaiting } from '../waiting.js';
 import { card, code, detail, empty, heading, link } from '../widgets.js';
 import { JOBS } from './jobs.js';
 
-const ARTIFACTS = { method: 'ArtifactService/List', field: 'artifacts' };
+const ARTIFACTS = { method: 'ArtifactService/List', field: 'artifacts', request: { newestFirst: true } };
 
 const title = (artifact) =>
   artifact.versions?.map((it) => `${it.name}@${it.version}`).join(', ') ?? artifact.name ?? artifact.key;
@@ -38,12 +37,11 @@ const MODEL_COLUMNS = [
 export function artifactsPage(live, { query }) {
   const nothing = (what, ...hint) => () =>
     (query.get('search') ? empty(`No matching ${what}`) : empty(`No ${what} yet`, hint));
-  const common = { query, newestFirst: true };
   // An artifact doesn't name its job, so the models come from the list of jobs.
   const hasModel = (job) => job.hasModel && query.finds(modelName(job), job.principal);
   const models = pagedTable(live, {
-    ...common,
-    source: { ...JOBS, keep: hasModel, complete: withWaiting },
+    query,
+    source: { ...JOBS, keep: hasModel },
     columns: MODEL_COLUMNS,
     whenEmpty: nothing('models', 'The newest model of each train job appears here.'),
   });
@@ -51,7 +49,7 @@ export function artifactsPage(live, { query }) {
   const keep = (it) =>
     (it.versions || query.get('show') === 'all') && query.finds(title(it), it.artifactId, it.kind, it.principal);
   const files = pagedTable(live, {
-    ...common,
+    query,
     source: { ...ARTIFACTS, keep },
     columns: FILE_COLUMNS,
     whenEmpty: nothing('files', 'Store one with ', code('gridctl artifact push FILE NAME'), '.'),

@@ -5,7 +5,12 @@ import { NONE, clock, count, duration, number, plural, sentence } from '../forma
 import { card, detail, link, table } from '../widgets.js';
 
 const FAILURES_SHOWN = 20;
-const TITLES = { lost: 'Lost the node', failed: 'A trainer failed on', 'given back': 'A trainer had to leave' };
+const TITLES = {
+  lost: 'Lost the node',
+  failed: 'A trainer failed on',
+  'given back': 'A trainer had to leave',
+  election: 'The cluster elected a leader',
+};
 
 const cost = ({ delay }) => (delay && !delay.isShared ? `≈ ${duration(delay.costMs)}` : '');
 const isDuringRounds = (failure, job) =>
@@ -19,15 +24,16 @@ export function failureTile(failures, isComplete) {
   const known = failures.filter((it) => it.delay);
   const totalMs = known.reduce((sum, it) => sum + it.delay.costMs, 0);
   const part = known.length < failures.length ? `${count(known.length)} of them ` : '';
-  const note = known.length ? `${part}cost about ${duration(totalMs)}` : 'of trainers and their nodes';
+  const note = known.length ? `${part}cost about ${duration(totalMs)}` : 'of trainers, nodes and leaders';
   return ['Failures', `${count(failures.length)}${isComplete ? '' : '+'}`, note];
 }
 
 export function failureList(failures, isComplete, job) {
   if (!failures.length) return undefined;
-  const what = (it) => [`${TITLES[it.what]} ${it.nodeId}`, detail(it.detail && sentence(it.detail))];
-  const trainers = ({ taskIds: [first, ...more] }) =>
-    [link('tasks', first, first.split('/').at(-1)), more.length > 0 && ` and ${count(more.length)} more`];
+  const what = (it) => [`${TITLES[it.what]} ${it.nodeId ?? ''}`, detail(it.reason && sentence(it.reason))];
+  const trainers = ({ taskIds: [first, ...more] }) => (first
+    ? [link('tasks', first, first.split('/').at(-1)), more.length > 0 && ` and ${count(more.length)} more`]
+    : NONE);
   const evidence = ({ delay }) => delay && (delay.isShared
     ? `counted with an earlier failure in round ${count(delay.round)}`
     : `round ${count(delay.round)} took ${duration(delay.tookMs)}, usually ${duration(delay.usualMs)}`);
@@ -40,9 +46,8 @@ export function failureList(failures, isComplete, job) {
   ];
   const notes = [
     failures.length > FAILURES_SHOWN && `The newest ${FAILURES_SHOWN} of ${plural(failures.length, 'failure')}.`,
-    !isComplete && 'The cluster has forgotten older attempts.',
+    !isComplete && 'The cluster has forgotten older failures.',
     'A cost is the extra time of the slowest round near the failure.',
-    'Changes of the leader are not listed.',
   ];
   const footer = h('footer', { class: 'detail' }, notes.filter(Boolean).join(' '));
   return card('Failures', [table(columns, failures.slice(-FAILURES_SHOWN)), footer]);

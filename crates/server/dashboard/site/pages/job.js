@@ -28,7 +28,7 @@ export function jobPage(live, { id, query }) {
   // The poll and the watch both bring the job, in any order. Only the poll knows whether it waits.
   function show(job) {
     if (number(job.revision) >= number(newest?.revision)) newest = job;
-    const shown = { ...newest, waiting: read.job.waiting };
+    const shown = { ...newest, waiting: read.job.waiting, waitingTask: read.job.waiting?.taskId };
     update(summary, top(shown), problem(shown, read.round), numbers(shown, roundMs, failures));
     update(about, definition(shown), (shown.resultJson || shown.spec.train) && result(shown));
   }
@@ -40,7 +40,7 @@ export function jobPage(live, { id, query }) {
 
   function parts(job) {
     if (job.elements) return [sweep(live, query, () => read.job), about];
-    const { progress, ledger } = job.spec.train ? training(live, query, job, () => read.tasks, onProgress) : {};
+    const { progress, ledger } = job.spec.train ? training(live, query, job, onProgress) : {};
     // The steps of a dag have nothing in common, so no log stands for the job.
     const first = job.spec.type !== 'dag' && read.tasks[0];
     const log = first && taskLog(live, () => read.tasks[0] ?? first, `Log of ${first.taskId}`);
@@ -115,12 +115,9 @@ function timeLeft(job, roundMs) {
   return jobState(job) === 'running' && roundMs !== undefined && `, about ${duration(rounds * roundMs)} left`;
 }
 
-function elementTiles({ spec, elements }) {
-  // The API counts a training that runs as waiting, because its task has no node.
-  const counts = spec.array?.train
-    ? { 'not ended': number(elements.waiting) + number(elements.running) }
-    : { waiting: elements.waiting, running: elements.running };
-  return Object.entries({ ...counts, completed: elements.completed, failed: elements.failed })
+function elementTiles({ elements }) {
+  const { waiting, running, completed, failed } = elements;
+  return Object.entries({ waiting, running, completed, failed })
     .map(([name, value]) => [sentence(name), count(value), `of ${count(elements.count)}`]);
 }
 

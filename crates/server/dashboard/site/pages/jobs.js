@@ -7,9 +7,11 @@ import { withWaiting } from '../waiting.js';
 import { bar, card, code, detail, empty, heading, link, muted, time } from '../widgets.js';
 import { compareLink } from './compare.js';
 
-export const JOBS = { method: 'JobService/List', field: 'jobs' };
+export const JOBS = { method: 'JobService/List', field: 'jobs', request: { newestFirst: true, withWaiting: true } };
 
-const FILTERS = { '': 'All', open: 'Not ended', completed: 'Completed', failed: 'Failed', cancelled: 'Cancelled' };
+const FILTERS = {
+  '': 'All', open: 'Not ended', waiting: 'Waiting', completed: 'Completed', failed: 'Failed', cancelled: 'Cancelled',
+};
 
 function hasStatus(job, status) {
   if (status === 'open') return !hasJobEnded(job) || job.awaitsOutputs;
@@ -75,7 +77,6 @@ export function jobsPage(live, { query }) {
       columns: [selection(query), ...JOB_COLUMNS],
       whenEmpty: () => (query.get('search') || query.get('status') ? empty('No matching jobs') : noJobs()),
       query,
-      newestFirst: true,
     })),
   ];
 }

@@ -31,7 +31,17 @@ function reserved({ allocated, capacity }, resource) {
   return all ? bar(taken, all, `${count(taken)} / ${count(all)}`) : count(taken);
 }
 
-const gpus = (node) => (node.capacity?.gpus ? [reserved(node, 'gpus'), detail(gpuModels(node).join(', '))] : NONE);
+/** The mean load of the tasks with GPUs, and the memory that they have on them. */
+function gpuUse({ measurements = [] }) {
+  const sampled = measurements.filter((it) => it.gpuSamples);
+  const sum = (field) => sampled.reduce((total, it) => total + number(it[field]), 0);
+  const percent = Math.round(sum('gpuPercent') / sampled.length);
+  return sampled.length > 0 && `${percent} % load, ${bytes(sum('gpuMemoryBytes'))} in use`;
+}
+
+const gpus = (node) => (node.capacity?.gpus
+  ? [reserved(node, 'gpus'), detail(gpuModels(node).join(', ')), detail(!isGone(node) && gpuUse(node))]
+  : NONE);
 
 /** Shows the load of the whole machine, and below it what the tasks have reserved. */
 function load(node, share = 0, resource, describe) {

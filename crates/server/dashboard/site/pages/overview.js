@@ -12,7 +12,6 @@ const PAUSE_MS = 3000;
 const TASKS_COUNTED_MAX = 200;
 const NODES_COUNTED_MAX = 1000;
 const JOBS_SHOWN = 8;
-const JOBS_PER_CALL = 100;
 
 export function overviewPage(live) {
   const [top, health, replicas, jobs] = [slot(), loading(), loading(), loading()];
@@ -27,20 +26,10 @@ export function overviewPage(live) {
     update(replicas, replicaTable(cluster));
   }, PAUSE_MS);
 
-  // The API lists the oldest job first. So walk to the end once, and then start near it.
-  let start;
   live.poll(async (signal) => {
-    const source = { ...JOBS, request: { consistency: 'LOCAL' } };
-    let newest = [];
-    let token = start;
-    do {
-      const { items, next } = await list(source, JOBS_PER_CALL, token, signal);
-      if (items.length >= JOBS_SHOWN) start = token;
-      newest = [...newest, ...items].slice(-JOBS_SHOWN);
-      token = next;
-    } while (token);
-    if (newest.length < JOBS_SHOWN) start = undefined;
-    update(jobs, newest.length ? table(JOB_COLUMNS, await withWaiting(newest.reverse(), signal)) : noJobs());
+    const source = { ...JOBS, request: { ...JOBS.request, consistency: 'LOCAL' } };
+    const { items } = await list(source, JOBS_SHOWN, undefined, signal);
+    update(jobs, items.length ? table(JOB_COLUMNS, await withWaiting(items, signal)) : noJobs());
   }, PAUSE_MS);
 
   const allJobs = h('a', { href: '#/jobs' }, 'All jobs');

@@ -1,6 +1,8 @@
 import { ApiError, call } from '../api.js';
 import { h, update } from '../dom.js';
-import { clock, commandLine, count, decodeBase64, number, parseJson, resources, sentence } from '../format.js';
+import {
+  bytes, clock, commandLine, count, decodeBase64, duration, number, parseJson, resources, sentence,
+} from '../format.js';
 import { hasTaskEnded, stateBadge, taskState } from '../states.js';
 import { runsAsJob } from '../waiting.js';
 import { action, card, detail, excerpt, facts, heading, link, loading, notice, slot, time } from '../widgets.js';
@@ -23,7 +25,7 @@ export function taskPage(live, { id }) {
     update(summary, top(task), reason(task, explanation));
     const events = explanation.timeline ?? [{ what: 'submitted', atMs: task.createdAt * 1000 }];
     update(timeline, h('ol', { class: 'timeline' }, events.map(event)));
-    update(details, taskFacts(task));
+    update(details, taskFacts(task, explanation.measurement));
   });
 
   const columns = h('div', { class: 'columns' }, card('Timeline', timeline), card('Details', details));
@@ -59,7 +61,18 @@ function event({ atMs, what, attempt, nodeId, detail: text }) {
     h('div', {}, h('strong', {}, sentence(what)), ' ', h('span', { class: 'muted' }, place), detail(text)));
 }
 
-function taskFacts(task) {
+function measuredFacts(task, { cpuMs, memoryBytes, memoryPeakBytes, gpuSamples, ...gpu }) {
+  const nowAnd = (now, text) => (task.status === 'RUNNING' ? `${now} now, ${text}` : text);
+  const memory = (now, peak) => nowAnd(bytes(now), `${bytes(peak)} at the peak`);
+  return [
+    ['Processor time', duration(number(cpuMs))],
+    ['Memory', memoryPeakBytes && memory(memoryBytes, memoryPeakBytes)],
+    ['GPU load', gpuSamples && nowAnd(`${number(gpu.gpuPercent)} %`, `${number(gpu.gpuMeanPercent)} % on average`)],
+    ['GPU memory', gpuSamples && memory(gpu.gpuMemoryBytes, gpu.gpuMemoryPeakBytes)],
+  ];
+}
+
+function taskFacts(task, measurement) {
   const input = new TextDecoder().decode(decodeBase64(task.taskData));
   const argv = parseJson(input)?.argv;
   return facts([
@@ -72,6 +85,7 @@ function taskFacts(task) {
     ['Duration', task.startedAt && taskDuration(task)],
     ['Reserves', resources(task.spec?.resources)],
     ['GPUs', excerpt(task.gpuIds?.join(', '))],
+    ...(measurement ? measuredFacts(task, measurement) : []),
     ['Priority', task.spec?.priority],
     ['Parameters', excerpt(task.parameters?.map(({ key, value }) => `${key}=${value}`).join(' '))],
     Array.isArray(argv) ? ['Command', excerpt(commandLine(argv))] : ['Input', excerpt(input)],

@@ -1,6 +1,6 @@
 import { choice, search, toolbar } from '../controls.js';
 import { h } from '../dom.js';
-import { NONE, duration, resources } from '../format.js';
+import { NONE, bytes, duration, resources } from '../format.js';
 import { pagedTable } from '../paged-table.js';
 import { stateBadge, taskState } from '../states.js';
 import { card, code, detail, empty, heading, link, time } from '../widgets.js';
@@ -20,12 +20,16 @@ export function taskReason(task) {
   return (!task.status && task.pendingReason) || task.failureReason;
 }
 
+/** A task has its measurement when an attempt has ended. */
+const peakMemory = ({ measurement }) => (measurement?.memoryPeakBytes ? bytes(measurement.memoryPeakBytes) : NONE);
+
 export const TASK_COLUMNS = [
   ['Task', (task) => [link('tasks', task.taskId), detail(taskReason(task))], 'name'],
   ['Status', (task) => stateBadge(taskState(task))],
   ['Type', (task) => task.taskType, 'wide'],
   ['Node', (task) => task.assignedNodeId ?? NONE, 'wide'],
   ['Reserves', (task) => resources({ ...task.spec?.resources, slots: 0 }) || NONE, 'wide'],
+  ['Peak memory', peakMemory, 'right wide'],
   ['Duration', taskDuration, 'right'],
   ['Submitted', (task) => time(task.createdAt * 1000), 'right wide'],
 ];
@@ -38,11 +42,11 @@ export function tasksPage(live, { query }) {
   const whenEmpty = () => (status() || queue || node || query.get('search')
     ? empty('No matching tasks')
     : empty('No tasks yet', 'Run one with ', code('gridctl task run -- echo hello'), '.'));
-  const source = () => ({ ...TASKS, request: { statusFilter: status(), queue }, keep });
+  const source = () => ({ ...TASKS, request: { statusFilter: status(), queue, newestFirst: true }, keep });
   const scope = (queue && `In the queue ${queue}`) || (node && `On the node ${node}`);
   return [
     heading('Tasks', { note: scope && [scope, ' · ', h('a', { href: '#/tasks' }, 'Show all tasks')] }),
     toolbar(search(query, 'Name, owner, type or node'), choice(query, 'status', 'Status', FILTERS)),
-    card(null, pagedTable(live, { source, columns: TASK_COLUMNS, whenEmpty, query, newestFirst: true })),
+    card(null, pagedTable(live, { source, columns: TASK_COLUMNS, whenEmpty, query })),
   ];
 }

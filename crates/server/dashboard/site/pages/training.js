@@ -3,7 +3,7 @@
 import { call, stream } from '../api.js';
 import { Curves } from '../curves.js';
 import { h, throttled, update } from '../dom.js';
-import { Failures, withDelays } from '../failures.js';
+import { readFailures, withDelays } from '../failures.js';
 import { NONE, clock, count, metric, number, plural } from '../format.js';
 import { DONE } from '../live.js';
 import { Rounds } from '../rounds.js';
@@ -18,13 +18,14 @@ const METRIC_COLUMNS_MAX = 3;
 const NODES_PER_ROUND_SHOWN = 4;
 
 /**
- * Returns the elements `progress` and `ledger`. `newestTasks` returns the job's trainers.
+ * Returns the elements `progress` and `ledger`.
  * `onProgress` gets the `job`, the usual `roundMs`, and the tile of the `failures` once they are known.
  */
-export function training(live, query, job, newestTasks, onProgress) {
+export function training(live, query, job, onProgress) {
   const { jobId } = job;
   const [roundList, contributors, audit, failureCard] = [loading(), loading(), loading(), slot()];
-  const [curves, rounds, failures] = [new Curves(query), new Rounds(), new Failures()];
+  const [curves, rounds] = [new Curves(query), new Rounds()];
+  let failures = { items: [], isComplete: true };
   let [hasReadRounds, hasReadFailures] = [false, false];
   /** The accepted gradients of the rounds that the ledger still has, by round. */
   let gradients = new Map();
@@ -53,7 +54,7 @@ export function training(live, query, job, newestTasks, onProgress) {
   }
 
   live.poll(async (signal) => {
-    await failures.read(newestTasks(), signal);
+    failures = await readFailures(jobId, signal);
     hasReadFailures = true;
     draw();
   });

@@ -23,7 +23,7 @@ use raftgrid_controllers::{
 };
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_os::clock::Clock;
-use raftgrid_proto::limits::REASON_BYTES_MAX;
+use raftgrid_proto::limits::{ID_BYTES_MAX, MEASUREMENTS_MAX, REASON_BYTES_MAX};
 use raftgrid_proto::v1::{
     Command, Command_oneof_kind, CommandBatch, HeartbeatRequest, HeartbeatResponse, Lease, MemberRow, MetaRow,
     PutMember, SetClusterVersion,
@@ -570,7 +570,9 @@ fn confirm_delay_ms(request: &HeartbeatRequest) -> u64 {
 }
 
 fn to_heartbeat(request: HeartbeatRequest) -> Heartbeat {
+    let measurements = request.measurements.into_iter().filter(|it| it.task_id.len() <= ID_BYTES_MAX);
     Heartbeat {
+        measurements: measurements.take(MEASUREMENTS_MAX).collect(),
         held: request.held.iter().map(|lease| (lease.task_id.clone(), lease.epoch)).collect(),
         boot_nonce: request.boot_nonce,
         generation: request.generation,

@@ -60,6 +60,9 @@ impl Proposals {
         };
         batch.set_cluster_time_ms(stamp);
         batch.set_request_age_ms(self.request_age_ms);
+        for command in batch.commands.iter_mut().filter(|command| command.has_commit_model()) {
+            command.mut_commit_model().term = status.term;
+        }
         let Ok(payload) = batch.write_to_bytes() else {
             return done(Err(CallError::Invalid("the request cannot be encoded".to_owned())));
         };

@@ -5,3 +5,4 @@ pub mod issue;
 pub mod login;
 pub(crate) mod lookup;
 pub mod token;
+pub mod usage;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use indicatif::HumanBytes;
 use raftgrid_client::Client;
 use raftgrid_config::duration;
-use raftgrid_proto::v1::{Eligibility, ListTasksRequest, Node as NodeMessage, TaskStatus};
+use raftgrid_proto::v1::{Eligibility, ListTasksRequest, Node as NodeMessage, NodeStatus, TaskStatus};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
 use raftgrid_terminal::output::{Output, ago, line, word};
@@ -19,9 +19,13 @@ use crate::task::task_table;
 
 #[derive(Debug, StructOpt)]
 pub enum Node {
-    /// List all nodes
+    /// List the nodes
     #[structopt(alias = "list")]
-    Ls,
+    Ls {
+        /// Also those that are gone; the cluster forgets them after ten minutes
+        #[structopt(short, long)]
+        all: bool,
+    },
     /// Show a node and the tasks that it runs
     #[structopt(aliases = &["get", "status", "show", "inspect"])]
     Describe(Id),
@@ -56,7 +60,7 @@ impl Node {
             Self::Describe(node) | Self::Drain { node, .. } | Self::Cordon(node) | Self::Uncordon(node) => {
                 Some(&node.id)
             }
-            Self::Ls | Self::Invite(_) => None,
+            Self::Ls { .. } | Self::Invite(_) => None,
         }
     }
 }
@@ -65,8 +69,12 @@ pub fn run(context: &Context, command: Node) -> Result<()> {
     exit_on_interrupt();
     let client = context.client()?;
     let node = match command {
-        Node::Ls => {
-            list(context, &client.list_nodes()?);
+        Node::Ls { all } => {
+            let (shown, gone): (Vec<_>, Vec<_>) = client.list_nodes()?.into_iter().partition(|it| all || !is_gone(it));
+            list(context, &shown);
+            if !gone.is_empty() {
+                context.output.note(format_args!("{} more gone; try: gridctl node ls --all", gone.len()));
+            }
             return Ok(());
         }
         Node::Invite(args) => return issue::invite(context, &args),
@@ -92,6 +100,7 @@ fn list(context: &Context, nodes: &[NodeMessage]) {
         "tasks",
         "slots",
         "cpu %",
+        "memory %",
         "address",
         "region",
         "gpus",
@@ -118,7 +127,7 @@ fn describe(context: &Context, client: &Client, id: &str) -> Result<()> {
     let (capacity, allocated) = (node.get_capacity(), node.get_allocated());
     let pairs = vec![
         ("node", id.to_owned()),
-        ("status", word(node.get_status(), "")),
+        ("status", status(node)),
         ("problem", problem(node)),
         ("eligibility", word(node.get_eligibility(), "")),
         ("heartbeat", ago(node.get_last_heartbeat())),
@@ -154,11 +163,12 @@ fn describe(context: &Context, client: &Client, id: &str) -> Result<()> {
 fn row(node: &NodeMessage) -> Vec<String> {
     vec![
         node.get_node_id().to_owned(),
-        word(node.get_status(), ""),
+        status(node),
         word(node.get_eligibility(), ""),
         node.get_active_tasks().to_string(),
         node.get_capacity().get_slots().to_string(),
         format!("{:.0}", node.get_cpu_usage() * 100.0),
+        format!("{:.0}", node.get_memory_usage() * 100.0),
         node.get_address().to_owned(),
         node.get_region().to_owned(),
         gpus(node),
@@ -166,6 +176,15 @@ fn row(node: &NodeMessage) -> Vec<String> {
         problem(node),
         ago(node.get_last_heartbeat()),
     ]
+}
+
+/// An unhealthy node without a problem sends no heartbeats.
+fn is_gone(node: &NodeMessage) -> bool {
+    node.status == NodeStatus::UNHEALTHY && node.problem.is_empty()
+}
+
+fn status(node: &NodeMessage) -> String {
+    if is_gone(node) { "gone".to_owned() } else { word(node.status, "") }
 }
 
 fn problem(node: &NodeMessage) -> String {
@@ -177,7 +196,7 @@ fn problem(node: &NodeMessage) -> String {
     }
 }
 
-/// Counts the GPUs of each model, such as `4×H100`.
+/// Counts the GPUs of each model, and those that no task has, such as `4×H100, 1 free`.
 fn gpus(node: &NodeMessage) -> String {
     let mut models: Vec<(&str, usize)> = Vec::new();
     for gpu in node.get_gpus() {
@@ -186,13 +205,15 @@ fn gpus(node: &NodeMessage) -> String {
             None => models.push((gpu.get_model(), 1)),
         }
     }
-    models.iter().map(|(model, count)| format!("{count}×{model}")).collect::<Vec<_>>().join(", ")
+    let free = node.gpus.iter().filter(|gpu| !gpu.is_taken).count();
+    let free = (!models.is_empty()).then(|| format!("{free} free"));
+    models.iter().map(|(model, count)| format!("{count}×{model}")).chain(free).collect::<Vec<_>>().join(", ")
 }
 
 fn node_json(node: &NodeMessage) -> Value {
     json!({
         "node": node.get_node_id(),
-        "status": word(node.get_status(), ""),
+        "status": status(node),
         "eligibility": word(node.get_eligibility(), ""),
         "active_tasks": node.get_active_tasks(),
         "slots": node.get_capacity().get_slots(),

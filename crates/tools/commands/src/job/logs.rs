@@ -1,6 +1,7 @@
 //! `gridctl job logs`: the output of all tasks of a job, line by line.
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ const READERS_MAX: usize = 32;
 /// Time between two requests for new tasks.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(crate) fn run(context: &Context, client: &Client, name: &str, follow: bool) -> Result<()> {
+pub(crate) fn run(context: &Context, client: &Client, name: &str, follow: bool, tail: Option<usize>) -> Result<()> {
     let mut readers: BTreeMap<String, JoinHandle<Result<()>>> = BTreeMap::new();
     loop {
         // Ask for the job before its tasks, so that no task is missing when the job has ended.
@@ -33,7 +34,7 @@ pub(crate) fn run(context: &Context, client: &Client, name: &str, follow: bool) 
             while readers.values().filter(|reader| !reader.is_finished()).count() >= READERS_MAX {
                 thread::sleep(POLL_INTERVAL / 10);
             }
-            readers.insert(id.clone(), start(client.clone(), context.output, id, follow)?);
+            readers.insert(id.clone(), start(client.clone(), context.output, id, follow, tail)?);
         }
         if !follow || is_over(answer.get_job().get_phase()) || is_idle(&answer) {
             break;
@@ -65,8 +66,15 @@ fn tasks_of(client: &Client, name: &str) -> Result<Vec<Task>> {
     Ok(tasks)
 }
 
-fn start(client: Client, output: Output, task: String, follow: bool) -> Result<JoinHandle<Result<()>>> {
-    let thread = thread::Builder::new().name("logs".to_owned()).spawn(move || read(&client, output, &task, follow));
+fn start(
+    client: Client,
+    output: Output,
+    task: String,
+    follow: bool,
+    tail: Option<usize>,
+) -> Result<JoinHandle<Result<()>>> {
+    let thread =
+        thread::Builder::new().name("logs".to_owned()).spawn(move || read(&client, output, &task, follow, tail));
     thread.map_err(|error| Failure::new(format!("failed to start a thread: {error}"), "again with more memory"))
 }
 
@@ -74,14 +82,23 @@ fn has_run(task: &Task) -> bool {
     task.get_attempt() > 0
 }
 
-fn read(client: &Client, output: Output, task: &str, follow: bool) -> Result<()> {
+fn read(client: &Client, output: Output, task: &str, follow: bool, tail: Option<usize>) -> Result<()> {
     let mut lines = Lines::default();
     let print = |text: &str| match output {
         Output::Json => line(json!({"task": task, "line": text})),
         Output::Table => line(format_args!("{task} | {text}")),
     };
-    client.stream_logs(task, None, 0, follow, &mut |chunk| lines.add(chunk.get_data(), &print))?;
-    lines.end(&print);
+    let last = RefCell::new(VecDeque::new());
+    let take = |text: &str| {
+        let (Some(count), mut last) = (tail, last.borrow_mut()) else { return print(text) };
+        last.push_back(text.to_owned());
+        if last.len() > count {
+            last.pop_front();
+        }
+    };
+    client.stream_logs(task, None, 0, follow, &mut |chunk| lines.add(chunk.get_data(), &take))?;
+    lines.end(&take);
+    last.take().iter().for_each(|text| print(text));
     Ok(())
 }
 
@@ -113,8 +130,6 @@ impl Lines {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::RefCell;
-
     use super::*;
 
     #[test]

@@ -5,9 +5,11 @@ pub mod audit;
 mod drawing;
 pub(crate) mod existing;
 pub mod flower;
+pub mod list;
 pub(crate) mod logs;
 pub mod plot;
 pub mod rerun;
+pub mod results;
 pub mod resume;
 pub mod round_rules;
 mod round_times;
@@ -36,9 +38,9 @@ use crate::task::task_table;
 pub enum Job {
     /// Submit a job: a job file, or a simple job by flags
     Submit(submit::Submit),
-    /// List all jobs
+    /// List jobs, the newest first
     #[structopt(alias = "list")]
-    Ls,
+    Ls(list::Ls),
     /// Show a job and its tasks
     #[structopt(aliases = &["get", "status", "show", "inspect"])]
     Describe(Name),
@@ -49,6 +51,9 @@ pub enum Job {
         /// Continue until the job ends
         #[structopt(short, long)]
         follow: bool,
+        /// Print only the last N lines of each task
+        #[structopt(long, value_name = "N", conflicts_with = "follow")]
+        tail: Option<usize>,
     },
     /// Print a line for each round until the job ends
     Watch(Name),
@@ -71,6 +76,8 @@ pub enum Job {
         #[structopt(value_name = "NAME", required = true)]
         names: Vec<String>,
     },
+    /// Show the parameters and results of a sweep or array, as a table
+    Results(results::Results),
     /// Draw loss, accuracy and other metrics by round
     Plot(plot::Plot),
     /// Check that the model contains every acknowledged gradient exactly once
@@ -98,9 +105,10 @@ impl Job {
             | Self::Cancel(job) => Some(&job.name),
             Self::Resume(args) => Some(&args.name),
             Self::Rerun(args) => Some(&args.job),
+            Self::Results(args) => Some(&args.name),
             Self::Plot(args) => Some(&args.name),
             Self::Audit(args) => Some(&args.name),
-            Self::Submit(_) | Self::Ls | Self::Rm { .. } => None,
+            Self::Submit(_) | Self::Ls(_) | Self::Rm { .. } => None,
         }
     }
 }
@@ -114,20 +122,15 @@ pub fn run(context: &Context, command: Job) -> Result<()> {
     };
     match command {
         Job::Submit(args) => submit::run(context, &args),
-        Job::Ls => {
-            let jobs = context.client()?.list_jobs()?;
-            let rows = jobs.iter().map(row).collect();
-            let json = Value::Array(jobs.iter().map(job_json).collect());
-            context.output.show(&["job", "type", "phase", "rounds", "created", "reason"], rows, &json);
-            Ok(())
-        }
+        Job::Ls(args) => list::run(context, &args),
+        Job::Results(args) => results::run(context, &args),
         Job::Describe(Name { name }) => {
             let client = context.client()?;
             let response = client.get_job(&name)?;
             show(context, &response, waiting::reason(&client, &response).unwrap_or_default());
             Ok(())
         }
-        Job::Logs { job, follow } => logs::run(context, &context.client()?, &job.name, follow),
+        Job::Logs { job, follow, tail } => logs::run(context, &context.client()?, &job.name, follow, tail),
         Job::Watch(Name { name }) => rounds::verdict(&rounds::follow(context, &context.client()?, &name, true)?),
         Job::Wait(Name { name }) => wait(context, &context.client()?, &name),
         Job::Retry(Name { name }) => {
@@ -179,22 +182,6 @@ pub(crate) fn wait(context: &Context, client: &Client, name: &str) -> Result<()>
     rounds::verdict(&job)
 }
 
-fn row(job: &JobMessage) -> Vec<String> {
-    let train = job.get_spec().get_train();
-    let rounds = match job.get_spec().has_train() {
-        true => format!("{}/{}", job.get_rounds_committed(), train.get_rounds()),
-        false => String::new(),
-    };
-    vec![
-        job.get_job_id().to_owned(),
-        job.get_spec().get_field_type().to_owned(),
-        rounds::phase_word(job),
-        rounds,
-        ago(job.get_created_at_ms() / 1_000),
-        job.get_reason().to_owned(),
-    ]
-}
-
 pub(crate) fn job_json(job: &JobMessage) -> Value {
     let train = job.get_spec().get_train();
     json!({
@@ -202,6 +189,7 @@ pub(crate) fn job_json(job: &JobMessage) -> Value {
         "type": job.get_spec().get_field_type(),
         "phase": rounds::phase_word(job),
         "reason": job.get_reason(),
+        "owner": job.get_principal(),
         "stopped": job.get_stopped(),
         "created_at_ms": job.get_created_at_ms(),
         "finished_at_ms": job.get_finished_at_ms(),

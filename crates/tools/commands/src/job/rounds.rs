@@ -165,7 +165,11 @@ pub(crate) fn phase_in_words(phase: JobPhase) -> &'static str {
 
 /// Returns the phase of a job for tables and JSON. It isn't `completed` before the outputs are stored.
 pub(crate) fn phase_word(job: &Job) -> String {
-    if job.awaits_outputs { "storing".to_owned() } else { word(job.get_phase(), "JOB_") }
+    match (job.awaits_outputs, job.waiting_task.is_empty()) {
+        (true, _) => "storing".to_owned(),
+        (false, false) => "waiting".to_owned(),
+        (false, true) => word(job.get_phase(), "JOB_"),
+    }
 }
 
 /// Fails unless the job has succeeded.

@@ -1,6 +1,7 @@
 //! `gridctl task`: single tasks.
 
 pub(crate) mod brief;
+mod measurement;
 pub mod placement;
 pub mod queue;
 pub mod resources;
@@ -160,6 +161,7 @@ fn describe(context: &Context, id: &str) -> Result<()> {
 
 /// Prints a task. With an explanation, also why it waits and its timeline.
 fn show(context: &Context, task: &TaskMessage, explanation: Option<&ExplainTaskResponse>) {
+    let used = explanation.map_or(&task.measurement, |explanation| &explanation.measurement).as_ref();
     let pairs = vec![
         ("task", task.get_task_id().to_owned()),
         ("type", task.get_task_type().to_owned()),
@@ -172,12 +174,14 @@ fn show(context: &Context, task: &TaskMessage, explanation: Option<&ExplainTaskR
         ("created", ago(task.get_created_at())),
         ("started", ago(task.get_started_at())),
         ("completed", ago(task.get_completed_at())),
+        ("uses", measurement::text(used)),
         ("data", brief(&String::from_utf8_lossy(task.get_task_data()))),
         ("result", brief(task.get_result_data())),
         ("failed", task.get_failure_reason().to_owned()),
         ("pending", task.get_pending_reason().to_owned()),
     ];
     let mut json = task_table::json(task);
+    json["uses"] = measurement::json(used);
     if let (Some(explanation), Value::Object(fields)) = (explanation, &mut json) {
         fields.extend(explanation_json(explanation));
     }

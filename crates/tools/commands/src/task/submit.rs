@@ -161,7 +161,7 @@ pub fn run(context: &Context, args: &Run) -> Result<()> {
         }
         Submitted::Gang(name, _) => {
             let reasons = WaitingReasons::start(client.clone(), name.clone(), context.output);
-            logs::run(context, &client, &name, true)?;
+            logs::run(context, &client, &name, true, None)?;
             drop(reasons);
             job::wait(context, &client, &name)
         }

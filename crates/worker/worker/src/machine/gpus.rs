@@ -8,6 +8,7 @@ use slog::{Logger, info, warn};
 use super::probe::{self, ProbeError};
 use crate::config::WorkerConfig;
 use crate::limits::GPU_PROBE_MS;
+use crate::meter::GpuSample;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Gpu {
@@ -113,6 +114,19 @@ fn ask_nvidia_smi() -> Option<Result<Vec<Gpu>, GpuError>> {
         Err(ProbeError::Absent) => None,
         Err(error) => Some(Err(GpuError(format!("nvidia-smi: {error}")))),
     }
+}
+
+/// Returns the load of the GPUs. It omits cards with unknown values, and all if nvidia-smi fails.
+pub(crate) fn sample() -> Vec<GpuSample> {
+    let mut command = Command::new("nvidia-smi");
+    command.args(["--query-gpu=uuid,utilization.gpu,memory.used", QUERY[1]]);
+    let parse = |line: &str| {
+        let [id, percent, mib] = line.split(',').map(str::trim).collect::<Vec<_>>()[..] else { return None };
+        let (percent, memory_bytes) =
+            (percent.parse::<u32>().ok()?.min(100), u64::from(mib.parse::<u32>().ok()?) << 20);
+        Some(GpuSample { id: id.to_owned(), percent, memory_bytes })
+    };
+    probe::output_of(command, GPU_PROBE_MS).unwrap_or_default().lines().filter_map(parse).collect()
 }
 
 fn allowed(config: &WorkerConfig, all: Vec<Gpu>) -> Result<Vec<Gpu>, GpuError> {

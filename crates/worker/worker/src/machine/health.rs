@@ -17,6 +17,7 @@ use super::gpus::{self, Gpu};
 use crate::config::WorkerConfig;
 use crate::limits::{CHECK_EVERY_MS, CLOCK_SKEW_MS_MAX, DISK_FREE_BYTES_MIN};
 use crate::process::output::one_line;
+use crate::table::TaskTable;
 
 /// The checks run on a thread of their own, because a GPU driver that hangs must not delay
 /// heartbeats.
@@ -38,8 +39,9 @@ struct State {
 }
 
 impl Checks {
-    /// Runs the checks once, then periodically on a thread until the value is dropped.
-    pub(crate) fn start(config: &WorkerConfig) -> std::io::Result<Arc<Self>> {
+    /// Runs the checks once, then periodically on a thread until the value is dropped. That thread also
+    /// measures the GPUs of the attempts in `table`.
+    pub(crate) fn start(config: &WorkerConfig, table: Arc<TaskTable>) -> std::io::Result<Arc<Self>> {
         let mut gpus = config.gpus.clone();
         let machine = detect(config, &mut gpus);
         let checks = Arc::new(Self { state: Mutex::new(State { machine, gpus: gpus.clone(), ..State::default() }) });
@@ -48,6 +50,9 @@ impl Checks {
             loop {
                 std::thread::sleep(Duration::from_millis(CHECK_EVERY_MS));
                 let found = detect(&config, &mut gpus);
+                if config.gpus_are_real {
+                    measure_gpus(&table);
+                }
                 let Some(checks) = weak.upgrade() else { return };
                 let mut state = checks.state.lock();
                 (state.machine, state.gpus) = (found, gpus.clone());
@@ -93,6 +98,14 @@ impl Checks {
             state.reported.clone_from(&problem);
         }
         problem
+    }
+}
+
+fn measure_gpus(table: &TaskTable) {
+    let attempts = table.all();
+    if attempts.iter().any(|attempt| !attempt.gpu_ids.is_empty()) {
+        let samples = gpus::sample();
+        attempts.iter().for_each(|attempt| attempt.meter.add_gpus(&attempt.gpu_ids, &samples));
     }
 }
 
@@ -157,7 +170,7 @@ mod tests {
     #[test]
     fn the_clock_check_allows_for_the_time_of_the_heartbeat() {
         let folder = tempfile::tempdir().expect("a folder");
-        let checks = Checks::start(&WorkerConfig::new("n", folder.path(), "/s")).expect("a thread");
+        let checks = Checks::start(&WorkerConfig::new("n", folder.path(), "/s"), TaskTable::new()).expect("a thread");
         let logger = Logger::root(slog::Discard, slog::o!());
         checks.on_leader_time(100_000, 130_000, 101_000);
         assert_eq!(checks.problem(&logger), "");

@@ -213,7 +213,7 @@ impl<'a> Attempt<'a> {
     fn supervisor(&self) -> Supervisor<'_> {
         let Self { control, tag, ref log, ref redaction, .. } = *self;
         let is_signalled = &self.shared.config.is_signalled;
-        Supervisor { control, tag, log, redaction, is_signalled, logs_stdout: true, memory_limit: None }
+        Supervisor { control, tag, log, redaction, is_signalled, logs_stdout: true, memory_limit: None, meter: None }
     }
 
     /// Returns the command that starts a program through the shim.
@@ -252,7 +252,7 @@ impl<'a> Attempt<'a> {
         let child = self.control.start(command)?;
         reach(Point::ProcessStarted);
         let memory_limit = Some(limits.memory_bytes).filter(|bytes| *bytes > 0 && cgroup.is_none());
-        let ended = Supervisor { memory_limit, ..self.supervisor() }.wait(child);
+        let ended = Supervisor { memory_limit, meter: Some(&staged.context.meter), ..self.supervisor() }.wait(child);
         let ended = ended.map_err(os_error("wait for the process"))?;
         self.keep_note = !ended.all_dead;
         let oom_kills = cgroup.as_ref().map_or(0, Cgroup::oom_kills);

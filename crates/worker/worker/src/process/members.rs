@@ -9,6 +9,8 @@ use super::orphans::{self, Tag};
 
 /// Scans for a signal. A task that forks without end is never seen whole.
 const SCANS_MAX: usize = 16;
+/// The unit of times in /proc, USER_HZ, is the same on all processors that we support.
+const MS_PER_TICK: u64 = 10;
 const SHELLS: [&str; 6] = ["sh", "bash", "dash", "ash", "ksh", "zsh"];
 
 pub(super) fn find(tag: Tag) -> Vec<Pid> {
@@ -39,17 +41,39 @@ pub(super) fn signal_all(tag: Tag, signal: Signal) {
     }
 }
 
-/// Returns the bytes that the processes have in use together, if they are more than `limit`. Mapped files
-/// don't count, because the kernel can drop their pages.
-pub(super) fn memory_above(tag: Tag, limit: u64) -> Option<u64> {
-    let pids = find(tag);
-    let resident = |pid: &Pid| sum_of_fields(&read(*pid, "status"), &["RssAnon:", "RssShmem:", "VmSwap:"]).unwrap_or(0);
-    if pids.iter().map(resident).sum::<u64>() <= limit {
-        return None;
-    }
+fn resident_bytes(pid: &Pid) -> u64 {
+    sum_of_fields(&read(*pid, "status"), &["RssAnon:", "RssShmem:", "VmSwap:"]).unwrap_or(0)
+}
+
+/// Returns the bytes that the processes have in use together. Mapped files don't count, because the kernel
+/// can drop their pages.
+pub(super) fn memory_bytes(pids: &[Pid]) -> u64 {
     // Forks share pages, and this slower file divides them among the processes.
     let shared = |pid: &Pid| sum_of_fields(&read(*pid, "smaps_rollup"), &["Pss_Anon:", "Pss_Shmem:", "SwapPss:"]);
-    Some(pids.iter().map(|pid| shared(pid).unwrap_or_else(|| resident(pid))).sum()).filter(|used| *used > limit)
+    match pids {
+        [only] => resident_bytes(only),
+        _ => pids.iter().map(|pid| shared(pid).unwrap_or_else(|| resident_bytes(pid))).sum(),
+    }
+}
+
+/// Returns `memory_bytes` of the attempt, if they are more than `limit`.
+pub(super) fn memory_above(tag: Tag, limit: u64) -> Option<u64> {
+    let pids = find(tag);
+    if pids.iter().map(resident_bytes).sum::<u64>() <= limit {
+        return None;
+    }
+    Some(memory_bytes(&pids)).filter(|used| *used > limit)
+}
+
+/// Returns the processor time of the processes, with that of the children that they have waited for.
+pub(super) fn cpu_ms(pids: &[Pid]) -> u64 {
+    let ticks = |pid: &Pid| -> u64 {
+        // Fields 14 to 17 of proc(5). The first field after the name is field 3.
+        let stat = read(*pid, "stat");
+        let fields = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_ascii_whitespace();
+        fields.skip(14 - 3).take(4).filter_map(|field| field.parse::<u64>().ok()).sum()
+    };
+    pids.iter().map(ticks).sum::<u64>() * MS_PER_TICK
 }
 
 /// Returns bytes. The file has KiB. `None` if a field is missing.

@@ -297,6 +297,7 @@ fn context(
         optimizer: job.and_then(|job| job.optimizer.clone().into_option()),
         outputs: [task.get_spec().get_outputs(), task.get_spec().get_optional_outputs()].concat(),
         init_task: init || (first && !given),
+        gpu_ids: task.gpu_ids.to_vec(),
         holder: train
             .filter(|train| train.aggregators == aggregators::WORKERS)
             .map(|train| Arc::new(Holder::new(crate::random::random_token(), shared.config.dir.clone(), train))),

@@ -24,8 +24,10 @@ use super::termination::Termination;
 use crate::executor::StopSignal;
 use crate::files::logs::AttemptLog;
 use crate::limits::{
-    MEMORY_POLL_MS, OUTPUT_LINGER_MS, PIPE_POLL_MS, SIGNAL_DELAY_MS, STDOUT_TAIL_BYTES_MAX, STOP_POLL_MS,
+    LOOKS_PER_SAMPLE, MEMORY_POLL_MS, OUTPUT_LINGER_MS, PIPE_POLL_MS, SIGNAL_DELAY_MS, STDOUT_TAIL_BYTES_MAX,
+    STOP_POLL_MS,
 };
+use crate::meter::Meter;
 
 const PIPE_POLL: Duration = Duration::from_millis(PIPE_POLL_MS);
 
@@ -40,6 +42,7 @@ pub(super) struct Supervisor<'a> {
     pub(super) logs_stdout: bool,
     /// For all processes together, in bytes.
     pub(super) memory_limit: Option<u64>,
+    pub(super) meter: Option<&'a Meter>,
 }
 
 /// How a process ended.
@@ -85,6 +88,10 @@ impl Supervisor<'_> {
             });
             self.watch(leader)
         });
+        if let Some(meter) = self.meter {
+            // The leader is a zombie, and still has its times.
+            meter.add_processes(members::cpu_ms(&[leader]), None);
+        }
         self.control.close_group();
         let status = child.wait()?;
         let all_dead = orphans::kill_attempt(self.tag);
@@ -97,6 +104,7 @@ impl Supervisor<'_> {
     fn watch(&self, leader: Pid) -> Option<u64> {
         let (mut seen, mut termination, mut memory_used) = (Orders::default(), None, None);
         let (mut redaction, mut pipes, mut pipes_seen_at) = (self.redaction.clone(), Pipes::default(), Instant::now());
+        let mut looks = 0;
         loop {
             let timeout = match (&termination, self.memory_limit) {
                 (Some(_), _) => Duration::from_millis(STOP_POLL_MS),
@@ -119,7 +127,12 @@ impl Supervisor<'_> {
             // Slurm ends their readers before the worker acts, so it keeps the pipes open ahead of time.
             if pipes_seen_at.elapsed() >= PIPE_POLL && !is_saving && !self.is_signalled.load(Ordering::SeqCst) {
                 (pipes, pipes_seen_at) = (Pipes::default(), Instant::now());
-                pipes.add(members::find(self.tag));
+                let pids = members::find(self.tag);
+                looks += 1;
+                if let Some(meter) = self.meter.filter(|_| looks < LOOKS_PER_SAMPLE || looks % LOOKS_PER_SAMPLE == 0) {
+                    meter.add_processes(members::cpu_ms(&pids), Some(members::memory_bytes(&pids)));
+                }
+                pipes.add(pids);
             }
             if let Some(used) = self.memory_limit.and_then(|limit| members::memory_above(self.tag, limit)) {
                 memory_used = Some(used);

@@ -212,6 +212,38 @@ fn loads_go_into_one_report_at_most_every_two_seconds() {
 }
 
 #[test]
+fn every_node_is_reported_although_each_report_is_full() {
+    let mut world = World::settled();
+    // So many that a report fills with bytes, before it fills with nodes.
+    let measurement = raftgrid_proto::v1::Measurement { task_id: "t".repeat(200), ..Default::default() };
+    let nodes: Vec<String> = (0..40).map(|number| format!("node-{number:02}")).collect();
+    nodes.iter().for_each(|node| world.node(node));
+    let mut reported = std::collections::BTreeSet::new();
+    for turn in 0..12 {
+        world.now += 1_000;
+        // Their load changes all the time, so the first ones are always due.
+        let busy = |node: &String| Heartbeat {
+            cpu_usage: f64::from(turn) / 12.0,
+            measurements: vec![measurement.clone(); 64],
+            ..heartbeat(node)
+        };
+        let inputs = nodes.iter().flat_map(|node| world.heartbeat_input(busy(node)).1).collect();
+        let actions = world.step(inputs);
+        for kind in commands(&actions) {
+            let Kind::load_report(report) = kind else { continue };
+            assert!(report.loads.len() < 20 && report.loads.iter().all(|load| load.measurements.len() == 64));
+            reported.extend(report.loads.iter().map(|load| load.node_id.clone()));
+        }
+        for action in &actions {
+            if let raftgrid_controllers::Action::Propose { tag, .. } = action {
+                world.step(vec![accepted(*tag, 1)]);
+            }
+        }
+    }
+    assert_eq!(Vec::from_iter(reported), nodes);
+}
+
+#[test]
 fn invalid_loads_are_reported_as_zero() {
     let mut world = World::settled();
     world.node("node-0");

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use protobuf::SingularPtrField;
+use raftgrid_proto::limits::MEASUREMENTS_MAX;
 use raftgrid_proto::limits::{GPUS_MAX, ID_BYTES_MAX};
 use raftgrid_proto::v1::{
     CommandReply, Deregister, LoadReport, Node, NodeRow, NodeStatus, NodeStatusChange, Outcome, RegisterNode,
@@ -92,6 +93,7 @@ fn merge_report(machine: &Machine<'_>, reported: &Node, known: Option<&NodeRow>)
         }
         gpu.is_taken = known.gpus.iter().any(|old| old.id == gpu.id && old.is_taken);
     }
+    node.measurements = known.measurements.clone();
     node.suspicious_failures = known.suspicious_failures;
     node.eligibility = known.eligibility;
     node.active_tasks = known.active_tasks;
@@ -223,6 +225,7 @@ pub(crate) fn report_load(machine: &mut Machine<'_>, command: &LoadReport) -> Ha
             node.memory_usage = load.memory_usage;
         }
         node.last_heartbeat = node.last_heartbeat.max(load.last_heartbeat);
+        node.measurements = load.measurements.iter().take(MEASUREMENTS_MAX).cloned().collect();
         NodeTable::put(machine, &row);
     }
     Ok(machine.ok())

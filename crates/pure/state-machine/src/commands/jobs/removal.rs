@@ -126,6 +126,7 @@ fn remove_part(machine: &mut Machine<'_>, mut row: JobRow, left: &mut usize) -> 
         && remove_rows(machine, Table::Assignment, sequence, left)?
         && remove_rows(machine, Table::Round, sequence, left)?
         && remove_rows(machine, Table::CurvePoint, sequence, left)?
+        && remove_rows(machine, Table::Failure, sequence, left)?
         && remove_rows(machine, Table::ArrayChunk, sequence, left)?;
     if !emptied {
         JobTable::put(machine, row);

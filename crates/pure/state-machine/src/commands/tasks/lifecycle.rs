@@ -30,8 +30,8 @@ pub(crate) enum Interruption {
 
 /// Closes the lease if one is open, records how the attempt ended, and clears the fields that
 /// belong to an attempt.
-fn close_lease(machine: &Machine<'_>, row: &mut TaskRow, end: AttemptEnd, reason: &str) {
-    attempts::ended(machine, row, end, reason);
+fn close_lease(machine: &mut Machine<'_>, row: &mut TaskRow, end: AttemptEnd, reason: &str) -> Result<(), Fault> {
+    attempts::ended(machine, row, end, reason)?;
     row.open_epoch = 0;
     row.ready = false;
     row.model_given = false;
@@ -40,6 +40,7 @@ fn close_lease(machine: &Machine<'_>, row: &mut TaskRow, end: AttemptEnd, reason
     row.stop_requested_ms = 0;
     row.stop_for = StopFor::STOP_FOR_CANCEL;
     row.not_before_ms = 0;
+    Ok(())
 }
 
 /// Writes the row. If the task has ended, notifies its job and the tasks that wait for it.
@@ -60,7 +61,7 @@ fn finish(machine: &mut Machine<'_>, row: TaskRow) -> Result<TaskRow, Fault> {
 }
 
 pub(crate) fn complete(machine: &mut Machine<'_>, mut row: TaskRow, result_data: &str) -> Result<TaskRow, Fault> {
-    close_lease(machine, &mut row, AttemptEnd::ATTEMPT_COMPLETED, "");
+    close_lease(machine, &mut row, AttemptEnd::ATTEMPT_COMPLETED, "")?;
     let now = machine.now_s();
     let task = row.mut_task();
     task.status = TaskStatus::COMPLETED;
@@ -92,7 +93,7 @@ fn end_of(phase: Phase) -> AttemptEnd {
 }
 
 pub(crate) fn fail(machine: &mut Machine<'_>, mut row: TaskRow, phase: Phase, reason: &str) -> Result<TaskRow, Fault> {
-    close_lease(machine, &mut row, end_of(phase), reason);
+    close_lease(machine, &mut row, end_of(phase), reason)?;
     let now = machine.now_s();
     let task = row.mut_task();
     task.status = TaskStatus::FAILED;
@@ -110,7 +111,7 @@ fn back_off(
     backoff_ms: u64,
     reason: &str,
 ) -> Result<TaskRow, Fault> {
-    close_lease(machine, &mut row, end, reason);
+    close_lease(machine, &mut row, end, reason)?;
     row.not_before_ms = machine.now_ms().saturating_add(backoff_ms.min(BACKOFF_MS_MAX));
     let task = row.mut_task();
     task.status = TaskStatus::PENDING;
@@ -285,7 +286,7 @@ fn return_to_pending(
     pending: String,
 ) -> Result<TaskRow, Fault> {
     let reason = row.get_task().failure_reason.clone();
-    close_lease(machine, &mut row, end, &reason);
+    close_lease(machine, &mut row, end, &reason)?;
     let task = row.mut_task();
     task.status = TaskStatus::PENDING;
     task.phase = phase;

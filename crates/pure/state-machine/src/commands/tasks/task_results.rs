@@ -92,6 +92,7 @@ pub(crate) fn report(machine: &mut Machine<'_>, command: &ReportResult) -> Handl
     let log_artifact = reported_artifact(machine, &row, &command.log_artifact)?;
     row.mut_task().result_artifact = result_artifact;
     attempts::logged(&mut row, &log_artifact);
+    attempts::measured(&mut row, command.measurement.as_ref());
     if command.final_status == TaskStatus::COMPLETED {
         let required = row.get_task().get_spec().outputs.iter();
         row.missing_outputs = required.filter(|output| command.missing_outputs.contains(output)).cloned().collect();

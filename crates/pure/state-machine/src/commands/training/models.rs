@@ -228,6 +228,7 @@ fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: Jo
     job_row.ledger_bytes += round.ledger_bytes;
     rounds::put(machine, job_row.sequence, &round);
     curves::add_round(machine, &mut job_row, &round)?;
+    crate::failures::round_committed(machine, &mut job_row, &round, command.term);
     advance(machine, command, job_row, (&round, &contributions), (&model, &state))?;
     Ok(CommandReply { id: model.artifact_id.to_string(), number: model.artifact_id, ..machine.ok() })
 }
