@@ -184,7 +184,7 @@ test-rust: test-deps nextest etcd ## Run Rust tests. Example: make test-rust ONL
 
 # One after another, beside the Rust tests.
 test-others:
-	@$(MAKE) --no-print-directory --jobs=1 --keep-going test-integrations test-browser test-python test-benches test-bank doc
+	@$(MAKE) --no-print-directory --jobs=1 --keep-going test-integrations test-browser test-python test-benches test-bank
 
 quick-python: lint-python
 	$(call say,Python tests that start no process)
@@ -220,7 +220,7 @@ test-bank: system-deps ## Test examples/bank, which embeds our crates from outsi
 .PHONY: doc
 doc: system-deps ## Build the documentation of the crates; warnings are errors
 	$(call say,rustdoc)
-	RUSTDOCFLAGS=-Dwarnings $(TEST_CARGO) doc $(TEST_FLAGS) --no-deps --lib --quiet --keep-going
+	RUSTDOCFLAGS=-Dwarnings $(TEST_CARGO) doc $(TEST_FLAGS) --no-deps --quiet --keep-going
 	@echo 'open $(TEST_TARGET)/doc/raftgrid_embed/index.html'
 
 $(BROWSER_VENV)/.made: crates/server/dashboard/tests/requirements.txt | system-deps
@@ -384,7 +384,7 @@ deny: ## Check licenses and advisories of dependencies; installs cargo-deny if i
 	@cargo deny --version >/dev/null 2>&1 || cargo install --locked cargo-deny
 	cargo deny check
 
-verify: test demo ## Run test and demo, and check the dependencies if cargo-deny is installed
+verify: test doc demo ## Run test, doc and demo, and check the dependencies if cargo-deny is installed
 	@if cargo deny --version >/dev/null 2>&1; then cargo deny check; \
 	else echo '== dependencies not checked: cargo-deny is not installed (make deny installs it)'; fi
 

@@ -72,6 +72,7 @@ pub(crate) enum Command {
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Queue(Queue),
     /// Submit the job of a job file, or set its schedule if it has a section [schedule]
+    #[allow(rustdoc::broken_intra_doc_links, reason = "it is a help text")]
     Apply(Apply),
     /// Replicated keys and values: put, get, watch, ls, rm
     #[structopt(setting = AppSettings::SubcommandRequired)]

@@ -17,7 +17,7 @@ impl Malformed {
     }
 }
 
-/// A [duration](crate::duration), in whole milliseconds.
+/// A [duration], in whole milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Millis(pub u64);
 
@@ -35,7 +35,7 @@ impl From<Millis> for Duration {
     }
 }
 
-/// A [size](crate::size).
+/// A [size].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bytes(pub u64);
 

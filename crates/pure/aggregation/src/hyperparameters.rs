@@ -1,7 +1,7 @@
 //! The optimizer's settings for one round, which a contribution may bring along (decision 0072).
 //!
 //! They are an F64 tensor [`HYPERPARAMETERS_NAME`], with one row for each tensor of the model in
-//! canonical order. Its columns are the fields of [`TensorSettings`]. Those of the round's first
+//! canonical order. Its columns are the fields of `TensorSettings`. Those of the round's first
 //! contribution replace the job's settings and its schedule. The algorithm stays that of the job.
 //!
 //! Clipping is that of PyTorch's `clip_grad_norm_`. N is the Euclidean norm of the update, over all

@@ -13,7 +13,7 @@
 //! over that contribution, and that for clipping the update one over all of them. The norm of the combined contribution continues from window to window,
 //! in its fixed tree. A window never splits a block of quantized values. Everything else is
 //! computed separately for each element, so the choice of windows cannot affect the result.
-//! The bytes equal those of [`crate::aggregate`]; `tests/aggregation/streams.rs` compares the two.
+//! The bytes equal those of [`crate::aggregate()`]; `tests/aggregation/streams.rs` compares the two.
 
 use std::rc::Rc;
 

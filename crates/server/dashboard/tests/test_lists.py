@@ -2,7 +2,7 @@
 
 import re
 
-from browsing import button, choose, fact, row, screenshot, visit
+from browsing import button, choose, fact, row, visit
 from playwright.sync_api import expect
 
 
@@ -104,7 +104,6 @@ def test_a_node_shows_its_gpus_until_it_is_gone(page, cluster, gpu_worker):
     expect(fact(page, "GPU load")).to_have_text("80 % now, 80 % on average")
     expect(fact(page, "GPU memory")).to_have_text("6 GiB now, 6 GiB at the peak")
     expect(fact(page, "Memory")).to_have_text(re.compile(r"[KM]iB now, .* at the peak"))
-    screenshot(page, "usage")
     visit(page, cluster, "nodes", ["80 % load, 6 GiB in use"])
     visit(page, cluster, "")
     expect(fact(page, "GPUs")).to_have_text("3 of 4")

@@ -29,7 +29,7 @@ pub struct JobFile {
     pub scripts: Vec<PathBuf>,
     /// The folder that the tasks get, if any.
     pub folder: Option<PathBuf>,
-    /// The section [schedule].
+    /// The section `[schedule]`.
     pub schedule: Option<Schedule>,
 }
 

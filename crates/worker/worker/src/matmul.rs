@@ -4,8 +4,8 @@
 //! generators", 2014) started at `seed`: first A row by row, then B. Output x gives the element (x
 //! >> 11) · 2⁻⁵³ − ½.
 //!
-//! The checksum is the sum of C[i][j], row by row, as f64. It is the same on every machine, because
-//! each C[i][j] adds its products in the order of k, without fused multiply-add, whatever the block
+//! The checksum is the sum of `C[i][j]`, row by row, as f64. It is the same on every machine, because
+//! each `C[i][j]` adds its products in the order of k, without fused multiply-add, whatever the block
 //! size.
 
 use std::time::Instant;
@@ -24,7 +24,7 @@ fn next_value(random: &mut SplitMix64) -> f64 {
 /// Result of a `matmul` task.
 #[derive(Clone, Debug, serde::Serialize)]
 pub struct MatmulResult {
-    /// Sum of C[i][j], row by row.
+    /// Sum of `C[i][j]`, row by row.
     pub checksum: f64,
     /// Speed of the multiplication in 10⁹ operations per second, counted as 2 n³ operations.
     pub gflops: f64,

@@ -15,6 +15,7 @@ use raftgrid_job_files::JobFile;
 #[derive(Debug, StructOpt)]
 pub enum Schedule {
     /// Create or change a schedule: a job file with a section [schedule]
+    #[allow(rustdoc::broken_intra_doc_links, reason = "it is a help text")]
     #[structopt(alias = "put")]
     Apply(FileArgs),
     /// List all schedules
