@@ -257,7 +257,7 @@ fn superseded(
             }
             return;
         }
-        if let Err(error) = stores.set_own(node, store) {
+        if let Err(error) = stores.set(node, store) {
             error!(logger, "failed to mark the data directory as superseded"; "error" => %error);
         }
         // If the channel is full, the process ends already.

@@ -40,11 +40,14 @@ impl<M: StateMachine, D: Disk> Applier<M, D> {
     pub(crate) fn new(tables: StateTables<D>, host: Arc<dyn Host>) -> (Self, watch::Receiver<Index>) {
         let (applied, receiver) = watch::channel(tables.applied().0);
         let applier = Self { tables, host, applied, machine: PhantomData };
-        applier.report_addresses();
+        applier.report_members();
         (applier, receiver)
     }
 
     fn apply_command(state: &mut State<'_, M::Value>, payload: &[u8]) -> Answer {
+        if payload == sessions::OPEN {
+            return Answer::Done(Bytes::new());
+        }
         let (header, command) = or_stop("read a command", Header::split(payload).ok_or("it has no header"));
         match sessions::look_up(&mut state.rows, header) {
             Seen::Forgotten => Answer::Forgotten,
@@ -65,13 +68,17 @@ impl<M: StateMachine, D: Disk> Applier<M, D> {
         self.applied.send_replace(position.0);
     }
 
-    fn report_addresses(&self) {
+    fn report_members(&self) {
         let rows = Overlay::new(&self.tables);
         for id in self.tables.conf().into_iter().flat_map(members::ids) {
             if let Some(Member::Added(address)) = members::get(&rows, id) {
                 self.host.set_address(id, address);
             }
+            if let Some(store) = members::store(&rows, id) {
+                or_stop("record the data directory of a replica", self.host.set_store(id, store));
+            }
         }
+        or_stop("read the members", rows.finish());
     }
 }
 
@@ -94,7 +101,7 @@ impl<M: StateMachine, D: Disk> driver::StateMachine for Applier<M, D> {
         members::change(&mut rows, self.tables.conf().unwrap_or(conf), conf, context);
         let changes = or_stop("change the members", rows.finish());
         self.commit(&changes, (index, term), Some(conf));
-        self.report_addresses();
+        self.report_members();
     }
 
     fn applied(&self) -> (Index, Term) {
@@ -111,7 +118,7 @@ impl<M: StateMachine, D: Disk> driver::StateMachine for Applier<M, D> {
 
     fn restore(&mut self, snapshot: &Snapshot) {
         or_stop("install a snapshot", self.tables.restore(snapshot));
-        self.report_addresses();
+        self.report_members();
         self.applied.send_replace(snapshot.meta.index);
     }
 

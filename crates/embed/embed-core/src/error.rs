@@ -1,8 +1,6 @@
 //! Errors of the embedder's calls.
 
-use raftgrid_raft_driver::StartError;
 use raftgrid_rows::RowsError;
-use raftgrid_store::DiskError;
 
 use crate::limits::REPLY_BYTES_MAX;
 
@@ -12,7 +10,7 @@ use crate::limits::REPLY_BYTES_MAX;
 pub enum Error {
     /// The call didn't end in time, or this replica has stopped. It may have taken effect, or may still
     /// do so, at most once.
-    #[error("the call got no answer, and may still take effect: {cause}; check that a majority of the replicas runs")]
+    #[error("the call got no answer, and may still take effect: {cause}")]
     Unavailable {
         /// What the last attempt found.
         cause: String,
@@ -29,18 +27,4 @@ pub enum Error {
     /// The state can't be read on this replica.
     #[error(transparent)]
     Storage(#[from] RowsError),
-}
-
-/// Why a [`Service`](crate::Service) doesn't start.
-#[derive(Debug, thiserror::Error)]
-pub enum OpenError {
-    /// The data directory can't be written.
-    #[error(transparent)]
-    Disk(#[from] DiskError),
-    /// The state can't be read.
-    #[error(transparent)]
-    Rows(#[from] RowsError),
-    /// The Raft driver refuses its settings or its log.
-    #[error(transparent)]
-    Driver(#[from] StartError),
 }

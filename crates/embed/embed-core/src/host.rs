@@ -7,7 +7,10 @@ use futures::future::BoxFuture;
 use raftgrid_base::BoxError;
 use raftgrid_raft_driver::NodeId;
 
-/// The clock, the threads, and the calls to other replicas. No method blocks.
+/// The id of a data directory.
+pub type StoreId = [u8; 16];
+
+/// The clock, the threads, and the calls to other replicas. Only `set_store` may block.
 pub trait Host: Send + Sync + 'static {
     /// Returns a future that ends `duration` after this call.
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()>;
@@ -18,4 +21,8 @@ pub trait Host: Send + Sync + 'static {
     fn call(&self, to: NodeId, request: Bytes) -> BoxFuture<'_, Result<Bytes, BoxError>>;
     /// Reports the host:port with which a replica was added.
     fn set_address(&self, id: NodeId, address: String);
+    /// Returns the data directory with which a replica has called this one.
+    fn store_of(&self, id: NodeId) -> Option<StoreId>;
+    /// Makes this replica refuse `id` with any other data directory.
+    fn set_store(&self, id: NodeId, store: StoreId) -> Result<(), BoxError>;
 }

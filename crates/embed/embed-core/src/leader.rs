@@ -1,6 +1,8 @@
 //! Serves the requests of this replica and of others. It never retries: the caller does.
 
 use std::marker::PhantomData;
+use std::num::NonZeroU16;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use raftgrid_raft_driver::{ChangeError, Index, InvalidMembership, MembershipChange, NodeId, RaftHandle};
@@ -9,16 +11,18 @@ use raftgrid_store::{Disk, TablesReader};
 use tokio::sync::oneshot;
 
 use crate::codec::decode;
+use crate::host::Host;
 use crate::limits::{ADDRESS_BYTES_MAX, COMMAND_BYTES_MAX};
 use crate::members::{self, Member};
 use crate::overlay::Overlay;
 use crate::request::{Answer, Request};
-use crate::sessions::Header;
+use crate::sessions::{self, Header};
 use crate::state_machine::StateMachine;
 
 pub(crate) struct Leader<M, D: Disk> {
     pub(crate) id: NodeId,
     pub(crate) raft: RaftHandle,
+    pub(crate) host: Arc<dyn Host>,
     pub(crate) tables: TablesReader<D>,
     pub(crate) machine: PhantomData<fn() -> M>,
 }
@@ -45,9 +49,8 @@ impl<M: StateMachine, D: Disk> Leader<M, D> {
         }
         let done = match request {
             Request::Propose(payload) => self.propose(from, payload).await,
-            Request::ReadIndex => {
-                self.read_index().await.map(|index| Answer::Done(index.to_be_bytes().to_vec().into()))
-            }
+            Request::OpenSession => self.open_session().await,
+            Request::ReadIndex => self.read_index().await.map(Answer::number),
             Request::Add(id, address) => self.add(id, &address).await,
             Request::Remove(id) => self.remove(id).await,
         };
@@ -69,6 +72,12 @@ impl<M: StateMachine, D: Disk> Leader<M, D> {
         Ok(Answer::decode(done.reply))
     }
 
+    async fn open_session(&self) -> Step<Answer> {
+        let done = outcome(|done| self.raft.propose(sessions::OPEN.into(), done)).await.map_err(Answer::retry)?;
+        // An entry has fewer than 2^16 payloads.
+        Ok(Answer::number(done.index << 16 | u64::from(done.ordinal)))
+    }
+
     /// Returns when the state here has everything that was acknowledged before.
     async fn read_index(&self) -> Step<Index> {
         outcome(|done| self.raft.read(done)).await.map_err(Answer::retry)
@@ -83,10 +92,10 @@ impl<M: StateMachine, D: Disk> Leader<M, D> {
         Ok(member)
     }
 
-    /// Adds a learner, which the driver promotes when it has caught up.
+    /// Adds a learner, and promotes it if it has caught up.
     async fn add(&self, id: NodeId, address: &str) -> Step<Answer> {
         let has_port =
-            address.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
+            address.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<NonZeroU16>().is_ok());
         if !has_port || address.len() > ADDRESS_BYTES_MAX {
             return refused("the address is not host:port");
         }
@@ -96,7 +105,10 @@ impl<M: StateMachine, D: Disk> Leader<M, D> {
                 return refused(format!("replica {id} is already a member, at {known}"));
             }
             Some(Member::Added(_)) => {}
-            None => match self.change(MembershipChange::AddLearner { node: id }, members::context(id, address)).await {
+            None => match self
+                .change(MembershipChange::AddLearner { node: id }, members::context(id, address.as_bytes()))
+                .await
+            {
                 // An earlier attempt has just added it.
                 Err(Answer::Refused(_)) if self.member(id).await?.is_some() => {}
                 changed => changed?,
@@ -105,7 +117,18 @@ impl<M: StateMachine, D: Disk> Leader<M, D> {
         if self.raft.status().conf.voters.contains(&id) {
             return Ok(Answer::Done(Bytes::new()));
         }
-        Err(Answer::retry(format!("replica {id} is a learner, and has not caught up yet")))
+        let Some(store) = self.host.store_of(id) else {
+            return Err(Answer::retry(format!(
+                "replica {id} doesn't answer at {address}; start it with the same cluster, founders and security, \
+                 or remove it"
+            )));
+        };
+        match self.change(MembershipChange::Promote { node: id }, members::context(id, &store)).await {
+            Ok(()) => Ok(Answer::Done(Bytes::new())),
+            // Another call has just promoted or removed it. The next attempt finds out which.
+            Err(Answer::Refused(why)) => Err(Answer::Retry(why)),
+            Err(answer) => Err(answer),
+        }
     }
 
     async fn remove(&self, id: NodeId) -> Step<Answer> {

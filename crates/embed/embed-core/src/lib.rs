@@ -15,7 +15,6 @@ mod applier;
 mod codec;
 mod error;
 mod host;
-mod incarnation;
 mod leader;
 pub mod limits;
 mod members;
@@ -28,8 +27,8 @@ mod state_machine;
 mod tables;
 
 pub use applier::Applier;
-pub use error::{Error, OpenError};
-pub use host::Host;
+pub use error::Error;
+pub use host::{Host, StoreId};
 pub use service::{LeaderObserver, Service, Settings};
 pub use state::State;
 pub use state_machine::StateMachine;

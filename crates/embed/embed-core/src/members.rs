@@ -3,9 +3,10 @@
 use bytes::{Buf, Bytes};
 use raftgrid_raft_driver::{ConfState, NodeId};
 
+use crate::host::StoreId;
 use crate::overlay::Overlay;
 use crate::sessions;
-use crate::tables::MEMBERS;
+use crate::tables::{MEMBERS, STORES};
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Member {
@@ -25,18 +26,25 @@ pub(crate) fn ids(conf: &ConfState) -> impl Iterator<Item = NodeId> {
     [&conf.voters, &conf.voters_outgoing, &conf.learners, &conf.learners_next].into_iter().flatten().copied()
 }
 
-/// Returns the context of the change that adds a replica.
-pub(crate) fn context(id: NodeId, address: &str) -> Bytes {
-    [&id.to_be_bytes(), address.as_bytes()].concat().into()
+/// Returns the data directory with which an added replica became a voter.
+pub(crate) fn store(rows: &Overlay<'_>, id: NodeId) -> Option<StoreId> {
+    rows.get(STORES, &id.to_be_bytes())?.as_ref().try_into().ok()
+}
+
+/// Returns the context of a change: with the address to add a replica, and with its `StoreId` to promote it.
+pub(crate) fn context(id: NodeId, data: &[u8]) -> Bytes {
+    [&id.to_be_bytes(), data].concat().into()
 }
 
 /// Records a change of the configuration from `old` to `new`.
 pub(crate) fn change(rows: &mut Overlay<'_>, old: &ConfState, new: &ConfState, mut context: &[u8]) {
-    if let Ok(id) = context.try_get_u64()
-        && new.contains(id)
-        && !old.contains(id)
-    {
-        rows.set(MEMBERS, &id.to_be_bytes(), Some(context.to_vec()));
+    match context.try_get_u64() {
+        Ok(id) if new.contains(id) && !old.contains(id) => rows.set(MEMBERS, &id.to_be_bytes(), Some(context.to_vec())),
+        // Followers don't talk to each other. Without this row, they would accept its votes from an empty disk.
+        Ok(id) if new.voters.contains(&id) && old.learners.contains(&id) => {
+            rows.set(STORES, &id.to_be_bytes(), Some(context.to_vec()))
+        }
+        _ => {}
     }
     for id in ids(old).filter(|id| !new.contains(*id)) {
         rows.set(MEMBERS, &id.to_be_bytes(), Some(Vec::new()));

@@ -8,6 +8,8 @@ use raftgrid_raft_driver::NodeId;
 pub(crate) enum Request {
     /// A command with its header. The answer has the encoded reply.
     Propose(Bytes),
+    /// The answer has a number above those of all earlier answers.
+    OpenSession,
     /// The answer has an index that covers all commands that were acknowledged before.
     ReadIndex,
     Add(NodeId, String),
@@ -40,6 +42,7 @@ impl Request {
             Self::ReadIndex => tagged(2, &[]),
             Self::Add(id, address) => tagged(3, &[&id.to_be_bytes(), address.as_bytes()]),
             Self::Remove(id) => tagged(4, &[&id.to_be_bytes()]),
+            Self::OpenSession => tagged(5, &[]),
         }
     }
 
@@ -49,12 +52,17 @@ impl Request {
             2 => Self::ReadIndex,
             3 => Self::Add(bytes.try_get_u64().ok()?, text(&bytes)),
             4 => Self::Remove(bytes.try_get_u64().ok()?),
+            5 => Self::OpenSession,
             _ => return None,
         })
     }
 }
 
 impl Answer {
+    pub(crate) fn number(number: u64) -> Self {
+        Self::Done(number.to_be_bytes().to_vec().into())
+    }
+
     pub(crate) fn retry(why: impl ToString) -> Self {
         Self::Retry(why.to_string())
     }

@@ -1,9 +1,8 @@
 //! The calls of the embedder. Each one asks the leader, and asks again until it has an answer.
 
 use std::marker::PhantomData;
-use std::path::Path;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
@@ -15,14 +14,13 @@ use tokio::sync::watch;
 
 use crate::applier::Applier;
 use crate::codec::{decode, encode};
-use crate::error::{Error, OpenError};
+use crate::error::Error;
 use crate::host::Host;
-use crate::incarnation;
 use crate::leader::Leader;
 use crate::limits::{COMMAND_BYTES_MAX, RETRY_BACKOFF};
 use crate::overlay::Overlay;
 use crate::request::{Answer, Request};
-use crate::sessions::{self, Session};
+use crate::sessions::Session;
 use crate::state::State;
 use crate::state_machine::StateMachine;
 
@@ -52,7 +50,8 @@ pub struct Service<M, D: Disk> {
     settings: Settings,
     host: Arc<dyn Host>,
     local: Leader<M, D>,
-    session: Session,
+    /// The first command opens it.
+    session: OnceLock<Session>,
     leader: watch::Receiver<(NodeId, Term)>,
     applied: watch::Receiver<Index>,
 }
@@ -67,26 +66,21 @@ fn unavailable(cause: impl Into<String>) -> Error {
 const STOPPED: &str = "this replica has stopped";
 
 impl<M: StateMachine, D: Disk> Service<M, D> {
-    /// Starts the replica of the store in `dir`. `start_driver` starts the Raft driver, with or without
-    /// threads. Returns also the runner of the driver.
+    /// Starts a replica. `start_driver` starts the Raft driver, with or without threads, and without
+    /// `auto_promote`. Returns also the runner of the driver.
     pub fn start<R>(
         settings: Settings,
-        (disk, dir): (&D, &Path),
         tables: StateTables<D>,
         host: Arc<dyn Host>,
         start_driver: impl FnOnce(Applier<M, D>, LeaderObserver) -> Result<(RaftHandle, R), StartError>,
-    ) -> Result<(Self, R), OpenError> {
+    ) -> Result<(Self, R), StartError> {
         let id = settings.id;
-        let rows = Overlay::new(&tables);
-        let used = (sessions::floor(&rows, id) >> 64) as u64;
-        rows.finish()?;
-        let session = Session::new(id, incarnation::next(disk, dir, used)?);
         let reader = tables.reader();
         let (applier, applied) = Applier::new(tables, host.clone());
         let (observer, leader) = watch::channel((0, 0));
         let (raft, runner) = start_driver(applier, LeaderObserver(observer))?;
-        let local = Leader { id, raft, tables: reader, machine: PhantomData };
-        Ok((Self { settings, host, local, session, leader, applied }, runner))
+        let local = Leader { id, raft, host: host.clone(), tables: reader, machine: PhantomData };
+        Ok((Self { settings, host, local, session: OnceLock::new(), leader, applied }, runner))
     }
 
     /// Returns the driver, for the transport and for its status.
@@ -110,16 +104,16 @@ impl<M: StateMachine, D: Disk> Service<M, D> {
             return Err(refused(format!("the command has {} bytes, more than {COMMAND_BYTES_MAX}", encoded.len())));
         }
         decode::<M::Command>(&encoded).map_err(|error| refused(format!("the command can't be decoded: {error}")))?;
-        let waiting = self.session.begin();
-        let reply = self.ask(Request::Propose(waiting.header.with(&encoded)), &mut self.deadline()).await?;
+        let mut deadline = self.deadline();
+        let waiting = self.session(&mut deadline).await?.begin();
+        let reply = self.ask(Request::Propose(waiting.header.with(&encoded)), &mut deadline).await?;
         decode(&reply).map_err(|_| Error::Reply)
     }
 
     /// Calls `read` with a state that has all commands that were acknowledged before.
     pub async fn read<T>(&self, read: impl FnOnce(&State<'_, M::Value>) -> T) -> Result<T, Error> {
         let mut deadline = self.deadline();
-        let index = self.ask(Request::ReadIndex, &mut deadline).await?.try_get_u64();
-        let index = index.map_err(|_| unavailable("the answer of the leader has no index"))?;
+        let index = self.ask_for_number(Request::ReadIndex, &mut deadline).await?;
         let mut applied = self.applied.clone();
         let caught_up =
             async { applied.wait_for(|at| *at >= index || mutant::on("embed_read_too_early")).await.is_ok() };
@@ -151,6 +145,22 @@ impl<M: StateMachine, D: Disk> Service<M, D> {
 
     fn deadline(&self) -> Deadline {
         self.host.sleep(self.settings.call_timeout)
+    }
+
+    async fn session(&self, deadline: &mut Deadline) -> Result<&Session, Error> {
+        if let Some(session) = self.session.get() {
+            return Ok(session);
+        }
+        let incarnation = self.ask_for_number(Request::OpenSession, deadline).await?;
+        let incarnation = if mutant::on("embed_incarnation_reused") { 1 } else { incarnation };
+        Ok(self.session.get_or_init(|| Session::new(self.settings.id, incarnation)))
+    }
+
+    async fn ask_for_number(&self, request: Request, deadline: &mut Deadline) -> Result<u64, Error> {
+        self.ask(request, deadline)
+            .await?
+            .try_get_u64()
+            .map_err(|_| unavailable("the answer of the leader is too short"))
     }
 
     async fn ask(&self, request: Request, deadline: &mut Deadline) -> Result<Bytes, Error> {
@@ -190,8 +200,12 @@ impl<M: StateMachine, D: Disk> Service<M, D> {
 
     async fn ask_once(&self, leader: NodeId, request: &Request) -> Answer {
         match leader {
-            0 if !self.raft().status().conf.contains(self.settings.id) => Answer::retry("this replica is not a member"),
-            0 => Answer::retry("this replica knows no leader"),
+            0 if !self.raft().status().conf.contains(self.settings.id) => {
+                Answer::retry("this replica is not a member; call add_member on one that is")
+            }
+            0 => Answer::retry(
+                "this replica knows no leader; check that a majority runs, and that this one wasn't removed",
+            ),
             _ if leader == self.settings.id => self.local.serve(leader, request.clone()).await,
             _ => self.host.call(leader, request.encode()).await.map_or_else(Answer::retry, Answer::decode),
         }

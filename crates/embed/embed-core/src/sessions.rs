@@ -2,7 +2,7 @@
 //!
 //! These are the client sessions of Ongaro's dissertation, section 6.3, with each replica as a client.
 //! The state keeps the reply to a command until the replica says that it no longer waits for it. Ids
-//! rise across restarts, so sessions need neither registration nor expiry.
+//! rise across restarts, so sessions need no expiry.
 
 use std::collections::BTreeSet;
 
@@ -17,6 +17,10 @@ use crate::tables::{FLOORS, REPLIES};
 
 /// Numbers the commands of a replica: the incarnation of its process, and a counter, 64 bits each.
 pub(crate) type CallId = u128;
+
+/// A payload without an effect. Its position in the log is the incarnation of the process that asked for it.
+/// So no file is needed, which could be lost or be an old copy.
+pub(crate) const OPEN: &[u8] = &[0];
 
 /// The header of a command in the log.
 #[derive(Clone, Copy, Debug)]
@@ -76,7 +80,7 @@ pub(crate) fn close(rows: &mut Overlay<'_>, replica: NodeId) {
     raise_floor(rows, replica, CallId::MAX);
 }
 
-pub(crate) fn floor(rows: &Overlay<'_>, replica: NodeId) -> CallId {
+fn floor(rows: &Overlay<'_>, replica: NodeId) -> CallId {
     rows.get(FLOORS, &replica.to_be_bytes()).and_then(|row| (&*row).try_get_u128().ok()).unwrap_or(0)
 }
 

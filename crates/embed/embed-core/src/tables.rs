@@ -9,3 +9,5 @@ pub(crate) const FLOORS: u8 = 2;
 pub(crate) const REPLIES: u8 = 3;
 /// Replica id → the address with which it was added, or nothing after it was removed.
 pub(crate) const MEMBERS: u8 = 4;
+/// Replica id → the id of the data directory with which it became a voter.
+pub(crate) const STORES: u8 = 5;

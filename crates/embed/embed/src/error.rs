@@ -2,7 +2,6 @@
 
 use std::io;
 
-use raftgrid_embed_core::OpenError;
 use raftgrid_grpc::port::ListenError;
 use raftgrid_grpc::tls::TlsError;
 use raftgrid_store::StoreError;
@@ -38,9 +37,9 @@ pub enum StartError {
     /// The data directory is in use, damaged, or that of another replica.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The log or the state can't be used.
+    /// The log and the state contradict each other.
     #[error(transparent)]
-    Open(#[from] OpenError),
+    Driver(#[from] raftgrid_raft_driver::StartError),
     /// The operating system refused something.
     #[error("failed to {action}: {cause}")]
     Io {

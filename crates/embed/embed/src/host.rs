@@ -8,11 +8,12 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures_timer::Delay;
 use raftgrid_base::BoxError;
-use raftgrid_embed_core::{Host, Service, StateMachine};
+use raftgrid_embed_core::{Host, Service, StateMachine, StoreId};
 use raftgrid_grpc::answer::ask;
 use raftgrid_grpc::grpcio::{self, CallOption, RpcStatusCode};
 use raftgrid_grpc::request::status;
 use raftgrid_raft_driver::NodeId;
+use raftgrid_store::PeerStores;
 use raftgrid_store_rocks::RocksDisk;
 use raftgrid_transport::methods::PEER_EMBEDDED;
 use raftgrid_transport::{AddressBook, ChannelKind, Connections, Gate};
@@ -21,6 +22,7 @@ use raftgrid_transport_proto::{EmbeddedRequest, EmbeddedResponse};
 pub(crate) struct ProcessHost {
     pub(crate) connections: Connections,
     pub(crate) book: Arc<AddressBook>,
+    pub(crate) stores: PeerStores<RocksDisk>,
 }
 
 impl Host for ProcessHost {
@@ -47,6 +49,17 @@ impl Host for ProcessHost {
 
     fn set_address(&self, id: NodeId, address: String) {
         self.book.set(id, address);
+    }
+
+    fn store_of(&self, id: NodeId) -> Option<StoreId> {
+        self.stores.store_of(id)
+    }
+
+    fn set_store(&self, id: NodeId, store: StoreId) -> Result<(), BoxError> {
+        if self.stores.store_of(id) != Some(store) {
+            self.stores.set(id, store)?;
+        }
+        Ok(())
     }
 }
 

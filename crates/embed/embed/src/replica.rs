@@ -41,11 +41,15 @@ impl<M: StateMachine> Replica<M> {
     /// Opens the data directory and the port. It doesn't wait for a leader.
     ///
     /// The first start of a founder waits without limit until all founders have answered. One of them may
-    /// know that the cluster exists, and that this replica has lost its data.
+    /// know that the cluster exists, and that this replica has lost its data. Dropping the future ends
+    /// that wait, and frees the port a moment later.
     pub async fn start(config: Config) -> Result<Self, StartError> {
         let (sender, started) = oneshot::channel();
         let thread = std::thread::Builder::new().name("replica-start".to_owned());
-        let spawned = thread.spawn(move || drop(sender.send(start(&config))));
+        let spawned = thread.spawn(move || {
+            let started = start(&config, &|| !sender.is_canceled());
+            let _ = sender.send(started);
+        });
         spawned.map_err(|cause| StartError::Io { action: "start a thread", cause })?;
         Ok(Self { running: Arc::new(started.await.expect("the start doesn't panic")?) })
     }
@@ -77,7 +81,7 @@ impl<M: StateMachine> Replica<M> {
     /// Adds the replica `id`, which listens at `address` (host:port), and returns when it votes.
     ///
     /// The new replica first gets a snapshot. Until it has caught up, it doesn't count for a majority.
-    /// After [`Error::Unavailable`], call this again to wait longer.
+    /// After [`Error::Unavailable`], call this again. Otherwise the replica remains without a vote.
     pub async fn add_member(&self, id: u64, address: &str) -> Result<(), Error> {
         self.service()?.add_member(id, address).await
     }

@@ -74,11 +74,11 @@ impl Network {
     }
 }
 
-/// Blocks. At the first start of a founder, it waits for the other founders.
-pub(crate) fn start<M: StateMachine>(config: &Config) -> Result<Running<M>, StartError> {
+/// Blocks. At the first start of a founder, it waits for the other founders while the start `is_wanted`.
+pub(crate) fn start<M: StateMachine>(config: &Config, is_wanted: &dyn Fn() -> bool) -> Result<Running<M>, StartError> {
     config.check()?;
-    let (network, disk, logger) = (Network::new(config)?, RocksDisk::new(), &config.logger);
-    let booted = open_store(config, &network, disk.clone())?;
+    let (network, logger) = (Network::new(config)?, &config.logger);
+    let booted = open_store(config, &network, is_wanted)?;
     let identity = identity(config, booted.identity.store_uuid.as_bytes().to_vec());
     let stores = Arc::new(DurableStores::new(booted.peer_stores.clone()));
     let snapshots = Arc::new(StoredSnapshots::new(booted.snapshots));
@@ -93,14 +93,16 @@ pub(crate) fn start<M: StateMachine>(config: &Config) -> Result<Running<M>, Star
     };
     let transport = PeerTransport::new(dialer.clone(), transport, book.clone(), slot.clone(), snapshots.clone());
     let transport = transport.with_metrics(&config.metrics);
-    let host =
-        ProcessHost { connections: Connections::new(dialer, identity.clone(), book.clone()), book: book.clone() };
+    let host = ProcessHost {
+        connections: Connections::new(dialer, identity.clone(), book.clone()),
+        book: book.clone(),
+        stores: booted.peer_stores.clone(),
+    };
     let settings =
         Settings { id: config.id, attempt_timeout: config.election_timeout, call_timeout: config.call_timeout };
-    let (service, runner) =
-        Service::start(settings, (&disk, &config.dir), booted.tables, Arc::new(host), |applier, observer| {
-            Runner::start(driver_config(config), booted.log, applier, transport, observer, logger.clone())
-        })?;
+    let (service, runner) = Service::start(settings, booted.tables, Arc::new(host), |applier, observer| {
+        Runner::start(driver_config(config), booted.log, applier, transport, observer, logger.clone())
+    })?;
     let (service, superseded) = (Arc::new(service), Arc::new(AtomicBool::new(false)));
     slot.fill(Arc::new(service.raft().clone()));
 
@@ -134,17 +136,22 @@ fn driver_config(config: &Config) -> driver::Config {
     driver::Config {
         tick_ms: election_timeout_ms / ELECTION_TICKS,
         election_timeout_ms,
+        auto_promote: false,
         metrics: config.metrics.clone(),
         ..driver::Config::new(config.id)
     }
 }
 
 /// Opens the data directory. Before a founder creates the cluster, it asks the others whether it exists.
-fn open_store(config: &Config, network: &Network, disk: RocksDisk) -> Result<Booted<RocksDisk>, StartError> {
+fn open_store(
+    config: &Config,
+    network: &Network,
+    is_wanted: &dyn Fn() -> bool,
+) -> Result<Booted<RocksDisk>, StartError> {
     let created = DirBuilder::new().recursive(true).mode(0o700).create(&config.dir);
     created.map_err(|cause| StartError::Io { action: "create the data directory", cause })?;
     let mut refusal = None;
-    let booted = Store::open_with(disk, &config.dir, config.boot_mode(), |store_uuid| {
+    let booted = Store::open_with(RocksDisk::new(), &config.dir, config.boot_mode(), |store_uuid| {
         let check = BootstrapCheck {
             env: network.env.clone(),
             tls: network.tls.clone(),
@@ -159,7 +166,7 @@ fn open_store(config: &Config, network: &Network, disk: RocksDisk) -> Result<Boo
             },
             logger: config.logger.clone(),
         };
-        check.run().map_err(|error| refusal.insert(error).to_string().into())
+        check.run_while(is_wanted).map_err(|error| refusal.insert(error).to_string().into())
     });
     // The texts of these errors tell operators of controld what to do.
     booted.map_err(|error| match (refusal, error) {
@@ -167,7 +174,7 @@ fn open_store(config: &Config, network: &Network, disk: RocksDisk) -> Result<Boo
         (Some(BootstrapError::ClusterExists { .. }), _) | (_, StoreError::Superseded { .. }) => {
             StartError::LostData { id: config.id }
         }
-        (None, error) => error.into(),
+        (None | Some(BootstrapError::Abandoned), error) => error.into(),
     })
 }
 
@@ -186,7 +193,7 @@ fn on_superseded(
             return;
         }
         error!(logger, "another replica knows an earlier data directory of this one"; "replica" => from);
-        if let Err(error) = stores.set_own(id, store) {
+        if let Err(error) = stores.set(id, store) {
             error!(logger, "failed to mark the data directory as superseded"; "error" => %error);
         }
     })

@@ -251,3 +251,55 @@ fn a_replica_starts_and_stops_without_tokio() {
         assert_eq!(cluster.start(|_| ()).await[0].propose(append("key")).await.unwrap(), "1");
     });
 }
+
+#[tokio::test]
+async fn a_follower_refuses_an_added_replica_that_lost_its_disk() {
+    let cluster = Cluster::new(2);
+    let founders = cluster.start(|_| ()).await;
+    let added = Replica::<Texts>::start(cluster.config(3)).await.unwrap();
+    founders[0].add_member(3, cluster.address(3)).await.unwrap();
+    for founder in &founders {
+        founder.read(|_| ()).await.unwrap();
+    }
+    // It has never talked to the added replica.
+    let follower = if founders[0].status().leader == 1 { 2 } else { 1 };
+    drop((added, founders));
+    std::fs::remove_dir_all(cluster.config(3).dir).unwrap();
+    let follower = Replica::<Texts>::start(cluster.config(follower)).await.unwrap();
+    let empty = Replica::<Texts>::start(cluster.config(3)).await.unwrap();
+    while empty.read_local(|_| ()).is_ok() {
+        assert_eq!(follower.status().leader, 0, "the empty replica has voted");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+#[tokio::test]
+async fn an_old_copy_of_a_data_directory_gets_no_reply_of_an_earlier_command() {
+    let cluster = Cluster::new(3);
+    let (dir, copy) = (cluster.config(3).dir, cluster.dir.path().join("copy"));
+    drop(cluster.start(|_| ()).await);
+    assert!(std::process::Command::new("cp").arg("-a").args([&dir, &copy]).status().unwrap().success());
+    let replicas = cluster.start(|_| ()).await;
+    assert_eq!(replicas[2].propose(append("key")).await.unwrap(), "1");
+    for replica in &replicas {
+        replica.read(|_| ()).await.unwrap();
+    }
+    drop(replicas);
+    std::fs::remove_dir_all(&dir).and_then(|()| std::fs::rename(&copy, &dir)).unwrap();
+    assert_eq!(cluster.start(|_| ()).await[2].propose(append("key")).await.unwrap(), "2");
+}
+
+#[tokio::test]
+async fn a_start_that_is_dropped_frees_its_port_and_creates_no_cluster() {
+    let cluster = Cluster::new(2);
+    let is_open = || std::net::TcpStream::connect(cluster.address(1)).is_ok();
+    let start = tokio::spawn(Replica::<Texts>::start(cluster.config(1)));
+    while !is_open() {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    start.abort();
+    while is_open() {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    assert!(!cluster.config(1).dir.join("identity").exists());
+}

@@ -9,7 +9,7 @@
 //!
 //! A bootstrap member that has no others to ask listens for replicas that joined it earlier.
 
-use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -106,6 +106,8 @@ pub enum BootstrapError {
          `gridctl member replace {own} NEW_ID`"
     )]
     ClusterExists { own: NodeId, other: NodeId },
+    #[error("the start was abandoned")]
+    Abandoned,
     #[error(transparent)]
     Listen(#[from] ListenError),
 }
@@ -114,10 +116,15 @@ impl BootstrapCheck {
     /// Fails if this replica must not create the cluster. Blocks until all other
     /// bootstrap members have answered, one of them objects, or the wait is over.
     pub fn run(&self) -> Result<(), BootstrapError> {
+        self.run_while(&|| true)
+    }
+
+    /// Like `run`, but also fails soon after `is_wanted` returns false.
+    pub fn run_while(&self, is_wanted: &dyn Fn() -> bool) -> Result<(), BootstrapError> {
         let own = self.identity.node_id;
         let mut missing: Vec<NodeId> = self.members.iter().map(|(node, _)| *node).filter(|node| *node != own).collect();
         if missing.is_empty() {
-            return self.listen_alone();
+            return self.listen_alone(is_wanted);
         }
         let validator = HandshakeValidator::new(self.identity.clone(), Arc::new(NoStores), self.logger.clone());
         let validator = Arc::new(validator.with_tls(self.tls.clone()).with_same_user(self.same_user.clone()));
@@ -153,11 +160,7 @@ impl BootstrapCheck {
         }
         let mut cluster_runs = false;
         while !missing.is_empty() {
-            let answer = match deadline {
-                Some(deadline) => answers.recv_timeout(deadline.saturating_duration_since(Instant::now())),
-                None => answers.recv().map_err(RecvTimeoutError::from),
-            };
-            let Ok((node, answer)) = answer else {
+            let Some((node, answer)) = receive(&answers, deadline, is_wanted)? else {
                 warn!(self.logger, "creating the cluster without having asked all bootstrap members";
                     "unresponsive" => ?missing);
                 break;
@@ -180,7 +183,7 @@ impl BootstrapCheck {
 
     /// Fails if a replica calls that knows an earlier data directory of this one. The members of a
     /// running cluster call with heartbeats or requests for votes.
-    fn listen_alone(&self) -> Result<(), BootstrapError> {
+    fn listen_alone(&self, is_wanted: &dyn Fn() -> bool) -> Result<(), BootstrapError> {
         if self.wait.is_zero() {
             return Ok(());
         }
@@ -200,11 +203,27 @@ impl BootstrapCheck {
         let _server = listen_mutual(&self.env, &self.listen, vec![service], self.tls.as_ref(), Vec::new())?;
         info!(self.logger, "the data directory is empty, listening for replicas of an existing cluster";
             "wait_s" => self.wait.as_secs());
-        match callers.recv_timeout(self.wait) {
-            Ok(node) => Err(BootstrapError::ClusterExists { own: self.identity.node_id, other: node }),
-            Err(_) => Ok(()),
+        match receive(&callers, Instant::now().checked_add(self.wait), is_wanted)? {
+            Some(node) => Err(BootstrapError::ClusterExists { own: self.identity.node_id, other: node }),
+            None => Ok(()),
         }
     }
+}
+
+/// Returns the next message, or `None` if none comes before the deadline.
+fn receive<T>(
+    messages: &Receiver<T>,
+    deadline: Option<Instant>,
+    is_wanted: &dyn Fn() -> bool,
+) -> Result<Option<T>, BootstrapError> {
+    while is_wanted() {
+        let left = deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()));
+        match messages.recv_timeout(left.min(limits::BOOTSTRAP_POLL)) {
+            Err(RecvTimeoutError::Timeout) if left > limits::BOOTSTRAP_POLL => {}
+            message => return Ok(message.ok()),
+        }
+    }
+    Err(BootstrapError::Abandoned)
 }
 
 /// The question to one member.

@@ -24,6 +24,8 @@ pub const CONNECT_TIME_MAX: Duration = Duration::from_secs(4);
 pub const REASON_TIMEOUT: Duration = Duration::from_millis(100);
 /// Time for a bootstrap member to answer the question whether the cluster exists.
 pub const BOOTSTRAP_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a waiting bootstrap member checks that its start is still wanted.
+pub const BOOTSTRAP_POLL: Duration = Duration::from_millis(100);
 /// Distinct reasons that are logged while a peer is unreachable. Each is logged once.
 pub const REASONS_LOGGED_MAX: usize = 8;
 /// Pauses before a broken stream is opened again.

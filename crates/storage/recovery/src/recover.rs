@@ -135,7 +135,7 @@ pub fn recover<D: Disk>(disk: D, dir: &Path, recovery: Recovery) -> Result<Recov
     )?;
     if superseded {
         // The replica with the other directory belongs to the old cluster.
-        booted.peer_stores.set_own(recovery.node_id, store_uuid)?;
+        booted.peer_stores.set(recovery.node_id, store_uuid)?;
     }
     Ok(done)
 }

@@ -120,7 +120,7 @@ pub struct Booted<D: Disk> {
 }
 
 impl<D: Disk> Booted<D> {
-    /// Whether the replica's id belongs to another directory (`PeerStores::set_own`).
+    /// Whether the replica's id belongs to another directory (`PeerStores::set`).
     pub fn is_superseded(&self) -> bool {
         let known = self.peer_stores.store_of(self.identity.node_id);
         known.is_some_and(|known| known != *self.identity.store_uuid.as_bytes())

@@ -86,14 +86,15 @@ impl<D: Disk> PeerStores<D> {
         self.stores.lock().get(&node).map(|store| store.into_bytes())
     }
 
-    /// Records durably to which store the id of this replica, `own`, belongs. If it is another one,
-    /// this directory is superseded, and can only be recovered.
-    pub fn set_own(&self, own: NodeId, store_uuid: [u8; 16]) -> Result<(), StoreError> {
+    /// Records durably to which store the id `node` belongs, and replaces an earlier record. If the
+    /// replica's own id belongs to another store, this directory is superseded, and can only be
+    /// recovered.
+    pub fn set(&self, node: NodeId, store_uuid: [u8; 16]) -> Result<(), StoreError> {
         let _writing = self.writing.lock();
         let mut next = self.stores.lock().clone();
-        next.insert(own, Uuid::from_bytes(store_uuid));
+        next.insert(node, Uuid::from_bytes(store_uuid));
         self.write(&next)?;
-        self.stores.lock().insert(own, Uuid::from_bytes(store_uuid));
+        self.stores.lock().insert(node, Uuid::from_bytes(store_uuid));
         Ok(())
     }
 

@@ -75,8 +75,7 @@ fn the_mistakes_of_an_embedder_are_found() {
 #[cfg(feature = "mutants")]
 #[test]
 fn bugs_planted_in_the_embedding_are_found() {
-    for name in
-        ["embed_retry_applied_again", "embed_floor_ignored", "embed_incarnation_not_synced", "embed_read_too_early"]
+    for name in ["embed_retry_applied_again", "embed_floor_ignored", "embed_incarnation_reused", "embed_read_too_early"]
     {
         raftgrid_base::mutant::set(name);
         let failure = (1..=2_000).find_map(|seed| simulation::<CORRECT>().run(seed).err());

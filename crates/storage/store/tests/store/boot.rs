@@ -439,7 +439,7 @@ fn a_superseded_directory_is_refused_until_it_is_recovered() {
     let machine = RocksMachine::new();
     let open = || Store::open_with(machine.disk(), &machine.dir(), bootstrap(1, &[1]), |_| Ok(()));
     let booted = open().expect("created");
-    booted.peer_stores.set_own(1, [9; 16]).expect("written");
+    booted.peer_stores.set(1, [9; 16]).expect("written");
     drop(booted);
     for _ in 0..2 {
         assert!(matches!(open().map(drop), Err(StoreError::Superseded { node: 1, .. })));

@@ -11,7 +11,7 @@ use futures::channel::{mpsc, oneshot};
 use futures::future::{BoxFuture, LocalBoxFuture};
 use futures::{FutureExt, StreamExt};
 use raftgrid_base::BoxError;
-use raftgrid_embed_core::{Applier, Error, Host, LeaderObserver, Service, Settings};
+use raftgrid_embed_core::{Applier, Error, Host, LeaderObserver, Service, Settings, StoreId};
 use raftgrid_raft_driver::{Config, Index, NodeId, SteppedRunner};
 use raftgrid_store::{BootMode, RaftLog, SnapshotStore, Store};
 use slog::Logger;
@@ -53,7 +53,16 @@ impl Host for Outbox<Effect> {
         async move { responses.next().await.ok_or_else(|| "the connection broke".into()) }.boxed()
     }
 
+    // No machine moves here, and none loses its disk.
     fn set_address(&self, _id: NodeId, _address: String) {}
+
+    fn store_of(&self, _id: NodeId) -> Option<StoreId> {
+        Some(StoreId::default())
+    }
+
+    fn set_store(&self, _id: NodeId, _store: StoreId) -> Result<(), BoxError> {
+        Ok(())
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,7 +112,7 @@ impl<M: Simulated> Process<M> {
         plan: &RunSpec,
         rng: &mut Rng,
     ) -> Result<Self, BoxError> {
-        let booted = Store::open(disk.clone(), Path::new(DATA), mode)?;
+        let booted = Store::open(disk, Path::new(DATA), mode)?;
         let config = Config {
             tick_ms: plan.tick_ms,
             election_timeout_ms: plan.tick_ms * plan.election_ticks,
@@ -113,6 +122,7 @@ impl<M: Simulated> Process<M> {
             away_election_timeouts: 1,
             flush_after_entries: plan.flush_after_entries,
             snapshot_report_ms: 10_000,
+            auto_promote: false,
             boot_nonce: Some(rng.next()),
             ..Config::new(id)
         };
@@ -120,10 +130,9 @@ impl<M: Simulated> Process<M> {
         let settings = Settings { id, attempt_timeout, call_timeout: CALL_TIMEOUT };
         let (transport, effects) = (SimTransport::default(), Outbox::default());
         let (host, logger) = (Arc::new(effects.clone()), Logger::root(slog::Discard, slog::o!()));
-        let (service, driver) =
-            Service::start(settings, (&disk, Path::new(DATA)), booted.tables, host, |applier, observer| {
-                SteppedRunner::start(&config, booted.log, applier, transport.clone(), observer, &logger)
-            })?;
+        let (service, driver) = Service::start(settings, booted.tables, host, |applier, observer| {
+            SteppedRunner::start(&config, booted.log, applier, transport.clone(), observer, &logger)
+        })?;
         let (service, snapshots, pending) = (Arc::new(service), booted.snapshots, BTreeSet::new());
         Ok(Self { tasks: Vec::new(), driver, service, snapshots, transport, effects, pending, checked: None })
     }
