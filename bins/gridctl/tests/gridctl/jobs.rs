@@ -389,4 +389,16 @@ fn lists_show_the_newest_jobs_why_they_wait_and_the_results_of_a_sweep() {
     assert!(String::from_utf8_lossy(&dev.run("job results sizes --sort loss").stderr).contains("one of size, score"));
     let tails = dev.ok("job logs sizes --tail 1");
     assert!(tails.lines().count() == 4 && tails.contains("sizes/2 | three"), "{tails}");
+
+    dev.write(
+        "trainings.toml",
+        "name = 'trainings'\ntype = 'train'\ntask.gpus = 1\nsweep.size = [1, 2]\n\
+        train = { script = 'score.py', shards = 1, trainers = 1, rounds = 1 }\n",
+    );
+    let warning = String::from_utf8_lossy(&dev.run("job submit trainings.toml").stderr).into_owned();
+    assert!(warning.contains("can ever run it") && !warning.contains("type training"), "{warning}");
+    wait_for("its trainers wait", || {
+        dev.job("trainings")["waits"].as_str().is_some_and(|why| why.contains("trainings/0/trainer-0"))
+    });
+    assert_eq!(dev.job("trainings")["elements"]["waiting"], 2);
 }

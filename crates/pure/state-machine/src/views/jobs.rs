@@ -90,9 +90,12 @@ fn shown_rows(rows: &dyn Rows, job: &JobRow) -> Result<Vec<TaskRow>, RowsError> 
     }
 }
 
-/// Whether the task stands for a train job, and waits for nothing else.
-fn runs_as_job(row: &TaskRow) -> bool {
-    !row.get_task().train.is_empty() && row.unmet == 1
+/// Returns the train job that a task stands for, if it has started.
+fn training_of(rows: &dyn Rows, row: &TaskRow) -> Result<Option<JobRow>, RowsError> {
+    if row.get_task().train.is_empty() {
+        return Ok(None);
+    }
+    Ok(read::job_by_id(rows, &row.get_task().task_id)?.filter(|job| job.parent_sequence == row.job_sequence))
 }
 
 /// If the job could go on but none of its tasks has a node, returns the task that shows why. The trainers of
@@ -107,8 +110,7 @@ pub fn waiting_task(rows: &dyn Rows, job: &JobRow) -> Result<Option<String>, Row
         if is_over(row.get_task()) {
             continue;
         }
-        let training = if runs_as_job(&row) { read::job_by_id(rows, &row.get_task().task_id)? } else { None };
-        if let Some(training) = training.filter(|training| training.parent_sequence == job.sequence) {
+        if let Some(training) = training_of(rows, &row)? {
             open.extend(shown_rows(rows, &training)?);
             continue;
         }
@@ -126,7 +128,12 @@ pub fn element_counts(rows: &dyn Rows, job: &JobRow) -> Result<Option<ElementCou
         return Ok(None);
     }
     let open = read::open_elements(rows, job.sequence)?;
-    let running = open.iter().filter(|row| row.open_epoch != 0 || runs_as_job(row)).count() as u64;
+    let mut running = 0;
+    for row in &open {
+        let trainers =
+            training_of(rows, row)?.map(|training| shown_rows(rows, &training)).transpose()?.unwrap_or_default();
+        running += u64::from(trainers.iter().chain([row]).any(|row| row.open_epoch != 0));
+    }
     let count = u64::from(arrays::element_count(spec));
     let tasks_yet = u64::from(job.next_element);
     Ok(Some(ElementCounts {

@@ -84,7 +84,9 @@ export function sweep(live, query, newestJob) {
 }
 
 function element(task, job) {
-  const returned = task.resultData ? fields(parseJson(task.resultData) ?? task.resultData) : [];
+  // A training may have been resumed since its task ended.
+  const json = job ? job.resultJson : task.resultData;
+  const returned = json ? fields(parseJson(json) ?? json) : [];
   const results = new Map([...returned].filter(([name]) => !EXIT_FIELDS.includes(name)));
   for (const [name, value] of fields(parseJson(job?.metricsJson) ?? {})) {
     if (!results.has(name)) results.set(name, value);

@@ -49,17 +49,18 @@ fn fields(json: &str) -> Map<String, Value> {
 }
 
 impl Element {
-    /// A training also has the metrics of its newest round.
+    /// A training also has the metrics of its newest round. Its job counts, because it may have been resumed.
     fn read(client: &Client, task: &Task) -> Result<Self> {
-        let (mut status, mut results) = (word(task.status, ""), Map::new());
+        let (mut status, mut results) = (word(task.status, ""), fields(&task.result_data));
         match (!task.train.is_empty()).then(|| client.get_job(&task.task_id)) {
             Some(Ok(answer)) => {
-                (status, results) = (phase_word(answer.get_job()), fields(&answer.get_job().metrics_json))
+                let job = answer.get_job();
+                (status, results) = (phase_word(job), fields(&job.metrics_json));
+                results.extend(fields(&job.result_json));
             }
             None | Some(Err(ClientError::NotFound(_))) => {}
             Some(Err(error)) => return Err(error.into()),
         }
-        results.extend(fields(&task.result_data));
         let parameters = task.parameters.iter().map(|it| (it.key.clone(), json_or_text(&it.value))).collect();
         Ok(Self { id: task.task_id.clone(), status, parameters, results })
     }

@@ -127,6 +127,9 @@ pub(crate) fn reason(client: &Client, answer: &GetJobResponse) -> Option<String>
     if message.get_phase() == JobPhase::JOB_PAUSED {
         return Some(format!("paused ({}); continue with: gridctl job resume {job}", message.get_reason()));
     }
+    if !message.waiting_task.is_empty() {
+        return task_reason(client, &message.waiting_task);
+    }
     if let Some(task) = held_up(answer) {
         return task_reason(client, task.get_task_id());
     }
