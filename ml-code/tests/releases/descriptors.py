@@ -1,4 +1,4 @@
-"""The descriptors of the files in proto/, and the changes that break a reader of older messages."""
+"""Compiles the files in proto/, and finds changes that are incompatible with a release."""
 
 import subprocess
 import sys
