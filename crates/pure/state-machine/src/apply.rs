@@ -186,7 +186,7 @@ fn with_position(mut reply: CommandReply, position: Position) -> CommandReply {
 pub(crate) fn with_digest(rows: &dyn Rows, entry: Layer<'_>) -> Result<Vec<Change>, RowsError> {
     let mut digest = match rows.get_ref(Table::Digest, keys::ONLY)? {
         Some(bytes) => {
-            StateDigest::from_bytes(&bytes).ok_or_else(|| RowsError("the digest row is not 32 bytes".to_owned()))?
+            StateDigest::from_bytes(&bytes).ok_or_else(|| RowsError("the digest row is not 16 bytes".to_owned()))?
         }
         None => StateDigest::default(),
     };

@@ -1,61 +1,43 @@
 //! The digest of the replicated state, updated with each changed row.
 //!
-//! It is the sum of SHA-256(table, key, value) over all rows except its own, modulo 2²⁵⁶. The order
-//! of writes doesn't matter, so a snapshot and a replay of the log give the same digest.
+//! It is the sum of a 128-bit XXH3 of each row except its own, modulo 2¹²⁸. The order of writes doesn't
+//! matter, so a snapshot and a replay of the log give the same digest. It finds bugs and damage, not
+//! forgery.
 
-use sha2::{Digest as _, Sha256};
+use twox_hash::{XxHash3_64, XxHash3_128};
 
 use crate::rows::Table;
 
-/// A number modulo 2²⁵⁶, in four limbs, the lowest first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct StateDigest([u64; 4]);
+pub(crate) struct StateDigest(u128);
 
 impl StateDigest {
-    /// Reads 32 little-endian bytes. Returns `None` for another length.
+    /// Reads 16 little-endian bytes. Returns `None` for another length.
     pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let bytes: [u8; 32] = bytes.try_into().ok()?;
-        let mut limbs = [0; 4];
-        for (limb, chunk) in limbs.iter_mut().zip(bytes.chunks_exact(8)) {
-            *limb = u64::from_le_bytes(chunk.try_into().ok()?);
-        }
-        Some(Self(limbs))
+        Some(Self(u128::from_le_bytes(bytes.try_into().ok()?)))
     }
 
     pub(crate) fn to_bytes(self) -> Vec<u8> {
-        self.0.iter().flat_map(|limb| limb.to_le_bytes()).collect()
+        self.0.to_le_bytes().to_vec()
     }
 
     pub(crate) fn add_row(&mut self, table: Table, key: &[u8], value: &[u8]) {
-        let other = row_hash(table, key, value);
-        let mut carry = false;
-        for (limb, add) in self.0.iter_mut().zip(other.0) {
-            let (sum, first) = limb.overflowing_add(add);
-            let (sum, second) = sum.overflowing_add(u64::from(carry));
-            *limb = sum;
-            carry = first || second;
-        }
+        self.0 = self.0.wrapping_add(row_hash(table, key, value));
     }
 
     pub(crate) fn subtract_row(&mut self, table: Table, key: &[u8], value: &[u8]) {
-        let other = row_hash(table, key, value);
-        let mut borrow = false;
-        for (limb, take) in self.0.iter_mut().zip(other.0) {
-            let (rest, first) = limb.overflowing_sub(take);
-            let (rest, second) = rest.overflowing_sub(u64::from(borrow));
-            *limb = rest;
-            borrow = first || second;
-        }
+        self.0 = self.0.wrapping_sub(row_hash(table, key, value));
     }
 }
 
-fn row_hash(table: Table, key: &[u8], value: &[u8]) -> StateDigest {
-    let mut hash = Sha256::new();
-    hash.update([table as u8]);
-    hash.update((key.len() as u32).to_be_bytes());
-    hash.update(key);
-    hash.update(value);
-    StateDigest::from_bytes(&hash.finalize()).expect("a SHA-256 has 32 bytes")
+fn row_hash(table: Table, key: &[u8], value: &[u8]) -> u128 {
+    // Hashed, because XXH3 adds a seed to its input: seeds that differ in few bits cancel against short keys.
+    let place = XxHash3_64::oneshot_with_seed(XxHash3_64::oneshot(&[table as u8]), key);
+    let content = XxHash3_128::oneshot(value);
+    let mut both = [0; 24];
+    both[..8].copy_from_slice(&place.to_le_bytes());
+    both[8..].copy_from_slice(&content.to_le_bytes());
+    XxHash3_128::oneshot(&both)
 }
 
 #[cfg(test)]
@@ -72,6 +54,16 @@ mod tests {
         assert_eq!(StateDigest::from_bytes(&sum.to_bytes()), Some(sum));
         rows.iter().rev().for_each(|(key, value)| sum.subtract_row(Table::Task, key, value));
         assert_eq!(sum, StateDigest::default());
+    }
+
+    #[test]
+    fn rows_that_swap_their_values_change_the_digest() {
+        let digest = |values: [&[u8]; 2]| {
+            let mut sum = StateDigest::default();
+            [b"a", b"b"].iter().zip(values).for_each(|(key, value)| sum.add_row(Table::Kv, *key, value));
+            sum
+        };
+        assert_ne!(digest([b"1", b"2"]), digest([b"2", b"1"]));
     }
 
     #[test]

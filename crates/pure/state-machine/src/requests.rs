@@ -8,6 +8,7 @@ use raftgrid_proto::limits::ID_BYTES_MAX;
 use raftgrid_proto::v1::{
     BeginArtifact, Command, Command_oneof_kind, CommandReply, CommitArtifact, MetaRow, Outcome, PutSecret, RequestRow,
 };
+use twox_hash::XxHash3_128;
 
 use crate::error::Fault;
 use crate::keys;
@@ -18,7 +19,7 @@ use crate::position::Position;
 use crate::read;
 use crate::reply::{invalid, refuse};
 use crate::rows::{Rows as _, RowsError, Table};
-use crate::text::{encode, hash_parts};
+use crate::text::encode;
 use raftgrid_base::mutant;
 
 /// Returns the creation time in a UUIDv7, in Unix milliseconds. `None` if it isn't a UUIDv7.
@@ -44,7 +45,7 @@ pub(crate) fn created_ms(request_id: &str) -> Option<u64> {
 }
 
 /// Identifies the content of a request. It doesn't include what the replica chooses for each try,
-/// such as the placement of an artifact.
+/// such as the placement of an artifact. A caller who forges a collision only gets its own old reply.
 fn digest(command: &Command) -> Vec<u8> {
     let same = match &command.kind {
         Some(Command_oneof_kind::begin_artifact(begin)) => {
@@ -71,7 +72,7 @@ fn digest(command: &Command) -> Vec<u8> {
         }
         kind => Command { kind: kind.clone(), ..Command::default() },
     };
-    hash_parts(&[&encode(&same)])
+    XxHash3_128::oneshot(&encode(&same)).to_le_bytes().to_vec()
 }
 
 /// Returns the saved reply of a request, or an error if the request must not be executed. `None`

@@ -2,6 +2,7 @@
 
 use raftgrid_proto::v1::{MemberRow, MetaRow};
 
+use crate::digest::StateDigest;
 use crate::keys;
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
@@ -21,7 +22,7 @@ pub fn members_with_removed(rows: &dyn Rows) -> Result<Vec<MemberRow>, RowsError
     read::members_with_removed(rows)
 }
 
-/// The digest of all rows, 32 bytes. Replicas with the same applied index have the same digest.
+/// The digest of all rows, 16 bytes. Replicas with the same applied index have the same digest.
 pub fn digest(rows: &dyn Rows) -> Result<Vec<u8>, RowsError> {
-    Ok(rows.get(Table::Digest, keys::ONLY)?.unwrap_or_else(|| vec![0; 32]))
+    Ok(rows.get(Table::Digest, keys::ONLY)?.unwrap_or_else(|| StateDigest::default().to_bytes()))
 }

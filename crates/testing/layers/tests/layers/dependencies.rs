@@ -241,8 +241,11 @@ const PURE_LIBRARIES: &[&str] =
 
 /// Further libraries of one pure crate. Calendars and time zones are data. `purity.rs` forbids the
 /// clock of `chrono`.
-const PURE_EXTRA: &[(&str, &[&str])] =
-    &[("controllers", &["chrono", "chrono-tz", "croner"]), ("aggregation", &["crc32c"])];
+const PURE_EXTRA: &[(&str, &[&str])] = &[
+    ("controllers", &["chrono", "chrono-tz", "croner"]),
+    ("aggregation", &["crc32c"]),
+    ("state-machine", &["twox-hash"]),
+];
 
 /// Removes the prefix `raftgrid-`.
 fn short(name: &str) -> &str {
