@@ -58,6 +58,7 @@ impl<L: LogStore> Core<L> {
         if self.conf.contains(from) {
             self.last_heard.insert(from, self.ticks);
             self.note_hints(from, kind, hints);
+            self.note_read_response(&decoded);
         }
         if self.is_better_rival(&decoded) {
             let own_term = self.node.raft.term;

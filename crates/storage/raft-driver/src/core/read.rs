@@ -1,12 +1,16 @@
 //! Linearizable reads with ReadIndex (Raft thesis, section 6.4). Reads that arrive during a round
 //! of heartbeats share the next one. It starts when that round ends, or at the next tick.
 //!
+//! The first round of a tick goes to all members. The others go only to the quorum that confirmed the
+//! round before. If one of those has failed, the next heartbeat repeats the round to all.
+//!
 //! A read context consists of node, boot nonce and counter, and is never reused. A reused one could
 //! answer a newer read with an older index.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft::ReadState;
+use raft::eraftpb::{Message, MessageType};
 
 use super::{Core, Ticket};
 use crate::error::ReadError;
@@ -25,6 +29,8 @@ pub(super) struct Reads {
     rounds: BTreeMap<u64, (Term, Vec<Ticket>)>,
     /// Tick at which the newest round started.
     started_at: u64,
+    /// The members that answered the newest round to all, before it was confirmed.
+    quorum: BTreeSet<NodeId>,
     /// Confirmed reads. They are served when this index is applied, even if leadership has moved.
     confirmed: BTreeMap<Index, Vec<Ticket>>,
     /// Calls of `confirm_leadership` without an answer.
@@ -43,6 +49,7 @@ impl Reads {
             waiting,
             rounds,
             started_at: 0,
+            quorum: BTreeSet::new(),
             confirmed,
             confirmations: BTreeSet::new(),
             count: 0,
@@ -114,15 +121,32 @@ impl<L: LogStore> Core<L> {
         if self.delays_reads() {
             return;
         }
+        let asks_all = self.reads.started_at != self.ticks || self.reads.quorum.is_empty();
         self.reads.started_at = self.ticks;
         let context = self.reads.next_context();
         let before = self.node.raft.pending_read_count() + self.node.raft.ready_read_count();
-        self.node.read_index(context);
+        self.node.read_index(context.clone());
+        if asks_all {
+            self.reads.quorum.clear();
+        } else {
+            let quorum = &self.reads.quorum;
+            self.node.raft.msgs.retain(|message| message.context != context || quorum.contains(&message.to));
+        }
         let after = self.node.raft.pending_read_count() + self.node.raft.ready_read_count();
         self.after_raft();
         if after > before {
             let tickets = std::mem::take(&mut self.reads.waiting);
             self.reads.rounds.insert(self.reads.counter, (self.node.raft.term, tickets));
+        }
+    }
+
+    /// Records who helps to confirm the newest round. Call it before raft-rs gets the message.
+    pub(super) fn note_read_response(&mut self, message: &Message) {
+        let helps = message.get_msg_type() == MessageType::MsgHeartbeatResponse
+            && self.node.raft.pending_read_count() > 0
+            && self.reads.counter_of(&message.context) == Some(self.reads.counter);
+        if helps {
+            self.reads.quorum.insert(message.from);
         }
     }
 

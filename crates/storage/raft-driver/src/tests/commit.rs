@@ -12,13 +12,13 @@ use crate::testing::{MemoryDisk, MemoryLog};
 use crate::types::{Message, NodeId, Role};
 
 /// Replica 1 leads, and 2 and 3 follow.
-struct Group {
+pub(super) struct Group {
     cores: Vec<Core<MemoryLog>>,
     tickets: u64,
 }
 
 impl Group {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let start = |node: NodeId| {
             let (log, _) = MemoryDisk::bootstrapped(&[1, 2, 3]).open();
             let config = CoreConfig { lazy_commit: true, heartbeat_ticks: 10, ..CoreConfig::new(node) };
@@ -37,12 +37,12 @@ impl Group {
         group
     }
 
-    fn core(&mut self, node: NodeId) -> &mut Core<MemoryLog> {
+    pub(super) fn core(&mut self, node: NodeId) -> &mut Core<MemoryLog> {
         &mut self.cores[node as usize - 1]
     }
 
     /// Returns the messages that a replica sends, including those after its fsync.
-    fn drain(&mut self, node: NodeId) -> Vec<Message> {
+    pub(super) fn drain(&mut self, node: NodeId) -> Vec<Message> {
         let mut messages = Vec::new();
         loop {
             let effects = self.core(node).drain().expect("memory does not fail");

@@ -9,6 +9,7 @@ mod membership;
 mod options;
 mod pack;
 mod random;
+mod reads;
 mod recovery;
 mod sim;
 mod threads;
