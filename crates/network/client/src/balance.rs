@@ -4,12 +4,11 @@
 //! a successful probe until its next failure. So only probes keep waiting for a replica that hangs.
 
 use std::collections::BTreeSet;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use protobuf::Message;
 use raftgrid_proto::groups::{group_of, key_prefix};
 use raftgrid_proto::v1::{Consistency, GetRequest, MembersRequest, StateRequest, StateResponse, WhoamiRequest};
-use raftgrid_rpc::methods::{CLUSTER_MEMBERS, CLUSTER_STATE, KV_GET, Rpc, WHOAMI};
+use raftgrid_rpc::methods::{CLUSTER_MEMBERS, CLUSTER_STATE, KV_GET, WHOAMI};
 
 use crate::call::Client;
 use crate::error::ClientError;
@@ -19,32 +18,32 @@ use crate::limits::{ENDPOINTS_MAX, PROBE_TIMEOUT};
 const PROBE_KEY: &str = "raftgrid/probe";
 
 impl Client {
-    /// Makes a linearizable read, which any replica serves.
-    pub(crate) fn call_any<Req: Message, Resp: Message + Unpin>(
+    /// Makes a linearizable read, which any replica serves. `attempt` gets an endpoint and a timeout.
+    pub(crate) fn call_any<T>(
         &self,
-        rpc: &Rpc<Req, Resp>,
-        request: &Req,
-    ) -> Result<Resp, ClientError> {
+        attempt: impl Fn(&str, Duration) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
         self.probe_if_due();
         let (started, config) = (Instant::now(), self.config());
+        let attempt = |endpoint: &str, left: Duration| attempt(endpoint, left.min(config.attempt_timeout));
         let reader = self.lock_endpoints().next_reader();
         if let Some(reader) = reader {
-            match self.call_on(&reader, rpc, request, config.timeout.min(config.attempt_timeout)) {
+            match attempt(&reader, config.timeout) {
                 Err(error) if error.retryable() => self.note_failure(&reader, &error),
                 result => return result,
             }
         }
-        self.call(rpc, request, config.timeout.saturating_sub(started.elapsed()))
+        self.retry(config.timeout.saturating_sub(started.elapsed()), attempt)
     }
 
-    /// Makes a write. Until a probe finds the leader, another replica forwards it.
-    pub(crate) fn call_leader<Req: Message, Resp: Message + Unpin>(
+    /// Like `call_any`, for a write. Until a probe finds the leader, another replica forwards it.
+    pub(crate) fn call_leader<T>(
         &self,
-        rpc: &Rpc<Req, Resp>,
-        request: &Req,
-    ) -> Result<Resp, ClientError> {
+        attempt: impl Fn(&str, Duration) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
         self.probe_if_due();
-        self.call(rpc, request, self.config().timeout)
+        let config = self.config();
+        self.retry(config.timeout, |endpoint, left| attempt(endpoint, left.min(config.attempt_timeout)))
     }
 
     fn probe_if_due(&self) {

@@ -5,16 +5,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::executor::block_on;
+use futures::future::{Either, select};
 use parking_lot::{Mutex, MutexGuard};
 use protobuf::Message;
-use raftgrid_rpc::answer::ask_now;
-use raftgrid_rpc::channel::{api_channel, bulk_api_channel, is_loopback};
+use raftgrid_rpc::answer::{ask, ask_now};
+use raftgrid_rpc::channel::{api_channel, bulk_api_channel, is_loopback, quiet_api_channel};
 use raftgrid_rpc::grpcio::{CallOption, Client as Stub, Environment, MetadataBuilder};
 use raftgrid_rpc::methods::Rpc;
 use raftgrid_rpc::tls::Trust;
 use raftgrid_rpc::token::{METADATA_KEY, Token};
 use uuid::Uuid;
 
+use crate::batches::Batchers;
 use crate::config::ClientConfig;
 use crate::endpoints::Endpoints;
 use crate::error::ClientError;
@@ -31,6 +34,8 @@ pub fn request_id() -> String {
 pub struct Client {
     inner: Arc<Inner>,
     token: Option<Token>,
+    /// Shared only by clients with the same token.
+    pub(crate) batchers: Arc<Batchers>,
 }
 
 struct Inner {
@@ -67,12 +72,12 @@ impl Client {
             bulk_stubs: Mutex::new(BTreeMap::new()),
             longest_chunk: Mutex::default(),
         };
-        Ok(Self { inner: Arc::new(inner), token })
+        Ok(Self { inner: Arc::new(inner), token, batchers: Arc::default() })
     }
 
     /// Returns a client that shares the endpoints and connections, and sends another token.
     pub fn with_token(&self, token: Token) -> Self {
-        Self { inner: self.inner.clone(), token: Some(token) }
+        Self { inner: self.inner.clone(), token: Some(token), batchers: Arc::default() }
     }
 
     /// Makes further calls use new connections with these authorities. Running calls continue.
@@ -190,6 +195,28 @@ impl Client {
             .map_err(|error| ClientError::from_rpc(endpoint, error))
     }
 
+    /// Like `call_on`. Cancels the call when `end` completes, and then fails with `Unavailable`.
+    pub fn call_until<Req: Message, Resp: Message + Unpin>(
+        &self,
+        endpoint: &str,
+        rpc: &Rpc<Req, Resp>,
+        request: &Req,
+        timeout: Duration,
+        end: impl Future + Unpin,
+    ) -> Result<Resp, ClientError> {
+        let failed = |error| ClientError::from_rpc(endpoint, error);
+        let call = ask(&self.stub(endpoint), &rpc.method, request, self.call_option(endpoint, timeout));
+        match block_on(select(Box::pin(call.map_err(failed)?), end)) {
+            Either::Left((answer, _)) => answer.map_err(failed),
+            Either::Right(_) => Err(ClientError::unavailable(endpoint, "the caller has ended the call".to_owned())),
+        }
+    }
+
+    /// Makes the next small call to `endpoint` use a new connection. Running ones continue.
+    pub fn reconnect(&self, endpoint: &str) {
+        self.inner.stubs.lock().remove(endpoint);
+    }
+
     /// Calls `attempt(endpoint, time left)` until it succeeds, fails for good, or `timeout` has
     /// passed.
     pub(crate) fn retry<T>(
@@ -274,11 +301,12 @@ impl Client {
 
     /// Returns the connection for small calls.
     pub(crate) fn stub(&self, endpoint: &str) -> Stub {
+        let channel = if self.inner.config.pings { api_channel } else { quiet_api_channel };
         self.inner
             .stubs
             .lock()
             .entry(endpoint.to_owned())
-            .or_insert_with(|| Stub::new(api_channel(&self.inner.env, endpoint, self.inner.trust.lock().as_ref())))
+            .or_insert_with(|| Stub::new(channel(&self.inner.env, endpoint, self.inner.trust.lock().as_ref())))
             .clone()
     }
 

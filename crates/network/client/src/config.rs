@@ -25,6 +25,8 @@ pub struct ClientConfig {
     pub first_chunk_timeout: Duration,
     /// Name of the completion threads, if the client has its own environment.
     pub name: String,
+    /// Whether pings find a replica that hangs during a small call. Otherwise the caller must find it.
+    pub pings: bool,
     /// `None`: connections are not encrypted.
     pub trust: Option<Trust>,
     /// Sent with each call, but without `trust` only to loopback addresses.
@@ -53,6 +55,7 @@ impl Default for ClientConfig {
             transfer_timeout: TRANSFER_TIMEOUT,
             first_chunk_timeout: FIRST_CHUNK,
             name: "client".to_owned(),
+            pings: true,
             trust: None,
             token: None,
         }

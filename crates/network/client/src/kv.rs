@@ -4,8 +4,9 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use futures::executor::block_on;
 use raftgrid_proto::v1::*;
-use raftgrid_rpc::methods::{KV_ADD, KV_COMPARE_AND_SET, KV_DELETE, KV_GET, KV_LIST, KV_WATCH};
+use raftgrid_rpc::methods::{KV_COMPARE_AND_SET, KV_DELETE, KV_LIST, KV_WATCH};
 
+use crate::batches::{GET, PUT};
 use crate::call::{Client, all_pages, request_id};
 use crate::error::ClientError;
 
@@ -17,13 +18,13 @@ impl Client {
         request.set_data(value.to_vec());
         request.set_job_id(job_id.to_owned());
         request.set_request_id(request_id());
-        Ok(self.call_leader(&KV_ADD, &request)?.get_revision())
+        Ok(self.call_leader(|at, timeout| self.call_batched(at, &PUT, &request, timeout))?.get_revision())
     }
 
     /// Returns the current value and revision of a key, or `None` if it doesn't exist.
     pub fn kv_get(&self, key: &str) -> Result<Option<(Vec<u8>, u64)>, ClientError> {
         let request = GetRequest { key: key.to_owned(), linearizable: true, ..Default::default() };
-        let mut response = self.call_any(&KV_GET, &request)?;
+        let mut response = self.call_any(|at, timeout| self.call_batched(at, &GET, &request, timeout))?;
         Ok(response.get_found().then(|| (response.take_data(), response.get_revision())))
     }
 
@@ -39,13 +40,13 @@ impl Client {
         request.set_data(value.to_vec());
         request.set_expected(expected);
         request.set_request_id(request_id());
-        self.call_leader(&KV_COMPARE_AND_SET, &request)
+        self.call_leader(|at, timeout| self.call_on(at, &KV_COMPARE_AND_SET, &request, timeout))
     }
 
     /// Deletes a key. Returns false if it didn't exist.
     pub fn kv_delete(&self, key: &str) -> Result<bool, ClientError> {
         let request = DeleteRequest { key: key.to_owned(), request_id: request_id(), ..Default::default() };
-        Ok(self.call_leader(&KV_DELETE, &request)?.get_deleted())
+        Ok(self.call_leader(|at, timeout| self.call_on(at, &KV_DELETE, &request, timeout))?.get_deleted())
     }
 
     /// Returns all keys with this prefix, without their values.
@@ -56,7 +57,7 @@ impl Client {
                 request.set_prefix(prefix.to_owned());
                 request.set_limit(PAGE_ROWS_MAX);
                 request.set_page_token(token);
-                self.call_any(&KV_LIST, &request)
+                self.call_any(|at, timeout| self.call_on(at, &KV_LIST, &request, timeout))
             },
             |mut page| (page.take_keys().into_vec(), page.take_next_page_token()),
         )

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use raftgrid_base::Backoff;
+use raftgrid_proto::limits::{SESSION_CALLS_MAX, SESSION_VALUE_BYTES_MAX};
+use raftgrid_rpc::channel::MESSAGE_BYTES_MAX;
 
 /// Endpoints that are remembered. Further ones are ignored.
 pub const ENDPOINTS_MAX: usize = 32;
@@ -47,9 +49,18 @@ pub const RESUME_BYTES_MIN: u64 = 1 << 20;
 pub const RESUME_WAIT_MIN: Duration = Duration::from_secs(1);
 pub const RESUME_WAIT_MAX: Duration = Duration::from_secs(5);
 
+/// Messages with writes that a client has in flight, and those with reads. Further calls wait and share one.
+pub const BATCHES_RUNNING_MAX: usize = 2;
+/// Calls in one batch.
+pub(crate) const BATCH_CALLS_MAX: usize = 512;
+/// A larger request gets a message of its own.
+pub(crate) const BATCHED_BYTES_MAX: usize = SESSION_VALUE_BYTES_MAX;
+
 /// Uploads up to this size are sent like a unary call. They fit into the first window of HTTP/2.
 pub(crate) const UNARY_UPLOAD_BYTES_MAX: u64 = 32 << 10;
 
 const _: () = assert!(ATTEMPT_TIMEOUT.as_millis() < CALL_TIMEOUT.as_millis());
+const _: () =
+    assert!(BATCH_CALLS_MAX <= SESSION_CALLS_MAX && 2 * BATCH_CALLS_MAX * BATCHED_BYTES_MAX <= MESSAGE_BYTES_MAX);
 const _: () = assert!(STALL.as_millis() < FIRST_CHUNK.as_millis());
 const _: () = assert!(FIRST_CHUNK.as_millis() < STREAM_TIMEOUT.as_millis());

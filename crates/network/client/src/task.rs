@@ -1,9 +1,9 @@
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::{
-    CANCEL_TASK, EXPLAIN_TASK, GET_TASK, LIST_TASKS, REQUEUE_TASK, RESUME_TASK, SET_TASK_PRIORITY, SUBMIT_TASK,
-    SUSPEND_TASK,
+    CANCEL_TASK, EXPLAIN_TASK, GET_TASK, LIST_TASKS, REQUEUE_TASK, RESUME_TASK, SET_TASK_PRIORITY, SUSPEND_TASK,
 };
 
+use crate::batches::SUBMIT;
 use crate::call::{Client, request_id};
 use crate::error::ClientError;
 
@@ -14,7 +14,10 @@ impl Client {
         if request.get_request_id().is_empty() {
             request.set_request_id(request_id());
         }
-        self.call(&SUBMIT_TASK, &request, self.config().timeout)
+        let config = self.config();
+        self.retry(config.timeout, |at, left| {
+            self.call_batched(at, &SUBMIT, &request, left.min(config.attempt_timeout))
+        })
     }
 
     pub fn get_task(&self, task_id: &str) -> Result<Task, ClientError> {

@@ -13,6 +13,10 @@ use crate::tls::{Tls, Trust};
 /// Largest message, in bytes. Clients and servers refuse larger ones.
 pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
 
+/// Silence after which a quiet connection is pinged. It is longer than the time between two heartbeats of a
+/// worker.
+pub const QUIET_TIME: Duration = Duration::from_secs(75);
+
 /// Maximum number of completion threads of an environment. More threads mostly wake each other,
 /// because one thread reads a connection while another owns its calls.
 const COMPLETION_THREADS_MAX: usize = 4;
@@ -115,6 +119,12 @@ fn bulk_options(env: &Arc<Environment>) -> ChannelBuilder {
 /// Like `channel`, to a client port. With `trust`, the other end must be a replica of that cluster.
 pub fn api_channel(env: &Arc<Environment>, address: &str, trust: Option<&Trust>) -> Channel {
     trusted(proxied(client_options(env), address), trust).connect(address)
+}
+
+/// Like `api_channel`, for a caller that notices by itself when the server hangs. An open call causes hardly
+/// any pings. The connection still ends if the server's kernel acknowledges no data for two seconds.
+pub fn quiet_api_channel(env: &Arc<Environment>, address: &str, trust: Option<&Trust>) -> Channel {
+    trusted(proxied(client_options(env).keepalive_time(QUIET_TIME), address), trust).connect(address)
 }
 
 /// Like `bulk_channel`, with `trust` as in `api_channel`. On a slow link, a ping waits long behind the

@@ -11,6 +11,8 @@ use crate::tls::{Callers, Tls};
 
 /// Time for a new connection to finish its handshakes: TLS, and the settings of HTTP/2.
 const HANDSHAKE_TIMEOUT_MS: i32 = 10_000;
+/// The usual value of `Limits::ping_after`.
+pub const PING_AFTER: Duration = Duration::from_secs(20);
 /// Open streams of one connection.
 pub const STREAMS_PER_CONNECTION_MAX: i32 = 10_000;
 
@@ -31,6 +33,8 @@ pub struct Limits {
     pub buffer_bytes_max: Option<usize>,
     /// The methods that read the request of a stranger.
     pub open_paths: Vec<&'static str>,
+    /// Silence after which the port pings a caller.
+    pub ping_after: Duration,
 }
 
 /// Opens a port for other replicas. They need a certificate of one of `tls`'s authorities. Without
@@ -43,7 +47,8 @@ pub fn listen_mutual(
     open_paths: Vec<&'static str>,
 ) -> Result<(Server, u16), ListenError> {
     let tls = tls.map(|tls| tls.server(Callers::Replicas));
-    let limits = Limits { streams_max: STREAMS_PER_CONNECTION_MAX, buffer_bytes_max: None, open_paths };
+    let limits =
+        Limits { streams_max: STREAMS_PER_CONNECTION_MAX, buffer_bytes_max: None, open_paths, ping_after: PING_AFTER };
     open(env, options(env), address, services, limits, tls)
 }
 
@@ -53,7 +58,7 @@ pub fn open(
     options: ChannelBuilder,
     address: &str,
     services: Vec<grpcio::Service>,
-    Limits { streams_max, buffer_bytes_max, open_paths }: Limits,
+    Limits { streams_max, buffer_bytes_max, open_paths, ping_after }: Limits,
     tls: Option<ServerCredentials>,
 ) -> Result<(Server, u16), ListenError> {
     let failed = |cause: String| ListenError { address: address.to_owned(), cause };
@@ -75,7 +80,7 @@ pub fn open(
         .raw_cfg_int(option_name("grpc.enable_deadline_checking"), 0)
         // Detects a stopped or vanished client and releases its streams. On a slow link, the ping
         // waits behind the data of a download.
-        .keepalive_time(Duration::from_secs(20))
+        .keepalive_time(ping_after)
         .keepalive_timeout(Duration::from_secs(30))
         .http2_max_pings_without_data(0);
     let options = match buffer_bytes_max {

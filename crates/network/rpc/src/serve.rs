@@ -87,7 +87,7 @@ pub fn listen(
 
 /// Like `listen`, with another limit for the open streams of one connection. Further calls wait in
 /// the client. Above `buffer_bytes_max` for the whole port, gRPC ends calls at random. With `tls`,
-/// the port proves its identity to clients.
+/// the port proves its identity to clients. It doesn't ping a worker between its heartbeats.
 pub fn listen_with(
     env: &Arc<Environment>,
     address: &str,
@@ -97,7 +97,8 @@ pub fn listen_with(
     tls: Option<&Arc<Tls>>,
 ) -> Result<(Server, u16), ListenError> {
     let tls = tls.map(|tls| tls.server(Callers::Clients));
-    open(env, options(env), address, services, limits(streams_max, buffer_bytes_max), tls)
+    let limits = Limits { ping_after: raftgrid_grpc::channel::QUIET_TIME, ..limits(streams_max, buffer_bytes_max) };
+    open(env, options(env), address, services, limits, tls)
 }
 
 /// Like `listen`, for other replicas. See [`port::listen_mutual`].
@@ -112,5 +113,6 @@ pub fn listen_mutual(
 
 /// Returns the limits of a port for clients.
 pub fn limits(streams_max: i32, buffer_bytes_max: usize) -> Limits {
-    Limits { streams_max, buffer_bytes_max: Some(buffer_bytes_max), open_paths: open_paths().collect() }
+    let (buffer_bytes_max, open_paths) = (Some(buffer_bytes_max), open_paths().collect());
+    Limits { streams_max, buffer_bytes_max, open_paths, ping_after: port::PING_AFTER }
 }

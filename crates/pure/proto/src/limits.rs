@@ -23,6 +23,8 @@ pub const COMMAND_BYTES_MAX: usize = 256 << 10;
 pub const INLINE_BYTES_MAX: usize = 16 << 10;
 /// Most calls in one batch of a session. Replicas refuse larger batches.
 pub const SESSION_CALLS_MAX: usize = 4_096;
+/// Largest value that a get in a session returns, in bytes. It bounds the answer to a batch.
+pub const SESSION_VALUE_BYTES_MAX: usize = 4 << 10;
 /// Most rows in one page of a list.
 pub const PAGE_ROWS_MAX: i32 = 1_000;
 
@@ -35,6 +37,10 @@ pub const JOB_NAME_BYTES_MAX: usize = 64;
 pub const LEASE_TTL_DEFAULT_MS: u64 = 15_000;
 /// Heartbeat interval until the leader announces one, in milliseconds.
 pub const HEARTBEAT_DEFAULT_MS: u64 = 250;
+/// Longest heartbeat interval, in milliseconds. Idle workers of a large fleet reach it.
+pub const HEARTBEAT_MAX_MS: u64 = 60_000;
+/// A worker's poll waits for so many heartbeat intervals.
+pub const HEARTBEATS_PER_POLL: u64 = 10;
 
 /// Largest `task_data`, in bytes of JSON.
 pub const TASK_DATA_BYTES_MAX: usize = 128 << 10;

@@ -32,11 +32,12 @@ from .._common.limits import (
     RETRY_MAX_S,
 )
 from .._common.services import Service
-from .._generated import cluster_pb2, kv_pb2, types_pb2
-from .._generated.wire_limits import MESSAGE_BYTES_MAX
+from .._generated import cluster_pb2, kv_pb2, task_pb2, types_pb2
+from .._generated.wire_limits import MESSAGE_BYTES_MAX, SESSION_VALUE_BYTES_MAX
 from ..errors import AccessDenied, RaftgridError, Unavailable
 from . import call_status, proxy
 from .access_file import Access, find_access
+from .batcher import Batcher
 from .tokens import Token
 
 T = TypeVar("T")
@@ -60,6 +61,9 @@ _OPTIONS = {
 _RETRIED_ELSEWHERE = {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED}
 _RETRIED_LATER = {grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.ABORTED}
 _CLUSTER = Service(cluster_pb2, "ClusterService")
+_TASKS = Service(task_pb2, "TaskService")
+_SESSION_FIELDS = {kv_pb2.AddRequest: "put", kv_pb2.GetRequest: "get"}
+"""The requests that go in batches, with their fields in a call and an answer of a session."""
 _PROBE_KEY = "raftgrid/probe"
 """The key that probes read, among those of the caller's group. It doesn't have to exist."""
 
@@ -122,7 +126,8 @@ class _StubWithToken:
 
 
 class Client:
-    """Calls the replicas of a cluster. It is safe to use from several threads.
+    """Calls the replicas of a cluster. It is safe to use from several threads, and sends their
+    concurrent puts and gets in batches.
 
     access: an access file, or only endpoints.
     waits: calls have no timeout, and wait until a replica answers.
@@ -139,6 +144,7 @@ class Client:
         self._probe_key = _PROBE_KEY
         self._channels: Dict[str, grpc.Channel] = {}
         self._stubs: Dict[Any, Any] = {}
+        self._batchers = {field: Batcher() for field in _SESSION_FIELDS.values()}
         self._lock = threading.Lock()
 
     @property
@@ -191,6 +197,32 @@ class Client:
             self.note_failure(endpoint, error)
             raise
 
+    def _call_batched(self, endpoint: str, service: Service, method: str, request: Any, timeout_s: float) -> Any:
+        """Like `_call_on`, but the call may be in a batch of another thread, which may go to another endpoint. A
+        call that fails there is sent again alone, and so gets the error of its own method."""
+        field, deadline = _SESSION_FIELDS.get(type(request)), time.monotonic() + timeout_s
+
+        def left_s() -> float:
+            return max(0.001, deadline - time.monotonic())
+
+        def alone() -> Any:
+            return self._call_on(endpoint, service, method, request, left_s())
+
+        if field is None or request.ByteSize() > SESSION_VALUE_BYTES_MAX:
+            return alone()
+        # If the batch hangs at another replica, half of the time remains for this one.
+        return self._batchers[field].call(
+            request, alone, lambda requests: self._send_batch(endpoint, field, requests, left_s()), timeout_s / 2
+        )
+
+    def _send_batch(self, endpoint: str, field: str, requests: List[Any], timeout_s: float) -> List[Any]:
+        batch = task_pb2.SessionBatch(calls=[{field: request} for request in requests])
+        try:
+            batches = list(self.stub(_TASKS, endpoint).Session(iter([batch]), timeout=timeout_s))
+        except grpc.RpcError:
+            return []
+        return [getattr(it, field) if it.HasField(field) else None for batch in batches for it in batch.answers]
+
     def call(
         self,
         service: Service,
@@ -211,7 +243,7 @@ class Client:
         self._probe_if_due(request.key)
 
         def attempt(left_s: float) -> Any:
-            return self._call_on(self._next_reader(), service, method, request, left_s)
+            return self._call_batched(self._next_reader(), service, method, request, left_s)
 
         return self._retry(method, attempt, timeout_s, ATTEMPT_TIMEOUT_S)
 
@@ -219,7 +251,11 @@ class Client:
         """Like `call`, for a write of a key. Until a probe finds the leader, another replica
         forwards it."""
         self._probe_if_due(request.key)
-        return self.call(service, method, request, timeout_s)
+
+        def attempt(left_s: float) -> Any:
+            return self._call_batched(self.preferred, service, method, request, left_s)
+
+        return self._retry(method, attempt, timeout_s, ATTEMPT_TIMEOUT_S)
 
     def stream(self, service: Service, method: str, run: Callable[[Any, float], T], timeout_s: float) -> T:
         """Like `call`, for streams. `run` gets the method of a replica and a timeout in seconds,

@@ -24,6 +24,9 @@ INLINE_BYTES_MAX = 16 << 10
 SESSION_CALLS_MAX = 4_096
 """Most calls in one batch of a session. Replicas refuse larger batches."""
 
+SESSION_VALUE_BYTES_MAX = 4 << 10
+"""Largest value that a get in a session returns, in bytes. It bounds the answer to a batch."""
+
 PAGE_ROWS_MAX = 1_000
 """Most rows in one page of a list."""
 
@@ -38,6 +41,12 @@ LEASE_TTL_DEFAULT_MS = 15_000
 
 HEARTBEAT_DEFAULT_MS = 250
 """Heartbeat interval until the leader announces one, in milliseconds."""
+
+HEARTBEAT_MAX_MS = 60_000
+"""Longest heartbeat interval, in milliseconds. Idle workers of a large fleet reach it."""
+
+HEARTBEATS_PER_POLL = 10
+"""A worker's poll waits for so many heartbeat intervals."""
 
 TASK_DATA_BYTES_MAX = 128 << 10
 """Largest `task_data`, in bytes of JSON."""

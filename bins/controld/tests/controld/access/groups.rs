@@ -89,8 +89,11 @@ fn a_group_cannot_read_or_change_the_objects_of_another() {
             assert_eq!(code, DENIED, "{name}");
         }
         assert_eq!(caller.code(&ETCD_RANGE, message!(etcd::RangeRequest { key: "\0", range_end: "\0" })), DENIED);
-        let answered = caller.call(&SESSION.method, batch([SessionCall_oneof_call::put(put(KEY))]));
-        assert_eq!(answered.expect("it is open").expect("an answer").answers[0].status, i32::from(DENIED));
+        let get = SessionCall_oneof_call::get(message!(GetRequest { key: KEY }));
+        for call in [SessionCall_oneof_call::put(put(KEY)), get] {
+            let answered = caller.call(&SESSION.method, batch([call]));
+            assert_eq!(answered.expect("it is open").expect("an answer").answers[0].status, i32::from(DENIED));
+        }
         // An admin who names no job gets the model of the only running one.
         assert_ne!(caller.code(&GET_MODEL, ModelRequest::new()), OK);
         assert_ne!(caller.code(&GET_MODEL, message!(ModelRequest { task_id: &running.task_id })), OK);

@@ -7,9 +7,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use grpcio::RpcStatusCode;
+use raftgrid_proto::limits::SESSION_VALUE_BYTES_MAX;
 use raftgrid_proto::v1::*;
-use raftgrid_replica::ports::CallError;
+use raftgrid_replica::ports::{CallError, ReadView};
 use raftgrid_rpc::methods;
+use raftgrid_rpc::status::status;
 use raftgrid_state_machine::{KvWrite, NEWEST_KEY_BYTES_MAX, Position, Rows, RowsError, views, watched};
 use serde_json::json;
 
@@ -34,7 +37,7 @@ pub(crate) fn register(router: Router) -> Router {
 }
 
 /// Checks a key before anything is proposed. The state machine has the same rules.
-fn check_key(key: &str) -> Answer<()> {
+pub(super) fn check_key(key: &str) -> Answer<()> {
     if key.is_empty() {
         return Err(invalid("key", "must not be empty"));
     }
@@ -100,6 +103,17 @@ async fn get(core: Arc<Core>, _: Context, request: GetRequest) -> Answer<GetResp
         response.set_data(row.value);
     }
     Ok(response)
+}
+
+/// Answers a get of a session from `view`.
+pub(super) fn get_small(view: &ReadView, request: &GetRequest) -> Answer<GetResponse> {
+    let response = GetResponse { read_at_index: Position::from(view.position).index(), ..Default::default() };
+    let Some(row) = views::kv(&*view.rows, request.get_key())? else { return Ok(response) };
+    if row.artifact_id != 0 || row.value.len() > SESSION_VALUE_BYTES_MAX {
+        let why = format!("key: its value has more than {SESSION_VALUE_BYTES_MAX} bytes; call KvService.Get");
+        return Err(status(RpcStatusCode::OUT_OF_RANGE, why).into());
+    }
+    Ok(GetResponse { found: true, revision: row.revision, data: row.value, ..response })
 }
 
 async fn stat(core: Arc<Core>, context: Context, _: StatRequest) -> Answer<StatResponse> {

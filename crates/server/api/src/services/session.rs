@@ -1,22 +1,22 @@
 //! Session: a stream of batches of calls.
 //!
 //! The commands of a batch are proposed together, so its calls share a message, a log entry and an
-//! fsync. Each call has its own answer. A follower forwards the whole proposal to the leader, and
+//! fsync. Its gets come after them, and share one view. Each call has its own answer. A follower forwards the whole proposal to the leader, and
 //! each poll separately, so no call is made twice.
 
-use raftgrid_proto::limits::{COMMAND_BYTES_MAX, SESSION_CALLS_MAX};
+use raftgrid_proto::limits::{COMMAND_BYTES_MAX, SESSION_CALLS_MAX, SESSION_VALUE_BYTES_MAX};
 use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::poll_fn;
-use grpcio::{DuplexSink, RequestStream, RpcStatusCode};
+use grpcio::{DuplexSink, RequestStream};
 use protobuf::Message;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods;
 
 use super::{kv, node, task};
 use crate::access::{Grant, Method, Targeted, authorize};
-use crate::calls::ask;
+use crate::calls::{ask, read};
 use crate::context::{Context, Core};
 use crate::failure::{Answer, Failure, accepted, invalid};
 use crate::limits;
@@ -46,7 +46,8 @@ async fn answer_batches(core: &Arc<Core>, context: &Context, batches: &mut Batch
     let _permit = core.sessions.admit()?;
     let mut pipeline = Pipeline::<SessionAnswers>::new(core.session_bytes.of(context.limited_group()));
     let start = |batch: SessionBatch| {
-        let bytes = batch.compute_size() as usize + batch.calls.len() * limits::SESSION_CALL_OVERHEAD_BYTES;
+        let values = batch.calls.iter().filter(|call| call.has_get()).count() * SESSION_VALUE_BYTES_MAX;
+        let bytes = batch.compute_size() as usize + batch.calls.len() * limits::SESSION_CALL_OVERHEAD_BYTES + values;
         (bytes, serve(core.clone(), context.clone(), batch).boxed())
     };
     loop {
@@ -75,7 +76,7 @@ struct Pending {
 async fn serve(core: Arc<Core>, context: Context, mut batch: SessionBatch) -> SessionAnswers {
     let calls = batch.take_calls().into_vec();
     let mut answers: Vec<Answer<Response>> = Vec::with_capacity(calls.len());
-    let (mut pending, mut polls, mut grants) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut pending, mut gets, mut polls, mut grants) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     let too_many = calls.len() > SESSION_CALLS_MAX;
     for (index, call) in calls.into_iter().enumerate() {
         // This answer remains if the replica doesn't reply to the command.
@@ -91,16 +92,21 @@ async fn serve(core: Arc<Core>, context: Context, mut batch: SessionBatch) -> Se
         };
         match prepared {
             Ok(Prepared::Write(command, to_response)) => pending.push(Pending { index, command, to_response }),
+            Ok(Prepared::Get(request)) => gets.push((index, request)),
             Ok(Prepared::Poll(request)) => polls.push((index, request)),
             Err(failure) => answers[index] = Err(failure),
         }
     }
     write(&core, pending, &mut answers).await;
+    get(&core, gets, &mut answers).await;
     for (index, request) in polls {
         answers[index] = poll(&core, &context, request).await.map(Response::poll);
     }
     for (index, grant) in grants {
-        grant.record(&core, &context, answers[index].as_ref().map_or_else(Failure::code, |_| RpcStatusCode::OK));
+        let outcome = answers[index].as_ref().map(drop).map_err(Failure::clone);
+        if let Err(failure) = grant.finish(&core, &context, outcome).await {
+            answers[index] = Err(failure);
+        }
     }
     let mut response = SessionAnswers { batch_id: batch.batch_id, ..SessionAnswers::default() };
     response.set_answers(answers.into_iter().map(|answer| to_session_answer(&core, answer)).collect());
@@ -114,6 +120,7 @@ async fn authorize_call(core: &Core, context: &Context, call: &SessionCall) -> A
         Some(SessionCall_oneof_call::start(request)) => ((&methods::START_TASK).into(), request),
         Some(SessionCall_oneof_call::report(request)) => ((&methods::REPORT_TASK_RESULT).into(), request),
         Some(SessionCall_oneof_call::put(request)) => ((&methods::KV_ADD).into(), request),
+        Some(SessionCall_oneof_call::get(request)) => ((&methods::KV_GET).into(), request),
         Some(SessionCall_oneof_call::poll(request)) => ((&methods::POLL_TASK).into(), request),
         None => return Err(unknown_call()),
     };
@@ -127,6 +134,7 @@ fn unknown_call() -> Failure {
 #[allow(clippy::large_enum_variant, reason = "there is one at a time, for a moment")]
 enum Prepared {
     Write(Command, ToResponse),
+    Get(GetRequest),
     Poll(PollTaskRequest),
 }
 
@@ -146,6 +154,9 @@ async fn prepare(core: &Arc<Core>, context: &Context, call: SessionCall) -> Answ
         Some(SessionCall_oneof_call::put(request)) => {
             let (request_id, put) = kv::put_command(request)?;
             (request_id, put.into_kind(), |reply| Response::put(kv::put_response(reply)))
+        }
+        Some(SessionCall_oneof_call::get(request)) => {
+            return kv::check_key(request.get_key()).map(|()| Prepared::Get(request));
         }
         Some(SessionCall_oneof_call::poll(request)) => return Ok(Prepared::Poll(request)),
         None => return Err(unknown_call()),
@@ -183,6 +194,19 @@ async fn write(core: &Arc<Core>, pending: Vec<Pending>, answers: &mut [Answer<Re
                 }
             }
         }
+    }
+}
+
+async fn get(core: &Arc<Core>, gets: Vec<(usize, GetRequest)>, answers: &mut [Answer<Response>]) {
+    if gets.is_empty() {
+        return;
+    }
+    // A follower may not have applied the writes of the batch yet.
+    let is_local = gets.len() == answers.len() && !gets.iter().any(|(_, request)| request.linearizable);
+    let view = read(core, if is_local { Consistency::LOCAL } else { Consistency::LINEARIZABLE }).await;
+    for (index, request) in gets {
+        let view = view.as_ref().map_err(Failure::clone);
+        answers[index] = view.and_then(|view| kv::get_small(view, &request)).map(Response::get);
     }
 }
 

@@ -4,7 +4,7 @@ use futures::executor::block_on;
 use futures::{SinkExt, StreamExt, TryStreamExt};
 use grpcio::{RpcStatusCode, WriteFlags};
 use raftgrid_api::limits::{SESSION_CALL_OVERHEAD_BYTES, SESSIONS_BYTES_MAX};
-use raftgrid_proto::limits::SESSION_CALLS_MAX;
+use raftgrid_proto::limits::{SESSION_CALLS_MAX, SESSION_VALUE_BYTES_MAX};
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods;
 
@@ -153,6 +153,21 @@ fn each_put_of_a_batch_has_its_own_revision_or_error() {
     let answers = converse(&start(1, 1), vec![batch(1, vec![put("a"), put(""), put("a")])]);
     let found: Vec<_> = answers[0].answers.iter().map(|answer| (answer.status, answer.get_put().revision)).collect();
     assert_eq!(found, [(0, 2), (RpcStatusCode::INVALID_ARGUMENT.into(), 0), (0, 3)]);
+}
+
+#[test]
+fn gets_see_the_puts_of_their_batch_and_return_only_small_values() {
+    let put = |key: &str, bytes| Call::put(AddRequest { key: key.into(), data: vec![7; bytes], ..Default::default() });
+    let get = |key: &str| Call::get(GetRequest { key: key.to_owned(), ..GetRequest::default() });
+    let (small, large) = (put("small", SESSION_VALUE_BYTES_MAX), put("large", SESSION_VALUE_BYTES_MAX + 1));
+    let calls = vec![get("small"), get("large"), get("absent"), get(""), small, large];
+    let answers = converse(&start(1, 1), vec![batch(1, calls)]).remove(0).take_answers();
+    let codes: Vec<RpcStatusCode> = answers.iter().take(4).map(|answer| answer.status.into()).collect();
+    let ok = RpcStatusCode::OK;
+    assert_eq!(codes, [ok, RpcStatusCode::OUT_OF_RANGE, ok, RpcStatusCode::INVALID_ARGUMENT]);
+    let (found, revision) = (answers[0].get_get(), answers[4].get_put().revision);
+    assert_eq!((found.found, found.revision, &found.data), (true, revision, &vec![7; SESSION_VALUE_BYTES_MAX]));
+    assert!(answers[2].has_get() && !answers[2].get_get().found);
 }
 
 fn empty_calls(count: usize) -> SessionBatch {
