@@ -24,6 +24,7 @@ FUNCTIONS = {"count-words": lambda data: {"words": len(data["text"].split())}}
 """A function for each type of task. It takes the task's data, and returns the result."""
 POLL_WAIT_MS = 1_000
 CALL_TIMEOUT_S = 2.0
+HEARTBEAT_MAX_S = 0.5
 RETRY_PAUSE_S = 0.1
 RETRIED = {"ABORTED", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "UNAVAILABLE"}
 
@@ -64,7 +65,8 @@ class Agent:
             if self.incarnation not in (0, response.incarnation):
                 sys.exit(f"another agent has registered as {self.node_id}")
             self.incarnation = response.incarnation
-        time.sleep(response.next_heartbeat_ms / 1000 or RETRY_PAUSE_S)
+        # Longer intervals are for agents that send a heartbeat as soon as they get a task.
+        time.sleep(min(response.next_heartbeat_ms / 1000 or RETRY_PAUSE_S, HEARTBEAT_MAX_S))
 
     def take_tasks(self):
         request = messages.PollTaskRequest(node_id=self.node_id, incarnation=self.incarnation, wait_ms=POLL_WAIT_MS)

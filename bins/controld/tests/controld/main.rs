@@ -3,6 +3,7 @@
 mod access;
 mod backups;
 mod bad_inputs;
+mod batches;
 mod bootstrap;
 mod check_config;
 mod coding;
@@ -33,6 +34,7 @@ mod mirror;
 mod monitoring;
 mod older_attempts;
 mod one_store;
+mod polls;
 mod python_calls;
 mod reads;
 mod replicas;

@@ -73,8 +73,13 @@ pub const HELD_BACK_MS: u64 = 10 * 60_000;
 pub const LAST_NODE_HELD_BACK_MS: Millis = 60 * 60 * 1_000;
 /// How often to check whether such a task may start.
 pub const HELD_BACK_CHECK_MS: u64 = 5_000;
-/// Longest heartbeat interval of an idle worker.
-pub const IDLE_HEARTBEAT_MS_MAX: Millis = 10_000;
+/// What each node of a large fleet adds to the heartbeat interval of idle workers.
+pub const IDLE_HEARTBEAT_MS_PER_NODE: Millis = 6;
+/// The heartbeats of idle workers of a large fleet arrive in bursts, this far apart. A heartbeat that
+/// wakes the replicas by itself costs several times as much as one in a burst.
+pub const HEARTBEAT_BURST_MS: Millis = 2_000;
+/// Shortest heartbeat interval that is cut short to the time of a burst.
+pub const BURSTING_INTERVAL_MS_MIN: Millis = 5 * HEARTBEAT_BURST_MS;
 /// Up to this number of nodes, idle workers send heartbeats at the configured interval.
 pub const SMALL_FLEET: usize = 200;
 /// Maximum number of changed nodes that one scheduling pass indexes.

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use protobuf::Message as _;
+use raftgrid_proto::limits::HEARTBEAT_MAX_MS;
 use raftgrid_proto::v1::{
     Command_oneof_kind, Deregister, Eligibility, LoadReport, Measurement, Node, NodeLoad, NodeRow, NodeStatus,
     NodeStatusChange, RegisterNode,
@@ -17,8 +18,9 @@ use raftgrid_state_machine::predicates::{is_unresponsive, overtaken};
 
 use crate::leases::Leases;
 use crate::limits::{
-    GONE_AFTER_MS, IDLE_HEARTBEAT_MS_MAX, LOAD_REPORT_BYTES_MAX, LOAD_REPORT_EVERY_MS, LOAD_REPORT_IDLE_MS, LOAD_STEP,
-    LOADS_PER_REPORT_MAX, NODES_MAX, PENDING_HEARTBEATS_MAX, RETRY_PAUSE_MS, SMALL_FLEET,
+    BURSTING_INTERVAL_MS_MIN, GONE_AFTER_MS, HEARTBEAT_BURST_MS, IDLE_HEARTBEAT_MS_PER_NODE, LOAD_REPORT_BYTES_MAX,
+    LOAD_REPORT_EVERY_MS, LOAD_REPORT_IDLE_MS, LOAD_STEP, LOADS_PER_REPORT_MAX, NODES_MAX, PENDING_HEARTBEATS_MAX,
+    RETRY_PAUSE_MS, SMALL_FLEET,
 };
 use crate::outbox::{Outbox, Subject};
 use crate::step_context::StepContext;
@@ -36,6 +38,8 @@ struct Contact {
     last: Option<Millis>,
     /// The heartbeat interval that the leader asked for.
     interval: Millis,
+    /// When the node got a task during a long interval. It then owes a heartbeat at once.
+    assigned: Option<Millis>,
     cpu_usage: f64,
     memory_usage: f64,
     measurements: Vec<Measurement>,
@@ -100,6 +104,7 @@ impl Liveness {
             heard: false,
             last: None,
             interval: config.heartbeat_ms,
+            assigned: None,
             cpu_usage: 0.0,
             memory_usage: 0.0,
             measurements: Vec::new(),
@@ -121,11 +126,9 @@ impl Liveness {
     /// than this; computing a shard twice does no harm.
     pub(crate) fn lost_at(&self, context: &StepContext<'_>, node_id: &str) -> Option<Millis> {
         let contact = self.contacts.get(node_id)?;
-        let window = contact.unknown_after(context.config);
-        Some(match contact.last.filter(|_| contact.heard) {
-            Some(last) => last + window,
-            None => self.grace_until.saturating_sub(context.config.election_grace_ms) + 2 * window,
-        })
+        let elected = self.grace_until.saturating_sub(context.config.election_grace_ms);
+        let unknown_at = contact.unknown_at(context.config).filter(|_| contact.heard);
+        Some(unknown_at.unwrap_or(elected + 2 * contact.unknown_after(context.config)))
     }
 
     /// Returns the (CPU, memory) load from the last heartbeat.
@@ -163,6 +166,7 @@ impl Liveness {
         }
         contact.heard = true;
         contact.last = Some(arrived);
+        contact.assigned = None;
         contact.cpu_usage = sanitize_load(heartbeat.cpu_usage);
         contact.memory_usage = sanitize_load(heartbeat.memory_usage);
         contact.measurements.clone_from(&heartbeat.measurements);
@@ -272,7 +276,8 @@ impl Liveness {
         }
         let idle = pending.heartbeat.held.is_empty() && context.view.leases_of_node(node_id).is_empty();
         let config = context.config;
-        let interval = if idle { idle_interval(config, context.view.nodes.len()) } else { config.heartbeat_ms };
+        let interval =
+            if idle { idle_interval(config, context.view.nodes.len(), pending.arrived) } else { config.heartbeat_ms };
         if let Some(contact) = self.contacts.get_mut(node_id) {
             contact.interval = interval;
         }
@@ -288,6 +293,7 @@ impl Liveness {
             let Some(row) = context.view.nodes.get(&node_id) else { continue };
             let Some(contact) = self.contacts.get_mut(&node_id) else { continue };
             contact.last.get_or_insert(self.grace_until.max(context.now));
+            contact.note_tasks(context, row);
             if let Some(at) = contact.next_check(context) {
                 self.silence_timers.set(node_id.clone(), at);
             }
@@ -354,12 +360,27 @@ impl Contact {
         self.interval * config.unknown_after_heartbeats
     }
 
+    /// Returns when the node counts as unresponsive, unless a heartbeat arrives.
+    fn unknown_at(&self, config: &Config) -> Option<Millis> {
+        let regular = self.last? + self.unknown_after(config);
+        let window = config.heartbeat_ms * config.unknown_after_heartbeats;
+        Some(self.assigned.map_or(regular, |at| regular.min(at + window)))
+    }
+
+    /// A dead node must not get one task after another until its long interval has passed.
+    fn note_tasks(&mut self, context: &StepContext<'_>, row: &NodeRow) {
+        if !self.unresponsive(context) {
+            let owes_heartbeat = row.open_tasks > 0 && self.interval > context.config.heartbeat_ms;
+            self.assigned = owes_heartbeat.then(|| self.assigned.unwrap_or(context.now));
+        }
+    }
+
     fn is_reachable(&self, context: &StepContext<'_>) -> bool {
         self.heard && !self.unresponsive(context)
     }
 
     fn unresponsive(&self, context: &StepContext<'_>) -> bool {
-        self.last.is_some_and(|last| context.now >= last + self.unknown_after(context.config))
+        self.unknown_at(context.config).is_some_and(|at| context.now >= at)
     }
 
     fn unhealthy_after(&self, config: &Config) -> Millis {
@@ -401,8 +422,8 @@ impl Contact {
     /// Returns when missing heartbeats next change the node's status.
     fn next_check(&self, context: &StepContext<'_>) -> Option<Millis> {
         let last = self.last?;
-        let checks = [self.unknown_after(context.config), self.unhealthy_after(context.config), GONE_AFTER_MS];
-        let checks = checks.map(|after| last + after);
+        let checks =
+            [self.unknown_at(context.config)?, last + self.unhealthy_after(context.config), last + GONE_AFTER_MS];
         checks.into_iter().filter(|at| *at > context.now).min()
     }
 
@@ -480,11 +501,14 @@ fn quorum_timeout(config: &Config) -> Millis {
     config.lease_ttl_ms / 3
 }
 
-/// Returns the heartbeat interval of idle workers. It grows with the number of nodes, to limit the
-/// leader's load.
-fn idle_interval(config: &Config, nodes: usize) -> Millis {
-    let factor = nodes.div_ceil(SMALL_FLEET).max(1) as u64;
-    (config.heartbeat_ms * factor).min(IDLE_HEARTBEAT_MS_MAX.max(config.heartbeat_ms))
+/// Returns the time from an idle worker's heartbeat to its next one. It grows with the number of nodes, to
+/// limit the leader's load.
+fn idle_interval(config: &Config, nodes: usize, arrived: Millis) -> Millis {
+    if nodes <= SMALL_FLEET {
+        return config.heartbeat_ms;
+    }
+    let interval = (nodes as u64 * IDLE_HEARTBEAT_MS_PER_NODE).min(HEARTBEAT_MAX_MS).max(config.heartbeat_ms);
+    if interval < BURSTING_INTERVAL_MS_MIN { interval } else { interval - (arrived + interval) % HEARTBEAT_BURST_MS }
 }
 
 /// Replaces invalid load values by 0. Some agents send percentages; that is harmless, because only

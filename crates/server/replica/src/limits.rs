@@ -1,5 +1,7 @@
 //! Limits of a replica. Times are in milliseconds, unless a name says otherwise.
 
+use raftgrid_proto::limits::{HEARTBEAT_MAX_MS, HEARTBEATS_PER_POLL};
+
 // Change feed.
 
 /// Bytes of the newest changes that the change feed always keeps, for callers that read and then wait.
@@ -57,10 +59,12 @@ pub const READY_WAIT_MS: u64 = 1_000;
 
 /// Inputs that may wait for the control loop.
 pub const LEADER_INBOX_MAX: usize = 16_384;
-/// How long the heartbeat of an idle worker may wait for others, to share one read index with them.
+/// How long the heartbeat of an idle worker may wait for others, to share a step and a read index with them.
 pub(crate) const HEARTBEAT_BATCH_MS: u64 = 50;
 /// The longest wait of a long poll.
 pub const POLL_WAIT_MS_MAX: u32 = 30_000;
+/// The same for a worker's poll for tasks. A node has only one of these.
+pub const WORKER_POLL_WAIT_MS_MAX: u64 = HEARTBEAT_MAX_MS * HEARTBEATS_PER_POLL;
 /// Tasks in one answer to a poll.
 pub const POLL_TASKS_MAX: usize = 1_024;
 /// Size of the tasks in one answer, except that the first task may be larger. A message holds 4

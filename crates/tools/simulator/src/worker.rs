@@ -278,10 +278,10 @@ impl Worker {
                     calls,
                 );
             }
-            Output::Poll { max_tasks, incarnation } => {
+            Output::Poll { max_tasks, incarnation, wait_ms } => {
                 let request = PollTaskRequest {
                     node_id: self.id(),
-                    wait_ms: POLL_WAIT_MS,
+                    wait_ms: u32::try_from(wait_ms).unwrap_or(u32::MAX).min(POLL_WAIT_MS),
                     max_tasks,
                     incarnation,
                     ..PollTaskRequest::default()

@@ -16,11 +16,14 @@ use raftgrid_worker::{ControlPlane, ControlPlaneError, Fetch, LeaseId, ReadSeek}
 
 use crate::discovery::Discovery;
 use crate::enrolment::Enrolment;
+use crate::leader_link::LeaderLink;
 use crate::limits::ATTEMPT_EXTRA;
 
 /// The control plane, reached through the endpoints of its replicas.
 pub(crate) struct GrpcControlPlane {
+    /// Also for polls.
     heartbeats: Client,
+    link: LeaderLink,
     calls: Client,
     transfers: Client,
     /// For logs, whose transfers have a short timeout.
@@ -42,7 +45,16 @@ impl GrpcControlPlane {
         let client = || Client::with_environment(config.clone(), env.clone());
         let for_logs = ClientConfig { transfer_timeout: Duration::from_millis(LOG_UPLOAD_MS), ..config.clone() };
         let logs = Client::with_environment(for_logs, env.clone())?;
-        Ok(Self { heartbeats: client()?, calls: client()?, transfers: client()?, logs, enrolment, discovery })
+        let heartbeats = Client::with_environment(ClientConfig { pings: false, ..config.clone() }, env.clone())?;
+        Ok(Self {
+            heartbeats,
+            link: LeaderLink::default(),
+            calls: client()?,
+            transfers: client()?,
+            logs,
+            enrolment,
+            discovery,
+        })
     }
 
     fn clients(&self) -> [&Client; 4] {
@@ -51,12 +63,16 @@ impl GrpcControlPlane {
 
     /// Returns the client for the small calls that the worker makes in its own name.
     fn own_calls(&self) -> Client {
-        self.enrolment.as_ref().map_or_else(|| self.calls.clone(), |it| self.calls.with_token(it.token()))
+        self.in_own_name(&self.calls)
+    }
+
+    fn in_own_name(&self, client: &Client) -> Client {
+        self.enrolment.as_ref().map_or_else(|| client.clone(), |it| client.with_token(it.token()))
     }
 
     fn learn(&self, response: &HeartbeatResponse) {
         let leader = response.get_leader_address();
-        for client in self.clients() {
+        for client in [&self.calls, &self.transfers, &self.logs] {
             client.learn(response.get_endpoints());
             // Any replica serves transfers, but only the leader certainly has the bytes of its own
             // round.
@@ -122,7 +138,8 @@ impl ControlPlane for GrpcControlPlane {
     fn for_attempt(&self, lease: &LeaseId) -> Option<Arc<dyn ControlPlane>> {
         let token = self.enrolment.as_ref()?.task_token(lease);
         let [heartbeats, calls, transfers, logs] = self.clients().map(|client| client.with_token(token.clone()));
-        Some(Arc::new(Self { heartbeats, calls, transfers, logs, enrolment: None, discovery: None }))
+        let link = LeaderLink::default();
+        Some(Arc::new(Self { heartbeats, link, calls, transfers, logs, enrolment: None, discovery: None }))
     }
 
     fn access_file(&self, lease: &LeaseId) -> Option<String> {
@@ -134,8 +151,9 @@ impl ControlPlane for GrpcControlPlane {
             for client in self.clients() {
                 client.replace_trust(trust.clone());
             }
+            self.link.end_poll();
         }
-        let send = |client: &Client| client.call_once(&HEARTBEAT, request, timeout);
+        let send = |client: &Client| self.link.heartbeat(client, request, timeout);
         let started = Instant::now();
         let answer = match &self.enrolment {
             Some(enrolment) => enrolment.heartbeat(&self.heartbeats, send),
@@ -153,8 +171,7 @@ impl ControlPlane for GrpcControlPlane {
     }
 
     fn poll(&self, request: &PollTaskRequest) -> Result<PollTaskResponse, ControlPlaneError> {
-        let timeout = Duration::from_millis(u64::from(request.get_wait_ms())) + ATTEMPT_EXTRA;
-        self.own_calls().call_once(&POLL_TASK, request, timeout).map_err(control_plane_error)
+        self.link.poll(&self.in_own_name(&self.heartbeats), request).map_err(control_plane_error)
     }
 
     fn start_task(

@@ -39,8 +39,6 @@ pub struct WorkerConfig {
     pub labels: Vec<Label>,
     /// Time between SIGTERM and SIGKILL for cancelled and drained tasks, in milliseconds.
     pub stop_grace_ms: u64,
-    /// How long a poll waits for a task, in milliseconds.
-    pub poll_wait_ms: u64,
     /// The version that this worker reports to the cluster.
     pub version: String,
     /// Addresses (host:port) of the replicas that tasks get as RAFTGRID_ENDPOINTS.
@@ -99,7 +97,6 @@ impl WorkerConfig {
             region: String::new(),
             labels: Vec::new(),
             stop_grace_ms: 15_000,
-            poll_wait_ms: 10_000,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             endpoints: Vec::new(),
             gpus: Vec::new(),

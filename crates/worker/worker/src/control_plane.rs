@@ -97,7 +97,8 @@ pub trait ControlPlane: Send + Sync {
     }
     /// Makes one attempt at one replica. After a failure, the next call goes to the next replica.
     fn heartbeat(&self, request: &HeartbeatRequest, timeout: Duration) -> Result<HeartbeatResponse, ControlPlaneError>;
-    /// Makes one attempt. It waits up to `wait_ms` for a task.
+    /// Makes one attempt. It waits up to `wait_ms` for a task. It fails early if a heartbeat fails, or
+    /// finds another leader.
     fn poll(&self, request: &PollTaskRequest) -> Result<PollTaskResponse, ControlPlaneError>;
     /// Tells the control plane that the task is about to run.
     fn start_task(&self, request: &StartTaskRequest, timeout: Duration)

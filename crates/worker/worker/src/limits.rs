@@ -3,8 +3,10 @@
 use raftgrid_base::Backoff;
 use raftgrid_proto::limits::{HEARTBEAT_DEFAULT_MS, RESULT_BYTES_MAX};
 
-/// Longest heartbeat interval that the worker accepts from the leader, in milliseconds.
-pub const HEARTBEAT_MAX_MS: u64 = 10_000;
+/// Longest pause after a failed heartbeat, in milliseconds.
+pub const HEARTBEAT_RETRY_MAX_MS: u64 = 10_000;
+/// Shortest time between a heartbeat and one that a broken poll causes, in milliseconds.
+pub const HEARTBEAT_AFTER_POLL_MS: u64 = 1_000;
 /// First pause after a failed heartbeat, in milliseconds. It doubles up to the heartbeat interval.
 pub const HEARTBEAT_RETRY_FIRST_MS: u64 = 25;
 /// Shortest and longest timeout of a heartbeat, in milliseconds. Between them it is TTL / 6.
@@ -131,6 +133,6 @@ pub const LOCK_FILE_BYTES_MAX: u64 = 16 << 20;
 pub const NOTICE_POLL_MS: (u64, u64) = (1_000, 5_000);
 
 const _: () = assert!(STDOUT_TAIL_BYTES_MAX < RESULT_BYTES_MAX);
-const _: () = assert!(HEARTBEAT_RETRY_FIRST_MS < HEARTBEAT_DEFAULT_MS && HEARTBEAT_DEFAULT_MS < HEARTBEAT_MAX_MS);
+const _: () = assert!(HEARTBEAT_RETRY_FIRST_MS < HEARTBEAT_DEFAULT_MS && HEARTBEAT_DEFAULT_MS < HEARTBEAT_RETRY_MAX_MS);
 const _: () = assert!(HEARTBEAT_TIMEOUT_MS.0 < HEARTBEAT_TIMEOUT_MS.1);
 const _: () = assert!(POLL_PROMPT_MS < POLL_PAUSE_MS);

@@ -248,10 +248,10 @@ impl MainLoop {
                 let order = HeartbeatCall { number, request, timeout: Duration::from_millis(timeout_ms) };
                 self.queues.heartbeats.send(order).expect("the heartbeat thread lives as long as this one");
             }
-            Output::Poll { max_tasks, incarnation } => {
+            Output::Poll { max_tasks, incarnation, wait_ms } => {
                 let mut request = PollTaskRequest::new();
                 request.set_node_id(self.config.node_id.clone());
-                request.set_wait_ms(u32::try_from(self.config.poll_wait_ms).unwrap_or(u32::MAX));
+                request.set_wait_ms(u32::try_from(wait_ms).unwrap_or(u32::MAX));
                 request.set_max_tasks(max_tasks);
                 request.set_incarnation(incarnation);
                 self.queues.polls.send(request).expect("the poll thread lives as long as this one");

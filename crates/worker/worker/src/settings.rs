@@ -90,9 +90,9 @@ pub struct WorkerSettings {
 impl WorkerConfig {
     /// Applies the settings and the timeouts of a preset. Fails if tasks can't run as their user.
     pub fn with_settings(self, settings: &Settings<WorkerSettings>, preset: Preset) -> Result<Self, SettingsError> {
-        let (stop_grace_ms, poll_wait_ms) = match preset {
-            Preset::Local => (3_000, 2_000),
-            Preset::Lan | Preset::Wan => (self.stop_grace_ms, self.poll_wait_ms),
+        let stop_grace_ms = match preset {
+            Preset::Local => 3_000,
+            Preset::Lan | Preset::Wan => self.stop_grace_ms,
         };
         let task_user = settings.worker_task_user.as_deref().map(TaskUser::find).transpose();
         if settings.worker_cpus.is_some_and(|cores| !(0.001..1e6).contains(&cores)) {
@@ -116,7 +116,6 @@ impl WorkerConfig {
             task_user: task_user.map_err(|why| origin!(settings.worker_task_user).invalid(why))?,
             pass_env: settings.worker_pass_env.clone(),
             stop_grace_ms: settings.worker_stop_grace.map_or(stop_grace_ms, |Millis(ms)| ms),
-            poll_wait_ms,
             labels: settings.worker_labels.clone(),
             cloud_provider: settings.cloud_provider.clone().unwrap_or_default(),
             region: settings.region.clone().unwrap_or_default(),

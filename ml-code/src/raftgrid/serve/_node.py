@@ -37,6 +37,8 @@ from ._generation import next_generation
 
 NODES = Service(task_pb2, "NodeService")
 HEARTBEAT_TIMEOUT_S = 2.0
+HEARTBEAT_MAX_S = 10.0
+"""Longest pause between heartbeats. A new leader gives this node no tasks until the next one."""
 CHECK_INTERVAL_S = 0.02
 """Pause between two checks of all tasks."""
 DRAIN_EXTRA_S = 5.0
@@ -299,7 +301,7 @@ class Node:
         if response.lease_ttl_ms:
             self._ttl_s = response.lease_ttl_ms / 1000
         if response.next_heartbeat_ms:
-            self._interval_s = response.next_heartbeat_ms / 1000
+            self._interval_s = min(response.next_heartbeat_ms / 1000, HEARTBEAT_MAX_S)
         for client in (self.client, self._heartbeat_client, self._poll_client):
             client.learn(response.endpoints, response.leader_address)
         revoked, not_renewed, stopping = map(_ids, (response.revoked, response.not_renewed, response.stopping))

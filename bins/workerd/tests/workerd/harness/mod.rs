@@ -220,7 +220,6 @@ pub(crate) fn config(dir: PathBuf) -> WorkerConfig {
     let mut config = WorkerConfig::new("node-1", dir, env!("CARGO_BIN_EXE_workerd"));
     config.slots = 4;
     config.stop_grace_ms = 300;
-    config.poll_wait_ms = 200;
     config
 }
 

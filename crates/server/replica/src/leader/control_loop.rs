@@ -35,7 +35,6 @@ use slog::{Logger, info, warn};
 use crate::artifacts::checkpoints::Checkpoints;
 use crate::leader::inbox::{Event, LeaderInbox};
 use crate::leader::questions::{Question, Questions};
-use crate::limits::HEARTBEAT_BATCH_MS;
 use crate::log::change_feed::{ChangeFeed, Cursor, Since};
 use crate::log::proposals::Proposals;
 use crate::log::version_upgrade::VersionUpgrade;
@@ -98,13 +97,6 @@ struct Leadership {
     upgrade: VersionUpgrade,
 }
 
-/// A heartbeat without an answer.
-struct PendingHeartbeat {
-    done: Callback<HeartbeatResponse>,
-    /// When a quorum is asked at the latest, in monotonic milliseconds.
-    confirm_by_ms: u64,
-}
-
 /// Commands that the controllers have decided on, and that are not proposed yet.
 #[derive(Clone)]
 pub struct Decision {
@@ -119,7 +111,8 @@ pub(crate) struct ControlLoop {
     inbox: LeaderInbox,
     queue: Receiver<Event>,
     leadership: Option<Leadership>,
-    heartbeats: BTreeMap<u64, PendingHeartbeat>,
+    /// Those without an answer, by ticket.
+    heartbeats: BTreeMap<u64, Callback<HeartbeatResponse>>,
     questions: Questions,
     decisions: Vec<Decision>,
     next_ticket: u64,
@@ -216,8 +209,7 @@ impl ControlLoop {
         }
         let ticket = self.next_ticket;
         self.next_ticket += 1;
-        let confirm_by_ms = self.context.clock.monotonic_ms() + confirm_delay_ms(&request);
-        self.heartbeats.insert(ticket, PendingHeartbeat { done, confirm_by_ms });
+        self.heartbeats.insert(ticket, done);
         inputs.push(Input::Heartbeat { ticket, heartbeat: to_heartbeat(request) });
         if raftgrid_base::mutant::on("renewal_without_quorum") {
             inputs.push(Input::QuorumConfirmed { ticket });
@@ -366,19 +358,11 @@ impl ControlLoop {
         }
     }
 
-    /// Asks a quorum to confirm the waiting heartbeats, as soon as one of them is due. This
-    /// confirms the others, too.
-    fn confirm_heartbeats(&mut self, now: u64) {
+    /// Asks a quorum to confirm the heartbeats that wait for it.
+    fn confirm_heartbeats(&mut self) {
         let Some(leadership) = self.leadership.as_ref() else { return };
-        let Some(due) =
-            self.heartbeats.range(leadership.confirmed + 1..).map(|(_, heartbeat)| heartbeat.confirm_by_ms).min()
-        else {
-            return;
-        };
-        if due <= now {
+        if self.heartbeats.range(leadership.confirmed + 1..).next().is_some() {
             self.confirm_leadership();
-        } else {
-            self.wake_at = Some(self.wake_at.map_or(due, |other| other.min(due)));
         }
     }
 
@@ -456,7 +440,7 @@ impl ControlLoop {
         for action in actions {
             self.execute(action);
         }
-        self.confirm_heartbeats(now);
+        self.confirm_heartbeats();
         self.propose_upgrade(now);
     }
 
@@ -488,7 +472,7 @@ impl ControlLoop {
     fn refuse_early(&mut self, inputs: Vec<Input>) {
         for input in inputs {
             if let Input::Heartbeat { ticket, .. } = input
-                && let Some(PendingHeartbeat { done, .. }) = self.heartbeats.remove(&ticket)
+                && let Some(done) = self.heartbeats.remove(&ticket)
             {
                 done(Err(CallError::Unavailable("a new leader is taking over".to_owned())));
             }
@@ -537,7 +521,7 @@ impl ControlLoop {
             }
             Action::Checkpoint { model_artifact } => self.context.checkpoints.start_if_due(model_artifact),
             Action::AnswerHeartbeat { ticket, answer } => {
-                if let Some(PendingHeartbeat { done, .. }) = self.heartbeats.remove(&ticket) {
+                if let Some(done) = self.heartbeats.remove(&ticket) {
                     done(answer.map_or_else(
                         || Err(CallError::Unavailable("the leader has no quorum".to_owned())),
                         |answer| match answer.refusal {
@@ -556,17 +540,10 @@ impl ControlLoop {
 
     fn refuse_heartbeats(&mut self) {
         let leader = self.context.handle.status().leader;
-        for (_, PendingHeartbeat { done, .. }) in std::mem::take(&mut self.heartbeats) {
+        for done in std::mem::take(&mut self.heartbeats).into_values() {
             done(Err(CallError::NotLeader { leader }));
         }
     }
-}
-
-/// Returns how long a heartbeat may wait to share a quorum read with others. That of a worker
-/// without leases isn't urgent.
-fn confirm_delay_ms(request: &HeartbeatRequest) -> u64 {
-    let idle = request.held.is_empty() && request.incarnation != 0;
-    if idle { HEARTBEAT_BATCH_MS } else { 0 }
 }
 
 fn to_heartbeat(request: HeartbeatRequest) -> Heartbeat {
@@ -623,19 +600,4 @@ fn to_response(answer: HeartbeatAnswer) -> HeartbeatResponse {
     response.set_stopping(leases(answer.stopping));
     response.set_not_renewed(leases(answer.not_renewed));
     response
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_heartbeats_of_registered_workers_without_leases_wait() {
-        let mut request = HeartbeatRequest::new();
-        assert_eq!(confirm_delay_ms(&request), 0, "the worker must register");
-        request.set_incarnation(7);
-        assert_eq!(confirm_delay_ms(&request), HEARTBEAT_BATCH_MS);
-        request.mut_held().push(Lease::new());
-        assert_eq!(confirm_delay_ms(&request), 0, "its leases must be renewed");
-    }
 }

@@ -5,12 +5,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crossbeam::channel::{Receiver, Sender, TrySendError, bounded};
+use parking_lot::Mutex;
 use raftgrid_controllers::Input;
 use raftgrid_proto::v1::{AssignShards, ContributionRow, HeartbeatRequest, HeartbeatResponse};
 use raftgrid_state_machine::watched::changes_only_keys;
 
 use crate::leader::questions::Question;
-use crate::limits::{KEY_CHANGES_DELAY_MS, LEADER_INBOX_MAX};
+use crate::limits::{HEARTBEAT_BATCH_MS, KEY_CHANGES_DELAY_MS, LEADER_INBOX_MAX};
 use crate::log::change_feed::Subscriber;
 use crate::ports::{CallError, Callback};
 use crate::timer::Timer;
@@ -42,7 +43,12 @@ pub(crate) struct LeaderInbox {
     /// Whether the loop will look for changes. There is one `Wake` for many changes, so that they
     /// leave room for heartbeats.
     woken: Arc<AtomicBool>,
+    /// Heartbeats that wait for others.
+    delayed: Arc<Mutex<Vec<Heartbeat>>>,
+    timer: Timer,
 }
+
+type Heartbeat = (HeartbeatRequest, Callback<HeartbeatResponse>);
 
 impl LeaderInbox {
     /// Wakes the control loop. Never blocks.
@@ -58,7 +64,7 @@ impl LeaderInbox {
     ///
     /// Waking the thread costs as much as applying an entry. So changes of keys wake it only once
     /// in a while: they matter only for the deletion of their history.
-    pub(crate) fn subscriber(self, leads: Arc<AtomicBool>, timer: Timer) -> Subscriber {
+    pub(crate) fn subscriber(self, leads: Arc<AtomicBool>) -> Subscriber {
         let is_scheduled = Arc::new(AtomicBool::new(false));
         Box::new(move |changes| {
             if !leads.load(Ordering::SeqCst) {
@@ -72,13 +78,34 @@ impl LeaderInbox {
                     is_scheduled.store(false, Ordering::SeqCst);
                     inbox.wake();
                 };
-                timer.after(Duration::from_millis(KEY_CHANGES_DELAY_MS), Box::new(wake));
+                self.timer.after(Duration::from_millis(KEY_CHANGES_DELAY_MS), Box::new(wake));
             }
         })
     }
 
     /// Passes on a heartbeat. Fails with `Busy` if the inbox is full.
+    ///
+    /// Those of idle workers go in batches. In a large fleet, each would otherwise wake the loop.
     pub(crate) fn heartbeat(&self, request: HeartbeatRequest, done: Callback<HeartbeatResponse>) {
+        let is_idle = request.held.is_empty() && request.incarnation != 0 && request.problem.is_empty();
+        let mut delayed = self.delayed.lock();
+        if !is_idle || delayed.len() >= LEADER_INBOX_MAX {
+            drop(delayed);
+            return self.send_heartbeat((request, done));
+        }
+        delayed.push((request, done));
+        if delayed.len() == 1 {
+            let inbox = self.clone();
+            self.timer.after(Duration::from_millis(HEARTBEAT_BATCH_MS), Box::new(move || inbox.send_delayed()));
+        }
+    }
+
+    fn send_delayed(&self) {
+        let delayed = std::mem::take(&mut *self.delayed.lock());
+        delayed.into_iter().for_each(|heartbeat| self.send_heartbeat(heartbeat));
+    }
+
+    fn send_heartbeat(&self, (request, done): Heartbeat) {
         match self.events.try_send(Event::Heartbeat(Box::new(request), done)) {
             Ok(()) => {}
             Err(
@@ -148,18 +175,40 @@ impl Planner for LeaderInbox {
     }
 }
 
-pub(crate) fn inbox() -> (LeaderInbox, Receiver<Event>) {
+pub(crate) fn inbox(timer: Timer) -> (LeaderInbox, Receiver<Event>) {
     let (events, queue) = bounded(LEADER_INBOX_MAX);
-    (LeaderInbox { events, woken: Arc::default() }, queue)
+    (LeaderInbox { events, woken: Arc::default(), delayed: Arc::default(), timer }, queue)
 }
 
 #[cfg(test)]
 mod tests {
+    use raftgrid_os::clock::ManualClock;
+    use raftgrid_proto::v1::Lease;
+
     use super::*;
 
     #[test]
+    fn only_heartbeats_of_idle_workers_wait_for_others() {
+        let clock = Arc::new(ManualClock::default());
+        let timer = Timer::new(clock.clone());
+        let (inbox, queue) = inbox(timer.clone());
+        let idle = HeartbeatRequest { incarnation: 7, ..HeartbeatRequest::default() };
+        let busy = HeartbeatRequest { held: vec![Lease::new()].into(), ..idle.clone() };
+        let leaving = HeartbeatRequest { problem: "it drains".to_owned(), ..idle.clone() };
+        for _ in 0..2 {
+            for request in [idle.clone(), HeartbeatRequest::new(), busy.clone(), leaving.clone(), idle.clone()] {
+                inbox.heartbeat(request, Box::new(|_| ()));
+            }
+            assert_eq!(queue.try_iter().count(), 3);
+            clock.advance(HEARTBEAT_BATCH_MS);
+            timer.run_due();
+            assert_eq!(queue.try_iter().count(), 2);
+        }
+    }
+
+    #[test]
     fn changes_and_questions_leave_room_for_heartbeats() {
-        let (inbox, _queue) = inbox();
+        let (inbox, _queue) = inbox(Timer::new(Arc::new(ManualClock::default())));
         (0..LEADER_INBOX_MAX).for_each(|_| inbox.wake());
         assert_eq!(inbox.queued(), 1, "the loop looks for all changes at once");
         (0..LEADER_INBOX_MAX).for_each(|_| inbox.ask(Question::Explain("t".to_owned(), Box::new(|_| ()))));
@@ -173,10 +222,10 @@ mod tests {
         use raftgrid_state_machine::{Change, Table};
         let changes = |tables: [Table; 2]| tables.map(|table| Change { table, key: Vec::new(), value: None });
         let subscribed = |timer: &Timer| {
-            let (inbox, queue) = inbox();
-            (inbox.subscriber(Arc::new(AtomicBool::new(true)), timer.clone()), queue)
+            let (inbox, queue) = inbox(timer.clone());
+            (inbox.subscriber(Arc::new(AtomicBool::new(true))), queue)
         };
-        let clock = Arc::new(raftgrid_os::clock::ManualClock::default());
+        let clock = Arc::new(ManualClock::default());
         let timer = Timer::new(clock.clone());
         let (notify, queue) = subscribed(&timer);
         notify(&changes([Table::Kv, Table::KvState]));

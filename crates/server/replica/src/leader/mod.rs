@@ -5,7 +5,8 @@ pub(crate) mod control_loop;
 pub(crate) mod explain;
 pub(crate) mod in_flight;
 pub(crate) mod inbox;
-pub(crate) mod polls;
 pub(crate) mod questions;
 #[cfg(test)]
 mod renewals;
+pub(crate) mod shard_polls;
+pub(crate) mod task_polls;

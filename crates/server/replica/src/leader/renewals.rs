@@ -92,7 +92,7 @@ fn control_loop(handle: &RaftHandle, rows: FixedRows) -> (LeaderInbox, ControlLo
         cluster_version_max: 1,
         logger: logger(),
     };
-    let (inbox, queue) = inbox();
+    let (inbox, queue) = inbox(crate::timer::Timer::new(Arc::new(raftgrid_os::clock::ManualClock::default())));
     (inbox.clone(), ControlLoop::new(context, inbox, queue))
 }
 

@@ -11,8 +11,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raftgrid_state_machine::Change;
 use raftgrid_state_machine::watched::{Watched, kv_revision, touches};
+use raftgrid_state_machine::{Change, Table};
 
 use crate::limits::{FEED_BYTES_MAX, FEED_BYTES_MIN, UNREAD_ENTRIES_MAX};
 use crate::log::watch_index::WatchIndex;
@@ -286,18 +286,27 @@ impl ChangeFeed {
         }
     }
 
-    fn expire(&self, id: u64) {
+    /// Soon ends all waits for rows of a table, as if their time were over. Never calls them back itself.
+    pub(crate) fn expire_watchers_of(&self, table: Table) {
+        let change_feed = self.clone();
+        let expire = move || {
+            let ids = change_feed.state.lock().watch_index.watchers_of(table);
+            ids.into_iter().for_each(|id| change_feed.expire(id));
+        };
+        self.timer.after(Duration::ZERO, Box::new(expire));
+    }
+
+    /// Ends a wait, as if its time were over.
+    pub(crate) fn expire(&self, id: u64) {
         let mut state = self.state.lock();
         let waiter = state.waiters.remove(&id);
         state.watch_index.remove(id);
         let unchanged_revision = state.kv_revision;
         drop(state);
-        if let Some(waiter) = waiter {
-            (waiter.wake)(Woken { unchanged_revision });
-        }
+        self.wake_all(waiter, Woken { unchanged_revision });
     }
 
-    fn wake_all(&self, waiters: Vec<Waiter>, woken: Woken) {
+    fn wake_all(&self, waiters: impl IntoIterator<Item = Waiter>, woken: Woken) {
         for waiter in waiters {
             self.timer.cancel(waiter.timer);
             (waiter.wake)(woken);
@@ -311,7 +320,6 @@ mod tests {
     use crossbeam::channel::unbounded;
     use protobuf::Message;
     use raftgrid_proto::v1::KvStateRow;
-    use raftgrid_state_machine::Table;
 
     fn change(table: Table, key: &[u8]) -> Change {
         Change { table, key: key.to_vec(), value: None }

@@ -65,6 +65,12 @@ impl WatchIndex {
         }
     }
 
+    /// Returns the waiters that name a table.
+    pub(crate) fn watchers_of(&self, table: Table) -> BTreeSet<u64> {
+        let lengths = self.prefixes.get(&table).into_iter().flat_map(BTreeMap::values);
+        lengths.flat_map(BTreeMap::values).flatten().copied().collect()
+    }
+
     /// Removes and returns the waiters that one of the changes concerns.
     pub(crate) fn take_affected(&mut self, changes: &[Change]) -> BTreeSet<u64> {
         let mut affected = std::mem::take(&mut self.any_change);

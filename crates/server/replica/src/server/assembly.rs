@@ -25,7 +25,8 @@ use crate::artifacts::unresponsive::UnresponsivePeers;
 use crate::leader::backoff::TaskBackoffs;
 use crate::leader::control_loop::{ControlLoop, LeaderContext};
 use crate::leader::inbox::{LeaderInbox, inbox};
-use crate::leader::polls::Polls;
+use crate::leader::shard_polls::ShardPolls;
+use crate::leader::task_polls::TaskPolls;
 use crate::limits::{
     AGGREGATE_THREADS, FORWARD_THREADS, MEMBER_CHANGE_THREADS, MEMBER_CHANGES_WAITING_MAX, POOL_WAITING_MAX,
     SNAPSHOTS_WAITING_MAX, UPLOAD_THREADS,
@@ -75,9 +76,11 @@ pub(crate) struct Assembly<R> {
     pub disk_monitor: DiskMonitor,
 }
 
-/// Wakes the control loop when the role or the leader changes, and records contact with the leader.
+/// Wakes the control loop and the polls when the role or the leader changes. Records contact with the
+/// leader.
 pub(crate) struct StatusObserver {
     leader: LeaderInbox,
+    change_feed: ChangeFeed,
     staleness: Staleness,
     clock: Arc<dyn Clock>,
     leads: Arc<AtomicBool>,
@@ -85,7 +88,10 @@ pub(crate) struct StatusObserver {
 
 impl Observer for StatusObserver {
     fn changed(&mut self, status: &Status) {
-        self.leads.store(status.role == Role::Leader, Ordering::SeqCst);
+        let leads = status.role == Role::Leader;
+        if self.leads.swap(leads, Ordering::SeqCst) && !leads {
+            TaskPolls::end_all(&self.change_feed);
+        }
         self.leader.wake();
     }
 
@@ -124,7 +130,7 @@ pub(crate) fn assemble<D: Disk, R>(
         return Err(StartError::TooNew { found: cluster_version, newest: config.cluster_version_max });
     }
     let snapshots = executor.pool("snapshot", 1, SNAPSHOTS_WAITING_MAX);
-    let (leader, queue) = inbox();
+    let (leader, queue) = inbox(timer.clone());
     let inbox = leader.clone();
     let versions = PeerVersions::new(move || inbox.wake());
     versions.set_current(cluster_version);
@@ -144,6 +150,7 @@ pub(crate) fn assemble<D: Disk, R>(
     let leads = Arc::new(AtomicBool::new(false));
     let observer = StatusObserver {
         leader: leader.clone(),
+        change_feed: change_feed.clone(),
         staleness: staleness.clone(),
         clock: clock.clone(),
         leads: leads.clone(),
@@ -192,7 +199,7 @@ pub(crate) fn assemble<D: Disk, R>(
     ));
     let backoff = TaskBackoffs::new(config.control.clone(), views.clone());
     // A new leader is woken by `StatusObserver`.
-    change_feed.subscribe(leader.clone().subscriber(leads, timer.clone()));
+    change_feed.subscribe(leader.clone().subscriber(leads));
     let control_loop = ControlLoop::new(
         LeaderContext {
             config: config.control,
@@ -222,14 +229,13 @@ pub(crate) fn assemble<D: Disk, R>(
         views: views.clone(),
         logger: logger.clone(),
     });
-    let polls = Arc::new(Polls {
+    let task_polls = Arc::new(TaskPolls::new(views.clone(), change_feed.clone(), handle.clone(), clock.clone()));
+    let shard_polls = Arc::new(ShardPolls {
         views: views.clone(),
         change_feed: change_feed.clone(),
-        handle: handle.clone(),
         proposals: proposals.clone(),
         clock: clock.clone(),
         models: models.clone(),
-        in_flight: Mutex::default(),
     });
     let upload_pool = executor.blocking_pool("uploads", UPLOAD_THREADS, POOL_WAITING_MAX);
     let small_rounds = SmallRounds::new(
@@ -298,7 +304,8 @@ pub(crate) fn assemble<D: Disk, R>(
         backoff,
         views,
         change_feed,
-        polls,
+        task_polls,
+        shard_polls,
         artifacts,
         models,
         aggregator,

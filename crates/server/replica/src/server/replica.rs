@@ -29,8 +29,9 @@ use crate::artifacts::store::Artifacts;
 use crate::leader::backoff::TaskBackoffs;
 use crate::leader::control_loop;
 use crate::leader::inbox::LeaderInbox;
-use crate::leader::polls::Polls;
 use crate::leader::questions::Question;
+use crate::leader::shard_polls::ShardPolls;
+use crate::leader::task_polls::TaskPolls;
 use crate::log::change_feed::ChangeFeed;
 use crate::log::disk_monitor::{self, DiskGauge};
 use crate::log::proposals::Proposals;
@@ -103,7 +104,8 @@ pub struct Replica {
     pub(crate) backoff: TaskBackoffs,
     pub(crate) views: Arc<dyn Views>,
     pub(crate) change_feed: ChangeFeed,
-    pub(crate) polls: Arc<Polls>,
+    pub(crate) task_polls: Arc<TaskPolls>,
+    pub(crate) shard_polls: Arc<ShardPolls>,
     pub(crate) artifacts: Arc<Artifacts>,
     pub(crate) models: Arc<Models>,
     pub(crate) aggregator: Arc<RoundAggregator>,
@@ -330,11 +332,11 @@ impl Leader for Replica {
     }
 
     fn poll_task(&self, request: PollTaskRequest, done: Callback<PollTaskResponse>) {
-        self.polls.poll_task(request, done);
+        self.task_polls.poll(request, done);
     }
 
     fn next_shards(&self, request: NextShardsRequest, done: Callback<NextShardsResponse>) {
-        self.polls.next_shards(request, done);
+        self.shard_polls.next_shards(request, done);
     }
 
     fn explain(&self, task_id: String, done: Callback<Option<ExplainTaskResponse>>) {
@@ -363,7 +365,7 @@ impl DataPlane for Replica {
         self.change_feed.note_read();
         let model = self.models.open(query)?;
         if query.lease_epoch == 0 && query.may_train {
-            self.polls.remember_model(query, model.version)?;
+            self.shard_polls.remember_model(query, model.version)?;
         }
         Ok(model)
     }

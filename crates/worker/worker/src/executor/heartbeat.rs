@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use raftgrid_base::Backoff;
-use raftgrid_proto::limits::HEARTBEAT_DEFAULT_MS;
+use raftgrid_proto::limits::{HEARTBEAT_DEFAULT_MS, HEARTBEAT_MAX_MS, HEARTBEATS_PER_POLL};
 use raftgrid_proto::v1::HeartbeatResponse;
 
 use super::task::HeldTask;
 use super::{LeaseId, Millis, Output};
-use crate::limits::{HEARTBEAT_MAX_MS, HEARTBEAT_RETRY_FIRST_MS, HEARTBEAT_TIMEOUT_MS};
+use crate::limits::{HEARTBEAT_AFTER_POLL_MS, HEARTBEAT_RETRY_FIRST_MS, HEARTBEAT_RETRY_MAX_MS, HEARTBEAT_TIMEOUT_MS};
 
 /// The heartbeat in flight.
 pub(super) struct Sent {
@@ -57,6 +57,16 @@ impl HeartbeatTimer {
     /// Schedules the next heartbeat for `at` or earlier.
     pub(super) fn due_at(&mut self, at: Millis) {
         self.due_at = Some(self.due_at.map_or(at, |due| due.min(at)));
+    }
+
+    /// Schedules a heartbeat soon, because the leader may have changed. A new one gives no tasks to a
+    /// node that it hasn't heard from.
+    pub(super) fn look_for_leader(&mut self) {
+        self.due_at(self.last_sent_at.map_or(0, |at| at.saturating_add(HEARTBEAT_AFTER_POLL_MS)));
+    }
+
+    pub(super) fn poll_wait_ms(&self) -> u64 {
+        self.interval_ms * HEARTBEATS_PER_POLL
     }
 
     /// Sends a heartbeat if one is due. Returns when to call it again.
@@ -114,8 +124,8 @@ impl HeartbeatTimer {
     }
 
     fn pause(&mut self, now: Millis) {
-        let backoff =
-            Backoff { first_ms: HEARTBEAT_RETRY_FIRST_MS, max_ms: self.interval_ms.max(HEARTBEAT_RETRY_FIRST_MS) };
+        let max_ms = self.interval_ms.clamp(HEARTBEAT_RETRY_FIRST_MS, HEARTBEAT_RETRY_MAX_MS);
+        let backoff = Backoff { first_ms: HEARTBEAT_RETRY_FIRST_MS, max_ms };
         self.retry_at = Some(now + backoff.delay_ms(self.failures));
         self.failures = self.failures.saturating_add(1);
     }

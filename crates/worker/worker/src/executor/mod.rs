@@ -35,7 +35,8 @@ pub struct Executor {
     settings: Settings,
     heartbeats: HeartbeatTimer,
     held: BTreeMap<LeaseId, HeldTask>,
-    poll_sent_at: Option<Millis>,
+    /// When the open poll was sent, and when its wait ends.
+    poll: Option<(Millis, Millis)>,
     poll_not_before: Millis,
     /// Set while leaving: the worker accepts no tasks, and running tasks may continue until this
     /// time.
@@ -55,7 +56,7 @@ impl Executor {
             settings,
             heartbeats,
             held: BTreeMap::new(),
-            poll_sent_at: None,
+            poll: None,
             poll_not_before: 0,
             leave_at: None,
             drain_until: None,
@@ -151,19 +152,24 @@ impl Executor {
         let starting = self.held.values().any(|held| matches!(held.state, State::Starting { .. }));
         let free = u32::try_from(self.held.len()).map_or(0, |held| self.settings.slots.saturating_sub(held));
         let idle = self.heartbeats.registered && !self.is_leaving() && !starting && free > 0;
-        if !idle || self.poll_sent_at.is_some() {
+        if !idle || self.poll.is_some() {
             return Millis::MAX;
         }
         if now < self.poll_not_before {
             return self.poll_not_before;
         }
-        self.poll_sent_at = Some(now);
-        out.push(Output::Poll { max_tasks: free, incarnation: self.heartbeats.incarnation });
+        let wait_ms = self.heartbeats.poll_wait_ms();
+        self.poll = Some((now, now + wait_ms));
+        out.push(Output::Poll { max_tasks: free, incarnation: self.heartbeats.incarnation, wait_ms });
         Millis::MAX
     }
 
     fn polled(&mut self, now: Millis, tasks: Option<Vec<Task>>, out: &mut Vec<Output>) {
-        let sent_at = self.poll_sent_at.take().unwrap_or(now);
+        let (sent_at, ends_at) = self.poll.take().unwrap_or((now, now));
+        // A follower cuts the wait short.
+        if tasks.as_ref().is_none_or(|tasks| tasks.is_empty() && now < ends_at) {
+            self.heartbeats.look_for_leader();
+        }
         let prompt = now.saturating_sub(sent_at) < POLL_PROMPT_MS;
         let mut new = 0;
         for task in tasks.into_iter().flatten() {

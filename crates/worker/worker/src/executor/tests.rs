@@ -67,7 +67,7 @@ fn running_task(task: Task) -> (Executor, u64) {
     let mut executor = executor();
     let first = heartbeat_number(&executor.step(1_000, Input::Tick));
     let out = executor.step(1_000, answered(first, answer()));
-    assert!(out.contains(&Output::Poll { max_tasks: 2, incarnation: 9 }), "{out:?}");
+    assert!(out.contains(&Output::Poll { max_tasks: 2, incarnation: 9, wait_ms: 2_500 }), "{out:?}");
     let out = executor.step(1_000, Input::Polled { tasks: Some(vec![task]) });
     assert!(out.contains(&Output::ConfirmStart { lease: lease("a", 5) }), "{out:?}");
     let number = heartbeat_number(&out);
@@ -86,6 +86,19 @@ fn the_first_heartbeat_describes_the_node_and_must_succeed_before_a_poll() {
     executor.step(10, answered(number, answer()));
     let out = executor.step(260, Input::Tick);
     assert!(matches!(&out[..], [Output::Heartbeat { describe: false, incarnation: 9, .. }, ..]), "{out:?}");
+}
+
+#[test]
+fn a_poll_that_ends_early_brings_the_next_heartbeat_of_a_large_fleet_forward() {
+    for (at, tasks, is_due) in [(5_000, None, true), (5_000, Some(Vec::new()), true), (500, None, false)] {
+        let mut executor = executor();
+        let first = heartbeat_number(&executor.step(0, Input::Tick));
+        let out = executor.step(0, answered(first, HeartbeatResponse { next_heartbeat_ms: 60_000, ..answer() }));
+        assert!(out.contains(&Output::Poll { max_tasks: 2, incarnation: 9, wait_ms: 600_000 }), "{out:?}");
+        let out = executor.step(at, Input::Polled { tasks });
+        assert_eq!(matches!(out[0], Output::Heartbeat { .. }), is_due, "{out:?}");
+        assert!(is_due || out.contains(&Output::WakeAt(1_000)), "{out:?}");
+    }
 }
 
 #[test]

@@ -200,6 +200,8 @@ pub enum Output {
         /// Free slots.
         max_tasks: u32,
         incarnation: u64,
+        /// How long the leader may wait for a task, in milliseconds.
+        wait_ms: u64,
     },
     /// Tell the control plane that the task is about to run; the response is
     /// `Input::StartAnswered`.

@@ -2,7 +2,7 @@
 
 use raftgrid_controllers::limits::NODES_MAX;
 use raftgrid_controllers::{Action, Config, Heartbeat, Input, Refusal};
-use raftgrid_proto::v1::{Command_oneof_kind as Kind, CommandReply, Node, NodeStatus, Outcome};
+use raftgrid_proto::v1::{Command_oneof_kind as Kind, CommandReply, Node, NodeRow, NodeStatus, Outcome};
 use raftgrid_state_machine::{Change, Table};
 
 use crate::steps::world::*;
@@ -241,6 +241,74 @@ fn every_node_is_reported_although_each_report_is_full() {
         }
     }
     assert_eq!(Vec::from_iter(reported), nodes);
+}
+
+/// Returns a world with 10,000 idle nodes. Each has sent a heartbeat.
+fn fleet() -> (World, Vec<String>) {
+    let (mut world, nodes) = (World::settled(), Vec::from_iter((0..10_000).map(|number| format!("node-{number}"))));
+    nodes.iter().for_each(|node| world.node(node));
+    beat_all(&mut world, &nodes);
+    (world, nodes)
+}
+
+fn beat_all(world: &mut World, nodes: &[String]) -> Vec<Action> {
+    let (tickets, inputs): (Vec<u64>, Vec<Vec<Input>>) =
+        nodes.iter().map(|node| world.heartbeat_input(heartbeat(node))).unzip();
+    let confirmed = Input::QuorumConfirmed { ticket: tickets[tickets.len() - 1] };
+    let actions = world.step(inputs.into_iter().flatten().chain([confirmed]).collect());
+    accept_all(world, &actions);
+    actions
+}
+
+fn accept_all(world: &mut World, actions: &[Action]) {
+    for action in actions {
+        if let Action::Propose { tag, commands } = action {
+            world.step(vec![accepted(*tag, commands.len())]);
+        }
+    }
+}
+
+#[test]
+fn the_loads_of_10_000_nodes_are_all_reported() {
+    let ((mut world, nodes), mut reported) = (fleet(), std::collections::BTreeSet::new());
+    for _ in 0..10 {
+        world.now += 2_000;
+        for kind in commands(&beat_all(&mut world, &nodes)) {
+            let Kind::load_report(report) = kind else { continue };
+            reported.extend(report.loads.into_iter().map(|load| load.node_id));
+        }
+    }
+    assert_eq!(reported.len(), nodes.len());
+}
+
+#[test]
+fn the_heartbeats_of_a_large_fleet_come_in_bursts_about_a_minute_apart() {
+    let (mut world, nodes) = fleet();
+    for node in &nodes[..20] {
+        world.now += 333;
+        let interval = u64::from(world.heartbeat(heartbeat(node)).next_heartbeat_ms);
+        assert!((58_001..=60_000).contains(&interval) && (world.now + interval) % 2_000 == 0, "{interval}");
+    }
+}
+
+#[test]
+fn an_idle_node_of_a_large_fleet_owes_a_heartbeat_as_soon_as_it_gets_a_task() {
+    let (mut world, _) = fleet();
+    assert_eq!(statuses(&commands(&world.at(world.now + 30_000))), []);
+    let set_tasks = |world: &mut World, node: &str, open_tasks| {
+        let row = NodeRow { open_tasks, ..node_row(node, NodeStatus::HEALTHY) };
+        world.put(Table::Node, node.as_bytes().to_vec(), &row);
+        world.step(vec![]);
+    };
+    for node in ["node-0", "node-1", "node-2"] {
+        set_tasks(&mut world, node, 1);
+    }
+    // The first task is cancelled before its worker sees it. The second worker answers.
+    set_tasks(&mut world, "node-0", 0);
+    world.now += 500;
+    world.heartbeat(heartbeat_with_leases("node-1", &[("t", 1)]));
+    assert_eq!(statuses(&commands(&world.at(world.now + 499))), []);
+    assert_eq!(statuses(&commands(&world.at(world.now + 1))), [("node-2".to_owned(), NodeStatus::UNKNOWN)]);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Long polls: workers ask for tasks, and trainers for shards.
+//! The long polls with which trainers ask for shards.
 //!
 //! A poll reads the rows. If there is nothing to return, it waits until a relevant row changes and
 //! reads again.
@@ -6,19 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use protobuf::Message;
 use raftgrid_os::clock::Clock;
 use raftgrid_proto::v1::{
-    Command, Command_oneof_kind, JobRow, NextShardsRequest, NextShardsResponse, PollTaskRequest, PollTaskResponse,
-    Task, TaskRow, TaskStatus, TrainerReady,
+    Command, Command_oneof_kind, JobRow, NextShardsRequest, NextShardsResponse, TaskRow, TrainerReady,
 };
-use raftgrid_raft_driver::{RaftHandle, Role};
 use raftgrid_state_machine::watched::Watched;
 use raftgrid_state_machine::{Rows, Table, keys, views};
 
-use crate::leader::in_flight::InFlight;
-use crate::limits::{POLL_BYTES_MAX, POLL_TASKS_MAX, POLL_WAIT_MS_MAX, TASK_RESEND_MS};
+use crate::limits::POLL_WAIT_MS_MAX;
 use crate::log::change_feed::ChangeFeed;
 use crate::log::proposals::Proposals;
 use crate::log::views::Views;
@@ -26,86 +21,16 @@ use crate::ports::{CallError, Callback, Commands, ModelQuery};
 use crate::training::models::{Models, job_of};
 use crate::training::steps::next_steps;
 
-pub(crate) struct Polls {
+pub(crate) struct ShardPolls {
     pub views: Arc<dyn Views>,
     pub change_feed: ChangeFeed,
-    pub handle: RaftHandle,
     /// For `TrainerReady`.
     pub proposals: Arc<Proposals>,
     pub clock: Arc<dyn Clock>,
     pub models: Arc<Models>,
-    pub in_flight: Mutex<InFlight>,
 }
 
-impl Polls {
-    /// Implements `ports::Leader::poll_task`.
-    pub(crate) fn poll_task(self: &Arc<Self>, request: PollTaskRequest, done: Callback<PollTaskResponse>) {
-        let deadline = self.clock.monotonic_ms() + u64::from(request.wait_ms.min(POLL_WAIT_MS_MAX));
-        self.poll_task_until(request, deadline, done);
-    }
-
-    fn poll_task_until(self: &Arc<Self>, request: PollTaskRequest, deadline: u64, done: Callback<PollTaskResponse>) {
-        let status = self.handle.status();
-        if status.role != Role::Leader {
-            return done(Err(CallError::NotLeader { leader: status.leader }));
-        }
-        let (rows, position) = self.views.view();
-        let tasks = match self.assigned_tasks(rows.as_ref(), &request) {
-            Ok(tasks) => tasks,
-            Err(error) => return done(Err(error)),
-        };
-        let now = self.clock.monotonic_ms();
-        if !tasks.is_empty() || now >= deadline {
-            let mut response = PollTaskResponse::new();
-            if let Some(first) = tasks.first() {
-                response.set_task(first.clone());
-                response.set_has_task(true);
-            }
-            response.set_tasks(tasks.into());
-            return done(Ok(response));
-        }
-        let polls = self.clone();
-        let watched: Watched = vec![(Table::TaskByNode, keys::node_tasks(&request.node_id))];
-        // Check again after a while: a task that the worker did not start must be returned again,
-        // and a deposed leader without connections sees no changes.
-        let wait = (deadline - now).min(TASK_RESEND_MS);
-        self.change_feed.wait_for_change(
-            position,
-            Some(watched),
-            Duration::from_millis(wait),
-            Box::new(move |_| polls.poll_task_until(request, deadline, done)),
-        );
-    }
-
-    fn assigned_tasks(&self, rows: &dyn Rows, request: &PollTaskRequest) -> Result<Vec<Task>, CallError> {
-        let now = self.clock.monotonic_ms();
-        let tasks_max = usize::try_from(request.max_tasks).unwrap_or(1).clamp(1, POLL_TASKS_MAX);
-        let found = views::tasks_of_node(rows, &request.node_id)?;
-        let mut in_flight = self.in_flight.lock();
-        in_flight.expire(now);
-        let (mut tasks, mut bytes) = (Vec::new(), 0);
-        for row in found {
-            let task = row.get_task();
-            if task.status != TaskStatus::ASSIGNED || row.open_epoch == 0 || tasks.len() == tasks_max {
-                continue;
-            }
-            // The tasks must fit into one message. The next poll returns the rest.
-            let size = task.compute_size() as usize;
-            if !tasks.is_empty() && bytes + size > POLL_BYTES_MAX {
-                break;
-            }
-            // A client without leases polls only if it has no task, so its task is always returned.
-            let attempt = (task.task_id.clone(), row.open_epoch);
-            if request.incarnation != 0 && in_flight.contains(&attempt) {
-                continue;
-            }
-            in_flight.insert(attempt, now);
-            bytes += size;
-            tasks.push(task.clone());
-        }
-        Ok(tasks)
-    }
-
+impl ShardPolls {
     /// Implements `ports::Leader::next_shards`.
     pub(crate) fn next_shards(self: &Arc<Self>, request: NextShardsRequest, done: Callback<NextShardsResponse>) {
         let deadline = self.clock.monotonic_ms() + u64::from(request.wait_ms.min(POLL_WAIT_MS_MAX));
@@ -180,7 +105,7 @@ impl Polls {
     }
 }
 
-impl Polls {
+impl ShardPolls {
     /// Records which model a client without leases got. Its gradient counts for that round only.
     /// Blocks.
     pub(crate) fn remember_model(&self, query: &ModelQuery, version: u64) -> Result<(), CallError> {
