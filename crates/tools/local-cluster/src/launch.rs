@@ -143,7 +143,8 @@ pub fn lay_out(directory: &Path, plan: &ClusterSpec) -> Result<DevState> {
 fn make_secrets_key(directory: &Path) -> Result<PathBuf> {
     let path = directory.join("secrets.key");
     let key = [(); 3].map(|()| uuid::Uuid::new_v4().simple().to_string()).concat();
-    raftgrid_os::durable::replace_private(&path, key.as_bytes()).map_err(|error| {
+    let write = |()| raftgrid_os::durable::replace_private(&path, key.as_bytes());
+    std::fs::create_dir_all(directory).and_then(write).map_err(|error| {
         Failure::new(format!("failed to write {}: {error}", path.display()), "--dir DIR, which you may write")
     })?;
     Ok(path)
