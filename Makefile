@@ -337,6 +337,12 @@ systemd: package ## Boot Debian with systemd and cgroups, and run the packaged u
 bench: system-deps ## Run the benchmarks (docs/reference/benchmarks.md)
 	cargo bench $(LOCKED) -p raftgrid-benches
 
+GO_PEERS := $(CARGO_TARGET_DIR)/go-peers
+.PHONY: bench-clients
+bench-clients: programs ## Compare puts and gets with etcd, with its Go client and with ours; needs Go
+	sh benches/go/build.sh '$(GO_PEERS)'
+	'$(BIN)/raftgrid-bench' clients --etcd '$(GO_PEERS)/bin/etcd' --go '$(GO_PEERS)/bin/load' $(BENCH_FLAGS)
+
 # Runs a script of benches/python. Example: make bench-links BENCH_FLAGS=--stateless
 bench-%: export OMP_NUM_THREADS = 1
 bench-%: build $(INTEGRATIONS_VENV)/.made

@@ -34,6 +34,8 @@ pub(crate) enum Benchmark {
     Task(TaskArgs),
     /// Puts, gets, watches and transactions of keys, compared with etcd
     Keys(KeysArgs),
+    /// Puts and gets of etcd's Go client and of ours, compared with etcd
+    Clients(ClientsArgs),
     /// Gets and puts in a large store, compared with a small one
     ManyKeys(ManyKeysArgs),
     /// Time from a SIGKILL of the leader to the next acknowledged write, compared with etcd
@@ -233,6 +235,15 @@ pub(crate) struct KeysArgs {
     /// Run only these jobs
     #[structopt(long, use_delimiter = true, possible_values = &["put", "get", "empty", "watch", "txn", "stream"], value_name = "LIST")]
     pub(crate) only: Vec<String>,
+    #[structopt(flatten)]
+    pub(crate) common: TaskArgs,
+}
+
+#[derive(Clone, Debug, StructOpt)]
+pub(crate) struct ClientsArgs {
+    /// The program in benches/go/load; make bench-clients builds it
+    #[structopt(long, parse(from_os_str), value_name = "FILE")]
+    pub(crate) go: PathBuf,
     #[structopt(flatten)]
     pub(crate) common: TaskArgs,
 }

@@ -1,6 +1,6 @@
 //! Limits and waiting times of the benchmarks.
 
-use raftgrid_proto::limits::KV_INLINE_BYTES_MAX;
+use raftgrid_proto::limits::{HEARTBEAT_MAX_MS, KV_INLINE_BYTES_MAX};
 use std::time::Duration;
 
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -8,12 +8,10 @@ pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout for submitting all tasks of `scale`.
 pub(crate) const SUBMIT_TIMEOUT: Duration = Duration::from_secs(1_200);
-/// Duration of a long poll of an idle simulated worker.
-pub(crate) const POLL_WAIT: Duration = Duration::from_secs(30);
 /// Threads that send the heartbeats of idle simulated workers.
 pub(crate) const HEARTBEAT_THREADS: usize = 8;
-/// How long `scale` watches idle workers.
-pub(crate) const IDLE_TIME: Duration = Duration::from_secs(30);
+/// How long `scale` watches idle workers. Each sends a heartbeat in that time.
+pub(crate) const IDLE_TIME: Duration = Duration::from_millis(HEARTBEAT_MAX_MS);
 /// Timeout of one attempt of a write after the leader was killed.
 pub(crate) const WRITE_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(100);
 /// Pause between the restart of a server and the next kill.

@@ -56,6 +56,12 @@ pub(crate) struct Measured {
 }
 
 impl Measured {
+    /// For calls with one operation each.
+    pub(crate) fn of_calls(mut latencies: Vec<Duration>, took: Duration) -> Self {
+        latencies.sort_unstable();
+        Self { operations: latencies.len() as u64, took, latencies }
+    }
+
     /// Operations per second.
     pub(crate) fn rate(&self) -> f64 {
         self.operations as f64 / self.took.as_secs_f64()

@@ -10,6 +10,7 @@ mod fetch;
 mod flower;
 mod gate;
 mod http2;
+mod key_clients;
 mod life;
 mod limits;
 mod links;
@@ -57,6 +58,7 @@ fn run(cli: Cli) -> Result<()> {
     match cli.benchmark {
         Benchmark::Task(args) => throughput::task(&context, &args),
         Benchmark::Keys(args) => throughput::keys(&context, &args),
+        Benchmark::Clients(args) => throughput::clients(&context, &args),
         Benchmark::ManyKeys(args) => throughput::many_keys(&context, &args),
         Benchmark::Failover(args) => failover::run(&context, &args),
         Benchmark::ManyJobs(args) => many_jobs::run(&context, &args),

@@ -27,7 +27,7 @@ impl Requests {
         self.random.next_u64()
     }
 
-    fn value(&mut self) -> Vec<u8> {
+    pub(crate) fn value(&mut self) -> Vec<u8> {
         self.random.bytes(self.bytes)
     }
 

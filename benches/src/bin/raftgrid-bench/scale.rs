@@ -2,7 +2,7 @@
 //!
 //! Tasks are submitted in batches over a session, then pages of them are listed. Each simulated
 //! worker has a connection of its own, sends a heartbeat when the leader asks for the next one, and
-//! waits in a long poll.
+//! waits in a long poll, as `workerd` does.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,8 +14,10 @@ use futures::executor::block_on;
 use futures::future::try_join;
 use futures::{FutureExt, SinkExt, StreamExt};
 use raftgrid_local_cluster::limits::PROBE_PAUSE;
+use raftgrid_proto::limits::HEARTBEATS_PER_POLL;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::answer::ask_now;
+use raftgrid_rpc::channel::quiet_api_channel;
 use raftgrid_rpc::grpcio::{CallOption, Client as Stub, ClientUnaryReceiver, Environment, WriteFlags};
 use raftgrid_rpc::methods::{HEARTBEAT, LIST_TASKS, POLL_TASK, SESSION};
 use raftgrid_terminal::failure::{Failure, Result};
@@ -23,7 +25,7 @@ use raftgrid_terminal::interrupt::Interrupt;
 use serde_json::json;
 
 use crate::cli::ScaleArgs;
-use crate::limits::{CALL_TIMEOUT, HEARTBEAT_THREADS, IDLE_TIME, POLL_WAIT, SUBMIT_TIMEOUT};
+use crate::limits::{CALL_TIMEOUT, HEARTBEAT_THREADS, IDLE_TIME, SUBMIT_TIMEOUT};
 use crate::requests::Requests;
 use crate::setup::Context;
 use crate::side::Side;
@@ -47,26 +49,26 @@ pub(crate) fn run(context: &Context, args: &ScaleArgs) -> Result<()> {
     if args.workers > 0 {
         let side = Side::raftgrid(&folder.path().join("workers"), false, &interrupt)?;
         let before = side.memory_bytes();
-        let mut figures = (0, 0.0);
-        let idle = idle_workers(&env, &side.leader, args.workers, || {
-            // By then all workers are registered.
-            thread::sleep(IDLE_TIME / 2);
+        let percent_of_a_core = |time: Duration| {
             let cpu = side.cpu_seconds();
+            thread::sleep(time);
+            (side.cpu_seconds() - cpu) / time.as_secs_f64() * 100.0
+        };
+        let (empty, mut figures) = (percent_of_a_core(IDLE_TIME / 4), (0, 0.0));
+        let idle = idle_workers(&env, &side.leader, args.workers, || {
+            // By then all workers know the interval of the whole fleet.
             thread::sleep(IDLE_TIME);
-            figures = (side.memory_bytes(), side.cpu_seconds() - cpu);
+            let share = percent_of_a_core(IDLE_TIME);
+            figures = (side.memory_bytes(), share);
             Ok(())
         })?;
         let each = figures.0.saturating_sub(before) as f64 / args.workers as f64 / 1_024.0;
-        let share = figures.1 / IDLE_TIME.as_secs_f64() * 100.0;
+        let share = figures.1 - empty;
         let workers = args.workers;
         add(format!("{workers} idle workers: memory each, all replicas"), format!("{each:.1} KiB"), "worker_kib", each);
-        add(
-            format!("{workers} idle workers: CPU of all replicas"),
-            format!("{share:.1} % of a core"),
-            "idle_cpu",
-            share,
-        );
-        add("heartbeats in that time".to_owned(), idle.heartbeats.to_string(), "beats", idle.heartbeats as f64);
+        add("no workers: CPU of all replicas".to_owned(), format!("{empty:.1} % of a core"), "empty_cpu", empty);
+        add(format!("{workers} idle workers: CPU above that"), format!("{share:.1} % of a core"), "idle_cpu", share);
+        add("heartbeats in two minutes".to_owned(), idle.heartbeats.to_string(), "beats", idle.heartbeats as f64);
     }
     if args.tasks > 0 {
         let side = Side::raftgrid(&folder.path().join("tasks"), false, &interrupt)?;
@@ -176,7 +178,9 @@ struct Worker {
     node_id: String,
     boot_nonce: u64,
     incarnation: u64,
-    due: Instant,
+    interval: Duration,
+    /// When the last heartbeat was sent.
+    sent: Instant,
     /// The heartbeat that is not answered yet.
     heartbeat: Option<ClientUnaryReceiver<HeartbeatResponse>>,
     /// The long poll, and when it ends by itself.
@@ -195,7 +199,7 @@ impl Worker {
     /// Sends a heartbeat if one is due. Returns whether an answer has come.
     fn heartbeat_if_due(&mut self) -> Result<bool> {
         let Some(heartbeat) = self.heartbeat.as_mut() else {
-            if Instant::now() >= self.due {
+            if self.sent.elapsed() >= self.interval {
                 self.send_heartbeat()?;
             }
             return Ok(false);
@@ -208,7 +212,7 @@ impl Worker {
 
     fn take(&mut self, answer: &HeartbeatResponse) {
         self.incarnation = answer.get_incarnation();
-        self.due = Instant::now() + Duration::from_millis(u64::from(answer.get_next_heartbeat_ms()));
+        self.interval = Duration::from_millis(u64::from(answer.get_next_heartbeat_ms()));
     }
 
     fn send_heartbeat(&mut self) -> Result<()> {
@@ -220,6 +224,7 @@ impl Worker {
             request.mut_node().set_node_id(self.node_id.clone());
             request.mut_node().mut_capacity().set_slots(4);
         }
+        self.sent = Instant::now();
         self.heartbeat = Some(self.stub.unary_call_async(&HEARTBEAT.method, &request, option()).map_err(broken)?);
         Ok(())
     }
@@ -231,10 +236,11 @@ impl Worker {
         let mut request = PollTaskRequest::new();
         request.set_node_id(self.node_id.clone());
         request.set_incarnation(self.incarnation);
-        request.set_wait_ms(POLL_WAIT.as_millis() as u32);
-        let option = CallOption::default().timeout(POLL_WAIT + CALL_TIMEOUT);
+        let wait = self.interval * HEARTBEATS_PER_POLL as u32;
+        request.set_wait_ms(wait.as_millis() as u32);
+        let option = CallOption::default().timeout(wait + CALL_TIMEOUT);
         let receiver = self.stub.unary_call_async(&POLL_TASK.method, &request, option).map_err(broken)?;
-        self.poll = Some((receiver, Instant::now() + POLL_WAIT));
+        self.poll = Some((receiver, Instant::now() + wait));
         Ok(())
     }
 }
@@ -292,11 +298,12 @@ fn be_idle(
     let mut workers = Vec::with_capacity(range.len());
     for at in range {
         let mut worker = Worker {
-            stub: Stub::new(raftgrid_rpc::channel(env, address)),
+            stub: Stub::new(quiet_api_channel(env, address, None)),
             node_id: format!("idle-{at}"),
             boot_nonce: at as u64 + 1,
             incarnation: 0,
-            due: Instant::now(),
+            interval: Duration::ZERO,
+            sent: Instant::now(),
             heartbeat: None,
             poll: None,
         };

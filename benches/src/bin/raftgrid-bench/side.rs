@@ -41,7 +41,9 @@ impl Side {
     /// Starts three replicas of raftgrid, below strace if `traced`.
     pub(crate) fn raftgrid(directory: &Path, traced: bool, interrupt: &Interrupt) -> Result<Self> {
         let plan = ClusterSpec { replicas: 3, workers: 0, slots: 1, python: PathBuf::new() };
-        let nodes = launch::lay_out(directory, &plan)?.nodes;
+        let mut nodes = launch::lay_out(directory, &plan)?.nodes;
+        // etcd doesn't ask the kernel who calls, either.
+        nodes.iter_mut().for_each(|node| node.arguments.extend(["--anonymous", "admin"].map(str::to_owned)));
         let mut side = Self::start(directory, nodes, traced)?;
         let begin = Instant::now();
         launch::wait_replicas(&side.nodes.iter().collect::<Vec<_>>(), begin, interrupt)?;

@@ -1,12 +1,14 @@
-//! `raftgrid-bench task`, `keys` and `many-keys`: the throughput of two clusters, in alternating rounds.
+//! `raftgrid-bench task`, `keys`, `clients` and `many-keys`: the throughput of two clusters, in alternating rounds.
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use raftgrid_terminal::failure::Result;
+use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::Interrupt;
 use serde_json::{Value, json};
 
-use crate::cli::{KeysArgs, ManyKeysArgs, Rounds, TaskArgs};
+use crate::cli::{ClientsArgs, KeysArgs, ManyKeysArgs, Rounds, TaskArgs};
+use crate::key_clients::{self, KeyLoad, Operation};
 use crate::limits::{FILL_TIMEOUT, IDLE_CPU_SHARE, IDLE_PROBE, ROUND_TIMEOUT};
 use crate::load::{Load, Measured, Work};
 use crate::setup::{Context, numbers};
@@ -25,12 +27,37 @@ const BATCH_CLIENTS: usize = 16;
 /// What the first and the second side do, each with its number of clients.
 struct Job {
     name: &'static str,
-    loads: [(Work, usize); 2],
+    loads: [(Caller, usize); 2],
+}
+
+#[derive(Clone)]
+enum Caller {
+    /// The benchmark's own client, which takes little time.
+    Minimal(Work),
+    /// etcd's client, in this program.
+    Go(PathBuf, Operation),
+    Rust(Operation),
+}
+
+impl Caller {
+    fn run(&self, clients: usize, bytes: usize, addresses: &[String], time: Duration) -> Result<Measured> {
+        let load = |operation: &Operation| KeyLoad { operation: *operation, clients, bytes };
+        let measured = match self {
+            Self::Minimal(work) => return Load { work: *work, clients, bytes }.run(addresses, time),
+            Self::Go(program, operation) => key_clients::go(program, load(operation), &addresses[0], time),
+            Self::Rust(operation) => key_clients::rust(load(operation), &addresses[0], time),
+        };
+        measured.map_err(|error| Failure::new(format!("{error:#}"), "the logs of the servers"))
+    }
 }
 
 impl Job {
     fn both(name: &'static str, work: Work, clients: usize) -> Self {
-        Self { name, loads: [(work, clients); 2] }
+        Self::each(name, [(work, clients); 2])
+    }
+
+    fn each(name: &'static str, loads: [(Work, usize); 2]) -> Self {
+        Self { name, loads: loads.map(|(work, clients)| (Caller::Minimal(work), clients)) }
     }
 }
 
@@ -46,7 +73,7 @@ type Results = Vec<Vec<Round>>;
 
 pub(crate) fn task(context: &Context, args: &TaskArgs) -> Result<()> {
     let clients = numbers(&args.clients, CLIENTS_MAX, "--clients 1,64,256")?;
-    let job = |clients| Job { name: "submit", loads: [(Work::Submit, clients), (Work::Put, clients)] };
+    let job = |clients| Job::each("submit", [(Work::Submit, clients), (Work::Put, clients)]);
     beside_etcd(context, args, &clients.into_iter().map(job).collect::<Vec<_>>())
 }
 
@@ -58,12 +85,26 @@ pub(crate) fn keys(context: &Context, args: &KeysArgs) -> Result<()> {
     jobs.extend([
         Job::both("get", Work::Get(FEW_KEYS), most),
         // Shows which ratio gets can reach with grpcio.
-        Job { name: "empty", loads: [(Work::Empty, strangers), (Work::Get(FEW_KEYS), strangers)] },
+        Job::each("empty", [(Work::Empty, strangers), (Work::Get(FEW_KEYS), strangers)]),
         Job::both("watch", Work::Watch, 1_000),
         Job::both("txn", Work::Txn, BATCH_CLIENTS),
-        Job { name: "stream", loads: [(Work::Stream, BATCH_CLIENTS), (Work::Put, most)] },
+        Job::each("stream", [(Work::Stream, BATCH_CLIENTS), (Work::Put, most)]),
     ]);
     jobs.retain(|job| args.only.is_empty() || args.only.iter().any(|only| only == job.name));
+    beside_etcd(context, &args.common, &jobs)
+}
+
+pub(crate) fn clients(context: &Context, args: &ClientsArgs) -> Result<()> {
+    let clients = numbers(&args.common.clients, CLIENTS_MAX, "--clients 1,64,256")?;
+    let most = clients.iter().copied().max().unwrap_or(1);
+    let mut jobs = Vec::new();
+    for (operation, names) in
+        [(Operation::Put, ["put", "put, our client"]), (Operation::Get, ["get", "get, our client"])]
+    {
+        let go = |clients| (Caller::Go(args.go.clone(), operation), clients);
+        jobs.extend(clients.iter().map(|clients| Job { name: names[0], loads: [go(*clients), go(*clients)] }));
+        jobs.push(Job { name: names[1], loads: [(Caller::Rust(operation), most), go(most)] });
+    }
     beside_etcd(context, &args.common, &jobs)
 }
 
@@ -77,7 +118,7 @@ pub(crate) fn many_keys(context: &Context, args: &ManyKeysArgs) -> Result<()> {
         context.output.note(format_args!("{keys} keys were written in {:.0} s", filled.took.as_secs_f64()));
         sides.push(side);
     }
-    let jobs = [Job { name: "get", loads: sizes.map(|keys| (Work::Get(keys), 256)) }, Job::both("put", Work::Put, 256)];
+    let jobs = [Job::each("get", sizes.map(|keys| (Work::Get(keys), 256))), Job::both("put", Work::Put, 256)];
     let results: Result<Vec<Results>> =
         jobs.iter().map(|job| alternate(&sides, job, &args.rounds, &interrupt)).collect();
     note_memory(context, &sides, "all jobs");
@@ -124,7 +165,7 @@ fn alternate(sides: &[Side], job: &Job, args: &Rounds, interrupt: &Interrupt) ->
     let env = raftgrid_rpc::environment("bench");
     let mut results: Results = sides.iter().map(|_| Vec::new()).collect();
     for at in 0..=args.rounds {
-        for ((side, (work, clients)), rounds) in sides.iter().zip(job.loads).zip(&mut results) {
+        for ((side, (caller, clients)), rounds) in sides.iter().zip(&job.loads).zip(&mut results) {
             interrupt.check()?;
             let mut addresses = side.addresses();
             addresses.rotate_left(side.settled(&env)?);
@@ -133,7 +174,7 @@ fn alternate(sides: &[Side], job: &Job, args: &Rounds, interrupt: &Interrupt) ->
             }
             let time = if at == 0 { Duration::from_millis(300) } else { args.time };
             let (cpu, fsyncs) = (side.cpu_seconds(), side.fsyncs());
-            let measured = Load { work, clients, bytes: args.bytes }.run(&addresses, time)?;
+            let measured = caller.run(*clients, args.bytes, &addresses, time)?;
             wait_until_idle(side);
             if at > 0 {
                 rounds.push(Round { measured, cpu_seconds: side.cpu_seconds() - cpu, fsyncs: side.fsyncs() - fsyncs });
