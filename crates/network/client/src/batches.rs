@@ -55,6 +55,7 @@ pub(crate) static SUBMIT: Batched<SubmitTaskRequest, SubmitTaskResponse> = Batch
 
 impl Client {
     /// Like `call_on`, but the call may be in a batch of another thread, which may go to another endpoint.
+    /// It waits for that at most half of `timeout`, in addition.
     pub(crate) fn call_batched<Req: Message + Clone, Resp: Message + Unpin>(
         &self,
         endpoint: &str,
@@ -62,22 +63,24 @@ impl Client {
         request: &Req,
         timeout: Duration,
     ) -> Result<Resp, ClientError> {
-        let started = Instant::now();
-        let left = || timeout.saturating_sub(started.elapsed()).max(Duration::from_millis(1));
-        let alone = || self.call_on(endpoint, method.rpc, request, left());
+        let alone = |timeout| self.call_on(endpoint, method.rpc, request, timeout);
         if request.compute_size() as usize > BATCHED_BYTES_MAX {
-            return alone();
+            return alone(timeout);
         }
         let call = || SessionCall { call: Some((method.call)(request.clone())), ..SessionCall::default() };
-        // If the batch hangs at another replica, half of the time remains for this one.
-        let answer = match (method.batcher)(&self.batchers).turn(call, timeout / 2) {
-            Turn::Answered(answer) => Some(answer),
-            Turn::Alone(_permit) => return alone(),
-            Turn::Sends(batch) => batch.run(|calls| {
-                let batch = SessionBatch { calls: calls.into(), ..SessionBatch::default() };
-                self.call_on(endpoint, &SESSION, &batch, left()).map_or(Vec::new(), |it| it.answers.into_vec())
-            }),
+        // The wait doesn't count towards the timeout. Otherwise a slow replica would look like a failed one.
+        let (answer, left) = match (method.batcher)(&self.batchers).turn(call, timeout / 2) {
+            Turn::Answered(answer) => (Some(answer), timeout),
+            Turn::Alone(_permit) => return alone(timeout),
+            Turn::Sends(batch) => {
+                let started = Instant::now();
+                let answer = batch.run(|calls| {
+                    let batch = SessionBatch { calls: calls.into(), ..SessionBatch::default() };
+                    self.call_on(endpoint, &SESSION, &batch, timeout).map_or(Vec::new(), |it| it.answers.into_vec())
+                });
+                (answer, timeout.saturating_sub(started.elapsed()).max(Duration::from_millis(1)))
+            }
         };
-        answer.and_then(method.response).map_or_else(alone, Ok)
+        answer.and_then(method.response).map_or_else(|| alone(left), Ok)
     }
 }

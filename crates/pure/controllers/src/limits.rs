@@ -78,7 +78,7 @@ pub const IDLE_HEARTBEAT_MS_PER_NODE: Millis = 6;
 /// The heartbeats of idle workers of a large fleet arrive in bursts, this far apart. A heartbeat that
 /// wakes the replicas by itself costs several times as much as one in a burst.
 pub const HEARTBEAT_BURST_MS: Millis = 2_000;
-/// Shortest heartbeat interval that is cut short to the time of a burst.
+/// Shortest heartbeat interval with bursts.
 pub const BURSTING_INTERVAL_MS_MIN: Millis = 5 * HEARTBEAT_BURST_MS;
 /// Up to this number of nodes, idle workers send heartbeats at the configured interval.
 pub const SMALL_FLEET: usize = 200;

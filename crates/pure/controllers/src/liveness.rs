@@ -276,8 +276,7 @@ impl Liveness {
         }
         let idle = pending.heartbeat.held.is_empty() && context.view.leases_of_node(node_id).is_empty();
         let config = context.config;
-        let interval =
-            if idle { idle_interval(config, context.view.nodes.len(), pending.arrived) } else { config.heartbeat_ms };
+        let interval = if idle { idle_interval(context, pending) } else { config.heartbeat_ms };
         if let Some(contact) = self.contacts.get_mut(node_id) {
             contact.interval = interval;
         }
@@ -292,7 +291,10 @@ impl Liveness {
         for node_id in std::mem::take(&mut self.to_check) {
             let Some(row) = context.view.nodes.get(&node_id) else { continue };
             let Some(contact) = self.contacts.get_mut(&node_id) else { continue };
-            contact.last.get_or_insert(self.grace_until.max(context.now));
+            // An idle worker may notice an election only at its next heartbeat.
+            let unaware =
+                if row.open_tasks == 0 { idle_interval_max(context) - context.config.heartbeat_ms } else { 0 };
+            contact.last.get_or_insert(self.grace_until.max(context.now) + unaware);
             contact.note_tasks(context, row);
             if let Some(at) = contact.next_check(context) {
                 self.silence_timers.set(node_id.clone(), at);
@@ -501,14 +503,26 @@ fn quorum_timeout(config: &Config) -> Millis {
     config.lease_ttl_ms / 3
 }
 
-/// Returns the time from an idle worker's heartbeat to its next one. It grows with the number of nodes, to
-/// limit the leader's load.
-fn idle_interval(config: &Config, nodes: usize, arrived: Millis) -> Millis {
-    if nodes <= SMALL_FLEET {
-        return config.heartbeat_ms;
+/// Returns the longest heartbeat interval of idle workers. It grows with the number of nodes, to limit the
+/// leader's load.
+fn idle_interval_max(context: &StepContext<'_>) -> Millis {
+    let nodes = context.view.nodes.len();
+    let grown = if nodes <= SMALL_FLEET { 0 } else { nodes as u64 * IDLE_HEARTBEAT_MS_PER_NODE };
+    grown.min(HEARTBEAT_MAX_MS).max(context.config.heartbeat_ms)
+}
+
+/// Returns the time from an idle worker's heartbeat to its next one. The name of the node decides its burst,
+/// because all workers send a heartbeat at once after an election.
+fn idle_interval(context: &StepContext<'_>, pending: &Pending) -> Millis {
+    let longest = idle_interval_max(context);
+    if longest < BURSTING_INTERVAL_MS_MIN {
+        return longest;
     }
-    let interval = (nodes as u64 * IDLE_HEARTBEAT_MS_PER_NODE).min(HEARTBEAT_MAX_MS).max(config.heartbeat_ms);
-    if interval < BURSTING_INTERVAL_MS_MIN { interval } else { interval - (arrived + interval) % HEARTBEAT_BURST_MS }
+    let bursts = longest / HEARTBEAT_BURST_MS - 1;
+    let name = pending.heartbeat.node_id.bytes().fold(0, |name, byte| (name * 257 + u64::from(byte)) % bursts);
+    let period = bursts * HEARTBEAT_BURST_MS;
+    // A heartbeat that comes just before its burst waits for the next one.
+    HEARTBEAT_BURST_MS + period - (pending.arrived + name * HEARTBEAT_BURST_MS) % period
 }
 
 /// Replaces invalid load values by 0. Some agents send percentages; that is harmless, because only

@@ -1,5 +1,5 @@
-//! Connects a worker to the control plane over gRPC. Heartbeats, small calls, transfers and logs
-//! have separate connections, so that none delays a heartbeat.
+//! Connects a worker to the control plane over gRPC. Small calls, transfers and logs have connections
+//! of their own, so that none delays a heartbeat.
 
 use std::io::Write;
 use std::ops::ControlFlow;

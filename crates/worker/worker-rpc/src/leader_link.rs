@@ -15,11 +15,15 @@ use crate::limits::ATTEMPT_EXTRA;
 
 /// Its methods take a client without pings. All must share their connections.
 #[derive(Default)]
-pub(crate) struct LeaderLink {
+pub(crate) struct LeaderLink(Mutex<State>);
+
+#[derive(Default)]
+struct State {
     /// The endpoint of the last poll. Dropping the sender ends the poll.
-    poll: Mutex<Option<(String, oneshot::Sender<()>)>>,
-    /// The endpoint that acknowledged the last heartbeat.
-    answered: Mutex<Option<String>>,
+    poll: Option<(String, oneshot::Sender<()>)>,
+    /// The last endpoint that acknowledged a heartbeat, until one fails there. Polls go to it, because the
+    /// leader's own address may not be reachable from here.
+    answered: Option<String>,
 }
 
 impl LeaderLink {
@@ -32,38 +36,39 @@ impl LeaderLink {
     ) -> Result<HeartbeatResponse, ClientError> {
         let endpoint = client.preferred();
         let answer = client.call_once(&HEARTBEAT, request, timeout);
-        let before = std::mem::replace(&mut *self.answered.lock(), answer.is_ok().then(|| endpoint.clone()));
+        let mut state = self.0.lock();
+        let has_answered_before = state.answered.take_if(|answered| *answered == endpoint).is_some();
         match &answer {
             Ok(response) => {
                 client.learn(response.get_endpoints());
                 client.prefer_known(response.get_leader_address());
-                self.poll.lock().take_if(|(polled, _)| *polled != client.preferred());
+                // No heartbeat watches over a poll elsewhere. It usually ends by itself before the second one.
+                state.poll.take_if(|(polled, _)| has_answered_before && *polled != endpoint);
+                state.answered = Some(endpoint);
             }
             Err(error) => {
                 // A proxy may have lost the connection. A new one is kept, because its handshake may take longer
                 // than a heartbeat.
-                if matches!(error, ClientError::Deadline(_)) && before.as_ref() == Some(&endpoint) {
+                if has_answered_before && matches!(error, ClientError::Deadline(_)) {
                     client.reconnect(&endpoint);
                 }
-                self.end_poll();
+                state.poll.take_if(|(polled, _)| *polled == endpoint);
             }
         }
         answer
     }
 
     pub(crate) fn poll(&self, client: &Client, request: &PollTaskRequest) -> Result<PollTaskResponse, ClientError> {
-        let (end, ended) = oneshot::channel();
-        // Under the lock, so that a heartbeat that changes the endpoint finds this poll.
-        let mut poll = self.poll.lock();
-        let endpoint = client.preferred();
-        *poll = Some((endpoint.clone(), end));
-        drop(poll);
+        let ((end, ended), mut state) = (oneshot::channel(), self.0.lock());
+        let endpoint = state.answered.clone().unwrap_or_else(|| client.preferred());
+        state.poll = Some((endpoint.clone(), end));
+        drop(state);
         let timeout = Duration::from_millis(u64::from(request.get_wait_ms())) + ATTEMPT_EXTRA;
         client.call_until(&endpoint, &POLL_TASK, request, timeout, ended)
     }
 
     pub(crate) fn end_poll(&self) {
-        self.poll.lock().take();
+        self.0.lock().poll.take();
     }
 }
 
@@ -71,9 +76,34 @@ impl LeaderLink {
 mod tests {
     use std::net::TcpListener;
 
+    use grpcio::{RpcContext, UnarySink};
     use raftgrid_client::ClientConfig;
+    use raftgrid_rpc::serve::{Handlers, listen};
 
     use super::*;
+
+    fn reply<T>(ctx: &RpcContext<'_>, sink: UnarySink<T>, response: T) {
+        let sent = sink.success(response);
+        ctx.spawn(async move { drop(sent.await) });
+    }
+
+    #[test]
+    fn polls_go_through_a_follower_if_the_leader_is_not_reachable() {
+        let leader = "127.0.0.1:1";
+        let follower = Handlers::new()
+            .unary(&HEARTBEAT, move |ctx, _, sink| {
+                reply(&ctx, sink, HeartbeatResponse { leader_address: leader.to_owned(), ..Default::default() });
+            })
+            .unary(&POLL_TASK, |ctx, _, sink| reply(&ctx, sink, PollTaskResponse::new()));
+        let env = raftgrid_rpc::environment("test");
+        let (_server, port) = listen(&env, "127.0.0.1:0", vec![follower.build()]).expect("a free port");
+        let client = Client::new(ClientConfig::new([format!("127.0.0.1:{port}"), leader.to_owned()])).expect("valid");
+        let link = LeaderLink::default();
+        for is_answered in [true, false, true] {
+            assert_eq!(link.heartbeat(&client, &HeartbeatRequest::new(), Duration::from_secs(60)).is_ok(), is_answered);
+            link.poll(&client, &PollTaskRequest { wait_ms: 60_000, ..Default::default() }).expect("it is answered");
+        }
+    }
 
     #[test]
     fn a_failed_heartbeat_ends_the_poll_at_a_replica_that_hangs() {
@@ -83,7 +113,7 @@ mod tests {
         let link = LeaderLink::default();
         let error = std::thread::scope(|scope| {
             let poll = scope.spawn(|| link.poll(&client, &PollTaskRequest { wait_ms: 60_000, ..Default::default() }));
-            while link.poll.lock().is_none() {
+            while link.0.lock().poll.is_none() {
                 std::thread::yield_now();
             }
             assert!(link.heartbeat(&client, &HeartbeatRequest::new(), Duration::from_millis(10)).is_err());

@@ -9,7 +9,7 @@ from __future__ import annotations
 import threading
 from typing import Any, Callable, Dict, List, Optional
 
-from .._common.limits import BATCH_CALLS_MAX, BATCHES_RUNNING_MAX
+from .._common.limits import BATCHED_REQUESTS_MAX, BATCHES_RUNNING_MAX
 
 
 class _Call:
@@ -71,7 +71,7 @@ class Batcher:
     def _end(self, batch: List[_Call]) -> None:
         """Starts the next batch, and wakes the callers of this one."""
         with self._lock:
-            following = list(self._waiting)[:BATCH_CALLS_MAX]
+            following = list(self._waiting)[:BATCHED_REQUESTS_MAX]
             for call in following:
                 del self._waiting[call]
             if following:

@@ -200,9 +200,12 @@ class Client:
     def _call_batched(self, endpoint: str, service: Service, method: str, request: Any, timeout_s: float) -> Any:
         """Like `_call_on`, but the call may be in a batch of another thread, which may go to another endpoint. A
         call that fails there is sent again alone, and so gets the error of its own method."""
-        field, deadline = _SESSION_FIELDS.get(type(request)), time.monotonic() + timeout_s
+        field, deadline = _SESSION_FIELDS.get(type(request)), math.inf
 
         def left_s() -> float:
+            # The wait for a batch doesn't count. Otherwise a slow replica would look like a failed one.
+            nonlocal deadline
+            deadline = min(deadline, time.monotonic() + timeout_s)
             return max(0.001, deadline - time.monotonic())
 
         def alone() -> Any:
@@ -210,7 +213,6 @@ class Client:
 
         if field is None or request.ByteSize() > SESSION_VALUE_BYTES_MAX:
             return alone()
-        # If the batch hangs at another replica, half of the time remains for this one.
         return self._batchers[field].call(
             request, alone, lambda requests: self._send_batch(endpoint, field, requests, left_s()), timeout_s / 2
         )

@@ -31,7 +31,7 @@ use futures::future::{Either, select};
 use grpcio::{MethodType, RpcStatusCode};
 use raftgrid_proto::v1::{AccessRole, CallerIdentity, Consistency, ProofKind};
 use raftgrid_rpc::methods::{
-    ETCD_CAMPAIGN, ETCD_LOCK, GET_ARTIFACT, GET_MODEL, HEARTBEAT, QUORUM_POLL_STREAM, Rpc, STREAM_LOGS,
+    ETCD_CAMPAIGN, ETCD_LOCK, GET_ARTIFACT, GET_MODEL, HEARTBEAT, POLL_TASK, QUORUM_POLL_STREAM, Rpc, STREAM_LOGS,
 };
 use raftgrid_rpc::rule::{Need, Rule, role_name};
 use raftgrid_rpc::token::Token;
@@ -247,9 +247,10 @@ impl Grant {
         Ok(())
     }
 
-    /// Returns the answer of the handler. A read fails instead if the caller has lost its permission.
+    /// Returns the answer of the handler. A read or a poll fails instead if the caller has lost its permission.
     pub(crate) async fn finish<T>(self, core: &Core, context: &Context, answer: Answer<T>) -> Answer<T> {
-        if self.method.is_unary_read() {
+        // A poll can wait for minutes, and returns the data of tasks.
+        if self.method.is_unary_read() || self.method.path == POLL_TASK.method.name {
             self.recheck(core, context).await?;
         }
         self.record(core, context, answer.as_ref().map_or_else(|failure| failure.code(), |_| RpcStatusCode::OK));

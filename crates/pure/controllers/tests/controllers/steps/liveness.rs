@@ -282,19 +282,37 @@ fn the_loads_of_10_000_nodes_are_all_reported() {
 }
 
 #[test]
-fn the_heartbeats_of_a_large_fleet_come_in_bursts_about_a_minute_apart() {
+fn the_heartbeats_of_a_large_fleet_are_spread_over_bursts_and_come_about_once_a_minute() {
     let (mut world, nodes) = fleet();
-    for node in &nodes[..20] {
-        world.now += 333;
-        let interval = u64::from(world.heartbeat(heartbeat(node)).next_heartbeat_ms);
-        assert!((58_001..=60_000).contains(&interval) && (world.now + interval) % 2_000 == 0, "{interval}");
+    let mut bursts = std::collections::BTreeMap::<u64, usize>::new();
+    for action in beat_all(&mut world, &nodes) {
+        let Action::AnswerHeartbeat { answer: Some(answer), .. } = action else { continue };
+        *bursts.entry(world.now + u64::from(answer.next_heartbeat_ms)).or_default() += 1;
     }
+    assert!(bursts.iter().all(|(at, nodes)| at % 2_000 == 0 && *nodes < 500), "{bursts:?}");
+    let mut beat_after = |ms: u32| {
+        world.now += u64::from(ms);
+        world.heartbeat(heartbeat("node-0")).next_heartbeat_ms
+    };
+    let first = beat_after(0);
+    assert_eq!([beat_after(first - 30), beat_after(58_060)], [58_030, 57_970]);
+}
+
+#[test]
+fn a_new_leader_of_a_large_fleet_waits_a_long_interval_for_idle_nodes() {
+    let mut world = World::new();
+    (0..10_000).for_each(|number| world.node(&format!("node-{number}")));
+    world.load();
+    world.step(vec![]);
+    let due = world.now + Config::local().election_grace_ms + 60_000;
+    assert_eq!(statuses(&commands(&world.at(due))), []);
+    assert_ne!(statuses(&commands(&world.at(due + 1_000))), []);
 }
 
 #[test]
 fn an_idle_node_of_a_large_fleet_owes_a_heartbeat_as_soon_as_it_gets_a_task() {
     let (mut world, _) = fleet();
-    assert_eq!(statuses(&commands(&world.at(world.now + 30_000))), []);
+    assert_eq!(statuses(&commands(&world.at(world.now + 4_000))), []);
     let set_tasks = |world: &mut World, node: &str, open_tasks| {
         let row = NodeRow { open_tasks, ..node_row(node, NodeStatus::HEALTHY) };
         world.put(Table::Node, node.as_bytes().to_vec(), &row);
