@@ -20,6 +20,8 @@ use raftgrid_terminal::failure::{Failure, Result};
 const LOWEST: u16 = 15_000;
 /// Below the kernel's usual range; used if the range can't be read.
 const HIGHEST: u16 = 32_767;
+/// The default HTTP ports of `controld` and `workerd`. A worker of the same cluster would take its port first.
+const DEFAULTS: [u16; 2] = [30_051, 30_052];
 
 /// First and last port to choose from, outside of `ephemeral`, the kernel's range for outgoing
 /// connections.
@@ -59,7 +61,7 @@ fn choose_with(cursor: &Path, count: usize) -> Result<Vec<u16>> {
         Some(file) if file.read_exact_at(&mut next, 0).is_ok() => u16::from_be_bytes(next).clamp(first, last + 1),
         _ => first + (uuid::Uuid::new_v4().as_u64_pair().0 % u64::from(last - first)) as u16,
     };
-    let is_free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
+    let is_free = |port: &u16| !DEFAULTS.contains(port) && TcpListener::bind(("127.0.0.1", *port)).is_ok();
     let ports: Vec<u16> = (start..=last).chain(first..start).filter(is_free).take(count).collect();
     if let (Some(file), Some(port)) = (&cursor, ports.last()) {
         // After a failure, the next caller still gets ports that are free now.
@@ -93,6 +95,15 @@ mod tests {
         fs::write(&cursor, earlier[0].to_be_bytes()).expect("writable");
         let chosen = [(); 2].map(|()| choose_with(&cursor, 1).expect("there is one")[0]);
         assert_eq!(chosen, earlier[1..3]);
+    }
+
+    #[test]
+    fn the_default_ports_of_our_programs_are_never_chosen() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let cursor = folder.path().join("cursor");
+        fs::write(&cursor, DEFAULTS[0].to_be_bytes()).expect("writable");
+        let chosen = choose_with(&cursor, 2).expect("there are some");
+        assert!(!chosen.iter().any(|port| DEFAULTS.contains(port)), "{chosen:?}");
     }
 
     #[test]
