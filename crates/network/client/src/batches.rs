@@ -55,7 +55,7 @@ pub(crate) static SUBMIT: Batched<SubmitTaskRequest, SubmitTaskResponse> = Batch
 
 impl Client {
     /// Like `call_on`, but the call may be in a batch of another thread, which may go to another endpoint.
-    /// It waits for that at most half of `timeout`, in addition.
+    /// The wait for that batch adds at most half of `timeout`.
     pub(crate) fn call_batched<Req: Message + Clone, Resp: Message + Unpin>(
         &self,
         endpoint: &str,

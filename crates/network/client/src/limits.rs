@@ -49,7 +49,7 @@ pub const RESUME_BYTES_MIN: u64 = 1 << 20;
 pub const RESUME_WAIT_MIN: Duration = Duration::from_secs(1);
 pub const RESUME_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Messages with writes that a client has in flight, and those with reads. Further calls wait and share one.
+/// Messages in flight, counted separately for writes and for reads. Further calls wait and share a batch.
 pub const BATCHES_RUNNING_MAX: usize = 2;
 /// Calls in one batch.
 pub(crate) const BATCH_CALLS_MAX: usize = 512;

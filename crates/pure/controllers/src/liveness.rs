@@ -292,9 +292,9 @@ impl Liveness {
             let Some(row) = context.view.nodes.get(&node_id) else { continue };
             let Some(contact) = self.contacts.get_mut(&node_id) else { continue };
             // An idle worker may notice an election only at its next heartbeat.
-            let unaware =
+            let extra_grace =
                 if row.open_tasks == 0 { idle_interval_max(context) - context.config.heartbeat_ms } else { 0 };
-            contact.last.get_or_insert(self.grace_until.max(context.now) + unaware);
+            contact.last.get_or_insert(self.grace_until.max(context.now) + extra_grace);
             contact.note_tasks(context, row);
             if let Some(at) = contact.next_check(context) {
                 self.silence_timers.set(node_id.clone(), at);
@@ -519,10 +519,10 @@ fn idle_interval(context: &StepContext<'_>, pending: &Pending) -> Millis {
         return longest;
     }
     let bursts = longest / HEARTBEAT_BURST_MS - 1;
-    let name = pending.heartbeat.node_id.bytes().fold(0, |name, byte| (name * 257 + u64::from(byte)) % bursts);
+    let burst = pending.heartbeat.node_id.bytes().fold(0, |hash, byte| (hash * 257 + u64::from(byte)) % bursts);
     let period = bursts * HEARTBEAT_BURST_MS;
     // A heartbeat that comes just before its burst waits for the next one.
-    HEARTBEAT_BURST_MS + period - (pending.arrived + name * HEARTBEAT_BURST_MS) % period
+    HEARTBEAT_BURST_MS + period - (pending.arrived + burst * HEARTBEAT_BURST_MS) % period
 }
 
 /// Replaces invalid load values by 0. Some agents send percentages; that is harmless, because only

@@ -31,7 +31,7 @@ impl StateDigest {
 }
 
 fn row_hash(table: Table, key: &[u8], value: &[u8]) -> u128 {
-    // Hashed, because XXH3 adds a seed to its input: seeds that differ in few bits cancel against short keys.
+    // The seed is a hash of the table, because similar seeds can collide on short keys.
     let place = XxHash3_64::oneshot_with_seed(XxHash3_64::oneshot(&[table as u8]), key);
     let content = XxHash3_128::oneshot(value);
     let mut both = [0; 24];

@@ -43,7 +43,7 @@ PROBE_INTERVAL_S = 2.0
 PROBE_TIMEOUT_S = 1.0
 """Timeout of each call of a probe. A slower replica gets no share of the reads."""
 BATCHES_RUNNING_MAX = 2
-"""Messages with puts that a client has in flight, and those with gets. Further calls wait and share one."""
+"""Messages in flight, counted separately for puts and for gets. Further calls wait and share a batch."""
 BATCHED_REQUESTS_MAX = 512
 """Calls in one batch. They and their answers fit into a message."""
 KEY_WATCH_S = 5.0

@@ -1,8 +1,8 @@
 //! Session: a stream of batches of calls.
 //!
 //! The commands of a batch are proposed together, so its calls share a message, a log entry and an
-//! fsync. Its gets come after them, and share one view. Each call has its own answer. A follower forwards the whole proposal to the leader, and
-//! each poll separately, so no call is made twice.
+//! fsync. The gets run after the commands, and share one view. Each call has its own answer. A follower
+//! forwards the whole proposal to the leader, and each poll separately, so no call is made twice.
 
 use raftgrid_proto::limits::{COMMAND_BYTES_MAX, SESSION_CALLS_MAX, SESSION_VALUE_BYTES_MAX};
 use std::sync::Arc;
