@@ -4,7 +4,6 @@ configure_file("${CMAKE_CURRENT_LIST_DIR}/guard.cc" "${CMAKE_BINARY_DIR}/edited/
 
 function(_grpc_guard)
   target_sources(grpc PRIVATE "${CMAKE_BINARY_DIR}/edited/guard.cc")
-  set_source_files_properties("${CMAKE_BINARY_DIR}/edited/guard.cc" PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON)
 
   set(http2 src/core/ext/transport/chttp2/transport)
   _edit_source(grpc ${http2}/internal.h

@@ -1,15 +1,24 @@
 #!/bin/sh
-# Deletes the compiled gRPC of a target directory if it was compiled with other edits than ours.
+# Deletes the compiled gRPC or RocksDB of a target directory if it was compiled with other edits than ours.
 # usage: invalidate.sh TARGET
 set -eu
 here=$(dirname "$0")
-stamp=$1/grpc-edits
-edits=$(cat "$here"/*.cmake "$here"/guard.h "$here"/guard.cc | cksum)
-[ "$(cat "$stamp" 2>/dev/null)" = "$edits" ] && exit 0
+target=$1
 
-if ls "$1"/release/build/grpcio-sys-* >/dev/null 2>&1; then
-  echo '== the edits of gRPC have changed, so it is compiled again (10 minutes on two cores)'
-  cargo clean --quiet --release --target-dir "$1" --package grpcio-sys
-fi
-mkdir -p "$1"
-echo "$edits" >"$stamp"
+# usage: invalidate PACKAGE FILE...
+invalidate() {
+  package=$1
+  shift
+  stamp=$target/$package-edits
+  edits=$(cat "$@" | cksum)
+  [ "$(cat "$stamp" 2>/dev/null)" != "$edits" ] || return 0
+  if ls "$target/release/build/$package"-* >/dev/null 2>&1; then
+    echo "== the edits of $package have changed, so it is compiled again (3 minutes on two cores)"
+    cargo clean --quiet --release --target-dir "$target" --package "$package"
+  fi
+  mkdir -p "$target"
+  echo "$edits" >"$stamp"
+}
+
+invalidate grpcio-sys "$here"/*.cmake "$here"/guard.h "$here"/guard.cc
+invalidate librocksdb-sys "$here"/c++

@@ -9,7 +9,7 @@ cd "$folder"
 
 mkdir -p rocksdb/db rocksdb/util out
 number=0
-while [ "$number" -lt 40 ]; do
+while [ "$number" -lt 170 ]; do
   # Files 3, 9 and 30 have a file-local name in common.
   case $number in 3 | 9 | 30) local="static int secret() { return $number; }" value='secret()' ;; *) local= value=$number ;; esac
   echo "$local int f$number() { return $value; }" >"rocksdb/db/f$number.cc"
@@ -17,6 +17,8 @@ while [ "$number" -lt 40 ]; do
   number=$((number + 1))
 done >rocksdb_lib_sources.txt
 echo 'util/build_version.cc' >>rocksdb_lib_sources.txt
+echo '#error raftgrid does not use this file' >rocksdb/db/repair.cc
+echo 'db/repair.cc' >>rocksdb_lib_sources.txt
 
 # The order must not matter: the files are compiled in parallel.
 for source in $(sort -r rocksdb_lib_sources.txt | grep -v build_version); do
@@ -30,10 +32,10 @@ echo 'static int secret() { return 200; } int b() { return secret(); }' >cmake/b
 "$cxx" -MD -MF cmake/unity.d -o cmake/unity.o -c cmake/unity_0_cxx.cxx
 
 {
-  seq 0 39 | sed 's/.*/int f&();/'
+  seq 0 169 | sed 's/.*/int f&();/'
   echo 'int a(); int b(); int main() { return '
-  seq 0 39 | sed 's/.*/f& () +/'
-  echo 'a() + b() == 780 + 300 ? 0 : 1; }'
+  seq 0 169 | sed 's/.*/f& () +/'
+  echo 'a() + b() == 14365 + 300 ? 0 : 1; }'
 } >main.cc
 "$cxx" -o main main.cc out/*.o cmake/unity.o
 ./main
