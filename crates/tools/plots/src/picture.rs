@@ -1,5 +1,7 @@
 //! Draws curves into a PNG or SVG file, one panel for each.
 
+use std::error::Error;
+use std::fs::File;
 use std::path::Path;
 
 use plotters::coord::Shift;
@@ -13,6 +15,7 @@ use crate::curve::Curve;
 const PANEL: (u32, u32) = (960, 360);
 /// Panels of one picture; more are not readable.
 pub const PANELS_MAX: usize = 6;
+const RGB_BYTES: usize = 3;
 const FONT: &str = "DejaVu Sans";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,13 +46,22 @@ pub fn draw(path: &Path, form: Form, title: &str, curves: &[Curve]) -> Result<()
     }
     let size = (PANEL.0, PANEL.1 * u32::try_from(curves.len()).expect("a few panels"));
     let drawn = match form {
-        Form::Png => {
-            panels(&BitMapBackend::new(path, size).into_drawing_area(), title, curves).map_err(|e| e.to_string())
-        }
+        Form::Png => write_png(path, size, title, curves).map_err(|e| e.to_string()),
         Form::Svg => panels(&SVGBackend::new(path, size).into_drawing_area(), title, curves).map_err(|e| e.to_string()),
     };
     let hint = "a folder that exists and may be written";
     drawn.map_err(|cause| Failure::new(format!("failed to write the picture: {cause}"), hint).about(path.display()))
+}
+
+fn write_png(path: &Path, size: (u32, u32), title: &str, curves: &[Curve]) -> std::result::Result<(), Box<dyn Error>> {
+    let (width, height) = size;
+    let mut pixels = vec![0; width as usize * height as usize * RGB_BYTES];
+    panels(&BitMapBackend::with_buffer(&mut pixels, size).into_drawing_area(), title, curves)?;
+    let mut encoder = png::Encoder::new(File::create(path)?, width, height);
+    encoder.set_color(png::ColorType::Rgb);
+    let mut writer = encoder.write_header()?;
+    writer.write_image_data(&pixels)?;
+    Ok(writer.finish()?)
 }
 
 /// Draws the panels below each other.
