@@ -78,10 +78,16 @@ wheel)
   useradd --create-home user
   setpriv --reuid=user --regid=user --init-groups --reset-env sh -euc '
     cd
+    started=$(date +%s)
     python3 -m venv venv
     . venv/bin/activate
     pip install --quiet --no-index --find-links /test/wheels /test/*.whl
-    sh /test/test-inside.sh dev'
+    sh /test/test-inside.sh dev
+    echo "$(($(date +%s) - started)) s from a new environment to the first model"
+    pip install --quiet --no-index --find-links /test/wheels "$(echo /test/*.whl)[demo]"
+    # Its exit code also depends on times.
+    gridctl demo | tee demo.log
+    grep -q "^ok   the final model is equal" demo.log'
   ;;
 image)
   eval "$2 sh /test/test-inside.sh dev"

@@ -36,7 +36,7 @@ cp "$packages"/*.deb "$packages"/*.whl "$here/test-inside.sh" "$work/test"
 # It needs only NumPy.
 cp "$checkout/ml-code/examples/fedavg_uneven.py" "$work/test/script"
 make_tools
-"$tools/pip" download --quiet --only-binary :all: --dest "$work/test/wheels" "$packages"/*.whl
+"$tools/pip" download --quiet --only-binary :all: --dest "$work/test/wheels" "$(echo "$packages"/*.whl)[demo]"
 rm "$work"/test/wheels/raftgrid-*.whl
 bootstrap "$work/wheel" --include=python3-venv
 cp -a "$work/wheel" "$work/debs"

@@ -35,7 +35,7 @@ fn each_mistake_ends_with_its_status_and_one_line_that_names_cause_and_next_step
         "login a.py",
         "user add a/b --role reader",
         "user add a --role reader --ttl 0",
-        "demo --script none.py",
+        "demo --python no/python",
     ] {
         dev.show(line);
     }
@@ -168,7 +168,11 @@ fn a_dev_cluster_from_a_cloned_repository_runs_no_program() {
 fn host_names_are_resolved_by_the_system() {
     let dev = Dev::new();
     let line = ["job", "list", "--endpoints", "localhost:1", "--timeout", "200ms"];
-    let output = dev.command(&line).env("GRPC_VERBOSITY", "debug").output().expect("it starts");
+    let output = dev
+        .command(&line)
+        .envs([("GRPC_VERBOSITY", "debug"), ("GRPC_DNS_RESOLVER", "ares")])
+        .output()
+        .expect("it starts");
     let log = String::from_utf8_lossy(&output.stderr);
     assert!(log.contains("Using native dns resolver"), "{log}");
 }

@@ -28,13 +28,9 @@ use crate::context::{Context, Global, connect};
 use crate::job::round_rules::RoundRules;
 use crate::job::train::Train;
 use crate::limits::DEMO_DIRECTORY;
-use raftgrid_job_files::bundle::{folder_of, pack};
 
 #[derive(Clone, Debug, StructOpt)]
 pub struct Demo {
-    /// Script to train
-    #[structopt(long, default_value = "ml-code/examples/digits_mlp.py", parse(from_os_str), value_name = "FILE")]
-    pub script: PathBuf,
     /// Rounds of each training
     #[structopt(long, default_value = "60", value_name = "N")]
     pub rounds: u64,
@@ -43,6 +39,8 @@ pub struct Demo {
     pub python: Option<PathBuf>,
 }
 
+/// Part of the program, so that the demo needs no checkout.
+const SCRIPT: &str = include_str!("../../../../../../ml-code/examples/digits_mlp.py");
 const SHARDS: u32 = 6;
 const WORKERS: u32 = 3;
 const ACCURACY_MIN: f64 = 0.95;
@@ -55,20 +53,11 @@ pub fn run(context: &Context, args: &Demo) -> Result<()> {
     let interrupt = Interrupt::install()?;
     let begin = Instant::now();
     let directory = absolute(context.global.dir.as_deref().unwrap_or(Path::new(DEMO_DIRECTORY)))?;
-    // Check the script before anything starts.
-    if !args.script.exists() {
-        let cause = format!("script {} does not exist", args.script.display());
-        return Err(Failure::new(
-            cause,
-            "gridctl demo in a checkout of raftgrid, or --script with the path of a script",
-        ));
-    }
-    pack(folder_of(&args.script), std::slice::from_ref(&args.script), &[])?;
     let python = launch::python(args.python.as_deref())?;
     let missing = launch::missing_modules(&python, &["raftgrid", "numpy", "grpc", "safetensors", "sklearn"])?;
     if !missing.is_empty() {
         let cause = format!("{} does not find {}", python.display(), missing.join(", "));
-        return Err(Failure::new(cause, "make deps, or --python FILE"));
+        return Err(Failure::new(cause, "pip install scikit-learn beside raftgrid, or --python FILE"));
     }
     clear(&directory)?;
     let outcome = act(&context.global, args, &directory, &interrupt);
@@ -108,15 +97,16 @@ fn act(global: &Global, args: &Demo, directory: &Path, interrupt: &Interrupt) ->
     dev::show(Output::Table, &started.0, &ready);
     let client = connect(ClientConfig::new(started.0.endpoints()), global)?;
     let stage = Stage { directory, client: &client, interrupt };
+    let script = write_script(directory)?;
     let mut records = Vec::new();
     for (name, workers, troubled) in
         [("digits", WORKERS, true), ("digits-calm", WORKERS, false), ("digits-two", 2, false)]
     {
-        let train = training(args, name, workers);
+        let train = training(&script, args.rounds, name, workers);
         let steps = if troubled { steps(args.rounds) } else { Vec::new() };
         line(format_args!(
             "\n$ gridctl train {} --name {name} --shards {SHARDS} --trainers {workers} --rounds {} --watch{}",
-            args.script.display(),
+            script.display(),
             args.rounds,
             if troubled { "   # the leader is killed twice, a worker once" } else { "" }
         ));
@@ -127,16 +117,26 @@ fn act(global: &Global, args: &Demo, directory: &Path, interrupt: &Interrupt) ->
     Ok(records)
 }
 
-fn training(args: &Demo, name: &str, workers: u32) -> Train {
+/// Writes the script into a folder of its own, because the workers get that folder. Returns its path.
+fn write_script(directory: &Path) -> Result<PathBuf> {
+    let folder = directory.join("script");
+    let script = folder.join("digits_mlp.py");
+    fs::create_dir_all(folder)
+        .and_then(|()| fs::write(&script, SCRIPT))
+        .map_err(|error| Failure::new(format!("failed to write {}: {error}", script.display()), "another --dir"))?;
+    Ok(script)
+}
+
+fn training(script: &Path, rounds: u64, name: &str, workers: u32) -> Train {
     Train {
         from: None,
         tolerance: 0.0,
-        script: args.script.clone(),
+        script: script.to_owned(),
         folder: None,
         name: name.to_owned(),
         shards: SHARDS,
         trainers: workers,
-        rounds: args.rounds,
+        rounds,
         quorum: None,
         rules: RoundRules::default(),
         seed: 0,
