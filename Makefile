@@ -34,6 +34,8 @@ TEST_CARGO := CARGO_BUILD_BUILD_DIR='$(CARGO_TARGET_DIR)' CARGO_TARGET_DIR='$(TE
 TEST_FLAGS = --config .cargo/tests.toml --release $(LOCKED) --workspace
 # `cargo build` would choose other features than the tests do, and compile crates again.
 COMPILE_TESTS = $(TEST_CARGO) test $(TEST_FLAGS) --no-run --tests --examples --bench '*' --quiet
+# With .cargo/tests.toml, for programs that compute little.
+UNOPTIMIZED := $(foreach crate,aggregation controllers fragments proto replica simulator state-machine,--config profile.release.package.raftgrid-$(crate).opt-level=0)
 # Tests compare raftgrid with etcd.
 ETCD := $(CARGO_TARGET_DIR)/etcd
 NEXTEST := $(CARGO_TARGET_DIR)/nextest
@@ -66,23 +68,28 @@ all: build ## The same as build
 deps: system-deps venv ## Install what is missing: Debian packages, Python packages in .venv
 
 .PHONY: system-deps
-system-deps: grpc-edits
+system-deps: cxx-edits
 	@sh scripts/system-deps.sh
 
-# Cargo doesn't notice that our edits of gRPC have changed.
-.PHONY: grpc-edits
-grpc-edits:
+# Cargo doesn't notice that our edits of gRPC or RocksDB have changed.
+.PHONY: cxx-edits
+cxx-edits:
 	@sh scripts/cxx/invalidate.sh '$(CARGO_TARGET_DIR)'
 
 .PHONY: test-deps
-test-deps: grpc-edits
+test-deps: cxx-edits
 	@sh scripts/system-deps.sh --tests
 
 venv: $(VENV)/.made
 
-$(VENV)/.made: ml-code/pyproject.toml scripts/venv.sh | system-deps
-	$(call say,Python packages of ml-code into .venv)
-	@sh scripts/venv.sh '$(VENV)'
+$(VENV)/.made-for-demo: ml-code/pyproject.toml scripts/venv.sh | system-deps
+	$(call say,Python packages of the demo into .venv)
+	@sh scripts/venv.sh '$(VENV)' demo
+	@touch '$@'
+
+$(VENV)/.made: $(VENV)/.made-for-demo
+	$(call say,Python packages of the examples and tests into .venv)
+	@sh scripts/venv.sh '$(VENV)' examples,dev
 	@touch '$@'
 
 proto: system-deps venv ## Generate code from proto/ (Rust: by the build of raftgrid-proto; Python: ml-code)
@@ -91,9 +98,10 @@ proto: system-deps venv ## Generate code from proto/ (Rust: by the build of raft
 	$(call say,Python messages from proto/)
 	PYTHON='$(PYTHON)' sh ml-code/generate.sh
 
+PROGRAMS := -p controld -p workerd -p gridctl
 build: system-deps ## Compile controld, workerd and gridctl
-	$(call say,Compiling into $(CARGO_TARGET_DIR) (the first time takes about 35 minutes on two cores: gRPC and BoringSSL and RocksDB))
-	cargo build --release $(LOCKED) -p controld -p workerd -p gridctl
+	$(call say,Compiling into $(CARGO_TARGET_DIR) (on two cores: about 20 minutes the first time or 10 after the demo))
+	cargo build --release $(LOCKED) $(PROGRAMS)
 
 .PHONY: programs
 programs: build
@@ -211,7 +219,6 @@ test-benches: system-deps
 
 # With the workspace's versions of the dependencies, it shares the compiled gRPC and RocksDB.
 # Our own crates are compiled again, so they get no optimization.
-UNOPTIMIZED := $(foreach crate,aggregation controllers fragments proto replica simulator state-machine,--config profile.release.package.raftgrid-$(crate).opt-level=0)
 test-bank: system-deps ## Test examples/bank, which embeds our crates from outside the workspace
 	$(call say,The bank as three and four processes and in the simulator)
 	cp Cargo.lock examples/bank/Cargo.lock
@@ -303,8 +310,14 @@ upgrade: next programs nextest venv ## Upgrade a cluster to a synthetic next ver
 	$(TEST_CARGO) $(LONG_TEST) $(TEST_FLAGS) --features raftgrid-state-machine/next-version --test state_machine upgrade::
 	'$(BIN)/raftgrid-chaos' --only upgrade --seed '$(SEED)' $(LINE)
 
-demo: build venv ## Train a model three times while replicas and workers are killed; the results must be equal
-	@'$(BIN)/gridctl' demo --python '$(PYTHON)'
+# The demo's model is small, so our crates need no optimization. `build` reuses the dependencies.
+DEMO_TARGET := $(CARGO_TARGET_DIR)/demo
+demo: system-deps ## Train a model three times while replicas and workers are killed; the results must be equal
+	$(call say,The first demo takes about 15 minutes on two cores: it compiles gRPC and RocksDB)
+	@$(MAKE) --no-print-directory --silent '$(VENV)/.made-for-demo'
+	@CARGO_BUILD_BUILD_DIR='$(CARGO_TARGET_DIR)' CARGO_TARGET_DIR='$(DEMO_TARGET)' CARGO_INCREMENTAL=0 \
+	  cargo build --config .cargo/tests.toml $(UNOPTIMIZED) --release $(LOCKED) $(PROGRAMS)
+	@'$(DEMO_TARGET)/release/gridctl' demo --python '$(PYTHON)'
 
 run: build venv ## Run three replicas and three workers in the foreground; Ctrl-C stops them
 	@'$(BIN)/gridctl' dev up --python '$(PYTHON)'
@@ -386,9 +399,10 @@ many-tasks: build nextest venv ## Kill leaders while a million tasks wait; a run
 watches: build nextest ## Watch a million events across reconnects, kills and compactions (`make test` watches 100,000)
 	RAFTGRID_WATCH_EVENTS=1000000 $(LONG_TEST_OF_CONTROLD) events_come_once
 
+# With the advisories of the last run: make deny DENY_FLAGS=--disable-fetch
 deny: ## Check licenses and advisories of dependencies; installs cargo-deny if it is missing
 	@cargo deny --version >/dev/null 2>&1 || cargo install --locked cargo-deny
-	cargo deny check
+	cargo deny check $(DENY_FLAGS)
 
 verify: test doc demo ## Run test, doc and demo, and check the dependencies if cargo-deny is installed
 	@if cargo deny --version >/dev/null 2>&1; then cargo deny check; \

@@ -1,7 +1,6 @@
 #!/bin/sh
-# Creates a virtual environment with the package raftgrid and the dependencies of its examples and
-# tests.
-# usage: venv.sh DIRECTORY
+# Creates a virtual environment with the package raftgrid, or adds extras to it.
+# usage: venv.sh DIRECTORY EXTRAS
 set -eu
 venv=$1
 here=$(cd "$(dirname "$0")/.." && pwd)
@@ -11,4 +10,4 @@ if ! "$venv/bin/python" -c 'import pip' >/dev/null 2>&1; then
   rm -rf "$venv"
   python3 -m venv "$venv"
 fi
-"$venv/bin/python" -m pip install --quiet --disable-pip-version-check --editable "$here/ml-code[examples,dev]"
+"$venv/bin/python" -m pip install --quiet --disable-pip-version-check --editable "$here/ml-code[$2]"
