@@ -228,7 +228,7 @@ impl Leader for Replica {
     }
 
     fn next_shards(&self, _: NextShardsRequest, done: Callback<NextShardsResponse>) {
-        done(Ok(NextShardsResponse::new()));
+        done(self.leads().map(|()| NextShardsResponse::new()));
     }
 
     fn kv_lease(&self, lease: i64, _: bool, done: Callback<Option<KvLeaseTime>>) {
@@ -361,7 +361,7 @@ impl Peers for Replica {
             let mut state = self.state();
             state.forwarded.push((node, request.get_method().to_owned()));
             self.changed.notify_all();
-            let is_poll = request.get_method().ends_with("/PollTask");
+            let is_poll = ["/PollTask", "/NextShards"].iter().any(|poll| request.get_method().ends_with(poll));
             let waits = is_poll || (state.holds_heartbeats_too && request.get_method().ends_with("/Heartbeat"));
             self.changed.wait_while(&mut state, |state| waits && state.holds_polls);
             state.others.get(&node).cloned()

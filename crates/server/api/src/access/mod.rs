@@ -31,7 +31,8 @@ use futures::future::{Either, select};
 use grpcio::{MethodType, RpcStatusCode};
 use raftgrid_proto::v1::{AccessRole, CallerIdentity, Consistency, ProofKind};
 use raftgrid_rpc::methods::{
-    ETCD_CAMPAIGN, ETCD_LOCK, GET_ARTIFACT, GET_MODEL, HEARTBEAT, POLL_TASK, QUORUM_POLL_STREAM, Rpc, STREAM_LOGS,
+    ETCD_CAMPAIGN, ETCD_LOCK, GET_ARTIFACT, GET_MODEL, HEARTBEAT, NEXT_SHARDS, POLL_TASK, QUORUM_POLL_STREAM, Rpc,
+    STREAM_LOGS,
 };
 use raftgrid_rpc::rule::{Need, Rule, role_name};
 use raftgrid_rpc::token::Token;
@@ -83,6 +84,11 @@ impl Method {
     /// Whether the checks can be repeated before the client gets any data.
     fn is_unary_read(self) -> bool {
         self.rule.need == Need::Read && matches!(self.ty, MethodType::Unary)
+    }
+
+    /// Whether the call waits for work, and then returns its data.
+    fn is_poll(self) -> bool {
+        [POLL_TASK.method.name, NEXT_SHARDS.method.name].contains(&self.path)
     }
 }
 
@@ -249,8 +255,7 @@ impl Grant {
 
     /// Returns the answer of the handler. A read or a poll fails instead if the caller has lost its permission.
     pub(crate) async fn finish<T>(self, core: &Core, context: &Context, answer: Answer<T>) -> Answer<T> {
-        // A poll can wait for minutes, and returns the data of tasks.
-        if self.method.is_unary_read() || self.method.path == POLL_TASK.method.name {
+        if self.method.is_unary_read() || self.method.is_poll() {
             self.recheck(core, context).await?;
         }
         self.record(core, context, answer.as_ref().map_or_else(|failure| failure.code(), |_| RpcStatusCode::OK));

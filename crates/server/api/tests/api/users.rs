@@ -16,11 +16,15 @@ pub struct User {
 
 impl User {
     pub fn submitter(node: &TestServer, principal: &str) -> Self {
+        Self::with_role(node, principal, AccessRole::ROLE_SUBMITTER)
+    }
+
+    pub fn with_role(node: &TestServer, principal: &str, role: AccessRole) -> Self {
         let token = Token::generate(TokenKind::User);
         let mut create = CreateToken::new();
         let request = create.mut_request();
         (request.token_sha256, request.principal) = (token.sha256(), principal.to_owned());
-        request.role = AccessRole::ROLE_SUBMITTER;
+        request.role = role;
         apply(node, "", Command_oneof_kind::create_token(create));
         Self { client: node.other_client(), token }
     }
