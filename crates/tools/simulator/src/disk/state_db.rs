@@ -109,7 +109,9 @@ impl StateDb for SimState {
     }
 
     fn view(self: &Arc<Self>) -> SimStateView {
-        SimStateView(self.visible().unwrap_or_default())
+        // A process that has crashed runs to the end of its turn. Its views must not go back in time.
+        let mut medium = self.disk.lock();
+        SimStateView(self.rows(&mut medium, "read").map(|rows| Arc::clone(&rows.visible)).unwrap_or_default())
     }
 }
 
@@ -124,5 +126,25 @@ impl DbRead for SimStateView {
     fn scan(&self, from: &[u8], to: &[u8], direction: Direction, visit: Visit<'_>) -> DiskResult<()> {
         walk(&self.0, from, to, direction, visit);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raftgrid_store::Disk;
+
+    use super::*;
+    use crate::Rng;
+
+    #[test]
+    fn a_view_has_the_last_rows_after_a_crash_within_a_turn() {
+        let disk = SimDisk::new(Rng::new(1));
+        let state = Arc::new(disk.open_state(Path::new("/state")).expect("no faults"));
+        let mut batch = Batch::default();
+        batch.put(b"key".to_vec(), b"value".to_vec());
+        state.write(&batch).expect("no faults");
+        disk.set_crash_countdown(Some(1));
+        assert!(state.flush(true).is_err());
+        assert_eq!(state.view().get(b"key").expect("it is in memory"), Some(b"value".to_vec()));
     }
 }
