@@ -8,7 +8,7 @@ with joblib.parallel_config(backend="raftgrid"):
 
 from __future__ import annotations
 
-from concurrent.futures import Future
+from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Callable, Optional, Set
 
 import joblib
@@ -34,6 +34,7 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):
         super().__init__(**options)
         self._given = self._executor = executor
         self._open: Set[Future[Any]] = set()
+        self._callbacks = ThreadPoolExecutor(1, "raftgrid-joblib")
 
     def configure(self, n_jobs: Optional[int] = -1, parallel: Any = None, **_: Any) -> int:
         self.parallel = parallel
@@ -64,7 +65,10 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):
             future.set_exception(error)
         self._open.add(future)
         future.add_done_callback(self._open.discard)
-        if callback is not None:
+        if callback is not None and future.done():
+            # The callback submits the next call. On this thread, stored results would overflow the stack.
+            self._callbacks.submit(callback, future)
+        elif callback is not None:
             future.add_done_callback(callback)
         return future
 

@@ -7,10 +7,11 @@ with raftgrid.Executor("lr") as executor:
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 from concurrent.futures import FIRST_COMPLETED, Future, wait
-from typing import Any, Callable, Dict, List, Optional, Tuple, Type
+from typing import Any, Callable, Dict, Iterator, List, Optional, Tuple, Type
 
 import optuna
 from optuna.storages.journal import BaseJournalBackend, JournalStorage
@@ -21,6 +22,9 @@ from .client import Client
 from .errors import Unavailable
 from .executor._executor import Executor
 from .kv import Keys
+
+_STOPS = "raftgrid:stops"
+"""The attribute of a trial that has called `study.stop`."""
 
 
 class JournalBackend(BaseJournalBackend):
@@ -85,7 +89,7 @@ def optimize(
     *,
     catch: Tuple[Type[Exception], ...] = (),
 ) -> None:
-    """Runs trials on the executor until the study has `n_trials` that have ended.
+    """Runs trials on the executor until the study has `n_trials` that have ended, or until `study.stop`.
 
     If its worker dies, a trial runs again with the same parameters. If the script runs again, it takes
     over the trials that haven't ended. So only one script may optimize a study at a time.
@@ -101,7 +105,10 @@ def optimize(
     def start(trial: optuna.Trial) -> None:
         # The time tells it from the trial of a deleted study with the same name.
         key = f"{study.study_name}/{trial.number}/{trial.datetime_start}".replace("#", "_")
-        running[executor.options(key=key).submit(_run_trial, objective, trial)] = trial
+        try:
+            running[executor.options(key=key).submit(_run_trial, objective, trial)] = trial
+        except ValueError:  # an earlier `optimize` has left the trial on this executor
+            running[executor.futures()[key]] = trial
 
     trials = study.get_trials(deepcopy=False)
     for frozen in trials:
@@ -113,23 +120,48 @@ def optimize(
             start(study.ask())
             left -= 1
         for future in wait(running, return_when=FIRST_COMPLETED).done:
-            trial = running.pop(future)
-            try:
-                value = future.result()
-            except optuna.TrialPruned:
-                study.tell(trial, state=TrialState.PRUNED)
-            except Unavailable:
-                raise
-            except Exception as error:
-                study.tell(trial, state=TrialState.FAIL)
-                if not isinstance(error, catch):
-                    raise
-            else:
-                study.tell(trial, value)
+            with _stoppable(study) as has_stopped:
+                ended = _tell(study, running.pop(future), future, catch)
+                if has_stopped() or _STOPS in ended.system_attrs:
+                    left = 0
+
+
+def _tell(
+    study: optuna.Study, trial: optuna.Trial, future: Future[Any], catch: Tuple[Type[Exception], ...]
+) -> optuna.trial.FrozenTrial:
+    try:
+        value = future.result()
+    except optuna.TrialPruned:
+        return study.tell(trial, state=TrialState.PRUNED)
+    except Unavailable:
+        raise
+    except Exception as error:
+        failed = study.tell(trial, state=TrialState.FAIL)
+        if not isinstance(error, catch):
+            raise
+        return failed
+    return study.tell(trial, value)
+
+
+@contextlib.contextmanager
+def _stoppable(study: optuna.Study) -> Iterator[Callable[[], bool]]:
+    """Allows `study.stop` outside Optuna's own loop. A sampler calls it when it has tried all values."""
+    thread = study._thread_local  # noqa: SLF001
+    thread.in_optimize_loop, study._stop_flag = True, False  # noqa: SLF001
+    try:
+        yield lambda: study._stop_flag  # noqa: SLF001
+    finally:
+        thread.in_optimize_loop = False
 
 
 def _run_trial(objective: Callable[[optuna.Trial], Any], trial: optuna.Trial) -> Any:
+    study, trial_id = trial.study, trial._trial_id  # noqa: SLF001
     # Each trial has a copy of the sampler, and all copies would draw the same numbers.
-    trial.study.sampler.reseed_rng()
-    # A new object also has the parameters that an earlier attempt has drawn.
-    return objective(optuna.Trial(trial.study, trial._trial_id))  # noqa: SLF001
+    study.sampler.reseed_rng()
+    with _stoppable(study) as has_stopped:
+        try:
+            # A new object also has the parameters that an earlier attempt has drawn.
+            return objective(optuna.Trial(study, trial_id))
+        finally:
+            if has_stopped():
+                trial.storage.set_trial_system_attr(trial_id, _STOPS, True)

@@ -72,6 +72,7 @@ def test_jobs_of_other_types_come_from_files_and_dicts(local):
     assert sorted(line.text for line in jobs[-1].logs(follow=True)) == ["0", "1", "2"]
     statuses = [job.wait(progress=False) for job in jobs]
     assert (statuses[1].name, statuses[1].result["n"], statuses[-1].done) == ("small", 8, 3)
+    assert [it["parameters"] for it in jobs[-1].results()] == [{"n": 0}, {"n": 1}, {"n": 2}]
     assert local.read("read/outputs/both") == b"some data" * 2
 
 

@@ -182,6 +182,28 @@ def test_a_killed_script_attaches_again(local, spawn, tmp_path):
     assert gridctl("kv", "ls", "executors/") == []
 
 
+def test_a_call_never_gets_the_stored_result_of_another_one(local):
+    for rate in "12":
+        with raftgrid.Executor("rates") as executor:
+            assert executor.options(env={"RATE": rate}).submit(os.getenv, "RATE").result() == rate
+    with raftgrid.Executor("rates") as executor, pytest.raises(ValueError, match="a key for each call"):
+        executor.options(key="all").options(cpu=0).map(abs, [1, 2])
+    Path("model.py").write_text("a = 1")
+    with raftgrid.Executor("rates", folder=".") as executor:
+        Path("model.py").write_text("a = 2")
+        with pytest.raises(raftgrid.WorkerFailed, match="have changed"):
+            executor.submit(Path("model.py").read_text).result()
+
+
+def test_it_warns_of_open_calls_that_the_script_no_longer_makes(local, tmp_path, caplog):
+    with pytest.raises(KeyboardInterrupt), raftgrid.Executor("old") as executor:
+        executor.submit(hold, tmp_path / "gate")
+        raise KeyboardInterrupt
+    with raftgrid.Executor("old") as executor:
+        assert executor.submit(abs, -1).result() == 1
+    assert "1 open calls of an earlier run" in caplog.text
+
+
 def test_another_python_and_a_cluster_that_is_down_lose_no_result(local, tmp_path, monkeypatch):
     gate, client = tmp_path / "gate", raftgrid.Client(timeout_s=10)
     with raftgrid.Executor("kept") as executor:

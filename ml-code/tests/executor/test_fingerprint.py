@@ -10,8 +10,13 @@ from dev_cluster import SOURCES
 from raftgrid.executor._fingerprint import code_fingerprint, fingerprint
 
 SCRIPT = """
-import dataclasses, enum, numpy as np
+import dataclasses, enum, functools, os, typing, numpy as np
+from random import random
 from raftgrid.executor._fingerprint import fingerprint
+__file__ = os.environ["PYTHONHASHSEED"] + "/script.py"
+@functools.cache
+def draw(kind: typing.TypeVar("T")):
+    return random()
 class Color(enum.Enum):
     RED = 1
 @dataclasses.dataclass
@@ -19,7 +24,7 @@ class Point:
     x: int
 def work(point):
     return point.x if point.x in {"a", "b", "c"} else Color.RED
-print(fingerprint((work, Point(1), {"u", "v", "w"}, np.arange(100_000))))
+print(fingerprint((work, draw, Point(1), {"u", "v", "w"}, np.arange(100_000))))
 """
 
 

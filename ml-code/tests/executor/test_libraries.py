@@ -62,7 +62,8 @@ def test_a_grid_search_has_the_scores_of_one_process(kills):
 
     def times():
         with raftgrid.Executor("times") as executor, joblib.parallel_config(raftgrid.joblib.Backend(executor)):
-            return joblib.Parallel()(joblib.delayed(time.time_ns)() for _ in range(50))
+            search()
+            return joblib.Parallel()(joblib.delayed(time.time_ns)() for _ in range(400)), len(executor.futures())
 
     assert times() == times()
 
@@ -98,3 +99,19 @@ def test_a_study_gets_each_trial_once(kills, tmp_path):
     assert all(it.value == (it.params["x"] - 2) ** 2 for it in trials if it.state.name == "COMPLETE")
     draws = (tmp_path / "draws").read_text().splitlines()
     assert len(draws) > len(set(draws)) == len({it.params["x"] for it in trials}) == 20
+
+
+def test_a_sampler_or_a_trial_stops_a_study(local):
+    import optuna
+
+    import raftgrid.optuna
+
+    def values(sampler, objective):
+        study = optuna.create_study(storage=raftgrid.optuna.storage(), sampler=sampler)
+        raftgrid.optuna.optimize(study, objective, 10, executor)
+        return sorted(trial.value for trial in study.trials)
+
+    with raftgrid.Executor(max_workers=1) as executor:
+        for sampler in optuna.samplers.GridSampler({"x": [0, 1, 2]}), optuna.samplers.BruteForceSampler():
+            assert values(sampler, lambda trial: trial.suggest_int("x", 0, 2)) == [0, 1, 2]
+        assert values(None, lambda trial: trial.study.stop() or 7) == [7]

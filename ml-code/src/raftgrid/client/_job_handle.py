@@ -7,7 +7,7 @@ import math
 import os
 import time
 import warnings
-from typing import Any, Dict, Iterator, Mapping, Optional, Sequence, Union
+from typing import Any, Dict, Iterator, List, Mapping, Optional, Sequence, Union
 
 from tqdm import tqdm
 
@@ -124,6 +124,11 @@ class JobHandle:
         for text in _gridctl.lines(["job", "logs", self.name] + ["--follow"] * follow, self._connection.access):
             line = json.loads(text)
             yield LogLine(line["task"], line["line"])
+
+    def results(self) -> List[Dict[str, Any]]:
+        """Returns each element of a sweep or array, with its `parameters`, `status` and `results`."""
+        self._connection.job(self.name)
+        return self._connection.gridctl(["job", "results", self.name])
 
     def audit(self) -> Dict[str, Any]:
         """Returns the fields of `gridctl job audit -o json`. Raises Refused if the audit fails."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 import atexit
 import concurrent.futures
 import contextlib
-import functools
 import json
 import os
 import re
@@ -17,15 +16,15 @@ from typing import TYPE_CHECKING, Any, Callable, Dict, Optional, Tuple, TypeVar
 
 from .._common.limits import EXECUTOR_NAME_MAX, RUNNERS_MAX
 from ..client._client import Client, StrPath
-from ..client._job_file import plain
 from ..errors import NotPicklable, Unavailable, WorkerFailed
 from ._blobs import Blobs
 from ._fingerprint import code_fingerprint, fingerprint
-from ._fleet import Fleet, PoolSpec
+from ._fleet import Fleet
 from ._messages import Call
 from ._pickling import Invocation, dump_call
 from ._pool import Pool
 from ._runner import python_version
+from ._spec import PoolSpec
 from ._store import Deleted, Store
 
 if TYPE_CHECKING:
@@ -53,7 +52,7 @@ class Executor(concurrent.futures.Executor):
         task: keys of the section [task] of a job file, such as `gpus=1` or `requirements=["scipy"]`.
 
     Raises:
-        ValueError: the name, `max_workers` or `folder` is invalid.
+        ValueError: the name, `max_workers`, `folder` or an option is invalid.
         Unavailable: no replica answered in time. Open futures raise it too.
     """
 
@@ -81,8 +80,8 @@ class Executor(concurrent.futures.Executor):
         self._keys = connection.keys(f"{connection.key_prefix()}executors/{self._id}/")
         self._blobs = Blobs(connection.replicas, f"executors/{connection.group()}/{self._id}/")
         path = "" if folder is None else os.path.abspath(folder)
-        self._spec = PoolSpec(plain(task), path, path and code_fingerprint(path), python_version())
-        self._spec_text = json.dumps(self._spec, sort_keys=True)
+        code = code_fingerprint(path) if path and name else ""
+        self._view = View(self._submit, PoolSpec({}, path, code, python_version()).with_options(task), None)
         self._lock = threading.RLock()
         self._is_shut_down = False
         self._pools: Dict[str, Pool] = {}
@@ -99,20 +98,17 @@ class Executor(concurrent.futures.Executor):
             NotPicklable: the function or an argument can't be pickled.
             RuntimeError: the executor is shut down.
         """
-        return self._submit(self._spec_text, None, (fn, args, kwargs))
+        return self._view.submit(fn, *args, **kwargs)
 
-    def options(self, *, key: Optional[str] = None, **task: Any) -> concurrent.futures.Executor:
+    def options(self, *, key: Optional[str] = None, **task: Any) -> View:
         """Returns a view that submits with other options.
 
         Args:
             key: identifies a call when the script runs again, in place of its function and arguments.
-                Further calls with this key are `KEY#1`, `KEY#2` and so on.
+                `submit` raises ValueError for a second call with this key.
             task: replace keys of the section [task], such as `gpus=1, memory="16GiB"`.
         """
-        if key is not None and ("#" in key or not key):
-            raise ValueError(f"invalid key {key!r}: it must not be empty or contain '#'")
-        spec = self._spec._replace(task={**self._spec.task, **plain(task)})
-        return _View(functools.partial(self._submit, json.dumps(spec, sort_keys=True), key))
+        return self._view.options(key=key, **task)
 
     def futures(self) -> Dict[str, Future[Any]]:
         """Returns the futures of all calls of an executor with a name, by key. It includes earlier runs."""
@@ -190,20 +186,24 @@ class Executor(concurrent.futures.Executor):
         ]
         return max(found, key=lambda it: (_STATES.index(it[2]), it[0] is wanted))
 
-    def _submit(self, spec_text: str, key: Optional[str], invocation: Invocation) -> Future[Any]:
+    def _submit(self, view: View, invocation: Invocation) -> Future[Any]:
         if self._is_shut_down:
             raise RuntimeError("cannot schedule new futures after shutdown")
-        pieces, pool = dump_call(invocation), self._pool(spec_text)
+        pieces, pool = dump_call(invocation), self._pool(view.spec_text)
         if self.name is None:
             return pool.add(Call("", tuple(map(self._blobs.put_argument, pieces))))
         try:
-            key = key or fingerprint((self._spec.code, invocation))
+            key = view.key or fingerprint((view.spec.code, view.spec.environment, invocation))
         except RecursionError:
             raise NotPicklable("the call has a set that contains itself; try: executor.options(key=...)") from None
         with self._lock:
             count = self._counts[key]
             self._counts[key] += 1
-            key = f"{key}#{count}" if count else key
+            if count and view.key is None:
+                key = f"{key}#{count}"
+            elif count and key in self._futures and not _must_run_again(self._futures[key]):
+                # The next run could tell the two calls only by their order.
+                raise ValueError(f"another call has the key {key!r}; try: a key for each call")
             future = self._earlier_future(key, pool)
         if future is None:
             future = self._futures[key] = pool.add(Call(key, tuple(map(self._blobs.put_argument, pieces))))
@@ -227,11 +227,19 @@ def _must_run_again(future: Future[Any]) -> bool:
     return future.done() and (future.cancelled() or isinstance(future.exception(), WorkerFailed))
 
 
-class _View(concurrent.futures.Executor):
+class View(concurrent.futures.Executor):
     """An executor with other options."""
 
-    def __init__(self, submit: Callable[[Invocation], Future[Any]]) -> None:
-        self._submit = submit
+    def __init__(self, submit: Callable[[View, Invocation], Future[Any]], spec: PoolSpec, key: Optional[str]) -> None:
+        if key is not None and ("#" in key or not key):
+            raise ValueError(f"invalid key {key!r}: it must not be empty or contain '#'")
+        self._submit, self.spec, self.key = submit, spec, key
+        self.spec_text = json.dumps(spec, sort_keys=True)
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
-        return self._submit((fn, args, kwargs))
+        """Like `Executor.submit`."""
+        return self._submit(self, (fn, args, kwargs))
+
+    def options(self, *, key: Optional[str] = None, **task: Any) -> View:
+        """Like `Executor.options`. It keeps the other options of this view."""
+        return View(self._submit, self.spec.with_options(task), self.key if key is None else key)

@@ -12,18 +12,19 @@ import pickle
 import re
 import sys
 import types
-from typing import Any
+from typing import Any, TypeVar
 
-import cloudpickle
+from ._pickling import Pickler
 
 _CODE_FIELDS = [
     f"co_{name}"
     for name in "code consts names varnames freevars cellvars argcount posonlyargcount kwonlyargcount flags".split()
 ] + ["co_exceptiontable"]
+_CODE_FILES = (".py", "pyproject.toml", "uv.lock")
 _CLASS_ID = re.compile("[0-9a-f]{32}")
 
 
-class _Hasher(cloudpickle.Pickler):
+class _Hasher(Pickler):
     def __init__(self) -> None:
         self.hash = hashlib.sha256()
         super().__init__(types.SimpleNamespace(write=self.hash.update), 5, self._add_buffer)
@@ -39,6 +40,11 @@ class _Hasher(cloudpickle.Pickler):
             return value.encode(errors="surrogatepass")
         if kind is set or kind is frozenset:
             return kind.__name__, sorted(map(fingerprint, value))
+        if kind is TypeVar:
+            return "TypeVar", value.__name__
+        if kind.__name__ == "CallbackContext" and kind.__module__.startswith("sklearn."):
+            # It reports progress, and has a random id and the time.
+            return (kind.__name__,)
         if kind is types.CodeType:
             return [getattr(value, name, None) for name in _CODE_FIELDS]
         if kind.__name__ in ("TypedStorage", "UntypedStorage") and kind.__module__ == "torch.storage":
@@ -52,6 +58,9 @@ class _Hasher(cloudpickle.Pickler):
         if isinstance(value, type) and reduced is not NotImplemented:
             arguments = tuple(it for it in reduced[1] if not (isinstance(it, str) and _CLASS_ID.fullmatch(it)))
             return (reduced[0], (value.__name__, *arguments), *reduced[2:])
+        if isinstance(value, types.FunctionType) and reduced is not NotImplemented:
+            # The path by which the script was started. It still counts if the function reads it.
+            reduced[1][1].pop("__file__", None)
         return reduced
 
 
@@ -64,11 +73,12 @@ def fingerprint(value: Any) -> str:
 
 
 def code_fingerprint(folder: str) -> str:
-    """Like `fingerprint`, for the Python files of a folder, without hidden folders and virtual environments."""
+    """Like `fingerprint`, for the Python files of a folder and those that name its packages. It skips hidden
+    folders and virtual environments."""
     digests = []
     for parent, folders, files in os.walk(folder):
         folders[:] = [it for it in folders if it[0] != "." and not os.path.exists(f"{parent}/{it}/pyvenv.cfg")]
-        for path in (os.path.join(parent, name) for name in files if name.endswith(".py")):
+        for path in (os.path.join(parent, name) for name in files if name.endswith(_CODE_FILES)):
             if os.path.isfile(path):
                 with open(path, "rb") as file:
                     digests.append((os.path.relpath(path, folder), hashlib.sha256(file.read()).digest()))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import secrets
-from typing import Any, Dict, List, NamedTuple, Optional, Set
+from typing import Dict, List, Optional, Set
 
 from .._client.control_plane import request_id
 from .._common.limits import UNFIT_NODES_MAX
@@ -17,6 +17,7 @@ from ..errors import NotFound, Refused
 from . import _runner
 from ._board import Board, Claim
 from ._messages import FAILED, Outcome
+from ._spec import PoolSpec
 from ._store import Store
 
 _TASKS = Service(task_pb2, "TaskService")
@@ -24,17 +25,6 @@ _PLACED = (types_pb2.ASSIGNED, types_pb2.RUNNING)
 _CODE = f"from {_runner.__name__} import main; main()"
 
 _log = logging.getLogger("raftgrid.executor")
-
-
-class PoolSpec(NamedTuple):
-    """What the runners of a pool have in common."""
-
-    task: Dict[str, Any]
-    """The section [task] of a job file."""
-    folder: str
-    code: str
-    """The fingerprint of the folder's Python files."""
-    python: str
 
 
 class Fleet:
@@ -79,6 +69,8 @@ class Fleet:
         board = self._store.board()
         missing = min(max_workers, board.open_count()) - count
         if board.waiting and missing > 0 and not is_hopeless:
+            if self._spec.has_changed_files():
+                return None if count else "the code in `folder` or the requirements have changed; try: a new Executor"
             try:
                 self._start(missing)
             except Refused as error:

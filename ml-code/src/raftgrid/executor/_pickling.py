@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import importlib
 import io
 import pickle
 import sys
@@ -19,9 +20,36 @@ Invocation = Tuple[Callable[..., Any], Tuple[Any, ...], Dict[str, Any]]
 
 _TEXT_MAX = 16_000
 """Characters of a traceback. The end of a longer one is kept."""
+_GLOBAL_GENERATORS = {
+    "Random": ("random", "_inst"),
+    "RandomState": ("numpy.random.mtrand", "_rand"),
+    "Generator": ("torch", "default_generator"),
+}
+"""Module and name, by class. `from random import random` holds one, and its copies would all draw the same numbers."""
+_CACHED_FUNCTION = type(functools.cache(abs))
 
 
-class _CallPickler(cloudpickle.Pickler):
+class Pickler(cloudpickle.Pickler):
+    """Also handles the global random generators, and the cached functions of a script."""
+
+    def reducer_override(self, value: Any) -> Any:
+        place = _GLOBAL_GENERATORS.get(type(value).__name__)
+        if place is not None and getattr(sys.modules.get(place[0]), place[1], None) is value:
+            return _global, place
+        if type(value) is _CACHED_FUNCTION and value.__module__ == "__main__":
+            return _cached, (value.__wrapped__, value.cache_parameters())
+        return super().reducer_override(value)
+
+
+def _global(module: str, name: str) -> Any:
+    return getattr(importlib.import_module(module), name)
+
+
+def _cached(function: Callable[..., Any], parameters: Dict[str, Any]) -> Any:
+    return functools.lru_cache(**parameters)(function)
+
+
+class _CallPickler(Pickler):
     """Notes the classes that the script defines at its top level."""
 
     def __init__(self, file: io.BytesIO, buffer_callback: Callable[[pickle.PickleBuffer], bool]) -> None:
@@ -34,7 +62,7 @@ class _CallPickler(cloudpickle.Pickler):
         return super().reducer_override(value)
 
 
-class _OutcomePickler(cloudpickle.Pickler):
+class _OutcomePickler(Pickler):
     """Refers to the classes of the script by name. A copy would be another class in its next run."""
 
     def __init__(self, file: io.BytesIO, script_classes: Sequence[type]) -> None:
@@ -43,16 +71,12 @@ class _OutcomePickler(cloudpickle.Pickler):
 
     def reducer_override(self, value: Any) -> Any:
         if isinstance(value, type) and value in self._script_classes:
-            return _script_class, (value.__name__,)
+            return _global, ("__main__", value.__name__)
         return super().reducer_override(value)
 
 
 def _is_script_class(kind: type) -> bool:
     return kind.__module__ == "__main__" and getattr(sys.modules["__main__"], kind.__name__, None) is kind
-
-
-def _script_class(name: str) -> Any:
-    return getattr(sys.modules["__main__"], name)
 
 
 def dump_call(invocation: Invocation) -> List[memoryview]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import logging
 import threading
 import time
 from collections import deque
@@ -20,6 +21,8 @@ from ._pickling import load_outcome
 from ._store import Store
 
 _WITHDRAWN = Outcome(FAILED, b"", "the call was cancelled before it ran; try: submit it again")
+
+_log = logging.getLogger("raftgrid.executor")
 
 
 class Pool:
@@ -53,6 +56,7 @@ class Pool:
         self._open_in_batch: Dict[int, int] = {}
         self._next_number = 0
         self._check_due = 0.0
+        self._has_stored = False
 
     def attach(self) -> None:
         """Creates the pool in the cluster, or reads what it has."""
@@ -134,6 +138,8 @@ class Pool:
         return isinstance(self._failure, Unavailable)
 
     def _raise_if_failed(self) -> None:
+        if self.is_unavailable:
+            raise Unavailable("this executor has lost its cluster; try: a new Executor") from self._failure
         if self._failure is not None:
             raise self._failure
 
@@ -213,10 +219,22 @@ class Pool:
         for future in dropped:
             _cancel(future)
         if calls:
+            if not self._has_stored:
+                self._has_stored = True
+                self._warn_of_earlier_calls()
             start, self._next_number = self._next_number, self._next_number + len(calls)
             self._store.put_calls(start, calls)
             self._batch_of.update(dict.fromkeys(range(start, self._next_number), start))
             self._open_in_batch[start] = len(calls)
+
+    def _warn_of_earlier_calls(self) -> None:
+        count = sum(number not in self._futures for number in self._batch_of)
+        if count:
+            _log.warning(
+                "%d open calls of an earlier run come first; if they are obsolete, cancel them in executor.futures(), "
+                "and end the running ones with gridctl job cancel",
+                count,
+            )
 
     def _withdraw_cancelled(self) -> None:
         """A call that a runner has claimed stays in the set, because the runner may return it."""
