@@ -42,6 +42,8 @@ pub struct State {
     pub holds_polls: bool,
     /// Forwarded heartbeats wait like polls.
     pub holds_heartbeats_too: bool,
+    /// The replica applies this while it serves the next poll.
+    pub during_poll: Option<Command>,
     pub others: BTreeMap<u64, Forwarded>,
     /// Whether the panic was known to concern only a call.
     pub panic_contained: bool,
@@ -112,6 +114,13 @@ impl Replica {
     pub fn release_polls(&self) {
         self.state().holds_polls = false;
         self.changed.notify_all();
+    }
+
+    fn apply_during_poll(&self) {
+        let command = self.state().during_poll.take();
+        if let Some(command) = command {
+            self.apply(command);
+        }
     }
 
     fn position(state: &State) -> u64 {
@@ -209,6 +218,7 @@ impl Leader for Replica {
     }
 
     fn poll_task(&self, request: PollTaskRequest, done: Callback<PollTaskResponse>) {
+        self.apply_during_poll();
         if request.get_node_id() == PANICS {
             self.state().panic_contained = raftgrid_base::panics::is_contained();
             panic!("planted");
@@ -228,7 +238,8 @@ impl Leader for Replica {
     }
 
     fn next_shards(&self, _: NextShardsRequest, done: Callback<NextShardsResponse>) {
-        done(self.leads().map(|()| NextShardsResponse::new()));
+        self.apply_during_poll();
+        done(Ok(NextShardsResponse::new()));
     }
 
     fn kv_lease(&self, lease: i64, _: bool, done: Callback<Option<KvLeaseTime>>) {
@@ -361,7 +372,7 @@ impl Peers for Replica {
             let mut state = self.state();
             state.forwarded.push((node, request.get_method().to_owned()));
             self.changed.notify_all();
-            let is_poll = ["/PollTask", "/NextShards"].iter().any(|poll| request.get_method().ends_with(poll));
+            let is_poll = request.get_method().ends_with("/PollTask");
             let waits = is_poll || (state.holds_heartbeats_too && request.get_method().ends_with("/Heartbeat"));
             self.changed.wait_while(&mut state, |state| waits && state.holds_polls);
             state.others.get(&node).cloned()

@@ -4,7 +4,7 @@ use raftgrid_proto::etcd::MemberPromoteRequest;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods;
 
-use crate::users::{User, apply};
+use crate::users::User;
 use raftgrid_fake_replica::*;
 
 #[test]
@@ -115,29 +115,6 @@ fn a_worker_has_a_limit_for_its_open_heartbeats_and_forwarded_polls() {
     assert_limit(&methods::HEARTBEAT, &heartbeat, HEARTBEATS_PER_WORKER_MAX);
     let poll = PollTaskRequest { node_id: "w".to_owned(), ..PollTaskRequest::default() };
     assert_limit(&methods::POLL_TASK, &poll, FORWARDED_POLLS_PER_WORKER_MAX);
-}
-
-/// Returns the code of a call after its token was revoked while it waited.
-fn code_after_revocation<Req, Resp: Unpin>(rpc: &methods::Rpc<Req, Resp>, request: &Req) -> RpcStatusCode {
-    let (leader, follower) = (start(1, 1), start(2, 1));
-    follower.replica.state().others.insert(1, leader.services.forwarded());
-    follower.replica.state().holds_polls = true;
-    let user = User::with_role(&follower, "a/anna", AccessRole::ROLE_ADMIN);
-    let call = user.client.unary_call_async(&rpc.method, request, user.option()).expect("sent");
-    follower.replica.wait_until(|state| !state.forwarded.is_empty());
-    let revoke = RevokeToken { token_id: user.token.id(), ..RevokeToken::default() };
-    apply(&follower, "", Command_oneof_kind::revoke_token(revoke));
-    follower.replica.release_polls();
-    futures::executor::block_on(call).map_or_else(|error| status_of(error).code(), |_| RpcStatusCode::OK)
-}
-
-#[test]
-fn a_poll_returns_no_work_after_its_token_was_revoked() {
-    let tasks = PollTaskRequest { node_id: "w".to_owned(), ..PollTaskRequest::default() };
-    let shards = NextShardsRequest { task_id: "t".to_owned(), ..NextShardsRequest::default() };
-    let codes =
-        [code_after_revocation(&methods::POLL_TASK, &tasks), code_after_revocation(&methods::NEXT_SHARDS, &shards)];
-    assert_eq!(codes, [RpcStatusCode::UNAUTHENTICATED; 2]);
 }
 
 #[test]

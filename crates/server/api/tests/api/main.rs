@@ -14,6 +14,7 @@ mod keep_alives;
 mod liveness;
 mod logs;
 mod nodes;
+mod polls;
 mod quorums;
 mod reworded;
 mod sessions;
