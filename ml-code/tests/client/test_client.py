@@ -98,8 +98,10 @@ def test_each_error_has_a_type_and_says_what_to_try(local):
     waiting.delete()
     for replica in ("controld-1", "controld-2"):
         local.kill(replica)
-    with pytest.raises(raftgrid.Unavailable, match="try: gridctl cluster status"):
-        raftgrid.Client(timeout_s=1).jobs()
+    client = raftgrid.Client(timeout_s=1)
+    for call in (client.jobs, lambda: client.read("data"), lambda: client.download("data", "copy")):
+        with pytest.raises(raftgrid.Unavailable, match=r"within 1 s.*try: gridctl cluster status"):
+            call()
 
 
 def test_the_dev_cluster_of_the_folder_is_found(programs, monkeypatch):

@@ -120,14 +120,14 @@ class Client:
             NotFound: it doesn't exist.
             Refused: the file can't be written.
         """
-        if not artifacts.digest_of(self.connection.replicas, artifact):
+        if not self.connection.has_artifact(artifact):
             raise _no_artifact(artifact)
         self.connection.gridctl(["artifact", "get", "--", artifact, os.fspath(path)])
         return Path(path)
 
     def read(self, artifact: str) -> bytes:
         """Like `download`, but returns the bytes."""
-        data = artifacts.get(self.connection.replicas, artifact)
+        data = artifacts.get(self.connection.replicas, artifact) if self.connection.has_artifact(artifact) else None
         if data is None:
             raise _no_artifact(artifact)
         return data

@@ -9,12 +9,13 @@ import grpc
 from .._client import control_plane
 from .._client.access_file import Access
 from .._common.services import Service
-from .._generated import auth_pb2, job_pb2, task_pb2
+from .._generated import artifact_pb2, auth_pb2, job_pb2, task_pb2
 from ..errors import NotFound, Refused, Unavailable
 from ..kv import Keys
 from . import _gridctl
 
 JOBS = Service(job_pb2, "JobService")
+_ARTIFACTS = Service(artifact_pb2, "ArtifactService")
 _AUTH = Service(auth_pb2, "AuthService")
 _NODES = Service(task_pb2, "NodeService")
 _SHARED_GROUP = "shared"
@@ -48,6 +49,10 @@ class Connection:
         if not response.found:
             raise NotFound(f"job {name} doesn't exist; try: client.jobs()")
         return response
+
+    def has_artifact(self, artifact: str) -> bool:
+        """Takes an id or a name. Raises Refused if it is invalid."""
+        return self.call(_ARTIFACTS, "Stat", artifact_pb2.StatArtifactRequest(artifact=artifact)).found
 
     def slots(self) -> int:
         """Returns the slots of all nodes."""
