@@ -313,7 +313,7 @@ upgrade: next programs nextest venv ## Upgrade a cluster to a synthetic next ver
 # The demo's model is small, so our crates need no optimization. `build` reuses the dependencies.
 DEMO_TARGET := $(CARGO_TARGET_DIR)/demo
 demo: system-deps ## Train a model three times while replicas and workers are killed; the results must be equal
-	$(call say,The first demo takes about 15 minutes on two cores: it compiles gRPC and RocksDB)
+	$(call say,The first demo takes 15 to 20 minutes on two cores: it compiles gRPC and RocksDB)
 	@$(MAKE) --no-print-directory --silent '$(VENV)/.made-for-demo'
 	@CARGO_BUILD_BUILD_DIR='$(CARGO_TARGET_DIR)' CARGO_TARGET_DIR='$(DEMO_TARGET)' CARGO_INCREMENTAL=0 \
 	  cargo build --config .cargo/tests.toml $(UNOPTIMIZED) --release $(LOCKED) $(PROGRAMS)
