@@ -2,7 +2,8 @@
 //!
 //! Unlike a seed, a custom plan keeps its meaning when the random choices in the code change. With
 //! the feature `mutants`, each plan must detect its planted bug: `cargo test --features mutants
-//! --test regressions`.
+//! --test regressions`. A plan should do so with at least half of all seeds. Otherwise an unrelated
+//! change can make all `SEEDS` miss the bug.
 
 mod common;
 
@@ -65,8 +66,8 @@ const CASES: &[TestCase] = &[
         add_faults: |plan, rng| {
             plan.focus_on(Focus::Reads, rng);
             (plan.partition, plan.transfer) = (0, 0);
-            (plan.clients, plan.think_us, plan.reads, plan.scattered_reads) = (10, 2_000, 500, 600);
-            (plan.delay_us, plan.fsync_us, plan.loss) = ((50, 500), 500, 280);
+            (plan.clients, plan.think_us, plan.reads, plan.scattered_reads) = (20, 2_000, 500, 600);
+            (plan.delay_us, plan.fsync_us, plan.loss) = ((50, 500), 500, 150);
             (plan.stall, plan.stall_ms) = (300, 400);
             plan.faults_ms = 60_000;
         },
@@ -75,7 +76,11 @@ const CASES: &[TestCase] = &[
         holds: "a membership change that a newer snapshot includes is not applied again",
         mutant: "old_change_over_snapshot",
         nodes: 3,
-        add_faults: far_behind,
+        add_faults: |plan, rng| {
+            far_behind(plan, rng);
+            // One stall must last from the commit of a change, through a partition, until the snapshot.
+            plan.faults_ms = 300_000;
+        },
     },
     TestCase {
         holds: "a replica does not campaign while it installs a snapshot",
@@ -83,8 +88,7 @@ const CASES: &[TestCase] = &[
         nodes: 5,
         add_faults: |plan, rng| {
             far_behind(plan, rng);
-            (plan.change, plan.election_ticks) = (0, 5);
-            (plan.partition, plan.stall, plan.stall_ms) = (1_000, 1_000, 5_000);
+            (plan.change, plan.faults_ms) = (0, 200_000);
         },
     },
     TestCase {
@@ -124,7 +128,11 @@ const CASES: &[TestCase] = &[
         holds: "a tick that is proposed twice runs once",
         mutant: "tick_again",
         nodes: 1,
-        add_faults: |plan, _| (plan.late_decisions, plan.clients, plan.faults_ms) = (1_000, 4, 65_000),
+        add_faults: |plan, _| {
+            (plan.late_decisions, plan.clients, plan.think_us) = (1_000, 4, 2_000_000);
+            // The ticks of a minute are one decision, and only some decisions are proposed twice.
+            plan.faults_ms = 600_000;
+        },
     },
     TestCase {
         // The simulation once removed the old replica while the cluster was still in a joint
@@ -156,7 +164,10 @@ const CASES: &[TestCase] = &[
         holds: "a round has the same sum in whatever order its contributions came",
         mutant: "sum_by_arrival",
         nodes: 3,
-        add_faults: training,
+        add_faults: |plan, rng| {
+            training(plan, rng);
+            plan.faults_ms = 90_000;
+        },
     },
     TestCase {
         holds: "a model comes with the state of its own round",
@@ -211,10 +222,13 @@ fn training(plan: &mut RunSpec, rng: &mut Rng) {
 /// Makes followers fall behind a very short log and apply nothing for seconds.
 fn far_behind(plan: &mut RunSpec, rng: &mut Rng) {
     plan.focus_on(Focus::Snapshots, rng);
-    (plan.faults_ms, plan.think_us) = (40_000, 20_000);
-    (plan.stall, plan.stall_ms) = (3_000, 6_000);
-    (plan.partition, plan.cut_ms) = (1_500, 1_500);
-    (plan.change, plan.log_tail_entries) = (700, 1);
+    (plan.faults_ms, plan.clients, plan.workers, plan.think_us) = (40_000, 1, 1, 200_000);
+    (plan.stall, plan.stall_ms) = (1_000, 4_000);
+    (plan.partition, plan.cut_ms) = (500, 5_000);
+    (plan.change, plan.log_tail_entries, plan.flush_after_entries) = (700, 1, 1);
+    // A leader keeps its log for a silent follower for some election timeouts, so these are short.
+    (plan.tick_ms, plan.election_ticks) = (40, 5);
+    (plan.delay_us, plan.fsync_us) = ((50, 1_000), 500);
 }
 
 fn run(case: &TestCase, seed: u64) -> Report {
