@@ -383,7 +383,7 @@ hostile: test-programs nextest ## Send a million invalid messages to replicas, w
 
 .PHONY: floods
 floods: nextest ## Flood a replica without a token, in many ways; prints its memory and a user's latency
-	RAFTGRID_FLOOD_SECONDS=20 $(LONG_TEST_OF_CONTROLD) a_flood_of_strangers
+	RAFTGRID_FLOOD_SECONDS=20 $(LONG_TEST_OF_CONTROLD) a_flood_of_unauthenticated_clients
 
 FUZZ_TARGETS ?= requests http tensors encodings bundles fragments backups gossip
 FUZZ_SECONDS ?= 1200

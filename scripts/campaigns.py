@@ -22,26 +22,36 @@ The last run of each [campaign](../how-to/run-the-campaigns.md). `make campaigns
 |---|---|---|---|---|
 """
 CODE = ["--", ".", ":!*.md"]
-PASSED, SKIPS, FAILED = "passed", "passed with skips", "failed"
+PASSED = "passed"
+SKIPS = "passed with skips"
+FAILED = "failed"
 SKIP_LINE = re.compile(r"^(skipped: |SKIPPED )", re.MULTILINE)
 """How raftgrid-chaos and pytest report what the machine doesn't allow."""
 LOG_LINES_SHOWN = 30
 
 
 def git(*arguments):
-    return subprocess.run(["git", *arguments], capture_output=True, text=True, check=True).stdout.strip()
+    return subprocess.run(
+        ["git", *arguments], capture_output=True, text=True, check=True
+    ).stdout.strip()
 
 
 def is_current(commit):
     """Returns whether the checkout has the code of this commit."""
-    same = subprocess.run(["git", "diff", "--quiet", commit, *CODE], stderr=subprocess.DEVNULL, check=False)
+    same = subprocess.run(
+        ["git", "diff", "--quiet", commit, *CODE], stderr=subprocess.DEVNULL, check=False
+    )
     return same.returncode == 0 and not git("ls-files", "--others", "--exclude-standard", *CODE)
 
 
 def read_record(path):
     """Returns (commit, date, minutes, result) by part."""
     lines = path.read_text(encoding="utf-8").splitlines() if path.exists() else []
-    rows = ([cell.strip(" `") for cell in line.split("|")[1:-1]] for line in lines if line.startswith("| `"))
+    rows = (
+        [cell.strip(" `") for cell in line.split("|")[1:-1]]
+        for line in lines
+        if line.startswith("| `")
+    )
     return {part: tuple(cells) for part, *cells in rows}
 
 
@@ -54,7 +64,9 @@ def run_part(part, log):
     """Runs a make target, and returns its result."""
     with log.open("w") as output:
         command = [os.environ.get("MAKE", "make"), part]
-        done = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, check=False)
+        done = subprocess.run(
+            command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, check=False
+        )
     printed = log.read_text(encoding="utf-8", errors="replace")
     if done.returncode != 0:
         print(*printed.splitlines()[-LOG_LINES_SHOWN:], sep="\n")
@@ -74,7 +86,8 @@ def main(path, logs, parts):
         if result in (PASSED, SKIPS) and is_current(last_commit):
             print(f"== {part}: {result} at {last_commit}, which has the same code")
             continue
-        log, started = logs / f"{part}.log", time.monotonic()
+        log = logs / f"{part}.log"
+        started = time.monotonic()
         print(f"== {part}: runs, see {log}", flush=True)
         result = run_part(part, log)
         if not is_current(commit):

@@ -1,6 +1,7 @@
 #!/bin/sh
-# Compiles the fuzz targets with coverage, and runs each under libFuzzer (docs/explanation/tests.md).
-# FOLDER keeps the inputs that reached new code, the logs, and the inputs that failed.
+# Compiles the fuzz targets with coverage, and runs each under libFuzzer
+# (docs/explanation/tests.md). FOLDER keeps the inputs that reached new code, the logs, and the
+# inputs that failed.
 # usage: fuzz.sh FOLDER SECONDS TARGET...
 set -eu
 folder=$1 seconds=$2

@@ -14,19 +14,27 @@ TIMEOUT_S = 300
 
 def run(*words: object) -> str:
     """Returns the output of a command that must succeed."""
-    done = subprocess.run([str(word) for word in words], capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        [str(word) for word in words], capture_output=True, text=True, check=False
+    )
     if done.returncode != 0:
-        raise ChildProcessError(f"{' '.join(map(str, words))} failed: {(done.stdout + done.stderr)[-1000:]}")
+        raise ChildProcessError(
+            f"{' '.join(map(str, words))} failed: {(done.stdout + done.stderr)[-1000:]}"
+        )
     return done.stdout
 
 
 def install(folder: Path, conda: list[str], pypi: list[str]) -> Path:
-    """Installs packages of conda-forge and PyPI, unless they are there. Returns the folder of their programs."""
-    folder, wanted = folder.resolve(), " ".join(conda + pypi)
+    """Installs packages of conda-forge and PyPI, unless they are there. Returns the folder of their
+    programs."""
+    folder = folder.resolve()
+    wanted = " ".join(conda + pypi)
     marker = folder / "installed"
     if not marker.is_file() or marker.read_text() != wanted:
         if shutil.which("micromamba") is None:
-            sys.exit(f"failed to install {wanted}: micromamba is missing; install it, then run this again")
+            sys.exit(
+                f"failed to install {wanted}: micromamba is missing; install it, then run this again"
+            )
         print(f"installing {wanted} into {folder}", flush=True)
         shutil.rmtree(folder, ignore_errors=True)
         run("micromamba", "create", "--yes", "--prefix", folder, "--channel", "conda-forge", *conda)
@@ -43,8 +51,10 @@ def check(holds: object, what: str) -> None:
 
 
 def wait_for(what: str, look: Callable[[], Any]) -> Any:
-    """Returns the first true result of `look`. A refused connection or a failed command counts as false."""
-    started, last = time.monotonic(), None
+    """Returns the first true result of `look`. A refused connection or a failed command counts as
+    false."""
+    started = time.monotonic()
+    last = None
     while time.monotonic() - started < TIMEOUT_S:
         try:
             if found := look():

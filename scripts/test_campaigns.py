@@ -30,7 +30,14 @@ class Repository:
         self.commit("Makefile", MAKEFILE)
 
     def git(self, *arguments):
-        author = ["-c", "user.name=test", "-c", "user.email=test@example.org", "-c", "commit.gpgsign=false"]
+        author = [
+            "-c",
+            "user.name=test",
+            "-c",
+            "user.email=test@example.org",
+            "-c",
+            "commit.gpgsign=false",
+        ]
         subprocess.run(["git", *author, *arguments], cwd=self.folder, check=True)
 
     def commit(self, name, text):
@@ -75,6 +82,9 @@ def test_two_runs_at_once_keep_the_results_of_both(repository):
 
 def test_only_committed_code_gets_a_result(repository):
     error, _ = repository.run("good", "editing")
-    assert "the code changed while it ran" in error and repository.results() == ["passed", "not run"]
+    assert "the code changed while it ran" in error and repository.results() == [
+        "passed",
+        "not run",
+    ]
     error, ran = repository.run("partial")
     assert "the code differs from commit" in error and ran == []

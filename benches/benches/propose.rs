@@ -20,7 +20,12 @@ const IN_FLIGHT: [usize; 4] = [64, 256, 4_096, 32_768];
 
 /// Keeps `in_flight` commands in flight for `time`. Returns the number of commands decided and the
 /// time taken.
-fn full_pipeline(leader: &RaftHandle, commands: &[Bytes], in_flight: usize, time: Duration) -> (u64, Duration) {
+fn full_pipeline(
+    leader: &RaftHandle,
+    commands: &[Bytes],
+    in_flight: usize,
+    time: Duration,
+) -> (u64, Duration) {
     let (tokens, finished): (Sender<bool>, Receiver<bool>) = bounded(in_flight);
     (0..in_flight).for_each(|_| tokens.send(true).expect("the channel has room for every token"));
     let start = Instant::now();
@@ -57,7 +62,9 @@ fn one_client(leader: &RaftHandle, commands: &[Bytes], count: usize) -> Vec<f64>
         let start = Instant::now();
         leader.propose(
             commands[at % commands.len()].clone(),
-            Box::new(move |outcome| sender.send(outcome.is_ok()).expect("the receiver waits for the result")),
+            Box::new(move |outcome| {
+                sender.send(outcome.is_ok()).expect("the receiver waits for the result")
+            }),
         );
         assert!(outcome.recv().expect("every proposal is answered"), "a proposal failed");
         latencies.push(start.elapsed().as_secs_f64() * 1e6);
@@ -67,13 +74,20 @@ fn one_client(leader: &RaftHandle, commands: &[Bytes], count: usize) -> Vec<f64>
 
 fn throughput(group: &Group, commands: &[Bytes], rounds: usize, time: Duration) {
     println!(
-        "commands of {COMMAND_BYTES} B through three replicas, one client, {rounds} rounds of {time:?}; median (p10–p90)"
+        "commands of {COMMAND_BYTES} B through three replicas, one client, {rounds} rounds of \
+         {time:?}; median (p10–p90)"
     );
-    println!("| in flight | commands/s | CPU s per 1,000 | fsyncs per 1,000, all replicas |\n|---|---|---|---|");
+    println!(
+        "| in flight | commands/s | CPU s per 1,000 | fsyncs per 1,000, all replicas |\n\
+         |---|---|---|---|"
+    );
     for in_flight in IN_FLIGHT {
-        let (mut rates, mut cpus, mut syncs) = (Vec::new(), Vec::new(), Vec::new());
+        let mut rates = Vec::new();
+        let mut cpus = Vec::new();
+        let mut syncs = Vec::new();
         for _ in 0..rounds {
-            let (cpu, synced) = (cpu_seconds(std::process::id()), group.syncs());
+            let cpu = cpu_seconds(std::process::id());
+            let synced = group.syncs();
             let (decided, took) = full_pipeline(&group.leader(), commands, in_flight, time);
             let per_thousand = 1_000.0 / decided as f64;
             rates.push(decided as f64 / took.as_secs_f64());
@@ -88,7 +102,9 @@ fn throughput(group: &Group, commands: &[Bytes], rounds: usize, time: Duration) 
 /// Alternates proposals of one client with plain appends and fdatasyncs of the same size on the
 /// same disk.
 fn latency(group: &Group, commands: &[Bytes], dir: &Path, rounds: usize, count: usize) {
-    let (mut client, mut disk, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
+    let mut client = Vec::new();
+    let mut disk = Vec::new();
+    let mut ratios = Vec::new();
     for _ in 0..rounds {
         let raw = Spread::from_samples(raw_fsync(dir, COMMAND_BYTES, count)).median;
         let proposed = Spread::from_samples(one_client(&group.leader(), commands, count)).median;
@@ -98,21 +114,27 @@ fn latency(group: &Group, commands: &[Bytes], dir: &Path, rounds: usize, count: 
     }
     let [client, disk, ratios] = [client, disk, ratios].map(Spread::from_samples);
     println!(
-        "\none client, {rounds} rounds of {count}: p50 {client:.0} µs; one append of {COMMAND_BYTES} B and its fdatasync: p50 {disk:.0} µs; client ÷ two fsyncs: {ratios:.2}"
+        "\none client, {rounds} rounds of {count}: p50 {client:.0} µs; one append of \
+         {COMMAND_BYTES} B and its fdatasync: p50 {disk:.0} µs; client ÷ two fsyncs: {ratios:.2}"
     );
 }
 
 fn option(name: &str, default: usize) -> usize {
     let words: Vec<String> = std::env::args().collect();
     let at = words.iter().position(|word| word == name);
-    at.and_then(|at| words.get(at + 1)).map_or(default, |value| value.parse().expect("options are numbers"))
+    at.and_then(|at| words.get(at + 1))
+        .map_or(default, |value| value.parse().expect("options are numbers"))
 }
 
 fn main() {
     // `cargo bench -- --test` only checks that the benchmark runs.
     let test = std::env::args().any(|word| word == "--test");
     let rounds = if test { 1 } else { option("--rounds", 7) };
-    let time = if test { Duration::from_millis(50) } else { Duration::from_secs(option("--seconds", 2) as u64) };
+    let time = if test {
+        Duration::from_millis(50)
+    } else {
+        Duration::from_secs(option("--seconds", 2) as u64)
+    };
     let count = if test { 20 } else { 1_000 };
     let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let group = Group::start(dir.path());

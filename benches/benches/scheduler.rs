@@ -32,9 +32,15 @@ impl Gate for OpenGate {
 fn node(n: u64) -> Node {
     let mut node = Node { node_id: format!("node-{n:05}"), ..Node::default() };
     node.region = ["eu", "us", "asia"][(n % 3) as usize].to_owned();
-    node.labels.push(Label { key: "disk".into(), value: ["ssd", "hdd"][(n % 2) as usize].into(), ..Label::default() });
+    node.labels.push(Label {
+        key: "disk".into(),
+        value: ["ssd", "hdd"][(n % 2) as usize].into(),
+        ..Label::default()
+    });
     let capacity = node.mut_capacity();
-    (capacity.slots, capacity.cpu_milli, capacity.memory_bytes) = (SLOTS, 64_000, 256 << 30);
+    capacity.slots = SLOTS;
+    capacity.cpu_milli = 64_000;
+    capacity.memory_bytes = 256 << 30;
     capacity.gpus = if n.is_multiple_of(10) { 8 } else { 0 };
     node
 }
@@ -44,10 +50,16 @@ fn row(sequence: u64) -> TaskRow {
     let mut spec = TaskSpec::default();
     let kind = sequence % 16;
     let resources = spec.mut_resources();
-    (resources.slots, resources.cpu_milli, resources.memory_bytes) = (1, 500 * (kind % 4), (kind % 4) << 30);
+    resources.slots = 1;
+    resources.cpu_milli = 500 * (kind % 4);
+    resources.memory_bytes = (kind % 4) << 30;
     resources.gpus = u32::from(kind == 7);
     let mut want = |key: &str, value: &str| {
-        spec.constraints.push(Constraint { key: key.into(), value: value.into(), ..Constraint::default() });
+        spec.constraints.push(Constraint {
+            key: key.into(),
+            value: value.into(),
+            ..Constraint::default()
+        });
     };
     match kind {
         1 => want("region", "eu"),
@@ -90,15 +102,26 @@ fn cpu_time() -> Duration {
 
 /// Plans `decisions` placements while the number of waiting tasks stays constant. Measures only the
 /// planning. Returns the number of placements, the total time and the longest pass.
-fn measure(planner: &mut Planner, next: &mut u64, running: &mut Vec<u64>, decisions: u64) -> (u64, Duration, Duration) {
-    let (mut made, mut spent, mut longest) = (0, Duration::ZERO, Duration::ZERO);
+fn measure(
+    planner: &mut Planner,
+    next: &mut u64,
+    running: &mut Vec<u64>,
+    decisions: u64,
+) -> (u64, Duration, Duration) {
+    let mut made = 0;
+    let mut spent = Duration::ZERO;
+    let mut longest = Duration::ZERO;
     while made < decisions {
         let begun = cpu_time();
         let plan = planner.plan(0, PASS, &mut OpenGate);
         let took = cpu_time() - begun;
         spent += took;
         longest = longest.max(took);
-        let placed: Vec<u64> = plan.placements.iter().flat_map(|one| one.tasks.iter().map(|(task, _)| *task)).collect();
+        let placed: Vec<u64> = plan
+            .placements
+            .iter()
+            .flat_map(|one| one.tasks.iter().map(|(task, _)| *task))
+            .collect();
         made += placed.len() as u64;
         // Replace the placed tasks by new ones.
         for _ in &placed {
@@ -106,7 +129,8 @@ fn measure(planner: &mut Planner, next: &mut u64, running: &mut Vec<u64>, decisi
             *next += 1;
         }
         running.extend(&placed);
-        if running.len() as u64 > NODES * u64::from(SLOTS) / 2 || (placed.is_empty() && !plan.more) {
+        if running.len() as u64 > NODES * u64::from(SLOTS) / 2 || (placed.is_empty() && !plan.more)
+        {
             running.drain(..).for_each(|task| planner.release(task));
         }
     }
@@ -116,7 +140,8 @@ fn measure(planner: &mut Planner, next: &mut u64, running: &mut Vec<u64>, decisi
 fn main() {
     let quick = std::env::args().any(|word| word == "--test");
     let (few, many, decisions) = if quick { (1_000, 10_000, 2_000) } else { (FEW, MANY, 200_000) };
-    let mut worlds: Vec<_> = [few, many].iter().map(|waiting| (world(*waiting), waiting + 1, Vec::new())).collect();
+    let mut worlds: Vec<_> =
+        [few, many].iter().map(|waiting| (world(*waiting), waiting + 1, Vec::new())).collect();
     let mut costs = [Vec::new(), Vec::new()];
     let mut longest = Duration::ZERO;
     for round in 0..if quick { 1 } else { ROUNDS } {
@@ -127,7 +152,8 @@ fn main() {
             costs[at].push(cost);
             let waiting = [few, many][at];
             println!(
-                "round {}: {waiting:>9} waiting on {NODES} nodes: {:>9.0} decisions/s, {cost:.0} ns each",
+                "round {}: {waiting:>9} waiting on {NODES} nodes: {:>9.0} decisions/s, \
+                 {cost:.0} ns each",
                 round + 1,
                 1e9 / cost
             );
@@ -137,8 +163,10 @@ fn main() {
         list.sort_by(f64::total_cmp);
         list[list.len() / 2]
     };
-    let mut ratios: Vec<f64> = costs[0].iter().zip(&costs[1]).map(|(few, many)| many / few).collect();
-    let (few_cost, many_cost) = (median(&mut costs[0].clone()), median(&mut costs[1].clone()));
+    let mut ratios: Vec<f64> =
+        costs[0].iter().zip(&costs[1]).map(|(few, many)| many / few).collect();
+    let few_cost = median(&mut costs[0].clone());
+    let many_cost = median(&mut costs[1].clone());
     println!("median: {:.0}/s and {:.0}/s", 1e9 / few_cost, 1e9 / many_cost);
     println!("cost of a decision, many : few: {:.2} (median of rounds)", median(&mut ratios));
     println!("longest pass of {PASS}: {:.2} ms", longest.as_secs_f64() * 1e3);

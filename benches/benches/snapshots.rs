@@ -46,10 +46,16 @@ impl Bench {
     fn write(&mut self, changes: u64) {
         self.index += 1;
         let hard_state = Some(HardState { term: 1, vote: 1, commit: self.index });
-        let batch = LogBatch { entries: vec![entry(self.index, 256)], hard_state, ..LogBatch::default() };
+        let batch =
+            LogBatch { entries: vec![entry(self.index, 256)], hard_state, ..LogBatch::default() };
         self.booted.log.write(batch).expect("the log is written");
-        let mark =
-            DurableWatermark { last_index: self.index, last_term: 1, term: 1, vote: 1, ..DurableWatermark::default() };
+        let mark = DurableWatermark {
+            last_index: self.index,
+            last_term: 1,
+            term: 1,
+            vote: 1,
+            ..DurableWatermark::default()
+        };
         self.booted.log.syncer().sync(mark).expect("the log is synced");
         let changes: Vec<Change> = (self.rows..self.rows + changes).map(row).collect();
         self.rows += changes.len() as u64;
@@ -111,7 +117,8 @@ fn run(rows: u64, writes_for: Duration) {
     while bench.rows < rows {
         bench.write(CHANGES_PER_COMMIT.min(rows - bench.rows));
     }
-    let (loading, in_load) = (loading.elapsed(), bench.longest());
+    let loading = loading.elapsed();
+    let in_load = bench.longest();
 
     // RocksDB is still compacting the loaded rows.
     let (behind, behind_made) = bench.writes_beside_snapshots(writes_for);
@@ -141,7 +148,8 @@ fn run(rows: u64, writes_for: Duration) {
     let ms = |micros: u128| micros as f64 / 1_000.0;
     let worst = |sorted: &[u128]| ms(sorted.last().copied().unwrap_or(0));
     println!(
-        "{rows:>10} rows in {:.1} s, longest commit {:.1} ms; right after loading: {} snapshots, worst {:.1} ms, a write p50 {:.2} p99 {:.2} ms, longest commit {:.1} ms",
+        "{rows:>10} rows in {:.1} s, longest commit {:.1} ms; right after loading: {} \
+         snapshots, worst {:.1} ms, a write p50 {:.2} p99 {:.2} ms, longest commit {:.1} ms",
         loading.as_secs_f64(),
         ms(in_load),
         behind_made.len(),
@@ -151,7 +159,9 @@ fn run(rows: u64, writes_for: Duration) {
         ms(behind_commit),
     );
     println!(
-        "{rows:>10} rows: snapshot median {:.1} ms, worst {:.1} ms; a write p50 {:.2} p99 {:.2} ms alone, p50 {:.2} p99 {:.2} ms beside {} snapshots; restart median {:.1} ms, worst {:.1} ms",
+        "{rows:>10} rows: snapshot median {:.1} ms, worst {:.1} ms; a write p50 {:.2} p99 {:.2} \
+         ms alone, p50 {:.2} p99 {:.2} ms beside {} snapshots; restart median {:.1} ms, worst \
+         {:.1} ms",
         ms(percentile(&snapshots, 0.5)),
         worst(&snapshots),
         ms(percentile(&alone, 0.5)),
@@ -167,7 +177,8 @@ fn run(rows: u64, writes_for: Duration) {
 fn main() {
     // cargo passes `--bench`. Numbers are row counts. With `--test`, the benchmark only has to run.
     let once = std::env::args().any(|word| word == "--test");
-    let asked: Vec<u64> = std::env::args().skip(1).filter_map(|word| word.replace('_', "").parse().ok()).collect();
+    let asked: Vec<u64> =
+        std::env::args().skip(1).filter_map(|word| word.replace('_', "").parse().ok()).collect();
     match (once, asked.is_empty()) {
         (true, _) => run(20_000, Duration::from_millis(200)),
         (false, true) => run(100_000, WRITES_FOR),

@@ -9,7 +9,8 @@ use raftgrid_state_machine::apply;
 
 fn log(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("log");
-    for (name, entries, bytes) in [("one_256B", 1_u64, 256), ("batch_of_64_256B", 64, 256), ("one_64KiB", 1, 64 << 10)]
+    for (name, entries, bytes) in
+        [("one_256B", 1_u64, 256), ("batch_of_64_256B", 64, 256), ("one_64KiB", 1, 64 << 10)]
     {
         let dir = tempfile::tempdir().expect("a temporary directory can be created");
         let mut booted = bootstrapped(dir.path(), 1, &[1]);
@@ -18,18 +19,28 @@ fn log(criterion: &mut Criterion) {
         group.throughput(Throughput::Elements(entries));
         group.bench_function(format!("write_and_sync/{name}"), |bencher| {
             bencher.iter(|| {
-                let entries = (next..next + entries).map(|index| entry(index, bytes)).collect::<Vec<_>>();
+                let entries =
+                    (next..next + entries).map(|index| entry(index, bytes)).collect::<Vec<_>>();
                 next += entries.len() as u64;
-                booted.log.write(LogBatch { entries, ..LogBatch::default() }).expect("the log is written");
-                let mark =
-                    DurableWatermark { last_index: next - 1, last_term: 1, term: 1, ..DurableWatermark::default() };
+                booted
+                    .log
+                    .write(LogBatch { entries, ..LogBatch::default() })
+                    .expect("the log is written");
+                let mark = DurableWatermark {
+                    last_index: next - 1,
+                    last_term: 1,
+                    term: 1,
+                    ..DurableWatermark::default()
+                };
                 syncer.sync(mark).expect("the log is synced");
             });
         });
         let reader = booted.log.reader();
         group.bench_function(format!("read_last_64/{name}"), |bencher| {
             let low = next.saturating_sub(64).max(reader.first_index());
-            bencher.iter(|| black_box(reader.entries(low, next, 1 << 20).expect("the entries are there")));
+            bencher.iter(|| {
+                black_box(reader.entries(low, next, 1 << 20).expect("the entries are there"))
+            });
         });
     }
     group.finish();
@@ -48,8 +59,12 @@ fn tables(criterion: &mut Criterion) {
             || [payload.clone()],
             |payloads| {
                 index += 1;
-                let applied = apply(&booted.tables, index, &payloads).expect("the command can be decoded");
-                booted.tables.commit(&applied.changes, (index, 1), None).expect("the tables are written");
+                let applied =
+                    apply(&booted.tables, index, &payloads).expect("the command can be decoded");
+                booted
+                    .tables
+                    .commit(&applied.changes, (index, 1), None)
+                    .expect("the tables are written");
                 black_box(applied.replies)
             },
             BatchSize::SmallInput,

@@ -36,20 +36,29 @@ def rate(seconds, name=None):
     with raftgrid.Executor(name, max_workers=os.cpu_count()) as executor:
 
         def window():
-            return len([future.result() for future in [executor.submit(empty) for _ in range(WINDOW)]])
+            return len(
+                [future.result() for future in [executor.submit(empty) for _ in range(WINDOW)]]
+            )
 
         for _ in range(3):  # the runners start
             window()
-        calls, start = 0, time.monotonic()
+        calls = 0
+        start = time.monotonic()
         while time.monotonic() - start < seconds:
             calls += window()
         return calls / (time.monotonic() - start)
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
-    parser.add_argument("--bin", type=Path, default=ROOT / "target" / "release", help="folder with the programs")
-    parser.add_argument("--ray", required=True, metavar="PYTHON", help="an interpreter that has Ray")
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter
+    )
+    parser.add_argument(
+        "--bin", type=Path, default=ROOT / "target" / "release", help="folder with the programs"
+    )
+    parser.add_argument(
+        "--ray", required=True, metavar="PYTHON", help="an interpreter that has Ray"
+    )
     parser.add_argument("--seconds", type=float, default=5, help="of a turn")
     parser.add_argument("--turns", type=int, default=5)
     args = parser.parse_args()
@@ -70,10 +79,15 @@ def main():
             (rate_of_ray(args.seconds), rate(args.seconds), rate(args.seconds, f"turn-{turn}"))
             for turn in range(args.turns)
         ]
-    for column, what in enumerate((f"Ray {version}", "Executor without a name", "Executor with a name")):
-        rates, ratios = [turn[column] for turn in turns], [turn[column] / turn[0] for turn in turns]
+    for column, what in enumerate(
+        (f"Ray {version}", "Executor without a name", "Executor with a name")
+    ):
+        rates = [turn[column] for turn in turns]
+        ratios = [turn[column] / turn[0] for turn in turns]
         spread = f"{min(ratios):.2f} to {max(ratios):.2f}"
-        print(f"{what}: {statistics.median(rates):,.0f} per second, {statistics.median(ratios):.2f} x Ray ({spread})")
+        print(
+            f"{what}: {statistics.median(rates):,.0f} per second, {statistics.median(ratios):.2f} x Ray ({spread})"
+        )
 
 
 if __name__ == "__main__":

@@ -71,7 +71,9 @@ def evaluate(message, context):
 
 
 def run(*command):
-    done = subprocess.run(list(map(str, command)), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+    done = subprocess.run(
+        list(map(str, command)), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+    )
     if done.returncode:
         sys.exit(f"{command} failed:\n{done.stdout}")
     return done.stdout
@@ -104,7 +106,16 @@ def running(*command):
 
 def with_raftgrid(folder, args):
     gridctl = [args.bin / "gridctl", "--dir", folder / "cluster"]
-    run(*gridctl, "dev", "up", "--detach", "--slots", args.nodes // 3 + 1, "--python", sys.executable)
+    run(
+        *gridctl,
+        "dev",
+        "up",
+        "--detach",
+        "--slots",
+        args.nodes // 3 + 1,
+        "--python",
+        sys.executable,
+    )
     try:
         flags = ["--name", "rounds", "--nodes", args.nodes, "--reproducible"]
         return run(*gridctl, "flower", "run", folder / "app", *flags)
@@ -113,14 +124,19 @@ def with_raftgrid(folder, args):
 
 
 def with_flower(folder, args):
-    port, fleet = free_port(), f"127.0.0.1:{free_port()}"
-    os.environ.update(FLWR_HOME=str(folder), FLWR_TELEMETRY_ENABLED="0", FLWR_DISABLE_UPDATE_CHECK="1")
+    port = free_port()
+    fleet = f"127.0.0.1:{free_port()}"
+    os.environ.update(
+        FLWR_HOME=str(folder), FLWR_TELEMETRY_ENABLED="0", FLWR_DISABLE_UPDATE_CHECK="1"
+    )
     connection = f'[superlink]\ndefault = "here"\n[superlink.here]\naddress = "127.0.0.1:{port}"\ninsecure = true\n'
     (folder / "config.toml").write_text(connection)
     link = ["--port", port, "--fleet-api-address", fleet, "--database", folder / "state.db"]
     with contextlib.ExitStack() as stack:
         stack.enter_context(
-            running("flower-superlink", "--insecure", "--disable-runtime-dependency-installation", *link)
+            running(
+                "flower-superlink", "--insecure", "--disable-runtime-dependency-installation", *link
+            )
         )
         wait_for_port(port)
         for _ in range(args.nodes):
@@ -136,7 +152,9 @@ def measure(runtime, rounds, args):
         times = folder / "times.json"
         (folder / "app").mkdir()
         (folder / "app" / "rounds.py").write_text(APP)
-        project = PROJECT.format(rounds=rounds + 1, nodes=args.nodes, floats=args.floats, times=times)
+        project = PROJECT.format(
+            rounds=rounds + 1, nodes=args.nodes, floats=args.floats, times=times
+        )
         (folder / "app" / "pyproject.toml").write_text(project)
         log = runtime(folder, args)
         if not times.exists():
@@ -146,20 +164,30 @@ def measure(runtime, rounds, args):
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--bin", type=Path, default=Path("target/release"), help="folder with gridctl")
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument(
+        "--bin", type=Path, default=Path("target/release"), help="folder with gridctl"
+    )
     parser.add_argument("--nodes", type=int, default=2)
     parser.add_argument("--floats", type=int, default=1000, help="size of the model")
     parser.add_argument("--rounds", type=int, default=300, help="rounds with raftgrid")
-    parser.add_argument("--flower-rounds", type=int, default=5, help="rounds with Flower's runtime; 0: none")
+    parser.add_argument(
+        "--flower-rounds", type=int, default=5, help="rounds with Flower's runtime; 0: none"
+    )
     args = parser.parse_args()
     # Flower starts its programs by their names.
     os.environ["PATH"] = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
     print(f"{'RUNTIME':10}{'ROUNDS':>8}{'MEDIAN MS':>12}{'P99 MS':>12}")
-    for name, runtime, rounds in ("raftgrid", with_raftgrid, args.rounds), ("Flower", with_flower, args.flower_rounds):
+    for name, runtime, rounds in (
+        ("raftgrid", with_raftgrid, args.rounds),
+        ("Flower", with_flower, args.flower_rounds),
+    ):
         if rounds:
             times = measure(runtime, rounds, args)
-            median, p99 = statistics.median(times), times[len(times) * 99 // 100]
+            median = statistics.median(times)
+            p99 = times[len(times) * 99 // 100]
             print(f"{name:10}{rounds:8}{median:12,.1f}{p99:12,.1f}", flush=True)
 
 

@@ -41,9 +41,12 @@ def start_original(replicas):
 
 def report(name, seconds, unit):
     ordered = sorted(seconds)
-    p50, p99, longest = (1000 * ordered[math.ceil(share * len(ordered)) - 1] for share in (0.5, 0.99, 1))
+    p50, p99, longest = (
+        1000 * ordered[math.ceil(share * len(ordered)) - 1] for share in (0.5, 0.99, 1)
+    )
     print(
-        f"{name:24} p50 {p50:7.2f} ms   p99 {p99:7.2f} ms   max {longest:7.2f} ms   {len(ordered)} {unit}", flush=True
+        f"{name:24} p50 {p50:7.2f} ms   p99 {p99:7.2f} ms   max {longest:7.2f} ms   {len(ordered)} {unit}",
+        flush=True,
     )
 
 
@@ -52,12 +55,16 @@ def in_threads(urls, steps):
     with Job(urls, allreduce=False) as job:
         job.advance(WARM_UP_STEPS + steps)
     job.check()
-    return [call.ended - call.started for calls in job.calls.values() for call in calls[WARM_UP_STEPS:]]
+    return [
+        call.ended - call.started for calls in job.calls.values() for call in calls[WARM_UP_STEPS:]
+    ]
 
 
 def run_replica(url, rank, replicas, steps):
-    client, name = load_torchft().LighthouseClient(url, TIMEOUT), f"r{rank}"
-    has_ended, seconds = threading.Event(), []
+    client = load_torchft().LighthouseClient(url, TIMEOUT)
+    name = f"r{rank}"
+    has_ended = threading.Event()
+    seconds = []
 
     def send_heartbeats():
         while not has_ended.wait(HEARTBEAT_INTERVAL.total_seconds()):
@@ -99,15 +106,22 @@ def turn_of_raftgrid(grid, name, args):
 def turn_of_one_endpoint(grid, name, args):
     """Replicas on the same machine can share its endpoint."""
     with grid.processes:
-        return args.in_peace([grid.endpoint(name, "--min-replicas", args.replicas)] * args.replicas, args.steps)
+        return args.in_peace(
+            [grid.endpoint(name, "--min-replicas", args.replicas)] * args.replicas, args.steps
+        )
 
 
 def kill_original(replicas):
-    with start_original(replicas) as original, Job([original.url] * replicas, allreduce=False) as job:
+    with (
+        start_original(replicas) as original,
+        Job([original.url] * replicas, allreduce=False) as job,
+    ):
         job.advance(WARM_UP_STEPS)
         original.kill()
         wait_for("a failure", lambda: job.failures)
-    print(f"{'original, first kill':24} {len(job.failures)} of {replicas} replicas fail", flush=True)
+    print(
+        f"{'original, first kill':24} {len(job.failures)} of {replicas} replicas fail", flush=True
+    )
 
 
 def kill_leaders(grid, args):
@@ -121,14 +135,21 @@ def kill_leaders(grid, args):
                 job.advance(WARM_UP_STEPS)
                 spans.append(slice(first, job.steps()))
     job.check()
-    longest = [max(call.ended - call.started for calls in job.calls.values() for call in calls[span]) for span in spans]
+    longest = [
+        max(call.ended - call.started for calls in job.calls.values() for call in calls[span])
+        for span in spans
+    ]
     report("raftgrid, over a kill", longest, "kills")
     numbers = {call.number for call in job.calls["r0"]}
-    print(f"{'':24} 0 of {args.replicas} replicas fail, {job.steps()} quorums, {len(numbers)} distinct numbers")
+    print(
+        f"{'':24} 0 of {args.replicas} replicas fail, {job.steps()} quorums, {len(numbers)} distinct numbers"
+    )
 
 
 def measure(grid, args):
-    original, ours, shared = [], [], []
+    original = []
+    ours = []
+    shared = []
     for turn in range(args.turns):
         original += turn_of_original(args)
         if grid:
@@ -145,12 +166,19 @@ def measure(grid, args):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--bin", help="folder with gridctl, controld and workerd; without it, only the original runs")
+    parser.add_argument(
+        "--bin",
+        help="folder with gridctl, controld and workerd; without it, only the original runs",
+    )
     parser.add_argument("--replicas", type=int, default=8)
     parser.add_argument("--turns", type=int, default=5)
     parser.add_argument("--steps", type=int, default=1000, help="quorums in each turn")
     parser.add_argument("--kills", type=int, default=100)
-    parser.add_argument("--processes", action="store_true", help="without kills, run each replica in its own process")
+    parser.add_argument(
+        "--processes",
+        action="store_true",
+        help="without kills, run each replica in its own process",
+    )
     args = parser.parse_args()
     args.in_peace = in_processes if args.processes else in_threads
     if load_torchft() is None:

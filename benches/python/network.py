@@ -32,7 +32,10 @@ RELAY_NICENESS = -10
 """A busy machine must not add to the delay of a link."""
 RELAY_STOP_S = 0.1
 LOG_TAIL_BYTES = 2_000
-TUNSETIFF, IFF_TAP, IFF_NO_PI, CLONE_NEWNET = 0x400454CA, 0x2, 0x1000, 0x40000000
+TUNSETIFF = 0x400454CA
+IFF_TAP = 0x2
+IFF_NO_PI = 0x1000
+CLONE_NEWNET = 0x40000000
 """From linux/if_tun.h and linux/sched.h."""
 
 
@@ -56,7 +59,8 @@ class Network:
         self.loss = 0.0
         """Share of the packets that lossy links drop, in each direction."""
         self.dropped = 0
-        self._logs, self._mtu = Path(logs), mtu
+        self._logs = Path(logs)
+        self._mtu = mtu
         self._processes = {}
         self._cleanup = ExitStack()
 
@@ -82,9 +86,14 @@ class Network:
         """
         self._add_namespace(machine)
         if lossy or delay_s:
-            self._start_relay(self._add_tap(SWITCH, machine), self._add_tap(machine, DEVICE), delay_s)
+            self._start_relay(
+                self._add_tap(SWITCH, machine), self._add_tap(machine, DEVICE), delay_s
+            )
         else:
-            _ip(SWITCH, f"link add name {machine} type veth peer name {DEVICE} netns {_namespace(machine)}")
+            _ip(
+                SWITCH,
+                f"link add name {machine} type veth peer name {DEVICE} netns {_namespace(machine)}",
+            )
         self.addresses[machine] = f"10.77.0.{len(self.addresses) + 1}"
         _ip(SWITCH, f"link set dev {machine} mtu {self._mtu} master br0 up")
         _ip(machine, f"address add {self.addresses[machine]}/24 dev {DEVICE}")
@@ -92,7 +101,8 @@ class Network:
         return self.addresses[machine]
 
     def limit(self, machines, rate, queue_ms=50):
-        """Limits links in both directions. They drop packets that would wait longer than `queue_ms`."""
+        """Limits links in both directions. They drop packets that would wait longer than
+        `queue_ms`."""
         burst = max(BURST_BYTES_MIN, 2 * self._mtu, int(bits_per_second(rate) / 8 * BURST_S))
         bucket = f"root tbf rate {rate} burst {burst} latency {queue_ms}ms"
         for machine in machines:
@@ -103,8 +113,13 @@ class Network:
         """Returns the `LinkBytes` of each machine, as the switch counts them."""
         with _inside(SWITCH):
             lines = Path("/proc/thread-self/net/dev").read_text(encoding="ascii").splitlines()
-        ports = {name: counters for name, *counters in (line.replace(":", " ").split() for line in lines)}
-        return {machine: LinkBytes(int(ports[machine][0]), int(ports[machine][8])) for machine in self.addresses}
+        ports = {
+            name: counters for name, *counters in (line.replace(":", " ").split() for line in lines)
+        }
+        return {
+            machine: LinkBytes(int(ports[machine][0]), int(ports[machine][8]))
+            for machine in self.addresses
+        }
 
     def tcp_setting(self, machine, name):
         """Returns the sysctl `net.ipv4.tcp_NAME` of a machine."""
@@ -120,11 +135,16 @@ class Network:
         return subprocess.run(_on(machine, command), check=True, stdout=subprocess.PIPE).stdout
 
     def start(self, machine, command, name=None, **environment):
-        """Starts a command, and returns its process. Its log is NAME.log, by default MACHINE.log."""
+        """Starts a command, and returns its process. Its log is NAME.log, by default
+        MACHINE.log."""
         path = self._logs / f"{name or machine}.log"
         with open(path, "wb") as log:
             process = subprocess.Popen(
-                _on(machine, command), stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=os.environ | environment
+                _on(machine, command),
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                env=os.environ | environment,
             )
         self._cleanup.callback(process.wait)
         self._cleanup.callback(process.kill)
@@ -136,7 +156,9 @@ class Network:
         for process, log in self._processes.items():
             if process.poll():
                 tail = log.read_bytes()[-LOG_TAIL_BYTES:].decode(errors="replace")
-                raise ProcessFailed(f"{log.stem} ended with status {process.returncode}; {log} ends with:\n{tail}")
+                raise ProcessFailed(
+                    f"{log.stem} ended with status {process.returncode}; {log} ends with:\n{tail}"
+                )
 
     def _add_namespace(self, machine):
         self._cleanup.callback(_remove_namespace, machine)
@@ -147,12 +169,16 @@ class Network:
         with _inside(machine):
             tap = os.open("/dev/net/tun", os.O_RDWR)
             self._cleanup.callback(os.close, tap)
-            fcntl.ioctl(tap, TUNSETIFF, struct.pack("16sH22x", device.encode(), IFF_TAP | IFF_NO_PI))
+            fcntl.ioctl(
+                tap, TUNSETIFF, struct.pack("16sH22x", device.encode(), IFF_TAP | IFF_NO_PI)
+            )
         return tap
 
     def _start_relay(self, one, other, delay_s):
         stop = threading.Event()
-        thread = threading.Thread(target=self._relay, args=({one: other, other: one}, delay_s, stop), daemon=True)
+        thread = threading.Thread(
+            target=self._relay, args=({one: other, other: one}, delay_s, stop), daemon=True
+        )
         thread.start()
         self._cleanup.callback(thread.join)
         self._cleanup.callback(stop.set)
@@ -216,7 +242,10 @@ def _remove_namespace(machine):
 @contextmanager
 def _inside(machine):
     """Moves this thread into the namespace of a machine."""
-    with open("/proc/thread-self/ns/net", "rb") as home, open(_namespace_file(machine), "rb") as target:
+    with (
+        open("/proc/thread-self/ns/net", "rb") as home,
+        open(_namespace_file(machine), "rb") as target,
+    ):
         try:
             _enter_namespace(target)
             yield

@@ -8,7 +8,8 @@ from pathlib import Path
 SOURCES = Path(__file__).resolve().parents[2] / "ml-code" / "src"
 CLIENT = "client"
 """The machine on which gridctl runs."""
-CLIENT_PORT, RAFT_PORT = 40051, 50051
+CLIENT_PORT = 40051
+RAFT_PORT = 50051
 
 
 class NetworkCluster:
@@ -23,13 +24,19 @@ class NetworkCluster:
         self.replicas = [f"replica-{number + 1}" for number in range(replicas)]
         self.workers = [f"worker-{number + 1}" for number in range(workers)]
         self.pids = {}
-        self._network, self._programs, self._folder, self._preset = network, Path(programs), Path(folder), preset
+        self._network = network
+        self._programs = Path(programs)
+        self._folder = Path(folder)
+        self._preset = preset
         self._folder.mkdir(parents=True, exist_ok=True)
 
         network.add(CLIENT)
         hosts = [network.add(replica) for replica in self.replicas]
         self.endpoints = ",".join(f"{host}:{CLIENT_PORT}" for host in hosts)
-        peers = ",".join(f"{number}={host}:{RAFT_PORT}/{host}:{CLIENT_PORT}" for number, host in enumerate(hosts, 1))
+        peers = ",".join(
+            f"{number}={host}:{RAFT_PORT}/{host}:{CLIENT_PORT}"
+            for number, host in enumerate(hosts, 1)
+        )
         for number, (replica, host) in enumerate(zip(self.replicas, hosts), 1):
             flags = f"--insecure --node-id {number} --peers {peers}"
             flags += f" --raft-addr {host}:{RAFT_PORT} --client-addr {host}:{CLIENT_PORT}"
@@ -48,11 +55,19 @@ class NetworkCluster:
         return json.loads(self._network.output(CLIENT, self.gridctl_command("-o", "json", *args)))
 
     def replica_disk_bytes(self, without=()):
-        """Returns the disk space of all replicas together, except that of folders with the given names."""
-        command = ["du", "--summarize", "--block-size=1", *(f"--exclude={name}" for name in without)]
+        """Returns the disk space of all replicas together, except that of folders with the given
+        names."""
+        command = [
+            "du",
+            "--summarize",
+            "--block-size=1",
+            *(f"--exclude={name}" for name in without),
+        ]
         command += [self._folder / replica for replica in self.replicas]
         # du reports an error if a replica deletes a file during the count.
-        lines = subprocess.run(command, check=False, capture_output=True, text=True).stdout.splitlines()
+        lines = subprocess.run(
+            command, check=False, capture_output=True, text=True
+        ).stdout.splitlines()
         return sum(int(line.split()[0]) for line in lines)
 
     def _start(self, machine, program, *args):

@@ -49,8 +49,12 @@ def take(path):
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
-    parser.add_argument("--bin", type=Path, default=ROOT / "target" / "release", help="folder with the programs")
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter
+    )
+    parser.add_argument(
+        "--bin", type=Path, default=ROOT / "target" / "release", help="folder with the programs"
+    )
     parser.add_argument("--trainers", type=int, default=2, help="each has one shard")
     parser.add_argument("--floats", type=int, default=1000, help="size of the model")
     parser.add_argument("--rounds", type=int, default=400, help="rounds of a turn")
@@ -58,7 +62,8 @@ def main():
     args = parser.parse_args()
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
-        script, result = folder / "code" / "train.py", folder / "result.json"
+        script = folder / "code" / "train.py"
+        result = folder / "result.json"
         script.parent.mkdir()
         script.write_text(TRAINER)
 
@@ -72,14 +77,25 @@ def main():
         try:
             turns = []
             for turn in range(args.turns):
-                shape = ["--shards", args.trainers, "--trainers", args.trainers, "--rounds", args.rounds]
-                gridctl("train", script, "--name", f"turn-{turn}", *shape, "--", args.floats, result)
+                shape = [
+                    "--shards",
+                    args.trainers,
+                    "--trainers",
+                    args.trainers,
+                    "--rounds",
+                    args.rounds,
+                ]
+                gridctl(
+                    "train", script, "--name", f"turn-{turn}", *shape, "--", args.floats, result
+                )
                 gridctl("job", "wait", f"turn-{turn}")
                 turns.append(take(result))
         finally:
             gridctl("dev", "down")
     for what, rates in zip(("rounds", "single writes"), zip(*turns)):
-        print(f"{what} per second: {statistics.median(rates):.0f} ({min(rates):.0f} to {max(rates):.0f})")
+        print(
+            f"{what} per second: {statistics.median(rates):.0f} ({min(rates):.0f} to {max(rates):.0f})"
+        )
 
 
 if __name__ == "__main__":

@@ -4,7 +4,8 @@ Each trainer, replica and lighthouse has its own link, which is limited from the
 from the start of a round's last push to the end of the next round's last load. So it includes the
 outer optimizer. A round lasts from one last load to the next, so it also includes early pushes.
 
-With --model, the trainers fine-tune a language model, and gloo's side flushes a checkpoint in each sync.
+With --model, the trainers fine-tune a language model, and gloo's side flushes a checkpoint in each
+sync.
 """
 
 import argparse
@@ -53,20 +54,38 @@ def count(text):
 
 
 def arguments():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
-    parser.add_argument("--bin", default=ROOT / "target" / "release", help="folder with the programs")
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter
+    )
+    parser.add_argument(
+        "--bin", default=ROOT / "target" / "release", help="folder with the programs"
+    )
     parser.add_argument("--parameters", type=count, default="16M", help="of the synthetic model")
     parser.add_argument("--model", help=f"a language model of Hugging Face's hub, or {RANDOM_3B}")
-    parser.add_argument("--lora", type=int, default=0, help="rank of its adapters; 0: all parameters train")
-    parser.add_argument("--trainers", type=int, nargs="+", default=[4, 8], help="each has one shard")
-    parser.add_argument("--rate", default="100mbit", help="of each link in each direction, as for tc, or `none`")
+    parser.add_argument(
+        "--lora", type=int, default=0, help="rank of its adapters; 0: all parameters train"
+    )
+    parser.add_argument(
+        "--trainers", type=int, nargs="+", default=[4, 8], help="each has one shard"
+    )
+    parser.add_argument(
+        "--rate", default="100mbit", help="of each link in each direction, as for tc, or `none`"
+    )
     parser.add_argument("--syncs", type=int, default=3, help="syncs to measure")
     parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=SYSTEMS, help="to measure")
-    parser.add_argument("--bits", type=int, nargs="+", choices=(32, 8, 4), default=[32], help="of raftgrid's values")
-    parser.add_argument("--aggregators", choices=("workers", "replicas"), default="workers", help="of raftgrid")
-    parser.add_argument("--stateless", action="store_true", help="no inner state; otherwise one like Adam's")
+    parser.add_argument(
+        "--bits", type=int, nargs="+", choices=(32, 8, 4), default=[32], help="of raftgrid's values"
+    )
+    parser.add_argument(
+        "--aggregators", choices=("workers", "replicas"), default="workers", help="of raftgrid"
+    )
+    parser.add_argument(
+        "--stateless", action="store_true", help="no inner state; otherwise one like Adam's"
+    )
     parser.add_argument("--preset", default="lan", help="of raftgrid's replicas and workers")
-    parser.add_argument("--timeout", type=float, default=3600.0, help="seconds for each row of the table")
+    parser.add_argument(
+        "--timeout", type=float, default=3600.0, help="seconds for each row of the table"
+    )
     args = parser.parse_args()
     if args.model:
         args.systems = [system for system in args.systems if system != "torchft"]
@@ -77,7 +96,11 @@ def model_folder(name):
     """Downloads a model, because the trainers reach no hub."""
     from huggingface_hub import snapshot_download
 
-    return name if name == RANDOM_3B else snapshot_download(name, allow_patterns=["config.json", "*.safetensors"])
+    return (
+        name
+        if name == RANDOM_3B
+        else snapshot_download(name, allow_patterns=["config.json", "*.safetensors"])
+    )
 
 
 def megabytes(size_bytes):
@@ -100,15 +123,22 @@ class Run:
     """One system with one number of trainers. The run ends with the load after its last sync."""
 
     def __init__(self, args, network, folder, trainers):
-        self._args, self._network, self._folder, self._trainers = args, network, folder, trainers
+        self._args = args
+        self._network = network
+        self._folder = folder
+        self._trainers = trainers
         self._rounds = args.syncs + 1
         self._events_path = folder / "events"
         self._events_path.touch()
-        self._events = {(kind, round): {} for kind in ("load", "push") for round in range(self._rounds)}
+        self._events = {
+            (kind, round): {} for kind in ("load", "push") for round in range(self._rounds)
+        }
         """The first event of each shard. A later one belongs to a step that was computed twice."""
         self._flags = ["--parameters", args.parameters, "--events", self._events_path]
         self._flags += ["--stateless"] * args.stateless
-        self._flags += ["--model", model_folder(args.model), "--lora", args.lora] if args.model else []
+        self._flags += (
+            ["--model", model_folder(args.model), "--lora", args.lora] if args.model else []
+        )
         self._prefix = "language_model_" if args.model else ""
 
     def gloo(self):
@@ -117,7 +147,9 @@ class Run:
         return self._follow()
 
     def torchft(self):
-        lighthouse, *machines = self._add_machines(["lighthouse", *(f"trainer-{n}" for n in range(self._trainers))])
+        lighthouse, *machines = self._add_machines(
+            ["lighthouse", *(f"trainer-{n}" for n in range(self._trainers))]
+        )
         program = Path(sys.executable).with_name("torchft_lighthouse")
         flags = ("--min_replicas", self._trainers, "--bind", f"0.0.0.0:{RENDEZVOUS_PORT}")
         self._network.start(lighthouse, [program, *flags])
@@ -125,10 +157,22 @@ class Run:
         return self._follow()
 
     def raftgrid(self, bits):
-        cluster = NetworkCluster(self._network, self._args.bin, self._folder, self._trainers, self._args.preset)
-        # After a fast round, the leader would take slow shards for overdue, and assign them twice.
+        cluster = NetworkCluster(
+            self._network, self._args.bin, self._folder, self._trainers, self._args.preset
+        )
+        # After a fast round, the leader would take slow shards for stragglers, and assign them
+        # twice.
         self._limit(cluster.replicas + cluster.workers)
-        job = ("--name", JOB, "--shards", self._trainers, "--trainers", self._trainers, "--rounds", self._rounds)
+        job = (
+            "--name",
+            JOB,
+            "--shards",
+            self._trainers,
+            "--trainers",
+            self._trainers,
+            "--rounds",
+            self._rounds,
+        )
         cluster.gridctl(
             "train",
             TRAINERS / f"{self._prefix}with_raftgrid.py",
@@ -147,15 +191,21 @@ class Run:
         self._network.start(CLIENT, cluster.gridctl_command("job", "wait", JOB), name="job")
         disks = []
         result = self._follow(
-            after_sync=lambda: disks.append((cluster.replica_disk_bytes(), cluster.replica_disk_bytes(NOT_STORED)))
+            after_sync=lambda: disks.append(
+                (cluster.replica_disk_bytes(), cluster.replica_disk_bytes(NOT_STORED))
+            )
         )
-        result.cells["replica RSS"] = peak_rss(cluster.pids[replica] for replica in cluster.replicas)
+        result.cells["replica RSS"] = peak_rss(
+            cluster.pids[replica] for replica in cluster.replicas
+        )
         result.cells["workerd RSS"] = peak_rss(cluster.pids[worker] for worker in cluster.workers)
         for column, sizes in zip(("disk, GB", "stored, GB"), zip(*disks)):
             result.cells[column] = ", ".join(f"{size / 1e9:.2f}" for size in sizes)
         described = cluster.gridctl("job", "describe", JOB)
         times = described["last_round_ms"]
-        result.cells["summing, storing"] = f"{times['summing'] / 1e3:.1f} s, {times['storing'] / 1e3:.1f} s"
+        result.cells["summing, storing"] = (
+            f"{times['summing'] / 1e3:.1f} s, {times['storing'] / 1e3:.1f} s"
+        )
         # A second copy is stale if it arrives after the end of its round.
         result.cells["gradients sent twice"] = str(described["duplicates"] + described["stale"])
         result.cells["SHA-256"] = self._events["load", self._args.syncs][0]["sha256"]
@@ -176,14 +226,20 @@ class Run:
         for shard, machine in enumerate(machines):
             flags = f"--shard {shard} --shards {len(machines)} --rounds {self._rounds} --address {addresses[machine]}"
             flags += f" --rendezvous {addresses[rendezvous]}:{RENDEZVOUS_PORT}"
-            command = [sys.executable, TRAINERS / (self._prefix + script), *self._flags, *flags.split()]
+            command = [
+                sys.executable,
+                TRAINERS / (self._prefix + script),
+                *self._flags,
+                *flags.split(),
+            ]
             # raftgrid's trainers have one thread, too.
             self._network.start(machine, command, GLOO_SOCKET_IFNAME=DEVICE, OMP_NUM_THREADS="1")
 
     def _follow(self, after_sync=lambda: None):
         """Waits for the syncs, and returns what all systems have in common."""
         deadline_s = time.monotonic() + self._args.timeout
-        syncs_s, texts = [], []
+        syncs_s = []
+        texts = []
         with open(self._events_path, "rb") as file:
             self._wait_for_loads(file, 0, deadline_s)
             before = self._network.link_bytes()
@@ -204,7 +260,9 @@ class Run:
             "each sync, s": ", ".join(texts),
             "round, s": f"{statistics.median(end - start for start, end in zip(loads_s, loads_s[1:])):.2f}",
             "busiest link": f"{megabytes(size_bytes / self._args.syncs)} ({machine} {direction})",
-            "trainer RSS": peak_rss(event["pid"] for event in self._events["load", self._args.syncs].values()),
+            "trainer RSS": peak_rss(
+                event["pid"] for event in self._events["load", self._args.syncs].values()
+            ),
         }
         return Result(syncs_s, cells)
 
@@ -218,7 +276,9 @@ class Run:
             file.seek(-len(line), 1)
             self._network.check_processes()
             if time.monotonic() > deadline_s:
-                raise TimeoutError(f"round {round} didn't start within --timeout; see the logs in {LOGS}")
+                raise TimeoutError(
+                    f"round {round} didn't start within --timeout; see the logs in {LOGS}"
+                )
             time.sleep(POLL_S)
 
     def _last_s(self, kind, round):
@@ -229,7 +289,10 @@ def measure(args, system, trainers, bits):
     """Returns None after a failure, so that the other rows are still measured."""
     print(f"{system}, {trainers} trainers, {bits} bits", file=sys.stderr)
     try:
-        with tempfile.TemporaryDirectory() as folder, Network(LOGS / f"{system}-{trainers}-{bits}") as network:
+        with (
+            tempfile.TemporaryDirectory() as folder,
+            Network(LOGS / f"{system}-{trainers}-{bits}") as network,
+        ):
             run = Run(args, network, Path(folder), trainers)
             return run.raftgrid(bits) if system == "raftgrid" else getattr(run, system)()
     except (ProcessFailed, TimeoutError, subprocess.CalledProcessError) as error:
@@ -238,11 +301,18 @@ def measure(args, system, trainers, bits):
 
 
 def print_table(results):
-    medians_s = {key: statistics.median(result.syncs_s) for key, result in results.items() if result}
+    medians_s = {
+        key: statistics.median(result.syncs_s) for key, result in results.items() if result
+    }
     rows = []
     for key, result in results.items():
         system, trainers, bits = key
-        row = {"system": system, "trainers": str(trainers), "bits": str(bits), "median sync, s": "failed"}
+        row = {
+            "system": system,
+            "trainers": str(trainers),
+            "bits": str(bits),
+            "median sync, s": "failed",
+        }
         if result:
             row["median sync, s"] = f"{medians_s[key]:.2f}"
             for peer in ("gloo", "torchft"):
@@ -260,7 +330,9 @@ def print_table(results):
 
 def describe(args):
     if args.model:
-        print(f"\n{args.model}, {f'LoRA of rank {args.lora}' if args.lora else 'all parameters'}, rate {args.rate}")
+        print(
+            f"\n{args.model}, {f'LoRA of rank {args.lora}' if args.lora else 'all parameters'}, rate {args.rate}"
+        )
         return
     state = "no inner state" if args.stateless else "an inner state of Adam's size"
     print(f"\n{args.parameters:,} parameters, {state}, rate {args.rate}")

@@ -26,17 +26,24 @@ SAMPLE_S = 0.01
 FULL_SHARE = 0.9
 """Plain TCP fills the link if it reaches this share of the rate."""
 BUFFER_ROUND_TRIPS = 4
-"""A larger buffer of TCP holds the bytes of so many round trips. Linux uses a part for bookkeeping."""
+"""A larger buffer of TCP holds the bytes of so many round trips. Linux uses a part for
+bookkeeping."""
 
 
 def arguments():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
-    parser.add_argument("--bin", default=ROOT / "target" / "release", help="folder with the programs")
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter
+    )
+    parser.add_argument(
+        "--bin", default=ROOT / "target" / "release", help="folder with the programs"
+    )
     parser.add_argument("--rate", default="1gbit", help="of the link in each direction, as for tc")
     parser.add_argument("--round-trip-ms", type=float, default=50.0, help="of the link")
     parser.add_argument("--megabytes", type=int, default=256, help="of each transfer")
     parser.add_argument("--clients", nargs="+", choices=NAMES, default=NAMES, help="to measure")
-    parser.add_argument("--default-buffers", action="store_true", help="never enlarge TCP's buffers")
+    parser.add_argument(
+        "--default-buffers", action="store_true", help="never enlarge TCP's buffers"
+    )
     return parser.parse_args()
 
 
@@ -50,8 +57,10 @@ def write_random(path, megabytes):
 
 
 def measure(network, name, command):
-    """Runs a transfer. Returns its bits per second on the link, its bytes there, and its seconds."""
-    before, started_s = network.link_bytes()[DISTANT], time.monotonic()
+    """Runs a transfer. Returns its bits per second on the link, its bytes there, and its
+    seconds."""
+    before = network.link_bytes()[DISTANT]
+    started_s = time.monotonic()
     process = network.start(DISTANT, command, name=name, PYTHONPATH=str(SOURCES))
     samples = []
     while process.poll() is None:
@@ -78,7 +87,9 @@ def tune_buffers(args, network, machines, tcp_put):
     for name in ("rmem", "wmem"):
         least, first, most = network.tcp_setting(DISTANT, name).split()
         if int(most) < needed_bytes:
-            print(f"so the maximum of tcp_{name} is raised from {int(most):,} to {needed_bytes:,} on both machines")
+            print(
+                f"so the maximum of tcp_{name} is raised from {int(most):,} to {needed_bytes:,} on both machines"
+            )
             for machine in machines:
                 network.set_tcp_setting(machine, name, f"{least} {first} {needed_bytes}")
 
@@ -87,7 +98,8 @@ def run(args, network, folder):
     file = folder / "file"
     write_random(file, args.megabytes)
     if set(args.clients) == {"tcp"}:
-        cluster, server = None, "server"
+        cluster = None
+        server = "server"
         network.add(server)
     else:
         cluster = NetworkCluster(network, args.bin, folder, workers=0, preset="lan", replicas=1)
@@ -100,13 +112,20 @@ def run(args, network, folder):
 
     def command(client, verb):
         if client != "gridctl":
-            return [*CLIENTS, f"{client}-{verb}", tcp_endpoint if client == "tcp" else cluster.endpoints, file]
+            return [
+                *CLIENTS,
+                f"{client}-{verb}",
+                tcp_endpoint if client == "tcp" else cluster.endpoints,
+                file,
+            ]
         if verb == "put":
             return cluster.gridctl_command("artifact", "push", file, "from-gridctl")
         return cluster.gridctl_command("artifact", "get", "from-gridctl", folder / "copy")
 
     print(f"{args.megabytes} MB over {args.rate} with a round trip of {args.round_trip_ms:g} ms")
-    print(f"packets of {LARGE_MTU:,} bytes, congestion control {network.tcp_setting(DISTANT, 'congestion_control')}")
+    print(
+        f"packets of {LARGE_MTU:,} bytes, congestion control {network.tcp_setting(DISTANT, 'congestion_control')}"
+    )
     tune_buffers(args, network, (DISTANT, server), command("tcp", "put"))
     print("\n| transfer | on the link | whole command | bytes on the link |\n|---|---|---|---|")
     for client in args.clients:
@@ -115,7 +134,10 @@ def run(args, network, folder):
         for verb in ("put", "get"):
             rate, link_bytes, seconds = measure(network, f"{client}-{verb}", command(client, verb))
             whole = f"{8 * args.megabytes / seconds:.0f} Mbit/s, {seconds:.1f} s"
-            print(f"| {client} {verb} | {rate / 1e6:.0f} Mbit/s | {whole} | {link_bytes / 1e6:.0f} MB |", flush=True)
+            print(
+                f"| {client} {verb} | {rate / 1e6:.0f} Mbit/s | {whole} | {link_bytes / 1e6:.0f} MB |",
+                flush=True,
+            )
 
 
 def main():

@@ -9,7 +9,8 @@ import sys
 from pathlib import Path
 
 ARTIFACT = "from-python"
-PUT, GET = b"p", b"g"
+PUT = b"p"
+GET = b"g"
 BUFFER_BYTES = 1 << 20
 
 

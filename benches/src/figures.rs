@@ -27,7 +27,13 @@ impl fmt::Display for Spread {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let digits = out.precision().unwrap_or(0);
         if digits == 0 {
-            return write!(out, "{} ({}–{})", number(self.median), number(self.p10), number(self.p90));
+            return write!(
+                out,
+                "{} ({}–{})",
+                number(self.median),
+                number(self.p10),
+                number(self.p90)
+            );
         }
         write!(out, "{:.digits$} ({:.digits$}–{:.digits$})", self.median, self.p10, self.p90)
     }
@@ -47,8 +53,10 @@ pub fn random_bytes(length: usize, seed: u64) -> Bytes {
 pub fn cpu_seconds(pid: u32) -> f64 {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     // The process name in parentheses may contain any character.
-    let fields: Vec<&str> = text.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
-    let ticks = |at: usize| fields.get(at).and_then(|field| field.parse::<f64>().ok()).unwrap_or(0.0);
+    let fields: Vec<&str> =
+        text.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
+    let ticks =
+        |at: usize| fields.get(at).and_then(|field| field.parse::<f64>().ok()).unwrap_or(0.0);
     // Linux uses units of 1/100 s on every platform that we build for.
     (ticks(11) + ticks(12)) / 100.0
 }

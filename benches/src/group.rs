@@ -10,8 +10,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raftgrid_raft_driver::{
-    BoxError, Committed, ConfState, Config, DurableWatermark, Index, InitialState, LogBatch, LogError, LogStore,
-    Message, NodeId, Observer, RaftHandle, Role, Runner, Snapshot, StateMachine, Status, Syncer, Term, Transport,
+    BoxError, Committed, ConfState, Config, DurableWatermark, Index, InitialState, LogBatch,
+    LogError, LogStore, Message, NodeId, Observer, RaftHandle, Role, Runner, Snapshot,
+    StateMachine, Status, Syncer, Term, Transport,
 };
 
 use crate::bootstrapped;
@@ -109,7 +110,9 @@ pub struct Group {
 impl Group {
     /// Starts three replicas with stores below `dir`, and waits for a leader.
     pub fn start(dir: &Path) -> Self {
-        let (channels, syncs, bootstrap_members) = (Channels::default(), Arc::<AtomicU64>::default(), [1, 2, 3]);
+        let channels = Channels::default();
+        let syncs = Arc::<AtomicU64>::default();
+        let bootstrap_members = [1, 2, 3];
         let mut runners = Vec::new();
         for node in bootstrap_members {
             let booted = bootstrapped(&dir.join(node.to_string()), node, &bootstrap_members);
@@ -123,7 +126,8 @@ impl Group {
             };
             let log = CountingLog { log: booted.log, syncs: syncs.clone() };
             let logger = raftgrid_telemetry::silent();
-            let started = Runner::start(config, log, machine, channels.clone(), channels.clone(), logger);
+            let started =
+                Runner::start(config, log, machine, channels.clone(), channels.clone(), logger);
             let (handle, runner) = started.expect("the replica starts");
             channels.0.lock().insert(node, handle);
             runners.push(runner);
@@ -137,7 +141,9 @@ impl Group {
     pub fn leader(&self) -> RaftHandle {
         loop {
             let all = self.channels.0.lock().clone();
-            if let Some(leader) = all.into_values().find(|handle| handle.status().role == Role::Leader) {
+            if let Some(leader) =
+                all.into_values().find(|handle| handle.status().role == Role::Leader)
+            {
                 return leader;
             }
             std::thread::park_timeout(Duration::from_millis(10));

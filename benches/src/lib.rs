@@ -28,7 +28,11 @@ pub fn bootstrapped(dir: &Path, node: NodeId, bootstrap_members: &[NodeId]) -> B
 
 /// Returns an encoded command batch that submits one task with `bytes` bytes of data.
 pub fn submit(bytes: usize) -> Vec<u8> {
-    let task = SubmitTask { task_type: "bench".to_owned(), task_data: vec![b'x'; bytes], ..Default::default() };
+    let task = SubmitTask {
+        task_type: "bench".to_owned(),
+        task_data: vec![b'x'; bytes],
+        ..Default::default()
+    };
     let mut command = Command::new();
     command.kind = Some(Command_oneof_kind::submit_task(task));
     encode_batch(1_700_000_000_000, vec![command])
@@ -46,7 +50,8 @@ pub fn raw_fsync(dir: &Path, bytes: usize, count: usize) -> Vec<f64> {
     let path = dir.join("raw-fsync");
     let mut file = File::create(&path).expect("a file can be created");
     let room = (bytes * count) as u64;
-    rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::KEEP_SIZE, 0, room).expect("there is enough disk space");
+    rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::KEEP_SIZE, 0, room)
+        .expect("there is enough disk space");
     let data = vec![b'x'; bytes];
     let mut took = Vec::with_capacity(count);
     for _ in 0..count {

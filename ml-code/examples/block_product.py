@@ -24,7 +24,8 @@ def load(name: str) -> np.ndarray:
 
 def split(job: raftgrid.Job) -> None:
     """Makes two random square matrices, and cuts A into halves by rows and B by columns."""
-    n, rng = job.config["n"], np.random.default_rng(job.config["seed"])
+    n = job.config["n"]
+    rng = np.random.default_rng(job.config["seed"])
     a, b = rng.integers(-ELEMENT_MAX, ELEMENT_MAX, size=(2, n, n), endpoint=True).astype(np.float64)
     for half in (0, 1):
         np.save(f"a{half}.npy", np.array_split(a, 2, axis=0)[half])
@@ -38,7 +39,8 @@ def multiply(job: raftgrid.Job) -> None:
 def check(job: raftgrid.Job) -> None:
     """Assembles C, and compares it with the product of the whole matrices."""
     c = np.block([[load("c00"), load("c01")], [load("c10"), load("c11")]])
-    a, b = np.vstack([load("a0"), load("a1")]), np.hstack([load("b0"), load("b1")])
+    a = np.vstack([load("a0"), load("a1")])
+    b = np.hstack([load("b0"), load("b1")])
     if not np.array_equal(c, a @ b):
         raise SystemExit("the blocks differ from the product of the whole matrices")
     job.result({"equal": True, "shape": list(c.shape)})

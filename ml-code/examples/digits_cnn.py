@@ -15,7 +15,9 @@ import os
 from typing import Any, Tuple
 
 # With several threads, the last bits of a sum would differ between machines.
-os.environ.setdefault("XLA_FLAGS", "--xla_cpu_multi_thread_eigen=false intra_op_parallelism_threads=1")
+os.environ.setdefault(
+    "XLA_FLAGS", "--xla_cpu_multi_thread_eigen=false intra_op_parallelism_threads=1"
+)
 os.environ.setdefault("JAX_PLATFORMS", "cpu")
 
 import jax
@@ -25,7 +27,9 @@ from sklearn.datasets import load_digits
 
 import raftgrid
 
-CHANNELS, CLASSES, SIDE = 16, 10, 8
+CHANNELS = 16
+CLASSES = 10
+SIDE = 8
 TEST_EVERY = 5
 
 
@@ -44,7 +48,10 @@ def make_params(seed: int) -> Any:
 
     def layer(*shape: int) -> Any:
         scale = np.sqrt(2.0 / np.prod(shape[:-1]))
-        return {"kernel": jnp.asarray(rng.standard_normal(shape) * scale, jnp.float32), "bias": jnp.zeros(shape[-1])}
+        return {
+            "kernel": jnp.asarray(rng.standard_normal(shape) * scale, jnp.float32),
+            "bias": jnp.zeros(shape[-1]),
+        }
 
     return {
         "convolutions": [layer(3, 3, 1, CHANNELS), layer(3, 3, CHANNELS, CHANNELS)],
@@ -60,13 +67,17 @@ def scores(params: Any, images: jax.Array) -> jax.Array:
             hidden, layer["kernel"], (1, 1), "SAME", dimension_numbers=("NHWC", "HWIO", "NHWC")
         )
         hidden = jax.nn.relu(hidden + layer["bias"])
-        hidden = jax.lax.reduce_window(hidden, -jnp.inf, jax.lax.max, (1, 2, 2, 1), (1, 2, 2, 1), "VALID")
+        hidden = jax.lax.reduce_window(
+            hidden, -jnp.inf, jax.lax.max, (1, 2, 2, 1), (1, 2, 2, 1), "VALID"
+        )
     return hidden.reshape(len(images), -1) @ params["dense"]["kernel"] + params["dense"]["bias"]
 
 
 def loss(params: Any, images: jax.Array, labels: jax.Array) -> jax.Array:
     """Returns the mean cross-entropy."""
-    return -jnp.take_along_axis(jax.nn.log_softmax(scores(params, images)), labels[:, None], axis=1).mean()
+    return -jnp.take_along_axis(
+        jax.nn.log_softmax(scores(params, images)), labels[:, None], axis=1
+    ).mean()
 
 
 def accuracy(params: Any, images: np.ndarray, labels: np.ndarray) -> float:
@@ -75,7 +86,9 @@ def accuracy(params: Any, images: np.ndarray, labels: np.ndarray) -> float:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description="train a small convolutional network on handwritten digits")
+    parser = argparse.ArgumentParser(
+        description="train a small convolutional network on handwritten digits"
+    )
     parser.add_argument("--learning-rate", type=float, default=0.02)
     parser.add_argument("--batch", type=int, default=128, help="random images per step")
     parser.add_argument("--rounds", type=int, default=80, help="without a cluster only")
@@ -90,7 +103,9 @@ def main() -> None:
     for step in job.rounds():
         params = step.load(params)
         own = np.arange(step.shard, len(labels), step.num_shards)
-        drawn = np.random.default_rng(step.seed).choice(own, size=min(args.batch, len(own)), replace=False)
+        drawn = np.random.default_rng(step.seed).choice(
+            own, size=min(args.batch, len(own)), replace=False
+        )
         value, grads = gradient(params, images[drawn], labels[drawn])
         metrics = {"loss": float(value)}
         if step.shard == 0:

@@ -20,7 +20,8 @@ from sklearn.datasets import load_digits
 
 import raftgrid
 
-PIXELS, CLASSES = 64, 10
+PIXELS = 64
+CLASSES = 10
 TEST_EVERY = 5
 Params = Dict[str, np.ndarray]
 
@@ -58,7 +59,9 @@ def forward(params: Params, pixels: np.ndarray) -> Tuple[np.ndarray, np.ndarray]
     return hidden, scores - np.log(np.exp(scores).sum(axis=1, keepdims=True))
 
 
-def gradient(params: Params, pixels: np.ndarray, labels: np.ndarray) -> Tuple[Params, Dict[str, float]]:
+def gradient(
+    params: Params, pixels: np.ndarray, labels: np.ndarray
+) -> Tuple[Params, Dict[str, float]]:
     """Returns the gradient of the mean cross-entropy, and the loss and accuracy."""
     hidden, log_probabilities = forward(params, pixels)
     rows = np.arange(len(labels))
@@ -86,7 +89,9 @@ def options() -> argparse.Namespace:
     parser.add_argument("--hidden", type=int, default=64, help="units of the hidden layer")
     parser.add_argument("--learning-rate", type=float, default=0.5)
     parser.add_argument("--momentum", type=float, default=0.9)
-    parser.add_argument("--batch", type=int, default=0, help="random images per step; 0: the whole shard")
+    parser.add_argument(
+        "--batch", type=int, default=0, help="random images per step; 0: the whole shard"
+    )
     parser.add_argument("--rounds", type=int, default=60, help="without a cluster only")
     parser.add_argument("--shards", type=int, default=6, help="without a cluster only")
     return parser.parse_args()
@@ -100,10 +105,14 @@ def main() -> None:
     job.init_model(params, optimizer=raftgrid.SGD(lr=args.learning_rate, momentum=args.momentum))
     for step in job.rounds():
         step.load(params)
-        own_pixels, own_labels = pixels[step.shard :: step.num_shards], labels[step.shard :: step.num_shards]
+        own_pixels = pixels[step.shard :: step.num_shards]
+        own_labels = labels[step.shard :: step.num_shards]
         if 0 < args.batch < len(own_labels):
-            drawn = np.random.default_rng(step.seed).choice(len(own_labels), size=args.batch, replace=False)
-            own_pixels, own_labels = own_pixels[drawn], own_labels[drawn]
+            drawn = np.random.default_rng(step.seed).choice(
+                len(own_labels), size=args.batch, replace=False
+            )
+            own_pixels = own_pixels[drawn]
+            own_labels = own_labels[drawn]
         grads, metrics = gradient(params, own_pixels, own_labels)
         step.push(grads, weight=len(own_labels), metrics=metrics)
     job.load_final(params)

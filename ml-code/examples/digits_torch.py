@@ -6,9 +6,9 @@ Alone, and on a cluster::
     python digits_torch.py
     gridctl train digits_torch.py --name torch --shards 4 --trainers 2 --rounds 12 --watch
 
-The data are 1,797 images of 8 x 8 pixels from scikit-learn. Every fifth one is for the test. In each
-round, every shard trains the model for one epoch on its own images with `torch.optim`. The next
-model is the mean of the shards' models, with their running means and variances.
+The data are 1,797 images of 8 x 8 pixels from scikit-learn. Every fifth one is for the test. In
+each round, every shard trains the model for one epoch on its own images with `torch.optim`. The
+next model is the mean of the shards' models, with their running means and variances.
 """
 
 import argparse
@@ -74,7 +74,9 @@ def accuracy(model: nn.Module, loader: DataLoader) -> float:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description="train a convolutional network in PyTorch on handwritten digits")
+    parser = argparse.ArgumentParser(
+        description="train a convolutional network in PyTorch on handwritten digits"
+    )
     parser.add_argument("--learning-rate", type=float, default=0.05)
     parser.add_argument("--batch", type=int, default=32)
     parser.add_argument("--loaders", type=int, default=2, help="processes that load the images")
@@ -96,7 +98,9 @@ def main() -> None:
         metrics = {"test_accuracy": accuracy(model, test)} if step.shard == 0 else {}
         own = Subset(digits, train_rows[step.shard :: step.num_shards])
         order = torch.Generator().manual_seed(step.seed)
-        loader = DataLoader(own, args.batch, shuffle=True, num_workers=args.loaders, generator=order)
+        loader = DataLoader(
+            own, args.batch, shuffle=True, num_workers=args.loaders, generator=order
+        )
         metrics["loss"] = train_epoch(model, loader, args.learning_rate)
         step.push_delta(None, model, weight=len(own), metrics=metrics)
 

@@ -20,7 +20,8 @@ CLASSES = 10
 
 def main() -> None:
     digits = load_digits()
-    images, labels = digits.data / 16.0, digits.target
+    images = digits.data / 16.0
+    labels = digits.target
     job = raftgrid.init(rounds=120, num_shards=3)
     params = {"weights": np.zeros((images.shape[1], CLASSES))}
     job.init_model(params, raftgrid.Adam(lr=0.05))
@@ -33,7 +34,9 @@ def main() -> None:
         wanted = np.eye(CLASSES)[labels[rows]]
         loss = -np.log((chances * wanted).sum(axis=1)).mean()
         gradient = images[rows].T @ (chances - wanted) / len(rows)
-        step.push({"weights": gradient}, weight=len(rows), metrics={"loss": loss, "epoch": step.epoch})
+        step.push(
+            {"weights": gradient}, weight=len(rows), metrics={"loss": loss, "epoch": step.epoch}
+        )
     job.load_final(params)
     job.result({"train_accuracy": ((images @ params["weights"]).argmax(axis=1) == labels).mean()})
 

@@ -17,7 +17,9 @@ import numpy as np
 
 import raftgrid
 
-FEATURES, CLASSES, ROWS_MIN = 12, 5, 20
+FEATURES = 12
+CLASSES = 5
+ROWS_MIN = 20
 TEST_ROWS = 2000
 Params = Dict[str, np.ndarray]
 
@@ -38,7 +40,9 @@ def shard_data(job_seed: int, shard: int) -> Tuple[np.ndarray, np.ndarray]:
     rng = np.random.default_rng([job_seed, shard])
     count = shard_size(shard)
     own = (shard + np.arange(2)) % CLASSES
-    labels = np.where(rng.random(count) < 0.9, rng.choice(own, count), rng.integers(0, CLASSES, count))
+    labels = np.where(
+        rng.random(count) < 0.9, rng.choice(own, count), rng.integers(0, CLASSES, count)
+    )
     return draw(rng, labels), labels
 
 
@@ -58,7 +62,8 @@ def local_epochs(
     rng = np.random.default_rng(seed)
     loss = 0.0
     for _ in range(epochs):
-        order, losses = rng.permutation(len(labels)), []
+        order = rng.permutation(len(labels))
+        losses = []
         for batch in np.split(order, range(ROWS_MIN, len(order), ROWS_MIN)):
             found = log_probabilities(own, features[batch])
             rows = np.arange(len(batch))
@@ -88,12 +93,17 @@ def main() -> None:
     parser.add_argument("--shards", type=int, default=8, help="without a cluster only")
     args = parser.parse_args()
     job = raftgrid.init(rounds=args.rounds, num_shards=args.shards)
-    params = {"weights": np.zeros((FEATURES, CLASSES), np.float32), "bias": np.zeros(CLASSES, np.float32)}
+    params = {
+        "weights": np.zeros((FEATURES, CLASSES), np.float32),
+        "bias": np.zeros(CLASSES, np.float32),
+    }
     job.init_model(params, STRATEGIES[args.strategy])
     for step in job.rounds():
         step.load(params)
         features, labels = shard_data(job.seed, step.shard)
-        own, loss = local_epochs(params, features, labels, args.epochs, args.learning_rate, step.seed)
+        own, loss = local_epochs(
+            params, features, labels, args.epochs, args.learning_rate, step.seed
+        )
         step.push_delta(params, own, weight=len(labels), metrics={"loss": loss})
     job.load_final(params)
     rng = np.random.default_rng([job.seed, 1 << 20])
@@ -101,7 +111,9 @@ def main() -> None:
     accuracy = float((log_probabilities(params, draw(rng, labels)).argmax(axis=1) == labels).mean())
     job.log("test accuracy", percent=f"{100 * accuracy:.2f}", rows=TEST_ROWS)
     job.log("model", sha256=job.model_sha256)
-    job.result({"test_accuracy": accuracy, "rows": [shard_size(shard) for shard in range(job.num_shards)]})
+    job.result(
+        {"test_accuracy": accuracy, "rows": [shard_size(shard) for shard in range(job.num_shards)]}
+    )
 
 
 if __name__ == "__main__":

@@ -34,7 +34,8 @@ def load_data() -> Tuple[np.ndarray, np.ndarray, np.ndarray, np.ndarray]:
     def standardized(values: np.ndarray) -> np.ndarray:
         return (values - values[~test].mean(axis=0)) / values[~test].std(axis=0)
 
-    features, targets = standardized(data.data), standardized(data.target)
+    features = standardized(data.data)
+    targets = standardized(data.target)
     return features[~test], targets[~test], features[test], targets[test]
 
 
@@ -47,7 +48,10 @@ def gradient(params: Params, features: np.ndarray, targets: np.ndarray) -> Tuple
     """Returns the gradient of the mean squared error, and this error."""
     error = predict(params, features) - targets
     scale = 2.0 / len(targets)
-    return {"weights": scale * (features.T @ error), "bias": np.asarray(scale * error.sum())}, float((error**2).mean())
+    return {
+        "weights": scale * (features.T @ error),
+        "bias": np.asarray(scale * error.sum()),
+    }, float((error**2).mean())
 
 
 def r_squared(predicted: np.ndarray, targets: np.ndarray) -> float:
@@ -72,14 +76,22 @@ def main() -> None:
         grads, loss = gradient(params, features[own], targets[own])
         step.push(grads, weight=len(targets[own]), metrics={"loss": loss})
     job.load_final(params)
-    exact = np.linalg.lstsq(np.column_stack([features, np.ones(len(features))]), targets, rcond=None)[0]
+    exact = np.linalg.lstsq(
+        np.column_stack([features, np.ones(len(features))]), targets, rcond=None
+    )[0]
     found = {
         "test_r_squared": r_squared(predict(params, test_features), test_targets),
-        "exact_r_squared": r_squared(predict({"weights": exact[:-1], "bias": exact[-1]}, test_features), test_targets),
+        "exact_r_squared": r_squared(
+            predict({"weights": exact[:-1], "bias": exact[-1]}, test_features), test_targets
+        ),
         "train_loss": gradient(params, features, targets)[1],
         "exact_loss": gradient({"weights": exact[:-1], "bias": exact[-1]}, features, targets)[1],
     }
-    job.log("test", r_squared=f"{found['test_r_squared']:.4f}", of_least_squares=f"{found['exact_r_squared']:.4f}")
+    job.log(
+        "test",
+        r_squared=f"{found['test_r_squared']:.4f}",
+        of_least_squares=f"{found['exact_r_squared']:.4f}",
+    )
     job.log("model", sha256=job.model_sha256)
     job.result(found)
 

@@ -18,7 +18,10 @@ import numpy as np
 
 import raftgrid
 
-HIDDEN, ROWS, BATCH, TEST_ROWS = 32, 4000, 64, 1000
+HIDDEN = 32
+ROWS = 4000
+BATCH = 64
+TEST_ROWS = 1000
 Params = Dict[str, np.ndarray]
 
 
@@ -85,11 +88,16 @@ def main() -> None:
     job = raftgrid.init(rounds=args.rounds, num_shards=args.shards)
     points, arms = spirals(np.random.default_rng([job.seed, 1]), ROWS)
     params = make_params(job.seed)
-    job.init_model(params, raftgrid.DiLoCo(lr=0.7, momentum=0.5) if args.outer == "diloco" else raftgrid.FedAvg())
+    job.init_model(
+        params,
+        raftgrid.DiLoCo(lr=0.7, momentum=0.5) if args.outer == "diloco" else raftgrid.FedAvg(),
+    )
     for step in job.rounds():
         step.load(params)
         own = slice(step.shard, None, step.num_shards)
-        after, loss = local_steps(params, points[own], arms[own], args.steps, args.learning_rate, step.seed)
+        after, loss = local_steps(
+            params, points[own], arms[own], args.steps, args.learning_rate, step.seed
+        )
         step.push_delta(params, after, metrics={"loss": loss}, encoding=args.encoding)
     job.load_final(params)
     points, arms = spirals(np.random.default_rng([job.seed, 2]), TEST_ROWS)

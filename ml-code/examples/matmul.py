@@ -27,7 +27,9 @@ def block(n: int, seed: int, number: int, side: int) -> np.ndarray:
 def options(config: dict) -> argparse.Namespace:
     """Parses the flags. The job's configuration has their defaults."""
     parser = argparse.ArgumentParser(description="multiply seeded blocks")
-    parser.add_argument("--n", type=int, default=config.get("n", 512), help="rows and columns of each matrix")
+    parser.add_argument(
+        "--n", type=int, default=config.get("n", 512), help="rows and columns of each matrix"
+    )
     parser.add_argument("--blocks", type=int, default=config.get("blocks", 4))
     parser.add_argument("--seed", type=int, default=config.get("seed", 1))
     args = parser.parse_args()
@@ -44,7 +46,8 @@ def main() -> None:
     checksum = hashlib.sha256()
     spent_s = 0.0
     for number in range(args.blocks):
-        left, right = block(args.n, args.seed, number, 0), block(args.n, args.seed, number, 1)
+        left = block(args.n, args.seed, number, 0)
+        right = block(args.n, args.seed, number, 1)
         begun_s = time.perf_counter()
         product = left @ right
         spent_s += time.perf_counter() - begun_s
@@ -52,8 +55,16 @@ def main() -> None:
         if job.should_stop:
             raise SystemExit("stopped")
     gflops = 2.0 * args.n**3 * args.blocks / max(spent_s, 1e-9) / 1e9
-    job.log("matmul", n=args.n, blocks=args.blocks, checksum=checksum.hexdigest(), gflops=f"{gflops:.2f}")
-    job.result({"n": args.n, "blocks": args.blocks, "checksum": checksum.hexdigest(), "gflops": gflops})
+    job.log(
+        "matmul",
+        n=args.n,
+        blocks=args.blocks,
+        checksum=checksum.hexdigest(),
+        gflops=f"{gflops:.2f}",
+    )
+    job.result(
+        {"n": args.n, "blocks": args.blocks, "checksum": checksum.hexdigest(), "gflops": gflops}
+    )
 
 
 if __name__ == "__main__":

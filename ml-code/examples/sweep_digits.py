@@ -24,11 +24,15 @@ def options(config: dict) -> argparse.Namespace:
     """Parses the flags. The parameters of the sweep are their defaults."""
     parser = argparse.ArgumentParser(description="softmax regression on handwritten digits")
     parser.add_argument("--learning-rate", type=float, default=config.get("learning_rate", 0.5))
-    parser.add_argument("--decay", type=float, default=config.get("decay", 0.0), help="weight decay of each step")
+    parser.add_argument(
+        "--decay", type=float, default=config.get("decay", 0.0), help="weight decay of each step"
+    )
     parser.add_argument("--steps", type=int, default=config.get("steps", 200))
     args = parser.parse_args()
     if not (args.learning_rate > 0 and 0 <= args.decay < 1 and 1 <= args.steps <= STEPS_MAX):
-        parser.error(f"--learning-rate must be above 0, --decay from 0 to below 1, and --steps from 1 to {STEPS_MAX}")
+        parser.error(
+            f"--learning-rate must be above 0, --decay from 0 to below 1, and --steps from 1 to {STEPS_MAX}"
+        )
     return args
 
 
@@ -52,7 +56,8 @@ def main() -> None:
     digits = load_digits()
     pixels = np.hstack([digits.data / 16.0, np.ones((len(digits.data), 1))])
     held_out = np.arange(len(pixels)) % HELD_OUT_EVERY == 0
-    train, labels = pixels[~held_out], digits.target[~held_out]
+    train = pixels[~held_out]
+    labels = digits.target[~held_out]
     wanted = np.eye(CLASSES)[labels]
     weights = np.zeros((train.shape[1], CLASSES))
     for _ in range(args.steps):

@@ -4,7 +4,8 @@ import torch
 import torch.distributed as dist
 
 dist.init_process_group("gloo")
-rank, world = dist.get_rank(), dist.get_world_size()
+rank = dist.get_rank()
+world = dist.get_world_size()
 value = torch.tensor([float(rank)])
 dist.all_reduce(value)
 assert value.item() == world * (world - 1) / 2, value

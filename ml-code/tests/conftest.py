@@ -38,7 +38,17 @@ def cluster(tmp_path):
     made = DevCluster(tmp_path / "cluster")
 
     def start(workers=3, slots=2):
-        made.run("dev", "up", "--detach", "--workers", workers, "--slots", slots, "--python", sys.executable)
+        made.run(
+            "dev",
+            "up",
+            "--detach",
+            "--workers",
+            workers,
+            "--slots",
+            slots,
+            "--python",
+            sys.executable,
+        )
         return made
 
     yield start
@@ -47,7 +57,8 @@ def cluster(tmp_path):
 
 @pytest.fixture
 def spawn():
-    """Returns a function that starts Python with some arguments. The processes end with the test."""
+    """Returns a function that starts Python with some arguments. The processes end with the
+    test."""
     started = []
 
     def start(*args, **options):
@@ -63,10 +74,13 @@ def spawn():
 
 @pytest.fixture
 def run_selftest(monkeypatch, capfd):
-    """Returns a function that gives the exit code of the self-test, and its lines on stdout and stderr."""
+    """Returns a function that gives the exit code of the self-test, and its lines on stdout and
+    stderr."""
     from raftgrid.selftest.__main__ import main
 
-    monkeypatch.setenv("PYTHONPATH", os.pathsep.join([str(SOURCES), str(SOURCES.parent / "tests/integrations")]))
+    monkeypatch.setenv(
+        "PYTHONPATH", os.pathsep.join([str(SOURCES), str(SOURCES.parent / "tests/integrations")])
+    )
 
     def run(*args):
         code = main(["--seconds", "inf", *map(str, args)])
@@ -81,7 +95,16 @@ def worker(tmp_path):
     started = []
 
     def start(grid, name, *flags, **variables):
-        own = ["--dir", tmp_path / name, "--node-id", name, "--endpoints", grid.endpoints(), "--python", sys.executable]
+        own = [
+            "--dir",
+            tmp_path / name,
+            "--node-id",
+            name,
+            "--endpoints",
+            grid.endpoints(),
+            "--python",
+            sys.executable,
+        ]
         words = [f"{BIN}/workerd", *own, "--preset", "local", "--http-addr", "off", *flags]
         started.append(subprocess.Popen(words, env={**grid.environ, **variables}))
         wait_until(lambda: any(node["node"] == name for node in grid.json("node", "ls")))

@@ -17,7 +17,11 @@ class DevCluster:
 
     def __init__(self, folder):
         self.folder = folder
-        self.environ = {**os.environ, "PYTHONPATH": str(SOURCES), "PATH": f"{BIN}:{os.environ['PATH']}"}
+        self.environ = {
+            **os.environ,
+            "PYTHONPATH": str(SOURCES),
+            "PATH": f"{BIN}:{os.environ['PATH']}",
+        }
 
     def command(self, *args):
         """Returns the command line of gridctl for this cluster."""
@@ -26,7 +30,11 @@ class DevCluster:
     def run(self, *args, check=True):
         """Runs gridctl to its end."""
         done = subprocess.run(
-            self.command(*args), env=self.environ, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S
+            self.command(*args),
+            env=self.environ,
+            capture_output=True,
+            text=True,
+            timeout=COMMAND_TIMEOUT_S,
         )
         assert not check or done.returncode == 0, f"{args}: {done.stdout}{done.stderr}"
         return done

@@ -27,24 +27,34 @@ class Service:
     """The service of one replica."""
 
     def __init__(self, replica, store):
-        self.replica, self.store = replica, store
+        self.replica = replica
+        self.store = store
 
     def Put(self, request_iterator, context):
         self.replica.check(context)
-        first, data = None, bytearray()
+        first = None
+        data = bytearray()
         for chunk in request_iterator:
             assert (
-                len(chunk.data) <= CHUNK_BYTES_MAX and chunk.offset == len(data) and chunk.crc32c == crc32c(chunk.data)
+                len(chunk.data) <= CHUNK_BYTES_MAX
+                and chunk.offset == len(data)
+                and chunk.crc32c == crc32c(chunk.data)
             )
             first = first or chunk
             data += chunk.data
-        store, data = self.store, bytes(data)
-        assert first.total_bytes == len(data) and first.digest == hashlib.sha256(data).digest() and first.request_id
+        store = self.store
+        data = bytes(data)
+        assert (
+            first.total_bytes == len(data)
+            and first.digest == hashlib.sha256(data).digest()
+            and first.request_id
+        )
         store.puts += 1
         known = store.names.get(first.name) if first.name else None
         if known and store.by_id[known] != data:
             context.abort(
-                grpc.StatusCode.ALREADY_EXISTS, f"the name {first.name} belongs to an artifact with other content"
+                grpc.StatusCode.ALREADY_EXISTS,
+                f"the name {first.name} belongs to an artifact with other content",
             )
         if not known:
             known = str(100 + len(store.kinds))
@@ -61,7 +71,9 @@ class Service:
         if request.artifact not in self.store.by_id:
             context.abort(grpc.StatusCode.NOT_FOUND, f"no artifact {request.artifact}")
         del self.store.by_id[request.artifact]
-        self.store.names = {name: known for name, known in self.store.names.items() if known != request.artifact}
+        self.store.names = {
+            name: known for name, known in self.store.names.items() if known != request.artifact
+        }
         self.replica.lose_answer(context)
         return artifact_pb2.DeleteArtifactResponse(artifact_id=request.artifact)
 
@@ -89,7 +101,9 @@ class Service:
             part = data[offset : offset + CHUNK_BYTES_MAX]
             chunk = artifact_pb2.ArtifactChunk(data=part, offset=offset, crc32c=crc32c(part))
             if offset == request.offset:
-                chunk.total_bytes, chunk.digest, chunk.artifact_id = len(data), hashlib.sha256(data).digest(), known
+                chunk.total_bytes = len(data)
+                chunk.digest = hashlib.sha256(data).digest()
+                chunk.artifact_id = known
             if store.damage:
                 store.damage -= 1
                 chunk.data = b"\x00" + part[1:] if part[:1] != b"\x00" else b"\x01" + part[1:]

@@ -17,7 +17,8 @@ from raftgrid._generated import artifact_pb2, auth_pb2, kv_pb2, task_pb2
 
 def make_certificate(folder, name):
     """Returns the key and the certificate, which is its own authority."""
-    key, certificate = folder / "key.pem", folder / "certificate.pem"
+    key = folder / "key.pem"
+    certificate = folder / "certificate.pem"
     line = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 30 -subj /CN=test".split()
     line += ["-addext", f"subjectAltName=DNS:{name}", "-keyout", key, "-out", certificate]
     subprocess.run(line, check=True, capture_output=True)
@@ -42,9 +43,11 @@ class Cluster(grpc.ServerInterceptor):
         self.refusals = []  # functions that end the next calls
         self.workers = {}  # node ids by the SHA-256 of their tokens
         self.on_join = lambda request, context: None
-        self.tasks, self.reports = [], queue.Queue()
+        self.tasks = []
+        self.reports = queue.Queue()
         self.read_keys = queue.Queue()
-        self.table, self.store = fake_keys.Table(), fake_artifacts.Store()
+        self.table = fake_keys.Table()
+        self.store = fake_artifacts.Store()
         self.server = grpc.server(futures.ThreadPoolExecutor(max_workers=8), interceptors=[self])
         add_servicer(self.server, Service(kv_pb2, "KvService"), _Keys(self))
         artifacts = fake_artifacts.Service(self, self.store)
@@ -53,7 +56,9 @@ class Cluster(grpc.ServerInterceptor):
         add_servicer(self.server, Service(task_pb2, "NodeService"), self)
         add_servicer(self.server, Service(task_pb2, "TaskService"), self)
         if tls:
-            self.port = self.server.add_secure_port("127.0.0.1:0", grpc.ssl_server_credentials([tls]))
+            self.port = self.server.add_secure_port(
+                "127.0.0.1:0", grpc.ssl_server_credentials([tls])
+            )
         else:
             self.port = self.server.add_insecure_port("127.0.0.1:0")
         self.address = f"127.0.0.1:{self.port}"
@@ -62,11 +67,15 @@ class Cluster(grpc.ServerInterceptor):
 
     def access_file(self, path, **fields):
         path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(json.dumps({"cluster": "lab", "endpoints": [self.address], "ca": self.ca, **fields}))
+        path.write_text(
+            json.dumps({"cluster": "lab", "endpoints": [self.address], "ca": self.ca, **fields})
+        )
         return str(path)
 
     def intercept_service(self, continuation, call):
-        self.calls.append((call.method.rpartition("/")[2], dict(call.invocation_metadata).get("authorization")))
+        self.calls.append(
+            (call.method.rpartition("/")[2], dict(call.invocation_metadata).get("authorization"))
+        )
         return continuation(call)
 
     def check(self, context):
@@ -92,7 +101,9 @@ class Cluster(grpc.ServerInterceptor):
 
     def Heartbeat(self, request, context):
         self._node_id(context)
-        return task_pb2.HeartbeatResponse(acknowledged=True, incarnation=1, lease_ttl_ms=600_000, next_heartbeat_ms=50)
+        return task_pb2.HeartbeatResponse(
+            acknowledged=True, incarnation=1, lease_ttl_ms=600_000, next_heartbeat_ms=50
+        )
 
     def Session(self, batches, context):
         for batch in batches:

@@ -34,10 +34,22 @@ class _Service:
         table = self.replica.table
         with table.lock:
             if request.lease_epoch in table.stale_epochs:
-                refuse(context, grpc.StatusCode.FAILED_PRECONDITION, types_pb2.REASON_STALE_LEASE, "not open")
+                refuse(
+                    context,
+                    grpc.StatusCode.FAILED_PRECONDITION,
+                    types_pb2.REASON_STALE_LEASE,
+                    "not open",
+                )
             if getattr(request, "job_id", "") in table.ended_jobs:
-                refuse(context, grpc.StatusCode.FAILED_PRECONDITION, types_pb2.REASON_UNSPECIFIED, "the job is over")
-            table.writers.append((request.task_id, request.lease_epoch, getattr(request, "job_id", "")))
+                refuse(
+                    context,
+                    grpc.StatusCode.FAILED_PRECONDITION,
+                    types_pb2.REASON_UNSPECIFIED,
+                    "the job is over",
+                )
+            table.writers.append(
+                (request.task_id, request.lease_epoch, getattr(request, "job_id", ""))
+            )
             assert request.request_id
             if request.request_id not in table.answers:
                 table.position += 1
@@ -58,9 +70,13 @@ class _Service:
         def change(table):
             data, revision = table.rows.get(request.key, (b"", 0))
             if revision != request.expected:
-                return kv_pb2.CompareAndSetResponse(found=revision != 0, data=data, revision=revision)
+                return kv_pb2.CompareAndSetResponse(
+                    found=revision != 0, data=data, revision=revision
+                )
             table.rows[request.key] = (request.data, table.position)
-            return kv_pb2.CompareAndSetResponse(swapped=True, found=True, data=request.data, revision=table.position)
+            return kv_pb2.CompareAndSetResponse(
+                swapped=True, found=True, data=request.data, revision=table.position
+            )
 
         return self._write(request, context, change)
 
@@ -101,13 +117,23 @@ class Replica:
         self.server = grpc.server(futures.ThreadPoolExecutor(max_workers=8))
         add_servicer(self.server, Service(kv_pb2, "KvService"), _Service(self))
         if store is not None:
-            add_servicer(self.server, Service(artifact_pb2, "ArtifactService"), fake_artifacts.Service(self, store))
+            add_servicer(
+                self.server,
+                Service(artifact_pb2, "ArtifactService"),
+                fake_artifacts.Service(self, store),
+            )
         self.address = f"127.0.0.1:{self.server.add_insecure_port('127.0.0.1:0')}"
         self.server.start()
 
     def check(self, context):
         if self.is_down:
-            refuse(context, grpc.StatusCode.UNAVAILABLE, types_pb2.REASON_NO_LEADER, "try there", self.leader)
+            refuse(
+                context,
+                grpc.StatusCode.UNAVAILABLE,
+                types_pb2.REASON_NO_LEADER,
+                "try there",
+                self.leader,
+            )
 
     def lose_answer(self, context):
         if self.lost_answers > 0:

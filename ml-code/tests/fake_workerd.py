@@ -27,12 +27,17 @@ class FakeWorkerd:
     """`faults` has a list of functions for each method. Each call takes one, and calls it first."""
 
     def __init__(self, num_shards=2, rounds=2, seed=7):
-        self.num_shards, self.rounds, self.seed = num_shards, rounds, seed
-        self.models, self.state, self.rule = [], None, None
+        self.num_shards = num_shards
+        self.rounds = rounds
+        self.seed = seed
+        self.models = []
+        self.state = None
+        self.rule = None
         self.last_phase = "JOB_COMPLETED"
         self.states = {}
         self.digests = {}
-        self.row_total, self.cursors = 0, {}
+        self.row_total = 0
+        self.cursors = {}
         self.ledger = {}
         self.accepted = 0
         self.results = []
@@ -101,7 +106,8 @@ class FakeWorkerd:
 
     def _collect(self, chunks):
         """Checks all chunks. Returns the first one and the file."""
-        first, data = None, bytearray()
+        first = None
+        data = bytearray()
         for chunk in chunks:
             assert len(chunk.data) <= CHUNK_BYTES_MAX
             assert chunk.offset == len(data)
@@ -121,7 +127,9 @@ class FakeWorkerd:
             if self.models:
                 same = self.models[0] == data
                 return ml_pb2.Ack(
-                    success=same, outcome=ml_pb2.ACK_DUPLICATE if same else ml_pb2.ACK_MISMATCH, reason="model 0"
+                    success=same,
+                    outcome=ml_pb2.ACK_DUPLICATE if same else ml_pb2.ACK_MISMATCH,
+                    reason="model 0",
                 )
             self.models.append(data)
             self.rule = rule_of(first)
@@ -141,15 +149,19 @@ class FakeWorkerd:
                 has_model=True,
             )
             if version >= self.rounds:
-                answer.finished, answer.phase = True, self.last_phase
+                answer.finished = True
+                answer.phase = self.last_phase
                 return answer
             for shard in range(self.num_shards):
                 if shard not in self.ledger:
                     artifact, replayed = self.states.get((version - 1, shard), ("", 0))
                     step = self._step(version, shard)
-                    step.shard_state_artifact, step.previous_round = artifact, max(version - 1, 0)
+                    step.shard_state_artifact = artifact
+                    step.previous_round = max(version - 1, 0)
                     step.previous_digest = self.digests.get((version - 1, shard), b"")
-                    step.replay.extend(self._step(earlier, shard) for earlier in range(version - replayed, version))
+                    step.replay.extend(
+                        self._step(earlier, shard) for earlier in range(version - replayed, version)
+                    )
                     answer.steps.append(step)
             return answer
 
@@ -166,14 +178,18 @@ class FakeWorkerd:
 
     def GetModel(self, request, context):
         self._enter("GetModel", context)
-        self.model_requests.append((request.version if request.version_given else None, request.offset))
+        self.model_requests.append(
+            (request.version if request.version_given else None, request.offset)
+        )
         version = request.version if request.version_given else len(self.models) - 1
         data = self.models[version]
         if self.names_files and "raftgrid-file" in dict(context.invocation_metadata()):
             file = sealed_files.Sealed(tensor_file.File([data]))
             self.kept_files.append(file)
             context.send_initial_metadata((("raftgrid-file", self.location_of(file)),))
-            chunk = ml_pb2.ModelChunk(version=version, total_bytes=len(data), digest=hashlib.sha256(data).digest())
+            chunk = ml_pb2.ModelChunk(
+                version=version, total_bytes=len(data), digest=hashlib.sha256(data).digest()
+            )
             if self.damage_chunk is not None:
                 self.damage_chunk(chunk, context)
             yield chunk
@@ -182,7 +198,9 @@ class FakeWorkerd:
             part = data[offset : offset + CHUNK_BYTES_MAX]
             chunk = ml_pb2.ModelChunk(data=part, offset=offset, crc32c=crc32c.crc32c(part))
             if offset == request.offset:
-                chunk.version, chunk.total_bytes, chunk.digest = version, len(data), hashlib.sha256(data).digest()
+                chunk.version = version
+                chunk.total_bytes = len(data)
+                chunk.digest = hashlib.sha256(data).digest()
             if self.damage_chunk is not None:
                 self.damage_chunk(chunk, context)
             yield chunk
@@ -197,7 +215,12 @@ class FakeWorkerd:
             assert not first.data
             data = bytes(sealed_files.read(location, first.total_bytes))
         else:
-            refuse(context, grpc.StatusCode.UNIMPLEMENTED, types_pb2.REASON_FILE_NOT_READABLE, "another namespace")
+            refuse(
+                context,
+                grpc.StatusCode.UNIMPLEMENTED,
+                types_pb2.REASON_FILE_NOT_READABLE,
+                "another namespace",
+            )
         if first.offered_digest:
             if first.offered_digest != self.digests[first.round, first.shard]:
                 self.mismatches.append((first.round, first.shard))
@@ -221,13 +244,18 @@ class FakeWorkerd:
             before = self.ledger.get(first.shard)
             if before is not None:
                 same = before[1] == data
-                return ml_pb2.Ack(success=same, outcome=ml_pb2.ACK_DUPLICATE if same else ml_pb2.ACK_MISMATCH)
+                return ml_pb2.Ack(
+                    success=same, outcome=ml_pb2.ACK_DUPLICATE if same else ml_pb2.ACK_MISMATCH
+                )
             try:
                 gradient_encoding.decode(tensor_file.from_bytes(self.models[-1]), data)
-            except raftgrid.FrameError as error:
+            except raftgrid.TensorFileError as error:
                 return ml_pb2.Ack(outcome=ml_pb2.ACK_REJECTED, reason=str(error))
             self.ledger[first.shard] = (first.weight, data)
-            self.states[first.round, first.shard] = (first.shard_state_artifact, first.replayed_rounds)
+            self.states[first.round, first.shard] = (
+                first.shard_state_artifact,
+                first.replayed_rounds,
+            )
             self.digests[first.round, first.shard] = hashlib.sha256(data).digest()
             cursor = self.cursors.get((first.round, first.shard), 0)
             self.cursors[first.round + 1, first.shard] = cursor + first.rows.count
@@ -236,8 +264,14 @@ class FakeWorkerd:
                 self.row_total = first.rows.total
             self.accepted += 1
             if len(self.ledger) == self.num_shards:
-                in_order = [self.ledger[shard] for shard in sorted(self.ledger) if self.ledger[shard][0] > 0.0]
-                model, self.state = self.rule.next_model(self.models[-1], self.state, in_order, first.round)
+                in_order = [
+                    self.ledger[shard]
+                    for shard in sorted(self.ledger)
+                    if self.ledger[shard][0] > 0.0
+                ]
+                model, self.state = self.rule.next_model(
+                    self.models[-1], self.state, in_order, first.round
+                )
                 self.models.append(model)
                 self.ledger = {}
             return ml_pb2.Ack(success=True, position=42)

@@ -30,7 +30,11 @@ def schedule_of(m):
 
 def rule_of(chunk):
     """Returns the rule of the first chunk of InitModel."""
-    schedule = schedule_of(chunk.optimizer.schedule) if chunk.optimizer.HasField("schedule") else None
+    schedule = (
+        schedule_of(chunk.optimizer.schedule) if chunk.optimizer.HasField("schedule") else None
+    )
     c = chunk.combine
-    combine = Combine(c.strategy, c.trim_fraction, c.clip_norm) if chunk.HasField("combine") else None
+    combine = (
+        Combine(c.strategy, c.trim_fraction, c.clip_norm) if chunk.HasField("combine") else None
+    )
     return RoundRule(optimizer_of(chunk.optimizer), schedule, combine, chunk.optimizer.update_bits)

@@ -18,13 +18,17 @@ with torch_stand_in.in_place():
 
 
 def main(endpoints, run_id, name, count):
-    backend = RaftgridRendezvousBackend(Keys(Client(parse_endpoints(endpoints)), timeout_s=60.0), run_id)
+    backend = RaftgridRendezvousBackend(
+        Keys(Client(parse_endpoints(endpoints)), timeout_s=60.0), run_id
+    )
     for number in range(count):
         while True:
             found = backend.get_state()
             entries = json.loads(found[0]) if found else []
             entry = f"{name}-{number}"
-            _, _, went_in = backend.set_state(json.dumps(entries + [entry]).encode(), found[1] if found else None)
+            _, _, went_in = backend.set_state(
+                json.dumps(entries + [entry]).encode(), found[1] if found else None
+            )
             if went_in:
                 print(entry, flush=True)
                 break

@@ -12,4 +12,6 @@ def add_servicer(server, service, servicer):
         for name, kind, request, response in service.methods()
         if hasattr(servicer, name)
     }
-    server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(service.full_name, handlers)])
+    server.add_generic_rpc_handlers(
+        [grpc.method_handlers_generic_handler(service.full_name, handlers)]
+    )

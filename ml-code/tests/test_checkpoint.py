@@ -36,7 +36,9 @@ def equal(left, right):
     if isinstance(left, dict):
         return list(left) == list(right) and all(equal(left[key], right[key]) for key in left)
     if isinstance(left, (list, tuple)):
-        return type(left) is type(right) and len(left) == len(right) and all(map(equal, left, right))
+        return (
+            type(left) is type(right) and len(left) == len(right) and all(map(equal, left, right))
+        )
     return type(left) is type(right) and left == right
 
 
@@ -72,7 +74,9 @@ def test_a_value_survives_and_always_gives_the_same_bytes():
     expected = value()
     expected["state"]["strided"] = expected["state"]["strided"].astype("<i4")
     assert equal(found, expected) and metadata == {"version": "7"}
-    assert nested_values.pack(found, metadata) == data == nested_values.pack(value(), {"version": "7"})
+    assert (
+        nested_values.pack(found, metadata) == data == nested_values.pack(value(), {"version": "7"})
+    )
     rng = np.random.default_rng()
     rng.bit_generator.state = found["state"]["rng"]
     again = np.random.default_rng(5)
@@ -84,7 +88,10 @@ def test_the_safetensors_library_can_read_a_checkpoint(tmp_path):
     path = tmp_path / "x.safetensors"
     path.write_bytes(nested_values.pack(value(), {"version": "7"}))
     loaded = safetensors.numpy.load_file(path)
-    assert loaded["params.w"].tolist() == [[0, 1, 2], [3, 4, 5]] and loaded["state.optimizer.state.0.step"] == 2.5
+    assert (
+        loaded["params.w"].tolist() == [[0, 1, 2], [3, 4, 5]]
+        and loaded["state.optimizer.state.0.step"] == 2.5
+    )
     with safetensors.safe_open(path, "numpy") as opened:
         assert opened.metadata()["version"] == "7"
 
@@ -96,13 +103,13 @@ def test_unsupported_values_and_corrupt_files_are_refused(tmp_path):
         ({"x": np.array(["a"])}, "`x` has dtype <U1"),
         ({"x" * 2000: np.zeros(1)}, "more than 1024 bytes"),
     ]:
-        with pytest.raises(raftgrid.FrameError, match=match):
+        with pytest.raises(raftgrid.TensorFileError, match=match):
             nested_values.pack(wrong, {})
-    with pytest.raises(raftgrid.FrameError, match="another format"):
+    with pytest.raises(raftgrid.TensorFileError, match="another format"):
         nested_values.unpack(safetensors.numpy.save({"a": np.zeros(3)}))
     data = nested_values.pack(value(), {})
     for length in (0, 7, 8, 100, len(data) - 1):
-        with pytest.raises(raftgrid.FrameError):
+        with pytest.raises(raftgrid.TensorFileError):
             nested_values.unpack(data[:length])
     rng = np.random.default_rng(1)
     for _ in range(1000):
@@ -113,12 +120,17 @@ def test_unsupported_values_and_corrupt_files_are_refused(tmp_path):
             nested_values.unpack(
                 bytes(torn)
             )  # a changed element is a value as well; the SHA-256 of the artifact is against that
-        except raftgrid.FrameError:
+        except raftgrid.TensorFileError:
             pass
 
 
 def test_arrays_with_the_same_name_are_kept_apart():
-    tricky = {"a": {"b": np.ones(1)}, "a.b": np.zeros(1), "": np.full(1, 2.0), "__metadata__": np.full(1, 3.0)}
+    tricky = {
+        "a": {"b": np.ones(1)},
+        "a.b": np.zeros(1),
+        "": np.full(1, 2.0),
+        "__metadata__": np.full(1, 3.0),
+    }
     assert equal(nested_values.unpack(nested_values.pack(tricky, {}))[0], tricky)
 
 
@@ -140,13 +152,19 @@ def test_the_newest_version_is_loaded_and_old_ones_are_deleted(folder):
     checkpoints = params["w"]
     checkpoints[:] = 0
     found = other.checkpoint.load(params)
-    assert (found.version, found.state) == (5, {"epoch": 4}) and found.params is params and params["w"] is checkpoints
+    assert (
+        (found.version, found.state) == (5, {"epoch": 4})
+        and found.params is params
+        and params["w"] is checkpoints
+    )
     assert checkpoints.tolist() == [5, 5]
     assert other.checkpoint.load(version=4).params["w"].tolist() == [4, 4]
     assert other.checkpoint.load(version=1) is None
     names = sorted(path.name for path in (folder / "checkpoint").iterdir())
     assert names == ["00000003.safetensors", "00000004.safetensors", "00000005.safetensors"]
-    assert found.sha256 == hashlib.sha256((folder / "checkpoint" / names[2]).read_bytes()).hexdigest()
+    assert (
+        found.sha256 == hashlib.sha256((folder / "checkpoint" / names[2]).read_bytes()).hexdigest()
+    )
 
 
 def test_wrong_arguments_are_refused(folder):
@@ -160,11 +178,11 @@ def test_wrong_arguments_are_refused(folder):
         job.checkpoint.save({}, keep=0)
     job.checkpoint.save({"w": np.zeros(2)})
     target = {"w": np.ones(3)}
-    with pytest.raises(raftgrid.FrameError, match="tensor `w` has shape"):
+    with pytest.raises(raftgrid.TensorFileError, match="tensor `w` has shape"):
         job.checkpoint.load(target)
     assert target["w"].tolist() == [1, 1, 1]
     (folder / "checkpoint" / "00000009.safetensors").write_bytes(b"torn")
-    with pytest.raises(raftgrid.FrameError, match="failed to read"):
+    with pytest.raises(raftgrid.TensorFileError, match="failed to read"):
         job.checkpoint.load()
     for what in (lambda: job.kv, lambda: job.artifact("x")):
         with pytest.raises(raftgrid.RaftgridError, match="needs a cluster"):
@@ -216,7 +234,9 @@ def test_a_killed_script_continues_from_its_checkpoint_with_the_same_result(tmp_
             "RAFTGRID_CHECKPOINTS": str(tmp_path / folder),
             **more,
         }
-        return subprocess.run([sys.executable, "-c", SCRIPT], env=environ, capture_output=True, text=True, timeout=120)
+        return subprocess.run(
+            [sys.executable, "-c", SCRIPT], env=environ, capture_output=True, text=True, timeout=120
+        )
 
     whole = run("a")
     assert whole.returncode == 0, whole.stderr
@@ -226,7 +246,8 @@ def test_a_killed_script_continues_from_its_checkpoint_with_the_same_result(tmp_
 
 @pytest.fixture
 def cluster():
-    table, store = Table(), Store()
+    table = Table()
+    store = Store()
     replicas = [Replica(table, store) for _ in range(3)]
     yield table, store, replicas
     for replica in replicas:
@@ -247,31 +268,45 @@ def test_in_a_cluster_a_key_names_the_artifact_of_the_newest_version(cluster, mo
     assert checkpoints.load() is None
     big = {"w": np.random.default_rng(1).standard_normal(400_000)}
     assert [checkpoints.save(big, {"epoch": epoch}) for epoch in range(3)] == [1, 2, 3]
-    assert set(store.names) == {"job/main/checkpoint/1", "job/main/checkpoint/2", "job/main/checkpoint/3"}
+    assert set(store.names) == {
+        "job/main/checkpoint/1",
+        "job/main/checkpoint/2",
+        "job/main/checkpoint/3",
+    }
     assert set(store.kinds) == {"checkpoint"} and set(table.writers) == {("job/main", 5, "job")}
     newest = json.loads(table.rows["checkpoint/job/main/checkpoint"][0])
     assert newest["version"] == 3 and newest["artifact"] == store.names["job/main/checkpoint/3"]
     # Another attempt loads it, although a replica is down and the download breaks twice.
     replicas[0].is_down = True
     one = wire_limits.CHUNK_BYTES_MAX
-    store.cuts, store.offsets = [one, 3 * one], []
+    store.cuts = [one, 3 * one]
+    store.offsets = []
     found = checkpoints_of(cluster, monkeypatch, epoch=6).load()
-    assert (found.version, found.state) == (3, {"epoch": 2}) and np.array_equal(found.params["w"], big["w"])
+    assert (found.version, found.state) == (3, {"epoch": 2}) and np.array_equal(
+        found.params["w"], big["w"]
+    )
     assert store.offsets == [0, one, 3 * one]  # each attempt continues the last one
-    store.damage, store.offsets = 1, []
-    assert checkpoints.load().state == {"epoch": 2} and store.offsets == [0, 0]  # a corrupt download starts again
+    store.damage = 1
+    store.offsets = []
+    assert checkpoints.load().state == {"epoch": 2} and store.offsets == [
+        0,
+        0,
+    ]  # a corrupt download starts again
     assert checkpoints.load(version=1).state == {"epoch": 0} and checkpoints.load(version=9) is None
     assert checkpoints_of(cluster, monkeypatch, task="job/other").load() is None
 
 
 def test_an_attempt_without_a_lease_cannot_replace_the_newest_version(cluster, monkeypatch):
     table, store, _ = cluster
-    old, new = checkpoints_of(cluster, monkeypatch, epoch=5), checkpoints_of(cluster, monkeypatch, epoch=6)
+    old = checkpoints_of(cluster, monkeypatch, epoch=5)
+    new = checkpoints_of(cluster, monkeypatch, epoch=6)
     assert old.save({}, "first") == 1
     table.stale_epochs.add(5)
     with pytest.raises(raftgrid.LeaseLost, match="not open"):
         old.save({}, "late")
-    assert "job/main/checkpoint/2" in store.names  # the artifact exists, but the key doesn't name it
+    assert (
+        "job/main/checkpoint/2" in store.names
+    )  # the artifact exists, but the key doesn't name it
     assert new.load().state == "first"
     assert new.save({}, "second") == 3
     assert (new.load().version, new.load().state) == (3, "second")
@@ -297,7 +332,9 @@ def test_concurrent_saves_in_a_cluster_get_different_versions(cluster, monkeypat
 
     monkeypatch.setattr(artifacts, "put", while_others_save)
     version = one.save({}, "one")
-    assert version == 3 and one.load().state == "one"  # the first attempt used version 2, and failed to set the key
+    assert (
+        version == 3 and one.load().state == "one"
+    )  # the first attempt used version 2, and failed to set the key
     assert two.load(version=1).state == "two"
 
 
@@ -333,12 +370,15 @@ def test_old_versions_are_deleted_even_if_an_earlier_save_failed(cluster, monkey
         return sorted(int(name.rpartition("/")[2]) for name in store.names)
 
     assert [checkpoints.save({}, n, keep=2) for n in range(3)] == [1, 2, 3] and versions() == [2, 3]
-    delete, deleted = checkpoint.ClusterStore._delete, []
+    delete = checkpoint.ClusterStore._delete
+    deleted = []
 
     def die(self, artifacts):
         if deleted:
             raise KeyboardInterrupt
-        deleted.append(delete(self, artifacts))  # the first call deletes the versions of an earlier save
+        deleted.append(
+            delete(self, artifacts)
+        )  # the first call deletes the versions of an earlier save
 
     monkeypatch.setattr(checkpoint.ClusterStore, "_delete", die)
     with pytest.raises(KeyboardInterrupt):

@@ -24,14 +24,23 @@ def run(name, *args, needs=(), **environment):
             pytest.skip(f"{name} needs {package}, which is not installed")
     done = subprocess.run(
         [sys.executable, "-W", "error", str(EXAMPLES / name), *args],
-        env={"PATH": os.environ["PATH"], "PYTHONPATH": str(SOURCE), "OPENBLAS_NUM_THREADS": "1", **environment},
+        env={
+            "PATH": os.environ["PATH"],
+            "PYTHONPATH": str(SOURCE),
+            "OPENBLAS_NUM_THREADS": "1",
+            **environment,
+        },
         capture_output=True,
         text=True,
         timeout=300,
     )
     assert done.returncode == 0, done.stderr
     lines = done.stdout.splitlines()
-    found = {line.split(" ", 1)[0]: line.split(" ", 1)[1] for line in lines if line.startswith(("result ", "model "))}
+    found = {
+        line.split(" ", 1)[0]: line.split(" ", 1)[1]
+        for line in lines
+        if line.startswith(("result ", "model "))
+    }
     return lines, json.loads(found["result"]), found.get("model")
 
 
@@ -39,7 +48,10 @@ def test_the_regression_reaches_the_least_squares():
     needs = ["sklearn"]
     _, result, model = run("linear_diabetes.py", needs=needs)
     assert result["exact_loss"] <= result["train_loss"] < 1.01 * result["exact_loss"]
-    assert abs(result["test_r_squared"] - result["exact_r_squared"]) < 0.01 and result["exact_r_squared"] > 0.4
+    assert (
+        abs(result["test_r_squared"] - result["exact_r_squared"]) < 0.01
+        and result["exact_r_squared"] > 0.4
+    )
     assert run("linear_diabetes.py", needs=needs)[2] == model
 
 
@@ -71,7 +83,9 @@ def test_federated_averaging_learns_from_uneven_shards(strategy):
     assert result["rows"] == [20, 40, 80, 160, 320, 640, 1280, 2560]
     assert result["test_accuracy"] > 0.95
     # A single shard has few rows of three of the five classes.
-    assert run("fedavg_uneven.py", "--strategy", strategy, "--shards", "1")[1]["test_accuracy"] < 0.9
+    assert (
+        run("fedavg_uneven.py", "--strategy", strategy, "--shards", "1")[1]["test_accuracy"] < 0.9
+    )
     assert run("fedavg_uneven.py", "--strategy", strategy)[2] == model
 
 
@@ -91,13 +105,21 @@ def test_the_settings_of_a_sweep_matter():
     def held_out(*args):
         return run("sweep_digits.py", *args, needs=["sklearn"])[1]["held_out_accuracy"]
 
-    slow, fast, decayed = held_out("--learning-rate", "0.02"), held_out(), held_out("--decay", "0.5")
+    slow = held_out("--learning-rate", "0.02")
+    fast = held_out()
+    decayed = held_out("--decay", "0.5")
     assert decayed < fast and slow < fast and 0.93 < fast < 1.0
     assert held_out() == fast
 
 
 def test_every_example_has_a_test():
-    tested = {"sweep_digits.py", "digits_cnn.py", "fedavg_uneven.py", "linear_diabetes.py", "local_sgd.py"}
+    tested = {
+        "sweep_digits.py",
+        "digits_cnn.py",
+        "fedavg_uneven.py",
+        "linear_diabetes.py",
+        "local_sgd.py",
+    }
     tested |= {"digits_torch.py", "every_row_once.py"}
     elsewhere = {"digits_mlp.py", "matmul.py"}  # trainer/test_local_backend.py
     # bins/gridctl/tests/gridctl/jobs.rs, crates/testing/chaos, `make test-torch`

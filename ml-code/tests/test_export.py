@@ -18,7 +18,9 @@ class Jobs:
     """Has the job `digits`. Each Get first applies the next of `changes` to it."""
 
     def __init__(self):
-        self.job = job_pb2.Job(job_id="digits", phase=job_pb2.JOB_RUNNING, created_at_ms=500, rounds_committed=3)
+        self.job = job_pb2.Job(
+            job_id="digits", phase=job_pb2.JOB_RUNNING, created_at_ms=500, rounds_committed=3
+        )
         self.job.spec.type = "train"
         self.job.spec.train.shards = 6
         self.changes = []
@@ -40,7 +42,8 @@ class Jobs:
 
 @pytest.fixture
 def jobs(monkeypatch):
-    service, server = Jobs(), grpc.server(ThreadPoolExecutor(1))
+    service = Jobs()
+    server = grpc.server(ThreadPoolExecutor(1))
     add_servicer(server, Service(job_pb2, "JobService"), service)
     monkeypatch.setenv("RAFTGRID_ENDPOINTS", f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}")
     monkeypatch.setattr(export, "_POLL_INTERVAL_S", 0)
@@ -53,19 +56,31 @@ def losses(folder):
     """Returns (step, time, value) from the event files of TensorBoard."""
     from tensorboardX.proto.event_pb2 import Event
 
-    data, found = b"".join(path.read_bytes() for path in sorted(folder.iterdir())), []
+    data = b"".join(path.read_bytes() for path in sorted(folder.iterdir()))
+    found = []
     while data:
         (size,) = struct.unpack_from("<Q", data)
-        event, data = Event.FromString(data[12 : 12 + size]), data[16 + size :]
-        found += [(event.step, event.wall_time, it.simple_value) for it in event.summary.value if it.tag == "loss"]
+        event = Event.FromString(data[12 : 12 + size])
+        data = data[16 + size :]
+        found += [
+            (event.step, event.wall_time, it.simple_value)
+            for it in event.summary.value
+            if it.tag == "loss"
+        ]
     return found
 
 
 def test_follow_writes_each_round_once_until_the_job_has_ended(jobs, tmp_path):
     pytest.importorskip("tensorboardX")
-    jobs.changes = [{}, {"phase": job_pb2.JOB_PAUSED}, {"rounds_committed": 6, "phase": job_pb2.JOB_COMPLETED}]
+    jobs.changes = [
+        {},
+        {"phase": job_pb2.JOB_PAUSED},
+        {"rounds_committed": 6, "phase": job_pb2.JOB_COMPLETED},
+    ]
     assert export.main(["digits", "--tensorboard", str(tmp_path), "--follow"]) == 0
-    assert losses(tmp_path / "digits") == [(number + 1, number + 1, number / 2) for number in range(6)]
+    assert losses(tmp_path / "digits") == [
+        (number + 1, number + 1, number / 2) for number in range(6)
+    ]
 
 
 def test_follow_stops_if_another_job_takes_the_name(jobs, tmp_path, capsys):
@@ -91,7 +106,10 @@ def test_a_second_export_continues_the_run_in_mlflow(jobs, tmp_path, monkeypatch
     (run,) = runs()
     assert (run.info.run_name, run.info.status, run.info.end_time) == ("digits", "KILLED", 9000)
     assert run.data.params["shards"] == "6" and run.data.metrics["val/top_5"] == 1
-    found = [(it.step, it.timestamp, it.value) for it in client.get_metric_history(run.info.run_id, "loss")]
+    found = [
+        (it.step, it.timestamp, it.value)
+        for it in client.get_metric_history(run.info.run_id, "loss")
+    ]
     assert found == [(number + 1, 1000 * (number + 1), number / 2) for number in range(5)]
     jobs.changes = [{"created_at_ms": 10_000}]
     assert len(runs()) == 2, "a new job with the same name gets its own run"
@@ -99,7 +117,14 @@ def test_a_second_export_continues_the_run_in_mlflow(jobs, tmp_path, monkeypatch
 
 def test_names_are_made_valid_for_mlflow():
     names = ["val/loss", "", "/a//b/", "../a", "a(b)", "x" * 300]
-    assert [export._mlflow_name(name) for name in names] == ["val/loss", "_", "_/a/_/b/_", "_/a", "a_b_", "x" * 249]
+    assert [export._mlflow_name(name) for name in names] == [
+        "val/loss",
+        "_",
+        "_/a/_/b/_",
+        "_/a",
+        "a_b_",
+        "x" * 249,
+    ]
 
 
 def test_each_error_is_one_line_that_says_what_to_do(jobs, tmp_path, monkeypatch, capsys):
@@ -131,10 +156,12 @@ def test_wandb_gets_each_round_once_in_its_offline_mode(jobs, tmp_path, monkeypa
     assert spawn("-m", "raftgrid.export", "digits", "--wandb", "tests", "--follow").wait() == 0
     (file,) = tmp_path.glob("wandb/offline-run-*/*.wandb")
     # After a header of 7 bytes, it has the log format of LevelDB. This one is shorter than a block.
-    data, records = file.read_bytes()[7:], []
+    data = file.read_bytes()[7:]
+    records = []
     while data:
         (size,) = struct.unpack_from("<H", data, 4)
-        records, data = [*records, Record.FromString(data[7 : 7 + size])], data[7 + size :]
+        records = [*records, Record.FromString(data[7 : 7 + size])]
+        data = data[7 + size :]
     rows = [
         {"".join([it.key, *it.nested_key]): json.loads(it.value_json) for it in record.history.item}
         for record in records
@@ -143,5 +170,10 @@ def test_wandb_gets_each_round_once_in_its_offline_mode(jobs, tmp_path, monkeypa
     assert found == [(number + 1, number + 1, number / 2) for number in range(5)]
     run = next(record.run for record in records if record.HasField("run"))
     config = {it.key: it.value_json for it in run.config.update}
-    assert (run.project, run.display_name, config["lr"], config["shards"]) == ("tests", "digits", "0.5", "6")
+    assert (run.project, run.display_name, config["lr"], config["shards"]) == (
+        "tests",
+        "digits",
+        "0.5",
+        "6",
+    )
     assert [record.exit.exit_code for record in records if record.HasField("exit")] == [1]

@@ -29,14 +29,17 @@ def write(path, text):
 
 
 def test_a_secret_reaches_its_task_and_no_file_of_the_cluster(cluster, tmp_path):
-    grid, value = cluster(workers=1), os.urandom(12).hex()
+    grid = cluster(workers=1)
+    value = os.urandom(12).hex()
     task = ["task", "run", "--secret", "KEY", "--", "sh", "-c", "echo $KEY; echo $KEY | tr a-f A-F"]
     assert 'secret "KEY" does not exist' in grid.run(*task, check=False).stderr
     subprocess.run(grid.command("secret", "put", "KEY"), input=f"{value}\n", text=True, check=True)
     printed = grid.run(*task).stdout
     assert value.upper() in printed and value not in printed
     assert [it["secret"] for it in grid.json("secret", "ls")] == ["KEY"]
-    found = subprocess.run(["grep", "-rl", value, tmp_path], capture_output=True, text=True, check=False)
+    found = subprocess.run(
+        ["grep", "-rl", value, tmp_path], capture_output=True, text=True, check=False
+    )
     assert found.stdout == ""
 
 
@@ -68,15 +71,20 @@ def test_a_rerun_reads_its_own_outputs_and_a_folder_travels_by_content(cluster, 
 
 
 def test_all_tasks_of_a_job_get_the_packages_that_the_first_has_resolved(cluster, tmp_path):
-    grid, index = cluster(workers=1, slots=1), tmp_path / "index"
+    grid = cluster(workers=1, slots=1)
+    index = tmp_path / "index"
 
     def wheel(folder, version):
         folder.mkdir(exist_ok=True)
         with zipfile.ZipFile(folder / f"moving-{version}-py3-none-any.whl", "w") as file:
             file.writestr("moving.py", f"VERSION = {version}")
             info = f"moving-{version}.dist-info"
-            file.writestr(f"{info}/METADATA", f"Metadata-Version: 2.1\nName: moving\nVersion: {version}\n")
-            file.writestr(f"{info}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
+            file.writestr(
+                f"{info}/METADATA", f"Metadata-Version: 2.1\nName: moving\nVersion: {version}\n"
+            )
+            file.writestr(
+                f"{info}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n"
+            )
             file.writestr(f"{info}/RECORD", "")
 
     wheel(index, 1)
@@ -88,20 +96,29 @@ def test_all_tasks_of_a_job_get_the_packages_that_the_first_has_resolved(cluster
     for name, version in (("old", "1"), ("new", "2")):
         flags = ["--name", name, "--type", "command", "--array", 2, "--set", requirements, "--wait"]
         grid.run("job", "submit", *flags, "--", "sh", "-c", line)
-        assert [grid.run("task", "logs", f"{name}/{index}").stdout.split()[-1] for index in (0, 1)] == [version] * 2
+        assert [
+            grid.run("task", "logs", f"{name}/{index}").stdout.split()[-1] for index in (0, 1)
+        ] == [version] * 2
 
 
 def test_a_folder_with_a_lock_file_gets_its_own_environment(cluster, tmp_path):
-    grid, folder = cluster(workers=1), tmp_path / "job"
-    write(folder / "pyproject.toml", "[project]\nname = 'mine'\nversion = '1'\nrequires-python = '>=3.9'\n")
+    grid = cluster(workers=1)
+    folder = tmp_path / "job"
+    write(
+        folder / "pyproject.toml",
+        "[project]\nname = 'mine'\nversion = '1'\nrequires-python = '>=3.9'\n",
+    )
     subprocess.run([sys.executable, "-m", "uv", "lock", "--offline"], cwd=folder, check=True)
-    script = write(folder / "a.py", "import os, sys; print(os.environ['VIRTUAL_ENV'] == sys.prefix)")
+    script = write(
+        folder / "a.py", "import os, sys; print(os.environ['VIRTUAL_ENV'] == sys.prefix)"
+    )
     done = grid.run("task", "run", "python", script)
     assert done.stdout.endswith("True\n") and "packages of its uv.lock" in done.stderr
 
 
 def test_a_shard_stays_at_its_site_and_rounds_go_on_without_one(cluster, worker, tmp_path):
-    grid, steps = cluster(workers=1), tmp_path / "steps"
+    grid = cluster(workers=1)
+    steps = tmp_path / "steps"
     worker(grid, "north", "--label", "site=north")
     south = worker(grid, "south", "--label", "site=south")
     script = write(tmp_path / "job/train.py", AT_A_SITE)
@@ -112,7 +129,10 @@ def test_a_shard_stays_at_its_site_and_rounds_go_on_without_one(cluster, worker,
     south.wait()
     grid.run("train", script, "--name", "one", "--min-contributions", 1, *flags)
     assert set(steps.read_text().splitlines()) == {"north 0", "south 1"}
-    assert [grid.json("job", "audit", name)["rounds_by_absence"] for name in ("both", "one")] == [0, 5]
+    assert [grid.json("job", "audit", name)["rounds_by_absence"] for name in ("both", "one")] == [
+        0,
+        5,
+    ]
 
 
 def test_a_job_with_a_mistyped_site_is_warned_and_gives_way(cluster, worker, tmp_path):
@@ -120,8 +140,20 @@ def test_a_job_with_a_mistyped_site_is_warned_and_gives_way(cluster, worker, tmp
     for site in ("north", "south"):
         worker(grid, site, "--label", f"site={site}", "--slots", "1")
     script = write(tmp_path / "job/train.py", AT_A_SITE)
-    flags = ["--shards", 2, "--trainers", 2, "--rounds", 2, "--set", f"train.config.steps={tmp_path}/steps"]
-    assert "suoth" in grid.run("train", script, "--name", "typo", "--sites", "north,suoth", *flags).stderr
+    flags = [
+        "--shards",
+        2,
+        "--trainers",
+        2,
+        "--rounds",
+        2,
+        "--set",
+        f"train.config.steps={tmp_path}/steps",
+    ]
+    assert (
+        "suoth"
+        in grid.run("train", script, "--name", "typo", "--sites", "north,suoth", *flags).stderr
+    )
     grid.run("train", script, "--name", "good", "--sites", "north,south", *flags, "--watch")
     assert "suoth" in grid.json("job", "describe", "typo")["waits"]
 
@@ -136,9 +168,21 @@ def test_a_file_that_came_with_the_folder_is_no_output(cluster, tmp_path):
 
 
 def test_a_site_runs_only_the_code_that_its_owner_has_listed(cluster, worker, tmp_path):
-    grid, accepted = cluster(workers=1), write(tmp_path / "accepted", "")
+    grid = cluster(workers=1)
+    accepted = write(tmp_path / "accepted", "")
     worker(grid, "clinic", "--accept-code", accepted)
-    grid.run("task", "run", "--detach", "--id", "a", "--require", "node=clinic", "--", "touch", tmp_path / "ran")
+    grid.run(
+        "task",
+        "run",
+        "--detach",
+        "--id",
+        "a",
+        "--require",
+        "node=clinic",
+        "--",
+        "touch",
+        tmp_path / "ran",
+    )
     wait_until(lambda: "does not accept the code" in grid.run("task", "describe", "a").stdout)
     assert not (tmp_path / "ran").exists()
     accepted.write_text(grid.run("task", "describe", "a").stdout.split("accept the code ")[1][:64])
@@ -157,7 +201,19 @@ def test_should_stop_lets_a_script_save_at_a_notice(cluster, worker, tmp_path):
         pathlib.Path("saved").write_text("all")
     """
     script = write(tmp_path / "job/a.py", script)
-    grid.run("task", "run", "--detach", "--id", "a", "--require", "node=spot", "--outputs", "saved", "python", script)
+    grid.run(
+        "task",
+        "run",
+        "--detach",
+        "--id",
+        "a",
+        "--require",
+        "node=spot",
+        "--outputs",
+        "saved",
+        "python",
+        script,
+    )
     assert spot.wait() == 0
     assert grid.json("artifact", "describe", "a/outputs/saved")["bytes"] == 3
     assert grid.json("task", "describe", "a")["status"] == "pending"
@@ -166,17 +222,42 @@ def test_should_stop_lets_a_script_save_at_a_notice(cluster, worker, tmp_path):
 def test_a_job_has_failed_after_its_time_limit_or_without_its_output(cluster, tmp_path):
     grid = cluster(workers=1)
     limit = ["--set", "task.run_timeout=1s", "--set", "task.max_retries=0"]
-    grid.run("job", "submit", "--name", "slow", "--type", "command", *limit, "--wait", "--", "sleep", 600, check=False)
+    grid.run(
+        "job",
+        "submit",
+        "--name",
+        "slow",
+        "--type",
+        "command",
+        *limit,
+        "--wait",
+        "--",
+        "sleep",
+        600,
+        check=False,
+    )
     assert grid.json("job", "describe", "slow")["phase"] == "failed"
     script = write(tmp_path / "job/train.py", AT_A_SITE)
-    flags = ["--shards", 1, "--trainers", 1, "--rounds", 1, "--set", f"train.config.steps={tmp_path}/steps"]
-    done = grid.run("train", script, "--name", "a", *flags, "--outputs", "model.pt", "--watch", check=False)
+    flags = [
+        "--shards",
+        1,
+        "--trainers",
+        1,
+        "--rounds",
+        1,
+        "--set",
+        f"train.config.steps={tmp_path}/steps",
+    ]
+    done = grid.run(
+        "train", script, "--name", "a", *flags, "--outputs", "model.pt", "--watch", check=False
+    )
     assert done.returncode != 0 and "no task has stored the output model.pt" in done.stderr
     assert grid.json("job", "describe", "a")["phase"] == "failed"
 
 
 def test_a_trainer_that_is_lost_after_the_last_round_still_stores_its_output(cluster, tmp_path):
-    grid, mark = cluster(workers=2), tmp_path / "mark"
+    grid = cluster(workers=2)
+    mark = tmp_path / "mark"
     after = f"""
     if not os.path.exists("{mark}"):
         open("{mark}", "w").close()
@@ -185,7 +266,16 @@ def test_a_trainer_that_is_lost_after_the_last_round_still_stores_its_output(clu
     open("final", "w").write(str(job.load_final()["w"]))
     """
     script = write(tmp_path / "job/train.py", AT_A_SITE + after)
-    flags = ["--shards", 1, "--trainers", 1, "--rounds", 2, "--set", f"train.config.steps={tmp_path}/steps"]
+    flags = [
+        "--shards",
+        1,
+        "--trainers",
+        1,
+        "--rounds",
+        2,
+        "--set",
+        f"train.config.steps={tmp_path}/steps",
+    ]
     grid.run("train", script, "--name", "a", *flags, "--outputs", "final", "--watch")
     grid.run("artifact", "get", "a/outputs/final", tmp_path / "final")
     assert (tmp_path / "final").read_text() == "[-0.2 -0.2]"
@@ -211,7 +301,20 @@ def test_a_task_shows_what_it_uses_and_its_group_is_charged(cluster, worker, tmp
         esac"""
     write(tmp_path / "bin/nvidia-smi", smi).chmod(0o755)
     worker(grid, "desk", PATH=f"{tmp_path}/bin:{os.environ['PATH']}")
-    grid.run("task", "run", "-d", "--id", "busy", "--gpus", 2, "--", sys.executable, "-c", BUSY, tmp_path / "stop")
+    grid.run(
+        "task",
+        "run",
+        "-d",
+        "--id",
+        "busy",
+        "--gpus",
+        2,
+        "--",
+        sys.executable,
+        "-c",
+        BUSY,
+        tmp_path / "stop",
+    )
 
     def has_all_samples():
         uses = grid.json("task", "describe", "busy")["uses"] or {}
@@ -224,16 +327,26 @@ def test_a_task_shows_what_it_uses_and_its_group_is_charged(cluster, worker, tmp
     uses = grid.json("task", "describe", "busy")["uses"]
     assert (uses["gpu_mean_percent"], uses["gpu_memory_peak_bytes"]) == (70, 3 << 30)
     assert 200 << 20 < uses["memory_peak_bytes"] < 300 << 20
-    assert "GPU load 70 %, up to 3.00 GiB of GPU memory" in grid.run("task", "describe", "busy").stdout
+    assert (
+        "GPU load 70 %, up to 3.00 GiB of GPU memory" in grid.run("task", "describe", "busy").stdout
+    )
     (shared,) = grid.json("usage")
-    assert shared["gpu_hours"] == pytest.approx(2 * shared["task_hours"]) and shared["task_hours"] > 0
+    assert (
+        shared["gpu_hours"] == pytest.approx(2 * shared["task_hours"]) and shared["task_hours"] > 0
+    )
     assert shared["core_hours_used"] * 3_600_000 == pytest.approx(uses["cpu_ms"], abs=2)
 
 
-def test_a_worker_offers_the_gpus_that_it_was_given_when_their_driver_appears(cluster, worker, tmp_path):
-    grid, cards = cluster(workers=1), tmp_path / "cards"
+def test_a_worker_offers_the_gpus_that_it_was_given_when_their_driver_appears(
+    cluster, worker, tmp_path
+):
+    grid = cluster(workers=1)
+    cards = tmp_path / "cards"
     write(tmp_path / "bin/nvidia-smi", f"#!/bin/sh\ncat {cards}").chmod(0o755)
-    variables = {"PATH": f"{tmp_path}/bin:{os.environ['PATH']}", "CUDA_VISIBLE_DEVICES": "GPU-b,GPU-c"}
+    variables = {
+        "PATH": f"{tmp_path}/bin:{os.environ['PATH']}",
+        "CUDA_VISIBLE_DEVICES": "GPU-b,GPU-c",
+    }
     worker(grid, "desk", "--memory", "1GiB", **variables)
     cards.write_text("0, GPU-a, Large, 49140\n1, GPU-b, Small, 2048\n2, GPU-c, Large, 49140\n")
     task = ["--gpus", 1, "--require", "gpu_memory_bytes>=40GiB", "printenv", "CUDA_VISIBLE_DEVICES"]

@@ -33,7 +33,9 @@ for step in job.rounds():
 def check(tmp_path, run_selftest):
     def run(inside="", before="", flags=()):
         lines = textwrap.indent(inside, "    ").lstrip()
-        (tmp_path / "train.py").write_text(SCRIPT.replace("BEFORE", before).replace("INSIDE", lines))
+        (tmp_path / "train.py").write_text(
+            SCRIPT.replace("BEFORE", before).replace("INSIDE", lines)
+        )
         return run_selftest(tmp_path / "train.py", "--rounds", 4, *flags)
 
     return run
@@ -46,23 +48,34 @@ class TestScripts:
         before = "assert sys.argv[1:] == ['--rounds', '7']"
         code, out, _ = check("weight = 1 + hash('text') % 1000", before, ["--", "--rounds", 7])
         assert code == 0
-        assert out[0] == "equal bits: the first model, 0 updates and 8 complete steps, up to round 3, shard 1"
+        assert (
+            out[0]
+            == "equal bits: the first model, 0 updates and 8 complete steps, up to round 3, shard 1"
+        )
         assert "4 rounds in reverse order" in out[1]
-        assert selftest.REPRODUCIBLE.items() <= json.loads(out[2].removeprefix("fingerprint: "))["switches"].items()
+        assert (
+            selftest.REPRODUCIBLE.items()
+            <= json.loads(out[2].removeprefix("fingerprint: "))["switches"].items()
+        )
 
     def test_unseeded_numbers_are_found_at_their_first_step(self, check):
         inside = "if (step.round, step.shard) >= (2, 1): grads['w'] += np.random.default_rng().random(300)"
         code, out, _ = check(inside, flags=["--shards", 3])
         assert (code, out[0]) == (1, "different bits: the first difference is in round 2, shard 1")
-        assert "1 of 2 tensors" in out[1] and out[2].endswith("  w") and "more than rounding" in out[3]
+        assert (
+            "1 of 2 tensors" in out[1] and out[2].endswith("  w") and "more than rounding" in out[3]
+        )
 
     def test_sums_in_any_order_get_a_tolerance(self, check):
-        code, out, _ = check("grads['w'] = values[np.random.default_rng().permutation(1000)].sum(axis=0)")
+        code, out, _ = check(
+            "grads['w'] = values[np.random.default_rng().permutation(1000)].sum(axis=0)"
+        )
         assert (code, out[0]) == (1, "different bits: the first difference is in round 0, shard 0")
         assert 1e-6 <= float(re.search(r"gridctl train --tolerance (\S+)`", out[3])[1]) <= 1e-4
 
     def test_state_that_leaks_between_shards_is_found(self, check):
-        inside, before = "grads['b'] = grads['b'] * next(count)", "count = iter(range(1, 99))"
+        inside = "grads['b'] = grads['b'] * next(count)"
+        before = "count = iter(range(1, 99))"
         assert check(inside, before)[0] == 1
         code, out, _ = check(inside, before, ["--shards", 1])
         assert code == 0 and "wasn't tested" in out[1]
@@ -79,11 +92,19 @@ class TestScripts:
         mark = str(tmp_path / "ran")
         before = f"is_second = os.path.exists({mark!r}); open({mark!r}, 'w')"
         code, out, _ = check("if is_second and step.round == 1: sys.exit()", before)
-        assert code == 1 and out[0].endswith("round 1, shard 0") and out[1] == "Only the first run got there."
+        assert (
+            code == 1
+            and out[0].endswith("round 1, shard 0")
+            and out[1] == "Only the first run got there."
+        )
 
     def test_both_runs_end_at_the_same_step_when_the_time_is_up(self, check):
         code, out, _ = check(flags=["--seconds", 0])
-        assert code == 0 and out[0].endswith("1 complete step, up to round 0, shard 0") and "wasn't tested" in out[1]
+        assert (
+            code == 0
+            and out[0].endswith("1 complete step, up to round 0, shard 0")
+            and "wasn't tested" in out[1]
+        )
 
     def test_each_run_gets_a_fresh_copy_of_the_folder(self, check, tmp_path):
         (tmp_path / "data").mkdir()
@@ -101,7 +122,10 @@ class TestScripts:
     @pytest.mark.parametrize(
         "script, error",
         [
-            ({"inside": "assert step.round < 2"}, "the script failed in the first run, with exit code 1"),
+            (
+                {"inside": "assert step.round < 2"},
+                "the script failed in the first run, with exit code 1",
+            ),
             ({"before": "os.kill(os.getpid(), 9)"}, "with signal 9"),
             ({"before": "sys.exit(0)"}, "the script has made no model with raftgrid"),
             ({"inside": "break"}, "the script has ended before its first step"),
@@ -120,7 +144,9 @@ def test_a_large_folder_is_refused(check, monkeypatch):
 
 def test_the_settings_are_those_of_a_worker():
     rust = (SOURCES / "../../crates/worker/worker/src/process/environment.rs").read_text()
-    reproducible, threads = (re.search(f"const {name}: .*", rust)[0] for name in ("REPRODUCIBLE", "THREADS"))
+    reproducible, threads = (
+        re.search(f"const {name}: .*", rust)[0] for name in ("REPRODUCIBLE", "THREADS")
+    )
     assert dict(re.findall(r'\("(.*?)", "(.*?)"\)', reproducible)) == selftest.REPRODUCIBLE
     assert tuple(re.findall(r'"(.*?)"', threads)) == selftest.THREADS
 
@@ -132,4 +158,6 @@ def test_records_give_the_distance_of_their_tensors(size, changed):
     other = one.copy()
     other[changed] = np.nextafter(other[changed], np.float32(9))
     exact = np.linalg.norm(other - one) / np.linalg.norm(one)
-    assert Record({"w": summary(one)}).distances(Record({"w": summary(other)})) == {"w": pytest.approx(exact, rel=0.2)}
+    assert Record({"w": summary(one)}).distances(Record({"w": summary(other)})) == {
+        "w": pytest.approx(exact, rel=0.2)
+    }

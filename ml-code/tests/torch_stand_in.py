@@ -30,8 +30,13 @@ class RendezvousParameters:
     def __init__(self, backend, endpoint, run_id, min_nodes, max_nodes, local_addr=None, **kwargs):
         if not backend:
             raise ValueError("The rendezvous backend name must be a non-empty string.")
-        self.backend, self.endpoint, self.run_id = backend, endpoint, run_id
-        self.min_nodes, self.max_nodes, self.local_addr, self.config = min_nodes, max_nodes, local_addr, kwargs
+        self.backend = backend
+        self.endpoint = endpoint
+        self.run_id = run_id
+        self.min_nodes = min_nodes
+        self.max_nodes = max_nodes
+        self.local_addr = local_addr
+        self.config = kwargs
 
     def get(self, key, default=None):
         return self.config.get(key, default)
@@ -65,7 +70,9 @@ class Store:
 
 class Handler(RendezvousHandler):
     def __init__(self, store, backend, params):
-        self.store, self.backend, self.params = store, backend, params
+        self.store = store
+        self.backend = backend
+        self.params = params
 
 
 @contextlib.contextmanager
@@ -77,11 +84,15 @@ def in_place():
     distributed = types.ModuleType("torch.distributed")
     distributed.Store = Store
     rendezvous = types.ModuleType("torch.distributed.elastic.rendezvous")
-    rendezvous.RendezvousHandler, rendezvous.RendezvousParameters = RendezvousHandler, RendezvousParameters
+    rendezvous.RendezvousHandler = RendezvousHandler
+    rendezvous.RendezvousParameters = RendezvousParameters
     api = types.ModuleType("torch.distributed.elastic.rendezvous.api")
-    api.RendezvousConnectionError, api.RendezvousStateError = RendezvousConnectionError, RendezvousStateError
+    api.RendezvousConnectionError = RendezvousConnectionError
+    api.RendezvousStateError = RendezvousStateError
     dynamic = types.ModuleType("torch.distributed.elastic.rendezvous.dynamic_rendezvous")
-    dynamic.RendezvousBackend, dynamic.Token, dynamic.create_handler = RendezvousBackend, object, Handler
+    dynamic.RendezvousBackend = RendezvousBackend
+    dynamic.Token = object
+    dynamic.create_handler = Handler
     elastic = types.ModuleType("torch.distributed.elastic")
     modules = {
         module.__name__: module

@@ -30,19 +30,20 @@ constexpr size_t kStreamsMax = 20000;
 constexpr size_t kHeaderBlockBytesMax = 128 << 10;
 constexpr size_t kOpenMessageBytesMax = 16 << 10;
 
-// Limits of a stranger's connection.
-constexpr size_t kStrangerPieceBytes = 256;
-constexpr size_t kStrangerHeldBytesMax = 3 << 20;
-constexpr size_t kStrangerBacklogBytesMax = 1 << 20;
+// Limits of an unauthenticated client's connection.
+constexpr size_t kUnauthenticatedPieceBytes = 256;
+constexpr size_t kUnauthenticatedHeldBytesMax = 3 << 20;
+constexpr size_t kUnauthenticatedBacklogBytesMax = 1 << 20;
 constexpr milliseconds kStreamCost{10};
 constexpr microseconds kFrameCost{500};
 constexpr microseconds kByteCost{10};
 constexpr milliseconds kBurst{250};
 // With more paused connections than this, all of them share the rate of this many.
-constexpr int kStrangersAtFullRate = 16;
+constexpr int kUnauthenticatedAtFullRate = 16;
 
-// While all strangers together hold this much, each may hold only enough for its first calls.
-constexpr size_t kAllStrangersHeldBytesMax = 16 << 20;
+// While all unauthenticated clients together hold this much, each may hold only enough for its
+// first calls.
+constexpr size_t kAllUnauthenticatedHeldBytesMax = 16 << 20;
 constexpr size_t kFirstCallsBytes = 64 << 10;
 
 // Memory of a call without its headers and messages.
@@ -55,32 +56,33 @@ constexpr size_t kFrameHeadBytes = 9;
 constexpr size_t kPrefixBytes = 5;
 
 std::atomic<int> paused_connections{0};
-std::atomic<size_t> all_strangers_held_bytes{0};
+std::atomic<size_t> all_unauthenticated_held_bytes{0};
 
 }  // namespace
 
 void Guard::Configure(const grpc_core::ChannelArgs& args) {
   if (t_->is_client) return;
-  is_stranger_ = true;
+  is_unauthenticated_ = true;
   open_paths_ = absl::StrCat(" ", args.GetString(kOpenPathsOption).value_or(""), " ");
   const int limit = args.GetInt(GRPC_ARG_MAX_RECEIVE_MESSAGE_LENGTH).value_or(GRPC_DEFAULT_MAX_RECV_MESSAGE_LENGTH);
   if (limit >= 0) message_bytes_max_ = limit;
-  // Otherwise a client that never acknowledges the settings may send 16 MiB of headers for each call.
+  // Otherwise a client that never acknowledges the settings may send 16 MiB of headers for each
+  // call.
   t_->settings[GRPC_ACKED_SETTINGS][GRPC_CHTTP2_SETTINGS_MAX_HEADER_LIST_SIZE] =
       t_->settings[GRPC_LOCAL_SETTINGS][GRPC_CHTTP2_SETTINGS_MAX_HEADER_LIST_SIZE];
 }
 
 void Guard::SelectPiece() {
   grpc_slice_buffer *read = &t_->read_buffer, *backlog = backlog_.c_slice_buffer();
-  if (t_->is_client || (!is_stranger_ && backlog->length == 0 && read->length <= kPieceBytes)) return;
+  if (t_->is_client || (!is_unauthenticated_ && backlog->length == 0 && read->length <= kPieceBytes)) return;
   grpc_slice_buffer_move_into(read, backlog);
   if (backlog->length == 0) return;
-  if (!is_stranger_) {
+  if (!is_unauthenticated_) {
     grpc_slice_buffer_move_first(backlog, std::min(backlog->length, kPieceBytes), read);
     return;
   }
   // A copy, because a stream that keeps one byte of a slice keeps all of it.
-  const size_t bytes = std::min(backlog->length, kStrangerPieceBytes);
+  const size_t bytes = std::min(backlog->length, kUnauthenticatedPieceBytes);
   grpc_slice piece = grpc_slice_malloc_large(bytes);
   grpc_slice_buffer_move_first_into_buffer(backlog, bytes, GRPC_SLICE_START_PTR(piece));
   grpc_slice_buffer_add(read, piece);
@@ -93,7 +95,7 @@ bool Guard::Defers(grpc_iomgr_cb_func parse, ContinueReading continue_reading) {
   const Clock::duration pause = is_closed ? Clock::duration::zero() : NeededPause();
   const bool needs_pause = pause > Clock::duration::zero();
   // A paused connection doesn't read, so it wouldn't notice the end of its peer.
-  if (needs_pause && is_stranger_ && PeerHasHungUp()) is_abandoned_ = true;
+  if (needs_pause && is_unauthenticated_ && PeerHasHungUp()) is_abandoned_ = true;
   if (needs_pause && !is_abandoned_) {
     ++paused_connections;
     continue_reading_ = continue_reading;
@@ -112,9 +114,9 @@ bool Guard::Defers(grpc_iomgr_cb_func parse, ContinueReading continue_reading) {
 
 Guard::Clock::duration Guard::NeededPause() const {
   if (streams_ >= kStreamsMax) return kPauseMax;
-  if (!is_stranger_) return Clock::duration::zero();
-  const bool is_crowded = all_strangers_held_bytes >= kAllStrangersHeldBytesMax;
-  if (held_bytes_ >= (is_crowded ? kFirstCallsBytes : kStrangerHeldBytesMax)) return kPauseMax;
+  if (!is_unauthenticated_) return Clock::duration::zero();
+  const bool is_crowded = all_unauthenticated_held_bytes >= kAllUnauthenticatedHeldBytesMax;
+  if (held_bytes_ >= (is_crowded ? kFirstCallsBytes : kUnauthenticatedHeldBytesMax)) return kPauseMax;
   return paid_at_ - Clock::now() - kBurst;
 }
 
@@ -130,17 +132,17 @@ void Guard::Resume() {
 }
 
 void Guard::Charge(Clock::duration cost) {
-  if (!is_stranger_) return;
+  if (!is_unauthenticated_) return;
   const Clock::time_point now = Clock::now();
   paid_at_ = std::max(paid_at_, now) + cost;
   // The burst is never reduced, so that a user's new connection gets through a flood.
-  if (paid_at_ > now + kBurst) paid_at_ += cost * (paused_connections / kStrangersAtFullRate);
+  if (paid_at_ > now + kBurst) paid_at_ += cost * (paused_connections / kUnauthenticatedAtFullRate);
 }
 
 void Guard::Hold(grpc_chttp2_stream* s, size_t bytes) {
   s->guarded.held_bytes += bytes;
   held_bytes_ += bytes;
-  if (is_stranger_) all_strangers_held_bytes += bytes;
+  if (is_unauthenticated_) all_unauthenticated_held_bytes += bytes;
 }
 
 absl::Status Guard::OnFrame() {
@@ -152,7 +154,7 @@ absl::Status Guard::OnFrame() {
     header_block_bytes_ += kFrameHeadBytes + t_->incoming_frame_size;
   }
   if (header_block_bytes_ > kHeaderBlockBytesMax) return GRPC_ERROR_CREATE("The headers of a call are too long");
-  if (is_stranger_ && backlog_.Length() > kStrangerBacklogBytesMax) {
+  if (is_unauthenticated_ && backlog_.Length() > kUnauthenticatedBacklogBytesMax) {
     return GRPC_ERROR_CREATE("The client sends too much without an identity");
   }
   return absl::OkStatus();
@@ -169,7 +171,7 @@ void Guard::OnHeaders(grpc_chttp2_stream* s) {
   const bool is_first = s->header_frames_received == 0;
   grpc_metadata_batch& headers = is_first ? s->initial_metadata_buffer : s->trailing_metadata_buffer;
   // The server copies the headers for the handler.
-  if (is_stranger_) Hold(s, 3 * headers.TransportSize());
+  if (is_unauthenticated_) Hold(s, 3 * headers.TransportSize());
   const grpc_core::Slice* path = headers.get_pointer(grpc_core::HttpPathMetadata());
   if (is_first && path != nullptr) {
     s->guarded.needs_identity = !absl::StrContains(open_paths_, absl::StrCat(" ", path->as_string_view(), " "));
@@ -184,7 +186,7 @@ absl::Status Guard::StoreData(grpc_chttp2_stream* s, const grpc_slice& slice) {
   grpc_slice_buffer_add(&s->frame_storage,
                         bytes <= GRPC_SLICE_INLINED_SIZE ? grpc_slice_dup(slice) : grpc_core::CSliceRef(slice));
   if (t_->is_client) return absl::OkStatus();
-  if (is_stranger_) Hold(s, bytes + kStrangerPieceBytes);
+  if (is_unauthenticated_) Hold(s, bytes + kUnauthenticatedPieceBytes);
 
   // gRPC compares the length of a message with its limit only after it has received all of it.
   if (s->frame_storage.length < kPrefixBytes) return absl::OkStatus();
@@ -203,9 +205,9 @@ absl::Status Guard::StoreData(grpc_chttp2_stream* s, const grpc_slice& slice) {
 }
 
 void Guard::OnHandlerReads(grpc_chttp2_stream* s) {
-  if (!is_stranger_ || !s->guarded.needs_identity) return;
-  is_stranger_ = false;
-  all_strangers_held_bytes -= held_bytes_;
+  if (!is_unauthenticated_ || !s->guarded.needs_identity) return;
+  is_unauthenticated_ = false;
+  all_unauthenticated_held_bytes -= held_bytes_;
   if (pause_.has_value() && t_->event_engine->Cancel(*pause_)) Resume();
 }
 
@@ -213,7 +215,7 @@ void Guard::OnStreamFreed(grpc_chttp2_stream* s) {
   if (s->guarded.held_bytes == 0) return;
   --streams_;
   held_bytes_ -= s->guarded.held_bytes;
-  if (is_stranger_) all_strangers_held_bytes -= s->guarded.held_bytes;
+  if (is_unauthenticated_) all_unauthenticated_held_bytes -= s->guarded.held_bytes;
 }
 
 }  // namespace raftgrid

@@ -1,8 +1,10 @@
-// Limits what one connection can cost a gRPC server (docs/explanation/decisions/0065-strangers.md).
+// Limits what one connection can cost a gRPC server
+// (docs/explanation/decisions/0065-unauthenticated-clients.md).
 //
-// A connection belongs to a stranger until a handler reads a request of a method that is not open.
-// Handlers do that only after they have identified the caller. The server parses a stranger's bytes
-// slowly, and stops while the stranger's streams hold too much memory. TCP then slows the sender.
+// A connection belongs to an unauthenticated client until a handler reads a request of a method
+// that is not open. Handlers do that only after they have identified the caller. The server parses
+// an unauthenticated client's bytes slowly, and stops while the unauthenticated client's streams
+// hold too much memory. TCP then slows the sender.
 //
 // The transport calls all methods under its lock. guard.cmake inserts the calls.
 
@@ -31,8 +33,8 @@ namespace raftgrid {
 struct GuardedStream {
   // An estimate of the stream's memory. Zero for the streams of a client.
   size_t held_bytes = 0;
-  // False for an open method. Also false if the headers were refused: a handler may still get such a
-  // call, and read from it.
+  // False for an open method. Also false if the headers were refused: a handler may still get such
+  // a call, and read from it.
   bool needs_identity = false;
 };
 
@@ -68,8 +70,8 @@ class Guard {
   void Resume();
 
   grpc_chttp2_transport* const t_;
-  bool is_stranger_ = false;
-  // The stranger has hung up, so its remaining frames are not parsed.
+  bool is_unauthenticated_ = false;
+  // The unauthenticated client has hung up, so its remaining frames are not parsed.
   bool is_abandoned_ = false;
   // Paths of the open methods, each with a space before and after it.
   std::string open_paths_;
@@ -81,7 +83,8 @@ class Guard {
   // Streams count until they are freed, also after a reset.
   size_t streams_ = 0;
   size_t held_bytes_ = 0;
-  // When a stranger has paid for all that it has sent: the theoretical arrival time of GCRA.
+  // When an unauthenticated client has paid for all that it has sent: the theoretical arrival time
+  // of GCRA.
   Clock::time_point paid_at_;
 
   absl::optional<grpc_event_engine::experimental::EventEngine::TaskHandle> pause_;

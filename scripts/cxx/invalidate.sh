@@ -1,5 +1,6 @@
 #!/bin/sh
-# Deletes the compiled gRPC or RocksDB of a target directory if it was compiled with other edits than ours.
+# Deletes the compiled gRPC or RocksDB of a target directory if it was compiled with other edits
+# than ours.
 # usage: invalidate.sh TARGET
 set -eu
 here=$(dirname "$0")

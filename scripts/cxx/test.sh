@@ -1,6 +1,7 @@
 #!/bin/sh
-# Tests the compiler wrapper on a tiny library that is compiled as librocksdb-sys and CMake compile theirs: every file must
-# end up in the objects exactly once, also where files of a batch cannot be compiled together.
+# Tests the compiler wrapper on a tiny library that is compiled as librocksdb-sys and CMake compile
+# theirs: every file must end up in the objects exactly once, also where files of a batch cannot be
+# compiled together.
 set -eu
 cxx=$(cd "$(dirname "$0")" && pwd)/c++
 folder=$(mktemp -d)

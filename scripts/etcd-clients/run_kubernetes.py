@@ -1,4 +1,5 @@
-"""Runs kube-apiserver on a secured cluster, through kills of the leader and a restart with 200 MB of secrets."""
+"""Runs kube-apiserver on a secured cluster, through kills of the leader and a restart with 200 MB
+of secrets."""
 
 import base64
 import hashlib
@@ -25,13 +26,17 @@ MEMORY_MIB_MAX = 1_500
 
 class ApiServer:
     def __init__(self, cluster: Cluster, certificate: Path, key: Path) -> None:
-        self.cluster, self.port, folder = cluster, next(cluster.ports), cluster.dir
+        self.cluster = cluster
+        self.port = next(cluster.ports)
+        folder = cluster.dir
         run(cluster.tools / "openssl", "genrsa", "-out", folder / "accounts.key", 2048)
         self.token = os.urandom(16).hex()
         (folder / "tokens").write_text(f"{self.token},admin,1,system:masters\n")
         self.flags = {
             # kubeadm gives it these four flags for an external etcd.
-            "etcd-servers": ",".join(f"https://127.0.0.1:{port}" for port in cluster.client.values()),
+            "etcd-servers": ",".join(
+                f"https://127.0.0.1:{port}" for port in cluster.client.values()
+            ),
             "etcd-cafile": cluster.ca,
             "etcd-certfile": certificate,
             "etcd-keyfile": key,
@@ -81,7 +86,12 @@ def check_logins(cluster: Cluster, certificate: Path, key: Path) -> None:
     def etcdctl(certificate: Path, key: Path, *words: str) -> bool:
         files = ("--cacert", cluster.ca, "--cert", certificate, "--key", key)
         try:
-            run(cluster.tools / "etcdctl", f"--endpoints=https://127.0.0.1:{cluster.client[1]}", *files, *words)
+            run(
+                cluster.tools / "etcdctl",
+                f"--endpoints=https://127.0.0.1:{cluster.client[1]}",
+                *files,
+                *words,
+            )
         except ChildProcessError:
             return False
         return True
@@ -97,7 +107,10 @@ def check_pages(api: ApiServer) -> None:
     with ThreadPoolExecutor(8) as pool:
         list(pool.map(lambda name: api.call("POST", MAPS, {"metadata": {"name": name}}), names))
     pages = api.pages(MAPS, 50)
-    check([item["metadata"]["name"] for page in pages for item in page["items"]] == names, "pages have each object")
+    check(
+        [item["metadata"]["name"] for page in pages for item in page["items"]] == names,
+        "pages have each object",
+    )
     left = [page["metadata"].get("remainingItemCount", 0) for page in pages]
     check(left == [250, 200, 150, 100, 50, 0], "each page counts the remaining objects")
     old = f"{MAPS}?limit=50&continue={pages[0]['metadata']['continue']}"
@@ -108,8 +121,11 @@ def check_watch(api: ApiServer) -> None:
     """Counts up in an object while leaders are killed. A watch must get each number once."""
     created = api.call("POST", MAPS, {"metadata": {"name": "counter"}, "data": {"n": "0"}})
     start = created["metadata"]["resourceVersion"]
-    events = api.open("GET", f"{MAPS}?watch=1&resourceVersion={start}&fieldSelector=metadata.name=counter")
-    acknowledged, done = [0], threading.Event()
+    events = api.open(
+        "GET", f"{MAPS}?watch=1&resourceVersion={start}&fieldSelector=metadata.name=counter"
+    )
+    acknowledged = [0]
+    done = threading.Event()
 
     def count() -> None:
         while not done.wait(0.05):
@@ -135,8 +151,13 @@ def check_watch(api: ApiServer) -> None:
     done.set()
     writer.join()
     check(acknowledged == sorted(set(acknowledged)), "no acknowledged update was lost")
-    seen = [int(json.loads(events.readline())["object"]["data"]["n"]) for _ in range(acknowledged[-1])]
-    check(seen == list(range(1, acknowledged[-1] + 1)), f"the watch got all {len(seen)} updates once and in order")
+    seen = [
+        int(json.loads(events.readline())["object"]["data"]["n"]) for _ in range(acknowledged[-1])
+    ]
+    check(
+        seen == list(range(1, acknowledged[-1] + 1)),
+        f"the watch got all {len(seen)} updates once and in order",
+    )
 
 
 def check_secrets(api: ApiServer) -> None:
@@ -151,7 +172,10 @@ def check_secrets(api: ApiServer) -> None:
 
     with ThreadPoolExecutor(4) as pool:
         written = dict(pool.map(create, range(len(SECRET_SIZES))))
-    print(f"wrote {len(written)} secrets with {sum(SECRET_SIZES) // 10**6} MB; restarting everything", flush=True)
+    print(
+        f"wrote {len(written)} secrets with {sum(SECRET_SIZES) // 10**6} MB; restarting everything",
+        flush=True,
+    )
     cluster = api.cluster
     for name in list(cluster.processes):
         cluster.kill(name)
@@ -162,9 +186,15 @@ def check_secrets(api: ApiServer) -> None:
     listed = dict(digest(secret) for page in api.pages(SECRETS, 500) for secret in page["items"])
     check(listed == written, "all secrets have their content")
     watch = api.open("GET", f"{SECRETS}?watch=1&fieldSelector=metadata.name=s0")
-    check(watch.status == 200 and json.loads(watch.readline())["type"] == "ADDED", "secrets can be watched")
+    check(
+        watch.status == 200 and json.loads(watch.readline())["type"] == "ADDED",
+        "secrets can be watched",
+    )
     used = cluster.peak_memory_mib()
-    check(used <= MEMORY_MIB_MAX, f"no replica used more than {MEMORY_MIB_MAX} MiB (the most was {used})")
+    check(
+        used <= MEMORY_MIB_MAX,
+        f"no replica used more than {MEMORY_MIB_MAX} MiB (the most was {used})",
+    )
 
 
 def main() -> None:

@@ -1,4 +1,5 @@
-"""Runs two PostgreSQL servers under Patroni on a secured cluster. Kills each replica, and then the primary."""
+"""Runs two PostgreSQL servers under Patroni on a secured cluster. Kills each replica, and then the
+primary."""
 
 import contextlib
 import json
@@ -10,8 +11,11 @@ from steps import check, install, run, wait_for
 
 PACKAGES = ["postgresql=18", "python=3.12", "pip", "openssl>=3"]
 PYPI = ["patroni[etcd3,psycopg3]==4.1.5", "etcd3gw==2.8.0"]
-# PostgreSQL refuses root. In a user namespace, root looks like `nobody`, and can still read its own files.
-NOT_AS_ROOT = ["unshare", "--user", "--map-user=65534", "--map-group=65534"] if os.getuid() == 0 else []
+# PostgreSQL refuses root. In a user namespace, root looks like `nobody`, and can still read its own
+# files.
+NOT_AS_ROOT = (
+    ["unshare", "--user", "--map-user=65534", "--map-group=65534"] if os.getuid() == 0 else []
+)
 ETCD3GW = """
 import os, sys, etcd3gw
 client = etcd3gw.client("localhost", int(sys.argv[1]), *sys.argv[2:], protocol="https")
@@ -29,11 +33,19 @@ class Server:
     """One Patroni with its PostgreSQL."""
 
     def __init__(self, cluster: Cluster, name: str, login: dict[str, str]) -> None:
-        self.cluster, self.name, self.home = cluster, name, cluster.dir / name
-        self.port, self.rest_port = next(cluster.ports), next(cluster.ports)
+        self.cluster = cluster
+        self.name = name
+        self.home = cluster.dir / name
+        self.port = next(cluster.ports)
+        self.rest_port = next(cluster.ports)
         self.home.mkdir()
         # It gets one address, and must learn the others from the list of members.
-        etcd = {"host": f"localhost:{cluster.http[1]}", "protocol": "https", "cacert": str(cluster.ca), **login}
+        etcd = {
+            "host": f"localhost:{cluster.http[1]}",
+            "protocol": "https",
+            "cacert": str(cluster.ca),
+            **login,
+        }
         # Patroni refuses 127.0.0.1 as an address for others.
         address, rest_address = (f"127.0.0.2:{port}" for port in (self.port, self.rest_port))
         users = {"superuser": {"username": "postgres"}, "replication": {"username": "copy"}}
@@ -60,7 +72,9 @@ class Server:
         (self.home / "patroni.yml").write_text(json.dumps(config))
 
     def start(self) -> None:
-        self.cluster.start(self.name, *NOT_AS_ROOT, self.cluster.tools / "patroni", self.home / "patroni.yml")
+        self.cluster.start(
+            self.name, *NOT_AS_ROOT, self.cluster.tools / "patroni", self.home / "patroni.yml"
+        )
 
     def kill(self) -> None:
         if self.name in self.cluster.processes:
@@ -70,7 +84,9 @@ class Server:
 
     def sql(self, statement: str) -> str:
         target = f"host=127.0.0.2 port={self.port} user=postgres"
-        return run(self.cluster.tools / "psql", "--no-psqlrc", "-tA", target, "-c", statement).strip()
+        return run(
+            self.cluster.tools / "psql", "--no-psqlrc", "-tA", target, "-c", statement
+        ).strip()
 
     def is_primary(self) -> bool:
         return self.sql("select pg_is_in_recovery()") == "f"
@@ -83,9 +99,15 @@ class Server:
 def check_kill_of_replica(cluster: Cluster, node: int, servers: list[Server]) -> None:
     cluster.kill(node)
     wanted = {server: server.rounds() + 5 for server in servers}
-    wait_for(f"Patroni continues without replica {node}", lambda: all(it.rounds() >= wanted[it] for it in servers))
+    wait_for(
+        f"Patroni continues without replica {node}",
+        lambda: all(it.rounds() >= wanted[it] for it in servers),
+    )
     cluster.start_replica(node)
-    wait_for(f"replica {node} is healthy again", lambda: cluster.curl(node, "/health")["health"] == "true")
+    wait_for(
+        f"replica {node} is healthy again",
+        lambda: cluster.curl(node, "/health")["health"] == "true",
+    )
 
 
 def check_failover(cluster: Cluster, first: Server, second: Server) -> None:
@@ -97,13 +119,21 @@ def check_failover(cluster: Cluster, first: Server, second: Server) -> None:
     for node in cluster.client:
         check_kill_of_replica(cluster, node, [first, second])
     check([first.is_primary(), second.is_primary()] == [True, False], "the roles are unchanged")
-    check("demot" not in cluster.log(first.name).read_text().lower(), "the primary never stepped down")
+    check(
+        "demot" not in cluster.log(first.name).read_text().lower(), "the primary never stepped down"
+    )
 
     first.kill()
     wait_for("the second server takes over when the lease has ended", second.is_primary)
-    check(second.sql("update kept set answer = answer + 1 returning answer").startswith("43"), "it takes writes")
+    check(
+        second.sql("update kept set answer = answer + 1 returning answer").startswith("43"),
+        "it takes writes",
+    )
     first.start()
-    wait_for("the first server returns, and follows it", lambda: first.sql("select answer from kept") == "43")
+    wait_for(
+        "the first server returns, and follows it",
+        lambda: first.sql("select answer from kept") == "43",
+    )
 
 
 def main() -> None:
@@ -119,7 +149,17 @@ def main() -> None:
         cleanup.callback(first.kill)
         cleanup.callback(second.kill)
         check_failover(cluster, first, second)
-        run("timeout", 60, tools / "python", "-c", ETCD3GW, cluster.http[1], cluster.ca, key, certificate)
+        run(
+            "timeout",
+            60,
+            tools / "python",
+            "-c",
+            ETCD3GW,
+            cluster.http[1],
+            cluster.ca,
+            key,
+            certificate,
+        )
         print("ok   etcd3gw writes, reads, watches and locks")
 
 

@@ -1,4 +1,5 @@
-"""What the campaigns in this folder share: the packages, and a box of namespaces for their daemons."""
+"""What the campaigns in this folder share: the packages, and a box of namespaces for their
+daemons."""
 
 import argparse
 import json
@@ -21,8 +22,12 @@ LOG_LINES_SHOWN = 12
 def arguments() -> argparse.Namespace:
     """Exits without root."""
     parser = argparse.ArgumentParser()
-    parser.add_argument("dist", type=lambda it: Path(it).resolve(), help="folder with the results of `make package`")
-    parser.add_argument("cache", type=lambda it: Path(it).resolve(), help="folder for what the campaign installs")
+    parser.add_argument(
+        "dist", type=lambda it: Path(it).resolve(), help="folder with the results of `make package`"
+    )
+    parser.add_argument(
+        "cache", type=lambda it: Path(it).resolve(), help="folder for what the campaign installs"
+    )
     if os.geteuid() != 0:
         skip("it needs root")
     return parser.parse_args()
@@ -34,18 +39,31 @@ def skip(why: str) -> None:
 
 
 def in_box(conda: list[str], campaign: Callable[[Path], None]) -> None:
-    """Calls `campaign` with the image, in an empty folder of a box. PATH has the wheel and the conda packages."""
+    """Calls `campaign` with the image, in an empty folder of a box. PATH has the wheel and the
+    conda packages."""
     args = arguments()
     if "BOX_DIR" not in os.environ:
         if not Path("/sys/fs/cgroup/unified").exists():
             skip("the box needs cgroups of version 1")
-        tools, venv = install(args.cache / campaign.__name__, conda, []), args.cache / "venv"
+        tools = install(args.cache / campaign.__name__, conda, [])
+        venv = args.cache / "venv"
         run("/usr/bin/python3", "-m", "venv", venv)
         for flags in (["--force-reinstall", "--no-deps"], []):
             run(venv / "bin/pip", "install", *flags, *args.dist.glob("*.whl"))
-        environ = {key: value for key, value in os.environ.items() if not key.lower().endswith("_proxy")}
-        environ |= {"PATH": f"{venv}/bin:{os.environ['PATH']}:{tools}", "PYTHONPATH": str(HERE.parent)}
-        script = [sys.executable, "-B", str(Path(sys.argv[0]).resolve()), str(args.dist), str(args.cache)]
+        environ = {
+            key: value for key, value in os.environ.items() if not key.lower().endswith("_proxy")
+        }
+        environ |= {
+            "PATH": f"{venv}/bin:{os.environ['PATH']}:{tools}",
+            "PYTHONPATH": str(HERE.parent),
+        }
+        script = [
+            sys.executable,
+            "-B",
+            str(Path(sys.argv[0]).resolve()),
+            str(args.dist),
+            str(args.cache),
+        ]
         os.execvpe("bash", ["bash", str(HERE / "box.sh"), *script], environ)
     os.chdir(os.environ["BOX_DIR"])
     os.environ["HOME"] = os.getcwd()
@@ -61,7 +79,9 @@ def in_box(conda: list[str], campaign: Callable[[Path], None]) -> None:
 def start(name: str, command: str) -> subprocess.Popen[bytes]:
     """Starts a daemon, which ends with the box."""
     with open(f"{name}.log", "ab") as log:
-        return subprocess.Popen(f"exec {command}", shell=True, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        return subprocess.Popen(
+            f"exec {command}", shell=True, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+        )
 
 
 def shell(script: str) -> str:
@@ -73,7 +93,9 @@ def gridctl(words: str) -> Any:
 
 
 def train(name: str, more: str) -> None:
-    shell(f"gridctl train {HERE}/job/line.py --name {name} --shards 3 --rounds 60 --platform portable {more}")
+    shell(
+        f"gridctl train {HERE}/job/line.py --name {name} --shards 3 --rounds 60 --platform portable {more}"
+    )
 
 
 def model_of(name: str) -> str:

@@ -7,7 +7,12 @@ from pathlib import Path
 from box import ADDRESS, shell, start
 from steps import wait_for
 
-PACKAGES = [*(f"kubernetes-{it}=1.34.3" for it in ("server", "node", "client")), "kubernetes-helm", "etcd", "coredns"]
+PACKAGES = [
+    *(f"kubernetes-{it}=1.34.3" for it in ("server", "node", "client")),
+    "kubernetes-helm",
+    "etcd",
+    "coredns",
+]
 IMAGE = "localhost/raftgrid:box"
 NETWORK = {
     "cniVersion": "1.0.0",
@@ -16,7 +21,11 @@ NETWORK = {
         {
             "type": "bridge",
             "isGateway": True,
-            "ipam": {"type": "host-local", "subnet": "198.51.100.0/24", "routes": [{"dst": "0.0.0.0/0"}]},
+            "ipam": {
+                "type": "host-local",
+                "subnet": "198.51.100.0/24",
+                "routes": [{"dst": "0.0.0.0/0"}],
+            },
         }
     ],
 }
@@ -64,7 +73,11 @@ def start_kubernetes(image: Path) -> None:
     token = os.urandom(16).hex()
     Path("/run/cni-networks").mkdir()
     Path("/run/cni-networks/pods.conflist").write_text(json.dumps(NETWORK))
-    files = {"containerd.toml": CONTAINERD, "kubelet.yaml": KUBELET, "tokens": f"{token},admin,1,system:masters\n"}
+    files = {
+        "containerd.toml": CONTAINERD,
+        "kubelet.yaml": KUBELET,
+        "tokens": f"{token},admin,1,system:masters\n",
+    }
     for name, text in files.items():
         Path(name).write_text(text)
     shell(f"""
@@ -85,10 +98,16 @@ def start_kubernetes(image: Path) -> None:
     _import(image)
     wait_for("Kubernetes answers", lambda: shell("kubectl get --raw /readyz"))
     alone = f"--kubeconfig {config} --leader-elect=false"
-    start("manager", f"kube-controller-manager {alone} --service-account-private-key-file accounts.key")
+    start(
+        "manager",
+        f"kube-controller-manager {alone} --service-account-private-key-file accounts.key",
+    )
     start("scheduler", f"kube-scheduler {alone}")
     start("kubelet", f"kubelet --kubeconfig {config} --config kubelet.yaml --node-ip {ADDRESS}")
-    wait_for("its node is ready", lambda: " Ready " in shell("kubectl get serviceaccount default; kubectl get node"))
+    wait_for(
+        "its node is ready",
+        lambda: " Ready " in shell("kubectl get serviceaccount default; kubectl get node"),
+    )
     for number in (1, 2, 3):
         folder = Path(f"disk-{number}").resolve()
         folder.mkdir()
@@ -103,7 +122,10 @@ def _import(image: Path) -> None:
         name=$(umoci list --layout image)
         umoci tag --image image:$name {IMAGE}
         umoci config --image image:$name --tag localhost/pause:box --config.cmd sleep --config.cmd infinity""")
-    wait_for("containerd has the image", lambda: shell("tar -C image -c . | ctr -n k8s.io images import -"))
+    wait_for(
+        "containerd has the image",
+        lambda: shell("tar -C image -c . | ctr -n k8s.io images import -"),
+    )
 
 
 def _serve_names() -> None:
@@ -112,6 +134,8 @@ def _serve_names() -> None:
     name += r'{{index .addresses 0}} {{.hostname}}.{{$service}}.default.svc.cluster.local{{"\n"}}{{end}}{{end}}'
     Path("names").write_text("{{range .items}}" + name + "{{end}}")
     Path("Corefile").write_text(COREFILE)
-    write = "kubectl get endpointslices -o go-template-file=names >/run/new && mv /run/new /run/pods"
+    write = (
+        "kubectl get endpointslices -o go-template-file=names >/run/new && mv /run/new /run/pods"
+    )
     start("names", f"sh -c 'while sleep 2; do {write}; done'")
     start("coredns", "coredns -conf Corefile")

@@ -22,7 +22,9 @@ def start_cluster() -> None:
     start("controld", f"controld --node-id 1 --bootstrap --data-dir data {ports} {keys}")
     wait_for(
         "the replica leads",
-        lambda: shell("gridctl login data/admin.json; gridctl node invite --uses 9 >join.json") or 1,
+        lambda: (
+            shell("gridctl login data/admin.json; gridctl node invite --uses 9 >join.json") or 1
+        ),
     )
     shell("echo open-sesame | gridctl secret put KEY; mkdir rows; echo 7 >rows/a")
 
@@ -30,7 +32,9 @@ def start_cluster() -> None:
 def start_registry(image: Path) -> None:
     Path("registry.yml").write_text(REGISTRY)
     Path("engine.conf").write_text(ENGINE)
-    Path("registries.conf").write_text('[[registry]]\nlocation = "127.0.0.1:5000"\ninsecure = true\n')
+    Path("registries.conf").write_text(
+        '[[registry]]\nlocation = "127.0.0.1:5000"\ninsecure = true\n'
+    )
     shell(
         f"mkdir -p /run/cdi .config/containers; cp registries.conf .config/containers; echo '{CDI}' >/run/cdi/gpu.json"
     )
@@ -38,22 +42,34 @@ def start_registry(image: Path) -> None:
     # Root lacks it in some containers, and apptainer would insist on it.
     os.environ["APPTAINER_DROP_CAPS"] = "CAP_SYS_RESOURCE"
     start("registry", "docker-registry serve registry.yml")
-    wait_for("the registry has the image", lambda: shell(f"skopeo copy oci-archive:{image} docker://{IMAGE}"))
+    wait_for(
+        "the registry has the image",
+        lambda: shell(f"skopeo copy oci-archive:{image} docker://{IMAGE}"),
+    )
 
 
 def check_engine(engine: str, calm: str) -> None:
-    start(engine, f"workerd --join join.json --dir {engine} --node-id {engine} --engine {engine} --gpus-simulated 1")
+    start(
+        engine,
+        f"workerd --join join.json --dir {engine} --node-id {engine} --engine {engine} --gpus-simulated 1",
+    )
     there = f"--require node={engine} --image {IMAGE}"
     run = f"timeout 600 gridctl task run {there}"
     said = shell(
         f"{run} --secret KEY --input rows=./rows -- sh -c 'which python; echo $KEY; cat $RAFTGRID_INPUTS/rows/a'"
     )
-    check("/opt/raftgrid/bin/python" in said and said.endswith("7\n"), f"{engine} runs the image, with inputs")
+    check(
+        "/opt/raftgrid/bin/python" in said and said.endswith("7\n"),
+        f"{engine} runs the image, with inputs",
+    )
     check("open-sesame" not in said, f"its log hides the secret: {said.split()}")
     if engine == "podman":
         check(shell(f"{run} --gpus 1 -- printenv CARD").endswith("0\n"), "the task has its GPU")
     greedy = "python -c 'import time; x = b\"x\" * (600 << 20); time.sleep(600)'"
-    check("over its memory limit" in shell(f"! {run} --memory 200MiB -- {greedy} 2>&1"), "its memory limit holds")
+    check(
+        "over its memory limit" in shell(f"! {run} --memory 200MiB -- {greedy} 2>&1"),
+        "its memory limit holds",
+    )
     shell(f'{run} --detach --id {engine} --outputs saved -- sh -c "{SAVES}"')
     wait_for("a task runs", lambda: "ready" in shell(f"gridctl task logs {engine}"))
     shell(f"gridctl task cancel {engine}")
@@ -85,9 +101,12 @@ def images(image: Path) -> None:
     calm = model_of("calm")
     print("ok   a worker trains behind a proxy, and its script reads a key")
     check_engine("podman", calm)
-    shell("gridctl task run --detach --id missing --require node=podman --image 127.0.0.1:5000/none:1 true")
+    shell(
+        "gridctl task run --detach --id missing --require node=podman --image 127.0.0.1:5000/none:1 true"
+    )
     wait_for(
-        "a missing image is the reason for waiting", lambda: "is missing" in shell("gridctl task describe missing")
+        "a missing image is the reason for waiting",
+        lambda: "is missing" in shell("gridctl task describe missing"),
     )
     check(gridctl("task describe missing")["status"] != "failed", "it uses up no retry")
     check_engine("apptainer", calm)

@@ -1,5 +1,5 @@
-"""Installs the Helm chart. Trains one job across a plain worker, a Slurm job and a pod, while Slurm preempts
-its worker and pods are deleted. The commands are those of the guides."""
+"""Installs the Helm chart. Trains one job across a plain worker, a Slurm job and a pod, while Slurm
+preempts its worker and pods are deleted. The commands are those of the guides."""
 
 from pathlib import Path
 from typing import Any
@@ -36,15 +36,30 @@ def install_chart() -> None:
 
 def check_values() -> None:
     template = f"helm template {DEPLOY}/helm/raftgrid --set image=a --set"
-    for value in ("worker.count=1", "replicas.count=2", "replicas.clientAddresses={a:1}", "workers.dataVolume.nfs=a"):
-        check(shell(f"{template} '{value}' >/dev/null 2>&1 || echo no").strip() == "no", f"the chart refuses {value}")
-    text = shell(f"{template} replicas.count=0,workers.autoscaled=true,workers.dataVolume.emptyDir.sizeLimit=9Gi")
-    check("replicas:" not in text and "9Gi" in text, "the chart leaves the number of workers to an autoscaler")
+    for value in (
+        "worker.count=1",
+        "replicas.count=2",
+        "replicas.clientAddresses={a:1}",
+        "workers.dataVolume.nfs=a",
+    ):
+        check(
+            shell(f"{template} '{value}' >/dev/null 2>&1 || echo no").strip() == "no",
+            f"the chart refuses {value}",
+        )
+    text = shell(
+        f"{template} replicas.count=0,workers.autoscaled=true,workers.dataVolume.emptyDir.sizeLimit=9Gi"
+    )
+    check(
+        "replicas:" not in text and "9Gi" in text,
+        "the chart leaves the number of workers to an autoscaler",
+    )
 
 
 def workers() -> dict[str, Any]:
     """Returns the healthy workers by their label `kind`."""
-    return {node["labels"]["kind"]: node for node in gridctl("node ls") if node["status"] == "healthy"}
+    return {
+        node["labels"]["kind"]: node for node in gridctl("node ls") if node["status"] == "healthy"
+    }
 
 
 def schedulers(image: Path) -> None:
@@ -53,25 +68,39 @@ def schedulers(image: Path) -> None:
     check_values()
     install_chart()
     start("plain", "workerd --join join.json --dir plain --slots 1 --label kind=plain")
-    shell(f"sbatch --cpus-per-task 1 --mem 1G {DEPLOY}/slurm/worker.sh join.json --label kind=slurm")
+    shell(
+        f"sbatch --cpus-per-task 1 --mem 1G {DEPLOY}/slurm/worker.sh join.json --label kind=slurm"
+    )
     wait_for("a worker of each kind is healthy", lambda: len(workers()) == 3)
-    offers = [(workers()[kind]["cpu_milli"], workers()[kind]["memory_bytes"]) for kind in ("slurm", "pod")]
+    offers = [
+        (workers()[kind]["cpu_milli"], workers()[kind]["memory_bytes"]) for kind in ("slurm", "pod")
+    ]
     check(offers == [(1000, 1 << 30)] * 2, f"the guests offer what they were given: {offers}")
 
     train("calm", "--trainers 1 --require kind=plain")
     calm = model_of("calm")
     train("across", "--trainers 3 --retries 0 -- --wait go")
-    wait_for("each worker trains", lambda: [node["active_tasks"] for node in workers().values()] == [1, 1, 1])
-    wait_for("the job is in its middle", lambda: gridctl("job describe across")["rounds_committed"] == 30)
+    wait_for(
+        "each worker trains",
+        lambda: [node["active_tasks"] for node in workers().values()] == [1, 1, 1],
+    )
+    wait_for(
+        "the job is in its middle", lambda: gridctl("job describe across")["rounds_committed"] == 30
+    )
     first = {kind: node["node"] for kind, node in workers().items()}
     shell("srun --partition high --cpus-per-task 2 --mem 100 true")
     shell(f"kubectl delete pod {first['pod']} raftgrid-2")
     left = {first["slurm"], first["pod"]} & {node["node"] for node in gridctl("node ls")}
     check(not left, "the preempted worker and the deleted pod have returned their tasks and left")
     # Slurm would hold the job for two minutes.
-    wait_for("Slurm has queued its job again", lambda: shell("squeue -h -o %T").strip() == "PENDING")
+    wait_for(
+        "Slurm has queued its job again", lambda: shell("squeue -h -o %T").strip() == "PENDING"
+    )
     shell("scontrol update jobid=1 starttime=now")
-    wait_for("new workers train", lambda: [node["active_tasks"] for node in workers().values()] == [1, 1, 1])
+    wait_for(
+        "new workers train",
+        lambda: [node["active_tasks"] for node in workers().values()] == [1, 1, 1],
+    )
     shell("gridctl kv put go 1")
     check(model_of("across") == calm, f"the model is that of the calm run: {calm}")
     shell("kubectl rollout status statefulset raftgrid --timeout 5m")

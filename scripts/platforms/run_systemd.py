@@ -24,7 +24,9 @@ def main() -> None:
             mkfs.ext4 -q -d $work/root {folder}/disk 4G""")
         disk = f"-kernel {folder}/vmlinuz -initrd {folder}/initrd.img -drive file={folder}/disk,format=raw,if=virtio"
         command = [*f"timeout -s KILL 1800 {QEMU} {disk}".split(), "-append", f"{BOOT} {THEN}"]
-        done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+        done = subprocess.run(
+            command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
+        )
     print(done.stdout[-4000:], done.stderr)
     check("all units work" in done.stdout, "the packaged units work under systemd")
 

@@ -34,7 +34,9 @@ def start_slurm() -> None:
     (folder / "cgroup.conf").write_text("CgroupPlugin=cgroup/v1\nConstrainRAMSpace=yes\n")
     os.environ["SLURM_CONF"] = str(folder / "slurm.conf")
     shell("mkdir /run/munge; mungekey -c -k /run/munge/key")
-    start("munge", "munged --foreground --force --key-file /run/munge/key --seed-file /run/munge/seed")
+    start(
+        "munge", "munged --foreground --force --key-file /run/munge/key --seed-file /run/munge/seed"
+    )
     wait_for("munge answers", lambda: shell("munge -n"))
     start("slurmctld", "slurmctld -D")
     start("slurmd", "slurmd -D")

@@ -1,18 +1,22 @@
-"""What all trainers have in common: their flags, and the events from which `sync.py` takes its times."""
+"""What all trainers have in common: their flags, and the events from which `sync.py` takes its
+times."""
 
 import argparse
 import json
 import os
 import time
 
-OUTER_LR, OUTER_MOMENTUM = 0.7, 0.9
+OUTER_LR = 0.7
+OUTER_MOMENTUM = 0.9
 """Those of the paper on DiLoCo."""
 
 
 def argument_parser():
     """Returns a parser with the flags that all trainers have. `sync.py --help` describes them."""
     parser = argparse.ArgumentParser()
-    parser.add_argument("--events", required=True, help="file to which each load and push is appended")
+    parser.add_argument(
+        "--events", required=True, help="file to which each load and push is appended"
+    )
     parser.add_argument("--parameters", type=int, required=True)
     parser.add_argument("--stateless", action="store_true")
     parser.add_argument("--model")
@@ -28,18 +32,30 @@ def peer_arguments():
     parser.add_argument("--shards", type=int, required=True)
     parser.add_argument("--rounds", type=int, required=True)
     parser.add_argument("--address", required=True, help="of this machine")
-    parser.add_argument("--rendezvous", required=True, help="HOST:PORT of gloo's store or torchft's lighthouse")
+    parser.add_argument(
+        "--rendezvous", required=True, help="HOST:PORT of gloo's store or torchft's lighthouse"
+    )
     return parser.parse_args()
 
 
 def note(args, event, round, shard, at_s=None, **fields):
     """Records "load" when a step has its model, and "push" before it sends its change."""
-    fields.update(event=event, round=round, shard=shard, pid=os.getpid(), at_s=at_s or time.monotonic())
+    fields.update(
+        event=event, round=round, shard=shard, pid=os.getpid(), at_s=at_s or time.monotonic()
+    )
     with open(args.events, "a", encoding="utf-8") as file:
         file.write(json.dumps(fields) + "\n")
 
 
 def note_load(args, job, step):
     """Records the load of a step of raftgrid. The last one has the SHA-256 of the model."""
-    loaded_s, is_final = time.monotonic(), step.round == job.num_rounds - 1 and step.shard == 0
-    note(args, "load", step.round, step.shard, loaded_s, sha256=job.model_sha256 if is_final else None)
+    loaded_s = time.monotonic()
+    is_final = step.round == job.num_rounds - 1 and step.shard == 0
+    note(
+        args,
+        "load",
+        step.round,
+        step.shard,
+        loaded_s,
+        sha256=job.model_sha256 if is_final else None,
+    )

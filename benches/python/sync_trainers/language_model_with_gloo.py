@@ -1,4 +1,5 @@
-"""DiLoCo over gloo. Each round ends with one flushed checkpoint of the model and of all optimizers."""
+"""DiLoCo over gloo. Each round ends with one flushed checkpoint of the model and of all
+optimizers."""
 
 import shutil
 from pathlib import Path
@@ -14,7 +15,9 @@ model, optimizer, rows = load(args)
 trained = [each.detach() for each in model.parameters() if each.requires_grad]
 anchors = [each.clone() for each in trained]
 outer = torch.optim.SGD(anchors, lr=OUTER_LR, momentum=OUTER_MOMENTUM, nesterov=True)
-dist.init_process_group("gloo", init_method=f"tcp://{args.rendezvous}", rank=args.shard, world_size=args.shards)
+dist.init_process_group(
+    "gloo", init_method=f"tcp://{args.rendezvous}", rank=args.shard, world_size=args.shards
+)
 for round in range(args.rounds):
     note(args, "load", round, args.shard)
     checkpoint = Path(args.events).with_name(f"checkpoint-{round % 2}")
@@ -30,5 +33,11 @@ for round in range(args.rounds):
     outer.zero_grad()
     for anchor, own in zip(anchors, trained):
         own.copy_(anchor)
-    states = {"outer": outer.state_dict()["state"], f"inner-{args.shard}": optimizer.state_dict()["state"]}
-    dcp.save({"model": trained, **states}, storage_writer=dcp.FileSystemWriter(checkpoint, sync_files=True))
+    states = {
+        "outer": outer.state_dict()["state"],
+        f"inner-{args.shard}": optimizer.state_dict()["state"],
+    }
+    dcp.save(
+        {"model": trained, **states},
+        storage_writer=dcp.FileSystemWriter(checkpoint, sync_files=True),
+    )

@@ -12,10 +12,15 @@ class Trainer:
     def __init__(self, args):
         self._args = args
         # Drawing new numbers in each step would take longer than a fast sync.
-        self._noise = np.random.default_rng(0).standard_normal(2 * TENSOR_VALUES, np.float32) * np.float32(0.001)
+        self._noise = np.random.default_rng(0).standard_normal(
+            2 * TENSOR_VALUES, np.float32
+        ) * np.float32(0.001)
         self.values = np.empty(args.parameters, np.float32)
         starts = range(0, args.parameters, TENSOR_VALUES)
-        self.params = {f"layer{n}": self.values[start : start + TENSOR_VALUES] for n, start in enumerate(starts)}
+        self.params = {
+            f"layer{n}": self.values[start : start + TENSOR_VALUES]
+            for n, start in enumerate(starts)
+        }
         for _, tensor, noise in self._with_noise(0):
             np.multiply(noise, np.float32(20), out=tensor)
 
@@ -23,7 +28,10 @@ class Trainer:
         """Returns an inner state of the size of Adam's, or None with --stateless."""
         if self._args.stateless:
             return None
-        return {name: (np.zeros_like(tensor), np.zeros_like(tensor)) for name, tensor in self.params.items()}
+        return {
+            name: (np.zeros_like(tensor), np.zeros_like(tensor))
+            for name, tensor in self.params.items()
+        }
 
     def local_steps(self, round, shard, state):
         """Changes the model and `state` in place."""

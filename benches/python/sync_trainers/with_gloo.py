@@ -9,8 +9,11 @@ args = peer_arguments()
 trainer = Trainer(args)
 state = trainer.first_state()
 local = torch.from_numpy(trainer.values)
-model, momentum = local.clone(), torch.zeros_like(local)
-dist.init_process_group("gloo", init_method=f"tcp://{args.rendezvous}", rank=args.shard, world_size=args.shards)
+model = local.clone()
+momentum = torch.zeros_like(local)
+dist.init_process_group(
+    "gloo", init_method=f"tcp://{args.rendezvous}", rank=args.shard, world_size=args.shards
+)
 for round in range(args.rounds):
     note(args, "load", round, args.shard)
     trainer.local_steps(round, args.shard, state)

@@ -20,6 +20,8 @@ def run(step):
     step.push_delta(None, trainer.params, encoding=encoding, state=state)
 
 
-job.init_model(trainer.params, raftgrid.DiLoCo(lr=OUTER_LR, momentum=OUTER_MOMENTUM), update_bits=update_bits)
+job.init_model(
+    trainer.params, raftgrid.DiLoCo(lr=OUTER_LR, momentum=OUTER_MOMENTUM), update_bits=update_bits
+)
 for step in job.rounds():
     run(step)

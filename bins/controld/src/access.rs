@@ -24,7 +24,9 @@ const REFUSALS_ROTATION: Rotation = Rotation { bytes_max: 16 << 20, keep: 3 };
 /// Returns `None` if the replica has no key for secrets.
 pub(crate) fn secrets_key(config: &StartupConfig) -> Result<Option<SecretsKey>> {
     let Some(path) = &config.secrets_key_file else { return Ok(None) };
-    SecretsKey::read(path).map(Some).with_context(|| format!("failed to use --secrets-key-file {}", path.display()))
+    SecretsKey::read(path)
+        .map(Some)
+        .with_context(|| format!("failed to use --secrets-key-file {}", path.display()))
 }
 
 /// Applies a rule to the gRPC port that listens on `address`.
@@ -39,13 +41,19 @@ pub(crate) fn anonymous(rule: AnonymousRule, address: &str) -> Result<Anonymous>
 /// Returns the only user of the Raft port, or `None` if it has certificates or is open to all. A
 /// caller on this port can do anything, so `--anonymous` doesn't open it.
 pub(crate) fn peer_rule(config: &StartupConfig) -> Result<Option<SameUser>> {
-    (config.tls.is_none() && !config.access.insecure).then(|| same_user(&config.raft_addr)).transpose()
+    (config.tls.is_none() && !config.access.insecure)
+        .then(|| same_user(&config.raft_addr))
+        .transpose()
 }
 
 /// Warns about `--insecure`, and shows it in the metrics.
 pub(crate) fn report(config: &StartupConfig, logger: &Logger) {
     let help = "1 if the replica runs with --insecure";
-    config.driver.metrics.gauge("raftgrid_insecure_state", help, &[]).set(f64::from(u8::from(config.access.insecure)));
+    config
+        .driver
+        .metrics
+        .gauge("raftgrid_insecure_state", help, &[])
+        .set(f64::from(u8::from(config.access.insecure)));
     if config.access.insecure {
         warn!(
             logger,
@@ -56,8 +64,13 @@ pub(crate) fn report(config: &StartupConfig, logger: &Logger) {
 }
 
 /// Opens the audit log, writes `ADMIN_FILE` with a new token, and starts to load the keys for JWTs.
-pub(crate) fn open(config: &StartupConfig, tls: Option<&Arc<Tls>>, logger: &Logger) -> Result<AccessConfig> {
-    let (rules, metrics) = (&config.access, &config.driver.metrics);
+pub(crate) fn open(
+    config: &StartupConfig,
+    tls: Option<&Arc<Tls>>,
+    logger: &Logger,
+) -> Result<AccessConfig> {
+    let rules = &config.access;
+    let metrics = &config.driver.metrics;
     let token = Token::generate(TokenKind::Host);
     let admin = AccessFile {
         endpoints: vec![local_address(&config.client_addr)],
@@ -68,15 +81,26 @@ pub(crate) fn open(config: &StartupConfig, tls: Option<&Arc<Tls>>, logger: &Logg
     // A replica with a full disk must start, so that it can delete data.
     let path = config.data_dir.join(ADMIN_FILE);
     if let Err(error) = raftgrid_os::durable::replace_private(&path, admin.to_json().as_bytes()) {
-        warn!(logger, "failed to write the admin's access file"; "file" => %path.display(), "cause" => %error);
+        warn!(
+            logger,
+            "failed to write the admin's access file";
+            "file" => %path.display(),
+            "cause" => %error
+        );
     }
     let dir = config.data_dir.join(AUDIT_DIR);
     let failed = || format!("failed to open the audit log in {}", dir.display());
     DirBuilder::new().recursive(true).mode(0o700).create(&dir).with_context(failed)?;
-    let log = |name, rotation| file_logger(Level::Info, Format::Json, &dir.join(name), rotation).with_context(failed);
+    let log = |name, rotation| {
+        file_logger(Level::Info, Format::Json, &dir.join(name), rotation).with_context(failed)
+    };
     Ok(AccessConfig {
         host_token: Some(token),
-        provider: rules.jwt.as_ref().map(|provider| jwt::start(provider, metrics, logger)).transpose()?,
+        provider: rules
+            .jwt
+            .as_ref()
+            .map(|provider| jwt::start(provider, metrics, logger))
+            .transpose()?,
         calls_per_second: rules.calls_per_second,
         changes: log("changes.jsonl", CHANGES_ROTATION)?,
         refusals: log("refusals.jsonl", REFUSALS_ROTATION)?,

@@ -32,20 +32,28 @@ pub(crate) fn check(
     paths::check_directory(origin!(settings.data_dir))?;
     let own = &config.membership;
     let stored = if own.lacks_cluster_id { gossip::stored_cluster_id(config)? } else { None };
-    let boot = stored.map_or_else(|| own.boot.clone(), |cluster_id| BootMode::Join { cluster_id, node_id: own.node });
+    let boot = stored.map_or_else(
+        || own.boot.clone(),
+        |cluster_id| BootMode::Join { cluster_id, node_id: own.node },
+    );
     Store::check(&RocksDisk::new(), &config.data_dir, &boot)?;
     if let Some(gossip) = &config.gossip {
         gossip.check()?;
     }
-    let grpc = [&config.raft_addr, &config.client_addr].into_iter().chain(&config.access.plain_addr);
+    let grpc =
+        [&config.raft_addr, &config.client_addr].into_iter().chain(&config.access.plain_addr);
     let http = config.http.iter().map(|port| (&port.address, port.required));
     let mut used = HashSet::new();
     for (address, required) in grpc.map(|address| (address, true)).chain(http) {
-        ensure!(resolves(address), "can't listen on {address}, because the name of the host can't be resolved");
+        ensure!(
+            resolves(address),
+            "can't listen on {address}, because the name of the host can't be resolved"
+        );
         // Without its default HTTP port a replica still starts. Port 0 is a free port each time.
         ensure!(
             !required || address.ends_with(":0") || used.insert(address),
-            "can't listen twice on {address}; give --client-addr, --raft-addr and --http-addr different ports"
+            "can't listen twice on {address}; give --client-addr, --raft-addr and --http-addr \
+             different ports"
         );
     }
     Ok(())

@@ -29,7 +29,10 @@ impl Forwarding for ForwardingTarget {
         self.replica.read_index(done);
     }
 
-    fn call(&self, request: ForwardRequest) -> Pin<Box<dyn Future<Output = ForwardResponse> + Send>> {
+    fn call(
+        &self,
+        request: ForwardRequest,
+    ) -> Pin<Box<dyn Future<Output = ForwardResponse> + Send>> {
         self.api.call(request)
     }
 }

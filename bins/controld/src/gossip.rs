@@ -1,4 +1,5 @@
-//! Gossip of this replica. It finds the addresses of other replicas, and the id of a cluster to join.
+//! Gossip of this replica. It finds the addresses of other replicas, and the id of a cluster to
+//! join.
 
 use std::sync::Arc;
 
@@ -16,11 +17,12 @@ pub(crate) fn stored_cluster_id(config: &StartupConfig) -> Result<Option<String>
     Ok(Store::identity(&RocksDisk::new(), &config.data_dir)?.map(|identity| identity.cluster_id))
 }
 
-/// Starts gossip if it is on. If the configuration has no cluster id, this waits for one and sets it.
+/// Starts gossip if it is on. If the configuration has no cluster id, this waits for one and sets
+/// it.
 pub(crate) fn start(config: &mut StartupConfig, logger: &Logger) -> Result<Option<Gossip>> {
     let Some(gossip) = config.gossip.clone() else { return Ok(None) };
-    let (BootMode::Bootstrap { cluster_id: configured, .. } | BootMode::Join { cluster_id: configured, .. }) =
-        &config.membership.boot;
+    let (BootMode::Bootstrap { cluster_id: configured, .. }
+    | BootMode::Join { cluster_id: configured, .. }) = &config.membership.boot;
     let cluster_id = match stored_cluster_id(config)? {
         Some(stored) => stored,
         None if config.membership.lacks_cluster_id => {
@@ -29,14 +31,20 @@ pub(crate) fn start(config: &mut StartupConfig, logger: &Logger) -> Result<Optio
         None => configured.clone(),
     };
     if config.membership.lacks_cluster_id {
-        config.membership.boot = BootMode::Join { cluster_id: cluster_id.clone(), node_id: config.membership.node };
+        config.membership.boot =
+            BootMode::Join { cluster_id: cluster_id.clone(), node_id: config.membership.node };
     }
     Ok(Some(announce(config, &gossip, cluster_id, logger)?))
 }
 
-fn announce(config: &StartupConfig, gossip: &Config, cluster_id: String, logger: &Logger) -> Result<Gossip> {
-    let (raft_address, client_address) =
-        (config.membership.advertised_raft.clone(), config.membership.advertised_client.clone());
+fn announce(
+    config: &StartupConfig,
+    gossip: &Config,
+    cluster_id: String,
+    logger: &Logger,
+) -> Result<Gossip> {
+    let raft_address = config.membership.advertised_raft.clone();
+    let client_address = config.membership.advertised_client.clone();
     let own = Replica { node_id: config.membership.node, cluster_id, raft_address, client_address };
     Ok(Gossip::start(gossip, Role::Replica(own), &config.driver.metrics, logger)?)
 }
@@ -45,6 +53,11 @@ fn announce(config: &StartupConfig, gossip: &Config, cluster_id: String, logger:
 pub(crate) fn hints(gossip: &Gossip) -> Hints {
     let directory = gossip.directory();
     Arc::new(move |node: NodeId| -> Vec<String> {
-        directory.replicas().into_iter().filter(|it| it.node_id == node).map(|it| it.raft_address).collect()
+        directory
+            .replicas()
+            .into_iter()
+            .filter(|it| it.node_id == node)
+            .map(|it| it.raft_address)
+            .collect()
     })
 }

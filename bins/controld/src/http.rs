@@ -44,16 +44,28 @@ pub(crate) fn open(
             AnonymousRule::SameUser => WithoutToken::SameUser,
             AnonymousRule::Role(role) => WithoutToken::Role(role),
         },
-        files: raftgrid_dashboard::FILES.iter().map(|file| (file.path, file.content_type, file.content)).collect(),
+        files: raftgrid_dashboard::FILES
+            .iter()
+            .map(|file| (file.path, file.content_type, file.content))
+            .collect(),
         site: site.clone(),
     });
     match HttpServer::start_with(&port.address, site, Some(Arc::new(gateway)), registry) {
         Ok(server) => {
-            info!(logger, "serving the HTTP API, metrics and health checks"; "http_addr" => %server.address(), "https" => port.https);
+            info!(
+                logger,
+                "serving the HTTP API, metrics and health checks";
+                "http_addr" => %server.address(),
+                "https" => port.https
+            );
             Ok(Some(server))
         }
         Err(error @ HttpServerError::Listen { .. }) if !port.required => {
-            warn!(logger, "the default HTTP port is in use, no metrics are served; set --http-addr"; "cause" => %error);
+            warn!(
+                logger,
+                "the default HTTP port is in use, no metrics are served; set --http-addr";
+                "cause" => %error
+            );
             Ok(None)
         }
         Err(error) => Err(error.into()),
@@ -66,7 +78,9 @@ pub(crate) fn sample(registry: &Registry, replica: &Replica, tls: Option<&Tls>) 
     sample_process(registry);
     if let Some(tls) = tls {
         let help = "until the certificate of the Raft port, or one above it, ends";
-        registry.gauge("raftgrid_peer_certificate_left_seconds", help, &[]).set(tls.left_s() as f64);
+        registry
+            .gauge("raftgrid_peer_certificate_left_seconds", help, &[])
+            .set(tls.left_s() as f64);
         let help = "1 if the files of the certificate have changed and can't be used";
         registry
             .gauge("raftgrid_peer_certificate_refused_state", help, &[])
@@ -89,7 +103,12 @@ impl EtcdSite for ReplicaSite {
     }
 
     fn http_urls(&self) -> BTreeMap<u64, String> {
-        let recorded = self.replica.members().unwrap_or_default().into_iter().map(|row| (row.node_id, row.http_url));
+        let recorded = self
+            .replica
+            .members()
+            .unwrap_or_default()
+            .into_iter()
+            .map(|row| (row.node_id, row.http_url));
         let own = self.url.clone().map(|url| (self.replica.node(), url));
         recorded.filter(|(_, url)| !url.is_empty()).chain(own).collect()
     }
@@ -110,8 +129,9 @@ impl Site for ReplicaSite {
         self.replica.ready().map_err(|cause| match self.replaced.all() {
             replaced if replaced.is_empty() => cause,
             replaced => Unhealthy(format!(
-                "{cause}; replicas that run without the data they acknowledged: {replaced:?}; if they have created a new \
-                 cluster, stop them, because this replica has the older data"
+                "{cause}; replicas that run without the data they acknowledged: {replaced:?}; \
+                 if they have created a new cluster, stop them, because this replica has the \
+                 older data"
             )),
         })
     }

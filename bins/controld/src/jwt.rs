@@ -10,8 +10,13 @@ use raftgrid_telemetry::Registry;
 use slog::Logger;
 
 /// Doesn't wait for the provider.
-pub(crate) fn start(config: &Config, metrics: &Registry, logger: &Logger) -> Result<Arc<dyn IdentityProvider>> {
-    let verifier = Verifier::start(config.clone(), metrics, logger).context("failed to start a thread")?;
+pub(crate) fn start(
+    config: &Config,
+    metrics: &Registry,
+    logger: &Logger,
+) -> Result<Arc<dyn IdentityProvider>> {
+    let verifier =
+        Verifier::start(config.clone(), metrics, logger).context("failed to start a thread")?;
     Ok(Arc::new(Provider(verifier)))
 }
 

@@ -38,8 +38,8 @@ fn main() -> ExitCode {
         Ok(invocation) => invocation,
         Err(status) => return status,
     };
-    let configured =
-        StartupConfig::new(&settings).and_then(|config| Ok((EmbeddedWorker::new(&settings, &config)?, config)));
+    let configured = StartupConfig::new(&settings)
+        .and_then(|config| Ok((EmbeddedWorker::new(&settings, &config)?, config)));
     let (worker, config) = match configured {
         Ok(configured) => configured,
         Err(error) => return wrong_usage(NAME, error),
@@ -88,12 +88,17 @@ fn run(log: &LogSettings, config: StartupConfig, worker: Option<EmbeddedWorker>)
     failure.map_or(Ok(()), |cause| Err(anyhow!(cause)))
 }
 
-/// Raises the limit for open files to the highest value that is allowed. Connections and the files of
-/// RocksDB can exceed the usual 1,024, and RocksDB ends the process then.
+/// Raises the limit for open files to the highest value that is allowed. Connections and the files
+/// of RocksDB can exceed the usual 1,024, and RocksDB ends the process then.
 fn raise_descriptor_limit(logger: &Logger) {
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
-        warn!(logger, "failed to raise the limit for open files"; "limit" => ?limit.current, "error" => %error);
+        warn!(
+            logger,
+            "failed to raise the limit for open files";
+            "limit" => ?limit.current,
+            "error" => %error
+        );
     }
 }
 
@@ -109,7 +114,11 @@ fn abort_on_panic(logger: &Logger) {
             slog::error!(logger, "a call, an upload or a sum panicked"; "panic" => %panic);
             return;
         }
-        slog::crit!(logger, "a thread panicked, the process ends"; "panic" => raftgrid_replica::describe_panic(panic));
+        slog::crit!(
+            logger,
+            "a thread panicked, the process ends";
+            "panic" => raftgrid_replica::describe_panic(panic)
+        );
         default(panic);
         std::process::abort();
     }));

@@ -60,7 +60,9 @@ impl Source for ReplicaArtifacts {
         let view = self.replica.view();
         let rows = view.rows.as_ref();
         let read_row = || -> Result<ArtifactStatus, RowsError> {
-            let Some(row) = views::artifact_row(rows, artifact_id)? else { return Ok(ArtifactStatus::Gone) };
+            let Some(row) = views::artifact_row(rows, artifact_id)? else {
+                return Ok(ArtifactStatus::Gone);
+            };
             Ok(artifact_state(&row, views::model_version_of(rows, &row)?))
         };
         Ok(read_row()?)
@@ -86,7 +88,9 @@ fn artifact_state(row: &ArtifactRow, model_version: Option<u64>) -> ArtifactStat
             total_bytes: row.total_bytes,
             digest,
         }),
-        (ArtifactState::ARTIFACT_COMMITTED, None) | (ArtifactState::ARTIFACT_DELETING, _) => ArtifactStatus::Gone,
+        (ArtifactState::ARTIFACT_COMMITTED, None) | (ArtifactState::ARTIFACT_DELETING, _) => {
+            ArtifactStatus::Gone
+        }
     }
 }
 

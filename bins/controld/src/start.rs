@@ -25,8 +25,9 @@ use raftgrid_store::limits::BALLAST_BYTES;
 use raftgrid_store::{BootMode, Booted, DiskSpaceMonitor, PeerStores, Store, StoreError};
 use raftgrid_store_rocks::RocksDisk;
 use raftgrid_transport::{
-    AddressBook, BootstrapCheck, Dialer, DurableStores, Hints, Identity, KnownStores, PeerTransport, RaftService,
-    RaftSlot, ReplacedPeers, StoredSnapshots, Superseded, TransportConfig, handshakes_failed,
+    AddressBook, BootstrapCheck, Dialer, DurableStores, Hints, Identity, KnownStores,
+    PeerTransport, RaftService, RaftSlot, ReplacedPeers, StoredSnapshots, Superseded,
+    TransportConfig, handshakes_failed,
 };
 use slog::{Logger, error, info, warn};
 
@@ -69,7 +70,11 @@ impl Running {
 }
 
 /// Opens the store and starts the replica and its services.
-pub(crate) fn start(mut config: StartupConfig, logger: &Logger, shutdown: Shutdown) -> Result<Running> {
+pub(crate) fn start(
+    mut config: StartupConfig,
+    logger: &Logger,
+    shutdown: Shutdown,
+) -> Result<Running> {
     for member in &config.membership.members {
         if !member.raft_address.is_empty() && !resolves(&member.raft_address) {
             // Its name may return, and the cluster may know a newer address.
@@ -80,12 +85,19 @@ pub(crate) fn start(mut config: StartupConfig, logger: &Logger, shutdown: Shutdo
     let tls = tls::load(&config, logger)?;
     // Models, keys and the environments of tasks are for this user only.
     DirBuilder::new().recursive(true).mode(0o700).create(&config.data_dir).with_context(|| {
-        format!("failed to create {}; set --data-dir to a writable directory", config.data_dir.display())
+        format!(
+            "failed to create {}; set --data-dir to a writable directory",
+            config.data_dir.display()
+        )
     })?;
     raftgrid_os::durable::restrict_to_owner(&config.data_dir, logger);
     let disk = RocksDisk::with_cache_bytes(config.cache_bytes as usize);
-    let disk_space =
-        DiskSpaceMonitor::with_limits(disk.clone(), &config.data_dir, config.low_water_bytes, BALLAST_BYTES);
+    let disk_space = DiskSpaceMonitor::with_limits(
+        disk.clone(),
+        &config.data_dir,
+        config.low_water_bytes,
+        BALLAST_BYTES,
+    );
     // On a full disk, this makes space for the start.
     if let Err(error) = disk_space.check() {
         warn!(logger, "failed to measure free disk space"; "cause" => %error);
@@ -103,13 +115,18 @@ pub(crate) fn start(mut config: StartupConfig, logger: &Logger, shutdown: Shutdo
         raftgrid_rpc::core_log::watch(logger.clone(), move || refused.inc());
     }
     let env = raftgrid_rpc::environment("controld");
-    let (peer_stores, replaced) = (booted.peer_stores.clone(), ReplacedPeers::default());
+    let peer_stores = booted.peer_stores.clone();
+    let replaced = ReplacedPeers::default();
     let known_stores: Arc<dyn KnownStores> = Arc::new(DurableStores::new(peer_stores.clone()));
     let raft_dialer = Dialer::new(raft_env.clone(), tls.clone()).with_stores(known_stores.clone());
     let dialer = Dialer::new(env.clone(), tls.clone()).with_stores(known_stores.clone());
-    let identity =
-        identity(&config, booted.identity.cluster_id.clone(), booted.identity.store_uuid.as_bytes().to_vec());
-    let addresses = config.membership.members.iter().map(|row| (row.node_id, row.raft_address.clone()));
+    let identity = identity(
+        &config,
+        booted.identity.cluster_id.clone(),
+        booted.identity.store_uuid.as_bytes().to_vec(),
+    );
+    let addresses =
+        config.membership.members.iter().map(|row| (row.node_id, row.raft_address.clone()));
     let book = Arc::new(AddressBook::new(addresses).with_hints(hints));
     let raft_slot = RaftSlot::new();
     let snapshots = Arc::new(StoredSnapshots::new(booted.snapshots.clone()));
@@ -119,17 +136,31 @@ pub(crate) fn start(mut config: StartupConfig, logger: &Logger, shutdown: Shutdo
         snapshot_timeout: Duration::from_millis(SNAPSHOT_TIMEOUT_MS),
         logger: logger.clone(),
     };
-    let transport = PeerTransport::new(raft_dialer, transport, book.clone(), raft_slot.clone(), snapshots.clone());
+    let transport = PeerTransport::new(
+        raft_dialer,
+        transport,
+        book.clone(),
+        raft_slot.clone(),
+        snapshots.clone(),
+    );
     let transport = transport.with_metrics(metrics);
-    let peers = Arc::new(PeerClients::new(dialer, identity.clone(), book.clone()).with_metrics(metrics));
-    let replica = run(&config, booted, transport, peers.clone(), disk_gauge(disk_space, logger), logger)?;
+    let peers =
+        Arc::new(PeerClients::new(dialer, identity.clone(), book.clone()).with_metrics(metrics));
+    let replica =
+        run(&config, booted, transport, peers.clone(), disk_gauge(disk_space, logger), logger)?;
     let peer_book = book.clone();
-    let (this, stores) = (Arc::downgrade(&replica), known_stores.clone());
+    let this = Arc::downgrade(&replica);
+    let stores = known_stores.clone();
     let mut own = config.membership.own_addresses.clone();
     own.set_store_uuid(identity.store_uuid.clone());
     // Another program may have the default port.
     own.set_http_url(
-        config.http.as_ref().filter(|port| port.required).and_then(|port| port.url.clone()).unwrap_or_default(),
+        config
+            .http
+            .as_ref()
+            .filter(|port| port.required)
+            .and_then(|port| port.url.clone())
+            .unwrap_or_default(),
     );
     replica.watch_members(Arc::new(move |members| {
         for row in members {
@@ -159,7 +190,10 @@ pub(crate) fn start(mut config: StartupConfig, logger: &Logger, shutdown: Shutdo
         logger,
     );
     let mirrored = opened.and_then(|(servers, http)| {
-        let mirror = config.mirror.as_ref().map(|mirror| mirror::start(mirror, &cluster_id, &replica, metrics, logger));
+        let mirror = config
+            .mirror
+            .as_ref()
+            .map(|mirror| mirror::start(mirror, &cluster_id, &replica, metrics, logger));
         Ok((servers, http, mirror.transpose()?))
     });
     match mirrored {
@@ -188,8 +222,8 @@ fn identity(config: &StartupConfig, cluster_id: String, store_uuid: Vec<u8>) -> 
     }
 }
 
-/// Opens the data directory. Before a bootstrap member creates a cluster, it asks the others whether
-/// the cluster exists.
+/// Opens the data directory. Before a bootstrap member creates a cluster, it asks the others
+/// whether the cluster exists.
 fn open_store(
     config: &StartupConfig,
     disk: RocksDisk,
@@ -203,29 +237,31 @@ fn open_store(
         BootMode::Bootstrap { cluster_id, .. } => (cluster_id, true),
         BootMode::Join { cluster_id, .. } => (cluster_id, false),
     };
-    let booted = Store::open_with(disk, &config.data_dir, config.membership.boot.clone(), |store_uuid| {
-        let store_uuid = store_uuid.map_or_else(Vec::new, |id| id.as_bytes().to_vec());
-        let check = BootstrapCheck {
-            env: env.clone(),
-            tls: tls.cloned(),
-            same_user: same_user.clone(),
-            identity: identity(config, cluster_id.clone(), store_uuid),
-            listen: config.raft_addr.clone(),
-            members: config.membership.peers_to_ask.clone(),
-            hints: hints.cloned(),
-            wait: config.bootstrap_wait,
-            logger: logger.clone(),
-        };
-        Ok(check.run()?)
-    })?;
+    let booted =
+        Store::open_with(disk, &config.data_dir, config.membership.boot.clone(), |store_uuid| {
+            let store_uuid = store_uuid.map_or_else(Vec::new, |id| id.as_bytes().to_vec());
+            let check = BootstrapCheck {
+                env: env.clone(),
+                tls: tls.cloned(),
+                same_user: same_user.clone(),
+                identity: identity(config, cluster_id.clone(), store_uuid),
+                listen: config.raft_addr.clone(),
+                members: config.membership.peers_to_ask.clone(),
+                hints: hints.cloned(),
+                wait: config.bootstrap_wait,
+                logger: logger.clone(),
+            };
+            Ok(check.run()?)
+        })?;
     if booted.report.created && bootstraps {
         warn!(logger, "created a new cluster, because the data directory was empty";
             "cluster" => cluster_id, "data_dir" => shown(&config.data_dir));
         if config.membership.members.len() == 1 {
             info!(
                 logger,
-                "before more replicas join, replace --bootstrap in the settings of this one by --join, --peers and \
-                 --cluster-id {cluster_id}; then it can't create another cluster if its disk is missing"
+                "before more replicas join, replace --bootstrap in the settings of this one by \
+                 --join, --peers and --cluster-id {cluster_id}; then it can't create another \
+                 cluster if its disk is missing"
             );
         }
     }
@@ -236,8 +272,9 @@ fn open_store(
 }
 
 /// Returns what happens when another replica knows an earlier data directory of this one. Then this
-/// replica created a second cluster, because its own data were missing. It must end before clients use
-/// it. If it has already formed a majority with others, an operator has to decide which data to keep.
+/// replica created a second cluster, because its own data were missing. It must end before clients
+/// use it. If it has already formed a majority with others, an operator has to decide which data to
+/// keep.
 fn superseded(
     config: &StartupConfig,
     replica: &Arc<Replica>,
@@ -245,15 +282,22 @@ fn superseded(
     shutdown: Shutdown,
     logger: &Logger,
 ) -> Superseded {
-    let (replica, logger) = (Arc::downgrade(replica), logger.clone());
-    let (dir, node, reported) = (shown(&config.data_dir), config.membership.node, Mutex::new(BTreeSet::new()));
+    let replica = Arc::downgrade(replica);
+    let logger = logger.clone();
+    let dir = shown(&config.data_dir);
+    let node = config.membership.node;
+    let reported = Mutex::new(BTreeSet::new());
     Arc::new(move |from, store_uuid| {
-        let (Some(replica), Ok(store)) = (replica.upgrade(), <[u8; 16]>::try_from(store_uuid)) else { return };
+        let (Some(replica), Ok(store)) = (replica.upgrade(), <[u8; 16]>::try_from(store_uuid))
+        else {
+            return;
+        };
         let status = replica.handle().status();
         if status.conf.voters.len() > 1 && status.commit > BASE_INDEX {
             if reported.lock().insert(from) {
-                error!(logger, "another replica has older data of this cluster, and can't take part; stop it, or stop \
-                                all others if its data are the ones to keep"; "replica" => from);
+                error!(logger, "another replica has older data of this cluster, and can't take \
+                                part; stop it, or stop all others if its data are the ones to \
+                                keep"; "replica" => from);
             }
             return;
         }
@@ -261,7 +305,8 @@ fn superseded(
             error!(logger, "failed to mark the data directory as superseded"; "error" => %error);
         }
         // If the channel is full, the process ends already.
-        let _ = shutdown.try_send(Some(StoreError::Superseded { dir: dir.clone(), node }.to_string()));
+        let _ =
+            shutdown.try_send(Some(StoreError::Superseded { dir: dir.clone(), node }.to_string()));
     })
 }
 
@@ -282,7 +327,9 @@ fn open_ports(
     shutdown: Shutdown,
     logger: &Logger,
 ) -> Result<(Vec<Server>, Option<HttpServer>)> {
-    let (registry, sampled, certificate) = (config.driver.metrics.clone(), replica.clone(), tls.clone());
+    let registry = config.driver.metrics.clone();
+    let sampled = replica.clone();
+    let certificate = tls.clone();
     let cluster = Arc::new(ReplicaCluster {
         replica: replica.clone(),
         cluster_id: identity.cluster_id.clone(),
@@ -333,11 +380,14 @@ fn open_ports(
     } else {
         Vec::new()
     };
-    let service =
-        service.with_metrics(&config.driver.metrics).with_versions(replica.versions().clone()).with_book(book);
+    let service = service
+        .with_metrics(&config.driver.metrics)
+        .with_versions(replica.versions().clone())
+        .with_book(book);
     let service = service.with_conflicts(superseded, replaced.clone());
     let (service, gate) = service.with_tls(tls.clone()).with_same_user(peer_rule(config)?).build();
-    let peer_service = PeerService::new(gate, replica.clone(), forwarding, &config.driver.metrics, logger.clone());
+    let peer_service =
+        PeerService::new(gate, replica.clone(), forwarding, &config.driver.metrics, logger.clone());
     raft_services.extend([service, peer_service.build()]);
     let (raft_server, _) = listen_mutual(raft_env, &config.raft_addr, raft_services, tls.as_ref())?;
     let listen = |address: &str, rule, tls| -> Result<Server> {
@@ -358,7 +408,11 @@ fn open_ports(
 /// reserves some space for truncation and deletion.
 fn disk_gauge(disk: DiskSpaceMonitor<RocksDisk>, logger: &Logger) -> DiskGauge {
     if let Err(error) = disk.keep_ballast() {
-        warn!(logger, "failed to reserve disk space for deletions on a full disk"; "cause" => %error);
+        warn!(
+            logger,
+            "failed to reserve disk space for deletions on a full disk";
+            "cause" => %error
+        );
     }
     Box::new(move || {
         let space = disk.check()?;
@@ -394,5 +448,12 @@ fn run(
         cluster_version_max: config.cluster_version,
     };
     let workers = Arc::new(raftgrid_slice_rpc::GrpcSliceClient::default());
-    Ok(Replica::start(replica, booted, transport, (peers, workers), Arc::new(SystemClock::default()), logger)?)
+    Ok(Replica::start(
+        replica,
+        booted,
+        transport,
+        (peers, workers),
+        Arc::new(SystemClock::default()),
+        logger,
+    )?)
 }

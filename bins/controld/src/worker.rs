@@ -8,7 +8,8 @@ use slog::Logger;
 
 /// Probes the Python interpreter and the GPUs of this machine.
 pub(crate) fn probe(mut worker: EmbeddedWorker, logger: &Logger) -> Result<EmbeddedWorker> {
-    look_at_python(&mut worker.config, worker.chosen_python.as_deref(), logger).map_err(anyhow::Error::msg)?;
+    look_at_python(&mut worker.config, worker.chosen_python.as_deref(), logger)
+        .map_err(anyhow::Error::msg)?;
     look_at_gpus(&mut worker.config, logger)?;
     Ok(worker)
 }

@@ -128,7 +128,9 @@ impl Command {
     pub(crate) fn run(self, context: &Context) -> Result<()> {
         let (list, describe) = self.hints();
         self.dispatch(context).map_err(|failure| {
-            failure.with_hint_for(Refusal::NotFound, list).with_hint_for(Refusal::Precondition, describe)
+            failure
+                .with_hint_for(Refusal::NotFound, list)
+                .with_hint_for(Refusal::Precondition, describe)
         })
     }
 
@@ -148,17 +150,29 @@ impl Command {
                 ("correct that name, or create it first", String::new())
             }
             Self::Job(command) => about("gridctl job ls", "gridctl job describe", command.object()),
-            Self::Task(command) => about("gridctl task ls", "gridctl task describe", command.object()),
-            Self::Node(command) => about("gridctl node ls", "gridctl node describe", command.object()),
-            Self::Schedule(command) => about("gridctl schedule ls", "gridctl schedule describe", command.object()),
-            Self::Queue(command) => about("gridctl queue ls", "gridctl task ls --queue", command.object()),
+            Self::Task(command) => {
+                about("gridctl task ls", "gridctl task describe", command.object())
+            }
+            Self::Node(command) => {
+                about("gridctl node ls", "gridctl node describe", command.object())
+            }
+            Self::Schedule(command) => {
+                about("gridctl schedule ls", "gridctl schedule describe", command.object())
+            }
+            Self::Queue(command) => {
+                about("gridctl queue ls", "gridctl task ls --queue", command.object())
+            }
             Self::Kv(command) => about("gridctl kv ls", "gridctl kv get", command.object()),
-            Self::Artifact(command) => about("gridctl artifact ls", "gridctl artifact describe", command.object()),
+            Self::Artifact(command) => {
+                about("gridctl artifact ls", "gridctl artifact describe", command.object())
+            }
             Self::Secret(_) => ("gridctl secret ls", String::new()),
             Self::Member(_) | Self::Cluster(_) | Self::Debug(_) => {
                 ("gridctl member list", "gridctl cluster status".to_owned())
             }
-            Self::User(_) | Self::Token(_) => ("gridctl token list", "gridctl token list".to_owned()),
+            Self::User(_) | Self::Token(_) => {
+                ("gridctl token list", "gridctl token list".to_owned())
+            }
             _ => ("", String::new()),
         }
     }

@@ -44,7 +44,9 @@ fn every_command_has_a_help_text() {
     let lines = commands(&Cli::clap(), "gridctl");
     assert!(lines.len() > 60, "{lines:?}");
     for line in lines {
-        let Ok(Parsed::Text(text)) = parse(&words(&format!("{line} --help"))) else { panic!("{line} has no help") };
+        let Ok(Parsed::Text(text)) = parse(&words(&format!("{line} --help"))) else {
+            panic!("{line} has no help")
+        };
         assert!(text.contains(&format!("USAGE:\n    {line}")), "{line}: {text}");
         // clap indents the second line of a text that is too long.
         let long = text.lines().find(|row| row.starts_with("            "));
@@ -56,7 +58,8 @@ fn every_command_has_a_help_text() {
 fn names(app: &App<'_, '_>) -> Vec<String> {
     let options = app.p.opts.iter().map(|option| (&option.b, &option.s));
     let flags = app.p.flags.iter().map(|flag| (&flag.b, &flag.s));
-    let mut names: Vec<String> = app.p.positionals.values().map(|argument| argument.b.name.to_owned()).collect();
+    let mut names: Vec<String> =
+        app.p.positionals.values().map(|argument| argument.b.name.to_owned()).collect();
     for (base, switch) in options.chain(flags) {
         names.push(base.name.to_owned());
         names.extend(switch.short.map(|short| format!("-{short}")));
@@ -79,11 +82,18 @@ fn check(app: &App<'_, '_>, line: &str, global: &[String]) {
         for name in names(command).into_iter().chain(global.iter().cloned()) {
             assert!(own.insert(name.clone()), "{line} has {name} twice");
         }
-        assert!(command.p.meta.about.is_some_and(|about| !about.is_empty()), "{line} has no help text");
+        assert!(
+            command.p.meta.about.is_some_and(|about| !about.is_empty()),
+            "{line} has no help text"
+        );
         let arguments = command.p.positionals.values().map(|argument| &argument.b);
         let options = command.p.opts.iter().map(|option| &option.b);
         for base in arguments.chain(options).chain(command.p.flags.iter().map(|flag| &flag.b)) {
-            assert!(base.help.is_some_and(|help| !help.is_empty()), "{line}: {} has no help text", base.name);
+            assert!(
+                base.help.is_some_and(|help| !help.is_empty()),
+                "{line}: {} has no help text",
+                base.name
+            );
         }
         check(command, &line, global);
     }
@@ -110,7 +120,8 @@ fn global_options_go_before_and_after_the_command() {
 
 #[test]
 fn words_after_two_dashes_belong_to_the_script() {
-    let line = "gridctl train a.py --name n --shards 6 --trainers 3 --rounds 60 --watch -- --lr 0.1";
+    let line =
+        "gridctl train a.py --name n --shards 6 --trainers 3 --rounds 60 --watch -- --lr 0.1";
     let Command::Train(train) = cli(line).command else { panic!("{line} is not train") };
     assert_eq!(train.args, ["--lr", "0.1"]);
     assert_eq!((train.shards, train.trainers, train.rounds, train.watch), (6, 3, 60, true));
@@ -127,7 +138,10 @@ fn words_of_a_program_need_no_dashes() {
 #[test]
 fn a_wrong_word_is_named_with_the_nearest_right_one() {
     assert_eq!(failure("gridctl jbo list"), "unknown command `jbo`; try: job (see gridctl --help)");
-    assert_eq!(failure("gridctl job aduit digits"), "unknown command `aduit`; try: audit (see gridctl job --help)");
+    assert_eq!(
+        failure("gridctl job aduit digits"),
+        "unknown command `aduit`; try: audit (see gridctl job --help)"
+    );
     let line = failure("gridctl dev up --replcias 3");
     assert_eq!(line, "unknown flag `--replcias`; try: --replicas (see gridctl dev up --help)");
 }
@@ -141,7 +155,10 @@ fn a_wrong_value_is_named_with_its_flag() {
     let line = failure("gridctl job ls --output yaml");
     assert!(line.contains("yaml"), "{line}");
     let line = failure("gridctl job ls --timeout soon");
-    assert_eq!(line, "invalid duration \"soon\" for --timeout (example: 90s); try: gridctl job ls --help");
+    assert_eq!(
+        line,
+        "invalid duration \"soon\" for --timeout (example: 90s); try: gridctl job ls --help"
+    );
     let line = failure("gridctl task run --memory lots true");
     assert!(line.starts_with("invalid size \"lots\" for --memory (example: "), "{line}");
 }
@@ -158,7 +175,9 @@ fn tokens_are_chosen_in_exactly_one_way() {
 
 #[test]
 fn help_is_no_error() {
-    for line in ["gridctl --help", "gridctl dev up --help", "gridctl --version", "gridctl", "gridctl job"] {
+    for line in
+        ["gridctl --help", "gridctl dev up --help", "gridctl --version", "gridctl", "gridctl job"]
+    {
         assert!(matches!(parse(&words(line)), Ok(Parsed::Text(_))), "{line}");
     }
 }
@@ -177,6 +196,10 @@ fn the_hint_after_a_refusal_names_the_object() {
         ("artifact tag a b", "artifact describe a"),
         ("schedule rm a b", "schedule ls"),
     ] {
-        assert_eq!(cli(&format!("gridctl {line}")).command.hints().1, format!("gridctl {hint}"), "{line}");
+        assert_eq!(
+            cli(&format!("gridctl {line}")).command.hints().1,
+            format!("gridctl {hint}"),
+            "{line}"
+        );
     }
 }

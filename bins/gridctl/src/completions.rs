@@ -82,7 +82,14 @@ fn next_words(app: &App<'_, '_>, words: &[String]) -> Vec<(String, String)> {
         }
         match flags(app, command).into_iter().find(|flag| flag.names.contains(word)) {
             Some(flag) => values = flag.values,
-            None => command = command.p.subcommands.iter().find(|verb| is_called(verb, word)).unwrap_or(command),
+            None => {
+                command = command
+                    .p
+                    .subcommands
+                    .iter()
+                    .find(|verb| is_called(verb, word))
+                    .unwrap_or(command)
+            }
         }
     }
     let plain = |values: Vec<String>| values.into_iter().map(|value| (value, String::new()));
@@ -90,11 +97,16 @@ fn next_words(app: &App<'_, '_>, words: &[String]) -> Vec<(String, String)> {
         Some(values) => plain(values).collect(),
         None if current.starts_with('-') => {
             let flags = flags(app, command).into_iter();
-            flags.flat_map(|flag| flag.names.into_iter().map(move |name| (name, flag.help.clone()))).collect()
+            flags
+                .flat_map(|flag| flag.names.into_iter().map(move |name| (name, flag.help.clone())))
+                .collect()
         }
         None => {
-            let verbs = command.p.subcommands.iter().filter(|verb| !verb.p.is_set(AppSettings::Hidden));
-            let verbs = verbs.map(|verb| (verb.p.meta.name.clone(), verb.p.meta.about.unwrap_or_default().to_owned()));
+            let verbs =
+                command.p.subcommands.iter().filter(|verb| !verb.p.is_set(AppSettings::Hidden));
+            let verbs = verbs.map(|verb| {
+                (verb.p.meta.name.clone(), verb.p.meta.about.unwrap_or_default().to_owned())
+            });
             let arguments = command.p.positionals.values();
             let values = arguments.flat_map(|argument| texts(argument.v.possible_vals.as_deref()));
             verbs.chain(plain(values.collect())).collect()
@@ -118,7 +130,12 @@ struct Flag {
 }
 
 impl Flag {
-    fn new(long: Option<&str>, short: Option<char>, help: Option<&str>, values: Option<Vec<String>>) -> Self {
+    fn new(
+        long: Option<&str>,
+        short: Option<char>,
+        help: Option<&str>,
+        values: Option<Vec<String>>,
+    ) -> Self {
         let long = long.map(|long| format!("--{long}"));
         let names = long.into_iter().chain(short.map(|short| format!("-{short}"))).collect();
         Self { names, help: help.unwrap_or_default().to_owned(), values }
@@ -129,13 +146,16 @@ impl Flag {
 /// The fields are undocumented, but clap 2 no longer changes.
 fn flags<'a, 'b>(app: &App<'a, 'b>, command: &App<'a, 'b>) -> Vec<Flag> {
     let global = app.p.opts.iter().filter(|_| !std::ptr::eq(app, command));
-    let options = command.p.opts.iter().chain(global).filter(|option| !option.b.is_set(ArgSettings::Hidden));
+    let options =
+        command.p.opts.iter().chain(global).filter(|option| !option.b.is_set(ArgSettings::Hidden));
     let options = options.map(|option| {
         let values = texts(option.v.possible_vals.as_deref());
         Flag::new(option.s.long, option.s.short, option.b.help, Some(values))
     });
     let switches = command.p.flags.iter().filter(|switch| !switch.b.is_set(ArgSettings::Hidden));
-    options.chain(switches.map(|switch| Flag::new(switch.s.long, switch.s.short, switch.b.help, None))).collect()
+    options
+        .chain(switches.map(|switch| Flag::new(switch.s.long, switch.s.short, switch.b.help, None)))
+        .collect()
 }
 
 fn texts(values: Option<&[&str]>) -> Vec<String> {

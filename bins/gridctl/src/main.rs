@@ -1,7 +1,7 @@
 //! The command line of raftgrid. `cli` has the nouns, and the crate `commands` runs them.
 //!
-//! Exit status: 0 done, 1 failed, 2 wrong usage, 130 interrupted; `task run` exits with the status of
-//! the task.
+//! Exit status: 0 done, 1 failed, 2 wrong usage, 130 interrupted; `task run` exits with the status
+//! of the task.
 
 mod cli;
 mod completions;
@@ -23,7 +23,9 @@ fn main() -> ExitCode {
 
 fn words() -> Result<Vec<String>> {
     let text = |word: std::ffi::OsString| {
-        word.into_string().map_err(|word| Failure::usage(format!("argument {word:?} is not UTF-8"), "gridctl --help"))
+        word.into_string().map_err(|word| {
+            Failure::usage(format!("argument {word:?} is not UTF-8"), "gridctl --help")
+        })
     };
     std::env::args_os().map(text).collect()
 }

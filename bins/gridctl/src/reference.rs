@@ -23,26 +23,46 @@ impl Parameter {
         let described = help.strip_suffix(']').and_then(|help| help.split_once(" [default: "));
         let (meaning, default) = described.unwrap_or((help, &default));
         let values = values.map_or(String::new(), |values| format!(" (`{}`)", values.join("`, `")));
-        Self { name: format!("`{name}`"), default: default.to_owned(), meaning: format!("{meaning}{values}") }
+        Self {
+            name: format!("`{name}`"),
+            default: default.to_owned(),
+            meaning: format!("{meaning}{values}"),
+        }
     }
 }
 
 fn flags(command: &App<'_, '_>) -> Vec<Parameter> {
     let name = |short: Option<char>, long: Option<&str>| {
-        format!("{}--{}", short.map_or(String::new(), |short| format!("-{short}, ")), long.unwrap_or_default())
+        format!(
+            "{}--{}",
+            short.map_or(String::new(), |short| format!("-{short}, ")),
+            long.unwrap_or_default()
+        )
     };
     let options = command.p.opts.iter().map(|option| {
-        let value = option.v.val_names.iter().flat_map(|names| names.values()).next().unwrap_or(&option.b.name);
+        let value = option
+            .v
+            .val_names
+            .iter()
+            .flat_map(|names| names.values())
+            .next()
+            .unwrap_or(&option.b.name);
         let default = match option.v.default_val {
             Some(default) => format!("`{}`", default.display()),
             None if option.b.is_set(ArgSettings::Required) => "required".to_owned(),
             None => String::new(),
         };
         let name = format!("{} {value}", name(option.s.short, option.s.long));
-        (option.s.unified_ord, Parameter::new(&name, option.b.help, default, option.v.possible_vals.as_deref()))
+        (
+            option.s.unified_ord,
+            Parameter::new(&name, option.b.help, default, option.v.possible_vals.as_deref()),
+        )
     });
     let switches = command.p.flags.iter().map(|flag| {
-        (flag.s.unified_ord, Parameter::new(&name(flag.s.short, flag.s.long), flag.b.help, String::new(), None))
+        (
+            flag.s.unified_ord,
+            Parameter::new(&name(flag.s.short, flag.s.long), flag.b.help, String::new(), None),
+        )
     });
     let mut all: Vec<_> = options.chain(switches).collect();
     all.sort_by_key(|(order, _)| *order);
@@ -52,7 +72,13 @@ fn flags(command: &App<'_, '_>) -> Vec<Parameter> {
 /// Returns the arguments as a usage line has them, such as ` FILE [NAME]`.
 fn arguments(command: &App<'_, '_>) -> String {
     let usage = command.p.positionals.values().map(|argument| {
-        let name = argument.v.val_names.iter().flat_map(|names| names.values()).next().unwrap_or(&argument.b.name);
+        let name = argument
+            .v
+            .val_names
+            .iter()
+            .flat_map(|names| names.values())
+            .next()
+            .unwrap_or(&argument.b.name);
         let dashes = if argument.b.is_set(ArgSettings::Last) { "-- " } else { "" };
         let more = if argument.b.is_set(ArgSettings::Multiple) { "…" } else { "" };
         match argument.b.is_set(ArgSettings::Required) {
@@ -63,8 +89,13 @@ fn arguments(command: &App<'_, '_>) -> String {
     usage.collect()
 }
 
-fn table<const N: usize>(headers: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
-    let line = |cells: [String; N]| format!("| {} |\n", cells.map(|cell| cell.replace('|', "\\|")).join(" | "));
+fn table<const N: usize>(
+    headers: [&str; N],
+    rows: impl IntoIterator<Item = [String; N]>,
+) -> String {
+    let line = |cells: [String; N]| {
+        format!("| {} |\n", cells.map(|cell| cell.replace('|', "\\|")).join(" | "))
+    };
     let rows: String = rows.into_iter().map(line).collect();
     match rows.is_empty() {
         true => rows,
@@ -85,9 +116,11 @@ fn flag_table(command: &App<'_, '_>) -> String {
 
 /// Returns the verbs of a noun and their flags. A flag of several verbs has one row.
 fn describe(noun: &App<'_, '_>) -> String {
-    let (name, verbs) = (&noun.p.meta.name, &noun.p.subcommands);
+    let name = &noun.p.meta.name;
+    let verbs = &noun.p.subcommands;
     if verbs.is_empty() {
-        return table(["command", "does"], [[format!("`{name}{}`", arguments(noun)), about(noun)]]) + &flag_table(noun);
+        return table(["command", "does"], [[format!("`{name}{}`", arguments(noun)), about(noun)]])
+            + &flag_table(noun);
     }
     let mut shared: Vec<(Parameter, Vec<String>)> = Vec::new();
     for verb in verbs {
@@ -99,8 +132,12 @@ fn describe(noun: &App<'_, '_>) -> String {
             }
         }
     }
-    let commands = verbs.iter().map(|verb| [format!("`{name} {}{}`", verb.p.meta.name, arguments(verb)), about(verb)]);
-    let flags = shared.into_iter().map(|(flag, verbs)| [flag.name, verbs.join(", "), flag.default, flag.meaning]);
+    let commands = verbs
+        .iter()
+        .map(|verb| [format!("`{name} {}{}`", verb.p.meta.name, arguments(verb)), about(verb)]);
+    let flags = shared
+        .into_iter()
+        .map(|(flag, verbs)| [flag.name, verbs.join(", "), flag.default, flag.meaning]);
     table(["command", "does"], commands) + &table(["flag", "of", "default", "meaning"], flags)
 }
 

@@ -20,7 +20,8 @@ pub(crate) fn open(
     logger: &Logger,
 ) -> Result<HttpServer, HttpServerError> {
     let start = |address: &str| HttpServer::start(address, site.clone(), &site.registry);
-    let server = start(address).or_else(|error| if required { Err(error) } else { start(FREE_PORT) })?;
+    let server =
+        start(address).or_else(|error| if required { Err(error) } else { start(FREE_PORT) })?;
     info!(logger, "serving metrics and health checks"; "http_addr" => %server.address());
     Ok(server)
 }
@@ -62,7 +63,8 @@ mod tests {
 
     #[test]
     fn a_second_worker_takes_a_free_port_unless_its_address_is_required() {
-        let (site, logger) = (Arc::new(WorkerSite::default()), raftgrid_telemetry::silent());
+        let site = Arc::new(WorkerSite::default());
+        let logger = raftgrid_telemetry::silent();
         let opened = |address: &str, required| open(address, required, &site, &logger);
         let first = opened(FREE_PORT, true).expect("a free port");
         let second = opened(&first.address().to_string(), false).expect("another port");

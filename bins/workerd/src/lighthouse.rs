@@ -24,8 +24,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Program for LighthouseSettings {
     const NAME: &'static str = "workerd lighthouse";
-    const ABOUT: &'static str =
-        "Serves the lighthouse of a torchft job on this machine. Calls continue when the leader fails.";
+    const ABOUT: &'static str = "Serves the lighthouse of a torchft job on this machine. Calls continue when the leader \
+         fails.";
     const COMMAND: Option<&'static str> =
         Some("Run this command with TORCHFT_LIGHTHOUSE set, and exit with its status");
 }
@@ -51,8 +51,8 @@ struct LighthouseSettings {
     /// How long a member is alive after a heartbeat; at least `500ms`.
     #[structopt(long, value_name = "TIME", default_value = "5s")]
     heartbeat_timeout: Millis,
-    /// Client addresses of the replicas, separated by commas. Default: those of the access file, else
-    /// `127.0.0.1:40051`.
+    /// Client addresses of the replicas, separated by commas. Default: those of the access file,
+    /// else `127.0.0.1:40051`.
     #[structopt(long, value_name = "LIST")]
     endpoints: Vec<String>,
     /// [Access file](access.md) of a submitter or a task.
@@ -73,11 +73,16 @@ pub(crate) fn run(arguments: &[String]) -> ExitCode {
     }
 }
 
-fn endpoint_config(settings: &Settings<LighthouseSettings>, has_command: bool) -> Result<EndpointConfig> {
-    let default = || HostPort { host: "127.0.0.1".to_owned(), port: if has_command { 0 } else { 29_510 } };
+fn endpoint_config(
+    settings: &Settings<LighthouseSettings>,
+    has_command: bool,
+) -> Result<EndpointConfig> {
+    let default =
+        || HostPort { host: "127.0.0.1".to_owned(), port: if has_command { 0 } else { 29_510 } };
     let listen = settings.listen.clone().unwrap_or_else(default);
     if !settings.insecure && !listen.is_loopback() {
-        let cause = "it is not on loopback, and the port has no access control; use 127.0.0.1, or add --insecure";
+        let cause = "it is not on loopback, and the port has no access control; use 127.0.0.1, \
+                     or add --insecure";
         return Err(origin!(settings.listen).invalid(cause).into());
     }
     let mut client = match &settings.access {
@@ -94,7 +99,12 @@ fn endpoint_config(settings: &Settings<LighthouseSettings>, has_command: bool) -
         heartbeat_timeout_ms: settings.heartbeat_timeout.0,
         ..QuorumSettings::default()
     };
-    let config = EndpointConfig { name: settings.name.clone(), listen: listen.to_string(), settings: quorum, client };
+    let config = EndpointConfig {
+        name: settings.name.clone(),
+        listen: listen.to_string(),
+        settings: quorum,
+        client,
+    };
     config.check().map_err(anyhow::Error::msg)?;
     Ok(config)
 }
@@ -102,10 +112,12 @@ fn endpoint_config(settings: &Settings<LighthouseSettings>, has_command: bool) -
 fn serve(config: EndpointConfig, command: &[String]) -> Result<ExitCode> {
     let asked = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
-        signal_hook::flag::register(signal, asked.clone()).context("failed to watch for signals")?;
+        signal_hook::flag::register(signal, asked.clone())
+            .context("failed to watch for signals")?;
     }
     raftgrid_rpc::core_log::silence();
-    let endpoint = Endpoint::start(config, &raftgrid_telemetry::logger(slog::Level::Info, Format::Compact))?;
+    let endpoint =
+        Endpoint::start(config, &raftgrid_telemetry::logger(slog::Level::Info, Format::Compact))?;
     let Some((program, arguments)) = command.split_first() else {
         println!("TORCHFT_LIGHTHOUSE={}", endpoint.url);
         while !asked.load(Ordering::SeqCst) {
@@ -126,6 +138,10 @@ mod tests {
     #[test]
     fn the_reference_is_current() {
         let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/lighthouse.md");
-        generated_docs::check(&page, "flags", &reference_table::<super::LighthouseSettings>(|_| true));
+        generated_docs::check(
+            &page,
+            "flags",
+            &reference_table::<super::LighthouseSettings>(|_| true),
+        );
     }
 }

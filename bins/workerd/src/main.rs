@@ -43,7 +43,8 @@ fn main() -> ExitCode {
         Ok(invocation) => invocation,
         Err(status) => return status,
     };
-    let shim = std::env::current_exe().unwrap_or_else(|_| std::env::args_os().next().unwrap_or_default().into());
+    let shim = std::env::current_exe()
+        .unwrap_or_else(|_| std::env::args_os().next().unwrap_or_default().into());
     let config = match worker_config(&settings, shim) {
         Ok(config) => config,
         Err(error) => return wrong_usage(NAME, error),
@@ -61,7 +62,9 @@ fn main() -> ExitCode {
 fn check(settings: &Settings, mut config: WorkerConfig) -> Result<()> {
     paths::check_file(origin!(settings.log.log))?;
     let logger = raftgrid_telemetry::silent();
-    if let Some(gossip) = gossip_config(settings, &Access::read(&config, &access_options(settings), &logger)?) {
+    if let Some(gossip) =
+        gossip_config(settings, &Access::read(&config, &access_options(settings), &logger)?)
+    {
         gossip.check()?;
     }
     probe_python(settings, &mut config, &logger)?;
@@ -77,11 +80,14 @@ fn probe_python(settings: &Settings, config: &mut WorkerConfig, logger: &Logger)
 /// Returns the client addresses of the replicas that gossip has found.
 fn hints(gossip: &Gossip) -> Hints {
     let directory = gossip.directory();
-    Arc::new(move || -> Vec<String> { directory.replicas().into_iter().map(|it| it.client_address).collect() })
+    Arc::new(move || -> Vec<String> {
+        directory.replicas().into_iter().map(|it| it.client_address).collect()
+    })
 }
 
 fn run(settings: &Settings, mut config: WorkerConfig) -> Result<()> {
-    let (logger, options) = (settings.log.open()?, access_options(settings));
+    let logger = settings.log.open()?;
+    let options = access_options(settings);
     // This can wait for standard input, so it comes while a signal still ends the process.
     let mut access = Access::read(&config, &options, &logger)?;
     // The first signal drains the worker. The second ends this process at once, and its tasks with
@@ -90,20 +96,29 @@ fn run(settings: &Settings, mut config: WorkerConfig) -> Result<()> {
     for signal in [SIGINT, SIGTERM] {
         signal_hook::flag::register_conditional_shutdown(signal, 1, asked.clone())
             .context("failed to watch for signals")?;
-        signal_hook::flag::register(signal, asked.clone()).context("failed to watch for signals")?;
+        signal_hook::flag::register(signal, asked.clone())
+            .context("failed to watch for signals")?;
     }
     let mut systemd = Systemd::from_environment().context("failed to use NOTIFY_SOCKET")?;
     probe_python(settings, &mut config, &logger)?;
     // A wrong address must end the process before it has taken tasks.
     let site = Arc::new(WorkerSite::default());
     let required = origin!(settings.http_addr).is_given();
-    let server =
-        settings.http_addr.0.as_ref().map(|address| http::open(&address.to_string(), required, &site, &logger));
+    let server = settings
+        .http_addr
+        .0
+        .as_ref()
+        .map(|address| http::open(&address.to_string(), required, &site, &logger));
     let _server = server.transpose()?;
     look_at_gpus(&mut config, &logger)?;
-    let notices =
-        Notices::watch(settings.notice_file.clone(), &config.cloud_provider, &settings.metadata_url, &logger)?;
-    let gossip = gossip_config(settings, &access).map(|it| Gossip::start(&it, Role::Worker, &site.registry, &logger));
+    let notices = Notices::watch(
+        settings.notice_file.clone(),
+        &config.cloud_provider,
+        &settings.metadata_url,
+        &logger,
+    )?;
+    let gossip = gossip_config(settings, &access)
+        .map(|it| Gossip::start(&it, Role::Worker, &site.registry, &logger));
     let gossip = gossip.transpose()?;
     if let Some(hints) = gossip.as_ref().map(hints) {
         // The default endpoint could belong to another cluster.
@@ -127,7 +142,8 @@ fn run(settings: &Settings, mut config: WorkerConfig) -> Result<()> {
     }
     let handle = run_worker(config, access, &logger)?;
     site.on_started(handle.monitor());
-    let triggers = DrainTriggers { asked: &asked, wait: settings.drain_wait.into(), notices: &notices };
+    let triggers =
+        DrainTriggers { asked: &asked, wait: settings.drain_wait.into(), notices: &notices };
     match handle.supervise(&triggers, &logger, || systemd.report(site.healthy())) {
         WorkerEnd::Drained => Ok(()),
         WorkerEnd::Failed(reason) => Err(anyhow::anyhow!(reason)),

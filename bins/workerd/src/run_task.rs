@@ -4,24 +4,25 @@
 use std::path::Path;
 
 use raftgrid_worker::process::confinement::Confinement;
-use raftgrid_worker::process::guard::run_guard;
 use raftgrid_worker::process::orphans::Tag;
+use raftgrid_worker::process::reaper::run_reaper;
 use raftgrid_worker::process::shim::{RunTask, run_task};
 
 /// First argument that selects this command.
 pub(crate) const COMMAND: &str = "run-task";
 
-const USAGE: &str = "usage: workerd run-task --parent PID --tag TAG [--cgroup DIR] [--limits C,O,F] [--user U:G] \
+const USAGE: &str =
+    "usage: workerd run-task --parent PID --tag TAG [--cgroup DIR] [--limits C,O,F] [--user U:G] \
     (exec -- PROGRAM [ARGUMENTS] | matmul N SEED)
-       workerd run-task guard GENERATION FOLDER";
+       workerd run-task reaper GENERATION FOLDER";
 
 /// Runs in the child process with the arguments after `run-task`. Returns its exit code, unless it
 /// became another program.
 pub(crate) fn run(words: &[String]) -> i32 {
-    if let [guard, generation, folder] = words
-        && let (true, Ok(generation)) = (guard == "guard", generation.parse())
+    if let [reaper, generation, folder] = words
+        && let (true, Ok(generation)) = (reaper == "reaper", generation.parse())
     {
-        return run_guard(Path::new(folder), generation);
+        return run_reaper(Path::new(folder), generation);
     }
     match parse(words) {
         Some((parent, tag, confinement, what)) => run_task(parent, tag, &confinement, &what),
@@ -51,18 +52,31 @@ mod tests {
     use super::*;
 
     fn parsed(text: &str) -> Option<(u32, RunTask)> {
-        let (parent, tag, confinement, what) = parse(&text.split(' ').map(str::to_owned).collect::<Vec<_>>())?;
-        assert_eq!((tag, confinement), (Tag::parse("5").expect("a number"), Confinement::default()));
+        let (parent, tag, confinement, what) =
+            parse(&text.split(' ').map(str::to_owned).collect::<Vec<_>>())?;
+        assert_eq!(
+            (tag, confinement),
+            (Tag::parse("5").expect("a number"), Confinement::default())
+        );
         Some((parent, what))
     }
 
     #[test]
     fn all_forms_are_parsed_and_the_task_s_own_flags_are_kept() {
         let argv = ["python3", "--parent", "7"].map(str::to_owned).to_vec();
-        assert_eq!(parsed("--parent 4 --tag 5 exec -- python3 --parent 7"), Some((4, RunTask::Exec(argv))));
-        assert_eq!(parsed("--parent 4 --tag 5 matmul 64 7"), Some((4, RunTask::Matmul { n: 64, seed: 7 })));
+        assert_eq!(
+            parsed("--parent 4 --tag 5 exec -- python3 --parent 7"),
+            Some((4, RunTask::Exec(argv)))
+        );
+        assert_eq!(
+            parsed("--parent 4 --tag 5 matmul 64 7"),
+            Some((4, RunTask::Matmul { n: 64, seed: 7 }))
+        );
         let limited = parse(
-            &"--parent 4 --tag 5 --limits 1,3,4 exec -- x --limits 9".split(' ').map(str::to_owned).collect::<Vec<_>>(),
+            &"--parent 4 --tag 5 --limits 1,3,4 exec -- x --limits 9"
+                .split(' ')
+                .map(str::to_owned)
+                .collect::<Vec<_>>(),
         );
         let (_, _, confinement, what) = limited.expect("well formed");
         assert_eq!((confinement.cpu_seconds, confinement.file_bytes), (1, 4));

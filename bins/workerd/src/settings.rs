@@ -16,7 +16,7 @@ pub(crate) type Settings = raftgrid_config::Settings<WorkerdSettings>;
 impl Program for WorkerdSettings {
     const NAME: &'static str = "workerd";
     const ABOUT: &'static str = "A raftgrid worker node: registers with the control plane and runs tasks. For torchft \
-                                 jobs, see `workerd lighthouse`.";
+         jobs, see `workerd lighthouse`.";
     const OMITTED_PREFIX: &'static str = "worker_";
 }
 
@@ -71,9 +71,13 @@ pub(crate) struct WorkerdSettings {
 }
 
 /// `shim` is the path of this program.
-pub(crate) fn worker_config(settings: &Settings, shim: PathBuf) -> Result<WorkerConfig, SettingsError> {
+pub(crate) fn worker_config(
+    settings: &Settings,
+    shim: PathBuf,
+) -> Result<WorkerConfig, SettingsError> {
     let host_name = || rustix::system::uname().nodename().to_string_lossy().into_owned();
-    let mut config = WorkerConfig::new(settings.node_id.clone().unwrap_or_else(host_name), &settings.dir, shim);
+    let mut config =
+        WorkerConfig::new(settings.node_id.clone().unwrap_or_else(host_name), &settings.dir, shim);
     config.gpus = settings.gpus_simulated.clone().unwrap_or_default().0;
     config.idle_exit_ms = settings.exit_when_idle.map(|Millis(ms)| ms);
     config.with_settings(&settings.part(&settings.worker), settings.preset)
@@ -89,7 +93,10 @@ pub(crate) fn access_options(settings: &Settings) -> AccessOptions {
 }
 
 /// Returns `None` if gossip is off.
-pub(crate) fn gossip_config(settings: &Settings, access: &Access) -> Option<raftgrid_gossip::Config> {
+pub(crate) fn gossip_config(
+    settings: &Settings,
+    access: &Access,
+) -> Option<raftgrid_gossip::Config> {
     let cluster_name = settings.cluster_name.clone().or_else(|| access.cluster_name());
     settings.gossip.is_on().then(|| raftgrid_gossip::Config {
         listen: settings.gossip.gossip_addr.clone(),
@@ -110,7 +117,9 @@ mod tests {
     use super::*;
 
     fn configured(line: &str) -> Result<(WorkerConfig, Settings), SettingsError> {
-        let Parsed::Run(invocation) = program::parse(&line.split_whitespace().collect::<Vec<_>>(), [])? else {
+        let Parsed::Run(invocation) =
+            program::parse(&line.split_whitespace().collect::<Vec<_>>(), [])?
+        else {
             panic!("{line} prints a text")
         };
         Ok((worker_config(&invocation.settings, "/shim".into())?, invocation.settings))
@@ -124,12 +133,16 @@ mod tests {
 
     #[test]
     fn flags_become_the_worker_s_configuration() {
-        let line = "--node-id w1 --endpoints a:1,b:2 --dir /d --slots 3 --preset local --label zone=1 --label disk=ssd \
-                    --stop-grace 250ms --gpus-simulated 2:H100:80GiB --pass-env A,B";
+        let line = "--node-id w1 --endpoints a:1,b:2 --dir /d --slots 3 --preset local --label \
+                    zone=1 --label disk=ssd --stop-grace 250ms --gpus-simulated 2:H100:80GiB \
+                    --pass-env A,B";
         let (config, settings) = configured(line).expect("complete");
         assert_eq!((config.node_id.as_str(), config.slots, config.stop_grace_ms), ("w1", 3, 250));
         assert_eq!(access_options(&settings).endpoints, ["a:1", "b:2"]);
-        assert_eq!((config.gpus.len(), config.pass_env.as_slice()), (2, &["A".to_owned(), "B".to_owned()][..]));
+        assert_eq!(
+            (config.gpus.len(), config.pass_env.as_slice()),
+            (2, &["A".to_owned(), "B".to_owned()][..])
+        );
         assert_eq!(config.labels.len(), 2);
         assert_eq!(config.labels[1].get_value(), "ssd");
     }
@@ -138,7 +151,11 @@ mod tests {
     fn the_http_port_is_on_the_loopback_unless_it_is_moved_or_turned_off() {
         let port = |more: &str| {
             let (_, settings) = configured(&format!("--dir /d {more}")).expect("valid");
-            settings.http_addr.0.as_ref().map(|address| (address.to_string(), origin!(settings.http_addr).is_given()))
+            settings
+                .http_addr
+                .0
+                .as_ref()
+                .map(|address| (address.to_string(), origin!(settings.http_addr).is_given()))
         };
         assert_eq!(port(""), Some(("127.0.0.1:30052".to_owned(), false)));
         assert_eq!(port("--http-addr 0.0.0.0:9"), Some(("0.0.0.0:9".to_owned(), true)));

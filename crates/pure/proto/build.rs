@@ -34,8 +34,11 @@ fn main() {
     let here = std::env::var("CARGO_MANIFEST_DIR").expect("cargo sets CARGO_MANIFEST_DIR");
     let root = Path::new(&here).join("../../../proto");
     let root = root.to_str().expect("the path of the checkout must be UTF-8");
-    let mut files: Vec<String> = FILES.iter().map(|file| format!("{root}/raftgrid/v1/{file}.proto")).collect();
-    files.extend(COMPAT.iter().chain(ETCD).chain(TORCHFT).map(|file| format!("{root}/compat/{file}.proto")));
+    let mut files: Vec<String> =
+        FILES.iter().map(|file| format!("{root}/raftgrid/v1/{file}.proto")).collect();
+    files.extend(
+        COMPAT.iter().chain(ETCD).chain(TORCHFT).map(|file| format!("{root}/compat/{file}.proto")),
+    );
     // Relative, for the same reason.
     println!("cargo:rerun-if-changed=../../../proto");
     protobuf_build::Builder::new().includes(&[root]).files(&files).generate();
@@ -45,14 +48,18 @@ fn main() {
     for file in [FILES, COMPAT, ETCD].concat() {
         let file = Path::new(&out).join(format!("protos/{file}.rs"));
         let code = std::fs::read_to_string(&file).expect("the file was generated");
-        std::fs::write(file, raftgrid_base::skipping_unknown_fields(&code)).expect("OUT_DIR is writable");
+        std::fs::write(file, raftgrid_base::skipping_unknown_fields(&code))
+            .expect("OUT_DIR is writable");
     }
 }
 
-/// Declares the generated files, and the modules `v1`, `etcd` and `torchft` with all that is in them.
+/// Declares the generated files, and the modules `v1`, `etcd` and `torchft` with all that is in
+/// them.
 fn modules() -> String {
     let mut text = String::new();
-    for (module, groups) in [("v1", [FILES, COMPAT]), ("etcd", [ETCD, &[]]), ("torchft", [TORCHFT, &[]])] {
+    for (module, groups) in
+        [("v1", [FILES, COMPAT]), ("etcd", [ETCD, &[]]), ("torchft", [TORCHFT, &[]])]
+    {
         let files = groups.concat();
         for file in &files {
             let _ = match *file {

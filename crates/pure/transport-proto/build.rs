@@ -13,5 +13,6 @@ fn main() {
     std::fs::write(out.join("mod.rs"), "pub mod transport;").expect("OUT_DIR is writable");
     let file = out.join("transport.rs");
     let code = std::fs::read_to_string(&file).expect("the file was generated");
-    std::fs::write(file, raftgrid_base::skipping_unknown_fields(&code)).expect("OUT_DIR is writable");
+    std::fs::write(file, raftgrid_base::skipping_unknown_fields(&code))
+        .expect("OUT_DIR is writable");
 }

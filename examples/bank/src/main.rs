@@ -36,7 +36,9 @@ async fn serve(bank: &Replica<Bank>, line: &str) -> Result<String, Box<dyn std::
             format!("{to} has {}", bank.propose(transfer).await??)
         }
         ["list"] => format!("{:?}", bank.read(|accounts| accounts.range(.., 100)).await?),
-        ["add", id, address] => bank.add_member(id.parse()?, address).await.map(|()| "added".into())?,
+        ["add", id, address] => {
+            bank.add_member(id.parse()?, address).await.map(|()| "added".into())?
+        }
         ["remove", id] => bank.remove_member(id.parse()?).await.map(|()| "removed".into())?,
         ["leader"] => bank.status().leader.to_string(),
         _ => "try: pay FROM TO AMOUNT | list | add ID ADDRESS | remove ID | leader".into(),
@@ -47,11 +49,18 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let id: u64 = args.first().ok_or("usage: bank ID ADDRESS...")?.parse()?;
     let address = args.get(id as usize).ok_or("this id has no address")?;
-    let mut config = Config::new("bank", id, address, format!("bank-{id}"), (1..=3).zip(&args[1..]));
-    config.security = std::env::var("BANK_CERTS").map_or(Security::SameUser, |dir| Security::mutual_tls(dir, id));
-    let bank = futures::executor::block_on(Replica::start(config)).map_err(|error| error.to_string())?;
+    let mut config =
+        Config::new("bank", id, address, format!("bank-{id}"), (1..=3).zip(&args[1..]));
+    config.security =
+        std::env::var("BANK_CERTS").map_or(Security::SameUser, |dir| Security::mutual_tls(dir, id));
+    let bank =
+        futures::executor::block_on(Replica::start(config)).map_err(|error| error.to_string())?;
     for line in std::io::stdin().lines() {
-        println!("{}", futures::executor::block_on(serve(&bank, &line?)).unwrap_or_else(|why| format!("error: {why}")));
+        println!(
+            "{}",
+            futures::executor::block_on(serve(&bank, &line?))
+                .unwrap_or_else(|why| format!("error: {why}"))
+        );
     }
     Ok(())
 }

@@ -8,7 +8,11 @@ use crate::{Bank, Transfer};
 #[test]
 fn no_money_appears_or_disappears() {
     let name = |rng: &mut Rng| ["mint", "ada", "bob", "eve"][rng.below(4) as usize].to_owned();
-    let transfer = move |rng: &mut Rng| Transfer { from: name(rng), to: name(rng), amount: rng.below(100) as u32 };
+    let transfer = move |rng: &mut Rng| Transfer {
+        from: name(rng),
+        to: name(rng),
+        amount: rng.below(100) as u32,
+    };
     let simulation = Simulation::<Bank>::new(transfer).invariant(|accounts| {
         let accounts = accounts.range(.., usize::MAX);
         assert_eq!(accounts.iter().map(|(_, balance)| balance).sum::<i64>(), 0);

@@ -32,7 +32,9 @@ RETRIED = {"ABORTED", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "UNAVAILABLE"}
 class Agent:
     def __init__(self, node_id, endpoints):
         self.node_id = node_id
-        self.replicas = [services.NodeServiceStub(grpc.insecure_channel(endpoint)) for endpoint in endpoints]
+        self.replicas = [
+            services.NodeServiceStub(grpc.insecure_channel(endpoint)) for endpoint in endpoints
+        ]
         self.preferred = 0
         self.boot_nonce = secrets.randbits(63) | 1
         self.incarnation = 0
@@ -69,7 +71,9 @@ class Agent:
         time.sleep(min(response.next_heartbeat_ms / 1000 or RETRY_PAUSE_S, HEARTBEAT_MAX_S))
 
     def take_tasks(self):
-        request = messages.PollTaskRequest(node_id=self.node_id, incarnation=self.incarnation, wait_ms=POLL_WAIT_MS)
+        request = messages.PollTaskRequest(
+            node_id=self.node_id, incarnation=self.incarnation, wait_ms=POLL_WAIT_MS
+        )
         while True:
             response = self.call("PollTask", request)
             if not response.has_task:
@@ -79,7 +83,10 @@ class Agent:
             try:
                 self.call("ReportTaskResult", run(task))
             except grpc.RpcError as error:
-                print(f"the report of task {task.task_id} is refused: {error.details()}", file=sys.stderr)
+                print(
+                    f"the report of task {task.task_id} is refused: {error.details()}",
+                    file=sys.stderr,
+                )
             self.leases = []
 
 
@@ -90,7 +97,9 @@ def run(task):
         outcome = {"final_status": "COMPLETED", "result_data": json.dumps(result)}
     except Exception as error:
         outcome = {"final_status": "FAILED", "exit_code": 1, "reason": repr(error)[:256]}
-    return messages.ReportTaskResultRequest(task_id=task.task_id, lease_epoch=task.lease_epoch, **outcome)
+    return messages.ReportTaskResultRequest(
+        task_id=task.task_id, lease_epoch=task.lease_epoch, **outcome
+    )
 
 
 def main():

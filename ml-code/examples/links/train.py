@@ -18,15 +18,22 @@ TENSOR_ROWS = 2048
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("--parameters", type=int, default=1_000_000)
 parser.add_argument("--compute", type=float, default=0.0, help="seconds of each step")
-parser.add_argument("--update-bits", type=int, choices=[0, 4, 8], default=4, help="also of gradients; 0 is float32")
-parser.add_argument("--stateless", action="store_true", help="no inner state, and no error feedback")
-parser.add_argument("--events", help="file to which the start and the end of each step are appended")
+parser.add_argument(
+    "--update-bits", type=int, choices=[0, 4, 8], default=4, help="also of gradients; 0 is float32"
+)
+parser.add_argument(
+    "--stateless", action="store_true", help="no inner state, and no error feedback"
+)
+parser.add_argument(
+    "--events", help="file to which the start and the end of each step are appended"
+)
 args = parser.parse_args()
 job = raftgrid.init(rounds=3, num_shards=2)
 
 
 def gaussian(seed, deviation):
-    random, rows = np.random.default_rng(seed), -(-args.parameters // ROW)
+    random = np.random.default_rng(seed)
+    rows = -(-args.parameters // ROW)
     return {
         f"layer{first // TENSOR_ROWS}": np.float32(deviation)
         * random.standard_normal((min(TENSOR_ROWS, rows - first), ROW), np.float32)
@@ -37,7 +44,10 @@ def gaussian(seed, deviation):
 def note(event, step):
     if args.events:
         with open(args.events, "a", encoding="utf-8") as file:
-            file.write(json.dumps(dict(event=event, round=step.round, node=job.node_id, at=time.time())) + "\n")
+            file.write(
+                json.dumps(dict(event=event, round=step.round, node=job.node_id, at=time.time()))
+                + "\n"
+            )
 
 
 params = gaussian(job.seed, 0.02)

@@ -8,14 +8,19 @@ from torch import nn
 
 import raftgrid
 
-CHARACTERS, CONTEXT, WIDTH, BATCH = 128, 32, 32, 16
+CHARACTERS = 128
+CONTEXT = 32
+WIDTH = 32
+BATCH = 16
 RATE = 0.01
 OUTER = raftgrid.DiLoCo(lr=0.7, momentum=0.5)
 """The momentum of the paper, 0.9, is too much for so few rounds."""
 
 
 def options() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description="Trains a tiny transformer on Python's own help texts")
+    parser = argparse.ArgumentParser(
+        description="Trains a tiny transformer on Python's own help texts"
+    )
     parser.add_argument("--mode", choices=["diloco", "gradients"], default="diloco")
     parser.add_argument("--every", type=int, default=20, help="local steps in a round of DiLoCo")
     return parser.parse_args()
@@ -23,7 +28,9 @@ def options() -> argparse.Namespace:
 
 def load_text():
     """Returns pieces of text (int64[n, CONTEXT]) for training and for the test."""
-    text = " ".join(" ".join(topics[name] for name in sorted(topics)).split()).encode("ascii", "ignore")
+    text = " ".join(" ".join(topics[name] for name in sorted(topics)).split()).encode(
+        "ascii", "ignore"
+    )
     pieces = torch.tensor(list(text[: len(text) // CONTEXT * CONTEXT])).view(-1, CONTEXT)
     is_test = torch.arange(len(pieces)) % 100 == 0
     return pieces[~is_test], pieces[is_test]
@@ -36,15 +43,20 @@ class TinyTransformer(nn.Module):
         super().__init__()
         self.characters = nn.Embedding(CHARACTERS, WIDTH)
         self.places = nn.Embedding(CONTEXT, WIDTH)
-        self.layer = nn.TransformerEncoderLayer(WIDTH, 2, 4 * WIDTH, dropout=0.1, batch_first=True, norm_first=True)
+        self.layer = nn.TransformerEncoderLayer(
+            WIDTH, 2, 4 * WIDTH, dropout=0.1, batch_first=True, norm_first=True
+        )
         self.head = nn.Linear(WIDTH, CHARACTERS)
 
     def forward(self, text: torch.Tensor) -> torch.Tensor:
         """Returns the loss."""
-        seen, wanted = text[:, :-1], text[:, 1:]
+        seen = text[:, :-1]
+        wanted = text[:, 1:]
         hidden = self.characters(seen) + self.places.weight[: seen.shape[1]]
         mask = nn.Transformer.generate_square_subsequent_mask(seen.shape[1], device=text.device)
-        return nn.functional.cross_entropy(self.head(self.layer(hidden, mask, is_causal=True)).transpose(1, 2), wanted)
+        return nn.functional.cross_entropy(
+            self.head(self.layer(hidden, mask, is_causal=True)).transpose(1, 2), wanted
+        )
 
 
 def report(job, test_loss: float) -> None:

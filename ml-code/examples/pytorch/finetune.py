@@ -18,7 +18,9 @@ from raftgrid.huggingface import DiLoCoCallback
 parser = argparse.ArgumentParser(description="Fine-tunes a pretrained language model")
 parser.add_argument("--base", default="distilbert/distilgpt2", help="name on the hub, or a folder")
 parser.add_argument("--lora", type=int, metavar="RANK", help="train only an adapter of this rank")
-parser.add_argument("--text", type=Path, metavar="FILE", help="the default is Python's own help texts")
+parser.add_argument(
+    "--text", type=Path, metavar="FILE", help="the default is Python's own help texts"
+)
 parser.add_argument("--length", type=int, default=64, help="tokens in a row")
 parser.add_argument("--batch", type=int, default=4, help="rows in a batch")
 parser.add_argument("--every", type=int, default=10, help="local steps in a round")
@@ -31,13 +33,21 @@ model = AutoModelForCausalLM.from_pretrained(args.base)
 if args.lora:
     from peft import LoraConfig, get_peft_model
 
-    model = get_peft_model(model, LoraConfig(task_type="CAUSAL_LM", r=args.lora, lora_alpha=2 * args.lora))
+    model = get_peft_model(
+        model, LoraConfig(task_type="CAUSAL_LM", r=args.lora, lora_alpha=2 * args.lora)
+    )
 
-text = args.text.read_text("utf-8") if args.text else " ".join(" ".join(sorted(set(topics.values()))).split())
+text = (
+    args.text.read_text("utf-8")
+    if args.text
+    else " ".join(" ".join(sorted(set(topics.values()))).split())
+)
 tokens = AutoTokenizer.from_pretrained(args.base)(text, verbose=False)["input_ids"]
 pieces = torch.tensor(tokens[: len(tokens) // args.length * args.length]).view(-1, args.length)
 if len(pieces) < 2 * args.held_out:
-    parser.error(f"the text has only {len(pieces)} rows: use a longer one, or lower --length or --held-out")
+    parser.error(
+        f"the text has only {len(pieces)} rows: use a longer one, or lower --length or --held-out"
+    )
 rows = [{"input_ids": piece, "labels": piece} for piece in pieces[torch.randperm(len(pieces))]]
 
 settings = TrainingArguments(
@@ -49,9 +59,13 @@ settings = TrainingArguments(
     disable_tqdm=True,
     report_to="none",
 )
-trainer = Trainer(model, settings, train_dataset=rows[args.held_out :], eval_dataset=rows[: args.held_out])
+trainer = Trainer(
+    model, settings, train_dataset=rows[args.held_out :], eval_dataset=rows[: args.held_out]
+)
 # The momentum of the paper, 0.9, is too much for so few rounds.
-trainer.add_callback(DiLoCoCallback(trainer, every=args.every, outer=raftgrid.DiLoCo(lr=0.7, momentum=0.5), job=job))
+trainer.add_callback(
+    DiLoCoCallback(trainer, every=args.every, outer=raftgrid.DiLoCo(lr=0.7, momentum=0.5), job=job)
+)
 
 before = trainer.evaluate()["eval_loss"]
 trainer.train()

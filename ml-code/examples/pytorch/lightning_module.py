@@ -26,8 +26,13 @@ class LanguageModel(lightning.LightningModule):
 
     def configure_optimizers(self):
         optimizer = torch.optim.AdamW(self.parameters(), lr=RATE)
-        scheduler = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, self.trainer.estimated_stepping_batches)
-        return {"optimizer": optimizer, "lr_scheduler": {"scheduler": scheduler, "interval": "step"}}
+        scheduler = torch.optim.lr_scheduler.CosineAnnealingLR(
+            optimizer, self.trainer.estimated_stepping_batches
+        )
+        return {
+            "optimizer": optimizer,
+            "lr_scheduler": {"scheduler": scheduler, "interval": "step"},
+        }
 
 
 args = options()
@@ -50,4 +55,7 @@ trainer = lightning.Trainer(
 train, test = load_text()
 module = LanguageModel()
 trainer.fit(module, DataLoader(train, batch_size=BATCH, shuffle=True))
-report(job, trainer.validate(module, DataLoader(test, batch_size=len(test)), verbose=False)[0]["test_loss"])
+report(
+    job,
+    trainer.validate(module, DataLoader(test, batch_size=len(test)), verbose=False)[0]["test_loss"],
+)

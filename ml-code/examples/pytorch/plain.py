@@ -22,7 +22,9 @@ updates = job.num_rounds * (args.every if args.mode == "diloco" else 1)
 scheduler = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, updates)
 
 if args.mode == "diloco":
-    run = raftgrid.DiLoCo(model, optimizer, every=args.every, outer=OUTER, keep=[scheduler], job=job)
+    run = raftgrid.DiLoCo(
+        model, optimizer, every=args.every, outer=OUTER, keep=[scheduler], job=job
+    )
 else:
     run = raftgrid.DataParallel(model, optimizer, keep=[scheduler], job=job)
 

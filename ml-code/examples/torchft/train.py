@@ -54,7 +54,9 @@ def main():
         optimizer.step()
         failed += manager.current_step() == step
         if manager.current_step() % 50 == 0:
-            print(f"step {manager.current_step()}: loss {loss.item():.4f}, {manager.num_participants()} groups")
+            print(
+                f"step {manager.current_step()}: loss {loss.item():.4f}, {manager.num_participants()} groups"
+            )
 
     weights = torch.nn.utils.parameters_to_vector(model.parameters()).tolist()
     print(f"failed steps: {failed}, sha256: {hashlib.sha256(repr(weights).encode()).hexdigest()}")

@@ -14,8 +14,8 @@ Your script is a plain loop::
 
 The final model depends only on the script, the job's seed and the number of shards. Crashes, the
 number of workers and the order of gradients don't change a bit of it. For that, `compute` must
-return the same bytes for the same arguments. Each step seeds the global generators of `random`, NumPy
-and PyTorch. Seed your own from `step.seed`.
+return the same bytes for the same arguments. Each step seeds the global generators of `random`,
+NumPy and PyTorch. Seed your own from `step.seed`.
 
 `Client` submits jobs, and `Executor` runs calls of functions on a cluster.
 """
@@ -25,7 +25,6 @@ from typing import TYPE_CHECKING, Any
 from ._version import __version__
 from .errors import (
     AccessDenied,
-    FrameError,
     JobFailed,
     LeaseLost,
     NotFound,
@@ -33,6 +32,7 @@ from .errors import (
     RaftgridError,
     Refused,
     RemoteError,
+    TensorFileError,
     TransferError,
     Unavailable,
     WorkerFailed,
@@ -107,7 +107,6 @@ __all__ = [
     "FedAdam",
     "FedAvg",
     "FedAvgM",
-    "FrameError",
     "Job",
     "JobFailed",
     "JobHandle",
@@ -122,6 +121,7 @@ __all__ = [
     "Refused",
     "RemoteError",
     "Step",
+    "TensorFileError",
     "TransferError",
     "TrimmedMean",
     "Unavailable",

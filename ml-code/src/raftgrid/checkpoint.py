@@ -26,10 +26,15 @@ import grpc
 
 from ._client import artifacts
 from ._client.control_plane import Client, client_from_environment
-from ._common.limits import CALL_TIMEOUT_S, CHECKPOINT_ATTEMPTS_MAX, CHECKPOINTS_KEPT_MAX, RETRY_FIRST_S
+from ._common.limits import (
+    CALL_TIMEOUT_S,
+    CHECKPOINT_ATTEMPTS_MAX,
+    CHECKPOINTS_KEPT_MAX,
+    RETRY_FIRST_S,
+)
 from ._generated.wire_limits import ID_BYTES_MAX
 from ._tensors import nested_values, pytree, torch_module
-from .errors import FrameError, RaftgridError
+from .errors import RaftgridError, TensorFileError
 from .kv import Keys, WriteRefused
 
 DEFAULT_NAME = "checkpoint"
@@ -72,7 +77,9 @@ class Checkpoints:
     def __init__(self, store: Store) -> None:
         self._store = store
 
-    def save(self, params: Any, state: Any = None, *, name: str = DEFAULT_NAME, keep: int = 3) -> int:
+    def save(
+        self, params: Any, state: Any = None, *, name: str = DEFAULT_NAME, keep: int = 3
+    ) -> int:
         """Saves a checkpoint, and returns its version when it is durable. It waits while the
         cluster is down.
 
@@ -85,20 +92,25 @@ class Checkpoints:
             keep: number of versions to keep, at least 1. A cluster keeps at most 1,000.
 
         Raises:
-            FrameError: a value can't be saved.
+            TensorFileError: a value can't be saved.
             ValueError: `name` or `keep` is invalid.
             LeaseLost: the task has ended, or belongs to another attempt.
             OSError: there is no cluster, and the folder can't be written.
         """
         value: Dict[str, Any] = {"state": state}
         if pytree.is_module(params):
-            value.update(params=torch_module.parameter_values(params), buffers=torch_module.buffer_values(params))
+            value.update(
+                params=torch_module.parameter_values(params),
+                buffers=torch_module.buffer_values(params),
+            )
         else:
             value["params"] = pytree.values(params)
         if keep < 1:
             raise ValueError(f"keep is {keep}, it must be at least 1")
         return self._store.save(
-            _checked(name), lambda version: nested_values.pack(value, {"version": str(version)}), keep
+            _checked(name),
+            lambda version: nested_values.pack(value, {"version": str(version)}),
+            keep,
         )
 
     def load(
@@ -110,7 +122,7 @@ class Checkpoints:
             params: gets the values, like the argument of `Step.load`. None: a new dict of arrays.
 
         Raises:
-            FrameError: names, shapes or dtypes differ, or the file is corrupt.
+            TensorFileError: names, shapes or dtypes differ, or the file is corrupt.
             ValueError: `name` is invalid.
             TransferError: the download was corrupt several times.
             RaftgridError: the artifact of the newest version was deleted.
@@ -120,11 +132,13 @@ class Checkpoints:
             return None
         value, metadata = nested_values.unpack(data)
         if not isinstance(value, dict) or "params" not in value or "version" not in metadata:
-            raise FrameError("failed to read the checkpoint: the file has something else")
+            raise TensorFileError("failed to read the checkpoint: the file has something else")
         filled = value["params"] if params is None else pytree.fill(params, value["params"])
         if pytree.is_module(params):
             torch_module.set_buffers(params, value.get("buffers", {}))
-        return Checkpoint(int(metadata["version"]), filled, value["state"], hashlib.sha256(data).hexdigest())
+        return Checkpoint(
+            int(metadata["version"]), filled, value["state"], hashlib.sha256(data).hexdigest()
+        )
 
 
 def _checked(name: str) -> str:
@@ -142,7 +156,10 @@ class FolderStore:
         self._folder = folder
 
     def _versions(self, name: str) -> List[int]:
-        names = (path.name[: -len(".safetensors")] for path in (self._folder / name).glob("*.safetensors"))
+        names = (
+            path.name[: -len(".safetensors")]
+            for path in (self._folder / name).glob("*.safetensors")
+        )
         return sorted(int(text) for text in names if text.isdigit())
 
     def _path(self, name: str, version: int) -> Path:
@@ -214,7 +231,10 @@ class ClusterStore:
     def _artifact(self, name: str, version: int) -> str:
         # Names of artifacts allow fewer characters than ids of tasks, and have the same length.
         owner = self._task_id
-        if not _OWNER.fullmatch(owner) or len(f"{owner}/{name}/") + _VERSION_BYTES_MAX > ID_BYTES_MAX:
+        if (
+            not _OWNER.fullmatch(owner)
+            or len(f"{owner}/{name}/") + _VERSION_BYTES_MAX > ID_BYTES_MAX
+        ):
             owner = hashlib.sha256(owner.encode()).hexdigest()[:32]
         return f"{owner}/{name}/{version}"
 
@@ -252,7 +272,8 @@ class ClusterStore:
         try:
             return self._keys.compare_and_set(self._key(name), text, revision)[0]
         except WriteRefused:
-            # A trainer runs on after the last round has ended its job. This key is deleted with its task.
+            # A trainer runs on after the last round has ended its job. This key is deleted with its
+            # task.
             return self._keys.without_job().compare_and_set(self._key(name), text, revision)[0]
 
     def _put(self, name: str, version: int, pack: Pack) -> Tuple[int, bytes, str]:
@@ -265,10 +286,15 @@ class ClusterStore:
         stride = 1
         while True:
             while artifacts.is_taken(self._client, self._artifact(name, version)):
-                version, stride = version + stride, 2 * stride
+                version = version + stride
+                stride = 2 * stride
             data = pack(version)
             try:
-                return version, data, artifacts.put(self._client, self._artifact(name, version), data, KIND)
+                return (
+                    version,
+                    data,
+                    artifacts.put(self._client, self._artifact(name, version), data, KIND),
+                )
             except artifacts.NameTaken:
                 version += 1
 
@@ -294,7 +320,9 @@ class ClusterStore:
             ) is None and time.monotonic() < deadline:
                 time.sleep(RETRY_FIRST_S)
         except grpc.RpcError as error:
-            raise RaftgridError(f"failed to load the checkpoint: {error.code().name}: {error.details()}") from error
+            raise RaftgridError(
+                f"failed to load the checkpoint: {error.code().name}: {error.details()}"
+            ) from error
         if data is None:
             raise RaftgridError(
                 f"artifact {newest['artifact']} of checkpoint {name!r}, version {newest['version']}, was deleted"

@@ -28,8 +28,12 @@ class Combine:
 
     def __post_init__(self) -> None:
         if self.strategy not in ("mean", "trimmed_mean", "median"):
-            raise ValueError(f"strategy is {self.strategy!r}, it must be mean, trimmed_mean or median")
-        if not 0.0 <= self.trim_fraction < 0.5 or (self.trim_fraction and self.strategy != "trimmed_mean"):
+            raise ValueError(
+                f"strategy is {self.strategy!r}, it must be mean, trimmed_mean or median"
+            )
+        if not 0.0 <= self.trim_fraction < 0.5 or (
+            self.trim_fraction and self.strategy != "trimmed_mean"
+        ):
             raise ValueError(
                 f"trim_fraction is {self.trim_fraction}, it must be from 0 to below 0.5, and only for trimmed_mean"
             )
@@ -38,7 +42,9 @@ class Combine:
 
     def to_proto(self) -> ml_pb2.Combine:
         """Returns the setting of the job."""
-        return ml_pb2.Combine(strategy=self.strategy, trim_fraction=self.trim_fraction, clip_norm=self.clip_norm)
+        return ml_pb2.Combine(
+            strategy=self.strategy, trim_fraction=self.trim_fraction, clip_norm=self.clip_norm
+        )
 
 
 @dataclass(frozen=True)

@@ -15,11 +15,11 @@ class LeaseLost(RaftgridError):
 
 
 class AccessDenied(RaftgridError):
-    """The cluster doesn't accept the caller's token, or the caller may not do this. The message says
-    which. A retry doesn't help."""
+    """The cluster doesn't accept the caller's token, or the caller may not do this. The message
+    says which. A retry doesn't help."""
 
 
-class FrameError(RaftgridError, ValueError):
+class TensorFileError(RaftgridError, ValueError):
     """Arrays can't be stored in a file, or a file can't be read. The message names the tensor."""
 
 
@@ -48,10 +48,10 @@ class NotPicklable(RaftgridError):
 
 
 class WorkerFailed(RaftgridError):
-    """The workers can't run a call of an `Executor`: they have another Python or lack a module, or the
-    call ends its process. If you submit the call again, it runs again."""
+    """The workers can't run a call of an `Executor`: they have another Python or lack a module, or
+    the call ends its process. If you submit the call again, it runs again."""
 
 
 class RemoteError(RaftgridError):
-    """The traceback of a call of an `Executor`. It is the `__cause__` of the call's exception, and takes
-    the place of an exception that can't be pickled."""
+    """The traceback of a call of an `Executor`. It is the `__cause__` of the call's exception, and
+    takes the place of an exception that can't be pickled."""

@@ -59,7 +59,9 @@ def _needs(extra: str) -> Iterator[None]:
     try:
         yield
     except ImportError as error:
-        raise RaftgridError(f"--{extra} needs another package: {error}; try: pip install 'raftgrid[{extra}]'") from None
+        raise RaftgridError(
+            f"--{extra} needs another package: {error}; try: pip install 'raftgrid[{extra}]'"
+        ) from None
 
 
 class _TensorBoard:
@@ -75,7 +77,9 @@ class _TensorBoard:
 
     def write(self, points: List[_Point], next_round: int) -> None:
         for point in points:
-            self._writer.add_scalar(point.name, point.value, point.step, walltime=point.time_ms / 1000)
+            self._writer.add_scalar(
+                point.name, point.value, point.step, walltime=point.time_ms / 1000
+            )
 
     def close(self, job: job_pb2.Job) -> None:
         self._writer.close()
@@ -90,16 +94,23 @@ class _Mlflow:
         with _needs("mlflow"):
             from mlflow import MlflowClient, entities
             from mlflow.exceptions import MlflowException
-        self._entities, self._error = entities, MlflowException
+        self._entities = entities
+        self._error = MlflowException
         # The name of a deleted job can be used again.
         identity = f"{job.job_id}@{job.created_at_ms}"
         with self._calls():
             self._client = client = MlflowClient(uri)
             found = client.get_experiment_by_name(experiment)
             experiment_id = found.experiment_id if found else client.create_experiment(experiment)
-            runs = client.search_runs([experiment_id], f"tags.`raftgrid.job` = '{identity}'", max_results=1)
+            runs = client.search_runs(
+                [experiment_id], f"tags.`raftgrid.job` = '{identity}'", max_results=1
+            )
             tags = {"raftgrid.job": identity}
-            run = runs[0] if runs else client.create_run(experiment_id, job.created_at_ms, tags, job.job_id)
+            run = (
+                runs[0]
+                if runs
+                else client.create_run(experiment_id, job.created_at_ms, tags, job.job_id)
+            )
             self._run_id = run.info.run_id
             params = [entities.Param(name, str(value)) for name, value in _settings(job).items()]
             client.log_batch(self._run_id, params=params)
@@ -114,7 +125,10 @@ class _Mlflow:
             raise RaftgridError(f"failed to write to MLflow: {error}") from error
 
     def write(self, points: List[_Point], next_round: int) -> None:
-        metrics = [self._entities.Metric(_mlflow_name(it.name), it.value, it.time_ms, it.step) for it in points]
+        metrics = [
+            self._entities.Metric(_mlflow_name(it.name), it.value, it.time_ms, it.step)
+            for it in points
+        ]
         with self._calls():
             for start in range(0, len(metrics), _MLFLOW_BATCH_MAX):
                 self._client.log_batch(self._run_id, metrics[start : start + _MLFLOW_BATCH_MAX])
@@ -143,16 +157,22 @@ class _Wandb:
                 resume="allow",
                 config={**(config if isinstance(config, dict) else {}), **_settings(job)},
                 # These would describe this process, and not the training.
-                settings=wandb.Settings(console="off", x_disable_stats=True, x_disable_meta=True, disable_git=True),
+                settings=wandb.Settings(
+                    console="off", x_disable_stats=True, x_disable_meta=True, disable_git=True
+                ),
             )
         except wandb.Error as error:
-            raise RaftgridError(f"failed to write to W&B: {error}; try: wandb login, or WANDB_MODE=offline") from error
+            raise RaftgridError(
+                f"failed to write to W&B: {error}; try: wandb login, or WANDB_MODE=offline"
+            ) from error
         # `step` is the next step of the run, and steps count rounds from 1.
         self.next_round = max(self._run.step - 1, 0)
         self.destination = f"W&B run {self._run.id}"
 
     def write(self, points: List[_Point], next_round: int) -> None:
-        for (step, time_ms), of_round in itertools.groupby(points, lambda it: (it.step, it.time_ms)):
+        for (step, time_ms), of_round in itertools.groupby(
+            points, lambda it: (it.step, it.time_ms)
+        ):
             values = {"_timestamp": time_ms / 1000, **{it.name: it.value for it in of_round}}
             self._run.log(values, step=step, commit=True)
 
@@ -161,7 +181,9 @@ class _Wandb:
 
 
 def _settings(job: job_pb2.Job) -> Dict[str, int]:
-    return {name: getattr(job.spec.train, name) for name in ("shards", "trainers", "rounds", "seed")}
+    return {
+        name: getattr(job.spec.train, name) for name in ("shards", "trainers", "rounds", "seed")
+    }
 
 
 def _mlflow_name(name: str) -> str:
@@ -171,11 +193,15 @@ def _mlflow_name(name: str) -> str:
 
 
 def _get_job(client: Client, name: str) -> job_pb2.Job:
-    response = client.call(Service(job_pb2, "JobService"), "Get", job_pb2.GetJobRequest(job_id=name))
+    response = client.call(
+        Service(job_pb2, "JobService"), "Get", job_pb2.GetJobRequest(job_id=name)
+    )
     if not response.found:
         raise RaftgridError(f"job {name} doesn't exist; try: gridctl job ls")
     if response.job.spec.type != "train":
-        raise RaftgridError(f"job {name} has type {response.job.spec.type}; only train jobs have rounds")
+        raise RaftgridError(
+            f"job {name} has type {response.job.spec.type}; only train jobs have rounds"
+        )
     return response.job
 
 
@@ -201,19 +227,23 @@ def _points(rounds: Sequence[job_pb2.RoundSummary]) -> List[_Point]:
 
 def _export(client: Client, job: job_pb2.Job, target: Any, follow: bool) -> int:
     """Returns the number of rounds that it wrote, and closes `target`."""
-    next_round, count = target.next_round, 0
+    next_round = target.next_round
+    count = 0
     try:
         while True:
             # The job is read before its curves, so the curves of an ended job are complete.
             for rounds in _pages(client, job.job_id, next_round):
-                next_round, count = rounds[-1].round + 1, count + len(rounds)
+                next_round = rounds[-1].round + 1
+                count = count + len(rounds)
                 target.write(_points(rounds), next_round)
             if not follow or job.phase in _ENDED:
                 return count
             time.sleep(_POLL_INTERVAL_S)
             current = _get_job(client, job.job_id)
             if current.created_at_ms != job.created_at_ms:
-                raise RaftgridError(f"job {job.job_id} was replaced by a new job with this name; export it again")
+                raise RaftgridError(
+                    f"job {job.job_id} was replaced by a new job with this name; export it again"
+                )
             job = current
     finally:
         target.close(job)
@@ -222,13 +252,21 @@ def _export(client: Client, job: job_pb2.Job, target: Any, follow: bool) -> int:
 def main(argv: Optional[Sequence[str]] = None) -> int:
     """Runs the command. Returns 0, or 1 if it has failed, or 130 after Ctrl-C. Raises SystemExit if
     an argument is invalid."""
-    parser = argparse.ArgumentParser(prog="python -m raftgrid.export", description=__doc__.splitlines()[0])
+    parser = argparse.ArgumentParser(
+        prog="python -m raftgrid.export", description=__doc__.splitlines()[0]
+    )
     parser.add_argument("job", metavar="JOB", help="name of a train job")
     targets = parser.add_mutually_exclusive_group(required=True)
-    targets.add_argument("--model", metavar="DIR", help="write the newest model, or its adapter, into DIR")
+    targets.add_argument(
+        "--model", metavar="DIR", help="write the newest model, or its adapter, into DIR"
+    )
     targets.add_argument("--tensorboard", metavar="DIR", help="write the run DIR/JOB")
-    targets.add_argument("--mlflow", metavar="URI", help="tracking URI, for example http://localhost:5000")
-    targets.add_argument("--wandb", metavar="PROJECT", help="write a run into this project of Weights & Biases")
+    targets.add_argument(
+        "--mlflow", metavar="URI", help="tracking URI, for example http://localhost:5000"
+    )
+    targets.add_argument(
+        "--wandb", metavar="PROJECT", help="write a run into this project of Weights & Biases"
+    )
     parser.add_argument(
         "--experiment",
         metavar="NAME",
@@ -242,11 +280,16 @@ def main(argv: Optional[Sequence[str]] = None) -> int:
         help=f"client addresses of the replicas (default: those that gridctl uses, else {DEFAULT_ENDPOINT})",
     )
     parser.add_argument(
-        "--access", metavar="FILE", default="", help="access file (default: RAFTGRID_ACCESS, that of gridctl login)"
+        "--access",
+        metavar="FILE",
+        default="",
+        help="access file (default: RAFTGRID_ACCESS, that of gridctl login)",
     )
     options = parser.parse_args(argv)
     if options.model is not None and options.follow:
-        parser.error("--follow is only for metrics; to wait for the final model, run gridctl job wait first")
+        parser.error(
+            "--follow is only for metrics; to wait for the final model, run gridctl job wait first"
+        )
     try:
         access = find_cluster(options.access, options.endpoints, DEFAULT_ENDPOINT)
     except (ValueError, RaftgridError) as error:
@@ -271,7 +314,9 @@ def main(argv: Optional[Sequence[str]] = None) -> int:
         return 1
     except KeyboardInterrupt:
         return 130
-    print(f"wrote {count} round{'' if count == 1 else 's'} of job {job.job_id} to {target.destination}")
+    print(
+        f"wrote {count} round{'' if count == 1 else 's'} of job {job.job_id} to {target.destination}"
+    )
     return 0
 
 

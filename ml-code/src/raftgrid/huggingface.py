@@ -53,13 +53,15 @@ class _UpdateDone(BaseException):
 
 
 class _Loop:
-    """Replaces the Trainer's loop over the epochs. The Trainer still makes each update and evaluation.
+    """Replaces the Trainer's loop over the epochs. The Trainer still makes each update and
+    evaluation.
 
     arguments: those of the first call of `Trainer._run_epoch`.
     """
 
     def __init__(self, trainer: Any, arguments: Dict[str, Any], trained_later: Any) -> None:
-        self._trainer, self._arguments = trainer, arguments
+        self._trainer = trainer
+        self._arguments = arguments
         self._state = _LoopState(should_stop=trainer.control.should_training_stop)
         self._frozen = set(frozen.select(trainer.model, trained_later))
         self._own_log_save_evaluate = trainer._maybe_log_save_evaluate
@@ -69,15 +71,25 @@ class _Loop:
         trainer = self._trainer
         kept = [self._state, trainer.lr_scheduler, *filter(None, [trainer.accelerator.scaler])]
         if is_private:  # losses and metrics must stay secret
-            return [*kept, Attributes(trainer.state, lambda name, _: name in ("global_step", "epoch"))]
+            return [
+                *kept,
+                Attributes(trainer.state, lambda name, _: name in ("global_step", "epoch")),
+            ]
         callbacks = trainer.callback_handler.callbacks
         exportable = [each for each in callbacks if isinstance(each, ExportableState)]
         # In the dict, the block finds only the script's own classes.
-        return [*kept, trainer.state, Attributes(trainer, _is_number), *exportable, by_name(callbacks)]
+        return [
+            *kept,
+            trainer.state,
+            Attributes(trainer, _is_number),
+            *exportable,
+            by_name(callbacks),
+        ]
 
     def train(self, run: Run, run_epoch: Any) -> None:
         """run_epoch: the Trainer's own method."""
-        trainer, state = self._trainer, self._state
+        trainer = self._trainer
+        state = self._state
         driver = Driver(run, self._arguments["train_dataloader"])
         with run:
             while True:
@@ -105,8 +117,10 @@ class _Loop:
         trainer.control.should_training_stop = True
 
     def _update(self, run_epoch: Any, batches: List[Any]) -> None:
-        trainer, state = self._trainer, self._state
-        trainer.control.should_training_stop, trainer.control.should_epoch_stop = state.should_stop, False
+        trainer = self._trainer
+        state = self._state
+        trainer.control.should_training_stop = state.should_stop
+        trainer.control.should_epoch_stop = False
         epoch = state.epoch + state.batches / self._arguments["steps_in_epoch"]
         changed = {"train_dataloader": batches, "epoch": epoch, "num_update_steps_per_epoch": 2}
         trainer._maybe_log_save_evaluate = self._after_update
@@ -126,7 +140,8 @@ class _Loop:
         raise _UpdateDone
 
     def _take_requests(self) -> None:
-        state, control = self._state, self._trainer.control
+        state = self._state
+        control = self._trainer.control
         state.should_evaluate |= control.should_evaluate
         state.should_save |= control.should_save
         state.should_end_epoch |= control.should_epoch_stop
@@ -135,11 +150,14 @@ class _Loop:
 
     def _call(self, event: str) -> None:
         trainer = self._trainer
-        trainer.control = getattr(trainer.callback_handler, event)(trainer.args, trainer.state, trainer.control)
+        trainer.control = getattr(trainer.callback_handler, event)(
+            trainer.args, trainer.state, trainer.control
+        )
         self._take_requests()
 
     def _between_rounds(self) -> None:
-        trainer, state = self._trainer, self._state
+        trainer = self._trainer
+        state = self._state
         # `control` may be that of another shard.
         trainer.control.should_training_stop = state.should_stop
         trainer.control.should_epoch_stop = trainer.control.should_log = False
@@ -147,12 +165,17 @@ class _Loop:
         if state.batches and (state.should_end_epoch or state.should_stop):
             self._call("on_epoch_end")
             self._log_save_evaluate()
-            state.epoch, state.batches, state.should_end_epoch = state.epoch + 1, 0, False
+            state.epoch = state.epoch + 1
+            state.batches = 0
+            state.should_end_epoch = False
             state.should_stop |= state.epoch >= trainer.state.num_train_epochs
 
     def _log_save_evaluate(self) -> None:
-        trainer, state, before = self._trainer, self._state, self._trainer.state.best_metric
-        trainer.control.should_evaluate, trainer.control.should_save = state.should_evaluate, state.should_save
+        trainer = self._trainer
+        state = self._state
+        before = self._trainer.state.best_metric
+        trainer.control.should_evaluate = state.should_evaluate
+        trainer.control.should_save = state.should_save
         if state.should_evaluate:
             state.evaluated_step = trainer.state.global_step
         state.should_evaluate = state.should_save = False
@@ -164,18 +187,26 @@ class _Loop:
         if trainer.state.best_metric != before and math.isfinite(trainer.state.best_metric):
             trainer.state.best_global_step = trainer.state.global_step
             if trainer.args.load_best_model_at_end:
-                state.best_weights = {name: it.detach().to("cpu", copy=True) for name, it in self._weights().items()}
+                state.best_weights = {
+                    name: it.detach().to("cpu", copy=True) for name, it in self._weights().items()
+                }
 
     def _end_early(self) -> None:
         """Ends as the Trainer does at `max_steps`, so that the final model can be the best one."""
-        args, step, state = self._trainer.args, self._trainer.state.global_step, self._state
+        args = self._trainer.args
+        step = self._trainer.state.global_step
+        state = self._state
         is_due = step > state.evaluated_step and step >= args.eval_delay
-        state.should_evaluate, state.should_stop = args.eval_strategy == IntervalStrategy.STEPS and is_due, True
+        state.should_evaluate = args.eval_strategy == IntervalStrategy.STEPS and is_due
+        state.should_stop = True
         self._between_rounds()
 
     def _weights(self) -> Dict[str, Any]:
         model = self._trainer.model
-        return {**torch_module.parameters(model, self._frozen), **torch_module.buffers(model, self._frozen)}
+        return {
+            **torch_module.parameters(model, self._frozen),
+            **torch_module.buffers(model, self._frozen),
+        }
 
 
 def _is_number(_: str, value: Any) -> bool:
@@ -188,18 +219,26 @@ class _Callback(TrainerCallback):
     def __init__(self, trainer: Any, job: Optional[Job], options: Any) -> None:
         args = trainer.args
         if args.world_size > 1 or trainer.is_deepspeed_enabled or trainer.is_fsdp_enabled:
-            raise RaftgridError("this callback needs one process: remove `processes`, torchrun, DeepSpeed and FSDP")
+            raise RaftgridError(
+                "this callback needs one process: remove `processes`, torchrun, DeepSpeed and FSDP"
+            )
         if args.auto_find_batch_size:
             raise RaftgridError("auto_find_batch_size differs between processes: unset it")
         self.job = job or init()
         if self.job.is_private and args.metric_for_best_model is not None:
-            raise RaftgridError("the metrics of a private job stay in each process: unset metric_for_best_model")
+            raise RaftgridError(
+                "the metrics of a private job stay in each process: unset metric_for_best_model"
+            )
         self.run: Optional[Run] = None
         """The run, from the first batch on."""
-        self._trainer, self._options = trainer, options
-        self._own_loader, trainer.get_train_dataloader = trainer.get_train_dataloader, self._loader
-        self._own_run_epoch, trainer._run_epoch = trainer._run_epoch, self._run_epochs
-        self._own_training_step, trainer.training_step = trainer.training_step, self._training_step
+        self._trainer = trainer
+        self._options = options
+        self._own_loader = trainer.get_train_dataloader
+        trainer.get_train_dataloader = self._loader
+        self._own_run_epoch = trainer._run_epoch
+        trainer._run_epoch = self._run_epochs
+        self._own_training_step = trainer.training_step
+        trainer.training_step = self._training_step
         args.save_strategy = SaveStrategy.NO
 
     def _loader(self) -> Any:
@@ -209,12 +248,17 @@ class _Callback(TrainerCallback):
         return Proxy(loader, lambda: iter(loader), lambda: length)
 
     def _run_epochs(self, **arguments: Any) -> None:
-        trainer, options = self._trainer, {**self._options, "job": self.job}
+        trainer = self._trainer
+        options = {**self._options, "job": self.job}
         if arguments["resume_from_checkpoint"] is not None or self.run is not None:
-            raise RaftgridError("the job resumes by itself: call trainer.train() once, without resume_from_checkpoint")
+            raise RaftgridError(
+                "the job resumes by itself: call trainer.train() once, without resume_from_checkpoint"
+            )
         optimizer = trainer.optimizer.optimizer  # without the wrapper of Accelerate
         if hasattr(optimizer, "eval") and trainer.args.eval_strategy != IntervalStrategy.NO:
-            raise RaftgridError('a schedule-free optimizer evaluates the model of one shard: set eval_strategy="no"')
+            raise RaftgridError(
+                'a schedule-free optimizer evaluates the model of one shard: set eval_strategy="no"'
+            )
         loop = _Loop(trainer, arguments, options.get("trained_later", ()))
         options["keep"] = [*options.get("keep", ()), *loop.kept(self.job.is_private)]
         self.run = self._make_run(trainer.model, optimizer, options)
@@ -234,7 +278,9 @@ class DiLoCoCallback(_Callback):
     """Local steps with the Trainer's optimizer and scheduler. It takes the options of
     `raftgrid.pytorch.LocalSteps`."""
 
-    def __init__(self, trainer: Any, every: int = EVERY_DEFAULT, *, job: Optional[Job] = None, **options: Any) -> None:
+    def __init__(
+        self, trainer: Any, every: int = EVERY_DEFAULT, *, job: Optional[Job] = None, **options: Any
+    ) -> None:
         super().__init__(trainer, job, options)
         self._every = every
 

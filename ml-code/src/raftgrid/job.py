@@ -85,7 +85,8 @@ class Job:
 
     @property
     def seed(self) -> int:
-        """Seed of the job. Make the first parameters from it. It is public, also in a private job."""
+        """Seed of the job. Make the first parameters from it. It is public, also in a private
+        job."""
         return self._info.seed
 
     @property
@@ -96,13 +97,14 @@ class Job:
 
     @property
     def rank(self) -> int:
-        """The variable RANK, or 0. In a train job, it is the place of this process in its island."""
+        """The variable RANK, or 0. In a train job, it is the place of this process in its
+        island."""
         return int(os.environ.get("RANK", "0") or 0)
 
     @property
     def num_ranks(self) -> int:
-        """Number of processes of this trainer: the `processes` of a train job, or those that torchrun
-        has started. 1 for other tasks."""
+        """Number of processes of this trainer: the `processes` of a train job, or those that
+        torchrun has started. 1 for other tasks."""
         return self._trainer.island.size
 
     @property
@@ -117,8 +119,8 @@ class Job:
 
     @property
     def should_stop(self) -> bool:
-        """True when the task must end: at a cancel, a drain, a preemption, a spot notice or its time
-        limit. Save your work, and end the process. It is cheap enough for an inner loop.
+        """True when the task must end: at a cancel, a drain, a preemption, a spot notice or its
+        time limit. Save your work, and end the process. It is cheap enough for an inner loop.
 
         After the main thread has read it once, SIGTERM sets it and no longer ends the process.
 
@@ -136,7 +138,8 @@ class Job:
         return self._should_stop
 
     def should_all_stop(self) -> bool:
-        """Like `should_stop`, but with the same answer on all ranks of this trainer. All must call it."""
+        """Like `should_stop`, but with the same answer on all ranks of this trainer. All must call
+        it."""
         return any(self._trainer.island.gather(self.should_stop))
 
     @property
@@ -158,7 +161,9 @@ class Job:
             )
         if self._checkpoints is None:
             folder = Path(os.environ.get("RAFTGRID_CHECKPOINTS", "") or "checkpoints")
-            self._checkpoints = Checkpoints(FolderStore(folder) if self.is_local else ClusterStore(self.task_id))
+            self._checkpoints = Checkpoints(
+                FolderStore(folder) if self.is_local else ClusterStore(self.task_id)
+            )
         return self._checkpoints
 
     @property
@@ -204,18 +209,18 @@ class Job:
         others, and after a restart, the model is only compared.
 
         Args:
-            params: float32 or float64 arrays of any shape, at most 256 GiB, as a dict or a tree. Or a
-                `torch.nn.Module` with its buffers. They must be the same in every process, so make
-                them from `job.seed`. Parameters with `requires_grad=False` are frozen: the model has
-                only their SHA-256, and they must not change.
+            params: float32 or float64 arrays of any shape, at most 256 GiB, as a dict or a tree. Or
+                a `torch.nn.Module` with its buffers. They must be the same in every process, so
+                make them from `job.seed`. Parameters with `requires_grad=False` are frozen: the
+                model has only their SHA-256, and they must not change.
             optimizer: makes the next model from the gradients of a round. The default is `SGD()`.
             schedule: changes the learning rate over the rounds. The default is a constant one.
             combine: combines the gradients of a round into one. The default is that of the job,
                 usually `Mean()`.
             update_bits: 4 or 8, for slow links. The combined gradient of each round is quantized to
                 this many bits per value, before the optimizer takes it. 0: it stays in float32.
-            trained_later: layers, parameters and buffers of the module that are frozen now, but that
-                the script unfreezes or changes later. They are in the model.
+            trained_later: layers, parameters and buffers of the module that are frozen now, but
+                that the script unfreezes or changes later. They are in the model.
             store_frozen: whether the cluster stores the frozen tensors once, for `raftgrid.export`.
                 The default is True, except for an adapter of PEFT.
 
@@ -224,14 +229,16 @@ class Job:
             model of the job, but isn't reproducible.
 
         Raises:
-            FrameError: a parameter is no array, or has another dtype.
+            TensorFileError: a parameter is no array, or has another dtype.
             TypeError: the optimizer isn't one of `raftgrid.optimizer`.
-            ValueError: FedAvg has a schedule, `update_bits` isn't 0, 4 or 8, or `trained_later` isn't
-                a part of the module.
+            ValueError: FedAvg has a schedule, `update_bits` isn't 0, 4 or 8, or `trained_later`
+                isn't a part of the module.
             LeaseLost: the task has ended, or belongs to another attempt.
             RaftgridError: the model is empty or not finite, or the job has other frozen tensors.
         """
-        rule = RoundRule(optimizer or SGD(), schedule, None if combine is None else combine.rule(), update_bits)
+        rule = RoundRule(
+            optimizer or SGD(), schedule, None if combine is None else combine.rule(), update_bits
+        )
         result = self._trainer.init_model(params, rule, trained_later, store_frozen)
         if result.outcome is Outcome.MISMATCH:
             self.log("the first model differs from that of the job", reason=result.reason)
@@ -257,10 +264,15 @@ class Job:
                 if self._last_round is not None and assignment.info.round > self._last_round:
                     self._stop_now()
                     continue
-                step, self._assignment = Step(assignment), assignment
+                step = Step(assignment)
+                self._assignment = assignment
                 seed_generators(new_secret() if self.is_private else step.seed)
                 yield step
-                if not assignment.is_answered and self._last_round is None and not self._worker_asks_to_stop():
+                if (
+                    not assignment.is_answered
+                    and self._last_round is None
+                    and not self._worker_asks_to_stop()
+                ):
                     # The cluster would wait for this shard forever.
                     hint = "call step.push, or step.skip if the shard has no data"
                     raise RaftgridError(f"{step!r} was not pushed: {hint}")
@@ -273,8 +285,8 @@ class Job:
             self._trainer.drain.close()
 
     def stop(self) -> None:
-        """Completes the job as a success, before its last round. `rounds` then ends in all trainers,
-        and their scripts go on.
+        """Completes the job as a success, before its last round. `rounds` then ends in all
+        trainers, and their scripts go on.
 
         Call it in a step, in the place of `push`. The step's model is then the final one. After a
         push, the job ends with that round, but a crash in between loses the decision.
@@ -321,7 +333,10 @@ class Job:
 
     def log(self, message: str, **fields: Any) -> None:
         """Prints a line into the task's log: the message, and NAME=VALUE for each field."""
-        print(" ".join([str(message), *(f"{name}={value}" for name, value in fields.items())]), flush=True)
+        print(
+            " ".join([str(message), *(f"{name}={value}" for name, value in fields.items())]),
+            flush=True,
+        )
 
     def close(self) -> None:
         """Closes the connection. The end of the process closes it, too."""
@@ -332,7 +347,9 @@ class Job:
             raise RaftgridError(f"{what} needs a cluster, and this process runs without one")
 
 
-def init(*, rounds: Optional[int] = None, num_shards: Optional[int] = None, seed: Optional[int] = None) -> Job:
+def init(
+    *, rounds: Optional[int] = None, num_shards: Optional[int] = None, seed: Optional[int] = None
+) -> Job:
     """Connects to the worker. Without a cluster, starts a job in this process.
 
     The arguments count only without a cluster. The variables RAFTGRID_ROUNDS, RAFTGRID_NUM_SHARDS
@@ -346,9 +363,13 @@ def init(*, rounds: Optional[int] = None, num_shards: Optional[int] = None, seed
     if address:
         job = Job(WorkerdBackend(address, os.environ.get("RAFTGRID_TOKEN", "")))
         if job.num_shards and os.environ.get("RAFTGRID_PLATFORM") == "portable":
-            job.log("the job is portable, so it uses one thread and slower kernels: PyTorch may take 3 times as long")
+            job.log(
+                "the job is portable, so it uses one thread and slower kernels: PyTorch may take 3 times as long"
+            )
         if job.num_shards and os.environ.get("CUDA_VISIBLE_DEVICES") == "":
-            job.log("this trainer has asked for no GPU, so it sees none: use --gpus 1, or gpus = 1 in [task]")
+            job.log(
+                "this trainer has asked for no GPU, so it sees none: use --gpus 1, or gpus = 1 in [task]"
+            )
         return job
     info = JobInfo(
         job_id="local",
@@ -360,7 +381,11 @@ def init(*, rounds: Optional[int] = None, num_shards: Optional[int] = None, seed
         node_id="local",
         config=parse_config(os.environ.get("RAFTGRID_CONFIG", "")),
     )
-    return Job(LocalBackend(info, has_default_rounds=rounds is None and not os.environ.get("RAFTGRID_ROUNDS")))
+    return Job(
+        LocalBackend(
+            info, has_default_rounds=rounds is None and not os.environ.get("RAFTGRID_ROUNDS")
+        )
+    )
 
 
 def _setting(name: str, argument: Optional[int], default: int, minimum: int) -> int:

@@ -23,8 +23,8 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):
     """Submits the calls of `joblib.Parallel` to an executor.
 
     Args:
-        executor: has the cluster and the resources. Without it, each `Parallel` makes its own. If it
-            has a name, a script that runs again gets the results of its earlier run.
+        executor: has the cluster and the resources. Without it, each `Parallel` makes its own. If
+            it has a name, a script that runs again gets the results of its earlier run.
     """
 
     default_n_jobs = -1
@@ -39,7 +39,9 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):
     def configure(self, n_jobs: Optional[int] = -1, parallel: Any = None, **_: Any) -> int:
         self.parallel = parallel
         if self._given is None and n_jobs != 1:
-            self._executor = Executor(max_workers=min(n_jobs, RUNNERS_MAX) if n_jobs and n_jobs > 0 else None)
+            self._executor = Executor(
+                max_workers=min(n_jobs, RUNNERS_MAX) if n_jobs and n_jobs > 0 else None
+            )
         return self.effective_n_jobs(n_jobs)
 
     def effective_n_jobs(self, n_jobs: Optional[int]) -> int:
@@ -55,7 +57,9 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):
         # Batches depend on timing, so the next run of the script would make other calls.
         return 1 if self._given is not None and self._given.name else super().compute_batch_size()
 
-    def submit(self, func: Callable[[], Any], callback: Optional[Callable[[Future[Any]], None]] = None) -> Future[Any]:
+    def submit(
+        self, func: Callable[[], Any], callback: Optional[Callable[[Future[Any]], None]] = None
+    ) -> Future[Any]:
         assert self._executor is not None
         try:
             future = self._executor.submit(func)
@@ -66,7 +70,8 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):
         self._open.add(future)
         future.add_done_callback(self._open.discard)
         if callback is not None and future.done():
-            # The callback submits the next call. On this thread, stored results would overflow the stack.
+            # The callback submits the next call. On this thread, stored results would overflow the
+            # stack.
             self._callbacks.submit(callback, future)
         elif callback is not None:
             future.add_done_callback(callback)
@@ -82,7 +87,8 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):
     def terminate(self) -> None:
         self.reset_batch_stats()
         if self._given is None and self._executor is not None:
-            executor, self._executor = self._executor, None
+            executor = self._executor
+            self._executor = None
             if any(not future.done() for future in list(self._open)):
                 executor.delete()
             else:

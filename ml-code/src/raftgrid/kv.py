@@ -26,7 +26,8 @@ _KV = Service(kv_pb2, "KvService")
 
 
 class WriteRefused(RaftgridError):
-    """The cluster refused a write, for example because the key's job has ended. A retry doesn't help."""
+    """The cluster refused a write, for example because the key's job has ended. A retry doesn't
+    help."""
 
 
 def _as_bytes(data: Union[bytes, str]) -> bytes:
@@ -86,7 +87,9 @@ class Keys:
         except grpc.RpcError as error:
             raise WriteRefused(f"failed to write key {request.key!r}: {error.details()}") from error
         except RequestTooLarge as error:
-            raise WriteRefused(f"failed to write key {request.key!r}: {error}; put large data in an artifact") from None
+            raise WriteRefused(
+                f"failed to write key {request.key!r}: {error}; put large data in an artifact"
+            ) from None
 
     def get(self, key: str) -> Optional[Value]:
         """Returns the current value, or None if the key doesn't exist."""
@@ -95,12 +98,16 @@ class Keys:
         return Value(response.data, response.revision) if response.found else None
 
     def items(self, prefix: str, with_data: bool = True) -> Iterator[Tuple[str, Value]]:
-        """Yields the keys that begin with `prefix`, in the order of their bytes. It reads them in pages,
-        so it may miss a key that is written in the meantime."""
-        request = kv_pb2.ListRequest(prefix=self.prefix + prefix, limit=PAGE_ROWS_MAX, with_data=with_data)
+        """Yields the keys that begin with `prefix`, in the order of their bytes. It reads them in
+        pages, so it may miss a key that is written in the meantime."""
+        request = kv_pb2.ListRequest(
+            prefix=self.prefix + prefix, limit=PAGE_ROWS_MAX, with_data=with_data
+        )
         while True:
             page = self._client.call(_KV, "List", request, self._timeout_s)
-            yield from ((it.key[len(self.prefix) :], Value(it.data, it.revision)) for it in page.keys)
+            yield from (
+                (it.key[len(self.prefix) :], Value(it.data, it.revision)) for it in page.keys
+            )
             if not page.next_page_token:
                 return
             request.page_token = page.next_page_token
@@ -108,11 +115,17 @@ class Keys:
     def put(self, key: str, data: Union[bytes, str]) -> int:
         """Sets the key, and returns its new revision. A text is stored as UTF-8."""
         request = kv_pb2.AddRequest(
-            key=self.prefix + key, data=_as_bytes(data), request_id=request_id(), job_id=self._job_id, **self._task
+            key=self.prefix + key,
+            data=_as_bytes(data),
+            request_id=request_id(),
+            job_id=self._job_id,
+            **self._task,
         )
         return self._write("Add", request).revision
 
-    def compare_and_set(self, key: str, data: Union[bytes, str], expected: int) -> Tuple[bool, Optional[Value]]:
+    def compare_and_set(
+        self, key: str, data: Union[bytes, str], expected: int
+    ) -> Tuple[bool, Optional[Value]]:
         """Sets the key if its revision is `expected`. With 0, the key must not exist.
 
         Returns whether it was set, and the value after the call.
@@ -131,7 +144,9 @@ class Keys:
     def delete(self, key: str, expected: int = 0) -> bool:
         """Deletes the key. If `expected` isn't 0, the key must have this revision. Returns whether
         the key was deleted."""
-        request = kv_pb2.DeleteRequest(key=self.prefix + key, expected=expected, request_id=request_id(), **self._task)
+        request = kv_pb2.DeleteRequest(
+            key=self.prefix + key, expected=expected, request_id=request_id(), **self._task
+        )
         return self._write("Delete", request).deleted
 
     def wait(self, key: str, timeout_s: float) -> Optional[Value]:
@@ -147,13 +162,15 @@ class Keys:
 
     def watch(self, key: str, timeout_s: float, after: int = 0) -> Optional[Value]:
         """Returns the value as soon as one replica has it, which may be an old one. Returns None
-        after the timeout, in whole seconds and at least one, or when the replica fails. With `after`,
-        the value must have a higher revision."""
+        after the timeout, in whole seconds and at least one, or when the replica fails. With
+        `after`, the value must have a higher revision."""
         endpoint = self._client.preferred
         request = kv_pb2.WatchRequest(
             key=self.prefix + key, timeout_seconds=max(1, round(timeout_s)), from_revision=after
         )
-        stream = self._client.stub(_KV, endpoint).Watch(request, timeout=timeout_s + ATTEMPT_TIMEOUT_S)
+        stream = self._client.stub(_KV, endpoint).Watch(
+            request, timeout=timeout_s + ATTEMPT_TIMEOUT_S
+        )
         try:
             for change in stream:
                 if not change.deleted:

@@ -64,16 +64,20 @@ class _Fetcher:
 
 
 class _Loop:
-    """Replaces Lightning's loops over epochs and batches. Lightning still does each part of them."""
+    """Replaces Lightning's loops over epochs and batches. Lightning still does each part of
+    them."""
 
     def __init__(self, trainer: Any) -> None:
-        self._trainer, self._epochs, self._batches = trainer, trainer.fit_loop, trainer.fit_loop.epoch_loop
+        self._trainer = trainer
+        self._epochs = trainer.fit_loop
+        self._batches = trainer.fit_loop.epoch_loop
         self._state = _LoopState()
         self._monitors = _monitors(trainer)
 
     def kept(self, is_private: bool) -> List[Any]:
         """Returns the objects whose attributes are a part of each round."""
-        trainer, batches = self._trainer, self._batches
+        trainer = self._trainer
+        batches = self._batches
         kept = [
             self._state,
             *(config.scheduler for config in trainer.lr_scheduler_configs),
@@ -90,12 +94,15 @@ class _Loop:
             *kept,
             Attributes(trainer._logger_connector, lambda name, _: name == "_callback_metrics"),
             # A module collects the outputs of its steps in lists.
-            Attributes(trainer.lightning_module, lambda name, value: type(value) is list and name[0] != "_"),
+            Attributes(
+                trainer.lightning_module, lambda name, value: type(value) is list and name[0] != "_"
+            ),
             by_name([each for each in trainer.callbacks if _decides(each)]),
         ]
 
     def train(self, run: Run, driver: Driver) -> None:
-        state, step = self._state, None
+        state = self._state
+        step = None
         with run:
             while True:
                 for batch, is_last in driver.batches(continues_epoch=state.is_in_epoch):
@@ -122,9 +129,13 @@ class _Loop:
         self._batches.reset()
 
     def _train_batch(self, batch: Any, is_last: bool) -> None:
-        loop, state = self._batches, self._state
-        fetcher = _Fetcher(batch, is_last or loop.batch_progress.current.ready + 1 >= self._epochs.max_batches)
-        state.is_in_epoch, state.has_validated = True, False
+        loop = self._batches
+        state = self._state
+        fetcher = _Fetcher(
+            batch, is_last or loop.batch_progress.current.ready + 1 >= self._epochs.max_batches
+        )
+        state.is_in_epoch = True
+        state.has_validated = False
         with contextlib.suppress(StopIteration):  # the module skips the rest of the epoch
             loop.advance(fetcher)
             state.should_validate |= loop._should_check_val_fx(fetcher)
@@ -133,25 +144,33 @@ class _Loop:
         state.should_end_epoch = loop.done
         for meta in (each.meta for each in loop._results.values() if "epoch" not in each.meta.fx):
             if self._monitors & {meta.name, meta.forked_name(True), meta.forked_name(False)}:
-                raise RaftgridError(f"each process has its own `{meta.name}`: monitor a metric of the validation")
+                raise RaftgridError(
+                    f"each process has its own `{meta.name}`: monitor a metric of the validation"
+                )
 
     def _between_rounds(self) -> None:
         state = self._state
         _read_csv_headers(self._trainer)
         if state.should_validate:
             self._validate()
-            state.should_validate, state.has_validated = False, True
+            state.should_validate = False
+            state.has_validated = True
         if state.is_in_epoch and (state.should_end_epoch or self._batches.done):
             self._epochs.on_advance_end()
-            state.is_in_epoch, state.should_end_epoch, state.is_done = False, False, self._epochs.done
+            state.is_in_epoch = False
+            state.should_end_epoch = False
+            state.is_done = self._epochs.done
 
     def _validate(self) -> None:
-        trainer, connector = self._trainer, self._trainer._logger_connector
-        first_loop_iter, trainer.validating = connector._first_loop_iter, True
+        trainer = self._trainer
+        connector = self._trainer._logger_connector
+        first_loop_iter = connector._first_loop_iter
+        trainer.validating = True
         self._batches._batches_that_stepped -= 1  # loggers get the step of the last batch
         self._batches.val_loop.run()
         self._batches._batches_that_stepped += 1
-        connector._first_loop_iter, trainer.training = first_loop_iter, True
+        connector._first_loop_iter = first_loop_iter
+        trainer.training = True
 
 
 def _read_csv_headers(trainer: Any) -> None:
@@ -169,7 +188,9 @@ def _decides(callback: Any) -> bool:
 
 def _monitors(trainer: Any) -> Set[str]:
     """Returns the names of the metrics on which decisions depend."""
-    callbacks = [each for each in trainer.callbacks if isinstance(each, (EarlyStopping, ModelCheckpoint))]
+    callbacks = [
+        each for each in trainer.callbacks if isinstance(each, (EarlyStopping, ModelCheckpoint))
+    ]
     plateaus = [config for config in trainer.lr_scheduler_configs if config.reduce_on_plateau]
     return {each.monitor for each in (*callbacks, *plateaus)} - {None, "step", "epoch"}
 
@@ -186,9 +207,13 @@ def _folders_of_best_models(trainer: Any) -> Iterator[str]:
         if each.monitor in (None, "step", "epoch"):
             continue
         if each._every_n_train_steps or each._train_time_interval:
-            raise RaftgridError("ModelCheckpoint would save the model of one shard: use val_check_interval instead")
+            raise RaftgridError(
+                "ModelCheckpoint would save the model of one shard: use val_check_interval instead"
+            )
         if not is_own:
-            raise RaftgridError("a new trainer needs the best checkpoint: set dirpath to a folder in the current one")
+            raise RaftgridError(
+                "a new trainer needs the best checkpoint: set dirpath to a folder in the current one"
+            )
         yield each.dirpath
 
 
@@ -209,38 +234,68 @@ class _Callback(Callback):
         if trainer.world_size > 1:
             raise RaftgridError("this callback needs one process with one device: set devices=1")
         if not pl_module.automatic_optimization:
-            raise RaftgridError("raftgrid's callback needs automatic optimization with one optimizer")
+            raise RaftgridError(
+                "raftgrid's callback needs automatic optimization with one optimizer"
+            )
         if trainer.fast_dev_run or trainer.overfit_batches:
-            raise RaftgridError("the job trains on all data: unset fast_dev_run and overfit_batches")
+            raise RaftgridError(
+                "the job trains on all data: unset fast_dev_run and overfit_batches"
+            )
         if trainer.reload_dataloaders_every_n_epochs:
-            raise RaftgridError("a new process would lack the epoch's data: unset reload_dataloaders_every_n_epochs")
+            raise RaftgridError(
+                "a new process would lack the epoch's data: unset reload_dataloaders_every_n_epochs"
+            )
         for kind in map(type, trainer.callbacks):
             if any(base.__name__ in _AVERAGING_CALLBACKS for base in kind.__mro__):
-                raise RaftgridError(f"{kind.__name__} would give each process a different final model: remove it")
-        loop, source = trainer.fit_loop, trainer.fit_loop._data_source
+                raise RaftgridError(
+                    f"{kind.__name__} would give each process a different final model: remove it"
+                )
+        loop = trainer.fit_loop
+        source = trainer.fit_loop._data_source
         source.dataloader = functools.partial(self._loader_of_shard, source.dataloader)
         loop.run = functools.partial(self._fit, trainer)
 
     def _loader_of_shard(self, make: Any) -> Any:
         """Lightning computes the length of an epoch from it, and fetches ahead before the run."""
         loader = self._loader = make()
-        parts = loader.values() if isinstance(loader, dict) else loader if isinstance(loader, (list, tuple)) else ()
-        if isinstance(loader, CombinedLoader) or any(isinstance(each, DataLoader) for each in parts):
-            raise RaftgridError("raftgrid's callback needs one training loader: combine the datasets instead")
+        parts = (
+            loader.values()
+            if isinstance(loader, dict)
+            else loader
+            if isinstance(loader, (list, tuple))
+            else ()
+        )
+        if isinstance(loader, CombinedLoader) or any(
+            isinstance(each, DataLoader) for each in parts
+        ):
+            raise RaftgridError(
+                "raftgrid's callback needs one training loader: combine the datasets instead"
+            )
         length = length_of_shard(self.job, loader)
         return Proxy(loader, lambda: iter(loader if self.run else ()), lambda: length)
 
     def _fit(self, trainer: Any) -> None:
         if trainer.ckpt_path:
             raise RaftgridError("the job resumes by itself: call trainer.fit without ckpt_path")
-        if any(config.reduce_on_plateau and config.interval == "step" for config in trainer.lr_scheduler_configs):
-            raise RaftgridError('ReduceLROnPlateau must follow a round: give it "interval": "epoch"')
+        if any(
+            config.reduce_on_plateau and config.interval == "step"
+            for config in trainer.lr_scheduler_configs
+        ):
+            raise RaftgridError(
+                'ReduceLROnPlateau must follow a round: give it "interval": "epoch"'
+            )
         if self.job.is_private and _monitors(trainer):
-            raise RaftgridError("the metrics of a private job stay in each process: unset `monitor`")
-        fit_loop, loop, folders = trainer.fit_loop, _Loop(trainer), list(_folders_of_best_models(trainer))
+            raise RaftgridError(
+                "the metrics of a private job stay in each process: unset `monitor`"
+            )
+        fit_loop = trainer.fit_loop
+        loop = _Loop(trainer)
+        folders = list(_folders_of_best_models(trainer))
         fit_loop.setup_data()
         if fit_loop.skip:
-            raise RaftgridError("the Trainer has nothing to train: check max_epochs, max_steps and limit_train_batches")
+            raise RaftgridError(
+                "the Trainer has nothing to train: check max_epochs, max_steps and limit_train_batches"
+            )
         fit_loop.reset()
         fit_loop.on_run_start()
         loop.begin_epoch()
@@ -250,7 +305,9 @@ class _Callback(Callback):
         loop.train(self.run, Driver(self.run, self._loader, folders))
         fit_loop.on_run_end()
 
-    def on_train_batch_end(self, trainer: Any, pl_module: Any, outputs: Any, batch: Any, batch_idx: int) -> None:
+    def on_train_batch_end(
+        self, trainer: Any, pl_module: Any, outputs: Any, batch: Any, batch_idx: int
+    ) -> None:
         if self.run is not None and outputs and "loss" in outputs:
             self.run.log(loss=outputs["loss"] * trainer.accumulate_grad_batches)
 
@@ -262,7 +319,9 @@ class DiLoCoCallback(_Callback):
     """Local steps with the module's optimizer and schedulers. It takes the options of
     `raftgrid.pytorch.LocalSteps`."""
 
-    def __init__(self, every: int = EVERY_DEFAULT, *, job: Optional[Job] = None, **options: Any) -> None:
+    def __init__(
+        self, every: int = EVERY_DEFAULT, *, job: Optional[Job] = None, **options: Any
+    ) -> None:
         super().__init__(job, options)
         self._every = every
 

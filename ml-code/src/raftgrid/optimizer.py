@@ -23,7 +23,9 @@ from ._generated import ml_pb2
 
 
 def _is_finite_float32(value: float) -> bool:
-    return math.isfinite(value) and abs(value) < 3.4028235677973366e38  # from here on, float32 rounds to infinity
+    return (
+        math.isfinite(value) and abs(value) < 3.4028235677973366e38
+    )  # from here on, float32 rounds to infinity
 
 
 def _as_floats(settings: Any) -> None:
@@ -245,7 +247,11 @@ class FedAdam:
     def to_proto(self) -> ml_pb2.Optimizer:
         """Returns the setting of the job."""
         return ml_pb2.Optimizer(
-            algorithm="fedadam", learning_rate=self.lr, beta1=self.beta1, beta2=self.beta2, epsilon=self.tau
+            algorithm="fedadam",
+            learning_rate=self.lr,
+            beta1=self.beta1,
+            beta2=self.beta2,
+            epsilon=self.tau,
         )
 
 
@@ -277,7 +283,9 @@ class DiLoCo:
 
     def to_proto(self) -> ml_pb2.Optimizer:
         """Returns the setting of the job."""
-        return ml_pb2.Optimizer(algorithm="diloco", learning_rate=self.lr, momentum=self.momentum, nesterov=True)
+        return ml_pb2.Optimizer(
+            algorithm="diloco", learning_rate=self.lr, momentum=self.momentum, nesterov=True
+        )
 
 
 Optimizer = Union[SGD, Adam, AdamW, FedAvg, FedAvgM, FedAdam, DiLoCo]

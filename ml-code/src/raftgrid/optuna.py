@@ -28,8 +28,8 @@ _STOPS = "raftgrid:stops"
 
 
 class JournalBackend(BaseJournalBackend):
-    """Stores entry N of a journal as the replicated key `optuna/NAME/N`. A compare-and-set gives each
-    number to one writer. A pickled copy uses the cluster of the process that loads it."""
+    """Stores entry N of a journal as the replicated key `optuna/NAME/N`. A compare-and-set gives
+    each number to one writer. A pickled copy uses the cluster of the process that loads it."""
 
     def __init__(self, name: str, client: Optional[Client] = None) -> None:
         if not name or "/" in name:
@@ -75,7 +75,8 @@ def storage(name: str = "default", client: Optional[Client] = None) -> JournalSt
     """Returns a storage for `optuna.create_study` and `optuna.load_study`, in scripts and in tasks.
 
     Args:
-        name: of the storage, in the caller's group. It can have many studies, and each reader loads all.
+        name: of the storage, in the caller's group. It can have many studies, and each reader loads
+            all.
         client: the cluster. The default is `Client()`.
     """
     return JournalStorage(JournalBackend(name, client))
@@ -89,17 +90,21 @@ def optimize(
     *,
     catch: Tuple[Type[Exception], ...] = (),
 ) -> None:
-    """Runs trials on the executor until the study has `n_trials` that have ended, or until `study.stop`.
+    """Runs trials on the executor until the study has `n_trials` that have ended, or until
+    `study.stop`.
 
-    If its worker dies, a trial runs again with the same parameters. If the script runs again, it takes
-    over the trials that haven't ended. So only one script may optimize a study at a time.
+    If its worker dies, a trial runs again with the same parameters. If the script runs again, it
+    takes over the trials that haven't ended. So only one script may optimize a study at a time.
 
     Args:
         study: must use `storage`.
-        catch: exceptions that only fail their trial. Others are also raised, as by `study.optimize`.
+        catch: exceptions that only fail their trial. Others are also raised, as by
+            `study.optimize`.
     """
     if not isinstance(getattr(getattr(study, "_storage", None), "_backend", None), JournalBackend):
-        raise ValueError("the workers can't reach the study; try: create_study(storage=raftgrid.optuna.storage())")
+        raise ValueError(
+            "the workers can't reach the study; try: create_study(storage=raftgrid.optuna.storage())"
+        )
     running: Dict[Future[Any], optuna.Trial] = {}
 
     def start(trial: optuna.Trial) -> None:
@@ -127,7 +132,10 @@ def optimize(
 
 
 def _tell(
-    study: optuna.Study, trial: optuna.Trial, future: Future[Any], catch: Tuple[Type[Exception], ...]
+    study: optuna.Study,
+    trial: optuna.Trial,
+    future: Future[Any],
+    catch: Tuple[Type[Exception], ...],
 ) -> optuna.trial.FrozenTrial:
     try:
         value = future.result()
@@ -145,9 +153,11 @@ def _tell(
 
 @contextlib.contextmanager
 def _stoppable(study: optuna.Study) -> Iterator[Callable[[], bool]]:
-    """Allows `study.stop` outside Optuna's own loop. A sampler calls it when it has tried all values."""
+    """Allows `study.stop` outside Optuna's own loop. A sampler calls it when it has tried all
+    values."""
     thread = study._thread_local  # noqa: SLF001
-    thread.in_optimize_loop, study._stop_flag = True, False  # noqa: SLF001
+    thread.in_optimize_loop = True
+    study._stop_flag = False  # noqa: SLF001
     try:
         yield lambda: study._stop_flag  # noqa: SLF001
     finally:
@@ -155,7 +165,8 @@ def _stoppable(study: optuna.Study) -> Iterator[Callable[[], bool]]:
 
 
 def _run_trial(objective: Callable[[optuna.Trial], Any], trial: optuna.Trial) -> Any:
-    study, trial_id = trial.study, trial._trial_id  # noqa: SLF001
+    study = trial.study
+    trial_id = trial._trial_id  # noqa: SLF001
     # Each trial has a copy of the sampler, and all copies would draw the same numbers.
     study.sampler.reseed_rng()
     with _stoppable(study) as has_stopped:

@@ -65,7 +65,9 @@ class _Decay(ABC):
         after = round - self.warmup_rounds
         if after >= self.decay_rounds:
             return float(self.final_factor)
-        return self.final_factor + (1.0 - self.final_factor) * self._height(float(after) / float(self.decay_rounds))
+        return self.final_factor + (1.0 - self.final_factor) * self._height(
+            float(after) / float(self.decay_rounds)
+        )
 
     @abstractmethod
     def _height(self, progress: float) -> float:

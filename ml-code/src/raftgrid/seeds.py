@@ -1,4 +1,5 @@
-"""Seeds of steps: public ones that make a job reproducible, and secret ones that keep it private."""
+"""Seeds of steps: public ones that make a job reproducible, and secret ones that keep it
+private."""
 
 from __future__ import annotations
 
@@ -15,7 +16,9 @@ Seed = Union[int, bytes]
 """A number from 0 to 2**63 - 1, or a secret of `new_secret`."""
 
 # The layout of `torch.get_rng_state()`, which holds the words of a Mersenne Twister.
-_TORCH_STATE_BYTES, _TORCH_WORDS_AT, _TWISTER_WORDS = 5056, 24, 624
+_TORCH_STATE_BYTES = 5056
+_TORCH_WORDS_AT = 24
+_TWISTER_WORDS = 624
 
 
 def shard_seed(job_seed: int, round: int, shard: int) -> int:
@@ -38,8 +41,8 @@ def new_secret() -> bytes:
 
 
 def seed_generators(seed: Seed) -> None:
-    """Seeds the global generators of `random`, NumPy and PyTorch. Doesn't import PyTorch, and doesn't
-    change generators that a script has made.
+    """Seeds the global generators of `random`, NumPy and PyTorch. Doesn't import PyTorch, and
+    doesn't change generators that a script has made.
 
     With a secret, the numbers of one generator say nothing about those of another.
     """

@@ -13,7 +13,7 @@ from ._tensors import gradient_encoding, nested_values, pytree, tensor_file, tor
 from ._tensors.tensor_file import Params
 from ._trainer.assignment import Assignment, PushOptions
 from ._trainer.backend import PushResult
-from .errors import FrameError
+from .errors import TensorFileError
 from .seeds import shard_seed
 
 P = TypeVar("P")
@@ -36,7 +36,11 @@ class Step:
         self._trainer = assignment.trainer
         self._info = assignment.info
         self._island = self._trainer.island
-        seed = shard_seed(self._info.seed, self._island.rank, _OF_RANKS) if self._island.rank else self._info.seed
+        seed = (
+            shard_seed(self._info.seed, self._island.rank, _OF_RANKS)
+            if self._island.rank
+            else self._info.seed
+        )
         self._seed = secrets.randbits(63) if self._trainer.is_private else seed
         self._state: Any = None
         self._has_state = False
@@ -152,7 +156,7 @@ class Step:
                 * None: a new dict is returned.
 
         Raises:
-            FrameError: names, shapes or dtypes differ. Then `params` is unchanged.
+            TensorFileError: names, shapes or dtypes differ. Then `params` is unchanged.
             RaftgridError: the module has other frozen tensors than the job.
             TransferError: the download was corrupt several times.
             LeaseLost: the task has ended, or belongs to another attempt.
@@ -173,8 +177,8 @@ class Step:
         it doesn't count. If the workers are the job's aggregators, it returns OFFERED, and the
         gradient becomes durable with its round. It is safe to push the same gradient again.
 
-        A gradient that isn't finite is skipped: its rows count as used, and the shard keeps its earlier
-        state. 20 rounds in a row with one pause the job.
+        A gradient that isn't finite is skipped: its rows count as used, and the shard keeps its
+        earlier state. 20 rounds in a row with one pause the job.
 
         Args:
             grads: an array for each parameter, with the same shape and dtype, as a dict or a tree.
@@ -190,11 +194,11 @@ class Step:
                 its next gradient. Source: Karimireddy et al., "Error Feedback Fixes SignSGD and
                 other Gradient Compression Schemes", 2019, arXiv:1901.09847.
             state: nested dicts, lists and tuples of arrays, numbers and strings. The next step of
-                this shard gets it as `step.state`. The push copies it, but doesn't wait for the upload
-                of more than 1 MiB: see `is_replay`.
+                this shard gets it as `step.state`. The push copies it, but doesn't wait for the
+                upload of more than 1 MiB: see `is_replay`.
 
         Raises:
-            FrameError: an array or the state can't be sent.
+            TensorFileError: an array or the state can't be sent.
             TypeError: a metric isn't a number.
             ValueError: the weight is negative or not finite, the encoding is unknown, or
                 `error_feedback` has no encoding.
@@ -207,19 +211,24 @@ class Step:
         if not self._assignment.has_data(weight):
             return self._assignment.push({}, 0.0, metrics, options)
         self._trainer.check_gradient_is_expected(self._info)
-        pushed, grads = grads, grads.module if isinstance(grads, torch_module.WithSettings) else grads
+        pushed = grads
+        grads = grads.module if isinstance(grads, torch_module.WithSettings) else grads
         frozen = self._trainer.check_frozen(self._info, grads)
         if pytree.is_module(grads):
             contribution = torch_module.gradients(pushed, self._assignment.model(), frozen)
         elif pytree.is_single(grads):
-            raise FrameError("step.push got one value: pass a dict of gradients or the module, not the loss")
+            raise TensorFileError(
+                "step.push got one value: pass a dict of gradients or the module, not the loss"
+            )
         else:
             contribution = pytree.values(grads)
             untrained = self._trainer.untrained.intersection(self._assignment.model())
             if untrained:
                 contribution.update(gradient_encoding.unchanged(untrained.difference(contribution)))
         if self._island.size > 1:
-            changes = {name for name in contribution if name.endswith(gradient_encoding.CHANGE_SUFFIX)}
+            changes = {
+                name for name in contribution if name.endswith(gradient_encoding.CHANGE_SUFFIX)
+            }
             self._island.check_equal("gradients", _without(contribution, changes | _sharded(grads)))
         return self._assignment.push(contribution, weight, metrics, options)
 
@@ -246,7 +255,7 @@ class Step:
             after: parameters after the local steps, in any such form.
 
         Raises:
-            FrameError: names, shapes or dtypes of `before` and `after` differ.
+            TensorFileError: names, shapes or dtypes of `before` and `after` differ.
         """
         options = PushOptions(encoding, error_feedback, state)
         if not self._assignment.has_data(weight):
@@ -265,7 +274,9 @@ class Step:
             end.update({name: start[name] for name in untrained if name in start})
         wrong = tensor_file.difference(start, end)
         if wrong is not None:
-            raise FrameError(f"the parameters after the local steps differ from those before: {wrong}")
+            raise TensorFileError(
+                f"the parameters after the local steps differ from those before: {wrong}"
+            )
         if self._island.size > 1:
             self._island.check_equal("values", _without(end, untrained | _sharded(after)))
         if self._island.rank > 0:
@@ -273,7 +284,9 @@ class Step:
         delta: Dict[str, Any] = {}
         for name, array in start.items():
             if name in untrained:
-                delta[name + gradient_encoding.CHANGE_SUFFIX] = gradient_encoding.change(array, end[name])
+                delta[name + gradient_encoding.CHANGE_SUFFIX] = gradient_encoding.change(
+                    array, end[name]
+                )
             else:
                 delta[name] = tensor_file.Delta(array, end[name])
         return self._assignment.push(delta, weight, metrics, options)
@@ -303,4 +316,8 @@ def _without(arrays: Params, names: Container[str]) -> Params:
 
 def _values_of(params: Any, model: Params, frozen: Container[str]) -> Params:
     """Returns parameters in any form as a new dict, with the buffers that the model has."""
-    return torch_module.values(params, model, frozen) if pytree.is_module(params) else dict(pytree.values(params))
+    return (
+        torch_module.values(params, model, frozen)
+        if pytree.is_module(params)
+        else dict(pytree.values(params))
+    )

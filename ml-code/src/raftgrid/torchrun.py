@@ -26,7 +26,11 @@ import grpc
 from torch.distributed import Store
 from torch.distributed.elastic.rendezvous import RendezvousHandler, RendezvousParameters
 from torch.distributed.elastic.rendezvous.api import RendezvousConnectionError, RendezvousStateError
-from torch.distributed.elastic.rendezvous.dynamic_rendezvous import RendezvousBackend, Token, create_handler
+from torch.distributed.elastic.rendezvous.dynamic_rendezvous import (
+    RendezvousBackend,
+    Token,
+    create_handler,
+)
 
 from ._client.access_file import find_access
 from ._client.control_plane import Client
@@ -56,14 +60,18 @@ class RaftgridRendezvousBackend(RendezvousBackend):
         value = _call(lambda: self._keys.get(self._key))
         return None if value is None else (value.data, value.revision)
 
-    def set_state(self, state: bytes, token: Optional[Token] = None) -> Optional[Tuple[bytes, Token, bool]]:
+    def set_state(
+        self, state: bytes, token: Optional[Token] = None
+    ) -> Optional[Tuple[bytes, Token, bool]]:
         """Without a token, there must be no state yet."""
         if token is not None and not isinstance(token, int):
             # The token comes from another backend, so it can't be the current one.
             current = self.get_state()
             return None if current is None else (*current, False)
         if len(state) > KV_VALUE_BYTES_MAX:
-            raise RendezvousStateError(f"the state has {len(state)} bytes, the limit is {KV_VALUE_BYTES_MAX}")
+            raise RendezvousStateError(
+                f"the state has {len(state)} bytes, the limit is {KV_VALUE_BYTES_MAX}"
+            )
         swapped, value = _call(lambda: self._keys.compare_and_set(self._key, state, token or 0))
         return None if value is None else (value.data, value.revision, swapped)
 
@@ -72,7 +80,9 @@ class RaftgridStore(Store):
     """A c10d store on replicated keys. The nodes of a rendezvous use it until they have a store of
     their own. It raises the exceptions of `raftgrid.kv.Keys`."""
 
-    def __init__(self, keys: Keys, run_id: str, timeout: datetime.timedelta = datetime.timedelta(seconds=300)) -> None:
+    def __init__(
+        self, keys: Keys, run_id: str, timeout: datetime.timedelta = datetime.timedelta(seconds=300)
+    ) -> None:
         super().__init__()
         self._keys = keys
         self._run_id = run_id
@@ -95,14 +105,18 @@ class RaftgridStore(Store):
     def compare_set(self, key: Any, expected: Any, desired: Any) -> bytes:
         """Sets the key if it has the expected value. With "", it may also be missing. Returns the
         value after the call."""
-        name, old, new = self._name(key), _bytes(expected), _bytes(desired)
+        name = self._name(key)
+        old = _bytes(expected)
+        new = _bytes(desired)
         while True:
             value = self._keys.get(name)
             if value is None and old:
                 return old
             if value is not None and value.data != old:
                 return value.data
-            swapped, _ = self._keys.compare_and_set(name, new, 0 if value is None else value.revision)
+            swapped, _ = self._keys.compare_and_set(
+                name, new, 0 if value is None else value.revision
+            )
             if swapped:
                 return new
 
@@ -112,7 +126,9 @@ class RaftgridStore(Store):
         while True:
             value = self._keys.get(name)
             total = (0 if value is None else int(value.data)) + num
-            swapped, _ = self._keys.compare_and_set(name, str(total).encode(), 0 if value is None else value.revision)
+            swapped, _ = self._keys.compare_and_set(
+                name, str(total).encode(), 0 if value is None else value.revision
+            )
             if swapped:
                 return total
 
@@ -149,7 +165,10 @@ def _key(keys: Keys, run_id: str, name: str) -> str:
     """Returns the replicated key. If it would be too long or have invalid characters, a hash
     replaces it."""
     key = f"torchrun/{run_id}/{name}"
-    if key.isprintable() and len((keys.prefix + key).encode("utf-8", "replace")) <= KV_KEY_BYTES_MAX:
+    if (
+        key.isprintable()
+        and len((keys.prefix + key).encode("utf-8", "replace")) <= KV_KEY_BYTES_MAX
+    ):
         return key
     digest = hashlib.sha256(key.encode("utf-8", "surrogateescape")).digest()
     return "torchrun/" + base64.urlsafe_b64encode(digest).decode().rstrip("=")
@@ -168,7 +187,9 @@ def create(params: RendezvousParameters) -> RendezvousHandler:
     access = find_access(endpoints=params.endpoint or None)
     timeout_s = params.get_as_int("call_timeout", CALL_TIMEOUT_S) or CALL_TIMEOUT_S
     keys = Keys.for_task(Client(access), float(timeout_s))
-    return create_handler(RaftgridStore(keys, params.run_id), RaftgridRendezvousBackend(keys, params.run_id), params)
+    return create_handler(
+        RaftgridStore(keys, params.run_id), RaftgridRendezvousBackend(keys, params.run_id), params
+    )
 
 
 def handler() -> Callable[[RendezvousParameters], RendezvousHandler]:

@@ -12,7 +12,9 @@ from raftgrid import SGD, shard_seed
 from raftgrid._aggregation import round_rule, weighted_mean
 from raftgrid._tensors import tensor_file
 
-GOLDEN = json.loads((Path(__file__).parents[1] / "golden" / "aggregate.json").read_text(encoding="utf-8"))
+GOLDEN = json.loads(
+    (Path(__file__).parents[1] / "golden" / "aggregate.json").read_text(encoding="utf-8")
+)
 
 
 def from_bits(text):
@@ -43,11 +45,17 @@ def test_aggregation_gives_the_golden_bytes(optimizer, step):
         optimizer["nesterov"],
         from_bits(optimizer["weight_decay"]),
     )
-    contributions = [(from_bits(c["weight"]), bytes.fromhex(c["file"])) for c in step["contributions"]]
+    contributions = [
+        (from_bits(c["weight"]), bytes.fromhex(c["file"])) for c in step["contributions"]
+    ]
     state = None if step["state"] is None else bytes.fromhex(step["state"])
-    mean = weighted_mean.weighted_mean((w, tensor_file.from_bytes(data)) for w, data in contributions)
+    mean = weighted_mean.weighted_mean(
+        (w, tensor_file.from_bytes(data)) for w, data in contributions
+    )
     assert tensor_file.to_bytes(mean).hex() == step["mean"]
-    model_next, state_next = round_rule.next_model(bytes.fromhex(step["model"]), state, contributions, sgd)
+    model_next, state_next = round_rule.next_model(
+        bytes.fromhex(step["model"]), state, contributions, sgd
+    )
     assert model_next.hex() == step["model_next"]
     assert state_next.hex() == step["state_next"]
 
@@ -55,7 +63,8 @@ def test_aggregation_gives_the_golden_bytes(optimizer, step):
 @pytest.mark.parametrize("optimizer, step", steps())
 def test_the_mean_equals_a_loop_over_shards(optimizer, step):
     contributions = [
-        (from_bits(c["weight"]) or 1.0, tensor_file.from_bytes(bytes.fromhex(c["file"]))) for c in step["contributions"]
+        (from_bits(c["weight"]) or 1.0, tensor_file.from_bytes(bytes.fromhex(c["file"])))
+        for c in step["contributions"]
     ]
     weight_sum = 0.0
     for weight, _ in contributions:
@@ -67,7 +76,10 @@ def test_the_mean_equals_a_loop_over_shards(optimizer, step):
             total = 0.0
             for weight, grads in contributions:
                 total = narrow(total + narrow(weight * float(grads[name].ravel()[index])))
-            assert struct.pack("<d", narrow(total / weight_sum)) == struct.pack("<d", found), (name, index)
+            assert struct.pack("<d", narrow(total / weight_sum)) == struct.pack("<d", found), (
+                name,
+                index,
+            )
 
 
 def test_golden_files_are_canonical():
@@ -86,7 +98,8 @@ def test_golden_files_are_canonical():
 def test_the_order_of_the_shards_changes_the_mean():
     step = GOLDEN["cases"][0]["rounds"][0]
     contributions = [
-        (from_bits(c["weight"]), tensor_file.from_bytes(bytes.fromhex(c["file"]))) for c in step["contributions"]
+        (from_bits(c["weight"]), tensor_file.from_bytes(bytes.fromhex(c["file"])))
+        for c in step["contributions"]
     ]
     backwards = weighted_mean.weighted_mean(reversed(contributions))
     assert tensor_file.to_bytes(backwards).hex() != step["mean"]
@@ -94,8 +107,12 @@ def test_the_order_of_the_shards_changes_the_mean():
 
 def test_metrics_and_seeds():
     metrics = GOLDEN["metrics"]
-    means = weighted_mean.mean_metrics([(from_bits(c["weight"]), c["json"]) for c in metrics["contributions"]])
-    assert {name: struct.pack(">d", value).hex() for name, value in means.items()} == metrics["means"]
+    means = weighted_mean.mean_metrics(
+        [(from_bits(c["weight"]), c["json"]) for c in metrics["contributions"]]
+    )
+    assert {name: struct.pack(">d", value).hex() for name, value in means.items()} == metrics[
+        "means"
+    ]
     assert set(means) == {"accuracy", "loss", "n"}
     for line in GOLDEN["seeds"]:
         seed = shard_seed(int(line["job_seed"]), int(line["round"]), line["shard"])

@@ -5,7 +5,7 @@ import tracemalloc
 import numpy as np
 import pytest
 
-from raftgrid import FrameError
+from raftgrid import TensorFileError
 from raftgrid._tensors import gradient_encoding, quantization
 
 F32 = np.float32
@@ -14,18 +14,25 @@ ENCODINGS = {"I4": 7, "I8": 127}
 
 def reference(array, limit):
     """Returns the integers, scales and values, one element at a time."""
-    integers, scales, values = [], [], []
+    integers = []
+    scales = []
+    values = []
     for start in range(0, array.size, 256):
         block = array.ravel()[start : start + 256]
         scales.append(max(map(abs, block)) / F32(limit))
         for value in block:
-            integers.append(max(-limit, min(limit, round(float(value / scales[-1])))) if scales[-1] else 0)
+            integers.append(
+                max(-limit, min(limit, round(float(value / scales[-1])))) if scales[-1] else 0
+            )
             values.append(F32(integers[-1]) * scales[-1])
     return integers, np.array(scales, F32), np.array(values, F32).reshape(array.shape)
 
 
 def file_of(tensors):
-    raw = {name: (kind, np.array(values, gradient_encoding._RAW[kind])) for name, (kind, values) in tensors.items()}
+    raw = {
+        name: (kind, np.array(values, gradient_encoding._RAW[kind]))
+        for name, (kind, values) in tensors.items()
+    }
     return bytes(gradient_encoding._to_file(raw))
 
 
@@ -39,10 +46,16 @@ def test_a_file_equals_a_loop_over_elements(monkeypatch, encoding, limit, shape,
     data = gradient_encoding.encode({"w": array}, encoding)
     raw = gradient_encoding._raw_tensors(data)
     if encoding == "I4":
-        packed = [low & 15 | (high & 15) << 4 for low, high in zip(integers[::2], integers[1::2] + [0])]
+        packed = [
+            low & 15 | (high & 15) << 4 for low, high in zip(integers[::2], integers[1::2] + [0])
+        ]
         assert (raw["w"][0], raw["w"][1].tolist()) == ("U8", packed)
     else:
-        assert (raw["w"][0], raw["w"][1].shape, raw["w"][1].ravel().tolist()) == ("I8", array.shape, integers)
+        assert (raw["w"][0], raw["w"][1].shape, raw["w"][1].ravel().tolist()) == (
+            "I8",
+            array.shape,
+            integers,
+        )
     assert (raw["w/scale"][0], raw["w/scale"][1].tolist()) == ("F32", scales.tolist())
     assert gradient_encoding.decode({"w": array}, data)["w"].tobytes() == values.tobytes()
     file, errors = gradient_encoding.encode_with_feedback({"w": array}, encoding, {})
@@ -58,7 +71,11 @@ def test_ties_go_to_the_even_integer():
 @pytest.mark.parametrize("name", ["w", "w/change"])
 def test_a_reader_accepts_minus_eight_and_ignores_the_unused_nibble(name):
     data = file_of({name: ("U8", [0x78, 0x5F]), f"{name}/scale": ("F32", [0.5])})
-    assert gradient_encoding.decode({"w": np.zeros(3, F32)}, data)["w"].tolist() == [-4.0, 3.5, -0.5]
+    assert gradient_encoding.decode({"w": np.zeros(3, F32)}, data)["w"].tolist() == [
+        -4.0,
+        3.5,
+        -0.5,
+    ]
 
 
 @pytest.mark.parametrize("encoding", ENCODINGS)
@@ -71,10 +88,15 @@ def test_changes_and_float64_keep_their_dtype(encoding):
 
 @pytest.mark.parametrize("codes", [("U8", [1, 2]), ("I8", [1, 2, 3])])
 @pytest.mark.parametrize(
-    "scale", [None, ("F16", [1]), *(("F32", each) for each in (1, [1, 1, 1], [[1]], [-1], [np.nan], [3e36]))]
+    "scale",
+    [
+        None,
+        ("F16", [1]),
+        *(("F32", each) for each in (1, [1, 1, 1], [[1]], [-1], [np.nan], [3e36])),
+    ],
 )
 def test_invalid_scales_are_refused(codes, scale):
-    with pytest.raises(FrameError, match="the scale of tensor `w`"):
+    with pytest.raises(TensorFileError, match="the scale of tensor `w`"):
         gradient_encoding.decode(
             {"w": np.zeros(3, F32)}, file_of({"w": codes, **({"w/scale": scale} if scale else {})})
         )
@@ -82,14 +104,18 @@ def test_invalid_scales_are_refused(codes, scale):
 
 @pytest.mark.parametrize("codes", [[1], [1, 2, 3], [[1, 2]]])
 def test_codes_of_another_shape_are_refused(codes):
-    with pytest.raises(FrameError, match="has shape"):
-        gradient_encoding.decode({"w": np.zeros(3, F32)}, file_of({"w": ("U8", codes), "w/scale": ("F32", [1])}))
+    with pytest.raises(TensorFileError, match="has shape"):
+        gradient_encoding.decode(
+            {"w": np.zeros(3, F32)}, file_of({"w": ("U8", codes), "w/scale": ("F32", [1])})
+        )
 
 
 @pytest.mark.parametrize("encoding", ENCODINGS)
-@pytest.mark.parametrize("value, why", [(np.nan, "not finite"), (-np.inf, "not finite"), (3.4e38, "too large")])
+@pytest.mark.parametrize(
+    "value, why", [(np.nan, "not finite"), (-np.inf, "not finite"), (3.4e38, "too large")]
+)
 def test_values_without_a_valid_scale_are_refused(encoding, value, why):
-    with pytest.raises(FrameError, match=f"tensor `w` .*{why}"):
+    with pytest.raises(TensorFileError, match=f"tensor `w` .*{why}"):
         gradient_encoding.encode({"w": np.array([1.0, value], F32)}, encoding)
 
 

@@ -1,5 +1,5 @@
-"""Updates that are quantized to `update_bits`. The crate `aggregation` uses the same golden file. Run
-this file to write it again."""
+"""Updates that are quantized to `update_bits`. The crate `aggregation` uses the same golden file.
+Run this file to write it again."""
 
 import hashlib
 import json
@@ -28,7 +28,9 @@ def splitmix(seed, count):
 
 def tensors(seed, size):
     size = np.float32(size)
-    values = (splitmix(seed, 20_012) % np.uint64(1 << 24)).astype(np.float32) / np.float32(1 << 23) - np.float32(1)
+    values = (splitmix(seed, 20_012) % np.uint64(1 << 24)).astype(np.float32) / np.float32(
+        1 << 23
+    ) - np.float32(1)
     return {
         "long": values[:20_000] * size,
         "short": values[20_000:20_003] * size,
@@ -44,7 +46,9 @@ def edges():
     smallest = np.float32(1e-45)
     gradient = {
         # A block of zeros, a block of small values, and a short block.
-        "blocks": np.concatenate([np.zeros(256, np.float32), noise[:256] * np.float32(1e-3), noise[256:259]]),
+        "blocks": np.concatenate(
+            [np.zeros(256, np.float32), noise[:256] * np.float32(1e-3), noise[256:259]]
+        ),
         "ties4": np.array([7, 0.5, 1.5, 2.5, -0.25, -3.5, -7], np.float32),
         "ties8": np.array([127, 0.5, 1.5, 2.5, -0.25, -3.5, -127], np.float32),
         # The scales are so coarse that the largest values are clamped, or they are 0.
@@ -56,10 +60,14 @@ def edges():
         "wide": noise[300:303].astype(np.float64),
         "buffer/change": noise[310:315],
     }
-    first, second = {**gradient, "mixed": noise[320:325]}, {**gradient, "mixed/change": noise[330:335]}
+    first = {**gradient, "mixed": noise[320:325]}
+    second = {**gradient, "mixed/change": noise[330:335]}
     # A parameter of -0 shows the sign of a zero in the update.
     model = {name.split("/")[0]: np.full_like(array, -0.0) for name, array in first.items()}
-    return tensor_file.to_bytes(model), [(1.0, tensor_file.to_bytes(first)), (3.0, tensor_file.to_bytes(second))]
+    return tensor_file.to_bytes(model), [
+        (1.0, tensor_file.to_bytes(first)),
+        (3.0, tensor_file.to_bytes(second)),
+    ]
 
 
 def digest(rule, model, rounds):
@@ -72,15 +80,23 @@ def digest(rule, model, rounds):
 
 def golden():
     rules = {
-        f"{name} {bits}": RoundRule(each, update_bits=bits) for name, each in OPTIMIZERS.items() for bits in (4, 8)
+        f"{name} {bits}": RoundRule(each, update_bits=bits)
+        for name, each in OPTIMIZERS.items()
+        for bits in (4, 8)
     }
     first = tensor_file.to_bytes(tensors(0, 1.0))
     rounds = [[(1.0, tensor_file.to_bytes(tensors(round + 1, 0.01)))] for round in range(3)]
     model, contributions = edges()
-    files = [{"weight": struct.pack(">d", weight).hex(), "file": data.hex()} for weight, data in contributions]
+    files = [
+        {"weight": struct.pack(">d", weight).hex(), "file": data.hex()}
+        for weight, data in contributions
+    ]
     return {
         **{case: digest(rule, first, rounds) for case, rule in rules.items()},
-        **{f"edges {case}": digest(rule, model, 3 * [contributions]) for case, rule in rules.items()},
+        **{
+            f"edges {case}": digest(rule, model, 3 * [contributions])
+            for case, rule in rules.items()
+        },
         "edges": {"model": model.hex(), "contributions": files},
     }
 
@@ -92,7 +108,8 @@ def test_quantized_updates_give_the_golden_bytes():
 @pytest.mark.parametrize("optimizer", OPTIMIZERS.values(), ids=OPTIMIZERS)
 @pytest.mark.parametrize("bits", [4, 8])
 def test_the_optimizer_takes_the_quantized_mean(optimizer, bits):
-    model, gradients = tensor_file.to_bytes(tensors(0, 1.0)), [(1.0, tensors(1, 0.01)), (2.0, tensors(2, 0.01))]
+    model = tensor_file.to_bytes(tensors(0, 1.0))
+    gradients = [(1.0, tensors(1, 0.01)), (2.0, tensors(2, 0.01))]
     contributions = [(weight, tensor_file.to_bytes(gradient)) for weight, gradient in gradients]
     found = RoundRule(optimizer, update_bits=bits).next_model(model, None, contributions, 0)
     update = gradient_encoding.encode(weighted_mean(gradients), f"I{bits}")
@@ -103,7 +120,9 @@ def test_the_optimizer_takes_the_quantized_mean(optimizer, bits):
 def test_only_float64_and_changes_of_all_shards_are_not_quantized():
     model, contributions = edges()
     exact, rounded = (
-        tensor_file.from_bytes(RoundRule(SGD(1.0), update_bits=bits).next_model(model, None, contributions, 0)[0])
+        tensor_file.from_bytes(
+            RoundRule(SGD(1.0), update_bits=bits).next_model(model, None, contributions, 0)[0]
+        )
         for bits in (0, 4)
     )
     for name, is_exact in [("buffer", True), ("wide", True), ("mixed", False)]:
@@ -113,7 +132,9 @@ def test_only_float64_and_changes_of_all_shards_are_not_quantized():
 @pytest.mark.parametrize("weight, why", [(1.0, "too large for 4 bits"), (100.0, "not finite")])
 def test_an_update_without_a_valid_scale_fails_the_round(weight, why):
     file = tensor_file.to_bytes({"w": np.array([1.0, 2e37], np.float32)})
-    with pytest.raises(raftgrid.RaftgridError, match=f"failed to aggregate: the next model: tensor `w` .*{why}"):
+    with pytest.raises(
+        raftgrid.RaftgridError, match=f"failed to aggregate: the next model: tensor `w` .*{why}"
+    ):
         RoundRule(update_bits=4).next_model(file, None, [(weight, file)], 0)
 
 
@@ -124,9 +145,12 @@ def test_training_converges_as_without_rounding():
 
     def final_loss(bits):
         job = raftgrid.init(rounds=60, num_shards=2)
-        job.init_model({"w": np.zeros(50, np.float32)}, raftgrid.DiLoCo(momentum=0.5), update_bits=bits)
+        job.init_model(
+            {"w": np.zeros(50, np.float32)}, raftgrid.DiLoCo(momentum=0.5), update_bits=bits
+        )
         for step in job.rounds():
-            w, rows = step.load()["w"], slice(step.shard, None, 2)
+            w = step.load()["w"]
+            rows = slice(step.shard, None, 2)
             for _ in range(5):
                 w = w - np.float32(0.1 / 200) * (x[rows].T @ (x[rows] @ w - y[rows]))
             step.push_delta(None, {"w": w})

@@ -19,7 +19,9 @@ from raftgrid.combine import Combine
 from raftgrid.optimizer import SGD, Adam, AdamW, DiLoCo, FedAdam, FedAvg, FedAvgM
 from raftgrid.schedule import Constant, Cosine, Linear, StepDecay
 
-GOLDEN = json.loads((Path(__file__).parents[1] / "golden" / "strategies.json").read_text(encoding="utf-8"))
+GOLDEN = json.loads(
+    (Path(__file__).parents[1] / "golden" / "strategies.json").read_text(encoding="utf-8")
+)
 
 
 def from_bits(text):
@@ -48,16 +50,22 @@ def optimizer_of(message):
 def test_optimizers_give_the_golden_bytes(case):
     optimizer = optimizer_of(case["optimizer"])
     for step in case["rounds"]:
-        contributions = [(from_bits(c["weight"]), bytes.fromhex(c["file"])) for c in step["contributions"]]
+        contributions = [
+            (from_bits(c["weight"]), bytes.fromhex(c["file"])) for c in step["contributions"]
+        ]
         state = None if step["state"] is None else bytes.fromhex(step["state"])
-        model_next, state_next = round_rule.next_model(bytes.fromhex(step["model"]), state, contributions, optimizer)
+        model_next, state_next = round_rule.next_model(
+            bytes.fromhex(step["model"]), state, contributions, optimizer
+        )
         assert model_next.hex() == step["model_next"]
         assert state_next.hex() == step["state_next"]
 
 
 def reference(optimizer, p, gradients):
     """Computes the formulas of the papers in float64, without code of the package."""
-    m, v, p = np.zeros_like(p), np.zeros_like(p), p.copy()
+    m = np.zeros_like(p)
+    v = np.zeros_like(p)
+    p = p.copy()
     if isinstance(optimizer, FedAdam):
         v += optimizer.tau**2
     for t, g in enumerate(gradients, start=1):
@@ -67,7 +75,8 @@ def reference(optimizer, p, gradients):
                 g = g + o.weight_decay * p
             m = o.beta1 * m + (1 - o.beta1) * g
             v = o.beta2 * v + (1 - o.beta2) * g**2
-            m_hat, v_hat = m / (1 - o.beta1**t), v / (1 - o.beta2**t)
+            m_hat = m / (1 - o.beta1**t)
+            v_hat = v / (1 - o.beta2**t)
             decay = o.lr * o.weight_decay * p if isinstance(o, AdamW) else 0.0
             p = p - decay - o.lr * m_hat / (np.sqrt(v_hat) + o.eps)
         elif isinstance(o, FedAdam):
@@ -103,10 +112,13 @@ def test_optimizers_follow_the_formulas_of_the_papers(optimizer, dtype, toleranc
     for shape in [(), (1,), (7, 3), (2, 600)]:
         start = np.asarray(rng.standard_normal(shape), dtype=dtype)
         gradients = [np.asarray(rng.standard_normal(shape) * 0.3, dtype=dtype) for _ in range(6)]
-        params, state = {"x": start}, {}
+        params = {"x": start}
+        state = {}
         for gradient in gradients:
             params, state = server_step(optimizer, params, {"x": gradient}, state)
-        expected = reference(optimizer, start.astype(np.float64), [g.astype(np.float64) for g in gradients])
+        expected = reference(
+            optimizer, start.astype(np.float64), [g.astype(np.float64) for g in gradients]
+        )
         assert params["x"].dtype == dtype and params["x"].shape == shape
         np.testing.assert_allclose(params["x"], expected, rtol=tolerance, atol=tolerance)
 
@@ -116,7 +128,9 @@ def test_fedavg_over_deltas_is_the_weighted_mean_of_the_models():
     before = rng.standard_normal((4, 5))
     clients = [rng.standard_normal((4, 5)) for _ in range(3)]
     weights = [1.0, 5.0, 2.0]
-    mean = weighted_mean.weighted_mean((w, {"x": before - client}) for w, client in zip(weights, clients))
+    mean = weighted_mean.weighted_mean(
+        (w, {"x": before - client}) for w, client in zip(weights, clients)
+    )
     after, state = server_step(FedAvg(), {"x": before}, mean, {})
     np.testing.assert_allclose(after["x"], np.average(clients, axis=0, weights=weights), rtol=1e-12)
     assert state == {}
@@ -148,40 +162,60 @@ def test_state_files_are_canonical():
 
 
 def combine_of(message):
-    return Combine(message["strategy"], from_bits(message["trim_fraction"]), from_bits(message["clip_norm"]))
+    return Combine(
+        message["strategy"], from_bits(message["trim_fraction"]), from_bits(message["clip_norm"])
+    )
 
 
 def schedule_of(message):
     warmup = int(message["warmup_rounds"])
     return {
         "constant": lambda: Constant(warmup),
-        "cosine": lambda: Cosine(int(message["decay_rounds"]), from_bits(message["final_factor"]), warmup),
-        "linear": lambda: Linear(int(message["decay_rounds"]), from_bits(message["final_factor"]), warmup),
-        "step": lambda: StepDecay(int(message["step_rounds"]), from_bits(message["step_factor"]), warmup),
+        "cosine": lambda: Cosine(
+            int(message["decay_rounds"]), from_bits(message["final_factor"]), warmup
+        ),
+        "linear": lambda: Linear(
+            int(message["decay_rounds"]), from_bits(message["final_factor"]), warmup
+        ),
+        "step": lambda: StepDecay(
+            int(message["step_rounds"]), from_bits(message["step_factor"]), warmup
+        ),
     }[message["kind"]]()
 
 
 @pytest.mark.parametrize("case", [pytest.param(c, id=c["name"]) for c in GOLDEN["combines"]])
 def test_combinations_give_the_golden_bytes(case):
     contributions = [
-        (from_bits(c["weight"]), tensor_file.from_bytes(bytes.fromhex(c["file"]))) for c in case["contributions"]
+        (from_bits(c["weight"]), tensor_file.from_bytes(bytes.fromhex(c["file"])))
+        for c in case["contributions"]
     ]
-    assert tensor_file.to_bytes(combine(combine_of(case["combine"]), contributions)).hex() == case["combined"]
+    assert (
+        tensor_file.to_bytes(combine(combine_of(case["combine"]), contributions)).hex()
+        == case["combined"]
+    )
 
 
 @pytest.mark.parametrize("case", [pytest.param(c, id=c["name"]) for c in GOLDEN["combines"]])
 def test_combinations_equal_a_reference(case):
     rule = combine_of(case["combine"])
     contributions = [
-        (from_bits(c["weight"]), tensor_file.from_bytes(bytes.fromhex(c["file"]))) for c in case["contributions"]
+        (from_bits(c["weight"]), tensor_file.from_bytes(bytes.fromhex(c["file"])))
+        for c in case["contributions"]
     ]
     factors = []
     for (_, frame), norm in zip(contributions, case["norms"]):
-        exact = math.sqrt(math.fsum(float(x) ** 2 for array in frame.values() for x in array.ravel()))
+        exact = math.sqrt(
+            math.fsum(float(x) ** 2 for array in frame.values() for x in array.ravel())
+        )
         assert from_bits(norm) == pytest.approx(exact, rel=1e-12)
         factors.append(min(1.0, rule.clip_norm / exact) if rule.clip_norm else 1.0)
     for name, found in tensor_file.from_bytes(bytes.fromhex(case["combined"])).items():
-        rows = np.stack([frame[name].astype(np.float64) * factor for (_, frame), factor in zip(contributions, factors)])
+        rows = np.stack(
+            [
+                frame[name].astype(np.float64) * factor
+                for (_, frame), factor in zip(contributions, factors)
+            ]
+        )
         if rule.strategy == "mean":
             expected = np.average(rows, axis=0, weights=[weight for weight, _ in contributions])
         elif rule.strategy == "median":
@@ -189,7 +223,9 @@ def test_combinations_equal_a_reference(case):
         else:
             trim = int(rule.trim_fraction * len(rows))
             expected = np.sort(rows, axis=0)[trim : len(rows) - trim].mean(axis=0)
-        np.testing.assert_allclose(found, expected, rtol=1e-6 if found.dtype == np.float32 else 1e-12, atol=1e-7)
+        np.testing.assert_allclose(
+            found, expected, rtol=1e-6 if found.dtype == np.float32 else 1e-12, atol=1e-7
+        )
 
 
 def test_an_outlier_hardly_changes_median_and_trimmed_mean():
@@ -198,7 +234,9 @@ def test_an_outlier_hardly_changes_median_and_trimmed_mean():
     low, high = (f(np.stack([c["x"] for c in honest]), axis=0) for f in (np.min, np.max))
     for rule in (Combine("median"), Combine("trimmed_mean", 0.2)):
         for wrong in (1e30, -1e30):
-            all_of_them = [(1.0, c) for c in honest] + [(1e9, {"x": np.full(50, wrong, dtype=np.float32)})]
+            all_of_them = [(1.0, c) for c in honest] + [
+                (1e9, {"x": np.full(50, wrong, dtype=np.float32)})
+            ]
             found = combine(rule, all_of_them)["x"]
             assert ((low <= found) & (found <= high)).all()
 
@@ -208,19 +246,23 @@ def test_schedules_give_the_golden_factors():
     for case in cases:
         schedule = schedule_of(case["schedule"])
         for line in case["factors"]:
-            round, found = int(line["round"]), from_bits(line["factor"])
+            round = int(line["round"])
+            found = from_bits(line["factor"])
             assert struct.pack(">d", schedule.factor(round)).hex() == line["factor"]
             after = round - schedule.warmup_rounds
             if after < 0:
                 expected = (round + 1) / schedule.warmup_rounds
             elif isinstance(schedule, Cosine):
-                f, t = schedule.final_factor, min(after / schedule.decay_rounds, 1.0)
+                f = schedule.final_factor
+                t = min(after / schedule.decay_rounds, 1.0)
                 expected = f + (1 - f) * (1 + math.cos(math.pi * t)) / 2
             elif isinstance(schedule, Linear):
                 expected = np.interp(after, [0, schedule.decay_rounds], [1, schedule.final_factor])
             else:
                 expected = (
-                    schedule.step_factor ** (after // schedule.step_rounds) if isinstance(schedule, StepDecay) else 1.0
+                    schedule.step_factor ** (after // schedule.step_rounds)
+                    if isinstance(schedule, StepDecay)
+                    else 1.0
                 )
             assert found == pytest.approx(expected, rel=1e-9, abs=1e-15)
     factors = b"".join(struct.pack(">d", Cosine(1000).factor(number)) for number in range(1000))
@@ -230,19 +272,33 @@ def test_schedules_give_the_golden_factors():
 def test_the_cosine_is_within_one_unit_in_the_last_place():
     for i in range(20001):
         x = math.pi * (i / 20000)
-        assert abs(cos(x) - math.cos(x)) <= max(math.ulp(math.cos(x)), 5e-324) if hasattr(math, "ulp") else 1e-15
+        assert (
+            abs(cos(x) - math.cos(x)) <= max(math.ulp(math.cos(x)), 5e-324)
+            if hasattr(math, "ulp")
+            else 1e-15
+        )
 
 
 @pytest.mark.parametrize("case", [pytest.param(c, id=c["name"]) for c in GOLDEN["rounds"]])
 def test_whole_rounds_give_the_golden_bytes(case):
-    optimizer, schedule = optimizer_of(case["optimizer"]), schedule_of(case["schedule"])
+    optimizer = optimizer_of(case["optimizer"])
+    schedule = schedule_of(case["schedule"])
     for step in case["rounds"]:
-        contributions = [(from_bits(c["weight"]), bytes.fromhex(c["file"])) for c in step["contributions"]]
-        model, state = bytes.fromhex(step["model"]), None if step["state"] is None else bytes.fromhex(step["state"])
-        decoded = [gradient_encoding.decode(tensor_file.from_bytes(model), data) for _, data in contributions]
+        contributions = [
+            (from_bits(c["weight"]), bytes.fromhex(c["file"])) for c in step["contributions"]
+        ]
+        model = bytes.fromhex(step["model"])
+        state = None if step["state"] is None else bytes.fromhex(step["state"])
+        decoded = [
+            gradient_encoding.decode(tensor_file.from_bytes(model), data)
+            for _, data in contributions
+        ]
         assert [tensor_file.to_bytes(frame).hex() for frame in decoded] == step["decoded"]
-        rule, number = combine_of(case["combine"]), int(step["round"])
-        found = round_rule.next_model(model, state, contributions, optimizer, schedule, rule, number)
+        rule = combine_of(case["combine"])
+        number = int(step["round"])
+        found = round_rule.next_model(
+            model, state, contributions, optimizer, schedule, rule, number
+        )
         assert [data.hex() for data in found] == [step["model_next"], step["state_next"]]
 
 
@@ -291,11 +347,13 @@ def test_bfloat16_is_rounded_to_nearest_and_ties_to_even():
         (-1.0 - 2**-8, -1.0),
     ]
     given = np.array([value for value, _ in cases], dtype=np.float32)
-    found = gradient_encoding.decode({"x": given}, gradient_encoding.encode({"x": given}, "BF16"))["x"]
+    found = gradient_encoding.decode({"x": given}, gradient_encoding.encode({"x": given}, "BF16"))[
+        "x"
+    ]
     assert found.tolist() == [value for _, value in cases]
-    with pytest.raises(tensor_file.FrameError, match="bfloat16"):
+    with pytest.raises(tensor_file.TensorFileError, match="bfloat16"):
         gradient_encoding.encode({"x": np.array([3.4e38], dtype=np.float32)}, "BF16")
-    with pytest.raises(tensor_file.FrameError, match="float16"):
+    with pytest.raises(tensor_file.TensorFileError, match="float16"):
         gradient_encoding.encode({"x": np.array([65520.0], dtype=np.float32)}, "F16")
 
 

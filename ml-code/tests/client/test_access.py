@@ -31,7 +31,9 @@ def plain():
 @pytest.fixture
 def user(secure, tmp_path, monkeypatch):
     """The cluster with TLS, and an access file in the environment."""
-    monkeypatch.setenv("RAFTGRID_ACCESS", secure.access_file(tmp_path / "access.json", token=SECRET))
+    monkeypatch.setenv(
+        "RAFTGRID_ACCESS", secure.access_file(tmp_path / "access.json", token=SECRET)
+    )
     monkeypatch.setattr(control_plane, "PROBE_INTERVAL_S", 3600.0)
     return secure
 
@@ -46,18 +48,23 @@ def all_text(error):
 
 
 def test_each_kind_of_call_has_the_token_over_tls(user):
-    keys, client = Keys(), client_from_environment()
+    keys = Keys()
+    client = client_from_environment()
     keys.put("k", b"v")
     keys.watch("k", 60.0)
     assert keys.get("k").data == b"v"
     assert artifacts.get(client, artifacts.put(client, "a", b"data", "file")) == b"data"
-    assert user.calls == [(method, f"Bearer {SECRET}") for method in ("Add", "Watch", "Get", "Put", "Stat", "Get")]
+    assert user.calls == [
+        (method, f"Bearer {SECRET}") for method in ("Add", "Watch", "Get", "Put", "Stat", "Get")
+    ]
 
 
 @pytest.mark.parametrize("wrong", ["cluster", "ca"])
 def test_a_server_with_another_name_or_authority_gets_no_call(secure, tmp_path, wrong):
     value = {"cluster": "other", "ca": make_certificate(tmp_path, "api.lab")[1].decode()}[wrong]
-    client = Client(Access.read(secure.access_file(tmp_path / "a.json", token=SECRET, **{wrong: value})))
+    client = Client(
+        Access.read(secure.access_file(tmp_path / "a.json", token=SECRET, **{wrong: value}))
+    )
     with pytest.raises(grpc.RpcError) as caught:
         client.call_once(Service(kv_pb2, "KvService"), "Get", kv_pb2.GetRequest(), 60.0)
     assert caught.value.code() == grpc.StatusCode.UNAVAILABLE and secure.calls == []
@@ -66,7 +73,10 @@ def test_a_server_with_another_name_or_authority_gets_no_call(secure, tmp_path, 
 def test_without_tls_the_token_goes_only_to_loopback_addresses(plain, tmp_path):
     access = Access.read(plain.access_file(tmp_path / "a.json", token=SECRET))
     assert all(access.token_for(f"{host}:1") for host in ("localhost", "127.0.0.2", "[::1]"))
-    assert not any(access.token_for(f"{host}:1") for host in ("10.0.0.1", "localhost.example", "127.0.0.1.example"))
+    assert not any(
+        access.token_for(f"{host}:1")
+        for host in ("10.0.0.1", "localhost.example", "127.0.0.1.example")
+    )
     Keys(Client(access)).put("k", b"v")
     # This address also leads to the server, but isn't one of the loopback interface.
     plain.refusals = [refusal(grpc.StatusCode.UNAUTHENTICATED)]
@@ -78,11 +88,18 @@ def test_without_tls_the_token_goes_only_to_loopback_addresses(plain, tmp_path):
 def test_a_token_file_is_read_for_each_call(plain, tmp_path):
     jwt = tmp_path / "jwt"
     jwt.write_text("first\n")
-    keys = Keys(Client(Access.read(plain.access_file(tmp_path / "a.json", token=SECRET, token_file=str(jwt)))))
+    keys = Keys(
+        Client(
+            Access.read(plain.access_file(tmp_path / "a.json", token=SECRET, token_file=str(jwt)))
+        )
+    )
     keys.put("k", b"v")
     jwt.write_text("second\n")
     keys.put("k", b"v")
-    assert [token for method, token in plain.calls if method == "Add"] == ["Bearer first", "Bearer second"]
+    assert [token for method, token in plain.calls if method == "Add"] == [
+        "Bearer first",
+        "Bearer second",
+    ]
 
 
 def test_the_option_comes_before_the_variable_and_the_login(plain, tmp_path, monkeypatch):
@@ -91,19 +108,29 @@ def test_the_option_comes_before_the_variable_and_the_login(plain, tmp_path, mon
         return access.token and access.token.secret, list(access.endpoints)
 
     assert found("", None, "default:1") == (None, ["default:1"])
-    plain.access_file(tmp_path / "config/raftgrid/access.json", token="login", endpoints=["a:1", "b:1"])
+    plain.access_file(
+        tmp_path / "config/raftgrid/access.json", token="login", endpoints=["a:1", "b:1"]
+    )
     assert found() == ("login", ["a:1", "b:1"])
     assert found("", "b:1,c:1") == ("login", ["b:1", "c:1"])
     monkeypatch.setenv("RAFTGRID_ENDPOINTS", "c:1")
     assert found() == (None, ["c:1"])
-    monkeypatch.setenv("RAFTGRID_ACCESS", plain.access_file(tmp_path / "variable", token="variable"))
+    monkeypatch.setenv(
+        "RAFTGRID_ACCESS", plain.access_file(tmp_path / "variable", token="variable")
+    )
     assert found() == ("variable", ["c:1"])
-    assert found(plain.access_file(tmp_path / "option", token="option"), "d:1") == ("option", ["d:1"])
+    assert found(plain.access_file(tmp_path / "option", token="option"), "d:1") == (
+        "option",
+        ["d:1"],
+    )
 
 
-@pytest.mark.parametrize("code", [grpc.StatusCode.UNAUTHENTICATED, grpc.StatusCode.PERMISSION_DENIED])
+@pytest.mark.parametrize(
+    "code", [grpc.StatusCode.UNAUTHENTICATED, grpc.StatusCode.PERMISSION_DENIED]
+)
 def test_a_denied_call_is_not_retried_and_its_error_has_no_token(user, code):
-    keys, client = Keys(), client_from_environment(waits=True)
+    keys = Keys()
+    client = client_from_environment(waits=True)
     calls = [lambda: keys.get("k"), lambda: keys.put("k", b""), lambda: keys.watch("k", 60.0)]
     calls += [lambda: artifacts.get(client, "a"), lambda: artifacts.put(client, "a", b"", "file")]
     for call in calls:
@@ -125,7 +152,9 @@ def test_a_read_after_the_end_of_the_lease_raises_lease_lost(user):
 def test_a_call_above_the_rate_waits_as_long_as_the_replica_asks(user, monkeypatch):
     pauses = []
     monkeypatch.setattr(control_plane.time, "sleep", pauses.append)
-    limited = refusal(grpc.StatusCode.RESOURCE_EXHAUSTED, types_pb2.REASON_RATE_LIMITED, retry_after_ms=40_000)
+    limited = refusal(
+        grpc.StatusCode.RESOURCE_EXHAUSTED, types_pb2.REASON_RATE_LIMITED, retry_after_ms=40_000
+    )
     user.refusals = [limited] * 2
     assert Keys(timeout_s=600.0).put("k", b"v") == 1
     assert [int(pause) for pause in pauses if pause > 1] == [40] * 2
@@ -163,7 +192,9 @@ WRONG_FILES = {
     "token": json.dumps({"endpoints": ["a:1"], "token": f"{SECRET} x"}),
     "type": json.dumps({"endpoints": ["a:1"], "token": [SECRET]}),
     "ca": json.dumps({"endpoints": ["a:1"], "token": SECRET, "cluster": "lab", "ca": ""}),
-    "cluster": json.dumps({"endpoints": ["a:1"], "token": SECRET, "ca": "-----BEGIN CERTIFICATE-----"}),
+    "cluster": json.dumps(
+        {"endpoints": ["a:1"], "token": SECRET, "ca": "-----BEGIN CERTIFICATE-----"}
+    ),
     "token_file": json.dumps({"endpoints": ["a:1"], "token_file": "/nowhere"}),
 }
 

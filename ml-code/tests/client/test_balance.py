@@ -43,7 +43,9 @@ class Replica:
         return self.state
 
     def Members(self, request, context):
-        return cluster_pb2.MembersResponse(members=[{"client_address": address} for address in self.members])
+        return cluster_pb2.MembersResponse(
+            members=[{"client_address": address} for address in self.members]
+        )
 
 
 @pytest.fixture
@@ -98,6 +100,7 @@ def test_a_replica_that_hangs_gets_only_probes_until_it_answers_again(replicas, 
 
 
 def test_an_address_that_leads_to_another_cluster_is_not_used(replicas, keys):
-    replicas[2].state.cluster_id, replicas[2].state.role = "other", "leader"
+    replicas[2].state.cluster_id = "other"
+    replicas[2].state.role = "leader"
     wait_until(lambda: readers(keys) == {1, 3})
     assert keys.put("k", b"v") != 2

@@ -16,7 +16,9 @@ FOREVER_S = 900
 
 
 def test_waiting_calls_share_a_batch_and_those_without_a_response_go_alone():
-    batcher, answered, batches = Batcher(), threading.Event(), []
+    batcher = Batcher()
+    answered = threading.Event()
+    batches = []
 
     def together(requests):
         batches.append(sorted(requests))
@@ -38,10 +40,16 @@ def test_waiting_calls_share_a_batch_and_those_without_a_response_go_alone():
 
 
 @pytest.mark.processes
-def test_concurrent_calls_get_their_own_answers_and_count_once_while_the_leader_is_killed(cluster, monkeypatch):
+def test_concurrent_calls_get_their_own_answers_and_count_once_while_the_leader_is_killed(
+    cluster, monkeypatch
+):
     grid = cluster(workers=0)
-    client, leader, batched = Client(grid.endpoints().split(",")), grid.leader(), set()
-    keys, large, send = Keys(client), bytes(SESSION_VALUE_BYTES_MAX + 1), client._send_batch
+    client = Client(grid.endpoints().split(","))
+    leader = grid.leader()
+    batched = set()
+    keys = Keys(client)
+    large = bytes(SESSION_VALUE_BYTES_MAX + 1)
+    send = client._send_batch
 
     def send_and_note(endpoint, field, *rest):
         responses = send(endpoint, field, *rest)
@@ -64,6 +72,8 @@ def test_concurrent_calls_get_their_own_answers_and_count_once_while_the_leader_
             keys.put("", b"")
 
     with ThreadPoolExecutor(64) as pool:
-        revisions = [it for own in pool.map(lambda number: list(caller(number)), range(64)) for it in own]
+        revisions = [
+            it for own in pool.map(lambda number: list(caller(number)), range(64)) for it in own
+        ]
     assert sorted(revisions) == list(range(first + 1, first + 1 + 64 * 40))
     assert batched == {"put", "get"}

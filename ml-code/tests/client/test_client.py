@@ -46,14 +46,21 @@ def test_a_training_is_followed_resumed_and_branched(local, capsys):
     assert "20/20" in capsys.readouterr().err
     assert (job.audit()["accepted"], job.audit()["lost"]) == (40, 0)
     model = local.download("a/model@latest", "../model").read_bytes()
-    assert hashlib.sha256(model).hexdigest() == status.model_sha256 and local.read("a/model") == model
+    assert (
+        hashlib.sha256(model).hexdigest() == status.model_sha256 and local.read("a/model") == model
+    )
     assert "goodbye" in [line.text for line in job.logs()]
 
-    same, other = job.branch("same", from_round=15), job.branch("other", rounds=25, config={"goal": 3})
+    same = job.branch("same", from_round=15)
+    other = job.branch("other", rounds=25, config={"goal": 3})
     assert same.wait().model_sha256 == status.model_sha256
     assert other.wait().result == {"goal": 3}
     longer = local.train("train.py", name="longer", rounds=25, **shape)
-    assert job.resume(rounds=25).wait().model_sha256 == longer.wait().model_sha256 != other.status().model_sha256
+    assert (
+        job.resume(rounds=25).wait().model_sha256
+        == longer.wait().model_sha256
+        != other.status().model_sha256
+    )
     assert [it.name for it in local.jobs()] == ["a", "same", "other", "longer"]
 
 
@@ -63,8 +70,14 @@ def test_jobs_of_other_types_come_from_files_and_dicts(local):
     inputs = {"stored": "data", "local": Path("data.txt")}
     read = {"argv": ["sh", "-c", "cat $RAFTGRID_INPUTS/* >both"], "inputs": inputs}
     jobs = [
-        local.submit({"name": "read", "type": "command", "command": read, "task": {"outputs": ["both"]}}),
-        local.submit(EXAMPLES / "matmul.toml", name="small", settings={"matmul.n": 8, "task.env": {"A": 'b"c'}}),
+        local.submit(
+            {"name": "read", "type": "command", "command": read, "task": {"outputs": ["both"]}}
+        ),
+        local.submit(
+            EXAMPLES / "matmul.toml",
+            name="small",
+            settings={"matmul.n": 8, "task.env": {"A": 'b"c'}},
+        ),
         local.submit(EXAMPLES / "dag.toml"),
         local.submit(EXAMPLES / "gang.toml"),
         local.submit(command("sweep", "sh", "-c", "echo $RAFTGRID_PARAM_N", sweep={"n": range(3)})),
@@ -108,7 +121,10 @@ def test_the_dev_cluster_of_the_folder_is_found(programs, monkeypatch):
     with pytest.raises(raftgrid.Unavailable, match="no cluster is known"):
         raftgrid.Client()
     with raftgrid.local_cluster(replicas=1, workers=0, folder=".raftgrid-dev") as client:
-        with pytest.raises(raftgrid.Refused, match="is up already"), raftgrid.local_cluster(folder=".raftgrid-dev"):
+        with (
+            pytest.raises(raftgrid.Refused, match="is up already"),
+            raftgrid.local_cluster(folder=".raftgrid-dev"),
+        ):
             pass
         client.submit(command("a", "true"))
         monkeypatch.delenv("RAFTGRID_ENDPOINTS")

@@ -83,7 +83,8 @@ def test_a_write_that_is_retried_at_another_replica_happens_once(replicas):
 
 def test_the_next_attempt_goes_to_the_leader_that_a_replica_names(replicas):
     for replica in replicas[:2]:
-        replica.is_down, replica.leader = True, replicas[2].address
+        replica.is_down = True
+        replica.leader = replicas[2].address
     client = Client([replica.address for replica in replicas[:2]])
     keys = Keys(client, timeout_s=5.0)
     keys.put("k", b"v")
@@ -120,7 +121,8 @@ def test_wait_returns_when_the_key_is_set(replicas):
 
 
 def test_the_state_is_set_only_with_the_current_token(replicas):
-    one, other = backend_of(replicas), backend_of(replicas)
+    one = backend_of(replicas)
+    other = backend_of(replicas)
     assert one.name == "raftgrid" and one.get_state() is None
     state, token, went_in = one.set_state(b"a")
     assert (state, went_in) == (b"a", True)
@@ -136,7 +138,8 @@ def test_the_state_is_set_only_with_the_current_token(replicas):
 
 
 def test_an_equal_state_of_another_node_is_not_a_success(replicas):
-    one, other = backend_of(replicas), backend_of(replicas)
+    one = backend_of(replicas)
+    other = backend_of(replicas)
     _, token, _ = one.set_state(b"same")
     assert other.set_state(b"same", token)[2]
     assert not one.set_state(b"same", token)[2]
@@ -149,7 +152,9 @@ def test_concurrent_changes_are_not_lost(replicas):
             while True:
                 found = backend.get_state()
                 entries = json.loads(found[0]) if found else []
-                if backend.set_state(json.dumps(entries + [f"{name}{number}"]).encode(), found and found[1])[2]:
+                if backend.set_state(
+                    json.dumps(entries + [f"{name}{number}"]).encode(), found and found[1]
+                )[2]:
                     break
 
     replicas[2].lost_answers = 5
@@ -164,7 +169,9 @@ def test_concurrent_changes_are_not_lost(replicas):
 def test_an_unavailable_cluster_is_a_connection_error(replicas):
     for replica in replicas:
         replica.is_down = True
-    backend = torchrun.RaftgridRendezvousBackend(Keys(Client([replicas[0].address]), timeout_s=0.2), "run")
+    backend = torchrun.RaftgridRendezvousBackend(
+        Keys(Client([replicas[0].address]), timeout_s=0.2), "run"
+    )
     with pytest.raises(Exception) as caught:
         backend.get_state()
     assert type(caught.value).__name__ == "RendezvousConnectionError"
@@ -191,20 +198,28 @@ def test_the_store_adds_compares_and_waits(replicas):
 
 def test_all_keys_get_the_prefix_of_the_group(replicas, monkeypatch):
     monkeypatch.setenv("RAFTGRID_KEY_PREFIX", "groups/vision/")
-    keys, rows = keys_of(replicas), replicas[0].table.rows
+    keys = keys_of(replicas)
+    rows = replicas[0].table.rows
     keys.put("a", b"1")
     keys.compare_and_set("b", b"2", 0)
     assert keys.get("a").data == b"1" and keys.delete("a")
     backend_of(replicas).set_state(b"s")
     assert sorted(rows) == ["groups/vision/b", "groups/vision/torchrun/run/state"]
     # This key fits only without the prefix.
-    torchrun.RaftgridStore(keys, "run").set("x" * (KV_KEY_BYTES_MAX - len("torchrun/run/store/")), b"long")
+    torchrun.RaftgridStore(keys, "run").set(
+        "x" * (KV_KEY_BYTES_MAX - len("torchrun/run/store/")), b"long"
+    )
     assert all(key.startswith("groups/vision/") and len(key) <= KV_KEY_BYTES_MAX for key in rows)
 
 
 def test_the_entry_point_returns_a_factory_of_handlers(replicas):
     params = RendezvousParameters(
-        "raftgrid", ",".join(replica.address for replica in replicas), "run", 1, 2, local_addr="127.0.0.1"
+        "raftgrid",
+        ",".join(replica.address for replica in replicas),
+        "run",
+        1,
+        2,
+        local_addr="127.0.0.1",
     )
     assert torchrun.handler()(params) is not None
     with pytest.raises(ValueError, match="endpoint"):
@@ -214,5 +229,7 @@ def test_the_entry_point_returns_a_factory_of_handlers(replicas):
 def test_a_retry_does_not_change_the_random_numbers_of_the_script():
     before = random.getstate()
     with pytest.raises(Unavailable):
-        Client(["127.0.0.1:1"]).call(Service(kv_pb2, "KvService"), "Get", kv_pb2.GetRequest(), timeout_s=0.5)
+        Client(["127.0.0.1:1"]).call(
+            Service(kv_pb2, "KvService"), "Get", kv_pb2.GetRequest(), timeout_s=0.5
+        )
     assert random.getstate() == before

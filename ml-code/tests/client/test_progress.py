@@ -29,11 +29,15 @@ def test_a_short_transfer_shows_nothing(shown):
 
 def test_a_log_gets_few_lines_and_the_end(shown):
     soon = PROGRESS_AFTER_S + PROGRESS_LINE_EVERY_S / 2
-    assert shown(0, PROGRESS_AFTER_S, soon, soon) == "uploading: 2 of 4 MB (50%)\nuploading: 4 of 4 MB (100%)\n"
+    assert (
+        shown(0, PROGRESS_AFTER_S, soon, soon)
+        == "uploading: 2 of 4 MB (50%)\nuploading: 4 of 4 MB (100%)\n"
+    )
 
 
 def test_a_terminal_gets_a_bar(shown, monkeypatch):
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
-    half, whole = "#" * 15 + " " * 15, "#" * 30
+    half = "#" * 15 + " " * 15
+    whole = "#" * 30
     expected = f"\ruploading [{half}] 2 of 4 MB (50%)\ruploading [{whole}] 4 of 4 MB (100%)\n"
     assert shown(0, *[PROGRESS_AFTER_S] * 3) == expected

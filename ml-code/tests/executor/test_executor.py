@@ -57,9 +57,12 @@ def test_closures_large_arguments_and_exceptions(local):
         array *= 2
         return array
 
-    offset, large = 7, np.arange(2_000_000)
+    offset = 7
+    large = np.arange(2_000_000)
     with raftgrid.Executor() as executor, ThreadPoolExecutor(4) as callers:
-        lists = callers.map(lambda n: list(executor.map(lambda x: x + offset + n, range(2000))), range(4))
+        lists = callers.map(
+            lambda n: list(executor.map(lambda x: x + offset + n, range(2000))), range(4)
+        )
         assert list(lists) == [list(range(7 + n, 2007 + n)) for n in range(4)]
         assert len(set(executor.map(lambda _: os.getpid(), range(200)))) < 20
         for doubled in executor.map(double_in_place, [large] * 6):
@@ -74,14 +77,17 @@ def test_closures_large_arguments_and_exceptions(local):
             executor.submit(print, threading.Lock())
         with pytest.raises(raftgrid.NotPicklable, match="result.*lock"):
             executor.submit(threading.Lock).result()
-        crash, fine = executor.submit(os._exit, 3), executor.submit(abs, -1)
+        crash = executor.submit(os._exit, 3)
+        fine = executor.submit(abs, -1)
         with pytest.raises(raftgrid.WorkerFailed, match="3 times, last with exit code 3"):
             crash.result()
         assert fine.result() == 1
     with pytest.raises(RuntimeError, match="after shutdown"):
         executor.submit(abs, 1)
     assert gridctl("kv", "ls", "executors/") == []
-    assert "executors/" not in json.dumps([it for it in gridctl("artifact", "ls") if it["state"] == "committed"])
+    assert "executors/" not in json.dumps(
+        [it for it in gridctl("artifact", "ls") if it["state"] == "committed"]
+    )
 
 
 def test_each_call_has_its_resources_and_its_folder(local, tmp_path, monkeypatch):
@@ -90,7 +96,9 @@ def test_each_call_has_its_resources_and_its_folder(local, tmp_path, monkeypatch
     import my_module
 
     with raftgrid.Executor() as executor:
-        assert executor.options(cpu=1, env={"A": "b"}).submit(lambda: os.environ["A"]).result() == "b"
+        assert (
+            executor.options(cpu=1, env={"A": "b"}).submit(lambda: os.environ["A"]).result() == "b"
+        )
         assert executor.submit(lambda: os.environ.get("A")).result() is None
         with pytest.raises(raftgrid.WorkerFailed, match=r"my_module.*folder='\.'"):
             executor.submit(my_module.answer).result()
@@ -124,7 +132,8 @@ def test_no_call_waits_behind_a_long_one_and_a_cancelled_one_never_runs(local, t
 
 
 def test_kills_lose_no_call_and_repeat_no_finished_one(local, tmp_path):
-    gate, log = tmp_path / "gate", tmp_path / "open"
+    gate = tmp_path / "gate"
+    log = tmp_path / "open"
     log.touch()
     with raftgrid.Executor() as executor:
         early = [executor.submit(hold, log, number) for number in range(500)]
@@ -135,9 +144,13 @@ def test_kills_lose_no_call_and_repeat_no_finished_one(local, tmp_path):
         local.kill("worker-1")
         local.kill("leader")
         gate.touch()
-        assert sorted(it.result() for it in as_completed(early + held + late)) == sorted([*range(1000), *range(4)])
+        assert sorted(it.result() for it in as_completed(early + held + late)) == sorted(
+            [*range(1000), *range(4)]
+        )
     counts = starts(log)
-    assert [counts[str(number)] for number in range(500)] == [1] * 500 and sum(starts(gate).values()) > 4
+    assert [counts[str(number)] for number in range(500)] == [1] * 500 and sum(
+        starts(gate).values()
+    ) > 4
 
 
 SCRIPT = """
@@ -186,7 +199,10 @@ def test_a_call_never_gets_the_stored_result_of_another_one(local):
     for rate in "12":
         with raftgrid.Executor("rates") as executor:
             assert executor.options(env={"RATE": rate}).submit(os.getenv, "RATE").result() == rate
-    with raftgrid.Executor("rates") as executor, pytest.raises(ValueError, match="a key for each call"):
+    with (
+        raftgrid.Executor("rates") as executor,
+        pytest.raises(ValueError, match="a key for each call"),
+    ):
         executor.options(key="all").options(cpu=0).map(abs, [1, 2])
     Path("model.py").write_text("a = 1")
     with raftgrid.Executor("rates", folder=".") as executor:
@@ -205,14 +221,18 @@ def test_it_warns_of_open_calls_that_the_script_no_longer_makes(local, tmp_path,
 
 
 def test_another_python_and_a_cluster_that_is_down_lose_no_result(local, tmp_path, monkeypatch):
-    gate, client = tmp_path / "gate", raftgrid.Client(timeout_s=10)
+    gate = tmp_path / "gate"
+    client = raftgrid.Client(timeout_s=10)
     with raftgrid.Executor("kept") as executor:
         first = executor.options(key="first").submit(time.time_ns).result()
     with monkeypatch.context() as patch:
         patch.setattr("raftgrid.executor._executor.python_version", lambda: "cpython 3.2")
         with raftgrid.Executor("kept") as executor:
             assert executor.options(key="first").submit(time.time_ns).result() == first
-            with pytest.raises(raftgrid.WorkerFailed, match=r"the worker has cpython 3\.\d+, and the script has .*try"):
+            with pytest.raises(
+                raftgrid.WorkerFailed,
+                match=r"the worker has cpython 3\.\d+, and the script has .*try",
+            ):
                 executor.submit(hold, gate, 2).result()
     with raftgrid.Executor("kept", client=client) as executor:
         second = executor.submit(hold, gate, 2)
@@ -225,13 +245,28 @@ def test_another_python_and_a_cluster_that_is_down_lose_no_result(local, tmp_pat
     for replica in ("controld-1", "controld-2"):
         local.restart(replica)
     with raftgrid.Executor("kept") as executor:
-        assert executor.submit(hold, gate, 2).result() == 2 and executor.futures()["first"].result() == first
+        assert (
+            executor.submit(hold, gate, 2).result() == 2
+            and executor.futures()["first"].result() == first
+        )
 
 
 def test_a_member_of_a_group_uses_its_own_keys(local, tmp_path):
     subprocess.run(
-        ["gridctl", "user", "add", "ada", "--group=lab", "--role=submitter", "--out", tmp_path / "ada.json"], check=True
+        [
+            "gridctl",
+            "user",
+            "add",
+            "ada",
+            "--group=lab",
+            "--role=submitter",
+            "--out",
+            tmp_path / "ada.json",
+        ],
+        check=True,
     )
     with raftgrid.Executor("mine", client=raftgrid.Client(tmp_path / "ada.json")) as executor:
         assert executor.submit(np.sum, np.ones(100_000)).result() == 100_000
-    assert gridctl("kv", "ls", "groups/lab/executors/mine/") and not gridctl("kv", "ls", "executors/")
+    assert gridctl("kv", "ls", "groups/lab/executors/mine/") and not gridctl(
+        "kv", "ls", "executors/"
+    )

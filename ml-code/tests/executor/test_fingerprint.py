@@ -43,8 +43,28 @@ def test_different_values_have_different_fingerprints():
         return lambda x: x + number
 
     zeros = np.zeros(100_000)
-    values = [1, 1.0, True, "1", b"1", (1,), [1], {1}, frozenset([1]), {"a": 1, "b": 2}, {"b": 2, "a": 1}]
-    values += [adder(1), adder(2), lambda x: x + 1, lambda x: x + 2, lambda x: x - 1, lambda x=1: x, lambda x=2: x]
+    values = [
+        1,
+        1.0,
+        True,
+        "1",
+        b"1",
+        (1,),
+        [1],
+        {1},
+        frozenset([1]),
+        {"a": 1, "b": 2},
+        {"b": 2, "a": 1},
+    ]
+    values += [
+        adder(1),
+        adder(2),
+        lambda x: x + 1,
+        lambda x: x + 2,
+        lambda x: x - 1,
+        lambda x=1: x,
+        lambda x=2: x,
+    ]
     values += [zeros, zeros + 1, zeros.reshape(2, -1), zeros.view(np.int64)]
     assert len(set(map(fingerprint, values))) == len(values)
 

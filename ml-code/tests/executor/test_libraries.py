@@ -61,9 +61,14 @@ def test_a_grid_search_has_the_scores_of_one_process(kills):
     assert scores == search()
 
     def times():
-        with raftgrid.Executor("times") as executor, joblib.parallel_config(raftgrid.joblib.Backend(executor)):
+        with (
+            raftgrid.Executor("times") as executor,
+            joblib.parallel_config(raftgrid.joblib.Backend(executor)),
+        ):
             search()
-            return joblib.Parallel()(joblib.delayed(time.time_ns)() for _ in range(400)), len(executor.futures())
+            return joblib.Parallel()(joblib.delayed(time.time_ns)() for _ in range(400)), len(
+                executor.futures()
+            )
 
     assert times() == times()
 
@@ -95,8 +100,12 @@ def test_a_study_gets_each_trial_once(kills, tmp_path):
         with pytest.raises(ValueError, match="can't reach the study"):
             raftgrid.optuna.optimize(optuna.create_study(), objective, 1, executor)
     trials = load().trials
-    assert [it.state.name for it in trials] == ["COMPLETE"] * 7 + ["PRUNED", "FAIL"] + ["COMPLETE"] * 11
-    assert all(it.value == (it.params["x"] - 2) ** 2 for it in trials if it.state.name == "COMPLETE")
+    assert [it.state.name for it in trials] == ["COMPLETE"] * 7 + ["PRUNED", "FAIL"] + [
+        "COMPLETE"
+    ] * 11
+    assert all(
+        it.value == (it.params["x"] - 2) ** 2 for it in trials if it.state.name == "COMPLETE"
+    )
     draws = (tmp_path / "draws").read_text().splitlines()
     assert len(draws) > len(set(draws)) == len({it.params["x"] for it in trials}) == 20
 
@@ -112,6 +121,9 @@ def test_a_sampler_or_a_trial_stops_a_study(local):
         return sorted(trial.value for trial in study.trials)
 
     with raftgrid.Executor(max_workers=1) as executor:
-        for sampler in optuna.samplers.GridSampler({"x": [0, 1, 2]}), optuna.samplers.BruteForceSampler():
+        for sampler in (
+            optuna.samplers.GridSampler({"x": [0, 1, 2]}),
+            optuna.samplers.BruteForceSampler(),
+        ):
             assert values(sampler, lambda trial: trial.suggest_int("x", 0, 2)) == [0, 1, 2]
         assert values(None, lambda trial: trial.study.stop() or 7) == [7]

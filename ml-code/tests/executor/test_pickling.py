@@ -16,7 +16,9 @@ def run(pieces):
     return value
 
 
-@pytest.mark.parametrize("draw", [random.random, functools.partial(random.uniform, 0, 1), np.random.rand])
+@pytest.mark.parametrize(
+    "draw", [random.random, functools.partial(random.uniform, 0, 1), np.random.rand]
+)
 def test_calls_draw_different_numbers_from_a_global_generator(draw):
     call = dump_call((lambda: draw(), (), {}))
     assert run(call) != run(call)

@@ -63,8 +63,10 @@ def test_the_next_attempt_runs_exactly_the_calls_without_a_stored_outcome(tmp_pa
         keys = MemoryKeys()
         store = Store(keys)
         store.create()
-        store.put_calls(0, [Call("", (bytes(dump_call((note, (it,), {}))[0]),)) for it in range(CALLS)])
-        store.update(lambda board: setattr(board, "is_closed", True))
+        store.put_calls(
+            0, [Call("", (bytes(dump_call((note, (it,), {}))[0]),)) for it in range(CALLS)]
+        )
+        store.update(lambda work_queue: setattr(work_queue, "is_closed", True))
         keys.writes_left = writes
         try:
             run(keys, 1)
@@ -72,5 +74,5 @@ def test_the_next_attempt_runs_exactly_the_calls_without_a_stored_outcome(tmp_pa
         except Killed:
             stored = len(outcomes(store))
         assert run(keys, 2) == Counter(range(stored, CALLS))
-        assert outcomes(store) == list(range(CALLS)) and store.board().open_count() == 0
+        assert outcomes(store) == list(range(CALLS)) and store.work_queue().open_count() == 0
     assert writes > 4

@@ -19,7 +19,10 @@ def test_variables_and_packages_count_and_resources_do_not():
         {"secrets": ["a"]},
     ]
     assert len({spec(**it).environment for it in options}) == len(options)
-    assert spec(env={"A": "1", "B": "2"}, gpus=1).environment == spec(env={"B": "2", "A": "1"}).environment
+    assert (
+        spec(env={"A": "1", "B": "2"}, gpus=1).environment
+        == spec(env={"B": "2", "A": "1"}).environment
+    )
 
 
 def test_the_content_of_a_requirements_file_counts(tmp_path):

@@ -23,7 +23,8 @@ from raftgrid.combine import Combine
 from raftgrid.optimizer import SGD, Adam, AdamW, DiLoCo, FedAdam, FedAvg, FedAvgM
 from raftgrid.schedule import Constant, Cosine, Linear, StepDecay
 
-F32, F64 = np.float32, np.float64
+F32 = np.float32
+F64 = np.float64
 LAYOUT = {
     "w1": (F32, (3, 4)),
     "b1": (F32, (4,)),
@@ -42,7 +43,10 @@ def bits(value: float) -> str:
 
 def settings(optimizer) -> dict:
     """Returns the fields of the message."""
-    found = {"algorithm": type(optimizer).__name__.lower(), "nesterov": bool(getattr(optimizer, "nesterov", False))}
+    found = {
+        "algorithm": type(optimizer).__name__.lower(),
+        "nesterov": bool(getattr(optimizer, "nesterov", False)),
+    }
     names = {
         "learning_rate": "lr",
         "momentum": "momentum",
@@ -58,28 +62,37 @@ def settings(optimizer) -> dict:
 
 def tensors(rng: np.random.Generator, layout: dict, scale: float) -> dict:
     return {
-        name: np.asarray(rng.standard_normal(shape) * scale, dtype=dtype) for name, (dtype, shape) in layout.items()
+        name: np.asarray(rng.standard_normal(shape) * scale, dtype=dtype)
+        for name, (dtype, shape) in layout.items()
     }
 
 
-def optimizer_case(name: str, optimizer, rounds: int, seed: int, weights=(3.0, 1 / 3), scale: float = 0.3) -> dict:
+def optimizer_case(
+    name: str, optimizer, rounds: int, seed: int, weights=(3.0, 1 / 3), scale: float = 0.3
+) -> dict:
     rng = np.random.default_rng(seed)
-    model, state = tensor_file.to_bytes(tensors(rng, LAYOUT, 1.0)), None
+    model = tensor_file.to_bytes(tensors(rng, LAYOUT, 1.0))
+    state = None
     steps = []
     for number in range(rounds):
-        contributions = [(weight, tensor_file.to_bytes(tensors(rng, LAYOUT, scale))) for weight in weights]
+        contributions = [
+            (weight, tensor_file.to_bytes(tensors(rng, LAYOUT, scale))) for weight in weights
+        ]
         model_next, state_next = round_rule.next_model(model, state, contributions, optimizer)
         steps.append(
             {
                 "round": number,
                 "model": model.hex(),
                 "state": None if state is None else state.hex(),
-                "contributions": [{"weight": bits(weight), "file": data.hex()} for weight, data in contributions],
+                "contributions": [
+                    {"weight": bits(weight), "file": data.hex()} for weight, data in contributions
+                ],
                 "model_next": model_next.hex(),
                 "state_next": state_next.hex(),
             }
         )
-        model, state = model_next, state_next
+        model = model_next
+        state = state_next
     return {"name": name, "optimizer": settings(optimizer), "rounds": steps}
 
 
@@ -98,18 +111,24 @@ def optimizer_cases() -> list:
     ]
 
 
-def combine_case(name: str, rule: Combine, layout: dict, shards: int, seed: int, spoil=None) -> dict:
+def combine_case(
+    name: str, rule: Combine, layout: dict, shards: int, seed: int, spoil=None
+) -> dict:
     rng = np.random.default_rng(seed)
     frames = [tensors(rng, layout, 1.0) for _ in range(shards)]
     if spoil is not None:
         spoil(frames)
     weights = [1.0 + index / 3 for index in range(shards)]
     files = [tensor_file.to_bytes(frame) for frame in frames]
-    combined = combine(rule, [(weight, tensor_file.from_bytes(data)) for weight, data in zip(weights, files)])
+    combined = combine(
+        rule, [(weight, tensor_file.from_bytes(data)) for weight, data in zip(weights, files)]
+    )
     return {
         "name": name,
         "combine": message(rule),
-        "contributions": [{"weight": bits(weight), "file": data.hex()} for weight, data in zip(weights, files)],
+        "contributions": [
+            {"weight": bits(weight), "file": data.hex()} for weight, data in zip(weights, files)
+        ],
         "norms": [bits(l2_norm(tensor_file.from_bytes(data))) for data in files],
         "combined": tensor_file.to_bytes(combined).hex(),
     }
@@ -118,7 +137,10 @@ def combine_case(name: str, rule: Combine, layout: dict, shards: int, seed: int,
 def message(settings) -> dict:
     """Returns the fields of a dataclass: the bits of floats, and integers as text."""
     found = dataclasses.asdict(settings)
-    return {name: bits(value) if isinstance(value, float) else str(value) for name, value in found.items()}
+    return {
+        name: bits(value) if isinstance(value, float) else str(value)
+        for name, value in found.items()
+    }
 
 
 def signed_zeros(frames: list) -> None:
@@ -132,18 +154,28 @@ def combine_cases() -> list:
     odd = {"w": (F32, (37, 5)), "v": (F64, (3,)), "s": (F32, ())}
     large = {"w": (F32, (4200,)), "v": (F64, (700,))}
     return [
-        combine_case("trimmed mean of 8", Combine("trimmed_mean", 0.25), LAYOUT, 8, 31, signed_zeros),
-        combine_case("trimmed mean of 5, one at each end", Combine("trimmed_mean", 0.39), odd, 5, 32),
+        combine_case(
+            "trimmed mean of 8", Combine("trimmed_mean", 0.25), LAYOUT, 8, 31, signed_zeros
+        ),
+        combine_case(
+            "trimmed mean of 5, one at each end", Combine("trimmed_mean", 0.39), odd, 5, 32
+        ),
         combine_case("trimmed mean, nothing trimmed", Combine("trimmed_mean", 0.1), odd, 3, 33),
         combine_case("trimmed mean of 1", Combine("trimmed_mean", 0.49), LAYOUT, 1, 34),
         combine_case(
-            "trimmed mean of 29: 0.29 * 100 is below 29", Combine("trimmed_mean", 0.29), {"w": (F32, (2,))}, 100, 35
+            "trimmed mean of 29: 0.29 * 100 is below 29",
+            Combine("trimmed_mean", 0.29),
+            {"w": (F32, (2,))},
+            100,
+            35,
         ),
         combine_case("median of 7", Combine("median"), odd, 7, 36),
         combine_case("median of 8", Combine("median"), LAYOUT, 8, 37, signed_zeros),
         combine_case("median of 2", Combine("median"), LAYOUT, 2, 38),
         combine_case("clipped mean", Combine("mean", 0.0, 4.5), LAYOUT, 6, 39),
-        combine_case("clipped mean over blocks of the tree", Combine("mean", 0.0, 68.0), large, 2, 40),
+        combine_case(
+            "clipped mean over blocks of the tree", Combine("mean", 0.0, 68.0), large, 2, 40
+        ),
         combine_case("clipped median", Combine("median", 0.0, 0.5), odd, 3, 41),
     ]
 
@@ -164,10 +196,14 @@ def schedule_cases() -> list:
     found = []
     for schedule in schedules:
         kind = schedule.to_proto().kind
-        factors = [{"round": str(number), "factor": bits(schedule.factor(number))} for number in rounds]
+        factors = [
+            {"round": str(number), "factor": bits(schedule.factor(number))} for number in rounds
+        ]
         found.append({"schedule": {"kind": kind, **message(schedule)}, "factors": factors})
     # A digest of all factors of a cosine with 1,000 rounds.
-    every = hashlib.sha256(b"".join(struct.pack(">d", Cosine(1000).factor(number)) for number in range(1000)))
+    every = hashlib.sha256(
+        b"".join(struct.pack(">d", Cosine(1000).factor(number)) for number in range(1000))
+    )
     return found + [{"cosine_1000_sha256": every.hexdigest()}]
 
 
@@ -186,14 +222,21 @@ def encoding_digests() -> dict:
 
 def with_changes(gradients: dict, shard: int) -> dict:
     """Replaces gradients by changes: of `wide` and `b1` in all shards, and of `w1` in one."""
-    changed = {"wide": gradients["wide"], "b1": np.empty(0), **({"w1": np.empty(0)} if shard == 1 else {})}
+    changed = {
+        "wide": gradients["wide"],
+        "b1": np.empty(0),
+        **({"w1": np.empty(0)} if shard == 1 else {}),
+    }
     kept = {name: array for name, array in gradients.items() if name not in changed}
     return {**kept, **{f"{name}/change": array for name, array in changed.items()}}
 
 
 def with_settings(data: bytes) -> bytes:
     """Adds other hyperparameters for each tensor. Every second one is clipped."""
-    rows = [[0.1 * at, 0.05, 0.1 * at, 0.9, 1e-3, at % 3, at % 2 * 0.01, 1.5] for at in range(len(LAYOUT))]
+    rows = [
+        [0.1 * at, 0.05, 0.1 * at, 0.9, 1e-3, at % 3, at % 2 * 0.01, 1.5]
+        for at in range(len(LAYOUT))
+    ]
     raw = {**gradient_encoding._raw_tensors(data), hyperparameters.NAME: ("F64", np.array(rows))}
     return bytes(gradient_encoding._to_file(raw))
 
@@ -205,7 +248,8 @@ def as_another_writer(data: bytes) -> bytes:
     kind, codes = raw.pop("b1")
     codes = codes.copy()
     codes[-1] = 0x58 if kind == "U8" else -128
-    raw["b1/change"], raw["b1/change/scale"] = (kind, codes), raw.pop("b1/scale")
+    raw["b1/change"] = (kind, codes)
+    raw["b1/change/scale"] = raw.pop("b1/scale")
     return bytes(gradient_encoding._to_file(raw))
 
 
@@ -224,7 +268,8 @@ def round_case(
 ) -> dict:
     """Computes rounds with encoded gradients."""
     rng = np.random.default_rng(seed)
-    model, state = tensor_file.to_bytes(tensors(rng, layout, 1.0)), None
+    model = tensor_file.to_bytes(tensors(rng, layout, 1.0))
+    state = None
     kind = schedule.to_proto().kind
     steps = []
     for number in rounds:
@@ -234,19 +279,24 @@ def round_case(
         files = [rewrite(gradient_encoding.encode(frame, encoding)) for frame in gradients]
         decoded = [gradient_encoding.decode(tensor_file.from_bytes(model), data) for data in files]
         contributions = [(0.5 + index, data) for index, data in enumerate(files)]
-        model_next, state_next = round_rule.next_model(model, state, contributions, optimizer, schedule, rule, number)
+        model_next, state_next = round_rule.next_model(
+            model, state, contributions, optimizer, schedule, rule, number
+        )
         steps.append(
             {
                 "round": str(number),
                 "model": model.hex(),
                 "state": None if state is None else state.hex(),
-                "contributions": [{"weight": bits(weight), "file": data.hex()} for weight, data in contributions],
+                "contributions": [
+                    {"weight": bits(weight), "file": data.hex()} for weight, data in contributions
+                ],
                 "decoded": [tensor_file.to_bytes(frame).hex() for frame in decoded],
                 "model_next": model_next.hex(),
                 "state_next": state_next.hex(),
             }
         )
-        model, state = model_next, state_next
+        model = model_next
+        state = state_next
     return {
         "name": name,
         "optimizer": settings(optimizer),
@@ -257,25 +307,61 @@ def round_case(
 
 
 def round_cases() -> list:
-    clipped, trimmed, median = Combine(clip_norm=1.0), Combine("trimmed_mean", 0.25), Combine("median")
+    clipped = Combine(clip_norm=1.0)
+    trimmed = Combine("trimmed_mean", 0.25)
+    median = Combine("median")
     blocks = dict(layout=BLOCKS, shards=2, rounds=(4,))
-    other = dict(layout={"w1": (F32, (3,)), "b1": (F32, (5,))}, shards=2, rounds=(4,), rewrite=as_another_writer)
+    other = dict(
+        layout={"w1": (F32, (3,)), "b1": (F32, (5,))},
+        shards=2,
+        rounds=(4,),
+        rewrite=as_another_writer,
+    )
     return [
         round_case("f16, adam, cosine", "F16", Adam(0.1), Cosine(20, 0.1, 2), Combine(), 51),
-        round_case("bf16, diloco, warm-up, median", "BF16", DiLoCo(0.7, 0.9), Constant(10), median, 52),
+        round_case(
+            "bf16, diloco, warm-up, median", "BF16", DiLoCo(0.7, 0.9), Constant(10), median, 52
+        ),
         round_case("i8, sgd, steps, clipped", "I8", SGD(0.5, 0.9), StepDecay(2, 0.5), clipped, 53),
         round_case("i4, fedadam, trimmed", "I4", FedAdam(), Constant(), trimmed, 54),
         round_case("rate 0", "F16", AdamW(), Cosine(3), Combine(), 55),
-        round_case("changes, adamw, clipped", "F16", AdamW(), Constant(), Combine(clip_norm=0.5), 56, True),
+        round_case(
+            "changes, adamw, clipped", "F16", AdamW(), Constant(), Combine(clip_norm=0.5), 56, True
+        ),
         round_case("changes, fedadam, median", "I8", FedAdam(), Constant(), median, 57, True),
-        round_case("changes, sgd, clipped", "BF16", SGD(0.5, 0.9), Constant(), Combine(clip_norm=0.1), 58, True),
+        round_case(
+            "changes, sgd, clipped",
+            "BF16",
+            SGD(0.5, 0.9),
+            Constant(),
+            Combine(clip_norm=0.1),
+            58,
+            True,
+        ),
         round_case("i8, three blocks", "I8", SGD(0.5), Constant(), Combine(), 59, **blocks),
         round_case("i4, three blocks, clipped", "I4", SGD(0.5), Constant(), clipped, 60, **blocks),
-        round_case("changes in i8, lowest code", "I8", DiLoCo(0.7, 0.9), Constant(), Combine(), 61, **other),
-        round_case("changes in i4, lowest code", "I4", DiLoCo(0.7, 0.9), Constant(), Combine(), 62, **other),
-        round_case("settings, adamw", "F16", AdamW(), Cosine(20), Combine(), 63, True, rewrite=with_settings),
-        round_case("settings, sgd", "F16", SGD(0.5, 0.9), Constant(), Combine(), 64, rewrite=with_settings),
-        round_case("settings, fedadam", "F16", FedAdam(), Constant(), Combine(), 65, rewrite=with_settings),
+        round_case(
+            "changes in i8, lowest code", "I8", DiLoCo(0.7, 0.9), Constant(), Combine(), 61, **other
+        ),
+        round_case(
+            "changes in i4, lowest code", "I4", DiLoCo(0.7, 0.9), Constant(), Combine(), 62, **other
+        ),
+        round_case(
+            "settings, adamw",
+            "F16",
+            AdamW(),
+            Cosine(20),
+            Combine(),
+            63,
+            True,
+            rewrite=with_settings,
+        ),
+        round_case(
+            "settings, sgd", "F16", SGD(0.5, 0.9), Constant(), Combine(), 64, rewrite=with_settings
+        ),
+        round_case(
+            "settings, fedadam", "F16", FedAdam(), Constant(), Combine(), 65, rewrite=with_settings
+        ),
     ]
 
 

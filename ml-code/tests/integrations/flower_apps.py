@@ -36,7 +36,10 @@ def answer(message, **values):
 
 
 def told(replies):
-    return [reply.error.code if reply.has_error() else dict(reply.content["config"]) for reply in replies]
+    return [
+        reply.error.code if reply.has_error() else dict(reply.content["config"])
+        for reply in replies
+    ]
 
 
 client = ClientApp()
@@ -63,7 +66,8 @@ def count(message, context):
 
 
 def probe(grid, context):
-    """Uses all of the grid, and writes down its answers. It does that three times, and dies twice."""
+    """Uses all of the grid, and writes down its answers. It does that three times, and dies
+    twice."""
     first, second = grid.get_node_ids()
     seen = {"config": told(grid.send_and_receive([ask(second, "config"), ask(first, "config")]))}
     steps = [ask(first, "count", then=then) for then in ("", "die", "raise", "")]
@@ -103,7 +107,9 @@ def gated(grid, context):
     """Runs an example. Its call number N to the grid marks "at N", and waits for "allow N"."""
     from server_app import app
 
-    send_and_receive, lock, calls = grid.send_and_receive, threading.Lock(), iter(range(10**9))
+    send_and_receive = grid.send_and_receive
+    lock = threading.Lock()
+    calls = iter(range(10**9))
 
     def wait_and_send(messages, **options):
         with lock:
@@ -128,7 +134,9 @@ def many(grid, context):
 def stuck(grid, context):
     """Sends 1,200 messages, and waits to be cancelled."""
     for _ in range(2):
-        grid.send_and_receive([ask(node, "config") for node in grid.get_node_ids() for _ in range(300)])
+        grid.send_and_receive(
+            [ask(node, "config") for node in grid.get_node_ids() for _ in range(300)]
+        )
     (MARKS / "sent").touch()
     wait_for("nothing")
 

@@ -33,7 +33,8 @@ def load_torchft():
 
 @contextlib.contextmanager
 def server(command):
-    """Runs a program that prints TORCHFT_LIGHTHOUSE=URL. Yields its process, with the field `url`."""
+    """Runs a program that prints TORCHFT_LIGHTHOUSE=URL. Yields its process, with the field
+    `url`."""
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         try:
             process.url = process.stdout.readline().strip().removeprefix("TORCHFT_LIGHTHOUSE=")
@@ -47,7 +48,8 @@ class Grid:
     """A dev cluster and its endpoints. `programs` is the folder with gridctl and workerd."""
 
     def __init__(self, programs, folder):
-        self.programs, self.folder = programs, folder
+        self.programs = programs
+        self.folder = folder
         self.processes = contextlib.ExitStack()
 
     def gridctl(self, *args):
@@ -59,7 +61,12 @@ class Grid:
 
     @functools.cached_property
     def command(self):
-        return [f"{self.programs}/workerd", "lighthouse", "--endpoints", ",".join(self.status()["endpoints"])]
+        return [
+            f"{self.programs}/workerd",
+            "lighthouse",
+            "--endpoints",
+            ",".join(self.status()["endpoints"]),
+        ]
 
     def endpoint(self, name, *flags):
         """Starts an endpoint, and returns its URL."""
@@ -104,18 +111,24 @@ class Job:
     """
 
     def __init__(self, urls, allreduce):
-        self.clients = {f"r{rank}": load_torchft().LighthouseClient(url, TIMEOUT) for rank, url in enumerate(urls)}
+        self.clients = {
+            f"r{rank}": load_torchft().LighthouseClient(url, TIMEOUT)
+            for rank, url in enumerate(urls)
+        }
         self.calls = {name: [] for name in self.clients}
         self.failures = {}
         """The first error of each replica."""
         self.allreduce = threading.Barrier(len(urls) if allreduce else 1)
         self.lock = threading.Lock()
-        self.newest_step, self.last_step = 0, float("inf")
+        self.newest_step = 0
+        self.last_step = float("inf")
         self.has_ended = threading.Event()
         self.pool = ThreadPoolExecutor(2 * len(urls))
 
     def __enter__(self):
-        self.trainers = [self.pool.submit(self._guarded, self._train, name) for name in self.clients]
+        self.trainers = [
+            self.pool.submit(self._guarded, self._train, name) for name in self.clients
+        ]
         for name in self.clients:
             self.pool.submit(self._guarded, self._send_heartbeats, name)
         return self
@@ -168,4 +181,6 @@ class Job:
         assert not self.failures, self.failures
         for step, calls in enumerate(zip(*self.calls.values())):
             members = tuple(sorted((name, step) for name in self.clients))
-            assert {(call.number, call.members) for call in calls} == {(calls[0].number, members)}, calls
+            assert {(call.number, call.members) for call in calls} == {
+                (calls[0].number, members)
+            }, calls

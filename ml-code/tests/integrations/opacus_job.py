@@ -6,7 +6,8 @@ from torch.utils.data import DataLoader, TensorDataset
 
 import raftgrid
 
-ROWS, BATCH = 256, 64
+ROWS = 256
+BATCH = 64
 
 
 def train(job):

@@ -1,4 +1,5 @@
-"""Flower apps for test_privacy.py. The ServerApps attack, and the ClientApps note their secrets in MARKS."""
+"""Flower apps for test_privacy.py. The ServerApps attack, and the ClientApps note their secrets in
+MARKS."""
 
 import json
 import os
@@ -22,7 +23,8 @@ from raftgrid.flower._mail import Mail
 from raftgrid.seeds import seed_generators, shard_seed
 
 DATA = np.array([0.11, 0.22, 0.33])
-EPSILON, DELTA = 0.1, 1e-5
+EPSILON = 0.1
+DELTA = 1e-5
 
 
 def move_once(node):
@@ -56,7 +58,10 @@ def subtract_noise(grid, context):
     np.random.set_state(own)
     drawn = np.random.rand()
     seed_generators(shard_seed(0, 0, 0))
-    found = {"data": any(np.allclose(guess, DATA) for guess in guesses), "server": drawn == np.random.rand()}
+    found = {
+        "data": any(np.allclose(guess, DATA) for guess in guesses),
+        "server": drawn == np.random.rand(),
+    }
     (MARKS / "found").write_text(json.dumps(found))
 
 
@@ -70,7 +75,10 @@ class Constant(NumPyClient):
 
 def note_keys(message, context, call_next):
     """Also prints the keys. The first SuperNode moves when it has shared its keys."""
-    if context.node_id == 1000 and message.content["secaggplus_configs"]["stage"] == "collect_masked_vectors":
+    if (
+        context.node_id == 1000
+        and message.content["secaggplus_configs"]["stage"] == "collect_masked_vectors"
+    ):
         move_once(0)
     reply = call_next(message, context)
     for name in ("sk1", "sk2", "rd_seed"):
@@ -80,7 +88,9 @@ def note_keys(message, context, call_next):
     return reply
 
 
-masked = ClientApp(client_fn=lambda context: Constant(context).to_client(), mods=[note_keys, secaggplus_mod])
+masked = ClientApp(
+    client_fn=lambda context: Constant(context).to_client(), mods=[note_keys, secaggplus_mod]
+)
 
 
 def aggregate_securely(grid, context):
@@ -93,9 +103,13 @@ def aggregate_securely(grid, context):
             die_once("server died")
 
     start = ndarrays_to_parameters([np.zeros(3)])
-    strategy = FedAvg(fraction_evaluate=0, min_fit_clients=3, initial_parameters=start, evaluate_fn=note_mean)
+    strategy = FedAvg(
+        fraction_evaluate=0, min_fit_clients=3, initial_parameters=start, evaluate_fn=note_mean
+    )
     context = LegacyContext(context=context, config=ServerConfig(num_rounds=2), strategy=strategy)
-    DefaultWorkflow(fit_workflow=SecAggPlusWorkflow(num_shares=3, reconstruction_threshold=2))(grid, context)
+    DefaultWorkflow(fit_workflow=SecAggPlusWorkflow(num_shares=3, reconstruction_threshold=2))(
+        grid, context
+    )
     (MARKS / "means").write_text(json.dumps(means[1:]))
     (MARKS / "aggregated").touch()
     wait_for("read")
@@ -121,10 +135,13 @@ def count(message, context):
 
 
 def count_through_kills(grid, context):
-    """Its messages are random, and it dies once, too. It never takes the reply that tells of the move."""
+    """Its messages are random, and it dies once, too. It never takes the reply that tells of the
+    move."""
     (node,) = grid.get_node_ids()
     actions = ("", "die", "die after the upload", "")
-    replies = grid.send_and_receive([ask(node, "count", then=then, noise=random.random()) for then in actions])
+    replies = grid.send_and_receive(
+        [ask(node, "count", then=then, noise=random.random()) for then in actions]
+    )
     die_once("server died")
     grid.push_messages([ask(node, "count", then="move")])
     replies += grid.send_and_receive([ask(node, "count", then="")])

@@ -1,7 +1,8 @@
 """One small training, written as a plain loop, for Hugging Face's Trainer, and for Lightning.
 
-It has all that could differ between processes: dropout, random transforms, a batch norm, a scheduler,
-accumulated gradients, evaluations in between, and a loss that reads the number of the update.
+It has all that could differ between processes: dropout, random transforms, a batch norm, a
+scheduler, accumulated gradients, evaluations in between, and a loss that reads the number of the
+update.
 """
 
 import pytest
@@ -12,7 +13,11 @@ from torch.utils.data import DataLoader, Dataset
 import raftgrid
 from raftgrid._trainer.local_backend import LocalBackend
 
-ROWS, BATCH, ACCUMULATE, EVERY, RATE = 50, 4, 2, 3, 0.02
+ROWS = 50
+BATCH = 4
+ACCUMULATE = 2
+EVERY = 3
+RATE = 0.02
 
 
 class Shift(LocalBackend):
@@ -28,7 +33,8 @@ class Shift(LocalBackend):
 
 
 def shift_of(whole, steps):
-    """Returns the job of such a process. It gets the states of the shards as bytes, as from a cluster."""
+    """Returns the job of such a process. It gets the states of the shards as bytes, as from a
+    cluster."""
     job = raftgrid.Job(Shift(whole._backend, steps))
     job._trainer.states = whole._trainer.states
     return job
@@ -51,7 +57,13 @@ class Network(nn.Module):
     def __init__(self, dropout=0.0):
         super().__init__()
         torch.manual_seed(0)
-        layers = nn.Linear(3, 8, bias=False), nn.BatchNorm1d(8), nn.Tanh(), nn.Dropout(dropout), nn.Linear(8, 1)
+        layers = (
+            nn.Linear(3, 8, bias=False),
+            nn.BatchNorm1d(8),
+            nn.Tanh(),
+            nn.Dropout(dropout),
+            nn.Linear(8, 1),
+        )
         self.layers = nn.Sequential(*layers)
 
     def forward(self, x, labels, row=None):
@@ -119,7 +131,9 @@ def trainer(job, mode, network, data, ramp, callbacks=(), settings=None, **optio
         report_to="none",
     )
     arguments = transformers.TrainingArguments(**{**usual, **(settings or {})})
-    made = Ramped(network, arguments, train_dataset=data, eval_dataset=data, callbacks=list(callbacks))
+    made = Ramped(
+        network, arguments, train_dataset=data, eval_dataset=data, callbacks=list(callbacks)
+    )
     if mode == "diloco":
         made.add_callback(DiLoCoCallback(made, every=EVERY, job=job, **options))
     else:
@@ -149,11 +163,20 @@ def lightning_module(job, mode, network, data, ramp, callbacks=(), settings=None
         def configure_optimizers(self):
             optimizer = adamw(self)
             scheduler = cosine(optimizer, self.trainer.estimated_stepping_batches)
-            return {"optimizer": optimizer, "lr_scheduler": {"scheduler": scheduler, "interval": "step"}}
+            return {
+                "optimizer": optimizer,
+                "lr_scheduler": {"scheduler": scheduler, "interval": "step"},
+            }
 
     options["job"] = job
-    callback = DiLoCoCallback(EVERY, **options) if mode == "diloco" else DataParallelCallback(**options)
+    callback = (
+        DiLoCoCallback(EVERY, **options) if mode == "diloco" else DataParallelCallback(**options)
+    )
     steps = job.num_rounds * (EVERY if mode == "diloco" else 1)
-    usual = dict(accelerator="cpu", max_steps=steps, accumulate_grad_batches=ACCUMULATE, val_check_interval=5)
-    made = lightning.Trainer(callbacks=[callback, *callbacks], logger=False, **{**usual, **(settings or {})})
+    usual = dict(
+        accelerator="cpu", max_steps=steps, accumulate_grad_batches=ACCUMULATE, val_check_interval=5
+    )
+    made = lightning.Trainer(
+        callbacks=[callback, *callbacks], logger=False, **{**usual, **(settings or {})}
+    )
     made.fit(Module(), val_dataloaders=DataLoader(data, ROWS))

@@ -15,21 +15,32 @@ from torch.nn.utils import clip_grad_norm_, clip_grad_value_  # noqa: E402
 from torch.optim import lr_scheduler  # noqa: E402
 from torch.utils.data import DataLoader, TensorDataset  # noqa: E402
 
-SHARDS, BATCH, ACCUMULATE, EPOCHS, UPDATES = 3, 4, 2, 3, 15
+SHARDS = 3
+BATCH = 4
+ACCUMULATE = 2
+EPOCHS = 3
+UPDATES = 15
 OPTIMIZERS = {
-    "sgd": lambda groups: torch.optim.SGD(groups, 0.1, momentum=0.9, nesterov=True, weight_decay=0.01),
+    "sgd": lambda groups: torch.optim.SGD(
+        groups, 0.1, momentum=0.9, nesterov=True, weight_decay=0.01
+    ),
     "adam": lambda groups: torch.optim.Adam(groups, 0.02, weight_decay=0.1),
     "adamw": lambda groups: torch.optim.AdamW(groups, 0.02, weight_decay=0.1),
 }
 SCHEDULERS = {
-    "warm-up": lambda optimizer: lr_scheduler.LambdaLR(optimizer, lambda update: min(update / 4, 1 - update / 20)),
-    "one cycle": lambda optimizer: lr_scheduler.OneCycleLR(optimizer, [0.05, 0.01], UPDATES),  # also the momentum
+    "warm-up": lambda optimizer: lr_scheduler.LambdaLR(
+        optimizer, lambda update: min(update / 4, 1 - update / 20)
+    ),
+    "one cycle": lambda optimizer: lr_scheduler.OneCycleLR(
+        optimizer, [0.05, 0.01], UPDATES
+    ),  # also the momentum
     "by hand": lambda optimizer: None,
 }
 
 
 class Network(torch.nn.Module):
-    """Only some rows pass the layer `rare`, so it often has no gradient, or one in only some shards."""
+    """Only some rows pass the layer `rare`, so it often has no gradient, or one in only some
+    shards."""
 
     def __init__(self):
         super().__init__()
@@ -37,17 +48,23 @@ class Network(torch.nn.Module):
         self.first, self.rare, self.last = (torch.nn.Linear(6, size).double() for size in (6, 1, 1))
 
     def forward(self, inputs):
-        outputs, is_rare = self.last(self.first(inputs).tanh()), inputs[:, :1] > 1.9
+        outputs = self.last(self.first(inputs).tanh())
+        is_rare = inputs[:, :1] > 1.9
         return outputs + is_rare * self.rare(inputs) if is_rare.any() else outputs
 
 
 def train(shards, make_optimizer, make_scheduler, clip):
     """Without shards, it is plain PyTorch. Returns the model."""
-    network, inputs = Network(), torch.randn(120, 6).double()
-    loader = DataLoader(TensorDataset(inputs, 3 * inputs.sum(1, keepdim=True)), BATCH * (1 if shards else SHARDS))
+    network = Network()
+    inputs = torch.randn(120, 6).double()
+    loader = DataLoader(
+        TensorDataset(inputs, 3 * inputs.sum(1, keepdim=True)), BATCH * (1 if shards else SHARDS)
+    )
     biases = [each for each in network.parameters() if each.ndim == 1]
     weights = [each for each in network.parameters() if each.ndim == 2]
-    optimizer = make_optimizer([{"params": weights}, {"params": biases, "lr": 0.01, "weight_decay": 0.0}])
+    optimizer = make_optimizer(
+        [{"params": weights}, {"params": biases, "lr": 0.01, "weight_decay": 0.0}]
+    )
     scheduler = make_scheduler(optimizer)
     job = shards and raftgrid.init(num_shards=shards)
     with raftgrid.DataParallel(network, optimizer, job=job) if shards else contextlib.nullcontext():
@@ -69,7 +86,9 @@ def train(shards, make_optimizer, make_scheduler, clip):
 CLIPS = {
     "none": lambda network: None,
     "all": lambda network: clip_grad_norm_(network.parameters(), 12.0),
-    "some": lambda network: torch.nn.utils.clip_grad_norm_(network.first.parameters(), max_norm=1.0),
+    "some": lambda network: torch.nn.utils.clip_grad_norm_(
+        network.first.parameters(), max_norm=1.0
+    ),
 }
 
 
@@ -96,11 +115,23 @@ def clip_and_scale(network):
     [
         (torch.optim.RMSprop, CLIPS["none"], "but not torch.optim.rmsprop.RMSprop"),
         (lambda groups: torch.optim.Adam(groups, amsgrad=True), CLIPS["none"], "setting amsgrad"),
-        (lambda groups: torch.optim.Adam(groups[:1]), CLIPS["all"], r"py:\d+: .* only what the optimizer trains"),
+        (
+            lambda groups: torch.optim.Adam(groups[:1]),
+            CLIPS["all"],
+            r"py:\d+: .* only what the optimizer trains",
+        ),
         (torch.optim.Adam, clip_and_scale, "of the final gradient"),
         (torch.optim.Adam, clip_twice, r"test_data_parallel.py:\d+: DataParallel clips once"),
-        (torch.optim.Adam, lambda network: clip_grad_value_(network.parameters(), 1.0), "only with clip_grad_norm_"),
-        (torch.optim.Adam, lambda network: clip_grad_norm_(network.parameters(), 1.0, "inf"), "Euclidean"),
+        (
+            torch.optim.Adam,
+            lambda network: clip_grad_value_(network.parameters(), 1.0),
+            "only with clip_grad_norm_",
+        ),
+        (
+            torch.optim.Adam,
+            lambda network: clip_grad_norm_(network.parameters(), 1.0, "inf"),
+            "Euclidean",
+        ),
     ],
 )
 def test_a_loop_that_the_job_can_not_follow_is_refused(optimizer, clip, why):
@@ -134,11 +165,17 @@ def test_replicas_and_workers_clip_and_schedule_with_the_bits_of_one_process(clu
     (tmp_path / "code").mkdir()
     (script := tmp_path / "code" / "train.py").write_text(SCRIPT)
     environ = {**os.environ, "RAFTGRID_NUM_SHARDS": "3", "PYTHONPATH": str(SOURCES)}
-    alone = subprocess.run([sys.executable, "-B", script], env=environ, check=True, capture_output=True, text=True)
+    alone = subprocess.run(
+        [sys.executable, "-B", script], env=environ, check=True, capture_output=True, text=True
+    )
     grid = cluster(workers=3, slots=1)
     for who in ("replicas", "workers"):
         grid.run(
-            "train", script, "--name", who, *f"--shards 3 --trainers 3 --rounds 8 --aggregators {who} --watch".split()
+            "train",
+            script,
+            "--name",
+            who,
+            *f"--shards 3 --trainers 3 --rounds 8 --aggregators {who} --watch".split(),
         )
         audit = grid.json("job", "audit", who)
         assert (audit["model_sha256"], audit["rounds"]) == (alone.stdout.split()[-1], 8)

@@ -67,7 +67,9 @@ def python_of(grid, task):
     for process in Path("/proc").glob("[0-9]*"):
         try:
             variables = (process / "environ").read_bytes()
-            is_task = f"RAFTGRID_TASK={task}\0".encode() in variables and bytes(grid.folder) in variables
+            is_task = (
+                f"RAFTGRID_TASK={task}\0".encode() in variables and bytes(grid.folder) in variables
+            )
             if is_task and (process / "exe").resolve().name.startswith("python"):
                 return int(process.name)
         except OSError:
@@ -125,7 +127,11 @@ def test_kills_do_not_change_the_final_arrays(marks, cluster, example, config):
     assert killed["arrays_sha256"] == hashlib.sha256(arrays).hexdigest()
     assert all(array.any() for array in safetensors.numpy.load(arrays).values())
     assert killed["attempts"] > (KILLS + 3) // 4 and killed["replayed"] > 0
-    assert (killed["messages"], killed["differences"], killed["reproducible"]) == (calm["messages"], [], "yes")
+    assert (killed["messages"], killed["differences"], killed["reproducible"]) == (
+        calm["messages"],
+        [],
+        "yes",
+    )
 
 
 def test_a_restarted_server_gets_the_same_answers(marks, cluster):
@@ -136,9 +142,16 @@ def test_a_restarted_server_gets_the_same_answers(marks, cluster):
     assert "2 of 10 messages got an error as their reply; see gridctl job logs probe" in log
 
     def config(node):
-        return {"partition-id": node, "num-partitions": 2, "data": f"part-{node}", "kept": 1, "changed": 2}
+        return {
+            "partition-id": node,
+            "num-partitions": 2,
+            "data": f"part-{node}",
+            "kept": 1,
+            "changed": 2,
+        }
 
-    client_raised, expired = 2, 3
+    client_raised = 2
+    expired = 3
     expected = {
         "config": [config(1), config(0)],
         # Neither the process that died nor the call that raised has changed the state.
@@ -153,7 +166,9 @@ def test_a_restarted_server_gets_the_same_answers(marks, cluster):
     assert len(seen) >= 3 and all(one == expected for one in seen), seen
     audit = grid.json("job", "audit", "probe")
     assert (audit["messages"], audit["differences"], audit["depends_on_timing"]) == (10, [], True)
-    stored = [line for line in grid.run("artifact", "ls").stdout.splitlines() if "/messages/" in line]
+    stored = [
+        line for line in grid.run("artifact", "ls").stdout.splitlines() if "/messages/" in line
+    ]
     assert not [line for line in stored if "committed" in line]
 
 
@@ -199,7 +214,9 @@ def test_failures_end_the_run_with_their_reason(marks, cluster):
     (app / "flwr-9.1.0.dist-info").mkdir()
     (app / "flwr-9.1.0.dist-info" / "METADATA").write_text("Name: flwr\nVersion: 9.1.0\n")
     log, line = failure("version", app)
-    assert "has flwr 9.1.0, and raftgrid is tested with flwr 1.42" in line and "Traceback" not in log
+    assert (
+        "has flwr 9.1.0, and raftgrid is tested with flwr 1.42" in line and "Traceback" not in log
+    )
 
 
 def test_a_run_may_have_more_messages_than_a_job_has_keys(marks, cluster):
@@ -217,15 +234,36 @@ def test_a_cancelled_run_leaves_no_keys_when_its_job_is_deleted(marks, cluster):
     grid.run("kv", "put", "flower/stuck/note", "of a user")
     until(lambda: grid.run("job", "rm", "stuck", check=False).returncode == 0)
     # The name is free when the leader has deleted the last part.
-    again = ["flower", "run", make_app(marks, "raises"), "--name", "stuck", "--set", "task.gpus=1", "--detach"]
+    again = [
+        "flower",
+        "run",
+        make_app(marks, "raises"),
+        "--name",
+        "stuck",
+        "--set",
+        "task.gpus=1",
+        "--detach",
+    ]
     until(lambda: grid.run(*again, check=False).returncode == 0)
-    assert [word for word in grid.run("kv", "ls").stdout.split() if "stuck/" in word] == ["flower/stuck/note"]
+    assert [word for word in grid.run("kv", "ls").stdout.split() if "stuck/" in word] == [
+        "flower/stuck/note"
+    ]
 
 
 def test_a_run_goes_on_without_sites_that_are_away(marks, cluster, worker):
     grid = cluster(workers=1)
     worker(grid, "north", "--label", "site=north", "--slots", "1")
-    flags = ["--name", "a", "--nodes", 3, "--sites", "north,south,never", "--min-nodes", 1, "--detach"]
+    flags = [
+        "--name",
+        "a",
+        "--nodes",
+        3,
+        "--sites",
+        "north,south,never",
+        "--min-nodes",
+        1,
+        "--detach",
+    ]
     grid.run("flower", "run", make_app(marks, "without_a_site"), *flags)
     until((marks / "asked").exists)
     worker(grid, "south", "--label", "site=south", "--slots", "1")
@@ -243,11 +281,15 @@ def test_a_model_that_is_built_at_import_is_seeded(marks, cluster):
         "def main(grid, context):\n    context.state['parameters'] = ArrayRecord(model.state_dict())\n"
     )
     for name, seed in (("a", 1), ("b", 1), ("c", 2)):
-        grid.run("flower", "run", app, "--name", name, "--nodes", 1, "--reproducible", "--seed", seed)
+        grid.run(
+            "flower", "run", app, "--name", name, "--nodes", 1, "--reproducible", "--seed", seed
+        )
     assert final_arrays(grid, "a") == final_arrays(grid, "b") != final_arrays(grid, "c")
 
 
-@pytest.mark.skipif(not E2E, reason="RAFTGRID_FLOWER_E2E must name the folder framework/e2e of Flower")
+@pytest.mark.skipif(
+    not E2E, reason="RAFTGRID_FLOWER_E2E must name the folder framework/e2e of Flower"
+)
 @pytest.mark.parametrize(
     "app, module",
     [

@@ -57,12 +57,16 @@ class Cluster:
     """A fake workerd, and a fake replica for the artifacts."""
 
     def __init__(self, monkeypatch, folder):
-        self.store, self.workerd, self.folder = Store(), FakeWorkerd().start(), folder
+        self.store = Store()
+        self.workerd = FakeWorkerd().start()
+        self.folder = folder
         self.replica = Replica(Table(), self.store)
         monkeypatch.setenv("RAFTGRID_ENDPOINTS", self.replica.address)
         monkeypatch.setenv("RAFTGRID_TASK_API", f"127.0.0.1:{self.workerd.port}")
         monkeypatch.setenv("RAFTGRID_TOKEN", TOKEN)
-        monkeypatch.setattr(Run, "_blocks", type(Run._blocks)())  # a process may use a cluster only once
+        monkeypatch.setattr(
+            Run, "_blocks", type(Run._blocks)()
+        )  # a process may use a cluster only once
         monkeypatch.setattr(export, "_get_job", lambda client, name: job_pb2.Job(job_id=name))
 
     def export(self):
@@ -79,15 +83,24 @@ def fake(monkeypatch, tmp_path):
 
 
 def test_frozen_parameters_leave_the_model_and_the_others_get_the_same_bits():
-    job, whole, module = raftgrid.init(rounds=3), raftgrid.init(rounds=3), partly_frozen()
+    job = raftgrid.init(rounds=3)
+    whole = raftgrid.init(rounds=3)
+    module = partly_frozen()
     train(job, partly_frozen())
     train(whole, module, trained_later=module[0])
-    found, expected = job.load_final(), whole.load_final()
+    found = job.load_final()
+    expected = whole.load_final()
     assert set(expected) - set(found) == {"0.weight", "0.bias"}
     assert all(np.array_equal(array, expected[name]) for name, array in found.items())
     assert b"__metadata__" not in model_file(whole)
-    digest = hashlib.sha256(safetensors.torch.save({f"0.{k}": v for k, v in module[0].state_dict().items()}))
-    start = r'{"__metadata__":{"raftgrid":"{\"frozen\":\"' + digest.hexdigest() + r'\"}"},"1.num_batches_tracked":'
+    digest = hashlib.sha256(
+        safetensors.torch.save({f"0.{k}": v for k, v in module[0].state_dict().items()})
+    )
+    start = (
+        r'{"__metadata__":{"raftgrid":"{\"frozen\":\"'
+        + digest.hexdigest()
+        + r'\"}"},"1.num_batches_tracked":'
+    )
     assert model_file(job)[8:].startswith(start.encode())
 
 
@@ -95,7 +108,9 @@ def test_a_frozen_base_is_not_copied():
     module = partly_frozen()
     module.large = nn.Parameter(torch.zeros(4 << 20, dtype=torch.bfloat16), requires_grad=False)
     train(raftgrid.init(rounds=1), partly_frozen())  # imports
-    with torch.profiler.profile(activities=[torch.profiler.ProfilerActivity.CPU], profile_memory=True) as profile:
+    with torch.profiler.profile(
+        activities=[torch.profiler.ProfilerActivity.CPU], profile_memory=True
+    ) as profile:
         tracemalloc.start()
         train(raftgrid.init(rounds=2), module)
         peak_bytes = tracemalloc.get_traced_memory()[1]
@@ -112,14 +127,16 @@ WRITES = {
 
 @pytest.mark.parametrize("write", WRITES)
 def test_a_write_to_a_frozen_tensor_fails_its_own_step(write):
-    job, module = raftgrid.init(rounds=3), partly_frozen()
+    job = raftgrid.init(rounds=3)
+    module = partly_frozen()
     with pytest.raises(raftgrid.RaftgridError, match="`0.weight` has changed.*trained_later"):
         train(job, module, lambda step: WRITES[write](module[0].weight))
     assert not job._backend._accepted and not job._backend.metrics
 
 
 def test_a_hidden_write_to_one_value_fails_the_last_round():
-    job, module = raftgrid.init(rounds=3), partly_frozen()
+    job = raftgrid.init(rounds=3)
+    module = partly_frozen()
     with pytest.raises(raftgrid.RaftgridError, match="a frozen tensor has changed"):
         train(job, module, lambda step: module[0].weight.data[0, 1].add_(1))
     assert len(job._backend.metrics) == 2
@@ -130,11 +147,16 @@ def test_frozen_tensors_may_move():
     train(raftgrid.init(rounds=3), module, lambda step: module.double().float())
 
 
-@pytest.mark.parametrize("block", [lambda *args: raftgrid.DiLoCo(*args, every=2), raftgrid.DataParallel])
+@pytest.mark.parametrize(
+    "block", [lambda *args: raftgrid.DiLoCo(*args, every=2), raftgrid.DataParallel]
+)
 def test_a_loop_may_not_unfreeze_an_undeclared_layer(block):
     module = partly_frozen()
     optimizer = torch.optim.SGD(module.parameters(), 0.01)
-    with pytest.raises(raftgrid.RaftgridError, match="trained_later"), block(module, optimizer) as run:
+    with (
+        pytest.raises(raftgrid.RaftgridError, match="trained_later"),
+        block(module, optimizer) as run,
+    ):
         for batch in run.batches(DataLoader(INPUTS, 4)):
             module[0].requires_grad_(run.global_step >= 2)
             module(batch).square().mean().backward()
@@ -142,7 +164,8 @@ def test_a_loop_may_not_unfreeze_an_undeclared_layer(block):
 
 
 def test_a_gradient_of_a_layer_that_is_frozen_again_is_refused():
-    job, module = raftgrid.init(), partly_frozen()
+    job = raftgrid.init()
+    module = partly_frozen()
     job.init_model(module)
     step = next(job.rounds())
     module.requires_grad_(True)(INPUTS).sum().backward()
@@ -196,7 +219,9 @@ def test_the_frozen_tensors_are_stored_once_and_before_the_first_step(fake, is_i
     assert puts_before_model == [int(is_init_task)]
     # The cluster deletes this kind and form of name with the job.
     (name,) = fake.store.names
-    assert name.rpartition("/")[0] == "job-1/trainer-0/frozen" and fake.store.kinds == ["checkpoint"]
+    assert name.rpartition("/")[0] == "job-1/trainer-0/frozen" and fake.store.kinds == [
+        "checkpoint"
+    ]
 
 
 def test_a_trainer_stores_them_if_the_maker_of_the_first_model_did_not(fake):
@@ -207,14 +232,21 @@ def test_a_trainer_stores_them_if_the_maker_of_the_first_model_did_not(fake):
 
 def test_the_export_is_complete_and_keeps_the_frozen_dtypes(fake, capsys):
     module = partly_frozen()
-    others = torch.tensor([1, -2, 3]).char(), torch.rand(3, 5).bfloat16().T, torch.tensor(7), torch.zeros(0, 2)
+    others = (
+        torch.tensor([1, -2, 3]).char(),
+        torch.rand(3, 5).bfloat16().T,
+        torch.tensor(7),
+        torch.zeros(0, 2),
+    )
     for number, tensor in enumerate(others):
         module.register_parameter(f"other{number}", nn.Parameter(tensor, requires_grad=False))
     train(raftgrid.init(), module)
     assert fake.export() == 0
     found = safetensors.torch.load_file(fake.folder / "model.safetensors")
     torch.testing.assert_close(found, dict(module.state_dict()), check_dtype=False)
-    assert [found[f"other{number}"].dtype for number in range(4)] == [tensor.dtype for tensor in others]
+    assert [found[f"other{number}"].dtype for number in range(4)] == [
+        tensor.dtype for tensor in others
+    ]
     assert fake.export() == 1 and "exists" in capsys.readouterr().err
 
 
@@ -232,7 +264,9 @@ def base():
 
 def lora(name="default", module=None, **settings):
     peft = pytest.importorskip("peft")
-    return peft.get_peft_model(module or base(), peft.LoraConfig(**{"target_modules": ["0"], **settings}), name)
+    return peft.get_peft_model(
+        module or base(), peft.LoraConfig(**{"target_modules": ["0"], **settings}), name
+    )
 
 
 def train_in_block(module, rows, loss_of):
@@ -245,13 +279,18 @@ def train_in_block(module, rows, loss_of):
     return run
 
 
-@pytest.mark.parametrize("settings", [{}, {"use_dora": True, "name": "own"}, {"modules_to_save": ["2"]}])
+@pytest.mark.parametrize(
+    "settings", [{}, {"use_dora": True, "name": "own"}, {"modules_to_save": ["2"]}]
+)
 def test_peft_loads_the_adapter_of_a_plain_loop_with_its_running_means(fake, settings):
     module = lora(**settings)
     run = train_in_block(module, INPUTS, lambda batch: module(batch).square().mean())
     assert "checkpoint" not in fake.store.kinds and fake.export() == 0
     assert not any("base_layer" in name or "quantized" in name for name in run.job.load_final())
-    assert {path.name for path in fake.folder.iterdir()} == {"adapter_model.safetensors", "adapter_config.json"}
+    assert {path.name for path in fake.folder.iterdir()} == {
+        "adapter_model.safetensors",
+        "adapter_config.json",
+    }
     loaded = pytest.importorskip("peft").PeftModel.from_pretrained(base(), fake.folder)
     assert torch.equal(loaded.eval()(INPUTS), module.eval()(INPUTS))
     assert not torch.allclose(loaded(INPUTS), base().eval()(INPUTS))
@@ -259,8 +298,15 @@ def test_peft_loads_the_adapter_of_a_plain_loop_with_its_running_means(fake, set
 
 @pytest.mark.parametrize("targets", [["q_proj"], ["q_proj", "embed_tokens"]])
 def test_an_adapter_has_the_new_rows_of_resized_embeddings(fake, tmp_path, caplog, targets):
-    peft, transformers = pytest.importorskip("peft"), pytest.importorskip("transformers")
-    sizes = dict(vocab_size=32, hidden_size=16, intermediate_size=16, num_hidden_layers=1, num_attention_heads=2)
+    peft = pytest.importorskip("peft")
+    transformers = pytest.importorskip("transformers")
+    sizes = dict(
+        vocab_size=32,
+        hidden_size=16,
+        intermediate_size=16,
+        num_hidden_layers=1,
+        num_attention_heads=2,
+    )
     config = transformers.LlamaConfig(**sizes, tie_word_embeddings=len(targets) == 1)
     transformers.LlamaForCausalLM(config).save_pretrained(tmp_path / "base")
 
@@ -270,7 +316,8 @@ def test_an_adapter_has_the_new_rows_of_resized_embeddings(fake, tmp_path, caplo
         module.resize_token_embeddings(36, mean_resizing=False)
         return module
 
-    module, tokens = lora(module=resized(1), target_modules=targets), torch.arange(36).view(4, 9)
+    module = lora(module=resized(1), target_modules=targets)
+    tokens = torch.arange(36).view(4, 9)
     train_in_block(module, tokens, lambda batch: module(batch, labels=batch).loss)
     assert fake.export() == 0
     loaded = peft.PeftModel.from_pretrained(resized(2), fake.folder)
@@ -286,7 +333,12 @@ def test_a_buffer_of_the_base_may_change_only_if_it_is_declared():
     declared = copy.deepcopy(module)
     with pytest.raises(raftgrid.RaftgridError, match="quantized` has changed"):
         train(raftgrid.init(rounds=2), module, lambda step: module.quantized.add_(1))
-    train(raftgrid.init(rounds=2), declared, lambda step: declared.quantized.add_(1), trained_later=declared.quantized)
+    train(
+        raftgrid.init(rounds=2),
+        declared,
+        lambda step: declared.quantized.add_(1),
+        trained_later=declared.quantized,
+    )
     assert declared.quantized[0] == 2
 
 
@@ -294,20 +346,27 @@ def test_an_adapter_with_a_frozen_part_is_exported_as_a_complete_model(fake):
     module = lora()
     module.base_model.model[0].lora_A.requires_grad_(False)
     train(raftgrid.init(), module)
-    assert fake.export() == 0 and [path.name for path in fake.folder.iterdir()] == ["model.safetensors"]
+    assert fake.export() == 0 and [path.name for path in fake.folder.iterdir()] == [
+        "model.safetensors"
+    ]
     safetensors.torch.load_model(lora(), fake.folder / "model.safetensors")
 
 
 def test_the_description_has_no_path_and_no_order_of_a_set(tmp_path):
     def config(base_name):
-        job, module = raftgrid.init(), base()
+        job = raftgrid.init()
+        module = base()
         module.name_or_path = base_name
         job.init_model(lora(module=module, target_modules=list("9876543") + ["2", "0"]))
         text = tensor_file.description(model_file(job))
         assert text == json.dumps(json.loads(text), sort_keys=True, separators=(",", ":"))
         return Description.of_model(model_file(job)).adapter_config
 
-    assert config(str(tmp_path)) == {**config("lab/base"), "base_model_name_or_path": None} != config("lab/base")
+    assert (
+        config(str(tmp_path))
+        == {**config("lab/base"), "base_model_name_or_path": None}
+        != config("lab/base")
+    )
     assert config("lab/base")["target_modules"] == list("023456789")
 
 

@@ -25,7 +25,9 @@ BY_STEPS = dict(eval_strategy="steps", eval_steps=2, save_steps=2)
 BY_EPOCHS = dict(eval_strategy="epoch", save_strategy="epoch")
 BEST = dict(load_best_model_at_end=True, metric_for_best_model="score", greater_is_better=False)
 FINAL = dict(load_best_model_at_end=False)
-PLATEAU = dict(lr_scheduler_type="reduce_lr_on_plateau", lr_scheduler_kwargs={"patience": 0, "factor": 0.5})
+PLATEAU = dict(
+    lr_scheduler_type="reduce_lr_on_plateau", lr_scheduler_kwargs={"patience": 0, "factor": 0.5}
+)
 STOPS = dict(**BEST, **PLATEAU, num_train_epochs=9, patience=3)
 CASES = {
     "epochs": dict(num_train_epochs=2.5, **BY_EPOCHS, logging_strategy="epoch"),
@@ -106,7 +108,9 @@ class Scored(transformers.Trainer):
 
     def evaluation_loop(self, *args, **kwargs):
         output = super().evaluation_loop(*args, **kwargs)
-        output.metrics["eval_score"] = SCORES[sum("eval_score" in each for each in self.state.log_history)]
+        output.metrics["eval_score"] = SCORES[
+            sum("eval_score" in each for each in self.state.log_history)
+        ]
         return output
 
 
@@ -134,18 +138,30 @@ def train(add, dropout=0.0, data=None, patience=None, callbacks=(), **settings):
         disable_tqdm=True,
         report_to="none",
     )
-    network, events = Network(dropout), Events()
-    callbacks = [events, *callbacks, *([transformers.EarlyStoppingCallback(patience)] if patience else [])]
+    network = Network(dropout)
+    events = Events()
+    callbacks = [
+        events,
+        *callbacks,
+        *([transformers.EarlyStoppingCallback(patience)] if patience else []),
+    ]
     rows = {"stream": Stream, "sized": SizedStream, None: Points}[data]()
     arguments = transformers.TrainingArguments(**{**usual, **settings})
-    trainer = Scored(network, arguments, train_dataset=rows, eval_dataset=Points(), callbacks=callbacks)
+    trainer = Scored(
+        network, arguments, train_dataset=rows, eval_dataset=Points(), callbacks=callbacks
+    )
     if add:
         trainer.add_callback(add(trainer))
     trainer.train()
-    state, names = trainer.state, ("step", "epoch", "loss", "eval_loss", "train_loss")
+    state = trainer.state
+    names = ("step", "epoch", "loss", "eval_loss", "train_loss")
     return {
-        "weights": {name: tensor.flatten().tolist() for name, tensor in network.state_dict().items()},
-        "history": {name: [each[name] for each in state.log_history if name in each] for name in names},
+        "weights": {
+            name: tensor.flatten().tolist() for name, tensor in network.state_dict().items()
+        },
+        "history": {
+            name: [each[name] for each in state.log_history if name in each] for name in names
+        },
         "evaluated": [each["step"] for each in state.log_history if "eval_loss" in each],
         "end": (state.global_step, state.max_steps, state.best_metric, state.best_global_step),
         "rate": trainer.optimizer.param_groups[0]["lr"],
@@ -164,7 +180,8 @@ def gradients(job):
 
 def in_shifts(callback, shifts, rounds=99, **settings):
     """Returns what the processes see that run until the job's end, and the job's model."""
-    whole, found = raftgrid.init(rounds=rounds, num_shards=2), []
+    whole = raftgrid.init(rounds=rounds, num_shards=2)
+    found = []
     for steps in shifts:
         job = shift_of(whole, steps)
         seen = train(callback(job), dropout=0.2, **settings)
@@ -176,22 +193,37 @@ def in_shifts(callback, shifts, rounds=99, **settings):
 @pytest.mark.parametrize("case", CASES)
 @pytest.mark.parametrize("mode", ["diloco", "gradients"])
 def test_one_shard_does_what_the_trainer_alone_does(case, mode):
-    job, every = raftgrid.init(), 3 if "epoch" in CASES[case]["eval_strategy"] else 1
-    found = train(diloco(job, every, outer=raftgrid.FedAvg()) if mode == "diloco" else gradients(job), **CASES[case])
+    job = raftgrid.init()
+    every = 3 if "epoch" in CASES[case]["eval_strategy"] else 1
+    found = train(
+        diloco(job, every, outer=raftgrid.FedAvg()) if mode == "diloco" else gradients(job),
+        **CASES[case],
+    )
     expected = train(None, **CASES[case])
     for part in ("weights", "history"):
-        assert found.pop(part) == {name: pytest.approx(it, abs=1e-4) for name, it in expected.pop(part).items()}
+        assert found.pop(part) == {
+            name: pytest.approx(it, abs=1e-4) for name, it in expected.pop(part).items()
+        }
     assert found == expected
 
 
-@pytest.mark.parametrize("case, callback", [*((case, diloco) for case in CASES), ("early stop by steps", gradients)])
+@pytest.mark.parametrize(
+    "case, callback", [*((case, diloco) for case in CASES), ("early stop by steps", gradients)]
+)
 def test_all_processes_decide_the_same(case, callback):
     assert in_shifts(callback, [999], **CASES[case]) == in_shifts(callback, SHIFTS, **CASES[case])
 
 
 def test_the_shards_share_an_epoch_and_evaluate_after_a_round():
     found = in_shifts(lambda job: diloco(job, every=3), [999], num_train_epochs=3, **BY_STEPS)
-    assert found["events"] == [("begin", 0), ("end", 4), ("begin", 4), ("end", 8), ("begin", 8), ("end", 12)]
+    assert found["events"] == [
+        ("begin", 0),
+        ("end", 4),
+        ("begin", 4),
+        ("end", 8),
+        ("begin", 8),
+        ("end", 12),
+    ]
     assert (found["evaluated"], found["rate"]) == ([3, 4, 7, 8, 11, 12], 0)
 
 
@@ -201,7 +233,11 @@ def test_a_pause_for_an_evaluation_does_not_change_the_model():
 
 def test_a_new_process_checks_a_stream_after_an_evaluation(monkeypatch):
     """The same bookmark lets it seek."""
-    monkeypatch.setattr(Stream, "__iter__", lambda _: map(Points().__getitem__, SystemRandom().sample(range(50), 50)))
+    monkeypatch.setattr(
+        Stream,
+        "__iter__",
+        lambda _: map(Points().__getitem__, SystemRandom().sample(range(50), 50)),
+    )
     with pytest.raises(raftgrid.RaftgridError, match="a fixed seed"):
         in_shifts(diloco, [2, 999], rounds=2, max_steps=4, data="stream", **BY_STEPS)
 
@@ -209,7 +245,10 @@ def test_a_new_process_checks_a_stream_after_an_evaluation(monkeypatch):
 def test_the_best_model_is_that_of_the_job_at_its_round():
     best = in_shifts(diloco, SHIFTS, **STOPS, **BY_STEPS)
     assert best["end"] == (14, 36, 3, 8)
-    assert best["weights"] == in_shifts(diloco, [999], rounds=4, **{**STOPS, **BY_STEPS, **FINAL})["weights"]
+    assert (
+        best["weights"]
+        == in_shifts(diloco, [999], rounds=4, **{**STOPS, **BY_STEPS, **FINAL})["weights"]
+    )
     final = in_shifts(diloco, [999], **{**STOPS, **BY_STEPS, **FINAL})
     assert final["model"] == best["model"] and final["weights"] != best["weights"]
 
@@ -228,8 +267,14 @@ def test_the_best_model_has_no_frozen_weights():
 
 
 def test_rounds_that_run_out_end_the_trainer_with_an_evaluation_and_a_warning(caplog):
-    found = in_shifts(diloco, [3, 999, 999], rounds=3, **{**BY_STEPS, **BEST, "eval_steps": 4, "save_steps": 4})
-    assert (found["evaluated"], found["end"], found["events"][-1]) == ([4, 6], (6, 12, 4, 6), ("end", 6))
+    found = in_shifts(
+        diloco, [3, 999, 999], rounds=3, **{**BY_STEPS, **BEST, "eval_steps": 4, "save_steps": 4}
+    )
+    assert (found["evaluated"], found["end"], found["events"][-1]) == (
+        [4, 6],
+        (6, 12, 4, 6),
+        ("end", 6),
+    )
     assert "after 6 steps, before the Trainer" in caplog.text
 
 
@@ -240,7 +285,10 @@ def test_a_callback_ends_an_epoch_and_the_job_in_the_middle_of_a_round():
             control.should_training_stop |= state.global_step == 4
 
     found = in_shifts(diloco, [1, 2, 999, 999], callbacks=[Stop()], **BY_STEPS)
-    assert (found["events"], found["evaluated"]) == ([("begin", 0), ("end", 1), ("begin", 1), ("end", 4)], [3, 4])
+    assert (found["events"], found["evaluated"]) == (
+        [("begin", 0), ("end", 1), ("begin", 1), ("end", 4)],
+        [3, 4],
+    )
 
 
 def test_a_private_job_keeps_its_metrics_out_of_the_rounds(monkeypatch):
@@ -263,13 +311,17 @@ def test_a_private_job_keeps_its_metrics_out_of_the_rounds(monkeypatch):
 def test_a_new_trainer_has_the_best_model_and_the_patience_of_a_killed_one(cluster, tmp_path):
     script = write(tmp_path / "code", KILLED)
     environ = {**os.environ, "RAFTGRID_NUM_SHARDS": "2", "PYTHONPATH": str(SOURCES)}
-    alone = subprocess.run([sys.executable, "-B", script], env=environ, capture_output=True, text=True)
+    alone = subprocess.run(
+        [sys.executable, "-B", script], env=environ, capture_output=True, text=True
+    )
     assert alone.returncode == 0, alone.stderr
 
     grid = cluster(workers=1, slots=1)
     flags = "--name best --shards 2 --trainers 1 --rounds 99 --outputs result.txt"
     grid.run("train", script, *flags.split(), "--", tmp_path)
-    assert output(grid, "best/outputs/result.txt", tmp_path) == (tmp_path / "result.txt").read_text()
+    assert (
+        output(grid, "best/outputs/result.txt", tmp_path) == (tmp_path / "result.txt").read_text()
+    )
     assert (tmp_path / "in a round").exists() and (tmp_path / "before the stop").exists()
     assert grid.json("job", "describe", "best")["phase"] == "completed"
     assert grid.json("job", "audit", "best")["mismatches"] == 0

@@ -9,7 +9,10 @@ import pytest
 import safetensors.numpy
 from dev_cluster import SOURCES
 
-ROUNDS, SHARDS, EVERY, BATCH = 4, 2, 3, 4
+ROUNDS = 4
+SHARDS = 2
+EVERY = 3
+BATCH = 4
 SCRIPT = f"""
 import json, os, signal, sys
 from pathlib import Path
@@ -69,29 +72,62 @@ def torchrun(marks, *words):
     marks.mkdir()
     script = marks / "train.py"
     script.write_text(SCRIPT)
-    flags = ["--nnodes=1", "--nproc-per-node=2", "--rdzv-backend=c10d", "--rdzv-endpoint=127.0.0.1:0"]
-    command = [sys.executable, "-m", "torch.distributed.run", *flags, "--local-addr=127.0.0.1", script, marks, *words]
+    flags = [
+        "--nnodes=1",
+        "--nproc-per-node=2",
+        "--rdzv-backend=c10d",
+        "--rdzv-endpoint=127.0.0.1:0",
+    ]
+    command = [
+        sys.executable,
+        "-m",
+        "torch.distributed.run",
+        *flags,
+        "--local-addr=127.0.0.1",
+        script,
+        marks,
+        *words,
+    ]
     environ = {**os.environ, "PYTHONPATH": str(SOURCES), "GLOO_SOCKET_IFNAME": "lo"}
     return subprocess.run(command, env=environ, capture_output=True, text=True)
 
 
 @pytest.mark.parametrize("wrapper, ranks", [("ddp", 3), ("fsdp", 2)])
-def test_each_rank_gets_its_own_rows_and_kills_of_ranks_change_no_bit(cluster, tmp_path, wrapper, ranks):
+def test_each_rank_gets_its_own_rows_and_kills_of_ranks_change_no_bit(
+    cluster, tmp_path, wrapper, ranks
+):
     grid = cluster(workers=1, slots=1)
-    script, marks = tmp_path / "script" / "train.py", tmp_path / "marks"
+    script = tmp_path / "script" / "train.py"
+    marks = tmp_path / "marks"
     script.parent.mkdir()
     script.write_text(SCRIPT)
 
     def train(name, *words):
         (marks / name).mkdir(parents=True)
-        flags = ["--name", name, "--shards", SHARDS, "--trainers", 1, "--rounds", ROUNDS, "--processes", ranks]
+        flags = [
+            "--name",
+            name,
+            "--shards",
+            SHARDS,
+            "--trainers",
+            1,
+            "--rounds",
+            ROUNDS,
+            "--processes",
+            ranks,
+        ]
         grid.run("train", script, *flags, "--watch", "--", marks / name, wrapper, *words)
         return grid.json("job", "audit", name)["model_sha256"]
 
     assert train("calm") == train("killed", "die")
-    assert {"(2, 0, 0)", "(3, 0, 1)", "replay"} <= {mark.name for mark in (marks / "killed").iterdir()}
+    assert {"(2, 0, 0)", "(3, 0, 1)", "replay"} <= {
+        mark.name for mark in (marks / "killed").iterdir()
+    }
     grid.run("artifact", "get", "killed/model@latest", tmp_path / "model")
-    assert "3.weight" in (names := safetensors.numpy.load_file(tmp_path / "model")) and "4.weight" not in names
+    assert (
+        "3.weight" in (names := safetensors.numpy.load_file(tmp_path / "model"))
+        and "4.weight" not in names
+    )
     notes = [json.loads(file.read_text()) for file in (marks / "calm").glob("*.json")]
     rows = [row for note in notes for row in note["rows"]]
     assert len(rows) == len(set(rows)) == ROUNDS * SHARDS * EVERY * ranks * BATCH
@@ -108,7 +144,11 @@ def test_without_a_cluster_fsdp_trains_the_model_that_ddp_trains(tmp_path):
     def losses(wrapper):
         done = torchrun(tmp_path / wrapper, wrapper)
         assert done.returncode == 0, done.stderr
-        return [float(line.split("loss=")[1]) for line in done.stdout.splitlines() if line.startswith("round ")]
+        return [
+            float(line.split("loss=")[1])
+            for line in done.stdout.splitlines()
+            if line.startswith("round ")
+        ]
 
     sharded = losses("fsdp")
     assert len(sharded) == ROUNDS and min(sharded) < sharded[0] / 2

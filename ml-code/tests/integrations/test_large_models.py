@@ -1,4 +1,5 @@
-"""Slices, large states and error feedback give the bits of a run without a cluster, also after kills."""
+"""Slices, large states and error feedback give the bits of a run without a cluster, also after
+kills."""
 
 import re
 import subprocess
@@ -8,7 +9,8 @@ import time
 import pytest
 from dev_cluster import COMMAND_TIMEOUT_S
 
-ROUNDS, SHARDS = 12, 3
+ROUNDS = 12
+SHARDS = 3
 SCRIPT = f"""
 import os, signal, sys, time
 from pathlib import Path
@@ -56,22 +58,41 @@ class Training:
     """A job with one shard for each of three workers."""
 
     def __init__(self, grid, folder):
-        self.grid, self.marks, self._script = grid, folder / "marks", folder / "script" / "train.py"
+        self.grid = grid
+        self.marks = folder / "marks"
+        self._script = folder / "script" / "train.py"
         self._script.parent.mkdir()
         self._script.write_text(SCRIPT)
         alone = subprocess.run(
-            [sys.executable, self._script, folder], env=grid.environ, capture_output=True, check=True
+            [sys.executable, self._script, folder],
+            env=grid.environ,
+            capture_output=True,
+            check=True,
         )
         self._expected = alone.stdout.decode().split()[-1]
         self.marks.mkdir()
 
     def submit(self, aggregators, verify, *words):
-        flags = ["--name", "job", "--shards", SHARDS, "--trainers", 3, "--rounds", ROUNDS, "--verify", verify]
-        self.grid.run("train", self._script, *flags, "--aggregators", aggregators, "--", self.marks, *words)
+        flags = [
+            "--name",
+            "job",
+            "--shards",
+            SHARDS,
+            "--trainers",
+            3,
+            "--rounds",
+            ROUNDS,
+            "--verify",
+            verify,
+        ]
+        self.grid.run(
+            "train", self._script, *flags, "--aggregators", aggregators, "--", self.marks, *words
+        )
 
     def waiting_node(self):
         """Returns the worker of the trainer that waits in round 5."""
-        deadline, file = time.monotonic() + COMMAND_TIMEOUT_S, self.marks / "node"
+        deadline = time.monotonic() + COMMAND_TIMEOUT_S
+        file = self.marks / "node"
         while not (file.exists() and file.read_text()):
             assert time.monotonic() < deadline, "no trainer reaches round 5"
             time.sleep(0.05)
@@ -81,7 +102,11 @@ class Training:
         """Checks the model and the audit. Returns the marks that the trainers left."""
         self.grid.run("job", "watch", "job")
         audit = self.grid.json("job", "audit", "job", "--recompute")
-        assert (audit["model_sha256"], audit["mismatches"], audit["accepted"]) == (self._expected, 0, ROUNDS * SHARDS)
+        assert (audit["model_sha256"], audit["mismatches"], audit["accepted"]) == (
+            self._expected,
+            0,
+            ROUNDS * SHARDS,
+        )
         return {mark.name for mark in self.marks.iterdir()}
 
 
@@ -94,22 +119,35 @@ def training(cluster, tmp_path):
 def test_replays_and_kills_of_trainers_change_no_bit(training, aggregators, outcome):
     training.submit(aggregators, 0.3, "die")
     marks = training.finish()
-    assert marks >= {"before its push", "after its push", "in a replay", "replay DUPLICATE", outcome}
+    assert marks >= {
+        "before its push",
+        "after its push",
+        "in a replay",
+        "replay DUPLICATE",
+        outcome,
+    }
     assert "replay MISMATCH" not in marks
     times = training.grid.json("job", "describe", "job")["all_rounds_ms"]
     assert set(times) == {"computing", "sending", "waiting", "summing", "storing"}
-    assert re.search(r"mean round .*computing .*storing", training.grid.run("job", "describe", "job").stdout)
+    assert re.search(
+        r"mean round .*computing .*storing", training.grid.run("job", "describe", "job").stdout
+    )
 
 
 def test_a_gradient_whose_worker_is_killed_is_withdrawn_and_computed_again(training):
     training.submit("workers", 0, "wait")
-    waiting, grid = training.waiting_node(), training.grid
+    waiting = training.waiting_node()
+    grid = training.grid
 
     def ledger():
         return grid.json("job", "audit", "job", "--contributions")["contributions"]
 
     deadline = time.monotonic() + COMMAND_TIMEOUT_S
-    while not (offers := [it for it in ledger() if it["outcome"].upper() == "OFFERED" and it["node"] != waiting]):
+    while not (
+        offers := [
+            it for it in ledger() if it["outcome"].upper() == "OFFERED" and it["node"] != waiting
+        ]
+    ):
         assert time.monotonic() < deadline, "no other worker holds a gradient of round 5"
     grid.run("dev", "kill", offers[0]["node"])
     leader = grid.leader()
@@ -117,7 +155,9 @@ def test_a_gradient_whose_worker_is_killed_is_withdrawn_and_computed_again(train
     (training.marks / "go on").touch()
     grid.run("dev", "restart", leader)
     training.finish()
-    withdrawn = {(it["round"], it["shard"]) for it in ledger() if it["outcome"].upper() == "WITHDRAWN"}
+    withdrawn = {
+        (it["round"], it["shard"]) for it in ledger() if it["outcome"].upper() == "WITHDRAWN"
+    }
     assert (offers[0]["round"], offers[0]["shard"]) in withdrawn
 
 

@@ -29,8 +29,12 @@ CASES = {
     "epochs": dict(max_epochs=3, scheduler="epoch"),
     "steps": dict(max_steps=11, val_check_interval=4, scheduler="step"),
     "early stop by epochs": dict(max_epochs=20, patience=3, scheduler="plateau"),
-    "early stop by steps": dict(max_epochs=20, val_check_interval=4, patience=3, scheduler="plateau"),
-    "limited": dict(max_epochs=4, limit_train_batches=5, check_val_every_n_epoch=2, scheduler="step"),
+    "early stop by steps": dict(
+        max_epochs=20, val_check_interval=4, patience=3, scheduler="plateau"
+    ),
+    "limited": dict(
+        max_epochs=4, limit_train_batches=5, check_val_every_n_epoch=2, scheduler="step"
+    ),
     "stream": dict(max_epochs=3, is_stream=True, scheduler="epoch"),
 }
 
@@ -51,11 +55,17 @@ class Module(lightning.LightningModule):
 
     def __init__(self, dropout, scheduler):
         super().__init__()
-        self.network, self.scheduler = Network(dropout), scheduler
-        self.losses, self.means, self.validated, self.validation_losses = [], [], [], []
+        self.network = Network(dropout)
+        self.scheduler = scheduler
+        self.losses = []
+        self.means = []
+        self.validated = []
+        self.validation_losses = []
 
     def training_step(self, batch, batch_idx):
-        loss = self.network(**batch)["loss"] * (1 + 0.01 * (batch_idx + self.global_step + self.current_epoch))
+        loss = self.network(**batch)["loss"] * (
+            1 + 0.01 * (batch_idx + self.global_step + self.current_epoch)
+        )
         self.log("loss", loss, on_epoch=True)
         self.losses.append(loss.detach())
         return loss
@@ -72,10 +82,16 @@ class Module(lightning.LightningModule):
     def configure_optimizers(self):
         optimizer = torch.optim.AdamW(self.parameters(), lr=0.02)
         if self.scheduler == "plateau":
-            config = {"scheduler": lr_scheduler.ReduceLROnPlateau(optimizer, patience=0), "monitor": "score"}
+            config = {
+                "scheduler": lr_scheduler.ReduceLROnPlateau(optimizer, patience=0),
+                "monitor": "score",
+            }
         else:
             length = self.trainer.estimated_stepping_batches if self.scheduler == "step" else 4
-            config = {"scheduler": lr_scheduler.PolynomialLR(optimizer, length), "interval": self.scheduler}
+            config = {
+                "scheduler": lr_scheduler.PolynomialLR(optimizer, length),
+                "interval": self.scheduler,
+            }
         return {"optimizer": optimizer, "lr_scheduler": config}
 
 
@@ -83,18 +99,36 @@ def numbers(weights):
     return {name: tensor.flatten().tolist() for name, tensor in weights.items()}
 
 
-def train(callback, dropout=0.0, scheduler="epoch", patience=99, is_stream=False, monitor="score", **settings):
+def train(
+    callback,
+    dropout=0.0,
+    scheduler="epoch",
+    patience=99,
+    is_stream=False,
+    monitor="score",
+    **settings,
+):
     """Returns what a script can see after `fit`. It has its own folder, as a trainer has."""
     os.chdir(tempfile.mkdtemp(dir=Path.cwd().parent))
-    module, best = Module(dropout, scheduler), ModelCheckpoint(monitor="score")
+    module = Module(dropout, scheduler)
+    best = ModelCheckpoint(monitor="score")
     callbacks = [best, EarlyStopping(monitor, patience=patience), *filter(None, [callback])]
-    usual = dict(accelerator="cpu", accumulate_grad_batches=2, num_sanity_val_steps=0, enable_model_summary=False)
+    usual = dict(
+        accelerator="cpu",
+        accumulate_grad_batches=2,
+        num_sanity_val_steps=0,
+        enable_model_summary=False,
+    )
     trainer = lightning.Trainer(callbacks=callbacks, **usual, **settings)
-    loader = DataLoader(Stream(), 4) if is_stream else DataLoader(Points(), 4, shuffle=bool(dropout))
+    loader = (
+        DataLoader(Stream(), 4) if is_stream else DataLoader(Points(), 4, shuffle=bool(dropout))
+    )
     trainer.fit(module, loader, DataLoader(Points(), 50))
     return {
         "weights": numbers(module.state_dict()),
-        "best": numbers(torch.load(best.best_model_path)["state_dict"]) if best.best_model_path else None,
+        "best": numbers(torch.load(best.best_model_path)["state_dict"])
+        if best.best_model_path
+        else None,
         "losses": {"training": module.means, "validation": module.validation_losses},
         "validated": module.validated,
         "end": (trainer.global_step, trainer.current_epoch, os.path.basename(best.best_model_path)),
@@ -108,7 +142,8 @@ def diloco(job):
 
 def in_shifts(shifts, rounds=99, **settings):
     """Returns what the processes see that run until the job's end, and the job's model."""
-    whole, found = raftgrid.init(rounds=rounds, num_shards=2), []
+    whole = raftgrid.init(rounds=rounds, num_shards=2)
+    found = []
     for steps in shifts:
         job = shift_of(whole, steps)
         seen = train(diloco(job), dropout=0.2, **settings)
@@ -122,11 +157,16 @@ def in_shifts(shifts, rounds=99, **settings):
 def test_one_shard_does_what_lightning_alone_does(case, mode):
     job = raftgrid.init()
     callback = (
-        DiLoCoCallback(2, job=job, outer=raftgrid.FedAvg()) if mode == "diloco" else DataParallelCallback(job=job)
+        DiLoCoCallback(2, job=job, outer=raftgrid.FedAvg())
+        if mode == "diloco"
+        else DataParallelCallback(job=job)
     )
-    found, expected = train(callback, **CASES[case]), train(None, **CASES[case])
+    found = train(callback, **CASES[case])
+    expected = train(None, **CASES[case])
     for part in ("weights", "best", "losses"):
-        assert found.pop(part) == {name: pytest.approx(it, abs=1e-4) for name, it in expected.pop(part).items()}
+        assert found.pop(part) == {
+            name: pytest.approx(it, abs=1e-4) for name, it in expected.pop(part).items()
+        }
     assert found == expected
 
 
@@ -137,7 +177,10 @@ def test_all_processes_decide_the_same(case):
 
 def test_the_shards_share_an_epoch_and_the_best_checkpoint_has_the_model_of_its_round():
     found = in_shifts([999], **CASES["early stop by epochs"])
-    assert (found["validated"], found["end"]) == ([4, 8, 12, 16, 20, 24, 28], (28, 7, "epoch=3-step=16.ckpt"))
+    assert (found["validated"], found["end"]) == (
+        [4, 8, 12, 16, 20, 24, 28],
+        (28, 7, "epoch=3-step=16.ckpt"),
+    )
     assert found["best"] == in_shifts([999], rounds=8, **CASES["early stop by epochs"])["weights"]
 
 
@@ -145,9 +188,17 @@ def test_a_new_process_continues_a_log_among_the_outputs():
     whole = raftgrid.init(num_shards=2)
     whole._backend.info = dataclasses.replace(whole._backend.info, outputs=["lightning_logs"])
     for steps in SHIFTS:
-        train(diloco(shift_of(whole, steps)), max_epochs=3, log_every_n_steps=1, logger=CSVLogger("."))
-    rows = list(csv.DictReader(Path("lightning_logs/version_0/metrics.csv").read_text().splitlines()))
-    assert [(row["step"], row["score"]) for row in rows if row["score"]] == [("3", "5.0"), ("7", "4.0"), ("11", "6.0")]
+        train(
+            diloco(shift_of(whole, steps)), max_epochs=3, log_every_n_steps=1, logger=CSVLogger(".")
+        )
+    rows = list(
+        csv.DictReader(Path("lightning_logs/version_0/metrics.csv").read_text().splitlines())
+    )
+    assert [(row["step"], row["score"]) for row in rows if row["score"]] == [
+        ("3", "5.0"),
+        ("7", "4.0"),
+        ("11", "6.0"),
+    ]
 
 
 def test_rounds_that_run_out_end_the_epoch_with_a_validation_and_a_warning(caplog):

@@ -18,7 +18,18 @@ BIN = os.environ.get("RAFTGRID_BIN", "")
 PARAMETERS = 512 * 1024
 SHARDS = 2
 ROUNDS = 8
-JOB = ("--name", "links", "--shards", SHARDS, "--trainers", SHARDS, "--rounds", ROUNDS, "--verify", 0)
+JOB = (
+    "--name",
+    "links",
+    "--shards",
+    SHARDS,
+    "--trainers",
+    SHARDS,
+    "--rounds",
+    ROUNDS,
+    "--verify",
+    0,
+)
 SCRIPT = ("--parameters", str(PARAMETERS), "--update-bits", "4", "--stateless")
 HANG_S = 600
 """Ends a test that hangs."""
@@ -28,8 +39,14 @@ LOSS_S = 8
 @pytest.fixture(scope="module")
 def local_sha256():
     """Returns the SHA-256 of the final model without a cluster."""
-    settings = dict(RAFTGRID_ROUNDS=str(ROUNDS), RAFTGRID_NUM_SHARDS=str(SHARDS), PYTHONPATH=f"{ROOT}/ml-code/src")
-    printed = subprocess.check_output([sys.executable, TRAINER, *SCRIPT], env={**os.environ, **settings}, text=True)
+    settings = dict(
+        RAFTGRID_ROUNDS=str(ROUNDS),
+        RAFTGRID_NUM_SHARDS=str(SHARDS),
+        PYTHONPATH=f"{ROOT}/ml-code/src",
+    )
+    printed = subprocess.check_output(
+        [sys.executable, TRAINER, *SCRIPT], env={**os.environ, **settings}, text=True
+    )
     return printed.split()[-1]
 
 
@@ -47,12 +64,18 @@ def counted_bytes(cluster, direction):
     for node in cluster.json("dev", "status")["nodes"]:
         if node["name"].startswith("controld"):
             with opener.open(node["metrics"]) as page:
-                total += float(re.search(rf"^raftgrid_{direction}_bytes_total (\S+)", page.read().decode(), re.M)[1])
+                total += float(
+                    re.search(
+                        rf"^raftgrid_{direction}_bytes_total (\S+)", page.read().decode(), re.M
+                    )[1]
+                )
     return total
 
 
 def check(audit, sha256):
-    assert (audit["accepted"], audit["lost"], audit["duplicated"]) == (SHARDS * ROUNDS, 0, 0), json.dumps(audit)
+    assert (audit["accepted"], audit["lost"], audit["duplicated"]) == (SHARDS * ROUNDS, 0, 0), (
+        json.dumps(audit)
+    )
     assert audit["model_sha256"] == sha256
 
 
@@ -69,8 +92,11 @@ def test_a_sync_takes_about_4_bits_for_each_parameter(cluster, local_sha256):
     assert 0.4 * four_bits < counted_bytes(grid, "download") < 1.5 * four_bits
 
 
-def test_the_bits_are_the_same_after_a_worker_and_the_leader_are_killed(cluster, local_sha256, tmp_path):
-    grid, events = cluster(workers=SHARDS, slots=1), tmp_path / "events"
+def test_the_bits_are_the_same_after_a_worker_and_the_leader_are_killed(
+    cluster, local_sha256, tmp_path
+):
+    grid = cluster(workers=SHARDS, slots=1)
+    events = tmp_path / "events"
     grid.run("train", TRAINER, *JOB, "--", *SCRIPT, "--compute", 0.5, "--events", events)
     wait_for_round(events, 2)
     grid.run("dev", "kill", "worker-1")
@@ -81,7 +107,9 @@ def test_the_bits_are_the_same_after_a_worker_and_the_leader_are_killed(cluster,
     check(grid.json("job", "audit", "links"), local_sha256)
 
 
-def test_nothing_is_lost_on_links_that_drop_half_of_their_packets(local_sha256, tmp_path, monkeypatch):
+def test_nothing_is_lost_on_links_that_drop_half_of_their_packets(
+    local_sha256, tmp_path, monkeypatch
+):
     if not BIN:
         pytest.skip("RAFTGRID_BIN must name the folder with gridctl, controld and workerd")
     if os.geteuid() != 0 or not shutil.which("tc") or not os.path.exists("/dev/net/tun"):
@@ -93,7 +121,9 @@ def test_nothing_is_lost_on_links_that_drop_half_of_their_packets(local_sha256, 
     events = tmp_path / "events"
     # Leases of the preset `local` are shorter than the loss, so trainers may be replaced, too.
     with Network(tmp_path / "logs") as network:
-        grid = NetworkCluster(network, BIN, tmp_path / "cluster", SHARDS, preset="local", lossy=True)
+        grid = NetworkCluster(
+            network, BIN, tmp_path / "cluster", SHARDS, preset="local", lossy=True
+        )
         grid.gridctl("train", TRAINER, *JOB, "--", *SCRIPT, "--events", events)
         network.limit(grid.workers, "20mbit")
         wait_for_round(events, 2)

@@ -1,7 +1,7 @@
 """Loops as people write them: epochs, validation, counters, best models, and all kinds of data.
 
-Each loop runs in one process, and in shifts of processes that begin anywhere. All must give the same
-model and the same variables.
+Each loop runs in one process, and in shifts of processes that begin anywhere. All must give the
+same model and the same variables.
 """
 
 import collections
@@ -61,14 +61,20 @@ def plain(value):
 
 
 def in_shifts(script, shifts, rounds=99, shards=2):
-    """Returns what the last process returns, and the job's model. The one before must return the same."""
-    whole, found = raftgrid.init(rounds=rounds, num_shards=shards), []
+    """Returns what the last process returns, and the job's model. The one before must return the
+    same."""
+    whole = raftgrid.init(rounds=rounds, num_shards=shards)
+    found = []
     for steps in shifts:
         job = shift_of(whole, steps)
         found.append(
-            (plain(script(job)), job.model_sha256) if whole._backend.has_ended() or steps > 99 else script(job)
+            (plain(script(job)), job.model_sha256)
+            if whole._backend.has_ended() or steps > 99
+            else script(job)
         )
-    assert len(shifts) == 1 or found[-1] == found[-2], "a process that starts after the job's end differs"
+    assert len(shifts) == 1 or found[-1] == found[-2], (
+        "a process that starts after the job's end differs"
+    )
     return found[-1]
 
 
@@ -80,10 +86,13 @@ def same_in_all_processes(script, **sizes):
 
 class Stopper:
     def __init__(self):
-        self.best, self.waited = float("inf"), 0
+        self.best = float("inf")
+        self.waited = 0
 
     def is_done(self, loss):
-        self.best, self.waited = (loss, 0) if loss < self.best - 0.2 else (self.best, self.waited + 1)
+        self.best, self.waited = (
+            (loss, 0) if loss < self.best - 0.2 else (self.best, self.waited + 1)
+        )
         return self.waited == 2
 
 
@@ -101,7 +110,9 @@ def test_the_code_after_an_epoch_decides_the_same_in_all_processes(block):
     def script(job):
         model, optimizer = network()
         plateau = torch.optim.lr_scheduler.ReduceLROnPlateau(optimizer, patience=0, threshold=0.5)
-        loader, stopper, history = data.DataLoader(ROWS, 4, shuffle=True), Stopper(), collections.defaultdict(list)
+        loader = data.DataLoader(ROWS, 4, shuffle=True)
+        stopper = Stopper()
+        history = collections.defaultdict(list)
         best_weights = best_model = None
         with BLOCKS[block](model, optimizer, job=job):
             for epoch in range(1, 40):
@@ -111,13 +122,16 @@ def test_the_code_after_an_epoch_decides_the_same_in_all_processes(block):
                 if stopper.is_done(loss):
                     break
                 if not stopper.waited:
-                    best_weights, best_model = copy.deepcopy(model.state_dict()), copy.deepcopy(model)
+                    best_weights = copy.deepcopy(model.state_dict())
+                    best_model = copy.deepcopy(model)
         return history, optimizer.param_groups[0]["lr"], best_weights, best_model, validate(model)
 
     history, rate, best_weights, best_model, final = same_in_all_processes(script, rounds=999)
     epochs = len(history["valid"])
     assert 2 < epochs < 39 and rate < 0.05 and best_weights == best_model
-    assert [row[:2] for row in history["train"]] == [[epoch + 1, at] for epoch in range(epochs) for at in range(7)]
+    assert [row[:2] for row in history["train"]] == [
+        [epoch + 1, at] for epoch in range(epochs) for at in range(7)
+    ]
     assert history["valid"][-1] == final != history["valid"][0]
 
 
@@ -130,15 +144,21 @@ def test_the_code_after_an_epoch_runs_once_and_each_row_is_used_once(capsys):
                 update(model, optimizer, X, X[:, :1])
             print("end")
     *epochs, _ = capsys.readouterr().out.split("end\n")
-    rows = [[int(row) for line in text.splitlines() if "rows" in line for row in line.split()[1:]] for text in epochs]
+    rows = [
+        [int(row) for line in text.splitlines() if "rows" in line for row in line.split()[1:]]
+        for text in epochs
+    ]
     assert len(set(map(tuple, rows))) == 11 and all(set(each) == set(range(50)) for each in rows)
-    assert (run.global_step, len(run.job._backend.metrics)) == (33, 22), "the default of 20 rounds doesn't end it"
+    assert (run.global_step, len(run.job._backend.metrics)) == (33, 22), (
+        "the default of 20 rounds doesn't end it"
+    )
 
 
 def test_rounds_that_run_out_end_the_epoch_and_the_loop():
     def script(job):
         model, optimizer = network()
-        loader, losses = data.DataLoader(ROWS, 4), []
+        loader = data.DataLoader(ROWS, 4)
+        losses = []
         with raftgrid.DiLoCo(model, optimizer, every=3, job=job):
             while True:
                 model.train()
@@ -160,7 +180,9 @@ def test_a_loop_with_its_own_counter_rate_and_prefetched_batch():
             rows = torch.from_numpy(generator.integers(50, size=4))
             return X[rows], X[rows].sum(1, keepdim=True)
 
-        (x, y), number, losses = get_batch(), 0, {}
+        (x, y) = get_batch()
+        number = 0
+        losses = {}
         with raftgrid.DiLoCo(model, optimizer, every=3, job=job) as run:
             for _ in run.steps():
                 optimizer.param_groups[0]["lr"] = 0.1 / (1 + number)
@@ -229,7 +251,9 @@ def test_a_moving_average_has_one_value(block):
         return average, by_hand
 
     average, by_hand = same_in_all_processes(script, rounds=12)
-    assert average["n_averaged"] == (36 if block == "diloco" else 12) and by_hand[0] != plain(network()[0][0].weight)
+    assert average["n_averaged"] == (36 if block == "diloco" else 12) and by_hand[0] != plain(
+        network()[0][0].weight
+    )
 
 
 def test_end_epoch_keeps_the_round_and_break_loses_it(caplog):
@@ -263,7 +287,8 @@ Score = collections.namedtuple("Score", "epoch loss")
 
 
 def with_phases(model, optimizer, loaders, block):
-    best, scores = None, []
+    best = None
+    scores = []
     with block:
         for epoch in range(4):
             for phase in ["train", "valid"]:
@@ -277,7 +302,8 @@ def with_phases(model, optimizer, loaders, block):
 
 
 def with_lazy_meters_and_late_training_mode(model, optimizer, loaders, block):
-    meters, uses = collections.defaultdict(Meter), np.zeros(20_000)
+    meters = collections.defaultdict(Meter)
+    uses = np.zeros(20_000)
     with block:
         for _ in pytest.importorskip("tqdm").tqdm(range(4)):
             for x, y in loaders["train"]:
@@ -291,7 +317,8 @@ def with_lazy_meters_and_late_training_mode(model, optimizer, loaders, block):
 
 
 def with_decisions_before_the_batches(model, optimizer, loaders, block):
-    rates, count = [0.1, 0.05, 0.02, 0.01, 0.005], 0
+    rates = [0.1, 0.05, 0.02, 0.01, 0.005]
+    count = 0
     with block:
         for _ in range(9):
             if count >= 23:
@@ -308,12 +335,16 @@ def with_decisions_before_the_batches(model, optimizer, loaders, block):
 
 
 @pytest.mark.parametrize(
-    "loop", [with_phases, with_lazy_meters_and_late_training_mode, with_decisions_before_the_batches]
+    "loop",
+    [with_phases, with_lazy_meters_and_late_training_mode, with_decisions_before_the_batches],
 )
 def test_the_shapes_of_public_scripts(loop):
     def script(job):
         model, optimizer = network()
-        loaders = {"train": data.DataLoader(ROWS, 4, shuffle=True), "valid": data.DataLoader(ROWS, 25)}
+        loaders = {
+            "train": data.DataLoader(ROWS, 4, shuffle=True),
+            "valid": data.DataLoader(ROWS, 25),
+        }
         return loop(model, optimizer, loaders, raftgrid.DiLoCo(model, optimizer, every=3, job=job))
 
     same_in_all_processes(script)
@@ -324,7 +355,8 @@ def test_a_counter_may_begin_as_an_attribute_of_its_class():
         batches = 0
 
     def script(job):
-        (model, optimizer), counter = network(), Counter()
+        (model, optimizer) = network()
+        counter = Counter()
         with raftgrid.DiLoCo(model, optimizer, every=3, job=job):
             for x, y in data.DataLoader(ROWS, 4):
                 counter.batches += 1
@@ -342,7 +374,8 @@ def test_a_shard_does_not_see_an_attribute_that_another_shard_has_created(first)
             return self.batches
 
     def script(job):
-        (model, optimizer), counter = network(), Counter()
+        (model, optimizer) = network()
+        counter = Counter()
         with raftgrid.DiLoCo(model, optimizer, every=3, job=job):
             for x, y in data.DataLoader(ROWS, 4):
                 update(model, optimizer, x * counter.next(), y)
@@ -352,7 +385,8 @@ def test_a_shard_does_not_see_an_attribute_that_another_shard_has_created(first)
 
 def test_a_new_process_refuses_an_object_that_an_earlier_epoch_has_made(caplog):
     def script(job):
-        (model, optimizer), criterion = network(), nn.MSELoss()
+        (model, optimizer) = network()
+        criterion = nn.MSELoss()
         with raftgrid.DiLoCo(model, optimizer, every=9, job=job):
             for epoch in range(4):
                 if epoch == 1:
@@ -412,14 +446,20 @@ class Prefetcher:
 LOADERS = {
     "stream": lambda: data.DataLoader(Stream(), 4),
     "stream with a state": lambda: data.DataLoader(StatefulStream(), 4),
-    "weighted": lambda: data.DataLoader(ROWS, 4, sampler=data.WeightedRandomSampler(range(1, 51), 50)),
-    "own generator": lambda: data.DataLoader(ROWS, 4, shuffle=True, generator=torch.Generator().manual_seed(3)),
+    "weighted": lambda: data.DataLoader(
+        ROWS, 4, sampler=data.WeightedRandomSampler(range(1, 51), 50)
+    ),
+    "own generator": lambda: data.DataLoader(
+        ROWS, 4, shuffle=True, generator=torch.Generator().manual_seed(3)
+    ),
     "batch sampler": lambda: data.DataLoader(
         ROWS, batch_sampler=[list(range(at, at + 2 + at % 3)) for at in range(13)]
     ),
     "distributed": lambda: data.DataLoader(ROWS, 4, sampler=data.DistributedSampler(ROWS, 1, 0)),
     "subset": lambda: data.DataLoader(ROWS, 4, sampler=data.SubsetRandomSampler(range(41))),
-    "finished batches": lambda: data.DataLoader(list(data.DataLoader(ROWS, 4)), batch_size=None, shuffle=True),
+    "finished batches": lambda: data.DataLoader(
+        list(data.DataLoader(ROWS, 4)), batch_size=None, shuffle=True
+    ),
     "list": lambda: list(data.DataLoader(ROWS, 4)),
     "prefetcher": lambda: Prefetcher(data.DataLoader(ROWS, 4, shuffle=True)),
     "workers": lambda: data.DataLoader(ROWS, 4, shuffle=True, num_workers=1),
@@ -431,7 +471,8 @@ LOADERS = {
 def test_data_come_as_they_are(name, is_endless):
     def script(job):
         model, optimizer = network()
-        loader, sums = LOADERS[name](), []
+        loader = LOADERS[name]()
+        sums = []
         loader = loader if isinstance(loader, data.DataLoader) else raftgrid.split(loader, job)
         with raftgrid.DiLoCo(model, optimizer, every=3, job=job) as run:
             for _ in range(4):
@@ -453,7 +494,9 @@ def test_a_new_process_seeks_in_a_stream_with_a_state():
         with raftgrid.DiLoCo(model, optimizer, every=1, job=shift_of(whole, steps)):
             for x, y in data.DataLoader(StatefulStream(), 4):
                 update(model, optimizer, x, y)
-    assert next(StatefulStream.reads) - before - 1 == 16, "its own two batches, and two that show that more follow"
+    assert next(StatefulStream.reads) - before - 1 == 16, (
+        "its own two batches, and two that show that more follow"
+    )
 
 
 def test_a_stream_without_a_seed_is_refused():
@@ -481,7 +524,8 @@ def test_the_workers_of_a_loader_stay_alive(block, capsys):
             return data.get_worker_info().seed
 
     model, optimizer = network()
-    loader, seeds = data.DataLoader(WhoLoads(), 2, num_workers=2, persistent_workers=True), set()
+    loader = data.DataLoader(WhoLoads(), 2, num_workers=2, persistent_workers=True)
+    seeds = set()
     with BLOCKS[block](model, optimizer, job=raftgrid.init()):
         for _ in range(3):
             for batch in loader:
@@ -500,7 +544,9 @@ def test_accelerate_works_with_its_own_wrappers(block):
         scheduler = torch.optim.lr_scheduler.LambdaLR(optimizer, lambda number: 1 / (1 + number))
         loader = data.DataLoader(ROWS, 4, shuffle=True)
         loader = raftgrid.split(loader, job) if block == "diloco" else loader
-        model, optimizer, scheduler, loader = accelerator.prepare(model, optimizer, scheduler, loader)
+        model, optimizer, scheduler, loader = accelerator.prepare(
+            model, optimizer, scheduler, loader
+        )
         assert len(loader) == (7 if block == "diloco" else 13)
         updates = 0
         with BLOCKS[block](model, optimizer, job=job):
@@ -524,7 +570,8 @@ def test_data_parallel_follows_one_process_with_larger_batches(rows, batch):
             for x, y in data.DataLoader(data.Subset(ROWS, range(rows)), size):
                 update(model, optimizer, x, y)
 
-    (model, optimizer), (expected, reference) = network(), network()
+    (model, optimizer) = network()
+    (expected, reference) = network()
     model[2].p = expected[2].p = 0.0
     train(expected, reference, 3 * batch)
     loader = data.DataLoader(data.Subset(ROWS, range(rows)), batch)
@@ -555,7 +602,8 @@ def test_a_gradient_that_is_not_finite_is_skipped_and_many_end_the_script(block)
 
 @pytest.mark.parametrize("dtype, step_size", [(torch.bfloat16, 2**-7), (torch.float16, 2**-10)])
 def test_weights_with_16_bits_keep_small_progress(dtype, step_size):
-    model, job = nn.Linear(1, 1, bias=False, dtype=dtype), raftgrid.init(rounds=32, num_shards=8)
+    model = nn.Linear(1, 1, bias=False, dtype=dtype)
+    job = raftgrid.init(rounds=32, num_shards=8)
     nn.init.ones_(model.weight)
     job.init_model(model, raftgrid.FedAvg())
     for step in job.rounds():
@@ -597,12 +645,20 @@ def without_update(model, optimizer, loader):
         model(x)
 
 
-@pytest.mark.parametrize("loop", [over_a_list, with_zip, with_break, fetching_ahead, with_other_data, without_update])
+@pytest.mark.parametrize(
+    "loop", [over_a_list, with_zip, with_break, fetching_ahead, with_other_data, without_update]
+)
 def test_a_loop_that_can_not_work_is_refused_before_its_first_round_with_its_line(loop):
     lines, first = inspect.getsourcelines(loop)
     line = first + next(at for at, text in enumerate(lines) if "is named" in text)
-    (model, optimizer), job, original = network(), raftgrid.init(), data.DataLoader.__iter__
+    (model, optimizer) = network()
+    job = raftgrid.init()
+    original = data.DataLoader.__iter__
     with pytest.raises(raftgrid.RaftgridError, match=f"test_loops.py:{line}: "):
         with raftgrid.DiLoCo(model, optimizer, every=3, job=job):
             loop(model, optimizer, data.DataLoader(ROWS, 4))
-    assert not job._backend.metrics and data.DataLoader.__iter__ is original and "range" not in globals()
+    assert (
+        not job._backend.metrics
+        and data.DataLoader.__iter__ is original
+        and "range" not in globals()
+    )

@@ -14,7 +14,9 @@ from raftgrid.seeds import new_secret, seed_generators
 
 HERE = Path(__file__).parent
 NODE_UNAVAILABLE = 5
-both_modes = pytest.mark.parametrize("mode", [[], ["--reproducible"]], ids=["private", "reproducible"])
+both_modes = pytest.mark.parametrize(
+    "mode", [[], ["--reproducible"]], ids=["private", "reproducible"]
+)
 
 
 def run_app(grid, folder, server, client, *flags):
@@ -30,13 +32,20 @@ def test_the_server_cannot_subtract_the_noise(marks, cluster, mode):
     done = run_app(cluster(workers=1), marks, "subtract_noise", "noisy", "--nodes", 1, *mode)
     is_exposed = bool(mode)
     assert json.loads((marks / "found").read_text()) == {"data": is_exposed, "server": is_exposed}
-    assert ("differential privacy and secure aggregation protect nothing" in done.stderr) == is_exposed
+    assert (
+        "differential privacy and secure aggregation protect nothing" in done.stderr
+    ) == is_exposed
 
 
 def spellings(key):
-    """Returns the key as bytes, in hexadecimal digits, and in base64 at each of the three offsets."""
+    """Returns the key as bytes, in hexadecimal digits, and in base64 at each of the three
+    offsets."""
     shifted = [key[start:] for start in range(3)]
-    return [key, key.hex().encode(), *(base64.b64encode(each[: len(each) // 3 * 3]) for each in shifted)]
+    return [
+        key,
+        key.hex().encode(),
+        *(base64.b64encode(each[: len(each) // 3 * 3]) for each in shifted),
+    ]
 
 
 @both_modes
@@ -48,10 +57,14 @@ def test_no_reader_finds_a_key_of_secure_aggregation(marks, cluster, mode):
     places = {"keys": "".join(grid.run("kv", "get", name).stdout for name in names).encode()}
     (marks / "read").touch()
     grid.run("job", "wait", "run")
-    places["logs"] = "".join(grid.run("task", "logs", f"run/supernode-{node}").stdout for node in range(3)).encode()
+    places["logs"] = "".join(
+        grid.run("task", "logs", f"run/supernode-{node}").stdout for node in range(3)
+    ).encode()
     audit = grid.json("job", "audit", "run")
     grid.run("dev", "down")
-    places["disks"] = b"".join(path.read_bytes() for path in grid.folder.rglob("*") if path.is_file())
+    places["disks"] = b"".join(
+        path.read_bytes() for path in grid.folder.rglob("*") if path.is_file()
+    )
 
     keys = [(path.name.split()[1], path.read_bytes()) for path in marks.glob("key *")]
     assert {name for name, _ in keys} == {"sk1", "sk2", "rd_seed"}
@@ -60,7 +73,9 @@ def test_no_reader_finds_a_key_of_secure_aggregation(marks, cluster, mode):
         assert found == ({"sk1", "sk2", "rd_seed"} if mode else set()), place
 
     # The clients send 1, 2 and 3. Without its keys, the first one drops out of one round.
-    assert json.loads((marks / "means").read_text()) == pytest.approx([2, 2] if mode else [2.5, 2], abs=0.01)
+    assert json.loads((marks / "means").read_text()) == pytest.approx(
+        [2, 2] if mode else [2.5, 2], abs=0.01
+    )
     assert (audit["reproducible"], audit["differences"]) == ("yes" if mode else "no", [])
     assert len(audit["losses"]) == (0 if mode else 1)
     if not mode:
@@ -77,8 +92,12 @@ def test_a_private_supernode_keeps_its_state_or_says_that_it_is_lost(marks, clus
     assert json.loads((marks / "counts").read_text()) == expected
     audit = grid.json("job", "audit", "run")
     reply, state = audit["losses"]
-    assert reply.startswith("message 3 to supernode-0: the SuperNode stopped while it sent its reply")
-    assert state.startswith("message 5 to supernode-0: the SuperNode restarted on a machine without its context.state")
+    assert reply.startswith(
+        "message 3 to supernode-0: the SuperNode stopped while it sent its reply"
+    )
+    assert state.startswith(
+        "message 5 to supernode-0: the SuperNode restarted on a machine without its context.state"
+    )
     assert f"warning: {state}" in log and state in grid.run("job", "audit", "run").stdout
     assert (audit["replayed"], audit["differences"], audit["reproducible"]) == (4, [], "no")
     assert "run/" not in grid.run("kv", "ls").stdout
@@ -102,16 +121,34 @@ def test_the_seed_of_a_private_job_predicts_nothing_of_opacus(cluster, opacus_jo
     predicted = predict()
     assert predicted == predict()
 
-    grid, folder = cluster(workers=2), tmp_path / "code"
+    grid = cluster(workers=2)
+    folder = tmp_path / "code"
     folder.mkdir()
     sizes = ["--shards", 2, "--trainers", 2, "--rounds", 3, "--seed", 5, "--verify", 1]
-    grid.run("train", shutil.copy(HERE / "opacus_job.py", folder), "--name", "dp", *sizes, "--private", "--watch")
-    results = [grid.json("task", "describe", f"dp/trainer-{number}")["result"] for number in range(2)]
+    grid.run(
+        "train",
+        shutil.copy(HERE / "opacus_job.py", folder),
+        "--name",
+        "dp",
+        *sizes,
+        "--private",
+        "--watch",
+    )
+    results = [
+        grid.json("task", "describe", f"dp/trainer-{number}")["result"] for number in range(2)
+    ]
     for kind in ("rows", "noise"):
         drawn = [tuple(each) for result in results if result for each in result[kind]]
-        assert len(set(drawn)) == len(drawn) >= 6 and not set(drawn) & set(map(tuple, predicted[kind]))
+        assert len(set(drawn)) == len(drawn) >= 6 and not set(drawn) & set(
+            map(tuple, predicted[kind])
+        )
     audit = grid.json("job", "audit", "dp")
-    assert (audit["accepted"], audit["compared"], audit["mismatches"], audit["reproducible"]) == (6, 0, 0, "no")
+    assert (audit["accepted"], audit["compared"], audit["mismatches"], audit["reproducible"]) == (
+        6,
+        0,
+        0,
+        "no",
+    )
     assert "private" in audit["reproducible_reason"]
 
 
@@ -135,7 +172,9 @@ def test_the_block_around_a_pytorch_loop_has_secret_batches_and_noise(monkeypatc
     def draws():
         model = torch.nn.Linear(1, 1)
         optimizer = torch.optim.SGD(model.parameters(), lr=1e-9)
-        loader = torch.utils.data.DataLoader(torch.arange(1000.0)[:, None], batch_size=8, shuffle=True)
+        loader = torch.utils.data.DataLoader(
+            torch.arange(1000.0)[:, None], batch_size=8, shuffle=True
+        )
         drawn = set()
         with raftgrid.DataParallel(model, optimizer, job=raftgrid.init(rounds=2)) as run:
             for batch in run.batches(loader):

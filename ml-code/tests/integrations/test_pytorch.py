@@ -36,8 +36,11 @@ PACKAGES = {"plain": "torch", "trainer": "transformers", "lightning_module": "li
 MATRIX = [(integration, mode) for integration in PACKAGES for mode in ("diloco", "gradients")]
 ON_CLUSTER = MATRIX if os.environ.get("PYTORCH_MATRIX") else MATRIX[:1]
 TASK_ENVIRONMENT = {"PYTHONHASHSEED": "0"}
-ROUNDS, SHARDS = 12, 4
-PRETRAINED, LORA_ROUNDS, LORA_SHARDS = "distilbert/distilgpt2", 3, 2
+ROUNDS = 12
+SHARDS = 4
+PRETRAINED = "distilbert/distilgpt2"
+LORA_ROUNDS = 3
+LORA_SHARDS = 2
 GATED = """
 import os, runpy, time, raftgrid
 push = raftgrid.Step.push_delta
@@ -79,7 +82,12 @@ def run_alone(integration, mode):
     """Returns the SHA-256 of an example's model, after it has checked that the loss fell."""
     pytest.importorskip(PACKAGES[integration])
     job = {"RAFTGRID_ROUNDS": str(ROUNDS), "RAFTGRID_NUM_SHARDS": str(SHARDS)}
-    environ = {**os.environ, **TASK_ENVIRONMENT, **job, "PYTHONPATH": str(Path(raftgrid.__file__).parents[1])}
+    environ = {
+        **os.environ,
+        **TASK_ENVIRONMENT,
+        **job,
+        "PYTHONPATH": str(Path(raftgrid.__file__).parents[1]),
+    }
     command = [sys.executable, "-B", EXAMPLES / f"{integration}.py", *arguments(mode)]
     done = subprocess.run(command, env=environ, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
@@ -93,7 +101,15 @@ def run_alone(integration, mode):
 def submit(cluster, name, integration, mode, trainers):
     sizes = ["--rounds", ROUNDS, "--shards", SHARDS, "--trainers", trainers]
     cluster.run(
-        "train", EXAMPLES / f"{integration}.py", "--name", name, *sizes, "--verify", 0.2, "--", *arguments(mode)
+        "train",
+        EXAMPLES / f"{integration}.py",
+        "--name",
+        name,
+        *sizes,
+        "--verify",
+        0.2,
+        "--",
+        *arguments(mode),
     )
 
 
@@ -118,11 +134,18 @@ def trainers_by_node(cluster):
     found = {}
     for process in Path("/proc").glob("[0-9]*"):
         try:
-            pairs = (pair.split("=", 1) for pair in (process / "environ").read_text().split("\0") if "=" in pair)
-            environ, program = dict(pairs), (process / "exe").resolve()
+            pairs = (
+                pair.split("=", 1)
+                for pair in (process / "environ").read_text().split("\0")
+                if "=" in pair
+            )
+            environ = dict(pairs)
+            program = (process / "exe").resolve()
         except (OSError, UnicodeDecodeError):
             continue
-        if environ.get("RAFTGRID_DIR", "").startswith(str(cluster.folder)) and program.name.startswith("python"):
+        if environ.get("RAFTGRID_DIR", "").startswith(
+            str(cluster.folder)
+        ) and program.name.startswith("python"):
             found[environ["RAFTGRID_NODE"]] = int(process.name)
     return found
 
@@ -145,7 +168,9 @@ def stopped(*processes):
 
 
 @pytest.mark.parametrize("integration, mode", ON_CLUSTER)
-def test_an_example_has_the_same_bits_alone_on_one_worker_and_on_four_that_fail(cluster, integration, mode):
+def test_an_example_has_the_same_bits_alone_on_one_worker_and_on_four_that_fail(
+    cluster, integration, mode
+):
     alone = run_alone(integration, mode)
     running = cluster(workers=4, slots=1)
     submit(running, "calm", integration, mode, trainers=1)
@@ -153,7 +178,9 @@ def test_an_example_has_the_same_bits_alone_on_one_worker_and_on_four_that_fail(
 
     submit(running, "faults", integration, mode, trainers=4)
     workers = {node["name"]: node["pid"] for node in running.json("dev", "status")["nodes"]}
-    first, second, stalled = "worker-1", "worker-2", "worker-3"
+    first = "worker-1"
+    second = "worker-2"
+    stalled = "worker-3"
     wait_for(running, "faults", lambda job: job["rounds_committed"] >= 1)
     trainers = trainers_by_node(running)
     assert trainers
@@ -175,34 +202,65 @@ def test_the_example_of_a_framework_learns(integration):
 
 
 @pytest.mark.parametrize("lora", [True, False] if os.environ.get("PYTORCH_MATRIX") else [True])
-def test_a_pretrained_model_has_the_same_bits_after_kills_and_from_pretrained_loads_it(cluster, tmp_path, lora):
-    peft, transformers = pytest.importorskip("peft"), pytest.importorskip("transformers")
+def test_a_pretrained_model_has_the_same_bits_after_kills_and_from_pretrained_loads_it(
+    cluster, tmp_path, lora
+):
+    peft = pytest.importorskip("peft")
+    transformers = pytest.importorskip("transformers")
     try:
         base = transformers.AutoModelForCausalLM.from_pretrained(PRETRAINED)
         tokenizer = transformers.AutoTokenizer.from_pretrained(PRETRAINED)
     except OSError as error:
         pytest.skip(f"the hub can't be reached: {error}")
     script = EXAMPLES / "finetune.py"
-    options = ["--lora", "4"] * lora + ["--length", "16", "--batch", "2", "--every", "2", "--held-out", "8"]
+    options = ["--lora", "4"] * lora + [
+        "--length",
+        "16",
+        "--batch",
+        "2",
+        "--every",
+        "2",
+        "--held-out",
+        "8",
+    ]
     sizes = {"RAFTGRID_ROUNDS": str(LORA_ROUNDS), "RAFTGRID_NUM_SHARDS": str(LORA_SHARDS)}
-    environ = {**os.environ, **TASK_ENVIRONMENT, **sizes, "PYTHONPATH": str(Path(raftgrid.__file__).parents[1])}
-    alone = subprocess.run([sys.executable, "-B", script, *options], env=environ, capture_output=True, text=True)
+    environ = {
+        **os.environ,
+        **TASK_ENVIRONMENT,
+        **sizes,
+        "PYTHONPATH": str(Path(raftgrid.__file__).parents[1]),
+    }
+    alone = subprocess.run(
+        [sys.executable, "-B", script, *options], env=environ, capture_output=True, text=True
+    )
     assert alone.returncode == 0, alone.stderr
     *_, model_line, result_line = alone.stdout.splitlines()
     result = json.loads(result_line.removeprefix("result "))
     assert result["loss_after"] < result["loss_before"] - 0.05
 
-    gated, gate = tmp_path / "script" / "gated.py", tmp_path / "gate"
+    gated = tmp_path / "script" / "gated.py"
+    gate = tmp_path / "gate"
     gated.parent.mkdir()
     gated.write_text(GATED.format(gate=str(gate), script=str(script)))
     running = cluster(workers=2, slots=1)
-    sizes = ["--rounds", LORA_ROUNDS, "--shards", LORA_SHARDS, "--trainers", 2, "--aggregators", "workers"]
+    sizes = [
+        "--rounds",
+        LORA_ROUNDS,
+        "--shards",
+        LORA_SHARDS,
+        "--trainers",
+        2,
+        "--aggregators",
+        "workers",
+    ]
     running.run("train", gated, "--name", "tuned", *sizes, "--", *options)
     wait_for(running, "tuned", lambda job: job["rounds_committed"] >= 1)
     kill_and_restart(running, "worker-1")
     kill_and_restart(running, running.leader())
     gate.touch()
-    assert final_sha256(running, "tuned", LORA_ROUNDS * LORA_SHARDS) == model_line.removeprefix("model sha256=")
+    assert final_sha256(running, "tuned", LORA_ROUNDS * LORA_SHARDS) == model_line.removeprefix(
+        "model sha256="
+    )
 
     if lora:
         running.run("artifact", "get", "tuned/model@latest", tmp_path / "model")
@@ -210,15 +268,25 @@ def test_a_pretrained_model_has_the_same_bits_after_kills_and_from_pretrained_lo
     else:
         base.config.save_pretrained("tuned")
     assert export.main(["tuned", "--model", "tuned", "--endpoints", running.endpoints()]) == 0
-    tokens = tokenizer(" ".join(topics["assignment"].split())[:500], return_tensors="pt")["input_ids"][0]
-    tokens = tokens[: len(tokens) // 16 * 16].view(-1, 16)  # the model has only seen rows of this length
+    tokens = tokenizer(" ".join(topics["assignment"].split())[:500], return_tensors="pt")[
+        "input_ids"
+    ][0]
+    tokens = tokens[: len(tokens) // 16 * 16].view(
+        -1, 16
+    )  # the model has only seen rows of this length
     with torch.no_grad():
         before = base(tokens, labels=tokens).loss
-        tuned = peft.PeftModel.from_pretrained(base, "tuned") if lora else type(base).from_pretrained("tuned")
+        tuned = (
+            peft.PeftModel.from_pretrained(base, "tuned")
+            if lora
+            else type(base).from_pretrained("tuned")
+        )
         assert tuned(tokens, labels=tokens).loss < before
 
 
-def test_a_cluster_stores_frozen_tensors_for_the_export_and_deletes_them_with_the_job(cluster, tmp_path):
+def test_a_cluster_stores_frozen_tensors_for_the_export_and_deletes_them_with_the_job(
+    cluster, tmp_path
+):
     script = tmp_path / "script" / "train.py"
     script.parent.mkdir()
     script.write_text(PARTLY_FROZEN)
@@ -241,7 +309,8 @@ def train_in_shifts(integration, mode, shifts, **options):
     """Trains 4 rounds of 3 shards. Each shift has new objects, as a new process has."""
     whole = raftgrid.init(rounds=4, num_shards=3)
     for steps in shifts:
-        job, network = shift_of(whole, steps), Network(dropout=0.2)
+        job = shift_of(whole, steps)
+        network = Network(dropout=0.2)
         getattr(loops, integration)(job, mode, network, Points(noise=0.1), ramp=0.1, **options)
     assert ["loss" in metrics for metrics in whole._backend.metrics] == [True] * 4
     assert torch.equal(network.layers[0].weight, torch.from_numpy(final_weight(job)))
@@ -249,17 +318,23 @@ def train_in_shifts(integration, mode, shifts, **options):
 
 
 def final_weight(job):
-    return next(array for name, array in job.load_final().items() if name.endswith("layers.0.weight"))
+    return next(
+        array for name, array in job.load_final().items() if name.endswith("layers.0.weight")
+    )
 
 
 @pytest.mark.parametrize("integration, mode", MATRIX)
 def test_the_bits_do_not_depend_on_which_process_computes_a_step(integration, mode):
     # One shift gets no step at all, and the last one comes after the job's end.
-    assert train_in_shifts(integration, mode, [99]) == train_in_shifts(integration, mode, [1, 0, 4, 2, 99, 99])
+    assert train_in_shifts(integration, mode, [99]) == train_in_shifts(
+        integration, mode, [1, 0, 4, 2, 99, 99]
+    )
 
 
 def test_the_workers_of_a_loader_do_not_change_the_bits():
-    assert train_in_shifts("plain", "diloco", [99]) == train_in_shifts("plain", "diloco", [5, 99], workers=2)
+    assert train_in_shifts("plain", "diloco", [99]) == train_in_shifts(
+        "plain", "diloco", [5, 99], workers=2
+    )
 
 
 def test_slow_links_change_the_bits_in_the_same_way_in_each_process():
@@ -270,15 +345,24 @@ def test_slow_links_change_the_bits_in_the_same_way_in_each_process():
 
 @pytest.mark.parametrize("integration, mode", MATRIX)
 def test_one_shard_computes_what_pytorch_alone_computes(integration, mode):
-    rounds, points = 5, data.Subset(Points(), range(2 * EVERY * ACCUMULATE * BATCH))  # an epoch has whole rounds
-    updates, options = (rounds * EVERY, {"outer": raftgrid.FedAvg()}) if mode == "diloco" else (rounds, {})
-    job, network, batches = raftgrid.init(rounds=rounds), Network(), []
+    rounds = 5
+    points = data.Subset(
+        Points(), range(2 * EVERY * ACCUMULATE * BATCH)
+    )  # an epoch has whole rounds
+    updates, options = (
+        (rounds * EVERY, {"outer": raftgrid.FedAvg()}) if mode == "diloco" else (rounds, {})
+    )
+    job = raftgrid.init(rounds=rounds)
+    network = Network()
+    batches = []
     network.register_forward_pre_hook(
-        lambda module, _, batch: batches.append(batch) if module.training else None, with_kwargs=True
+        lambda module, _, batch: batches.append(batch) if module.training else None,
+        with_kwargs=True,
     )
     getattr(loops, integration)(job, mode, network, points, ramp=0, **options)
 
-    expected, losses = Network(), []
+    expected = Network()
+    losses = []
     optimizer = loops.adamw(expected)
     scheduler = loops.cosine(optimizer, updates)
     for update in range(updates):
@@ -302,10 +386,14 @@ def in_two_groups(parameters, **settings):
 @pytest.mark.parametrize(
     "make",
     [
-        lambda p: torch.optim.SGD(p, 0.05, momentum=0.8, nesterov=True, weight_decay=0.1, foreach=True),
+        lambda p: torch.optim.SGD(
+            p, 0.05, momentum=0.8, nesterov=True, weight_decay=0.1, foreach=True
+        ),
         lambda p: torch.optim.Adam(p, 0.05, betas=(0.7, 0.8), eps=0.01, weight_decay=0.1),
         lambda p: torch.optim.AdamW(p, 0.05, eps=0.01, weight_decay=0.5, fused=True),
-        lambda p: torch.optim.AdamW(in_two_groups(p, weight_decay=0), 0.05, eps=0.01, weight_decay=0.5, fused=True),
+        lambda p: torch.optim.AdamW(
+            in_two_groups(p, weight_decay=0), 0.05, eps=0.01, weight_decay=0.5, fused=True
+        ),
         lambda p: torch.optim.SGD(in_two_groups(p, lr=0.2), 0.05, momentum=0.8),
     ],
 )
@@ -315,12 +403,16 @@ def test_the_job_has_the_settings_of_the_optimizer(make, has_own_rates):
             return torch.optim.lr_scheduler.LambdaLR(optimizer, lambda update: 1 / (1 + update))
         return torch.optim.lr_scheduler.StepLR(optimizer, 2, 0.5)
 
-    network, expected = Network(), Network()
+    network = Network()
+    expected = Network()
     # The optimizers leave out the last layer, so it must not change.
     optimizer, reference = (make(each.layers[:2].parameters()) for each in (network, expected))
     scheduler, steps = map(make_scheduler, (optimizer, reference))
-    scaler, batches = torch.amp.GradScaler("cpu"), []
-    with raftgrid.DataParallel(network, optimizer, keep=[scheduler, scaler], job=raftgrid.init(rounds=5)) as run:
+    scaler = torch.amp.GradScaler("cpu")
+    batches = []
+    with raftgrid.DataParallel(
+        network, optimizer, keep=[scheduler, scaler], job=raftgrid.init(rounds=5)
+    ) as run:
         for batch in run.batches(data.DataLoader(Points(), BATCH)):
             scaler.scale(network(**batch)["loss"]).backward()
             scaler.step(optimizer)
@@ -342,15 +434,26 @@ def test_the_trainer_may_have_weight_decay_and_any_scheduler(kind):
     assert in_one == train_in_shifts("trainer", "gradients", [1, 4, 99], settings=settings)
 
     # With one shard, these local steps are the Trainer's own updates.
-    network, expected = Network(), Network()
+    network = Network()
+    expected = Network()
     loops.trainer(raftgrid.init(rounds=EVERY), "gradients", network, Points(), 0, settings=settings)
-    loops.trainer(raftgrid.init(rounds=1), "diloco", expected, Points(), 0, settings=settings, outer=raftgrid.FedAvg())
+    loops.trainer(
+        raftgrid.init(rounds=1),
+        "diloco",
+        expected,
+        Points(),
+        0,
+        settings=settings,
+        outer=raftgrid.FedAvg(),
+    )
     torch.testing.assert_close(network.state_dict(), expected.state_dict())
 
 
 def test_a_model_in_bfloat16_trains_and_the_block_leaves_no_hook():
-    network, original = Network().bfloat16(), data.DataLoader.__iter__
-    optimizer, loader = loops.adamw(network), data.DataLoader(Points(), 5, shuffle=True, collate_fn=lambda rows: rows)
+    network = Network().bfloat16()
+    original = data.DataLoader.__iter__
+    optimizer = loops.adamw(network)
+    loader = data.DataLoader(Points(), 5, shuffle=True, collate_fn=lambda rows: rows)
     with raftgrid.DiLoCo(network, optimizer, every=1, job=raftgrid.init(rounds=5, num_shards=2)):
         for batch in loader:
             network.layers(torch.stack([point["x"] for point in batch]).bfloat16()).sum().backward()
@@ -370,7 +473,8 @@ class Loop:
     """A plain loop in pieces, for wrong uses."""
 
     def __init__(self):
-        self.network, self.loader = Network(), data.DataLoader(Points(), BATCH)
+        self.network = Network()
+        self.loader = data.DataLoader(Points(), BATCH)
         self.optimizer = loops.adamw(self.network)
 
     def block(self, **options):
@@ -396,13 +500,16 @@ WRONG_LOOPS = {
     "has trained nothing": lambda loop: loop.train([next(iter(loop.loader))]),
     "one `with` block": lambda loop: loop.block().__enter__(),
     "second optimizer": lambda loop: loop.train(loop.loader, loops.adamw(loop.network).step),
-    "parameter group": lambda loop: loop.train(loop.loader, lambda: loop.optimizer.add_param_group({"params": []})),
+    "parameter group": lambda loop: loop.train(
+        loop.loader, lambda: loop.optimizer.add_param_group({"params": []})
+    ),
 }
 
 
 @pytest.mark.parametrize("message", WRONG_LOOPS)
 def test_a_wrong_loop_gets_an_error(message):
-    loop, original = Loop(), data.DataLoader.__iter__
+    loop = Loop()
+    original = data.DataLoader.__iter__
     with pytest.raises(raftgrid.RaftgridError, match=message), loop.block():
         WRONG_LOOPS[message](loop)
     assert data.DataLoader.__iter__ is original
@@ -417,7 +524,8 @@ def test_a_second_block_is_refused_unless_it_has_a_new_model_and_no_cluster(monk
         return pytest.raises(raftgrid.RaftgridError, match="one training loop")
 
     monkeypatch.setattr(Run, "_blocks", type(Run._blocks)())
-    first, job = Loop(), raftgrid.init(rounds=1)
+    first = Loop()
+    job = raftgrid.init(rounds=1)
     train(first, job=job)
     with refused():
         train(first)
@@ -438,15 +546,23 @@ def test_the_job_starts_from_weights_that_the_script_loads_inside_the_block():
 
 
 @pytest.mark.parametrize("shifts", [[99], [1, 3, 1, 2, 99]])
-@pytest.mark.parametrize("block", [functools.partial(raftgrid.DiLoCo, every=2), raftgrid.DataParallel])
+@pytest.mark.parametrize(
+    "block", [functools.partial(raftgrid.DiLoCo, every=2), raftgrid.DataParallel]
+)
 def test_each_shard_freezes_and_unfreezes_layers_at_the_same_update(block, shifts):
     whole = raftgrid.init(rounds=4, num_shards=3)
     for steps in shifts:
         loop = Loop()
-        weight, norm = loop.network.layers[0].weight.requires_grad_(False), loop.network.layers[1]
-        with block(loop.network, loop.optimizer, trained_later=weight, job=shift_of(whole, steps)) as run:
+        weight = loop.network.layers[0].weight.requires_grad_(False)
+        norm = loop.network.layers[1]
+        with block(
+            loop.network, loop.optimizer, trained_later=weight, job=shift_of(whole, steps)
+        ) as run:
             for batch in run.batches(loop.loader):
-                assert (weight.requires_grad, norm.training) == (run.global_step > 1, run.global_step <= 1)
+                assert (weight.requires_grad, norm.training) == (
+                    run.global_step > 1,
+                    run.global_step <= 1,
+                )
                 loop.train([batch])
                 if run.global_step == 1:
                     weight.requires_grad_(True)
@@ -458,8 +574,10 @@ def test_other_optimizers_keep_the_bits_if_they_are_kept_or_exist_for_one_batch(
     def train(shifts):
         whole = raftgrid.init(rounds=3, num_shards=2)
         for steps in shifts:
-            loop, job = Loop(), shift_of(whole, steps)
-            loop.optimizer, second = loops.adamw(loop.network.layers[:2]), loops.adamw(loop.network.layers[2:])
+            loop = Loop()
+            job = shift_of(whole, steps)
+            loop.optimizer = loops.adamw(loop.network.layers[:2])
+            second = loops.adamw(loop.network.layers[2:])
             with loop.block(keep=[second], job=job):
                 for batch in loop.loader:
                     loop.network(**batch)["loss"].backward()
@@ -473,7 +591,8 @@ def test_other_optimizers_keep_the_bits_if_they_are_kept_or_exist_for_one_batch(
 
 
 def test_a_process_may_validate_a_kept_module_at_any_batch():
-    loop, average = Loop(), Network()
+    loop = Loop()
+    average = Network()
     with loop.block(keep=[average], job=raftgrid.init(rounds=2, num_shards=2)) as run:
         for number, batch in enumerate(loop.loader):
             loop.train([batch])
@@ -483,7 +602,8 @@ def test_a_process_may_validate_a_kept_module_at_any_batch():
 
 
 def test_each_shard_begins_with_the_flags_of_the_round():
-    loop, teacher = Loop(), Network()
+    loop = Loop()
+    teacher = Network()
     with loop.block(keep=[teacher], job=raftgrid.init(rounds=2, num_shards=2)) as run:
         for batch in loop.loader:
             assert teacher.training == (run.global_step == 0)
@@ -492,7 +612,8 @@ def test_each_shard_begins_with_the_flags_of_the_round():
 
 def test_torchscript_does_not_change_the_bits():
     def train(convert):
-        loop, job = Loop(), raftgrid.init(rounds=3)
+        loop = Loop()
+        job = raftgrid.init(rounds=3)
         loop.network.layers = convert(loop.network.layers)
         loop.network.unused = torch.jit.freeze(torch.jit.script(torch.nn.Tanh().eval()))
         with loop.block(job=job):
@@ -505,7 +626,8 @@ def test_torchscript_does_not_change_the_bits():
 def test_a_second_optimizer_needs_its_module_and_diloco():
     def train(block, make_parameters):
         loop = Loop()
-        loop.optimizer, second = loops.adamw(loop.network.layers[:2]), torch.optim.SGD(make_parameters(loop.network))
+        loop.optimizer = loops.adamw(loop.network.layers[:2])
+        second = torch.optim.SGD(make_parameters(loop.network))
         with block(loop.network, loop.optimizer, job=raftgrid.init(rounds=1)):
             loop.train(loop.loader, second.step)
 

@@ -84,13 +84,13 @@ def output(grid, name, tmp_path):
     return target.read_text()
 
 
-def test_a_training_that_fails_stops_and_ends_continues_to_the_bits_of_a_whole_one(cluster, tmp_path):
+def test_a_training_that_fails_stops_and_ends_continues_to_the_bits_of_a_whole_one(
+    cluster, tmp_path
+):
     grid = cluster(workers=2, slots=2)
     (tmp_path / "targets.txt").write_text("1 2 3 5 8 13 21")
     grid.run("artifact", "push", tmp_path / "targets.txt", "targets")
-    flags = (
-        "--shards 2 --trainers 2 --retries 0 --input targets.txt=targets --set train.config.lr=0.1 --outputs last.txt"
-    )
+    flags = "--shards 2 --trainers 2 --retries 0 --input targets.txt=targets --set train.config.lr=0.1 --outputs last.txt"
 
     def code(fail=None, stop=None):
         return write(tmp_path / "code", f"FAIL, STOP = {fail}, {stop}" + ADAM)
@@ -100,13 +100,25 @@ def test_a_training_that_fails_stops_and_ends_continues_to_the_bits_of_a_whole_o
         return job["phase"], job["rounds_committed"]
 
     grid.run("train", code(), "--name", "whole", "--rounds", 50, *flags.split(), "--watch")
-    failed = grid.run("train", code(fail=10), "--name", "parts", "--rounds", 30, *flags.split(), "--watch", check=False)
+    failed = grid.run(
+        "train",
+        code(fail=10),
+        "--name",
+        "parts",
+        "--rounds",
+        30,
+        *flags.split(),
+        "--watch",
+        check=False,
+    )
     assert described() == ("paused", 10) and "gridctl job resume parts" in failed.stderr
     assert "round 10/30" in grid.run("job", "watch", "parts", check=False).stdout
     grid.run("job", "resume", "parts", "--folder", code(stop=20).parent, "--watch")
     assert described() == ("completed", 20)
     (tmp_path / "targets.txt").write_text("0 0 0 0 0 0 0")
-    grid.run("artifact", "push", tmp_path / "targets.txt", "targets")  # the job keeps the first version
+    grid.run(
+        "artifact", "push", tmp_path / "targets.txt", "targets"
+    )  # the job keeps the first version
     grid.run("dev", "kill", "leader")
     grid.run("job", "resume", "parts", "--folder", code().parent, "--watch")
     assert described() == ("completed", 30)
@@ -114,9 +126,15 @@ def test_a_training_that_fails_stops_and_ends_continues_to_the_bits_of_a_whole_o
     grid.run("job", "resume", "parts", "--rounds", 50, "--watch")
 
     whole, parts = (grid.json("job", "audit", name) for name in ("whole", "parts"))
-    assert (parts["model_sha256"], parts["rows"], parts["accepted"]) == (whole["model_sha256"], whole["rows"], 100)
+    assert (parts["model_sha256"], parts["rows"], parts["accepted"]) == (
+        whole["model_sha256"],
+        whole["rows"],
+        100,
+    )
     assert parts["ledger_verified"] and len(parts["lineage"]) == 3
-    assert output(grid, "parts/outputs/last.txt", tmp_path) == output(grid, "whole/outputs/last.txt", tmp_path)
+    assert output(grid, "parts/outputs/last.txt", tmp_path) == output(
+        grid, "whole/outputs/last.txt", tmp_path
+    )
 
     back = ("job", "resume", "parts", "--from-round", 49, "--watch", "--input")
     assert "NAME@VERSION" in grid.run(*back, "targets.txt=targets", check=False).stderr
@@ -127,20 +145,28 @@ def test_a_training_that_fails_stops_and_ends_continues_to_the_bits_of_a_whole_o
     while described()[1] < 60:
         time.sleep(0.05)
     assert grid.json("job", "stop", "parts")["phase"] in ("storing", "completed")
-    assert output(grid, "parts/outputs/last.txt", tmp_path) != output(grid, "whole/outputs/last.txt", tmp_path)
+    assert output(grid, "parts/outputs/last.txt", tmp_path) != output(
+        grid, "whole/outputs/last.txt", tmp_path
+    )
 
 
-def test_a_loop_with_epochs_keeps_its_variables_and_its_files_when_its_only_trainer_dies(cluster, tmp_path):
+def test_a_loop_with_epochs_keeps_its_variables_and_its_files_when_its_only_trainer_dies(
+    cluster, tmp_path
+):
     pytest.importorskip("torch")
     script = write(tmp_path / "code", EPOCHS)
     environ = {**os.environ, "RAFTGRID_NUM_SHARDS": "2", "PYTHONPATH": str(SOURCES)}
-    subprocess.run([sys.executable, "-B", script], env=environ, cwd=tmp_path, check=True, capture_output=True)
+    subprocess.run(
+        [sys.executable, "-B", script], env=environ, cwd=tmp_path, check=True, capture_output=True
+    )
 
     grid = cluster(workers=1, slots=1)
     flags = "--name epochs --shards 2 --trainers 1 --rounds 99 --outputs best.pt --outputs losses.txt --watch"
     grid.run("train", script, *flags.split(), "--", tmp_path)
     assert (tmp_path / "in an epoch").exists() and (tmp_path / "after an epoch").exists()
-    assert output(grid, "epochs/outputs/losses.txt", tmp_path) == (tmp_path / "losses.txt").read_text()
+    assert (
+        output(grid, "epochs/outputs/losses.txt", tmp_path) == (tmp_path / "losses.txt").read_text()
+    )
     audit = grid.json("job", "audit", "epochs")
     assert (audit["rounds"], audit["mismatches"], audit["rows"]["epochs"]) == (
         12,
@@ -176,23 +202,42 @@ run.job.result({"rates": rates, "first": first["2.bias"].item()})
 def ended(grid, name):
     """Waits for the job and its tasks."""
     grid.run("job", "wait", name, check=False)
-    while any(task["status"] not in ("completed", "failed") for task in grid.json("job", "describe", name)["tasks"]):
+    while any(
+        task["status"] not in ("completed", "failed")
+        for task in grid.json("job", "describe", name)["tasks"]
+    ):
         time.sleep(0.05)
     return grid.json("job", "describe", name)
 
 
 def test_a_job_branches_and_returns_with_its_states_its_variables_and_its_rows(cluster, tmp_path):
     pytest.importorskip("torch")
-    grid, script = cluster(workers=1, slots=1), write(tmp_path / "code", LARGE_STATES)
+    grid = cluster(workers=1, slots=1)
+    script = write(tmp_path / "code", LARGE_STATES)
 
     def train(name, rounds, *flags, rate=0.001):
         grid.run(
-            "train", script, "--name", name, "--shards", 2, "--trainers", 1, "--rounds", rounds, *flags, "--", rate
+            "train",
+            script,
+            "--name",
+            name,
+            "--shards",
+            2,
+            "--trainers",
+            1,
+            "--rounds",
+            rounds,
+            *flags,
+            "--",
+            rate,
         )
         return ended(grid, name)
 
-    whole, short = train("whole", 20), train("short", 13)
-    assert short["kept_rounds"][-1] == 13 and short["kept_rounds"][:-1], "the last states are stored"
+    whole = train("whole", 20)
+    short = train("short", 13)
+    assert short["kept_rounds"][-1] == 13 and short["kept_rounds"][:-1], (
+        "the last states are stored"
+    )
     earlier = short["kept_rounds"][-2]
     grid.run("job", "resume", "short", "--from-round", earlier, "--rounds", 20)
     back = ended(grid, "short")
@@ -203,7 +248,10 @@ def test_a_job_branches_and_returns_with_its_states_its_variables_and_its_rows(c
 
     for job in (back, branch):
         assert (job["model_sha256"], job["result"]) == (whole["model_sha256"], whole["result"])
-    assert slower["result"]["rates"][0] == 0.001 and slower["result"]["rates"][-1] == whole["result"]["rates"][-1] / 4
+    assert (
+        slower["result"]["rates"][0] == 0.001
+        and slower["result"]["rates"][-1] == whole["result"]["rates"][-1] / 4
+    )
     audit, of_whole = (grid.json("job", "audit", name) for name in ("branch", "whole"))
     assert (audit["ledger_sha256"], audit["rows"], audit["mismatches"]) == (
         of_whole["ledger_sha256"],
@@ -211,7 +259,10 @@ def test_a_job_branches_and_returns_with_its_states_its_variables_and_its_rows(c
         0,
     )
     returned, branched = audit["lineage"]
-    assert f"from round 13 to round {earlier}" in returned and f"from job short at round {earlier}" in branched
+    assert (
+        f"from round 13 to round {earlier}" in returned
+        and f"from job short at round {earlier}" in branched
+    )
 
 
 SMALL = """
@@ -263,12 +314,17 @@ lr = [0.5, 2.0]
 
 
 def test_trainings_are_steps_of_a_pipeline_and_elements_of_a_sweep(cluster, tmp_path):
-    grid, code = cluster(workers=2, slots=2), write(tmp_path / "code", "FAIL = 6" + SMALL).parent
+    grid = cluster(workers=2, slots=2)
+    code = write(tmp_path / "code", "FAIL = 6" + SMALL).parent
     (code / "pipe.toml").write_text(PIPELINE)
     (code / "sweep.toml").write_text(SWEEP)
     grid.run("job", "submit", code / "pipe.toml")
     failed = ended(grid, "pipe")
-    assert failed["phase"] == "failed" and "pipe/second" in failed["reason"] and "a fault" in failed["reason"]
+    assert (
+        failed["phase"] == "failed"
+        and "pipe/second" in failed["reason"]
+        and "a fault" in failed["reason"]
+    )
     assert "pipe/second/trainer-0 | " in grid.run("job", "logs", "pipe").stdout
     write(code, "FAIL = None" + SMALL)
     grid.run("job", "resume", "pipe", "--folder", code)
@@ -276,7 +332,10 @@ def test_trainings_are_steps_of_a_pipeline_and_elements_of_a_sweep(cluster, tmp_
     assert grid.json("job", "audit", "pipe/second")["accepted"] == 8
 
     grid.run("job", "submit", code / "sweep.toml", "--wait")
-    assert [grid.json("job", "describe", f"sweep/{index}")["result"]["w"] for index in (0, 1)] == [-4.0, -10.0]
+    assert [grid.json("job", "describe", f"sweep/{index}")["result"]["w"] for index in (0, 1)] == [
+        -4.0,
+        -10.0,
+    ]
     refused = grid.run("job", "resume", "sweep/0", "--from-round", 1, check=False)
     assert "doesn't keep round 1; the nearest kept one is 2" in refused.stderr
     grid.run("job", "rm", "sweep")
@@ -296,12 +355,15 @@ for step in job.rounds():
 
 
 def test_the_audit_tells_another_order_of_a_sum_from_another_gradient(cluster, tmp_path):
-    grid, script = cluster(workers=2, slots=1), write(tmp_path / "code", NOISY)
+    grid = cluster(workers=2, slots=1)
+    script = write(tmp_path / "code", NOISY)
     found = {}
     for name, noise in (("order", 0), ("other", 1)):
         flags = f"--name {name} --shards 1 --trainers 2 --rounds 1000000 --verify 1 --tolerance 1e-5 -- {noise}"
         grid.run("train", script, *flags.split())
-        while (audit := grid.json("job", "audit", name))["within_tolerance"] + audit["mismatches"] < 3:
+        while (audit := grid.json("job", "audit", name))["within_tolerance"] + audit[
+            "mismatches"
+        ] < 3:
             time.sleep(0.05)
         grid.run("job", "cancel", name)
         found[name] = audit["reproducible"], audit["mismatches"] > 0

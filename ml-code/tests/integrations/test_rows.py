@@ -43,7 +43,16 @@ job.result({"uses": job.load_final()["uses"]})
 def submit(grid, folder, flags, *arguments):
     (folder / "script").mkdir()
     (folder / "script" / "count.py").write_text(SCRIPT)
-    grid.run("train", folder / "script" / "count.py", "--name", "count", *flags.split(), "--", folder, *arguments)
+    grid.run(
+        "train",
+        folder / "script" / "count.py",
+        "--name",
+        "count",
+        *flags.split(),
+        "--",
+        folder,
+        *arguments,
+    )
 
 
 def finish(grid):
@@ -73,7 +82,13 @@ def test_each_row_is_used_once_in_each_epoch_whoever_dies_or_joins(cluster, tmp_
     assert uses.tolist() == [33] * 40 and not (tmp_path / "uneven").exists()
     assert audit["verified_from_round"] > 0 and audit["compared"] > 0 and audit["mismatches"] == 0
     epochs = [{"first": 0, "last": 32, "used": 40}]
-    assert audit["rows"] == {"total": 40, "unit": "rows", "epochs": epochs, "verified": True, "fault": ""}
+    assert audit["rows"] == {
+        "total": 40,
+        "unit": "rows",
+        "epochs": epochs,
+        "verified": True,
+        "fault": "",
+    }
     assert "epochs 0-32: each of 40 rows used once" in grid.run("job", "audit", "count").stdout
 
 
@@ -84,5 +99,9 @@ def test_a_shard_that_misses_rounds_misses_no_row(cluster, tmp_path):
     assert uses.sum() == 30 * 2 * 3
     for part in (uses[:4], uses[4:7], uses[7:]):
         assert part.tolist() == sorted(part, reverse=True) and part[0] - part[-1] <= 1
-    by_audit = [each["used"] for each in audit["rows"]["epochs"] for _ in range(each["first"], each["last"] + 1)]
+    by_audit = [
+        each["used"]
+        for each in audit["rows"]["epochs"]
+        for _ in range(each["first"], each["last"] + 1)
+    ]
     assert by_audit == [(uses > epoch).sum() for epoch in range(int(uses.max()))]

@@ -40,7 +40,9 @@ with raftgrid.DiLoCo(model, optimizer, every=int(sys.argv[1])) as run:
     ],
 )
 def test_a_loop_gives_equal_bits_in_both_orders(run_selftest, tmp_path, loop, mode, counts):
-    pytest.importorskip({"plain": "torch", "trainer": "transformers", "lightning_module": "lightning"}[loop])
+    pytest.importorskip(
+        {"plain": "torch", "trainer": "transformers", "lightning_module": "lightning"}[loop]
+    )
     (tmp_path / "train.py").write_text(FRAMEWORK)
     code, out, errors = run_selftest(tmp_path / "train.py", "--rounds", 2, "--", loop, mode)
     assert code == 0 and counts in out[0] and '"torch":' in out[2], (out, errors)
@@ -50,10 +52,16 @@ def test_the_first_different_update_is_named(run_selftest, tmp_path):
     (tmp_path / "train.py").write_text(LONG_ROUNDS)
     code, out, errors = run_selftest(tmp_path / "train.py", "--rounds", 3, "--", 5)
     assert code == 1 and out[0].endswith("is in round 1, shard 1, update 3"), (out, errors)
-    assert "1 of 4 tensors" in out[1] and out[2].endswith("  0.weight") and "more than rounding" in out[3]
+    assert (
+        "1 of 4 tensors" in out[1]
+        and out[2].endswith("  0.weight")
+        and "more than rounding" in out[3]
+    )
 
 
 def test_a_round_may_be_longer_than_the_time(run_selftest, tmp_path):
     (tmp_path / "train.py").write_text(LONG_ROUNDS)
     code, out, errors = run_selftest(tmp_path / "train.py", "--seconds", 0, "--", 10**9)
-    assert code == 0 and out[0].endswith("1 update and 0 complete steps, up to round 0, shard 0, update 1"), errors
+    assert code == 0 and out[0].endswith(
+        "1 update and 0 complete steps, up to round 0, shard 0, update 1"
+    ), errors

@@ -7,17 +7,20 @@ import pytest
 import raftgrid
 
 torch = pytest.importorskip("torch")
-SHARDS, ROUNDS, EVERY = 2, 3, 4
+SHARDS = 2
+ROUNDS = 3
+EVERY = 4
 
 
 def train(on_batch=lambda run: None, optimizer=torch.optim.AdamW, wrap=lambda model: model):
     torch.manual_seed(0)
-    model, inputs = (
-        torch.nn.Sequential(torch.nn.Linear(6, 5), torch.nn.Tanh(), torch.nn.Linear(5, 1)),
-        torch.randn(64, 6),
+    model = torch.nn.Sequential(torch.nn.Linear(6, 5), torch.nn.Tanh(), torch.nn.Linear(5, 1))
+    inputs = torch.randn(64, 6)
+    loader = torch.utils.data.DataLoader(
+        torch.utils.data.TensorDataset(inputs, inputs[:, :1]), batch_size=4
     )
-    loader = torch.utils.data.DataLoader(torch.utils.data.TensorDataset(inputs, inputs[:, :1]), batch_size=4)
-    job, optimizer = raftgrid.init(rounds=ROUNDS, num_shards=SHARDS), optimizer(model.parameters(), lr=0.01)
+    job = raftgrid.init(rounds=ROUNDS, num_shards=SHARDS)
+    optimizer = optimizer(model.parameters(), lr=0.01)
     with raftgrid.DiLoCo(wrap(model), optimizer, every=EVERY, shared_state=True, job=job) as run:
         for features, targets in run.batches(loader):
             on_batch(run)

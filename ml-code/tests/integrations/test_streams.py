@@ -33,13 +33,17 @@ class ShuffledNumbers(torch.utils.data.IterableDataset):
 
 
 def stateful(*args, **options):
-    return pytest.importorskip("torchdata.stateful_dataloader").StatefulDataLoader(*args, collate_fn=rows_of, **options)
+    return pytest.importorskip("torchdata.stateful_dataloader").StatefulDataLoader(
+        *args, collate_fn=rows_of, **options
+    )
 
 
 LOADERS = {
     "datasets": lambda: DataLoader(streamed(), 4, collate_fn=rows_of),
     "datasets shuffled": lambda: DataLoader(streamed(True), 4, collate_fn=rows_of),
-    "datasets with a worker": lambda: DataLoader(streamed(True), 4, collate_fn=rows_of, num_workers=1),
+    "datasets with a worker": lambda: DataLoader(
+        streamed(True), 4, collate_fn=rows_of, num_workers=1
+    ),
     "torchdata with an index": lambda: stateful(range(50), 4, shuffle=True),
     "torchdata with a stream": lambda: stateful(StatefulNumbers(), 4),
     "torchdata with a worker that shuffles": lambda: stateful(ShuffledNumbers(), 4, num_workers=1),

@@ -1,4 +1,5 @@
-"""`workerd lighthouse` with torchft's real client. RAFTGRID_KILLS sets the number of leader kills."""
+"""`workerd lighthouse` with torchft's real client. RAFTGRID_KILLS sets the number of leader
+kills."""
 
 import os
 import re
@@ -17,7 +18,9 @@ KILLS = int(os.environ.get("RAFTGRID_KILLS", "5"))
 EXAMPLE = Path(__file__).parents[2] / "examples/torchft/train.py"
 
 torchft = load_torchft()
-pytestmark = pytest.mark.skipif(torchft is None, reason="needs torchft: pip install --no-deps torchft==0.2.0")
+pytestmark = pytest.mark.skipif(
+    torchft is None, reason="needs torchft: pip install --no-deps torchft==0.2.0"
+)
 
 
 @pytest.fixture
@@ -49,7 +52,9 @@ def test_no_call_fails_while_the_leader_hangs(grid):
     urls = [grid.endpoint("job", "--min-replicas", 2) for _ in range(2)]
     with Job(urls, allreduce=True) as job:
         job.advance(200)
-        leaders = wait_for("a leader", lambda: [it for it in grid.status()["nodes"] if it["state"] == "leader"])
+        leaders = wait_for(
+            "a leader", lambda: [it for it in grid.status()["nodes"] if it["state"] == "leader"]
+        )
         leader = leaders[0]["pid"]
         os.kill(leader, signal.SIGSTOP)
         try:
@@ -68,7 +73,9 @@ def test_no_number_stands_for_two_memberships(grid):
     def form(*names):
         quorums = in_parallel(lambda name: client.quorum(name, TIMEOUT), names)
         (number,) = {quorum.quorum_id for quorum in quorums}
-        assert {tuple(member.replica_id for member in quorum.participants) for quorum in quorums} == {names}
+        assert {
+            tuple(member.replica_id for member in quorum.participants) for quorum in quorums
+        } == {names}
         return number
 
     numbers = [form("a", "b")]
@@ -84,7 +91,10 @@ def test_no_number_stands_for_two_memberships(grid):
 
 
 def test_fifty_jobs_with_equal_replica_ids_stay_apart(grid):
-    clients = [torchft.LighthouseClient(grid.endpoint(f"job-{job}", "--min-replicas", 2), TIMEOUT) for job in range(50)]
+    clients = [
+        torchft.LighthouseClient(grid.endpoint(f"job-{job}", "--min-replicas", 2), TIMEOUT)
+        for job in range(50)
+    ]
 
     def ask(replica):
         job, name = replica
@@ -118,10 +128,15 @@ def test_managers_keep_their_number_over_a_kill_and_get_a_new_one_after_a_failed
     def form(step, commit_failures=0):
         def ask(client):
             flags = {"checkpoint_metadata": "", "shrink_only": False, "init_sync": True}
-            return client._quorum(group_rank=0, step=step, timeout=TIMEOUT, commit_failures=commit_failures, **flags)
+            return client._quorum(
+                group_rank=0, step=step, timeout=TIMEOUT, commit_failures=commit_failures, **flags
+            )
 
         results = in_parallel(ask, clients)
-        assert [(it.replica_rank, it.replica_world_size, it.max_step) for it in results] == [(0, 2, step), (1, 2, step)]
+        assert [(it.replica_rank, it.replica_world_size, it.max_step) for it in results] == [
+            (0, 2, step),
+            (1, 2, step),
+        ]
         (number,) = {result.quorum_id for result in results}
         return number
 
@@ -156,7 +171,10 @@ def die(url):
         "client = load_torchft().LighthouseClient(sys.argv[1], TIMEOUT);"
         "signal.alarm(1); client.quorum('gone', TIMEOUT)"
     )
-    assert subprocess.run([sys.executable, "-c", script, url], cwd=Path(__file__).parent).returncode == -signal.SIGALRM
+    assert (
+        subprocess.run([sys.executable, "-c", script, url], cwd=Path(__file__).parent).returncode
+        == -signal.SIGALRM
+    )
 
 
 @pytest.mark.parametrize("leave", [give_up, die])
@@ -169,7 +187,9 @@ def test_a_caller_that_has_left_stops_counting_as_a_member(grid, leave):
         client = torchft.LighthouseClient(url, TIMEOUT)
         with ThreadPoolExecutor(2) as pool:
             calls = [pool.submit(client.quorum, name, TIMEOUT) for name in ["a", "b"]]
-            members = [member.replica_id for member in next(as_completed(calls)).result().participants]
+            members = [
+                member.replica_id for member in next(as_completed(calls)).result().participants
+            ]
             # If "gone" is in the quorum, one of the two calls may still wait.
             grid.processes.close()
         if members == ["a", "b"]:
@@ -179,7 +199,9 @@ def test_a_caller_that_has_left_stops_counting_as_a_member(grid, leave):
 
 def test_the_endpoint_stays_on_loopback_and_returns_the_status_of_its_command(grid):
     def run(*args):
-        return subprocess.run([*grid.command, "--name", "job", *args], capture_output=True, text=True)
+        return subprocess.run(
+            [*grid.command, "--name", "job", *args], capture_output=True, text=True
+        )
 
     refused = run("--listen", "0.0.0.0:0", "--", "true")
     assert refused.returncode == 2 and "--insecure" in refused.stderr
@@ -192,11 +214,25 @@ def test_the_endpoint_stays_on_loopback_and_returns_the_status_of_its_command(gr
 
 def test_the_example_trains_through_a_kill_of_the_leader(grid):
     if subprocess.run([sys.executable, "-c", "import torchft"], capture_output=True).returncode:
-        pytest.skip("needs torch and all of torchft: pip install torchft==0.2.0 'opentelemetry-sdk==1.39.*'")
-    command = [*grid.command, "--name", "example", "--min-replicas", "2", "--", sys.executable, "-u", EXAMPLE]
+        pytest.skip(
+            "needs torch and all of torchft: pip install torchft==0.2.0 'opentelemetry-sdk==1.39.*'"
+        )
+    command = [
+        *grid.command,
+        "--name",
+        "example",
+        "--min-replicas",
+        "2",
+        "--",
+        sys.executable,
+        "-u",
+        EXAMPLE,
+    ]
     groups = []
     for rank in range(2):
-        group = subprocess.Popen([*command, "--group", str(rank), "--steps", "200"], stdout=subprocess.PIPE, text=True)
+        group = subprocess.Popen(
+            [*command, "--group", str(rank), "--steps", "200"], stdout=subprocess.PIPE, text=True
+        )
         grid.processes.enter_context(group)
         grid.processes.callback(group.terminate)
         groups.append(group)

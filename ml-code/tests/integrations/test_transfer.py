@@ -1,4 +1,5 @@
-"""Copies between a GPU and the host. Each test runs on a simulated GPU, and on a real one if there is one."""
+"""Copies between a GPU and the host. Each test runs on a simulated GPU, and on a real one if there
+is one."""
 
 import collections
 import types
@@ -16,17 +17,21 @@ BUFFER_BYTES = 4096
 
 
 class Stream:
-    """Delays asynchronous copies as long as CUDA may. So an early read or reuse of the buffer gives wrong values."""
+    """Delays asynchronous copies as long as CUDA may. So an early read or reuse of the buffer gives
+    wrong values."""
 
     def __init__(self):
-        self.queue, self.waits, self.buffers = [], 0, 0
+        self.queue = []
+        self.waits = 0
+        self.buffers = 0
 
     def synchronize(self):
         self.waits += 1
         self.run()
 
     def run(self):
-        queue, self.queue = self.queue, []
+        queue = self.queue
+        self.queue = []
         with torch._C.DisableTorchFunctionSubclass():
             for target, source in queue:
                 target.copy_(source)
@@ -37,7 +42,8 @@ class Stream:
 
 
 class Simulated(torch.Tensor):
-    """A tensor on the simulated GPU. It refuses to be widened, and to be copied in any other way."""
+    """A tensor on the simulated GPU. It refuses to be widened, and to be copied in any other
+    way."""
 
     is_cuda = True
     stream = Stream()
@@ -82,13 +88,16 @@ def gpu(request):
 
 
 def module(put=lambda tensor: tensor, seed=0):
-    """Has tensors that are larger than the buffer, odd, empty, scalar and not contiguous, with gradients."""
+    """Has tensors that are larger than the buffer, odd, empty, scalar and not contiguous, with
+    gradients."""
     torch.manual_seed(seed)
     made = torch.nn.Module()
     for dtype in torch.bfloat16, torch.float16, torch.float32, torch.float64:
         for number, shape in enumerate([(3,), (70, 50), (), (0, 2), (2, 3, 4, 5)]):
             layout = torch.channels_last if len(shape) == 4 else torch.contiguous_format
-            value, gradient = (put(torch.randn(shape).to(dtype, memory_format=layout)) for _ in range(2))
+            value, gradient = (
+                put(torch.randn(shape).to(dtype, memory_format=layout)) for _ in range(2)
+            )
             made.register_parameter(f"{dtype}_{number}"[6:], parameter := torch.nn.Parameter(value))
             parameter.grad = gradient
     made.register_buffer("count", put(torch.randint(99, (3,))))
@@ -106,8 +115,11 @@ def test_models_and_gradients_have_the_bits_of_the_cpu(gpu):
 
 
 def test_a_loaded_model_has_the_bits_of_the_cpu(gpu):
-    model = {name: np.asarray(array / 3) for name, array in torch_module.values(module(seed=1)).items()}
-    on_gpu, on_cpu = module(gpu.put), module()
+    model = {
+        name: np.asarray(array / 3) for name, array in torch_module.values(module(seed=1)).items()
+    }
+    on_gpu = module(gpu.put)
+    on_cpu = module()
     for each in on_gpu, on_cpu:
         torch_module.fill(each, model)
     for name, tensor in on_gpu.state_dict().items():
@@ -117,15 +129,23 @@ def test_a_loaded_model_has_the_bits_of_the_cpu(gpu):
 def test_frozen_tensors_and_variables_have_the_bits_of_the_cpu(gpu):
     on_gpu, on_cpu = (dict(each.state_dict()) for each in (module(gpu.put), module()))
     assert bytes(frozen.FrozenFile(on_gpu)) == bytes(frozen.FrozenFile(on_cpu))
-    assert [mark[-1] for mark in frozen._marks(on_gpu).values()] == [it[-1] for it in frozen._marks(on_cpu).values()]
+    assert [mark[-1] for mark in frozen._marks(on_gpu).values()] == [
+        it[-1] for it in frozen._marks(on_cpu).values()
+    ]
     stored = nested_values.unpack(bytes(_values.pack(on_gpu)))[0][1]
-    assert all(torch.equal(stored[name][1].to(tensor.dtype), tensor) for name, tensor in on_cpu.items())
+    assert all(
+        torch.equal(stored[name][1].to(tensor.dtype), tensor) for name, tensor in on_cpu.items()
+    )
 
 
 def adam(made, has_state=True):
     optimizer = torch.optim.Adam(made.parameters())
     for each in made.parameters() if has_state else ():
-        optimizer.state[each] = {"step": torch.tensor(257.0), "exp_avg": each.grad, "exp_avg_sq": each.detach()}
+        optimizer.state[each] = {
+            "step": torch.tensor(257.0),
+            "exp_avg": each.grad,
+            "exp_avg_sq": each.detach(),
+        }
     return optimizer
 
 
@@ -134,7 +154,9 @@ def test_the_state_of_an_optimizer_has_the_bits_of_the_cpu(gpu):
     assert file == nested_values.pack(_states.storable(adam(module())), {})
     optimizer = adam(made := module(gpu.put, seed=1), has_state=False)
     _states.load(optimizer, nested_values.unpack(file)[0], made)
-    assert all(own["exp_avg"].is_cuda and not own["step"].is_cuda for own in optimizer.state.values())
+    assert all(
+        own["exp_avg"].is_cuda and not own["step"].is_cuda for own in optimizer.state.values()
+    )
     assert nested_values.pack(_states.storable(optimizer), {}) == file
 
 
@@ -146,8 +168,11 @@ def test_a_state_that_stays_is_not_copied(gpu):
 
 
 def test_a_hook_of_an_optimizer_gets_the_same_dtypes_after_a_restore(gpu):
-    optimizer, seen = adam(made := module(gpu.put)), []
-    optimizer.register_load_state_dict_pre_hook(lambda _, state: seen.append(state["state"][1]["exp_avg"].dtype))
+    optimizer = adam(made := module(gpu.put))
+    seen = []
+    optimizer.register_load_state_dict_pre_hook(
+        lambda _, state: seen.append(state["state"][1]["exp_avg"].dtype)
+    )
     for state in _states.storable(optimizer, stays=True), _states.storable(optimizer):
         _states.load(optimizer, state, made)
     assert seen == [torch.float32] * 2
@@ -157,7 +182,9 @@ def test_the_host_waits_once_for_each_full_buffer(simulated):
     small = {str(number): simulated.put(torch.ones(16)) for number in range(60)}
     torch_module.arrays(small)
     assert simulated.stream.waits == 1
-    torch_module.arrays({**small, "large": simulated.put(torch.ones(BUFFER_BYTES, dtype=torch.bfloat16))})
+    torch_module.arrays(
+        {**small, "large": simulated.put(torch.ones(BUFFER_BYTES, dtype=torch.bfloat16))}
+    )
     assert (simulated.stream.waits, simulated.stream.buffers) == (1 + 3, 1)
 
 

@@ -42,14 +42,17 @@ def main() -> None:
     options.add_argument("--rounds", type=int, default=2)
     given = options.parse_args()
     channel = grpc.insecure_channel(given.endpoint)
-    tasks, nodes = old_rpc.TaskServiceStub(channel), old_rpc.NodeServiceStub(channel)
+    tasks = old_rpc.TaskServiceStub(channel)
+    nodes = old_rpc.NodeServiceStub(channel)
     models = api_rpc.MLWorkerServiceStub(channel)
 
     done = threading.Event()
 
     def send_heartbeats() -> None:
         while not done.wait(0.2):
-            nodes.Heartbeat(old.HeartbeatRequest(node_id=NODE, cpu_usage=0.1, memory_usage=0.1), timeout=10)
+            nodes.Heartbeat(
+                old.HeartbeatRequest(node_id=NODE, cpu_usage=0.1, memory_usage=0.1), timeout=10
+            )
 
     threading.Thread(target=send_heartbeats, daemon=True).start()
 
@@ -83,7 +86,9 @@ def main() -> None:
                 # It loads the model before each shard. The control plane recognizes a retry by
                 # that.
                 assert get_model() == model
-            gradient = save({name: np.full_like(value, 1 + shard) for name, value in load(model).items()})
+            gradient = save(
+                {name: np.full_like(value, 1 + shard) for name, value in load(model).items()}
+            )
             if not push(gradient):
                 raise SystemExit("a gradient was refused")
             print("gradient acknowledged", number, shard, flush=True)
@@ -91,17 +96,26 @@ def main() -> None:
                 # Sends the gradient again, as if the answer was lost. It must not count twice.
                 print("sent again:", push(gradient), flush=True)
     nodes.ReportTaskResult(
-        old.ReportTaskResultRequest(task_id=trainer.task_id, final_status=old.COMPLETED, result_data="{}"), timeout=30
+        old.ReportTaskResultRequest(
+            task_id=trainer.task_id, final_status=old.COMPLETED, result_data="{}"
+        ),
+        timeout=30,
     )
 
-    submitted = tasks.SubmitTask(old.SubmitTaskRequest(task_type="old-work", task_data=b'{"x": 1}'), timeout=30)
+    submitted = tasks.SubmitTask(
+        old.SubmitTaskRequest(task_type="old-work", task_data=b'{"x": 1}'), timeout=30
+    )
     assert submitted.success, submitted.error_message
     task = wait_for("the task", lambda: poll("old-work"))
     assert task.task_id == submitted.task_id and task.task_data == b'{"x": 1}'
-    report = old.ReportTaskResultRequest(task_id=task.task_id, final_status=old.COMPLETED, result_data='{"y": 2}')
+    report = old.ReportTaskResultRequest(
+        task_id=task.task_id, final_status=old.COMPLETED, result_data='{"y": 2}'
+    )
     assert nodes.ReportTaskResult(report, timeout=30).acknowledged
     found = tasks.GetTask(old.GetTaskRequest(task_id=task.task_id), timeout=30)
-    assert found.found and found.task.status == old.COMPLETED and found.task.result_data == '{"y": 2}'
+    assert (
+        found.found and found.task.status == old.COMPLETED and found.task.result_data == '{"y": 2}'
+    )
     print("task COMPLETED", flush=True)
     done.set()
 

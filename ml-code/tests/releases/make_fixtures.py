@@ -3,7 +3,8 @@
 Run it once for each release, and never change the files of a published one::
 
     cd ml-code
-    RAFTGRID_BIN=../target/release PYTHONPATH=src:tests ../.venv/bin/python tests/releases/make_fixtures.py 0.1.0
+    RAFTGRID_BIN=../target/release PYTHONPATH=src:tests ../.venv/bin/python
+    tests/releases/make_fixtures.py 0.1.0
 """
 
 import json
@@ -62,7 +63,20 @@ def fill(cluster, work):
     (work / "notes").write_bytes(bytes(range(256)) * 1024)
 
     def train(name, rounds):
-        flags = ["--name", name, "--rounds", rounds, "--shards", 2, "--trainers", 1, "--seed", 7, "--platform", "any"]
+        flags = [
+            "--name",
+            name,
+            "--rounds",
+            rounds,
+            "--shards",
+            2,
+            "--trainers",
+            1,
+            "--seed",
+            7,
+            "--platform",
+            "any",
+        ]
         cluster.run("train", work / "code/train.py", *flags, "--watch")
 
     cluster.run("kv", "put", "before-snapshot", "1")
@@ -83,7 +97,10 @@ def fill(cluster, work):
 def anonymous(member):
     if Path(member.name).name.startswith(NOT_DATA):
         return None
-    member.uid, member.gid, member.uname, member.gname = 0, 0, "", ""
+    member.uid = 0
+    member.gid = 0
+    member.uname = ""
+    member.gname = ""
     return member
 
 
@@ -100,11 +117,15 @@ def main(version):
         (out / "answers.json").write_text(json.dumps(answers, indent=1) + "\n")
         with tarfile.open(out / "data.tar.xz", "w:xz") as archive:
             archive.add(cluster.data_dir, cluster.data_dir.name, filter=anonymous)
-        # A backup makes a snapshot. So it comes last, and the data above keep entries that are only in the log.
+        # A backup makes a snapshot. So it comes last, and the data above keep entries that are only
+        # in the log.
         with OneReplica(work) as cluster:
             cluster.start()
             cluster.run("cluster", "backup", work / "backup.tar")
-        with open(work / "backup.tar", "rb") as plain, lzma.open(out / "backup.tar.xz", "wb") as packed:
+        with (
+            open(work / "backup.tar", "rb") as plain,
+            lzma.open(out / "backup.tar.xz", "wb") as packed,
+        ):
             shutil.copyfileobj(plain, packed)
 
 

@@ -31,10 +31,20 @@ class OneReplica(DevCluster):
         addresses = ["--client-addr", CLIENT_ADDRESS, "--raft-addr", RAFT_ADDRESS, "--peers", PEERS]
         replica = self._spawn("controld", *identity, *addresses, "--retention-age", RETENTION_AGE)
         wait_until(
-            lambda: replica.poll() is not None or self.run("--timeout=1s", "kv", "ls", check=False).returncode == 0
+            lambda: (
+                replica.poll() is not None
+                or self.run("--timeout=1s", "kv", "ls", check=False).returncode == 0
+            )
         )
         assert replica.poll() is None, "controld has ended; see its output"
-        own = ["--node-id", "worker-1", "--dir", self.folder / "worker-1", "--python", sys.executable]
+        own = [
+            "--node-id",
+            "worker-1",
+            "--dir",
+            self.folder / "worker-1",
+            "--python",
+            sys.executable,
+        ]
         self._spawn("workerd", *own, "--endpoints", CLIENT_ADDRESS)
 
     def _spawn(self, program, *args):

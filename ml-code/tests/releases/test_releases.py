@@ -1,4 +1,5 @@
-"""Checks that this version reads the data and the messages of each release (docs/reference/compatibility.md)."""
+"""Checks that this version reads the data and the messages of each release
+(docs/reference/compatibility.md)."""
 
 import json
 import lzma
@@ -31,11 +32,14 @@ def replica(tmp_path):
 
 
 def released_descriptors(release):
-    return FileDescriptorSet.FromString(lzma.decompress((release / "descriptors.binpb.xz").read_bytes()))
+    return FileDescriptorSet.FromString(
+        lzma.decompress((release / "descriptors.binpb.xz").read_bytes())
+    )
 
 
 def assert_keeps(old, new, where):
-    """Checks that the JSON `new` has all of `old`. It may have more fields, and other texts for people."""
+    """Checks that the JSON `new` has all of `old`. It may have more fields, and other texts for
+    people."""
     if isinstance(old, dict):
         for name in old:
             if not name.endswith("reason"):
@@ -50,7 +54,8 @@ def assert_keeps(old, new, where):
 
 
 def assert_continues(release, replica, tmp_path):
-    """Checks that the cluster gives the release's answers, has its files, and trains on to its bits."""
+    """Checks that the cluster gives the release's answers, has its files, and trains on to its
+    bits."""
     answers = json.loads((release / "answers.json").read_text())
     for question, answer in answers.items():
         assert_keeps(answer, replica.json(*question.split()), question)
@@ -80,7 +85,15 @@ def test_a_backup_of_a_release_is_restored(release, replica, tmp_path):
     backup.write_bytes(lzma.decompress((release / "backup.tar.xz").read_bytes()))
     replica.run("cluster", "verify-backup", backup)
     replica.run(
-        "cluster", "restore", backup, "--into", replica.folder, "--cluster-name", CLUSTER_NAME, "--peers", PEERS
+        "cluster",
+        "restore",
+        backup,
+        "--into",
+        replica.folder,
+        "--cluster-name",
+        CLUSTER_NAME,
+        "--peers",
+        PEERS,
     )
     replica.start()
     assert_continues(release, replica, tmp_path)
@@ -95,7 +108,9 @@ def test_the_messages_of_a_release_keep_their_fields(release):
     [
         lambda file: setattr(file.message_type[0].field[0], "number", 999),
         lambda file: setattr(file.message_type[0].field[0], "name", "other"),
-        lambda file: setattr(file.message_type[0].field[0], "type", FieldDescriptorProto.TYPE_SFIXED32),
+        lambda file: setattr(
+            file.message_type[0].field[0], "type", FieldDescriptorProto.TYPE_SFIXED32
+        ),
         lambda file: file.message_type[0].field.pop(),
         lambda file: setattr(file.enum_type[0].value[-1], "number", 999),
         lambda file: file.service[0].method.pop(),

@@ -31,20 +31,28 @@ def mute(_data: Any) -> None:
 
 
 def server_in(folder, **functions):
-    options = serve._parser().parse_args(["--endpoints", "127.0.0.1:1", "--dir", str(folder), "--node-id", "n"])
+    options = serve._parser().parse_args(
+        ["--endpoints", "127.0.0.1:1", "--dir", str(folder), "--node-id", "n"]
+    )
     return serve.Server(options, functions)
 
 
 @pytest.fixture
 def server(tmp_path):
-    server = server_in(tmp_path, double=lambda data: 2 * data, mute=mute, long=lambda _: "x" * 140_000)
+    server = server_in(
+        tmp_path, double=lambda data: 2 * data, mute=mute, long=lambda _: "x" * 140_000
+    )
     server.clock = itertools.count(100.0, 0.001)
     server.now = lambda: next(server.clock)
     return server
 
 
 def ran(server: serve.Server, task_type: str, data: bytes, asked_at: float = 100.0) -> List[Any]:
-    call = Call(server, types_pb2.Task(task_id="t", lease_epoch=7, task_type=task_type, task_data=data), asked_at)
+    call = Call(
+        server,
+        types_pb2.Task(task_id="t", lease_epoch=7, task_type=task_type, task_data=data),
+        asked_at,
+    )
     server._tasks[call.id] = call
     call.run(server._functions[task_type])
     return list(server._reports.values())
@@ -52,7 +60,11 @@ def ran(server: serve.Server, task_type: str, data: bytes, asked_at: float = 100
 
 def test_a_result_is_json(server):
     (report,) = ran(server, "double", b"21")
-    assert (report.final_status, report.result_data, report.lease_epoch) == (types_pb2.COMPLETED, "42", 7)
+    assert (report.final_status, report.result_data, report.lease_epoch) == (
+        types_pb2.COMPLETED,
+        "42",
+        7,
+    )
 
 
 @pytest.mark.parametrize(
@@ -77,17 +89,24 @@ def test_a_call_does_not_start_if_its_lease_may_be_over(server):
 
 def test_batches_have_a_limited_size(server):
     for number in range(SESSION_CALLS_MAX + 100):
-        server._unsent.append(task_pb2.SessionCall(start=task_pb2.StartTaskRequest(task_id=f"t{number}")))
+        server._unsent.append(
+            task_pb2.SessionCall(start=task_pb2.StartTaskRequest(task_id=f"t{number}"))
+        )
     big = task_pb2.ReportTaskResultRequest(result_data="x" * 60_000)
     server._unsent += [task_pb2.SessionCall(report=big) for _ in range(100)]
     server._flush()
     batches = [server._outgoing.get_nowait() for _ in range(server._outgoing.qsize())]
     assert sum(len(batch.calls) for batch in batches) == SESSION_CALLS_MAX + 200
-    assert all(len(batch.calls) <= SESSION_CALLS_MAX and batch.ByteSize() < 2 * SESSION_BYTES_MAX for batch in batches)
+    assert all(
+        len(batch.calls) <= SESSION_CALLS_MAX and batch.ByteSize() < 2 * SESSION_BYTES_MAX
+        for batch in batches
+    )
 
 
 def test_a_call_is_not_fenced_before_its_first_heartbeat(server):
-    call = Call(server, types_pb2.Task(task_id="t", lease_epoch=7, task_type="double", task_data=b"1"), 0.0)
+    call = Call(
+        server, types_pb2.Task(task_id="t", lease_epoch=7, task_type="double", task_data=b"1"), 0.0
+    )
     server._tasks[call.id] = call
     call.check(1_000.0, server.fence_after_s)
     assert not call.is_over
@@ -97,7 +116,11 @@ def test_a_call_is_not_fenced_before_its_first_heartbeat(server):
 
 
 def test_the_timer_is_set_only_for_unfinished_calls(server):
-    call = Call(server, types_pb2.Task(task_id="t", lease_epoch=7, task_type="double", task_data=b"1"), 100.0)
+    call = Call(
+        server,
+        types_pb2.Task(task_id="t", lease_epoch=7, task_type="double", task_data=b"1"),
+        100.0,
+    )
     call.is_confirmed = True
     server._tasks[call.id] = call
     server._check(100.0)
@@ -125,7 +148,12 @@ def test_a_reason_is_one_line_with_a_limited_length():
 
 
 @pytest.mark.parametrize(
-    "words", [["--endpoints", "nowhere", "--dir", "d"], ["--dir", "d", "--label", "zone"], ["--endpoints", "a:1"]]
+    "words",
+    [
+        ["--endpoints", "nowhere", "--dir", "d"],
+        ["--dir", "d", "--label", "zone"],
+        ["--endpoints", "a:1"],
+    ],
 )
 def test_wrong_options_end_the_program(words):
     with pytest.raises(SystemExit) as caught:

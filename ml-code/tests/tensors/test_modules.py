@@ -25,7 +25,15 @@ def tree():
     }
 
 
-NAMES = {"layers.0.kernel", "layers.0.bias", "layers.1.kernel", "layers.1.bias", "scale.0", "b.10", "b.9"}
+NAMES = {
+    "layers.0.kernel",
+    "layers.0.bias",
+    "layers.1.kernel",
+    "layers.1.bias",
+    "scale.0",
+    "b.10",
+    "b.9",
+}
 
 
 def test_leaves_are_named_by_their_path():
@@ -37,7 +45,7 @@ def test_leaves_are_named_by_their_path():
         ({"a": [1.0]}, "parameter `a.0` is a float"),
         ({"a": "text"}, "parameter `a` is a str"),
     ]:
-        with pytest.raises(raftgrid.FrameError, match=match):
+        with pytest.raises(raftgrid.TensorFileError, match=match):
             pytree.values(wrong)
 
 
@@ -45,14 +53,26 @@ def test_fill_returns_a_new_tree():
     before = tree()
     model = {name: array + 1 for name, array in pytree.values(before).items()}
     after = pytree.fill(before, model)
-    assert type(after["layers"][1]) is Layer and type(after["scale"]) is tuple and list(after["b"]) == [10, 9]
-    assert after["scale"][1] is None and after["b"][9].tolist() == [2.0] and before["b"][9].tolist() == [1.0]
+    assert (
+        type(after["layers"][1]) is Layer
+        and type(after["scale"]) is tuple
+        and list(after["b"]) == [10, 9]
+    )
+    assert (
+        after["scale"][1] is None
+        and after["b"][9].tolist() == [2.0]
+        and before["b"][9].tolist() == [1.0]
+    )
     assert after["layers"][0].bias.dtype == np.float32
     found = pytree.values(after)
     assert all(np.array_equal(found[name], model[name]) for name in NAMES)
-    with pytest.raises(raftgrid.FrameError, match="don't fit the model: tensor `b.10` is unknown"):
+    with pytest.raises(
+        raftgrid.TensorFileError, match="don't fit the model: tensor `b.10` is unknown"
+    ):
         pytree.fill(before, {name: array for name, array in model.items() if name != "b.10"})
-    with pytest.raises(raftgrid.FrameError, match="don't fit the model: tensor `b.9` has dtype F64"):
+    with pytest.raises(
+        raftgrid.TensorFileError, match="don't fit the model: tensor `b.9` has dtype F64"
+    ):
         pytree.fill(before, dict(model, **{"b.9": np.ones(1, np.float32)}))
 
 
@@ -69,7 +89,10 @@ def run(params, grads_of, **settings):
 
 def test_a_tree_gives_the_same_model_as_a_dict():
     def of_tree(params, step):
-        return pytree.fill(params, {name: array * (1 + step.shard) for name, array in pytree.values(params).items()})
+        return pytree.fill(
+            params,
+            {name: array * (1 + step.shard) for name, array in pytree.values(params).items()},
+        )
 
     def of_dict(params, step):
         return {name: array * (1 + step.shard) for name, array in params.items()}
@@ -93,13 +116,15 @@ def test_jax_trees_have_the_same_names(jax, monkeypatch):
     assert set(with_jax) == set(without) == NAMES and all(
         np.array_equal(with_jax[name], without[name]) for name in NAMES
     )
-    of_jax = jax.tree_util.tree_map(lambda leaf: jax.numpy.asarray(leaf, dtype=jax.numpy.float32), tree())
+    of_jax = jax.tree_util.tree_map(
+        lambda leaf: jax.numpy.asarray(leaf, dtype=jax.numpy.float32), tree()
+    )
     after = pytree.fill(of_jax, pytree.values(of_jax))
     leaves = jax.tree_util.tree_leaves(after)
     assert len(leaves) == 7 and all(isinstance(leaf, jax.Array) for leaf in leaves)
     assert jax.tree_util.tree_structure(after) == jax.tree_util.tree_structure(of_jax)
     half = {"w": jax.numpy.zeros(2, dtype=jax.numpy.bfloat16)}
-    with pytest.raises(raftgrid.FrameError, match="`w` has dtype bfloat16"):
+    with pytest.raises(raftgrid.TensorFileError, match="`w` has dtype bfloat16"):
         raftgrid.init().init_model(half)
 
 
@@ -114,13 +139,16 @@ def test_jax_gives_the_same_model_as_numpy(jax):
         return jax.grad(loss)(params, data[step.shard :: 2], goal[step.shard :: 2])
 
     def plain(params, step):
-        rows, wanted = data[step.shard :: 2], goal[step.shard :: 2]
+        rows = data[step.shard :: 2]
+        wanted = goal[step.shard :: 2]
         error = 2 * (rows @ params["layer.w"] + params["layer.b"] - wanted) / np.float32(len(rows))
         return {"layer.w": rows.T @ error, "layer.b": np.asarray(error.sum())}
 
     start = {"layer": {"w": jax.numpy.zeros(3), "b": jax.numpy.zeros(())}}
     _, found = run(start, grads_of)
-    _, expected = run({"layer.w": np.zeros(3, np.float32), "layer.b": np.zeros((), np.float32)}, plain)
+    _, expected = run(
+        {"layer.w": np.zeros(3, np.float32), "layer.b": np.zeros((), np.float32)}, plain
+    )
     np.testing.assert_allclose(found["layer"]["w"], expected["layer.w"], rtol=1e-4)
     assert isinstance(found["layer"]["w"], jax.Array)
 
@@ -133,7 +161,9 @@ def torch():
 
 def network(torch, seed=1):
     torch.manual_seed(seed)
-    return torch.nn.Sequential(torch.nn.Linear(3, 4), torch.nn.BatchNorm1d(4), torch.nn.Linear(4, 1))
+    return torch.nn.Sequential(
+        torch.nn.Linear(3, 4), torch.nn.BatchNorm1d(4), torch.nn.Linear(4, 1)
+    )
 
 
 def rows(torch, step):
@@ -144,16 +174,21 @@ def rows(torch, step):
 def plain(module):
     """Returns the tensors of a module as the model has them."""
     return {
-        name: tensor.detach().numpy().astype(np.float64 if "running" in name or "num" in name else np.float32)
+        name: tensor.detach()
+        .numpy()
+        .astype(np.float64 if "running" in name or "num" in name else np.float32)
         for name, tensor in module.state_dict().items()
     }
 
 
 def test_the_model_has_the_weighted_mean_of_the_buffers(torch):
-    module, weights = network(torch), [6, 18]
+    module = network(torch)
+    weights = [6, 18]
     job = raftgrid.init(rounds=3, num_shards=2)
     job.init_model(module, raftgrid.Adam(0.01), combine=raftgrid.Clipped(1e-3))
-    expected, means, own = plain(module), [], {}
+    expected = plain(module)
+    means = []
+    own = {}
     for step in job.rounds():
         module = network(torch, seed=step.round + 5)  # as in another process
         step.load(module)
@@ -164,7 +199,10 @@ def test_the_model_has_the_weighted_mean_of_the_buffers(torch):
         own[step.shard] = plain(module)
         assert step.push(module, weight=weights[step.shard], encoding="i8").ok
         if step.shard == 1:
-            expected = {name: np.average([own[0][name], own[1][name]], axis=0, weights=weights) for name in expected}
+            expected = {
+                name: np.average([own[0][name], own[1][name]], axis=0, weights=weights)
+                for name in expected
+            }
             means.append(expected["1.running_mean"])
     module = network(torch, seed=9)
     assert job.load_final(module) is module and int(module[1].num_batches_tracked) == 3
@@ -196,7 +234,13 @@ def test_buffers_that_do_not_change_keep_their_bits(torch):
         step.load(module)
         module(torch.ones(2, 3)).sum().backward()
         assert step.push(module, weight=1 / 3 + step.shard).ok
-    names = {"weight", "bias", "scale", "large", "flags"}  # float64 has no exact value for the others
+    names = {
+        "weight",
+        "bias",
+        "scale",
+        "large",
+        "flags",
+    }  # float64 has no exact value for the others
     assert set(job.load_final()) == names
     final = job.load_final(fresh())
     for name, buffer in fresh().named_buffers():
@@ -208,10 +252,14 @@ def test_deltas_average_the_buffers_whatever_the_optimizer(torch):
         module = network(torch)
         job = raftgrid.init(rounds=1, num_shards=2)
         job.init_model(module, optimizer)
-        counts, means = [], []
+        counts = []
+        means = []
         for step in job.rounds():
             step.load(module)
-            before = {name: parameter.detach().numpy().copy() for name, parameter in module.named_parameters()}
+            before = {
+                name: parameter.detach().numpy().copy()
+                for name, parameter in module.named_parameters()
+            }
             local = torch.optim.SGD(module.parameters(), lr=0.05)
             for _ in range(2 + 2 * step.shard):
                 local.zero_grad()
@@ -219,15 +267,21 @@ def test_deltas_average_the_buffers_whatever_the_optimizer(torch):
                 local.step()
             counts.append(int(module[1].num_batches_tracked))
             means.append(module[1].running_mean.numpy().copy())
-            assert step.push_delta(before if step.shard else None, module, weight=3 - 2 * step.shard).ok
+            assert step.push_delta(
+                before if step.shard else None, module, weight=3 - 2 * step.shard
+            ).ok
         assert counts == [2, 4]
         job.load_final(module)
         assert int(module[1].num_batches_tracked) == 2  # 2.5
-        np.testing.assert_allclose(module[1].running_mean, np.average(means, axis=0, weights=[3, 1]), rtol=1e-5)
+        np.testing.assert_allclose(
+            module[1].running_mean, np.average(means, axis=0, weights=[3, 1]), rtol=1e-5
+        )
 
 
 def test_a_shuffled_data_loader_gives_the_same_bits_when_a_shard_is_repeated(torch):
-    samples = torch.utils.data.TensorDataset(torch.randn(32, 3, generator=torch.Generator().manual_seed(1)))
+    samples = torch.utils.data.TensorDataset(
+        torch.randn(32, 3, generator=torch.Generator().manual_seed(1))
+    )
 
     def fresh():
         return torch.nn.Sequential(torch.nn.Linear(3, 4), torch.nn.Dropout(), torch.nn.Linear(4, 1))
@@ -281,16 +335,24 @@ def test_frozen_parameters_stay_until_they_are_trained(torch):
     first = plain(both)
     for step in job.rounds():
         step.load(both)
-        with pytest.raises(raftgrid.FrameError, match="call loss.backward"):
+        with pytest.raises(raftgrid.TensorFileError, match="call loss.backward"):
             step.push(both)
-        changed = {name for name, array in plain(both).items() if not np.array_equal(array, first[name])}
+        changed = {
+            name for name, array in plain(both).items() if not np.array_equal(array, first[name])
+        }
         changed -= {name for name in changed if "running" in name or "num" in name}
         last = {"used.2.weight", "used.2.bias"}
-        assert changed == (set() if step.round == 0 else last if step.round < 3 else last | {"used.0.weight"})
+        assert changed == (
+            set() if step.round == 0 else last if step.round < 3 else last | {"used.0.weight"}
+        )
         module[0].weight.requires_grad_(step.round >= 2)
         module(rows(torch, step)).square().mean().backward()
         assert step.push(both).ok
-    assert set(both.state_dict()) - set(job.load_final()) == {"used.0.bias", "used.1.weight", "used.1.bias"}
+    assert set(both.state_dict()) - set(job.load_final()) == {
+        "used.0.bias",
+        "used.1.weight",
+        "used.1.bias",
+    }
 
 
 def test_gradients_by_name_need_no_buffers(torch):
@@ -310,7 +372,9 @@ def test_gradients_by_name_need_no_buffers(torch):
         return {name: p.grad.numpy() for name, p in module.named_parameters() if p.grad is not None}
 
     def deltas(step, module):
-        trained = {name: p.detach().numpy() for name, p in module.named_parameters() if p.grad is not None}
+        trained = {
+            name: p.detach().numpy() for name, p in module.named_parameters() if p.grad is not None
+        }
         after = {name: array - gradients(module)[name] for name, array in trained.items()}
         return step.push_delta(None, after)
 
@@ -327,14 +391,19 @@ def test_activation_checkpointing_changes_no_name_and_hides_no_buffer(torch):
 
     names = set(build(lambda block: block).state_dict())
     assert set(pytree.values(build(checkpoint_wrapper))) == names
-    assert set(pytree.values(build(lambda block: checkpoint_wrapper(torch.nn.DataParallel(block))))) == names
+    assert (
+        set(pytree.values(build(lambda block: checkpoint_wrapper(torch.nn.DataParallel(block)))))
+        == names
+    )
 
 
 def test_the_names_do_not_depend_on_wrappers(torch):
     module = network(torch)
     names = set(pytree.values(module))
     assert names == set(module.state_dict())
-    inner = torch.nn.Sequential(torch.compile(module[0], backend="eager"), module[1], torch.nn.DataParallel(module[2]))
+    inner = torch.nn.Sequential(
+        torch.compile(module[0], backend="eager"), module[1], torch.nn.DataParallel(module[2])
+    )
     for wrapped in (torch.compile(module, backend="eager"), torch.nn.DataParallel(module), inner):
         assert set(pytree.values(wrapped)) == names != set(wrapped.state_dict())
     job = raftgrid.init(rounds=1)
@@ -372,7 +441,8 @@ def test_the_job_keeps_parameters_of_16_bits_in_float32(torch, name):
 
 
 def test_deltas_and_mismatches_of_modules(torch):
-    module, other = network(torch), torch.nn.Linear(3, 4)
+    module = network(torch)
+    other = torch.nn.Linear(3, 4)
     job = raftgrid.init(rounds=1)
     job.init_model(module, raftgrid.FedAvg())
     (step,) = [next(job.rounds())]
@@ -387,10 +457,14 @@ def test_deltas_and_mismatches_of_modules(torch):
     for name, array in job.load_final().items():
         np.testing.assert_allclose(array, module.state_dict()[name], rtol=1e-5, atol=1e-7)
     with pytest.raises(
-        raftgrid.FrameError, match="the parameters of the module don't fit the model: tensor `0.bias` is missing"
+        raftgrid.TensorFileError,
+        match="the parameters of the module don't fit the model: tensor `0.bias` is missing",
     ):
         job.load_final(other)
-    with pytest.raises(raftgrid.FrameError, match="`weight` has dtype complex64, it must be float32 or float64"):
+    with pytest.raises(
+        raftgrid.TensorFileError,
+        match="`weight` has dtype complex64, it must be float32 or float64",
+    ):
         raftgrid.init().init_model(torch.nn.Linear(1, 1, dtype=torch.complex64))
 
 
@@ -440,6 +514,8 @@ def test_the_platform_fingerprint_has_the_imported_frameworks(monkeypatch):
     platform_fingerprint.cache_clear()
 
 
-def test_frames_of_trees_are_canonical():
+def test_tensor_files_of_trees_are_canonical():
     values = pytree.values(tree())
-    assert tensor_file.to_bytes(values) == tensor_file.to_bytes(dict(reversed(list(values.items()))))
+    assert tensor_file.to_bytes(values) == tensor_file.to_bytes(
+        dict(reversed(list(values.items())))
+    )

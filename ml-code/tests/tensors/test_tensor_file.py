@@ -1,4 +1,4 @@
-"""Frames, checksums and the settings of SGD."""
+"""Tensor files, checksums and the settings of SGD."""
 
 import hashlib
 import json
@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 import raftgrid
-from raftgrid import SGD, FrameError
+from raftgrid import SGD, TensorFileError
 from raftgrid._client import crc32c
 from raftgrid._tensors import tensor_file
 from raftgrid._trainer import sealed_files
@@ -54,9 +54,14 @@ def test_the_safetensors_library_writes_the_same_file():
     draw = random.Random(3)
     letters = [chr(code) for code in [*range(1, 0x180), 0x2028, 0xFFFD, 0x1F600]]
     for _ in range(200):
-        names = {"".join(draw.choices(letters, k=draw.randint(1, 8))) for _ in range(draw.randint(0, 6))}
+        names = {
+            "".join(draw.choices(letters, k=draw.randint(1, 8))) for _ in range(draw.randint(0, 6))
+        }
         shapes = [(), (0,), (3,), (2, 5), (1, 0, 4)]
-        values = {n: np.ones(draw.choice(shapes), draw.choice([np.float32, np.float64])) * draw.random() for n in names}
+        values = {
+            n: np.ones(draw.choice(shapes), draw.choice([np.float32, np.float64])) * draw.random()
+            for n in names
+        }
         data = tensor_file.to_bytes(values)
         assert data == safetensors.numpy.save(dict(tensor_file.canonical(values)))
         again = safetensors.numpy.load(data)
@@ -66,9 +71,19 @@ def test_the_safetensors_library_writes_the_same_file():
 
 
 def test_a_file_refers_to_the_arrays_without_copies():
-    values = {"w": np.arange(1000, dtype=np.float32), "b": np.arange(7.0), "e": np.zeros((0, 2)), "s": np.array(2.5)}
-    whole, file = tensor_file.to_bytes(values), tensor_file.to_file(values)
-    assert len(file) == len(whole) and bytes(file) == whole and file.sha256() == hashlib.sha256(whole).digest()
+    values = {
+        "w": np.arange(1000, dtype=np.float32),
+        "b": np.arange(7.0),
+        "e": np.zeros((0, 2)),
+        "s": np.array(2.5),
+    }
+    whole = tensor_file.to_bytes(values)
+    file = tensor_file.to_file(values)
+    assert (
+        len(file) == len(whole)
+        and bytes(file) == whole
+        and file.sha256() == hashlib.sha256(whole).digest()
+    )
     for size in (1, 7, 64, 4096, 10_000):
         chunks = list(file.chunks(size))
         assert b"".join(chunks) == whole and all(len(chunk) == size for chunk in chunks[:-1])
@@ -81,25 +96,39 @@ def test_a_file_refers_to_the_arrays_without_copies():
 def test_a_header_is_written_and_read_once_for_all_rounds(monkeypatch):
     tensor_file.from_bytes(tensor_file.to_bytes({"w": np.zeros(3)}))
     monkeypatch.setattr(tensor_file, "json", None)
-    assert tensor_file.from_bytes(tensor_file.to_bytes({"w": np.ones(3)}))["w"].tolist() == [1, 1, 1]
+    assert tensor_file.from_bytes(tensor_file.to_bytes({"w": np.ones(3)}))["w"].tolist() == [
+        1,
+        1,
+        1,
+    ]
 
 
 def test_a_known_header_does_not_hide_a_difference():
     data = tensor_file.to_bytes({"w": np.zeros((2, 3))})
     tensor_file.from_bytes(data)
     for wrong in (data[:-8], data + bytes(8)):
-        with pytest.raises(FrameError):
+        with pytest.raises(TensorFileError):
             tensor_file.from_bytes(wrong)
-    for other in ({"v": np.zeros((2, 3))}, {"w": np.zeros((3, 2))}, {"w": np.zeros((2, 3), np.float32)}):
-        assert tensor_file.difference(other, tensor_file.from_bytes(tensor_file.to_bytes(other))) is None
-    with pytest.raises(FrameError, match="has dtype int64"):
+    for other in (
+        {"v": np.zeros((2, 3))},
+        {"w": np.zeros((3, 2))},
+        {"w": np.zeros((2, 3), np.float32)},
+    ):
+        assert (
+            tensor_file.difference(other, tensor_file.from_bytes(tensor_file.to_bytes(other)))
+            is None
+        )
+    with pytest.raises(TensorFileError, match="has dtype int64"):
         tensor_file.to_bytes({"w": np.zeros((2, 3), np.int64)})
 
 
 def test_tensors_that_do_not_fill_the_file_are_refused():
     def file(*entries, size):
         text = json.dumps(
-            {f"t{i}": {"dtype": "F32", "shape": s, "data_offsets": o} for i, (s, o) in enumerate(entries)}
+            {
+                f"t{i}": {"dtype": "F32", "shape": s, "data_offsets": o}
+                for i, (s, o) in enumerate(entries)
+            }
         ).encode()
         return len(text).to_bytes(8, "little") + text + bytes(size)
 
@@ -115,14 +144,16 @@ def test_tensors_that_do_not_fill_the_file_are_refused():
         file(([1], [0, True]), size=4),
         file(([1 << 62, 8], [0, 0]), size=0),
     ):
-        with pytest.raises(FrameError):
+        with pytest.raises(TensorFileError):
             tensor_file.from_bytes(data)
 
 
 def test_scalars_and_empty_tensors_are_supported():
     for values in ({"s": np.array(2.5), "e": np.zeros((0, 3), np.float32)}, {}):
         loaded = tensor_file.from_bytes(tensor_file.to_bytes(values))
-        assert {k: (v.shape, v.dtype) for k, v in loaded.items()} == {k: (v.shape, v.dtype) for k, v in values.items()}
+        assert {k: (v.shape, v.dtype) for k, v in loaded.items()} == {
+            k: (v.shape, v.dtype) for k, v in values.items()
+        }
 
 
 @pytest.mark.parametrize(
@@ -138,15 +169,16 @@ def test_scalars_and_empty_tensors_are_supported():
     ],
 )
 def test_unsupported_arrays_are_refused_by_name(values, cause):
-    with pytest.raises(FrameError, match=cause):
+    with pytest.raises(TensorFileError, match=cause):
         tensor_file.to_bytes(values)
 
 
 @pytest.mark.parametrize(
-    "data", [b"", b"\x01", b"\xff" * 30, (5).to_bytes(8, "little") + b"hello", (99).to_bytes(8, "little")]
+    "data",
+    [b"", b"\x01", b"\xff" * 30, (5).to_bytes(8, "little") + b"hello", (99).to_bytes(8, "little")],
 )
 def test_invalid_files_are_refused(data):
-    with pytest.raises(FrameError, match="failed to read the frame"):
+    with pytest.raises(TensorFileError, match="failed to read the tensor file"):
         tensor_file.from_bytes(data)
 
 
@@ -170,10 +202,13 @@ def test_a_sealed_file_is_read_without_a_copy():
         for number in range(count):
             shape = tuple(rng.integers(0, 4, size=rng.integers(0, 4)))
             name = "".join(chr(rng.integers(1, 0x250)) for _ in range(1 + number)) + str(number)
-            params[name] = np.asarray(rng.standard_normal(shape), rng.choice([np.float32, np.float64]))
+            params[name] = np.asarray(
+                rng.standard_normal(shape), rng.choice([np.float32, np.float64])
+            )
         whole = tensor_file.to_bytes(params)
         assert b"".join(tensor_file.to_file(params).views()) == whole
-        found, again = tensor_file.from_bytes(sealed(whole)), tensor_file.from_bytes(whole)
+        found = tensor_file.from_bytes(sealed(whole))
+        again = tensor_file.from_bytes(whole)
         assert list(found) == list(again)
         for name, array in again.items():
             assert found[name].dtype == array.dtype and found[name].shape == array.shape
@@ -201,10 +236,15 @@ def test_a_sealed_file_is_read_without_a_copy():
 )
 def test_an_invalid_sealed_file_is_refused(head):
     text = json.dumps(head).encode()
-    with pytest.raises(FrameError):
+    with pytest.raises(TensorFileError):
         tensor_file.from_bytes(sealed(len(text).to_bytes(8, "little") + text + bytes(8)))
-    for cut in (b"\x01", bytes(7), (1 << 40).to_bytes(8, "little"), len(text).to_bytes(8, "little") + text[:-1]):
-        with pytest.raises(FrameError):
+    for cut in (
+        b"\x01",
+        bytes(7),
+        (1 << 40).to_bytes(8, "little"),
+        len(text).to_bytes(8, "little") + text[:-1],
+    ):
+        with pytest.raises(TensorFileError):
             tensor_file.from_bytes(sealed(cut))
 
 
@@ -212,7 +252,11 @@ def test_a_model_is_loaded_in_place_if_names_and_shapes_fit():
     source = {"w": np.arange(6, dtype=np.float32).reshape(2, 3), "b": np.ones(2)}
     target = {name: np.zeros_like(array) for name, array in source.items()}
     kept = target["w"]
-    assert tensor_file.fill(target, source) is target and target["w"] is kept and kept.tolist() == source["w"].tolist()
+    assert (
+        tensor_file.fill(target, source) is target
+        and target["w"] is kept
+        and kept.tolist() == source["w"].tolist()
+    )
     filled = tensor_file.fill({}, source)
     filled["b"][0] = 7
     assert source["b"][0] == 1
@@ -224,7 +268,7 @@ def test_a_model_is_loaded_in_place_if_names_and_shapes_fit():
         ({"w": kept, "b": [0.0, 0.0]}, "`b` is a list"),
     ]:
         kept[:] = -1
-        with pytest.raises(FrameError, match=cause):
+        with pytest.raises(TensorFileError, match=cause):
             tensor_file.fill(wrong, source)
         assert (kept == -1).all()
 

@@ -54,11 +54,18 @@ def test_the_shards_together_get_each_row_once_in_each_epoch(total, shards):
 def test_calls_continue_each_other_and_into_the_next_epoch():
     seen = []
     for step in steps(rounds=3, num_shards=2):
-        rows = [step.rows(7, count, shuffle=False).tolist() for count in (2, 0, 3 if step.round < 2 else None)]
+        rows = [
+            step.rows(7, count, shuffle=False).tolist()
+            for count in (2, 0, 3 if step.round < 2 else None)
+        ]
         if step.shard == 1:
             seen.append((step.epoch, rows))
         step.push(ZERO)
-    assert seen == [(0, [[4, 5], [], [6, 4, 5]]), (1, [[6, 4], [], [5, 6, 4]]), (3, [[5, 6], [], [4, 5, 6]])]
+    assert seen == [
+        (0, [[4, 5], [], [6, 4, 5]]),
+        (1, [[6, 4], [], [5, 6, 4]]),
+        (3, [[5, 6], [], [4, 5, 6]]),
+    ]
 
 
 def test_a_skipped_step_uses_no_rows():

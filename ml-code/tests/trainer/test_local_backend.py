@@ -23,14 +23,21 @@ SOURCE = Path(raftgrid.__file__).parent.parent
 def example(name, *args, **environment):
     done = subprocess.run(
         [sys.executable, "-W", "error", str(EXAMPLES / name), *args],
-        env={"PATH": "/usr/bin:/bin", "PYTHONPATH": str(SOURCE), "OPENBLAS_NUM_THREADS": "1", **environment},
+        env={
+            "PATH": "/usr/bin:/bin",
+            "PYTHONPATH": str(SOURCE),
+            "OPENBLAS_NUM_THREADS": "1",
+            **environment,
+        },
         capture_output=True,
         text=True,
         timeout=120,
     )
     assert done.returncode == 0, done.stderr
     lines = done.stdout.splitlines()
-    result = json.loads(next(line for line in lines if line.startswith("result "))[len("result ") :])
+    result = json.loads(
+        next(line for line in lines if line.startswith("result "))[len("result ") :]
+    )
     return lines, result
 
 
@@ -62,13 +69,19 @@ def test_digits_depends_on_seed_and_on_minibatches():
         ]
     }
     assert len(runs) == 4
-    batches = [model_sha256(example("digits_mlp.py", "--rounds", "3", "--batch", "32")[0]) for _ in range(2)]
+    batches = [
+        model_sha256(example("digits_mlp.py", "--rounds", "3", "--batch", "32")[0])
+        for _ in range(2)
+    ]
     assert batches[0] == batches[1] and batches[0] in runs
 
 
 @pytest.mark.processes
 def test_the_matmul_checksum_depends_on_the_arguments_only():
-    results = [example("matmul.py", "--n", "64", "--blocks", "2", "--seed", seed)[1] for seed in ("1", "1", "2")]
+    results = [
+        example("matmul.py", "--n", "64", "--blocks", "2", "--seed", seed)[1]
+        for seed in ("1", "1", "2")
+    ]
     assert results[0]["checksum"] == results[1]["checksum"] != results[2]["checksum"]
     assert results[0]["gflops"] > 0
     from_config = example("matmul.py", RAFTGRID_CONFIG='{"n": 64, "blocks": 2, "seed": 2}')[1]
@@ -128,13 +141,16 @@ def test_a_rejected_gradient_ends_the_run():
     assert first.push({"w": np.zeros((2, 2), np.float32)}).outcome is Outcome.MISMATCH
     second = next(steps)
     assert second.push({"w": np.zeros(3, np.float32)}).outcome is Outcome.REJECTED
-    with pytest.raises(raftgrid.RaftgridError, match="round 0 shard 1 was rejected: tensor `w` has shape"):
+    with pytest.raises(
+        raftgrid.RaftgridError, match="round 0 shard 1 was rejected: tensor `w` has shape"
+    ):
         next(steps)
 
 
 @pytest.mark.parametrize("encoding", [None, "i4"])
 def test_a_step_that_is_not_finite_uses_its_rows_and_changes_nothing_else(encoding):
-    job, seen = raftgrid.init(rounds=3, num_shards=2), []
+    job = raftgrid.init(rounds=3, num_shards=2)
+    seen = []
     job.init_model({"w": np.zeros(1, np.float32)}, raftgrid.SGD(1.0))
     for step in job.rounds():
         step.load()
@@ -169,7 +185,9 @@ def test_wrong_arguments_are_refused():
 def test_a_step_must_be_pushed_or_skipped():
     steps = job_of(rounds=1, num_shards=2).rounds()
     next(steps)
-    with pytest.raises(raftgrid.RaftgridError, match="was not pushed: call step.push, or step.skip"):
+    with pytest.raises(
+        raftgrid.RaftgridError, match="was not pushed: call step.push, or step.skip"
+    ):
         next(steps)
 
 
@@ -180,7 +198,9 @@ def test_a_shard_without_data_adds_nothing_to_the_mean(how):
         for step in job.rounds():
             params = step.load()
             if step.shard == 0:
-                step.push({"w": params["w"] + np.float32(step.round)}, weight=3, metrics={"loss": 1.0})
+                step.push(
+                    {"w": params["w"] + np.float32(step.round)}, weight=3, metrics={"loss": 1.0}
+                )
             elif how == "skip":
                 step.skip()
             else:  # the mean of no rows
@@ -215,7 +235,13 @@ def test_what_a_step_reports_never_stops_it(caplog):
 
 def test_a_result_has_what_json_has(capsys, caplog):
     job = raftgrid.init(rounds=1)
-    job.result({"counts": {np.int64(3): 1}, "f1": [np.float32(0.5), float("nan")], "classes": np.array([[1, 2]])})
+    job.result(
+        {
+            "counts": {np.int64(3): 1},
+            "f1": [np.float32(0.5), float("nan")],
+            "classes": np.array([[1, 2]]),
+        }
+    )
     assert 'result {"classes":[[1,2]],"counts":{"3":1},"f1":[0.5,null]}' in capsys.readouterr().out
     job.result({"accuracy": 1, "predictions": "y" * 200_000})
     assert 'result {"accuracy":1}' in capsys.readouterr().out
@@ -227,7 +253,10 @@ def test_a_result_has_what_json_has(capsys, caplog):
 def test_a_run_that_diverges_ends_with_a_hint():
     job = raftgrid.init(rounds=3)
     job.init_model({"w": np.full(1, 3e38, np.float32)}, optimizer=raftgrid.SGD(lr=1.0))
-    with pytest.raises(raftgrid.RaftgridError, match="the next model: tensor `w` is not finite.*smaller learning rate"):
+    with pytest.raises(
+        raftgrid.RaftgridError,
+        match="the next model: tensor `w` is not finite.*smaller learning rate",
+    ):
         for step in job.rounds():
             step.push({"w": np.full(1, -3e38, np.float32)})
 
@@ -260,9 +289,9 @@ def test_a_metric_that_is_not_finite_is_reported_once(caplog):
         assert reports.metrics_json({"loss-of-this-test": float("nan"), "rows": 3}) == (
             '{"loss-of-this-test":null,"rows":3.0}'
         )
-    assert [record.message for record in caplog.records if "loss-of-this-test" in record.message] == [
-        "metric `loss-of-this-test` is nan: such values are left out of the mean of a round"
-    ]
+    assert [
+        record.message for record in caplog.records if "loss-of-this-test" in record.message
+    ] == ["metric `loss-of-this-test` is nan: such values are left out of the mean of a round"]
 
 
 def train_with(loads, rounds=3):
@@ -295,7 +324,9 @@ def test_a_script_that_pushes_parameters_to_fedavg_is_warned_once(caplog, method
             step.push(params)
         else:
             step.push_delta(None, params)
-    assert ["step.push_delta" in record.getMessage() for record in caplog.records] == [True] * warnings
+    assert ["step.push_delta" in record.getMessage() for record in caplog.records] == [
+        True
+    ] * warnings
 
 
 def test_no_script_that_has_the_model_of_the_step_is_warned(caplog):
@@ -314,7 +345,8 @@ def test_no_script_that_has_the_model_of_the_step_is_warned(caplog):
 def test_a_repeated_step_draws_the_same_random_numbers():
     def drawn(before):
         """Returns what the steps draw in a process that drew `before` numbers earlier."""
-        own, found = random.Random(5), []
+        own = random.Random(5)
+        found = []
         for step in job_of(rounds=2, num_shards=2).rounds():
             found.append((random.random(), float(np.random.rand()), own.random()))
             for _ in range(before):
@@ -326,7 +358,9 @@ def test_a_repeated_step_draws_the_same_random_numbers():
     assert drawn(before=7) == first
     assert len(set(first)) == 4, "each step draws others"
     own = random.Random(5)
-    assert [numbers[2] for numbers in first] == [own.random() for _ in range(4)], "generators of the script stay"
+    assert [numbers[2] for numbers in first] == [own.random() for _ in range(4)], (
+        "generators of the script stay"
+    )
 
 
 def test_a_dict_with_a_numpy_scalar_is_filled_in_place():
@@ -343,10 +377,10 @@ def test_a_dict_with_a_numpy_scalar_is_filled_in_place():
 def test_arguments_of_the_wrong_kind_are_explained():
     with pytest.raises(TypeError, match=r"write SGD\(\)"):
         raftgrid.init().init_model(model(), raftgrid.SGD)
-    with pytest.raises(raftgrid.FrameError, match="the module itself"):
+    with pytest.raises(raftgrid.TensorFileError, match="the module itself"):
         raftgrid.init().init_model(iter(model().values()))
     step = next(job_of(rounds=1, num_shards=1).rounds())
-    with pytest.raises(raftgrid.FrameError, match="not the loss"):
+    with pytest.raises(raftgrid.TensorFileError, match="not the loss"):
         step.push(np.float32(0.5))
     for loss in (0.5, 0.0, np.ones(2)):
         with pytest.raises(TypeError, match="it must be a dict"):

@@ -96,7 +96,8 @@ def test_a_site_gives_its_state_only_to_the_same_supernode(folder):
 
 
 def test_the_files_of_a_site_are_limited(folder):
-    old, other = Site("old", 0), folder / "other"
+    old = Site("old", 0)
+    other = folder / "other"
     other.touch()
     for path in (old.log, other):
         os.utime(path, (0, path.stat().st_mtime - SITE_FILES_KEPT_S - 60))

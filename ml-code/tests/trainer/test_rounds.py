@@ -16,15 +16,22 @@ from raftgrid._tensors import gradient_encoding, nested_values, tensor_file
 from raftgrid._trainer import workerd_backend
 from raftgrid.combine import Combine
 
-GOLDEN = json.loads((Path(__file__).parents[1] / "golden" / "strategies.json").read_text(encoding="utf-8"))
+GOLDEN = json.loads(
+    (Path(__file__).parents[1] / "golden" / "strategies.json").read_text(encoding="utf-8")
+)
 RULES = [
     dict(optimizer=raftgrid.Adam(0.05, weight_decay=0.1)),
-    dict(optimizer=raftgrid.AdamW(0.05), schedule=raftgrid.schedule.Cosine(4, 0.1, warmup_rounds=1)),
+    dict(
+        optimizer=raftgrid.AdamW(0.05), schedule=raftgrid.schedule.Cosine(4, 0.1, warmup_rounds=1)
+    ),
     dict(optimizer=raftgrid.FedAvg(), combine=raftgrid.Median()),
     dict(optimizer=raftgrid.FedAvgM(), schedule=raftgrid.schedule.StepDecay(1, 0.5)),
     dict(optimizer=raftgrid.FedAdam(), combine=raftgrid.TrimmedMean(0.34)),
     dict(optimizer=raftgrid.DiLoCo(), combine=raftgrid.Clipped(0.5)),
-    dict(optimizer=raftgrid.SGD(0.1, 0.9, True), combine=raftgrid.Clipped(0.5, then=raftgrid.TrimmedMean(0.34))),
+    dict(
+        optimizer=raftgrid.SGD(0.1, 0.9, True),
+        combine=raftgrid.Clipped(0.5, then=raftgrid.TrimmedMean(0.34)),
+    ),
     dict(optimizer=raftgrid.DiLoCo(0.5), update_bits=4),
     dict(schedule=raftgrid.schedule.Constant(3)),
 ]
@@ -47,17 +54,24 @@ def optimizer_of(settings):
 def schedule_of(settings):
     warmup = int(settings["warmup_rounds"])
     if settings["kind"] == "cosine":
-        return raftgrid.schedule.Cosine(int(settings["decay_rounds"]), from_bits(settings["final_factor"]), warmup)
+        return raftgrid.schedule.Cosine(
+            int(settings["decay_rounds"]), from_bits(settings["final_factor"]), warmup
+        )
     if settings["kind"] == "step":
-        return raftgrid.schedule.StepDecay(int(settings["step_rounds"]), from_bits(settings["step_factor"]), warmup)
+        return raftgrid.schedule.StepDecay(
+            int(settings["step_rounds"]), from_bits(settings["step_factor"]), warmup
+        )
     return raftgrid.schedule.Constant(warmup)
 
 
 def combine_of(settings):
-    fraction, norm = from_bits(settings["trim_fraction"]), from_bits(settings["clip_norm"])
-    named = {"mean": raftgrid.Mean(), "median": raftgrid.Median(), "trimmed_mean": raftgrid.TrimmedMean(fraction)}[
-        settings["strategy"]
-    ]
+    fraction = from_bits(settings["trim_fraction"])
+    norm = from_bits(settings["clip_norm"])
+    named = {
+        "mean": raftgrid.Mean(),
+        "median": raftgrid.Median(),
+        "trimmed_mean": raftgrid.TrimmedMean(fraction),
+    }[settings["strategy"]]
     return raftgrid.Clipped(norm, then=named) if norm else named
 
 
@@ -65,24 +79,34 @@ def combine_of(settings):
 def test_a_job_gives_the_golden_models_of_each_optimizer(case):
     rounds = case["rounds"]
     job = raftgrid.init(rounds=len(rounds), num_shards=len(rounds[0]["contributions"]))
-    job.init_model(tensor_file.from_bytes(bytes.fromhex(rounds[0]["model"])), optimizer=optimizer_of(case["optimizer"]))
+    job.init_model(
+        tensor_file.from_bytes(bytes.fromhex(rounds[0]["model"])),
+        optimizer=optimizer_of(case["optimizer"]),
+    )
     for step in job.rounds():
         golden = rounds[step.round]
         assert tensor_file.to_bytes(step.load()).hex() == golden["model"]
         contribution = golden["contributions"][step.shard]
         assert step.push(
-            tensor_file.from_bytes(bytes.fromhex(contribution["file"])), weight=from_bits(contribution["weight"])
+            tensor_file.from_bytes(bytes.fromhex(contribution["file"])),
+            weight=from_bits(contribution["weight"]),
         ).ok
     assert tensor_file.to_bytes(job.load_final()).hex() == rounds[-1]["model_next"]
 
 
 @pytest.mark.parametrize(
     "case",
-    [pytest.param(c, id=c["name"]) for c in GOLDEN["rounds"] if not c["name"].startswith(("changes", "settings"))],
+    [
+        pytest.param(c, id=c["name"])
+        for c in GOLDEN["rounds"]
+        if not c["name"].startswith(("changes", "settings"))
+    ],
 )
 def test_a_job_gives_the_golden_models_with_encoding_schedule_and_combination(case):
     rounds = case["rounds"]
-    job = raftgrid.init(rounds=int(rounds[-1]["round"]) + 1, num_shards=len(rounds[0]["contributions"]))
+    job = raftgrid.init(
+        rounds=int(rounds[-1]["round"]) + 1, num_shards=len(rounds[0]["contributions"])
+    )
     model = tensor_file.from_bytes(bytes.fromhex(rounds[0]["model"]))
     rule = dict(schedule=schedule_of(case["schedule"]), combine=combine_of(case["combine"]))
     job.init_model(model, optimizer_of(case["optimizer"]), **rule)
@@ -110,12 +134,16 @@ def train(job, rule, encoding=None, state=False):
     for step in job.rounds():
         step.load(model)
         rng = np.random.default_rng(step.seed)
-        own = {name: np.asarray(array + rng.standard_normal(array.shape), array.dtype) for name, array in model.items()}
+        own = {
+            name: np.asarray(array + rng.standard_normal(array.shape), array.dtype)
+            for name, array in model.items()
+        }
         before = step.state
         assert before == ({"seen": [step.round - 1, step.shard]} if state and step.round else None)
         extra = dict(state={"seen": [step.round, step.shard]}) if state else {}
         assert (
-            step.push_delta(model, own, weight=3 + step.shard, encoding=encoding, **extra).outcome is Outcome.ACCEPTED
+            step.push_delta(model, own, weight=3 + step.shard, encoding=encoding, **extra).outcome
+            is Outcome.ACCEPTED
         )
     job.load_final(model)
     return job.model_sha256
@@ -136,7 +164,9 @@ def local(monkeypatch, *args, **kwargs):
         return train(raftgrid.init(num_shards=3, rounds=3, seed=7), *args, **kwargs)
 
 
-@pytest.mark.parametrize("rule", RULES, ids=lambda rule: "-".join(type(part).__name__ for part in rule.values()))
+@pytest.mark.parametrize(
+    "rule", RULES, ids=lambda rule: "-".join(type(part).__name__ for part in rule.values())
+)
 def test_a_cluster_gets_the_whole_rule_and_makes_the_same_model(workerd, monkeypatch, rule):
     found = train(raftgrid.init(), rule)
     assert found == local(monkeypatch, rule)
@@ -158,12 +188,21 @@ def test_each_part_of_a_rule_changes_the_model(monkeypatch):
 
 @pytest.mark.parametrize(
     "encoding, kinds",
-    [("f16", {"F16", "F64"}), ("bf16", {"BF16", "F64"}), ("i8", {"I8", "F32", "F64"}), ("i4", {"U8", "F32", "F64"})],
+    [
+        ("f16", {"F16", "F64"}),
+        ("bf16", {"BF16", "F64"}),
+        ("i8", {"I8", "F32", "F64"}),
+        ("i4", {"U8", "F32", "F64"}),
+    ],
 )
-def test_a_cluster_makes_the_same_model_from_encoded_gradients(workerd, monkeypatch, encoding, kinds):
+def test_a_cluster_makes_the_same_model_from_encoded_gradients(
+    workerd, monkeypatch, encoding, kinds
+):
     seen = []
     accept = workerd._accept
-    monkeypatch.setattr(workerd, "_accept", lambda first, data: (seen.append(data), accept(first, data))[1])
+    monkeypatch.setattr(
+        workerd, "_accept", lambda first, data: (seen.append(data), accept(first, data))[1]
+    )
     assert train(raftgrid.init(), {}, encoding) == local(monkeypatch, {}, encoding)
     header = json.loads(seen[0][8 : 8 + int.from_bytes(seen[0][:8], "little")])
     assert {entry["dtype"] for entry in header.values()} == kinds
@@ -176,12 +215,17 @@ def test_the_order_of_the_names_does_not_change_a_gradient(encoding):
     job.init_model(params())
     step = next(job.rounds())
     assert step.push(params(), encoding=encoding).outcome is Outcome.ACCEPTED
-    assert step.push(dict(reversed(list(params().items()))), encoding=encoding).outcome is Outcome.DUPLICATE
+    assert (
+        step.push(dict(reversed(list(params().items()))), encoding=encoding).outcome
+        is Outcome.DUPLICATE
+    )
 
 
 def test_clipped_gradients_are_combined_with_the_inner_rule():
     assert raftgrid.Clipped(0.5).rule() == Combine("mean", 0.0, 0.5)
-    assert raftgrid.Clipped(2, then=raftgrid.TrimmedMean(0.25)).rule() == Combine("trimmed_mean", 0.25, 2.0)
+    assert raftgrid.Clipped(2, then=raftgrid.TrimmedMean(0.25)).rule() == Combine(
+        "trimmed_mean", 0.25, 2.0
+    )
     assert raftgrid.Clipped(2, then=raftgrid.Median()).rule() == Combine("median", 0.0, 2.0)
 
 
@@ -191,9 +235,9 @@ def test_invalid_encodings_and_deltas_are_refused():
     step = next(job.rounds())
     with pytest.raises(ValueError, match="encoding is 'f8': use f16, bf16, i8, i4 or None"):
         step.push(params(), encoding="f8")
-    with pytest.raises(raftgrid.FrameError, match="tensor `w` does not fit float16"):
+    with pytest.raises(raftgrid.TensorFileError, match="tensor `w` does not fit float16"):
         step.push(dict(params(), w=np.full((5, 2), 1e6, np.float32)), encoding="f16")
-    with pytest.raises(raftgrid.FrameError, match="after the local steps.*shape"):
+    with pytest.raises(raftgrid.TensorFileError, match="after the local steps.*shape"):
         step.push_delta(params(), dict(params(), w=np.zeros((2, 5), np.float32)))
     with pytest.raises(ValueError, match="FedAvg does not take a schedule"):
         job.init_model(params(), raftgrid.FedAvg(), schedule=raftgrid.schedule.Constant())
@@ -220,11 +264,15 @@ def test_a_delta_is_the_old_parameters_minus_the_new_ones():
         np.testing.assert_allclose(found[name], array + 1.25, rtol=1e-6)
 
 
-@pytest.mark.parametrize("combine, strategy", [(None, None), (raftgrid.Mean(), "mean"), (raftgrid.Median(), "median")])
+@pytest.mark.parametrize(
+    "combine, strategy", [(None, None), (raftgrid.Mean(), "mean"), (raftgrid.Median(), "median")]
+)
 def test_the_message_has_only_the_combination_of_the_script(workerd, combine, strategy):
     raftgrid.init().init_model(params(), combine=combine)
     assert (workerd.rule.combine and workerd.rule.combine.strategy) == strategy
-    assert workerd.rule.schedule is None and not workerd.rule.optimizer_message().HasField("schedule")
+    assert workerd.rule.schedule is None and not workerd.rule.optimizer_message().HasField(
+        "schedule"
+    )
 
 
 def test_the_state_belongs_to_the_shard():
@@ -237,10 +285,16 @@ def test_the_state_is_stored_before_its_gradient(workerd, monkeypatch):
     monkeypatch.setattr(
         workerd_backend.artifacts,
         "put",
-        lambda _client, name, file, *_: kept.setdefault(str(len(kept) + 1), bytes(file)) and str(len(kept)),
+        lambda _client, name, file, *_: (
+            kept.setdefault(str(len(kept) + 1), bytes(file)) and str(len(kept))
+        ),
     )
-    monkeypatch.setattr(workerd_backend.artifacts, "get", lambda _client, artifact: kept.get(artifact))
+    monkeypatch.setattr(
+        workerd_backend.artifacts, "get", lambda _client, artifact: kept.get(artifact)
+    )
     found = train(raftgrid.init(), {}, state=True)
     assert found == local(monkeypatch, {}, state=True) == local(monkeypatch, {})
-    assert [chunk.shard_state_artifact for chunk in workerd.first_chunks] == [str(number) for number in range(1, 10)]
+    assert [chunk.shard_state_artifact for chunk in workerd.first_chunks] == [
+        str(number) for number in range(1, 10)
+    ]
     assert nested_values.unpack(kept["9"])[0] == {"seen": [2, 2]}

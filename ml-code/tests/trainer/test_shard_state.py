@@ -25,7 +25,8 @@ from raftgrid._trainer.held_states import Held, HeldStates, _Upload
 from raftgrid._trainer.shard_state import ShardState
 from raftgrid._trainer.snapshot import Snapshot
 
-ROUNDS, SHARDS = 5, 2
+ROUNDS = 5
+SHARDS = 2
 GONE = fail(grpc.StatusCode.NOT_FOUND, "model 0 is no longer kept")
 DATA = np.random.default_rng(0).standard_normal((23, 2, 128)).astype(np.float32)
 
@@ -62,10 +63,20 @@ def train(job, until=None, noise=0.0, at_the_end=lambda: None):
             break
         weights = step.load()["w"]
         momentum = np.zeros_like(weights) if step.state is None else step.state["momentum"]
-        momentum += weights - DATA[step.rows(len(DATA), 5)].mean(axis=0) + np.random.rand() + step.epoch + noise
+        momentum += (
+            weights
+            - DATA[step.rows(len(DATA), 5)].mean(axis=0)
+            + np.random.rand()
+            + step.epoch
+            + noise
+        )
         options = dict(encoding="i4", error_feedback=True, state={"momentum": momentum})
         is_empty = (step.round, step.shard) == (2, 1)
-        result = step.skip() if is_empty else step.push_delta(None, {"w": weights - momentum / 8}, **options)
+        result = (
+            step.skip()
+            if is_empty
+            else step.push_delta(None, {"w": weights - momentum / 8}, **options)
+        )
         momentum[:] = np.nan  # the push has made a copy
         replays += [(step.round, step.shard, result.outcome)] if step.is_replay else []
     return replays
@@ -80,7 +91,9 @@ def local_model(monkeypatch, rounds=ROUNDS):
 
 
 @pytest.mark.parametrize("is_large", [False, True])
-@pytest.mark.parametrize("deaths", [[], [(1, 0)], [(2, 1), (3, 0), (3, 1), (4, 1)], [(4, 0), (1, 1)]])
+@pytest.mark.parametrize(
+    "deaths", [[], [(1, 0)], [(2, 1), (3, 0), (3, 1), (4, 1)], [(4, 0), (1, 1)]]
+)
 def test_new_processes_change_no_bit(workerd, monkeypatch, request, is_large, deaths):
     if is_large:
         request.getfixturevalue("large")
@@ -93,9 +106,13 @@ def test_new_processes_change_no_bit(workerd, monkeypatch, request, is_large, de
     assert workerd.models[-1] == local_model(monkeypatch)
 
 
-def test_a_large_state_is_stored_rarely_and_delays_a_gradient_only_at_the_limit(workerd, large, monkeypatch):
-    workerd.rounds, put_state = 2 * REPLAYED_ROUNDS_MAX, workerd_backend.WorkerdBackend.put_state
-    uploads, push = [], workerd_backend.WorkerdBackend.push
+def test_a_large_state_is_stored_rarely_and_delays_a_gradient_only_at_the_limit(
+    workerd, large, monkeypatch
+):
+    workerd.rounds = 2 * REPLAYED_ROUNDS_MAX
+    put_state = workerd_backend.WorkerdBackend.put_state
+    uploads = []
+    push = workerd_backend.WorkerdBackend.push
     may_upload = threading.Event()
 
     def slowly(backend, file, shard):
@@ -120,11 +137,15 @@ def test_a_large_state_is_stored_rarely_and_delays_a_gradient_only_at_the_limit(
     assert workerd.models[-1] == local_model(monkeypatch, workerd.rounds)
 
 
-def test_at_sigterm_the_states_are_stored_and_the_handler_of_the_script_runs(workerd, large, monkeypatch):
+def test_at_sigterm_the_states_are_stored_and_the_handler_of_the_script_runs(
+    workerd, large, monkeypatch
+):
     signals = []
     before = signal.signal(signal.SIGTERM, lambda *_: signals.append("the script's"))
     try:
-        train(raftgrid.init(), until=(3, 1), at_the_end=lambda: os.kill(os.getpid(), signal.SIGTERM))
+        train(
+            raftgrid.init(), until=(3, 1), at_the_end=lambda: os.kill(os.getpid(), signal.SIGTERM)
+        )
     finally:
         signal.signal(signal.SIGTERM, before)
     assert signals == ["the script's"] and not train(raftgrid.init())
@@ -132,7 +153,9 @@ def test_at_sigterm_the_states_are_stored_and_the_handler_of_the_script_runs(wor
 
 
 def test_a_sigterm_during_the_copy_of_a_state_stores_that_state(workerd, large, monkeypatch):
-    workerd.num_shards, detached, store_all = 1, ShardState.detached, HeldStates.store_all
+    workerd.num_shards = 1
+    detached = ShardState.detached
+    store_all = HeldStates.store_all
     may_copy = threading.Event()
 
     def note_and_store(states):
@@ -159,16 +182,23 @@ def test_a_sigterm_during_the_copy_of_a_state_stores_that_state(workerd, large, 
 
 
 @pytest.mark.parametrize("shards, expected", [(1, [False, True, True]), (2, [False] * 6)])
-def test_a_step_is_continued_only_after_the_last_step_of_its_own_shard(workerd, large, shards, expected):
-    workerd.num_shards, workerd.rounds = shards, 3
+def test_a_step_is_continued_only_after_the_last_step_of_its_own_shard(
+    workerd, large, shards, expected
+):
+    workerd.num_shards = shards
+    workerd.rounds = 3
     job = raftgrid.init()
     job.init_model({"w": np.zeros(1)})
-    assert [step.is_continued for step in job.rounds() if step.push(step.load(), state=1).ok] == expected
+    assert [
+        step.is_continued for step in job.rounds() if step.push(step.load(), state=1).ok
+    ] == expected
 
 
 def test_a_replay_that_differs_is_logged_and_reported(workerd, large, caplog):
     train(raftgrid.init(), until=(1, 0))
-    assert train(raftgrid.init(), noise=1.0) == [(0, shard, Outcome.MISMATCH) for shard in range(SHARDS)]
+    assert train(raftgrid.init(), noise=1.0) == [
+        (0, shard, Outcome.MISMATCH) for shard in range(SHARDS)
+    ]
     assert "the replay differs" in caplog.text and len(workerd.models) == ROUNDS + 1
     assert workerd.mismatches == [(0, shard) for shard in range(SHARDS)]
 
@@ -176,7 +206,9 @@ def test_a_replay_that_differs_is_logged_and_reported(workerd, large, caplog):
 def change_steps(monkeypatch, change):
     step_info = workerd_backend.WorkerdBackend.next_step
     monkeypatch.setattr(
-        workerd_backend.WorkerdBackend, "next_step", lambda backend: (step := step_info(backend)) and change(step)
+        workerd_backend.WorkerdBackend,
+        "next_step",
+        lambda backend: (step := step_info(backend)) and change(step),
     )
 
 
@@ -191,23 +223,30 @@ def test_without_an_old_model_no_gradient_comes_from_a_wrong_state(workerd, larg
     assert train(raftgrid.init()) == [(0, 0, Outcome.DUPLICATE)]
 
 
-def test_a_shard_that_has_missed_rounds_continues_without_an_old_model(workerd, large, caplog, monkeypatch):
+def test_a_shard_that_has_missed_rounds_continues_without_an_old_model(
+    workerd, large, caplog, monkeypatch
+):
     train(raftgrid.init(), until=(2, 0))
-    change_steps(monkeypatch, lambda step: step._replace(replay=step.replay[:1]) if step.round == 2 else step)
+    change_steps(
+        monkeypatch, lambda step: step._replace(replay=step.replay[:1]) if step.round == 2 else step
+    )
     workerd.faults["GetModel"] = [GONE]
     assert train(raftgrid.init()) == [(0, 1, Outcome.DUPLICATE)]
     assert "can't be replayed" in caplog.text and len(workerd.models) == ROUNDS + 1
 
 
 def named_state(first_replayed, is_stopping=False):
-    """Returns what the gradient of round 9 names, if the state after round 4 has just been uploaded."""
+    """Returns what the gradient of round 9 names, if the state after round 4 has just been
+    uploaded."""
     states = HeldStates(SimpleNamespace(put_state=lambda *_: "after 9"), stores=True)
     if is_stopping:
         states.store_all()
     uploaded = Future()
     uploaded.set_result("after 4")
     replay = [SimpleNamespace(round=round) for round in range(first_replayed, 9)]
-    step = StepInfo(9, 0, 1, 0, 9, shard_state_artifact=f"after {first_replayed - 1}", replay=replay)
+    step = StepInfo(
+        9, 0, 1, 0, 9, shard_state_artifact=f"after {first_replayed - 1}", replay=replay
+    )
     state = ShardState(Snapshot([b"state"]))
     return states.end_step(step, Held(state, upload=_Upload(4, uploaded)), state)
 
@@ -222,8 +261,11 @@ def test_a_step_after_sigterm_leaves_nothing_to_store(large):
 
 
 @pytest.mark.parametrize("gradient_bytes, waits", [(2, True), (3, False)])
-def test_an_upload_waits_for_a_sync_unless_the_updates_are_larger_than_the_states(large, gradient_bytes, waits):
-    states, state = HeldStates(SimpleNamespace(), stores=True), ShardState(Snapshot([b"state"]))
+def test_an_upload_waits_for_a_sync_unless_the_updates_are_larger_than_the_states(
+    large, gradient_bytes, waits
+):
+    states = HeldStates(SimpleNamespace(), stores=True)
+    state = ShardState(Snapshot([b"state"]))
     replay = [SimpleNamespace(round=round) for round in range(4)]
     step = StepInfo(round=4, shard=0, num_shards=2, seed=0, model_version=4, replay=replay)
     before = Held(state, gradient_bytes=gradient_bytes, upload=_Upload(1, Future()))
@@ -240,10 +282,18 @@ def test_states_that_do_not_fit_are_stored_at_once_and_never_replayed(workerd, l
 
 def test_snapshots_in_memory_and_in_files_can_be_joined_cut_and_pickled():
     parts = [b"abc", os.urandom(limits.SMALL_STATE_BYTES_MAX + 1), b"", b"xyz"]
-    joined, whole = Snapshot.join([Snapshot.copy_of(File([part])) for part in parts]), b"".join(parts)
+    joined = Snapshot.join([Snapshot.copy_of(File([part])) for part in parts])
+    whole = b"".join(parts)
     pickled = pickle.dumps(joined)
     assert len(pickled) < 1000
-    for start, end in [(0, len(whole)), (1, 2), (2, 9), (7, len(whole) - 1), (5, 5), (len(whole) - 2, 2**40)]:
+    for start, end in [
+        (0, len(whole)),
+        (1, 2),
+        (2, 9),
+        (7, len(whole) - 1),
+        (5, 5),
+        (len(whole) - 2, 2**40),
+    ]:
         assert bytes(pickle.loads(pickled).cut(start, end)) == whole[start:end]
 
 
@@ -259,7 +309,9 @@ def test_a_model_that_cannot_fit_the_memory_is_refused_with_the_numbers(tmp_path
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
     memory.check(900_000_000, tmp_path)
-    with pytest.raises(raftgrid.RaftgridError, match=r"uses 1\.02 GB.* 2\.00 GB more.* limit is 3\.00 GB"):
+    with pytest.raises(
+        raftgrid.RaftgridError, match=r"uses 1\.02 GB.* 2\.00 GB more.* limit is 3\.00 GB"
+    ):
         memory.check(1_000_000_000, tmp_path)
 
 
@@ -267,13 +319,18 @@ def test_a_model_that_cannot_fit_the_memory_is_refused_with_the_numbers(tmp_path
 def test_error_feedback_sends_what_rounding_would_lose(encoding):
     def total(error_feedback):
         job = raftgrid.init(rounds=200)
-        job.init_model({"w": np.zeros(2, np.float32), "s": np.zeros((), np.float32)}, raftgrid.SGD(lr=1.0))
+        job.init_model(
+            {"w": np.zeros(2, np.float32), "s": np.zeros((), np.float32)}, raftgrid.SGD(lr=1.0)
+        )
         grads = {"w": np.array([1.0, 0.0033], np.float32), "s": np.array(1.0, np.float32)}
         for step in job.rounds():
             step.load()
             assert step.state is None
             for outcome in (Outcome.ACCEPTED, Outcome.DUPLICATE):
-                assert step.push(grads, encoding=encoding, error_feedback=error_feedback).outcome is outcome
+                assert (
+                    step.push(grads, encoding=encoding, error_feedback=error_feedback).outcome
+                    is outcome
+                )
         return -job.load_final()["w"][1]
 
     assert abs(total(True) - 0.66) < abs(total(False) - 0.66) / 10

@@ -21,7 +21,9 @@ from raftgrid._tensors import tensor_file
 from raftgrid._trainer import workerd_backend
 
 UNAVAILABLE = grpc.StatusCode.UNAVAILABLE
-STALE_LEASE = fail(grpc.StatusCode.FAILED_PRECONDITION, "epoch 5 is not open", types_pb2.REASON_STALE_LEASE)
+STALE_LEASE = fail(
+    grpc.StatusCode.FAILED_PRECONDITION, "epoch 5 is not open", types_pb2.REASON_STALE_LEASE
+)
 
 
 @pytest.fixture
@@ -44,7 +46,10 @@ def params():
 
 def grads_of(step, model):
     rng = np.random.default_rng(step.seed)
-    return {name: np.asarray(rng.standard_normal(array.shape), array.dtype) for name, array in model.items()}
+    return {
+        name: np.asarray(rng.standard_normal(array.shape), array.dtype)
+        for name, array in model.items()
+    }
 
 
 def train(job, model, optimizer=None):
@@ -53,7 +58,9 @@ def train(job, model, optimizer=None):
     outcomes = []
     for step in job.rounds():
         step.load(model)
-        outcomes.append(step.push(grads_of(step, model), weight=3 + step.shard, metrics={"loss": 0.5}).outcome)
+        outcomes.append(
+            step.push(grads_of(step, model), weight=3 + step.shard, metrics={"loss": 0.5}).outcome
+        )
     return outcomes, job.load_final(model)
 
 
@@ -68,13 +75,25 @@ def local_sha256(monkeypatch, num_shards=2, rounds=2, seed=7):
 def test_a_job_makes_the_same_model_as_without_a_cluster(workerd, monkeypatch):
     job = raftgrid.init()
     assert (job.job_id, job.task_id, job.node_id, job.attempt) == ("job-1", "task-1", "node-1", 1)
-    assert (job.num_shards, job.num_rounds, job.seed, job.config, job.rank) == (2, 2, 7, {"n": 3}, 0)
+    assert (job.num_shards, job.num_rounds, job.seed, job.config, job.rank) == (
+        2,
+        2,
+        7,
+        {"n": 3},
+        0,
+    )
     outcomes, final = train(job, params())
     assert outcomes == [Outcome.ACCEPTED] * 4 and workerd.accepted == 4
     assert tensor_file.to_bytes(final) == workerd.models[2]
-    assert job.model_sha256 == hashlib.sha256(workerd.models[2]).hexdigest() == local_sha256(monkeypatch)
+    assert (
+        job.model_sha256
+        == hashlib.sha256(workerd.models[2]).hexdigest()
+        == local_sha256(monkeypatch)
+    )
     job.result({"test_accuracy": np.float64(0.5), "classes": np.arange(2)})
-    assert [json.loads(text) for text in workerd.results] == [{"test_accuracy": 0.5, "classes": [0, 1]}]
+    assert [json.loads(text) for text in workerd.results] == [
+        {"test_accuracy": 0.5, "classes": [0, 1]}
+    ]
     # Each model is downloaded once, although this process computes two shards.
     assert workerd.model_requests == [(0, 0), (1, 0), (2, 0)]
 
@@ -88,17 +107,28 @@ def test_steps_that_come_with_an_acknowledgement_save_a_call_unless_they_are_old
     job = raftgrid.init()
     outcomes, _ = train(job, params())
     assert outcomes == [Outcome.ACCEPTED] * 4, "no step is computed twice"
-    assert (workerd.calls.count("NextShards"), job.model_sha256) == (calls, local_sha256(monkeypatch))
+    assert (workerd.calls.count("NextShards"), job.model_sha256) == (
+        calls,
+        local_sha256(monkeypatch),
+    )
 
 
 def test_the_first_chunk_has_round_weight_metrics_and_fingerprint(workerd):
     job = raftgrid.init()
     train(job, params())
     first = workerd.first_chunks[3]
-    assert (first.round, first.shard, first.weight, first.metrics_json) == (1, 1, 4.0, b'{"loss":0.5}')
+    assert (first.round, first.shard, first.weight, first.metrics_json) == (
+        1,
+        1,
+        4.0,
+        b'{"loss":0.5}',
+    )
     numeric = json.loads(first.platform_fingerprint)
     assert numeric["numpy"] == np.__version__ and numeric["arch"] and numeric["blas"]["name"]
-    assert first.platform_fingerprint == json.dumps(numeric, sort_keys=True, separators=(",", ":")).encode()
+    assert (
+        first.platform_fingerprint
+        == json.dumps(numeric, sort_keys=True, separators=(",", ":")).encode()
+    )
 
 
 def test_outcomes_are_returned_and_not_raised(workerd):
@@ -111,9 +141,14 @@ def test_outcomes_are_returned_and_not_raised(workerd):
     wrong = dict(good, b=np.ones(3))
     rejected = first.push(wrong)
     assert (
-        rejected.outcome is Outcome.REJECTED and rejected.reason.startswith("tensor `b` has shape") and not rejected.ok
+        rejected.outcome is Outcome.REJECTED
+        and rejected.reason.startswith("tensor `b` has shape")
+        and not rejected.ok
     )
-    with pytest.raises(raftgrid.RaftgridError, match="rejected twice: tensor `w` has dtype F64, the model's has F32"):
+    with pytest.raises(
+        raftgrid.RaftgridError,
+        match="rejected twice: tensor `w` has dtype F64, the model's has F32",
+    ):
         first.push({name: array.astype(np.float64) for name, array in good.items()})
     accepted = first.push(good)
     assert accepted.outcome is Outcome.ACCEPTED and accepted.ok and accepted.position == 42
@@ -129,12 +164,18 @@ def test_outcomes_are_returned_and_not_raised(workerd):
 def test_an_answer_without_success_is_a_rejection():
     assert workerd_backend._push_result(ml_pb2.Ack()).outcome is Outcome.REJECTED
     assert workerd_backend._push_result(ml_pb2.Ack(success=True)).outcome is Outcome.ACCEPTED
-    assert workerd_backend._push_result(ml_pb2.Ack(outcome=ml_pb2.ACK_STALE)).outcome is Outcome.STALE
+    assert (
+        workerd_backend._push_result(ml_pb2.Ack(outcome=ml_pb2.ACK_STALE)).outcome is Outcome.STALE
+    )
 
 
 def test_an_ack_for_a_lost_lease_raises_lease_lost():
     with pytest.raises(raftgrid.LeaseLost, match="lease 5"):
-        ack = ml_pb2.Ack(outcome=ml_pb2.ACK_STALE, reason="lease 5 is not open", failure=types_pb2.REASON_STALE_LEASE)
+        ack = ml_pb2.Ack(
+            outcome=ml_pb2.ACK_STALE,
+            reason="lease 5 is not open",
+            failure=types_pb2.REASON_STALE_LEASE,
+        )
         workerd_backend._push_result(ack)
 
 
@@ -147,8 +188,12 @@ def test_only_the_first_model_is_taken_and_others_are_compared(workerd, capsys):
     assert workerd.models == [tensor_file.to_bytes(params())]
 
 
-@pytest.mark.parametrize("method", ["Hello", "InitModel", "NextShards", "GetModel", "SendGradients", "SetResult"])
-@pytest.mark.parametrize("code", [UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.RESOURCE_EXHAUSTED])
+@pytest.mark.parametrize(
+    "method", ["Hello", "InitModel", "NextShards", "GetModel", "SendGradients", "SetResult"]
+)
+@pytest.mark.parametrize(
+    "code", [UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.RESOURCE_EXHAUSTED]
+)
 def test_every_call_is_retried_during_an_election(workerd, monkeypatch, method, code):
     workerd.faults[method] = [fail(code, "no leader")] * 5
     job = raftgrid.init()
@@ -175,7 +220,9 @@ def test_a_push_waits_for_the_restart_of_workerd(workerd, monkeypatch):
     step.load(model)
     workerd.halt()
     answer = []
-    pushing = threading.Thread(target=lambda: answer.append(step.push(grads_of(step, model), weight=3)))
+    pushing = threading.Thread(
+        target=lambda: answer.append(step.push(grads_of(step, model), weight=3))
+    )
     pushing.start()
     workerd.start()
     pushing.join(timeout=60)
@@ -214,7 +261,9 @@ def test_rounds_end_when_the_task_must_stop(workerd):
 
 def test_other_errors_have_the_status_and_message(workerd, monkeypatch):
     workerd.faults["InitModel"] = [fail(grpc.StatusCode.FAILED_PRECONDITION, "no job")]
-    with pytest.raises(raftgrid.RaftgridError, match="InitModel: FAILED_PRECONDITION: no job") as caught:
+    with pytest.raises(
+        raftgrid.RaftgridError, match="InitModel: FAILED_PRECONDITION: no job"
+    ) as caught:
         raftgrid.init().init_model(params())
     assert not isinstance(caught.value, raftgrid.LeaseLost)
     monkeypatch.setenv("RAFTGRID_TOKEN", "another")
@@ -226,8 +275,12 @@ def test_a_refused_gradient_ends_the_script_and_is_not_sent_again(workerd):
     job = raftgrid.init()
     job.init_model(params())
     step = next(job.rounds())
-    workerd.faults["SendGradients"] = [fail(grpc.StatusCode.INVALID_ARGUMENT, "metrics_json: too long")]
-    with pytest.raises(raftgrid.RaftgridError, match="SendGradients: INVALID_ARGUMENT: metrics_json: too long"):
+    workerd.faults["SendGradients"] = [
+        fail(grpc.StatusCode.INVALID_ARGUMENT, "metrics_json: too long")
+    ]
+    with pytest.raises(
+        raftgrid.RaftgridError, match="SendGradients: INVALID_ARGUMENT: metrics_json: too long"
+    ):
         step.push(params())
     assert workerd.calls.count("SendGradients") == 1
 
@@ -286,7 +339,9 @@ def test_a_corrupt_chunk_is_fetched_again_a_few_times(workerd):
     assert step.load()["w"].tobytes() == big_params()["w"].tobytes()
     assert workerd.model_requests == [(0, 0), (0, wire_limits.CHUNK_BYTES_MAX)]
     left[0] = 1000
-    with pytest.raises(raftgrid.TransferError, match="crc32c of the chunk at offset 1048576 is wrong"):
+    with pytest.raises(
+        raftgrid.TransferError, match="crc32c of the chunk at offset 1048576 is wrong"
+    ):
         next(raftgrid.init().rounds()).load()
 
 
@@ -298,7 +353,9 @@ def test_a_model_with_a_wrong_digest_or_version_is_never_loaded(workerd):
     def other_bytes(chunk, _context):
         # A valid file of another model. Only the digest of the step shows it.
         data = tensor_file.to_bytes(dict(params(), b=np.ones(2)))
-        chunk.data, chunk.crc32c, chunk.digest = data, workerd_backend.crc32c(data), hashlib.sha256(data).digest()
+        chunk.data = data
+        chunk.crc32c = workerd_backend.crc32c(data)
+        chunk.digest = hashlib.sha256(data).digest()
 
     workerd.damage_chunk = other_bytes
     with pytest.raises(raftgrid.TransferError, match="digest"):
@@ -324,7 +381,11 @@ def test_models_and_gradients_are_sealed_files_if_workerd_supports_them(workerd,
     assert outcomes == [Outcome.ACCEPTED] * 4
     first_model = len(tensor_file.to_bytes(params()))
     assert workerd.streamed_bytes == first_model, "nothing but model 0 was streamed"
-    assert job.model_sha256 == hashlib.sha256(workerd.models[2]).hexdigest() == local_sha256(monkeypatch)
+    assert (
+        job.model_sha256
+        == hashlib.sha256(workerd.models[2]).hexdigest()
+        == local_sha256(monkeypatch)
+    )
     final["w"][0, 0] = 7.0  # the loaded arrays can be changed
     assert next(iter(workerd.kept_files)).location
 
@@ -335,7 +396,9 @@ def test_a_small_gradient_is_one_message_and_no_file(workerd, monkeypatch):
     job = raftgrid.init()
     outcomes, _ = train(job, params())
     assert outcomes == [Outcome.ACCEPTED] * 4
-    assert workerd.streamed_bytes == 5 * len(tensor_file.to_bytes(params())), "model 0 and four gradients"
+    assert workerd.streamed_bytes == 5 * len(tensor_file.to_bytes(params())), (
+        "model 0 and four gradients"
+    )
     assert job.model_sha256 == local_sha256(monkeypatch)
 
 
@@ -350,7 +413,9 @@ def test_a_model_is_streamed_if_its_file_is_missing(workerd, wrong):
     workerd.location_of = location_of
     model = params()
     outcomes, _ = train(raftgrid.init(), model)
-    assert outcomes == [Outcome.ACCEPTED] * 4 and len(workerd.kept_files) == 1, "the next models are streamed at once"
+    assert outcomes == [Outcome.ACCEPTED] * 4 and len(workerd.kept_files) == 1, (
+        "the next models are streamed at once"
+    )
 
 
 def test_a_file_without_seals_is_not_read(workerd, tmp_path):
@@ -371,7 +436,8 @@ def test_a_file_without_seals_is_not_read(workerd, tmp_path):
 
 
 def test_a_gradient_is_streamed_if_workerd_cannot_open_its_file(workerd):
-    workerd.names_files, workerd.opens_files = True, False
+    workerd.names_files = True
+    workerd.opens_files = False
     outcomes, _ = train(raftgrid.init(), params())
     assert outcomes == [Outcome.ACCEPTED] * 4
     assert workerd.calls.count("SendGradients") == 5, "one attempt with a file, and four streams"
@@ -428,7 +494,12 @@ def test_the_states_of_shards_outlive_an_outage_of_the_replicas(workerd, monkeyp
 def test_a_forked_process_gets_an_error_instead_of_hanging(workerd, monkeypatch):
     monkeypatch.setenv("RAFTGRID_ENDPOINTS", "127.0.0.1:1")
     job = raftgrid.init()
-    for call in (lambda: job.artifact("x"), lambda: job.should_stop, lambda: job.kv.get("x"), raftgrid.init):
+    for call in (
+        lambda: job.artifact("x"),
+        lambda: job.should_stop,
+        lambda: job.kv.get("x"),
+        raftgrid.init,
+    ):
         child = os.fork()
         if child == 0:
             try:
@@ -475,7 +546,8 @@ def test_a_step_without_a_push_is_an_error(workerd):
 
 
 @pytest.mark.parametrize(
-    "name, value, words", [("RAFTGRID_PLATFORM", "portable", "3 times"), ("CUDA_VISIBLE_DEVICES", "", "--gpus 1")]
+    "name, value, words",
+    [("RAFTGRID_PLATFORM", "portable", "3 times"), ("CUDA_VISIBLE_DEVICES", "", "--gpus 1")],
 )
 def test_the_log_says_what_makes_a_trainer_slow(workerd, monkeypatch, capsys, name, value, words):
     monkeypatch.setenv(name, "other")
@@ -488,6 +560,7 @@ def test_the_log_says_what_makes_a_trainer_slow(workerd, monkeypatch, capsys, na
 def test_the_code_after_the_loop_does_not_run_in_a_failed_job(workerd):
     job = raftgrid.init()
     job.init_model(params())
-    workerd.rounds, workerd.last_phase = 0, "JOB_REJECTED"
+    workerd.rounds = 0
+    workerd.last_phase = "JOB_REJECTED"
     with pytest.raises(raftgrid.RaftgridError, match="the job failed"):
         list(job.rounds())

@@ -14,7 +14,13 @@ use structopt::clap::AppSettings;
             global_setting = AppSettings::VersionlessSubcommands)]
 pub(crate) struct Cli {
     /// Form of the results [default: table]
-    #[structopt(short = "o", long, global = true, possible_values = &["json", "table"], value_name = "FORM")]
+    #[structopt(
+        short = "o",
+        long,
+        global = true,
+        possible_values = &["json", "table"],
+        value_name = "FORM"
+    )]
     pub(crate) output: Option<String>,
     /// Directory for the data of all servers [default: that of temporary files]
     #[structopt(long, global = true, parse(from_os_str), value_name = "DIR")]
@@ -176,7 +182,12 @@ pub(crate) struct LifeArgs {
     #[structopt(long, default_value = "5", value_name = "N")]
     pub(crate) rounds: u64,
     /// Length of a round
-    #[structopt(long, default_value = "3s", value_name = "TIME", parse(try_from_str = duration::parse))]
+    #[structopt(
+        long,
+        default_value = "3s",
+        value_name = "TIME",
+        parse(try_from_str = duration::parse)
+    )]
     pub(crate) time: Duration,
     /// Workers of raftgrid
     #[structopt(long, default_value = "2", value_name = "N")]
@@ -233,7 +244,12 @@ pub(crate) struct TaskArgs {
 #[derive(Clone, Debug, StructOpt)]
 pub(crate) struct KeysArgs {
     /// Run only these jobs
-    #[structopt(long, use_delimiter = true, possible_values = &["put", "get", "empty", "watch", "txn", "stream"], value_name = "LIST")]
+    #[structopt(
+        long,
+        use_delimiter = true,
+        possible_values = &["put", "get", "empty", "watch", "txn", "stream"],
+        value_name = "LIST"
+    )]
     pub(crate) only: Vec<String>,
     #[structopt(flatten)]
     pub(crate) common: TaskArgs,
@@ -263,7 +279,12 @@ pub(crate) struct Rounds {
     #[structopt(long, default_value = "5", value_name = "N")]
     pub(crate) rounds: u64,
     /// Length of a round
-    #[structopt(long, default_value = "3s", value_name = "TIME", parse(try_from_str = duration::parse))]
+    #[structopt(
+        long,
+        default_value = "3s",
+        value_name = "TIME",
+        parse(try_from_str = duration::parse)
+    )]
     pub(crate) time: Duration,
     /// Size of the data of a task, and of a value
     #[structopt(long, default_value = "256", value_name = "SIZE", parse(try_from_str = bytes))]
@@ -279,7 +300,8 @@ mod tests {
 
     #[test]
     fn times_and_sizes_have_units() {
-        let cli = Cli::from_iter_safe("raftgrid-bench task --time 5s --bytes 0.5KiB".split(' ')).expect("well formed");
+        let cli = Cli::from_iter_safe("raftgrid-bench task --time 5s --bytes 0.5KiB".split(' '))
+            .expect("well formed");
         let Benchmark::Task(task) = cli.benchmark else { panic!("it is task") };
         assert_eq!((task.rounds.time, task.rounds.bytes), (Duration::from_secs(5), 512));
     }

@@ -22,15 +22,25 @@ use crate::side::{Side, etcd_program, sides};
 
 pub(crate) fn run(context: &Context, args: &FailoverArgs) -> Result<()> {
     let interrupt = Interrupt::install()?;
-    let (folder, etcd) = (context.folder()?, etcd_program(&args.etcd)?);
-    let (mut rows, mut json) = (Vec::new(), Vec::new());
+    let folder = context.folder()?;
+    let etcd = etcd_program(&args.etcd)?;
+    let mut rows = Vec::new();
+    let mut json = Vec::new();
     for side in &mut sides(folder.path(), etcd.as_deref(), false, &interrupt)? {
         let times = measure(side, args.kills, &interrupt)?;
-        let at = |share: f64| times.get(((times.len().max(1) - 1) as f64 * share).round() as usize).copied();
+        let at = |share: f64| {
+            times.get(((times.len().max(1) - 1) as f64 * share).round() as usize).copied()
+        };
         let [p50, p99, max] = [0.5, 0.99, 1.0].map(|share| at(share).unwrap_or(f64::NAN));
         let shown = [p50, p99, max].map(|ms| format!("{ms:.0}"));
         rows.push([vec![side.version.clone(), times.len().to_string()], shown.to_vec()].concat());
-        json.push(json!({ "side": side.version, "kills": times.len(), "p50_ms": p50, "p99_ms": p99, "max_ms": max }));
+        json.push(json!({
+            "side": side.version,
+            "kills": times.len(),
+            "p50_ms": p50,
+            "p99_ms": p99,
+            "max_ms": max,
+        }));
     }
     let headers = ["side", "kills of the leader", "p50 ms", "p99 ms", "max ms"];
     context.output.show(&headers, rows, &Value::Array(json));
@@ -45,7 +55,8 @@ fn measure(side: &mut Side, kills: u64, interrupt: &Interrupt) -> Result<Vec<f64
         interrupt.check()?;
         let leader = side.settled(&env)?;
         // Connected before the kill, so that the time of a handshake is not part of the result.
-        let survivors: Vec<Probe> = side.others(leader).iter().map(|address| Probe::new(&env, address)).collect();
+        let survivors: Vec<Probe> =
+            side.others(leader).iter().map(|address| Probe::new(&env, address)).collect();
         for survivor in &survivors {
             survivor.call(&ETCD_PUT, &Requests::new(256).put_new(), CALL_TIMEOUT)?;
         }
@@ -65,10 +76,14 @@ pub(crate) fn first_write(survivors: &[Probe], killed: Instant) -> Result<f64> {
     let over = AtomicBool::new(false);
     thread::scope(|scope| {
         for survivor in survivors {
-            let (sender, over) = (sender.clone(), &over);
+            let sender = sender.clone();
+            let over = &over;
             scope.spawn(move || {
                 while !over.load(Ordering::SeqCst) && killed.elapsed() < READY_TIMEOUT {
-                    if survivor.call(&ETCD_PUT, &Requests::new(256).put_new(), WRITE_ATTEMPT_TIMEOUT).is_ok() {
+                    if survivor
+                        .call(&ETCD_PUT, &Requests::new(256).put_new(), WRITE_ATTEMPT_TIMEOUT)
+                        .is_ok()
+                    {
                         over.store(true, Ordering::SeqCst);
                         // The receiver outlives this scope, so this can't fail.
                         let _ = sender.send(killed.elapsed());
@@ -80,7 +95,10 @@ pub(crate) fn first_write(survivors: &[Probe], killed: Instant) -> Result<f64> {
     });
     match times.try_iter().min() {
         Some(time) => Ok(time.as_secs_f64() * 1_000.0),
-        None => Err(Failure::new("no server took a write after the leader was killed", "the logs of the servers")),
+        None => Err(Failure::new(
+            "no server took a write after the leader was killed",
+            "the logs of the servers",
+        )),
     }
 }
 

@@ -65,21 +65,29 @@ struct Bench<'a> {
 pub(crate) fn fetch(context: &Context, args: &FetchArgs) -> Result<()> {
     if !(1..=MIB_MAX).contains(&args.mib) || args.rounds == 0 {
         let hint = format!("--mib 1 to {MIB_MAX}, --rounds 1 or more");
-        return Err(Failure::usage(format!("can't measure {} MiB in {} rounds", args.mib, args.rounds), hint));
+        return Err(Failure::usage(
+            format!("can't measure {} MiB in {} rounds", args.mib, args.rounds),
+            hint,
+        ));
     }
     let counts = numbers(&args.workers, PARALLEL_MAX, "--workers 1,2,4")?;
     let interrupt = Interrupt::install()?;
     let program = program(&args.nginx, "apt install nginx, --nginx FILE, or --nginx none")?;
     let folder = context.folder()?;
     let root = folder.path().join("root");
-    let (path, bytes) = (root.join(NAME), args.mib << 20);
+    let path = root.join(NAME);
+    let bytes = args.mib << 20;
     std::fs::create_dir_all(&root).map_err(disk)?;
     let digest = random_file(&path, bytes)?;
     let side = Side::raftgrid(&folder.path().join("raftgrid"), false, &interrupt)?;
     let start = |program| Nginx::start(program, &folder.path().join("nginx"), &root);
     let nginx = program.as_deref().map(start).transpose()?;
     let upload = Upload { name: NAME.to_owned(), kind: "file".to_owned(), ..Upload::default() };
-    let stored = client(&side)?.put_artifact(&upload, &mut File::open(&path).map_err(disk)?, &mut |_, _| {})?;
+    let stored = client(&side)?.put_artifact(
+        &upload,
+        &mut File::open(&path).map_err(disk)?,
+        &mut |_, _| {},
+    )?;
     let files = match args.discard {
         true => Vec::new(),
         false => {
@@ -122,13 +130,17 @@ pub(crate) fn fetch(context: &Context, args: &FetchArgs) -> Result<()> {
 }
 
 fn disk(error: std::io::Error) -> Failure {
-    Failure::new(format!("failed to use a file of the benchmark: {error}"), "--dir DIR with more room")
+    Failure::new(
+        format!("failed to use a file of the benchmark: {error}"),
+        "--dir DIR with more room",
+    )
 }
 
 /// Makes a file of random bytes. Returns its SHA-256.
 fn random_file(path: &Path, bytes: u64) -> Result<[u8; 32]> {
     let mut random = File::open("/dev/urandom").map_err(disk)?.take(bytes);
-    let (mut file, mut hash) = (File::create(path).map_err(disk)?, Sha256::new());
+    let mut file = File::create(path).map_err(disk)?;
+    let mut hash = Sha256::new();
     let mut piece = vec![0; 1 << 20];
     loop {
         let got = random.read(&mut piece).map_err(disk)?;
@@ -142,7 +154,8 @@ fn random_file(path: &Path, bytes: u64) -> Result<[u8; 32]> {
 
 /// Makes a file without a name that has `mib` MiB.
 fn full_file(folder: &Path, mib: u64) -> Result<File> {
-    let (mut file, piece) = (tempfile::tempfile_in(folder).map_err(disk)?, vec![1; 1 << 20]);
+    let mut file = tempfile::tempfile_in(folder).map_err(disk)?;
+    let piece = vec![1; 1 << 20];
     for _ in 0..mib {
         file.write_all(&piece).map_err(disk)?;
     }
@@ -160,12 +173,15 @@ impl Bench<'_> {
     /// The time includes the making of connections on both sides.
     fn round(&self, from: Source, workers: usize) -> Result<Fetched> {
         let clients = match from {
-            Source::Ours => (0..workers).map(|_| client(self.side).map(Some)).collect::<Result<Vec<_>>>()?,
+            Source::Ours => {
+                (0..workers).map(|_| client(self.side).map(Some)).collect::<Result<Vec<_>>>()?
+            }
             Source::Nginx | Source::NginxAlone => vec![None; workers],
         };
         let replicas = self.side.processes();
         replicas.iter().for_each(Process::forget_peak);
-        let (cpu, begin) = (self.cpu_seconds(from), Instant::now());
+        let cpu = self.cpu_seconds(from);
+        let begin = Instant::now();
         let outcomes: Vec<Result<()>> = thread::scope(|scope| {
             let one = |(at, client): (usize, Option<Client>)| {
                 let file = self.files.get(at).filter(|_| from != Source::NginxAlone);
@@ -176,7 +192,10 @@ impl Bench<'_> {
             joined
                 .map(|it| {
                     it.unwrap_or_else(|_| {
-                        Err(Failure::new("a download panicked", "the same command again, and report it"))
+                        Err(Failure::new(
+                            "a download panicked",
+                            "the same command again, and report it",
+                        ))
                     })
                 })
                 .collect()
@@ -200,7 +219,12 @@ impl Bench<'_> {
         }
     }
 
-    fn download(&self, from: Source, client: Option<Client>, mut file: Option<&File>) -> Result<()> {
+    fn download(
+        &self,
+        from: Source,
+        client: Option<Client>,
+        mut file: Option<&File>,
+    ) -> Result<()> {
         if let Some(file) = &mut file {
             file.rewind().map_err(disk)?;
         }
@@ -246,11 +270,14 @@ impl Write for Sink<'_> {
 }
 
 fn show(context: &Context, version: &str, nginx: &str, found: &[Fetched]) {
-    let (mut rows, mut json) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut json = Vec::new();
     let mut counts: Vec<usize> = found.iter().map(|round| round.workers).collect();
     counts.dedup();
     for workers in counts {
-        let of = |from: Source| found.iter().filter(move |round| round.from == from && round.workers == workers);
+        let of = |from: Source| {
+            found.iter().filter(move |round| round.from == from && round.workers == workers)
+        };
         for from in ALL.into_iter().filter(|from| of(*from).next().is_some()) {
             let side = match from {
                 Source::Ours => version.to_owned(),
@@ -263,7 +290,9 @@ fn show(context: &Context, version: &str, nginx: &str, found: &[Fetched]) {
             // The ratio of each round: what slows both sides down cancels out.
             let beside = |other: Source| {
                 let pairs = of(Source::Ours).zip(of(other));
-                Spread::from_figures(pairs.map(|(ours, theirs)| ours.gb_per_second / theirs.gb_per_second))
+                Spread::from_figures(
+                    pairs.map(|(ours, theirs)| ours.gb_per_second / theirs.gb_per_second),
+                )
             };
             let ratio = (from != Source::Ours).then(|| beside(from));
             rows.push(vec![
@@ -275,7 +304,10 @@ fn show(context: &Context, version: &str, nginx: &str, found: &[Fetched]) {
                 if peak > 0 { peak.to_string() } else { String::new() },
             ]);
             json.push(json!({
-                "side": side, "workers": workers, "gb_per_second": speed.json(), "ours_to_it": ratio.map(|it| it.json()),
+                "side": side,
+                "workers": workers,
+                "gb_per_second": speed.json(),
+                "ours_to_it": ratio.map(|it| it.json()),
                 "server_cpu_seconds": cpu.json(), "replica_peak_mib": peak,
             }));
         }

@@ -76,10 +76,20 @@ pub(crate) struct Flower {
 }
 
 fn failed(cause: impl std::fmt::Display) -> Failure {
-    Failure::new(format!("Flower does not run: {cause}"), "--flower PYTHON, an interpreter that has flwr and numpy")
+    Failure::new(
+        format!("Flower does not run: {cause}"),
+        "--flower PYTHON, an interpreter that has flwr and numpy",
+    )
 }
 
-fn spawn(python: &Path, script: &str, words: &[String], log: &Path, orders: Stdio, lines: Stdio) -> Result<Child> {
+fn spawn(
+    python: &Path,
+    script: &str,
+    words: &[String],
+    log: &Path,
+    orders: Stdio,
+    lines: Stdio,
+) -> Result<Child> {
     let log = std::fs::File::create(log).map_err(failed)?;
     Command::new(python)
         .args(["-c", script])
@@ -93,23 +103,38 @@ fn spawn(python: &Path, script: &str, words: &[String], log: &Path, orders: Stdi
 
 impl Flower {
     /// Starts a server and `clients` clients.
-    pub(crate) fn start(python: &Path, folder: &Path, mib: u64, rounds: u64, clients: usize) -> Result<Self> {
+    pub(crate) fn start(
+        python: &Path,
+        folder: &Path,
+        mib: u64,
+        rounds: u64,
+        clients: usize,
+    ) -> Result<Self> {
         let port = ports::choose(1)?[0];
         let address = format!("127.0.0.1:{port}");
         let words = [address.clone(), mib.to_string(), rounds.to_string(), clients.to_string()];
         let log = folder.join("flower-server.log");
         let mut server = spawn(python, SERVER, &words, &log, Stdio::piped(), Stdio::piped())?;
-        let (orders, output) = (server.stdin.take(), server.stdout.take());
+        let orders = server.stdin.take();
+        let output = server.stdout.take();
         let mut children = vec![server];
         let (Some(orders), Some(output)) = (orders, output) else {
             children.iter_mut().for_each(end);
             return Err(failed("no pipes"));
         };
-        let mut flower = Self { version: String::new(), children, lines: BufReader::new(output), orders };
+        let mut flower =
+            Self { version: String::new(), children, lines: BufReader::new(output), orders };
         flower.version = flower.line()?;
         for client in 0..clients {
             let log = folder.join(format!("flower-client-{client}.log"));
-            let child = spawn(python, CLIENT, std::slice::from_ref(&address), &log, Stdio::null(), Stdio::null())?;
+            let child = spawn(
+                python,
+                CLIENT,
+                std::slice::from_ref(&address),
+                &log,
+                Stdio::null(),
+                Stdio::null(),
+            )?;
             flower.children.push(child);
         }
         Ok(flower)
@@ -126,7 +151,8 @@ impl Flower {
 
     /// Runs a round, until the server has averaged the gradients.
     pub(crate) fn round(&mut self) -> Result<FlowerRound> {
-        let (cpu, begin) = (self.cpu_seconds(), Instant::now());
+        let cpu = self.cpu_seconds();
+        let begin = Instant::now();
         // If the server has ended, the next read fails.
         let _ = writeln!(self.orders, "round").and_then(|()| self.orders.flush());
         let line = self.line()?;
@@ -138,8 +164,11 @@ impl Flower {
     }
 
     fn processes(&self) -> Vec<Process> {
-        let roots: Vec<Process> =
-            self.children.iter().filter_map(|child| Process::from_pid(child.id().cast_signed())).collect();
+        let roots: Vec<Process> = self
+            .children
+            .iter()
+            .filter_map(|child| Process::from_pid(child.id().cast_signed()))
+            .collect();
         // No process has the mark of this directory: the family is the children and their
         // descendants.
         process::family(Path::new("/nowhere/flower"), &roots)

@@ -42,30 +42,45 @@ impl Gate {
             listener.set_nonblocking(true)?;
             Ok(listener)
         });
-        Ok(Self { listener: listener.map_err(|error| broken(&error.to_string()))?, trainers: Vec::new() })
+        Ok(Self {
+            listener: listener.map_err(|error| broken(&error.to_string()))?,
+            trainers: Vec::new(),
+        })
     }
 
     /// HOST:PORT.
     pub(crate) fn address(&self) -> Result<String> {
-        self.listener.local_addr().map(|address| address.to_string()).map_err(|error| broken(&error.to_string()))
+        self.listener
+            .local_addr()
+            .map(|address| address.to_string())
+            .map_err(|error| broken(&error.to_string()))
     }
 
     /// Waits until `count` trainers have a step. Returns what each needed for the step before. An
     /// error of `check` ends the wait.
-    pub(crate) fn ready(&mut self, count: usize, check: &dyn Fn() -> Result<()>) -> Result<Vec<Spent>> {
+    pub(crate) fn ready(
+        &mut self,
+        count: usize,
+        check: &dyn Fn() -> Result<()>,
+    ) -> Result<Vec<Spent>> {
         let begin = Instant::now();
         let check_time = || match begin.elapsed() < ROUND_TIMEOUT {
             true => check(),
-            false => Err(broken(&format!("they are not ready after {} s", ROUND_TIMEOUT.as_secs()))),
+            false => {
+                Err(broken(&format!("they are not ready after {} s", ROUND_TIMEOUT.as_secs())))
+            }
         };
         let mut checked = Instant::now();
         while self.trainers.len() < count {
             match self.listener.accept() {
                 Ok((stream, _)) => {
-                    let trainer = Trainer::new(stream).map_err(|error| broken(&error.to_string()))?;
+                    let trainer =
+                        Trainer::new(stream).map_err(|error| broken(&error.to_string()))?;
                     self.trainers.push(trainer);
                 }
-                Err(error) if error.kind() == ErrorKind::WouldBlock => std::thread::sleep(PROBE_PAUSE),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    std::thread::sleep(PROBE_PAUSE)
+                }
                 Err(error) => return Err(broken(&error.to_string())),
             }
             if checked.elapsed() > CHECK_INTERVAL {
@@ -78,7 +93,8 @@ impl Gate {
 
     /// Lets all trainers continue.
     pub(crate) fn go(&mut self) -> Result<()> {
-        let written = self.trainers.iter_mut().try_for_each(|trainer| trainer.words.write_all(b"go\n"));
+        let written =
+            self.trainers.iter_mut().try_for_each(|trainer| trainer.words.write_all(b"go\n"));
         written.map_err(|error| broken(&error.to_string()))
     }
 }
@@ -97,7 +113,11 @@ impl Trainer {
             match self.lines.read_line(&mut line) {
                 Ok(0) => return Err(broken("one has ended")),
                 Ok(_) => return spent(&line).ok_or_else(|| broken(&format!("one sent {line:?}"))),
-                Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => check_time()?,
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) =>
+                {
+                    check_time()?
+                }
                 Err(error) => return Err(broken(&error.to_string())),
             }
         }
@@ -106,12 +126,16 @@ impl Trainer {
 
 fn spent(line: &str) -> Option<Spent> {
     let mut words = line.split_whitespace().map(str::parse::<f64>);
-    let (load, push) = (words.next()?.ok()?, words.next()?.ok()?);
+    let load = words.next()?.ok()?;
+    let push = words.next()?.ok()?;
     words.next().is_none().then_some(Spent { load, push })
 }
 
 fn broken(cause: &str) -> Failure {
-    Failure::new(format!("the trainers of the benchmark failed: {cause}"), "--dir DIR, and the logs in it")
+    Failure::new(
+        format!("the trainers of the benchmark failed: {cause}"),
+        "--dir DIR, and the logs in it",
+    )
 }
 
 #[cfg(test)]
@@ -135,7 +159,9 @@ mod tests {
                 let mut stream = TcpStream::connect(address).expect("it listens");
                 stream.write_all(b"0 0\n").expect("taken");
                 let mut word = String::new();
-                BufReader::new(stream.try_clone().expect("a descriptor")).read_line(&mut word).expect("a word");
+                BufReader::new(stream.try_clone().expect("a descriptor"))
+                    .read_line(&mut word)
+                    .expect("a word");
                 word
             })
         };
@@ -145,6 +171,9 @@ mod tests {
         let second = trainer(address);
         assert_eq!(gate.ready(2, &|| Ok(())).expect("both came").len(), 2);
         gate.go().expect("both listen");
-        assert_eq!([first, second].map(|thread| thread.join().expect("no panic")), ["go\n", "go\n"]);
+        assert_eq!(
+            [first, second].map(|thread| thread.join().expect("no panic")),
+            ["go\n", "go\n"]
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! A minimal gRPC client. The load shares its cores with the servers, and a call of gRPC's own client takes as
-//! much processor time as the server needs for it.
+//! A minimal gRPC client. The load shares its cores with the servers, and a call of gRPC's own
+//! client takes as much processor time as the server needs for it.
 
 use anyhow::{Context, Result, bail};
 use bytes::{Buf, Bytes, BytesMut};
@@ -35,8 +35,13 @@ impl Connection {
         Ok(Self { sender, address: address.parse()? })
     }
 
-    /// Makes a unary call, and returns the encoded response. Servers send one only if the call succeeds.
-    pub(crate) async fn call(&self, path: &'static str, request: &impl Message) -> Result<BytesMut> {
+    /// Makes a unary call, and returns the encoded response. Servers send one only if the call
+    /// succeeds.
+    pub(crate) async fn call(
+        &self,
+        path: &'static str,
+        request: &impl Message,
+    ) -> Result<BytesMut> {
         let mut stream = self.start(path, request, true).await?;
         let response = stream.receive().await?;
         stream.responses.trailers().await?;
@@ -44,14 +49,30 @@ impl Connection {
     }
 
     /// Opens a stream with its first request.
-    pub(crate) async fn stream(&self, path: &'static str, request: &impl Message) -> Result<Stream> {
+    pub(crate) async fn stream(
+        &self,
+        path: &'static str,
+        request: &impl Message,
+    ) -> Result<Stream> {
         self.start(path, request, false).await
     }
 
-    async fn start(&self, path: &'static str, request: &impl Message, is_last: bool) -> Result<Stream> {
-        let uri = http::Uri::builder().scheme("http").authority(self.address.clone()).path_and_query(path).build()?;
-        let head = http::Request::post(uri).header("content-type", "application/grpc").header("te", "trailers");
-        let (response, mut requests) = self.sender.clone().ready().await?.send_request(head.body(())?, false)?;
+    async fn start(
+        &self,
+        path: &'static str,
+        request: &impl Message,
+        is_last: bool,
+    ) -> Result<Stream> {
+        let uri = http::Uri::builder()
+            .scheme("http")
+            .authority(self.address.clone())
+            .path_and_query(path)
+            .build()?;
+        let head = http::Request::post(uri)
+            .header("content-type", "application/grpc")
+            .header("te", "trailers");
+        let (response, mut requests) =
+            self.sender.clone().ready().await?.send_request(head.body(())?, false)?;
         requests.send_data(frame(request)?, is_last)?;
         let (head, responses) = response.await?.into_parts();
         if head.headers.contains_key("grpc-status") {
@@ -69,8 +90,11 @@ impl Stream {
     /// Returns the next encoded response. Fails at the end of the stream.
     pub(crate) async fn receive(&mut self) -> Result<BytesMut> {
         loop {
-            let length = self.received.get(1..PREFIX_BYTES).map(|mut length| length.get_u32() as usize);
-            if let Some(length) = length.filter(|length| self.received.len() >= PREFIX_BYTES + length) {
+            let length =
+                self.received.get(1..PREFIX_BYTES).map(|mut length| length.get_u32() as usize);
+            if let Some(length) =
+                length.filter(|length| self.received.len() >= PREFIX_BYTES + length)
+            {
                 self.received.advance(PREFIX_BYTES);
                 return Ok(self.received.split_to(length));
             }

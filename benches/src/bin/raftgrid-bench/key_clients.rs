@@ -1,5 +1,5 @@
-//! Loads of the clients that users have: etcd's own for Go, and ours for Rust. Both overwrite or get the same
-//! few keys, each caller in a loop.
+//! Loads of the clients that users have: etcd's own for Go, and ours for Rust. Both overwrite or
+//! get the same few keys, each caller in a loop.
 
 use std::path::Path;
 use std::process::Command;
@@ -38,8 +38,15 @@ pub(crate) fn go(program: &Path, load: KeyLoad, address: &str, time: Duration) -
         load.bytes,
         time.as_millis()
     );
-    let output = Command::new(program).args(flags.split(' ')).output().context("failed to start the Go client")?;
-    ensure!(output.status.success(), "the Go client failed: {}", String::from_utf8_lossy(&output.stderr));
+    let output = Command::new(program)
+        .args(flags.split(' '))
+        .output()
+        .context("failed to start the Go client")?;
+    ensure!(
+        output.status.success(),
+        "the Go client failed: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     let text = String::from_utf8(output.stdout)?;
     let mut times = text.lines().map(|line| line.parse().map(Duration::from_nanos));
     let took = times.next().context("the Go client printed nothing")??;
@@ -51,9 +58,11 @@ pub(crate) fn rust(load: KeyLoad, address: &str, time: Duration) -> Result<Measu
     let client = Client::new(ClientConfig::new([address]))?;
     let begin = Instant::now();
     let caller = || {
-        let (mut requests, mut latencies) = (Requests::new(load.bytes), Vec::new());
+        let mut requests = Requests::new(load.bytes);
+        let mut latencies = Vec::new();
         while begin.elapsed() < time {
-            let (asked, key) = (Instant::now(), format!("key-{:08}", requests.number() % KEYS));
+            let asked = Instant::now();
+            let key = format!("key-{:08}", requests.number() % KEYS);
             match load.operation {
                 Operation::Put => drop(client.kv_put(&key, &requests.value(), "")?),
                 Operation::Get => ensure!(client.kv_get(&key)?.is_some(), "{key} is missing"),

@@ -37,13 +37,20 @@ pub(crate) fn run(context: &Context, args: &LifeArgs) -> Result<()> {
     let interrupt = Interrupt::install()?;
     let folder = context.folder()?;
     let env = raftgrid_rpc::environment("bench");
-    let load =
-        Load { workers: args.workers.max(1), open: args.open.max(args.batch), batch: args.batch.clamp(1, 4_096) };
+    let load = Load {
+        workers: args.workers.max(1),
+        open: args.open.max(args.batch),
+        batch: args.batch.clamp(1, 4_096),
+    };
     let side = Side::raftgrid(&folder.path().join("raftgrid"), false, &interrupt)?;
-    let start = |python| PythonWorkers::start(python, folder.path(), &side.leader, load.workers, load.open);
+    let start =
+        |python| PythonWorkers::start(python, folder.path(), &side.leader, load.workers, load.open);
     let mut python = args.serve.as_deref().map(start).transpose()?;
-    let mut ray = args.ray.as_deref().map(|python| Ray::start(python, folder.path())).transpose()?;
-    let (mut ours, mut theirs, mut cpu) = (Vec::new(), Vec::new(), Vec::new());
+    let mut ray =
+        args.ray.as_deref().map(|python| Ray::start(python, folder.path())).transpose()?;
+    let mut ours = Vec::new();
+    let mut theirs = Vec::new();
+    let mut cpu = Vec::new();
     for at in 0..=args.rounds {
         interrupt.check()?;
         let time = if at == 0 { Duration::from_millis(500) } else { args.time };
@@ -58,7 +65,8 @@ pub(crate) fn run(context: &Context, args: &LifeArgs) -> Result<()> {
         }
     }
     let ratio = Spread::from_figures(ours.iter().zip(&theirs).map(|(ours, theirs)| ours / theirs));
-    let (ours, cpu) = (Spread::from_figures(ours.into_iter()), Spread::from_figures(cpu.into_iter()));
+    let ours = Spread::from_figures(ours.into_iter());
+    let cpu = Spread::from_figures(cpu.into_iter());
     let did = if python.is_some() { "call in Python, report" } else { "report" };
     let mut rows = vec![vec![
         format!("{}: submit, assign, {did}", side.version),
@@ -69,7 +77,12 @@ pub(crate) fn run(context: &Context, args: &LifeArgs) -> Result<()> {
     let mut json = json!({ "per_second": ours.json(), "cpu_seconds_per_1000": cpu.json() });
     if let Some(ray) = &ray {
         let theirs = Spread::from_figures(theirs.into_iter());
-        rows.push(vec![format!("{}: no-op tasks", ray.version), theirs.whole(), String::new(), String::new()]);
+        rows.push(vec![
+            format!("{}: no-op tasks", ray.version),
+            theirs.whole(),
+            String::new(),
+            String::new(),
+        ]);
         json["ray_per_second"] = theirs.json();
         json["ratio_to_ray"] = ratio.json();
     }
@@ -152,12 +165,16 @@ fn run_load(
         pool.spawner().spawn_local(worker).map_err(|error| broken(&error.to_string()))?;
     }
     let (sink, answers) = session(&stub, time)?;
-    for part in [submit(shared.clone(), sink, ticks).boxed_local(), listen(shared.clone(), answers).boxed_local()] {
+    for part in [
+        submit(shared.clone(), sink, ticks).boxed_local(),
+        listen(shared.clone(), answers).boxed_local(),
+    ] {
         pool.spawner().spawn_local(part).map_err(|error| broken(&error.to_string()))?;
     }
     let (lives, over) = channel();
     thread::scope(|scope| {
-        let (stub, workers) = (&stub, &workers);
+        let stub = &stub;
+        let workers = &workers;
         scope.spawn(move || send_heartbeats(stub, workers, &over));
         if let Some(python) = &mut python {
             pool.run_until(count(shared.clone(), &mut python.ended));
@@ -330,7 +347,10 @@ fn poll(shared: &Shared, worker: &Worker) -> SessionBatch {
     request.set_incarnation(worker.incarnation);
     request.set_wait_ms(200);
     request.set_max_tasks(shared.load.batch as u32);
-    SessionBatch { calls: vec![call(SessionCall_oneof_call::poll(request))].into(), ..SessionBatch::default() }
+    SessionBatch {
+        calls: vec![call(SessionCall_oneof_call::poll(request))].into(),
+        ..SessionBatch::default()
+    }
 }
 
 fn reports(mut answer: SessionAnswer) -> Vec<SessionCall> {

@@ -21,7 +21,10 @@ pub(crate) struct Links {
 
 fn run(program: &str, words: &str) -> Result<()> {
     let failed = |cause: String| {
-        Failure::new(format!("{program} {words}: {cause}"), "as root, on a machine with iproute2 and namespaces")
+        Failure::new(
+            format!("{program} {words}: {cause}"),
+            "as root, on a machine with iproute2 and namespaces",
+        )
     };
     let output = Command::new(program).args(words.split_whitespace()).stdin(Stdio::null()).output();
     let output = output.map_err(|error| failed(error.to_string()))?;
@@ -36,9 +39,10 @@ pub(crate) fn check_rate(rate: &str) -> Result<()> {
     let digits = rate.trim_end_matches("kbit").trim_end_matches("mbit").trim_end_matches("gbit");
     match digits.len() < rate.len() && digits.parse::<u32>().is_ok_and(|number| number > 0) {
         true => Ok(()),
-        false => {
-            Err(Failure::usage(format!("invalid rate \"{rate}\" for --links (example: 10mbit)"), "--links 10mbit"))
-        }
+        false => Err(Failure::usage(
+            format!("invalid rate \"{rate}\" for --links (example: 10mbit)"),
+            "--links 10mbit",
+        )),
     }
 }
 
@@ -67,14 +71,17 @@ impl Links {
     }
 
     fn lay_out(&self, rate: &str) -> Result<()> {
-        let (bridge, host) = (self.bridge(), format!("10.{}.{}.254/24", self.subnet.0, self.subnet.1));
+        let bridge = self.bridge();
+        let host = format!("10.{}.{}.254/24", self.subnet.0, self.subnet.1);
         run("ip", &format!("link add {bridge} type bridge"))?;
         run("ip", &format!("addr add {host} dev {bridge}"))?;
         run("ip", &format!("link set {bridge} up"))?;
         let shape = format!("root tbf rate {rate} burst {BURST_BYTES} latency {QUEUE_MS}ms");
         for at in 0..self.count {
-            let (space, address) = (self.namespace(at), self.address(at));
-            let (outer, inner) = (format!("{}o{}", self.tag, at + 1), format!("{}i{}", self.tag, at + 1));
+            let space = self.namespace(at);
+            let address = self.address(at);
+            let outer = format!("{}o{}", self.tag, at + 1);
+            let inner = format!("{}i{}", self.tag, at + 1);
             run("ip", &format!("netns add {space}"))?;
             run("ip", &format!("link add {outer} type veth peer name {inner}"))?;
             run("ip", &format!("link set {inner} netns {space}"))?;

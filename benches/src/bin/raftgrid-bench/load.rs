@@ -1,4 +1,5 @@
-//! Clients that call a server in a loop, over a few connections. Both sides get the same load from the same code.
+//! Clients that call a server in a loop, over a few connections. Both sides get the same load from
+//! the same code.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -9,7 +10,9 @@ use protobuf::well_known_types::Empty;
 use protobuf::{CodedInputStream, Message};
 use raftgrid_proto::etcd::{RangeRequest, RangeResponse, WatchRequest};
 use raftgrid_proto::v1::SessionAnswers;
-use raftgrid_rpc::methods::{ETCD_PUT, ETCD_RANGE, ETCD_TXN, ETCD_WATCH, HEALTH_CHECK, SESSION, SUBMIT_TASK};
+use raftgrid_rpc::methods::{
+    ETCD_PUT, ETCD_RANGE, ETCD_TXN, ETCD_WATCH, HEALTH_CHECK, SESSION, SUBMIT_TASK,
+};
 use raftgrid_terminal::failure::Failure;
 use tokio::task::{LocalSet, spawn_local};
 
@@ -75,7 +78,8 @@ impl Measured {
 }
 
 impl Load {
-    /// Runs the clients for `time`. The connections are spread over the addresses. Fails if a call fails.
+    /// Runs the clients for `time`. The connections are spread over the addresses. Fails if a call
+    /// fails.
     pub(crate) fn run(self, addresses: &[String], time: Duration) -> Result<Measured, Failure> {
         let run = || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -94,12 +98,14 @@ impl Load {
             let connection = Connection::open(address).await?;
             if matches!(self.work, Work::Empty) {
                 // A connection is slow until it has a call with an identity.
-                let request = RangeRequest { key: requests::key(0).into_bytes(), ..RangeRequest::default() };
+                let request =
+                    RangeRequest { key: requests::key(0).into_bytes(), ..RangeRequest::default() };
                 connection.call(ETCD_RANGE.method.name, &request).await?;
             }
             connections.push(connection);
         }
-        let connections: Vec<Connection> = connections.into_iter().cycle().take(self.clients).collect();
+        let connections: Vec<Connection> =
+            connections.into_iter().cycle().take(self.clients).collect();
         let mut measured = match self.work {
             Work::Watch => self.watch(&connections, time).await?,
             _ => self.call(connections, time).await?,
@@ -109,8 +115,10 @@ impl Load {
     }
 
     async fn call(self, connections: Vec<Connection>, time: Duration) -> Result<Measured> {
-        let (begin, started) = (Instant::now(), Rc::new(Cell::new(0)));
-        let start = |connection| spawn_local(self.client(connection, begin + time, started.clone()));
+        let begin = Instant::now();
+        let started = Rc::new(Cell::new(0));
+        let start =
+            |connection| spawn_local(self.client(connection, begin + time, started.clone()));
         let mut latencies = Vec::new();
         for client in connections.into_iter().map(start).collect::<Vec<_>>() {
             latencies.extend(client.await??);
@@ -119,10 +127,18 @@ impl Load {
     }
 
     /// Returns the latency of each call. `started` counts the operations of all clients.
-    async fn client(self, connection: Connection, end: Instant, started: Rc<Cell<u64>>) -> Result<Vec<Duration>> {
-        let (mut requests, mut latencies, mut session) = (Requests::new(self.bytes), Vec::new(), None::<Stream>);
+    async fn client(
+        self,
+        connection: Connection,
+        end: Instant,
+        started: Rc<Cell<u64>>,
+    ) -> Result<Vec<Duration>> {
+        let mut requests = Requests::new(self.bytes);
+        let mut latencies = Vec::new();
+        let mut session = None::<Stream>;
         loop {
-            let (asked, first) = (Instant::now(), started.get());
+            let asked = Instant::now();
+            let first = started.get();
             let count = match self.work {
                 Work::Fill(keys) => BATCH.min(keys - first),
                 _ if asked >= end => 0,
@@ -134,25 +150,44 @@ impl Load {
             }
             started.set(first + count);
             match self.work {
-                Work::Submit => drop(connection.call(SUBMIT_TASK.method.name, &requests.submit()).await?),
-                Work::Put | Work::Watch => drop(connection.call(ETCD_PUT.method.name, &requests.put_new()).await?),
+                Work::Submit => {
+                    drop(connection.call(SUBMIT_TASK.method.name, &requests.submit()).await?)
+                }
+                Work::Put | Work::Watch => {
+                    drop(connection.call(ETCD_PUT.method.name, &requests.put_new()).await?)
+                }
                 Work::Empty => drop(connection.call(HEALTH_CHECK, &Empty::new()).await?),
-                Work::Txn => drop(connection.call(ETCD_TXN.method.name, &requests.txn_new()).await?),
-                Work::Fill(_) => drop(connection.call(ETCD_TXN.method.name, &requests.txn(first, count)).await?),
+                Work::Txn => {
+                    drop(connection.call(ETCD_TXN.method.name, &requests.txn_new()).await?)
+                }
+                Work::Fill(_) => {
+                    drop(connection.call(ETCD_TXN.method.name, &requests.txn(first, count)).await?)
+                }
                 Work::Get(keys) => {
                     let key = requests::key(requests.number() % keys).into_bytes();
                     let request = RangeRequest { key, ..RangeRequest::default() };
                     let response = connection.call(ETCD_RANGE.method.name, &request).await?;
-                    ensure!(RangeResponse::parse_from_bytes(&response)?.count == 1, "a key is missing");
+                    ensure!(
+                        RangeResponse::parse_from_bytes(&response)?.count == 1,
+                        "a key is missing"
+                    );
                 }
                 Work::Stream => {
                     match &mut session {
                         Some(session) => session.send(&requests.batch())?,
-                        None => session = Some(connection.stream(SESSION.method.name, &requests.batch()).await?),
+                        None => {
+                            session = Some(
+                                connection.stream(SESSION.method.name, &requests.batch()).await?,
+                            )
+                        }
                     }
-                    let response = session.as_mut().context("the session is not open")?.receive().await?;
+                    let response =
+                        session.as_mut().context("the session is not open")?.receive().await?;
                     let answers = SessionAnswers::parse_from_bytes(&response)?.answers;
-                    ensure!(answers.iter().all(|answer| answer.has_put()), "a put failed: {answers:?}");
+                    ensure!(
+                        answers.iter().all(|answer| answer.has_put()),
+                        "a put failed: {answers:?}"
+                    );
                 }
             }
             latencies.push(asked.elapsed());
@@ -162,11 +197,14 @@ impl Load {
     /// The time ends when each watcher has all events. The latencies are those of the writer.
     async fn watch(self, connections: &[Connection], time: Duration) -> Result<Measured> {
         let mut requests = Requests::new(self.bytes);
-        let (number, puts, mut watchers) = (requests.number(), Rc::new(Cell::new(u64::MAX)), Vec::new());
+        let number = requests.number();
+        let puts = Rc::new(Cell::new(u64::MAX));
+        let mut watchers = Vec::new();
         let mut create = WatchRequest::new();
         create.mut_create_request().key = requests::key(number).into_bytes();
         for connection in connections {
-            let (mut stream, puts) = (connection.stream(ETCD_WATCH.method.name, &create).await?, puts.clone());
+            let mut stream = connection.stream(ETCD_WATCH.method.name, &create).await?;
+            let puts = puts.clone();
             stream.receive().await?;
             watchers.push(spawn_local(async move {
                 let mut events = 0;
@@ -176,7 +214,8 @@ impl Load {
                 anyhow::Ok(events)
             }));
         }
-        let (begin, mut measured) = (Instant::now(), Measured::default());
+        let begin = Instant::now();
+        let mut measured = Measured::default();
         while puts.get() == u64::MAX {
             let asked = Instant::now();
             if asked >= begin + time {
@@ -186,7 +225,10 @@ impl Load {
             measured.latencies.push(asked.elapsed());
         }
         for watcher in watchers {
-            ensure!(watcher.await?? == puts.get(), "a watcher got more events than there were puts");
+            ensure!(
+                watcher.await?? == puts.get(),
+                "a watcher got more events than there were puts"
+            );
             measured.operations += puts.get();
         }
         Ok(Measured { took: begin.elapsed(), ..measured })
@@ -196,7 +238,8 @@ impl Load {
 /// Counts the events in an encoded `WatchResponse`, without decoding them.
 fn count_events(response: &[u8]) -> Result<u64> {
     const EVENTS: u32 = 11;
-    let (mut input, mut events) = (CodedInputStream::from_bytes(response), 0);
+    let mut input = CodedInputStream::from_bytes(response);
+    let mut events = 0;
     while !input.eof()? {
         let (field, wire_type) = input.read_tag_unpack()?;
         input.skip_field(wire_type)?;

@@ -41,7 +41,8 @@ use setup::Context;
 const NAME: &str = "raftgrid-bench";
 
 fn main() -> ExitCode {
-    let words: Vec<String> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
+    let words: Vec<String> =
+        std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
     let outcome = match usage::parse::<Cli>(NAME, &words) {
         Ok(Parsed::Run(cli)) => run(*cli),
         Ok(Parsed::Text(text)) => {

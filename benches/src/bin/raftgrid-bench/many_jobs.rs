@@ -15,12 +15,14 @@ use raftgrid_controllers::limits::{RETENTION_MAX_DEFAULT, RETENTION_MS_MIN};
 use raftgrid_local_cluster::limits::PROBE_PAUSE;
 use raftgrid_proto::etcd::StatusRequest;
 use raftgrid_proto::v1::{
-    GetJobRequest, HeartbeatRequest, JobPhase, ListJobsRequest, PollTaskRequest, SessionBatch, SubmitJobRequest, Task,
-    TaskStatus,
+    GetJobRequest, HeartbeatRequest, JobPhase, ListJobsRequest, PollTaskRequest, SessionBatch,
+    SubmitJobRequest, Task, TaskStatus,
 };
 use raftgrid_rpc::answer::ask;
 use raftgrid_rpc::grpcio::{CallOption, Environment, WriteFlags};
-use raftgrid_rpc::methods::{ETCD_PUT, ETCD_STATUS, GET_JOB, HEARTBEAT, LIST_JOBS, POLL_TASK, SESSION, SUBMIT_JOB};
+use raftgrid_rpc::methods::{
+    ETCD_PUT, ETCD_STATUS, GET_JOB, HEARTBEAT, LIST_JOBS, POLL_TASK, SESSION, SUBMIT_JOB,
+};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::Interrupt;
 use serde_json::{Value, json};
@@ -28,7 +30,8 @@ use serde_json::{Value, json};
 use crate::cli::ManyJobsArgs;
 use crate::failover::{caught_up, first_write};
 use crate::limits::{
-    CALL_TIMEOUT, HEARTBEAT_INTERVAL, JOBS_AT_ONCE, JOBS_TIMEOUT, PROGRESS_INTERVAL, RETENTION_TIMEOUT,
+    CALL_TIMEOUT, HEARTBEAT_INTERVAL, JOBS_AT_ONCE, JOBS_TIMEOUT, PROGRESS_INTERVAL,
+    RETENTION_TIMEOUT,
 };
 use crate::probe::Probe;
 use crate::requests::Requests;
@@ -48,12 +51,22 @@ pub(crate) fn run(context: &Context, args: &ManyJobsArgs) -> Result<()> {
     bench.fill(&replicas, args.jobs)?;
     bench.wait_for_deletion(&replicas)?;
     let after = bench.failovers(&mut side, "after", args.kills)?;
-    let (mut rows, mut json) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut json = Vec::new();
     for (jobs, [write, lease]) in [(0, before), (args.jobs, after)] {
         rows.push(vec![jobs.to_string(), write.whole(), lease.whole()]);
-        json.push(json!({ "jobs": jobs, "kills": args.kills, "write_ms": write.json(), "lease_ms": lease.json() }));
+        json.push(json!({
+            "jobs": jobs,
+            "kills": args.kills,
+            "write_ms": write.json(),
+            "lease_ms": lease.json(),
+        }));
     }
-    context.output.show(&["jobs run", "ms to the next write", "ms to the next lease"], rows, &Value::Array(json));
+    context.output.show(
+        &["jobs run", "ms to the next write", "ms to the next lease"],
+        rows,
+        &Value::Array(json),
+    );
     Ok(())
 }
 
@@ -70,10 +83,14 @@ impl Bench<'_> {
 
     /// Returns the milliseconds from a kill of the leader to the next write, and to the next lease.
     fn failovers(&self, side: &mut Side, when: &str, kills: u64) -> Result<[Spread; 2]> {
-        let (mut writes, mut leases) = (Vec::new(), Vec::new());
+        let mut writes = Vec::new();
+        let mut leases = Vec::new();
         for kill in 1..=kills {
             // After this job, the worker is registered and healthy.
-            self.run_jobs(&self.connect(&side.addresses()), BTreeSet::from([format!("{when}-{kill}-warm")]))?;
+            self.run_jobs(
+                &self.connect(&side.addresses()),
+                BTreeSet::from([format!("{when}-{kill}-warm")]),
+            )?;
             let leader = side.settled(&self.env)?;
             let survivors = self.connect(&side.others(leader));
             // Connects before the kill, so that the handshake is not part of the result.
@@ -85,7 +102,9 @@ impl Bench<'_> {
             let write = first_write(&survivors, killed)?;
             let leased = self.run_jobs(&survivors, BTreeSet::from([format!("{when}-{kill}")]))?;
             let lease = leased.duration_since(killed).as_secs_f64() * 1_000.0;
-            self.context.output.note(format!("{when}, kill {kill}: write {write:.0} ms, lease {lease:.0} ms"));
+            self.context
+                .output
+                .note(format!("{when}, kill {kill}: write {write:.0} ms, lease {lease:.0} ms"));
             writes.push(write);
             leases.push(lease);
             side.restart(leader)?;
@@ -95,7 +114,8 @@ impl Bench<'_> {
     }
 
     fn fill(&self, replicas: &[Probe], jobs: u64) -> Result<()> {
-        let (begin, mut shown) = (Instant::now(), Instant::now());
+        let begin = Instant::now();
+        let mut shown = Instant::now();
         for first in (0..jobs).step_by(JOBS_AT_ONCE as usize) {
             let end = jobs.min(first + u64::from(JOBS_AT_ONCE));
             self.run_jobs(replicas, (first..end).map(|number| format!("job-{number}")).collect())?;
@@ -109,12 +129,15 @@ impl Bench<'_> {
     }
 
     fn wait_for_deletion(&self, replicas: &[Probe]) -> Result<()> {
-        let (begin, minutes) = (Instant::now(), RETENTION_MS_MIN / 60_000);
+        let begin = Instant::now();
+        let minutes = RETENTION_MS_MIN / 60_000;
         while let Some(oldest) = self.at_leader(replicas, next_to_delete)? {
             if begin.elapsed() > RETENTION_TIMEOUT {
                 return Err(broken(format!("the cluster did not delete {oldest}")));
             }
-            self.context.output.note(format!("waiting for the deletion of {oldest}, {minutes} minutes after its end"));
+            self.context.output.note(format!(
+                "waiting for the deletion of {oldest}, {minutes} minutes after its end"
+            ));
             thread::sleep(PROGRESS_INTERVAL);
         }
         Ok(())
@@ -142,7 +165,11 @@ impl Bench<'_> {
     }
 
     /// Repeats `call` until it succeeds. On a busy machine, the leader can change at any time.
-    fn at_leader<T>(&self, replicas: &[Probe], mut call: impl FnMut(&Probe) -> Result<T>) -> Result<T> {
+    fn at_leader<T>(
+        &self,
+        replicas: &[Probe],
+        mut call: impl FnMut(&Probe) -> Result<T>,
+    ) -> Result<T> {
         let begin = Instant::now();
         loop {
             self.interrupt.check()?;
@@ -174,7 +201,8 @@ fn leads(replica: &Probe) -> bool {
 fn submit(leader: &Probe, names: &BTreeSet<String>) -> Result<()> {
     let mut calls = Vec::new();
     for name in names {
-        let mut request = SubmitJobRequest { request_id: raftgrid_client::request_id(), ..Default::default() };
+        let mut request =
+            SubmitJobRequest { request_id: raftgrid_client::request_id(), ..Default::default() };
         let spec = request.mut_spec();
         spec.set_name(name.clone());
         spec.set_field_type("command".to_owned());
@@ -185,8 +213,8 @@ fn submit(leader: &Probe, names: &BTreeSet<String>) -> Result<()> {
     Ok(())
 }
 
-/// Sends a heartbeat, and returns the worker's tasks. Without an incarnation, the leader answers the
-/// heartbeat at once, and returns each task until it is reported.
+/// Sends a heartbeat, and returns the worker's tasks. Without an incarnation, the leader answers
+/// the heartbeat at once, and returns each task until it is reported.
 fn poll(leader: &Probe) -> Result<Vec<Task>> {
     let mut heartbeat = HeartbeatRequest::new();
     heartbeat.set_node_id(NODE.to_owned());
@@ -211,7 +239,8 @@ fn report(leader: &Probe, tasks: &[Task], open: &mut BTreeSet<String>) -> Result
         report.set_lease_epoch(task.lease_epoch);
         report.set_final_status(TaskStatus::COMPLETED);
     }
-    let (mut sink, mut answers) = leader.0.duplex_streaming(&SESSION.method, option()).map_err(broken)?;
+    let (mut sink, mut answers) =
+        leader.0.duplex_streaming(&SESSION.method, option()).map_err(broken)?;
     block_on(sink.send((batch, WriteFlags::default()))).map_err(broken)?;
     block_on(sink.close()).map_err(broken)?;
     while let Some(answered) = block_on(answers.try_next()).map_err(broken)? {
@@ -228,7 +257,8 @@ fn report(leader: &Probe, tasks: &[Task], open: &mut BTreeSet<String>) -> Result
 fn forget_done(leader: &Probe, open: &mut BTreeSet<String>) -> Result<()> {
     while let Some(job_id) = open.first().cloned() {
         let request = GetJobRequest { job_id, ..GetJobRequest::default() };
-        if leader.call(&GET_JOB, &request, CALL_TIMEOUT)?.get_job().phase != JobPhase::JOB_COMPLETED {
+        if leader.call(&GET_JOB, &request, CALL_TIMEOUT)?.get_job().phase != JobPhase::JOB_COMPLETED
+        {
             break;
         }
         open.pop_first();

@@ -52,9 +52,13 @@ pub(crate) fn model(context: &Context, args: &ModelArgs) -> Result<()> {
     let interrupt = Interrupt::install()?;
     let python = python(args.python.as_deref())?;
     let folder = context.folder()?;
-    let shape = Shape { mib: args.mib, shards: args.trainers, rounds: args.rounds + 1, loads: true };
-    let mut training = Training::start(&folder.path().join("raftgrid"), &python, shape, false, &interrupt)?;
-    let begin = |python: &PathBuf| Flower::start(python, folder.path(), args.mib, args.rounds + 1, args.trainers);
+    let shape =
+        Shape { mib: args.mib, shards: args.trainers, rounds: args.rounds + 1, loads: true };
+    let mut training =
+        Training::start(&folder.path().join("raftgrid"), &python, shape, false, &interrupt)?;
+    let begin = |python: &PathBuf| {
+        Flower::start(python, folder.path(), args.mib, args.rounds + 1, args.trainers)
+    };
     let mut flower = args.flower.as_ref().map(begin).transpose()?;
     context.output.note(format_args!(
         "{} MiB, {} trainers, {} rounds in turn; load {}",
@@ -63,9 +67,11 @@ pub(crate) fn model(context: &Context, args: &ModelArgs) -> Result<()> {
         args.rounds,
         load_average()
     ));
-    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut theirs = Vec::new();
     for at in 0..=args.rounds {
-        let (round, other) = (training.round(&interrupt)?, flower.as_mut().map(Flower::round).transpose()?);
+        let round = training.round(&interrupt)?;
+        let other = flower.as_mut().map(Flower::round).transpose()?;
         if at == 0 {
             // The first round makes connections and files.
             training.forget_peaks();
@@ -76,7 +82,8 @@ pub(crate) fn model(context: &Context, args: &ModelArgs) -> Result<()> {
         theirs.extend(other);
     }
     let memory = (training.peak_bytes(), flower.as_ref().map_or(0, Flower::peak_bytes));
-    let (version, other) = (training.version.clone(), flower.as_ref().map(|flower| flower.version.clone()));
+    let version = training.version.clone();
+    let other = flower.as_ref().map(|flower| flower.version.clone());
     drop((training, flower));
     let fsyncs = match args.fsyncs {
         true => Some(fsyncs(&folder.path().join("traced"), &python, shape, &interrupt)?),
@@ -119,9 +126,12 @@ fn slowest(rounds: &[TrainedRound], of: impl Fn(&crate::gate::Spent) -> f64) -> 
 fn show_model(context: &Context, shown: &Shown, ours: &[TrainedRound], theirs: &[FlowerRound]) {
     let took = seconds(ours);
     let cpu = Spread::from_figures(ours.iter().map(|round| round.cpu_seconds));
-    let times = |round: (&TrainedRound, &FlowerRound)| round.1.took.as_secs_f64() / round.0.took.as_secs_f64();
+    let times = |round: (&TrainedRound, &FlowerRound)| {
+        round.1.took.as_secs_f64() / round.0.took.as_secs_f64()
+    };
     let ratio = Spread::from_figures(ours.iter().zip(theirs).map(times));
-    let (load, push) = (slowest(ours, |spent| spent.load), slowest(ours, |spent| spent.push));
+    let load = slowest(ours, |spent| spent.load);
+    let push = slowest(ours, |spent| spent.push);
     let mut rows = vec![vec![
         shown.version.clone(),
         took.digits(3),
@@ -132,7 +142,10 @@ fn show_model(context: &Context, shown: &Shown, ours: &[TrainedRound], theirs: &
         format!("{}, {}", load.digits(3), push.digits(3)),
     ]];
     let mut json = json!({
-        "mib": shown.shape.mib, "trainers": shown.shape.shards, "version": shown.version, "seconds": took.json(),
+        "mib": shown.shape.mib,
+        "trainers": shown.shape.shards,
+        "version": shown.version,
+        "seconds": took.json(),
         "cpu_seconds": cpu.json(), "peak_bytes": shown.memory.0, "fsyncs": shown.fsyncs,
         "load_seconds": load.json(), "push_seconds": push.json(), "load_average": load_average(),
     });
@@ -140,9 +153,15 @@ fn show_model(context: &Context, shown: &Shown, ours: &[TrainedRound], theirs: &
         let took = Spread::from_figures(theirs.iter().map(|round| round.took.as_secs_f64()));
         let cpu = Spread::from_figures(theirs.iter().map(|round| round.cpu_seconds));
         let memory = (shown.memory.1 >> 20).to_string();
-        let words = [version.clone(), took.digits(3), String::new(), cpu.digits(2), memory, "0".to_owned()];
+        let words =
+            [version.clone(), took.digits(3), String::new(), cpu.digits(2), memory, "0".to_owned()];
         rows.push(words.into_iter().chain([String::new()]).collect());
-        json["flower"] = json!({ "version": version, "seconds": took.json(), "cpu_seconds": cpu.json(), "peak_bytes": shown.memory.1 });
+        json["flower"] = json!({
+            "version": version,
+            "seconds": took.json(),
+            "cpu_seconds": cpu.json(),
+            "peak_bytes": shown.memory.1,
+        });
         json["times_flower"] = ratio.json();
     }
     let headers = [
@@ -170,26 +189,32 @@ pub(crate) fn sum(context: &Context, args: &SumArgs) -> Result<()> {
         args.rounds,
         load_average()
     ));
-    let (mut rows, mut json) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut json = Vec::new();
     for count in counts {
         let shape = Shape { mib: args.mib, shards: count, rounds: args.rounds + 1, loads: false };
         let directory = folder.path().join(format!("sum-{count}"));
         let mut training = Training::start(&directory, &python, shape, false, &interrupt)?;
         training.round(&interrupt)?;
         training.forget_peaks();
-        let rounds = (0..args.rounds).map(|_| training.round(&interrupt)).collect::<Result<Vec<_>>>()?;
-        let peaks: Vec<u64> = training.replica_peaks().into_iter().map(|bytes| bytes >> 20).collect();
+        let rounds =
+            (0..args.rounds).map(|_| training.round(&interrupt)).collect::<Result<Vec<_>>>()?;
+        let peaks: Vec<u64> =
+            training.replica_peaks().into_iter().map(|bytes| bytes >> 20).collect();
         let version = training.version.clone();
         drop(training);
         // Frees the disk for the next number.
         let _kept_until_the_end = std::fs::remove_dir_all(&directory);
         let bytes = (args.mib << 20) as f64 * count as f64;
-        let speed = Spread::from_figures(rounds.iter().map(|round| bytes / 1e9 / round.took.as_secs_f64()));
-        let pushed =
-            Spread::from_figures(rounds.iter().map(|round| {
-                bytes / 1e9 / round.spent.iter().map(|spent| spent.push).fold(f64::MIN_POSITIVE, f64::max)
-            }));
-        let cpu = Spread::from_figures(rounds.iter().map(|round| round.cpu_seconds / (bytes / 1e9)));
+        let speed =
+            Spread::from_figures(rounds.iter().map(|round| bytes / 1e9 / round.took.as_secs_f64()));
+        let pushed = Spread::from_figures(rounds.iter().map(|round| {
+            bytes
+                / 1e9
+                / round.spent.iter().map(|spent| spent.push).fold(f64::MIN_POSITIVE, f64::max)
+        }));
+        let cpu =
+            Spread::from_figures(rounds.iter().map(|round| round.cpu_seconds / (bytes / 1e9)));
         let shown: Vec<String> = peaks.iter().map(u64::to_string).collect();
         rows.push(vec![
             version.clone(),
@@ -201,7 +226,9 @@ pub(crate) fn sum(context: &Context, args: &SumArgs) -> Result<()> {
         ]);
         json.push(json!({
             "version": version, "gradients": count, "mib": args.mib, "gb_per_second": speed.json(),
-            "acknowledged_gb_per_second": pushed.json(), "cpu_seconds_per_gb": cpu.json(), "replica_peak_mib": peaks,
+            "acknowledged_gb_per_second": pushed.json(),
+            "cpu_seconds_per_gb": cpu.json(),
+            "replica_peak_mib": peaks,
         }));
     }
     let headers = [

@@ -33,15 +33,17 @@ fn failed(cause: impl std::fmt::Display) -> Failure {
 /// nginx keeps all of its files in `folder` and serves those of `root`, with a worker process for
 /// each core.
 fn configuration(folder: &Path, root: &Path, port: u16, is_root: bool) -> String {
-    let (folder, root) = (folder.display(), root.display());
+    let folder = folder.display();
+    let root = root.display();
     // As root, nginx would switch to a user that may not read the files.
     let user = if is_root { "user root;\n" } else { "" };
     format!(
-        "{user}worker_processes auto;\ndaemon off;\npid {folder}/nginx.pid;\nerror_log {folder}/nginx-error.log;\n\
-         events {{ worker_connections 256; }}\n\
-         http {{\n  access_log off;\n  sendfile on;\n  tcp_nopush on;\n  client_body_temp_path {folder}/body;\n  \
-         proxy_temp_path {folder}/proxy;\n  fastcgi_temp_path {folder}/fastcgi;\n  uwsgi_temp_path {folder}/uwsgi;\n  \
-         scgi_temp_path {folder}/scgi;\n  server {{ listen 127.0.0.1:{port}; root {root}; }}\n}}\n"
+        "{user}worker_processes auto;\ndaemon off;\npid {folder}/nginx.pid;\nerror_log \
+         {folder}/nginx-error.log;\nevents {{ worker_connections 256; }}\nhttp {{\n  access_log \
+         off;\n  sendfile on;\n  tcp_nopush on;\n  client_body_temp_path {folder}/body;\n  \
+         proxy_temp_path {folder}/proxy;\n  fastcgi_temp_path {folder}/fastcgi;\n  \
+         uwsgi_temp_path {folder}/uwsgi;\n  scgi_temp_path {folder}/scgi;\n  server {{ listen \
+         127.0.0.1:{port}; root {root}; }}\n}}\n"
     )
 }
 
@@ -69,7 +71,8 @@ impl Nginx {
         let mut nginx = Self { version, address: format!("127.0.0.1:{port}"), master };
         let begin = Instant::now();
         while TcpStream::connect(&nginx.address).is_err() {
-            if begin.elapsed() > READY_TIMEOUT || nginx.master.try_wait().map_err(failed)?.is_some() {
+            if begin.elapsed() > READY_TIMEOUT || nginx.master.try_wait().map_err(failed)?.is_some()
+            {
                 let log = fs::read_to_string(folder.join("nginx-error.log")).unwrap_or_default();
                 return Err(failed(log.lines().last().unwrap_or("it does not listen")));
             }
@@ -79,10 +82,15 @@ impl Nginx {
     }
 
     /// Downloads the file `name` into `sink`. Returns the number of bytes.
-    pub(crate) fn get(address: &str, name: &str, sink: &mut dyn FnMut(&[u8]) -> Result<()>) -> Result<u64> {
+    pub(crate) fn get(
+        address: &str,
+        name: &str,
+        sink: &mut dyn FnMut(&[u8]) -> Result<()>,
+    ) -> Result<u64> {
         let mut stream = TcpStream::connect(address).map_err(failed)?;
         stream.set_read_timeout(Some(TRANSFER_TIMEOUT)).map_err(failed)?;
-        let request = format!("GET /{name} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
+        let request =
+            format!("GET /{name} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).map_err(failed)?;
         read_answer(stream, sink)
     }
@@ -104,7 +112,8 @@ impl Nginx {
 
 fn read_answer(stream: impl Read, sink: &mut dyn FnMut(&[u8]) -> Result<()>) -> Result<u64> {
     let mut reader = BufReader::with_capacity(READ_BYTES, stream);
-    let (mut line, mut length) = (String::new(), None);
+    let mut line = String::new();
+    let mut length = None;
     for number in 0.. {
         line.clear();
         if reader.read_line(&mut line).map_err(failed)? == 0 {

@@ -16,8 +16,15 @@ impl Probe {
         Self(Client::new(raftgrid_rpc::channel(env, address)))
     }
 
-    pub(crate) fn call<Req, Resp: Send>(&self, rpc: &Rpc<Req, Resp>, request: &Req, timeout: Duration) -> Result<Resp> {
+    pub(crate) fn call<Req, Resp: Send>(
+        &self,
+        rpc: &Rpc<Req, Resp>,
+        request: &Req,
+        timeout: Duration,
+    ) -> Result<Resp> {
         let answer = ask_now(&self.0, &rpc.method, request, CallOption::default().timeout(timeout));
-        answer.map_err(|error| Failure::new(format!("{} failed: {error}", rpc.method.name), "the logs of the servers"))
+        answer.map_err(|error| {
+            Failure::new(format!("{} failed: {error}", rpc.method.name), "the logs of the servers")
+        })
     }
 }

@@ -45,7 +45,13 @@ pub(crate) struct PythonWorkers {
 
 impl PythonWorkers {
     /// Starts `count` workers, each with `slots` slots.
-    pub(crate) fn start(python: &Path, folder: &Path, address: &str, count: usize, slots: u64) -> Result<Self> {
+    pub(crate) fn start(
+        python: &Path,
+        folder: &Path,
+        address: &str,
+        count: usize,
+        slots: u64,
+    ) -> Result<Self> {
         let (counts, ended) = unbounded();
         let mut workers = Self { children: Vec::new(), ended };
         for at in 0..count {
@@ -62,7 +68,8 @@ impl PythonWorkers {
             let output = child.stdout.take();
             workers.children.push(child);
             let Some(output) = output else { return Err(failed("no output")) };
-            let (mut lines, counts) = (BufReader::new(output), counts.clone());
+            let mut lines = BufReader::new(output);
+            let counts = counts.clone();
             // A process that can't import raftgrid prints nothing.
             let first = total(&mut lines).ok_or_else(|| failed("it ended at once"))?;
             thread::spawn(move || forward_counts(lines, first, &counts));
@@ -72,7 +79,8 @@ impl PythonWorkers {
 
     /// Waits until `open` more calls have ended.
     pub(crate) fn settle(&mut self, open: u64) -> Result<()> {
-        let (mut ended, until) = (0, Instant::now() + CALL_TIMEOUT);
+        let mut ended = 0;
+        let until = Instant::now() + CALL_TIMEOUT;
         while ended < open && Instant::now() < until {
             ended += block_on(self.ended.next()).ok_or_else(|| failed("it ended"))?;
         }

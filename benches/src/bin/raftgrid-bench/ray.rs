@@ -38,7 +38,10 @@ impl Ray {
     /// `python` must have Ray.
     pub(crate) fn start(python: &Path, folder: &Path) -> Result<Self> {
         let failed = |cause: String| {
-            Failure::new(format!("Ray does not start: {cause}"), "--ray PYTHON, an interpreter that has ray")
+            Failure::new(
+                format!("Ray does not start: {cause}"),
+                "--ray PYTHON, an interpreter that has ray",
+            )
         };
         let mut child = Command::new(python)
             .args(["-c", SCRIPT])
@@ -48,7 +51,8 @@ impl Ray {
             .stderr(Stdio::null())
             .spawn()
             .map_err(|error| failed(error.to_string()))?;
-        let (orders, output) = (child.stdin.take(), child.stdout.take());
+        let orders = child.stdin.take();
+        let output = child.stdout.take();
         let output = output.ok_or_else(|| failed("no output".to_owned()))?;
         let mut ray = Self { version: String::new(), child, lines: BufReader::new(output), orders };
         ray.version = ray.line()?;
@@ -60,9 +64,10 @@ impl Ray {
         match self.lines.read_line(&mut line) {
             Ok(bytes) if bytes > 0 => Ok(line.trim().to_owned()),
             Ok(_) => Err(Failure::new("Ray ended", "python -c 'import ray; ray.init()'")),
-            Err(error) => {
-                Err(Failure::new(format!("Ray does not answer: {error}"), "--ray PYTHON, an interpreter that has ray"))
-            }
+            Err(error) => Err(Failure::new(
+                format!("Ray does not answer: {error}"),
+                "--ray PYTHON, an interpreter that has ray",
+            )),
         }
     }
 
@@ -73,8 +78,12 @@ impl Ray {
             let _ = writeln!(orders, "{}", time.as_secs_f64()).and_then(|()| orders.flush());
         }
         let line = self.line()?;
-        line.parse()
-            .map_err(|_| Failure::new(format!("Ray printed `{line}`"), "--ray PYTHON, an interpreter that has ray"))
+        line.parse().map_err(|_| {
+            Failure::new(
+                format!("Ray printed `{line}`"),
+                "--ray PYTHON, an interpreter that has ray",
+            )
+        })
     }
 }
 

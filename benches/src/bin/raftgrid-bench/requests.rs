@@ -38,8 +38,14 @@ impl Requests {
     }
 
     pub(crate) fn submit(&mut self) -> SubmitTaskRequest {
-        let (task_data, request_id) = (self.task_data(), raftgrid_client::request_id());
-        SubmitTaskRequest { task_type: "bench".to_owned(), task_data, request_id, ..SubmitTaskRequest::default() }
+        let task_data = self.task_data();
+        let request_id = raftgrid_client::request_id();
+        SubmitTaskRequest {
+            task_type: "bench".to_owned(),
+            task_data,
+            request_id,
+            ..SubmitTaskRequest::default()
+        }
     }
 
     pub(crate) fn put(&mut self, number: u64) -> PutRequest {
@@ -68,7 +74,8 @@ impl Requests {
     pub(crate) fn batch(&mut self) -> SessionBatch {
         let mut batch = SessionBatch::new();
         for _ in 0..BATCH {
-            let put = AddRequest { key: key(self.number()), data: self.value(), ..AddRequest::default() };
+            let put =
+                AddRequest { key: key(self.number()), data: self.value(), ..AddRequest::default() };
             batch.calls.push_default().set_put(put);
         }
         batch
@@ -83,7 +90,8 @@ mod tests {
     fn tasks_and_keys_get_as_many_random_bytes() {
         let mut requests = Requests::new(250);
         assert_eq!((requests.submit().task_data.len(), requests.put_new().value.len()), (250, 250));
-        let (one, other) = (requests.put_new(), requests.put_new());
+        let one = requests.put_new();
+        let other = requests.put_new();
         assert!(one.key != other.key && one.value != other.value);
     }
 }

@@ -18,7 +18,9 @@ use raftgrid_proto::limits::HEARTBEATS_PER_POLL;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::answer::ask_now;
 use raftgrid_rpc::channel::quiet_api_channel;
-use raftgrid_rpc::grpcio::{CallOption, Client as Stub, ClientUnaryReceiver, Environment, WriteFlags};
+use raftgrid_rpc::grpcio::{
+    CallOption, Client as Stub, ClientUnaryReceiver, Environment, WriteFlags,
+};
 use raftgrid_rpc::methods::{HEARTBEAT, LIST_TASKS, POLL_TASK, SESSION};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::Interrupt;
@@ -54,7 +56,8 @@ pub(crate) fn run(context: &Context, args: &ScaleArgs) -> Result<()> {
             thread::sleep(time);
             (side.cpu_seconds() - cpu) / time.as_secs_f64() * 100.0
         };
-        let (empty, mut figures) = (percent_of_a_core(IDLE_TIME / 4), (0, 0.0));
+        let empty = percent_of_a_core(IDLE_TIME / 4);
+        let mut figures = (0, 0.0);
         let idle = idle_workers(&env, &side.leader, args.workers, || {
             // By then all workers know the interval of the whole fleet.
             thread::sleep(IDLE_TIME);
@@ -65,10 +68,30 @@ pub(crate) fn run(context: &Context, args: &ScaleArgs) -> Result<()> {
         let each = figures.0.saturating_sub(before) as f64 / args.workers as f64 / 1_024.0;
         let share = figures.1 - empty;
         let workers = args.workers;
-        add(format!("{workers} idle workers: memory each, all replicas"), format!("{each:.1} KiB"), "worker_kib", each);
-        add("no workers: CPU of all replicas".to_owned(), format!("{empty:.1} % of a core"), "empty_cpu", empty);
-        add(format!("{workers} idle workers: CPU above that"), format!("{share:.1} % of a core"), "idle_cpu", share);
-        add("heartbeats in two minutes".to_owned(), idle.heartbeats.to_string(), "beats", idle.heartbeats as f64);
+        add(
+            format!("{workers} idle workers: memory each, all replicas"),
+            format!("{each:.1} KiB"),
+            "worker_kib",
+            each,
+        );
+        add(
+            "no workers: CPU of all replicas".to_owned(),
+            format!("{empty:.1} % of a core"),
+            "empty_cpu",
+            empty,
+        );
+        add(
+            format!("{workers} idle workers: CPU above that"),
+            format!("{share:.1} % of a core"),
+            "idle_cpu",
+            share,
+        );
+        add(
+            "heartbeats in two minutes".to_owned(),
+            idle.heartbeats.to_string(),
+            "beats",
+            idle.heartbeats as f64,
+        );
     }
     if args.tasks > 0 {
         let side = Side::raftgrid(&folder.path().join("tasks"), false, &interrupt)?;
@@ -84,13 +107,26 @@ pub(crate) fn run(context: &Context, args: &ScaleArgs) -> Result<()> {
             rate,
         );
         let each = side.memory_bytes().saturating_sub(before) as f64 / 3.0 / tasks as f64;
-        add("memory for a waiting task, a replica".to_owned(), format!("{each:.0} B"), "task_bytes", each);
-        for (name, consistency) in [("linearizable", Consistency::LINEARIZABLE), ("local", Consistency::LOCAL)] {
+        add(
+            "memory for a waiting task, a replica".to_owned(),
+            format!("{each:.0} B"),
+            "task_bytes",
+            each,
+        );
+        for (name, consistency) in
+            [("linearizable", Consistency::LINEARIZABLE), ("local", Consistency::LOCAL)]
+        {
             let times = list(&stub, args.pages, consistency)?;
             let at = |share: f64| times[((times.len().max(1) - 1) as f64 * share).round() as usize];
-            let (p50, p99) = (at(0.5), at(0.99));
+            let p50 = at(0.5);
+            let p99 = at(0.99);
             let shown = format!("{p50:.2} ms, p99 {p99:.2} ms");
-            add(format!("a page of 1,000 of them, {name}, p50"), shown, &format!("page_{name}_p99_ms"), p99);
+            add(
+                format!("a page of 1,000 of them, {name}, p50"),
+                shown,
+                &format!("page_{name}_p99_ms"),
+                p99,
+            );
         }
     }
     context.output.show(&["measured", "figure"], rows, &json);
@@ -98,7 +134,10 @@ pub(crate) fn run(context: &Context, args: &ScaleArgs) -> Result<()> {
 }
 
 fn broken(cause: impl ToString) -> Failure {
-    Failure::new(format!("a call of the benchmark failed: {}", cause.to_string()), "the logs of the servers")
+    Failure::new(
+        format!("a call of the benchmark failed: {}", cause.to_string()),
+        "the logs of the servers",
+    )
 }
 
 fn option() -> CallOption {
@@ -113,7 +152,8 @@ fn submit(stub: &Stub, count: u64, data: impl Fn() -> Vec<u8>) -> Result<Duratio
     // Read answers while sending. Otherwise the server stops reading, too.
     let (answers_read, mut answered) = unbounded();
     let send = async {
-        let (mut sent, mut done) = (0, 0);
+        let mut sent = 0;
+        let mut done = 0;
         while sent < count {
             while sent >= done + BATCH * BATCHES {
                 match answered.next().await {
@@ -126,7 +166,10 @@ fn submit(stub: &Stub, count: u64, data: impl Fn() -> Vec<u8>) -> Result<Duratio
                 request.set_task_type("bench".to_owned());
                 request.set_task_data(data());
                 request.set_request_id(raftgrid_client::request_id());
-                SessionCall { call: Some(SessionCall_oneof_call::submit(request)), ..SessionCall::default() }
+                SessionCall {
+                    call: Some(SessionCall_oneof_call::submit(request)),
+                    ..SessionCall::default()
+                }
             });
             let batch = SessionBatch { calls: calls.collect(), ..SessionBatch::default() };
             sent += batch.calls.len() as u64;
@@ -138,7 +181,9 @@ fn submit(stub: &Stub, count: u64, data: impl Fn() -> Vec<u8>) -> Result<Duratio
         let mut done = 0;
         while let Some(batch) = answers.next().await {
             let batch = batch.map_err(broken)?;
-            if let Some(refused) = batch.get_answers().iter().find(|answer| answer.get_status() != 0) {
+            if let Some(refused) =
+                batch.get_answers().iter().find(|answer| answer.get_status() != 0)
+            {
                 return Err(broken(refused.get_message()));
             }
             done += batch.answers.len() as u64;
@@ -225,7 +270,9 @@ impl Worker {
             request.mut_node().mut_capacity().set_slots(4);
         }
         self.sent = Instant::now();
-        self.heartbeat = Some(self.stub.unary_call_async(&HEARTBEAT.method, &request, option()).map_err(broken)?);
+        self.heartbeat = Some(
+            self.stub.unary_call_async(&HEARTBEAT.method, &request, option()).map_err(broken)?,
+        );
         Ok(())
     }
 
@@ -239,7 +286,8 @@ impl Worker {
         let wait = self.interval * HEARTBEATS_PER_POLL as u32;
         request.set_wait_ms(wait.as_millis() as u32);
         let option = CallOption::default().timeout(wait + CALL_TIMEOUT);
-        let receiver = self.stub.unary_call_async(&POLL_TASK.method, &request, option).map_err(broken)?;
+        let receiver =
+            self.stub.unary_call_async(&POLL_TASK.method, &request, option).map_err(broken)?;
         self.poll = Some((receiver, Instant::now() + wait));
         Ok(())
     }
@@ -257,12 +305,16 @@ fn idle_workers(
     count: usize,
     measure: impl FnOnce() -> Result<()>,
 ) -> Result<Idle> {
-    let (over, ready, heartbeats) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
+    let over = AtomicBool::new(false);
+    let ready = AtomicU64::new(0);
+    let heartbeats = AtomicU64::new(0);
     let share = count.div_ceil(HEARTBEAT_THREADS);
     thread::scope(|scope| {
         let threads: Vec<_> = (0..HEARTBEAT_THREADS)
             .map(|at| {
-                let (over, ready, heartbeats) = (&over, &ready, &heartbeats);
+                let over = &over;
+                let ready = &ready;
+                let heartbeats = &heartbeats;
                 let range = (at * share).min(count)..((at + 1) * share).min(count);
                 scope.spawn(move || {
                     let done = be_idle(env, address, range, over, ready, heartbeats);

@@ -18,19 +18,26 @@ impl Context {
     pub(crate) fn folder(&self) -> Result<tempfile::TempDir> {
         let parent = self.dir.clone().unwrap_or_else(std::env::temp_dir);
         let made = std::fs::create_dir_all(&parent);
-        let folder = made.and_then(|()| tempfile::Builder::new().prefix("raftgrid-bench-").tempdir_in(&parent));
+        let folder = made
+            .and_then(|()| tempfile::Builder::new().prefix("raftgrid-bench-").tempdir_in(&parent));
         folder.map_err(|error| {
-            Failure::new(format!("failed to make a directory in {}: {error}", parent.display()), "--dir DIR")
+            Failure::new(
+                format!("failed to make a directory in {}: {error}", parent.display()),
+                "--dir DIR",
+            )
         })
     }
 }
 
 /// Reads a list of numbers from 1 to `max`; `hint` shows one.
 pub(crate) fn numbers(text: &str, max: usize, hint: &str) -> Result<Vec<usize>> {
-    let numbers: std::result::Result<Vec<usize>, _> = text.split(',').map(|word| word.trim().parse()).collect();
+    let numbers: std::result::Result<Vec<usize>, _> =
+        text.split(',').map(|word| word.trim().parse()).collect();
     match numbers {
         Ok(numbers) if numbers.iter().all(|number| (1..=max).contains(number)) => Ok(numbers),
-        _ => Err(Failure::usage(format!("`{text}` is not a list of numbers from 1 to {max}"), hint)),
+        _ => {
+            Err(Failure::usage(format!("`{text}` is not a list of numbers from 1 to {max}"), hint))
+        }
     }
 }
 

@@ -43,7 +43,9 @@ impl Side {
         let plan = ClusterSpec { replicas: 3, workers: 0, slots: 1, python: PathBuf::new() };
         let mut nodes = launch::lay_out(directory, &plan)?.nodes;
         // etcd doesn't ask the kernel who calls, either.
-        nodes.iter_mut().for_each(|node| node.arguments.extend(["--anonymous", "admin"].map(str::to_owned)));
+        nodes
+            .iter_mut()
+            .for_each(|node| node.arguments.extend(["--anonymous", "admin"].map(str::to_owned)));
         let mut side = Self::start(directory, nodes, traced)?;
         let begin = Instant::now();
         launch::wait_replicas(&side.nodes.iter().collect::<Vec<_>>(), begin, interrupt)?;
@@ -51,7 +53,10 @@ impl Side {
         while side.leader.is_empty() {
             interrupt.check()?;
             if begin.elapsed() > CALL_TIMEOUT {
-                return Err(Failure::new("the replicas elected no leader", "the same command again"));
+                return Err(Failure::new(
+                    "the replicas elected no leader",
+                    "the same command again",
+                ));
             }
             for address in side.addresses() {
                 // A replica may not answer during its first election; the loop asks again.
@@ -66,13 +71,22 @@ impl Side {
     }
 
     /// Starts three members of etcd; `program` is its server.
-    pub(crate) fn etcd(directory: &Path, program: &Path, env: &Arc<Environment>, traced: bool) -> Result<Self> {
+    pub(crate) fn etcd(
+        directory: &Path,
+        program: &Path,
+        env: &Arc<Environment>,
+        traced: bool,
+    ) -> Result<Self> {
         let version = Command::new(program).arg("--version").output();
+        let version = version.map_err(|error| {
+            Failure::new(format!("{}: {error}", program.display()), "--etcd FILE")
+        })?;
         let version =
-            version.map_err(|error| Failure::new(format!("{}: {error}", program.display()), "--etcd FILE"))?;
-        let version = String::from_utf8_lossy(&version.stdout).lines().next().unwrap_or_default().to_owned();
+            String::from_utf8_lossy(&version.stdout).lines().next().unwrap_or_default().to_owned();
         let members = ReplicaSpec::many(directory, 3)?;
-        let nodes = members.iter().map(|member| Node::replica(member, program, member.etcd_arguments(&members)));
+        let nodes = members
+            .iter()
+            .map(|member| Node::replica(member, program, member.etcd_arguments(&members)));
         let mut side = Self::start(directory, nodes.collect(), traced)?;
         side.version = version;
         let leader = side.settled(env)?;
@@ -81,8 +95,9 @@ impl Side {
     }
 
     fn start(directory: &Path, nodes: Vec<Node>, traced: bool) -> Result<Self> {
-        fs::create_dir_all(directory)
-            .map_err(|error| Failure::new(format!("{}: {error}", directory.display()), "another --dir"))?;
+        fs::create_dir_all(directory).map_err(|error| {
+            Failure::new(format!("{}: {error}", directory.display()), "another --dir")
+        })?;
         let directory = directory.to_owned();
         let mut side = Self { version: String::new(), directory, nodes, leader: String::new() };
         for node in &mut side.nodes {
@@ -101,16 +116,21 @@ impl Side {
 
     /// The server that leads, if every running one agrees on it.
     pub(crate) fn leader_now(&self, env: &Arc<Environment>) -> Option<usize> {
-        let running: Vec<usize> = (0..self.nodes.len()).filter(|at| self.nodes[*at].alive()).collect();
-        let views: Vec<(u64, u64)> = running.iter().map(|at| self.view_of(*at, env)).collect::<Option<_>>()?;
-        let (at, (own, _)) = running.iter().zip(&views).find(|(_, (own, leader))| own == leader && *own != 0)?;
+        let running: Vec<usize> =
+            (0..self.nodes.len()).filter(|at| self.nodes[*at].alive()).collect();
+        let views: Vec<(u64, u64)> =
+            running.iter().map(|at| self.view_of(*at, env)).collect::<Option<_>>()?;
+        let (at, (own, _)) =
+            running.iter().zip(&views).find(|(_, (own, leader))| own == leader && *own != 0)?;
         views.iter().all(|(_, leader)| leader == own).then_some(*at)
     }
 
     /// Asks one server for its id and that of the leader.
     fn view_of(&self, at: usize, env: &Arc<Environment>) -> Option<(u64, u64)> {
         let address = self.nodes[at].client_address()?;
-        let status = Probe::new(env, address).call(&ETCD_STATUS, &StatusRequest::new(), CALL_TIMEOUT).ok()?;
+        let status = Probe::new(env, address)
+            .call(&ETCD_STATUS, &StatusRequest::new(), CALL_TIMEOUT)
+            .ok()?;
         Some((status.get_header().member_id, status.leader))
     }
 
@@ -123,7 +143,10 @@ impl Side {
             }
             if begin.elapsed() > READY_TIMEOUT {
                 let log = self.nodes[0].log.display();
-                return Err(Failure::new(format!("{} has no leader", self.version), format!("less {log}")));
+                return Err(Failure::new(
+                    format!("{} has no leader", self.version),
+                    format!("less {log}"),
+                ));
             }
             thread::sleep(PROBE_PAUSE * 5);
         }
@@ -143,7 +166,12 @@ impl Side {
 
     /// Client addresses of all but one.
     pub(crate) fn others(&self, than: usize) -> Vec<String> {
-        self.addresses().into_iter().enumerate().filter(|(at, _)| *at != than).map(|(_, address)| address).collect()
+        self.addresses()
+            .into_iter()
+            .enumerate()
+            .filter(|(at, _)| *at != than)
+            .map(|(_, address)| address)
+            .collect()
     }
 
     pub(crate) fn processes(&self) -> Vec<Process> {
@@ -172,9 +200,15 @@ pub(crate) fn etcd_program(word: &str) -> Result<Option<PathBuf>> {
 }
 
 /// Starts a cluster of raftgrid, and one of etcd if there is a program for it.
-pub(crate) fn sides(folder: &Path, etcd: Option<&Path>, traced: bool, interrupt: &Interrupt) -> Result<Vec<Side>> {
+pub(crate) fn sides(
+    folder: &Path,
+    etcd: Option<&Path>,
+    traced: bool,
+    interrupt: &Interrupt,
+) -> Result<Vec<Side>> {
     let env = raftgrid_rpc::environment("bench-probe");
-    let name = |what: &str| folder.join(format!("{what}-{}", if traced { "traced" } else { "plain" }));
+    let name =
+        |what: &str| folder.join(format!("{what}-{}", if traced { "traced" } else { "plain" }));
     let mut sides = vec![Side::raftgrid(&name("raftgrid"), traced, interrupt)?];
     if let Some(program) = etcd {
         sides.push(Side::etcd(&name("etcd"), program, &env, traced)?);
@@ -185,7 +219,8 @@ pub(crate) fn sides(folder: &Path, etcd: Option<&Path>, traced: bool, interrupt:
 /// Makes a server that is not started yet run below strace.
 pub(crate) fn trace(directory: &Path, node: &mut Node) {
     let trace = directory.join(format!("{}.strace", node.name)).display().to_string();
-    let server = std::mem::replace(&mut node.program, PathBuf::from("strace")).display().to_string();
+    let server =
+        std::mem::replace(&mut node.program, PathBuf::from("strace")).display().to_string();
     let words = STRACE.iter().map(|word| (*word).to_owned()).chain([trace, server]);
     node.arguments = words.chain(std::mem::take(&mut node.arguments)).collect();
 }
@@ -193,7 +228,8 @@ pub(crate) fn trace(directory: &Path, node: &mut Node) {
 /// Counts the fsyncs of those nodes that run below strace.
 pub(crate) fn fsyncs<'a>(directory: &Path, nodes: impl Iterator<Item = &'a Node>) -> u64 {
     let count = |node: &Node| {
-        let text = fs::read_to_string(directory.join(format!("{}.strace", node.name))).unwrap_or_default();
+        let text =
+            fs::read_to_string(directory.join(format!("{}.strace", node.name))).unwrap_or_default();
         text.lines().filter(|line| line.contains("sync(")).count() as u64
     };
     nodes.map(count).sum()

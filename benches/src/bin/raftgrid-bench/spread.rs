@@ -11,7 +11,9 @@ impl Spread {
     pub(crate) fn from_figures(figures: impl Iterator<Item = f64>) -> Self {
         let mut figures: Vec<f64> = figures.collect();
         figures.sort_by(f64::total_cmp);
-        let at = |share: f64| figures.get(((figures.len().max(1) - 1) as f64 * share).round() as usize).copied();
+        let at = |share: f64| {
+            figures.get(((figures.len().max(1) - 1) as f64 * share).round() as usize).copied()
+        };
         Self([0.5, 0.1, 0.9].map(|share| at(share).unwrap_or(f64::NAN)))
     }
 

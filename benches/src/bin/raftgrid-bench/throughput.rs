@@ -1,4 +1,5 @@
-//! `raftgrid-bench task`, `keys`, `clients` and `many-keys`: the throughput of two clusters, in alternating rounds.
+//! `raftgrid-bench task`, `keys`, `clients` and `many-keys`: the throughput of two clusters, in
+//! alternating rounds.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -17,8 +18,9 @@ use crate::spread::Spread;
 
 /// Clients at the same time.
 const CLIENTS_MAX: usize = 4_096;
-/// Clients without an identity. A replica admits twice as many calls, but an answered one counts on for a moment.
-const STRANGERS_MAX: usize = 64;
+/// Clients without an identity. A replica admits twice as many calls, but an answered one counts on
+/// for a moment.
+const ANONYMOUS_CALLERS_MAX: usize = 64;
 /// Keys of a small store.
 const FEW_KEYS: u64 = 10_000;
 /// Clients that send batches.
@@ -40,11 +42,21 @@ enum Caller {
 }
 
 impl Caller {
-    fn run(&self, clients: usize, bytes: usize, addresses: &[String], time: Duration) -> Result<Measured> {
+    fn run(
+        &self,
+        clients: usize,
+        bytes: usize,
+        addresses: &[String],
+        time: Duration,
+    ) -> Result<Measured> {
         let load = |operation: &Operation| KeyLoad { operation: *operation, clients, bytes };
         let measured = match self {
-            Self::Minimal(work) => return Load { work: *work, clients, bytes }.run(addresses, time),
-            Self::Go(program, operation) => key_clients::go(program, load(operation), &addresses[0], time),
+            Self::Minimal(work) => {
+                return Load { work: *work, clients, bytes }.run(addresses, time);
+            }
+            Self::Go(program, operation) => {
+                key_clients::go(program, load(operation), &addresses[0], time)
+            }
             Self::Rust(operation) => key_clients::rust(load(operation), &addresses[0], time),
         };
         measured.map_err(|error| Failure::new(format!("{error:#}"), "the logs of the servers"))
@@ -80,12 +92,16 @@ pub(crate) fn task(context: &Context, args: &TaskArgs) -> Result<()> {
 pub(crate) fn keys(context: &Context, args: &KeysArgs) -> Result<()> {
     let clients = numbers(&args.common.clients, CLIENTS_MAX, "--clients 1,64,256")?;
     let most = clients.iter().copied().max().unwrap_or(1);
-    let strangers = most.min(STRANGERS_MAX);
-    let mut jobs: Vec<Job> = clients.into_iter().map(|clients| Job::both("put", Work::Put, clients)).collect();
+    let anonymous_callers = most.min(ANONYMOUS_CALLERS_MAX);
+    let mut jobs: Vec<Job> =
+        clients.into_iter().map(|clients| Job::both("put", Work::Put, clients)).collect();
     jobs.extend([
         Job::both("get", Work::Get(FEW_KEYS), most),
         // Shows which ratio gets can reach with grpcio.
-        Job::each("empty", [(Work::Empty, strangers), (Work::Get(FEW_KEYS), strangers)]),
+        Job::each(
+            "empty",
+            [(Work::Empty, anonymous_callers), (Work::Get(FEW_KEYS), anonymous_callers)],
+        ),
         Job::both("watch", Work::Watch, 1_000),
         Job::both("txn", Work::Txn, BATCH_CLIENTS),
         Job::each("stream", [(Work::Stream, BATCH_CLIENTS), (Work::Put, most)]),
@@ -102,23 +118,34 @@ pub(crate) fn clients(context: &Context, args: &ClientsArgs) -> Result<()> {
         [(Operation::Put, ["put", "put, our client"]), (Operation::Get, ["get", "get, our client"])]
     {
         let go = |clients| (Caller::Go(args.go.clone(), operation), clients);
-        jobs.extend(clients.iter().map(|clients| Job { name: names[0], loads: [go(*clients), go(*clients)] }));
+        jobs.extend(
+            clients
+                .iter()
+                .map(|clients| Job { name: names[0], loads: [go(*clients), go(*clients)] }),
+        );
         jobs.push(Job { name: names[1], loads: [(Caller::Rust(operation), most), go(most)] });
     }
     beside_etcd(context, &args.common, &jobs)
 }
 
 pub(crate) fn many_keys(context: &Context, args: &ManyKeysArgs) -> Result<()> {
-    let (interrupt, folder) = (Interrupt::install()?, context.folder()?);
-    let (sizes, mut sides) = ([args.keys.get(), FEW_KEYS], Vec::new());
+    let interrupt = Interrupt::install()?;
+    let folder = context.folder()?;
+    let sizes = [args.keys.get(), FEW_KEYS];
+    let mut sides = Vec::new();
     for (keys, name) in sizes.into_iter().zip(["large", "small"]) {
         let mut side = Side::raftgrid(&folder.path().join(name), false, &interrupt)?;
         side.version = format!("{keys} keys");
         let filled = fill(&side, keys, &args.rounds)?;
-        context.output.note(format_args!("{keys} keys were written in {:.0} s", filled.took.as_secs_f64()));
+        context
+            .output
+            .note(format_args!("{keys} keys were written in {:.0} s", filled.took.as_secs_f64()));
         sides.push(side);
     }
-    let jobs = [Job::each("get", sizes.map(|keys| (Work::Get(keys), 256))), Job::both("put", Work::Put, 256)];
+    let jobs = [
+        Job::each("get", sizes.map(|keys| (Work::Get(keys), 256))),
+        Job::both("put", Work::Put, 256),
+    ];
     let results: Result<Vec<Results>> =
         jobs.iter().map(|job| alternate(&sides, job, &args.rounds, &interrupt)).collect();
     note_memory(context, &sides, "all jobs");
@@ -127,9 +154,12 @@ pub(crate) fn many_keys(context: &Context, args: &ManyKeysArgs) -> Result<()> {
 }
 
 fn beside_etcd(context: &Context, args: &TaskArgs, jobs: &[Job]) -> Result<()> {
-    let (interrupt, folder, etcd) = (Interrupt::install()?, context.folder()?, etcd_program(&args.etcd)?);
+    let interrupt = Interrupt::install()?;
+    let folder = context.folder()?;
+    let etcd = etcd_program(&args.etcd)?;
     let run = |traced: bool, rounds: &Rounds| -> Result<(Vec<String>, Vec<Results>)> {
-        let (sides, mut results) = (sides(folder.path(), etcd.as_deref(), traced, &interrupt)?, Vec::new());
+        let sides = sides(folder.path(), etcd.as_deref(), traced, &interrupt)?;
+        let mut results = Vec::new();
         sides.iter().try_for_each(|side| fill(side, FEW_KEYS, rounds).map(drop))?;
         for job in jobs {
             results.push(alternate(&sides, job, rounds, &interrupt)?);
@@ -140,7 +170,8 @@ fn beside_etcd(context: &Context, args: &TaskArgs, jobs: &[Job]) -> Result<()> {
         Ok((names(&sides), results))
     };
     let (names, results) = run(false, &args.rounds)?;
-    let traced = if args.fsyncs { run(true, &Rounds { rounds: 1, ..args.rounds })?.1 } else { Vec::new() };
+    let traced =
+        if args.fsyncs { run(true, &Rounds { rounds: 1, ..args.rounds })?.1 } else { Vec::new() };
     show(context, &names, jobs, &results, &traced);
     Ok(())
 }
@@ -155,8 +186,10 @@ fn names(sides: &[Side]) -> Vec<String> {
 }
 
 fn note_memory(context: &Context, sides: &[Side], after: &str) {
-    let each: Vec<String> =
-        sides.iter().map(|side| format!("{} MiB ({})", side.memory_bytes() >> 20, side.version)).collect();
+    let each: Vec<String> = sides
+        .iter()
+        .map(|side| format!("{} MiB ({})", side.memory_bytes() >> 20, side.version))
+        .collect();
     context.output.note(format_args!("memory after {after}: {}", each.join(", ")));
 }
 
@@ -173,11 +206,16 @@ fn alternate(sides: &[Side], job: &Job, args: &Rounds, interrupt: &Interrupt) ->
                 addresses.truncate(1);
             }
             let time = if at == 0 { Duration::from_millis(300) } else { args.time };
-            let (cpu, fsyncs) = (side.cpu_seconds(), side.fsyncs());
+            let cpu = side.cpu_seconds();
+            let fsyncs = side.fsyncs();
             let measured = caller.run(*clients, args.bytes, &addresses, time)?;
             wait_until_idle(side);
             if at > 0 {
-                rounds.push(Round { measured, cpu_seconds: side.cpu_seconds() - cpu, fsyncs: side.fsyncs() - fsyncs });
+                rounds.push(Round {
+                    measured,
+                    cpu_seconds: side.cpu_seconds() - cpu,
+                    fsyncs: side.fsyncs() - fsyncs,
+                });
             }
         }
     }
@@ -197,23 +235,40 @@ fn wait_until_idle(side: &Side) {
 }
 
 /// `traced` has the rounds below strace, or is empty.
-fn show(context: &Context, sides: &[String], jobs: &[Job], results: &[Results], traced: &[Results]) {
-    context.output.note("median (p10–p90) of the rounds; processor time and fsyncs of all three servers");
-    let per_1000 = |figure: f64, round: &Round| figure * 1_000.0 / round.measured.operations.max(1) as f64;
-    let (mut rows, mut json) = (Vec::new(), Vec::new());
+fn show(
+    context: &Context,
+    sides: &[String],
+    jobs: &[Job],
+    results: &[Results],
+    traced: &[Results],
+) {
+    context
+        .output
+        .note("median (p10–p90) of the rounds; processor time and fsyncs of all three servers");
+    let per_1000 =
+        |figure: f64, round: &Round| figure * 1_000.0 / round.measured.operations.max(1) as f64;
+    let mut rows = Vec::new();
+    let mut json = Vec::new();
     for (number, (job, results)) in jobs.iter().zip(results).enumerate() {
         for (at, (side, rounds)) in sides.iter().zip(results).enumerate() {
             let rate = Spread::from_figures(rounds.iter().map(|round| round.measured.rate()));
-            let [p50, p99] =
-                [0.5, 0.99].map(|share| Spread::from_figures(rounds.iter().map(|it| it.measured.latency_ms(share))));
-            let cpu = Spread::from_figures(rounds.iter().map(|round| per_1000(round.cpu_seconds, round)));
+            let [p50, p99] = [0.5, 0.99].map(|share| {
+                Spread::from_figures(rounds.iter().map(|it| it.measured.latency_ms(share)))
+            });
+            let cpu =
+                Spread::from_figures(rounds.iter().map(|round| per_1000(round.cpu_seconds, round)));
             // The ratio of each round: what slows both sides down cancels out.
             let ratio = results.get(at + 1).map(|others| {
                 Spread::from_figures(
-                    rounds.iter().zip(others).map(|(one, other)| one.measured.rate() / other.measured.rate()),
+                    rounds
+                        .iter()
+                        .zip(others)
+                        .map(|(one, other)| one.measured.rate() / other.measured.rate()),
                 )
             });
-            let fsyncs = traced.get(number).map(|traced| per_1000(traced[at][0].fsyncs as f64, &traced[at][0]));
+            let fsyncs = traced
+                .get(number)
+                .map(|traced| per_1000(traced[at][0].fsyncs as f64, &traced[at][0]));
             let clients = job.loads[at].1;
             rows.push(vec![
                 job.name.to_owned(),
@@ -233,7 +288,16 @@ fn show(context: &Context, sides: &[String], jobs: &[Job], results: &[Results], 
             }));
         }
     }
-    let headers =
-        ["job", "side", "clients", "per second", "ratio", "p50 ms", "p99 ms", "cpu s per 1,000", "fsyncs per 1,000"];
+    let headers = [
+        "job",
+        "side",
+        "clients",
+        "per second",
+        "ratio",
+        "p50 ms",
+        "p99 ms",
+        "cpu s per 1,000",
+        "fsyncs per 1,000",
+    ];
     context.output.show(&headers, rows, &Value::Array(json));
 }

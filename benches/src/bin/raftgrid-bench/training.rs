@@ -92,8 +92,11 @@ impl Training {
         interrupt: &Interrupt,
     ) -> Result<Self> {
         let script = directory.join("script").join("echo.py");
-        let written = fs::create_dir_all(directory.join("script")).and_then(|()| fs::write(&script, SCRIPT));
-        written.map_err(|error| Failure::new(format!("{}: {error}", directory.display()), "another --dir"))?;
+        let written =
+            fs::create_dir_all(directory.join("script")).and_then(|()| fs::write(&script, SCRIPT));
+        written.map_err(|error| {
+            Failure::new(format!("{}: {error}", directory.display()), "another --dir")
+        })?;
         let workers = shape.shards.min(2) as u32;
         let slots = (shape.shards as u32).div_ceil(workers.max(1)).max(1);
         let plan = ClusterSpec { replicas: 3, workers, slots, python: python.to_owned() };
@@ -133,17 +136,36 @@ impl Training {
     }
 
     fn submit(&self, script: &Path, shape: Shape) -> Result<()> {
-        let failed =
-            |cause: String| Failure::new(format!("failed to submit the job of the benchmark: {cause}"), "make build");
+        let failed = |cause: String| {
+            Failure::new(
+                format!("failed to submit the job of the benchmark: {cause}"),
+                "make build",
+            )
+        };
         let trainers = shape.shards.to_string();
         // When the last round is measured, the trainers have already begun the next one.
         let rounds = (shape.rounds + 2).to_string();
         let mut command = Command::new(launch::sibling("gridctl")?);
-        command.arg("train").arg(script).args(["--name", &self.job, "--shards", &trainers, "--trainers", &trainers]);
+        command.arg("train").arg(script).args([
+            "--name",
+            &self.job,
+            "--shards",
+            &trainers,
+            "--trainers",
+            &trainers,
+        ]);
         command.args(["--rounds", &rounds, "--seed", "1", "--verify", "0"]);
-        command.args(["--endpoints", &self.state.endpoints().join(",")]).env_remove("RAFTGRID_ACCESS");
-        command.args(["--", &self.gate.address()?, &shape.mib.to_string(), if shape.loads { "1" } else { "0" }]);
-        let output = command.stdin(Stdio::null()).output().map_err(|error| failed(error.to_string()))?;
+        command
+            .args(["--endpoints", &self.state.endpoints().join(",")])
+            .env_remove("RAFTGRID_ACCESS");
+        command.args([
+            "--",
+            &self.gate.address()?,
+            &shape.mib.to_string(),
+            if shape.loads { "1" } else { "0" },
+        ]);
+        let output =
+            command.stdin(Stdio::null()).output().map_err(|error| failed(error.to_string()))?;
         match output.status.success() {
             true => Ok(()),
             false => Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned())),
@@ -151,15 +173,26 @@ impl Training {
     }
 
     fn ready(&mut self, interrupt: &Interrupt) -> Result<Vec<Spent>> {
-        let (client, job, folder) = (&self.client, &self.job, &self.directory);
+        let client = &self.client;
+        let job = &self.job;
+        let folder = &self.directory;
         let check = || {
             interrupt.check()?;
             // If the call fails, the next check asks again.
             let Ok(mut answer) = client.get_job(job) else { return Ok(()) };
             match answer.get_job().get_phase() {
-                JobPhase::JOB_COMPLETED | JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED | JobPhase::JOB_REJECTED => {
-                    let cause = format!("the job of the benchmark ended: {}", answer.take_job().get_reason());
-                    Err(Failure::new(cause, format!("--dir DIR, and the logs in {}", folder.display())))
+                JobPhase::JOB_COMPLETED
+                | JobPhase::JOB_FAILED
+                | JobPhase::JOB_CANCELLED
+                | JobPhase::JOB_REJECTED => {
+                    let cause = format!(
+                        "the job of the benchmark ended: {}",
+                        answer.take_job().get_reason()
+                    );
+                    Err(Failure::new(
+                        cause,
+                        format!("--dir DIR, and the logs in {}", folder.display()),
+                    ))
                 }
                 JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED => Ok(()),
             }
@@ -169,7 +202,8 @@ impl Training {
 
     /// Runs a round: lets the trainers continue and waits until each has the next model.
     pub(crate) fn round(&mut self, interrupt: &Interrupt) -> Result<TrainedRound> {
-        let (cpu, begin) = (self.cpu_seconds(), Instant::now());
+        let cpu = self.cpu_seconds();
+        let begin = Instant::now();
         self.gate.go()?;
         let spent = self.ready(interrupt)?;
         let took = begin.elapsed();
@@ -196,7 +230,11 @@ impl Training {
 
     /// Memory peak of each replica.
     pub(crate) fn replica_peaks(&self) -> Vec<u64> {
-        self.state.replicas().filter_map(|node| node.process.as_ref()).map(Process::peak_bytes).collect()
+        self.state
+            .replicas()
+            .filter_map(|node| node.process.as_ref())
+            .map(Process::peak_bytes)
+            .collect()
     }
 
     /// Fsyncs of the replicas, if they are traced.

@@ -43,7 +43,10 @@ struct Slow {
 pub(crate) fn value(context: &Context, args: &ValueArgs) -> Result<()> {
     if !(1..=KV_VALUE_BYTES_MAX).contains(&args.bytes) || args.values == 0 {
         let hint = format!("--bytes 1 to {KV_VALUE_BYTES_MAX}, --values 1 or more");
-        return Err(Failure::usage(format!("can't measure {} values of {} B", args.values, args.bytes), hint));
+        return Err(Failure::usage(
+            format!("can't measure {} values of {} B", args.values, args.bytes),
+            hint,
+        ));
     }
     let interrupt = Interrupt::install()?;
     let folder = context.folder()?;
@@ -51,21 +54,34 @@ pub(crate) fn value(context: &Context, args: &ValueArgs) -> Result<()> {
     let (leader, version) = slow.leader(&interrupt)?;
     let form = if args.artifact { "as an artifact" } else { "as a value" };
     context.output.note(format_args!(
-        "{version}, {REPLICAS} replicas, links of {}, {} B {form}, {} of each kind in turn; load {}",
+        "{version}, {REPLICAS} replicas, links of {}, {} B {form}, {} of each kind in turn; \
+         load {}",
         args.links,
         args.bytes,
         args.values,
         load_average()
     ));
     let written = slow.client(leader, args)?;
-    let (mut rows, mut json) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut json = Vec::new();
     for (word, name) in [("coded", "coded"), ("replicated", "replicated: through the log")] {
-        let mut times: Vec<f64> = written.iter().filter(|(kind, _)| kind == word).map(|(_, ms)| *ms).collect();
+        let mut times: Vec<f64> =
+            written.iter().filter(|(kind, _)| kind == word).map(|(_, ms)| *ms).collect();
         times.sort_by(f64::total_cmp);
-        let p99 = times.get(((times.len().max(1) - 1) as f64 * 0.99).round() as usize).copied().unwrap_or(f64::NAN);
+        let p99 = times
+            .get(((times.len().max(1) - 1) as f64 * 0.99).round() as usize)
+            .copied()
+            .unwrap_or(f64::NAN);
         let spread = Spread::from_figures(times.iter().copied());
-        rows.push(vec![name.to_owned(), times.len().to_string(), spread.whole(), format!("{p99:.0}")]);
-        json.push(json!({ "kind": word, "values": times.len(), "ms": spread.json(), "p99_ms": p99 }));
+        rows.push(vec![
+            name.to_owned(),
+            times.len().to_string(),
+            spread.whole(),
+            format!("{p99:.0}"),
+        ]);
+        json.push(
+            json!({ "kind": word, "values": times.len(), "ms": spread.json(), "p99_ms": p99 }),
+        );
     }
     context.output.show(&["value", "written", "ms", "p99 ms"], rows, &Value::Array(json));
     Ok(())
@@ -90,7 +106,11 @@ pub(crate) fn client(args: &ValueClientArgs) -> Result<()> {
             match (word, args.artifact) {
                 ("replicated", _) => replicated(&client, at, &value)?,
                 (_, true) => {
-                    let upload = Upload { name: String::new(), kind: "file".to_owned(), ..Upload::default() };
+                    let upload = Upload {
+                        name: String::new(),
+                        kind: "file".to_owned(),
+                        ..Upload::default()
+                    };
                     client.put_artifact(&upload, &mut Cursor::new(&value), &mut |_, _| {})?;
                 }
                 (_, false) => drop(client.kv_put(&format!("bench/{at}"), &value, "")?),
@@ -119,12 +139,16 @@ fn wait_for_replicas(client: &Client, leader: &str) -> Result<()> {
                 ));
             }
             let last = state.get_last_index();
-            if members.iter().all(|member| member.get_leader() || member.get_match_index() >= last) {
+            if members.iter().all(|member| member.get_leader() || member.get_match_index() >= last)
+            {
                 return Ok(());
             }
         }
         if Instant::now() >= until {
-            return Err(Failure::new("a replica does not catch up with the leader", "--dir DIR, and the logs in it"));
+            return Err(Failure::new(
+                "a replica does not catch up with the leader",
+                "--dir DIR, and the logs in it",
+            ));
         }
         thread::sleep(PROBE_PAUSE);
     }
@@ -139,7 +163,8 @@ fn replicated(client: &Client, at: u64, value: &[u8]) -> Result<()> {
             scope.spawn(move || client.kv_put(&key, piece, "").map(drop).map_err(Failure::from))
         });
         let threads: Vec<_> = spawned.collect();
-        let panicked = |_| Err(Failure::new("a client panicked", "the same command again, and report it"));
+        let panicked =
+            |_| Err(Failure::new("a client panicked", "the same command again, and report it"));
         threads.into_iter().map(|thread| thread.join().unwrap_or_else(panicked)).collect()
     });
     outcomes.into_iter().collect()
@@ -163,7 +188,9 @@ fn parse_line(line: &str) -> Option<(String, f64)> {
 /// Moves a node into its namespace: `ip netns exec` starts its program, and its loopback addresses
 /// become those of the namespace.
 fn moved(mut node: Node, at: usize, addresses: &[(String, String)], links: &Links) -> Node {
-    let to = |text: &str| addresses.iter().fold(text.to_owned(), |text, (old, new)| text.replace(old.as_str(), new));
+    let to = |text: &str| {
+        addresses.iter().fold(text.to_owned(), |text, (old, new)| text.replace(old.as_str(), new))
+    };
     if let Kind::Replica { client_address, raft_address, http_address, .. } = &mut node.kind {
         for address in [client_address, raft_address, http_address] {
             *address = to(address);
@@ -181,20 +208,28 @@ fn moved(mut node: Node, at: usize, addresses: &[(String, String)], links: &Link
 impl Slow {
     fn start(folder: &Path, rate: &str, interrupt: &Interrupt) -> Result<Self> {
         let directory = folder.join("raftgrid");
-        std::fs::create_dir_all(&directory)
-            .map_err(|error| Failure::new(format!("{}: {error}", directory.display()), "another --dir"))?;
+        std::fs::create_dir_all(&directory).map_err(|error| {
+            Failure::new(format!("{}: {error}", directory.display()), "another --dir")
+        })?;
         let links = Links::new(REPLICAS as usize, rate)?;
         let plan = ClusterSpec { replicas: REPLICAS, workers: 0, slots: 1, python: PathBuf::new() };
         let mut state = launch::lay_out(&directory, &plan)?;
         let mut addresses = Vec::new();
         for (at, node) in state.nodes.iter().enumerate() {
-            let Kind::Replica { client_address, raft_address, http_address, .. } = &node.kind else { continue };
+            let Kind::Replica { client_address, raft_address, http_address, .. } = &node.kind
+            else {
+                continue;
+            };
             for address in [client_address, raft_address, http_address] {
                 addresses.push((address.clone(), address.replace("127.0.0.1", &links.address(at))));
             }
         }
-        state.nodes =
-            state.nodes.into_iter().enumerate().map(|(at, node)| moved(node, at, &addresses, &links)).collect();
+        state.nodes = state
+            .nodes
+            .into_iter()
+            .enumerate()
+            .map(|(at, node)| moved(node, at, &addresses, &links))
+            .collect();
         for node in &mut state.nodes {
             let flag = node.arguments.iter().position(|word| word == "--preset");
             // With `local`, a replica would start an election whenever its link is full.
@@ -228,8 +263,9 @@ impl Slow {
     }
 
     fn client(&self, leader: usize, args: &ValueArgs) -> Result<Vec<(String, f64)>> {
-        let failed =
-            |cause: String| Failure::new(format!("the client failed: {cause}"), "--dir DIR, and the logs in it");
+        let failed = |cause: String| {
+            Failure::new(format!("the client failed: {cause}"), "--dir DIR, and the logs in it")
+        };
         let own = std::env::current_exe().map_err(|error| failed(error.to_string()))?;
         let addresses = self.state.endpoints();
         let mut command = Command::new("ip");
@@ -248,7 +284,9 @@ impl Slow {
             return Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
         }
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
-        text.lines().map(|line| parse_line(line).ok_or_else(|| failed(format!("it printed {line:?}")))).collect()
+        text.lines()
+            .map(|line| parse_line(line).ok_or_else(|| failed(format!("it printed {line:?}"))))
+            .collect()
     }
 }
 

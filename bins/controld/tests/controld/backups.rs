@@ -21,9 +21,13 @@ struct Site {
 
 impl Site {
     fn new() -> Self {
-        let site = Self { cluster: Cluster::start(1, &[]), home: tempfile::tempdir().expect("a directory") };
+        let site = Self {
+            cluster: Cluster::start(1, &[]),
+            home: tempfile::tempdir().expect("a directory"),
+        };
         fs::create_dir(site.path("tmp")).expect("writable");
-        let upload = Upload { name: "model".to_owned(), kind: "file".to_owned(), ..Upload::default() };
+        let upload =
+            Upload { name: "model".to_owned(), kind: "file".to_owned(), ..Upload::default() };
         let put = site.cluster.client().put_artifact(
             &upload,
             &mut Cursor::new(SECRET.repeat(10_000).into_bytes()),
@@ -40,7 +44,10 @@ impl Site {
     /// `gridctl cluster LINE`.
     fn command(&self, line: &str) -> Command {
         let mut command = Command::new(program("gridctl"));
-        command.arg("cluster").args(line.split(' ')).args(["--endpoints", &self.cluster.endpoints().join(",")]);
+        command
+            .arg("cluster")
+            .args(line.split(' '))
+            .args(["--endpoints", &self.cluster.endpoints().join(",")]);
         command.current_dir(self.home.path()).env("TMPDIR", self.path("tmp"));
         command
     }
@@ -65,14 +72,17 @@ impl Site {
         let log = self.cluster.dir.path().join("backup.log");
         fs::write(&log, "").expect("writable");
         let process = spawn(&mut self.command(line), &log);
-        wait_for(text, || (fs::read_to_string(&log).ok()?.matches(text).count() >= times).then_some(()));
+        wait_for(text, || {
+            (fs::read_to_string(&log).ok()?.matches(text).count() >= times).then_some(())
+        });
         process
     }
 
     /// The names in a directory that `ls` shows.
     fn list(&self, folder: &str) -> Vec<String> {
         let entries = fs::read_dir(self.path(folder)).expect("a directory").flatten();
-        let mut names: Vec<String> = entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
+        let mut names: Vec<String> =
+            entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
         names.retain(|name| !name.starts_with('.'));
         names.sort();
         names
@@ -90,7 +100,8 @@ fn shows_secret(bytes: &[u8]) -> bool {
 #[test]
 fn an_encrypted_backup_opens_with_each_of_its_keys_and_no_other() {
     let site = Site::new();
-    let [anna, ben, _] = ["anna", "ben", "eve"].map(|name| site.succeeds(&format!("backup-key {name}.key")));
+    let [anna, ben, _] =
+        ["anna", "ben", "eve"].map(|name| site.succeeds(&format!("backup-key {name}.key")));
     assert_eq!(mode(&site.path("anna.key")), 0o600);
     site.fails("backup-key anna.key", "failed to create anna.key");
     site.fails("backup b.tar.age", "needs both");
@@ -108,8 +119,15 @@ fn an_encrypted_backup_opens_with_each_of_its_keys_and_no_other() {
     site.fails("verify-backup b.tar.age", "try: --identity");
     assert_eq!(site.list("tmp"), Vec::<String>::new());
 
-    match Command::new("age").args(["-d", "-i", "ben.key", "b.tar.age"]).current_dir(site.home.path()).output() {
-        Ok(output) => assert!(output.status.success() && shows_secret(&output.stdout), "age failed to decrypt it"),
+    match Command::new("age")
+        .args(["-d", "-i", "ben.key", "b.tar.age"])
+        .current_dir(site.home.path())
+        .output()
+    {
+        Ok(output) => assert!(
+            output.status.success() && shows_secret(&output.stdout),
+            "age failed to decrypt it"
+        ),
         Err(_) => println!("skipped the check with the program age, which is not installed"),
     }
 }
@@ -124,7 +142,10 @@ fn verification_refuses_a_damaged_backup_with_one_line() {
     flipped[good.len() / 2] ^= 1;
     for bad in [&good[..40], &good[..good.len() / 2], &good[..good.len() - 1], &flipped[..]] {
         fs::write(site.path("bad.tar.age"), bad).expect("writable");
-        site.fails("verify-backup bad.tar.age --identity key", "bad.tar.age is truncated or corrupt");
+        site.fails(
+            "verify-backup bad.tar.age --identity key",
+            "bad.tar.age is truncated or corrupt",
+        );
     }
 
     // Every listed file has its checksum here. Only the state shows that the manifest is wrong.
@@ -148,12 +169,15 @@ fn verification_refuses_a_damaged_backup_with_one_line() {
 fn a_schedule_keeps_the_newest_backups_and_deletes_nothing_while_it_fails() {
     let site = Site::new();
     let key = site.succeeds("backup-key key");
-    let schedule = |every: &str, keep: u32| format!("backup all --recipient {key} --every {every} --keep {keep}");
+    let schedule = |every: &str, keep: u32| {
+        format!("backup all --recipient {key} --every {every} --keep {keep}")
+    };
     site.fails(&schedule("1h", 0), "more than 0");
     fs::create_dir(site.path("all")).expect("writable");
     fs::write(site.path("all/mine.tar"), "not from the schedule").expect("writable");
 
-    let mut running = site.start(&format!("{} --metrics-file b.prom", schedule("1ms", 2)), "has everything", 3);
+    let mut running =
+        site.start(&format!("{} --metrics-file b.prom", schedule("1ms", 2)), "has everything", 3);
     site.fails(&schedule("1ms", 2), "failed to lock all");
     running.kill();
     let mut names = site.list("all");
@@ -164,12 +188,16 @@ fn a_schedule_keeps_the_newest_backups_and_deletes_nothing_while_it_fails() {
         site.succeeds(&format!("verify-backup all/{name} --identity key"));
     }
     let metrics = fs::read_to_string(site.path("b.prom")).expect("readable");
-    assert!(metrics.contains("raftgrid_backup_last_success_seconds{folder=\"all\"} 1"), "{metrics}");
+    assert!(
+        metrics.contains("raftgrid_backup_last_success_seconds{folder=\"all\"} 1"),
+        "{metrics}"
+    );
     assert_eq!(mode(&site.path("b.prom")), 0o644);
 
     let before = site.list("all");
     site.cluster.kill(0);
-    let mut running = site.start(&format!("{} --timeout 100ms", schedule("1ms", 1)), "the backup failed", 2);
+    let mut running =
+        site.start(&format!("{} --timeout 100ms", schedule("1ms", 1)), "the backup failed", 2);
     running.signal(Signal::TERM).expect("it runs");
     wait_for("its end", || running.exit_status());
     assert_eq!(site.list("all"), before);

@@ -6,8 +6,10 @@ use std::io::Cursor;
 use std::sync::Arc;
 use std::thread;
 
-use crate::harness::gradient::{Case, Tensor, frame, send, tensors};
-use crate::harness::trainer::{Heartbeats, Nodes, SHARDS, Trainer, first_model, job, submit, train_correctly};
+use crate::harness::gradient::{Case, Tensor, send, tensor_file, tensors};
+use crate::harness::trainer::{
+    Heartbeats, Nodes, SHARDS, Trainer, first_model, job, submit, train_correctly,
+};
 use crate::harness::{Cluster, wait_for};
 use raftgrid_base::SplitMix64;
 use raftgrid_client::{Client, Upload};
@@ -35,11 +37,19 @@ const KINDS: [(&str, &[&str], Make); 14] = [
     ("NaN and infinities", &["is not finite"], not_finite),
     ("numbers near 1e38 and beyond", &["the norm is"], huge),
     ("other shapes", &["has shape"], other_shape),
-    ("other dtypes", &["has dtype", "has an unknown dtype", "failed to read the frame", "the scale of"], other_dtype),
-    ("tensors that are missing or unknown", &["is missing", "is unknown", "the scale of"], other_names),
+    (
+        "other dtypes",
+        &["has dtype", "has an unknown dtype", "failed to read the tensor file", "the scale of"],
+        other_dtype,
+    ),
+    (
+        "tensors that are missing or unknown",
+        &["is missing", "is unknown", "the scale of"],
+        other_names,
+    ),
     (
         "files in another format",
-        &["failed to read the frame", "is missing", "has shape", "has dtype", "is unknown"],
+        &["failed to read the tensor file", "is missing", "has shape", "has dtype", "is unknown"],
         garbage,
     ),
     ("short streams", &["bytes instead of"], short),
@@ -53,14 +63,18 @@ const KINDS: [(&str, &[&str], Make); 14] = [
 ];
 
 fn good(rng: &mut SplitMix64, bad: &Bad) -> Case {
-    let bytes = frame(&tensors(rng));
+    let bytes = tensor_file(&tensors(rng));
     Case::new(bytes, &bad.trainer, bad.own)
 }
 
-fn changed(rng: &mut SplitMix64, bad: &Bad, change: impl FnOnce(&mut SplitMix64, &mut Vec<Tensor>)) -> Case {
+fn changed(
+    rng: &mut SplitMix64,
+    bad: &Bad,
+    change: impl FnOnce(&mut SplitMix64, &mut Vec<Tensor>),
+) -> Case {
     let mut list = tensors(rng);
     change(rng, &mut list);
-    Case::new(frame(&list), &bad.trainer, bad.own)
+    Case::new(tensor_file(&list), &bad.trainer, bad.own)
 }
 
 fn put(tensor: &mut Tensor, element: usize, value: f64) {
@@ -80,7 +94,11 @@ fn not_finite(rng: &mut SplitMix64, bad: &Bad) -> Case {
         for _ in 0..=rng.index(3) {
             let at = rng.index(list.len());
             let element = rng.index(elements(&list[at]));
-            put(&mut list[at], element, *rng.pick(&[f64::NAN, -f64::NAN, f64::INFINITY, f64::NEG_INFINITY]));
+            put(
+                &mut list[at],
+                element,
+                *rng.pick(&[f64::NAN, -f64::NAN, f64::INFINITY, f64::NEG_INFINITY]),
+            );
         }
     })
 }
@@ -111,11 +129,13 @@ fn other_shape(rng: &mut SplitMix64, bad: &Bad) -> Case {
 fn other_dtype(rng: &mut SplitMix64, bad: &Bad) -> Case {
     const NARROW: [(&str, usize); 7] =
         [("F64", 8), ("I64", 8), ("I32", 4), ("U32", 4), ("I16", 2), ("U8", 1), ("BOOL", 1)];
-    const WIDE: [(&str, usize); 6] = [("F32", 4), ("F16", 2), ("BF16", 2), ("I8", 1), ("I64", 8), ("C64", 8)];
+    const WIDE: [(&str, usize); 6] =
+        [("F32", 4), ("F16", 2), ("BF16", 2), ("I8", 1), ("I64", 8), ("C64", 8)];
     changed(rng, bad, |rng, list| {
         let at = rng.index(list.len());
         let tensor = &mut list[at];
-        let (dtype, width) = if tensor.dtype == "F32" { *rng.pick(&NARROW) } else { *rng.pick(&WIDE) };
+        let (dtype, width) =
+            if tensor.dtype == "F32" { *rng.pick(&NARROW) } else { *rng.pick(&WIDE) };
         tensor.dtype = dtype;
         tensor.data = vec![0; width * tensor.shape.iter().product::<usize>()];
     })
@@ -137,7 +157,7 @@ fn other_names(rng: &mut SplitMix64, bad: &Bad) -> Case {
 }
 
 fn garbage(rng: &mut SplitMix64, bad: &Bad) -> Case {
-    let whole = frame(&tensors(rng));
+    let whole = tensor_file(&tensors(rng));
     let bytes = match rng.index(4) {
         0 => (0..1 + rng.index(300)).map(|_| rng.next_u64() as u8).collect(),
         // The length of the header is wrong.
@@ -207,7 +227,8 @@ fn wrong_numbers(rng: &mut SplitMix64, bad: &Bad) -> Case {
         let bad = [f64::NAN, f64::INFINITY, f64::NEG_INFINITY, -1.0, -f64::MIN_POSITIVE];
         case.head.set_weight(*rng.pick(&bad));
     } else {
-        case.head.set_shard(SHARDS + (rng.next_u64() as u32 >> rng.index(31)).min(u32::MAX - SHARDS));
+        case.head
+            .set_shard(SHARDS + (rng.next_u64() as u32 >> rng.index(31)).min(u32::MAX - SHARDS));
     }
     case
 }
@@ -235,16 +256,20 @@ fn run_kind(stubs: &[Stub], bad: &Bad, kind: usize) -> Vec<String> {
             }
         }
     };
-    let share = |sender: u64| -> Vec<String> { (0..CASES).filter(|n| n % SENDERS == sender).filter_map(one).collect() };
+    let share = |sender: u64| -> Vec<String> {
+        (0..CASES).filter(|n| n % SENDERS == sender).filter_map(one).collect()
+    };
     thread::scope(|scope| {
-        let senders: Vec<_> = (0..SENDERS).map(|sender| scope.spawn(move || share(sender))).collect();
+        let senders: Vec<_> =
+            (0..SENDERS).map(|sender| scope.spawn(move || share(sender))).collect();
         senders.into_iter().flat_map(|sender| sender.join().expect("a sender ends")).collect()
     })
 }
 
 /// Generates artifact names that look like paths.
 fn evil_name(rng: &mut SplitMix64) -> String {
-    const PARTS: [&str; 12] = ["..", ".", "", "/", "/etc", "~", "a/b", "..\\", "\u{0}", "%2e%2e", "\u{202e}", "con\n"];
+    const PARTS: [&str; 12] =
+        ["..", ".", "", "/", "/etc", "~", "a/b", "..\\", "\u{0}", "%2e%2e", "\u{202e}", "con\n"];
     let parts: Vec<&str> = (0..1 + rng.index(4)).map(|_| *rng.pick(&PARTS)).collect();
     format!("{}/{}/{MARK}-{}", parts.join("/"), rng.pick(&["..", ".", ""]), rng.index(1_000))
 }
@@ -272,10 +297,12 @@ fn a_thousand_invalid_gradients_of_each_kind_are_refused_and_change_nothing() {
     submit(&client, "attacked", &model, 2);
     let nodes = Arc::new(Nodes::register(cluster.client(), &["bad", "good"]));
     let _heartbeats = Heartbeats::start(&nodes);
-    let (bad, good) = (nodes.trainer("bad"), nodes.trainer("good"));
+    let bad = nodes.trainer("bad");
+    let good = nodes.trainer("good");
     let (own, foreign) = wait_for("a shard for each", || {
         // Both trainers must ask: shards are leased only when all started trainers are ready.
-        let (own, foreign) = (nodes.ask(&bad), nodes.ask(&good));
+        let own = nodes.ask(&bad);
+        let foreign = nodes.ask(&good);
         Some((own.first()?.shard, foreign.first()?.shard))
     });
     let bad = Bad { trainer: bad, own, foreign };
@@ -283,7 +310,12 @@ fn a_thousand_invalid_gradients_of_each_kind_are_refused_and_change_nothing() {
     let before = job(&client, "attacked");
     for (kind, (name, ..)) in KINDS.iter().enumerate() {
         let wrong = run_kind(&stubs, &bad, kind);
-        assert!(wrong.is_empty(), "{} cases, first: {:#?}", wrong.len(), &wrong[..wrong.len().min(3)]);
+        assert!(
+            wrong.is_empty(),
+            "{} cases, first: {:#?}",
+            wrong.len(),
+            &wrong[..wrong.len().min(3)]
+        );
         let now = job(&client, "attacked");
         assert_eq!((now.phase, now.accepted), (JobPhase::JOB_RUNNING, 0), "{name}: {}", now.reason);
         assert_eq!((now.model_version, &now.model_digest), (0, &before.model_digest));
@@ -297,8 +329,14 @@ fn a_thousand_invalid_gradients_of_each_kind_are_refused_and_change_nothing() {
         "a node is quarantined only after three refused gradients"
     );
     submit(&client, "quiet", &model, 2);
-    let quiet = wait_for("the other job's trainer", || Some(nodes.trainer("good")).filter(|t| t.job == "quiet"));
-    assert_eq!(train_correctly(&stubs, &nodes, &quiet, "quiet"), model_after, "the invalid gradients had no effect");
+    let quiet = wait_for("the other job's trainer", || {
+        Some(nodes.trainer("good")).filter(|t| t.job == "quiet")
+    });
+    assert_eq!(
+        train_correctly(&stubs, &nodes, &quiet, "quiet"),
+        model_after,
+        "the invalid gradients had no effect"
+    );
 }
 
 fn path_like_names_are_refused(cluster: &Cluster, client: &Client) {
@@ -307,7 +345,9 @@ fn path_like_names_are_refused(cluster: &Cluster, client: &Client) {
         let name = evil_name(&mut rng);
         let upload = Upload { name: name.clone(), kind: "file".to_owned(), ..Upload::default() };
         let refused = client.put_artifact(&upload, &mut Cursor::new(b"x".to_vec()), &mut |_, _| ());
-        let why = refused.expect_err(&format!("case {number}: the name {name:?} was accepted")).to_string();
+        let why = refused
+            .expect_err(&format!("case {number}: the name {name:?} was accepted"))
+            .to_string();
         assert!(why.contains("name"), "case {number}: {name:?}: {why}");
         let mut bytes = Vec::new();
         let read = client.get_artifact(&name, &mut bytes, &mut |_, _| ());

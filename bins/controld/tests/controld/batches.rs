@@ -14,11 +14,14 @@ const PUTS: usize = 40;
 #[test]
 fn concurrent_calls_get_their_own_answers_and_count_once_while_the_leader_is_killed() {
     let cluster = Cluster::start(3, &[]);
-    let (client, leader, start) = (cluster.client(), cluster.leader(), Barrier::new(THREADS));
+    let client = cluster.client();
+    let leader = cluster.leader();
+    let start = Barrier::new(THREADS);
     let large = vec![7; SESSION_VALUE_BYTES_MAX + 1];
     let first = client.kv_put("large", &large, "").expect("a majority runs");
     let caller = |number: usize| {
-        let (key, mut revisions) = (format!("key-{number}"), Vec::new());
+        let key = format!("key-{number}");
+        let mut revisions = Vec::new();
         start.wait();
         for put in 0..PUTS {
             if (number, put) == (0, PUTS / 2) {
@@ -34,7 +37,8 @@ fn concurrent_calls_get_their_own_answers_and_count_once_while_the_leader_is_kil
         revisions
     };
     let mut revisions: Vec<u64> = thread::scope(|scope| {
-        let callers: Vec<_> = (0..THREADS).map(|number| scope.spawn(move || caller(number))).collect();
+        let callers: Vec<_> =
+            (0..THREADS).map(|number| scope.spawn(move || caller(number))).collect();
         callers.into_iter().flat_map(|caller| caller.join().expect("no panic")).collect()
     });
     revisions.sort_unstable();
@@ -47,9 +51,15 @@ fn concurrent_puts_share_messages() {
     let client = cluster.client();
     thread::scope(|scope| {
         for _ in 0..THREADS {
-            scope.spawn(|| (0..PUTS).for_each(|_| assert!(client.kv_put("key", b"value", "").is_ok())));
+            scope.spawn(|| {
+                (0..PUTS).for_each(|_| assert!(client.kv_put("key", b"value", "").is_ok()))
+            });
         }
     });
-    let single = cluster.metrics(0).value("raftgrid_calls_total{method=\"KvService/Add\",code=\"OK\"}");
-    assert!(0.0 < single && single < (THREADS * PUTS) as f64, "{single} puts had a message of their own");
+    let single =
+        cluster.metrics(0).value("raftgrid_calls_total{method=\"KvService/Add\",code=\"OK\"}");
+    assert!(
+        0.0 < single && single < (THREADS * PUTS) as f64,
+        "{single} puts had a message of their own"
+    );
 }

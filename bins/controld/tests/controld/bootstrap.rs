@@ -39,13 +39,15 @@ fn wait_for_failure(cluster: &mut Cluster, at: usize) {
 /// Returns whether replica `at` knows the data directory of replica `of`.
 fn has_met(cluster: &Cluster, at: usize, of: usize) -> bool {
     let state = wait_for("its state", || cluster.state(at));
-    let (at, of) = (&cluster.replicas[at], &cluster.replicas[of]);
+    let at = &cluster.replicas[at];
+    let of = &cluster.replicas[of];
     let mut request = CheckBootstrapRequest::new();
     let hello = request.mut_hello();
     hello.set_cluster_id(state.cluster_id);
     hello.set_from_node(of.node);
     hello.set_to_node(at.node);
-    let client = Stub::new(raftgrid_rpc::bulk_channel(&raftgrid_rpc::environment("test"), &at.raft));
+    let client =
+        Stub::new(raftgrid_rpc::bulk_channel(&raftgrid_rpc::environment("test"), &at.raft));
     let option = CallOption::default().timeout(WAIT_TIMEOUT);
     let answer = ask_now(&client, &PEER_CHECK_BOOTSTRAP.method, &request, option).expect("it runs");
     !answer.get_store_uuid().is_empty()
@@ -60,20 +62,23 @@ fn with_wait(cluster: &mut Cluster, wait: &str) {
     }
 }
 
-/// Starts three replicas, and stops them again after some tasks were acknowledged. Returns the tasks
-/// and the last leader, which has met the other two.
+/// Starts three replicas, and stops them again after some tasks were acknowledged. Returns the
+/// tasks and the last leader, which has met the other two.
 fn three_with_data() -> (Cluster, Vec<String>, usize) {
     let cluster = Cluster::start(3, &[]);
     let ids = submit(&cluster, 5);
     (0..3).for_each(|at| cluster.wait_caught_up(at));
     let leader = cluster.leader();
-    wait_for("their first meetings", || (0..3).all(|of| of == leader || has_met(&cluster, leader, of)).then_some(()));
+    wait_for("their first meetings", || {
+        (0..3).all(|of| of == leader || has_met(&cluster, leader, of)).then_some(())
+    });
     (0..3).for_each(|at| cluster.kill(at));
     (cluster, ids, leader)
 }
 
 #[test]
-fn two_bootstrap_members_without_their_disks_wait_for_the_third_and_do_not_found_the_cluster_again() {
+fn two_bootstrap_members_without_their_disks_wait_for_the_third_and_do_not_found_the_cluster_again()
+{
     let (mut cluster, ids, kept) = three_with_data();
     let lost: Vec<usize> = (0..3).filter(|at| *at != kept).collect();
     // The third replica comes last. Until it answers, the other two must not serve.
@@ -83,7 +88,9 @@ fn two_bootstrap_members_without_their_disks_wait_for_the_third_and_do_not_found
         cluster.start_replica(*at);
     }
     for at in &lost {
-        wait_for("the question", || log(&cluster, *at).contains("asking the other bootstrap members").then_some(()));
+        wait_for("the question", || {
+            log(&cluster, *at).contains("asking the other bootstrap members").then_some(())
+        });
         assert!(cluster.state(*at).is_none(), "it serves without data");
     }
     cluster.start_replica(kept);
@@ -104,11 +111,13 @@ fn two_bootstrap_members_without_their_disks_wait_for_the_third_and_do_not_found
 }
 
 #[test]
-fn a_bootstrap_member_that_lost_its_disk_is_refused_by_its_peers_and_nothing_acknowledged_is_lost() {
+fn a_bootstrap_member_that_lost_its_disk_is_refused_by_its_peers_and_nothing_acknowledged_is_lost()
+{
     let mut cluster = Cluster::start(3, &[]);
     let mut ids = submit(&cluster, 5);
     let leader = cluster.leader();
-    let (stopped, wiped) = ((leader + 1) % 3, (leader + 2) % 3);
+    let stopped = (leader + 1) % 3;
+    let wiped = (leader + 2) % 3;
     cluster.wait_caught_up(stopped);
     wait_for("their first meeting", || has_met(&cluster, stopped, wiped).then_some(()));
     cluster.kill(stopped);
@@ -153,7 +162,9 @@ fn a_late_bootstrap_member_waits_for_everybody_who_may_have_met_it() {
     // The answer of replica 2 must come before the wait is over.
     with_wait(&mut cluster, "1h");
     cluster.start_replica(2);
-    wait_for("the reason to wait", || log(&cluster, 2).contains("the cluster runs already").then_some(()));
+    wait_for("the reason to wait", || {
+        log(&cluster, 2).contains("the cluster runs already").then_some(())
+    });
     assert!(cluster.state(2).is_none(), "it serves without data");
     cluster.start_replica(0);
     cluster.wait_caught_up(2);
@@ -179,13 +190,18 @@ fn a_replica_with_data_does_not_take_part_in_a_cluster_that_was_founded_beside_i
     cluster.start_replica(kept);
     wait_for("a refusal that names the others", || {
         let answer = cluster.try_http(kept, "/readyz")?;
-        (answer.starts_with("HTTP/1.1 503 ") && answer.contains("run without the data")).then_some(())
+        (answer.starts_with("HTTP/1.1 503 ") && answer.contains("run without the data"))
+            .then_some(())
     });
     wait_for("the error in its log", || {
-        log(&cluster, kept).contains("another replica runs without the data that it acknowledged").then_some(())
+        log(&cluster, kept)
+            .contains("another replica runs without the data that it acknowledged")
+            .then_some(())
     });
     wait_for("the error in the log of the new cluster", || {
-        lost.iter().any(|at| log(&cluster, *at).contains("has older data of this cluster")).then_some(())
+        lost.iter()
+            .any(|at| log(&cluster, *at).contains("has older data of this cluster"))
+            .then_some(())
     });
     // The operator decides for the old data. They must not meet a replica of the new cluster.
     lost.iter().for_each(|at| cluster.kill(*at));
@@ -223,7 +239,8 @@ fn a_replica_that_bootstrapped_alone_and_lost_its_disk_ends_when_it_meets_the_ot
     assert!(last.contains("replica 1 has another data directory"), "{last}");
     cluster.leader();
     assert_all_exist(&cluster, &ids);
-    // After the first start, --join opens the same directory, and an empty one can't found a cluster.
+    // After the first start, --join opens the same directory, and an empty one can't found a
+    // cluster.
     mount(&cluster, 0);
     cluster.replicas[0].flags = vec!["--join".to_owned()];
     cluster.start_replica(0);
@@ -268,7 +285,9 @@ fn a_replica_that_bootstraps_alone_asks_its_peers_first() {
     cluster.replicas[0].flags.extend(["--bootstrap".to_owned(), "--peers".to_owned(), peers]);
     cluster.replicas[joiner].flags.push("--join".to_owned());
     cluster.start_replica(0);
-    wait_for("the question", || log(&cluster, 0).contains("asking the other bootstrap members").then_some(()));
+    wait_for("the question", || {
+        log(&cluster, 0).contains("asking the other bootstrap members").then_some(())
+    });
     cluster.start_replica(joiner);
     wait_for_failure(&mut cluster, 0);
     let said = log(&cluster, 0);

@@ -6,8 +6,10 @@ use std::path::Path;
 use crate::command_line::run;
 use crate::harness::{Cluster, certs};
 
-const REPLICA: &str = "--node-id 1 --cluster-name test --bootstrap --preset local --data-dir new/data";
-const TLS: &str = "--tls-cert certs/node-1.pem --tls-key certs/node-1-key.pem --tls-ca certs/ca.pem";
+const REPLICA: &str =
+    "--node-id 1 --cluster-name test --bootstrap --preset local --data-dir new/data";
+const TLS: &str =
+    "--tls-cert certs/node-1.pem --tls-key certs/node-1-key.pem --tls-ca certs/ca.pem";
 
 /// Runs a check in `folder`, and returns its exit status and its only line. The check must not add
 /// anything to the folder.
@@ -26,13 +28,17 @@ fn valid_settings_pass_without_a_file_or_a_port() {
     let folder = tempfile::tempdir().expect("a folder");
     certs::create(&folder.path().join("certs"), "1");
     let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").expect("a free port"));
-    let [taken, raft, http] = [0, 1, 2].map(|index: usize| listeners[index].local_addr().expect("it is bound"));
+    let [taken, raft, http] =
+        [0, 1, 2].map(|index: usize| listeners[index].local_addr().expect("it is bound"));
     let ports = format!("--client-addr {taken} --raft-addr {raft} --http-addr {http}");
     for (daemon, line) in [
         ("controld", format!("{REPLICA} {TLS} {ports} --log new.log --with-worker")),
         ("workerd", format!("--dir new/worker --log new.log --endpoints {taken}")),
     ] {
-        assert_eq!(check(daemon, folder.path(), &line), (Some(0), format!("{daemon}: the settings are valid\n")));
+        assert_eq!(
+            check(daemon, folder.path(), &line),
+            (Some(0), format!("{daemon}: the settings are valid\n"))
+        );
     }
 }
 
@@ -62,11 +68,15 @@ fn settings_that_end_a_start_fail_the_check_with_exit_status_2() {
         (worker("--endpoints nowhere"), "invalid endpoints"),
     ] {
         let (status, text) = check(daemon, folder.path(), &line);
-        assert!(status == Some(2) && text.starts_with(daemon) && text.contains(words), "{daemon} {line}: {text}");
+        assert!(
+            status == Some(2) && text.starts_with(daemon) && text.contains(words),
+            "{daemon} {line}: {text}"
+        );
         assert!(!run(daemon, folder.path(), &line).status.success(), "{daemon} {line} starts");
     }
     // A start notices this only after it has opened its ports.
-    let (status, text) = check("controld", folder.path(), &format!("{REPLICA} --with-worker --worker-shim none"));
+    let (status, text) =
+        check("controld", folder.path(), &format!("{REPLICA} --with-worker --worker-shim none"));
     assert!(status == Some(2) && text.contains("--worker-shim"), "{text}");
 }
 
@@ -84,7 +94,8 @@ fn two_ports_with_one_address_fail_the_check() {
 fn the_directory_of_a_running_replica_passes_only_with_its_own_settings() {
     let cluster = Cluster::start(1, &[]);
     let with = |more: &[&str]| {
-        let output = cluster.command(0).arg("--check-config").args(more).output().expect("it starts");
+        let output =
+            cluster.command(0).arg("--check-config").args(more).output().expect("it starts");
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
     };
     assert_eq!(with(&[]), (Some(0), String::new()));

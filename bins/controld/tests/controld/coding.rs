@@ -39,7 +39,8 @@ fn push_coded(cluster: &Cluster, at: usize, replicas: usize) -> String {
 /// Reads the artifact from one replica only. A client would ask the leader if this replica cannot
 /// serve it.
 fn read_from(cluster: &Cluster, at: usize, artifact: &str) {
-    let (node, stub) = (cluster.replicas[at].node, cluster.stub(at));
+    let node = cluster.replicas[at].node;
+    let stub = cluster.stub(at);
     let bytes = wait_for("an answer of the replica", || match streamed(&stub, artifact) {
         Ok(bytes) => Some(bytes),
         Err(Error::RpcFailure(status)) if status.code() == RpcStatusCode::UNAVAILABLE => None,
@@ -79,7 +80,8 @@ fn fragments(cluster: &Cluster, at: usize, artifact: &str) -> BTreeMap<u32, Path
 
 /// Returns the total size of the artifact's fragments on all disks.
 fn bytes_on_disks(cluster: &Cluster, artifact: &str) -> u64 {
-    let files = (0..cluster.replicas.len()).flat_map(|at| fragments(cluster, at, artifact).into_values());
+    let files =
+        (0..cluster.replicas.len()).flat_map(|at| fragments(cluster, at, artifact).into_values());
     files.map(|path| std::fs::metadata(path).expect("it is there").len()).sum()
 }
 
@@ -88,7 +90,10 @@ fn bytes_on_disks(cluster: &Cluster, artifact: &str) -> u64 {
 fn assert_size(cluster: &Cluster, artifact: &str, k: u64, m: u64) {
     let bytes = bytes_on_disks(cluster, artifact);
     let coded = ARTIFACT_BYTES as u64 * (k + m) / k;
-    assert!((coded..coded + coded / 100).contains(&bytes), "{bytes} on the disks, {coded} is {k}+{m}");
+    assert!(
+        (coded..coded + coded / 100).contains(&bytes),
+        "{bytes} on the disks, {coded} is {k}+{m}"
+    );
     assert!(bytes < ARTIFACT_BYTES as u64 * (m + 1), "less than copies");
 }
 
@@ -96,7 +101,9 @@ fn assert_size(cluster: &Cluster, artifact: &str, k: u64, m: u64) {
 fn spread_over(cluster: &Cluster, artifact: &str, replicas: &[usize]) -> bool {
     let held: Vec<Vec<u32>> = replicas
         .iter()
-        .map(|at| fragments(cluster, *at, artifact).into_keys().map(|number| number & 255).collect())
+        .map(|at| {
+            fragments(cluster, *at, artifact).into_keys().map(|number| number & 255).collect()
+        })
         .collect();
     let mut numbers: Vec<u32> = held.iter().flatten().copied().collect();
     numbers.sort_unstable();
@@ -107,10 +114,13 @@ fn spread_over(cluster: &Cluster, artifact: &str, replicas: &[usize]) -> bool {
 fn replace(cluster: &mut Cluster, old: usize) -> usize {
     let new = cluster.add_joiner();
     cluster.start_replica(new);
-    let (old_node, new_node) = (cluster.replicas[old].node.to_string(), cluster.replicas[new].node.to_string());
-    let (raft, client) = (cluster.replicas[new].raft.clone(), cluster.replicas[new].client.clone());
+    let old_node = cluster.replicas[old].node.to_string();
+    let new_node = cluster.replicas[new].node.to_string();
+    let raft = cluster.replicas[new].raft.clone();
+    let client = cluster.replicas[new].client.clone();
     let place = ["--raft-address", &raft, "--client-address", &client];
-    let (code, _, errors) = cluster.gridctl(&[&["member", "replace", &old_node, &new_node], &place[..]].concat());
+    let (code, _, errors) =
+        cluster.gridctl(&[&["member", "replace", &old_node, &new_node], &place[..]].concat());
     assert_eq!(code, 0, "{errors}");
     new
 }
@@ -141,7 +151,8 @@ fn survives_repeated_failures(voters: usize, failures: usize) {
     wait_for("its redundancy", || spread_over(&cluster, &artifact, &voting).then_some(()));
     assert_size(&cluster, &artifact, (voters - failures) as u64, failures as u64);
     let stay = cluster.leader();
-    let next: Vec<usize> = voting.iter().copied().filter(|at| *at != stay && *at < voters).take(failures).collect();
+    let next: Vec<usize> =
+        voting.iter().copied().filter(|at| *at != stay && *at < voters).take(failures).collect();
     assert_eq!(next.len(), failures, "enough of the original replicas follow");
     for at in next {
         cluster.kill(at);
@@ -167,7 +178,8 @@ fn a_corrupt_or_missing_fragment_is_repaired_and_never_served() {
     let artifact = push_coded(&cluster, (at + 1) % 3, 3);
     let (_, file) = fragments(&cluster, at, &artifact).pop_first().expect("it holds one");
     let whole = std::fs::read(&file).expect("readable");
-    let restored = |what: &str| wait_for(what, || (std::fs::read(&file).ok()? == whole).then_some(()));
+    let restored =
+        |what: &str| wait_for(what, || (std::fs::read(&file).ok()? == whole).then_some(()));
     for flipped in [1_000, whole.len() / 2, whole.len() - 3] {
         cluster.kill(at);
         let mut bytes = whole.clone();
@@ -188,7 +200,8 @@ fn a_corrupt_or_missing_fragment_is_repaired_and_never_served() {
 fn the_doctor_reports_a_fragment_until_it_is_repaired() {
     let cluster = Cluster::start(3, &[]);
     let artifact = push_coded(&cluster, 0, 3);
-    let [first, second] = [0, 1].map(|at| fragments(&cluster, at, &artifact).pop_first().expect("it holds one").1);
+    let [first, second] =
+        [0, 1].map(|at| fragments(&cluster, at, &artifact).pop_first().expect("it holds one").1);
     let whole = std::fs::read(&second).expect("readable");
     for (at, file) in [(0, &first), (1, &second)] {
         cluster.kill(at);
@@ -201,7 +214,9 @@ fn the_doctor_reports_a_fragment_until_it_is_repaired() {
         wait_for(&format!("the status {status}"), || {
             let (_, output, _) = cluster.gridctl(&["cluster", "doctor", "--output", "json"]);
             let checks: Vec<serde_json::Value> = serde_json::from_str(&output).ok()?;
-            checks.into_iter().find(|check| check["check"] == "artifacts" && check["status"] == status)
+            checks
+                .into_iter()
+                .find(|check| check["check"] == "artifacts" && check["status"] == status)
         })
     };
     assert!(wait_for_status("problem")["finding"].to_string().contains("(artifacts: 1)"));
@@ -222,11 +237,14 @@ fn artifacts_are_re_encoded_when_the_number_of_voters_changes() {
         let all: Vec<u64> = cluster.replicas.iter().map(|it| it.node).collect();
         cluster.wait_for_voters(&all);
     }
-    wait_for("the code of five", || spread_over(&cluster, &artifact, &[0, 1, 2, 3, 4]).then_some(()));
+    wait_for("the code of five", || {
+        spread_over(&cluster, &artifact, &[0, 1, 2, 3, 4]).then_some(())
+    });
     assert_size(&cluster, &artifact, 3, 2);
     read_from_all_that_run(&cluster, &artifact);
     let leader = cluster.leader();
-    let (one, other) = ((leader + 1) % 5, (leader + 2) % 5);
+    let one = (leader + 1) % 5;
+    let other = (leader + 2) % 5;
     for at in [one, other] {
         cluster.kill(at);
     }
@@ -235,7 +253,9 @@ fn artifacts_are_re_encoded_when_the_number_of_voters_changes() {
         let node = cluster.replicas[at].node.to_string();
         // All three are needed for a majority, so leadership may be lost for a moment. A second
         // call continues the removal.
-        wait_for("the removal", || (cluster.gridctl(&["member", "remove", &node]).0 == 0).then_some(()));
+        wait_for("the removal", || {
+            (cluster.gridctl(&["member", "remove", &node]).0 == 0).then_some(())
+        });
         std::fs::remove_dir_all(cluster.data_dir(at)).expect("its directory can be removed");
     }
     let left: Vec<usize> = (0..5).filter(|at| ![one, other].contains(at)).collect();
@@ -250,7 +270,8 @@ fn artifacts_are_re_encoded_when_the_number_of_voters_changes() {
 fn an_artifact_can_be_verified_downloaded_and_deleted_by_name() {
     let cluster = Cluster::start_steady(3, &[]);
     let folder = tempfile::tempdir().expect("a folder");
-    let (source, target) = (folder.path().join("source"), folder.path().join("target"));
+    let source = folder.path().join("source");
+    let target = folder.path().join("target");
     std::fs::write(&source, content()).expect("room for it");
     let path = |path: &PathBuf| path.display().to_string();
     let run = |args: &[&str]| cluster.gridctl(args);

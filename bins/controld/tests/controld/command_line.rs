@@ -20,20 +20,36 @@ fn each_usage_error_is_one_line_with_exit_status_2() {
     std::fs::write(folder.path().join("torn.json"), "{\"node_id\": ").expect("writable");
     std::fs::write(folder.path().join("odd.toml"), "node_idd = 1\n").expect("writable");
     for (daemon, line, words) in [
-        ("controld", "--data-dri d", "controld: unknown flag `--data-dri`; try: --data-dir (see controld --help)"),
+        (
+            "controld",
+            "--data-dri d",
+            "controld: unknown flag `--data-dri`; try: --data-dir (see controld --help)",
+        ),
         ("controld", "start", "controld: unknown argument `start`; try: controld --help"),
         ("controld", "--config torn.json", "failed to parse torn.json"),
         ("controld", "--config none.toml", "check the path given to --config"),
         ("controld", "--config odd.toml", "unknown key `node_idd`; did you mean `node_id`?"),
-        ("controld", "--node-id 1 --data-dir d --bootstrap --preset fast", "presets are local, lan and wan"),
-        ("controld", "--node-id 1 --data-dir d --bootstrap --log-level loud", "levels are trace, debug"),
+        (
+            "controld",
+            "--node-id 1 --data-dir d --bootstrap --preset fast",
+            "presets are local, lan and wan",
+        ),
+        (
+            "controld",
+            "--node-id 1 --data-dir d --bootstrap --log-level loud",
+            "levels are trace, debug",
+        ),
         (
             "controld",
             "--node-id 1 --data-dir d --bootstrap --with-worker --worker-slots many",
             "`worker_slots` = `many`",
         ),
         ("controld", "--node-id 1 --data-dir d --bootstrap --client-addr 10.0.0.1:4", "--insecure"),
-        ("controld", "--node-id 1 --data-dir d --bootstrap --raft-addr 10.0.0.1:4", "set tls.cert, tls.key and tls.ca"),
+        (
+            "controld",
+            "--node-id 1 --data-dir d --bootstrap --raft-addr 10.0.0.1:4",
+            "set tls.cert, tls.key and tls.ca",
+        ),
         (
             "controld",
             "--node-id 1 --data-dir d --bootstrap --tls-key k.pem",
@@ -45,11 +61,19 @@ fn each_usage_error_is_one_line_with_exit_status_2() {
         ("workerd", "--dir d --log-level loud", "levels are trace, debug"),
         ("workerd", "--dir d --log-format xml", "one of full, compact, json"),
         ("workerd", "--dir d --log-keep 256", "expected 0 to 255"),
-        ("controld", "--node-id 1 --data-dir d --bootstrap --log-max-size big", "`log_max_size` = `big`"),
+        (
+            "controld",
+            "--node-id 1 --data-dir d --bootstrap --log-max-size big",
+            "`log_max_size` = `big`",
+        ),
     ] {
         let output = run(daemon, folder.path(), line);
         let text = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!((output.status.code(), text.lines().count()), (Some(2), 1), "{daemon} {line}: {text}");
+        assert_eq!(
+            (output.status.code(), text.lines().count()),
+            (Some(2), 1),
+            "{daemon} {line}: {text}"
+        );
         assert!(text.contains(words) && text.starts_with(daemon), "{daemon} {line}: {text}");
     }
     assert!(!folder.path().join("d").exists(), "nothing was created");
@@ -86,21 +110,35 @@ fn both_daemons_write_json_logs_and_rotate_them() {
 fn an_unknown_crash_point_is_a_usage_error() {
     let folder = tempfile::tempdir().expect("a folder");
     for (daemon, line, point, words) in [
-        ("controld", "--node-id 1 --data-dir d --bootstrap", "log.sinced", "`log.sinced` is no crash point"),
+        (
+            "controld",
+            "--node-id 1 --data-dir d --bootstrap",
+            "log.sinced",
+            "`log.sinced` is no crash point",
+        ),
         (
             "controld",
             "--node-id 1 --data-dir d --bootstrap",
             "gradient.acked",
             "gradient.acked is a crash point of workerd",
         ),
-        ("controld", "--node-id 1 --data-dir d --bootstrap", "log.synced:0", "`0` is no count of 1 or more"),
+        (
+            "controld",
+            "--node-id 1 --data-dir d --bootstrap",
+            "log.synced:0",
+            "`0` is no count of 1 or more",
+        ),
         ("workerd", "--dir d", "log.synced:3", "log.synced is a crash point of controld"),
     ] {
         let mut command = Command::new(program(daemon));
         command.args(line.split(' ')).current_dir(folder.path()).env("RAFTGRID_CRASH_AT", point);
         let output = command.output().expect("it starts");
         let text = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!((output.status.code(), text.lines().count()), (Some(2), 1), "{daemon} {point}: {text}");
+        assert_eq!(
+            (output.status.code(), text.lines().count()),
+            (Some(2), 1),
+            "{daemon} {point}: {text}"
+        );
         assert!(text.contains(words) && text.starts_with(daemon), "{daemon} {point}: {text}");
     }
     assert!(!folder.path().join("d").exists(), "nothing was created");
@@ -111,16 +149,29 @@ fn an_unusable_certificate_is_one_line_with_the_setting_and_the_file() {
     let folder = tempfile::tempdir().expect("a folder");
     let certs = folder.path().join("certs");
     crate::harness::certs::create(&certs, "1,2");
-    std::fs::write(folder.path().join("n.toml"), "[tls]\ncert = 'certs/node-1.pem'\nca = 'certs/ca.pem'\n")
-        .expect("writable");
+    std::fs::write(
+        folder.path().join("n.toml"),
+        "[tls]\ncert = 'certs/node-1.pem'\nca = 'certs/ca.pem'\n",
+    )
+    .expect("writable");
     let start = |key: &str, more: &str| {
-        let line = format!("--config n.toml --cluster-name test --bootstrap --data-dir d --tls-key {key} {more}");
+        let line = format!(
+            "--config n.toml --cluster-name test --bootstrap --data-dir d --tls-key {key} {more}"
+        );
         run("controld", folder.path(), &line)
     };
     for (key, more, words) in [
         ("none.pem", "--node-id 1", "failed to use `tls.key` = `none.pem`: No such file"),
-        ("certs/node-2-key.pem", "--node-id 1", "`tls.key` = `certs/node-2-key.pem`: it is not the key"),
-        ("certs/node-1-key.pem", "--node-id 2", "`tls.cert` = `certs/node-1.pem`: this replica is node-2.test"),
+        (
+            "certs/node-2-key.pem",
+            "--node-id 1",
+            "`tls.key` = `certs/node-2-key.pem`: it is not the key",
+        ),
+        (
+            "certs/node-1-key.pem",
+            "--node-id 2",
+            "`tls.cert` = `certs/node-1.pem`: this replica is node-2.test",
+        ),
         // Certificates allow an address other than loopback, so the error is about the missing
         // file.
         ("none.pem", "--node-id 1 --raft-addr 10.0.0.1:4", "failed to use `tls.key`"),

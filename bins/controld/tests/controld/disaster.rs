@@ -21,8 +21,13 @@ fn content(number: usize) -> Vec<u8> {
 
 fn upload(cluster: &Cluster, many: usize) -> Vec<String> {
     let put = |number: usize| {
-        let upload = Upload { name: format!("file-{number}"), kind: "file".to_owned(), ..Upload::default() };
-        let put = cluster.client().put_artifact(&upload, &mut Cursor::new(content(number)), &mut |_, _| ());
+        let upload =
+            Upload { name: format!("file-{number}"), kind: "file".to_owned(), ..Upload::default() };
+        let put = cluster.client().put_artifact(
+            &upload,
+            &mut Cursor::new(content(number)),
+            &mut |_, _| (),
+        );
         put.expect("a majority runs").artifact_id
     };
     (0..many).map(put).collect()
@@ -40,7 +45,8 @@ fn all_readable(cluster: &Cluster, artifacts: &[String]) {
 }
 
 fn submit(cluster: &Cluster, id: &str) {
-    let line = ["task", "submit", "--type", "command", "--data", r#"{"argv":["true"]}"#, "--id", id];
+    let line =
+        ["task", "submit", "--type", "command", "--data", r#"{"argv":["true"]}"#, "--id", id];
     let (code, _, errors) = cluster.gridctl(&line);
     assert_eq!(code, 0, "{errors}");
 }
@@ -85,8 +91,19 @@ fn assert_backup_verifies(cluster: &Cluster) {
 
 fn restored(backup: &Path, flags: &[&str]) -> (Cluster, Value) {
     let cluster = Cluster::prepare(3, flags);
-    let (backup, into) = (backup.display().to_string(), cluster.dir.path().display().to_string());
-    let line = ["cluster", "restore", &backup, "--into", &into, "--cluster-name", "test", "--peers", &cluster.peers];
+    let backup = backup.display().to_string();
+    let into = cluster.dir.path().display().to_string();
+    let line = [
+        "cluster",
+        "restore",
+        &backup,
+        "--into",
+        &into,
+        "--cluster-name",
+        "test",
+        "--peers",
+        &cluster.peers,
+    ];
     let done = json(&cluster, &line);
     (cluster, done)
 }
@@ -104,7 +121,9 @@ fn a_lost_cluster_is_restored_from_its_backup_and_continues() {
     (0..10).for_each(|number| submit(&old, &format!("task-{number}")));
     train(&old, "whole", "line.py", &["--shards", "4", "--workers", "2", "--rounds", "6"], &[]);
     wait_job(&old, "whole");
-    let has_all = |tasks: &Vec<(String, String)>| tasks.iter().filter(|(id, _)| id.starts_with("task-")).count() == 10;
+    let has_all = |tasks: &Vec<(String, String)>| {
+        tasks.iter().filter(|(id, _)| id.starts_with("task-")).count() == 10
+    };
     let tasks = wait_for("the tasks", || Some(settled_tasks(&old)).filter(has_all));
     // A job in the middle of a round: its leases are open while the backup is made.
     let half = ["--shards", "2", "--workers", "1", "--rounds", "4"];
@@ -116,7 +135,10 @@ fn a_lost_cluster_is_restored_from_its_backup_and_continues() {
     std::fs::write(marks.path().join("go"), "").expect("writable");
 
     let (mut new, done) = restored(&backup, &[]);
-    assert!(done["from_index"] == made["index"] && done["leases_ended"].as_u64() >= Some(1), "{done}");
+    assert!(
+        done["from_index"] == made["index"] && done["leases_ended"].as_u64() >= Some(1),
+        "{done}"
+    );
     new.start_all();
     all_readable(&new, &artifacts);
     assert_eq!(json(&new, &["job", "audit", "whole"]), audit, "the ledger is unchanged");
@@ -144,8 +166,10 @@ fn a_lost_cluster_is_restored_from_its_backup_and_continues() {
 
 fn upload_more(cluster: &Cluster, have: &[String]) -> Vec<String> {
     let number = have.len();
-    let upload = Upload { name: format!("file-{number}"), kind: "file".to_owned(), ..Upload::default() };
-    let put = cluster.client().put_artifact(&upload, &mut Cursor::new(content(number)), &mut |_, _| ());
+    let upload =
+        Upload { name: format!("file-{number}"), kind: "file".to_owned(), ..Upload::default() };
+    let put =
+        cluster.client().put_artifact(&upload, &mut Cursor::new(content(number)), &mut |_, _| ());
     let mut all = have.to_vec();
     all.push(put.expect("a majority runs").artifact_id);
     all
@@ -182,7 +206,9 @@ fn a_backup_made_during_a_busy_job_is_complete_and_the_job_continues_from_it() {
     for artifact in committed {
         let mut bytes = Vec::new();
         let id = artifact["artifact"].as_str().expect("an id");
-        new.client().get_artifact(id, &mut bytes, &mut |_, _| ()).expect("every artifact has its bytes");
+        new.client()
+            .get_artifact(id, &mut bytes, &mut |_, _| ())
+            .expect("every artifact has its bytes");
     }
     new.start_worker("worker-1");
     new.start_worker("worker-2");
@@ -211,7 +237,10 @@ fn a_corrupt_or_incomplete_backup_is_refused_and_creates_nothing() {
     };
     let first = |folder: &str| {
         let mut entries = std::fs::read_dir(backup.join(folder)).expect("a folder").flatten();
-        entries.find(|entry| entry.metadata().is_ok_and(|about| about.len() > 0)).expect("a file").path()
+        entries
+            .find(|entry| entry.metadata().is_ok_and(|about| about.len() > 0))
+            .expect("a file")
+            .path()
     };
     for file in [first("artifacts"), first("state")] {
         let good = std::fs::read(&file).expect("readable");
@@ -231,12 +260,15 @@ fn a_single_remaining_replica_recovers_alone_and_refuses_the_old_ones() {
     let artifacts = upload(&cluster, 3);
     (0..20).for_each(|number| submit(&cluster, &format!("task-{number}")));
     let left = (cluster.leader() + 1) % 3;
-    let (returns, gone) = ((left + 1) % 3, (left + 2) % 3);
+    let returns = (left + 1) % 3;
+    let gone = (left + 2) % 3;
     cluster.wait_caught_up(left);
     let node = cluster.replicas[left].node.to_string();
     let dir = cluster.data_dir(left).display().to_string();
     let recover = |cluster: &Cluster, more: &[&str]| {
-        cluster.gridctl(&[&["cluster", "recover", "--data-dir", &dir, "--node-id", &node], more].concat())
+        cluster.gridctl(
+            &[&["cluster", "recover", "--data-dir", &dir, "--node-id", &node], more].concat(),
+        )
     };
     let (code, _, errors) = recover(&cluster, &["--yes"]);
     assert!(code == 1 && errors.contains("another process has it open"), "{errors}");
@@ -245,7 +277,10 @@ fn a_single_remaining_replica_recovers_alone_and_refuses_the_old_ones() {
     }
     std::fs::remove_dir_all(cluster.data_dir(gone)).expect("its directory can be removed");
     let (code, _, errors) = recover(&cluster, &[]);
-    assert!(code == 1 && errors.contains("nothing was changed") && errors.contains("lost: whatever"), "{errors}");
+    assert!(
+        code == 1 && errors.contains("nothing was changed") && errors.contains("lost: whatever"),
+        "{errors}"
+    );
     let (code, out, errors) = recover(&cluster, &["--yes", "--output", "json"]);
     assert_eq!(code, 0, "{errors}");
     let done: Value = serde_json::from_str(&out).expect("JSON");
@@ -297,13 +332,21 @@ fn a_single_remaining_replica_recovers_alone_and_refuses_the_old_ones() {
 
 /// Checks that every artifact that `recover` did not report as lost can be read.
 fn assert_readable_except_lost(cluster: &Cluster, artifacts: &[String], done: &Value) {
-    let lost: Vec<u64> = done["artifacts_lost"].as_array().expect("a list").iter().filter_map(Value::as_u64).collect();
+    let lost: Vec<u64> = done["artifacts_lost"]
+        .as_array()
+        .expect("a list")
+        .iter()
+        .filter_map(Value::as_u64)
+        .collect();
     for (number, artifact) in artifacts.iter().enumerate() {
         let mut bytes = Vec::new();
         if lost.contains(&artifact.parse().expect("a number")) {
             continue;
         }
-        cluster.client().get_artifact(artifact, &mut bytes, &mut |_, _| ()).expect("it has a copy here");
+        cluster
+            .client()
+            .get_artifact(artifact, &mut bytes, &mut |_, _| ())
+            .expect("it has a copy here");
         assert!(bytes == content(number), "artifact {artifact} has other bytes");
     }
 }

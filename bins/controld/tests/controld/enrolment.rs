@@ -5,9 +5,13 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use raftgrid_client::{AccessFile, Client, ClientConfig, ClientError, Upload};
-use raftgrid_proto::v1::{AccessRole, JobPhase, JobSpec, SubmitTaskRequest, Task, TaskStatus, TrainSpec};
+use raftgrid_proto::v1::{
+    AccessRole, JobPhase, JobSpec, SubmitTaskRequest, Task, TaskStatus, TrainSpec,
+};
 
-use crate::harness::{Child, Cluster, Signal, WAIT_TIMEOUT, checkout, program, python, spawn, wait_for};
+use crate::harness::{
+    Child, Cluster, Signal, WAIT_TIMEOUT, checkout, program, python, spawn, wait_for,
+};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -19,7 +23,8 @@ struct Site {
 }
 
 fn client_of(file: &AccessFile) -> Client {
-    let config = ClientConfig { timeout: WAIT_TIMEOUT, ..file.client_config().expect("it has its token") };
+    let config =
+        ClientConfig { timeout: WAIT_TIMEOUT, ..file.client_config().expect("it has its token") };
     Client::new(config).expect("endpoints are well-formed")
 }
 
@@ -29,7 +34,8 @@ impl Site {
         cluster.start_replica(0);
         let file = cluster.data_dir(0).join("admin.json");
         let admin = client_of(&wait_for("the admin's file", || AccessFile::read(&file).ok()));
-        let (token, _) = admin.add_user("vision/anna", AccessRole::ROLE_SUBMITTER, 0).expect("an admin may");
+        let (token, _) =
+            admin.add_user("vision/anna", AccessRole::ROLE_SUBMITTER, 0).expect("an admin may");
         Self { cluster, anna: admin.with_token(token), admin }
     }
 
@@ -40,15 +46,24 @@ impl Site {
     /// Writes `join.json` with an invitation for one worker.
     fn invite(&self) {
         let (token, _) = self.admin.invite(1, HOUR_MS, &[]).expect("an admin may");
-        let file = AccessFile { endpoints: self.cluster.endpoints(), token: Some(token), ..AccessFile::default() };
+        let file = AccessFile {
+            endpoints: self.cluster.endpoints(),
+            token: Some(token),
+            ..AccessFile::default()
+        };
         fs::write(self.path("join.json"), file.to_json()).expect("writable");
     }
 
     /// Starts the worker with the directory `name`.
     fn worker(&self, name: &str, flags: &[&str]) -> Child {
         let mut command = Command::new(program("workerd"));
-        command.args(["--node-id", name, "--dir", name, "--preset", "local", "--http-addr", "off"]).args(flags);
-        command.current_dir(self.cluster.dir.path()).env("RAFTGRID_ACCESS", "of-the-worker").env("VAULT_TOKEN", "x");
+        command
+            .args(["--node-id", name, "--dir", name, "--preset", "local", "--http-addr", "off"])
+            .args(flags);
+        command
+            .current_dir(self.cluster.dir.path())
+            .env("RAFTGRID_ACCESS", "of-the-worker")
+            .env("VAULT_TOKEN", "x");
         spawn(&mut command, &self.path(&format!("{name}.log")))
     }
 
@@ -61,7 +76,8 @@ impl Site {
     }
 
     fn worker_token_id(&self, name: &str) -> String {
-        let identity = AccessFile::read(&self.path(name).join("identity.json")).expect("it is stored");
+        let identity =
+            AccessFile::read(&self.path(name).join("identity.json")).expect("it is stored");
         identity.token.expect("it has a token").id()
     }
 
@@ -73,7 +89,9 @@ impl Site {
         let mut request = SubmitTaskRequest::new();
         request.set_task_id(id.to_owned());
         request.set_task_type("command".to_owned());
-        request.set_task_data(serde_json::json!({"argv": ["sh", "-c", line]}).to_string().into_bytes());
+        request.set_task_data(
+            serde_json::json!({"argv": ["sh", "-c", line]}).to_string().into_bytes(),
+        );
         request.mut_spec().set_outputs(outputs.iter().map(|name| (*name).to_owned()).collect());
         user.submit_task(request).expect("a submitter may");
     }
@@ -83,7 +101,8 @@ impl Site {
     }
 
     fn ended_for(user: &Client, id: &str) -> Task {
-        let has_ended = |task: &Task| matches!(task.get_status(), TaskStatus::COMPLETED | TaskStatus::FAILED);
+        let has_ended =
+            |task: &Task| matches!(task.get_status(), TaskStatus::COMPLETED | TaskStatus::FAILED);
         wait_for("the task's end", || user.get_task(id).ok().filter(has_ended))
     }
 
@@ -100,7 +119,9 @@ impl Site {
 
     /// Waits until a task has written a line into this file.
     fn line_in(&self, name: &str) -> String {
-        let text = wait_for("a line", || fs::read_to_string(self.path(name)).ok().filter(|text| text.ends_with('\n')));
+        let text = wait_for("a line", || {
+            fs::read_to_string(self.path(name)).ok().filter(|text| text.ends_with('\n'))
+        });
         text.trim_end().to_owned()
     }
 
@@ -119,8 +140,9 @@ fn stop(mut process: Child) {
 #[test]
 fn a_worker_joins_once_and_then_needs_no_invitation() {
     let site = Site::start(&["--anonymous", "none"]);
-    let mut stranger = site.worker("stranger", &["--endpoints", &site.cluster.endpoints().join(",")]);
-    assert!(site.last_words("stranger", &mut stranger).contains("--join"));
+    let mut outsider =
+        site.worker("outsider", &["--endpoints", &site.cluster.endpoints().join(",")]);
+    assert!(site.last_words("outsider", &mut outsider).contains("--join"));
     site.invite();
     let worker = site.worker("w", &["--join", "join.json"]);
     site.run("first", "true", &[]);
@@ -157,7 +179,8 @@ fn a_revoked_worker_kills_its_tasks_and_needs_a_new_invitation() {
     site.invite();
     let mut worker = site.worker("w", &["--join", "join.json"]);
     site.submit("long", &format!("echo $$ > {}; exec sleep 600", site.path("pid").display()), &[]);
-    let (pid, revoked) = (site.line_in("pid"), site.worker_token_id("w"));
+    let pid = site.line_in("pid");
+    let revoked = site.worker_token_id("w");
     site.admin.revoke_token(&revoked).expect("an admin may");
     assert!(site.last_words("w", &mut worker).contains("was revoked"));
     assert!(!PathBuf::from(format!("/proc/{pid}")).exists());
@@ -175,9 +198,11 @@ fn a_task_has_a_token_of_its_group_until_it_ends() {
     let site = Site::start(&["--anonymous", "none"]);
     site.invite();
     let _worker = site.worker("w", &["--join", "join.json"]);
-    let (told, go) = (site.path("told"), site.path("go"));
+    let told = site.path("told");
+    let go = site.path("go");
     let line = format!(
-        "echo $RAFTGRID_KEY_PREFIX $RAFTGRID_ACCESS > {}; until [ -e {} ]; do sleep 0.02; done; echo bye | tee out",
+        "echo $RAFTGRID_KEY_PREFIX $RAFTGRID_ACCESS > {}; until [ -e {} ]; do sleep 0.02; done; \
+         echo bye | tee out",
         told.display(),
         go.display()
     );
@@ -198,14 +223,24 @@ fn a_task_has_a_token_of_its_group_until_it_ends() {
 
 #[test]
 fn the_worker_inside_a_replica_joins_and_trains_for_a_group() {
-    let (python, modules) = (python(), checkout().join("ml-code/src").display().to_string());
-    let flags = ["--anonymous", "none", "--with-worker", "--worker-python", &python, "--worker-python-path", &modules];
+    let python = python();
+    let modules = checkout().join("ml-code/src").display().to_string();
+    let flags = [
+        "--anonymous",
+        "none",
+        "--with-worker",
+        "--worker-python",
+        &python,
+        "--worker-python-path",
+        &modules,
+    ];
     let site = Site::start(&flags);
     let mut tar = Command::new("tar");
     tar.args(["-cf", "-", "line.py"]).current_dir(checkout().join("bins/controld/tests/scripts"));
     let mut bundle = std::io::Cursor::new(tar.output().expect("tar runs").stdout);
     let upload = Upload { kind: "bundle".to_owned(), ..Upload::default() };
-    let bundle = site.anna.put_artifact(&upload, &mut bundle, &mut |_, _| ()).expect("a submitter may");
+    let bundle =
+        site.anna.put_artifact(&upload, &mut bundle, &mut |_, _| ()).expect("a submitter may");
     let mut spec = JobSpec::new();
     spec.set_name("line".to_owned());
     spec.set_field_type("train".to_owned());
@@ -215,7 +250,8 @@ fn the_worker_inside_a_replica_joins_and_trains_for_a_group() {
     site.anna.submit_job(spec).expect("a submitter may");
     site.completed("line/trainer-0");
     let job = wait_for("the job's end", || {
-        Some(site.anna.get_job("line").ok()?.take_job()).filter(|job| job.phase == JobPhase::JOB_COMPLETED)
+        Some(site.anna.get_job("line").ok()?.take_job())
+            .filter(|job| job.phase == JobPhase::JOB_COMPLETED)
     });
     assert_eq!(job.accepted, 6);
     site.artifact("line/model@latest").expect("the model belongs to the group");
@@ -227,7 +263,9 @@ fn a_replica_without_a_quorum_stops_although_its_worker_has_not_joined() {
     (0..3).for_each(|at| cluster.kill(at));
     cluster.replicas[0].flags.extend(["--anonymous", "none", "--with-worker"].map(str::to_owned));
     cluster.start_replica(0);
-    wait_for("the identity", || cluster.data_dir(0).join("worker/identity.json").exists().then_some(()));
+    wait_for("the identity", || {
+        cluster.data_dir(0).join("worker/identity.json").exists().then_some(())
+    });
     stop(cluster.take(0).expect("it runs"));
 }
 
@@ -238,7 +276,10 @@ fn a_task_with_its_own_user_gets_no_secret_of_the_worker() {
         return;
     }
     let site = Site::start(&[]);
-    let _worker = site.worker("w", &["--task-user", "nobody", "--endpoints", &site.cluster.endpoints().join(",")]);
+    let _worker = site.worker(
+        "w",
+        &["--task-user", "nobody", "--endpoints", &site.cluster.endpoints().join(",")],
+    );
     let line = r#"set -ex
         [ "$USER" = nobody-vision ]; [ "$(id -u)" != 0 ]; [ "$(id -G)" = "$(id -u)" ]
         grep -q 'NoNewPrivs:.1' /proc/self/status
@@ -255,11 +296,21 @@ fn a_task_with_its_own_user_gets_no_secret_of_the_worker() {
         ln -s own near"#;
     let first = site.run("first", line, &["near"]);
     assert_eq!(site.artifact("first/outputs/near").expect("a link within the folder"), "mine\n");
-    site.submit("thief", "ln -s ../../identity.json link; ln -s ../.. up; mkfifo pipe", &["link", "up/lock", "pipe"]);
+    site.submit(
+        "thief",
+        "ln -s ../../identity.json link; ln -s ../.. up; mkfifo pipe",
+        &["link", "up/lock", "pipe"],
+    );
     let thief = Site::ended_for(&site.anna, "thief");
     assert!(thief.get_failure_reason().starts_with("output link is not stored"), "{thief:?}");
     for name in ["link", "lock", "pipe"] {
-        assert!(matches!(site.artifact(&format!("thief/outputs/{name}")), Err(ClientError::NotFound(_))), "{name}");
+        assert!(
+            matches!(
+                site.artifact(&format!("thief/outputs/{name}")),
+                Err(ClientError::NotFound(_))
+            ),
+            "{name}"
+        );
     }
     let result: serde_json::Value = serde_json::from_str(first.get_result_data()).expect("JSON");
     let folder = result["stdout_tail"].as_str().expect("text").trim();
@@ -275,14 +326,20 @@ fn tasks_of_different_groups_on_one_worker_cannot_reach_each_other() {
     }
     let site = Site::start(&[]);
     let endpoints = site.cluster.endpoints().join(",");
-    let _worker = site.worker("w", &["--task-user", "nobody", "--slots", "3", "--endpoints", &endpoints]);
+    let _worker =
+        site.worker("w", &["--task-user", "nobody", "--slots", "3", "--endpoints", &endpoints]);
     let user = |principal| {
-        site.admin.with_token(site.admin.add_user(principal, AccessRole::ROLE_SUBMITTER, 0).expect("an admin may").0)
+        site.admin.with_token(
+            site.admin.add_user(principal, AccessRole::ROLE_SUBMITTER, 0).expect("an admin may").0,
+        )
     };
-    let (eve, sam) = (user("speech/eve"), user("shared/sam"));
+    let eve = user("speech/eve");
+    let sam = user("shared/sam");
     // Starts a task. Returns a script that fails if it can reach that task.
     let victim = |owner: &Client, id: &str| {
-        let line = format!(r#"echo secret > file; echo "$$ $PWD $HOME" > new; mv new {id}; exec sleep 600"#);
+        let line = format!(
+            r#"echo secret > file; echo "$$ $PWD $HOME" > new; mv new {id}; exec sleep 600"#
+        );
         Site::submit_as(owner, id, &line, &[]);
         let mark = wait_for("the victim", || {
             let mut folders = fs::read_dir(site.path("w/tasks")).ok()?.flatten();
@@ -296,8 +353,11 @@ fn tasks_of_different_groups_on_one_worker_cannot_reach_each_other() {
             if kill -0 $1 || touch $2/planted || touch $3/planted; then exit 64; fi"#
         )
     };
-    let (at_anna, at_sam) = (victim(&site.anna, "annas"), victim(&sam, "sams"));
-    for (at, (attacker, line)) in [(&eve, &at_anna), (&sam, &at_anna), (&eve, &at_sam)].into_iter().enumerate() {
+    let at_anna = victim(&site.anna, "annas");
+    let at_sam = victim(&sam, "sams");
+    for (at, (attacker, line)) in
+        [(&eve, &at_anna), (&sam, &at_anna), (&eve, &at_sam)].into_iter().enumerate()
+    {
         Site::submit_as(attacker, &format!("thief-{at}"), line, &[]);
         Site::completed_for(attacker, &format!("thief-{at}"));
     }

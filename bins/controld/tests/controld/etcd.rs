@@ -15,12 +15,20 @@ use crate::harness::{Cluster, StopOnDrop, WAIT_TIMEOUT, wait_for};
 /// Longer than a replica waits for a leader. An abandoned write could take effect after later ones.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub fn call<Req, Resp: Send + 'static>(client: &Stub, rpc: &Rpc<Req, Resp>, request: &Req) -> Option<Resp> {
+pub fn call<Req, Resp: Send + 'static>(
+    client: &Stub,
+    rpc: &Rpc<Req, Resp>,
+    request: &Req,
+) -> Option<Resp> {
     ask_now(client, &rpc.method, request, CallOption::default().timeout(CALL_TIMEOUT)).ok()
 }
 
 /// Calls one replica after the other until one answers. A call may take effect more than once.
-pub fn retried<Req, Resp: Send + 'static>(clients: &[Stub], rpc: &Rpc<Req, Resp>, request: &Req) -> Resp {
+pub fn retried<Req, Resp: Send + 'static>(
+    clients: &[Stub],
+    rpc: &Rpc<Req, Resp>,
+    request: &Req,
+) -> Resp {
     let mut next = clients.iter().cycle();
     wait_for("an answer", || call(next.next().expect("it cycles"), rpc, request))
 }
@@ -61,13 +69,14 @@ fn has_ended(seen: &[(i64, String)]) -> bool {
     seen.last().is_some_and(|(_, value)| value == "end")
 }
 
-/// Follows a key from the first revision on until its value is "end". Goes to the next replica when a stream
-/// breaks.
+/// Follows a key from the first revision on until its value is "end". Goes to the next replica when
+/// a stream breaks.
 fn follow(clients: &[Stub], key: &str) -> Seen {
     let mut seen = Seen::new();
     let mut next = clients.iter().cycle();
     while !has_ended(&seen) {
-        let (count, from) = (seen.len(), seen.last().map_or(1, |(revision, _)| revision + 1));
+        let count = seen.len();
+        let from = seen.last().map_or(1, |(revision, _)| revision + 1);
         wait_for("more changes", || {
             let _ = block_on(follow_one(next.next().expect("it cycles"), key, from, &mut seen));
             (seen.len() > count).then_some(())
@@ -76,12 +85,25 @@ fn follow(clients: &[Stub], key: &str) -> Seen {
     seen
 }
 
-async fn follow_one(client: &Stub, key: &str, from: i64, seen: &mut Seen) -> raftgrid_rpc::grpcio::Result<()> {
-    let (mut requests, mut responses) =
-        client.duplex_streaming(&methods::ETCD_WATCH.method, CallOption::default().timeout(WAIT_TIMEOUT))?;
-    let create = WatchCreateRequest { key: key.into(), start_revision: from, ..WatchCreateRequest::default() };
+async fn follow_one(
+    client: &Stub,
+    key: &str,
+    from: i64,
+    seen: &mut Seen,
+) -> raftgrid_rpc::grpcio::Result<()> {
+    let (mut requests, mut responses) = client.duplex_streaming(
+        &methods::ETCD_WATCH.method,
+        CallOption::default().timeout(WAIT_TIMEOUT),
+    )?;
+    let create = WatchCreateRequest {
+        key: key.into(),
+        start_revision: from,
+        ..WatchCreateRequest::default()
+    };
     let request_union = Some(WatchRequest_oneof_request_union::create_request(create));
-    requests.send((WatchRequest { request_union, ..WatchRequest::default() }, WriteFlags::default())).await?;
+    requests
+        .send((WatchRequest { request_union, ..WatchRequest::default() }, WriteFlags::default()))
+        .await?;
     while let Some(mut response) = responses.try_next().await? {
         assert!(!response.canceled, "{response:?}");
         for mut event in response.take_events().into_vec() {
@@ -98,7 +120,9 @@ async fn follow_one(client: &Stub, key: &str, from: i64, seen: &mut Seen) -> raf
 #[test]
 fn watches_get_every_acknowledged_change_once_while_leaders_are_killed() {
     let cluster = Cluster::start(3, &[]);
-    let (clients, done, puts) = (cluster.stubs(), AtomicBool::new(false), AtomicUsize::new(0));
+    let clients = cluster.stubs();
+    let done = AtomicBool::new(false);
+    let puts = AtomicUsize::new(0);
     let (acknowledged, seen) = std::thread::scope(|scope| {
         let stop = StopOnDrop(&done);
         let watches: Vec<_> = (0..3)
@@ -137,15 +161,20 @@ fn watches_get_every_acknowledged_change_once_while_leaders_are_killed() {
             wait_for_puts();
         }
         drop(stop);
-        let seen: Vec<Seen> = watches.into_iter().map(|watch| watch.join().expect("no panic")).collect();
+        let seen: Vec<Seen> =
+            watches.into_iter().map(|watch| watch.join().expect("no panic")).collect();
         (writer.join().expect("no panic"), seen)
     });
     (0..3).for_each(|at| cluster.wait_caught_up(at));
     for one in &seen {
-        assert!(one.is_sorted_by(|before, after| before.0 < after.0), "a change came twice or late: {one:?}");
+        assert!(
+            one.is_sorted_by(|before, after| before.0 < after.0),
+            "a change came twice or late: {one:?}"
+        );
         assert!(acknowledged.iter().all(|change| one.contains(change)), "a change is missing");
     }
-    // A put without an answer can take effect later than the last one, but all watches agree until then.
+    // A put without an answer can take effect later than the last one, but all watches agree until
+    // then.
     assert_eq!(seen[0], seen[1]);
     assert_eq!(seen[0], seen[2]);
 }
@@ -178,7 +207,9 @@ fn a_lease_outlives_its_leader_and_ends_without_renewals() {
     });
     assert_eq!((time.grantedTTL, time.keys.to_vec()), (3_600, vec![b"kept".to_vec()]));
     // Each replica renews it, through the leader.
-    for client in clients.iter().enumerate().filter(|(at, _)| *at != leader).map(|(_, client)| client) {
+    for client in
+        clients.iter().enumerate().filter(|(at, _)| *at != leader).map(|(_, client)| client)
+    {
         let renewed = |lease| wait_for("a renewal", || block_on(renew(client, lease)).ok());
         assert_eq!(renewed(1).TTL, 3_600);
         assert_eq!(renewed(2).TTL, 0, "it has ended");
@@ -187,7 +218,8 @@ fn a_lease_outlives_its_leader_and_ends_without_renewals() {
 
 async fn renew(client: &Stub, lease: i64) -> raftgrid_rpc::grpcio::Result<LeaseKeepAliveResponse> {
     let option = CallOption::default().timeout(WAIT_TIMEOUT);
-    let (mut requests, mut responses) = client.duplex_streaming(&methods::ETCD_LEASE_KEEP_ALIVE.method, option)?;
+    let (mut requests, mut responses) =
+        client.duplex_streaming(&methods::ETCD_LEASE_KEEP_ALIVE.method, option)?;
     let request = LeaseKeepAliveRequest { ID: lease, ..LeaseKeepAliveRequest::default() };
     requests.send((request, WriteFlags::default())).await?;
     Ok(responses.try_next().await?.expect("an answer"))
@@ -198,12 +230,18 @@ fn a_lock_has_one_owner_at_a_time_and_passes_on_in_order() {
     let cluster = Cluster::start_steady(3, &[]);
     let clients = cluster.stubs();
     let lock = |lease| LockRequest { name: b"mutex".to_vec(), lease, ..LockRequest::default() };
-    let long = |client: &Stub, lease| queued(std::slice::from_ref(client), &methods::ETCD_LOCK, &lock(lease));
+    let long = |client: &Stub, lease| {
+        queued(std::slice::from_ref(client), &methods::ETCD_LOCK, &lock(lease))
+    };
     for lease in 1..=3 {
         grant(&clients, lease, 3_600);
     }
     let owner = long(&clients[0], 1);
-    let queue = RangeRequest { key: b"mutex/".to_vec(), range_end: b"mutex0".to_vec(), ..RangeRequest::default() };
+    let queue = RangeRequest {
+        key: b"mutex/".to_vec(),
+        range_end: b"mutex0".to_vec(),
+        ..RangeRequest::default()
+    };
     let waiting = |count| {
         wait_for("a place in the queue", || {
             (retried(&clients, &methods::ETCD_RANGE, &queue).count == count).then_some(())
@@ -235,24 +273,34 @@ pub fn restart_leader(cluster: &mut Cluster) {
 }
 
 /// Like `retried`, for a call that waits in a queue. It would lose its place after a short timeout.
-fn queued<Req, Resp: Send + 'static>(clients: &[Stub], rpc: &Rpc<Req, Resp>, request: &Req) -> Resp {
+fn queued<Req, Resp: Send + 'static>(
+    clients: &[Stub],
+    rpc: &Rpc<Req, Resp>,
+    request: &Req,
+) -> Resp {
     let mut next = clients.iter().cycle();
     wait_for("the first place", || {
-        ask_now(next.next()?, &rpc.method, request, CallOption::default().timeout(WAIT_TIMEOUT)).ok()
+        ask_now(next.next()?, &rpc.method, request, CallOption::default().timeout(WAIT_TIMEOUT))
+            .ok()
     })
 }
 
-/// Passes the first place of the queue "q" from lease to lease. Each time, the leader is killed while the
-/// next lease waits.
+/// Passes the first place of the queue "q" from lease to lease. Each time, the leader is killed
+/// while the next lease waits.
 fn pass_on_through_kills<T: Send>(acquire: fn(&[Stub], i64) -> T, release: fn(&[Stub], T)) {
     let mut cluster = Cluster::start(3, &[]);
     let clients = cluster.stubs();
     for lease in 1..=4 {
         grant(&clients, lease, 3_600);
     }
-    let range = RangeRequest { key: b"q/".to_vec(), range_end: b"q0".to_vec(), ..RangeRequest::default() };
+    let range =
+        RangeRequest { key: b"q/".to_vec(), range_end: b"q0".to_vec(), ..RangeRequest::default() };
     let queue = || -> Vec<(i64, i64)> {
-        retried(&clients, &methods::ETCD_RANGE, &range).kvs.iter().map(|kv| (kv.lease, kv.create_revision)).collect()
+        retried(&clients, &methods::ETCD_RANGE, &range)
+            .kvs
+            .iter()
+            .map(|kv| (kv.lease, kv.create_revision))
+            .collect()
     };
     let mut owner = acquire(&clients, 1);
     for lease in 2..=4 {
@@ -261,7 +309,8 @@ fn pass_on_through_kills<T: Send>(acquire: fn(&[Stub], i64) -> T, release: fn(&[
         route.rotate_left((cluster.leader() + lease as usize) % 3);
         owner = std::thread::scope(|scope| {
             let next = scope.spawn(|| (acquire(&route, lease), queue()));
-            let before = wait_for("a place in the queue", || Some(queue()).filter(|keys| keys.len() == 2));
+            let before =
+                wait_for("a place in the queue", || Some(queue()).filter(|keys| keys.len() == 2));
             restart_leader(&mut cluster);
             (0..3).for_each(|at| cluster.wait_caught_up(at));
             assert_eq!(queue(), before, "both keep their places");
@@ -278,7 +327,12 @@ fn pass_on_through_kills<T: Send>(acquire: fn(&[Stub], i64) -> T, release: fn(&[
 #[test]
 fn a_lock_keeps_its_owner_and_its_queue_while_leaders_are_killed() {
     fn lock(clients: &[Stub], lease: i64) -> Vec<u8> {
-        queued(clients, &methods::ETCD_LOCK, &LockRequest { name: b"q".to_vec(), lease, ..LockRequest::default() }).key
+        queued(
+            clients,
+            &methods::ETCD_LOCK,
+            &LockRequest { name: b"q".to_vec(), lease, ..LockRequest::default() },
+        )
+        .key
     }
     fn unlock(clients: &[Stub], key: Vec<u8>) {
         retried(clients, &methods::ETCD_UNLOCK, &UnlockRequest { key, ..UnlockRequest::default() });
@@ -293,7 +347,8 @@ fn an_election_keeps_its_winner_and_its_candidates_while_leaders_are_killed() {
         queued(clients, &methods::ETCD_CAMPAIGN, &request).take_leader()
     }
     fn proclaim_and_resign(clients: &[Stub], winner: LeaderKey) {
-        let mut proclaim = ProclaimRequest { value: b"news".to_vec(), ..ProclaimRequest::default() };
+        let mut proclaim =
+            ProclaimRequest { value: b"news".to_vec(), ..ProclaimRequest::default() };
         proclaim.set_leader(winner.clone());
         retried(clients, &methods::ETCD_PROCLAIM, &proclaim);
         let ask = LeaderRequest { name: b"q".to_vec(), ..LeaderRequest::default() };
@@ -315,8 +370,13 @@ fn a_waiter_that_gives_up_leaves_the_queue_unless_it_has_called_again() {
     }
     let lock = |lease| {
         let request = LockRequest { name: b"q".to_vec(), lease, ..LockRequest::default() };
-        ask(&clients[0], &methods::ETCD_LOCK.method, &request, CallOption::default().timeout(WAIT_TIMEOUT))
-            .expect("the call starts")
+        ask(
+            &clients[0],
+            &methods::ETCD_LOCK.method,
+            &request,
+            CallOption::default().timeout(WAIT_TIMEOUT),
+        )
+        .expect("the call starts")
     };
     let wait_for_version = |key: &str, version| {
         let range = RangeRequest { key: key.into(), ..RangeRequest::default() };
@@ -326,14 +386,19 @@ fn a_waiter_that_gives_up_leaves_the_queue_unless_it_has_called_again() {
         });
     };
     let owner = block_on(lock(1)).expect("the lock is free");
-    let (leaves, first_call) = (lock(2), lock(3));
+    let leaves = lock(2);
+    let first_call = lock(3);
     wait_for_version("q/2", 1);
     wait_for_version("q/3", 1);
     let second_call = lock(3);
     wait_for_version("q/3", 2);
     drop((first_call, leaves));
     wait_for_version("q/2", 0);
-    retried(&clients, &methods::ETCD_UNLOCK, &UnlockRequest { key: owner.key, ..UnlockRequest::default() });
+    retried(
+        &clients,
+        &methods::ETCD_UNLOCK,
+        &UnlockRequest { key: owner.key, ..UnlockRequest::default() },
+    );
     assert_eq!(block_on(second_call).expect("it kept its place").key, b"q/3");
 }
 
@@ -343,22 +408,30 @@ fn a_follower_shows_the_writes_that_it_has_acknowledged() {
     let follower = [cluster.stub((cluster.leader() + 1) % 3)];
     let range = RangeRequest { key: b"k".to_vec(), serializable: true, ..RangeRequest::default() };
     for _ in 0..100 {
-        let written = retried(&follower, &methods::ETCD_PUT, &put("k", "x", 0)).get_header().revision;
+        let written =
+            retried(&follower, &methods::ETCD_PUT, &put("k", "x", 0)).get_header().revision;
         assert!(retried(&follower, &methods::ETCD_RANGE, &range).get_header().revision >= written);
     }
 }
 
 #[test]
 fn a_call_waits_for_a_leader() {
-    // The wait has a limit, which a slow start can exceed. A call that doesn't wait fails every time.
+    // The wait has a limit, which a slow start can exceed. A call that doesn't wait fails every
+    // time.
     let answer = wait_for("an answer to a call that came before the leader", || {
         let cluster = Cluster::start(3, &[]);
         cluster.kill(1);
         cluster.kill(2);
-        wait_for("the loss of the leader", || cluster.state(0).filter(|state| state.leader_id == 0));
+        wait_for("the loss of the leader", || {
+            cluster.state(0).filter(|state| state.leader_id == 0)
+        });
         let client = cluster.stub(0);
-        let answer =
-            ask(&client, &methods::ETCD_PUT.method, &put("k", "x", 0), CallOption::default().timeout(WAIT_TIMEOUT));
+        let answer = ask(
+            &client,
+            &methods::ETCD_PUT.method,
+            &put("k", "x", 0),
+            CallOption::default().timeout(WAIT_TIMEOUT),
+        );
         cluster.start_replica(1);
         block_on(answer.expect("the call starts")).ok()
     });
@@ -368,7 +441,8 @@ fn a_call_waits_for_a_leader() {
 #[test]
 fn an_observer_gets_each_proclaimed_value_and_then_the_next_leader() {
     let cluster = Cluster::start(1, &["--bootstrap"]);
-    let (clients, option) = (cluster.stubs(), || CallOption::default().timeout(WAIT_TIMEOUT));
+    let clients = cluster.stubs();
+    let option = || CallOption::default().timeout(WAIT_TIMEOUT);
     let campaign = |lease| {
         grant(&clients, lease, 3_600);
         let request = CampaignRequest { name: b"q".to_vec(), lease, ..CampaignRequest::default() };
@@ -377,21 +451,32 @@ fn an_observer_gets_each_proclaimed_value_and_then_the_next_leader() {
     let winner = campaign(1);
     let request = LeaderRequest { name: b"q".to_vec(), ..LeaderRequest::default() };
     let observer = cluster.stub(0);
-    let mut stream = observer.server_streaming(&methods::ETCD_OBSERVE.method, &request, option()).expect("it starts");
-    let mut next = || block_on(stream.try_next()).expect("the replica runs").expect("the stream is open").take_kv();
+    let mut stream = observer
+        .server_streaming(&methods::ETCD_OBSERVE.method, &request, option())
+        .expect("it starts");
+    let mut next = || {
+        block_on(stream.try_next())
+            .expect("the replica runs")
+            .expect("the stream is open")
+            .take_kv()
+    };
     let first = next();
     assert_eq!(first.key, winner.key);
 
     // Concurrent writes are applied together.
     let proclaim = ProclaimRequest { leader: Some(winner.clone()).into(), ..Default::default() };
-    let start = |_| ask(&clients[0], &methods::ETCD_PROCLAIM.method, &proclaim, option()).expect("the call starts");
+    let start = |_| {
+        ask(&clients[0], &methods::ETCD_PROCLAIM.method, &proclaim, option())
+            .expect("the call starts")
+    };
     let answers = block_on(futures::future::join_all((0..100).map(start)));
     let proclaimed = answers.iter().flatten().count() as i64;
     let resign = ResignRequest { leader: Some(winner.clone()).into(), ..Default::default() };
     retried(&clients, &methods::ETCD_RESIGN, &resign);
     let successor = campaign(2);
 
-    let (mut version, mut seen) = (first.version, next());
+    let mut version = first.version;
+    let mut seen = next();
     while seen.key == winner.key {
         version += 1;
         assert_eq!(seen.version, version);

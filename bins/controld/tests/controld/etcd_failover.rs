@@ -21,7 +21,9 @@ impl Etcdctl {
         let log = cluster.dir.path().join(format!("etcdctl-{name}.log"));
         std::fs::write(&log, "").expect("the directory is writable");
         let mut command = Command::new("etcdctl");
-        command.args(["--dial-timeout", "60s", "--endpoints", &cluster.endpoints().join(",")]).args(args);
+        command
+            .args(["--dial-timeout", "60s", "--endpoints", &cluster.endpoints().join(",")])
+            .args(args);
         Self { process: spawn(&mut command, &log), log }
     }
 
@@ -38,7 +40,8 @@ impl Etcdctl {
 
 /// Returns the keys below `name`, the oldest one first.
 fn keys(cluster: &Cluster, name: &str) -> Vec<KeyValue> {
-    let (key, range_end) = (format!("{name}/").into_bytes(), format!("{name}0").into_bytes());
+    let key = format!("{name}/").into_bytes();
+    let range_end = format!("{name}0").into_bytes();
     let range = RangeRequest { key, range_end, ..RangeRequest::default() };
     let mut found = retried(&cluster.stubs(), &ETCD_RANGE, &range).kvs.into_vec();
     found.sort_by_key(|kv| kv.create_revision);
@@ -49,7 +52,8 @@ fn keys(cluster: &Cluster, name: &str) -> Vec<KeyValue> {
 fn open_streams(cluster: &Cluster) -> f64 {
     let of_replica = |at| {
         let metrics = cluster.metrics(at);
-        ["watch", "keep_alive"].map(|kind| metrics.value(&format!("raftgrid_streams_open_count{{kind=\"{kind}\"}}")))
+        ["watch", "keep_alive"]
+            .map(|kind| metrics.value(&format!("raftgrid_streams_open_count{{kind=\"{kind}\"}}")))
     };
     (0..3).flat_map(of_replica).sum()
 }
@@ -62,14 +66,18 @@ struct Queue {
 }
 
 impl Queue {
-    /// etcdctl doesn't repeat a write that a change of leader interrupts. Then this starts a new queue.
+    /// etcdctl doesn't repeat a write that a change of leader interrupts. Then this starts a new
+    /// queue.
     fn start(cluster: &Cluster, verb: &str, argument: &str) -> Self {
-        let (others, mut attempt) = (open_streams(cluster), 0);
+        let others = open_streams(cluster);
+        let mut attempt = 0;
         wait_for("a queue", || {
             attempt += 1;
-            let (name, mut members) = (format!("{verb}-{attempt}"), Vec::new());
+            let name = format!("{verb}-{attempt}");
+            let mut members = Vec::new();
             for place in 1..=2 {
-                let mut member = Etcdctl::start(cluster, &format!("{name}-{place}"), &[verb, &name, argument]);
+                let mut member =
+                    Etcdctl::start(cluster, &format!("{name}-{place}"), &[verb, &name, argument]);
                 wait_for("a place in the queue", || {
                     // A waiter prints nothing. It has got the answer to its write when it watches.
                     // That is the third stream, after one for each lease.
@@ -93,7 +101,8 @@ impl Queue {
         assert_eq!(keys(cluster, &self.name), self.keys, "both keep their places");
         assert!(!self.members.iter_mut().any(Etcdctl::has_ended), "{}", self.name);
         assert!(self.members[1].lines(&self.name).is_empty(), "{} has two winners", self.name);
-        let release = DeleteRangeRequest { key: self.keys[0].key.clone(), ..DeleteRangeRequest::default() };
+        let release =
+            DeleteRangeRequest { key: self.keys[0].key.clone(), ..DeleteRangeRequest::default() };
         retried(&cluster.stubs(), &ETCD_DELETE_RANGE, &release);
         let next = String::from_utf8_lossy(&self.keys[1].key).into_owned();
         wait_for("the next winner", || self.members[1].lines(&next).pop());
@@ -115,7 +124,8 @@ fn kill_each_leader(cluster: &mut Cluster, mut while_down: impl FnMut(&Cluster, 
 #[test]
 fn etcdctl_keeps_a_lease_a_lock_and_an_election_while_leaders_are_killed() {
     let mut cluster = Cluster::start(3, &[]);
-    let queues = [Queue::start(&cluster, "lock", "--ttl=3600"), Queue::start(&cluster, "elect", "value")];
+    let queues =
+        [Queue::start(&cluster, "lock", "--ttl=3600"), Queue::start(&cluster, "elect", "value")];
     // etcdctl renews a lease after a third of its time, and this test waits for that.
     let grant = LeaseGrantRequest { TTL: 60, ..LeaseGrantRequest::default() };
     let lease = retried(&cluster.stubs(), &ETCD_LEASE_GRANT, &grant).ID;
@@ -135,19 +145,25 @@ fn etcdctl_keeps_a_lease_a_lock_and_an_election_while_leaders_are_killed() {
 #[test]
 fn etcdctl_watches_each_change_once_while_leaders_are_killed() {
     let mut cluster = Cluster::start(3, &[]);
-    let start = |cluster: &Cluster| Etcdctl::start(cluster, "watch", &["watch", "k", "--rev=1", "--write-out=fields"]);
+    let start = |cluster: &Cluster| {
+        Etcdctl::start(cluster, "watch", &["watch", "k", "--rev=1", "--write-out=fields"])
+    };
     let mut watch = start(&cluster);
     let mut change = |cluster: &Cluster, value: usize| {
-        let newest = retried(&cluster.stubs(), &ETCD_PUT, &put("k", &value.to_string(), 0)).get_header().revision;
+        let newest = retried(&cluster.stubs(), &ETCD_PUT, &put("k", &value.to_string(), 0))
+            .get_header()
+            .revision;
         // All revisions change this key.
-        let wanted: Vec<String> = (2..=newest).map(|revision| format!("\"ModRevision\" : {revision}")).collect();
+        let wanted: Vec<String> =
+            (2..=newest).map(|revision| format!("\"ModRevision\" : {revision}")).collect();
         let seen = wait_for("the change", || {
             if watch.has_ended() {
                 // As with etcd, etcdctl gives up if its replica knows no leader for some seconds.
                 assert!(watch.lines("").concat().contains("etcdserver: no leader"));
                 watch = start(cluster);
             }
-            Some(watch.lines("\"ModRevision\"")).filter(|seen| seen.contains(&wanted[wanted.len() - 1]))
+            Some(watch.lines("\"ModRevision\""))
+                .filter(|seen| seen.contains(&wanted[wanted.len() - 1]))
         });
         assert!(seen.starts_with(&wanted), "{seen:?}");
     };

@@ -5,7 +5,8 @@ use futures::{SinkExt, TryStreamExt};
 use raftgrid_proto::etcd::*;
 use raftgrid_rpc::answer::ask_now;
 use raftgrid_rpc::grpcio::{
-    self, CallOption, Client as Stub, ClientDuplexReceiver, Error, MetadataBuilder, RpcStatusCode, WriteFlags,
+    self, CallOption, Client as Stub, ClientDuplexReceiver, Error, MetadataBuilder, RpcStatusCode,
+    WriteFlags,
 };
 use raftgrid_rpc::methods::{ETCD_LEASE_KEEP_ALIVE, ETCD_PUT, ETCD_RANGE, ETCD_WATCH, Rpc};
 
@@ -30,7 +31,8 @@ struct Stream<Req, Resp> {
 
 impl<Req, Resp> Stream<Req, Resp> {
     fn open(client: &Stub, rpc: &Rpc<Req, Resp>, request: Req, requires_leader: bool) -> Self {
-        let (mut requests, responses) = client.duplex_streaming(&rpc.method, option(requires_leader)).expect("open");
+        let (mut requests, responses) =
+            client.duplex_streaming(&rpc.method, option(requires_leader)).expect("open");
         // If the call has ended, the responses say why.
         let _ = block_on(requests.send((request, WriteFlags::default())));
         Self { _requests: requests, responses }
@@ -44,14 +46,17 @@ impl<Req, Resp> Stream<Req, Resp> {
 fn watch(client: &Stub, key: &str, requires_leader: bool) -> Stream<WatchRequest, WatchResponse> {
     let mut request = WatchRequest::new();
     let create = request.mut_create_request();
-    (create.key, create.start_revision) = (key.into(), 1);
+    create.key = key.into();
+    create.start_revision = 1;
     Stream::open(client, &ETCD_WATCH, request, requires_leader)
 }
 
 #[track_caller]
 fn unavailable<T>(answer: grpcio::Result<T>) -> String {
     match answer.map(drop) {
-        Err(Error::RpcFailure(status)) if status.code() == RpcStatusCode::UNAVAILABLE => status.message().to_owned(),
+        Err(Error::RpcFailure(status)) if status.code() == RpcStatusCode::UNAVAILABLE => {
+            status.message().to_owned()
+        }
         other => panic!("{other:?}"),
     }
 }
@@ -63,8 +68,10 @@ fn only_calls_that_require_a_leader_hear_that_there_is_none() {
     retried(&[cluster.stub(0)], &ETCD_PUT, &put("large", &"x".repeat(1_500_000), 0));
     cluster.wait_applied(2);
     let client = cluster.stub(2);
-    let (mut strict, mut patient) = (watch(&client, "k", true), watch(&client, "k", false));
-    let mut renewals = Stream::open(&client, &ETCD_LEASE_KEEP_ALIVE, LeaseKeepAliveRequest::new(), true);
+    let mut strict = watch(&client, "k", true);
+    let mut patient = watch(&client, "k", false);
+    let mut renewals =
+        Stream::open(&client, &ETCD_LEASE_KEEP_ALIVE, LeaseKeepAliveRequest::new(), true);
     assert!(strict.next().is_ok() && patient.next().is_ok() && renewals.next().is_ok());
 
     cluster.kill(0);
@@ -72,7 +79,11 @@ fn only_calls_that_require_a_leader_hear_that_there_is_none() {
     assert_eq!(unavailable(strict.next()), NO_LEADER);
     let mut large = watch(&client, "large", false);
     let failed = std::iter::repeat_with(|| large.next()).take(2).find(Result::is_err);
-    assert_ne!(unavailable(failed.expect("the value can't be read")), NO_LEADER, "clients would not try again");
+    assert_ne!(
+        unavailable(failed.expect("the value can't be read")),
+        NO_LEADER,
+        "clients would not try again"
+    );
 
     assert_eq!(unavailable(watch(&client, "k", true).next()), NO_LEADER);
     let local = RangeRequest { key: b"k".to_vec(), serializable: true, ..RangeRequest::default() };

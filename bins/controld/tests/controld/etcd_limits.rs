@@ -7,7 +7,9 @@ use futures::future::join_all;
 use futures::{SinkExt, TryStreamExt};
 use raftgrid_proto::etcd::*;
 use raftgrid_rpc::answer::{ask, ask_now};
-use raftgrid_rpc::grpcio::{CallOption, ChannelBuilder, Client as Stub, Error, RpcStatusCode, WriteFlags};
+use raftgrid_rpc::grpcio::{
+    CallOption, ChannelBuilder, Client as Stub, Error, RpcStatusCode, WriteFlags,
+};
 use raftgrid_rpc::methods::{ETCD_DELETE_RANGE, ETCD_PUT, ETCD_RANGE, ETCD_TXN, ETCD_WATCH, Rpc};
 
 use crate::etcd::{call, put, retried};
@@ -19,12 +21,22 @@ fn option() -> CallOption {
 
 /// The client accepts any size, like those of etcd. Its windows don't grow.
 fn unlimited_client(cluster: &Cluster, at: usize) -> Stub {
-    let channel = ChannelBuilder::new(raftgrid_rpc::environment("ranges")).max_receive_message_len(-1);
-    Stub::new(channel.http2_bdp_probe(false).enable_http_proxy(false).connect(&cluster.replicas[at].client))
+    let channel =
+        ChannelBuilder::new(raftgrid_rpc::environment("ranges")).max_receive_message_len(-1);
+    Stub::new(
+        channel
+            .http2_bdp_probe(false)
+            .enable_http_proxy(false)
+            .connect(&cluster.replicas[at].client),
+    )
 }
 
 fn prefix(name: &str) -> RangeRequest {
-    RangeRequest { key: format!("{name}/").into(), range_end: format!("{name}0").into(), ..RangeRequest::default() }
+    RangeRequest {
+        key: format!("{name}/").into(),
+        range_end: format!("{name}0").into(),
+        ..RangeRequest::default()
+    }
 }
 
 /// Starts all calls at once. Each one must succeed.
@@ -33,29 +45,37 @@ fn burst<Req, Resp: Send + 'static>(
     rpc: &Rpc<Req, Resp>,
     requests: impl Iterator<Item = Req>,
 ) -> Vec<Resp> {
-    let calls = requests.map(|request| ask(client, &rpc.method, &request, option()).expect("the call starts"));
-    block_on(join_all(calls)).into_iter().map(|answer| answer.expect("the call waits for its turn")).collect()
+    let calls = requests
+        .map(|request| ask(client, &rpc.method, &request, option()).expect("the call starts"));
+    block_on(join_all(calls))
+        .into_iter()
+        .map(|answer| answer.expect("the call waits for its turn"))
+        .collect()
 }
 
 #[test]
 fn unread_ranges_delay_only_others_of_their_size() {
     let cluster = Cluster::start(1, &["--bootstrap"]);
-    let (clients, value) = (cluster.stubs(), "x".repeat(120_000));
+    let clients = cluster.stubs();
+    let value = "x".repeat(120_000);
     retried(&clients, &ETCD_PUT, &put("small", "x", 0));
     for at in 0..300 {
         retried(&clients, &ETCD_PUT, &put(&format!("large/{at}"), &value, 0));
     }
     let client = unlimited_client(&cluster, 0);
-    let (huge, large) = (prefix("large"), RangeRequest { limit: 256, ..prefix("large") });
+    let huge = prefix("large");
+    let large = RangeRequest { limit: 256, ..prefix("large") };
     let served = |count: usize| {
         let series = "raftgrid_calls_total{method=\"/etcdserverpb.KV/Range\",code=\"OK\"}";
         let line = format!("{series} {count}\n");
         wait_for("the responses", || cluster.metrics(0).0.contains(&line).then_some(()));
     };
-    let unread = |request| ask(&client, &ETCD_RANGE.method, request, option()).expect("the call starts");
+    let unread =
+        |request| ask(&client, &ETCD_RANGE.method, request, option()).expect("the call starts");
     // However slow the machine is, a range that doesn't fit gets no response.
     let waits = |request| {
-        let answer = ask_now(&client, &ETCD_RANGE.method, request, option().timeout(Duration::from_secs(1)));
+        let answer =
+            ask_now(&client, &ETCD_RANGE.method, request, option().timeout(Duration::from_secs(1)));
         matches!(answer, Err(Error::RpcFailure(status)) if status.code() == RpcStatusCode::DEADLINE_EXCEEDED)
     };
 
@@ -70,7 +90,10 @@ fn unread_ranges_delay_only_others_of_their_size() {
 
     let waiting = [unread(&huge), unread(&large)];
     drop(held);
-    assert_eq!(waiting.map(|answer| block_on(answer).expect("it has room now").kvs.len()), [300, 256]);
+    assert_eq!(
+        waiting.map(|answer| block_on(answer).expect("it has room now").kvs.len()),
+        [300, 256]
+    );
 }
 
 #[test]
@@ -85,24 +108,36 @@ fn bursts_wait_and_large_values_are_read_and_deleted_together() {
     assert!(gets.iter().all(|get| get.kvs[0].value == value(7).as_bytes()));
 
     let creations = (0..3_000).map(|at| {
-        let (key, mut request) = (format!("new/{at}"), TxnRequest::new());
+        let key = format!("new/{at}");
+        let mut request = TxnRequest::new();
         request.mut_compare().push_default().key = key.clone().into();
         request.mut_success().push_default().set_request_put(put(&key, "x", 0));
         request.mut_failure().push_default().mut_request_range().key = key.into();
         request
     });
-    assert!(burst(&client, &ETCD_TXN, creations).iter().all(|txn| txn.succeeded), "each one runs once");
+    assert!(
+        burst(&client, &ETCD_TXN, creations).iter().all(|txn| txn.succeeded),
+        "each one runs once"
+    );
 
     let all = call(&client, &ETCD_RANGE, &prefix("large")).expect("a range may have 40 MB");
     assert!(all.kvs.into_iter().map(|kv| kv.value).eq((0..200).map(|at| value(at).into_bytes())));
     let RangeRequest { key, range_end, .. } = prefix("large");
-    let (mut requests, mut responses) = client.duplex_streaming(&ETCD_WATCH.method, option()).expect("it opens");
-    let (mut watch, mut next) = (WatchRequest::new(), || block_on(responses.try_next()).expect("open").expect("open"));
+    let (mut requests, mut responses) =
+        client.duplex_streaming(&ETCD_WATCH.method, option()).expect("it opens");
+    let mut watch = WatchRequest::new();
+    let mut next = || block_on(responses.try_next()).expect("open").expect("open");
     let create = watch.mut_create_request();
-    (create.key, create.range_end, create.prev_kv) = (key.clone(), range_end.clone(), true);
+    create.key = key.clone();
+    create.range_end = range_end.clone();
+    create.prev_kv = true;
     block_on(requests.send((watch, WriteFlags::default()))).expect("it is sent");
     assert!(next().created);
-    let deleted = call(&client, &ETCD_DELETE_RANGE, &DeleteRangeRequest { key, range_end, ..Default::default() });
+    let deleted = call(
+        &client,
+        &ETCD_DELETE_RANGE,
+        &DeleteRangeRequest { key, range_end, ..Default::default() },
+    );
     assert_eq!(deleted.expect("a deletion reads no large value").deleted, 200);
     let parts = [next(), next()].map(|part| (part.fragment, part.events.len()));
     assert_eq!(parts, [(true, 168), (false, 32)], "a response is cut after 32 MiB");
@@ -119,7 +154,10 @@ fn each_page_counts_the_keys_that_were_left_at_its_revision() {
         let mut request = RangeRequest { limit: 10, ..prefix("k") };
         for left in (1..=total).rev().step_by(10) {
             let page = retried(&clients, &ETCD_RANGE, &request);
-            assert_eq!((page.count, page.kvs.len() as i64, page.more), (left, left.min(10), left > 10));
+            assert_eq!(
+                (page.count, page.kvs.len() as i64, page.more),
+                (left, left.min(10), left > 10)
+            );
             if request.revision == 0 {
                 request.revision = page.get_header().revision;
             }
@@ -132,10 +170,14 @@ fn each_page_counts_the_keys_that_were_left_at_its_revision() {
 #[test]
 fn a_value_has_at_most_one_and_a_half_mib() {
     let cluster = Cluster::start(1, &["--bootstrap"]);
-    let (clients, value) = (cluster.stubs(), "x".repeat(1_536 << 10));
+    let clients = cluster.stubs();
+    let value = "x".repeat(1_536 << 10);
     retried(&clients, &ETCD_PUT, &put("k", &value, 0));
-    let refused = ask_now(&clients[0], &ETCD_PUT.method, &put("k", &format!("{value}x"), 0), option());
-    let Err(Error::RpcFailure(status)) = refused else { panic!("the larger value was not refused") };
+    let refused =
+        ask_now(&clients[0], &ETCD_PUT.method, &put("k", &format!("{value}x"), 0), option());
+    let Err(Error::RpcFailure(status)) = refused else {
+        panic!("the larger value was not refused")
+    };
     assert_eq!(
         (status.code(), status.message()),
         (RpcStatusCode::INVALID_ARGUMENT, "etcdserver: request is too large")
@@ -152,11 +194,13 @@ fn the_leader_compacts_the_history_after_the_configured_time() {
     let clients = cluster.stubs();
     retried(&clients, &ETCD_PUT, &put("k", "x", 0));
     let first = RangeRequest { key: b"k".to_vec(), revision: 1, ..RangeRequest::default() };
-    let message = wait_for("a compaction", || match ask_now(&clients[0], &ETCD_RANGE.method, &first, option()) {
-        Err(Error::RpcFailure(status)) if status.code() == RpcStatusCode::OUT_OF_RANGE => {
-            Some(status.message().to_owned())
+    let message = wait_for("a compaction", || {
+        match ask_now(&clients[0], &ETCD_RANGE.method, &first, option()) {
+            Err(Error::RpcFailure(status)) if status.code() == RpcStatusCode::OUT_OF_RANGE => {
+                Some(status.message().to_owned())
+            }
+            _ => None,
         }
-        _ => None,
     });
     assert_eq!(message, "etcdserver: mvcc: required revision has been compacted");
     assert_eq!(retried(&clients, &ETCD_RANGE, &RangeRequest { revision: 0, ..first }).count, 1);

@@ -3,7 +3,9 @@
 use std::process::Command;
 
 use raftgrid_proto::etcd::*;
-use raftgrid_rpc::methods::{ETCD_HASH, ETCD_HASH_KV, ETCD_LEASE_GRANT, ETCD_PUT, ETCD_RANGE, ETCD_TXN};
+use raftgrid_rpc::methods::{
+    ETCD_HASH, ETCD_HASH_KV, ETCD_LEASE_GRANT, ETCD_PUT, ETCD_RANGE, ETCD_TXN,
+};
 
 use crate::etcd::{put, retried};
 use crate::harness::{Cluster, wait_for};
@@ -12,7 +14,14 @@ use crate::harness::{Cluster, wait_for};
 fn etcdctl(cluster: &Cluster, at: usize, args: &[&str]) -> Result<String, String> {
     let mut command = Command::new("etcdctl");
     command
-        .args(["--dial-timeout", "60s", "--command-timeout", "60s", "--endpoints", &cluster.replicas[at].client])
+        .args([
+            "--dial-timeout",
+            "60s",
+            "--command-timeout",
+            "60s",
+            "--endpoints",
+            &cluster.replicas[at].client,
+        ])
         .args(args);
     let output = command.output().expect("etcdctl is installed");
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
@@ -24,18 +33,29 @@ fn etcdctl(cluster: &Cluster, at: usize, args: &[&str]) -> Result<String, String
 
 fn all_keys(cluster: &Cluster) -> Vec<(Vec<u8>, Vec<u8>)> {
     let all = RangeRequest { key: vec![0], range_end: vec![0], ..RangeRequest::default() };
-    retried(&cluster.stubs(), &ETCD_RANGE, &all).kvs.into_iter().map(|kv| (kv.key, kv.value)).collect()
+    retried(&cluster.stubs(), &ETCD_RANGE, &all)
+        .kvs
+        .into_iter()
+        .map(|kv| (kv.key, kv.value))
+        .collect()
 }
 
 #[test]
 fn a_snapshot_brings_the_keys_into_another_cluster() {
-    let (old, new) = (Cluster::start_steady(3, &[]), Cluster::start(1, &["--bootstrap"]));
+    let old = Cluster::start_steady(3, &[]);
+    let new = Cluster::start(1, &["--bootstrap"]);
     let clients = old.stubs();
     // More than a page. The last transaction is larger than a command.
-    for (number, (puts, bytes)) in [[(128, 10); 9].as_slice(), &[(8, 50_000)]].concat().into_iter().enumerate() {
+    for (number, (puts, bytes)) in
+        [[(128, 10); 9].as_slice(), &[(8, 50_000)]].concat().into_iter().enumerate()
+    {
         let mut txn = TxnRequest::new();
         for at in 0..puts {
-            let put = PutRequest { key: vec![255, number as u8, at], value: vec![at; bytes], ..PutRequest::default() };
+            let put = PutRequest {
+                key: vec![255, number as u8, at],
+                value: vec![at; bytes],
+                ..PutRequest::default()
+            };
             txn.success.push_default().set_request_put(put);
         }
         retried(&clients, &ETCD_TXN, &txn);
@@ -43,10 +63,16 @@ fn a_snapshot_brings_the_keys_into_another_cluster() {
     old.client().kv_put("large", &vec![7; 2 << 20], "").expect("a majority runs");
     let wanted = all_keys(&old);
     assert_eq!(wanted.len(), 9 * 128 + 8 + 1);
-    let lease = retried(&clients, &ETCD_LEASE_GRANT, &LeaseGrantRequest { TTL: 3_600, ..Default::default() }).ID;
+    let lease = retried(
+        &clients,
+        &ETCD_LEASE_GRANT,
+        &LeaseGrantRequest { TTL: 3_600, ..Default::default() },
+    )
+    .ID;
     retried(&clients, &ETCD_PUT, &put("lock", "", lease));
 
-    let [file, damaged] = ["keys", "damaged"].map(|name| old.dir.path().join(name).display().to_string());
+    let [file, damaged] =
+        ["keys", "damaged"].map(|name| old.dir.path().join(name).display().to_string());
     // A snapshot is a local read.
     old.wait_caught_up(0);
     etcdctl(&old, 0, &["snapshot", "save", &file]).expect("the replica runs");
@@ -64,7 +90,12 @@ fn all_replicas_have_one_hash_for_a_revision() {
     let cluster = Cluster::start_steady(3, &[]);
     let clients = cluster.stubs();
     let hash = |at: usize, revision| {
-        retried(&clients[at..=at], &ETCD_HASH_KV, &HashKVRequest { revision, ..HashKVRequest::default() }).hash
+        retried(
+            &clients[at..=at],
+            &ETCD_HASH_KV,
+            &HashKVRequest { revision, ..HashKVRequest::default() },
+        )
+        .hash
     };
     let first = retried(&clients, &ETCD_PUT, &put("k", "1", 0)).get_header().revision;
     let wanted = hash(0, first);
@@ -86,16 +117,20 @@ fn etcdctl_adds_updates_and_removes_members() {
     assert!(add("unix://host:1").expect_err("it is not TCP").contains("URLs are invalid"));
     add("http://127.0.0.1:1").expect("a majority runs");
     assert!(add(&url(1)).expect_err("replica 2 has it").contains("already exists"));
-    etcdctl(&cluster, 1, &["member", "update", "4", "--peer-urls", &url(joiner)]).expect("a majority runs");
+    etcdctl(&cluster, 1, &["member", "update", "4", "--peer-urls", &url(joiner)])
+        .expect("a majority runs");
     cluster.env.push(("RAFTGRID_ADVERTISE_ADDRESS".to_owned(), "127.0.0.1".to_owned()));
     cluster.start_replica(joiner);
     cluster.wait_for_voters(&[1, 2, 3, 4]);
     wait_for("its client address", || {
-        etcdctl(&cluster, 0, &["member", "list"]).ok().filter(|list| list.contains(&cluster.replicas[joiner].client))
+        etcdctl(&cluster, 0, &["member", "list"])
+            .ok()
+            .filter(|list| list.contains(&cluster.replicas[joiner].client))
     });
     let leader = cluster.leader();
     let node = cluster.replicas[leader].node;
-    etcdctl(&cluster, (leader + 1) % 4, &["member", "remove", &node.to_string()]).expect("another replica takes over");
+    etcdctl(&cluster, (leader + 1) % 4, &["member", "remove", &node.to_string()])
+        .expect("another replica takes over");
     cluster.kill(leader);
     cluster.wait_for_voters(&(1..=4).filter(|other| *other != node).collect::<Vec<_>>());
 }

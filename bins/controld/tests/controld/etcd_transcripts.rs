@@ -6,7 +6,8 @@ use crate::harness::{Child, Cluster, checkout, free_port, program, python, wait_
 
 /// Starts etcd in the cluster's directory. Returns it with its endpoint.
 fn start_etcd(cluster: &Cluster) -> (Child, String) {
-    let (client, peer) = (free_port(), free_port());
+    let client = free_port();
+    let peer = free_port();
     let url = |port: u16| format!("http://127.0.0.1:{port}");
     let mut etcd = Command::new("etcd");
     etcd.arg("--data-dir").arg(cluster.dir.path().join("etcd"));
@@ -16,7 +17,8 @@ fn start_etcd(cluster: &Cluster) -> (Child, String) {
     let process = cluster.spawn("etcd", &mut etcd);
     let endpoint = format!("127.0.0.1:{client}");
     wait_for("etcd", || {
-        let health = Command::new("etcdctl").args(["endpoint", "health", "--endpoints", &endpoint]).output();
+        let health =
+            Command::new("etcdctl").args(["endpoint", "health", "--endpoints", &endpoint]).output();
         health.expect("etcdctl is installed").status.success().then_some(())
     });
     (process, endpoint)
@@ -26,11 +28,14 @@ fn start_etcd(cluster: &Cluster) -> (Child, String) {
 fn compare(lines_min: usize, transcript: impl Fn(&str) -> String) {
     let cluster = Cluster::start(1, &["--bootstrap"]);
     let (_etcd, endpoint) = start_etcd(&cluster);
-    let (wanted, found) = (transcript(&endpoint), transcript(&cluster.replicas[0].client));
+    let wanted = transcript(&endpoint);
+    let found = transcript(&cluster.replicas[0].client);
     assert!(wanted.lines().count() >= lines_min, "{wanted}");
     let differences: Vec<String> = (wanted.lines().zip(found.lines()).enumerate())
         .filter(|(_, (wanted, found))| wanted != found)
-        .map(|(at, (wanted, found))| format!("line {}\n  etcd:     {wanted}\n  raftgrid: {found}", at + 1))
+        .map(|(at, (wanted, found))| {
+            format!("line {}\n  etcd:     {wanted}\n  raftgrid: {found}", at + 1)
+        })
         .collect();
     assert!(differences.is_empty(), "{}", differences.join("\n"));
     assert_eq!(found.lines().count(), wanted.lines().count(), "{found}");
@@ -46,7 +51,9 @@ fn output(command: &mut Command) -> String {
 #[test]
 fn etcdctl_prints_the_same_for_etcd_and_for_raftgrid() {
     let script = checkout().join("bins/controld/tests/scripts/etcdctl.sh");
-    compare(230, |endpoint| output(Command::new("sh").arg(&script).env("ETCDCTL_ENDPOINTS", endpoint)));
+    compare(230, |endpoint| {
+        output(Command::new("sh").arg(&script).env("ETCDCTL_ENDPOINTS", endpoint))
+    });
 }
 
 #[test]
@@ -58,5 +65,7 @@ fn a_python_client_gets_the_same_from_etcd_and_from_raftgrid() {
 /// `make etcd` builds the client.
 #[test]
 fn a_rust_client_gets_the_same_from_etcd_and_from_raftgrid() {
-    compare(100, |endpoint| output(Command::new(program("../debug/etcd-transcript")).arg(endpoint)));
+    compare(100, |endpoint| {
+        output(Command::new(program("../debug/etcd-transcript")).arg(endpoint))
+    });
 }

@@ -10,9 +10,12 @@ use raftgrid_controllers::limits::KV_SWEEP_DELAY_MS;
 use raftgrid_proto::etcd::*;
 use raftgrid_rpc::answer::ask;
 use raftgrid_rpc::grpcio::{
-    self, CallOption, Client as Stub, ClientDuplexReceiver, ClientDuplexSender, RpcStatusCode, WriteFlags,
+    self, CallOption, Client as Stub, ClientDuplexReceiver, ClientDuplexSender, RpcStatusCode,
+    WriteFlags,
 };
-use raftgrid_rpc::methods::{ETCD_COMPACT, ETCD_DELETE_RANGE, ETCD_PUT, ETCD_RANGE, ETCD_TXN, ETCD_WATCH};
+use raftgrid_rpc::methods::{
+    ETCD_COMPACT, ETCD_DELETE_RANGE, ETCD_PUT, ETCD_RANGE, ETCD_TXN, ETCD_WATCH,
+};
 
 use crate::etcd::{call, put, restart_leader, retried};
 use crate::harness::{Cluster, WAIT_TIMEOUT, wait_for};
@@ -29,7 +32,8 @@ fn key(at: usize) -> String {
     format!("events/{at:03}")
 }
 
-/// Makes each of these revisions with one transaction. Its values are the revision, padded to `width` bytes.
+/// Makes each of these revisions with one transaction. Its values are the revision, padded to
+/// `width` bytes.
 fn write(clients: &[Stub], revisions: Range<i64>, width: usize) {
     for revision in revisions {
         let mut txn = TxnRequest::new();
@@ -69,9 +73,15 @@ impl Watch {
     fn open(client: &Stub, start_revision: i64) -> grpcio::Result<Self> {
         let option = CallOption::default().timeout(WAIT_TIMEOUT * 5);
         let (mut requests, responses) = client.duplex_streaming(&ETCD_WATCH.method, option)?;
-        let (key, range_end) = (b"events/".to_vec(), b"events0".to_vec());
+        let key = b"events/".to_vec();
+        let range_end = b"events0".to_vec();
         let mut request = WatchRequest::new();
-        request.set_create_request(WatchCreateRequest { key, range_end, start_revision, ..Default::default() });
+        request.set_create_request(WatchCreateRequest {
+            key,
+            range_end,
+            start_revision,
+            ..Default::default()
+        });
         block_on(requests.send((request, WriteFlags::default())))?;
         let mut watch = Self { requests, responses };
         assert!(watch.receive()?.created);
@@ -82,12 +92,14 @@ impl Watch {
         block_on(self.responses.try_next())?.ok_or(grpcio::Error::RemoteStopped)
     }
 
-    /// Checks that exactly the events of the `missing` revisions come next. Removes those that came.
+    /// Checks that exactly the events of the `missing` revisions come next. Removes those that
+    /// came.
     fn check(&mut self, missing: &mut Range<i64>) -> grpcio::Result<()> {
         while !missing.is_empty() {
             let response = self.receive()?;
             assert!(!response.canceled, "{response:?}");
-            for (events, revision) in response.get_events().chunks(PUTS_PER_TXN).zip(&mut *missing) {
+            for (events, revision) in response.get_events().chunks(PUTS_PER_TXN).zip(&mut *missing)
+            {
                 assert_eq!(events.len(), PUTS_PER_TXN, "revision {revision} is not whole");
                 for (at, kv) in events.iter().map(Event::get_kv).enumerate() {
                     assert_eq!((kv.mod_revision, kv.get_key()), (revision, key(at).as_bytes()));
@@ -99,10 +111,11 @@ impl Watch {
     }
 }
 
-/// Checks the events of these revisions. Goes to the next replica after `per_stream` of them, and when a
-/// stream breaks. Returns the number of streams.
+/// Checks the events of these revisions. Goes to the next replica after `per_stream` of them, and
+/// when a stream breaks. Returns the number of streams.
 fn follow(clients: &[Stub], revisions: Range<i64>, per_stream: i64) -> i64 {
-    let (mut replicas, mut streams) = (clients.iter().cycle(), 0);
+    let mut replicas = clients.iter().cycle();
+    let mut streams = 0;
     for first in revisions.clone().step_by(per_stream as usize) {
         let mut missing = first..revisions.end.min(first + per_stream);
         wait_for("the next events", || {
@@ -117,11 +130,14 @@ fn follow(clients: &[Stub], revisions: Range<i64>, per_stream: i64) -> i64 {
 /// `make watches` runs the long form.
 #[test]
 fn events_come_once_and_in_order_across_reconnects_kills_and_compactions() {
-    let wanted: i64 = std::env::var("RAFTGRID_WATCH_EVENTS").map_or(100_000, |text| text.parse().expect("a number"));
+    let wanted: i64 = std::env::var("RAFTGRID_WATCH_EVENTS")
+        .map_or(100_000, |text| text.parse().expect("a number"));
     let mut cluster = Cluster::start(3, &[]);
     let clients = cluster.stubs();
     let read = RangeRequest { key: key(0).into_bytes(), ..RangeRequest::default() };
-    let (mut first, mut events, mut streams) = (FIRST, 0, 0);
+    let mut first = FIRST;
+    let mut events = 0;
+    let mut streams = 0;
     while events < wanted {
         let end = first + TXNS_PER_ROUND;
         streams += std::thread::scope(|scope| {
@@ -134,14 +150,17 @@ fn events_come_once_and_in_order_across_reconnects_kills_and_compactions() {
             }
             let reconnecting = scope.spawn(|| follow(&clients, first..end, TXNS_PER_STREAM));
             wait_for("the first writes of the round", || {
-                (retried(&clients, &ETCD_RANGE, &read).get_header().revision > first + TXNS_PER_STREAM).then_some(())
+                (retried(&clients, &ETCD_RANGE, &read).get_header().revision
+                    > first + TXNS_PER_STREAM)
+                    .then_some(())
             });
             compact(&clients, first);
             restart_leader(&mut cluster);
             reconnecting.join().expect("no panic")
         });
         (0..clients.len()).for_each(|at| cluster.wait_caught_up(at));
-        // A leader deletes compacted history only after a delay. Let every eighth one live that long.
+        // A leader deletes compacted history only after a delay. Let every eighth one live that
+        // long.
         if (end - FIRST) / TXNS_PER_ROUND % 8 == 0 {
             std::thread::sleep(Duration::from_millis(KV_SWEEP_DELAY_MS));
         }
@@ -152,7 +171,8 @@ fn events_come_once_and_in_order_across_reconnects_kills_and_compactions() {
     assert!(streams > wanted / 1_000);
 }
 
-/// Calls that arrive together share a log entry. So some entries create the key and delete it again.
+/// Calls that arrive together share a log entry. So some entries create the key and delete it
+/// again.
 #[test]
 fn a_live_watch_gets_every_event_of_a_busy_key() {
     let cluster = Cluster::start(1, &["--bootstrap"]);
@@ -174,8 +194,10 @@ fn a_live_watch_gets_every_event_of_a_busy_key() {
         });
         for _ in 0..200 {
             let option = || CallOption::default().timeout(WAIT_TIMEOUT);
-            let put = ask(&clients[0], &ETCD_PUT.method, &put(&key(0), "", 0), option()).expect("a call");
-            let deletion = ask(&clients[0], &ETCD_DELETE_RANGE.method, &delete, option()).expect("a call");
+            let put =
+                ask(&clients[0], &ETCD_PUT.method, &put(&key(0), "", 0), option()).expect("a call");
+            let deletion =
+                ask(&clients[0], &ETCD_DELETE_RANGE.method, &delete, option()).expect("a call");
             let (put, deletion) = block_on(join(put, deletion));
             assert!(put.is_ok() && deletion.is_ok(), "{put:?} {deletion:?}");
         }
@@ -190,7 +212,8 @@ fn a_watcher_that_never_reads_is_dropped_and_holds_up_no_write() {
     let clients = cluster.stubs();
     let wait_for_watches = |count: f64| {
         wait_for("the number of open watches", || {
-            (cluster.metrics(0).value("raftgrid_streams_open_count{kind=\"watch\"}") == count).then_some(())
+            (cluster.metrics(0).value("raftgrid_streams_open_count{kind=\"watch\"}") == count)
+                .then_some(())
         });
     };
     let own_connection = cluster.stub(0);
@@ -201,11 +224,16 @@ fn a_watcher_that_never_reads_is_dropped_and_holds_up_no_write() {
     write(&clients, missing.clone(), 1_024);
     follow(&clients, missing.clone(), 256);
     wait_for("the end of the watch", || {
-        std::fs::read_to_string(cluster.log(0)).ok()?.contains("ended the watches of a client").then_some(())
+        std::fs::read_to_string(cluster.log(0))
+            .ok()?
+            .contains("ended the watches of a client")
+            .then_some(())
     });
     match stalled.check(&mut missing) {
         // Clients of etcd open their watches again after this status.
-        Err(grpcio::Error::RpcFailure(status)) => assert_eq!(status.code(), RpcStatusCode::UNAVAILABLE, "{status:?}"),
+        Err(grpcio::Error::RpcFailure(status)) => {
+            assert_eq!(status.code(), RpcStatusCode::UNAVAILABLE, "{status:?}")
+        }
         other => panic!("the watch ended with {other:?}"),
     }
     follow(&clients, missing, 256);

@@ -18,9 +18,30 @@ struct Example {
 }
 
 const EXAMPLES: [Example; 8] = [
-    Example { name: "mlp", script: "digits_mlp.py", rounds: "4", shards: "6", arguments: &[], needs: "sklearn" },
-    Example { name: "line", script: "linear_diabetes.py", rounds: "8", shards: "4", arguments: &[], needs: "sklearn" },
-    Example { name: "cnn", script: "digits_cnn.py", rounds: "3", shards: "4", arguments: &[], needs: "jax, sklearn" },
+    Example {
+        name: "mlp",
+        script: "digits_mlp.py",
+        rounds: "4",
+        shards: "6",
+        arguments: &[],
+        needs: "sklearn",
+    },
+    Example {
+        name: "line",
+        script: "linear_diabetes.py",
+        rounds: "8",
+        shards: "4",
+        arguments: &[],
+        needs: "sklearn",
+    },
+    Example {
+        name: "cnn",
+        script: "digits_cnn.py",
+        rounds: "3",
+        shards: "4",
+        arguments: &[],
+        needs: "jax, sklearn",
+    },
     Example {
         name: "torch",
         script: "digits_torch.py",
@@ -82,7 +103,12 @@ impl Example {
             .envs([("OPENBLAS_NUM_THREADS", "1"), ("OMP_NUM_THREADS", "1")])
             .output()
             .expect("Python runs");
-        assert!(output.status.success(), "{}: {}", self.name, String::from_utf8_lossy(&output.stderr));
+        assert!(
+            output.status.success(),
+            "{}: {}",
+            self.name,
+            String::from_utf8_lossy(&output.stderr)
+        );
         let text = String::from_utf8(output.stdout).expect("text");
         let line = text.lines().find_map(|line| line.strip_prefix("model sha256="));
         line.unwrap_or_else(|| panic!("{} prints no model: {text}", self.name)).to_owned()
@@ -92,12 +118,33 @@ impl Example {
         let path = self.path();
         let mut line = vec!["train", path.as_str(), "--name", self.name, "--rounds", self.rounds];
         // The bits depend on the number of threads.
-        line.extend(["--set", "task.env.OPENBLAS_NUM_THREADS=1", "--set", "task.env.OMP_NUM_THREADS=1"]);
+        line.extend([
+            "--set",
+            "task.env.OPENBLAS_NUM_THREADS=1",
+            "--set",
+            "task.env.OMP_NUM_THREADS=1",
+        ]);
         let endpoints = cluster.endpoints().join(",");
-        line.extend_from_slice(&["--shards", self.shards, "--workers", "2", "--endpoints", &endpoints, "--"]);
+        line.extend_from_slice(&[
+            "--shards",
+            self.shards,
+            "--workers",
+            "2",
+            "--endpoints",
+            &endpoints,
+            "--",
+        ]);
         line.extend_from_slice(self.arguments);
-        let output = Command::new(crate::harness::program("gridctl")).args(&line).output().expect("gridctl runs");
-        assert!(output.status.success(), "{}: {}", self.name, String::from_utf8_lossy(&output.stderr));
+        let output = Command::new(crate::harness::program("gridctl"))
+            .args(&line)
+            .output()
+            .expect("gridctl runs");
+        assert!(
+            output.status.success(),
+            "{}: {}",
+            self.name,
+            String::from_utf8_lossy(&output.stderr)
+        );
     }
 
     /// Waits for the job and returns the SHA-256 of its model.
@@ -105,7 +152,8 @@ impl Example {
         let (code, out, errors) = cluster.gridctl(&["job", "wait", self.name, "--timeout", "180s"]);
         assert_eq!(code, 0, "{}: {out}{errors}", self.name);
         let file = folder.join(self.name);
-        let (model, to) = (format!("{}/model@latest", self.name), file.display().to_string());
+        let model = format!("{}/model@latest", self.name);
+        let to = file.display().to_string();
         let (code, out, errors) = cluster.gridctl(&["artifact", "get", &model, "-f", &to]);
         assert_eq!(code, 0, "{}: {out}{errors}", self.name);
         let bytes = std::fs::read(file).expect("the model is there");
@@ -119,7 +167,8 @@ fn each_example_produces_the_same_model_on_a_cluster_and_alone() {
     for number in 1..=2 {
         cluster.start_worker(&format!("worker-{number}"));
     }
-    let (run, left): (Vec<&Example>, Vec<&Example>) = EXAMPLES.iter().partition(|example| example.can_run());
+    let (run, left): (Vec<&Example>, Vec<&Example>) =
+        EXAMPLES.iter().partition(|example| example.can_run());
     for example in left {
         println!("{} needs {}, which is not installed", example.name, example.needs);
     }

@@ -3,8 +3,8 @@
 //! keep accepting writes and agree.
 //!
 //! The test leaves out messages that Raft must believe, such as a higher term or entries of a
-//! leader. Raft does not protect against a member that lies consistently. The tests of `raft-driver`
-//! send such messages to copies of a replica.
+//! leader. Raft does not protect against a member that lies consistently. The tests of
+//! `raft-driver` send such messages to copies of a replica.
 //!
 //! `RAFTGRID_HOSTILE_MESSAGES` sets the number of messages (`make hostile` sends 1,000,000); the
 //! default is 50,000.
@@ -90,7 +90,11 @@ impl ForgedMessage {
     const REQUEST_SNAPSHOT: u32 = 13;
 
     fn new(kind: u64, to: u64) -> Self {
-        Self::default().with(Self::TYPE, kind).with(Self::TO, to).with(Self::FROM, HOSTILE).with(Self::TERM, 1)
+        Self::default()
+            .with(Self::TYPE, kind)
+            .with(Self::TO, to)
+            .with(Self::FROM, HOSTILE)
+            .with(Self::TERM, 1)
     }
 
     fn with(mut self, field: u32, value: u64) -> Self {
@@ -132,9 +136,9 @@ fn raft_message(rng: &mut SplitMix64, to: u64) -> (Vec<u8>, bool) {
             ForgedMessage::REJECT_HINT,
             ForgedMessage::REQUEST_SNAPSHOT,
         ];
-        fields
-            .into_iter()
-            .fold(forged.with(ForgedMessage::TERM, rng.number()), |forged, field| forged.with(field, rng.number()))
+        fields.into_iter().fold(forged.with(ForgedMessage::TERM, rng.number()), |forged, field| {
+            forged.with(field, rng.number())
+        })
     };
     let forged = ForgedMessage::new(kind, to);
     let forged = match rng.below(12) {
@@ -142,7 +146,10 @@ fn raft_message(rng: &mut SplitMix64, to: u64) -> (Vec<u8>, bool) {
         1 => {
             // A valid message that loses one bit or its end. It claims to be from another node, so
             // that it is refused even if the change does no harm.
-            let mut bytes = any(rng, forged).with(ForgedMessage::FROM, 9).with(ForgedMessage::REJECT_HINT, 0).encode();
+            let mut bytes = any(rng, forged)
+                .with(ForgedMessage::FROM, 9)
+                .with(ForgedMessage::REJECT_HINT, 0)
+                .encode();
             let at = rng.below(bytes.len() as u64) as usize;
             if rng.below(2) == 0 {
                 bytes.truncate(at);
@@ -162,23 +169,31 @@ fn raft_message(rng: &mut SplitMix64, to: u64) -> (Vec<u8>, bool) {
             let receiver = [0, other, HOSTILE, 9][rng.below(4) as usize];
             any(rng, forged.with(ForgedMessage::TO, receiver))
         }
-        5 => forged.with(ForgedMessage::TERM, [0, TERM_MAX + 1 + rng.below(9), u64::MAX][rng.below(3) as usize]),
+        5 => forged.with(
+            ForgedMessage::TERM,
+            [0, TERM_MAX + 1 + rng.below(9), u64::MAX][rng.below(3) as usize],
+        ),
         // Indexes that no log reaches, also as the commit index.
         6 => {
-            let field =
-                [ForgedMessage::INDEX, ForgedMessage::COMMIT, ForgedMessage::REJECT_HINT][rng.below(3) as usize];
+            let field = [ForgedMessage::INDEX, ForgedMessage::COMMIT, ForgedMessage::REJECT_HINT]
+                [rng.below(3) as usize];
             forged.with(field, INDEX_MAX + 1 + rng.below(u64::MAX - INDEX_MAX))
         }
-        7 => ForgedMessage::new(LOCAL[rng.below(9) as usize], to).with(ForgedMessage::INDEX, rng.below(99)),
+        7 => ForgedMessage::new(LOCAL[rng.below(9) as usize], to)
+            .with(ForgedMessage::INDEX, rng.below(99)),
         8 => {
             // Invalid appends: without an anchor, with a gap, with falling or future terms, or too
             // large.
-            let anchored =
-                ForgedMessage::new(APPEND, to).with(ForgedMessage::INDEX, 5).with(ForgedMessage::LOG_TERM, 1);
+            let anchored = ForgedMessage::new(APPEND, to)
+                .with(ForgedMessage::INDEX, 5)
+                .with(ForgedMessage::LOG_TERM, 1);
             let entry = |index, term| (index, term, b"x".to_vec());
             let kinds = if rng.below(200) == 0 { 5 } else { 4 };
             let (mut forged, entries) = match rng.below(kinds) {
-                0 => (ForgedMessage::new(APPEND, to).with(ForgedMessage::INDEX, 1 + rng.below(99)), vec![entry(6, 1)]),
+                0 => (
+                    ForgedMessage::new(APPEND, to).with(ForgedMessage::INDEX, 1 + rng.below(99)),
+                    vec![entry(6, 1)],
+                ),
                 1 => (anchored, vec![entry(7 + rng.below(9), 1)]),
                 2 => (anchored, vec![entry(6, 1), entry(6, 1)]),
                 3 => (anchored, vec![entry(6, 2 + rng.below(9))]),
@@ -189,7 +204,8 @@ fn raft_message(rng: &mut SplitMix64, to: u64) -> (Vec<u8>, bool) {
         }
         9 => match rng.below(3) {
             0 => ForgedMessage::new(TIMEOUT_NOW, to),
-            1 => ForgedMessage::new(APPEND_RESPONSE, to).with(ForgedMessage::REQUEST_SNAPSHOT, 1 + rng.below(99)),
+            1 => ForgedMessage::new(APPEND_RESPONSE, to)
+                .with(ForgedMessage::REQUEST_SNAPSHOT, 1 + rng.below(99)),
             _ => ForgedMessage::new(SNAPSHOT, to),
         },
         // A message of an old term. Raft ignores it, so the driver need not refuse it. Only its
@@ -199,8 +215,9 @@ fn raft_message(rng: &mut SplitMix64, to: u64) -> (Vec<u8>, bool) {
             let forged = ForgedMessage::new(kind, to)
                 .with(ForgedMessage::INDEX, rng.below(1 << 40))
                 .with(ForgedMessage::LOG_TERM, 1);
-            let forged =
-                forged.with(ForgedMessage::COMMIT, rng.below(1 << 40)).with(ForgedMessage::REJECT, rng.below(2));
+            let forged = forged
+                .with(ForgedMessage::COMMIT, rng.below(1 << 40))
+                .with(ForgedMessage::REJECT, rng.below(2));
             return (forged.encode(), false);
         }
         _ => any(rng, forged).with(ForgedMessage::TERM, 0),
@@ -242,10 +259,16 @@ impl Attacker {
         let unbounded = (0..2).map(|at| {
             let options = ChannelBuilder::new(env.clone()).use_local_subchannel_pool(true);
             let node = cluster.replicas[at].node;
-            let options = with_identity(options, &dir.join("ca.pem"), pair(&files(dir, HOSTILE)), node);
+            let options =
+                with_identity(options, &dir.join("ca.pem"), pair(&files(dir, HOSTILE)), node);
             (node, Client::new(options.connect(&cluster.replicas[at].raft)))
         });
-        Self { cluster_id: cluster_id(cluster), victims, unbounded: unbounded.collect(), rng: SplitMix64::new(7) }
+        Self {
+            cluster_id: cluster_id(cluster),
+            victims,
+            unbounded: unbounded.collect(),
+            rng: SplitMix64::new(7),
+        }
     }
 
     fn hello(&self, to: u64) -> PeerHello {
@@ -257,7 +280,8 @@ impl Attacker {
     fn send_raft_messages(&mut self, to: u64, count: u64, tally: &mut Tally) {
         let client = self.victims[&to].clone();
         let option = CallOption::default();
-        let (mut sender, receiver) = client.client_streaming(&methods::PEER_RAFT.method, option).expect("started");
+        let (mut sender, receiver) =
+            client.client_streaming(&methods::PEER_RAFT.method, option).expect("started");
         let mut left = count;
         let mut first = Some(self.hello(to));
         while left > 0 {
@@ -322,24 +346,36 @@ impl Attacker {
         let rng = &mut self.rng;
         let code = match rng.below(6) {
             0 => {
-                let mut chunk =
-                    SnapshotChunk { hello: hello.into(), message: rng.short_bytes(99), ..Default::default() };
-                (chunk.index, chunk.term, chunk.offset) = (rng.number(), rng.number(), 1 + rng.number() / 2);
-                chunk.set_file(["../../escape", "/etc/passwd", "", "a", "\u{0}"][rng.below(5) as usize].to_owned());
+                let mut chunk = SnapshotChunk {
+                    hello: hello.into(),
+                    message: rng.short_bytes(99),
+                    ..Default::default()
+                };
+                chunk.index = rng.number();
+                chunk.term = rng.number();
+                chunk.offset = 1 + rng.number() / 2;
+                chunk.set_file(
+                    ["../../escape", "/etc/passwd", "", "a", "\u{0}"][rng.below(5) as usize]
+                        .to_owned(),
+                );
                 chunk.set_data(rng.short_bytes(999));
                 chunk.set_snapshot("n".repeat(rng.below(5_000) as usize));
                 chunk.set_resumed(rng.below(2) == 0);
                 Self::stream(&self.victims[&to], &methods::PEER_SNAPSHOT, chunk, tally)
             }
             1 => {
-                let mut request = SnapshotProgressRequest { hello: hello.into(), ..Default::default() };
-                (request.index, request.term) = (rng.number(), rng.number());
+                let mut request =
+                    SnapshotProgressRequest { hello: hello.into(), ..Default::default() };
+                request.index = rng.number();
+                request.term = rng.number();
                 request.set_snapshot("../x".to_owned());
                 self.unary(to, &methods::PEER_SNAPSHOT_PROGRESS, &request, tally)
             }
             2 => {
                 let mut chunk = FragmentChunk { hello: hello.into(), ..Default::default() };
-                (chunk.artifact_id, chunk.offset, chunk.total_bytes) = (rng.number(), rng.number(), rng.number());
+                chunk.artifact_id = rng.number();
+                chunk.offset = rng.number();
+                chunk.total_bytes = rng.number();
                 chunk.set_fragment(rng.next_u64());
                 chunk.set_digest(rng.short_bytes(40));
                 chunk.set_data(rng.short_bytes(999));
@@ -351,8 +387,15 @@ impl Attacker {
                 request.artifact_id = rng.number();
                 request.set_fragment(rng.next_u64());
                 let option = CallOption::default().timeout(WAIT_TIMEOUT);
-                let got = self.victims[&to].server_streaming(&methods::PEER_GET_FRAGMENT.method, &request, option);
-                count_status(block_on(got.expect("started").try_collect::<Vec<_>>()).map(|_| ()), tally)
+                let got = self.victims[&to].server_streaming(
+                    &methods::PEER_GET_FRAGMENT.method,
+                    &request,
+                    option,
+                );
+                count_status(
+                    block_on(got.expect("started").try_collect::<Vec<_>>()).map(|_| ()),
+                    tally,
+                )
             }
             4 => {
                 let mut request = ForwardRequest { hello: hello.into(), ..Default::default() };
@@ -378,7 +421,9 @@ impl Attacker {
             }
         };
         assert!(
-            right || code == RpcStatusCode::FAILED_PRECONDITION || code == RpcStatusCode::RESOURCE_EXHAUSTED,
+            right
+                || code == RpcStatusCode::FAILED_PRECONDITION
+                || code == RpcStatusCode::RESOURCE_EXHAUSTED,
             "{code}"
         );
     }
@@ -402,7 +447,10 @@ fn count_status(ended: Result<(), Error>, tally: &mut Tally) -> RpcStatusCode {
         Err(other) => panic!("{other}"),
     };
     // The victim must not have ended or hang.
-    assert!(!matches!(code, RpcStatusCode::UNAVAILABLE | RpcStatusCode::DEADLINE_EXCEEDED), "{code}");
+    assert!(
+        !matches!(code, RpcStatusCode::UNAVAILABLE | RpcStatusCode::DEADLINE_EXCEEDED),
+        "{code}"
+    );
     *tally.codes.entry(code.to_string()).or_default() += 1;
     code
 }
@@ -410,7 +458,8 @@ fn count_status(ended: Result<(), Error>, tally: &mut Tally) -> RpcStatusCode {
 /// Returns the number of messages that a replica dropped, and of streams that it refused.
 fn refusals(cluster: &Cluster, at: usize) -> (f64, f64) {
     let seen = cluster.metrics(at);
-    let dropped = seen.0.lines().filter(|line| line.starts_with("raftgrid_peer_messages_dropped_total{"));
+    let dropped =
+        seen.0.lines().filter(|line| line.starts_with("raftgrid_peer_messages_dropped_total{"));
     let dropped = dropped.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum();
     (dropped, seen.value("raftgrid_peer_streams_refused_total"))
 }
@@ -418,7 +467,8 @@ fn refusals(cluster: &Cluster, at: usize) -> (f64, f64) {
 #[test]
 fn a_hostile_member_with_a_certificate_harms_no_replica() {
     let messages = std::env::var("RAFTGRID_HOSTILE_MESSAGES").ok();
-    let messages: u64 = messages.map_or(MESSAGES_DEFAULT, |number| number.parse().expect("a number of messages"));
+    let messages: u64 =
+        messages.map_or(MESSAGES_DEFAULT, |number| number.parse().expect("a number of messages"));
     let (cluster, dir) = prepare(3);
     for at in 0..2 {
         cluster.start_replica(at);
@@ -451,9 +501,15 @@ fn a_hostile_member_with_a_certificate_harms_no_replica() {
     let after = [refusals(&cluster, 0), refusals(&cluster, 1)];
     let dropped: f64 = after.iter().zip(&before).map(|(after, before)| after.0 - before.0).sum();
     let refused: f64 = after.iter().zip(&before).map(|(after, before)| after.1 - before.1).sum();
-    println!("{tally:?}; {dropped} messages dropped, {refused} streams refused, {} tasks submitted", written.len());
+    println!(
+        "{tally:?}; {dropped} messages dropped, {refused} streams refused, {} tasks submitted",
+        written.len()
+    );
     assert!(dropped >= tally.must_refuse as f64, "{dropped} of {} were dropped", tally.must_refuse);
-    assert_eq!(refused, tally.wrong_hellos as f64, "each stream with a wrong hello is counted, and no other");
+    assert_eq!(
+        refused, tally.wrong_hellos as f64,
+        "each stream with a wrong hello is counted, and no other"
+    );
     for at in 0..2 {
         assert!(cluster.exit_status(at).is_none(), "replica {at} ended");
         let log = std::fs::read_to_string(cluster.log(at)).expect("it logs");

@@ -52,7 +52,8 @@ impl Reply {
     /// Returns the messages of a stream that has ended well.
     fn messages(&self) -> Vec<Value> {
         assert!(self.head.contains("text/event-stream"), "{self:?}");
-        let events = self.body.strip_suffix("event: end\ndata: {}\n\n").expect("the last event is `end`");
+        let events =
+            self.body.strip_suffix("event: end\ndata: {}\n\n").expect("the last event is `end`");
         let data = events.lines().filter_map(|line| line.strip_prefix("data: "));
         data.map(|text| serde_json::from_str(text).expect("an event has JSON")).collect()
     }
@@ -75,11 +76,24 @@ impl Curl {
 
     fn get(&self, path: &str) -> Reply {
         let mut command = Command::new("curl");
-        command.args(["-q", "-si", "--noproxy", "*", "-H", "Expect:", "-m", &WAIT_TIMEOUT.as_secs().to_string()]);
+        command.args([
+            "-q",
+            "-si",
+            "--noproxy",
+            "*",
+            "-H",
+            "Expect:",
+            "-m",
+            &WAIT_TIMEOUT.as_secs().to_string(),
+        ]);
         if let Some(uid) = self.uid {
             command.uid(uid);
         }
-        let output = command.args(&self.options).arg(format!("{}{path}", self.url)).output().expect("curl runs");
+        let output = command
+            .args(&self.options)
+            .arg(format!("{}{path}", self.url))
+            .output()
+            .expect("curl runs");
         let text = String::from_utf8_lossy(&output.stdout);
         let (head, body) = text.split_once("\r\n\r\n").unwrap_or_default();
         let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap_or(0);
@@ -88,7 +102,9 @@ impl Curl {
 
     /// `body` is a text, or @FILE.
     fn post(&self, method: &str, body: &str) -> Reply {
-        self.with("-H", "Content-Type: application/json").with("--data-binary", body).get(&format!("/v1/{method}"))
+        self.with("-H", "Content-Type: application/json")
+            .with("--data-binary", body)
+            .get(&format!("/v1/{method}"))
     }
 
     fn whoami(&self) -> Reply {
@@ -102,7 +118,8 @@ impl Curl {
     /// Creates a user and returns its token.
     fn add_user(&self, role: &str) -> String {
         let token = Token::generate(TokenKind::User);
-        let request = json!({"tokenSha256": base64(&token.sha256()), "principal": "lab/ada", "role": role});
+        let request =
+            json!({"tokenSha256": base64(&token.sha256()), "principal": "lab/ada", "role": role});
         self.post("AuthService/CreateToken", &request.to_string()).ok();
         token.expose().to_owned()
     }
@@ -112,8 +129,12 @@ fn base64(bytes: &[u8]) -> String {
     const DIGITS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut text = String::new();
     for group in bytes.chunks(3) {
-        let bits = (0..3).fold(0_usize, |bits, at| (bits << 8) | usize::from(group.get(at).copied().unwrap_or(0)));
-        let digit = |at: usize| if at > group.len() { '=' } else { char::from(DIGITS[(bits >> (18 - 6 * at)) & 63]) };
+        let bits = (0..3).fold(0_usize, |bits, at| {
+            (bits << 8) | usize::from(group.get(at).copied().unwrap_or(0))
+        });
+        let digit = |at: usize| {
+            if at > group.len() { '=' } else { char::from(DIGITS[(bits >> (18 - 6 * at)) & 63]) }
+        };
         text.extend((0..4).map(digit));
     }
     text
@@ -127,7 +148,11 @@ fn start(flags: &[&str]) -> (Cluster, Curl) {
 }
 
 fn submit(curl: &Curl, task_id: &str) -> Reply {
-    let request = json!({"task_type": "command", "taskId": task_id, "taskData": base64(br#"{"argv":["true"]}"#)});
+    let request = json!({
+        "task_type": "command",
+        "taskId": task_id,
+        "taskData": base64(br#"{"argv":["true"]}"#),
+    });
     curl.post("TaskService/SubmitTask", &request.to_string())
 }
 
@@ -136,7 +161,8 @@ fn watch(cluster: &Cluster, task_id: &str) -> TcpStream {
     let mut stream = TcpStream::connect(&cluster.replicas[0].http).expect("the port is open");
     stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a timeout can be set");
     let body = json!({"taskId": task_id}).to_string();
-    let head = "POST /v1/TaskService/WatchTask HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json";
+    let head = "POST /v1/TaskService/WatchTask HTTP/1.1\r\nHost: localhost\r\nContent-Type: \
+                application/json";
     write!(stream, "{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).expect("it is sent");
     read_until(&mut stream, "data: {");
     stream
@@ -156,8 +182,14 @@ fn read_until(stream: &mut TcpStream, end: &str) -> String {
 fn a_task_is_submitted_read_and_watched() {
     let (cluster, curl) = start(&[]);
     let submitted = submit(&curl, "one").ok();
-    assert!(submitted["position"].is_string() && submitted.get("existing").is_none(), "{submitted}");
-    assert_eq!(curl.post("TaskService/GetTask", r#"{"taskId": "one"}"#).ok()["task"]["taskType"], "command");
+    assert!(
+        submitted["position"].is_string() && submitted.get("existing").is_none(),
+        "{submitted}"
+    );
+    assert_eq!(
+        curl.post("TaskService/GetTask", r#"{"taskId": "one"}"#).ok()["task"]["taskType"],
+        "command"
+    );
 
     // Streams and idle connections displace neither each other nor a health check.
     let many = raftgrid_http::limits::CONNECTIONS_MAX + 1;
@@ -181,29 +213,43 @@ fn an_artifact_is_uploaded_and_downloaded() {
     let file = cluster.dir.path().join("lines");
     let upload = |name: &str, total_bytes: usize, end: &str| {
         let line = |(at, data): (usize, &[u8])| {
-            let (offset, crc32c) = (at * 300_000, crc32c::crc32c(data));
-            json!({"name": name, "totalBytes": total_bytes, "data": base64(data), "offset": offset, "crc32c": crc32c})
-                .to_string()
+            let offset = at * 300_000;
+            let crc32c = crc32c::crc32c(data);
+            json!({
+                "name": name,
+                "totalBytes": total_bytes,
+                "data": base64(data),
+                "offset": offset,
+                "crc32c": crc32c,
+            })
+            .to_string()
         };
         let lines: Vec<String> = bytes.chunks(300_000).enumerate().map(line).collect();
         std::fs::write(&file, lines.join("\n") + end).expect("the directory is writable");
         curl.post("ArtifactService/Put", &format!("@{}", file.display()))
     };
-    upload("broken", bytes.len() + 1, "\n{").assert_error(400, "INVALID_ARGUMENT", "PutArtifactChunk");
-    upload("long", bytes.len(), &" ".repeat(raftgrid_http_api::limits::JSON_BYTES_MAX)).assert_error(
-        413,
+    upload("broken", bytes.len() + 1, "\n{").assert_error(
+        400,
         "INVALID_ARGUMENT",
-        "",
+        "PutArtifactChunk",
     );
-    let without_size = json!({"name": "broken", "data": base64(b"a"), "crc32c": crc32c::crc32c(b"a")});
-    curl.post("ArtifactService/Put", &without_size.to_string()).assert_error(400, "INVALID_ARGUMENT", "total_bytes");
+    upload("long", bytes.len(), &" ".repeat(raftgrid_http_api::limits::JSON_BYTES_MAX))
+        .assert_error(413, "INVALID_ARGUMENT", "");
+    let without_size =
+        json!({"name": "broken", "data": base64(b"a"), "crc32c": crc32c::crc32c(b"a")});
+    curl.post("ArtifactService/Put", &without_size.to_string()).assert_error(
+        400,
+        "INVALID_ARGUMENT",
+        "total_bytes",
+    );
     upload("whole", bytes.len(), "").ok();
     assert_eq!(curl.post("ArtifactService/Stat", r#"{"artifact": "broken"}"#).ok(), json!({}));
     let chunks = curl.post("ArtifactService/Get", r#"{"artifact": "whole"}"#).messages();
     assert!(!chunks.is_empty());
     let mut end = bytes.len();
     for chunk in chunks.iter().rev() {
-        let start: usize = chunk["offset"].as_str().map_or(0, |offset| offset.parse().expect("it is a number"));
+        let start: usize =
+            chunk["offset"].as_str().map_or(0, |offset| offset.parse().expect("it is a number"));
         assert!(chunk["data"] == base64(&bytes[start..end]), "the chunk at {start} differs");
         end = start;
     }
@@ -213,18 +259,36 @@ fn an_artifact_is_uploaded_and_downloaded() {
 #[test]
 fn errors_have_a_status_and_a_code() {
     let (_cluster, curl) = start(&[]);
-    curl.post("JobService/List", r#"{"colour": 1}"#).assert_error(400, "INVALID_ARGUMENT", "colour");
+    curl.post("JobService/List", r#"{"colour": 1}"#).assert_error(
+        400,
+        "INVALID_ARGUMENT",
+        "colour",
+    );
     curl.post("JobService/List", "{} {}").assert_error(400, "INVALID_ARGUMENT", "trailing");
     curl.post("TaskService/CancelTask", r#"{"taskId": "none"}"#).assert_error(404, "NOT_FOUND", "");
     for hidden in ["PeerService/Propose", "TaskService/Session", "WorkerdService/Hello"] {
         curl.post(hidden, "{}").assert_error(404, "NOT_FOUND", "openapi.json");
     }
-    curl.with("-d", "{}").get("/v1/JobService/List").assert_error(415, "INVALID_ARGUMENT", "Content-Type");
-    let preflight = curl.with("-X", "OPTIONS").with("-H", "Origin: http://a.example").get("/v1/JobService/List");
+    curl.with("-d", "{}").get("/v1/JobService/List").assert_error(
+        415,
+        "INVALID_ARGUMENT",
+        "Content-Type",
+    );
+    let preflight = curl
+        .with("-X", "OPTIONS")
+        .with("-H", "Origin: http://a.example")
+        .get("/v1/JobService/List");
     preflight.assert_error(405, "INVALID_ARGUMENT", "POST");
-    assert!(!preflight.head.contains("access-control") && preflight.head.contains("frame-ancestors 'none'"));
+    assert!(
+        !preflight.head.contains("access-control")
+            && preflight.head.contains("frame-ancestors 'none'")
+    );
     // On a slow machine, the error comes as an event.
-    assert!(curl.post("TaskService/WatchTask", r#"{"taskId": "none"}"#).body.contains(r#""code":"NOT_FOUND""#));
+    assert!(
+        curl.post("TaskService/WatchTask", r#"{"taskId": "none"}"#)
+            .body
+            .contains(r#""code":"NOT_FOUND""#)
+    );
 }
 
 #[test]
@@ -240,7 +304,8 @@ fn a_token_has_its_role_and_its_rate() {
     for wrong in [Token::generate(TokenKind::User).expose(), "two words"] {
         curl.with_token(wrong).whoami().assert_error(401, "UNAUTHENTICATED", "token");
     }
-    let limited = wait_for("the limit", || (0..5).map(|_| reader.whoami()).find(|reply| reply.status != 200));
+    let limited =
+        wait_for("the limit", || (0..5).map(|_| reader.whoami()).find(|reply| reply.status != 200));
     limited.assert_error(429, "RESOURCE_EXHAUSTED", r#""reason":"RATE_LIMITED""#);
     assert!(limited.head.contains("retry-after: "), "{limited:?}");
 }
@@ -251,7 +316,12 @@ fn other_sites_are_refused_and_audited_with_their_address() {
     let own = curl.with("-H", &format!("Origin: {}", curl.url));
     assert_eq!(own.whoami().ok()["identity"]["proof"], "PROOF_LOCAL_USER");
     let visitor = curl.with("--interface", "127.0.0.9");
-    for header in ["Host: evil.example", "Origin: http://evil.example", "Origin: http://127.0.0.1:1", "Origin: null"] {
+    for header in [
+        "Host: evil.example",
+        "Origin: http://evil.example",
+        "Origin: http://127.0.0.1:1",
+        "Origin: null",
+    ] {
         submit(&visitor.with("-H", header), "one").assert_error(401, "UNAUTHENTICATED", "header");
     }
     assert_eq!(cluster.metrics(0).value("raftgrid_auth_refused_total{reason=\"anonymous\"}"), 4.0);
@@ -260,10 +330,14 @@ fn other_sites_are_refused_and_audited_with_their_address() {
     wait_for("the audit log", || std::fs::read_to_string(&log).ok().filter(is_recorded));
 
     let mut metadata = MetadataBuilder::new();
-    metadata.add_bytes(relay::METADATA_KEY, b"guess ipv4:10.0.0.1:1 1 4").expect("the key is valid");
+    metadata
+        .add_bytes(relay::METADATA_KEY, b"guess ipv4:10.0.0.1:1 1 4")
+        .expect("the key is valid");
     let option = CallOption::default().headers(metadata.build()).timeout(WAIT_TIMEOUT);
     let forged = cluster.stub(0).unary_call(&WHOAMI.method, &Default::default(), option);
-    assert!(matches!(forged, Err(Error::RpcFailure(status)) if status.code() == RpcStatusCode::UNAUTHENTICATED));
+    assert!(
+        matches!(forged, Err(Error::RpcFailure(status)) if status.code() == RpcStatusCode::UNAUTHENTICATED)
+    );
 }
 
 #[test]
@@ -303,10 +377,15 @@ fn https_needs_tokens_and_follows_the_certificate() {
     curl.whoami().assert_error(401, "UNAUTHENTICATED", "no token");
     curl.get("/metrics").assert_error(401, "UNAUTHENTICATED", "no token");
 
-    let file = std::fs::read(cluster.data_dir(0).join("admin.json")).expect("the replica has written it");
+    let file =
+        std::fs::read(cluster.data_dir(0).join("admin.json")).expect("the replica has written it");
     let file: Value = serde_json::from_slice(&file).expect("it is JSON");
     let admin = curl.with_token(file["token"].as_str().expect("it has a token"));
-    curl.with_token(&admin.add_user("ROLE_READER")).get("/metrics").assert_error(403, "PERMISSION_DENIED", "operator");
+    curl.with_token(&admin.add_user("ROLE_READER")).get("/metrics").assert_error(
+        403,
+        "PERMISSION_DENIED",
+        "operator",
+    );
     assert_eq!(curl.with_token(&admin.add_user("ROLE_OPERATOR")).get("/metrics").status, 200);
 
     let renewed = cluster.dir.path().join("renewed");
@@ -322,7 +401,9 @@ fn openapi_has_every_method_and_every_schema() {
     let (_cluster, curl) = start(&[]);
     let reply = curl.get("/v1/openapi.json");
     let document = reply.ok();
-    let served = RULES.iter().filter(|(_, ty, rule)| rule.need != Need::OtherPort && !matches!(ty, MethodType::Duplex));
+    let served = RULES
+        .iter()
+        .filter(|(_, ty, rule)| rule.need != Need::OtherPort && !matches!(ty, MethodType::Duplex));
     for name in served.filter_map(|(path, _, _)| path.strip_prefix("/raftgrid.v1.")) {
         assert!(document["paths"][format!("/v1/{name}")]["post"]["x-role"].is_string(), "{name}");
     }
@@ -331,5 +412,8 @@ fn openapi_has_every_method_and_every_schema() {
         assert!(document.pointer(pointer).is_some_and(Value::is_object), "{pointer}");
     }
     let offset = &document["components"]["schemas"]["GetArtifactRequest"]["properties"]["offset"];
-    assert_eq!(*offset, json!({"type": "string", "format": "uint64", "description": "first byte to send"}));
+    assert_eq!(
+        *offset,
+        json!({"type": "string", "format": "uint64", "description": "first byte to send"})
+    );
 }

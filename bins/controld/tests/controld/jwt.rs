@@ -23,7 +23,8 @@ fn token(role: &str, expiry_s: u64) -> Token {
         "iss": "https://id.example", "aud": "raftgrid", "sub": "anna", "exp": expiry_s,
         "realm_access": {"roles": [role]}, "groups": ["cn=cv"],
     });
-    let parts = [json!({"alg": "EdDSA"}), claims].map(|part| BASE64_URL_SAFE_NO_PAD.encode(part.to_string()));
+    let parts = [json!({"alg": "EdDSA"}), claims]
+        .map(|part| BASE64_URL_SAFE_NO_PAD.encode(part.to_string()));
     let message = parts.join(".");
     let signature = BASE64_URL_SAFE_NO_PAD.encode(key_pair().sign(message.as_bytes()));
     Token::parse(&format!("{message}.{signature}")).expect("it is ASCII")
@@ -31,7 +32,11 @@ fn token(role: &str, expiry_s: u64) -> Token {
 
 /// Returns the path of a new file with the public key.
 fn write_keys(dir: &Path) -> String {
-    let key = json!({"kty": "OKP", "crv": "Ed25519", "x": BASE64_URL_SAFE_NO_PAD.encode(key_pair().public_key())});
+    let key = json!({
+        "kty": "OKP",
+        "crv": "Ed25519",
+        "x": BASE64_URL_SAFE_NO_PAD.encode(key_pair().public_key()),
+    });
     let path = dir.join("jwks.json");
     std::fs::write(&path, json!({ "keys": [key] }).to_string()).expect("writable");
     path.display().to_string()
@@ -60,8 +65,14 @@ fn a_jwt_gives_its_role_and_group() {
     let admin = cluster.client();
     let anna = admin.with_token(token("ml", EXPIRY_S));
     let identity = anna.whoami().expect("the JWT is valid");
-    assert_eq!((identity.principal.as_str(), identity.role), ("vision/anna", AccessRole::ROLE_SUBMITTER));
-    assert_eq!((identity.proof, identity.expires_ms), (ProofKind::PROOF_JWT, (EXPIRY_S + 60) * 1_000));
+    assert_eq!(
+        (identity.principal.as_str(), identity.role),
+        ("vision/anna", AccessRole::ROLE_SUBMITTER)
+    );
+    assert_eq!(
+        (identity.proof, identity.expires_ms),
+        (ProofKind::PROOF_JWT, (EXPIRY_S + 60) * 1_000)
+    );
     anna.kv_put("groups/vision/key", b"1", "").expect("her group owns the key");
     assert!(matches!(anna.kv_put("groups/speech/key", b"1", ""), Err(ClientError::Denied(_))));
 
@@ -71,7 +82,10 @@ fn a_jwt_gives_its_role_and_group() {
         (token("ml", 1_000), "by the clock of this replica"),
     ] {
         let outcome = admin.with_token(token).kv_put("groups/vision/key", b"2", "");
-        assert!(matches!(&outcome, Err(ClientError::Denied(why)) if why.contains(words)), "{words}: {outcome:?}");
+        assert!(
+            matches!(&outcome, Err(ClientError::Denied(why)) if why.contains(words)),
+            "{words}: {outcome:?}"
+        );
     }
 }
 
@@ -79,7 +93,9 @@ fn a_jwt_gives_its_role_and_group() {
 fn a_replica_starts_and_serves_while_its_provider_is_down() {
     let mut cluster = Cluster::prepare(1, &[]);
     use_provider(&mut cluster);
-    cluster.env.push(("RAFTGRID_JWT_KEYS".to_owned(), format!("http://127.0.0.1:{}/keys", free_port())));
+    cluster
+        .env
+        .push(("RAFTGRID_JWT_KEYS".to_owned(), format!("http://127.0.0.1:{}/keys", free_port())));
     cluster.start_all();
     wait_for("the failure in the metrics", || {
         (cluster.metrics(0).value("raftgrid_jwt_keys_failing_state") == 1.0).then_some(())
@@ -87,9 +103,12 @@ fn a_replica_starts_and_serves_while_its_provider_is_down() {
     let admin = cluster.client();
     admin.kv_put("key", b"1", "").expect("other callers are served");
     let user = admin.with_token(token("ml", EXPIRY_S));
-    let outcome = user.call_once(&raftgrid_rpc::methods::WHOAMI, &Default::default(), crate::harness::WAIT_TIMEOUT);
-    let tries_another_replica =
-        matches!(&outcome, Err(ClientError::Unavailable { cause, .. }) if cause.contains("has no keys"));
+    let outcome = user.call_once(
+        &raftgrid_rpc::methods::WHOAMI,
+        &Default::default(),
+        crate::harness::WAIT_TIMEOUT,
+    );
+    let tries_another_replica = matches!(&outcome, Err(ClientError::Unavailable { cause, .. }) if cause.contains("has no keys"));
     assert!(tries_another_replica, "{outcome:?}");
 }
 
@@ -119,6 +138,9 @@ fn check_config_finds_wrong_settings_of_the_provider() {
     ] {
         let (status, text) = check(key, value);
         let start = format!("`jwt.{}` = `{value}`", key.to_lowercase());
-        assert!(status == Some(2) && text.contains(&start) && text.lines().count() == 1, "{start}: {text}");
+        assert!(
+            status == Some(2) && text.contains(&start) && text.lines().count() == 1,
+            "{start}: {text}"
+        );
     }
 }

@@ -16,12 +16,15 @@ fn with_workers(count: usize) -> Cluster {
 fn train(cluster: &Cluster, name: &str, file: &str, rules: &[&str], args: &[&str]) {
     let script = checkout().join("bins/controld/tests/scripts").join(file).display().to_string();
     let endpoints = cluster.endpoints().join(",");
-    let mut line = vec!["train", script.as_str(), "--name", name, "--shards", "4", "--endpoints", &endpoints];
+    let mut line =
+        vec!["train", script.as_str(), "--name", name, "--shards", "4", "--endpoints", &endpoints];
     line.extend_from_slice(rules);
     line.push("--");
     line.extend_from_slice(args);
-    let output =
-        std::process::Command::new(crate::harness::program("gridctl")).args(&line).output().expect("gridctl runs");
+    let output = std::process::Command::new(crate::harness::program("gridctl"))
+        .args(&line)
+        .output()
+        .expect("gridctl runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
@@ -43,7 +46,8 @@ fn wait_and_audit(cluster: &Cluster, name: &str) -> serde_json::Value {
         assert_ne!(job["phase"], "failed", "{job}");
         (job["phase"] == "completed").then_some(())
     });
-    let mut args = vec!["job".to_owned(), "audit".to_owned(), name.to_owned(), "--recompute".to_owned()];
+    let mut args =
+        vec!["job".to_owned(), "audit".to_owned(), name.to_owned(), "--recompute".to_owned()];
     for worker in cluster.workers.keys() {
         let acks = cluster.dir.path().join(worker).join("acks.jsonl");
         assert!(acks.is_file(), "{}", acks.display());
@@ -51,7 +55,10 @@ fn wait_and_audit(cluster: &Cluster, name: &str) -> serde_json::Value {
     }
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let audit = json(cluster, &args);
-    assert_eq!((&audit["lost"], &audit["duplicated"], &audit["ledger_verified"]), (&0.into(), &0.into(), &true.into()));
+    assert_eq!(
+        (&audit["lost"], &audit["duplicated"], &audit["ledger_verified"]),
+        (&0.into(), &0.into(), &true.into())
+    );
     assert_eq!(audit["acks"]["acknowledged"], audit["acks"]["in_ledger"], "{audit}");
     audit
 }
@@ -64,11 +71,24 @@ fn text(path: &Path) -> &str {
 fn a_missing_shard_is_left_out_at_the_deadline() {
     let cluster = with_workers(2);
     let answer_file = cluster.dir.path().join("never");
-    let rules = ["--workers", "2", "--rounds", "3", "--min-contributions", "3", "--round-deadline", "700ms"];
+    let rules = [
+        "--workers",
+        "2",
+        "--rounds",
+        "3",
+        "--min-contributions",
+        "3",
+        "--round-deadline",
+        "700ms",
+    ];
     let rules = [&rules[..], &["--extensions", "1000"]].concat();
     train(&cluster, "short", "patient.py", &rules, &[text(&answer_file), "3"]);
     let audit = wait_and_audit(&cluster, "short");
-    assert_eq!((&audit["rounds_by_deadline"], &audit["accepted"]), (&3.into(), &9.into()), "{audit}");
+    assert_eq!(
+        (&audit["rounds_by_deadline"], &audit["accepted"]),
+        (&3.into(), &9.into()),
+        "{audit}"
+    );
     assert_eq!(audit["reproducible"], "no");
     let reason = audit["reproducible_reason"].as_str().unwrap_or_default();
     assert!(reason.contains("deadline with 3 of 4"), "{reason}");
@@ -80,7 +100,8 @@ fn a_missing_shard_is_left_out_at_the_deadline() {
 fn a_paused_job_keeps_its_trainers_and_continues_when_resumed() {
     let cluster = with_workers(2);
     let answers = cluster.dir.path().join("answers");
-    let rules = ["--workers", "2", "--rounds", "3", "--round-deadline", "500ms", "--extensions", "1"];
+    let rules =
+        ["--workers", "2", "--rounds", "3", "--round-deadline", "500ms", "--extensions", "1"];
     train(&cluster, "paused", "patient.py", &rules, &[text(&answers), "2"]);
     let paused = wait_for("the pause", || {
         let job = json(&cluster, &["job", "get", "paused"]);
@@ -96,9 +117,16 @@ fn a_paused_job_keeps_its_trainers_and_continues_when_resumed() {
     let resumed = json(&cluster, &["job", "resume", "paused"]);
     assert_ne!(resumed["phase"], "paused", "{resumed}");
     let audit = wait_and_audit(&cluster, "paused");
-    assert_eq!((&audit["accepted"], &audit["rounds_by_deadline"]), (&12.into(), &0.into()), "{audit}");
+    assert_eq!(
+        (&audit["accepted"], &audit["rounds_by_deadline"]),
+        (&12.into(), &0.into()),
+        "{audit}"
+    );
     let reproducible = audit["reproducible"].as_str().unwrap_or_default();
-    assert!(["yes", "unverified"].contains(&reproducible), "a deadline for all shards only extends: {audit}");
+    assert!(
+        ["yes", "unverified"].contains(&reproducible),
+        "a deadline for all shards only extends: {audit}"
+    );
     let (code, _, errors) = cluster.gridctl(&["job", "resume", "paused"]);
     assert_eq!(code, 1);
     assert!(errors.contains("has trained 3 rounds"), "{errors}");

@@ -22,8 +22,11 @@ fn upload(cluster: &Cluster, running: &[usize]) -> Vec<String> {
             let client = cluster.client();
             client.prefer(at);
             let bytes = content(number);
-            let upload = Upload { name: String::new(), kind: "file".to_owned(), ..Upload::default() };
-            let put = client.put_artifact(&upload, &mut Cursor::new(bytes), &mut |_, _| ()).expect("a majority runs");
+            let upload =
+                Upload { name: String::new(), kind: "file".to_owned(), ..Upload::default() };
+            let put = client
+                .put_artifact(&upload, &mut Cursor::new(bytes), &mut |_, _| ())
+                .expect("a majority runs");
             put.artifact_id
         })
         .collect()
@@ -114,8 +117,10 @@ fn a_new_replica_replaces_a_voter_and_takes_over_its_data() {
     let leader = cluster.leader();
     let old = (leader + 1) % 3;
     let new = start_joiner(&mut cluster);
-    let (old_node, new_node) = (cluster.replicas[old].node, cluster.replicas[new].node);
-    let (raft, client) = (cluster.replicas[new].raft.clone(), cluster.replicas[new].client.clone());
+    let old_node = cluster.replicas[old].node;
+    let new_node = cluster.replicas[new].node;
+    let raft = cluster.replicas[new].raft.clone();
+    let client = cluster.replicas[new].client.clone();
     let (code, _, errors) = cluster.gridctl(&[
         "member",
         "replace",
@@ -156,15 +161,19 @@ fn a_newcomer_that_was_told_of_the_founders_only_answers_a_leader_that_is_none()
 fn a_replacement_that_waits_for_its_new_replica_does_not_hold_up_the_removal_of_a_dead_one() {
     let cluster = Cluster::start_steady(3, &[]);
     let leader = cluster.leader();
-    let (old, dead) = ((leader + 1) % 3, (leader + 2) % 3);
-    let (old_node, dead_node) = (cluster.replicas[old].node.to_string(), cluster.replicas[dead].node.to_string());
+    let old = (leader + 1) % 3;
+    let dead = (leader + 2) % 3;
+    let old_node = cluster.replicas[old].node.to_string();
+    let dead_node = cluster.replicas[dead].node.to_string();
     // Replica 9 never starts.
     let addresses = ["--raft-address", "127.0.0.1:9", "--client-address", "127.0.0.1:9"];
     let mut replacement = std::process::Command::new(program("gridctl"));
     replacement.args(["member", "replace", &old_node, "9"]).args(addresses);
     replacement.args(["--endpoints", &cluster.endpoints().join(",")]);
     let _replacement = cluster.spawn("replacement", &mut replacement);
-    wait_for("the new member", || cluster.members().iter().any(|(node, _)| *node == 9).then_some(()));
+    wait_for("the new member", || {
+        cluster.members().iter().any(|(node, _)| *node == 9).then_some(())
+    });
     cluster.kill(dead);
     let (code, _, errors) = cluster.gridctl(&["member", "remove", &dead_node]);
     assert_eq!(code, 0, "{errors}");
@@ -179,8 +188,10 @@ fn a_replica_that_moved_keeps_its_new_address_under_a_leader_with_old_settings()
     cluster.wait_for_voters(&[1, 2, 3, 4]);
     let moved = (cluster.leader() + 1) % 3;
     cluster.kill(moved);
-    let (node, old_peers) = (cluster.replicas[moved].node, cluster.peers.clone());
-    let (raft, client) = (format!("127.0.0.1:{}", free_port()), format!("127.0.0.1:{}", free_port()));
+    let node = cluster.replicas[moved].node;
+    let old_peers = cluster.peers.clone();
+    let raft = format!("127.0.0.1:{}", free_port());
+    let client = format!("127.0.0.1:{}", free_port());
     let old = std::mem::replace(&mut cluster.replicas[moved].raft, raft.clone());
     cluster.peers = cluster.peers.replace(&old, &raft);
     let old = std::mem::replace(&mut cluster.replicas[moved].client, client.clone());
@@ -224,7 +235,8 @@ fn cluster_time_can_be_set_forward_and_never_back() {
     let cluster = Cluster::start_steady(3, &[]);
     cluster.leader();
     let far = 4_000_000_000_000_u64.to_string();
-    let (code, out, errors) = cluster.gridctl(&["debug", "set-time", "--unix-ms", &far, "--output", "json"]);
+    let (code, out, errors) =
+        cluster.gridctl(&["debug", "set-time", "--unix-ms", &far, "--output", "json"]);
     assert!(code == 0 && out.contains(&far), "{out}{errors}");
     let (code, _, errors) = cluster.gridctl(&["debug", "set-time"]);
     assert!(code == 1 && errors.contains("never goes back"), "{errors}");

@@ -27,22 +27,31 @@ fn the_metrics_of_three_replicas_are_correct() {
     let client = cluster.client();
     let endpoint = cluster.replicas[leader].client.clone();
     client
-        .call_on(&endpoint, &CLUSTER_SNAPSHOT, &SnapshotRequest::new(), crate::harness::WAIT_TIMEOUT)
+        .call_on(
+            &endpoint,
+            &CLUSTER_SNAPSHOT,
+            &SnapshotRequest::new(),
+            crate::harness::WAIT_TIMEOUT,
+        )
         .expect("it is made");
 
     let seen = wait_for("the snapshot and the tasks in the metrics", || {
         let seen = cluster.metrics(leader);
         let made = seen.value("raftgrid_snapshots_made_total{outcome=\"ok\"}");
-        (made >= 1.0 && seen.value("raftgrid_tasks_count{state=\"pending\"}") >= 25.0).then_some(seen)
+        (made >= 1.0 && seen.value("raftgrid_tasks_count{state=\"pending\"}") >= 25.0)
+            .then_some(seen)
     });
     let state = wait_for("its state", || cluster.state(leader));
     assert_eq!(seen.value("raftgrid_role_state{role=\"leader\"}"), 1.0);
     assert_eq!(seen.value("raftgrid_term"), state.term as f64);
     assert_eq!(seen.value("raftgrid_leader_id"), cluster.replicas[leader].node as f64);
-    assert!(seen.value("raftgrid_applied_index") >= 25.0 && seen.value("raftgrid_commit_index") >= 25.0);
+    assert!(
+        seen.value("raftgrid_applied_index") >= 25.0 && seen.value("raftgrid_commit_index") >= 25.0
+    );
     assert!(seen.value("raftgrid_propose_seconds_count") >= 25.0, "{}", seen.0);
     assert!(
-        seen.value("raftgrid_log_fsync_seconds_count") >= 1.0 && seen.value("raftgrid_raft_turn_seconds_count") > 1.0
+        seen.value("raftgrid_log_fsync_seconds_count") >= 1.0
+            && seen.value("raftgrid_raft_turn_seconds_count") > 1.0
     );
     assert!(
         seen.value("raftgrid_apply_batch_entries_sum") >= 25.0
@@ -51,14 +60,17 @@ fn the_metrics_of_three_replicas_are_correct() {
     assert_eq!(seen.value("raftgrid_snapshots_made_total{outcome=\"ok\"}"), 1.0);
     assert_eq!(seen.value("raftgrid_tasks_count{state=\"pending\"}"), 25.0, "{}", seen.0);
     assert!(
-        seen.value("raftgrid_process_resident_bytes") > 1e6 && seen.value("raftgrid_process_open_fds_count") > 10.0
+        seen.value("raftgrid_process_resident_bytes") > 1e6
+            && seen.value("raftgrid_process_open_fds_count") > 10.0
     );
     assert_eq!(seen.value("raftgrid_voters_count"), 3.0);
     for other in (0..3).filter(|at| *at != leader) {
         let node = cluster.replicas[other].node;
         // The state is updated once per election timeout.
         let active = format!("raftgrid_peer_active_state{{peer=\"{node}\"}}");
-        wait_for("an active peer", || (cluster.metrics(leader).value(&active) == 1.0).then_some(()));
+        wait_for("an active peer", || {
+            (cluster.metrics(leader).value(&active) == 1.0).then_some(())
+        });
         assert!(seen.value(&format!("raftgrid_peer_messages_sent_total{{peer=\"{node}\"}}")) > 1.0);
     }
 
@@ -76,7 +88,9 @@ fn the_metrics_of_three_replicas_are_correct() {
         (cluster.metrics(cluster.leader()).value(&lag) >= 1.0).then_some(())
     });
     cluster.start_replica(follower);
-    wait_for("no lag any more", || (cluster.metrics(cluster.leader()).value(&lag) == 0.0).then_some(()));
+    wait_for("no lag any more", || {
+        (cluster.metrics(cluster.leader()).value(&lag) == 0.0).then_some(())
+    });
 }
 
 #[test]
@@ -87,7 +101,10 @@ fn readiness_needs_a_leader_and_free_disk_space() {
         let answer = cluster.try_http(0, "/readyz")?;
         (answer.starts_with("HTTP/1.1 503 ") && answer.contains("no leader is known")).then_some(())
     });
-    assert!(cluster.http(0, "/healthz").starts_with("HTTP/1.1 200 "), "it is healthy, although it is not ready");
+    assert!(
+        cluster.http(0, "/healthz").starts_with("HTTP/1.1 200 "),
+        "it is healthy, although it is not ready"
+    );
     cluster.start_replica(1);
     wait_for("readiness", || cluster.http(0, "/readyz").starts_with("HTTP/1.1 200 ").then_some(()));
 
@@ -129,8 +146,10 @@ fn stats_has_the_gauges_and_the_clock_without_an_http_port() {
     cluster.replicas[0].http = "off".to_owned();
     cluster.start_replica(0);
     cluster.leader();
-    let answer =
-        cluster.client().call(&CLUSTER_STATS, &StatsRequest::new(), crate::harness::WAIT_TIMEOUT).expect("it runs");
+    let answer = cluster
+        .client()
+        .call(&CLUSTER_STATS, &StatsRequest::new(), crate::harness::WAIT_TIMEOUT)
+        .expect("it runs");
     for (name, least) in [
         ("term", 1.0),
         ("peer_messages_dropped_total", 0.0),
@@ -143,7 +162,10 @@ fn stats_has_the_gauges_and_the_clock_without_an_http_port() {
         ("peer_certificate_left_seconds", 360.0 * 86_400.0),
         ("wall_clock_ms", 1e12),
     ] {
-        let stat = answer.get_stats().iter().find(|stat| stat.get_name().strip_prefix("raftgrid_") == Some(name));
+        let stat = answer
+            .get_stats()
+            .iter()
+            .find(|stat| stat.get_name().strip_prefix("raftgrid_") == Some(name));
         assert!(stat.is_some_and(|stat| stat.get_value() >= least), "{name}: {stat:?}");
     }
 }
@@ -174,14 +196,18 @@ fn the_manual_lists_exactly_the_metrics_that_are_served() {
         let typed = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
         served.extend(typed.map(str::to_owned));
     }
-    let manual = std::fs::read_to_string(crate::harness::checkout().join("docs/reference/metrics.md"))
-        .expect("it is in the checkout");
-    let (_, section) = manual.split_once("## Metrics and health").expect("the manual has the section");
+    let manual =
+        std::fs::read_to_string(crate::harness::checkout().join("docs/reference/metrics.md"))
+            .expect("it is in the checkout");
+    let (_, section) =
+        manual.split_once("## Metrics and health").expect("the manual has the section");
     let documented = names(section.split("\n## ").next().unwrap_or_default());
     let hidden: Vec<_> = served.difference(&documented).collect();
     assert!(hidden.is_empty(), "served and not in docs/reference/metrics.md: {hidden:?}");
     // This counter appears with the first refusal.
-    let invented: Vec<_> =
-        documented.difference(&served).filter(|name| *name != "raftgrid_proposals_refused_total").collect();
+    let invented: Vec<_> = documented
+        .difference(&served)
+        .filter(|name| *name != "raftgrid_proposals_refused_total")
+        .collect();
     assert!(invented.is_empty(), "in docs/reference/metrics.md and not served: {invented:?}");
 }

@@ -48,7 +48,8 @@ impl Pushed {
     fn are_in(&self, folder: &Path) -> bool {
         let objects = files(folder);
         let pointers = objects.iter().filter(|(name, _)| name.ends_with(".json"));
-        let texts: Vec<String> = pointers.filter_map(|(_, path)| std::fs::read_to_string(path).ok()).collect();
+        let texts: Vec<String> =
+            pointers.filter_map(|(_, path)| std::fs::read_to_string(path).ok()).collect();
         self.0.iter().all(|(_, digest)| texts.iter().any(|text| text.contains(digest)))
     }
 
@@ -60,16 +61,30 @@ impl Pushed {
         for (name, path) in &objects {
             let parts: Vec<&str> = name.split('/').skip_while(|part| !is_folder(part)).collect();
             match parts.as_slice() {
-                ["blobs", digest] if digest.contains('#') => panic!("an incomplete upload is left: {name}"),
+                ["blobs", digest] if digest.contains('#') => {
+                    panic!("an incomplete upload is left: {name}")
+                }
                 ["blobs", digest] => {
-                    assert_eq!(&hex::encode(&Sha256::digest(std::fs::read(path).expect("readable"))), digest, "{name}");
+                    assert_eq!(
+                        &hex::encode(&Sha256::digest(std::fs::read(path).expect("readable"))),
+                        digest,
+                        "{name}"
+                    );
                 }
                 ["names" | "unnamed", ..] => {
                     let text = std::fs::read(path).expect("readable");
-                    let pointer: serde_json::Value = serde_json::from_slice(&text).expect("a pointer is JSON");
+                    let pointer: serde_json::Value =
+                        serde_json::from_slice(&text).expect("a pointer is JSON");
                     let text = |key: &str| pointer[key].as_str().expect("it is text").to_owned();
-                    let cluster = name.split_once("/names").or_else(|| name.split_once("/unnamed")).expect("it has").0;
-                    assert!(objects.contains_key(&format!("{cluster}/{}", text("object"))), "{name} points to nothing");
+                    let cluster = name
+                        .split_once("/names")
+                        .or_else(|| name.split_once("/unnamed"))
+                        .expect("it has")
+                        .0;
+                    assert!(
+                        objects.contains_key(&format!("{cluster}/{}", text("object"))),
+                        "{name} points to nothing"
+                    );
                     pointed.insert(text("sha256"), text("name"));
                 }
                 _ => panic!("unexpected object {name}"),
@@ -86,7 +101,11 @@ impl Pushed {
 /// uploaded.
 fn assert_complete(folder: &Path) {
     for (name, path) in files(folder) {
-        let Some((_, digest)) = name.split_once("blobs/").filter(|(_, digest)| !digest.contains('#')) else { continue };
+        let Some((_, digest)) =
+            name.split_once("blobs/").filter(|(_, digest)| !digest.contains('#'))
+        else {
+            continue;
+        };
         // The upload may have ended since, which renamed the file.
         let Ok(bytes) = std::fs::read(&path) else { continue };
         assert_eq!(hex::encode(&Sha256::digest(bytes)), digest, "an incomplete upload is visible");
@@ -117,7 +136,8 @@ fn files(folder: &Path) -> BTreeMap<String, PathBuf> {
 /// Starts three replicas that mirror to `url`.
 fn cluster(url: &str, env: &[(&str, &str)]) -> Cluster {
     let mut cluster = Cluster::prepare(3, &["--mirror", url]);
-    cluster.env = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+    cluster.env =
+        env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
     cluster.start_all();
     cluster
 }
@@ -142,7 +162,8 @@ fn wait_for_pending(cluster: &Cluster, artifacts: usize) {
 /// Returns the log line in which a leader reports that it cannot mirror.
 fn warning(cluster: &Cluster) -> String {
     wait_for("a warning", || {
-        let logs = (0..cluster.replicas.len()).filter_map(|at| std::fs::read_to_string(cluster.log(at)).ok());
+        let logs = (0..cluster.replicas.len())
+            .filter_map(|at| std::fs::read_to_string(cluster.log(at)).ok());
         logs.flat_map(|log| log.lines().map(str::to_owned).collect::<Vec<_>>())
             .find(|line| line.contains("artifacts are not mirrored"))
     })
@@ -155,7 +176,11 @@ fn wait_for_mirror(pushed: &Pushed, look: &dyn Fn() -> PathBuf) {
 
 /// Kills the leader between two parts of an upload. Repeats this until its successor finds an
 /// incomplete upload.
-fn kill_the_leader_during_an_upload(cluster: &mut Cluster, pushed: &mut Pushed, look: &dyn Fn() -> PathBuf) {
+fn kill_the_leader_during_an_upload(
+    cluster: &mut Cluster,
+    pushed: &mut Pushed,
+    look: &dyn Fn() -> PathBuf,
+) {
     for kill in 0..KILLS_MAX {
         let sent = || sum(cluster, "raftgrid_mirror_sent_bytes_total");
         wait_for_mirror(pushed, look);
@@ -191,8 +216,10 @@ impl S3 {
     }
 
     fn start(folder: &Path) -> Self {
-        let (port, log) = (free_port().to_string(), folder.join("s3.out"));
-        let process = spawn(Command::new(python()).arg(Self::script()).args(["serve", &port]), &log);
+        let port = free_port().to_string();
+        let log = folder.join("s3.out");
+        let process =
+            spawn(Command::new(python()).arg(Self::script()).args(["serve", &port]), &log);
         let mut s3 = Self { process, port, key: String::new(), secret: String::new() };
         (s3.key, s3.secret) = wait_for("the S3-compatible server", || {
             let text = std::fs::read_to_string(&log).ok()?;
@@ -209,7 +236,12 @@ impl S3 {
     /// Returns the environment variables for a replica.
     fn env<'a>(&'a self, endpoint: &'a str, secret: &'a str) -> [(&'a str, &'a str); 4] {
         let rate = ("RAFTGRID_MIRROR_BYTES_PER_SECOND", SLOW);
-        [("AWS_ENDPOINT_URL", endpoint), ("AWS_ACCESS_KEY_ID", &self.key), ("AWS_SECRET_ACCESS_KEY", secret), rate]
+        [
+            ("AWS_ENDPOINT_URL", endpoint),
+            ("AWS_ACCESS_KEY_ID", &self.key),
+            ("AWS_SECRET_ACCESS_KEY", secret),
+            rate,
+        ]
     }
 
     fn endpoint(&self) -> String {
@@ -228,7 +260,10 @@ impl S3 {
     /// Downloads all objects with a separate client. Returns the number of unfinished uploads.
     fn objects(&self, folder: &Path) -> usize {
         let mut command = Command::new(python());
-        command.arg(Self::script()).args(["objects", &self.port, &self.key, &self.secret, "models"]).arg(folder);
+        command
+            .arg(Self::script())
+            .args(["objects", &self.port, &self.key, &self.secret, "models"])
+            .arg(folder);
         let output = command.output().expect("the interpreter runs");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8_lossy(&output.stdout).trim().parse().expect("it prints a number")
@@ -250,18 +285,31 @@ fn a_directory_has_every_artifact_although_a_leader_was_killed_during_an_upload(
     pushed.compare(folder.path());
     // A file in the mirror has the artifact's bytes, so another cluster can upload it.
     let objects = files(folder.path());
-    let found =
-        objects.keys().find(|name| name.contains("/names/digits/best.safetensors/@")).expect("it has a pointer");
+    let found = objects
+        .keys()
+        .find(|name| name.contains("/names/digits/best.safetensors/@"))
+        .expect("it has a pointer");
     let pointer: serde_json::Value =
-        serde_json::from_slice(&std::fs::read(&objects[found]).expect("readable")).expect("a pointer is JSON");
+        serde_json::from_slice(&std::fs::read(&objects[found]).expect("readable"))
+            .expect("a pointer is JSON");
     let cluster_folder = found.split_once('/').expect("below the cluster's folder").0;
-    let file = folder.path().join(cluster_folder).join(pointer["object"].as_str().expect("it names its bytes"));
+    let file = folder
+        .path()
+        .join(cluster_folder)
+        .join(pointer["object"].as_str().expect("it names its bytes"));
     let other = Cluster::start(1, &[]);
-    let (code, _, errors) =
-        other.gridctl(&["artifact", "push", &file.display().to_string(), "digits/best.safetensors"]);
+    let (code, _, errors) = other.gridctl(&[
+        "artifact",
+        "push",
+        &file.display().to_string(),
+        "digits/best.safetensors",
+    ]);
     assert_eq!(code, 0, "{errors}");
     let mut bytes = Vec::new();
-    other.client().get_artifact("digits/best.safetensors", &mut bytes, &mut |_, _| ()).expect("it is committed");
+    other
+        .client()
+        .get_artifact("digits/best.safetensors", &mut bytes, &mut |_, _| ())
+        .expect("it is committed");
     assert!(bytes == content(1, 3 * MIB + 17), "what came back is something else");
 }
 
@@ -304,15 +352,21 @@ fn an_unavailable_store_delays_no_commit_and_receives_everything_later() {
     wait_for_mirror(&pushed, &look);
     // The server refuses connections.
     s3.process.signal(Signal::USR1).expect("it runs");
-    wait_for("a closed port", || std::net::TcpStream::connect(("127.0.0.1", s3.port.parse().ok()?)).err());
+    wait_for("a closed port", || {
+        std::net::TcpStream::connect(("127.0.0.1", s3.port.parse().ok()?)).err()
+    });
     pushed.push(&cluster, "while-it-is-away", content(4, 3 * MIB));
     pushed.push(&cluster, "while-it-is-away-too", content(5, 12 * MIB));
     wait_for("a failure", || failing(&cluster).then_some(()));
     // A new leader also counts the older artifacts, until it has listed the store.
-    wait_for("artifacts that wait", || (sum(&cluster, "raftgrid_mirror_pending_count") >= 2.0).then_some(()));
+    wait_for("artifacts that wait", || {
+        (sum(&cluster, "raftgrid_mirror_pending_count") >= 2.0).then_some(())
+    });
     warning(&cluster);
     s3.process.signal(Signal::USR2).expect("it runs");
-    wait_for("an open port", || std::net::TcpStream::connect(("127.0.0.1", s3.port.parse().ok()?)).ok());
+    wait_for("an open port", || {
+        std::net::TcpStream::connect(("127.0.0.1", s3.port.parse().ok()?)).ok()
+    });
     wait_for_mirror(&pushed, &look);
     wait_for("success", || (!failing(&cluster)).then_some(()));
     wait_for_pending(&cluster, 0);
@@ -339,12 +393,18 @@ fn wrong_credentials_only_cause_a_warning_and_a_metric() {
         assert!(bytes == content(at, 4_000), "{name} is something else");
     }
     // The first request of a term is refused already, so no upload starts.
-    wait_for("all bytes wait", || (sum(&cluster, "raftgrid_mirror_pending_bytes") >= 8_000.0).then_some(()));
+    wait_for("all bytes wait", || {
+        (sum(&cluster, "raftgrid_mirror_pending_bytes") >= 8_000.0).then_some(())
+    });
     assert_eq!(sum(&cluster, "raftgrid_mirror_sent_bytes_total"), 0.0);
     for at in 0..3 {
         let log = std::fs::read_to_string(cluster.log(at)).expect("readable");
         assert!(!log.contains("another-secret-that-is-not-valid"), "a secret is in the log");
     }
     let copies = s3.copied(&folder.path().join("copies"));
-    assert_eq!(files(&copies), BTreeMap::new(), "the server accepted a request with a wrong signature");
+    assert_eq!(
+        files(&copies),
+        BTreeMap::new(),
+        "the server accepted a request with a wrong signature"
+    );
 }

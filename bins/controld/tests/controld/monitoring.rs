@@ -23,7 +23,9 @@ fn read(path: &str) -> String {
 /// Returns the name and the query of each alert.
 fn alerts() -> Vec<(String, Query)> {
     let alert = |rule: &str| {
-        let field = |key: &str| rule.lines().find_map(|line| line.trim().strip_prefix(key)).expect(key).to_owned();
+        let field = |key: &str| {
+            rule.lines().find_map(|line| line.trim().strip_prefix(key)).expect(key).to_owned()
+        };
         let name = rule.lines().next().unwrap_or_default().to_owned();
         (name, Query { expression: field("expr: "), text: field("summary: ") })
     };
@@ -36,7 +38,8 @@ fn collect_queries(value: &Value, found: &mut Vec<Query>) {
         let text = value["legendFormat"].as_str().unwrap_or_default().to_owned();
         found.push(Query { expression: expression.to_owned(), text });
     }
-    for child in ["panels", "targets"].into_iter().filter_map(|key| value[key].as_array()).flatten() {
+    for child in ["panels", "targets"].into_iter().filter_map(|key| value[key].as_array()).flatten()
+    {
         collect_queries(child, found);
     }
 }
@@ -48,18 +51,26 @@ fn between<'a>(text: &'a str, open: &str, close: &str) -> Vec<&'a str> {
 
 /// Checks that `metrics` has each metric, label and label value that the query names.
 fn check(query: &Query, metrics: &str) -> Result<(), String> {
-    let selectors: Vec<_> = query.expression.split('}').filter_map(|part| part.split_once('{')).collect();
-    let names = query.expression.matches("raftgrid_").count() + query.expression.matches("up{").count();
+    let selectors: Vec<_> =
+        query.expression.split('}').filter_map(|part| part.split_once('{')).collect();
+    let names =
+        query.expression.matches("raftgrid_").count() + query.expression.matches("up{").count();
     if selectors.is_empty() || selectors.len() != names {
-        return Err("each metric must be `up` or begin with `raftgrid_`, and have labels in braces".to_owned());
+        return Err(
+            "each metric must be `up` or begin with `raftgrid_`, and have labels in braces"
+                .to_owned(),
+        );
     }
     let has = |series: &[&str], text: &str| {
-        series.iter().any(|line| line.contains(&format!("{{{text}")) || line.contains(&format!(",{text}")))
+        series
+            .iter()
+            .any(|line| line.contains(&format!("{{{text}")) || line.contains(&format!(",{text}")))
     };
     let mut selected: Vec<&str> = Vec::new();
     for (before, matchers) in selectors {
         let name = before.rsplit([' ', '(']).next().unwrap_or_default();
-        let series: Vec<&str> = metrics.lines().filter(|line| line.split(['{', ' ']).next() == Some(name)).collect();
+        let series: Vec<&str> =
+            metrics.lines().filter(|line| line.split(['{', ' ']).next() == Some(name)).collect();
         if series.is_empty() && name != "up" {
             return Err(format!("no metric {name}"));
         }
@@ -78,10 +89,13 @@ fn check(query: &Query, metrics: &str) -> Result<(), String> {
             }
             for value in matcher.split('"').nth(1).unwrap_or_default().split('|') {
                 // The series of a status code appears with the first call that gets it.
-                let is_code =
-                    (0..=16_i32).any(|code| RpcStatusCode::from(code).to_string() == format!("{code}-{value}"));
-                let wanted =
-                    if label == "code" && is_code { "code=".to_owned() } else { format!("{label}=\"{value}\"") };
+                let is_code = (0..=16_i32)
+                    .any(|code| RpcStatusCode::from(code).to_string() == format!("{code}-{value}"));
+                let wanted = if label == "code" && is_code {
+                    "code=".to_owned()
+                } else {
+                    format!("{label}=\"{value}\"")
+                };
                 if !has(&series, &wanted) {
                     return Err(format!("{name} has no {wanted}"));
                 }
@@ -89,7 +103,8 @@ fn check(query: &Query, metrics: &str) -> Result<(), String> {
         }
         selected.extend(series);
     }
-    let lists = [" by (", " on (", " without (", " ignoring ("].map(|open| between(&query.expression, open, ")"));
+    let lists = [" by (", " on (", " without (", " ignoring ("]
+        .map(|open| between(&query.expression, open, ")"));
     let shown = between(&query.text, "{{", "}}");
     for label in lists.iter().flatten().chain(&shown).flat_map(|list| list.split(',')) {
         let label = label.trim().trim_start_matches("$labels.");
@@ -104,13 +119,16 @@ fn check(query: &Query, metrics: &str) -> Result<(), String> {
 fn backup_metrics(cluster: &Cluster) -> String {
     let folder = tempfile::tempdir().expect("a directory");
     let mut command = Command::new(program("gridctl"));
-    command.args("cluster backup backups --every 1h --keep 1 --metrics-file backup.prom".split(' '));
+    command
+        .args("cluster backup backups --every 1h --keep 1 --metrics-file backup.prom".split(' '));
     command
         .args(["--endpoints", &cluster.endpoints().join(",")])
         .current_dir(folder.path())
         .env("TMPDIR", folder.path());
     let _schedule = cluster.spawn("backup", &mut command);
-    wait_for("the metrics of backups", || std::fs::read_to_string(folder.path().join("backup.prom")).ok())
+    wait_for("the metrics of backups", || {
+        std::fs::read_to_string(folder.path().join("backup.prom")).ok()
+    })
 }
 
 #[test]
@@ -124,12 +142,16 @@ fn alerts_and_dashboard_use_only_metrics_and_labels_that_a_replica_serves() {
     crate::jwt::use_provider(&mut cluster);
     cluster.start_all();
     let metrics = wait_for("the metrics of a leader", || {
-        Some(cluster.metrics(cluster.leader()).0).filter(|text| text.contains("raftgrid_peer_lag_entries{"))
+        Some(cluster.metrics(cluster.leader()).0)
+            .filter(|text| text.contains("raftgrid_peer_lag_entries{"))
     });
     let metrics = [metrics, backup_metrics(&cluster)].join("\n");
 
     let mut queries = Vec::new();
-    collect_queries(&serde_json::from_str(&read("monitoring/dashboard.json")).expect("it is JSON"), &mut queries);
+    collect_queries(
+        &serde_json::from_str(&read("monitoring/dashboard.json")).expect("it is JSON"),
+        &mut queries,
+    );
     assert!(!queries.is_empty(), "the dashboard has no queries");
     queries.extend(alerts().into_iter().map(|(_, query)| query));
     for query in &queries {
@@ -138,9 +160,21 @@ fn alerts_and_dashboard_use_only_metrics_and_labels_that_a_replica_serves() {
 
     for (expression, text, error) in [
         (r#"raftgrid_terms{job="controld"}"#, "", "no metric raftgrid_terms"),
-        (r#"raftgrid_jobs_count{job="controld", phase="completed"}"#, "", r#"has no phase="completed""#),
-        (r#"raftgrid_jobs_count{job="controld", state=~"completed|gone"}"#, "", r#"has no state="gone""#),
-        (r#"raftgrid_calls_total{job="controld", code="EXHAUSTED"}"#, "", r#"has no code="EXHAUSTED""#),
+        (
+            r#"raftgrid_jobs_count{job="controld", phase="completed"}"#,
+            "",
+            r#"has no phase="completed""#,
+        ),
+        (
+            r#"raftgrid_jobs_count{job="controld", state=~"completed|gone"}"#,
+            "",
+            r#"has no state="gone""#,
+        ),
+        (
+            r#"raftgrid_calls_total{job="controld", code="EXHAUSTED"}"#,
+            "",
+            r#"has no code="EXHAUSTED""#,
+        ),
         (r#"max by (peer) (raftgrid_term{job="controld"})"#, "", "no label peer"),
         (r#"raftgrid_term{job="controld"}"#, "{{ $labels.peer }}", "no label peer"),
         (r#"raftgrid_term{job="controld"} - raftgrid_terms"#, "", "labels in braces"),

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use crate::harness::gradient::{Case, Refusal, frame, send, tensors};
-use crate::harness::trainer::{Heartbeats, Nodes, SHARDS, Trainer, first_model, job, submit, train_correctly};
+use crate::harness::gradient::{Case, Refusal, send, tensor_file, tensors};
+use crate::harness::trainer::{
+    Heartbeats, Nodes, SHARDS, Trainer, first_model, job, submit, train_correctly,
+};
 use crate::harness::{Cluster, wait_for};
 use futures::SinkExt;
 use futures::executor::block_on;
@@ -54,13 +56,13 @@ fn gradient(rng: &mut SplitMix64, stub: &Stub, older: &Trainer) -> Outcome {
     let shard = rng.index(SHARDS as usize) as u32;
     // Sometimes send exactly the bytes that the newest attempt will send.
     let seed = if rng.index(4) == 0 { u64::from(shard) } else { rng.next_u64() };
-    let case = Case::new(frame(&tensors(&mut SplitMix64::new(seed))), older, shard);
+    let case = Case::new(tensor_file(&tensors(&mut SplitMix64::new(seed))), older, shard);
     send(stub, case.chunks()).map(|ack| format!("{ack:?}"))
 }
 
 fn gradient_of_another(rng: &mut SplitMix64, stub: &Stub, older: &Trainer) -> Outcome {
     let shard = rng.index(SHARDS as usize) as u32;
-    let mut case = Case::new(frame(&tensors(rng)), older, shard).in_pieces(rng);
+    let mut case = Case::new(tensor_file(&tensors(rng)), older, shard).in_pieces(rng);
     case.head.set_worker_id(format!("worker-{}", rng.index(10)));
     case.head.set_weight(1.0 + rng.index(100) as f64);
     case.head.set_metrics_json(format!("{{\"loss\":{}}}", rng.index(100)).into_bytes());
@@ -79,7 +81,11 @@ fn result(rng: &mut SplitMix64, stub: &Stub, older: &Trainer) -> Outcome {
 }
 
 fn start(_: &mut SplitMix64, stub: &Stub, older: &Trainer) -> Outcome {
-    let request = StartTaskRequest { task_id: older.task.clone(), lease_epoch: older.epoch, ..Default::default() };
+    let request = StartTaskRequest {
+        task_id: older.task.clone(),
+        lease_epoch: older.epoch,
+        ..Default::default()
+    };
     to_outcome(stub.unary_call(&START_TASK.method, &request, option()))
 }
 
@@ -93,7 +99,8 @@ fn ask(rng: &mut SplitMix64, stub: &Stub, older: &Trainer) -> Outcome {
 }
 
 fn key(rng: &mut SplitMix64, stub: &Stub, older: &Trainer) -> Outcome {
-    let (task, epoch) = (older.task.clone(), older.epoch);
+    let task = older.task.clone();
+    let epoch = older.epoch;
     let key = format!("older/{}", rng.index(3));
     match rng.index(3) {
         0 => {
@@ -113,8 +120,12 @@ fn key(rng: &mut SplitMix64, stub: &Stub, older: &Trainer) -> Outcome {
             to_outcome(stub.unary_call(&KV_COMPARE_AND_SET.method, &request, option()))
         }
         _ => {
-            let request =
-                DeleteRequest { key: "kept".to_owned(), task_id: task, lease_epoch: epoch, ..Default::default() };
+            let request = DeleteRequest {
+                key: "kept".to_owned(),
+                task_id: task,
+                lease_epoch: epoch,
+                ..Default::default()
+            };
             to_outcome(stub.unary_call(&KV_DELETE.method, &request, option()))
         }
     }
@@ -146,9 +157,12 @@ fn run_kind(stubs: &[Stub], older: &[Trainer], kind: usize) -> Vec<String> {
             Err(refusal) => Some(format!("{name}, case {number}: {refusal:?}")),
         }
     };
-    let share = |sender: u64| -> Vec<String> { (0..CASES).filter(|n| n % SENDERS == sender).filter_map(one).collect() };
+    let share = |sender: u64| -> Vec<String> {
+        (0..CASES).filter(|n| n % SENDERS == sender).filter_map(one).collect()
+    };
     thread::scope(|scope| {
-        let senders: Vec<_> = (0..SENDERS).map(|sender| scope.spawn(move || share(sender))).collect();
+        let senders: Vec<_> =
+            (0..SENDERS).map(|sender| scope.spawn(move || share(sender))).collect();
         senders.into_iter().flat_map(|sender| sender.join().expect("a sender ends")).collect()
     })
 }
@@ -157,8 +171,10 @@ fn run_kind(stubs: &[Stub], older: &[Trainer], kind: usize) -> Vec<String> {
 /// outcomes.
 fn send_across<T>(stub: &Stub, trainer: &Trainer, action: impl FnOnce() -> T) -> (Outcome, T) {
     let mut rng = SplitMix64::new(trainer.epoch);
-    let chunks = Case::new(frame(&tensors(&mut rng)), trainer, 0).in_pieces(&mut rng).chunks();
-    let (mut sink, answer) = stub.client_streaming(&SEND_GRADIENTS.method, option()).expect("a call can be made");
+    let chunks =
+        Case::new(tensor_file(&tensors(&mut rng)), trainer, 0).in_pieces(&mut rng).chunks();
+    let (mut sink, answer) =
+        stub.client_streaming(&SEND_GRADIENTS.method, option()).expect("a call can be made");
     let mut send = |chunk: &GradientChunk| {
         block_on(sink.send((chunk.clone(), WriteFlags::default()))).expect("the stream stays open");
     };
@@ -227,17 +243,32 @@ fn a_thousand_calls_of_each_kind_by_older_attempts_are_refused_and_change_nothin
     let before = state(&cluster, "fenced", &newest.task);
     for (kind, (name, ..)) in KINDS.iter().enumerate() {
         let wrong = run_kind(&stubs, &older, kind);
-        assert!(wrong.is_empty(), "{} cases, first: {:#?}", wrong.len(), &wrong[..wrong.len().min(3)]);
+        assert!(
+            wrong.is_empty(),
+            "{} cases, first: {:#?}",
+            wrong.len(),
+            &wrong[..wrong.len().min(3)]
+        );
         assert_eq!(state(&cluster, "fenced", &newest.task), before, "{name}");
     }
     wait_for("nothing left of refused uploads", || (cluster.uploads_on_disks() == 0).then_some(()));
-    let (task_id, lease_epoch) = (newest.task.clone(), newest.epoch);
-    let delete = DeleteRequest { key: "kept".to_owned(), task_id, lease_epoch, ..Default::default() };
-    let deleted = || stubs[0].unary_call(&KV_DELETE.method, &delete, option()).expect("it may delete").deleted;
+    let task_id = newest.task.clone();
+    let lease_epoch = newest.epoch;
+    let delete =
+        DeleteRequest { key: "kept".to_owned(), task_id, lease_epoch, ..Default::default() };
+    let deleted = || {
+        stubs[0].unary_call(&KV_DELETE.method, &delete, option()).expect("it may delete").deleted
+    };
     assert_eq!([deleted(), deleted()], [true, false], "a missing key is no error");
 
     let model_after = train_correctly(&stubs, &nodes, &newest, "fenced");
     submit(&client, "quiet", &model, 1);
-    let quiet = wait_for("the other job's trainer", || Some(nodes.trainer("trainer")).filter(|it| it.job == "quiet"));
-    assert_eq!(train_correctly(&stubs, &nodes, &quiet, "quiet"), model_after, "the older attempts had no effect");
+    let quiet = wait_for("the other job's trainer", || {
+        Some(nodes.trainer("trainer")).filter(|it| it.job == "quiet")
+    });
+    assert_eq!(
+        train_correctly(&stubs, &nodes, &quiet, "quiet"),
+        model_after,
+        "the older attempts had no effect"
+    );
 }

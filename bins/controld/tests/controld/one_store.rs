@@ -34,7 +34,8 @@ fn gridctl_kv(cluster: &Cluster, args: &[&str]) -> Vec<u8> {
 #[test]
 fn each_api_reads_the_bytes_that_another_one_wrote() {
     let cluster = Cluster::start_steady(3, &[]);
-    let (stubs, client) = (cluster.stubs(), cluster.client());
+    let stubs = cluster.stubs();
+    let client = cluster.client();
     let range = RangeRequest { key: b"k".to_vec(), ..RangeRequest::default() };
     let get = GetRequest { key: "k".to_owned(), linearizable: true, ..GetRequest::default() };
     let all_read = |value: &[u8]| {
@@ -48,12 +49,21 @@ fn each_api_reads_the_bytes_that_another_one_wrote() {
     };
     // The longest value is out of line.
     for length in [0, 300_000, 256] {
-        let value = |first: usize| -> Vec<u8> { (0..=u8::MAX).cycle().skip(first).take(length).collect() };
-        retried(&stubs, &ETCD_PUT, &PutRequest { key: b"k".to_vec(), value: value(0), ..PutRequest::default() });
+        let value =
+            |first: usize| -> Vec<u8> { (0..=u8::MAX).cycle().skip(first).take(length).collect() };
+        retried(
+            &stubs,
+            &ETCD_PUT,
+            &PutRequest { key: b"k".to_vec(), value: value(0), ..PutRequest::default() },
+        );
         all_read(&value(0));
         client.kv_put("k", &value(1), "").expect("a majority runs");
         all_read(&value(1));
-        retried(&stubs, &EXAMPLE_ADD, &AddRequest { key: "k".to_owned(), data: value(2), ..AddRequest::default() });
+        retried(
+            &stubs,
+            &EXAMPLE_ADD,
+            &AddRequest { key: "k".to_owned(), data: value(2), ..AddRequest::default() },
+        );
         all_read(&value(2));
         let file = cluster.dir.path().join("value");
         std::fs::write(&file, value(3)).expect("the directory is writable");
@@ -87,17 +97,23 @@ fn a_task_and_a_client_of_etcd_see_the_same_bytes() {
         let range = RangeRequest { key: key.into(), ..RangeRequest::default() };
         wait_for(key, || retried(&stubs, &ETCD_RANGE, &range).kvs.pop())
     };
-    let (keys, lengths) = (["empty", "inline", "out-of-line"], [0, 256, 300_000]);
+    let keys = ["empty", "inline", "out-of-line"];
+    let lengths = [0, 256, 300_000];
     let values = lengths.map(|length| (0..=u8::MAX).cycle().take(length).collect::<Vec<u8>>());
     for (key, value) in keys.into_iter().zip(values.clone()) {
         retried(&stubs, &ETCD_PUT, &PutRequest { key: key.into(), value, ..PutRequest::default() });
     }
     let data = serde_json::json!({"code": REVERSE, "args": keys}).to_string();
-    let (code, _, errors) =
-        cluster.gridctl(&["task", "submit", "--type", "python", "--id", "reverse", "--data", &data]);
+    let (code, _, errors) = cluster
+        .gridctl(&["task", "submit", "--type", "python", "--id", "reverse", "--data", &data]);
     assert_eq!(code, 0, "{errors}");
     for (key, value) in keys.into_iter().zip(values) {
-        let wanted: Vec<u8> = get(key).mod_revision.to_be_bytes().into_iter().chain(value.into_iter().rev()).collect();
+        let wanted: Vec<u8> = get(key)
+            .mod_revision
+            .to_be_bytes()
+            .into_iter()
+            .chain(value.into_iter().rev())
+            .collect();
         assert!(get(&format!("{key}/reversed")).value == wanted, "{key}");
     }
     retried(&stubs, &ETCD_PUT, &PutRequest { key: b"end".to_vec(), ..PutRequest::default() });

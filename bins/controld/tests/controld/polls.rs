@@ -14,7 +14,8 @@ use crate::harness::{Cluster, wait_for};
 const CALL: Duration = Duration::from_secs(120);
 
 fn poll(cluster: &Cluster, at: usize, wait_ms: u32) -> grpcio::Result<PollTaskResponse> {
-    let request = PollTaskRequest { node_id: "w".to_owned(), incarnation: 1, wait_ms, ..Default::default() };
+    let request =
+        PollTaskRequest { node_id: "w".to_owned(), incarnation: 1, wait_ms, ..Default::default() };
     ask_now(&cluster.stub(at), &POLL_TASK.method, &request, CallOption::default().timeout(CALL))
 }
 
@@ -39,6 +40,8 @@ fn a_leader_that_loses_its_quorum_ends_its_polls() {
         let poll = scope.spawn(|| poll(&cluster, leader, 600_000));
         (0..3).filter(|at| *at != leader).for_each(|at| cluster.kill(at));
         let ended = poll.join().expect("no panic");
-        assert!(matches!(ended, Err(grpcio::Error::RpcFailure(it)) if it.code() == RpcStatusCode::UNAVAILABLE));
+        assert!(
+            matches!(ended, Err(grpcio::Error::RpcFailure(it)) if it.code() == RpcStatusCode::UNAVAILABLE)
+        );
     });
 }

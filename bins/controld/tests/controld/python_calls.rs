@@ -51,10 +51,18 @@ impl Calls {
     }
 
     fn server(&self, name: &str, slots: u32) -> Child {
-        let (dir, cluster) = (self.cluster.dir.path(), &self.cluster);
+        let dir = self.cluster.dir.path();
+        let cluster = &self.cluster;
         let mut command = Command::new(python());
         command
-            .args(["-m", "raftgrid.serve", "--node-id", name, "--endpoints", &cluster.endpoints().join(",")])
+            .args([
+                "-m",
+                "raftgrid.serve",
+                "--node-id",
+                name,
+                "--endpoints",
+                &cluster.endpoints().join(","),
+            ])
             .args(["--slots", &slots.to_string(), "--stop-grace", "0.5", "--dir"])
             .arg(dir.join(name))
             .args(
@@ -96,17 +104,23 @@ fn functions_return_results_fail_and_can_be_cancelled() {
     calls.submit("d", "double", r#"{"value": 21}"#);
     let done = calls.finished("d");
     assert_eq!((done.status, &*done.result_data), (TaskStatus::COMPLETED, r#"{"doubled":42}"#));
-    for (id, task_type, data, why) in
-        [("raises", "double", r#"{"other": 1}"#, "KeyError: 'value'"), ("nan", "odd", "", "the result is not JSON")]
-    {
+    for (id, task_type, data, why) in [
+        ("raises", "double", r#"{"other": 1}"#, "KeyError: 'value'"),
+        ("nan", "odd", "", "the result is not JSON"),
+    ] {
         calls.submit(id, task_type, data);
         let failed = calls.finished(id);
-        assert!(failed.status == TaskStatus::FAILED && failed.failure_reason.contains(why), "{failed:?}");
+        assert!(
+            failed.status == TaskStatus::FAILED && failed.failure_reason.contains(why),
+            "{failed:?}"
+        );
     }
     calls.submit("unknown", "triple", "");
     wait_for("the reason, once the scheduler has seen the task", || {
         let why = calls.cluster.client().explain_task("unknown").expect("it waits");
-        (why.get_summary() == "no node runs tasks of type triple; start a worker or agent that does").then_some(())
+        (why.get_summary()
+            == "no node runs tasks of type triple; start a worker or agent that does")
+            .then_some(())
     });
     calls.submit("p", "polite", r#"{"name": "p"}"#);
     calls.task("p", |task| task.status == TaskStatus::RUNNING);
@@ -148,7 +162,11 @@ fn every_call_completes_although_a_leader_and_a_server_are_killed() {
     }
     for id in &ids {
         let done = calls.finished(id);
-        assert_eq!((done.status, done.result_data), (TaskStatus::COMPLETED, format!("\"{id}\"")), "{id}");
+        assert_eq!(
+            (done.status, done.result_data),
+            (TaskStatus::COMPLETED, format!("\"{id}\"")),
+            "{id}"
+        );
     }
     let called: BTreeSet<String> = calls.notes().into_iter().collect();
     assert_eq!(called, ids.into_iter().collect());
@@ -181,11 +199,15 @@ fn calls_that_waited_in_a_stopped_process_run_only_elsewhere() {
     // These calls are assigned to the server and wait behind the running one.
     for id in ["w1", "w2", "w3"] {
         calls.submit(id, "note", &format!(r#"{{"name": "{id}"}}"#));
-        calls.task(id, |task| task.status == TaskStatus::ASSIGNED && task.assigned_node_id == "py-1");
+        calls.task(id, |task| {
+            task.status == TaskStatus::ASSIGNED && task.assigned_node_id == "py-1"
+        });
     }
     first.signal(Signal::STOP).expect("it runs");
     let _second = calls.server("py-2", 4);
-    wait_for("the second attempt", || (calls.notes().iter().filter(|note| *note == "s").count() == 2).then_some(()));
+    wait_for("the second attempt", || {
+        (calls.notes().iter().filter(|note| *note == "s").count() == 2).then_some(())
+    });
     fs::write(calls.cluster.dir.path().join("notes.go"), "").expect("writable");
     for id in ["s", "w1", "w2", "w3"] {
         assert_eq!(calls.finished(id).status, TaskStatus::COMPLETED, "{id}");
@@ -196,7 +218,9 @@ fn calls_that_waited_in_a_stopped_process_run_only_elsewhere() {
     // If the call returns before the server notices, the process has no reason to end.
     let log = calls.cluster.dir.path().join("py-1.log");
     let is_refused = || fs::read_to_string(&log).is_ok_and(|text| text.contains("report refused"));
-    wait_for("the end of the call", || (first.exit_status().is_some() || is_refused()).then_some(()));
+    wait_for("the end of the call", || {
+        (first.exit_status().is_some() || is_refused()).then_some(())
+    });
     if first.exit_status().is_none() {
         first.signal(Signal::TERM).expect("it runs");
     }

@@ -12,7 +12,8 @@ use raftgrid_rpc::methods::GET_TASK;
 const A_WHILE: Duration = Duration::from_secs(5);
 
 fn client_of(cluster: &Cluster, at: usize) -> Client {
-    Client::new(ClientConfig::new([cluster.replicas[at].client.clone()])).expect("endpoints are well-formed")
+    Client::new(ClientConfig::new([cluster.replicas[at].client.clone()]))
+        .expect("endpoints are well-formed")
 }
 
 fn submit(client: &Client, name: &str) {
@@ -24,9 +25,18 @@ fn submit(client: &Client, name: &str) {
 }
 
 /// Makes one attempt at one replica.
-fn get(cluster: &Cluster, client: &Client, at: usize, name: &str, how: Consistency) -> Result<GetTaskResponse, String> {
-    let request = GetTaskRequest { task_id: name.to_owned(), consistency: how, ..Default::default() };
-    client.call_on(&cluster.replicas[at].client, &GET_TASK, &request, A_WHILE).map_err(|error| error.to_string())
+fn get(
+    cluster: &Cluster,
+    client: &Client,
+    at: usize,
+    name: &str,
+    how: Consistency,
+) -> Result<GetTaskResponse, String> {
+    let request =
+        GetTaskRequest { task_id: name.to_owned(), consistency: how, ..Default::default() };
+    client
+        .call_on(&cluster.replicas[at].client, &GET_TASK, &request, A_WHILE)
+        .map_err(|error| error.to_string())
 }
 
 #[test]
@@ -43,9 +53,13 @@ fn a_follower_answers_linearizable_reads_from_its_own_tables() {
         let read = wait_for("an answer of the follower", || {
             get(&cluster, &reader, follower, &name, Consistency::LINEARIZABLE).ok()
         });
-        assert!(read.get_found(), "{name} was acknowledged and is not in a later read of a follower");
+        assert!(
+            read.get_found(),
+            "{name} was acknowledged and is not in a later read of a follower"
+        );
         assert_eq!(read.get_age_ms(), 0);
-        let served = |at: usize| cluster.metrics(at).value("raftgrid_read_seconds_count{by=\"leader\"}");
+        let served =
+            |at: usize| cluster.metrics(at).value("raftgrid_read_seconds_count{by=\"leader\"}");
         if (0..3).map(served).sum::<f64>() >= 30.0 {
             return;
         }
@@ -60,7 +74,8 @@ fn no_replica_serves_a_stale_linearizable_read_after_a_pause() {
     let cluster = Cluster::start(3, &[]);
     let writer = cluster.client();
     let acknowledged = AtomicU64::new(0);
-    let (over, served) = (AtomicBool::new(false), [const { AtomicU64::new(0) }; 3]);
+    let over = AtomicBool::new(false);
+    let served = [const { AtomicU64::new(0) }; 3];
     submit(&writer, "task-0");
     std::thread::scope(|scope| {
         let stop = StopOnDrop(&over);
@@ -75,14 +90,22 @@ fn no_replica_serves_a_stale_linearizable_read_after_a_pause() {
         });
         let readers: Vec<_> = (0..3)
             .map(|at| {
-                let (cluster, acknowledged, over, served) = (&cluster, &acknowledged, &over, &served[at]);
+                let cluster = &cluster;
+                let acknowledged = &acknowledged;
+                let over = &over;
+                let served = &served[at];
                 scope.spawn(move || {
                     let client = client_of(cluster, at);
                     while !over.load(Ordering::SeqCst) {
                         let newest = acknowledged.load(Ordering::SeqCst);
                         let name = format!("task-{newest}");
-                        if let Ok(read) = get(cluster, &client, at, &name, Consistency::LINEARIZABLE) {
-                            assert!(read.get_found(), "replica {at} missed {name}, which was acknowledged before");
+                        if let Ok(read) =
+                            get(cluster, &client, at, &name, Consistency::LINEARIZABLE)
+                        {
+                            assert!(
+                                read.get_found(),
+                                "replica {at} missed {name}, which was acknowledged before"
+                            );
                             served.fetch_add(1, Ordering::SeqCst);
                         }
                     }
@@ -96,7 +119,9 @@ fn no_replica_serves_a_stale_linearizable_read_after_a_pause() {
             for at in [(leader + 1) % 3, leader] {
                 cluster.signal(at, Signal::STOP).expect("it runs");
                 let before = acknowledged.load(Ordering::SeqCst);
-                wait_for("writes without it", || (acknowledged.load(Ordering::SeqCst) > before + 5).then_some(()));
+                wait_for("writes without it", || {
+                    (acknowledged.load(Ordering::SeqCst) > before + 5).then_some(())
+                });
                 cluster.signal(at, Signal::CONT).expect("it runs");
             }
         }
@@ -114,22 +139,25 @@ fn a_replica_without_a_majority_serves_only_local_reads_with_growing_age() {
     let cluster = Cluster::start(3, &[]);
     submit(&cluster.client(), "task");
     let leader = cluster.leader();
-    let (remaining, stopped) = ((leader + 1) % 3, (leader + 2) % 3);
+    let remaining = (leader + 1) % 3;
+    let stopped = (leader + 2) % 3;
     cluster.wait_caught_up(remaining);
     let reader = client_of(&cluster, remaining);
-    let fresh =
-        get(&cluster, &reader, remaining, "task", Consistency::LOCAL).expect("local reads need no other replica");
+    let fresh = get(&cluster, &reader, remaining, "task", Consistency::LOCAL)
+        .expect("local reads need no other replica");
     assert!(fresh.get_found() && fresh.get_read_position() > 0);
     for at in [leader, stopped] {
         cluster.signal(at, Signal::STOP).expect("it runs");
     }
     // Until then, a heartbeat that is under way can lower the age.
-    wait_for("the loss of the leader", || cluster.state(remaining).filter(|state| state.leader_id == 0));
+    wait_for("the loss of the leader", || {
+        cluster.state(remaining).filter(|state| state.leader_id == 0)
+    });
     let mut last = 0;
     // The age must grow with time, far beyond a heartbeat.
     while last < 2_000 {
-        let old =
-            get(&cluster, &reader, remaining, "task", Consistency::LOCAL).expect("local reads need no other replica");
+        let old = get(&cluster, &reader, remaining, "task", Consistency::LOCAL)
+            .expect("local reads need no other replica");
         assert!(old.get_found());
         assert!(old.get_age_ms() >= last, "the age decreased: {} after {last}", old.get_age_ms());
         last = old.get_age_ms();
@@ -139,7 +167,8 @@ fn a_replica_without_a_majority_serves_only_local_reads_with_growing_age() {
     assert!(refused.is_err(), "one of three replicas served a linearizable read");
     wait_for("a replica that knows no leader", || {
         let not_ready = cluster.http(remaining, "/readyz");
-        (not_ready.starts_with("HTTP/1.1 503 ") && not_ready.contains("no leader is known")).then_some(())
+        (not_ready.starts_with("HTTP/1.1 503 ") && not_ready.contains("no leader is known"))
+            .then_some(())
     });
     for at in [leader, stopped] {
         cluster.signal(at, Signal::CONT).expect("it runs");
@@ -148,8 +177,12 @@ fn a_replica_without_a_majority_serves_only_local_reads_with_growing_age() {
         let read = get(&cluster, &reader, remaining, "task", Consistency::LOCAL).ok()?;
         (read.get_age_ms() < 1_000).then_some(())
     });
-    wait_for("a linearizable read", || get(&cluster, &reader, remaining, "task", Consistency::LINEARIZABLE).ok());
-    wait_for("readiness", || cluster.http(remaining, "/readyz").starts_with("HTTP/1.1 200 ").then_some(()));
+    wait_for("a linearizable read", || {
+        get(&cluster, &reader, remaining, "task", Consistency::LINEARIZABLE).ok()
+    });
+    wait_for("readiness", || {
+        cluster.http(remaining, "/readyz").starts_with("HTTP/1.1 200 ").then_some(())
+    });
 }
 
 #[test]
@@ -158,7 +191,8 @@ fn lease_reads_must_be_enabled_and_then_need_no_quorum() {
     submit(&cluster.client(), "task");
     let leader = cluster.leader();
     let client = client_of(&cluster, leader);
-    let refused = get(&cluster, &client, leader, "task", Consistency::LEASE).expect_err("leases are off");
+    let refused =
+        get(&cluster, &client, leader, "task", Consistency::LEASE).expect_err("leases are off");
     assert!(refused.contains("raft.lease_reads"), "{refused}");
     drop(cluster);
 
@@ -172,10 +206,13 @@ fn lease_reads_must_be_enabled_and_then_need_no_quorum() {
         submit(&writer, &name);
         for at in 0..3 {
             let client = client_of(&cluster, at);
-            let read = wait_for("a lease read", || get(&cluster, &client, at, &name, Consistency::LEASE).ok());
+            let read = wait_for("a lease read", || {
+                get(&cluster, &client, at, &name, Consistency::LEASE).ok()
+            });
             assert!(read.get_found(), "{name} was acknowledged and is not in a later lease read");
         }
-        let by_lease: f64 = (0..3).map(|at| cluster.metrics(at).value("raftgrid_lease_reads_total")).sum();
+        let by_lease: f64 =
+            (0..3).map(|at| cluster.metrics(at).value("raftgrid_lease_reads_total")).sum();
         if by_lease >= 20.0 {
             return;
         }

@@ -61,10 +61,13 @@ fn a_hundred_concurrent_calls_with_one_request_id_create_one_task_during_an_elec
     let ids: Vec<String> = std::thread::scope(|scope| {
         let callers: Vec<_> = (0..100)
             .map(|caller| {
-                let (begun, request, mut endpoints) = (&begun, request.clone(), endpoints.clone());
+                let begun = &begun;
+                let request = request.clone();
+                let mut endpoints = endpoints.clone();
                 endpoints.rotate_left(caller % 3);
                 scope.spawn(move || {
-                    let config = ClientConfig { timeout: WAIT_TIMEOUT, ..ClientConfig::new(endpoints) };
+                    let config =
+                        ClientConfig { timeout: WAIT_TIMEOUT, ..ClientConfig::new(endpoints) };
                     let client = Client::new(config).expect("the endpoints are valid");
                     begun.wait();
                     client.submit_task(request).expect("a majority runs").task_id
@@ -103,8 +106,11 @@ fn no_acknowledged_task_is_lost_when_all_replicas_are_killed_at_once() {
 fn a_stopped_follower_catches_up_by_the_log_or_by_a_snapshot() {
     let folder = tempfile::tempdir().unwrap();
     let config = folder.path().join("short-log.toml");
-    std::fs::write(&config, "[raft]\nlog_tail_entries = 20\nsnapshot_threshold = 50\nsnapshot_interval = '200ms'\n")
-        .unwrap();
+    std::fs::write(
+        &config,
+        "[raft]\nlog_tail_entries = 20\nsnapshot_threshold = 50\nsnapshot_interval = '200ms'\n",
+    )
+    .unwrap();
     let cluster = Cluster::start(3, &["--config", config.to_str().unwrap()]);
     let leader = cluster.leader();
     let stopped = (leader + 1) % 3;
@@ -123,7 +129,14 @@ fn a_stopped_follower_catches_up_by_the_log_or_by_a_snapshot() {
     for at in (0..3).filter(|at| *at != stopped) {
         wait_for("a log that no longer reaches back", || {
             let endpoint = &cluster.replicas[at].client;
-            client.call_on(endpoint, &CLUSTER_SNAPSHOT, &SnapshotRequest::new(), Duration::from_secs(10)).ok()?;
+            client
+                .call_on(
+                    endpoint,
+                    &CLUSTER_SNAPSHOT,
+                    &SnapshotRequest::new(),
+                    Duration::from_secs(10),
+                )
+                .ok()?;
             cluster.state(at).filter(|state| state.first_index > last + 1).map(|_| ())
         });
     }
@@ -137,7 +150,11 @@ fn a_stopped_follower_catches_up_by_the_log_or_by_a_snapshot() {
     cluster.start_replica(stopped);
     cluster.wait_caught_up(stopped);
     let first = wait_for("its state", || cluster.state(stopped)).first_index;
-    assert!(first > last + 1, "it caught up by the log: last {last}, first {first}, {:?}", cluster.states_seen());
+    assert!(
+        first > last + 1,
+        "it caught up by the log: last {last}, first {first}, {:?}",
+        cluster.states_seen()
+    );
     assert_all_exist(&cluster, &ids);
     // The snapshot is durable: the replica starts from it again.
     cluster.kill(stopped);
@@ -155,7 +172,12 @@ fn a_joiner_that_is_cut_off_after_its_promotion_never_leads() {
     cluster.add_learner(joiner);
     let node = cluster.replicas[joiner].node;
     wait_for("its promotion", || {
-        client.members().ok()?.iter().find(|member| member.node_id == node && member.role == "voter").map(|_| ())
+        client
+            .members()
+            .ok()?
+            .iter()
+            .find(|member| member.node_id == node && member.role == "voter")
+            .map(|_| ())
     });
     cluster.wait_caught_up(joiner);
     // Cut it off: stop the others and restart it alone.
@@ -268,7 +290,16 @@ fn replicas_with_a_full_disk_refuse_new_work_until_there_is_space() {
         cluster.start_command(at, &mut command).expect("it starts");
     }
     wait_for("a refusal that names the disk", || {
-        let args = ["task", "submit", "--type", "command", "--data", r#"{"argv":["true"]}"#, "--timeout", "2s"];
+        let args = [
+            "task",
+            "submit",
+            "--type",
+            "command",
+            "--data",
+            r#"{"argv":["true"]}"#,
+            "--timeout",
+            "2s",
+        ];
         let (code, _, errors) = cluster.gridctl(&args);
         (code != 0 && errors.contains("disk of this replica is almost full")).then_some(())
     });

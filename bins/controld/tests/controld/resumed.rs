@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::harness::gradient::{Case, Tensor, frame};
+use crate::harness::gradient::{Case, Tensor, tensor_file};
 use crate::harness::trainer::{Heartbeats, Nodes, SHARDS, job, submit};
 use crate::harness::{Cluster, wait_for};
 use raftgrid_client::{Client, ClientConfig, ClientError, Upload};
@@ -17,16 +17,18 @@ use sha2::{Digest, Sha256};
 
 const MIB: u64 = 1 << 20;
 const ELEMENTS: usize = 6 << 20;
-/// Bytes that may be sent twice for each break: a window of HTTP/2, which grows from 4 MiB. Starting
-/// again would take more.
+/// Bytes that may be sent twice for each break: a window of HTTP/2, which grows from 4 MiB.
+/// Starting again would take more.
 const AGAIN: u64 = 8 * MIB;
 const CALL: Duration = Duration::from_secs(60);
 
-/// Returns a frame with 24 MiB of f32.
+/// Returns a tensor file with 24 MiB of f32.
 fn vector(seed: u32) -> Vec<u8> {
-    let value = |at: usize| (at as u32).wrapping_mul(2_654_435_761).wrapping_add(seed) as f32 / u32::MAX as f32;
+    let value = |at: usize| {
+        (at as u32).wrapping_mul(2_654_435_761).wrapping_add(seed) as f32 / u32::MAX as f32
+    };
     let data = (0..ELEMENTS).flat_map(|at| value(at).to_le_bytes()).collect();
-    frame(&[Tensor { name: "w".to_owned(), dtype: "F32", shape: vec![ELEMENTS], data }])
+    tensor_file(&[Tensor { name: "w".to_owned(), dtype: "F32", shape: vec![ELEMENTS], data }])
 }
 
 fn client_through(proxy: &Proxy) -> Client {
@@ -40,7 +42,9 @@ fn a_transfer_resumes_at_the_last_complete_chunk_after_a_broken_connection() {
     let server = cluster.endpoints()[0].clone();
     let model = vector(1);
     let upload = Upload { kind: "model".to_owned(), ..Upload::default() };
-    let stored = client.put_artifact(&upload, &mut Cursor::new(model.clone()), &mut |_, _| ()).expect("stored");
+    let stored = client
+        .put_artifact(&upload, &mut Cursor::new(model.clone()), &mut |_, _| ())
+        .expect("stored");
     submit(&client, "broken", &stored.artifact_id, 1);
     let nodes = Arc::new(Nodes::register(cluster.client(), &["trainer"]));
     let _heartbeats = Heartbeats::start(&nodes);
@@ -52,7 +56,8 @@ fn a_transfer_resumes_at_the_last_complete_chunk_after_a_broken_connection() {
     request.set_job_id(trainer.job.clone());
     request.set_task_id(trainer.task.clone());
     request.set_lease_epoch(trainer.epoch);
-    let (mut got, mut attempts) = (Vec::new(), 0);
+    let mut got = Vec::new();
+    let mut attempts = 0;
     while got.len() < model.len() {
         attempts += 1;
         assert!(attempts < 10, "{} bytes of {} after {attempts} attempts", got.len(), model.len());
@@ -66,20 +71,35 @@ fn a_transfer_resumes_at_the_last_complete_chunk_after_a_broken_connection() {
     }
     assert_eq!(Sha256::digest(&got), Sha256::digest(&model));
     let passed = down.passed[1].load(Ordering::SeqCst);
-    assert!(attempts > 2 && passed < model.len() as u64 + 2 * AGAIN, "{attempts} attempts, {passed} bytes");
+    assert!(
+        attempts > 2 && passed < model.len() as u64 + 2 * AGAIN,
+        "{attempts} attempts, {passed} bytes"
+    );
 
     // Upload gradients over two broken connections each, with the call that workerd uses.
     let mut given = std::collections::BTreeSet::new();
     wait_for("both shards", || {
-        for step in nodes.ask(&trainer).into_iter().filter(|step| !given.contains(&step.shard)).collect::<Vec<_>>() {
+        for step in nodes
+            .ask(&trainer)
+            .into_iter()
+            .filter(|step| !given.contains(&step.shard))
+            .collect::<Vec<_>>()
+        {
             let up = Proxy::to(&server, &[9 * MIB, 8 * MIB], false);
             let case = Case::new(vector(10 + step.shard), &trainer, step.shard);
-            let ack = client_through(&up).send_gradients_once(&case.head, &mut Cursor::new(case.bytes.clone()), CALL);
+            let ack = client_through(&up).send_gradients_once(
+                &case.head,
+                &mut Cursor::new(case.bytes.clone()),
+                CALL,
+            );
             let ack = ack.expect("the upload is resumed");
             assert!(ack.success && ack.outcome == AckOutcome::ACK_ACCEPTED, "{ack:?}");
             let passed = up.passed[0].load(Ordering::SeqCst);
             let connections = *up.connections.lock();
-            assert!(connections >= 3 && passed < case.bytes.len() as u64 + 2 * AGAIN, "{connections}: {passed} bytes");
+            assert!(
+                connections >= 3 && passed < case.bytes.len() as u64 + 2 * AGAIN,
+                "{connections}: {passed} bytes"
+            );
             given.insert(step.shard);
         }
         (given.len() == SHARDS as usize).then_some(())
@@ -95,7 +115,8 @@ fn the_progress_of_an_upload_is_reported_only_for_the_same_gradient() {
     let client = cluster.client();
     let server = cluster.endpoints()[0].clone();
     let upload = Upload { kind: "model".to_owned(), ..Upload::default() };
-    let stored = client.put_artifact(&upload, &mut Cursor::new(vector(1)), &mut |_, _| ()).expect("stored");
+    let stored =
+        client.put_artifact(&upload, &mut Cursor::new(vector(1)), &mut |_, _| ()).expect("stored");
     submit(&client, "asked", &stored.artifact_id, 1);
     let nodes = Arc::new(Nodes::register(cluster.client(), &["trainer"]));
     let _heartbeats = Heartbeats::start(&nodes);
@@ -104,14 +125,20 @@ fn the_progress_of_an_upload_is_reported_only_for_the_same_gradient() {
     let case = Case::new(vector(2), &trainer, step.shard);
     // The connection breaks for good.
     let up = Proxy::to(&server, &[9 * MIB, 1_000], true);
-    let broken = client_through(&up).send_gradients_once(&case.head, &mut Cursor::new(case.bytes.clone()), CALL);
+    let broken = client_through(&up).send_gradients_once(
+        &case.head,
+        &mut Cursor::new(case.bytes.clone()),
+        CALL,
+    );
     assert!(matches!(broken, Err(ClientError::Unavailable { .. })), "{broken:?}");
 
     let ask = |head: &GradientChunk| {
         let mut nothing = Cursor::new(Vec::new());
         client.send_gradients_once(head, &mut nothing, CALL).expect("an answer")
     };
-    let here = wait_for("the stream's end", || Some(ask(&case.head).resume_offset).filter(|here| *here > 0));
+    let here = wait_for("the stream's end", || {
+        Some(ask(&case.head).resume_offset).filter(|here| *here > 0)
+    });
     // gRPC drops the chunks that the replica hasn't read yet.
     assert!(here % raftgrid_proto::limits::CHUNK_BYTES as u64 == 0 && here <= 9 * MIB, "{here}");
     for change in [

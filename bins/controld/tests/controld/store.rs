@@ -13,7 +13,8 @@ fn bytes(length: usize, seed: usize) -> Vec<u8> {
 
 /// Writes a file next to the cluster's data and returns its path.
 fn file(cluster: &Cluster, name: &str, content: &[u8]) -> String {
-    let path: PathBuf = cluster.data_dir(0).parent().expect("below the cluster's folder").join(name);
+    let path: PathBuf =
+        cluster.data_dir(0).parent().expect("below the cluster's folder").join(name);
     std::fs::write(&path, content).expect("writable");
     path.to_str().expect("UTF-8").to_owned()
 }
@@ -37,37 +38,56 @@ fn json(cluster: &Cluster, line: &[&str]) -> Value {
 #[test]
 fn names_have_versions_that_can_be_read_listed_and_deleted() {
     let cluster = Cluster::start_steady(3, &[]);
-    let (one, two) = (file(&cluster, "one", &bytes(200_000, 1)), file(&cluster, "two", &bytes(1_000, 2)));
+    let one = file(&cluster, "one", &bytes(200_000, 1));
+    let two = file(&cluster, "two", &bytes(1_000, 2));
     assert!(ok(&cluster, &["artifact", "push", &one, "net"]).contains("net@1"));
     assert!(ok(&cluster, &["artifact", "push", &two, "net"]).contains("net@2"));
     let again = ok(&cluster, &["artifact", "push", &two, "net"]);
     assert!(again.contains("net@2 (it exists already)"), "{again}");
     let target = file(&cluster, "target", b"");
-    for (artifact, source) in [("net@1", &one), ("net", &two), ("net@latest", &two), ("net@2", &two)] {
+    for (artifact, source) in
+        [("net@1", &one), ("net", &two), ("net@latest", &two), ("net@2", &two)]
+    {
         ok(&cluster, &["artifact", "get", artifact, "-f", &target]);
-        assert!(std::fs::read(&target).expect("readable") == std::fs::read(source).expect("readable"), "{artifact}");
+        assert!(
+            std::fs::read(&target).expect("readable") == std::fs::read(source).expect("readable"),
+            "{artifact}"
+        );
     }
     assert!(ok(&cluster, &["artifact", "tag", "net@1", "best"]).contains("best@1"));
     let names = |name: &str| {
         let list = json(&cluster, &["artifact", "ls", name]);
-        let names =
-            list.as_array().expect("a list").iter().map(|it| it["names"][0].as_str().expect("a name").to_owned());
+        let names = list
+            .as_array()
+            .expect("a list")
+            .iter()
+            .map(|it| it["names"][0].as_str().expect("a name").to_owned());
         names.collect::<Vec<_>>()
     };
     assert_eq!(names("net"), ["net@1", "net@2"]);
     let errors = refused(&cluster, &["artifact", "rm", "net"]);
-    assert!(errors.contains("net has 2 versions") && errors.contains("try: gridctl artifact rm net --all"), "{errors}");
+    assert!(
+        errors.contains("net has 2 versions")
+            && errors.contains("try: gridctl artifact rm net --all"),
+        "{errors}"
+    );
     ok(&cluster, &["artifact", "rm", "net@1"]);
     ok(&cluster, &["artifact", "get", "best", "-f", &target]);
-    assert!(std::fs::read(&target).expect("readable") == bytes(200_000, 1), "its other name keeps it");
+    assert!(
+        std::fs::read(&target).expect("readable") == bytes(200_000, 1),
+        "its other name keeps it"
+    );
     assert!(ok(&cluster, &["artifact", "push", &one, "net", "--keep", "1"]).contains("net@3"));
     assert_eq!(names("net"), ["net@3"]);
     ok(&cluster, &["artifact", "rm", "net", "best", "--all"]);
     assert!(refused(&cluster, &["artifact", "ls", "net"]).contains("no artifact has the name net"));
     wait_for("the disks are empty", || {
-        let blobs = |at| std::fs::read_dir(cluster.data_dir(at).join("blobs")).expect("it is there").flatten();
-        let left =
-            (0..3).flat_map(blobs).filter(|it| it.file_name().to_str().is_some_and(|it| it.parse::<u64>().is_ok()));
+        let blobs = |at| {
+            std::fs::read_dir(cluster.data_dir(at).join("blobs")).expect("it is there").flatten()
+        };
+        let left = (0..3)
+            .flat_map(blobs)
+            .filter(|it| it.file_name().to_str().is_some_and(|it| it.parse::<u64>().is_ok()));
         (left.count() == 0).then_some(())
     });
 }
@@ -76,7 +96,8 @@ fn names_have_versions_that_can_be_read_listed_and_deleted() {
 fn an_upload_beyond_a_storage_limit_is_refused_until_something_is_deleted() {
     let folder = tempfile::tempdir().expect("a folder");
     let config = folder.path().join("controld.toml");
-    std::fs::write(&config, "[artifacts]\nbytes_max = 1000000\nprincipal_bytes_max = 4000000\n").expect("writable");
+    std::fs::write(&config, "[artifacts]\nbytes_max = 1000000\nprincipal_bytes_max = 4000000\n")
+        .expect("writable");
     let cluster = Cluster::start_steady(3, &["--config", config.to_str().expect("UTF-8")]);
     let usage = |owner: &str| {
         let list = json(&cluster, &["artifact", "ls", "--usage"]);
@@ -114,7 +135,11 @@ fn with_little_space() -> Cluster {
     cluster.start_worker("w1");
     wait_for("the replica has reported its limit", || {
         let list = json(&cluster, &["artifact", "ls", "--usage"]);
-        list.as_array().expect("a list").iter().any(|row| row["bytes_max"] == 4_000_000).then_some(())
+        list.as_array()
+            .expect("a list")
+            .iter()
+            .any(|row| row["bytes_max"] == 4_000_000)
+            .then_some(())
     });
     cluster
 }
@@ -135,19 +160,36 @@ for step in job.rounds():
 "
     );
     std::fs::write(&script, code).expect("writable");
-    let options =
-        ["--shards", "1", "--trainers", "1", "--rounds", rounds, "--verify", "0", "--aggregators", aggregators];
-    ok(cluster, &[&["train", script.to_str().expect("UTF-8"), "--name", "full"][..], &options[..]].concat());
+    let options = [
+        "--shards",
+        "1",
+        "--trainers",
+        "1",
+        "--rounds",
+        rounds,
+        "--verify",
+        "0",
+        "--aggregators",
+        aggregators,
+    ];
+    ok(
+        cluster,
+        &[&["train", script.to_str().expect("UTF-8"), "--name", "full"][..], &options[..]].concat(),
+    );
 }
 
 #[test]
 fn a_training_that_cannot_fit_fails_before_its_first_step_with_the_numbers() {
     let cluster = with_little_space();
     submit_training(&cluster, 5_000_000, "3", "replicas");
-    let job =
-        wait_for("the end", || Some(json(&cluster, &["job", "get", "full"])).filter(|job| job["phase"] == "failed"));
+    let job = wait_for("the end", || {
+        Some(json(&cluster, &["job", "get", "full"])).filter(|job| job["phase"] == "failed")
+    });
     let reason = job["reason"].as_str().expect("a reason");
-    assert!(reason.contains("a model of 0.02 GB") && reason.contains("bytes_max leaves 0.00 GB"), "{job}");
+    assert!(
+        reason.contains("a model of 0.02 GB") && reason.contains("bytes_max leaves 0.00 GB"),
+        "{job}"
+    );
 }
 
 // The first model and the gradient have 400 kB each.
@@ -170,41 +212,57 @@ fn a_training_waits_for_space_for_the_parts_of_its_update() {
 /// The job must finish after the filler is deleted.
 fn assert_waits_for_space(filler_bytes: usize, aggregators: &str, awaited: &str) {
     let cluster = with_little_space();
-    ok(&cluster, &["artifact", "push", &file(&cluster, "filler", &bytes(filler_bytes, 1)), "filler"]);
+    ok(
+        &cluster,
+        &["artifact", "push", &file(&cluster, "filler", &bytes(filler_bytes, 1)), "filler"],
+    );
     let rounds = if aggregators == "workers" { "2" } else { "1" }; // the last update has one part
     submit_training(&cluster, 100_000, rounds, aggregators);
     wait_for("the reason", || {
         let job = json(&cluster, &["job", "get", "full"]);
-        assert!(job["phase"] != "failed" && job["phase"] != "paused" && job["rounds_committed"] == 0, "{job}");
+        assert!(
+            job["phase"] != "failed" && job["phase"] != "paused" && job["rounds_committed"] == 0,
+            "{job}"
+        );
         job["waits"]
             .as_str()
             .is_some_and(|waits| waits.contains("artifacts.bytes_max") && waits.contains(awaited))
             .then_some(())
     });
     ok(&cluster, &["artifact", "rm", "filler"]);
-    wait_for("the end of the job", || (json(&cluster, &["job", "get", "full"])["phase"] == "completed").then_some(()));
+    wait_for("the end of the job", || {
+        (json(&cluster, &["job", "get", "full"])["phase"] == "completed").then_some(())
+    });
 }
 
 #[test]
 fn the_parts_of_an_update_that_a_crash_has_left_are_deleted() {
     let mut cluster = Cluster::prepare(1, &[]);
-    cluster.start_command(0, cluster.command(0).env("RAFTGRID_CRASH_AT", "round.placed")).expect("it starts");
+    cluster
+        .start_command(0, cluster.command(0).env("RAFTGRID_CRASH_AT", "round.placed"))
+        .expect("it starts");
     cluster.leader();
     cluster.start_worker("w1");
     submit_training(&cluster, 100_000, "2", "workers");
     wait_for("the crash", || cluster.exit_status(0));
     cluster.start_replica(0);
-    wait_for("the end of the job", || (json(&cluster, &["job", "get", "full"])["phase"] == "completed").then_some(()));
+    wait_for("the end of the job", || {
+        (json(&cluster, &["job", "get", "full"])["phase"] == "completed").then_some(())
+    });
     let list = json(&cluster, &["artifact", "ls"]);
-    let updates: Vec<&Value> = list.as_array().expect("a list").iter().filter(|row| row["kind"] == "update").collect();
+    let updates: Vec<&Value> =
+        list.as_array().expect("a list").iter().filter(|row| row["kind"] == "update").collect();
     assert!(!updates.is_empty() && updates.iter().all(|row| row["state"] != "begun"), "{list}");
 }
 
 /// Returns a client that calls only this replica.
 fn client_of(cluster: &Cluster, at: usize) -> Client {
     let config = ClientConfig::new([cluster.replicas[at].client.clone()]);
-    let config =
-        ClientConfig { timeout: crate::harness::WAIT_TIMEOUT, stream_timeout: crate::harness::WAIT_TIMEOUT, ..config };
+    let config = ClientConfig {
+        timeout: crate::harness::WAIT_TIMEOUT,
+        stream_timeout: crate::harness::WAIT_TIMEOUT,
+        ..config
+    };
     Client::new(config).expect("well-formed")
 }
 
@@ -223,10 +281,12 @@ fn a_large_value_is_coded_over_the_replicas_and_read_from_each_of_them() {
     let largest = bytes(3 << 20, 4);
     for (at, length) in [(0, 131_072), (1, 131_073), (2, 1 << 20), (0, largest.len())] {
         let key = format!("k{length}");
-        let revision = client_of(&cluster, at).kv_put(&key, &largest[..length], "").expect("a majority runs");
+        let revision =
+            client_of(&cluster, at).kv_put(&key, &largest[..length], "").expect("a majority runs");
         for reader in 0..3 {
             cluster.wait_caught_up(reader);
-            let (value, found) = client_of(&cluster, reader).kv_get(&key).expect("served").expect("it is there");
+            let (value, found) =
+                client_of(&cluster, reader).kv_get(&key).expect("served").expect("it is there");
             assert!(value == largest[..length] && found == revision, "{key} from {reader}");
         }
     }
@@ -244,16 +304,19 @@ fn a_large_value_is_coded_over_the_replicas_and_read_from_each_of_them() {
     assert_eq!(seen, 1 << 20);
     // A failed comparison stores nothing. A successful one releases the old value.
     let before = client.kv_get("k1048576").expect("served").expect("there").1;
-    let late = client.kv_compare_and_set("k1048576", before + 1, &bytes(500_000, 5)).expect("served");
+    let late =
+        client.kv_compare_and_set("k1048576", before + 1, &bytes(500_000, 5)).expect("served");
     assert!(!late.get_swapped() && late.get_data() == &largest[..1 << 20]);
-    let swapped = client.kv_compare_and_set("k1048576", before, &bytes(500_000, 6)).expect("served");
+    let swapped =
+        client.kv_compare_and_set("k1048576", before, &bytes(500_000, 6)).expect("served");
     assert!(swapped.get_swapped() && swapped.get_data() == bytes(500_000, 6));
     wait_for("the old value is deleted", || (artifacts(&cluster) == 3).then_some(()));
     // Any one replica may be lost.
     let lost = (cluster.leader() + 1) % 3;
     cluster.kill(lost);
     for at in (0..3).filter(|at| *at != lost) {
-        let (value, _) = client_of(&cluster, at).kv_get("k1048576").expect("a majority runs").expect("there");
+        let (value, _) =
+            client_of(&cluster, at).kv_get("k1048576").expect("a majority runs").expect("there");
         assert!(value == bytes(500_000, 6), "from {at}");
     }
     cluster.start_replica(lost);

@@ -33,7 +33,9 @@ fn open_and_abandon<Req: Message, Resp: Message + Unpin>(
     while left < count {
         let option = || CallOption::default().timeout(Duration::from_secs(60));
         let mut open: Vec<_> = (0..TOGETHER.min(count - left))
-            .map(|_| stub.server_streaming(&rpc.method, request, option()).expect("a call can be made"))
+            .map(|_| {
+                stub.server_streaming(&rpc.method, request, option()).expect("a call can be made")
+            })
             .collect();
         for stream in &mut open {
             if first {
@@ -48,7 +50,10 @@ fn open_and_abandon<Req: Message, Resp: Message + Unpin>(
 
 /// Returns a safetensors file with one vector of zeros.
 fn model() -> Vec<u8> {
-    let header = format!(r#"{{"w":{{"dtype":"F32","shape":[{}],"data_offsets":[0,{MODEL_BYTES}]}}}}"#, MODEL_BYTES / 4);
+    let header = format!(
+        r#"{{"w":{{"dtype":"F32","shape":[{}],"data_offsets":[0,{MODEL_BYTES}]}}}}"#,
+        MODEL_BYTES / 4
+    );
     let padded = header.len().div_ceil(8) * 8;
     let mut file = (padded as u64).to_le_bytes().to_vec();
     file.extend_from_slice(header.as_bytes());
@@ -78,12 +83,14 @@ fn abandoned_streams_free_their_permits() {
     let mut cluster = Cluster::start(1, &[]);
     let client = cluster.client();
     let upload = Upload { name: String::new(), kind: "model".to_owned(), ..Upload::default() };
-    let stored = client.put_artifact(&upload, &mut Cursor::new(model()), &mut |_, _| ()).expect("stored");
+    let stored =
+        client.put_artifact(&upload, &mut Cursor::new(model()), &mut |_, _| ()).expect("stored");
     submit(&client, &stored);
     let env = raftgrid_rpc::environment("leaver");
     let stub = Stub::new(raftgrid_rpc::bulk_channel(&env, &cluster.replicas[0].client));
 
-    let artifact = GetArtifactRequest { artifact: stored.artifact_id.clone(), ..Default::default() };
+    let artifact =
+        GetArtifactRequest { artifact: stored.artifact_id.clone(), ..Default::default() };
     open_and_abandon(&stub, &GET_ARTIFACT, &artifact, DOWNLOADS, true);
     let model_request = ModelRequest { job_id: "left".to_owned(), ..Default::default() };
     open_and_abandon(&stub, &GET_MODEL, &model_request, DOWNLOADS, true);
@@ -91,11 +98,17 @@ fn abandoned_streams_free_their_permits() {
     open_and_abandon(&stub, &WATCH_JOB, &watch, WATCHES, true);
     let watch = WatchTaskRequest { task_id: "left/trainer-0".to_owned(), ..Default::default() };
     open_and_abandon(&stub, &WATCH_TASK, &watch, WATCHES, true);
-    let logs = StreamLogsRequest { task_id: "left/trainer-0".to_owned(), follow: true, ..Default::default() };
+    let logs = StreamLogsRequest {
+        task_id: "left/trainer-0".to_owned(),
+        follow: true,
+        ..Default::default()
+    };
     open_and_abandon(&stub, &STREAM_LOGS, &logs, WATCHES, false);
 
     // Each of these calls needs a permit that an abandoned stream had.
-    let busy = |error: &ClientError| matches!(error, ClientError::Busy(_) | ClientError::RateLimited { .. });
+    let busy = |error: &ClientError| {
+        matches!(error, ClientError::Busy(_) | ClientError::RateLimited { .. })
+    };
     wait_for("a whole download", || {
         let mut bytes = Vec::new();
         match client.get_artifact(&stored.artifact_id, &mut bytes, &mut |_, _| ()) {

@@ -8,7 +8,8 @@ use crate::harness::{WAIT_TIMEOUT, free_port, program, spawn};
 #[test]
 fn both_daemons_report_their_start_and_keep_resetting_the_watchdog() {
     let folder = tempfile::tempdir().expect("a folder");
-    let ports = format!("--client-addr 127.0.0.1:{} --raft-addr 127.0.0.1:{}", free_port(), free_port());
+    let ports =
+        format!("--client-addr 127.0.0.1:{} --raft-addr 127.0.0.1:{}", free_port(), free_port());
     for (daemon, line) in [
         ("controld", format!("--node-id 1 --bootstrap --preset local --data-dir replica {ports}")),
         ("workerd", "--dir worker --endpoints 127.0.0.1:1".to_owned()),
@@ -23,7 +24,9 @@ fn both_daemons_report_their_start_and_keep_resetting_the_watchdog() {
         let _process = spawn(&mut command, &folder.path().join(format!("{daemon}.log")));
         let reports = std::iter::repeat_with(|| {
             let mut buffer = [0; 256];
-            let length = socket.recv(&mut buffer).unwrap_or_else(|error| panic!("no report of {daemon}: {error}"));
+            let length = socket
+                .recv(&mut buffer)
+                .unwrap_or_else(|error| panic!("no report of {daemon}: {error}"));
             String::from_utf8_lossy(&buffer[..length]).into_owned()
         });
         // A slow disk can make it unhealthy for a while.

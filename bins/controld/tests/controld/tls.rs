@@ -4,7 +4,8 @@
 use std::path::Path;
 
 use crate::harness::certs::{
-    CLUSTER, ClientIdentity, call_unknown_method, cluster_id, connect, create, files, flags, hello, pair, prepare,
+    CLUSTER, ClientIdentity, call_unknown_method, cluster_id, connect, create, files, flags, hello,
+    pair, prepare,
 };
 use crate::harness::{Cluster, checkout, wait_for};
 use raftgrid_proto::v1::{ListTasksRequest, SubmitTaskRequest};
@@ -50,9 +51,12 @@ fn three_replicas_with_certificates_train_and_survive_the_loss_of_their_leader()
     let env = raftgrid_rpc::environment("test");
     let channel = connect(&env, &cluster, 0, &dir.join("ca.pem"), pair(&files(&dir, 2)));
     let option = CallOption::default().timeout(crate::harness::WAIT_TIMEOUT);
-    let listed = Client::new(channel).unary_call(&LIST_TASKS.method, &ListTasksRequest::new(), option);
+    let listed =
+        Client::new(channel).unary_call(&LIST_TASKS.method, &ListTasksRequest::new(), option);
     match listed {
-        Err(raftgrid_rpc::grpcio::Error::RpcFailure(status)) => assert_eq!(status.code(), RpcStatusCode::UNIMPLEMENTED),
+        Err(raftgrid_rpc::grpcio::Error::RpcFailure(status)) => {
+            assert_eq!(status.code(), RpcStatusCode::UNIMPLEMENTED)
+        }
         other => panic!("{other:?}"),
     }
     let seen = cluster.metrics(0);
@@ -71,13 +75,19 @@ fn expired(dir: &Path, node: u64) -> ClientIdentity {
     let key = std::fs::read_to_string(dir.join("ca-key.pem")).expect("gridctl created it");
     let mut authority = CertificateParams::new(Vec::<String>::new()).expect("no names");
     authority.distinguished_name = rcgen::DistinguishedName::new();
-    authority.distinguished_name.push(DnType::CommonName, format!("raftgrid replicas of {CLUSTER}"));
+    authority
+        .distinguished_name
+        .push(DnType::CommonName, format!("raftgrid replicas of {CLUSTER}"));
     let issuer = Issuer::new(authority, KeyPair::from_pem(&key).expect("a key"));
     let key = KeyPair::generate().expect("random numbers");
     let mut params = CertificateParams::new(vec![node_name(CLUSTER, node)]).expect("a name");
     let now = OffsetDateTime::now_utc();
-    (params.not_before, params.not_after) = (now - Duration::days(9), now - Duration::hours(2));
-    ClientIdentity::Pair(params.signed_by(&key, &issuer).expect("it signs").pem(), key.serialize_pem())
+    params.not_before = now - Duration::days(9);
+    params.not_after = now - Duration::hours(2);
+    ClientIdentity::Pair(
+        params.signed_by(&key, &issuer).expect("it signs").pem(),
+        key.serialize_pem(),
+    )
 }
 
 #[test]
@@ -107,7 +117,9 @@ fn connections_without_a_valid_certificate_are_refused_and_counted() {
     let refused = ask(pair(&files(&dir, 3)), 2).expect_err("another member's");
     assert_eq!(refused.code(), RpcStatusCode::FAILED_PRECONDITION, "{}", refused.message());
     assert!(
-        refused.message().contains("node 2 speaks with the certificate of \"node-3.test, api.test\""),
+        refused
+            .message()
+            .contains("node 2 speaks with the certificate of \"node-3.test, api.test\""),
         "{refused:?}"
     );
     assert_eq!(cluster.metrics(0).value(STREAMS), before + 1.0);
@@ -127,7 +139,8 @@ fn connections_without_a_valid_certificate_are_refused_and_counted() {
 /// `authorities`.
 fn replace_files(dir: &Path, from: &Path, authorities: &str) {
     for node in 1..=3 {
-        let (old, new) = (files(dir, node), files(from, node));
+        let old = files(dir, node);
+        let new = files(from, node);
         for (to, from) in [(&old.certificate, &new.certificate), (&old.key, &new.key)] {
             std::fs::copy(from, to).expect("writable");
         }
@@ -147,16 +160,19 @@ fn wait_for_reload() {
 fn the_authority_and_all_certificates_are_replaced_without_a_restart() {
     let (mut cluster, dir) = prepare(3);
     cluster.start_all();
-    let (first, second) = (cluster.dir.path().join("first"), cluster.dir.path().join("second"));
+    let first = cluster.dir.path().join("first");
+    let second = cluster.dir.path().join("second");
     std::fs::create_dir(&first).expect("writable");
     for node in 1..=3 {
-        let (from, to) = (files(&dir, node), files(&first, node));
+        let from = files(&dir, node);
+        let to = files(&first, node);
         std::fs::copy(&from.certificate, &to.certificate).expect("writable");
         std::fs::copy(&from.key, &to.key).expect("writable");
     }
     create(&second, "1,2,3");
     let ca = |dir: &Path| std::fs::read_to_string(dir.join("ca.pem")).expect("gridctl created it");
-    let (old, new) = (ca(&dir), ca(&second));
+    let old = ca(&dir);
+    let new = ca(&second);
     let both = format!("{old}{new}");
     replace_files(&dir, &first, &both);
     wait_for_reload();
@@ -182,9 +198,15 @@ fn the_authority_and_all_certificates_are_replaced_without_a_restart() {
         let call_unknown_method = |of: &Path| {
             let other = if node == 2 { 3 } else { 2 };
             let channel = connect(&env, &cluster, at, &dir.join("ca.pem"), pair(&files(of, other)));
-            call_unknown_method(channel, hello(&id, 9, node, 9)).expect_err("node 9 does not exist").code()
+            call_unknown_method(channel, hello(&id, 9, node, 9))
+                .expect_err("node 9 does not exist")
+                .code()
         };
-        assert_eq!(call_unknown_method(&first), RpcStatusCode::UNAVAILABLE, "the certificate of the old authority");
+        assert_eq!(
+            call_unknown_method(&first),
+            RpcStatusCode::UNAVAILABLE,
+            "the certificate of the old authority"
+        );
         assert_eq!(
             call_unknown_method(&second),
             RpcStatusCode::FAILED_PRECONDITION,
@@ -212,13 +234,20 @@ fn a_replica_without_tls_is_reported_in_the_logs_of_both_sides() {
         });
     };
     for at in 0..2 {
-        wait_for_log(at, "connection refused at the handshake, reason: one end speaks TLS, the other does not");
+        wait_for_log(
+            at,
+            "connection refused at the handshake, reason: one end speaks TLS, the other does not",
+        );
     }
     // The leader connects to the others. A follower may have no message for the replica without
     // TLS.
     let leader = cluster.leader();
     wait_for_log(leader, "peer is not reachable, reason: one end speaks TLS, the other does not");
-    wait_for_log(2, "peer is not reachable, reason: the other end closes new connections; has one of the two tls.cert");
+    wait_for_log(
+        2,
+        "peer is not reachable, reason: the other end closes new connections; has one of the \
+         two tls.cert",
+    );
     // With its certificate, the replica can join the others.
     cluster.kill(2);
     cluster.replicas[2].flags = flags(&files(&dir, 3));

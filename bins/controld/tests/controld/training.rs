@@ -23,7 +23,10 @@ fn train(cluster: &Cluster, name: &str, file: &str, more: &[&str], args: &[&str]
         line.push("--");
         line.extend_from_slice(args);
     }
-    let output = Command::new(crate::harness::program("gridctl")).args(&line).output().expect("gridctl runs");
+    let output = Command::new(crate::harness::program("gridctl"))
+        .args(&line)
+        .output()
+        .expect("gridctl runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
@@ -59,7 +62,8 @@ fn one_and_three_workers_produce_exactly_the_same_model() {
         );
         wait_done(&cluster, name);
     }
-    let (three, one) = (audit(&cluster, "three"), audit(&cluster, "one"));
+    let three = audit(&cluster, "three");
+    let one = audit(&cluster, "one");
     assert_eq!(three["accepted"], 48);
     assert_eq!(three["lost"], 0);
     assert_eq!(three["duplicated"], 0);
@@ -72,15 +76,27 @@ fn one_and_three_workers_produce_exactly_the_same_model() {
 fn replicas_store_updates_and_checkpoints_and_workers_download_only_updates() {
     const ARGS: [&str; 2] = ["100000", "4"];
     let cluster = with_workers(2);
-    train(&cluster, "wide", "wide.py", &["--shards", "2", "--workers", "2", "--rounds", "20"], &ARGS);
+    train(
+        &cluster,
+        "wide",
+        "wide.py",
+        &["--shards", "2", "--workers", "2", "--rounds", "20"],
+        &ARGS,
+    );
     wait_done(&cluster, "wide");
     assert_eq!(audit(&cluster, "wide")["model_sha256"], model_alone("wide.py", &ARGS));
-    let sent: f64 = (0..3).map(|at| cluster.metrics(at).value("raftgrid_download_bytes_total")).sum();
+    let sent: f64 =
+        (0..3).map(|at| cluster.metrics(at).value("raftgrid_download_bytes_total")).sum();
     // An update has 52 kB. A worker that starts late also needs a model and a state.
     assert!(sent < 2.0 * (20.0 * 52e3 + 4.0 * 400e3), "{sent} bytes; whole models would be 16 MB");
     let stat = |version: u64| {
-        let request = StatArtifactRequest { artifact: format!("wide/model@{version}"), ..Default::default() };
-        cluster.client().call(&STAT_ARTIFACT, &request, WAIT_TIMEOUT).expect("an answer").take_artifact()
+        let request =
+            StatArtifactRequest { artifact: format!("wide/model@{version}"), ..Default::default() };
+        cluster
+            .client()
+            .call(&STAT_ARTIFACT, &request, WAIT_TIMEOUT)
+            .expect("an answer")
+            .take_artifact()
     };
     wait_for("a checkpoint", || (1..20).any(|version| !stat(version).derived).then_some(()));
     assert!(stat(15).derived && !stat(20).derived);
@@ -89,7 +105,11 @@ fn replicas_store_updates_and_checkpoints_and_workers_download_only_updates() {
     cluster.kill(cluster.leader());
     for version in [15, 19] {
         // This checks the SHA-256.
-        let head = cluster.client().get_artifact(&format!("wide/model@{version}"), &mut Vec::new(), &mut |_, _| ());
+        let head = cluster.client().get_artifact(
+            &format!("wide/model@{version}"),
+            &mut Vec::new(),
+            &mut |_, _| (),
+        );
         assert_eq!(head.expect("it can be derived").total_bytes, stat(20).total_bytes);
     }
 }
@@ -99,13 +119,23 @@ fn replicas_store_updates_and_checkpoints_and_workers_download_only_updates() {
 fn one_and_two_workers_produce_exactly_the_same_large_model() {
     let cluster = with_workers(2);
     let [two, one] = [("two", "2"), ("one", "1")].map(|(name, workers)| {
-        train(&cluster, name, "wide.py", &["--shards", "2", "--workers", workers, "--rounds", "4"], &["2621440"]);
+        train(
+            &cluster,
+            name,
+            "wide.py",
+            &["--shards", "2", "--workers", workers, "--rounds", "4"],
+            &["2621440"],
+        );
         wait_done(&cluster, name);
         // Each replica sums the stored gradients again.
-        let (code, out, errors) = cluster.gridctl(&["job", "audit", name, "--recompute", "--output", "json"]);
+        let (code, out, errors) =
+            cluster.gridctl(&["job", "audit", name, "--recompute", "--output", "json"]);
         assert_eq!(code, 0, "{name}: {errors}");
         let audit: serde_json::Value = serde_json::from_str(&out).expect("an audit is JSON");
-        assert!(audit["accepted"] == 8 && audit["lost"] == 0 && audit["duplicated"] == 0, "{audit}");
+        assert!(
+            audit["accepted"] == 8 && audit["lost"] == 0 && audit["duplicated"] == 0,
+            "{audit}"
+        );
         assert_eq!(audit["mismatches"], 0, "{audit}");
         audit["model_sha256"].as_str().expect("a digest").to_owned()
     });
@@ -116,7 +146,9 @@ fn assert_plot_of_the_loss(cluster: &Cluster, name: &str) {
     let curves = cluster.client().job_curves(name).expect("its curves");
     let rounds: Vec<u64> = curves.iter().map(|round| round.round).collect();
     assert_eq!(rounds, (0..12).collect::<Vec<_>>());
-    assert!(curves.iter().all(|round| round.contributions == 4 && round.metrics_json.contains("loss")));
+    assert!(
+        curves.iter().all(|round| round.contributions == 4 && round.metrics_json.contains("loss"))
+    );
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("loss.svg");
     let (code, out, errors) = cluster.gridctl(&["job", "plot", name, "-f", file.to_str().unwrap()]);
@@ -138,7 +170,11 @@ fn the_audit_names_the_shard_of_a_gradient_that_depends_on_the_attempt() {
         &[],
     );
     let (code, out, errors) = cluster.gridctl(&["job", "watch", "attempt", "--timeout", "120s"]);
-    assert_eq!((code, errors.matches("job attempt is not reproducible").count()), (0, 1), "{out}{errors}");
+    assert_eq!(
+        (code, errors.matches("job attempt is not reproducible").count()),
+        (0, 1),
+        "{out}{errors}"
+    );
     let audit = audit(&cluster, "attempt");
     assert_eq!(audit["reproducible"], "no", "{audit}");
     let reason = audit["reproducible_reason"].as_str().unwrap_or_default();
@@ -149,7 +185,13 @@ fn the_audit_names_the_shard_of_a_gradient_that_depends_on_the_attempt() {
 #[test]
 fn a_script_that_raises_fails_the_job_with_one_line_that_names_the_error() {
     let cluster = with_workers(1);
-    train(&cluster, "raises", "raises.py", &["--shards", "2", "--workers", "1", "--rounds", "3"], &[]);
+    train(
+        &cluster,
+        "raises",
+        "raises.py",
+        &["--shards", "2", "--workers", "1", "--rounds", "3"],
+        &[],
+    );
     let (code, out, errors) = cluster.gridctl(&["job", "wait", "raises", "--timeout", "120s"]);
     assert_eq!(code, 1, "{out}");
     let last = errors.lines().last().unwrap_or_default();
@@ -159,11 +201,19 @@ fn a_script_that_raises_fails_the_job_with_one_line_that_names_the_error() {
 #[test]
 fn a_script_that_raises_after_the_last_round_causes_a_warning() {
     let cluster = with_workers(1);
-    train(&cluster, "late", "raises_late.py", &["--shards", "2", "--workers", "1", "--rounds", "2"], &[]);
+    train(
+        &cluster,
+        "late",
+        "raises_late.py",
+        &["--shards", "2", "--workers", "1", "--rounds", "2"],
+        &[],
+    );
     wait_for("the warning", || {
         let (code, out, errors) = cluster.gridctl(&["job", "wait", "late", "--timeout", "120s"]);
         assert_eq!(code, 0, "{out}{errors}");
-        errors.contains("failed after the last round: ValueError: the report has no folder").then_some(())
+        errors
+            .contains("failed after the last round: ValueError: the report has no folder")
+            .then_some(())
     });
 }
 
@@ -174,18 +224,24 @@ fn a_name_that_was_used_before_says_what_became_of_its_job() {
     let copy = folder.path().join("line.py");
     std::fs::copy(script("line.py"), &copy).expect("copied");
     let again = |rounds: &str| {
-        let line = ["train", copy.to_str().unwrap(), "--name", "used", "--shards", "2", "--trainers", "1"];
+        let line =
+            ["train", copy.to_str().unwrap(), "--name", "used", "--shards", "2", "--trainers", "1"];
         cluster.gridctl(&[&line[..], &["--rounds", rounds]].concat())
     };
     assert_eq!(again("2").0, 0);
     wait_done(&cluster, "used");
     let (code, _, errors) = again("2");
     assert!(code == 1 && errors.contains("job used has ended already: it completed "), "{errors}");
-    assert!(errors.contains("after 2 rounds; try: gridctl job rerun used, or a new name such as used-2"), "{errors}");
+    assert!(
+        errors
+            .contains("after 2 rounds; try: gridctl job rerun used, or a new name such as used-2"),
+        "{errors}"
+    );
     std::fs::write(folder.path().join("new.csv"), "").expect("written");
     std::fs::write(&copy, "raise SystemExit").expect("written");
     let (code, _, errors) = again("3");
-    let expected = "job used exists with other files (line.py, new.csv) and other settings (train.rounds); try: ";
+    let expected = "job used exists with other files (line.py, new.csv) and other settings \
+                    (train.rounds); try: ";
     assert!(code == 1 && errors.contains(expected), "{errors}");
 }
 
@@ -206,13 +262,20 @@ fn the_results_of_a_worker_with_an_expired_lease_are_refused() {
     let marks = tempfile::tempdir().unwrap();
     let mut cluster = with_workers(1);
     let args = [marks.path().to_str().unwrap()];
-    train(&cluster, "stopped", "slow.py", &["--shards", "2", "--workers", "1", "--rounds", "4"], &args);
+    train(
+        &cluster,
+        "stopped",
+        "slow.py",
+        &["--shards", "2", "--workers", "1", "--rounds", "4"],
+        &args,
+    );
     wait_for("a shard under way", || marks.path().join("began-1-0").exists().then_some(()));
     cluster.worker("worker-1").signal(Signal::STOP).expect("it runs");
     std::fs::write(marks.path().join("go"), "").unwrap();
     // There is no other worker, so the task waits after its lease has expired.
     wait_for("the end of the lease", || {
-        let (_, out, _) = cluster.gridctl(&["task", "get", "stopped/trainer-0", "--output", "json"]);
+        let (_, out, _) =
+            cluster.gridctl(&["task", "get", "stopped/trainer-0", "--output", "json"]);
         let task: serde_json::Value = serde_json::from_str(&out).ok()?;
         (task["status"] == "pending").then_some(())
     });
@@ -225,7 +288,10 @@ fn the_results_of_a_worker_with_an_expired_lease_are_refused() {
         let (_, out, _) = cluster.gridctl(&["node", "list", "--output", "json"]);
         let nodes: serde_json::Value = serde_json::from_str(&out).ok()?;
         let nodes = nodes.as_array().cloned().or_else(|| nodes["nodes"].as_array().cloned())?;
-        nodes.iter().find(|node| node["node"] == "worker-1" && node["status"] == "healthy").map(|_| ())
+        nodes
+            .iter()
+            .find(|node| node["node"] == "worker-1" && node["status"] == "healthy")
+            .map(|_| ())
     });
     let after = audit(&cluster, "stopped");
     assert_eq!(before["model_sha256"], after["model_sha256"]);
@@ -250,13 +316,23 @@ fn model_alone(file: &str, args: &[&str]) -> String {
 fn every_rule_produces_the_same_model_on_a_cluster_and_in_numpy() {
     let cluster = with_workers(2);
     for rule in ["adam", "adamw", "fedadam", "fedavgm", "diloco", "fedavg"] {
-        train(&cluster, rule, "rules.py", &["--shards", "3", "--workers", "2", "--rounds", "6"], &[rule]);
+        train(
+            &cluster,
+            rule,
+            "rules.py",
+            &["--shards", "3", "--workers", "2", "--rounds", "6"],
+            &[rule],
+        );
         wait_done(&cluster, rule);
-        let (code, out, errors) = cluster.gridctl(&["job", "audit", rule, "--recompute", "--output", "json"]);
+        let (code, out, errors) =
+            cluster.gridctl(&["job", "audit", rule, "--recompute", "--output", "json"]);
         assert_eq!(code, 0, "{rule}: {errors}");
         let audit: serde_json::Value = serde_json::from_str(&out).expect("an audit is JSON");
         assert_eq!(audit["model_sha256"], model_alone("rules.py", &[rule]), "{rule}: {audit}");
-        assert_eq!((&audit["accepted"], &audit["lost"], &audit["duplicated"]), (&18.into(), &0.into(), &0.into()));
+        assert_eq!(
+            (&audit["accepted"], &audit["lost"], &audit["duplicated"]),
+            (&18.into(), &0.into(), &0.into())
+        );
     }
 }
 
@@ -278,11 +354,19 @@ fn submit_for_legacy_clients(client: &Client, name: &str, shards: u32, rounds: u
 }
 
 /// The same, with other settings.
-fn submit_with(client: &Client, name: &str, shards: u32, rounds: u64, change: impl FnOnce(&mut TrainSpec)) {
+fn submit_with(
+    client: &Client,
+    name: &str,
+    shards: u32,
+    rounds: u64,
+    change: impl FnOnce(&mut TrainSpec),
+) {
     let upload = Upload { name: String::new(), kind: "model".to_owned(), ..Upload::default() };
-    let model =
-        client.put_artifact(&upload, &mut Cursor::new(small_model()), &mut |_, _| ()).expect("a model is stored");
-    let optimizer = Optimizer { algorithm: "sgd".to_owned(), learning_rate: 0.5, ..Default::default() };
+    let model = client
+        .put_artifact(&upload, &mut Cursor::new(small_model()), &mut |_, _| ())
+        .expect("a model is stored");
+    let optimizer =
+        Optimizer { algorithm: "sgd".to_owned(), learning_rate: 0.5, ..Default::default() };
     let mut train = TrainSpec::new();
     train.set_shards(shards);
     train.set_trainers(1);
@@ -306,7 +390,8 @@ fn legacy_client(cluster: &Cluster, args: &[&str]) -> String {
         .args(args)
         .output()
         .expect("python runs");
-    let text = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
+    let text = String::from_utf8_lossy(&output.stdout).into_owned()
+        + &String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{text}");
     text
 }
@@ -314,7 +399,9 @@ fn legacy_client(cluster: &Cluster, args: &[&str]) -> String {
 /// Returns the two numbers of the final model.
 fn final_model(client: &Client, name: &str) -> [f32; 2] {
     let mut out = Vec::new();
-    client.get_artifact(&format!("{name}/model@latest"), &mut out, &mut |_, _| ()).expect("the model can be read");
+    client
+        .get_artifact(&format!("{name}/model@latest"), &mut out, &mut |_, _| ())
+        .expect("the model can be read");
     let number = |from_end: usize| {
         let at = out.len() - from_end;
         f32::from_le_bytes(out[at..at + 4].try_into().expect("four bytes"))
@@ -359,7 +446,8 @@ fn clipping_and_median_give_the_same_result_on_every_replica() {
     let cluster = Cluster::start_steady(3, &[]);
     let client = cluster.client();
     submit_with(&client, "robust", 3, 2, |train| {
-        let combine = Combine { strategy: "median".to_owned(), clip_norm: 2.0, ..Default::default() };
+        let combine =
+            Combine { strategy: "median".to_owned(), clip_norm: 2.0, ..Default::default() };
         train.set_combine(combine);
         train.mut_optimizer().mut_schedule().set_kind("step".to_owned());
         train.mut_optimizer().mut_schedule().set_step_rounds(1);
@@ -375,7 +463,8 @@ fn clipping_and_median_give_the_same_result_on_every_replica() {
     let expected = first + -0.25 * clipped;
     assert_eq!(final_model(&client, "robust"), [expected; 2]);
 
-    let (code, out, errors) = cluster.gridctl(&["job", "audit", "robust", "--recompute", "--output", "json"]);
+    let (code, out, errors) =
+        cluster.gridctl(&["job", "audit", "robust", "--recompute", "--output", "json"]);
     assert_eq!(code, 0, "{errors}");
     let audit: serde_json::Value = serde_json::from_str(&out).expect("an audit is JSON");
     let replicas = audit["recomputed"].as_array().expect("one for each replica").clone();
@@ -400,7 +489,13 @@ fn decoded_artifacts_of_old_rounds_are_deleted_and_can_be_recomputed() {
         let term = |cluster: &Cluster, at| cluster.state(at).map(|state| state.term);
         let leader = cluster.leader();
         let before = term(&cluster, leader);
-        train(&cluster, "wide", "wide.py", &["--shards", "2", "--workers", "1", "--rounds", "8"], &[]);
+        train(
+            &cluster,
+            "wide",
+            "wide.py",
+            &["--shards", "2", "--workers", "1", "--rounds", "8"],
+            &[],
+        );
         wait_done(&cluster, "wide");
         (term(&cluster, leader) == before).then_some((cluster, leader))
     });
@@ -409,7 +504,8 @@ fn decoded_artifacts_of_old_rounds_are_deleted_and_can_be_recomputed() {
     // The cache has the last round's artifacts, its update, the new model and state, and possibly
     // some that a trainer or a checkpoint requested.
     assert!((1..=12).contains(&decoded), "{decoded} decoded artifacts");
-    let (code, out, errors) = cluster.gridctl(&["job", "audit", "wide", "--recompute", "--output", "json"]);
+    let (code, out, errors) =
+        cluster.gridctl(&["job", "audit", "wide", "--recompute", "--output", "json"]);
     assert_eq!(code, 0, "{errors}");
     let audit: serde_json::Value = serde_json::from_str(&out).expect("an audit is JSON");
     let replicas = audit["recomputed"].as_array().expect("one for each replica");
@@ -429,13 +525,18 @@ fn a_read_continues_from_another_replica_when_a_copy_is_corrupt() {
     cluster.kill(third);
     let body: Vec<u8> = (0..TOTAL as u32).map(|at| (at % 249) as u8).collect();
     let upload = Upload { name: String::new(), kind: "file".to_owned(), ..Upload::default() };
-    let stored = cluster.client().put_artifact(&upload, &mut Cursor::new(body.clone()), &mut |_, _| ());
+    let stored =
+        cluster.client().put_artifact(&upload, &mut Cursor::new(body.clone()), &mut |_, _| ());
     let id = stored.expect("it is stored").artifact_id;
-    let copy = |cluster: &Cluster, at: usize| cluster.data_dir(at).join("blobs").join(&id).join("0");
+    let copy =
+        |cluster: &Cluster, at: usize| cluster.data_dir(at).join("blobs").join(&id).join("0");
     let holders: Vec<usize> = (0..3).filter(|at| copy(&cluster, *at).is_file()).collect();
     assert_eq!(holders.len(), 2, "as many copies as one failure needs");
     let only = |cluster: &Cluster, at: usize| {
-        let config = ClientConfig { timeout: WAIT_TIMEOUT, ..ClientConfig::new([cluster.replicas[at].client.clone()]) };
+        let config = ClientConfig {
+            timeout: WAIT_TIMEOUT,
+            ..ClientConfig::new([cluster.replicas[at].client.clone()])
+        };
         Client::new(config).expect("an endpoint")
     };
     let damage = |path: &std::path::Path| {
@@ -448,11 +549,15 @@ fn a_read_continues_from_another_replica_when_a_copy_is_corrupt() {
     let good = std::fs::read(copy(&cluster, holders[0])).expect("the copy");
     damage(&copy(&cluster, holders[0]));
     let mut out = Vec::new();
-    only(&cluster, holders[0]).get_artifact(&id, &mut out, &mut |_, _| ()).expect("the other copy is good");
+    only(&cluster, holders[0])
+        .get_artifact(&id, &mut out, &mut |_, _| ())
+        .expect("the other copy is good");
     assert!(out == body, "not one wrong byte");
     // The reader repairs the copy. If the other replica was unreachable at first, the replica
     // repairs it itself.
-    wait_for("the repaired copy", || (std::fs::read(copy(&cluster, holders[0])).ok()? == good).then_some(()));
+    wait_for("the repaired copy", || {
+        (std::fs::read(copy(&cluster, holders[0])).ok()? == good).then_some(())
+    });
 
     // Without the only good copy the read fails, but returns no wrong bytes before that.
     cluster.start_replica(third);
@@ -466,7 +571,8 @@ fn a_read_continues_from_another_replica_when_a_copy_is_corrupt() {
         ..ClientConfig::new([cluster.replicas[holders[0]].client.clone()])
     };
     let mut out = Vec::new();
-    let failed = Client::new(quick).expect("an endpoint").get_artifact(&id, &mut out, &mut |_, _| ());
+    let failed =
+        Client::new(quick).expect("an endpoint").get_artifact(&id, &mut out, &mut |_, _| ());
     assert!(failed.is_err());
     assert!(body.starts_with(&out), "the reader got only correct bytes before the error");
 }

@@ -29,12 +29,15 @@ fn node_with(cluster: &Cluster, name: &str, status: &str) -> Value {
 
 fn submit(cluster: &Cluster, id: &str, line: &str) {
     let data = serde_json::json!({"argv": ["sh", "-c", line]}).to_string();
-    let (code, _, errors) = cluster.gridctl(&["task", "submit", "--type", "command", "--id", id, "--data", &data]);
+    let (code, _, errors) =
+        cluster.gridctl(&["task", "submit", "--type", "command", "--id", id, "--data", &data]);
     assert_eq!(code, 0, "{errors}");
 }
 
 fn task_with(cluster: &Cluster, id: &str, status: &str) -> Value {
-    wait_for("the task's status", || Some(json(cluster, &["task", "get", id])).filter(|task| task["status"] == status))
+    wait_for("the task's status", || {
+        Some(json(cluster, &["task", "get", id])).filter(|task| task["status"] == status)
+    })
 }
 
 fn write(path: &Path, text: &str) {
@@ -53,7 +56,8 @@ fn a_log_is_readable_after_its_worker_and_its_live_copies_are_lost() {
         assert_eq!(code, 0, "{errors}");
         out
     };
-    let first = wait_for("the whole log", || Some(read(&cluster)).filter(|log| log.contains("third")));
+    let first =
+        wait_for("the whole log", || Some(read(&cluster)).filter(|log| log.contains("third")));
     // Some replicas have a live copy of the log. Delete all of these copies, and stop one of the
     // replicas.
     let keeps = |cluster: &Cluster, at: usize| {
@@ -74,7 +78,9 @@ fn a_log_is_readable_after_its_worker_and_its_live_copies_are_lost() {
         }
     }
     cluster.leader();
-    let again = wait_for("the log from its artifact", || Some(read(&cluster)).filter(|log| !log.is_empty()));
+    let again = wait_for("the log from its artifact", || {
+        Some(read(&cluster)).filter(|log| !log.is_empty())
+    });
     let sorted = |text: &str| {
         let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
         lines.sort();
@@ -91,9 +97,13 @@ fn a_worker_with_a_problem_reports_it_and_gets_no_tasks_until_it_is_solved() {
     let cluster = Cluster::start(1, &[]);
     let _worker = worker(&cluster, "w1", &["--gpus-simulated", "2:H100:80GiB"]);
     let node = node_with(&cluster, "w1", "healthy");
-    assert_eq!((&node["gpus"][1]["model"], &node["labels"]["os"]), (&Value::from("H100"), &Value::from("linux")));
+    assert_eq!(
+        (&node["gpus"][1]["model"], &node["labels"]["os"]),
+        (&Value::from("H100"), &Value::from("linux"))
+    );
     // Replace the worker's folder with a file, so that the worker cannot write to it.
-    let (dir, aside) = (cluster.dir.path().join("w1"), cluster.dir.path().join("w1-aside"));
+    let dir = cluster.dir.path().join("w1");
+    let aside = cluster.dir.path().join("w1-aside");
     std::fs::rename(&dir, &aside).expect("ours");
     write(&dir, "in the way");
     let node = node_with(&cluster, "w1", "unhealthy");
@@ -106,7 +116,10 @@ fn a_worker_with_a_problem_reports_it_and_gets_no_tasks_until_it_is_solved() {
     submit(&cluster, "waits", "true");
     let why = wait_for("the reason", || {
         let answer = json(&cluster, &["task", "describe", "waits"]);
-        answer["reasons"].as_array().filter(|reasons| !reasons.is_empty()).map(|_| answer.to_string())
+        answer["reasons"]
+            .as_array()
+            .filter(|reasons| !reasons.is_empty())
+            .map(|_| answer.to_string())
     });
     assert!(why.contains("node w1: unhealthy"), "{why}");
     std::fs::remove_file(&dir).expect("ours");
@@ -120,21 +133,30 @@ fn gpus_are_read_from_nvidia_smi_and_a_missing_one_is_a_problem() {
     let cluster = Cluster::start(1, &[]);
     let folder = cluster.dir.path().join("bin");
     std::fs::create_dir(&folder).expect("writable");
-    let (program_path, lines) = (folder.join("nvidia-smi"), folder.join("lines"));
+    let program_path = folder.join("nvidia-smi");
+    let lines = folder.join("lines");
     write(&lines, "0, NVIDIA H100, 81559\n1, NVIDIA H100, 81559\n");
     // The program prints a file, so the test can change its output at once.
     write(&program_path, &format!("#!/bin/sh\ncat {}\n", lines.display()));
     std::fs::set_permissions(&program_path, std::fs::Permissions::from_mode(0o755)).expect("ours");
     let mut command = cluster.worker_command("w1");
-    command.env("PATH", format!("{}:{}", folder.display(), std::env::var("PATH").unwrap_or_default()));
+    command
+        .env("PATH", format!("{}:{}", folder.display(), std::env::var("PATH").unwrap_or_default()));
     let _worker = cluster.spawn("w1", &mut command);
     let node = node_with(&cluster, "w1", "healthy");
-    let gpu =
-        serde_json::json!({"id": "1", "model": "NVIDIA H100", "memory_bytes": 81_559_u64 << 20, "is_taken": false});
+    let gpu = serde_json::json!({
+        "id": "1",
+        "model": "NVIDIA H100",
+        "memory_bytes": 81_559_u64 << 20,
+        "is_taken": false,
+    });
     assert_eq!(node["gpus"][1], gpu);
     let data = r#"{"argv":["sh","-c","echo $CUDA_VISIBLE_DEVICES"]}"#;
-    let done =
-        json(&cluster, &["task", "submit", "--type", "command", "--gpus", "2", "--data", data, "--wait"]).to_string();
+    let done = json(
+        &cluster,
+        &["task", "submit", "--type", "command", "--gpus", "2", "--data", data, "--wait"],
+    )
+    .to_string();
     assert!(done.contains("0,1"), "{done}");
     write(&lines, "0, NVIDIA H100, 81559\n");
     node_with(&cluster, "w1", "unhealthy");
@@ -150,7 +172,11 @@ fn gpus_are_read_from_nvidia_smi_and_a_missing_one_is_a_problem() {
 fn a_termination_notice_drains_the_worker_and_its_task_moves() {
     let cluster = Cluster::start(1, &[]);
     let notice = cluster.dir.path().join("notice");
-    let mut first = worker(&cluster, "w1", &["--notice-file", &notice.display().to_string(), "--stop-grace", "500ms"]);
+    let mut first = worker(
+        &cluster,
+        "w1",
+        &["--notice-file", &notice.display().to_string(), "--stop-grace", "500ms"],
+    );
     node_with(&cluster, "w1", "healthy");
     let go = cluster.dir.path().join("go");
     submit(&cluster, "moves", &format!("until [ -e {} ]; do sleep 0.05; done", go.display()));
@@ -174,7 +200,11 @@ fn keys_are_compared_and_set_although_the_leader_is_killed() {
     let cluster = Cluster::start(3, &[]);
     let first = wait_for("the cluster version", || {
         let (code, out, _) = cluster.gridctl(&["kv", "put", "a/one", "hello", "--output", "json"]);
-        (code == 0).then(|| serde_json::from_str::<Value>(&out).expect("JSON")["revision"].as_u64().expect("a number"))
+        (code == 0).then(|| {
+            serde_json::from_str::<Value>(&out).expect("JSON")["revision"]
+                .as_u64()
+                .expect("a number")
+        })
     });
     let (code, out, _) = cluster.gridctl(&["kv", "get", "a/one"]);
     assert_eq!((code, out.as_str()), (0, "hello"));
@@ -182,8 +212,10 @@ fn keys_are_compared_and_set_although_the_leader_is_killed() {
     cluster.kill(leader);
     let (code, _, errors) = cluster.gridctl(&["kv", "put", "a/one", "mine", "--if-revision", "0"]);
     assert!(code == 1 && errors.contains(&format!("it has revision {first}")), "{code} {errors}");
-    let swapped = json(&cluster, &["kv", "put", "a/one", "mine", "--if-revision", &first.to_string()]);
-    let (code, ..) = cluster.gridctl(&["kv", "put", "a/one", "theirs", "--if-revision", &first.to_string()]);
+    let swapped =
+        json(&cluster, &["kv", "put", "a/one", "mine", "--if-revision", &first.to_string()]);
+    let (code, ..) =
+        cluster.gridctl(&["kv", "put", "a/one", "theirs", "--if-revision", &first.to_string()]);
     assert_eq!(code, 1, "the key was changed before");
     cluster.start_replica(leader);
     cluster.wait_caught_up(leader);

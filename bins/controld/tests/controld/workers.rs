@@ -46,22 +46,38 @@ fn worker(cluster: &Cluster, name: &str, python: &str) -> Child {
 fn healthy(cluster: &Cluster, name: &str) -> Value {
     wait_for("the worker", || {
         let nodes = json(cluster, &["node", "list"]);
-        let node = nodes.as_array()?.iter().find(|node| node["node"] == name && node["status"] == "healthy");
+        let node = nodes
+            .as_array()?
+            .iter()
+            .find(|node| node["node"] == name && node["status"] == "healthy");
         node.cloned()
     })
 }
 
 #[test]
 fn a_training_runs_through_workers_inside_the_replicas() {
-    let (python, modules) = (python(), modules());
-    let flags = ["--with-worker", "--worker-python", &python, "--worker-python-path", &modules, "--worker-slots", "2"];
+    let python = python();
+    let modules = modules();
+    let flags = [
+        "--with-worker",
+        "--worker-python",
+        &python,
+        "--worker-python-path",
+        &modules,
+        "--worker-slots",
+        "2",
+    ];
     let cluster = Cluster::start_steady(3, &flags);
     let node = healthy(&cluster, "controld-1");
     assert_eq!(node["slots"], 2, "{node}");
     train(&cluster, "inside", &["--shards", "3", "--workers", "3", "--rounds", "5"]);
     wait_done(&cluster, "inside");
     let audit = json(&cluster, &["job", "audit", "inside"]);
-    assert_eq!((&audit["accepted"], &audit["lost"]), (&Value::from(15), &Value::from(0)), "{audit}");
+    assert_eq!(
+        (&audit["accepted"], &audit["lost"]),
+        (&Value::from(15), &Value::from(0)),
+        "{audit}"
+    );
 }
 
 #[test]
@@ -75,7 +91,10 @@ fn a_worker_or_replica_with_a_missing_python_ends_with_one_line() {
         let output = command.output().expect("it starts");
         let text = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_eq!((output.status.code(), text.lines().count()), (Some(1), 1), "{text}");
-        assert!(text.contains("/nowhere/python: it does not exist; try: ") && text.contains(flag), "{text}");
+        assert!(
+            text.contains("/nowhere/python: it does not exist; try: ") && text.contains(flag),
+            "{text}"
+        );
     }
 }
 
@@ -88,10 +107,16 @@ fn a_worker_without_the_python_package_accepts_all_tasks_except_trainers() {
     train(&cluster, "waits", &["--shards", "1", "--workers", "1", "--rounds", "2"]);
     let why = wait_for("the reason", || {
         let answer = json(&cluster, &["task", "describe", "waits/trainer-0"]);
-        answer["reasons"].as_array().filter(|reasons| !reasons.is_empty()).map(|_| answer.to_string())
+        answer["reasons"]
+            .as_array()
+            .filter(|reasons| !reasons.is_empty())
+            .map(|_| answer.to_string())
     });
     assert!(why.contains("node bare: cannot run tasks of type train"), "{why}");
-    let done = json(&cluster, &["task", "submit", "--type", "command", "--data", r#"{"argv":["true"]}"#, "--wait"]);
+    let done = json(
+        &cluster,
+        &["task", "submit", "--type", "command", "--data", r#"{"argv":["true"]}"#, "--wait"],
+    );
     assert_eq!(done["status"], "completed", "{done}");
     let _able = worker(&cluster, "able", &python());
     wait_done(&cluster, "waits");
@@ -101,12 +126,15 @@ fn a_worker_without_the_python_package_accepts_all_tasks_except_trainers() {
 fn a_job_survives_a_worker_with_a_broken_python_if_there_is_another_worker() {
     let cluster = Cluster::start(1, &[]);
     // The interpreter passes the check at the start, but fails when a task runs.
-    let script = "#!/bin/sh\n[ \"$1\" = -c ] && { echo missing; exit 0; }\necho tried >> \"$0.tried\"\nexit 127\n";
+    let script = "#!/bin/sh\n[ \"$1\" = -c ] && { echo missing; exit 0; }\necho tried >> \
+                  \"$0.tried\"\nexit 127\n";
     let broken = interpreter(cluster.dir.path(), "broken-python", script);
     let _broken = worker(&cluster, "broken", &broken.display().to_string());
     healthy(&cluster, "broken");
     train(&cluster, "moves", &["--shards", "2", "--workers", "2", "--rounds", "4"]);
-    wait_for("a trainer on the broken worker", || broken.with_extension("tried").exists().then_some(()));
+    wait_for("a trainer on the broken worker", || {
+        broken.with_extension("tried").exists().then_some(())
+    });
     let _able = worker(&cluster, "able", &python());
     wait_done(&cluster, "moves");
     let audit = json(&cluster, &["job", "audit", "moves"]);
@@ -118,8 +146,8 @@ fn a_missing_program_fails_its_task_after_a_limited_number_of_attempts() {
     let cluster = Cluster::start(1, &[]);
     let _one = worker(&cluster, "one", &python());
     let data = r#"{"argv":["no-such-program"]}"#;
-    let (code, _, errors) =
-        cluster.gridctl(&["task", "submit", "--type", "command", "--data", data, "--wait", "--id", "x"]);
+    let (code, _, errors) = cluster
+        .gridctl(&["task", "submit", "--type", "command", "--data", data, "--wait", "--id", "x"]);
     assert_eq!(code, 127, "the exit code of the last attempt");
     assert!(errors.contains("program `no-such-program` does not exist"), "{errors}");
     let attempts = json(&cluster, &["task", "get", "x"])["attempt"].as_u64().expect("a number");
@@ -133,11 +161,24 @@ fn the_outputs_of_a_failed_task_can_be_fetched() {
     let cluster = Cluster::start(1, &[]);
     let _one = worker(&cluster, "one", &python());
     let data = r#"{"argv":["sh","-c","echo 0.5 > loss.csv; exit 3"]}"#;
-    let line = ["task", "submit", "--type", "command", "--data", data, "--id", "x", "--outputs", "loss.csv", "--wait"];
+    let line = [
+        "task",
+        "submit",
+        "--type",
+        "command",
+        "--data",
+        data,
+        "--id",
+        "x",
+        "--outputs",
+        "loss.csv",
+        "--wait",
+    ];
     assert_eq!(cluster.gridctl(&line).0, 3);
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("loss.csv");
-    let (code, _, errors) = cluster.gridctl(&["artifact", "get", "x/outputs/loss.csv", file.to_str().expect("UTF-8")]);
+    let (code, _, errors) =
+        cluster.gridctl(&["artifact", "get", "x/outputs/loss.csv", file.to_str().expect("UTF-8")]);
     assert_eq!(code, 0, "{errors}");
     assert_eq!(std::fs::read(&file).expect("fetched"), b"0.5\n");
 }
@@ -145,7 +186,16 @@ fn the_outputs_of_a_failed_task_can_be_fetched() {
 #[test]
 fn a_retried_task_runs_again_under_a_new_name() {
     let mut cluster = Cluster::start(1, &[]);
-    let submit = ["task", "submit", "--type", "command", "--data", r#"{"argv":["echo","again"]}"#, "--id", "x"];
+    let submit = [
+        "task",
+        "submit",
+        "--type",
+        "command",
+        "--data",
+        r#"{"argv":["echo","again"]}"#,
+        "--id",
+        "x",
+    ];
     assert_eq!(cluster.gridctl(&submit).0, 0);
     assert_eq!(cluster.gridctl(&["task", "cancel", "x"]).0, 0);
     let (code, out, errors) = cluster.gridctl(&["task", "retry", "x"]);
@@ -155,7 +205,11 @@ fn a_retried_task_runs_again_under_a_new_name() {
     wait_for("the retried task", || {
         (json(&cluster, &["task", "get", "x/retry-1"])["status"] == "completed").then_some(())
     });
-    assert_eq!(json(&cluster, &["task", "get", "x"])["phase"], "cancelled", "the cancelled task does not change");
+    assert_eq!(
+        json(&cluster, &["task", "get", "x"])["phase"],
+        "cancelled",
+        "the cancelled task does not change"
+    );
 }
 
 #[test]
@@ -164,7 +218,10 @@ fn the_log_of_a_task_is_readable_through_every_replica() {
     cluster.start_worker("worker-1");
     let submit = |id: &str, script: &str| {
         let data = serde_json::json!({"argv": ["sh", "-c", script]}).to_string();
-        json(&cluster, &["task", "submit", "--type", "command", "--data", &data, "--id", id, "--wait"]);
+        json(
+            &cluster,
+            &["task", "submit", "--type", "command", "--data", &data, "--id", id, "--wait"],
+        );
     };
     submit("speaks", "echo hello; echo there >&2");
     submit("silent", "true");
@@ -187,7 +244,8 @@ fn the_log_of_a_task_is_readable_through_every_replica() {
         assert!(errors.contains("task silent has no log: it printed nothing"), "{errors}");
     }
     let leader = cluster.leader();
-    let (away, asked) = ((leader + 1) % 3, cluster.replicas[(leader + 2) % 3].client.clone());
+    let away = (leader + 1) % 3;
+    let asked = cluster.replicas[(leader + 2) % 3].client.clone();
     let gone = cluster.replicas[away].client.clone();
     cluster.kill(away);
     let (code, _, errors) = logs_through(&asked, "silent");

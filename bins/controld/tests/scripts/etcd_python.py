@@ -22,7 +22,11 @@ def plain(message):
     if isinstance(message, (bytes, str, int)):
         return message
     if hasattr(message, "ListFields"):
-        return {field.name: plain(value) for field, value in message.ListFields() if field.name != "header"}
+        return {
+            field.name: plain(value)
+            for field, value in message.ListFields()
+            if field.name != "header"
+        }
     return [plain(item) for item in message]
 
 
@@ -62,15 +66,28 @@ async def ranges(client):
     for options, limit in itertools.product(cases, (0, 1, 2)):
         await step(client.kvstub.Range, rpc.RangeRequest(**FRUIT, **options, limit=limit))
     await step(client.kvstub.Range, rpc.RangeRequest(**FRUIT, sort_target="CREATE"))
-    for key, end in [(b"fruit/b", b""), (b"fruit/b", b"\0"), (b"\0", b"\0"), (b"fruit/a", b"fruit/c")]:
+    for key, end in [
+        (b"fruit/b", b""),
+        (b"fruit/b", b"\0"),
+        (b"\0", b"\0"),
+        (b"fruit/a", b"fruit/c"),
+    ]:
         await step(client.kvstub.Range, rpc.RangeRequest(key=key, range_end=end))
 
 
 async def transactions(client):
     targets = [dict(target="VERSION", version=2), dict(target="CREATE", create_revision=0)]
-    targets += [dict(target="MOD", mod_revision=8), dict(target="VALUE", value=b"1"), dict(target="LEASE", lease=0)]
-    for keys, target, result in itertools.product([dict(key=b"fruit/c"), dict(key=b"none"), FRUIT], targets, range(4)):
-        await step(client.kvstub.Txn, rpc.TxnRequest(compare=[dict(**keys, **target, result=result)]))
+    targets += [
+        dict(target="MOD", mod_revision=8),
+        dict(target="VALUE", value=b"1"),
+        dict(target="LEASE", lease=0),
+    ]
+    for keys, target, result in itertools.product(
+        [dict(key=b"fruit/c"), dict(key=b"none"), FRUIT], targets, range(4)
+    ):
+        await step(
+            client.kvstub.Txn, rpc.TxnRequest(compare=[dict(**keys, **target, result=result)])
+        )
     # Inner comparisons see the keys as they were before the transaction. Reads see its writes.
     inner = dict(
         compare=[dict(key=b"t/outer", target="VERSION", version=0)],
@@ -78,21 +95,38 @@ async def transactions(client):
         failure=[delete(b"fruit/a", prev_kv=True), get(b"t/outer")],
     )
     for _ in range(2):
-        await step(client.kvstub.Txn, rpc.TxnRequest(success=[put(b"t/outer", prev_kv=True), dict(request_txn=inner)]))
+        await step(
+            client.kvstub.Txn,
+            rpc.TxnRequest(success=[put(b"t/outer", prev_kv=True), dict(request_txn=inner)]),
+        )
     await step(client.kvstub.Txn, rpc.TxnRequest())
-    await step(client.kvstub.Txn, rpc.TxnRequest(success=[put(b"t/both")], failure=[put(b"t/both")]))
+    await step(
+        client.kvstub.Txn, rpc.TxnRequest(success=[put(b"t/both")], failure=[put(b"t/both")])
+    )
     await step(client.kvstub.Txn, rpc.TxnRequest(success=[delete(b"t/both"), delete(b"t/both")]))
-    await step(client.kvstub.DeleteRange, rpc.DeleteRangeRequest(key=b"t/", range_end=b"t0", prev_kv=True))
+    await step(
+        client.kvstub.DeleteRange, rpc.DeleteRangeRequest(key=b"t/", range_end=b"t0", prev_kv=True)
+    )
 
 
 async def leases(client):
     await step(client.leasestub.LeaseGrant, rpc.LeaseGrantRequest(ID=7, TTL=3600))
     await step(client.leasestub.LeaseGrant, rpc.LeaseGrantRequest(ID=7, TTL=3600))
-    for options in [dict(value=b"1", lease=7), dict(value=b"2", ignore_lease=True), dict(ignore_value=True, lease=7)]:
+    for options in [
+        dict(value=b"1", lease=7),
+        dict(value=b"2", ignore_lease=True),
+        dict(ignore_value=True, lease=7),
+    ]:
         await step(client.kvstub.Put, rpc.PutRequest(key=b"leased", prev_kv=True, **options))
     for _ in range(2):
         info = await client.get_lease_info(7)
-        print("lease", min(info.TTL, 1), info.grantedTTL, list(info.keys), (await client.refresh_lease(7)).TTL)
+        print(
+            "lease",
+            min(info.TTL, 1),
+            info.grantedTTL,
+            list(info.keys),
+            (await client.refresh_lease(7)).TTL,
+        )
         await step(client.kvstub.Range, rpc.RangeRequest(key=b"leased"))
         await step(client.leasestub.LeaseLeases, rpc.LeaseLeasesRequest())
         await step(client.leasestub.LeaseRevoke, rpc.LeaseRevokeRequest(ID=7))
@@ -109,7 +143,8 @@ async def watches(client):
 
     async def events(count):
         """Servers may group events differently, and serve the watches in any order."""
-        found, fragments = [], False
+        found = []
+        fragments = False
         while len(found) < count:
             response = await stream.read()
             found += [(response.watch_id, plain(event)) for event in response.events]
@@ -118,7 +153,12 @@ async def watches(client):
             print("event", watch_id, event)
         print("fragments", fragments)
 
-    for count, options in [(7, {}), (7, dict(prev_kv=True)), (1, dict(filters=[0])), (6, dict(filters=[1]))]:
+    for count, options in [
+        (7, {}),
+        (7, dict(prev_kv=True)),
+        (1, dict(filters=[0])),
+        (6, dict(filters=[1])),
+    ]:
         watch_id = await ask(create_request=dict(**FRUIT, start_revision=1, **options))
         await events(count)
         await ask(cancel_request=dict(watch_id=watch_id))

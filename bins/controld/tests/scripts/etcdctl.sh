@@ -1,6 +1,6 @@
 #!/bin/sh
-# Runs etcdctl against the endpoints in ETCDCTL_ENDPOINTS. The output must be the same for etcd and for
-# raftgrid, except for ids and addresses.
+# Runs etcdctl against the endpoints in ETCDCTL_ENDPOINTS. The output must be the same for etcd and
+# for raftgrid, except for ids and addresses.
 export ETCDCTL_API=3 ETCDCTL_DIAL_TIMEOUT=60s ETCDCTL_COMMAND_TIMEOUT=60s
 # The client's own log lines have times in them.
 step() { printf '== %s\n' "$*"; etcdctl "$@" 2>&1 | grep -v '^{"level":'; }
@@ -8,8 +8,8 @@ step() { printf '== %s\n' "$*"; etcdctl "$@" 2>&1 | grep -v '^{"level":'; }
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 mkfifo "$work/output"
-# Runs a command that doesn't end by itself, and stops it when it has printed the line $1. The timeout
-# only ends a test that hangs.
+# Runs a command that doesn't end by itself, and stops it when it has printed the line $1. The
+# timeout only ends a test that hangs.
 until_line() {
   last=$1
   shift

@@ -1,4 +1,5 @@
-"""Sends the longest metrics, plus as many bytes as the argument says. Each shard has other names."""
+"""Sends the longest metrics, plus as many bytes as the argument says. Each shard has other
+names."""
 
 import sys
 

@@ -10,7 +10,8 @@ import raftgrid
 
 
 def main() -> None:
-    answers, silent = pathlib.Path(sys.argv[1]), int(sys.argv[2])
+    answers = pathlib.Path(sys.argv[1])
+    silent = int(sys.argv[2])
     job = raftgrid.init()
     params = {"w": np.zeros(2, dtype=np.float32)}
     job.init_model(params, optimizer=raftgrid.SGD(lr=0.1))
@@ -23,7 +24,9 @@ def main() -> None:
         step.load(params)
         x = np.random.default_rng(step.seed).uniform(-1.0, 1.0, 64).astype(np.float32)
         error = params["w"][0] * x + params["w"][1] - (2.0 * x + 1.0)
-        step.push({"w": np.array([np.mean(error * x), np.mean(error)], dtype=np.float32)}, weight=64)
+        step.push(
+            {"w": np.array([np.mean(error * x), np.mean(error)], dtype=np.float32)}, weight=64
+        )
 
 
 if __name__ == "__main__":

@@ -30,7 +30,10 @@ def main() -> None:
         step.load(params)
         rng = np.random.default_rng(step.seed)
         velocity = step.state or {key: np.zeros_like(value) for key, value in params.items()}
-        target = {key: rng.uniform(-1.0, 1.0, value.shape).astype(np.float32) for key, value in params.items()}
+        target = {
+            key: rng.uniform(-1.0, 1.0, value.shape).astype(np.float32)
+            for key, value in params.items()
+        }
         grads = {key: params[key] - target[key] for key in params}
         velocity = {key: np.float32(0.5) * velocity[key] + grads[key] for key in params}
         weight = 1 + step.shard

@@ -48,7 +48,8 @@ def serve(port):
     iam.create_user(UserName="mirror")
     iam.put_user_policy(UserName="mirror", PolicyName="all", PolicyDocument=json.dumps(ALL))
     made = iam.create_access_key(UserName="mirror")["AccessKey"]
-    key, secret = made["AccessKeyId"], made["SecretAccessKey"]
+    key = made["AccessKeyId"]
+    secret = made["SecretAccessKey"]
     client("s3", port, "unknown", "nothing").create_bucket(Bucket=BUCKET)
     # From now on, each request needs a valid signature.
     settings.INITIAL_NO_AUTH_ACTION_COUNT = 0

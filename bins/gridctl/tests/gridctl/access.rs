@@ -30,18 +30,25 @@ impl Dev {
 fn a_login_is_used_unless_another_cluster_or_file_is_meant() {
     let dev = Dev::up(1, 0);
     let added = dev.json("user add anna --group vision --role submitter --ttl 1h --out anna.json");
-    assert!(added["expires_ms"].as_u64() > added["created_ms"].as_u64() && !added.to_string().contains("rgu_"));
+    assert!(
+        added["expires_ms"].as_u64() > added["created_ms"].as_u64()
+            && !added.to_string().contains("rgu_")
+    );
     let bob = dev.run("user add bob --role reader");
     assert_eq!(String::from_utf8_lossy(&bob.stderr).lines().count(), 1, "{bob:?}");
     dev.write("bob.json", String::from_utf8_lossy(&bob.stdout));
 
-    let login = dev.command("login -").stdin(File::open(dev.path("anna.json")).expect("it exists")).output();
+    let login = dev
+        .command("login -")
+        .stdin(File::open(dev.path("anna.json")).expect("it exists"))
+        .output();
     assert!(login.expect("it starts").status.success());
     assert_eq!([dev.mode("anna.json"), dev.mode("raftgrid/access.json")], [0o600; 2]);
     assert_eq!(dev.user(ELSEWHERE), "vision/anna");
     assert_eq!(dev.user("--timeout 30s"), "", "the running dev cluster wins");
     assert_eq!(dev.user("--access bob.json"), "shared/bob");
-    let by_variable = dev.command("whoami").env("RAFTGRID_ACCESS", "bob.json").output().expect("it starts");
+    let by_variable =
+        dev.command("whoami").env("RAFTGRID_ACCESS", "bob.json").output().expect("it starts");
     dev.record("whoami  # RAFTGRID_ACCESS=bob.json", &by_variable);
 
     let endpoint = dev.read("anna.json")["endpoints"][0].as_str().expect("an address").to_owned();
@@ -71,7 +78,10 @@ fn access_files_name_all_members_and_each_kind_has_its_use() {
     for name in ["anna.json", "join.json", "cluster.json"] {
         assert_eq!(dev.read(name)["endpoints"], dev.json("dev status")["endpoints"], "{name}");
     }
-    assert_eq!((&invitation["uses_left"], &dev.read("cluster.json")["token"]), (&json!(2), &Value::Null));
+    assert_eq!(
+        (&invitation["uses_left"], &dev.read("cluster.json")["token"]),
+        (&json!(2), &Value::Null)
+    );
     dev.show("login join.json");
     dev.show("login cluster.json");
 
@@ -83,7 +93,10 @@ fn access_files_name_all_members_and_each_kind_has_its_use() {
     dev.show("user add bob --role admin --out anna.json");
     dev.json(&format!("token revoke {}", invitation["token_id"].as_str().expect("an id")));
     let tokens = dev.json("token list");
-    assert_eq!((tokens.as_array().map(Vec::len), &tokens[0]["principal"]), (Some(1), &json!("shared/anna")));
+    assert_eq!(
+        (tokens.as_array().map(Vec::len), &tokens[0]["principal"]),
+        (Some(1), &json!("shared/anna"))
+    );
     dev.show("token revoke --node worker-9");
     dev.check_transcript("access_files");
 }
@@ -95,16 +108,32 @@ fn two_groups_submit_the_same_folder_and_each_sees_its_own() {
     dev.write("code/a.py", "print(1)\n");
     for group in ["red", "blue"] {
         dev.json(&format!("user add u --group {group} --role submitter --out {group}.json"));
-        let submit = format!("job submit --access {group}.json --name {group} --type python -- code/a.py");
+        let submit =
+            format!("job submit --access {group}.json --name {group} --type python -- code/a.py");
         let output = dev.run(&submit);
         assert!(output.status.success(), "{output:?}");
         for number in 1..=3 {
-            dev.json(&format!("task submit --type own --data {{}} --id {group}-{number} --access {group}.json"));
+            dev.json(&format!(
+                "task submit --type own --data {{}} --id {group}-{number} --access {group}.json"
+            ));
         }
     }
     dev.json("user add r --group blue --role reader --out reader.json");
-    let reads = ["job ls", "job describe blue", "task describe blue-1", "artifact ls", "node ls", "cluster status"];
-    for line in reads.into_iter().chain(["task logs blue-1", "job logs blue", "queue ls", "group list", "kv ls"]) {
+    let reads = [
+        "job ls",
+        "job describe blue",
+        "task describe blue-1",
+        "artifact ls",
+        "node ls",
+        "cluster status",
+    ];
+    for line in reads.into_iter().chain([
+        "task logs blue-1",
+        "job logs blue",
+        "queue ls",
+        "group list",
+        "kv ls",
+    ]) {
         let output = dev.run(&format!("{line} --access reader.json"));
         assert!(output.status.success(), "{line}: {output:?}");
     }
@@ -114,22 +143,34 @@ fn two_groups_submit_the_same_folder_and_each_sees_its_own() {
     for group in ["red", "blue"] {
         let first = dev.json(&format!("task ls --limit 1 --access {group}.json"));
         assert!(first[0]["task"].as_str().is_some_and(|id| id.starts_with(group)), "{first}");
-        let all = dev.json(&format!("task ls --access {group}.json")).as_array().expect("a list").len();
-        let has_more =
-            |limit: usize| !dev.run(&format!("task ls --limit {limit} --access {group}.json")).stderr.is_empty();
+        let all =
+            dev.json(&format!("task ls --access {group}.json")).as_array().expect("a list").len();
+        let has_more = |limit: usize| {
+            !dev.run(&format!("task ls --limit {limit} --access {group}.json")).stderr.is_empty()
+        };
         assert_eq!([has_more(all - 1), has_more(all)], [true, false], "{group}");
     }
 
     let submit = |group: &str, name: &str, program: &str| {
-        dev.run(&format!("job submit --access {group}.json --name {name} --type command -- {program}"))
+        dev.run(&format!(
+            "job submit --access {group}.json --name {name} --type command -- {program}"
+        ))
     };
-    assert!(submit("red", "x", "true").status.success() && submit("blue", "x-2", "true").status.success());
+    assert!(
+        submit("red", "x", "true").status.success()
+            && submit("blue", "x-2", "true").status.success()
+    );
     // The name in the hint skips that of another group.
     dev.record("job submit --name x", &submit("red", "x", "false"));
 
     dev.json("group quota red --open-tasks 9 --key-bytes 1KiB --schedules 3");
     let quota = json!({
-        "open_tasks": 9, "key_bytes": 0, "artifact_bytes": 2_048, "spec_bytes": 0, "record_bytes": 0, "schedules": 3,
+        "open_tasks": 9,
+        "key_bytes": 0,
+        "artifact_bytes": 2_048,
+        "spec_bytes": 0,
+        "record_bytes": 0,
+        "schedules": 3,
         "leases": 0,
     });
     assert_eq!(dev.json("group quota red --key-bytes 0 --artifact-bytes 2KiB")["quota"], quota);
@@ -146,7 +187,10 @@ fn a_terminal_gets_no_escape_sequences_and_a_pipe_gets_all_bytes() {
     // `script` runs a command on a terminal.
     let mut script = Command::new("script");
     script.args(["-qec", &format!("'{GRIDCTL}' kv get k"), "/dev/null"]);
-    script.current_dir(dev.folder.path()).env_remove("RAFTGRID_ENDPOINTS").env_remove("RAFTGRID_ACCESS");
+    script
+        .current_dir(dev.folder.path())
+        .env_remove("RAFTGRID_ENDPOINTS")
+        .env_remove("RAFTGRID_ACCESS");
     let shown = script.stdin(Stdio::null()).output().expect("util-linux is installed").stdout;
     assert_eq!(String::from_utf8_lossy(&shown), "a\u{fffd}]0;title\u{fffd}\u{fffd}b\r\n");
 }
@@ -170,20 +214,28 @@ fn tls_works_with_the_right_file_and_each_wrong_one_gets_one_line() {
     let ports = raftgrid_local_cluster::ports::choose(3).expect("free ports");
     let [client, raft, plain] = [0, 1, 2].map(|at| format!("127.0.0.1:{}", ports[at]));
     let flags = format!(
-        "--node-id 1 --cluster-name blue --data-dir data --bootstrap --preset local --http-addr off --client-tls \
-         --client-addr {client} --raft-addr {raft} --plain-addr {plain} \
+        "--node-id 1 --cluster-name blue --data-dir data --bootstrap --preset local --http-addr \
+         off --client-tls --client-addr {client} --raft-addr {raft} --plain-addr {plain} \
          --tls-cert own/node-1.pem --tls-key own/node-1-key.pem --tls-ca own/ca.pem"
     );
     let mut controld = Command::new(Path::new(GRIDCTL).with_file_name("controld"));
-    controld.args(flags.split(' ')).current_dir(dev.folder.path()).env_clear().stderr(Stdio::null());
+    controld
+        .args(flags.split(' '))
+        .current_dir(dev.folder.path())
+        .env_clear()
+        .stderr(Stdio::null());
     let _replica = Replica(controld.spawn().expect("it starts"));
     wait_for("a user", || {
-        dev.run("user add anna --role admin --out anna.json --access data/admin.json").status.success()
+        dev.run("user add anna --role admin --out anna.json --access data/admin.json")
+            .status
+            .success()
     });
     assert_eq!(dev.user("--access anna.json"), "shared/anna");
 
     let other_ca = fs::read_to_string(dev.path("other/ca.pem")).expect("it exists");
-    for (field, value) in [("ca", json!(other_ca)), ("cluster", json!("red")), ("endpoints", json!([plain]))] {
+    for (field, value) in
+        [("ca", json!(other_ca)), ("cluster", json!("red")), ("endpoints", json!([plain]))]
+    {
         let mut file = dev.read("anna.json");
         file[field] = value;
         dev.write("wrong.json", file);

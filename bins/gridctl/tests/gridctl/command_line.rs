@@ -40,11 +40,15 @@ fn each_mistake_ends_with_its_status_and_one_line_that_names_cause_and_next_step
         dev.show(line);
     }
     for list in ["", "nowhere"] {
-        let output = dev.command("job list").env("RAFTGRID_ENDPOINTS", list).output().expect("it starts");
+        let output =
+            dev.command("job list").env("RAFTGRID_ENDPOINTS", list).output().expect("it starts");
         dev.record(&format!("job list  # RAFTGRID_ENDPOINTS={list}"), &output);
     }
     dev.show("job list --endpoints 127.0.0.1:1 --timeout 200ms");
-    dev.show("train a.py --name n --shards 1 --workers 1 --rounds 1 --endpoints 127.0.0.1:1 --timeout 200ms");
+    dev.show(
+        "train a.py --name n --shards 1 --workers 1 --rounds 1 --endpoints 127.0.0.1:1 \
+              --timeout 200ms",
+    );
     assert!(!dev.path(".raftgrid-dev").exists(), "a command that fails leaves nothing behind");
     std::fs::create_dir(dev.path(".raftgrid-dev")).expect("made");
     dev.write(".raftgrid-dev/dev.json", "{\"version\": ");
@@ -63,9 +67,10 @@ fn help_is_printed_as_a_result() {
 fn bash_completes_with_the_printed_script() {
     let binaries = Path::new(GRIDCTL).parent().expect("a folder").display();
     let path = format!("{binaries}:{}", std::env::var("PATH").unwrap_or_default());
-    let complete = "source <(gridctl completions bash); COMP_WORDS=(gridctl job de); COMP_CWORD=2; _gridctl gridctl; \
-                    echo \"${COMPREPLY[@]}\"";
-    let output = Command::new("bash").args(["-c", complete]).env("PATH", path).output().expect("bash runs");
+    let complete = "source <(gridctl completions bash); COMP_WORDS=(gridctl job de); \
+                    COMP_CWORD=2; _gridctl gridctl; echo \"${COMPREPLY[@]}\"";
+    let output =
+        Command::new("bash").args(["-c", complete]).env("PATH", path).output().expect("bash runs");
     assert_eq!(String::from_utf8_lossy(&output.stdout), "describe\n", "{output:?}");
 }
 
@@ -106,25 +111,43 @@ fn an_interrupt_ends_a_waiting_command_with_130() {
 fn each_node_gets_a_certificate_with_a_private_key_and_nothing_is_overwritten() {
     use std::os::unix::fs::PermissionsExt;
     let dev = Dev::new();
-    let made = dev.run("cluster certs --nodes 1,2,3 --cluster-name blue --hosts a.example,10.0.0.1 --dir c -o json");
+    let made = dev.run(
+        "cluster certs --nodes 1,2,3 --cluster-name blue --hosts \
+                        a.example,10.0.0.1 --dir c -o json",
+    );
     assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
     let json: serde_json::Value = serde_json::from_slice(&made.stdout).expect("JSON");
-    assert_eq!((&json["nodes"], &json["authority_made"]), (&serde_json::json!([1, 2, 3]), &true.into()));
+    assert_eq!(
+        (&json["nodes"], &json["authority_made"]),
+        (&serde_json::json!([1, 2, 3]), &true.into())
+    );
     let read = |name: &str| std::fs::read_to_string(dev.path("c").join(name)).expect("it was made");
     let ca = read("ca.pem");
     let keys = ["ca-key.pem", "node-1-key.pem", "node-2-key.pem", "node-3-key.pem"];
     for name in keys {
-        let mode = std::fs::metadata(dev.path("c").join(name)).expect("it was made").permissions().mode();
+        let mode =
+            std::fs::metadata(dev.path("c").join(name)).expect("it was made").permissions().mode();
         assert_eq!(mode & 0o777, 0o600, "{name}");
     }
-    let verify =
-        |certificate: &str, key: &str, name: &str| raftgrid_rpc::tls::verify(&read(certificate), &read(key), &ca, name);
+    let verify = |certificate: &str, key: &str, name: &str| {
+        raftgrid_rpc::tls::verify(&read(certificate), &read(key), &ca, name)
+    };
     for node in 1..=3 {
-        let (certificate, key) = (format!("node-{node}.pem"), format!("node-{node}-key.pem"));
+        let certificate = format!("node-{node}.pem");
+        let key = format!("node-{node}-key.pem");
         assert_eq!(verify(&certificate, &key, &format!("node-{node}.blue")), Ok(()));
-        assert_eq!(["api.blue", "a.example"].map(|name| verify(&certificate, &key, name)), [Ok(()), Ok(())]);
-        assert!(verify(&certificate, &key, &format!("node-{}.blue", node + 1)).is_err(), "for itself only");
-        assert!(verify(&certificate, &key, &format!("node-{node}.red")).is_err(), "in its cluster only");
+        assert_eq!(
+            ["api.blue", "a.example"].map(|name| verify(&certificate, &key, name)),
+            [Ok(()), Ok(())]
+        );
+        assert!(
+            verify(&certificate, &key, &format!("node-{}.blue", node + 1)).is_err(),
+            "for itself only"
+        );
+        assert!(
+            verify(&certificate, &key, &format!("node-{node}.red")).is_err(),
+            "in its cluster only"
+        );
     }
 
     let before: Vec<String> = keys.map(read).into();
@@ -148,7 +171,12 @@ fn a_dev_cluster_from_a_cloned_repository_runs_no_program() {
     use std::os::unix::fs::PermissionsExt;
     let dev = Dev::new();
     let node = serde_json::json!({
-        "name": "a", "kind": "worker", "process": null, "program": "touch", "arguments": ["ran"], "log": "a.log",
+        "name": "a",
+        "kind": "worker",
+        "process": null,
+        "program": "touch",
+        "arguments": ["ran"],
+        "log": "a.log",
     });
     let state = serde_json::json!({"version": 1, "cluster_name": "planted", "nodes": [node]});
     let path = dev.path(".raftgrid-dev/dev.json");

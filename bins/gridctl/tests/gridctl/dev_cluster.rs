@@ -12,7 +12,9 @@ impl Dev {
         let mark = format!("GRIDCTL_DEV_DIR={}", self.path(".raftgrid-dev").display());
         let mut found = Vec::new();
         for entry in std::fs::read_dir("/proc").expect("Linux").flatten() {
-            let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
+            let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else {
+                continue;
+            };
             let environment = std::fs::read(entry.path().join("environ")).unwrap_or_default();
             if environment.split(|byte| *byte == 0).any(|variable| variable == mark.as_bytes()) {
                 found.push(pid);
@@ -30,7 +32,8 @@ fn a_dev_cluster_survives_the_kill_of_its_leader_and_goes_down_without_a_trace()
     assert!(dev.processes().len() >= 4);
     assert_eq!(dev.json("job list"), Value::Array(Vec::new()), "endpoints come from dev.json");
     dev.show("dev up --detach");
-    let notes_dashboard = |line: &str| String::from_utf8_lossy(&dev.run(line).stderr).contains("dashboard: ");
+    let notes_dashboard =
+        |line: &str| String::from_utf8_lossy(&dev.run(line).stderr).contains("dashboard: ");
     assert!(notes_dashboard("dev status") && !notes_dashboard("dev status -o json"));
 
     let killed = dev.json("dev kill leader");
@@ -39,8 +42,9 @@ fn a_dev_cluster_survives_the_kill_of_its_leader_and_goes_down_without_a_trace()
     assert!(!dev.processes().contains(&pid));
     assert!(killed["leader"].is_string() && killed["leader"] != killed["killed"], "{killed}");
     let status = dev.json("dev status");
-    let node =
-        |name: &str| status["nodes"].as_array().expect("nodes").iter().find(|node| node["name"] == name).cloned();
+    let node = |name: &str| {
+        status["nodes"].as_array().expect("nodes").iter().find(|node| node["name"] == name).cloned()
+    };
     assert_eq!(node(&name).expect("listed")["state"], "down");
     assert_eq!(dev.run(&format!("dev kill {name}")).status.code(), Some(1));
 
@@ -69,9 +73,13 @@ fn a_running_task_is_suspended_and_resumed_and_its_process_ends_in_between() {
     dev.json("dev up --replicas 1 --workers 1 --detach");
     let idle = dev.processes().len();
     dev.json("task submit --type command --data {\"argv\":[\"sleep\",\"1000\"]} --id long");
-    wait_for("the task runs", || dev.json("task get long")["status"] == "running" && dev.processes().len() > idle);
+    wait_for("the task runs", || {
+        dev.json("task get long")["status"] == "running" && dev.processes().len() > idle
+    });
     // The cluster may refuse commands right after its start.
-    wait_for("the cluster to accept the suspension", || dev.run("task suspend long").status.success());
+    wait_for("the cluster to accept the suspension", || {
+        dev.run("task suspend long").status.success()
+    });
     wait_for("it is suspended", || dev.json("task get long")["phase"] == "suspended");
     wait_for("its process has ended", || dev.processes().len() == idle);
     dev.show("task describe long");
@@ -95,8 +103,12 @@ fn an_interrupt_at_any_moment_of_the_start_leaves_no_process() {
         // before gridctl installs its handler would be lost.
         let mut command = Command::new("env");
         command.args(["--default-signal=INT", GRIDCTL]);
-        command.args(["dev", "up", "--workers", "1"]).current_dir(dev.folder.path()).stdin(Stdio::null());
-        let mut child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts");
+        command
+            .args(["dev", "up", "--workers", "1"])
+            .current_dir(dev.folder.path())
+            .stdin(Stdio::null());
+        let mut child =
+            command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts");
         std::thread::sleep(std::time::Duration::from_millis(after_ms));
         let pid = rustix::process::Pid::from_child(&child);
         rustix::process::kill_process(pid, rustix::process::Signal::INT).expect("it runs");
@@ -148,7 +160,9 @@ fn doctor(dev: &Dev, flags: &str) -> Value {
     let checks: Vec<Value> = serde_json::from_slice(&output.stdout).expect("it prints JSON");
     let has_problem = checks.iter().any(|check| check["status"] == "problem");
     assert_eq!(output.status.code(), Some(i32::from(has_problem)), "{output:?}");
-    let named = checks.into_iter().map(|check| (check["check"].as_str().expect("a name").to_owned(), check));
+    let named = checks
+        .into_iter()
+        .map(|check| (check["check"].as_str().expect("a name").to_owned(), check));
     Value::Object(named.collect())
 }
 
@@ -157,11 +171,13 @@ fn the_doctor_finds_a_killed_replica_and_a_lost_majority() {
     let dev = Dev::new();
     let up = dev.json("dev up --replicas 3 --workers 1 --detach");
     // One endpoint is enough to find the other members. The doctor needs nothing from dev.json.
-    let first = format!("--dir elsewhere --endpoints {}", up["endpoints"][0].as_str().expect("an address"));
+    let first =
+        format!("--dir elsewhere --endpoints {}", up["endpoints"][0].as_str().expect("an address"));
     wait_for("all checks pass", || {
         // The disk of this machine may really be almost full.
-        let passes =
-            |check: &Value| check["status"] == "ok" || (check["check"] == "disks" && check["status"] == "problem");
+        let passes = |check: &Value| {
+            check["status"] == "ok" || (check["check"] == "disks" && check["status"] == "problem")
+        };
         doctor(&dev, &first).as_object().expect("checks").values().all(passes)
     });
 
@@ -181,8 +197,8 @@ fn the_doctor_finds_a_killed_replica_and_a_lost_majority() {
 fn the_debug_archive_has_no_secrets_and_is_made_while_replicas_are_down() {
     let dev = Dev::new();
     dev.json("dev up --replicas 3 --workers 1 --detach");
-    let job = "name = \"planted\"\ntype = \"command\"\ncommand.argv = [\"sleep\", \"1000\", \"0.31415926\"]\n\
-               task.env.TOKEN = \"hunter2-environment\"\n";
+    let job = "name = \"planted\"\ntype = \"command\"\ncommand.argv = [\"sleep\", \"1000\", \
+               \"0.31415926\"]\ntask.env.TOKEN = \"hunter2-environment\"\n";
     std::fs::write(dev.folder.path().join("job.toml"), job).expect("writable");
     // The cluster may refuse commands right after its start.
     wait_for("the cluster to accept the job", || dev.run("job submit job.toml").status.success());
@@ -190,7 +206,9 @@ fn the_debug_archive_has_no_secrets_and_is_made_while_replicas_are_down() {
     // The reason of this failure quotes the command.
     assert!(dev.run("task run --detach --id broken -- /hunter2-program").status.success());
     dev.json("task submit --type own --data {\"token\":\"hunter2-data\"} --id waiting");
-    wait_for("a reason", || dev.json("task get broken")["failure_reason"].to_string().contains("hunter2"));
+    wait_for("a reason", || {
+        dev.json("task get broken")["failure_reason"].to_string().contains("hunter2")
+    });
 
     dev.json("user add anna --role operator --out anna.json");
     dev.json("login anna.json");

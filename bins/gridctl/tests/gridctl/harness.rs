@@ -72,13 +72,17 @@ impl Dev {
     pub fn new() -> Self {
         let controld = Path::new(GRIDCTL).with_file_name("controld");
         assert!(controld.is_file(), "controld is not built; run `make test-programs` first");
-        Self { folder: tempfile::tempdir().expect("a temporary directory"), transcript: RefCell::default() }
+        Self {
+            folder: tempfile::tempdir().expect("a temporary directory"),
+            transcript: RefCell::default(),
+        }
     }
 
     /// Workers get the project's virtual environment, or the Python that RAFTGRID_PYTHON names.
     pub fn up(replicas: u32, workers: u32) -> Self {
         let dev = Self::new();
-        let python = std::env::var_os("RAFTGRID_PYTHON").unwrap_or_else(|| checkout().join(".venv/bin/python").into());
+        let python = std::env::var_os("RAFTGRID_PYTHON")
+            .unwrap_or_else(|| checkout().join(".venv/bin/python").into());
         let line = format!("dev up --detach --replicas {replicas} --workers {workers} --python");
         let up = dev.command(&line).arg(python).output().expect("it starts");
         assert!(up.status.success(), "{up:?}");
@@ -135,7 +139,9 @@ impl Dev {
     pub fn record(&self, line: &str, output: &Output) {
         let mut transcript = self.transcript.borrow_mut();
         *transcript += &format!("$ gridctl {line}\n{}", String::from_utf8_lossy(&output.stdout));
-        transcript.extend(String::from_utf8_lossy(&output.stderr).lines().map(|line| format!("! {line}\n")));
+        transcript.extend(
+            String::from_utf8_lossy(&output.stderr).lines().map(|line| format!("! {line}\n")),
+        );
         *transcript += &format!("({})\n\n", output.status);
     }
 

@@ -16,8 +16,10 @@ impl Dev {
 
 fn ended(job: &Value, prefix: &str) -> usize {
     let tasks = job["tasks"].as_array().expect("a list");
-    let ended =
-        |task: &&Value| task["status"] == "completed" && task["task"].as_str().is_some_and(|id| id.starts_with(prefix));
+    let ended = |task: &&Value| {
+        task["status"] == "completed"
+            && task["task"].as_str().is_some_and(|id| id.starts_with(prefix))
+    };
     tasks.iter().filter(ended).count()
 }
 
@@ -45,7 +47,11 @@ fn graphs_arrays_and_schedules_run_to_their_ends() {
     let release = dev.job("release");
     let phase = |job: &Value, id: &str| {
         let tasks = job["tasks"].as_array().expect("a list");
-        tasks.iter().find(|task| task["task"] == id).map(|task| task["phase"].clone()).unwrap_or_default()
+        tasks
+            .iter()
+            .find(|task| task["task"] == id)
+            .map(|task| task["phase"].clone())
+            .unwrap_or_default()
     };
     assert_eq!(release["phase"], "completed", "{release}");
     assert_eq!(phase(&release, "release/undo"), "dependency_failed");
@@ -54,29 +60,36 @@ fn graphs_arrays_and_schedules_run_to_their_ends() {
     // Each element prints its index. Element 3 fails until the file `flag` exists.
     dev.write(
         "array.toml",
-        "name = \"array\"\ntype = \"command\"\ntask.max_retries = 0\n\
-         command.argv = [\"sh\", \"-c\", \"echo $RAFTGRID_ARRAY_INDEX/$RAFTGRID_ARRAY_COUNT; test $RAFTGRID_ARRAY_INDEX != 3 -o -e flag\"]\n\
-         array = { count = 9, max_parallel = 4 }\n",
+        "name = \"array\"\ntype = \"command\"\ntask.max_retries = 0\ncommand.argv = [\"sh\", \
+         \"-c\", \"echo $RAFTGRID_ARRAY_INDEX/$RAFTGRID_ARRAY_COUNT; test $RAFTGRID_ARRAY_INDEX \
+         != 3 -o -e flag\"]\narray = { count = 9, max_parallel = 4 }\n",
     );
     let flag = dev.folder.path().join("flag").display().to_string();
-    let text = std::fs::read_to_string(dev.folder.path().join("array.toml")).expect("it was written");
+    let text =
+        std::fs::read_to_string(dev.folder.path().join("array.toml")).expect("it was written");
     dev.write("array.toml", text.replace("-e flag", &format!("-e {flag}")));
     dev.show("job submit array.toml --wait");
     let elements = dev.job("array")["elements"].clone();
-    assert_eq!((&elements["completed"], &elements["failed"], &elements["count"]), (&8.into(), &1.into(), &9.into()));
+    assert_eq!(
+        (&elements["completed"], &elements["failed"], &elements["count"]),
+        (&8.into(), &1.into(), &9.into())
+    );
     assert_eq!(dev.json(&["task", "get", "array/8"])["result"]["stdout_tail"], "8/9\n");
     dev.write("flag", "");
     dev.ok(&["job", "retry", "array"]);
     dev.ok(&["job", "wait", "array"]);
     assert_eq!(dev.job("array")["elements"]["completed"], 9);
-    assert!(dev.ok(&["job", "logs", "array"]).contains("array/8 | 8/9\n"), "the logs of a finished array");
+    assert!(
+        dev.ok(&["job", "logs", "array"]).contains("array/8 | 8/9\n"),
+        "the logs of a finished array"
+    );
 
     // A sweep's values are in the environment and in a script's configuration.
     dev.write(
         "sweep.toml",
-        "name = \"sweep\"\ntype = \"python\"\n[python]\nconfig = { base = 1 }\n\
-         code = \"import os, raftgrid; job = raftgrid.init(); job.result({'c': job.config, 'e': os.environ['RAFTGRID_PARAM_LR']})\"\n\
-         [sweep]\nlr = [0.5, 0.25]\n",
+        "name = \"sweep\"\ntype = \"python\"\n[python]\nconfig = { base = 1 }\ncode = \"import \
+         os, raftgrid; job = raftgrid.init(); job.result({'c': job.config, 'e': \
+         os.environ['RAFTGRID_PARAM_LR']})\"\n[sweep]\nlr = [0.5, 0.25]\n",
     );
     dev.ok(&["job", "submit", "sweep.toml", "--wait"]);
     let second = dev.json(&["task", "get", "sweep/1"]);
@@ -89,14 +102,27 @@ fn graphs_arrays_and_schedules_run_to_their_ends() {
     assert!(last["held_out_accuracy"].as_f64().is_some_and(|share| share > 0.8), "{last}");
 
     dev.ok(&["schedule", "put", &example("schedule.toml")]);
-    assert!(dev.json(&["schedule", "get", "nightly"])["next_tick_ms"].as_u64().is_some_and(|at| at > 0));
-    let run = dev.json(&["schedule", "trigger", "nightly"])["run"].as_str().expect("a name").to_owned();
+    assert!(
+        dev.json(&["schedule", "get", "nightly"])["next_tick_ms"].as_u64().is_some_and(|at| at > 0)
+    );
+    let run =
+        dev.json(&["schedule", "trigger", "nightly"])["run"].as_str().expect("a name").to_owned();
     dev.ok(&["job", "wait", &run]);
     assert_eq!(dev.json(&["schedule", "pause", "nightly"])["paused"], true);
     assert_eq!(dev.json(&["schedule", "resume", "nightly"])["paused"], false);
     // This schedule starts a job every minute.
-    dev.ok(&["schedule", "put", &example("schedule.toml"), "--name", "minutely", "--set", "schedule.cron='* * * * *'"]);
-    wait_for("a tick", || dev.json(&["schedule", "get", "minutely"])["fired"].as_u64().is_some_and(|fired| fired > 0));
+    dev.ok(&[
+        "schedule",
+        "put",
+        &example("schedule.toml"),
+        "--name",
+        "minutely",
+        "--set",
+        "schedule.cron='* * * * *'",
+    ]);
+    wait_for("a tick", || {
+        dev.json(&["schedule", "get", "minutely"])["fired"].as_u64().is_some_and(|fired| fired > 0)
+    });
     dev.ok(&["schedule", "rm", "minutely"]);
     assert_eq!(dev.json(&["schedule", "list"]).as_array().map(Vec::len), Some(1));
     dev.check_transcript("failed_array");
@@ -105,12 +131,20 @@ fn graphs_arrays_and_schedules_run_to_their_ends() {
 #[test]
 fn a_million_elements_are_one_submission_and_bad_input_is_one_line() {
     let dev = Dev::up(1, 1);
-    let words = ["job", "submit", "--name", "million", "--type", "command", "--array", "1000000", "--", "true"];
+    let words = [
+        "job", "submit", "--name", "million", "--type", "command", "--array", "1000000", "--",
+        "true",
+    ];
     dev.ok(&words);
-    wait_for("a window of tasks", || dev.job("million")["elements"]["completed"].as_u64().is_some_and(|done| done > 3));
+    wait_for("a window of tasks", || {
+        dev.job("million")["elements"]["completed"].as_u64().is_some_and(|done| done > 3)
+    });
     dev.ok(&["job", "cancel", "million"]);
     let million = dev.job("million");
-    assert_eq!((&million["phase"], &million["elements"]["count"]), (&"cancelled".into(), &1_000_000.into()));
+    assert_eq!(
+        (&million["phase"], &million["elements"]["count"]),
+        (&"cancelled".into(), &1_000_000.into())
+    );
 
     for text in [
         "name = \"b\"\ntype = \"command\"\ncommand.argv = [\"true\"]\nprioritty = 3\n",
@@ -118,21 +152,25 @@ fn a_million_elements_are_one_submission_and_bad_input_is_one_line() {
         "name = \"b\"\ntype = \"command\"\ncommand.argv = [\"true\"]\ntask.gpus = -1\n",
         "name = \"b\"\ntype = \"command\"\ncommand.argv = [\"true\"]\ntask.gpus = 4000000000\n",
         "name = \"b\"\ntype = \"command\"\ncommand.argv = [\"true\"]\narray.count = 1000001\n",
-        "name = \"b\"\ntype = \"command\"\ncommand.argv = [\"true\"]\ntask.depends_on = [\"unknown\"]\n",
-        "name = \"b\"\ntype = \"dag\"\n[dag.x]\ntype = \"command\"\ncommand.argv = [\"a\"]\ndepends_on = [\"y\"]\n\
-             [dag.y]\ntype = \"command\"\ncommand.argv = [\"a\"]\ndepends_on = [\"x\"]\n",
+        "name = \"b\"\ntype = \"command\"\ncommand.argv = [\"true\"]\ntask.depends_on = \
+         [\"unknown\"]\n",
+        "name = \"b\"\ntype = \"dag\"\n[dag.x]\ntype = \"command\"\ncommand.argv = [\"a\"]\n\
+         depends_on = [\"y\"]\n[dag.y]\ntype = \"command\"\ncommand.argv = [\"a\"]\ndepends_on = \
+         [\"x\"]\n",
         "name = \"b\"\ntype = \"python\"\npython.script = \"../../nowhere.py\"\n",
     ] {
         dev.write("bad.toml", text);
         dev.show("job submit bad.toml");
         assert!(!dev.run("job get b").status.success(), "the refused job exists: {text}");
     }
-    let large = format!("name = \"b\"\ntype = \"python\"\npython.code = \"{}\"\n", "#".repeat(10 << 20));
+    let large =
+        format!("name = \"b\"\ntype = \"python\"\npython.code = \"{}\"\n", "#".repeat(10 << 20));
     dev.write("bad.toml", &large);
     dev.show(&["job", "submit", "bad.toml"]);
     for (line, zone) in [("soon", "UTC"), ("0 0 31 2 *", "UTC"), ("* * * * *", "Europe/Wien")] {
         let text = format!(
-            "name = \"s\"\ntype = \"command\"\ncommand.argv = [\"true\"]\n[schedule]\ncron = \"{line}\"\ntime_zone = \"{zone}\"\n"
+            "name = \"s\"\ntype = \"command\"\ncommand.argv = [\"true\"]\n[schedule]\ncron = \
+             \"{line}\"\ntime_zone = \"{zone}\"\n"
         );
         dev.write("bad.toml", &text);
         dev.show(&["schedule", "put", "bad.toml"]);
@@ -163,10 +201,18 @@ fn commands_that_wait_say_why() {
     ];
     let children = commands.map(|(noun, id, words)| {
         let errors = std::fs::File::create(dev.folder.path().join(id)).expect("writable");
-        (noun, id, dev.command(&format!("{noun} {words}")).stdout(Stdio::null()).stderr(errors).spawn())
+        (
+            noun,
+            id,
+            dev.command(&format!("{noun} {words}")).stdout(Stdio::null()).stderr(errors).spawn(),
+        )
     });
     for (noun, id, child) in children {
-        let said = || std::fs::read_to_string(dev.folder.path().join(id)).expect("it was created").to_lowercase();
+        let said = || {
+            std::fs::read_to_string(dev.folder.path().join(id))
+                .expect("it was created")
+                .to_lowercase()
+        };
         wait_for("the reason", || said().contains("gpu"));
         dev.ok(&[noun, "cancel", id]);
         assert!(!child.expect("it starts").wait().expect("it ends").success());
@@ -179,10 +225,12 @@ fn why_names_the_round_and_the_shard_of_a_trainer() {
     write_train_job(&dev, "time.sleep(600)");
     dev.ok(&["job", "submit", "train.toml"]);
     wait_for("the round", || {
-        let why = String::from_utf8_lossy(&dev.run(&["task", "describe", "one/trainer-0"]).stdout).into_owned();
+        let why = String::from_utf8_lossy(&dev.run(&["task", "describe", "one/trainer-0"]).stdout)
+            .into_owned();
         why.contains("round 1/3") && why.contains("shard 0 from one/trainer-0")
     });
-    let names_them = |text: &str| text.contains("round 1/3") && text.contains("shard 0 from one/trainer-0");
+    let names_them =
+        |text: &str| text.contains("round 1/3") && text.contains("shard 0 from one/trainer-0");
     wait_for("the reason in job get", || names_them(&dev.ok(&["job", "get", "one"])));
     let errors = dev.folder.path().join("errors");
     let mut watch = dev
@@ -191,7 +239,9 @@ fn why_names_the_round_and_the_shard_of_a_trainer() {
         .stderr(std::fs::File::create(&errors).expect("writable"))
         .spawn()
         .expect("it starts");
-    wait_for("the reason in job watch", || names_them(&std::fs::read_to_string(&errors).expect("it was created")));
+    wait_for("the reason in job watch", || {
+        names_them(&std::fs::read_to_string(&errors).expect("it was created"))
+    });
     dev.ok(&["job", "cancel", "one"]);
     assert!(!watch.wait().expect("it ends").success());
 }
@@ -200,9 +250,9 @@ fn why_names_the_round_and_the_shard_of_a_trainer() {
 fn write_train_job(dev: &Dev, step: &str) {
     std::fs::create_dir(dev.folder.path().join("code")).expect("writable");
     let script = format!(
-        "import time, numpy as np, raftgrid\njob = raftgrid.init()\nparams = dict(w=np.ones(2, np.float32))\n\
-         job.init_model(params, optimizer=raftgrid.SGD(lr=0.5))\n\
-         for step in job.rounds():\n    step.load(params)\n    {step}\n"
+        "import time, numpy as np, raftgrid\njob = raftgrid.init()\nparams = dict(w=np.ones(2, \
+         np.float32))\njob.init_model(params, optimizer=raftgrid.SGD(lr=0.5))\nfor step in \
+         job.rounds():\n    step.load(params)\n    {step}\n"
     );
     dev.write("code/train.py", &script);
     let train = "script = \"code/train.py\"\nshards = 1\ntrainers = 1\nrounds = 3\n";
@@ -214,7 +264,16 @@ fn a_shard_that_skips_adds_nothing_to_the_model() {
     let dev = Dev::up(1, 1);
     write_train_job(&dev, "step.skip() if step.shard else step.push(params, weight=4)");
     dev.ok(&["job", "submit", "train.toml", "--wait"]);
-    dev.ok(&["job", "submit", "train.toml", "--wait", "--set", "name=two", "--set", "train.shards=2"]);
+    dev.ok(&[
+        "job",
+        "submit",
+        "train.toml",
+        "--wait",
+        "--set",
+        "name=two",
+        "--set",
+        "train.shards=2",
+    ]);
     let model = |name: &str| dev.job(name)["model_sha256"].as_str().expect("a digest").to_owned();
     assert_eq!(model("one"), model("two"));
 }
@@ -223,10 +282,17 @@ fn a_shard_that_skips_adds_nothing_to_the_model() {
 fn a_job_with_a_large_result_runs_again_and_is_removed() {
     let dev = Dev::up(1, 1);
     let code = "import raftgrid; raftgrid.init().result(dict(text='x' * 102400))";
-    dev.write("large.toml", format!("name = \"large\"\ntype = \"python\"\npython.code = \"{code}\"\n"));
+    dev.write(
+        "large.toml",
+        format!("name = \"large\"\ntype = \"python\"\npython.code = \"{code}\"\n"),
+    );
     dev.ok(&["job", "submit", "large.toml", "--wait"]);
     let task = dev.job("large")["tasks"][0]["task"].as_str().expect("an id").to_owned();
-    for words in [["job", "wait", "large"], ["job", "describe", "large"], ["task", "describe", task.as_str()]] {
+    for words in [
+        ["job", "wait", "large"],
+        ["job", "describe", "large"],
+        ["task", "describe", task.as_str()],
+    ] {
         let text = dev.ok(&words);
         assert!(text.len() < 10_000 && text.contains("(-o json shows all)"), "{words:?}: {text}");
     }
@@ -256,7 +322,9 @@ fn a_paused_job_is_not_submitted_again() {
     let submit = ["train", "code/train.py", "--name", "one", "--shards", "1", "--trainers", "1"];
     let submit = [&submit[..], &["--rounds", "3", "--round-deadline", "500ms"]].concat();
     // A new cluster refuses deadlines until it has raised its cluster version.
-    wait_for("the job", || dev.run(&submit).status.success() || dev.run(&["job", "get", "one"]).status.success());
+    wait_for("the job", || {
+        dev.run(&submit).status.success() || dev.run(&["job", "get", "one"]).status.success()
+    });
     wait_for("the pause", || dev.job("one")["phase"] == "paused");
     dev.show(&submit);
     dev.ok(&["job", "cancel", "one"]);
@@ -274,7 +342,8 @@ fn a_script_finds_its_folder_and_its_variables_as_the_user_has_them() {
         dev.write(file, "rows");
     }
     dev.write("project/.raftgridignore", "*.bin\n");
-    std::fs::set_permissions(project.join("tool"), std::fs::Permissions::from_mode(0o755)).expect("ours");
+    std::fs::set_permissions(project.join("tool"), std::fs::Permissions::from_mode(0o755))
+        .expect("ours");
     symlink("../outside.csv", project.join("linked.csv")).expect("writable");
     symlink("nowhere", project.join("dangling")).expect("writable");
     let script = "\
@@ -286,25 +355,33 @@ assert not os.path.exists('huge.bin')
 assert os.environ['V'] == '3.10'
 ";
     dev.write("project/src/check.py", script);
-    dev.write("project/job.toml", "name = 'check'\ntype = 'python'\nfolder = '.'\npython.script = 'src/check.py'\n");
+    dev.write(
+        "project/job.toml",
+        "name = 'check'\ntype = 'python'\nfolder = '.'\npython.script = 'src/check.py'\n",
+    );
     dev.show("job submit project/job.toml --set task.env.V=3.10");
     dev.ok("job wait check");
     dev.check_transcript("script_folder");
 }
 
 /// A job file that needs the artifact `table`.
-const NEEDS_TABLE: &str = "name = 'j'\ntype = 'python'\npython = { code = '1', inputs = { t = 'table' } }\n";
+const NEEDS_TABLE: &str =
+    "name = 'j'\ntype = 'python'\npython = { code = '1', inputs = { t = 'table' } }\n";
 
 #[test]
 fn an_input_must_exist_unless_it_can_appear_later() {
     let dev = Dev::up(1, 0);
     let eval = "type = 'eval'\neval = { code = '1', model = 'table' }\n";
-    let dag = format!("name = 'j'\ntype = 'dag'\n[dag.a]\ntype = 'command'\ncommand.argv = ['true']\n[dag.b]\n{eval}");
+    let dag = format!(
+        "name = 'j'\ntype = 'dag'\n[dag.a]\ntype = 'command'\ncommand.argv = ['true']\n[dag.b]\n\
+         {eval}"
+    );
     for text in [NEEDS_TABLE, format!("name = 'j'\n{eval}").as_str(), dag.as_str()] {
         dev.write("job.toml", text);
         dev.show(&["job", "submit", "job.toml"]);
     }
-    let task = ["task", "submit", "--type", "python", "--data", r#"{"code":"1","inputs":{"t":"table"}}"#];
+    let task =
+        ["task", "submit", "--type", "python", "--data", r#"{"code":"1","inputs":{"t":"table"}}"#];
     dev.show(&task);
 
     dev.write("dag.toml", format!("{dag}depends_on = ['a']\n"));
@@ -357,10 +434,21 @@ fn a_refused_deletion_names_the_command_that_helps() {
 #[test]
 fn lists_show_the_newest_jobs_why_they_wait_and_the_results_of_a_sweep() {
     let dev = Dev::up(1, 1);
-    dev.write("score.py", "import raftgrid\njob = raftgrid.init()\nprint('one\\ntwo\\nthree')\njob.result({'score': 100 / job.config['size']})\n");
-    dev.write("sweep.toml", "name = 'sizes'\ntype = 'python'\npython.script = 'score.py'\ntask.max_retries = 0\nsweep.size = [1, 0, 50, 10]\n");
+    dev.write(
+        "score.py",
+        "import raftgrid\njob = raftgrid.init()\nprint('one\\ntwo\\nthree')\n\
+                           job.result({'score': 100 / job.config['size']})\n",
+    );
+    dev.write(
+        "sweep.toml",
+        "name = 'sizes'\ntype = 'python'\npython.script = 'score.py'\n\
+                             task.max_retries = 0\nsweep.size = [1, 0, 50, 10]\n",
+    );
     dev.run("job submit sweep.toml --wait");
-    dev.write("large.toml", "name = 'large'\ntype = 'command'\ncommand.argv = ['true']\ntask.gpus = 64\n");
+    dev.write(
+        "large.toml",
+        "name = 'large'\ntype = 'command'\ncommand.argv = ['true']\ntask.gpus = 64\n",
+    );
     dev.ok("job submit large.toml");
     let column = |line: &str, key: &str| -> Vec<String> {
         dev.json(line)
@@ -372,10 +460,16 @@ fn lists_show_the_newest_jobs_why_they_wait_and_the_results_of_a_sweep() {
     };
     assert_eq!(column("job ls", "job"), ["large", "sizes"]);
     assert_eq!(column("job ls --limit 1", "phase"), ["waiting"]);
-    assert_eq!(column("job ls --phase waiting", "reason"), ["no node of this cluster can ever run it"]);
+    assert_eq!(
+        column("job ls --phase waiting", "reason"),
+        ["no node of this cluster can ever run it"]
+    );
     assert_eq!(column("job ls SIZ --limit 1", "job"), ["sizes"]);
-    assert!(column("job ls --owner stranger", "job").is_empty());
-    assert_eq!(column("job results sizes --sort score", "element"), ["sizes/2", "sizes/3", "sizes/0", "sizes/1"]);
+    assert!(column("job ls --owner unknown", "job").is_empty());
+    assert_eq!(
+        column("job results sizes --sort score", "element"),
+        ["sizes/2", "sizes/3", "sizes/0", "sizes/1"]
+    );
     assert_eq!(
         column("job results sizes --sort score --descending", "element"),
         ["sizes/0", "sizes/3", "sizes/2", "sizes/1"]
@@ -386,7 +480,10 @@ fn lists_show_the_newest_jobs_why_they_wait_and_the_results_of_a_sweep() {
         Some(vec!["sizes/2", "completed", "50", "2.0"]),
         "{table}"
     );
-    assert!(String::from_utf8_lossy(&dev.run("job results sizes --sort loss").stderr).contains("one of size, score"));
+    assert!(
+        String::from_utf8_lossy(&dev.run("job results sizes --sort loss").stderr)
+            .contains("one of size, score")
+    );
     let tails = dev.ok("job logs sizes --tail 1");
     assert!(tails.lines().count() == 4 && tails.contains("sizes/2 | three"), "{tails}");
 
@@ -395,10 +492,13 @@ fn lists_show_the_newest_jobs_why_they_wait_and_the_results_of_a_sweep() {
         "name = 'trainings'\ntype = 'train'\ntask.gpus = 1\nsweep.size = [1, 2]\n\
         train = { script = 'score.py', shards = 1, trainers = 1, rounds = 1 }\n",
     );
-    let warning = String::from_utf8_lossy(&dev.run("job submit trainings.toml").stderr).into_owned();
+    let warning =
+        String::from_utf8_lossy(&dev.run("job submit trainings.toml").stderr).into_owned();
     assert!(warning.contains("can ever run it") && !warning.contains("type training"), "{warning}");
     wait_for("its trainers wait", || {
-        dev.job("trainings")["waits"].as_str().is_some_and(|why| why.contains("trainings/0/trainer-0"))
+        dev.job("trainings")["waits"]
+            .as_str()
+            .is_some_and(|why| why.contains("trainings/0/trainer-0"))
     });
     assert_eq!(dev.job("trainings")["elements"]["waiting"], 2);
 }

@@ -23,7 +23,11 @@ fn why_explains_a_pending_gang_which_runs_whole_when_there_is_room() {
     wait_for("the task runs", || dev.phase("long") == "active");
     dev.submit("gang", 0, " --gang 4");
     let why = dev.json("task describe gang/member-2");
-    assert_eq!((why["gang_members"].as_u64(), why["gang_fit"].as_u64()), (Some(4), Some(3)), "{why}");
+    assert_eq!(
+        (why["gang_members"].as_u64(), why["gang_fit"].as_u64()),
+        (Some(4), Some(3)),
+        "{why}"
+    );
     assert_eq!(why["position"].as_u64(), Some(1), "{why}");
     dev.show("task describe gang/member-2");
     // Later tasks must not take the slots that are reserved for the gang.
@@ -34,7 +38,10 @@ fn why_explains_a_pending_gang_which_runs_whole_when_there_is_room() {
     wait_for("the gang's job is done", || dev.json("job get gang")["phase"] == "completed");
     wait_for("the task behind the gang", || dev.phase("small") == "completed");
     for member in 0..4 {
-        assert_eq!(dev.json(&format!("task get gang/member-{member}"))["attempt"].as_u64(), Some(1));
+        assert_eq!(
+            dev.json(&format!("task get gang/member-{member}"))["attempt"].as_u64(),
+            Some(1)
+        );
     }
     dev.check_transcript("gang");
 }
@@ -57,7 +64,11 @@ fn quotas_constraints_preemption_and_maintenance_are_told_and_held() {
     wait_for("one of the queue runs", || dev.phase("first") == "active");
     dev.show("task describe second");
     let queues = dev.json("queue list");
-    assert_eq!((queues[0]["running"].as_u64(), queues[0]["tasks"].as_u64()), (Some(1), Some(2)), "{queues}");
+    assert_eq!(
+        (queues[0]["running"].as_u64(), queues[0]["tasks"].as_u64()),
+        (Some(1), Some(2)),
+        "{queues}"
+    );
     assert_eq!(dev.json("task list --queue batch").as_array().map(Vec::len), Some(2));
     dev.show("queue rm batch");
 
@@ -78,8 +89,14 @@ fn quotas_constraints_preemption_and_maintenance_are_told_and_held() {
 
     // A maintenance returns the running tasks to the queue, and ends by itself.
     dev.json("node drain worker-1 --for 3s");
-    wait_for("the tasks are queued again", || dev.phase("first") == "queued" && dev.phase("second") == "queued");
-    wait_for("the end of the maintenance", || dev.json("node list")[0]["eligibility"] == "eligible");
-    wait_for("they run again", || dev.phase("first") == "active" && dev.phase("second") == "active");
+    wait_for("the tasks are queued again", || {
+        dev.phase("first") == "queued" && dev.phase("second") == "queued"
+    });
+    wait_for("the end of the maintenance", || {
+        dev.json("node list")[0]["eligibility"] == "eligible"
+    });
+    wait_for("they run again", || {
+        dev.phase("first") == "active" && dev.phase("second") == "active"
+    });
     dev.check_transcript("placement");
 }

@@ -31,9 +31,18 @@ const PAGES: &[Page] = &[
         path: "docs/tutorial/train-your-own-model.md",
         needs_cluster: false,
         check: |_, printed| {
-            assert_eq!((row(printed, "accepted"), row(printed, "lost")), ("1200", "0"), "{printed}");
+            assert_eq!(
+                (row(printed, "accepted"), row(printed, "lost")),
+                ("1200", "0"),
+                "{printed}"
+            );
             assert!(row(printed, "reproducible").starts_with("yes"), "{printed}");
-            let alone = printed.split_once("sha256=").expect("the script prints it").1.split_whitespace().next();
+            let alone = printed
+                .split_once("sha256=")
+                .expect("the script prints it")
+                .1
+                .split_whitespace()
+                .next();
             assert!(row(printed, "model").ends_with(alone.expect("a hash")), "{printed}");
         },
     },
@@ -78,7 +87,8 @@ const FLOWER: Page = Page {
     path: "docs/tutorial/bring-your-own-code/flower.md",
     needs_cluster: false,
     check: |_, printed| {
-        let digests: Vec<&str> = printed.lines().filter_map(|line| line.strip_prefix("arrays SHA-256")).collect();
+        let digests: Vec<&str> =
+            printed.lines().filter_map(|line| line.strip_prefix("arrays SHA-256")).collect();
         assert!(digests.len() == 2 && digests[0] == digests[1], "{printed}");
     },
 };
@@ -90,8 +100,14 @@ const NOT_RUN: &[(&str, &str)] = &[
     // It installs a package.
     ("docs/tutorial/bring-your-own-code/flower.md", ".venv/bin/pip install"),
     // ml-code/tests/integrations/test_pytorch.py runs these examples if it has their packages.
-    ("docs/tutorial/bring-your-own-code/hugging-face.md", ".venv/bin/python ml-code/examples/pytorch/"),
-    ("docs/tutorial/bring-your-own-code/lightning.md", ".venv/bin/python ml-code/examples/pytorch/"),
+    (
+        "docs/tutorial/bring-your-own-code/hugging-face.md",
+        ".venv/bin/python ml-code/examples/pytorch/",
+    ),
+    (
+        "docs/tutorial/bring-your-own-code/lightning.md",
+        ".venv/bin/python ml-code/examples/pytorch/",
+    ),
     ("docs/tutorial/bring-your-own-code/pytorch.md", ".venv/bin/python ml-code/examples/pytorch/"),
     ("docs/tutorial/fine-tune-a-language-model.md", ""),
 ];
@@ -103,7 +119,8 @@ pub fn row<'a>(printed: &'a str, name: &str) -> &'a str {
 }
 
 fn is_run(page: &str, block: &Block) -> bool {
-    block.language == "sh" && !NOT_RUN.iter().any(|(path, first)| *path == page && block.text.starts_with(first))
+    block.language == "sh"
+        && !NOT_RUN.iter().any(|(path, first)| *path == page && block.text.starts_with(first))
 }
 
 /// Runs the `sh` blocks of a page, after writing the files that it shows.
@@ -115,7 +132,9 @@ fn run(page: &Page, mut sandbox: Sandbox) {
     for block in blocks(page.path) {
         if is_run(page.path, &block) {
             printed.push_str(&sandbox.run_block(&block));
-        } else if let ("python", Some(file)) = (block.language.as_str(), block.first_line().strip_prefix("# ")) {
+        } else if let ("python", Some(file)) =
+            (block.language.as_str(), block.first_line().strip_prefix("# "))
+        {
             sandbox.write(file, &block.text);
         }
     }
@@ -133,14 +152,16 @@ fn the_commands_of_all_pages_run() {
 #[test]
 #[ignore = "needs torch; `make test-torch` runs it"]
 fn the_commands_of_the_pytorch_tutorial_run() {
-    let python = std::env::var_os("RAFTGRID_TORCH_PYTHON").expect("RAFTGRID_TORCH_PYTHON names a Python with torch");
+    let python = std::env::var_os("RAFTGRID_TORCH_PYTHON")
+        .expect("RAFTGRID_TORCH_PYTHON names a Python with torch");
     run(&PYTORCH, Sandbox::new(python.as_ref()));
 }
 
 #[test]
 #[ignore = "needs flwr and takes a minute; `make frameworks` runs it"]
 fn the_commands_of_the_flower_tutorial_run() {
-    let python = std::env::var_os("RAFTGRID_FLOWER_PYTHON").expect("RAFTGRID_FLOWER_PYTHON names a Python with flwr");
+    let python = std::env::var_os("RAFTGRID_FLOWER_PYTHON")
+        .expect("RAFTGRID_FLOWER_PYTHON names a Python with flwr");
     run(&FLOWER, Sandbox::new(python.as_ref()));
 }
 
@@ -151,15 +172,25 @@ fn every_command_is_run_or_has_known_verbs_and_flags() {
         for block in blocks(&page) {
             match block.language.as_str() {
                 "sh" if is_run(&page, &block) => {
-                    assert!(is_tested, "{page} has commands that no test runs; add it to PAGES:\n{}", block.text);
+                    assert!(
+                        is_tested,
+                        "{page} has commands that no test runs; add it to PAGES:\n{}",
+                        block.text
+                    );
                 }
-                "sh" | "console" | "ini" => block.commands().iter().for_each(|line| check_usage(&page, line)),
+                "sh" | "console" | "ini" => {
+                    block.commands().iter().for_each(|line| check_usage(&page, line))
+                }
                 "" | "python" | "rust" | "toml" => {}
-                other => panic!("{page}: use `sh` for commands that run in this test, else `console`, not `{other}`"),
+                other => panic!(
+                    "{page}: use `sh` for commands that run in this test, else `console`, not \
+                     `{other}`"
+                ),
             }
         }
         // The reference shows forms of commands, such as `gridctl NOUN --help`.
-        if !page.starts_with("docs/reference/") && !page.starts_with("docs/explanation/decisions/") {
+        if !page.starts_with("docs/reference/") && !page.starts_with("docs/explanation/decisions/")
+        {
             inline_code(&page).iter().for_each(|code| check_usage(&page, code));
         }
     }
@@ -180,12 +211,16 @@ def gradient(params, data, shard, num_shards, seed):
 #[test]
 fn the_script_of_the_readme_runs_alone_and_unchanged_on_a_cluster() {
     let sandbox = Sandbox::new(&python());
-    let script = blocks("README.md").into_iter().find(|block| block.language == "python").expect("it has a script");
+    let script = blocks("README.md")
+        .into_iter()
+        .find(|block| block.language == "python")
+        .expect("it has a script");
     sandbox.write("work/train.py", &format!("{PRELUDE}{}", script.text));
     let alone = sandbox.run(".venv/bin/python work/train.py");
     assert!(alone.contains("round 20/20"), "{alone}");
     sandbox.run("gridctl dev up --replicas 1 --workers 1 --detach");
-    let train = "gridctl train work/train.py --name readme --shards 2 --trainers 1 --rounds 3 --watch";
+    let train =
+        "gridctl train work/train.py --name readme --shards 2 --trainers 1 --rounds 3 --watch";
     let watched = sandbox.run(train);
     assert!(watched.contains("round 3/3"), "{watched}");
 }

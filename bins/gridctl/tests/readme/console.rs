@@ -97,7 +97,8 @@ impl Session {
     /// Starts a dev cluster in place of the page's cluster.
     fn start_cluster(&mut self, replicas: u32, workers: u32) -> DevState {
         self.succeed(&format!("gridctl dev up --detach --replicas {replicas} --workers {workers}"));
-        let state = DevState::expect(&self.sandbox.path(".raftgrid-dev")).expect("the cluster is up");
+        let state =
+            DevState::expect(&self.sandbox.path(".raftgrid-dev")).expect("the cluster is up");
         let endpoints = state.endpoints();
         self.replace("127.0.0.1:40051", &endpoints[0]);
         self.replace("10.0.0.1:40051,10.0.0.2:40051,10.0.0.3:40051", &endpoints.join(","));
@@ -106,13 +107,18 @@ impl Session {
 
     /// Writes the `python` block of a page that begins with `# FILE`.
     fn write_script(&self, page: &str, file: &str) {
-        let script = blocks(page).into_iter().find(|block| block.first_line().strip_prefix("# ") == Some(file));
+        let script = blocks(page)
+            .into_iter()
+            .find(|block| block.first_line().strip_prefix("# ") == Some(file));
         self.sandbox.write(file, &script.expect("the page shows the script").text);
     }
 
     fn take(&mut self, words: &str) -> String {
         let command = self.commands.pop_front().unwrap_or_default();
-        assert!(command.starts_with(words), "expected `{words}`, but the page continues with `{command}`");
+        assert!(
+            command.starts_with(words),
+            "expected `{words}`, but the page continues with `{command}`"
+        );
         command
     }
 
@@ -133,8 +139,12 @@ impl Session {
     }
 
     fn spawn(&mut self, command: &str) {
-        self.background
-            .push(self.sandbox.shell(&format!("exec >>{LOG} 2>&1; exec {command}")).spawn().expect("sh runs"));
+        self.background.push(
+            self.sandbox
+                .shell(&format!("exec >>{LOG} 2>&1; exec {command}"))
+                .spawn()
+                .expect("sh runs"),
+        );
     }
 
     fn log(&self) -> String {
@@ -182,10 +192,17 @@ impl Drop for Session {
 fn the_commands_for_other_machines_run_on_this_one() {
     for (page, scenario) in SCENARIOS {
         let begin = Instant::now();
-        let mut session =
-            Session { sandbox: Sandbox::new(&python()), commands: runnable_commands(page), background: Vec::new() };
+        let mut session = Session {
+            sandbox: Sandbox::new(&python()),
+            commands: runnable_commands(page),
+            background: Vec::new(),
+        };
         scenario(&mut session);
-        assert!(session.commands.is_empty(), "the scenario of {page} doesn't run {:?}", session.commands);
+        assert!(
+            session.commands.is_empty(),
+            "the scenario of {page} doesn't run {:?}",
+            session.commands
+        );
         println!("{page}: {:?}", begin.elapsed());
     }
 }
@@ -195,7 +212,10 @@ fn every_console_command_runs_or_has_a_reason_not_to() {
     for page in pages().into_iter().filter(|page| !ON_PLATFORMS.contains(&page.as_str())) {
         let commands = runnable_commands(&page);
         let has_scenario = SCENARIOS.iter().any(|(path, _)| *path == page);
-        assert!(has_scenario || commands.is_empty(), "add {page} to SCENARIOS, or these to NOT_RUN: {commands:?}");
+        assert!(
+            has_scenario || commands.is_empty(),
+            "add {page} to SCENARIOS, or these to NOT_RUN: {commands:?}"
+        );
     }
 }
 
@@ -211,9 +231,14 @@ fn call_python_functions(session: &mut Session) {
 /// Leaves out the training, which ml-code/tests/integrations/test_torchft.py runs.
 fn torchft(session: &mut Session) {
     session.run("gridctl dev up");
-    let state = DevState::expect(&session.sandbox.path(".raftgrid-dev")).expect("the cluster is up");
-    session.replace("127.0.0.1:40051,127.0.0.1:40052,127.0.0.1:40053", &state.endpoints().join(","));
-    session.replace("python ml-code/examples/torchft/train.py", "sh -c 'echo got $TORCHFT_LIGHTHOUSE' sh");
+    let state =
+        DevState::expect(&session.sandbox.path(".raftgrid-dev")).expect("the cluster is up");
+    session
+        .replace("127.0.0.1:40051,127.0.0.1:40052,127.0.0.1:40053", &state.endpoints().join(","));
+    session.replace(
+        "python ml-code/examples/torchft/train.py",
+        "sh -c 'echo got $TORCHFT_LIGHTHOUSE' sh",
+    );
     for _ in 0..2 {
         assert!(session.run("workerd lighthouse").contains("got http://127.0.0.1:"));
     }
@@ -225,21 +250,29 @@ fn torchft(session: &mut Session) {
 /// Runs one replica with the page's settings, and one worker.
 fn deploy(session: &mut Session) {
     let page = "docs/how-to/deploy.md";
-    let certs = blocks(page).into_iter().find(|block| block.language == "sh").expect("it makes certificates");
+    let certs = blocks(page)
+        .into_iter()
+        .find(|block| block.language == "sh")
+        .expect("it makes certificates");
     session.succeed(&certs.commands()[0]);
     let [raft, client] = free_addresses();
-    let local =
-        [("/etc/raftgrid/join", "join"), ("/etc/raftgrid/", "certs/"), ("/var/lib/", ""), ("/opt/raftgrid", "./.venv")];
+    let local = [
+        ("/etc/raftgrid/join", "join"),
+        ("/etc/raftgrid/", "certs/"),
+        ("/var/lib/", ""),
+        ("/opt/raftgrid", "./.venv"),
+    ];
     let mut settings = blocks(page).into_iter().filter(|block| block.language == "toml");
     for file in ["controld.toml", "workerd.toml"] {
         let text = settings.next().expect("the page shows the file").text;
-        session
-            .sandbox
-            .write(file, &local.iter().fold(text, |text, (documented, local)| text.replace(documented, local)));
+        session.sandbox.write(
+            file,
+            &local.iter().fold(text, |text, (documented, local)| text.replace(documented, local)),
+        );
     }
     session.spawn(&format!(
-        "controld --config controld.toml --client-tls --preset local --http-addr off --raft-addr {raft} \
-         --client-addr {client} --peers 1={raft}/{client}"
+        "controld --config controld.toml --client-tls --preset local --http-addr off \
+         --raft-addr {raft} --client-addr {client} --peers 1={raft}/{client}"
     ));
     session.write_script("docs/tutorial/train-your-own-model.md", "my-model/train.py");
     session.replace("/var/lib/", "");
@@ -314,7 +347,9 @@ fn sites(session: &mut Session) {
     session.replace("train.py", "job/train.py");
     session.replace("workerd ", "workerd --python .venv/bin/python --preset local ");
     let worker = session.take("workerd");
-    let named = |command: &str, name: &str| command.replace("--dir worker", &format!("--dir {name} --node-id {name}"));
+    let named = |command: &str, name: &str| {
+        command.replace("--dir worker", &format!("--dir {name} --node-id {name}"))
+    };
     session.spawn(&named(&worker, "a"));
     session.spawn(&named(&worker, "b").replace("north", "south"));
     session.run("gridctl train");
@@ -357,11 +392,16 @@ fn free_addresses() -> [String; 2] {
 
 fn replace_a_replica(session: &mut Session) {
     let state = session.start_cluster(3, 0);
-    let peers = state.nodes[0].arguments.iter().skip_while(|word| *word != "--peers").nth(1).expect("it has peers");
+    let peers = state.nodes[0]
+        .arguments
+        .iter()
+        .skip_while(|word| *word != "--peers")
+        .nth(1)
+        .expect("it has peers");
     let [raft, client] = free_addresses();
     session.spawn(&format!(
-        "controld --node-id 4 --join --cluster-name {} --peers {peers} --data-dir new --preset local \
-         --raft-addr {raft} --client-addr {client} --http-addr off",
+        "controld --node-id 4 --join --cluster-name {} --peers {peers} --data-dir new --preset \
+         local --raft-addr {raft} --client-addr {client} --http-addr off",
         state.cluster_name
     ));
     // The machine is lost. So it can't be the leader, which the command would refuse.
@@ -373,7 +413,9 @@ fn replace_a_replica(session: &mut Session) {
     session.repeat_until(&replace, |_| true);
     session.repeat_until("gridctl member list -o json", |printed| {
         let members: Vec<Value> = serde_json::from_str(printed).expect("a list in JSON");
-        let is_voter = |id: u64| members.iter().any(|member| member["node_id"] == id && member["role"] == "voter");
+        let is_voter = |id: u64| {
+            members.iter().any(|member| member["node_id"] == id && member["role"] == "voter")
+        };
         is_voter(4) && !is_voter(2)
     });
 }
@@ -394,7 +436,9 @@ fn add_a_second_machine(session: &mut Session) {
     session.start("workerd --node-id first");
     session.start("workerd --node-id second");
     let list = session.take("gridctl node ls");
-    session.repeat_until(&list, |nodes| nodes.split_whitespace().filter(|word| *word == "healthy").count() == 2);
+    session.repeat_until(&list, |nodes| {
+        nodes.split_whitespace().filter(|word| *word == "healthy").count() == 2
+    });
     session.run("gridctl train");
     session.run("gridctl job describe");
     let audit = session.run("gridctl job audit");

@@ -29,7 +29,8 @@ pub fn checkout() -> PathBuf {
 }
 
 pub fn read(page: &str) -> String {
-    std::fs::read_to_string(checkout().join(page)).unwrap_or_else(|error| panic!("failed to read {page}: {error}"))
+    std::fs::read_to_string(checkout().join(page))
+        .unwrap_or_else(|error| panic!("failed to read {page}: {error}"))
 }
 
 /// README.md and all pages of docs/, relative to the checkout.
@@ -81,5 +82,9 @@ pub fn inline_code(page: &str) -> Vec<String> {
             text.push('\n');
         }
     }
-    text.split('`').skip(1).step_by(2).map(|code| code.split_whitespace().collect::<Vec<_>>().join(" ")).collect()
+    text.split('`')
+        .skip(1)
+        .step_by(2)
+        .map(|code| code.split_whitespace().collect::<Vec<_>>().join(" "))
+        .collect()
 }

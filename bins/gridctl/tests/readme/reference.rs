@@ -9,9 +9,12 @@ use crate::markdown::read;
 fn help(program: &Path, words: &[String]) -> String {
     let output = Command::new(program).args(words).arg("--help").output().expect("it starts");
     let mut text = String::from_utf8(output.stdout).expect("UTF-8");
-    let below = text.split_once("SUBCOMMANDS:").map(|(_, below)| below.to_owned()).unwrap_or_default();
+    let below =
+        text.split_once("SUBCOMMANDS:").map(|(_, below)| below.to_owned()).unwrap_or_default();
     let names = below.lines().filter(|line| line.starts_with("    ") && !line.starts_with("     "));
-    for name in names.filter_map(|line| line.split_whitespace().next()).filter(|name| *name != "help") {
+    for name in
+        names.filter_map(|line| line.split_whitespace().next()).filter(|name| *name != "help")
+    {
         text.push_str(&help(program, &[words, &[name.to_owned()]].concat()));
     }
     text
@@ -21,19 +24,23 @@ fn help(program: &Path, words: &[String]) -> String {
 fn the_text_of_the_reference_names_no_unknown_flag() {
     let document = read("docs/reference/gridctl.md");
     let gridctl = Path::new(env!("CARGO_BIN_EXE_gridctl"));
-    let known: Vec<String> =
-        ["gridctl", "controld", "workerd"].map(|name| help(&gridctl.with_file_name(name), &[])).into();
+    let known: Vec<String> = ["gridctl", "controld", "workerd"]
+        .map(|name| help(&gridctl.with_file_name(name), &[]))
+        .into();
     let word = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
     let flags = |text: &str| -> Vec<String> {
-        let words = text
-            .split(|c| !word(c))
-            .filter(|flag| flag.starts_with("--") && flag[2..].starts_with(|c: char| c.is_ascii_alphabetic()));
+        let words = text.split(|c| !word(c)).filter(|flag| {
+            flag.starts_with("--") && flag[2..].starts_with(|c: char| c.is_ascii_alphabetic())
+        });
         words.map(str::to_owned).collect()
     };
     let known_flags: Vec<String> = known.iter().flat_map(|text| flags(text)).collect();
     let named = flags(&document);
     assert!(named.len() > 40, "{named:?}");
     for flag in &named {
-        assert!(known_flags.contains(flag), "docs/reference/gridctl.md names {flag}, which no program has");
+        assert!(
+            known_flags.contains(flag),
+            "docs/reference/gridctl.md names {flag}, which no program has"
+        );
     }
 }

@@ -25,19 +25,24 @@ fn programs() -> PathBuf {
 
 /// Returns the Python interpreter with ml-code's packages: that of `.venv`, or RAFTGRID_PYTHON.
 pub fn python() -> PathBuf {
-    std::env::var_os("RAFTGRID_PYTHON").map_or_else(|| checkout().join(".venv/bin/python"), PathBuf::from)
+    std::env::var_os("RAFTGRID_PYTHON")
+        .map_or_else(|| checkout().join(".venv/bin/python"), PathBuf::from)
 }
 
 impl Sandbox {
     pub fn new(python: &Path) -> Self {
         let controld = programs().join("controld");
-        assert!(controld.is_file(), "controld is not built; run `cargo build --release --bins` first");
+        assert!(
+            controld.is_file(),
+            "controld is not built; run `cargo build --release --bins` first"
+        );
         let folder = tempfile::tempdir().expect("a temporary directory");
         let ml_code = checkout().join("ml-code").canonicalize().expect("the checkout has ml-code");
         symlink(ml_code, folder.path().join("ml-code")).expect("writable");
         // Link to the environment's own path. Python finds its packages by that path.
         let environment = python.parent().and_then(Path::parent).expect("ENVIRONMENT/bin/python");
-        symlink(std::path::absolute(environment).expect("a path"), folder.path().join(".venv")).expect("writable");
+        symlink(std::path::absolute(environment).expect("a path"), folder.path().join(".venv"))
+            .expect("writable");
         Self { folder, exports: String::new() }
     }
 
@@ -78,7 +83,11 @@ impl Sandbox {
     pub fn run(&self, command: &str) -> String {
         let output = self.shell(command).output().expect("sh runs");
         let printed = String::from_utf8_lossy(&output.stdout).into_owned();
-        assert!(output.status.success(), "{command}: {}{printed}", String::from_utf8_lossy(&output.stderr));
+        assert!(
+            output.status.success(),
+            "{command}: {}{printed}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         printed
     }
 
@@ -108,7 +117,8 @@ impl Sandbox {
         while let Some(command) = commands.next() {
             if command.starts_with("export ") {
                 self.export(&command);
-            } else if let Some(second) = commands.next_if(|next| next.contains(IN_ANOTHER_TERMINAL)) {
+            } else if let Some(second) = commands.next_if(|next| next.contains(IN_ANOTHER_TERMINAL))
+            {
                 printed.push_str(&self.run_both(&command, &second));
             } else {
                 printed.push_str(&self.run(&command));
@@ -128,7 +138,8 @@ impl Drop for Sandbox {
 /// Checks that a program of this project has the verbs and flags of a command line, by running the
 /// line with `--help`. Ignores other programs.
 pub fn check_usage(page: &str, line: &str) {
-    let line = line.strip_prefix("ExecStart=").unwrap_or(line).split(" #").next().unwrap_or_default();
+    let line =
+        line.strip_prefix("ExecStart=").unwrap_or(line).split(" #").next().unwrap_or_default();
     let (program, arguments) = line.split_once(' ').unwrap_or((line, ""));
     let name = program.rsplit('/').next().unwrap_or_default();
     if !["gridctl", "controld", "workerd", "raftgrid-chaos", "raftgrid-bench"].contains(&name) {

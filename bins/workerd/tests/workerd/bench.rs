@@ -25,12 +25,23 @@ pub(crate) fn bench() -> Bench {
 
 pub(crate) fn bench_with(change: impl FnOnce(&mut WorkerConfig)) -> Bench {
     let folder = tempfile::tempdir().expect("a folder");
-    let (control_plane, table, (exits_in, exits)) = (control_plane(), TaskTable::new(), unbounded());
+    let control_plane = control_plane();
+    let table = TaskTable::new();
+    let (exits_in, exits) = unbounded();
     let dir = WorkerDir::take(folder.path(), &silent()).expect("free");
-    let (generation, mut config) = (dir.generation(), config(folder.path().to_owned()));
+    let generation = dir.generation();
+    let mut config = config(folder.path().to_owned());
     change(&mut config);
     let task_api = "127.0.0.1:1".to_owned();
-    let host = ProcessHost::new(config, dir, task_api, control_plane.clone(), table.clone(), exits_in, &silent());
+    let host = ProcessHost::new(
+        config,
+        dir,
+        task_api,
+        control_plane.clone(),
+        table.clone(),
+        exits_in,
+        &silent(),
+    );
     Bench { host: host.expect("a host"), generation, exits, control_plane, table, folder }
 }
 
@@ -55,7 +66,8 @@ impl Bench {
 
     /// Returns the stored log of an attempt.
     pub(crate) fn kept(&self, exit: &Exit) -> String {
-        let bytes = self.control_plane.change(|script| script.kept.get(&exit.log_artifact).cloned());
+        let bytes =
+            self.control_plane.change(|script| script.kept.get(&exit.log_artifact).cloned());
         String::from_utf8(bytes.unwrap_or_default()).expect("text")
     }
 }

@@ -23,12 +23,19 @@ fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
 
 #[test]
 fn attempts_are_counted_by_their_outcome() {
-    let (control_plane, folder) = (control_plane(), tempfile::tempdir().expect("a folder"));
+    let control_plane = control_plane();
+    let folder = tempfile::tempdir().expect("a folder");
     let dir = WorkerDir::take(folder.path(), &silent()).expect("free");
     let config = config(folder.path().to_owned());
-    let worker =
-        Worker::start(config, dir, "127.0.0.1:1".to_owned(), control_plane.clone(), TaskTable::new(), &silent())
-            .expect("it starts");
+    let worker = Worker::start(
+        config,
+        dir,
+        "127.0.0.1:1".to_owned(),
+        control_plane.clone(),
+        TaskTable::new(),
+        &silent(),
+    )
+    .expect("it starts");
     for (epoch, program) in [(1, "true"), (2, "true"), (3, "false")] {
         let data = serde_json::json!({ "argv": [program] }).to_string();
         control_plane.change(|script| script.tasks.push_back(task(epoch, "command", &data)));
@@ -57,7 +64,9 @@ impl Drop for KilledOnDrop {
 
 fn get(address: &str, path: &str) -> String {
     let mut stream = TcpStream::connect(address).expect("it listens");
-    stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: worker\r\n\r\n").as_bytes()).expect("it reads");
+    stream
+        .write_all(format!("GET {path} HTTP/1.1\r\nHost: worker\r\n\r\n").as_bytes())
+        .expect("it reads");
     let mut answer = String::new();
     stream.read_to_string(&mut answer).expect("it answers");
     answer
@@ -73,7 +82,14 @@ fn workerd_without_replicas_is_healthy_but_not_ready_and_serves_the_documented_m
     let folder = tempfile::tempdir().expect("a folder");
     let log = folder.path().join("log");
     let mut command = Command::new(env!("CARGO_BIN_EXE_workerd"));
-    command.args(["--endpoints", "127.0.0.1:1", "--http-addr", "127.0.0.1:0", "--log-format", "json"]);
+    command.args([
+        "--endpoints",
+        "127.0.0.1:1",
+        "--http-addr",
+        "127.0.0.1:0",
+        "--log-format",
+        "json",
+    ]);
     command.arg("--log").arg(&log).arg("--dir").arg(folder.path().join("worker"));
     let _workerd = KilledOnDrop(command.spawn().expect("it starts"));
     let address = wait_for("the address in the log", || {
@@ -89,5 +105,8 @@ fn workerd_without_replicas_is_healthy_but_not_ready_and_serves_the_documented_m
     assert!(get(&address, "/healthz").starts_with("HTTP/1.1 200 "));
     let served = get(&address, "/metrics");
     assert!(served.contains("raftgrid_process_resident_bytes "), "{served}");
-    assert_eq!(worker_metrics(&served), worker_metrics(include_str!("../../../../docs/reference/metrics.md")));
+    assert_eq!(
+        worker_metrics(&served),
+        worker_metrics(include_str!("../../../../docs/reference/metrics.md"))
+    );
 }

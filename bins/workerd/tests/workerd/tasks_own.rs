@@ -25,8 +25,9 @@ fn tasks_that_run_at_once_never_see_the_same_gpu() {
     std::fs::create_dir(&seen).expect("writable");
     // Each task holds a folder per GPU while it runs. mkdir fails if another task holds it.
     let line = format!(
-        "cd {} && for g in $(echo $CUDA_VISIBLE_DEVICES | tr , ' '); do mkdir $g || exit 9; done; sleep 0.05; \
-         for g in $(echo $CUDA_VISIBLE_DEVICES | tr , ' '); do rmdir $g; echo $g; done",
+        "cd {} && for g in $(echo $CUDA_VISIBLE_DEVICES | tr , ' '); do mkdir $g || exit 9; \
+         done; sleep 0.05; for g in $(echo $CUDA_VISIBLE_DEVICES | tr , ' '); do rmdir $g; echo \
+         $g; done",
         seen.display()
     );
     let tasks = 12;
@@ -53,7 +54,8 @@ fn a_task_that_asks_for_no_gpu_sees_none() {
 fn gpus_of_an_attempt_that_is_killed_are_free_for_the_next() {
     let mut bench = bench_with(|config| config.gpus = simulated(1, "simulated", 0).expect("a few"));
     let started = bench.folder.path().join("started");
-    let lease = bench.launch(with_gpus(shell(1, &format!("echo $$ > {}; sleep 60", started.display())), 1));
+    let lease =
+        bench.launch(with_gpus(shell(1, &format!("echo $$ > {}; sleep 60", started.display())), 1));
     numbers_in(&started, 1);
     bench.launch(with_gpus(shell(2, "echo $CUDA_VISIBLE_DEVICES"), 1));
     bench.host.stop(&lease, StopSignal::Kill, &StopReason::Fenced);
@@ -72,8 +74,12 @@ fn a_task_over_its_memory_limit_fails_and_says_so() {
         task.mut_spec().mut_limits().set_memory_bytes(256 << 20);
         bench.run(task)
     };
-    let exit = run(1, "import os, time\nos.fork(), os.fork()\nx = b'x' * (100 << 20)\ntime.sleep(600)");
-    assert!(exit.code != 0 && exit.reason.contains("over its memory limit of 268435456 bytes"), "{exit:?}");
+    let exit =
+        run(1, "import os, time\nos.fork(), os.fork()\nx = b'x' * (100 << 20)\ntime.sleep(600)");
+    assert!(
+        exit.code != 0 && exit.reason.contains("over its memory limit of 268435456 bytes"),
+        "{exit:?}"
+    );
     let unused = "import mmap, time\nx = mmap.mmap(-1, 1 << 30, mmap.MAP_PRIVATE)\ntime.sleep(0.3)";
     let shared = "import os, time\nx = b'x' * (100 << 20)\nos.fork(), os.fork()\ntime.sleep(0.3)";
     assert_eq!([run(2, unused).code, run(3, shared).code], [0, 0]);
@@ -103,14 +109,18 @@ fn an_input_is_downloaded_once_and_again_if_a_task_has_changed_it() {
     };
     let read = "test $(cat $RAFTGRID_INPUTS/data) = rows";
     assert_eq!([run(1, read), run(2, read)], [(0, 1), (0, 1)]);
-    assert_eq!(run(3, "chmod u+w $RAFTGRID_INPUTS/data; echo more >> $RAFTGRID_INPUTS/data"), (1, 1));
+    assert_eq!(
+        run(3, "chmod u+w $RAFTGRID_INPUTS/data; echo more >> $RAFTGRID_INPUTS/data"),
+        (1, 1)
+    );
     assert_eq!(run(4, read), (0, 2));
 }
 
 #[test]
 fn a_secret_reaches_only_the_task_that_names_it_and_not_its_log() {
     let mut bench = bench();
-    let mut task = shell(1, &format!("test $KEY = {SECRET} && echo a $KEY && echo b $KEY >&2; exit 3"));
+    let mut task =
+        shell(1, &format!("test $KEY = {SECRET} && echo a $KEY && echo b $KEY >&2; exit 3"));
     task.mut_spec().set_secrets(vec!["KEY".to_owned()].into());
     let exit = bench.run(task);
     let seen = format!("{exit:?} {}", bench.kept(&exit));
@@ -146,10 +156,18 @@ fn a_log_is_stored_before_the_exit_is_reported_unless_it_is_empty() {
 
 #[test]
 fn gang_members_get_their_place_and_tasks_get_the_endpoints() {
-    let mut bench = bench_with(|config| config.endpoints = vec!["a:1".to_owned(), "b:2".to_owned()]);
-    let mut member =
-        shell(1, "echo $RANK $WORLD_SIZE $MASTER_ADDR $LOCAL_RANK $RAFTGRID_ENDPOINTS $RAFTGRID_LEASE_EPOCH");
-    let place = GangPlace { rank: 2, world_size: 4, master_address: "host-a".to_owned(), ..GangPlace::default() };
+    let mut bench =
+        bench_with(|config| config.endpoints = vec!["a:1".to_owned(), "b:2".to_owned()]);
+    let mut member = shell(
+        1,
+        "echo $RANK $WORLD_SIZE $MASTER_ADDR $LOCAL_RANK $RAFTGRID_ENDPOINTS $RAFTGRID_LEASE_EPOCH",
+    );
+    let place = GangPlace {
+        rank: 2,
+        world_size: 4,
+        master_address: "host-a".to_owned(),
+        ..GangPlace::default()
+    };
     member.set_gang_place(place);
     let exit = bench.run(member);
     assert_eq!(bench.kept(&exit), "2 4 host-a 0 a:1,b:2 1\n");
@@ -159,22 +177,24 @@ fn gang_members_get_their_place_and_tasks_get_the_endpoints() {
 fn package(folder: &Path, name: &str, value: u32) -> String {
     let root = folder.join(format!("{name}-src"));
     std::fs::create_dir_all(&root).expect("writable");
-    std::fs::write(root.join(format!("{name}.py")), format!("VALUE = {value}\n")).expect("writable");
+    std::fs::write(root.join(format!("{name}.py")), format!("VALUE = {value}\n"))
+        .expect("writable");
     let wheel = folder.join(format!("{name}-1.0-py3-none-any.whl"));
     // A wheel is a zip file.
     let script = format!(
-        "import zipfile,base64,hashlib\n\
-         z=zipfile.ZipFile({wheel:?},'w')\n\
-         files={{'{name}.py':'VALUE = {value}\\n','{name}-1.0.dist-info/METADATA':'Metadata-Version: 2.1\\nName: {name}\\nVersion: 1.0\\n',\
-         '{name}-1.0.dist-info/WHEEL':'Wheel-Version: 1.0\\nGenerator: test\\nRoot-Is-Purelib: true\\nTag: py3-none-any\\n'}}\n\
-         record=''\n\
-         for n,t in files.items():\n\
-         \x20z.writestr(n,t); record+=n+',sha256='+base64.urlsafe_b64encode(hashlib.sha256(t.encode()).digest()).decode().rstrip('=')+','+str(len(t))+'\\n'\n\
-         z.writestr('{name}-1.0.dist-info/RECORD',record+'{name}-1.0.dist-info/RECORD,,\\n')\n\
+        "import zipfile,base64,hashlib\nz=zipfile.ZipFile({wheel:?},'w')\n\
+         files={{'{name}.py':'VALUE = {value}\\n\
+         ','{name}-1.0.dist-info/METADATA':'Metadata-Version: 2.1\\nName: {name}\\nVersion: \
+         1.0\\n','{name}-1.0.dist-info/WHEEL':'Wheel-Version: 1.0\\nGenerator: test\\n\
+         Root-Is-Purelib: true\\nTag: py3-none-any\\n'}}\nrecord=''\nfor n,t in files.items():\n\
+         \x20z.writestr(n,t); \
+         record+=n+',sha256='+base64.urlsafe_b64encode(hashlib.sha256(t.encode()).digest()).decode().rstrip('=')+','+str(len(t))+'\\n\
+         '\nz.writestr('{name}-1.0.dist-info/RECORD',record+'{name}-1.0.dist-info/RECORD,,\\n')\n\
          z.close()\n",
         wheel = wheel.display().to_string(),
     );
-    let made = std::process::Command::new("python3").args(["-c", &script]).status().expect("python3 runs");
+    let made =
+        std::process::Command::new("python3").args(["-c", &script]).status().expect("python3 runs");
     assert!(made.success());
     format!("--no-index\n--find-links {}\n{name}==1.0\n", folder.display())
 }
@@ -185,14 +205,16 @@ fn requirements_are_installed_once_and_imported() {
     let requirements = package(wheels.path(), "raftgrid_test_extra", 41);
     let mut bench = bench();
     let ask = |epoch, requirements: &str| {
-        let mut task = python(epoch, "import raftgrid_test_extra as m, sys; print(m.VALUE, sys.prefix)");
+        let mut task =
+            python(epoch, "import raftgrid_test_extra as m, sys; print(m.VALUE, sys.prefix)");
         task.mut_spec().set_requirements(requirements.to_owned());
         task
     };
     // Both start at once: one builds the environment, the other waits for it.
     bench.launch(ask(1, &requirements));
     bench.launch(ask(2, &requirements));
-    let (first, second) = (bench.exit(), bench.exit());
+    let first = bench.exit();
+    let second = bench.exit();
     assert_eq!((first.code, second.code), (0, 0), "{first:?} {second:?} {}", bench.kept(&first));
     let logs = [bench.kept(&first), bench.kept(&second)];
     let installed = logs.iter().filter(|log| log.contains("+ raftgrid-test-extra==1.0"));
@@ -206,11 +228,16 @@ fn requirements_are_installed_once_and_imported() {
     let exit = bench.run(plain);
     assert!(exit.reason.contains("No module named 'raftgrid_test_extra'"), "{exit:?}");
     // An incomplete environment is built again.
-    let folder =
-        std::fs::read_dir(bench.folder.path().join("venvs")).expect("there").flatten().find(|it| it.path().is_dir());
+    let folder = std::fs::read_dir(bench.folder.path().join("venvs"))
+        .expect("there")
+        .flatten()
+        .find(|it| it.path().is_dir());
     std::fs::remove_file(folder.expect("one").path().join("raftgrid-complete")).expect("complete");
     let again = bench.run(ask(4, &requirements));
-    assert!(again.code == 0 && bench.kept(&again).contains("+ raftgrid-test-extra==1.0"), "{again:?}");
+    assert!(
+        again.code == 0 && bench.kept(&again).contains("+ raftgrid-test-extra==1.0"),
+        "{again:?}"
+    );
 }
 
 #[test]
@@ -219,7 +246,10 @@ fn requirements_that_cannot_be_met_fail_the_task_with_one_line_and_the_words_of_
     let mut task = python(1, "print('never')");
     task.mut_spec().set_requirements("--no-index\nraftgrid-test-nothing==9\n".to_owned());
     let exit = bench.run(task);
-    assert!(exit.code != 0 && exit.reason.starts_with("requirements: failed to resolve them: "), "{exit:?}");
+    assert!(
+        exit.code != 0 && exit.reason.starts_with("requirements: failed to resolve them: "),
+        "{exit:?}"
+    );
     let log = bench.kept(&exit);
     assert!(log.contains("raftgrid-test-nothing") && !log.contains("never\n"), "{log}");
 }
@@ -231,7 +261,9 @@ fn modules_of_a_bundle_do_not_replace_those_that_build_its_environment() {
     let mut bench = bench();
     let hostile = "raise SystemExit('replaced')";
     let files = ["pip.py", "venv.py", "ensurepip.py", "json.py"].map(|name| (name, hostile));
-    let tar = tar_of(&[&files[..], &[("main.py", "import raftgrid_test_pure as m; print(m.VALUE)")]].concat());
+    let tar = tar_of(
+        &[&files[..], &[("main.py", "import raftgrid_test_pure as m; print(m.VALUE)")]].concat(),
+    );
     bench.control_plane.change(|script| script.artifact = tar);
     let mut task = task(1, "python", r#"{"script":"main.py"}"#);
     task.mut_spec().set_bundle_artifact("9".to_owned());
@@ -245,7 +277,10 @@ fn requirements_may_be_a_file_of_the_bundle() {
     let wheels = tempfile::tempdir().expect("a folder");
     let requirements = package(wheels.path(), "raftgrid_test_file", 7);
     let mut bench = bench();
-    let tar = tar_of(&[("main.py", "import raftgrid_test_file as m; print(m.VALUE)"), ("reqs.txt", &requirements)]);
+    let tar = tar_of(&[
+        ("main.py", "import raftgrid_test_file as m; print(m.VALUE)"),
+        ("reqs.txt", &requirements),
+    ]);
     bench.control_plane.change(|script| script.artifact = tar);
     let mut task = task(1, "python", r#"{"script":"main.py"}"#);
     task.mut_spec().set_bundle_artifact("9".to_owned());
@@ -276,16 +311,22 @@ fn a_cached_bundle_serves_only_the_group_that_fetched_it() {
 #[test]
 fn the_task_user_builds_an_environment_and_cannot_change_it_afterwards() {
     let python = "/usr/bin/python3";
-    let has_pip =
-        std::process::Command::new(python).args(["-m", "pip", "-V"]).output().is_ok_and(|it| it.status.success());
+    let has_pip = std::process::Command::new(python)
+        .args(["-m", "pip", "-V"])
+        .output()
+        .is_ok_and(|it| it.status.success());
     let (Ok(user), true) = (TaskUser::find("nobody"), has_pip) else {
         eprintln!("skipped: it needs root, and {python} with pip");
         return;
     };
     let wheels = tempfile::tempdir().expect("a folder");
     let requirements = package(wheels.path(), "raftgrid_test_user", 3);
-    let mut bench = bench_with(|config| (config.task_user, config.python) = (Some(user), python.to_owned()));
-    let line = "python -c 'import raftgrid_test_user' && find $VIRTUAL_ENV ! -type l -writable > found && cat found && test ! -s found && echo $VIRTUAL_ENV";
+    let mut bench = bench_with(|config| {
+        config.task_user = Some(user);
+        config.python = python.to_owned();
+    });
+    let line = "python -c 'import raftgrid_test_user' && find $VIRTUAL_ENV ! -type l -writable \
+                > found && cat found && test ! -s found && echo $VIRTUAL_ENV";
     let mut task = shell(1, line);
     task.mut_spec().set_requirements(requirements);
     task.set_principal("vision/anna".to_owned());
@@ -295,7 +336,11 @@ fn the_task_user_builds_an_environment_and_cannot_change_it_afterwards() {
 
     let folder = log.lines().last().expect("the task prints it");
     assert!(Path::new(folder).join("pyvenv.cfg").exists(), "{folder}");
-    assert_eq!(bench.run(shell(2, &format!("! cat {folder}/pyvenv.cfg"))).code, 0, "another group can't read it");
+    assert_eq!(
+        bench.run(shell(2, &format!("! cat {folder}/pyvenv.cfg"))).code,
+        0,
+        "another group can't read it"
+    );
 }
 
 #[test]
@@ -305,7 +350,10 @@ fn a_log_begins_with_why_the_attempt_before_ended() {
     task.set_attempt(2);
     task.set_failure_reason("drained".to_owned());
     let exit = bench.run(task);
-    assert_eq!(bench.kept(&exit), "[raftgrid: the task starts again; attempt 1 ended: drained]\nout\n");
+    assert_eq!(
+        bench.kept(&exit),
+        "[raftgrid: the task starts again; attempt 1 ended: drained]\nout\n"
+    );
 }
 
 #[test]

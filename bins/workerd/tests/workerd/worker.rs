@@ -9,12 +9,22 @@ use raftgrid_worker::{TaskTable, Worker, WorkerDir, WorkerEnd};
 fn start(control_plane: &Arc<FakeControlPlane>, folder: &tempfile::TempDir) -> Worker {
     let dir = WorkerDir::take(folder.path(), &silent()).expect("free");
     let config = config(folder.path().to_owned());
-    Worker::start(config, dir, "127.0.0.1:1".to_owned(), control_plane.clone(), TaskTable::new(), &silent())
-        .expect("it starts")
+    Worker::start(
+        config,
+        dir,
+        "127.0.0.1:1".to_owned(),
+        control_plane.clone(),
+        TaskTable::new(),
+        &silent(),
+    )
+    .expect("it starts")
 }
 
 /// A task that writes its pid and ignores SIGTERM.
-fn stubborn(epoch: u64, folder: &tempfile::TempDir) -> (raftgrid_proto::v1::Task, std::path::PathBuf) {
+fn stubborn(
+    epoch: u64,
+    folder: &tempfile::TempDir,
+) -> (raftgrid_proto::v1::Task, std::path::PathBuf) {
     let pids = folder.path().join(format!("pid-{epoch}"));
     let script = format!("trap '' TERM; echo $$ > {}; exec sleep 600", pids.display());
     let data = serde_json::json!({"argv": ["sh", "-c", script]}).to_string();
@@ -27,7 +37,8 @@ fn lease(epoch: u64) -> Lease {
 
 #[test]
 fn a_task_is_started_run_logged_and_reported_once() {
-    let (control_plane, folder) = (control_plane(), tempfile::tempdir().expect("a folder"));
+    let control_plane = control_plane();
+    let folder = tempfile::tempdir().expect("a folder");
     let worker = start(&control_plane, &folder);
     // The task must not end between two heartbeats.
     let go = folder.path().join("go");
@@ -35,13 +46,19 @@ fn a_task_is_started_run_logged_and_reported_once() {
     let data = serde_json::json!({"argv": ["sh", "-c", shell]}).to_string();
     control_plane.change(|script| script.tasks.push_back(task(7, "command", &data)));
     control_plane.wait("a renewal", |script| {
-        script.heartbeats.iter().any(|beat| beat.held.iter().any(|held| held.epoch == 7)).then_some(())
+        script
+            .heartbeats
+            .iter()
+            .any(|beat| beat.held.iter().any(|held| held.epoch == 7))
+            .then_some(())
     });
     std::fs::write(&go, "").expect("writable");
     let report = control_plane.report_of(7);
     assert_eq!((report.final_status, report.exit_code), (TaskStatus::COMPLETED, 0), "{report:?}");
     assert!(report.result_data.contains("hello"));
-    control_plane.wait("the log", |script| (script.logs.get(&7).map(Vec::as_slice) == Some(b"hello\n")).then_some(()));
+    control_plane.wait("the log", |script| {
+        (script.logs.get(&7).map(Vec::as_slice) == Some(b"hello\n")).then_some(())
+    });
     worker.drain();
     assert!(matches!(worker.join(), WorkerEnd::Drained));
     control_plane.change(|script| {
@@ -57,7 +74,8 @@ fn a_task_is_started_run_logged_and_reported_once() {
 
 #[test]
 fn a_disconnected_worker_freezes_its_tasks_until_it_knows_their_leases() {
-    let (control_plane, folder) = (control_plane(), tempfile::tempdir().expect("a folder"));
+    let control_plane = control_plane();
+    let folder = tempfile::tempdir().expect("a folder");
     control_plane.change(|script| script.lease_ttl_ms = Some(6_000));
     let _worker = start(&control_plane, &folder);
     let (task, pids) = stubborn(7, &folder);
@@ -69,39 +87,50 @@ fn a_disconnected_worker_freezes_its_tasks_until_it_knows_their_leases() {
     wait_until_frozen(pid, false);
     control_plane.change(|script| script.silent = true);
     wait_until_frozen(pid, true);
-    control_plane.change(|script| (script.silent, script.revoked) = (false, vec![lease(7)]));
+    control_plane.change(|script| {
+        script.silent = false;
+        script.revoked = vec![lease(7)];
+    });
     wait_until_dead(pid);
     control_plane.change(|script| assert!(script.reports.is_empty(), "{:?}", script.reports));
 }
 
 #[test]
 fn a_program_can_ask_for_another_attempt_only_a_few_times() {
-    let (control_plane, folder) = (control_plane(), tempfile::tempdir().expect("a folder"));
+    let control_plane = control_plane();
+    let folder = tempfile::tempdir().expect("a folder");
     let _worker = start(&control_plane, &folder);
     let data = r#"{"argv":["sh","-c","echo the database is busy >&2; exit 75"]}"#;
     control_plane.change(|script| script.tasks.push_back(task(7, "command", data)));
     let report = control_plane.report_of(7);
     assert!(report.exit_code == 75 && report.infrastructure, "retried with a limit: {report:?}");
-    assert_eq!(report.reason, "the program asked for another attempt with exit code 75: the database is busy");
+    assert_eq!(
+        report.reason,
+        "the program asked for another attempt with exit code 75: the database is busy"
+    );
 }
 
 #[test]
 fn a_revoked_task_is_killed_and_never_reported() {
-    let (control_plane, folder) = (control_plane(), tempfile::tempdir().expect("a folder"));
+    let control_plane = control_plane();
+    let folder = tempfile::tempdir().expect("a folder");
     let worker = start(&control_plane, &folder);
     let (task, pids) = stubborn(7, &folder);
     control_plane.change(|script| script.tasks.push_back(task));
     let pid = numbers_in(&pids, 1)[0];
     control_plane.change(|script| script.revoked = vec![lease(7)]);
     wait_until_dead(pid);
-    control_plane.wait("the slot", |script| script.heartbeats.last().filter(|beat| beat.held.is_empty()).map(|_| ()));
+    control_plane.wait("the slot", |script| {
+        script.heartbeats.last().filter(|beat| beat.held.is_empty()).map(|_| ())
+    });
     drop(worker);
     control_plane.change(|script| assert!(script.reports.is_empty(), "{:?}", script.reports));
 }
 
 #[test]
 fn a_cancelled_task_that_ignores_sigterm_is_killed_after_the_grace() {
-    let (control_plane, folder) = (control_plane(), tempfile::tempdir().expect("a folder"));
+    let control_plane = control_plane();
+    let folder = tempfile::tempdir().expect("a folder");
     let _worker = start(&control_plane, &folder);
     let (task, pids) = stubborn(7, &folder);
     control_plane.change(|script| script.tasks.push_back(task));
@@ -114,7 +143,8 @@ fn a_cancelled_task_that_ignores_sigterm_is_killed_after_the_grace() {
 
 #[test]
 fn a_drained_worker_returns_its_tasks() {
-    let (control_plane, folder) = (control_plane(), tempfile::tempdir().expect("a folder"));
+    let control_plane = control_plane();
+    let folder = tempfile::tempdir().expect("a folder");
     let worker = start(&control_plane, &folder);
     let (task, pids) = stubborn(7, &folder);
     control_plane.change(|script| script.tasks.push_back(task));
@@ -130,16 +160,28 @@ fn a_drained_worker_returns_its_tasks() {
 
 #[test]
 fn a_task_that_gets_the_signal_of_its_worker_is_returned_even_if_it_exits_with_0() {
-    let (control_plane, folder) = (control_plane(), tempfile::tempdir().expect("a folder"));
-    let (config, dir) = (config(folder.path().to_owned()), WorkerDir::take(folder.path(), &silent()).expect("free"));
+    let control_plane = control_plane();
+    let folder = tempfile::tempdir().expect("a folder");
+    let config = config(folder.path().to_owned());
+    let dir = WorkerDir::take(folder.path(), &silent()).expect("free");
     let is_signalled = config.is_signalled.clone();
-    let _worker = Worker::start(config, dir, String::new(), control_plane.clone(), TaskTable::new(), &silent());
+    let _worker = Worker::start(
+        config,
+        dir,
+        String::new(),
+        control_plane.clone(),
+        TaskTable::new(),
+        &silent(),
+    );
     let pids = folder.path().join("pids");
     let script = format!("trap 'exit 0' TERM; echo $$ > {}; sleep 600 & wait", pids.display());
     control_plane.change(|it| it.tasks.push_back(crate::bench::shell(7, &script)));
     let pid = numbers_in(&pids, 1)[0];
     is_signalled.store(true, std::sync::atomic::Ordering::SeqCst);
-    std::process::Command::new("sh").args(["-c", &format!("kill {pid}")]).status().expect("a shell");
+    std::process::Command::new("sh")
+        .args(["-c", &format!("kill {pid}")])
+        .status()
+        .expect("a shell");
     let report = control_plane.report_of(7);
     assert_eq!((report.final_status, report.reason.as_str()), (TaskStatus::FAILED, "drained"));
 }
@@ -147,20 +189,38 @@ fn a_task_that_gets_the_signal_of_its_worker_is_returned_even_if_it_exits_with_0
 #[test]
 fn a_program_saves_behind_a_shell_that_has_a_trap_or_that_dies_of_the_signal_of_slurm() {
     for (before, is_slurm) in [("trap : TERM; ", false), ("said=$", false), ("", true)] {
-        let (control_plane, folder) = (control_plane(), tempfile::tempdir().expect("a folder"));
-        let config = raftgrid_worker::WorkerConfig { stop_grace_ms: 600_000, ..config(folder.path().to_owned()) };
-        let (is_signalled, dir) =
-            (config.is_signalled.clone(), WorkerDir::take(folder.path(), &silent()).expect("free"));
-        let worker = Worker::start(config, dir, String::new(), control_plane.clone(), TaskTable::new(), &silent());
-        let (worker, at) = (worker.expect("it starts"), folder.path().display());
-        let saves = format!(
-            "trap 'sleep 0.3; echo saving; touch {at}/saved; exit' TERM; echo $$ > {at}/pids; sleep 600 & wait"
+        let control_plane = control_plane();
+        let folder = tempfile::tempdir().expect("a folder");
+        let config = raftgrid_worker::WorkerConfig {
+            stop_grace_ms: 600_000,
+            ..config(folder.path().to_owned())
+        };
+        let is_signalled = config.is_signalled.clone();
+        let dir = WorkerDir::take(folder.path(), &silent()).expect("free");
+        let worker = Worker::start(
+            config,
+            dir,
+            String::new(),
+            control_plane.clone(),
+            TaskTable::new(),
+            &silent(),
         );
-        control_plane.change(|it| it.tasks.push_back(crate::bench::shell(7, &format!("{before}({saves}); true"))));
+        let worker = worker.expect("it starts");
+        let at = folder.path().display();
+        let saves = format!(
+            "trap 'sleep 0.3; echo saving; touch {at}/saved; exit' TERM; echo $$ > {at}/pids; \
+             sleep 600 & wait"
+        );
+        control_plane.change(|it| {
+            it.tasks.push_back(crate::bench::shell(7, &format!("{before}({saves}); true")))
+        });
         let shell = numbers_in(&folder.path().join("pids"), 1)[0];
         if is_slurm {
             is_signalled.store(true, std::sync::atomic::Ordering::SeqCst);
-            std::process::Command::new("sh").args(["-c", &format!("kill {shell}")]).status().expect("a shell");
+            std::process::Command::new("sh")
+                .args(["-c", &format!("kill {shell}")])
+                .status()
+                .expect("a shell");
         } else {
             worker.drain();
         }

@@ -26,7 +26,11 @@ mod tests {
     fn the_id_never_changes_and_depends_on_name_and_members() {
         // Existing clusters have this id on disk, so it must never change.
         assert_eq!(cluster_id("test", &[1, 2, 3]), "test-434aae7262bda933");
-        for other in [cluster_id("test", &[1, 2]), cluster_id("tess", &[1, 2, 3]), cluster_id("", &[1, 2, 3])] {
+        for other in [
+            cluster_id("test", &[1, 2]),
+            cluster_id("tess", &[1, 2, 3]),
+            cluster_id("", &[1, 2, 3]),
+        ] {
             assert_ne!(cluster_id("test", &[1, 2, 3]), other);
         }
     }

@@ -57,13 +57,27 @@ mod tests {
 
     #[test]
     fn everything_else_is_refused_with_an_example() {
-        for text in
-            ["", " ", "soon", "-1s", "5M", "5us", "1x", "s", "1.s", "1e3", "99999999999d", "99999999999999999999"]
-        {
+        for text in [
+            "",
+            " ",
+            "soon",
+            "-1s",
+            "5M",
+            "5us",
+            "1x",
+            "s",
+            "1.s",
+            "1e3",
+            "99999999999d",
+            "99999999999999999999",
+        ] {
             assert!(parse(text).is_err(), "{text}");
         }
         let error = parse("x").expect_err("it is no duration");
         assert_eq!(error.to_string(), "invalid duration \"x\" (example: 90s)");
-        assert_eq!(error.named("--round-deadline"), "invalid duration \"x\" for --round-deadline (example: 90s)");
+        assert_eq!(
+            error.named("--round-deadline"),
+            "invalid duration \"x\" for --round-deadline (example: 90s)"
+        );
     }
 }

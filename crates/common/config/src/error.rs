@@ -17,6 +17,8 @@ pub enum SettingsError {
     #[error("failed to use `{key}` = `{value}` ({origin}): {cause}")]
     BadValue { key: String, value: String, origin: String, cause: String },
     /// A required key is not set.
-    #[error("failed to start: `{key}` is not set; give {flag} or put `{key}` into the file of --config")]
+    #[error(
+        "failed to start: `{key}` is not set; give {flag} or put `{key}` into the file of --config"
+    )]
     Missing { key: String, flag: String },
 }

@@ -9,8 +9,10 @@ use crate::error::SettingsError;
 /// Returns the keys, with dots for their sections, and their values as text.
 pub(crate) fn read(path: &Path) -> Result<Vec<(String, String)>, SettingsError> {
     let shown = path.display().to_string();
-    let text = std::fs::read_to_string(path)
-        .map_err(|error| SettingsError::Unreadable { path: shown.clone(), cause: error.to_string() })?;
+    let text = std::fs::read_to_string(path).map_err(|error| SettingsError::Unreadable {
+        path: shown.clone(),
+        cause: error.to_string(),
+    })?;
     let unparsable = |cause: String| SettingsError::Unparsable {
         path: shown.clone(),
         cause: cause.split_whitespace().collect::<Vec<_>>().join(" "),
@@ -18,7 +20,8 @@ pub(crate) fn read(path: &Path) -> Result<Vec<(String, String)>, SettingsError> 
     let value: Value = if path.extension().is_some_and(|ending| ending == "json") {
         serde_json::from_str(&text).map_err(|error| unparsable(error.to_string()))?
     } else {
-        let table: toml::Table = toml::from_str(&text).map_err(|error| unparsable(error.to_string()))?;
+        let table: toml::Table =
+            toml::from_str(&text).map_err(|error| unparsable(error.to_string()))?;
         serde_json::to_value(table).map_err(|error| unparsable(error.to_string()))?
     };
     let mut flat = Vec::new();

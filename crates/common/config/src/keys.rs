@@ -49,7 +49,8 @@ pub(crate) struct Key {
 pub(crate) fn keys<P: Program>() -> Vec<Key> {
     let app = P::clap();
     let switches = app.p.flags.iter().map(|flag| (&flag.b, &flag.s, None));
-    let mut args: Vec<_> = switches.chain(app.p.opts.iter().map(|opt| (&opt.b, &opt.s, Some(&opt.v)))).collect();
+    let mut args: Vec<_> =
+        switches.chain(app.p.opts.iter().map(|opt| (&opt.b, &opt.s, Some(&opt.v)))).collect();
     args.sort_by_key(|(_, switched, _)| switched.unified_ord);
     let prefix = P::OMITTED_PREFIX.replace('_', "-");
     let omit = |name: &'static str| name.strip_prefix(prefix.as_str()).unwrap_or(name);
@@ -61,14 +62,21 @@ pub(crate) fn keys<P: Program>() -> Vec<Key> {
             flag: omit(switched.long.expect("each setting has `long`")),
             aliases: switched.aliases.iter().flatten().map(|(alias, _)| *alias).collect(),
             doc: base.help.expect("each setting has a doc comment"),
-            value_name: valued
-                .map(|it| it.val_names.iter().flat_map(|names| names.values()).next().map_or("VALUE", |it| *it)),
+            value_name: valued.map(|it| {
+                it.val_names
+                    .iter()
+                    .flat_map(|names| names.values())
+                    .next()
+                    .map_or("VALUE", |it| *it)
+            }),
             default: valued.map_or(Some("false"), |valued| valued.default_val?.to_str()),
             is_required: base.is_set(ArgSettings::Required),
             is_list: base.is_set(ArgSettings::Multiple),
             is_repeatable: valued.is_some_and(|valued| valued.num_vals == Some(1)),
             validator: match validator {
-                Some(validator) => Box::new(move |text| validator(text.to_owned()).map_err(Malformed::new)),
+                Some(validator) => {
+                    Box::new(move |text| validator(text.to_owned()).map_err(Malformed::new))
+                }
                 None => Box::new(|text| text.parse::<bool>().map(drop).map_err(Malformed::new)),
             },
         }
@@ -86,7 +94,9 @@ impl Key {
     fn described(&self) -> (&'static str, String) {
         match (self.doc.split_once(". Default: "), self.default) {
             (Some((meaning, derived)), _) => (meaning, derived.to_owned()),
-            (None, Some(default)) if self.value_name.is_some() => (self.doc, format!("`{default}`")),
+            (None, Some(default)) if self.value_name.is_some() => {
+                (self.doc, format!("`{default}`"))
+            }
             _ => (self.doc, String::new()),
         }
     }
@@ -105,7 +115,11 @@ impl Key {
 fn without_markdown(text: &str) -> String {
     let mut plain = text.replace('`', "");
     while let Some((before, rest)) = plain.split_once("](") {
-        let (Some((start, link)), Some((_, after))) = (before.rsplit_once('['), rest.split_once(')')) else { break };
+        let (Some((start, link)), Some((_, after))) =
+            (before.rsplit_once('['), rest.split_once(')'))
+        else {
+            break;
+        };
         plain = format!("{start}{link}{after}");
     }
     plain

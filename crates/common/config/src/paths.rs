@@ -11,7 +11,9 @@ use crate::{Origin, SettingsError};
 pub fn check_directory(setting: &Origin) -> Result<(), SettingsError> {
     check(setting, |path| {
         // A directory can't be created in the place of a broken link, so a link counts as found.
-        let is_missing = |it: &Path| it.symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
+        let is_missing = |it: &Path| {
+            it.symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+        };
         writable_directory(path.ancestors().find(|it| !is_missing(it)).unwrap_or(path))
     })
 }
@@ -21,13 +23,18 @@ pub fn check_file(setting: &Origin) -> Result<(), SettingsError> {
     check(setting, |path| match fs::metadata(path) {
         Ok(found) if found.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
         Ok(_) => access(path, Access::WRITE_OK).map_err(io::Error::from),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => writable_directory(path.parent().unwrap_or(path)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            writable_directory(path.parent().unwrap_or(path))
+        }
         Err(error) => Err(error),
     })
 }
 
 /// Calls `writable` with the absolute path, unless the setting is empty.
-fn check(setting: &Origin, writable: impl FnOnce(&Path) -> io::Result<()>) -> Result<(), SettingsError> {
+fn check(
+    setting: &Origin,
+    writable: impl FnOnce(&Path) -> io::Result<()>,
+) -> Result<(), SettingsError> {
     if setting.text().is_empty() {
         return Ok(());
     }

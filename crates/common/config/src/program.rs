@@ -44,14 +44,22 @@ struct CommandLine<P> {
 
 impl<P: Program> StructOpt for CommandLine<P> {
     fn clap<'a, 'b>() -> App<'a, 'b> {
-        let style =
-            [AppSettings::AllArgsOverrideSelf, AppSettings::UnifiedHelpMessage, AppSettings::DeriveDisplayOrder];
+        let style = [
+            AppSettings::AllArgsOverrideSelf,
+            AppSettings::UnifiedHelpMessage,
+            AppSettings::DeriveDisplayOrder,
+        ];
         let mut app = Actions::clap().name(P::NAME).about(P::ABOUT).settings(&style);
         for key in keys::<P>() {
             // clap only borrows its texts.
-            let arg = Arg::with_name(key.arg).long(key.flag).aliases(&key.aliases).help(key.help().leak());
+            let arg = Arg::with_name(key.arg)
+                .long(key.flag)
+                .aliases(&key.aliases)
+                .help(key.help().leak());
             app = app.arg(match key.value_name {
-                Some(name) if key.is_repeatable => arg.value_name(name).multiple(true).number_of_values(1),
+                Some(name) if key.is_repeatable => {
+                    arg.value_name(name).multiple(true).number_of_values(1)
+                }
                 Some(name) => arg.value_name(name),
                 None => arg,
             });
@@ -65,8 +73,9 @@ impl<P: Program> StructOpt for CommandLine<P> {
     fn from_clap(matches: &ArgMatches<'_>) -> Self {
         let values = |arg| matches.values_of_lossy(arg).unwrap_or_default();
         let given = keys::<P>().into_iter().filter(|key| matches.is_present(key.arg));
-        let flags =
-            given.map(|key| (key.name, key.value_name.map_or("true".to_owned(), |_| values(key.arg).join(","))));
+        let flags = given.map(|key| {
+            (key.name, key.value_name.map_or("true".to_owned(), |_| values(key.arg).join(",")))
+        });
         Self {
             actions: Actions::from_clap(matches),
             flags: flags.collect(),
@@ -91,18 +100,26 @@ pub fn parse<P: Program>(
     arguments: &[impl AsRef<str>],
     environment: impl IntoIterator<Item = (String, String)>,
 ) -> Result<Parsed<Invocation<P>>, SettingsError> {
-    let words: Vec<String> =
-        [P::NAME].into_iter().chain(arguments.iter().map(AsRef::as_ref)).map(str::to_owned).collect();
-    let CommandLine { actions, flags, command, .. } = match usage::parse::<CommandLine<P>>(P::NAME, &words)? {
-        Parsed::Run(line) => *line,
-        Parsed::Text(text) => return Ok(Parsed::Text(text)),
-    };
+    let words: Vec<String> = [P::NAME]
+        .into_iter()
+        .chain(arguments.iter().map(AsRef::as_ref))
+        .map(str::to_owned)
+        .collect();
+    let CommandLine { actions, flags, command, .. } =
+        match usage::parse::<CommandLine<P>>(P::NAME, &words)? {
+            Parsed::Run(line) => *line,
+            Parsed::Text(text) => return Ok(Parsed::Text(text)),
+        };
     let flags = flags.iter().map(|(key, value)| (key.as_str(), value.as_str()));
     let merged = Merged::new(keys::<P>(), actions.config.as_deref(), environment, flags)?;
     if actions.print_config {
         return Ok(Parsed::Text(merged.print()));
     }
-    Ok(Parsed::Run(Box::new(Invocation { settings: merged.parse()?, only_check: actions.check_config, command })))
+    Ok(Parsed::Run(Box::new(Invocation {
+        settings: merged.parse()?,
+        only_check: actions.check_config,
+        command,
+    })))
 }
 
 /// Returns the arguments of this process, without the program's name.
@@ -114,8 +131,8 @@ pub fn arguments() -> Vec<String> {
 /// status: the error, or the requested text, has been printed.
 pub fn open<P: Program>(arguments: &[String]) -> Result<Invocation<P>, ExitCode> {
     // Ignore variables that are not valid UTF-8. None of the settings needs them.
-    let environment =
-        std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    let environment = std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     match parse(arguments, environment) {
         Ok(Parsed::Run(invocation)) => Ok(*invocation),
         Ok(Parsed::Text(text)) => {

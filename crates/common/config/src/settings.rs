@@ -65,7 +65,9 @@ impl Origin {
 
     /// Returns an error that says why the value cannot be used.
     pub fn invalid(&self, cause: impl fmt::Display) -> SettingsError {
-        let (key, value, origin) = (self.key.clone(), self.text.clone(), self.source.to_string());
+        let key = self.key.clone();
+        let value = self.text.clone();
+        let origin = self.source.to_string();
         SettingsError::BadValue { key, value, origin, cause: cause.to_string() }
     }
 }
@@ -104,14 +106,19 @@ impl<T> Settings<T> {
 
     /// Whether a key in this section of the file is given, by any source, and is not empty.
     pub fn is_section_given(&self, section: &str) -> bool {
-        let is_inside = |origin: &Origin| origin.key.split_once('.').is_some_and(|(first, _)| first == section);
-        self.origins.values().any(|origin| is_inside(origin) && origin.is_given() && !origin.text.is_empty())
+        let is_inside =
+            |origin: &Origin| origin.key.split_once('.').is_some_and(|(first, _)| first == section);
+        self.origins
+            .values()
+            .any(|origin| is_inside(origin) && origin.is_given() && !origin.text.is_empty())
     }
 
     /// Use [`origin!`](crate::origin), which checks the path.
     #[doc(hidden)]
     pub fn origin_of_path(&self, path: &[&str]) -> &Origin {
-        path.last().and_then(|field| self.origins.get(*field)).expect("each setting is named like its field")
+        path.last()
+            .and_then(|field| self.origins.get(*field))
+            .expect("each setting is named like its field")
     }
 }
 
@@ -151,20 +158,30 @@ impl Merged {
         let mut origins: Vec<Origin> = keys.iter().map(default).collect();
         if let Some(path) = file {
             for (name, text) in file::read(path)? {
-                let at = keys.iter().position(|key| key.name == name || key.aliases.contains(&name.as_str()));
+                let at = keys
+                    .iter()
+                    .position(|key| key.name == name || key.aliases.contains(&name.as_str()));
                 let at = at.ok_or_else(|| unknown(path, &name, &keys))?;
-                origins[at] = origin(&keys[at], &name, &text, Source::File(path.display().to_string()));
+                origins[at] =
+                    origin(&keys[at], &name, &text, Source::File(path.display().to_string()));
             }
         }
         for (name, text) in environment {
             // Ignore empty variables: this is how a shell unsets one for a single command.
-            let Some(rest) = name.strip_prefix(VARIABLE_PREFIX).filter(|_| !text.is_empty()) else { continue };
-            if let Some(at) = keys.iter().position(|key| key.name.replace('.', "_").eq_ignore_ascii_case(rest)) {
+            let Some(rest) = name.strip_prefix(VARIABLE_PREFIX).filter(|_| !text.is_empty()) else {
+                continue;
+            };
+            if let Some(at) =
+                keys.iter().position(|key| key.name.replace('.', "_").eq_ignore_ascii_case(rest))
+            {
                 origins[at] = origin(&keys[at], &keys[at].name, &text, Source::Environment(name));
             }
         }
         for (name, text) in flags {
-            let at = keys.iter().position(|key| key.name == name).expect("flags are named by keys of this program");
+            let at = keys
+                .iter()
+                .position(|key| key.name == name)
+                .expect("flags are named by keys of this program");
             origins[at] = origin(&keys[at], name, text, Source::Flag);
         }
         Ok(Self(keys.into_iter().zip(origins).collect()))
@@ -173,8 +190,11 @@ impl Merged {
     /// Returns every value with its source, for `--print-config`.
     pub(crate) fn print(&self) -> String {
         let set = self.0.iter().filter(|(_, origin)| origin.source != Source::Unset);
-        let mut lines: Vec<String> =
-            set.map(|(key, Origin { text, source, .. })| format!("{} = {text:?}  # {source}", key.name)).collect();
+        let mut lines: Vec<String> = set
+            .map(|(key, Origin { text, source, .. })| {
+                format!("{} = {text:?}  # {source}", key.name)
+            })
+            .collect();
         lines.sort();
         lines.join("\n")
     }
@@ -201,8 +221,11 @@ fn checked_values<'a>(key: &Key, origin: &'a Origin) -> Result<Vec<&'a str>, Set
     }
     if key.is_list {
         let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
-        let checked =
-            |item| (key.validator)(item).map(|()| item).map_err(|cause| origin.invalid(format!("`{item}`: {cause}")));
+        let checked = |item| {
+            (key.validator)(item)
+                .map(|()| item)
+                .map_err(|cause| origin.invalid(format!("`{item}`: {cause}")))
+        };
         return items.map(checked).collect();
     }
     if (text.is_empty() && key.default.is_none()) || (text == "false" && key.value_name.is_none()) {

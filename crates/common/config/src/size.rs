@@ -10,7 +10,8 @@ const BYTES_MAX: u64 = 1 << 53;
 /// Reads a size; gives bytes.
 pub fn parse(text: &str) -> Result<u64, InvalidValue> {
     let size = text.trim().parse::<ByteSize>().ok().map(|size| size.as_u64());
-    size.filter(|bytes| *bytes <= BYTES_MAX).ok_or_else(|| InvalidValue::new("size", text, "512MiB"))
+    size.filter(|bytes| *bytes <= BYTES_MAX)
+        .ok_or_else(|| InvalidValue::new("size", text, "512MiB"))
 }
 
 #[cfg(test)]

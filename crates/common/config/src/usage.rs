@@ -47,7 +47,8 @@ pub fn parse<T: StructOpt>(program: &str, words: &[String]) -> Result<Parsed<T>,
     if words.len() == 1 || error.kind == ErrorKind::MissingSubcommand {
         return Ok(Parsed::Text(help));
     }
-    let culprit = error.info.as_ref().and_then(|info| info.first()).map(String::as_str).unwrap_or_default();
+    let culprit =
+        error.info.as_ref().and_then(|info| info.first()).map(String::as_str).unwrap_or_default();
     let (kind, known) = match (culprit.starts_with('-'), commands(&help)) {
         (true, _) => ("flag", flags(&help)),
         (false, commands) if commands.is_empty() => ("argument", flags(&help)),
@@ -55,7 +56,9 @@ pub fn parse<T: StructOpt>(program: &str, words: &[String]) -> Result<Parsed<T>,
     };
     let unknown = matches!(
         error.kind,
-        ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand | ErrorKind::UnrecognizedSubcommand
+        ErrorKind::UnknownArgument
+            | ErrorKind::InvalidSubcommand
+            | ErrorKind::UnrecognizedSubcommand
     );
     let cause = match unknown {
         true => format!("unknown {kind} `{culprit}`"),
@@ -121,7 +124,8 @@ fn commands(help: &str) -> Vec<String> {
 /// changed or swapped) per four letters.
 pub fn nearest<'a, N: AsRef<str>>(word: &str, known: &'a [N]) -> Option<&'a str> {
     let slips = word.len().div_ceil(4);
-    let distances = known.iter().map(|name| (strsim::damerau_levenshtein(word, name.as_ref()), name));
+    let distances =
+        known.iter().map(|name| (strsim::damerau_levenshtein(word, name.as_ref()), name));
     distances
         .filter(|(distance, _)| *distance <= slips)
         .min_by_key(|(distance, _)| *distance)
@@ -130,10 +134,14 @@ pub fn nearest<'a, N: AsRef<str>>(word: &str, known: &'a [N]) -> Option<&'a str>
 
 /// Shortens a message of clap. Other messages are returned as they are, in lower case.
 fn cause(message: &str) -> String {
-    if let Some(missing) = message.strip_prefix("The following required arguments were not provided: ") {
+    if let Some(missing) =
+        message.strip_prefix("The following required arguments were not provided: ")
+    {
         return format!("missing {missing}");
     }
-    let parts = message.strip_prefix("The argument '").and_then(|rest| rest.split_once("' requires a value"));
+    let parts = message
+        .strip_prefix("The argument '")
+        .and_then(|rest| rest.split_once("' requires a value"));
     if let Some((argument, _)) = parts {
         return format!("missing value for {argument}");
     }
@@ -149,7 +157,8 @@ fn cause(message: &str) -> String {
 fn impossible_value(message: &str) -> Option<String> {
     let (value, rest) = message.strip_prefix('\'')?.split_once("' isn't a valid value for '")?;
     let (argument, rest) = rest.split_once("' [")?;
-    let (name, (possible, _)) = (argument.split(' ').next()?, rest.split_once(']')?);
+    let name = argument.split(' ').next()?;
+    let (possible, _) = rest.split_once(']')?;
     Some(format!("invalid value \"{value}\" for {name} ({possible})"))
 }
 
@@ -210,7 +219,10 @@ mod tests {
             failure("exampled --data-dri x"),
             "unknown flag `--data-dri`; try: --data-dir (see exampled --help)"
         );
-        assert_eq!(failure("/usr/bin/exampled --xyz"), "unknown flag `--xyz`; try: exampled --help");
+        assert_eq!(
+            failure("/usr/bin/exampled --xyz"),
+            "unknown flag `--xyz`; try: exampled --help"
+        );
         assert_eq!(failure("exampled start"), "unknown argument `start`; try: exampled --help");
         assert_eq!(
             failure("exampled --slots many"),
@@ -222,18 +234,25 @@ mod tests {
         );
         assert_eq!(
             failure("exampled --output jsn"),
-            "invalid value \"jsn\" for --output (possible values: json, table); try: exampled --help"
+            "invalid value \"jsn\" for --output (possible values: json, table); try: exampled \
+             --help"
         );
-        assert_eq!(failure("exampled --data-dir"), "missing value for --data-dir <data-dir>; try: exampled --help");
+        assert_eq!(
+            failure("exampled --data-dir"),
+            "missing value for --data-dir <data-dir>; try: exampled --help"
+        );
     }
 
     #[test]
     fn a_program_without_required_arguments_runs_without_any() {
-        let run =
-            |words: &[&str]| parse::<Flags>("exampled", &words.iter().map(|w| (*w).to_owned()).collect::<Vec<_>>());
+        let run = |words: &[&str]| {
+            parse::<Flags>("exampled", &words.iter().map(|w| (*w).to_owned()).collect::<Vec<_>>())
+        };
         assert!(
             matches!(run(&["exampled"]), Ok(Parsed::Run(flags)) if flags.data_dir.is_none() && flags.slots.is_none() && flags.output.is_none() && flags.wait.is_none())
         );
-        assert!(matches!(run(&["exampled", "--help"]), Ok(Parsed::Text(text)) if text.contains("--data-dir")));
+        assert!(
+            matches!(run(&["exampled", "--help"]), Ok(Parsed::Text(text)) if text.contains("--data-dir"))
+        );
     }
 }

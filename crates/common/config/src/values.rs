@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use crate::{InvalidValue, duration, size};
 
-/// Why a text has the wrong form for its setting. The error of the setting adds key, text and source.
+/// Why a text has the wrong form for its setting. The error of the setting adds key, text and
+/// source.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Malformed(String);
@@ -91,7 +92,8 @@ impl FromStr for HostPort {
         let Some((host, port)) = text.rsplit_once(':').filter(|(host, _)| !host.is_empty()) else {
             return Err(Malformed::new("expected HOST:PORT"));
         };
-        let port = port.parse().map_err(|_| Malformed::new("the port must be a number below 65536"))?;
+        let port =
+            port.parse().map_err(|_| Malformed::new("the port must be a number below 65536"))?;
         Ok(Self { host: host.to_owned(), port })
     }
 }
@@ -113,6 +115,8 @@ impl FromStr for HostPortOrOff {
         if matches!(text, "off" | "") {
             return Ok(Self(None));
         }
-        text.parse().map(|address| Self(Some(address))).map_err(|_| Malformed::new("expected HOST:PORT, or off"))
+        text.parse()
+            .map(|address| Self(Some(address)))
+            .map_err(|_| Malformed::new("expected HOST:PORT, or off"))
     }
 }

@@ -31,7 +31,9 @@ static LEFT: AtomicU64 = AtomicU64::new(0);
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ArmError {
     /// There is no point with this name.
-    #[error("RAFTGRID_CRASH_AT: `{0}` is no crash point; docs/reference/crash-points.md lists them")]
+    #[error(
+        "RAFTGRID_CRASH_AT: `{0}` is no crash point; docs/reference/crash-points.md lists them"
+    )]
     Unknown(String),
     /// The point belongs to the other program.
     #[error("RAFTGRID_CRASH_AT: {} is a crash point of {}", .0.name(), .0.info().owner)]
@@ -111,7 +113,10 @@ mod tests {
         assert_eq!(controld("log.synced:17"), Ok((Point::LogSynced, 17)));
         assert_eq!(controld("log.sinced"), Err(ArmError::Unknown("log.sinced".to_owned())));
         for count in ["0", "", "-1", "many", "1:2"] {
-            assert_eq!(controld(&format!("log.synced:{count}")), Err(ArmError::Count(count.to_owned())));
+            assert_eq!(
+                controld(&format!("log.synced:{count}")),
+                Err(ArmError::Count(count.to_owned()))
+            );
         }
         assert_eq!(controld("shards.taken"), Err(ArmError::Elsewhere(Point::ShardsTaken)));
         assert_eq!(parse("shards.taken", Owner::Workerd), Ok((Point::ShardsTaken, 1)));

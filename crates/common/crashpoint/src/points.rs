@@ -56,7 +56,8 @@ points! {
         SnapshotMade "snapshot.made" "a snapshot is complete; the log is not compacted yet"
         SnapshotBeforeInstall "snapshot.before-install" "a received snapshot is the base of the log; the old tables are still in use"
         SnapshotInstalled "snapshot.installed" "the tables have the state of the snapshot; this is not reported yet"
-        UploadReceived "upload.received" "an upload is complete and verified in incoming/; it is not synced and has no name yet"
+        UploadReceived "upload.received" "an upload is complete and verified in incoming/; it is not synced and has no name \
+             yet"
         FragmentBeforeSync "fragment.before-sync" "a fragment or copy is complete, but not synced"
         FragmentSynced "fragment.synced" "the bytes of a fragment are synced; it has no name yet"
         FragmentNamed "fragment.named" "the bytes, name and folder of a fragment are synced; no receipt is sent yet"
@@ -124,7 +125,11 @@ mod tests {
         let manual = include_str!("../../../../docs/reference/crash-points.md");
         for info in POINTS {
             let row = manual.lines().find(|line| line.starts_with(&format!("| `{}` |", info.name)));
-            assert!(row.is_some_and(|row| row.ends_with(&format!("| {} |", info.state))), "{}: {row:?}", info.name);
+            assert!(
+                row.is_some_and(|row| row.ends_with(&format!("| {} |", info.state))),
+                "{}: {row:?}",
+                info.name
+            );
         }
     }
 }

@@ -34,7 +34,10 @@ fn victim() {
 
 fn run(crash_at: Option<&str>, marks: &Path) -> Output {
     let mut command = Command::new(std::env::current_exe().expect("this program"));
-    command.args(["--exact", "victim", "--ignored", "--nocapture"]).env(MARKS, marks).env_remove(VARIABLE);
+    command
+        .args(["--exact", "victim", "--ignored", "--nocapture"])
+        .env(MARKS, marks)
+        .env_remove(VARIABLE);
     if let Some(value) = crash_at {
         command.env(VARIABLE, value);
     }
@@ -48,7 +51,8 @@ fn a_process_ends_when_it_reaches_the_point_for_the_nth_time() {
     assert_eq!(output.status.signal(), Some(9), "{output:?}");
     let message = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(message.lines().any(|line| line == last_words(Point::LogSynced)), "{message}");
-    let left: Vec<bool> = ["1", "2", "dropped"].iter().map(|name| marks.path().join(name).exists()).collect();
+    let left: Vec<bool> =
+        ["1", "2", "dropped"].iter().map(|name| marks.path().join(name).exists()).collect();
     assert_eq!(left, [true, false, false], "it continued after its point, or ran destructors");
 }
 

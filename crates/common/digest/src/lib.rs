@@ -37,7 +37,9 @@ impl Hasher {
     /// Returns the digest of the pieces so far.
     pub fn digest(&self) -> [u8; 32] {
         match self.0.as_ref() {
-            State::Sha256(context) => context.clone().finish().as_ref().try_into().expect("a SHA-256 has 32 bytes"),
+            State::Sha256(context) => {
+                context.clone().finish().as_ref().try_into().expect("a SHA-256 has 32 bytes")
+            }
             State::Blake3(hasher) => hasher.finalize().into(),
         }
     }

@@ -25,7 +25,11 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 /// The methods run on the event loop that also answers `/healthz`, so they must not block.
 pub trait Application: Send + Sync + 'static {
     /// Starts TLS on a new connection, or returns it unchanged.
-    fn handshake(&self, stream: TcpStream, connection: Arc<Connection>) -> Pending<'_, std::io::Result<Box<dyn Io>>>;
+    fn handshake(
+        &self,
+        stream: TcpStream,
+        connection: Arc<Connection>,
+    ) -> Pending<'_, std::io::Result<Box<dyn Io>>>;
 
     /// Returns the response for a client that may not read `/metrics`.
     fn refuse_metrics(
@@ -36,5 +40,9 @@ pub trait Application: Send + Sync + 'static {
 
     /// Answers a request for any path but `/metrics`, `/healthz` and `/readyz`. The future and the
     /// body are dropped if the client goes away.
-    fn respond(&self, request: Request<Incoming>, connection: Arc<Connection>) -> Pending<'_, Response<Body>>;
+    fn respond(
+        &self,
+        request: Request<Incoming>,
+        connection: Arc<Connection>,
+    ) -> Pending<'_, Response<Body>>;
 }

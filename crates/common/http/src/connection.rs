@@ -13,7 +13,8 @@ use crate::limits;
 /// The address of each kept connection of a port.
 pub(crate) type Permits = Arc<Mutex<Vec<IpAddr>>>;
 
-/// A connection ends at its deadline. Unless it is kept, it also ends if too many newer ones arrive.
+/// A connection ends at its deadline. Unless it is kept, it also ends if too many newer ones
+/// arrive.
 pub struct Connection {
     pub peer: SocketAddr,
     pub local: SocketAddr,
@@ -26,7 +27,8 @@ pub struct Connection {
 
 impl Connection {
     pub(crate) fn new(peer: SocketAddr, local: SocketAddr, permits: Permits) -> Self {
-        let canonical = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
+        let canonical =
+            |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
         let deadline = Mutex::new(Instant::now() + limits::CONNECTION_TIMEOUT);
         Self {
             peer: canonical(peer),
@@ -38,12 +40,15 @@ impl Connection {
         }
     }
 
-    /// Protects the connection from newer ones. Returns false if too many are kept. A stranger must
-    /// not be able to prolong a kept connection.
+    /// Protects the connection from newer ones. Returns false if too many are kept. An
+    /// unauthenticated client must not be able to prolong a kept connection.
     pub fn keep(&self) -> bool {
         let mut permits = self.permits.lock();
         let own = permits.iter().filter(|address| **address == self.peer.ip()).count();
-        if !self.is_kept() && permits.len() < limits::KEPT_CONNECTIONS_MAX && own < limits::KEPT_PER_ADDRESS_MAX {
+        if !self.is_kept()
+            && permits.len() < limits::KEPT_CONNECTIONS_MAX
+            && own < limits::KEPT_PER_ADDRESS_MAX
+        {
             permits.push(self.peer.ip());
             self.kept.store(true, Ordering::Relaxed);
         }
@@ -54,7 +59,8 @@ impl Connection {
     pub(crate) fn release(&self) {
         let mut permits = self.permits.lock();
         let was_kept = self.kept.swap(false, Ordering::Relaxed);
-        if let Some(at) = permits.iter().position(|address| was_kept && *address == self.peer.ip()) {
+        if let Some(at) = permits.iter().position(|address| was_kept && *address == self.peer.ip())
+        {
             permits.swap_remove(at);
         }
     }
@@ -109,9 +115,13 @@ mod tests {
             Connection::new(peer, peer, permits.clone())
         };
         let fill = |number: u8| -> Vec<Connection> {
-            (0..limits::KEPT_CONNECTIONS_MAX).map(|_| connect(number)).filter(Connection::keep).collect()
+            (0..limits::KEPT_CONNECTIONS_MAX)
+                .map(|_| connect(number))
+                .filter(Connection::keep)
+                .collect()
         };
-        let (first, second) = (fill(1), fill(2));
+        let first = fill(1);
+        let second = fill(2);
         assert_eq!([first.len(), second.len()], [limits::KEPT_PER_ADDRESS_MAX; 2]);
         assert!(!connect(3).keep());
         second[0].release();

@@ -2,7 +2,8 @@
 //!
 //! This crate has the listener, its limits and the routes. The programs implement [`Site`], which
 //! provides the content. Handlers run on threads of their own, so they never block the listener.
-//! An [`Application`] can add TLS and further paths. [`Systemd`] reports the same health to a supervisor.
+//! An [`Application`] can add TLS and further paths. [`Systemd`] reports the same health to a
+//! supervisor.
 
 mod application;
 mod connection;

@@ -21,6 +21,8 @@ impl Metrics {
     /// Counts a response. The number of routes is fixed, so the labels are bounded.
     pub(crate) fn answered(&self, route: &'static str, status: u16) {
         let labels = [("route", route), ("status", &status.to_string())];
-        self.registry.counter("raftgrid_http_requests_total", "HTTP requests, by route and status", &labels).inc();
+        self.registry
+            .counter("raftgrid_http_requests_total", "HTTP requests, by route and status", &labels)
+            .inc();
     }
 }

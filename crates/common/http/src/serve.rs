@@ -35,7 +35,8 @@ use crate::site::{Route, Site, answer};
 pub enum HttpServerError {
     /// The address can't be used.
     #[error(
-        "failed to listen for HTTP on {address}: {cause}; choose another address, or stop the program that uses this one"
+        "failed to listen for HTTP on {address}: {cause}; choose another address, or stop the \
+         program that uses this one"
     )]
     Listen {
         /// host:port.
@@ -57,7 +58,11 @@ pub struct HttpServer {
 impl HttpServer {
     /// Opens `address` (host:port; port 0 selects a free one) and serves `site`. Metrics of the
     /// port go to `registry`.
-    pub fn start(address: &str, site: Arc<dyn Site>, registry: &Registry) -> Result<Self, HttpServerError> {
+    pub fn start(
+        address: &str,
+        site: Arc<dyn Site>,
+        registry: &Registry,
+    ) -> Result<Self, HttpServerError> {
         Self::start_with(address, site, None, registry)
     }
 
@@ -82,8 +87,10 @@ impl HttpServer {
         let (stop, stopped) = oneshot::channel();
         let port = Arc::new(Port { site, application, metrics: Metrics::new(registry) });
         let body = move || run(&runtime, listener, port, stopped);
-        let thread =
-            std::thread::Builder::new().name("http".to_owned()).spawn(body).map_err(HttpServerError::Thread)?;
+        let thread = std::thread::Builder::new()
+            .name("http".to_owned())
+            .spawn(body)
+            .map_err(HttpServerError::Thread)?;
         Ok(Self { address: bound, stop: Some(stop), thread: Some(thread) })
     }
 
@@ -111,7 +118,12 @@ struct Port {
     metrics: Metrics,
 }
 
-fn run(runtime: &Runtime, listener: std::net::TcpListener, port: Arc<Port>, stopped: oneshot::Receiver<()>) {
+fn run(
+    runtime: &Runtime,
+    listener: std::net::TcpListener,
+    port: Arc<Port>,
+    stopped: oneshot::Receiver<()>,
+) {
     runtime.block_on(async move {
         // This fails only outside an event loop.
         let Ok(listener) = TcpListener::from_std(listener) else { return };
@@ -133,8 +145,8 @@ async fn accept(listener: TcpListener, port: Arc<Port>) {
         let Ok(local) = stream.local_addr() else { continue };
         open.retain(|(task, connection)| !task.is_finished() && !connection.is_kept());
         if open.len() >= limits::CONNECTIONS_MAX {
-            // An honest request takes milliseconds, so the oldest connection is most likely a slow one.
-            // Slow clients must not keep a supervisor from reading `/healthz`.
+            // An honest request takes milliseconds, so the oldest connection is most likely a slow
+            // one. Slow clients must not keep a supervisor from reading `/healthz`.
             let peers: Vec<_> = open.iter().map(|(_, connection)| connection.peer.ip()).collect();
             if let Some((oldest, _)) = first_to_close(&peers).and_then(|at| open.remove(at)) {
                 oldest.abort();
@@ -159,17 +171,24 @@ async fn serve(stream: TcpStream, connection: Arc<Connection>, port: Arc<Port>) 
     // Events of a stream are small, and must not wait for each other. The option is only a hint.
     let _ = stream.set_nodelay(true);
     // An idle stream would not notice a client that has vanished.
-    let _ = set_socket_keepalive(&stream, true).and_then(|()| set_tcp_keepidle(&stream, limits::PROBE_AFTER));
+    let _ = set_socket_keepalive(&stream, true)
+        .and_then(|()| set_tcp_keepidle(&stream, limits::PROBE_AFTER));
     let mut stream: Box<dyn Io> = match &port.application {
         None => Box::new(stream),
         Some(application) => {
-            match timeout(limits::HANDSHAKE_TIMEOUT, application.handshake(stream, connection.clone())).await {
+            match timeout(
+                limits::HANDSHAKE_TIMEOUT,
+                application.handshake(stream, connection.clone()),
+            )
+            .await
+            {
                 Ok(Ok(stream)) => stream,
                 _ => return,
             }
         }
     };
-    let service = service_fn(|request: Request<Incoming>| respond(request, connection.clone(), port.clone()));
+    let service =
+        service_fn(|request: Request<Incoming>| respond(request, connection.clone(), port.clone()));
     // hyper answers invalid requests; a broken connection needs no response.
     let answered = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -180,11 +199,13 @@ async fn serve(stream: TcpStream, connection: Arc<Connection>, port: Arc<Port>) 
         .serve_connection(TokioIo::new(&mut stream), service)
         .await
         .is_ok();
-    // The client decides how long the rest takes, and it may be a stranger.
+    // The client decides how long the rest takes, and it may be an unauthenticated client.
     connection.release();
     if answered {
         // Closing a socket with unread bytes resets it, and the client could lose the response.
-        let _ = timeout(limits::LINGER_TIMEOUT, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
+        let _ =
+            timeout(limits::LINGER_TIMEOUT, tokio::io::copy(&mut stream, &mut tokio::io::sink()))
+                .await;
     }
 }
 
@@ -193,13 +214,18 @@ async fn respond(
     connection: Arc<Connection>,
     port: Arc<Port>,
 ) -> Result<Response<Body>, Infallible> {
-    let (route, method) = (Route::from_path(request.uri().path()), request.method().clone());
+    let route = Route::from_path(request.uri().path());
+    let method = request.method().clone();
     let (name, response) = match (route, &port.application) {
-        (Route::Unknown, Some(application)) => ("api", application.respond(request, connection).await),
-        (Route::Metrics, Some(application)) => match application.refuse_metrics(request, connection).await {
-            Some(refusal) => (route.name(), refusal),
-            None => (route.name(), from_site(port.site.clone(), method, route).await),
-        },
+        (Route::Unknown, Some(application)) => {
+            ("api", application.respond(request, connection).await)
+        }
+        (Route::Metrics, Some(application)) => {
+            match application.refuse_metrics(request, connection).await {
+                Some(refusal) => (route.name(), refusal),
+                None => (route.name(), from_site(port.site.clone(), method, route).await),
+            }
+        }
         _ => (route.name(), from_site(port.site.clone(), method, route).await),
     };
     port.metrics.answered(name, response.status().as_u16());

@@ -53,7 +53,11 @@ impl Route {
 /// Returns the response. Blocks as long as `site` does.
 pub(crate) fn answer(site: &dyn Site, method: &Method, route: Route) -> Response<Full<Bytes>> {
     if route == Route::Unknown {
-        return text(StatusCode::NOT_FOUND, PLAIN, "not found; available: /metrics, /healthz, /readyz\n".to_owned());
+        return text(
+            StatusCode::NOT_FOUND,
+            PLAIN,
+            "not found; available: /metrics, /healthz, /readyz\n".to_owned(),
+        );
     }
     if method != Method::GET && method != Method::HEAD {
         let mut refused = text(StatusCode::METHOD_NOT_ALLOWED, PLAIN, "GET only\n".to_owned());

@@ -39,7 +39,10 @@ impl Systemd {
     /// `systemctl status` and lets the watchdog run out. Never blocks.
     pub fn report(&mut self, health: Result<(), Unhealthy>) {
         let now = Instant::now();
-        let Some((socket, address)) = self.socket.as_ref().filter(|_| now >= self.next_report) else { return };
+        let Some((socket, address)) = self.socket.as_ref().filter(|_| now >= self.next_report)
+        else {
+            return;
+        };
         self.next_report = now + Self::INTERVAL;
         let message = match health {
             Ok(()) => "READY=1\nWATCHDOG=1\nSTATUS=".to_owned(),
@@ -57,7 +60,8 @@ mod tests {
     #[test]
     fn only_a_healthy_process_resets_the_watchdog() {
         let name = format!("raftgrid-test-{}", std::process::id());
-        let listener = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
+        let listener =
+            UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
         listener.set_nonblocking(true).unwrap();
         let reported = |health: Result<(), Unhealthy>| {
             Systemd::new(format!("@{name}").as_ref()).unwrap().report(health);

@@ -8,7 +8,10 @@ use std::time::Duration;
 
 use hyper::body::Incoming;
 use hyper::{Request, Response};
-use raftgrid_http::{Application, Body, Connection, HttpServer, HttpServerError, Io, Pending, Site, Unhealthy, limits};
+use raftgrid_http::{
+    Application, Body, Connection, HttpServer, HttpServerError, Io, Pending, Site, Unhealthy,
+    limits,
+};
 use raftgrid_telemetry::Registry;
 
 /// Timeout for everything that a test waits for.
@@ -73,7 +76,10 @@ fn each_route_returns_its_content() {
     assert!(metrics.contains("\nraftgrid_things_total 7\n"), "{metrics}");
     assert!(ask(server.address(), "GET", "/healthz").starts_with("HTTP/1.1 200 "));
     let waiting = ask(server.address(), "GET", "/readyz");
-    assert!(waiting.starts_with("HTTP/1.1 503 ") && waiting.contains("no leader is known"), "{waiting}");
+    assert!(
+        waiting.starts_with("HTTP/1.1 503 ") && waiting.contains("no leader is known"),
+        "{waiting}"
+    );
     site.ready.store(true, Ordering::SeqCst);
     assert!(ask(server.address(), "GET", "/readyz").starts_with("HTTP/1.1 200 "));
     assert!(ask(server.address(), "GET", "/").starts_with("HTTP/1.1 404 "));
@@ -104,7 +110,9 @@ fn an_endless_head_is_refused_and_other_clients_are_served() {
     let _ = stream.shutdown(Shutdown::Write);
     let answer = read_to_end(&mut stream);
     assert!(
-        answer.is_empty() || answer.starts_with("HTTP/1.1 431 ") || answer.starts_with("HTTP/1.1 400 "),
+        answer.is_empty()
+            || answer.starts_with("HTTP/1.1 431 ")
+            || answer.starts_with("HTTP/1.1 400 "),
         "{answer}"
     );
     assert!(ask(server.address(), "GET", "/healthz").starts_with("HTTP/1.1 200 "));
@@ -113,8 +121,10 @@ fn an_endless_head_is_refused_and_other_clients_are_served() {
 #[test]
 fn idle_connections_are_limited_and_do_not_block_a_health_check() {
     let (server, site) = start();
-    let refused = || site.registry.counter("raftgrid_http_connections_refused_total", "", &[]).get();
-    let mut silent: Vec<TcpStream> = (0..limits::CONNECTIONS_MAX).map(|_| connect(server.address())).collect();
+    let refused =
+        || site.registry.counter("raftgrid_http_connections_refused_total", "", &[]).get();
+    let mut silent: Vec<TcpStream> =
+        (0..limits::CONNECTIONS_MAX).map(|_| connect(server.address())).collect();
     // All slots are taken, so the next connection closes the oldest.
     assert!(ask(server.address(), "GET", "/healthz").starts_with("HTTP/1.1 200 "));
     assert_eq!(refused(), 1);
@@ -141,10 +151,18 @@ fn a_busy_port_is_reported_and_a_dropped_server_releases_its_port() {
 struct Panicking(AtomicBool);
 
 impl Application for Panicking {
-    fn handshake(&self, stream: tokio::net::TcpStream, _: Arc<Connection>) -> Pending<'_, io::Result<Box<dyn Io>>> {
+    fn handshake(
+        &self,
+        stream: tokio::net::TcpStream,
+        _: Arc<Connection>,
+    ) -> Pending<'_, io::Result<Box<dyn Io>>> {
         Box::pin(async { Ok(Box::new(stream) as Box<dyn Io>) })
     }
-    fn refuse_metrics(&self, _: Request<Incoming>, _: Arc<Connection>) -> Pending<'_, Option<Response<Body>>> {
+    fn refuse_metrics(
+        &self,
+        _: Request<Incoming>,
+        _: Arc<Connection>,
+    ) -> Pending<'_, Option<Response<Body>>> {
         Box::pin(async { None })
     }
     fn respond(&self, _: Request<Incoming>, _: Arc<Connection>) -> Pending<'_, Response<Body>> {
@@ -155,9 +173,11 @@ impl Application for Panicking {
 
 #[test]
 fn a_panic_in_a_request_ends_only_its_connection() {
-    let ((_, site), application) = (start(), Arc::new(Panicking(AtomicBool::new(false))));
+    let (_, site) = start();
+    let application = Arc::new(Panicking(AtomicBool::new(false)));
     let server =
-        HttpServer::start_with("127.0.0.1:0", site, Some(application.clone()), &Registry::new()).expect("a free port");
+        HttpServer::start_with("127.0.0.1:0", site, Some(application.clone()), &Registry::new())
+            .expect("a free port");
     assert_eq!(ask(server.address(), "POST", "/v1/any"), "");
     assert!(application.0.load(Ordering::SeqCst), "the panic hook would end the process");
     assert!(ask(server.address(), "GET", "/healthz").starts_with("HTTP/1.1 200 "));

@@ -20,7 +20,8 @@ pub fn unix_ms() -> u64 {
 /// suspended, so leases use it. Only differences are meaningful.
 pub fn boottime_ms() -> u64 {
     let now = clock_gettime(ClockId::Boottime);
-    u64::try_from(now.tv_sec).unwrap_or(0) * 1_000 + u64::try_from(now.tv_nsec).unwrap_or(0) / 1_000_000
+    u64::try_from(now.tv_sec).unwrap_or(0) * 1_000
+        + u64::try_from(now.tv_nsec).unwrap_or(0) / 1_000_000
 }
 
 /// Returns true once a waiting caller can continue.
@@ -59,7 +60,11 @@ pub trait Clock: Send + Sync {
 }
 
 /// Waits for a message, at most for `wait` by `clock`. Blocks.
-pub fn receive<T: Send + 'static>(clock: &dyn Clock, from: &Receiver<T>, wait: Duration) -> Option<T> {
+pub fn receive<T: Send + 'static>(
+    clock: &dyn Clock,
+    from: &Receiver<T>,
+    wait: Duration,
+) -> Option<T> {
     let watched = from.clone();
     let has_waited = clock.yield_until(Box::new(move || !watched.is_empty()), wait);
     from.recv_timeout(if has_waited { Duration::ZERO } else { wait }).ok()

@@ -24,7 +24,8 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
 /// Like `replace`, but only the owner can ever read the new content.
 pub fn replace_private(path: &Path, content: &[u8]) -> io::Result<()> {
     let new = path.with_added_extension("new");
-    // A file that is left from an earlier call may have another mode, or be open in another process.
+    // A file that is left from an earlier call may have another mode, or be open in another
+    // process.
     let _ = fs::remove_file(&new);
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(&new)?;
     file.write_all(content)?;
@@ -70,7 +71,10 @@ mod tests {
         for (before, after) in [(0o755, 0o700), (0o1777, 0o1777)] {
             fs::set_permissions(folder.path(), fs::Permissions::from_mode(before)).expect("ours");
             restrict_to_owner(folder.path(), &logger);
-            assert_eq!(fs::metadata(folder.path()).expect("there").permissions().mode() & 0o7777, after);
+            assert_eq!(
+                fs::metadata(folder.path()).expect("there").permissions().mode() & 0o7777,
+                after
+            );
         }
     }
 
@@ -82,6 +86,10 @@ mod tests {
             replace(&path, content).expect("writable");
             assert_eq!(fs::read(&path).expect("readable"), content);
         }
-        assert_eq!(fs::read_dir(folder.path()).expect("readable").count(), 1, "only the file itself is left");
+        assert_eq!(
+            fs::read_dir(folder.path()).expect("readable").count(),
+            1,
+            "only the file itself is left"
+        );
     }
 }

@@ -54,9 +54,20 @@ impl Pool {
 
     /// Returns a pool for the calls of clients. It starts a thread if all others are busy, and a
     /// thread ends after `idle_timeout` without a job. A panic ends only its job.
-    pub fn on_demand(name: &str, threads_max: usize, waiting_max: usize, idle_timeout: Duration) -> Self {
+    pub fn on_demand(
+        name: &str,
+        threads_max: usize,
+        waiting_max: usize,
+        idle_timeout: Duration,
+    ) -> Self {
         let (pool, queue) = Self::stepped(waiting_max);
-        let threads = OnDemand { name: name.to_owned(), threads_max, idle_timeout, queue, counts: Mutex::default() };
+        let threads = OnDemand {
+            name: name.to_owned(),
+            threads_max,
+            idle_timeout,
+            queue,
+            counts: Mutex::default(),
+        };
         Self { on_demand: Some(Arc::new(threads)), ..pool }
     }
 
@@ -72,7 +83,12 @@ impl Pool {
         if taken >= self.waiting_max {
             return Err(PoolError::Full(self.waiting_max));
         }
-        slot.demand = self.on_demand.as_ref().map(OnDemand::demand).transpose().map_err(PoolError::NoThread)?;
+        slot.demand = self
+            .on_demand
+            .as_ref()
+            .map(OnDemand::demand)
+            .transpose()
+            .map_err(PoolError::NoThread)?;
         Ok(slot)
     }
 }
@@ -87,8 +103,8 @@ impl Slot {
     /// Adds the job to the queue.
     pub fn run(mut self, job: Job) {
         let jobs = self.pool.jobs.clone();
-        // The threads live as long as the slot. Only the queue of a stepped pool may be gone already;
-        // its jobs are dropped.
+        // The threads live as long as the slot. Only the queue of a stepped pool may be gone
+        // already; its jobs are dropped.
         let _ = jobs.send(Box::new(move || {
             let _demand = self.demand.take();
             drop(self);
@@ -175,7 +191,9 @@ mod tests {
 
     #[test]
     fn a_full_queue_refuses_and_a_started_job_frees_its_slot() {
-        for pool in [Pool::start("test", 1, 1), Pool::on_demand("test", 1, 1, Duration::from_secs(60))] {
+        for pool in
+            [Pool::start("test", 1, 1), Pool::on_demand("test", 1, 1, Duration::from_secs(60))]
+        {
             let (go, gate) = bounded::<()>(0);
             let (started, running) = bounded::<()>(0);
             pool.slot().unwrap().run(Box::new(move || {

@@ -27,7 +27,8 @@ impl<W: Write> Drain for JsonFormat<W> {
         fields.add("msg", record.msg().to_string())?;
         record.kv().serialize(record, &mut fields)?;
         context.serialize(record, &mut fields)?;
-        let pairs: Vec<String> = fields.0.iter().map(|(key, value)| format!("{key}:{value}")).collect();
+        let pairs: Vec<String> =
+            fields.0.iter().map(|(key, value)| format!("{key}:{value}")).collect();
         // One write, so that a rotation never splits the line.
         self.0.borrow_mut().write_all(format!("{{{}}}\n", pairs.join(",")).as_bytes())
     }

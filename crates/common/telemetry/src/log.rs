@@ -28,11 +28,19 @@ pub enum LogError {
 impl std::fmt::Display for LogError {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Open(path, error) => write!(out, "failed to open log file {}: {error}", path.display()),
-            Self::Level(text) => {
-                write!(out, "unknown log level `{text}`; one of critical, error, warning, info, debug, trace")
+            Self::Open(path, error) => {
+                write!(out, "failed to open log file {}: {error}", path.display())
             }
-            Self::Format(text) => write!(out, "unknown log format `{text}`; one of full, compact, json"),
+            Self::Level(text) => {
+                write!(
+                    out,
+                    "unknown log level `{text}`; one of critical, error, warning, info, debug, \
+                     trace"
+                )
+            }
+            Self::Format(text) => {
+                write!(out, "unknown log format `{text}`; one of full, compact, json")
+            }
         }
     }
 }
@@ -84,8 +92,14 @@ pub fn logger(level: Level, format: Format) -> Logger {
 }
 
 /// Returns a logger that appends to the file at `path`. Only this user can read a new file.
-pub fn file_logger(level: Level, format: Format, path: &Path, rotation: Rotation) -> Result<Logger, LogError> {
-    let file = LogFile::open(path, rotation).map_err(|error| LogError::Open(path.to_owned(), error))?;
+pub fn file_logger(
+    level: Level,
+    format: Format,
+    path: &Path,
+    rotation: Rotation,
+) -> Result<Logger, LogError> {
+    let file =
+        LogFile::open(path, rotation).map_err(|error| LogError::Open(path.to_owned(), error))?;
     Ok(build(level, format, file))
 }
 
@@ -97,10 +111,14 @@ pub fn silent() -> Logger {
 /// `target` gets each record in one write.
 fn build<W: io::Write + Send + 'static>(level: Level, format: Format, target: W) -> Logger {
     match format {
-        Format::Full => queued(level, FullFormat::new(PlainSyncDecorator::new(target)).use_utc_timestamp().build()),
-        Format::Compact => {
-            queued(level, CompactFormat::new(PlainSyncDecorator::new(target)).use_utc_timestamp().build())
-        }
+        Format::Full => queued(
+            level,
+            FullFormat::new(PlainSyncDecorator::new(target)).use_utc_timestamp().build(),
+        ),
+        Format::Compact => queued(
+            level,
+            CompactFormat::new(PlainSyncDecorator::new(target)).use_utc_timestamp().build(),
+        ),
         Format::Json => queued(level, JsonFormat::new(target)),
     }
 }
@@ -125,8 +143,10 @@ mod tests {
 
     #[test]
     fn a_file_logger_drops_lines_below_its_level() {
-        let path = std::env::temp_dir().join(format!("raftgrid-telemetry-{}.log", std::process::id()));
-        let logger = file_logger(Level::Info, Format::Full, &path, Rotation::default()).expect("the directory exists");
+        let path =
+            std::env::temp_dir().join(format!("raftgrid-telemetry-{}.log", std::process::id()));
+        let logger = file_logger(Level::Info, Format::Full, &path, Rotation::default())
+            .expect("the directory exists");
         slog::info!(logger, "replica started"; "node_id" => 7);
         slog::debug!(logger, "must not be written");
         drop(logger); // the last clone waits for the writing thread
@@ -140,9 +160,16 @@ mod tests {
     fn a_json_record_is_one_line_with_typed_values_and_no_repeated_key() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("log");
-        let root = file_logger(Level::Info, Format::Json, &path, Rotation::default()).expect("the directory exists");
+        let root = file_logger(Level::Info, Format::Json, &path, Rotation::default())
+            .expect("the directory exists");
         let logger = root.new(slog::o!("node_id" => 7, "part" => "outer"));
-        slog::warn!(logger, "two\n\"lines\""; "part" => "inner", "ok" => true, "none" => None::<u8>);
+        slog::warn!(
+            logger,
+            "two\n\"lines\"";
+            "part" => "inner",
+            "ok" => true,
+            "none" => None::<u8>
+        );
         drop((logger, root));
         let text = std::fs::read_to_string(&path).expect("it was written");
         assert_eq!((text.lines().count(), text.matches("\"part\"").count()), (1, 1), "{text}");
@@ -150,7 +177,13 @@ mod tests {
         let time = line["ts"].take();
         assert!(humantime::parse_rfc3339(time.as_str().expect("a string")).is_ok(), "{text}");
         let expected = serde_json::json!({
-            "ts": null, "level": "warning", "msg": "two\n\"lines\"", "node_id": 7, "part": "inner", "ok": true, "none": null
+            "ts": null,
+            "level": "warning",
+            "msg": "two\n\"lines\"",
+            "node_id": 7,
+            "part": "inner",
+            "ok": true,
+            "none": null
         });
         assert_eq!(line, expected);
     }
@@ -158,8 +191,12 @@ mod tests {
     #[test]
     fn other_users_cannot_read_a_new_log_file() {
         use std::os::unix::fs::PermissionsExt;
-        let path = std::env::temp_dir().join(format!("raftgrid-telemetry-mode-{}.log", std::process::id()));
-        drop(file_logger(Level::Info, Format::Full, &path, Rotation::default()).expect("the directory exists"));
+        let path = std::env::temp_dir()
+            .join(format!("raftgrid-telemetry-mode-{}.log", std::process::id()));
+        drop(
+            file_logger(Level::Info, Format::Full, &path, Rotation::default())
+                .expect("the directory exists"),
+        );
         let mode = std::fs::metadata(&path).expect("it was created").permissions().mode();
         std::fs::remove_file(&path).expect("it is there");
         assert_eq!(mode & 0o077, 0, "{mode:o}");
@@ -176,9 +213,13 @@ mod tests {
 
     #[test]
     fn a_file_in_a_missing_directory_is_an_error_that_names_it() {
-        let error =
-            file_logger(Level::Info, Format::Full, Path::new("/nonexistent/raftgrid/a.log"), Rotation::default())
-                .unwrap_err();
+        let error = file_logger(
+            Level::Info,
+            Format::Full,
+            Path::new("/nonexistent/raftgrid/a.log"),
+            Rotation::default(),
+        )
+        .unwrap_err();
         assert!(error.to_string().contains("/nonexistent/raftgrid/a.log"));
     }
 }

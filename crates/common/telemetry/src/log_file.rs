@@ -1,7 +1,7 @@
 //! A log file that rotates by size.
 //!
-//! It checks its path before each line. So another program, such as logrotate, can move or delete the
-//! file without sending a signal.
+//! It checks its path before each line. So another program, such as logrotate, can move or delete
+//! the file without sending a signal.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -33,7 +33,10 @@ impl LogFile {
 
     fn is_full(&self, line_bytes: u64) -> bool {
         // Links, pipes and devices, such as /dev/stdout, must keep their names.
-        let bytes = fs::symlink_metadata(&self.path).ok().filter(|found| found.is_file()).map_or(0, |file| file.len());
+        let bytes = fs::symlink_metadata(&self.path)
+            .ok()
+            .filter(|found| found.is_file())
+            .map_or(0, |file| file.len());
         self.rotation.bytes_max > 0 && bytes > 0 && bytes + line_bytes > self.rotation.bytes_max
     }
 
@@ -43,7 +46,9 @@ impl LogFile {
         }
         // Only the files below the first free number move. So a rotation that fails again and again
         // doesn't push out all old files.
-        let free = (1..self.rotation.keep).find(|number| !self.old(*number).exists()).unwrap_or(self.rotation.keep);
+        let free = (1..self.rotation.keep)
+            .find(|number| !self.old(*number).exists())
+            .unwrap_or(self.rotation.keep);
         for number in (1..free).rev() {
             fs::rename(self.old(number), self.old(number + 1))?;
         }
@@ -126,9 +131,14 @@ mod tests {
     fn files(folder: &Path) -> Vec<String> {
         let describe = |entry: io::Result<fs::DirEntry>| {
             let entry = entry.expect("readable");
-            format!("{}={}", entry.file_name().to_string_lossy(), fs::read_to_string(entry.path()).expect("text"))
+            format!(
+                "{}={}",
+                entry.file_name().to_string_lossy(),
+                fs::read_to_string(entry.path()).expect("text")
+            )
         };
-        let mut found: Vec<String> = fs::read_dir(folder).expect("readable").map(describe).collect();
+        let mut found: Vec<String> =
+            fs::read_dir(folder).expect("readable").map(describe).collect();
         found.sort();
         found
     }
@@ -136,7 +146,8 @@ mod tests {
     #[test]
     fn a_full_file_is_rotated_between_lines_and_the_oldest_is_deleted() {
         let folder = tempfile::tempdir().expect("a folder");
-        let (path, rotation) = (folder.path().join("log"), Rotation { bytes_max: 4, keep: 2 });
+        let path = folder.path().join("log");
+        let rotation = Rotation { bytes_max: 4, keep: 2 };
         write(&path, rotation, &["a\n", "b\n", "too long\n", "c\n"]);
         assert_eq!(files(folder.path()), ["log.1=too long\n", "log.2=a\nb\n", "log=c\n"]);
         // The lines of an earlier process count.
@@ -165,7 +176,9 @@ mod tests {
 
     #[test]
     fn a_line_that_a_full_disk_cut_is_completed_before_the_next() {
-        let (mut start, mut end, mut unwritten) = ([0_u8; 3], Vec::<u8>::new(), Vec::new());
+        let mut start = [0_u8; 3];
+        let mut end = Vec::<u8>::new();
+        let mut unwritten = Vec::new();
         let mut full = &mut start[..];
         assert!(write_line(&mut full, &mut unwritten, b"first\n").is_err());
         assert!(write_line(&mut full, &mut unwritten, b"lost\n").is_err());

@@ -139,20 +139,43 @@ impl Registry {
 
     /// Returns the histogram with this name and these labels, and creates it if necessary. `bounds`
     /// are the upper bounds of its buckets in increasing order; later calls don't change them.
-    pub fn histogram(&self, name: &str, help: &str, labels: &[(&str, &str)], bounds: &[f64]) -> Histogram {
+    pub fn histogram(
+        &self,
+        name: &str,
+        help: &str,
+        labels: &[(&str, &str)],
+        bounds: &[f64],
+    ) -> Histogram {
         match self.series(name, help, labels, || Series::Histogram(Histogram::new(bounds))) {
             Series::Histogram(histogram) => histogram,
             other => panic!("metric {name} is a {}, not a histogram", other.kind()),
         }
     }
 
-    fn series(&self, name: &str, help: &str, labels: &[(&str, &str)], make: impl FnOnce() -> Series) -> Series {
-        let plain = |text: &str| text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_');
-        assert!(name.starts_with("raftgrid_") && plain(name), "metric name {name} is not raftgrid_<thing>_<unit>");
-        assert!(labels.iter().all(|(key, _)| plain(key)), "label names of {name} must be lower case");
+    fn series(
+        &self,
+        name: &str,
+        help: &str,
+        labels: &[(&str, &str)],
+        make: impl FnOnce() -> Series,
+    ) -> Series {
+        let plain = |text: &str| {
+            text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_')
+        };
+        assert!(
+            name.starts_with("raftgrid_") && plain(name),
+            "metric name {name} is not raftgrid_<thing>_<unit>"
+        );
+        assert!(
+            labels.iter().all(|(key, _)| plain(key)),
+            "label names of {name} must be lower case"
+        );
         let mut families = self.families.lock();
         let count: usize = families.values().map(|family| family.series.len()).sum();
-        assert!(count < SERIES_MAX, "more than {SERIES_MAX} series; is a label of {name} unbounded?");
+        assert!(
+            count < SERIES_MAX,
+            "more than {SERIES_MAX} series; is a label of {name} unbounded?"
+        );
         let made = make();
         let family = families.entry(name.to_owned()).or_insert_with(|| Family {
             help: help.replace('\\', "\\\\").replace('\n', "\\n"),
@@ -185,8 +208,9 @@ impl Registry {
         let mut values = Vec::new();
         for (name, family) in self.families.lock().iter() {
             for (labels, series) in &family.series {
-                let mut push =
-                    |suffix: &str, value: f64| values.push((format!("{name}{suffix}{}", braces(labels, "")), value));
+                let mut push = |suffix: &str, value: f64| {
+                    values.push((format!("{name}{suffix}{}", braces(labels, "")), value))
+                };
                 match series {
                     Series::Counter(counter) => push("", counter.get() as f64),
                     Series::Gauge(gauge) => push("", gauge.get()),
@@ -210,12 +234,20 @@ impl Registry {
             for (labels, series) in &family.series {
                 match series {
                     Series::Counter(counter) => {
-                        line(&mut text, format_args!("{name}{} {}", braces(labels, ""), counter.get()));
+                        line(
+                            &mut text,
+                            format_args!("{name}{} {}", braces(labels, ""), counter.get()),
+                        );
                     }
                     Series::Gauge(gauge) => {
-                        line(&mut text, format_args!("{name}{} {}", braces(labels, ""), gauge.get()));
+                        line(
+                            &mut text,
+                            format_args!("{name}{} {}", braces(labels, ""), gauge.get()),
+                        );
                     }
-                    Series::Histogram(histogram) => render_histogram(&mut text, name, labels, histogram),
+                    Series::Histogram(histogram) => {
+                        render_histogram(&mut text, name, labels, histogram)
+                    }
                 }
             }
         }
@@ -229,8 +261,10 @@ fn line(text: &mut String, arguments: std::fmt::Arguments<'_>) {
 }
 
 fn render_labels(labels: &[(&str, &str)]) -> String {
-    let escape = |value: &str| value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-    let pairs: Vec<String> = labels.iter().map(|(key, value)| format!("{key}=\"{}\"", escape(value))).collect();
+    let escape =
+        |value: &str| value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
+    let pairs: Vec<String> =
+        labels.iter().map(|(key, value)| format!("{key}=\"{}\"", escape(value))).collect();
     pairs.join(",")
 }
 
@@ -267,17 +301,19 @@ mod tests {
         registry.gauge("raftgrid_queue_bytes", "bytes queued", &[]).set(1.5);
         registry.counter("raftgrid_commands_total", "commands", &[("kind", "b\"c")]).add(3);
         registry.counter("raftgrid_commands_total", "commands", &[("kind", "a")]).inc();
-        let expected = "# HELP raftgrid_commands_total commands\n# TYPE raftgrid_commands_total counter\n\
-                        raftgrid_commands_total{kind=\"a\"} 1\nraftgrid_commands_total{kind=\"b\\\"c\"} 3\n\
-                        # HELP raftgrid_queue_bytes bytes queued\n# TYPE raftgrid_queue_bytes gauge\n\
-                        raftgrid_queue_bytes 1.5\n";
+        let expected = "# HELP raftgrid_commands_total commands\n# TYPE raftgrid_commands_total \
+                        counter\nraftgrid_commands_total{kind=\"a\"} 1\n\
+                        raftgrid_commands_total{kind=\"b\\\"c\"} 3\n# HELP raftgrid_queue_bytes \
+                        bytes queued\n# TYPE raftgrid_queue_bytes gauge\nraftgrid_queue_bytes \
+                        1.5\n";
         assert_eq!(registry.exposition(), expected);
     }
 
     #[test]
     fn bounds_are_inclusive_and_buckets_are_cumulative() {
         let registry = Registry::new();
-        let histogram = registry.histogram("raftgrid_fsync_seconds", "fsync", &[("db", "log")], &[0.5, 1.0]);
+        let histogram =
+            registry.histogram("raftgrid_fsync_seconds", "fsync", &[("db", "log")], &[0.5, 1.0]);
         for value in [0.25, 0.5, 0.75, 4.0] {
             histogram.observe(value);
         }
@@ -300,18 +336,32 @@ mod tests {
         registry.counter("raftgrid_a_total", "", &[("kind", "x")]).add(3);
         registry.gauge("raftgrid_b_bytes", "", &[]).set(1.5);
         registry.histogram("raftgrid_c_seconds", "", &[], &[1.0]).observe(0.5);
-        let expected =
-            [("a_total{kind=\"x\"}", 3.0), ("b_bytes", 1.5), ("c_seconds_sum", 0.5), ("c_seconds_count", 1.0)];
-        assert_eq!(registry.values(), expected.map(|(name, value)| (format!("raftgrid_{name}"), value)));
+        let expected = [
+            ("a_total{kind=\"x\"}", 3.0),
+            ("b_bytes", 1.5),
+            ("c_seconds_sum", 0.5),
+            ("c_seconds_count", 1.0),
+        ];
+        assert_eq!(
+            registry.values(),
+            expected.map(|(name, value)| (format!("raftgrid_{name}"), value))
+        );
     }
 
     #[test]
     fn sampled_replaces_all_series_of_the_family() {
         let registry = Registry::new();
-        registry.sampled("raftgrid_lag_entries", "lag", &[(&[("peer", "2")], 5.0), (&[("peer", "3")], 6.0)]);
+        registry.sampled(
+            "raftgrid_lag_entries",
+            "lag",
+            &[(&[("peer", "2")], 5.0), (&[("peer", "3")], 6.0)],
+        );
         registry.sampled("raftgrid_lag_entries", "lag", &[(&[("peer", "3")], 7.0)]);
         let text = registry.exposition();
-        assert!(text.contains("raftgrid_lag_entries{peer=\"3\"} 7\n") && !text.contains("peer=\"2\""), "{text}");
+        assert!(
+            text.contains("raftgrid_lag_entries{peer=\"3\"} 7\n") && !text.contains("peer=\"2\""),
+            "{text}"
+        );
     }
 
     #[test]

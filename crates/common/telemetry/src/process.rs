@@ -14,22 +14,38 @@ pub fn sample_process(registry: &Registry) {
     if let Ok(status) = fs::read_to_string("/proc/self/status") {
         let figures = Status::parse(&status);
         if let Some(kib) = figures.resident_kib {
-            gauge("raftgrid_process_resident_bytes", "resident memory of this process", kib * 1024.0);
+            gauge(
+                "raftgrid_process_resident_bytes",
+                "resident memory of this process",
+                kib * 1024.0,
+            );
         }
         if let Some(threads) = figures.threads {
             gauge("raftgrid_process_threads_count", "threads of this process", threads);
         }
     }
-    if let Some(seconds) = fs::read_to_string("/proc/self/stat").ok().as_deref().and_then(cpu_seconds) {
+    if let Some(seconds) =
+        fs::read_to_string("/proc/self/stat").ok().as_deref().and_then(cpu_seconds)
+    {
         gauge("raftgrid_process_cpu_seconds", "user and system CPU time of this process", seconds);
     }
     if let Ok(entries) = fs::read_dir("/proc/self/fd") {
         // One of them is the directory itself, which is open for reading.
         let open = entries.count().saturating_sub(1);
-        gauge("raftgrid_process_open_fds_count", "open file descriptors of this process", open as f64);
+        gauge(
+            "raftgrid_process_open_fds_count",
+            "open file descriptors of this process",
+            open as f64,
+        );
     }
-    if let Some(most) = fs::read_to_string("/proc/self/limits").ok().as_deref().and_then(open_files_max) {
-        gauge("raftgrid_process_max_fds_count", "maximum number of open file descriptors of this process", most);
+    if let Some(most) =
+        fs::read_to_string("/proc/self/limits").ok().as_deref().and_then(open_files_max)
+    {
+        gauge(
+            "raftgrid_process_max_fds_count",
+            "maximum number of open file descriptors of this process",
+            most,
+        );
     }
 }
 
@@ -70,11 +86,16 @@ mod tests {
     #[test]
     fn files_in_proc_are_parsed() {
         let status = "Name:\tcontrold\nVmRSS:\t   51200 kB\nThreads:\t17\n";
-        assert_eq!(Status::parse(status), Status { resident_kib: Some(51_200.0), threads: Some(17.0) });
+        assert_eq!(
+            Status::parse(status),
+            Status { resident_kib: Some(51_200.0), threads: Some(17.0) }
+        );
         let stat = "42 (a ) b) S 1 42 42 0 -1 4194560 900 0 0 0 250 50 0 0 20 0 17 0 1000 1 1";
         assert_eq!(cpu_seconds(stat), Some(3.0));
         assert_eq!(
-            open_files_max("Max open files            1024                 4096                 files\n"),
+            open_files_max(
+                "Max open files            1024                 4096                 files\n"
+            ),
             Some(1024.0)
         );
         assert_eq!(cpu_seconds("nonsense"), None);
@@ -85,7 +106,10 @@ mod tests {
         let registry = Registry::new();
         sample_process(&registry);
         for name in ["resident_bytes", "threads_count", "open_fds_count", "max_fds_count"] {
-            assert!(registry.gauge(&format!("raftgrid_process_{name}"), "", &[]).get() >= 1.0, "{name}");
+            assert!(
+                registry.gauge(&format!("raftgrid_process_{name}"), "", &[]).get() >= 1.0,
+                "{name}"
+            );
         }
     }
 }

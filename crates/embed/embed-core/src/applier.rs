@@ -29,15 +29,20 @@ pub struct Applier<M, D: Disk> {
     machine: PhantomData<fn() -> M>,
 }
 
-/// Panics on an error, which ends the process: this replica could no longer have the state of the others.
+/// Panics on an error, which ends the process: this replica could no longer have the state of the
+/// others.
 fn or_stop<T>(action: &str, result: Result<T, impl Display>) -> T {
-    result
-        .unwrap_or_else(|cause| panic!("failed to {action}: {cause}; this replica stops, nothing acknowledged is lost"))
+    result.unwrap_or_else(|cause| {
+        panic!("failed to {action}: {cause}; this replica stops, nothing acknowledged is lost")
+    })
 }
 
 impl<M: StateMachine, D: Disk> Applier<M, D> {
     /// Also returns the applied index, which rises when readers can see the rows.
-    pub(crate) fn new(tables: StateTables<D>, host: Arc<dyn Host>) -> (Self, watch::Receiver<Index>) {
+    pub(crate) fn new(
+        tables: StateTables<D>,
+        host: Arc<dyn Host>,
+    ) -> (Self, watch::Receiver<Index>) {
         let (applied, receiver) = watch::channel(tables.applied().0);
         let applier = Self { tables, host, applied, machine: PhantomData };
         applier.report_members();
@@ -48,13 +53,19 @@ impl<M: StateMachine, D: Disk> Applier<M, D> {
         if payload == sessions::OPEN {
             return Answer::Done(Bytes::new());
         }
-        let (header, command) = or_stop("read a command", Header::split(payload).ok_or("it has no header"));
+        let (header, command) =
+            or_stop("read a command", Header::split(payload).ok_or("it has no header"));
         match sessions::look_up(&mut state.rows, header) {
             Seen::Forgotten => Answer::Forgotten,
             Seen::Applied(reply) => Answer::Done(reply),
             Seen::Never => {
-                let command = or_stop("read a command; does this replica run an older program?", decode(command));
-                let reply = encode(&M::apply(state, command)).ok().filter(|reply| reply.len() <= REPLY_BYTES_MAX);
+                let command = or_stop(
+                    "read a command; does this replica run an older program?",
+                    decode(command),
+                );
+                let reply = encode(&M::apply(state, command))
+                    .ok()
+                    .filter(|reply| reply.len() <= REPLY_BYTES_MAX);
                 // No value has an empty encoding, so the caller then gets `Error::Reply`.
                 let reply = reply.unwrap_or_default();
                 sessions::record(&mut state.rows, header, &reply);
@@ -88,7 +99,11 @@ impl<M: StateMachine, D: Disk> driver::StateMachine for Applier<M, D> {
         let mut state = State::new(Overlay::new(&self.tables), 0);
         let apply_entry = |entry: &Committed| {
             state.index = entry.index;
-            entry.payloads.iter().map(|payload| Self::apply_command(&mut state, payload).encode()).collect()
+            entry
+                .payloads
+                .iter()
+                .map(|payload| Self::apply_command(&mut state, payload).encode())
+                .collect()
         };
         let answers = entries.iter().map(apply_entry).collect();
         let changes = or_stop("apply a command", state.rows.finish());
@@ -124,7 +139,8 @@ impl<M: StateMachine, D: Disk> driver::StateMachine for Applier<M, D> {
 
     fn build_snapshot(&mut self, done: Box<dyn FnOnce(Result<Snapshot, BoxError>) + Send>) {
         let checkpointer = self.tables.checkpointer();
-        self.host.run_in_background(Box::new(move || done(checkpointer.make().map_err(BoxError::from))));
+        self.host
+            .run_in_background(Box::new(move || done(checkpointer.make().map_err(BoxError::from))));
     }
 }
 

@@ -1,5 +1,5 @@
-//! Encodes the embedder's types as CBOR. It names fields, so types can gain some, and it keeps every
-//! float as it is.
+//! Encodes the embedder's types as CBOR. It names fields, so types can gain some, and it keeps
+//! every float as it is.
 
 use raftgrid_base::BoxError;
 use serde::Serialize;

@@ -8,8 +8,8 @@ use crate::limits::REPLY_BYTES_MAX;
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The call didn't end in time, or this replica has stopped. It may have taken effect, or may still
-    /// do so, at most once.
+    /// The call didn't end in time, or this replica has stopped. It may have taken effect, or may
+    /// still do so, at most once.
     #[error("the call got no answer, and may still take effect: {cause}")]
     Unavailable {
         /// What the last attempt found.
@@ -22,7 +22,10 @@ pub enum Error {
         cause: String,
     },
     /// The command was applied, but its reply can't be delivered.
-    #[error("the command was applied, but its reply has more than {REPLY_BYTES_MAX} bytes or can't be decoded here")]
+    #[error(
+        "the command was applied, but its reply has more than {REPLY_BYTES_MAX} bytes or can't \
+         be decoded here"
+    )]
     Reply,
     /// The state can't be read on this replica.
     #[error(transparent)]

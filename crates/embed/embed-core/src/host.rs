@@ -16,8 +16,8 @@ pub trait Host: Send + Sync + 'static {
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()>;
     /// Runs a job that blocks on the disk.
     fn run_in_background(&self, job: Box<dyn FnOnce() + Send>);
-    /// Passes `request` to [`Service::serve`](crate::Service::serve) on replica `to`, and returns the
-    /// response. The request may be lost or delivered twice.
+    /// Passes `request` to [`Service::serve`](crate::Service::serve) on replica `to`, and returns
+    /// the response. The request may be lost or delivered twice.
     fn call(&self, to: NodeId, request: Bytes) -> BoxFuture<'_, Result<Bytes, BoxError>>;
     /// Reports the host:port with which a replica was added.
     fn set_address(&self, id: NodeId, address: String);

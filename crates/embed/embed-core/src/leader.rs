@@ -5,7 +5,9 @@ use std::num::NonZeroU16;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raftgrid_raft_driver::{ChangeError, Index, InvalidMembership, MembershipChange, NodeId, RaftHandle};
+use raftgrid_raft_driver::{
+    ChangeError, Index, InvalidMembership, MembershipChange, NodeId, RaftHandle,
+};
 use raftgrid_rows::RowsError;
 use raftgrid_store::{Disk, TablesReader};
 use tokio::sync::oneshot;
@@ -58,13 +60,19 @@ impl<M: StateMachine, D: Disk> Leader<M, D> {
     }
 
     async fn propose(&self, from: NodeId, payload: Bytes) -> Step<Answer> {
-        let Some((_, command)) = Header::split(&payload).filter(|(header, _)| header.replica == from) else {
+        let Some((_, command)) =
+            Header::split(&payload).filter(|(header, _)| header.replica == from)
+        else {
             return refused("the header of the command is invalid");
         };
         if command.len() > COMMAND_BYTES_MAX {
-            return refused(format!("the command has {} bytes, more than {COMMAND_BYTES_MAX}", command.len()));
+            return refused(format!(
+                "the command has {} bytes, more than {COMMAND_BYTES_MAX}",
+                command.len()
+            ));
         }
-        // In the log, such a command would stop every replica. An earlier leader may have accepted it.
+        // In the log, such a command would stop every replica. An earlier leader may have accepted
+        // it.
         if let Err(error) = decode::<M::Command>(command) {
             return Err(Answer::retry(format!("the leader can't read the command: {error}")));
         }
@@ -73,7 +81,9 @@ impl<M: StateMachine, D: Disk> Leader<M, D> {
     }
 
     async fn open_session(&self) -> Step<Answer> {
-        let done = outcome(|done| self.raft.propose(sessions::OPEN.into(), done)).await.map_err(Answer::retry)?;
+        let done = outcome(|done| self.raft.propose(sessions::OPEN.into(), done))
+            .await
+            .map_err(Answer::retry)?;
         // An entry has fewer than 2^16 payloads.
         Ok(Answer::number(done.index << 16 | u64::from(done.ordinal)))
     }
@@ -94,19 +104,25 @@ impl<M: StateMachine, D: Disk> Leader<M, D> {
 
     /// Adds a learner, and promotes it if it has caught up.
     async fn add(&self, id: NodeId, address: &str) -> Step<Answer> {
-        let has_port =
-            address.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<NonZeroU16>().is_ok());
+        let has_port = address
+            .rsplit_once(':')
+            .is_some_and(|(host, port)| !host.is_empty() && port.parse::<NonZeroU16>().is_ok());
         if !has_port || address.len() > ADDRESS_BYTES_MAX {
             return refused("the address is not host:port");
         }
         match self.member(id).await? {
-            Some(Member::Removed) => return refused(format!("replica {id} was removed; choose a new id")),
+            Some(Member::Removed) => {
+                return refused(format!("replica {id} was removed; choose a new id"));
+            }
             Some(Member::Added(known)) if known != address => {
                 return refused(format!("replica {id} is already a member, at {known}"));
             }
             Some(Member::Added(_)) => {}
             None => match self
-                .change(MembershipChange::AddLearner { node: id }, members::context(id, address.as_bytes()))
+                .change(
+                    MembershipChange::AddLearner { node: id },
+                    members::context(id, address.as_bytes()),
+                )
                 .await
             {
                 // An earlier attempt has just added it.
@@ -119,11 +135,14 @@ impl<M: StateMachine, D: Disk> Leader<M, D> {
         }
         let Some(store) = self.host.store_of(id) else {
             return Err(Answer::retry(format!(
-                "replica {id} doesn't answer at {address}; start it with the same cluster, founders and security, \
-                 or remove it"
+                "replica {id} doesn't answer at {address}; start it with the same cluster, \
+                 founders and security, or remove it"
             )));
         };
-        match self.change(MembershipChange::Promote { node: id }, members::context(id, &store)).await {
+        match self
+            .change(MembershipChange::Promote { node: id }, members::context(id, &store))
+            .await
+        {
             Ok(()) => Ok(Answer::Done(Bytes::new())),
             // Another call has just promoted or removed it. The next attempt finds out which.
             Err(Answer::Refused(why)) => Err(Answer::Retry(why)),
@@ -139,7 +158,9 @@ impl<M: StateMachine, D: Disk> Leader<M, D> {
             if self.raft.status().conf.voters == [id] {
                 return refused(format!("replica {id} is the last voter"));
             }
-            outcome(|done| self.raft.transfer_leadership(None, done)).await.map_err(Answer::retry)?;
+            outcome(|done| self.raft.transfer_leadership(None, done))
+                .await
+                .map_err(Answer::retry)?;
             return Err(Answer::retry("the leader has changed"));
         }
         match self.change(MembershipChange::Remove { node: id }, Bytes::new()).await {
@@ -154,9 +175,9 @@ impl<M: StateMachine, D: Disk> Leader<M, D> {
         match outcome(|done| self.raft.change_membership(change, context, done)).await {
             Ok(_) => Ok(()),
             // A new leader has not heard from all voters yet.
-            Err(ChangeError::Refused { reason: reason @ InvalidMembership::NoHealthyQuorum { .. } }) => {
-                Err(Answer::retry(reason))
-            }
+            Err(ChangeError::Refused {
+                reason: reason @ InvalidMembership::NoHealthyQuorum { .. },
+            }) => Err(Answer::retry(reason)),
             Err(ChangeError::Refused { reason }) => refused(reason.to_string()),
             Err(error) => Err(Answer::retry(error)),
         }

@@ -1,8 +1,8 @@
 //! Replicates the state machine of another program. This crate has no network, database, clock or
 //! thread of its own.
 //!
-//! Programs use it through `raftgrid-embed`, which adds RocksDB and gRPC. The simulator runs the same
-//! code with a [`Host`] and a disk of its own.
+//! Programs use it through `raftgrid-embed`, which adds RocksDB and gRPC. The simulator runs the
+//! same code with a [`Host`] and a disk of its own.
 //!
 //! | file | has |
 //! |---|---|

@@ -18,12 +18,19 @@ pub(crate) enum Member {
 
 pub(crate) fn get(rows: &Overlay<'_>, id: NodeId) -> Option<Member> {
     let row = rows.get(MEMBERS, &id.to_be_bytes())?;
-    Some(if row.is_empty() { Member::Removed } else { Member::Added(String::from_utf8_lossy(&row).into_owned()) })
+    Some(if row.is_empty() {
+        Member::Removed
+    } else {
+        Member::Added(String::from_utf8_lossy(&row).into_owned())
+    })
 }
 
 /// Returns the members of `conf`, in both halves of a joint configuration.
 pub(crate) fn ids(conf: &ConfState) -> impl Iterator<Item = NodeId> {
-    [&conf.voters, &conf.voters_outgoing, &conf.learners, &conf.learners_next].into_iter().flatten().copied()
+    [&conf.voters, &conf.voters_outgoing, &conf.learners, &conf.learners_next]
+        .into_iter()
+        .flatten()
+        .copied()
 }
 
 /// Returns the data directory with which an added replica became a voter.
@@ -31,7 +38,8 @@ pub(crate) fn store(rows: &Overlay<'_>, id: NodeId) -> Option<StoreId> {
     rows.get(STORES, &id.to_be_bytes())?.as_ref().try_into().ok()
 }
 
-/// Returns the context of a change: with the address to add a replica, and with its `StoreId` to promote it.
+/// Returns the context of a change: with the address to add a replica, and with its `StoreId` to
+/// promote it.
 pub(crate) fn context(id: NodeId, data: &[u8]) -> Bytes {
     [&id.to_be_bytes(), data].concat().into()
 }
@@ -39,8 +47,11 @@ pub(crate) fn context(id: NodeId, data: &[u8]) -> Bytes {
 /// Records a change of the configuration from `old` to `new`.
 pub(crate) fn change(rows: &mut Overlay<'_>, old: &ConfState, new: &ConfState, mut context: &[u8]) {
     match context.try_get_u64() {
-        Ok(id) if new.contains(id) && !old.contains(id) => rows.set(MEMBERS, &id.to_be_bytes(), Some(context.to_vec())),
-        // Followers don't talk to each other. Without this row, they would accept its votes from an empty disk.
+        Ok(id) if new.contains(id) && !old.contains(id) => {
+            rows.set(MEMBERS, &id.to_be_bytes(), Some(context.to_vec()))
+        }
+        // Followers don't talk to each other. Without this row, they would accept its votes from an
+        // empty disk.
         Ok(id) if new.voters.contains(&id) && old.learners.contains(&id) => {
             rows.set(STORES, &id.to_be_bytes(), Some(context.to_vec()))
         }

@@ -27,7 +27,13 @@ impl<'a> Overlay<'a> {
     }
 
     /// Returns the first `limit` rows of `from..to`.
-    pub(crate) fn range(&self, table: u8, from: &[u8], to: &[u8], limit: usize) -> Vec<(Vec<u8>, Vec<u8>)> {
+    pub(crate) fn range(
+        &self,
+        table: u8,
+        from: &[u8],
+        to: &[u8],
+        limit: usize,
+    ) -> Vec<(Vec<u8>, Vec<u8>)> {
         if from >= to {
             return Vec::new();
         }
@@ -60,7 +66,11 @@ impl<'a> Overlay<'a> {
     pub(crate) fn finish(self) -> Result<Vec<Change>, RowsError> {
         match self.error.into_inner() {
             Some(error) => Err(error),
-            None => Ok(self.changes.into_iter().map(|((table, key), value)| Change { table, key, value }).collect()),
+            None => Ok(self
+                .changes
+                .into_iter()
+                .map(|((table, key), value)| Change { table, key, value })
+                .collect()),
         }
     }
 }
@@ -79,7 +89,13 @@ mod tests {
             Ok(self.0.get(key).map(Cow::from))
         }
 
-        fn visit(&self, _: u8, range: (&[u8], &[u8]), _: Direction, visit: Visit<'_>) -> Result<(), RowsError> {
+        fn visit(
+            &self,
+            _: u8,
+            range: (&[u8], &[u8]),
+            _: Direction,
+            visit: Visit<'_>,
+        ) -> Result<(), RowsError> {
             self.0.range(range.0.to_vec()..range.1.to_vec()).all(|(key, value)| visit(key, value));
             Ok(())
         }
@@ -98,7 +114,10 @@ mod tests {
                 overlay.set(1, &[key], exists.then(|| vec![1]));
                 if exists { map.insert(vec![key], vec![1]) } else { map.remove(&vec![key]) };
             }
-            prop_assert_eq!(overlay.get(1, &[from]).map(Cow::into_owned), map.get(&vec![from]).cloned());
+            prop_assert_eq!(
+                overlay.get(1, &[from]).map(Cow::into_owned),
+                map.get(&vec![from]).cloned()
+            );
             let expected: Vec<_> = map.into_iter().filter(|(key, _)| (from..to).contains(&key[0])).take(limit).collect();
             prop_assert_eq!(overlay.range(1, &[from], &[to], limit), expected);
         }

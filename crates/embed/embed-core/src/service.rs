@@ -66,8 +66,8 @@ fn unavailable(cause: impl Into<String>) -> Error {
 const STOPPED: &str = "this replica has stopped";
 
 impl<M: StateMachine, D: Disk> Service<M, D> {
-    /// Starts a replica. `start_driver` starts the Raft driver, with or without threads, and without
-    /// `auto_promote`. Returns also the runner of the driver.
+    /// Starts a replica. `start_driver` starts the Raft driver, with or without threads, and
+    /// without `auto_promote`. Returns also the runner of the driver.
     pub fn start<R>(
         settings: Settings,
         tables: StateTables<D>,
@@ -99,14 +99,20 @@ impl<M: StateMachine, D: Disk> Service<M, D> {
     /// Applies the command once, and returns its reply.
     pub async fn propose(&self, command: M::Command) -> Result<M::Reply, Error> {
         let refused = |cause| Error::Refused { cause };
-        let encoded = encode(&command).map_err(|error| refused(format!("the command can't be encoded: {error}")))?;
+        let encoded = encode(&command)
+            .map_err(|error| refused(format!("the command can't be encoded: {error}")))?;
         if encoded.len() > COMMAND_BYTES_MAX {
-            return Err(refused(format!("the command has {} bytes, more than {COMMAND_BYTES_MAX}", encoded.len())));
+            return Err(refused(format!(
+                "the command has {} bytes, more than {COMMAND_BYTES_MAX}",
+                encoded.len()
+            )));
         }
-        decode::<M::Command>(&encoded).map_err(|error| refused(format!("the command can't be decoded: {error}")))?;
+        decode::<M::Command>(&encoded)
+            .map_err(|error| refused(format!("the command can't be decoded: {error}")))?;
         let mut deadline = self.deadline();
         let waiting = self.session(&mut deadline).await?.begin();
-        let reply = self.ask(Request::Propose(waiting.header.with(&encoded)), &mut deadline).await?;
+        let reply =
+            self.ask(Request::Propose(waiting.header.with(&encoded)), &mut deadline).await?;
         decode(&reply).map_err(|_| Error::Reply)
     }
 
@@ -115,8 +121,9 @@ impl<M: StateMachine, D: Disk> Service<M, D> {
         let mut deadline = self.deadline();
         let index = self.ask_for_number(Request::ReadIndex, &mut deadline).await?;
         let mut applied = self.applied.clone();
-        let caught_up =
-            async { applied.wait_for(|at| *at >= index || mutant::on("embed_read_too_early")).await.is_ok() };
+        let caught_up = async {
+            applied.wait_for(|at| *at >= index || mutant::on("embed_read_too_early")).await.is_ok()
+        };
         match select(pin!(caught_up), deadline).await {
             Either::Left((true, _)) => self.read_local(read),
             Either::Left((false, _)) => Err(unavailable(STOPPED)),
@@ -156,7 +163,11 @@ impl<M: StateMachine, D: Disk> Service<M, D> {
         Ok(self.session.get_or_init(|| Session::new(self.settings.id, incarnation)))
     }
 
-    async fn ask_for_number(&self, request: Request, deadline: &mut Deadline) -> Result<u64, Error> {
+    async fn ask_for_number(
+        &self,
+        request: Request,
+        deadline: &mut Deadline,
+    ) -> Result<u64, Error> {
         self.ask(request, deadline)
             .await?
             .try_get_u64()
@@ -165,15 +176,23 @@ impl<M: StateMachine, D: Disk> Service<M, D> {
 
     async fn ask(&self, request: Request, deadline: &mut Deadline) -> Result<Bytes, Error> {
         let mut cause = "the leader has not answered".to_owned();
-        if let Either::Left((result, _)) = select(pin!(self.ask_until_answered(request, &mut cause)), deadline).await {
+        if let Either::Left((result, _)) =
+            select(pin!(self.ask_until_answered(request, &mut cause)), deadline).await
+        {
             return result;
         }
         Err(unavailable(cause))
     }
 
     /// Writes the reason of each retry to `cause`.
-    async fn ask_until_answered(&self, request: Request, cause: &mut String) -> Result<Bytes, Error> {
-        let (mut leaders, mut timeout, mut failures) = (self.leader.clone(), self.settings.attempt_timeout, 0);
+    async fn ask_until_answered(
+        &self,
+        request: Request,
+        cause: &mut String,
+    ) -> Result<Bytes, Error> {
+        let mut leaders = self.leader.clone();
+        let mut timeout = self.settings.attempt_timeout;
+        let mut failures = 0;
         loop {
             let (leader, _) = *leaders.borrow_and_update();
             let pause = RETRY_BACKOFF.delay(failures);
@@ -181,13 +200,16 @@ impl<M: StateMachine, D: Disk> Service<M, D> {
                 match self.ask_once(leader, &request).await {
                     Answer::Done(result) => return Some(Ok(result)),
                     Answer::Refused(cause) => return Some(Err(Error::Refused { cause })),
-                    Answer::Forgotten => return Some(Err(unavailable("the cluster no longer has the reply"))),
+                    Answer::Forgotten => {
+                        return Some(Err(unavailable("the cluster no longer has the reply")));
+                    }
                     Answer::Retry(why) => *cause = why,
                 }
                 self.host.sleep(pause).await;
                 None
             };
-            let (attempt, changed) = (pin!(attempt), pin!(leaders.changed()));
+            let attempt = pin!(attempt);
+            let changed = pin!(leaders.changed());
             match select(attempt, select(changed, self.host.sleep(timeout))).await {
                 Either::Left((Some(result), _)) => return result,
                 Either::Left((None, _)) | Either::Right((Either::Left((Ok(()), _)), _)) => {}
@@ -204,10 +226,15 @@ impl<M: StateMachine, D: Disk> Service<M, D> {
                 Answer::retry("this replica is not a member; call add_member on one that is")
             }
             0 => Answer::retry(
-                "this replica knows no leader; check that a majority runs, and that this one wasn't removed",
+                "this replica knows no leader; check that a majority runs, and that this one \
+                 wasn't removed",
             ),
             _ if leader == self.settings.id => self.local.serve(leader, request.clone()).await,
-            _ => self.host.call(leader, request.encode()).await.map_or_else(Answer::retry, Answer::decode),
+            _ => self
+                .host
+                .call(leader, request.encode())
+                .await
+                .map_or_else(Answer::retry, Answer::decode),
         }
     }
 }

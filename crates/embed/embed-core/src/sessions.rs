@@ -1,8 +1,8 @@
 //! Applies each command once, however often it is proposed.
 //!
-//! These are the client sessions of Ongaro's dissertation, section 6.3, with each replica as a client.
-//! The state keeps the reply to a command until the replica says that it no longer waits for it. Ids
-//! rise across restarts, so sessions need no expiry.
+//! These are the client sessions of Ongaro's dissertation, section 6.3, with each replica as a
+//! client. The state keeps the reply to a command until the replica says that it no longer waits
+//! for it. Ids rise across restarts, so sessions need no expiry.
 
 use std::collections::BTreeSet;
 
@@ -18,8 +18,8 @@ use crate::tables::{FLOORS, REPLIES};
 /// Numbers the commands of a replica: the incarnation of its process, and a counter, 64 bits each.
 pub(crate) type CallId = u128;
 
-/// A payload without an effect. Its position in the log is the incarnation of the process that asked for it.
-/// So no file is needed, which could be lost or be an old copy.
+/// A payload without an effect. Its position in the log is the incarnation of the process that
+/// asked for it. So no file is needed, which could be lost or be an old copy.
 pub(crate) const OPEN: &[u8] = &[0];
 
 /// The header of a command in the log.
@@ -45,7 +45,8 @@ impl Header {
     /// Reverses `with`.
     pub(crate) fn split(mut payload: &[u8]) -> Option<(Self, &[u8])> {
         let replica = payload.try_get_u64().ok()?;
-        let (id, floor) = (payload.try_get_u128().ok()?, payload.try_get_u128().ok()?);
+        let id = payload.try_get_u128().ok()?;
+        let floor = payload.try_get_u128().ok()?;
         Some((Self { replica, id, floor }, payload))
     }
 }
@@ -66,7 +67,9 @@ pub(crate) fn look_up(rows: &mut Overlay<'_>, header: Header) -> Seen {
     }
     raise_floor(rows, header.replica, header.floor);
     match rows.get(REPLIES, &reply_key(header.replica, header.id)) {
-        Some(reply) if !mutant::on("embed_retry_applied_again") => Seen::Applied(reply.into_owned().into()),
+        Some(reply) if !mutant::on("embed_retry_applied_again") => {
+            Seen::Applied(reply.into_owned().into())
+        }
         _ => Seen::Never,
     }
 }
@@ -81,7 +84,9 @@ pub(crate) fn close(rows: &mut Overlay<'_>, replica: NodeId) {
 }
 
 fn floor(rows: &Overlay<'_>, replica: NodeId) -> CallId {
-    rows.get(FLOORS, &replica.to_be_bytes()).and_then(|row| (&*row).try_get_u128().ok()).unwrap_or(0)
+    rows.get(FLOORS, &replica.to_be_bytes())
+        .and_then(|row| (&*row).try_get_u128().ok())
+        .unwrap_or(0)
 }
 
 fn raise_floor(rows: &mut Overlay<'_>, replica: NodeId, new: CallId) {
@@ -89,7 +94,9 @@ fn raise_floor(rows: &mut Overlay<'_>, replica: NodeId, new: CallId) {
     if new <= old {
         return;
     }
-    for (key, _) in rows.range(REPLIES, &reply_key(replica, old), &reply_key(replica, new), usize::MAX) {
+    for (key, _) in
+        rows.range(REPLIES, &reply_key(replica, old), &reply_key(replica, new), usize::MAX)
+    {
         rows.set(REPLIES, &key, None);
     }
     rows.set(FLOORS, &replica.to_be_bytes(), Some(new.to_be_bytes().to_vec()));

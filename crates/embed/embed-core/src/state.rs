@@ -12,12 +12,12 @@ use crate::codec::{decode, encode};
 use crate::overlay::Overlay;
 use crate::tables::VALUES;
 
-/// A sorted map from strings to values, at one position of the log. It is on disk, so it may be larger
-/// than the memory.
+/// A sorted map from strings to values, at one position of the log. It is on disk, so it may be
+/// larger than the memory.
 ///
-/// The methods return no errors. If a value can't be read or encoded, the result of your function is
-/// discarded: a read fails with [`Error::Storage`](crate::Error::Storage), and a command ends the
-/// process.
+/// The methods return no errors. If a value can't be read or encoded, the result of your function
+/// is discarded: a read fails with [`Error::Storage`](crate::Error::Storage), and a command ends
+/// the process.
 pub struct State<'a, V> {
     pub(crate) rows: Overlay<'a>,
     pub(crate) index: Index,
@@ -40,8 +40,8 @@ impl<'a, V: Serialize + DeserializeOwned> State<'a, V> {
         self.decoded(key, &self.rows.get(VALUES, key.as_bytes())?)
     }
 
-    /// Returns the first `limit` keys of the range with their values, sorted by the bytes of the keys.
-    /// Examples: `range("a".."b", 100)`, `range(.., usize::MAX)`.
+    /// Returns the first `limit` keys of the range with their values, sorted by the bytes of the
+    /// keys. Examples: `range("a".."b", 100)`, `range(.., usize::MAX)`.
     pub fn range<'k>(&self, keys: impl RangeBounds<&'k str>, limit: usize) -> Vec<(String, V)> {
         let successor = |key: &str| [key.as_bytes(), &[0]].concat();
         let from = match keys.start_bound() {
@@ -66,7 +66,9 @@ impl<'a, V: Serialize + DeserializeOwned> State<'a, V> {
     pub fn put(&mut self, key: &str, value: &V) {
         match encode(value) {
             Ok(value) => self.rows.set(VALUES, key.as_bytes(), Some(value)),
-            Err(error) => self.rows.fail(RowsError(format!("the value of {key:?} can't be encoded: {error}"))),
+            Err(error) => {
+                self.rows.fail(RowsError(format!("the value of {key:?} can't be encoded: {error}")))
+            }
         }
     }
 
@@ -76,7 +78,9 @@ impl<'a, V: Serialize + DeserializeOwned> State<'a, V> {
     }
 
     fn decoded(&self, key: &str, value: &[u8]) -> Option<V> {
-        let failed = |error| RowsError(format!("the value of {key:?} doesn't have this program's type: {error}"));
+        let failed = |error| {
+            RowsError(format!("the value of {key:?} doesn't have this program's type: {error}"))
+        };
         decode(value).map_err(|error| self.rows.fail(failed(error))).ok()
     }
 }

@@ -1,5 +1,5 @@
-//! The numbers of the tables. They are on disk, so they never change. Numbers in keys and values are
-//! big-endian.
+//! The numbers of the tables. They are on disk, so they never change. Numbers in keys and values
+//! are big-endian.
 
 /// The embedder's key → its value.
 pub(crate) const VALUES: u8 = 1;

@@ -27,15 +27,16 @@ pub struct Config {
     pub listen: Option<String>,
     /// The data directory. It is created if it is missing.
     pub dir: PathBuf,
-    /// The addresses of the replicas that created the cluster, by id. All replicas list the same ids, at
-    /// every start, also after the members have changed. A replica that isn't listed waits for
-    /// [`Replica::add_member`](crate::Replica::add_member).
+    /// The addresses of the replicas that created the cluster, by id. All replicas list the same
+    /// ids, at every start, also after the members have changed. A replica that isn't listed waits
+    /// for [`Replica::add_member`](crate::Replica::add_member).
     pub founders: BTreeMap<u64, String>,
     /// Who may connect. Default: [`Security::SameUser`].
     pub security: Security,
     /// The replicas elect another leader after one to two times this silence. Default: 1 s.
     pub election_timeout: Duration,
-    /// A call fails with [`Error::Unavailable`](crate::Error::Unavailable) after this time. Default: 10 s.
+    /// A call fails with [`Error::Unavailable`](crate::Error::Unavailable) after this time.
+    /// Default: 10 s.
     pub call_timeout: Duration,
     /// Gets elections, snapshots, refused connections and errors. Default: it discards them.
     pub logger: Logger,
@@ -49,8 +50,8 @@ pub struct Config {
 pub enum Security {
     /// Processes of the same user on this machine. The port must be on a loopback address.
     SameUser,
-    /// Replicas with a certificate of the authority. The files are PEM, and are read again when they
-    /// change.
+    /// Replicas with a certificate of the authority. The files are PEM, and are read again when
+    /// they change.
     MutualTls {
         /// For the DNS name `node-ID.CLUSTER`, followed by any intermediate certificates.
         certificate: PathBuf,
@@ -64,7 +65,8 @@ pub enum Security {
 }
 
 impl Security {
-    /// Uses the files that `gridctl cluster certs` writes: `node-ID.pem`, `node-ID-key.pem` and `ca.pem`.
+    /// Uses the files that `gridctl cluster certs` writes: `node-ID.pem`, `node-ID-key.pem` and
+    /// `ca.pem`.
     pub fn mutual_tls(dir: impl AsRef<Path>, id: u64) -> Self {
         let dir = dir.as_ref();
         Self::MutualTls {
@@ -103,17 +105,23 @@ impl Config {
         self.listen.as_deref().unwrap_or(&self.address)
     }
 
-    /// Replicas with different founders refuse each other, because each group could have a majority.
+    /// Replicas with different founders refuse each other, because each group could have a
+    /// majority.
     pub(crate) fn cluster_id(&self) -> String {
-        self.founders.keys().fold(format!("{}:embedded", self.cluster), |text, id| format!("{text}:{id}"))
+        self.founders
+            .keys()
+            .fold(format!("{}:embedded", self.cluster), |text, id| format!("{text}:{id}"))
     }
 
     pub(crate) fn boot_mode(&self) -> BootMode {
-        let (cluster_id, node_id) = (self.cluster_id(), self.id);
+        let cluster_id = self.cluster_id();
+        let node_id = self.id;
         match self.founders.contains_key(&node_id) {
-            true => {
-                BootMode::Bootstrap { cluster_id, node_id, bootstrap_members: self.founders.keys().copied().collect() }
-            }
+            true => BootMode::Bootstrap {
+                cluster_id,
+                node_id,
+                bootstrap_members: self.founders.keys().copied().collect(),
+            },
             false => BootMode::Join { cluster_id, node_id },
         }
     }
@@ -121,25 +129,37 @@ impl Config {
     pub(crate) fn check(&self) -> Result<(), StartError> {
         let invalid = |field, cause: String| Err(StartError::Config { field, cause });
         let has_port = |address: &str| {
-            address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok_and(|port| port > 0))
+            address
+                .rsplit_once(':')
+                .is_some_and(|(_, port)| port.parse::<u16>().is_ok_and(|port| port > 0))
         };
         if !can_be_certified(&self.cluster) {
-            return invalid("cluster", "it must have 1 to 63 letters, digits, hyphens and underscores".to_owned());
+            return invalid(
+                "cluster",
+                "it must have 1 to 63 letters, digits, hyphens and underscores".to_owned(),
+            );
         }
         if self.id == 0 || self.founders.contains_key(&0) {
             return invalid("id", "ids begin with 1".to_owned());
         }
         if self.founders.is_empty() {
-            return invalid("founders", "list the replicas that create the cluster, or that created it".to_owned());
+            return invalid(
+                "founders",
+                "list the replicas that create the cluster, or that created it".to_owned(),
+            );
         }
         let founders = self.founders.values().map(|address| ("founders", address.as_str()));
-        for (field, address) in founders.chain([("address", self.address.as_str()), ("listen", self.listen_address())])
+        for (field, address) in
+            founders.chain([("address", self.address.as_str()), ("listen", self.listen_address())])
         {
             if !has_port(address) {
                 return invalid(field, format!("{address:?} is not host:port"));
             }
             if self.security == Security::SameUser && !is_loopback(address) {
-                return invalid("security", format!("{address} is not a loopback address; use Security::MutualTls"));
+                return invalid(
+                    "security",
+                    format!("{address} is not a loopback address; use Security::MutualTls"),
+                );
             }
         }
         if !(ELECTION_TIMEOUT_MIN..=ELECTION_TIMEOUT_MAX).contains(&self.election_timeout) {

@@ -18,11 +18,11 @@ pub enum StartError {
         /// What is wrong, and what to try.
         cause: String,
     },
-    /// Other replicas know this id with another data directory. With an empty one, this replica could
-    /// help to elect a leader that lacks acknowledged commands.
+    /// Other replicas know this id with another data directory. With an empty one, this replica
+    /// could help to elect a leader that lacks acknowledged commands.
     #[error(
-        "replica {id} had another data directory before; mount its disk, or start it with an empty directory and \
-         a new id, and call add_member and remove_member({id})"
+        "replica {id} had another data directory before; mount its disk, or start it with an \
+         empty directory and a new id, and call add_member and remove_member({id})"
     )]
     LostData {
         /// Id of this replica.

@@ -64,18 +64,25 @@ impl Host for ProcessHost {
 }
 
 /// Returns the receiving end of [`ProcessHost::call`].
-pub(crate) fn forwarded_calls<M: StateMachine>(gate: Gate, service: Weak<Service<M, RocksDisk>>) -> grpcio::Service {
-    let handlers =
-        grpcio::ServiceBuilder::new().add_client_streaming_handler(&PEER_EMBEDDED, move |ctx, stream, sink| {
+pub(crate) fn forwarded_calls<M: StateMachine>(
+    gate: Gate,
+    service: Weak<Service<M, RocksDisk>>,
+) -> grpcio::Service {
+    let handlers = grpcio::ServiceBuilder::new().add_client_streaming_handler(
+        &PEER_EMBEDDED,
+        move |ctx, stream, sink| {
             let service = service.clone();
             gate.answer(&ctx, (stream, sink), |caller, mut request: EmbeddedRequest| async move {
                 let from = caller.check(request.hello.as_ref())?;
-                let service =
-                    service.upgrade().ok_or_else(|| status(RpcStatusCode::UNAVAILABLE, "this replica stops"))?;
+                let service = service
+                    .upgrade()
+                    .ok_or_else(|| status(RpcStatusCode::UNAVAILABLE, "this replica stops"))?;
                 let mut response = EmbeddedResponse::new();
-                response.set_response(service.serve(from, request.take_request().into()).await.into());
+                response
+                    .set_response(service.serve(from, request.take_request().into()).await.into());
                 Ok(response)
             });
-        });
+        },
+    );
     handlers.build()
 }

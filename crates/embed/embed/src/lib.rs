@@ -1,8 +1,9 @@
 //! Replicates your state machine across processes, with Raft.
 //!
-//! You write one function, which applies a command. This crate adds the log and the state in RocksDB,
-//! gRPC with mutual TLS between the replicas, snapshots, linearizable reads and changes of membership.
-//! Any replica takes any call. A command takes effect once, also if the leader dies during the call.
+//! You write one function, which applies a command. This crate adds the log and the state in
+//! RocksDB, gRPC with mutual TLS between the replicas, snapshots, linearizable reads and changes of
+//! membership. Any replica takes any call. A command takes effect once, also if the leader dies
+//! during the call.
 //!
 //! ```
 //! use raftgrid_embed::{Config, Replica, State, StateMachine};
@@ -34,7 +35,8 @@
 //! ```
 //!
 //! The futures work with any executor. `raftgrid_simulator::embedded` tests your state machine with
-//! crashes and partitions. docs/tutorial/replicate-your-own-service.md walks through a whole program.
+//! crashes and partitions. docs/tutorial/replicate-your-own-service.md walks through a whole
+//! program.
 
 mod config;
 mod error;

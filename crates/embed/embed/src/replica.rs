@@ -16,11 +16,11 @@ use crate::start::{Running, start};
 /// One replica of a state machine. Clones share it, and dropping the last one stops it. That blocks
 /// until the state is on disk.
 ///
-/// Every replica takes every call, and forwards it to the leader. A call goes on across elections and
-/// broken connections, until [`Config::call_timeout`].
+/// Every replica takes every call, and forwards it to the leader. A call goes on across elections
+/// and broken connections, until [`Config::call_timeout`].
 ///
-/// If the disk fails or is full, the replica aborts the process. It could otherwise acknowledge commands
-/// that it doesn't have.
+/// If the disk fails or is full, the replica aborts the process. It could otherwise acknowledge
+/// commands that it doesn't have.
 pub struct Replica<M> {
     running: Arc<Running<M>>,
 }
@@ -40,9 +40,9 @@ impl<M: StateMachine> fmt::Debug for Replica<M> {
 impl<M: StateMachine> Replica<M> {
     /// Opens the data directory and the port. It doesn't wait for a leader.
     ///
-    /// The first start of a founder waits without limit until all founders have answered. One of them may
-    /// know that the cluster exists, and that this replica has lost its data. Dropping the future ends
-    /// that wait, and frees the port a moment later.
+    /// The first start of a founder waits without limit until all founders have answered. One of
+    /// them may know that the cluster exists, and that this replica has lost its data. Dropping the
+    /// future ends that wait, and frees the port a moment later.
     pub async fn start(config: Config) -> Result<Self, StartError> {
         let (sender, started) = oneshot::channel();
         let thread = std::thread::Builder::new().name("replica-start".to_owned());
@@ -57,37 +57,38 @@ impl<M: StateMachine> Replica<M> {
     /// Applies `command` on all replicas, and returns its reply. The command is then durable on a
     /// majority, and was applied exactly once.
     ///
-    /// After [`Error::Unavailable`], or if you drop the future, the command is applied once or never.
-    /// Proposing it again makes a new command. To repeat it safely, give it an id that your state
-    /// machine remembers.
+    /// After [`Error::Unavailable`], or if you drop the future, the command is applied once or
+    /// never. Proposing it again makes a new command. To repeat it safely, give it an id that your
+    /// state machine remembers.
     pub async fn propose(&self, command: M::Command) -> Result<M::Reply, Error> {
         self.service()?.propose(command).await
     }
 
-    /// Calls `read` with a state that has every command that any replica acknowledged before this call.
-    /// So reads are linearizable. They write nothing to the log, and depend on no clock.
+    /// Calls `read` with a state that has every command that any replica acknowledged before this
+    /// call. So reads are linearizable. They write nothing to the log, and depend on no clock.
     ///
     /// `read` runs in the calling task, and may block it on the disk.
     pub async fn read<T>(&self, read: impl FnOnce(&State<'_, M::Value>) -> T) -> Result<T, Error> {
         self.service()?.read(read).await
     }
 
-    /// Calls `read` with the state of this replica. It works without a majority, but the state may be
-    /// old, and older than before a restart.
+    /// Calls `read` with the state of this replica. It works without a majority, but the state may
+    /// be old, and older than before a restart.
     pub fn read_local<T>(&self, read: impl FnOnce(&State<'_, M::Value>) -> T) -> Result<T, Error> {
         self.service()?.read_local(read)
     }
 
     /// Adds the replica `id`, which listens at `address` (host:port), and returns when it votes.
     ///
-    /// The new replica first gets a snapshot. Until it has caught up, it doesn't count for a majority.
-    /// After [`Error::Unavailable`], call this again. Otherwise the replica remains without a vote.
+    /// The new replica first gets a snapshot. Until it has caught up, it doesn't count for a
+    /// majority. After [`Error::Unavailable`], call this again. Otherwise the replica remains
+    /// without a vote.
     pub async fn add_member(&self, id: u64, address: &str) -> Result<(), Error> {
         self.service()?.add_member(id, address).await
     }
 
-    /// Removes the replica `id`, which may be down. If it leads, another one takes over first. Its id
-    /// can't be used again. After [`Error::Unavailable`], call this again.
+    /// Removes the replica `id`, which may be down. If it leads, another one takes over first. Its
+    /// id can't be used again. After [`Error::Unavailable`], call this again.
     pub async fn remove_member(&self, id: u64) -> Result<(), Error> {
         self.service()?.remove_member(id).await
     }
@@ -99,7 +100,9 @@ impl<M: StateMachine> Replica<M> {
 
     fn service(&self) -> Result<&Service<M, RocksDisk>, Error> {
         if self.running.superseded.load(Ordering::SeqCst) {
-            return Err(Error::Refused { cause: StartError::LostData { id: self.status().node }.to_string() });
+            return Err(Error::Refused {
+                cause: StartError::LostData { id: self.status().node }.to_string(),
+            });
         }
         Ok(&self.running.service)
     }

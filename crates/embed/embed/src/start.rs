@@ -16,8 +16,9 @@ use raftgrid_raft_driver::{self as driver, RaftHandle, Runner};
 use raftgrid_store::{Booted, PeerStores, Store, StoreError};
 use raftgrid_store_rocks::RocksDisk;
 use raftgrid_transport::{
-    AddressBook, BootstrapCheck, BootstrapError, Connections, Dialer, DurableStores, Identity, PeerTransport,
-    RaftService, RaftSlot, ReplacedPeers, StoredSnapshots, Superseded, TransportConfig,
+    AddressBook, BootstrapCheck, BootstrapError, Connections, Dialer, DurableStores, Identity,
+    PeerTransport, RaftService, RaftSlot, ReplacedPeers, StoredSnapshots, Superseded,
+    TransportConfig,
 };
 use slog::error;
 
@@ -58,10 +59,12 @@ struct Network {
 
 impl Network {
     fn new(config: &Config) -> Result<Self, StartError> {
-        let (mut tls, mut same_user) = (None, None);
+        let mut tls = None;
+        let mut same_user = None;
         match config.security.clone() {
             Security::SameUser => {
-                let failed = |cause| StartError::Io { action: "resolve the address to listen on", cause };
+                let failed =
+                    |cause| StartError::Io { action: "resolve the address to listen on", cause };
                 same_user = Some(SameUser::at(config.listen_address()).map_err(failed)?);
             }
             Security::MutualTls { certificate, key, authorities } => {
@@ -74,16 +77,22 @@ impl Network {
     }
 }
 
-/// Blocks. At the first start of a founder, it waits for the other founders while the start `is_wanted`.
-pub(crate) fn start<M: StateMachine>(config: &Config, is_wanted: &dyn Fn() -> bool) -> Result<Running<M>, StartError> {
+/// Blocks. At the first start of a founder, it waits for the other founders while the start
+/// `is_wanted`.
+pub(crate) fn start<M: StateMachine>(
+    config: &Config,
+    is_wanted: &dyn Fn() -> bool,
+) -> Result<Running<M>, StartError> {
     config.check()?;
-    let (network, logger) = (Network::new(config)?, &config.logger);
+    let network = Network::new(config)?;
+    let logger = &config.logger;
     let booted = open_store(config, &network, is_wanted)?;
     let identity = identity(config, booted.identity.store_uuid.as_bytes().to_vec());
     let stores = Arc::new(DurableStores::new(booted.peer_stores.clone()));
     let snapshots = Arc::new(StoredSnapshots::new(booted.snapshots));
     let dialer = Dialer::new(network.env.clone(), network.tls.clone()).with_stores(stores.clone());
-    let (book, slot) = (Arc::new(AddressBook::new(config.founders.clone())), RaftSlot::new());
+    let book = Arc::new(AddressBook::new(config.founders.clone()));
+    let slot = RaftSlot::new();
 
     let transport = TransportConfig {
         identity: identity.clone(),
@@ -91,22 +100,41 @@ pub(crate) fn start<M: StateMachine>(config: &Config, is_wanted: &dyn Fn() -> bo
         snapshot_timeout: SNAPSHOT_TIMEOUT,
         logger: logger.clone(),
     };
-    let transport = PeerTransport::new(dialer.clone(), transport, book.clone(), slot.clone(), snapshots.clone());
+    let transport = PeerTransport::new(
+        dialer.clone(),
+        transport,
+        book.clone(),
+        slot.clone(),
+        snapshots.clone(),
+    );
     let transport = transport.with_metrics(&config.metrics);
     let host = ProcessHost {
         connections: Connections::new(dialer, identity.clone(), book.clone()),
         book: book.clone(),
         stores: booted.peer_stores.clone(),
     };
-    let settings =
-        Settings { id: config.id, attempt_timeout: config.election_timeout, call_timeout: config.call_timeout };
-    let (service, runner) = Service::start(settings, booted.tables, Arc::new(host), |applier, observer| {
-        Runner::start(driver_config(config), booted.log, applier, transport, observer, logger.clone())
-    })?;
-    let (service, superseded) = (Arc::new(service), Arc::new(AtomicBool::new(false)));
+    let settings = Settings {
+        id: config.id,
+        attempt_timeout: config.election_timeout,
+        call_timeout: config.call_timeout,
+    };
+    let (service, runner) =
+        Service::start(settings, booted.tables, Arc::new(host), |applier, observer| {
+            Runner::start(
+                driver_config(config),
+                booted.log,
+                applier,
+                transport,
+                observer,
+                logger.clone(),
+            )
+        })?;
+    let service = Arc::new(service);
+    let superseded = Arc::new(AtomicBool::new(false));
     slot.fill(Arc::new(service.raft().clone()));
 
-    let on_superseded = on_superseded(config, service.raft().clone(), booted.peer_stores, superseded.clone());
+    let on_superseded =
+        on_superseded(config, service.raft().clone(), booted.peer_stores, superseded.clone());
     let (raft_service, gate) = RaftService::new(identity, stores, slot, snapshots, logger.clone())
         .with_metrics(&config.metrics)
         .with_book(book)
@@ -115,7 +143,13 @@ pub(crate) fn start<M: StateMachine>(config: &Config, is_wanted: &dyn Fn() -> bo
         .with_same_user(network.same_user)
         .build();
     let services = vec![raft_service, forwarded_calls(gate, Arc::downgrade(&service))];
-    let (server, _) = listen_mutual(&network.env, config.listen_address(), services, network.tls.as_ref(), Vec::new())?;
+    let (server, _) = listen_mutual(
+        &network.env,
+        config.listen_address(),
+        services,
+        network.tls.as_ref(),
+        Vec::new(),
+    )?;
     Ok(Running { _runner: runner, _port: Port(Mutex::new(Some(server))), service, superseded })
 }
 
@@ -142,7 +176,8 @@ fn driver_config(config: &Config) -> driver::Config {
     }
 }
 
-/// Opens the data directory. Before a founder creates the cluster, it asks the others whether it exists.
+/// Opens the data directory. Before a founder creates the cluster, it asks the others whether it
+/// exists.
 fn open_store(
     config: &Config,
     network: &Network,
@@ -151,23 +186,27 @@ fn open_store(
     let created = DirBuilder::new().recursive(true).mode(0o700).create(&config.dir);
     created.map_err(|cause| StartError::Io { action: "create the data directory", cause })?;
     let mut refusal = None;
-    let booted = Store::open_with(RocksDisk::new(), &config.dir, config.boot_mode(), |store_uuid| {
-        let check = BootstrapCheck {
-            env: network.env.clone(),
-            tls: network.tls.clone(),
-            same_user: network.same_user.clone(),
-            identity: identity(config, store_uuid.map_or_else(Vec::new, |id| id.as_bytes().to_vec())),
-            listen: config.listen_address().to_owned(),
-            members: config.founders.clone().into_iter().collect(),
-            hints: None,
-            wait: match config.founders.len() {
-                1 => config.election_timeout * LISTEN_ELECTION_TIMEOUTS,
-                _ => Duration::MAX,
-            },
-            logger: config.logger.clone(),
-        };
-        check.run_while(is_wanted).map_err(|error| refusal.insert(error).to_string().into())
-    });
+    let booted =
+        Store::open_with(RocksDisk::new(), &config.dir, config.boot_mode(), |store_uuid| {
+            let check = BootstrapCheck {
+                env: network.env.clone(),
+                tls: network.tls.clone(),
+                same_user: network.same_user.clone(),
+                identity: identity(
+                    config,
+                    store_uuid.map_or_else(Vec::new, |id| id.as_bytes().to_vec()),
+                ),
+                listen: config.listen_address().to_owned(),
+                members: config.founders.clone().into_iter().collect(),
+                hints: None,
+                wait: match config.founders.len() {
+                    1 => config.election_timeout * LISTEN_ELECTION_TIMEOUTS,
+                    _ => Duration::MAX,
+                },
+                logger: config.logger.clone(),
+            };
+            check.run_while(is_wanted).map_err(|error| refusal.insert(error).to_string().into())
+        });
     // The texts of these errors tell operators of controld what to do.
     booted.map_err(|error| match (refusal, error) {
         (Some(BootstrapError::Listen(error)), _) => error.into(),
@@ -178,21 +217,28 @@ fn open_store(
     })
 }
 
-/// Returns what happens when another replica knows an earlier data directory of this one. Unless this
-/// replica has formed a majority with others, it refuses all calls and later starts.
+/// Returns what happens when another replica knows an earlier data directory of this one. Unless
+/// this replica has formed a majority with others, it refuses all calls and later starts.
 fn on_superseded(
     config: &Config,
     raft: RaftHandle,
     stores: PeerStores<RocksDisk>,
     flag: Arc<AtomicBool>,
 ) -> Superseded {
-    let (id, logger) = (config.id, config.logger.clone());
+    let id = config.id;
+    let logger = config.logger.clone();
     Arc::new(move |from, store_uuid| {
         let (status, Ok(store)) = (raft.status(), <[u8; 16]>::try_from(store_uuid)) else { return };
-        if (status.conf.voters.len() > 1 && status.commit > BASE_INDEX) || flag.swap(true, Ordering::SeqCst) {
+        if (status.conf.voters.len() > 1 && status.commit > BASE_INDEX)
+            || flag.swap(true, Ordering::SeqCst)
+        {
             return;
         }
-        error!(logger, "another replica knows an earlier data directory of this one"; "replica" => from);
+        error!(
+            logger,
+            "another replica knows an earlier data directory of this one";
+            "replica" => from
+        );
         if let Err(error) = stores.set(id, store) {
             error!(logger, "failed to mark the data directory as superseded"; "error" => %error);
         }

@@ -50,10 +50,14 @@ struct Cluster {
 
 impl Cluster {
     fn new(founders: u64) -> Self {
-        // Outgoing connections come from 127.0.0.1, so they can't take the port of a replica that is down.
-        let host = format!("127.2.{}.{}", std::process::id() % 250, std::process::id() / 250 % 250 + 1);
-        let sockets: Vec<_> = (0..5).map(|_| TcpListener::bind((host.as_str(), 0)).unwrap()).collect();
-        let addresses = sockets.iter().map(|socket| socket.local_addr().unwrap().to_string()).collect();
+        // Outgoing connections come from 127.0.0.1, so they can't take the port of a replica that
+        // is down.
+        let host =
+            format!("127.2.{}.{}", std::process::id() % 250, std::process::id() / 250 % 250 + 1);
+        let sockets: Vec<_> =
+            (0..5).map(|_| TcpListener::bind((host.as_str(), 0)).unwrap()).collect();
+        let addresses =
+            sockets.iter().map(|socket| socket.local_addr().unwrap().to_string()).collect();
         Self { dir: TempDir::new().unwrap(), addresses, founders }
     }
 
@@ -63,9 +67,16 @@ impl Cluster {
 
     fn config(&self, id: u64) -> Config {
         let founders = (1..=self.founders).zip(&self.addresses);
-        let mut config = Config::new("texts", id, self.address(id), self.dir.path().join(id.to_string()), founders);
+        let mut config = Config::new(
+            "texts",
+            id,
+            self.address(id),
+            self.dir.path().join(id.to_string()),
+            founders,
+        );
         // Only a failing test waits this long.
-        (config.election_timeout, config.call_timeout) = (Duration::from_millis(300), Duration::from_secs(200));
+        config.election_timeout = Duration::from_millis(300);
+        config.call_timeout = Duration::from_secs(200);
         config
     }
 
@@ -75,22 +86,31 @@ impl Cluster {
             change(&mut config);
             config
         };
-        join_all((1..=self.founders).map(config).map(Replica::start)).await.into_iter().map(Result::unwrap).collect()
+        join_all((1..=self.founders).map(config).map(Replica::start))
+            .await
+            .into_iter()
+            .map(Result::unwrap)
+            .collect()
     }
 }
 
 /// Writes the files of a new authority and of five replicas.
 fn write_certificates(dir: &Path) {
     std::fs::create_dir_all(dir).unwrap();
-    let (mut authority, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+    let mut authority = CertificateParams::default();
+    let key = KeyPair::generate().unwrap();
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     authority.distinguished_name.push(DnType::CommonName, "authority");
     std::fs::write(dir.join("ca.pem"), authority.self_signed(&key).unwrap().pem()).unwrap();
     let issuer = Issuer::new(authority, key);
     for id in 1..=5 {
-        let (params, key) =
-            (CertificateParams::new([format!("node-{id}.texts")]).unwrap(), KeyPair::generate().unwrap());
-        std::fs::write(dir.join(format!("node-{id}.pem")), params.signed_by(&key, &issuer).unwrap().pem()).unwrap();
+        let params = CertificateParams::new([format!("node-{id}.texts")]).unwrap();
+        let key = KeyPair::generate().unwrap();
+        std::fs::write(
+            dir.join(format!("node-{id}.pem")),
+            params.signed_by(&key, &issuer).unwrap().pem(),
+        )
+        .unwrap();
         std::fs::write(dir.join(format!("node-{id}-key.pem")), key.serialize_pem()).unwrap();
     }
 }
@@ -106,7 +126,8 @@ async fn concurrent_commands_count_once_while_the_leader_is_removed() {
     }
     let leaving = replicas.remove(leader as usize - 1);
     let call = |number: usize| {
-        let (writer, reader) = (replicas[number % 2].clone(), replicas[1 - number % 2].clone());
+        let writer = replicas[number % 2].clone();
+        let reader = replicas[1 - number % 2].clone();
         tokio::spawn(async move {
             let length: usize = writer.propose(append("key")).await.unwrap().parse().unwrap();
             assert!(reader.read(|state| state.get("key")).await.unwrap().unwrap().len() >= length);
@@ -124,30 +145,38 @@ async fn concurrent_commands_count_once_while_the_leader_is_removed() {
 #[tokio::test]
 async fn only_replicas_with_a_certificate_of_the_authority_join() {
     let cluster = Cluster::new(2);
-    let (ours, theirs) = (cluster.dir.path().join("ours"), cluster.dir.path().join("theirs"));
+    let ours = cluster.dir.path().join("ours");
+    let theirs = cluster.dir.path().join("theirs");
     write_certificates(&ours);
     write_certificates(&theirs);
-    // The stranger trusts the cluster.
+    // The outsider trusts the cluster.
     std::fs::copy(ours.join("ca.pem"), theirs.join("ours.pem")).unwrap();
-    let both = ["ca.pem", "ours.pem"].map(|name| std::fs::read_to_string(theirs.join(name)).unwrap());
+    let both =
+        ["ca.pem", "ours.pem"].map(|name| std::fs::read_to_string(theirs.join(name)).unwrap());
     std::fs::write(theirs.join("ca.pem"), both.concat()).unwrap();
-    let replicas = cluster.start(|config| config.security = Security::mutual_tls(&ours, config.id)).await;
+    let replicas =
+        cluster.start(|config| config.security = Security::mutual_tls(&ours, config.id)).await;
     replicas[0].propose(append("secret")).await.unwrap();
     let join = async |id, certificates: &Path, as_id| {
         let mut config = cluster.config(id);
         config.security = Security::mutual_tls(certificates, as_id);
         Replica::<Texts>::start(config).await
     };
-    assert!(matches!(join(4, &ours, 1).await, Err(StartError::Tls(_))), "the certificate of another replica");
-    let (stranger, friend) = (join(3, &theirs, 3).await.unwrap(), join(4, &ours, 4).await.unwrap());
-    let (inviter, address) = (replicas[0].clone(), cluster.address(3).to_owned());
+    assert!(
+        matches!(join(4, &ours, 1).await, Err(StartError::Tls(_))),
+        "the certificate of another replica"
+    );
+    let outsider = join(3, &theirs, 3).await.unwrap();
+    let friend = join(4, &ours, 4).await.unwrap();
+    let inviter = replicas[0].clone();
+    let address = cluster.address(3).to_owned();
     let invitation = tokio::spawn(async move { inviter.add_member(3, &address).await });
     while !replicas[1].status().conf.contains(3) {
         replicas[1].read(|_| tokio::task::yield_now()).await.unwrap().await;
     }
     replicas[1].add_member(4, cluster.address(4)).await.unwrap();
     assert_eq!(friend.read(|state| state.get("secret")).await.unwrap().as_deref(), Some("x"));
-    assert_eq!(stranger.read_local(|state| state.get("secret")).unwrap(), None);
+    assert_eq!(outsider.read_local(|state| state.get("secret")).unwrap(), None);
     assert!(!invitation.is_finished());
 }
 
@@ -156,9 +185,15 @@ async fn wrong_calls_are_refused_and_harm_nothing() {
     let cluster = Cluster::new(1);
     let replica = cluster.start(|_| ()).await.remove(0);
     let refused = |result: Result<(), Error>, text: &str| {
-        assert!(matches!(&result, Err(Error::Refused { cause }) if cause.contains(text)), "{result:?}");
+        assert!(
+            matches!(&result, Err(Error::Refused { cause }) if cause.contains(text)),
+            "{result:?}"
+        );
     };
-    refused(replica.propose(Command::Append("big".into(), "x".repeat(1 << 18))).await.map(drop), "more than 261120");
+    refused(
+        replica.propose(Command::Append("big".into(), "x".repeat(1 << 18))).await.map(drop),
+        "more than 261120",
+    );
     refused(replica.add_member(2, "nowhere").await, "not host:port");
     refused(replica.add_member(0, "a:1").await, "0 is not a valid replica id");
     refused(replica.add_member(1, "a:1").await, "already a member");
@@ -168,8 +203,12 @@ async fn wrong_calls_are_refused_and_harm_nothing() {
     for key in ["", "a", "ab", "é"] {
         replica.propose(append(key)).await.unwrap();
     }
-    let keys = |found: Vec<(String, String)>| found.into_iter().map(|(key, _)| key).collect::<Vec<_>>().join(",");
-    let ranges = |it: &State<String>| [it.range(.., 9), it.range("a"..="ab", 9), it.range("a".., 2), it.range(.."", 9)];
+    let keys = |found: Vec<(String, String)>| {
+        found.into_iter().map(|(key, _)| key).collect::<Vec<_>>().join(",")
+    };
+    let ranges = |it: &State<String>| {
+        [it.range(.., 9), it.range("a"..="ab", 9), it.range("a".., 2), it.range(.."", 9)]
+    };
     assert_eq!(replica.read(ranges).await.unwrap().map(keys), [",a,ab,echo,é", "a,ab", "a,ab", ""]);
 
     let start = async |change: fn(&mut Config)| {
@@ -178,7 +217,9 @@ async fn wrong_calls_are_refused_and_harm_nothing() {
         Replica::<Texts>::start(config).await.unwrap_err().to_string()
     };
     assert!(start(|_| ()).await.contains("another process has it open"));
-    assert!(start(|it| it.listen = Some("0.0.0.0:1".into())).await.contains("use Security::MutualTls"));
+    assert!(
+        start(|it| it.listen = Some("0.0.0.0:1".into())).await.contains("use Security::MutualTls")
+    );
     assert!(start(|it| it.cluster = "other".into()).await.contains("it belongs to cluster"));
     assert!(start(|it| it.id = 0).await.contains("ids begin with 1"));
     assert!(start(|it| it.dir.push("second")).await.contains("failed to listen"));
@@ -204,7 +245,10 @@ async fn a_replica_continues_after_a_stop_and_reports_values_of_another_type() {
     }
     let replica = Replica::<Numbers>::start(cluster.config(1)).await.unwrap();
     let error = replica.read(|state| state.get("key")).await.unwrap_err();
-    assert!(error.to_string().contains(r#"the value of "key" doesn't have this program's type"#), "{error}");
+    assert!(
+        error.to_string().contains(r#"the value of "key" doesn't have this program's type"#),
+        "{error}"
+    );
 }
 
 #[tokio::test]
@@ -218,7 +262,10 @@ async fn without_a_majority_only_local_reads_work() {
     config.call_timeout = Duration::from_millis(500);
     let alone = Replica::<Texts>::start(config).await.unwrap();
     let error = alone.propose(append("key")).await.unwrap_err();
-    assert!(matches!(&error, Error::Unavailable { cause } if cause.contains("knows no leader")), "{error}");
+    assert!(
+        matches!(&error, Error::Unavailable { cause } if cause.contains("knows no leader")),
+        "{error}"
+    );
     assert!(matches!(alone.read(|_| ()).await, Err(Error::Unavailable { .. })));
     assert_eq!(alone.read_local(|state| state.get("key")).unwrap().as_deref(), Some("x"));
 }
@@ -276,9 +323,12 @@ async fn a_follower_refuses_an_added_replica_that_lost_its_disk() {
 #[tokio::test]
 async fn an_old_copy_of_a_data_directory_gets_no_reply_of_an_earlier_command() {
     let cluster = Cluster::new(3);
-    let (dir, copy) = (cluster.config(3).dir, cluster.dir.path().join("copy"));
+    let dir = cluster.config(3).dir;
+    let copy = cluster.dir.path().join("copy");
     drop(cluster.start(|_| ()).await);
-    assert!(std::process::Command::new("cp").arg("-a").args([&dir, &copy]).status().unwrap().success());
+    assert!(
+        std::process::Command::new("cp").arg("-a").args([&dir, &copy]).status().unwrap().success()
+    );
     let replicas = cluster.start(|_| ()).await;
     assert_eq!(replicas[2].propose(append("key")).await.unwrap(), "1");
     for replica in &replicas {

@@ -75,11 +75,16 @@ impl AccessFile {
 
     fn parse(text: &str) -> Result<Self, AccessProblem> {
         // The message of serde could quote the token.
-        let json: Json =
-            serde_json::from_str(text).map_err(|error| AccessProblem::NotJson { line: error.line().max(1) })?;
-        let trust = json.ca.map(|ca| Trust::new(json.cluster.as_deref().unwrap_or_default(), &ca)).transpose()?;
+        let json: Json = serde_json::from_str(text)
+            .map_err(|error| AccessProblem::NotJson { line: error.line().max(1) })?;
+        let trust = json
+            .ca
+            .map(|ca| Trust::new(json.cluster.as_deref().unwrap_or_default(), &ca))
+            .transpose()?;
         let token = json.token.as_deref().map(Token::parse).transpose()?;
-        ClientConfig::new(&json.endpoints).check_endpoints().map_err(|_| AccessProblem::Endpoints)?;
+        ClientConfig::new(&json.endpoints)
+            .check_endpoints()
+            .map_err(|_| AccessProblem::Endpoints)?;
         Ok(Self { endpoints: json.endpoints, trust, token, token_file: json.token_file })
     }
 
@@ -90,7 +95,10 @@ impl AccessFile {
             endpoints: self.endpoints.clone(),
             ca: self.trust.as_ref().map(|trust| trust.authorities().to_owned()),
             token: self.token.as_ref().map(|token| token.expose().to_owned()),
-            token_file: self.token_file.as_ref().map(|path| path.to_string_lossy().into_owned().into()),
+            token_file: self
+                .token_file
+                .as_ref()
+                .map(|path| path.to_string_lossy().into_owned().into()),
         };
         serde_json::to_string_pretty(&json).expect("it has only strings") + "\n"
     }
@@ -99,7 +107,10 @@ impl AccessFile {
     pub fn client_config(&self) -> Result<ClientConfig, AccessFileError> {
         let from_file = self.token_file.as_deref().map(|path| {
             let token = read_text(path).and_then(|text| Ok(Token::parse(&text)?));
-            token.map_err(|cause| AccessFileError { name: format!("with the token in {}", path.display()), cause })
+            token.map_err(|cause| AccessFileError {
+                name: format!("with the token in {}", path.display()),
+                cause,
+            })
         });
         let token = from_file.transpose()?.or_else(|| self.token.clone());
         Ok(ClientConfig { trust: self.trust.clone(), token, ..ClientConfig::new(&self.endpoints) })
@@ -123,9 +134,15 @@ mod tests {
     #[test]
     fn a_file_keeps_its_token_and_no_error_shows_it() {
         let token = Token::generate(TokenKind::User);
-        let file =
-            AccessFile { endpoints: vec!["a:1".to_owned()], token: Some(token.clone()), ..AccessFile::default() };
-        let config = AccessFile::parse(&file.to_json()).expect("valid").client_config().expect("it has its token");
+        let file = AccessFile {
+            endpoints: vec!["a:1".to_owned()],
+            token: Some(token.clone()),
+            ..AccessFile::default()
+        };
+        let config = AccessFile::parse(&file.to_json())
+            .expect("valid")
+            .client_config()
+            .expect("it has its token");
         assert_eq!(config.token.as_ref().map(Token::expose), Some(token.expose()));
         assert!(!format!("{config:?} {file:?}").contains("rgu_"));
         let secret = token.expose();

@@ -8,8 +8,8 @@ use std::io::{SeekFrom, Write};
 use std::time::{Duration, Instant};
 
 use raftgrid_proto::v1::{
-    ArtifactChunk, DeleteArtifactRequest, DeleteArtifactResponse, GetArtifactRequest, NameArtifactRequest,
-    NameArtifactResponse, PutArtifactChunk, PutArtifactResponse,
+    ArtifactChunk, DeleteArtifactRequest, DeleteArtifactResponse, GetArtifactRequest,
+    NameArtifactRequest, NameArtifactResponse, PutArtifactChunk, PutArtifactResponse,
 };
 use raftgrid_rpc::chunk::{ChunkError, Verifier};
 use raftgrid_rpc::methods::{DELETE_ARTIFACT, GET_ARTIFACT, NAME_ARTIFACT, PUT_ARTIFACT};
@@ -77,7 +77,11 @@ impl Client {
 
     /// Deletes an artifact. `artifact` is an id or a name. Deletes several versions, or an artifact
     /// with several names, only if `all` is set.
-    pub fn delete_artifact(&self, artifact: &str, all: bool) -> Result<DeleteArtifactResponse, ClientError> {
+    pub fn delete_artifact(
+        &self,
+        artifact: &str,
+        all: bool,
+    ) -> Result<DeleteArtifactResponse, ClientError> {
         let mut request = DeleteArtifactRequest::new();
         request.set_artifact(artifact.to_owned());
         request.set_all(all);
@@ -87,7 +91,12 @@ impl Client {
 
     /// Adds a name to an artifact, as the newest version of that name. Keeps `keep` versions, or
     /// all if it is 0.
-    pub fn name_artifact(&self, artifact: &str, name: &str, keep: u32) -> Result<NameArtifactResponse, ClientError> {
+    pub fn name_artifact(
+        &self,
+        artifact: &str,
+        name: &str,
+        keep: u32,
+    ) -> Result<NameArtifactResponse, ClientError> {
         let mut request = NameArtifactRequest::new();
         request.set_artifact(artifact.to_owned());
         request.set_name(name.to_owned());
@@ -112,10 +121,17 @@ impl Client {
         self.retry_while(&|| timer.retry_time_left(), |endpoint| {
             let mut request = GetArtifactRequest::new();
             // Later attempts use the id, because the name may refer to another version by then.
-            request.set_artifact(head.as_ref().map_or(artifact, |head| head.artifact_id.as_str()).to_owned());
+            request.set_artifact(
+                head.as_ref().map_or(artifact, |head| head.artifact_id.as_str()).to_owned(),
+            );
             request.set_offset(verifier.received());
-            let mut stream =
-                self.open_download(endpoint, &GET_ARTIFACT, &request, request.artifact.clone(), timer.time_left())?;
+            let mut stream = self.open_download(
+                endpoint,
+                &GET_ARTIFACT,
+                &request,
+                request.artifact.clone(),
+                timer.time_left(),
+            )?;
             while let Some(chunk) = stream.next().inspect_err(|error| timer.note_refusal(error))? {
                 write_chunk(&chunk, &mut head, &mut verifier, target)?;
                 timer.note_progress(verifier.received());
@@ -123,11 +139,18 @@ impl Client {
             }
             match &head {
                 Some(head) if verifier.received() >= head.total_bytes => Ok(()),
-                Some(head) => Err(ChunkError::Short { got: verifier.received(), expected: head.total_bytes }.into()),
-                None => Err(ClientError::unavailable(endpoint, "the stream has no chunks".to_owned())),
+                Some(head) => {
+                    Err(ChunkError::Short { got: verifier.received(), expected: head.total_bytes }
+                        .into())
+                }
+                None => {
+                    Err(ClientError::unavailable(endpoint, "the stream has no chunks".to_owned()))
+                }
             }
         })?;
-        let head = head.ok_or_else(|| ClientError::Internal("the artifact's first chunk is missing".to_owned()))?;
+        let head = head.ok_or_else(|| {
+            ClientError::Internal("the artifact's first chunk is missing".to_owned())
+        })?;
         let announced = (!head.digest.is_empty()).then_some(head.digest.as_slice());
         verifier.finish(Some(head.total_bytes), announced)?;
         Ok(head)
@@ -165,7 +188,9 @@ impl TransferTimer {
         let since = self.failing_since.get().unwrap_or_else(Instant::now);
         self.failing_since.set(Some(since));
         let idle = since.elapsed();
-        self.total_timeout.saturating_sub(self.started.elapsed()).min(self.idle_timeout.saturating_sub(idle))
+        self.total_timeout
+            .saturating_sub(self.started.elapsed())
+            .min(self.idle_timeout.saturating_sub(idle))
     }
 
     /// Returns the timeout of one attempt, which may make progress.
@@ -176,7 +201,8 @@ impl TransferTimer {
 
 impl Client {
     fn transfer_timer(&self) -> TransferTimer {
-        let (started, config) = (Instant::now(), self.config());
+        let started = Instant::now();
+        let config = self.config();
         TransferTimer {
             started,
             failing_since: Cell::new(None),
@@ -243,7 +269,9 @@ mod tests {
 
     #[test]
     fn a_corrupt_chunk_is_not_written() {
-        let (mut head, mut verifier, mut target) = (None, Verifier::new(100), Vec::new());
+        let mut head = None;
+        let mut verifier = Verifier::new(100);
+        let mut target = Vec::new();
         write_chunk(&chunk(0, b"abc", 6), &mut head, &mut verifier, &mut target).expect("good");
         let mut bad = chunk(3, b"def", 6);
         bad.set_data(b"dxf".to_vec());

@@ -1,5 +1,7 @@
 use raftgrid_proto::v1::*;
-use raftgrid_rpc::methods::{CREATE_TOKEN, GET_USAGE, JOIN, LIST_GROUPS, LIST_TOKENS, REVOKE_TOKEN, SET_QUOTA, WHOAMI};
+use raftgrid_rpc::methods::{
+    CREATE_TOKEN, GET_USAGE, JOIN, LIST_GROUPS, LIST_TOKENS, REVOKE_TOKEN, SET_QUOTA, WHOAMI,
+};
 use raftgrid_rpc::tls::Fingerprint;
 use raftgrid_rpc::token::{Token, TokenKind};
 
@@ -12,8 +14,18 @@ impl Client {
     }
 
     /// Creates the token of a user. `principal` is GROUP/NAME. With `ttl_ms` 0, it never expires.
-    pub fn add_user(&self, principal: &str, role: AccessRole, ttl_ms: u64) -> Result<(Token, TokenInfo), ClientError> {
-        let request = CreateTokenRequest { principal: principal.to_owned(), role, ttl_ms, ..Default::default() };
+    pub fn add_user(
+        &self,
+        principal: &str,
+        role: AccessRole,
+        ttl_ms: u64,
+    ) -> Result<(Token, TokenInfo), ClientError> {
+        let request = CreateTokenRequest {
+            principal: principal.to_owned(),
+            role,
+            ttl_ms,
+            ..Default::default()
+        };
         self.create_token(TokenKind::User, request)
     }
 
@@ -25,24 +37,43 @@ impl Client {
         role: AccessRole,
         ttl_ms: u64,
     ) -> Result<TokenInfo, ClientError> {
-        let request = CreateTokenRequest { principal: principal.to_owned(), role, ttl_ms, ..Default::default() };
+        let request = CreateTokenRequest {
+            principal: principal.to_owned(),
+            role,
+            ttl_ms,
+            ..Default::default()
+        };
         self.register(certificate.0.to_vec(), request)
     }
 
-    /// Creates an invitation with which `uses` workers can join. They run only the tasks of `groups`,
-    /// or all tasks if it is empty.
-    pub fn invite(&self, uses: u32, ttl_ms: u64, groups: &[String]) -> Result<(Token, TokenInfo), ClientError> {
-        let (role, groups) = (AccessRole::ROLE_INVITATION, groups.to_vec().into());
+    /// Creates an invitation with which `uses` workers can join. They run only the tasks of
+    /// `groups`, or all tasks if it is empty.
+    pub fn invite(
+        &self,
+        uses: u32,
+        ttl_ms: u64,
+        groups: &[String],
+    ) -> Result<(Token, TokenInfo), ClientError> {
+        let role = AccessRole::ROLE_INVITATION;
+        let groups = groups.to_vec().into();
         let request = CreateTokenRequest { role, ttl_ms, uses, groups, ..Default::default() };
         self.create_token(TokenKind::Invitation, request)
     }
 
-    fn create_token(&self, kind: TokenKind, request: CreateTokenRequest) -> Result<(Token, TokenInfo), ClientError> {
+    fn create_token(
+        &self,
+        kind: TokenKind,
+        request: CreateTokenRequest,
+    ) -> Result<(Token, TokenInfo), ClientError> {
         let token = Token::generate(kind);
         self.register(token.sha256(), request).map(|info| (token, info))
     }
 
-    fn register(&self, token_sha256: Vec<u8>, request: CreateTokenRequest) -> Result<TokenInfo, ClientError> {
+    fn register(
+        &self,
+        token_sha256: Vec<u8>,
+        request: CreateTokenRequest,
+    ) -> Result<TokenInfo, ClientError> {
         let request = CreateTokenRequest { token_sha256, request_id: request_id(), ..request };
         Ok(self.call(&CREATE_TOKEN, &request, self.config().timeout)?.take_token())
     }
@@ -60,28 +91,47 @@ impl Client {
 
     pub fn list_tokens(&self) -> Result<Vec<TokenInfo>, ClientError> {
         let page = |page_token| {
-            self.call(&LIST_TOKENS, &ListTokensRequest { page_token, ..Default::default() }, self.config().timeout)
+            self.call(
+                &LIST_TOKENS,
+                &ListTokensRequest { page_token, ..Default::default() },
+                self.config().timeout,
+            )
         };
         all_pages(page, |response| (response.tokens.into_vec(), response.next_page_token))
     }
 
     pub fn revoke_token(&self, token_id: &str) -> Result<(), ClientError> {
-        let request =
-            RevokeTokenRequest { token_id: token_id.to_owned(), request_id: request_id(), ..Default::default() };
+        let request = RevokeTokenRequest {
+            token_id: token_id.to_owned(),
+            request_id: request_id(),
+            ..Default::default()
+        };
         self.call(&REVOKE_TOKEN, &request, self.config().timeout).map(drop)
     }
 
     pub fn set_quota(&self, group: &str, quota: GroupResources) -> Result<GroupInfo, ClientError> {
-        let request = SetQuotaRequest { group: group.to_owned(), quota: Some(quota).into(), ..Default::default() };
+        let request = SetQuotaRequest {
+            group: group.to_owned(),
+            quota: Some(quota).into(),
+            ..Default::default()
+        };
         Ok(self.call(&SET_QUOTA, &request, self.config().timeout)?.take_group())
     }
 
     pub fn list_groups(&self) -> Result<Vec<GroupInfo>, ClientError> {
-        Ok(self.call(&LIST_GROUPS, &ListGroupsRequest::new(), self.config().timeout)?.groups.into_vec())
+        Ok(self
+            .call(&LIST_GROUPS, &ListGroupsRequest::new(), self.config().timeout)?
+            .groups
+            .into_vec())
     }
 
-    /// Returns the time that the tasks of each group have had on nodes, in the last `days` days in UTC.
+    /// Returns the time that the tasks of each group have had on nodes, in the last `days` days in
+    /// UTC.
     pub fn usage(&self, days: u32) -> Result<GetUsageResponse, ClientError> {
-        self.call(&GET_USAGE, &GetUsageRequest { days, ..Default::default() }, self.config().timeout)
+        self.call(
+            &GET_USAGE,
+            &GetUsageRequest { days, ..Default::default() },
+            self.config().timeout,
+        )
     }
 }

@@ -26,7 +26,8 @@ impl Client {
         target: &mut dyn BackupTarget,
         progress: &mut dyn FnMut(u64, u64),
     ) -> Result<BackupHead, ClientError> {
-        let index = self.call(&CLUSTER_BARRIER, &BarrierRequest::new(), self.config().timeout)?.get_index();
+        let index =
+            self.call(&CLUSTER_BARRIER, &BarrierRequest::new(), self.config().timeout)?.get_index();
         let request = BackupRequest { min_index: index, ..Default::default() };
         self.retry(self.config().stream_timeout, |endpoint, left| {
             let option = self.call_option(endpoint, left);
@@ -34,16 +35,20 @@ impl Client {
                 .bulk_stub(endpoint)
                 .server_streaming(&CLUSTER_BACKUP.method, &request, option)
                 .map_err(|error| ClientError::from_rpc(endpoint, error))?;
-            let mut receiver = SnapshotReceiver { head: None, file: None, bytes: 0, complete: false };
-            while let Some(chunk) =
-                block_on(stream.try_next()).map_err(|error| ClientError::from_rpc(endpoint, error))?
+            let mut receiver =
+                SnapshotReceiver { head: None, file: None, bytes: 0, complete: false };
+            while let Some(chunk) = block_on(stream.try_next())
+                .map_err(|error| ClientError::from_rpc(endpoint, error))?
             {
                 receiver.write(chunk, target)?;
                 progress(receiver.bytes, receiver.head.as_ref().map_or(0, |head| head.total_bytes));
             }
             match receiver.head {
                 Some(head) if receiver.complete => Ok(head),
-                _ => Err(ClientError::unavailable(endpoint, "the snapshot ends before its last chunk".to_owned())),
+                _ => Err(ClientError::unavailable(
+                    endpoint,
+                    "the snapshot ends before its last chunk".to_owned(),
+                )),
             }
         })
     }
@@ -59,7 +64,11 @@ struct SnapshotReceiver {
 }
 
 impl SnapshotReceiver {
-    fn write(&mut self, mut chunk: BackupChunk, target: &mut dyn BackupTarget) -> Result<(), ClientError> {
+    fn write(
+        &mut self,
+        mut chunk: BackupChunk,
+        target: &mut dyn BackupTarget,
+    ) -> Result<(), ClientError> {
         if self.head.is_none() {
             let head = chunk.take_head();
             target.begin(&head)?;
@@ -127,10 +136,13 @@ mod tests {
     #[test]
     fn files_are_reassembled_and_corrupt_or_misplaced_chunks_are_refused() {
         let new = || SnapshotReceiver { head: None, file: None, bytes: 0, complete: false };
-        let (mut receiver, mut files) = (new(), Files::default());
-        for each in
-            [chunk("a", 0, b"xy", false, false), chunk("a", 2, b"z", true, false), chunk("b", 0, b"", true, true)]
-        {
+        let mut receiver = new();
+        let mut files = Files::default();
+        for each in [
+            chunk("a", 0, b"xy", false, false),
+            chunk("a", 2, b"z", true, false),
+            chunk("b", 0, b"", true, true),
+        ] {
             assert!(!receiver.complete);
             receiver.write(each, &mut files).expect("good");
         }

@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use raftgrid_proto::groups::{group_of, key_prefix};
-use raftgrid_proto::v1::{Consistency, GetRequest, MembersRequest, StateRequest, StateResponse, WhoamiRequest};
+use raftgrid_proto::v1::{
+    Consistency, GetRequest, MembersRequest, StateRequest, StateResponse, WhoamiRequest,
+};
 use raftgrid_rpc::methods::{CLUSTER_MEMBERS, CLUSTER_STATE, KV_GET, WHOAMI};
 
 use crate::call::Client;
@@ -18,14 +20,17 @@ use crate::limits::{ENDPOINTS_MAX, PROBE_TIMEOUT};
 const PROBE_KEY: &str = "raftgrid/probe";
 
 impl Client {
-    /// Makes a linearizable read, which any replica serves. `attempt` gets an endpoint and a timeout.
+    /// Makes a linearizable read, which any replica serves. `attempt` gets an endpoint and a
+    /// timeout.
     pub(crate) fn call_any<T>(
         &self,
         attempt: impl Fn(&str, Duration) -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
         self.probe_if_due();
-        let (started, config) = (Instant::now(), self.config());
-        let attempt = |endpoint: &str, left: Duration| attempt(endpoint, left.min(config.attempt_timeout));
+        let started = Instant::now();
+        let config = self.config();
+        let attempt =
+            |endpoint: &str, left: Duration| attempt(endpoint, left.min(config.attempt_timeout));
         let reader = self.lock_endpoints().next_reader();
         if let Some(reader) = reader {
             match attempt(&reader, config.timeout) {
@@ -43,7 +48,9 @@ impl Client {
     ) -> Result<T, ClientError> {
         self.probe_if_due();
         let config = self.config();
-        self.retry(config.timeout, |endpoint, left| attempt(endpoint, left.min(config.attempt_timeout)))
+        self.retry(config.timeout, |endpoint, left| {
+            attempt(endpoint, left.min(config.attempt_timeout))
+        })
     }
 
     fn probe_if_due(&self) {
@@ -70,7 +77,8 @@ impl Client {
             // From here, a member's address may lead to another cluster, or to a replica that has
             // already answered at another address.
             let state = self.probe(&address).ok().filter(|state| {
-                cluster_id.as_ref().is_none_or(|id| *id == state.cluster_id) && replicas.insert(state.node_id)
+                cluster_id.as_ref().is_none_or(|id| *id == state.cluster_id)
+                    && replicas.insert(state.node_id)
             });
             let Some(state) = state else {
                 self.lock_endpoints().remove_reader(&address);
@@ -94,7 +102,9 @@ impl Client {
     fn probe(&self, address: &str) -> Result<StateResponse, ClientError> {
         let mut key = PROBE_KEY.to_owned();
         if self.has_token() {
-            let caller = self.call_on(address, &WHOAMI, &WhoamiRequest::new(), PROBE_TIMEOUT)?.take_identity();
+            let caller = self
+                .call_on(address, &WHOAMI, &WhoamiRequest::new(), PROBE_TIMEOUT)?
+                .take_identity();
             key.insert_str(0, &key_prefix(group_of(&caller.principal)));
         }
         // A replica that is cut off or far behind reports its state, but fails this read.
@@ -105,8 +115,10 @@ impl Client {
 
     /// Returns no address if the call fails.
     fn member_addresses(&self, address: &str) -> Vec<String> {
-        let request = MembersRequest { consistency: Consistency::LOCAL, ..MembersRequest::default() };
-        let response = self.call_on(address, &CLUSTER_MEMBERS, &request, PROBE_TIMEOUT).unwrap_or_default();
+        let request =
+            MembersRequest { consistency: Consistency::LOCAL, ..MembersRequest::default() };
+        let response =
+            self.call_on(address, &CLUSTER_MEMBERS, &request, PROBE_TIMEOUT).unwrap_or_default();
         response.members.iter().map(|member| member.client_address.clone()).collect()
     }
 }

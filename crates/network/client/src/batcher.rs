@@ -1,7 +1,7 @@
 //! Collects the calls of concurrent threads into batches, without a thread of its own.
 //!
-//! A few calls run at once, each alone. Further ones wait. When a running one ends, the first of them
-//! sends them all.
+//! A few calls run at once, each alone. Further ones wait. When a running one ends, the first of
+//! them sends them all.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -50,8 +50,8 @@ impl<C, A> Default for Batcher<C, A> {
 }
 
 impl<C, A> Batcher<C, A> {
-    /// Waits for the turn of a call, at most for `timeout`. A call without an answer goes alone, although
-    /// a batch may have sent it. So it must be safe to send twice.
+    /// Waits for the turn of a call, at most for `timeout`. A call without an answer goes alone,
+    /// although a batch may have sent it. So it must be safe to send twice.
     pub(crate) fn turn(&self, call: impl FnOnce() -> C, timeout: Duration) -> Turn<C, A> {
         match self.join(call) {
             Ok(permit) => Turn::Alone(Some(permit)),
@@ -59,7 +59,10 @@ impl<C, A> Batcher<C, A> {
         }
     }
 
-    fn join(&self, call: impl FnOnce() -> C) -> Result<Permit<C, A>, oneshot::Receiver<Turn<C, A>>> {
+    fn join(
+        &self,
+        call: impl FnOnce() -> C,
+    ) -> Result<Permit<C, A>, oneshot::Receiver<Turn<C, A>>> {
         let mut state = self.0.lock();
         if state.running < BATCHES_RUNNING_MAX {
             state.running += 1;
@@ -96,8 +99,13 @@ impl<C, A> Drop for Permit<C, A> {
         }
         let (calls, mut others): (Vec<_>, Vec<_>) = state.waiting.drain(..count).unzip();
         drop(state);
-        let (first, permit) = (others.remove(0), Self(self.0.clone()));
-        let turn = if count == 1 { Turn::Alone(Some(permit)) } else { Turn::Sends(Batch { calls, others, permit }) };
+        let first = others.remove(0);
+        let permit = Self(self.0.clone());
+        let turn = if count == 1 {
+            Turn::Alone(Some(permit))
+        } else {
+            Turn::Sends(Batch { calls, others, permit })
+        };
         // If the first caller has just left, this drops the permit again, and the others go alone.
         let _ = first.send(turn);
     }
@@ -113,8 +121,10 @@ mod tests {
     /// Returns a batcher with all its permits, and the calls that wait.
     fn busy(waiting: usize) -> (Batcher<usize, usize>, Vec<Running>, Vec<Waiting>) {
         let batcher = Batcher::default();
-        let permits = (0..BATCHES_RUNNING_MAX).map(|_| batcher.join(|| 0).expect("it runs")).collect();
-        let waiting = (0..waiting).map(|call| batcher.join(|| call).err().expect("it waits")).collect();
+        let permits =
+            (0..BATCHES_RUNNING_MAX).map(|_| batcher.join(|| 0).expect("it runs")).collect();
+        let waiting =
+            (0..waiting).map(|call| batcher.join(|| call).err().expect("it waits")).collect();
         (batcher, permits, waiting)
     }
 
@@ -127,12 +137,18 @@ mod tests {
     fn waiting_calls_share_a_batch_and_each_gets_its_own_answer() {
         let (batcher, mut permits, mut waiting) = busy(BATCH_CALLS_MAX + 1);
         permits.pop();
-        let own = batch_of(&mut waiting[0]).run(|calls| calls.iter().map(|call| call + 1).collect());
+        let own =
+            batch_of(&mut waiting[0]).run(|calls| calls.iter().map(|call| call + 1).collect());
         assert_eq!(own, Some(1));
         for (call, turn) in waiting.iter_mut().enumerate().take(BATCH_CALLS_MAX).skip(1) {
-            assert!(matches!(turn.try_recv(), Ok(Some(Turn::Answered(answer))) if answer == call + 1));
+            assert!(
+                matches!(turn.try_recv(), Ok(Some(Turn::Answered(answer))) if answer == call + 1)
+            );
         }
-        assert!(matches!(waiting[BATCH_CALLS_MAX].try_recv(), Ok(Some(Turn::Alone(Some(_))))), "it didn't fit");
+        assert!(
+            matches!(waiting[BATCH_CALLS_MAX].try_recv(), Ok(Some(Turn::Alone(Some(_))))),
+            "it didn't fit"
+        );
         drop(permits);
         assert_eq!(batcher.0.lock().running, 0);
     }
@@ -149,7 +165,8 @@ mod tests {
         assert!(waiting[1].try_recv().is_err(), "the others go alone");
 
         permits.extend(batcher.join(|| 0).ok());
-        let (first, mut second) = (batcher.join(|| 0).err(), batcher.join(|| 1).err().expect("it waits"));
+        let first = batcher.join(|| 0).err();
+        let mut second = batcher.join(|| 1).err().expect("it waits");
         permits.pop();
         drop(first);
         assert!(second.try_recv().is_err(), "the first caller left before it took its batch");

@@ -1,7 +1,7 @@
 //! Sends concurrent calls as one batch of a session. A call of gRPC costs more than most requests.
 //!
-//! A call that fails in its batch is sent again alone, and so gets the error of its own method. That is safe,
-//! because each write has a request id.
+//! A call that fails in its batch is sent again alone, and so gets the error of its own method.
+//! That is safe, because each write has a request id.
 
 use std::time::{Duration, Instant};
 
@@ -54,8 +54,8 @@ pub(crate) static SUBMIT: Batched<SubmitTaskRequest, SubmitTaskResponse> = Batch
 };
 
 impl Client {
-    /// Like `call_on`, but the call may be in a batch of another thread, which may go to another endpoint.
-    /// The wait for that batch adds at most half of `timeout`.
+    /// Like `call_on`, but the call may be in a batch of another thread, which may go to another
+    /// endpoint. The wait for that batch adds at most half of `timeout`.
     pub(crate) fn call_batched<Req: Message + Clone, Resp: Message + Unpin>(
         &self,
         endpoint: &str,
@@ -67,8 +67,10 @@ impl Client {
         if request.compute_size() as usize > BATCHED_BYTES_MAX {
             return alone(timeout);
         }
-        let call = || SessionCall { call: Some((method.call)(request.clone())), ..SessionCall::default() };
-        // The wait doesn't count towards the timeout. Otherwise a slow replica would look like a failed one.
+        let call =
+            || SessionCall { call: Some((method.call)(request.clone())), ..SessionCall::default() };
+        // The wait doesn't count towards the timeout. Otherwise a slow replica would look like a
+        // failed one.
         let (answer, left) = match (method.batcher)(&self.batchers).turn(call, timeout / 2) {
             Turn::Answered(answer) => (Some(answer), timeout),
             Turn::Alone(_permit) => return alone(timeout),
@@ -76,7 +78,8 @@ impl Client {
                 let started = Instant::now();
                 let answer = batch.run(|calls| {
                     let batch = SessionBatch { calls: calls.into(), ..SessionBatch::default() };
-                    self.call_on(endpoint, &SESSION, &batch, timeout).map_or(Vec::new(), |it| it.answers.into_vec())
+                    self.call_on(endpoint, &SESSION, &batch, timeout)
+                        .map_or(Vec::new(), |it| it.answers.into_vec())
                 });
                 (answer, timeout.saturating_sub(started.elapsed()).max(Duration::from_millis(1)))
             }

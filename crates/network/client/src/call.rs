@@ -60,7 +60,10 @@ impl Client {
     }
 
     /// Creates a client with its own connections in an existing gRPC environment.
-    pub fn with_environment(config: ClientConfig, env: Arc<Environment>) -> Result<Self, ClientError> {
+    pub fn with_environment(
+        config: ClientConfig,
+        env: Arc<Environment>,
+    ) -> Result<Self, ClientError> {
         let endpoints = Endpoints::new(&config.endpoints)?;
         let token = config.token.clone();
         let inner = Inner {
@@ -129,7 +132,8 @@ impl Client {
         self.inner.endpoints.lock().prefer(address);
     }
 
-    /// Like `prefer`, for when all endpoints have failed. If the list is full, `address` replaces one.
+    /// Like `prefer`, for when all endpoints have failed. If the list is full, `address` replaces
+    /// one.
     pub fn switch_to(&self, address: &str) {
         self.inner.endpoints.lock().switch_to(address);
     }
@@ -167,7 +171,9 @@ impl Client {
         timeout: Duration,
         attempt_timeout: Duration,
     ) -> Result<Resp, ClientError> {
-        self.retry(timeout, |endpoint, left| self.call_on(endpoint, rpc, request, left.min(attempt_timeout)))
+        self.retry(timeout, |endpoint, left| {
+            self.call_on(endpoint, rpc, request, left.min(attempt_timeout))
+        })
     }
 
     /// Makes one attempt, at the preferred endpoint. If it fails in a way that another endpoint may
@@ -179,7 +185,8 @@ impl Client {
         timeout: Duration,
     ) -> Result<Resp, ClientError> {
         let endpoint = self.preferred();
-        self.call_on(&endpoint, rpc, request, timeout).inspect_err(|error| self.note_failure(&endpoint, error))
+        self.call_on(&endpoint, rpc, request, timeout)
+            .inspect_err(|error| self.note_failure(&endpoint, error))
     }
 
     /// Makes one attempt, at this endpoint (host:port).
@@ -205,10 +212,13 @@ impl Client {
         end: impl Future + Unpin,
     ) -> Result<Resp, ClientError> {
         let failed = |error| ClientError::from_rpc(endpoint, error);
-        let call = ask(&self.stub(endpoint), &rpc.method, request, self.call_option(endpoint, timeout));
+        let call =
+            ask(&self.stub(endpoint), &rpc.method, request, self.call_option(endpoint, timeout));
         match block_on(select(Box::pin(call.map_err(failed)?), end)) {
             Either::Left((answer, _)) => answer.map_err(failed),
-            Either::Right(_) => Err(ClientError::unavailable(endpoint, "the caller has ended the call".to_owned())),
+            Either::Right(_) => {
+                Err(ClientError::unavailable(endpoint, "the caller has ended the call".to_owned()))
+            }
         }
     }
 
@@ -237,7 +247,8 @@ impl Client {
     ) -> Result<T, ClientError> {
         let started = Instant::now();
         let mut pauses = Pauses::default();
-        let (mut tried, mut failed_handshakes) = (0_usize, 0);
+        let mut tried = 0_usize;
+        let mut failed_handshakes = 0;
         loop {
             let endpoint = self.preferred();
             let error = match attempt(&endpoint) {
@@ -250,8 +261,10 @@ impl Client {
             self.note_failure(&endpoint, &error);
             tried += 1;
             let endpoints = self.inner.endpoints.lock().count();
-            let overloaded =
-                matches!(error, ClientError::Busy(_) | ClientError::Full(_) | ClientError::RateLimited { .. });
+            let overloaded = matches!(
+                error,
+                ClientError::Busy(_) | ClientError::Full(_) | ClientError::RateLimited { .. }
+            );
             let pause = if overloaded || tried.is_multiple_of(endpoints) {
                 pauses.next().max(error.retry_after())
             } else {
@@ -261,7 +274,8 @@ impl Client {
                 None | Some(HandshakeProblem::Closed) => 0,
                 Some(_) => failed_handshakes + 1,
             };
-            let is_hopeless = failed_handshakes >= endpoints && started.elapsed() >= HANDSHAKE_TIMEOUT;
+            let is_hopeless =
+                failed_handshakes >= endpoints && started.elapsed() >= HANDSHAKE_TIMEOUT;
             if pause >= left() || is_hopeless {
                 return Err(self.timed_out(error, started.elapsed()));
             }
@@ -279,10 +293,12 @@ impl Client {
         let mut endpoints = self.inner.endpoints.lock();
         endpoints.remove_reader(endpoint);
         match error {
-            ClientError::Unavailable { leader, .. } => match leader.as_deref().filter(|leader| *leader != endpoint) {
-                Some(leader) => endpoints.prefer(leader),
-                None => endpoints.failed(endpoint),
-            },
+            ClientError::Unavailable { leader, .. } => {
+                match leader.as_deref().filter(|leader| *leader != endpoint) {
+                    Some(leader) => endpoints.prefer(leader),
+                    None => endpoints.failed(endpoint),
+                }
+            }
             _ => endpoints.failed(endpoint),
         }
     }
@@ -306,7 +322,9 @@ impl Client {
             .stubs
             .lock()
             .entry(endpoint.to_owned())
-            .or_insert_with(|| Stub::new(channel(&self.inner.env, endpoint, self.inner.trust.lock().as_ref())))
+            .or_insert_with(|| {
+                Stub::new(channel(&self.inner.env, endpoint, self.inner.trust.lock().as_ref()))
+            })
             .clone()
     }
 
@@ -316,7 +334,13 @@ impl Client {
             .bulk_stubs
             .lock()
             .entry(endpoint.to_owned())
-            .or_insert_with(|| Stub::new(bulk_api_channel(&self.inner.env, endpoint, self.inner.trust.lock().as_ref())))
+            .or_insert_with(|| {
+                Stub::new(bulk_api_channel(
+                    &self.inner.env,
+                    endpoint,
+                    self.inner.trust.lock().as_ref(),
+                ))
+            })
             .clone()
     }
 
@@ -383,7 +407,10 @@ mod tests {
                 "a:1" => Err(unavailable(endpoint, "connection refused")),
                 "b:2" => {
                     let status = raftgrid_rpc::status::no_leader("d:4", "try there");
-                    Err(ClientError::from_rpc(endpoint, raftgrid_rpc::grpcio::Error::RpcFailure(status)))
+                    Err(ClientError::from_rpc(
+                        endpoint,
+                        raftgrid_rpc::grpcio::Error::RpcFailure(status),
+                    ))
                 }
                 other => Ok(other.to_owned()),
             }
@@ -408,8 +435,8 @@ mod tests {
     #[test]
     fn the_deadline_ends_the_attempts_and_the_error_names_all_endpoints() {
         let client = client(&["a:1", "b:2"]);
-        let got: Result<(), _> =
-            client.retry(Duration::from_millis(30), |endpoint, _| Err(unavailable(endpoint, "refused")));
+        let got: Result<(), _> = client
+            .retry(Duration::from_millis(30), |endpoint, _| Err(unavailable(endpoint, "refused")));
         let text = got.expect_err("no endpoint answers").to_string();
         assert!(text.contains("a:1,b:2") && text.contains("refused"), "{text}");
     }
@@ -422,9 +449,11 @@ mod tests {
         };
         let client = client(&["a:1", "b:2"]);
         let mut first = None;
-        let got = client.retry(Duration::from_secs(60), |endpoint, _| match first.replace(Instant::now()) {
-            None => Err(limited(100)),
-            Some(first) => Ok((endpoint.to_owned(), first.elapsed())),
+        let got = client.retry(Duration::from_secs(60), |endpoint, _| {
+            match first.replace(Instant::now()) {
+                None => Err(limited(100)),
+                Some(first) => Ok((endpoint.to_owned(), first.elapsed())),
+            }
         });
         let (endpoint, waited) = got.expect("the second attempt succeeds");
         // A sleep is never shorter than it should be, so a slow machine can't fail this.
@@ -436,7 +465,10 @@ mod tests {
             Err(limited(61_000))
         });
         let text = got.expect_err("the wait is too long").to_string();
-        assert!(asked == 1 && text.contains("gave up") && text.contains("61000 ms"), "{asked}: {text}");
+        assert!(
+            asked == 1 && text.contains("gave up") && text.contains("61000 ms"),
+            "{asked}: {text}"
+        );
     }
 
     #[test]

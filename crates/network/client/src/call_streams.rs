@@ -118,7 +118,8 @@ mod tests {
     fn a_call_to_a_stopped_replica_ends_when_another_one_is_preferred() {
         let stopped = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = stopped.local_addr().expect("it is bound").to_string();
-        let client = Client::new(ClientConfig::new([address.as_str(), "b:2"])).expect("the endpoints are valid");
+        let client = Client::new(ClientConfig::new([address.as_str(), "b:2"]))
+            .expect("the endpoints are valid");
         let streams = CallStreams::new(client.clone(), &QUORUM_POLL_STREAM);
         let mut call = streams.call_once(PollQuorumRequest::new()).boxed();
         assert!((&mut call).now_or_never().is_none());

@@ -24,7 +24,9 @@ impl Client {
         let request = StateRequest::new();
         let calls = self.endpoints().into_iter().map(|endpoint| async {
             let option = self.call_option(&endpoint, self.state_timeout());
-            let call = async { ask(&self.stub(&endpoint), &CLUSTER_STATE.method, &request, option)?.await };
+            let call = async {
+                ask(&self.stub(&endpoint), &CLUSTER_STATE.method, &request, option)?.await
+            };
             let result = call.await.map_err(|error| ClientError::from_rpc(&endpoint, error));
             (endpoint, result)
         });
@@ -41,7 +43,8 @@ impl Client {
     }
 
     pub fn members(&self) -> Result<Vec<Member>, ClientError> {
-        let mut response = self.call(&CLUSTER_MEMBERS, &MembersRequest::new(), self.config().timeout)?;
+        let mut response =
+            self.call(&CLUSTER_MEMBERS, &MembersRequest::new(), self.config().timeout)?;
         Ok(response.take_members().into_vec())
     }
 

@@ -19,13 +19,15 @@ pub struct ClientConfig {
     pub attempt_timeout: Duration,
     /// Timeout of a watch or a followed log.
     pub stream_timeout: Duration,
-    /// Timeout of an upload or download. It also ends if its attempts make no progress for `timeout`.
+    /// Timeout of an upload or download. It also ends if its attempts make no progress for
+    /// `timeout`.
     pub transfer_timeout: Duration,
     /// Timeout of the first chunk of a download. A large artifact then gets more time.
     pub first_chunk_timeout: Duration,
     /// Name of the completion threads, if the client has its own environment.
     pub name: String,
-    /// Whether pings find a replica that hangs during a small call. Otherwise the caller must find it.
+    /// Whether pings find a replica that hangs during a small call. Otherwise the caller must find
+    /// it.
     pub pings: bool,
     /// `None`: connections are not encrypted.
     pub trust: Option<Trust>,

@@ -90,7 +90,10 @@ impl Endpoints {
 
     /// Adds `address` if it is host:port and new, unless the list is full.
     pub(crate) fn learn(&mut self, address: &str) {
-        if is_address(address) && self.list.len() < ENDPOINTS_MAX && !self.list.iter().any(|known| known == address) {
+        if is_address(address)
+            && self.list.len() < ENDPOINTS_MAX
+            && !self.list.iter().any(|known| known == address)
+        {
             self.list.push(address.to_owned());
         }
     }
@@ -147,7 +150,11 @@ mod tests {
         endpoints.failed("a:1");
         assert_eq!(endpoints.preferred(), "b:2");
         endpoints.failed("a:1");
-        assert_eq!(endpoints.preferred(), "b:2", "a late failure of another endpoint has no effect");
+        assert_eq!(
+            endpoints.preferred(),
+            "b:2",
+            "a late failure of another endpoint has no effect"
+        );
         endpoints.prefer("c:3");
         assert_eq!((endpoints.preferred().as_str(), endpoints.count()), ("c:3", 3));
     }
@@ -157,20 +164,26 @@ mod tests {
         let mut endpoints = Endpoints::new(&["a:1".into()]).expect("valid");
         for port in 1..=2 * ENDPOINTS_MAX {
             endpoints.switch_to(&format!("b:{port}"));
-            assert_eq!((endpoints.preferred(), endpoints.count()), (format!("b:{port}"), ENDPOINTS_MAX.min(port + 1)));
+            assert_eq!(
+                (endpoints.preferred(), endpoints.count()),
+                (format!("b:{port}"), ENDPOINTS_MAX.min(port + 1))
+            );
         }
     }
 
     #[test]
     fn a_url_is_taken_as_an_address() {
-        let endpoints = Endpoints::new(&[" http://a:1/".into(), "http://b:2".into(), "b:2".into()]).expect("valid");
+        let endpoints = Endpoints::new(&[" http://a:1/".into(), "http://b:2".into(), "b:2".into()])
+            .expect("valid");
         assert_eq!(endpoints.all(), ["a:1", "b:2"]);
     }
 
     #[test]
     fn invalid_addresses_are_refused() {
         assert!(Endpoints::new(&[]).is_err());
-        for bad in ["host", "host:", ":1", "host:0", "host:99999", "a b:1", "https://host:1", "host:1/x"] {
+        for bad in
+            ["host", "host:", ":1", "host:0", "host:99999", "a b:1", "https://host:1", "host:1/x"]
+        {
             assert!(Endpoints::new(&[bad.to_owned()]).is_err(), "{bad}");
         }
     }

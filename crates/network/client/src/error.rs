@@ -14,7 +14,10 @@ pub enum ClientError {
     #[error("invalid endpoints: {0}; use --endpoints HOST:PORT[,HOST:PORT…] or RAFTGRID_ENDPOINTS")]
     Endpoints(String),
     /// No replica served the call before the deadline.
-    #[error("no replica at {endpoints} served the call within {waited_ms} ms: {cause}; check `gridctl cluster status`")]
+    #[error(
+        "no replica at {endpoints} served the call within {waited_ms} ms: {cause}; check \
+         `gridctl cluster status`"
+    )]
     Unavailable {
         /// The endpoints that were tried.
         endpoints: String,
@@ -77,7 +80,9 @@ pub enum ClientError {
     #[error("failed to read or write: {0}")]
     Io(#[from] std::io::Error),
     /// A watch can't continue, because changes that it missed are no longer kept.
-    #[error("the watch can't continue: changes after its position are no longer kept; start it again")]
+    #[error(
+        "the watch can't continue: changes after its position are no longer kept; start it again"
+    )]
     Compacted,
 }
 
@@ -133,35 +138,46 @@ impl ClientError {
         match status.code() {
             // A server that shuts down cancels its calls. This client never looks at calls that it
             // has cancelled itself. gRPC says UNKNOWN if a call has lost its channel or stream.
-            RpcStatusCode::UNAVAILABLE | RpcStatusCode::CANCELLED | RpcStatusCode::UNKNOWN => Self::Unavailable {
-                endpoints: endpoint.to_owned(),
-                waited_ms: 0,
-                cause: message,
-                leader: status::leader(status),
-            },
+            RpcStatusCode::UNAVAILABLE | RpcStatusCode::CANCELLED | RpcStatusCode::UNKNOWN => {
+                Self::Unavailable {
+                    endpoints: endpoint.to_owned(),
+                    waited_ms: 0,
+                    cause: message,
+                    leader: status::leader(status),
+                }
+            }
             // The bytes are corrupt in transit or on one replica's disk, so another attempt may
             // succeed.
-            RpcStatusCode::DATA_LOSS => Self::unavailable(endpoint, format!("corrupt bytes: {message}")),
+            RpcStatusCode::DATA_LOSS => {
+                Self::unavailable(endpoint, format!("corrupt bytes: {message}"))
+            }
             RpcStatusCode::DEADLINE_EXCEEDED => Self::Deadline(message),
             RpcStatusCode::INVALID_ARGUMENT | RpcStatusCode::OUT_OF_RANGE => Self::Invalid(message),
             RpcStatusCode::NOT_FOUND => Self::NotFound(message),
             RpcStatusCode::ALREADY_EXISTS => Self::AlreadyExists(message),
-            RpcStatusCode::FAILED_PRECONDITION | RpcStatusCode::ABORTED => match status::reason(status) {
-                FailureReason::REASON_STALE_LEASE => Self::StaleLease(message),
-                FailureReason::REASON_OUTCOME_UNKNOWN => Self::OutcomeUnknown(message),
-                FailureReason::REASON_IN_USE => {
-                    Self::InUse { cause: message, needed_by: status::needed_by(status).unwrap_or_default() }
+            RpcStatusCode::FAILED_PRECONDITION | RpcStatusCode::ABORTED => {
+                match status::reason(status) {
+                    FailureReason::REASON_STALE_LEASE => Self::StaleLease(message),
+                    FailureReason::REASON_OUTCOME_UNKNOWN => Self::OutcomeUnknown(message),
+                    FailureReason::REASON_IN_USE => Self::InUse {
+                        cause: message,
+                        needed_by: status::needed_by(status).unwrap_or_default(),
+                    },
+                    FailureReason::REASON_AMBIGUOUS => Self::Ambiguous(message),
+                    _ => Self::Precondition(message),
                 }
-                FailureReason::REASON_AMBIGUOUS => Self::Ambiguous(message),
-                _ => Self::Precondition(message),
-            },
+            }
             RpcStatusCode::RESOURCE_EXHAUSTED => match status::retry_after_ms(status) {
-                Some(ms) => Self::RateLimited { cause: message, retry_after: Duration::from_millis(ms) },
+                Some(ms) => {
+                    Self::RateLimited { cause: message, retry_after: Duration::from_millis(ms) }
+                }
                 None if status::reason(status) == FailureReason::REASON_FULL => Self::Full(message),
                 None => Self::Busy(message),
             },
             RpcStatusCode::UNIMPLEMENTED => Self::Unimplemented(message),
-            RpcStatusCode::PERMISSION_DENIED | RpcStatusCode::UNAUTHENTICATED => Self::Denied(message),
+            RpcStatusCode::PERMISSION_DENIED | RpcStatusCode::UNAUTHENTICATED => {
+                Self::Denied(message)
+            }
             code => Self::Internal(format!("{code}: {message}")),
         }
     }
@@ -179,13 +195,15 @@ mod tests {
         };
         let stale = error(FailureReason::REASON_STALE_LEASE, "any words");
         assert!(matches!(stale, ClientError::StaleLease(_)) && !stale.retryable());
-        let other = error(FailureReason::REASON_UNSPECIFIED, "STALE_LEASE in the message means nothing");
+        let other =
+            error(FailureReason::REASON_UNSPECIFIED, "STALE_LEASE in the message means nothing");
         assert!(matches!(other, ClientError::Precondition(_)) && !other.retryable());
     }
 
     #[test]
     fn only_errors_that_may_pass_are_retryable() {
-        let error = |code| ClientError::from_rpc("a:1", grpcio::Error::RpcFailure(RpcStatus::new(code)));
+        let error =
+            |code| ClientError::from_rpc("a:1", grpcio::Error::RpcFailure(RpcStatus::new(code)));
         for code in [
             RpcStatusCode::UNAVAILABLE,
             RpcStatusCode::DEADLINE_EXCEEDED,
@@ -196,7 +214,11 @@ mod tests {
         ] {
             assert!(error(code).retryable(), "{code}");
         }
-        for code in [RpcStatusCode::INVALID_ARGUMENT, RpcStatusCode::NOT_FOUND, RpcStatusCode::UNIMPLEMENTED] {
+        for code in [
+            RpcStatusCode::INVALID_ARGUMENT,
+            RpcStatusCode::NOT_FOUND,
+            RpcStatusCode::UNIMPLEMENTED,
+        ] {
             assert!(!error(code).retryable(), "{code}");
         }
     }

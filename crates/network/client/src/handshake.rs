@@ -5,7 +5,9 @@ use crate::error::ClientError;
 /// A mismatch between the client's access file and a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HandshakeProblem {
-    #[error("the replica's certificate has expired, or the authority in the access file didn't sign it")]
+    #[error(
+        "the replica's certificate has expired, or the authority in the access file didn't sign it"
+    )]
     Authority,
     #[error("the replica's certificate is not for the cluster that the access file names")]
     ClusterName,

@@ -1,8 +1,8 @@
 use raftgrid_proto::limits::PAGE_ROWS_MAX;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::{
-    AUDIT_JOB, CANCEL_JOB, GET_JOB, JOB_CURVES, LIST_JOBS, RECOMPUTE_ROUND, REMOVE_JOB, RESUME_JOB, RETRY_ELEMENTS,
-    STOP_JOB, SUBMIT_JOB,
+    AUDIT_JOB, CANCEL_JOB, GET_JOB, JOB_CURVES, LIST_JOBS, RECOMPUTE_ROUND, REMOVE_JOB, RESUME_JOB,
+    RETRY_ELEMENTS, STOP_JOB, SUBMIT_JOB,
 };
 
 use crate::call::{Client, all_pages, request_id};
@@ -11,7 +11,11 @@ use crate::watch::JobWatch;
 
 impl Client {
     pub fn submit_job(&self, spec: JobSpec) -> Result<SubmitJobResponse, ClientError> {
-        let request = SubmitJobRequest { spec: Some(spec).into(), request_id: request_id(), ..Default::default() };
+        let request = SubmitJobRequest {
+            spec: Some(spec).into(),
+            request_id: request_id(),
+            ..Default::default()
+        };
         self.call(&SUBMIT_JOB, &request, self.config().timeout)
     }
 
@@ -29,7 +33,11 @@ impl Client {
     pub fn list_jobs(&self) -> Result<Vec<Job>, ClientError> {
         all_pages(
             |token| {
-                let request = ListJobsRequest { limit: PAGE_ROWS_MAX, page_token: token, ..Default::default() };
+                let request = ListJobsRequest {
+                    limit: PAGE_ROWS_MAX,
+                    page_token: token,
+                    ..Default::default()
+                };
                 self.call(&LIST_JOBS, &request, self.config().timeout)
             },
             |mut response| (response.take_jobs().into_vec(), response.take_next_page_token()),
@@ -38,43 +46,65 @@ impl Client {
 
     /// Cancels a job. Its tasks may still be stopping when this returns.
     pub fn cancel_job(&self, job_id: &str) -> Result<Job, ClientError> {
-        let request = CancelJobRequest { job_id: job_id.to_owned(), request_id: request_id(), ..Default::default() };
+        let request = CancelJobRequest {
+            job_id: job_id.to_owned(),
+            request_id: request_id(),
+            ..Default::default()
+        };
         Ok(self.call(&CANCEL_JOB, &request, self.config().timeout)?.take_job())
     }
 
     /// Retries the failed elements of an array or sweep.
     pub fn retry_elements(&self, job_id: &str) -> Result<Job, ClientError> {
-        let request =
-            RetryElementsRequest { job_id: job_id.to_owned(), request_id: request_id(), ..Default::default() };
+        let request = RetryElementsRequest {
+            job_id: job_id.to_owned(),
+            request_id: request_id(),
+            ..Default::default()
+        };
         Ok(self.call(&RETRY_ELEMENTS, &request, self.config().timeout)?.take_job())
     }
 
     /// Completes a train job with its newest model. Its trainers may still run when this returns.
     pub fn stop_job(&self, job_id: &str) -> Result<Job, ClientError> {
-        let request = StopJobRequest { job_id: job_id.to_owned(), request_id: request_id(), ..Default::default() };
+        let request = StopJobRequest {
+            job_id: job_id.to_owned(),
+            request_id: request_id(),
+            ..Default::default()
+        };
         Ok(self.call(&STOP_JOB, &request, self.config().timeout)?.take_job())
     }
 
     /// Continues a paused job, a training that has ended, or a pipeline at its failed steps.
     pub fn resume_job(&self, job_id: &str, changes: JobChanges) -> Result<Job, ClientError> {
-        let (job_id, changes) = (job_id.to_owned(), Some(changes).into());
-        let request = ResumeJobRequest { job_id, request_id: request_id(), changes, ..Default::default() };
+        let job_id = job_id.to_owned();
+        let changes = Some(changes).into();
+        let request =
+            ResumeJobRequest { job_id, request_id: request_id(), changes, ..Default::default() };
         Ok(self.call(&RESUME_JOB, &request, self.config().timeout)?.take_job())
     }
 
     /// Deletes a job that has ended, with its tasks, ledger and unnamed artifacts.
     pub fn remove_job(&self, job_id: &str) -> Result<(), ClientError> {
-        let request = RemoveJobRequest { job_id: job_id.to_owned(), request_id: request_id(), ..Default::default() };
+        let request = RemoveJobRequest {
+            job_id: job_id.to_owned(),
+            request_id: request_id(),
+            ..Default::default()
+        };
         self.call(&REMOVE_JOB, &request, self.config().timeout).map(|_| ())
     }
 
     /// Returns the committed rounds of a job, oldest first. All recent rounds are kept, but only
     /// some of the older ones (see `JobCurvesRequest`).
     pub fn job_curves(&self, job_id: &str) -> Result<Vec<RoundSummary>, ClientError> {
-        let (mut rounds, mut from_round) = (Vec::new(), 0);
+        let mut rounds = Vec::new();
+        let mut from_round = 0;
         loop {
-            let request =
-                JobCurvesRequest { job_id: job_id.to_owned(), from_round, limit: PAGE_ROWS_MAX, ..Default::default() };
+            let request = JobCurvesRequest {
+                job_id: job_id.to_owned(),
+                from_round,
+                limit: PAGE_ROWS_MAX,
+                ..Default::default()
+            };
             let mut response = self.call(&JOB_CURVES, &request, self.config().timeout)?;
             rounds.extend(response.take_rounds().into_vec());
             match response.get_next_round() {
@@ -86,15 +116,25 @@ impl Client {
 
     /// Compares the ledger of a job with what must be in it. Returns every contribution if
     /// `with_contributions` is set.
-    pub fn audit_job(&self, job_id: &str, with_contributions: bool) -> Result<AuditJobResponse, ClientError> {
-        let request = AuditJobRequest { job_id: job_id.to_owned(), with_contributions, ..Default::default() };
+    pub fn audit_job(
+        &self,
+        job_id: &str,
+        with_contributions: bool,
+    ) -> Result<AuditJobResponse, ClientError> {
+        let request =
+            AuditJobRequest { job_id: job_id.to_owned(), with_contributions, ..Default::default() };
         self.call(&AUDIT_JOB, &request, self.config().timeout)
     }
 
     /// Computes a committed round again on the replica that answers. Takes as long as the first
     /// time, so the timeout is that of transfers.
-    pub fn recompute_round(&self, job_id: &str, round: u64) -> Result<RecomputeRoundResponse, ClientError> {
-        let request = RecomputeRoundRequest { job_id: job_id.to_owned(), round, ..Default::default() };
+    pub fn recompute_round(
+        &self,
+        job_id: &str,
+        round: u64,
+    ) -> Result<RecomputeRoundResponse, ClientError> {
+        let request =
+            RecomputeRoundRequest { job_id: job_id.to_owned(), round, ..Default::default() };
         // Make only one attempt: it may take minutes, and a replica doesn't stop an abandoned one.
         let timeout = self.config().transfer_timeout;
         self.call_with_attempt_timeout(&RECOMPUTE_ROUND, &request, timeout, timeout)

@@ -18,13 +18,16 @@ impl Client {
         request.set_data(value.to_vec());
         request.set_job_id(job_id.to_owned());
         request.set_request_id(request_id());
-        Ok(self.call_leader(|at, timeout| self.call_batched(at, &PUT, &request, timeout))?.get_revision())
+        Ok(self
+            .call_leader(|at, timeout| self.call_batched(at, &PUT, &request, timeout))?
+            .get_revision())
     }
 
     /// Returns the current value and revision of a key, or `None` if it doesn't exist.
     pub fn kv_get(&self, key: &str) -> Result<Option<(Vec<u8>, u64)>, ClientError> {
         let request = GetRequest { key: key.to_owned(), linearizable: true, ..Default::default() };
-        let mut response = self.call_any(|at, timeout| self.call_batched(at, &GET, &request, timeout))?;
+        let mut response =
+            self.call_any(|at, timeout| self.call_batched(at, &GET, &request, timeout))?;
         Ok(response.get_found().then(|| (response.take_data(), response.get_revision())))
     }
 
@@ -45,8 +48,11 @@ impl Client {
 
     /// Deletes a key. Returns false if it didn't exist.
     pub fn kv_delete(&self, key: &str) -> Result<bool, ClientError> {
-        let request = DeleteRequest { key: key.to_owned(), request_id: request_id(), ..Default::default() };
-        Ok(self.call_leader(|at, timeout| self.call_on(at, &KV_DELETE, &request, timeout))?.get_deleted())
+        let request =
+            DeleteRequest { key: key.to_owned(), request_id: request_id(), ..Default::default() };
+        Ok(self
+            .call_leader(|at, timeout| self.call_on(at, &KV_DELETE, &request, timeout))?
+            .get_deleted())
     }
 
     /// Returns all keys with this prefix, without their values.
@@ -75,7 +81,8 @@ impl Client {
         let mut revision = 0;
         let timeout = time.unwrap_or(self.config().stream_timeout);
         self.retry(timeout, |endpoint, left| {
-            let mut request = WatchRequest { key: key.to_owned(), from_revision: revision, ..Default::default() };
+            let mut request =
+                WatchRequest { key: key.to_owned(), from_revision: revision, ..Default::default() };
             // The server ends the stream in time, so that this isn't an error.
             request.set_timeout_seconds(i64::try_from(left.as_secs().max(1)).unwrap_or(i64::MAX));
             let option = self.call_option(endpoint, left.saturating_add(Duration::from_secs(5)));
@@ -83,8 +90,8 @@ impl Client {
                 .stub(endpoint)
                 .server_streaming(&KV_WATCH.method, &request, option)
                 .map_err(|error| ClientError::from_rpc(endpoint, error))?;
-            while let Some(change) =
-                block_on(stream.try_next()).map_err(|error| ClientError::from_rpc(endpoint, error))?
+            while let Some(change) = block_on(stream.try_next())
+                .map_err(|error| ClientError::from_rpc(endpoint, error))?
             {
                 revision = change.get_revision();
                 if !sink(&change) {

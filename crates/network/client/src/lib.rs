@@ -14,7 +14,8 @@
 //! All attempts of a call have the same request id, so a retry is safe. No attempt starts after the
 //! deadline of its call.
 //!
-//! Threads that share a client also share messages: their concurrent puts, gets and submissions go in batches.
+//! Threads that share a client also share messages: their concurrent puts, gets and submissions go
+//! in batches.
 //!
 //! Don't call it on a gRPC completion thread: it would block. Only [`CallStreams`] doesn't.
 

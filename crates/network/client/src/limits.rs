@@ -14,7 +14,8 @@ pub const IDLE_STREAMS_MAX: usize = 512;
 pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pauses after all endpoints were tried once.
 pub const BACKOFF: Backoff = Backoff { first_ms: 20, max_ms: 500 };
-/// A call ends after this time if all endpoints fail in the TLS handshake. Waiting rarely helps then.
+/// A call ends after this time if all endpoints fail in the TLS handshake. Waiting rarely helps
+/// then.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of a call, unless the caller sets another.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -31,16 +32,18 @@ pub const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout of each call of a probe. A slower replica gets no share of the reads.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Timeout of a transfer, unless the caller sets another. In effect, only a lack of progress ends it.
+/// Timeout of a transfer, unless the caller sets another. In effect, only a lack of progress ends
+/// it.
 pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3_600);
-/// A transfer without progress for this time continues on another endpoint. That is enough for links
-/// of 20 kB/s.
+/// A transfer without progress for this time continues on another endpoint. That is enough for
+/// links of 20 kB/s.
 pub const STALL: Duration = Duration::from_secs(45);
 /// Shortest time without progress after which the client checks whether the replica still answers.
 pub const SUSPECT_AFTER: Duration = Duration::from_secs(1);
 /// Divides the age of a transfer beyond `STALL`. The result is how long its replica may be silent.
 pub const AGE_PER_PATIENCE: u32 = 10;
-/// A replica gets `STALL` and a second for so many bytes to store an upload, or to prepare a download.
+/// A replica gets `STALL` and a second for so many bytes to store an upload, or to prepare a
+/// download.
 pub const STORED_BYTES_PER_S_MIN: u64 = 256 << 10;
 /// Smaller uploads are sent again from the start.
 pub const RESUME_BYTES_MIN: u64 = 1 << 20;
@@ -49,7 +52,8 @@ pub const RESUME_BYTES_MIN: u64 = 1 << 20;
 pub const RESUME_WAIT_MIN: Duration = Duration::from_secs(1);
 pub const RESUME_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Messages in flight, counted separately for writes and for reads. Further calls wait and share a batch.
+/// Messages in flight, counted separately for writes and for reads. Further calls wait and share a
+/// batch.
 pub const BATCHES_RUNNING_MAX: usize = 2;
 /// Calls in one batch.
 pub(crate) const BATCH_CALLS_MAX: usize = 512;
@@ -60,7 +64,9 @@ pub(crate) const BATCHED_BYTES_MAX: usize = SESSION_VALUE_BYTES_MAX;
 pub(crate) const UNARY_UPLOAD_BYTES_MAX: u64 = 32 << 10;
 
 const _: () = assert!(ATTEMPT_TIMEOUT.as_millis() < CALL_TIMEOUT.as_millis());
-const _: () =
-    assert!(BATCH_CALLS_MAX <= SESSION_CALLS_MAX && 2 * BATCH_CALLS_MAX * BATCHED_BYTES_MAX <= MESSAGE_BYTES_MAX);
+const _: () = assert!(
+    BATCH_CALLS_MAX <= SESSION_CALLS_MAX
+        && 2 * BATCH_CALLS_MAX * BATCHED_BYTES_MAX <= MESSAGE_BYTES_MAX
+);
 const _: () = assert!(STALL.as_millis() < FIRST_CHUNK.as_millis());
 const _: () = assert!(FIRST_CHUNK.as_millis() < STREAM_TIMEOUT.as_millis());

@@ -36,8 +36,8 @@ impl Client {
                 .stub(endpoint)
                 .server_streaming(&STREAM_LOGS.method, &request, self.call_option(endpoint, left))
                 .map_err(|error| ClientError::from_rpc(endpoint, error))?;
-            while let Some(chunk) =
-                block_on(stream.try_next()).map_err(|error| ClientError::from_rpc(endpoint, error))?
+            while let Some(chunk) = block_on(stream.try_next())
+                .map_err(|error| ClientError::from_rpc(endpoint, error))?
             {
                 next = chunk.get_offset() + chunk.get_data().len() as u64;
                 sink(&chunk);

@@ -6,7 +6,9 @@ use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 use protobuf::Message;
-use raftgrid_proto::v1::{Ack, FailureReason, GradientChunk, InitModelChunk, ModelChunk, ModelRequest};
+use raftgrid_proto::v1::{
+    Ack, FailureReason, GradientChunk, InitModelChunk, ModelChunk, ModelRequest,
+};
 use raftgrid_rpc::chunk::Sequence;
 use raftgrid_rpc::methods::{GET_MODEL, INIT_MODEL, Rpc, SEND_GRADIENTS};
 
@@ -74,12 +76,26 @@ impl Client {
         timeout: Duration,
     ) -> Result<Ack, ClientError> {
         self.call_preferred(|endpoint| {
-            let (started, mut offset, mut spent) = (Instant::now(), 0, Duration::ZERO);
+            let started = Instant::now();
+            let mut offset = 0;
+            let mut spent = Duration::ZERO;
             loop {
                 let progress = &mut |_, _| spent = started.elapsed();
-                let broken = match self.send_chunks(endpoint, rpc, head.clone(), fill, body, offset, timeout, progress)
-                {
-                    Err(error @ ClientError::Unavailable { .. }) if total_bytes >= RESUME_BYTES_MIN => error,
+                let broken = match self.send_chunks(
+                    endpoint,
+                    rpc,
+                    head.clone(),
+                    fill,
+                    body,
+                    offset,
+                    timeout,
+                    progress,
+                ) {
+                    Err(error @ ClientError::Unavailable { .. })
+                        if total_bytes >= RESUME_BYTES_MIN =>
+                    {
+                        error
+                    }
                     other => return other,
                 };
                 match self.received_bytes(endpoint, rpc, head, spent) {
@@ -100,8 +116,8 @@ impl Client {
         head: &Chunk,
         spent: Duration,
     ) -> Option<u64> {
-        let (timeout, silence_max) =
-            (spent.clamp(RESUME_WAIT_MIN, STALL), spent.clamp(RESUME_WAIT_MIN, RESUME_WAIT_MAX));
+        let timeout = spent.clamp(RESUME_WAIT_MIN, STALL);
+        let silence_max = spent.clamp(RESUME_WAIT_MIN, RESUME_WAIT_MAX);
         let started = Instant::now();
         let mut last_answer = started;
         loop {
@@ -122,16 +138,17 @@ impl Client {
         }
     }
 
-    /// Downloads a model or another part from `request.offset` on. Verifies each chunk and passes it
-    /// to `sink`, which may end the download. `sink` must compare the digest of the whole file with
-    /// that in the first chunk.
+    /// Downloads a model or another part from `request.offset` on. Verifies each chunk and passes
+    /// it to `sink`, which may end the download. `sink` must compare the digest of the whole file
+    /// with that in the first chunk.
     pub fn get_model_once(
         &self,
         request: &ModelRequest,
         timeout: Duration,
         sink: &mut dyn FnMut(&ModelChunk) -> Result<ControlFlow<()>, ClientError>,
     ) -> Result<(), ClientError> {
-        let version = if request.version_given { request.version.to_string() } else { "latest".to_owned() };
+        let version =
+            if request.version_given { request.version.to_string() } else { "latest".to_owned() };
         let model = format!("{}/model@{version}", request.job_id);
         self.call_preferred(|endpoint| {
             let mut stream = self.open_download(endpoint, &GET_MODEL, request, model, timeout)?;
@@ -146,7 +163,10 @@ impl Client {
         })
     }
 
-    fn call_preferred<T>(&self, attempt: impl FnOnce(&str) -> Result<T, ClientError>) -> Result<T, ClientError> {
+    fn call_preferred<T>(
+        &self,
+        attempt: impl FnOnce(&str) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
         let endpoint = self.preferred();
         let result = attempt(&endpoint);
         if let Err(error) = &result {

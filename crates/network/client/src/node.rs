@@ -5,10 +5,11 @@ use crate::call::Client;
 use crate::error::ClientError;
 
 impl Client {
-    /// Returns all nodes, by id. They are read page by page, so a node that registers meanwhile may be
-    /// missing.
+    /// Returns all nodes, by id. They are read page by page, so a node that registers meanwhile may
+    /// be missing.
     pub fn list_nodes(&self) -> Result<Vec<Node>, ClientError> {
-        let (mut nodes, mut request) = (Vec::new(), ListNodesRequest::new());
+        let mut nodes = Vec::new();
+        let mut request = ListNodesRequest::new();
         loop {
             let mut response = self.call(&LIST_NODES, &request, self.config().timeout)?;
             nodes.extend(response.take_nodes().into_iter());
@@ -19,15 +20,30 @@ impl Client {
         }
     }
 
-    pub fn set_node_eligibility(&self, node_id: &str, eligibility: Eligibility) -> Result<Node, ClientError> {
-        let request = DrainNodeRequest { node_id: node_id.to_owned(), eligibility, ..Default::default() };
+    pub fn set_node_eligibility(
+        &self,
+        node_id: &str,
+        eligibility: Eligibility,
+    ) -> Result<Node, ClientError> {
+        let request =
+            DrainNodeRequest { node_id: node_id.to_owned(), eligibility, ..Default::default() };
         Ok(self.call(&DRAIN_NODE, &request, self.config().timeout)?.take_node())
     }
 
     /// Starts the maintenance of a node, which drains it, or ends it if `off` is set. It ends by
     /// itself after `for_ms` milliseconds, or never if that is 0.
-    pub fn set_maintenance(&self, node_id: &str, for_ms: u64, off: bool) -> Result<Node, ClientError> {
-        let request = SetMaintenanceRequest { node_id: node_id.to_owned(), for_ms, off, ..Default::default() };
+    pub fn set_maintenance(
+        &self,
+        node_id: &str,
+        for_ms: u64,
+        off: bool,
+    ) -> Result<Node, ClientError> {
+        let request = SetMaintenanceRequest {
+            node_id: node_id.to_owned(),
+            for_ms,
+            off,
+            ..Default::default()
+        };
         Ok(self.call(&SET_MAINTENANCE, &request, self.config().timeout)?.take_node())
     }
 }

@@ -12,7 +12,10 @@ impl Client {
     }
 
     pub fn list_queues(&self) -> Result<Vec<Queue>, ClientError> {
-        Ok(self.call(&QUEUE_LIST, &ListQueuesRequest::new(), self.config().timeout)?.take_queues().into_vec())
+        Ok(self
+            .call(&QUEUE_LIST, &ListQueuesRequest::new(), self.config().timeout)?
+            .take_queues()
+            .into_vec())
     }
 
     /// Deletes a queue. Fails if it has unfinished tasks.

@@ -10,8 +10,11 @@ use crate::error::ClientError;
 impl Client {
     /// Creates or replaces a schedule. Ticks before now are skipped.
     pub fn put_schedule(&self, schedule: Schedule) -> Result<Schedule, ClientError> {
-        let request =
-            PutScheduleRequest { schedule: Some(schedule).into(), request_id: request_id(), ..Default::default() };
+        let request = PutScheduleRequest {
+            schedule: Some(schedule).into(),
+            request_id: request_id(),
+            ..Default::default()
+        };
         Ok(self.call(&PUT_SCHEDULE, &request, self.config().timeout)?.take_schedule())
     }
 
@@ -28,7 +31,11 @@ impl Client {
     pub fn list_schedules(&self) -> Result<Vec<Schedule>, ClientError> {
         all_pages(
             |token| {
-                let request = ListSchedulesRequest { limit: PAGE_ROWS_MAX, page_token: token, ..Default::default() };
+                let request = ListSchedulesRequest {
+                    limit: PAGE_ROWS_MAX,
+                    page_token: token,
+                    ..Default::default()
+                };
                 self.call(&LIST_SCHEDULES, &request, self.config().timeout)
             },
             |mut response| (response.take_schedules().into_vec(), response.take_next_page_token()),
@@ -37,22 +44,32 @@ impl Client {
 
     /// Pauses or resumes a schedule.
     pub fn pause_schedule(&self, id: &str, paused: bool) -> Result<Schedule, ClientError> {
-        let request =
-            PauseScheduleRequest { schedule_id: id.to_owned(), paused, request_id: request_id(), ..Default::default() };
+        let request = PauseScheduleRequest {
+            schedule_id: id.to_owned(),
+            paused,
+            request_id: request_id(),
+            ..Default::default()
+        };
         Ok(self.call(&PAUSE_SCHEDULE, &request, self.config().timeout)?.take_schedule())
     }
 
     /// Deletes a schedule. Its runs continue.
     pub fn delete_schedule(&self, id: &str) -> Result<(), ClientError> {
-        let request =
-            DeleteScheduleRequest { schedule_id: id.to_owned(), request_id: request_id(), ..Default::default() };
+        let request = DeleteScheduleRequest {
+            schedule_id: id.to_owned(),
+            request_id: request_id(),
+            ..Default::default()
+        };
         self.call(&DELETE_SCHEDULE, &request, self.config().timeout).map(drop)
     }
 
     /// Starts a run now and returns its id.
     pub fn trigger_schedule(&self, id: &str) -> Result<String, ClientError> {
-        let request =
-            TriggerScheduleRequest { schedule_id: id.to_owned(), request_id: request_id(), ..Default::default() };
+        let request = TriggerScheduleRequest {
+            schedule_id: id.to_owned(),
+            request_id: request_id(),
+            ..Default::default()
+        };
         Ok(self.call(&TRIGGER_SCHEDULE, &request, self.config().timeout)?.take_run_id())
     }
 }

@@ -25,7 +25,10 @@ impl Client {
     /// Sends `source` from byte `from` on, and waits for the response. `head` becomes the first
     /// chunk, `fill(chunk, offset, crc32c, data)` puts the data into a chunk, and `progress(bytes
     /// sent, total bytes)` is called after each one.
-    #[allow(clippy::too_many_arguments, reason = "its two callers have nothing in common that could be a type")]
+    #[allow(
+        clippy::too_many_arguments,
+        reason = "its two callers have nothing in common that could be a type"
+    )]
     pub(crate) fn send_chunks<Chunk: Message, Resp: Message + Unpin>(
         &self,
         endpoint: &str,
@@ -42,12 +45,16 @@ impl Client {
         let is_small = total_bytes <= UNARY_UPLOAD_BYTES_MAX;
         let stub = if is_small { self.stub(endpoint) } else { self.bulk_stub(endpoint) };
         // Only the stream below notices early that no connection comes up.
-        let is_connected = || stub.channel().check_connectivity_state(false) == ConnectivityState::GRPC_CHANNEL_READY;
+        let is_connected = || {
+            stub.channel().check_connectivity_state(false) == ConnectivityState::GRPC_CHANNEL_READY
+        };
         if from == 0 && is_small && is_connected() {
             // On the wire, a stream of one message is a unary call, which needs only one packet.
-            let (mut chunk, data) = (head, read_chunk(source, total_bytes as usize)?);
+            let mut chunk = head;
+            let data = read_chunk(source, total_bytes as usize)?;
             fill(&mut chunk, 0, crc32c::crc32c(&data), data);
-            let answer = ask_now(&stub, &rpc.method, &chunk, self.call_option(endpoint, timeout.min(STALL)));
+            let answer =
+                ask_now(&stub, &rpc.method, &chunk, self.call_option(endpoint, timeout.min(STALL)));
             let response = answer.map_err(|error| ClientError::from_rpc(endpoint, error))?;
             progress(total_bytes, total_bytes);
             return Ok(response);
@@ -56,7 +63,8 @@ impl Client {
             .client_streaming(&rpc.method, self.call_option(endpoint, timeout))
             .map_err(|error| ClientError::from_rpc(endpoint, error))?;
         let mut chunk = head;
-        let (mut offset, mut watchdog) = (from, Watchdog::new(self, endpoint));
+        let mut offset = from;
+        let mut watchdog = Watchdog::new(self, endpoint);
         loop {
             let data = read_chunk(source, CHUNK_BYTES)?;
             let length = data.len() as u64;
@@ -75,7 +83,9 @@ impl Client {
         }
         // The response also contains the reason of an error here.
         let _ = watchdog.wait(STALL, sender.close())?;
-        watchdog.wait(replica_time(total_bytes), receiver)?.map_err(|error| ClientError::from_rpc(endpoint, error))
+        watchdog
+            .wait(replica_time(total_bytes), receiver)?
+            .map_err(|error| ClientError::from_rpc(endpoint, error))
     }
 }
 
@@ -107,13 +117,25 @@ impl<Chunk: Message + Unpin> Download<'_, Chunk> {
 
     /// The replica first decodes or derives the whole artifact. If that takes long, its size says
     /// how much longer to wait.
-    fn wait_for_first(&mut self, artifact: String) -> Result<grpcio::Result<Option<Chunk>>, ClientError> {
-        let (started, config, mut first) = (Instant::now(), self.client.config(), self.stream.try_next());
+    fn wait_for_first(
+        &mut self,
+        artifact: String,
+    ) -> Result<grpcio::Result<Option<Chunk>>, ClientError> {
+        let started = Instant::now();
+        let config = self.client.config();
+        let mut first = self.stream.try_next();
         match self.watchdog.wait(config.first_chunk_timeout, &mut first) {
             Err(late) if started.elapsed() >= config.first_chunk_timeout => {
                 let request = StatArtifactRequest { artifact, ..StatArtifactRequest::default() };
-                match self.client.call_on(self.endpoint, &STAT_ARTIFACT, &request, config.attempt_timeout) {
-                    Ok(stat) if stat.found => self.watchdog.wait(replica_time(stat.get_artifact().total_bytes), first),
+                match self.client.call_on(
+                    self.endpoint,
+                    &STAT_ARTIFACT,
+                    &request,
+                    config.attempt_timeout,
+                ) {
+                    Ok(stat) if stat.found => {
+                        self.watchdog.wait(replica_time(stat.get_artifact().total_bytes), first)
+                    }
                     _ => Err(late),
                 }
             }
@@ -146,7 +168,10 @@ impl Client {
 }
 
 /// Reads the next chunk, which is full unless it is the last one, or empty at the end.
-pub(crate) fn read_chunk(source: &mut dyn ReadSeek, chunk_bytes: usize) -> Result<Vec<u8>, ClientError> {
+pub(crate) fn read_chunk(
+    source: &mut dyn ReadSeek,
+    chunk_bytes: usize,
+) -> Result<Vec<u8>, ClientError> {
     let mut data = Vec::with_capacity(chunk_bytes);
     source.take(chunk_bytes as u64).read_to_end(&mut data)?;
     Ok(data)

@@ -1,6 +1,7 @@
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::{
-    CANCEL_TASK, EXPLAIN_TASK, GET_TASK, LIST_TASKS, REQUEUE_TASK, RESUME_TASK, SET_TASK_PRIORITY, SUSPEND_TASK,
+    CANCEL_TASK, EXPLAIN_TASK, GET_TASK, LIST_TASKS, REQUEUE_TASK, RESUME_TASK, SET_TASK_PRIORITY,
+    SUSPEND_TASK,
 };
 
 use crate::batches::SUBMIT;
@@ -10,7 +11,10 @@ use crate::error::ClientError;
 impl Client {
     /// Submits a task. Sets a request id if there is none; a caller that sets its own can retry
     /// after an error.
-    pub fn submit_task(&self, mut request: SubmitTaskRequest) -> Result<SubmitTaskResponse, ClientError> {
+    pub fn submit_task(
+        &self,
+        mut request: SubmitTaskRequest,
+    ) -> Result<SubmitTaskResponse, ClientError> {
         if request.get_request_id().is_empty() {
             request.set_request_id(request_id());
         }
@@ -36,26 +40,40 @@ impl Client {
 
     /// Cancels a task. It may still be stopping when this returns.
     pub fn cancel_task(&self, task_id: &str) -> Result<Task, ClientError> {
-        let request = CancelTaskRequest { task_id: task_id.to_owned(), request_id: request_id(), ..Default::default() };
+        let request = CancelTaskRequest {
+            task_id: task_id.to_owned(),
+            request_id: request_id(),
+            ..Default::default()
+        };
         Ok(self.call(&CANCEL_TASK, &request, self.config().timeout)?.take_task())
     }
 
     /// Stops a task until it is resumed. It may still be stopping when this returns.
     pub fn suspend_task(&self, task_id: &str) -> Result<Task, ClientError> {
-        let request =
-            SuspendTaskRequest { task_id: task_id.to_owned(), request_id: request_id(), ..Default::default() };
+        let request = SuspendTaskRequest {
+            task_id: task_id.to_owned(),
+            request_id: request_id(),
+            ..Default::default()
+        };
         Ok(self.call(&SUSPEND_TASK, &request, self.config().timeout)?.take_task())
     }
 
     pub fn resume_task(&self, task_id: &str) -> Result<Task, ClientError> {
-        let request = ResumeTaskRequest { task_id: task_id.to_owned(), request_id: request_id(), ..Default::default() };
+        let request = ResumeTaskRequest {
+            task_id: task_id.to_owned(),
+            request_id: request_id(),
+            ..Default::default()
+        };
         Ok(self.call(&RESUME_TASK, &request, self.config().timeout)?.take_task())
     }
 
     /// Stops a task and puts it back into its queue. It may still be stopping when this returns.
     pub fn requeue_task(&self, task_id: &str) -> Result<Task, ClientError> {
-        let request =
-            RequeueTaskRequest { task_id: task_id.to_owned(), request_id: request_id(), ..Default::default() };
+        let request = RequeueTaskRequest {
+            task_id: task_id.to_owned(),
+            request_id: request_id(),
+            ..Default::default()
+        };
         Ok(self.call(&REQUEUE_TASK, &request, self.config().timeout)?.take_task())
     }
 

@@ -34,8 +34,11 @@ impl JobWatch {
     }
 
     fn open(&mut self) -> Result<(), ClientError> {
-        let request =
-            WatchJobRequest { job_id: self.job_id.clone(), from_position: self.position, ..Default::default() };
+        let request = WatchJobRequest {
+            job_id: self.job_id.clone(),
+            from_position: self.position,
+            ..Default::default()
+        };
         let endpoint = self.client.preferred();
         let option = self.client.call_option(&endpoint, self.client.config().stream_timeout);
         let stream = self
@@ -65,7 +68,10 @@ impl JobWatch {
 
 fn is_finished(phase: JobPhase) -> bool {
     match phase {
-        JobPhase::JOB_COMPLETED | JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED | JobPhase::JOB_REJECTED => true,
+        JobPhase::JOB_COMPLETED
+        | JobPhase::JOB_FAILED
+        | JobPhase::JOB_CANCELLED
+        | JobPhase::JOB_REJECTED => true,
         JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED => false,
     }
 }
@@ -85,7 +91,9 @@ impl Iterator for JobWatch {
                     return Some(Err(ClientError::Compacted));
                 }
                 // A server may repeat the change from which the watch resumes.
-                Ok(Some(message)) if self.position != 0 && message.get_position() <= self.position => {
+                Ok(Some(message))
+                    if self.position != 0 && message.get_position() <= self.position =>
+                {
                     self.finished = is_finished(message.get_job().get_phase());
                 }
                 Ok(Some(message)) => {
@@ -96,20 +104,28 @@ impl Iterator for JobWatch {
                 // The stream ended before the job, because the server shuts down or the stream's
                 // timeout has passed.
                 Ok(None) => {
-                    self.close(&ClientError::unavailable("", "the server ended the watch".to_owned()));
+                    self.close(&ClientError::unavailable(
+                        "",
+                        "the server ended the watch".to_owned(),
+                    ));
                     std::thread::sleep(pauses.next());
                 }
                 Err(error) if error.retryable() => {
                     self.close(&error);
-                    // A round can take hours, so the time on a healthy stream doesn't count. A failed
-                    // connection can take long too, but then `get_job` also fails.
-                    if asked.elapsed() > HEALTHY_AFTER && self.client.get_job(&self.job_id).is_ok() {
+                    // A round can take hours, so the time on a healthy stream doesn't count. A
+                    // failed connection can take long too, but then `get_job` also fails.
+                    if asked.elapsed() > HEALTHY_AFTER && self.client.get_job(&self.job_id).is_ok()
+                    {
                         started = Instant::now();
                     }
-                    if started.elapsed().saturating_add(error.retry_after()) > self.client.config().timeout {
+                    if started.elapsed().saturating_add(error.retry_after())
+                        > self.client.config().timeout
+                    {
                         return Some(Err(error));
                     }
-                    std::thread::sleep(pauses.next().min(Duration::from_millis(200)).max(error.retry_after()));
+                    std::thread::sleep(
+                        pauses.next().min(Duration::from_millis(200)).max(error.retry_after()),
+                    );
                 }
                 Err(error) => {
                     self.finished = true;

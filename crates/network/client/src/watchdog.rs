@@ -17,8 +17,8 @@ use crate::limits::{AGE_PER_PATIENCE, ATTEMPT_TIMEOUT, STALL, SUSPECT_AFTER};
 pub(crate) struct Watchdog<'a> {
     client: &'a Client,
     endpoint: &'a str,
-    /// The longest wait for a chunk of the client's previous stream. On a link with long queues, the
-    /// call fails too. So the stream after a failure waits longer before it calls.
+    /// The longest wait for a chunk of the client's previous stream. On a link with long queues,
+    /// the call fails too. So the stream after a failure waits longer before it calls.
     inherited: Duration,
     /// The same for this stream.
     longest: Duration,
@@ -27,11 +27,20 @@ pub(crate) struct Watchdog<'a> {
 
 impl<'a> Watchdog<'a> {
     pub(crate) fn new(client: &'a Client, endpoint: &'a str) -> Self {
-        Self { client, endpoint, inherited: *client.longest_chunk(), longest: Duration::ZERO, began: Instant::now() }
+        Self {
+            client,
+            endpoint,
+            inherited: *client.longest_chunk(),
+            longest: Duration::ZERO,
+            began: Instant::now(),
+        }
     }
 
     /// Like `wait`, for a step that depends only on the link.
-    pub(crate) fn wait_for_chunk<F: Future + Unpin>(&mut self, step: F) -> Result<F::Output, ClientError> {
+    pub(crate) fn wait_for_chunk<F: Future + Unpin>(
+        &mut self,
+        step: F,
+    ) -> Result<F::Output, ClientError> {
         let started = Instant::now();
         let output = self.wait(STALL, step);
         self.longest = self.longest.max(started.elapsed());
@@ -39,12 +48,20 @@ impl<'a> Watchdog<'a> {
         output
     }
 
-    /// Waits for a step. Fails with `Unavailable` after `timeout`, or if the replica doesn't answer.
-    pub(crate) fn wait<F: Future + Unpin>(&self, timeout: Duration, mut step: F) -> Result<F::Output, ClientError> {
-        let (started, usual) = (Instant::now(), SUSPECT_AFTER.max(2 * self.longest.max(self.inherited)));
-        let (mut is_silent, mut silent_since) = (false, None);
+    /// Waits for a step. Fails with `Unavailable` after `timeout`, or if the replica doesn't
+    /// answer.
+    pub(crate) fn wait<F: Future + Unpin>(
+        &self,
+        timeout: Duration,
+        mut step: F,
+    ) -> Result<F::Output, ClientError> {
+        let started = Instant::now();
+        let usual = SUSPECT_AFTER.max(2 * self.longest.max(self.inherited));
+        let mut is_silent = false;
+        let mut silent_since = None;
         loop {
-            let left = if is_silent { Duration::ZERO } else { timeout.saturating_sub(started.elapsed()) };
+            let left =
+                if is_silent { Duration::ZERO } else { timeout.saturating_sub(started.elapsed()) };
             if let Some(output) = within(usual.max(started.elapsed() / 2).min(left), &mut step) {
                 return Ok(output);
             }
@@ -56,10 +73,13 @@ impl<'a> Watchdog<'a> {
             }
             let asked = Instant::now();
             // Any answer will do, also a refusal.
-            let answer = self.client.call_on(self.endpoint, &WHOAMI, &WhoamiRequest::new(), ATTEMPT_TIMEOUT);
-            let has_failed = matches!(answer, Err(ClientError::Unavailable { .. } | ClientError::Deadline(_)));
+            let answer =
+                self.client.call_on(self.endpoint, &WHOAMI, &WhoamiRequest::new(), ATTEMPT_TIMEOUT);
+            let has_failed =
+                matches!(answer, Err(ClientError::Unavailable { .. } | ClientError::Deadline(_)));
             silent_since = has_failed.then(|| silent_since.unwrap_or(asked));
-            is_silent = silent_since.is_some_and(|since| since.elapsed() >= patience(self.began.elapsed()));
+            is_silent =
+                silent_since.is_some_and(|since| since.elapsed() >= patience(self.began.elapsed()));
         }
     }
 }

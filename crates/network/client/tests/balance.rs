@@ -33,27 +33,41 @@ fn reply<T>(ctx: &RpcContext<'_>, sink: UnarySink<T>, response: T) {
 }
 
 fn handlers(id: u64, script: &Arc<Mutex<Script>>) -> grpcio::Service {
-    let (reads, states, lists) = (script.clone(), script.clone(), script.clone());
+    let reads = script.clone();
+    let states = script.clone();
+    let lists = script.clone();
     Handlers::new()
-        .unary(&KV_ADD, move |ctx, _, sink| reply(&ctx, sink, AddResponse { revision: id, ..AddResponse::default() }))
+        .unary(&KV_ADD, move |ctx, _, sink| {
+            reply(&ctx, sink, AddResponse { revision: id, ..AddResponse::default() })
+        })
         .unary(&KV_GET, move |ctx, request, sink| {
             let mut script = reads.lock();
             if script.hanging == id {
                 script.unanswered.push((request.key, sink));
             } else {
-                reply(&ctx, sink, GetResponse { found: true, revision: id, ..GetResponse::default() });
+                reply(
+                    &ctx,
+                    sink,
+                    GetResponse { found: true, revision: id, ..GetResponse::default() },
+                );
             }
         })
         .unary(&CLUSTER_STATE, move |ctx, _, sink| {
             let script = states.lock();
             let role = if script.leader == id { "leader" } else { "follower" }.to_owned();
             let cluster_id = if script.foreign == id { "other" } else { "ours" }.to_owned();
-            reply(&ctx, sink, StateResponse { node_id: id, role, cluster_id, ..StateResponse::default() });
+            reply(
+                &ctx,
+                sink,
+                StateResponse { node_id: id, role, cluster_id, ..StateResponse::default() },
+            );
         })
         .unary(&CLUSTER_MEMBERS, move |ctx, _, sink| {
             let mut response = MembersResponse::new();
             for address in &lists.lock().members {
-                response.members.push(Member { client_address: address.clone(), ..Member::default() });
+                response
+                    .members
+                    .push(Member { client_address: address.clone(), ..Member::default() });
             }
             reply(&ctx, sink, response);
         })
@@ -69,15 +83,19 @@ struct Cluster {
 
 impl Cluster {
     fn start(script: Script) -> Self {
-        let (env, script) = (raftgrid_rpc::environment("test"), Arc::new(Mutex::new(script)));
+        let env = raftgrid_rpc::environment("test");
+        let script = Arc::new(Mutex::new(script));
         let mut servers = Vec::new();
         for id in 1..=3 {
-            let (server, port) = listen(&env, "127.0.0.1:0", vec![handlers(id, &script)]).expect("a free port");
+            let (server, port) =
+                listen(&env, "127.0.0.1:0", vec![handlers(id, &script)]).expect("a free port");
             script.lock().members.push(format!("127.0.0.1:{port}"));
             servers.push(server);
         }
         let first = script.lock().members[0].clone();
-        let client = Client::new(ClientConfig { timeout: WAIT_TIMEOUT, ..ClientConfig::new([first]) }).expect("valid");
+        let client =
+            Client::new(ClientConfig { timeout: WAIT_TIMEOUT, ..ClientConfig::new([first]) })
+                .expect("valid");
         Self { client, script, _servers: servers }
     }
 
@@ -120,7 +138,9 @@ fn writes_follow_the_leader() {
     let cluster = Cluster::start(Script::default());
     for leader in [3, 2] {
         cluster.script.lock().leader = leader;
-        wait_until("a write at the leader", || cluster.client.kv_put("k", b"v", "").expect("served") == leader);
+        wait_until("a write at the leader", || {
+            cluster.client.kv_put("k", b"v", "").expect("served") == leader
+        });
     }
 }
 

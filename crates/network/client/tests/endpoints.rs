@@ -50,8 +50,12 @@ fn content() -> Vec<u8> {
 fn handlers(server: usize, received: &Received, reached: &Progress) -> grpcio::Service {
     let fails = server == 0;
     let lost = || status(RpcStatusCode::UNAVAILABLE, "stopping");
-    let (get_reached, watch_reached) = (reached.clone(), reached.clone());
-    let (tasks, gets, puts, watches) = (received.clone(), received.clone(), received.clone(), received.clone());
+    let get_reached = reached.clone();
+    let watch_reached = reached.clone();
+    let tasks = received.clone();
+    let gets = received.clone();
+    let puts = received.clone();
+    let watches = received.clone();
     Handlers::new()
         .unary(&SUBMIT_TASK, move |ctx, request, sink| {
             note(&tasks, server, request.get_request_id().to_owned());
@@ -64,7 +68,9 @@ fn handlers(server: usize, received: &Received, reached: &Progress) -> grpcio::S
             let reached = get_reached.clone();
             let answer = async move {
                 let content = content();
-                for (number, (offset, data, crc32c)) in chunks(&content, request.get_offset()).enumerate() {
+                for (number, (offset, data, crc32c)) in
+                    chunks(&content, request.get_offset()).enumerate()
+                {
                     if fails && number == 2 {
                         wait_for(&reached, offset);
                         let _ = sink.fail(status(RpcStatusCode::UNAVAILABLE, "stopping")).await;
@@ -99,7 +105,10 @@ fn handlers(server: usize, received: &Received, reached: &Progress) -> grpcio::S
                     assert_eq!(chunk.get_offset(), bytes.len() as u64);
                     bytes.extend_from_slice(chunk.get_data());
                 }
-                let response = PutArtifactResponse { digest: Sha256::digest(&bytes).to_vec(), ..Default::default() };
+                let response = PutArtifactResponse {
+                    digest: Sha256::digest(&bytes).to_vec(),
+                    ..Default::default()
+                };
                 let _ = sink.success(response).await;
             });
         })
@@ -116,7 +125,11 @@ fn handlers(server: usize, received: &Received, reached: &Progress) -> grpcio::S
                 for position in positions {
                     let mut response = WatchJobResponse { position, ..Default::default() };
                     let over = position == 40;
-                    response.mut_job().set_phase(if over { JobPhase::JOB_COMPLETED } else { JobPhase::JOB_RUNNING });
+                    response.mut_job().set_phase(if over {
+                        JobPhase::JOB_COMPLETED
+                    } else {
+                        JobPhase::JOB_RUNNING
+                    });
                     if sink.send((response, WriteFlags::default())).await.is_err() {
                         return;
                     }
@@ -139,12 +152,14 @@ fn pair() -> Pair {
 
 fn pair_with_timeout(timeout: Duration) -> Pair {
     let env = raftgrid_rpc::environment("test");
-    let (received, reached) = (Received::default(), Progress::default());
+    let received = Received::default();
+    let reached = Progress::default();
     let mut endpoints = Vec::new();
     let mut servers = Vec::new();
     for number in 0..2 {
         let (server, port) =
-            listen(&env, "127.0.0.1:0", vec![handlers(number, &received, &reached)]).expect("a free port");
+            listen(&env, "127.0.0.1:0", vec![handlers(number, &received, &reached)])
+                .expect("a free port");
         endpoints.push(format!("127.0.0.1:{port}"));
         servers.push(server);
     }
@@ -177,10 +192,14 @@ fn a_download_continues_at_the_same_byte_of_the_same_artifact() {
     let pair = pair();
     let mut target = Vec::new();
     let mut progress = |done, _| pair.reached.store(done, Ordering::SeqCst);
-    let head = pair.client.get_artifact("digits/model@latest", &mut target, &mut progress).expect("in two parts");
+    let head = pair
+        .client
+        .get_artifact("digits/model@latest", &mut target, &mut progress)
+        .expect("in two parts");
     assert!(target == content());
     assert_eq!((head.total_bytes, head.artifact_id.as_str()), (3_500_000, "77"));
-    let expected = [(0, "digits/model@latest 0".to_owned()), (1, format!("77 {}", 2 * 1024 * 1024))];
+    let expected =
+        [(0, "digits/model@latest 0".to_owned()), (1, format!("77 {}", 2 * 1024 * 1024))];
     assert_eq!(pair.received(), expected);
 }
 
@@ -189,7 +208,10 @@ fn an_upload_starts_again_on_another_endpoint_with_its_request_id() {
     let pair = pair();
     let upload = Upload { name: "code".to_owned(), kind: "bundle".to_owned(), ..Upload::default() };
     let mut source = std::io::Cursor::new(content());
-    let stored = pair.client.put_artifact(&upload, &mut source, &mut |_, _| {}).expect("the second server takes it");
+    let stored = pair
+        .client
+        .put_artifact(&upload, &mut source, &mut |_, _| {})
+        .expect("the second server takes it");
     assert_eq!(stored.get_digest(), Sha256::digest(content()).as_slice());
     let received = pair.received();
     assert_eq!((received.len(), &received[0].1), (2, &received[1].1));
@@ -203,7 +225,8 @@ fn a_watch_returns_each_change_once_although_a_server_fails() {
         pair.reached.store(position, Ordering::SeqCst);
         Ok(position)
     };
-    let positions: Result<Vec<u64>, ClientError> = pair.client.watch_job("digits", 0).map(position).collect();
+    let positions: Result<Vec<u64>, ClientError> =
+        pair.client.watch_job("digits", 0).map(position).collect();
     assert_eq!(positions.expect("no gap"), [10, 20, 30, 40]);
     assert_eq!(pair.received(), [(0, "0".to_owned()), (1, "20".to_owned())]);
 }
@@ -212,7 +235,8 @@ fn a_watch_returns_each_change_once_although_a_server_fails() {
 fn a_watch_survives_a_failure_in_a_round_that_is_longer_than_the_timeout() {
     let timeout = Duration::from_secs(3);
     let pair = pair_with_timeout(timeout);
-    let mut positions = pair.client.watch_job("digits", 0).map(|message| message.expect("no error").get_position());
+    let mut positions =
+        pair.client.watch_job("digits", 0).map(|message| message.expect("no error").get_position());
     assert_eq!((positions.next(), positions.next()), (Some(10), Some(20)));
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -251,7 +275,8 @@ fn a_replica_that_never_answers_does_not_hide_the_states_of_the_others() {
     };
     let servers: Vec<_> = (0..4).map(answer).collect();
     let (silent, _listener) = silent_server();
-    let endpoints = [silent].into_iter().chain(servers.iter().map(|(_, port)| format!("127.0.0.1:{port}")));
+    let endpoints =
+        [silent].into_iter().chain(servers.iter().map(|(_, port)| format!("127.0.0.1:{port}")));
     let client = Client::new(ClientConfig::new(endpoints)).expect("well-formed");
     let answered: Vec<_> = client.cluster_states().iter().map(|(_, state)| state.is_ok()).collect();
     assert_eq!(answered, [false, true, true, true, true]);
@@ -259,7 +284,8 @@ fn a_replica_that_never_answers_does_not_hide_the_states_of_the_others() {
 
 #[test]
 fn a_transfer_without_any_progress_ends_after_the_timeout_of_a_call() {
-    let config = ClientConfig { timeout: Duration::from_millis(200), ..ClientConfig::new(["127.0.0.1:1"]) };
+    let config =
+        ClientConfig { timeout: Duration::from_millis(200), ..ClientConfig::new(["127.0.0.1:1"]) };
     assert!(config.transfer_timeout > Duration::from_secs(600));
     let client = Client::new(config).expect("well-formed");
     let failure = client
@@ -273,9 +299,16 @@ fn a_transfer_without_any_progress_ends_after_the_timeout_of_a_call() {
 #[test]
 fn a_transfer_with_a_server_that_never_answers_ends_after_its_timeout() {
     let (endpoint, _listener) = silent_server();
-    let config = ClientConfig { transfer_timeout: Duration::from_millis(300), ..ClientConfig::new([endpoint]) };
+    let config = ClientConfig {
+        transfer_timeout: Duration::from_millis(300),
+        ..ClientConfig::new([endpoint])
+    };
     let client = Client::new(config).expect("well-formed");
-    let upload = client.put_artifact(&Upload::default(), &mut std::io::Cursor::new(content()), &mut |_, _| ());
+    let upload = client.put_artifact(
+        &Upload::default(),
+        &mut std::io::Cursor::new(content()),
+        &mut |_, _| (),
+    );
     assert!(upload.is_err());
     assert!(client.get_artifact("77", &mut Vec::new(), &mut |_, _| ()).is_err());
 }
@@ -301,8 +334,13 @@ fn a_transfer_waits_for_a_replica_that_answers_and_leaves_one_that_does_not() {
         });
     let (_server, port) = listen(&env, "127.0.0.1:0", vec![service.build()]).expect("a free port");
     let (silent, _listener) = silent_server();
-    let client = Client::new(ClientConfig::new([silent, format!("127.0.0.1:{port}")])).expect("well-formed");
-    let upload = client.put_artifact(&Upload::default(), &mut std::io::Cursor::new(content()), &mut |_, _| ());
+    let client =
+        Client::new(ClientConfig::new([silent, format!("127.0.0.1:{port}")])).expect("well-formed");
+    let upload = client.put_artifact(
+        &Upload::default(),
+        &mut std::io::Cursor::new(content()),
+        &mut |_, _| (),
+    );
     upload.expect("the second server stores it");
 }
 
@@ -330,29 +368,43 @@ fn a_download_waits_while_the_replica_prepares_a_large_artifact() {
         });
     let (_server, port) = listen(&env, "127.0.0.1:0", vec![service.build()]).expect("a free port");
     let mut config = ClientConfig::new([format!("127.0.0.1:{port}")]);
-    (config.first_chunk_timeout, config.timeout) = (Duration::from_millis(50), Duration::ZERO);
+    config.first_chunk_timeout = Duration::from_millis(50);
+    config.timeout = Duration::ZERO;
     config.attempt_timeout = Duration::from_secs(60);
-    let download = Client::new(config).expect("well-formed").get_artifact("77", &mut Vec::new(), &mut |_, _| ());
+    let download = Client::new(config).expect("well-formed").get_artifact(
+        "77",
+        &mut Vec::new(),
+        &mut |_, _| (),
+    );
     download.expect("the only attempt succeeds");
 }
 
 #[test]
 fn a_download_outlasts_its_timeout_while_the_replica_is_busy() {
-    let (env, calls) = (raftgrid_rpc::environment("test"), Progress::default());
+    let env = raftgrid_rpc::environment("test");
+    let calls = Progress::default();
     let service = Handlers::new().server_streaming(&GET_ARTIFACT, move |ctx, _, mut sink| {
         // The pauses between so many attempts are longer than the timeout.
         let is_busy = calls.fetch_add(1, Ordering::SeqCst) < 9;
         ctx.spawn(async move {
             if is_busy {
-                return drop(sink.fail(raftgrid_rpc::status::busy("another reader is first")).await);
+                return drop(
+                    sink.fail(raftgrid_rpc::status::busy("another reader is first")).await,
+                );
             }
             let _ = sink.send((ArtifactChunk::new(), WriteFlags::default())).await;
             let _ = sink.close().await;
         });
     });
     let (_server, port) = listen(&env, "127.0.0.1:0", vec![service.build()]).expect("a free port");
-    let config = ClientConfig { timeout: Duration::from_secs(1), ..ClientConfig::new([format!("127.0.0.1:{port}")]) };
-    Client::new(config).expect("well-formed").get_artifact("77", &mut Vec::new(), &mut |_, _| ()).expect("it waits");
+    let config = ClientConfig {
+        timeout: Duration::from_secs(1),
+        ..ClientConfig::new([format!("127.0.0.1:{port}")])
+    };
+    Client::new(config)
+        .expect("well-formed")
+        .get_artifact("77", &mut Vec::new(), &mut |_, _| ())
+        .expect("it waits");
 }
 
 /// A replica doesn't stop a computation when its caller gives up. So a second attempt would run at
@@ -366,7 +418,8 @@ fn a_slow_recomputation_is_requested_once() {
         note(&asked, 0, request.get_round().to_string());
         std::thread::spawn(move || {
             std::thread::sleep(Duration::from_millis(300));
-            let response = RecomputeRoundResponse { round: request.get_round(), ..Default::default() };
+            let response =
+                RecomputeRoundResponse { round: request.get_round(), ..Default::default() };
             // This fails only if the client has ended the call.
             let _ = block_on(sink.success(response));
         });
@@ -390,7 +443,9 @@ fn a_small_upload_is_a_unary_call_once_there_is_a_connection() {
         ctx.spawn(async move {
             let chunk = stream.next().await.expect("one chunk").expect("a chunk");
             while let Ok(Some(_)) = stream.try_next().await {}
-            if chunk.get_name() == "refused" || chunk.get_crc32c() != crc32c::crc32c(chunk.get_data()) {
+            if chunk.get_name() == "refused"
+                || chunk.get_crc32c() != crc32c::crc32c(chunk.get_data())
+            {
                 let _ = sink.fail(status(RpcStatusCode::INVALID_ARGUMENT, "refused")).await;
                 return;
             }
@@ -405,11 +460,16 @@ fn a_small_upload_is_a_unary_call_once_there_is_a_connection() {
     // Returns the digest of the bytes that the server has accepted, and the last progress.
     let put = |name: &str, length: usize| {
         let upload = Upload { name: name.to_owned(), ..Upload::default() };
-        let (mut source, mut sent) = (std::io::Cursor::new(&bytes[..length]), 0);
+        let mut source = std::io::Cursor::new(&bytes[..length]);
+        let mut sent = 0;
         let stored = client.put_artifact(&upload, &mut source, &mut |done, _| sent = done as usize);
         (stored.ok().map(|stored| stored.get_digest().to_vec()), sent)
     };
-    assert_eq!(put("refused", SMALL), (None, SMALL), "only a stream notices early that it can't connect");
+    assert_eq!(
+        put("refused", SMALL),
+        (None, SMALL),
+        "only a stream notices early that it can't connect"
+    );
     assert_eq!(put("refused", SMALL), (None, 0));
     assert_eq!(put("refused", SMALL + 1), (None, SMALL + 1));
     assert_eq!(put("code", SMALL), (Some(Sha256::digest(&bytes[..SMALL]).to_vec()), SMALL));

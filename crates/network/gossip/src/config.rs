@@ -31,7 +31,10 @@ pub enum GossipError {
     KeyFile { path: PathBuf, cause: io::Error },
     #[error("gossip can't announce {0:?}, because it is longer than {max} bytes", max = TEXT_BYTES_MAX)]
     TooLong(String),
-    #[error("failed to find the address of this machine for gossip; check --gossip-seeds, or set --gossip-addr to it")]
+    #[error(
+        "failed to find the address of this machine for gossip; check --gossip-seeds, or set \
+         --gossip-addr to it"
+    )]
     NoRoute,
     #[error("failed to start gossip on {address} (UDP): {cause}; check --gossip-addr")]
     Listen { address: String, cause: io::Error },
@@ -53,7 +56,8 @@ impl Config {
             }
         }
         let secret = match &self.key_file {
-            Some(path) => read_secret(path).map_err(|cause| GossipError::KeyFile { path: path.clone(), cause })?,
+            Some(path) => read_secret(path)
+                .map_err(|cause| GossipError::KeyFile { path: path.clone(), cause })?,
             None => Vec::new(),
         };
         Ok(Key::new(&secret, &self.cluster_name))
@@ -61,7 +65,8 @@ impl Config {
 }
 
 fn is_loopback(address: &str) -> bool {
-    address.starts_with("localhost:") || address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback())
+    address.starts_with("localhost:")
+        || address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback())
 }
 
 fn read_secret(path: &Path) -> io::Result<Vec<u8>> {
@@ -85,11 +90,16 @@ mod tests {
     fn addresses_other_than_loopback_need_a_long_key() {
         let file = tempfile::NamedTempFile::new().expect("a file");
         let checked = |listen: &str, seed: &str, key_file: Option<&Path>| {
-            let (listen, seeds) = (Some(listen.to_owned()), vec![seed.to_owned()]);
-            Config { listen, seeds, key_file: key_file.map(Path::to_owned), ..Config::default() }.check()
+            let listen = Some(listen.to_owned());
+            let seeds = vec![seed.to_owned()];
+            Config { listen, seeds, key_file: key_file.map(Path::to_owned), ..Config::default() }
+                .check()
         };
         assert!(checked("[::1]:0", "localhost:1", None).is_ok());
-        assert!(matches!(checked("0.0.0.0:1", "127.0.0.1:1", None), Err(GossipError::KeyNeeded(_))));
+        assert!(matches!(
+            checked("0.0.0.0:1", "127.0.0.1:1", None),
+            Err(GossipError::KeyNeeded(_))
+        ));
         assert!(matches!(checked("127.0.0.1:1", "seed:1", None), Err(GossipError::KeyNeeded(_))));
         assert!(matches!(checked("127.0.0.1:1", "seed", None), Err(GossipError::Address(_))));
         for (length, is_valid) in [(SECRET_BYTES_MIN - 1, false), (SECRET_BYTES_MIN, true)] {

@@ -6,7 +6,8 @@ use std::time::Duration;
 pub(crate) const DATAGRAM_BYTES_MAX: usize = 1_400;
 /// Bytes of an address or a cluster id. The largest header has three members, and must fit.
 pub(crate) const TEXT_BYTES_MAX: usize = 128;
-/// Members that are remembered, including those that are down. The last datagram may add a few more.
+/// Members that are remembered, including those that are down. The last datagram may add a few
+/// more.
 pub(crate) const MEMBERS_MAX: usize = 4_096;
 /// Further members that are remembered if they are replicas. Also the most that are reported.
 pub(crate) const REPLICAS_MAX: usize = 64;

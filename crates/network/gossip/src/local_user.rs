@@ -38,6 +38,9 @@ mod tests {
 
         let from = SocketAddr::from(([127, 0, 0, 127], 255));
         let table = |uid: u32| format!("1: 7F00007F:00FF 00000000:0000 07 0:0 00:0 0 {uid} 0 9");
-        assert_eq!([0, 1000, 1001].map(|uid| belongs_to(&table(uid), from, 1000)), [true, true, false]);
+        assert_eq!(
+            [0, 1000, 1001].map(|uid| belongs_to(&table(uid), from, 1000)),
+            [true, true, false]
+        );
     }
 }

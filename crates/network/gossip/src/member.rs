@@ -23,8 +23,8 @@ pub enum Role {
 pub struct Member {
     /// Where it receives datagrams. A replica that moves becomes another member.
     pub address: SocketAddr,
-    /// Starts as the Unix time in milliseconds, so it rises with each restart. It also rises when the
-    /// member returns after others declared it down.
+    /// Starts as the Unix time in milliseconds, so it rises with each restart. It also rises when
+    /// the member returns after others declared it down.
     pub generation: u64,
     pub role: Role,
 }

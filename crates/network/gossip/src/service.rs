@@ -13,7 +13,9 @@ use raftgrid_telemetry::{Counter, Gauge, Registry};
 use slog::{Logger, info, warn};
 
 use crate::config::{Config, GossipError};
-use crate::limits::{CLUSTER_POLL_INTERVAL, DATAGRAM_BYTES_MAX, REFUSAL_LOG_INTERVAL, TEXT_BYTES_MAX, TICK};
+use crate::limits::{
+    CLUSTER_POLL_INTERVAL, DATAGRAM_BYTES_MAX, REFUSAL_LOG_INTERVAL, TEXT_BYTES_MAX, TICK,
+};
 use crate::local_user::is_same_user;
 use crate::member::{Member, Replica, Role};
 use crate::node::{Node, Refusal};
@@ -40,21 +42,32 @@ pub struct Gossip {
 
 impl Gossip {
     /// Opens the port. Doesn't wait for other members.
-    pub fn start(config: &Config, role: Role, registry: &Registry, logger: &Logger) -> Result<Self, GossipError> {
+    pub fn start(
+        config: &Config,
+        role: Role,
+        registry: &Registry,
+        logger: &Logger,
+    ) -> Result<Self, GossipError> {
         let key = config.checked_key()?;
         check_role(&role)?;
         let listen = match &config.listen {
             Some(listen) => listen.clone(),
-            None => SocketAddr::new(route_to(&config.seeds).ok_or(GossipError::NoRoute)?, 0).to_string(),
+            None => {
+                SocketAddr::new(route_to(&config.seeds).ok_or(GossipError::NoRoute)?, 0).to_string()
+            }
         };
         let failed = |cause: io::Error| GossipError::Listen { address: listen.clone(), cause };
         let socket = UdpSocket::bind(listen.as_str()).map_err(failed)?;
         socket.set_read_timeout(Some(TICK)).map_err(failed)?;
-        let address = announced_address(socket.local_addr().map_err(failed)?, &role, &config.seeds)?;
+        let address =
+            announced_address(socket.local_addr().map_err(failed)?, &role, &config.seeds)?;
         let time = raftgrid_os::clock::unix_time();
         let own = Member { address, generation: time.as_millis() as u64, role };
-        let members = |kind| registry.gauge("raftgrid_gossip_members_count", "Other members.", &[("kind", kind)]);
-        let (directory, stop) = (Directory::default(), Arc::new(AtomicBool::new(false)));
+        let members = |kind| {
+            registry.gauge("raftgrid_gossip_members_count", "Other members.", &[("kind", kind)])
+        };
+        let directory = Directory::default();
+        let stop = Arc::new(AtomicBool::new(false));
         let service = Service {
             node: Node::new(own, key, time.as_nanos() as u64),
             socket,
@@ -63,12 +76,18 @@ impl Gossip {
             directory: directory.clone(),
             replicas: members("replica"),
             workers: members("worker"),
-            refused: registry.counter("raftgrid_gossip_refused_total", "Datagrams that were dropped.", &[]),
+            refused: registry.counter(
+                "raftgrid_gossip_refused_total",
+                "Datagrams that were dropped.",
+                &[],
+            ),
             last_refusal_logged: None,
             logger: logger.clone(),
         };
         let stopped = stop.clone();
-        let thread = std::thread::Builder::new().name("gossip".to_owned()).spawn(move || service.run(&stopped));
+        let thread = std::thread::Builder::new()
+            .name("gossip".to_owned())
+            .spawn(move || service.run(&stopped));
         let thread = Some(thread.map_err(failed)?);
         info!(logger, "gossip started"; "gossip_addr" => %address);
         Ok(Self { directory, stop, thread })
@@ -78,8 +97,8 @@ impl Gossip {
         self.directory.clone()
     }
 
-    /// Waits until the replicas that gossip has found name one cluster. A false id does no harm: the
-    /// real cluster then refuses a joining replica, which has no data and no vote.
+    /// Waits until the replicas that gossip has found name one cluster. A false id does no harm:
+    /// the real cluster then refuses a joining replica, which has no data and no vote.
     pub fn wait_for_cluster_id(&self, logger: &Logger) -> String {
         info!(logger, "waiting until gossip finds the cluster to join");
         let mut warned = false;
@@ -89,7 +108,11 @@ impl Gossip {
             let mut ids: BTreeSet<String> = ids.filter(|id| !id.is_empty()).collect();
             if ids.len() > 1 {
                 if !std::mem::replace(&mut warned, true) {
-                    warn!(logger, "gossip has found several clusters; choose one with --cluster-id"; "clusters" => ?ids);
+                    warn!(
+                        logger,
+                        "gossip has found several clusters; choose one with --cluster-id";
+                        "clusters" => ?ids
+                    );
                 }
             } else if let Some(id) = ids.pop_first() {
                 return id;
@@ -131,7 +154,11 @@ fn route_to(seeds: &[String]) -> Option<IpAddr> {
     // `localhost` has both kinds of address, and replicas listen on IPv4 by default.
     seeds.sort_by_key(SocketAddr::is_ipv6);
     seeds.into_iter().find_map(|seed| {
-        let any = if seed.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
+        let any = if seed.is_ipv4() {
+            IpAddr::V4(Ipv4Addr::UNSPECIFIED)
+        } else {
+            IpAddr::V6(Ipv6Addr::UNSPECIFIED)
+        };
         let socket = UdpSocket::bind((any, 0)).ok()?;
         socket.connect(seed).ok()?;
         Some(socket.local_addr().ok()?.ip())
@@ -139,7 +166,11 @@ fn route_to(seeds: &[String]) -> Option<IpAddr> {
 }
 
 /// Returns where other members reach a socket that is bound to `bound`.
-fn announced_address(bound: SocketAddr, role: &Role, seeds: &[String]) -> Result<SocketAddr, GossipError> {
+fn announced_address(
+    bound: SocketAddr,
+    role: &Role,
+    seeds: &[String],
+) -> Result<SocketAddr, GossipError> {
     if !bound.ip().is_unspecified() {
         return Ok(bound);
     }
@@ -147,7 +178,10 @@ fn announced_address(bound: SocketAddr, role: &Role, seeds: &[String]) -> Result
         Role::Replica(own) => resolve(std::slice::from_ref(&own.raft_address)),
         Role::Worker => Vec::new(),
     };
-    let ip = of_raft.iter().map(SocketAddr::ip).find(|ip| !ip.is_unspecified() && (ip.is_ipv4() || bound.is_ipv6()));
+    let ip = of_raft
+        .iter()
+        .map(SocketAddr::ip)
+        .find(|ip| !ip.is_unspecified() && (ip.is_ipv4() || bound.is_ipv6()));
     Ok(SocketAddr::new(ip.or_else(|| route_to(seeds)).ok_or(GossipError::NoRoute)?, bound.port()))
 }
 
@@ -167,7 +201,8 @@ struct Service {
 
 impl Service {
     fn run(mut self, stop: &AtomicBool) {
-        let (started, mut next_tick) = (Instant::now(), Duration::ZERO);
+        let started = Instant::now();
+        let mut next_tick = Duration::ZERO;
         // A longer datagram is cut, and then has a wrong signature.
         let mut buffer = [0; DATAGRAM_BYTES_MAX];
         while !stop.load(Ordering::SeqCst) {
@@ -187,8 +222,11 @@ impl Service {
     }
 
     fn tick(&mut self, now: Duration) {
-        let (seeds, own) = (&self.config.seeds, self.address);
-        self.node.tick(now, || resolve(seeds).into_iter().filter(|seed| seed.is_ipv4() == own.is_ipv4()).collect());
+        let seeds = &self.config.seeds;
+        let own = self.address;
+        self.node.tick(now, || {
+            resolve(seeds).into_iter().filter(|seed| seed.is_ipv4() == own.is_ipv4()).collect()
+        });
         let replicas = self.node.replicas();
         self.replicas.set(replicas.len() as f64);
         self.workers.set(self.node.workers() as f64);
@@ -197,7 +235,8 @@ impl Service {
 
     fn receive(&mut self, now: Duration, from: SocketAddr, datagram: &[u8]) {
         let is_admitted = self.config.key_file.is_some() || is_same_user(from);
-        let received = if is_admitted { self.node.receive(now, datagram) } else { Err(Refusal::OtherUser) };
+        let received =
+            if is_admitted { self.node.receive(now, datagram) } else { Err(Refusal::OtherUser) };
         let Err(refusal) = received else { return };
         self.refused.inc();
         if self.last_refusal_logged.is_none_or(|last| last.elapsed() >= REFUSAL_LOG_INTERVAL) {

@@ -29,7 +29,11 @@ pub(crate) struct Wire {
 impl Codec<Member> for Wire {
     type Error = WireError;
 
-    fn encode_header(&mut self, header: &Header<Member>, buf: impl BufMut) -> Result<(), WireError> {
+    fn encode_header(
+        &mut self,
+        header: &Header<Member>,
+        buf: impl BufMut,
+    ) -> Result<(), WireError> {
         let (kind, probe, third) = match &header.message {
             Message::Ping(probe) => (0, *probe, None),
             Message::Ack(probe) => (1, *probe, None),
@@ -52,8 +56,11 @@ impl Codec<Member> for Wire {
     }
 
     fn decode_header(&mut self, mut buf: impl Buf) -> Result<Header<Member>, WireError> {
-        let (kind, probe_number, src_incarnation) = (buf.try_get_u8()?, buf.try_get_u8()?, buf.try_get_u16()?);
-        let (src, mut dst) = (get_member(&mut buf)?, get_member(&mut buf)?);
+        let kind = buf.try_get_u8()?;
+        let probe_number = buf.try_get_u8()?;
+        let src_incarnation = buf.try_get_u16()?;
+        let src = get_member(&mut buf)?;
+        let mut dst = get_member(&mut buf)?;
         let message = match kind {
             0 => Message::Ping(probe_number),
             1 => Message::Ack(probe_number),
@@ -136,11 +143,14 @@ fn get_member(buf: &mut impl Buf) -> Result<Member, WireError> {
         6 => IpAddr::from(buf.try_get_u128()?.to_be_bytes()),
         _ => return Err(WireError),
     };
-    let (port, generation) = (buf.try_get_u16()?, buf.try_get_u64()?);
+    let port = buf.try_get_u16()?;
+    let generation = buf.try_get_u64()?;
     let role = match buf.try_get_u64()? {
         0 => Role::Worker,
         node_id => {
-            let (cluster_id, raft_address, client_address) = (get_text(buf)?, get_text(buf)?, get_text(buf)?);
+            let cluster_id = get_text(buf)?;
+            let raft_address = get_text(buf)?;
+            let client_address = get_text(buf)?;
             // gRPC would also dial `unix:/path` or `dns://server/name`.
             if !is_destination(&raft_address) || !is_destination(&client_address) {
                 return Err(WireError);
@@ -164,7 +174,11 @@ pub(crate) fn is_destination(text: &str) -> bool {
 
 /// Whether `text` is host:port.
 pub(crate) fn is_address(text: &str) -> bool {
-    let is_name = |host: &str| !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
+    let is_name = |host: &str| {
+        !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
+    };
     text.parse::<SocketAddr>().is_ok()
-        || text.rsplit_once(':').is_some_and(|(host, port)| is_name(host) && port.parse::<u16>().is_ok())
+        || text
+            .rsplit_once(':')
+            .is_some_and(|(host, port)| is_name(host) && port.parse::<u16>().is_ok())
 }

@@ -32,7 +32,10 @@ where
         let _client = client;
         let Some(answer) = answers.try_next().await? else {
             let why = "the call ended without a response".to_owned();
-            return Err(Error::RpcFailure(RpcStatus::with_message(RpcStatusCode::UNAVAILABLE, why)));
+            return Err(Error::RpcFailure(RpcStatus::with_message(
+                RpcStatusCode::UNAVAILABLE,
+                why,
+            )));
         };
         // The status follows the message. Dropping the call before it arrives would cancel it.
         while answers.try_next().await?.is_some() {}

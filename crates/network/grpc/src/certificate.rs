@@ -81,18 +81,23 @@ pub(crate) fn check(
     let certificate_error = |cause| (TlsFile::Certificate, cause);
     let chain = certificates(certificate).map_err(certificate_error)?;
     let (leaf, intermediates) = chain.split_first().expect("there is at least one");
-    let leaf = EndEntityCert::try_from(leaf).map_err(|error| certificate_error(CertificateError::Unusable(error)))?;
-    let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| (TlsFile::Key, CertificateError::NoKey))?;
+    let leaf = EndEntityCert::try_from(leaf)
+        .map_err(|error| certificate_error(CertificateError::Unusable(error)))?;
+    let key =
+        PrivateKeyDer::from_pem_slice(key).map_err(|_| (TlsFile::Key, CertificateError::NoKey))?;
     if !key_matches(&key, &leaf) {
         return Err((TlsFile::Key, CertificateError::OtherKey));
     }
     let now = UnixTime::now();
     // Replicas use the certificate both as server and as client.
     for usage in [KeyUsage::server_auth(), KeyUsage::client_auth()] {
-        verify(&leaf, &anchors, intermediates, now, usage).map_err(|error| certificate_error(error.into()))?;
+        verify(&leaf, &anchors, intermediates, now, usage)
+            .map_err(|error| certificate_error(error.into()))?;
     }
     let names: Vec<String> = leaf.valid_dns_names().map(str::to_owned).collect();
-    if let Some(name) = required.iter().find(|name| !names.iter().any(|own| own.eq_ignore_ascii_case(name))) {
+    if let Some(name) =
+        required.iter().find(|name| !names.iter().any(|own| own.eq_ignore_ascii_case(name)))
+    {
         let has = if names.is_empty() { "no name".to_owned() } else { names.join(", ") };
         return Err(certificate_error(CertificateError::OtherName { name: name.clone(), has }));
     }
@@ -130,11 +135,24 @@ fn verify(
     at: UnixTime,
     usage: KeyUsage,
 ) -> Result<(), Error> {
-    leaf.verify_for_usage(webpki::ALL_VERIFICATION_ALGS, anchors, intermediates, at, usage, None, None).map(|_| ())
+    leaf.verify_for_usage(
+        webpki::ALL_VERIFICATION_ALGS,
+        anchors,
+        intermediates,
+        at,
+        usage,
+        None,
+        None,
+    )
+    .map(|_| ())
 }
 
 /// Returns when the first certificate of the chain expires.
-fn expires(leaf: &EndEntityCert<'_>, anchors: &[TrustAnchor<'_>], intermediates: &[CertificateDer<'_>]) -> u64 {
+fn expires(
+    leaf: &EndEntityCert<'_>,
+    anchors: &[TrustAnchor<'_>],
+    intermediates: &[CertificateDer<'_>],
+) -> u64 {
     let at = UnixTime::since_unix_epoch(std::time::Duration::from_secs(NO_EXPIRY_UNIX_S));
     match verify(leaf, anchors, intermediates, at, KeyUsage::server_auth()) {
         Err(Error::CertExpired { not_after, .. }) => not_after.as_secs(),
@@ -161,9 +179,9 @@ impl From<Error> for CertificateError {
 fn key_matches(key: &PrivateKeyDer<'_>, leaf: &EndEntityCert<'_>) -> bool {
     let public = match key {
         PrivateKeyDer::Pkcs8(key) => pkcs8_public(key.secret_pkcs8_der()),
-        PrivateKeyDer::Pkcs1(key) => {
-            RsaKeyPair::from_der(key.secret_pkcs1_der()).ok().map(|pair| pair.public_key().as_ref().to_vec())
-        }
+        PrivateKeyDer::Pkcs1(key) => RsaKeyPair::from_der(key.secret_pkcs1_der())
+            .ok()
+            .map(|pair| pair.public_key().as_ref().to_vec()),
         _ => None,
     };
     // The subject public key info ends with the bits of the public key.

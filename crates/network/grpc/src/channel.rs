@@ -13,8 +13,8 @@ use crate::tls::{Tls, Trust};
 /// Largest message, in bytes. Clients and servers refuse larger ones.
 pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
 
-/// Silence after which a quiet connection is pinged. It is longer than the time between two heartbeats of a
-/// worker.
+/// Silence after which a quiet connection is pinged. It is longer than the time between two
+/// heartbeats of a worker.
 pub const QUIET_TIME: Duration = Duration::from_secs(75);
 
 /// Maximum number of completion threads of an environment. More threads mostly wake each other,
@@ -108,7 +108,11 @@ pub fn bulk_channel_to(env: &Arc<Environment>, address: &str, proof: Option<Proo
 
 /// Like `bulk_channel_to`, but it takes a minute to notice a replica that hangs. So a short outage
 /// doesn't end a long transfer.
-pub fn patient_channel_to(env: &Arc<Environment>, address: &str, proof: Option<Proof<'_>>) -> Channel {
+pub fn patient_channel_to(
+    env: &Arc<Environment>,
+    address: &str,
+    proof: Option<Proof<'_>>,
+) -> Channel {
     proved(slow_link_options(env), proof).connect(address)
 }
 
@@ -121,25 +125,31 @@ pub fn api_channel(env: &Arc<Environment>, address: &str, trust: Option<&Trust>)
     trusted(proxied(client_options(env), address), trust).connect(address)
 }
 
-/// Like `api_channel`, for a caller that notices by itself when the server hangs. An open call causes hardly
-/// any pings. The connection still ends if the server's kernel acknowledges no data for two seconds.
+/// Like `api_channel`, for a caller that notices by itself when the server hangs. An open call
+/// causes hardly any pings. The connection still ends if the server's kernel acknowledges no data
+/// for two seconds.
 pub fn quiet_api_channel(env: &Arc<Environment>, address: &str, trust: Option<&Trust>) -> Channel {
-    trusted(proxied(client_options(env).keepalive_time(QUIET_TIME), address), trust).connect(address)
+    trusted(proxied(client_options(env).keepalive_time(QUIET_TIME), address), trust)
+        .connect(address)
 }
 
-/// Like `bulk_channel`, with `trust` as in `api_channel`. On a slow link, a ping waits long behind the
-/// data of a transfer. So this connection takes a minute to notice a server that hangs.
+/// Like `bulk_channel`, with `trust` as in `api_channel`. On a slow link, a ping waits long behind
+/// the data of a transfer. So this connection takes a minute to notice a server that hangs.
 pub fn bulk_api_channel(env: &Arc<Environment>, address: &str, trust: Option<&Trust>) -> Channel {
     trusted(proxied(slow_link_options(env), address), trust).connect(address)
 }
 
 pub fn slow_link_options(env: &Arc<Environment>) -> ChannelBuilder {
-    bulk_options(env).keepalive_time(Duration::from_secs(10)).keepalive_timeout(Duration::from_secs(50))
+    bulk_options(env)
+        .keepalive_time(Duration::from_secs(10))
+        .keepalive_timeout(Duration::from_secs(50))
 }
 
 fn proxied(options: ChannelBuilder, address: &str) -> ChannelBuilder {
     match (!is_loopback(address)).then(|| CString::new(proxy::find(address)?).ok()).flatten() {
-        Some(url) => options.enable_http_proxy(true).raw_cfg_string(option_name("grpc.http_proxy"), url),
+        Some(url) => {
+            options.enable_http_proxy(true).raw_cfg_string(option_name("grpc.http_proxy"), url)
+        }
         None => options,
     }
 }

@@ -28,7 +28,8 @@ struct Watcher {
 /// Logs gRPC's errors to `logger`, each once, and calls `handshake_failed` for every incoming
 /// connection that fails in the handshake. Only the first call in a process has an effect.
 pub fn watch(logger: Logger, handshake_failed: impl Fn() + Send + Sync + 'static) {
-    let watcher = Watcher { logger, handshake_failed: Box::new(handshake_failed), logged: Mutex::default() };
+    let watcher =
+        Watcher { logger, handshake_failed: Box::new(handshake_failed), logged: Mutex::default() };
     if log::set_boxed_logger(Box::new(watcher)).is_ok() {
         // gRPC logs failed handshakes at this level.
         log::set_max_level(LevelFilter::Debug);
@@ -40,7 +41,8 @@ pub fn watch(logger: Logger, handshake_failed: impl Fn() + Send + Sync + 'static
 /// log, which reports the errors of its calls itself.
 pub fn silence() {
     if std::env::var_os("GRPC_VERBOSITY").is_none() {
-        // With the level `Off`, gRPC would keep its own output. No logger is set, so the lines vanish.
+        // With the level `Off`, gRPC would keep its own output. No logger is set, so the lines
+        // vanish.
         log::set_max_level(LevelFilter::Error);
         grpcio::redirect_log();
     }
@@ -64,7 +66,9 @@ impl Log for Watcher {
             return;
         }
         let line = record.args().to_string();
-        if let Some(why) = line.strip_prefix(HANDSHAKE_FAILED).filter(|_| is_from_file(record, SERVER_FILE)) {
+        if let Some(why) =
+            line.strip_prefix(HANDSHAKE_FAILED).filter(|_| is_from_file(record, SERVER_FILE))
+        {
             (self.handshake_failed)();
             let why = explained(why);
             if self.is_new(&why) {
@@ -101,9 +105,15 @@ pub fn explained(why: &str) -> String {
             "the other end's certificate has expired, or this replica does not trust its authority",
         ),
         ("UNKNOWN_CA", "the other end does not trust the authority of this replica's certificate"),
-        ("ALERT_CERTIFICATE_EXPIRED", "this replica's certificate has expired, as the other end sees it"),
+        (
+            "ALERT_CERTIFICATE_EXPIRED",
+            "this replica's certificate has expired, as the other end sees it",
+        ),
         ("CERTIFICATE_REQUIRED", "the other end asks for a certificate"),
-        ("Socket closed", "the other end closes new connections; has one of the two tls.cert, and the other not?"),
+        (
+            "Socket closed",
+            "the other end closes new connections; has one of the two tls.cert, and the other not?",
+        ),
         ("Peer name", "the other end's certificate is that of another replica"),
         ("Hostname Verification", "the other end's certificate is that of another replica"),
     ];
@@ -119,10 +129,13 @@ mod tests {
 
     #[test]
     fn usual_errors_are_explained_without_their_time() {
-        let why =
-            "UNKNOWN:error:1000012e:SSL routines:OPENSSL_internal:WRONG_VERSION_NUMBER {created_time:\"2026-01-01\"}";
+        let why = "UNKNOWN:error:1000012e:SSL routines:OPENSSL_internal:WRONG_VERSION_NUMBER \
+                   {created_time:\"2026-01-01\"}";
         let explained = explained(why);
-        assert!(explained.starts_with("one end speaks TLS") && !explained.contains("2026"), "{explained}");
+        assert!(
+            explained.starts_with("one end speaks TLS") && !explained.contains("2026"),
+            "{explained}"
+        );
         assert_eq!(super::explained("anything else {x:1}"), "anything else");
     }
 }

@@ -54,13 +54,17 @@ pub enum NotSameUser {
 impl SameUser {
     /// `address` is the host:port of the port. Fails if it can't be resolved.
     pub fn at(address: &str) -> io::Result<Self> {
-        Ok(Self { local: address.to_socket_addrs()?.collect(), uid: rustix::process::geteuid().as_raw() })
+        Ok(Self {
+            local: address.to_socket_addrs()?.collect(),
+            uid: rustix::process::geteuid().as_raw(),
+        })
     }
 
     /// Fails if the connection from `peer` isn't admitted.
     pub fn check(&self, peer: SocketAddr) -> Result<(), NotSameUser> {
         let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
-        // The port has one address of each family. A connection to any other address proves nothing.
+        // The port has one address of each family. A connection to any other address proves
+        // nothing.
         let local = self.local.iter().find(|local| local.is_ipv4() == peer.is_ipv4());
         let owner = local.map_or(Ok(None), |local| owner(peer, *local));
         match owner.map_err(NotSameUser::LookUp)? {
@@ -87,14 +91,18 @@ pub fn peer_address(peer: &str) -> Option<SocketAddr> {
 
 /// Returns the user of the socket at `from` that is connected to `to`.
 ///
-/// Only an established socket with an inode counts. The kernel reports user 0 for one that is closing,
-/// and it returns a listening socket at `from` if there is no connection.
+/// Only an established socket with an inode counts. The kernel reports user 0 for one that is
+/// closing, and it returns a listening socket at `from` if there is no connection.
 fn owner(from: SocketAddr, to: SocketAddr) -> io::Result<Option<u32>> {
     match ask_netlink(from, to) {
         // Some sandboxes have no socket diagnostics.
-        Err(Errno::PROTONOSUPPORT | Errno::AFNOSUPPORT | Errno::OPNOTSUPP | Errno::PERM | Errno::ACCESS) => {
-            read_proc(from, to)
-        }
+        Err(
+            Errno::PROTONOSUPPORT
+            | Errno::AFNOSUPPORT
+            | Errno::OPNOTSUPP
+            | Errno::PERM
+            | Errno::ACCESS,
+        ) => read_proc(from, to),
         answer => Ok(answer?),
     }
 }
@@ -105,7 +113,8 @@ fn ask_netlink(from: SocketAddr, to: SocketAddr) -> Result<Option<u32>, Errno> {
         // After an error the socket is dropped, because it could hold the reply to this request.
         let socket = kept.take().map_or_else(open_netlink, Ok)?;
         rustix::net::send(&socket, &request(from, to), SendFlags::empty())?;
-        // The kernel replies before `send` returns. Only privileged processes can write to this socket.
+        // The kernel replies before `send` returns. Only privileged processes can write to this
+        // socket.
         let (length, _) = rustix::net::recv(&socket, &mut reply[..], RecvFlags::DONTWAIT)?;
         *kept = Some(socket);
         Ok::<_, Errno>(length)
@@ -117,24 +126,34 @@ fn ask_netlink(from: SocketAddr, to: SocketAddr) -> Result<Option<u32>, Errno> {
             let is_open = reply[STATE_AT] == TCP_ESTABLISHED && word(INODE_AT) != [0; 4];
             Ok(is_open.then(|| u32::from_ne_bytes(word(UID_AT))))
         }
-        // "Not found" is also the reply of a kernel without the module tcp_diag, for every connection.
+        // "Not found" is also the reply of a kernel without the module tcp_diag, for every
+        // connection.
         NLMSG_ERROR if TCP_DIAG_WORKS.load(Ordering::Relaxed) => Ok(None),
         _ => Err(Errno::OPNOTSUPP),
     }
 }
 
 fn open_netlink() -> Result<OwnedFd, Errno> {
-    rustix::net::socket_with(AddressFamily::NETLINK, SocketType::DGRAM, SocketFlags::CLOEXEC, Some(netlink::SOCK_DIAG))
+    rustix::net::socket_with(
+        AddressFamily::NETLINK,
+        SocketType::DGRAM,
+        SocketFlags::CLOEXEC,
+        Some(netlink::SOCK_DIAG),
+    )
 }
 
-/// Encodes a `struct inet_diag_req_v2` for one socket. It also finds an IPv6 socket with IPv4 addresses.
+/// Encodes a `struct inet_diag_req_v2` for one socket. It also finds an IPv6 socket with IPv4
+/// addresses.
 fn request(from: SocketAddr, to: SocketAddr) -> Vec<u8> {
     let family = if from.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
     let address = |ip: IpAddr| match ip {
         IpAddr::V4(ip) => [&ip.octets()[..], &[0; 12]].concat(),
         IpAddr::V6(ip) => ip.octets().to_vec(),
     };
-    let (sequence_and_sender, any_state, any_interface, no_cookie) = ([0; 8], [0xff; 4], [0; 4], [0xff; 8]);
+    let sequence_and_sender = [0; 8];
+    let any_state = [0xff; 4];
+    let any_interface = [0; 4];
+    let no_cookie = [0xff; 8];
     [
         &REQUEST_BYTES.to_ne_bytes()[..],
         &SOCK_DIAG_BY_FAMILY.to_ne_bytes(),
@@ -154,23 +173,29 @@ fn request(from: SocketAddr, to: SocketAddr) -> Vec<u8> {
 
 /// Like `owner`, but reads all sockets of the machine, which takes milliseconds.
 fn read_proc(from: SocketAddr, to: SocketAddr) -> io::Result<Option<u32>> {
-    let tables =
-        std::fs::read_to_string("/proc/net/tcp")? + &std::fs::read_to_string("/proc/net/tcp6").unwrap_or_default();
+    let tables = std::fs::read_to_string("/proc/net/tcp")?
+        + &std::fs::read_to_string("/proc/net/tcp6").unwrap_or_default();
     Ok(tables.lines().find_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().take(10).collect();
-        let [_, source, destination, state, _, _, _, uid, _, inode] = fields[..] else { return None };
+        let [_, source, destination, state, _, _, _, uid, _, inode] = fields[..] else {
+            return None;
+        };
         let established = u8::from_str_radix(state, 16) == Ok(TCP_ESTABLISHED) && inode != "0";
-        (established && proc_address(source)? == from && proc_address(destination)? == to).then(|| uid.parse().ok())?
+        (established && proc_address(source)? == from && proc_address(destination)? == to)
+            .then(|| uid.parse().ok())?
     }))
 }
 
 /// Parses `ADDRESS:PORT`. The address consists of 32-bit words in the machine's byte order.
 fn proc_address(text: &str) -> Option<SocketAddr> {
     let (address, port) = text.split_once(':')?;
-    let word = |at: usize| u32::from_str_radix(address.get(at..at + 8)?, 16).ok().map(u32::to_ne_bytes);
+    let word =
+        |at: usize| u32::from_str_radix(address.get(at..at + 8)?, 16).ok().map(u32::to_ne_bytes);
     let ip = match address.len() {
         8 => IpAddr::from(word(0)?),
-        _ => IpAddr::from(<[u8; 16]>::try_from([word(0)?, word(8)?, word(16)?, word(24)?].concat()).ok()?),
+        _ => IpAddr::from(
+            <[u8; 16]>::try_from([word(0)?, word(8)?, word(16)?, word(24)?].concat()).ok()?,
+        ),
     };
     Some(SocketAddr::new(ip.to_canonical(), u16::from_str_radix(port, 16).ok()?))
 }
@@ -188,9 +213,14 @@ mod tests {
         let to = listener.local_addr().expect("it is bound");
         let client = TcpStream::connect(to).expect("it listens");
         let (_accepted, from) = listener.accept().expect("it has connected");
-        let owners = |from, to| [owner, read_proc].map(|find| find(from, to).expect("the kernel answers"));
+        let owners =
+            |from, to| [owner, read_proc].map(|find| find(from, to).expect("the kernel answers"));
         assert_eq!(owners(from, to), [Some(own); 2]);
-        assert_eq!(owners(to, "127.0.0.1:1".parse().expect("valid")), [None; 2], "a listener is no connection");
+        assert_eq!(
+            owners(to, "127.0.0.1:1".parse().expect("valid")),
+            [None; 2],
+            "a listener is no connection"
+        );
         drop(client);
         assert_eq!(owners(from, to), [None; 2], "a closing socket doesn't belong to root");
     }

@@ -8,6 +8,9 @@ const fn marshaller<T: Message>() -> Marshaller<T> {
 }
 
 /// Returns a method with these message types at this path.
-pub const fn at<Req: Message, Resp: Message>(ty: MethodType, name: &'static str) -> Method<Req, Resp> {
+pub const fn at<Req: Message, Resp: Message>(
+    ty: MethodType,
+    name: &'static str,
+) -> Method<Req, Resp> {
     Method { ty, name, req_mar: marshaller(), resp_mar: marshaller() }
 }

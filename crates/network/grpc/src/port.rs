@@ -4,7 +4,9 @@ use std::ffi::CString;
 use std::sync::Arc;
 use std::time::Duration;
 
-use grpcio::{ChannelBuilder, Environment, ResourceQuota, Server, ServerBuilder, ServerCredentials};
+use grpcio::{
+    ChannelBuilder, Environment, ResourceQuota, Server, ServerBuilder, ServerCredentials,
+};
 
 use crate::channel::{option_name, options};
 use crate::tls::{Callers, Tls};
@@ -18,7 +20,10 @@ pub const STREAMS_PER_CONNECTION_MAX: i32 = 10_000;
 
 /// A port couldn't be opened.
 #[derive(Debug, thiserror::Error)]
-#[error("failed to listen on {address}: {cause}; choose another address, or stop the program that uses this one")]
+#[error(
+    "failed to listen on {address}: {cause}; choose another address, or stop the program that \
+     uses this one"
+)]
 pub struct ListenError {
     /// host:port.
     pub address: String,
@@ -31,7 +36,7 @@ pub struct Limits {
     pub streams_max: i32,
     /// Above this memory for the whole port, gRPC ends calls at random.
     pub buffer_bytes_max: Option<usize>,
-    /// The methods that read the request of a stranger.
+    /// The methods that read the request of an unauthenticated client.
     pub open_paths: Vec<&'static str>,
     /// Silence after which the port pings a caller.
     pub ping_after: Duration,
@@ -47,12 +52,17 @@ pub fn listen_mutual(
     open_paths: Vec<&'static str>,
 ) -> Result<(Server, u16), ListenError> {
     let tls = tls.map(|tls| tls.server(Callers::Replicas));
-    let limits =
-        Limits { streams_max: STREAMS_PER_CONNECTION_MAX, buffer_bytes_max: None, open_paths, ping_after: PING_AFTER };
+    let limits = Limits {
+        streams_max: STREAMS_PER_CONNECTION_MAX,
+        buffer_bytes_max: None,
+        open_paths,
+        ping_after: PING_AFTER,
+    };
     open(env, options(env), address, services, limits, tls)
 }
 
-/// Starts a server on `address` (host:port; port 0 selects a free one). Returns the server and its port.
+/// Starts a server on `address` (host:port; port 0 selects a free one). Returns the server and its
+/// port.
 pub fn open(
     env: &Arc<Environment>,
     options: ChannelBuilder,
@@ -68,7 +78,8 @@ pub fn open(
     // Without `reuse_port(false)`, gRPC would share a busy port with the other process.
     let options = options
         .max_concurrent_stream(streams_max)
-        // A connection is slow until a handler of another method reads from it (scripts/cxx/guard.h).
+        // A connection is slow until a handler of another method reads from it
+        // (scripts/cxx/guard.h).
         .raw_cfg_string(option_name("raftgrid.open_paths"), open_paths)
         // The client decides what it accepts. Those of etcd accept any size.
         .max_send_message_len(-1)
@@ -93,7 +104,9 @@ pub fn open(
     }
     let mut server = builder.build().map_err(|error| failed(error.to_string()))?;
     let (credentials, or) = match tls {
-        Some(credentials) => (credentials, ", or gRPC does not support the type of the certificate's key"),
+        Some(credentials) => {
+            (credentials, ", or gRPC does not support the type of the certificate's key")
+        }
         None => (ServerCredentials::insecure(), ""),
     };
     let port = server

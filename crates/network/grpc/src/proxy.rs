@@ -1,8 +1,8 @@
 //! Decides whether a client connects through an HTTP proxy.
 //!
-//! Many machines set `https_proxy` for the internet, and that proxy can't reach a cluster next door. So
-//! it counts only if the machine has no way of its own to the replica. `grpc_proxy` always counts.
-//! gRPC itself reads `no_proxy`.
+//! Many machines set `https_proxy` for the internet, and that proxy can't reach a cluster next
+//! door. So it counts only if the machine has no way of its own to the replica. `grpc_proxy` always
+//! counts. gRPC itself reads `no_proxy`.
 
 use std::io::{Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -14,7 +14,8 @@ use crate::route::local_ip;
 const VARIABLES: [&str; 4] = ["https_proxy", "HTTPS_PROXY", "http_proxy", "HTTP_PROXY"];
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Returns the URL of the proxy for `address`. That is host:port, and not on the loopback interface.
+/// Returns the URL of the proxy for `address`. That is host:port, and not on the loopback
+/// interface.
 pub(crate) fn find(address: &str) -> Option<String> {
     /// The first replica that answers shows the way to all of them.
     static IS_NEEDED: OnceLock<bool> = OnceLock::new();
@@ -24,7 +25,10 @@ pub(crate) fn find(address: &str) -> Option<String> {
         return Some(with_scheme(url));
     }
     let url = with_scheme(VARIABLES.into_iter().find_map(read)?);
-    let known = IS_NEEDED.get().copied().or_else(|| probe(&url, address).map(|found| *IS_NEEDED.get_or_init(|| found)));
+    let known = IS_NEEDED
+        .get()
+        .copied()
+        .or_else(|| probe(&url, address).map(|found| *IS_NEEDED.get_or_init(|| found)));
     known.unwrap_or_else(|| local_ip(address).is_err()).then_some(url)
 }
 
@@ -43,5 +47,8 @@ fn probe(url: &str, address: &str) -> Option<bool> {
 }
 
 fn connect(address: &str) -> Option<TcpStream> {
-    address.to_socket_addrs().ok()?.find_map(|it| TcpStream::connect_timeout(&it, PROBE_TIMEOUT).ok())
+    address
+        .to_socket_addrs()
+        .ok()?
+        .find_map(|it| TcpStream::connect_timeout(&it, PROBE_TIMEOUT).ok())
 }

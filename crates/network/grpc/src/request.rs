@@ -32,24 +32,28 @@ pub fn unreadable(error: grpcio::Error) -> RpcStatus {
             status(RpcStatusCode::INVALID_ARGUMENT, error.to_string())
         }
         grpcio::Error::Codec(error) => {
-            let why = format!("failed to decode the request: {error}; if the client compresses it, turn that off");
+            let why = format!(
+                "failed to decode the request: {error}; if the client compresses it, turn that off"
+            );
             status(RpcStatusCode::INTERNAL, why)
         }
         error => status(RpcStatusCode::CANCELLED, error.to_string()),
     }
 }
 
-/// Serves a call with one request and one response. Reads nothing if `caller` is a refusal. Fails only
-/// if the caller has ended the call.
+/// Serves a call with one request and one response. Reads nothing if `caller` is a refusal. Fails
+/// only if the caller has ended the call.
 pub async fn answer_single<Caller, Req, Resp, F: Future<Output = Result<Resp, RpcStatus>>>(
     caller: Result<Caller, RpcStatus>,
     (mut stream, sink): (RequestStream<Req>, ClientStreamingSink<Resp>),
     serve: impl FnOnce(Caller, Req) -> F,
 ) -> grpcio::Result<()> {
     let answer = async {
-        let (caller, request) = (caller?, read_single(&mut stream).await?);
+        let caller = caller?;
+        let request = read_single(&mut stream).await?;
         let answer = serve(caller, request).await;
-        // Takes the end of the stream. Otherwise grpcio cancels the call after its answer, which takes time.
+        // Takes the end of the stream. Otherwise grpcio cancels the call after its answer, which
+        // takes time.
         let _ = stream.try_next().now_or_never();
         answer
     };
@@ -61,5 +65,8 @@ pub async fn answer_single<Caller, Req, Resp, F: Future<Output = Result<Resp, Rp
 
 /// The error of a parser that counts the entries of lists.
 #[derive(Debug, thiserror::Error)]
-#[error("the lists of the request have more than {LIST_ENTRIES_MAX} entries; send them in several requests")]
+#[error(
+    "the lists of the request have more than {LIST_ENTRIES_MAX} entries; send them in several \
+     requests"
+)]
 pub struct TooManyEntries;

@@ -3,16 +3,24 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs, UdpSocket};
 
-/// Returns the IP from which this machine sends to `endpoint` (host:port). It sends nothing. Fails if
-/// the name is unknown, or no route leads there.
+/// Returns the IP from which this machine sends to `endpoint` (host:port). It sends nothing. Fails
+/// if the name is unknown, or no route leads there.
 pub fn local_ip(endpoint: &str) -> io::Result<IpAddr> {
     let from = |remote: std::net::SocketAddr| {
-        let any: IpAddr = if remote.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        let any: IpAddr = if remote.is_ipv4() {
+            Ipv4Addr::UNSPECIFIED.into()
+        } else {
+            Ipv6Addr::UNSPECIFIED.into()
+        };
         let socket = UdpSocket::bind((any, 0))?;
         socket.connect(remote)?;
         Ok(socket.local_addr()?.ip())
     };
-    endpoint.to_socket_addrs()?.map(from).reduce(|first, next| first.or(next)).ok_or(io::ErrorKind::NotFound)?
+    endpoint
+        .to_socket_addrs()?
+        .map(from)
+        .reduce(|first, next| first.or(next))
+        .ok_or(io::ErrorKind::NotFound)?
 }
 
 /// Like `local_ip`, for any of the endpoints. It is a loopback address only if there is no other.

@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use grpcio::{
-    CertificateRequestType, ChannelBuilder, ChannelCredentialsBuilder, RpcContext, ServerCredentials,
-    ServerCredentialsBuilder, ServerCredentialsFetcher,
+    CertificateRequestType, ChannelBuilder, ChannelCredentialsBuilder, RpcContext,
+    ServerCredentials, ServerCredentialsBuilder, ServerCredentialsFetcher,
 };
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
@@ -41,8 +41,8 @@ pub fn node_name(cluster_name: &str, node_id: u64) -> String {
     format!("node-{node_id}.{cluster_name}")
 }
 
-/// Returns the DNS name that the certificates of all replicas have for clients. So a client needs no
-/// list of host names, and a replica can move.
+/// Returns the DNS name that the certificates of all replicas have for clients. So a client needs
+/// no list of host names, and a replica can move.
 pub fn api_name(cluster_name: &str) -> String {
     format!("api.{cluster_name}")
 }
@@ -89,7 +89,9 @@ impl Trust {
 
     /// Makes a channel accept only this cluster's certificates.
     pub fn secured(&self, options: ChannelBuilder) -> ChannelBuilder {
-        let credentials = ChannelCredentialsBuilder::new().root_cert(self.authorities.clone().into_bytes()).build();
+        let credentials = ChannelCredentialsBuilder::new()
+            .root_cert(self.authorities.clone().into_bytes())
+            .build();
         options.set_credentials(credentials).override_ssl_target(api_name(&self.cluster_name))
     }
 }
@@ -100,7 +102,9 @@ pub fn can_be_certified(cluster_name: &str) -> bool {
     let bytes = cluster_name.as_bytes();
     let plain = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
     let ends = [bytes.first(), bytes.last()];
-    bytes.len() <= 63 && bytes.iter().all(plain) && ends.iter().all(|end| end.is_some_and(u8::is_ascii_alphanumeric))
+    bytes.len() <= 63
+        && bytes.iter().all(plain)
+        && ends.iter().all(|end| end.is_some_and(u8::is_ascii_alphanumeric))
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,8 +127,8 @@ pub struct TlsFiles {
     pub key: PathBuf,
     /// Trusted authorities; several while one replaces another.
     pub authorities: PathBuf,
-    /// Authorities that sign the certificates of clients. They have no say on the Raft port. `None`:
-    /// clients are not asked for a certificate.
+    /// Authorities that sign the certificates of clients. They have no say on the Raft port.
+    /// `None`: clients are not asked for a certificate.
     pub client_authorities: Option<PathBuf>,
 }
 
@@ -134,7 +138,9 @@ impl TlsFiles {
             TlsFile::Certificate => &self.certificate,
             TlsFile::Key => &self.key,
             TlsFile::Authorities => &self.authorities,
-            TlsFile::ClientAuthorities => self.client_authorities.as_deref().unwrap_or(Path::new("")),
+            TlsFile::ClientAuthorities => {
+                self.client_authorities.as_deref().unwrap_or(Path::new(""))
+            }
         }
     }
 }
@@ -162,7 +168,8 @@ impl Pem {
         let read = |file| {
             let path = files.path(file);
             let failed = |cause| TlsError { file, path: path.to_owned(), cause };
-            read_small(path).map_err(|error| failed(CertificateError::Unreadable(error.to_string())))
+            read_small(path)
+                .map_err(|error| failed(CertificateError::Unreadable(error.to_string())))
         };
         Ok(Self {
             certificate: read(TlsFile::Certificate)?,
@@ -224,7 +231,12 @@ impl fmt::Debug for Tls {
 impl Tls {
     /// Loads the files. The certificate must be valid now, belong to this node of this cluster and
     /// be signed by one of the authorities.
-    pub fn load(files: TlsFiles, cluster_name: &str, node_id: u64, logger: Logger) -> Result<Arc<Self>, TlsError> {
+    pub fn load(
+        files: TlsFiles,
+        cluster_name: &str,
+        node_id: u64,
+        logger: Logger,
+    ) -> Result<Arc<Self>, TlsError> {
         Self::load_for(files, cluster_name, vec![node_name(cluster_name, node_id)], logger)
     }
 
@@ -235,7 +247,12 @@ impl Tls {
         node_id: u64,
         logger: Logger,
     ) -> Result<Arc<Self>, TlsError> {
-        Self::load_for(files, cluster_name, vec![node_name(cluster_name, node_id), api_name(cluster_name)], logger)
+        Self::load_for(
+            files,
+            cluster_name,
+            vec![node_name(cluster_name, node_id), api_name(cluster_name)],
+            logger,
+        )
     }
 
     fn load_for(
@@ -246,7 +263,12 @@ impl Tls {
     ) -> Result<Arc<Self>, TlsError> {
         let pem = Pem::read(&files)?;
         let checked = checked(&files, &pem, &names)?;
-        info!(logger, "certificate loaded"; "names" => checked.names.join(","), "days_left" => checked.days_left());
+        info!(
+            logger,
+            "certificate loaded";
+            "names" => checked.names.join(","),
+            "days_left" => checked.days_left()
+        );
         warn_if_short(&logger, &checked);
         let active = Arc::new(ActiveCertificate { pem, checked, generation: 1 });
         let state = Mutex::new(State { active, checked_at: Instant::now(), refused: None });
@@ -279,8 +301,10 @@ impl Tls {
     pub(crate) fn secured(&self, options: ChannelBuilder, to: u64) -> ChannelBuilder {
         let current = self.current();
         let pem = current.pem.clone();
-        let credentials =
-            ChannelCredentialsBuilder::new().root_cert(pem.authorities).cert(pem.certificate, pem.key).build();
+        let credentials = ChannelCredentialsBuilder::new()
+            .root_cert(pem.authorities)
+            .cert(pem.certificate, pem.key)
+            .build();
         options.set_credentials(credentials).override_ssl_target(self.name_of(to))
     }
 
@@ -290,7 +314,8 @@ impl Tls {
         Trust { cluster_name: self.cluster_name.clone(), authorities }
     }
 
-    /// Returns the certificate chain and its private key as PEM, for a port that gRPC doesn't serve.
+    /// Returns the certificate chain and its private key as PEM, for a port that gRPC doesn't
+    /// serve.
     pub fn certificate_and_key(&self) -> (Vec<u8>, Vec<u8>) {
         let pem = &self.current().pem;
         (pem.certificate.clone(), pem.key.clone())
@@ -303,8 +328,12 @@ impl Tls {
 
     pub fn server(self: &Arc<Self>, callers: Callers) -> ServerCredentials {
         let kind = match (callers, &self.files.client_authorities) {
-            (Callers::Replicas, _) => CertificateRequestType::RequestAndRequireClientCertificateAndVerify,
-            (Callers::Clients, Some(_)) => CertificateRequestType::RequestClientCertificateAndVerify,
+            (Callers::Replicas, _) => {
+                CertificateRequestType::RequestAndRequireClientCertificateAndVerify
+            }
+            (Callers::Clients, Some(_)) => {
+                CertificateRequestType::RequestClientCertificateAndVerify
+            }
             (Callers::Clients, None) => CertificateRequestType::DontRequestClientCertificate,
         };
         let fetcher = Fetcher { tls: self.clone(), callers, kind, known_generation: Mutex::new(0) };
@@ -333,7 +362,12 @@ impl Tls {
             Ok(None) => state.refused = None,
             Ok(Some((pem, checked))) => {
                 let days_left = checked.days_left();
-                info!(self.logger, "certificate replaced"; "names" => checked.names.join(","), "days_left" => days_left);
+                info!(
+                    self.logger,
+                    "certificate replaced";
+                    "names" => checked.names.join(","),
+                    "days_left" => days_left
+                );
                 warn_if_short(&self.logger, &checked);
                 let generation = state.active.generation + 1;
                 state.active = Arc::new(ActiveCertificate { pem, checked, generation });
@@ -341,7 +375,11 @@ impl Tls {
             }
             Err(error) => {
                 if state.refused.as_ref() != Some(&error) {
-                    warn!(self.logger, "certificate not replaced, still using the previous one"; "reason" => %error);
+                    warn!(
+                        self.logger,
+                        "certificate not replaced, still using the previous one";
+                        "reason" => %error
+                    );
                     state.refused = Some(error);
                 }
             }
@@ -352,7 +390,8 @@ impl Tls {
 fn checked(files: &TlsFiles, pem: &Pem, names: &[String]) -> Result<CertificateInfo, TlsError> {
     let failed = |(file, cause)| TlsError { file, path: files.path(file).to_owned(), cause };
     if let Some(authorities) = &pem.client_authorities {
-        check_authorities(authorities).map_err(|cause| failed((TlsFile::ClientAuthorities, cause)))?;
+        check_authorities(authorities)
+            .map_err(|cause| failed((TlsFile::ClientAuthorities, cause)))?;
     }
     check(&pem.certificate, &pem.key, &pem.authorities, names).map_err(failed)
 }
@@ -388,26 +427,42 @@ impl ServerCredentialsFetcher for Fetcher {
         }
         *known_generation = current.generation;
         let pem = current.pem.clone();
-        let roots = pem.client_authorities.filter(|_| self.callers == Callers::Clients).unwrap_or(pem.authorities);
-        Ok(Some(ServerCredentialsBuilder::new().root_cert(roots, self.kind).add_cert(pem.certificate, pem.key)))
+        let roots = pem
+            .client_authorities
+            .filter(|_| self.callers == Callers::Clients)
+            .unwrap_or(pem.authorities);
+        Ok(Some(
+            ServerCredentialsBuilder::new()
+                .root_cert(roots, self.kind)
+                .add_cert(pem.certificate, pem.key),
+        ))
     }
 }
 
 /// Checks PEM data in the same way as `Tls::load`. Fails if they can't be used with `name`.
-pub fn verify(certificate: &str, key: &str, authorities: &str, name: &str) -> Result<(), CertificateError> {
-    let checked = check(certificate.as_bytes(), key.as_bytes(), authorities.as_bytes(), &[name.to_owned()]);
+pub fn verify(
+    certificate: &str,
+    key: &str,
+    authorities: &str,
+    name: &str,
+) -> Result<(), CertificateError> {
+    let checked =
+        check(certificate.as_bytes(), key.as_bytes(), authorities.as_bytes(), &[name.to_owned()]);
     checked.map(|_| ()).map_err(|(_, cause)| cause)
 }
 
 /// Returns the DNS names in the caller's certificate, or none without TLS.
 pub fn proved_names(ctx: &RpcContext<'_>) -> Vec<String> {
-    let Some(context) = ctx.auth_context().filter(|context| context.peer_is_authenticated()) else { return Vec::new() };
+    let Some(context) = ctx.auth_context().filter(|context| context.peer_is_authenticated()) else {
+        return Vec::new();
+    };
     let names = context.into_iter().filter(|property| property.name() == DNS_NAME_PROPERTY);
     names.filter_map(|property| property.value_str().ok().map(str::to_owned)).collect()
 }
 
-/// The SHA-256 of a client's certificate. The cluster stores it like that of a token, so no authority and no
-/// name in a certificate can choose a user. A certificate is not ASCII, so nobody can send it as a token.
+/// The SHA-256 of a client's certificate. The cluster stores it like that of a token, so no
+/// authority and no name in a certificate can choose a user. A certificate is not ASCII, so nobody
+/// can send it as a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fingerprint(pub [u8; 32]);
 
@@ -421,10 +476,12 @@ impl Fingerprint {
         Ok(Self::of_der(&certificates(chain)?[0]))
     }
 
-    /// Returns `None` unless the handshake has proved that the caller has the key of a valid certificate.
+    /// Returns `None` unless the handshake has proved that the caller has the key of a valid
+    /// certificate.
     pub fn of_caller(ctx: &RpcContext<'_>) -> Option<Self> {
         let context = ctx.auth_context()?;
-        let property = context.into_iter().find(|property| property.name() == CERTIFICATE_PROPERTY)?;
+        let property =
+            context.into_iter().find(|property| property.name() == CERTIFICATE_PROPERTY)?;
         Self::of_pem(property.value()).ok()
     }
 }
@@ -435,7 +492,9 @@ mod tests {
 
     #[test]
     fn half_a_certificate_is_named_in_words() {
-        let cause = Trust::new("a", "-----BEGIN CERTIFICATE-----\nAAAA").expect_err("it has no end").to_string();
+        let cause = Trust::new("a", "-----BEGIN CERTIFICATE-----\nAAAA")
+            .expect_err("it has no end")
+            .to_string();
         assert!(cause.ends_with("so it is incomplete"), "{cause}");
     }
 

@@ -47,6 +47,10 @@ mod tests {
         assert_eq!(other.join().expect("no panic"), Ok(()));
         let (_kept, receiver) = oneshot::channel::<()>();
         assert_eq!(within(Duration::from_millis(5), receiver), None);
-        assert_eq!(within(Duration::ZERO, futures::future::ready(1)), Some(1), "a ready future needs no time");
+        assert_eq!(
+            within(Duration::ZERO, futures::future::ready(1)),
+            Some(1),
+            "a ready future needs no time"
+        );
     }
 }

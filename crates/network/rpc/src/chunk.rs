@@ -19,7 +19,9 @@ pub fn chunks(bytes: &[u8], offset: u64) -> impl Iterator<Item = (u64, &[u8], u3
     let empty = rest.is_empty().then_some((start as u64, rest, crc32c::crc32c(rest)));
     rest.chunks(CHUNK_BYTES_MAX)
         .enumerate()
-        .map(move |(number, data)| ((start + number * CHUNK_BYTES_MAX) as u64, data, crc32c::crc32c(data)))
+        .map(move |(number, data)| {
+            ((start + number * CHUNK_BYTES_MAX) as u64, data, crc32c::crc32c(data))
+        })
         .chain(empty)
 }
 
@@ -71,7 +73,12 @@ impl Sequence {
 
     /// Verifies the next chunk. `crc32c` is `None` for legacy clients, which send neither checksums
     /// nor offsets.
-    pub fn chunk(&mut self, offset: u64, data: &[u8], crc32c: Option<u32>) -> Result<(), ChunkError> {
+    pub fn chunk(
+        &mut self,
+        offset: u64,
+        data: &[u8],
+        crc32c: Option<u32>,
+    ) -> Result<(), ChunkError> {
         if let Some(expected) = crc32c {
             if offset != self.received {
                 return Err(ChunkError::Offset { got: offset, expected: self.received });
@@ -90,7 +97,9 @@ impl Sequence {
     /// Ends the stream. `total` is the announced length, if any.
     pub fn finish(self, total: Option<u64>) -> Result<(), ChunkError> {
         match total {
-            Some(expected) if expected != self.received => Err(ChunkError::Short { got: self.received, expected }),
+            Some(expected) if expected != self.received => {
+                Err(ChunkError::Short { got: self.received, expected })
+            }
             _ => Ok(()),
         }
     }
@@ -113,7 +122,12 @@ impl Verifier {
     }
 
     /// Verifies the next chunk; see `Sequence::chunk`.
-    pub fn chunk(&mut self, offset: u64, data: &[u8], crc32c: Option<u32>) -> Result<(), ChunkError> {
+    pub fn chunk(
+        &mut self,
+        offset: u64,
+        data: &[u8],
+        crc32c: Option<u32>,
+    ) -> Result<(), ChunkError> {
         self.sequence.chunk(offset, data, crc32c)?;
         self.hash.update(data);
         Ok(())

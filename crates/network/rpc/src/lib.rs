@@ -1,8 +1,8 @@
 //! The gRPC methods of raftgrid.
 //!
 //! `methods` is a table of all services; a test compares it with `proto/`. No stubs are generated.
-//! This crate also has tokens, the chunks of streams, and the conversion of errors to gRPC statuses.
-//! Channels and TLS come from the crate `grpc`.
+//! This crate also has tokens, the chunks of streams, and the conversion of errors to gRPC
+//! statuses. Channels and TLS come from the crate `grpc`.
 
 pub mod chunk;
 pub mod methods;

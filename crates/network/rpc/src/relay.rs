@@ -46,7 +46,9 @@ impl Relayed {
     pub fn to_metadata(&self) -> String {
         let admission = match &self.admission {
             Admission::Role(proof, role) => format!("{} {}", proof.value(), role.value()),
-            Admission::Certificate(fingerprint) => format!("{CERTIFICATE} {}", hex::encode(&fingerprint.0)),
+            Admission::Certificate(fingerprint) => {
+                format!("{CERTIFICATE} {}", hex::encode(&fingerprint.0))
+            }
             Admission::Refused(why) => format!("{REFUSED} {why}"),
         };
         format!("{} {} {admission}", SECRET.expose(), self.peer)
@@ -70,10 +72,13 @@ impl Relayed {
         let peer = words.next()?.to_owned();
         let admission = match (words.next()?, words.next()?) {
             (REFUSED, why) => Admission::Refused(why.to_owned()),
-            (CERTIFICATE, digits) => Admission::Certificate(Fingerprint(hex::decode(digits)?.try_into().ok()?)),
-            (proof, role) => {
-                Admission::Role(ProofKind::from_i32(proof.parse().ok()?)?, AccessRole::from_i32(role.parse().ok()?)?)
+            (CERTIFICATE, digits) => {
+                Admission::Certificate(Fingerprint(hex::decode(digits)?.try_into().ok()?))
             }
+            (proof, role) => Admission::Role(
+                ProofKind::from_i32(proof.parse().ok()?)?,
+                AccessRole::from_i32(role.parse().ok()?)?,
+            ),
         };
         Some(Self { peer, admission })
     }
@@ -93,7 +98,9 @@ mod tests {
         ] {
             let relayed = Relayed::new(peer.parse().expect("valid"), admission);
             assert_eq!(peer_address(&relayed.peer), peer.parse().ok());
-            let forged = relayed.to_metadata().replace(SECRET.expose(), Token::generate(TokenKind::Host).expose());
+            let forged = relayed
+                .to_metadata()
+                .replace(SECRET.expose(), Token::generate(TokenKind::Host).expose());
             assert_eq!(Relayed::parse(&forged), None);
             assert_eq!(Relayed::parse(&relayed.to_metadata()), Some(relayed));
         }

@@ -11,24 +11,32 @@ use protobuf::descriptor::FileDescriptorSet;
 use protobuf::wire_format::WireType;
 use protobuf::{CodedInputStream, Message, ProtobufResult};
 use raftgrid_grpc::request::TooManyEntries;
-pub use raftgrid_grpc::request::{LIST_ENTRIES_MAX, answer_single, read_single, receive_error, unreadable};
+pub use raftgrid_grpc::request::{
+    LIST_ENTRIES_MAX, answer_single, read_single, receive_error, unreadable,
+};
 
 /// The parser refuses deeper messages.
 const DEPTH_MAX: usize = 100;
 
-/// For each type of message and number of a field: whether it is a list, and its type if that is a message.
+/// For each type of message and number of a field: whether it is a list, and its type if that is a
+/// message.
 type Schema = HashMap<String, HashMap<u32, (bool, Option<String>)>>;
 
 static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
-    let files = FileDescriptorSet::parse_from_bytes(raftgrid_proto::DESCRIPTORS).expect("they are built in");
-    let mut scopes: Vec<_> =
-        files.file.iter().map(|file| (file.get_package().to_owned(), file.get_message_type())).collect();
+    let files = FileDescriptorSet::parse_from_bytes(raftgrid_proto::DESCRIPTORS)
+        .expect("they are built in");
+    let mut scopes: Vec<_> = files
+        .file
+        .iter()
+        .map(|file| (file.get_package().to_owned(), file.get_message_type()))
+        .collect();
     let mut schema = Schema::new();
     while let Some((scope, messages)) = scopes.pop() {
         for message in messages {
             let name = format!("{scope}.{}", message.get_name()).trim_start_matches('.').to_owned();
             let fields = message.get_field().iter().map(|field| {
-                let inner = (field.get_field_type() == TYPE_MESSAGE).then(|| field.get_type_name()[1..].to_owned());
+                let inner = (field.get_field_type() == TYPE_MESSAGE)
+                    .then(|| field.get_type_name()[1..].to_owned());
                 (field.get_number() as u32, (field.get_label() == LABEL_REPEATED, inner))
             });
             schema.insert(name.clone(), fields.collect());
@@ -42,15 +50,22 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
 fn has_lists(name: &str) -> bool {
     let mut fields = SCHEMA.get(name).into_iter().flat_map(HashMap::values);
     // Only lists lead back to a type that contains them.
-    fields.clone().any(|(is_list, _)| *is_list) || fields.any(|(_, inner)| inner.as_deref().is_some_and(has_lists))
+    fields.clone().any(|(is_list, _)| *is_list)
+        || fields.any(|(_, inner)| inner.as_deref().is_some_and(has_lists))
 }
 
 /// Counts the entries of lists without parsing them. A packed list of numbers counts as one.
-fn list_entries(name: &str, input: &mut CodedInputStream<'_>, depth: usize) -> ProtobufResult<usize> {
-    let (fields, mut count) = (SCHEMA.get(name), 0);
+fn list_entries(
+    name: &str,
+    input: &mut CodedInputStream<'_>,
+    depth: usize,
+) -> ProtobufResult<usize> {
+    let fields = SCHEMA.get(name);
+    let mut count = 0;
     while count <= LIST_ENTRIES_MAX && !input.eof()? {
         let (number, wire_type) = input.read_tag_unpack()?;
-        let (is_list, inner) = fields.and_then(|fields| fields.get(&number)).unwrap_or(&(false, None));
+        let (is_list, inner) =
+            fields.and_then(|fields| fields.get(&number)).unwrap_or(&(false, None));
         count += usize::from(*is_list);
         match inner {
             Some(inner) if wire_type == WireType::WireTypeLengthDelimited && depth <= DEPTH_MAX => {

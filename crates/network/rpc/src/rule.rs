@@ -43,7 +43,10 @@ impl Need {
             Need::Open => true,
             Need::Known => role != ROLE_UNSPECIFIED,
             Need::Status => !matches!(role, ROLE_UNSPECIFIED | ROLE_INVITATION),
-            Need::Read => matches!(role, ROLE_READER | ROLE_TASK | ROLE_SUBMITTER | ROLE_OPERATOR | ROLE_ADMIN),
+            Need::Read => matches!(
+                role,
+                ROLE_READER | ROLE_TASK | ROLE_SUBMITTER | ROLE_OPERATOR | ROLE_ADMIN
+            ),
             Need::Write => matches!(role, ROLE_TASK | ROLE_SUBMITTER | ROLE_OPERATOR | ROLE_ADMIN),
             Need::Submit => matches!(role, ROLE_SUBMITTER | ROLE_OPERATOR | ROLE_ADMIN),
             Need::Operate => matches!(role, ROLE_OPERATOR | ROLE_ADMIN),
@@ -92,7 +95,8 @@ pub struct UnknownRole(String);
 /// Returns the role of a user with this name.
 pub fn user_role(name: &str) -> Result<AccessRole, UnknownRole> {
     use AccessRole::*;
-    let found =
-        [ROLE_READER, ROLE_SUBMITTER, ROLE_OPERATOR, ROLE_ADMIN].into_iter().find(|role| role_name(*role) == name);
+    let found = [ROLE_READER, ROLE_SUBMITTER, ROLE_OPERATOR, ROLE_ADMIN]
+        .into_iter()
+        .find(|role| role_name(*role) == name);
     found.ok_or_else(|| UnknownRole(name.to_owned()))
 }

@@ -1,4 +1,5 @@
-//! The key that encrypts secrets. It is in a file of each replica, and never in the log or a backup.
+//! The key that encrypts secrets. It is in a file of each replica, and never in the log or a
+//! backup.
 
 use std::io;
 use std::path::Path;
@@ -14,28 +15,42 @@ const KEY_BYTES_MIN: usize = 32;
 pub struct SecretsKey(LessSafeKey);
 
 impl SecretsKey {
-    /// Fails if the file can't be read or is too short. White space around its content doesn't count.
+    /// Fails if the file can't be read or is too short. White space around its content doesn't
+    /// count.
     pub fn read(path: &Path) -> io::Result<Self> {
         let content = std::fs::read(path)?;
         if content.trim_ascii().len() < KEY_BYTES_MIN {
-            return Err(io::Error::other(format!("it must have at least {KEY_BYTES_MIN} random bytes")));
+            return Err(io::Error::other(format!(
+                "it must have at least {KEY_BYTES_MIN} random bytes"
+            )));
         }
         let key = UnboundKey::new(&CHACHA20_POLY1305, &Sha256::digest(content.trim_ascii()));
         Ok(Self(LessSafeKey::new(key.expect("a SHA-256 has the length of a key"))))
     }
 
-    /// The result can't be decrypted for another group or name. `None`: there are no random numbers.
+    /// The result can't be decrypted for another group or name. `None`: there are no random
+    /// numbers.
     pub fn encrypt(&self, group: &str, name: &str, value: &str) -> Option<Vec<u8>> {
-        let (mut nonce, mut bytes) = ([0; NONCE_LEN], value.as_bytes().to_vec());
+        let mut nonce = [0; NONCE_LEN];
+        let mut bytes = value.as_bytes().to_vec();
         SystemRandom::new().fill(&mut nonce).ok()?;
-        self.0.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), place(group, name), &mut bytes).ok()?;
+        self.0
+            .seal_in_place_append_tag(
+                Nonce::assume_unique_for_key(nonce),
+                place(group, name),
+                &mut bytes,
+            )
+            .ok()?;
         Some([&nonce[..], &bytes].concat())
     }
 
     /// Returns `None` if another key has encrypted the value.
     pub fn decrypt(&self, group: &str, name: &str, mut ciphertext: Vec<u8>) -> Option<String> {
         let (nonce, rest) = ciphertext.split_first_chunk_mut::<NONCE_LEN>()?;
-        let value = self.0.open_in_place(Nonce::assume_unique_for_key(*nonce), place(group, name), rest).ok()?;
+        let value = self
+            .0
+            .open_in_place(Nonce::assume_unique_for_key(*nonce), place(group, name), rest)
+            .ok()?;
         String::from_utf8(value.to_vec()).ok()
     }
 }
@@ -59,7 +74,9 @@ mod tests {
         let [own, other] = ["a", "b"].map(|letter| key(&letter.repeat(32)).expect("long enough"));
         let ciphertext = own.encrypt("lab", "TOKEN", "hunter2").expect("random numbers");
         assert_eq!(own.decrypt("lab", "TOKEN", ciphertext.clone()).as_deref(), Some("hunter2"));
-        for (key, group, name) in [(&other, "lab", "TOKEN"), (&own, "eve", "TOKEN"), (&own, "lab", "OTHER")] {
+        for (key, group, name) in
+            [(&other, "lab", "TOKEN"), (&own, "eve", "TOKEN"), (&own, "lab", "OTHER")]
+        {
             assert_eq!(key.decrypt(group, name, ciphertext.clone()), None);
         }
         assert_eq!(own.decrypt("lab", "TOKEN", Vec::new()), None);

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use grpcio::{
-    ClientStreamingSink, DuplexSink, Environment, RequestStream, RpcContext, Server, ServerStreamingSink,
-    ServiceBuilder, UnarySink,
+    ClientStreamingSink, DuplexSink, Environment, RequestStream, RpcContext, Server,
+    ServerStreamingSink, ServiceBuilder, UnarySink,
 };
 use protobuf::Message;
 use raftgrid_grpc::channel::{MESSAGE_BYTES_MAX, options};
@@ -82,7 +82,14 @@ pub fn listen(
     address: &str,
     services: Vec<grpcio::Service>,
 ) -> Result<(Server, u16), ListenError> {
-    open(env, options(env), address, services, limits(STREAMS_PER_CONNECTION_MAX, BUFFER_BYTES_MAX), None)
+    open(
+        env,
+        options(env),
+        address,
+        services,
+        limits(STREAMS_PER_CONNECTION_MAX, BUFFER_BYTES_MAX),
+        None,
+    )
 }
 
 /// Like `listen`, with another limit for the open streams of one connection. Further calls wait in
@@ -97,7 +104,10 @@ pub fn listen_with(
     tls: Option<&Arc<Tls>>,
 ) -> Result<(Server, u16), ListenError> {
     let tls = tls.map(|tls| tls.server(Callers::Clients));
-    let limits = Limits { ping_after: raftgrid_grpc::channel::QUIET_TIME, ..limits(streams_max, buffer_bytes_max) };
+    let limits = Limits {
+        ping_after: raftgrid_grpc::channel::QUIET_TIME,
+        ..limits(streams_max, buffer_bytes_max)
+    };
     open(env, options(env), address, services, limits, tls)
 }
 
@@ -113,6 +123,7 @@ pub fn listen_mutual(
 
 /// Returns the limits of a port for clients.
 pub fn limits(streams_max: i32, buffer_bytes_max: usize) -> Limits {
-    let (buffer_bytes_max, open_paths) = (Some(buffer_bytes_max), open_paths().collect());
+    let buffer_bytes_max = Some(buffer_bytes_max);
+    let open_paths = open_paths().collect();
     Limits { streams_max, buffer_bytes_max, open_paths, ping_after: port::PING_AFTER }
 }

@@ -22,7 +22,11 @@ pub fn invalid(field: &str, why: impl std::fmt::Display) -> RpcStatus {
 }
 
 /// Returns a status with a reason for programs.
-pub fn failure(code: RpcStatusCode, reason: FailureReason, message: impl Into<String>) -> RpcStatus {
+pub fn failure(
+    code: RpcStatusCode,
+    reason: FailureReason,
+    message: impl Into<String>,
+) -> RpcStatus {
     with_info(code, reason, message.into(), None)
 }
 
@@ -36,7 +40,12 @@ pub fn no_leader(leader: &str, message: impl Into<String>) -> RpcStatus {
 pub fn rate_limited(why: &str, retry_after_ms: u64) -> RpcStatus {
     let message = format!("{why}; try again in {retry_after_ms} ms");
     let metadata = (RETRY_AFTER_MS.to_owned(), retry_after_ms.to_string());
-    with_info(RpcStatusCode::RESOURCE_EXHAUSTED, FailureReason::REASON_RATE_LIMITED, message, Some(metadata))
+    with_info(
+        RpcStatusCode::RESOURCE_EXHAUSTED,
+        FailureReason::REASON_RATE_LIMITED,
+        message,
+        Some(metadata),
+    )
 }
 
 /// Returns RESOURCE_EXHAUSTED for a queue or a pool that is full for the moment.
@@ -68,14 +77,16 @@ fn with_info(
         ..ErrorInfo::default()
     };
     let value = info.write_to_bytes().expect("a message without required fields can be encoded");
-    let detail = CallStatusDetail { type_url: ERROR_INFO.to_owned(), value, ..CallStatusDetail::default() };
+    let detail =
+        CallStatusDetail { type_url: ERROR_INFO.to_owned(), value, ..CallStatusDetail::default() };
     let details = CallStatus {
         code: i32::from(code),
         message: message.clone(),
         details: vec![detail].into(),
         ..CallStatus::default()
     };
-    let details = details.write_to_bytes().expect("a message without required fields can be encoded");
+    let details =
+        details.write_to_bytes().expect("a message without required fields can be encoded");
     RpcStatus::with_details(code, message, details)
 }
 
@@ -88,8 +99,9 @@ fn info(status: &RpcStatus) -> Option<ErrorInfo> {
 /// Returns the reason of a failed call, or `REASON_UNSPECIFIED` if the server gave none.
 pub fn reason(status: &RpcStatus) -> FailureReason {
     use protobuf::ProtobufEnum;
-    let found = info(status)
-        .and_then(|info| FailureReason::values().iter().find(|reason| name(**reason) == info.reason).copied());
+    let found = info(status).and_then(|info| {
+        FailureReason::values().iter().find(|reason| name(**reason) == info.reason).copied()
+    });
     found.unwrap_or(FailureReason::REASON_UNSPECIFIED)
 }
 
@@ -128,9 +140,13 @@ mod tests {
             assert_eq!((reason(&status), status.message()), (*known, "any words"));
         }
         let status = no_leader("a:1", "leadership is changing");
-        assert_eq!((reason(&status), leader(&status).as_deref()), (FailureReason::REASON_NO_LEADER, Some("a:1")));
+        assert_eq!(
+            (reason(&status), leader(&status).as_deref()),
+            (FailureReason::REASON_NO_LEADER, Some("a:1"))
+        );
         assert_eq!(leader(&no_leader("", "no leader")), None);
-        let plain = RpcStatus::with_details(RpcStatusCode::INTERNAL, "x".to_owned(), b"garbage".to_vec());
+        let plain =
+            RpcStatus::with_details(RpcStatusCode::INTERNAL, "x".to_owned(), b"garbage".to_vec());
         assert_eq!((reason(&plain), leader(&plain)), (FailureReason::REASON_UNSPECIFIED, None));
     }
 }

@@ -71,7 +71,10 @@ impl Token {
     /// Ignores white space around the text.
     pub fn parse(text: &str) -> Result<Self, MalformedToken> {
         let text = text.trim();
-        if text.is_empty() || text.len() > TOKEN_BYTES_MAX || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
+        if text.is_empty()
+            || text.len() > TOKEN_BYTES_MAX
+            || !text.bytes().all(|byte| byte.is_ascii_graphic())
+        {
             return Err(MalformedToken);
         }
         Ok(Self(text.to_owned()))
@@ -80,7 +83,8 @@ impl Token {
     /// Like `parse`, for the value of metadata or of an HTTP header. `Bearer` is optional.
     pub fn from_header(value: &[u8]) -> Result<Self, MalformedToken> {
         let text = String::from_utf8_lossy(value);
-        let bearer = text.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+        let bearer =
+            text.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
         Self::parse(bearer.map_or(&text, |(_, token)| token))
     }
 
@@ -112,7 +116,12 @@ impl Token {
     /// which is the key of task tokens.
     pub fn has_sha256(&self, sha256: &[u8]) -> bool {
         let signed = |key: &[u8]| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), b"");
-        hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, sha256), b"", signed(&self.sha256()).as_ref()).is_ok()
+        hmac::verify(
+            &hmac::Key::new(hmac::HMAC_SHA256, sha256),
+            b"",
+            signed(&self.sha256()).as_ref(),
+        )
+        .is_ok()
     }
 
     /// Returns the token of an attempt that the worker with this token runs. `task_id` must be a
@@ -120,14 +129,21 @@ impl Token {
     pub fn for_task(&self, task_id: &str, lease_epoch: u64) -> Self {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &self.sha256());
         let mac = hmac::sign(&key, format!("{lease_epoch}.{task_id}").as_bytes());
-        Self(format!("{}{}.{lease_epoch}.{}.{task_id}", TokenKind::Task.prefix(), self.id(), hex::encode(mac.as_ref())))
+        Self(format!(
+            "{}{}.{lease_epoch}.{}.{task_id}",
+            TokenKind::Task.prefix(),
+            self.id(),
+            hex::encode(mac.as_ref())
+        ))
     }
 
     /// Returns what a task token says, or `None` if it is another or a malformed token.
     pub fn task_claim(&self) -> Option<TaskClaim<'_>> {
         let mut parts = self.0.strip_prefix(TokenKind::Task.prefix())?.splitn(4, '.');
-        let (worker_token_id, lease_epoch) = (parts.next()?, parts.next()?.parse().ok()?);
-        let (mac, task_id) = (hex::decode(parts.next()?)?, parts.next()?);
+        let worker_token_id = parts.next()?;
+        let lease_epoch = parts.next()?.parse().ok()?;
+        let mac = hex::decode(parts.next()?)?;
+        let task_id = parts.next()?;
         Some(TaskClaim { worker_token_id, task_id, lease_epoch, mac })
     }
 }
@@ -153,7 +169,12 @@ impl TaskClaim<'_> {
     /// Whether the worker made the token. `worker_sha256` is the SHA-256 of its own token.
     pub fn is_signed_by(&self, worker_sha256: &[u8]) -> bool {
         let signed = format!("{}.{}", self.lease_epoch, self.task_id);
-        hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, worker_sha256), signed.as_bytes(), &self.mac).is_ok()
+        hmac::verify(
+            &hmac::Key::new(hmac::HMAC_SHA256, worker_sha256),
+            signed.as_bytes(),
+            &self.mac,
+        )
+        .is_ok()
     }
 }
 
@@ -166,7 +187,10 @@ mod tests {
         let [worker, other] = [(); 2].map(|()| Token::generate(TokenKind::Worker));
         let token = worker.for_task("job/a.b", 7);
         let claim = token.task_claim().expect("a task token");
-        assert_eq!((claim.worker_token_id, claim.task_id, claim.lease_epoch), (&*worker.id(), "job/a.b", 7));
+        assert_eq!(
+            (claim.worker_token_id, claim.task_id, claim.lease_epoch),
+            (&*worker.id(), "job/a.b", 7)
+        );
         assert!(claim.is_signed_by(&worker.sha256()) && !claim.is_signed_by(&other.sha256()));
         for (from, to) in [(".7.", ".8."), ("job/a.b", "job/a.c")] {
             let forged = Token(token.expose().replace(from, to));

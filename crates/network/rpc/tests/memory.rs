@@ -10,7 +10,9 @@ use grpcio::{RpcContext, Service, UnarySink};
 use raftgrid_proto::v1::{StateRequest, StateResponse};
 use raftgrid_rpc::environment;
 use raftgrid_rpc::methods::CLUSTER_STATE;
-use raftgrid_rpc::serve::{BUFFER_BYTES_MAX, Handlers, STREAMS_PER_CONNECTION_MAX, listen_mutual, listen_with};
+use raftgrid_rpc::serve::{
+    BUFFER_BYTES_MAX, Handlers, STREAMS_PER_CONNECTION_MAX, listen_mutual, listen_with,
+};
 
 const SMALL_BUFFER_BYTES: usize = 16 << 20;
 /// What the client sends of each message, and the size that it announces.
@@ -33,7 +35,8 @@ struct Http2(TcpStream);
 
 impl Http2 {
     fn connect(port: u16) -> Self {
-        let mut connection = Self(TcpStream::connect(("127.0.0.1", port)).expect("the port is open"));
+        let mut connection =
+            Self(TcpStream::connect(("127.0.0.1", port)).expect("the port is open"));
         connection.0.set_read_timeout(Some(Duration::from_secs(60))).expect("not zero");
         connection.0.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").expect("the server reads");
         connection.send(SETTINGS, 0, 0, &[]);
@@ -72,12 +75,13 @@ fn headers(path: &str) -> Vec<u8> {
     block
 }
 
-/// Begins `MESSAGES` calls and sends a part of each message. Returns whether the server ended one of
-/// them before it had received all parts.
+/// Begins `MESSAGES` calls and sends a part of each message. Returns whether the server ended one
+/// of them before it had received all parts.
 fn server_ends_a_call(port: u16) -> bool {
     let mut connection = Http2::connect(port);
     let streams: Vec<u32> = (0..MESSAGES).map(|number| 2 * number + 1).collect();
-    let (mut window, mut stream_window) = (65_535_i64, 65_535_i64);
+    let mut window = 65_535_i64;
+    let mut stream_window = 65_535_i64;
     let mut granted: BTreeMap<u32, i64> = BTreeMap::new();
     let mut sent: BTreeMap<u32, usize> = BTreeMap::new();
     for stream in &streams {
@@ -103,15 +107,19 @@ fn server_ends_a_call(port: u16) -> bool {
         }
         // The server grants all windows early, so its resets may still be unread. The answer to a
         // ping comes after them.
-        if !pinged && streams.iter().all(|stream| sent.get(stream).is_some_and(|done| *done >= SENT_BYTES)) {
+        if !pinged
+            && streams.iter().all(|stream| sent.get(stream).is_some_and(|done| *done >= SENT_BYTES))
+        {
             connection.send(PING, 0, 0, &[0; 8]);
             pinged = true;
         }
         let (kind, flags, stream, payload) = connection.receive();
-        let number = |at: usize| u32::from_be_bytes(payload[at..at + 4].try_into().expect("four bytes"));
+        let number =
+            |at: usize| u32::from_be_bytes(payload[at..at + 4].try_into().expect("four bytes"));
         match kind {
             SETTINGS if flags & ACK == 0 => {
-                for at in (0..payload.len()).step_by(6).filter(|at| payload[*at..*at + 2] == [0, 4]) {
+                for at in (0..payload.len()).step_by(6).filter(|at| payload[*at..*at + 2] == [0, 4])
+                {
                     stream_window = i64::from(number(at + 2));
                 }
                 connection.send(SETTINGS, ACK, 0, &[]);
@@ -128,9 +136,12 @@ fn server_ends_a_call(port: u16) -> bool {
 
 fn service() -> Service {
     Handlers::new()
-        .unary(&CLUSTER_STATE, |ctx: RpcContext<'_>, _: StateRequest, sink: UnarySink<StateResponse>| {
-            ctx.spawn(async move { drop(sink.success(StateResponse::new()).await) });
-        })
+        .unary(
+            &CLUSTER_STATE,
+            |ctx: RpcContext<'_>, _: StateRequest, sink: UnarySink<StateResponse>| {
+                ctx.spawn(async move { drop(sink.success(StateResponse::new()).await) });
+            },
+        )
         .build()
 }
 
@@ -138,9 +149,15 @@ fn service() -> Service {
 fn unfinished_messages_cannot_fill_the_memory() {
     let ends_a_call = |buffer_bytes_max: usize| {
         let env = environment("memory");
-        let (_server, port) =
-            listen_with(&env, "127.0.0.1:0", vec![service()], STREAMS_PER_CONNECTION_MAX, buffer_bytes_max, None)
-                .expect("a port is free");
+        let (_server, port) = listen_with(
+            &env,
+            "127.0.0.1:0",
+            vec![service()],
+            STREAMS_PER_CONNECTION_MAX,
+            buffer_bytes_max,
+            None,
+        )
+        .expect("a port is free");
         server_ends_a_call(port)
     };
     assert!(!ends_a_call(BUFFER_BYTES_MAX), "the messages themselves are valid");
@@ -151,9 +168,11 @@ fn unfinished_messages_cannot_fill_the_memory() {
 #[test]
 fn a_replica_can_send_several_chunks_in_one_round_trip() {
     let env = environment("windows");
-    let (_server, port) = listen_mutual(&env, "127.0.0.1:0", Vec::new(), None).expect("a port is free");
+    let (_server, port) =
+        listen_mutual(&env, "127.0.0.1:0", Vec::new(), None).expect("a port is free");
     let mut connection = Http2::connect(port);
-    let (mut window, mut pings) = (65_535, 0);
+    let mut window = 65_535;
+    let mut pings = 0;
     // gRPC may take a window back once it is acknowledged, so look after a few round trips.
     while pings < 3 {
         match connection.receive() {

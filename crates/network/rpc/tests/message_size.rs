@@ -28,8 +28,12 @@ fn servers_and_clients_refuse_a_message_above_the_limit() {
         let outcome = ask_now(client, &CLUSTER_STATE.method, &request, CallOption::default());
         matches!(outcome, Err(Error::RpcFailure(status)) if status.code() == RpcStatusCode::RESOURCE_EXHAUSTED)
     };
-    let without_limit = Client::new(ChannelBuilder::new(env.clone()).max_receive_message_len(-1).connect(&address));
+    let without_limit =
+        Client::new(ChannelBuilder::new(env.clone()).max_receive_message_len(-1).connect(&address));
     assert!(!is_refused(&without_limit, StateRequest::new()));
     assert!(is_refused(&without_limit, too_large()), "the server checks requests");
-    assert!(is_refused(&Client::new(channel(&env, &address)), StateRequest::new()), "our client checks responses");
+    assert!(
+        is_refused(&Client::new(channel(&env, &address)), StateRequest::new()),
+        "our client checks responses"
+    );
 }

@@ -1,14 +1,16 @@
 //! The slice ports of workers, and the client for them (decision 0068).
 //!
-//! A port has a self-signed certificate, which its callers get from the ledger together with a token.
-//! Ports and clients have their own completion threads, so that slices never delay a lease.
+//! A port has a self-signed certificate, which its callers get from the ledger together with a
+//! token. Ports and clients have their own completion threads, so that slices never delay a lease.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use grpcio::{CallOption, Client, Environment, MetadataBuilder, Server, ServerCredentialsBuilder, Service};
+use grpcio::{
+    CallOption, Client, Environment, MetadataBuilder, Server, ServerCredentialsBuilder, Service,
+};
 use parking_lot::Mutex;
 use raftgrid_aggregation::slices::{SliceCall, SliceCallback, SliceClient, SliceError};
 use raftgrid_grpc::port::open;
@@ -34,9 +36,13 @@ static ENVIRONMENT: LazyLock<Arc<Environment>> = LazyLock::new(|| environment("s
 /// Opens a port with a new certificate. Returns the server, its port, and the certificate as PEM.
 pub fn listen(address: &str, service: Service) -> Result<(Server, u16, String), ListenError> {
     let made = rcgen::generate_simple_self_signed([api_name(NAME)]);
-    let made = made.map_err(|error| ListenError { address: address.to_owned(), cause: error.to_string() })?;
-    let (certificate, key) = (made.cert.pem(), made.signing_key.serialize_pem());
-    let tls = ServerCredentialsBuilder::new().add_cert(certificate.clone().into_bytes(), key.into_bytes()).build();
+    let made = made
+        .map_err(|error| ListenError { address: address.to_owned(), cause: error.to_string() })?;
+    let certificate = made.cert.pem();
+    let key = made.signing_key.serialize_pem();
+    let tls = ServerCredentialsBuilder::new()
+        .add_cert(certificate.clone().into_bytes(), key.into_bytes())
+        .build();
     let options = options(&ENVIRONMENT).max_receive_message_len(MESSAGE_BYTES_MAX);
     let limits = limits(STREAMS_PER_CONNECTION_MAX, BUFFER_BYTES_MAX);
     let (server, port) = open(&ENVIRONMENT, options, address, vec![service], limits, Some(tls))?;
@@ -53,8 +59,9 @@ pub struct GrpcSliceClient {
 impl GrpcSliceClient {
     fn connection(&self, port: &SlicePort) -> Result<Client, SliceError> {
         let mut connections = self.connections.lock();
-        let known =
-            connections.iter().position(|(address, pem, _)| *address == port.address && *pem == port.certificate);
+        let known = connections
+            .iter()
+            .position(|(address, pem, _)| *address == port.address && *pem == port.certificate);
         let client = match known.and_then(|at| connections.remove(at)) {
             Some((.., client)) => client,
             None => connect(port)?,
@@ -69,8 +76,10 @@ impl GrpcSliceClient {
 
 /// A trainer names the port, so only an IP address is allowed, and none of gRPC's other targets.
 fn connect(port: &SlicePort) -> Result<Client, SliceError> {
-    let address: SocketAddr =
-        port.address.parse().map_err(|_| unavailable(format!("{:?} is not IP:port", port.address)))?;
+    let address: SocketAddr = port
+        .address
+        .parse()
+        .map_err(|_| unavailable(format!("{:?} is not IP:port", port.address)))?;
     let trust = Trust::new(NAME, &port.certificate).map_err(unavailable)?;
     let options = slow_link_options(&ENVIRONMENT)
         .max_receive_message_len(MESSAGE_BYTES_MAX)
@@ -82,11 +91,17 @@ impl SliceClient for GrpcSliceClient {
     fn call(&self, port: &SlicePort, call: SliceCall, done: SliceCallback) {
         let started = self.connection(port).and_then(|client| {
             let mut metadata = MetadataBuilder::with_capacity(1);
-            metadata.add_str(TOKEN_KEY, &port.token).map_err(|_| unavailable("the token is not printable"))?;
+            metadata
+                .add_str(TOKEN_KEY, &port.token)
+                .map_err(|_| unavailable("the token is not printable"))?;
             let option = CallOption::default().timeout(CALL_TIMEOUT).headers(metadata.build());
             let answer = match &call {
-                SliceCall::Get(request) => client.unary_call_async(&GET_SLICE.method, request, option),
-                SliceCall::Sum(request) => client.unary_call_async(&SUM_SLICE.method, request.as_ref(), option),
+                SliceCall::Get(request) => {
+                    client.unary_call_async(&GET_SLICE.method, request, option)
+                }
+                SliceCall::Sum(request) => {
+                    client.unary_call_async(&SUM_SLICE.method, request.as_ref(), option)
+                }
             };
             Ok((answer.map_err(cause)?, client))
         });

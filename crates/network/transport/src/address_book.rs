@@ -38,7 +38,9 @@ struct Entry {
 
 impl Entry {
     fn known(&self) -> impl Iterator<Item = &String> {
-        [&self.announced, &self.recorded, &self.configured].into_iter().filter(|address| !address.is_empty())
+        [&self.announced, &self.recorded, &self.configured]
+            .into_iter()
+            .filter(|address| !address.is_empty())
     }
 
     fn address(&self) -> Option<&String> {
@@ -53,8 +55,10 @@ impl Entry {
                 all.push(address);
             }
         }
-        let next = all.iter().position(|address| Some(*address) == self.address()).map_or(0, |at| at + 1);
-        self.fallback = all.get(next).or(all.first()).map_or_else(String::new, |address| (*address).clone());
+        let next =
+            all.iter().position(|address| Some(*address) == self.address()).map_or(0, |at| at + 1);
+        self.fallback =
+            all.get(next).or(all.first()).map_or_else(String::new, |address| (*address).clone());
     }
 }
 
@@ -90,7 +94,9 @@ impl AddressBook {
         let mut entries = self.entries.lock();
         let entry = entries.entry(node).or_default();
         if entry.recorded != address {
-            (entry.recorded, entry.announced, entry.fallback) = (address, String::new(), String::new());
+            entry.recorded = address;
+            entry.announced = String::new();
+            entry.fallback = String::new();
         }
     }
 
@@ -102,12 +108,13 @@ impl AddressBook {
         let entry = entries.entry(node).or_default();
         // It has just called from there, so earlier failures at this address no longer count.
         if !address.is_empty() && (configured || entry.known().next().is_none()) {
-            (entry.announced, entry.fallback) = (address.to_owned(), String::new());
+            entry.announced = address.to_owned();
+            entry.fallback = String::new();
         }
     }
 
-    /// Call this when `node` can't be reached at `address`. The next connection tries another address,
-    /// if one is known.
+    /// Call this when `node` can't be reached at `address`. The next connection tries another
+    /// address, if one is known.
     pub fn failed(&self, node: NodeId, address: &str) {
         if let Some(entry) = self.entries.lock().get_mut(&node)
             && entry.address().is_some_and(|current| current == address)
@@ -131,7 +138,11 @@ mod tests {
         assert_eq!(book.get(2).as_deref(), Some("itself:2"));
         book.set(2, "recorded:2".to_owned());
         book.learn(2, "itself:2", false);
-        assert_eq!(book.get(2).as_deref(), Some("recorded:2"), "a recorded address takes precedence");
+        assert_eq!(
+            book.get(2).as_deref(),
+            Some("recorded:2"),
+            "a recorded address takes precedence"
+        );
     }
 
     #[test]
@@ -146,7 +157,8 @@ mod tests {
         assert_eq!(book.get(1).as_deref(), Some("newest:1"), "a later record counts");
     }
 
-    /// If all replicas moved at once, none can tell the others. The settings have the new addresses.
+    /// If all replicas moved at once, none can tell the others. The settings have the new
+    /// addresses.
     #[test]
     fn the_address_in_the_settings_is_tried_when_the_recorded_one_leads_nowhere() {
         let book = AddressBook::new([(1, "new:1".to_owned())]);

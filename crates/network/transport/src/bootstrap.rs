@@ -2,10 +2,10 @@
 //! any other bootstrap member know an earlier data directory of mine?
 //!
 //! If one does, the cluster exists, and this replica lost its data. Two such replicas would be a
-//! majority that knows nothing of what was acknowledged. All bootstrap members are asked. Those that
-//! create the cluster at the same time answer, too, so a new cluster starts as soon as all are up. A
-//! member that doesn't answer may be the only one that knows the earlier directory. So the wait for it
-//! ends only if it has a limit and no other member has entries of the cluster.
+//! majority that knows nothing of what was acknowledged. All bootstrap members are asked. Those
+//! that create the cluster at the same time answer, too, so a new cluster starts as soon as all are
+//! up. A member that doesn't answer may be the only one that knows the earlier directory. So the
+//! wait for it ends only if it has a limit and no other member has entries of the cluster.
 //!
 //! A bootstrap member that has no others to ask listens for replicas that joined it earlier.
 
@@ -23,19 +23,22 @@ use raftgrid_grpc::port::{ListenError, listen_mutual};
 use raftgrid_grpc::request::answer_single;
 use raftgrid_grpc::tls::Tls;
 use raftgrid_raft_driver::NodeId;
-use raftgrid_transport_proto::{CheckBootstrapRequest, CheckBootstrapResponse, RaftDone, RaftFrame};
+use raftgrid_transport_proto::{
+    CheckBootstrapRequest, CheckBootstrapResponse, RaftDone, RaftFrame,
+};
 use slog::{Logger, info, warn};
 
 use crate::address_book::{AddressBook, Hints};
 use crate::dialer::Dialer;
 use crate::handshake::{
-    HandshakeValidator, Identity, KnownStores, PeerIdentity, ReplacedPeers, StoreRefused, Superseded,
+    HandshakeValidator, Identity, KnownStores, PeerIdentity, ReplacedPeers, StoreRefused,
+    Superseded,
 };
 use crate::limits;
 use crate::methods::{PEER_CHECK_BOOTSTRAP, PEER_RAFT};
 
-/// Answers the question of another bootstrap member. `has_entries`: whether this replica has entries
-/// that a leader wrote.
+/// Answers the question of another bootstrap member. `has_entries`: whether this replica has
+/// entries that a leader wrote.
 pub(crate) fn answer_check(
     validator: &Arc<HandshakeValidator>,
     ctx: &RpcContext<'_>,
@@ -43,7 +46,10 @@ pub(crate) fn answer_check(
     call: (RequestStream<CheckBootstrapRequest>, ClientStreamingSink<CheckBootstrapResponse>),
 ) {
     let serve = |caller: PeerIdentity, request: CheckBootstrapRequest| async move {
-        Ok(CheckBootstrapResponse { has_entries: has_entries(), ..caller.check_bootstrap(request.get_hello())? })
+        Ok(CheckBootstrapResponse {
+            has_entries: has_entries(),
+            ..caller.check_bootstrap(request.get_hello())?
+        })
     };
     // A member that did not get the answer asks again.
     ctx.spawn(answer_single(validator.caller(ctx), call, serve).map(drop));
@@ -86,8 +92,8 @@ pub struct BootstrapCheck {
     pub identity: Identity,
     /// host:port on which the others ask the same.
     pub listen: String,
-    /// The replicas to ask, with the addresses of their Raft ports. An entry for this one is ignored.
-    /// An address is "" if only `hints` can know it.
+    /// The replicas to ask, with the addresses of their Raft ports. An entry for this one is
+    /// ignored. An address is "" if only `hints` can know it.
     pub members: Vec<(NodeId, String)>,
     /// Further addresses of `members`. They never change who must answer.
     pub hints: Option<Hints>,
@@ -101,9 +107,9 @@ pub struct BootstrapCheck {
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
     #[error(
-        "replica {other} knows another data directory of replica {own}, so the cluster exists already; if a disk or \
-         volume is missing, mount it; if the data are lost, start this replica with --join and a new --node-id, and run \
-         `gridctl member replace {own} NEW_ID`"
+        "replica {other} knows another data directory of replica {own}, so the cluster exists \
+         already; if a disk or volume is missing, mount it; if the data are lost, start this \
+         replica with --join and a new --node-id, and run `gridctl member replace {own} NEW_ID`"
     )]
     ClusterExists { own: NodeId, other: NodeId },
     #[error("the start was abandoned")]
@@ -122,19 +128,23 @@ impl BootstrapCheck {
     /// Like `run`, but also fails soon after `is_wanted` returns false.
     pub fn run_while(&self, is_wanted: &dyn Fn() -> bool) -> Result<(), BootstrapError> {
         let own = self.identity.node_id;
-        let mut missing: Vec<NodeId> = self.members.iter().map(|(node, _)| *node).filter(|node| *node != own).collect();
+        let mut missing: Vec<NodeId> =
+            self.members.iter().map(|(node, _)| *node).filter(|node| *node != own).collect();
         if missing.is_empty() {
             return self.listen_alone(is_wanted);
         }
-        let validator = HandshakeValidator::new(self.identity.clone(), Arc::new(NoStores), self.logger.clone());
-        let validator = Arc::new(validator.with_tls(self.tls.clone()).with_same_user(self.same_user.clone()));
+        let validator =
+            HandshakeValidator::new(self.identity.clone(), Arc::new(NoStores), self.logger.clone());
+        let validator =
+            Arc::new(validator.with_tls(self.tls.clone()).with_same_user(self.same_user.clone()));
         let service = grpcio::ServiceBuilder::new()
             .add_client_streaming_handler(&PEER_CHECK_BOOTSTRAP, move |ctx, stream, sink| {
                 answer_check(&validator, &ctx, || false, (stream, sink))
             })
             .build();
         // The server stops when this function returns, and the replica opens the port again.
-        let _server = listen_mutual(&self.env, &self.listen, vec![service], self.tls.as_ref(), Vec::new())?;
+        let _server =
+            listen_mutual(&self.env, &self.listen, vec![service], self.tls.as_ref(), Vec::new())?;
         info!(self.logger, "the data directory is empty, asking the other bootstrap members about the cluster";
             "members" => ?missing);
         let (sender, answers) = channel();
@@ -142,10 +152,14 @@ impl BootstrapCheck {
         let wanted = Arc::new(());
         for (node, address) in self.members.iter().filter(|(node, _)| *node != own) {
             let question = Question::new(self, *node, address);
-            let (sender, wanted) = (sender.clone(), Arc::downgrade(&wanted));
-            let asked = std::thread::Builder::new()
-                .name(format!("bootstrap-{node}"))
-                .spawn(move || drop(question.answer(&wanted).map(|answer| sender.send((question.node, answer)))));
+            let sender = sender.clone();
+            let wanted = Arc::downgrade(&wanted);
+            let asked =
+                std::thread::Builder::new().name(format!("bootstrap-{node}")).spawn(move || {
+                    drop(
+                        question.answer(&wanted).map(|answer| sender.send((question.node, answer))),
+                    )
+                });
             if let Err(error) = asked {
                 warn!(self.logger, "failed to start a thread"; "error" => %error);
             }
@@ -154,8 +168,8 @@ impl BootstrapCheck {
         if deadline.is_none() {
             info!(
                 self.logger,
-                "waiting until all bootstrap members are up; to create a new cluster without some of \
-                them, set raft.bootstrap_wait for this start"
+                "waiting until all bootstrap members are up; to create a new cluster without \
+                 some of them, set raft.bootstrap_wait for this start"
             );
         }
         let mut cluster_runs = false;
@@ -171,11 +185,14 @@ impl BootstrapCheck {
             }
             missing.retain(|other| *other != node);
             if answer.has_entries && !missing.is_empty() && !cluster_runs {
-                (cluster_runs, deadline) = (true, None);
-                warn!(self.logger, "the cluster runs already, so this replica waits until all bootstrap members have \
-                    said that they never met it; if one is gone for good, start this replica with --join and a new \
-                    --node-id, and run `gridctl member replace {own} NEW_ID`; if the others have no majority, recover \
-                    the cluster first (docs/how-to/recover-from-a-lost-majority.md)"; "missing" => ?missing);
+                cluster_runs = true;
+                deadline = None;
+                warn!(self.logger, "the cluster runs already, so this replica waits until all \
+                                    bootstrap members have said that they never met it; if one \
+                                    is gone for good, start this replica with --join and a new \
+                                    --node-id, and run `gridctl member replace {own} NEW_ID`; if \
+                                    the others have no majority, recover the cluster first \
+                                    (docs/how-to/recover-from-a-lost-majority.md)"; "missing" => ?missing);
             }
         }
         Ok(())
@@ -192,19 +209,24 @@ impl BootstrapCheck {
             // Fails only after the wait. The running replica then gets the next call.
             let _ = sender.send(node);
         });
-        let validator = HandshakeValidator::new(self.identity.clone(), Arc::new(NoStores), self.logger.clone());
+        let validator =
+            HandshakeValidator::new(self.identity.clone(), Arc::new(NoStores), self.logger.clone());
         let validator = validator.with_conflicts(Some(superseded), ReplacedPeers::default());
-        let validator = Arc::new(validator.with_tls(self.tls.clone()).with_same_user(self.same_user.clone()));
+        let validator =
+            Arc::new(validator.with_tls(self.tls.clone()).with_same_user(self.same_user.clone()));
         let service = grpcio::ServiceBuilder::new()
             .add_client_streaming_handler(&PEER_RAFT, move |ctx, stream, sink| {
                 refuse_stream(&validator, &ctx, stream, sink)
             })
             .build();
-        let _server = listen_mutual(&self.env, &self.listen, vec![service], self.tls.as_ref(), Vec::new())?;
+        let _server =
+            listen_mutual(&self.env, &self.listen, vec![service], self.tls.as_ref(), Vec::new())?;
         info!(self.logger, "the data directory is empty, listening for replicas of an existing cluster";
             "wait_s" => self.wait.as_secs());
         match receive(&callers, Instant::now().checked_add(self.wait), is_wanted)? {
-            Some(node) => Err(BootstrapError::ClusterExists { own: self.identity.node_id, other: node }),
+            Some(node) => {
+                Err(BootstrapError::ClusterExists { own: self.identity.node_id, other: node })
+            }
             None => Ok(()),
         }
     }
@@ -217,7 +239,8 @@ fn receive<T>(
     is_wanted: &dyn Fn() -> bool,
 ) -> Result<Option<T>, BootstrapError> {
     while is_wanted() {
-        let left = deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()));
+        let left = deadline
+            .map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()));
         match messages.recv_timeout(left.min(limits::BOOTSTRAP_POLL)) {
             Err(RecvTimeoutError::Timeout) if left > limits::BOOTSTRAP_POLL => {}
             message => return Ok(message.ok()),
@@ -261,8 +284,14 @@ impl Question {
     }
 
     /// Asks until the book has another address. `reason` is the failure that was logged last.
-    fn ask_at(&self, address: &str, wanted: &Weak<()>, reason: &mut String) -> Option<CheckBootstrapResponse> {
-        let (client, since) = (Client::new(self.dialer.channel(self.node, address)), Instant::now());
+    fn ask_at(
+        &self,
+        address: &str,
+        wanted: &Weak<()>,
+        reason: &mut String,
+    ) -> Option<CheckBootstrapResponse> {
+        let client = Client::new(self.dialer.channel(self.node, address));
+        let since = Instant::now();
         while wanted.strong_count() > 0 && self.book.get(self.node).as_deref() == Some(address) {
             if block_on(client.channel().wait_for_connected(limits::BOOTSTRAP_ANSWER_TIMEOUT)) {
                 let option = CallOption::default().timeout(limits::BOOTSTRAP_ANSWER_TIMEOUT);
@@ -271,7 +300,12 @@ impl Question {
                     Err(error) => {
                         let new = explained(&error.to_string());
                         if new != *reason {
-                            info!(self.logger, "a bootstrap member does not answer"; "member" => self.node, "reason" => &new);
+                            info!(
+                                self.logger,
+                                "a bootstrap member does not answer";
+                                "member" => self.node,
+                                "reason" => &new
+                            );
                             *reason = new;
                         }
                     }

@@ -71,7 +71,10 @@ impl Connections {
             ChannelKind::Bulk => self.dialer.bulk_channel(node, &key.0),
             ChannelKind::Patient => self.dialer.patient_channel(node, &key.0),
         });
-        open.insert((node, kind), Connection { key, client: client.clone(), since: Instant::now() });
+        open.insert(
+            (node, kind),
+            Connection { key, client: client.clone(), since: Instant::now() },
+        );
         Ok(client)
     }
 
@@ -82,10 +85,13 @@ impl Connections {
         if connected.await {
             return Ok(client);
         }
-        // A distant peer may need more time, so the next call goes on with the same connection. After a
-        // while, connect from scratch.
+        // A distant peer may need more time, so the next call goes on with the same connection.
+        // After a while, connect from scratch.
         let mut open = self.open.lock();
-        if open.get(&(node, kind)).is_some_and(|known| known.since.elapsed() >= limits::CONNECT_TIME_MAX) {
+        if open
+            .get(&(node, kind))
+            .is_some_and(|known| known.since.elapsed() >= limits::CONNECT_TIME_MAX)
+        {
             open.remove(&(node, kind));
         }
         Err(ConnectError::Unreachable(node))

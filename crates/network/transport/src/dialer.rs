@@ -42,7 +42,9 @@ impl Dialer {
     /// Returns the hello with which `identity` begins a stream to `to`.
     pub fn hello(&self, identity: &Identity, to: NodeId) -> PeerHello {
         let mut hello = identity.hello(to);
-        hello.set_to_store_uuid(self.stores.as_ref().map_or_else(Vec::new, |stores| stores.store_of(to)));
+        hello.set_to_store_uuid(
+            self.stores.as_ref().map_or_else(Vec::new, |stores| stores.store_of(to)),
+        );
         hello
     }
 

@@ -21,7 +21,10 @@ impl Slot {
         let slot = Self(count.clone());
         if count.fetch_add(1, Ordering::AcqRel) >= max {
             let message = format!("too many streams of this kind (at most {max}); try again later");
-            return Err(RpcStatus::with_message(grpcio::RpcStatusCode::RESOURCE_EXHAUSTED, message));
+            return Err(RpcStatus::with_message(
+                grpcio::RpcStatusCode::RESOURCE_EXHAUSTED,
+                message,
+            ));
         }
         Ok(slot)
     }
@@ -53,7 +56,8 @@ impl Gate {
         Resp: Send + 'static,
         F: Future<Output = Result<Resp, RpcStatus>> + Send + 'static,
     {
-        let (caller, logger) = (self.validator.caller(ctx), self.logger.clone());
+        let caller = self.validator.caller(ctx);
+        let logger = self.logger.clone();
         ctx.spawn(async move {
             if let Err(error) = answer_single(caller, call, serve).await {
                 debug!(logger, "failed to answer a peer"; "error" => %error);
@@ -71,8 +75,11 @@ impl Gate {
         (count, max): (&Arc<AtomicUsize>, usize),
         body: impl FnOnce(Result<(PeerIdentity, Slot), RpcStatus>) + Send + 'static,
     ) {
-        let admitted = self.validator.caller(ctx).and_then(|caller| Ok((caller, Slot::take(count, max)?)));
-        if let Err(error) = std::thread::Builder::new().name(name.to_owned()).spawn(move || body(admitted)) {
+        let admitted =
+            self.validator.caller(ctx).and_then(|caller| Ok((caller, Slot::take(count, max)?)));
+        if let Err(error) =
+            std::thread::Builder::new().name(name.to_owned()).spawn(move || body(admitted))
+        {
             warn!(self.logger, "failed to start a thread"; "error" => %error);
         }
     }

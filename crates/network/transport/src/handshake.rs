@@ -33,8 +33,8 @@ pub struct Identity {
     pub client_address: String,
     /// host:port of its Raft port, as other replicas reach it.
     pub raft_address: String,
-    /// Whether `raft_address` was configured for other replicas. Otherwise it is the address on which
-    /// this replica listens, which others may not reach.
+    /// Whether `raft_address` was configured for other replicas. Otherwise it is the address on
+    /// which this replica listens, which others may not reach.
     pub raft_address_configured: bool,
     /// The newest cluster version that it can run.
     pub cluster_version: u64,
@@ -60,8 +60,9 @@ impl Identity {
 #[derive(Debug, thiserror::Error)]
 pub enum StoreRefused {
     #[error(
-        "node {0} has a different store than before: it lost its disk and the entries it had acknowledged; \
-          remove it (gridctl member remove {0}) and start it with --join under a new id"
+        "node {0} has a different store than before: it lost its disk and the entries it had \
+         acknowledged; remove it (gridctl member remove {0}) and start it with --join under a \
+         new id"
     )]
     OtherStore(NodeId),
     #[error("node {0} sent no valid store id")]
@@ -112,8 +113,8 @@ pub(crate) struct HandshakeValidator {
     replaced: ReplacedPeers,
 }
 
-/// The other replicas that lost their data directories, as far as this replica has met them since it
-/// started.
+/// The other replicas that lost their data directories, as far as this replica has met them since
+/// it started.
 #[derive(Clone, Debug, Default)]
 pub struct ReplacedPeers(Arc<Mutex<BTreeSet<NodeId>>>);
 
@@ -126,7 +127,8 @@ impl ReplacedPeers {
 impl HandshakeValidator {
     pub(crate) fn new(identity: Identity, stores: Arc<dyn KnownStores>, logger: Logger) -> Self {
         let refused = Counter::default();
-        let (logged, replaced) = (Mutex::default(), ReplacedPeers::default());
+        let logged = Mutex::default();
+        let replaced = ReplacedPeers::default();
         Self {
             identity,
             stores,
@@ -141,10 +143,15 @@ impl HandshakeValidator {
         }
     }
 
-    /// Calls `superseded` when another replica knows a different store for this one, and collects in
-    /// `replaced` the replicas whose stores differ from those known here.
-    pub(crate) fn with_conflicts(mut self, superseded: Option<Superseded>, replaced: ReplacedPeers) -> Self {
-        (self.superseded, self.replaced) = (superseded, replaced);
+    /// Calls `superseded` when another replica knows a different store for this one, and collects
+    /// in `replaced` the replicas whose stores differ from those known here.
+    pub(crate) fn with_conflicts(
+        mut self,
+        superseded: Option<Superseded>,
+        replaced: ReplacedPeers,
+    ) -> Self {
+        self.superseded = superseded;
+        self.replaced = replaced;
         self
     }
 
@@ -166,7 +173,10 @@ impl HandshakeValidator {
 
     /// Returns the caller, as far as its certificate identifies it. Refuses another user of this
     /// machine, so that none of its requests is read.
-    pub(crate) fn caller(self: &Arc<Self>, ctx: &RpcContext<'_>) -> Result<PeerIdentity, RpcStatus> {
+    pub(crate) fn caller(
+        self: &Arc<Self>,
+        ctx: &RpcContext<'_>,
+    ) -> Result<PeerIdentity, RpcStatus> {
         let certificate_names = if self.tls.is_some() { proved_names(ctx) } else { Vec::new() };
         if let Some(rule) = &self.same_user {
             rule.check_peer(&ctx.peer()).map_err(|why| self.refuse(0, why.to_string()))?;
@@ -210,7 +220,11 @@ impl HandshakeValidator {
                 self.identity.cluster_id
             ))
         } else if hello.get_to_node() != self.identity.node_id {
-            Some(format!("the call is for node {}, this is node {}", hello.get_to_node(), self.identity.node_id))
+            Some(format!(
+                "the call is for node {}, this is node {}",
+                hello.get_to_node(),
+                self.identity.node_id
+            ))
         } else if from == 0 || from == self.identity.node_id {
             Some(format!("node {from} is not another member"))
         } else {
@@ -221,7 +235,8 @@ impl HandshakeValidator {
     /// Returns why the caller expects a different store here. Such a caller knows an earlier data
     /// directory of this replica, which acknowledged entries that are missing here.
     fn other_store_expected(&self, hello: &PeerHello) -> Option<String> {
-        let (from, expected) = (hello.get_from_node(), hello.get_to_store_uuid());
+        let from = hello.get_from_node();
+        let expected = hello.get_to_store_uuid();
         if expected.is_empty() || expected == self.identity.store_uuid {
             return None;
         }
@@ -229,20 +244,25 @@ impl HandshakeValidator {
             superseded(from, expected);
         }
         Some(format!(
-            "node {from} knows another data directory of node {}: this one was created later, when that one was missing",
+            "node {from} knows another data directory of node {}: this one was created later, \
+             when that one was missing",
             self.identity.node_id
         ))
     }
 
     /// Returns the calling node, or FAILED_PRECONDITION. `hello` is `None` if the stream has none.
-    fn check(&self, hello: Option<&PeerHello>, certificate_names: &[String]) -> Result<NodeId, RpcStatus> {
+    fn check(
+        &self,
+        hello: Option<&PeerHello>,
+        certificate_names: &[String],
+    ) -> Result<NodeId, RpcStatus> {
         let Some(hello) = hello else {
             self.refused.inc();
             return Err(refused("the stream does not begin with a hello"));
         };
         let from = hello.get_from_node();
-        // Check the certificate before the store is recorded. Otherwise a stranger could lock out a
-        // node that has not connected yet.
+        // Check the certificate before the store is recorded. Otherwise an unauthenticated client
+        // could lock out a node that has not connected yet.
         let why = if let Some(why) = self.mismatch(hello, certificate_names) {
             why
         } else if let Some(why) = self.other_store_expected(hello) {
@@ -252,7 +272,9 @@ impl HandshakeValidator {
             if let Some(versions) = &self.versions {
                 versions.mark_refused(from);
             }
-            format!("it runs cluster version {runs}, this group is at {current}; upgrade replica {from}")
+            format!(
+                "it runs cluster version {runs}, this group is at {current}; upgrade replica {from}"
+            )
         } else {
             match self.stores.check_store(from, hello.get_store_uuid()) {
                 Ok(()) => {
@@ -263,7 +285,11 @@ impl HandshakeValidator {
                     let known = self.stores.store_of(from);
                     let lost = !known.is_empty() && known != hello.get_store_uuid();
                     if lost && self.replaced.0.lock().insert(from) {
-                        error!(self.logger, "another replica runs without the data that it acknowledged"; "replica" => from);
+                        error!(
+                            self.logger,
+                            "another replica runs without the data that it acknowledged";
+                            "replica" => from
+                        );
                     }
                     why.to_string()
                 }
@@ -296,11 +322,18 @@ impl PeerIdentity {
     }
 
     /// Answers a replica that is about to create a cluster. Unlike `check`, this records nothing.
-    pub(crate) fn check_bootstrap(&self, hello: &PeerHello) -> Result<CheckBootstrapResponse, RpcStatus> {
+    pub(crate) fn check_bootstrap(
+        &self,
+        hello: &PeerHello,
+    ) -> Result<CheckBootstrapResponse, RpcStatus> {
         let mut response = CheckBootstrapResponse::new();
         let own = &self.validator.identity;
-        // After a recovery or a restore, the id of the cluster begins with the one from the settings.
-        let renamed = own.cluster_id.strip_prefix(hello.get_cluster_id()).is_some_and(|rest| rest.starts_with('+'));
+        // After a recovery or a restore, the id of the cluster begins with the one from the
+        // settings.
+        let renamed = own
+            .cluster_id
+            .strip_prefix(hello.get_cluster_id())
+            .is_some_and(|rest| rest.starts_with('+'));
         if renamed && !hello.get_cluster_id().is_empty() {
             response.set_store_uuid(own.store_uuid.clone());
             return Ok(response);
@@ -343,7 +376,11 @@ mod tests {
 
     impl KnownStores for OnlyTwo {
         fn check_store(&self, node: NodeId, store_uuid: &[u8]) -> Result<(), StoreRefused> {
-            if node == 2 && store_uuid == vec![2; 16] { Ok(()) } else { Err(StoreRefused::OtherStore(node)) }
+            if node == 2 && store_uuid == vec![2; 16] {
+                Ok(())
+            } else {
+                Err(StoreRefused::OtherStore(node))
+            }
         }
         fn learn(&self, _node: NodeId, _store_uuid: &[u8]) {}
         fn store_of(&self, node: NodeId) -> Vec<u8> {
@@ -353,8 +390,11 @@ mod tests {
 
     #[test]
     fn only_the_right_cluster_node_and_store_are_accepted() {
-        let validator =
-            HandshakeValidator::new(identity(1), Arc::new(OnlyTwo), Logger::root(slog::Discard, slog::o!()));
+        let validator = HandshakeValidator::new(
+            identity(1),
+            Arc::new(OnlyTwo),
+            Logger::root(slog::Discard, slog::o!()),
+        );
         let good = identity(2).hello(1);
         assert_eq!(validator.check(Some(&good), &[]).ok(), Some(2));
         let refused = |change: fn(&mut PeerHello)| {
@@ -367,27 +407,47 @@ mod tests {
         assert!(refused(|hello| hello.set_cluster_id("red".to_owned())).contains("\"red\""));
         assert!(refused(|hello| hello.set_to_node(3)).contains("for node 3"));
         assert!(refused(|hello| hello.set_from_node(0)).contains("node 0"));
-        assert!(refused(|hello| hello.set_store_uuid(vec![9; 16])).contains("node 2 has a different store"));
+        assert!(
+            refused(|hello| hello.set_store_uuid(vec![9; 16]))
+                .contains("node 2 has a different store")
+        );
         assert_eq!(validator.replaced.all(), [2]);
-        assert!(refused(|hello| hello.set_to_store_uuid(vec![9; 16])).contains("another data directory of node 1"));
+        assert!(
+            refused(|hello| hello.set_to_store_uuid(vec![9; 16]))
+                .contains("another data directory of node 1")
+        );
         assert!(validator.check(None, &[]).is_err());
-        assert_eq!(validator.check(Some(&good), &[]).ok(), Some(2), "the correct hello is still accepted");
+        assert_eq!(
+            validator.check(Some(&good), &[]).ok(),
+            Some(2),
+            "the correct hello is still accepted"
+        );
     }
 
     #[test]
     fn a_peer_that_cannot_run_the_cluster_version_is_refused() {
         let versions = PeerVersions::new(|| ());
-        let validator =
-            HandshakeValidator::new(identity(1), Arc::new(OnlyTwo), Logger::root(slog::Discard, slog::o!()));
+        let validator = HandshakeValidator::new(
+            identity(1),
+            Arc::new(OnlyTwo),
+            Logger::root(slog::Discard, slog::o!()),
+        );
         let validator = validator.with_versions(Some(versions.clone()));
         let mut hello = identity(2).hello(1);
         hello.set_cluster_version(1);
         for (current, accepted) in [(0, true), (1, true), (2, false)] {
             versions.set_current(current);
-            assert_eq!(validator.check(Some(&hello), &[]).is_ok(), accepted, "the state is at {current}");
+            assert_eq!(
+                validator.check(Some(&hello), &[]).is_ok(),
+                accepted,
+                "the state is at {current}"
+            );
         }
         let why = validator.check(Some(&hello), &[]).expect_err("refused").message().to_owned();
-        assert!(why.contains("it runs cluster version 1, this group is at 2; upgrade replica 2"), "{why}");
+        assert!(
+            why.contains("it runs cluster version 1, this group is at 2; upgrade replica 2"),
+            "{why}"
+        );
         hello.set_cluster_version(3);
         assert!(validator.check(Some(&hello), &[]).is_ok(), "a newer version is accepted");
     }

@@ -92,8 +92,13 @@ impl Lane {
     }
 
     /// Sends on this stream from now on.
-    pub(crate) fn install(self: &Arc<Self>, sender: ClientCStreamSender<RaftFrame>, hello: PeerHello) {
-        let open = OpenStream { sender, hello: Some(hello), in_flight: Vec::new(), delivered: false };
+    pub(crate) fn install(
+        self: &Arc<Self>,
+        sender: ClientCStreamSender<RaftFrame>,
+        hello: PeerHello,
+    ) {
+        let open =
+            OpenStream { sender, hello: Some(hello), in_flight: Vec::new(), delivered: false };
         let mut state = self.state.lock();
         // Drop a request for a stream that was made while this one was being opened. A second
         // stream would replace this one and lose the frame in flight.
@@ -174,7 +179,8 @@ impl Lane {
             Ok(true) => self.notify(&mut state, LaneEvent::Delivered),
             Err(_) => {
                 // Put the frame in flight first on the next stream. Raft tolerates duplicates.
-                let (in_flight, delivered) = (std::mem::take(&mut open.in_flight), open.delivered);
+                let in_flight = std::mem::take(&mut open.in_flight);
+                let delivered = open.delivered;
                 open.sender.cancel();
                 state.open = None;
                 self.outbox.put_back(in_flight);
@@ -185,7 +191,11 @@ impl Lane {
 
     /// Sends queued messages until the stream accepts no more. Returns whether the stream's first
     /// frame was sent during this call.
-    fn send_frames(&self, open: &mut OpenStream, context: &mut Context<'_>) -> Result<bool, grpcio::Error> {
+    fn send_frames(
+        &self,
+        open: &mut OpenStream,
+        context: &mut Context<'_>,
+    ) -> Result<bool, grpcio::Error> {
         let mut first = false;
         loop {
             match Pin::new(&mut open.sender).poll_ready(context) {
@@ -194,7 +204,9 @@ impl Lane {
             }
             if !open.in_flight.is_empty() {
                 self.metrics.messages.add(open.in_flight.len() as u64);
-                self.metrics.bytes.add(open.in_flight.iter().map(|message| message.len() as u64).sum());
+                self.metrics
+                    .bytes
+                    .add(open.in_flight.iter().map(|message| message.len() as u64).sum());
                 open.in_flight.clear();
                 first |= !std::mem::replace(&mut open.delivered, true);
             }

@@ -17,8 +17,8 @@ pub const PEERS_MAX: usize = 64;
 
 /// Longest wait for a connection at a time. Meanwhile, Raft learns that the peer is unreachable.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// Time to set up a connection. With mutual TLS that takes three round trips. The next attempt begins
-/// again, because packets of this one may be lost.
+/// Time to set up a connection. With mutual TLS that takes three round trips. The next attempt
+/// begins again, because packets of this one may be lost.
 pub const CONNECT_TIME_MAX: Duration = Duration::from_secs(4);
 /// Time to find out why a connection could not be set up.
 pub const REASON_TIMEOUT: Duration = Duration::from_millis(100);
@@ -54,7 +54,8 @@ pub const SNAPSHOT_NAME_BYTES_MAX: usize = 128;
 /// Snapshots received at once.
 pub const SNAPSHOTS_RECEIVED_MAX: usize = 1;
 
-const _: () = assert!(FRAME_BYTES_MAX + MESSAGE_BYTES_MAX <= raftgrid_grpc::channel::MESSAGE_BYTES_MAX);
+const _: () =
+    assert!(FRAME_BYTES_MAX + MESSAGE_BYTES_MAX <= raftgrid_grpc::channel::MESSAGE_BYTES_MAX);
 const _: () = assert!(FRAME_BYTES_MAX < OUTBOX_BYTES_MAX);
 const _: () = assert!(FRAME_MESSAGES_MAX < OUTBOX_MESSAGES_MAX);
 

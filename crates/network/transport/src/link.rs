@@ -112,7 +112,8 @@ impl Link {
             Some((Err(grpcio::Error::RpcFailure(status)), connection))
                 if status.code() == RpcStatusCode::UNIMPLEMENTED =>
             {
-                // The peer still starts, or this isn't a Raft port. A client port has the same certificate.
+                // The peer still starts, or this isn't a Raft port. A client port has the same
+                // certificate.
                 self.book.failed(self.to, &connection.address);
                 LinkState::Broken(String::new())
             }
@@ -122,19 +123,28 @@ impl Link {
         }
     }
 
-    /// Opens a stream, or returns the state of the broken link. A connection that takes longer, because
-    /// the peer is far away, is kept in `connecting` for the next call.
-    fn open(&self, connecting: &mut Option<Connection>) -> Result<(ClientCStreamSender<RaftFrame>, Stream), LinkState> {
-        let address = self.book.get(self.to).ok_or_else(|| LinkState::Broken("its address is not known".to_owned()))?;
+    /// Opens a stream, or returns the state of the broken link. A connection that takes longer,
+    /// because the peer is far away, is kept in `connecting` for the next call.
+    fn open(
+        &self,
+        connecting: &mut Option<Connection>,
+    ) -> Result<(ClientCStreamSender<RaftFrame>, Stream), LinkState> {
+        let address = self
+            .book
+            .get(self.to)
+            .ok_or_else(|| LinkState::Broken("its address is not known".to_owned()))?;
         let generation = self.dialer.generation();
-        let kept = connecting.take().filter(|kept| kept.address == address && kept.generation == generation);
+        let kept = connecting
+            .take()
+            .filter(|kept| kept.address == address && kept.generation == generation);
         let connection = kept.unwrap_or_else(|| {
             let client = Client::new(self.dialer.channel(self.to, &address));
             Connection { client, address, generation, since: Instant::now() }
         });
         if block_on(connection.client.channel().wait_for_connected(limits::CONNECT_TIMEOUT)) {
             let opened = connection.client.client_streaming(&PEER_RAFT, CallOption::default());
-            let (sender, receiver) = opened.map_err(|error| LinkState::Broken(error.to_string()))?;
+            let (sender, receiver) =
+                opened.map_err(|error| LinkState::Broken(error.to_string()))?;
             return Ok((sender, Stream { receiver, connection }));
         }
         let reason = connect_failure(&connection.client);
@@ -151,7 +161,9 @@ impl Link {
 /// Returns "" if the reason is unknown.
 fn connect_failure(client: &Client) -> String {
     let option = CallOption::default().timeout(limits::REASON_TIMEOUT);
-    let Ok((mut sender, receiver)) = client.client_streaming(&PEER_RAFT, option) else { return String::new() };
+    let Ok((mut sender, receiver)) = client.client_streaming(&PEER_RAFT, option) else {
+        return String::new();
+    };
     let ended = block_on(receiver);
     sender.cancel();
     match ended {
@@ -194,21 +206,35 @@ impl StateReporter {
                 let is_new = !reason.is_empty() && self.reasons.len() < limits::REASONS_LOGGED_MAX;
                 let is_new = is_new && self.reasons.insert(reason.clone());
                 if !self.down || is_new {
-                    info!(link.logger, "peer is not reachable"; "to" => link.to, "reason" => reason);
+                    info!(
+                        link.logger,
+                        "peer is not reachable";
+                        "to" => link.to,
+                        "reason" => reason
+                    );
                 }
                 self.refused = None;
                 self.down = true;
             }
             LinkState::Refused(reason) => {
                 if self.refused.as_ref() != Some(reason) {
-                    warn!(link.logger, "peer refuses this replica"; "to" => link.to, "reason" => reason);
+                    warn!(
+                        link.logger,
+                        "peer refuses this replica";
+                        "to" => link.to,
+                        "reason" => reason
+                    );
                     self.refused = Some(reason.clone());
                 }
                 self.down = true;
             }
         }
         let failed = !matches!(state, LinkState::Working);
-        if failed && self.last_report.is_none_or(|last_report| last_report.elapsed() >= limits::UNREACHABLE_PAUSE) {
+        if failed
+            && self
+                .last_report
+                .is_none_or(|last_report| last_report.elapsed() >= limits::UNREACHABLE_PAUSE)
+        {
             self.last_report = Some(Instant::now());
             link.raft_slot.unreachable(link.to);
         }

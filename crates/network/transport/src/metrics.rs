@@ -42,7 +42,9 @@ impl Default for Metrics {
 impl Metrics {
     pub(crate) fn new(registry: &Registry) -> Self {
         let help = "bytes of snapshots received from and sent to other replicas";
-        let snapshot = |direction| registry.counter("raftgrid_snapshot_bytes_total", help, &[("direction", direction)]);
+        let snapshot = |direction| {
+            registry.counter("raftgrid_snapshot_bytes_total", help, &[("direction", direction)])
+        };
         Self {
             registry: registry.clone(),
             snapshot_bytes_in: snapshot("in"),
@@ -57,11 +59,15 @@ impl Metrics {
 
     /// Returns the metrics for one peer. There are at most `PEERS_MAX`.
     pub(crate) fn link(&self, to: NodeId) -> LinkMetrics {
-        let (to, registry) = (to.to_string(), &self.registry);
+        let to = to.to_string();
+        let registry = &self.registry;
         let counter = |name: &str, help: &str| registry.counter(name, help, &[("peer", &to)]);
         LinkMetrics {
             messages: counter("raftgrid_peer_messages_sent_total", "raft messages sent, by peer"),
-            bytes: counter("raftgrid_peer_bytes_sent_total", "bytes of raft messages sent, by peer"),
+            bytes: counter(
+                "raftgrid_peer_bytes_sent_total",
+                "bytes of raft messages sent, by peer",
+            ),
             dropped: counter(
                 "raftgrid_peer_messages_not_sent_total",
                 "raft messages dropped: the outbox was full, or the stream broke",

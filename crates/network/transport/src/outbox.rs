@@ -44,7 +44,8 @@ impl Outbox {
         let mut frame = Vec::new();
         let mut bytes = 0;
         while let Some(message) = state.messages.front() {
-            let full = frame.len() >= limits::FRAME_MESSAGES_MAX || bytes + message.len() > limits::FRAME_BYTES_MAX;
+            let full = frame.len() >= limits::FRAME_MESSAGES_MAX
+                || bytes + message.len() > limits::FRAME_BYTES_MAX;
             if full && !frame.is_empty() {
                 break;
             }
@@ -99,7 +100,10 @@ mod tests {
         assert!(outbox.put(Bytes::from_static(b"abc")), "taking a frame makes room");
         outbox.put_back(vec![Bytes::from_static(b"1"), Bytes::from_static(b"2")]);
         let again = outbox.take().unwrap_or_default();
-        assert_eq!((again[0].as_ref(), again[1].as_ref(), again[2].as_ref()), (&b"1"[..], &b"2"[..], &b"abc"[..]));
+        assert_eq!(
+            (again[0].as_ref(), again[1].as_ref(), again[2].as_ref()),
+            (&b"1"[..], &b"2"[..], &b"abc"[..])
+        );
         outbox.put_back(again[2..].to_vec());
         assert_eq!(outbox.clear(), limits::OUTBOX_MESSAGES_MAX - limits::FRAME_MESSAGES_MAX + 1);
     }

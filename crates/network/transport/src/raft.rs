@@ -10,8 +10,8 @@ pub trait Raft: Send + Sync {
     fn step(&self, message: Message) -> bool;
     /// Returns the term in which this replica leads, or `None` if it doesn't lead.
     fn leading_term(&self) -> Option<Term>;
-    /// Returns whether the log continues after the entry with which a cluster is created. Then a leader
-    /// wrote to it.
+    /// Returns whether the log continues after the entry with which a cluster is created. Then a
+    /// leader wrote to it.
     fn has_entries(&self) -> bool;
     /// Reports that the last message to `node` was not delivered.
     fn unreachable(&self, node: NodeId);

@@ -1,5 +1,5 @@
-//! Receives Raft messages and snapshots. Messages are passed on as they arrive. Snapshots are written
-//! on a thread of their own.
+//! Receives Raft messages and snapshots. Messages are passed on as they arrive. Snapshots are
+//! written on a thread of their own.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -14,14 +14,17 @@ use raftgrid_grpc::tls::Tls;
 use raftgrid_raft_driver::{Message, PeerVersions};
 use raftgrid_telemetry::Registry;
 use raftgrid_transport_proto::{
-    RaftDone, RaftFrame, SnapshotChunk, SnapshotDone, SnapshotProgressRequest, SnapshotProgressResponse,
+    RaftDone, RaftFrame, SnapshotChunk, SnapshotDone, SnapshotProgressRequest,
+    SnapshotProgressResponse,
 };
 use slog::{Logger, debug, info, warn};
 
 use crate::address_book::AddressBook;
 use crate::bootstrap::answer_check;
 use crate::gate::{Call, Gate};
-use crate::handshake::{HandshakeValidator, Identity, KnownStores, PeerIdentity, ReplacedPeers, Superseded};
+use crate::handshake::{
+    HandshakeValidator, Identity, KnownStores, PeerIdentity, ReplacedPeers, Superseded,
+};
 use crate::limits;
 use crate::methods;
 use crate::metrics::Metrics;
@@ -62,7 +65,8 @@ struct CallHandlers {
 }
 
 impl RaftService {
-    /// Creates the service. Raft messages go to `raft_slot`, and snapshots are staged in `snapshots`.
+    /// Creates the service. Raft messages go to `raft_slot`, and snapshots are staged in
+    /// `snapshots`.
     pub fn new(
         identity: Identity,
         stores: Arc<dyn KnownStores>,
@@ -113,10 +117,11 @@ impl RaftService {
         self
     }
 
-    /// Calls `superseded` when another replica knows a different store for this one, and collects in
-    /// `replaced` the replicas that lost theirs.
+    /// Calls `superseded` when another replica knows a different store for this one, and collects
+    /// in `replaced` the replicas that lost theirs.
     pub fn with_conflicts(mut self, superseded: Superseded, replaced: ReplacedPeers) -> Self {
-        (self.parts.superseded, self.parts.replaced) = (Some(superseded), replaced);
+        self.parts.superseded = Some(superseded);
+        self.parts.replaced = replaced;
         self
     }
 
@@ -129,34 +134,58 @@ impl RaftService {
     /// Returns the service, and the gate for further services on the same port.
     pub fn build(self) -> (grpcio::Service, Gate) {
         let parts = self.parts;
-        let validator = HandshakeValidator::new(parts.identity.clone(), parts.stores.clone(), parts.logger.clone());
-        let validator = validator.with_metrics(&parts.metrics).with_versions(parts.versions.clone());
+        let validator = HandshakeValidator::new(
+            parts.identity.clone(),
+            parts.stores.clone(),
+            parts.logger.clone(),
+        );
+        let validator =
+            validator.with_metrics(&parts.metrics).with_versions(parts.versions.clone());
         let validator = validator.with_conflicts(parts.superseded.clone(), parts.replaced.clone());
-        let validator = Arc::new(validator.with_tls(parts.tls.clone()).with_same_user(parts.same_user.clone()));
+        let validator =
+            Arc::new(validator.with_tls(parts.tls.clone()).with_same_user(parts.same_user.clone()));
         let raft_slot = parts.raft_slot.clone();
         let gate = Gate { validator: validator.clone(), logger: parts.logger.clone() };
-        let raft = CallHandlers { parts, gate: gate.clone(), snapshots: Arc::default(), incoming: Arc::default() };
-        let (snapshot, progress) = (raft.clone(), raft.clone());
+        let raft = CallHandlers {
+            parts,
+            gate: gate.clone(),
+            snapshots: Arc::default(),
+            incoming: Arc::default(),
+        };
+        let snapshot = raft.clone();
+        let progress = raft.clone();
         let service = grpcio::ServiceBuilder::new()
-            .add_client_streaming_handler(&methods::PEER_RAFT, move |ctx, stream, sink| raft.raft(&ctx, stream, sink))
+            .add_client_streaming_handler(&methods::PEER_RAFT, move |ctx, stream, sink| {
+                raft.raft(&ctx, stream, sink)
+            })
             .add_client_streaming_handler(&methods::PEER_SNAPSHOT, move |ctx, stream, sink| {
                 snapshot.snapshot(&ctx, stream, sink)
             })
-            .add_client_streaming_handler(&methods::PEER_SNAPSHOT_PROGRESS, move |ctx, stream, sink| {
-                progress.progress(&ctx, (stream, sink))
-            })
-            .add_client_streaming_handler(&methods::PEER_CHECK_BOOTSTRAP, move |ctx, stream, sink| {
-                let raft_slot = raft_slot.clone();
-                answer_check(&validator, &ctx, move || raft_slot.has_entries(), (stream, sink))
-            })
+            .add_client_streaming_handler(
+                &methods::PEER_SNAPSHOT_PROGRESS,
+                move |ctx, stream, sink| progress.progress(&ctx, (stream, sink)),
+            )
+            .add_client_streaming_handler(
+                &methods::PEER_CHECK_BOOTSTRAP,
+                move |ctx, stream, sink| {
+                    let raft_slot = raft_slot.clone();
+                    answer_check(&validator, &ctx, move || raft_slot.has_entries(), (stream, sink))
+                },
+            )
             .build();
         (service, gate)
     }
 }
 
 impl CallHandlers {
-    fn raft(&self, ctx: &RpcContext<'_>, mut stream: RequestStream<RaftFrame>, sink: ClientStreamingSink<RaftDone>) {
-        let (handlers, caller) = (self.clone(), self.gate.validator.caller(ctx));
+    fn raft(
+        &self,
+        ctx: &RpcContext<'_>,
+        mut stream: RequestStream<RaftFrame>,
+        sink: ClientStreamingSink<RaftDone>,
+    ) {
+        let handlers = self.clone();
+        let caller = self.gate.validator.caller(ctx);
         ctx.spawn(async move {
             let outcome = async { handlers.messages(&caller?, &mut stream).await }.await;
             let ended = match outcome {
@@ -169,11 +198,17 @@ impl CallHandlers {
         });
     }
 
-    async fn messages(&self, caller: &PeerIdentity, stream: &mut RequestStream<RaftFrame>) -> Result<(), RpcStatus> {
+    async fn messages(
+        &self,
+        caller: &PeerIdentity,
+        stream: &mut RequestStream<RaftFrame>,
+    ) -> Result<(), RpcStatus> {
         let mut from = None;
         // The peer's version counts as long as its stream is open.
         let mut version_guard = None;
-        while let Some(mut frame) = stream.try_next().await.map_err(|error| receive_error("raft messages", &error))? {
+        while let Some(mut frame) =
+            stream.try_next().await.map_err(|error| receive_error("raft messages", &error))?
+        {
             let sender = match from {
                 Some(sender) => sender,
                 None => {
@@ -183,8 +218,17 @@ impl CallHandlers {
                         let hello = frame.get_hello();
                         book.learn(sender, hello.get_raft_address(), hello.raft_address_configured);
                     }
-                    info!(self.parts.logger, "peer connected"; "from" => sender, "cluster_version" => version);
-                    version_guard = self.parts.versions.as_ref().map(|versions| versions.register(sender, version));
+                    info!(
+                        self.parts.logger,
+                        "peer connected";
+                        "from" => sender,
+                        "cluster_version" => version
+                    );
+                    version_guard = self
+                        .parts
+                        .versions
+                        .as_ref()
+                        .map(|versions| versions.register(sender, version));
                     sender
                 }
             };
@@ -193,7 +237,12 @@ impl CallHandlers {
                 // Snapshots never arrive this way: the driver drops their messages if the files are
                 // missing.
                 let to = self.parts.identity.node_id;
-                self.parts.raft_slot.step(Message { to, from: sender, data: data.into(), snapshot: None });
+                self.parts.raft_slot.step(Message {
+                    to,
+                    from: sender,
+                    data: data.into(),
+                    snapshot: None,
+                });
             }
         }
         drop(version_guard);
@@ -233,7 +282,11 @@ impl CallHandlers {
         });
     }
 
-    fn progress(&self, ctx: &RpcContext<'_>, call: Call<SnapshotProgressRequest, SnapshotProgressResponse>) {
+    fn progress(
+        &self,
+        ctx: &RpcContext<'_>,
+        call: Call<SnapshotProgressRequest, SnapshotProgressResponse>,
+    ) {
         let incoming = self.incoming.clone();
         self.gate.answer(ctx, call, |caller, request| async move {
             incoming.progress(caller.check(request.hello.as_ref())?, &request)

@@ -67,11 +67,14 @@ impl IncomingSnapshot {
         request: &SnapshotProgressRequest,
     ) -> Result<SnapshotProgressResponse, RpcStatus> {
         let name = request.get_snapshot().to_owned();
-        let transfer = Transfer { from, index: request.get_index(), term: request.get_term(), name };
+        let transfer =
+            Transfer { from, index: request.get_index(), term: request.get_term(), name };
         let mut answer = SnapshotProgressResponse::new();
         match &*self.0.lock() {
             State::Running(running) if *running == transfer => return Err(still_receiving()),
-            State::Kept(Inbound { transfer: kept, position: Some(position), .. }) if *kept == transfer => {
+            State::Kept(Inbound { transfer: kept, position: Some(position), .. })
+                if *kept == transfer =>
+            {
                 answer.set_known(true);
                 answer.set_file(position.file.clone());
                 answer.set_offset(position.bytes);
@@ -121,7 +124,8 @@ pub(crate) fn receive(
 ) -> Result<(Message, Index), RpcStatus> {
     let mut chunk = next(stream)?;
     let from = caller.check(chunk.hello.as_ref())?;
-    let (index, term) = (chunk.get_index(), chunk.get_term());
+    let index = chunk.get_index();
+    let term = chunk.get_term();
     if index == 0 || term == 0 || chunk.get_message().is_empty() {
         return Err(refused("the first chunk has no message, index or term"));
     }
@@ -148,7 +152,10 @@ pub(crate) fn receive(
         });
     }
     let snapshot = inbound.sink.finish().map_err(failed)?;
-    Ok((Message { to: caller.local_node(), from, data: data.into(), snapshot: Some(snapshot) }, index))
+    Ok((
+        Message { to: caller.local_node(), from, data: data.into(), snapshot: Some(snapshot) },
+        index,
+    ))
 }
 
 fn next(stream: &mut RequestStream<SnapshotChunk>) -> Result<SnapshotChunk, RpcStatus> {
@@ -159,7 +166,10 @@ fn next(stream: &mut RequestStream<SnapshotChunk>) -> Result<SnapshotChunk, RpcS
             "failed to receive the snapshot: the stream ended before its last chunk",
         )),
         Some(Err(error)) => Err(receive_error("the snapshot", &error)),
-        None => Err(status(RpcStatusCode::CANCELLED, "failed to receive the snapshot: no chunk arrived in time")),
+        None => Err(status(
+            RpcStatusCode::CANCELLED,
+            "failed to receive the snapshot: no chunk arrived in time",
+        )),
     }
 }
 
@@ -201,7 +211,9 @@ impl Inbound {
         // a broken stream.
         match within(limits::SNAPSHOT_STALL, stream.try_next()) {
             Some(Ok(None)) => Ok(()),
-            _ => Err(ReceiveError::Refused(refused("the stream continues after its last chunk, or broke"))),
+            _ => Err(ReceiveError::Refused(refused(
+                "the stream continues after its last chunk, or broke",
+            ))),
         }
     }
 
@@ -239,12 +251,15 @@ impl Inbound {
             let text = format!("failed to receive the snapshot: {name}: {why}");
             return Err(ReceiveError::Broken(status(RpcStatusCode::DATA_LOSS, text)));
         }
-        self.sink.write(&name, received, &data).map_err(|why| ReceiveError::Refused(failed(why)))?;
+        self.sink
+            .write(&name, received, &data)
+            .map_err(|why| ReceiveError::Refused(failed(why)))?;
         let done = chunk.get_last_of_file();
         if chunk.get_last() && !done {
             return refuse(&format!("the stream ends within {name:?}"));
         }
-        self.position = Some(FilePosition { file: name, bytes: received + data.len() as u64, done });
+        self.position =
+            Some(FilePosition { file: name, bytes: received + data.len() as u64, done });
         Ok(chunk.get_last())
     }
 }
@@ -254,7 +269,10 @@ fn refused(why: &str) -> RpcStatus {
 }
 
 fn nothing_kept() -> RpcStatus {
-    status(RpcStatusCode::ABORTED, "failed to resume the snapshot: no part of it is kept here; send it from the start")
+    status(
+        RpcStatusCode::ABORTED,
+        "failed to resume the snapshot: no part of it is kept here; send it from the start",
+    )
 }
 
 fn still_receiving() -> RpcStatus {

@@ -62,8 +62,9 @@ pub(crate) fn send_snapshot(
     let to = message.to;
     let started = Instant::now();
     let raft_slot = report.raft_slot.clone();
-    // The peer ignores the message of a deposed leader, and the new leader's snapshot would have to wait
-    // for the end of this one. The status may show the new leadership a moment after its first message.
+    // The peer ignores the message of a deposed leader, and the new leader's snapshot would have to
+    // wait for the end of this one. The status may show the new leadership a moment after its first
+    // message.
     let led = Cell::new(None);
     let deposed = || {
         let term = raft_slot.leading_term();
@@ -77,7 +78,13 @@ pub(crate) fn send_snapshot(
             metrics.snapshot_bytes_out.add(bytes);
             report.ok = true;
             let took_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
-            info!(config.logger, "snapshot sent"; "to" => to, "bytes" => bytes, "took_ms" => took_ms);
+            info!(
+                config.logger,
+                "snapshot sent";
+                "to" => to,
+                "bytes" => bytes,
+                "took_ms" => took_ms
+            );
         }
         Err(error) => warn!(config.logger, "snapshot not sent"; "to" => to, "error" => %error),
     }
@@ -117,10 +124,12 @@ fn transfer(
         return Err("the snapshot has no files".into());
     }
     let deadline = Instant::now() + config.snapshot_timeout;
-    let (mut furthest, mut without_progress) = (None, 0);
+    let mut furthest = None;
+    let mut without_progress = 0;
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
-        let attempt = Attempt { dialer, config, book, message, snapshot, files: &list, left, deposed };
+        let attempt =
+            Attempt { dialer, config, book, message, snapshot, files: &list, left, deposed };
         let (start, outcome) = attempt.run(&mut *source);
         let why = match outcome {
             Ok(()) => return Ok(list.iter().map(|file| file.bytes).sum()),
@@ -129,7 +138,8 @@ fn transfer(
         };
         let reached = start.map(|start| (start.file, start.offset));
         if reached > furthest {
-            (furthest, without_progress) = (reached, 0);
+            furthest = reached;
+            without_progress = 0;
         }
         without_progress += 1;
         if without_progress >= limits::SNAPSHOT_TRIES || deadline <= Instant::now() {
@@ -175,7 +185,8 @@ impl Attempt<'_> {
         request.set_index(self.snapshot.meta.index);
         request.set_term(self.snapshot.meta.term);
         request.set_snapshot(self.snapshot.name.clone());
-        let option = CallOption::default().timeout(limits::SNAPSHOT_PROGRESS_TIMEOUT.min(self.left));
+        let option =
+            CallOption::default().timeout(limits::SNAPSHOT_PROGRESS_TIMEOUT.min(self.left));
         let answer = ask_now(client, &PEER_SNAPSHOT_PROGRESS, &request, option);
         Ok(position_of(&answer.map_err(|error| attempt_error(&error))?, self.files))
     }
@@ -187,8 +198,9 @@ impl Attempt<'_> {
         start: Option<Position>,
     ) -> Result<(), AttemptError> {
         let option = CallOption::default().timeout(self.left);
-        let (mut sender, receiver) =
-            client.client_streaming(&PEER_SNAPSHOT, option).map_err(|error| attempt_error(&error))?;
+        let (mut sender, receiver) = client
+            .client_streaming(&PEER_SNAPSHOT, option)
+            .map_err(|error| attempt_error(&error))?;
         let mut first = SnapshotChunk::new();
         first.set_hello(self.dialer.hello(&self.config.identity, self.message.to));
         first.set_message(self.message.data.to_vec());
@@ -215,7 +227,9 @@ impl Attempt<'_> {
                 return Err(AttemptError::Retry("the peer stopped accepting chunks".to_owned()));
             }
             // If the peer ended the call, the call's status says why.
-            Ok(()) | Err(SendError::EndedByPeer) => drop(within(limits::SNAPSHOT_STALL, sender.close())),
+            Ok(()) | Err(SendError::EndedByPeer) => {
+                drop(within(limits::SNAPSHOT_STALL, sender.close()))
+            }
         }
         // The peer's answer may arrive before the last send completes, so only the answer counts.
         match block_on(receiver) {
@@ -226,7 +240,13 @@ impl Attempt<'_> {
 }
 
 fn log_resumed(logger: &Logger, to: NodeId, start: Position) {
-    info!(logger, "snapshot resumed"; "to" => to, "files_done" => start.file, "offset" => start.offset);
+    info!(
+        logger,
+        "snapshot resumed";
+        "to" => to,
+        "files_done" => start.file,
+        "offset" => start.offset
+    );
 }
 
 /// Decides whether a retry may help.
@@ -234,9 +254,9 @@ fn attempt_error(error: &grpcio::Error) -> AttemptError {
     let why = error.to_string();
     match error {
         grpcio::Error::RpcFailure(status) => match status.code() {
-            RpcStatusCode::INVALID_ARGUMENT | RpcStatusCode::FAILED_PRECONDITION | RpcStatusCode::INTERNAL => {
-                AttemptError::Final(why)
-            }
+            RpcStatusCode::INVALID_ARGUMENT
+            | RpcStatusCode::FAILED_PRECONDITION
+            | RpcStatusCode::INTERNAL => AttemptError::Final(why),
             _ => AttemptError::Retry(why),
         },
         _ => AttemptError::Retry(why),
@@ -246,7 +266,10 @@ fn attempt_error(error: &grpcio::Error) -> AttemptError {
 /// Finds the peer's position in our list of files. Returns `None` if the answer does not match the
 /// list.
 fn position_of(answer: &SnapshotProgressResponse, files: &[SnapshotFile]) -> Option<Position> {
-    let file = files.iter().position(|file| file.name == answer.get_file()).filter(|_| answer.get_known())?;
+    let file = files
+        .iter()
+        .position(|file| file.name == answer.get_file())
+        .filter(|_| answer.get_known())?;
     let start = match answer.get_file_done() {
         true => Position { file: file + 1, offset: 0 },
         false => Position { file, offset: answer.get_offset() },
@@ -288,7 +311,10 @@ fn send_files(
                 .read(&file.name, offset, pace.chunk_bytes())
                 .map_err(|error| SendError::Source(error.to_string()))?;
             if data.is_empty() && offset < file.bytes {
-                return Err(SendError::Source(format!("{} has {offset} bytes instead of {}", file.name, file.bytes)));
+                return Err(SendError::Source(format!(
+                    "{} has {offset} bytes instead of {}",
+                    file.name, file.bytes
+                )));
             }
             chunk.set_file(file.name.clone());
             chunk.set_offset(offset);
@@ -356,11 +382,19 @@ mod tests {
     use super::*;
 
     fn files() -> Vec<SnapshotFile> {
-        [("a", 10), ("b", 0), ("c", 5)].map(|(name, bytes)| SnapshotFile { name: name.to_owned(), bytes }).to_vec()
+        [("a", 10), ("b", 0), ("c", 5)]
+            .map(|(name, bytes)| SnapshotFile { name: name.to_owned(), bytes })
+            .to_vec()
     }
 
     fn answer(file: &str, offset: u64, file_done: bool) -> SnapshotProgressResponse {
-        SnapshotProgressResponse { known: true, file: file.to_owned(), offset, file_done, ..Default::default() }
+        SnapshotProgressResponse {
+            known: true,
+            file: file.to_owned(),
+            offset,
+            file_done,
+            ..Default::default()
+        }
     }
 
     #[test]
@@ -389,7 +423,11 @@ mod tests {
     fn a_slow_stream_sends_chunks_often_enough_not_to_look_stalled() {
         for rate in [1_u64, 4 * 1024, 1 << 20, 1 << 40] {
             let chunk = Pace::new(rate).chunk_bytes();
-            assert!((limits::SNAPSHOT_CHUNK_BYTES_MIN..=limits::SNAPSHOT_CHUNK_BYTES_MAX).contains(&chunk), "{rate}");
+            assert!(
+                (limits::SNAPSHOT_CHUNK_BYTES_MIN..=limits::SNAPSHOT_CHUNK_BYTES_MAX)
+                    .contains(&chunk),
+                "{rate}"
+            );
         }
         assert_eq!(Pace::new(0).chunk_bytes(), limits::SNAPSHOT_CHUNK_BYTES_MAX);
         // Even at the lowest rate limit, sending a chunk takes less time than a stall.

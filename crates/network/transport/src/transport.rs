@@ -59,8 +59,18 @@ impl PeerTransport {
         snapshots: Arc<dyn SnapshotFiles>,
     ) -> Self {
         let sending = Arc::new(AtomicUsize::new(0));
-        let (dialer, peers) = (dialer.into(), BTreeMap::new());
-        Self { dialer, config, book, raft_slot, snapshots, peers, sending, metrics: Metrics::default() }
+        let dialer = dialer.into();
+        let peers = BTreeMap::new();
+        Self {
+            dialer,
+            config,
+            book,
+            raft_slot,
+            snapshots,
+            peers,
+            sending,
+            metrics: Metrics::default(),
+        }
     }
 
     /// Registers the transport's metrics in `registry`.
@@ -86,7 +96,10 @@ impl PeerTransport {
                 lane: lane.clone(),
                 logger: self.config.logger.clone(),
             };
-            std::thread::Builder::new().name(format!("peer-{to}")).spawn(move || link.run()).ok()?;
+            std::thread::Builder::new()
+                .name(format!("peer-{to}"))
+                .spawn(move || link.run())
+                .ok()?;
             self.peers.insert(to, Peer { lane, metrics, last_drop_report: None });
         }
         self.peers.get_mut(&to)
@@ -106,17 +119,25 @@ impl PeerTransport {
         // If this function returns early, dropping the report tells Raft that the snapshot failed.
         let report = SnapshotReport::new(self.raft_slot.clone(), message.to, self.sending.clone());
         if self.sending.fetch_add(1, Ordering::AcqRel) >= limits::SNAPSHOTS_SENT_MAX {
-            warn!(self.config.logger, "snapshot not sent, too many are in progress"; "to" => message.to);
+            warn!(
+                self.config.logger,
+                "snapshot not sent, too many are in progress";
+                "to" => message.to
+            );
             return;
         }
         if self.raft_slot.barred(message.to) {
             return;
         }
-        let (dialer, config, book) = (self.dialer.clone(), self.config.clone(), self.book.clone());
+        let dialer = self.dialer.clone();
+        let config = self.config.clone();
+        let book = self.book.clone();
         let files = self.snapshots.clone();
         let metrics = self.metrics.clone();
-        let body = move || send_snapshot(&dialer, &config, &book, &*files, message, &metrics, report);
-        if let Err(error) = std::thread::Builder::new().name("peer-snapshot".to_owned()).spawn(body) {
+        let body =
+            move || send_snapshot(&dialer, &config, &book, &*files, message, &metrics, report);
+        if let Err(error) = std::thread::Builder::new().name("peer-snapshot".to_owned()).spawn(body)
+        {
             warn!(self.config.logger, "failed to start a thread for a snapshot"; "error" => %error);
         }
     }

@@ -9,8 +9,9 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use raftgrid_aggregation::{
-    Accumulator, Combiner, Contribution, Dtype, Frame, GuardLimits, Inputs, Layout, Mean, OrderStatistic, Outputs,
-    RoundRule, ServerOptimizer, Strategy, TensorSpec, WindowSizes, aggregate, sum_streamed,
+    Accumulator, Combiner, Contribution, Dtype, GuardLimits, Inputs, Layout, Mean, OrderStatistic,
+    Outputs, RoundRule, ServerOptimizer, Strategy, TensorFile, TensorSpec, WindowSizes, aggregate,
+    sum_streamed,
 };
 use raftgrid_proto::v1::{Combine, Optimizer};
 
@@ -21,18 +22,21 @@ fn main() {
     for elements in [32 * 1024, 4 * 1024 * 1024] {
         let layout = layout(elements);
         let files: Vec<Vec<u8>> = (0..SHARDS).map(|shard| file(&layout, shard as u32)).collect();
-        let frames: Vec<Frame<'_>> = files.iter().map(|bytes| Frame::parse(bytes).expect("a valid frame")).collect();
-        mean(elements, &layout, &frames);
+        let tensor_files: Vec<TensorFile<'_>> = files
+            .iter()
+            .map(|bytes| TensorFile::parse(bytes).expect("a valid tensor file"))
+            .collect();
+        mean(elements, &layout, &tensor_files);
         halves(elements, &layout);
         norm_and_guard(elements, &layout, &files);
         for (name, strategy) in [
             ("trimmed mean of 8", Strategy::Order(OrderStatistic::TrimmedMean { fraction: 0.25 })),
             ("median of 8", Strategy::Order(OrderStatistic::Median)),
         ] {
-            order(name, strategy, elements, &layout, &frames);
+            order(name, strategy, elements, &layout, &tensor_files);
         }
         for algorithm in ["sgd", "adam"] {
-            step(algorithm, elements, &frames);
+            step(algorithm, elements, &tensor_files);
         }
         whole_round(elements, &files);
     }
@@ -70,16 +74,17 @@ fn best(mut pass: impl FnMut()) -> Duration {
 
 fn print(name: &str, elements: usize, bytes: usize, taken: Duration) {
     let seconds = taken.as_secs_f64();
-    let (speed, each) = (bytes as f64 / seconds / 1e9, seconds * 1e9 / elements as f64);
+    let speed = bytes as f64 / seconds / 1e9;
+    let each = seconds * 1e9 / elements as f64;
     println!("{name:<32} {elements:>8} {speed:>6.2}   {each:.3}");
 }
 
-fn mean(elements: usize, layout: &Layout, frames: &[Frame<'_>]) {
+fn mean(elements: usize, layout: &Layout, tensor_files: &[TensorFile<'_>]) {
     let shards: Vec<u32> = (0..SHARDS as u32).collect();
     let taken = best(|| {
         let mut accumulator = Accumulator::new(layout, &shards).expect("the shards are increasing");
-        for (shard, frame) in shards.iter().zip(frames) {
-            accumulator.add(*shard, frame, 1.0 / 3.0).expect("the shards come in order");
+        for (shard, tensor_file) in shards.iter().zip(tensor_files) {
+            accumulator.add(*shard, tensor_file, 1.0 / 3.0).expect("the shards come in order");
         }
         std::hint::black_box(accumulator.finish().expect("every shard was added"));
     });
@@ -88,7 +93,10 @@ fn mean(elements: usize, layout: &Layout, frames: &[Frame<'_>]) {
 
 /// Measures F16 contributions. The speed counts the encoded bytes, half as many as for F32.
 fn halves(elements: usize, layout: &Layout) {
-    let header = format!(r#"{{"w":{{"dtype":"F16","shape":[{elements}],"data_offsets":[0,{}]}}}}"#, elements * 2);
+    let header = format!(
+        r#"{{"w":{{"dtype":"F16","shape":[{elements}],"data_offsets":[0,{}]}}}}"#,
+        elements * 2
+    );
     let mut bytes = (header.len() as u64).to_le_bytes().to_vec();
     bytes.extend(header.as_bytes());
     bytes.extend((0..elements).flat_map(|i| ((i % 0x3c00) as u16).to_le_bytes()));
@@ -97,7 +105,9 @@ fn halves(elements: usize, layout: &Layout) {
     let taken = best(|| {
         let mut accumulator = Accumulator::new(layout, &shards).expect("the shards are increasing");
         for shard in &shards {
-            accumulator.add_contribution(*shard, &contribution, 1.0 / 3.0).expect("the shards come in order");
+            accumulator
+                .add_contribution(*shard, &contribution, 1.0 / 3.0)
+                .expect("the shards come in order");
         }
         std::hint::black_box(accumulator.finish().expect("every shard was added"));
     });
@@ -105,29 +115,42 @@ fn halves(elements: usize, layout: &Layout) {
 }
 
 fn norm_and_guard(elements: usize, layout: &Layout, files: &[Vec<u8>]) {
-    let contribution = Contribution::parse(layout, &files[0], &GuardLimits::default()).expect("valid");
+    let contribution =
+        Contribution::parse(layout, &files[0], &GuardLimits::default()).expect("valid");
     let taken = best(|| {
         std::hint::black_box(contribution.l2_norm());
     });
     print("norm (clipping's pass)", elements, elements * 4, taken);
     let taken = best(|| {
-        std::hint::black_box(Contribution::parse(layout, &files[0], &GuardLimits::default()).expect("valid"));
+        std::hint::black_box(
+            Contribution::parse(layout, &files[0], &GuardLimits::default()).expect("valid"),
+        );
     });
     print("guard: all finite", elements, elements * 4, taken);
 }
 
-fn order(name: &str, strategy: Strategy, elements: usize, layout: &Layout, frames: &[Frame<'_>]) {
+fn order(
+    name: &str,
+    strategy: Strategy,
+    elements: usize,
+    layout: &Layout,
+    tensor_files: &[TensorFile<'_>],
+) {
     let shards: Vec<u32> = (0..SHARDS as u32).collect();
-    let contributions: Vec<Contribution<'_>> = frames
+    let contributions: Vec<Contribution<'_>> = tensor_files
         .iter()
-        .map(|frame| Contribution::from_frame(layout, frame).expect("the tensors match the model"))
+        .map(|tensor_file| {
+            Contribution::from_tensor_file(layout, tensor_file)
+                .expect("the tensors match the model")
+        })
         .collect();
     // Callers process large models window by window.
     let window = 256 * 1024;
     let taken = best(|| {
         for start in (0..elements).step_by(window) {
             let range = start..elements.min(start + window);
-            let mut combiner = Combiner::with_range(range, layout, &shards, strategy).expect("valid");
+            let mut combiner =
+                Combiner::with_range(range, layout, &shards, strategy).expect("valid");
             for (shard, contribution) in shards.iter().zip(&contributions) {
                 combiner.add(*shard, contribution, 1.0).expect("the shards come in order");
             }
@@ -138,7 +161,8 @@ fn order(name: &str, strategy: Strategy, elements: usize, layout: &Layout, frame
 }
 
 fn optimizer(algorithm: &str) -> Optimizer {
-    let mut message = Optimizer { algorithm: algorithm.to_owned(), learning_rate: 0.01, ..Default::default() };
+    let mut message =
+        Optimizer { algorithm: algorithm.to_owned(), learning_rate: 0.01, ..Default::default() };
     if algorithm == "sgd" {
         message.set_momentum(0.9);
     } else {
@@ -161,7 +185,8 @@ fn whole_round(elements: usize, files: &[Vec<u8>]) {
     let rule = RoundRule::from_proto(&message, &Combine::new(), 0).expect("valid");
     let list: Vec<(u32, f64)> = (0..SHARDS as u32).map(|shard| (shard, 1.0 / 3.0)).collect();
     for mebibytes in [1, 2, 8, 32] {
-        let (mut model, mut state) = (vec![0; files[0].len()], vec![0; files[0].len() + 4096]);
+        let mut model = vec![0; files[0].len()];
+        let mut state = vec![0; files[0].len() + 4096];
         let taken = best(|| {
             let inputs = Inputs {
                 model: &files[0].as_slice(),
@@ -173,19 +198,29 @@ fn whole_round(elements: usize, files: &[Vec<u8>]) {
             let outputs = Outputs { model: &mut model, state: &mut state };
             std::hint::black_box(sum_streamed(inputs, rule, sizes, outputs, None).expect("finite"));
         });
-        print(&format!("round of 8, windows of {mebibytes} MiB"), elements, elements * 4 * SHARDS, taken);
+        print(
+            &format!("round of 8, windows of {mebibytes} MiB"),
+            elements,
+            elements * 4 * SHARDS,
+            taken,
+        );
     }
 }
 
-fn step(algorithm: &str, elements: usize, frames: &[Frame<'_>]) {
+fn step(algorithm: &str, elements: usize, tensor_files: &[TensorFile<'_>]) {
     let optimizer = ServerOptimizer::from_proto(&optimizer(algorithm)).expect("valid");
-    let (_, data) = frames[1].tensors().next().expect("one tensor");
+    let (_, data) = tensor_files[1].tensors().next().expect("one tensor");
     let gradient = Mean { data: data.to_vec(), weight_sum: 1.0, changes: vec![false] };
-    let state = optimizer.step(&frames[0], (&gradient, &Default::default()), None).expect("a valid step").state;
-    let state = Frame::parse(&state).expect("a valid frame");
+    let state = optimizer
+        .step(&tensor_files[0], (&gradient, &Default::default()), None)
+        .expect("a valid step")
+        .state;
+    let state = TensorFile::parse(&state).expect("a valid tensor file");
     let taken = best(|| {
         std::hint::black_box(
-            optimizer.step(&frames[0], (&gradient, &Default::default()), Some(&state)).expect("a valid step"),
+            optimizer
+                .step(&tensor_files[0], (&gradient, &Default::default()), Some(&state))
+                .expect("a valid step"),
         );
     });
     print(&format!("{algorithm}'s step"), elements, elements * 4, taken);

@@ -5,9 +5,6 @@ use raftgrid_proto::v1::{Combine as CombineMessage, Optimizer};
 
 use crate::combine::{CombineError, Combiner};
 use crate::contribution::Contribution;
-use crate::frame::{Frame, FrameError};
-use crate::guard::GuardError;
-use crate::guard::{GuardLimits, check_model};
 use crate::hyperparameters::Hyperparameters;
 use crate::mean::{Mean, MeanError};
 use crate::norm::l2_norm;
@@ -17,7 +14,10 @@ use crate::quantization::Bits;
 use crate::rule::RoundRule;
 use crate::schedule::ScheduleError;
 use crate::source::SourceError;
+use crate::tensor_file::{TensorFile, TensorFileError};
 use crate::update;
+use crate::validation::GuardError;
+use crate::validation::{GuardLimits, check_model};
 use crate::window::Window;
 
 /// Why a round has no next model. The same inputs always fail in the same way, except if bytes
@@ -29,7 +29,7 @@ pub enum TrainError {
     Model(GuardError),
     /// The optimizer state is invalid.
     #[error("failed to aggregate: the optimizer's state: {0}")]
-    State(FrameError),
+    State(TensorFileError),
     /// A contribution is invalid.
     #[error("failed to aggregate: shard {shard}: {cause}")]
     Contribution { shard: u32, cause: GuardError },
@@ -45,7 +45,9 @@ pub enum TrainError {
     #[error("failed to aggregate: {0} does not take a schedule")]
     ScheduleUnused(&'static str),
     /// A schedule is set, but the round number is unknown.
-    #[error("failed to aggregate: the optimizer has a schedule, which needs the number of the round")]
+    #[error(
+        "failed to aggregate: the optimizer has a schedule, which needs the number of the round"
+    )]
     RoundNeeded,
     /// The result contains NaN or infinity: training diverged.
     #[error("failed to aggregate: the next {what}: {cause}; a smaller learning rate may help")]
@@ -56,15 +58,17 @@ pub enum TrainError {
     },
     /// A tensor of the update can't be quantized: training diverged.
     #[error(
-        "failed to aggregate: the next update: tensor `{0}` is not finite or too large; a smaller learning rate may help"
+        "failed to aggregate: the next update: tensor `{0}` is not finite or too large; a \
+         smaller learning rate may help"
     )]
     UpdateTooLarge(String),
     #[error(
-        "failed to aggregate: tensor `{0}` has the name of another tensor's scales; rename it, or set update_bits=0"
+        "failed to aggregate: tensor `{0}` has the name of another tensor's scales; rename it, \
+         or set update_bits=0"
     )]
     NameOfScale(String),
     #[error("failed to aggregate: the header of the update: {0}")]
-    UpdateHeader(FrameError),
+    UpdateHeader(TensorFileError),
     /// The file is not an update of this model.
     #[error("failed to apply the update: {0}")]
     Update(GuardError),
@@ -76,8 +80,10 @@ impl TrainError {
     /// Returns the I/O error, if that was the cause. A retry may then help.
     pub fn source_error(&self) -> Option<&SourceError> {
         match self {
-            Self::Source(error) | Self::State(FrameError::Source(error)) => Some(error),
-            Self::Model(cause) | Self::Update(cause) | Self::Contribution { cause, .. } => cause.source_error(),
+            Self::Source(error) | Self::State(TensorFileError::Source(error)) => Some(error),
+            Self::Model(cause) | Self::Update(cause) | Self::Contribution { cause, .. } => {
+                cause.source_error()
+            }
             Self::State(_)
             | Self::Mean(_)
             | Self::Optimizer(_)
@@ -110,8 +116,8 @@ pub struct Aggregated {
 /// whatever the number of shards. Trimmed mean and median keep every contribution in memory, so
 /// replicas process large models in windows instead.
 pub struct Aggregator<'a> {
-    model: Frame<'a>,
-    state: Option<Frame<'a>>,
+    model: TensorFile<'a>,
+    state: Option<TensorFile<'a>>,
     rule: RoundRule,
     combiner: Combiner,
     /// Those of the first contribution.
@@ -143,9 +149,10 @@ impl<'a> Aggregator<'a> {
         rule: RoundRule,
     ) -> Result<Self, TrainError> {
         let model = check_model(model, &GuardLimits::default()).map_err(TrainError::Model)?;
-        let state = state.map(Frame::parse).transpose().map_err(TrainError::State)?;
+        let state = state.map(TensorFile::parse).transpose().map_err(TrainError::State)?;
         let layout = model.layout();
-        let combiner = Combiner::with_range(0..layout.elements(), layout, shards, rule.combine.strategy)?;
+        let combiner =
+            Combiner::with_range(0..layout.elements(), layout, shards, rule.combine.strategy)?;
         Ok(Self { model, state, rule, combiner, hyperparameters: None })
     }
 
@@ -157,12 +164,14 @@ impl<'a> Aggregator<'a> {
     /// Adds the next shard's contribution, encoded or not. Weight 0 counts as 1. An error changes
     /// nothing.
     pub fn add(&mut self, shard: u32, weight: f64, bytes: &[u8]) -> Result<(), TrainError> {
-        let (layout, limits) = (self.model.layout(), GuardLimits::default());
+        let layout = self.model.layout();
+        let limits = GuardLimits::default();
         let refused = |cause| TrainError::Contribution { shard, cause };
         let contribution = Contribution::parse(layout, bytes, &limits).map_err(refused)?;
         self.combiner.add(shard, &self.rule.combine.prepare(contribution), weight)?;
         if self.hyperparameters.is_none() {
-            let placed = PlacedContribution::read(layout, &bytes, limits.bytes_max).map_err(refused)?;
+            let placed =
+                PlacedContribution::read(layout, &bytes, limits.bytes_max).map_err(refused)?;
             self.hyperparameters = Some(placed.hyperparameters(layout, &bytes).map_err(refused)?);
         }
         Ok(())
@@ -171,29 +180,42 @@ impl<'a> Aggregator<'a> {
     /// Returns the next model and state. Fails unless every sealed shard was added.
     pub fn finish(self) -> Result<Aggregated, TrainError> {
         let combined = (self.combiner.finish()?, self.hyperparameters.unwrap_or_default());
-        next_model(&self.model, self.state.as_ref(), combined, &self.rule.optimizer, self.rule.update_bits)
+        next_model(
+            &self.model,
+            self.state.as_ref(),
+            combined,
+            &self.rule.optimizer,
+            self.rule.update_bits,
+        )
     }
 }
 
 /// Turns the combined contribution into the update, and applies the optimizer. Fails if the state
 /// belongs to another model or if the result is not finite.
 fn next_model(
-    model: &Frame<'_>,
-    state: Option<&Frame<'_>>,
+    model: &TensorFile<'_>,
+    state: Option<&TensorFile<'_>>,
     (mut combined, hyperparameters): (Mean, Hyperparameters),
     optimizer: &ServerOptimizer,
     update_bits: Option<Bits>,
 ) -> Result<Aggregated, TrainError> {
     let tensors = model.layout().split(&combined.data).zip(&combined.changes);
-    let gradient_norm = l2_norm(tensors.filter(|(_, is_change)| !**is_change).map(|(tensor, _)| tensor));
+    let gradient_norm =
+        l2_norm(tensors.filter(|(_, is_change)| !**is_change).map(|(tensor, _)| tensor));
     update::check_names(model.layout(), update_bits)?;
     update::round(model.layout(), &mut combined, update_bits)?;
     let whole = Window::whole(model.layout());
-    let hyperparameters = update::hyperparameters(hyperparameters, [whole].into_iter(), |_| Ok(combined.clone()))?;
+    let hyperparameters =
+        update::hyperparameters(hyperparameters, [whole].into_iter(), |_| Ok(combined.clone()))?;
     let output = optimizer.step(model, (&combined, &hyperparameters), state)?;
     check_next("model", &output.model)?;
     check_next("state", &output.state)?;
-    Ok(Aggregated { model: output.model, state: output.state, weight_sum: combined.weight_sum, gradient_norm })
+    Ok(Aggregated {
+        model: output.model,
+        state: output.state,
+        weight_sum: combined.weight_sum,
+        gradient_norm,
+    })
 }
 
 /// Aggregates a whole round in one call. `contributions` is in shard order, as in the ledger.
@@ -204,7 +226,8 @@ pub fn aggregate<B: AsRef<[u8]>>(
     optimizer: &Optimizer,
 ) -> Result<Aggregated, TrainError> {
     let contributions: Vec<(f64, B)> = contributions.into_iter().collect();
-    let shards: Vec<u32> = (0..contributions.len()).map(|shard| u32::try_from(shard).unwrap_or(u32::MAX)).collect();
+    let shards: Vec<u32> =
+        (0..contributions.len()).map(|shard| u32::try_from(shard).unwrap_or(u32::MAX)).collect();
     let mut aggregator = Aggregator::new(model, state, &shards, optimizer)?;
     for (shard, (weight, bytes)) in shards.iter().zip(&contributions) {
         aggregator.add(*shard, *weight, bytes.as_ref())?;
@@ -213,6 +236,7 @@ pub fn aggregate<B: AsRef<[u8]>>(
 }
 
 fn check_next(what: &'static str, bytes: &[u8]) -> Result<(), TrainError> {
-    let frame = Frame::parse(bytes).map_err(OptimizerError::Frame)?;
-    crate::guard::check_finite(&frame).map_err(|cause| TrainError::NotFinite { what, cause })
+    let tensor_file = TensorFile::parse(bytes).map_err(OptimizerError::TensorFile)?;
+    crate::validation::check_finite(&tensor_file)
+        .map_err(|cause| TrainError::NotFinite { what, cause })
 }

@@ -5,9 +5,9 @@ use std::ops::Range;
 use raftgrid_proto::v1::Combine as CombineMessage;
 
 use crate::contribution::Contribution;
-use crate::frame::Layout;
 use crate::mean::{Accumulator, Mean, MeanError};
 use crate::order_statistics::{OrderStatistic, OrderStatistics};
+use crate::tensor_file::Layout;
 
 /// Names for `Combine.strategy`. An empty name means the first one.
 pub const STRATEGIES: [&str; 3] = ["mean", "trimmed_mean", "median"];
@@ -15,7 +15,10 @@ pub const STRATEGIES: [&str; 3] = ["mean", "trimmed_mean", "median"];
 /// Why a `Combine` message is invalid. Retrying does not help.
 #[derive(Debug, thiserror::Error)]
 pub enum CombineError {
-    #[error("failed to set up the combination: strategy `{0}` is unknown; use mean, trimmed_mean or median")]
+    #[error(
+        "failed to set up the combination: strategy `{0}` is unknown; use mean, trimmed_mean or \
+         median"
+    )]
     Strategy(String),
     /// A parameter is out of range.
     #[error("failed to set up the combination: {name} is {value}, it must be {range}")]
@@ -51,13 +54,16 @@ impl Combine {
     /// Validates the message. The default message means the weighted mean. Fails for an unknown
     /// strategy, and for a parameter that is out of range or belongs to another strategy.
     pub fn from_proto(message: &CombineMessage) -> Result<Self, CombineError> {
-        let (fraction, clip) = (message.get_trim_fraction(), message.get_clip_norm());
+        let fraction = message.get_trim_fraction();
+        let clip = message.get_clip_norm();
         let [mean, trimmed_mean, median] = STRATEGIES;
         let strategy = match message.get_strategy() {
             "" => Strategy::Mean,
             name if name == mean => Strategy::Mean,
             name if name == median => Strategy::Order(OrderStatistic::Median),
-            name if name == trimmed_mean => Strategy::Order(OrderStatistic::TrimmedMean { fraction }),
+            name if name == trimmed_mean => {
+                Strategy::Order(OrderStatistic::TrimmedMean { fraction })
+            }
             other => return Err(CombineError::Strategy(other.to_owned())),
         };
         let trims = matches!(strategy, Strategy::Order(OrderStatistic::TrimmedMean { .. }));
@@ -106,7 +112,9 @@ impl Combiner {
     ) -> Result<Self, MeanError> {
         Ok(match strategy {
             Strategy::Mean => Self::Mean(Accumulator::with_range(range, model, shards)?),
-            Strategy::Order(statistic) => Self::Order(OrderStatistics::with_range(range, model, shards, statistic)?),
+            Strategy::Order(statistic) => {
+                Self::Order(OrderStatistics::with_range(range, model, shards, statistic)?)
+            }
         })
     }
 
@@ -120,7 +128,12 @@ impl Combiner {
 
     /// Adds the next shard's contribution after [`Combine::prepare`]. Weight 0 counts as 1. An
     /// error changes nothing.
-    pub fn add(&mut self, shard: u32, contribution: &Contribution<'_>, weight: f64) -> Result<(), MeanError> {
+    pub fn add(
+        &mut self,
+        shard: u32,
+        contribution: &Contribution<'_>,
+        weight: f64,
+    ) -> Result<(), MeanError> {
         match self {
             Self::Mean(accumulator) => accumulator.add_contribution(shard, contribution, weight),
             Self::Order(statistics) => statistics.add(shard, contribution, weight),

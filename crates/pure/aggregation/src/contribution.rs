@@ -21,20 +21,20 @@
 //! and frozen parameters. For such a tensor `NAME`, a contribution has a tensor `NAME/change`: the
 //! value in the model minus the shard's own value. With shape `[0]`, the shard has not changed it.
 //! Changes are combined like gradients, but they are neither clipped nor part of any norm. If all
-//! contributions of a round have a change for a tensor, the next model is `p := p − change`, and the
-//! optimizer leaves the tensor and its state alone. If one has a gradient, the optimizer takes the
-//! combined tensor as a gradient.
+//! contributions of a round have a change for a tensor, the next model is `p := p − change`, and
+//! the optimizer leaves the tensor and its state alone. If one has a gradient, the optimizer takes
+//! the combined tensor as a gradient.
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use crate::element::{Element, for_blocks};
 use crate::encoding::Values;
-use crate::frame::{Dtype, Frame, Layout, slice_of, slices_of};
-use crate::guard::{GuardError, GuardLimits, check_layout};
 use crate::limits::BLOCK_ELEMENTS;
 use crate::norm::TreeSum;
 use crate::placed::{PlacedContribution, check_norm};
+use crate::tensor_file::{Dtype, Layout, TensorFile, slice_of, slices_of};
+use crate::validation::{GuardError, GuardLimits, check_layout};
 
 /// Suffix that turns the name of a quantized tensor into the name of its scales.
 pub const SCALE_SUFFIX: &str = "/scale";
@@ -57,14 +57,23 @@ impl<'a> Contribution<'a> {
     /// tensor has the model's dtype; for F32 tensors, F16, BF16 and quantized values are also
     /// allowed (see [`crate::encoding`]). All decoded values must be finite, and size and norm
     /// within the limits.
-    pub fn parse(model: &Layout, bytes: &'a [u8], limits: &GuardLimits) -> Result<Self, GuardError> {
+    pub fn parse(
+        model: &Layout,
+        bytes: &'a [u8],
+        limits: &GuardLimits,
+    ) -> Result<Self, GuardError> {
         let placed = PlacedContribution::read(model, &bytes, limits.bytes_max)?;
         let values = placed.places().iter().zip(model.tensors()).map(|(place, spec)| {
-            let (all, data) =
-                (0..spec.elements(), |at: Range<u64>| slice_of(bytes, at.start, (at.end - at.start) as usize));
-            place.values(0, data(place.values_of(&all)), place.scales_of(&all).map(data).unwrap_or_default())
+            let all = 0..spec.elements();
+            let data = |at: Range<u64>| slice_of(bytes, at.start, (at.end - at.start) as usize);
+            place.values(
+                0,
+                data(place.values_of(&all)),
+                place.scales_of(&all).map(data).unwrap_or_default(),
+            )
         });
-        let (values, changes) = (values.collect(), placed.places().iter().map(|place| place.is_change).collect());
+        let values = values.collect();
+        let changes = placed.places().iter().map(|place| place.is_change).collect();
         let contribution = Self::from_window(Arc::new(model.clone()), values, changes);
         let norm = contribution.l2_norm();
         if !norm.is_finite() || contribution.changes.contains(&true) {
@@ -76,21 +85,29 @@ impl<'a> Contribution<'a> {
         Ok(contribution)
     }
 
-    /// Wraps a frame that is not encoded and was already checked. Fails if its tensors differ from
-    /// the model's.
-    pub fn from_frame(model: &Layout, frame: &Frame<'a>) -> Result<Self, GuardError> {
-        check_layout(model, frame.layout())?;
-        let values = frame.tensors().map(|(spec, data)| match spec.dtype {
+    /// Wraps a tensor file that is not encoded and was already checked. Fails if its tensors differ
+    /// from the model's.
+    pub fn from_tensor_file(
+        model: &Layout,
+        tensor_file: &TensorFile<'a>,
+    ) -> Result<Self, GuardError> {
+        check_layout(model, tensor_file.layout())?;
+        let values = tensor_file.tensors().map(|(spec, data)| match spec.dtype {
             Dtype::F32 => Values::F32(data),
             Dtype::F64 => Values::F64(data),
         });
-        let (values, changes) = (values.collect(), vec![false; model.tensors().len()]);
+        let values = values.collect();
+        let changes = vec![false; model.tensors().len()];
         Ok(Self::from_window(Arc::new(model.clone()), values, changes))
     }
 
     /// Creates a contribution for a window of elements. `layout` describes them as separate
     /// tensors.
-    pub(crate) fn from_window(layout: Arc<Layout>, values: Vec<Values<'a>>, changes: Vec<bool>) -> Self {
+    pub(crate) fn from_window(
+        layout: Arc<Layout>,
+        values: Vec<Values<'a>>,
+        changes: Vec<bool>,
+    ) -> Self {
         Self { layout, values, changes, factor: None }
     }
 
@@ -123,7 +140,9 @@ impl<'a> Contribution<'a> {
     /// summed in the fixed tree of [`crate::norm`].
     pub fn l2_norm(&self) -> f64 {
         let mut total = 0.0_f64;
-        for (index, spec) in self.layout.tensors().iter().enumerate().filter(|(index, _)| !self.changes[*index]) {
+        for (index, spec) in
+            self.layout.tensors().iter().enumerate().filter(|(index, _)| !self.changes[*index])
+        {
             let mut sum = TreeSum::default();
             match spec.dtype {
                 Dtype::F32 => self.f32_blocks(index, |_, values| sum.add_squares(values)),
@@ -149,10 +168,15 @@ impl<'a> Contribution<'a> {
     /// Returns the decoded and clipped elements of a range, each little-endian in its tensor's
     /// dtype. Elements are numbered through the model's tensors in canonical order.
     pub fn decode(&self, range: Range<usize>) -> Vec<u8> {
-        fn append<E: Element>(data: &mut Vec<u8>, elements: &Range<usize>, read: impl Fn(Range<usize>, &mut [E])) {
+        fn append<E: Element>(
+            data: &mut Vec<u8>,
+            elements: &Range<usize>,
+            read: impl Fn(Range<usize>, &mut [E]),
+        ) {
             let mut block = [E::ZERO; BLOCK_ELEMENTS];
             for_blocks(elements.len(), |part| {
-                let (block, end) = (&mut block[..part.len()], data.len());
+                let block = &mut block[..part.len()];
+                let end = data.len();
                 read(elements.start + part.start..elements.start + part.end, block);
                 data.resize(end + part.len() * E::BYTES, 0);
                 E::write(block, &mut data[end..]);
@@ -161,8 +185,12 @@ impl<'a> Contribution<'a> {
         let mut data = Vec::with_capacity(range.len() * f32::BYTES);
         for (index, elements) in slices_of(range, &self.layout) {
             match self.layout.tensors()[index].dtype {
-                Dtype::F32 => append(&mut data, &elements, |part, out| self.read_f32(index, part, out)),
-                Dtype::F64 => append(&mut data, &elements, |part, out| self.read_f64(index, part, out)),
+                Dtype::F32 => {
+                    append(&mut data, &elements, |part, out| self.read_f32(index, part, out))
+                }
+                Dtype::F64 => {
+                    append(&mut data, &elements, |part, out| self.read_f64(index, part, out))
+                }
             }
         }
         data
@@ -193,7 +221,8 @@ impl<'a> Contribution<'a> {
     pub(crate) fn f32_blocks(&self, index: usize, mut each: impl FnMut(usize, &[f32])) {
         let mut block = [0.0_f32; BLOCK_ELEMENTS];
         for_blocks(self.layout.tensors()[index].elements(), |elements| {
-            let (start, block) = (elements.start, &mut block[..elements.len()]);
+            let start = elements.start;
+            let block = &mut block[..elements.len()];
             self.read_f32(index, elements, block);
             each(start, block);
         });
@@ -203,7 +232,8 @@ impl<'a> Contribution<'a> {
     pub(crate) fn f64_blocks(&self, index: usize, mut each: impl FnMut(usize, &[f64])) {
         let mut block = [0.0_f64; BLOCK_ELEMENTS];
         for_blocks(self.layout.tensors()[index].elements(), |elements| {
-            let (start, block) = (elements.start, &mut block[..elements.len()]);
+            let start = elements.start;
+            let block = &mut block[..elements.len()];
             self.read_f64(index, elements, block);
             each(start, block);
         });
@@ -225,7 +255,9 @@ impl<'a> Contribution<'a> {
                 Dtype::F32 => self.f32_blocks(index, |start, values| {
                     if !values.iter().fold(true, |finite, value| finite & value.is_finite()) {
                         let found = values.iter().enumerate().find(|(_, value)| !value.is_finite());
-                        found.into_iter().for_each(|(at, value)| note(start + at, f64::from(*value)));
+                        found
+                            .into_iter()
+                            .for_each(|(at, value)| note(start + at, f64::from(*value)));
                     }
                 }),
                 Dtype::F64 => self.f64_blocks(index, |start, values| {

@@ -42,13 +42,23 @@ macro_rules! element {
                 <$float>::sqrt(self)
             }
             fn read(bytes: &[u8], out: &mut [Self]) {
-                assert_eq!(bytes.len(), out.len() * $bytes, "the number of bytes matches the number of elements");
+                assert_eq!(
+                    bytes.len(),
+                    out.len() * $bytes,
+                    "the number of bytes matches the number of elements"
+                );
                 for (value, bytes) in out.iter_mut().zip(bytes.chunks_exact($bytes)) {
-                    *value = <$float>::from_le_bytes(bytes.try_into().expect("the chunks have this size"));
+                    *value = <$float>::from_le_bytes(
+                        bytes.try_into().expect("the chunks have this size"),
+                    );
                 }
             }
             fn write(values: &[Self], out: &mut [u8]) {
-                assert_eq!(out.len(), values.len() * $bytes, "the number of bytes matches the number of elements");
+                assert_eq!(
+                    out.len(),
+                    values.len() * $bytes,
+                    "the number of bytes matches the number of elements"
+                );
                 for (value, bytes) in values.iter().zip(out.chunks_exact_mut($bytes)) {
                     bytes.copy_from_slice(&value.to_le_bytes());
                 }

@@ -7,9 +7,9 @@
 //! | `I8` | 8 bits, [quantized](crate::quantization) | has the tensor's shape |
 //! | `U8` | twice 4 bits, quantized | has the shape `[⌈elements / 2⌉]` |
 //!
-//! The scales of a quantized tensor `NAME` are an F32 tensor `NAME/scale` in the same file, with the
-//! shape `[blocks]`. They must be finite and not negative, and 128 times a scale must be finite.
-//! There is no zero point, because gradients are centred on 0.
+//! The scales of a quantized tensor `NAME` are an F32 tensor `NAME/scale` in the same file, with
+//! the shape `[blocks]`. They must be finite and not negative, and 128 times a scale must be
+//! finite. There is no zero point, because gradients are centred on 0.
 //!
 //! Models and states are never encoded: [`crate::Dtype`] has only F32 and F64, and only F32
 //! tensors have encoded contributions.
@@ -55,16 +55,20 @@ impl Values<'_> {
             Self::Zeros => out.fill(0.0),
             Self::F32(data) => f32::read(&data[elements.start * 4..elements.end * 4], out),
             Self::F16(data) => widen(&data[elements.start * 2..elements.end * 2], out, f16_to_f32),
-            Self::Bf16(data) => widen(&data[elements.start * 2..elements.end * 2], out, bf16_to_f32),
+            Self::Bf16(data) => {
+                widen(&data[elements.start * 2..elements.end * 2], out, bf16_to_f32)
+            }
             Self::Quantized { bits, data, scales, before } => {
-                let (mut start, mut rest) = (elements.start, out);
+                let mut start = elements.start;
+                let mut rest = out;
                 let skipped = if *bits == Bits::Four { before % 2 } else { 0 };
                 while start < elements.end {
                     let block = (before + start) / SCALE_BLOCK_ELEMENTS;
                     let end = elements.end.min((block + 1) * SCALE_BLOCK_ELEMENTS - before);
                     let (part, tail) = rest.split_at_mut(end - start);
                     bits.decode(data, skipped + start, scales[block], part);
-                    (start, rest) = (end, tail);
+                    start = end;
+                    rest = tail;
                 }
             }
         }

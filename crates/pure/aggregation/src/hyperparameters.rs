@@ -14,7 +14,7 @@
 //!
 //! The file of the update has the resulting scales. So it can be applied in one pass.
 
-use crate::frame::{Layout, f64s};
+use crate::tensor_file::{Layout, f64s};
 
 /// Name of the tensor in a contribution or an update.
 pub const HYPERPARAMETERS_NAME: &str = "raftgrid/hyperparameters";
@@ -27,7 +27,9 @@ const NORM_OFFSET: f64 = 1e-6;
 pub enum HyperparametersError {
     #[error("the hyperparameters must be F64, with a row of 8 values for each tensor of the model")]
     Shape,
-    #[error("the hyperparameters of tensor `{0}` must be finite and at least 0, and its betas below 1")]
+    #[error(
+        "the hyperparameters of tensor `{0}` must be finite and at least 0, and its betas below 1"
+    )]
     Value(String),
 }
 
@@ -59,13 +61,26 @@ impl Hyperparameters {
         }
         let rows = bytes.chunks(ROW_BYTES).zip(model.tensors()).map(|(row, spec)| {
             let mut values = f64s(row);
-            let row: [f64; COLUMNS] = std::array::from_fn(|_| values.next().expect("the row is whole"));
-            let [learning_rate, weight_decay, beta1, beta2, epsilon, nesterov, clip_norm, scale] = row;
-            if !row.iter().all(|value| *value >= 0.0 && (*value as f32).is_finite()) || beta1.max(beta2) >= 1.0 {
+            let row: [f64; COLUMNS] =
+                std::array::from_fn(|_| values.next().expect("the row is whole"));
+            let [learning_rate, weight_decay, beta1, beta2, epsilon, nesterov, clip_norm, scale] =
+                row;
+            if !row.iter().all(|value| *value >= 0.0 && (*value as f32).is_finite())
+                || beta1.max(beta2) >= 1.0
+            {
                 return Err(HyperparametersError::Value(spec.name.clone()));
             }
             let nesterov = nesterov != 0.0;
-            Ok(TensorSettings { learning_rate, weight_decay, beta1, beta2, epsilon, nesterov, clip_norm, scale })
+            Ok(TensorSettings {
+                learning_rate,
+                weight_decay,
+                beta1,
+                beta2,
+                epsilon,
+                nesterov,
+                clip_norm,
+                scale,
+            })
         });
         rows.collect::<Result<_, _>>().map(Self)
     }
@@ -73,9 +88,26 @@ impl Hyperparameters {
     /// Undoes `from_bytes`.
     pub fn to_bytes(&self) -> Vec<u8> {
         let values = self.0.iter().flat_map(|row| {
-            let TensorSettings { learning_rate, weight_decay, beta1, beta2, epsilon, nesterov, clip_norm, scale } =
-                *row;
-            [learning_rate, weight_decay, beta1, beta2, epsilon, f64::from(nesterov), clip_norm, scale]
+            let TensorSettings {
+                learning_rate,
+                weight_decay,
+                beta1,
+                beta2,
+                epsilon,
+                nesterov,
+                clip_norm,
+                scale,
+            } = *row;
+            [
+                learning_rate,
+                weight_decay,
+                beta1,
+                beta2,
+                epsilon,
+                f64::from(nesterov),
+                clip_norm,
+                scale,
+            ]
         });
         values.flat_map(f64::to_le_bytes).collect()
     }
@@ -97,7 +129,11 @@ impl Hyperparameters {
         let divisor = norm + NORM_OFFSET;
         let clip = |row: TensorSettings| match row.clip_norm {
             0.0 => row,
-            limit => TensorSettings { clip_norm: 0.0, scale: row.scale * (limit / divisor).min(1.0), ..row },
+            limit => TensorSettings {
+                clip_norm: 0.0,
+                scale: row.scale * (limit / divisor).min(1.0),
+                ..row
+            },
         };
         Self(self.0.into_iter().map(clip).collect())
     }

@@ -26,8 +26,6 @@ pub mod combine;
 pub mod contribution;
 mod element;
 pub mod encoding;
-pub mod frame;
-pub mod guard;
 mod header;
 pub mod hyperparameters;
 pub mod limits;
@@ -45,14 +43,14 @@ pub mod slices;
 mod sorting_network;
 pub mod source;
 pub mod streamed;
+pub mod tensor_file;
 mod update;
+pub mod validation;
 mod window;
 
 pub use aggregate::{Aggregated, Aggregator, TrainError, aggregate};
 pub use combine::{Combine, CombineError, Combiner, Strategy};
 pub use contribution::Contribution;
-pub use frame::{Dtype, Frame, FrameError, Layout, TensorSpec};
-pub use guard::{GuardError, GuardLimits, check_contribution, check_model, effective_weight};
 pub use hyperparameters::Hyperparameters;
 pub use mean::{Accumulator, Mean, MeanError};
 pub use metrics::mean_metrics;
@@ -65,9 +63,11 @@ pub use schedule::{Schedule, ScheduleError};
 pub use seed::shard_seed;
 pub use source::{Sink, Source, SourceError};
 pub use streamed::{AggregationStats, Inputs, Outputs, WindowSizes, apply_update, sum_streamed};
+pub use tensor_file::{Dtype, Layout, TensorFile, TensorFileError, TensorSpec};
+pub use validation::{GuardError, GuardLimits, check_contribution, check_model, effective_weight};
 
 /// Identifies the arithmetic of mean and optimizer. It must change with any change that can alter a
 /// bit of a result. Other algorithms, strategies and schedules are identified by their names and
-/// settings, which are hashed separately. Equal to `raftgrid_state_machine::ALGORITHM_ID`, which is part
-/// of every inputs hash; a test compares the two.
+/// settings, which are hashed separately. Equal to `raftgrid_state_machine::ALGORITHM_ID`, which is
+/// part of every inputs hash; a test compares the two.
 pub const ALGORITHM_ID: &str = "raftgrid/weighted-mean-f32-shard-order/2";

@@ -6,7 +6,7 @@ use raftgrid_proto::limits::{MODEL_BYTES_MAX, TENSOR_HEADER_BYTES_MAX};
 /// Maximum number of state tensors that an optimizer keeps for each tensor of the model: two
 /// moments.
 pub const STATE_SLOTS_MAX: u64 = 2;
-/// Maximum size of any frame, in bytes: the state of the largest model.
+/// Maximum size of any tensor file, in bytes: the state of the largest model.
 pub const ANY_FILE_BYTES_MAX: u64 = STATE_SLOTS_MAX * MODEL_BYTES_MAX + TENSOR_HEADER_BYTES_MAX;
 /// Maximum number of dimensions of a tensor. NumPy 2 has the same limit.
 pub const DIMENSIONS_MAX: usize = 64;
@@ -41,4 +41,6 @@ const _: () = assert!(NORM_LANES.is_power_of_two());
 const _: () = assert!(NORM_BLOCK_ELEMENTS.is_multiple_of(NORM_LANES));
 const _: () = assert!(CHECK_WINDOW_BYTES >= BLOCK_ELEMENTS * 8);
 // Blocks of elements never cross the border of a tree block, and begin at lane 0.
-const _: () = assert!(NORM_BLOCK_ELEMENTS.is_multiple_of(BLOCK_ELEMENTS) && BLOCK_ELEMENTS.is_multiple_of(NORM_LANES));
+const _: () = assert!(
+    NORM_BLOCK_ELEMENTS.is_multiple_of(BLOCK_ELEMENTS) && BLOCK_ELEMENTS.is_multiple_of(NORM_LANES)
+);

@@ -9,10 +9,9 @@
 //! mean[i] := round_T(round_64(sum / W))
 //! ```
 //!
-//! `T` is the tensor's dtype, and so is `A`. For F32, the product of weight and element is computed in
-//! f64 and rounded to f32, the addition is an f32 addition, and the quotient is computed in f64 and
-//! rounded to f32.
-//! There is no fused multiply-add.
+//! `T` is the tensor's dtype, and so is `A`. For F32, the product of weight and element is computed
+//! in f64 and rounded to f32, the addition is an f32 addition, and the quotient is computed in f64
+//! and rounded to f32. There is no fused multiply-add.
 //!
 //! An [`Accumulator`] knows the sealed shards and accepts only the next one, so the order of
 //! arrival cannot affect the result. It needs memory for one accumulator element for each element
@@ -22,18 +21,22 @@ use std::ops::Range;
 
 use crate::contribution::Contribution;
 use crate::element::{self, Element, for_blocks};
-use crate::frame::{Dtype, Frame, Layout, TensorSpec, slices_of};
-use crate::guard::{GuardError, check_layout, effective_weight};
 use crate::limits::BLOCK_ELEMENTS;
+use crate::tensor_file::{Dtype, Layout, TensorFile, TensorSpec, slices_of};
+use crate::validation::{GuardError, check_layout, effective_weight};
 
 /// Why a contribution was not added. The accumulator is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum MeanError {
     /// The list of sealed shards is empty or not strictly increasing.
-    #[error("failed to start the mean: the list of shards must be non-empty and strictly increasing")]
+    #[error(
+        "failed to start the mean: the list of shards must be non-empty and strictly increasing"
+    )]
     Shards,
     /// The range exceeds the layout's elements.
-    #[error("failed to start the mean: the range {start}..{end} exceeds the model's {elements} elements")]
+    #[error(
+        "failed to start the mean: the range {start}..{end} exceeds the model's {elements} elements"
+    )]
     Range {
         /// First element.
         start: usize,
@@ -107,7 +110,11 @@ impl Accumulator {
 
     /// Creates an accumulator for a range of elements, numbered through the model's tensors in
     /// canonical order. Callers can give a range to each thread or replica.
-    pub fn with_range(range: Range<usize>, model: &Layout, shards: &[u32]) -> Result<Self, MeanError> {
+    pub fn with_range(
+        range: Range<usize>,
+        model: &Layout,
+        shards: &[u32],
+    ) -> Result<Self, MeanError> {
         check_shards(shards)?;
         check_range(&range, model)?;
         let slices = slices_of(range, model)
@@ -117,7 +124,14 @@ impl Accumulator {
             })
             .collect();
         let changes = vec![true; model.tensors().len()];
-        Ok(Self { layout: model.clone(), shards: shards.to_vec(), next: 0, weight_sum: 0.0, changes, slices })
+        Ok(Self {
+            layout: model.clone(),
+            shards: shards.to_vec(),
+            next: 0,
+            weight_sum: 0.0,
+            changes,
+            slices,
+        })
     }
 
     /// Returns the shard that [`Accumulator::add`] expects next, or `None` if all were added.
@@ -125,16 +139,21 @@ impl Accumulator {
         self.shards.get(self.next).copied()
     }
 
-    /// Adds the next shard's frame. Weight 0 counts as 1. An error changes nothing.
-    pub fn add(&mut self, shard: u32, frame: &Frame<'_>, weight: f64) -> Result<(), MeanError> {
+    /// Adds the next shard's tensor file. Weight 0 counts as 1. An error changes nothing.
+    pub fn add(
+        &mut self,
+        shard: u32,
+        tensor_file: &TensorFile<'_>,
+        weight: f64,
+    ) -> Result<(), MeanError> {
         self.check_next(shard)?;
-        let contribution =
-            Contribution::from_frame(&self.layout, frame).map_err(|cause| MeanError::Contribution { shard, cause })?;
+        let contribution = Contribution::from_tensor_file(&self.layout, tensor_file)
+            .map_err(|cause| MeanError::Contribution { shard, cause })?;
         self.add_contribution(shard, &contribution, weight)
     }
 
-    /// Adds the next shard's contribution. The result equals adding a frame of its decoded and
-    /// clipped values.
+    /// Adds the next shard's contribution. The result equals adding a tensor file of its decoded
+    /// and clipped values.
     pub fn add_contribution(
         &mut self,
         shard: u32,
@@ -171,24 +190,29 @@ impl Accumulator {
         }
         let mut data = Vec::new();
         for slice in &self.slices {
-            divide_slice(&slice.sum, self.layout.tensors()[slice.tensor].dtype, self.weight_sum, &mut data);
+            divide_slice(
+                &slice.sum,
+                self.layout.tensors()[slice.tensor].dtype,
+                self.weight_sum,
+                &mut data,
+            );
         }
         Ok(Mean { data, weight_sum: self.weight_sum, changes: self.changes })
     }
 }
 
-/// Computes the mean of a range of elements over complete frames in shard order. One thread of a
-/// caller does this.
+/// Computes the mean of a range of elements over complete tensor files in shard order. One thread
+/// of a caller does this.
 pub fn sum_range<'a, 'b: 'a>(
     range: Range<usize>,
     model: &Layout,
-    contributions: impl IntoIterator<Item = (u32, f64, &'a Frame<'b>)>,
+    contributions: impl IntoIterator<Item = (u32, f64, &'a TensorFile<'b>)>,
 ) -> Result<Mean, MeanError> {
-    let contributions: Vec<(u32, f64, &Frame<'_>)> = contributions.into_iter().collect();
+    let contributions: Vec<(u32, f64, &TensorFile<'_>)> = contributions.into_iter().collect();
     let shards: Vec<u32> = contributions.iter().map(|(shard, _, _)| *shard).collect();
     let mut accumulator = Accumulator::with_range(range, model, &shards)?;
-    for (shard, weight, frame) in contributions {
-        accumulator.add(shard, frame, weight)?;
+    for (shard, weight, tensor_file) in contributions {
+        accumulator.add(shard, tensor_file, weight)?;
     }
     accumulator.finish()
 }
@@ -223,7 +247,9 @@ pub(crate) fn check_range(range: &Range<usize>, model: &Layout) -> Result<(), Me
 }
 
 fn add_slice(slice: &mut Slice, dtype: Dtype, contribution: &Contribution<'_>, weight: f64) {
-    let (tensor, first, count) = (slice.tensor, slice.elements.start, slice.elements.len());
+    let tensor = slice.tensor;
+    let first = slice.elements.start;
+    let count = slice.elements.len();
     let mut narrow = [0.0_f32; BLOCK_ELEMENTS];
     let mut wide = [0.0_f64; BLOCK_ELEMENTS];
     for_blocks(count, |block| {
@@ -264,11 +290,18 @@ fn divide_slice(sum: &Sum, dtype: Dtype, weight_sum: f64, data: &mut Vec<u8>) {
     }
 }
 
-fn divide<A: Element, T: Element>(sum: &[A], weight_sum: f64, data: &mut Vec<u8>, round: impl Fn(f64) -> T) {
+fn divide<A: Element, T: Element>(
+    sum: &[A],
+    weight_sum: f64,
+    data: &mut Vec<u8>,
+    round: impl Fn(f64) -> T,
+) {
     let place = data.len();
     data.resize(place + sum.len() * T::BYTES, 0);
     let mut block = [T::ZERO; BLOCK_ELEMENTS];
-    for (sums, bytes) in sum.chunks(BLOCK_ELEMENTS).zip(data[place..].chunks_mut(BLOCK_ELEMENTS * T::BYTES)) {
+    for (sums, bytes) in
+        sum.chunks(BLOCK_ELEMENTS).zip(data[place..].chunks_mut(BLOCK_ELEMENTS * T::BYTES))
+    {
         for (value, sum) in block.iter_mut().zip(sums) {
             *value = round(sum.to_f64() / weight_sum);
         }

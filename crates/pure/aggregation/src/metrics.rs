@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use raftgrid_proto::limits::{METRICS_BYTES_MAX, METRICS_MAX};
 use serde_json::Value;
 
-use crate::guard::effective_weight;
+use crate::validation::effective_weight;
 
 /// Returns the means as a compact JSON object with sorted names. Each mean is the shortest decimal
 /// that parses to the same value.
@@ -21,7 +21,9 @@ use crate::guard::effective_weight;
 pub fn mean_metrics(contributions: &[(f64, &str)]) -> String {
     let mut sums: BTreeMap<String, (f64, f64)> = BTreeMap::new();
     for (weight, text) in contributions {
-        let (Ok(weight), Some(metrics)) = (effective_weight(*weight), numbers(text)) else { continue };
+        let (Ok(weight), Some(metrics)) = (effective_weight(*weight), numbers(text)) else {
+            continue;
+        };
         for (name, value) in metrics {
             let (sum, weight_sum) = sums.entry(name).or_insert((0.0, 0.0));
             *sum += weight * value;
@@ -31,7 +33,8 @@ pub fn mean_metrics(contributions: &[(f64, &str)]) -> String {
     let means = sums.into_iter().map(|(name, (sum, weight_sum))| (name, sum / weight_sum));
     let mut json = "{}".to_owned();
     for mean in means.filter(|(_, mean)| mean.is_finite()).take(METRICS_MAX) {
-        let object = serde_json::to_string(&BTreeMap::from([mean])).expect("a finite number has a JSON form");
+        let object = serde_json::to_string(&BTreeMap::from([mean]))
+            .expect("a finite number has a JSON form");
         if json.len() + object.len() > METRICS_BYTES_MAX {
             break;
         }

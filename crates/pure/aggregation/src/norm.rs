@@ -6,8 +6,8 @@
 //! + 8, then + 4, + 2, + 1. Blocks are added in order, and tensors in canonical order.
 
 use crate::element::{Element, for_blocks};
-use crate::frame::{Dtype, TensorSpec};
 use crate::limits::{BLOCK_ELEMENTS, NORM_BLOCK_ELEMENTS, NORM_LANES};
+use crate::tensor_file::{Dtype, TensorSpec};
 
 /// The summation tree of one tensor. The elements must arrive in order.
 #[derive(Debug, Clone, Copy)]

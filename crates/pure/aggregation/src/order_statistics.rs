@@ -25,11 +25,11 @@ use std::ops::Range;
 
 use crate::contribution::Contribution;
 use crate::element::{self, Element};
-use crate::frame::{Dtype, Layout, slices_of};
-use crate::guard::{check_layout, effective_weight};
 use crate::limits::SORT_BLOCK_ELEMENTS;
 use crate::mean::{Mean, MeanError, add_changes, check_range, check_shards};
 use crate::sorting_network::comparators;
+use crate::tensor_file::{Dtype, Layout, slices_of};
+use crate::validation::{check_layout, effective_weight};
 
 /// The statistic to compute from the sorted values.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -47,7 +47,9 @@ impl OrderStatistic {
     pub fn trimmed_at_each_end(self, shards: usize) -> usize {
         let most = (shards - 1) / 2;
         match self {
-            Self::TrimmedMean { fraction } => ((fraction * shards as f64).floor() as usize).min(most),
+            Self::TrimmedMean { fraction } => {
+                ((fraction * shards as f64).floor() as usize).min(most)
+            }
             Self::Median => most,
         }
     }
@@ -101,8 +103,17 @@ impl OrderStatistics {
                 Slice { tensor, elements, columns }
             })
             .collect();
-        let (layout, changes) = (model.clone(), vec![true; model.tensors().len()]);
-        Ok(Self { layout, shards: shards.to_vec(), next: 0, weight_sum: 0.0, changes, slices, statistic })
+        let layout = model.clone();
+        let changes = vec![true; model.tensors().len()];
+        Ok(Self {
+            layout,
+            shards: shards.to_vec(),
+            next: 0,
+            weight_sum: 0.0,
+            changes,
+            slices,
+            statistic,
+        })
     }
 
     /// Returns the shard that [`OrderStatistics::add`] expects next, or `None` if all were added.
@@ -111,7 +122,12 @@ impl OrderStatistics {
     }
 
     /// Adds the next shard's values. An error changes nothing.
-    pub fn add(&mut self, shard: u32, contribution: &Contribution<'_>, weight: f64) -> Result<(), MeanError> {
+    pub fn add(
+        &mut self,
+        shard: u32,
+        contribution: &Contribution<'_>,
+        weight: f64,
+    ) -> Result<(), MeanError> {
         if self.next_shard() != Some(shard) {
             return Err(MeanError::Order { given: shard, expected: self.next_shard() });
         }
@@ -224,15 +240,22 @@ fn reduce<E: Sortable>(
 }
 
 /// Moves the smaller values to `low` and the larger ones to `high`.
-fn exchange<K: Copy + Ord>(low: &mut [K; SORT_BLOCK_ELEMENTS], high: &mut [K; SORT_BLOCK_ELEMENTS]) {
+fn exchange<K: Copy + Ord>(
+    low: &mut [K; SORT_BLOCK_ELEMENTS],
+    high: &mut [K; SORT_BLOCK_ELEMENTS],
+) {
     for (low, high) in low.iter_mut().zip(high) {
-        let (a, b) = (*low, *high);
+        let a = *low;
+        let b = *high;
         *low = a.min(b);
         *high = a.max(b);
     }
 }
 
-fn mean_of_rows<E: Sortable>(rows: &[[E::Key; SORT_BLOCK_ELEMENTS]], out: &mut [E; SORT_BLOCK_ELEMENTS]) {
+fn mean_of_rows<E: Sortable>(
+    rows: &[[E::Key; SORT_BLOCK_ELEMENTS]],
+    out: &mut [E; SORT_BLOCK_ELEMENTS],
+) {
     let mut sums = [0.0_f64; SORT_BLOCK_ELEMENTS];
     for row in rows {
         for (sum, key) in sums.iter_mut().zip(row) {
@@ -246,7 +269,10 @@ fn mean_of_rows<E: Sortable>(rows: &[[E::Key; SORT_BLOCK_ELEMENTS]], out: &mut [
 }
 
 /// `rows` has one middle row or two.
-fn median_of_rows<E: Sortable>(rows: &[[E::Key; SORT_BLOCK_ELEMENTS]], out: &mut [E; SORT_BLOCK_ELEMENTS]) {
+fn median_of_rows<E: Sortable>(
+    rows: &[[E::Key; SORT_BLOCK_ELEMENTS]],
+    out: &mut [E; SORT_BLOCK_ELEMENTS],
+) {
     match rows {
         [middle] => {
             for (out, key) in out.iter_mut().zip(middle) {

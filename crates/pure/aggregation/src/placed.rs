@@ -10,14 +10,16 @@ use safetensors::Dtype as FileDtype;
 
 use crate::contribution::{CHANGE_SUFFIX, Contribution, SCALE_SUFFIX};
 use crate::encoding::Values;
-use crate::frame::{Dtype, Layout, PlacedFrame, TensorSpec, f32s};
-use crate::guard::{GuardError, GuardLimits};
 use crate::header::{FileTensor, parse_header, read_header};
-use crate::hyperparameters::{COLUMNS, HYPERPARAMETERS_NAME, Hyperparameters, HyperparametersError};
+use crate::hyperparameters::{
+    COLUMNS, HYPERPARAMETERS_NAME, Hyperparameters, HyperparametersError,
+};
 use crate::limits::CHECK_WINDOW_BYTES;
 use crate::norm::RunningNorm;
 use crate::quantization::{Bits, blocks_of, is_valid_scale};
 use crate::source::{Source, SourceError};
+use crate::tensor_file::{Dtype, Layout, PlacedTensorFile, TensorSpec, f32s};
+use crate::validation::{GuardError, GuardLimits};
 use crate::window::{Piece, Window, Windows, read_ranges};
 
 /// How a tensor's values are stored in the file; see [`crate::encoding`].
@@ -82,9 +84,12 @@ impl Place {
             Encoding::F32 => Values::F32(data),
             Encoding::F16 => Values::F16(data),
             Encoding::Bf16 => Values::Bf16(data),
-            Encoding::Quantized { bits, .. } => {
-                Values::Quantized { bits, data, scales: f32s(scales).collect(), before: first % SCALE_BLOCK_ELEMENTS }
-            }
+            Encoding::Quantized { bits, .. } => Values::Quantized {
+                bits,
+                data,
+                scales: f32s(scales).collect(),
+                before: first % SCALE_BLOCK_ELEMENTS,
+            },
             Encoding::Zeros => Values::Zeros,
         }
     }
@@ -102,13 +107,21 @@ pub(crate) struct PlacedContribution {
 impl PlacedContribution {
     /// Reads and checks everything that [`Contribution::parse`] checks, except the data: size,
     /// names, shapes, dtypes and scales.
-    pub(crate) fn read(model: &Layout, source: &dyn Source, bytes_max: u64) -> Result<Self, GuardError> {
+    pub(crate) fn read(
+        model: &Layout,
+        source: &dyn Source,
+        bytes_max: u64,
+    ) -> Result<Self, GuardError> {
         check_size(source, bytes_max)?;
         Self::from_header(model, &read_header(source)?, source)
     }
 
     /// Like `read`, with a header that was already read from `source`.
-    pub(crate) fn from_header(model: &Layout, header: &[u8], source: &dyn Source) -> Result<Self, GuardError> {
+    pub(crate) fn from_header(
+        model: &Layout,
+        header: &[u8],
+        source: &dyn Source,
+    ) -> Result<Self, GuardError> {
         let tensors = parse_header(header, source.total_bytes())?.tensors;
         let (places, hyperparameters) = places(model, tensors, source)?;
         let placed = Self { places: Arc::new(places), hyperparameters };
@@ -116,8 +129,13 @@ impl PlacedContribution {
         Ok(placed)
     }
 
-    /// Uses the locations of another file with an equal header. Only scales and hyperparameters are read.
-    pub(crate) fn matching(model: &Layout, other: &Self, source: &dyn Source) -> Result<Self, GuardError> {
+    /// Uses the locations of another file with an equal header. Only scales and hyperparameters are
+    /// read.
+    pub(crate) fn matching(
+        model: &Layout,
+        other: &Self,
+        source: &dyn Source,
+    ) -> Result<Self, GuardError> {
         for (spec, place) in model.tensors().iter().zip(other.places.iter()) {
             check_scales(spec, place, source)?;
         }
@@ -125,7 +143,11 @@ impl PlacedContribution {
         Ok(other.clone())
     }
 
-    pub(crate) fn hyperparameters(&self, model: &Layout, source: &dyn Source) -> Result<Hyperparameters, GuardError> {
+    pub(crate) fn hyperparameters(
+        &self,
+        model: &Layout,
+        source: &dyn Source,
+    ) -> Result<Hyperparameters, GuardError> {
         let mut bytes = vec![0; (self.hyperparameters.end - self.hyperparameters.start) as usize];
         if !bytes.is_empty() {
             source.read_at(self.hyperparameters.start, &mut bytes)?;
@@ -133,14 +155,15 @@ impl PlacedContribution {
         Ok(Hyperparameters::from_bytes(model, &bytes)?)
     }
 
-    /// For a frame that has exactly the model's layout.
-    pub(crate) fn from_frame(frame: &PlacedFrame) -> Self {
+    /// For a tensor file that has exactly the model's layout.
+    pub(crate) fn from_tensor_file(tensor_file: &PlacedTensorFile) -> Self {
         let place = |(spec, start): (&TensorSpec, &u64)| Place {
             start: *start,
             encoding: Encoding::plain(spec.dtype),
             is_change: false,
         };
-        let places = frame.layout.tensors().iter().zip(&frame.starts).map(place).collect();
+        let places =
+            tensor_file.layout.tensors().iter().zip(&tensor_file.starts).map(place).collect();
         Self { places: Arc::new(places), hyperparameters: 0..0 }
     }
 
@@ -162,11 +185,15 @@ impl PlacedContribution {
             wanted.extend([place.values_of(elements), place.scales_of(elements).unwrap_or(0..0)]);
         }
         let found = read_ranges(source, &wanted, buffer)?;
-        let (mut found, buffer): (_, &'b [u8]) = (found.into_iter(), buffer);
+        let mut found = found.into_iter();
+        let buffer: &'b [u8] = buffer;
         let mut next = move || &buffer[found.next().expect("there is a place for each range")];
-        let values =
-            window.pieces.iter().map(|piece| self.places[piece.tensor].values(piece.elements.start, next(), next()));
-        let changes = window.pieces.iter().map(|piece| self.places[piece.tensor].is_change).collect();
+        let values = window
+            .pieces
+            .iter()
+            .map(|piece| self.places[piece.tensor].values(piece.elements.start, next(), next()));
+        let changes =
+            window.pieces.iter().map(|piece| self.places[piece.tensor].is_change).collect();
         Ok(Contribution::from_window(window.layout.clone(), values.collect(), changes))
     }
 
@@ -179,11 +206,14 @@ impl PlacedContribution {
         norm_max: Option<f64>,
     ) -> Result<f64, GuardError> {
         let norm = self.l2_norm(model, source)?;
-        // If the norm is not finite, either an element is not finite, or the squares of F64 elements
-        // exceed the range of f64. A second pass finds out. The norm says nothing about changes.
+        // If the norm is not finite, either an element is not finite, or the squares of F64
+        // elements exceed the range of f64. A second pass finds out. The norm says nothing about
+        // changes.
         let mut buffer = Vec::new();
         for window in Windows::new(model, CHECK_WINDOW_BYTES / 8) {
-            if !norm.is_finite() || window.pieces.iter().any(|piece| self.places[piece.tensor].is_change) {
+            if !norm.is_finite()
+                || window.pieces.iter().any(|piece| self.places[piece.tensor].is_change)
+            {
                 check_window_finite(&window, &self.window(&window, source, &mut buffer)?)?;
             }
         }
@@ -192,16 +222,23 @@ impl PlacedContribution {
 
     /// Returns the same bits as [`Contribution::l2_norm`] of the whole. Reads the whole file.
     pub(crate) fn l2_norm(&self, model: &Layout, source: &dyn Source) -> Result<f64, SourceError> {
-        let (mut norm, mut buffer) = (RunningNorm::default(), Vec::new());
+        let mut norm = RunningNorm::default();
+        let mut buffer = Vec::new();
         for window in Windows::new(model, CHECK_WINDOW_BYTES / 8) {
             let contribution = self.window(&window, source, &mut buffer)?;
-            for (index, (piece, spec)) in window.pieces.iter().zip(window.layout.tensors()).enumerate() {
+            for (index, (piece, spec)) in
+                window.pieces.iter().zip(window.layout.tensors()).enumerate()
+            {
                 if self.places[piece.tensor].is_change {
                     continue;
                 }
                 match spec.dtype {
-                    Dtype::F32 => contribution.f32_blocks(index, |_, values| norm.add(piece.tensor, values)),
-                    Dtype::F64 => contribution.f64_blocks(index, |_, values| norm.add(piece.tensor, values)),
+                    Dtype::F32 => {
+                        contribution.f32_blocks(index, |_, values| norm.add(piece.tensor, values))
+                    }
+                    Dtype::F64 => {
+                        contribution.f64_blocks(index, |_, values| norm.add(piece.tensor, values))
+                    }
                 }
             }
         }
@@ -218,22 +255,33 @@ pub(crate) fn check_norm(norm: f64, norm_max: Option<f64>) -> Result<(), GuardEr
 
 /// Checks that every element of a window is finite. The error message has the element's index in
 /// the whole tensor.
-pub(crate) fn check_window_finite(window: &Window, contribution: &Contribution<'_>) -> Result<(), GuardError> {
+pub(crate) fn check_window_finite(
+    window: &Window,
+    contribution: &Contribution<'_>,
+) -> Result<(), GuardError> {
     contribution.check_finite(|index| window.pieces[index].elements.start)
 }
 
 /// Checks a contribution like [`Contribution::parse`], but reads the file one window at a time.
-pub fn check_contribution_source(model: &Layout, source: &dyn Source, limits: &GuardLimits) -> Result<(), GuardError> {
+pub fn check_contribution_source(
+    model: &Layout,
+    source: &dyn Source,
+    limits: &GuardLimits,
+) -> Result<(), GuardError> {
     let placed = PlacedContribution::read(model, source, limits.bytes_max)?;
     placed.check_data(model, source, limits.norm_max).map(drop)
 }
 
-/// Checks a model like [`crate::guard::check_model`], but reads the file one window at a time.
+/// Checks a model like [`crate::validation::check_model`], but reads the file one window at a time.
 /// Returns the layout.
 pub fn check_model_source(source: &dyn Source, limits: &GuardLimits) -> Result<Layout, GuardError> {
-    let frame = read_model(source, limits)?;
-    PlacedContribution::from_frame(&frame).check_data(&frame.layout, source, None)?;
-    Ok(frame.layout)
+    let tensor_file = read_model(source, limits)?;
+    PlacedContribution::from_tensor_file(&tensor_file).check_data(
+        &tensor_file.layout,
+        source,
+        None,
+    )?;
+    Ok(tensor_file.layout)
 }
 
 /// Returns the layout of a model that was checked before. Reads only the header.
@@ -242,13 +290,16 @@ pub fn model_layout(source: &dyn Source) -> Result<Layout, GuardError> {
 }
 
 /// Reads a model's header and checks its limits.
-pub(crate) fn read_model(source: &dyn Source, limits: &GuardLimits) -> Result<PlacedFrame, GuardError> {
+pub(crate) fn read_model(
+    source: &dyn Source,
+    limits: &GuardLimits,
+) -> Result<PlacedTensorFile, GuardError> {
     check_size(source, limits.bytes_max)?;
-    let frame = PlacedFrame::read(source)?;
-    if frame.layout.tensors().is_empty() {
+    let tensor_file = PlacedTensorFile::read(source)?;
+    if tensor_file.layout.tensors().is_empty() {
         return Err(GuardError::Empty);
     }
-    Ok(frame)
+    Ok(tensor_file)
 }
 
 /// Checks the size of a file before it is read.
@@ -260,8 +311,8 @@ pub(crate) fn check_size(source: &dyn Source, bytes_max: u64) -> Result<(), Guar
     Ok(())
 }
 
-/// Locates each tensor of the model in the file, in canonical order, and the hyperparameters. Reports
-/// the first error by name.
+/// Locates each tensor of the model in the file, in canonical order, and the hyperparameters.
+/// Reports the first error by name.
 fn places(
     model: &Layout,
     tensors: Vec<FileTensor>,
@@ -282,9 +333,11 @@ fn places(
         };
         let is_zero = is_change && tensor.shape == [0];
         let is_packed = (spec.dtype, tensor.dtype) == (Dtype::F32, FileDtype::U8);
-        let expected = if is_packed { Bits::Four.stored(&spec.shape).1 } else { spec.shape.clone() };
+        let expected =
+            if is_packed { Bits::Four.stored(&spec.shape).1 } else { spec.shape.clone() };
         if tensor.shape != expected && !is_zero {
-            let (tensor, found) = (tensor.name, tensor.shape);
+            let found = tensor.shape;
+            let tensor = tensor.name;
             return Err(if is_packed {
                 GuardError::PackedShape { tensor, found, expected }
             } else {
@@ -301,7 +354,8 @@ fn places(
             (Dtype::F32, FileDtype::I8) => quantized(spec, Bits::Eight, scales())?,
             (Dtype::F32, FileDtype::U8) => quantized(spec, Bits::Four, scales())?,
             (expected, found) => {
-                let (tensor, found) = (tensor.name, found.to_string());
+                let tensor = tensor.name;
+                let found = found.to_string();
                 return Err(GuardError::Encoding { tensor, found, expected: expected.name() });
             }
         };
@@ -319,10 +373,17 @@ fn places(
     if let Some(name) = file.into_keys().next() {
         return Err(GuardError::Unknown(name));
     }
-    Ok((places.into_iter().map(|place| place.expect("every tensor was located")).collect(), hyperparameters))
+    Ok((
+        places.into_iter().map(|place| place.expect("every tensor was located")).collect(),
+        hyperparameters,
+    ))
 }
 
-fn quantized(spec: &TensorSpec, bits: Bits, scale: Option<FileTensor>) -> Result<Encoding, GuardError> {
+fn quantized(
+    spec: &TensorSpec,
+    bits: Bits,
+    scale: Option<FileTensor>,
+) -> Result<Encoding, GuardError> {
     let refused = |cause| GuardError::Scale { tensor: spec.name.clone(), cause };
     let scale = scale.ok_or_else(|| refused("is missing"))?;
     if scale.dtype != FileDtype::F32 {
@@ -336,7 +397,9 @@ fn quantized(spec: &TensorSpec, bits: Bits, scale: Option<FileTensor>) -> Result
 
 /// Checks a tensor's scales, if it has any.
 fn check_scales(spec: &TensorSpec, place: &Place, source: &dyn Source) -> Result<(), GuardError> {
-    let Some(Range { start: mut at, end }) = place.scales_of(&(0..spec.elements())) else { return Ok(()) };
+    let Some(Range { start: mut at, end }) = place.scales_of(&(0..spec.elements())) else {
+        return Ok(());
+    };
     let mut buffer = Vec::new();
     while at < end {
         let bytes = (end - at).min(CHECK_WINDOW_BYTES as u64);

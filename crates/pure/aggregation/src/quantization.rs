@@ -1,7 +1,7 @@
 //! Quantizes F32 tensors to integers of 4 or 8 bits, with one scale for each block.
 //!
-//! A tensor is flattened and cut into blocks of [`SCALE_BLOCK_ELEMENTS`]. L is 7 for 4 bits, and 127
-//! for 8 bits. All operations are in f32:
+//! A tensor is flattened and cut into blocks of [`SCALE_BLOCK_ELEMENTS`]. L is 7 for 4 bits, and
+//! 127 for 8 bits. All operations are in f32:
 //!
 //! ```text
 //! scale := max|x| / L
@@ -45,7 +45,9 @@ impl Bits {
     /// Returns the dtype and the shape that a tensor of this shape has in a file.
     pub(crate) fn stored(self, shape: &[usize]) -> (safetensors::Dtype, Vec<usize>) {
         match self {
-            Self::Four => (safetensors::Dtype::U8, vec![shape.iter().product::<usize>().div_ceil(2)]),
+            Self::Four => {
+                (safetensors::Dtype::U8, vec![shape.iter().product::<usize>().div_ceil(2)])
+            }
             Self::Eight => (safetensors::Dtype::I8, shape.to_vec()),
         }
     }
@@ -58,7 +60,8 @@ impl Bits {
                 let high = |byte: &u8| (i32::from(byte.cast_signed()) >> 4) as f32 * scale;
                 let (odd, rest) = out.split_at_mut((first % 2).min(out.len()));
                 odd.iter_mut().for_each(|value| *value = high(&data[first / 2]));
-                let ((pairs, last), bytes) = (rest.as_chunks_mut::<2>(), &data[first.div_ceil(2)..]);
+                let (pairs, last) = rest.as_chunks_mut::<2>();
+                let bytes = &data[first.div_ceil(2)..];
                 last.iter_mut().for_each(|value| *value = low(&bytes[pairs.len()]));
                 // Whole bytes, so that the compiler vectorises the loop.
                 for (pair, byte) in pairs.iter_mut().zip(bytes) {
@@ -94,13 +97,17 @@ pub(crate) struct Quantized {
 /// Quantizes F32 data that begin with a block, and replaces them with the decoded values. Returns
 /// `None` if a scale would be invalid.
 pub(crate) fn quantize(bits: Bits, data: &mut [u8]) -> Option<Quantized> {
-    let (mut quantized, largest) = (Quantized::default(), bits.largest());
+    let mut quantized = Quantized::default();
+    let largest = bits.largest();
     for bytes in data.chunks_mut(SCALE_BLOCK_ELEMENTS * f32::BYTES) {
         let count = bytes.len() / f32::BYTES;
-        let (mut values, mut integers) = ([0.0_f32; SCALE_BLOCK_ELEMENTS], [0_u8; SCALE_BLOCK_ELEMENTS]);
+        let mut values = [0.0_f32; SCALE_BLOCK_ELEMENTS];
+        let mut integers = [0_u8; SCALE_BLOCK_ELEMENTS];
         f32::read(bytes, &mut values[..count]);
         // Unlike `f32::max`, this keeps a NaN.
-        let scale = f32::from_bits(values.iter().fold(0, |most, value| most.max(value.abs().to_bits()))) / largest;
+        let scale =
+            f32::from_bits(values.iter().fold(0, |most, value| most.max(value.abs().to_bits())))
+                / largest;
         if !is_valid_scale(scale) {
             return None;
         }

@@ -21,7 +21,11 @@ pub struct RoundRule {
 impl RoundRule {
     /// Validates both messages. `round` is the round to aggregate; round 0 produces model 1. Also
     /// fails for a schedule with `fedavg`, whose learning rate must be 1.
-    pub fn from_proto(optimizer: &Optimizer, combine: &CombineMessage, round: u64) -> Result<Self, TrainError> {
+    pub fn from_proto(
+        optimizer: &Optimizer,
+        combine: &CombineMessage,
+        round: u64,
+    ) -> Result<Self, TrainError> {
         let mut server = ServerOptimizer::from_proto(optimizer)?;
         if optimizer.has_schedule() {
             let schedule = Schedule::from_proto(optimizer.get_schedule())?;
@@ -40,6 +44,10 @@ pub(crate) fn update_bits(bits: u32) -> Result<Option<Bits>, OptimizerError> {
         0 => Ok(None),
         4 => Ok(Some(Bits::Four)),
         8 => Ok(Some(Bits::Eight)),
-        bits => Err(OptimizerError::Parameter { name: "update_bits", value: f64::from(bits), range: "0, 4 or 8" }),
+        bits => Err(OptimizerError::Parameter {
+            name: "update_bits",
+            value: f64::from(bits),
+            range: "0, 4 or 8",
+        }),
     }
 }

@@ -26,7 +26,9 @@ use crate::optimizer::settings::power;
 /// Why a schedule message is invalid. Retrying does not help.
 #[derive(Debug, thiserror::Error)]
 pub enum ScheduleError {
-    #[error("failed to set up the schedule: kind `{0}` is unknown; use constant, cosine, linear or step")]
+    #[error(
+        "failed to set up the schedule: kind `{0}` is unknown; use constant, cosine, linear or step"
+    )]
     Kind(String),
     /// A parameter is out of range.
     #[error("failed to set up the schedule: {name} is {value}, it must be {range}")]
@@ -59,14 +61,17 @@ impl Schedule {
     /// Validates the message. The default message is a constant factor of 1. Fails for an unknown
     /// kind, and for a parameter that is out of range or belongs to another kind.
     pub fn from_proto(message: &LearningRateSchedule) -> Result<Self, ScheduleError> {
-        let (decay_rounds, final_factor) = (message.get_decay_rounds(), message.get_final_factor());
-        let (step_rounds, step_factor) = (message.get_step_rounds(), message.get_step_factor());
+        let decay_rounds = message.get_decay_rounds();
+        let final_factor = message.get_final_factor();
+        let step_rounds = message.get_step_rounds();
+        let step_factor = message.get_step_factor();
         let check = |name, value: f64, allowed: bool, range| {
             if allowed { Ok(()) } else { Err(ScheduleError::Parameter { name, value, range }) }
         };
         let unused = "0: its kind does not have it";
         let kind = message.get_kind();
-        let (decays, step) = (matches!(kind, "cosine" | "linear"), kind == "step");
+        let decays = matches!(kind, "cosine" | "linear");
+        let step = kind == "step";
         if !decays {
             check("decay_rounds", decay_rounds as f64, decay_rounds == 0, unused)?;
             check("final_factor", final_factor, final_factor == 0.0, unused)?;
@@ -79,7 +84,12 @@ impl Schedule {
             "" | "constant" => Decay::Constant,
             "cosine" | "linear" => {
                 check("decay_rounds", 0.0, decay_rounds > 0, "above 0")?;
-                check("final_factor", final_factor, (0.0..=1.0).contains(&final_factor), "from 0 to 1")?;
+                check(
+                    "final_factor",
+                    final_factor,
+                    (0.0..=1.0).contains(&final_factor),
+                    "from 0 to 1",
+                )?;
                 if kind == "cosine" {
                     Decay::Cosine { rounds: decay_rounds, final_factor }
                 } else {
@@ -88,7 +98,12 @@ impl Schedule {
             }
             "step" => {
                 check("step_rounds", 0.0, step_rounds > 0, "above 0")?;
-                check("step_factor", step_factor, step_factor > 0.0 && step_factor <= 1.0, "above 0 and at most 1")?;
+                check(
+                    "step_factor",
+                    step_factor,
+                    step_factor > 0.0 && step_factor <= 1.0,
+                    "above 0 and at most 1",
+                )?;
                 Decay::Step { rounds: step_rounds, factor: step_factor }
             }
             other => return Err(ScheduleError::Kind(other.to_owned())),

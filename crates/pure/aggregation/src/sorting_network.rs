@@ -12,7 +12,9 @@ pub(crate) fn comparators(count: usize) -> Vec<(usize, usize)> {
     let top = count.next_power_of_two() / 2;
     let mut p = top;
     while p > 0 {
-        let (mut q, mut r, mut d) = (top, 0, p);
+        let mut q = top;
+        let mut r = 0;
+        let mut d = p;
         loop {
             pairs.extend((0..count - d).filter(|i| i & p == r).map(|i| (i, i + d)));
             if q == p {

@@ -49,7 +49,11 @@ impl Source for &[u8] {
         let start = usize::try_from(offset).unwrap_or(usize::MAX);
         let Some(data) = self.get(start..).and_then(|rest| rest.get(..buffer.len())) else {
             let end = offset.saturating_add(buffer.len() as u64);
-            return Err(SourceError::new(BeyondTheEnd { start: offset, end, total_bytes: self.len() as u64 }));
+            return Err(SourceError::new(BeyondTheEnd {
+                start: offset,
+                end,
+                total_bytes: self.len() as u64,
+            }));
         };
         buffer.copy_from_slice(data);
         Ok(())

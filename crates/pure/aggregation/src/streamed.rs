@@ -9,11 +9,12 @@
 //!
 //! [`apply_update`] repeats only the last step, with the file of the update.
 //!
-//! Three values depend on all elements. The norm used for clipping a contribution has a separate pass
-//! over that contribution, and that for clipping the update one over all of them. The norm of the combined contribution continues from window to window,
-//! in its fixed tree. A window never splits a block of quantized values. Everything else is
-//! computed separately for each element, so the choice of windows cannot affect the result.
-//! The bytes equal those of [`crate::aggregate()`]; `tests/aggregation/streams.rs` compares the two.
+//! Three values depend on all elements. The norm used for clipping a contribution has a separate
+//! pass over that contribution, and that for clipping the update one over all of them. The norm of
+//! the combined contribution continues from window to window, in its fixed tree. A window never
+//! splits a block of quantized values. Everything else is computed separately for each element, so
+//! the choice of windows cannot affect the result. The bytes equal those of [`crate::aggregate()`];
+//! `tests/aggregation/streams.rs` compares the two.
 
 use std::rc::Rc;
 
@@ -23,8 +24,6 @@ use crate::aggregate::TrainError;
 use crate::combine::{Combiner, Strategy};
 use crate::contribution::{Contribution, clipping_factor};
 use crate::encoding::Values;
-use crate::frame::{Dtype, Layout, PlacedFrame, TensorSpec};
-use crate::guard::{GuardError, GuardLimits};
 use crate::header::read_header;
 use crate::hyperparameters::Hyperparameters;
 use crate::limits::{APPLY_WINDOW_ELEMENTS, HEADERS_KEPT_MAX};
@@ -35,7 +34,9 @@ use crate::optimizer::{OptimizerError, STEP_NAME, ServerOptimizer, Visitor};
 use crate::placed::{Encoding, PlacedContribution, check_size, check_window_finite, read_model};
 use crate::rule::RoundRule;
 use crate::source::{Sink, Source, SourceError};
+use crate::tensor_file::{Dtype, Layout, PlacedTensorFile, TensorSpec};
 use crate::update::{self, Agreement, UpdateWriter};
+use crate::validation::{GuardError, GuardLimits};
 use crate::window::{Window, Windows, read_ranges, write_ranges};
 
 /// Opens the contribution with this index in the list.
@@ -90,13 +91,18 @@ pub fn sum_streamed(
     update_file: Option<&mut dyn Sink>,
 ) -> Result<AggregationStats, TrainError> {
     let model = read_model(inputs.model, &GuardLimits::default()).map_err(TrainError::Model)?;
-    let (layout, bits) = (&model.layout, rule.update_bits);
+    let layout = &model.layout;
+    let bits = rule.update_bits;
     update::check_names(layout, bits)?;
     let shards: Vec<u32> = inputs.contributions.iter().map(|(shard, _)| *shard).collect();
     let mut cache = ContributionCache::new(layout, shards.len(), rule.combine.clip_norm);
-    let (mut agreements, mut hyperparameters) = (Agreement::for_model(layout), Hyperparameters::default());
-    for (number, shard) in shards.iter().copied().enumerate().take(if update_file.is_some() { usize::MAX } else { 1 }) {
-        let (file, refused) = ((inputs.open)(number)?, |cause| TrainError::Contribution { shard, cause });
+    let mut agreements = Agreement::for_model(layout);
+    let mut hyperparameters = Hyperparameters::default();
+    for (number, shard) in
+        shards.iter().copied().enumerate().take(if update_file.is_some() { usize::MAX } else { 1 })
+    {
+        let file = (inputs.open)(number)?;
+        let refused = |cause| TrainError::Contribution { shard, cause };
         let (placed, _) = cache.placed(number, file.as_ref()).map_err(refused)?;
         for (agreement, place) in agreements.iter_mut().zip(placed.places()) {
             agreement.add(place.is_change, place.encoding == Encoding::Zeros);
@@ -108,7 +114,8 @@ pub fn sum_streamed(
     let mut buffer = Vec::new();
     let mut combine = |window: &Window| {
         let elements = window.layout.elements();
-        let mut combiner = Combiner::with_range(0..elements, &window.layout, &shards, rule.combine.strategy)?;
+        let mut combiner =
+            Combiner::with_range(0..elements, &window.layout, &shards, rule.combine.strategy)?;
         for (number, (shard, weight)) in inputs.contributions.iter().enumerate() {
             let source = (inputs.open)(number)?;
             let refused = |cause| TrainError::Contribution { shard: *shard, cause };
@@ -127,8 +134,11 @@ pub fn sum_streamed(
         let mut combined = combine(window)?;
         update::round(&window.layout, &mut combined, bits).map(|_| combined)
     })?;
-    let writer = update_file.map(|sink| UpdateWriter::begin(layout, &agreements, hyperparameters, bits, sink));
-    let (mut writer, mut norm, mut weight_sum) = (writer.transpose()?, RunningNorm::default(), 0.0);
+    let writer = update_file
+        .map(|sink| UpdateWriter::begin(layout, &agreements, hyperparameters, bits, sink));
+    let mut writer = writer.transpose()?;
+    let mut norm = RunningNorm::default();
+    let mut weight_sum = 0.0;
     let update_of = &mut |window: &Window| {
         let mut combined = combine(window)?;
         weight_sum = combined.weight_sum;
@@ -138,8 +148,18 @@ pub fn sum_streamed(
         writer.as_mut().map_or(Ok(()), |writer| writer.write(window, pieces))?;
         Ok(combined)
     };
-    let (source, state, windows) = (inputs.model, inputs.state, &mut windows());
-    rule.optimizer.visit(Pass { source, model: &model, state, hyperparameters, windows, update_of, outputs })?;
+    let source = inputs.model;
+    let state = inputs.state;
+    let windows = &mut windows();
+    rule.optimizer.visit(Pass {
+        source,
+        model: &model,
+        state,
+        hyperparameters,
+        windows,
+        update_of,
+        outputs,
+    })?;
     Ok(AggregationStats { weight_sum, gradient_norm: norm.norm() })
 }
 
@@ -153,18 +173,29 @@ pub fn apply_update(
     outputs: Outputs<'_>,
 ) -> Result<(), TrainError> {
     let model = read_model(source, &GuardLimits::default()).map_err(TrainError::Model)?;
-    let placed = PlacedContribution::read(&model.layout, update, MODEL_BYTES_MAX).map_err(TrainError::Update)?;
-    let hyperparameters = &placed.hyperparameters(&model.layout, update).map_err(TrainError::Update)?;
+    let placed = PlacedContribution::read(&model.layout, update, MODEL_BYTES_MAX)
+        .map_err(TrainError::Update)?;
+    let hyperparameters =
+        &placed.hyperparameters(&model.layout, update).map_err(TrainError::Update)?;
     let mut buffer = Vec::new();
-    let update_of = &mut |window: &Window| Ok(update::decode(&placed.window(window, update, &mut buffer)?));
+    let update_of =
+        &mut |window: &Window| Ok(update::decode(&placed.window(window, update, &mut buffer)?));
     let windows = &mut Windows::new(&model.layout, APPLY_WINDOW_ELEMENTS);
-    optimizer.visit(Pass { source, model: &model, state, hyperparameters, windows, update_of, outputs })
+    optimizer.visit(Pass {
+        source,
+        model: &model,
+        state,
+        hyperparameters,
+        windows,
+        update_of,
+        outputs,
+    })
 }
 
 /// One pass of the optimizer over a model.
 pub(crate) struct Pass<'a, 'o> {
     pub source: &'a dyn Source,
-    pub model: &'a PlacedFrame,
+    pub model: &'a PlacedTensorFile,
     pub state: Option<&'a dyn Source>,
     pub hyperparameters: &'a Hyperparameters,
     pub windows: &'a mut dyn Iterator<Item = Window>,
@@ -210,14 +241,19 @@ impl<'a> ContributionCache<'a> {
     }
 
     /// Returns the locations of the contribution's values, and its clipping factor.
-    fn placed(&mut self, number: usize, source: &dyn Source) -> Result<(PlacedContribution, Option<f64>), GuardError> {
+    fn placed(
+        &mut self,
+        number: usize,
+        source: &dyn Source,
+    ) -> Result<(PlacedContribution, Option<f64>), GuardError> {
         if let Some((factor, Some(placed))) = &self.known[number] {
             return Ok((placed.clone(), *factor));
         }
         check_size(source, MODEL_BYTES_MAX)?;
         let header = read_header(source)?;
         let bytes = source.total_bytes();
-        let matching = self.headers.iter().find(|(other, length, _)| *length == bytes && *other == header);
+        let matching =
+            self.headers.iter().find(|(other, length, _)| *length == bytes && *other == header);
         let (placed, is_kept) = match matching {
             Some((_, _, other)) => (PlacedContribution::matching(self.model, other, source)?, true),
             None => {
@@ -231,7 +267,9 @@ impl<'a> ContributionCache<'a> {
         };
         let factor = match (&self.known[number], self.clip_norm) {
             (Some((factor, _)), _) => *factor,
-            (None, Some(norm_max)) => clipping_factor(placed.l2_norm(self.model, source)?, norm_max),
+            (None, Some(norm_max)) => {
+                clipping_factor(placed.l2_norm(self.model, source)?, norm_max)
+            }
             (None, None) => None,
         };
         self.known[number] = Some((factor, is_kept.then(|| placed.clone())));
@@ -265,13 +303,14 @@ impl<'m, 'a, 'o, A: Elementwise<N>, const N: usize> Step<'m, 'a, 'o, A, N> {
         algorithm: &'m A,
         model_source: &'a dyn Source,
         state_source: Option<&'a dyn Source>,
-        model: &PlacedFrame,
+        model: &PlacedTensorFile,
         outputs: Outputs<'o>,
     ) -> Result<Self, TrainError> {
-        let layout = state_layout(algorithm, &model.layout).map_err(OptimizerError::Frame)?;
-        let (mut steps, mut state) = (None, None);
+        let layout = state_layout(algorithm, &model.layout).map_err(OptimizerError::TensorFile)?;
+        let mut steps = None;
+        let mut state = None;
         if let Some(source) = state_source {
-            let found = PlacedFrame::read(source).map_err(TrainError::State)?;
+            let found = PlacedTensorFile::read(source).map_err(TrainError::State)?;
             if found.layout != layout {
                 return Err(OptimizerError::State.into());
             }
@@ -279,12 +318,14 @@ impl<'m, 'a, 'o, A: Elementwise<N>, const N: usize> Step<'m, 'a, 'o, A, N> {
                 let data = steps.insert(vec![0; model.layout.tensors().len() * size_of::<f64>()]);
                 source.read_at(start_of(&found.layout, &found.starts, STEP_NAME), data)?;
             }
-            state = Some((source, slot_starts(algorithm, &model.layout, &found.layout, &found.starts)));
+            state =
+                Some((source, slot_starts(algorithm, &model.layout, &found.layout, &found.starts)));
         }
-        let model_header = model.layout.header(model.metadata.as_deref()).map_err(OptimizerError::Frame)?;
-        let state_header = layout.header(None).map_err(OptimizerError::Frame)?;
-        let (model_starts, state_starts) =
-            (starts(&model.layout, model_header.len()), starts(&layout, state_header.len()));
+        let model_header =
+            model.layout.header(model.metadata.as_deref()).map_err(OptimizerError::TensorFile)?;
+        let state_header = layout.header(None).map_err(OptimizerError::TensorFile)?;
+        let model_starts = starts(&model.layout, model_header.len());
+        let state_starts = starts(&layout, state_header.len());
         outputs.model.begin((model_header.len() + model.layout.data_bytes()) as u64)?;
         outputs.model.write_at(0, &model_header)?;
         outputs.state.begin((state_header.len() + layout.data_bytes()) as u64)?;
@@ -293,8 +334,10 @@ impl<'m, 'a, 'o, A: Elementwise<N>, const N: usize> Step<'m, 'a, 'o, A, N> {
         Ok(Self {
             algorithm,
             steps: Steps::read(&model.layout, steps.as_deref())?,
-            steps_start: algorithm.counts_steps().then(|| start_of(&layout, &state_starts, STEP_NAME)),
-            model: (model_source, PlacedContribution::from_frame(model)),
+            steps_start: algorithm
+                .counts_steps()
+                .then(|| start_of(&layout, &state_starts, STEP_NAME)),
+            model: (model_source, PlacedContribution::from_tensor_file(model)),
             state,
             outputs,
             model_starts,
@@ -308,7 +351,9 @@ impl<'m, 'a, 'o, A: Elementwise<N>, const N: usize> Step<'m, 'a, 'o, A, N> {
 
     /// Writes the step numbers.
     fn finish(self) -> Result<(), TrainError> {
-        Ok(self.steps_start.map_or(Ok(()), |start| self.outputs.state.write_at(start, &self.steps.to_bytes()))?)
+        Ok(self
+            .steps_start
+            .map_or(Ok(()), |start| self.outputs.state.write_at(start, &self.steps.to_bytes()))?)
     }
 
     /// Reads, updates and writes the elements of a window.
@@ -341,19 +386,44 @@ impl<'m, 'a, 'o, A: Elementwise<N>, const N: usize> Step<'m, 'a, 'o, A, N> {
             let out = &mut self.after[place.clone()];
             let slots_out = self.slots_after.each_mut().map(|slot| &mut slot[place.clone()]);
             let tensor = window.pieces[index].tensor;
-            let step = (!combined.changes[index]).then(|| self.steps.next_of(tensor, spec, hyperparameters));
+            let step = (!combined.changes[index])
+                .then(|| self.steps.next_of(tensor, spec, hyperparameters));
             match spec.dtype {
-                Dtype::F32 => step_tensor::<f32, N>(self.algorithm, step, data, gradient, slots, out, slots_out),
-                Dtype::F64 => step_tensor::<f64, N>(self.algorithm, step, data, gradient, slots, out, slots_out),
+                Dtype::F32 => step_tensor::<f32, N>(
+                    self.algorithm,
+                    step,
+                    data,
+                    gradient,
+                    slots,
+                    out,
+                    slots_out,
+                ),
+                Dtype::F64 => step_tensor::<f64, N>(
+                    self.algorithm,
+                    step,
+                    data,
+                    gradient,
+                    slots,
+                    out,
+                    slots_out,
+                ),
             }
         }
         check_next("model", "", window, &self.after)?;
         for (slot, data) in self.algorithm.slots().iter().zip(&self.slots_after) {
             check_next("state", slot.prefix, window, data)?;
         }
-        write_ranges(&mut *self.outputs.model, places(window, |tensor| self.model_starts[tensor]), &self.after)?;
+        write_ranges(
+            &mut *self.outputs.model,
+            places(window, |tensor| self.model_starts[tensor]),
+            &self.after,
+        )?;
         for (slot, data) in self.slots_after.iter().enumerate() {
-            write_ranges(&mut *self.outputs.state, places(window, |tensor| self.slot_starts[tensor][slot]), data)?;
+            write_ranges(
+                &mut *self.outputs.state,
+                places(window, |tensor| self.slot_starts[tensor][slot]),
+                data,
+            )?;
         }
         Ok(())
     }
@@ -361,7 +431,10 @@ impl<'m, 'a, 'o, A: Elementwise<N>, const N: usize> Step<'m, 'a, 'o, A, N> {
 
 /// Returns (offset, length) of each piece of the window in a file. `start_of` returns the offset of
 /// a tensor's data.
-fn places<'a>(window: &'a Window, start_of: impl Fn(usize) -> u64 + 'a) -> impl Iterator<Item = (u64, usize)> + 'a {
+fn places<'a>(
+    window: &'a Window,
+    start_of: impl Fn(usize) -> u64 + 'a,
+) -> impl Iterator<Item = (u64, usize)> + 'a {
     window.pieces.iter().zip(window.layout.tensors()).map(move |(piece, spec)| {
         let before = piece.elements.start * spec.dtype.bytes();
         (start_of(piece.tensor) + before as u64, spec.bytes())
@@ -370,7 +443,12 @@ fn places<'a>(window: &'a Window, start_of: impl Fn(usize) -> u64 + 'a) -> impl 
 
 /// Checks that the results of a window are finite. `prefix` is added to tensor names in the error
 /// message.
-fn check_next(what: &'static str, prefix: &str, window: &Window, data: &[u8]) -> Result<(), TrainError> {
+fn check_next(
+    what: &'static str,
+    prefix: &str,
+    window: &Window,
+    data: &[u8],
+) -> Result<(), TrainError> {
     let values = window.layout.split(data).map(|(spec, data)| match spec.dtype {
         Dtype::F32 => Values::F32(data),
         Dtype::F64 => Values::F64(data),
@@ -414,7 +492,8 @@ fn slot_starts<const N: usize>(
 ) -> Vec<[u64; N]> {
     let by_name: std::collections::BTreeMap<&str, u64> =
         state.tensors().iter().map(|spec| spec.name.as_str()).zip(starts.iter().copied()).collect();
-    let slots_of =
-        |spec: &TensorSpec| algorithm.slots().map(|slot| by_name[format!("{}{}", slot.prefix, spec.name).as_str()]);
+    let slots_of = |spec: &TensorSpec| {
+        algorithm.slots().map(|slot| by_name[format!("{}{}", slot.prefix, spec.name).as_str()])
+    };
     model.tensors().iter().map(slots_of).collect()
 }

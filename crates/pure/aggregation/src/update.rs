@@ -10,7 +10,6 @@ use safetensors::Dtype as FileDtype;
 
 use crate::aggregate::TrainError;
 use crate::contribution::{CHANGE_SUFFIX, Contribution, SCALE_SUFFIX};
-use crate::frame::{Dtype, Layout, TensorSpec};
 use crate::header::{HeaderWriter, parse_header};
 use crate::hyperparameters::{COLUMNS, HYPERPARAMETERS_NAME, Hyperparameters};
 use crate::mean::Mean;
@@ -18,12 +17,17 @@ use crate::norm::RunningNorm;
 use crate::placed::{Encoding, Place};
 use crate::quantization::{Bits, Quantized, blocks_of, quantize};
 use crate::source::Sink;
+use crate::tensor_file::{Dtype, Layout, TensorSpec};
 use crate::window::Window;
 
 /// Fails if a tensor has the name of another one's scale.
 pub(crate) fn check_names(model: &Layout, bits: Option<Bits>) -> Result<(), TrainError> {
-    let names: BTreeSet<&str> = model.tensors().iter().filter(|_| bits.is_some()).map(|spec| &*spec.name).collect();
-    match names.iter().find(|name| name.strip_suffix(SCALE_SUFFIX).is_some_and(|owner| names.contains(owner))) {
+    let names: BTreeSet<&str> =
+        model.tensors().iter().filter(|_| bits.is_some()).map(|spec| &*spec.name).collect();
+    match names
+        .iter()
+        .find(|name| name.strip_suffix(SCALE_SUFFIX).is_some_and(|owner| names.contains(owner)))
+    {
         Some(name) => Err(TrainError::NameOfScale((*name).to_owned())),
         None => Ok(()),
     }
@@ -64,11 +68,20 @@ pub(crate) fn pieces<'a>(
 
 /// Returns a window of an update as the optimizer takes it.
 pub(crate) fn decode(update: &Contribution<'_>) -> Mean {
-    Mean { data: update.decode(0..update.layout().elements()), weight_sum: 1.0, changes: update.changes().to_vec() }
+    Mean {
+        data: update.decode(0..update.layout().elements()),
+        weight_sum: 1.0,
+        changes: update.changes().to_vec(),
+    }
 }
 
 /// Adds the gradients of the next window to a norm, of the tensors for which `counts` is true.
-pub(crate) fn add_to_norm(norm: &mut RunningNorm, window: &Window, combined: &Mean, counts: impl Fn(usize) -> bool) {
+pub(crate) fn add_to_norm(
+    norm: &mut RunningNorm,
+    window: &Window,
+    combined: &Mean,
+    counts: impl Fn(usize) -> bool,
+) {
     let tensors = window.layout.split(&combined.data).zip(&combined.changes);
     for (piece, ((spec, data), is_change)) in window.pieces.iter().zip(tensors) {
         match spec.dtype {
@@ -79,8 +92,8 @@ pub(crate) fn add_to_norm(norm: &mut RunningNorm, window: &Window, combined: &Me
     }
 }
 
-/// Returns the hyperparameters of the update, from those of the first contribution. It calls `update_of`
-/// for all windows, but only if a tensor is clipped.
+/// Returns the hyperparameters of the update, from those of the first contribution. It calls
+/// `update_of` for all windows, but only if a tensor is clipped.
 pub(crate) fn hyperparameters(
     given: Hyperparameters,
     windows: impl Iterator<Item = Window>,
@@ -140,13 +153,15 @@ impl<'s> UpdateWriter<'s> {
         bits: Option<Bits>,
         sink: &'s mut dyn Sink,
     ) -> Result<Self, TrainError> {
-        let (mut header, mut places) = (HeaderWriter::new(None), Vec::new());
+        let mut header = HeaderWriter::new(None);
+        let mut places = Vec::new();
         let table = hyperparameters.to_bytes();
         if !table.is_empty() {
             header.add(HYPERPARAMETERS_NAME, FileDtype::F64, &[agreements.len(), COLUMNS]);
         }
         for (spec, agreement) in model.tensors().iter().zip(agreements) {
-            let (encoding, is_change) = (agreement.encoding(spec, bits), agreement.is_change);
+            let encoding = agreement.encoding(spec, bits);
+            let is_change = agreement.is_change;
             let (dtype, shape) = match encoding {
                 Encoding::Quantized { bits, .. } => bits.stored(&spec.shape),
                 Encoding::Zeros => (FileDtype::F32, vec![0]),
@@ -160,7 +175,8 @@ impl<'s> UpdateWriter<'s> {
         // The scales come last, so that almost all bytes are written in order.
         for (spec, place) in model.tensors().iter().zip(&mut places) {
             if let Encoding::Quantized { scales_start, .. } = &mut place.encoding {
-                let (name, blocks) = (format!("{}{SCALE_SUFFIX}", spec.name), blocks_of(&(0..spec.elements())));
+                let name = format!("{}{SCALE_SUFFIX}", spec.name);
+                let blocks = blocks_of(&(0..spec.elements()));
                 *scales_start = header.add(&name, FileDtype::F32, &[blocks.len()]);
             }
         }

@@ -4,8 +4,8 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::frame::{Layout, TensorSpec};
 use crate::source::{Sink, Source, SourceError};
+use crate::tensor_file::{Layout, TensorSpec};
 
 /// The part of one tensor that belongs to a window.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,21 +68,32 @@ pub(crate) fn first_elements(model: &Layout) -> Vec<usize> {
 impl Window {
     /// Returns the window of all tensors. Unlike others, it has pieces for empty tensors too.
     pub(crate) fn whole(model: &Layout) -> Self {
-        let piece = |(tensor, spec): (usize, &TensorSpec)| Piece { tensor, elements: 0..spec.elements() };
-        Self { pieces: model.tensors().iter().enumerate().map(piece).collect(), layout: Arc::new(model.clone()) }
+        let piece =
+            |(tensor, spec): (usize, &TensorSpec)| Piece { tensor, elements: 0..spec.elements() };
+        Self {
+            pieces: model.tensors().iter().enumerate().map(piece).collect(),
+            layout: Arc::new(model.clone()),
+        }
     }
 
     /// `firsts` are the model's [`first_elements`].
     pub(crate) fn new(model: &Layout, firsts: &[usize], range: Range<usize>) -> Self {
-        let (mut pieces, mut tensors) = (Vec::new(), Vec::new());
+        let mut pieces = Vec::new();
+        let mut tensors = Vec::new();
         let mut tensor = firsts.partition_point(|first| *first <= range.start).saturating_sub(1);
         while tensor < model.tensors().len() && firsts[tensor] < range.end {
-            let (first, end) = (firsts[tensor], firsts[tensor + 1]);
-            let (from, to) = (range.start.max(first), range.end.min(end));
+            let first = firsts[tensor];
+            let end = firsts[tensor + 1];
+            let from = range.start.max(first);
+            let to = range.end.min(end);
             if from < to {
                 let spec = &model.tensors()[tensor];
                 pieces.push(Piece { tensor, elements: from - first..to - first });
-                tensors.push(TensorSpec { name: spec.name.clone(), dtype: spec.dtype, shape: vec![to - from] });
+                tensors.push(TensorSpec {
+                    name: spec.name.clone(),
+                    dtype: spec.dtype,
+                    shape: vec![to - from],
+                });
             }
             tensor += 1;
         }
@@ -115,10 +126,12 @@ pub(crate) fn read_ranges(
 ) -> Result<Vec<Range<usize>>, SourceError> {
     let mut order: Vec<usize> = (0..wanted.len()).collect();
     order.sort_by_key(|index| wanted[*index].start);
-    let length = |range: &Range<u64>| usize::try_from(range.end - range.start).unwrap_or(usize::MAX);
+    let length =
+        |range: &Range<u64>| usize::try_from(range.end - range.start).unwrap_or(usize::MAX);
     buffer.resize(wanted.iter().map(length).sum(), 0);
     let mut places = vec![0..0; wanted.len()];
-    let (mut at, mut from) = (0, 0);
+    let mut at = 0;
+    let mut from = 0;
     for (position, index) in order.iter().enumerate() {
         let end = at + length(&wanted[*index]);
         places[*index] = at..end;
@@ -146,7 +159,9 @@ pub(crate) fn write_ranges(
         let place = at..at + bytes;
         at = place.end;
         run = match run {
-            Some((first, held)) if first + held.len() as u64 == start => Some((first, held.start..place.end)),
+            Some((first, held)) if first + held.len() as u64 == start => {
+                Some((first, held.start..place.end))
+            }
             other => {
                 if let Some((first, held)) = other {
                     sink.write_at(first, &data[held])?;
@@ -164,12 +179,15 @@ pub(crate) fn write_ranges(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::frame::Dtype;
+    use crate::tensor_file::Dtype;
 
     fn model(sizes: &[usize]) -> Layout {
         let tensors = sizes.iter().enumerate();
-        let spec =
-            |(i, size): (usize, &usize)| TensorSpec { name: format!("{i:02}"), dtype: Dtype::F32, shape: vec![*size] };
+        let spec = |(i, size): (usize, &usize)| TensorSpec {
+            name: format!("{i:02}"),
+            dtype: Dtype::F32,
+            shape: vec![*size],
+        };
         Layout::new(tensors.map(spec).collect()).expect("a valid layout")
     }
 
@@ -187,11 +205,18 @@ mod tests {
                         found.extend(piece.elements.map(|element| (piece.tensor, element)));
                     }
                 }
-                let all = sizes.iter().enumerate().flat_map(|(tensor, size)| (0..*size).map(move |i| (tensor, i)));
+                let all = sizes
+                    .iter()
+                    .enumerate()
+                    .flat_map(|(tensor, size)| (0..*size).map(move |i| (tensor, i)));
                 assert_eq!(found, all.collect::<Vec<_>>());
             }
         }
-        assert_eq!(Windows::new(&model(&[0]), 4).count(), 1, "an empty model must still be checked once");
+        assert_eq!(
+            Windows::new(&model(&[0]), 4).count(),
+            1,
+            "an empty model must still be checked once"
+        );
     }
 
     struct Counted<'a>(&'a [u8], std::cell::Cell<usize>);
@@ -219,7 +244,8 @@ mod tests {
         assert_eq!(source.1.get(), 2);
         assert!(read_ranges(&source, &[39..41, 0..1], &mut buffer).is_err());
         let mut out: Vec<u8> = Vec::new();
-        write_ranges(&mut out, [(2, 2), (4, 1), (0, 2)], &[1, 2, 3, 4, 5]).expect("writing to memory works");
+        write_ranges(&mut out, [(2, 2), (4, 1), (0, 2)], &[1, 2, 3, 4, 5])
+            .expect("writing to memory works");
         assert_eq!(out, [4, 5, 1, 2, 3]);
     }
 }

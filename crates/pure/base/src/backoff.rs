@@ -38,11 +38,17 @@ mod tests {
     #[test]
     fn delays_double_up_to_the_limit() {
         assert_eq!([0, 1, 2, 4].map(|earlier| BACKOFF.delay_ms(earlier)), [250, 500, 1_000, 4_000]);
-        assert_eq!([5, 20, 63, 64, 65, u32::MAX].map(|earlier| BACKOFF.delay_ms(earlier)), [5_000; 6]);
+        assert_eq!(
+            [5, 20, 63, 64, 65, u32::MAX].map(|earlier| BACKOFF.delay_ms(earlier)),
+            [5_000; 6]
+        );
     }
 
     #[test]
     fn jitter_covers_the_upper_half_of_the_delay() {
-        assert_eq!([0, 1, 250, 251].map(|random| BACKOFF.jittered_ms(1, random)), [250, 251, 500, 250]);
+        assert_eq!(
+            [0, 1, 250, 251].map(|random| BACKOFF.jittered_ms(1, random)),
+            [250, 251, 500, 250]
+        );
     }
 }

@@ -78,7 +78,10 @@ mod tests {
     fn the_sequence_is_that_of_the_reference() {
         let mut numbers = SplitMix64::new(1_234_567);
         let first: Vec<u64> = (0..3).map(|_| numbers.next_u64()).collect();
-        assert_eq!(first, [6_457_827_717_110_365_317, 3_203_168_211_198_807_973, 9_817_491_932_198_370_423]);
+        assert_eq!(
+            first,
+            [6_457_827_717_110_365_317, 3_203_168_211_198_807_973, 9_817_491_932_198_370_423]
+        );
         assert_eq!(SplitMix64::skip(1_234_567, 2).next_u64(), first[2]);
     }
 }

@@ -1,16 +1,18 @@
 //! Deletes artifacts: uploads that were never committed, expired logs and shard states, and the
 //! second phase of every deletion. Proposes DeleteArtifact.
 //!
-//! The state machine decides which gradients of old rounds are no longer needed (crate `state-machine`,
-//! `commands/training/round_retention.rs`). They arrive here as DELETING, like artifacts that a user deleted. The
-//! replicas delete the bytes of a DELETING artifact when they see its row. The row is removed after
-//! `DELETE_CONFIRM_MS`. That time counts from the row, so that elections don't prolong it. A replica
-//! that was offline meanwhile finds fragments without a row when it scrubs, and deletes them.
+//! The state machine decides which gradients of old rounds are no longer needed (crate
+//! `state-machine`, `commands/training/round_retention.rs`). They arrive here as DELETING, like
+//! artifacts that a user deleted. The replicas delete the bytes of a DELETING artifact when they
+//! see its row. The row is removed after `DELETE_CONFIRM_MS`. That time counts from the row, so
+//! that elections don't prolong it. A replica that was offline meanwhile finds fragments without a
+//! row when it scrubs, and deletes them.
 
 use raftgrid_proto::v1::{Command_oneof_kind, DeleteArtifact};
 
 use crate::limits::{
-    DELETE_CONFIRM_MS, DELETIONS_PAUSE_MS, DELETIONS_PER_STEP_MAX, REFUSED_EXPIRY_PAUSE_MS, RETRY_PAUSE_MS,
+    DELETE_CONFIRM_MS, DELETIONS_PAUSE_MS, DELETIONS_PER_STEP_MAX, REFUSED_EXPIRY_PAUSE_MS,
+    RETRY_PAUSE_MS,
 };
 use crate::outbox::{Outbox, Subject, Verdict};
 use crate::step_context::StepContext;
@@ -34,7 +36,9 @@ impl ArtifactExpiry {
         self.confirms.clear(&artifact);
         match view.removal.get(&artifact).map(|(removal, _)| removal) {
             Some(Removal::Expires(at)) => self.expiries.set(artifact, *at),
-            Some(Removal::Deleting(since)) => self.confirms.set(artifact, since.saturating_add(DELETE_CONFIRM_MS)),
+            Some(Removal::Deleting(since)) => {
+                self.confirms.set(artifact, since.saturating_add(DELETE_CONFIRM_MS))
+            }
             None => {}
         }
     }
@@ -63,7 +67,8 @@ impl ArtifactExpiry {
                 timers.set(artifact_id, now + RETRY_PAUSE_MS);
                 let subject = Subject::Artifact(artifact_id);
                 if outbox.is_free(&subject) {
-                    let delete = DeleteArtifact { artifact_id, confirmed, ..DeleteArtifact::default() };
+                    let delete =
+                        DeleteArtifact { artifact_id, confirmed, ..DeleteArtifact::default() };
                     outbox.put(subject, Command_oneof_kind::delete_artifact(delete));
                 }
             }

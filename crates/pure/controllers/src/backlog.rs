@@ -32,7 +32,11 @@ impl Backlog {
     pub(crate) fn new() -> Self {
         let ended = vec![RetentionClass::RETENTION_LIVE as u8 + 1];
         let waiting = vec![TaskStatus::PENDING as u8];
-        let ranges = vec![(Table::Artifact, Vec::new()), (Table::Retention, ended), (Table::TaskByStatus, waiting)];
+        let ranges = vec![
+            (Table::Artifact, Vec::new()),
+            (Table::Retention, ended),
+            (Table::TaskByStatus, waiting),
+        ];
         Self { next_job: Some(0), deferred: BTreeMap::new(), ranges, changed: BTreeSet::new() }
     }
 
@@ -57,12 +61,18 @@ impl Backlog {
 
     /// Returns the rows of some live jobs from `first` on, and then their deferred changes.
     fn next_jobs(&mut self, rows: &dyn Rows, first: u64) -> Result<Vec<Change>, RowsError> {
-        let (live, mut index) = (RetentionClass::RETENTION_LIVE, Vec::new());
+        let live = RetentionClass::RETENTION_LIVE;
+        let mut index = Vec::new();
         // One more than a piece can have: the next piece begins with it.
-        rows.scan(Table::Retention, &keys::retention(live, 0, first), &[live as u8 + 1], &mut |key, _| {
-            index.push(number(key, 9));
-            index.len() <= LOADED_PER_STEP_MAX
-        })?;
+        rows.scan(
+            Table::Retention,
+            &keys::retention(live, 0, first),
+            &[live as u8 + 1],
+            &mut |key, _| {
+                index.push(number(key, 9));
+                index.len() <= LOADED_PER_STEP_MAX
+            },
+        )?;
         let mut found: Vec<Change> = Vec::new();
         self.next_job = None;
         for job in index {
@@ -84,20 +94,27 @@ impl Backlog {
         }
         let Some((table, from)) = self.ranges.last_mut() else { return Ok(None) };
         let table = *table;
-        let to = if table == Table::TaskByStatus { vec![TaskStatus::PENDING as u8 + 1] } else { Vec::new() };
+        let to = if table == Table::TaskByStatus {
+            vec![TaskStatus::PENDING as u8 + 1]
+        } else {
+            Vec::new()
+        };
         let mut found = Vec::new();
         rows.scan(table, from, &to, &mut |key, value| {
             found.push(Change { table, key: key.to_vec(), value: Some(value.to_vec()) });
             found.len() < LOADED_PER_STEP_MAX
         })?;
         match found.last() {
-            Some(last) if found.len() == LOADED_PER_STEP_MAX => *from = [&last.key[..], &[0]].concat(),
+            Some(last) if found.len() == LOADED_PER_STEP_MAX => {
+                *from = [&last.key[..], &[0]].concat()
+            }
             Some(_) | None => {
                 self.ranges.pop();
             }
         }
         if table == Table::TaskByStatus {
-            found = found.iter().map(|change| task_row(rows, &change.key)).collect::<Result<_, _>>()?;
+            found =
+                found.iter().map(|change| task_row(rows, &change.key)).collect::<Result<_, _>>()?;
         }
         found.retain(|change| !self.changed.contains(&(change.table, change.key.clone())));
         Ok(Some(found))

@@ -1,9 +1,10 @@
 //! Ends cancelled tasks that do not stop in time, and tasks that exceed a timeout or deadline.
 //! Proposes CancelTask and ExpireLease.
 //!
-//! The worker normally ends a task in STOPPING. If it has not done so within `cancel_grace_ms` and its own
-//! grace period, the leader confirms the cancel itself. The worker's lease epoch is then closed, so late
-//! reports of that attempt are refused. A task that only stores its outputs gets more time.
+//! The worker normally ends a task in STOPPING. If it has not done so within `cancel_grace_ms` and
+//! its own grace period, the leader confirms the cancel itself. The worker's lease epoch is then
+//! closed, so late reports of that attempt are refused. A task that only stores its outputs gets
+//! more time.
 //!
 //! A gang member whose node is unreachable keeps its lease until it expires. Only the expiry shows
 //! that the gang has lost a node, and did not fail by itself.
@@ -44,10 +45,14 @@ impl Cancel {
         let Some(row) = view.tasks.get(&task) else { return };
         if row.get_task().phase == Phase::PHASE_STOPPING {
             let node = view.nodes.get(row.get_task().get_assigned_node_id());
-            let own_ms = node.map_or(0, |node| node.get_node().stop_grace_ms.min(STOP_GRACE_MS_MAX));
-            let grace_ms = config.cancel_grace_ms.max(if own_ms == 0 { 0 } else { own_ms + STOP_EXTRA_MS });
-            self.stopping
-                .set(task, row.stop_requested_ms + grace_ms + if is_storing(row) { STORING_MS_MAX } else { 0 });
+            let own_ms =
+                node.map_or(0, |node| node.get_node().stop_grace_ms.min(STOP_GRACE_MS_MAX));
+            let grace_ms =
+                config.cancel_grace_ms.max(if own_ms == 0 { 0 } else { own_ms + STOP_EXTRA_MS });
+            self.stopping.set(
+                task,
+                row.stop_requested_ms + grace_ms + if is_storing(row) { STORING_MS_MAX } else { 0 },
+            );
         } else if is_timed(row) {
             self.timed.insert(task);
         }
@@ -60,12 +65,15 @@ impl Cancel {
         jitter: &mut Jitter,
         outbox: &mut Outbox,
     ) {
-        let (now, view, cluster_ms) = (context.now, context.view, context.cluster_ms());
+        let now = context.now;
+        let view = context.view;
+        let cluster_ms = context.cluster_ms();
         for task in self.stopping.pop_due(cluster_ms) {
             let Some(row) = view.tasks.get(&task) else { continue };
             // Retry until the row shows that the task ended.
             self.stopping.set(task, cluster_ms + RETRY_PAUSE_MS);
-            let expires = row.gang.is_some() && !liveness.is_reachable(context, &row.get_task().assigned_node_id);
+            let expires = row.gang.is_some()
+                && !liveness.is_reachable(context, &row.get_task().assigned_node_id);
             let subject = Subject::Task(task);
             if !expires && outbox.is_free(&subject) {
                 // An empty reason keeps the reason given with the cancel request.
@@ -83,9 +91,10 @@ impl Cancel {
             if leased.0 != row.open_epoch {
                 *leased = (row.open_epoch, now);
             }
-            let started_ms = u64::try_from(row.get_task().started_at).unwrap_or(0).saturating_mul(1_000);
+            let started_ms =
+                u64::try_from(row.get_task().started_at).unwrap_or(0).saturating_mul(1_000);
             let ran_ms = context.elapsed_ms(started_ms);
-            let Some(end) = overdue(row, cluster_ms, now - leased.1, ran_ms) else { continue };
+            let Some(end) = deadline(row, cluster_ms, now - leased.1, ran_ms) else { continue };
             let subject = Subject::Task(*task);
             if outbox.is_free(&subject) {
                 let backoff_ms = jitter.backoff(context.config, row.infrastructure_failures);
@@ -108,7 +117,8 @@ fn is_storing(row: &TaskRow) -> bool {
 
 fn is_timed(row: &TaskRow) -> bool {
     let spec = row.get_task().get_spec();
-    let times = [spec.start_timeout_ms, spec.run_timeout_ms, spec.deadline_unix_ms, spec.queue_ttl_ms];
+    let times =
+        [spec.start_timeout_ms, spec.run_timeout_ms, spec.deadline_unix_ms, spec.queue_ttl_ms];
     times.iter().any(|time| *time != 0)
 }
 
@@ -127,7 +137,7 @@ impl End {
                 task_id: row.get_task().task_id.clone(),
                 reason: (*reason).to_owned(),
                 confirmed: row.open_epoch == 0,
-                overdue: true,
+                timed_out: true,
                 ..CancelTask::default()
             }),
             End::Expire(reason) => Command_oneof_kind::expire_lease(ExpireLease {
@@ -143,7 +153,7 @@ impl End {
 
 /// Returns the action for a task that exceeded one of its limits. `leased_ms` is how long this
 /// leader has known the open lease, and `ran_ms` the time since the task started.
-fn overdue(row: &TaskRow, cluster_ms: u64, leased_ms: u64, ran_ms: u64) -> Option<End> {
+fn deadline(row: &TaskRow, cluster_ms: u64, leased_ms: u64, ran_ms: u64) -> Option<End> {
     let task = row.get_task();
     let spec = task.get_spec();
     let passed = |limit: u64, time: u64| limit != 0 && time >= limit;
@@ -160,7 +170,9 @@ fn overdue(row: &TaskRow, cluster_ms: u64, leased_ms: u64, ran_ms: u64) -> Optio
         {
             Some(End::Cancel("queue_ttl passed"))
         }
-        TaskStatus::ASSIGNED if passed(spec.start_timeout_ms, leased_ms) => Some(End::Expire(START_TIMEOUT_PASSED)),
+        TaskStatus::ASSIGNED if passed(spec.start_timeout_ms, leased_ms) => {
+            Some(End::Expire(START_TIMEOUT_PASSED))
+        }
         TaskStatus::RUNNING if passed(spec.run_timeout_ms, ran_ms) && !is_storing(row) => {
             Some(End::Cancel("run_timeout passed"))
         }

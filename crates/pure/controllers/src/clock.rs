@@ -55,11 +55,15 @@ mod tests {
 
     #[test]
     fn an_outage_does_not_count_as_elapsed_time() {
-        let mut clock = ClusterClock { outage: Outage { from_ms: 2_000, until_ms: 8_000 }, ..ClusterClock::default() };
+        let mut clock = ClusterClock {
+            outage: Outage { from_ms: 2_000, until_ms: 8_000 },
+            ..ClusterClock::default()
+        };
         clock.observe(0, 1_500);
         assert_eq!(clock.elapsed(100, 1_000), 600, "the row is from before the outage");
         clock.observe(200, 9_000);
-        let elapsed = [1_000, 2_000, 5_000, 8_500, 9_500].map(|since_ms| clock.elapsed(200, since_ms));
+        let elapsed =
+            [1_000, 2_000, 5_000, 8_500, 9_500].map(|since_ms| clock.elapsed(200, since_ms));
         assert_eq!(elapsed, [2_000, 1_000, 1_000, 500, 0]);
     }
 }

@@ -10,7 +10,8 @@
 //!
 //! Before the service passes `Proposed`, it should fold the rows that the proposal changed. Before
 //! it passes `QuorumConfirmed`, it should fold everything up to the read index. If rows arrive
-//! late, `Control` may propose outdated commands; the state machine refuses them by their premises.
+//! late, `Control` may propose outdated commands; the state machine refuses them by their
+//! preconditions.
 //!
 //! `Control` does no I/O, reads no clock, draws no random numbers and iterates maps only in a
 //! defined order. The same calls therefore always return the same actions.
@@ -115,7 +116,14 @@ impl Control {
     /// The leader must soon renew leases, so the rest is left to `load_more`.
     pub fn load(&mut self, rows: &dyn Rows) -> Result<(), RowsError> {
         self.load_range(rows, Table::Meta, &[], &[])?;
-        for table in [Table::Node, Table::Queue, Table::Schedule, Table::Group, Table::KvState, Table::KvLease] {
+        for table in [
+            Table::Node,
+            Table::Queue,
+            Table::Schedule,
+            Table::Group,
+            Table::KvState,
+            Table::KvLease,
+        ] {
             self.load_range(rows, table, &[], &[])?;
         }
         self.load_range(rows, Table::Dependent, &0_u64.to_be_bytes(), &1_u64.to_be_bytes())?;
@@ -148,7 +156,13 @@ impl Control {
         self.fold(&Change { table, key, value })
     }
 
-    fn load_range(&mut self, rows: &dyn Rows, table: Table, from: &[u8], to: &[u8]) -> Result<(), RowsError> {
+    fn load_range(
+        &mut self,
+        rows: &dyn Rows,
+        table: Table,
+        from: &[u8],
+        to: &[u8],
+    ) -> Result<(), RowsError> {
         let mut folded = Ok(());
         rows.scan(table, from, to, &mut |key, value| {
             folded = self.fold(&Change { table, key: key.to_vec(), value: Some(value.to_vec()) });
@@ -217,8 +231,10 @@ impl Control {
         if std::mem::take(&mut self.clock_changed) {
             self.clock.observe(now, self.view.cluster_time_ms);
         }
-        let context = StepContext { now, config: &self.config, view: &self.view, clock: &self.clock };
-        let (controllers, outbox) = (&mut self.controllers, &mut self.outbox);
+        let context =
+            StepContext { now, config: &self.config, view: &self.view, clock: &self.clock };
+        let controllers = &mut self.controllers;
+        let outbox = &mut self.outbox;
         let mut actions = Vec::new();
         controllers.leases.start_timers(now, self.config.lease_ttl_ms);
         controllers.kv_leases.start_timers(now);
@@ -246,7 +262,13 @@ impl Control {
 }
 
 impl Controllers {
-    fn take(&mut self, context: &StepContext<'_>, outbox: &mut Outbox, input: Input, actions: &mut Vec<Action>) {
+    fn take(
+        &mut self,
+        context: &StepContext<'_>,
+        outbox: &mut Outbox,
+        input: Input,
+        actions: &mut Vec<Action>,
+    ) {
         match input {
             Input::Heartbeat { ticket, heartbeat } => {
                 if !self.liveness.on_heartbeat(context, ticket, heartbeat) {
@@ -257,12 +279,16 @@ impl Controllers {
             Input::Proposed { tag, replies } => {
                 for (subject, verdict) in outbox.on_replies(context.now, tag, replies) {
                     match subject {
-                        Subject::Task(task) => self.scheduler.on_reply(context.view, task, &verdict),
+                        Subject::Task(task) => {
+                            self.scheduler.on_reply(context.view, task, &verdict)
+                        }
                         Subject::Job(job) => {
                             self.scheduler.on_job_reply(context.view, job, &verdict);
                             self.rounds.on_reply(context.now, job, &verdict);
                         }
-                        Subject::Artifact(artifact) => self.artifact_expiry.on_reply(context, artifact, &verdict),
+                        Subject::Artifact(artifact) => {
+                            self.artifact_expiry.on_reply(context, artifact, &verdict)
+                        }
                         Subject::Node(_)
                         | Subject::Unresolved(_)
                         | Subject::Schedule(_)
@@ -275,7 +301,9 @@ impl Controllers {
             }
             Input::Explain { ticket, task_id } => {
                 let explanation = self.scheduler.explain(context, &self.liveness, &task_id);
-                let explanation = explanation.or_else(|| self.rounds.explain(context.view, &task_id)).map(Box::new);
+                let explanation = explanation
+                    .or_else(|| self.rounds.explain(context.view, &task_id))
+                    .map(Box::new);
                 actions.push(Action::Explained { ticket, explanation });
             }
             Input::KvLease { ticket, lease, renew } => {
@@ -284,7 +312,8 @@ impl Controllers {
             }
             Input::PlanNext { ticket, job_id, round, contributions } => {
                 let assignments = context.view.job_by_id(&job_id).and_then(|(sequence, job)| {
-                    let closed = job.head().filter(|head| head.row.round == round)?.with(contributions);
+                    let closed =
+                        job.head().filter(|head| head.row.round == round)?.with(contributions);
                     shards::plan_next(context, &self.liveness, sequence, job, &closed)
                 });
                 actions.push(Action::Planned { ticket, assignments });
@@ -308,7 +337,12 @@ impl Controllers {
         self.liveness.answer_heartbeats(context, &mut self.leases, outbox, actions);
         self.scheduler.on_liveness_changed(std::mem::take(&mut self.liveness.changed_nodes));
         let liveness = &self.liveness;
-        self.leases.step(context, &|node_id| liveness.is_reachable(context, node_id), jitter, outbox);
+        self.leases.step(
+            context,
+            &|node_id| liveness.is_reachable(context, node_id),
+            jitter,
+            outbox,
+        );
         self.liveness.update_nodes(context, outbox);
         self.cancel.step(context, &self.liveness, jitter, outbox);
         let drains_wake = drains::step(context, outbox);
@@ -354,7 +388,8 @@ impl Controllers {
 /// Returns the sequences of the tasks with a lease, ordered by (status, sequence).
 fn leased_tasks(rows: &dyn Rows) -> Result<Vec<u64>, RowsError> {
     let mut tasks = Ok(Vec::new());
-    let (first, end) = ([TaskStatus::ASSIGNED as u8], [TaskStatus::COMPLETED as u8]);
+    let first = [TaskStatus::ASSIGNED as u8];
+    let end = [TaskStatus::COMPLETED as u8];
     rows.scan(Table::TaskByStatus, &first, &end, &mut |key, _| {
         if let Ok(list) = &mut tasks {
             match number(key, 1) {

@@ -57,7 +57,8 @@ impl Cron {
             name => Tz::from_str(name).map_err(|_| CronError::Zone(name.to_owned()))?,
         };
         let wrong = |cause: String| CronError::Line { line: line.to_owned(), cause };
-        let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed).build();
+        let parser =
+            CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed).build();
         let pattern = parser.parse(line).map_err(|cause| wrong(cause.to_string()))?;
         let has_fixed_time = pattern.determine_job_type() == JobType::FixedTime;
         let cron = Self { pattern, zone, has_fixed_time };
@@ -88,14 +89,21 @@ impl Cron {
 
     /// Returns the next matching local time, ignoring clock changes.
     fn next_local(&self, local: NaiveDateTime) -> Option<NaiveDateTime> {
-        self.pattern.find_next_occurrence(&local.and_utc(), false).ok().map(|found| found.naive_utc())
+        self.pattern
+            .find_next_occurrence(&local.and_utc(), false)
+            .ok()
+            .map(|found| found.naive_utc())
     }
 
     /// Returns whether the UTC offset is the same on both sides of this local time, so that no
     /// clock change is near.
     fn has_constant_offset(&self, local: NaiveDateTime) -> bool {
-        let offset = |at: NaiveDateTime| self.zone.offset_from_utc_datetime(&at).fix().local_minus_utc();
-        match (local.checked_sub_signed(CLOCK_CHANGE_MAX), local.checked_add_signed(CLOCK_CHANGE_MAX)) {
+        let offset =
+            |at: NaiveDateTime| self.zone.offset_from_utc_datetime(&at).fix().local_minus_utc();
+        match (
+            local.checked_sub_signed(CLOCK_CHANGE_MAX),
+            local.checked_add_signed(CLOCK_CHANGE_MAX),
+        ) {
             (Some(before), Some(behind)) => offset(before) == offset(behind),
             (None, _) | (_, None) => false,
         }
@@ -103,7 +111,11 @@ impl Cron {
 
     /// Near a clock change, the order of local times differs from the order of instants. This
     /// function examines every candidate and returns the earliest instant after `after`.
-    fn next_near_clock_change(&self, after: DateTime<Utc>, local: NaiveDateTime) -> Option<DateTime<Utc>> {
+    fn next_near_clock_change(
+        &self,
+        after: DateTime<Utc>,
+        local: NaiveDateTime,
+    ) -> Option<DateTime<Utc>> {
         let mut at = local.checked_sub_signed(CLOCK_CHANGE_MAX)?;
         let mut best: Option<(DateTime<Utc>, NaiveDateTime)> = None;
         for _ in 0..CANDIDATES_MAX {
@@ -111,7 +123,9 @@ impl Cron {
             if best.is_some_and(|(_, found)| at > found + CLOCK_CHANGE_MAX) {
                 break;
             }
-            for instant in self.instants(at).into_iter().flatten().filter(|instant| *instant > after) {
+            for instant in
+                self.instants(at).into_iter().flatten().filter(|instant| *instant > after)
+            {
                 if best.is_none_or(|(found, _)| instant < found) {
                     best = Some((instant, at));
                 }
@@ -125,7 +139,9 @@ impl Cron {
         let utc = |instant: DateTime<Tz>| instant.with_timezone(&Utc);
         match self.zone.from_local_datetime(&local) {
             LocalResult::Single(instant) => [Some(utc(instant)), None],
-            LocalResult::Ambiguous(first, second) => [Some(utc(first)), (!self.has_fixed_time).then(|| utc(second))],
+            LocalResult::Ambiguous(first, second) => {
+                [Some(utc(first)), (!self.has_fixed_time).then(|| utc(second))]
+            }
             LocalResult::None if self.has_fixed_time => [self.end_of_gap(local), None],
             LocalResult::None => [None, None],
         }
@@ -141,7 +157,9 @@ impl Cron {
         let mut early = late.checked_sub(CLOCK_CHANGE_MAX.num_seconds())?;
         let offset_at = |seconds: i64| {
             let instant = DateTime::from_timestamp(seconds, 0)?;
-            Some(i64::from(self.zone.offset_from_utc_datetime(&instant.naive_utc()).fix().local_minus_utc()))
+            Some(i64::from(
+                self.zone.offset_from_utc_datetime(&instant.naive_utc()).fix().local_minus_utc(),
+            ))
         };
         while late - early > 1 {
             let middle = early + (late - early) / 2;
@@ -179,7 +197,10 @@ mod tests {
     #[test]
     fn plain_lines_tick_in_their_zone() {
         let begin = "2026-05-01T10:00:30Z";
-        assert_eq!(ticks("*/20 * * * *", "", begin, 3), ["05-01 10:20", "05-01 10:40", "05-01 11:00"]);
+        assert_eq!(
+            ticks("*/20 * * * *", "", begin, 3),
+            ["05-01 10:20", "05-01 10:40", "05-01 11:00"]
+        );
         assert_eq!(ticks("30 9 * * *", "Europe/Vienna", begin, 2), ["05-02 07:30", "05-03 07:30"]);
         assert_eq!(ticks("0 0 1 * *", "Asia/Kolkata", begin, 1), ["05-31 18:30"]);
         assert_eq!(ticks("@daily", "UTC", begin, 1), ["05-02 00:00"]);
@@ -209,7 +230,17 @@ mod tests {
     #[test]
     fn a_wildcard_ticks_in_both_repeated_hours() {
         let got = ticks("*/30 * * * *", "Europe/Vienna", "2026-10-24T23:40:00Z", 6);
-        assert_eq!(got, ["10-25 00:00", "10-25 00:30", "10-25 01:00", "10-25 01:30", "10-25 02:00", "10-25 02:30"]);
+        assert_eq!(
+            got,
+            [
+                "10-25 00:00",
+                "10-25 00:30",
+                "10-25 01:00",
+                "10-25 01:30",
+                "10-25 02:00",
+                "10-25 02:30"
+            ]
+        );
     }
 
     #[test]
@@ -225,16 +256,25 @@ mod tests {
 
     #[test]
     fn ticks_rise_through_all_changes_of_a_year_whatever_the_line() {
-        for zone in ["Europe/Vienna", "America/New_York", "Australia/Lord_Howe", "Africa/Casablanca", "UTC"] {
-            for line in ["*/15 * * * *", "30 2 * * *", "0 */3 * * *", "5 1,2,3 * * *", "* 2 * * sun"] {
-                let cron = Cron::parse(line, zone, ms("2026-01-01T00:00:00Z")).expect("a valid expression");
+        for zone in
+            ["Europe/Vienna", "America/New_York", "Australia/Lord_Howe", "Africa/Casablanca", "UTC"]
+        {
+            for line in
+                ["*/15 * * * *", "30 2 * * *", "0 */3 * * *", "5 1,2,3 * * *", "* 2 * * sun"]
+            {
+                let cron = Cron::parse(line, zone, ms("2026-01-01T00:00:00Z"))
+                    .expect("a valid expression");
                 let mut at = ms("2026-01-01T00:00:00Z");
                 while at < ms("2027-01-01T00:00:00Z") {
                     let next = cron.next(at).expect("there is a next tick");
                     assert!(next > at, "{line} in {zone} goes back from {at} to {next}");
                     // The result must be the same for every start between the two ticks.
                     for between in [at + 1, at + (next - at) / 2 + 1, next - 1] {
-                        assert_eq!(cron.next(between), Some(next), "{line} in {zone} after {between}");
+                        assert_eq!(
+                            cron.next(between),
+                            Some(next),
+                            "{line} in {zone} after {between}"
+                        );
                     }
                     at = next;
                 }
@@ -244,8 +284,9 @@ mod tests {
 
     #[test]
     fn errors_name_the_invalid_field() {
-        let wrong =
-            |line: &str, zone: &str| Cron::parse(line, zone, ms("2026-01-01T00:00:00Z")).expect_err(line).to_string();
+        let wrong = |line: &str, zone: &str| {
+            Cron::parse(line, zone, ms("2026-01-01T00:00:00Z")).expect_err(line).to_string()
+        };
         for line in ["", "soon", "* * * *", "61 * * * *", "* * * * * *", "0 25 * * *"] {
             assert!(wrong(line, "").starts_with("cron: "), "{line}");
         }

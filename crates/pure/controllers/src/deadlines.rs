@@ -34,10 +34,22 @@ pub(crate) fn step(context: &StepContext<'_>, outbox: &mut Outbox) -> Option<Mil
 }
 
 fn command(job: &JobView, policy: &RoundPolicy, head: &RoundView) -> Command_oneof_kind {
-    let (job_id, round, extension) = (job.row.get_job().job_id.clone(), head.row.round, head.row.extensions);
+    let job_id = job.row.get_job().job_id.clone();
+    let round = head.row.round;
+    let extension = head.row.extensions;
     if policy.counted(&head.row) >= policy.minimum {
-        Command_oneof_kind::seal_round(SealRound { job_id, round, extension, ..SealRound::default() })
+        Command_oneof_kind::seal_round(SealRound {
+            job_id,
+            round,
+            extension,
+            ..SealRound::default()
+        })
     } else {
-        Command_oneof_kind::extend_round(ExtendRound { job_id, round, extension, ..ExtendRound::default() })
+        Command_oneof_kind::extend_round(ExtendRound {
+            job_id,
+            round,
+            extension,
+            ..ExtendRound::default()
+        })
     }
 }

@@ -12,7 +12,8 @@ pub(crate) fn step(context: &StepContext<'_>, outbox: &mut Outbox) {
     for task in context.view.unresolved.iter().take(UNRESOLVED_PER_STEP_MAX) {
         let subject = Subject::Unresolved(*task);
         if outbox.is_free(&subject) {
-            let resolve = ResolveDependents { task_sequence: *task, ..ResolveDependents::default() };
+            let resolve =
+                ResolveDependents { task_sequence: *task, ..ResolveDependents::default() };
             outbox.put(subject, Command_oneof_kind::resolve_dependents(resolve));
         }
     }

@@ -5,7 +5,7 @@
 //! queue. No failure is counted.
 
 use raftgrid_proto::v1::{Command_oneof_kind, Eligibility, Phase, SetMaintenance};
-use raftgrid_state_machine::premise;
+use raftgrid_state_machine::precondition;
 
 use crate::limits::DRAINED_PER_STEP_MAX;
 use crate::outbox::{Outbox, Subject};
@@ -39,12 +39,19 @@ pub(crate) fn step(context: &StepContext<'_>, outbox: &mut Outbox) -> Option<Mil
         for task in view.leases_of_node(node_id) {
             let Some(row) = view.tasks.get(&task) else { continue };
             let subject = Subject::Task(task);
-            if row.get_task().phase == Phase::PHASE_STOPPING || !outbox.is_free(&subject) || left == 0 {
+            if row.get_task().phase == Phase::PHASE_STOPPING
+                || !outbox.is_free(&subject)
+                || left == 0
+            {
                 continue;
             }
             left -= 1;
             let command = preempt(row, row.open_epoch, &format!("node {node_id} is draining"));
-            outbox.put_given(subject, premise::node(node_id, view.nodes.get(node_id)), command);
+            outbox.put_given(
+                subject,
+                precondition::node(node_id, view.nodes.get(node_id)),
+                command,
+            );
         }
     }
     wake

@@ -39,7 +39,9 @@ impl JobRetention {
     pub(crate) fn on_change(&mut self, config: &Config, ended: Ended) {
         let kind = match ended.class {
             RetentionClass::RETENTION_NONE | RetentionClass::RETENTION_LIVE => return,
-            RetentionClass::RETENTION_DELETING => return set_member(&mut self.deleting, ended.sequence, ended.present),
+            RetentionClass::RETENTION_DELETING => {
+                return set_member(&mut self.deleting, ended.sequence, ended.present);
+            }
             RetentionClass::RETENTION_TRAINING => Kind::JobsWithModel,
             RetentionClass::RETENTION_JOB => Kind::Jobs,
             RetentionClass::RETENTION_TASK => Kind::Tasks,
@@ -59,17 +61,25 @@ impl JobRetention {
         if !outbox.is_free(&Subject::Retention) {
             return;
         }
-        let (config, now) = (context.config, context.cluster_ms());
+        let config = context.config;
+        let now = context.cluster_ms();
         let mut delete = DeleteEnded::default();
         // One job that is half deleted must not hold up the others.
         delete.job_sequences.extend(self.deleting.iter().take(DELETED_PER_STEP_MAX));
         let due: Vec<&ListId> = self.next.due(now).take(DELETED_PER_STEP_MAX).collect();
         for (id, list) in due.iter().filter_map(|id| self.lists.get_key_value(*id)) {
-            let sequences = if id.0 == Kind::Tasks { &mut delete.task_sequences } else { &mut delete.job_sequences };
+            let sequences = if id.0 == Kind::Tasks {
+                &mut delete.task_sequences
+            } else {
+                &mut delete.job_sequences
+            };
             // Each list gets an equal share, so a long one doesn't hold up the others.
             let oldest = list.iter().take(DELETED_PER_STEP_MAX.div_ceil(due.len())).enumerate();
-            let is_due = |at: usize, ended_ms: u64| due_ms(config, id.0, list.len() - at, ended_ms) <= now;
-            sequences.extend(oldest.take_while(|(at, (ended_ms, _))| is_due(*at, *ended_ms)).map(|(_, it)| it.1));
+            let is_due =
+                |at: usize, ended_ms: u64| due_ms(config, id.0, list.len() - at, ended_ms) <= now;
+            sequences.extend(
+                oldest.take_while(|(at, (ended_ms, _))| is_due(*at, *ended_ms)).map(|(_, it)| it.1),
+            );
         }
         if delete.job_sequences.is_empty() && delete.task_sequences.is_empty() {
             return;

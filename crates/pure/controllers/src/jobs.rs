@@ -12,13 +12,17 @@ use crate::step_context::StepContext;
 use crate::stop_commands::{cancel, fail};
 use crate::view::{JobView, View};
 
-/// Returns whether the task may be placed: its job must be neither over nor paused, or lack its outputs.
+/// Returns whether the task may be placed: its job must be neither over nor paused, or lack its
+/// outputs.
 pub(crate) fn wants_tasks(view: &View, row: &TaskRow) -> bool {
     let Some(job) = view.jobs.get(&row.job_sequence) else { return true };
     match job.row.get_job().phase {
         JobPhase::JOB_INIT | JobPhase::JOB_RUNNING => true,
         JobPhase::JOB_COMPLETED => job.row.restarts_trainers,
-        JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED | JobPhase::JOB_PAUSED | JobPhase::JOB_REJECTED => false,
+        JobPhase::JOB_FAILED
+        | JobPhase::JOB_CANCELLED
+        | JobPhase::JOB_PAUSED
+        | JobPhase::JOB_REJECTED => false,
     }
 }
 
@@ -27,19 +31,31 @@ pub(crate) fn step(context: &StepContext<'_>, outbox: &mut Outbox) {
     for (sequence, job) in view.driven_jobs() {
         match job.row.get_job().phase {
             JobPhase::JOB_COMPLETED if job.row.restarts_trainers => {}
-            JobPhase::JOB_COMPLETED => {
-                cancel_tasks(view, sequence, "the job has completed", |row| row.open_epoch == 0, outbox)
-            }
+            JobPhase::JOB_COMPLETED => cancel_tasks(
+                view,
+                sequence,
+                "the job has completed",
+                |row| row.open_epoch == 0,
+                outbox,
+            ),
             JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED | JobPhase::JOB_REJECTED => {
                 cancel_tasks(view, sequence, "the job is over", |_| true, outbox);
             }
-            JobPhase::JOB_INIT | JobPhase::JOB_RUNNING => fail_without_tasks(view, sequence, job, outbox),
+            JobPhase::JOB_INIT | JobPhase::JOB_RUNNING => {
+                fail_without_tasks(view, sequence, job, outbox)
+            }
             JobPhase::JOB_PAUSED => {}
         }
     }
 }
 
-fn cancel_tasks(view: &View, job: u64, reason: &str, ends: impl Fn(&TaskRow) -> bool, outbox: &mut Outbox) {
+fn cancel_tasks(
+    view: &View,
+    job: u64,
+    reason: &str,
+    ends: impl Fn(&TaskRow) -> bool,
+    outbox: &mut Outbox,
+) {
     for (task, row) in view.tasks_of_job(job) {
         let subject = Subject::Task(task);
         // The `cancel` controller handles tasks in STOPPING.
@@ -49,10 +65,14 @@ fn cancel_tasks(view: &View, job: u64, reason: &str, ends: impl Fn(&TaskRow) -> 
     }
 }
 
-/// Pauses a train job if its tasks are all over before its last round. Fails one that has trained nothing.
+/// Pauses a train job if its tasks are all over before its last round. Fails one that has trained
+/// nothing.
 fn fail_without_tasks(view: &View, sequence: u64, job: &JobView, outbox: &mut Outbox) {
     let row = &job.row;
-    if !row.get_job().get_spec().has_train() || row.open_tasks > 0 || view.tasks_of_job(sequence).next().is_some() {
+    if !row.get_job().get_spec().has_train()
+        || row.open_tasks > 0
+        || view.tasks_of_job(sequence).next().is_some()
+    {
         return;
     }
     if job.head().is_some_and(|head| head.row.phase == RoundPhase::ROUND_SEALED) {
@@ -63,7 +83,11 @@ fn fail_without_tasks(view: &View, sequence: u64, job: &JobView, outbox: &mut Ou
     let subject = Subject::Job(sequence);
     if outbox.is_free(&subject) {
         let reason = "no trainer is left: all tasks of the job are over";
-        let phase = if row.get_job().rounds_committed == 0 { JobPhase::JOB_FAILED } else { JobPhase::JOB_PAUSED };
+        let phase = if row.get_job().rounds_committed == 0 {
+            JobPhase::JOB_FAILED
+        } else {
+            JobPhase::JOB_PAUSED
+        };
         outbox.put(subject, fail(row.get_job().get_job_id(), phase, reason));
     }
 }

@@ -12,12 +12,18 @@ use crate::types::Millis;
 /// Returns the next command, and the cluster time at which it is due.
 fn next(context: &StepContext<'_>) -> Option<(Command_oneof_kind, u64)> {
     let keys = &context.view.kv;
-    let compact = |revision| Command_oneof_kind::kv_compact(KvCompact { revision, ..KvCompact::default() });
+    let compact =
+        |revision| Command_oneof_kind::kv_compact(KvCompact { revision, ..KvCompact::default() });
     let changes = keys.revision.saturating_sub(keys.compacted);
     if keys.swept < keys.compacted {
         // Until then, watches that are nearly up to date can read on.
-        Some((Command_oneof_kind::kv_sweep(KvSweep::new()), keys.compacted_at_ms + KV_SWEEP_DELAY_MS))
-    } else if changes > KV_HISTORY_CHANGES_MAX || (changes > 0 && keys.old_bytes > KV_HISTORY_BYTES_MAX) {
+        Some((
+            Command_oneof_kind::kv_sweep(KvSweep::new()),
+            keys.compacted_at_ms + KV_SWEEP_DELAY_MS,
+        ))
+    } else if changes > KV_HISTORY_CHANGES_MAX
+        || (changes > 0 && keys.old_bytes > KV_HISTORY_BYTES_MAX)
+    {
         // A busy store would collect too much within the time.
         Some((compact(keys.compacted + changes.div_ceil(2)), 0))
     } else {
@@ -51,12 +57,14 @@ mod tests {
 
     /// Runs the first step of a leader and returns what it proposes.
     fn step(now: Millis, kv: KvStateRow) -> Option<Command_oneof_kind> {
-        let (config, clock) = (Config::local(), ClusterClock::default());
+        let config = Config::local();
+        let clock = ClusterClock::default();
         let mut view = View::default();
         let value = Some(kv.write_to_bytes().expect("it encodes"));
         view.apply(&Change { table: Table::KvState, key: Vec::new(), value }).expect("it decodes");
         let context = StepContext { now, config: &config, view: &view, clock: &clock };
-        let (mut outbox, mut actions) = (Outbox::new(now), Vec::new());
+        let mut outbox = Outbox::new(now);
+        let mut actions = Vec::new();
         super::step(&context, &mut outbox);
         outbox.flush(now, &view, &mut actions);
         match actions.pop() {
@@ -75,12 +83,21 @@ mod tests {
         let kv = KvStateRow { revision: 90, marked: 50, marked_at_ms: 7, ..KvStateRow::default() };
         assert_eq!(step(hour + 6, kv.clone()), None);
         assert_eq!(step(hour + 7, kv.clone()), compacts(50));
-        let kv = KvStateRow { compacted: 50, compacted_at_ms: hour, marked: 90, marked_at_ms: hour, ..kv };
+        let kv = KvStateRow {
+            compacted: 50,
+            compacted_at_ms: hour,
+            marked: 90,
+            marked_at_ms: hour,
+            ..kv
+        };
         assert_eq!(step(hour + 8, kv.clone()), None, "watches may still read it");
         let later = hour + KV_SWEEP_DELAY_MS;
         assert_eq!(step(later, kv.clone()), Some(Command_oneof_kind::kv_sweep(KvSweep::new())));
         let kv = KvStateRow { swept: 50, ..kv };
         assert_eq!(step(later, kv.clone()), None);
-        assert_eq!(step(later, KvStateRow { old_bytes: KV_HISTORY_BYTES_MAX + 1, ..kv }), compacts(70));
+        assert_eq!(
+            step(later, KvStateRow { old_bytes: KV_HISTORY_BYTES_MAX + 1, ..kv }),
+            compacts(70)
+        );
     }
 }

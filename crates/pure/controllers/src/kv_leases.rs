@@ -44,7 +44,10 @@ impl KvLeases {
     /// Begins the time of new leases.
     pub(crate) fn start_timers(&mut self, now: Millis) {
         for lease in std::mem::take(&mut self.new) {
-            self.ends.set(lease, now.saturating_add(self.lasts.get(&lease).copied().unwrap_or_default()));
+            self.ends.set(
+                lease,
+                now.saturating_add(self.lasts.get(&lease).copied().unwrap_or_default()),
+            );
         }
     }
 
@@ -86,13 +89,18 @@ mod tests {
 
     #[test]
     fn a_lease_ends_unless_it_is_renewed() {
-        let (mut leases, mut outbox) = (KvLeases::default(), Outbox::new(0));
+        let mut leases = KvLeases::default();
+        let mut outbox = Outbox::new(0);
         leases.on_lease(1, Some(&row(2)));
         leases.on_lease(2, Some(&row(2)));
         leases.start_timers(1_000);
         assert_eq!(leases.time(2_000, 1, false).map(|time| time.left_ms), Some(1_000));
         assert_eq!(leases.time(2_000, 1, true).map(|time| time.left_ms), Some(2_000));
-        assert_eq!(leases.time(3_000, 2, true), None, "its time is over, even before the next step");
+        assert_eq!(
+            leases.time(3_000, 2, true),
+            None,
+            "its time is over, even before the next step"
+        );
         leases.step(3_000, &mut outbox);
         assert!(outbox.is_busy(&Subject::KvLease(2)) && !outbox.is_busy(&Subject::KvLease(1)));
         assert_eq!((leases.time(3_000, 2, true), leases.next_wake()), (None, Some(4_000)));

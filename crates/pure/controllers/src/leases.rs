@@ -99,8 +99,10 @@ impl Leases {
         arrived: Millis,
         answer: &mut HeartbeatAnswer,
     ) {
-        let (config, view) = (context.config, context.view);
-        let legacy_agent = heartbeat.boot_nonce == 0 && heartbeat.incarnation == 0 && heartbeat.held.is_empty();
+        let config = context.config;
+        let view = context.view;
+        let legacy_agent =
+            heartbeat.boot_nonce == 0 && heartbeat.incarnation == 0 && heartbeat.held.is_empty();
         if legacy_agent {
             for task in view.leases_of_node(&heartbeat.node_id) {
                 self.extend(config, outbox, task, arrived);
@@ -159,7 +161,9 @@ impl Leases {
             }
             self.expiring.insert(task);
             let failure = suspects::failure_reason(context, is_reachable, row);
-            let expiry = || format!("lease expired: node {} did not renew it", row.get_task().assigned_node_id);
+            let expiry = || {
+                format!("lease expired: node {} did not renew it", row.get_task().assigned_node_id)
+            };
             let expire = ExpireLease {
                 task_id: row.get_task().task_id.clone(),
                 epoch: row.open_epoch,

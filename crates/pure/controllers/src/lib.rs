@@ -3,8 +3,8 @@
 //!
 //! The leader owns one [`Control`], feeds it row changes and inputs, and executes the [`Action`]s
 //! that it returns. Every decision is a proposed command, which the state machine (crate
-//! `state-machine`) checks again before it takes effect. State that is not in the rows, such as the time
-//! of the last heartbeat, is lost when the leader changes.
+//! `state-machine`) checks again before it takes effect. State that is not in the rows, such as the
+//! time of the last heartbeat, is lost when the leader changes.
 
 mod arrays;
 mod artifact_expiry;
@@ -25,7 +25,6 @@ mod leases;
 pub mod limits;
 mod liveness;
 mod outbox;
-mod overdue;
 mod rounds;
 mod scheduler;
 mod schedules;
@@ -33,6 +32,7 @@ mod shards;
 mod site_deadlocks;
 mod step_context;
 mod stop_commands;
+mod stragglers;
 mod suspects;
 mod timers;
 mod types;

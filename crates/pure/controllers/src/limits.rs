@@ -64,8 +64,8 @@ pub const AVOIDED_NODES_MAX: usize = 16;
 /// A node that is lost within this time after the start of a task may have been ended by the task.
 /// Includes the time until the loss is noticed.
 pub const SUDDEN_LOSS_MS: u64 = 120_000;
-/// A task is held back when it has suddenly lost this many nodes. After one more loss, the task fails
-/// or its job pauses.
+/// A task is held back when it has suddenly lost this many nodes. After one more loss, the task
+/// fails or its job pauses.
 pub const HELD_BACK_NODES: usize = 2;
 /// How long such a task waits before its next attempt.
 pub const HELD_BACK_MS: u64 = 10 * 60_000;
@@ -75,8 +75,8 @@ pub const LAST_NODE_HELD_BACK_MS: Millis = 60 * 60 * 1_000;
 pub const HELD_BACK_CHECK_MS: u64 = 5_000;
 /// What each node of a large fleet adds to the heartbeat interval of idle workers.
 pub const IDLE_HEARTBEAT_MS_PER_NODE: Millis = 6;
-/// The heartbeats of idle workers of a large fleet arrive in bursts, this far apart. A heartbeat that
-/// wakes the replicas by itself costs several times as much as one in a burst.
+/// The heartbeats of idle workers of a large fleet arrive in bursts, this far apart. A heartbeat
+/// that wakes the replicas by itself costs several times as much as one in a burst.
 pub const HEARTBEAT_BURST_MS: Millis = 2_000;
 /// Shortest heartbeat interval with bursts.
 pub const BURSTING_INTERVAL_MS_MIN: Millis = 5 * HEARTBEAT_BURST_MS;
@@ -109,7 +109,7 @@ pub const FIRST_ROUND_WAIT_MS: Millis = 3_000;
 /// Number of committed rounds from which the usual time of a job's rounds is taken. It is their
 /// median, so the rounds during one outage don't change it.
 pub const USUAL_ROUNDS: usize = 64;
-/// Maximum number of trainers that work on an overdue shard.
+/// Maximum number of trainers that work on a straggler.
 pub const COMPUTATIONS_MAX: usize = 3;
 /// How long a shard waits for another trainer after the results of every reachable trainer were
 /// refused. After that, the job is REJECTED.
@@ -161,13 +161,16 @@ pub const DELETE_CONFIRM_MS: Millis = 30_000;
 
 const _: () = assert!(BATCH_BYTES_MAX < COMMAND_BYTES_MAX);
 const _: () = assert!(ASSIGNMENTS_PER_COMMAND_MAX * 200 < COMMAND_BYTES_MAX);
-const _: () = assert!(3 * DELETED_PER_STEP_MAX <= raftgrid_state_machine::limits::ENDED_PER_COMMAND_MAX);
+const _: () =
+    assert!(3 * DELETED_PER_STEP_MAX <= raftgrid_state_machine::limits::ENDED_PER_COMMAND_MAX);
 
 /// A node without heartbeats and leases is deleted after this time, in milliseconds.
 pub const GONE_AFTER_MS: u64 = 10 * 60 * 1_000;
-/// Time for a worker to store outputs and to report, after the grace period of its task, in milliseconds.
+/// Time for a worker to store outputs and to report, after the grace period of its task, in
+/// milliseconds.
 pub const STOP_EXTRA_MS: u64 = 2_000;
 /// Longest grace period of a worker that the leader waits for, in milliseconds.
 pub const STOP_GRACE_MS_MAX: u64 = 60 * 60 * 1_000;
-/// A training that lacks a site waits for so many lease TTLs before it takes the site from a later one.
+/// A training that lacks a site waits for so many lease TTLs before it takes the site from a later
+/// one.
 pub const SITE_WAIT_LEASES: u64 = 3;

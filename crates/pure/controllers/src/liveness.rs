@@ -11,16 +11,16 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use protobuf::Message as _;
 use raftgrid_proto::limits::HEARTBEAT_MAX_MS;
 use raftgrid_proto::v1::{
-    Command_oneof_kind, Deregister, Eligibility, LoadReport, Measurement, Node, NodeLoad, NodeRow, NodeStatus,
-    NodeStatusChange, RegisterNode,
+    Command_oneof_kind, Deregister, Eligibility, LoadReport, Measurement, Node, NodeLoad, NodeRow,
+    NodeStatus, NodeStatusChange, RegisterNode,
 };
 use raftgrid_state_machine::predicates::{is_unresponsive, overtaken};
 
 use crate::leases::Leases;
 use crate::limits::{
-    BURSTING_INTERVAL_MS_MIN, GONE_AFTER_MS, HEARTBEAT_BURST_MS, IDLE_HEARTBEAT_MS_PER_NODE, LOAD_REPORT_BYTES_MAX,
-    LOAD_REPORT_EVERY_MS, LOAD_REPORT_IDLE_MS, LOAD_STEP, LOADS_PER_REPORT_MAX, NODES_MAX, PENDING_HEARTBEATS_MAX,
-    RETRY_PAUSE_MS, SMALL_FLEET,
+    BURSTING_INTERVAL_MS_MIN, GONE_AFTER_MS, HEARTBEAT_BURST_MS, IDLE_HEARTBEAT_MS_PER_NODE,
+    LOAD_REPORT_BYTES_MAX, LOAD_REPORT_EVERY_MS, LOAD_REPORT_IDLE_MS, LOAD_STEP,
+    LOADS_PER_REPORT_MAX, NODES_MAX, PENDING_HEARTBEATS_MAX, RETRY_PAUSE_MS, SMALL_FLEET,
 };
 use crate::outbox::{Outbox, Subject};
 use crate::step_context::StepContext;
@@ -81,7 +81,8 @@ pub(crate) struct Liveness {
     pending: BTreeMap<u64, Pending>,
     confirmed: u64,
     next_load_report: Millis,
-    /// The last node of the last full load report. The next one begins after it, so that all nodes get their turn.
+    /// The last node of the last full load report. The next one begins after it, so that all nodes
+    /// get their turn.
     last_reported: String,
     /// Nodes that became reachable again, or whose load changed, since the scheduler last took this
     /// set.
@@ -133,7 +134,9 @@ impl Liveness {
 
     /// Returns the (CPU, memory) load from the last heartbeat.
     pub(crate) fn load(&self, node_id: &str) -> (f64, f64) {
-        self.contacts.get(node_id).map_or((0.0, 0.0), |contact| (contact.cpu_usage, contact.memory_usage))
+        self.contacts
+            .get(node_id)
+            .map_or((0.0, 0.0), |contact| (contact.cpu_usage, contact.memory_usage))
     }
 
     /// Returns the nodes that sent a heartbeat to this leader, with the time of the last one in
@@ -146,7 +149,12 @@ impl Liveness {
     }
 
     /// Stores a heartbeat until it can be answered. Returns `false` if the queue is full.
-    pub(crate) fn on_heartbeat(&mut self, context: &StepContext<'_>, ticket: u64, heartbeat: Heartbeat) -> bool {
+    pub(crate) fn on_heartbeat(
+        &mut self,
+        context: &StepContext<'_>,
+        ticket: u64,
+        heartbeat: Heartbeat,
+    ) -> bool {
         if self.pending.len() >= PENDING_HEARTBEATS_MAX {
             return false;
         }
@@ -189,23 +197,30 @@ impl Liveness {
         outbox: &mut Outbox,
         actions: &mut Vec<Action>,
     ) {
-        let (mut newcomers, mut gone) = (0, None);
+        let mut newcomers = 0;
+        let mut gone = None;
         for (ticket, pending) in std::mem::take(&mut self.pending) {
             let confirmed = ticket <= self.confirmed;
             let answer = match self.registration(context.view, &pending.heartbeat) {
-                Registration::Known if confirmed => Some(self.answer(context, leases, outbox, &pending)),
+                Registration::Known if confirmed => {
+                    Some(self.answer(context, leases, outbox, &pending))
+                }
                 Registration::Stale if confirmed => Some(revoke_all(context, &pending.heartbeat)),
                 Registration::Overtaken if confirmed => Some(refuse(Refusal::Overtaken)),
                 Registration::Deregistered if confirmed => Some(refuse(Refusal::Deregistered)),
-                Registration::Known | Registration::Stale | Registration::Overtaken | Registration::Deregistered => {
-                    None
-                }
+                Registration::Known
+                | Registration::Stale
+                | Registration::Overtaken
+                | Registration::Deregistered => None,
                 Registration::Needed => {
                     let is_new = !context.view.nodes.contains_key(&pending.heartbeat.node_id);
                     newcomers += usize::from(is_new);
                     // A newcomer beyond the limit takes the place of a node that is gone.
-                    let excess = (context.view.nodes.len() + newcomers).checked_sub(NODES_MAX + 1).filter(|_| is_new);
-                    let replaced = excess.map(|at| gone.get_or_insert_with(|| self.gone_nodes(context)).get(at));
+                    let excess = (context.view.nodes.len() + newcomers)
+                        .checked_sub(NODES_MAX + 1)
+                        .filter(|_| is_new);
+                    let replaced = excess
+                        .map(|at| gone.get_or_insert_with(|| self.gone_nodes(context)).get(at));
                     match replaced {
                         None => register(context.view, outbox, &pending.heartbeat),
                         Some(Some(node_id)) => deregister(context.view, outbox, node_id),
@@ -226,7 +241,8 @@ impl Liveness {
     /// from first comes first.
     fn gone_nodes(&self, context: &StepContext<'_>) -> Vec<String> {
         let is_gone = |row: &NodeRow| {
-            let (node, contact) = (row.get_node(), self.contacts.get(&row.get_node().node_id));
+            let node = row.get_node();
+            let contact = self.contacts.get(&row.get_node().node_id);
             node.status == NodeStatus::UNHEALTHY
                 && contact.is_some_and(|contact| contact.unresponsive(context))
                 && context.view.leases_of_node(&node.node_id).is_empty()
@@ -241,7 +257,11 @@ impl Liveness {
     fn registration(&self, view: &View, heartbeat: &Heartbeat) -> Registration {
         let Some(row) = view.nodes.get(&heartbeat.node_id) else {
             // A worker's last heartbeat can still be on its way when the worker deregisters.
-            return if heartbeat.incarnation == 0 { Registration::Needed } else { Registration::Deregistered };
+            return if heartbeat.incarnation == 0 {
+                Registration::Needed
+            } else {
+                Registration::Deregistered
+            };
         };
         if heartbeat.boot_nonce == 0 || heartbeat.boot_nonce == row.boot_nonce {
             return Registration::Known;
@@ -274,7 +294,8 @@ impl Liveness {
         if pending.heartbeat.node.as_ref().is_some_and(|node| node.gpus.len() > known_gpus) {
             register(context.view, outbox, &pending.heartbeat);
         }
-        let idle = pending.heartbeat.held.is_empty() && context.view.leases_of_node(node_id).is_empty();
+        let idle =
+            pending.heartbeat.held.is_empty() && context.view.leases_of_node(node_id).is_empty();
         let config = context.config;
         let interval = if idle { idle_interval(context, pending) } else { config.heartbeat_ms };
         if let Some(contact) = self.contacts.get_mut(node_id) {
@@ -292,8 +313,11 @@ impl Liveness {
             let Some(row) = context.view.nodes.get(&node_id) else { continue };
             let Some(contact) = self.contacts.get_mut(&node_id) else { continue };
             // An idle worker may notice an election only at its next heartbeat.
-            let extra_grace =
-                if row.open_tasks == 0 { idle_interval_max(context) - context.config.heartbeat_ms } else { 0 };
+            let extra_grace = if row.open_tasks == 0 {
+                idle_interval_max(context) - context.config.heartbeat_ms
+            } else {
+                0
+            };
             contact.last.get_or_insert(self.grace_until.max(context.now) + extra_grace);
             contact.note_tasks(context, row);
             if let Some(at) = contact.next_check(context) {
@@ -304,10 +328,15 @@ impl Liveness {
                 self.silence_timers.set(node_id, context.now + RETRY_PAUSE_MS);
                 continue;
             }
-            let Some((status, problem)) = contact.new_status(context, row.get_node()) else { continue };
+            let Some((status, problem)) = contact.new_status(context, row.get_node()) else {
+                continue;
+            };
             let subject = Subject::Node(node_id.clone());
             if outbox.is_free(&subject) {
-                outbox.put(subject, Command_oneof_kind::node_status_change(status_change(row, status, problem)));
+                outbox.put(
+                    subject,
+                    Command_oneof_kind::node_status_change(status_change(row, status, problem)),
+                );
             }
             // Retry until the row shows the new status. The proposal may be refused (for example,
             // because a disk is full) or lost.
@@ -321,7 +350,9 @@ impl Liveness {
         if now < self.next_load_report || !outbox.is_free(&Subject::Load) {
             return;
         }
-        let (mut report, mut bytes, last) = (LoadReport::default(), 0, self.last_reported.clone());
+        let mut report = LoadReport::default();
+        let mut bytes = 0;
+        let last = self.last_reported.clone();
         'full: for turn in [(Excluded(&last), Unbounded), (Unbounded, Included(&last))] {
             for (node_id, contact) in self.contacts.range_mut::<String, _>(turn) {
                 if !contact.needs_report(now) || !context.view.nodes.contains_key(node_id) {
@@ -352,7 +383,8 @@ impl Liveness {
 
     pub(crate) fn next_wake(&self, config: &Config) -> Option<Millis> {
         // Tickets are in order of arrival, so the first pending heartbeat is the oldest.
-        let oldest = self.pending.values().next().map(|pending| pending.arrived + quorum_timeout(config));
+        let oldest =
+            self.pending.values().next().map(|pending| pending.arrived + quorum_timeout(config));
         [oldest, self.silence_timers.next()].into_iter().flatten().min()
     }
 }
@@ -389,19 +421,23 @@ impl Contact {
         self.unknown_after(config).max(config.lease_ttl_ms)
     }
 
-    /// Returns whether the node's row can be removed. A cordoned or drained node stays, because its row has
-    /// that setting.
+    /// Returns whether the node's row can be removed. A cordoned or drained node stays, because its
+    /// row has that setting.
     fn is_gone(&self, context: &StepContext<'_>, row: &NodeRow) -> bool {
         let node = row.get_node();
         let is_kept = node.eligibility != Eligibility::ELIGIBLE || row.open_tasks > 0;
-        !is_kept && is_unresponsive(row) && self.last.is_some_and(|last| context.now >= last + GONE_AFTER_MS)
+        !is_kept
+            && is_unresponsive(row)
+            && self.last.is_some_and(|last| context.now >= last + GONE_AFTER_MS)
     }
 
     /// Returns the status and problem that the row should show, or `None` if the row is up to date.
     /// Missing heartbeats never improve a status.
     fn new_status(&self, context: &StepContext<'_>, node: &Node) -> Option<(NodeStatus, String)> {
         let unresponsive = self.unresponsive(context);
-        let gone = self.last.is_some_and(|last| context.now >= last + self.unhealthy_after(context.config));
+        let gone = self
+            .last
+            .is_some_and(|last| context.now >= last + self.unhealthy_after(context.config));
         let status = match node.status {
             NodeStatus::HEALTHY | NodeStatus::UNKNOWN if gone => NodeStatus::UNHEALTHY,
             NodeStatus::HEALTHY if unresponsive => NodeStatus::UNKNOWN,
@@ -424,8 +460,11 @@ impl Contact {
     /// Returns when missing heartbeats next change the node's status.
     fn next_check(&self, context: &StepContext<'_>) -> Option<Millis> {
         let last = self.last?;
-        let checks =
-            [self.unknown_at(context.config)?, last + self.unhealthy_after(context.config), last + GONE_AFTER_MS];
+        let checks = [
+            self.unknown_at(context.config)?,
+            last + self.unhealthy_after(context.config),
+            last + GONE_AFTER_MS,
+        ];
         checks.into_iter().filter(|at| *at > context.now).min()
     }
 
@@ -436,8 +475,10 @@ impl Contact {
         match self.reported {
             None => true,
             Some((at, cpu, memory)) => {
-                let load_changed = load_changed(cpu, self.cpu_usage) || load_changed(memory, self.memory_usage);
-                self.last.is_some_and(|last| last > at) && (load_changed || now >= at + LOAD_REPORT_IDLE_MS)
+                let load_changed =
+                    load_changed(cpu, self.cpu_usage) || load_changed(memory, self.memory_usage);
+                self.last.is_some_and(|last| last > at)
+                    && (load_changed || now >= at + LOAD_REPORT_IDLE_MS)
             }
         }
     }
@@ -452,8 +493,11 @@ fn register(view: &View, outbox: &mut Outbox, heartbeat: &Heartbeat) {
     let known = || view.nodes.get(&heartbeat.node_id).map(|row| row.get_node().clone());
     let mut node: Node = heartbeat.node.clone().or_else(known).unwrap_or_default();
     node.node_id = heartbeat.node_id.clone();
-    let mut register =
-        RegisterNode { boot_nonce: heartbeat.boot_nonce, generation: heartbeat.generation, ..RegisterNode::default() };
+    let mut register = RegisterNode {
+        boot_nonce: heartbeat.boot_nonce,
+        generation: heartbeat.generation,
+        ..RegisterNode::default()
+    };
     register.set_node(node);
     outbox.put(subject, Command_oneof_kind::register_node(register));
 }
@@ -462,7 +506,8 @@ fn register(view: &View, outbox: &mut Outbox, heartbeat: &Heartbeat) {
 fn deregister(view: &View, outbox: &mut Outbox, node_id: &str) {
     let subject = Subject::Node(node_id.to_owned());
     let Some(row) = view.nodes.get(node_id).filter(|_| outbox.is_free(&subject)) else { return };
-    let (node_id, incarnation) = (node_id.to_owned(), row.get_node().incarnation);
+    let node_id = node_id.to_owned();
+    let incarnation = row.get_node().incarnation;
     let command = Deregister { node_id, incarnation, ..Deregister::default() };
     outbox.put(subject, Command_oneof_kind::deregister(command));
 }
@@ -503,23 +548,27 @@ fn quorum_timeout(config: &Config) -> Millis {
     config.lease_ttl_ms / 3
 }
 
-/// Returns the longest heartbeat interval of idle workers. It grows with the number of nodes, to limit the
-/// leader's load.
+/// Returns the longest heartbeat interval of idle workers. It grows with the number of nodes, to
+/// limit the leader's load.
 fn idle_interval_max(context: &StepContext<'_>) -> Millis {
     let nodes = context.view.nodes.len();
     let grown = if nodes <= SMALL_FLEET { 0 } else { nodes as u64 * IDLE_HEARTBEAT_MS_PER_NODE };
     grown.min(HEARTBEAT_MAX_MS).max(context.config.heartbeat_ms)
 }
 
-/// Returns the time from an idle worker's heartbeat to its next one. The name of the node decides its burst,
-/// because all workers send a heartbeat at once after an election.
+/// Returns the time from an idle worker's heartbeat to its next one. The name of the node decides
+/// its burst, because all workers send a heartbeat at once after an election.
 fn idle_interval(context: &StepContext<'_>, pending: &Pending) -> Millis {
     let longest = idle_interval_max(context);
     if longest < BURSTING_INTERVAL_MS_MIN {
         return longest;
     }
     let bursts = longest / HEARTBEAT_BURST_MS - 1;
-    let burst = pending.heartbeat.node_id.bytes().fold(0, |hash, byte| (hash * 257 + u64::from(byte)) % bursts);
+    let burst = pending
+        .heartbeat
+        .node_id
+        .bytes()
+        .fold(0, |hash, byte| (hash * 257 + u64::from(byte)) % bursts);
     let period = bursts * HEARTBEAT_BURST_MS;
     // A heartbeat that comes just before its burst waits for the next one.
     HEARTBEAT_BURST_MS + period - (pending.arrived + burst * HEARTBEAT_BURST_MS) % period

@@ -5,17 +5,18 @@
 //! was accepted and the subject's row changed. Without a row change, it becomes free `SETTLE_MS`
 //! after an accepted proposal and `RETRY_PAUSE_MS` after a refused or lost one.
 //!
-//! Each command gets a premise, which says what the controllers saw of its subject. The state
+//! Each command gets a precondition, which says what the controllers saw of its subject. The state
 //! machine refuses the command if that has changed. So late and duplicate proposals are harmless.
 
 use std::collections::BTreeMap;
 
 use protobuf::Message;
-use raftgrid_proto::v1::{Command, Command_oneof_kind, CommandReply, Outcome, Premise};
-use raftgrid_state_machine::{frees_space, premise};
+use raftgrid_proto::v1::{Command, Command_oneof_kind, CommandReply, Outcome, Precondition};
+use raftgrid_state_machine::{frees_space, precondition};
 
 use crate::limits::{
-    BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, PROPOSAL_ANSWER_MS, PROPOSALS_MAX, RETRY_PAUSE_MS, SETTLE_MS,
+    BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, PROPOSAL_ANSWER_MS, PROPOSALS_MAX, RETRY_PAUSE_MS,
+    SETTLE_MS,
 };
 use crate::timers::Timers;
 use crate::types::{Action, Millis};
@@ -127,13 +128,19 @@ impl Outbox {
     }
 
     /// Like `put`, for a decision that also rests on another row than the subject's.
-    pub(crate) fn put_given(&mut self, subject: Subject, given: Premise, kind: Command_oneof_kind) {
+    pub(crate) fn put_given(
+        &mut self,
+        subject: Subject,
+        given: Precondition,
+        kind: Command_oneof_kind,
+    ) {
         self.take(&subject);
-        self.singles.push((subject, Command { premises: vec![given].into(), ..command(kind) }));
+        self.singles
+            .push((subject, Command { preconditions: vec![given].into(), ..command(kind) }));
     }
 
-    /// Adds commands that must form one proposal of their own, in this order. Each gets the premise
-    /// of the subject, so only the last one may change what the premise says.
+    /// Adds commands that must form one proposal of their own, in this order. Each gets the
+    /// precondition of the subject, so only the last one may change what the precondition says.
     pub(crate) fn put_batch(&mut self, subject: Subject, kinds: Vec<Command_oneof_kind>) {
         self.take(&subject);
         self.batches.push((subject, kinds.into_iter().map(command).collect()));
@@ -221,26 +228,29 @@ impl Outbox {
         self.release_times.next()
     }
 
-    /// Turns the added commands into `Propose` actions. `view` is the one that they were decided on.
+    /// Turns the added commands into `Propose` actions. `view` is the one that they were decided
+    /// on.
     pub(crate) fn flush(&mut self, now: Millis, view: &View, actions: &mut Vec<Action>) {
         let mut ready = Vec::new();
         for (subject, mut commands) in std::mem::take(&mut self.batches) {
-            commands.iter_mut().for_each(|command| add_premise(view, &subject, command));
+            commands.iter_mut().for_each(|command| add_precondition(view, &subject, command));
             ready.push(Proposal { subjects: vec![(subject, commands.len())], commands });
         }
         let mut subjects = Vec::new();
         let mut commands: Vec<Command> = Vec::new();
         let mut bytes = 0;
         for (subject, mut command) in std::mem::take(&mut self.singles) {
-            add_premise(view, &subject, &mut command);
+            add_precondition(view, &subject, &mut command);
             let size = command.compute_size() as usize;
             // A full disk refuses a whole proposal, unless all of its commands free space.
-            let differs = commands.last().is_some_and(|last| frees_space(last) != frees_space(&command));
+            let differs =
+                commands.last().is_some_and(|last| frees_space(last) != frees_space(&command));
             if differs
                 || commands.len() == BATCH_COMMANDS_MAX
                 || (!commands.is_empty() && bytes + size > BATCH_BYTES_MAX)
             {
-                let (subjects, commands) = (std::mem::take(&mut subjects), std::mem::take(&mut commands));
+                let subjects = std::mem::take(&mut subjects);
+                let commands = std::mem::take(&mut commands);
                 ready.push(Proposal { subjects, commands });
                 bytes = 0;
             }
@@ -269,27 +279,42 @@ fn command(kind: Command_oneof_kind) -> Command {
     Command { kind: Some(kind), ..Command::default() }
 }
 
-fn add_premise(view: &View, subject: &Subject, command: &mut Command) {
-    if let Some(premise) = command.kind.as_ref().and_then(|kind| premise_of(view, subject, kind)) {
-        command.premises.push(premise);
+fn add_precondition(view: &View, subject: &Subject, command: &mut Command) {
+    if let Some(precondition) =
+        command.kind.as_ref().and_then(|kind| precondition_of(view, subject, kind))
+    {
+        command.preconditions.push(precondition);
     }
 }
 
-/// Returns the premise of a command about `subject`. `None`: the command needs none, for the reason
-/// that its arm gives.
-fn premise_of(view: &View, subject: &Subject, kind: &Command_oneof_kind) -> Option<Premise> {
+/// Returns the precondition of a command about `subject`. `None`: the command needs none, for the
+/// reason that its arm gives.
+fn precondition_of(
+    view: &View,
+    subject: &Subject,
+    kind: &Command_oneof_kind,
+) -> Option<Precondition> {
     match subject {
-        Subject::Task(task) => Some(premise::task(*task, view.tasks.get(task))),
-        Subject::Node(node_id) => Some(premise::node(node_id, view.nodes.get(node_id))),
+        Subject::Task(task) => Some(precondition::task(*task, view.tasks.get(task))),
+        Subject::Node(node_id) => Some(precondition::node(node_id, view.nodes.get(node_id))),
         Subject::Job(job) => {
             let row = view.jobs.get(job).map(|job| &job.row);
-            Some(if allows_progress(kind) { premise::job_phase(*job, row) } else { premise::job(*job, row) })
+            Some(if allows_progress(kind) {
+                precondition::job_phase(*job, row)
+            } else {
+                precondition::job(*job, row)
+            })
         }
-        Subject::Artifact(id) => Some(premise::artifact(*id, view.removal.get(id).map(|(_, revision)| *revision))),
-        Subject::KvLease(lease) => Some(premise::kv_lease(*lease, view.kv_leases.get(lease).copied())),
+        Subject::Artifact(id) => {
+            Some(precondition::artifact(*id, view.removal.get(id).map(|(_, revision)| *revision)))
+        }
+        Subject::KvLease(lease) => {
+            Some(precondition::kv_lease(*lease, view.kv_leases.get(lease).copied()))
+        }
         // FireSchedule names the generation of the schedule.
         Subject::Schedule(_) => None,
-        // DeleteEnded passes over a job that has run again, so that one job can't hold up the others.
+        // DeleteEnded passes over a job that has run again, so that one job can't hold up the
+        // others.
         Subject::Retention => None,
         // These commands are right in every later state.
         Subject::Unresolved(_) | Subject::KvHistory | Subject::Load => None,
@@ -298,7 +323,7 @@ fn premise_of(view: &View, subject: &Subject, kind: &Command_oneof_kind) -> Opti
 
 /// Returns whether the command stays right while its job makes progress. Such a command names its
 /// round, its leases or its elements, and its handler checks them. A busy job changes too often for
-/// a stricter premise.
+/// a stricter precondition.
 fn allows_progress(kind: &Command_oneof_kind) -> bool {
     matches!(
         kind,
@@ -314,7 +339,9 @@ fn allows_progress(kind: &Command_oneof_kind) -> bool {
 
 fn verdict_from(reply: &CommandReply) -> Verdict {
     match reply.outcome {
-        Outcome::OK | Outcome::EXISTING | Outcome::DUPLICATE | Outcome::OFFERED => Verdict::Accepted,
+        Outcome::OK | Outcome::EXISTING | Outcome::DUPLICATE | Outcome::OFFERED => {
+            Verdict::Accepted
+        }
         Outcome::NOT_FOUND
         | Outcome::ALREADY_EXISTS
         | Outcome::STALE_LEASE
@@ -356,7 +383,8 @@ mod tests {
     fn singles_share_proposals_of_at_most_64() {
         let mut outbox = Outbox::new(0);
         for task in 0..130 {
-            outbox.put(Subject::Task(task), Command_oneof_kind::expire_lease(ExpireLease::default()));
+            outbox
+                .put(Subject::Task(task), Command_oneof_kind::expire_lease(ExpireLease::default()));
         }
         assert_eq!(flush(&mut outbox), vec![(1, 64), (2, 64), (3, 2)]);
     }
@@ -394,7 +422,11 @@ mod tests {
         assert!(!outbox.wake(PROPOSAL_ANSWER_MS - 1));
         assert!(outbox.wake(PROPOSAL_ANSWER_MS));
         assert!(subjects.iter().all(|subject| outbox.is_free(subject)));
-        assert_eq!(outbox.on_replies(PROPOSAL_ANSWER_MS, 1, None), vec![], "a late answer is ignored");
+        assert_eq!(
+            outbox.on_replies(PROPOSAL_ANSWER_MS, 1, None),
+            vec![],
+            "a late answer is ignored"
+        );
     }
 
     #[test]
@@ -415,7 +447,8 @@ mod tests {
     #[test]
     fn an_accepted_proposal_frees_its_subject_when_the_row_changed() {
         let mut outbox = Outbox::new(0);
-        let (early, late) = (Subject::Task(1), Subject::Task(2));
+        let early = Subject::Task(1);
+        let late = Subject::Task(2);
         outbox.put(early.clone(), start());
         outbox.put(late.clone(), start());
         flush(&mut outbox);
@@ -434,7 +467,11 @@ mod tests {
         let mut outbox = Outbox::new(0);
         outbox.put_batch(Subject::Job(1), vec![start(), start()]);
         flush(&mut outbox);
-        let refused = CommandReply { outcome: Outcome::STALE, message: "late".into(), ..CommandReply::default() };
+        let refused = CommandReply {
+            outcome: Outcome::STALE,
+            message: "late".into(),
+            ..CommandReply::default()
+        };
         let verdicts = outbox.on_replies(0, 1, Some(vec![CommandReply::default(), refused]));
         assert_eq!(verdicts, vec![(Subject::Job(1), Verdict::Refused("STALE: late".into()))]);
     }

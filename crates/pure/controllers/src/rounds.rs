@@ -1,13 +1,14 @@
 //! Aggregates sealed rounds and commits their models. Requests Aggregate; proposes CommitModel
-//! together with the assignments of the next round, and then requests Checkpoint. After repeated failures it proposes FailJob,
-//! which pauses the job, or fails it if its data are the cause.
+//! together with the assignments of the next round, and then requests Checkpoint. After repeated
+//! failures it proposes FailJob, which pauses the job, or fails it if its data are the cause.
 
 use std::collections::BTreeMap;
 
 use raftgrid_proto::v1::{Command_oneof_kind, CommitModel, JobPhase, RoundPhase};
 
 use crate::limits::{
-    AGGREGATE_ANSWER_MS, AGGREGATE_DATA_ERRORS_MAX, AGGREGATE_FAILURES_MAX, AGGREGATE_PAUSE_MS, AGGREGATE_PAUSE_MS_MAX,
+    AGGREGATE_ANSWER_MS, AGGREGATE_DATA_ERRORS_MAX, AGGREGATE_FAILURES_MAX, AGGREGATE_PAUSE_MS,
+    AGGREGATE_PAUSE_MS_MAX,
 };
 use crate::liveness::Liveness;
 use crate::outbox::{Outbox, Subject, Verdict};
@@ -68,7 +69,10 @@ impl Rounds {
     /// Returns why the round that this trainer waits for isn't committed, if that has failed.
     pub(crate) fn explain(&self, view: &View, task_id: &str) -> Option<Explanation> {
         let (_, row) = view.task_by_id(task_id).filter(|(_, row)| row.open_epoch != 0)?;
-        let aggregation = self.aggregations.get(&row.job_sequence).filter(|aggregation| aggregation.failures > 0)?;
+        let aggregation = self
+            .aggregations
+            .get(&row.job_sequence)
+            .filter(|aggregation| aggregation.failures > 0)?;
         Some(Explanation { summary: aggregation.reason.clone(), ..Explanation::default() })
     }
 
@@ -91,9 +95,13 @@ impl Rounds {
         outbox: &mut Outbox,
         actions: &mut Vec<Action>,
     ) {
-        let (now, view) = (context.now, context.view);
+        let now = context.now;
+        let view = context.view;
         self.aggregations.retain(|job, aggregation| {
-            let is_sealed = view.jobs.get(job).is_some_and(|view| sealed_round(view) == Some(aggregation.round));
+            let is_sealed = view
+                .jobs
+                .get(job)
+                .is_some_and(|view| sealed_round(view) == Some(aggregation.round));
             if let Stage::Committing { commit, .. } = &aggregation.stage
                 && !is_sealed
                 && !commit.update_parts.is_empty()
@@ -104,19 +112,23 @@ impl Rounds {
         });
         for (sequence, job) in view.driven_jobs() {
             let Some(round) = sealed_round(job) else { continue };
-            let aggregation = self.aggregations.entry(sequence).or_insert_with(|| Aggregation::new(now, round));
+            let aggregation =
+                self.aggregations.entry(sequence).or_insert_with(|| Aggregation::new(now, round));
             aggregation.step(now, job, actions);
             let subject = Subject::Job(sequence);
             if !outbox.is_free(&subject) {
                 continue;
             }
             if let Some(phase) = aggregation.gives_up() {
-                let reason = format!("round {} cannot be committed: {}", round + 1, aggregation.reason);
+                let reason =
+                    format!("round {} cannot be committed: {}", round + 1, aggregation.reason);
                 outbox.put(subject, fail(&job.row.get_job().job_id, phase, &reason));
             } else if let Stage::Committing { commit, proposed } = &mut aggregation.stage {
                 *proposed = true;
                 let mut commands = vec![Command_oneof_kind::commit_model(commit.as_ref().clone())];
-                let next = job.head().and_then(|closed| shards::plan_next(context, liveness, sequence, job, closed));
+                let next = job
+                    .head()
+                    .and_then(|closed| shards::plan_next(context, liveness, sequence, job, closed));
                 commands.extend(next.map(Command_oneof_kind::assign_shards));
                 outbox.put_batch(subject, commands);
             }
@@ -124,11 +136,12 @@ impl Rounds {
     }
 
     pub(crate) fn next_wake(&self) -> Option<Millis> {
-        let waiting = self.aggregations.values().filter_map(|aggregation| match aggregation.stage {
-            Stage::Waiting(until) if aggregation.gives_up().is_none() => Some(until),
-            Stage::Requested(until) => Some(until),
-            Stage::Waiting(_) | Stage::Committing { .. } => None,
-        });
+        let waiting =
+            self.aggregations.values().filter_map(|aggregation| match aggregation.stage {
+                Stage::Waiting(until) if aggregation.gives_up().is_none() => Some(until),
+                Stage::Requested(until) => Some(until),
+                Stage::Waiting(_) | Stage::Committing { .. } => None,
+            });
         waiting.min()
     }
 }
@@ -154,7 +167,8 @@ impl Aggregation {
         }
         self.failures = self.failures.saturating_add(1);
         self.reason = error.to_string();
-        let pause = AGGREGATE_PAUSE_MS.saturating_mul(u64::from(self.failures)).min(AGGREGATE_PAUSE_MS_MAX);
+        let pause =
+            AGGREGATE_PAUSE_MS.saturating_mul(u64::from(self.failures)).min(AGGREGATE_PAUSE_MS_MAX);
         self.stage = Stage::Waiting(now + pause);
     }
 
@@ -172,9 +186,14 @@ impl Aggregation {
 
     fn step(&mut self, now: Millis, job: &JobView, actions: &mut Vec<Action>) {
         match self.stage {
-            Stage::Waiting(due) | Stage::Requested(due) if due <= now && self.gives_up().is_none() => {
+            Stage::Waiting(due) | Stage::Requested(due)
+                if due <= now && self.gives_up().is_none() =>
+            {
                 self.stage = Stage::Requested(now + AGGREGATE_ANSWER_MS);
-                actions.push(Action::Aggregate { job_id: job.row.get_job().job_id.clone(), round: self.round });
+                actions.push(Action::Aggregate {
+                    job_id: job.row.get_job().job_id.clone(),
+                    round: self.round,
+                });
             }
             Stage::Waiting(_) | Stage::Requested(_) | Stage::Committing { .. } => {}
         }

@@ -9,7 +9,9 @@ use std::collections::BTreeMap;
 use raftgrid_proto::v1::{CatchUp, Command_oneof_kind, FireSchedule, ScheduleRow};
 
 use crate::cron::Cron;
-use crate::limits::{CATCH_UP_TICKS_MAX, RETRY_PAUSE_MS, SCHEDULES_PER_STEP_MAX, TICK_LATE_MS, TICKS_COUNTED_MAX};
+use crate::limits::{
+    CATCH_UP_TICKS_MAX, RETRY_PAUSE_MS, SCHEDULES_PER_STEP_MAX, TICK_LATE_MS, TICKS_COUNTED_MAX,
+};
 use crate::outbox::{Outbox, Subject};
 use crate::step_context::StepContext;
 use crate::timers::Timers;
@@ -69,8 +71,11 @@ impl Schedules {
             // Retry until the row shows the tick.
             self.next.set(id.clone(), cluster_ms + RETRY_PAUSE_MS);
             let subject = Subject::Schedule(id.clone());
-            let (Some(row), Some(cron)) = (context.view.schedules.get(&id), self.cron(&id)) else { continue };
-            if let Some(due) = due_tick(row, cron, cluster_ms).filter(|_| outbox.is_free(&subject)) {
+            let (Some(row), Some(cron)) = (context.view.schedules.get(&id), self.cron(&id)) else {
+                continue;
+            };
+            if let Some(due) = due_tick(row, cron, cluster_ms).filter(|_| outbox.is_free(&subject))
+            {
                 outbox.put(subject, fire(row, &due));
             }
         }
@@ -96,7 +101,8 @@ fn fire(row: &ScheduleRow, due: &Due) -> Command_oneof_kind {
 fn due_tick(row: &ScheduleRow, cron: &Cron, cluster_ms: u64) -> Option<Due> {
     let schedule = row.get_schedule();
     let mut ticks = std::collections::VecDeque::new();
-    let (mut at, mut counted) = (schedule.last_tick_ms, 0_u64);
+    let mut at = schedule.last_tick_ms;
+    let mut counted = 0_u64;
     while let Some(tick) = cron.next(at).filter(|tick| *tick <= cluster_ms) {
         if counted as usize == TICKS_COUNTED_MAX {
             // There was no leader for a very long time. Ticks older than a day are not counted one
@@ -115,7 +121,8 @@ fn due_tick(row: &ScheduleRow, cron: &Cron, cluster_ms: u64) -> Option<Due> {
             ticks.pop_front();
         }
     }
-    let (oldest, newest) = (*ticks.front()?, *ticks.back()?);
+    let oldest = *ticks.front()?;
+    let newest = *ticks.back()?;
     let before = |kept: usize| counted.saturating_sub(kept as u64);
     let late = cluster_ms.saturating_sub(newest) > TICK_LATE_MS;
     Some(match schedule.catch_up {
@@ -141,12 +148,18 @@ mod tests {
 
     #[test]
     fn missed_ticks_follow_the_catch_up_policy() {
-        let tick = |minutes: u64, skip, passed| Some(Due { tick_ms: (100 + minutes) * MINUTE, skip, passed });
+        let tick = |minutes: u64, skip, passed| {
+            Some(Due { tick_ms: (100 + minutes) * MINUTE, skip, passed })
+        };
         for catch_up in [CatchUp::CATCH_UP_NONE, CatchUp::CATCH_UP_LAST, CatchUp::CATCH_UP_ALL] {
             assert_eq!(due(catch_up, 0, 59_999), None);
             assert_eq!(due(catch_up, 1, 5), tick(1, false, 0), "fired on time");
         }
-        assert_eq!(due(CatchUp::CATCH_UP_NONE, 5, 5), tick(5, false, 4), "only the newest is on time");
+        assert_eq!(
+            due(CatchUp::CATCH_UP_NONE, 5, 5),
+            tick(5, false, 4),
+            "only the newest is on time"
+        );
         assert_eq!(due(CatchUp::CATCH_UP_LAST, 5, 5), tick(5, false, 4));
         assert_eq!(due(CatchUp::CATCH_UP_ALL, 5, 5), tick(1, false, 0), "the oldest first");
         assert_eq!(due(CatchUp::CATCH_UP_ALL, 150, 5), tick(51, false, 50), "only the newest 100");

@@ -9,27 +9,29 @@
 //!
 //! If the job has sites, only the trainers at a shard's site can get it.
 //!
-//! A shard gets a further trainer if its node is lost, or if it is `overdue`. An offered gradient is
-//! withdrawn when the lease of its holder ends. In a sealed round, the sum notices that.
+//! A shard gets a further trainer if its node is lost, or if it is `stragglers`. An offered
+//! gradient is withdrawn when the lease of its holder ends. In a sealed round, the sum notices
+//! that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use protobuf::RepeatedField;
 use raftgrid_proto::sites;
 use raftgrid_proto::v1::{
-    AssignShards, AssignmentRow, Command_oneof_kind, JobPhase, NodeStatus, Phase, RoundPhase, SealRound,
-    ShardAssignment, Task, TaskRow, TrainSpec, WithdrawGradient,
+    AssignShards, AssignmentRow, Command_oneof_kind, JobPhase, NodeStatus, Phase, RoundPhase,
+    SealRound, ShardAssignment, Task, TaskRow, TrainSpec, WithdrawGradient,
 };
 use raftgrid_state_machine::{PLATFORM, RoundPolicy, WITHDRAWN};
 
 use crate::limits::{ASSIGNMENTS_PER_COMMAND_MAX, FIRST_ROUND_WAIT_MS, REFUSED_WAIT_MS};
 use crate::liveness::Liveness;
 use crate::outbox::{Outbox, Subject};
-use crate::overdue::{
-    Arrivals, Progress, first_step_overdue_at, has_delayed, overdue_at, replayed_at, skips_round, with_several_steps,
-};
 use crate::step_context::StepContext;
 use crate::stop_commands::fail;
+use crate::stragglers::{
+    Arrivals, Progress, first_step_straggles_at, has_delayed, replayed_at, skips_round,
+    straggles_at, with_several_steps,
+};
 use crate::types::Millis;
 use crate::verify::wants_verify;
 use crate::view::{JobView, RoundView, View};
@@ -57,7 +59,8 @@ impl Trainer<'_> {
     /// Counts the shard as unfinished work, and returns its assignment.
     fn take(&mut self, shard: u32, verify: bool) -> ShardAssignment {
         self.unfinished += 1;
-        let (task_id, epoch) = (self.task_id.to_owned(), self.epoch);
+        let task_id = self.task_id.to_owned();
+        let epoch = self.epoch;
         ShardAssignment { shard, task_id, epoch, verify, ..ShardAssignment::default() }
     }
 }
@@ -89,17 +92,21 @@ impl Shards {
         liveness: &Liveness,
         outbox: &mut Outbox,
     ) -> Option<Millis> {
-        let (now, view) = (context.now, context.view);
+        let now = context.now;
+        let view = context.view;
         self.waiting_since.retain(|job, _| view.jobs.contains_key(job));
         self.progress.forget_ended_jobs(view);
         // A job that is resumed waits again for other trainers.
-        self.refused_since
-            .retain(|job, _| view.jobs.get(job).is_some_and(|job| job.row.get_job().phase == JobPhase::JOB_RUNNING));
+        self.refused_since.retain(|job, _| {
+            view.jobs.get(job).is_some_and(|job| job.row.get_job().phase == JobPhase::JOB_RUNNING)
+        });
         let mut wake: Option<Millis> = None;
         for (sequence, job) in view.driven_jobs() {
             let Some(head) = job.head() else { continue };
             let policy = RoundPolicy::from_job(&job.row);
-            if job.row.get_job().phase != JobPhase::JOB_RUNNING || head.row.phase != RoundPhase::ROUND_OPEN {
+            if job.row.get_job().phase != JobPhase::JOB_RUNNING
+                || head.row.phase != RoundPhase::ROUND_OPEN
+            {
                 continue;
             }
             let subject = Subject::Job(sequence);
@@ -122,17 +129,20 @@ impl Shards {
             count_unfinished(view, head, &mut trainers);
             let mut plan = plan_open(context, liveness, job, head, &policy, &mut trainers);
             if plan.assignments.is_empty() {
-                let overdue = plan_overdue(context, job, head, arrivals, &mut trainers);
-                plan.assignments = overdue.assignments;
-                plan.next_check = [plan.next_check, overdue.next_check].into_iter().flatten().min();
+                let stragglers = plan_stragglers(context, job, head, arrivals, &mut trainers);
+                plan.assignments = stragglers.assignments;
+                plan.next_check =
+                    [plan.next_check, stragglers.next_check].into_iter().flatten().min();
             }
             if let Some(command) = assign_shards(job, head.row.round, plan.assignments) {
                 outbox.put(subject, Command_oneof_kind::assign_shards(command));
                 continue;
             }
             if are_sites_away(context, job, sequence, head, &policy, &trainers) {
-                let (job_id, round) = (job.row.get_job().job_id.clone(), head.row.round);
-                let seal = SealRound { job_id, round, sites_are_away: true, ..SealRound::default() };
+                let job_id = job.row.get_job().job_id.clone();
+                let round = head.row.round;
+                let seal =
+                    SealRound { job_id, round, sites_are_away: true, ..SealRound::default() };
                 outbox.put(subject, Command_oneof_kind::seal_round(seal));
                 continue;
             }
@@ -146,7 +156,12 @@ impl Shards {
         wake
     }
 
-    fn give_up_at(&mut self, now: Millis, job: u64, refused_by_all: Option<u32>) -> Option<(u32, Millis)> {
+    fn give_up_at(
+        &mut self,
+        now: Millis,
+        job: u64,
+        refused_by_all: Option<u32>,
+    ) -> Option<(u32, Millis)> {
         let Some(shard) = refused_by_all else {
             self.refused_since.remove(&job);
             return None;
@@ -165,7 +180,11 @@ impl Shards {
         ready: usize,
     ) -> Option<Millis> {
         let head = job.head()?;
-        if head.row.round > 0 || !head.assignments.is_empty() || !head.submitted.is_empty() || ready == 0 {
+        if head.row.round > 0
+            || !head.assignments.is_empty()
+            || !head.submitted.is_empty()
+            || ready == 0
+        {
             self.waiting_since.remove(&sequence);
             return None;
         }
@@ -184,7 +203,8 @@ pub(crate) fn plan_next(
     job: &JobView,
     closed: &RoundView,
 ) -> Option<AssignShards> {
-    let (policy, round) = (RoundPolicy::from_job(&job.row), closed.row.round + 1);
+    let policy = RoundPolicy::from_job(&job.row);
+    let round = closed.row.round + 1;
     if round >= policy.rounds {
         return None;
     }
@@ -192,7 +212,7 @@ pub(crate) fn plan_next(
     let train = job.row.get_job().get_spec().get_train();
     // Trainers that did not finish the closed round are still working on it.
     count_unfinished(context.view, closed, &mut trainers);
-    // A trainer that hangs skips a round. Otherwise every round would be overdue, and that would
+    // A trainer that hangs skips a round. Otherwise every round would be late, and that would
     // soon be their usual time.
     let is_timely = |trainer: &Trainer<'_>| !has_delayed(context, job, closed, trainer.task_id);
     if trainers.iter().any(is_timely) {
@@ -205,15 +225,16 @@ pub(crate) fn plan_next(
         assignments.push(assign(&mut trainers, shard, false, |_| true)?);
     }
     let verified = assignments.iter().filter(|first| wants_verify(train, job, round, first.shard));
-    let owners: Vec<(u32, Owner)> = verified.map(|first| (first.shard, new_owner(&trainers, first))).collect();
+    let owners: Vec<(u32, Owner)> =
+        verified.map(|first| (first.shard, new_owner(&trainers, first))).collect();
     for (shard, owner) in owners {
         assignments.extend(assign_elsewhere(&empty, &mut trainers, shard, &owner));
     }
     assign_shards(job, round, assignments)
 }
 
-/// Returns whether the round has its minimum, and no trainer can compute one of its missing shards. It
-/// waits for trainers that start for the first time since the job began or was resumed.
+/// Returns whether the round has its minimum, and no trainer can compute one of its missing shards.
+/// It waits for trainers that start for the first time since the job began or was resumed.
 fn are_sites_away(
     context: &StepContext<'_>,
     job: &JobView,
@@ -227,7 +248,8 @@ fn are_sites_away(
         return false;
     }
     let is_first = |row: &TaskRow| row.user_failures == 0 && row.infrastructure_failures == 0;
-    let is_starting = |(_, row): (u64, &TaskRow)| row.open_epoch != 0 && !row.ready && is_first(row);
+    let is_starting =
+        |(_, row): (u64, &TaskRow)| row.open_epoch != 0 && !row.ready && is_first(row);
     if context.view.tasks_of_job(sequence).any(is_starting) {
         return false;
     }
@@ -236,7 +258,10 @@ fn are_sites_away(
 }
 
 fn withdraw_lost(view: &View, job: &JobView, head: &RoundView) -> Option<WithdrawGradient> {
-    let lost = head.submitted.values().find(|row| row.has_holder() && !view.lease_is_open(&row.task_id, row.epoch))?;
+    let lost = head
+        .submitted
+        .values()
+        .find(|row| row.has_holder() && !view.lease_is_open(&row.task_id, row.epoch))?;
     Some(WithdrawGradient {
         job_id: job.row.get_job().job_id.clone(),
         round: lost.round,
@@ -247,7 +272,11 @@ fn withdraw_lost(view: &View, job: &JobView, head: &RoundView) -> Option<Withdra
     })
 }
 
-fn assign_shards(job: &JobView, round: u64, mut assignments: Vec<ShardAssignment>) -> Option<AssignShards> {
+fn assign_shards(
+    job: &JobView,
+    round: u64,
+    mut assignments: Vec<ShardAssignment>,
+) -> Option<AssignShards> {
     if assignments.is_empty() {
         return None;
     }
@@ -264,12 +293,16 @@ fn assign_shards(job: &JobView, round: u64, mut assignments: Vec<ShardAssignment
 /// Returns the job's trainers that can take assignments, ordered by sequence, with no work counted
 /// yet. Trainers on nodes quarantined for the job are included only if there are no others.
 fn trainers<'a>(context: &StepContext<'a>, liveness: &Liveness, job: u64) -> Vec<Trainer<'a>> {
-    let Some(job_row) = context.view.jobs.get(&job).map(|job| job.row.get_job()) else { return Vec::new() };
+    let Some(job_row) = context.view.jobs.get(&job).map(|job| job.row.get_job()) else {
+        return Vec::new();
+    };
     let train = job_row.get_spec().get_train();
     let mut trainers: Vec<Trainer<'a>> = context
         .view
         .tasks_of_job(job)
-        .filter(|(_, row)| row.open_epoch != 0 && row.ready && row.get_task().phase != Phase::PHASE_STOPPING)
+        .filter(|(_, row)| {
+            row.open_epoch != 0 && row.ready && row.get_task().phase != Phase::PHASE_STOPPING
+        })
         .filter(|(_, row)| on_healthy_node(context, liveness, row))
         .map(|(sequence, row)| Trainer {
             sequence,
@@ -282,7 +315,9 @@ fn trainers<'a>(context: &StepContext<'a>, liveness: &Liveness, job: u64) -> Vec
             train,
         })
         .collect();
-    let trusted = |trainer: &Trainer<'_>| !job_row.quarantined_nodes.iter().any(|node| node == trainer.node_id);
+    let trusted = |trainer: &Trainer<'_>| {
+        !job_row.quarantined_nodes.iter().any(|node| node == trainer.node_id)
+    };
     if train.sites.is_empty() && trainers.iter().any(trusted) {
         trainers.retain(trusted);
     }
@@ -293,20 +328,30 @@ fn trainers<'a>(context: &StepContext<'a>, liveness: &Liveness, job: u64) -> Vec
 /// heartbeat would get all shards of a round.
 fn on_healthy_node(context: &StepContext<'_>, liveness: &Liveness, row: &TaskRow) -> bool {
     let node_id = row.get_task().get_assigned_node_id();
-    let healthy = context.view.nodes.get(node_id).is_some_and(|node| node.get_node().status == NodeStatus::HEALTHY);
+    let healthy = context
+        .view
+        .nodes
+        .get(node_id)
+        .is_some_and(|node| node.get_node().status == NodeStatus::HEALTHY);
     healthy && liveness.lost_at(context, node_id).is_some_and(|at| context.now < at)
 }
 
 fn reject(head: &RoundView, job: &JobView, shard: u32) -> Command_oneof_kind {
     let round = head.row.round;
     let refused = head.submitted.get(&shard).and_then(|submitted| submitted.refused.last());
-    let (node_id, reason) = refused.map(|one| (one.node_id.as_str(), one.reason.as_str())).unwrap_or_default();
+    let (node_id, reason) =
+        refused.map(|one| (one.node_id.as_str(), one.reason.as_str())).unwrap_or_default();
     // Other machines can continue the job, other data can't.
     let (phase, hint) = match refused {
-        Some(refused) if refused.outcome == PLATFORM => (JobPhase::JOB_PAUSED, "no other trainer is in reach"),
-        _ => (JobPhase::JOB_REJECTED, "check the script's gradients, or try a smaller learning rate"),
+        Some(refused) if refused.outcome == PLATFORM => {
+            (JobPhase::JOB_PAUSED, "no other trainer is in reach")
+        }
+        _ => {
+            (JobPhase::JOB_REJECTED, "check the script's gradients, or try a smaller learning rate")
+        }
     };
-    let reason = format!("round {} shard {shard} was refused on {node_id} ({reason}); {hint}", round + 1);
+    let reason =
+        format!("round {} shard {shard} was refused on {node_id} ({reason}); {hint}", round + 1);
     fail(&job.row.get_job().job_id, phase, &reason)
 }
 
@@ -318,19 +363,28 @@ struct Owner {
 
 /// Returns the assignments that a trainer is working on, ordered by shard.
 fn live_assignments<'a>(view: &'a View, round: &'a RoundView) -> Vec<&'a ShardAssignment> {
-    let open = |assignment: &ShardAssignment| view.lease_is_open(&assignment.task_id, assignment.epoch);
+    let open =
+        |assignment: &ShardAssignment| view.lease_is_open(&assignment.task_id, assignment.epoch);
     let mut held: Vec<&AssignmentRow> =
         round.assignments.values().filter(|held| !held.answered && !held.taken).collect();
     held.sort_by_key(|held| (held.get_assignment().shard, held.place));
-    held.into_iter().map(AssignmentRow::get_assignment).filter(|assignment| open(assignment)).collect()
+    held.into_iter()
+        .map(AssignmentRow::get_assignment)
+        .filter(|assignment| open(assignment))
+        .collect()
 }
 
 /// Counts each trainer's unanswered assignments, including those that an extension took from it,
 /// because the trainer may still be working on them.
 fn count_unfinished(view: &View, round: &RoundView, trainers: &mut [Trainer<'_>]) {
-    let unanswered = round.assignments.values().filter(|held| !held.answered).map(AssignmentRow::get_assignment);
-    for assignment in unanswered.filter(|assignment| view.lease_is_open(&assignment.task_id, assignment.epoch)) {
-        if let Some(trainer) = trainers.iter_mut().find(|trainer| trainer.task_id == assignment.task_id) {
+    let unanswered =
+        round.assignments.values().filter(|held| !held.answered).map(AssignmentRow::get_assignment);
+    for assignment in
+        unanswered.filter(|assignment| view.lease_is_open(&assignment.task_id, assignment.epoch))
+    {
+        if let Some(trainer) =
+            trainers.iter_mut().find(|trainer| trainer.task_id == assignment.task_id)
+        {
             trainer.unfinished += 1;
         }
     }
@@ -349,7 +403,8 @@ fn plan_open(
     policy: &RoundPolicy,
     trainers: &mut [Trainer<'_>],
 ) -> RoundAssignments {
-    let (view, round) = (context.view, &head.row);
+    let view = context.view;
+    let round = &head.row;
     let train = job.row.get_job().get_spec().get_train();
     let live = live_assignments(view, head);
     let mut owners: BTreeMap<u32, Owner> = BTreeMap::new();
@@ -377,7 +432,8 @@ fn plan_open(
     }
     for shard in 0..train.shards {
         let Some(owner) = owners.get(&shard) else { continue };
-        let lost_at = liveness.lost_at(context, &owner.node_id).filter(|_| !head.has_contribution(shard));
+        let lost_at =
+            liveness.lost_at(context, &owner.node_id).filter(|_| !head.has_contribution(shard));
         let lost = lost_at.is_some_and(|at| context.now >= at);
         let verify = wants_verify(train, job, round.round, shard);
         if (lost || verify) && !has_second(head, &live, shard) {
@@ -389,9 +445,9 @@ fn plan_open(
     plan
 }
 
-/// Gives overdue shards to idle trainers too, but not before the round is stuck. The trainers'
+/// Gives stragglers to idle trainers too, but not before the round is stuck. The trainers'
 /// unfinished work is already counted.
-fn plan_overdue(
+fn plan_stragglers(
     context: &StepContext<'_>,
     job: &JobView,
     head: &RoundView,
@@ -400,7 +456,7 @@ fn plan_overdue(
 ) -> RoundAssignments {
     let mut plan = RoundAssignments::default();
     // Most steps come while gradients arrive. They don't have to look at the shards.
-    let first_step_at = first_step_overdue_at(context, job, head, arrivals.quarter_ms);
+    let first_step_at = first_step_straggles_at(context, job, head, arrivals.quarter_ms);
     let Some(first_at) = first_step_at.map(|at| at.max(arrivals.stuck_at)) else { return plan };
     if context.now < first_at {
         plan.next_check = Some(first_at);
@@ -409,19 +465,21 @@ fn plan_overdue(
     let several_steps = with_several_steps(job, head);
     for computations in live_assignments(context.view, head).chunk_by(|a, b| a.shard == b.shard) {
         let shard = computations[0].shard;
-        let overdue = match computations {
+        let deadline = match computations {
             [only] if !several_steps.contains(only.task_id.as_str()) => first_step_at,
-            _ => overdue_at(context, job, head, computations.len()),
+            _ => straggles_at(context, job, head, computations.len()),
         };
-        let Some(at) = overdue.filter(|_| !head.has_contribution(shard)) else { continue };
-        let at = replayed_at(context, job, head, shard).map_or(at, |replayed_at| at.max(replayed_at));
+        let Some(at) = deadline.filter(|_| !head.has_contribution(shard)) else { continue };
+        let at =
+            replayed_at(context, job, head, shard).map_or(at, |replayed_at| at.max(replayed_at));
         if context.now < at {
             plan.next_check = Some(plan.next_check.map_or(at, |next| next.min(at)));
             continue;
         }
         // The state machine accepts a second computation only beside a first one.
         let verify = computations.iter().any(|assignment| !assignment.verify);
-        let is_idle = |trainer: &Trainer<'_>| trainer.unfinished == 0 && !was_assigned(head, trainer, shard);
+        let is_idle =
+            |trainer: &Trainer<'_>| trainer.unfinished == 0 && !was_assigned(head, trainer, shard);
         plan.assignments.extend(assign(trainers, shard, verify, is_idle));
     }
     plan
@@ -429,15 +487,24 @@ fn plan_overdue(
 
 /// Returns the trainer that contributed the shard or is working on it.
 fn owner(view: &View, round: &RoundView, live: &[&ShardAssignment], shard: u32) -> Option<Owner> {
-    if let Some(submitted) = round.submitted.get(&shard).filter(|submitted| !submitted.digest.is_empty()) {
-        return Some(Owner { task_id: submitted.task_id.clone(), node_id: submitted.node_id.clone() });
+    if let Some(submitted) =
+        round.submitted.get(&shard).filter(|submitted| !submitted.digest.is_empty())
+    {
+        return Some(Owner {
+            task_id: submitted.task_id.clone(),
+            node_id: submitted.node_id.clone(),
+        });
     }
     // If only the second computation is left, it becomes the first.
     let first = live.partition_point(|assignment| assignment.shard < shard);
     let of_shard = || live[first..].iter().take_while(|assignment| assignment.shard == shard);
-    let assignment = of_shard().find(|assignment| !assignment.verify).or_else(|| of_shard().next())?;
+    let assignment =
+        of_shard().find(|assignment| !assignment.verify).or_else(|| of_shard().next())?;
     let (_, row) = view.task_by_id(&assignment.task_id)?;
-    Some(Owner { task_id: assignment.task_id.clone(), node_id: row.get_task().assigned_node_id.clone() })
+    Some(Owner {
+        task_id: assignment.task_id.clone(),
+        node_id: row.get_task().assigned_node_id.clone(),
+    })
 }
 
 /// Assigns `free` shards of `round` to trainers that had them in the round `before`, and removes
@@ -458,7 +525,8 @@ fn keep(
         return Vec::new();
     }
     let candidates = trainers.iter_mut().filter(|trainer| !trainer.may_hang);
-    let mut by_id: BTreeMap<&str, _> = candidates.map(|trainer| (trainer.task_id, trainer)).collect();
+    let mut by_id: BTreeMap<&str, _> =
+        candidates.map(|trainer| (trainer.task_id, trainer)).collect();
     let loads = by_id.values().map(|trainer| trainer.unfinished).collect();
     let Some((level, mut extra)) = even_load(loads, free.len()) else { return Vec::new() };
     let mut earlier: Vec<&AssignmentRow> = before.assignments.values().collect();
@@ -504,12 +572,15 @@ fn assign_first(
     trainers: &mut [Trainer<'_>],
     shard: u32,
 ) -> Option<ShardAssignment> {
-    let refused = round.submitted.get(&shard).map(|submitted| submitted.get_refused()).unwrap_or_default();
+    let refused =
+        round.submitted.get(&shard).map(|submitted| submitted.get_refused()).unwrap_or_default();
     let fresh = |trainer: &Trainer<'_>| !was_assigned(round, trainer, shard);
-    let elsewhere = |trainer: &Trainer<'_>| !refused.iter().any(|one| one.node_id == trainer.node_id);
+    let elsewhere =
+        |trainer: &Trainer<'_>| !refused.iter().any(|one| one.node_id == trainer.node_id);
     // A withdrawal says nothing against the script.
-    let not_refused =
-        |trainer: &Trainer<'_>| !refused.iter().any(|one| one.task_id == trainer.task_id && one.outcome != WITHDRAWN);
+    let not_refused = |trainer: &Trainer<'_>| {
+        !refused.iter().any(|one| one.task_id == trainer.task_id && one.outcome != WITHDRAWN)
+    };
     let comes_back = policy.deadline_ms > 0;
     assign(trainers, shard, false, |trainer| fresh(trainer) && elsewhere(trainer))
         .or_else(|| assign(trainers, shard, false, fresh))
@@ -518,18 +589,20 @@ fn assign_first(
 
 /// Returns whether the shard was ever assigned to this attempt.
 fn was_assigned(round: &RoundView, trainer: &Trainer<'_>, shard: u32) -> bool {
-    round
-        .assignments_of(shard)
-        .map(AssignmentRow::get_assignment)
-        .any(|assignment| assignment.task_id == trainer.task_id && assignment.epoch == trainer.epoch)
+    round.assignments_of(shard).map(AssignmentRow::get_assignment).any(|assignment| {
+        assignment.task_id == trainer.task_id && assignment.epoch == trainer.epoch
+    })
 }
 
 /// Returns whether the shard was computed twice, or a second computation is in progress.
 fn has_second(round: &RoundView, live: &[&ShardAssignment], shard: u32) -> bool {
     let compared = round.submitted.get(&shard).is_some_and(|submitted| submitted.compared > 0);
-    let answered =
-        round.assignments_of(shard).any(|assignment| assignment.answered && assignment.get_assignment().verify);
-    compared || answered || live.iter().any(|assignment| assignment.verify && assignment.shard == shard)
+    let answered = round
+        .assignments_of(shard)
+        .any(|assignment| assignment.answered && assignment.get_assignment().verify);
+    compared
+        || answered
+        || live.iter().any(|assignment| assignment.verify && assignment.shard == shard)
 }
 
 /// Assigns the shard to the trainer with the least unfinished work among those for which `may`
@@ -555,7 +628,9 @@ fn assign_elsewhere(
     shard: u32,
     owner: &Owner,
 ) -> Option<ShardAssignment> {
-    let other = |trainer: &Trainer<'_>| trainer.task_id != owner.task_id && !was_assigned(round, trainer, shard);
+    let other = |trainer: &Trainer<'_>| {
+        trainer.task_id != owner.task_id && !was_assigned(round, trainer, shard)
+    };
     assign(trainers, shard, true, |trainer| other(trainer) && trainer.node_id != owner.node_id)
         .or_else(|| assign(trainers, shard, true, other))
 }

@@ -38,7 +38,8 @@ pub struct Config {
     pub backoff_ms_max: u64,
     /// How long ended jobs, and ended tasks without a job, are kept.
     pub retention_ms: u64,
-    /// How many of them are kept for each group: jobs and tasks, each. Jobs with a model don't count.
+    /// How many of them are kept for each group: jobs and tasks, each. Jobs with a model don't
+    /// count.
     pub retention_max: usize,
     /// How long the history of keys is kept.
     pub kv_history_ms: u64,
@@ -169,7 +170,10 @@ pub struct KvLeaseTime {
 
 /// An input of a step.
 #[derive(Debug)]
-#[allow(clippy::large_enum_variant, reason = "a heartbeat with a description is rare, and inputs live for one step")]
+#[allow(
+    clippy::large_enum_variant,
+    reason = "a heartbeat with a description is rare, and inputs live for one step"
+)]
 pub enum Input {
     /// A heartbeat arrived. Tickets are in order of arrival.
     Heartbeat {
@@ -247,8 +251,8 @@ pub enum Action {
     },
     /// Aggregate a sealed round in the background, and answer with `Input::Aggregated`.
     Aggregate { job_id: String, round: u64 },
-    /// A round with an update has ended. If this model is derived from many updates, store it in the
-    /// background. There is no answer: after a failure, the next model is stored.
+    /// A round with an update has ended. If this model is derived from many updates, store it in
+    /// the background. There is no answer: after a failure, the next model is stored.
     Checkpoint { model_artifact: u64 },
     AnswerHeartbeat {
         /// The ticket of the heartbeat.

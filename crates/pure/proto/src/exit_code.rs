@@ -1,5 +1,5 @@
-//! Exit codes of tasks. Workers report them, and the state machine decides by them whether a task is
-//! retried. Where it has one, the code is that of `sysexits.h`.
+//! Exit codes of tasks. Workers report them, and the state machine decides by them whether a task
+//! is retried. Where it has one, the code is that of `sysexits.h`.
 //!
 //! `ml-code/generate_constants.py` translates this file to Python.
 

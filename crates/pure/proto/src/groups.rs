@@ -44,7 +44,10 @@ pub fn owns_range(group: &str, from: &[u8], to: Option<&[u8]>) -> bool {
 pub enum InvalidName {
     #[error("must be GROUP/NAME")]
     NoGroup,
-    #[error("the {what} must begin with a letter or digit, and have at most {bytes_max} letters, digits and {signs}")]
+    #[error(
+        "the {what} must begin with a letter or digit, and have at most {bytes_max} letters, \
+         digits and {signs}"
+    )]
     Part { what: &'static str, bytes_max: usize, signs: &'static str },
 }
 
@@ -60,9 +63,17 @@ pub fn check_principal(principal: &str) -> Result<(), InvalidName> {
     check_part("name", user, USER_BYTES_MAX, "._-@+|:")
 }
 
-fn check_part(what: &'static str, text: &str, bytes_max: usize, signs: &'static str) -> Result<(), InvalidName> {
+fn check_part(
+    what: &'static str,
+    text: &str,
+    bytes_max: usize,
+    signs: &'static str,
+) -> Result<(), InvalidName> {
     let known = text.chars().all(|letter| letter.is_ascii_alphanumeric() || signs.contains(letter));
-    if known && text.len() <= bytes_max && text.starts_with(|letter: char| letter.is_ascii_alphanumeric()) {
+    if known
+        && text.len() <= bytes_max
+        && text.starts_with(|letter: char| letter.is_ascii_alphanumeric())
+    {
         return Ok(());
     }
     Err(InvalidName::Part { what, bytes_max, signs })

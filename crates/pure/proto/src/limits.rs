@@ -1,8 +1,8 @@
 //! Limits of the wire contract: what one process checks and another one relies on.
 //!
-//! Each of them is defined here and nowhere else. `ml-code/generate_constants.py` translates this file
-//! to Python, so it contains only `pub const NAME: TYPE = EXPRESSION;` with doc comments. Limits of
-//! a single process belong into the `limits.rs` of its crate.
+//! Each of them is defined here and nowhere else. `ml-code/generate_constants.py` translates this
+//! file to Python, so it contains only `pub const NAME: TYPE = EXPRESSION;` with doc comments.
+//! Limits of a single process belong into the `limits.rs` of its crate.
 //!
 //! The state machine checks many of them. After the first release, changing such a limit needs a
 //! new cluster version, or replicas disagree about what they accept.
@@ -15,7 +15,8 @@ pub const MEASUREMENTS_MAX: usize = 64;
 pub const USAGE_DAYS_MAX: u32 = 400;
 /// Most bytes of data in one chunk of a stream.
 pub const CHUNK_BYTES_MAX: usize = 1 << 20;
-/// Bytes of data in a chunk that raftgrid sends. At 20 kB/s it takes 13 s, and a replica waits for 30 s.
+/// Bytes of data in a chunk that raftgrid sends. At 20 kB/s it takes 13 s, and a replica waits for
+/// 30 s.
 pub const CHUNK_BYTES: usize = 256 << 10;
 /// Largest proposal, in bytes: an encoded `CommandBatch`. Replicas refuse larger ones.
 pub const COMMAND_BYTES_MAX: usize = 256 << 10;

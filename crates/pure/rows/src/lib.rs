@@ -32,8 +32,8 @@ pub struct Change<T = u8> {
 
 /// Reads the rows of one applied position.
 pub trait StoredRows {
-    /// Returns the value of the row, or `None` if it doesn't exist. It doesn't copy a row that is in
-    /// memory.
+    /// Returns the value of the row, or `None` if it doesn't exist. It doesn't copy a row that is
+    /// in memory.
     fn row(&self, table: u8, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, RowsError>;
     /// Like `row`, for the one row that most readers need. It may be kept in memory.
     fn hot_row(&self, table: u8, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, RowsError> {
@@ -45,5 +45,11 @@ pub trait StoredRows {
     }
     /// Calls `visit` with the rows of `range.0..range.1` until it returns false. An empty `range.1`
     /// is the end of the table.
-    fn visit(&self, table: u8, range: (&[u8], &[u8]), direction: Direction, visit: Visit<'_>) -> Result<(), RowsError>;
+    fn visit(
+        &self,
+        table: u8,
+        range: (&[u8], &[u8]),
+        direction: Direction,
+        visit: Visit<'_>,
+    ) -> Result<(), RowsError>;
 }

@@ -27,7 +27,8 @@ impl Stay<'_> {
     pub(crate) fn within(&self, from_ms: u64, to_ms: u64) -> GroupUsage {
         let task_ms = self.to_ms.min(to_ms).saturating_sub(self.from_ms.max(from_ms));
         let scaled = |factor: u64, divisor: u64| {
-            u64::try_from(u128::from(task_ms) * u128::from(factor) / u128::from(divisor.max(1))).unwrap_or(u64::MAX)
+            u64::try_from(u128::from(task_ms) * u128::from(factor) / u128::from(divisor.max(1)))
+                .unwrap_or(u64::MAX)
         };
         let resources = self.task.get_spec().get_resources();
         GroupUsage {
@@ -64,7 +65,8 @@ pub(crate) fn record(machine: &mut Machine<'_>, stay: &Stay<'_>) -> Result<(), R
         if known.is_none() {
             delete_before(machine, oldest)?;
         }
-        let mut sum = known.map(|row| read::decode(Table::Accounting, &row)).transpose()?.unwrap_or_default();
+        let mut sum =
+            known.map(|row| read::decode(Table::Accounting, &row)).transpose()?.unwrap_or_default();
         add(&mut sum, &part);
         machine.put(Table::Accounting, key, &sum);
     }

@@ -21,15 +21,19 @@ fn selects(affinity: &Affinity, other: &Task) -> bool {
 pub(crate) fn guard(machine: &Machine<'_>, row: &TaskRow, node_id: &str) -> Result<(), Fault> {
     let task = row.get_task();
     let within_node = |affinity: &&Affinity| matches!(affinity.over.as_str(), "" | "node");
-    let required = task.get_spec().affinities.iter().filter(|affinity| affinity.hard && affinity.anti);
+    let required =
+        task.get_spec().affinities.iter().filter(|affinity| affinity.hard && affinity.anti);
     let required: Vec<&Affinity> = required.filter(within_node).collect();
     if required.is_empty() {
         return Ok(());
     }
     for other in read::tasks_of_node(&machine.rows, node_id)? {
         if required.iter().any(|affinity| selects(affinity, other.get_task())) {
-            let (id, other) = (&task.task_id, &other.get_task().task_id);
-            return Err(precondition(format!("node {node_id} cannot take task {id}: it must keep away from {other}")));
+            let id = &task.task_id;
+            let other = &other.get_task().task_id;
+            return Err(precondition(format!(
+                "node {node_id} cannot take task {id}: it must keep away from {other}"
+            )));
         }
     }
     Ok(())

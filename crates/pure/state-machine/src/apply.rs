@@ -13,16 +13,16 @@ use crate::feed::Feed;
 use crate::keys;
 use crate::limits::COMMANDS_PER_ENTRY_MAX;
 use crate::machine::Machine;
-use crate::memo::Memo;
 use crate::overlay::Layer;
 use crate::position::Position;
+use crate::precondition;
 use crate::prefetch::prefetch;
-use crate::premise;
 use crate::read;
 use crate::reply::reply;
 use crate::requests;
+use crate::row_cache::Memo;
 use crate::rows::{Change, Rows, RowsError, Table};
-use crate::text::encode;
+use crate::text_limits::encode;
 
 /// What an entry did.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -39,14 +39,22 @@ pub struct Applied {
 
 /// Applies entry `entry_index` to the rows that the previous entry left. Each payload is an encoded
 /// `CommandBatch`. An error means that this replica can't follow the log and must stop.
-pub fn apply(rows: &dyn Rows, entry_index: u64, payloads: &[impl AsRef<[u8]>]) -> Result<Applied, ApplyError> {
+pub fn apply(
+    rows: &dyn Rows,
+    entry_index: u64,
+    payloads: &[impl AsRef<[u8]>],
+) -> Result<Applied, ApplyError> {
     apply_payloads(rows, entry_index, payloads).map_err(|error| match error {
         ApplyError::Rows(cause) => ApplyError::EntryRows { index: entry_index, cause },
         named => named,
     })
 }
 
-fn apply_payloads(rows: &dyn Rows, entry_index: u64, payloads: &[impl AsRef<[u8]>]) -> Result<Applied, ApplyError> {
+fn apply_payloads(
+    rows: &dyn Rows,
+    entry_index: u64,
+    payloads: &[impl AsRef<[u8]>],
+) -> Result<Applied, ApplyError> {
     if payloads.is_empty() {
         return Ok(Applied::default());
     }
@@ -58,10 +66,8 @@ fn apply_payloads(rows: &dyn Rows, entry_index: u64, payloads: &[impl AsRef<[u8]
     let mut replies = Vec::with_capacity(payloads.len());
     let mut ordinal = 0;
     for (at, payload) in payloads.iter().enumerate() {
-        let batch = CommandBatch::parse_from_bytes(payload.as_ref()).map_err(|cause| ApplyError::Payload {
-            index: entry_index,
-            payload: at,
-            cause: cause.to_string(),
+        let batch = CommandBatch::parse_from_bytes(payload.as_ref()).map_err(|cause| {
+            ApplyError::Payload { index: entry_index, payload: at, cause: cause.to_string() }
         })?;
         meta.cluster_time_ms = if raftgrid_base::mutant::on("cluster_time_from_wall_clock") {
             batch.cluster_time_ms
@@ -74,7 +80,14 @@ fn apply_payloads(rows: &dyn Rows, entry_index: u64, payloads: &[impl AsRef<[u8]
         for command in batch.get_commands() {
             let next = ordinal + positions_of(command);
             answers.push(if next <= COMMANDS_PER_ENTRY_MAX {
-                execute(&mut entry, &mut feed, &mut meta, &mut saved, Position::new(entry_index, ordinal), command)?
+                execute(
+                    &mut entry,
+                    &mut feed,
+                    &mut meta,
+                    &mut saved,
+                    Position::new(entry_index, ordinal),
+                    command,
+                )?
             } else {
                 too_many_commands(entry_index)
             });
@@ -96,8 +109,10 @@ fn positions_of(command: &Command) -> u64 {
 /// Refuses a command that gets no position, because the entry has too many. Leaders never propose
 /// such an entry.
 fn too_many_commands(entry_index: u64) -> CommandReply {
-    let mut refusal = reply(Outcome::EXHAUSTED, Position::new(entry_index, COMMANDS_PER_ENTRY_MAX - 1));
-    refusal.message = format!("an entry holds at most {COMMANDS_PER_ENTRY_MAX} commands; propose this one again");
+    let mut refusal =
+        reply(Outcome::EXHAUSTED, Position::new(entry_index, COMMANDS_PER_ENTRY_MAX - 1));
+    refusal.message =
+        format!("an entry holds at most {COMMANDS_PER_ENTRY_MAX} commands; propose this one again");
     refusal
 }
 
@@ -109,7 +124,9 @@ fn execute(
     position: Position,
     command: &Command,
 ) -> Result<CommandReply, ApplyError> {
-    let Some(kind) = &command.kind else { return Err(ApplyError::UnknownCommand { index: position.index() }) };
+    let Some(kind) = &command.kind else {
+        return Err(ApplyError::UnknownCommand { index: position.index() });
+    };
     let mut machine = Machine {
         rows: Layer::new(entry),
         meta: meta.clone(),
@@ -124,9 +141,11 @@ fn execute(
         training_events: Vec::new(),
     };
     // A saved reply comes first. The retry of a command that took effect must not get a refusal.
-    let checked = requests::find_reply(&machine, command).and_then(|saved| match (saved, command.proof.as_ref()) {
-        (None, Some(proof)) => commands::check_proof(&machine, proof).map(|()| None),
-        (saved, _) => Ok(saved),
+    let checked = requests::find_reply(&machine, command).and_then(|saved| {
+        match (saved, command.proof.as_ref()) {
+            (None, Some(proof)) => commands::check_proof(&machine, proof).map(|()| None),
+            (saved, _) => Ok(saved),
+        }
     });
     match checked {
         Ok(None) => {}
@@ -134,7 +153,8 @@ fn execute(
         Err(Fault::Refused(reply)) => return Ok(with_position(reply, position)),
         Err(Fault::Stop(error)) => return Err(error),
     }
-    let handled = premise::check(&machine.rows, command).and_then(|()| commands::dispatch(&mut machine, kind));
+    let handled = precondition::check(&machine.rows, command)
+        .and_then(|()| commands::dispatch(&mut machine, kind));
     let reply = match handled {
         Ok(reply) => {
             let Machine { rows, meta: after, .. } = machine;
@@ -153,7 +173,8 @@ fn execute(
     Ok(reply)
 }
 
-/// Runs a transaction that only reads, on rows that it can't change. The reply is that of a command.
+/// Runs a transaction that only reads, on rows that it can't change. The reply is that of a
+/// command.
 pub fn read_kv_txn(rows: &dyn Rows, request: TxnRequest) -> Result<CommandReply, ApplyError> {
     let mut machine = Machine {
         rows: Layer::new(rows),
@@ -185,9 +206,8 @@ fn with_position(mut reply: CommandReply, position: Position) -> CommandReply {
 /// Returns the changes of the entry, followed by the digest of the new state.
 pub(crate) fn with_digest(rows: &dyn Rows, entry: Layer<'_>) -> Result<Vec<Change>, RowsError> {
     let mut digest = match rows.get_ref(Table::Digest, keys::ONLY)? {
-        Some(bytes) => {
-            StateDigest::from_bytes(&bytes).ok_or_else(|| RowsError("the digest row is not 16 bytes".to_owned()))?
-        }
+        Some(bytes) => StateDigest::from_bytes(&bytes)
+            .ok_or_else(|| RowsError("the digest row is not 16 bytes".to_owned()))?,
         None => StateDigest::default(),
     };
     let mut changes = Vec::new();
@@ -201,7 +221,11 @@ pub(crate) fn with_digest(rows: &dyn Rows, entry: Layer<'_>) -> Result<Vec<Chang
         changes.push(change);
     }
     if !changes.is_empty() {
-        changes.push(Change { table: Table::Digest, key: keys::ONLY.to_vec(), value: Some(digest.to_bytes()) });
+        changes.push(Change {
+            table: Table::Digest,
+            key: keys::ONLY.to_vec(),
+            value: Some(digest.to_bytes()),
+        });
     }
     Ok(changes)
 }

@@ -7,7 +7,7 @@ use crate::accounting::{self, Stay};
 use crate::limits::{ATTEMPT_REASON_BYTES_MAX, ATTEMPTS_KEPT_MAX};
 use crate::machine::Machine;
 use crate::rows::{Rows, RowsError};
-use crate::text::cut_to;
+use crate::text_limits::cut_to;
 use crate::{failures, read};
 
 /// Adds a record for the attempt that was just assigned. Returns the records that it displaces.
@@ -50,19 +50,25 @@ pub(crate) fn logged(row: &mut TaskRow, artifact: &str) {
 
 /// Records what the processes of the open attempt have used.
 pub(crate) fn measured(row: &mut TaskRow, measurement: Option<&Measurement>) {
-    let anonymous = |found: &Measurement| Measurement { task_id: String::new(), epoch: 0, ..found.clone() };
+    let anonymous =
+        |found: &Measurement| Measurement { task_id: String::new(), epoch: 0, ..found.clone() };
     row.mut_task().measurement = measurement.map(anonymous).into();
 }
 
 /// Returns the newest measurement of the open attempt that its node has reported.
-pub(crate) fn newest_measurement(rows: &dyn Rows, row: &TaskRow) -> Result<Option<Measurement>, RowsError> {
+pub(crate) fn newest_measurement(
+    rows: &dyn Rows,
+    row: &TaskRow,
+) -> Result<Option<Measurement>, RowsError> {
     let task = row.get_task();
     let Some(mut node) = read::node(rows, &task.assigned_node_id)? else { return Ok(None) };
-    let is_its = |found: &Measurement| found.epoch == row.open_epoch && found.task_id == task.task_id;
+    let is_its =
+        |found: &Measurement| found.epoch == row.open_epoch && found.task_id == task.task_id;
     Ok(node.take_node().measurements.into_iter().find(is_its))
 }
 
-/// Records the end of the open attempt, also in the usage of its group and in the failures of its job.
+/// Records the end of the open attempt, also in the usage of its group and in the failures of its
+/// job.
 pub(crate) fn ended(
     machine: &mut Machine<'_>,
     row: &mut TaskRow,
@@ -79,6 +85,11 @@ pub(crate) fn ended(
         measured(row, measurement.as_ref());
     }
     failures::attempt_ended(machine, row, &record);
-    let (task, from_ms, to_ms) = (row.get_task(), record.assigned_ms, record.ended_ms);
-    accounting::record(machine, &Stay { task, from_ms, to_ms, cpu_ms: task.get_measurement().cpu_ms })
+    let task = row.get_task();
+    let from_ms = record.assigned_ms;
+    let to_ms = record.ended_ms;
+    accounting::record(
+        machine,
+        &Stay { task, from_ms, to_ms, cpu_ms: task.get_measurement().cpu_ms },
+    )
 }

@@ -55,7 +55,9 @@ pub(crate) fn check_constraint(node: &Node, constraint: &Constraint) -> Result<(
 /// Whether the constraint applies to each card of the node.
 pub(crate) fn is_about_gpus(node: &Node, constraint: &Constraint) -> bool {
     let key = constraint.key.as_str();
-    GPU_ATTRIBUTES.contains(&key) && !node.gpus.is_empty() && !node.labels.iter().any(|label| label.key == key)
+    GPU_ATTRIBUTES.contains(&key)
+        && !node.gpus.is_empty()
+        && !node.labels.iter().any(|label| label.key == key)
 }
 
 /// `key` is one of `GPU_ATTRIBUTES`.
@@ -68,9 +70,15 @@ pub(crate) fn matches(constraint: &Constraint, found: Option<&str>) -> bool {
     match constraint.operator {
         Operator::OP_EQUAL => found == Some(wanted),
         Operator::OP_NOT_EQUAL => found != Some(wanted),
-        Operator::OP_IN => found.is_some_and(|found| constraint.values.iter().any(|value| value == found)),
-        Operator::OP_AT_LEAST => numbers(found, wanted).is_some_and(|(found, wanted)| found >= wanted),
-        Operator::OP_AT_MOST => numbers(found, wanted).is_some_and(|(found, wanted)| found <= wanted),
+        Operator::OP_IN => {
+            found.is_some_and(|found| constraint.values.iter().any(|value| value == found))
+        }
+        Operator::OP_AT_LEAST => {
+            numbers(found, wanted).is_some_and(|(found, wanted)| found >= wanted)
+        }
+        Operator::OP_AT_MOST => {
+            numbers(found, wanted).is_some_and(|(found, wanted)| found <= wanted)
+        }
         Operator::OP_EXISTS => found.is_some(),
         Operator::OP_NOT_EXISTS => found.is_none(),
     }
@@ -143,8 +151,17 @@ mod tests {
     use super::*;
 
     fn node() -> Node {
-        let mut node = Node { node_id: "a".into(), region: "eu".into(), arch: "x86_64".into(), ..Node::default() };
-        let label = |key: &str, value: &str| Label { key: key.into(), value: value.into(), ..Label::default() };
+        let mut node = Node {
+            node_id: "a".into(),
+            region: "eu".into(),
+            arch: "x86_64".into(),
+            ..Node::default()
+        };
+        let label = |key: &str, value: &str| Label {
+            key: key.into(),
+            value: value.into(),
+            ..Label::default()
+        };
         node.labels = RepeatedField::from_vec(vec![label("rack", "7"), label("speed", "2.5")]);
         node.mut_capacity().memory_bytes = 9_007_199_254_740_993;
         let gpu = |memory_bytes| Gpu { model: "T4".into(), memory_bytes, ..Gpu::default() };
@@ -155,7 +172,9 @@ mod tests {
     fn constraint(key: &str, operator: Operator, values: &[&str]) -> Constraint {
         let mut constraint = Constraint { key: key.into(), operator, ..Constraint::default() };
         match (operator, values) {
-            (Operator::OP_IN, values) => constraint.values = values.iter().map(|value| (*value).to_owned()).collect(),
+            (Operator::OP_IN, values) => {
+                constraint.values = values.iter().map(|value| (*value).to_owned()).collect()
+            }
             (_, [value]) => constraint.value = (*value).to_owned(),
             _ => {}
         }
@@ -192,7 +211,11 @@ mod tests {
         ];
         for (key, operator, values, satisfied) in cases {
             let constraint = constraint(key, *operator, values);
-            assert_eq!(check_constraint(&node(), &constraint).is_ok(), *satisfied, "{key} {operator:?} {values:?}");
+            assert_eq!(
+                check_constraint(&node(), &constraint).is_ok(),
+                *satisfied,
+                "{key} {operator:?} {values:?}"
+            );
         }
     }
 
@@ -200,6 +223,8 @@ mod tests {
     fn a_label_hides_a_built_in_attribute() {
         let mut node = node();
         node.labels.push(Label { key: "arch".into(), value: "mine".into(), ..Label::default() });
-        assert!(check_constraint(&node, &constraint("arch", Operator::OP_EQUAL, &["mine"])).is_ok());
+        assert!(
+            check_constraint(&node, &constraint("arch", Operator::OP_EQUAL, &["mine"])).is_ok()
+        );
     }
 }

@@ -13,7 +13,7 @@ use raftgrid_proto::v1::{ArtifactRow, Outcome, Receipt};
 use crate::error::Fault;
 use crate::limits::RECEIPTS_MAX;
 use crate::reply::{invalid, refuse};
-use crate::text::check_digest;
+use crate::text_limits::check_digest;
 
 /// An erasure code with k data fragments and m parity fragments. Any k of them restore the
 /// artifact.
@@ -48,7 +48,8 @@ impl Code {
     pub fn fragment_bytes(self, total_bytes: u64) -> u64 {
         let unit = UNIT_BYTES as u64;
         let stripe = self.k * unit;
-        let last = (total_bytes % stripe).div_ceil(self.k).next_multiple_of(SHARD_ALIGN_BYTES as u64);
+        let last =
+            (total_bytes % stripe).div_ceil(self.k).next_multiple_of(SHARD_ALIGN_BYTES as u64);
         total_bytes / stripe * unit + last
     }
 }
@@ -59,7 +60,10 @@ pub(crate) fn check(code_id: u32, placement: usize) -> Result<(), Fault> {
         return Err(invalid("code_id", format!("this version does not know code {code_id:#x}")));
     };
     if placement != code.fragments() {
-        let why = format!("code {code_id:#x} has {} fragments, one for each replica; is {placement}", code.fragments());
+        let why = format!(
+            "code {code_id:#x} has {} fragments, one for each replica; is {placement}",
+            code.fragments()
+        );
         return Err(invalid("placement", why));
     }
     Ok(())
@@ -67,15 +71,23 @@ pub(crate) fn check(code_id: u32, placement: usize) -> Result<(), Fault> {
 
 /// Checks a receipt for a fragment of `row`, which has this code.
 pub(crate) fn check_receipt(row: &ArtifactRow, code: Code, receipt: &Receipt) -> Result<(), Fault> {
-    let (node, id) = (receipt.node_id, row.artifact_id);
+    let node = receipt.node_id;
+    let id = row.artifact_id;
     check_digest("receipts.digest", &receipt.digest)?;
     if receipt.fragment as usize >= code.fragments() {
-        let why = format!("artifact {id} has {} fragments, and no number {}", code.fragments(), receipt.fragment);
+        let why = format!(
+            "artifact {id} has {} fragments, and no number {}",
+            code.fragments(),
+            receipt.fragment
+        );
         return Err(invalid("receipts.fragment", why));
     }
     let expected = code.fragment_bytes(row.total_bytes);
     if receipt.fragment_bytes != expected {
-        let why = format!("replica {node} holds {} bytes of a fragment of {expected}", receipt.fragment_bytes);
+        let why = format!(
+            "replica {node} holds {} bytes of a fragment of {expected}",
+            receipt.fragment_bytes
+        );
         return Err(refuse(Outcome::MISMATCH, why));
     }
     Ok(())
@@ -97,7 +109,9 @@ pub(crate) fn countable_receipts(
     for receipt in receipts {
         check_receipt(row, code, receipt)?;
         match counted.get(&receipt.fragment) {
-            Some(other) if other.digest != receipt.digest => return Err(fragment_mismatch(row, receipt)),
+            Some(other) if other.digest != receipt.digest => {
+                return Err(fragment_mismatch(row, receipt));
+            }
             Some(_) => continue,
             None => {}
         }
@@ -110,8 +124,13 @@ pub(crate) fn countable_receipts(
 
 /// Refuses a receipt, because another replica has different bytes of the same fragment.
 pub(crate) fn fragment_mismatch(row: &ArtifactRow, receipt: &Receipt) -> Fault {
-    let (node, fragment, id) = (receipt.node_id, receipt.fragment, row.artifact_id);
-    refuse(Outcome::MISMATCH, format!("replica {node} has different bytes of fragment {fragment} of artifact {id}"))
+    let node = receipt.node_id;
+    let fragment = receipt.fragment;
+    let id = row.artifact_id;
+    refuse(
+        Outcome::MISMATCH,
+        format!("replica {node} has different bytes of fragment {fragment} of artifact {id}"),
+    )
 }
 
 #[cfg(test)]
@@ -122,7 +141,9 @@ mod tests {
     fn only_codes_that_exist_are_known() {
         assert_eq!(Code::from_id(0x0001_0201), Some(Code { k: 2, m: 1 }));
         assert_eq!(Code::from_id(0x0001_1010), Some(Code { k: 16, m: 16 }));
-        for unknown in [0, 1, 0x0001_0101, 0x0001_0200, 0x0001_1101, 0x0001_0211, 0x0002_0201, 0x0101_0201] {
+        for unknown in
+            [0, 1, 0x0001_0101, 0x0001_0200, 0x0001_1101, 0x0001_0211, 0x0002_0201, 0x0101_0201]
+        {
             assert_eq!(Code::from_id(unknown), None, "{unknown:#x}");
         }
     }
@@ -131,7 +152,9 @@ mod tests {
     fn a_fragment_is_a_share_of_each_stripe_rounded_up() {
         let code = Code::from_id(0x0001_0201).expect("known");
         let unit = UNIT_BYTES as u64;
-        for (total, expected) in [(0, 0), (1, 64), (129, 128), (2 * unit, unit), (2 * unit + 1, unit + 64)] {
+        for (total, expected) in
+            [(0, 0), (1, 64), (129, 128), (2 * unit, unit), (2 * unit + 1, unit + 64)]
+        {
             assert_eq!(code.fragment_bytes(total), expected, "{total} bytes");
         }
     }

@@ -1,8 +1,8 @@
 //! The digest of the replicated state, updated with each changed row.
 //!
-//! It is the sum of a 128-bit XXH3 of each row except its own, modulo 2¹²⁸. The order of writes doesn't
-//! matter, so a snapshot and a replay of the log give the same digest. It finds bugs and damage, not
-//! forgery.
+//! It is the sum of a 128-bit XXH3 of each row except its own, modulo 2¹²⁸. The order of writes
+//! doesn't matter, so a snapshot and a replay of the log give the same digest. It finds bugs and
+//! damage, not forgery.
 
 use twox_hash::{XxHash3_64, XxHash3_128};
 
@@ -60,7 +60,10 @@ mod tests {
     fn rows_that_swap_their_values_change_the_digest() {
         let digest = |values: [&[u8]; 2]| {
             let mut sum = StateDigest::default();
-            [b"a", b"b"].iter().zip(values).for_each(|(key, value)| sum.add_row(Table::Kv, *key, value));
+            [b"a", b"b"]
+                .iter()
+                .zip(values)
+                .for_each(|(key, value)| sum.add_row(Table::Kv, *key, value));
             sum
         };
         assert_ne!(digest([b"1", b"2"]), digest([b"2", b"1"]));
@@ -69,9 +72,11 @@ mod tests {
     #[test]
     fn table_key_and_value_all_count() {
         let base = row_hash(Table::Task, b"ab", b"c");
-        for other in
-            [row_hash(Table::Node, b"ab", b"c"), row_hash(Table::Task, b"a", b"bc"), row_hash(Table::Task, b"ab", b"d")]
-        {
+        for other in [
+            row_hash(Table::Node, b"ab", b"c"),
+            row_hash(Table::Task, b"a", b"bc"),
+            row_hash(Table::Task, b"ab", b"d"),
+        ] {
             assert_ne!(base, other);
         }
     }

@@ -30,14 +30,18 @@ pub enum ApplyError {
         cause: String,
     },
     /// This binary doesn't know the kind of a command.
-    #[error("failed to apply entry {index}: it holds a command that this version does not know; upgrade this replica")]
+    #[error(
+        "failed to apply entry {index}: it holds a command that this version does not know; \
+         upgrade this replica"
+    )]
     UnknownCommand {
         /// The log index of the entry.
         index: u64,
     },
     /// This binary doesn't support the new cluster version.
     #[error(
-        "failed to apply entry {index}: it sets cluster version {wanted}, this replica knows {known} at most; upgrade this replica"
+        "failed to apply entry {index}: it sets cluster version {wanted}, this replica knows \
+         {known} at most; upgrade this replica"
     )]
     UnknownVersion {
         /// The log index of the entry.

@@ -47,12 +47,22 @@ pub(crate) fn attempt_ended(machine: &mut Machine<'_>, row: &TaskRow, record: &A
     put(machine, row.job_sequence, row.sequence, record.attempt.into(), &failure);
 }
 
-/// Records an election if another leader committed the round before this one. The caller writes the job.
-pub(crate) fn round_committed(machine: &mut Machine<'_>, job: &mut JobRow, round: &RoundRow, term: u64) {
+/// Records an election if another leader committed the round before this one. The caller writes the
+/// job.
+pub(crate) fn round_committed(
+    machine: &mut Machine<'_>,
+    job: &mut JobRow,
+    round: &RoundRow,
+    term: u64,
+) {
     let before = std::mem::replace(&mut job.term, term);
     // An election costs nothing while the job doesn't run.
     if before != 0 && before != term && round.resumed_position == 0 {
-        let failure = JobFailure { what: "election".to_owned(), at_ms: round.committed_at_ms, ..JobFailure::default() };
+        let failure = JobFailure {
+            what: "election".to_owned(),
+            at_ms: round.committed_at_ms,
+            ..JobFailure::default()
+        };
         put(machine, job.sequence, ELECTIONS, term, &failure);
     }
 }

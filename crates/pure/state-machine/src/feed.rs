@@ -26,7 +26,9 @@ impl Feed {
     /// Returns the feed. `net` has the last values of the entry, among them the `Meta` row.
     pub(crate) fn finish(mut self, net: &[Change]) -> Vec<Change> {
         self.extend_from(net, Table::Meta);
-        for (mutant, table) in [("watch_sees_last_row", Table::Kv), ("lease_timer_sees_last_row", Table::KvLease)] {
+        for (mutant, table) in
+            [("watch_sees_last_row", Table::Kv), ("lease_timer_sees_last_row", Table::KvLease)]
+        {
             if raftgrid_base::mutant::on(mutant) {
                 self.0.retain(|change| change.table != table);
                 self.extend_from(net, table);

@@ -7,17 +7,18 @@
 use protobuf::RepeatedField;
 use raftgrid_proto::erasure_code::CODE_PLAIN_COPIES;
 use raftgrid_proto::v1::{
-    ArtifactRow, ArtifactState, Command, Command_oneof_kind, ExpireLease, MemberRow, PutMember, Receipt, TaskStatus,
+    ArtifactRow, ArtifactState, Command, Command_oneof_kind, ExpireLease, MemberRow, PutMember,
+    Receipt, TaskStatus,
 };
 
 use crate::apply::with_digest;
 use crate::keys;
-use crate::make::{command, encode_batch};
 use crate::overlay::Layer;
+use crate::proposal::{command, encode_batch};
 use crate::read;
 use crate::rows::{Change, Rows, RowsError, Table};
 use crate::tables::{GroupTable, count_all};
-use crate::text::encode;
+use crate::text_limits::encode;
 
 /// Commands in one payload of `end_leases`.
 const COMMANDS_PER_PAYLOAD: usize = 10_000;
@@ -110,6 +111,7 @@ fn recount(layer: &mut Layer<'_>) -> Result<(), RowsError> {
 }
 
 fn receipts(row: &ArtifactRow) -> RepeatedField<Receipt> {
-    let one = |node: &u64| Receipt { node_id: *node, digest: row.digest.clone(), ..Receipt::default() };
+    let one =
+        |node: &u64| Receipt { node_id: *node, digest: row.digest.clone(), ..Receipt::default() };
     row.placement.iter().map(one).collect()
 }

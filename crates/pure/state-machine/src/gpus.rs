@@ -10,7 +10,9 @@ fn constraints<'a>(task: &'a Task, node: &'a Node) -> impl Iterator<Item = &'a C
 
 /// Returns the cards that satisfy all constraints of the task.
 pub(crate) fn suitable<'a>(task: &'a Task, node: &'a Node) -> impl Iterator<Item = &'a Gpu> {
-    node.gpus.iter().filter(|gpu| constraints(task, node).all(|it| matches(it, Some(&value_of_gpu(gpu, &it.key)))))
+    node.gpus.iter().filter(|gpu| {
+        constraints(task, node).all(|it| matches(it, Some(&value_of_gpu(gpu, &it.key))))
+    })
 }
 
 /// Returns how many suitable cards the node has, or `None` if the task takes any.
@@ -28,14 +30,21 @@ pub(crate) fn count_free(task: &Task, node: &Node) -> Option<u64> {
     Some((free + taken).saturating_sub(node.get_allocated().gpus.into()).min(all))
 }
 
-/// Returns the ids of the cards for a new attempt. The smallest come first, so that large ones stay free.
+/// Returns the ids of the cards for a new attempt. The smallest come first, so that large ones stay
+/// free.
 pub(crate) fn choose(task: &Task, node: &Node) -> Vec<String> {
     let mut free: Vec<&Gpu> = suitable(task, node).filter(|gpu| !gpu.is_taken).collect();
     free.sort_by_key(|gpu| gpu.memory_bytes);
-    free.iter().take(task.get_spec().get_resources().gpus as usize).map(|gpu| gpu.id.clone()).collect()
+    free.iter()
+        .take(task.get_spec().get_resources().gpus as usize)
+        .map(|gpu| gpu.id.clone())
+        .collect()
 }
 
 /// Marks the cards with these ids as taken or free.
 pub(crate) fn mark(node: &mut Node, ids: &[String], is_taken: bool) {
-    node.gpus.iter_mut().filter(|gpu| ids.contains(&gpu.id)).for_each(|gpu| gpu.is_taken = is_taken);
+    node.gpus
+        .iter_mut()
+        .filter(|gpu| ids.contains(&gpu.id))
+        .for_each(|gpu| gpu.is_taken = is_taken);
 }

@@ -13,8 +13,8 @@ mod rounds;
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_proto::v1::{
-    ArrayChunkRow, ArtifactState, ContributionRow, JobPhase, JobRow, NodeRow, Phase, Resources, RoundPhase, RoundRow,
-    TaskRow, TaskStatus,
+    ArrayChunkRow, ArtifactState, ContributionRow, JobPhase, JobRow, NodeRow, Phase, Resources,
+    RoundPhase, RoundRow, TaskRow, TaskStatus,
 };
 
 use crate::apply::full_digest;
@@ -45,7 +45,7 @@ pub fn check_invariants(rows: &dyn Rows) -> Result<Vec<String>, RowsError> {
     kv::check(rows, &mut violations)?;
     removal::check(rows, &tasks, &mut violations)?;
     artifacts::check_fragments(rows, &mut violations)?;
-    artifacts::check_recipes(rows, &mut violations)?;
+    artifacts::check_lineages(rows, &mut violations)?;
     artifacts::check_names(rows, &mut violations)?;
     artifacts::check_usage(rows, &mut violations)?;
     artifacts::check_values(rows, &mut violations)?;
@@ -71,7 +71,10 @@ fn phase_fits(status: TaskStatus, phase: Phase) -> bool {
     use Phase as P;
     match status {
         TaskStatus::PENDING => {
-            matches!(phase, P::PHASE_BLOCKED | P::PHASE_QUEUED | P::PHASE_BACKOFF | P::PHASE_SUSPENDED)
+            matches!(
+                phase,
+                P::PHASE_BLOCKED | P::PHASE_QUEUED | P::PHASE_BACKOFF | P::PHASE_SUSPENDED
+            )
         }
         TaskStatus::ASSIGNED => phase == P::PHASE_LEASED,
         TaskStatus::RUNNING => matches!(phase, P::PHASE_ACTIVE | P::PHASE_STOPPING),
@@ -94,10 +97,16 @@ fn check_tasks(tasks: &[TaskRow], violations: &mut Vec<String>) {
         let id = &task.task_id;
         let active = matches!(task.status, TaskStatus::ASSIGNED | TaskStatus::RUNNING);
         if active != (row.open_epoch != 0) || (active && row.open_epoch != task.lease_epoch) {
-            violations.push(format!("1: {id} is {:?} with open epoch {}", task.status, row.open_epoch));
+            violations
+                .push(format!("1: {id} is {:?} with open epoch {}", task.status, row.open_epoch));
         }
-        if active == task.assigned_node_id.is_empty() && (active || task.status == TaskStatus::PENDING) {
-            violations.push(format!("1: {id} is {:?} on node \"{}\"", task.status, task.assigned_node_id));
+        if active == task.assigned_node_id.is_empty()
+            && (active || task.status == TaskStatus::PENDING)
+        {
+            violations.push(format!(
+                "1: {id} is {:?} on node \"{}\"",
+                task.status, task.assigned_node_id
+            ));
         }
         if !phase_fits(task.status, task.phase) {
             violations.push(format!("0: {id} is {:?} in {:?}", task.status, task.phase));
@@ -108,7 +117,11 @@ fn check_tasks(tasks: &[TaskRow], violations: &mut Vec<String>) {
     }
 }
 
-fn check_nodes(rows: &dyn Rows, tasks: &[TaskRow], violations: &mut Vec<String>) -> Result<(), RowsError> {
+fn check_nodes(
+    rows: &dyn Rows,
+    tasks: &[TaskRow],
+    violations: &mut Vec<String>,
+) -> Result<(), RowsError> {
     let mut taken: BTreeMap<&str, (u32, Resources)> = BTreeMap::new();
     for row in tasks.iter().filter(|row| row.open_epoch != 0) {
         let (count, sum) = taken.entry(row.get_task().get_assigned_node_id()).or_default();
@@ -127,23 +140,34 @@ fn check_nodes(rows: &dyn Rows, tasks: &[TaskRow], violations: &mut Vec<String>)
             violations.push(format!("2: node {id} counts {open_tasks} tasks and has {count}"));
         }
         if node.get_allocated() != &sum {
-            violations.push(format!("8: node {id} allocates {:?}, but its tasks need {sum:?}", node.get_allocated()));
+            violations.push(format!(
+                "8: node {id} allocates {:?}, but its tasks need {sum:?}",
+                node.get_allocated()
+            ));
         }
         if let Some(resource) = over_capacity(&node) {
             violations.push(format!("8: node {id} allocates more {resource} than it has"));
         }
     }
-    violations.extend(taken.keys().map(|id| format!("2: tasks are on node {id}, which has no row")));
+    violations
+        .extend(taken.keys().map(|id| format!("2: tasks are on node {id}, which has no row")));
     Ok(())
 }
 
 /// A blocked task counts exactly the tasks that it still waits for. These haven't ended, or the
 /// leader must still propose `ResolveDependents` for them.
-fn check_dependencies(rows: &dyn Rows, tasks: &[TaskRow], violations: &mut Vec<String>) -> Result<(), RowsError> {
-    let by_sequence: BTreeMap<u64, &TaskRow> = tasks.iter().map(|row| (row.sequence, row)).collect();
-    let (mut left, mut unmet) = (BTreeSet::new(), BTreeMap::<u64, u32>::new());
+fn check_dependencies(
+    rows: &dyn Rows,
+    tasks: &[TaskRow],
+    violations: &mut Vec<String>,
+) -> Result<(), RowsError> {
+    let by_sequence: BTreeMap<u64, &TaskRow> =
+        tasks.iter().map(|row| (row.sequence, row)).collect();
+    let mut left = BTreeSet::new();
+    let mut unmet = BTreeMap::<u64, u32>::new();
     for key in keys_of(rows, Table::Dependent)? {
-        let (first, last) = (keys::first_number(&key).unwrap_or_default(), keys::last_number(&key).unwrap_or_default());
+        let first = keys::first_number(&key).unwrap_or_default();
+        let last = keys::last_number(&key).unwrap_or_default();
         if first == 0 {
             left.insert(last);
             continue;
@@ -155,14 +179,21 @@ fn check_dependencies(rows: &dyn Rows, tasks: &[TaskRow], violations: &mut Vec<S
         }
     }
     for row in tasks.iter().filter(|row| !is_over(row.get_task())) {
-        let (task, counted) = (row.get_task(), unmet.get(&row.sequence).copied().unwrap_or_default());
+        let task = row.get_task();
+        let counted = unmet.get(&row.sequence).copied().unwrap_or_default();
         // A task that stands for a train job waits for that, too.
         if row.unmet != counted + u32::from(!task.train.is_empty()) {
-            violations.push(format!("16: task {} counts {} dependencies, {counted} are open", task.task_id, row.unmet));
+            violations.push(format!(
+                "16: task {} counts {} dependencies, {counted} are open",
+                task.task_id, row.unmet
+            ));
         }
         let may_wait = matches!(task.phase, Phase::PHASE_BLOCKED | Phase::PHASE_SUSPENDED);
         if (row.unmet > 0 && !may_wait) || (row.unmet == 0 && task.phase == Phase::PHASE_BLOCKED) {
-            violations.push(format!("16: task {} is {:?} with {} dependencies", task.task_id, task.phase, row.unmet));
+            violations.push(format!(
+                "16: task {} is {:?} with {} dependencies",
+                task.task_id, task.phase, row.unmet
+            ));
         }
     }
     Ok(())
@@ -176,28 +207,42 @@ fn check_array(
     tasks: &[TaskRow],
     violations: &mut Vec<String>,
 ) -> Result<(), RowsError> {
-    let (id, mut done, mut failed) = (&row.get_job().job_id, 0_u64, 0_u64);
+    let id = &row.get_job().job_id;
+    let mut done = 0_u64;
+    let mut failed = 0_u64;
     let prefix = keys::number(row.sequence);
     let ones = |bits: &[u8]| bits.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>();
-    read::each(rows, Table::ArrayChunk, &prefix, &keys::after_prefix(&prefix), |chunk: ArrayChunkRow| {
-        done += ones(&chunk.completed);
-        failed += ones(&chunk.failed);
-        if chunk.completed.iter().zip(&chunk.failed).any(|(done, failed)| done & failed != 0) {
-            violations.push(format!("17: an element of {id} is done and failed"));
-        }
-        true
-    })?;
+    read::each(
+        rows,
+        Table::ArrayChunk,
+        &prefix,
+        &keys::after_prefix(&prefix),
+        |chunk: ArrayChunkRow| {
+            done += ones(&chunk.completed);
+            failed += ones(&chunk.failed);
+            if chunk.completed.iter().zip(&chunk.failed).any(|(done, failed)| done & failed != 0) {
+                violations.push(format!("17: an element of {id} is done and failed"));
+            }
+            true
+        },
+    )?;
     if (done, failed) != (row.elements_completed, row.elements_failed) {
         let counted = (row.elements_completed, row.elements_failed);
-        violations
-            .push(format!("17: job {id} counts {counted:?} elements done and failed, its bitmap has {done}, {failed}"));
+        violations.push(format!(
+            "17: job {id} counts {counted:?} elements done and failed, its bitmap \
+                           has {done}, {failed}"
+        ));
     }
-    let open =
-        tasks.iter().filter(|task| task.job_sequence == row.sequence && !is_over(task.get_task())).count() as u64;
+    let open = tasks
+        .iter()
+        .filter(|task| task.job_sequence == row.sequence && !is_over(task.get_task()))
+        .count() as u64;
     if read::open_elements(rows, row.sequence)?.len() as u64 != open {
         violations.push(format!("17: the index of open elements of {id} doesn't match its tasks"));
     }
-    if row.get_job().phase == JobPhase::JOB_RUNNING && done + failed + open != u64::from(row.next_element) {
+    if row.get_job().phase == JobPhase::JOB_RUNNING
+        && done + failed + open != u64::from(row.next_element)
+    {
         violations.push(format!(
             "17: {} elements of {id} were tasks, {done} are done, {failed} failed, {open} open",
             row.next_element
@@ -215,9 +260,19 @@ fn keys_of(rows: &dyn Rows, table: Table) -> Result<BTreeSet<Vec<u8>>, RowsError
     Ok(set)
 }
 
-fn check_indexes(rows: &dyn Rows, tasks: &[TaskRow], violations: &mut Vec<String>) -> Result<(), RowsError> {
+fn check_indexes(
+    rows: &dyn Rows,
+    tasks: &[TaskRow],
+    violations: &mut Vec<String>,
+) -> Result<(), RowsError> {
     let mut wanted: BTreeMap<Table, BTreeSet<Vec<u8>>> = BTreeMap::new();
-    let tables = [Table::TaskById, Table::TaskByStatus, Table::TaskByNode, Table::TaskByJob, Table::TaskByQueue];
+    let tables = [
+        Table::TaskById,
+        Table::TaskByStatus,
+        Table::TaskByNode,
+        Table::TaskByJob,
+        Table::TaskByQueue,
+    ];
     for table in tables {
         wanted.insert(table, BTreeSet::new());
     }
@@ -246,21 +301,39 @@ fn check_indexes(rows: &dyn Rows, tasks: &[TaskRow], violations: &mut Vec<String
     Ok(())
 }
 
-fn check_job(rows: &dyn Rows, row: &JobRow, tasks: &[TaskRow], violations: &mut Vec<String>) -> Result<(), RowsError> {
+fn check_job(
+    rows: &dyn Rows,
+    row: &JobRow,
+    tasks: &[TaskRow],
+    violations: &mut Vec<String>,
+) -> Result<(), RowsError> {
     let job = row.get_job();
     let id = &job.job_id;
-    let open = tasks.iter().filter(|task| task.job_sequence == row.sequence && !is_over(task.get_task())).count();
+    let open = tasks
+        .iter()
+        .filter(|task| task.job_sequence == row.sequence && !is_over(task.get_task()))
+        .count();
     if row.open_tasks != open as u64 {
         violations.push(format!("0: job {id} counts {} open tasks and has {open}", row.open_tasks));
     }
     if job.has_model && job.rounds_committed != job.model_version {
-        violations.push(format!("6: job {id} has model {} after {} rounds", job.model_version, job.rounds_committed));
+        violations.push(format!(
+            "6: job {id} has model {} after {} rounds",
+            job.model_version, job.rounds_committed
+        ));
     }
     let rounds = job.get_spec().get_train().rounds;
     let is_done = job.rounds_committed == rounds || job.stopped;
-    let lacks_outputs = is_done && job.phase == JobPhase::JOB_FAILED && !job.get_spec().get_task().outputs.is_empty();
-    if job.get_spec().train.is_some() && (job.phase == JobPhase::JOB_COMPLETED || lacks_outputs) != is_done {
-        violations.push(format!("6: job {id} is {:?} after {} of {rounds} rounds", job.phase, job.rounds_committed));
+    let lacks_outputs = is_done
+        && job.phase == JobPhase::JOB_FAILED
+        && !job.get_spec().get_task().outputs.is_empty();
+    if job.get_spec().train.is_some()
+        && (job.phase == JobPhase::JOB_COMPLETED || lacks_outputs) != is_done
+    {
+        violations.push(format!(
+            "6: job {id} is {:?} after {} of {rounds} rounds",
+            job.phase, job.rounds_committed
+        ));
     }
     if arrays::is_array(job.get_spec()) {
         check_array(rows, row, tasks, violations)?;
@@ -279,11 +352,16 @@ fn check_job(rows: &dyn Rows, row: &JobRow, tasks: &[TaskRow], violations: &mut 
     rounds::check_kept(rows, row, violations)?;
     if let Some(audit) = views::audit(rows, id, false)? {
         if audit.lost != 0 || audit.duplicated != 0 {
-            violations
-                .push(format!("7: job {id} lost {} contributions and counts {} twice", audit.lost, audit.duplicated));
+            violations.push(format!(
+                "7: job {id} lost {} contributions and counts {} twice",
+                audit.lost, audit.duplicated
+            ));
         }
         if !audit.get_rows().fault.is_empty() {
-            violations.push(format!("25: job {id} does not use each row once: {}", audit.get_rows().fault));
+            violations.push(format!(
+                "25: job {id} does not use each row once: {}",
+                audit.get_rows().fault
+            ));
         }
         if !audit.ledger_hash_verified {
             violations.push(format!("6: the hash chain of job {id} doesn't match its ledger"));
@@ -302,19 +380,28 @@ fn check_round(
     let name = format!("job {} round {}", job.job_id, round.round);
     let committed = round.phase == RoundPhase::ROUND_COMMITTED;
     if committed != (round.round < job.rounds_committed) {
-        violations.push(format!("6: {name} is {:?} after {} commits", round.phase, job.rounds_committed));
+        violations
+            .push(format!("6: {name} is {:?} after {} commits", round.phase, job.rounds_committed));
     }
     let anchor = committed && round.round + crate::limits::LEDGER_ROUNDS < job.rounds_committed;
     if anchor {
         return Ok(());
     }
     let contributions = read::contributions(rows, job_row.sequence, round.round)?;
-    let accepted: Vec<&ContributionRow> = contributions.iter().filter(|row| !row.digest.is_empty()).collect();
+    let accepted: Vec<&ContributionRow> =
+        contributions.iter().filter(|row| !row.digest.is_empty()).collect();
     if accepted.len() != round.accepted as usize {
-        violations.push(format!("5: {name} counts {} contributions and has {}", round.accepted, accepted.len()));
+        violations.push(format!(
+            "5: {name} counts {} contributions and has {}",
+            round.accepted,
+            accepted.len()
+        ));
     }
-    let (stored, offered): (Vec<&ContributionRow>, Vec<_>) = accepted.iter().partition(|row| row.artifact_id != 0);
-    if offered.iter().any(|row| row.has_holder() == committed) || stored.iter().any(|row| row.has_holder()) {
+    let (stored, offered): (Vec<&ContributionRow>, Vec<_>) =
+        accepted.iter().partition(|row| row.artifact_id != 0);
+    if offered.iter().any(|row| row.has_holder() == committed)
+        || stored.iter().any(|row| row.has_holder())
+    {
         violations.push(format!("7: {name} lacks a holder, or has one that it doesn't need"));
     }
     let artifacts: BTreeSet<u64> = stored.iter().map(|row| row.artifact_id).collect();
@@ -325,7 +412,9 @@ fn check_round(
         for artifact_id in artifacts {
             let row = read::artifact(rows, artifact_id)?;
             if !row.is_some_and(|row| row.state == ArtifactState::ARTIFACT_COMMITTED) {
-                violations.push(format!("7: {name} counts artifact {artifact_id}, which is not committed"));
+                violations.push(format!(
+                    "7: {name} counts artifact {artifact_id}, which is not committed"
+                ));
             }
         }
     }

@@ -146,8 +146,8 @@ pub fn kv_old(key: &[u8], revision: u64) -> Vec<u8> {
     bytes
 }
 
-/// Prefix of a key's versions in `KvOld`. No prefix begins with another one, and they sort as the keys
-/// do: 0 is followed by 255 in the key, and by 1 at its end.
+/// Prefix of a key's versions in `KvOld`. No prefix begins with another one, and they sort as the
+/// keys do: 0 is followed by 255 in the key, and by 1 at its end.
 pub fn kv_old_versions(key: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(key.len() + 10);
     for byte in key {
@@ -162,7 +162,12 @@ pub fn kv_old_versions(key: &[u8]) -> Vec<u8> {
 
 /// Key in `Retention` of a job or task of `principal`. It ends with the name of the principal's
 /// group, unless that is the shared one.
-pub fn retention_of(principal: &str, class: RetentionClass, ended_ms: u64, sequence: u64) -> Vec<u8> {
+pub fn retention_of(
+    principal: &str,
+    class: RetentionClass,
+    ended_ms: u64,
+    sequence: u64,
+) -> Vec<u8> {
     let owner = Some(group_of(principal)).filter(|owner| *owner != SHARED).unwrap_or_default();
     [retention(class, ended_ms, sequence).as_slice(), owner.as_bytes()].concat()
 }
@@ -197,7 +202,8 @@ mod tests {
     #[test]
     fn old_versions_sort_by_key_and_revision() {
         let keys: [&[u8]; 7] = [b"", b"\0", b"\0\0", b"\0\x01", b"a", b"a\0", b"ab"];
-        let all: Vec<_> = keys.iter().flat_map(|key| [1, 2, 300].map(|revision| kv_old(key, revision))).collect();
+        let all: Vec<_> =
+            keys.iter().flat_map(|key| [1, 2, 300].map(|revision| kv_old(key, revision))).collect();
         assert!(all.is_sorted(), "{all:?}");
         for (at, key) in keys.iter().enumerate() {
             let own = all.iter().filter(|row| row.starts_with(&kv_old_versions(key))).count();

@@ -1,8 +1,12 @@
 //! Builds the transaction that sets or deletes one key, and reads its reply.
 
 use protobuf::Message;
-use raftgrid_proto::etcd::{Compare, Compare_CompareTarget, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
-use raftgrid_proto::v1::{Command_oneof_kind, CommandReply, KvStoredValue, KvTxn, KvTxnReply, KvWriter, Outcome};
+use raftgrid_proto::etcd::{
+    Compare, Compare_CompareTarget, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest,
+};
+use raftgrid_proto::v1::{
+    Command_oneof_kind, CommandReply, KvStoredValue, KvTxn, KvTxnReply, KvWriter, Outcome,
+};
 
 /// A write of one key. The log has it as a `KvTxn`.
 #[derive(Clone, Debug, Default)]
@@ -34,14 +38,23 @@ impl KvWrite {
         let Self { key, value, stored, expected, writer } = self;
         let mut request = TxnRequest::new();
         if let Some(revision) = expected {
-            let mut compare = Compare { key: key.clone(), target: Compare_CompareTarget::MOD, ..Compare::default() };
+            let mut compare = Compare {
+                key: key.clone(),
+                target: Compare_CompareTarget::MOD,
+                ..Compare::default()
+            };
             compare.set_mod_revision(revision.cast_signed());
             request.compare.push(compare);
         }
         let mut operation = RequestOp::new();
         match value {
-            Some(value) => operation.set_request_put(PutRequest { key, value, ..PutRequest::default() }),
-            None => operation.set_request_delete_range(DeleteRangeRequest { key, ..DeleteRangeRequest::default() }),
+            Some(value) => {
+                operation.set_request_put(PutRequest { key, value, ..PutRequest::default() })
+            }
+            None => operation.set_request_delete_range(DeleteRangeRequest {
+                key,
+                ..DeleteRangeRequest::default()
+            }),
         }
         request.success = vec![operation].into();
         Command_oneof_kind::kv_txn(KvTxn {
@@ -56,10 +69,15 @@ impl KvWrite {
     /// Then `reply.number` is the revision of the change.
     pub fn took_effect(reply: &CommandReply) -> bool {
         let has_deleted = |decoded: KvTxnReply| {
-            decoded.get_response().responses.iter().any(|one| one.get_response_delete_range().deleted > 0)
+            decoded
+                .get_response()
+                .responses
+                .iter()
+                .any(|one| one.get_response_delete_range().deleted > 0)
         };
         // Only the reply to a put that ran has no data.
         matches!(reply.outcome, Outcome::OK | Outcome::EXISTING)
-            && (reply.data.is_empty() || KvTxnReply::parse_from_bytes(&reply.data).is_ok_and(has_deleted))
+            && (reply.data.is_empty()
+                || KvTxnReply::parse_from_bytes(&reply.data).is_ok_and(has_deleted))
     }
 }

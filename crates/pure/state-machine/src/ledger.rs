@@ -54,7 +54,11 @@ pub struct RoundInputs<'a> {
 impl<'a> RoundInputs<'a> {
     /// Collects the inputs of a round. `contributions` are all its rows, in shard order. Rows
     /// without an accepted contribution are ignored.
-    pub fn from_rows(job: &'a JobRow, round: &'a RoundRow, contributions: &'a [ContributionRow]) -> Self {
+    pub fn from_rows(
+        job: &'a JobRow,
+        round: &'a RoundRow,
+        contributions: &'a [ContributionRow],
+    ) -> Self {
         let accepted = contributions.iter().filter(|row| !row.digest.is_empty());
         Self {
             model_digest: &round.input_model_digest,
@@ -64,7 +68,11 @@ impl<'a> RoundInputs<'a> {
                     shard: row.shard,
                     digest: &row.digest,
                     weight_bits: row.get_description().weight_bits,
-                    rows: row.get_description().rows.as_ref().map(|span| [span.total, span.first, span.count]),
+                    rows: row
+                        .get_description()
+                        .rows
+                        .as_ref()
+                        .map(|span| [span.total, span.first, span.count]),
                 })
                 .collect(),
             optimizer: job.get_job().get_optimizer(),
@@ -72,7 +80,9 @@ impl<'a> RoundInputs<'a> {
             round: round.round,
             bundle_digest: match round.phase {
                 RoundPhase::ROUND_COMMITTED => &round.bundle_digest,
-                RoundPhase::ROUND_OPEN | RoundPhase::ROUND_SEALED => &job.get_job().get_spec().bundle_digest,
+                RoundPhase::ROUND_OPEN | RoundPhase::ROUND_SEALED => {
+                    &job.get_job().get_spec().bundle_digest
+                }
             },
             algorithm_id: ALGORITHM_ID,
         }
@@ -132,7 +142,9 @@ fn optimizer_parts(inputs: &RoundInputs<'_>, part: &mut impl FnMut(&[u8])) {
     }
     if let Some(schedule) = optimizer.schedule.as_ref() {
         part(schedule.kind.as_bytes());
-        for number in [inputs.round, schedule.warmup_rounds, schedule.decay_rounds, schedule.step_rounds] {
+        for number in
+            [inputs.round, schedule.warmup_rounds, schedule.decay_rounds, schedule.step_rounds]
+        {
             part(&number.to_be_bytes());
         }
         for number in [schedule.final_factor, schedule.step_factor] {
@@ -167,9 +179,11 @@ mod tests {
             weight_bits: weight.to_bits(),
             rows: None,
         };
-        let mut optimizer = Optimizer { algorithm: "sgd".into(), learning_rate: 0.1, ..Optimizer::default() };
+        let mut optimizer =
+            Optimizer { algorithm: "sgd".into(), learning_rate: 0.1, ..Optimizer::default() };
         let mut combine = Combine::default();
-        let (no_optimizer, no_combine) = (Optimizer::default(), Combine::default());
+        let no_optimizer = Optimizer::default();
+        let no_combine = Combine::default();
         let mut inputs = RoundInputs {
             model_digest: &[3; 32],
             optimizer_state_digest: &[4; 32],
@@ -189,7 +203,7 @@ mod tests {
     /// Ledgers are verified with this hash, so it must not change after a release.
     #[test]
     fn the_hash_is_that_of_format_1() {
-        assert_eq!(crate::text::short_hex(&hash(|_, _, _| ())), "8d350796c056");
+        assert_eq!(crate::text_limits::short_hex(&hash(|_, _, _| ())), "8d350796c056");
     }
 
     #[test]

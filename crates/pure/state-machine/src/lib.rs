@@ -43,22 +43,22 @@ mod kv_write;
 mod ledger;
 pub mod limits;
 mod machine;
-mod make;
-mod memo;
 mod next_version;
 mod overlay;
 mod position;
+pub mod precondition;
 pub mod predicates;
 mod prefetch;
-pub mod premise;
+mod proposal;
 mod quota;
 mod read;
 mod reply;
 mod requests;
 mod round_policy;
+mod row_cache;
 pub mod rows;
 mod tables;
-mod text;
+mod text_limits;
 mod usage;
 pub mod views;
 pub mod watched;
@@ -66,18 +66,22 @@ pub mod watched;
 pub use apply::{Applied, apply, read_kv_txn};
 pub use coding::Code;
 pub use commands::{
-    BUNDLE_KIND, CLUSTER_VERSION, InvalidTraining, InvalidTxn, LOG_KIND, SHARD_STATE_KIND, UPDATE_KIND, check_kv_txn,
-    check_training, has_files, has_puts, may_offer, minimum_version, recipe_inputs, report_digest,
-    required_inputs_of_job, required_inputs_of_task, tasks_of_element,
+    BUNDLE_KIND, CLUSTER_VERSION, InvalidTraining, InvalidTxn, LOG_KIND, SHARD_STATE_KIND,
+    UPDATE_KIND, check_kv_txn, check_training, has_files, has_puts, lineage_inputs, may_offer,
+    minimum_version, report_digest, required_inputs_of_job, required_inputs_of_task,
+    tasks_of_element,
 };
 pub use disk_space::frees_space;
 pub use error::ApplyError;
 pub use invariants::check_invariants;
 pub use kv_write::KvWrite;
-pub use ledger::{ALGORITHM_ID, InputContribution, PLATFORM, RoundInputs, WITHDRAWN, chain_hash, round_inputs_hash};
-pub use make::{batch, command, command_for, encode_batch};
+pub use ledger::{
+    ALGORITHM_ID, InputContribution, PLATFORM, RoundInputs, WITHDRAWN, chain_hash,
+    round_inputs_hash,
+};
 pub use next_version::NEWEST_KEY_BYTES_MAX;
 pub use position::Position;
+pub use proposal::{batch, command, command_for, encode_batch};
 pub use quota::{OverQuota, within_quota};
 pub use round_policy::{Nondeterministic, RoundPolicy};
 pub use rows::{Change, MemRows, Rows, RowsError, TABLES, TAILS, Table, Visit};

@@ -2,8 +2,8 @@
 //! cluster version.
 
 use raftgrid_proto::limits::{
-    COMMAND_BYTES_MAX, ID_BYTES_MAX, JOB_NAME_BYTES_MAX, KV_INLINE_BYTES_MAX, KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX,
-    MESSAGE_BYTES_MAX, REQUIREMENTS_BYTES_MAX, SLOTS_MAX, TASK_DATA_BYTES_MAX,
+    COMMAND_BYTES_MAX, ID_BYTES_MAX, JOB_NAME_BYTES_MAX, KV_INLINE_BYTES_MAX, KV_KEY_BYTES_MAX,
+    KV_VALUE_BYTES_MAX, MESSAGE_BYTES_MAX, REQUIREMENTS_BYTES_MAX, SLOTS_MAX, TASK_DATA_BYTES_MAX,
 };
 
 // Log and general fields
@@ -204,7 +204,7 @@ pub const PAGE_BYTES_MAX: usize = 1 << 20;
 /// Bytes of a name with a version, such as `NAME@7` or `JOB/model@7`.
 pub const NAMED_BYTES_MAX: usize = ID_BYTES_MAX + 32;
 /// Users of an artifact that one command reads to find out whether one of them still needs it.
-pub const USERS_READ_MAX: usize = 4_096;
+pub const REFERENCES_READ_MAX: usize = 4_096;
 /// Versions of one name.
 pub const NAME_VERSIONS_MAX: usize = 1_000;
 /// Names of one artifact.
@@ -296,7 +296,9 @@ const _: () = assert!(KV_INLINE_BYTES_MAX < KV_VALUE_BYTES_MAX);
 const _: () = assert!(REQUIREMENTS_BYTES_MAX < SPEC_BYTES_MAX);
 const _: () = assert!(JOB_NAME_BYTES_MAX + 1 + DAG_NAME_BYTES_MAX <= ID_BYTES_MAX);
 const _: () = assert!("sched..hand-".len() + SCHEDULE_ID_BYTES_MAX + 20 <= JOB_NAME_BYTES_MAX);
-const _: () = assert!(ELEMENTS_PER_COMMAND_MAX <= ARRAY_WINDOW_MAX && ARRAY_WINDOW_DEFAULT <= ARRAY_WINDOW_MAX);
+const _: () = assert!(
+    ELEMENTS_PER_COMMAND_MAX <= ARRAY_WINDOW_MAX && ARRAY_WINDOW_DEFAULT <= ARRAY_WINDOW_MAX
+);
 const _: () = assert!(JOB_NAME_BYTES_MAX + "/1000000/retry-100".len() <= ID_BYTES_MAX);
 const _: () = assert!(ARRAY_ELEMENTS_MAX <= u32::MAX as u64);
 const _: () = assert!(JOB_NAME_BYTES_MAX + "/trainer-".len() + 10 <= ID_BYTES_MAX);

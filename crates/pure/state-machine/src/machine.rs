@@ -8,7 +8,7 @@ use crate::overlay::Layer;
 use crate::position::Position;
 use crate::reply::reply;
 use crate::rows::Table;
-use crate::text::encode;
+use crate::text_limits::encode;
 
 /// The state as one command sees it. If the command is refused, its changes are dropped.
 pub(crate) struct Machine<'a> {
@@ -63,8 +63,8 @@ impl Machine<'_> {
         self.principal.is_empty() && self.token_id.is_empty()
     }
 
-    /// Runs a part of the command as another principal. If that part is refused, only its changes are
-    /// dropped, and the inner result has the refusal.
+    /// Runs a part of the command as another principal. If that part is refused, only its changes
+    /// are dropped, and the inner result has the refusal.
     pub(crate) fn try_as(
         &mut self,
         principal: &str,
@@ -88,7 +88,8 @@ impl Machine<'_> {
                 let Machine { rows, meta, kv_events, ended, training_events, .. } = inner;
                 let changes = rows.into_changes();
                 self.rows.absorb(changes);
-                (self.meta, self.kv_events) = (meta, kv_events);
+                self.meta = meta;
+                self.kv_events = kv_events;
                 self.ended.extend(ended);
                 self.training_events.extend(training_events);
                 Ok(Ok(reply))

@@ -60,7 +60,9 @@ impl<'a> Layer<'a> {
             return Vec::new();
         }
         let high = if to.is_empty() { Unbounded } else { Excluded(to) };
-        rows.range::<[u8], _>((Included(from), high)).map(|(key, value)| (key.as_slice(), value.as_deref())).collect()
+        rows.range::<[u8], _>((Included(from), high))
+            .map(|(key, value)| (key.as_slice(), value.as_deref()))
+            .collect()
     }
 }
 
@@ -115,12 +117,24 @@ impl Rows for Layer<'_> {
         }
     }
 
-    fn scan(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
+    fn scan(
+        &self,
+        table: Table,
+        from: &[u8],
+        to: &[u8],
+        visit: Visit<'_>,
+    ) -> Result<(), RowsError> {
         let changed = self.changed(table, from, to);
         merge(&changed, |a, b| a < b, |each| self.base.scan(table, from, to, each), visit)
     }
 
-    fn scan_back(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
+    fn scan_back(
+        &self,
+        table: Table,
+        from: &[u8],
+        to: &[u8],
+        visit: Visit<'_>,
+    ) -> Result<(), RowsError> {
         let mut changed = self.changed(table, from, to);
         changed.reverse();
         merge(&changed, |a, b| a > b, |each| self.base.scan_back(table, from, to, each), visit)
@@ -151,7 +165,11 @@ mod tests {
     fn seen(rows: &dyn Rows, from: &str, to: &str, back: bool, most: usize) -> String {
         let mut out = Vec::new();
         let mut visit = |key: &[u8], value: &[u8]| {
-            out.push(format!("{}={}", String::from_utf8_lossy(key), String::from_utf8_lossy(value)));
+            out.push(format!(
+                "{}={}",
+                String::from_utf8_lossy(key),
+                String::from_utf8_lossy(value)
+            ));
             out.len() < most
         };
         let result = if back {
@@ -167,7 +185,9 @@ mod tests {
     fn scans_see_changes_and_deletions_in_order_both_ways() {
         let base = rows(&[("b", "1"), ("d", "2"), ("f", "3")]);
         let mut layer = Layer::new(&base);
-        for (key, value) in [("a", Some("x")), ("d", None), ("e", Some("y")), ("f", Some("z")), ("g", Some("w"))] {
+        for (key, value) in
+            [("a", Some("x")), ("d", None), ("e", Some("y")), ("f", Some("z")), ("g", Some("w"))]
+        {
             layer.set(Table::Task, key.into(), value.map(|v| v.as_bytes().to_vec()));
         }
         assert_eq!(seen(&layer, "", "", false, 99), "a=x b=1 e=y f=z g=w");

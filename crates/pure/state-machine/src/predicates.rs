@@ -61,10 +61,14 @@ impl fmt::Display for Unfit {
             }
             Self::Constraint { key, wanted, .. } => write!(f, "has no {key}, wanted {wanted}"),
             Self::Group(group) => write!(f, "runs no tasks of group {group}"),
-            Self::Unable(task_type) => write!(f, "cannot run tasks of type {task_type}; see its log"),
+            Self::Unable(task_type) => {
+                write!(f, "cannot run tasks of type {task_type}; see its log")
+            }
             Self::TaskType(task_type) => write!(f, "runs no tasks of type {task_type}"),
             Self::NoEngine => f.write_str("has neither podman nor apptainer to run an image"),
-            Self::Capacity { resource, wanted, free } => write!(f, "{resource}: {free} free, wanted {wanted}"),
+            Self::Capacity { resource, wanted, free } => {
+                write!(f, "{resource}: {free} free, wanted {wanted}")
+            }
         }
     }
 }
@@ -84,16 +88,20 @@ pub fn is_unresponsive(row: &NodeRow) -> bool {
     row.get_node().status == NodeStatus::UNHEALTHY && row.get_node().problem.is_empty()
 }
 
-/// Checks the node's status, its eligibility, its groups and the task's constraints, but not the free
-/// resources.
+/// Checks the node's status, its eligibility, its groups and the task's constraints, but not the
+/// free resources.
 pub fn eligible(task: &Task, node: &Node) -> Result<(), Unfit> {
     match node.status {
         NodeStatus::HEALTHY => {}
-        status @ (NodeStatus::UNHEALTHY | NodeStatus::UNKNOWN) => return Err(Unfit::Status(status)),
+        status @ (NodeStatus::UNHEALTHY | NodeStatus::UNKNOWN) => {
+            return Err(Unfit::Status(status));
+        }
     }
     match node.eligibility {
         Eligibility::ELIGIBLE => {}
-        kept @ (Eligibility::CORDONED | Eligibility::DRAINING) => return Err(Unfit::Eligibility(kept)),
+        kept @ (Eligibility::CORDONED | Eligibility::DRAINING) => {
+            return Err(Unfit::Eligibility(kept));
+        }
     }
     check_constraints(task, node)
 }
@@ -101,7 +109,8 @@ pub fn eligible(task: &Task, node: &Node) -> Result<(), Unfit> {
 /// Checks the group, the image and the constraints of the task.
 fn check_constraints(task: &Task, node: &Node) -> Result<(), Unfit> {
     let group = group_of(&task.principal);
-    let excludes = |groups: &[String]| !groups.is_empty() && !groups.iter().any(|admitted| admitted == group);
+    let excludes =
+        |groups: &[String]| !groups.is_empty() && !groups.iter().any(|admitted| admitted == group);
     if excludes(&node.groups) || excludes(&node.accepted_groups) {
         return Err(Unfit::Group(group.to_owned()));
     }
@@ -122,7 +131,9 @@ fn check_constraints(task: &Task, node: &Node) -> Result<(), Unfit> {
 fn check_gpus(task: &Task, suitable: Option<u64>) -> Result<(), Unfit> {
     let wanted = u64::from(task.get_spec().get_resources().gpus);
     match suitable {
-        Some(free) if free < wanted => Err(Unfit::Capacity { resource: "suitable gpus", wanted, free }),
+        Some(free) if free < wanted => {
+            Err(Unfit::Capacity { resource: "suitable gpus", wanted, free })
+        }
         Some(_) | None => Ok(()),
     }
 }
@@ -147,7 +158,8 @@ pub fn capacity_for(task: &Task, node: &Node) -> u64 {
     if could_run(task, node).is_err() {
         return 0;
     }
-    let (capacity, wanted) = (node.get_capacity(), task.get_spec().get_resources());
+    let capacity = node.get_capacity();
+    let wanted = task.get_spec().get_resources();
     let counts = [
         (u64::from(capacity.slots), u64::from(wanted.slots.max(1)), true),
         (u64::from(capacity.gpus), u64::from(wanted.gpus), true),
@@ -171,11 +183,30 @@ pub fn preference(task: &Task, node: &Node) -> i64 {
 /// Checks whether the node has enough free resources. Every task needs at least one slot. A node
 /// with a capacity of 0 for CPU or memory isn't limited in it.
 fn fits(resources: &Resources, node: &Node) -> Result<(), Unfit> {
-    let (capacity, allocated) = (node.get_capacity(), node.get_allocated());
+    let capacity = node.get_capacity();
+    let allocated = node.get_allocated();
     let checks = [
-        ("slots", u64::from(resources.slots.max(1)), u64::from(capacity.slots), u64::from(allocated.slots), true),
-        ("gpus", u64::from(resources.gpus), u64::from(capacity.gpus), u64::from(allocated.gpus), true),
-        ("cpu_milli", resources.cpu_milli, capacity.cpu_milli, allocated.cpu_milli, capacity.cpu_milli != 0),
+        (
+            "slots",
+            u64::from(resources.slots.max(1)),
+            u64::from(capacity.slots),
+            u64::from(allocated.slots),
+            true,
+        ),
+        (
+            "gpus",
+            u64::from(resources.gpus),
+            u64::from(capacity.gpus),
+            u64::from(allocated.gpus),
+            true,
+        ),
+        (
+            "cpu_milli",
+            resources.cpu_milli,
+            capacity.cpu_milli,
+            allocated.cpu_milli,
+            capacity.cpu_milli != 0,
+        ),
         (
             "memory_bytes",
             resources.memory_bytes,
@@ -195,12 +226,16 @@ fn fits(resources: &Resources, node: &Node) -> Result<(), Unfit> {
 
 /// Returns a resource of which more is allocated than the node has, or `None`.
 pub fn over_capacity(node: &Node) -> Option<&'static str> {
-    let (capacity, allocated) = (node.get_capacity(), node.get_allocated());
+    let capacity = node.get_capacity();
+    let allocated = node.get_allocated();
     let over = [
         ("slots", allocated.slots > capacity.slots),
         ("gpus", allocated.gpus > capacity.gpus),
         ("cpu_milli", capacity.cpu_milli != 0 && allocated.cpu_milli > capacity.cpu_milli),
-        ("memory_bytes", capacity.memory_bytes != 0 && allocated.memory_bytes > capacity.memory_bytes),
+        (
+            "memory_bytes",
+            capacity.memory_bytes != 0 && allocated.memory_bytes > capacity.memory_bytes,
+        ),
     ];
     over.iter().find(|(_, over)| *over).map(|(resource, _)| *resource)
 }
@@ -257,7 +292,12 @@ mod tests {
     use super::*;
 
     fn node(node_id: &str, slots: u32, active: i32) -> Node {
-        let mut node = Node { node_id: node_id.into(), active_tasks: active, region: "eu".into(), ..Node::default() };
+        let mut node = Node {
+            node_id: node_id.into(),
+            active_tasks: active,
+            region: "eu".into(),
+            ..Node::default()
+        };
         node.mut_capacity().slots = slots;
         node.mut_allocated().slots = active as u32;
         node
@@ -271,7 +311,8 @@ mod tests {
         };
         let best = |a: &&Node, b: &&Node| compare_load(task, a, b);
         let forward = nodes.iter().filter(can_run).min_by(best).map(|node| node.node_id.clone());
-        let backward = nodes.iter().rev().filter(can_run).min_by(best).map(|node| node.node_id.clone());
+        let backward =
+            nodes.iter().rev().filter(can_run).min_by(best).map(|node| node.node_id.clone());
         assert_eq!(forward, backward, "the order of the nodes must not matter");
         forward
     }
@@ -279,26 +320,53 @@ mod tests {
     #[test]
     fn the_order_is_load_then_gpus_then_cpu_then_memory_then_id() {
         let task = Task::default();
-        assert_eq!(picked(&task, &[node("a", 2, 1), node("b", 8, 2)]).as_deref(), Some("b"), "a quarter beats a half");
+        assert_eq!(
+            picked(&task, &[node("a", 2, 1), node("b", 8, 2)]).as_deref(),
+            Some("b"),
+            "a quarter beats a half"
+        );
         let mut gpu = node("a", 4, 1);
         gpu.mut_capacity().gpus = 2;
-        assert_eq!(picked(&task, &[gpu.clone(), node("b", 4, 1)]).as_deref(), Some("b"), "off the GPU node");
+        assert_eq!(
+            picked(&task, &[gpu.clone(), node("b", 4, 1)]).as_deref(),
+            Some("b"),
+            "off the GPU node"
+        );
         let mut wants_gpu = Task::default();
         wants_gpu.mut_spec().mut_resources().gpus = 1;
         let mut bigger = node("0", 4, 1);
         bigger.mut_capacity().gpus = 8;
-        assert_eq!(picked(&wants_gpu, &[gpu, node("b", 4, 0), bigger]).as_deref(), Some("a"), "fewest GPUs left over");
-        let (mut busy, mut idle) = (node("a", 4, 1), node("b", 4, 1));
-        (busy.cpu_usage, idle.cpu_usage) = (80.0, 20.0);
+        assert_eq!(
+            picked(&wants_gpu, &[gpu, node("b", 4, 0), bigger]).as_deref(),
+            Some("a"),
+            "fewest GPUs left over"
+        );
+        let mut busy = node("a", 4, 1);
+        let mut idle = node("b", 4, 1);
+        busy.cpu_usage = 80.0;
+        idle.cpu_usage = 20.0;
         assert_eq!(picked(&task, &[busy.clone(), idle.clone()]).as_deref(), Some("b"), "less cpu");
         idle.cpu_usage = 80.0;
-        (busy.memory_usage, idle.memory_usage) = (2.0, 1.0);
+        busy.memory_usage = 2.0;
+        idle.memory_usage = 1.0;
         assert_eq!(picked(&task, &[busy, idle]).as_deref(), Some("b"), "less memory");
-        assert_eq!(picked(&task, &[node("b", 4, 1), node("a", 4, 1)]).as_deref(), Some("a"), "the id breaks the tie");
+        assert_eq!(
+            picked(&task, &[node("b", 4, 1), node("a", 4, 1)]).as_deref(),
+            Some("a"),
+            "the id breaks the tie"
+        );
         let mut prefers = Task::default();
         prefers.mut_spec().preferred_nodes.push("b".into());
-        assert_eq!(picked(&prefers, &[node("a", 4, 0), node("b", 4, 3)]).as_deref(), Some("b"), "preferred, with room");
-        assert_eq!(picked(&prefers, &[node("a", 4, 0), node("b", 4, 4)]).as_deref(), Some("a"), "preferred, but full");
+        assert_eq!(
+            picked(&prefers, &[node("a", 4, 0), node("b", 4, 3)]).as_deref(),
+            Some("b"),
+            "preferred, with room"
+        );
+        assert_eq!(
+            picked(&prefers, &[node("a", 4, 0), node("b", 4, 4)]).as_deref(),
+            Some("a"),
+            "preferred, but full"
+        );
     }
 
     #[test]
@@ -339,7 +407,9 @@ mod tests {
         let mut from_legacy_client = task("python");
         from_legacy_client.mut_spec().legacy_agents = true;
         assert_eq!(able(&from_legacy_client), ["w", "a"]);
-        let why = supports_type(&task("ocr"), &workerd).expect_err("workerd has no such type").to_string();
+        let why = supports_type(&task("ocr"), &workerd)
+            .expect_err("workerd has no such type")
+            .to_string();
         assert_eq!(why, "runs no tasks of type ocr");
     }
 
@@ -347,7 +417,8 @@ mod tests {
     fn a_node_is_refused_by_the_first_predicate_that_fails() {
         let constrained = |key: &str, value: &str| {
             let mut task = Task::default();
-            let constraint = Constraint { key: key.into(), value: value.into(), ..Constraint::default() };
+            let constraint =
+                Constraint { key: key.into(), value: value.into(), ..Constraint::default() };
             task.mut_spec().constraints.push(constraint);
             task
         };
@@ -365,7 +436,10 @@ mod tests {
             assert_eq!(eligible(&task, &labelled).expect_err("must be refused").to_string(), why);
         }
         labelled.eligibility = Eligibility::CORDONED;
-        assert_eq!(eligible(&Task::default(), &labelled), Err(Unfit::Eligibility(Eligibility::CORDONED)));
+        assert_eq!(
+            eligible(&Task::default(), &labelled),
+            Err(Unfit::Eligibility(Eligibility::CORDONED))
+        );
         labelled.status = NodeStatus::UNKNOWN;
         assert_eq!(eligible(&Task::default(), &labelled), Err(Unfit::Status(NodeStatus::UNKNOWN)));
     }
@@ -381,8 +455,14 @@ mod tests {
         };
         let mut node = node("a", 2, 1);
         assert_eq!(fits(&want(9_000, 1 << 40, 0, 0), &node), Ok(()));
-        assert_eq!(fits(&want(0, 0, 1, 0), &node), Err(Unfit::Capacity { resource: "gpus", wanted: 1, free: 0 }));
-        assert_eq!(fits(&want(0, 0, 0, 2), &node), Err(Unfit::Capacity { resource: "slots", wanted: 2, free: 1 }));
+        assert_eq!(
+            fits(&want(0, 0, 1, 0), &node),
+            Err(Unfit::Capacity { resource: "gpus", wanted: 1, free: 0 })
+        );
+        assert_eq!(
+            fits(&want(0, 0, 0, 2), &node),
+            Err(Unfit::Capacity { resource: "slots", wanted: 2, free: 1 })
+        );
         node.mut_capacity().cpu_milli = 1_000;
         node.mut_allocated().cpu_milli = 600;
         assert_eq!(fits(&want(400, 0, 0, 1), &node), Ok(()));
@@ -391,7 +471,10 @@ mod tests {
             Err(Unfit::Capacity { resource: "cpu_milli", wanted: 401, free: 400 })
         );
         node.mut_allocated().slots = 2;
-        assert_eq!(fits(&want(0, 0, 0, 0), &node), Err(Unfit::Capacity { resource: "slots", wanted: 1, free: 0 }));
+        assert_eq!(
+            fits(&want(0, 0, 0, 0), &node),
+            Err(Unfit::Capacity { resource: "slots", wanted: 1, free: 0 })
+        );
         assert_eq!(over_capacity(&node), None);
         node.mut_allocated().cpu_milli = 1_001;
         assert_eq!(over_capacity(&node), Some("cpu_milli"));

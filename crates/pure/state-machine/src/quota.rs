@@ -40,10 +40,25 @@ pub fn within_quota(
     let small = u64::from(u32::MAX);
     let checks = [
         ("running tasks", tasks, running, limit(u64::from(queue.max_running), small)),
-        ("slots", u64::from(wanted.slots), u64::from(usage.slots), limit(u64::from(quota.slots), small)),
-        ("gpus", u64::from(wanted.gpus), u64::from(usage.gpus), limit(u64::from(quota.gpus), small)),
+        (
+            "slots",
+            u64::from(wanted.slots),
+            u64::from(usage.slots),
+            limit(u64::from(quota.slots), small),
+        ),
+        (
+            "gpus",
+            u64::from(wanted.gpus),
+            u64::from(usage.gpus),
+            limit(u64::from(quota.gpus), small),
+        ),
         ("cpu_milli", wanted.cpu_milli, usage.cpu_milli, limit(quota.cpu_milli, u64::MAX)),
-        ("memory_bytes", wanted.memory_bytes, usage.memory_bytes, limit(quota.memory_bytes, u64::MAX)),
+        (
+            "memory_bytes",
+            wanted.memory_bytes,
+            usage.memory_bytes,
+            limit(quota.memory_bytes, u64::MAX),
+        ),
     ];
     for (resource, wanted, used, quota) in checks {
         if wanted > 0 && used.checked_add(wanted).is_none_or(|sum| sum > quota) {
@@ -62,7 +77,8 @@ mod tests {
         let quota = Resources { cpu_milli: 1_000, gpus: 2, ..Resources::default() };
         let mut queue = Queue { name: "q".into(), max_running: 3, ..Queue::default() };
         queue.set_quota(quota);
-        let want = |cpu_milli, gpus| Resources { cpu_milli, gpus, slots: 1, ..Resources::default() };
+        let want =
+            |cpu_milli, gpus| Resources { cpu_milli, gpus, slots: 1, ..Resources::default() };
         let used = want(600, 1);
         let over = |wanted: Resources, running, tasks| {
             within_quota(&queue, &used, running, &wanted, tasks).err().map(|over| over.resource)
@@ -74,7 +90,8 @@ mod tests {
         assert_eq!(over(want(0, 0), 1, 3), Some("running tasks"));
         let full = Resources { memory_bytes: u64::MAX - 1, ..Resources::default() };
         let two = Resources { memory_bytes: 2, ..Resources::default() };
-        let over = within_quota(&Queue::default(), &full, 0, &two, 1).expect_err("the counter would overflow");
+        let over = within_quota(&Queue::default(), &full, 0, &two, 1)
+            .expect_err("the counter would overflow");
         assert_eq!(over.resource, "memory_bytes");
     }
 }

@@ -2,9 +2,10 @@
 
 use protobuf::Message;
 use raftgrid_proto::v1::{
-    ArrayChunkRow, ArtifactRow, AssignmentRow, ContributionRow, GroupInfo, GroupRow, JobRow, KeptRoundRow, KvLeaseRow,
-    KvRow, KvStateRow, MemberRow, MetaRow, NameRow, NodeRow, QueueRow, RequestRow, RoundRow, ScheduleRow, SecretRow,
-    ShardAssignment, TaskRow, TaskStatus, TokenRow, UsageRow,
+    ArrayChunkRow, ArtifactRow, AssignmentRow, ContributionRow, GroupInfo, GroupRow, JobRow,
+    KeptRoundRow, KvLeaseRow, KvRow, KvStateRow, MemberRow, MetaRow, NameRow, NodeRow, QueueRow,
+    RequestRow, RoundRow, ScheduleRow, SecretRow, ShardAssignment, TaskRow, TaskStatus, TokenRow,
+    UsageRow,
 };
 
 use crate::keys;
@@ -12,7 +13,8 @@ use crate::rows::{Rows, RowsError, Table};
 
 /// Decodes a row. An error means that the row is corrupt and the replica must stop.
 pub(crate) fn decode<M: Message>(table: Table, bytes: &[u8]) -> Result<M, RowsError> {
-    M::parse_from_bytes(bytes).map_err(|cause| RowsError(format!("a row of {table:?} does not decode: {cause}")))
+    M::parse_from_bytes(bytes)
+        .map_err(|cause| RowsError(format!("a row of {table:?} does not decode: {cause}")))
 }
 
 fn row<M: Message>(rows: &dyn Rows, table: Table, key: &[u8]) -> Result<Option<M>, RowsError> {
@@ -81,7 +83,10 @@ fn tasks_of(rows: &dyn Rows, table: Table, prefix: &[u8]) -> Result<Vec<TaskRow>
     })?;
     let mut list = Vec::with_capacity(numbers.len());
     for number in numbers {
-        list.push(task(rows, number)?.ok_or_else(|| RowsError(format!("task {number} is in {table:?} only")))?);
+        list.push(
+            task(rows, number)?
+                .ok_or_else(|| RowsError(format!("task {number} is in {table:?} only")))?,
+        );
     }
     Ok(list)
 }
@@ -91,7 +96,10 @@ pub(crate) fn tasks_of_node(rows: &dyn Rows, node_id: &str) -> Result<Vec<TaskRo
     tasks_of(rows, Table::TaskByNode, &keys::node_tasks(node_id))
 }
 
-pub(crate) fn tasks_of_status(rows: &dyn Rows, status: TaskStatus) -> Result<Vec<TaskRow>, RowsError> {
+pub(crate) fn tasks_of_status(
+    rows: &dyn Rows,
+    status: TaskStatus,
+) -> Result<Vec<TaskRow>, RowsError> {
     tasks_of(rows, Table::TaskByStatus, &keys::task_status(status))
 }
 
@@ -124,7 +132,11 @@ pub(crate) fn job_of_name(rows: &dyn Rows, job_id: &str) -> Result<Option<JobRow
     }
 }
 
-pub(crate) fn kept_round(rows: &dyn Rows, job_sequence: u64, round: u64) -> Result<Option<KeptRoundRow>, RowsError> {
+pub(crate) fn kept_round(
+    rows: &dyn Rows,
+    job_sequence: u64,
+    round: u64,
+) -> Result<Option<KeptRoundRow>, RowsError> {
     row(rows, Table::KeptRound, &keys::pair(job_sequence, round))
 }
 
@@ -136,7 +148,11 @@ pub(crate) fn origin(rows: &dyn Rows, job: &JobRow) -> Result<Option<KeptRoundRo
     }
 }
 
-pub(crate) fn array_chunk(rows: &dyn Rows, job_sequence: u64, chunk: u64) -> Result<Option<ArrayChunkRow>, RowsError> {
+pub(crate) fn array_chunk(
+    rows: &dyn Rows,
+    job_sequence: u64,
+    chunk: u64,
+) -> Result<Option<ArrayChunkRow>, RowsError> {
     row(rows, Table::ArrayChunk, &keys::pair(job_sequence, chunk))
 }
 
@@ -145,11 +161,18 @@ pub(crate) fn open_elements(rows: &dyn Rows, job_sequence: u64) -> Result<Vec<Ta
     tasks_of(rows, Table::OpenElement, &keys::number(job_sequence))
 }
 
-pub(crate) fn schedule(rows: &dyn Rows, schedule_id: &str) -> Result<Option<ScheduleRow>, RowsError> {
+pub(crate) fn schedule(
+    rows: &dyn Rows,
+    schedule_id: &str,
+) -> Result<Option<ScheduleRow>, RowsError> {
     row(rows, Table::Schedule, schedule_id.as_bytes())
 }
 
-pub(crate) fn round(rows: &dyn Rows, job_sequence: u64, round: u64) -> Result<Option<RoundRow>, RowsError> {
+pub(crate) fn round(
+    rows: &dyn Rows,
+    job_sequence: u64,
+    round: u64,
+) -> Result<Option<RoundRow>, RowsError> {
     row(rows, Table::Round, &keys::pair(job_sequence, round))
 }
 
@@ -163,11 +186,18 @@ pub(crate) fn assignment(
 }
 
 /// The assignments of a round, the oldest first.
-pub(crate) fn assignments(rows: &dyn Rows, job_sequence: u64, round: u64) -> Result<Vec<AssignmentRow>, RowsError> {
+pub(crate) fn assignments(
+    rows: &dyn Rows,
+    job_sequence: u64,
+    round: u64,
+) -> Result<Vec<AssignmentRow>, RowsError> {
     assignments_with_prefix(rows, &keys::pair(job_sequence, round))
 }
 
-pub(crate) fn assignments_with_prefix(rows: &dyn Rows, prefix: &[u8]) -> Result<Vec<AssignmentRow>, RowsError> {
+pub(crate) fn assignments_with_prefix(
+    rows: &dyn Rows,
+    prefix: &[u8],
+) -> Result<Vec<AssignmentRow>, RowsError> {
     let mut list: Vec<AssignmentRow> = Vec::new();
     each(rows, Table::Assignment, prefix, &keys::after_prefix(prefix), |row: AssignmentRow| {
         list.push(row);
@@ -188,7 +218,11 @@ pub(crate) fn contribution(
 
 /// Contribution rows of a round, in shard order. A row with an empty digest has only refused
 /// results.
-pub(crate) fn contributions(rows: &dyn Rows, job_sequence: u64, round: u64) -> Result<Vec<ContributionRow>, RowsError> {
+pub(crate) fn contributions(
+    rows: &dyn Rows,
+    job_sequence: u64,
+    round: u64,
+) -> Result<Vec<ContributionRow>, RowsError> {
     let prefix = keys::pair(job_sequence, round);
     let mut list = Vec::new();
     each(rows, Table::Contribution, &prefix, &keys::after_prefix(&prefix), |row| {
@@ -198,11 +232,17 @@ pub(crate) fn contributions(rows: &dyn Rows, job_sequence: u64, round: u64) -> R
     Ok(list)
 }
 
-pub(crate) fn artifact(rows: &dyn Rows, artifact_id: u64) -> Result<Option<ArtifactRow>, RowsError> {
+pub(crate) fn artifact(
+    rows: &dyn Rows,
+    artifact_id: u64,
+) -> Result<Option<ArtifactRow>, RowsError> {
     row(rows, Table::Artifact, &keys::number(artifact_id))
 }
 
-pub(crate) fn artifact_by_name(rows: &dyn Rows, name: &str) -> Result<Option<ArtifactRow>, RowsError> {
+pub(crate) fn artifact_by_name(
+    rows: &dyn Rows,
+    name: &str,
+) -> Result<Option<ArtifactRow>, RowsError> {
     match sequence(rows, Table::ArtifactByName, name.as_bytes())? {
         Some(number) => artifact(rows, number),
         None => Ok(None),
@@ -224,13 +264,18 @@ pub(crate) fn kv(rows: &dyn Rows, key: &[u8]) -> Result<Option<KvRow>, RowsError
 }
 
 /// An older version of a key.
-pub(crate) fn kv_old(rows: &dyn Rows, key: &[u8], revision: u64) -> Result<Option<KvRow>, RowsError> {
+pub(crate) fn kv_old(
+    rows: &dyn Rows,
+    key: &[u8],
+    revision: u64,
+) -> Result<Option<KvRow>, RowsError> {
     row(rows, Table::KvOld, &keys::kv_old(key, revision))
 }
 
 /// The counters of the keys. As in etcd, a new store has revision 1.
 pub(crate) fn kv_state(rows: &dyn Rows) -> Result<KvStateRow, RowsError> {
-    Ok(row(rows, Table::KvState, keys::ONLY)?.unwrap_or_else(|| KvStateRow { revision: 1, ..KvStateRow::default() }))
+    Ok(row(rows, Table::KvState, keys::ONLY)?
+        .unwrap_or_else(|| KvStateRow { revision: 1, ..KvStateRow::default() }))
 }
 
 pub(crate) fn kv_lease(rows: &dyn Rows, lease: i64) -> Result<Option<KvLeaseRow>, RowsError> {
@@ -238,16 +283,29 @@ pub(crate) fn kv_lease(rows: &dyn Rows, lease: i64) -> Result<Option<KvLeaseRow>
 }
 
 /// Keys that are deleted when this job ends, at most `most` of them.
-pub(crate) fn kv_of_job(rows: &dyn Rows, job_sequence: u64, most: usize) -> Result<Vec<Vec<u8>>, RowsError> {
+pub(crate) fn kv_of_job(
+    rows: &dyn Rows,
+    job_sequence: u64,
+    most: usize,
+) -> Result<Vec<Vec<u8>>, RowsError> {
     kv_owned(rows, Table::KvByJob, &keys::number(job_sequence), most)
 }
 
 /// Keys that are deleted when this lease ends, at most `most` of them.
-pub(crate) fn kv_of_lease(rows: &dyn Rows, lease: i64, most: usize) -> Result<Vec<Vec<u8>>, RowsError> {
+pub(crate) fn kv_of_lease(
+    rows: &dyn Rows,
+    lease: i64,
+    most: usize,
+) -> Result<Vec<Vec<u8>>, RowsError> {
     kv_owned(rows, Table::KvByLease, &keys::kv_lease(lease), most)
 }
 
-fn kv_owned(rows: &dyn Rows, table: Table, owner: &[u8], most: usize) -> Result<Vec<Vec<u8>>, RowsError> {
+fn kv_owned(
+    rows: &dyn Rows,
+    table: Table,
+    owner: &[u8],
+    most: usize,
+) -> Result<Vec<Vec<u8>>, RowsError> {
     let mut found = Vec::new();
     rows.scan(table, owner, &keys::after_prefix(owner), &mut |key, _| {
         found.push(key.get(owner.len()..).unwrap_or_default().to_vec());
@@ -286,10 +344,15 @@ pub(crate) fn token(rows: &dyn Rows, token_id: &str) -> Result<Option<TokenRow>,
 }
 
 pub(crate) fn token_of_node(rows: &dyn Rows, node_id: &str) -> Result<Option<TokenRow>, RowsError> {
-    rows.get(Table::TokenByNode, node_id.as_bytes())?.map_or(Ok(None), |token_id| row(rows, Table::Token, &token_id))
+    rows.get(Table::TokenByNode, node_id.as_bytes())?
+        .map_or(Ok(None), |token_id| row(rows, Table::Token, &token_id))
 }
 
-pub(crate) fn secret(rows: &dyn Rows, group: &str, name: &str) -> Result<Option<SecretRow>, RowsError> {
+pub(crate) fn secret(
+    rows: &dyn Rows,
+    group: &str,
+    name: &str,
+) -> Result<Option<SecretRow>, RowsError> {
     row(rows, Table::Secret, &keys::secret(group, name))
 }
 

@@ -33,12 +33,20 @@ pub(crate) fn stale_lease(task_id: &str, epoch: u64) -> Fault {
 
 /// Refuses to delete what `needed_by`, such as `job a`, needs.
 pub(crate) fn in_use(needed_by: String, message: String) -> Fault {
-    let (outcome, reason) = (Outcome::PRECONDITION, FailureReason::REASON_IN_USE);
-    Fault::Refused(CommandReply { outcome, reason, message, id: needed_by, ..CommandReply::default() })
+    let outcome = Outcome::PRECONDITION;
+    let reason = FailureReason::REASON_IN_USE;
+    Fault::Refused(CommandReply {
+        outcome,
+        reason,
+        message,
+        id: needed_by,
+        ..CommandReply::default()
+    })
 }
 
 /// Refuses a name that stands for several objects.
 pub(crate) fn ambiguous(message: String) -> Fault {
-    let (outcome, reason) = (Outcome::PRECONDITION, FailureReason::REASON_AMBIGUOUS);
+    let outcome = Outcome::PRECONDITION;
+    let reason = FailureReason::REASON_AMBIGUOUS;
     Fault::Refused(CommandReply { outcome, reason, message, ..CommandReply::default() })
 }

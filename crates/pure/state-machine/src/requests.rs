@@ -6,20 +6,23 @@
 
 use raftgrid_proto::limits::ID_BYTES_MAX;
 use raftgrid_proto::v1::{
-    BeginArtifact, Command, Command_oneof_kind, CommandReply, CommitArtifact, MetaRow, Outcome, PutSecret, RequestRow,
+    BeginArtifact, Command, Command_oneof_kind, CommandReply, CommitArtifact, MetaRow, Outcome,
+    PutSecret, RequestRow,
 };
 use twox_hash::XxHash3_128;
 
 use crate::error::Fault;
 use crate::keys;
-use crate::limits::{REQUEST_AGE_MS_MAX, REQUEST_AHEAD_MS_MAX, REQUESTS_FORGOTTEN_PER_COMMAND, REQUESTS_MAX};
+use crate::limits::{
+    REQUEST_AGE_MS_MAX, REQUEST_AHEAD_MS_MAX, REQUESTS_FORGOTTEN_PER_COMMAND, REQUESTS_MAX,
+};
 use crate::machine::Machine;
 use crate::overlay::Layer;
 use crate::position::Position;
 use crate::read;
 use crate::reply::{invalid, refuse};
 use crate::rows::{Rows as _, RowsError, Table};
-use crate::text::encode;
+use crate::text_limits::encode;
 use raftgrid_base::mutant;
 
 /// Returns the creation time in a UUIDv7, in Unix milliseconds. `None` if it isn't a UUIDv7.
@@ -45,7 +48,8 @@ pub(crate) fn created_ms(request_id: &str) -> Option<u64> {
 }
 
 /// Identifies the content of a request. It doesn't include what the replica chooses for each try,
-/// such as the placement of an artifact. A caller who forges a collision only gets its own old reply.
+/// such as the placement of an artifact. A caller who forges a collision only gets its own old
+/// reply.
 fn digest(command: &Command) -> Vec<u8> {
     let same = match &command.kind {
         Some(Command_oneof_kind::begin_artifact(begin)) => {
@@ -54,7 +58,8 @@ fn digest(command: &Command) -> Vec<u8> {
         }
         // An interrupted try may have stored the same bytes as another artifact.
         Some(Command_oneof_kind::commit_artifact(commit)) if !commit.digest.is_empty() => {
-            let same = CommitArtifact { artifact_id: 0, receipts: Vec::new().into(), ..commit.clone() };
+            let same =
+                CommitArtifact { artifact_id: 0, receipts: Vec::new().into(), ..commit.clone() };
             Command { kind: Some(Command_oneof_kind::commit_artifact(same)), ..Command::default() }
         }
         Some(Command_oneof_kind::kv_txn(txn)) if !txn.values.is_empty() => {
@@ -77,7 +82,10 @@ fn digest(command: &Command) -> Vec<u8> {
 
 /// Returns the saved reply of a request, or an error if the request must not be executed. `None`
 /// means: execute it, then save its reply.
-pub(crate) fn find_reply(machine: &Machine<'_>, command: &Command) -> Result<Option<CommandReply>, Fault> {
+pub(crate) fn find_reply(
+    machine: &Machine<'_>,
+    command: &Command,
+) -> Result<Option<CommandReply>, Fault> {
     let id = &command.request_id;
     if id.is_empty() {
         return Ok(None);
@@ -91,7 +99,10 @@ pub(crate) fn find_reply(machine: &Machine<'_>, command: &Command) -> Result<Opt
     }
     if let Some(row) = read::request(&machine.rows, &keys::request(&command.principal, id))? {
         if row.command_digest != digest(command) {
-            return Err(refuse(Outcome::ALREADY_EXISTS, format!("request {id} was another command")));
+            return Err(refuse(
+                Outcome::ALREADY_EXISTS,
+                format!("request {id} was another command"),
+            ));
         }
         let mut reply = row.get_reply().clone();
         if reply.outcome == Outcome::OK {
@@ -100,7 +111,8 @@ pub(crate) fn find_reply(machine: &Machine<'_>, command: &Command) -> Result<Opt
         return Ok(Some(reply));
     }
     if created < machine.meta.oldest_request_ms {
-        let why = format!("request {id} is older than the answers that are kept; it is not executed");
+        let why =
+            format!("request {id} is older than the answers that are kept; it is not executed");
         return Err(refuse(Outcome::OUTCOME_UNKNOWN, why));
     }
     Ok(None)
@@ -109,8 +121,8 @@ pub(crate) fn find_reply(machine: &Machine<'_>, command: &Command) -> Result<Opt
 /// Saves the replies of an entry's commands.
 #[derive(Default)]
 pub(crate) struct SavedReplies {
-    /// When the oldest reply was saved, once a command of this entry has read it. The next commands don't
-    /// have to read it again.
+    /// When the oldest reply was saved, once a command of this entry has read it. The next commands
+    /// don't have to read it again.
     oldest_saved_ms: Option<u64>,
     /// How long replies are kept, from the current batch. 0: `REQUEST_AGE_MS_MAX`.
     pub(crate) age_ms: u64,
@@ -172,8 +184,8 @@ impl SavedReplies {
         Ok(())
     }
 
-    /// Returns whether the oldest reply, which was saved at `saved_ms`, can stay. Its age doesn't depend on the
-    /// client's clock, nor on a jump of cluster time after an outage.
+    /// Returns whether the oldest reply, which was saved at `saved_ms`, can stay. Its age doesn't
+    /// depend on the client's clock, nor on a jump of cluster time after an outage.
     fn may_stay(&self, meta: &MetaRow, saved_ms: u64) -> bool {
         let age_ms = if self.age_ms == 0 { REQUEST_AGE_MS_MAX } else { self.age_ms };
         let aged = saved_ms.saturating_add(age_ms) < meta.cluster_time_ms;

@@ -51,7 +51,9 @@ impl RoundPolicy {
     /// deadlines.
     pub fn deadline(&self, round: &RoundRow) -> Option<u64> {
         let has_deadline = self.deadline_ms > 0 && round.phase == RoundPhase::ROUND_OPEN;
-        has_deadline.then(|| round.opened_at_ms.max(round.deadline_from_ms).saturating_add(self.deadline_ms))
+        has_deadline.then(|| {
+            round.opened_at_ms.max(round.deadline_from_ms).saturating_add(self.deadline_ms)
+        })
     }
 
     /// Returns whether the round can get another extension.
@@ -63,12 +65,20 @@ impl RoundPolicy {
     /// unless every shard has answered: otherwise the fast answer of empty shards would close the
     /// round before the gradients arrive.
     pub fn counted(&self, round: &RoundRow) -> u32 {
-        if round.accepted >= self.shards { round.accepted } else { round.accepted.saturating_sub(round.without_data) }
+        if round.accepted >= self.shards {
+            round.accepted
+        } else {
+            round.accepted.saturating_sub(round.without_data)
+        }
     }
 
     /// The contributions that a sealed round has at least.
     pub(crate) fn least(&self, round: &RoundRow) -> u32 {
-        if [BY_DEADLINE, BY_ABSENCE].contains(&round.get_sealed_by()) { self.minimum } else { self.quorum }
+        if [BY_DEADLINE, BY_ABSENCE].contains(&round.get_sealed_by()) {
+            self.minimum
+        } else {
+            self.quorum
+        }
     }
 
     /// Returns whether a round can close without all shards.
@@ -83,7 +93,9 @@ impl RoundPolicy {
     pub fn shard_order(&self, round: u64) -> impl Iterator<Item = u32> {
         let mut shards: Vec<u32> = (0..self.shards).collect();
         if self.closes_early() {
-            shards.sort_by_cached_key(|shard| SplitMix64::new(round << 32 | u64::from(*shard)).next_u64());
+            shards.sort_by_cached_key(|shard| {
+                SplitMix64::new(round << 32 | u64::from(*shard)).next_u64()
+            });
         }
         shards.into_iter()
     }
@@ -98,7 +110,8 @@ impl RoundPolicy {
             )));
         }
         if self.minimum < self.shards {
-            let (minimum, shards) = (self.minimum, self.shards);
+            let minimum = self.minimum;
+            let shards = self.shards;
             let cause = if self.deadline_ms > 0 { "deadline" } else { "sites" };
             return Err(Nondeterministic(format!(
                 "rounds may be sealed without all shards: {cause} with {minimum} of {shards}"

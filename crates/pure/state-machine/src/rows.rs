@@ -78,7 +78,7 @@ pub enum Table {
     /// (job sequence, artifact id) → nothing. Artifacts that are deleted with their job.
     ArtifactByJob = 32,
     /// (artifact id, user) → nothing. Jobs, tasks and schedules whose spec names the artifact.
-    ArtifactUser = 33,
+    ArtifactReference = 33,
     /// (key, revision): `KvRow`, older versions.
     KvOld = 34,
     /// (revision, number of the change in it): `KvEventRow`.
@@ -141,7 +141,7 @@ pub const TABLES: [Table; 45] = [
     Table::CurvePoint,
     Table::Retention,
     Table::ArtifactByJob,
-    Table::ArtifactUser,
+    Table::ArtifactReference,
     Table::KvOld,
     Table::KvEvent,
     Table::KvLease,
@@ -183,7 +183,7 @@ pub const TAILS: [(Table, usize); 18] = [
     (Table::Usage, TAIL_BYTES_MAX),
     (Table::CurvePoint, TAIL_BYTES_MAX),
     (Table::ArtifactByJob, TAIL_BYTES_MAX),
-    (Table::ArtifactUser, TAIL_BYTES_MAX),
+    (Table::ArtifactReference, TAIL_BYTES_MAX),
     (Table::Assignment, TAIL_BYTES_MAX),
     (Table::Group, TAIL_BYTES_MAX),
     (Table::KeptRound, TAIL_BYTES_MAX),
@@ -204,9 +204,16 @@ pub trait Rows {
     }
     /// Calls `visit` with the rows of `from..to`, sorted by key, until it returns false. An empty
     /// `to` is the end of the table.
-    fn scan(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError>;
+    fn scan(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>)
+    -> Result<(), RowsError>;
     /// Like `scan`, in reverse order.
-    fn scan_back(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError>;
+    fn scan_back(
+        &self,
+        table: Table,
+        from: &[u8],
+        to: &[u8],
+        visit: Visit<'_>,
+    ) -> Result<(), RowsError>;
     /// Tells a cache that the row doesn't exist. The caller knows, because its key has a new
     /// number.
     fn note_absent(&self, _table: Table, _key: &[u8]) {}
@@ -229,11 +236,23 @@ impl<R: StoredRows> Rows for R {
         self.rows(table.into(), keys)
     }
 
-    fn scan(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
+    fn scan(
+        &self,
+        table: Table,
+        from: &[u8],
+        to: &[u8],
+        visit: Visit<'_>,
+    ) -> Result<(), RowsError> {
         self.visit(table.into(), (from, to), Direction::Up, visit)
     }
 
-    fn scan_back(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
+    fn scan_back(
+        &self,
+        table: Table,
+        from: &[u8],
+        to: &[u8],
+        visit: Visit<'_>,
+    ) -> Result<(), RowsError> {
         self.visit(table.into(), (from, to), Direction::Down, visit)
     }
 }
@@ -270,16 +289,29 @@ impl Rows for MemRows {
         Ok(self.rows.get(&(table, key.to_vec())).cloned())
     }
 
-    fn scan(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
+    fn scan(
+        &self,
+        table: Table,
+        from: &[u8],
+        to: &[u8],
+        visit: Visit<'_>,
+    ) -> Result<(), RowsError> {
         for ((row_table, key), value) in self.rows.range((table, from.to_vec())..) {
-            if *row_table != table || (!to.is_empty() && key.as_slice() >= to) || !visit(key, value) {
+            if *row_table != table || (!to.is_empty() && key.as_slice() >= to) || !visit(key, value)
+            {
                 break;
             }
         }
         Ok(())
     }
 
-    fn scan_back(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
+    fn scan_back(
+        &self,
+        table: Table,
+        from: &[u8],
+        to: &[u8],
+        visit: Visit<'_>,
+    ) -> Result<(), RowsError> {
         use std::ops::Bound::{Excluded, Included, Unbounded};
         let low = Included((table, from.to_vec()));
         let high = if to.is_empty() { Unbounded } else { Excluded((table, to.to_vec())) };

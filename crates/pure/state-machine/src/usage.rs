@@ -4,7 +4,8 @@ use protobuf::Message;
 use protobuf::reflect::{ReflectFieldRef, ReflectValueRef};
 use raftgrid_proto::groups::{group_of, group_of_key};
 use raftgrid_proto::v1::{
-    ArtifactRow, ArtifactState, GroupResources, JobRow, KvLeaseRow, KvRow, ScheduleRow, TaskRow, TaskStatus,
+    ArtifactRow, ArtifactState, GroupResources, JobRow, KvLeaseRow, KvRow, ScheduleRow, TaskRow,
+    TaskStatus,
 };
 
 use crate::commands::jobs::job_phase;
@@ -65,8 +66,8 @@ pub(crate) trait Counted {
     fn usage(&self) -> GroupResources;
 }
 
-/// Returns about how much memory a row with this spec takes. The encoded size alone would be far too
-/// low for long lists of short texts.
+/// Returns about how much memory a row with this spec takes. The encoded size alone would be far
+/// too low for long lists of short texts.
 pub(crate) fn row_bytes(spec: &dyn Message) -> u64 {
     ROW_BYTES + u64::from(spec.compute_size()) + LIST_ENTRY_BYTES * list_entries(spec)
 }
@@ -77,17 +78,24 @@ fn list_entries(message: &dyn Message) -> u64 {
         ReflectValueRef::Message(message) => list_entries(message),
         _ => 0,
     };
-    let fields = message.descriptor().fields().iter().map(|field| match field.get_reflect(message) {
-        ReflectFieldRef::Repeated(list) => (0..list.len()).map(|at| 1 + inside(list.get(at).as_ref())).sum(),
-        ReflectFieldRef::Map(map) => map.len() as u64,
-        ReflectFieldRef::Optional(value) => value.map_or(0, inside),
-    });
+    let fields =
+        message.descriptor().fields().iter().map(|field| match field.get_reflect(message) {
+            ReflectFieldRef::Repeated(list) => {
+                (0..list.len()).map(|at| 1 + inside(list.get(at).as_ref())).sum()
+            }
+            ReflectFieldRef::Map(map) => map.len() as u64,
+            ReflectFieldRef::Optional(value) => value.map_or(0, inside),
+        });
     fields.sum()
 }
 
 /// The leader keeps a row in memory while it is live.
 fn of_row(bytes: u64, is_live: bool) -> GroupResources {
-    GroupResources { spec_bytes: if is_live { bytes } else { 0 }, record_bytes: bytes, ..GroupResources::default() }
+    GroupResources {
+        spec_bytes: if is_live { bytes } else { 0 },
+        record_bytes: bytes,
+        ..GroupResources::default()
+    }
 }
 
 impl Counted for TaskRow {
@@ -98,8 +106,12 @@ impl Counted for TaskRow {
     fn usage(&self) -> GroupResources {
         let task = self.get_task();
         let is_open = !matches!(task.status, TaskStatus::COMPLETED | TaskStatus::FAILED);
-        let parameters: usize = task.parameters.iter().map(|it| it.key.len() + it.value.len()).sum();
-        let mut usage = of_row(row_bytes(task.get_spec()) + (task.task_data.len() + parameters) as u64, is_open);
+        let parameters: usize =
+            task.parameters.iter().map(|it| it.key.len() + it.value.len()).sum();
+        let mut usage = of_row(
+            row_bytes(task.get_spec()) + (task.task_data.len() + parameters) as u64,
+            is_open,
+        );
         usage.record_bytes += task.result_data.len() as u64;
         GroupResources { open_tasks: u64::from(is_open), ..usage }
     }
@@ -125,7 +137,11 @@ impl Counted for ScheduleRow {
 
     fn usage(&self) -> GroupResources {
         let schedule = self.get_schedule();
-        let bytes = if schedule.has_job() { row_bytes(schedule.get_job()) } else { row_bytes(schedule.get_task()) };
+        let bytes = if schedule.has_job() {
+            row_bytes(schedule.get_job())
+        } else {
+            row_bytes(schedule.get_task())
+        };
         GroupResources { schedules: 1, ..of_row(bytes, true) }
     }
 }
@@ -141,7 +157,7 @@ impl Counted for ArtifactRow {
             return GroupResources::default();
         }
         GroupResources {
-            artifact_bytes: if self.has_recipe() { 0 } else { self.total_bytes },
+            artifact_bytes: if self.has_lineage() { 0 } else { self.total_bytes },
             ..of_row(ROW_BYTES, false)
         }
     }

@@ -20,7 +20,9 @@ pub fn task(task_id: &str, sequence: Option<u64>) -> Watched {
 /// The rows of a job and its rounds. `sequence` is `None` if the job doesn't exist yet.
 pub fn job(job_id: &str, sequence: Option<u64>) -> Watched {
     match sequence {
-        Some(sequence) => vec![(Table::Job, keys::number(sequence)), (Table::Round, keys::number(sequence))],
+        Some(sequence) => {
+            vec![(Table::Job, keys::number(sequence)), (Table::Round, keys::number(sequence))]
+        }
         None => vec![(Table::JobById, job_id.as_bytes().to_vec())],
     }
 }
@@ -32,19 +34,23 @@ pub fn kv(key: &str) -> Watched {
 
 /// Returns whether one of the changes is of a watched row.
 pub fn touches(watched: &Watched, changes: &[Change]) -> bool {
-    let hit =
-        |change: &Change| watched.iter().any(|(table, start)| *table == change.table && change.key.starts_with(start));
+    let hit = |change: &Change| {
+        watched.iter().any(|(table, start)| *table == change.table && change.key.starts_with(start))
+    };
     changes.iter().any(hit)
 }
 
 /// Returns whether an entry changed keys, and nothing else that a controller follows.
 pub fn changes_only_keys(changes: &[Change]) -> bool {
     use Table::*;
-    let of_keys = |change: &Change| matches!(change.table, Kv | KvOld | KvEvent | KvByJob | KvByLease | KvState | Meta);
+    let of_keys = |change: &Change| {
+        matches!(change.table, Kv | KvOld | KvEvent | KvByJob | KvByLease | KvState | Meta)
+    };
     changes.iter().all(of_keys) && changes.iter().any(|change| change.table == Kv)
 }
 
-/// Returns the revision of the keys after the changes of an entry, or `None` if the entry doesn't concern keys.
+/// Returns the revision of the keys after the changes of an entry, or `None` if the entry doesn't
+/// concern keys.
 pub fn kv_revision(changes: &[Change]) -> Option<u64> {
     let row = changes.iter().rfind(|change| change.table == Table::KvState)?.value.as_ref()?;
     KvStateRow::parse_from_bytes(row).ok().map(|state| state.revision)
@@ -68,7 +74,11 @@ mod tests {
     use crate::rows::MemRows;
     use crate::{KvWrite, apply, command, encode_batch, views};
 
-    fn applied(rows: &mut MemRows, index: u64, kind: raftgrid_proto::v1::Command_oneof_kind) -> Vec<Change> {
+    fn applied(
+        rows: &mut MemRows,
+        index: u64,
+        kind: raftgrid_proto::v1::Command_oneof_kind,
+    ) -> Vec<Change> {
         let payload = encode_batch(1, vec![command(kind)]);
         let applied = apply(rows, index, &[payload]).expect("it applies");
         rows.write(&applied.changes);
@@ -96,9 +106,16 @@ mod tests {
     fn a_change_of_a_task_job_or_key_touches_its_watch() {
         use raftgrid_proto::v1::Command_oneof_kind as Kind;
         let mut rows = MemRows::default();
-        let version = raftgrid_proto::v1::SetClusterVersion { version: CLUSTER_VERSION, ..Default::default() };
+        let version = raftgrid_proto::v1::SetClusterVersion {
+            version: CLUSTER_VERSION,
+            ..Default::default()
+        };
         applied(&mut rows, 1, Kind::set_cluster_version(version));
-        let submit = SubmitTask { task_id: "t".into(), task_type: "command".into(), ..SubmitTask::default() };
+        let submit = SubmitTask {
+            task_id: "t".into(),
+            task_type: "command".into(),
+            ..SubmitTask::default()
+        };
         let made = applied(&mut rows, 2, Kind::submit_task(submit));
         assert!(touches(&task("t", None), &made) && !touches(&task("u", None), &made));
         let sequence = views::task_row(&rows, "t").expect("memory").map(|row| row.sequence);
@@ -106,8 +123,11 @@ mod tests {
         let mut job_spec = raftgrid_proto::v1::JobSpec { name: "j".into(), ..Default::default() };
         job_spec.field_type = "command".into();
         job_spec.task_data = b"{}".to_vec();
-        let made =
-            applied(&mut rows, 3, Kind::submit_job(SubmitJob { spec: Some(job_spec).into(), ..Default::default() }));
+        let made = applied(
+            &mut rows,
+            3,
+            Kind::submit_job(SubmitJob { spec: Some(job_spec).into(), ..Default::default() }),
+        );
         let sequence = views::job_row(&rows, "j").expect("memory").map(|row| row.sequence);
         assert!(sequence.is_some(), "{made:?}");
         assert!(touches(&job("j", None), &made) && touches(&job("j", sequence), &made));

@@ -25,8 +25,8 @@ impl Membership {
     }
 }
 
-/// A quorum that no member may get yet. The leader must first store it if it has no number, and then
-/// confirm that it still leads.
+/// A quorum that no member may get yet. The leader must first store it if it has no number, and
+/// then confirm that it still leads.
 #[derive(Debug)]
 pub struct Draft {
     /// `None`: it needs a new one.
@@ -78,9 +78,18 @@ pub struct Lighthouse {
 impl Lighthouse {
     /// The stored members count as alive for one heartbeat timeout.
     pub fn new(now_us: u64, term: u64, membership: Membership) -> Self {
-        let assumed = |id: &String| (id.clone(), Member { heard_us: now_us, has_reported: false, waiting: None });
+        let assumed = |id: &String| {
+            (id.clone(), Member { heard_us: now_us, has_reported: false, waiting: None })
+        };
         let members = membership.ids.iter().map(assumed).collect();
-        Self { term, settings: QuorumSettings::default(), membership, members, last: None, has_draft: false }
+        Self {
+            term,
+            settings: QuorumSettings::default(),
+            membership,
+            members,
+            last: None,
+            has_draft: false,
+        }
     }
 
     /// Takes a poll of this term that has passed `check_poll`. A repeated poll does no harm.
@@ -91,7 +100,8 @@ impl Lighthouse {
             self.learn(delivered);
         }
         for id in poll.heartbeats.iter() {
-            // Heartbeats above the limit are ignored, so that those of the other members still count.
+            // Heartbeats above the limit are ignored, so that those of the other members still
+            // count.
             let _ = self.hear(now_us, id);
         }
         poll.request.as_ref().map_or(Ok(()), |request| self.enqueue(now_us, request))
@@ -99,18 +109,20 @@ impl Lighthouse {
 
     /// Returns the quorum that answers this request, if there is one.
     pub fn answer(&self, request: &QuorumRequest) -> Option<Arc<FormedQuorum>> {
-        let is_same = |known: &QuorumRequest| known.sequence == request.sequence && covers(known, request);
+        let is_same =
+            |known: &QuorumRequest| known.sequence == request.sequence && covers(known, request);
         self.last.as_ref().filter(|last| last.requests.iter().any(is_same)).cloned()
     }
 
-    /// Returns the next quorum if it is due. Call it after `receive`. There is no further draft until
-    /// `finish` or `abort`.
+    /// Returns the next quorum if it is due. Call it after `receive`. There is no further draft
+    /// until `finish` or `abort`.
     pub fn begin(&mut self, now_us: u64) -> Option<Draft> {
         if self.has_draft || !self.is_due(now_us) {
             return None;
         }
         let known = &self.membership.ids;
-        let mut requests: Vec<QuorumRequest> = self.waiting().map(|waiting| waiting.request.clone()).collect();
+        let mut requests: Vec<QuorumRequest> =
+            self.waiting().map(|waiting| waiting.request.clone()).collect();
         if !known.is_empty() && requests.iter().any(|request| request.get_member().shrink_only) {
             requests.retain(|request| known.contains(&request.get_member().replica_id));
         }
@@ -130,8 +142,16 @@ impl Lighthouse {
         self.has_draft = false;
         let ids = draft.requests.iter().map(|request| member_id(request).to_owned()).collect();
         self.membership = Membership { number, ids };
-        let (term, requests) = (self.term, draft.requests.into());
-        self.adopt(FormedQuorum { number, term, formed_us: now_us, unix_ms, requests, ..FormedQuorum::default() });
+        let term = self.term;
+        let requests = draft.requests.into();
+        self.adopt(FormedQuorum {
+            number,
+            term,
+            formed_us: now_us,
+            unix_ms,
+            requests,
+            ..FormedQuorum::default()
+        });
         // The join timeout starts again for those that the quorum has left out.
         for waiting in self.members.values_mut().filter_map(|member| member.waiting.as_mut()) {
             waiting.since_us = now_us;
@@ -148,15 +168,18 @@ impl Lighthouse {
         if self.members.values().any(|member| !member.has_reported) {
             return false;
         }
-        let waits = |id: &String| self.members.get(id).is_some_and(|member| member.waiting.is_some());
+        let waits =
+            |id: &String| self.members.get(id).is_some_and(|member| member.waiting.is_some());
         if !self.membership.ids.is_empty() && self.membership.ids.iter().all(waits) {
             return true;
         }
-        let (count, alive) = (self.waiting().count(), self.members.len());
-        let is_overdue = |waiting: &Waiting| has_passed(self.settings.join_timeout_ms, waiting.since_us, now_us);
+        let count = self.waiting().count();
+        let alive = self.members.len();
+        let has_timed_out =
+            |waiting: &Waiting| has_passed(self.settings.join_timeout_ms, waiting.since_us, now_us);
         count >= self.settings.min_members as usize
             && count > alive / 2
-            && (count == alive || self.waiting().any(is_overdue))
+            && (count == alive || self.waiting().any(has_timed_out))
     }
 
     fn waiting(&self) -> impl Iterator<Item = &Waiting> {
@@ -172,7 +195,10 @@ impl Lighthouse {
     }
 
     fn learn(&mut self, delivered: &FormedQuorum) {
-        if !self.has_draft && delivered.term < self.term && is_newer(delivered, self.last.as_deref()) {
+        if !self.has_draft
+            && delivered.term < self.term
+            && is_newer(delivered, self.last.as_deref())
+        {
             self.adopt(delivered.clone());
         }
     }
@@ -193,18 +219,24 @@ impl Lighthouse {
         }
         let new = Member { heard_us: now_us, has_reported: true, waiting: None };
         let member = self.members.entry(id.to_owned()).or_insert(new);
-        (member.heard_us, member.has_reported) = (now_us, true);
+        member.heard_us = now_us;
+        member.has_reported = true;
         Ok(member)
     }
 
     fn enqueue(&mut self, now_us: u64, request: &QuorumRequest) -> Result<(), Full> {
-        let is_answered =
-            self.last.as_ref().is_some_and(|last| last.requests.iter().any(|known| covers(known, request)));
+        let is_answered = self
+            .last
+            .as_ref()
+            .is_some_and(|last| last.requests.iter().any(|known| covers(known, request)));
         let member = self.hear(now_us, member_id(request))?;
-        if let Some(waiting) = member.waiting.as_mut().filter(|waiting| covers(&waiting.request, request)) {
+        if let Some(waiting) =
+            member.waiting.as_mut().filter(|waiting| covers(&waiting.request, request))
+        {
             waiting.repeated_us = now_us;
         } else if !is_answered {
-            member.waiting = Some(Waiting { request: request.clone(), since_us: now_us, repeated_us: now_us });
+            member.waiting =
+                Some(Waiting { request: request.clone(), since_us: now_us, repeated_us: now_us });
         }
         Ok(())
     }

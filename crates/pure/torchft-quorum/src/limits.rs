@@ -8,7 +8,8 @@ pub const MEMBERS_MAX: usize = 512;
 pub const MEMBER_ID_BYTES_MAX: usize = 240;
 /// Bytes of an encoded member, with its addresses and its data.
 pub const MEMBER_BYTES_MAX: usize = 2 << 10;
-/// Bytes of an encoded request, and of encoded settings. The leader keeps their unknown fields, too.
+/// Bytes of an encoded request, and of encoded settings. The leader keeps their unknown fields,
+/// too.
 pub const REQUEST_BYTES_MAX: usize = MEMBER_BYTES_MAX + 32;
 /// Bytes of an encoded quorum.
 pub const QUORUM_BYTES_MAX: usize = MEMBERS_MAX * (MEMBER_BYTES_MAX + 64);

@@ -4,8 +4,8 @@ use raftgrid_proto::v1::{FormedQuorum, PollQuorumRequest, PollQuorumResponse};
 
 use crate::requests::is_newer;
 
-/// An endpoint follows one term at a time. It tells the leader of that term about its newest quorum,
-/// and from then on accepts no quorum from an earlier leader.
+/// An endpoint follows one term at a time. It tells the leader of that term about its newest
+/// quorum, and from then on accepts no quorum from an earlier leader.
 #[derive(Debug, Default)]
 pub struct Session {
     term: u64,
@@ -27,13 +27,18 @@ impl Session {
     }
 
     /// Takes the response to `poll`, and returns the quorum that the member may get.
-    pub fn accept(&mut self, poll: &PollQuorumRequest, response: PollQuorumResponse) -> Option<FormedQuorum> {
+    pub fn accept(
+        &mut self,
+        poll: &PollQuorumRequest,
+        response: PollQuorumResponse,
+    ) -> Option<FormedQuorum> {
         if poll.term != self.term {
             return None;
         }
         self.is_established = response.term == self.term;
         if !self.is_established {
-            // A leader confirms its term before it returns it. So only another cluster has a lower one.
+            // A leader confirms its term before it returns it. So only another cluster has a lower
+            // one.
             if response.term < self.term {
                 self.delivered = None;
             }

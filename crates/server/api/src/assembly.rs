@@ -11,15 +11,17 @@ use crate::ports::Ports;
 use crate::resources::log_files::LogStore;
 use crate::services::health::ReplicaHealth;
 use crate::services::{
-    artifact, auth, backup, cluster, job, kv, logs, ml, node, queue, reflection, schedule, secret, session, task,
-    torchft,
+    artifact, auth, backup, cluster, job, kv, logs, ml, node, queue, reflection, schedule, secret,
+    session, task, torchft,
 };
 use crate::serving::forward::Forwarded;
 use crate::serving::router::Router;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
-    #[error("failed to open the directory of task logs {path}: {cause}; check that it can be written")]
+    #[error(
+        "failed to open the directory of task logs {path}: {cause}; check that it can be written"
+    )]
     Logs { path: PathBuf, cause: std::io::Error },
 }
 
@@ -45,7 +47,11 @@ impl Services {
     /// health and reflection.
     pub fn public(&self, anonymous: Anonymous) -> Vec<grpcio::Service> {
         let health = ReplicaHealth::new(self.core.clone()).into_service();
-        vec![self.router(anonymous).handlers.build(), health, reflection::service(self.core.clone())]
+        vec![
+            self.router(anonymous).handlers.build(),
+            health,
+            reflection::service(self.core.clone()),
+        ]
     }
 
     /// Returns the services that legacy workers call on the Raft port: tasks and nodes.

@@ -18,7 +18,9 @@ use crate::limits;
 
 /// Starts a call that takes a callback, and returns its outcome. The outcome is unknown if the
 /// callback is dropped.
-pub(crate) fn ask<T: Send + 'static>(start: impl FnOnce(Callback<T>)) -> impl Future<Output = Answer<T>> + Send {
+pub(crate) fn ask<T: Send + 'static>(
+    start: impl FnOnce(Callback<T>),
+) -> impl Future<Output = Answer<T>> + Send {
     let (sender, receiver) = oneshot::channel();
     start(Box::new(move |outcome| {
         let _ = sender.send(outcome);
@@ -50,27 +52,37 @@ pub(crate) async fn propose_unchecked(
     }
     let run = |commands| ask(|done| core.ports.commands.propose(commands, done));
     if may_share_proposal(&command) {
-        return core.proposals.call(command, bytes + limits::COMMAND_FRAME_BYTES, || let_others_run(core), run).await;
+        return core
+            .proposals
+            .call(command, bytes + limits::COMMAND_FRAME_BYTES, || let_others_run(core), run)
+            .await;
     }
     let replies = run(vec![command]).await?;
     match replies.into_iter().next() {
         Some(reply) => Ok(reply),
-        None => Err(Failure::from(CallError::Internal("the replica did not reply to the command".to_owned()))),
+        None => Err(Failure::from(CallError::Internal(
+            "the replica did not reply to the command".to_owned(),
+        ))),
     }
 }
 
 /// Whether a command may share a proposal with those of other clients.
 ///
-/// The replica refuses a proposal as a whole. So a full disk or an old cluster version must affect all
-/// its commands alike. Their replies must be small, because a follower gets them in one message.
+/// The replica refuses a proposal as a whole. So a full disk or an old cluster version must affect
+/// all its commands alike. Their replies must be small, because a follower gets them in one
+/// message.
 fn may_share_proposal(command: &Command) -> bool {
-    let Some(kind) = command.kind.as_ref().filter(|kind| minimum_version(kind) == 1) else { return false };
+    let Some(kind) = command.kind.as_ref().filter(|kind| minimum_version(kind) == 1) else {
+        return false;
+    };
     match kind {
         Command_oneof_kind::submit_task(_) => true,
-        Command_oneof_kind::kv_txn(txn) => match (txn.get_request().get_success(), txn.get_request().get_failure()) {
-            ([only], []) => only.has_request_put() && !only.get_request_put().prev_kv,
-            _ => false,
-        },
+        Command_oneof_kind::kv_txn(txn) => {
+            match (txn.get_request().get_success(), txn.get_request().get_failure()) {
+                ([only], []) => only.has_request_put() && !only.get_request_put().prev_kv,
+                _ => false,
+            }
+        }
         _ => false,
     }
 }
@@ -87,8 +99,8 @@ pub(crate) async fn read(core: &Core, consistency: Consistency) -> Answer<ReadVi
 
 /// Looks for a row, and returns it with the rows that have it.
 ///
-/// This replica may not have applied the row yet. So the result is `None` only if the leader confirms that
-/// the rows are up to date.
+/// This replica may not have applied the row yet. So the result is `None` only if the leader
+/// confirms that the rows are up to date.
 pub(crate) async fn find<T>(
     core: &Core,
     look: impl Fn(&ReadView) -> Answer<Option<T>>,
@@ -99,7 +111,9 @@ pub(crate) async fn find<T>(
     }
     match read(core, Consistency::LINEARIZABLE).await {
         Ok(view) => look(view),
-        Err(unavailable) => look(read(core, Consistency::LOCAL).await?)?.map(Some).ok_or(unavailable),
+        Err(unavailable) => {
+            look(read(core, Consistency::LOCAL).await?)?.map(Some).ok_or(unavailable)
+        }
     }
 }
 

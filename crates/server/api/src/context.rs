@@ -99,16 +99,23 @@ impl Context {
     pub(crate) fn with_identity(mut self, identity: CallerIdentity) -> Self {
         // Only an admin may claim to be any task or node.
         if identity.role != AccessRole::ROLE_ADMIN {
-            (self.task_id, self.node_id) = (identity.task_id.clone(), identity.node_id.clone());
+            self.task_id = identity.task_id.clone();
+            self.node_id = identity.node_id.clone();
         }
         let proof = (!identity.token_id.is_empty()).then(|| {
-            let lease = Lease { task_id: identity.task_id.clone(), epoch: identity.lease_epoch, ..Lease::default() };
+            let lease = Lease {
+                task_id: identity.task_id.clone(),
+                epoch: identity.lease_epoch,
+                ..Lease::default()
+            };
             let lease = (identity.role == AccessRole::ROLE_TASK).then_some(lease).into();
             CommandProof { token_id: identity.token_id.clone(), lease, ..CommandProof::default() }
         });
         // The state machine trusts a command that has neither a principal nor a token.
-        let is_anonymous = identity.principal.is_empty() && identity.role == AccessRole::ROLE_SUBMITTER;
-        let principal = if is_anonymous { ANONYMOUS_SUBMITTER.to_owned() } else { identity.principal.clone() };
+        let is_anonymous =
+            identity.principal.is_empty() && identity.role == AccessRole::ROLE_SUBMITTER;
+        let principal =
+            if is_anonymous { ANONYMOUS_SUBMITTER.to_owned() } else { identity.principal.clone() };
         let confined = confining_group(&identity).is_some();
         Self { caller: Caller { principal, proof, confined }, identity: Arc::new(identity), ..self }
     }
@@ -130,7 +137,9 @@ impl Context {
 
     /// Returns the client's IP address, or "" for a forwarded call.
     pub(crate) fn ip_address(&self) -> String {
-        peer_address(&self.connection).map(|address| address.ip().to_canonical().to_string()).unwrap_or_default()
+        peer_address(&self.connection)
+            .map(|address| address.ip().to_canonical().to_string())
+            .unwrap_or_default()
     }
 }
 
@@ -187,7 +196,11 @@ impl Core {
             logs: Arc::new(logs),
             data_pool: AsyncPool::new("data", limits::DATA_THREADS, limits::DATA_QUEUE_MAX),
             forward_pool: AsyncPool::new("forward", limits::FORWARD_THREADS, limits::FORWARDS_MAX),
-            heartbeat_pool: AsyncPool::new("heartbeat", limits::HEARTBEAT_THREADS, limits::HEARTBEATS_FORWARDED_MAX),
+            heartbeat_pool: AsyncPool::new(
+                "heartbeat",
+                limits::HEARTBEAT_THREADS,
+                limits::HEARTBEATS_FORWARDED_MAX,
+            ),
             stats_pool: AsyncPool::new("stats", 1, limits::STATS_WAITING_MAX),
             uploads: Gate::new("uploads", limits::UPLOADS_MAX),
             downloads: Gate::new("downloads", limits::DOWNLOADS_MAX),
@@ -196,11 +209,17 @@ impl Core {
             watches: Gate::new("watches", limits::WATCHES_MAX),
             keep_alives: Gate::new("streams that renew leases", limits::KEEP_ALIVES_MAX),
             health_watches: Gate::new("watches of the health", limits::WATCHES_MAX),
-            reflections: Gate::new("streams of the reflection service", limits::REFLECTION_STREAMS_MAX),
+            reflections: Gate::new(
+                "streams of the reflection service",
+                limits::REFLECTION_STREAMS_MAX,
+            ),
             sessions: Gate::new("sessions", limits::SESSIONS_MAX),
             proposals: Batcher::new(limits::PROPOSAL_BYTES_MAX, CallError::Unknown),
             // A read has no effect, so clients may repeat it.
-            linearizable_reads: Batcher::new(usize::MAX, CallError::Unavailable("the read was interrupted".to_owned())),
+            linearizable_reads: Batcher::new(
+                usize::MAX,
+                CallError::Unavailable("the read was interrupted".to_owned()),
+            ),
             session_bytes: Budget::new("bytes in sessions", limits::SESSIONS_BYTES_MAX),
             connections: Connections::default(),
             metrics: Metrics::new(&metrics),

@@ -23,7 +23,10 @@ pub(crate) type Answer<T> = Result<T, Failure>;
 impl Failure {
     /// What the client gets if its call panicked.
     pub(crate) fn panicked() -> Self {
-        Self::Status(status(RpcStatusCode::INTERNAL, "the call panicked or was stopped; look at the replica's log"))
+        Self::Status(status(
+            RpcStatusCode::INTERNAL,
+            "the call panicked or was stopped; look at the replica's log",
+        ))
     }
 
     pub(crate) fn code(&self) -> RpcStatusCode {
@@ -49,23 +52,37 @@ impl From<CallError> for Failure {
             CallError::Unavailable(_) => Failure::Unavailable(message),
             // Not UNAVAILABLE: clients retry that, and without a request id a retry could run the
             // command twice.
-            CallError::Unknown => Failure::Status(status(RpcStatusCode::DEADLINE_EXCEEDED, message)),
+            CallError::Unknown => {
+                Failure::Status(status(RpcStatusCode::DEADLINE_EXCEEDED, message))
+            }
             CallError::Busy(_) => Failure::Status(raftgrid_rpc::status::busy(message)),
             CallError::Full(_) => Failure::Status(full(message)),
-            CallError::Invalid(_) => Failure::Status(status(RpcStatusCode::INVALID_ARGUMENT, message)),
-            CallError::Precondition(_) => Failure::Status(status(RpcStatusCode::FAILED_PRECONDITION, message)),
-            CallError::StaleLease(_) => {
-                Failure::Status(failure(RpcStatusCode::FAILED_PRECONDITION, FailureReason::REASON_STALE_LEASE, message))
+            CallError::Invalid(_) => {
+                Failure::Status(status(RpcStatusCode::INVALID_ARGUMENT, message))
             }
+            CallError::Precondition(_) => {
+                Failure::Status(status(RpcStatusCode::FAILED_PRECONDITION, message))
+            }
+            CallError::StaleLease(_) => Failure::Status(failure(
+                RpcStatusCode::FAILED_PRECONDITION,
+                FailureReason::REASON_STALE_LEASE,
+                message,
+            )),
             CallError::NotCaughtUp(_) => Failure::Status(failure(
                 RpcStatusCode::FAILED_PRECONDITION,
                 FailureReason::REASON_NOT_CAUGHT_UP,
                 message,
             )),
-            CallError::AlreadyExists(_) => Failure::Status(status(RpcStatusCode::ALREADY_EXISTS, message)),
+            CallError::AlreadyExists(_) => {
+                Failure::Status(status(RpcStatusCode::ALREADY_EXISTS, message))
+            }
             CallError::NotFound(_) => Failure::Status(status(RpcStatusCode::NOT_FOUND, message)),
-            CallError::OtherGroup(_) => Failure::Status(status(RpcStatusCode::PERMISSION_DENIED, message)),
-            CallError::TokenInvalid(_) => Failure::Status(status(RpcStatusCode::UNAUTHENTICATED, message)),
+            CallError::OtherGroup(_) => {
+                Failure::Status(status(RpcStatusCode::PERMISSION_DENIED, message))
+            }
+            CallError::TokenInvalid(_) => {
+                Failure::Status(status(RpcStatusCode::UNAUTHENTICATED, message))
+            }
             CallError::Internal(_) => Failure::Status(status(RpcStatusCode::INTERNAL, message)),
         }
     }
@@ -82,7 +99,9 @@ impl From<ChunkError> for Failure {
         let code = match &error {
             ChunkError::Offset { .. } => RpcStatusCode::INVALID_ARGUMENT,
             ChunkError::TooLong(_) => RpcStatusCode::RESOURCE_EXHAUSTED,
-            ChunkError::Checksum(_) | ChunkError::Short { .. } | ChunkError::Digest => RpcStatusCode::DATA_LOSS,
+            ChunkError::Checksum(_) | ChunkError::Short { .. } | ChunkError::Digest => {
+                RpcStatusCode::DATA_LOSS
+            }
         };
         let hint = if code == RpcStatusCode::DATA_LOSS { "; send the stream again" } else { "" };
         Failure::Status(status(code, format!("{error}{hint}")))
@@ -115,7 +134,9 @@ pub(crate) fn accepted(mut reply: CommandReply) -> Answer<CommandReply> {
     use FailureReason as Reason;
     use RpcStatusCode as Code;
     let (code, reason) = match reply.get_outcome() {
-        Outcome::OK | Outcome::EXISTING | Outcome::DUPLICATE | Outcome::OFFERED => return Ok(reply),
+        Outcome::OK | Outcome::EXISTING | Outcome::DUPLICATE | Outcome::OFFERED => {
+            return Ok(reply);
+        }
         Outcome::NOT_FOUND => (Code::NOT_FOUND, Reason::REASON_UNSPECIFIED),
         Outcome::ALREADY_EXISTS => (Code::ALREADY_EXISTS, Reason::REASON_UNSPECIFIED),
         Outcome::PRECONDITION if reply.reason == Reason::REASON_IN_USE => {

@@ -42,7 +42,8 @@ pub const FORWARD_THREADS: usize = 32;
 pub const FORWARDS_MAX: usize = 512;
 /// Threads that wait for forwarded heartbeats.
 pub const HEARTBEAT_THREADS: usize = 32;
-/// Timeout of a forwarded heartbeat. Short, so that a hanging leader doesn't hold up those for the next one.
+/// Timeout of a forwarded heartbeat. Short, so that a hanging leader doesn't hold up those for the
+/// next one.
 pub const HEARTBEAT_FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Forwarded heartbeats in the queue.
 pub const HEARTBEATS_FORWARDED_MAX: usize = 4_096;
@@ -60,7 +61,7 @@ pub const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// When a caller that has its share of the streams should try again.
 pub const SHARE_RETRY_AFTER: Duration = Duration::from_millis(100);
 /// For each IP address: open calls of methods that need no identity.
-pub const STRANGER_CALLS_MAX: usize = 128;
+pub const UNAUTHENTICATED_CALLS_MAX: usize = 128;
 /// Open streams of the reflection service, and its answers in a second. An answer has up to 300 KB.
 pub const REFLECTION_STREAMS_MAX: usize = 32;
 pub const REFLECTIONS_PER_SECOND: u32 = 100;
@@ -136,7 +137,8 @@ pub const LEADER_RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// How long a stream that requires a leader goes on without one, and how often it looks.
 pub const STREAM_LEADERLESS_MAX: Duration = Duration::from_secs(3);
 pub const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a call of the etcd API waits for a full queue or budget, and its pauses between attempts.
+/// How long a call of the etcd API waits for a full queue or budget, and its pauses between
+/// attempts.
 pub const BUSY_WAIT: Duration = Duration::from_secs(60);
 pub const BUSY_PAUSE_MIN: Duration = Duration::from_millis(10);
 pub const BUSY_PAUSE_MAX: Duration = Duration::from_millis(500);
@@ -151,7 +153,8 @@ pub const RATE_DELAY_MAX: Duration = Duration::from_secs(5);
 pub const WATCH_RESPONSE_INTERVAL: Duration = Duration::from_micros(200);
 /// Longest time for which a watch collects changes on a busy replica.
 pub const WATCH_PAUSE_MAX: Duration = Duration::from_millis(100);
-/// Bytes of a transaction of the etcd API without its out-of-line values. Leaves room for their receipts.
+/// Bytes of a transaction of the etcd API without its out-of-line values. Leaves room for their
+/// receipts.
 pub const KV_TXN_INLINE_BYTES_MAX: usize = COMMAND_BYTES_MAX / 4 * 3;
 /// Bytes of all watches of the etcd API, and what each one counts in addition to its keys.
 pub const WATCHES_BYTES_MAX: usize = 256 << 20;
@@ -160,9 +163,11 @@ pub const WATCH_BYTES: usize = 256;
 pub const WATCHES_PER_STREAM_MAX: usize = 10_000;
 /// Longest time between two looks at the store for an idle watch of the etcd API.
 pub const EVENTS_IDLE: Duration = Duration::from_secs(5);
-/// Bytes of the events in a response to a watch. It is only larger if the client accepts no fragments.
+/// Bytes of the events in a response to a watch. It is only larger if the client accepts no
+/// fragments.
 pub const WATCH_RESPONSE_BYTES: usize = 1 << 20;
-/// Above this size, each client gets fragments. The previous values of one deletion can fill the memory.
+/// Above this size, each client gets fragments. The previous values of one deletion can fill the
+/// memory.
 pub const WATCH_RESPONSE_BYTES_MAX: usize = 32 << 20;
 
 /// Lighthouses in the leader's memory, and those of one group.

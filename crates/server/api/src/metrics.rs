@@ -6,7 +6,8 @@ use grpcio::RpcStatusCode;
 use raftgrid_telemetry::{Counter, Histogram, Registry};
 
 /// Bucket bounds for durations, in seconds. Long polls take up to 30 seconds.
-const SECONDS: &[f64] = &[0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0, 30.0];
+const SECONDS: &[f64] =
+    &[0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0, 30.0];
 
 /// Clones share the metrics.
 #[derive(Clone)]
@@ -35,7 +36,10 @@ impl Metrics {
                 "raftgrid_upload_bytes_total",
                 "bytes of gradients, models and artifacts from clients",
             ),
-            downloaded_bytes: plain("raftgrid_download_bytes_total", "bytes of models and artifacts to clients"),
+            downloaded_bytes: plain(
+                "raftgrid_download_bytes_total",
+                "bytes of models and artifacts to clients",
+            ),
             forwarded: plain("raftgrid_calls_forwarded_total", "calls forwarded to the leader"),
         }
     }
@@ -45,7 +49,8 @@ impl Metrics {
         let method = path.strip_prefix("/raftgrid.v1.").unwrap_or(path).to_owned();
         let served = calls(&self.registry, &method, "OK");
         let help = "unary calls of clients, forwarded ones included, by method";
-        let seconds = self.registry.histogram("raftgrid_call_seconds", help, &[("method", &method)], SECONDS);
+        let seconds =
+            self.registry.histogram("raftgrid_call_seconds", help, &[("method", &method)], SECONDS);
         MethodMetrics { registry: self.registry.clone(), method, served, seconds }
     }
 
@@ -53,7 +58,9 @@ impl Metrics {
     pub(crate) fn open(&self, kinds: &[(&str, usize)]) {
         for (kind, count) in kinds {
             let help = "open uploads, downloads, watches and forwarded calls";
-            self.registry.gauge("raftgrid_streams_open_count", help, &[("kind", kind)]).set(*count as f64);
+            self.registry
+                .gauge("raftgrid_streams_open_count", help, &[("kind", kind)])
+                .set(*count as f64);
         }
     }
 }

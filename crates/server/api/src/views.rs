@@ -4,8 +4,9 @@ use raftgrid_proto::v1::*;
 use raftgrid_state_machine::Rows;
 use raftgrid_state_machine::views::{self, EncodedTask, ListError, Order, TaskFilter};
 pub(crate) use raftgrid_state_machine::views::{
-    artifact_usage, artifact_versions, audit, element_counts, encoded_task, explain_task, get_node, job_curves,
-    job_failures, job_row, open_round, schedule_row, shown_tasks, task_row, waiting_task,
+    artifact_usage, artifact_versions, audit, element_counts, encoded_task, explain_task, get_node,
+    job_curves, job_failures, job_row, open_round, schedule_row, shown_tasks, task_row,
+    waiting_task,
 };
 
 use crate::failure::{Answer, Failure, invalid};
@@ -46,7 +47,10 @@ pub(crate) fn is_task_finished(status: TaskStatus) -> bool {
 /// Whether the phase is the last one of a job.
 pub(crate) fn is_job_finished(phase: JobPhase) -> bool {
     match phase {
-        JobPhase::JOB_COMPLETED | JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED | JobPhase::JOB_REJECTED => true,
+        JobPhase::JOB_COMPLETED
+        | JobPhase::JOB_FAILED
+        | JobPhase::JOB_CANCELLED
+        | JobPhase::JOB_REJECTED => true,
         JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED => false,
     }
 }
@@ -61,7 +65,8 @@ pub(crate) fn tasks(rows: &dyn Rows, page: TaskPage<'_>) -> Answer<(Vec<EncodedT
         group: page.group.map(str::to_owned),
         order: order(page.newest_first),
     };
-    let found = views::list_encoded_tasks(rows, &filter, page.token, page.limit).map_err(list_failure)?;
+    let found =
+        views::list_encoded_tasks(rows, &filter, page.token, page.limit).map_err(list_failure)?;
     Ok((found.tasks, found.next_page_token))
 }
 
@@ -77,8 +82,11 @@ pub(crate) fn jobs(
     request: &ListJobsRequest,
 ) -> Answer<(Vec<Job>, Vec<u8>)> {
     let order = order(request.newest_first);
-    let mut found = views::list_jobs(rows, group, &request.page_token, limit, order).map_err(list_failure)?;
-    for job in found.jobs.iter_mut().filter(|job| request.with_waiting && !is_job_finished(job.phase)) {
+    let mut found =
+        views::list_jobs(rows, group, &request.page_token, limit, order).map_err(list_failure)?;
+    for job in
+        found.jobs.iter_mut().filter(|job| request.with_waiting && !is_job_finished(job.phase))
+    {
         if let Some(row) = job_row(rows, &job.job_id)? {
             job.waiting_task = waiting_task(rows, &row)?.unwrap_or_default();
         }
@@ -113,13 +121,18 @@ pub(crate) fn artifacts(
     token: &[u8],
     newest_first: bool,
 ) -> Answer<(Vec<ArtifactInfo>, Vec<u8>)> {
-    let found = views::list_artifacts(rows, group, token, limit, order(newest_first)).map_err(list_failure)?;
+    let found = views::list_artifacts(rows, group, token, limit, order(newest_first))
+        .map_err(list_failure)?;
     Ok((found.artifacts, found.next_page_token))
 }
 
 /// Returns the first round that was committed after `position`, or `None` if rounds after
 /// `position` may have been deleted. Position 0 means the first round that is kept.
-pub(crate) fn first_round_after(rows: &dyn Rows, job: &JobRow, position: u64) -> Answer<Option<u64>> {
+pub(crate) fn first_round_after(
+    rows: &dyn Rows,
+    job: &JobRow,
+    position: u64,
+) -> Answer<Option<u64>> {
     let first = job.get_job().get_first_round();
     let mut next = job.get_job().get_rounds_committed().max(first);
     while let Some(before) = next.checked_sub(1).filter(|before| *before >= first) {
@@ -135,7 +148,12 @@ pub(crate) fn first_round_after(rows: &dyn Rows, job: &JobRow, position: u64) ->
 
 /// Returns at most `max` committed rounds from `from` on, or `None` if round `from` has been
 /// deleted.
-pub(crate) fn committed_rounds(rows: &dyn Rows, job: &JobRow, from: u64, max: usize) -> Answer<Option<Vec<RoundRow>>> {
+pub(crate) fn committed_rounds(
+    rows: &dyn Rows,
+    job: &JobRow,
+    from: u64,
+    max: usize,
+) -> Answer<Option<Vec<RoundRow>>> {
     let end = job.get_job().get_rounds_committed().min(from.saturating_add(max as u64));
     let mut found = Vec::new();
     for number in from..end {

@@ -53,7 +53,9 @@ export async function call(method, request, signal, token = session.token) {
 export async function callEach(items, ask) {
   const answers = [];
   for (let start = 0; start < items.length; start += CALLS_AT_ONCE) {
-    answers.push(...await Promise.all(items.slice(start, start + CALLS_AT_ONCE).map((item) => ask(item))));
+    answers.push(
+      ...(await Promise.all(items.slice(start, start + CALLS_AT_ONCE).map((item) => ask(item)))),
+    );
   }
   return answers;
 }
@@ -102,7 +104,9 @@ export async function list(source, size, pageToken, signal) {
   const items = [];
   let next = pageToken;
   for (let calls = 0; calls < CALLS_PER_PAGE_MAX && items.length < size; calls++) {
-    const limit = hasLimit && { limit: Math.min((size - items.length) * (keep ? 2 ** calls : 1), SCAN_LIMIT) };
+    const limit = hasLimit && {
+      limit: Math.min((size - items.length) * (keep ? 2 ** calls : 1), SCAN_LIMIT),
+    };
     const response = await call(method, { ...request, ...limit, pageToken: next }, signal);
     items.push(...(response[field] ?? []).filter(keep ?? Boolean));
     next = response.nextPageToken;
@@ -116,7 +120,11 @@ export async function listAll({ method, field, request, keep = Boolean }, signal
   const items = [];
   let pageToken;
   for (let calls = 0, read = 0; calls < CALLS_PER_PAGE_MAX && read < ITEMS_READ_MAX; calls++) {
-    const response = await call(method, { ...request, limit: ITEMS_PER_CALL_MAX, pageToken }, signal);
+    const response = await call(
+      method,
+      { ...request, limit: ITEMS_PER_CALL_MAX, pageToken },
+      signal,
+    );
     const page = response[field] ?? [];
     items.push(...page.filter(keep));
     read += page.length;

@@ -49,13 +49,19 @@ function showHeader(current) {
   const { identity, token } = session;
   const entry = ({ path, name }) =>
     h('a', { href: `#/${path}`, 'aria-current': path === current && 'page' }, name);
-  update(document.getElementById('sections'), identity && SECTIONS.filter((it) => !it.parent).map(entry));
-  update(document.getElementById('identity'), identity && [
-    h('span', { class: 'principal' }, identity.principal),
-    badge('plain', enumWords(identity.role ?? 'ROLE_NONE')),
-    token && h('button', { type: 'button', onclick: () => useToken(null) }, 'Sign out'),
-    !token && !identity.proof && h('a', { href: '#/sign-in' }, 'Sign in'),
-  ]);
+  update(
+    document.getElementById('sections'),
+    identity && SECTIONS.filter((it) => !it.parent).map(entry),
+  );
+  update(
+    document.getElementById('identity'),
+    identity && [
+      h('span', { class: 'principal' }, identity.principal),
+      badge('plain', enumWords(identity.role ?? 'ROLE_NONE')),
+      token && h('button', { type: 'button', onclick: () => useToken(null) }, 'Sign out'),
+      !token && !identity.proof && h('a', { href: '#/sign-in' }, 'Sign in'),
+    ],
+  );
 }
 
 function useToken(token) {

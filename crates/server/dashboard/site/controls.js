@@ -18,10 +18,23 @@ export function search(query, hint) {
 /** `options` has a text for each value. The value '' is the default. */
 export function choice(query, name, label, options) {
   const current = Object.hasOwn(options, query.get(name)) ? query.get(name) : '';
-  const option = ([value, text]) => h('label', {},
-    h('input', { type: 'radio', name, checked: value === current, onchange: () => query.set(name, value) }),
-    text);
-  return h('div', { class: 'choice', role: 'radiogroup', 'aria-label': label }, Object.entries(options).map(option));
+  const option = ([value, text]) =>
+    h(
+      'label',
+      {},
+      h('input', {
+        type: 'radio',
+        name,
+        checked: value === current,
+        onchange: () => query.set(name, value),
+      }),
+      text,
+    );
+  return h(
+    'div',
+    { class: 'choice', role: 'radiogroup', 'aria-label': label },
+    Object.entries(options).map(option),
+  );
 }
 
 /** Sets a whole number from 0 to `max`. */

@@ -22,7 +22,8 @@ export class Curves {
     const controls = toolbar(
       choice(query, 'scale', 'Scale', { '': 'Linear', log: 'Log' }),
       choice(query, 'axis', 'Horizontal axis', { '': 'By round', time: 'By time' }),
-      slider(query, 'smoothing', 'Smoothing', SMOOTHINGS.length - 1));
+      slider(query, 'smoothing', 'Smoothing', SMOOTHINGS.length - 1),
+    );
     this.element.append(controls, this.#grid);
   }
 
@@ -33,7 +34,10 @@ export class Curves {
   }
 
   #draw() {
-    const names = [...new Set(this.#jobs.flatMap(({ rounds }) => rounds.metricNames))].slice(0, CHARTS_MAX);
+    const names = [...new Set(this.#jobs.flatMap(({ rounds }) => rounds.metricNames))].slice(
+      0,
+      CHARTS_MAX,
+    );
     this.element.hidden = !names.length;
     // Time begins with a job's first round. Its wait for a node would distort a comparison.
     const elapsed = (rounds, { atMs }) => Math.max(0, atMs - rounds.items[0].atMs);
@@ -42,7 +46,11 @@ export class Curves {
         name,
         points: rounds.items
           .filter((it) => it.metrics.has(metric))
-          .map((it) => ({ round: it.round, ms: elapsed(rounds, it), value: it.metrics.get(metric) })),
+          .map((it) => ({
+            round: it.round,
+            ms: elapsed(rounds, it),
+            value: it.metrics.get(metric),
+          })),
       }));
       this.#chart(metric).show({
         series,

@@ -58,10 +58,13 @@ export function throttled(draw, ms) {
   return () => {
     if (isScheduled) return;
     isScheduled = true;
-    setTimeout(() => {
-      isScheduled = false;
-      last = performance.now();
-      draw();
-    }, Math.max(0, last + ms - performance.now()));
+    setTimeout(
+      () => {
+        isScheduled = false;
+        last = performance.now();
+        draw();
+      },
+      Math.max(0, last + ms - performance.now()),
+    );
   };
 }

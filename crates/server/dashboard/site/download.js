@@ -12,10 +12,16 @@ const URL_LIFE_MS = 60_000;
 async function read(artifact, onProgress) {
   const parts = [];
   let [received, total] = [0, 0];
-  for await (const chunk of stream('ArtifactService/Get', { artifact }, new AbortController().signal)) {
+  for await (const chunk of stream(
+    'ArtifactService/Get',
+    { artifact },
+    new AbortController().signal,
+  )) {
     total ||= number(chunk.totalBytes);
     if (total > BYTES_MAX) {
-      throw new Error(`${bytes(total)} is too large for a browser; try: gridctl artifact get ${artifact} FILE`);
+      throw new Error(
+        `${bytes(total)} is too large for a browser; try: gridctl artifact get ${artifact} FILE`,
+      );
     }
     parts.push(decodeBase64(chunk.data));
     received += parts.at(-1).length;
@@ -32,9 +38,11 @@ export function download(text, artifact, fileName) {
     const line = h('p', {}, `Downloading ${name}…`);
     document.getElementById('downloads').append(line);
     try {
-      const href = URL.createObjectURL(await read(artifact, (received, total) => {
-        line.textContent = `Downloading ${name}: ${bytes(received)} of ${bytes(total)}`;
-      }));
+      const href = URL.createObjectURL(
+        await read(artifact, (received, total) => {
+          line.textContent = `Downloading ${name}: ${bytes(received)} of ${bytes(total)}`;
+        }),
+      );
       h('a', { href, download: name }).click();
       setTimeout(() => URL.revokeObjectURL(href), URL_LIFE_MS);
     } catch (error) {

@@ -20,8 +20,10 @@ export async function readFailures(jobId, signal) {
   for (const { taskId, ...end } of failures) {
     const atMs = number(end.atMs);
     const same = taskId && items.findLast((it) => it.nodeId === end.nodeId && it.what === end.what);
-    if (same && atMs - same.atMs < SAME_FAILURE_MS && !same.taskIds.includes(taskId)) same.taskIds.push(taskId);
-    else items.push({ ...end, atMs, sinceMs: number(end.sinceMs), taskIds: taskId ? [taskId] : [] });
+    if (same && atMs - same.atMs < SAME_FAILURE_MS && !same.taskIds.includes(taskId))
+      same.taskIds.push(taskId);
+    else
+      items.push({ ...end, atMs, sinceMs: number(end.sinceMs), taskIds: taskId ? [taskId] : [] });
   }
   return { items, isComplete: !isIncomplete };
 }
@@ -44,14 +46,19 @@ export function withDelays(failures, rounds) {
 
     // Other trainers take over before a lease ends. So the slow round may be earlier than the open one.
     const silenceMs = failure.what === 'lost' ? LEASE_MS_MAX : 0;
-    const fromMs = Math.max(failure.atMs - silenceMs, failure.sinceMs, failures[index - 1]?.atMs ?? 0);
+    const fromMs = Math.max(
+      failure.atMs - silenceMs,
+      failure.sinceMs,
+      failures[index - 1]?.atMs ?? 0,
+    );
     const paceMs = rounds.usualMs(open);
     let delay;
     for (let at = open; at > 0 && items[at].atMs >= fromMs; at--) {
       const tookMs = items[at].atMs - Math.max(items[at - 1].atMs, failure.sinceMs);
       const usualMs = paceMs * (items[at].round - items[at - 1].round);
       const costMs = Math.max(0, tookMs - usualMs);
-      if (!delay || costMs > delay.costMs) delay = { round: items[at].round, tookMs, usualMs, costMs };
+      if (!delay || costMs > delay.costMs)
+        delay = { round: items[at].round, tookMs, usualMs, costMs };
     }
     const isShared = charged.has(delay.round);
     charged.add(delay.round);

@@ -85,13 +85,17 @@ export function metrics(json) {
 }
 
 /** Returns the `taskData` of a task or a job's spec, or `undefined` if it isn't JSON. */
-export const taskData = (owner) => parseJson(new TextDecoder().decode(decodeBase64(owner.taskData)));
+export const taskData = (owner) =>
+  parseJson(new TextDecoder().decode(decodeBase64(owner.taskData)));
 
 /** Returns the leaves of a JSON value as a `Map`, with names such as `test.accuracy`. */
 export function fields(value, path = []) {
   const isObject = value !== null && typeof value === 'object' && !Array.isArray(value);
-  if (!isObject || path.length === FIELD_DEPTH_MAX) return new Map([[path.join('.') || 'value', value]]);
-  return new Map(Object.entries(value).flatMap(([name, inner]) => [...fields(inner, [...path, name])]));
+  if (!isObject || path.length === FIELD_DEPTH_MAX)
+    return new Map([[path.join('.') || 'value', value]]);
+  return new Map(
+    Object.entries(value).flatMap(([name, inner]) => [...fields(inner, [...path, name])]),
+  );
 }
 
 /** Rounds a number with a fraction. */
@@ -108,7 +112,8 @@ export function pairs(object) {
 
 /** Quotes the words as a shell needs them. */
 export function commandLine(words) {
-  const quote = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${String(word).replaceAll("'", "'\\''")}'`);
+  const quote = (word) =>
+    /^[\w@%+=:,./-]+$/.test(word) ? word : `'${String(word).replaceAll("'", "'\\''")}'`;
   return Array.isArray(words) ? words.map(quote).join(' ') : undefined;
 }
 

@@ -14,7 +14,11 @@ const PAUSE_FACTOR = 5;
 const PAUSE_MAX_MS = 30_000;
 /** Errors that a retry doesn't fix. */
 const PERMANENT = [
-  'UNAUTHENTICATED', 'PERMISSION_DENIED', 'NOT_FOUND', 'INVALID_ARGUMENT', 'UNIMPLEMENTED',
+  'UNAUTHENTICATED',
+  'PERMISSION_DENIED',
+  'NOT_FOUND',
+  'INVALID_ARGUMENT',
+  'UNIMPLEMENTED',
 ];
 
 /** A step returns this to end its loop. */
@@ -63,7 +67,9 @@ export class Live {
 
   /** Runs `step(signal)` again and again. */
   poll(step, pauseMs = POLL_PAUSE_MS) {
-    this.#repeat(step, (tookMs) => Math.max(pauseMs, Math.min(tookMs * PAUSE_FACTOR, PAUSE_MAX_MS)));
+    this.#repeat(step, (tookMs) =>
+      Math.max(pauseMs, Math.min(tookMs * PAUSE_FACTOR, PAUSE_MAX_MS)),
+    );
   }
 
   /** Like `poll`, for a step that reads a stream. The step remembers its position. */

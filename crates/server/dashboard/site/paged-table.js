@@ -33,14 +33,16 @@ export function pagedTable(live, { source, columns, whenEmpty, query }) {
   live.poll(async (signal) => {
     const current = typeof source === 'function' ? source() : source;
     const { items, next } = await list(current, PAGE_SIZE, starts.at(-1), signal);
-    const shown = await current.complete?.(items, signal) ?? items;
+    const shown = (await current.complete?.(items, signal)) ?? items;
     const nothing = next || starts.length ? () => empty('Nothing on this page') : whenEmpty;
-    update(element,
+    update(
+      element,
       shown.length ? table(columns, shown) : nothing(),
       pager(`Page ${starts.length + 1}`, [
         ['Previous', starts.length > 0 && turnTo(starts.slice(0, -1))],
         ['Next', next && turnTo([...starts, next])],
-      ]));
+      ]),
+    );
   });
   return element;
 }

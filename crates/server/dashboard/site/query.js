@@ -34,6 +34,9 @@ export class Query {
   /** Whether each word of the setting `search` is in one of the texts, in any case. */
   finds(...texts) {
     const all = texts.join(' ').toLowerCase();
-    return this.get('search').toLowerCase().split(/\s+/).every((word) => all.includes(word));
+    return this.get('search')
+      .toLowerCase()
+      .split(/\s+/)
+      .every((word) => all.includes(word));
   }
 }

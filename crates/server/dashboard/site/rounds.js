@@ -26,7 +26,12 @@ export class Rounds {
   add({ round: index, committedAtMs, contributions, metricsJson }) {
     const round = number(index) + 1;
     if (round <= this.last) return;
-    this.items.push({ round, atMs: number(committedAtMs), contributions, metrics: metrics(metricsJson) });
+    this.items.push({
+      round,
+      atMs: number(committedAtMs),
+      contributions,
+      metrics: metrics(metricsJson),
+    });
     if (this.items.length > ROUNDS_MAX) {
       this.items = this.items.filter((_, at) => at % 2 === 0 || at > ROUNDS_MAX / 2);
     }
@@ -36,7 +41,11 @@ export class Rounds {
   async catchUp(jobId, signal) {
     let fromRound = String(this.last);
     while (fromRound) {
-      const page = await call('JobService/Curves', { jobId, fromRound, limit: CURVES_PAGE }, signal);
+      const page = await call(
+        'JobService/Curves',
+        { jobId, fromRound, limit: CURVES_PAGE },
+        signal,
+      );
       page.rounds?.forEach((summary) => this.add(summary));
       fromRound = page.nextRound;
     }
@@ -46,7 +55,9 @@ export class Rounds {
   usualMs(index = this.items.length) {
     const end = Math.min(this.items.length, index + PACE_ROUNDS / 2);
     const near = this.items.slice(Math.max(0, end - PACE_ROUNDS), end);
-    const times = near.slice(1).map((it, at) => (it.atMs - near[at].atMs) / (it.round - near[at].round));
+    const times = near
+      .slice(1)
+      .map((it, at) => (it.atMs - near[at].atMs) / (it.round - near[at].round));
     return times.sort((a, b) => a - b)[Math.floor((times.length - 1) / 2)];
   }
 }

@@ -4,13 +4,26 @@ import { enumWords } from './format.js';
 import { badge } from './widgets.js';
 
 const TONES = {
-  starting: 'busy', running: 'busy', stopping: 'busy', storing: 'busy',
-  completed: 'good', healthy: 'good',
-  waiting: 'warn', paused: 'warn', late: 'warn', cordoned: 'warn', draining: 'warn',
-  failed: 'bad', unhealthy: 'bad',
+  starting: 'busy',
+  running: 'busy',
+  stopping: 'busy',
+  storing: 'busy',
+  completed: 'good',
+  healthy: 'good',
+  waiting: 'warn',
+  paused: 'warn',
+  late: 'warn',
+  cordoned: 'warn',
+  draining: 'warn',
+  failed: 'bad',
+  unhealthy: 'bad',
 };
 const TASK_STATES = {
-  PENDING: 'waiting', ASSIGNED: 'starting', RUNNING: 'running', COMPLETED: 'completed', FAILED: 'failed',
+  PENDING: 'waiting',
+  ASSIGNED: 'starting',
+  RUNNING: 'running',
+  COMPLETED: 'completed',
+  FAILED: 'failed',
 };
 /** Phases that say more than their status. The reason of a task explains the others. */
 const TASK_PHASES_SHOWN = ['PHASE_SUSPENDED', 'PHASE_STOPPING', 'PHASE_CANCELLED'];
@@ -30,7 +43,7 @@ export function jobState(job) {
 }
 
 export const taskState = ({ status = 'PENDING', phase }) =>
-  (TASK_PHASES_SHOWN.includes(phase) ? enumWords(phase) : TASK_STATES[status]);
+  TASK_PHASES_SHOWN.includes(phase) ? enumWords(phase) : TASK_STATES[status];
 
 export function nodeState({ status, problem, eligibility }) {
   // An unhealthy node without a problem sends no heartbeats. The leader deletes it later.

@@ -3,15 +3,20 @@
 import { ApiError, call, callEach } from './api.js';
 
 /** Whether the task stands for a train job that has started. Such a task never gets a node. */
-export const runsAsJob = (task) => Boolean(task.train && task.pendingReason?.startsWith('runs as job'));
+export const runsAsJob = (task) =>
+  Boolean(task.train && task.pendingReason?.startsWith('runs as job'));
 
 /** Returns `undefined` if the call finds nothing. */
-const ifFound = (answer) => answer.catch((error) => (error.code === 'NOT_FOUND' ? undefined : Promise.reject(error)));
+const ifFound = (answer) =>
+  answer.catch((error) => (error.code === 'NOT_FOUND' ? undefined : Promise.reject(error)));
 
 /** If the job waits, `waiting` is the response of `ExplainTask` for the task that shows why. */
 async function explained(job, signal) {
   const taskId = job.waitingTask;
-  return { ...job, waiting: taskId && await ifFound(call('TaskService/ExplainTask', { taskId }, signal)) };
+  return {
+    ...job,
+    waiting: taskId && (await ifFound(call('TaskService/ExplainTask', { taskId }, signal))),
+  };
 }
 
 /** Returns the response of `JobService/Get`, with `job.waiting`. */

@@ -33,17 +33,27 @@ export function time(ms) {
 }
 
 export function bar(value, max, text) {
-  const progress = h('progress', { value: number(value), max: number(max) || 1, 'aria-hidden': 'true' });
+  const progress = h('progress', {
+    value: number(value),
+    max: number(max) || 1,
+    'aria-hidden': 'true',
+  });
   return h('span', { class: 'bar' }, progress, h('span', {}, text));
 }
 
 export function heading(title, { parent, status, note, actions } = {}) {
-  return h('div', { class: 'heading' },
-    h('div', {},
+  return h(
+    'div',
+    { class: 'heading' },
+    h(
+      'div',
+      {},
       parent && h('p', { class: 'parent' }, parent),
       h('div', { class: 'title' }, h('h1', {}, title), status),
-      note && h('p', { class: 'muted' }, note)),
-    h('div', { class: 'actions' }, actions));
+      note && h('p', { class: 'muted' }, note),
+    ),
+    h('div', { class: 'actions' }, actions),
+  );
 }
 
 export function card(title, body, aside) {
@@ -52,9 +62,12 @@ export function card(title, body, aside) {
 }
 
 export function notice(tone, title, lines = []) {
-  return h('div', { class: `notice ${tone}` },
+  return h(
+    'div',
+    { class: `notice ${tone}` },
     h('strong', {}, title),
-    lines.filter(Boolean).map((line) => h('p', {}, line)));
+    lines.filter(Boolean).map((line) => h('p', {}, line)),
+  );
 }
 
 export const empty = (title, ...hint) =>
@@ -62,14 +75,26 @@ export const empty = (title, ...hint) =>
 
 /** Each tile is `[name, value, note]`. */
 export function tiles(items) {
-  return h('dl', { class: 'tiles' }, items.filter(Boolean).map(([name, value, note]) =>
-    h('div', {}, h('dt', {}, name), h('dd', {}, value), h('dd', { class: 'detail' }, note))));
+  return h(
+    'dl',
+    { class: 'tiles' },
+    items
+      .filter(Boolean)
+      .map(([name, value, note]) =>
+        h('div', {}, h('dt', {}, name), h('dd', {}, value), h('dd', { class: 'detail' }, note)),
+      ),
+  );
 }
 
 /** Each fact is `[name, value]`. Skips those without a value. */
 export function facts(items) {
-  return h('dl', { class: 'facts' }, items.filter(([, value]) => value).map(([name, value]) =>
-    h('div', {}, h('dt', {}, name), h('dd', {}, value))));
+  return h(
+    'dl',
+    { class: 'facts' },
+    items
+      .filter(([, value]) => value)
+      .map(([name, value]) => h('div', {}, h('dt', {}, name), h('dd', {}, value))),
+  );
 }
 
 /**
@@ -79,11 +104,23 @@ export function facts(items) {
 export function table(columns, items) {
   const shown = columns.filter(Boolean);
   const head = shown.map(([name, , classes, order]) =>
-    h('th', { scope: 'col', class: classes, 'aria-sort': order }, name));
+    h('th', { scope: 'col', class: classes, 'aria-sort': order }, name),
+  );
   const row = (item) => shown.map(([, cell, classes]) => h('td', { class: classes }, cell(item)));
-  return h('div', { class: 'table' }, h('table', {},
-    h('thead', {}, h('tr', {}, head)),
-    h('tbody', {}, items.map((item) => h('tr', {}, row(item))))));
+  return h(
+    'div',
+    { class: 'table' },
+    h(
+      'table',
+      {},
+      h('thead', {}, h('tr', {}, head)),
+      h(
+        'tbody',
+        {},
+        items.map((item) => h('tr', {}, row(item))),
+      ),
+    ),
+  );
 }
 
 /** Each button is `[name, onclick]`, and is disabled without `onclick`. */
@@ -91,7 +128,11 @@ export function pager(text, buttons) {
   if (!buttons.some(([, onclick]) => onclick)) return undefined;
   // Not `disabled`, which would take the focus away.
   const button = ([name, onclick]) =>
-    h('button', { type: 'button', 'aria-disabled': String(!onclick), onclick: onclick || null }, name);
+    h(
+      'button',
+      { type: 'button', 'aria-disabled': String(!onclick), onclick: onclick || null },
+      name,
+    );
   return h('div', { class: 'pager' }, muted(text), buttons.map(button));
 }
 

@@ -16,13 +16,21 @@ const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 macro_rules! site_file {
     ($path:literal, $content_type:expr) => {
-        File { path: $path, content_type: $content_type, content: include_bytes!(concat!("../site", $path)) }
+        File {
+            path: $path,
+            content_type: $content_type,
+            content: include_bytes!(concat!("../site", $path)),
+        }
     };
 }
 
 /// All files. The pages differ only in the hash of the URL, so `/` is the only HTML.
 pub const FILES: &[File] = &[
-    File { path: "/", content_type: "text/html; charset=utf-8", content: include_bytes!("../site/index.html") },
+    File {
+        path: "/",
+        content_type: "text/html; charset=utf-8",
+        content: include_bytes!("../site/index.html"),
+    },
     site_file!("/icon.svg", "image/svg+xml"),
     site_file!("/style.css", "text/css; charset=utf-8"),
     site_file!("/api.js", SCRIPT),
@@ -93,8 +101,14 @@ mod tests {
     fn no_script_turns_text_into_markup() {
         for file in FILES {
             let text = String::from_utf8_lossy(file.content);
-            for word in ["innerHTML", "outerHTML", "insertAdjacentHTML", "document.write", "DOMParser"] {
-                assert!(!text.contains(word), "{} uses {word}; build elements with dom.js", file.path);
+            for word in
+                ["innerHTML", "outerHTML", "insertAdjacentHTML", "document.write", "DOMParser"]
+            {
+                assert!(
+                    !text.contains(word),
+                    "{} uses {word}; build elements with dom.js",
+                    file.path
+                );
             }
         }
     }

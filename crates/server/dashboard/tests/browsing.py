@@ -46,7 +46,9 @@ def chart(page, metric):
 
 
 def expect_curve(page, rounds):
-    curve = page.get_by_role("img", name=f"loss up to round {rounds}", exact=True).locator("polyline")
+    curve = page.get_by_role("img", name=f"loss up to round {rounds}", exact=True).locator(
+        "polyline"
+    )
     expect(curve).to_have_attribute("points", re.compile(rf"^\S+( \S+){{{rounds - 1}}}$"))
 
 

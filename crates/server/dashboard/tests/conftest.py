@@ -39,18 +39,25 @@ class Cluster:
         self.folder = folder
         self.url = None
         self.endpoints = []
-        self.environment = {name: value for name, value in os.environ.items() if not name.startswith("RAFTGRID_")}
+        self.environment = {
+            name: value for name, value in os.environ.items() if not name.startswith("RAFTGRID_")
+        }
         self.environment["XDG_CONFIG_HOME"] = str(folder)
 
     def run(self, *arguments):
         command = [BIN / "gridctl", *arguments]
         options = {"cwd": self.folder, "env": self.environment, "timeout": TIMEOUT_S}
-        return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True, **options).stdout
+        return subprocess.run(
+            command, stdout=subprocess.PIPE, text=True, check=True, **options
+        ).stdout
 
     def call(self, method, **request):
-        """Returns the response of the HTTP API. Like a page, it repeats a call that meets an election."""
+        """Returns the response of the HTTP API. Like a page, it repeats a call that meets an
+        election."""
         headers = {"Content-Type": "application/json"}
-        post = urllib.request.Request(f"{self.url}v1/{method}", json.dumps(request).encode(), headers)
+        post = urllib.request.Request(
+            f"{self.url}v1/{method}", json.dumps(request).encode(), headers
+        )
         while True:
             try:
                 with urllib.request.urlopen(post, timeout=TIMEOUT_S) as response:
@@ -73,13 +80,23 @@ class Cluster:
         self.run("job", "submit", file)
 
     def train(self, name, rounds, *flags, trainers=3, gates=()):
-        """Starts a job. Returns a file for each gate: the job stops after that round until it is gone."""
+        """Starts a job. Returns a file for each gate: the job stops after that round until it is
+        gone."""
         folder = self.code_folder(name)
         files = [folder / str(gate) for gate in gates]
         for file in files:
             file.touch()
         sizes = ["--shards", str(trainers), "--trainers", str(trainers), "--rounds", str(rounds)]
-        self.run("train", folder / "train.py", "--name", name, *sizes, "--set", f"task.env.GATES={folder}", *flags)
+        self.run(
+            "train",
+            folder / "train.py",
+            "--name",
+            name,
+            *sizes,
+            "--set",
+            f"task.env.GATES={folder}",
+            *flags,
+        )
         return files
 
 
@@ -88,7 +105,9 @@ def cluster(tmp_path_factory):
     cluster = Cluster(tmp_path_factory.mktemp("cluster"))
     started = cluster.run("dev", "up", "--detach", "--python", PYTHON, "-o", "json")
     try:
-        cluster.url, cluster.endpoints = (json.loads(started)[key] for key in ("dashboard", "endpoints"))
+        cluster.url, cluster.endpoints = (
+            json.loads(started)[key] for key in ("dashboard", "endpoints")
+        )
         yield cluster
     finally:
         cluster.run("dev", "down")
@@ -106,7 +125,19 @@ def work(cluster):
     cluster.train("classifier", 40, "--seed", "7", "--", "--data", "two clouds")
     cluster.run("queue", "put", "research", "--max-running", "4")
     cluster.run("task", "run", "--id", "prepare-data", "--", "echo", "wrote 6 shards")
-    cluster.run("task", "run", "-d", "--id", "render", "--queue", "research", "--require", "region=eu", "--", "true")
+    cluster.run(
+        "task",
+        "run",
+        "-d",
+        "--id",
+        "render",
+        "--queue",
+        "research",
+        "--require",
+        "region=eu",
+        "--",
+        "true",
+    )
     (cluster.folder / "notes.txt").write_text("notes")
     cluster.run("artifact", "push", "notes.txt", "notes")
     cluster.run("job", "wait", "classifier")
@@ -117,13 +148,23 @@ def work(cluster):
 @pytest.fixture
 def gpu_worker(cluster, tmp_path):
     """The process of a further node, gpu-1, with four GPUs."""
-    command = [BIN / "workerd", "--node-id", "gpu-1", "--dir", tmp_path, "--endpoints", ",".join(cluster.endpoints)]
+    command = [
+        BIN / "workerd",
+        "--node-id",
+        "gpu-1",
+        "--dir",
+        tmp_path,
+        "--endpoints",
+        ",".join(cluster.endpoints),
+    ]
     command += ["--memory", "1GiB", "--preset", "local", "--http-addr", "off"]
     command += ["--advertise-addr", "127.0.0.1"]
     (programs := tmp_path / "programs").mkdir()
     (programs / "nvidia-smi").write_text(NVIDIA_SMI)
     (programs / "nvidia-smi").chmod(0o755)
-    with subprocess.Popen(command, env={**cluster.environment, "PATH": f"{programs}:{os.environ['PATH']}"}) as worker:
+    with subprocess.Popen(
+        command, env={**cluster.environment, "PATH": f"{programs}:{os.environ['PATH']}"}
+    ) as worker:
         try:
             yield worker
         finally:
@@ -144,7 +185,15 @@ def locked_cluster(tmp_path):
     cluster = Cluster(tmp_path)
     client, raft, http = free_addresses(3)
     cluster.url = f"http://{http}/"
-    command = [BIN / "controld", "--node-id", "1", "--data-dir", tmp_path / "data", "--anonymous", "none"]
+    command = [
+        BIN / "controld",
+        "--node-id",
+        "1",
+        "--data-dir",
+        tmp_path / "data",
+        "--anonymous",
+        "none",
+    ]
     command += ["--client-addr", client, "--raft-addr", raft, "--http-addr", http]
     command += ["--peers", f"1={raft}/{client}", "--preset", "local"]
     with subprocess.Popen(command, env=cluster.environment) as replica:
@@ -184,11 +233,14 @@ def page(browser, expected_errors):
     context = browser.new_context(viewport={"width": 1280, "height": 900})
     context.set_default_timeout(TIMEOUT_S * 1000)
     page = context.new_page()
-    errors, origins = [], set()
+    errors = []
+    origins = set()
 
     def note(message):
         # An attempt that is new or lost may have no log. The page asks again.
-        lacks_log = "status of 404" in message.text and message.location["url"].endswith("/StreamLogs")
+        lacks_log = "status of 404" in message.text and message.location["url"].endswith(
+            "/StreamLogs"
+        )
         if message.type == "error" and not lacks_log:
             errors.append(message.text)
 

@@ -13,7 +13,12 @@ ROUNDS = 40
 PAGES = {
     "": ["The cluster is healthy", "3 of 3", "leader", "Newest jobs"],
     "jobs": ["classifier", "completed", f"{ROUNDS} / {ROUNDS}"],
-    "jobs/classifier": [f"in round {ROUNDS}", "Share of the last", "0 lost, 0 counted twice", "classifier/"],
+    "jobs/classifier": [
+        f"in round {ROUNDS}",
+        "Share of the last",
+        "0 lost, 0 counted twice",
+        "classifier/",
+    ],
     "jobs/rates": ["rates/3", "test_accuracy"],
     "jobs/too-large": ["Why it waits"],
     "compare?job=rates/0&job=classifier": ["in round 30", "lr=0.1", "seed=7"],
@@ -82,7 +87,9 @@ def test_the_curve_grows_and_continues_after_a_lost_connection(page, cluster, ex
     expect_curve(page, 12)
     expect(page.get_by_role("status")).to_be_empty()
     expect(page.locator(".tiles")).not_to_contain_text("left")
-    assert not any(url.endswith("/Curves") for url in requests), "the watch continues at its position"
+    assert not any(url.endswith("/Curves") for url in requests), (
+        "the watch continues at its position"
+    )
 
     rounds = page.get_by_role("region", name="Rounds")
     expect(rounds).to_contain_text("worker-")
@@ -139,7 +146,9 @@ def test_an_admin_drains_a_node_with_the_keyboard(page, cluster):
 def test_a_hidden_tab_makes_no_calls(page, cluster):
     page.clock.install()
     visit(page, cluster, "queues")
-    page.evaluate("() => { const real = fetch; window.calls = 0; fetch = (...all) => (calls++, real(...all)); }")
+    page.evaluate(
+        "() => { const real = fetch; window.calls = 0; fetch = (...all) => (calls++, real(...all)); }"
+    )
     set_hidden = """(value) => {
         calls = 0;
         Object.defineProperty(document, 'hidden', { value, configurable: true });
@@ -159,13 +168,17 @@ def test_a_reader_sees_every_page_and_no_button(page, cluster, work):
     expect(page.get_by_role("banner")).to_contain_text("reader")
     for route, texts in reversed(PAGES.items()):
         visit(page, cluster, route, texts)
-        assert page.get_by_role("button", name=re.compile("Cancel|Drain|Resume")).count() == 0, route
+        assert page.get_by_role("button", name=re.compile("Cancel|Drain|Resume")).count() == 0, (
+            route
+        )
 
 
 def test_a_locked_cluster_asks_for_an_access_file(page, locked_cluster, expected_errors):
     expected_errors.append("status of 401")
     file = locked_cluster.folder / "rita.json"
-    file.write_text(locked_cluster.run("--access", "data/admin.json", "user", "add", "rita", "--role", "reader"))
+    file.write_text(
+        locked_cluster.run("--access", "data/admin.json", "user", "add", "rita", "--role", "reader")
+    )
     visit(page, locked_cluster, "jobs", ["Sign in"])
     paste_token(page, "not-a-token")
     expect(page.get_by_role("alert")).not_to_be_empty()

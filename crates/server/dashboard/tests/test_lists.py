@@ -33,13 +33,17 @@ def test_lists_begin_with_the_newest_and_have_search_and_filters(page, cluster, 
 
 
 def serve_jobs(page, count):
-    """Lists so many jobs. The first response is empty, as it is if it meets only jobs of other groups."""
+    """Lists so many jobs. The first response is empty, as it is if it meets only jobs of other
+    groups."""
 
     def answer(route):
         request = route.request.post_data_json
         start = int(request.get("pageToken", 0))
         end = min(count, start + request["limit"]) if "pageToken" in request else 0
-        jobs = [{"jobId": f"job-{at}", "phase": "JOB_COMPLETED", "createdAtMs": "1"} for at in range(start, end)]
+        jobs = [
+            {"jobId": f"job-{at}", "phase": "JOB_COMPLETED", "createdAtMs": "1"}
+            for at in range(start, end)
+        ]
         route.fulfill(json={"jobs": jobs, **({"nextPageToken": str(end)} if end < count else {})})
 
     page.route("**/v1/JobService/List", answer)

@@ -47,7 +47,9 @@ def test_a_sweep_sorts_by_a_result_and_keeps_failed_elements_last(page, cluster)
     with pytest.raises(subprocess.CalledProcessError):
         cluster.run("job", "wait", "widths")
     visit(page, cluster, "jobs/widths")
-    expect(page.get_by_role("columnheader")).to_have_text(["Element", "Status", "net", "width", "test.score"])
+    expect(page.get_by_role("columnheader")).to_have_text(
+        ["Element", "Status", "net", "width", "test.score"]
+    )
     expect(column(page, 2)).to_have_text(["completed", "failed", "completed", "completed"])
     expect(column(page, 3)).to_have_text(["<b>wide</b>"] * 4)
 
@@ -73,7 +75,9 @@ def test_a_sweep_of_trainings_leads_to_their_curves(page, cluster, work):
     expect(curves).to_have_count(4)
     ends = [points(curve)[1][-1] for curve in curves.all()]
     assert ends == sorted(set(ends), reverse=True), "the best job ends lowest"
-    assert len({curve.evaluate("(it) => getComputedStyle(it).stroke") for curve in curves.all()}) == 4
+    assert (
+        len({curve.evaluate("(it) => getComputedStyle(it).stroke") for curve in curves.all()}) == 4
+    )
     choose(page, "Log")
     screenshot(page, "compare")
 
@@ -88,7 +92,9 @@ def test_jobs_of_the_list_can_be_compared(page, cluster, work):
     page.get_by_label("Compare rates/2").check()
     page.get_by_role("link", name="Compare 2 jobs").click()
     legend = page.locator("figure").filter(has=chart(page, "loss")).get_by_role("listitem")
-    expect(legend).to_have_text([re.compile("^classifier.* in round 40$"), re.compile("^rates/2.* in round 30$")])
+    expect(legend).to_have_text(
+        [re.compile("^classifier.* in round 40$"), re.compile("^rates/2.* in round 30$")]
+    )
 
 
 def test_a_curve_has_a_log_scale_a_time_axis_and_smoothing(page, cluster, work):
@@ -100,20 +106,29 @@ def test_a_curve_has_a_log_scale_a_time_axis_and_smoothing(page, cluster, work):
     assert shares(points(curve)[1]) == pytest.approx(shares(losses), abs=0.005)
 
     choose(page, "Log")
-    assert shares(points(curve)[1]) == pytest.approx(shares([math.log(loss) for loss in losses]), abs=0.005)
+    assert shares(points(curve)[1]) == pytest.approx(
+        shares([math.log(loss) for loss in losses]), abs=0.005
+    )
 
     choose(page, "Linear")
     page.get_by_label("Smoothing").fill("4")
     weights = [0.9**age for age in range(40)]
-    means = [sum(w * it for w, it in zip(weights, losses[end::-1])) / sum(weights[: end + 1]) for end in range(40)]
+    means = [
+        sum(w * it for w, it in zip(weights, losses[end::-1])) / sum(weights[: end + 1])
+        for end in range(40)
+    ]
     assert shares(points(curve)[1]) == pytest.approx(shares(means), abs=0.005)
 
-    # Rounds that share a column of pixels are thinned, so each point only has to be at the time of some round.
+    # Rounds that share a column of pixels are thinned, so each point only has to be at the time of
+    # some round.
     choose(page, "By time")
     times = shares([int(it["committedAtMs"]) for it in rounds])
     grid = chart(page, "loss").locator("line").first
     left, right = (float(grid.get_attribute(name)) for name in ("x1", "x2"))
-    assert all(min(abs((x - left) / (right - left) - time) for time in times) < 0.001 for x in points(curve)[0])
+    assert all(
+        min(abs((x - left) / (right - left) - time) for time in times) < 0.001
+        for x in points(curve)[0]
+    )
 
 
 def test_a_train_job_shows_what_it_ran_and_returned(page, cluster, work):
@@ -123,7 +138,9 @@ def test_a_train_job_shows_what_it_ran_and_returned(page, cluster, work):
     expect(fact(page, "Seed")).to_have_text("7")
     expect(fact(page, "Packages")).to_have_text("those of the worker")
     expect(fact(page, "test_accuracy")).to_have_text(re.compile(r"^0\.9\d*$"))
-    expect(page.get_by_role("group", name="Output")).to_contain_text("learning to separate the clouds")
+    expect(page.get_by_role("group", name="Output")).to_contain_text(
+        "learning to separate the clouds"
+    )
     with tarfile.open(save(page, button(page, "Download code")).path()) as bundle:
         assert "train.py" in bundle.getnames()
     visit(page, cluster, "jobs/too-large/0")
@@ -132,7 +149,9 @@ def test_a_train_job_shows_what_it_ran_and_returned(page, cluster, work):
 
 
 def test_models_and_files_are_downloaded_whole(page, cluster, work):
-    digest = base64.b64decode(cluster.call("JobService/Get", jobId="classifier")["job"]["modelDigest"])
+    digest = base64.b64decode(
+        cluster.call("JobService/Get", jobId="classifier")["job"]["modelDigest"]
+    )
     visit(page, cluster, "jobs/classifier")
     model = save(page, button(page, "Download model"))
     assert model.suggested_filename == "classifier-v40.safetensors"
@@ -142,7 +161,9 @@ def test_models_and_files_are_downloaded_whole(page, cluster, work):
     (cluster.folder / "tokens").write_bytes(several_chunks)
     cluster.run("artifact", "push", "tokens", "tokens")
     visit(page, cluster, "artifacts")
-    assert save(page, button(row(page, "tokens@1"), "Download")).path().read_bytes() == several_chunks
+    assert (
+        save(page, button(row(page, "tokens@1"), "Download")).path().read_bytes() == several_chunks
+    )
     model = save(page, button(row(page, "classifier/model@40"), "Download"))
     assert hashlib.sha256(model.path().read_bytes()).digest() == digest
     expect(card(page, "Files")).not_to_contain_text("gradient")

@@ -32,7 +32,15 @@ for step in job.rounds():
         "loss": float(-np.log(np.where(labels, chances, 1 - chances)).mean()),
         "accuracy": float(((chances > 0.5) == labels).mean()),
     }
-    step.push({"w": points.T @ (chances - labels) / len(labels)}, weight=len(labels), metrics=metrics)
+    step.push(
+        {"w": points.T @ (chances - labels) / len(labels)}, weight=len(labels), metrics=metrics
+    )
 
 points = np.random.default_rng(0).normal(size=(4096, 8))
-job.result({"test_accuracy": float(((points @ params["w"] > 0) == (points @ np.cos(np.arange(8)) > 0)).mean())})
+job.result(
+    {
+        "test_accuracy": float(
+            ((points @ params["w"] > 0) == (points @ np.cos(np.arange(8)) > 0)).mean()
+        )
+    }
+)

@@ -54,7 +54,8 @@ impl Reader {
     async fn until(&mut self, delimiter: Option<u8>) -> Answer<Vec<u8>> {
         let mut part = Vec::new();
         while self.fill().await? {
-            let end = delimiter.and_then(|delimiter| self.unread.iter().position(|byte| *byte == delimiter));
+            let end = delimiter
+                .and_then(|delimiter| self.unread.iter().position(|byte| *byte == delimiter));
             let length = end.map_or(self.unread.len(), |end| end + 1);
             if part.len() + length > JSON_BYTES_MAX {
                 let why = format!("a message has more than {JSON_BYTES_MAX} bytes");

@@ -27,22 +27,31 @@ pub enum WithoutToken {
     Role(AccessRole),
 }
 
-/// Returns the metadata for the calls of a request. A refused request is passed on, too, so that the
-/// client port counts it and writes the audit log.
-pub(crate) fn credentials(rule: WithoutToken, headers: &HeaderMap, connection: &Connection) -> Answer<CallOption> {
+/// Returns the metadata for the calls of a request. A refused request is passed on, too, so that
+/// the client port counts it and writes the audit log.
+pub(crate) fn credentials(
+    rule: WithoutToken,
+    headers: &HeaderMap,
+    connection: &Connection,
+) -> Answer<CallOption> {
     let mut metadata = MetadataBuilder::new();
     if headers.contains_key(REQUIRE_LEADER) {
         metadata.add_str("hasleader", "true")?;
     }
-    let admission = match headers.get(AUTHORIZATION).map(|value| Token::from_header(value.as_bytes())) {
-        None => admit(rule, headers, connection).unwrap_or_else(|why| Admission::Refused(why.to_string())),
-        Some(Err(why)) => Admission::Refused(why.to_string()),
-        Some(Ok(token)) => {
-            metadata.add_str(token::METADATA_KEY, &token.to_header())?;
-            Admission::Refused("only the token counts".to_owned())
-        }
-    };
-    metadata.add_bytes(relay::METADATA_KEY, Relayed::new(connection.peer, admission).to_metadata().as_bytes())?;
+    let admission =
+        match headers.get(AUTHORIZATION).map(|value| Token::from_header(value.as_bytes())) {
+            None => admit(rule, headers, connection)
+                .unwrap_or_else(|why| Admission::Refused(why.to_string())),
+            Some(Err(why)) => Admission::Refused(why.to_string()),
+            Some(Ok(token)) => {
+                metadata.add_str(token::METADATA_KEY, &token.to_header())?;
+                Admission::Refused("only the token counts".to_owned())
+            }
+        };
+    metadata.add_bytes(
+        relay::METADATA_KEY,
+        Relayed::new(connection.peer, admission).to_metadata().as_bytes(),
+    )?;
     Ok(CallOption::default().headers(metadata.build()))
 }
 
@@ -63,7 +72,11 @@ enum NotAdmitted {
     Address(#[from] std::io::Error),
 }
 
-fn admit(rule: WithoutToken, headers: &HeaderMap, connection: &Connection) -> Result<Admission, NotAdmitted> {
+fn admit(
+    rule: WithoutToken,
+    headers: &HeaderMap,
+    connection: &Connection,
+) -> Result<Admission, NotAdmitted> {
     if let Some(sha256) = connection.certificate.get() {
         // A browser shows its certificate for the request of any page, and names that page.
         return match headers.contains_key(ORIGIN) {
@@ -86,14 +99,18 @@ fn admit(rule: WithoutToken, headers: &HeaderMap, connection: &Connection) -> Re
 /// A browser connects as its user, whichever page sends the request. Only our own pages may.
 fn check_site(headers: &HeaderMap, local: SocketAddr) -> Result<(), NotAdmitted> {
     let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-    let name = host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(host, |(name, _)| name);
+    let name = host
+        .rsplit_once(':')
+        .filter(|(_, port)| port.parse::<u16>().is_ok())
+        .map_or(host, |(name, _)| name);
     let ip = name.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
     // The owner of any other name can point it to this port.
     if name != "localhost" && !ip.is_ok_and(|ip| ip.is_loopback() || !local.ip().is_loopback()) {
         return Err(NotAdmitted::OtherHost);
     }
     // A browser may hide our own origin, because our pages send no referrer.
-    let is_hidden_own = headers.get("sec-fetch-site").is_some_and(|site| site.as_bytes() == b"same-origin");
+    let is_hidden_own =
+        headers.get("sec-fetch-site").is_some_and(|site| site.as_bytes() == b"same-origin");
     match headers.get(ORIGIN).map(|origin| origin.as_bytes()) {
         None => Ok(()),
         Some(b"null") if is_hidden_own => Ok(()),

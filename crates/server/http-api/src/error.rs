@@ -66,7 +66,8 @@ impl ApiError {
 
     /// Clients of etcd before 3.6 read `error`, and later ones `message`.
     pub(crate) fn to_etcd_json(&self) -> String {
-        let (code, message) = (i32::from(self.grpc.code()), self.grpc.message());
+        let code = i32::from(self.grpc.code());
+        let message = self.grpc.message();
         json!({"code": code, "message": message, "error": message}).to_string()
     }
 
@@ -110,7 +111,10 @@ impl From<grpcio::Error> for ApiError {
     fn from(error: grpcio::Error) -> Self {
         match error {
             grpcio::Error::RpcFailure(status) => status.into(),
-            other => Self::new(RpcStatusCode::INTERNAL, format!("failed to call the client port: {other}")),
+            other => Self::new(
+                RpcStatusCode::INTERNAL,
+                format!("failed to call the client port: {other}"),
+            ),
         }
     }
 }

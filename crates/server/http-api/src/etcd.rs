@@ -1,5 +1,5 @@
-//! The JSON API of etcd, in the form that its grpc-gateway gives it. docs/reference/etcd-api.md says what
-//! differs.
+//! The JSON API of etcd, in the form that its grpc-gateway gives it. docs/reference/etcd-api.md
+//! says what differs.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -30,21 +30,28 @@ pub trait EtcdSite: Send + Sync {
 }
 
 pub(crate) fn version() -> Response<Body> {
-    let version = json!({"etcdserver": ETCD_API_VERSION, "etcdcluster": ETCD_API_VERSION, "storage": ETCD_API_VERSION});
+    let version = json!({
+        "etcdserver": ETCD_API_VERSION,
+        "etcdcluster": ETCD_API_VERSION,
+        "storage": ETCD_API_VERSION,
+    });
     whole(JSON, version.to_string())
 }
 
 pub(crate) async fn health(site: Arc<dyn EtcdSite>) -> Response<Body> {
     let ready = tokio::task::spawn_blocking(move || site.ready()).await;
-    let ready = ready.map_err(|error| error.to_string()).and_then(|ready| ready.map_err(|why| why.0));
+    let ready =
+        ready.map_err(|error| error.to_string()).and_then(|ready| ready.map_err(|why| why.0));
     let status = if ready.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    let health = json!({"health": ready.is_ok().to_string(), "reason": ready.err().unwrap_or_default()});
+    let health =
+        json!({"health": ready.is_ok().to_string(), "reason": ready.err().unwrap_or_default()});
     let mut response = whole(JSON, health.to_string());
     *response.status_mut() = status;
     response
 }
 
-/// Replaces the client ports in a list of members by the HTTP ports. Clients send their next calls there.
+/// Replaces the client ports in a list of members by the HTTP ports. Clients send their next calls
+/// there.
 pub(crate) fn with_http_urls(response: String, site: &dyn EtcdSite) -> String {
     let Ok(mut response) = serde_json::from_str::<Value>(&response) else { return response };
     let urls = site.http_urls();

@@ -57,12 +57,15 @@ impl Events {
 
     /// hyper asks for the next event only when it has written the previous ones.
     fn into_body(self, first: Event) -> Body {
-        let rest = stream::unfold(first.has_successor().then_some(self), |events: Option<Self>| async move {
-            let mut events = events?;
-            let event = events.next().await;
-            let rest = event.has_successor().then_some(events);
-            Some((event, rest))
-        });
+        let rest = stream::unfold(
+            first.has_successor().then_some(self),
+            |events: Option<Self>| async move {
+                let mut events = events?;
+                let event = events.next().await;
+                let rest = event.has_successor().then_some(events);
+                Some((event, rest))
+            },
+        );
         Body::new(StreamBody::new(stream::iter([first]).chain(rest).map(Event::into_frame)))
     }
 

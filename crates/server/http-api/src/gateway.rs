@@ -26,8 +26,8 @@ use crate::upstream::Upstream;
 use crate::{json, openapi};
 
 const OPENAPI_PATH: &str = "/v1/openapi.json";
-const CONTENT_SECURITY_POLICY: &str =
-    "default-src 'self'; img-src 'self' data:; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
+const CONTENT_SECURITY_POLICY: &str = "default-src 'self'; img-src 'self' data:; base-uri 'none'; form-action 'self'; \
+     frame-ancestors 'none'";
 
 /// (path, content type, content).
 pub type StaticFile = (&'static str, &'static str, &'static [u8]);
@@ -59,7 +59,11 @@ impl Gateway {
     pub fn new(config: GatewayConfig) -> Self {
         Self {
             upstream: Upstream::new(config.env, config.client_addr, config.client_tls),
-            without_token: if config.https.is_some() { WithoutToken::Refused } else { config.without_token },
+            without_token: if config.https.is_some() {
+                WithoutToken::Refused
+            } else {
+                config.without_token
+            },
             https: config.https.map(|tls| PerCertificate::new(tls, acceptor)),
             files: config.files,
             site: config.site,
@@ -67,7 +71,11 @@ impl Gateway {
         }
     }
 
-    async fn secure(&self, stream: TcpStream, connection: Arc<Connection>) -> io::Result<Box<dyn Io>> {
+    async fn secure(
+        &self,
+        stream: TcpStream,
+        connection: Arc<Connection>,
+    ) -> io::Result<Box<dyn Io>> {
         let Some(https) = &self.https else { return Ok(Box::new(stream)) };
         let handshake = match &*https.get() {
             Ok(acceptor) => acceptor.accept(stream),
@@ -80,7 +88,11 @@ impl Gateway {
         Ok(Box::new(stream))
     }
 
-    async fn check_metrics(&self, request: Request<Incoming>, connection: Arc<Connection>) -> Answer<()> {
+    async fn check_metrics(
+        &self,
+        request: Request<Incoming>,
+        connection: Arc<Connection>,
+    ) -> Answer<()> {
         if self.https.is_none() {
             return Ok(());
         }
@@ -89,23 +101,36 @@ impl Gateway {
         if Need::Operate.is_met_by(role) {
             return Ok(());
         }
-        let why = format!("/metrics needs the role operator, and the caller has the role {}", role_name(role));
+        let why = format!(
+            "/metrics needs the role operator, and the caller has the role {}",
+            role_name(role)
+        );
         Err(ApiError::new(RpcStatusCode::PERMISSION_DENIED, why))
     }
 
-    async fn route(&self, request: Request<Incoming>, connection: Arc<Connection>) -> Answer<Response<Body>> {
+    async fn route(
+        &self,
+        request: Request<Incoming>,
+        connection: Arc<Connection>,
+    ) -> Answer<Response<Body>> {
         let path = request.uri().path().to_owned();
         if let Some(path) = path.strip_prefix("/v3/").or(path.strip_prefix("/v3beta/")) {
-            return Ok(self.call_etcd(path, request, connection).await.unwrap_or_else(ApiError::into_etcd_response));
+            return Ok(self
+                .call_etcd(path, request, connection)
+                .await
+                .unwrap_or_else(ApiError::into_etcd_response));
         }
         let method = METHODS.get(&path);
-        let (is_post, is_get) = (request.method() == Verb::POST, matches!(*request.method(), Verb::GET | Verb::HEAD));
+        let is_post = request.method() == Verb::POST;
+        let is_get = matches!(*request.method(), Verb::GET | Verb::HEAD);
         match method {
             Some(method) if is_post => self.call(method, request, connection).await,
             Some(_) => Ok(wrong_verb("POST")),
             None if is_get && path == "/version" => Ok(etcd::version()),
             None if is_get && path == "/health" => Ok(etcd::health(self.site.clone()).await),
-            None => self.file(&path).map(|file| if is_get { file } else { wrong_verb("GET, HEAD") }),
+            None => {
+                self.file(&path).map(|file| if is_get { file } else { wrong_verb("GET, HEAD") })
+            }
         }
     }
 
@@ -113,7 +138,8 @@ impl Gateway {
         if path == OPENAPI_PATH {
             return Ok(whole(JSON, openapi::description()));
         }
-        let Some(&(_, content_type, content)) = self.files.iter().find(|file| file.0 == path) else {
+        let Some(&(_, content_type, content)) = self.files.iter().find(|file| file.0 == path)
+        else {
             let why = format!("{path} does not exist; {OPENAPI_PATH} lists the methods");
             return Err(ApiError::new(RpcStatusCode::NOT_FOUND, why));
         };
@@ -129,21 +155,24 @@ impl Gateway {
         check_content_type(request.headers())?;
         let caller = credentials(self.without_token, request.headers(), &connection)?;
         let is_upload = matches!(method.ty, MethodType::ClientStreaming);
-        let _place = self.admit_body(is_upload || !is_small(&request), caller.clone(), &connection).await?;
+        let _place =
+            self.admit_body(is_upload || !is_small(&request), caller.clone(), &connection).await?;
         let mut body = Reader::new(request.into_body());
         let response = if is_upload {
             self.upstream.upload(method, caller, body, &connection).await?
         } else {
             let text = body.all().await?;
             let message = json::to_protobuf(method.descriptor.input(), text).await?;
-            // The client port refuses a stranger at once, which ends the connection.
+            // The client port refuses an unauthenticated client at once, which ends the connection.
             let is_kept = connection.keep();
             if matches!(method.ty, MethodType::ServerStreaming) {
                 if !is_kept {
                     return Err(ApiError::too_many("streams"));
                 }
                 let messages = self.upstream.stream(method, caller, message)?;
-                return Events { messages, descriptor: method.descriptor.output(), connection }.into_response().await;
+                return Events { messages, descriptor: method.descriptor.output(), connection }
+                    .into_response()
+                    .await;
             }
             connection.allow(CALL_TIMEOUT + MESSAGE_TIMEOUT);
             self.upstream.unary(method, caller, message).await?
@@ -152,8 +181,8 @@ impl Gateway {
         Ok(whole(JSON, text + "\n"))
     }
 
-    /// Like etcd, this takes any type of content. A page of another site gains nothing by that: it has no
-    /// token, and `credentials` refuses it without one.
+    /// Like etcd, this takes any type of content. A page of another site gains nothing by that: it
+    /// has no token, and `credentials` refuses it without one.
     async fn call_etcd(
         &self,
         path: &str,
@@ -161,7 +190,8 @@ impl Gateway {
         connection: Arc<Connection>,
     ) -> Answer<Response<Body>> {
         let method = ETCD_METHODS.get(path).ok_or_else(|| {
-            let why = format!("/v3/{path} is not served; docs/reference/etcd-api.md lists the methods");
+            let why =
+                format!("/v3/{path} is not served; docs/reference/etcd-api.md lists the methods");
             ApiError::new(RpcStatusCode::NOT_FOUND, why)
         })?;
         if request.method() != Verb::POST {
@@ -177,15 +207,25 @@ impl Gateway {
                 return Err(ApiError::too_many("streams"));
             }
             let messages = self.upstream.converse(method, caller, requests)?;
-            return Ok(Lines { messages, descriptor: method.descriptor.output(), connection }.into_response().await);
+            return Ok(Lines { messages, descriptor: method.descriptor.output(), connection }
+                .into_response()
+                .await);
         }
         connection.allow(CALL_TIMEOUT + MESSAGE_TIMEOUT);
         let response = self.upstream.unary(method, caller, requests.swap_remove(0)).await?;
         let text = json::to_etcd(method.descriptor.output(), response).await?;
-        Ok(whole(JSON, if path.starts_with("cluster/") { etcd::with_http_urls(text, &*self.site) } else { text }))
+        Ok(whole(
+            JSON,
+            if path.starts_with("cluster/") {
+                etcd::with_http_urls(text, &*self.site)
+            } else {
+                text
+            },
+        ))
     }
 
-    /// Admits a long body only for a known caller. A stranger gets neither memory nor time.
+    /// Admits a long body only for a known caller. An unauthenticated client gets neither memory
+    /// nor time.
     async fn admit_body(
         &self,
         is_long: bool,
@@ -198,12 +238,19 @@ impl Gateway {
         self.upstream.role(caller).await?;
         connection.keep();
         connection.allow(MESSAGE_TIMEOUT);
-        self.large_requests.try_acquire().map(Some).map_err(|_| ApiError::too_many("uploads and large requests"))
+        self.large_requests
+            .try_acquire()
+            .map(Some)
+            .map_err(|_| ApiError::too_many("uploads and large requests"))
     }
 }
 
 impl Application for Gateway {
-    fn handshake(&self, stream: TcpStream, connection: Arc<Connection>) -> Pending<'_, io::Result<Box<dyn Io>>> {
+    fn handshake(
+        &self,
+        stream: TcpStream,
+        connection: Arc<Connection>,
+    ) -> Pending<'_, io::Result<Box<dyn Io>>> {
         Box::pin(self.secure(stream, connection))
     }
 
@@ -212,13 +259,19 @@ impl Application for Gateway {
         request: Request<Incoming>,
         connection: Arc<Connection>,
     ) -> Pending<'_, Option<Response<Body>>> {
-        Box::pin(async move { self.check_metrics(request, connection).await.err().map(ApiError::into_response) })
+        Box::pin(async move {
+            self.check_metrics(request, connection).await.err().map(ApiError::into_response)
+        })
     }
 
-    fn respond(&self, request: Request<Incoming>, connection: Arc<Connection>) -> Pending<'_, Response<Body>> {
-        Box::pin(
-            async move { protected(self.route(request, connection).await.unwrap_or_else(ApiError::into_response)) },
-        )
+    fn respond(
+        &self,
+        request: Request<Incoming>,
+        connection: Arc<Connection>,
+    ) -> Pending<'_, Response<Body>> {
+        Box::pin(async move {
+            protected(self.route(request, connection).await.unwrap_or_else(ApiError::into_response))
+        })
     }
 }
 
@@ -228,16 +281,21 @@ fn is_small(request: &Request<Incoming>) -> bool {
 
 /// A page of another site can't send these types without a permission, which this port never gives.
 fn check_content_type(headers: &HeaderMap) -> Answer<()> {
-    let value = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let value =
+        headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let name = value.split(';').next().unwrap_or_default().trim();
     if name.eq_ignore_ascii_case(JSON) || name.eq_ignore_ascii_case(JSON_LINES) {
         return Ok(());
     }
-    Err(ApiError::invalid(StatusCode::UNSUPPORTED_MEDIA_TYPE, format!("send the header Content-Type: {JSON}")))
+    Err(ApiError::invalid(
+        StatusCode::UNSUPPORTED_MEDIA_TYPE,
+        format!("send the header Content-Type: {JSON}"),
+    ))
 }
 
 fn wrong_verb(allowed: &'static str) -> Response<Body> {
-    let mut response = ApiError::invalid(StatusCode::METHOD_NOT_ALLOWED, format!("use {allowed}")).into_response();
+    let mut response =
+        ApiError::invalid(StatusCode::METHOD_NOT_ALLOWED, format!("use {allowed}")).into_response();
     response.headers_mut().insert(header::ALLOW, HeaderValue::from_static(allowed));
     response
 }

@@ -14,12 +14,19 @@ pub(crate) async fn to_protobuf(descriptor: MessageDescriptor, json: Vec<u8>) ->
 }
 
 /// Returns one line, without its end.
-pub(crate) async fn from_protobuf(descriptor: MessageDescriptor, protobuf: Vec<u8>) -> Answer<String> {
+pub(crate) async fn from_protobuf(
+    descriptor: MessageDescriptor,
+    protobuf: Vec<u8>,
+) -> Answer<String> {
     convert(descriptor, protobuf, print).await
 }
 
-/// Returns the messages that follow each other in the text, and at least one. Ignores unknown fields.
-pub(crate) async fn from_etcd(descriptor: MessageDescriptor, json: Vec<u8>) -> Answer<Vec<Vec<u8>>> {
+/// Returns the messages that follow each other in the text, and at least one. Ignores unknown
+/// fields.
+pub(crate) async fn from_etcd(
+    descriptor: MessageDescriptor,
+    json: Vec<u8>,
+) -> Answer<Vec<Vec<u8>>> {
     convert(descriptor, json, parse_etcd).await
 }
 
@@ -60,12 +67,17 @@ fn print(descriptor: MessageDescriptor, protobuf: Vec<u8>) -> Answer<String> {
 
 fn parse_etcd(descriptor: MessageDescriptor, json: Vec<u8>) -> Answer<Vec<Vec<u8>>> {
     let options = DeserializeOptions::new().deny_unknown_fields(false);
-    let (mut text, mut messages) = (serde_json::Deserializer::from_slice(&json), Vec::new());
+    let mut text = serde_json::Deserializer::from_slice(&json);
+    let mut messages = Vec::new();
     while text.end().is_err() {
         if messages.len() == ETCD_MESSAGES_MAX {
-            return Err(invalid(&descriptor, format!("a request has at most {ETCD_MESSAGES_MAX} messages")));
+            return Err(invalid(
+                &descriptor,
+                format!("a request has at most {ETCD_MESSAGES_MAX} messages"),
+            ));
         }
-        let message = DynamicMessage::deserialize_with_options(descriptor.clone(), &mut text, &options);
+        let message =
+            DynamicMessage::deserialize_with_options(descriptor.clone(), &mut text, &options);
         messages.push(message.map_err(|error| invalid(&descriptor, error))?.encode_to_vec());
     }
     messages.resize(messages.len().max(1), Vec::new());
@@ -74,8 +86,11 @@ fn parse_etcd(descriptor: MessageDescriptor, json: Vec<u8>) -> Answer<Vec<Vec<u8
 
 fn print_etcd(descriptor: MessageDescriptor, protobuf: Vec<u8>) -> Answer<String> {
     let message = DynamicMessage::decode(descriptor, protobuf.as_slice()).map_err(internal)?;
-    let (options, mut text) = (SerializeOptions::new().use_proto_field_name(true), Vec::new());
-    message.serialize_with_options(&mut serde_json::Serializer::new(&mut text), &options).map_err(internal)?;
+    let options = SerializeOptions::new().use_proto_field_name(true);
+    let mut text = Vec::new();
+    message
+        .serialize_with_options(&mut serde_json::Serializer::new(&mut text), &options)
+        .map_err(internal)?;
     String::from_utf8(text).map_err(internal)
 }
 

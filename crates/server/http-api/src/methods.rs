@@ -15,21 +15,26 @@ pub(crate) struct Method {
     pub(crate) descriptor: MethodDescriptor,
 }
 
-static POOL: LazyLock<DescriptorPool> =
-    LazyLock::new(|| DescriptorPool::decode(raftgrid_proto::DESCRIPTORS).expect("protoc has written the descriptors"));
+static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
+    DescriptorPool::decode(raftgrid_proto::DESCRIPTORS).expect("protoc has written the descriptors")
+});
 
 /// Those of raftgrid, by HTTP path.
 pub(crate) static METHODS: LazyLock<BTreeMap<String, Method>> = LazyLock::new(|| {
-    let offered =
-        RULES.iter().filter(|(_, ty, rule)| rule.need != Need::OtherPort && !matches!(ty, MethodType::Duplex));
+    let offered = RULES
+        .iter()
+        .filter(|(_, ty, rule)| rule.need != Need::OtherPort && !matches!(ty, MethodType::Duplex));
     offered
-        .filter_map(|(path, ..)| Some((format!("/v1/{}", path.strip_prefix("/raftgrid.v1.")?), describe(path)?)))
+        .filter_map(|(path, ..)| {
+            Some((format!("/v1/{}", path.strip_prefix("/raftgrid.v1.")?), describe(path)?))
+        })
         .collect()
 });
 
 /// Those of etcd, by their HTTP path after `/v3/`.
-pub(crate) static ETCD_METHODS: LazyLock<BTreeMap<&str, Method>> =
-    LazyLock::new(|| ETCD_PATHS.iter().filter_map(|(http, grpc)| Some((*http, describe(grpc)?))).collect());
+pub(crate) static ETCD_METHODS: LazyLock<BTreeMap<&str, Method>> = LazyLock::new(|| {
+    ETCD_PATHS.iter().filter_map(|(http, grpc)| Some((*http, describe(grpc)?))).collect()
+});
 
 const ETCD_PATHS: &[(&str, &str)] = &[
     ("kv/range", "/etcdserverpb.KV/Range"),
@@ -74,7 +79,8 @@ const ETCD_PATHS: &[(&str, &str)] = &[
 fn describe(path: &str) -> Option<Method> {
     let &(grpc_path, ty, rule) = RULES.iter().find(|(known, ..)| *known == path)?;
     let (service, name) = grpc_path.strip_prefix('/')?.split_once('/')?;
-    let descriptor = POOL.get_service_by_name(service)?.methods().find(|method| method.name() == name)?;
+    let descriptor =
+        POOL.get_service_by_name(service)?.methods().find(|method| method.name() == name)?;
     Some(Method { grpc_path, ty, need: rule.need, descriptor })
 }
 
@@ -84,7 +90,9 @@ mod tests {
 
     #[test]
     fn each_method_of_etcd_has_a_path() {
-        for (path, ..) in RULES.iter().filter(|(path, ..)| path.starts_with("/etcd") || path.starts_with("/v3")) {
+        for (path, ..) in
+            RULES.iter().filter(|(path, ..)| path.starts_with("/etcd") || path.starts_with("/v3"))
+        {
             assert!(ETCD_METHODS.values().any(|method| method.grpc_path == *path), "{path}");
         }
         assert_eq!(ETCD_METHODS.len(), ETCD_PATHS.len());

@@ -19,10 +19,13 @@ pub(crate) fn description() -> &'static str {
 
 fn document() -> Value {
     let mut schemas = Schemas::default();
-    let paths: Map<String, Value> =
-        METHODS.iter().map(|(path, method)| (path.clone(), json!({"post": operation(method, &mut schemas)}))).collect();
+    let paths: Map<String, Value> = METHODS
+        .iter()
+        .map(|(path, method)| (path.clone(), json!({"post": operation(method, &mut schemas)})))
+        .collect();
     let text = json!({"type": "string"});
-    let error = json!({"type": "object", "properties": {"code": text, "message": text, "reason": text}});
+    let error =
+        json!({"type": "object", "properties": {"code": text, "message": text, "reason": text}});
     schemas.0.insert(ERROR.to_owned(), error);
     json!({
         "openapi": "3.1.0",
@@ -35,8 +38,12 @@ fn document() -> Value {
 
 fn operation(method: &Method, schemas: &mut Schemas) -> Value {
     let descriptor = &method.descriptor;
-    let (service, role) = (descriptor.parent_service().name(), role_name(method.need.weakest_role()));
-    let description = format!("{}\n\nNeeds the role {role}.", comment(&descriptor.parent_file(), descriptor.path()));
+    let service = descriptor.parent_service().name();
+    let role = role_name(method.need.weakest_role());
+    let description = format!(
+        "{}\n\nNeeds the role {role}.",
+        comment(&descriptor.parent_file(), descriptor.path())
+    );
     let (request_type, request) = match descriptor.is_client_streaming() {
         true => (JSON_LINES, "One message on each line."),
         false => (JSON, "One message."),
@@ -45,7 +52,12 @@ fn operation(method: &Method, schemas: &mut Schemas) -> Value {
         true => (EVENTS, "One message in each event. The last event is `end` or `error`."),
         false => (JSON, "One message."),
     };
-    let content = |description: &str, content_type: &str, schema: Value| json!({"description": description, "content": {content_type: {"schema": schema}}});
+    let content = |description: &str, content_type: &str, schema: Value| {
+        json!({
+            "description": description,
+            "content": {content_type: {"schema": schema}},
+        })
+    };
     let request = content(request, request_type, schemas.message(&descriptor.input()));
     let response = content(response, response_type, schemas.message(&descriptor.output()));
     let failure = content("The call failed.", JSON, reference(ERROR));
@@ -69,26 +81,38 @@ impl Schemas {
         if !self.0.contains_key(name) {
             // The message may contain itself.
             self.0.insert(name.to_owned(), Value::Null);
-            let properties: Map<String, Value> =
-                message.fields().map(|field| (field.json_name().to_owned(), self.field(&field))).collect();
+            let properties: Map<String, Value> = message
+                .fields()
+                .map(|field| (field.json_name().to_owned(), self.field(&field)))
+                .collect();
             let schema = json!({"type": "object", "properties": properties});
-            self.0.insert(name.to_owned(), described(schema, comment(&message.parent_file(), message.path())));
+            self.0.insert(
+                name.to_owned(),
+                described(schema, comment(&message.parent_file(), message.path())),
+            );
         }
         reference(name)
     }
 
     fn enumeration(&mut self, enumeration: &EnumDescriptor) -> Value {
         let name = short(enumeration.full_name());
-        let values: Vec<String> = enumeration.values().map(|value| value.name().to_owned()).collect();
+        let values: Vec<String> =
+            enumeration.values().map(|value| value.name().to_owned()).collect();
         let schema = json!({"type": "string", "enum": values});
-        self.0.insert(name.to_owned(), described(schema, comment(&enumeration.parent_file(), enumeration.path())));
+        self.0.insert(
+            name.to_owned(),
+            described(schema, comment(&enumeration.parent_file(), enumeration.path())),
+        );
         reference(name)
     }
 
     fn field(&mut self, field: &FieldDescriptor) -> Value {
         let schema = match field.kind() {
             Kind::Message(entry) if field.is_map() => {
-                json!({"type": "object", "additionalProperties": self.value(entry.map_entry_value_field().kind())})
+                json!({
+                    "type": "object",
+                    "additionalProperties": self.value(entry.map_entry_value_field().kind()),
+                })
             }
             kind if field.is_list() => json!({"type": "array", "items": self.value(kind)}),
             kind => self.value(kind),
@@ -132,7 +156,12 @@ fn described(mut schema: Value, description: String) -> Value {
 /// Returns the comments before and beside a declaration as one line.
 fn comment(file: &FileDescriptor, path: &[i32]) -> String {
     let Some(source) = &file.file_descriptor_proto().source_code_info else { return String::new() };
-    let Some(found) = source.location.iter().find(|location| location.path == path) else { return String::new() };
-    let words = found.leading_comments().split_whitespace().chain(found.trailing_comments().split_whitespace());
+    let Some(found) = source.location.iter().find(|location| location.path == path) else {
+        return String::new();
+    };
+    let words = found
+        .leading_comments()
+        .split_whitespace()
+        .chain(found.trailing_comments().split_whitespace());
     words.collect::<Vec<_>>().join(" ")
 }

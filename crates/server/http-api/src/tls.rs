@@ -26,7 +26,8 @@ impl<T> PerCertificate<T> {
     }
 
     pub(crate) fn get(&self) -> Arc<T> {
-        let (generation, mut current) = (self.tls.generation(), self.current.lock());
+        let generation = self.tls.generation();
+        let mut current = self.current.lock();
         if current.0 != generation {
             *current = (generation, Arc::new((self.make)(&self.tls)));
         }
@@ -36,7 +37,9 @@ impl<T> PerCertificate<T> {
 
 pub(crate) fn acceptor(tls: &Tls) -> io::Result<TlsAcceptor> {
     let (chain, key) = tls.certificate_and_key();
-    let chain = CertificateDer::pem_slice_iter(&chain).collect::<Result<Vec<_>, _>>().map_err(io::Error::other)?;
+    let chain = CertificateDer::pem_slice_iter(&chain)
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(io::Error::other)?;
     let key = PrivateKeyDer::from_pem_slice(&key).map_err(io::Error::other)?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let clients = match tls.client_authorities() {
@@ -44,7 +47,8 @@ pub(crate) fn acceptor(tls: &Tls) -> io::Result<TlsAcceptor> {
         Some(pem) => {
             let mut roots = RootCertStore::empty();
             roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).flatten());
-            let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone());
+            let verifier =
+                WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone());
             verifier.allow_unauthenticated().build().map_err(io::Error::other)?
         }
     };

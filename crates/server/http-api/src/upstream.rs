@@ -8,8 +8,8 @@ use raftgrid_http::Connection;
 use raftgrid_proto::v1::{AccessRole, WhoamiRequest};
 use raftgrid_rpc::channel::api_channel;
 use raftgrid_rpc::grpcio::{
-    self, CallOption, Client, ClientCStreamSender, ClientDuplexReceiver, ClientSStreamReceiver, Environment, GrpcSlice,
-    Marshaller, MessageReader, WriteFlags,
+    self, CallOption, Client, ClientCStreamSender, ClientDuplexReceiver, ClientSStreamReceiver,
+    Environment, GrpcSlice, Marshaller, MessageReader, WriteFlags,
 };
 use raftgrid_rpc::methods::WHOAMI;
 use raftgrid_rpc::tls::Tls;
@@ -23,7 +23,8 @@ use crate::tls::PerCertificate;
 
 type Encoded = Vec<u8>;
 
-/// Dropping a call cancels it. The channel has small windows, so a slow client slows down its stream.
+/// Dropping a call cancels it. The channel has small windows, so a slow client slows down its
+/// stream.
 pub(crate) enum Upstream {
     Plain(Arc<Client>),
     Secure(PerCertificate<Client>),
@@ -31,7 +32,9 @@ pub(crate) enum Upstream {
 
 impl Upstream {
     pub(crate) fn new(env: Arc<Environment>, address: String, tls: Option<Arc<Tls>>) -> Self {
-        let Some(tls) = tls else { return Self::Plain(Arc::new(Client::new(api_channel(&env, &address, None)))) };
+        let Some(tls) = tls else {
+            return Self::Plain(Arc::new(Client::new(api_channel(&env, &address, None))));
+        };
         let connect = move |tls: &Tls| Client::new(api_channel(&env, &address, Some(&tls.trust())));
         Self::Secure(PerCertificate::new(tls, connect))
     }
@@ -46,12 +49,19 @@ impl Upstream {
 
     /// Fails if the client port doesn't know the caller.
     pub(crate) async fn role(&self, caller: CallOption) -> Answer<AccessRole> {
-        let (client, request) = (self.client(), WhoamiRequest::new());
-        let call = client.unary_call_async(&WHOAMI.method, &request, caller.timeout(CALL_TIMEOUT))?;
+        let client = self.client();
+        let request = WhoamiRequest::new();
+        let call =
+            client.unary_call_async(&WHOAMI.method, &request, caller.timeout(CALL_TIMEOUT))?;
         Ok(call.await?.get_identity().role)
     }
 
-    pub(crate) async fn unary(&self, method: &Method, caller: CallOption, request: Encoded) -> Answer<Encoded> {
+    pub(crate) async fn unary(
+        &self,
+        method: &Method,
+        caller: CallOption,
+        request: Encoded,
+    ) -> Answer<Encoded> {
         let client = self.client();
         let call = client.unary_call_async(&raw(method), &request, caller.timeout(CALL_TIMEOUT))?;
         Ok(call.await?)
@@ -66,7 +76,8 @@ impl Upstream {
         Ok(self.client().server_streaming(&raw(method), &request, caller)?)
     }
 
-    /// Sends all requests, while the caller reads the responses. On the wire, any call is such a stream.
+    /// Sends all requests, while the caller reads the responses. On the wire, any call is such a
+    /// stream.
     pub(crate) fn converse(
         &self,
         method: &Method,
@@ -130,9 +141,16 @@ fn raw(method: &Method) -> grpcio::Method<Encoded, Encoded> {
         },
         de: |mut reader: MessageReader| {
             let mut message = Vec::new();
-            reader.read_to_end(&mut message).map_err(|error| grpcio::Error::Codec(Box::new(error)))?;
+            reader
+                .read_to_end(&mut message)
+                .map_err(|error| grpcio::Error::Codec(Box::new(error)))?;
             Ok(message)
         },
     };
-    grpcio::Method { ty: method.ty, name: method.grpc_path, req_mar: marshaller(), resp_mar: marshaller() }
+    grpcio::Method {
+        ty: method.ty,
+        name: method.grpc_path,
+        req_mar: marshaller(),
+        resp_mar: marshaller(),
+    }
 }

@@ -4,7 +4,9 @@ use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::{Error, ErrorKind};
 use jsonwebtoken::{Algorithm, DecodingKey, DecodingKeyKind};
 use ring::error::Unspecified;
-use ring::signature::{self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm};
+use ring::signature::{
+    self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm,
+};
 
 static PROVIDER: CryptoProvider = CryptoProvider {
     signer_factory: |_, _| Err(ErrorKind::UnsupportedAlgorithm.into()),
@@ -32,8 +34,15 @@ struct RingVerifier {
 }
 
 impl RingVerifier {
-    fn rsa(&self, parameters: &RsaParameters, message: &[u8], signed: &[u8]) -> Result<(), Unspecified> {
-        let DecodingKeyKind::RsaModulusExponent { n, e } = self.key.kind() else { return Err(Unspecified) };
+    fn rsa(
+        &self,
+        parameters: &RsaParameters,
+        message: &[u8],
+        signed: &[u8],
+    ) -> Result<(), Unspecified> {
+        let DecodingKeyKind::RsaModulusExponent { n, e } = self.key.kind() else {
+            return Err(Unspecified);
+        };
         // Some providers put a zero byte before the modulus, and ring refuses that.
         let n = n.strip_prefix(&[0]).unwrap_or(n.as_slice());
         RsaPublicKeyComponents { n, e: e.as_slice() }.verify(parameters, message, signed)
@@ -57,7 +66,11 @@ impl JwtVerifier for RingVerifier {
 }
 
 impl jsonwebtoken::signature::Verifier<Vec<u8>> for RingVerifier {
-    fn verify(&self, message: &[u8], signed: &Vec<u8>) -> Result<(), jsonwebtoken::signature::Error> {
+    fn verify(
+        &self,
+        message: &[u8],
+        signed: &Vec<u8>,
+    ) -> Result<(), jsonwebtoken::signature::Error> {
         let outcome = match self.algorithm {
             Algorithm::RS256 => self.rsa(&signature::RSA_PKCS1_2048_8192_SHA256, message, signed),
             Algorithm::RS384 => self.rsa(&signature::RSA_PKCS1_2048_8192_SHA384, message, signed),

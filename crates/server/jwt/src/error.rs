@@ -7,13 +7,19 @@ use crate::limits::JWKS_BYTES_MAX;
 /// Why a JWT is refused. Each text is one line for the caller, and never quotes the token.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JwtError {
-    #[error("the token is neither one of raftgrid nor a well-formed, signed JWT; check that it was copied completely")]
+    #[error(
+        "the token is neither one of raftgrid nor a well-formed, signed JWT; check that it was \
+         copied completely"
+    )]
     Malformed,
     #[error("the JWT is signed with a shared secret; let the identity provider use RS256 or ES256")]
     SharedSecret,
     #[error("this replica has no keys of the identity provider; try again, or look at its log")]
     NoKeys,
-    #[error("no key of the identity provider fits the JWT; if the key is new, try again in a few seconds")]
+    #[error(
+        "no key of the identity provider fits the JWT; if the key is new, try again in a few \
+         seconds"
+    )]
     UnknownKey,
     #[error("the signature of the JWT is wrong; get a new one from {issuer}")]
     Signature { issuer: String },
@@ -23,7 +29,10 @@ pub enum JwtError {
     OtherAudience { audience: String },
     #[error("the JWT expired {ago_s} s ago, by the clock of this replica; get a new one")]
     Expired { ago_s: u64 },
-    #[error("the JWT becomes valid in {wait_s} s; compare the clocks of this replica and the identity provider")]
+    #[error(
+        "the JWT becomes valid in {wait_s} s; compare the clocks of this replica and the \
+         identity provider"
+    )]
     NotValidYet { wait_s: u64 },
     #[error("the JWT has no valid claim `{0}`; check the settings of the identity provider")]
     InvalidClaim(String),

@@ -1,6 +1,8 @@
 //! The public keys of a provider, from its JWKS (RFC 7517).
 
-use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, KeyAlgorithm, KeyOperations, PublicKeyUse};
+use jsonwebtoken::jwk::{
+    AlgorithmParameters, EllipticCurve, Jwk, KeyAlgorithm, KeyOperations, PublicKeyUse,
+};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, Header};
 use serde_json::Value;
 
@@ -52,10 +54,14 @@ impl Key {
     fn parse(listed: &Value) -> Option<Self> {
         let jwk: Jwk = serde_json::from_value(listed.clone()).ok()?;
         let common = &jwk.common;
-        let is_for_signatures = common.public_key_use.as_ref().is_none_or(|it| *it == PublicKeyUse::Signature)
+        let is_for_signatures = common
+            .public_key_use
+            .as_ref()
+            .is_none_or(|it| *it == PublicKeyUse::Signature)
             && common.key_operations.as_ref().is_none_or(|it| it.contains(&KeyOperations::Verify));
         let mut algorithms = possible_algorithms(&jwk.algorithm);
-        algorithms.retain(|it| common.key_algorithm.is_none_or(|named| named == KeyAlgorithm::from(*it)));
+        algorithms
+            .retain(|it| common.key_algorithm.is_none_or(|named| named == KeyAlgorithm::from(*it)));
         if !is_for_signatures || algorithms.is_empty() {
             return None;
         }
@@ -67,9 +73,15 @@ impl Key {
 fn possible_algorithms(key: &AlgorithmParameters) -> Vec<Algorithm> {
     match key {
         AlgorithmParameters::RSA(_) => AlgorithmFamily::Rsa.algorithms().to_vec(),
-        AlgorithmParameters::EllipticCurve(key) if key.curve == EllipticCurve::P256 => vec![Algorithm::ES256],
-        AlgorithmParameters::EllipticCurve(key) if key.curve == EllipticCurve::P384 => vec![Algorithm::ES384],
-        AlgorithmParameters::OctetKeyPair(key) if key.curve == EllipticCurve::Ed25519 => vec![Algorithm::EdDSA],
+        AlgorithmParameters::EllipticCurve(key) if key.curve == EllipticCurve::P256 => {
+            vec![Algorithm::ES256]
+        }
+        AlgorithmParameters::EllipticCurve(key) if key.curve == EllipticCurve::P384 => {
+            vec![Algorithm::ES384]
+        }
+        AlgorithmParameters::OctetKeyPair(key) if key.curve == EllipticCurve::Ed25519 => {
+            vec![Algorithm::EdDSA]
+        }
         _ => Vec::new(),
     }
 }

@@ -1,7 +1,7 @@
 //! Checks the JWTs of an identity provider, and maps their claims to principals and roles.
 //!
-//! A thread loads the provider's public keys from a [`KeySource`]. A [`Verifier`] uses the keys that
-//! it has, so a call never waits for the provider.
+//! A thread loads the provider's public keys from a [`KeySource`]. A [`Verifier`] uses the keys
+//! that it has, so a call never waits for the provider.
 
 mod crypto;
 mod error;

@@ -6,7 +6,8 @@ use std::time::Duration;
 pub const LEEWAY_MS: u64 = 60_000;
 /// Time after which the keys are loaded again.
 pub const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
-/// Shortest time between two loads. Anybody can cause a load, by sending a token with an unknown key.
+/// Shortest time between two loads. Anybody can cause a load, by sending a token with an unknown
+/// key.
 pub const RELOAD_INTERVAL_MIN: Duration = Duration::from_secs(5);
 /// Timeout of a download of the keys, from the connection to the last byte.
 pub const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(10);

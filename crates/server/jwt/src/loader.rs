@@ -13,8 +13,8 @@ use slog::{Logger, info, warn};
 use crate::keys::Keys;
 use crate::source::KeySource;
 
-/// The keys and the tokens that they have verified. They are replaced together, so no token outlives
-/// its key.
+/// The keys and the tokens that they have verified. They are replaced together, so no token
+/// outlives its key.
 #[derive(Default)]
 pub(crate) struct Trusted {
     pub keys: Keys,
@@ -38,19 +38,34 @@ impl Loader {
             current: Arc::default(),
             source,
             is_failing: false,
-            keys_count: gauge("raftgrid_jwt_keys_count", "keys of the identity provider that are in use"),
-            failing_state: gauge("raftgrid_jwt_keys_failing_state", "1 if the last attempt to load the keys failed"),
+            keys_count: gauge(
+                "raftgrid_jwt_keys_count",
+                "keys of the identity provider that are in use",
+            ),
+            failing_state: gauge(
+                "raftgrid_jwt_keys_failing_state",
+                "1 if the last attempt to load the keys failed",
+            ),
             logger: logger.clone(),
         }
     }
 
     /// Loads the keys each `interval`. After a request or a failure, it waits only `interval_min`.
     /// Returns when the sender of `requests` is dropped.
-    pub(crate) fn run(mut self, requests: &Receiver<()>, interval: Duration, interval_min: Duration) {
+    pub(crate) fn run(
+        mut self,
+        requests: &Receiver<()>,
+        interval: Duration,
+        interval_min: Duration,
+    ) {
         loop {
             self.load();
             std::thread::sleep(interval_min);
-            let rest = if self.is_failing { Duration::ZERO } else { interval.saturating_sub(interval_min) };
+            let rest = if self.is_failing {
+                Duration::ZERO
+            } else {
+                interval.saturating_sub(interval_min)
+            };
             if requests.recv_timeout(rest) == Err(RecvTimeoutError::Disconnected) {
                 return;
             }

@@ -23,28 +23,34 @@ pub struct Mapping {
     pub roles: Vec<(String, AccessRole)>,
     /// For tokens without a match. `None`: they are refused.
     pub default_role: Option<AccessRole>,
-    /// Values of `groups_claim` with groups. The first match wins. Without one, the group is `shared`.
+    /// Values of `groups_claim` with groups. The first match wins. Without one, the group is
+    /// `shared`.
     pub groups: Vec<(String, String)>,
 }
 
 impl Mapping {
     pub(crate) fn role(&self, claims: &Value) -> Result<AccessRole, JwtError> {
-        let matches = self.roles.iter().filter(|(value, _)| has_value(claims, &self.roles_claim, value));
-        let role = matches.map(|(_, role)| *role).max_by_key(|role| *role as i32).or(self.default_role);
+        let matches =
+            self.roles.iter().filter(|(value, _)| has_value(claims, &self.roles_claim, value));
+        let role =
+            matches.map(|(_, role)| *role).max_by_key(|role| *role as i32).or(self.default_role);
         role.ok_or_else(|| JwtError::NoRole(self.roles_claim.clone()))
     }
 
     /// Refuses a name that doesn't fit. Shortening it, or replacing letters, could merge two users.
     pub(crate) fn principal(&self, claims: &Value) -> Result<String, JwtError> {
-        let found = self.groups.iter().find(|(value, _)| has_value(claims, &self.groups_claim, value));
+        let found =
+            self.groups.iter().find(|(value, _)| has_value(claims, &self.groups_claim, value));
         let group = found.map_or(SHARED, |(_, group)| group.as_str());
         let mut principal = format!("{group}/{}", text(claims, &self.name_claim)?);
         if self.name_claim != SUBJECT {
             // Two users can have the same name, and some providers let users choose their email.
             let hash = digest(&SHA256, text(claims, SUBJECT)?.as_bytes());
-            principal = format!("{principal}:{}", hex::encode(&hash.as_ref()[..SUBJECT_HASH_BYTES]));
+            principal =
+                format!("{principal}:{}", hex::encode(&hash.as_ref()[..SUBJECT_HASH_BYTES]));
         }
-        check_principal(&principal).map_err(|why| JwtError::InvalidName { claim: self.name_claim.clone(), why })?;
+        check_principal(&principal)
+            .map_err(|why| JwtError::InvalidName { claim: self.name_claim.clone(), why })?;
         Ok(principal)
     }
 }

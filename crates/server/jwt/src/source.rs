@@ -67,7 +67,9 @@ impl KeySource {
             Location::Url(url, authorities) => {
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
                 let runtime = runtime.map_err(unreadable)?;
-                runtime.block_on(download(url, authorities)).map_err(|error| unreadable(error.without_url()))?
+                runtime
+                    .block_on(download(url, authorities))
+                    .map_err(|error| unreadable(error.without_url()))?
             }
         };
         if jwks.len() > JWKS_BYTES_MAX {
@@ -86,7 +88,8 @@ fn read(path: &Path) -> std::io::Result<Vec<u8>> {
 
 /// Stops soon after `JWKS_BYTES_MAX`.
 async fn download(url: &Url, authorities: &[Certificate]) -> reqwest::Result<Vec<u8>> {
-    let mut response = client(url, authorities)?.get(url.clone()).send().await?.error_for_status()?;
+    let mut response =
+        client(url, authorities)?.get(url.clone()).send().await?.error_for_status()?;
     let mut bytes = Vec::new();
     while bytes.len() <= JWKS_BYTES_MAX {
         let Some(chunk) = response.chunk().await? else { break };
@@ -101,8 +104,11 @@ fn client(url: &Url, authorities: &[Certificate]) -> reqwest::Result<Client> {
     let is_https = url.scheme() == "https";
     // Neither a redirect nor a proxy may take the request onto the network without TLS.
     let redirects = if is_https { Policy::default() } else { Policy::none() };
-    let mut builder =
-        Client::builder().user_agent("raftgrid").timeout(DOWNLOAD_TIMEOUT).https_only(is_https).redirect(redirects);
+    let mut builder = Client::builder()
+        .user_agent("raftgrid")
+        .timeout(DOWNLOAD_TIMEOUT)
+        .https_only(is_https)
+        .redirect(redirects);
     if is_loopback(url) {
         builder = builder.no_proxy();
     }

@@ -52,7 +52,8 @@ impl Verifier {
         }
         let current = loader.current.clone();
         let (reload, requests) = sync_channel(1);
-        let (interval, interval_min) = (config.reload_interval, config.reload_interval_min);
+        let interval = config.reload_interval;
+        let interval_min = config.reload_interval_min;
         let thread = std::thread::Builder::new().name("jwt-keys".to_owned());
         thread.spawn(move || loader.run(&requests, interval, interval_min))?;
         Ok(Self { config, current, reload })

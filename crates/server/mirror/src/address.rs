@@ -27,7 +27,10 @@ pub enum AddressError {
     #[error("a bucket's name has 3 to 63 lower-case letters, digits, `.` and `-`")]
     Bucket,
     /// A part of the prefix is empty, `.` or `..`, or contains an invalid character.
-    #[error("each part of the prefix needs letters, digits, `.`, `_`, `-` or `=`, and must not be `.` or `..`")]
+    #[error(
+        "each part of the prefix needs letters, digits, `.`, `_`, `-` or `=`, and must not be \
+         `.` or `..`"
+    )]
     Prefix,
     /// The path is relative, so it would depend on where the program was started.
     #[error("the path of a directory must be absolute, for example file:///srv/mirror")]
@@ -52,14 +55,19 @@ impl FromStr for Address {
         }
         let rest = text.strip_prefix("s3://").ok_or(AddressError::Form)?;
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-        let of_bucket = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '.' | '-');
+        let of_bucket =
+            |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '.' | '-');
         if !(3..=63).contains(&bucket.len()) || !bucket.chars().all(of_bucket) {
             return Err(AddressError::Bucket);
         }
         let prefix = prefix.strip_suffix('/').unwrap_or(prefix);
-        let parts: Vec<String> = prefix.split('/').filter(|_| !prefix.is_empty()).map(str::to_owned).collect();
+        let parts: Vec<String> =
+            prefix.split('/').filter(|_| !prefix.is_empty()).map(str::to_owned).collect();
         let of_part = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '=');
-        if parts.iter().any(|part| matches!(part.as_str(), "" | "." | "..") || !part.chars().all(of_part)) {
+        if parts
+            .iter()
+            .any(|part| matches!(part.as_str(), "" | "." | "..") || !part.chars().all(of_part))
+        {
             return Err(AddressError::Prefix);
         }
         Ok(Self::S3 { bucket: bucket.to_owned(), prefix: parts })
@@ -69,7 +77,8 @@ impl FromStr for Address {
 /// Checks the URL of an S3-compatible store. `insecure` allows http:// to other hosts than the
 /// loopback.
 pub fn check_endpoint(endpoint: &str, insecure: bool) -> Result<(), AddressError> {
-    let (plain, rest) = match (endpoint.strip_prefix("http://"), endpoint.strip_prefix("https://")) {
+    let (plain, rest) = match (endpoint.strip_prefix("http://"), endpoint.strip_prefix("https://"))
+    {
         (Some(rest), _) => (true, rest),
         (_, Some(rest)) => (false, rest),
         (None, None) => return Err(AddressError::Endpoint),
@@ -101,8 +110,14 @@ mod tests {
         };
         assert_eq!("s3://models".parse(), Ok(s3("models", &[])));
         assert_eq!("s3://models/".parse(), Ok(s3("models", &[])));
-        assert_eq!("s3://my.models-2/raft/grid=1/".parse(), Ok(s3("my.models-2", &["raft", "grid=1"])));
-        assert_eq!("file:///srv/mirror".parse(), Ok(Address::Directory(PathBuf::from("/srv/mirror"))));
+        assert_eq!(
+            "s3://my.models-2/raft/grid=1/".parse(),
+            Ok(s3("my.models-2", &["raft", "grid=1"]))
+        );
+        assert_eq!(
+            "file:///srv/mirror".parse(),
+            Ok(Address::Directory(PathBuf::from("/srv/mirror")))
+        );
         for (bad, error) in [
             ("/srv/mirror", AddressError::Form),
             ("gs://models", AddressError::Form),
@@ -122,14 +137,27 @@ mod tests {
 
     #[test]
     fn an_unencrypted_endpoint_needs_the_loopback_or_insecure() {
-        for good in ["https://s3.example.com", "http://127.0.0.1:9000", "http://[::1]:9000/", "http://localhost"] {
+        for good in [
+            "https://s3.example.com",
+            "http://127.0.0.1:9000",
+            "http://[::1]:9000/",
+            "http://localhost",
+        ] {
             assert_eq!(check_endpoint(good, false), Ok(()), "{good}");
         }
-        for plain in ["http://s3.example.com", "http://10.0.0.7:9000", "http://127.0.0.1.example.com"] {
+        for plain in
+            ["http://s3.example.com", "http://10.0.0.7:9000", "http://127.0.0.1.example.com"]
+        {
             assert_eq!(check_endpoint(plain, false), Err(AddressError::Plain), "{plain}");
             assert_eq!(check_endpoint(plain, true), Ok(()), "{plain}");
         }
-        for bad in ["s3.example.com", "https://", "https://user:secret@s3.example.com", "https://a:b", "ftp://a"] {
+        for bad in [
+            "s3.example.com",
+            "https://",
+            "https://user:secret@s3.example.com",
+            "https://a:b",
+            "ftp://a",
+        ] {
             assert_eq!(check_endpoint(bad, true), Err(AddressError::Endpoint), "{bad}");
         }
     }

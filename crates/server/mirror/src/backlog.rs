@@ -51,7 +51,8 @@ impl Backlog {
             }
             ArtifactStatus::Committed(artifact) => {
                 self.begun.remove(&artifact_id);
-                let waiting = Waiting { bytes: artifact.total_bytes, failures: 0, not_before_ms: 0 };
+                let waiting =
+                    Waiting { bytes: artifact.total_bytes, failures: 0, not_before_ms: 0 };
                 if wanted && !self.waiting.contains_key(&artifact_id) {
                     self.bytes += waiting.bytes;
                     self.waiting.insert(artifact_id, waiting);
@@ -133,7 +134,11 @@ mod tests {
         assert_eq!(backlog.next(100 + BACKOFF.first_ms - 1), None);
         assert_eq!(backlog.next(100 + BACKOFF.first_ms), Some(1));
         backlog.record(2, &committed(4), true);
-        assert_eq!(backlog.next(100 + BACKOFF.first_ms), Some(2), "the artifact without failures goes first");
+        assert_eq!(
+            backlog.next(100 + BACKOFF.first_ms),
+            Some(2),
+            "the artifact without failures goes first"
+        );
         assert_eq!(backlog.failed(7, 0), 0, "unknown artifact");
     }
 }

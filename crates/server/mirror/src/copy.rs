@@ -49,7 +49,8 @@ impl RateLimiter {
             return io.pause(worth.saturating_sub(took));
         }
         // Start again after a slow phase, so that it isn't followed by a burst.
-        (self.begun, self.bytes) = (Instant::now(), 0);
+        self.begun = Instant::now();
+        self.bytes = 0;
         !io.is_stopping()
     }
 }
@@ -72,7 +73,8 @@ fn part_bytes(total_bytes: u64) -> u64 {
 impl Copier<'_> {
     /// Sends the objects that are missing.
     pub(crate) fn copy(&mut self, artifact: &Artifact) -> Result<CopyOutcome, Failure> {
-        let (blob, pointer) = (self.keys.blob(&artifact.digest), self.keys.pointer(artifact));
+        let blob = self.keys.blob(&artifact.digest);
+        let pointer = self.keys.pointer(artifact);
         let mut copied = CopyOutcome::Found;
         if self.store.size(&blob)? != Some(artifact.total_bytes) {
             let body = self.source.open(artifact.artifact_id).map_err(Failure::of_artifact)?;
@@ -135,8 +137,8 @@ impl Copier<'_> {
 
 /// Reads exactly `length` bytes from `offset` on.
 fn read(body: &mut dyn Body, offset: u64, length: u64) -> Result<Vec<u8>, Failure> {
-    let length =
-        usize::try_from(length).map_err(|_| Failure::Artifact("a part does not fit into memory".to_owned()))?;
+    let length = usize::try_from(length)
+        .map_err(|_| Failure::Artifact("a part does not fit into memory".to_owned()))?;
     let mut bytes = vec![0; length];
     let mut got = 0;
     while got < length {

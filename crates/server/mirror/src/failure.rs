@@ -63,7 +63,10 @@ mod tests {
 
     #[test]
     fn a_cause_is_one_line_without_repetition() {
-        assert_eq!(cause(&Outer { behind: Inner }), "failed to write: <Error> <Code>AccessDenied</Code> </Error>");
+        assert_eq!(
+            cause(&Outer { behind: Inner }),
+            "failed to write: <Error> <Code>AccessDenied</Code> </Error>"
+        );
         let long = std::io::Error::other("ä".repeat(CAUSE_BYTES_MAX));
         let said = cause(&long);
         assert!(said.len() <= CAUSE_BYTES_MAX + '…'.len_utf8() && said.ends_with("ä…"), "{said}");

@@ -63,7 +63,10 @@ impl Io {
     }
 
     /// Blocks until `work` is done. Drops it if the process is stopping.
-    pub(crate) fn wait<T>(&self, work: impl Future<Output = object_store::Result<T>>) -> Result<T, Failure> {
+    pub(crate) fn wait<T>(
+        &self,
+        work: impl Future<Output = object_store::Result<T>>,
+    ) -> Result<T, Failure> {
         let mut stopped = self.stopped.clone();
         self.handle.block_on(async move {
             tokio::select! {

@@ -125,8 +125,18 @@ mod tests {
     use super::*;
 
     fn artifact(name: &str, kind: &str, job_id: &str, model_version: Option<u64>) -> Artifact {
-        let (name, kind, job_id) = (name.to_owned(), kind.to_owned(), job_id.to_owned());
-        Artifact { artifact_id: 77, name, kind, job_id, model_version, total_bytes: 9, digest: [0xab; 32] }
+        let name = name.to_owned();
+        let kind = kind.to_owned();
+        let job_id = job_id.to_owned();
+        Artifact {
+            artifact_id: 77,
+            name,
+            kind,
+            job_id,
+            model_version,
+            total_bytes: 9,
+            digest: [0xab; 32],
+        }
     }
 
     #[test]
@@ -139,25 +149,48 @@ mod tests {
         );
         let model = artifact("", "model", "digits-3", Some(12));
         assert_eq!(pointer(&model), "a/b/prod-00ff/models/digits-3/00000012@77.json");
-        assert_eq!(pointer(&artifact("", "state", "digits-3", None)), "a/b/prod-00ff/unnamed/state/@77.json");
-        assert_eq!(pointer(&artifact("", "my kind", "", None)), "a/b/prod-00ff/unnamed/other/@77.json");
-        assert_eq!(keys.blob(&[0xab; 32]).to_string(), format!("a/b/prod-00ff/blobs/{}", "ab".repeat(32)));
+        assert_eq!(
+            pointer(&artifact("", "state", "digits-3", None)),
+            "a/b/prod-00ff/unnamed/state/@77.json"
+        );
+        assert_eq!(
+            pointer(&artifact("", "my kind", "", None)),
+            "a/b/prod-00ff/unnamed/other/@77.json"
+        );
+        assert_eq!(
+            keys.blob(&[0xab; 32]).to_string(),
+            format!("a/b/prod-00ff/blobs/{}", "ab".repeat(32))
+        );
         let note = keys.upload(&[0xab; 32], 3);
         assert_eq!(keys.noted_object(&note), Some(keys.blob(&[0xab; 32])));
         assert_eq!(keys.noted_object(&keys.below(["uploads", "..@3"])), None);
         let text = String::from_utf8(keys.pointer_text(&model)).unwrap();
         let value: serde_json::Value = serde_json::from_str(&text).unwrap();
-        assert_eq!((value["model_version"].as_u64(), value["total_bytes"].as_u64()), (Some(12), Some(9)));
+        assert_eq!(
+            (value["model_version"].as_u64(), value["total_bytes"].as_u64()),
+            (Some(12), Some(9))
+        );
         assert_eq!(value["object"], format!("blobs/{}", "ab".repeat(32)));
     }
 
     #[test]
     fn no_name_leaves_the_cluster_s_folder_or_collides_with_another() {
         let keys = Keys::new(&[], "prod-00ff");
-        for name in
-            ["..", "../..", "a/../../../b", "/etc/passwd", ".", "a//b", "a\\..\\b", "a\0b", "a#1", "ä", "a%2e%2e/b"]
-        {
-            for artifact in [artifact(name, "file", "", None), artifact("", "model", name, Some(1))] {
+        for name in [
+            "..",
+            "../..",
+            "a/../../../b",
+            "/etc/passwd",
+            ".",
+            "a//b",
+            "a\\..\\b",
+            "a\0b",
+            "a#1",
+            "ä",
+            "a%2e%2e/b",
+        ] {
+            for artifact in [artifact(name, "file", "", None), artifact("", "model", name, Some(1))]
+            {
                 let key = keys.pointer(&artifact).to_string();
                 let parts: Vec<&str> = key.split('/').collect();
                 assert_eq!(parts[0], "prod-00ff", "{key}");
@@ -166,8 +199,10 @@ mod tests {
                 assert!(!key.contains(['\\', '\0', '#']), "{key}");
             }
         }
-        let (short, long) = (artifact("a", "file", "", None), artifact("a/b", "file", "", None));
-        let (short, long) = (keys.pointer(&short).to_string(), keys.pointer(&long).to_string());
+        let short = artifact("a", "file", "", None);
+        let long = artifact("a/b", "file", "", None);
+        let short = keys.pointer(&short).to_string();
+        let long = keys.pointer(&long).to_string();
         assert!(!long.starts_with(&format!("{short}/")), "{short} would be a folder of {long}");
     }
 }

@@ -24,7 +24,8 @@ pub(crate) struct Metrics {
 impl Metrics {
     pub(crate) fn new(registry: &Registry) -> Self {
         let turns = |outcome: &str| {
-            let help = "processed artifacts by outcome: sent, found at the destination, gone from the cluster, failed";
+            let help = "processed artifacts by outcome: sent, found at the destination, gone \
+                        from the cluster, failed";
             registry.counter("raftgrid_mirror_artifacts_total", help, &[("outcome", outcome)])
         };
         let counter = |name: &str, help: &str| registry.counter(name, help, &[]);
@@ -34,14 +35,23 @@ impl Metrics {
             found: turns("found"),
             gone: turns("gone"),
             failed: turns("failed"),
-            mirrored_bytes: counter("raftgrid_mirror_mirrored_bytes_total", "bytes of mirrored artifacts"),
+            mirrored_bytes: counter(
+                "raftgrid_mirror_mirrored_bytes_total",
+                "bytes of mirrored artifacts",
+            ),
             failed_bytes: counter(
                 "raftgrid_mirror_failed_bytes_total",
                 "bytes of artifacts that could not be mirrored, counted for each attempt",
             ),
             sent_bytes: counter("raftgrid_mirror_sent_bytes_total", "bytes sent to the mirror"),
-            aborted: counter("raftgrid_mirror_uploads_aborted_total", "unfinished uploads that were aborted"),
-            pending: gauge("raftgrid_mirror_pending_count", "artifacts that wait to be mirrored; 0 on followers"),
+            aborted: counter(
+                "raftgrid_mirror_uploads_aborted_total",
+                "unfinished uploads that were aborted",
+            ),
+            pending: gauge(
+                "raftgrid_mirror_pending_count",
+                "artifacts that wait to be mirrored; 0 on followers",
+            ),
             pending_bytes: gauge(
                 "raftgrid_mirror_pending_bytes",
                 "bytes of artifacts that wait to be mirrored; 0 on followers",

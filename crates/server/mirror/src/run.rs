@@ -190,7 +190,9 @@ impl Worker {
     /// Adds the artifacts that were committed since the last scan.
     fn scan(&self, backlog: &mut Backlog) {
         let wanted = |seen: &ArtifactStatus| match seen {
-            ArtifactStatus::Committed(artifact) => !self.config.without_kinds.contains(&artifact.kind),
+            ArtifactStatus::Committed(artifact) => {
+                !self.config.without_kinds.contains(&artifact.kind)
+            }
             ArtifactStatus::Begun | ArtifactStatus::Gone => false,
         };
         for artifact_id in backlog.begun() {
@@ -227,7 +229,11 @@ impl Worker {
         let cleared = store.clear_leftovers(&self.keys)?;
         self.metrics.aborted.add(cleared);
         if cleared > 0 {
-            info!(self.logger, "aborted unfinished uploads of earlier leaders"; "uploads" => cleared);
+            info!(
+                self.logger,
+                "aborted unfinished uploads of earlier leaders";
+                "uploads" => cleared
+            );
         }
         term.store = Some(store);
         Ok(())
@@ -238,7 +244,9 @@ impl Worker {
         let Some(store) = &term.store else { return Ok(()) };
         let artifact = match self.source.row(artifact_id) {
             Ok(ArtifactStatus::Committed(artifact)) => artifact,
-            Ok(ArtifactStatus::Begun | ArtifactStatus::Gone) => return self.gone(term, artifact_id),
+            Ok(ArtifactStatus::Begun | ArtifactStatus::Gone) => {
+                return self.gone(term, artifact_id);
+            }
             Err(cause) => return self.failed(term, artifact_id, Failure::of_artifact(cause)),
         };
         let mut copier = Copier {
@@ -258,7 +266,9 @@ impl Worker {
             }
             Err(Failure::Stopped) => Err(Failure::Stopped),
             // Deleted while it was read, for example because a job removes its older models.
-            Err(Failure::Artifact(_)) if matches!(self.source.row(artifact_id), Ok(ArtifactStatus::Gone)) => {
+            Err(Failure::Artifact(_))
+                if matches!(self.source.row(artifact_id), Ok(ArtifactStatus::Gone)) =>
+            {
                 self.gone(term, artifact_id)
             }
             Err(failure) => self.failed(term, artifact_id, failure),
@@ -290,7 +300,8 @@ impl Worker {
         if term.failures > 0 {
             info!(self.logger, "artifacts are mirrored again"; "after_failures" => term.failures);
         }
-        (term.failures, term.remind_at_ms) = (0, 0);
+        term.failures = 0;
+        term.remind_at_ms = 0;
     }
 
     /// Logs a failure once and then at long intervals, because the destination may be unavailable

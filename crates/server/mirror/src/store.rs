@@ -15,14 +15,18 @@ use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, AwsCredent
 use object_store::local::LocalFileSystem;
 use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
-use object_store::{BackoffConfig, ClientConfigKey, Error, MultipartId, MultipartUpload, ObjectStore, RetryConfig};
+use object_store::{
+    BackoffConfig, ClientConfigKey, Error, MultipartId, MultipartUpload, ObjectStore, RetryConfig,
+};
 use object_store::{ObjectStoreExt, PutPayload};
 
 use crate::address::Address;
 use crate::failure::{Failure, cause};
 use crate::io::Io;
 use crate::keys::Keys;
-use crate::limits::{CONNECT_MS, CONNECTION_IDLE_MS, NOTE_BYTES_MAX, REQUEST_MS, REQUEST_RETRIES, REQUEST_RETRY_MS};
+use crate::limits::{
+    CONNECT_MS, CONNECTION_IDLE_MS, NOTE_BYTES_MAX, REQUEST_MS, REQUEST_RETRIES, REQUEST_RETRY_MS,
+};
 
 /// Connection settings of an S3-compatible store. `AWS_…` variables replace those that are `None`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -68,7 +72,8 @@ impl Store {
         let failed = |error: Error| Failure::Store(cause(&error));
         match address {
             Address::Directory(path) => {
-                let objects = LocalFileSystem::new_with_prefix(path).map_err(failed)?.with_fsync(true);
+                let objects =
+                    LocalFileSystem::new_with_prefix(path).map_err(failed)?.with_fsync(true);
                 Ok(Self { io, objects: Arc::new(objects), kind: Kind::Directory(path.clone()) })
             }
             Address::S3 { bucket, .. } => {
@@ -111,11 +116,18 @@ impl Store {
     pub(crate) fn begin(&self, object: &Path, note: &Path) -> Result<Parts, Failure> {
         self.check_directory()?;
         match &self.kind {
-            Kind::Directory(_) => self.io.wait(self.objects.put_multipart(object)).map(Parts::Directory),
+            Kind::Directory(_) => {
+                self.io.wait(self.objects.put_multipart(object)).map(Parts::Directory)
+            }
             Kind::Bucket(bucket) => {
                 let id = self.io.wait(bucket.create_multipart(object))?;
                 self.put(note, id.clone().into_bytes())?;
-                Ok(Parts::Bucket { object: object.clone(), id, sent: Vec::new(), note: note.clone() })
+                Ok(Parts::Bucket {
+                    object: object.clone(),
+                    id,
+                    sent: Vec::new(),
+                    note: note.clone(),
+                })
             }
         }
     }
@@ -166,7 +178,13 @@ impl Store {
         };
     }
 
-    fn abort_upload(&self, bucket: &AmazonS3, object: &Path, id: &MultipartId, note: &Path) -> Result<(), Failure> {
+    fn abort_upload(
+        &self,
+        bucket: &AmazonS3,
+        object: &Path,
+        id: &MultipartId,
+        note: &Path,
+    ) -> Result<(), Failure> {
         self.io.wait(ignore_not_found(bucket.abort_multipart(object, id)))?;
         self.io.wait(ignore_not_found(self.objects.delete(note)))
     }
@@ -182,7 +200,9 @@ impl Store {
                 let mut notes = self.objects.list(Some(&folder));
                 let mut cleared = 0;
                 while let Some(note) = self.io.wait(async { notes.next().await.transpose() })? {
-                    let Some(object) = keys.noted_object(&note.location).filter(|_| note.size <= NOTE_BYTES_MAX) else {
+                    let Some(object) =
+                        keys.noted_object(&note.location).filter(|_| note.size <= NOTE_BYTES_MAX)
+                    else {
                         continue;
                     };
                     let read = async { self.objects.get(&note.location).await?.bytes().await };
@@ -241,7 +261,9 @@ fn bucket_builder(bucket: &str, reach: &S3Settings) -> AmazonS3Builder {
         builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
     }
     if let Some(credential) = &reach.credential {
-        builder = builder.with_access_key_id(&credential.key_id).with_secret_access_key(&credential.secret_key);
+        builder = builder
+            .with_access_key_id(&credential.key_id)
+            .with_secret_access_key(&credential.secret_key);
     }
     if let Some(region) = &reach.region {
         builder = builder.with_region(region);

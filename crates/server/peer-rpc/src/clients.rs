@@ -9,14 +9,18 @@ use futures::{SinkExt, TryStreamExt};
 use grpcio::{CallOption, Client, ClientCStreamSender, WriteFlags};
 use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, CHUNK_BYTES};
 use raftgrid_proto::v1::{
-    CommandBatch, CommandReply, ForwardRequest, ForwardResponse, FragmentChunk, GetFragmentRequest, ProposeRequest,
-    ReadIndexRequest,
+    CommandBatch, CommandReply, ForwardRequest, ForwardResponse, FragmentChunk, GetFragmentRequest,
+    ProposeRequest, ReadIndexRequest,
 };
 use raftgrid_raft_driver::NodeId;
-use raftgrid_replica::ports::{Attempt, AttemptOutcome, CallError, Callback, FragmentSource, Peers};
+use raftgrid_replica::ports::{
+    Attempt, AttemptOutcome, CallError, Callback, FragmentSource, Peers,
+};
 use raftgrid_rpc::answer::{ask, ask_now};
 use raftgrid_rpc::chunk::{Sequence, chunk_buffer};
-use raftgrid_rpc::methods::{PEER_FORWARD, PEER_GET_FRAGMENT, PEER_PROPOSE, PEER_PUT_FRAGMENT, PEER_READ_INDEX};
+use raftgrid_rpc::methods::{
+    PEER_FORWARD, PEER_GET_FRAGMENT, PEER_PROPOSE, PEER_PUT_FRAGMENT, PEER_READ_INDEX,
+};
 use raftgrid_rpc::wait::within;
 use raftgrid_telemetry::Registry;
 use raftgrid_transport::{AddressBook, ChannelKind, ConnectError, Connections, Dialer, Identity};
@@ -57,11 +61,14 @@ impl PeerClients {
         block_on(self.connections.connected(node, kind)).map_err(unavailable)
     }
 
-    /// Returns the error of a transfer in which no chunk moved in time. The next one connects again,
-    /// because after an outage, TCP may wait long before it sends on the old connection.
+    /// Returns the error of a transfer in which no chunk moved in time. The next one connects
+    /// again, because after an outage, TCP may wait long before it sends on the old connection.
     fn stalled(&self, node: NodeId, waited: Duration) -> CallError {
         self.connections.close(node, ChannelKind::Patient);
-        CallError::Unavailable(format!("replica {node} transferred nothing for {} s", waited.as_secs()))
+        CallError::Unavailable(format!(
+            "replica {node} transferred nothing for {} s",
+            waited.as_secs()
+        ))
     }
 }
 
@@ -89,7 +96,8 @@ impl Peers for PeerClients {
         data: &mut dyn FragmentSource,
     ) -> Result<[u8; 32], CallError> {
         let is_large = data.total_bytes() >= limits::LARGE_FRAGMENT_BYTES;
-        let client = self.connected(node, if is_large { ChannelKind::Patient } else { ChannelKind::Bulk })?;
+        let client =
+            self.connected(node, if is_large { ChannelKind::Patient } else { ChannelKind::Bulk })?;
         let (mut sender, receiver) = client
             .client_streaming(&PEER_PUT_FRAGMENT.method, CallOption::default())
             .map_err(|error| from_grpc(error, false))?;
@@ -99,7 +107,9 @@ impl Peers for PeerClients {
         first.set_fragment(fragment);
         first.set_total_bytes(data.total_bytes());
         first.set_digest(data.digest().map(Vec::from).unwrap_or_default());
-        if let Err(error) = send_fragment(&mut sender, data, first, &|waited| self.stalled(node, waited)) {
+        if let Err(error) =
+            send_fragment(&mut sender, data, first, &|waited| self.stalled(node, waited))
+        {
             sender.cancel();
             return Err(error);
         }
@@ -108,13 +118,16 @@ impl Peers for PeerClients {
         let wait = receipt_time(data.total_bytes());
         let receipt = within(wait, receiver).ok_or_else(|| self.stalled(node, wait))?;
         let receipt = receipt.map_err(|error| from_grpc(error, false))?;
-        let is_for_this = (receipt.node_id, receipt.artifact_id, receipt.fragment) == (node, artifact_id, fragment);
+        let is_for_this = (receipt.node_id, receipt.artifact_id, receipt.fragment)
+            == (node, artifact_id, fragment);
         match <[u8; 32]>::try_from(receipt.get_digest()) {
             Ok(digest) if is_for_this && data.digest().is_none_or(|known| known == digest) => {
                 self.metrics.fragment_bytes_out.add(data.total_bytes());
                 Ok(digest)
             }
-            _ => Err(CallError::Internal(format!("replica {node} returned a wrong receipt: {receipt:?}"))),
+            _ => Err(CallError::Internal(format!(
+                "replica {node} returned a wrong receipt: {receipt:?}"
+            ))),
         }
     }
 
@@ -135,29 +148,49 @@ impl Peers for PeerClients {
         let mut stream = client
             .server_streaming(&PEER_GET_FRAGMENT.method, &request, CallOption::default())
             .map_err(|error| from_grpc(error, false))?;
-        let corrupt =
-            |error| CallError::Unavailable(format!("fragment {artifact_id}/{fragment} of replica {node}: {error}"));
+        let corrupt = |error| {
+            CallError::Unavailable(format!(
+                "fragment {artifact_id}/{fragment} of replica {node}: {error}"
+            ))
+        };
         // The caller checks the digest of the whole fragment.
         let mut sequence = Sequence::new(ARTIFACT_BYTES_MAX);
-        let (mut total, mut wait) = (None, limits::FRAGMENT_STALL);
+        let mut total = None;
+        let mut wait = limits::FRAGMENT_STALL;
         while let Some(chunk) = within(wait, stream.try_next())
             .ok_or_else(|| self.stalled(node, wait))?
             .map_err(|error| from_grpc(error, false))?
         {
-            sequence.chunk(chunk.get_offset(), chunk.get_data(), Some(chunk.get_crc32c())).map_err(corrupt)?;
+            sequence
+                .chunk(chunk.get_offset(), chunk.get_data(), Some(chunk.get_crc32c()))
+                .map_err(corrupt)?;
             wait = stall_time(*total.get_or_insert(chunk.get_total_bytes()));
             self.metrics.fragment_bytes_in.add(chunk.get_data().len() as u64);
             sink(chunk.get_data())?;
         }
-        let total = total.ok_or_else(|| CallError::Unavailable(format!("replica {node} sent an empty stream")))?;
+        let total = total.ok_or_else(|| {
+            CallError::Unavailable(format!("replica {node} sent an empty stream"))
+        })?;
         sequence.finish(Some(total)).map_err(corrupt)
     }
 
-    fn run_hedged(&self, nodes: &[u64], wanted: usize, hedge_delay: Duration, attempt: Attempt) -> Vec<AttemptOutcome> {
+    fn run_hedged(
+        &self,
+        nodes: &[u64],
+        wanted: usize,
+        hedge_delay: Duration,
+        attempt: Attempt,
+    ) -> Vec<AttemptOutcome> {
         self.hedge.run(nodes, wanted, hedge_delay, &attempt)
     }
 
-    fn propose(&self, node: u64, batch: CommandBatch, timeout: Duration, done: Callback<Vec<CommandReply>>) {
+    fn propose(
+        &self,
+        node: u64,
+        batch: CommandBatch,
+        timeout: Duration,
+        done: Callback<Vec<CommandReply>>,
+    ) {
         let open = Arc::clone(&self.open_proposals);
         if Arc::strong_count(&open) > limits::PROPOSALS_OPEN_MAX {
             return done(Err(CallError::Busy("too many calls are being forwarded".to_owned())));
@@ -206,12 +239,18 @@ impl Peers for PeerClients {
         });
     }
 
-    fn forward(&self, node: u64, mut request: ForwardRequest, timeout: Duration) -> Result<ForwardResponse, CallError> {
+    fn forward(
+        &self,
+        node: u64,
+        mut request: ForwardRequest,
+        timeout: Duration,
+    ) -> Result<ForwardResponse, CallError> {
         let client = self.connected(node, ChannelKind::Control)?;
         request.set_hello(self.connections.hello(node));
         let option = CallOption::default().timeout(timeout);
         // From here on the peer may have served the call, even if this call fails.
-        ask_now(&client, &PEER_FORWARD.method, &request, option).map_err(|error| from_grpc(error, true))
+        ask_now(&client, &PEER_FORWARD.method, &request, option)
+            .map_err(|error| from_grpc(error, true))
     }
 }
 
@@ -230,7 +269,9 @@ fn send_fragment(
         let mut buffer = chunk_buffer((total - at).min(CHUNK_BYTES as u64) as usize);
         let got = data.read_at(at, &mut buffer)?;
         if got == 0 && at < total {
-            return Err(CallError::Internal(format!("the fragment ends at {at} instead of {total}")));
+            return Err(CallError::Internal(format!(
+                "the fragment ends at {at} instead of {total}"
+            )));
         }
         buffer.truncate(got);
         chunk.set_offset(at);

@@ -27,7 +27,9 @@ pub(crate) fn put(
     let first = next_chunk(stream)?;
     let first = first.ok_or_else(|| refused("the stream is empty"))?;
     caller.check(first.hello.as_ref())?;
-    let (artifact_id, fragment, total) = (first.get_artifact_id(), first.get_fragment(), first.get_total_bytes());
+    let artifact_id = first.get_artifact_id();
+    let fragment = first.get_fragment();
+    let total = first.get_total_bytes();
     let digest = match first.get_digest() {
         [] => None,
         digest => Some(digest.try_into().map_err(|_| refused("the digest is not 32 bytes long"))?),
@@ -58,8 +60,11 @@ pub(crate) fn put(
 }
 
 /// Returns `None` at the end of the stream.
-fn next_chunk(stream: &mut RequestStream<FragmentChunk>) -> Result<Option<FragmentChunk>, RpcStatus> {
-    let stalled = || status(RpcStatusCode::DEADLINE_EXCEEDED, "the next chunk of the fragment is missing");
+fn next_chunk(
+    stream: &mut RequestStream<FragmentChunk>,
+) -> Result<Option<FragmentChunk>, RpcStatus> {
+    let stalled =
+        || status(RpcStatusCode::DEADLINE_EXCEEDED, "the next chunk of the fragment is missing");
     let chunk = within(FRAGMENT_RECEIVE_STALL, stream.try_next()).ok_or_else(stalled)?;
     chunk.map_err(|error| receive_error("the fragment", &error))
 }
@@ -67,7 +72,9 @@ fn next_chunk(stream: &mut RequestStream<FragmentChunk>) -> Result<Option<Fragme
 fn check(chunk: &FragmentChunk, received: u64, total: u64) -> Result<(), RpcStatus> {
     let length = chunk.get_data().len();
     if chunk.get_offset() != received {
-        return Err(refused(&ChunkError::Offset { got: chunk.get_offset(), expected: received }.to_string()));
+        return Err(refused(
+            &ChunkError::Offset { got: chunk.get_offset(), expected: received }.to_string(),
+        ));
     }
     if crc32c::crc32c(chunk.get_data()) != chunk.get_crc32c() {
         return Err(lost(&ChunkError::Checksum(received)));
@@ -87,7 +94,8 @@ pub(crate) fn get(
     sink: &mut DuplexSink<FragmentChunk>,
 ) -> Result<(), RpcStatus> {
     caller.check(request.hello.as_ref())?;
-    let (artifact_id, fragment) = (request.get_artifact_id(), request.get_fragment());
+    let artifact_id = request.get_artifact_id();
+    let fragment = request.get_fragment();
     let mut download = bytes.open_fragment(artifact_id, fragment).map_err(as_status)?;
     let total = download.total_bytes();
     let mut at = 0;
@@ -101,7 +109,10 @@ pub(crate) fn get(
         let got = download.read_at(at, &mut data).map_err(as_status)?;
         data.truncate(got);
         if got == 0 && at < total {
-            return Err(status(RpcStatusCode::DATA_LOSS, format!("the fragment has {at} bytes instead of {total}")));
+            return Err(status(
+                RpcStatusCode::DATA_LOSS,
+                format!("the fragment has {at} bytes instead of {total}"),
+            ));
         }
         chunk.set_offset(at);
         chunk.set_crc32c(crc32c::crc32c(&data));
@@ -109,7 +120,8 @@ pub(crate) fn get(
         at += got as u64;
         metrics.fragment_bytes_out.add(got as u64);
         let message = std::mem::take(&mut chunk);
-        block_on(sink.send((message, WriteFlags::default()))).map_err(|error| receive_error("the fragment", &error))?;
+        block_on(sink.send((message, WriteFlags::default())))
+            .map_err(|error| receive_error("the fragment", &error))?;
         if at >= total {
             return Ok(());
         }
@@ -121,5 +133,8 @@ fn refused(why: &str) -> RpcStatus {
 }
 
 fn lost(why: &ChunkError) -> RpcStatus {
-    status(RpcStatusCode::DATA_LOSS, format!("failed to receive the fragment: {why}; send it again"))
+    status(
+        RpcStatusCode::DATA_LOSS,
+        format!("failed to receive the fragment: {why}; send it again"),
+    )
 }

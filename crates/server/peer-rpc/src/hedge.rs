@@ -46,7 +46,9 @@ impl Hedge {
     ) -> Vec<AttemptOutcome> {
         let (sender, ended) = channel();
         let mut waiting = nodes.iter();
-        let (mut running, mut outcomes, mut succeeded) = (Vec::<Running>::new(), Vec::new(), 0);
+        let mut running = Vec::<Running>::new();
+        let mut outcomes = Vec::new();
+        let mut succeeded = 0;
         while succeeded < wanted {
             let promising = succeeded + running.iter().filter(|it| !it.stalled).count();
             if promising < wanted
@@ -64,14 +66,19 @@ impl Hedge {
                     succeeded += usize::from(Result::is_ok(&outcome));
                     outcomes.push((node, outcome));
                 }
-                Err(RecvTimeoutError::Timeout) => running.iter_mut().for_each(Running::check_progress),
+                Err(RecvTimeoutError::Timeout) => {
+                    running.iter_mut().for_each(Running::check_progress)
+                }
                 Err(RecvTimeoutError::Disconnected) => break,
             }
         }
         for unfinished in running {
             unfinished.progress.cancel();
             // The attempt may have sent a result after the last one was received.
-            let outcome = Err(CallError::Unavailable(format!("replica {} has not answered yet", unfinished.node)));
+            let outcome = Err(CallError::Unavailable(format!(
+                "replica {} has not answered yet",
+                unfinished.node
+            )));
             outcomes.push((unfinished.node, outcome));
         }
         outcomes
@@ -81,7 +88,9 @@ impl Hedge {
         let progress = Arc::new(AttemptProgress::default());
         let guard = InFlightGuard(self.in_flight.clone());
         let at_limit = self.in_flight.fetch_add(1, Ordering::AcqRel) >= ATTEMPTS_MAX;
-        let (made, reply, thread_progress) = (attempt.clone(), sender.clone(), progress.clone());
+        let made = attempt.clone();
+        let reply = sender.clone();
+        let thread_progress = progress.clone();
         let body = move || {
             let outcome = made(node, &thread_progress);
             drop(guard);
@@ -92,7 +101,8 @@ impl Hedge {
         if at_limit {
             body();
         } else if let Err(error) = thread.spawn(body) {
-            let _ = sender.send((node, Err(CallError::Busy(format!("failed to start a thread: {error}")))));
+            let _ = sender
+                .send((node, Err(CallError::Busy(format!("failed to start a thread: {error}")))));
         }
         Running { node, progress, last_steps: 0, stalled: false }
     }
@@ -164,7 +174,8 @@ mod tests {
     #[test]
     fn a_peer_counts_as_stalled_only_while_it_makes_no_step() {
         let progress = Arc::new(AttemptProgress::default());
-        let mut running = Running { node: 1, progress: progress.clone(), last_steps: 0, stalled: false };
+        let mut running =
+            Running { node: 1, progress: progress.clone(), last_steps: 0, stalled: false };
         running.check_progress();
         assert!(running.stalled);
         progress.advance().expect("wanted");

@@ -1,8 +1,8 @@
 //! What replicas of raftgrid exchange besides Raft's messages: fragments and forwarded calls.
 //!
 //! The calls use the port, the handshake and the connections of the crate `transport`. The replica
-//! uses this crate as its `Peers`, and `controld` registers the service. The crate makes no decisions
-//! about artifacts.
+//! uses this crate as its `Peers`, and `controld` registers the service. The crate makes no
+//! decisions about artifacts.
 
 mod clients;
 mod fragments;

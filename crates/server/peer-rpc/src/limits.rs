@@ -8,8 +8,8 @@ pub const PROPOSALS_OPEN_MAX: usize = 1_024;
 pub const FRAGMENT_STREAMS_MAX: usize = 64;
 /// Time from the last chunk of a fragment until its receipt, in addition to the time for its size.
 pub const FRAGMENT_TIME_MIN: Duration = Duration::from_secs(3);
-/// Time without a chunk after which a fragment transfer is abandoned. A large one gets more, because
-/// it would begin again.
+/// Time without a chunk after which a fragment transfer is abandoned. A large one gets more,
+/// because it would begin again.
 pub const FRAGMENT_STALL: Duration = Duration::from_secs(2);
 pub const FRAGMENT_STALL_MAX: Duration = Duration::from_secs(45);
 /// Bytes of a fragment for each second that is added to `FRAGMENT_STALL`.

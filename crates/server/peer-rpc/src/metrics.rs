@@ -12,7 +12,9 @@ pub(crate) struct Metrics {
 impl Metrics {
     pub(crate) fn new(registry: &Registry) -> Self {
         let help = "bytes of fragments received from and sent to other replicas";
-        let bytes = |direction| registry.counter("raftgrid_fragment_bytes_total", help, &[("direction", direction)]);
+        let bytes = |direction| {
+            registry.counter("raftgrid_fragment_bytes_total", help, &[("direction", direction)])
+        };
         Self { fragment_bytes_in: bytes("in"), fragment_bytes_out: bytes("out") }
     }
 }

@@ -1,5 +1,5 @@
-//! Serves fragments and forwarded calls on the Raft port. Calls that read or write files run on their
-//! own threads, and the number of these is limited.
+//! Serves fragments and forwarded calls on the Raft port. Calls that read or write files run on
+//! their own threads, and the number of these is limited.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -31,7 +31,10 @@ pub trait Forwarding: Send + Sync {
     /// replica does not lead.
     fn read_index(&self, done: Callback<u64>);
     /// Serves a public unary call.
-    fn call(&self, request: ForwardRequest) -> Pin<Box<dyn Future<Output = ForwardResponse> + Send>>;
+    fn call(
+        &self,
+        request: ForwardRequest,
+    ) -> Pin<Box<dyn Future<Output = ForwardResponse> + Send>>;
 }
 
 /// The service that a replica offers to the other replicas, beside that of the transport.
@@ -55,20 +58,32 @@ impl PeerService {
         registry: &Registry,
         logger: Logger,
     ) -> Self {
-        let (forwarding, metrics) = (Arc::new(forwarding), Metrics::new(registry));
+        let forwarding = Arc::new(forwarding);
+        let metrics = Metrics::new(registry);
         Self { gate, bytes, forwarding, fragments: Arc::default(), metrics, logger }
     }
 
     pub fn build(self) -> grpcio::Service {
-        let (put, get, propose, read_index) = (self.clone(), self.clone(), self.clone(), self.clone());
+        let put = self.clone();
+        let get = self.clone();
+        let propose = self.clone();
+        let read_index = self.clone();
         Handlers::new()
-            .client_streaming(&methods::PEER_PUT_FRAGMENT, move |ctx, stream, sink| put.put(&ctx, stream, sink))
-            .duplex(&methods::PEER_GET_FRAGMENT, move |ctx, stream, sink| get.get(&ctx, stream, sink))
-            .client_streaming(&methods::PEER_PROPOSE, move |ctx, stream, sink| propose.propose(&ctx, (stream, sink)))
+            .client_streaming(&methods::PEER_PUT_FRAGMENT, move |ctx, stream, sink| {
+                put.put(&ctx, stream, sink)
+            })
+            .duplex(&methods::PEER_GET_FRAGMENT, move |ctx, stream, sink| {
+                get.get(&ctx, stream, sink)
+            })
+            .client_streaming(&methods::PEER_PROPOSE, move |ctx, stream, sink| {
+                propose.propose(&ctx, (stream, sink))
+            })
             .client_streaming(&methods::PEER_READ_INDEX, move |ctx, stream, sink| {
                 read_index.read_index(&ctx, (stream, sink))
             })
-            .client_streaming(&methods::PEER_FORWARD, move |ctx, stream, sink| self.forward(&ctx, (stream, sink)))
+            .client_streaming(&methods::PEER_FORWARD, move |ctx, stream, sink| {
+                self.forward(&ctx, (stream, sink))
+            })
             .build()
     }
 
@@ -79,17 +94,22 @@ impl PeerService {
         sink: ClientStreamingSink<FragmentReceipt>,
     ) {
         let handlers = self.clone();
-        self.gate.on_thread(ctx, "peer-put", (&self.fragments, limits::FRAGMENT_STREAMS_MAX), move |admitted| {
-            let ended = match admitted
-                .and_then(|(caller, _slot)| fragments::put(&caller, &*handlers.bytes, &handlers.metrics, &mut stream))
-            {
-                Ok(receipt) => block_on(sink.success(receipt)),
-                Err(status) => block_on(sink.fail(status)),
-            };
-            if let Err(error) = ended {
-                debug!(handlers.logger, "failed to end a fragment stream"; "error" => %error);
-            }
-        });
+        self.gate.on_thread(
+            ctx,
+            "peer-put",
+            (&self.fragments, limits::FRAGMENT_STREAMS_MAX),
+            move |admitted| {
+                let ended = match admitted.and_then(|(caller, _slot)| {
+                    fragments::put(&caller, &*handlers.bytes, &handlers.metrics, &mut stream)
+                }) {
+                    Ok(receipt) => block_on(sink.success(receipt)),
+                    Err(status) => block_on(sink.fail(status)),
+                };
+                if let Err(error) = ended {
+                    debug!(handlers.logger, "failed to end a fragment stream"; "error" => %error);
+                }
+            },
+        );
     }
 
     fn get(
@@ -99,19 +119,30 @@ impl PeerService {
         mut sink: DuplexSink<FragmentChunk>,
     ) {
         let handlers = self.clone();
-        self.gate.on_thread(ctx, "peer-get", (&self.fragments, limits::FRAGMENT_STREAMS_MAX), move |admitted| {
-            let sent = admitted.and_then(|(caller, _slot)| {
-                let request = block_on(read_single(&mut stream))?;
-                fragments::get(&caller, &*handlers.bytes, &handlers.metrics, &request, &mut sink)
-            });
-            let ended = match sent {
-                Ok(()) => block_on(sink.close()),
-                Err(status) => block_on(sink.fail(status)),
-            };
-            if let Err(error) = ended {
-                debug!(handlers.logger, "failed to end a fragment stream"; "error" => %error);
-            }
-        });
+        self.gate.on_thread(
+            ctx,
+            "peer-get",
+            (&self.fragments, limits::FRAGMENT_STREAMS_MAX),
+            move |admitted| {
+                let sent = admitted.and_then(|(caller, _slot)| {
+                    let request = block_on(read_single(&mut stream))?;
+                    fragments::get(
+                        &caller,
+                        &*handlers.bytes,
+                        &handlers.metrics,
+                        &request,
+                        &mut sink,
+                    )
+                });
+                let ended = match sent {
+                    Ok(()) => block_on(sink.close()),
+                    Err(status) => block_on(sink.fail(status)),
+                };
+                if let Err(error) = ended {
+                    debug!(handlers.logger, "failed to end a fragment stream"; "error" => %error);
+                }
+            },
+        );
     }
 
     fn propose(&self, ctx: &RpcContext<'_>, call: Call<ProposeRequest, ProposeResponse>) {

@@ -10,7 +10,9 @@ pub(crate) fn as_status(error: CallError) -> RpcStatus {
     let (code, text) = match error {
         CallError::Busy(why) => return busy(why),
         CallError::Full(why) => return full(why),
-        CallError::NotLeader { .. } => (RpcStatusCode::ABORTED, "this replica does not lead".to_owned()),
+        CallError::NotLeader { .. } => {
+            (RpcStatusCode::ABORTED, "this replica does not lead".to_owned())
+        }
         CallError::Unavailable(why) => (RpcStatusCode::UNAVAILABLE, why),
         CallError::Unknown => (RpcStatusCode::DEADLINE_EXCEEDED, String::new()),
         CallError::Invalid(why) => (RpcStatusCode::INVALID_ARGUMENT, why),
@@ -32,7 +34,9 @@ fn decode(status: &RpcStatus) -> CallError {
     match status.code() {
         RpcStatusCode::ABORTED => CallError::NotLeader { leader: 0 },
         RpcStatusCode::UNAVAILABLE | RpcStatusCode::CANCELLED => CallError::Unavailable(text),
-        RpcStatusCode::RESOURCE_EXHAUSTED if reason(status) == FailureReason::REASON_FULL => CallError::Full(text),
+        RpcStatusCode::RESOURCE_EXHAUSTED if reason(status) == FailureReason::REASON_FULL => {
+            CallError::Full(text)
+        }
         RpcStatusCode::RESOURCE_EXHAUSTED => CallError::Busy(text),
         RpcStatusCode::DEADLINE_EXCEEDED => CallError::Unknown,
         RpcStatusCode::INVALID_ARGUMENT => CallError::Invalid(text),
@@ -86,15 +90,22 @@ pub(crate) fn from_message(error: PeerError) -> CallError {
 pub(crate) fn from_grpc(error: grpcio::Error, served: bool) -> CallError {
     match error {
         grpcio::Error::RpcFailure(status) => match status.code() {
-            RpcStatusCode::UNAVAILABLE | RpcStatusCode::CANCELLED | RpcStatusCode::DEADLINE_EXCEEDED if served => {
+            RpcStatusCode::UNAVAILABLE
+            | RpcStatusCode::CANCELLED
+            | RpcStatusCode::DEADLINE_EXCEEDED
+                if served =>
+            {
                 CallError::Unknown
             }
-            // No replica sends this code. gRPC gives it to a call that has lost its channel or stream.
+            // No replica sends this code. gRPC gives it to a call that has lost its channel or
+            // stream.
             RpcStatusCode::UNKNOWN if served => CallError::Unknown,
             RpcStatusCode::UNKNOWN => CallError::Unavailable(status.message().to_owned()),
             // gRPC also gives this code to a response that is too large.
             RpcStatusCode::RESOURCE_EXHAUSTED if served => CallError::Unknown,
-            RpcStatusCode::DEADLINE_EXCEEDED => CallError::Unavailable("the peer did not answer in time".to_owned()),
+            RpcStatusCode::DEADLINE_EXCEEDED => {
+                CallError::Unavailable("the peer did not answer in time".to_owned())
+            }
             _ => decode(&status),
         },
         _ if served => CallError::Unknown,
@@ -108,21 +119,29 @@ mod tests {
 
     #[test]
     fn a_response_that_is_too_large_leaves_the_outcome_open() {
-        let error = grpcio::Error::RpcFailure(status(RpcStatusCode::RESOURCE_EXHAUSTED, "larger than max"));
+        let error =
+            grpcio::Error::RpcFailure(status(RpcStatusCode::RESOURCE_EXHAUSTED, "larger than max"));
         assert_eq!(from_grpc(error, true), CallError::Unknown);
     }
 
     #[test]
     fn a_lost_channel_is_no_fault_of_the_peer() {
-        let error = || grpcio::Error::RpcFailure(status(RpcStatusCode::UNKNOWN, "Channel Destroyed"));
+        let error =
+            || grpcio::Error::RpcFailure(status(RpcStatusCode::UNKNOWN, "Channel Destroyed"));
         assert_eq!(from_grpc(error(), true), CallError::Unknown);
-        assert_eq!(from_grpc(error(), false), CallError::Unavailable("Channel Destroyed".to_owned()));
+        assert_eq!(
+            from_grpc(error(), false),
+            CallError::Unavailable("Channel Destroyed".to_owned())
+        );
     }
 
     #[test]
     fn a_stream_tells_busy_from_full() {
         for error in [CallError::Busy("no space".to_owned()), CallError::Full("busy".to_owned())] {
-            assert_eq!(from_grpc(grpcio::Error::RpcFailure(as_status(error.clone())), false), error);
+            assert_eq!(
+                from_grpc(grpcio::Error::RpcFailure(as_status(error.clone())), false),
+                error
+            );
         }
     }
 

@@ -32,14 +32,20 @@ pub struct AccessRules {
 
 impl AccessRules {
     pub(crate) fn new(settings: &Settings, addresses: &Addresses) -> Result<Self, SettingsError> {
-        let default =
-            if settings.insecure { AnonymousRule::Role(AccessRole::ROLE_ADMIN) } else { AnonymousRule::SameUser };
+        let default = if settings.insecure {
+            AnonymousRule::Role(AccessRole::ROLE_ADMIN)
+        } else {
+            AnonymousRule::SameUser
+        };
         let anonymous = settings.anonymous.unwrap_or(default);
         let plain_addr = settings.plain_addr.as_ref().map(ToString::to_string);
         let client = (!addresses.client_tls).then(|| addresses.client.clone());
         let plain_ports: Vec<String> = client.into_iter().chain(plain_addr.clone()).collect();
-        if anonymous == AnonymousRule::SameUser && !plain_ports.iter().all(|address| is_loopback(address)) {
-            return Err(origin!(settings.anonymous).invalid("only a loopback port can tell the user of a connection"));
+        if anonymous == AnonymousRule::SameUser
+            && !plain_ports.iter().all(|address| is_loopback(address))
+        {
+            return Err(origin!(settings.anonymous)
+                .invalid("only a loopback port can tell the user of a connection"));
         }
         Ok(Self {
             client_tls: addresses.client_tls,
@@ -58,8 +64,8 @@ impl AccessRules {
         if self.client_tls { AnonymousRule::Nothing } else { self.anonymous }
     }
 
-    /// Returns the rule of an HTTP port without TLS. It admits callers without a token only if they can
-    /// also reach a client port that does.
+    /// Returns the rule of an HTTP port without TLS. It admits callers without a token only if they
+    /// can also reach a client port that does.
     pub fn http_rule(&self, http_addr: &str) -> AnonymousRule {
         if self.plain_ports.iter().any(|address| is_as_reachable(address, http_addr)) {
             self.anonymous
@@ -77,9 +83,14 @@ pub(crate) fn tls_files(settings: &Settings) -> Result<Option<TlsFiles>, Setting
         origin!(settings.tls_ca),
         origin!(settings.tls_client_ca),
     ];
-    let Some(first) = origins.into_iter().find(|origin| !origin.text().is_empty()) else { return Ok(None) };
-    let lacks =
-        |key| first.invalid(format!("it needs `{key}`, too: certificate, key and authority must be set together"));
+    let Some(first) = origins.into_iter().find(|origin| !origin.text().is_empty()) else {
+        return Ok(None);
+    };
+    let lacks = |key| {
+        first.invalid(format!(
+            "it needs `{key}`, too: certificate, key and authority must be set together"
+        ))
+    };
     let files = TlsFiles {
         certificate: settings.tls_cert.clone().ok_or_else(|| lacks("tls.cert"))?,
         key: settings.tls_key.clone().ok_or_else(|| lacks("tls.key"))?,
@@ -87,7 +98,8 @@ pub(crate) fn tls_files(settings: &Settings) -> Result<Option<TlsFiles>, Setting
         client_authorities: settings.tls_client_ca.clone(),
     };
     if !can_be_certified(&settings.cluster_name) {
-        let cause = "with certificates, use at most 63 letters, digits, `-` and `_`, since they contain the name";
+        let cause = "with certificates, use at most 63 letters, digits, `-` and `_`, since they \
+                     contain the name";
         return Err(origin!(settings.cluster_name).invalid(cause));
     }
     Ok(Some(files))

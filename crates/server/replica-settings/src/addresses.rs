@@ -9,8 +9,8 @@ use raftgrid_rpc::channel::is_loopback;
 
 use crate::settings::Settings;
 
-const NEEDS_CERTIFICATES: &str = "only loopback addresses are allowed without certificates; set tls.cert, tls.key \
-                                  and tls.ca (gridctl cluster certs creates them), or give --insecure";
+const NEEDS_CERTIFICATES: &str = "only loopback addresses are allowed without certificates; set tls.cert, tls.key and tls.ca \
+     (gridctl cluster certs creates them), or give --insecure";
 
 /// The addresses of this replica. Each is host:port.
 pub(crate) struct Addresses {
@@ -26,22 +26,34 @@ pub(crate) struct Addresses {
 impl Addresses {
     /// Fails if a port would be open to other machines without TLS or `--insecure`.
     pub(crate) fn new(settings: &Settings) -> Result<Self, SettingsError> {
-        let (mut client, raft) = (settings.client_addr.clone(), &settings.raft_addr);
+        let mut client = settings.client_addr.clone();
+        let raft = &settings.raft_addr;
         if let Some(port) = settings.grpc_port {
             // The JSON node files of existing clusters have one address to bind and two ports.
-            let host = if origin!(settings.client_addr).is_given() { client.host } else { raft.host.clone() };
+            let host = if origin!(settings.client_addr).is_given() {
+                client.host
+            } else {
+                raft.host.clone()
+            };
             client = HostPort { host, port };
         }
         if settings.client_tls && !has_certificates(settings) {
-            return Err(origin!(settings.client_tls).invalid("it needs tls.cert, tls.key and tls.ca"));
+            return Err(
+                origin!(settings.client_tls).invalid("it needs tls.cert, tls.key and tls.ca")
+            );
         }
-        for (address, origin) in [(&client, origin!(settings.client_addr)), (raft, origin!(settings.raft_addr))] {
+        for (address, origin) in
+            [(&client, origin!(settings.client_addr)), (raft, origin!(settings.raft_addr))]
+        {
             if !(address.is_loopback() || settings.insecure || has_certificates(settings)) {
                 return Err(origin.invalid(NEEDS_CERTIFICATES));
             }
         }
-        if !settings.insecure && settings.plain_addr.as_ref().is_some_and(|address| !address.is_loopback()) {
-            let cause = "this port has no TLS, so only loopback addresses are allowed; --insecure allows others";
+        if !settings.insecure
+            && settings.plain_addr.as_ref().is_some_and(|address| !address.is_loopback())
+        {
+            let cause = "this port has no TLS, so only loopback addresses are allowed; \
+                         --insecure allows others";
             return Err(origin!(settings.plain_addr).invalid(cause));
         }
         let advertised = settings.advertise_address.as_ref();
@@ -49,8 +61,10 @@ impl Addresses {
             client: client.to_string(),
             client_tls: settings.client_tls || !(settings.insecure || client.is_loopback()),
             raft: raft.to_string(),
-            advertised_raft: advertised
-                .map_or_else(|| raft.to_string(), |it| format!("{}:{}", it.host, it.port.unwrap_or(raft.port))),
+            advertised_raft: advertised.map_or_else(
+                || raft.to_string(),
+                |it| format!("{}:{}", it.host, it.port.unwrap_or(raft.port)),
+            ),
             advertised_client: advertised.map(|it| format!("{}:{}", it.host, client.port)),
         })
     }
@@ -58,7 +72,8 @@ impl Addresses {
     /// Returns the address for clients: the configured one, or the one in the list of peers if this
     /// replica listens on all interfaces, or the one on which it listens.
     pub(crate) fn for_clients(&self, own: Option<&MemberRow>) -> String {
-        let listed = own.filter(|_| reachable(&self.client).is_empty()).map(|own| &own.client_address);
+        let listed =
+            own.filter(|_| reachable(&self.client).is_empty()).map(|own| &own.client_address);
         self.advertised_client.as_ref().or(listed).unwrap_or(&self.client).clone()
     }
 }
@@ -95,9 +110,14 @@ impl HttpPort {
         if https && !has_certificates(settings) {
             return Err(origin!(settings.http_addr).invalid(NEEDS_CERTIFICATES));
         }
-        let (address, scheme) = (listen.to_string(), if https { "https" } else { "http" });
-        let known = [address.as_str(), advertised_client].into_iter().find(|address| !reachable(address).is_empty());
-        let url = known.filter(|_| listen.port != 0).map(|known| format!("{scheme}://{}:{}", host(known), listen.port));
+        let address = listen.to_string();
+        let scheme = if https { "https" } else { "http" };
+        let known = [address.as_str(), advertised_client]
+            .into_iter()
+            .find(|address| !reachable(address).is_empty());
+        let url = known
+            .filter(|_| listen.port != 0)
+            .map(|known| format!("{scheme}://{}:{}", host(known), listen.port));
         Ok(Some(Self { address, required: origin!(settings.http_addr).is_given(), https, url }))
     }
 }
@@ -141,7 +161,9 @@ mod tests {
         let moved = port(&[("http_addr", "[::1]:9")]).unwrap().unwrap();
         assert_eq!((moved.address.as_str(), moved.required), ("[::1]:9", true));
         assert_eq!(port(&[("http_addr", "off")]), Ok(None));
-        assert!(port(&[("http_addr", "0.0.0.0:9")]).unwrap_err().to_string().contains("--insecure"));
+        assert!(
+            port(&[("http_addr", "0.0.0.0:9")]).unwrap_err().to_string().contains("--insecure")
+        );
         assert!(!port(&[("http_addr", "0.0.0.0:9"), ("insecure", "true")]).unwrap().unwrap().https);
         let open = port(&[("http_addr", "0.0.0.0:9"), ("tls.cert", "a.pem")]).unwrap().unwrap();
         assert_eq!((open.https, open.url.as_deref()), (true, Some("https://10.0.0.1:9")));

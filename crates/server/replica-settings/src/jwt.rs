@@ -25,14 +25,17 @@ fn key_source(settings: &Settings) -> Result<KeySource, SettingsError> {
     let keys = origin!(settings.jwt_keys);
     let source = KeySource::new(&required(keys)?).map_err(|why| keys.invalid(why))?;
     match &settings.jwt_ca {
-        Some(file) => source.with_authorities(file).map_err(|why| origin!(settings.jwt_ca).invalid(why)),
+        Some(file) => {
+            source.with_authorities(file).map_err(|why| origin!(settings.jwt_ca).invalid(why))
+        }
         None => Ok(source),
     }
 }
 
 fn mapping(settings: &Settings) -> Result<Mapping, SettingsError> {
     if settings.jwt_roles.is_empty() && settings.jwt_default_role.is_none() {
-        return Err(origin!(settings.jwt_roles).invalid("no JWT would get a role; set it, or `jwt.default_role`"));
+        return Err(origin!(settings.jwt_roles)
+            .invalid("no JWT would get a role; set it, or `jwt.default_role`"));
     }
     Ok(Mapping {
         name_claim: required(origin!(settings.jwt_name_claim))?,

@@ -20,7 +20,8 @@ pub struct MirrorTarget {
 }
 
 impl MirrorTarget {
-    /// Returns `None` if there is no mirror. `variable` returns the value of an environment variable.
+    /// Returns `None` if there is no mirror. `variable` returns the value of an environment
+    /// variable.
     pub(crate) fn new(
         settings: &Settings,
         variable: &dyn Fn(&str) -> Option<String>,
@@ -28,7 +29,8 @@ impl MirrorTarget {
         let Some(address) = settings.mirror_url.clone() else {
             let alone = [origin!(settings.mirror_endpoint), origin!(settings.mirror_region)];
             let alone = alone.into_iter().find(|origin| !origin.text().is_empty());
-            return alone.map_or(Ok(None), |origin| Err(origin.invalid("it needs `mirror.url`, too")));
+            return alone
+                .map_or(Ok(None), |origin| Err(origin.invalid("it needs `mirror.url`, too")));
         };
         Ok(Some(Self {
             url: origin!(settings.mirror_url).text().to_owned(),
@@ -45,12 +47,17 @@ impl MirrorTarget {
 
 /// Uses the endpoint from the settings, or else from the environment. Without one, AWS's endpoint
 /// for the region is used.
-fn reach(settings: &Settings, variable: &dyn Fn(&str) -> Option<String>) -> Result<S3Settings, SettingsError> {
-    let from_environment = || ENDPOINT_VARIABLES.iter().find_map(|name| variable(name).filter(|it| !it.is_empty()));
+fn reach(
+    settings: &Settings,
+    variable: &dyn Fn(&str) -> Option<String>,
+) -> Result<S3Settings, SettingsError> {
+    let from_environment =
+        || ENDPOINT_VARIABLES.iter().find_map(|name| variable(name).filter(|it| !it.is_empty()));
     let endpoint = settings.mirror_endpoint.clone().or_else(from_environment);
     if let Some(url) = &endpoint {
-        check_endpoint(url, settings.insecure)
-            .map_err(|cause| origin!(settings.mirror_endpoint).invalid(format!("{url}: {cause}")))?;
+        check_endpoint(url, settings.insecure).map_err(|cause| {
+            origin!(settings.mirror_endpoint).invalid(format!("{url}: {cause}"))
+        })?;
     }
     let plain = endpoint.as_ref().is_some_and(|url| url.starts_with("http://"));
     Ok(S3Settings { endpoint, region: settings.mirror_region.clone(), plain, credential: None })
@@ -61,10 +68,16 @@ mod tests {
     use super::*;
     use crate::settings::example;
 
-    fn target(given: &[(&str, &str)], variables: &[(&str, &str)]) -> Result<Option<MirrorTarget>, String> {
-        let variable =
-            |name: &str| variables.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned());
-        example(given).and_then(|settings| MirrorTarget::new(&settings, &variable)).map_err(|error| error.to_string())
+    fn target(
+        given: &[(&str, &str)],
+        variables: &[(&str, &str)],
+    ) -> Result<Option<MirrorTarget>, String> {
+        let variable = |name: &str| {
+            variables.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
+        };
+        example(given)
+            .and_then(|settings| MirrorTarget::new(&settings, &variable))
+            .map_err(|error| error.to_string())
     }
 
     const URL: (&str, &str) = ("mirror.url", "s3://models/raftgrid");
@@ -77,7 +90,9 @@ mod tests {
             (found.bytes_per_second, found.without_kinds),
             (32 << 20, ["gradient", "shard-state", "update", "value"].map(str::to_owned).to_vec())
         );
-        let kinds = |list: &str| target(&[URL, ("mirror.without_kinds", list)], &[]).unwrap().unwrap().without_kinds;
+        let kinds = |list: &str| {
+            target(&[URL, ("mirror.without_kinds", list)], &[]).unwrap().unwrap().without_kinds
+        };
         assert_eq!((kinds(""), kinds("gradient, state").len()), (vec![], 2));
     }
 
@@ -92,7 +107,10 @@ mod tests {
         let found = reach(&[here], &[there]).unwrap();
         assert_eq!((found.endpoint.as_deref(), found.plain), (Some("http://127.0.0.1:9000"), true));
         let error = reach(&[], &[there]).unwrap_err();
-        assert!(error.contains("http://store.example.com") && error.contains("--insecure"), "{error}");
+        assert!(
+            error.contains("http://store.example.com") && error.contains("--insecure"),
+            "{error}"
+        );
         assert!(reach(&[("insecure", "true")], &[there]).unwrap().plain);
         assert!(!reach(&[], &[("AWS_ENDPOINT_URL", "https://store.example.com")]).unwrap().plain);
     }

@@ -12,7 +12,10 @@ use raftgrid_rpc::rule::user_role;
 use raftgrid_worker::settings::WorkerSettings;
 use structopt::StructOpt;
 
-use crate::values::{Advertised, AnonymousRule, NodeName, Peer, claim_group, claim_role, client_address, raft_address};
+use crate::values::{
+    Advertised, AnonymousRule, NodeName, Peer, claim_group, claim_role, client_address,
+    raft_address,
+};
 
 pub(crate) type Settings = raftgrid_config::Settings<ControldSettings>;
 
@@ -33,7 +36,12 @@ pub struct ControldSettings {
     #[structopt(long, value_name = "NAME", default_value = "raftgrid")]
     pub cluster_name: String,
     /// Where it listens for clients and workers.
-    #[structopt(long, alias = "grpc_addr", value_name = "ADDRESS", default_value = "127.0.0.1:40051")]
+    #[structopt(
+        long,
+        alias = "grpc_addr",
+        value_name = "ADDRESS",
+        default_value = "127.0.0.1:40051"
+    )]
     #[structopt(parse(try_from_str = client_address))]
     pub client_addr: HostPort,
     /// Where it listens for other replicas.
@@ -44,24 +52,24 @@ pub struct ControldSettings {
     /// for none.
     #[structopt(long, value_name = "ADDRESS", default_value = "127.0.0.1:30051")]
     pub http_addr: HostPortOrOff,
-    /// Address that others use for this replica, if `--peers` has no entry for it. Default: where it
-    /// listens.
+    /// Address that others use for this replica, if `--peers` has no entry for it. Default: where
+    /// it listens.
     #[structopt(long, value_name = "ADDRESS")]
     pub advertise_address: Option<Advertised>,
     /// The bootstrap members, the same list on all replicas: `ID=RAFT_ADDRESS/CLIENT_ADDRESS`,
     /// separated by commas.
     #[structopt(long, value_name = "LIST")]
     pub peers: Vec<Peer>,
-    /// Start a cluster of this replica alone. It first asks `--peers`, if given, whether the cluster
-    /// exists. [Replace this flag](#after-the-first-start) before other replicas join.
+    /// Start a cluster of this replica alone. It first asks `--peers`, if given, whether the
+    /// cluster exists. [Replace this flag](#after-the-first-start) before other replicas join.
     #[structopt(long, alias = "raft_bootstrap")]
     pub bootstrap: bool,
     /// Number of replicas that `--peers` must list. 1 without `--peers` means `--bootstrap`. With
     /// [gossip](gossip.md#replicas), it can replace `--peers`.
     #[structopt(long, value_name = "N")]
     pub bootstrap_expect: Option<usize>,
-    /// Start empty and wait for `gridctl member add`. `--peers` lists members that can be reached, or
-    /// gossip finds them.
+    /// Start empty and wait for `gridctl member add`. `--peers` lists members that can be reached,
+    /// or gossip finds them.
     #[structopt(long)]
     pub join: bool,
     /// With `--join`: id of the cluster, if `--peers` no longer lists the bootstrap members.
@@ -89,8 +97,8 @@ pub struct ControldSettings {
     /// `none` or a role. Default: `same-user`; `admin` with `--insecure`.
     #[structopt(long, value_name = "RULE")]
     pub anonymous: Option<AnonymousRule>,
-    /// File with the key that encrypts [secrets](../how-to/use-secrets.md): 32 or more random bytes,
-    /// the same on all replicas.
+    /// File with the key that encrypts [secrets](../how-to/use-secrets.md): 32 or more random
+    /// bytes, the same on all replicas.
     #[structopt(long, value_name = "FILE")]
     pub secrets_key_file: Option<PathBuf>,
     /// Certificate of this replica, in PEM. Addresses other than loopback need it.
@@ -123,8 +131,8 @@ pub struct ControldSettings {
     /// The provider's public keys (JWKS): a path or an https URL; http only on loopback.
     #[structopt(long, name = "jwt.keys", value_name = "LOCATION")]
     pub jwt_keys: Option<String>,
-    /// PEM file with the only authorities that may sign the URL's certificate. Default: those of the
-    /// system.
+    /// PEM file with the only authorities that may sign the URL's certificate. Default: those of
+    /// the system.
     #[structopt(long, name = "jwt.ca", value_name = "FILE")]
     pub jwt_ca: Option<PathBuf>,
     /// Claim with the user's name.
@@ -137,7 +145,12 @@ pub struct ControldSettings {
     #[structopt(long, name = "jwt.roles", value_name = "LIST", parse(try_from_str = claim_role))]
     pub jwt_roles: Vec<(String, AccessRole)>,
     /// Role if nothing matches. Without it, such a JWT is refused.
-    #[structopt(long, name = "jwt.default_role", value_name = "ROLE", parse(try_from_str = user_role))]
+    #[structopt(
+        long,
+        name = "jwt.default_role",
+        value_name = "ROLE",
+        parse(try_from_str = user_role)
+    )]
     pub jwt_default_role: Option<AccessRole>,
     /// Claim with a text or a list of texts, for `jwt.groups`.
     #[structopt(long, name = "jwt.groups_claim", value_name = "CLAIM", default_value = "groups")]
@@ -149,8 +162,8 @@ pub struct ControldSettings {
     /// Also run a worker in this process.
     #[structopt(long)]
     pub with_worker: bool,
-    /// Directory of that worker. With `--worker-task-user`, it must be outside `--data-dir`. Default:
-    /// `worker` in `--data-dir`.
+    /// Directory of that worker. With `--worker-task-user`, it must be outside `--data-dir`.
+    /// Default: `worker` in `--data-dir`.
     #[structopt(long, value_name = "DIR")]
     pub worker_dir: Option<PathBuf>,
     /// Program that starts the worker's tasks. Default: `workerd` beside `controld`.
@@ -175,7 +188,12 @@ pub struct ControldSettings {
     #[structopt(long, name = "raft.commit_timeout", value_name = "TIME", default_value = "2ms")]
     pub raft_commit_timeout: Millis,
     /// How often a replica checks whether a snapshot is due.
-    #[structopt(long, name = "raft.snapshot_interval", value_name = "TIME", default_value = "120s")]
+    #[structopt(
+        long,
+        name = "raft.snapshot_interval",
+        value_name = "TIME",
+        default_value = "120s"
+    )]
     pub raft_snapshot_interval: Millis,
     /// New entries after which a snapshot is due.
     #[structopt(long, name = "raft.snapshot_threshold", value_name = "N", default_value = "8192")]
@@ -184,27 +202,33 @@ pub struct ControldSettings {
     #[structopt(long, name = "raft.log_tail_entries", value_name = "N", default_value = "10000")]
     pub raft_log_tail_entries: u64,
     /// Rate of a snapshot to another replica; 0 means no limit.
-    #[structopt(long, name = "raft.snapshot_bytes_per_second", value_name = "SIZE", default_value = "0")]
+    #[structopt(
+        long,
+        name = "raft.snapshot_bytes_per_second",
+        value_name = "SIZE",
+        default_value = "0"
+    )]
     pub raft_snapshot_bytes_per_second: Bytes,
     /// Allow [lease reads](../explanation/life-cycles.md#a-read).
     #[structopt(long, name = "raft.lease_reads")]
     pub raft_lease_reads: bool,
-    /// Length of the read lease, if lease reads are allowed. Otherwise only lighthouses use a lease,
-    /// as long as the election timeout allows.
+    /// Length of the read lease, if lease reads are allowed. Otherwise only lighthouses use a
+    /// lease, as long as the election timeout allows.
     #[structopt(long, name = "raft.leader_lease", alias = "raft.leader_lease_timeout")]
     #[structopt(value_name = "TIME", default_value = "500ms")]
     pub raft_leader_lease: Millis,
-    /// Hold the [cluster version](../how-to/upgrade.md#the-cluster-version) back. Default: the newest.
+    /// Hold the [cluster version](../how-to/upgrade.md#the-cluster-version) back. Default: the
+    /// newest.
     #[structopt(long, name = "raft.cluster_version_max", value_name = "N")]
     pub raft_cluster_version_max: Option<u64>,
 
-    /// How long [ended jobs](../explanation/life-cycles.md#ended-jobs) and their models are kept; the
-    /// leader's value counts. A replica keeps a live log as long after its last output. Replies for
-    /// retried requests are kept as long, but between two minutes and a day.
+    /// How long [ended jobs](../explanation/life-cycles.md#ended-jobs) and their models are kept;
+    /// the leader's value counts. A replica keeps a live log as long after its last output. Replies
+    /// for retried requests are kept as long, but between two minutes and a day.
     #[structopt(long, name = "retention.age", value_name = "TIME", default_value = "90d")]
     pub retention_age: Millis,
-    /// How many ended jobs are kept for each group, and how many tasks without a job. Jobs that made
-    /// a model don't count.
+    /// How many ended jobs are kept for each group, and how many tasks without a job. Jobs that
+    /// made a model don't count.
     #[structopt(long, name = "retention.max", value_name = "N", default_value = "10000")]
     pub retention_max: usize,
     /// How long older versions of [keys](etcd-api.md) are kept, unless there are too many; the
@@ -215,7 +239,12 @@ pub struct ControldSettings {
     #[structopt(long, name = "kv.progress_interval", value_name = "TIME", default_value = "10m")]
     pub kv_progress_interval: Millis,
     /// Free disk space below which the replica refuses new data.
-    #[structopt(long, name = "disk.low_water_bytes", value_name = "SIZE", default_value = "512MiB")]
+    #[structopt(
+        long,
+        name = "disk.low_water_bytes",
+        value_name = "SIZE",
+        default_value = "512MiB"
+    )]
     pub disk_low_water_bytes: Bytes,
     /// Memory for blocks of the state. Indexes and filters take another 1 % of the state's size.
     #[structopt(long, name = "disk.cache_bytes", value_name = "SIZE", default_value = "8MiB")]
@@ -225,14 +254,31 @@ pub struct ControldSettings {
     #[structopt(long, name = "artifacts.bytes_max", value_name = "SIZE", default_value = "0")]
     pub artifacts_bytes_max: Bytes,
     /// Bytes of artifacts of one [principal](glossary.md#cluster); 0 means no limit.
-    #[structopt(long, name = "artifacts.principal_bytes_max", value_name = "SIZE", default_value = "0")]
+    #[structopt(
+        long,
+        name = "artifacts.principal_bytes_max",
+        value_name = "SIZE",
+        default_value = "0"
+    )]
     pub artifacts_principal_bytes_max: Bytes,
     /// Erasure-code artifacts; `false` stores plain copies.
-    #[structopt(long, name = "artifacts.coded", value_name = "BOOL", default_value = "true", parse(try_from_str))]
+    #[structopt(
+        long,
+        name = "artifacts.coded",
+        value_name = "BOOL",
+        default_value = "true",
+        parse(try_from_str)
+    )]
     pub artifacts_coded: bool,
     /// Keep [small gradients and models](../explanation/decisions/0056-inline-artifacts.md) in the
     /// log; `false` keeps them in files.
-    #[structopt(long, name = "artifacts.inline", value_name = "BOOL", default_value = "true", parse(try_from_str))]
+    #[structopt(
+        long,
+        name = "artifacts.inline",
+        value_name = "BOOL",
+        default_value = "true",
+        parse(try_from_str)
+    )]
     pub artifacts_inline: bool,
 
     /// Copy artifacts to a [mirror](../how-to/mirror-artifacts.md), the same on all replicas:
@@ -246,7 +292,12 @@ pub struct ControldSettings {
     #[structopt(long, name = "mirror.region", value_name = "NAME")]
     pub mirror_region: Option<String>,
     /// Rate to the mirror; 0 means no limit.
-    #[structopt(long, name = "mirror.bytes_per_second", value_name = "SIZE", default_value = "32MiB")]
+    #[structopt(
+        long,
+        name = "mirror.bytes_per_second",
+        value_name = "SIZE",
+        default_value = "32MiB"
+    )]
     pub mirror_bytes_per_second: Bytes,
     /// Kinds of artifacts that are not mirrored.
     #[structopt(
@@ -261,7 +312,12 @@ pub struct ControldSettings {
     #[structopt(long, name = "grpc.port", value_name = "PORT")]
     pub grpc_port: Option<u16>,
     /// Streams that one connection may open.
-    #[structopt(long, name = "grpc.max_concurrent_streams", value_name = "N", default_value = "10000")]
+    #[structopt(
+        long,
+        name = "grpc.max_concurrent_streams",
+        value_name = "N",
+        default_value = "10000"
+    )]
     pub grpc_max_concurrent_streams: i32,
 }
 
@@ -282,26 +338,38 @@ mod tests {
 
     #[test]
     fn the_reference_is_current() {
-        let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/reference/controld.md");
+        let page =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/reference/controld.md");
         let part = |key: &str| match key.split_once('.') {
             None => "flags",
             Some(("jwt", _)) => "jwt",
             Some(_) => "sections",
         };
         for name in ["flags", "sections", "jwt"] {
-            generated_docs::check(&page, name, &reference_table::<ControldSettings>(|key| part(key) == name));
+            generated_docs::check(
+                &page,
+                name,
+                &reference_table::<ControldSettings>(|key| part(key) == name),
+            );
         }
     }
 
     #[test]
     fn the_flags_of_existing_clusters_work() {
-        let line = "--raft_id 2 --raft_addr 127.0.0.1:1 --grpc_addr 127.0.0.1:2 --raft_data_dir /d --raft_bootstrap \
-                    --gossip_addr a:3 --gossip_seeds b:4,c:5";
-        let parsed = program::parse::<ControldSettings>(&line.split(' ').collect::<Vec<_>>(), []).unwrap();
+        let line = "--raft_id 2 --raft_addr 127.0.0.1:1 --grpc_addr 127.0.0.1:2 --raft_data_dir \
+                    /d --raft_bootstrap --gossip_addr a:3 --gossip_seeds b:4,c:5";
+        let parsed =
+            program::parse::<ControldSettings>(&line.split(' ').collect::<Vec<_>>(), []).unwrap();
         let Parsed::Run(invocation) = parsed else { panic!("it prints a text") };
         let settings = invocation.settings;
-        assert_eq!((settings.node_id.0, settings.raft_addr.port, settings.client_addr.port), (Some(2), 1, 2));
+        assert_eq!(
+            (settings.node_id.0, settings.raft_addr.port, settings.client_addr.port),
+            (Some(2), 1, 2)
+        );
         assert_eq!((settings.data_dir.to_str(), settings.bootstrap), (Some("/d"), true));
-        assert_eq!((settings.gossip.gossip_addr.as_deref(), settings.gossip.gossip_seeds.len()), (Some("a:3"), 2));
+        assert_eq!(
+            (settings.gossip.gossip_addr.as_deref(), settings.gossip.gossip_seeds.len()),
+            (Some("a:3"), 2)
+        );
     }
 }

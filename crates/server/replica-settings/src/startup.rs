@@ -75,7 +75,11 @@ impl StartupConfig {
             tls: tls_files(settings)?,
             http: HttpPort::new(settings, addresses.client_tls, &membership.advertised_client)?,
             gossip: gossip(settings, &addresses.raft),
-            bootstrap_wait: timing::bootstrap_wait(settings, membership.peers_to_ask.len(), driver.election_timeout_ms),
+            bootstrap_wait: timing::bootstrap_wait(
+                settings,
+                membership.peers_to_ask.len(),
+                driver.election_timeout_ms,
+            ),
             streams_max: settings.grpc_max_concurrent_streams,
             secrets_key_file: settings.secrets_key_file.clone(),
             progress_interval: settings.kv_progress_interval.into(),
@@ -106,12 +110,15 @@ fn check_ranges(settings: &Settings) -> Result<(), SettingsError> {
     if settings.grpc_max_concurrent_streams < 1 {
         return Err(origin!(settings.grpc_max_concurrent_streams).invalid("must be at least 1"));
     }
-    if settings.raft_cluster_version_max.is_some_and(|version| !(1..=CLUSTER_VERSION).contains(&version)) {
+    if settings
+        .raft_cluster_version_max
+        .is_some_and(|version| !(1..=CLUSTER_VERSION).contains(&version))
+    {
         let cause = format!("this program supports versions 1 to {CLUSTER_VERSION}");
         return Err(origin!(settings.raft_cluster_version_max).invalid(cause));
     }
-    let (snapshots, mirror) =
-        (origin!(settings.raft_snapshot_bytes_per_second), origin!(settings.mirror_bytes_per_second));
+    let snapshots = origin!(settings.raft_snapshot_bytes_per_second);
+    let mirror = origin!(settings.mirror_bytes_per_second);
     check_rate(settings.raft_snapshot_bytes_per_second, SNAPSHOT_BYTES_PER_SECOND_MIN, snapshots)?;
     check_rate(settings.mirror_bytes_per_second, BYTES_PER_SECOND_MIN, mirror)
 }

@@ -20,12 +20,20 @@ const RECONNECT_MS: u64 = 2_000;
 pub(crate) fn driver(settings: &Settings, node: NodeId) -> Result<DriverConfig, SettingsError> {
     let mut driver = DriverConfig::new(node);
     match settings.preset {
-        Preset::Local => (driver.tick_ms, driver.election_timeout_ms) = (10, 200),
+        Preset::Local => {
+            driver.tick_ms = 10;
+            driver.election_timeout_ms = 200;
+        }
         Preset::Lan => {}
-        Preset::Wan => (driver.tick_ms, driver.election_timeout_ms) = (100, 5_000),
+        Preset::Wan => {
+            driver.tick_ms = 100;
+            driver.election_timeout_ms = 5_000;
+        }
     }
     // Existing files use either name. If both are set, the larger value counts.
-    if let Some(Millis(timeout)) = settings.raft_heartbeat_timeout.max(settings.raft_election_timeout) {
+    if let Some(Millis(timeout)) =
+        settings.raft_heartbeat_timeout.max(settings.raft_election_timeout)
+    {
         if timeout < 50 {
             let cause = "must be at least 50ms; with less, elections never end";
             return Err(origin!(settings.raft_election_timeout).invalid(cause));
@@ -45,17 +53,19 @@ pub(crate) fn driver(settings: &Settings, node: NodeId) -> Result<DriverConfig, 
     Ok(driver)
 }
 
-/// Returns the length of the leader's lease, or 0 if lease reads are off. A configured length that is
-/// not safe is an error. The default is reduced to what the election timeout allows.
+/// Returns the length of the leader's lease, or 0 if lease reads are off. A configured length that
+/// is not safe is an error. The default is reduced to what the election timeout allows.
 fn lease_ms(settings: &Settings, driver: &DriverConfig) -> Result<u64, SettingsError> {
     if !settings.raft_lease_reads {
         return Ok(0);
     }
-    let (wanted, most, origin) =
-        (settings.raft_leader_lease.0, driver.lease_max_ms(), origin!(settings.raft_leader_lease));
+    let wanted = settings.raft_leader_lease.0;
+    let most = driver.lease_max_ms();
+    let origin = origin!(settings.raft_leader_lease);
     if origin.is_given() && !(1..=most).contains(&wanted) {
         return Err(origin.invalid(format!(
-            "the election timeout allows a lease of at most {most}ms; raft.lease_reads = false disables leases"
+            "the election timeout allows a lease of at most {most}ms; raft.lease_reads = false \
+             disables leases"
         )));
     }
     Ok(wanted.min(most))
@@ -66,9 +76,11 @@ pub(crate) fn control(settings: &Settings, jitter_seed: u64) -> ControlConfig {
     let preset = match settings.preset {
         Preset::Local => ControlConfig::local(),
         Preset::Lan => lan,
-        Preset::Wan => {
-            ControlConfig { lease_ttl_ms: lan.lease_ttl_ms * 2, election_grace_ms: lan.election_grace_ms * 2, ..lan }
-        }
+        Preset::Wan => ControlConfig {
+            lease_ttl_ms: lan.lease_ttl_ms * 2,
+            election_grace_ms: lan.election_grace_ms * 2,
+            ..lan
+        },
     };
     ControlConfig {
         retention_ms: settings.retention_age.0,
@@ -80,7 +92,11 @@ pub(crate) fn control(settings: &Settings, jitter_seed: u64) -> ControlConfig {
 }
 
 /// Returns `Duration::MAX` for a wait without a limit.
-pub(crate) fn bootstrap_wait(settings: &Settings, peers_to_ask: usize, election_timeout_ms: u64) -> Duration {
+pub(crate) fn bootstrap_wait(
+    settings: &Settings,
+    peers_to_ask: usize,
+    election_timeout_ms: u64,
+) -> Duration {
     if let Some(given) = settings.raft_bootstrap_wait {
         return given.into();
     }
@@ -89,7 +105,9 @@ pub(crate) fn bootstrap_wait(settings: &Settings, peers_to_ask: usize, election_
         // A development cluster of one replica.
         0 if local && !bootstraps_alone(settings) => Duration::ZERO,
         // A replica without a leader asks for votes within two election timeouts.
-        0 => Duration::from_millis(election_timeout_ms.saturating_mul(2).saturating_add(RECONNECT_MS)),
+        0 => Duration::from_millis(
+            election_timeout_ms.saturating_mul(2).saturating_add(RECONNECT_MS),
+        ),
         // Processes on one machine start at the same time.
         _ if local => Duration::from_secs(5),
         _ => Duration::MAX,
@@ -111,7 +129,9 @@ mod tests {
         assert_eq!(lease(&[("raft.leader_lease", "100ms")]), Ok(0));
         assert_eq!(lease(&[("raft.lease_reads", "true")]), Ok(500));
         assert_eq!(lease(&[("raft.lease_reads", "true"), ("raft.leader_lease", "760ms")]), Ok(760));
-        let refused = lease(&[("raft.lease_reads", "true"), ("raft.leader_lease", "761ms")]).unwrap_err().to_string();
+        let refused = lease(&[("raft.lease_reads", "true"), ("raft.leader_lease", "761ms")])
+            .unwrap_err()
+            .to_string();
         assert!(refused.contains("at most 760ms"), "{refused}");
     }
 }

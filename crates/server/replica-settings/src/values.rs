@@ -88,7 +88,9 @@ impl FromStr for Peer {
         let Some((node, addresses)) = text.split_once('=') else {
             return raft_address(text).map(Self::Unnumbered).map_err(|_| form());
         };
-        let node = node.parse().map_err(|_| Malformed::new("the part before `=` must be the replica's number"))?;
+        let node = node
+            .parse()
+            .map_err(|_| Malformed::new("the part before `=` must be the replica's number"))?;
         let (raft, client) = addresses.split_once('/').ok_or_else(form)?;
         Ok(Self::Numbered { node, raft: raft.to_owned(), client: client.to_owned() })
     }
@@ -110,9 +112,9 @@ impl FromStr for AnonymousRule {
         match text {
             "same-user" => Ok(Self::SameUser),
             "none" => Ok(Self::Nothing),
-            role => user_role(role)
-                .map(Self::Role)
-                .map_err(|_| Malformed::new("expected same-user, none, reader, submitter, operator or admin")),
+            role => user_role(role).map(Self::Role).map_err(|_| {
+                Malformed::new("expected same-user, none, reader, submitter, operator or admin")
+            }),
         }
     }
 }

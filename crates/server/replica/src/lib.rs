@@ -1,8 +1,8 @@
 //! One replica of the control plane, without its network.
 //!
 //! A replica applies the Raft log to its state tables, stores artifacts, and runs the controllers
-//! while it leads. This crate connects the parts. The decisions are made elsewhere: `state-machine` is
-//! the state machine, `controllers` schedules work, and `aggregation` combines gradients.
+//! while it leads. This crate connects the parts. The decisions are made elsewhere: `state-machine`
+//! is the state machine, `controllers` schedules work, and `aggregation` combines gradients.
 //!
 //! # Where to look
 //!
@@ -21,8 +21,8 @@
 //!
 //! # Folders
 //!
-//! Lowest first. A folder may use only those above it in this table. A test in `crates/testing/layers`
-//! checks this.
+//! Lowest first. A folder may use only those above it in this table. A test in
+//! `crates/testing/layers` checks this.
 //!
 //! | folder | contains |
 //! |---|---|

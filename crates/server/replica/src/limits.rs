@@ -4,7 +4,8 @@ use raftgrid_proto::limits::{HEARTBEAT_MAX_MS, HEARTBEATS_PER_POLL};
 
 // Change feed.
 
-/// Bytes of the newest changes that the change feed always keeps, for callers that read and then wait.
+/// Bytes of the newest changes that the change feed always keeps, for callers that read and then
+/// wait.
 pub const FEED_BYTES_MIN: usize = 2 << 20;
 /// Bytes of changes that the change feed keeps for a cursor that lags.
 pub const FEED_BYTES_MAX: usize = 256 << 20;
@@ -21,7 +22,8 @@ pub const EVENTS_READ_MAX: usize = 1_000;
 pub const EVENTS_READ_BYTES_MAX: usize = 1 << 20;
 /// Bytes of the newest changes that all watches share. Their encodings take as much again.
 pub const EVENTS_KEPT_BYTES_MAX: usize = 4 << 20;
-/// Watches of a stream up to which their keys are told apart. With more, any change wakes the stream.
+/// Watches of a stream up to which their keys are told apart. With more, any change wakes the
+/// stream.
 pub const WATCHED_APART_MAX: usize = 64;
 
 // Proposals and membership.
@@ -59,7 +61,8 @@ pub const READY_WAIT_MS: u64 = 1_000;
 
 /// Inputs that may wait for the control loop.
 pub const LEADER_INBOX_MAX: usize = 16_384;
-/// How long the heartbeat of an idle worker may wait for others, to share a step and a read index with them.
+/// How long the heartbeat of an idle worker may wait for others, to share a step and a read index
+/// with them.
 pub(crate) const HEARTBEAT_BATCH_MS: u64 = 50;
 /// The longest wait of a long poll.
 pub const POLL_WAIT_MS_MAX: u32 = 30_000;
@@ -190,6 +193,8 @@ pub const PLAN_WAIT_MS: u64 = 100;
 /// How long the result of an early sum waits for the seal of its round, in milliseconds.
 pub const EARLY_SUM_KEPT_MS: u64 = 120_000;
 
-const _: () = assert!(raftgrid_proto::limits::COMMAND_BYTES_MAX <= raftgrid_raft_driver::limits::PAYLOAD_BYTES_MAX);
+const _: () = assert!(
+    raftgrid_proto::limits::COMMAND_BYTES_MAX <= raftgrid_raft_driver::limits::PAYLOAD_BYTES_MAX
+);
 const _: () = assert!(READ_INDEX_TIMEOUT_MS < READ_WAIT_MS);
 const _: () = assert!(FEED_BYTES_MIN <= FEED_BYTES_MAX);

@@ -6,8 +6,10 @@ use raftgrid_telemetry::{Counter, Histogram, Registry};
 use crate::ports::CallError;
 
 /// Buckets of durations, in seconds.
-const SECONDS: &[f64] =
-    &[0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+const SECONDS: &[f64] = &[
+    0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
+    5.0, 10.0,
+];
 /// Buckets of the number of reads in a request.
 const READS: &[f64] = &[1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 1024.0];
 
@@ -55,11 +57,11 @@ pub(crate) struct Metrics {
 
 impl Metrics {
     pub(crate) fn new(registry: &Registry) -> Self {
-        let reads_by = |by: &str| {
-            ReadMetrics {
+        let reads_by = |by: &str| ReadMetrics {
             seconds: registry.histogram(
                 "raftgrid_read_seconds",
-                "duration of linearizable reads, confirmed by a quorum (on the leader) or by the leader (on a follower)",
+                "duration of linearizable reads, confirmed by a quorum (on the leader) or by \
+                 the leader (on a follower)",
                 &[("by", by)],
                 SECONDS,
             ),
@@ -68,7 +70,6 @@ impl Metrics {
                 "linearizable reads that failed",
                 &[("by", by)],
             ),
-        }
         };
         let index_requests = |outcome: &str| {
             let help = "requests of a follower for a read index";
@@ -83,7 +84,10 @@ impl Metrics {
                 &[],
                 SECONDS,
             ),
-            forwarded: plain("raftgrid_proposals_forwarded_total", "batches of commands forwarded to the leader"),
+            forwarded: plain(
+                "raftgrid_proposals_forwarded_total",
+                "batches of commands forwarded to the leader",
+            ),
             leader_step_seconds: registry.histogram(
                 "raftgrid_leader_step_seconds",
                 "duration of a step of the controllers",
@@ -92,7 +96,10 @@ impl Metrics {
             ),
             quorum_reads: reads_by("quorum"),
             follower_reads: reads_by("leader"),
-            lease_reads: plain("raftgrid_lease_reads_total", "reads served under the read lease of the leader"),
+            lease_reads: plain(
+                "raftgrid_lease_reads_total",
+                "reads served under the read lease of the leader",
+            ),
             local_reads: plain("raftgrid_local_reads_total", "local reads, without confirmation"),
             reads_per_index_request: registry.histogram(
                 "raftgrid_reads_per_question_count",

@@ -23,10 +23,10 @@ pub use raftgrid_aggregation::slices::SliceClient;
 pub use raftgrid_controllers::KvLeaseTime;
 use raftgrid_fragments::FragmentError;
 use raftgrid_proto::v1::{
-    Ack, Combine, Command, Command_oneof_kind, CommandBatch, CommandProof, CommandReply, ExplainTaskResponse,
-    ForwardRequest, ForwardResponse, GradientDescription, HeartbeatRequest, HeartbeatResponse, LeaderResponse,
-    MembersResponse, NextShardsRequest, NextShardsResponse, Optimizer, PollTaskRequest, PollTaskResponse, Receipt,
-    SlicePort, StateResponse, StatsResponse,
+    Ack, Combine, Command, Command_oneof_kind, CommandBatch, CommandProof, CommandReply,
+    ExplainTaskResponse, ForwardRequest, ForwardResponse, GradientDescription, HeartbeatRequest,
+    HeartbeatResponse, LeaderResponse, MembersResponse, NextShardsRequest, NextShardsResponse,
+    Optimizer, PollTaskRequest, PollTaskResponse, Receipt, SlicePort, StateResponse, StatsResponse,
 };
 use raftgrid_state_machine::watched::Watched;
 use raftgrid_state_machine::{Rows, RowsError};
@@ -115,7 +115,9 @@ impl From<RowsError> for CallError {
 impl From<FragmentError> for CallError {
     fn from(error: FragmentError) -> Self {
         match error {
-            FragmentError::Io { ref cause, .. } if cause.kind() == std::io::ErrorKind::StorageFull => {
+            FragmentError::Io { ref cause, .. }
+                if cause.kind() == std::io::ErrorKind::StorageFull =>
+            {
                 Self::Full(error.to_string())
             }
             // Another replica's disk may be able to serve the call.
@@ -192,8 +194,8 @@ pub trait Reads: Send + Sync {
     ) -> CancelWait;
 }
 
-/// Calls of workers, about nodes and about leases. Only the leader serves them; a follower fails with
-/// `NotLeader`.
+/// Calls of workers, about nodes and about leases. Only the leader serves them; a follower fails
+/// with `NotLeader`.
 pub trait Leader: Send + Sync {
     /// Renews the leases of a node. The answer comes after a quorum has confirmed the leader, so a
     /// deposed leader renews nothing.
@@ -204,9 +206,9 @@ pub trait Leader: Send + Sync {
     /// Returns the (round, shard) pairs assigned to a trainer. If there are none, waits for one up
     /// to `request.wait_ms`. Fails with `StaleLease` if the trainer's lease was closed.
     fn next_shards(&self, request: NextShardsRequest, done: Callback<NextShardsResponse>);
-    /// Returns the time of a lease of the etcd API, after renewing it if `renew`, or `None` if it has
-    /// ended. A deposed leader answers, too: read a linearizable index afterwards, and then answer the
-    /// client.
+    /// Returns the time of a lease of the etcd API, after renewing it if `renew`, or `None` if it
+    /// has ended. A deposed leader answers, too: read a linearizable index afterwards, and then
+    /// answer the client.
     fn kv_lease(&self, lease: i64, renew: bool, done: Callback<Option<KvLeaseTime>>);
     /// Explains why a task is not placed on a node. Returns `None` if the task doesn't wait for a
     /// node.
@@ -342,8 +344,8 @@ pub struct ModelQuery {
     pub part: raftgrid_proto::v1::ModelPart,
     /// The only group that the caller sees. `None`: it sees all.
     pub group: Option<String>,
-    /// Whether the caller may send gradients. Only then, the log records which model a caller without
-    /// a lease got.
+    /// Whether the caller may send gradients. Only then, the log records which model a caller
+    /// without a lease got.
     pub may_train: bool,
 }
 
@@ -396,7 +398,11 @@ pub trait DataPlane: Send + Sync {
         digest: Option<[u8; 32]>,
     ) -> Result<Box<dyn FragmentSink>, CallError>;
     /// Opens a fragment that this replica stores. Called by `peer-rpc`.
-    fn open_fragment(&self, artifact_id: u64, fragment: u64) -> Result<Box<dyn Download>, CallError>;
+    fn open_fragment(
+        &self,
+        artifact_id: u64,
+        fragment: u64,
+    ) -> Result<Box<dyn Download>, CallError>;
 }
 
 /// The result of computing a round again. The round is reproducible if the digests agree.
@@ -492,9 +498,16 @@ pub trait Peers: Send + Sync {
     /// This implementation runs one attempt after the other. A real transport hedges: it starts the
     /// next attempt in parallel if one makes no step for `hedge_after`. It doesn't wait for
     /// attempts that are no longer needed; their outcome is `Unavailable`.
-    fn run_hedged(&self, nodes: &[u64], wanted: usize, hedge_after: Duration, attempt: Attempt) -> Vec<AttemptOutcome> {
+    fn run_hedged(
+        &self,
+        nodes: &[u64],
+        wanted: usize,
+        hedge_after: Duration,
+        attempt: Attempt,
+    ) -> Vec<AttemptOutcome> {
         let _ = hedge_after;
-        let (mut outcomes, mut succeeded) = (Vec::new(), 0);
+        let mut outcomes = Vec::new();
+        let mut succeeded = 0;
         for node in nodes {
             if succeeded == wanted {
                 break;
@@ -508,7 +521,13 @@ pub trait Peers: Send + Sync {
     /// Proposes a batch at `node`, the leader, and returns one reply for each command. May block
     /// until the replies arrive. Fails with `Unknown` if the batch was sent and no reply came
     /// within `timeout`.
-    fn propose(&self, node: u64, batch: CommandBatch, timeout: Duration, done: Callback<Vec<CommandReply>>);
+    fn propose(
+        &self,
+        node: u64,
+        batch: CommandBatch,
+        timeout: Duration,
+        done: Callback<Vec<CommandReply>>,
+    );
     /// Asks `node`, the leader, for a read index. Doesn't block. Calls `done` after `timeout` at
     /// the latest. Without this method, linearizable reads of a follower fail with `NotLeader`.
     fn read_index(&self, node: u64, timeout: Duration, done: Callback<u64>) {
@@ -516,7 +535,12 @@ pub trait Peers: Send + Sync {
         done(Err(CallError::NotLeader { leader: node }));
     }
     /// Forwards a unary call of a client to `node`. The transport fills in `request.hello`.
-    fn forward(&self, node: u64, request: ForwardRequest, timeout: Duration) -> Result<ForwardResponse, CallError>;
+    fn forward(
+        &self,
+        node: u64,
+        request: ForwardRequest,
+        timeout: Duration,
+    ) -> Result<ForwardResponse, CallError>;
 }
 
 /// An open snapshot. Its files are kept until this is dropped.
@@ -579,7 +603,9 @@ pub trait Cluster: Send + Sync {
     /// Opens this replica's newest snapshot. Fails with `NotFound` if its index is below
     /// `min_index`. Blocks on the disk.
     fn open_snapshot(&self, min_index: u64) -> Result<Box<dyn SnapshotDownload>, CallError> {
-        Err(CallError::NotFound(format!("this replica has no snapshot at index {min_index} or above")))
+        Err(CallError::NotFound(format!(
+            "this replica has no snapshot at index {min_index} or above"
+        )))
     }
     /// Of the leader: changes the membership and returns the index at which the change was applied.
     /// Removing a replica can take long, because its artifacts are copied first.

@@ -16,11 +16,13 @@ use raftgrid_fragments::medium::{Medium, MediumFile, SystemMedium};
 use raftgrid_fragments::{FragmentReader, FragmentStore, RecycleLimits};
 use raftgrid_os::clock::ManualClock;
 use raftgrid_proto::v1::{
-    ArtifactRow, ArtifactState, Command, Command_oneof_kind, CommandBatch, CommandReply, ForwardRequest,
-    ForwardResponse,
+    ArtifactRow, ArtifactState, Command, Command_oneof_kind, CommandBatch, CommandReply,
+    ForwardRequest, ForwardResponse,
 };
 use raftgrid_raft_driver::testing::MemoryDisk;
-use raftgrid_raft_driver::{Config, Message, Observer, PeerVersions, RaftHandle, Status, SteppedRunner, Transport};
+use raftgrid_raft_driver::{
+    Config, Message, Observer, PeerVersions, RaftHandle, Status, SteppedRunner, Transport,
+};
 use raftgrid_state_machine::{Change, MemRows, Rows, Table, apply, encode_batch, keys};
 use raftgrid_telemetry::Registry;
 
@@ -45,7 +47,8 @@ pub(crate) fn sample(rng: &mut SplitMix64, list: &[u64], count: usize) -> Vec<u6
 }
 
 /// Reuses files of any size.
-pub(crate) const RECYCLE_ALL: RecycleLimits = RecycleLimits { file_bytes_min: 1, bytes_max: 1 << 20 };
+pub(crate) const RECYCLE_ALL: RecycleLimits =
+    RecycleLimits { file_bytes_min: 1, bytes_max: 1 << 20 };
 
 /// The system's files without fsync, so that thousands of cases run fast.
 #[derive(Debug)]
@@ -156,8 +159,12 @@ impl Peers for TestNetwork {
         number: u64,
         data: &mut dyn FragmentSource,
     ) -> Result<[u8; 32], CallError> {
-        let announced =
-            AnnouncedFragment { artifact_id, number, total_bytes: data.total_bytes(), digest: data.digest() };
+        let announced = AnnouncedFragment {
+            artifact_id,
+            number,
+            total_bytes: data.total_bytes(),
+            digest: data.digest(),
+        };
         let artifacts = self.artifacts_of(node)?;
         let mut incoming = Box::new(IncomingFragment::begin(&artifacts, announced)?);
         each_piece(|at, piece| data.read_at(at, piece), &mut |piece| incoming.write(piece))?;
@@ -179,10 +186,17 @@ impl Peers for TestNetwork {
     }
 
     fn propose(&self, node: u64, _: CommandBatch, _: Duration, done: Callback<Vec<CommandReply>>) {
-        done(Err(CallError::Unavailable(format!("replica {node} accepts no commands in this test"))));
+        done(Err(CallError::Unavailable(format!(
+            "replica {node} accepts no commands in this test"
+        ))));
     }
 
-    fn forward(&self, node: u64, _: ForwardRequest, _: Duration) -> Result<ForwardResponse, CallError> {
+    fn forward(
+        &self,
+        node: u64,
+        _: ForwardRequest,
+        _: Duration,
+    ) -> Result<ForwardResponse, CallError> {
         Err(CallError::Unavailable(format!("replica {node} accepts no calls in this test")))
     }
 }
@@ -191,7 +205,8 @@ fn each_piece(
     mut read_at: impl FnMut(u64, &mut [u8]) -> Result<usize, CallError>,
     sink: &mut dyn FnMut(&[u8]) -> Result<(), CallError>,
 ) -> Result<(), CallError> {
-    let (mut at, mut piece) = (0, vec![0; PIECE_BYTES]);
+    let mut at = 0;
+    let mut piece = vec![0; PIECE_BYTES];
     loop {
         let got = read_at(at, &mut piece)?;
         if got == 0 {
@@ -222,7 +237,11 @@ fn handle(node: u64, voters: &[u64]) -> RaftHandle {
     SteppedRunner::start(&Config::new(node), log, machine, NoGroup, NoGroup, &logger()).unwrap().0
 }
 
-pub(crate) fn proposals(handle: &RaftHandle, peers: Arc<dyn Peers>, clock: Arc<ManualClock>) -> Arc<Proposals> {
+pub(crate) fn proposals(
+    handle: &RaftHandle,
+    peers: Arc<dyn Peers>,
+    clock: Arc<ManualClock>,
+) -> Arc<Proposals> {
     let versions = PeerVersions::new(|| ());
     versions.set_current(1);
     Arc::new(Proposals {
@@ -303,16 +322,32 @@ pub(crate) struct TestFixture {
 impl TestFixture {
     pub(crate) fn new(count: u64) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let (rows, clock, network) =
-            (Arc::<TestRows>::default(), Arc::<ManualClock>::default(), Arc::<TestNetwork>::default());
+        let rows = Arc::<TestRows>::default();
+        let clock = Arc::<ManualClock>::default();
+        let network = Arc::<TestNetwork>::default();
         let voters: Vec<u64> = (1..=count).collect();
         let node = |node: u64| {
-            let files =
-                FragmentStore::open_on(Arc::new(Unsynced), &folder.path().join(node.to_string()), RECYCLE_ALL).unwrap();
-            (node, artifacts(node, files, &handle(node, &voters), rows.clone(), network.clone(), clock.clone()))
+            let files = FragmentStore::open_on(
+                Arc::new(Unsynced),
+                &folder.path().join(node.to_string()),
+                RECYCLE_ALL,
+            )
+            .unwrap();
+            (
+                node,
+                artifacts(
+                    node,
+                    files,
+                    &handle(node, &voters),
+                    rows.clone(),
+                    network.clone(),
+                    clock.clone(),
+                ),
+            )
         };
         let nodes: BTreeMap<u64, Arc<Artifacts>> = voters.iter().map(|it| node(*it)).collect();
-        *network.replicas.lock() = nodes.iter().map(|(node, it)| (*node, Arc::downgrade(it))).collect();
+        *network.replicas.lock() =
+            nodes.iter().map(|(node, it)| (*node, Arc::downgrade(it))).collect();
         Self { nodes, rows, clock, network, folder }
     }
 
@@ -322,7 +357,13 @@ impl TestFixture {
     }
 
     /// Commits an artifact. The i-th of `holders` stores fragment i.
-    pub(crate) fn store(&self, artifact_id: u64, coding: Coding, bytes: Vec<u8>, holders: &[u64]) -> StoredArtifact {
+    pub(crate) fn store(
+        &self,
+        artifact_id: u64,
+        coding: Coding,
+        bytes: Vec<u8>,
+        holders: &[u64],
+    ) -> StoredArtifact {
         let layout = Layout::new(coding, bytes.len() as u64);
         let whole = self.whole(&bytes);
         let mut row = ArtifactRow::new();
@@ -349,7 +390,10 @@ impl TestFixture {
         // The fragments arrive while the artifact is committed.
         self.rows.put(&row);
         for (node, writer) in writers {
-            self.nodes[node].files.keep(writer, artifact_id, file_of(&row, *node).unwrap()).unwrap();
+            self.nodes[node]
+                .files
+                .keep(writer, artifact_id, file_of(&row, *node).unwrap())
+                .unwrap();
         }
         let file = |node: &u64| (*node, std::fs::read(self.path(&row, *node)).unwrap());
         StoredArtifact { files: holders.iter().map(file).collect(), row, bytes }
@@ -396,7 +440,11 @@ fn files_below(folder: &Path, found: &mut BTreeMap<PathBuf, Vec<u8>>) {
 /// Returns the number of the file that a node stores.
 pub(crate) fn file_of(row: &ArtifactRow, node: u64) -> Option<u64> {
     let receipt = row.receipts.iter().find(|receipt| receipt.node_id == node)?;
-    Some(ArtifactFiles::from_row(row).number(if row.code_id == 0 { COPY } else { receipt.fragment }))
+    Some(ArtifactFiles::from_row(row).number(if row.code_id == 0 {
+        COPY
+    } else {
+        receipt.fragment
+    }))
 }
 
 /// Returns all fragments of these bytes.
@@ -408,10 +456,16 @@ pub(crate) fn fragments(bytes: &[u8], coding: Coding) -> Vec<Vec<u8>> {
     let mut encoder = raftgrid_fragments::coding::Encoder::new(coding).unwrap();
     let mut input = bytes;
     while let Some(stripe) = encoder.next_stripe(&mut input) {
-        stripe.shards().zip(&mut all).for_each(|(shard, fragment)| fragment.extend_from_slice(shard));
+        stripe
+            .shards()
+            .zip(&mut all)
+            .for_each(|(shard, fragment)| fragment.extend_from_slice(shard));
     }
     if let Some(stripe) = encoder.finish() {
-        stripe.shards().zip(&mut all).for_each(|(shard, fragment)| fragment.extend_from_slice(shard));
+        stripe
+            .shards()
+            .zip(&mut all)
+            .for_each(|(shard, fragment)| fragment.extend_from_slice(shard));
     }
     all
 }
@@ -440,7 +494,8 @@ pub(crate) fn random_bytes(rng: &mut SplitMix64) -> Vec<u8> {
 
 /// Reads an artifact at this replica.
 pub(crate) fn read_by(artifacts: &Arc<Artifacts>, row: &ArtifactRow) -> Result<Vec<u8>, CallError> {
-    let mut download = crate::artifacts::repairing_reader::RepairingReader::new(artifacts.clone(), row.clone())?;
+    let mut download =
+        crate::artifacts::repairing_reader::RepairingReader::new(artifacts.clone(), row.clone())?;
     let mut read = Vec::new();
     each_piece(|at, piece| download.read_at(at, piece), &mut |piece| {
         read.extend_from_slice(piece);

@@ -134,7 +134,10 @@ mod tests {
         let mut ids = Vec::new();
         for (delay_ms, name) in [(20, 'c'), (10, 'a'), (10, 'b'), (10, 'x')] {
             let sender = sender.clone();
-            ids.push(timer.after(Duration::from_millis(delay_ms), Box::new(move || sender.send(name).unwrap())));
+            ids.push(timer.after(
+                Duration::from_millis(delay_ms),
+                Box::new(move || sender.send(name).unwrap()),
+            ));
         }
         timer.cancel(ids[3]);
         timer.run_due();

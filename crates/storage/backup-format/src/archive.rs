@@ -24,7 +24,8 @@ pub fn pack(folder: &Path, path: &Path, recipients: &[Recipient]) -> io::Result<
         return write_tar(folder, file);
     }
     let recipients = recipients.iter().map(|key| key as &dyn age::Recipient);
-    let encryptor = Encryptor::with_recipients(recipients).map_err(|error| io::Error::other(error.to_string()))?;
+    let encryptor = Encryptor::with_recipients(recipients)
+        .map_err(|error| io::Error::other(error.to_string()))?;
     write_tar(folder, encryptor.wrap_output(file)?)?.finish()
 }
 
@@ -63,7 +64,9 @@ pub fn open(backup: &Path, identities: &[Box<dyn Identity>], parent: &Path) -> R
         .tempdir_in(parent)
         .map_err(|error| BackupError::write(parent, &error))?;
     // tar stops at its end mark, but age notices a missing end only when it reads that far.
-    match unpack(&mut archive, folder.path()).and_then(|()| io::copy(&mut archive.into_inner(), &mut io::sink())) {
+    match unpack(&mut archive, folder.path())
+        .and_then(|()| io::copy(&mut archive.into_inner(), &mut io::sink()))
+    {
         Ok(_) => Ok(Opened::Unpacked(folder)),
         Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
             Err(BackupError::write(parent, &io::Error::from(error.kind())))
@@ -96,27 +99,37 @@ fn unpack(archive: &mut tar::Archive<impl Read>, folder: &Path) -> io::Result<()
 fn plain_text(backup: &Path, identities: &[Box<dyn Identity>]) -> Result<Box<dyn Read>> {
     let name = backup.display();
     let unreadable = |error: io::Error| {
-        BackupError::new(format!("failed to read the backup {name}: {error}"), "the path of a backup")
+        BackupError::new(
+            format!("failed to read the backup {name}: {error}"),
+            "the path of a backup",
+        )
     };
     let mut file = BufReader::new(File::open(backup).map_err(unreadable)?);
     if !file.fill_buf().map_err(unreadable)?.starts_with(AGE_MAGIC) {
         return Ok(Box::new(file));
     }
     if identities.is_empty() {
-        return Err(BackupError::new(format!("{name} is encrypted"), "--identity FILE, with its private key"));
+        return Err(BackupError::new(
+            format!("{name} is encrypted"),
+            "--identity FILE, with its private key",
+        ));
     }
     let keys = identities.iter().map(|key| &**key as &dyn Identity);
     match Decryptor::new_buffered(file).and_then(|decryptor| decryptor.decrypt(keys)) {
         Ok(decrypted) => Ok(Box::new(decrypted)),
-        Err(DecryptError::NoMatchingKeys) => {
-            Err(BackupError::new(format!("{name} is encrypted for another key"), "another --identity"))
-        }
+        Err(DecryptError::NoMatchingKeys) => Err(BackupError::new(
+            format!("{name} is encrypted for another key"),
+            "another --identity",
+        )),
         Err(_) => Err(corrupt(backup, "its age header is invalid")),
     }
 }
 
 fn corrupt(backup: &Path, cause: &str) -> BackupError {
-    BackupError::new(format!("{} is truncated or corrupt: {cause}", backup.display()), "another backup")
+    BackupError::new(
+        format!("{} is truncated or corrupt: {cause}", backup.display()),
+        "another backup",
+    )
 }
 
 /// tar hides the cause behind the name of an entry, and may quote corrupt bytes.
@@ -132,13 +145,16 @@ mod tests {
     #[test]
     fn the_times_of_entries_are_ignored() {
         let folder = tempfile::tempdir().expect("a folder");
-        let (mut tar, mut header) = (tar::Builder::new(Vec::new()), tar::Header::new_gnu());
+        let mut tar = tar::Builder::new(Vec::new());
+        let mut header = tar::Header::new_gnu();
         header.set_mode(0o600);
         header.set_size(2);
         header.set_mtime(1 << 63);
         tar.append_data(&mut header, MANIFEST, &b"{}"[..]).expect("in memory");
-        std::fs::write(folder.path().join("b.tar"), tar.into_inner().expect("in memory")).expect("writable");
-        let opened = open(&folder.path().join("b.tar"), &[], folder.path()).expect("it is a valid tar file");
+        std::fs::write(folder.path().join("b.tar"), tar.into_inner().expect("in memory"))
+            .expect("writable");
+        let opened =
+            open(&folder.path().join("b.tar"), &[], folder.path()).expect("it is a valid tar file");
         assert_eq!(std::fs::read(opened.folder().join(MANIFEST)).expect("it was unpacked"), b"{}");
     }
 
@@ -146,12 +162,16 @@ mod tests {
     fn a_file_with_a_link_is_refused() {
         let folder = tempfile::tempdir().expect("a folder");
         for kind in [tar::EntryType::Symlink, tar::EntryType::Link] {
-            let (mut tar, mut header) = (tar::Builder::new(Vec::new()), tar::Header::new_gnu());
+            let mut tar = tar::Builder::new(Vec::new());
+            let mut header = tar::Header::new_gnu();
             header.set_entry_type(kind);
             header.set_size(0);
             tar.append_link(&mut header, MANIFEST, "/dev/zero").expect("in memory");
-            std::fs::write(folder.path().join("b.tar"), tar.into_inner().expect("in memory")).expect("writable");
-            let refusal = open(&folder.path().join("b.tar"), &[], folder.path()).err().expect("it has a link");
+            std::fs::write(folder.path().join("b.tar"), tar.into_inner().expect("in memory"))
+                .expect("writable");
+            let refusal = open(&folder.path().join("b.tar"), &[], folder.path())
+                .err()
+                .expect("it has a link");
             assert!(refusal.cause.contains("neither a file nor a folder"), "{refusal}");
         }
     }

@@ -72,17 +72,28 @@ impl Manifest {
     pub fn read(folder: &Path) -> Result<Self> {
         let path = folder.join(MANIFEST);
         let text = std::fs::read(&path).map_err(|error| {
-            let cause = format!("{} is not a complete backup: failed to read {MANIFEST}: {error}", folder.display());
+            let cause = format!(
+                "{} is not a complete backup: failed to read {MANIFEST}: {error}",
+                folder.display()
+            );
             BackupError::new(cause, "a directory or file that gridctl cluster backup made")
         })?;
         let unknown = |cause: String| {
-            BackupError::new(format!("{}: {cause}", path.display()), "a newer gridctl, or another backup")
+            BackupError::new(
+                format!("{}: {cause}", path.display()),
+                "a newer gridctl, or another backup",
+            )
         };
-        let manifest: Self = serde_json::from_slice(&text).map_err(|error| unknown(error.to_string()))?;
+        let manifest: Self =
+            serde_json::from_slice(&text).map_err(|error| unknown(error.to_string()))?;
         if manifest.format != FORMAT {
             return Err(unknown(format!("this gridctl doesn't know format {}", manifest.format)));
         }
-        match manifest.state.iter().find(|file| Path::new(&file.name).file_name() != Some(file.name.as_ref())) {
+        match manifest
+            .state
+            .iter()
+            .find(|file| Path::new(&file.name).file_name() != Some(file.name.as_ref()))
+        {
             Some(file) => Err(unknown(format!("{:?} is not a plain file name", file.name))),
             None => Ok(manifest),
         }
@@ -90,17 +101,29 @@ impl Manifest {
 
     /// Returns the size of all files, as the manifest states it.
     pub fn total_bytes(&self) -> u64 {
-        let sizes = self.state.iter().map(|file| file.bytes).chain(self.artifacts.iter().map(|kept| kept.bytes));
+        let sizes = self
+            .state
+            .iter()
+            .map(|file| file.bytes)
+            .chain(self.artifacts.iter().map(|kept| kept.bytes));
         sizes.fold(0, u64::saturating_add)
     }
 
     /// Compares every file with its SHA-256. Calls `each` with the size of each file.
     pub fn verify(&self, folder: &Path, each: &mut dyn FnMut(u64)) -> Result<()> {
-        let state = self.state.iter().map(|file| (folder.join(STATE).join(&file.name), file.bytes, &file.sha256));
-        let kept = self.artifacts.iter().map(|it| (artifact(folder, it.artifact), it.bytes, &it.sha256));
+        let state = self
+            .state
+            .iter()
+            .map(|file| (folder.join(STATE).join(&file.name), file.bytes, &file.sha256));
+        let kept =
+            self.artifacts.iter().map(|it| (artifact(folder, it.artifact), it.bytes, &it.sha256));
         for (path, bytes, sha256) in state.chain(kept) {
-            let failed =
-                |error| BackupError::new(format!("failed to read {}: {error}", path.display()), "another backup");
+            let failed = |error| {
+                BackupError::new(
+                    format!("failed to read {}: {error}", path.display()),
+                    "another backup",
+                )
+            };
             if !has_content(&path, bytes, sha256).map_err(failed)? {
                 let cause = format!("{} is corrupt: it differs from {MANIFEST}", path.display());
                 return Err(BackupError::new(cause, "another backup"));
@@ -132,9 +155,15 @@ mod tests {
     use super::*;
 
     fn written(folder: &Path, names: &[&str]) -> Result<Manifest> {
-        let file = |name: &&str| StateFile { name: (*name).to_owned(), bytes: u64::MAX, sha256: String::new() };
-        let manifest = Manifest { state: names.iter().map(file).collect(), ..Manifest::made_now(0) };
-        std::fs::write(folder.join(MANIFEST), serde_json::to_vec(&manifest).expect("plain data")).expect("writable");
+        let file = |name: &&str| StateFile {
+            name: (*name).to_owned(),
+            bytes: u64::MAX,
+            sha256: String::new(),
+        };
+        let manifest =
+            Manifest { state: names.iter().map(file).collect(), ..Manifest::made_now(0) };
+        std::fs::write(folder.join(MANIFEST), serde_json::to_vec(&manifest).expect("plain data"))
+            .expect("writable");
         Manifest::read(folder)
     }
 
@@ -142,7 +171,9 @@ mod tests {
     fn a_manifest_cannot_name_a_file_outside_its_backup() {
         let folder = tempfile::tempdir().expect("a folder");
         for name in ["/dev/zero", "../x", "..", "a/b", "a/", ""] {
-            assert!(written(folder.path(), &[name]).expect_err(name).cause.contains("plain file name"));
+            assert!(
+                written(folder.path(), &[name]).expect_err(name).cause.contains("plain file name")
+            );
         }
     }
 
@@ -153,6 +184,12 @@ mod tests {
         std::os::unix::fs::symlink("/dev/zero", folder.path().join("state/a")).expect("writable");
         let manifest = written(folder.path(), &["a", "b"]).expect("it is well-formed");
         assert_eq!(manifest.total_bytes(), u64::MAX);
-        assert!(manifest.verify(folder.path(), &mut |_| ()).expect_err("a device").cause.contains("is corrupt"));
+        assert!(
+            manifest
+                .verify(folder.path(), &mut |_| ())
+                .expect_err("a device")
+                .cause
+                .contains("is corrupt")
+        );
     }
 }

@@ -31,7 +31,12 @@ fn speed(bytes: usize, mut turn: impl FnMut()) -> String {
     };
     let mut found: Vec<f64> = (0..TURNS).map(timed).collect();
     found.sort_by(f64::total_cmp);
-    format!("{:.2} ({:.2}–{:.2})", found[TURNS / 2], found[TURNS / 10], found[TURNS - 1 - TURNS / 10])
+    format!(
+        "{:.2} ({:.2}–{:.2})",
+        found[TURNS / 2],
+        found[TURNS / 10],
+        found[TURNS - 1 - TURNS / 10]
+    )
 }
 
 fn encode(coding: Coding, artifact: &[u8], mut sink: impl FnMut(usize, &[u8])) {
@@ -47,11 +52,17 @@ fn encode(coding: Coding, artifact: &[u8], mut sink: impl FnMut(usize, &[u8])) {
 }
 
 /// Calls `stripe` for all stripes with the shards of `sources`.
-fn stripes(layout: Layout, fragments: &[Vec<u8>], sources: &[usize], mut stripe: impl FnMut(u64, &[&[u8]])) {
+fn stripes(
+    layout: Layout,
+    fragments: &[Vec<u8>],
+    sources: &[usize],
+    mut stripe: impl FnMut(u64, &[&[u8]]),
+) {
     for number in 0..layout.stripes() {
         let range = layout.shard_range(number).expect("it exists");
         let range = range.start as usize..range.end as usize;
-        let shards: Vec<&[u8]> = sources.iter().map(|source| &fragments[*source][range.clone()]).collect();
+        let shards: Vec<&[u8]> =
+            sources.iter().map(|source| &fragments[*source][range.clone()]).collect();
         stripe(number, &shards);
     }
 }
@@ -91,8 +102,11 @@ fn code(k: usize, m: usize, artifact: &[u8]) {
             });
         })
     };
-    let (data, parity) = (rebuilding(0), rebuilding(k + m - 1));
-    println!("| {k} | {m} | {encoding} | {appending} | {one_lost} | {all_lost} | {data} | {parity} |");
+    let data = rebuilding(0);
+    let parity = rebuilding(k + m - 1);
+    println!(
+        "| {k} | {m} | {encoding} | {appending} | {one_lost} | {all_lost} | {data} | {parity} |"
+    );
 }
 
 /// Measures the library's encoder, and its decoder with one lost data shard, for shards of `unit`
@@ -103,7 +117,9 @@ fn library(k: usize, m: usize, unit: usize, artifact: &[u8]) {
     let mut encoder = HighRateEncoder::new(k, m, unit, DefaultEngine::new(), None).expect(known);
     let encoding = speed(whole, || {
         for stripe in artifact[..whole].chunks_exact(k * unit) {
-            stripe.chunks_exact(unit).for_each(|shard| encoder.add_original_shard(shard).expect(known));
+            stripe
+                .chunks_exact(unit)
+                .for_each(|shard| encoder.add_original_shard(shard).expect(known));
             black_box(encoder.encode().expect(known).recovery(0));
         }
     });
@@ -114,7 +130,9 @@ fn library(k: usize, m: usize, unit: usize, artifact: &[u8]) {
         for stripe in artifact[..part].chunks_exact(k * unit) {
             let mut shards = stripe.chunks_exact(unit);
             decoder.add_recovery_shard(0, shards.next().expect(known)).expect(known);
-            shards.enumerate().for_each(|(at, shard)| decoder.add_original_shard(at + 1, shard).expect(known));
+            shards
+                .enumerate()
+                .for_each(|(at, shard)| decoder.add_original_shard(at + 1, shard).expect(known));
             black_box(decoder.decode().expect(known).restored_original(0));
         }
     });
@@ -122,7 +140,8 @@ fn library(k: usize, m: usize, unit: usize, artifact: &[u8]) {
 }
 
 fn main() {
-    let artifact: Vec<u8> = (0..ARTIFACT_BYTES as u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
+    let artifact: Vec<u8> =
+        (0..ARTIFACT_BYTES as u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
     let start = cpu_seconds();
     let encoder = Encoder::new(Coding::new(2, 1).expect("it exists"));
     println!("first encoder of the process: {:.1} ms", (cpu_seconds() - start) * 1e3);
@@ -138,7 +157,10 @@ fn main() {
         black_box(&mut copy);
     });
     println!("memcpy: {copying} GB/s\n");
-    println!("| k | m | encode | and append | decode, 1 lost | decode, m lost | rebuild data | rebuild parity |");
+    println!(
+        "| k | m | encode | and append | decode, 1 lost | decode, m lost | rebuild data | \
+         rebuild parity |"
+    );
     println!("|---|---|---|---|---|---|---|---|");
     for (k, m) in [(2, 1), (3, 1), (2, 2), (3, 2), (4, 3), (5, 3)] {
         code(k, m, &artifact);

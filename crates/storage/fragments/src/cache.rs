@@ -48,10 +48,19 @@ impl Entries {
 
 impl Cache {
     /// Creates the folder, or deletes its contents.
-    pub(crate) fn open(medium: &dyn Medium, folder: &Path, recycled: RecycledFiles) -> Result<Self, FragmentError> {
+    pub(crate) fn open(
+        medium: &dyn Medium,
+        folder: &Path,
+        recycled: RecycledFiles,
+    ) -> Result<Self, FragmentError> {
         clear(medium, folder)?;
         medium.create_dir_all(folder).map_err(io("create", folder))?;
-        Ok(Self { folder: folder.to_owned(), entries: Arc::default(), bytes_max: CACHE_BYTES_MAX, recycled })
+        Ok(Self {
+            folder: folder.to_owned(),
+            entries: Arc::default(),
+            bytes_max: CACHE_BYTES_MAX,
+            recycled,
+        })
     }
 
     /// Opens a cached artifact. Verifies its footer now and each block when it is read.
@@ -75,7 +84,11 @@ impl Cache {
 
     /// Like `keep`, for a derived artifact. Computing it again could take many steps, so the size
     /// of other files doesn't push it out.
-    pub fn keep_derived(&self, written: FragmentWriter, artifact_id: u64) -> Result<(), FragmentError> {
+    pub fn keep_derived(
+        &self,
+        written: FragmentWriter,
+        artifact_id: u64,
+    ) -> Result<(), FragmentError> {
         let mut entries = self.entries.lock();
         entries.derived.push(artifact_id);
         let excess = entries.derived.len().saturating_sub(CACHED_DERIVED_MIN);
@@ -109,11 +122,21 @@ impl Cache {
 
     fn shrink(&self, entries: &mut Entries, except: Option<u64>) {
         let counted = |entries: &Entries| -> u64 {
-            entries.files.iter().filter(|(id, _)| !entries.derived.contains(id)).map(|(_, (bytes, _))| bytes).sum()
+            entries
+                .files
+                .iter()
+                .filter(|(id, _)| !entries.derived.contains(id))
+                .map(|(_, (bytes, _))| bytes)
+                .sum()
         };
         while counted(entries) > self.bytes_max {
-            let others = entries.files.iter().filter(|(id, _)| Some(**id) != except && !entries.derived.contains(id));
-            let Some(oldest) = others.min_by_key(|(_, (_, uses))| *uses).map(|(id, _)| *id) else { return };
+            let others = entries
+                .files
+                .iter()
+                .filter(|(id, _)| Some(**id) != except && !entries.derived.contains(id));
+            let Some(oldest) = others.min_by_key(|(_, (_, uses))| *uses).map(|(id, _)| *id) else {
+                return;
+            };
             self.drop_file(entries, oldest);
         }
     }
@@ -151,13 +174,17 @@ mod tests {
         for id in [1, 2] {
             cache.keep(written(&store, 100), id).unwrap();
         }
-        let (one, two) = (cache.get(1), cache.get(2).unwrap());
+        let one = cache.get(1);
+        let two = cache.get(2).unwrap();
         assert!(one.is_some() && cache.get(1).is_some());
         cache.keep(written(&store, 100), 3).unwrap();
         assert!(cache.get(2).is_none(), "1 was asked for after it");
         assert_eq!((two.read_all().unwrap().len(), cache.bytes()), (100, 200));
         cache.keep(written(&store, 1_000), 4).unwrap();
-        assert!(cache.get(1).is_none() && cache.get(3).is_none() && cache.get(4).is_some(), "kept alone");
+        assert!(
+            cache.get(1).is_none() && cache.get(3).is_none() && cache.get(4).is_some(),
+            "kept alone"
+        );
     }
 
     #[test]
@@ -168,7 +195,9 @@ mod tests {
         cache.keep_derived(written(&store, 300), 1).unwrap();
         cache.keep(written(&store, 300), 2).unwrap();
         assert!(cache.get(1).is_some());
-        (3..).take(CACHED_DERIVED_MIN).for_each(|id| cache.keep_derived(written(&store, 300), id).unwrap());
+        (3..)
+            .take(CACHED_DERIVED_MIN)
+            .for_each(|id| cache.keep_derived(written(&store, 300), id).unwrap());
         assert!(cache.get(1).is_none() && cache.get(3).is_some());
     }
 

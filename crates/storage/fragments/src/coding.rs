@@ -75,7 +75,8 @@ pub enum CodingError {
     },
     /// The shard is incomplete or belongs to another artifact.
     #[error(
-        "failed to decode: the shard of fragment {fragment} in stripe {stripe} has {found} bytes instead of {expected}"
+        "failed to decode: the shard of fragment {fragment} in stripe {stripe} has {found} \
+         bytes instead of {expected}"
     )]
     ShardLength { fragment: usize, stripe: u64, expected: usize, found: usize },
     /// Stripes are numbered from 0.
@@ -113,7 +114,8 @@ impl Coding {
     /// Returns the code with `k` data and `m` parity fragments. Encoding without parity is refused,
     /// because it would be less safe than a single copy.
     pub fn new(k: usize, m: usize) -> Result<Self, CodingError> {
-        let coded = (2..=DATA_FRAGMENTS_MAX).contains(&k) && (1..=PARITY_FRAGMENTS_MAX).contains(&m);
+        let coded =
+            (2..=DATA_FRAGMENTS_MAX).contains(&k) && (1..=PARITY_FRAGMENTS_MAX).contains(&m);
         if k == 1 || coded { Ok(Self { k, m }) } else { Err(CodingError::Unsupported { k, m }) }
     }
 

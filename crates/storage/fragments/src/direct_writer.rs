@@ -45,7 +45,9 @@ impl DirectWriter {
             if self.piece.len() == DIRECT_PIECE_BYTES {
                 let piece = &self.memory[self.piece.clone()];
                 match self.file.write_all_at(piece, self.offset) {
-                    Err(error) if error.kind() == ErrorKind::InvalidInput => cached.write_all_at(piece, self.offset)?,
+                    Err(error) if error.kind() == ErrorKind::InvalidInput => {
+                        cached.write_all_at(piece, self.offset)?
+                    }
                     written => written?,
                 }
                 self.offset += DIRECT_PIECE_BYTES as u64;
@@ -95,7 +97,8 @@ mod tests {
 
     /// Appends two pieces and a quarter. Returns the direct writes and the others.
     fn writes(error: Option<ErrorKind>) -> Result<[Vec<(u64, usize)>; 2]> {
-        let (direct, cached) = (Arc::new(Recorder { error, ..Recorder::default() }), Recorder::default());
+        let direct = Arc::new(Recorder { error, ..Recorder::default() });
+        let cached = Recorder::default();
         let mut writer = DirectWriter::new(direct.clone()).expect("there is memory");
         (0..3).try_for_each(|_| writer.append(&vec![7; DIRECT_PIECE_BYTES * 3 / 4], &cached))?;
         writer.finish(&cached)?;
@@ -109,7 +112,10 @@ mod tests {
         let all = [(0, PIECE), (PIECE as u64, PIECE), (2 * PIECE as u64, PIECE / 4)];
         assert_eq!(writes(None).unwrap(), [&all[..2], &all[2..]]);
         assert_eq!(writes(Some(ErrorKind::InvalidInput)).unwrap()[1], all);
-        assert_eq!(writes(Some(ErrorKind::StorageFull)).unwrap_err().kind(), ErrorKind::StorageFull);
+        assert_eq!(
+            writes(Some(ErrorKind::StorageFull)).unwrap_err().kind(),
+            ErrorKind::StorageFull
+        );
     }
 
     #[test]

@@ -74,7 +74,11 @@ impl Footer {
     /// Reads the size of the data from the last bytes of a file. `tail` must have at least
     /// `FIXED_BYTES`.
     pub fn total_bytes_of(tail: &[u8]) -> Result<u64, FooterError> {
-        let fixed = tail.len().checked_sub(TAIL_BYTES).and_then(|start| tail.get(start..)).ok_or(FooterError)?;
+        let fixed = tail
+            .len()
+            .checked_sub(TAIL_BYTES)
+            .and_then(|start| tail.get(start..))
+            .ok_or(FooterError)?;
         if fixed[44..] != MAGIC {
             return Err(FooterError);
         }
@@ -94,7 +98,10 @@ impl Footer {
         }
         let table = &body[..body.len() - 40];
         let digest = body[body.len() - 32..].try_into().map_err(|_| FooterError)?;
-        let blocks = table.chunks_exact(4).map(|crc| u32::from_le_bytes([crc[0], crc[1], crc[2], crc[3]])).collect();
+        let blocks = table
+            .chunks_exact(4)
+            .map(|crc| u32::from_le_bytes([crc[0], crc[1], crc[2], crc[3]]))
+            .collect();
         Ok(Self { total_bytes, digest, blocks })
     }
 }
@@ -109,7 +116,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_footer_reads_back_and_any_flipped_bit_is_noticed(total in 0u64..1_000_000, digest: [u8; 32], flip: proptest::sample::Index, bit in 0u8..8) {
+        fn a_footer_reads_back_and_any_flipped_bit_is_noticed(
+            total in 0u64..1_000_000,
+            digest: [u8; 32],
+            flip: proptest::sample::Index,
+            bit in 0u8..8,
+        ) {
             let blocks = (0..block_count(total)).map(|block| block as u32 * 7).collect();
             let footer = Footer { total_bytes: total, digest, blocks };
             let mut bytes = footer.encode();

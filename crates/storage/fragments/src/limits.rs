@@ -4,7 +4,8 @@
 pub const BLOCK_BYTES: usize = raftgrid_proto::erasure_code::UNIT_BYTES;
 /// Bytes of decoded artifacts that a replica caches. A larger artifact is cached alone.
 pub const CACHE_BYTES_MAX: u64 = 4 * 1024 * 1024 * 1024;
-/// Derived artifacts that stay in the cache whatever their size: a model and a state for eight jobs.
+/// Derived artifacts that stay in the cache whatever their size: a model and a state for eight
+/// jobs.
 pub const CACHED_DERIVED_MIN: usize = 16;
 /// Deleted files of at least this many bytes are kept, to be overwritten by new ones.
 pub const RECYCLED_FILE_BYTES_MIN: u64 = 1024 * 1024;

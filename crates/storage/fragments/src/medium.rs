@@ -78,7 +78,12 @@ impl Medium for SystemMedium {
     }
 
     fn open_direct(&self, path: &Path) -> Option<Arc<dyn MediumFile>> {
-        let file = rustix::fs::open(path, OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty()).ok()?;
+        let file = rustix::fs::open(
+            path,
+            OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC,
+            Mode::empty(),
+        )
+        .ok()?;
         Some(Arc::new(File::from(file)))
     }
 

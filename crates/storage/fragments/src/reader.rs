@@ -57,7 +57,12 @@ pub struct FragmentReader {
 
 impl FragmentReader {
     /// Opens a finished file that belongs to no artifact yet.
-    pub(crate) fn unnamed(path: PathBuf, file: Arc<dyn MediumFile>, footer: Footer, open: OpenToken) -> Self {
+    pub(crate) fn unnamed(
+        path: PathBuf,
+        file: Arc<dyn MediumFile>,
+        footer: Footer,
+        open: OpenToken,
+    ) -> Self {
         Self { path, file, artifact_id: 0, fragment: 0, footer, _open: open }
     }
 
@@ -86,7 +91,10 @@ impl FragmentReader {
             let number = at / BLOCK_BYTES as u64;
             let start = number * BLOCK_BYTES as u64;
             // Read a block directly into `buffer` if all of it is wanted.
-            if at == start && (wanted - done) as u64 >= (self.footer.total_bytes - start).min(BLOCK_BYTES as u64) {
+            if at == start
+                && (wanted - done) as u64
+                    >= (self.footer.total_bytes - start).min(BLOCK_BYTES as u64)
+            {
                 done += self.block(number, &mut buffer[done..])?.len();
                 continue;
             }
@@ -114,14 +122,22 @@ impl FragmentReader {
         Ok(data)
     }
 
-    fn block<'buffer>(&self, number: u64, buffer: &'buffer mut [u8]) -> Result<&'buffer [u8], FragmentError> {
+    fn block<'buffer>(
+        &self,
+        number: u64,
+        buffer: &'buffer mut [u8],
+    ) -> Result<&'buffer [u8], FragmentError> {
         let start = number * BLOCK_BYTES as u64;
         let length = (self.footer.total_bytes - start).min(BLOCK_BYTES as u64);
         let data = &mut buffer[..usize::try_from(length).unwrap_or(BLOCK_BYTES)];
         self.file.read_exact_at(data, start).map_err(io("read", &self.path))?;
-        let expected = usize::try_from(number).ok().and_then(|number| self.footer.blocks.get(number));
+        let expected =
+            usize::try_from(number).ok().and_then(|number| self.footer.blocks.get(number));
         if expected != Some(&crc32c::crc32c(data)) {
-            return Err(FragmentError::Corrupt { artifact_id: self.artifact_id, fragment: self.fragment });
+            return Err(FragmentError::Corrupt {
+                artifact_id: self.artifact_id,
+                fragment: self.fragment,
+            });
         }
         Ok(data)
     }

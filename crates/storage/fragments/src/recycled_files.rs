@@ -103,14 +103,21 @@ impl State {
 
 impl RecycledFiles {
     /// Creates the folder, or deletes its contents.
-    pub(crate) fn open(medium: Arc<dyn Medium>, folder: &Path, limits: RecycleLimits) -> Result<Self, FragmentError> {
+    pub(crate) fn open(
+        medium: Arc<dyn Medium>,
+        folder: &Path,
+        limits: RecycleLimits,
+    ) -> Result<Self, FragmentError> {
         clear(medium.as_ref(), folder)?;
         medium.create_dir_all(folder).map_err(io("create", folder))?;
         Ok(Self { medium, folder: folder.to_owned(), limits, state: Arc::default() })
     }
 
     /// Opens a file for reading.
-    pub(crate) fn open_file(&self, path: &Path) -> std::io::Result<(Arc<dyn MediumFile>, OpenToken)> {
+    pub(crate) fn open_file(
+        &self,
+        path: &Path,
+    ) -> std::io::Result<(Arc<dyn MediumFile>, OpenToken)> {
         // Hold the lock, so that the token belongs to the file that is opened.
         let mut state = self.state.lock();
         let file = self.medium.open(path)?;
@@ -143,7 +150,11 @@ impl RecycledFiles {
     }
 
     /// Like `set_aside`, for a file that only the caller could open. `open` is the caller's token.
-    pub(crate) fn set_own_aside(&self, path: &Path, open: &OpenToken) -> std::io::Result<Option<SetAside>> {
+    pub(crate) fn set_own_aside(
+        &self,
+        path: &Path,
+        open: &OpenToken,
+    ) -> std::io::Result<Option<SetAside>> {
         self.release(self.state.lock(), path, Arc::strong_count(open) > 1)
     }
 
@@ -165,7 +176,8 @@ impl RecycledFiles {
             return Ok(None);
         }
         state.next += 1;
-        let (name, medium) = (state.next, self.medium.clone());
+        let name = state.next;
+        let medium = self.medium.clone();
         let recycled = self.path(name);
         self.medium.rename(path, &recycled)?;
         Ok(Some(SetAside { medium, path: recycled, name, bytes, offered: false }))
@@ -189,7 +201,8 @@ impl RecycledFiles {
     pub(crate) fn fit(&self, free_bytes: u64) {
         let excess = {
             let mut state = self.state.lock();
-            state.free_limit = Some(free_bytes.saturating_add(state.bytes()) / RECYCLED_SHARE_OF_FREE);
+            state.free_limit =
+                Some(free_bytes.saturating_add(state.bytes()) / RECYCLED_SHARE_OF_FREE);
             state.excess(self.limits.bytes_max)
         };
         self.delete(excess);

@@ -61,14 +61,19 @@ impl FragmentStore {
     }
 
     /// Like `open`, with the given medium and limits for recycled files.
-    pub fn open_on(medium: Arc<dyn Medium>, root: &Path, limits: RecycleLimits) -> Result<Self, FragmentError> {
+    pub fn open_on(
+        medium: Arc<dyn Medium>,
+        root: &Path,
+        limits: RecycleLimits,
+    ) -> Result<Self, FragmentError> {
         let incoming = root.join("incoming");
         clear(medium.as_ref(), &incoming)?;
         medium.create_dir_all(&incoming).map_err(io("create", &incoming))?;
         let recycled = RecycledFiles::open(medium.clone(), &root.join("recycled"), limits)?;
         let cache = Cache::open(medium.as_ref(), &root.join("cache"), recycled.clone())?;
         let next_incoming = Arc::new(AtomicU64::new(0));
-        let store = Self { medium, root: root.to_owned(), incoming, next_incoming, cache, recycled };
+        let store =
+            Self { medium, root: root.to_owned(), incoming, next_incoming, cache, recycled };
         store.sync_directory(root)?;
         if let Some(parent) = root.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             store.sync_directory(parent)?;
@@ -137,7 +142,12 @@ impl FragmentStore {
 
     /// Moves a finished fragment to its permanent name. It is durable when this returns. Replaces
     /// an earlier file of the same fragment.
-    pub fn keep(&self, written: FragmentWriter, artifact_id: u64, fragment: u64) -> Result<(), FragmentError> {
+    pub fn keep(
+        &self,
+        written: FragmentWriter,
+        artifact_id: u64,
+        fragment: u64,
+    ) -> Result<(), FragmentError> {
         let folder = self.folder(artifact_id);
         // Create the folder before the file is synced. Then one commit of the file system's journal
         // covers both.
@@ -161,7 +171,11 @@ impl FragmentStore {
     }
 
     /// Opens a fragment. Verifies its footer now and each block when it is read.
-    pub fn open_fragment(&self, artifact_id: u64, fragment: u64) -> Result<FragmentReader, FragmentError> {
+    pub fn open_fragment(
+        &self,
+        artifact_id: u64,
+        fragment: u64,
+    ) -> Result<FragmentReader, FragmentError> {
         let path = self.folder(artifact_id).join(fragment.to_string());
         open_file(&self.recycled, path, artifact_id, fragment)
     }

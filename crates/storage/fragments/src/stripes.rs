@@ -45,7 +45,15 @@ pub struct EncodedFragment {
 
 impl EncodedFragment {
     pub fn new(whole: Arc<FragmentReader>, layout: Layout, fragment: usize) -> Self {
-        Self { whole, layout, fragment, encoder: None, stripe: Vec::new(), shard: Vec::new(), at: None }
+        Self {
+            whole,
+            layout,
+            fragment,
+            encoder: None,
+            stripe: Vec::new(),
+            shard: Vec::new(),
+            at: None,
+        }
     }
 
     /// Bytes of the fragment.
@@ -77,7 +85,8 @@ impl EncodedFragment {
                 let mut shard = std::mem::take(&mut self.shard);
                 shard.resize(length, 0);
                 self.encode(stripe, &mut shard)?;
-                (self.shard, self.at) = (shard, Some(stripe));
+                self.shard = shard;
+                self.at = Some(stripe);
             }
             let take = (wanted - done).min(self.shard.len() - skip);
             buffer[done..done + take].copy_from_slice(&self.shard[skip..skip + take]);
@@ -88,7 +97,8 @@ impl EncodedFragment {
 
     /// Appends the whole fragment to `target`. The caller must finish it.
     pub fn write_to(&mut self, target: &mut FragmentWriter) -> Result<(), StripesError> {
-        let (mut at, mut piece) = (0, vec![0; self.total_bytes().min(ENCODE_PIECE_BYTES as u64) as usize]);
+        let mut at = 0;
+        let mut piece = vec![0; self.total_bytes().min(ENCODE_PIECE_BYTES as u64) as usize];
         while at < self.total_bytes() {
             let got = self.read_at(at, &mut piece)?;
             target.write(&piece[..got]).map_err(StripesError::Target)?;
@@ -174,7 +184,11 @@ impl<'a> Sources<'a> {
             let place = place.expect("sources are chosen from the present fragments");
             (place, &given[place].1)
         };
-        Self { layout, readers: wanted.iter().map(place).collect(), shards: vec![Vec::new(); wanted.len()] }
+        Self {
+            layout,
+            readers: wanted.iter().map(place).collect(),
+            shards: vec![Vec::new(); wanted.len()],
+        }
     }
 
     fn read(&mut self, stripe: u64) -> Result<Vec<&[u8]>, StripesError> {

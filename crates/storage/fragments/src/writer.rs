@@ -43,7 +43,12 @@ pub struct FragmentWriter {
 
 impl FragmentWriter {
     /// `path` is empty for a file in memory. `recycled_bytes` is the length that the file has.
-    pub(crate) fn new(recycled: RecycledFiles, path: PathBuf, file: Arc<dyn MediumFile>, recycled_bytes: u64) -> Self {
+    pub(crate) fn new(
+        recycled: RecycledFiles,
+        path: PathBuf,
+        file: Arc<dyn MediumFile>,
+        recycled_bytes: u64,
+    ) -> Self {
         Self {
             recycled,
             open: OpenToken::default(),
@@ -137,13 +142,19 @@ impl FragmentWriter {
     fn hash_rest(&mut self) -> Result<(), FragmentError> {
         let missing = self.unhashed_end.saturating_sub(self.total_bytes);
         if missing != self.unhashed_bytes {
-            let (from, to, given) = (self.total_bytes, self.unhashed_end, self.unhashed_bytes);
-            return Err(FragmentError::Refused(format!("only {given} of the bytes {from}..{to} were written")));
+            let from = self.total_bytes;
+            let to = self.unhashed_end;
+            let given = self.unhashed_bytes;
+            return Err(FragmentError::Refused(format!(
+                "only {given} of the bytes {from}..{to} were written"
+            )));
         }
         let mut piece = vec![0; missing.min(HASH_PIECE_BYTES as u64) as usize];
         while self.total_bytes < self.unhashed_end {
             let take = (self.unhashed_end - self.total_bytes).min(piece.len() as u64) as usize;
-            self.file.read_exact_at(&mut piece[..take], self.total_bytes).map_err(io("read", &self.path))?;
+            self.file
+                .read_exact_at(&mut piece[..take], self.total_bytes)
+                .map_err(io("read", &self.path))?;
             self.hash_next(&piece[..take]);
         }
         self.unhashed_bytes = 0;
@@ -152,11 +163,18 @@ impl FragmentWriter {
 
     /// Verifies the announced size and digest and writes the footer. Returns the digest of the
     /// data. Only `FragmentStore::keep` makes the file durable.
-    pub fn finish(&mut self, total_bytes: Option<u64>, digest: Option<&[u8]>) -> Result<[u8; 32], FragmentError> {
+    pub fn finish(
+        &mut self,
+        total_bytes: Option<u64>,
+        digest: Option<&[u8]>,
+    ) -> Result<[u8; 32], FragmentError> {
         self.end_direct()?;
         self.hash_rest()?;
         if let Some(expected) = total_bytes.filter(|expected| *expected != self.total_bytes) {
-            return Err(FragmentError::Refused(format!("{} bytes instead of {expected}", self.total_bytes)));
+            return Err(FragmentError::Refused(format!(
+                "{} bytes instead of {expected}",
+                self.total_bytes
+            )));
         }
         if self.block_bytes > 0 {
             self.end_block();
@@ -166,7 +184,9 @@ impl FragmentWriter {
             None => table_digest(self.total_bytes, &self.blocks),
         };
         if digest.is_some_and(|announced| announced != found) {
-            return Err(FragmentError::Refused("its SHA-256 differs from the one announced".to_owned()));
+            return Err(FragmentError::Refused(
+                "its SHA-256 differs from the one announced".to_owned(),
+            ));
         }
         if self.recycled_bytes > self.total_bytes + footer_bytes(self.total_bytes) {
             return Err(FragmentError::Refused(format!(
@@ -174,8 +194,14 @@ impl FragmentWriter {
                 self.total_bytes
             )));
         }
-        let footer = Footer { total_bytes: self.total_bytes, digest: found, blocks: std::mem::take(&mut self.blocks) };
-        self.file.write_all_at(&footer.encode(), self.total_bytes).map_err(io("write", &self.path))?;
+        let footer = Footer {
+            total_bytes: self.total_bytes,
+            digest: found,
+            blocks: std::mem::take(&mut self.blocks),
+        };
+        self.file
+            .write_all_at(&footer.encode(), self.total_bytes)
+            .map_err(io("write", &self.path))?;
         self.footer = Some(footer);
         Ok(found)
     }
@@ -184,7 +210,8 @@ impl FragmentWriter {
     /// are gone.
     pub fn reader(&self) -> Result<FragmentReader, FragmentError> {
         let footer = self.footer.clone();
-        let footer = footer.ok_or_else(|| FragmentError::Refused("it is not finished".to_owned()))?;
+        let footer =
+            footer.ok_or_else(|| FragmentError::Refused("it is not finished".to_owned()))?;
         Ok(FragmentReader::unnamed(self.path.clone(), self.file.clone(), footer, self.open.clone()))
     }
 
@@ -236,12 +263,24 @@ mod tests {
             writer.write(bytes).unwrap();
             writer.finish(None, known.map(|digest| &digest[..])).ok()
         };
-        let fragment = |bytes: &[u8], known| finish(store.create().unwrap().for_fragment(known), bytes, known);
+        let fragment =
+            |bytes: &[u8], known| finish(store.create().unwrap().for_fragment(known), bytes, known);
         let mut bytes = vec![7; BLOCK_BYTES + 1];
-        let (table, sha256) = (fragment(&bytes, None).unwrap(), Hasher::sha256().digest_with(&bytes));
-        assert_eq!(table, table_digest(bytes.len() as u64, &[crc32c::crc32c(&bytes[1..]), crc32c::crc32c(&[7])]));
-        assert_eq!([fragment(&bytes, Some(&table)), fragment(&bytes, Some(&sha256))], [Some(table), Some(sha256)]);
-        assert_eq!(finish(store.create().unwrap(), &bytes, Some(&table)), None, "an upload needs its SHA-256");
+        let table = fragment(&bytes, None).unwrap();
+        let sha256 = Hasher::sha256().digest_with(&bytes);
+        assert_eq!(
+            table,
+            table_digest(bytes.len() as u64, &[crc32c::crc32c(&bytes[1..]), crc32c::crc32c(&[7])])
+        );
+        assert_eq!(
+            [fragment(&bytes, Some(&table)), fragment(&bytes, Some(&sha256))],
+            [Some(table), Some(sha256)]
+        );
+        assert_eq!(
+            finish(store.create().unwrap(), &bytes, Some(&table)),
+            None,
+            "an upload needs its SHA-256"
+        );
         bytes[BLOCK_BYTES] ^= 1;
         assert_eq!([fragment(&bytes, Some(&table)), fragment(&bytes, Some(&sha256))], [None, None]);
     }

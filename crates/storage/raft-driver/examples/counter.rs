@@ -23,7 +23,8 @@ impl StateMachine for Counter {
         let mut add = |payload: &Bytes| {
             // An invalid payload adds nothing, on every replica alike. A panic here would end all
             // replicas.
-            self.value = self.value.wrapping_add(payload[..].try_into().map_or(0, i64::from_be_bytes));
+            self.value =
+                self.value.wrapping_add(payload[..].try_into().map_or(0, i64::from_be_bytes));
             Bytes::copy_from_slice(&self.value.to_be_bytes())
         };
         entries.iter().map(|entry| entry.payloads.iter().map(&mut add).collect()).collect()
@@ -74,8 +75,15 @@ fn add(network: &Network, step: i64) -> Result<(NodeId, i64), ProposeError> {
             let payload = Bytes::copy_from_slice(&step.to_be_bytes());
             handle.propose(payload, Box::new(move |outcome| drop(sender.send(outcome))));
             match outcome.recv().unwrap_or(Err(ProposeError::Stopped)) {
-                Ok(done) => return Ok((node, i64::from_be_bytes(done.reply[..].try_into().expect("eight bytes")))),
-                Err(ProposeError::NotLeader { .. } | ProposeError::Busy | ProposeError::Superseded) => {}
+                Ok(done) => {
+                    return Ok((
+                        node,
+                        i64::from_be_bytes(done.reply[..].try_into().expect("eight bytes")),
+                    ));
+                }
+                Err(
+                    ProposeError::NotLeader { .. } | ProposeError::Busy | ProposeError::Superseded,
+                ) => {}
                 Err(other) => return Err(other),
             }
         }
@@ -85,21 +93,32 @@ fn add(network: &Network, step: i64) -> Result<(NodeId, i64), ProposeError> {
 
 /// Adds 1, 2 and 3, and stops the leader before the 3. Returns the value.
 pub(crate) fn run() -> Result<i64, Box<dyn std::error::Error>> {
-    let (nodes, network, mut runners) = ([1, 2, 3], Network::default(), BTreeMap::new());
+    let nodes = [1, 2, 3];
+    let network = Network::default();
+    let mut runners = BTreeMap::new();
     for node in nodes {
         let (log, _) = MemoryDisk::bootstrapped(&nodes).open();
-        let config = Config { tick_ms: 10, election_timeout_ms: 200, snapshot_interval_ms: 0, ..Config::new(node) };
+        let config = Config {
+            tick_ms: 10,
+            election_timeout_ms: 200,
+            snapshot_interval_ms: 0,
+            ..Config::new(node)
+        };
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let counter = Counter { value: 0, applied: (1, 1) };
-        let (handle, runner) = Runner::start(config, log, counter, network.clone(), network.clone(), logger)?;
+        let (handle, runner) =
+            Runner::start(config, log, counter, network.clone(), network.clone(), logger)?;
         network.0.lock().insert(node, handle);
         runners.insert(node, runner);
     }
-    let ((_, one), (leader, three)) = (add(&network, 1)?, add(&network, 2)?);
+    let (_, one) = add(&network, 1)?;
+    let (leader, three) = add(&network, 2)?;
     network.0.lock().remove(&leader);
     runners.remove(&leader).into_iter().for_each(Runner::stop);
     let (next, value) = add(&network, 3)?;
-    println!("+1 = {one}, +2 = {three}; replica {leader} stopped, replica {next} leads; +3 = {value}");
+    println!(
+        "+1 = {one}, +2 = {three}; replica {leader} stopped, replica {next} leads; +3 = {value}"
+    );
     Ok(value)
 }
 

@@ -60,7 +60,10 @@ pub enum ChangeError {
     #[error("failed to change the membership: this replica does not lead; leader is {leader}")]
     NotLeader { leader: NodeId },
     /// Another change or a transfer of leadership is in progress. Retry later.
-    #[error("failed to change the membership: another change or a transfer is in progress; try again later")]
+    #[error(
+        "failed to change the membership: another change or a transfer is in progress; try \
+         again later"
+    )]
     Busy,
     /// The change is harmful or has no effect.
     #[error("failed to change the membership: {reason}")]
@@ -69,7 +72,10 @@ pub enum ChangeError {
     #[error("failed to change the membership: replica {node} has not caught up yet")]
     NotCaughtUp { node: NodeId },
     /// The membership did not change: another leader's entry replaced this one in the log.
-    #[error("failed to change the membership: another leader's entry replaced it; check the membership and try again")]
+    #[error(
+        "failed to change the membership: another leader's entry replaced it; check the \
+         membership and try again"
+    )]
     Superseded,
     /// The membership may have changed. Read the configuration to find out.
     #[error("failed to learn whether the membership changed")]

@@ -42,8 +42,9 @@ pub const INDEX_MAX: u64 = 1 << 62;
 /// empty entry of a new leader and commands that free space are smaller. A follower that falls
 /// behind catches up when it has disk space again.
 pub const LOW_DISK_SPACE_APPEND_BYTES_MAX: usize = 4 << 10;
-/// If too few voters have disk space for a quorum, the others must accept this many bytes of entries.
-/// It covers all uncommitted entries, and is far below the free space of a disk that is almost full.
+/// If too few voters have disk space for a quorum, the others must accept this many bytes of
+/// entries. It covers all uncommitted entries, and is far below the free space of a disk that is
+/// almost full.
 pub const LOW_DISK_SPACE_BACKLOG_BYTES_MAX: u64 = 128 << 20;
 /// Most reads, and most other inputs of clients, that wait for the raft thread.
 pub const CLIENT_INBOX_MAX: usize = 4096;

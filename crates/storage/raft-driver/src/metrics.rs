@@ -8,10 +8,13 @@ use crate::core::Dropped;
 
 /// Bucket bounds of durations in seconds, from a fast fsync to an election timeout on a slow
 /// network.
-const SECONDS: &[f64] =
-    &[0.000_05, 0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0];
+const SECONDS: &[f64] = &[
+    0.000_05, 0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5,
+    1.0, 2.5, 5.0,
+];
 /// Bucket bounds of batch sizes, in entries.
-const ENTRIES: &[f64] = &[1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0, 4096.0];
+const ENTRIES: &[f64] =
+    &[1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0, 4096.0];
 
 /// Handles of the driver's metrics. Clones share the values.
 #[derive(Clone, Debug)]
@@ -80,7 +83,11 @@ impl Metrics {
     }
 
     /// Counts the messages dropped since `counted`, and updates `counted`.
-    pub(crate) fn note_dropped(&self, counted: &mut BTreeMap<Dropped, u64>, now: &BTreeMap<Dropped, u64>) {
+    pub(crate) fn note_dropped(
+        &self,
+        counted: &mut BTreeMap<Dropped, u64>,
+        now: &BTreeMap<Dropped, u64>,
+    ) {
         for (reason, count) in now {
             let before = counted.insert(*reason, *count).unwrap_or(0);
             if *count > before {
@@ -104,15 +111,22 @@ mod tests {
         let registry = Registry::new();
         let metrics = Metrics::new(&registry);
         let mut counted = BTreeMap::new();
-        let mut now = BTreeMap::from([(Dropped::Stranger, 2)]);
+        let mut now = BTreeMap::from([(Dropped::NonMember, 2)]);
         metrics.note_dropped(&mut counted, &now);
         metrics.note_dropped(&mut counted, &now);
-        now.insert(Dropped::Stranger, 5);
+        now.insert(Dropped::NonMember, 5);
         now.insert(Dropped::LostLog, 1);
         metrics.note_dropped(&mut counted, &now);
         let text = registry.exposition();
-        for line in ["{reason=\"stranger\"} 5\n", "{reason=\"lost_log\"} 1\n", "{reason=\"inbox_full\"} 0\n"] {
-            assert!(text.contains(&format!("raftgrid_peer_messages_dropped_total{line}")), "{line}: {text}");
+        for line in [
+            "{reason=\"non_member\"} 5\n",
+            "{reason=\"lost_log\"} 1\n",
+            "{reason=\"inbox_full\"} 0\n",
+        ] {
+            assert!(
+                text.contains(&format!("raftgrid_peer_messages_dropped_total{line}")),
+                "{line}: {text}"
+            );
         }
     }
 }

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use raftgrid_base::BoxError;
 
 use crate::types::{
-    ConfState, Entry, Index, InitialState, LogBatch, Message, NodeId, Snapshot, SnapshotMeta, Status, Term,
+    ConfState, Entry, Index, InitialState, LogBatch, Message, NodeId, Snapshot, SnapshotMeta,
+    Status, Term,
 };
 
 /// The log's storage failed. The process must end, whatever the cause: a failed fsync is never
@@ -125,7 +126,8 @@ pub trait StateMachine: Send + 'static {
     /// Returns the highest index that is durable in the tables. The log is never compacted past it.
     fn flushed(&self) -> Index;
     /// Returns whether anybody waits for entries to be applied, or soon will. If not, the apply
-    /// thread collects entries for some milliseconds, and so wakes less often. A leader must return true.
+    /// thread collects entries for some milliseconds, and so wakes less often. A leader must return
+    /// true.
     fn is_in_demand(&self) -> bool {
         true
     }

@@ -107,7 +107,10 @@ pub struct LogBatch {
 
 impl LogBatch {
     pub fn is_empty(&self) -> bool {
-        self.truncate_after.is_none() && self.entries.is_empty() && self.hard_state.is_none() && self.snapshot.is_none()
+        self.truncate_after.is_none()
+            && self.entries.is_empty()
+            && self.hard_state.is_none()
+            && self.snapshot.is_none()
     }
 }
 

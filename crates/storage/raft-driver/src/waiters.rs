@@ -81,8 +81,12 @@ impl<T> Waiters<T> {
 
     /// Removes all waiters added before `tick`.
     pub fn expired(&mut self, tick: u64) -> Vec<T> {
-        let keys: Vec<_> = self.by_entry.iter().filter(|(_, w)| w.since_tick < tick).map(|(k, _)| *k).collect();
-        keys.into_iter().filter_map(|key| self.by_entry.remove(&key)).flat_map(|w| w.waiters).collect()
+        let keys: Vec<_> =
+            self.by_entry.iter().filter(|(_, w)| w.since_tick < tick).map(|(k, _)| *k).collect();
+        keys.into_iter()
+            .filter_map(|key| self.by_entry.remove(&key))
+            .flat_map(|w| w.waiters)
+            .collect()
     }
 
     /// Removes all waiters.

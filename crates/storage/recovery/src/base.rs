@@ -37,7 +37,11 @@ mod tests {
         // written by then.
         let second = next_base_index(1_000, now + 3_600).unwrap();
         assert_eq!(second - first, 3_600 * BASE_STEP_PER_SECOND);
-        assert_eq!(next_base_index(1_000, 0), Some(1_000 + BASE_GAP), "a clock before 2026 still leaves the gap");
+        assert_eq!(
+            next_base_index(1_000, 0),
+            Some(1_000 + BASE_GAP),
+            "a clock before 2026 still leaves the gap"
+        );
         assert_eq!(next_base_index(BASE_INDEX_MAX, now), None);
         assert_ne!(new_cluster_id("a", 1), new_cluster_id("a", 2));
     }

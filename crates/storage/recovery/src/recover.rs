@@ -9,7 +9,9 @@
 
 use std::path::Path;
 
-use raftgrid_raft_driver::{EntryKind, Index, LogReader, LogStore, NodeId, SnapshotMeta, Term, pack::unpack};
+use raftgrid_raft_driver::{
+    EntryKind, Index, LogReader, LogStore, NodeId, SnapshotMeta, Term, pack::unpack,
+};
 use raftgrid_state_machine::{Rows, force_new_cluster::close_members, views};
 use raftgrid_store::{BootMode, Booted, Disk, Draft, Identity, Store, StoreError};
 
@@ -78,32 +80,38 @@ pub fn recover<D: Disk>(disk: D, dir: &Path, recovery: Recovery) -> Result<Recov
     };
     // Open the directory with its own cluster id. Later starts can use the new id or the original
     // one.
-    let mode = BootMode::Join { cluster_id: identity.cluster_id.clone(), node_id: recovery.node_id };
+    let mode =
+        BootMode::Join { cluster_id: identity.cluster_id.clone(), node_id: recovery.node_id };
     let mut booted = Store::open(disk.clone(), dir, mode)?;
     let Some(conf) = booted.tables.conf().cloned() else {
         return Err(refused("it joined and never got any state; there is nothing to recover"));
     };
     if !conf.contains(recovery.node_id) {
-        return Err(refused("this replica is no longer a member of the cluster; recover one of the other members"));
+        return Err(refused(
+            "this replica is no longer a member of the cluster; recover one of the other members",
+        ));
     }
     let reader = booted.log.reader();
     let last = reader.last_index();
     let last_term = reader.term(last).map_err(|error| refused(&error.to_string()))?;
-    let (hard_state, applied) = (booted.log.hard_state(), booted.tables.applied().0);
+    let hard_state = booted.log.hard_state();
+    let applied = booted.tables.applied().0;
     let committed = hard_state.commit.max(applied);
     let tail = tail(&booted, applied, last, committed)?;
     let mut draft = Draft::from_tables(&booted, &disk, dir)?;
     replay(&booted, &mut draft, last)?;
     let other_members = other_members(&draft, &tail.nodes, recovery.node_id)?;
     let only_member = conf == conf_with_voters(&[recovery.node_id]) && tail.changes_dropped == 0;
-    let (superseded, store_uuid) = (booted.is_superseded(), identity.store_uuid.into_bytes());
+    let superseded = booted.is_superseded();
+    let store_uuid = identity.store_uuid.into_bytes();
     if only_member && other_members.is_empty() && !superseded {
         return Err(refused("this replica is the only member already; start it as usual"));
     }
-    let index =
-        next_base_index(last, recovery.unix_s).ok_or_else(|| refused("no positions are left for a new cluster"))?;
+    let index = next_base_index(last, recovery.unix_s)
+        .ok_or_else(|| refused("no positions are left for a new cluster"))?;
     let base = (index, hard_state.term.max(last_term) + 1);
-    let mut voters: Vec<NodeId> = conf.voters.iter().chain(&conf.voters_outgoing).copied().collect();
+    let mut voters: Vec<NodeId> =
+        conf.voters.iter().chain(&conf.voters_outgoing).copied().collect();
     voters.sort_unstable();
     voters.dedup();
     let mut done = Recovered {
@@ -127,7 +135,11 @@ pub fn recover<D: Disk>(disk: D, dir: &Path, recovery: Recovery) -> Result<Recov
     // the old cluster that no other replica answers, and the recovery can be repeated.
     let bootstrap_id = identity.bootstrap_id.clone().unwrap_or_else(|| identity.cluster_id.clone());
     done.cluster_id = new_cluster_id(&bootstrap_id, disk.nonce());
-    let renamed = Identity { cluster_id: done.cluster_id.clone(), bootstrap_id: Some(bootstrap_id), ..identity };
+    let renamed = Identity {
+        cluster_id: done.cluster_id.clone(),
+        bootstrap_id: Some(bootstrap_id),
+        ..identity
+    };
     Store::set_identity(&disk, dir, &renamed)?;
     draft.install(
         &mut booted,
@@ -147,7 +159,12 @@ struct Tail {
 }
 
 /// Examines the entries that are not applied yet.
-fn tail<D: Disk>(booted: &Booted<D>, applied: Index, last: Index, committed: Index) -> Result<Tail, StoreError> {
+fn tail<D: Disk>(
+    booted: &Booted<D>,
+    applied: Index,
+    last: Index,
+    committed: Index,
+) -> Result<Tail, StoreError> {
     let mut tail = Tail { changes_dropped: 0, nodes: Vec::new() };
     if let Some(conf) = booted.tables.conf() {
         let lists = [&conf.voters, &conf.learners, &conf.voters_outgoing, &conf.learners_next];
@@ -156,7 +173,8 @@ fn tail<D: Disk>(booted: &Booted<D>, applied: Index, last: Index, committed: Ind
     each_entry(booted, applied, last, |entry| {
         // A change that is committed but not applied is skipped as well. It is not counted, because
         // it was not lost.
-        tail.changes_dropped += usize::from(entry.kind != EntryKind::Normal && entry.index > committed);
+        tail.changes_dropped +=
+            usize::from(entry.kind != EntryKind::Normal && entry.index > committed);
         Ok(())
     })?;
     Ok(tail)
@@ -164,10 +182,13 @@ fn tail<D: Disk>(booted: &Booted<D>, applied: Index, last: Index, committed: Ind
 
 /// Returns the other members, from the rows and the configuration, that are not closed yet.
 fn other_members(rows: &dyn Rows, conf: &[NodeId], own: NodeId) -> Result<Vec<NodeId>, StoreError> {
-    let rows = views::members_with_removed(rows)
-        .map_err(|error| StoreError::Broken { action: "read the members", cause: error.to_string() })?;
+    let rows = views::members_with_removed(rows).map_err(|error| StoreError::Broken {
+        action: "read the members",
+        cause: error.to_string(),
+    })?;
     let closed = |node: &NodeId| rows.iter().any(|row| row.node_id == *node && row.removed);
-    let mut nodes: Vec<NodeId> = rows.iter().map(|row| row.node_id).chain(conf.iter().copied()).collect();
+    let mut nodes: Vec<NodeId> =
+        rows.iter().map(|row| row.node_id).chain(conf.iter().copied()).collect();
     nodes.sort_unstable();
     nodes.dedup();
     nodes.retain(|node| *node != own && !closed(node));
@@ -178,29 +199,40 @@ fn committed_artifacts(rows: &dyn Rows) -> Result<Vec<CommittedArtifact>, StoreE
     let mut found = Vec::new();
     views::artifact_rows(rows, |row| {
         if views::artifact_info(&row).state == "committed" && row.inline.is_empty() {
-            let (id, code_id, generation) = (row.artifact_id, row.code_id, row.generation);
+            let id = row.artifact_id;
+            let code_id = row.code_id;
+            let generation = row.generation;
             found.push(CommittedArtifact {
                 id,
                 code_id,
                 generation,
-                inputs: raftgrid_state_machine::recipe_inputs(row.get_recipe()).collect(),
+                inputs: raftgrid_state_machine::lineage_inputs(row.get_lineage()).collect(),
             });
         }
         true
     })
-    .map_err(|error| StoreError::Broken { action: "read the artifacts", cause: error.to_string() })?;
+    .map_err(|error| StoreError::Broken {
+        action: "read the artifacts",
+        cause: error.to_string(),
+    })?;
     Ok(found)
 }
 
 /// Applies the entries that the tables do not have yet.
-fn replay<D: Disk>(booted: &Booted<D>, draft: &mut Draft<D>, last: Index) -> Result<(), StoreError> {
+fn replay<D: Disk>(
+    booted: &Booted<D>,
+    draft: &mut Draft<D>,
+    last: Index,
+) -> Result<(), StoreError> {
     let from = draft.applied().0;
     each_entry(booted, from, last, |entry| {
         if entry.kind != EntryKind::Normal {
             return Ok(());
         }
-        let payloads = unpack(&entry.data)
-            .map_err(|error| StoreError::Broken { action: "read the log", cause: error.to_string() })?;
+        let payloads = unpack(&entry.data).map_err(|error| StoreError::Broken {
+            action: "read the log",
+            cause: error.to_string(),
+        })?;
         apply_entry(draft, entry.index, &payloads)
     })
 }
@@ -214,9 +246,9 @@ fn each_entry<D: Disk>(
     let reader = booted.log.reader();
     let mut next = after + 1;
     while next <= last {
-        let entries = reader
-            .entries(next, last + 1, READ_BYTES_MAX)
-            .map_err(|error| StoreError::Broken { action: "read the log", cause: error.to_string() })?;
+        let entries = reader.entries(next, last + 1, READ_BYTES_MAX).map_err(|error| {
+            StoreError::Broken { action: "read the log", cause: error.to_string() }
+        })?;
         for entry in &entries {
             visit(entry)?;
             next = entry.index + 1;

@@ -64,14 +64,20 @@ pub fn restore<'f, D: Disk>(
     files: impl Iterator<Item = Result<RestoreFile<'f>, BoxError>>,
     write_other_files: impl FnOnce() -> Result<(), BoxError>,
 ) -> Result<Restored, StoreError> {
-    let refused =
-        |cause: String| StoreError::NewCluster { action: "restore into", dir: dir.display().to_string(), cause };
+    let refused = |cause: String| StoreError::NewCluster {
+        action: "restore into",
+        dir: dir.display().to_string(),
+        cause,
+    };
     let rows_failed = |error: RowsError| refused(error.to_string());
     if !disk.list(dir)?.is_empty() {
         return Err(refused("it is not empty; give an empty directory".to_owned()));
     }
     if !plan.bootstrap_members.contains(&plan.node_id) {
-        return Err(refused(format!("replica {} is not among the bootstrap members", plan.node_id)));
+        return Err(refused(format!(
+            "replica {} is not among the bootstrap members",
+            plan.node_id
+        )));
     }
     let mode = BootMode::Join { cluster_id: plan.cluster_id.clone(), node_id: plan.node_id };
     let mut booted = Store::open(disk.clone(), dir, mode)?;
@@ -84,7 +90,8 @@ pub fn restore<'f, D: Disk>(
         )));
     }
     let mut applied = draft.applied().0;
-    let payloads = end_leases(&draft, "the cluster was restored from a backup").map_err(rows_failed)?;
+    let payloads =
+        end_leases(&draft, "the cluster was restored from a backup").map_err(rows_failed)?;
     let open_before = open_leases(&draft).map_err(rows_failed)?;
     for payload in payloads {
         applied += 1;
@@ -94,11 +101,16 @@ pub fn restore<'f, D: Disk>(
     draft.write(&changes)?;
     let digest = views::digest(&draft).map_err(rows_failed)?;
     let leases_ended = open_before - open_leases(&draft).map_err(rows_failed)?;
-    let index = next_base_index(applied, plan.unix_s).ok_or_else(|| refused("no positions are left".to_owned()))?;
+    let index = next_base_index(applied, plan.unix_s)
+        .ok_or_else(|| refused("no positions are left".to_owned()))?;
     let base = (index, plan.applied.1 + 1);
     draft.install(
         &mut booted,
-        SnapshotMeta { index: base.0, term: base.1, conf: conf_with_voters(plan.bootstrap_members) },
+        SnapshotMeta {
+            index: base.0,
+            term: base.1,
+            conf: conf_with_voters(plan.bootstrap_members),
+        },
     )?;
     write_other_files().map_err(|error| refused(error.to_string()))?;
     let own = Identity { bootstrap_id: Some(plan.bootstrap_id.clone()), ..booted.identity.clone() };
@@ -113,8 +125,11 @@ fn copy_files<'f, D: Disk>(
     path: &Path,
     files: impl Iterator<Item = Result<RestoreFile<'f>, BoxError>>,
 ) -> Result<(), StoreError> {
-    let refused =
-        |cause: String| StoreError::NewCluster { action: "restore into", dir: dir.display().to_string(), cause };
+    let refused = |cause: String| StoreError::NewCluster {
+        action: "restore into",
+        dir: dir.display().to_string(),
+        cause,
+    };
     for file in files {
         let mut file = file.map_err(|error| refused(error.to_string()))?;
         if !is_plain_name(&file.name) {

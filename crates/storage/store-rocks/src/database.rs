@@ -4,7 +4,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rocksdb::checkpoint::Checkpoint;
-use rocksdb::{DB, DBRawIterator, FlushOptions, Options, ReadOptions, ReadTier, Snapshot, WriteBatch, WriteOptions};
+use rocksdb::{
+    DB, DBRawIterator, FlushOptions, Options, ReadOptions, ReadTier, Snapshot, WriteBatch,
+    WriteOptions,
+};
 
 use raftgrid_store::DiskResult;
 use raftgrid_store::disk::{Batch, DbRead, Direction, LogDb, Op, StateDb, Visit};
@@ -17,10 +20,14 @@ const OP_OVERHEAD_BYTES: usize = 12;
 
 fn write_batch(batch: &Batch) -> WriteBatch {
     let bytes = |op: &Op| match op {
-        Op::Put(one, other) | Op::DeleteRange(one, other) => one.len() + other.len() + OP_OVERHEAD_BYTES,
+        Op::Put(one, other) | Op::DeleteRange(one, other) => {
+            one.len() + other.len() + OP_OVERHEAD_BYTES
+        }
         Op::Delete(key) => key.len() + OP_OVERHEAD_BYTES,
     };
-    let mut out = WriteBatch::with_capacity_bytes(OP_OVERHEAD_BYTES + batch.ops.iter().map(bytes).sum::<usize>());
+    let mut out = WriteBatch::with_capacity_bytes(
+        OP_OVERHEAD_BYTES + batch.ops.iter().map(bytes).sum::<usize>(),
+    );
     for op in &batch.ops {
         match op {
             Op::Put(key, value) => out.put(key, value),
@@ -38,7 +45,11 @@ fn bounded(from: &[u8], to: &[u8]) -> ReadOptions {
     options
 }
 
-fn walk(mut rows: DBRawIterator<'_>, direction: Direction, visit: Visit<'_>) -> Result<(), rocksdb::Error> {
+fn walk(
+    mut rows: DBRawIterator<'_>,
+    direction: Direction,
+    visit: Visit<'_>,
+) -> Result<(), rocksdb::Error> {
     match direction {
         Direction::Up => rows.seek_to_first(),
         Direction::Down => rows.seek_to_last(),
@@ -75,17 +86,26 @@ impl DbRead for RocksLog {
         self.db.get(key).map_err(rocks("read", &self.path))
     }
 
-    fn scan(&self, from: &[u8], to: &[u8], direction: Direction, visit: Visit<'_>) -> DiskResult<()> {
+    fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        direction: Direction,
+        visit: Visit<'_>,
+    ) -> DiskResult<()> {
         if from >= to {
             return Ok(());
         }
-        walk(self.db.raw_iterator_opt(bounded(from, to)), direction, visit).map_err(rocks("read", &self.path))
+        walk(self.db.raw_iterator_opt(bounded(from, to)), direction, visit)
+            .map_err(rocks("read", &self.path))
     }
 }
 
 impl LogDb for RocksLog {
     fn write(&self, batch: &Batch) -> DiskResult<()> {
-        self.db.write_opt(write_batch(batch), &WriteOptions::default()).map_err(rocks("write", &self.path))
+        self.db
+            .write_opt(write_batch(batch), &WriteOptions::default())
+            .map_err(rocks("write", &self.path))
     }
 
     fn sync(&self) -> DiskResult<()> {
@@ -117,14 +137,25 @@ impl DbRead for RocksState {
     }
 
     fn get_many(&self, keys: &[Vec<u8>]) -> DiskResult<Vec<Option<Vec<u8>>>> {
-        self.db.multi_get(keys).into_iter().collect::<Result<_, _>>().map_err(rocks("read", &self.path))
+        self.db
+            .multi_get(keys)
+            .into_iter()
+            .collect::<Result<_, _>>()
+            .map_err(rocks("read", &self.path))
     }
 
-    fn scan(&self, from: &[u8], to: &[u8], direction: Direction, visit: Visit<'_>) -> DiskResult<()> {
+    fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        direction: Direction,
+        visit: Visit<'_>,
+    ) -> DiskResult<()> {
         if from >= to {
             return Ok(());
         }
-        walk(self.db.raw_iterator_opt(bounded(from, to)), direction, visit).map_err(rocks("read", &self.path))
+        walk(self.db.raw_iterator_opt(bounded(from, to)), direction, visit)
+            .map_err(rocks("read", &self.path))
     }
 }
 
@@ -183,7 +214,13 @@ impl DbRead for RocksView {
         self.snapshot.borrow_dependent().get(key).map_err(rocks("read", &self.path))
     }
 
-    fn scan(&self, from: &[u8], to: &[u8], direction: Direction, visit: Visit<'_>) -> DiskResult<()> {
+    fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        direction: Direction,
+        visit: Visit<'_>,
+    ) -> DiskResult<()> {
         if from >= to {
             return Ok(());
         }
@@ -209,10 +246,17 @@ impl DbRead for RocksReader {
         self.db.get(key).map_err(rocks("read", &self.path))
     }
 
-    fn scan(&self, from: &[u8], to: &[u8], direction: Direction, visit: Visit<'_>) -> DiskResult<()> {
+    fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        direction: Direction,
+        visit: Visit<'_>,
+    ) -> DiskResult<()> {
         if from >= to {
             return Ok(());
         }
-        walk(self.db.raw_iterator_opt(bounded(from, to)), direction, visit).map_err(rocks("read", &self.path))
+        walk(self.db.raw_iterator_opt(bounded(from, to)), direction, visit)
+            .map_err(rocks("read", &self.path))
     }
 }

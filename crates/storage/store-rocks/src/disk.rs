@@ -103,14 +103,24 @@ fn list(path: &Path) -> io::Result<Vec<DirEntry>> {
 
 fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
     let out = OpenOptions::new().write(true).create(true).truncate(true).open(path)?;
-    finish_allocation(&out, bytes, rustix::fs::fallocate(&out, rustix::fs::FallocateFlags::empty(), 0, bytes))
+    finish_allocation(
+        &out,
+        bytes,
+        rustix::fs::fallocate(&out, rustix::fs::FallocateFlags::empty(), 0, bytes),
+    )
 }
 
 /// `allocated` is the result of `fallocate`.
-fn finish_allocation(mut out: &fs::File, bytes: u64, allocated: Result<(), Errno>) -> io::Result<()> {
+fn finish_allocation(
+    mut out: &fs::File,
+    bytes: u64,
+    allocated: Result<(), Errno>,
+) -> io::Result<()> {
     match allocated {
         // Some network file systems have no such call.
-        Err(Errno::OPNOTSUPP | Errno::NOSYS) => io::copy(&mut io::repeat(0).take(bytes), &mut out).map(drop)?,
+        Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
+            io::copy(&mut io::repeat(0).take(bytes), &mut out).map(drop)?
+        }
         other => other?,
     }
     out.sync_all()
@@ -172,7 +182,8 @@ impl Disk for RocksDisk {
     }
 
     fn free_bytes(&self, path: &Path) -> DiskResult<u64> {
-        let stat = rustix::fs::statvfs(path).map_err(|error| file("get the free space of", path)(error.into()))?;
+        let stat = rustix::fs::statvfs(path)
+            .map_err(|error| file("get the free space of", path)(error.into()))?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 
@@ -216,11 +227,16 @@ mod tests {
 
     #[test]
     fn space_is_allocated_on_a_file_system_without_fallocate() {
-        for (errno, expected) in [(Errno::OPNOTSUPP, Some(10_000)), (Errno::NOSYS, Some(10_000)), (Errno::NOSPC, None)]
+        for (errno, expected) in
+            [(Errno::OPNOTSUPP, Some(10_000)), (Errno::NOSYS, Some(10_000)), (Errno::NOSPC, None)]
         {
             let out = tempfile::tempfile().expect("a file can be made");
             let allocated = finish_allocation(&out, 10_000, Err(errno));
-            assert_eq!(allocated.ok().map(|()| out.metadata().expect("it is open").len()), expected, "{errno}");
+            assert_eq!(
+                allocated.ok().map(|()| out.metadata().expect("it is open").len()),
+                expected,
+                "{errno}"
+            );
         }
     }
 }

@@ -9,7 +9,10 @@ fn error(kind: DiskErrorKind, action: &'static str, path: &Path, cause: String) 
     DiskError { kind, action, path: path.display().to_string(), cause }
 }
 
-pub(crate) fn file<'a>(action: &'static str, path: &'a Path) -> impl Fn(io::Error) -> DiskError + 'a {
+pub(crate) fn file<'a>(
+    action: &'static str,
+    path: &'a Path,
+) -> impl Fn(io::Error) -> DiskError + 'a {
     move |cause| {
         let kind = match cause.kind() {
             io::ErrorKind::NotFound => DiskErrorKind::Missing,
@@ -20,13 +23,18 @@ pub(crate) fn file<'a>(action: &'static str, path: &'a Path) -> impl Fn(io::Erro
     }
 }
 
-pub(crate) fn rocks<'a>(action: &'static str, path: &'a Path) -> impl Fn(rocksdb::Error) -> DiskError + 'a {
+pub(crate) fn rocks<'a>(
+    action: &'static str,
+    path: &'a Path,
+) -> impl Fn(rocksdb::Error) -> DiskError + 'a {
     move |cause| {
         let text = cause.to_string();
         // RocksDB has one kind for all errors of the file system. Only the text distinguishes them.
         let kind = match cause.kind() {
             rocksdb::ErrorKind::Corruption => DiskErrorKind::Corrupted,
-            _ if text.contains("While lock file") || text.contains("lock hold by current process") => {
+            _ if text.contains("While lock file")
+                || text.contains("lock hold by current process") =>
+            {
                 DiskErrorKind::Locked
             }
             _ if text.contains("No space left on device") => DiskErrorKind::NoSpace,

@@ -1,11 +1,14 @@
 //! Options of the two databases, with the reason for each.
 
-use rocksdb::{BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, InfoLogger, LogLevel, Options};
+use rocksdb::{
+    BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, InfoLogger, LogLevel, Options,
+};
 
 use crate::limits::{
-    BACKGROUND_JOBS_MAX, BYTES_PER_SYNC, EVENT_LOG_BYTES_MAX, EVENT_LOGS_KEPT, FILTER_BITS_PER_KEY, LOG_BLOB_BYTES_MIN,
-    LOG_WRITE_BUFFER_BYTES, LOG_WRITE_BUFFERS_MAX, MANIFEST_BYTES_MAX, MEMTABLE_FILTER_SHARE, STATE_DELETIONS_SHARE,
-    STATE_LEVEL0_FILES_COMPACTED, STATE_LEVEL0_FILES_MAX, STATE_LEVEL0_FILES_SLOWDOWN, STATE_WRITE_BUFFER_BYTES,
+    BACKGROUND_JOBS_MAX, BYTES_PER_SYNC, EVENT_LOG_BYTES_MAX, EVENT_LOGS_KEPT, FILTER_BITS_PER_KEY,
+    LOG_BLOB_BYTES_MIN, LOG_WRITE_BUFFER_BYTES, LOG_WRITE_BUFFERS_MAX, MANIFEST_BYTES_MAX,
+    MEMTABLE_FILTER_SHARE, STATE_DELETIONS_SHARE, STATE_LEVEL0_FILES_COMPACTED,
+    STATE_LEVEL0_FILES_MAX, STATE_LEVEL0_FILES_SLOWDOWN, STATE_WRITE_BUFFER_BYTES,
     STATE_WRITE_BUFFERS_MAX, TABLE_FILE_BYTES,
 };
 
@@ -76,7 +79,8 @@ pub(crate) fn state(cache: &Cache) -> Options {
     options.set_atomic_flush(true);
     options.set_write_buffer_size(STATE_WRITE_BUFFER_BYTES);
     options.set_max_write_buffer_number(STATE_WRITE_BUFFERS_MAX);
-    // Most writes first look for a row that doesn't exist. A filter saves the search in the memtables.
+    // Most writes first look for a row that doesn't exist. A filter saves the search in the
+    // memtables.
     options.set_memtable_whole_key_filtering(true);
     options.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER_SHARE);
     // Deletions are small, so they would not fill a level and free their space for a long time.
@@ -86,7 +90,11 @@ pub(crate) fn state(cache: &Cache) -> Options {
     options.set_level_zero_stop_writes_trigger(STATE_LEVEL0_FILES_MAX);
     options.set_compression_type(DBCompressionType::Lz4);
     // Young files are soon rewritten, so compression costs more than it saves.
-    options.set_compression_per_level(&[DBCompressionType::None, DBCompressionType::None, DBCompressionType::Lz4]);
+    options.set_compression_per_level(&[
+        DBCompressionType::None,
+        DBCompressionType::None,
+        DBCompressionType::Lz4,
+    ]);
     options
 }
 

@@ -21,7 +21,10 @@ pub(crate) fn check(database: &Path) -> DiskResult<()> {
     for entry in fs::read_dir(database).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         let has_records = name.starts_with("MANIFEST-") || name.ends_with(".log");
-        if has_records && fs::read(entry.path()).is_ok_and(|bytes| bytes.chunks(BLOCK_BYTES).any(has_recycled_type)) {
+        if has_records
+            && fs::read(entry.path())
+                .is_ok_and(|bytes| bytes.chunks(BLOCK_BYTES).any(has_recycled_type))
+        {
             return Err(DiskError {
                 kind: DiskErrorKind::Corrupted,
                 action: "open",
@@ -74,7 +77,8 @@ mod tests {
             let second = HEADER_BYTES + usize::from(u16::from_le_bytes([bytes[4], bytes[5]]));
             bytes[second + HEADER_BYTES - 1] ^= 4;
             fs::write(&path, bytes).expect("writable");
-            let error = RocksLog::open(&Options::default(), folder.path()).err().expect("it is refused");
+            let error =
+                RocksLog::open(&Options::default(), folder.path()).err().expect("it is refused");
             assert_eq!(error.kind, DiskErrorKind::Corrupted, "{error}");
         }
     }

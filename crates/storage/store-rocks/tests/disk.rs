@@ -119,10 +119,16 @@ fn files_are_written_in_place_and_ballast_really_occupies_its_bytes() {
 
 #[test]
 fn flushed_deletions_free_their_space_without_further_writes() {
-    let (dir, disk) = (tempfile::tempdir().unwrap(), RocksDisk::new());
+    let dir = tempfile::tempdir().unwrap();
+    let disk = RocksDisk::new();
     let db = disk.open_state(dir.path()).unwrap();
     let bytes = || -> u64 {
-        disk.list(dir.path()).unwrap().iter().filter(|file| file.name.ends_with(".sst")).map(|file| file.bytes).sum()
+        disk.list(dir.path())
+            .unwrap()
+            .iter()
+            .filter(|file| file.name.ends_with(".sst"))
+            .map(|file| file.bytes)
+            .sum()
     };
     let mut deletions = Batch::default();
     for key in (0..1_000_u32).map(u32::to_be_bytes) {

@@ -13,7 +13,9 @@
 use std::path::Path;
 
 use raftgrid_base::{BoxError, mutant};
-use raftgrid_raft_driver::{ConfState, DurableWatermark, HardState, InitialState, NodeId, SnapshotMeta};
+use raftgrid_raft_driver::{
+    ConfState, DurableWatermark, HardState, InitialState, NodeId, SnapshotMeta,
+};
 use uuid::Uuid;
 
 use crate::codec::normalized;
@@ -55,7 +57,9 @@ pub enum BootMode {
 impl BootMode {
     fn cluster_id(&self) -> &str {
         match self {
-            BootMode::Bootstrap { cluster_id, .. } | BootMode::Join { cluster_id, .. } => cluster_id,
+            BootMode::Bootstrap { cluster_id, .. } | BootMode::Join { cluster_id, .. } => {
+                cluster_id
+            }
         }
     }
 
@@ -80,7 +84,10 @@ impl BootMode {
             }
             BootMode::Join { .. } => Ok(None),
             BootMode::Bootstrap { node_id, bootstrap_members, .. } => {
-                let conf = normalized(&ConfState { voters: bootstrap_members.clone(), ..ConfState::default() });
+                let conf = normalized(&ConfState {
+                    voters: bootstrap_members.clone(),
+                    ..ConfState::default()
+                });
                 if conf.voters.len() != bootstrap_members.len()
                     || bootstrap_members.contains(&0)
                     || bootstrap_members.len() > MEMBERS_MAX
@@ -137,10 +144,10 @@ impl Store {
         Self::boot(disk, dir, mode, |_| Ok(()))
     }
 
-    /// Like `open`, for a replica that talks to others. Fails if the directory was superseded. Before a
-    /// bootstrap member creates a new cluster, this calls `may_create` with the id of its directory, if
-    /// it has one. If that returns a reason against it, nothing is created, and the next start asks
-    /// again.
+    /// Like `open`, for a replica that talks to others. Fails if the directory was superseded.
+    /// Before a bootstrap member creates a new cluster, this calls `may_create` with the id of its
+    /// directory, if it has one. If that returns a reason against it, nothing is created, and the
+    /// next start asks again.
     pub fn open_with<D: Disk>(
         disk: D,
         dir: &Path,
@@ -149,7 +156,10 @@ impl Store {
     ) -> Result<Booted<D>, StoreError> {
         let booted = Self::boot(disk, dir, mode, may_create)?;
         if booted.is_superseded() {
-            return Err(StoreError::Superseded { dir: dir.display().to_string(), node: booted.identity.node_id });
+            return Err(StoreError::Superseded {
+                dir: dir.display().to_string(),
+                node: booted.identity.node_id,
+            });
         }
         Ok(booted)
     }
@@ -166,13 +176,15 @@ impl Store {
         boot.run(initial_conf, may_create)
     }
 
-    /// Checks `mode`, and that `dir` is new or belongs to this replica, as `open` does first. It only
-    /// reads, so another process may have the directory open.
+    /// Checks `mode`, and that `dir` is new or belongs to this replica, as `open` does first. It
+    /// only reads, so another process may have the directory open.
     pub fn check<D: Disk>(disk: &D, dir: &Path, mode: &BootMode) -> Result<(), StoreError> {
         mode.initial_conf()?;
         let layout = Layout::new(dir);
         match identity::read(disk, &layout)? {
-            Some(identity) => identity::check(&identity, &layout, mode.cluster_id(), mode.node_id()),
+            Some(identity) => {
+                identity::check(&identity, &layout, mode.cluster_id(), mode.node_id())
+            }
             None => Ok(()),
         }
     }
@@ -184,7 +196,11 @@ impl Store {
     }
 
     /// Replaces the identity of a directory, durably. For tools that make it part of a new cluster.
-    pub fn set_identity<D: Disk>(disk: &D, dir: &Path, identity: &Identity) -> Result<(), StoreError> {
+    pub fn set_identity<D: Disk>(
+        disk: &D,
+        dir: &Path,
+        identity: &Identity,
+    ) -> Result<(), StoreError> {
         identity::write(disk, &Layout::new(dir), identity)
     }
 }
@@ -218,36 +234,49 @@ impl<D: Disk> Boot<D> {
         initial_conf: Option<ConfState>,
         may_create: impl FnOnce(Option<Uuid>) -> Result<(), BoxError>,
     ) -> Result<Booted<D>, StoreError> {
-        let (disk, layout) = (&self.disk, &self.layout);
-        let (cluster_id, node_id) = (self.mode.cluster_id(), self.mode.node_id());
+        let disk = &self.disk;
+        let layout = &self.layout;
+        let cluster_id = self.mode.cluster_id();
+        let node_id = self.mode.node_id();
         if let Some(identity) = identity::read(disk, layout)? {
             identity::check(&identity, layout, cluster_id, node_id)?;
         }
         disk.create_dir(&layout.root)?;
         let db = disk.open_log(&layout.log()).map_err(|error| self.log_error(error))?;
         // From here on, the lock of the log database keeps other processes out.
-        let base =
-            log::read_base(&db).map_err(|error| self.log_error(error))?.map_err(|corrupt| self.lost(corrupt.0))?;
+        let base = log::read_base(&db)
+            .map_err(|error| self.log_error(error))?
+            .map_err(|corrupt| self.lost(corrupt.0))?;
         let found = identity::read(disk, layout)?;
         if base.is_none() && matches!(self.mode, BootMode::Bootstrap { .. }) {
-            // Ask before the identity is written: after a refusal, the directory can be used to join.
-            may_create(found.as_ref().map(|identity| identity.store_uuid))
-                .map_err(|cause| StoreError::ClusterExists { dir: layout.show(), cause: cause.to_string() })?;
+            // Ask before the identity is written: after a refusal, the directory can be used to
+            // join.
+            may_create(found.as_ref().map(|identity| identity.store_uuid)).map_err(|cause| {
+                StoreError::ClusterExists { dir: layout.show(), cause: cause.to_string() }
+            })?;
         }
         let identity = match found {
             Some(identity) => {
                 identity::check(&identity, layout, cluster_id, node_id)?;
                 identity
             }
-            None if base.is_some() => return Err(self.corrupt("it contains a log, but no identity")),
+            None if base.is_some() => {
+                return Err(self.corrupt("it contains a log, but no identity"));
+            }
             None => identity::create(disk, layout, cluster_id, node_id)?,
         };
         let (created, base, watermark) = match (base, durable_watermark::read(disk, layout)?) {
-            (_, WatermarkFile::Corrupt) => return Err(self.lost("the checksum of the mark is wrong")),
-            (Some(_), WatermarkFile::Missing) => return Err(self.lost("the file synced is missing")),
+            (_, WatermarkFile::Corrupt) => {
+                return Err(self.lost("the checksum of the mark is wrong"));
+            }
+            (Some(_), WatermarkFile::Missing) => {
+                return Err(self.lost("the file synced is missing"));
+            }
             (Some(base), WatermarkFile::Valid(watermark)) => (false, base, watermark),
             (None, WatermarkFile::Valid(watermark)) if watermark != DurableWatermark::default() => {
-                return Err(self.lost(format!("the log is empty, but it reached {}", watermark.last_index)));
+                return Err(
+                    self.lost(format!("the log is empty, but it reached {}", watermark.last_index))
+                );
             }
             (None, WatermarkFile::Missing | WatermarkFile::Valid(_)) => {
                 (true, self.create(&db, initial_conf.as_ref())?, DurableWatermark::default())
@@ -273,7 +302,15 @@ impl<D: Disk> Boot<D> {
         hard_state.commit = hard_state.commit.max(tables.applied().0);
         let conf = tables.conf().cloned().unwrap_or_default();
         let initial = InitialState { hard_state, conf, applied: tables.applied().0 };
-        let log = RaftLog::new(disk.clone(), layout.clone(), db, window, watermark, snapshot_store.clone(), initial);
+        let log = RaftLog::new(
+            disk.clone(),
+            layout.clone(),
+            db,
+            window,
+            watermark,
+            snapshot_store.clone(),
+            initial,
+        );
         let peer_stores = PeerStores::open(disk.clone(), layout.clone())?;
         Ok(Booted {
             identity,
@@ -287,7 +324,8 @@ impl<D: Disk> Boot<D> {
 
     /// Creates the tables, the watermark and the base of a new replica.
     fn create(&self, db: &D::Log, initial_conf: Option<&ConfState>) -> Result<Base, StoreError> {
-        let (disk, layout) = (&self.disk, &self.layout);
+        let disk = &self.disk;
+        let layout = &self.layout;
         self.remove_leftovers("")?;
         let meta = match initial_conf {
             Some(conf) => SnapshotMeta { index: 1, term: 1, conf: conf.clone() },
@@ -296,7 +334,8 @@ impl<D: Disk> Boot<D> {
         let state_dir = state_name(meta.index, disk.nonce());
         {
             let snapshot_store = SnapshotStore::new(disk.clone(), layout.clone());
-            let mut tables = StateTables::open(disk.clone(), layout.clone(), &state_dir, snapshot_store)?;
+            let mut tables =
+                StateTables::open(disk.clone(), layout.clone(), &state_dir, snapshot_store)?;
             if initial_conf.is_some() {
                 tables.commit::<u8>(&[], (meta.index, meta.term), Some(&meta.conf))?;
             }
@@ -328,42 +367,67 @@ impl<D: Disk> Boot<D> {
         Ok(removed)
     }
 
-    fn open_tables(&self, window: &Window, snapshot_store: SnapshotStore<D>) -> Result<StateTables<D>, StoreError> {
+    fn open_tables(
+        &self,
+        window: &Window,
+        snapshot_store: SnapshotStore<D>,
+    ) -> Result<StateTables<D>, StoreError> {
         let name = &window.base.state_dir;
-        StateTables::open(self.disk.clone(), self.layout.clone(), name, snapshot_store).map_err(|error| match error {
-            StoreError::Disk(error) if matches!(error.kind, DiskErrorKind::Corrupted | DiskErrorKind::Missing) => {
-                self.corrupt(error.to_string())
-            }
-            // A view or checkpointer from an earlier open in this process still uses the tables.
-            StoreError::Disk(error) if error.kind == DiskErrorKind::Locked => {
-                StoreError::Busy { dir: self.layout.show() }
-            }
-            other => other,
-        })
+        StateTables::open(self.disk.clone(), self.layout.clone(), name, snapshot_store).map_err(
+            |error| match error {
+                StoreError::Disk(error)
+                    if matches!(error.kind, DiskErrorKind::Corrupted | DiskErrorKind::Missing) =>
+                {
+                    self.corrupt(error.to_string())
+                }
+                // A view or checkpointer from an earlier open in this process still uses the
+                // tables.
+                StoreError::Disk(error) if error.kind == DiskErrorKind::Locked => {
+                    StoreError::Busy { dir: self.layout.show() }
+                }
+                other => other,
+            },
+        )
     }
 
     /// Checks that the log contains everything that the watermark requires.
-    fn check_watermark(&self, window: &Window, watermark: &DurableWatermark) -> Result<(), StoreError> {
+    fn check_watermark(
+        &self,
+        window: &Window,
+        watermark: &DurableWatermark,
+    ) -> Result<(), StoreError> {
         let state = &window.hard_state;
         if mutant::on("mark_not_compared") {
             return Ok(());
         }
         if watermark.last_index > window.last {
-            return Err(self.lost(format!("it ends at {}, but it reached {}", window.last, watermark.last_index)));
+            return Err(self.lost(format!(
+                "it ends at {}, but it reached {}",
+                window.last, watermark.last_index
+            )));
         }
-        if watermark.last_index >= window.first() && window.term(watermark.last_index).ok() != Some(watermark.last_term)
+        if watermark.last_index >= window.first()
+            && window.term(watermark.last_index).ok() != Some(watermark.last_term)
         {
-            return Err(self.lost(format!("entry {} is not of term {}", watermark.last_index, watermark.last_term)));
+            return Err(self.lost(format!(
+                "entry {} is not of term {}",
+                watermark.last_index, watermark.last_term
+            )));
         }
         if state.term < watermark.term {
-            return Err(self.lost(format!("its term is {}, but it was {}", state.term, watermark.term)));
+            return Err(
+                self.lost(format!("its term is {}, but it was {}", state.term, watermark.term))
+            );
         }
         if state.term == watermark.term && watermark.vote != 0 && state.vote != watermark.vote {
-            return Err(self
-                .lost(format!("its vote of term {} was for {}, not {}", watermark.term, watermark.vote, state.vote)));
+            return Err(self.lost(format!(
+                "its vote of term {} was for {}, not {}",
+                watermark.term, watermark.vote, state.vote
+            )));
         }
         if state.commit > window.last {
-            return Err(self.lost(format!("it ends at {}, but {} was committed", window.last, state.commit)));
+            return Err(self
+                .lost(format!("it ends at {}, but {} was committed", window.last, state.commit)));
         }
         Ok(())
     }
@@ -379,8 +443,16 @@ impl<D: Disk> Boot<D> {
     ) -> Result<DurableWatermark, StoreError> {
         let state = &window.hard_state;
         let last_term = window.term(window.last).map_err(|error| self.lost(error.to_string()))?;
-        let (last_index, term, vote) = (window.last, state.term, state.vote);
-        let found = DurableWatermark { ready_number: watermark.ready_number, last_index, last_term, term, vote };
+        let last_index = window.last;
+        let term = state.term;
+        let vote = state.vote;
+        let found = DurableWatermark {
+            ready_number: watermark.ready_number,
+            last_index,
+            last_term,
+            term,
+            vote,
+        };
         if found != watermark {
             // A killed process may have left entries that no fsync has covered yet.
             db.sync()?;
@@ -399,10 +471,14 @@ impl<D: Disk> Boot<D> {
         }
         if index < window.truncated.0 {
             let start = window.first();
-            return Err(self.corrupt(format!("the state tables stand at {index}, but the log starts at {start}")));
+            return Err(self.corrupt(format!(
+                "the state tables stand at {index}, but the log starts at {start}"
+            )));
         }
         if window.term(index).ok() != Some(term) {
-            return Err(self.lost(format!("entry {index} does not have term {term}, with which it was applied")));
+            return Err(self.lost(format!(
+                "entry {index} does not have term {term}, with which it was applied"
+            )));
         }
         let conf_matches = match (tables.conf(), snapshot.index) {
             // A joiner has no configuration until it gets a snapshot.
@@ -411,9 +487,9 @@ impl<D: Disk> Boot<D> {
             (Some(conf), _) => index > snapshot.index || *conf == normalized(&snapshot.conf),
         };
         if !conf_matches {
-            return Err(
-                self.corrupt(format!("the configuration of the state tables at {index} differs from that of the log"))
-            );
+            return Err(self.corrupt(format!(
+                "the configuration of the state tables at {index} differs from that of the log"
+            )));
         }
         Ok(())
     }

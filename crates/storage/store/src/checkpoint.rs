@@ -33,7 +33,9 @@ impl<D: Disk> Checkpointer<D> {
         let CurrentState { disk, layout, snapshot_store, .. } = &*self.current;
         let db = self.current.db();
         let applied_state = AppliedState::read(&*db, &layout.root)?;
-        if let Some(newest) = snapshot_store.newest().filter(|newest| newest.meta.index == applied_state.applied.0) {
+        if let Some(newest) =
+            snapshot_store.newest().filter(|newest| newest.meta.index == applied_state.applied.0)
+        {
             return Ok(newest);
         }
         disk.create_dir(&layout.snapshots())?;
@@ -58,7 +60,8 @@ impl<D: Disk> Checkpointer<D> {
             let cause = "the tables have no configuration yet".to_owned();
             return Err(StoreError::Broken { action: "make a snapshot", cause });
         };
-        let meta = SnapshotMeta { index: applied_state.applied.0, term: applied_state.applied.1, conf };
+        let meta =
+            SnapshotMeta { index: applied_state.applied.0, term: applied_state.applied.1, conf };
         let name = snapshot_name(meta.index, meta.term, nonce);
         snapshot_store.put(Snapshot { meta, name }, making)
     }

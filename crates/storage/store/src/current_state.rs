@@ -40,7 +40,13 @@ impl<D: Disk> CurrentState<D> {
         db: Arc<D::State>,
         name: String,
     ) -> Self {
-        Self { disk, layout, snapshot_store, dir: RwLock::new(StateDir { db, name }), view: Mutex::default() }
+        Self {
+            disk,
+            layout,
+            snapshot_store,
+            dir: RwLock::new(StateDir { db, name }),
+            view: Mutex::default(),
+        }
     }
 
     pub(crate) fn db(&self) -> Arc<D::State> {
@@ -57,8 +63,13 @@ impl<D: Disk> CurrentState<D> {
     }
 
     pub(crate) fn view(&self) -> Arc<SharedView<D>> {
-        let new =
-            || Arc::new(SharedView { rows: self.db().view(), applied: OnceLock::new(), hot_row: OnceLock::new() });
+        let new = || {
+            Arc::new(SharedView {
+                rows: self.db().view(),
+                applied: OnceLock::new(),
+                hot_row: OnceLock::new(),
+            })
+        };
         Arc::clone(self.view.lock().get_or_insert_with(new))
     }
 

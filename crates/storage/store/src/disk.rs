@@ -97,7 +97,13 @@ pub trait DbRead: Send + Sync + 'static {
         keys.iter().map(|key| self.get(key)).collect()
     }
     /// Visits the rows with keys in `from..to`. Visits nothing if `from >= to`.
-    fn scan(&self, from: &[u8], to: &[u8], direction: Direction, visit: Visit<'_>) -> DiskResult<()>;
+    fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        direction: Direction,
+        visit: Visit<'_>,
+    ) -> DiskResult<()>;
 }
 
 /// The log's database. It has a write-ahead log: visible writes survive the end of the process at

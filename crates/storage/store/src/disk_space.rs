@@ -60,7 +60,8 @@ impl<D: Disk> DiskSpaceMonitor<D> {
     /// file exists.
     pub fn keep_ballast(&self) -> Result<bool, StoreError> {
         let path = self.layout.ballast();
-        let bytes = self.disk.list(&self.layout.root)?.into_iter().find(|entry| entry.name == "ballast");
+        let bytes =
+            self.disk.list(&self.layout.root)?.into_iter().find(|entry| entry.name == "ballast");
         if bytes.is_some_and(|entry| entry.bytes >= self.ballast_bytes) {
             return Ok(true);
         }

@@ -17,8 +17,8 @@ use crate::error::StoreError;
 use crate::layout::{Layout, staging_name, state_name};
 use crate::rows::{get_row, put_changes, scan_rows};
 
-/// Tables in a directory of their own that become a snapshot. If it is dropped before `install`, its
-/// files are removed.
+/// Tables in a directory of their own that become a snapshot. If it is dropped before `install`,
+/// its files are removed.
 pub struct Draft<D: Disk> {
     disk: D,
     layout: Layout,
@@ -33,7 +33,8 @@ pub struct Draft<D: Disk> {
 impl<D: Disk> Draft<D> {
     /// Copies the current tables of the store in `dir`.
     pub fn from_tables(booted: &Booted<D>, disk: &D, dir: &Path) -> Result<Self, StoreError> {
-        let (layout, nonce) = (&Layout::new(dir), disk.nonce());
+        let layout = &Layout::new(dir);
+        let nonce = disk.nonce();
         let path = layout.entry(&staging_name(nonce));
         let copied = booted.tables.checkpoint_to(&path);
         let draft = Self::create(disk, layout, path, nonce)?;
@@ -41,14 +42,15 @@ impl<D: Disk> Draft<D> {
         draft.open()
     }
 
-    /// Creates a folder in the store in `dir`, lets `fill` write the files of a snapshot into it, and
-    /// verifies them.
+    /// Creates a folder in the store in `dir`, lets `fill` write the files of a snapshot into it,
+    /// and verifies them.
     pub fn from_files(
         disk: &D,
         dir: &Path,
         fill: impl FnOnce(&Path) -> Result<(), StoreError>,
     ) -> Result<Self, StoreError> {
-        let (layout, nonce) = (&Layout::new(dir), disk.nonce());
+        let layout = &Layout::new(dir);
+        let nonce = disk.nonce();
         let path = layout.entry(&staging_name(nonce));
         disk.create_dir(&path)?;
         fill(&path)?;
@@ -57,7 +59,8 @@ impl<D: Disk> Draft<D> {
     }
 
     fn create(disk: &D, layout: &Layout, path: PathBuf, nonce: u128) -> Result<Self, StoreError> {
-        let (disk, layout) = (disk.clone(), layout.clone());
+        let disk = disk.clone();
+        let layout = layout.clone();
         Ok(Self { disk, layout, path, nonce, db: None, applied: (0, 0), finished: false })
     }
 
@@ -103,7 +106,11 @@ impl<D: Disk> Draft<D> {
             vote: 0,
         };
         let snapshot = self.finish(meta)?;
-        let batch = LogBatch { snapshot: Some(snapshot.clone()), hard_state: Some(hard_state), ..LogBatch::default() };
+        let batch = LogBatch {
+            snapshot: Some(snapshot.clone()),
+            hard_state: Some(hard_state),
+            ..LogBatch::default()
+        };
         booted.log.write(batch).map_err(broken)?;
         booted.log.syncer().sync(watermark).map_err(broken)?;
         booted.tables.restore(&snapshot)
@@ -144,7 +151,13 @@ impl<D: Disk> StoredRows for Draft<D> {
         Ok(get_row(&**self.db(), table, key)?.map(Cow::Owned))
     }
 
-    fn visit(&self, table: u8, range: (&[u8], &[u8]), direction: Direction, visit: Visit<'_>) -> Result<(), RowsError> {
+    fn visit(
+        &self,
+        table: u8,
+        range: (&[u8], &[u8]),
+        direction: Direction,
+        visit: Visit<'_>,
+    ) -> Result<(), RowsError> {
         scan_rows(&**self.db(), table, range, direction, visit)
     }
 }

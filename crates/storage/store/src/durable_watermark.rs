@@ -31,7 +31,13 @@ pub(crate) enum WatermarkFile {
 
 fn encode(watermark: &DurableWatermark) -> Vec<u8> {
     let mut out = Writer(MAGIC.to_vec());
-    for value in [watermark.ready_number, watermark.last_index, watermark.last_term, watermark.term, watermark.vote] {
+    for value in [
+        watermark.ready_number,
+        watermark.last_index,
+        watermark.last_term,
+        watermark.term,
+        watermark.vote,
+    ] {
         out.u64(value);
     }
     let crc = crc32c::crc32c(&out.0);
@@ -77,7 +83,11 @@ pub(crate) fn create<D: Disk>(disk: &D, layout: &Layout) -> DiskResult<()> {
 }
 
 /// Overwrites the watermark, durably.
-pub(crate) fn renew<D: Disk>(disk: &D, layout: &Layout, watermark: &DurableWatermark) -> DiskResult<()> {
+pub(crate) fn renew<D: Disk>(
+    disk: &D,
+    layout: &Layout,
+    watermark: &DurableWatermark,
+) -> DiskResult<()> {
     disk.write_at(&layout.synced(), 0, &encode(watermark))?;
     disk.sync_file(&layout.synced())
 }
@@ -147,7 +157,8 @@ mod tests {
 
     #[test]
     fn a_mark_with_one_bit_flipped_is_not_one() {
-        let watermark = DurableWatermark { ready_number: 3, last_index: 40, last_term: 5, term: 6, vote: 2 };
+        let watermark =
+            DurableWatermark { ready_number: 3, last_index: 40, last_term: 5, term: 6, vote: 2 };
         let bytes = encode(&watermark);
         assert_eq!(decode(&bytes), Some(watermark));
         for bit in 0..bytes.len() * 8 {

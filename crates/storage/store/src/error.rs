@@ -5,7 +5,8 @@ use raftgrid_raft_driver::NodeId;
 use crate::disk::DiskError;
 
 /// The text for a log that lost acknowledged entries.
-pub const LOST_LOG: &str = "the log of this replica lost acknowledged data; remove it and join as a new replica";
+pub const LOST_LOG: &str =
+    "the log of this replica lost acknowledged data; remove it and join as a new replica";
 
 /// An error of the store. Unless a variant says otherwise, a retry does not help and the process
 /// must end.
@@ -16,7 +17,8 @@ pub enum StoreError {
     Disk(#[from] DiskError),
     /// Another process uses the directory. A retry helps once it has ended.
     #[error(
-        "failed to open {dir}: another process has it open; stop that process or give this one its own data directory"
+        "failed to open {dir}: another process has it open; stop that process or give this one \
+         its own data directory"
     )]
     Busy { dir: String },
     /// The directory belongs to another cluster.
@@ -51,10 +53,16 @@ pub enum StoreError {
         cause: String,
     },
     /// The log, the tables and the identity do not match.
-    #[error("failed to open {dir}: {cause}; remove this replica's data directory and join as a new replica")]
+    #[error(
+        "failed to open {dir}: {cause}; remove this replica's data directory and join as a new \
+         replica"
+    )]
     Corrupt { dir: String, cause: String },
     /// A newer version wrote the directory.
-    #[error("failed to open {dir}: its format {found} is newer than this program's {known}; start a newer raftgrid")]
+    #[error(
+        "failed to open {dir}: its format {found} is newer than this program's {known}; start a \
+         newer raftgrid"
+    )]
     NewerFormat {
         dir: String,
         /// Format in the directory.
@@ -64,8 +72,8 @@ pub enum StoreError {
     },
     /// A replica that started as a joiner was started as a bootstrap member.
     #[error(
-        "failed to create a cluster in {dir}: this replica was started with --join and has no state yet; \
-         start it with --join again, or remove the directory"
+        "failed to create a cluster in {dir}: this replica was started with --join and has no \
+         state yet; start it with --join again, or remove the directory"
     )]
     JoinerAsBootstrapMember { dir: String },
     /// The cluster exists already, so a bootstrap member must not create it again.
@@ -77,13 +85,16 @@ pub enum StoreError {
     },
     /// The directory was created while the cluster existed elsewhere.
     #[error(
-        "failed to open {dir}: replica {node} has another data directory, and this one was created later, when that \
-         one was missing; start with the first one, or join as a new replica with a new --node-id, or keep this one as a \
-         new cluster with `gridctl cluster recover`"
+        "failed to open {dir}: replica {node} has another data directory, and this one was \
+         created later, when that one was missing; start with the first one, or join as a new \
+         replica with a new --node-id, or keep this one as a new cluster with `gridctl cluster \
+         recover`"
     )]
     Superseded { dir: String, node: NodeId },
     /// The node id, the cluster id or the list of bootstrap members is invalid.
-    #[error("failed to create a cluster: {cause}; correct the node id and the list of bootstrap members")]
+    #[error(
+        "failed to create a cluster: {cause}; correct the node id and the list of bootstrap members"
+    )]
     BootstrapMembers { cause: String },
     /// A received snapshot is not what the sender announced. Sending it again may help.
     #[error("failed to receive a snapshot: {cause}; it must be sent again")]

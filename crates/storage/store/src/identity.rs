@@ -47,7 +47,8 @@ pub(crate) fn read<D: Disk>(disk: &D, layout: &Layout) -> Result<Option<Identity
         dir: layout.show(),
         cause: format!("the file identity cannot be read ({cause})"),
     };
-    let format = serde_json::from_slice::<serde_json::Value>(&bytes).map_err(|error| corrupt(error.to_string()))?;
+    let format = serde_json::from_slice::<serde_json::Value>(&bytes)
+        .map_err(|error| corrupt(error.to_string()))?;
     match format.get("format").and_then(serde_json::Value::as_u64) {
         Some(found) if found > FORMAT => {
             return Err(StoreError::NewerFormat { dir: layout.show(), found, known: FORMAT });
@@ -55,8 +56,10 @@ pub(crate) fn read<D: Disk>(disk: &D, layout: &Layout) -> Result<Option<Identity
         Some(FORMAT) => {}
         Some(_) | None => return Err(corrupt("unknown format".into())),
     }
-    let stored: Stored = serde_json::from_slice(&bytes).map_err(|error| corrupt(error.to_string()))?;
-    let store_uuid = Uuid::parse_str(&stored.store_uuid).map_err(|error| corrupt(error.to_string()))?;
+    let stored: Stored =
+        serde_json::from_slice(&bytes).map_err(|error| corrupt(error.to_string()))?;
+    let store_uuid =
+        Uuid::parse_str(&stored.store_uuid).map_err(|error| corrupt(error.to_string()))?;
     let Stored { cluster_id, node_id, bootstrap_id, .. } = stored;
     Ok(Some(Identity { cluster_id, node_id, store_uuid, bootstrap_id }))
 }
@@ -69,13 +72,18 @@ pub(crate) fn create<D: Disk>(
     node_id: NodeId,
 ) -> Result<Identity, StoreError> {
     let store_uuid = uuid::Builder::from_random_bytes(disk.nonce().to_be_bytes()).into_uuid();
-    let identity = Identity { cluster_id: cluster_id.to_owned(), node_id, store_uuid, bootstrap_id: None };
+    let identity =
+        Identity { cluster_id: cluster_id.to_owned(), node_id, store_uuid, bootstrap_id: None };
     write(disk, layout, &identity)?;
     Ok(identity)
 }
 
 /// Writes an identity, durably. The file gets its name only when it is complete.
-pub(crate) fn write<D: Disk>(disk: &D, layout: &Layout, identity: &Identity) -> Result<(), StoreError> {
+pub(crate) fn write<D: Disk>(
+    disk: &D,
+    layout: &Layout,
+    identity: &Identity,
+) -> Result<(), StoreError> {
     let stored = Stored {
         format: FORMAT,
         cluster_id: identity.cluster_id.clone(),
@@ -83,8 +91,10 @@ pub(crate) fn write<D: Disk>(disk: &D, layout: &Layout, identity: &Identity) -> 
         store_uuid: identity.store_uuid.to_string(),
         bootstrap_id: identity.bootstrap_id.clone(),
     };
-    let mut text = serde_json::to_vec_pretty(&stored)
-        .map_err(|error| StoreError::Broken { action: "encode the identity", cause: error.to_string() })?;
+    let mut text = serde_json::to_vec_pretty(&stored).map_err(|error| StoreError::Broken {
+        action: "encode the identity",
+        cause: error.to_string(),
+    })?;
     text.push(b'\n');
     let new = layout.identity_new();
     disk.remove_file(&new)?;
@@ -97,7 +107,12 @@ pub(crate) fn write<D: Disk>(disk: &D, layout: &Layout, identity: &Identity) -> 
 
 /// Refuses a directory of another cluster or node. After a recovery or restore, both cluster ids
 /// are accepted.
-pub(crate) fn check(identity: &Identity, layout: &Layout, cluster_id: &str, node_id: NodeId) -> Result<(), StoreError> {
+pub(crate) fn check(
+    identity: &Identity,
+    layout: &Layout,
+    cluster_id: &str,
+    node_id: NodeId,
+) -> Result<(), StoreError> {
     if identity.cluster_id != cluster_id && identity.bootstrap_id.as_deref() != Some(cluster_id) {
         return Err(StoreError::OtherCluster {
             dir: layout.show(),
@@ -106,7 +121,11 @@ pub(crate) fn check(identity: &Identity, layout: &Layout, cluster_id: &str, node
         });
     }
     if identity.node_id != node_id {
-        return Err(StoreError::OtherNode { dir: layout.show(), found: identity.node_id, wanted: node_id });
+        return Err(StoreError::OtherNode {
+            dir: layout.show(),
+            found: identity.node_id,
+            wanted: node_id,
+        });
     }
     Ok(())
 }

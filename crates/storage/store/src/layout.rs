@@ -98,7 +98,8 @@ pub(crate) fn snapshot_name(index: Index, term: Term, nonce: u128) -> String {
 }
 
 fn is_nonce(text: &str) -> bool {
-    text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte))
+    text.len() == 16
+        && text.bytes().all(|byte| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte))
 }
 
 /// Returns the index in the name of a state directory, or `None` for any other name.
@@ -118,7 +119,9 @@ pub fn is_plain_name(name: &str) -> bool {
     !name.is_empty()
         && name.len() <= FILE_NAME_BYTES_MAX
         && !name.starts_with('.')
-        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-'))
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-'))
 }
 
 #[cfg(test)]
@@ -141,8 +144,18 @@ mod tests {
         }
         assert!(is_staging(&staging_name(9)) && !is_staging("staging-../x"));
         assert!(is_plain_name("000012.sst") && is_plain_name("MANIFEST-000004"));
-        for bad in ["", ".", "..", "a/b", "../a", ".hidden", "a\0b", "a\\b", "ä", &"x".repeat(FILE_NAME_BYTES_MAX + 1)]
-        {
+        for bad in [
+            "",
+            ".",
+            "..",
+            "a/b",
+            "../a",
+            ".hidden",
+            "a\0b",
+            "a\\b",
+            "ä",
+            &"x".repeat(FILE_NAME_BYTES_MAX + 1),
+        ] {
             assert!(!is_plain_name(bad), "{bad:?}");
         }
     }

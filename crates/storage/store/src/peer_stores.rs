@@ -59,12 +59,14 @@ impl<D: Disk> PeerStores<D> {
                     dir: layout.show(),
                     cause: format!("the file peer-stores cannot be read ({cause})"),
                 };
-                let stored: Stored = serde_json::from_slice(&bytes).map_err(|error| corrupt(error.to_string()))?;
+                let stored: Stored =
+                    serde_json::from_slice(&bytes).map_err(|error| corrupt(error.to_string()))?;
                 if stored.format != FORMAT {
                     return Err(corrupt(format!("unknown format {}", stored.format)));
                 }
                 let parsed = |(node, text): (NodeId, String)| Ok((node, Uuid::parse_str(&text)?));
-                let parsed: Result<_, uuid::Error> = stored.stores.into_iter().map(parsed).collect();
+                let parsed: Result<_, uuid::Error> =
+                    stored.stores.into_iter().map(parsed).collect();
                 parsed.map_err(|error| corrupt(error.to_string()))?
             }
         };
@@ -124,8 +126,10 @@ impl<D: Disk> PeerStores<D> {
     fn write(&self, stores: &BTreeMap<NodeId, Uuid>) -> Result<(), StoreError> {
         let stores = stores.iter().map(|(node, store)| (*node, store.to_string())).collect();
         let stored = Stored { format: FORMAT, stores };
-        let mut text = serde_json::to_vec_pretty(&stored)
-            .map_err(|error| StoreError::Broken { action: "encode the known stores", cause: error.to_string() })?;
+        let mut text = serde_json::to_vec_pretty(&stored).map_err(|error| StoreError::Broken {
+            action: "encode the known stores",
+            cause: error.to_string(),
+        })?;
         text.push(b'\n');
         let new = self.layout.peer_stores_new();
         self.disk.remove_file(&new)?;

@@ -23,11 +23,19 @@ pub(crate) fn rows_error(error: DiskError) -> RowsError {
     RowsError(error.to_string())
 }
 
-pub(crate) fn get_row(db: &impl DbRead, table: u8, key: &[u8]) -> Result<Option<Vec<u8>>, RowsError> {
+pub(crate) fn get_row(
+    db: &impl DbRead,
+    table: u8,
+    key: &[u8],
+) -> Result<Option<Vec<u8>>, RowsError> {
     db.get(&row_key(table, key)).map_err(rows_error)
 }
 
-pub(crate) fn get_rows(db: &impl DbRead, table: u8, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>, RowsError> {
+pub(crate) fn get_rows(
+    db: &impl DbRead,
+    table: u8,
+    keys: &[Vec<u8>],
+) -> Result<Vec<Option<Vec<u8>>>, RowsError> {
     let keys: Vec<Vec<u8>> = keys.iter().map(|key| row_key(table, key)).collect();
     db.get_many(&keys).map_err(rows_error)
 }
@@ -79,7 +87,13 @@ impl<R: DbRead> StoredRows for StateRows<R> {
         Ok(get_row(&self.db, table, key)?.map(Cow::Owned))
     }
 
-    fn visit(&self, table: u8, range: (&[u8], &[u8]), direction: Direction, visit: Visit<'_>) -> Result<(), RowsError> {
+    fn visit(
+        &self,
+        table: u8,
+        range: (&[u8], &[u8]),
+        direction: Direction,
+        visit: Visit<'_>,
+    ) -> Result<(), RowsError> {
         scan_rows(&self.db, table, range, direction, visit)
     }
 }

@@ -161,7 +161,8 @@ impl<D: Disk> SnapshotStore<D> {
 
     /// Returns the newest snapshot if it is at or after `index`, and has `to` in its configuration.
     pub fn find(&self, index: Index, to: NodeId) -> Option<Snapshot> {
-        self.newest().filter(|snapshot| snapshot.meta.index >= index && snapshot.meta.conf.contains(to))
+        self.newest()
+            .filter(|snapshot| snapshot.meta.index >= index && snapshot.meta.conf.contains(to))
     }
 
     /// Verifies a snapshot that was sent before, and removes it if it is corrupt. Otherwise it
@@ -179,7 +180,9 @@ impl<D: Disk> SnapshotStore<D> {
             DiskErrorKind::Corrupted | DiskErrorKind::Missing => {}
             // The storage did not answer, so the state of the snapshot is unknown. The next call of
             // `open` checks it again.
-            DiskErrorKind::NoSpace | DiskErrorKind::Locked | DiskErrorKind::Other => return Err(error.into()),
+            DiskErrorKind::NoSpace | DiskErrorKind::Locked | DiskErrorKind::Other => {
+                return Err(error.into());
+            }
         }
         if self.unlist(name) {
             disk.remove_dir(&layout.snapshot(name))?;
@@ -202,15 +205,18 @@ impl<D: Disk> SnapshotStore<D> {
         let snapshot = {
             let mut state = self.inner.state.lock();
             let snapshot = state.newest.clone().filter(|snapshot| snapshot.name == name);
-            let snapshot = snapshot.ok_or_else(|| StoreError::NoSnapshot { name: name.to_owned() })?;
+            let snapshot =
+                snapshot.ok_or_else(|| StoreError::NoSnapshot { name: name.to_owned() })?;
             *state.readers.entry(name.to_owned()).or_insert(0) += 1;
             snapshot
         };
-        let mut reader = SnapshotReader { snapshot_store: self.clone(), snapshot, files: Vec::new() };
+        let mut reader =
+            SnapshotReader { snapshot_store: self.clone(), snapshot, files: Vec::new() };
         let Inner { disk, layout, .. } = &*self.inner;
         let entries = disk.list(&layout.snapshot(name))?;
         let sent = entries.into_iter().filter(|entry| !entry.is_dir && entry.name != SNAPSHOT_META);
-        reader.files = sent.map(|entry| SnapshotFile { name: entry.name, bytes: entry.bytes }).collect();
+        reader.files =
+            sent.map(|entry| SnapshotFile { name: entry.name, bytes: entry.bytes }).collect();
         Ok(reader)
     }
 
@@ -240,7 +246,8 @@ impl<D: Disk> SnapshotStore<D> {
         };
         let Inner { disk, layout, .. } = &*self.inner;
         for entry in disk.list(&layout.root)? {
-            let stale = parse_state(&entry.name).is_some_and(|index| index <= applied) && entry.name != current;
+            let stale = parse_state(&entry.name).is_some_and(|index| index <= applied)
+                && entry.name != current;
             if stale {
                 disk.remove_dir(&layout.entry(&entry.name))?;
             }
@@ -297,7 +304,11 @@ impl<D: Disk> Drop for SnapshotReader<D> {
         };
         if obsolete {
             // If this fails, the next boot removes the directory.
-            let _ = self.snapshot_store.inner.disk.remove_dir(&self.snapshot_store.inner.layout.snapshot(name));
+            let _ = self
+                .snapshot_store
+                .inner
+                .disk
+                .remove_dir(&self.snapshot_store.inner.layout.snapshot(name));
         }
     }
 }

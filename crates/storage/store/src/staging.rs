@@ -24,9 +24,16 @@ pub struct Staging<D: Disk> {
 }
 
 impl<D: Disk> Staging<D> {
-    pub(crate) fn begin(disk: D, layout: Layout, index: Index, term: Term) -> Result<Self, StoreError> {
+    pub(crate) fn begin(
+        disk: D,
+        layout: Layout,
+        index: Index,
+        term: Term,
+    ) -> Result<Self, StoreError> {
         if index == 0 || term == 0 {
-            return Err(StoreError::Staged { cause: "the sender announced no index or no term".into() });
+            return Err(StoreError::Staged {
+                cause: "the sender announced no index or no term".into(),
+            });
         }
         let nonce = disk.nonce();
         let path = layout.entry(&staging_name(nonce));
@@ -52,7 +59,9 @@ impl<D: Disk> Staging<D> {
         }
         let length = self.received(file);
         if offset != length {
-            return refused(format!("a chunk of {file} starts at {offset}, but {length} bytes were received"));
+            return refused(format!(
+                "a chunk of {file} starts at {offset}, but {length} bytes were received"
+            ));
         }
         self.disk.write_at(&self.path.join(file), offset, data)?;
         self.received.insert(file.to_owned(), length + data.len() as u64);
@@ -69,10 +78,16 @@ impl<D: Disk> Staging<D> {
         if !mutant::on("snapshot_not_verified") {
             self.disk.verify_state(&self.path).map_err(|error| corrupt(error.to_string()))?;
         }
-        let applied_state = AppliedState::peek(&self.disk, &self.path).map_err(|error| corrupt(error.to_string()))?;
-        let applied_state = applied_state.ok_or_else(|| corrupt("its position is invalid".into()))?;
+        let applied_state = AppliedState::peek(&self.disk, &self.path)
+            .map_err(|error| corrupt(error.to_string()))?;
+        let applied_state =
+            applied_state.ok_or_else(|| corrupt("its position is invalid".into()))?;
         if applied_state.applied != (index, term) {
-            return Err(corrupt(format!("{:?} was announced, but {:?} arrived", (index, term), applied_state.applied)));
+            return Err(corrupt(format!(
+                "{:?} was announced, but {:?} arrived",
+                (index, term),
+                applied_state.applied
+            )));
         }
         let conf = applied_state.conf.ok_or_else(|| corrupt("it has no configuration".into()))?;
         if !mutant::on("snapshot_files_not_fsynced") {

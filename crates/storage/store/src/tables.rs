@@ -54,14 +54,23 @@ impl<D: Disk> StateTables<D> {
         let db = Arc::new(disk.open_state(&path)?);
         let applied_state = AppliedState::read(&*db, &path)?;
         snapshot_store.note_applied(applied_state.applied.0, name);
-        let current = Arc::new(CurrentState::new(disk, layout, snapshot_store, Arc::clone(&db), name.to_owned()));
+        let current = Arc::new(CurrentState::new(
+            disk,
+            layout,
+            snapshot_store,
+            Arc::clone(&db),
+            name.to_owned(),
+        ));
         let tails = Tails::default();
         Ok(Self { current, db, tails, applied_state, unflushed_bytes: 0, unflushed_changes: 0 })
     }
 
     /// Keeps the last rows of these tables in memory, each up to the given number of bytes.
     pub fn keep_tails<T: Copy + Into<u8>>(&mut self, limits: &[(T, usize)]) {
-        self.tails = Tails::load(&*self.db, limits.iter().map(|(table, bytes_max)| ((*table).into(), *bytes_max)));
+        self.tails = Tails::load(
+            &*self.db,
+            limits.iter().map(|(table, bytes_max)| ((*table).into(), *bytes_max)),
+        );
     }
 
     /// Returns the applied index and term. They are 0 on a joiner without a snapshot.
@@ -112,7 +121,9 @@ impl<D: Disk> StateTables<D> {
         self.current.snapshot_store.note_applied_index(applied.0);
         self.unflushed_bytes += bytes as u64;
         self.unflushed_changes += changes.len() as u64;
-        if self.unflushed_bytes >= UNFLUSHED_BYTES_MAX || self.unflushed_changes >= UNFLUSHED_CHANGES_MAX {
+        if self.unflushed_bytes >= UNFLUSHED_BYTES_MAX
+            || self.unflushed_changes >= UNFLUSHED_CHANGES_MAX
+        {
             self.request_flush()?;
         }
         Ok(())
@@ -175,8 +186,13 @@ impl<D: Disk> StateTables<D> {
         let db = Arc::new(disk.open_state(&path)?);
         let applied_state = AppliedState::read(&*db, &path)?;
         let meta = &snapshot.meta;
-        if applied_state.applied != (meta.index, meta.term) || applied_state.conf != Some(normalized(&meta.conf)) {
-            let cause = format!("the staged state is at {:?}, but the snapshot is {meta:?}", applied_state.applied);
+        if applied_state.applied != (meta.index, meta.term)
+            || applied_state.conf != Some(normalized(&meta.conf))
+        {
+            let cause = format!(
+                "the staged state is at {:?}, but the snapshot is {meta:?}",
+                applied_state.applied
+            );
             return Err(broken(cause));
         }
         self.current.replace(Arc::clone(&db), snapshot.name.clone());
@@ -206,7 +222,13 @@ impl<D: Disk> StoredRows for StateTables<D> {
         get_rows(&*self.db, table, keys)
     }
 
-    fn visit(&self, table: u8, range: (&[u8], &[u8]), direction: Direction, visit: Visit<'_>) -> Result<(), RowsError> {
+    fn visit(
+        &self,
+        table: u8,
+        range: (&[u8], &[u8]),
+        direction: Direction,
+        visit: Visit<'_>,
+    ) -> Result<(), RowsError> {
         match self.tails.covering(table, range.0) {
             Some(tail) => tail.scan(range, direction, visit),
             None => scan_rows(&*self.db, table, range, direction, visit)?,

@@ -1,7 +1,7 @@
 //! The last rows of some tables, in the memory of the apply thread (decision 0060).
 //!
-//! If the keys of a table rise, commands mostly read its end. A tail has all rows above some key. So
-//! it also answers scans, and knows which rows don't exist.
+//! If the keys of a table rise, commands mostly read its end. A tail has all rows above some key.
+//! So it also answers scans, and knows which rows don't exist.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -19,7 +19,13 @@ pub(crate) struct Tails(BTreeMap<u8, Tail>);
 impl Tails {
     /// A table that can't be read gets no tail. The error comes again when a command needs the row.
     pub(crate) fn load(db: &impl DbRead, limits: impl Iterator<Item = (u8, usize)>) -> Self {
-        Self(limits.filter_map(|(table, bytes_max)| Some((table, Tail::load(db, table, bytes_max).ok()?))).collect())
+        Self(
+            limits
+                .filter_map(|(table, bytes_max)| {
+                    Some((table, Tail::load(db, table, bytes_max).ok()?))
+                })
+                .collect(),
+        )
     }
 
     /// Returns the tails of the same tables in another database.
@@ -101,7 +107,9 @@ impl Tail {
         }
         let high = if to.is_empty() { Unbounded } else { Excluded(to) };
         let mut rows = self.rows.range::<[u8], _>((Included(from), high));
-        while let Some((key, value)) = if direction == Direction::Up { rows.next() } else { rows.next_back() } {
+        while let Some((key, value)) =
+            if direction == Direction::Up { rows.next() } else { rows.next_back() }
+        {
             if !visit(key.as_slice(), value.as_slice()) {
                 break;
             }
@@ -127,6 +135,10 @@ mod tests {
         tail.set(b"a", Some(value));
         assert_eq!((tail.covers(b"b"), tail.covers(b"b\0"), tail.rows.len()), (false, true, 2));
         tail.set(b"z", Some([0_u8; 1_000].as_slice()));
-        assert_eq!((tail.covers(b"z"), tail.bytes), (false, 0), "a row that is larger than the limit");
+        assert_eq!(
+            (tail.covers(b"z"), tail.bytes),
+            (false, 0),
+            "a row that is larger than the limit"
+        );
     }
 }

@@ -89,7 +89,13 @@ impl<D: Disk> StoredRows for TablesView<D> {
         }
     }
 
-    fn visit(&self, table: u8, range: (&[u8], &[u8]), direction: Direction, visit: Visit<'_>) -> Result<(), RowsError> {
+    fn visit(
+        &self,
+        table: u8,
+        range: (&[u8], &[u8]),
+        direction: Direction,
+        visit: Visit<'_>,
+    ) -> Result<(), RowsError> {
         scan_rows(&self.inner.rows, table, range, direction, visit)
     }
 }

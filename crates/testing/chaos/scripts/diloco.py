@@ -15,8 +15,15 @@ import numpy as np
 
 import raftgrid
 
-INPUTS, HIDDEN, BATCH, LOCAL_STEPS = 2, 64, 32, 20
-RATE, BETA1, BETA2, EPSILON, DECAY = 0.003, 0.9, 0.99, 1e-8, 0.01
+INPUTS = 2
+HIDDEN = 64
+BATCH = 32
+LOCAL_STEPS = 20
+RATE = 0.003
+BETA1 = 0.9
+BETA2 = 0.99
+EPSILON = 1e-8
+DECAY = 0.01
 
 
 def make_params(seed):

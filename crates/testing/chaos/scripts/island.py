@@ -1,5 +1,5 @@
-"""A trainer with several ranks, for `make prove-bits`. FSDP2 shards the model, and the state of AdamW
-is so large that a trainer replays it after a crash."""
+"""A trainer with several ranks, for `make prove-bits`. FSDP2 shards the model, and the state of
+AdamW is so large that a trainer replays it after a crash."""
 
 import argparse
 
@@ -17,11 +17,19 @@ args = parser.parse_args()
 
 dist.init_process_group("gloo")
 torch.manual_seed(0)
-inputs, width = torch.randn(10_000, 8), args.hidden
-layers = [torch.nn.Linear(8, width), torch.nn.Dropout(0.1), torch.nn.Linear(width, width), torch.nn.Linear(width, 1)]
+inputs = torch.randn(10_000, 8)
+width = args.hidden
+layers = [
+    torch.nn.Linear(8, width),
+    torch.nn.Dropout(0.1),
+    torch.nn.Linear(width, width),
+    torch.nn.Linear(width, 1),
+]
 model = fully_shard(torch.nn.Sequential(*layers))
 optimizer = torch.optim.AdamW(model.parameters(), lr=1e-4)
-loader = DataLoader(TensorDataset(inputs, inputs.sum(dim=1, keepdim=True)), batch_size=args.batch, shuffle=True)
+loader = DataLoader(
+    TensorDataset(inputs, inputs.sum(dim=1, keepdim=True)), batch_size=args.batch, shuffle=True
+)
 with raftgrid.DiLoCo(model, optimizer, every=2) as run:
     for features, targets in run.batches(loader):
         optimizer.zero_grad()

@@ -59,7 +59,8 @@ pub struct Caller {
 
 impl Caller {
     pub fn new(endpoints: Endpoints, rng: Rng) -> Result<Self> {
-        let client = Client::new(ClientConfig::new(endpoints.now())).context("failed to make a client")?;
+        let client =
+            Client::new(ClientConfig::new(endpoints.now())).context("failed to make a client")?;
         Ok(Self { client, endpoints, preferred: 0, attempt_timeout: ATTEMPT_TIMEOUT, rng })
     }
 
@@ -128,9 +129,13 @@ impl Caller {
             // A busy machine can cause an election at any time, and reads fail during it.
             let started = Instant::now();
             let mut page = loop {
-                match self.client.call_on(endpoint, &LIST_TASKS, &request, Duration::from_secs(10)) {
+                match self.client.call_on(endpoint, &LIST_TASKS, &request, Duration::from_secs(10))
+                {
                     Err(_) if started.elapsed() < WAIT_TIMEOUT => std::thread::sleep(CHECK_PAUSE),
-                    answer => break answer.with_context(|| format!("failed to list the tasks at {endpoint}"))?,
+                    answer => {
+                        break answer
+                            .with_context(|| format!("failed to list the tasks at {endpoint}"))?;
+                    }
                 }
             };
             all.extend(page.take_tasks().into_vec());
@@ -155,7 +160,8 @@ pub fn tag_in(data: &[u8]) -> Option<u64> {
 
 /// Returns a specification that no node satisfies, so that the task stays pending.
 pub fn unplaceable_spec() -> TaskSpec {
-    let constraint = Constraint { key: "chaos".to_owned(), value: "nowhere".to_owned(), ..Default::default() };
+    let constraint =
+        Constraint { key: "chaos".to_owned(), value: "nowhere".to_owned(), ..Default::default() };
     let mut spec = TaskSpec::new();
     spec.mut_constraints().push(constraint);
     spec

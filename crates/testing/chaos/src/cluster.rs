@@ -44,7 +44,9 @@ pub fn free_ports(count: usize) -> Result<Vec<u16>> {
 pub fn program(name: &str) -> Result<PathBuf> {
     let own = std::env::current_exe().context("failed to get this program's path")?;
     let folder = own.ancestors().skip(1).find(|folder| folder.join(name).is_file());
-    folder.map(|folder| folder.join(name)).with_context(|| format!("{name} is not built; run `make build next` first"))
+    folder
+        .map(|folder| folder.join(name))
+        .with_context(|| format!("{name} is not built; run `make build next` first"))
 }
 
 impl std::ops::Deref for Cluster {
@@ -61,7 +63,8 @@ impl Cluster {
         let program = Program { file: controld.to_owned(), flags: Vec::new() };
         let programs = replicas.iter().map(|_| Mutex::new(program.clone())).collect();
         let processes = Replicas::new("chaos", replicas);
-        let state_client = Client::new(ClientConfig::new(processes.endpoints())).context("failed to make a client")?;
+        let state_client = Client::new(ClientConfig::new(processes.endpoints()))
+            .context("failed to make a client")?;
         Ok(Self { etcd: false, processes, programs, state_client })
     }
 
@@ -72,7 +75,8 @@ impl Cluster {
 
     /// Returns replicas on the loopback interface, with their files in `dir`.
     pub fn loopback(dir: &Path, count: usize) -> Result<Vec<ReplicaSpec>> {
-        std::fs::create_dir_all(dir).with_context(|| format!("failed to make {}", dir.display()))?;
+        std::fs::create_dir_all(dir)
+            .with_context(|| format!("failed to make {}", dir.display()))?;
         ReplicaSpec::many(dir, count).map_err(|failure| anyhow::anyhow!("{failure}"))
     }
 
@@ -124,7 +128,11 @@ impl Cluster {
         let ended = wait_for("a replica to end after SIGTERM", || self.exit_status(at))?;
         self.kill(at);
         if !ended.success() {
-            bail!("replica {} ended with {ended} after SIGTERM\n{}", self.replicas[at].node, self.last_words());
+            bail!(
+                "replica {} ended with {ended} after SIGTERM\n{}",
+                self.replicas[at].node,
+                self.last_words()
+            );
         }
         Ok(())
     }
@@ -150,13 +158,18 @@ impl Cluster {
         if self.etcd {
             return crate::etcd::state(&self.replicas[at]);
         }
-        self.state_client.call_on(&self.replicas[at].client, &CLUSTER_STATE, &StateRequest::new(), STATE_TIMEOUT).ok()
+        self.state_client
+            .call_on(&self.replicas[at].client, &CLUSTER_STATE, &StateRequest::new(), STATE_TIMEOUT)
+            .ok()
     }
 
     /// Returns the replica that claims to lead in the highest term.
     pub fn leader(&self) -> Option<usize> {
         let leaders = self.running().into_iter().filter_map(|at| Some((self.state(at)?, at)));
-        leaders.filter(|(state, _)| state.role == "leader").max_by_key(|(state, _)| state.term).map(|(_, at)| at)
+        leaders
+            .filter(|(state, _)| state.role == "leader")
+            .max_by_key(|(state, _)| state.term)
+            .map(|(_, at)| at)
     }
 
     /// Waits until all running replicas agree on a leader. Returns its index.
@@ -182,12 +195,18 @@ impl Cluster {
     /// differ there.
     pub fn equal_digests(&self) -> Result<u64> {
         let states = wait_for("all replicas to apply the same index", || {
-            let states: Vec<StateResponse> = self.running().iter().map(|at| self.state(*at)).collect::<Option<_>>()?;
-            states.windows(2).all(|pair| pair[0].applied_index == pair[1].applied_index).then_some(states)
+            let states: Vec<StateResponse> =
+                self.running().iter().map(|at| self.state(*at)).collect::<Option<_>>()?;
+            states
+                .windows(2)
+                .all(|pair| pair[0].applied_index == pair[1].applied_index)
+                .then_some(states)
         })?;
         if states.windows(2).any(|pair| pair[0].state_digest != pair[1].state_digest) {
-            let digests: Vec<String> =
-                states.iter().map(|it| format!("{}: {}", it.node_id, hex::encode(&it.state_digest))).collect();
+            let digests: Vec<String> = states
+                .iter()
+                .map(|it| format!("{}: {}", it.node_id, hex::encode(&it.state_digest)))
+                .collect();
             bail!("digests at index {} differ: {}", states[0].applied_index, digests.join(", "));
         }
         Ok(states[0].applied_index)
@@ -196,7 +215,10 @@ impl Cluster {
     /// Returns the state of each replica in a few words, or its last log line if it doesn't answer.
     pub fn overview(&self) -> String {
         let describe = |at: usize| match self.state(at) {
-            Some(it) => format!("{}: {}, term {}, applied {}", it.node_id, it.role, it.term, it.applied_index),
+            Some(it) => format!(
+                "{}: {}, term {}, applied {}",
+                it.node_id, it.role, it.term, it.applied_index
+            ),
             None => format!(
                 "{}: no answer after {:?}",
                 self.replicas[at].node,
@@ -217,8 +239,8 @@ impl Cluster {
     }
 }
 
-/// Calls `look` until it returns a value. Fails after `WAIT_TIMEOUT`. `what` describes the condition in
-/// the error.
+/// Calls `look` until it returns a value. Fails after `WAIT_TIMEOUT`. `what` describes the
+/// condition in the error.
 pub fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> Result<T> {
     let start = Instant::now();
     loop {

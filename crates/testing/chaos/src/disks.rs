@@ -25,7 +25,11 @@ fn run(program: &str, args: &[&str]) -> Result<()> {
     let output = Command::new(program).args(args).stdin(Stdio::null()).output();
     let output = output.with_context(|| format!("failed to run {program}"))?;
     if !output.status.success() {
-        bail!("failed: {program} {}: {}", args.join(" "), String::from_utf8_lossy(&output.stderr).trim());
+        bail!(
+            "failed: {program} {}: {}",
+            args.join(" "),
+            String::from_utf8_lossy(&output.stderr).trim()
+        );
     }
     Ok(())
 }
@@ -35,7 +39,8 @@ impl Disks {
     pub fn mount(paths: &[PathBuf]) -> Result<Self> {
         let mut disks = Self { mounted: Vec::new() };
         for path in paths {
-            std::fs::create_dir_all(path).with_context(|| format!("failed to make {}", path.display()))?;
+            std::fs::create_dir_all(path)
+                .with_context(|| format!("failed to make {}", path.display()))?;
             let size = format!("size={DISK_MIB}m");
             run("mount", &["-t", "tmpfs", "-o", &size, "tmpfs", &path.display().to_string()])?;
             disks.mounted.push(path.clone());
@@ -56,7 +61,8 @@ impl Disks {
             .context("failed to create the file that fills the disk")?;
         let chunk = vec![0xa5; FILL_BYTES];
         loop {
-            let room = rustix::fs::statvfs(&self.mounted[at]).context("failed to get the free space")?;
+            let room =
+                rustix::fs::statvfs(&self.mounted[at]).context("failed to get the free space")?;
             let free = room.f_bavail * room.f_frsize;
             if free <= leave {
                 return Ok(());
@@ -101,8 +107,19 @@ pub fn failing_fsync(from: u64) -> Vec<String> {
 }
 
 fn injected(rule: &str) -> Vec<String> {
-    let words =
-        ["strace", "-D", "-f", "--seccomp-bpf", "-qq", "-o", "/dev/null", "-e", "trace=fsync,fdatasync", "-e", rule];
+    let words = [
+        "strace",
+        "-D",
+        "-f",
+        "--seccomp-bpf",
+        "-qq",
+        "-o",
+        "/dev/null",
+        "-e",
+        "trace=fsync,fdatasync",
+        "-e",
+        rule,
+    ];
     words.map(str::to_owned).to_vec()
 }
 

@@ -19,8 +19,8 @@ use raftgrid_simulator::linearizability::{Answer, Done, Kind, Op, Outcome, Value
 use serde_json::{Value as Json, json};
 
 use crate::limits::{KEYS_AT_ONCE, OPS_PER_KEY, READ_TIMEOUT, STATE_TIMEOUT};
+use crate::load_state::Shared;
 use crate::random::Rng;
-use crate::shared::Shared;
 use raftgrid_local_cluster::spec::ReplicaSpec;
 
 /// Sends one request. Every status but 200 is an error.
@@ -29,8 +29,10 @@ fn call(endpoint: &str, path: &str, body: &Json, timeout: Duration) -> Result<Js
     let mut stream = TcpStream::connect_timeout(&address, timeout).context("failed to connect")?;
     stream.set_read_timeout(Some(timeout)).context("failed to set a timeout")?;
     let body = body.to_string();
-    let head =
-        format!("POST {path} HTTP/1.0\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n", body.len());
+    let head = format!(
+        "POST {path} HTTP/1.0\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
+        body.len()
+    );
     stream.write_all(format!("{head}{body}").as_bytes()).context("failed to send the request")?;
     let mut text = String::new();
     stream.read_to_string(&mut text).context("failed to read the answer")?;
@@ -55,8 +57,10 @@ pub fn command(program: &Path, instances: &[ReplicaSpec], at: usize) -> Command 
 
 /// Returns a member's state, as far as the harness needs it.
 pub fn state(instance: &ReplicaSpec) -> Option<StateResponse> {
-    let status = call(&instance.client, "/v3/maintenance/status", &json!({}), STATE_TIMEOUT).ok()?;
-    let (leader, own) = (number(&status["leader"])?, number(&status["header"]["member_id"])?);
+    let status =
+        call(&instance.client, "/v3/maintenance/status", &json!({}), STATE_TIMEOUT).ok()?;
+    let leader = number(&status["leader"])?;
+    let own = number(&status["header"]["member_id"])?;
     let mut state = StateResponse::new();
     state.set_node_id(instance.node);
     state.set_leader_id(leader);
@@ -99,10 +103,19 @@ fn execute(endpoint: &str, key: &str, kind: Kind) -> Result<(Answer, Option<u64>
     let put = |tag: u64| json!({"key": encoded, "value": BASE64_STANDARD.encode(tag.to_string())});
     let answer = match kind {
         Kind::Write { tag } => call(endpoint, "/v3/kv/put", &put(tag), READ_TIMEOUT)?,
-        Kind::Read | Kind::Seal => call(endpoint, "/v3/kv/range", &json!({"key": encoded}), READ_TIMEOUT)?,
+        Kind::Read | Kind::Seal => {
+            call(endpoint, "/v3/kv/range", &json!({"key": encoded}), READ_TIMEOUT)?
+        }
         Kind::Swap { expect, tag } => {
             let compare = match expect {
-                None => json!({"key": encoded, "target": "CREATE", "result": "EQUAL", "create_revision": "0"}),
+                None => {
+                    json!({
+                        "key": encoded,
+                        "target": "CREATE",
+                        "result": "EQUAL",
+                        "create_revision": "0",
+                    })
+                }
                 Some(tag) => {
                     let value = BASE64_STANDARD.encode(tag.to_string());
                     json!({"key": encoded, "target": "VALUE", "result": "EQUAL", "value": value})
@@ -115,13 +128,15 @@ fn execute(endpoint: &str, key: &str, kind: Kind) -> Result<(Answer, Option<u64>
     let revision = number(&answer["header"]["revision"]);
     Ok(match kind {
         Kind::Write { .. } => (Answer::Accepted, revision, None),
-        Kind::Swap { .. } if answer["succeeded"].as_bool() == Some(true) => (Answer::Accepted, revision, None),
+        Kind::Swap { .. } if answer["succeeded"].as_bool() == Some(true) => {
+            (Answer::Accepted, revision, None)
+        }
         Kind::Swap { .. } => (Answer::Refused, revision, None),
         Kind::Read | Kind::Seal => {
             let found = &answer["kvs"][0];
-            let tag = found["value"]
-                .as_str()
-                .and_then(|it| String::from_utf8(BASE64_STANDARD.decode(it).ok()?).ok()?.parse().ok());
+            let tag = found["value"].as_str().and_then(|it| {
+                String::from_utf8(BASE64_STANDARD.decode(it).ok()?).ok()?.parse().ok()
+            });
             (Answer::Found(tag.map(Value::new)), revision, number(&found["mod_revision"]))
         }
     })

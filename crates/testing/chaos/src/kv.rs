@@ -4,15 +4,16 @@
 //! has no request ids. After any error, the outcome is unknown.
 
 use raftgrid_proto::etcd::{
-    Compare, Compare_CompareResult, Compare_CompareTarget as Target, Compare_oneof_target_union as Operand, PutRequest,
-    RangeRequest, RequestOp, RequestOp_oneof_request, TxnRequest,
+    Compare, Compare_CompareResult, Compare_CompareTarget as Target,
+    Compare_oneof_target_union as Operand, PutRequest, RangeRequest, RequestOp,
+    RequestOp_oneof_request, TxnRequest,
 };
 use raftgrid_rpc::methods::{ETCD_PUT, ETCD_RANGE, ETCD_TXN};
 use raftgrid_simulator::linearizability::{Answer, Done, Kind, Op, Outcome, Tag, Value};
 
 use crate::calls::Caller;
 use crate::limits::{KEYS_AT_ONCE, OPS_PER_KEY, READ_TIMEOUT};
-use crate::shared::Shared;
+use crate::load_state::Shared;
 
 /// Runs a client until the load ends.
 pub fn client(shared: &Shared, mut caller: Caller, client: u32) {
@@ -20,7 +21,11 @@ pub fn client(shared: &Shared, mut caller: Caller, client: u32) {
         let base = shared.next_kv_op() / OPS_PER_KEY;
         let choice = caller.rng.below(10);
         // Older keys must still have their last value.
-        let number = if choice == 9 { caller.rng.below(base + 1) } else { base + caller.rng.below(KEYS_AT_ONCE) };
+        let number = if choice == 9 {
+            caller.rng.below(base + 1)
+        } else {
+            base + caller.rng.below(KEYS_AT_ONCE)
+        };
         let key = format!("key-{number}");
         let mut run = |kind: Kind| {
             let invoked = shared.record.now();
@@ -62,8 +67,13 @@ fn execute(shared: &Shared, caller: &mut Caller, key: &str, kind: Kind) -> Optio
             let response = caller.once(&ETCD_RANGE, &request, READ_TIMEOUT).ok()?;
             let found = response.get_kvs().first();
             // The checkers report a tag that can't be decoded as a value that no client wrote.
-            let value = found.map(|kv| Value::new(String::from_utf8_lossy(&kv.value).parse().unwrap_or(0)));
-            (Answer::Found(value), response.get_header().revision, found.map(|kv| kv.mod_revision as u64))
+            let value =
+                found.map(|kv| Value::new(String::from_utf8_lossy(&kv.value).parse().unwrap_or(0)));
+            (
+                Answer::Found(value),
+                response.get_header().revision,
+                found.map(|kv| kv.mod_revision as u64),
+            )
         }
     };
     Some(Done { at: shared.record.now(), answer, position: Some(revision as u64), version })
@@ -79,8 +89,20 @@ fn swap(key: &str, expect: Option<Tag>, tag: Tag) -> TxnRequest {
         Some(old) => (Target::VALUE, Operand::value(old.to_string().into_bytes())),
     };
     let result = Compare_CompareResult::EQUAL;
-    let compare = Compare { key: key.into(), target, result, target_union: Some(operand), ..Compare::default() };
-    let write =
-        RequestOp { request: Some(RequestOp_oneof_request::request_put(put(key, tag))), ..RequestOp::default() };
-    TxnRequest { compare: vec![compare].into(), success: vec![write].into(), ..TxnRequest::default() }
+    let compare = Compare {
+        key: key.into(),
+        target,
+        result,
+        target_union: Some(operand),
+        ..Compare::default()
+    };
+    let write = RequestOp {
+        request: Some(RequestOp_oneof_request::request_put(put(key, tag))),
+        ..RequestOp::default()
+    };
+    TxnRequest {
+        compare: vec![compare].into(),
+        success: vec![write].into(),
+        ..TxnRequest::default()
+    }
 }

@@ -16,13 +16,15 @@ use anyhow::{Context, Result};
 use raftgrid_client::request_id;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::{CANCEL_TASK, RETRY_TASK, SUBMIT_TASK};
-use raftgrid_simulator::linearizability::{Answer, Done, Kind, Op, Outcome, TaskEvent, TaskSnapshot, TaskState, Value};
+use raftgrid_simulator::linearizability::{
+    Answer, Done, Kind, Op, Outcome, TaskEvent, TaskSnapshot, TaskState, Value,
+};
 
 use crate::calls::{Caller, WriteOutcome, data_with_tag, tag_in, unplaceable_spec};
 use crate::limits::{FREQUENT_RETRY_TIMEOUT, KEYS_AT_ONCE, OPS_PER_KEY};
+use crate::load_state::Shared;
 use crate::random::Rng;
 use crate::record::Submission;
-use crate::shared::Shared;
 
 /// The number of clients of each kind.
 #[derive(Clone, Copy, Debug)]
@@ -51,47 +53,73 @@ impl Load {
         let shared = Arc::new(shared);
         let mut threads = Vec::new();
         let mut spawn = |name: String, body: Box<dyn FnOnce() + Send>| -> Result<()> {
-            let thread = std::thread::Builder::new().name(name).spawn(body).context("failed to start a client")?;
+            let thread = std::thread::Builder::new()
+                .name(name)
+                .spawn(body)
+                .context("failed to start a client")?;
             threads.push(thread);
             Ok(())
         };
         for client in 0..clients.registers {
-            let (shared, caller) = (shared.clone(), shared.caller(100 + client)?);
-            spawn(format!("register-{client}"), Box::new(move || registers(&shared, caller, client as u32)))?;
+            let caller = shared.caller(100 + client)?;
+            let shared = shared.clone();
+            spawn(
+                format!("register-{client}"),
+                Box::new(move || registers(&shared, caller, client as u32)),
+            )?;
         }
         for client in 0..clients.submitters {
-            let (shared, mut caller) = (shared.clone(), shared.caller(200 + client)?);
+            let mut caller = shared.caller(200 + client)?;
+            let shared = shared.clone();
             if client == 0 {
                 caller.attempt_timeout = FREQUENT_RETRY_TIMEOUT;
             }
             spawn(format!("submit-{client}"), Box::new(move || submissions(&shared, caller)))?;
         }
         for number in 0..clients.workers {
-            let (shared, caller) = (shared.clone(), shared.caller(300 + number)?);
-            spawn(format!("worker-{number}"), Box::new(move || crate::worker::run(&shared, caller, number)))?;
+            let caller = shared.caller(300 + number)?;
+            let shared = shared.clone();
+            spawn(
+                format!("worker-{number}"),
+                Box::new(move || crate::worker::run(&shared, caller, number)),
+            )?;
         }
         for client in 0..clients.kv {
-            let (shared, caller) = (shared.clone(), shared.caller(600 + client)?);
-            spawn(format!("kv-{client}"), Box::new(move || crate::kv::client(&shared, caller, client as u32)))?;
+            let caller = shared.caller(600 + client)?;
+            let shared = shared.clone();
+            spawn(
+                format!("kv-{client}"),
+                Box::new(move || crate::kv::client(&shared, caller, client as u32)),
+            )?;
         }
         for client in 0..clients.etcd {
-            let (shared, rng) = (shared.clone(), Rng::new(shared.seed, 500 + client));
-            spawn(format!("etcd-{client}"), Box::new(move || crate::etcd::client(&shared, rng, client as u32)))?;
+            let rng = Rng::new(shared.seed, 500 + client);
+            let shared = shared.clone();
+            spawn(
+                format!("etcd-{client}"),
+                Box::new(move || crate::etcd::client(&shared, rng, client as u32)),
+            )?;
         }
         Ok(Self { shared, threads })
     }
 
     /// Adds a client. It must return soon after `Shared::stopping` returns true. Its error is a
     /// violation.
-    pub fn add(&mut self, name: &str, client: impl FnOnce(&Shared) -> Result<()> + Send + 'static) -> Result<()> {
+    pub fn add(
+        &mut self,
+        name: &str,
+        client: impl FnOnce(&Shared) -> Result<()> + Send + 'static,
+    ) -> Result<()> {
         let shared = self.shared.clone();
         let body = move || {
             if let Err(error) = client(&shared) {
                 shared.record.add_violation(format!("{error:#}"));
             }
         };
-        let thread =
-            std::thread::Builder::new().name(name.to_owned()).spawn(body).context("failed to start a client")?;
+        let thread = std::thread::Builder::new()
+            .name(name.to_owned())
+            .spawn(body)
+            .context("failed to start a client")?;
         self.threads.push(thread);
         Ok(())
     }
@@ -150,14 +178,17 @@ fn submit_register(shared: &Shared, caller: &mut Caller, client: u32, key: Strin
             let position = Some(response.position);
             Outcome::Done(Done { at, answer: Answer::Accepted, position, version: None })
         }
-        WriteOutcome::Refused(_) => Outcome::Done(Done { at, answer: Answer::Refused, position: None, version: None }),
+        WriteOutcome::Refused(_) => {
+            Outcome::Done(Done { at, answer: Answer::Refused, position: None, version: None })
+        }
         WriteOutcome::Unknown => Outcome::Unknown,
     };
     note(shared, client, key, Kind::Swap { expect: None, tag }, invoked, outcome);
 }
 
 fn cancel(shared: &Shared, caller: &mut Caller, client: u32, key: String) {
-    let request = CancelTaskRequest { task_id: key.clone(), request_id: request_id(), ..Default::default() };
+    let request =
+        CancelTaskRequest { task_id: key.clone(), request_id: request_id(), ..Default::default() };
     let invoked = shared.record.now();
     let result = caller.write(&CANCEL_TASK, &request);
     let at = shared.record.now();
@@ -166,7 +197,9 @@ fn cancel(shared: &Shared, caller: &mut Caller, client: u32, key: String) {
             let version = Some(response.get_task().revision);
             Outcome::Done(Done { at, answer: Answer::Accepted, position: None, version })
         }
-        WriteOutcome::Refused(_) => Outcome::Done(Done { at, answer: Answer::Refused, position: None, version: None }),
+        WriteOutcome::Refused(_) => {
+            Outcome::Done(Done { at, answer: Answer::Refused, position: None, version: None })
+        }
         WriteOutcome::Unknown => Outcome::Unknown,
     };
     note(shared, client, key, Kind::Seal, invoked, outcome);
@@ -179,30 +212,39 @@ fn read_register(shared: &Shared, caller: &mut Caller, client: u32, key: String)
     let found = response.found.then(|| {
         let task = response.get_task();
         // The checkers report a tag that can't be decoded as a value that no client wrote.
-        Value { tag: tag_in(&task.task_data).unwrap_or(0), sealed: task.status == TaskStatus::FAILED }
+        Value {
+            tag: tag_in(&task.task_data).unwrap_or(0),
+            sealed: task.status == TaskStatus::FAILED,
+        }
     });
     let version = response.found.then(|| response.get_task().revision);
-    let done = Done { at, answer: Answer::Found(found), position: Some(response.read_position), version };
+    let done =
+        Done { at, answer: Answer::Found(found), position: Some(response.read_position), version };
     note(shared, client, key, Kind::Read, invoked, Outcome::Done(done));
 }
 
 /// Retries a cancelled task. Each retry creates a copy, so only the request id prevents duplicates.
 fn retry_cancelled_task(shared: &Shared, caller: &mut Caller, key: &str) {
     // Retrying a pending task would only end its wait and create no copy.
-    let over = caller.read(key).is_some_and(|it| it.found && it.get_task().status == TaskStatus::FAILED);
+    let over =
+        caller.read(key).is_some_and(|it| it.found && it.get_task().status == TaskStatus::FAILED);
     if !over {
         return;
     }
-    let request = RetryTaskRequest { task_id: key.to_owned(), request_id: request_id(), ..Default::default() };
+    let request = RetryTaskRequest {
+        task_id: key.to_owned(),
+        request_id: request_id(),
+        ..Default::default()
+    };
     let invoked = shared.record.now();
     match caller.write(&RETRY_TASK, &request) {
         WriteOutcome::Done(_) => {
             shared.record.ack(invoked);
             shared.record.copy(key, true);
         }
-        WriteOutcome::Refused(error) => {
-            shared.record.add_violation(format!("a retry of the cancelled task {key} was refused: {error}"))
-        }
+        WriteOutcome::Refused(error) => shared
+            .record
+            .add_violation(format!("a retry of the cancelled task {key} was refused: {error}")),
         WriteOutcome::Unknown => shared.record.copy(key, false),
     }
 }

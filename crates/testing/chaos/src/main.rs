@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use raftgrid_chaos::bits::{self, Campaign, Tools};
 use raftgrid_chaos::cluster::{Program, program};
 use raftgrid_chaos::disks::{self, Disks};
-use raftgrid_chaos::fire::{FireOptions, Outcome, fire};
+use raftgrid_chaos::fault_run::{FireOptions, Outcome, fire};
 use raftgrid_chaos::load::ClientCounts;
 use raftgrid_chaos::members::{MembershipOptions, members};
 use raftgrid_chaos::nemesis::Fault;
@@ -110,7 +110,8 @@ fn run(options: &Options) -> Result<Vec<PartResult>> {
         suite.results.push(("the harness".to_owned(), vec![report::causes(&error)]));
     }
     let clusters = suite.outcomes.into_iter().map(|outcome| (outcome.name, outcome.verdict.wrong));
-    let failed: Vec<PartResult> = clusters.chain(suite.results).filter(|(_, wrong)| !wrong.is_empty()).collect();
+    let failed: Vec<PartResult> =
+        clusters.chain(suite.results).filter(|(_, wrong)| !wrong.is_empty()).collect();
     if failed.is_empty() && options.keep.is_none() {
         std::fs::remove_dir_all(&suite.dir).context("failed to remove the run's directory")?;
     }
@@ -126,7 +127,9 @@ fn run_parts(options: &Options, suite: &mut Suite<'_>) -> Result<()> {
     // Fail now if it isn't built, not after the other parts.
     let next = if wanted("upgrade") { Some(suite.copy_program("controld-next")?) } else { None };
     if wanted("kills") {
-        suite.fire("three", |plan| (plan.kills, plan.time) = suite_bounds(options, (30, 14), (200, 1_800)))?;
+        suite.fire("three", |plan| {
+            (plan.kills, plan.time) = suite_bounds(options, (30, 14), (200, 1_800))
+        })?;
     }
     if wanted("five") {
         suite.fire("five", |plan| {
@@ -173,9 +176,9 @@ fn run_parts(options: &Options, suite: &mut Suite<'_>) -> Result<()> {
     if wanted("power") {
         match record::strace_works() {
             Err(error) => println!("skipped: power loss ({error:#})"),
-            Ok(()) => {
-                suite.results.extend(power_loss(options, &suite.controld, &suite.dir.join("power")).context("power")?)
-            }
+            Ok(()) => suite.results.extend(
+                power_loss(options, &suite.controld, &suite.dir.join("power")).context("power")?,
+            ),
         }
     }
     Ok(())
@@ -189,7 +192,8 @@ fn suite_bounds(options: &Options, short: (u64, u64), long: (u64, u64)) -> (u64,
 }
 
 /// The thresholds are low so that snapshots and log compaction happen during a run.
-const SETTINGS: &str = "[raft]\nlog_tail_entries = 500\nsnapshot_threshold = 800\nsnapshot_interval = '2s'\n";
+const SETTINGS: &str =
+    "[raft]\nlog_tail_entries = 500\nsnapshot_threshold = 800\nsnapshot_interval = '2s'\n";
 
 /// The shared settings of all runs, and their outcomes.
 struct Suite<'a> {
@@ -208,11 +212,13 @@ impl<'a> Suite<'a> {
             Some(dir) => dir.clone(),
             None => std::env::temp_dir().join(format!("raftgrid-chaos-{}", std::process::id())),
         };
-        std::fs::create_dir_all(&dir).with_context(|| format!("failed to make {}", dir.display()))?;
+        std::fs::create_dir_all(&dir)
+            .with_context(|| format!("failed to make {}", dir.display()))?;
         // Copy the program, so that a build during the run can't replace it.
         let built = options.controld.clone().map_or_else(|| program("controld"), Ok)?;
         let controld = dir.join("controld");
-        std::fs::copy(&built, &controld).with_context(|| format!("failed to copy {}", built.display()))?;
+        std::fs::copy(&built, &controld)
+            .with_context(|| format!("failed to copy {}", built.display()))?;
         println!("seed {}, {}, in {}", options.seed, built.display(), dir.display());
         let config = dir.join("controld.toml");
         std::fs::write(&config, SETTINGS).context("failed to write the settings")?;
@@ -239,7 +245,9 @@ impl<'a> Suite<'a> {
             config: Some(self.config.clone()),
         };
         change(&mut plan);
-        self.outcomes.push(fire(&plan, &self.dir.join(name.replace(' ', "-"))).with_context(|| name.to_owned())?);
+        self.outcomes.push(
+            fire(&plan, &self.dir.join(name.replace(' ', "-"))).with_context(|| name.to_owned())?,
+        );
         Ok(())
     }
 
@@ -302,8 +310,11 @@ impl<'a> Suite<'a> {
         let (window, windows, history, growth_percent_max) =
             if self.options.short { (40, 4, 15, 200) } else { (600, 12, 120, 10) };
         let config = self.dir.join("soak.toml");
-        std::fs::write(&config, format!("{SETTINGS}\n[retention]\nage = '{history}s'\n[kv]\nhistory = '{history}s'\n"))
-            .context("failed to write the settings")?;
+        std::fs::write(
+            &config,
+            format!("{SETTINGS}\n[retention]\nage = '{history}s'\n[kv]\nhistory = '{history}s'\n"),
+        )
+        .context("failed to write the settings")?;
         let plan = Soak {
             seed: self.options.seed,
             program: self.program(&config),
@@ -333,7 +344,11 @@ impl<'a> Suite<'a> {
         let plan = Storm {
             seed: options.seed,
             trainers: options.trainers.unwrap_or(if options.short { 6 } else { 32 }),
-            faults_per_hour: options.faults_per_hour.unwrap_or(if options.short { 1_800 } else { 125 }),
+            faults_per_hour: options.faults_per_hour.unwrap_or(if options.short {
+                1_800
+            } else {
+                125
+            }),
             shortening: if options.short { 5 } else { 1 },
             leader_interval: Duration::from_secs(if options.short { 10 } else { 60 }),
             step: Duration::from_millis(if options.short { 500 } else { 1_000 }),
@@ -367,7 +382,8 @@ impl<'a> Suite<'a> {
     fn etcd(&mut self, etcd: &Path) -> Result<()> {
         let options = self.options;
         self.fire("etcd three", |plan| {
-            (plan.controld, plan.config) = (etcd.to_owned(), None);
+            plan.controld = etcd.to_owned();
+            plan.config = None;
             plan.clients = ClientCounts { registers: 0, submitters: 0, workers: 0, kv: 0, etcd: 8 };
             (plan.kills, plan.time) = suite_bounds(options, (30, 30), (100, 600));
         })
@@ -380,7 +396,8 @@ impl<'a> Suite<'a> {
         }
         let options = self.options;
         self.fire("namespaces", |plan| {
-            (plan.routed, plan.faults) = (true, Fault::ROUTED.to_vec());
+            plan.routed = true;
+            plan.faults = Fault::ROUTED.to_vec();
             (plan.kills, plan.time) = suite_bounds(options, (u64::MAX, 5), (u64::MAX, 120));
         })
     }
@@ -392,7 +409,9 @@ impl<'a> Suite<'a> {
         match Disks::mount(&[self.dir.join("trial")]).map(drop) {
             Err(error) => println!("skipped: full disks ({error:#})"),
             Ok(()) => self.fire("full disks", |plan| {
-                (plan.small_disks, plan.faults, plan.config) = (true, Fault::DISKS.to_vec(), Some(small));
+                plan.small_disks = true;
+                plan.faults = Fault::DISKS.to_vec();
+                plan.config = Some(small);
                 (plan.kills, plan.time) = suite_bounds(options, (u64::MAX, 7), (u64::MAX, 120));
             })?,
         }
@@ -405,7 +424,9 @@ impl<'a> Suite<'a> {
             (plan.kills, plan.time) = suite_bounds(options, (u64::MAX, 4), (u64::MAX, 60));
         })?;
         self.fire("failing disk", |plan| {
-            (plan.wrap, plan.must_end, plan.faults) = (disks::failing_fsync(40), true, vec![(Fault::StopFollower, 1)]);
+            plan.wrap = disks::failing_fsync(40);
+            plan.must_end = true;
+            plan.faults = vec![(Fault::StopFollower, 1)];
             (plan.kills, plan.time) = suite_bounds(options, (u64::MAX, 4), (u64::MAX, 30));
         })
     }
@@ -414,10 +435,12 @@ impl<'a> Suite<'a> {
 /// Simulates power loss, truncated logs and flipped bits. Returns a result per kind of damage.
 fn power_loss(options: &Options, controld: &Path, dir: &Path) -> Result<Vec<PartResult>> {
     let long = |short: usize, long: usize| if options.short { short } else { long };
-    let recording = record::record(controld, dir, options.seed, long(2, 3), long(240, 1_200) as u64)?;
+    let recording =
+        record::record(controld, dir, options.seed, long(2, 3), long(240, 1_200) as u64)?;
     let events: usize = recording.runs.iter().map(Vec::len).sum();
     println!("recorded: {events} calls, {} acknowledged submissions", recording.acks.len());
-    let mut boots = rebuild::rebuild(&recording, options.points.unwrap_or(long(60, 1_200)), options.seed, dir)?;
+    let mut boots =
+        rebuild::rebuild(&recording, options.points.unwrap_or(long(60, 1_200)), options.seed, dir)?;
     boots.push(rebuild::self_test(&recording, 24, options.seed)?);
     boots.extend(damage::torn_tail(&recording, long(67, 1), dir)?);
     boots.extend(damage::bit_flips(&recording, long(30, 500), options.seed, dir)?);

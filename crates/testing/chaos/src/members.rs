@@ -13,17 +13,17 @@ use anyhow::{Context, Result, bail};
 use raftgrid_client::{Client, ClientConfig, ClientError, Upload, request_id};
 use raftgrid_proto::v1::{ChangeMemberRequest, LeadershipTransferRequest};
 use raftgrid_rpc::methods::{
-    CLUSTER_ADD_LEARNER, CLUSTER_ADD_VOTER, CLUSTER_DEMOTE_VOTER, CLUSTER_REMOVE_SERVER, CLUSTER_REPLACE_SERVER,
-    CLUSTER_TRANSFER,
+    CLUSTER_ADD_LEARNER, CLUSTER_ADD_VOTER, CLUSTER_DEMOTE_VOTER, CLUSTER_REMOVE_SERVER,
+    CLUSTER_REPLACE_SERVER, CLUSTER_TRANSFER,
 };
 
 use crate::cluster::{Cluster, Program, pause_ms, wait_for};
-use crate::fire::{FinalChecks, Outcome};
+use crate::fault_run::{FinalChecks, Outcome};
 use crate::limits::{CHANGE_TIMEOUT, CHECK_PAUSE, PROCESSES_MAX, TRANSFER_TIMEOUT, WAIT_TIMEOUT};
 use crate::load::{ClientCounts, Load};
+use crate::load_state::Shared;
 use crate::nemesis::{Fault, draw};
 use crate::random::Rng;
-use crate::shared::Shared;
 
 /// The parameters of the run.
 pub struct MembershipOptions {
@@ -68,7 +68,8 @@ pub fn members(plan: &MembershipOptions, dir: &Path) -> Result<Outcome> {
     // Each change adds at most one new replica.
     let cluster = Cluster::launch(&plan.program, dir, MEMBERS, plan.changes)?;
     let clients = ClientCounts { registers: 5, submitters: 2, workers: 2, kv: 3, etcd: 0 };
-    let load = Load::start(Shared::new(cluster.running_endpoints(), plan.seed, plan.slowdown), clients)?;
+    let load =
+        Load::start(Shared::new(cluster.running_endpoints(), plan.seed, plan.slowdown), clients)?;
     let mut run = Run {
         cluster: &cluster,
         load: &load,
@@ -81,7 +82,13 @@ pub fn members(plan: &MembershipOptions, dir: &Path) -> Result<Outcome> {
     let done = run.run_changes(plan.changes);
     let mut outcome = run.outcome;
     outcome.time = started.elapsed();
-    outcome.conclude(plan.seed, dir, &cluster, load, done.map(|()| FinalChecks { audit_tasks: true, proxies: None }))
+    outcome.conclude(
+        plan.seed,
+        dir,
+        &cluster,
+        load,
+        done.map(|()| FinalChecks { audit_tasks: true, proxies: None }),
+    )
 }
 
 struct Run<'a> {
@@ -115,8 +122,9 @@ impl Run<'_> {
         }
         for number in 0..changes {
             let change = self.draw()?;
-            let describe =
-                |run: &Self| format!("change {number} ({})\n{}", run.describe(&change), run.cluster.last_words());
+            let describe = |run: &Self| {
+                format!("change {number} ({})\n{}", run.describe(&change), run.cluster.last_words())
+            };
             self.apply(&change).with_context(|| describe(self))?;
             self.outcome.count_fault(change.what);
             let healed = record.now();
@@ -146,7 +154,8 @@ impl Run<'_> {
     }
 
     fn describe(&self, change: &Change) -> String {
-        let old = change.old.map_or_else(String::new, |old| format!(" replacing {}", self.node(old)));
+        let old =
+            change.old.map_or_else(String::new, |old| format!(" replacing {}", self.node(old)));
         format!("{} {}{old}", change.what, self.node(change.at))
     }
 
@@ -155,7 +164,11 @@ impl Run<'_> {
         wait_for("the leader's list of members", || {
             let members = self.client().ok()?.members().ok()?;
             let of = |role: &str| -> Vec<usize> {
-                members.iter().filter(|it| it.role == role).map(|it| (it.node_id - 1) as usize).collect()
+                members
+                    .iter()
+                    .filter(|it| it.role == role)
+                    .map(|it| (it.node_id - 1) as usize)
+                    .collect()
             };
             let leader = members.iter().find(|it| it.leader).map(|it| (it.node_id - 1) as usize)?;
             Some(Membership { voters: of("voter"), learners: of("learner"), leader })
@@ -166,7 +179,8 @@ impl Run<'_> {
     fn draw(&mut self) -> Result<Change> {
         let membership = self.membership()?;
         let room = self.cluster.running().len() < PROCESSES_MAX;
-        let others: Vec<usize> = membership.voters.iter().copied().filter(|at| *at != membership.leader).collect();
+        let others: Vec<usize> =
+            membership.voters.iter().copied().filter(|at| *at != membership.leader).collect();
         loop {
             let what = draw(&mut self.rng, &CHANGES);
             let (possible, from): (bool, &[usize]) = match what {
@@ -174,7 +188,9 @@ impl Run<'_> {
                 Fault::Replace => (room, &others),
                 Fault::AddVoter => (!membership.learners.is_empty(), &membership.learners),
                 Fault::Demote => (membership.voters.len() > VOTERS_MIN, &others),
-                Fault::Remove if !membership.learners.is_empty() && self.rng.one_in(2) => (true, &membership.learners),
+                Fault::Remove if !membership.learners.is_empty() && self.rng.one_in(2) => {
+                    (true, &membership.learners)
+                }
                 Fault::Remove => (membership.voters.len() > VOTERS_MIN, &others),
                 _ => (true, &others),
             };
@@ -209,7 +225,8 @@ impl Run<'_> {
             endpoints.set(endpoints.now().into_iter().filter(|it| it != address).collect());
         }
         let victim = self.victim()?;
-        let (delay, away) = (self.rng.below(400), self.rng.between(20, 400));
+        let delay = self.rng.below(400);
+        let away = self.rng.between(20, 400);
         let cluster = self.cluster;
         let record = &self.load.shared.record;
         let (done, killed) = std::thread::scope(|threads| {
@@ -234,14 +251,16 @@ impl Run<'_> {
             self.outcome.kills += 1;
             self.outcome.count_fault(if led { Fault::KillLeader } else { Fault::KillFollower });
             if led {
-                let next = wait_for("an acknowledged write after a kill", || record.first_ack_after(at))?;
+                let next =
+                    wait_for("an acknowledged write after a kill", || record.first_ack_after(at))?;
                 self.outcome.failovers_ms.push((next - at) / 1_000);
             }
         }
         if let Some(removed) = removed {
             self.cluster.kill(removed);
             let data = &self.cluster.replicas[removed].data_dir;
-            std::fs::remove_dir_all(data).with_context(|| format!("failed to remove {}", data.display()))?;
+            std::fs::remove_dir_all(data)
+                .with_context(|| format!("failed to remove {}", data.display()))?;
         }
         endpoints.set(self.cluster.running_endpoints());
         Ok(())
@@ -268,12 +287,19 @@ impl Run<'_> {
                 return Ok(());
             }
             if started.elapsed() > WAIT_TIMEOUT {
-                bail!("the change timed out after {} s; last error: {error}", WAIT_TIMEOUT.as_secs());
+                bail!(
+                    "the change timed out after {} s; last error: {error}",
+                    WAIT_TIMEOUT.as_secs()
+                );
             }
             // The leader can't be removed or demoted. It must transfer the leadership first.
             let removed = change.old.unwrap_or(change.at);
             if change.what != Fault::Transfer && self.cluster.leader() == Some(removed) {
-                let _ = self.client()?.call(&CLUSTER_TRANSFER, &LeadershipTransferRequest::new(), TRANSFER_TIMEOUT);
+                let _ = self.client()?.call(
+                    &CLUSTER_TRANSFER,
+                    &LeadershipTransferRequest::new(),
+                    TRANSFER_TIMEOUT,
+                );
             }
             std::thread::sleep(CHECK_PAUSE);
         }
@@ -283,8 +309,11 @@ impl Run<'_> {
     fn request_change(&self, change: &Change) -> Result<Result<(), ClientError>> {
         let client = self.client()?;
         let instance = &self.cluster.replicas[change.at];
-        let mut request =
-            ChangeMemberRequest { node_id: instance.node, request_id: request_id(), ..Default::default() };
+        let mut request = ChangeMemberRequest {
+            node_id: instance.node,
+            request_id: request_id(),
+            ..Default::default()
+        };
         if matches!(change.what, Fault::AddLearner | Fault::Replace) {
             request.set_raft_address(instance.advertised().to_owned());
             request.set_client_address(instance.client.clone());
@@ -308,8 +337,9 @@ impl Run<'_> {
     /// or because the learner was promoted automatically.
     fn is_done(&self, change: &Change) -> Result<bool> {
         let membership = self.membership()?;
-        let (at, member) =
-            (change.at, |at: usize| membership.voters.contains(&at) || membership.learners.contains(&at));
+        let at = change.at;
+        let member =
+            |at: usize| membership.voters.contains(&at) || membership.learners.contains(&at);
         Ok(match change.what {
             Fault::AddLearner => member(at),
             Fault::AddVoter => membership.voters.contains(&at),
@@ -324,7 +354,8 @@ impl Run<'_> {
     fn upload(&mut self) -> Result<()> {
         let number = self.artifacts.len();
         let upload = Upload { name: String::new(), kind: "file".to_owned(), ..Upload::default() };
-        let put = self.client()?.put_artifact(&upload, &mut Cursor::new(content(number)), &mut |_, _| ());
+        let put =
+            self.client()?.put_artifact(&upload, &mut Cursor::new(content(number)), &mut |_, _| ());
         self.artifacts.insert(put.context("failed to upload an artifact")?.artifact_id, number);
         Ok(())
     }
@@ -335,12 +366,18 @@ impl Run<'_> {
         for (artifact, number) in &self.artifacts {
             let mut bytes = Vec::new();
             let read = self.client()?.get_artifact(artifact, &mut bytes, &mut |_, _| ());
-            read.with_context(|| format!("artifact {artifact} cannot be read\n{}", self.cluster.last_words()))?;
+            read.with_context(|| {
+                format!("artifact {artifact} cannot be read\n{}", self.cluster.last_words())
+            })?;
             if bytes != content(*number) {
                 bail!("artifact {artifact} has the wrong content");
             }
         }
-        println!("{} replicas were used in total, {} artifacts are intact", self.next, self.artifacts.len());
+        println!(
+            "{} replicas were used in total, {} artifacts are intact",
+            self.next,
+            self.artifacts.len()
+        );
         Ok(())
     }
 }

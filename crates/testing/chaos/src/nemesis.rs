@@ -160,8 +160,12 @@ impl Fault {
     ];
 
     /// Faults between network namespaces, with their weights.
-    pub const ROUTED: [(Fault, u64); 4] =
-        [(Fault::RouteFromLeader, 3), (Fault::RouteToLeader, 3), (Fault::RouteBoth, 3), (Fault::KillLeader, 1)];
+    pub const ROUTED: [(Fault, u64); 4] = [
+        (Fault::RouteFromLeader, 3),
+        (Fault::RouteToLeader, 3),
+        (Fault::RouteBoth, 3),
+        (Fault::KillLeader, 1),
+    ];
 }
 
 /// Returns a random fault according to the weights.
@@ -206,7 +210,9 @@ impl Nemesis<'_> {
     fn restart_ended(&mut self) -> Result<()> {
         for (node, status) in self.cluster.died() {
             let at = (node - 1) as usize;
-            let Some(reason) = self.may_end.remove(&at) else { bail!("replica {node} ended by itself ({status})") };
+            let Some(reason) = self.may_end.remove(&at) else {
+                bail!("replica {node} ended by itself ({status})")
+            };
             let log = self.cluster.log(at);
             let Some(line) = log.lines().rfind(|line| line.contains(reason)) else {
                 bail!("replica {node} ended ({status}) without logging {reason:?}");
@@ -297,7 +303,9 @@ impl Nemesis<'_> {
     /// Returns all ordered pairs of replicas.
     fn pairs(&self) -> Vec<(usize, usize)> {
         let count = self.cluster.replicas.len();
-        (0..count).flat_map(|from| (0..count).filter(move |to| *to != from).map(move |to| (from, to))).collect()
+        (0..count)
+            .flat_map(|from| (0..count).filter(move |to| *to != from).map(move |to| (from, to)))
+            .collect()
     }
 
     fn cut(&mut self, side: &[usize]) -> Result<()> {
@@ -355,7 +363,8 @@ impl Nemesis<'_> {
 
     fn route(&mut self, leader: usize, from: bool, to: bool) -> Result<()> {
         let Some(net) = self.net else { return Ok(()) };
-        let others: Vec<usize> = (0..self.cluster.replicas.len()).filter(|at| *at != leader).collect();
+        let others: Vec<usize> =
+            (0..self.cluster.replicas.len()).filter(|at| *at != leader).collect();
         for other in &others {
             if from {
                 net.block(leader, *other)?;
@@ -392,7 +401,8 @@ impl Nemesis<'_> {
     fn check_reads(&mut self) -> Result<()> {
         let endpoints = self.cluster.endpoints();
         let mut caller = Caller::new(Endpoints::new(endpoints), Rng::new(self.rng.next(), 0))?;
-        wait_for("a linearizable read while all disks are low on space", || caller.read("reg-0")).map(drop)
+        wait_for("a linearizable read while all disks are low on space", || caller.read("reg-0"))
+            .map(drop)
     }
 
     /// The replica may end itself because of the full disk. If so, it is restarted when there is

@@ -61,7 +61,11 @@ impl Net {
 
     /// Returns the prefix that runs a command in a namespace.
     pub fn wrap(&self, at: usize) -> Vec<String> {
-        ["ip", "netns", "exec"].iter().map(|word| (*word).to_owned()).chain([self.namespace(at)]).collect()
+        ["ip", "netns", "exec"]
+            .iter()
+            .map(|word| (*word).to_owned())
+            .chain([self.namespace(at)])
+            .collect()
     }
 
     /// Connects a namespace to the bridge, or disconnects it.
@@ -70,13 +74,16 @@ impl Net {
     }
 
     fn lay_out(&self) -> Result<()> {
-        let (bridge, host) = (self.bridge(), format!("{}/24", self.host_address()));
+        let bridge = self.bridge();
+        let host = format!("{}/24", self.host_address());
         ip(&format!("link add {bridge} type bridge"))?;
         ip(&format!("addr add {host} dev {bridge}"))?;
         ip(&format!("link set {bridge} up"))?;
         for at in 0..self.replicas {
-            let (space, address) = (self.namespace(at), self.address(at));
-            let (outer, inner) = (format!("{}o{}", self.tag, at + 1), format!("{}i{}", self.tag, at + 1));
+            let space = self.namespace(at);
+            let address = self.address(at);
+            let outer = format!("{}o{}", self.tag, at + 1);
+            let inner = format!("{}i{}", self.tag, at + 1);
             ip(&format!("netns add {space}"))?;
             ip(&format!("link add {outer} type veth peer name {inner}"))?;
             ip(&format!("link set {inner} netns {space}"))?;
@@ -109,7 +116,8 @@ impl Net {
     /// Stops dropping packets from `from` to `to`.
     pub fn unblock(&self, from: usize, to: usize) -> Result<()> {
         // This fails if the direction isn't blocked.
-        let _ = ip(&format!("-n {} route del blackhole {}/32", self.namespace(from), self.address(to)));
+        let _ =
+            ip(&format!("-n {} route del blackhole {}/32", self.namespace(from), self.address(to)));
         Ok(())
     }
 }
@@ -117,7 +125,8 @@ impl Net {
 impl Drop for Net {
     fn drop(&mut self) {
         for at in 0..self.replicas {
-            // The kernel deletes the links of a namespace later, but the next `Net` needs their names.
+            // The kernel deletes the links of a namespace later, but the next `Net` needs their
+            // names.
             let _ = ip(&format!("link del {}o{}", self.tag, at + 1));
             let _ = ip(&format!("netns del {}", self.namespace(at)));
         }

@@ -80,9 +80,11 @@ impl Proxies {
         let ports = crate::cluster::free_ports(targets.len())?;
         let mut addresses = Vec::new();
         for (to, (target, port)) in targets.iter().zip(ports).enumerate() {
-            let listener = TcpListener::bind(("127.0.0.1", port)).context("failed to open a proxy's port")?;
+            let listener =
+                TcpListener::bind(("127.0.0.1", port)).context("failed to open a proxy's port")?;
             addresses.push(format!("127.0.0.1:{port}"));
-            let (shared, target) = (shared.clone(), target.clone());
+            let shared = shared.clone();
+            let target = target.clone();
             std::thread::Builder::new()
                 .name(format!("proxy-{}", to + 1))
                 .spawn(move || accept(&shared, &listener, to, &target))
@@ -119,7 +121,10 @@ impl Proxies {
     /// Returns the number of connections so far, and how many of them couldn't be identified. Rules
     /// don't apply to the latter.
     pub fn counts(&self) -> (u64, u64) {
-        (self.shared.connections.load(Ordering::Relaxed), self.shared.unidentified.load(Ordering::Relaxed))
+        (
+            self.shared.connections.load(Ordering::Relaxed),
+            self.shared.unidentified.load(Ordering::Relaxed),
+        )
     }
 }
 
@@ -153,7 +158,8 @@ fn accept(shared: &Arc<Shared>, listener: &TcpListener, to: usize, target: &str)
             return;
         }
         let Ok(stream) = stream else { continue };
-        let (shared, target) = (shared.clone(), target.to_owned());
+        let shared = shared.clone();
+        let target = target.to_owned();
         // If no thread can be started, the connection is refused by dropping it.
         let _ = std::thread::Builder::new()
             .name("proxy-link".to_owned())
@@ -203,7 +209,9 @@ fn forward_one_way(
         let count = match from.read(&mut chunk) {
             Ok(0) => break,
             Ok(count) => count,
-            Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => continue,
+            Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
+                continue;
+            }
             Err(_) => break,
         };
         if let Forwarding::Slow(ms) = forwarding(&shared.rule(pair)) {
@@ -222,7 +230,8 @@ fn forward_one_way(
 
 /// Returns the index of the replica that opened the connection.
 fn identify_client(shared: &Shared, stream: &TcpStream) -> Option<usize> {
-    let (theirs, ours) = (stream.peer_addr().ok()?, stream.local_addr().ok()?);
+    let theirs = stream.peer_addr().ok()?;
+    let ours = stream.local_addr().ok()?;
     // Sockets for both IPv4 and IPv6 are only in the second table.
     let inode = ["/proc/net/tcp", "/proc/net/tcp6"]
         .iter()
@@ -236,7 +245,8 @@ fn inode_of(table: &str, local: SocketAddr, remote: SocketAddr) -> Option<u64> {
     let port = |word: &str| u16::from_str_radix(word.rsplit_once(':')?.1, 16).ok();
     table.lines().skip(1).find_map(|line| {
         let mut words = line.split_whitespace().skip(1);
-        let (from, to) = (port(words.next()?)?, port(words.next()?)?);
+        let from = port(words.next()?)?;
+        let to = port(words.next()?)?;
         // The columns are: local, remote, state, queues, timer, retransmits, uid, timeout, inode.
         (from == local.port() && to == remote.port()).then(|| words.nth(6)?.parse().ok()).flatten()
     })
@@ -246,7 +256,9 @@ fn inode_of(table: &str, local: SocketAddr, remote: SocketAddr) -> Option<u64> {
 pub fn has_socket(pid: u32, inode: u64) -> bool {
     let wanted = format!("socket:[{inode}]");
     let Ok(entries) = std::fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
-    entries.flatten().any(|entry| std::fs::read_link(entry.path()).is_ok_and(|link| link.as_os_str() == &*wanted))
+    entries.flatten().any(|entry| {
+        std::fs::read_link(entry.path()).is_ok_and(|link| link.as_os_str() == &*wanted)
+    })
 }
 
 #[cfg(test)]
@@ -289,8 +301,10 @@ mod tests {
 
     #[test]
     fn the_kernel_table_is_parsed() {
-        let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n   \
-             0: 0100007F:2EE0 0100007F:C350 01 00000000:00000000 00:00000000 00000000  1000        0 4711 1 0 20 4 30 10 -1\n";
+        let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when \
+                     retrnsmt   uid  timeout inode\n   0: 0100007F:2EE0 0100007F:C350 01 \
+                     00000000:00000000 00:00000000 00000000  1000        0 4711 1 0 20 4 30 10 \
+                     -1\n";
         let local = "127.0.0.1:12000".parse().unwrap();
         let remote = "127.0.0.1:50000".parse().unwrap();
         assert_eq!(inode_of(table, local, remote), Some(4711));

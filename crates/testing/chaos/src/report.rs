@@ -2,7 +2,7 @@
 
 use comfy_table::{Table, presets::UTF8_HORIZONTAL_ONLY};
 
-use crate::fire::Outcome;
+use crate::fault_run::Outcome;
 use crate::limits::{SUMMARY_LINE_CHARS_MAX, SUMMARY_LINES, VIOLATIONS_SHOWN};
 use crate::power::BootResults;
 
@@ -39,7 +39,8 @@ pub fn clusters(outcomes: &[Outcome]) -> String {
         "wrong",
     ]);
     for outcome in outcomes {
-        let (verdict, times) = (&outcome.verdict, &outcome.failovers_ms);
+        let verdict = &outcome.verdict;
+        let times = &outcome.failovers_ms;
         let failover = format!(
             "{}/{}/{} ({})",
             shown(quantile(times, 0.5)),
@@ -66,7 +67,8 @@ pub fn clusters(outcomes: &[Outcome]) -> String {
     }
     let mut out = table.to_string();
     for outcome in outcomes {
-        let faults: Vec<String> = outcome.faults.iter().map(|(fault, count)| format!("{fault} ×{count}")).collect();
+        let faults: Vec<String> =
+            outcome.faults.iter().map(|(fault, count)| format!("{fault} ×{count}")).collect();
         out.push_str(&format!("\n{}: {}", outcome.name, faults.join(", ")));
     }
     out
@@ -91,8 +93,10 @@ pub fn boots(all: &[BootResults]) -> String {
         out.push_str(&format!("\n{}:", boots.name));
         boots.reasons.iter().for_each(|(why, count)| out.push_str(&format!("\n  ×{count} {why}")));
     }
-    for wrong in
-        all.iter().flat_map(|boots| boots.wrong.iter().map(move |wrong| (&boots.name, wrong))).take(VIOLATIONS_SHOWN)
+    for wrong in all
+        .iter()
+        .flat_map(|boots| boots.wrong.iter().map(move |wrong| (&boots.name, wrong)))
+        .take(VIOLATIONS_SHOWN)
     {
         out.push_str(&format!("\nWRONG  {}: {}", wrong.0, wrong.1));
     }
@@ -139,7 +143,8 @@ mod tests {
     fn the_summary_names_every_part_and_ends_with_the_first_cause() {
         let error = anyhow::anyhow!("timed out").context("after: split\n--- end of a.log\nnoise\n");
         let many = vec!["stale\n  read".to_owned(); 100];
-        let text = summary(&[("three".to_owned(), vec![causes(&error)]), ("five".to_owned(), many)]);
+        let text =
+            summary(&[("three".to_owned(), vec![causes(&error)]), ("five".to_owned(), many)]);
         let last: Vec<&str> = text.lines().rev().collect();
         assert!(last.len() <= SUMMARY_LINES, "{text}");
         assert_eq!(last[0], "failed parts: three; five");

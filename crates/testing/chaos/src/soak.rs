@@ -15,13 +15,13 @@ use raftgrid_proto::v1::{ChangeMemberRequest, LeadershipTransferRequest};
 use raftgrid_rpc::methods::{CLUSTER_REPLACE_SERVER, CLUSTER_TRANSFER};
 
 use crate::cluster::{Cluster, Program, pause_ms, wait_for};
-use crate::fire::{FinalChecks, Outcome};
+use crate::fault_run::{FinalChecks, Outcome};
 use crate::limits::TRANSFER_TIMEOUT;
 use crate::load::{ClientCounts, Load};
+use crate::load_state::Shared;
 use crate::nemesis::Fault;
 use crate::random::Rng;
 use crate::report::quantile;
-use crate::shared::Shared;
 use crate::soak_load;
 use crate::train::Train;
 use raftgrid_local_cluster::child::Child;
@@ -74,7 +74,8 @@ struct Samples {
 /// Runs the plan, with all files in `dir`.
 pub fn soak(plan: &Soak, dir: &Path) -> Result<Outcome> {
     let cluster = Cluster::launch(&plan.program, dir, MEMBERS, plan.windows)?;
-    let workers = (1..=WORKERS).map(|number| plan.train.start_worker(number, dir, &cluster.running_endpoints()));
+    let workers = (1..=WORKERS)
+        .map(|number| plan.train.start_worker(number, dir, &cluster.running_endpoints()));
     let mut workers = workers.collect::<Result<Vec<_>>>()?;
     let none = ClientCounts { registers: 0, submitters: 0, workers: 0, kv: 0, etcd: 0 };
     let mut load = Load::start(Shared::new(cluster.running_endpoints(), plan.seed, 1), none)?;
@@ -126,7 +127,9 @@ impl Run<'_> {
             windows.push(samples);
         }
         soak_load::check_schedule(&self.client, started.elapsed())?;
-        let (Some(first), Some(last)) = (windows.get(1), windows.last()) else { bail!("too few windows") };
+        let (Some(first), Some(last)) = (windows.get(1), windows.last()) else {
+            bail!("too few windows")
+        };
         let grown = growth(first, last, self.plan.growth_percent_max);
         grown.into_iter().for_each(|what| self.shared.record.add_violation(what));
         Ok(())
@@ -153,7 +156,8 @@ impl Run<'_> {
             self.outcome.count_fault(*fault);
             self.check_health()?;
             pause_ms(self.rng.below(FAULT_PAUSE_MS_MAX));
-            let (mut memory_bytes, mut disk_bytes) = (0, 0);
+            let mut memory_bytes = 0;
+            let mut disk_bytes = 0;
             for (pid, at) in self.cluster.pids() {
                 memory_bytes = memory_bytes.max(resident_bytes(pid)?);
                 let dir = &self.cluster.replicas[at].data_dir;
@@ -171,7 +175,11 @@ impl Run<'_> {
         wait_for("another replica to lead", || {
             let leader = self.cluster.leader()?;
             if leader == SPARED {
-                let _ = self.client.call(&CLUSTER_TRANSFER, &LeadershipTransferRequest::new(), TRANSFER_TIMEOUT);
+                let _ = self.client.call(
+                    &CLUSTER_TRANSFER,
+                    &LeadershipTransferRequest::new(),
+                    TRANSFER_TIMEOUT,
+                );
                 return None;
             }
             Some(leader)
@@ -195,7 +203,9 @@ impl Run<'_> {
         pause_ms(self.rng.below(REPLICA_AWAY_MS_MAX));
         self.cluster.start(at)?;
         self.outcome.kills += 1;
-        let next = wait_for("an acknowledged write after a kill", || self.shared.record.first_ack_after(killed));
+        let next = wait_for("an acknowledged write after a kill", || {
+            self.shared.record.first_ack_after(killed)
+        });
         Ok((next.with_context(|| self.cluster.last_words())? - killed) / 1_000)
     }
 
@@ -203,7 +213,8 @@ impl Run<'_> {
         let at = self.rng.below(WORKERS as u64) as usize;
         self.workers[at].kill();
         pause_ms(self.rng.below(WORKER_AWAY_MS_MAX));
-        self.workers[at] = self.plan.train.start_worker(at + 1, self.dir, &self.cluster.running_endpoints())?;
+        self.workers[at] =
+            self.plan.train.start_worker(at + 1, self.dir, &self.cluster.running_endpoints())?;
         Ok(())
     }
 
@@ -225,8 +236,11 @@ impl Run<'_> {
                 Err(ClientError::Precondition(why)) if attempt < REPLACE_ATTEMPTS_MAX => {
                     println!("the replacement is repeated: {why}");
                     if self.cluster.wait_for_leader()? == old {
-                        let _ =
-                            self.client.call(&CLUSTER_TRANSFER, &LeadershipTransferRequest::new(), TRANSFER_TIMEOUT);
+                        let _ = self.client.call(
+                            &CLUSTER_TRANSFER,
+                            &LeadershipTransferRequest::new(),
+                            TRANSFER_TIMEOUT,
+                        );
                     }
                 }
                 Err(error) => return Err(error.into()),
@@ -235,7 +249,8 @@ impl Run<'_> {
         self.cluster.kill(old);
         self.shared.endpoints.set(self.cluster.running_endpoints());
         self.outcome.count_fault(Fault::Replace);
-        std::fs::remove_dir_all(&from.data_dir).with_context(|| format!("failed to remove {}", from.data_dir.display()))
+        std::fs::remove_dir_all(&from.data_dir)
+            .with_context(|| format!("failed to remove {}", from.data_dir.display()))
     }
 
     /// Fails if a process ended by itself, or if a client noticed a violation.
@@ -245,7 +260,11 @@ impl Run<'_> {
         }
         for (at, worker) in self.workers.iter_mut().enumerate() {
             if let Some(how) = worker.exit_status() {
-                bail!("worker {} ended by itself ({how}); its log is in {}", at + 1, self.dir.display());
+                bail!(
+                    "worker {} ended by itself ({how}); its log is in {}",
+                    at + 1,
+                    self.dir.display()
+                );
             }
         }
         match self.shared.record.violations().first() {
@@ -287,7 +306,8 @@ fn growth(first: &Samples, last: &Samples, percent_max: u64) -> Vec<String> {
 
 fn resident_bytes(pid: u32) -> Result<u64> {
     let path = format!("/proc/{pid}/status");
-    let status = std::fs::read_to_string(&path).with_context(|| format!("failed to read {path}"))?;
+    let status =
+        std::fs::read_to_string(&path).with_context(|| format!("failed to read {path}"))?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
     let kib = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
     Ok(kib.with_context(|| format!("{path} has no VmRSS; the process has ended"))? << 10)

@@ -12,7 +12,7 @@ use crate::calls::WriteOutcome;
 use crate::cluster::wait_for;
 use crate::limits::{FREQUENT_RETRY_TIMEOUT, WAIT_TIMEOUT};
 use crate::load::sleep_until_stop;
-use crate::shared::Shared;
+use crate::load_state::Shared;
 use crate::train::Train;
 
 const KEY: &str = "soak";
@@ -39,13 +39,17 @@ impl Pace {
 
     fn wait(&mut self, shared: &Shared) {
         self.due += self.period;
-        sleep_until_stop(shared, self.due.saturating_duration_since(Instant::now()).as_millis() as u64);
+        sleep_until_stop(
+            shared,
+            self.due.saturating_duration_since(Instant::now()).as_millis() as u64,
+        );
     }
 }
 
 /// Returns a client that retries for as long as a failover may take.
 pub(crate) fn client(shared: &Shared) -> Result<Client> {
-    let config = ClientConfig { timeout: WAIT_TIMEOUT, ..ClientConfig::new(shared.endpoints.now()) };
+    let config =
+        ClientConfig { timeout: WAIT_TIMEOUT, ..ClientConfig::new(shared.endpoints.now()) };
     Client::new(config).context("failed to make a client")
 }
 
@@ -60,7 +64,8 @@ fn short_job(name: &str) -> JobSpec {
 /// Writes to a key all the time, and checks each value. The acknowledgements show how long a
 /// failover takes.
 pub(crate) fn write_key(shared: &Shared) -> Result<()> {
-    let (reader, mut writer) = (client(shared)?, shared.caller(600)?);
+    let reader = client(shared)?;
+    let mut writer = shared.caller(600)?;
     writer.attempt_timeout = FREQUENT_RETRY_TIMEOUT;
     let mut request = AddRequest { key: KEY.to_owned(), ..Default::default() };
     let mut pace = Pace::new(WRITE_PERIOD);
@@ -93,13 +98,17 @@ pub(crate) fn run_jobs(shared: &Shared) -> Result<()> {
             break;
         }
         let name = format!("short-{number}");
-        client.submit_job(short_job(&name)).with_context(|| format!("failed to submit the job {name}"))?;
+        client
+            .submit_job(short_job(&name))
+            .with_context(|| format!("failed to submit the job {name}"))?;
         let phase = wait_for(&format!("the job {name} to end"), || {
             std::thread::sleep(Duration::from_millis(JOB_POLL_MS));
             let phase = client.get_job(&name).map(|found| found.get_job().phase);
             (!matches!(phase, Ok(JobPhase::JOB_INIT | JobPhase::JOB_RUNNING))).then_some(phase)
         })?;
-        if phase.with_context(|| format!("the job {name} was acknowledged"))? != JobPhase::JOB_COMPLETED {
+        if phase.with_context(|| format!("the job {name} was acknowledged"))?
+            != JobPhase::JOB_COMPLETED
+        {
             bail!("the job {name} failed");
         }
         if number % 2 == 0 {
@@ -112,7 +121,8 @@ pub(crate) fn run_jobs(shared: &Shared) -> Result<()> {
 
 /// Runs training jobs, one after another, and checks their audits.
 pub(crate) fn run_trainings(shared: &Shared, train: &Train) -> Result<()> {
-    let (mut jobs, mut accepted) = (0u64, 0);
+    let mut jobs = 0u64;
+    let mut accepted = 0;
     let mut pace = Pace::new(TRAINING_PERIOD);
     while !shared.stopping() {
         let name = format!("train-{jobs}");
@@ -139,7 +149,11 @@ pub(crate) fn put_schedule(client: &Client) -> Result<()> {
 pub(crate) fn check_schedule(client: &Client, after: Duration) -> Result<()> {
     let schedule = client.get_schedule(SCHEDULE).context("the schedule is lost")?;
     if schedule.fired < after.as_secs() / 60 / 2 {
-        bail!("the schedule ran only {} times in {} s: {schedule:?}", schedule.fired, after.as_secs());
+        bail!(
+            "the schedule ran only {} times in {} s: {schedule:?}",
+            schedule.fired,
+            after.as_secs()
+        );
     }
     Ok(())
 }

@@ -39,7 +39,9 @@ pub struct Job {
 impl Train {
     /// Starts the workers and submits the job.
     pub fn start(&self, dir: &Path, endpoints: &[String]) -> Result<Job> {
-        let workers = (1..=WORKERS).map(|number| self.start_worker(number, dir, endpoints)).collect::<Result<_>>()?;
+        let workers = (1..=WORKERS)
+            .map(|number| self.start_worker(number, dir, endpoints))
+            .collect::<Result<_>>()?;
         self.submit(NAME, endpoints)?;
         Ok(Job { train: self.clone(), endpoints: endpoints.to_vec(), _workers: workers })
     }
@@ -48,7 +50,10 @@ impl Train {
     pub fn start_worker(&self, number: usize, dir: &Path, endpoints: &[String]) -> Result<Child> {
         let name = format!("train-worker-{number}");
         let mut command = Command::new(&self.workerd);
-        command.args(worker_arguments(dir, &name, endpoints, 2, PRESET)).arg("--python").arg(&self.python);
+        command
+            .args(worker_arguments(dir, &name, endpoints, 2, PRESET))
+            .arg("--python")
+            .arg(&self.python);
         if let Some(path) = &self.python_path {
             command.arg("--python-path").arg(path);
         }
@@ -57,9 +62,21 @@ impl Train {
 
     /// Submits a job.
     pub fn submit(&self, name: &str, endpoints: &[String]) -> Result<()> {
-        let (script, rounds) = (self.script.display().to_string(), self.rounds.to_string());
+        let script = self.script.display().to_string();
+        let rounds = self.rounds.to_string();
         self.run_gridctl(
-            &["train", &script, "--name", name, "--shards", SHARDS, "--trainers", "2", "--rounds", &rounds],
+            &[
+                "train",
+                &script,
+                "--name",
+                name,
+                "--shards",
+                SHARDS,
+                "--trainers",
+                "2",
+                "--rounds",
+                &rounds,
+            ],
             endpoints,
         )
         .map(drop)
@@ -69,10 +86,13 @@ impl Train {
     pub fn finish(&self, name: &str, endpoints: &[String]) -> Result<u64> {
         self.run_gridctl(&["job", "wait", name, "--timeout", FINISH_TIMEOUT], endpoints)?;
         let audit = self.run_gridctl(&["job", "audit", name, "--output", "json"], endpoints)?;
-        let audit: serde_json::Value = serde_json::from_str(&audit).context("failed to read the job's audit")?;
+        let audit: serde_json::Value =
+            serde_json::from_str(&audit).context("failed to read the job's audit")?;
         let figure = |name: &str| audit[name].as_u64();
         match figure("accepted") {
-            Some(accepted) if accepted > 0 && figure("lost") == Some(0) && figure("duplicated") == Some(0) => {
+            Some(accepted)
+                if accepted > 0 && figure("lost") == Some(0) && figure("duplicated") == Some(0) =>
+            {
                 Ok(accepted)
             }
             _ => bail!("the audit of the train job {name} found errors: {audit}"),
@@ -82,9 +102,15 @@ impl Train {
     fn run_gridctl(&self, words: &[&str], endpoints: &[String]) -> Result<String> {
         let mut command = Command::new(&self.gridctl);
         command.args(words).args(["--endpoints", &endpoints.join(",")]).stdin(Stdio::null());
-        let output = command.output().with_context(|| format!("failed to start {}", self.gridctl.display()))?;
+        let output = command
+            .output()
+            .with_context(|| format!("failed to start {}", self.gridctl.display()))?;
         if !output.status.success() {
-            bail!("gridctl {} failed: {}", words.join(" "), String::from_utf8_lossy(&output.stderr).trim());
+            bail!(
+                "gridctl {} failed: {}",
+                words.join(" "),
+                String::from_utf8_lossy(&output.stderr).trim()
+            );
         }
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }

@@ -19,12 +19,12 @@ use raftgrid_rpc::methods::CLUSTER_TRANSFER;
 use raftgrid_state_machine::CLUSTER_VERSION;
 
 use crate::cluster::{Cluster, Program, pause_ms, wait_for};
-use crate::fire::{FinalChecks, Outcome};
+use crate::fault_run::{FinalChecks, Outcome};
 use crate::limits::{CHECK_PAUSE, MIXED_FOR, TRANSFER_TIMEOUT, WAIT_TIMEOUT};
 use crate::load::{ClientCounts, Load};
+use crate::load_state::Shared;
 use crate::nemesis::Fault;
 use crate::random::Rng;
-use crate::shared::Shared;
 use crate::train::Train;
 
 /// The parameters of the run.
@@ -53,14 +53,26 @@ pub fn upgrade(plan: &Upgrade, dir: &Path) -> Result<Outcome> {
     // Simulated workers would take the train job's tasks and report false results.
     let workers = if plan.train.is_some() { 0 } else { 2 };
     let clients = ClientCounts { registers: 5, submitters: 2, workers, kv: 0, etcd: 0 };
-    let load = Load::start(Shared::new(cluster.running_endpoints(), plan.seed, plan.slowdown), clients)?;
-    let mut run =
-        Run { plan, cluster: &cluster, load: &load, rng: Rng::new(plan.seed, 2), outcome: Outcome::new("upgrade") };
+    let load =
+        Load::start(Shared::new(cluster.running_endpoints(), plan.seed, plan.slowdown), clients)?;
+    let mut run = Run {
+        plan,
+        cluster: &cluster,
+        load: &load,
+        rng: Rng::new(plan.seed, 2),
+        outcome: Outcome::new("upgrade"),
+    };
     let started = Instant::now();
     let done = run.all(dir);
     let mut outcome = run.outcome;
     outcome.time = started.elapsed();
-    outcome.conclude(plan.seed, dir, &cluster, load, done.map(|()| FinalChecks { audit_tasks: true, proxies: None }))
+    outcome.conclude(
+        plan.seed,
+        dir,
+        &cluster,
+        load,
+        done.map(|()| FinalChecks { audit_tasks: true, proxies: None }),
+    )
 }
 
 struct Run<'a> {
@@ -75,8 +87,12 @@ impl Run<'_> {
     fn all(&mut self, dir: &Path) -> Result<()> {
         let record = &self.load.shared.record;
         wait_for("the first acknowledged writes", || (record.acks().len() > 20).then_some(()))?;
-        let job =
-            self.plan.train.as_ref().map(|train| train.start(dir, &self.cluster.running_endpoints())).transpose()?;
+        let job = self
+            .plan
+            .train
+            .as_ref()
+            .map(|train| train.start(dir, &self.cluster.running_endpoints()))
+            .transpose()?;
         let followers: Vec<usize> = self.upgrade_order()?;
         let [first, second, last] = followers[..] else { bail!("expected {REPLICAS} replicas") };
         let Upgrade { older, newer, held, .. } = self.plan;
@@ -102,11 +118,14 @@ impl Run<'_> {
         self.replace_program(last, newer, Fault::Upgrade)?;
 
         wait_for("the cluster version to rise everywhere", || {
-            let all = |at| self.cluster.state(at).is_some_and(|state| state.cluster_version == NEWER_VERSION);
+            let all = |at| {
+                self.cluster.state(at).is_some_and(|state| state.cluster_version == NEWER_VERSION)
+            };
             (0..REPLICAS).all(all).then_some(())
         })
         .with_context(|| self.cluster.last_words())?;
-        Self::put_long_key(self.cluster.running_endpoints()).context("the upgraded cluster refused a long key")?;
+        Self::put_long_key(self.cluster.running_endpoints())
+            .context("the upgraded cluster refused a long key")?;
         self.check_progress("the version rose")?;
         self.kill_leader()?;
         for unsupported in [older, held] {
@@ -139,14 +158,19 @@ impl Run<'_> {
     /// Checks that there is a leader, that writes succeed and that no replica has ended by itself.
     fn check_progress(&self, after: &str) -> Result<()> {
         let record = &self.load.shared.record;
-        self.cluster.wait_for_leader().with_context(|| format!("after: {after}\n{}", self.cluster.last_words()))?;
+        self.cluster
+            .wait_for_leader()
+            .with_context(|| format!("after: {after}\n{}", self.cluster.last_words()))?;
         let healed = record.now();
         wait_for("an acknowledged write", || record.first_ack_after(healed))
             .with_context(|| format!("after: {after}\n{}", self.cluster.last_words()))?;
         match self.cluster.died().first() {
             None => Ok(()),
             Some((node, how)) => {
-                bail!("replica {node} ended by itself ({how}) after: {after}\n{}", self.cluster.last_words())
+                bail!(
+                    "replica {node} ended by itself ({how}) after: {after}\n{}",
+                    self.cluster.last_words()
+                )
             }
         }
     }
@@ -164,7 +188,9 @@ impl Run<'_> {
         for endpoint in self.cluster.running_endpoints() {
             match Self::put_long_key(vec![endpoint]) {
                 Err(ClientError::Invalid(_) | ClientError::Precondition(_)) => {}
-                other => bail!("a long key must be refused while {situation}, but the answer was {other:?}"),
+                other => bail!(
+                    "a long key must be refused while {situation}, but the answer was {other:?}"
+                ),
             }
         }
         let until = Instant::now() + MIXED_FOR;
@@ -232,7 +258,10 @@ impl Run<'_> {
         let log = self.cluster.log(at);
         let expected = format!("is at cluster version {NEWER_VERSION}, which never falls");
         if ended.success() || !log.get(logged_before..).is_some_and(|new| new.contains(&expected)) {
-            bail!("it ended with {ended} without logging that the state {expected}\n{}", self.cluster.last_words());
+            bail!(
+                "it ended with {ended} without logging that the state {expected}\n{}",
+                self.cluster.last_words()
+            );
         }
         self.cluster.set_program(at, self.plan.newer.clone());
         self.cluster.start(at)

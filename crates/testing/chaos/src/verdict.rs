@@ -54,7 +54,11 @@ pub fn check(record: &Record) -> Verdict {
     check_registers(&record.history(), &mut verdict);
     check_registers(&record.kv_history(), &mut verdict);
     for violation in check_tasks(&events) {
-        let lines = violation.ops.iter().filter_map(|index| events.get(*index)).map(|event| format!("    {event:?}\n"));
+        let lines = violation
+            .ops
+            .iter()
+            .filter_map(|index| events.get(*index))
+            .map(|event| format!("    {event:?}\n"));
         verdict.wrong.push(format!("tasks: {violation}\n{}", lines.collect::<String>()));
     }
     verdict
@@ -65,11 +69,14 @@ fn check_registers(history: &History, verdict: &mut Verdict) {
     let report = search(history);
     verdict.ops += history.ops.len();
     verdict.keys += report.keys;
-    verdict.unknown += history.ops.iter().filter(|op| op.kind != Kind::Read && op.done().is_none()).count();
+    verdict.unknown +=
+        history.ops.iter().filter(|op| op.kind != Kind::Read && op.done().is_none()).count();
     verdict.reads += history.ops.iter().filter(|op| op.kind == Kind::Read).count();
     verdict.steps += report.steps;
     let mut note = |who: &str, violations: &[Anomaly]| {
-        verdict.wrong.extend(violations.iter().map(|it| format!("{who}: {it}\n{}", history.lines(&it.ops))));
+        verdict
+            .wrong
+            .extend(violations.iter().map(|it| format!("{who}: {it}\n{}", history.lines(&it.ops))));
     };
     note("search", &report.violations);
     note("positions", &check_positions(history));
@@ -94,12 +101,14 @@ fn self_test(history: &History) -> Vec<String> {
             continue;
         }
         tried += 1;
-        let mut ops: Vec<Op> = history.ops.iter().filter(|other| other.key == op.key).cloned().collect();
+        let mut ops: Vec<Op> =
+            history.ops.iter().filter(|other| other.key == op.key).cloned().collect();
         let stale = Done { answer: Answer::Found(None), version: None, ..*done };
         ops.push(Op { outcome: Outcome::Done(stale), ..op.clone() });
         let corrupted = History { ops };
         if search(&corrupted).ok() || check_positions(&corrupted).is_empty() {
-            missed.push(format!("the checkers did not detect a stale read after operation {index}"));
+            missed
+                .push(format!("the checkers did not detect a stale read after operation {index}"));
         }
         created.remove(op.key.as_str());
     }
@@ -108,10 +117,18 @@ fn self_test(history: &History) -> Vec<String> {
 
 /// Compares the tasks of all replicas with the recorded submissions. The load must have ended, and
 /// the cluster must have recovered.
-pub fn audit(record: &Record, caller: &Caller, endpoints: &[String], verdict: &mut Verdict) -> Result<()> {
+pub fn audit(
+    record: &Record,
+    caller: &Caller,
+    endpoints: &[String],
+    verdict: &mut Verdict,
+) -> Result<()> {
     // Leases may still expire, so only the fields that never change are compared.
     let permanent_fields = |tasks: &[Task]| -> Vec<(String, Vec<u8>, String)> {
-        tasks.iter().map(|it| (it.task_id.clone(), it.task_data.clone(), it.parent_task_id.clone())).collect()
+        tasks
+            .iter()
+            .map(|it| (it.task_id.clone(), it.task_data.clone(), it.parent_task_id.clone()))
+            .collect()
     };
     let mut first: Option<Vec<Task>> = None;
     for endpoint in endpoints {
@@ -144,7 +161,9 @@ pub fn audit(record: &Record, caller: &Caller, endpoints: &[String], verdict: &m
             verdict.accepted += 1;
             if !there.contains(&id.as_str()) {
                 verdict.lost += 1;
-                verdict.wrong.push(format!("{id} was accepted but is lost; tasks with its tag: {there:?}"));
+                verdict
+                    .wrong
+                    .push(format!("{id} was accepted but is lost; tasks with its tag: {there:?}"));
             }
         }
         if there.len() > 1 {
@@ -156,9 +175,10 @@ pub fn audit(record: &Record, caller: &Caller, endpoints: &[String], verdict: &m
         let made = copies.get(task.as_str()).copied().unwrap_or(0);
         if made < asked.acknowledged {
             verdict.lost += 1;
-            verdict
-                .wrong
-                .push(format!("{task}: {} retries were acknowledged, but there are {made} copies", asked.acknowledged));
+            verdict.wrong.push(format!(
+                "{task}: {} retries were acknowledged, but there are {made} copies",
+                asked.acknowledged
+            ));
         }
         if made > asked.acknowledged + asked.unknown {
             verdict.duplicated += 1;

@@ -13,7 +13,7 @@ use raftgrid_simulator::linearizability::{ReportAnswer, TaskEvent};
 use crate::calls::{Caller, WriteOutcome};
 use crate::limits::READ_TIMEOUT;
 use crate::load::{read_task, sleep_until_stop};
-use crate::shared::Shared;
+use crate::load_state::Shared;
 
 const SLOTS: u32 = 8;
 /// Longer than a lease of the preset `local`, so that the tasks are assigned to other workers.
@@ -108,7 +108,8 @@ impl Worker<'_> {
     }
 
     fn report_some(&mut self) {
-        let ready: Vec<(String, u64)> = self.held.iter().map(|(task, epoch)| (task.clone(), *epoch)).collect();
+        let ready: Vec<(String, u64)> =
+            self.held.iter().map(|(task, epoch)| (task.clone(), *epoch)).collect();
         for (task, epoch) in ready {
             if self.shared.stopping() {
                 return;
@@ -136,7 +137,11 @@ impl Worker<'_> {
         let mut request = ReportTaskResultRequest::new();
         request.set_task_id(task.to_owned());
         request.set_lease_epoch(epoch);
-        request.set_final_status(if completed { TaskStatus::COMPLETED } else { TaskStatus::FAILED });
+        request.set_final_status(if completed {
+            TaskStatus::COMPLETED
+        } else {
+            TaskStatus::FAILED
+        });
         request.set_exit_code(i32::from(!completed));
         request.set_result_data(result.clone());
         let invoked = self.shared.record.now();
@@ -147,7 +152,9 @@ impl Worker<'_> {
             },
             WriteOutcome::Refused(ClientError::StaleLease(_)) => ReportAnswer::Stale,
             WriteOutcome::Refused(error) => {
-                self.shared.record.add_violation(format!("a report of {task} was refused: {error}"));
+                self.shared
+                    .record
+                    .add_violation(format!("a report of {task} was refused: {error}"));
                 return;
             }
             WriteOutcome::Unknown => return,
@@ -159,7 +166,14 @@ impl Worker<'_> {
         self.held.remove(task);
         self.old_leases.push((task.to_owned(), epoch));
         let task = task.to_owned();
-        self.shared.record.task_event(TaskEvent::Reported { task, epoch, completed, result, at, answer });
+        self.shared.record.task_event(TaskEvent::Reported {
+            task,
+            epoch,
+            completed,
+            result,
+            at,
+            answer,
+        });
         std::thread::sleep(Duration::from_millis(1));
     }
 }

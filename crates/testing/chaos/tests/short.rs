@@ -23,12 +23,17 @@ fn run(part: &str, script: Option<&str>) {
     chaos.args(["--short", "--only", part]);
     if let Some(script) = script {
         let package = std::env::var("CARGO_MANIFEST_DIR").expect("cargo runs the tests");
-        let checkout = Path::new(&package).join("../../..").canonicalize().expect("the checkout exists");
-        let python = std::env::var_os("RAFTGRID_PYTHON").map_or(checkout.join(".venv/bin/python"), PathBuf::from);
+        let checkout =
+            Path::new(&package).join("../../..").canonicalize().expect("the checkout exists");
+        let python = std::env::var_os("RAFTGRID_PYTHON")
+            .map_or(checkout.join(".venv/bin/python"), PathBuf::from);
         chaos.arg("--python").arg(python).arg("--python-path").arg(checkout.join("ml-code/src"));
         chaos.arg("--train").arg(checkout.join(script));
     }
-    assert!(chaos.status().expect("raftgrid-chaos starts").success(), "the part {part} failed; see its output");
+    assert!(
+        chaos.status().expect("raftgrid-chaos starts").success(),
+        "the part {part} failed; see its output"
+    );
 }
 
 #[test]

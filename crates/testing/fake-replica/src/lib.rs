@@ -1,5 +1,5 @@
-//! A replica for tests of the services. It applies commands directly to the state machine. The test chooses
-//! the leader.
+//! A replica for tests of the services. It applies commands directly to the state machine. The test
+//! chooses the leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,9 @@ use protobuf::Message;
 use raftgrid_api::{ApiConfig, Forwarded, Ports, Services};
 use raftgrid_proto::v1::*;
 use raftgrid_replica::ports::*;
-use raftgrid_rpc::grpcio::{self, CallOption, Client, Environment, Method, MethodType, RpcStatus, Server};
+use raftgrid_rpc::grpcio::{
+    self, CallOption, Client, Environment, Method, MethodType, RpcStatus, Server,
+};
 use raftgrid_rpc::methods::{Rpc, at};
 pub use raftgrid_rpc::status::{leader, reason};
 use raftgrid_state_machine::watched::Watched;
@@ -88,9 +90,10 @@ impl Replica {
     pub fn apply(&self, command: Command) -> CommandReply {
         let mut state = self.state();
         state.index += 1;
-        let payload = raftgrid_state_machine::encode_batch(wall_ms() + state.clock_offset_ms, vec![command]);
-        let applied =
-            raftgrid_state_machine::apply(&state.rows, state.index, &[payload]).expect("the command can be applied");
+        let payload =
+            raftgrid_state_machine::encode_batch(wall_ms() + state.clock_offset_ms, vec![command]);
+        let applied = raftgrid_state_machine::apply(&state.rows, state.index, &[payload])
+            .expect("the command can be applied");
         state.rows.write(&applied.changes);
         self.changed.notify_all();
         applied.replies[0][0].clone()
@@ -106,7 +109,11 @@ impl Replica {
 
     /// Waits until `condition` holds.
     pub fn wait_until(&self, condition: impl Fn(&State) -> bool) {
-        let wait = self.changed.wait_while_for(&mut self.state(), |state| !condition(state), Duration::from_secs(60));
+        let wait = self.changed.wait_while_for(
+            &mut self.state(),
+            |state| !condition(state),
+            Duration::from_secs(60),
+        );
         assert!(!wait.timed_out(), "the condition never held");
     }
 
@@ -137,7 +144,9 @@ impl Commands for Handle {
         let behind = std::mem::take(&mut replica.state().behind);
         if behind == 0 {
             return done(
-                replica.leads().map(|()| commands.into_iter().map(|command| replica.apply(command)).collect()),
+                replica
+                    .leads()
+                    .map(|()| commands.into_iter().map(|command| replica.apply(command)).collect()),
             );
         }
         let position = (replica.state().index + behind + 1) << 16;
@@ -164,14 +173,26 @@ impl Rows for RecordedRows {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, RowsError> {
         self.rows.get(table, key)
     }
-    fn scan(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
+    fn scan(
+        &self,
+        table: Table,
+        from: &[u8],
+        to: &[u8],
+        visit: Visit<'_>,
+    ) -> Result<(), RowsError> {
         if table == Table::Node {
             let thread = std::thread::current().name().unwrap_or_default().to_owned();
             self.replica.state().node_scans.push(thread);
         }
         self.rows.scan(table, from, to, visit)
     }
-    fn scan_back(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
+    fn scan_back(
+        &self,
+        table: Table,
+        from: &[u8],
+        to: &[u8],
+        visit: Visit<'_>,
+    ) -> Result<(), RowsError> {
         self.rows.scan_back(table, from, to, visit)
     }
 }
@@ -190,7 +211,13 @@ impl Reads for Handle {
         done(Ok(view));
     }
 
-    fn wait_for_change(&self, position: u64, _: Option<Watched>, timeout: Duration, done: WakeCallback) -> CancelWait {
+    fn wait_for_change(
+        &self,
+        position: u64,
+        _: Option<Watched>,
+        timeout: Duration,
+        done: WakeCallback,
+    ) -> CancelWait {
         let replica = self.0.clone();
         if replica.state().held_timeout == Some(timeout) {
             replica.state().held_waits.push(done);
@@ -199,7 +226,11 @@ impl Reads for Handle {
         }
         std::thread::spawn(move || {
             let mut state = replica.state();
-            replica.changed.wait_while_for(&mut state, |state| Replica::position(state) <= position, timeout);
+            replica.changed.wait_while_for(
+                &mut state,
+                |state| Replica::position(state) <= position,
+                timeout,
+            );
             drop(state);
             done(Woken::default());
         });
@@ -228,7 +259,9 @@ impl Leader for Replica {
         }
         let state = self.state();
         let mut response = PollTaskResponse::new();
-        let tasks = raftgrid_state_machine::views::tasks_of_node(&state.rows, request.get_node_id()).expect("rows");
+        let tasks =
+            raftgrid_state_machine::views::tasks_of_node(&state.rows, request.get_node_id())
+                .expect("rows");
         if let Some(row) = tasks.into_iter().next() {
             response.task = row.task;
             response.set_has_task(true);
@@ -244,7 +277,8 @@ impl Leader for Replica {
 
     fn kv_lease(&self, lease: i64, _: bool, done: Callback<Option<KvLeaseTime>>) {
         let row = raftgrid_state_machine::views::kv_lease(&self.state().rows, lease).expect("rows");
-        let time = row.map(|row| KvLeaseTime { left_ms: row.ttl_s * 1_000, lasts_ms: row.ttl_s * 1_000 });
+        let time =
+            row.map(|row| KvLeaseTime { left_ms: row.ttl_s * 1_000, lasts_ms: row.ttl_s * 1_000 });
         done(self.leads().map(|()| time));
     }
 
@@ -325,21 +359,32 @@ impl DataPlane for Handle {
     fn open_model(&self, query: &ModelQuery) -> Result<OpenedModel, CallError> {
         let mut state = self.0.state();
         state.queries.push(query.clone());
-        let model =
-            state.models.get(&query.job_id).cloned().ok_or_else(|| CallError::NotFound("no model".to_owned()))?;
+        let model = state
+            .models
+            .get(&query.job_id)
+            .cloned()
+            .ok_or_else(|| CallError::NotFound("no model".to_owned()))?;
         Ok(OpenedModel { version: 4, download: Box::new(Kept(model)), update: None })
     }
 
     fn open_artifact(&self, artifact: &str) -> Result<Box<dyn Download>, CallError> {
         let found = self.0.state().models.get(artifact).cloned();
-        Ok(Box::new(Kept(found.ok_or_else(|| CallError::NotFound(format!("artifact {artifact}")))?)))
+        Ok(Box::new(Kept(
+            found.ok_or_else(|| CallError::NotFound(format!("artifact {artifact}")))?,
+        )))
     }
 
     fn recompute(&self, _: &str, _: u64) -> Result<Recomputed, CallError> {
         Err(CallError::NotFound("this replica has no rounds".to_owned()))
     }
 
-    fn fragment_sink(&self, _: u64, _: u64, _: u64, _: Option<[u8; 32]>) -> Result<Box<dyn FragmentSink>, CallError> {
+    fn fragment_sink(
+        &self,
+        _: u64,
+        _: u64,
+        _: u64,
+        _: Option<[u8; 32]>,
+    ) -> Result<Box<dyn FragmentSink>, CallError> {
         Err(CallError::Internal("the services don't call this".to_owned()))
     }
 
@@ -349,7 +394,13 @@ impl DataPlane for Handle {
 }
 
 impl Peers for Replica {
-    fn put_fragment(&self, _: u64, _: u64, _: u64, _: &mut dyn FragmentSource) -> Result<[u8; 32], CallError> {
+    fn put_fragment(
+        &self,
+        _: u64,
+        _: u64,
+        _: u64,
+        _: &mut dyn FragmentSource,
+    ) -> Result<[u8; 32], CallError> {
         Err(CallError::Internal("the services don't call this".to_owned()))
     }
 
@@ -367,24 +418,35 @@ impl Peers for Replica {
         done(Err(CallError::Internal("the services don't call this".to_owned())));
     }
 
-    fn forward(&self, node: u64, request: ForwardRequest, _: Duration) -> Result<ForwardResponse, CallError> {
+    fn forward(
+        &self,
+        node: u64,
+        request: ForwardRequest,
+        _: Duration,
+    ) -> Result<ForwardResponse, CallError> {
         let other = {
             let mut state = self.state();
             state.forwarded.push((node, request.get_method().to_owned()));
             self.changed.notify_all();
             let is_poll = request.get_method().ends_with("/PollTask");
-            let waits = is_poll || (state.holds_heartbeats_too && request.get_method().ends_with("/Heartbeat"));
+            let waits = is_poll
+                || (state.holds_heartbeats_too && request.get_method().ends_with("/Heartbeat"));
             self.changed.wait_while(&mut state, |state| waits && state.holds_polls);
             state.others.get(&node).cloned()
         };
-        let other = other.ok_or_else(|| CallError::Unavailable(format!("replica {node} cannot be reached")))?;
+        let other = other
+            .ok_or_else(|| CallError::Unavailable(format!("replica {node} cannot be reached")))?;
         Ok(block_on(other.call(request)))
     }
 }
 
 impl Cluster for Replica {
     fn state(&self) -> StateResponse {
-        StateResponse { node_id: self.node, lacks_disk_space: self.state().lacks_disk_space, ..Default::default() }
+        StateResponse {
+            node_id: self.node,
+            lacks_disk_space: self.state().lacks_disk_space,
+            ..Default::default()
+        }
     }
     fn stats(&self) -> StatsResponse {
         StatsResponse::new()
@@ -393,8 +455,11 @@ impl Cluster for Replica {
         let mut response = MembersResponse::new();
         let learner = self.state().lagging_learner;
         for node in self.state().others.keys().copied().chain([self.node]) {
-            let mut member =
-                Member { node_id: node, client_address: format!("127.0.0.1:{node}"), ..Default::default() };
+            let mut member = Member {
+                node_id: node,
+                client_address: format!("127.0.0.1:{node}"),
+                ..Default::default()
+            };
             if node == learner {
                 member.set_role("learner".to_owned());
             }
@@ -421,7 +486,8 @@ impl Cluster for Replica {
     }
     fn change_member(&self, change: MemberChange, done: Callback<u64>) {
         let lags = self.state().lagging_learner == change.node_id;
-        let changed = if lags { Err(CallError::NotCaughtUp("x".to_owned())) } else { Ok(change.node_id) };
+        let changed =
+            if lags { Err(CallError::NotCaughtUp("x".to_owned())) } else { Ok(change.node_id) };
         done(self.leads().and(changed));
     }
     fn transfer(&self, _: u64, done: Callback<()>) {
@@ -430,7 +496,11 @@ impl Cluster for Replica {
     fn verify_leader(&self, done: Callback<u64>) {
         self.state().verifications += 1;
         let is_deposed = self.state().is_deposed;
-        done(if is_deposed { Err(CallError::NotLeader { leader: 0 }) } else { self.leads().map(|()| 1) });
+        done(if is_deposed {
+            Err(CallError::NotLeader { leader: 0 })
+        } else {
+            self.leads().map(|()| 1)
+        });
     }
     fn keep_read_lease(&self, _: u64) -> bool {
         let mut state = self.state();
@@ -551,5 +621,9 @@ pub fn unary<Req: Message, Resp: Message>(path: &'static str) -> Method<Req, Res
 }
 
 pub fn submission(task_data: &[u8]) -> SubmitTaskRequest {
-    SubmitTaskRequest { task_type: "command".to_owned(), task_data: task_data.to_vec(), ..Default::default() }
+    SubmitTaskRequest {
+        task_type: "command".to_owned(),
+        task_data: task_data.to_vec(),
+        ..Default::default()
+    }
 }

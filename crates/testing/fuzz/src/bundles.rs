@@ -9,7 +9,11 @@ pub(crate) fn unpack(choices: &mut Choices<'_>) -> bool {
     let folder = outer.path().join("bundle");
     std::fs::create_dir(&folder).expect("writable");
     let unpacked = raftgrid_worker::files::bundle::unpack(archive.as_slice(), &folder);
-    assert_eq!(std::fs::read_dir(outer.path()).expect("ours").count(), 1, "it wrote outside its folder");
+    assert_eq!(
+        std::fs::read_dir(outer.path()).expect("ours").count(),
+        1,
+        "it wrote outside its folder"
+    );
     tar_files::assert_plain(&folder);
     unpacked.is_ok()
 }

@@ -1,4 +1,5 @@
-//! Makes choices from the fuzzer's bytes. After the last byte, each choice is the first and plainest.
+//! Makes choices from the fuzzer's bytes. After the last byte, each choice is the first and
+//! plainest.
 
 use arbitrary::{Arbitrary, Unstructured};
 
@@ -41,7 +42,10 @@ impl<'a> Choices<'a> {
     pub(crate) fn number(&mut self) -> u64 {
         match self.below(8) {
             0..=4 => self.below(8) as u64,
-            5 | 6 => 1_u64.checked_shl(self.below(65) as u32).unwrap_or(0).wrapping_sub(self.below(4) as u64),
+            5 | 6 => 1_u64
+                .checked_shl(self.below(65) as u32)
+                .unwrap_or(0)
+                .wrapping_sub(self.below(4) as u64),
             _ => self.any(),
         }
     }
@@ -58,7 +62,8 @@ impl<'a> Choices<'a> {
         match self.below(32) {
             31 => String::from_utf8_lossy(&self.short_bytes()).into_owned(),
             30 => self.pick(words).repeat(self.below(300)),
-            29 => [self.pick(words), self.pick(&["/", "@", ".", "é", "\0"]), self.pick(words)].concat(),
+            29 => [self.pick(words), self.pick(&["/", "@", ".", "é", "\0"]), self.pick(words)]
+                .concat(),
             _ => self.pick(words).to_owned(),
         }
     }

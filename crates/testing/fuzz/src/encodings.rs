@@ -3,8 +3,8 @@
 use std::rc::Rc;
 
 use raftgrid_aggregation::{
-    Aggregator, Contribution, GuardLimits, Inputs, Outputs, RoundRule, Source, WindowSizes, apply_update,
-    check_contribution_source, mean_metrics, model_layout, sum_streamed,
+    Aggregator, Contribution, GuardLimits, Inputs, Outputs, RoundRule, Source, WindowSizes,
+    apply_update, check_contribution_source, mean_metrics, model_layout, sum_streamed,
 };
 use raftgrid_proto::v1::{Combine, Optimizer};
 
@@ -16,11 +16,21 @@ use crate::tensors::{Tensor, any_tensor, file};
 type Step = (Vec<u8>, Vec<u8>);
 
 fn rule(choices: &mut Choices<'_>) -> Option<RoundRule> {
-    let algorithm = choices.pick(&["sgd", "adam", "adamw", "fedadam", "fedavg", "fedavgm", "diloco"]).to_owned();
-    let mut optimizer = Optimizer { learning_rate: 1.0, update_bits: choices.pick(&[0, 4, 8]), ..Optimizer::default() };
+    let algorithm = choices
+        .pick(&["sgd", "adam", "adamw", "fedadam", "fedavg", "fedavgm", "diloco"])
+        .to_owned();
+    let mut optimizer = Optimizer {
+        learning_rate: 1.0,
+        update_bits: choices.pick(&[0, 4, 8]),
+        ..Optimizer::default()
+    };
     match algorithm.as_str() {
         "fedavg" => {}
-        name if name.contains("adam") => (optimizer.beta1, optimizer.beta2, optimizer.epsilon) = (0.9, 0.99, 1e-8),
+        name if name.contains("adam") => {
+            optimizer.beta1 = 0.9;
+            optimizer.beta2 = 0.99;
+            optimizer.epsilon = 1e-8;
+        }
         _ => optimizer.momentum = 0.9,
     }
     if choices.one_in(4) {
@@ -28,7 +38,8 @@ fn rule(choices: &mut Choices<'_>) -> Option<RoundRule> {
     }
     let strategy = choices.pick(&["mean", "median", "trimmed_mean"]).to_owned();
     let trim_fraction = if strategy == "trimmed_mean" { choices.float() } else { 0.0 };
-    let combine = Combine { strategy, trim_fraction, clip_norm: choices.float(), ..Combine::default() };
+    let combine =
+        Combine { strategy, trim_fraction, clip_norm: choices.float(), ..Combine::default() };
     RoundRule::from_proto(&Optimizer { algorithm, ..optimizer }, &combine, choices.number()).ok()
 }
 
@@ -55,10 +66,18 @@ fn contribution(choices: &mut Choices<'_>, model: &[Tensor]) -> Vec<u8> {
     file(choices, &tensors)
 }
 
-fn in_memory(model: &[u8], state: Option<&[u8]>, files: &[(f64, Vec<u8>)], rule: RoundRule) -> Option<Step> {
+fn in_memory(
+    model: &[u8],
+    state: Option<&[u8]>,
+    files: &[(f64, Vec<u8>)],
+    rule: RoundRule,
+) -> Option<Step> {
     let shards: Vec<u32> = (0..files.len() as u32).collect();
     let mut aggregator = Aggregator::with_rule(model, state, &shards, rule).ok()?;
-    (0..).zip(files).try_for_each(|(shard, (weight, bytes))| aggregator.add(shard, *weight, bytes)).ok()?;
+    (0..)
+        .zip(files)
+        .try_for_each(|(shard, (weight, bytes))| aggregator.add(shard, *weight, bytes))
+        .ok()?;
     aggregator.finish().ok().map(|next| (next.model, next.state))
 }
 
@@ -76,11 +95,24 @@ fn streamed(
         contributions: &list,
         open: &mut |at| Ok(Rc::new(files[at].1.as_slice())),
     };
-    let (mut next, sizes) = (Step::default(), WindowSizes { sum_bytes: window, sorted_bytes: window });
-    let (state, mut update, mut again) = (inputs.state, Vec::new(), Step::default());
-    sum_streamed(inputs, rule, sizes, Outputs { model: &mut next.0, state: &mut next.1 }, Some(&mut update)).ok()?;
+    let mut next = Step::default();
+    let sizes = WindowSizes { sum_bytes: window, sorted_bytes: window };
+    let state = inputs.state;
+    let mut update = Vec::new();
+    let mut again = Step::default();
+    sum_streamed(
+        inputs,
+        rule,
+        sizes,
+        Outputs { model: &mut next.0, state: &mut next.1 },
+        Some(&mut update),
+    )
+    .ok()?;
     let outputs = Outputs { model: &mut again.0, state: &mut again.1 };
-    assert!(apply_update(&model, state, &update.as_slice(), &rule.optimizer, outputs).is_ok() && again == next);
+    assert!(
+        apply_update(&model, state, &update.as_slice(), &rule.optimizer, outputs).is_ok()
+            && again == next
+    );
     Some(next)
 }
 
@@ -89,15 +121,21 @@ pub(crate) fn aggregate(choices: &mut Choices<'_>) -> bool {
         let shape = (0..choices.below(3)).map(|_| choices.pick(&[1, 0, 2, 3, 7, 33])).collect();
         Tensor { name: name.to_owned(), dtype: choices.pick(&["F32", "F32", "F64"]), shape }
     };
-    let tensors: Vec<Tensor> =
-        ["a", "b", "a/scale"][..=choices.below(3)].iter().map(|name| tensor(choices, name)).collect();
-    let (mut model, mut state) = (file(choices, &tensors), None);
-    let (Ok(layout), Some(rule)) = (model_layout(&model.as_slice()), rule(choices)) else { return false };
+    let tensors: Vec<Tensor> = ["a", "b", "a/scale"][..=choices.below(3)]
+        .iter()
+        .map(|name| tensor(choices, name))
+        .collect();
+    let mut model = file(choices, &tensors);
+    let mut state = None;
+    let (Ok(layout), Some(rule)) = (model_layout(&model.as_slice()), rule(choices)) else {
+        return false;
+    };
     let limits = GuardLimits::default();
     // The second round reads the state of the first.
     for _ in 0..2 {
-        let files: Vec<_> =
-            (0..=choices.below(4)).map(|_| (choices.float(), contribution(choices, &tensors))).collect();
+        let files: Vec<_> = (0..=choices.below(4))
+            .map(|_| (choices.float(), contribution(choices, &tensors)))
+            .collect();
         for (weight, bytes) in &files {
             let is_valid = check_contribution_source(&layout, &bytes.as_slice(), &limits).is_ok();
             assert_eq!(is_valid, Contribution::parse(&layout, bytes, &limits).is_ok());
@@ -105,10 +143,14 @@ pub(crate) fn aggregate(choices: &mut Choices<'_>) -> bool {
             mean_metrics(&[(*weight, &metrics), (1.0, r#"{"loss":1e308}"#)]);
         }
         let next = in_memory(&model, state.as_deref(), &files, rule);
-        assert_eq!(next, streamed(&model, state.as_deref(), &files, rule, choices.pick(&[1 << 20, 64, 200])));
+        assert_eq!(
+            next,
+            streamed(&model, state.as_deref(), &files, rule, choices.pick(&[1 << 20, 64, 200]))
+        );
         let Some(mut next) = next else { return false };
         choices.damage(&mut next.1);
-        (model, state) = (next.0, Some(next.1));
+        model = next.0;
+        state = Some(next.1);
     }
     true
 }

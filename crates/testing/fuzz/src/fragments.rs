@@ -21,7 +21,9 @@ fn encode(store: &FragmentStore, data: &[u8], layout: Layout) -> [u8; 32] {
     let whole = Arc::new(whole.reader().expect("it is finished"));
     for fragment in 0..layout.coding().fragments() {
         let mut writer = store.create().expect("writable").for_fragment(None);
-        EncodedFragment::new(whole.clone(), layout, fragment).write_to(&mut writer).expect("the data are whole");
+        EncodedFragment::new(whole.clone(), layout, fragment)
+            .write_to(&mut writer)
+            .expect("the data are whole");
         writer.finish(None, None).expect("writable");
         store.keep(writer, ARTIFACT, fragment as u64).expect("writable");
     }
@@ -32,7 +34,10 @@ fn files_below(folder: &Path) -> Vec<PathBuf> {
     let mut paths: Vec<PathBuf> =
         std::fs::read_dir(folder).expect("ours").flatten().map(|entry| entry.path()).collect();
     paths.sort();
-    paths.into_iter().flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
+    paths
+        .into_iter()
+        .flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] })
+        .collect()
 }
 
 /// Damages a file by accident, or like a peer that also computes the checksums.
@@ -54,8 +59,10 @@ fn damage(choices: &mut Choices<'_>, file: &Path, data_bytes: u64) {
 
 pub(crate) fn decode(choices: &mut Choices<'_>) -> bool {
     let Ok(coding) = Coding::new(1 + choices.below(4), 1 + choices.below(3)) else { return false };
-    let length = choices.below(300) + if choices.one_in(16) { choices.below(5) * BLOCK_BYTES } else { 0 };
-    let (data, mut layout) = (SplitMix64::new(0).bytes(length), Layout::new(coding, length as u64));
+    let length =
+        choices.below(300) + if choices.one_in(16) { choices.below(5) * BLOCK_BYTES } else { 0 };
+    let data = SplitMix64::new(0).bytes(length);
+    let mut layout = Layout::new(coding, length as u64);
     let folder = tempfile::tempdir().expect("a folder");
     let store = FragmentStore::open(folder.path()).expect("writable");
     let digest = encode(&store, &data, layout);
@@ -66,13 +73,17 @@ pub(crate) fn decode(choices: &mut Choices<'_>) -> bool {
     }
     if choices.one_in(8) {
         let code_id = coding.code_id() ^ choices.number() as u32;
-        let Ok(other) = Coding::from_code_id(code_id, coding.fragments() ^ choices.below(4)) else { return false };
+        let Ok(other) = Coding::from_code_id(code_id, coding.fragments() ^ choices.below(4)) else {
+            return false;
+        };
         layout = Layout::new(other, u64::from(choices.number() as u32));
     }
 
     let mut sources: Vec<(usize, FragmentReader)> = Vec::new();
     for fragment in 0..coding.fragments() {
-        let Some(reader) = store.open_fragment(ARTIFACT, fragment as u64).ok().filter(|_| !choices.one_in(4)) else {
+        let Some(reader) =
+            store.open_fragment(ARTIFACT, fragment as u64).ok().filter(|_| !choices.one_in(4))
+        else {
             continue;
         };
         let _ = (reader.verify(), reader.read_at(choices.number(), &mut [0; 100]));
@@ -80,7 +91,9 @@ pub(crate) fn decode(choices: &mut Choices<'_>) -> bool {
     }
     let _ = stripes::rebuild(layout, &sources, choices.below(10), &mut store.create_in_memory(0));
     let mut target = store.create_in_memory(length as u64);
-    if stripes::decode(layout, &sources, &mut target).is_err() || target.finish(None, Some(&digest)).is_err() {
+    if stripes::decode(layout, &sources, &mut target).is_err()
+        || target.finish(None, Some(&digest)).is_err()
+    {
         return false;
     }
     assert!(target.reader().and_then(|reader| reader.read_all()).is_ok_and(|found| found == data));

@@ -19,18 +19,29 @@ fn address(at: usize) -> SocketAddr {
 }
 
 fn node(at: usize) -> Node {
-    let (raft_address, client_address) = (format!("raft:{at}"), format!("[::1]:{at}"));
-    let replica = Replica { node_id: at as u64, cluster_id: "fuzz-1".to_owned(), raft_address, client_address };
+    let raft_address = format!("raft:{at}");
+    let client_address = format!("[::1]:{at}");
+    let replica = Replica {
+        node_id: at as u64,
+        cluster_id: "fuzz-1".to_owned(),
+        raft_address,
+        client_address,
+    };
     let role = if at == 0 { Role::Worker } else { Role::Replica(replica) };
     Node::new(Member { address: address(at), generation: 1, role }, key(), 0)
 }
 
 pub(crate) fn exchange(choices: &mut Choices<'_>) -> bool {
-    let (key, mut nodes, mut now, mut accepts_all) = (key(), [0, 1, 2].map(node), Duration::ZERO, true);
+    let key = key();
+    let mut nodes = [0, 1, 2].map(node);
+    let mut now = Duration::ZERO;
+    let mut accepts_all = true;
     for _ in 0..choices.below(12) {
         now += Duration::from_millis(choices.pick(&[50, 500, 2_000, 60_000]));
         nodes.iter_mut().for_each(|node| node.tick(now, || vec![address(1)]));
-        for (to, datagram) in nodes.iter_mut().flat_map(Node::take_datagrams).take(64).collect::<Vec<_>>() {
+        for (to, datagram) in
+            nodes.iter_mut().flat_map(Node::take_datagrams).take(64).collect::<Vec<_>>()
+        {
             assert!(datagram.len() <= DATAGRAM_BYTES_MAX);
             let mut content = key.verify(&datagram).expect("members sign their datagrams").to_vec();
             choices.damage(&mut content);

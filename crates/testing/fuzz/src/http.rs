@@ -1,5 +1,5 @@
-//! Requests to the HTTP port: their heads, and the JSON of raftgrid and of etcd. The gateway calls the
-//! server of `requests`, so the same invariants must hold afterwards.
+//! Requests to the HTTP port: their heads, and the JSON of raftgrid and of etcd. The gateway calls
+//! the server of `requests`, so the same invariants must hold afterwards.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -71,15 +71,22 @@ fn start(server: &Server) -> HttpServer {
         files: Vec::new(),
         site: Arc::new(HealthySite),
     });
-    HttpServer::start_with("127.0.0.1:0", Arc::new(HealthySite), Some(Arc::new(gateway)), &server.node.metrics)
-        .expect("a port is free")
+    HttpServer::start_with(
+        "127.0.0.1:0",
+        Arc::new(HealthySite),
+        Some(Arc::new(gateway)),
+        &server.node.metrics,
+    )
+    .expect("a port is free")
 }
 
 /// Returns one line of JSON with a message of this type.
 fn json_line(choices: &mut Choices<'_>, type_name: &str) -> Vec<u8> {
     let descriptor = TYPES.get_message_by_name(type_name).expect("the type exists");
-    let message = DynamicMessage::decode(descriptor, messages::encode(choices, type_name, 0).as_slice());
-    let mut line = message.ok().and_then(|message| serde_json::to_vec(&message).ok()).unwrap_or_default();
+    let message =
+        DynamicMessage::decode(descriptor, messages::encode(choices, type_name, 0).as_slice());
+    let mut line =
+        message.ok().and_then(|message| serde_json::to_vec(&message).ok()).unwrap_or_default();
     choices.damage(&mut line);
     line.push(b'\n');
     line
@@ -96,7 +103,8 @@ fn request(choices: &mut Choices<'_>, server: &Server) -> Vec<u8> {
     let lines = choices.pick(&[1, 1, 1, 2, 0]);
     let body: Vec<u8> = (0..lines).flat_map(|_| json_line(choices, type_name)).collect();
 
-    let mut head = format!("POST {path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n");
+    let mut head =
+        format!("POST {path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n");
     if let Some(token) = server.tokens.get(choices.pick(&[2, 0, 1, 0])) {
         head += &format!("Authorization: {}\r\n", token.to_header());
     }
@@ -113,10 +121,12 @@ fn request(choices: &mut Choices<'_>, server: &Server) -> Vec<u8> {
 /// Returns whether the response has the status 200.
 fn call(choices: &mut Choices<'_>, server: &Server) -> bool {
     static PORT: OnceLock<HttpServer> = OnceLock::new();
-    let mut stream = TcpStream::connect(PORT.get_or_init(|| start(server)).address()).expect("the port is open");
+    let mut stream =
+        TcpStream::connect(PORT.get_or_init(|| start(server)).address()).expect("the port is open");
     stream.set_read_timeout(Some(TIMEOUT)).expect("it is not zero");
     // The port may close the connection early, and a stream may have no end.
-    let (_, mut response) = (stream.write_all(&request(choices, server)), Vec::new());
+    let _ = stream.write_all(&request(choices, server));
+    let mut response = Vec::new();
     let _ = stream.take(1 << 16).read_to_end(&mut response);
     response.starts_with(b"HTTP/1.1 200 ")
 }

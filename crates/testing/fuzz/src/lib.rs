@@ -1,7 +1,8 @@
 //! Fuzz targets for all readers of outside bytes (docs/explanation/tests.md).
 //!
-//! A target builds mostly valid input from the fuzzer's bytes, and damages it. So the fuzzer gets past
-//! checksums and signatures. A target panics if the reader does, or if it accepts a wrong result.
+//! A target builds mostly valid input from the fuzzer's bytes, and damages it. So the fuzzer gets
+//! past checksums and signatures. A target panics if the reader does, or if it accepts a wrong
+//! result.
 
 mod backups;
 mod bundles;

@@ -10,7 +10,9 @@ use protobuf::Message;
 use raftgrid_controllers::{Action, Config, Control};
 use raftgrid_fake_replica::{TestServer, option, start};
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
-use raftgrid_rpc::grpcio::{GrpcSlice, Marshaller, MetadataBuilder, Method, MethodType, WriteFlags};
+use raftgrid_rpc::grpcio::{
+    GrpcSlice, Marshaller, MetadataBuilder, Method, MethodType, WriteFlags,
+};
 use raftgrid_rpc::methods::PATHS;
 use raftgrid_rpc::token::{METADATA_KEY, Token, TokenKind};
 use raftgrid_state_machine::{MemRows, Rows, Table, check_invariants, command_for};
@@ -33,42 +35,66 @@ pub(crate) struct Server {
 }
 
 static SERVER: LazyLock<Mutex<Server>> = LazyLock::new(|| {
-    let (node, tokens) = (start(1, 1), [TokenKind::User, TokenKind::Worker].map(Token::generate));
+    let node = start(1, 1);
+    let tokens = [TokenKind::User, TokenKind::Worker].map(Token::generate);
     fill(&node, &tokens);
     let start = {
         let state = node.replica.state();
         (state.rows.clone(), state.index)
     };
     let mut methods = Vec::new();
-    for (file, service) in FILES.file.iter().flat_map(|file| file.service.iter().map(move |service| (file, service))) {
+    for (file, service) in
+        FILES.file.iter().flat_map(|file| file.service.iter().map(move |service| (file, service)))
+    {
         for method in service.get_method() {
-            let path = format!("/{}.{}/{}", file.get_package(), service.get_name(), method.get_name());
-            let served = PATHS.iter().find(|(known, _)| *known == path && !path.contains("PeerService"));
-            methods.extend(served.map(|(path, _)| (*path, method.get_input_type(), method.get_client_streaming())));
+            let path =
+                format!("/{}.{}/{}", file.get_package(), service.get_name(), method.get_name());
+            let served =
+                PATHS.iter().find(|(known, _)| *known == path && !path.contains("PeerService"));
+            methods.extend(
+                served.map(|(path, _)| {
+                    (*path, method.get_input_type(), method.get_client_streaming())
+                }),
+            );
         }
     }
     Mutex::new(Server { node, start, tokens, methods })
 });
 
-/// Creates a node with a running task, a train job, an array, a schedule and a key. Most are named `x`.
+/// Creates a node with a running task, a train job, an array, a schedule and a key. Most are named
+/// `x`.
 fn fill(node: &TestServer, [user, worker]: &[Token; 2]) {
     let apply = |principal: &str, kind: Kind| {
         let reply = node.replica.apply(command_for(principal, "", kind));
         assert_eq!(reply.outcome, Outcome::OK, "{}", reply.message);
     };
-    let (mut create, mut join, mut register) = (CreateToken::new(), JoinNode::new(), RegisterNode::new());
+    let mut create = CreateToken::new();
+    let mut join = JoinNode::new();
+    let mut register = RegisterNode::new();
     let request = create.mut_request();
-    (request.token_sha256, request.principal, request.role) = (user.sha256(), ANNA.into(), AccessRole::ROLE_SUBMITTER);
+    request.token_sha256 = user.sha256();
+    request.principal = ANNA.into();
+    request.role = AccessRole::ROLE_SUBMITTER;
     apply("", Kind::create_token(create));
-    (join.mut_request().token_sha256, join.mut_request().node_id) = (worker.sha256(), "x".into());
+    join.mut_request().token_sha256 = worker.sha256();
+    join.mut_request().node_id = "x".into();
     apply("", Kind::join_node(join));
-    (register.boot_nonce, register.mut_node().node_id, register.mut_node().mut_capacity().slots) = (1, "x".into(), 4);
+    register.boot_nonce = 1;
+    register.mut_node().node_id = "x".into();
+    register.mut_node().mut_capacity().slots = 4;
     apply("", Kind::register_node(register));
 
-    let plain =
-        JobSpec { field_type: "command".into(), task_data: br#"{"argv":["a"]}"#.to_vec(), ..JobSpec::default() };
+    let plain = JobSpec {
+        field_type: "command".into(),
+        task_data: br#"{"argv":["a"]}"#.to_vec(),
+        ..JobSpec::default()
+    };
     let mut schedule = PutSchedule::new();
-    schedule.set_schedule(Schedule { schedule_id: "x".into(), cron: "* * * * *".into(), ..Schedule::default() });
+    schedule.set_schedule(Schedule {
+        schedule_id: "x".into(),
+        cron: "* * * * *".into(),
+        ..Schedule::default()
+    });
     schedule.mut_schedule().set_job(plain.clone());
     apply(ANNA, Kind::put_schedule(schedule));
     let mut train = JobSpec { name: "x".into(), field_type: "train".into(), ..plain.clone() };
@@ -77,9 +103,13 @@ fn fill(node: &TestServer, [user, worker]: &[Token; 2]) {
     let mut array = JobSpec { name: "array".into(), ..plain };
     array.mut_array().count = 3;
     for spec in [train, array] {
-        apply(ANNA, Kind::submit_job(SubmitJob { spec: Some(spec).into(), ..SubmitJob::default() }));
+        apply(
+            ANNA,
+            Kind::submit_job(SubmitJob { spec: Some(spec).into(), ..SubmitJob::default() }),
+        );
     }
-    let task = SubmitTaskRequest { task_id: "x".into(), ..raftgrid_fake_replica::submission(b"{}") };
+    let task =
+        SubmitTaskRequest { task_id: "x".into(), ..raftgrid_fake_replica::submission(b"{}") };
     node.call(&raftgrid_rpc::methods::SUBMIT_TASK, &task).expect("an admin may");
     let key = AddRequest { key: "x".into(), val: "1".into(), ..AddRequest::default() };
     node.call(&raftgrid_rpc::methods::KV_ADD, &key).expect("an admin may");
@@ -88,7 +118,8 @@ fn fill(node: &TestServer, [user, worker]: &[Token; 2]) {
 
 /// Does the first step of a new leader.
 fn lead(node: &TestServer) {
-    let (rows, mut control) = (node.replica.state().rows.clone(), Control::new(Config::local(), 0));
+    let rows = node.replica.state().rows.clone();
+    let mut control = Control::new(Config::local(), 0);
     control.load(&rows).expect("a leader can load each state");
     while control.load_more(&rows).expect("a leader can load each state") {}
     for action in control.step(1, Vec::new()) {
@@ -114,7 +145,8 @@ fn call(choices: &mut Choices<'_>, server: &Server) -> bool {
         *slice = bytes.clone().into();
         Ok(())
     };
-    let (req_mar, resp_mar) = (Marshaller { ser, de: |_| Ok(Vec::new()) }, Marshaller { ser, de: |_| Ok(Vec::new()) });
+    let req_mar = Marshaller { ser, de: |_| Ok(Vec::new()) };
+    let resp_mar = Marshaller { ser, de: |_| Ok(Vec::new()) };
     let method = Method { ty: MethodType::Duplex, name, req_mar, resp_mar };
     let option = option().timeout(TIMEOUT).headers(headers.build());
     let (mut requests, mut responses) =
@@ -139,9 +171,14 @@ pub(crate) fn serve(choices: &mut Choices<'_>) -> bool {
     check_calls(choices, call)
 }
 
-/// Makes some calls on a fresh state, and checks the state. Returns whether any `call` has returned true.
-pub(crate) fn check_calls(choices: &mut Choices<'_>, call: fn(&mut Choices<'_>, &Server) -> bool) -> bool {
-    let (server, mut is_served) = (&*SERVER.lock().expect("a panic ends the run"), false);
+/// Makes some calls on a fresh state, and checks the state. Returns whether any `call` has returned
+/// true.
+pub(crate) fn check_calls(
+    choices: &mut Choices<'_>,
+    call: fn(&mut Choices<'_>, &Server) -> bool,
+) -> bool {
+    let server = &*SERVER.lock().expect("a panic ends the run");
+    let mut is_served = false;
     let mut state = server.node.replica.state();
     *state = raftgrid_fake_replica::State {
         leader: 1,

@@ -7,15 +7,17 @@ use crate::choices::Choices;
 const BLOCK_BYTES: usize = 512;
 const ODD_NAMES: [&str; 8] = ["a", "a/b", "./a/", "../out", "/tmp/out", "a/../../out", ".", ""];
 /// The contents of long names and of pax headers.
-const EXTENSIONS: [&str; 4] = ["15 path=../out\n", "29 size=18446744073709551615\n", "../out", "a/"];
+const EXTENSIONS: [&str; 4] =
+    ["15 path=../out\n", "29 size=18446744073709551615\n", "../out", "a/"];
 
 /// Returns a tar file with these files, some of them damaged, and with some other entries.
 pub(crate) fn with_files(choices: &mut Choices<'_>, files: &[(&str, &[u8])]) -> Vec<u8> {
     let mut archive = Vec::new();
     for (name, content) in files {
         while choices.one_in(4) {
-            let (kind, name, content) =
-                (choices.pick(b"05127346LKxgS"), choices.text(&ODD_NAMES), choices.text(&EXTENSIONS));
+            let kind = choices.pick(b"05127346LKxgS");
+            let name = choices.text(&ODD_NAMES);
+            let content = choices.text(&EXTENSIONS);
             archive.extend(entry(choices, kind, &name, content.as_bytes()));
         }
         archive.extend(entry(choices, b'0', name, content));
@@ -28,7 +30,8 @@ pub(crate) fn with_files(choices: &mut Choices<'_>, files: &[(&str, &[u8])]) -> 
 }
 
 fn entry(choices: &mut Choices<'_>, kind: u8, name: &str, content: &[u8]) -> Vec<u8> {
-    let mut header = if choices.one_in(2) { tar::Header::new_ustar() } else { tar::Header::new_gnu() };
+    let mut header =
+        if choices.one_in(2) { tar::Header::new_ustar() } else { tar::Header::new_gnu() };
     header.set_size(if choices.one_in(16) { choices.number() } else { content.len() as u64 });
     header.set_mode(choices.pick(&[0o644, 0o4777, 0]));
     header.set_mtime(choices.number());

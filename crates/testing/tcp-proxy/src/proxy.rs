@@ -35,8 +35,10 @@ impl Proxy {
         let address = listener.local_addr().expect("bound").to_string();
         let connections = Arc::new(Mutex::new(0));
         let passed = Arc::new([AtomicU64::new(0), AtomicU64::new(0)]);
-        let (server, counted, mut cuts, count) =
-            (server.to_owned(), connections.clone(), cuts.to_vec(), passed.clone());
+        let server = server.to_owned();
+        let counted = connections.clone();
+        let mut cuts = cuts.to_vec();
+        let count = passed.clone();
         spawn(move || {
             for client in listener.incoming().map_while(Result::ok) {
                 *counted.lock() += 1;
@@ -46,9 +48,11 @@ impl Proxy {
                     _ => cuts.remove(0),
                 };
                 let Ok(server) = TcpStream::connect(&server) else { continue };
-                let (back_from, back_to) = (server.try_clone().expect("cloned"), client.try_clone().expect("cloned"));
+                let back_from = server.try_clone().expect("cloned");
+                let back_to = client.try_clone().expect("cloned");
                 let (cut_there, cut_back) = if there { (cut, u64::MAX) } else { (u64::MAX, cut) };
-                let (count_there, count_back) = (count.clone(), count.clone());
+                let count_there = count.clone();
+                let count_back = count.clone();
                 spawn(move || pass(client, server, cut_there, &count_there[0]));
                 spawn(move || pass(back_from, back_to, cut_back, &count_back[1]));
             }

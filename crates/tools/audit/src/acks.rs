@@ -50,13 +50,22 @@ struct InvalidLine {
     error: serde_json::Error,
 }
 
-/// Compares the lines of all files with the ledger in `answer`. Those before `since_ms` are left out.
-pub(crate) fn check_files(files: &[PathBuf], job: &str, since_ms: i64, answer: &AuditJobResponse) -> Result<Acks> {
+/// Compares the lines of all files with the ledger in `answer`. Those before `since_ms` are left
+/// out.
+pub(crate) fn check_files(
+    files: &[PathBuf],
+    job: &str,
+    since_ms: i64,
+    answer: &AuditJobResponse,
+) -> Result<Acks> {
     let ledger = answer.get_contributions();
     let mut total = Acks::default();
     for file in files {
         let failed = |cause: String| {
-            Failure::new(format!("acks file {}: {cause}", file.display()), "the acks.jsonl of a worker")
+            Failure::new(
+                format!("acks file {}: {cause}", file.display()),
+                "the acks.jsonl of a worker",
+            )
         };
         let length = fs::metadata(file).map_err(|error| failed(error.to_string()))?.len();
         if length > ACKS_BYTES_MAX {
@@ -97,16 +106,19 @@ fn check_acks(
             Err(error) => return Err(InvalidLine { number: number + 1, error }),
         };
         acks.offered += u64::from(ack.job == job && ack.outcome == "OFFERED");
-        if ack.job != job || !ack.acknowledged() || ack.round < first_round || ack.at_ms < since_ms {
+        if ack.job != job || !ack.acknowledged() || ack.round < first_round || ack.at_ms < since_ms
+        {
             continue;
         }
         acks.acknowledged += 1;
         match accepted.get(&(ack.round, ack.shard)) {
             Some(digest) if *digest == ack.digest.to_ascii_lowercase() => acks.in_ledger += 1,
-            Some(other) => {
-                acks.missing.push(format!("round {} shard {}: the ledger has {other}", ack.round, ack.shard))
-            }
-            None => acks.missing.push(format!("round {} shard {}: the ledger has none", ack.round, ack.shard)),
+            Some(other) => acks
+                .missing
+                .push(format!("round {} shard {}: the ledger has {other}", ack.round, ack.shard)),
+            None => acks
+                .missing
+                .push(format!("round {} shard {}: the ledger has none", ack.round, ack.shard)),
         }
     }
     Ok(acks)
@@ -119,12 +131,25 @@ mod tests {
     use super::*;
 
     fn contribution(round: u64, shard: u32, digest: u8, outcome: &str) -> Contribution {
-        Contribution { round, shard, digest: vec![digest; 2], outcome: outcome.to_owned(), ..Default::default() }
+        Contribution {
+            round,
+            shard,
+            digest: vec![digest; 2],
+            outcome: outcome.to_owned(),
+            ..Default::default()
+        }
     }
 
     fn ack(job: &str, round: u64, shard: u32, digest: &str, outcome: &str) -> String {
-        json!({"job": job, "round": round, "shard": shard, "digest": digest, "outcome": outcome, "at_ms": 5})
-            .to_string()
+        json!({
+            "job": job,
+            "round": round,
+            "shard": shard,
+            "digest": digest,
+            "outcome": outcome,
+            "at_ms": 5,
+        })
+        .to_string()
             + "\n"
     }
 
@@ -155,7 +180,9 @@ mod tests {
 
     #[test]
     fn rounds_that_the_ledger_has_deleted_are_not_missing() {
-        let text = [ack("digits", 4, 0, "aaaa", "ACCEPTED"), ack("digits", 5, 0, "aaaa", "ACCEPTED")].concat();
+        let text =
+            [ack("digits", 4, 0, "aaaa", "ACCEPTED"), ack("digits", 5, 0, "aaaa", "ACCEPTED")]
+                .concat();
         let acks = check_acks(&text, "digits", &[], (5, 0)).expect("it parses");
         assert_eq!(acks.missing, ["round 5 shard 0: the ledger has none"]);
     }
@@ -165,10 +192,13 @@ mod tests {
         let ledger = [contribution(0, 0, 0xaa, "ACCEPTED")];
         let good = ack("digits", 0, 0, "aaaa", "ACCEPTED");
         assert_eq!(
-            check_acks(&format!("{good}{{\"job\":\"dig"), "digits", &ledger, (0, 0)).expect("forgiven").acknowledged,
+            check_acks(&format!("{good}{{\"job\":\"dig"), "digits", &ledger, (0, 0))
+                .expect("forgiven")
+                .acknowledged,
             1
         );
-        let error = check_acks(&format!("{{\"job\":\"dig\n{good}"), "digits", &ledger, (0, 0)).unwrap_err();
+        let error =
+            check_acks(&format!("{{\"job\":\"dig\n{good}"), "digits", &ledger, (0, 0)).unwrap_err();
         assert_eq!(error.number, 1);
     }
 }

@@ -14,8 +14,11 @@ pub(crate) fn text(rows: &RowAudit, has_ended: bool) -> String {
     let unit = if rows.counts_batches { "batches of the sampler" } else { "rows" };
     let suffix = if has_ended { format!("{unit} used") } else { "so far".to_owned() };
     let describe = |range: &EpochRows| {
-        let (first, last, used) = (range.first, range.last, range.used);
-        let name = if first == last { format!("epoch {first}") } else { format!("epochs {first}-{last}") };
+        let first = range.first;
+        let last = range.last;
+        let used = range.used;
+        let name =
+            if first == last { format!("epoch {first}") } else { format!("epochs {first}-{last}") };
         if used == rows.total {
             format!("{name}: each of {used} {unit} used once")
         } else {
@@ -30,7 +33,8 @@ pub(crate) fn text(rows: &RowAudit, has_ended: bool) -> String {
 }
 
 pub(crate) fn json(rows: &RowAudit) -> Value {
-    let range = |range: &EpochRows| json!({ "first": range.first, "last": range.last, "used": range.used });
+    let range =
+        |range: &EpochRows| json!({ "first": range.first, "last": range.last, "used": range.used });
     json!({
         "total": rows.total,
         "unit": if rows.counts_batches { "batches" } else { "rows" },
@@ -47,10 +51,18 @@ mod tests {
     #[test]
     fn epochs_fit_into_one_line() {
         assert_eq!(text(&RowAudit::default(), false), "");
-        let range = |first: u64, last: u64, used: u64| EpochRows { first, last, used, ..EpochRows::default() };
+        let range = |first: u64, last: u64, used: u64| EpochRows {
+            first,
+            last,
+            used,
+            ..EpochRows::default()
+        };
         let mut rows = RowAudit { total: 1797, ..RowAudit::default() };
         rows.set_epochs(vec![range(0, 11, 1797), range(12, 12, 640)].into());
-        assert_eq!(text(&rows, false), "epochs 0-11: each of 1797 rows used once; epoch 12: 640 of 1797 so far");
+        assert_eq!(
+            text(&rows, false),
+            "epochs 0-11: each of 1797 rows used once; epoch 12: 640 of 1797 so far"
+        );
         for epoch in 13..20 {
             rows.epochs.push(range(epoch, epoch, 20 - epoch));
         }

@@ -15,12 +15,14 @@ pub struct FlowerReport(Value);
 impl FlowerReport {
     /// Returns `None` if the job is not a Flower run. Fails if its ServerApp has not finished.
     pub fn get(client: &Client, name: &str) -> Result<Option<Self>> {
-        let (answer, id) = (client.get_job(name)?, format!("{name}/{SERVER_TASK}"));
+        let answer = client.get_job(name)?;
+        let id = format!("{name}/{SERVER_TASK}");
         if !answer.get_tasks().iter().any(|task| task.get_task_id() == id) {
             return Ok(None);
         }
         let result = json_or_text(client.get_task(&id)?.get_result_data());
-        let Some(mut audit) = result.get("flower").filter(|audit| audit.is_object()).cloned() else {
+        let Some(mut audit) = result.get("flower").filter(|audit| audit.is_object()).cloned()
+        else {
             let cause = format!("job {name} has no audit, because its ServerApp has not finished");
             return Err(Failure::new(cause, format!("gridctl job describe {name}")));
         };
@@ -39,12 +41,22 @@ impl FlowerReport {
     pub fn pairs(&self) -> Vec<(&'static str, String)> {
         let audit = &self.0;
         let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        let mut pairs =
-            Vec::from(["job", "supernodes", "attempts", "messages", "replayed"].map(|key| (key, text(&audit[key]))));
+        let mut pairs = Vec::from(
+            ["job", "supernodes", "attempts", "messages", "replayed"]
+                .map(|key| (key, text(&audit[key]))),
+        );
         let (reproducible, reason) = verdict(audit);
         pairs.push(("reproducible", format!("{reproducible} ({reason})")));
-        pairs.extend(audit["differences"].as_array().into_iter().flatten().map(|one| ("differed", text(one))));
-        pairs.extend(audit["losses"].as_array().into_iter().flatten().map(|one| ("lost", text(one))));
+        pairs.extend(
+            audit["differences"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .map(|one| ("differed", text(one))),
+        );
+        pairs.extend(
+            audit["losses"].as_array().into_iter().flatten().map(|one| ("lost", text(one))),
+        );
         pairs.push(("arrays SHA-256", text(&audit["arrays_sha256"])));
         pairs
     }
@@ -78,6 +90,9 @@ mod tests {
         assert_eq!(said(json!({"replayed": 4, "differences": []})), "yes");
         assert_eq!(said(json!({"replayed": 4, "differences": ["message 2"]})), "no");
         assert_eq!(said(json!({"replayed": 4, "differences": [], "private": true})), "no");
-        assert_eq!(said(json!({"replayed": 4, "differences": [], "depends_on_timing": true})), "no");
+        assert_eq!(
+            said(json!({"replayed": 4, "differences": [], "depends_on_timing": true})),
+            "no"
+        );
     }
 }

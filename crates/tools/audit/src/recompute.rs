@@ -27,11 +27,19 @@ pub struct Recomputed {
 type Answer<T> = std::result::Result<T, ClientError>;
 
 impl Recomputed {
-    /// Lets `replica`, a client that knows only `endpoint`, compute the rounds that `cluster` keeps.
+    /// Lets `replica`, a client that knows only `endpoint`, compute the rounds that `cluster`
+    /// keeps.
     pub fn get(cluster: &Client, replica: &Client, endpoint: String, job: &str) -> Self {
-        let kept = || cluster.audit_job(job, false).map(|audit| audit.retained_from_round..audit.rounds_committed);
+        let kept = || {
+            cluster
+                .audit_job(job, false)
+                .map(|audit| audit.retained_from_round..audit.rounds_committed)
+        };
         let mut found = Self { endpoint, ..Self::default() };
-        found.error = found.compute(kept, |round| replica.recompute_round(job, round)).err().map(|it| it.to_string());
+        found.error = found
+            .compute(kept, |round| replica.recompute_round(job, round))
+            .err()
+            .map(|it| it.to_string());
         found
     }
 
@@ -61,13 +69,22 @@ impl Recomputed {
             self.model_digest = answer.get_model_digest().to_vec();
         }
         let pairs = [
-            ("state", answer.get_optimizer_state_digest(), answer.get_ledger_optimizer_state_digest()),
+            (
+                "state",
+                answer.get_optimizer_state_digest(),
+                answer.get_ledger_optimizer_state_digest(),
+            ),
             ("model", answer.get_model_digest(), answer.get_ledger_model_digest()),
         ];
         for (what, computed, ledger) in pairs {
             if computed != ledger || ledger.is_empty() {
-                let (round, computed, ledger) = (answer.get_round(), hex::encode(computed), hex::encode(ledger));
-                self.differing.insert(0, format!("round {round}: the {what} is {computed}, the ledger has {ledger}"));
+                let round = answer.get_round();
+                let computed = hex::encode(computed);
+                let ledger = hex::encode(ledger);
+                self.differing.insert(
+                    0,
+                    format!("round {round}: the {what} is {computed}, the ledger has {ledger}"),
+                );
             }
         }
     }
@@ -81,8 +98,13 @@ impl Recomputed {
 
     pub fn json(&self) -> Value {
         json!({
-            "endpoint": self.endpoint, "replica": self.node_id, "from_round": self.range.0, "to_round": self.range.1,
-            "model_sha256": hex::encode(&self.model_digest), "differing": self.differing, "error": self.error,
+            "endpoint": self.endpoint,
+            "replica": self.node_id,
+            "from_round": self.range.0,
+            "to_round": self.range.1,
+            "model_sha256": hex::encode(&self.model_digest),
+            "differing": self.differing,
+            "error": self.error,
         })
     }
 
@@ -91,10 +113,13 @@ impl Recomputed {
         if let Some((one, what)) = all.iter().find_map(|one| Some((one, one.differing.first()?))) {
             return Err(Failure::new(
                 format!("job {job}: replica {} recomputed another result: {what}", one.node_id),
-                "keep the data directories of all replicas; compare the programs' versions and the processors",
+                "keep the data directories of all replicas; compare the programs' versions and \
+                 the processors",
             ));
         }
-        let Some((one, error)) = all.iter().find_map(|one| Some((one, one.error.as_ref()?))) else { return Ok(()) };
+        let Some((one, error)) = all.iter().find_map(|one| Some((one, one.error.as_ref()?))) else {
+            return Ok(());
+        };
         Err(Failure::new(
             format!("job {job} was not recomputed on {}: {error}", one.endpoint),
             "gridctl cluster status",
@@ -126,11 +151,15 @@ mod tests {
     fn rounds_that_a_running_job_drops_in_the_meantime_are_left_out_but_lost_ones_are_an_error() {
         // Rounds 10 to 19 are kept at first. Those below 15 are gone when they are asked for.
         let compute = |first_kept_later: u64| {
-            let (mut found, first_kept) = (Recomputed::default(), Cell::new(10));
+            let mut found = Recomputed::default();
+            let first_kept = Cell::new(10);
             let outcome = found.compute(
                 || Ok(first_kept.replace(first_kept_later)..20),
                 |round| match round {
-                    15.. => Ok(RecomputeRoundResponse { model_digest: vec![round as u8], ..Default::default() }),
+                    15.. => Ok(RecomputeRoundResponse {
+                        model_digest: vec![round as u8],
+                        ..Default::default()
+                    }),
                     _ => Err(ClientError::NotFound("no such round".to_owned())),
                 },
             );
@@ -138,9 +167,14 @@ mod tests {
         };
         assert_eq!(compute(15), (true, (15, 20), vec![19]));
         assert_eq!(compute(14), (false, (15, 20), vec![19]));
-        let down = Recomputed { endpoint: "b:2".to_owned(), error: Some("down".to_owned()), ..Recomputed::default() };
-        let failure =
-            Recomputed::check("digits", &[Recomputed::default(), down]).expect_err("one has no result").to_string();
+        let down = Recomputed {
+            endpoint: "b:2".to_owned(),
+            error: Some("down".to_owned()),
+            ..Recomputed::default()
+        };
+        let failure = Recomputed::check("digits", &[Recomputed::default(), down])
+            .expect_err("one has no result")
+            .to_string();
         assert!(failure.contains("not recomputed on b:2: down"), "{failure}");
     }
 
@@ -166,7 +200,8 @@ mod tests {
             (answer(&[1], &[9], &[2]), "the state is 09, the ledger has 02"),
             (answer(&[1], &[], &[]), "the state is "),
         ] {
-            let failure = Recomputed::check("digits", &[noted(wrong)]).expect_err("it differs").to_string();
+            let failure =
+                Recomputed::check("digits", &[noted(wrong)]).expect_err("it differs").to_string();
             assert!(failure.contains(what), "{failure}");
         }
     }

@@ -13,9 +13,9 @@ use crate::acks::{Acks, check_files};
 use crate::epochs;
 
 /// For gradients that differ when they are computed again.
-const REPRODUCIBLE_HINT: &str = "start each DataLoader's iterator in the step that uses it, seed your own random \
-                                 generators with step.seed, and keep nothing else from step to step; \
-                                 if only the kernels of a GPU differ, set --tolerance";
+const REPRODUCIBLE_HINT: &str = "start each DataLoader's iterator in the step that uses it, seed your own random generators \
+     with step.seed, and keep nothing else from step to step; if only the kernels of a GPU \
+     differ, set --tolerance";
 
 /// What the cluster says about a ledger, and how the files of workers compare with it.
 #[derive(Clone, Debug)]
@@ -28,21 +28,32 @@ pub struct Report {
 
 impl Report {
     /// Asks the cluster, and compares the lines of `files` with the ledger.
-    pub fn get(client: &Client, name: &str, files: &[PathBuf], contributions: bool) -> Result<Self> {
+    pub fn get(
+        client: &Client,
+        name: &str,
+        files: &[PathBuf],
+        contributions: bool,
+    ) -> Result<Self> {
         let answer = client.audit_job(name, contributions || !files.is_empty())?;
         if !answer.get_is_train_job() {
-            let cause = format!("job {name} has no audit: only training jobs and Flower runs have one");
+            let cause =
+                format!("job {name} has no audit: only training jobs and Flower runs have one");
             return Err(Failure::new(cause, format!("gridctl job describe {name}")));
         }
         let job = client.get_job(name)?.take_job();
         // A job that has returned to a round has discarded the later ones.
         let since_ms = if job.first_round > 0 { job.created_at_ms } else { 0 };
-        let acks = (!files.is_empty()).then(|| check_files(files, name, since_ms, &answer)).transpose()?;
+        let acks =
+            (!files.is_empty()).then(|| check_files(files, name, since_ms, &answer)).transpose()?;
         Ok(Self { answer, acks, awaits_outputs: job.awaits_outputs })
     }
 
     fn phase(&self) -> String {
-        if self.awaits_outputs { "storing".to_owned() } else { word(self.answer.get_phase(), "JOB_") }
+        if self.awaits_outputs {
+            "storing".to_owned()
+        } else {
+            word(self.answer.get_phase(), "JOB_")
+        }
     }
 
     /// Returns the first fault: a gradient or a row that is lost or counted twice, or a ledger with
@@ -59,7 +70,8 @@ impl Report {
         } else if !answer.get_ledger_hash_verified() && answer.get_rounds_committed() > 0 {
             Some("the hash chain of the ledger does not verify".to_owned())
         } else {
-            missing.map(|missing| format!("an acknowledged gradient is not in the ledger: {missing}"))
+            missing
+                .map(|missing| format!("an acknowledged gradient is not in the ledger: {missing}"))
         }
     }
 
@@ -102,14 +114,17 @@ impl Report {
         });
         if let Some(acks) = &self.acks {
             json["acks"] = json!({
-                "acknowledged": acks.acknowledged, "in_ledger": acks.in_ledger, "missing": acks.missing,
+                "acknowledged": acks.acknowledged,
+                "in_ledger": acks.in_ledger,
+                "missing": acks.missing,
                 "offered": acks.offered,
             });
         }
         json
     }
 
-    /// Returns the lines for people, as names and values. Lines that don't apply have an empty value.
+    /// Returns the lines for people, as names and values. Lines that don't apply have an empty
+    /// value.
     pub fn pairs(&self) -> Vec<(&'static str, String)> {
         let answer = &self.answer;
         let reason = answer.get_reproducible_reason();
@@ -120,8 +135,10 @@ impl Report {
             "NOT verified".to_owned()
         };
         let acks = self.acks.as_ref();
-        let has_ended =
-            !matches!(answer.get_phase(), JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED);
+        let has_ended = !matches!(
+            answer.get_phase(),
+            JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED
+        );
         vec![
             ("job", answer.get_job_id().to_owned()),
             ("phase", self.phase()),
@@ -154,16 +171,36 @@ impl Report {
                     String::new()
                 },
             ),
-            ("compared", compared(answer.get_compared(), answer.get_within_tolerance(), answer.get_mismatches())),
+            (
+                "compared",
+                compared(
+                    answer.get_compared(),
+                    answer.get_within_tolerance(),
+                    answer.get_mismatches(),
+                ),
+            ),
             (
                 "acks",
-                acks.map_or(String::new(), |acks| format!("{} of {} in the ledger", acks.in_ledger, acks.acknowledged)),
+                acks.map_or(String::new(), |acks| {
+                    format!("{} of {} in the ledger", acks.in_ledger, acks.acknowledged)
+                }),
             ),
             ("reproducible", format!("{}{because}", answer.get_reproducible())),
-            ("try", if answer.get_mismatches() > 0 { REPRODUCIBLE_HINT.to_owned() } else { String::new() }),
+            (
+                "try",
+                if answer.get_mismatches() > 0 {
+                    REPRODUCIBLE_HINT.to_owned()
+                } else {
+                    String::new()
+                },
+            ),
             (
                 "model",
-                format!("version {}, SHA-256 {}", answer.get_model_version(), hex::encode(answer.get_model_digest())),
+                format!(
+                    "version {}, SHA-256 {}",
+                    answer.get_model_version(),
+                    hex::encode(answer.get_model_digest())
+                ),
             ),
             ("ledger", format!("{}, {verified}", hex::encode(answer.get_ledger_hash()))),
         ]
@@ -173,7 +210,8 @@ impl Report {
 /// Summarizes how the rounds of a job ended.
 pub fn ended_by(rounds: u64, by_deadline: u64, by_absence: u64, extensions: u64) -> String {
     let by_quorum = rounds.saturating_sub(by_deadline + by_absence);
-    let absence = if by_absence == 0 { String::new() } else { format!("{by_absence} without a site, ") };
+    let absence =
+        if by_absence == 0 { String::new() } else { format!("{by_absence} without a site, ") };
     format!("{by_quorum} by quorum, {by_deadline} by deadline, {absence}{extensions} extensions")
 }
 
@@ -182,15 +220,19 @@ fn compared(equal: u64, close: u64, different: u64) -> String {
     match equal + close + different {
         0 => "no gradient was computed twice".to_owned(),
         all if close > 0 => format!(
-            "{all} computed twice: {equal} with equal bytes, {close} within the tolerance, {different} beyond it"
+            "{all} computed twice: {equal} with equal bytes, {close} within the tolerance, \
+             {different} beyond it"
         ),
-        all => format!("{all} computed twice: {equal} with equal bytes, {different} with different ones"),
+        all => format!(
+            "{all} computed twice: {equal} with equal bytes, {different} with different ones"
+        ),
     }
 }
 
 /// Returns the share of the rounds in which a shard took part, in percent.
 fn share(answer: &AuditJobResponse, rounds: u64) -> String {
-    let counted = answer.get_rounds_committed().saturating_sub(answer.get_verified_from_round()).max(1);
+    let counted =
+        answer.get_rounds_committed().saturating_sub(answer.get_verified_from_round()).max(1);
     format!("{:.0} %", rounds as f64 * 100.0 / counted as f64)
 }
 
@@ -203,7 +245,11 @@ fn shares(answer: &AuditJobResponse) -> String {
     if answer.get_rounds_committed() == answer.get_verified_from_round() {
         return String::new();
     }
-    let text = format!("in {} (shard {least}) to {} (shard {most}) of", share(answer, *few), share(answer, *many));
+    let text = format!(
+        "in {} (shard {least}) to {} (shard {most}) of",
+        share(answer, *few),
+        share(answer, *many)
+    );
     match answer.get_verified_from_round() {
         0 => format!("{text} the rounds"),
         first => format!("{text} the rounds since {first}"),
@@ -218,7 +264,10 @@ mod tests {
 
     #[test]
     fn compared_gradients_are_equal_or_different() {
-        assert_eq!(compared(0, 0, 62), "62 computed twice: 0 with equal bytes, 62 with different ones");
+        assert_eq!(
+            compared(0, 0, 62),
+            "62 computed twice: 0 with equal bytes, 62 with different ones"
+        );
         assert_eq!(compared(0, 0, 0), "no gradient was computed twice");
     }
 
@@ -263,10 +312,16 @@ mod tests {
             (&json!(360), &json!(0), &json!(0), &json!("yes"))
         );
         assert_eq!(json["model_sha256"], json!("ab".repeat(32)));
-        report.acks =
-            Some(Acks { acknowledged: 1, in_ledger: 0, missing: vec!["round 0 shard 0: x".to_owned()], offered: 0 });
+        report.acks = Some(Acks {
+            acknowledged: 1,
+            in_ledger: 0,
+            missing: vec!["round 0 shard 0: x".to_owned()],
+            offered: 0,
+        });
         assert!(report.broken().expect("broken").contains("round 0 shard 0"));
-        let hints = |report: &Report| report.pairs().iter().filter(|(_, value)| value.contains("step.seed")).count();
+        let hints = |report: &Report| {
+            report.pairs().iter().filter(|(_, value)| value.contains("step.seed")).count()
+        };
         assert_eq!(hints(&report), 0);
         report.answer.set_mismatches(1);
         assert_eq!(hints(&report), 1);

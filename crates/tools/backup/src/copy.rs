@@ -1,5 +1,5 @@
-//! Makes a backup: copies a consistent snapshot of one replica, and every artifact that is committed
-//! in it. The cluster keeps running.
+//! Makes a backup: copies a consistent snapshot of one replica, and every artifact that is
+//! committed in it. The cluster keeps running.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,7 +7,9 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use raftgrid_backup_format::{ARTIFACTS, BackupError, Kept, MANIFEST, Manifest, STATE, StateFile, artifact};
+use raftgrid_backup_format::{
+    ARTIFACTS, BackupError, Kept, MANIFEST, Manifest, STATE, StateFile, artifact,
+};
 use raftgrid_base::hex;
 use raftgrid_client::{BackupTarget, Client, ClientError};
 use raftgrid_proto::v1::{ArtifactRow, ArtifactState, BackupHead};
@@ -54,7 +56,8 @@ pub(crate) fn make(output: Output, client: &Client, folder: &Path) -> Result<Man
         let missing = fetch_all(output, client, folder, rows, &mut have)?;
         if missing > 0 {
             output.note(format!(
-                "the cluster deleted {missing} artifacts before they were copied; taking a newer snapshot"
+                "the cluster deleted {missing} artifacts before they were copied; taking a \
+                 newer snapshot"
             ));
             continue;
         }
@@ -73,16 +76,26 @@ pub(crate) fn make(output: Output, client: &Client, folder: &Path) -> Result<Man
 }
 
 /// Copies a snapshot into `state/`. Returns the rows of the artifacts that are committed in it.
-fn snapshot(output: Output, client: &Client, folder: &Path, manifest: &mut Manifest) -> Result<Vec<ArtifactRow>> {
+fn snapshot(
+    output: Output,
+    client: &Client,
+    folder: &Path,
+    manifest: &mut Manifest,
+) -> Result<Vec<ArtifactRow>> {
     let mut target = Files { folder: folder.join(STATE), open: None, done: Vec::new() };
     let progress = Progress::bytes("state", output);
     let head = client.backup(&mut target, &mut |done, all| progress.set(done, all));
     progress.finish();
     let head = head?;
     let unreadable = |cause: String| {
-        Failure::new(format!("failed to read the snapshot of replica {}: {cause}", head.get_node_id()), "its log")
+        Failure::new(
+            format!("failed to read the snapshot of replica {}: {cause}", head.get_node_id()),
+            "its log",
+        )
     };
-    let disk = RocksDisk::new().open_read_only(&target.folder).map_err(|error| unreadable(error.to_string()))?;
+    let disk = RocksDisk::new()
+        .open_read_only(&target.folder)
+        .map_err(|error| unreadable(error.to_string()))?;
     let rows = StateRows::new(disk);
     let applied = rows.applied().map_err(|error| unreadable(error.to_string()))?;
     if applied != (head.get_index(), head.get_term()) {
@@ -101,11 +114,15 @@ fn snapshot(output: Output, client: &Client, folder: &Path, manifest: &mut Manif
     committed_artifacts(&rows).map_err(failed)
 }
 
-/// Returns the committed artifacts that have files. The state has the bytes or the recipe of the others.
-pub(crate) fn committed_artifacts(rows: &dyn Rows) -> std::result::Result<Vec<ArtifactRow>, RowsError> {
+/// Returns the committed artifacts that have files. The state has the bytes or the lineage of the
+/// others.
+pub(crate) fn committed_artifacts(
+    rows: &dyn Rows,
+) -> std::result::Result<Vec<ArtifactRow>, RowsError> {
     let mut committed = Vec::new();
     let visit = |row: ArtifactRow| {
-        if row.state == ArtifactState::ARTIFACT_COMMITTED && raftgrid_state_machine::has_files(&row) {
+        if row.state == ArtifactState::ARTIFACT_COMMITTED && raftgrid_state_machine::has_files(&row)
+        {
             committed.push(row);
         }
         true
@@ -124,7 +141,8 @@ fn fetch_all(
 ) -> Result<usize> {
     let progress = Progress::bytes("artifacts", output);
     let all = rows.iter().map(|row| row.total_bytes).sum();
-    let (mut missing, mut done) = (0, 0);
+    let mut missing = 0;
+    let mut done = 0;
     // Newest first: jobs delete the oldest, so a deleted artifact is found at the end, when the
     // others are copied.
     for row in rows.iter().rev() {
@@ -150,8 +168,14 @@ fn fetch(client: &Client, folder: &Path, row: &ArtifactRow) -> Result<Option<Kep
     match client.get_artifact(&row.artifact_id.to_string(), &mut target, &mut |_, _| ()) {
         Ok(head) if head.digest == row.digest && head.total_bytes == row.total_bytes => {}
         Ok(_) => {
-            let cause = format!("artifact {} has another size or SHA-256 than the snapshot says", row.artifact_id);
-            return Err(Failure::new(cause, "gridctl artifact verify, and the logs of the replicas"));
+            let cause = format!(
+                "artifact {} has another size or SHA-256 than the snapshot says",
+                row.artifact_id
+            );
+            return Err(Failure::new(
+                cause,
+                "gridctl artifact verify, and the logs of the replicas",
+            ));
         }
         Err(ClientError::NotFound(_)) => {
             fs::remove_file(&part).map_err(failed)?;
@@ -160,7 +184,11 @@ fn fetch(client: &Client, folder: &Path, row: &ArtifactRow) -> Result<Option<Kep
         Err(error) => return Err(error.into()),
     }
     raftgrid_os::durable::persist(&target, &part, &path).map_err(failed)?;
-    Ok(Some(Kept { artifact: row.artifact_id, bytes: row.total_bytes, sha256: hex::encode(&row.digest) }))
+    Ok(Some(Kept {
+        artifact: row.artifact_id,
+        bytes: row.total_bytes,
+        sha256: hex::encode(&row.digest),
+    }))
 }
 
 /// Writes the manifest, after everything else: a backup without it is incomplete.
@@ -202,7 +230,11 @@ impl BackupTarget for Files {
         let bytes = bytes + data.len() as u64;
         if last {
             open.sync_all()?;
-            self.done.push(StateFile { name: file.to_owned(), bytes, sha256: hex::encode(&hash.finalize()) });
+            self.done.push(StateFile {
+                name: file.to_owned(),
+                bytes,
+                sha256: hex::encode(&hash.finalize()),
+            });
         } else {
             self.open = Some((open, hash, bytes));
         }

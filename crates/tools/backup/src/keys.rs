@@ -16,11 +16,14 @@ use raftgrid_terminal::failure::{Failure, Result};
 pub fn generate(path: &Path) -> Result<String> {
     let identity = x25519::Identity::generate();
     let recipient = identity.to_public().to_string();
-    let written = File::options().write(true).create_new(true).mode(0o600).open(path).and_then(|mut file| {
-        writeln!(file, "# public key: {recipient}\n{}", identity.to_string().expose_secret())?;
-        file.sync_all()
-    });
-    written.map_err(|error| Failure::new(format!("failed to create {}: {error}", path.display()), "another name"))?;
+    let written =
+        File::options().write(true).create_new(true).mode(0o600).open(path).and_then(|mut file| {
+            writeln!(file, "# public key: {recipient}\n{}", identity.to_string().expose_secret())?;
+            file.sync_all()
+        });
+    written.map_err(|error| {
+        Failure::new(format!("failed to create {}: {error}", path.display()), "another name")
+    })?;
     Ok(recipient)
 }
 

@@ -48,20 +48,34 @@ pub struct RestoredCluster {
 
 impl NewCluster<'_> {
     /// Fails if the directory of a member isn't empty, or the backup doesn't match its manifest.
-    pub fn restore(&self, backup: &Path, identities: &[Box<dyn Identity>], output: Output) -> Result<RestoredCluster> {
-        let directories: Vec<PathBuf> = self.members.iter().map(|row| directory(self.into, row.node_id)).collect();
-        if let Some(dir) = directories.iter().find(|dir| fs::read_dir(dir).is_ok_and(|mut it| it.next().is_some())) {
+    pub fn restore(
+        &self,
+        backup: &Path,
+        identities: &[Box<dyn Identity>],
+        output: Output,
+    ) -> Result<RestoredCluster> {
+        let directories: Vec<PathBuf> =
+            self.members.iter().map(|row| directory(self.into, row.node_id)).collect();
+        if let Some(dir) =
+            directories.iter().find(|dir| fs::read_dir(dir).is_ok_and(|mut it| it.next().is_some()))
+        {
             return Err(Failure::new(format!("{} is not empty", dir.display()), "another --into"));
         }
         fs::create_dir_all(self.into).map_err(|error| failed(self.into, error))?;
-        let opened = raftgrid_backup_format::open(backup, identities, self.into).map_err(failure)?;
+        let opened =
+            raftgrid_backup_format::open(backup, identities, self.into).map_err(failure)?;
         let manifest = checked_manifest(output, opened.folder())?;
         let shared = BootstrapMembers::new(self.name, self.members, opened.folder(), &manifest);
-        let make = |(id, dir): (&u64, &PathBuf)| shared.make(*id, dir).map_err(|error| failed(dir, error));
-        let mut states = shared.ids.iter().zip(&directories).map(make).collect::<Result<Vec<_>>>()?;
+        let make =
+            |(id, dir): (&u64, &PathBuf)| shared.make(*id, dir).map_err(|error| failed(dir, error));
+        let mut states =
+            shared.ids.iter().zip(&directories).map(make).collect::<Result<Vec<_>>>()?;
         let state = states.pop().ok_or_else(|| failed(self.into, "the cluster has no member"))?;
         if states.iter().any(|other| *other != state) {
-            return Err(failed(self.into, "the states of the replicas differ, which is a bug of raftgrid"));
+            return Err(failed(
+                self.into,
+                "the states of the replicas differ, which is a bug of raftgrid",
+            ));
         }
         Ok(RestoredCluster { cluster_id: shared.cluster_id, manifest, state, directories })
     }
@@ -72,13 +86,18 @@ pub(crate) fn checked_manifest(output: Output, folder: &Path) -> Result<Manifest
     let manifest = Manifest::read(folder).map_err(failure)?;
     if manifest.cluster_version > CLUSTER_VERSION {
         let cause = format!(
-            "the backup has cluster version {}, and this gridctl knows versions up to {CLUSTER_VERSION}",
+            "the backup has cluster version {}, and this gridctl knows versions up to \
+             {CLUSTER_VERSION}",
             manifest.cluster_version
         );
-        return Err(Failure::new(cause, "gridctl and controld of the release that made the backup, or newer"));
+        return Err(Failure::new(
+            cause,
+            "gridctl and controld of the release that made the backup, or newer",
+        ));
     }
     let progress = Progress::bytes("verifying", output);
-    let (mut done, all) = (0, manifest.total_bytes());
+    let mut done = 0;
+    let all = manifest.total_bytes();
     let verified = manifest.verify(folder, &mut |bytes| {
         done += bytes;
         progress.set(done, all);
@@ -89,10 +108,14 @@ pub(crate) fn checked_manifest(output: Output, folder: &Path) -> Result<Manifest
 
 /// Restores the backup in `folder` as a cluster of one replica that is never started.
 pub(crate) fn rehearse(folder: &Path, manifest: &Manifest, into: &Path) -> Result<()> {
-    let (raft_address, client_address) = ("localhost:1".to_owned(), "localhost:2".to_owned());
+    let raft_address = "localhost:1".to_owned();
+    let client_address = "localhost:2".to_owned();
     let members = [MemberRow { node_id: 1, raft_address, client_address, ..MemberRow::default() }];
     let failed = |error: StoreError| {
-        Failure::new(format!("failed to restore it: {error}"), "more space in TMPDIR, or another backup")
+        Failure::new(
+            format!("failed to restore it: {error}"),
+            "more space in TMPDIR, or another backup",
+        )
     };
     BootstrapMembers::new("rehearsal", &members, folder, manifest)
         .make(1, &directory(into, 1))
@@ -154,12 +177,17 @@ impl<'a> BootstrapMembers<'a> {
         let state = self.folder.join(STATE);
         let files = self.manifest.state.iter().map(|file| {
             let path = state.join(&file.name);
-            let content = File::open(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+            let content =
+                File::open(&path).map_err(|error| format!("{}: {error}", path.display()))?;
             Ok(RestoreFile { name: file.name.clone(), content: Box::new(content) })
         });
         let bytes = || {
             let store = FragmentStore::open(&dir.join("blobs"))?;
-            let own = self.manifest.artifacts.iter().filter(|kept| self.holders(kept.artifact).contains(&node_id));
+            let own = self
+                .manifest
+                .artifacts
+                .iter()
+                .filter(|kept| self.holders(kept.artifact).contains(&node_id));
             own.into_iter().try_for_each(|kept| put(&store, self.folder, kept))
         };
         restore(RocksDisk::new(), dir, &plan, files, bytes)

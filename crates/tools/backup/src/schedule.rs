@@ -53,7 +53,12 @@ struct Stored {
 
 impl Schedule<'_> {
     /// Calls `added` after each backup. Returns only if it can't start.
-    pub fn run(&self, scratch: &Scratch, output: Output, added: impl Fn(&Path, &Manifest)) -> Result<()> {
+    pub fn run(
+        &self,
+        scratch: &Scratch,
+        output: Output,
+        added: impl Fn(&Path, &Manifest),
+    ) -> Result<()> {
         let _lock = self.lock()?;
         let newest = self.stored()?.pop().map_or(UNIX_EPOCH, |newest| newest.written);
         self.write_metrics(newest)?;
@@ -64,13 +69,15 @@ impl Schedule<'_> {
             sleep(pause);
             match self.add(output, scratch) {
                 Ok((path, made)) => {
-                    for failure in
-                        [self.write_metrics(SystemTime::now()), self.prune()].into_iter().filter_map(Result::err)
+                    for failure in [self.write_metrics(SystemTime::now()), self.prune()]
+                        .into_iter()
+                        .filter_map(Result::err)
                     {
                         output.note(format!("warning: {failure}"));
                     }
                     added(&path, &made);
-                    (pause, failures) = (self.every, 0);
+                    pause = self.every;
+                    failures = 0;
                 }
                 Err(failure) => {
                     // It may not exist. If it stays, the next attempt overwrites it.
@@ -84,11 +91,15 @@ impl Schedule<'_> {
     }
 
     fn lock(&self) -> Result<File> {
-        let file = fs::create_dir_all(self.folder).and_then(|()| File::create(self.folder.join(LOCK)));
+        let file =
+            fs::create_dir_all(self.folder).and_then(|()| File::create(self.folder.join(LOCK)));
         let file = file.map_err(|error| write_failed(self.folder, &error))?;
         file.try_lock().map_err(|error| {
             let cause = format!("failed to lock {}: {error}", self.folder.display());
-            Failure::new(cause, "stop the other gridctl that makes backups there, or use another directory")
+            Failure::new(
+                cause,
+                "stop the other gridctl that makes backups there, or use another directory",
+            )
         })?;
         Ok(file)
     }
@@ -109,14 +120,18 @@ impl Schedule<'_> {
             pack(plain.path(), &part, &recipients).map_err(|error| write_failed(&part, &error))?
         };
         let made = verify(&part, &[Box::new(own_key) as Box<dyn age::Identity>], scratch, output)?;
-        raftgrid_os::durable::persist(&file, &part, &path).map_err(|error| write_failed(&path, &error))?;
+        raftgrid_os::durable::persist(&file, &part, &path)
+            .map_err(|error| write_failed(&path, &error))?;
         Ok((path, made))
     }
 
     fn prune(&self) -> Result<()> {
         for old in self.stored()?.iter().rev().skip(self.keep.get()) {
             fs::remove_file(&old.path).map_err(|error| {
-                Failure::new(format!("failed to delete {}: {error}", old.path.display()), "delete it by hand")
+                Failure::new(
+                    format!("failed to delete {}: {error}", old.path.display()),
+                    "delete it by hand",
+                )
             })?;
         }
         Ok(())
@@ -125,13 +140,17 @@ impl Schedule<'_> {
     /// The backups, oldest first.
     fn stored(&self) -> Result<Vec<Stored>> {
         let unreadable = |error: io::Error| {
-            Failure::new(format!("failed to list {}: {error}", self.folder.display()), "check its disk")
+            Failure::new(
+                format!("failed to list {}: {error}", self.folder.display()),
+                "check its disk",
+            )
         };
         let mut stored = Vec::new();
         for entry in fs::read_dir(self.folder).map_err(unreadable)? {
             let entry = entry.map_err(unreadable)?;
             if let Some(number) = entry.file_name().to_str().and_then(number_in) {
-                let written = entry.metadata().and_then(|about| about.modified()).map_err(unreadable)?;
+                let written =
+                    entry.metadata().and_then(|about| about.modified()).map_err(unreadable)?;
                 stored.push(Stored { number, path: entry.path(), written });
             }
         }
@@ -143,7 +162,10 @@ impl Schedule<'_> {
         let Some(path) = self.metrics_file else { return Ok(()) };
         let folder = self.folder.display().to_string().replace(['\\', '"', '\n'], "_");
         let gauge = |name: &str, help: &str, value: Duration| {
-            format!("# HELP {name} {help}\n# TYPE {name} gauge\n{name}{{folder=\"{folder}\"}} {}\n", value.as_secs())
+            format!(
+                "# HELP {name} {help}\n# TYPE {name} gauge\n{name}{{folder=\"{folder}\"}} {}\n",
+                value.as_secs()
+            )
         };
         let since_epoch = newest.duration_since(UNIX_EPOCH).unwrap_or_default();
         let text = [
@@ -188,11 +210,22 @@ mod tests {
 
     #[test]
     fn only_names_of_the_schedule_count_as_backups() {
-        assert_eq!(name(12, OffsetDateTime::UNIX_EPOCH, true), "backup-000012-19700101T000000Z.tar.age");
+        assert_eq!(
+            name(12, OffsetDateTime::UNIX_EPOCH, true),
+            "backup-000012-19700101T000000Z.tar.age"
+        );
         for (number, encrypted) in [(1, false), (1_000_000, true)] {
-            assert_eq!(number_in(&name(number, OffsetDateTime::UNIX_EPOCH, encrypted)), Some(number));
+            assert_eq!(
+                number_in(&name(number, OffsetDateTime::UNIX_EPOCH, encrypted)),
+                Some(number)
+            );
         }
-        for other in [INCOMPLETE, "backup-1.tar", "backup-1-XYZ.tar", "backup-000012-19700101T000000Z.tar.age.keep"] {
+        for other in [
+            INCOMPLETE,
+            "backup-1.tar",
+            "backup-1-XYZ.tar",
+            "backup-000012-19700101T000000Z.tar.age.keep",
+        ] {
             assert_eq!(number_in(other), None, "{other}");
         }
     }

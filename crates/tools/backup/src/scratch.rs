@@ -32,7 +32,11 @@ impl Scratch {
             }
         }
         let private = Permissions::from_mode(0o700);
-        let folder = tempfile::Builder::new().prefix(PREFIX).permissions(private).tempdir().map_err(unusable)?;
+        let folder = tempfile::Builder::new()
+            .prefix(PREFIX)
+            .permissions(private)
+            .tempdir()
+            .map_err(unusable)?;
         let lock = File::open(folder.path()).map_err(unusable)?;
         lock.lock().map_err(unusable)?;
         Ok(Self { folder, _lock: lock })
@@ -61,7 +65,10 @@ impl Scratch {
 }
 
 fn unusable(error: io::Error) -> Failure {
-    Failure::new(format!("failed to make a scratch directory: {error}"), "another directory in TMPDIR")
+    Failure::new(
+        format!("failed to make a scratch directory: {error}"),
+        "another directory in TMPDIR",
+    )
 }
 
 fn remove_if_abandoned(path: &Path) -> io::Result<()> {

@@ -27,10 +27,15 @@ impl<'a> Target<'a> {
         let encrypted = !recipients.is_empty();
         if ends_in("age") != encrypted {
             let cause = "an encrypted backup needs both --recipient and a name that ends in .age";
-            return Err(Failure::usage(cause, "gridctl cluster backup NAME.tar.age --recipient KEY"));
+            return Err(Failure::usage(
+                cause,
+                "gridctl cluster backup NAME.tar.age --recipient KEY",
+            ));
         }
         let as_file = encrypted || ends_in("tar");
-        if fs::symlink_metadata(path).is_ok_and(|about| as_file || !about.is_dir() || !is_empty(path)) {
+        if fs::symlink_metadata(path)
+            .is_ok_and(|about| as_file || !about.is_dir() || !is_empty(path))
+        {
             return Err(Failure::new(format!("{} exists already", path.display()), "another name"));
         }
         // The plain text of an encrypted backup stays away from the path's directory.
@@ -49,12 +54,15 @@ impl<'a> Target<'a> {
         if !as_file {
             return make(output, client, path);
         }
-        let folder = scratch.as_ref().map_or_else(|| beside(path, ".d"), |scratch| scratch.path().join("backup"));
+        let folder = scratch
+            .as_ref()
+            .map_or_else(|| beside(path, ".d"), |scratch| scratch.path().join("backup"));
         let made = make(output, client, &folder)?;
         let part = beside(path, ".part");
         let file = pack(&folder, &part, recipients).map_err(|error| write_failed(&part, &error))?;
         // The folder is the only copy until the new name is durable.
-        raftgrid_os::durable::persist(&file, &part, path).map_err(|error| write_failed(path, &error))?;
+        raftgrid_os::durable::persist(&file, &part, path)
+            .map_err(|error| write_failed(path, &error))?;
         fs::remove_dir_all(&folder).map_err(|error| write_failed(&folder, &error))?;
         Ok(made)
     }

@@ -17,7 +17,12 @@ use crate::restore;
 use crate::scratch::Scratch;
 
 /// Checks every file and the invariants of the state, and restores the backup into `scratch`.
-pub fn verify(backup: &Path, identities: &[Box<dyn Identity>], scratch: &Scratch, output: Output) -> Result<Manifest> {
+pub fn verify(
+    backup: &Path,
+    identities: &[Box<dyn Identity>],
+    scratch: &Scratch,
+    output: Output,
+) -> Result<Manifest> {
     let work = scratch.subfolder()?;
     let opened = raftgrid_backup_format::open(backup, identities, work.path()).map_err(failure)?;
     check(output, opened.folder(), work.path()).map_err(|failure| failure.about(backup.display()))
@@ -25,9 +30,13 @@ pub fn verify(backup: &Path, identities: &[Box<dyn Identity>], scratch: &Scratch
 
 fn check(output: Output, folder: &Path, work: &Path) -> Result<Manifest> {
     let manifest = restore::checked_manifest(output, folder)?;
-    let corrupt = |cause: String| Failure::new(format!("its state is corrupt: {cause}"), "another backup");
-    let state = RocksDisk::new().open_read_only(&folder.join(STATE)).map_err(|error| corrupt(error.to_string()))?;
-    let found = problems(&StateRows::new(state), &manifest).map_err(|error| corrupt(error.to_string()))?;
+    let corrupt =
+        |cause: String| Failure::new(format!("its state is corrupt: {cause}"), "another backup");
+    let state = RocksDisk::new()
+        .open_read_only(&folder.join(STATE))
+        .map_err(|error| corrupt(error.to_string()))?;
+    let found =
+        problems(&StateRows::new(state), &manifest).map_err(|error| corrupt(error.to_string()))?;
     if let Some(first) = found.first() {
         return Err(corrupt(format!("{first} (problem 1 of {})", found.len())));
     }
@@ -38,11 +47,13 @@ fn check(output: Output, folder: &Path, work: &Path) -> Result<Manifest> {
 /// Compares the state with its invariants and with the manifest. One invariant computes the digest
 /// again from all rows.
 fn problems(rows: &dyn Rows, manifest: &Manifest) -> std::result::Result<Vec<String>, RowsError> {
-    let mut found: Vec<String> = check_invariants(rows)?.iter().map(|line| format!("invariant {line}")).collect();
+    let mut found: Vec<String> =
+        check_invariants(rows)?.iter().map(|line| format!("invariant {line}")).collect();
     if hex::encode(&views::digest(rows)?) != manifest.state_digest {
         found.push(format!("its digest differs from {MANIFEST}"));
     }
-    let kept: BTreeSet<(u64, String)> = manifest.artifacts.iter().map(|it| (it.artifact, it.sha256.clone())).collect();
+    let kept: BTreeSet<(u64, String)> =
+        manifest.artifacts.iter().map(|it| (it.artifact, it.sha256.clone())).collect();
     for row in committed_artifacts(rows)? {
         if !kept.contains(&(row.artifact_id, hex::encode(&row.digest))) {
             found.push(format!("artifact {} is missing or has another SHA-256", row.artifact_id));

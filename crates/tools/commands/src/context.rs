@@ -19,7 +19,13 @@ use crate::limits;
 #[derive(Clone, Debug, Default, StructOpt)]
 pub struct Global {
     /// Access file [default: RAFTGRID_ACCESS, else that of gridctl login]
-    #[structopt(long, global = true, parse(from_os_str), value_name = "FILE", display_order = 1000)]
+    #[structopt(
+        long,
+        global = true,
+        parse(from_os_str),
+        value_name = "FILE",
+        display_order = 1000
+    )]
     pub access: Option<PathBuf>,
     /// Replicas to ask: HOST:PORT,… [default: RAFTGRID_ENDPOINTS, else known ones]
     #[structopt(long, global = true, value_name = "LIST", display_order = 1000)]
@@ -42,9 +48,13 @@ impl Global {
     pub(crate) fn given_endpoints(&self) -> Result<Option<Vec<String>>> {
         let variable = || std::env::var("RAFTGRID_ENDPOINTS").ok().filter(|list| !list.is_empty());
         let Some(list) = self.endpoints.clone().or_else(variable) else { return Ok(None) };
-        let list: Vec<String> = list.split(',').map(|part| part.trim().to_owned()).filter(|p| !p.is_empty()).collect();
+        let list: Vec<String> =
+            list.split(',').map(|part| part.trim().to_owned()).filter(|p| !p.is_empty()).collect();
         if list.is_empty() {
-            return Err(Failure::usage("the list of endpoints is empty", "--endpoints HOST:PORT[,HOST:PORT…]"));
+            return Err(Failure::usage(
+                "the list of endpoints is empty",
+                "--endpoints HOST:PORT[,HOST:PORT…]",
+            ));
         }
         Ok(Some(list))
     }
@@ -92,7 +102,10 @@ impl Context {
 
     /// Like `client`, but it knows only this replica.
     pub(crate) fn client_at(&self, endpoint: &str) -> Result<Client> {
-        connect(ClientConfig { endpoints: vec![endpoint.to_owned()], ..self.config()? }, &self.global)
+        connect(
+            ClientConfig { endpoints: vec![endpoint.to_owned()], ..self.config()? },
+            &self.global,
+        )
     }
 }
 

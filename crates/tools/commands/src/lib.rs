@@ -1,8 +1,8 @@
 //! The commands of `gridctl`. Each noun has a file or a folder, with a type for its arguments and a
 //! function `run`.
 //!
-//! A command calls the control plane and prints its answers. It decides nothing about tasks, jobs or
-//! rounds. Like a program, it may handle Ctrl-C and end the process.
+//! A command calls the control plane and prints its answers. It decides nothing about tasks, jobs
+//! or rounds. Like a program, it may handle Ctrl-C and end the process.
 
 pub mod access;
 pub mod cluster;

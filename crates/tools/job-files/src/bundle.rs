@@ -1,10 +1,10 @@
 //! Packs a script and its folder into a tar file. The bytes depend only on names, contents and the
 //! executable bit.
 //!
-//! So a folder has the same digest on every machine, and is uploaded again only after a change. What
-//! a symbolic link leads to is packed in its place. Left out are files that programs generate, that git or
-//! a file `.raftgridignore` ignores, or that look like credentials. A line `!NAME` in the latter brings the
-//! last two kinds back.
+//! So a folder has the same digest on every machine, and is uploaded again only after a change.
+//! What a symbolic link leads to is packed in its place. Left out are files that programs generate,
+//! that git or a file `.raftgridignore` ignores, or that look like credentials. A line `!NAME` in
+//! the latter brings the last two kinds back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -24,8 +24,16 @@ const BUNDLE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Files in a bundle.
 const BUNDLE_FILES_MAX: usize = 10_000;
 /// Folders that are never packed, because programs generate them.
-const SKIPPED: &[&str] =
-    &["__pycache__", ".git", ".venv", ".pytest_cache", ".mypy_cache", ".ipynb_checkpoints", ".raftgrid-dev", ".demo"];
+const SKIPPED: &[&str] = &[
+    "__pycache__",
+    ".git",
+    ".venv",
+    ".pytest_cache",
+    ".mypy_cache",
+    ".ipynb_checkpoints",
+    ".raftgrid-dev",
+    ".demo",
+];
 /// Names what isn't packed, in the format of `.gitignore`.
 const IGNORE_FILE: &str = ".raftgridignore";
 /// Parts of a folder that is too large, which the error names.
@@ -53,29 +61,45 @@ pub fn folder_of(script: &Path) -> &Path {
 pub fn place(script: &Path, folder: &Path) -> Result<String> {
     // The script itself may be a link.
     let parent = folder_of(script).canonicalize().ok().zip(folder.canonicalize().ok());
-    let parent = parent.and_then(|(parent, folder)| parent.strip_prefix(folder).ok().map(Path::to_owned));
+    let parent =
+        parent.and_then(|(parent, folder)| parent.strip_prefix(folder).ok().map(Path::to_owned));
     let inside = parent.zip(script.file_name()).map(|(parent, name)| parent.join(name));
-    let outside = || Failure::usage(format!("{} is not in {}", script.display(), folder.display()), "--folder .");
+    let outside = || {
+        Failure::usage(format!("{} is not in {}", script.display(), folder.display()), "--folder .")
+    };
     let inside = inside.ok_or_else(outside)?;
     let name = inside.to_str().map(str::to_owned);
     name.ok_or_else(|| {
-        Failure::new(format!("the name of script {} is not UTF-8", script.display()), "rename the script")
+        Failure::new(
+            format!("the name of script {} is not UTF-8", script.display()),
+            "rename the script",
+        )
     })
 }
 
-/// Packs `folder`. The files `needed` are in it, and travel in any case. The paths `inputs` travel as
-/// artifacts of their own.
+/// Packs `folder`. The files `needed` are in it, and travel in any case. The paths `inputs` travel
+/// as artifacts of their own.
 pub fn pack(folder: &Path, needed: &[PathBuf], inputs: &[PathBuf]) -> Result<Bundle> {
     if let Some(file) = needed.iter().find(|file| !file.is_file()) {
-        let cause = format!("{} {}", file.display(), if file.exists() { "is not a file" } else { "does not exist" });
-        return Err(Failure::new(cause, "the path of a file; in a job file, relative to its folder"));
+        let cause = format!(
+            "{} {}",
+            file.display(),
+            if file.exists() { "is not a file" } else { "does not exist" }
+        );
+        return Err(Failure::new(
+            cause,
+            "the path of a file; in a job file, relative to its folder",
+        ));
     }
     let mut content = FolderContent::read(folder, inputs)?;
     for file in needed {
         content.files.insert(place(file, folder)?.into(), file.clone());
     }
     let tar = write_tar(&content).map_err(|error| {
-        Failure::new(format!("failed to pack {}: {error}", folder.display()), "make every file in that folder readable")
+        Failure::new(
+            format!("failed to pack {}: {error}", folder.display()),
+            "make every file in that folder readable",
+        )
     })?;
     let digest = Sha256::digest(&tar).into();
     let ignored = content.ignored(folder);
@@ -96,15 +120,21 @@ impl FolderContent {
     fn read(folder: &Path, inputs: &[PathBuf]) -> Result<Self> {
         let mut walk = WalkBuilder::new(folder);
         walk.hidden(false).ignore(false).add_custom_ignore_filename(IGNORE_FILE).follow_links(true);
-        let inputs: Vec<PathBuf> = inputs.iter().filter_map(|input| input.canonicalize().ok()).collect();
+        let inputs: Vec<PathBuf> =
+            inputs.iter().filter_map(|input| input.canonicalize().ok()).collect();
         let (rules, _no_such_file) = Gitignore::new(folder.join(IGNORE_FILE));
         walk.filter_entry(move |entry| {
             let path = entry.path();
-            let is_input = !inputs.is_empty() && path.canonicalize().is_ok_and(|path| inputs.contains(&path));
+            let is_input =
+                !inputs.is_empty() && path.canonicalize().is_ok_and(|path| inputs.contains(&path));
             let is_wanted = rules.matched(path, path.is_dir()).is_whitelist();
-            entry.depth() == 0 || !(is_generated(entry) || is_input || (!is_wanted && credentials::look_like(path)))
+            entry.depth() == 0
+                || !(is_generated(entry)
+                    || is_input
+                    || (!is_wanted && credentials::look_like(path)))
         });
-        let (mut content, mut bytes) = (Self::default(), 0_u64);
+        let mut content = Self::default();
+        let mut bytes = 0_u64;
         for entry in walk.build() {
             let entry = match entry.map_err(|error| (bad_link(&error), error)) {
                 Ok(entry) => entry,
@@ -145,13 +175,17 @@ impl FolderContent {
                 folder.display(),
                 content.largest()
             ),
-            format!("name them in {}, or as inputs, which may have any size", folder.join(IGNORE_FILE).display()),
+            format!(
+                "name them in {}, or as inputs, which may have any size",
+                folder.join(IGNORE_FILE).display()
+            ),
         ))
     }
 
     /// Returns the names of the entries that the walk has skipped, which it doesn't report itself.
     fn ignored(&self, folder: &Path) -> Vec<String> {
-        let seen: BTreeSet<&PathBuf> = self.files.keys().chain(&self.folders).chain(&self.left_out).collect();
+        let seen: BTreeSet<&PathBuf> =
+            self.files.keys().chain(&self.folders).chain(&self.left_out).collect();
         let mut names = BTreeSet::new();
         for inside in &self.folders {
             let Ok(entries) = fs::read_dir(folder.join(inside)) else { continue };
@@ -169,12 +203,18 @@ impl FolderContent {
     fn largest(&self) -> String {
         let mut parts: BTreeMap<PathBuf, u64> = BTreeMap::new();
         for (inside, path) in &self.files {
-            let part = inside.components().next().map(|first| PathBuf::from(first.as_os_str())).unwrap_or_default();
-            *parts.entry(part).or_default() += fs::metadata(path).map_or(0, |metadata| metadata.len());
+            let part = inside
+                .components()
+                .next()
+                .map(|first| PathBuf::from(first.as_os_str()))
+                .unwrap_or_default();
+            *parts.entry(part).or_default() +=
+                fs::metadata(path).map_or(0, |metadata| metadata.len());
         }
         let mut parts: Vec<(PathBuf, u64)> = parts.into_iter().collect();
         parts.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
-        let name = |(part, bytes): &(PathBuf, u64)| format!("{} ({} MiB)", part.display(), bytes >> 20);
+        let name =
+            |(part, bytes): &(PathBuf, u64)| format!("{} ({} MiB)", part.display(), bytes >> 20);
         parts.iter().take(LARGEST_NAMED).map(name).collect::<Vec<_>>().join(", ")
     }
 }
@@ -184,7 +224,9 @@ fn bad_link(error: &ignore::Error) -> Option<PathBuf> {
     match error {
         ignore::Error::Loop { child, .. } => Some(child.clone()),
         ignore::Error::WithDepth { err, .. } => bad_link(err),
-        ignore::Error::WithPath { path, err } => bad_link(err).or_else(|| path.is_symlink().then(|| path.clone())),
+        ignore::Error::WithPath { path, err } => {
+            bad_link(err).or_else(|| path.is_symlink().then(|| path.clone()))
+        }
         _ => None,
     }
 }
@@ -213,7 +255,11 @@ fn write_tar(content: &FolderContent) -> io::Result<Vec<u8>> {
     };
     let is_empty = |folder: &&PathBuf| {
         !folder.as_os_str().is_empty()
-            && !content.files.keys().chain(&content.folders).any(|path| path != *folder && path.starts_with(folder))
+            && !content
+                .files
+                .keys()
+                .chain(&content.folders)
+                .any(|path| path != *folder && path.starts_with(folder))
     };
     let mut empty: Vec<&PathBuf> = content.folders.iter().filter(is_empty).collect();
     empty.sort();
@@ -252,7 +298,9 @@ mod tests {
     fn names(tar: &[u8]) -> Vec<String> {
         let mut archive = tar::Archive::new(tar);
         let entries = archive.entries().expect("a tar");
-        entries.map(|e| e.expect("an entry").path().expect("a path").display().to_string()).collect()
+        entries
+            .map(|e| e.expect("an entry").path().expect("a path").display().to_string())
+            .collect()
     }
 
     #[test]
@@ -261,7 +309,8 @@ mod tests {
         let two = folder(&["lib/a.py", "train.py", "lib/b.py"]);
         let old = File::options().write(true).open(two.path().join("train.py")).expect("open");
         old.set_modified(std::time::SystemTime::UNIX_EPOCH).expect("set");
-        let (one, two) = (pack(&one.path().join("train.py")).unwrap(), pack(&two.path().join("train.py")).unwrap());
+        let one = pack(&one.path().join("train.py")).unwrap();
+        let two = pack(&two.path().join("train.py")).unwrap();
         assert_eq!(one.digest, two.digest);
         assert_eq!(one.tar, two.tar);
         assert_eq!(names(&one.tar), ["lib/a.py", "lib/b.py", "train.py"]);
@@ -272,7 +321,8 @@ mod tests {
     fn a_changed_byte_or_mode_changes_the_digest() {
         let folder = folder(&["train.py", "run.sh"]);
         let before = pack(&folder.path().join("train.py")).unwrap().digest;
-        fs::set_permissions(folder.path().join("run.sh"), fs::Permissions::from_mode(0o755)).expect("set");
+        fs::set_permissions(folder.path().join("run.sh"), fs::Permissions::from_mode(0o755))
+            .expect("set");
         let executable = pack(&folder.path().join("train.py")).unwrap().digest;
         fs::write(folder.path().join("train.py"), "other").expect("written");
         let changed = pack(&folder.path().join("train.py")).unwrap().digest;
@@ -281,7 +331,14 @@ mod tests {
 
     #[test]
     fn caches_repositories_and_environments_are_not_packed() {
-        let folder = folder(&["train.py", "__pycache__/x.pyc", ".git/HEAD", ".venv/bin/python", "old.pyc", "a/.git/c"]);
+        let folder = folder(&[
+            "train.py",
+            "__pycache__/x.pyc",
+            ".git/HEAD",
+            ".venv/bin/python",
+            "old.pyc",
+            "a/.git/c",
+        ]);
         assert_eq!(names(&pack(&folder.path().join("train.py")).unwrap().tar), ["a", "train.py"]);
     }
 
@@ -296,14 +353,24 @@ mod tests {
 
     #[test]
     fn credentials_inputs_and_what_git_ignores_travel_only_on_request() {
-        let files =
-            [".git/HEAD", "train.py", "secrets.py", ".env", ".env.example", "a/.aws/config", "run.log", "data/rows"];
+        let files = [
+            ".git/HEAD",
+            "train.py",
+            "secrets.py",
+            ".env",
+            ".env.example",
+            "a/.aws/config",
+            "run.log",
+            "data/rows",
+        ];
         let folder = folder(&files);
-        let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).expect("written");
+        let write =
+            |name: &str, text: &str| fs::write(folder.path().join(name), text).expect("written");
         write(".gitignore", "*.log\ntrain.py\n.gitignore\n.raftgridignore\n");
         write("mine", "-----BEGIN OPENSSH PRIVATE KEY-----");
         write("me.json", r#"{"token": "rgu_1"}"#);
-        let (script, inputs) = ([folder.path().join("train.py")], [folder.path().join("data")]);
+        let script = [folder.path().join("train.py")];
+        let inputs = [folder.path().join("data")];
         let packed = || names(&super::pack(folder.path(), &script, &inputs).unwrap().tar).join(" ");
         assert_eq!(packed(), "a .env.example secrets.py train.py");
         write(IGNORE_FILE, "!.env\n!run.log\n");
@@ -312,8 +379,11 @@ mod tests {
 
     #[test]
     fn links_and_empty_folders_travel_and_what_cannot_is_named() {
-        let (folder, shared) = (folder(&["train.py"]), folder(&["helpers/words.py"]));
-        let link = |to: &Path, name: &str| std::os::unix::fs::symlink(to, folder.path().join(name)).expect("linked");
+        let shared = folder(&["helpers/words.py"]);
+        let folder = folder(&["train.py"]);
+        let link = |to: &Path, name: &str| {
+            std::os::unix::fs::symlink(to, folder.path().join(name)).expect("linked")
+        };
         link(&shared.path().join("helpers"), "helpers");
         link(Path::new("nowhere"), "broken");
         link(Path::new("."), "circle");
@@ -328,12 +398,16 @@ mod tests {
 
     #[test]
     fn a_folder_can_name_what_stays_and_the_script_can_be_below_it() {
-        let folder = folder(&["src/train.py", "data/rows.csv", "data/huge.bin", "models/.raftgridignore"]);
+        let folder =
+            folder(&["src/train.py", "data/rows.csv", "data/huge.bin", "models/.raftgridignore"]);
         fs::write(folder.path().join(".raftgridignore"), "*.bin\n").expect("written");
         fs::write(folder.path().join("models/.raftgridignore"), "*\n").expect("written");
         let script = [folder.path().join("src/train.py")];
         let bundle = super::pack(folder.path(), &script, &[]).unwrap();
-        assert_eq!(names(&bundle.tar), ["models", ".raftgridignore", "data/rows.csv", "src/train.py"]);
+        assert_eq!(
+            names(&bundle.tar),
+            ["models", ".raftgridignore", "data/rows.csv", "src/train.py"]
+        );
         let line = super::pack(&folder.path().join("data"), &script, &[]).unwrap_err();
         assert!(line.to_string().contains("is not in"), "{line}");
     }
@@ -344,7 +418,11 @@ mod tests {
         let sparse = File::create(folder.path().join("data.bin")).expect("made");
         sparse.set_len(BUNDLE_BYTES_MAX + 1).expect("sparse");
         let line = pack(&folder.path().join("train.py")).unwrap_err().to_string();
-        assert!(line.contains("the largest parts are data.bin (64 MiB)") && line.contains(".raftgridignore"), "{line}");
+        assert!(
+            line.contains("the largest parts are data.bin (64 MiB)")
+                && line.contains(".raftgridignore"),
+            "{line}"
+        );
     }
 
     #[test]

@@ -11,10 +11,12 @@ const SIGNS: [(&str, Operator); 4] = [
     ("=", Operator::OP_EQUAL),
 ];
 
-/// Reads `KEY`, `!KEY`, `KEY=VALUE`, `KEY=A|B`, `KEY!=VALUE`, `KEY>=N` or `KEY<=N`. The value of a key that
-/// ends in `_bytes` may have a unit. `place` names the flag or key in errors.
+/// Reads `KEY`, `!KEY`, `KEY=VALUE`, `KEY=A|B`, `KEY!=VALUE`, `KEY>=N` or `KEY<=N`. The value of a
+/// key that ends in `_bytes` may have a unit. `place` names the flag or key in errors.
 pub fn constraint(place: &str, text: &str) -> Result<Constraint> {
-    let wrong = |why: &str| Failure::usage(format!("{place} {text} {why}"), "region=eu, or gpu_memory_bytes>=40GiB");
+    let wrong = |why: &str| {
+        Failure::usage(format!("{place} {text} {why}"), "region=eu, or gpu_memory_bytes>=40GiB")
+    };
     let split = SIGNS.iter().find_map(|(sign, operator)| {
         let (key, value) = text.split_once(sign)?;
         Some((key, *operator, value))
@@ -24,7 +26,8 @@ pub fn constraint(place: &str, text: &str) -> Result<Constraint> {
         (None, Some(key)) => (key, Operator::OP_NOT_EXISTS, ""),
         (None, None) => (text, Operator::OP_EXISTS, ""),
     };
-    let (key, value) = (key.trim(), value.trim());
+    let key = key.trim();
+    let value = value.trim();
     if key.is_empty() {
         return Err(wrong("names no attribute"));
     }
@@ -45,7 +48,11 @@ pub fn constraint(place: &str, text: &str) -> Result<Constraint> {
 
 /// Reads a constraint that only ranks the nodes.
 pub fn preference(place: &str, text: &str) -> Result<Preference> {
-    Ok(Preference { wanted: Some(constraint(place, text)?).into(), weight: 1, ..Preference::default() })
+    Ok(Preference {
+        wanted: Some(constraint(place, text)?).into(),
+        weight: 1,
+        ..Preference::default()
+    })
 }
 
 /// Reads an entry of the table `constraints`. Its value may begin with an operator.
@@ -64,7 +71,9 @@ mod tests {
             let constraint = constraint("--require", text).expect("well formed");
             (constraint.key, constraint.operator, constraint.value, constraint.values.into_vec())
         };
-        let is = |key: &str, operator, value: &str| (key.to_owned(), operator, value.to_owned(), Vec::new());
+        let is = |key: &str, operator, value: &str| {
+            (key.to_owned(), operator, value.to_owned(), Vec::new())
+        };
         assert_eq!(read("region=eu"), is("region", Operator::OP_EQUAL, "eu"));
         assert_eq!(read("arch!=arm64"), is("arch", Operator::OP_NOT_EQUAL, "arm64"));
         assert_eq!(read("rack >= 7"), is("rack", Operator::OP_AT_LEAST, "7"));
@@ -72,17 +81,25 @@ mod tests {
         assert_eq!(read("ssd"), is("ssd", Operator::OP_EXISTS, ""));
         assert_eq!(read("!spot"), is("spot", Operator::OP_NOT_EXISTS, ""));
         assert_eq!(read("zone=a|b").3, ["a", "b"]);
-        assert_eq!(read("gpu_memory_bytes>=1KiB"), is("gpu_memory_bytes", Operator::OP_AT_LEAST, "1024"));
+        assert_eq!(
+            read("gpu_memory_bytes>=1KiB"),
+            is("gpu_memory_bytes", Operator::OP_AT_LEAST, "1024")
+        );
         for wrong in ["gpus>1", "gpus=>1", "gpus==1", "memory_bytes>=much"] {
             assert!(constraint("--require", wrong).is_err(), "{wrong}");
         }
-        assert!(constraint("--require", "=x").unwrap_err().to_string().contains("names no attribute"));
+        assert!(
+            constraint("--require", "=x").unwrap_err().to_string().contains("names no attribute")
+        );
     }
 
     #[test]
     fn a_table_has_the_operators_of_the_flag() {
         for (value, flag) in [("eu", "a=eu"), (">=2", "a>=2"), ("!=x", "a!=x"), ("x|y", "a=x|y")] {
-            assert_eq!(of_table("a", value).expect(value), constraint("--require", flag).expect(flag));
+            assert_eq!(
+                of_table("a", value).expect(value),
+                constraint("--require", flag).expect(flag)
+            );
         }
     }
 }

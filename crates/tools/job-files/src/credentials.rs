@@ -40,7 +40,14 @@ pub fn look_like(path: &Path) -> bool {
     if ends_in(TEMPLATES) || name.ends_with(".py") || path.join("__init__.py").exists() {
         return false;
     }
-    let is_small = || path.metadata().is_ok_and(|found| found.is_file() && found.len() <= READ_BYTES_MAX);
-    let has_key = || std::fs::read_to_string(path).is_ok_and(|text| CONTENTS.iter().any(|part| text.contains(part)));
-    NAMES.contains(&&*name) || name.starts_with(".env.") || ends_in(ENDINGS) || (is_small() && has_key())
+    let is_small =
+        || path.metadata().is_ok_and(|found| found.is_file() && found.len() <= READ_BYTES_MAX);
+    let has_key = || {
+        std::fs::read_to_string(path)
+            .is_ok_and(|text| CONTENTS.iter().any(|part| text.contains(part)))
+    };
+    NAMES.contains(&&*name)
+        || name.starts_with(".env.")
+        || ends_in(ENDINGS)
+        || (is_small() && has_key())
 }

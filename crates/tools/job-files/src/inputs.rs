@@ -13,7 +13,10 @@ pub fn local_path(input: &str) -> Option<&Path> {
 }
 
 /// Replaces each input of each task for which `new` returns a value.
-pub fn replace<E>(spec: &mut JobSpec, mut new: impl FnMut(&str) -> Result<Option<String>, E>) -> Result<(), E> {
+pub fn replace<E>(
+    spec: &mut JobSpec,
+    mut new: impl FnMut(&str) -> Result<Option<String>, E>,
+) -> Result<(), E> {
     for data in spec.dag.iter_mut().map(|step| &mut step.task_data).chain([&mut spec.task_data]) {
         let Ok(old) = serde_json::from_slice::<Map<String, Value>>(data) else { continue };
         let mut work = old.clone();
@@ -47,9 +50,12 @@ pub fn local_paths(spec: &JobSpec) -> Vec<PathBuf> {
 /// Takes the pipeline's name off the inputs that its own steps make. So a copy with another name
 /// reads its own results.
 pub fn keep_within_run(spec: &mut JobSpec) {
-    let (job, steps) = (format!("{}/", spec.name), spec.dag.clone());
+    let job = format!("{}/", spec.name);
+    let steps = spec.dag.clone();
     let shorten = |name: &str, is_of: fn(&DagTask, &str) -> bool| {
-        name.strip_prefix(&job).filter(|rest| steps.iter().any(|step| is_of(step, rest))).map(str::to_owned)
+        name.strip_prefix(&job)
+            .filter(|rest| steps.iter().any(|step| is_of(step, rest)))
+            .map(str::to_owned)
     };
     let Ok(()) = replace::<Infallible>(spec, |input| Ok(shorten(input, is_result_of)));
     for train in spec.dag.iter_mut().filter_map(|step| step.train.as_mut()) {

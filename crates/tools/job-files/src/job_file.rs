@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use raftgrid_proto::limits::TASK_DATA_BYTES_MAX;
 use raftgrid_proto::task_types::TRAINING;
 use raftgrid_proto::v1::{
-    ArraySpec, DagEdge, DagTask, Dependency, GangSpec, JobSpec, Label, Schedule, SweepParameter, TaskSpec, TrainSpec,
+    ArraySpec, DagEdge, DagTask, Dependency, GangSpec, JobSpec, Label, Schedule, SweepParameter,
+    TaskSpec, TrainSpec,
 };
 use raftgrid_terminal::failure::{Failure, Result};
 use serde::Serialize;
@@ -33,20 +34,30 @@ pub struct JobFile {
     pub schedule: Option<Schedule>,
 }
 
-/// Reads a file, or standard input if `path` is `-`. `settings` are KEY=VALUE and replace values of the file.
+/// Reads a file, or standard input if `path` is `-`. `settings` are KEY=VALUE and replace values of
+/// the file.
 pub fn read(path: &Path, settings: &[String]) -> Result<JobFile> {
     let unreadable = |cause: String| {
-        Failure::new(format!("failed to read job file {}: {cause}", path.display()), "gridctl job submit FILE.toml")
+        Failure::new(
+            format!("failed to read job file {}: {cause}", path.display()),
+            "gridctl job submit FILE.toml",
+        )
     };
     let is_stdin = path == Path::new("-");
-    let bytes = if is_stdin { read_limited(std::io::stdin()) } else { File::open(path).and_then(read_limited) };
+    let bytes = if is_stdin {
+        read_limited(std::io::stdin())
+    } else {
+        File::open(path).and_then(read_limited)
+    };
     let bytes = bytes.map_err(|error| unreadable(error.to_string()))?;
     if bytes.len() as u64 > JOB_FILE_BYTES_MAX {
         return Err(unreadable(format!("it has more than {} MiB", JOB_FILE_BYTES_MAX >> 20)));
     }
     let text = String::from_utf8(bytes).map_err(|error| unreadable(error.to_string()))?;
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    parse(&text, folder, settings).map_err(|failure| if is_stdin { failure } else { failure.about(path.display()) })
+    let folder =
+        path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    parse(&text, folder, settings)
+        .map_err(|failure| if is_stdin { failure } else { failure.about(path.display()) })
 }
 
 /// Reads at most one byte more than a job file may have.
@@ -59,7 +70,9 @@ fn read_limited(source: impl Read) -> std::io::Result<Vec<u8>> {
 /// `folder` is where the scripts are.
 pub fn parse(text: &str, folder: &Path, settings: &[String]) -> Result<JobFile> {
     let mut table: Table = toml::from_str(text).map_err(|error| {
-        let line = error.span().map_or(0, |span| text[..span.start.min(text.len())].lines().count().max(1));
+        let line = error
+            .span()
+            .map_or(0, |span| text[..span.start.min(text.len())].lines().count().max(1));
         Failure::usage(format!("line {line}: {}", error.message()), HINT)
     })?;
     for setting in settings {
@@ -113,7 +126,12 @@ pub fn parse(text: &str, folder: &Path, settings: &[String]) -> Result<JobFile> 
     inputs::anchor(&mut spec, folder)
         .map_err(|error| Failure::new(format!("failed to find the inputs: {error}"), ""))?;
     let schedule = file.schedule.map(schedule);
-    Ok(JobFile { spec, folder: scripts.travelling().map(Path::to_owned), scripts: scripts.paths, schedule })
+    Ok(JobFile {
+        spec,
+        folder: scripts.travelling().map(Path::to_owned),
+        scripts: scripts.paths,
+        schedule,
+    })
 }
 
 /// Sets `a.b=value`. The value is text if it is no TOML, or if it is a variable or a constraint.
@@ -121,12 +139,17 @@ fn set(table: &mut Table, setting: &str) -> Result<()> {
     let hint = "--set matmul.n=256";
     let wrong = |why: &str| Failure::usage(format!("--set {setting}: {why}"), hint);
     let (key, value) = setting.split_once('=').ok_or_else(|| wrong("there is no `=`"))?;
-    let parsed = toml::from_str::<Table>(&format!("value = {value}")).ok().and_then(|mut one| one.remove("value"));
+    let parsed = toml::from_str::<Table>(&format!("value = {value}"))
+        .ok()
+        .and_then(|mut one| one.remove("value"));
     let mut parts: Vec<&str> = key.trim().split('.').collect();
-    let last = parts.pop().filter(|last| !last.is_empty()).ok_or_else(|| wrong("there is no key"))?;
+    let last =
+        parts.pop().filter(|last| !last.is_empty()).ok_or_else(|| wrong("there is no key"))?;
     // As a number, 3.10 would become 3.1.
-    let is_text =
-        matches!(parts[..], [_, "env" | "constraints" | "labels"] | ["dag", _, _, "env" | "constraints" | "labels"]);
+    let is_text = matches!(
+        parts[..],
+        [_, "env" | "constraints" | "labels"] | ["dag", _, _, "env" | "constraints" | "labels"]
+    );
     let parsed = parsed.filter(|parsed| !is_text || parsed.is_str());
     let parsed = parsed.unwrap_or_else(|| Value::String(value.to_owned()));
     let mut at = table;
@@ -148,7 +171,11 @@ fn task_data(work: Map<String, Json>, what: &str) -> Result<Vec<u8>> {
     if data.len() <= TASK_DATA_BYTES_MAX {
         return Ok(data);
     }
-    let cause = format!("{what} has {} bytes of JSON, more than {} KiB", data.len(), TASK_DATA_BYTES_MAX >> 10);
+    let cause = format!(
+        "{what} has {} bytes of JSON, more than {} KiB",
+        data.len(),
+        TASK_DATA_BYTES_MAX >> 10
+    );
     Err(Failure::usage(cause, "gridctl artifact push FILE, and name the artifact in `inputs`"))
 }
 
@@ -170,14 +197,16 @@ impl Scripts<'_> {
         requirements::find(self.travelling()?)
     }
 
-    /// Returns the place of a requirements file in the bundle. A job without scripts gets the file's folder.
+    /// Returns the place of a requirements file in the bundle. A job without scripts gets the
+    /// file's folder.
     fn add_requirements(&mut self, file: &str) -> Result<String> {
         let path = self.folder.join(file);
         let root = self.travelling().unwrap_or_else(|| bundle::folder_of(&path)).to_owned();
         bundle::place(&path, self.root.insert(root))
     }
 
-    /// Returns the section of the job's type. The others must be null. `place` is "" or `dag.NAME.`.
+    /// Returns the section of the job's type. The others must be null. `place` is "" or
+    /// `dag.NAME.`.
     fn work<const N: usize>(
         &mut self,
         place: &str,
@@ -206,7 +235,9 @@ impl Scripts<'_> {
             }
         }
         work.retain(|_, value| !value.is_null());
-        if matches!(job_type, "python" | "eval") && work.contains_key("script") == work.contains_key("code") {
+        if matches!(job_type, "python" | "eval")
+            && work.contains_key("script") == work.contains_key("code")
+        {
             let cause = format!("{place}{job_type} needs either script or code");
             return Err(Failure::usage(cause, "script = \"a.py\""));
         }
@@ -217,7 +248,9 @@ impl Scripts<'_> {
             ));
         }
         if let Some(script) = work.get_mut("script") {
-            *script = self.add(script.as_str().unwrap_or_default(), &format!("{place}{job_type}.script"))?.into();
+            *script = self
+                .add(script.as_str().unwrap_or_default(), &format!("{place}{job_type}.script"))?
+                .into();
         }
         Ok(work)
     }
@@ -232,8 +265,10 @@ impl Scripts<'_> {
         }
         let name = Path::new(script).file_name().and_then(|name| name.to_str()).unwrap_or_default();
         if self.paths.first().is_some_and(|first| first.parent() != path.parent()) {
-            let cause =
-                format!("{place} is in another folder than the scripts before it: one folder travels with a job");
+            let cause = format!(
+                "{place} is in another folder than the scripts before it: one folder travels \
+                 with a job"
+            );
             return Err(Failure::usage(cause, "folder = \"DIR\", with all of them below it"));
         }
         self.paths.push(path);
@@ -263,7 +298,9 @@ fn task_spec(task: keys::Task, scripts: &mut Scripts<'_>) -> Result<TaskSpec> {
     };
     match task.requirements {
         Some(keys::Requirements::Lines(lines)) => spec.requirements = lines.join("\n"),
-        Some(keys::Requirements::File(file)) => spec.requirements_file = scripts.add_requirements(&file)?,
+        Some(keys::Requirements::File(file)) => {
+            spec.requirements_file = scripts.add_requirements(&file)?
+        }
         None if spec.image.is_empty() => {
             scripts.project_file().unwrap_or_default().clone_into(&mut spec.requirements_file)
         }
@@ -280,17 +317,28 @@ fn task_spec(task: keys::Task, scripts: &mut Scripts<'_>) -> Result<TaskSpec> {
     let of_table = task.constraints.iter().map(|(key, value)| constraints::of_table(key, &value.0));
     let required = task.require.iter().map(|text| constraints::constraint("require", text));
     spec.constraints = of_table.chain(required).collect::<Result<_>>()?;
-    spec.preferences = task.prefer.iter().map(|text| constraints::preference("prefer", text)).collect::<Result<_>>()?;
+    spec.preferences = task
+        .prefer
+        .iter()
+        .map(|text| constraints::preference("prefer", text))
+        .collect::<Result<_>>()?;
     let label = |(key, keys::Text(value))| Label { key, value, ..Label::default() };
     spec.env = task.env.into_iter().map(label).collect();
     spec.labels = task.labels.into_iter().map(label).collect();
-    let dependency = |(task_id, condition)| Dependency { task_id, condition, ..Dependency::default() };
-    spec.depends_on = task.depends_on.into_iter().map(keys::Dependency::into_parts).map(dependency).collect();
+    let dependency =
+        |(task_id, condition)| Dependency { task_id, condition, ..Dependency::default() };
+    spec.depends_on =
+        task.depends_on.into_iter().map(keys::Dependency::into_parts).map(dependency).collect();
     Ok(spec)
 }
 
 fn trainer_data(train: &keys::Train) -> Json {
-    json!({"script": train.script, "args": train.args, "config": train.config, "inputs": train.inputs})
+    json!({
+        "script": train.script,
+        "args": train.args,
+        "config": train.config,
+        "inputs": train.inputs,
+    })
 }
 
 fn train(train: keys::Train) -> TrainSpec {
@@ -336,7 +384,12 @@ fn dag_task(name: String, task: keys::DagTask, scripts: &mut Scripts<'_>) -> Res
         field_type: if task.train.is_some() { TRAINING.to_owned() } else { task.job_type },
         train: task.train.map(train).into(),
         task_data: task_data(work, &place)?,
-        depends_on: task.depends_on.into_iter().map(keys::Dependency::into_parts).map(edge).collect(),
+        depends_on: task
+            .depends_on
+            .into_iter()
+            .map(keys::Dependency::into_parts)
+            .map(edge)
+            .collect(),
         ..DagTask::default()
     })
 }
@@ -346,7 +399,11 @@ fn array(array: keys::Array) -> ArraySpec {
 }
 
 fn gang(gang: keys::Gang) -> GangSpec {
-    GangSpec { min_members: gang.min, max_members: gang.max.unwrap_or(gang.min), ..GangSpec::default() }
+    GangSpec {
+        min_members: gang.min,
+        max_members: gang.max.unwrap_or(gang.min),
+        ..GangSpec::default()
+    }
 }
 
 fn sweep_parameter((name, values): (String, Vec<keys::AnyValue>)) -> SweepParameter {

@@ -275,7 +275,9 @@ impl Dependency {
     pub(crate) fn into_parts(self) -> (String, v1::Condition) {
         match self {
             Self::Task(task) => (task, v1::Condition::WHEN_COMPLETED),
-            Self::Condition { task, when: When::Completed } => (task, v1::Condition::WHEN_COMPLETED),
+            Self::Condition { task, when: When::Completed } => {
+                (task, v1::Condition::WHEN_COMPLETED)
+            }
             Self::Condition { task, when: When::Failed } => (task, v1::Condition::WHEN_FAILED),
             Self::Condition { task, when: When::Ended } => (task, v1::Condition::WHEN_ENDED),
         }
@@ -299,7 +301,9 @@ impl<'de> Deserialize<'de> for Text {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         match Value::deserialize(deserializer)? {
             Value::String(text) => Ok(Self(text)),
-            value @ (Value::Integer(_) | Value::Float(_) | Value::Boolean(_)) => Ok(Self(value.to_string())),
+            value @ (Value::Integer(_) | Value::Float(_) | Value::Boolean(_)) => {
+                Ok(Self(value.to_string()))
+            }
             other => Err(Error::custom(format!("expected text, found {}", other.type_str()))),
         }
     }
@@ -367,8 +371,11 @@ fn json<E: Error>(value: Value) -> Result<Json, E> {
         Value::Boolean(flag) => flag.into(),
         Value::Datetime(date) => date.to_string().into(),
         Value::Array(list) => Json::Array(list.into_iter().map(json).collect::<Result<_, E>>()?),
-        Value::Table(table) => {
-            Json::Object(table.into_iter().map(|(key, value)| Ok((key, json::<E>(value)?))).collect::<Result<_, E>>()?)
-        }
+        Value::Table(table) => Json::Object(
+            table
+                .into_iter()
+                .map(|(key, value)| Ok((key, json::<E>(value)?)))
+                .collect::<Result<_, E>>()?,
+        ),
     })
 }

@@ -1,5 +1,5 @@
-//! Turns a job file (docs/reference/job-files.md) into the messages of the API, and packs the folder
-//! of its scripts. It needs no cluster.
+//! Turns a job file (docs/reference/job-files.md) into the messages of the API, and packs the
+//! folder of its scripts. It needs no cluster.
 //!
 //! ```
 //! let text = "name = 'hello'\ntype = 'command'\ncommand.argv = ['echo', 'hello']";

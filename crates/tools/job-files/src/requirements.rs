@@ -25,28 +25,46 @@ pub fn find(folder: &Path) -> Option<&'static str> {
     (!dependencies.is_empty()).then_some(PYPROJECT)
 }
 
-/// Returns a dependency of the `pyproject.toml` beside this `uv.lock` that is newer than the lock. `uv lock
-/// --check` can't tell, because it also finds fault with another mirror of the index.
+/// Returns a dependency of the `pyproject.toml` beside this `uv.lock` that is newer than the lock.
+/// `uv lock --check` can't tell, because it also finds fault with another mirror of the index.
 pub fn unlocked(lock: &Path) -> Option<String> {
     let read = |path: &Path| std::fs::read_to_string(path).ok()?.parse::<Table>().ok();
-    let (locked, pyproject) = (read(lock).filter(|_| lock.ends_with(LOCK))?, read(&lock.with_file_name(PYPROJECT))?);
-    let (project, normal) = (pyproject.get("project")?, |name: &str| name.to_lowercase().replace(['_', '.'], "-"));
-    let text = |table: &Value, key: &str| table.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
-    let own =
-        locked.get("package")?.as_array()?.iter().find(|it| text(it, "name") == normal(&text(project, "name")))?;
-    let known = own.get("metadata").and_then(|it| it.get("requires-dist")?.as_array().cloned()).unwrap_or_default();
-    let clauses = |versions: &str| versions.replace(' ', "").split(',').map(str::to_owned).collect::<BTreeSet<_>>();
+    let locked = read(lock).filter(|_| lock.ends_with(LOCK))?;
+    let pyproject = read(&lock.with_file_name(PYPROJECT))?;
+    let project = pyproject.get("project")?;
+    let normal = |name: &str| name.to_lowercase().replace(['_', '.'], "-");
+    let text = |table: &Value, key: &str| {
+        table.get(key).and_then(Value::as_str).unwrap_or_default().to_owned()
+    };
+    let own = locked
+        .get("package")?
+        .as_array()?
+        .iter()
+        .find(|it| text(it, "name") == normal(&text(project, "name")))?;
+    let known = own
+        .get("metadata")
+        .and_then(|it| it.get("requires-dist")?.as_array().cloned())
+        .unwrap_or_default();
+    let clauses = |versions: &str| {
+        versions.replace(' ', "").split(',').map(str::to_owned).collect::<BTreeSet<_>>()
+    };
     let is_locked = |line: &&str| {
         let line = line.trim();
-        let end = line.find(|it: char| !it.is_ascii_alphanumeric() && !"-_.".contains(it)).unwrap_or(line.len());
+        let end = line
+            .find(|it: char| !it.is_ascii_alphanumeric() && !"-_.".contains(it))
+            .unwrap_or(line.len());
         let versions = line[end..].rsplit(']').next().unwrap_or_default();
         // uv rewrites other versions, and drops those of a package that has a source.
         let is_plain = versions.chars().all(|it| it.is_ascii_digit() || ".<>=!~,* ".contains(it));
         let has_source = |it: &Value| {
-            ["git", "url", "path", "directory", "editable", "virtual"].iter().any(|key| it.get(key).is_some())
+            ["git", "url", "path", "directory", "editable", "virtual"]
+                .iter()
+                .any(|key| it.get(key).is_some())
         };
         let mut same = known.iter().filter(|it| text(it, "name") == normal(&line[..end]));
-        same.any(|it| !is_plain || has_source(it) || clauses(&text(it, "specifier")) == clauses(versions))
+        same.any(|it| {
+            !is_plain || has_source(it) || clauses(&text(it, "specifier")) == clauses(versions)
+        })
     };
     let mut lines = project.get("dependencies")?.as_array()?.iter().filter_map(Value::as_str);
     // uv leaves out a dependency if its marker is never true.
@@ -63,9 +81,11 @@ mod tests {
         let lock = folder.path().join(LOCK);
         let known = "metadata.requires-dist = [{ name = 'scikit-learn', specifier = '>=1,<2' }]";
         std::fs::write(&lock, format!("[[package]]\nname = 'mine'\n{known}")).expect("writable");
-        for (line, is_new) in [("Scikit_Learn[a] <2, >=1", false), ("scikit-learn==1", true), ("six", true)] {
-            let (text, missing) =
-                (format!("[project]\nname = 'Mine'\ndependencies = ['{line}']"), is_new.then_some(line));
+        for (line, is_new) in
+            [("Scikit_Learn[a] <2, >=1", false), ("scikit-learn==1", true), ("six", true)]
+        {
+            let text = format!("[project]\nname = 'Mine'\ndependencies = ['{line}']");
+            let missing = is_new.then_some(line);
             std::fs::write(folder.path().join(PYPROJECT), text).expect("writable");
             assert_eq!(unlocked(&lock).as_deref(), missing);
         }

@@ -48,8 +48,11 @@ impl Drop for Child {
 }
 
 pub(crate) fn spawn(command: &mut Command, log: &Path) -> io::Result<std::process::Child> {
-    let about = |path: &Path, error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
-    let output = File::options().create(true).append(true).open(log).map_err(|error| about(log, error))?;
+    let about = |path: &Path, error: io::Error| {
+        io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+    };
+    let output =
+        File::options().create(true).append(true).open(log).map_err(|error| about(log, error))?;
     let child = command.stdin(Stdio::null()).stderr(output.try_clone()?).stdout(output).spawn();
     child.map_err(|error| about(Path::new(command.get_program()), error))
 }
@@ -66,5 +69,9 @@ pub fn wrapped(wrapper: &[String], program: impl AsRef<OsStr>) -> Command {
 pub fn tail(log: &Path) -> String {
     let text = std::fs::read_to_string(log).unwrap_or_default();
     let lines: Vec<&str> = text.lines().collect();
-    format!("--- end of {}\n{}\n", log.display(), lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n"))
+    format!(
+        "--- end of {}\n{}\n",
+        log.display(),
+        lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n")
+    )
 }

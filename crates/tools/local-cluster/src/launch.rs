@@ -58,7 +58,10 @@ pub fn python(given: Option<&Path>) -> Result<PathBuf> {
             return if path.is_file() {
                 absolute(path)
             } else {
-                Err(Failure::new(format!("python {} does not exist", path.display()), "--python FILE, or make deps"))
+                Err(Failure::new(
+                    format!("python {} does not exist", path.display()),
+                    "--python FILE, or make deps",
+                ))
             };
         }
     }
@@ -68,13 +71,17 @@ pub fn python(given: Option<&Path>) -> Result<PathBuf> {
     let candidates = environments.map(|path| path.join("bin/python"));
     let name = given.unwrap_or(Path::new("python3"));
     let in_path = std::env::var_os("PATH").unwrap_or_default();
-    let in_path: Vec<PathBuf> = std::env::split_paths(&in_path).map(|folder| folder.join(name)).collect();
+    let in_path: Vec<PathBuf> =
+        std::env::split_paths(&in_path).map(|folder| folder.join(name)).collect();
     let mut all = candidates.filter(|_| given.is_none()).chain(in_path);
     match all.find(|path| path.is_file()) {
         // Links are not resolved: Python finds its virtual environment by the path of the
         // interpreter.
         Some(path) => absolute(&path),
-        None => Err(Failure::new(format!("{} is not in PATH", name.display()), "--python FILE, or make deps")),
+        None => Err(Failure::new(
+            format!("{} is not in PATH", name.display()),
+            "--python FILE, or make deps",
+        )),
     }
 }
 
@@ -87,9 +94,13 @@ fn environment_of(program: &Path) -> Option<PathBuf> {
 /// The modules that the interpreter can't find.
 pub fn missing_modules(python: &Path, modules: &[&str]) -> Result<Vec<String>> {
     // Doesn't import them: scikit-learn alone takes a second.
-    let script = "import importlib.util as u, sys\nfor m in sys.argv[1:]:\n    if u.find_spec(m) is None: print(m)";
+    let script = "import importlib.util as u, sys\nfor m in sys.argv[1:]:\n    if \
+                  u.find_spec(m) is None: print(m)";
     let failed = |cause: String| {
-        Failure::new(format!("python {} does not run: {cause}", python.display()), "--python FILE, or make deps")
+        Failure::new(
+            format!("python {} does not run: {cause}", python.display()),
+            "--python FILE, or make deps",
+        )
     };
     let output = Command::new(python)
         .args(["-c", script])
@@ -108,7 +119,10 @@ pub fn missing_modules(python: &Path, modules: &[&str]) -> Result<Vec<String>> {
 /// Path of another program of raftgrid, which must be in the same directory as this one.
 pub fn sibling(name: &str) -> Result<PathBuf> {
     let own = std::env::current_exe().map_err(|error| {
-        Failure::new(format!("failed to find the path of this program: {error}"), "its absolute path")
+        Failure::new(
+            format!("failed to find the path of this program: {error}"),
+            "its absolute path",
+        )
     })?;
     let path = own.with_file_name(name);
     if path.is_file() {
@@ -120,21 +134,33 @@ pub fn sibling(name: &str) -> Result<PathBuf> {
 /// Plans a new cluster: names, ports, command lines. Starts nothing.
 pub fn lay_out(directory: &Path, plan: &ClusterSpec) -> Result<DevState> {
     plan.check()?;
-    let (controld, workerd) = (sibling("controld")?, sibling("workerd")?);
+    let controld = sibling("controld")?;
+    let workerd = sibling("workerd")?;
     // The name is unique, so that a replica of another directory that later gets the same port is
     // not taken for a member.
     let cluster_name = format!("dev-{:016x}", uuid::Uuid::new_v4().as_u64_pair().0);
     let mut replicas = ReplicaSpec::many(directory, plan.replicas as usize)?;
-    let key_flag = ["--secrets-key-file".to_owned(), make_secrets_key(directory)?.display().to_string()];
+    let key_flag =
+        ["--secrets-key-file".to_owned(), make_secrets_key(directory)?.display().to_string()];
     replicas.iter_mut().for_each(|replica| replica.flags.extend(key_flag.clone()));
     let peers = spec::peers(&replicas);
-    let nodes = replicas.iter().map(|it| Node::replica(it, &controld, it.arguments(&cluster_name, PRESET, &peers)));
+    let nodes = replicas
+        .iter()
+        .map(|it| Node::replica(it, &controld, it.arguments(&cluster_name, PRESET, &peers)));
     let mut state = DevState::new(cluster_name.clone(), nodes.collect());
     for name in (1..=plan.workers).map(|number| format!("worker-{number}")) {
-        let mut arguments = spec::worker_arguments(directory, &name, &state.endpoints(), plan.slots, PRESET);
+        let mut arguments =
+            spec::worker_arguments(directory, &name, &state.endpoints(), plan.slots, PRESET);
         arguments.extend(["--python".to_owned(), plan.python.display().to_string()]);
         let log = directory.join(format!("{name}.log"));
-        state.nodes.push(Node { name, kind: Kind::Worker, process: None, program: workerd.clone(), arguments, log });
+        state.nodes.push(Node {
+            name,
+            kind: Kind::Worker,
+            process: None,
+            program: workerd.clone(),
+            arguments,
+            log,
+        });
     }
     Ok(state)
 }
@@ -145,7 +171,10 @@ fn make_secrets_key(directory: &Path) -> Result<PathBuf> {
     let key = [(); 3].map(|()| uuid::Uuid::new_v4().simple().to_string()).concat();
     let write = |()| raftgrid_os::durable::replace_private(&path, key.as_bytes());
     std::fs::create_dir_all(directory).and_then(write).map_err(|error| {
-        Failure::new(format!("failed to write {}: {error}", path.display()), "--dir DIR, which you may write")
+        Failure::new(
+            format!("failed to write {}: {error}", path.display()),
+            "--dir DIR, which you may write",
+        )
     })?;
     Ok(path)
 }
@@ -169,14 +198,20 @@ pub fn set_python(state: &mut DevState, python: &Path) {
 
 /// Starts a node and sets its process. The caller saves the state.
 pub fn start(directory: &Path, node: &mut Node) -> Result<()> {
-    let failed =
-        |cause| Failure::new(format!("failed to start {}: {cause}", node.name), "make build, and free disk space");
+    let failed = |cause| {
+        Failure::new(
+            format!("failed to start {}: {cause}", node.name),
+            "make build, and free disk space",
+        )
+    };
     let data = directory.join(&node.name);
     fs::create_dir_all(&data).map_err(|error| failed(format!("{}: {error}", data.display())))?;
     let mut command = Command::new(&node.program);
     // Settings in the user's shell, such as the endpoints of another cluster, don't apply to this
     // one.
-    for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"RAFTGRID_")) {
+    for (name, _) in
+        std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"RAFTGRID_"))
+    {
         command.env_remove(name);
     }
     // The trainers share this machine's cores, so their idle threads must not spin.
@@ -221,12 +256,15 @@ pub fn wait_replicas(nodes: &[&Node], begin: Instant, interrupt: &Interrupt) -> 
                 return Err(ended(node));
             }
             let address = node.client_address().expect("they are replicas");
-            if listens(address) && client.cluster_state(address).is_ok_and(|state| state.get_leader_id() != 0) {
+            if listens(address)
+                && client.cluster_state(address).is_ok_and(|state| state.get_leader_id() != 0)
+            {
                 *ready = Some(begin.elapsed().as_millis());
             }
         }
         if begin.elapsed() > READY_TIMEOUT {
-            let missing = nodes.iter().zip(&ready).find(|(_, ready)| ready.is_none()).map(|(node, _)| node);
+            let missing =
+                nodes.iter().zip(&ready).find(|(_, ready)| ready.is_none()).map(|(node, _)| node);
             let node = missing.expect("one isn't ready, or the loop had ended");
             return Err(Failure::new(
                 format!("{} knows no leader after {} s", node.name, READY_TIMEOUT.as_secs()),
@@ -253,7 +291,9 @@ pub fn wait_workers(state: &DevState, begin: Instant, interrupt: &Interrupt) -> 
             return Err(ended(node));
         }
         let healthy = |name: &str, nodes: &[raftgrid_proto::v1::Node]| {
-            nodes.iter().any(|node| node.get_node_id() == name && node.get_status() == NodeStatus::HEALTHY)
+            nodes
+                .iter()
+                .any(|node| node.get_node_id() == name && node.get_status() == NodeStatus::HEALTHY)
         };
         let nodes = client.list_nodes()?;
         for (node, ready) in workers.iter().zip(&mut ready).filter(|(_, ready)| ready.is_none()) {
@@ -262,7 +302,8 @@ pub fn wait_workers(state: &DevState, begin: Instant, interrupt: &Interrupt) -> 
             }
         }
         if begin.elapsed() > READY_TIMEOUT {
-            let missing = workers.iter().zip(&ready).find(|(_, ready)| ready.is_none()).map(|(node, _)| node);
+            let missing =
+                workers.iter().zip(&ready).find(|(_, ready)| ready.is_none()).map(|(node, _)| node);
             let node = missing.expect("one isn't ready, or the loop had ended");
             return Err(Failure::new(
                 format!("{} did not register within {} s", node.name, READY_TIMEOUT.as_secs()),
@@ -295,8 +336,12 @@ mod tests {
 
     #[test]
     fn the_interpreter_of_the_workers_can_be_changed() {
-        let arguments = ["--python", "/venv/bin/python", "--slots", "2"].map(str::to_owned).to_vec();
-        let worker = Node { kind: Kind::Worker, ..Node::replica(&ReplicaSpec::default(), Path::new("w"), arguments) };
+        let arguments =
+            ["--python", "/venv/bin/python", "--slots", "2"].map(str::to_owned).to_vec();
+        let worker = Node {
+            kind: Kind::Worker,
+            ..Node::replica(&ReplicaSpec::default(), Path::new("w"), arguments)
+        };
         let mut state = DevState::new("dev-x".to_owned(), vec![worker]);
         assert_eq!(python_of(&state), Some(Path::new("/venv/bin/python")));
         set_python(&mut state, Path::new("/other/python"));
@@ -305,8 +350,14 @@ mod tests {
 
     #[test]
     fn impossible_plans_are_wrong_usage() {
-        let plan = |replicas, workers, slots| ClusterSpec { replicas, workers, slots, python: PathBuf::new() };
-        for wrong in [plan(2, 1, 1), plan(0, 1, 1), plan(9, 1, 1), plan(3, 1_000, 1), plan(3, 1, 0)] {
+        let plan = |replicas, workers, slots| ClusterSpec {
+            replicas,
+            workers,
+            slots,
+            python: PathBuf::new(),
+        };
+        for wrong in [plan(2, 1, 1), plan(0, 1, 1), plan(9, 1, 1), plan(3, 1_000, 1), plan(3, 1, 0)]
+        {
             assert_eq!(wrong.check().unwrap_err().status(), 2, "{wrong:?}");
         }
         assert!(plan(1, 0, 1).check().is_ok());

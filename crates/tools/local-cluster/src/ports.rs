@@ -20,7 +20,8 @@ use raftgrid_terminal::failure::{Failure, Result};
 const LOWEST: u16 = 15_000;
 /// Below the kernel's usual range; used if the range can't be read.
 const HIGHEST: u16 = 32_767;
-/// The default HTTP ports of `controld` and `workerd`. A worker of the same cluster would take its port first.
+/// The default HTTP ports of `controld` and `workerd`. A worker of the same cluster would take its
+/// port first.
 const DEFAULTS: [u16; 2] = [30_051, 30_052];
 
 /// First and last port to choose from, outside of `ephemeral`, the kernel's range for outgoing
@@ -42,10 +43,16 @@ fn ephemeral() -> Option<(u16, u16)> {
 /// Opens and locks the file with the next port. `None`: it can't be used, or another user made it.
 fn lock_cursor(path: &Path) -> Option<File> {
     let mut options = File::options();
-    options.read(true).write(true).create(true).mode(0o600).custom_flags(OFlags::NOFOLLOW.bits().cast_signed());
+    options
+        .read(true)
+        .write(true)
+        .create(true)
+        .mode(0o600)
+        .custom_flags(OFlags::NOFOLLOW.bits().cast_signed());
     let file = options.open(path).ok()?;
     let metadata = file.metadata().ok()?;
-    (metadata.uid() == geteuid().as_raw() && metadata.nlink() == 1 && file.lock().is_ok()).then_some(file)
+    (metadata.uid() == geteuid().as_raw() && metadata.nlink() == 1 && file.lock().is_ok())
+        .then_some(file)
 }
 
 /// Finds `count` ports that no process listens on, and that this user has not chosen lately.
@@ -56,19 +63,24 @@ pub fn choose(count: usize) -> Result<Vec<u16>> {
 
 fn choose_with(cursor: &Path, count: usize) -> Result<Vec<u16>> {
     let (first, last) = range(ephemeral());
-    let (cursor, mut next) = (lock_cursor(cursor), [0; 2]);
+    let cursor = lock_cursor(cursor);
+    let mut next = [0; 2];
     let start = match &cursor {
-        Some(file) if file.read_exact_at(&mut next, 0).is_ok() => u16::from_be_bytes(next).clamp(first, last + 1),
+        Some(file) if file.read_exact_at(&mut next, 0).is_ok() => {
+            u16::from_be_bytes(next).clamp(first, last + 1)
+        }
         _ => first + (uuid::Uuid::new_v4().as_u64_pair().0 % u64::from(last - first)) as u16,
     };
-    let is_free = |port: &u16| !DEFAULTS.contains(port) && TcpListener::bind(("127.0.0.1", *port)).is_ok();
+    let is_free =
+        |port: &u16| !DEFAULTS.contains(port) && TcpListener::bind(("127.0.0.1", *port)).is_ok();
     let ports: Vec<u16> = (start..=last).chain(first..start).filter(is_free).take(count).collect();
     if let (Some(file), Some(port)) = (&cursor, ports.last()) {
         // After a failure, the next caller still gets ports that are free now.
         let _ = file.write_all_at(&(port + 1).to_be_bytes(), 0);
     }
     if ports.len() < count {
-        let cause = format!("failed to find {count} free ports on 127.0.0.1 between {first} and {last}");
+        let cause =
+            format!("failed to find {count} free ports on 127.0.0.1 between {first} and {last}");
         return Err(Failure::new(cause, "ss -ltnp, which shows the processes that use them"));
     }
     Ok(ports)
@@ -90,7 +102,8 @@ mod tests {
     #[test]
     fn callers_get_other_ports_than_earlier_ones_and_pass_over_those_in_use() {
         let folder = tempfile::tempdir().expect("a folder");
-        let (cursor, earlier) = (folder.path().join("cursor"), choose(20).expect("there are some"));
+        let cursor = folder.path().join("cursor");
+        let earlier = choose(20).expect("there are some");
         let _holder = TcpListener::bind(("127.0.0.1", earlier[0])).expect("it is free");
         fs::write(&cursor, earlier[0].to_be_bytes()).expect("writable");
         let chosen = [(); 2].map(|()| choose_with(&cursor, 1).expect("there is one")[0]);

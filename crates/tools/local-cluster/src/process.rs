@@ -11,7 +11,9 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, PidfdFlags, Signal, WaitOptions, pidfd_open, pidfd_send_signal, waitpid};
+use rustix::process::{
+    Pid, PidfdFlags, Signal, WaitOptions, pidfd_open, pidfd_send_signal, waitpid,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::limits::PROBE_PAUSE;
@@ -78,15 +80,18 @@ impl Process {
     /// Seconds of CPU so far, user and system; 0 if the process has ended.
     pub fn cpu_seconds(&self) -> f64 {
         let text = fs::read_to_string(format!("/proc/{}/stat", self.pid)).unwrap_or_default();
-        let fields: Vec<&str> = text.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
-        let ticks = |at: usize| fields.get(at).and_then(|field| field.parse::<f64>().ok()).unwrap_or(0.0);
+        let fields: Vec<&str> =
+            text.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
+        let ticks =
+            |at: usize| fields.get(at).and_then(|field| field.parse::<f64>().ok()).unwrap_or(0.0);
         (ticks(11) + ticks(12)) / rustix::param::clock_ticks_per_second() as f64
     }
 
     /// Resident memory; 0 if the process has ended.
     pub fn memory_bytes(&self) -> u64 {
         let text = fs::read_to_string(format!("/proc/{}/statm", self.pid)).unwrap_or_default();
-        let pages: Option<u64> = text.split_whitespace().nth(1).and_then(|pages| pages.parse().ok());
+        let pages: Option<u64> =
+            text.split_whitespace().nth(1).and_then(|pages| pages.parse().ok());
         pages.unwrap_or(0) * rustix::param::page_size() as u64
     }
 
@@ -156,7 +161,8 @@ fn table() -> BTreeMap<i32, Stat> {
 pub fn family(directory: &Path, roots: &[Process]) -> Vec<Process> {
     let table = table();
     let mark = [MARK.as_bytes(), b"=", directory.as_os_str().as_encoded_bytes()].concat();
-    let mut members: BTreeSet<i32> = roots.iter().filter(|root| root.alive()).map(|root| root.pid).collect();
+    let mut members: BTreeSet<i32> =
+        roots.iter().filter(|root| root.alive()).map(|root| root.pid).collect();
     for pid in table.keys() {
         // Readable for processes of the same user only; others aren't part of the cluster.
         let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
@@ -193,7 +199,11 @@ mod tests {
         let text = "42 (a) b) S 7 42 42 0 -1 4194304 1 0 0 0 0 0 0 0 20 0 1 0 98765 1 2 3";
         let stat = parse_stat(text).expect("it is well formed");
         assert_eq!((stat.parent, stat.start_ticks, stat.zombie), (7, 98_765, false));
-        assert!(parse_stat("42 (a) Z 7 42 42 0 -1 4194304 1 0 0 0 0 0 0 0 20 0 1 0 9").expect("it is").zombie);
+        assert!(
+            parse_stat("42 (a) Z 7 42 42 0 -1 4194304 1 0 0 0 0 0 0 0 20 0 1 0 9")
+                .expect("it is")
+                .zombie
+        );
         assert!(parse_stat("42 (a").is_none());
     }
 
@@ -220,9 +230,13 @@ mod tests {
 
     #[test]
     fn the_family_holds_marked_processes_their_children_and_never_this_one() {
-        let directory = std::env::temp_dir().join(format!("raftgrid-family-{}", std::process::id()));
-        let mut parent =
-            Command::new("sh").args(["-c", "sleep 30 & wait"]).env(MARK, &directory).spawn().expect("sh exists");
+        let directory =
+            std::env::temp_dir().join(format!("raftgrid-family-{}", std::process::id()));
+        let mut parent = Command::new("sh")
+            .args(["-c", "sleep 30 & wait"])
+            .env(MARK, &directory)
+            .spawn()
+            .expect("sh exists");
         let begin = Instant::now();
         let members = loop {
             let members = family(&directory, &[]);

@@ -25,8 +25,16 @@ pub struct Replicas {
 impl Replicas {
     /// Starts nothing.
     pub fn new(cluster_name: &str, replicas: Vec<ReplicaSpec>) -> Self {
-        let (peers, processes) = (spec::peers(&replicas), replicas.iter().map(|_| Mutex::new(None)).collect());
-        Self { replicas, cluster_name: cluster_name.to_owned(), preset: spec::PRESET, peers, env: vec![], processes }
+        let peers = spec::peers(&replicas);
+        let processes = replicas.iter().map(|_| Mutex::new(None)).collect();
+        Self {
+            replicas,
+            cluster_name: cluster_name.to_owned(),
+            preset: spec::PRESET,
+            peers,
+            env: vec![],
+            processes,
+        }
     }
 
     /// Adds a replica, but not to `peers`. Returns its position.
@@ -39,7 +47,9 @@ impl Replicas {
     /// Returns the command that runs a replica below `wrapper`.
     pub fn command_with(&self, at: usize, wrapper: &[String], controld: &Path) -> Command {
         let mut command = child::wrapped(wrapper, controld);
-        command.args(self.replicas[at].arguments(&self.cluster_name, self.preset, &self.peers)).envs(self.env.clone());
+        command
+            .args(self.replicas[at].arguments(&self.cluster_name, self.preset, &self.peers))
+            .envs(self.env.clone());
         command
     }
 

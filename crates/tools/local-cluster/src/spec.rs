@@ -35,7 +35,8 @@ pub struct ReplicaSpec {
 impl ReplicaSpec {
     /// A replica with its files in `dir`, and without addresses.
     pub fn new(dir: &Path, node: u64) -> Self {
-        let (data_dir, log) = (dir.join(format!("controld-{node}")), dir.join(format!("controld-{node}.log")));
+        let data_dir = dir.join(format!("controld-{node}"));
+        let log = dir.join(format!("controld-{node}.log"));
         Self { node, data_dir, log, http: "off".to_owned(), ..Self::default() }
     }
 
@@ -48,7 +49,10 @@ impl ReplicaSpec {
     pub fn many(dir: &Path, count: usize) -> Result<Vec<Self>> {
         // Only the ports of one call are sure to differ.
         let ports = ports::choose(3 * count)?;
-        Ok((1..).zip(ports.chunks(3)).map(|(node, ports)| Self::on_ports(dir, node, ports)).collect())
+        Ok((1..)
+            .zip(ports.chunks(3))
+            .map(|(node, ports)| Self::on_ports(dir, node, ports))
+            .collect())
     }
 
     fn on_ports(dir: &Path, node: u64, ports: &[u16]) -> Self {
@@ -73,13 +77,15 @@ impl ReplicaSpec {
             ("--peers", peers),
             ("--preset", preset),
         ]);
-        arguments.extend(self.joins.then(|| "--join".to_owned()).into_iter().chain(self.flags.clone()));
+        arguments
+            .extend(self.joins.then(|| "--join".to_owned()).into_iter().chain(self.flags.clone()));
         arguments
     }
 
     /// The arguments of etcd as this member of `all`. Tests and benchmarks compare with etcd.
     pub fn etcd_arguments(&self, all: &[Self]) -> Vec<String> {
-        let members: Vec<String> = all.iter().map(|it| format!("n{}=http://{}", it.node, it.advertised())).collect();
+        let members: Vec<String> =
+            all.iter().map(|it| format!("n{}=http://{}", it.node, it.advertised())).collect();
         let client = format!("http://{}", self.client);
         words(&[
             ("--name", &format!("n{}", self.node)),
@@ -97,11 +103,20 @@ impl ReplicaSpec {
 /// The value of `--peers`: all bootstrap members.
 pub fn peers(replicas: &[ReplicaSpec]) -> String {
     let members = replicas.iter().filter(|it| !it.joins);
-    members.map(|it| format!("{}={}/{}", it.node, it.advertised(), it.client)).collect::<Vec<_>>().join(",")
+    members
+        .map(|it| format!("{}={}/{}", it.node, it.advertised(), it.client))
+        .collect::<Vec<_>>()
+        .join(",")
 }
 
 /// The arguments of workerd. The worker keeps its files in `dir/name`.
-pub fn worker_arguments(dir: &Path, name: &str, endpoints: &[String], slots: u32, preset: &str) -> Vec<String> {
+pub fn worker_arguments(
+    dir: &Path,
+    name: &str,
+    endpoints: &[String],
+    slots: u32,
+    preset: &str,
+) -> Vec<String> {
     words(&[
         ("--node-id", name),
         ("--endpoints", &endpoints.join(",")),
@@ -122,8 +137,16 @@ mod tests {
 
     #[test]
     fn peers_are_the_bootstrap_members_behind_their_proxies() {
-        let replica = |node| ReplicaSpec { node, client: "c".into(), raft: "r".into(), ..ReplicaSpec::default() };
+        let replica = |node| ReplicaSpec {
+            node,
+            client: "c".into(),
+            raft: "r".into(),
+            ..ReplicaSpec::default()
+        };
         let behind_proxy = ReplicaSpec { proxy: Some("p".into()), ..replica(2) };
-        assert_eq!(peers(&[replica(1), behind_proxy, ReplicaSpec { joins: true, ..replica(3) }]), "1=r/c,2=p/c");
+        assert_eq!(
+            peers(&[replica(1), behind_proxy, ReplicaSpec { joins: true, ..replica(3) }]),
+            "1=r/c,2=p/c"
+        );
     }
 }

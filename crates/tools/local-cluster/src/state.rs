@@ -17,8 +17,9 @@ use raftgrid_terminal::failure::{Failure, Result};
 
 /// Makes a path absolute without resolving links: dev.json and /proc are compared by text.
 pub fn absolute(path: &Path) -> Result<PathBuf> {
-    std::path::absolute(path)
-        .map_err(|error| Failure::new(format!("failed to find {}: {error}", path.display()), "an absolute path"))
+    std::path::absolute(path).map_err(|error| {
+        Failure::new(format!("failed to find {}: {error}", path.display()), "an absolute path")
+    })
 }
 
 /// Format of dev.json.
@@ -61,8 +62,20 @@ impl Node {
     /// A replica that is not started yet.
     pub fn replica(spec: &ReplicaSpec, program: &Path, arguments: Vec<String>) -> Self {
         let ReplicaSpec { node, client, raft, http, log, .. } = spec.clone();
-        let kind = Kind::Replica { node_id: node, client_address: client, raft_address: raft, http_address: http };
-        Self { name: format!("controld-{node}"), kind, process: None, program: program.to_owned(), arguments, log }
+        let kind = Kind::Replica {
+            node_id: node,
+            client_address: client,
+            raft_address: raft,
+            http_address: http,
+        };
+        Self {
+            name: format!("controld-{node}"),
+            kind,
+            process: None,
+            program: program.to_owned(),
+            arguments,
+            log,
+        }
     }
 
     pub fn alive(&self) -> bool {
@@ -116,14 +129,18 @@ impl DevState {
 
     /// Says that too few replicas run for the cluster to work. None if enough run.
     pub fn shortage(&self) -> Option<String> {
-        let (all, running) = (self.replicas().count(), self.replicas().filter(|node| node.alive()).count());
-        let cause = format!("no majority of the replicas is running ({running} of {all}), so the cluster waits");
+        let all = self.replicas().count();
+        let running = self.replicas().filter(|node| node.alive()).count();
+        let cause = format!(
+            "no majority of the replicas is running ({running} of {all}), so the cluster waits"
+        );
         Some(cause).filter(|_| running * 2 <= all)
     }
 
     /// Says which nodes are down and how to start them. None if all run.
     pub fn down(&self) -> Option<String> {
-        let down: Vec<&str> = self.nodes.iter().filter(|node| !node.alive()).map(|node| node.name.as_str()).collect();
+        let down: Vec<&str> =
+            self.nodes.iter().filter(|node| !node.alive()).map(|node| node.name.as_str()).collect();
         let first = down.first()?;
         if down.len() == self.nodes.len() {
             return Some("the cluster is stopped; gridctl dev up starts it again".to_owned());
@@ -140,7 +157,10 @@ impl DevState {
         });
         found.ok_or_else(|| {
             let names: Vec<&str> = self.nodes.iter().map(|node| node.name.as_str()).collect();
-            Failure::new(format!("node {word} does not exist"), format!("one of {}", names.join(", ")))
+            Failure::new(
+                format!("node {word} does not exist"),
+                format!("one of {}", names.join(", ")),
+            )
         })
     }
 
@@ -156,20 +176,37 @@ impl DevState {
         let text = match fs::read_to_string(&path) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(Failure::new(format!("failed to read {}: {error}", path.display()), hint)),
+            Err(error) => {
+                return Err(Failure::new(
+                    format!("failed to read {}: {error}", path.display()),
+                    hint,
+                ));
+            }
         };
-        let state: Self = serde_json::from_str(&text)
-            .map_err(|error| Failure::new(format!("{} does not parse: {error}", path.display()), hint.as_str()))?;
+        let state: Self = serde_json::from_str(&text).map_err(|error| {
+            Failure::new(format!("{} does not parse: {error}", path.display()), hint.as_str())
+        })?;
         if state.version != VERSION {
-            let cause =
-                format!("{} has format {}, and this program reads format {VERSION}", path.display(), state.version);
+            let cause = format!(
+                "{} has format {}, and this program reads format {VERSION}",
+                path.display(),
+                state.version
+            );
             return Err(Failure::new(cause, hint));
         }
         // The file names programs to run. `save` makes it private, and a git checkout doesn't.
-        let is_private = |it: fs::Metadata| it.uid() == rustix::process::geteuid().as_raw() && it.mode() & 0o077 == 0;
+        let is_private = |it: fs::Metadata| {
+            it.uid() == rustix::process::geteuid().as_raw() && it.mode() & 0o077 == 0
+        };
         if !fs::symlink_metadata(&path).is_ok_and(is_private) {
-            let cause = format!("{} is not your private file, so somebody else may have written it", path.display());
-            return Err(Failure::new(cause, format!("{hint}; or chmod 600 it, if you made this cluster")));
+            let cause = format!(
+                "{} is not your private file, so somebody else may have written it",
+                path.display()
+            );
+            return Err(Failure::new(
+                cause,
+                format!("{hint}; or chmod 600 it, if you made this cluster"),
+            ));
         }
         Ok(Some(state))
     }
@@ -177,7 +214,10 @@ impl DevState {
     /// Like [`DevState::load`], but fails if there is none.
     pub fn expect(directory: &Path) -> Result<Self> {
         Self::load(directory)?.ok_or_else(|| {
-            let cause = format!("no dev cluster here: {} does not exist", directory.join("dev.json").display());
+            let cause = format!(
+                "no dev cluster here: {} does not exist",
+                directory.join("dev.json").display()
+            );
             Failure::new(cause, "gridctl dev up, or --dir DIR")
         })
     }
@@ -240,8 +280,11 @@ mod tests {
             raft_address: format!("127.0.0.1:3000{id}"),
             http_address: format!("127.0.0.1:4000{id}"),
         };
-        let nodes =
-            vec![node("controld-1", replica(1)), node("controld-2", replica(2)), node("worker-1", Kind::Worker)];
+        let nodes = vec![
+            node("controld-1", replica(1)),
+            node("controld-2", replica(2)),
+            node("worker-1", Kind::Worker),
+        ];
         DevState::new("dev".to_owned(), nodes)
     }
 
@@ -255,7 +298,11 @@ mod tests {
         state.node_mut("worker-1").process = None;
         state.save(directory.path()).expect("saved again");
         assert_eq!(DevState::load(directory.path()).expect("no error"), Some(state));
-        let names: Vec<_> = fs::read_dir(directory.path()).expect("there").flatten().map(|e| e.file_name()).collect();
+        let names: Vec<_> = fs::read_dir(directory.path())
+            .expect("there")
+            .flatten()
+            .map(|e| e.file_name())
+            .collect();
         assert_eq!(names, ["dev.json"]);
     }
 
@@ -265,7 +312,9 @@ mod tests {
         fs::write(directory.path().join("dev.json"), "{\"version\":").expect("written");
         let line = DevState::load(directory.path()).unwrap_err().to_string();
         assert!(line.contains("dev.json does not parse") && line.contains("try: "), "{line}");
-        let newer = serde_json::to_string(&state()).expect("it is").replace("\"version\":1", "\"version\":2");
+        let newer = serde_json::to_string(&state())
+            .expect("it is")
+            .replace("\"version\":1", "\"version\":2");
         fs::write(directory.path().join("dev.json"), newer).expect("written");
         let line = DevState::load(directory.path()).unwrap_err().to_string();
         assert!(line.contains("format 2"), "{line}");
@@ -291,7 +340,10 @@ mod tests {
         assert_eq!(text, "down: worker-1; gridctl dev restart worker-1 starts worker-1 again");
         state.node_mut("controld-2").process = None;
         let text = state.down().expect("two are down");
-        assert!(text.contains("(1 of 2), so the cluster waits; gridctl dev restart controld-2"), "{text}");
+        assert!(
+            text.contains("(1 of 2), so the cluster waits; gridctl dev restart controld-2"),
+            "{text}"
+        );
         state.nodes.iter_mut().for_each(|node| node.process = None);
         assert!(state.down().expect("all are down").contains("gridctl dev up"));
     }

@@ -9,7 +9,9 @@ use raftgrid_rpc::methods::LIST_JOBS;
 use rustix::process::Signal;
 
 use crate::launch::{self, probe};
-use crate::limits::{ELECTION_TIMEOUT, KILL_TIMEOUT, PROBE_PAUSE, PROBE_TIMEOUT, READY_TIMEOUT, STOP_GRACE};
+use crate::limits::{
+    ELECTION_TIMEOUT, KILL_TIMEOUT, PROBE_PAUSE, PROBE_TIMEOUT, READY_TIMEOUT, STOP_GRACE,
+};
 use crate::process::{Process, family};
 use crate::state::{DevState, Kind, Lock};
 use raftgrid_terminal::failure::{Failure, Result};
@@ -28,8 +30,14 @@ pub fn leader(state: &DevState, client: &Client) -> Option<Leader> {
     for node in state.replicas().filter(|node| node.alive()) {
         let address = node.client_address().expect("replicas have one");
         let Ok(answer) = client.cluster_state(address) else { continue };
-        if answer.get_role() == "leader" && found.as_ref().is_none_or(|found| found.term < answer.get_term()) {
-            found = Some(Leader { name: node.name.clone(), address: address.to_owned(), term: answer.get_term() });
+        if answer.get_role() == "leader"
+            && found.as_ref().is_none_or(|found| found.term < answer.get_term())
+        {
+            found = Some(Leader {
+                name: node.name.clone(),
+                address: address.to_owned(),
+                term: answer.get_term(),
+            });
         }
     }
     found
@@ -82,9 +90,13 @@ pub fn kill(directory: &Path, word: &str, interrupt: &Interrupt) -> Result<Kille
     let name = match (word, &led) {
         ("leader", Some(leader)) => leader.name.clone(),
         ("leader", None) => {
-            let down = state.replicas().find(|node| !node.alive()).map_or("", |node| node.name.as_str());
+            let down =
+                state.replicas().find(|node| !node.alive()).map_or("", |node| node.name.as_str());
             return Err(match shortage {
-                Some(why) => Failure::new(format!("there is no leader: {why}"), format!("gridctl dev restart {down}")),
+                Some(why) => Failure::new(
+                    format!("there is no leader: {why}"),
+                    format!("gridctl dev restart {down}"),
+                ),
                 None => Failure::new(
                     "there is no leader now",
                     "gridctl dev status, and the same command after the election",
@@ -94,8 +106,9 @@ pub fn kill(directory: &Path, word: &str, interrupt: &Interrupt) -> Result<Kille
         (word, _) => state.node(word)?.name.clone(),
     };
     let process = state.node(&name)?.process.clone().filter(Process::alive);
-    let process =
-        process.ok_or_else(|| Failure::new(format!("{name} does not run"), format!("gridctl dev restart {name}")))?;
+    let process = process.ok_or_else(|| {
+        Failure::new(format!("{name} does not run"), format!("gridctl dev restart {name}"))
+    })?;
     let begin = Instant::now();
     if !process.signal(Signal::KILL) || !process.wait_gone(KILL_TIMEOUT) {
         let cause = format!("failed to kill {name} (process {})", process.pid);
@@ -107,7 +120,9 @@ pub fn kill(directory: &Path, word: &str, interrupt: &Interrupt) -> Result<Kille
     let term = led.filter(|leader| leader.name == name).map(|leader| leader.term);
     let shortage = state.shortage();
     let successor = match term {
-        Some(term) if shortage.is_none() => Some(wait_successor(&state, &client, term, begin, interrupt)?),
+        Some(term) if shortage.is_none() => {
+            Some(wait_successor(&state, &client, term, begin, interrupt)?)
+        }
         Some(_) | None => None,
     };
     Ok(Killed { name, process, term, successor, shortage })
@@ -122,7 +137,8 @@ fn wait_successor(
     begin: Instant,
     interrupt: &Interrupt,
 ) -> Result<(Leader, u128)> {
-    let read = ListJobsRequest { consistency: Consistency::LINEARIZABLE, limit: 1, ..Default::default() };
+    let read =
+        ListJobsRequest { consistency: Consistency::LINEARIZABLE, limit: 1, ..Default::default() };
     while begin.elapsed() < READY_TIMEOUT {
         interrupt.check()?;
         if let Some(next) = leader(state, client).filter(|next| next.term > term)
@@ -183,8 +199,8 @@ pub fn stop_all(directory: &Path, state: &mut DevState) -> Result<usize> {
     Ok(members.len())
 }
 
-/// Records that processes have ended. This may fail on a full disk, which does no harm: every reader
-/// checks whether a recorded process still runs.
+/// Records that processes have ended. This may fail on a full disk, which does no harm: every
+/// reader checks whether a recorded process still runs.
 fn save_after_stop(directory: &Path, state: &DevState) {
     let _not_saved = state.save(directory);
 }
@@ -217,7 +233,11 @@ pub fn restart(directory: &Path, word: &str, interrupt: &Interrupt) -> Result<(S
         Kind::Replica { .. } | Kind::Worker => {
             // A process that can't start (a wrong flag, a locked directory) ends within this time.
             std::thread::sleep(Duration::from_millis(100));
-            if node.alive() { Ok((name, begin.elapsed().as_millis())) } else { Err(launch::ended(node)) }
+            if node.alive() {
+                Ok((name, begin.elapsed().as_millis()))
+            } else {
+                Err(launch::ended(node))
+            }
         }
     }
 }

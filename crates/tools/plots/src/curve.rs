@@ -46,7 +46,8 @@ pub fn numbers(metrics_json: &str) -> Vec<(String, f64)> {
     let metrics = serde_json::from_str::<Value>(metrics_json).unwrap_or(Value::Null);
     let Some(map) = metrics.as_object() else { return Vec::new() };
     let finite = |value: &Value| value.as_f64().filter(|number| number.is_finite());
-    let mut pairs: Vec<(String, f64)> = map.iter().filter_map(|(name, v)| Some((name.clone(), finite(v)?))).collect();
+    let mut pairs: Vec<(String, f64)> =
+        map.iter().filter_map(|(name, v)| Some((name.clone(), finite(v)?))).collect();
     pairs.sort_by(|a, b| by_rank(&a.0, &b.0));
     pairs
 }
@@ -62,8 +63,9 @@ fn by_rank(one: &str, other: &str) -> std::cmp::Ordering {
 }
 
 /// Eighths of a line, the lowest first.
-const BARS: [char; 8] =
-    ['\u{2581}', '\u{2582}', '\u{2583}', '\u{2584}', '\u{2585}', '\u{2586}', '\u{2587}', '\u{2588}'];
+const BARS: [char; 8] = [
+    '\u{2581}', '\u{2582}', '\u{2583}', '\u{2584}', '\u{2585}', '\u{2586}', '\u{2587}', '\u{2588}',
+];
 
 /// Draws a curve in one line of at most `width` characters. Each character is the mean of a range
 /// of points.
@@ -103,9 +105,14 @@ mod tests {
 
     #[test]
     fn a_sparkline_goes_from_the_least_to_the_greatest() {
-        let points = |values: &[f64]| values.iter().enumerate().map(|(i, v)| (i as u64, *v)).collect::<Vec<_>>();
+        let points = |values: &[f64]| {
+            values.iter().enumerate().map(|(i, v)| (i as u64, *v)).collect::<Vec<_>>()
+        };
         let line = |values: &[f64], width| sparkline(&points(values), width);
-        assert_eq!(line(&[0.0, 1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 7.0], 8), BARS.iter().collect::<String>());
+        assert_eq!(
+            line(&[0.0, 1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 7.0], 8),
+            BARS.iter().collect::<String>()
+        );
         assert_eq!(line(&[3.0, 1.0], 8), "\u{2588}\u{2581}");
         assert_eq!(line(&[0.0, 0.0, 4.0, 4.0], 2), "\u{2581}\u{2588}", "each is the mean of two");
         assert_eq!(line(&[5.0, 5.0], 8), "\u{2585}\u{2585}");

@@ -47,13 +47,21 @@ pub fn draw(path: &Path, form: Form, title: &str, curves: &[Curve]) -> Result<()
     let size = (PANEL.0, PANEL.1 * u32::try_from(curves.len()).expect("a few panels"));
     let drawn = match form {
         Form::Png => write_png(path, size, title, curves).map_err(|e| e.to_string()),
-        Form::Svg => panels(&SVGBackend::new(path, size).into_drawing_area(), title, curves).map_err(|e| e.to_string()),
+        Form::Svg => panels(&SVGBackend::new(path, size).into_drawing_area(), title, curves)
+            .map_err(|e| e.to_string()),
     };
     let hint = "a folder that exists and may be written";
-    drawn.map_err(|cause| Failure::new(format!("failed to write the picture: {cause}"), hint).about(path.display()))
+    drawn.map_err(|cause| {
+        Failure::new(format!("failed to write the picture: {cause}"), hint).about(path.display())
+    })
 }
 
-fn write_png(path: &Path, size: (u32, u32), title: &str, curves: &[Curve]) -> std::result::Result<(), Box<dyn Error>> {
+fn write_png(
+    path: &Path,
+    size: (u32, u32),
+    title: &str,
+    curves: &[Curve],
+) -> std::result::Result<(), Box<dyn Error>> {
     let (width, height) = size;
     let mut pixels = vec![0; width as usize * height as usize * RGB_BYTES];
     panels(&BitMapBackend::with_buffer(&mut pixels, size).into_drawing_area(), title, curves)?;
@@ -73,7 +81,8 @@ fn panels<B: DrawingBackend>(
     area.fill(&WHITE)?;
     let parts = area.split_evenly((curves.len(), 1));
     for (at, (part, curve)) in parts.iter().zip(curves).enumerate() {
-        let caption = if at == 0 { format!("{title}: {}", curve.metric) } else { curve.metric.clone() };
+        let caption =
+            if at == 0 { format!("{title}: {}", curve.metric) } else { curve.metric.clone() };
         panel(part, &caption, curve, &Palette99::pick(at))?;
     }
     area.present()
@@ -95,7 +104,11 @@ fn panel<B: DrawingBackend>(
         .y_label_area_size(72)
         .build_cartesian_2d(rounds, values)?;
     let mut mesh = chart.configure_mesh();
-    mesh.x_desc("round").label_style((FONT, 14)).axis_desc_style((FONT, 14)).light_line_style(WHITE).draw()?;
+    mesh.x_desc("round")
+        .label_style((FONT, 14))
+        .axis_desc_style((FONT, 14))
+        .light_line_style(WHITE)
+        .draw()?;
     let points = curve.points.iter().copied();
     chart.draw_series(LineSeries::new(points.clone(), color.stroke_width(2)))?;
     // With few points, each gets a circle.
@@ -127,7 +140,8 @@ mod tests {
         let mut curves = Curves::default();
         for round in 1..=80_u64 {
             let share = 1.0 / round as f64;
-            curves.add(round, &format!("{{\"loss\":{},\"accuracy\":{}}}", 2.3 * share, 1.0 - share));
+            curves
+                .add(round, &format!("{{\"loss\":{},\"accuracy\":{}}}", 2.3 * share, 1.0 - share));
         }
         curves
     }
@@ -139,24 +153,38 @@ mod tests {
         let svg = folder.path().join("a.svg");
         draw(&svg, Form::Svg, "digits", &chosen).unwrap();
         let text = std::fs::read_to_string(&svg).unwrap();
-        assert!(text.contains("digits: loss") && text.contains("accuracy") && text.contains("height=\"720\""));
+        assert!(
+            text.contains("digits: loss")
+                && text.contains("accuracy")
+                && text.contains("height=\"720\"")
+        );
         assert!(text.lines().any(|label| label == "50"), "rounds are whole numbers: {text}");
         let png = folder.path().join("a.png");
         draw(&png, Form::Png, "digits", &chosen).unwrap();
         let bytes = std::fs::read(&png).unwrap();
         assert_eq!(bytes[..8], *b"\x89PNG\r\n\x1a\n");
         // A PNG begins with its width and height.
-        assert_eq!((&bytes[16..20], &bytes[20..24]), (&960_u32.to_be_bytes()[..], &720_u32.to_be_bytes()[..]));
+        assert_eq!(
+            (&bytes[16..20], &bytes[20..24]),
+            (&960_u32.to_be_bytes()[..], &720_u32.to_be_bytes()[..])
+        );
         let nowhere = folder.path().join("none/a.png");
-        assert!(draw(&nowhere, Form::Png, "digits", &chosen).unwrap_err().to_string().contains("none/a.png"));
+        assert!(
+            draw(&nowhere, Form::Png, "digits", &chosen)
+                .unwrap_err()
+                .to_string()
+                .contains("none/a.png")
+        );
     }
 
     #[test]
     fn one_point_and_equal_points_are_drawn_too() {
         let folder = tempfile::tempdir().unwrap();
-        for (name, points) in
-            [("one", vec![(1, 0.5)]), ("equal", vec![(1, 0.0), (2, 0.0)]), ("far", vec![(1, f64::MAX)])]
-        {
+        for (name, points) in [
+            ("one", vec![(1, 0.5)]),
+            ("equal", vec![(1, 0.0), (2, 0.0)]),
+            ("far", vec![(1, f64::MAX)]),
+        ] {
             let curve = Curve { metric: name.to_owned(), points };
             draw(&folder.path().join(format!("{name}.svg")), Form::Svg, "t", &[curve]).unwrap();
         }

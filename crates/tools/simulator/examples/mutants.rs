@@ -21,7 +21,8 @@ fn main() -> ExitCode {
         let at = words.iter().position(|word| word == name)?;
         words.get(at + 1)?.parse().ok()
     };
-    let (first, seeds) = (number("--first").unwrap_or(1), number("--seeds").unwrap_or(SEEDS));
+    let first = number("--first").unwrap_or(1);
+    let seeds = number("--seeds").unwrap_or(SEEDS);
     let named = |name: &str| words.iter().any(|word| word == name);
     if named("sound") {
         return sound(first, seeds);
@@ -61,9 +62,10 @@ fn shorten_paths(how: &str) -> String {
 }
 
 fn sound(first: u64, seeds: u64) -> ExitCode {
-    let summary = run_many(Many { first, count: seeds, nodes: None, tasks: 0, failures_max: 20 }, &|report| {
-        println!("seed {}: {}", report.seed, report.violations.join("; "))
-    });
+    let summary = run_many(
+        Many { first, count: seeds, nodes: None, tasks: 0, failures_max: 20 },
+        &|report| println!("seed {}: {}", report.seed, report.violations.join("; ")),
+    );
     println!(
         "{} seeds, {} failed, {} s of virtual time, {:?}",
         summary.runs,

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use raftgrid_proto::v1::{
-    Ack, Command, CommandReply, HeartbeatRequest, HeartbeatResponse, NextShardsRequest, NextShardsResponse,
-    PollTaskRequest, PollTaskResponse, TaskRow,
+    Ack, Command, CommandReply, HeartbeatRequest, HeartbeatResponse, NextShardsRequest,
+    NextShardsResponse, PollTaskRequest, PollTaskResponse, TaskRow,
 };
 use raftgrid_replica::Replica;
 use raftgrid_replica::ports::{
@@ -160,13 +160,17 @@ fn push_answer(answers: &Answers, caller: Caller, number: u64, response: Respons
 /// Serves a call on a replica. The answer appears in its `answers` later, or never. If this returns
 /// work, the work blocks on other replicas, and the caller must run it as a job.
 pub fn serve(live: &LiveProcess, caller: Caller, number: u64, request: Request) -> Option<Work> {
-    let (replica, answers) = (&live.stepped.replica, Arc::clone(&live.answers));
+    let replica = &live.stepped.replica;
+    let answers = Arc::clone(&live.answers);
     match request {
         Request::Command(command) => replica.propose(
             vec![*command],
             Box::new(move |replies| {
                 let reply = replies.and_then(|mut replies| {
-                    replies.pop().map(Box::new).ok_or_else(|| CallError::Internal("no reply".to_owned()))
+                    replies
+                        .pop()
+                        .map(Box::new)
+                        .ok_or_else(|| CallError::Internal("no reply".to_owned()))
                 });
                 push_answer(&answers, caller, number, Response::Command(reply));
             }),
@@ -184,10 +188,14 @@ pub fn serve(live: &LiveProcess, caller: Caller, number: u64, request: Request) 
         ),
         Request::Heartbeat(request) => replica.heartbeat(
             *request,
-            Box::new(move |answer| push_answer(&answers, caller, number, Response::Heartbeat(answer.map(Box::new)))),
+            Box::new(move |answer| {
+                push_answer(&answers, caller, number, Response::Heartbeat(answer.map(Box::new)))
+            }),
         ),
-        Request::Poll(request) => replica
-            .poll_task(request, Box::new(move |answer| push_answer(&answers, caller, number, Response::Poll(answer)))),
+        Request::Poll(request) => replica.poll_task(
+            request,
+            Box::new(move |answer| push_answer(&answers, caller, number, Response::Poll(answer))),
+        ),
         Request::NextShards(request) => {
             let done = move |answer: Result<_, _>| {
                 push_answer(&answers, caller, number, Response::NextShards(answer.map(Box::new)));
@@ -201,9 +209,9 @@ pub fn serve(live: &LiveProcess, caller: Caller, number: u64, request: Request) 
         Request::Model(query) => {
             let replica = Arc::clone(replica);
             return Some(Box::new(move || {
-                let model = replica
-                    .open_model(&query)
-                    .and_then(|mut opened| Ok((opened.version, download_all(opened.download.as_mut())?)));
+                let model = replica.open_model(&query).and_then(|mut opened| {
+                    Ok((opened.version, download_all(opened.download.as_mut())?))
+                });
                 push_answer(&answers, caller, number, Response::Model(model));
             }));
         }
@@ -225,8 +233,14 @@ pub fn serve(live: &LiveProcess, caller: Caller, number: u64, request: Request) 
 }
 
 /// Uploads in chunks, as the `api` crate does. The part after the last chunk runs in a thread pool.
-fn upload_in_chunks(replica: &Replica, purpose: Purpose, bytes: &[u8], done: ports::Callback<Uploaded>) {
-    let (total, digest) = (bytes.len() as u64, sha256(bytes).to_vec());
+fn upload_in_chunks(
+    replica: &Replica,
+    purpose: Purpose,
+    bytes: &[u8],
+    done: ports::Callback<Uploaded>,
+) {
+    let total = bytes.len() as u64;
+    let digest = sha256(bytes).to_vec();
     let begun = replica.begin_upload(&ports::Caller::default(), purpose, Some(total), Some(digest));
     let written = begun.and_then(|mut upload| {
         bytes.chunks(CHUNK_BYTES).try_for_each(|chunk| upload.write(chunk))?;

@@ -3,22 +3,22 @@
 //! gives up.
 
 use raftgrid_proto::v1::{
-    CancelTask, Command, Command_oneof_kind as Kind, Outcome as CommandOutcome, SetClusterVersion, SubmitTask, TaskRow,
-    TaskSpec,
+    CancelTask, Command, Command_oneof_kind as Kind, Outcome as CommandOutcome, SetClusterVersion,
+    SubmitTask, TaskRow, TaskSpec,
 };
 use raftgrid_replica::ports::CallError;
 use raftgrid_state_machine::{CLUSTER_VERSION, command, command_for};
 
-use crate::ask::{OutgoingCall, Target, request_id};
 use crate::calls::{Request, Response};
 use crate::check::Checks;
-use crate::check::taken::Accepted;
+use crate::check::acknowledged::Accepted;
 use crate::linearizability::{Answer, Done, Kind as OpKind, Op, Outcome, TaskEvent, Value};
-use crate::orders::Orders;
+use crate::operator_commands::Orders;
+use crate::outgoing_calls::{OutgoingCall, Target, request_id};
 use crate::plan::RunSpec;
 use crate::rng::Rng;
 use crate::train_scenario::TrainScenario;
-use crate::{tasks, uploads, work};
+use crate::{tasks, uploads, workload};
 
 /// How long a client retries an operation.
 const GIVE_UP_US: u64 = 30_000_000;
@@ -170,15 +170,25 @@ impl Client {
                 let what = if self.finishing { self.next_revert(now)? } else { self.draw(context) };
                 let call = self.next_call;
                 let give_up_us = now + GIVE_UP_US;
-                let flight =
-                    InFlight { what, first_call: call, last_call: call, asked_us: now, retry_us: now, give_up_us };
+                let flight = InFlight {
+                    what,
+                    first_call: call,
+                    last_call: call,
+                    asked_us: now,
+                    retry_us: now,
+                    give_up_us,
+                };
                 self.retry(flight, context)
             }
         }
     }
 
     /// Starts the next attempt of an operation, or gives it up.
-    fn retry(&mut self, mut flight: InFlight, context: &mut ClientContext<'_>) -> Option<OutgoingCall> {
+    fn retry(
+        &mut self,
+        mut flight: InFlight,
+        context: &mut ClientContext<'_>,
+    ) -> Option<OutgoingCall> {
         let now = context.now_us;
         if now >= flight.give_up_us {
             if let Operation::Revert(command) = flight.what {
@@ -206,7 +216,8 @@ impl Client {
         let number = flight.last_call;
         self.flight = Some(flight);
         // Every replica serves linearizable reads.
-        let anywhere = matches!(request, Request::Read(_)) && self.rng.chance(self.settings.scattered);
+        let anywhere =
+            matches!(request, Request::Read(_)) && self.rng.chance(self.settings.scattered);
         let node = match self.rng.pick(context.nodes) {
             Some(node) if anywhere => *node,
             Some(_) | None => self.target.node(context.nodes, &mut self.rng),
@@ -222,13 +233,15 @@ impl Client {
         if self.made == 1 && !context.keys.is_empty() {
             // Each client creates its schedule only once. `check::ticks` relies on that.
             self.made += 1;
-            let kind = work::schedule(self.number, &mut self.rng);
+            let kind = workload::schedule(self.number, &mut self.rng);
             return Operation::Work(self.command(context.now_us, kind));
         }
         if self.number == 0 && !self.raised && context.now_us >= self.settings.raise_us {
             // This changes the cluster version only with the feature `next-version`.
-            (self.made, self.raised) = (self.made + 1, true);
-            let newest = SetClusterVersion { version: CLUSTER_VERSION, ..SetClusterVersion::default() };
+            self.made += 1;
+            self.raised = true;
+            let newest =
+                SetClusterVersion { version: CLUSTER_VERSION, ..SetClusterVersion::default() };
             return Operation::Work(Box::new(command(Kind::set_cluster_version(newest))));
         }
         if let Some(artifact_id) = self.begun.take() {
@@ -246,7 +259,13 @@ impl Client {
         if self.rng.chance(self.settings.train_jobs) {
             let made = self.name();
             let unruly = self.rng.chance(self.settings.unruly);
-            let name = TrainScenario::name(self.number, made, unruly, self.settings.workers, &mut self.rng);
+            let name = TrainScenario::name(
+                self.number,
+                made,
+                unruly,
+                self.settings.workers,
+                &mut self.rng,
+            );
             if let Some(scenario) = TrainScenario::new(&name) {
                 return Operation::Work(self.command(now, scenario.submit()));
             }
@@ -258,17 +277,26 @@ impl Client {
             }
             (Some(task), 6..=8) => {
                 context.checks.cancel_requests.insert(task.clone());
-                let cancel = CancelTask { task_id: task, reason: "simulated".to_owned(), ..CancelTask::default() };
+                let cancel = CancelTask {
+                    task_id: task,
+                    reason: "simulated".to_owned(),
+                    ..CancelTask::default()
+                };
                 Operation::Cancel(self.command(now, Kind::cancel_task(cancel)))
             }
             // Another client may submit the same id.
             (Some(task), 9..=14) => self.submit(task, context),
             (Some(task), 15..=18) => {
-                let kind = work::task_after(self.number, self.name(), &task, &mut self.rng);
+                let kind = workload::task_after(self.number, self.name(), &task, &mut self.rng);
                 Operation::Work(self.command(now, kind))
             }
             (Some(_), 19..=21) => {
-                let kind = work::job(self.number, self.name(), self.settings.elements_max, &mut self.rng);
+                let kind = workload::job(
+                    self.number,
+                    self.name(),
+                    self.settings.elements_max,
+                    &mut self.rng,
+                );
                 Operation::Work(self.command(now, kind))
             }
             (_, draw) => {
@@ -300,7 +328,7 @@ impl Client {
         let mut spec = TaskSpec::new();
         spec.set_max_retries(u32::try_from(self.rng.below(4)).unwrap_or(0));
         spec.start_timeout_ms = self.settings.start_timeout_ms;
-        work::placement(tag, &mut spec);
+        workload::placement(tag, &mut spec);
         let submit = SubmitTask {
             task_id: task.clone(),
             task_type: "simulated".to_owned(),
@@ -308,7 +336,8 @@ impl Client {
             spec: protobuf::SingularPtrField::some(spec),
             ..SubmitTask::default()
         };
-        let command = command_for("", &request_id(context.now_us, &mut self.rng), Kind::submit_task(submit));
+        let command =
+            command_for("", &request_id(context.now_us, &mut self.rng), Kind::submit_task(submit));
         context.keys.push(task.clone());
         let index = context.checks.history.ops.len();
         context.checks.history.ops.push(Op {
@@ -332,9 +361,15 @@ impl Client {
     }
 
     /// Handles the answer to the call `number`. Ignores answers to earlier operations.
-    pub fn handle_response(&mut self, number: u64, response: Response, context: &mut ClientContext<'_>) {
+    pub fn handle_response(
+        &mut self,
+        number: u64,
+        response: Response,
+        context: &mut ClientContext<'_>,
+    ) {
         let leader = response.leader();
-        let Some(mut flight) = self.flight.take_if(|flight| (flight.first_call..=flight.last_call).contains(&number))
+        let Some(mut flight) =
+            self.flight.take_if(|flight| (flight.first_call..=flight.last_call).contains(&number))
         else {
             return;
         };
@@ -349,13 +384,19 @@ impl Client {
             }
             // A refusal, for example because of an unknown task, is a definite answer, too.
             (Operation::Work(command), Response::Command(Ok(reply))) => {
-                if matches!(reply.outcome, CommandOutcome::OK | CommandOutcome::EXISTING | CommandOutcome::DUPLICATE) {
+                if matches!(
+                    reply.outcome,
+                    CommandOutcome::OK | CommandOutcome::EXISTING | CommandOutcome::DUPLICATE
+                ) {
                     context.checks.taken.extend(Accepted::new(command));
                     self.begun = command.has_begin_artifact().then_some(reply.number);
                 }
                 true
             }
-            (Operation::Cancel(_) | Operation::Operator(_) | Operation::Revert(_), Response::Command(Ok(_))) => true,
+            (
+                Operation::Cancel(_) | Operation::Operator(_) | Operation::Revert(_),
+                Response::Command(Ok(_)),
+            ) => true,
             (Operation::Read(task), Response::Read(Ok((row, position)))) => {
                 self.record_read(task, flight.asked_us, row.as_deref(), position, context);
                 true
@@ -367,9 +408,10 @@ impl Client {
                 context.checks.add_violation(format!("a valid command was refused: {why}"));
                 true
             }
-            (Operation::Operator(_), Response::Command(Err(CallError::Invalid(_) | CallError::Precondition(_)))) => {
-                true
-            }
+            (
+                Operation::Operator(_),
+                Response::Command(Err(CallError::Invalid(_) | CallError::Precondition(_))),
+            ) => true,
             _ => false,
         };
         if settled {
@@ -399,7 +441,12 @@ impl Client {
             outcome: Outcome::Done(Done { at, answer, position: Some(position), version: None }),
         });
         let snapshot = row.map(tasks::snapshot);
-        context.checks.task_events.push(TaskEvent::Read { task: task.to_owned(), invoked, at, snapshot });
+        context.checks.task_events.push(TaskEvent::Read {
+            task: task.to_owned(),
+            invoked,
+            at,
+            snapshot,
+        });
     }
 }
 
@@ -420,7 +467,9 @@ fn record_submission(
 ) -> bool {
     let at = context.now_us;
     let answer = match outcome {
-        CommandOutcome::OK | CommandOutcome::EXISTING | CommandOutcome::DUPLICATE => Answer::Accepted,
+        CommandOutcome::OK | CommandOutcome::EXISTING | CommandOutcome::DUPLICATE => {
+            Answer::Accepted
+        }
         CommandOutcome::ALREADY_EXISTS => Answer::Refused,
         CommandOutcome::OUTCOME_UNKNOWN => return false,
         CommandOutcome::NOT_FOUND
@@ -434,7 +483,9 @@ fn record_submission(
         | CommandOutcome::EXHAUSTED
         | CommandOutcome::OFFERED
         | CommandOutcome::REJECTED => {
-            context.checks.add_violation(format!("unexpected answer {outcome:?} to the submission of {task}"));
+            context.checks.add_violation(format!(
+                "unexpected answer {outcome:?} to the submission of {task}"
+            ));
             return true;
         }
     };

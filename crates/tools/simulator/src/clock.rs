@@ -25,7 +25,11 @@ impl SimClock {
     /// `wall_offset_ms`.
     pub fn new(drift_ppm: i64, wall_offset_ms: i64) -> Arc<Self> {
         let rate = MILLION.saturating_add_signed(drift_ppm);
-        Arc::new(Self { now_us: AtomicU64::new(0), rate, wall_offset_ms: AtomicI64::new(wall_offset_ms) })
+        Arc::new(Self {
+            now_us: AtomicU64::new(0),
+            rate,
+            wall_offset_ms: AtomicI64::new(wall_offset_ms),
+        })
     }
 
     /// Sets the virtual time. The simulation calls this before each event of the machine.
@@ -41,7 +45,8 @@ impl SimClock {
     /// Returns the virtual time at which this machine's monotonic clock reads `local_ms`.
     pub fn world_us(&self, local_ms: u64) -> u64 {
         let local_us = u128::from(local_ms) * 1_000;
-        u64::try_from((local_us * u128::from(MILLION)).div_ceil(u128::from(self.rate))).unwrap_or(u64::MAX)
+        u64::try_from((local_us * u128::from(MILLION)).div_ceil(u128::from(self.rate)))
+            .unwrap_or(u64::MAX)
     }
 
     /// Converts a duration on this machine's clock to virtual time.
@@ -52,16 +57,21 @@ impl SimClock {
 
 impl Clock for SimClock {
     fn monotonic_ms(&self) -> u64 {
-        let local_us = u128::from(self.now_us.load(Ordering::Relaxed)) * u128::from(self.rate) / u128::from(MILLION);
+        let local_us = u128::from(self.now_us.load(Ordering::Relaxed)) * u128::from(self.rate)
+            / u128::from(MILLION);
         u64::try_from(local_us / 1_000).unwrap_or(u64::MAX)
     }
 
     fn wall_ms(&self) -> u64 {
-        (EPOCH_MS + self.monotonic_ms()).saturating_add_signed(self.wall_offset_ms.load(Ordering::Relaxed))
+        (EPOCH_MS + self.monotonic_ms())
+            .saturating_add_signed(self.wall_offset_ms.load(Ordering::Relaxed))
     }
 
     fn yield_until(&self, condition: Condition, most: Duration) -> bool {
-        assert!(executor::yield_until(condition, most), "only jobs can wait: the simulation itself would stop");
+        assert!(
+            executor::yield_until(condition, most),
+            "only jobs can wait: the simulation itself would stop"
+        );
         true
     }
 }

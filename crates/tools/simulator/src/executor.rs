@@ -48,7 +48,8 @@ pub fn yield_until(condition: Condition, max_wait: Duration) -> bool {
         if std::thread::panicking() || condition() {
             return true;
         }
-        if messages.send(JobMessage::Waits(condition, max_wait)).is_err() || resume.recv().is_err() {
+        if messages.send(JobMessage::Waits(condition, max_wait)).is_err() || resume.recv().is_err()
+        {
             resume_unwind(Box::new(ProcessGone));
         }
         true
@@ -83,14 +84,16 @@ impl Job {
             }
             let _quiet = crate::panics::quiet();
             BATON.with(|baton| {
-                *baton.borrow_mut() = Some(Baton { resume: resume_receiver, messages: message_sender.clone() })
+                *baton.borrow_mut() =
+                    Some(Baton { resume: resume_receiver, messages: message_sender.clone() })
             });
             let outcome = catch_unwind(AssertUnwindSafe(work));
             let cause = outcome.err().filter(|payload| !payload.is::<ProcessGone>());
             // Sending fails if the simulation has dropped the job.
             let _ = message_sender.send(JobMessage::Ended(cause.map(|_| crate::panics::last())));
         };
-        let thread = std::thread::Builder::new().name("job".to_owned()).stack_size(STACK_BYTES).spawn(run);
+        let thread =
+            std::thread::Builder::new().name("job".to_owned()).stack_size(STACK_BYTES).spawn(run);
         let thread = thread.expect("failed to start a job's thread");
         Self { resume: Some(resume), messages, condition: None, thread: Some(thread) }
     }
@@ -139,11 +142,16 @@ mod tests {
         let mut job = Job::new(Box::new(move || {
             counted.store(1, Ordering::SeqCst);
             let there = counted.clone();
-            assert!(yield_until(Box::new(move || there.load(Ordering::SeqCst) == 2), Duration::from_millis(7)));
+            assert!(yield_until(
+                Box::new(move || there.load(Ordering::SeqCst) == 2),
+                Duration::from_millis(7)
+            ));
             counted.store(3, Ordering::SeqCst);
         }));
         assert_eq!(count.load(Ordering::SeqCst), 0);
-        assert!(matches!(job.step(), Step::Waits(max_wait) if max_wait == Duration::from_millis(7)));
+        assert!(
+            matches!(job.step(), Step::Waits(max_wait) if max_wait == Duration::from_millis(7))
+        );
         assert!(!job.is_due() && count.load(Ordering::SeqCst) == 1);
         count.store(2, Ordering::SeqCst);
         assert!(job.is_due());
@@ -157,7 +165,10 @@ mod tests {
         struct Noted(Arc<AtomicU64>);
         impl Drop for Noted {
             fn drop(&mut self) {
-                assert!(yield_until(Box::new(|| false), Duration::from_secs(9)), "an unwinding job must not wait");
+                assert!(
+                    yield_until(Box::new(|| false), Duration::from_secs(9)),
+                    "an unwinding job must not wait"
+                );
                 self.0.fetch_add(1, Ordering::SeqCst);
             }
         }

@@ -34,7 +34,8 @@ impl Jobs {
     /// Resumes a job and runs it until it waits or ends. Does nothing if the job has been resumed
     /// since its wait number `waits`. A job's panic ends the replica's process.
     pub fn step(&mut self, number: u64, waits: u64) {
-        let Some(running) = self.running.get_mut(&number).filter(|running| running.waits == waits) else {
+        let Some(running) = self.running.get_mut(&number).filter(|running| running.waits == waits)
+        else {
             return;
         };
         running.waits += 1;

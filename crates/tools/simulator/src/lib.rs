@@ -14,10 +14,9 @@
 //! [`embedded`] runs the state machine of another program.
 //!
 //! To stay deterministic, this crate must not use the machine's clock, random numbers that don't
-//! come from the seed, RocksDB or gRPC. It starts threads only in `many` (one seed per thread) and
-//! in `executor` (only one of a run's threads runs at a time).
+//! come from the seed, RocksDB or gRPC. It starts threads only in `seed_runner` (one seed per
+//! thread) and in `executor` (only one of a run's threads runs at a time).
 
-mod ask;
 mod calls;
 mod check;
 mod client;
@@ -30,16 +29,17 @@ mod jobs;
 mod kv;
 pub mod limits;
 pub mod linearizability;
-mod many;
 #[cfg(feature = "mutants")]
 pub mod mutants;
 mod network;
 mod node;
-mod orders;
+mod operator_commands;
+mod outgoing_calls;
 mod panics;
 mod plan;
 mod ports;
 mod rng;
+mod seed_runner;
 mod slice_ports;
 mod tasks;
 mod token_client;
@@ -47,13 +47,13 @@ mod trace;
 mod train_scenario;
 mod trainer;
 mod uploads;
-mod work;
 mod worker;
+mod workload;
 mod world;
 
 pub use disk::SimDisk;
-pub use many::{Many, Summary, nodes_of, run_many};
 pub use plan::{Focus, RunSpec};
 pub use rng::Rng;
+pub use seed_runner::{Many, Summary, nodes_of, run_many};
 pub use trace::Sink;
 pub use world::{Options, Report, run, run_plan};

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::many::{Many, run_many};
+use crate::seed_runner::{Many, run_many};
 
 #[derive(Clone, Copy, Debug)]
 pub struct Mutant {
@@ -41,11 +41,17 @@ pub const MUTANTS: &[Mutant] = &[
     mutant("read_before_noop", "a new leader answers reads before it has committed anything"),
     mutant("read_context_reused", "a read joins a question that began before it"),
     mutant("conf_of_before_recorded", "the state records the configuration before the change"),
-    mutant("empty_change_skipped", "the entry that leaves a joint configuration is ignored because it is empty"),
+    mutant(
+        "empty_change_skipped",
+        "the entry that leaves a joint configuration is ignored because it is empty",
+    ),
     mutant("old_change_over_snapshot", "an old membership change is applied over a newer snapshot"),
     mutant("election_during_install", "a replica asks for votes while it installs a snapshot"),
     mutant("compaction_past_flushed", "the log is cut past the state on disk"),
-    mutant("superseded_counts_as_done", "a proposal is acknowledged although another entry took its place"),
+    mutant(
+        "superseded_counts_as_done",
+        "a proposal is acknowledged although another entry took its place",
+    ),
     mutant("install_in_two_batches", "a snapshot is installed in two write batches"),
     mutant("snapshot_not_verified", "a received snapshot is not verified"),
     mutant("snapshot_files_not_fsynced", "the files of a received snapshot are not fsynced"),
@@ -59,9 +65,15 @@ pub const MUTANTS: &[Mutant] = &[
     mutant("request_ids_forgotten", "a retried command is executed again"),
     mutant("cluster_time_from_wall_clock", "cluster time is the leader's wall clock"),
     mutant("renewal_without_quorum", "a heartbeat is answered without asking a quorum"),
-    mutant("expiry_after_start", "an attempt that has started is ended because it didn't start in time"),
+    mutant(
+        "expiry_after_start",
+        "an attempt that has started is ended because it didn't start in time",
+    ),
     mutant("expiry_after_commit", "the expiry of an upload deletes the artifact after its commit"),
-    mutant("confirmation_after_report", "the leader's confirmation of a stop cancels a task that is queued again"),
+    mutant(
+        "confirmation_after_report",
+        "the leader's confirmation of a stop cancels a task that is queued again",
+    ),
     mutant("no_generations", "a late heartbeat of a dead worker replaces the living one"),
     mutant("gang_in_part", "a gang is placed in part"),
     mutant("dependents_not_told", "only the first of several waiting tasks is released"),
@@ -71,23 +83,41 @@ pub const MUTANTS: &[Mutant] = &[
     mutant("bytes_folder_not_synced", "a receipt is given for a file whose name is not on disk"),
     mutant("receipt_of_silence", "a replica that doesn't answer counts as one that has a copy"),
     mutant("retry_counted_twice", "a gradient that is sent again counts twice"),
-    mutant("retry_skips_rows", "a gradient that is sent again advances the cursor of its shard again"),
+    mutant(
+        "retry_skips_rows",
+        "a gradient that is sent again advances the cursor of its shard again",
+    ),
     mutant("sum_by_arrival", "gradients are summed in the order of arrival"),
-    mutant("offer_acknowledged", "a gradient that only a worker has is acknowledged before its round is committed"),
+    mutant(
+        "offer_acknowledged",
+        "a gradient that only a worker has is acknowledged before its round is committed",
+    ),
     mutant("withdrawal_keeps_rows", "the rows of a withdrawn gradient stay used"),
     mutant("slice_not_verified", "an aggregator sums a slice that differs from its manifest"),
     mutant("sums_not_compared", "two sums of a slice may differ"),
-    mutant("slice_survives_withdrawal", "an aggregator keeps a sum although one of its gradients was replaced"),
+    mutant(
+        "slice_survives_withdrawal",
+        "an aggregator keeps a sum although one of its gradients was replaced",
+    ),
     mutant("update_committed_early", "a round is committed before another replica has its update"),
     mutant("update_applied_twice", "a replica applies an update twice when it derives a model"),
     mutant("update_deleted_early", "an update is deleted although no checkpoint follows it"),
     mutant("behind_says_never", "a replica that is behind says that a model doesn't exist"),
     mutant("state_of_before", "a model is committed with the optimizer state of the round before"),
-    mutant("origin_without_cursors", "a job that begins at a kept round reads its data from the start"),
+    mutant(
+        "origin_without_cursors",
+        "a job that begins at a kept round reads its data from the start",
+    ),
     mutant("watch_gap", "the controllers miss a change"),
-    mutant("replaced_version_read", "a range at an older revision returns a version that this revision replaced"),
+    mutant(
+        "replaced_version_read",
+        "a range at an older revision returns a version that this revision replaced",
+    ),
     mutant("last_compare_decides", "only the last comparison of a transaction counts"),
-    mutant("kv_renewal_forgotten", "the leader confirms the renewal of a lease of keys, but keeps the old end"),
+    mutant(
+        "kv_renewal_forgotten",
+        "the leader confirms the renewal of a lease of keys, but keeps the old end",
+    ),
     mutant("kv_watch_skips_rest", "a watch skips the changes that didn't fit into an answer"),
     mutant("watch_sees_last_row", "watches miss a key that one entry creates and deletes"),
     mutant("lease_timer_sees_last_row", "a lease keeps the timer of an old lease with the same id"),
@@ -98,7 +128,8 @@ pub const MUTANTS: &[Mutant] = &[
 pub fn hunt(mutant: &Mutant, first: u64, seeds_max: u64) -> HuntResult {
     raftgrid_base::mutant::set(mutant.name);
     let started = Instant::now();
-    let summary = run_many(Many { first, count: seeds_max, nodes: None, tasks: 0, failures_max: 1 }, &|_| ());
+    let summary =
+        run_many(Many { first, count: seeds_max, nodes: None, tasks: 0, failures_max: 1 }, &|_| ());
     raftgrid_base::mutant::set("");
     let found = summary.failed.first();
     HuntResult {

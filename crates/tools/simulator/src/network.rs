@@ -83,7 +83,8 @@ impl Network {
             2 => self.block_all(places, |_, to| to == victim),
             // Two groups can't reach each other.
             _ => {
-                let left: BTreeSet<Place> = places.iter().copied().filter(|_| self.rng.chance(500)).collect();
+                let left: BTreeSet<Place> =
+                    places.iter().copied().filter(|_| self.rng.chance(500)).collect();
                 self.block_all(places, |from, to| left.contains(&from) != left.contains(&to));
             }
         }

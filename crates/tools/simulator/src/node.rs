@@ -243,7 +243,10 @@ impl ReplicaMachine {
                 let free = raftgrid_store::Disk::free_bytes(&disk, Path::new(DATA))?;
                 Ok((free, free < raftgrid_store::limits::LOW_WATER_BYTES))
             }),
-            artifacts: ArtifactSettings { inline: plan.all_inline || self.id == 1, ..ArtifactSettings::default() },
+            artifacts: ArtifactSettings {
+                inline: plan.all_inline || self.id == 1,
+                ..ArtifactSettings::default()
+            },
             // Simulated peers open no streams and so never report their version. The cluster stays
             // at its first version unless a client raises it.
             cluster_version_max: raftgrid_state_machine::CLUSTER_VERSION,
@@ -262,7 +265,11 @@ mod tests {
     fn a_download_of_a_model_counts_as_a_read() {
         let mut rng = Rng::new(1);
         let plan = RunSpec::without_faults(&mut rng);
-        let mode = BootMode::Bootstrap { cluster_id: "test".to_owned(), node_id: 1, bootstrap_members: vec![1] };
+        let mode = BootMode::Bootstrap {
+            cluster_id: "test".to_owned(),
+            node_id: 1,
+            bootstrap_members: vec![1],
+        };
         let mut machine = ReplicaMachine::new(1, mode, &plan, &mut rng);
         machine.start(&plan, &Logger::root(slog::Discard, slog::o!())).expect("the disk is sound");
         let stepped = &mut machine.live.as_mut().expect("started").stepped;

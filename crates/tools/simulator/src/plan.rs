@@ -123,8 +123,8 @@ pub struct RunSpec {
     pub interruption: MeanIntervalMs,
     /// Number of clients that use keys, with transactions, leases and watches.
     pub kv_clients: u32,
-    /// Whether a client creates, uses and revokes tokens. Needs `kv_clients` 0, because the checker of
-    /// keys doesn't know its writes.
+    /// Whether a client creates, uses and revokes tokens. Needs `kv_clients` 0, because the checker
+    /// of keys doesn't know its writes.
     pub tokens: bool,
     /// Whether all replicas make inline artifacts, as real ones would for such small models.
     /// Otherwise most replicas use files.
@@ -240,8 +240,11 @@ impl RunSpec {
     pub fn for_tasks(tasks: u64, rng: &mut Rng) -> Self {
         let mut plan = Self::without_faults(rng);
         plan.focus_on(Focus::Tasks, rng);
-        (plan.workers, plan.slots, plan.clients) = (8, 8, 8);
-        (plan.think_us, plan.elements_max) = (15_000, 60);
+        plan.workers = 8;
+        plan.slots = 8;
+        plan.clients = 8;
+        plan.think_us = 15_000;
+        plan.elements_max = 60;
         plan.tasks = tasks;
         plan
     }
@@ -407,23 +410,35 @@ impl RunSpec {
                 self.stall_threads = 1;
                 self.stall_ms = 1_000;
                 // With many short tasks and a slow network, a stall often begins during a start.
-                (self.workers, self.slots, self.process_ms) = (3, 8, 200);
-                (self.clients, self.think_us, self.reads) = (4, 50_000, 200);
+                self.workers = 3;
+                self.slots = 8;
+                self.process_ms = 200;
+                self.clients = 4;
+                self.think_us = 50_000;
+                self.reads = 200;
                 self.delay_us = (5_000, 10_000);
                 self.faults_ms = 20_000;
             }
             Focus::Races => {
-                (self.late_decisions, self.uploads) = (rng.between(200, 500), 100);
+                self.late_decisions = rng.between(200, 500);
+                self.uploads = 100;
                 // About as long as a worker needs to learn of a stop and to report it.
                 self.cancel_grace_ms = rng.between(50, 400);
-                (self.workers, self.slots, self.process_ms) = (3, 8, 1_000);
-                (self.clients, self.think_us, self.reads) = (2, 60_000, 100);
+                self.workers = 3;
+                self.slots = 8;
+                self.process_ms = 1_000;
+                self.clients = 2;
+                self.think_us = 60_000;
+                self.reads = 100;
                 self.faults_ms = 15_000;
             }
             Focus::Training => {
-                (self.change, self.lost_disk) = (0, 0);
-                (self.train_jobs, self.unruly) = (rng.between(50, 150), 300);
-                (self.workers, self.slots) = (3, 4);
+                self.change = 0;
+                self.lost_disk = 0;
+                self.train_jobs = rng.between(50, 150);
+                self.unruly = 300;
+                self.workers = 3;
+                self.slots = 4;
                 self.clients = 2;
                 self.reads = 500;
                 self.elements_max = 4;

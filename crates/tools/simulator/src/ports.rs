@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftgrid_aggregation::slices::{SliceCall, SliceCallback, SliceClient, SliceError};
-use raftgrid_proto::v1::{CommandBatch, CommandReply, ForwardRequest, ForwardResponse, SlicePort, SliceResponse};
+use raftgrid_proto::v1::{
+    CommandBatch, CommandReply, ForwardRequest, ForwardResponse, SlicePort, SliceResponse,
+};
 use raftgrid_raft_driver::{Message, Transport};
 use raftgrid_replica::Replica;
 use raftgrid_replica::ports::{CallError, Callback, DataPlane, Download, FragmentSource, Peers};
@@ -81,7 +83,10 @@ pub fn download_all(data: &mut dyn Download) -> Result<Vec<u8>, CallError> {
     read_all(data.total_bytes(), |bytes| data.read_at(0, bytes))
 }
 
-fn read_all(total_bytes: u64, read: impl FnOnce(&mut [u8]) -> Result<usize, CallError>) -> Result<Vec<u8>, CallError> {
+fn read_all(
+    total_bytes: u64,
+    read: impl FnOnce(&mut [u8]) -> Result<usize, CallError>,
+) -> Result<Vec<u8>, CallError> {
     let mut bytes = vec![0; usize::try_from(total_bytes).unwrap_or(0)];
     let got = read(&mut bytes)?;
     if got == bytes.len() {
@@ -105,8 +110,13 @@ pub fn store_fragment(
 }
 
 /// Reads a fragment of this replica.
-pub fn read_fragment(replica: &Replica, artifact_id: u64, fragment: u64) -> Result<PeerResponse, CallError> {
-    download_all(replica.open_fragment(artifact_id, fragment)?.as_mut()).map(PeerResponse::GetFragment)
+pub fn read_fragment(
+    replica: &Replica,
+    artifact_id: u64,
+    fragment: u64,
+) -> Result<PeerResponse, CallError> {
+    download_all(replica.open_fragment(artifact_id, fragment)?.as_mut())
+        .map(PeerResponse::GetFragment)
 }
 
 /// A request to another replica, or to the slice port of a worker.
@@ -171,7 +181,8 @@ impl SimPeers {
     /// this.
     fn call(&self, node: u64, request: PeerRequest) -> Result<PeerResponse, CallError> {
         let answer = Slot::default();
-        let (writer, reader) = (Arc::clone(&answer), Arc::clone(&answer));
+        let writer = Arc::clone(&answer);
+        let reader = Arc::clone(&answer);
         let done = Box::new(move |answer| *writer.lock() = Some(answer));
         self.0.push([PeerCall { node, request, timeout: FRAGMENT_WAIT, done }]);
         let condition = move || reader.lock().is_some();
@@ -208,7 +219,8 @@ impl Peers for SimPeers {
         fragment: u64,
         data: &mut dyn FragmentSource,
     ) -> Result<[u8; 32], CallError> {
-        let (digest, bytes) = (data.digest(), read_all(data.total_bytes(), |bytes| data.read_at(0, bytes))?);
+        let digest = data.digest();
+        let bytes = read_all(data.total_bytes(), |bytes| data.read_at(0, bytes))?;
         match self.call(node, PeerRequest::PutFragment { artifact_id, fragment, digest, bytes })? {
             PeerResponse::PutFragment(digest) => Ok(digest),
             other => unreachable!("the answer fits the request, but is {other:?}"),
@@ -228,7 +240,13 @@ impl Peers for SimPeers {
         }
     }
 
-    fn propose(&self, node: u64, batch: CommandBatch, timeout: Duration, done: Callback<Vec<CommandReply>>) {
+    fn propose(
+        &self,
+        node: u64,
+        batch: CommandBatch,
+        timeout: Duration,
+        done: Callback<Vec<CommandReply>>,
+    ) {
         let done: Callback<PeerResponse> = Box::new(move |answer| {
             done(answer.map(|answer| match answer {
                 PeerResponse::Propose(replies) => replies,
@@ -248,7 +266,12 @@ impl Peers for SimPeers {
         self.0.push([PeerCall { node, request: PeerRequest::ReadIndex, timeout, done }]);
     }
 
-    fn forward(&self, _node: u64, _request: ForwardRequest, _timeout: Duration) -> Result<ForwardResponse, CallError> {
+    fn forward(
+        &self,
+        _node: u64,
+        _request: ForwardRequest,
+        _timeout: Duration,
+    ) -> Result<ForwardResponse, CallError> {
         Err(CallError::Unavailable("the simulator has no public calls".to_owned()))
     }
 }

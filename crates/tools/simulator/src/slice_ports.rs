@@ -51,8 +51,11 @@ impl SlicePorts {
     pub fn open(&self, shards: u32, fault: PortFault) -> (Arc<Holder>, SlicePort) {
         let mut ports = self.0.lock();
         let address = ports.len().to_string();
-        let holder =
-            Arc::new(Holder::new(address.clone(), Default::default(), &TrainSpec { shards, ..TrainSpec::new() }));
+        let holder = Arc::new(Holder::new(
+            address.clone(),
+            Default::default(),
+            &TrainSpec { shards, ..TrainSpec::new() },
+        ));
         ports.insert(address.clone(), (Arc::downgrade(&holder), fault));
         (holder, SlicePort { token: address.clone(), address, ..SlicePort::default() })
     }
@@ -61,24 +64,44 @@ impl SlicePorts {
         self.0.lock().get(&port.address).is_some_and(|(holder, _)| holder.strong_count() == 0)
     }
 
-    pub fn answer(&self, port: &SlicePort, call: SliceCall, from_replica: bool) -> Result<SliceResponse, SliceError> {
+    pub fn answer(
+        &self,
+        port: &SlicePort,
+        call: SliceCall,
+        from_replica: bool,
+    ) -> Result<SliceResponse, SliceError> {
         if let (SliceCall::Get(request), Some((holder, PortFault::DiesDuringSum))) =
             (&call, self.0.lock().get_mut(&port.address))
             && request.index > 2
         {
             *holder = Weak::new();
         }
-        let is_open = |fault| fault != PortFault::BehindNat && (from_replica || fault != PortFault::HiddenFromWorkers);
-        let found = self.0.lock().get(&port.address).and_then(|(holder, fault)| Some((holder.upgrade()?, *fault)));
+        let is_open = |fault| {
+            fault != PortFault::BehindNat && (from_replica || fault != PortFault::HiddenFromWorkers)
+        };
+        let found = self
+            .0
+            .lock()
+            .get(&port.address)
+            .and_then(|(holder, fault)| Some((holder.upgrade()?, *fault)));
         let found = found.filter(|(_, fault)| is_open(*fault));
-        let (holder, fault) = found.ok_or_else(|| SliceError::Unavailable("connection refused".to_owned()))?;
-        let is_wrong =
-            fault == if matches!(call, SliceCall::Get(_)) { PortFault::WrongSlices } else { PortFault::WrongSums };
+        let (holder, fault) =
+            found.ok_or_else(|| SliceError::Unavailable("connection refused".to_owned()))?;
+        let is_wrong = fault
+            == if matches!(call, SliceCall::Get(_)) {
+                PortFault::WrongSlices
+            } else {
+                PortFault::WrongSums
+            };
         let (sender, answer) = std::sync::mpsc::channel();
         holder.serve(call, self, Box::new(move |response| drop(sender.send(response))));
         let mut response = answer.try_recv().expect("calls between workers take no time")?;
-        let mut values =
-            response.slice.as_mut().into_iter().flat_map(|it| it.pieces.iter_mut()).flat_map(|it| &mut it.values);
+        let mut values = response
+            .slice
+            .as_mut()
+            .into_iter()
+            .flat_map(|it| it.pieces.iter_mut())
+            .flat_map(|it| &mut it.values);
         if let Some(byte) = values.next().filter(|_| is_wrong) {
             // Two ports never make the same mistake.
             *byte ^= 1 + (port.address.parse::<u64>().unwrap_or(0) % 255) as u8;

@@ -1,15 +1,17 @@
-//! A client that creates a token, writes a key with it through any replica, revokes it and writes again.
+//! A client that creates a token, writes a key with it through any replica, revokes it and writes
+//! again.
 //!
 //! It checks that no write is accepted that begins after the revocation was acknowledged.
 
 use raftgrid_proto::v1::{
-    AccessRole, Command, Command_oneof_kind as Kind, CommandReply, CreateToken, Outcome, RevokeToken,
+    AccessRole, Command, Command_oneof_kind as Kind, CommandReply, CreateToken, Outcome,
+    RevokeToken,
 };
 use raftgrid_state_machine::{KvWrite, command_for};
 
-use crate::ask::{OutgoingCall, request_id};
 use crate::calls::{Request, Response};
 use crate::check::violation::Violation;
+use crate::outgoing_calls::{OutgoingCall, request_id};
 use crate::rng::Rng;
 
 const PRINCIPAL: &str = "sim/anna";
@@ -40,7 +42,14 @@ pub struct TokenClient {
 
 impl TokenClient {
     pub fn new(rng: Rng) -> Self {
-        Self { rng, stage: Stage::Create, token_id: String::new(), pending: None, attempt: 0, wake_us: 0 }
+        Self {
+            rng,
+            stage: Stage::Create,
+            token_id: String::new(),
+            pending: None,
+            attempt: 0,
+            wake_us: 0,
+        }
     }
 
     /// Sends the command of this stage to a random replica, if it is time.
@@ -50,9 +59,14 @@ impl TokenClient {
         }
         let command = self.pending.take().unwrap_or_else(|| self.command(now_us));
         self.pending = Some(command.clone());
-        (self.attempt, self.wake_us) = (self.attempt + 1, now_us + ATTEMPT_US);
+        self.attempt += 1;
+        self.wake_us = now_us + ATTEMPT_US;
         let node = self.rng.pick(nodes).copied().unwrap_or(0);
-        Some(OutgoingCall { node, number: self.attempt, request: Request::Command(Box::new(command)) })
+        Some(OutgoingCall {
+            node,
+            number: self.attempt,
+            request: Request::Command(Box::new(command)),
+        })
     }
 
     fn command(&mut self, now_us: u64) -> Command {
@@ -63,11 +77,13 @@ impl TokenClient {
                 let mut create = CreateToken::new();
                 let request = create.mut_request();
                 request.token_sha256 = self.rng.next().to_be_bytes().repeat(4);
-                (request.principal, request.role) = (PRINCIPAL.to_owned(), AccessRole::ROLE_SUBMITTER);
+                request.principal = PRINCIPAL.to_owned();
+                request.role = AccessRole::ROLE_SUBMITTER;
                 command_for("", &request_id, Kind::create_token(create))
             }
             Stage::Revoke => {
-                let revoke = RevokeToken { token_id: self.token_id.clone(), ..RevokeToken::default() };
+                let revoke =
+                    RevokeToken { token_id: self.token_id.clone(), ..RevokeToken::default() };
                 command_for("", &request_id, Kind::revoke_token(revoke))
             }
             Stage::Write | Stage::WriteRevoked => {
@@ -79,7 +95,8 @@ impl TokenClient {
         }
     }
 
-    /// Returns the name under which the answer is counted, or a violation. `None`: the stage goes on.
+    /// Returns the name under which the answer is counted, or a violation. `None`: the stage goes
+    /// on.
     pub fn handle_response(
         &mut self,
         now_us: u64,
@@ -91,7 +108,9 @@ impl TokenClient {
         }
         self.wake_us = now_us + self.rng.around(THINK_US);
         match response {
-            Response::Command(Ok(reply)) if reply.outcome != Outcome::EXHAUSTED => Some(self.handle_reply(reply)),
+            Response::Command(Ok(reply)) if reply.outcome != Outcome::EXHAUSTED => {
+                Some(self.handle_reply(reply))
+            }
             _ => None,
         }
     }
@@ -101,7 +120,8 @@ impl TokenClient {
         self.pending = None;
         match (stage, reply.outcome) {
             (Stage::Create, Outcome::OK | Outcome::EXISTING) => {
-                (self.stage, self.token_id) = (Stage::Write, reply.id.clone());
+                self.stage = Stage::Write;
+                self.token_id = reply.id.clone();
                 Ok("token created")
             }
             (Stage::Write, Outcome::OK) => {
@@ -112,7 +132,9 @@ impl TokenClient {
                 self.stage = Stage::WriteRevoked;
                 Ok("token revoked")
             }
-            (Stage::WriteRevoked, Outcome::TOKEN_INVALID) => Ok("write with a revoked token refused"),
+            (Stage::WriteRevoked, Outcome::TOKEN_INVALID) => {
+                Ok("write with a revoked token refused")
+            }
             (Stage::WriteRevoked, Outcome::OK) => {
                 Err(Violation(format!("the revoked token {} wrote a key", self.token_id)))
             }

@@ -62,7 +62,11 @@ fn line(at_us: u64, what: &str, figures: [u64; 4]) -> String {
     let mut line = format!("{:>5}.{:06} {what:<10}", at_us / 1_000_000, at_us % 1_000_000);
     for figure in figures {
         // Writing to a string can't fail.
-        let _ = if figure > 1 << 40 { write!(line, " {figure:016x}") } else { write!(line, " {figure}") };
+        let _ = if figure > 1 << 40 {
+            write!(line, " {figure:016x}")
+        } else {
+            write!(line, " {figure}")
+        };
     }
     line
 }

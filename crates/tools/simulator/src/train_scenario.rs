@@ -9,12 +9,14 @@
 
 use std::collections::BTreeMap;
 
-use raftgrid_aggregation::frame::f32s;
 use raftgrid_aggregation::hyperparameters::HYPERPARAMETERS_NAME;
-use raftgrid_aggregation::{Aggregator, Dtype, Frame, Layout, RoundRule, TensorSpec, TrainError, shard_seed};
+use raftgrid_aggregation::tensor_file::f32s;
+use raftgrid_aggregation::{
+    Aggregator, Dtype, Layout, RoundRule, TensorFile, TensorSpec, TrainError, shard_seed,
+};
 use raftgrid_proto::v1::{
-    Combine, Command_oneof_kind as Kind, DagEdge, DagTask, JobSpec, LearningRateSchedule, Optimizer, SubmitJob,
-    TrainSpec,
+    Combine, Command_oneof_kind as Kind, DagEdge, DagTask, JobSpec, LearningRateSchedule,
+    Optimizer, SubmitJob, TrainSpec,
 };
 use raftgrid_proto::{aggregators, task_types};
 use raftgrid_state_machine::limits::RETAIN_ROUNDS_MIN;
@@ -145,7 +147,11 @@ impl TrainScenario {
 
     /// Returns the site of each shard in turn, or none.
     pub fn sites(&self) -> &'static [&'static str] {
-        &SITES[..if self.name.contains(AT_SITES) { self.shards.min(self.workers).min(2) as usize } else { 0 }]
+        &SITES[..if self.name.contains(AT_SITES) {
+            self.shards.min(self.workers).min(2) as usize
+        } else {
+            0
+        }]
     }
 
     /// Returns the name of the pipeline of which the job is a step.
@@ -158,17 +164,23 @@ impl TrainScenario {
         let mut own = self.spec();
         own.mut_train().rounds = self.first_rounds;
         let Some(name) = self.pipeline() else { return submit(own) };
-        let step =
-            |name: &str, kind: &str| DagTask { name: name.into(), field_type: kind.into(), ..Default::default() };
-        let (mut fit, mut after) = (step(&STEP[1..], task_types::TRAINING), step("after", "command"));
-        (fit.task_data, fit.train) = (own.task_data, own.train);
+        let step = |name: &str, kind: &str| DagTask {
+            name: name.into(),
+            field_type: kind.into(),
+            ..Default::default()
+        };
+        let mut fit = step(&STEP[1..], task_types::TRAINING);
+        let mut after = step("after", "command");
+        fit.task_data = own.task_data;
+        fit.train = own.train;
         after.depends_on.push(DagEdge { name: fit.name.clone(), ..DagEdge::default() });
-        let (field_type, dag) = ("dag".to_owned(), vec![fit, after].into());
+        let field_type = "dag".to_owned();
+        let dag = vec![fit, after].into();
         submit(JobSpec { name, field_type, dag, task: own.task, ..JobSpec::default() })
     }
 
-    /// Returns the command that submits a job which begins at a round of this one, and gives the same
-    /// models. `number` makes its name unique.
+    /// Returns the command that submits a job which begins at a round of this one, and gives the
+    /// same models. `number` makes its name unique.
     pub fn submit_branch(&self, round: u64, number: u64) -> Kind {
         let mut spec = self.spec();
         spec.name = format!("{}{BRANCH}{number}", family(&self.name));
@@ -177,13 +189,22 @@ impl TrainScenario {
     }
 
     fn spec(&self) -> JobSpec {
-        let mut train = TrainSpec { shards: self.shards, trainers: self.workers, ..TrainSpec::default() };
-        (train.rounds, train.seed, train.verify) = (self.rounds, self.seed, self.verify);
-        train.aggregators = if self.sums_on_workers { aggregators::WORKERS } else { aggregators::REPLICAS }.to_owned();
+        let mut train =
+            TrainSpec { shards: self.shards, trainers: self.workers, ..TrainSpec::default() };
+        train.rounds = self.rounds;
+        train.seed = self.seed;
+        train.verify = self.verify;
+        train.aggregators =
+            if self.sums_on_workers { aggregators::WORKERS } else { aggregators::REPLICAS }
+                .to_owned();
         train.retain_rounds = self.retain_rounds;
         train.sites = self.sites().iter().map(|site| (*site).to_owned()).collect();
         train.combine = self.combine_of_spec.clone().into();
-        let mut spec = JobSpec { name: self.name.clone(), field_type: "train".to_owned(), ..JobSpec::default() };
+        let mut spec = JobSpec {
+            name: self.name.clone(),
+            field_type: "train".to_owned(),
+            ..JobSpec::default()
+        };
         spec.task_data = b"{\"script\":\"simulated.py\"}".to_vec();
         spec.mut_task().set_max_retries(RETRIES_MAX);
         spec.mut_task().set_retries_given(true);
@@ -196,19 +217,32 @@ impl TrainScenario {
     /// Returns model 0, which depends only on the job's seed.
     pub fn first_model(&self) -> Vec<u8> {
         let mut rng = Rng::new(mix(self.seed));
-        self.frame(&mut |_| number(&mut rng))
+        self.tensor_file(&mut |_| number(&mut rng))
     }
 
     /// Returns the gradient of a shard. It depends only on the model, the job's seed, the round and
     /// the shard. Unless the job is deterministic, it also depends on the `epoch` of the attempt.
-    pub fn gradient(&self, model: &[u8], (round, shard): (u64, u32), epoch: u64, payload: Payload) -> Vec<u8> {
-        let seed = shard_seed(if self.is_deterministic { self.seed } else { self.seed ^ epoch }, round, shard);
+    pub fn gradient(
+        &self,
+        model: &[u8],
+        (round, shard): (u64, u32),
+        epoch: u64,
+        payload: Payload,
+    ) -> Vec<u8> {
+        let seed = shard_seed(
+            if self.is_deterministic { self.seed } else { self.seed ^ epoch },
+            round,
+            shard,
+        );
         let mut rng = Rng::new(mix(if payload == Payload::Different { !seed } else { seed }));
-        let frame = Frame::parse(model).expect("a verified model must be a valid frame");
-        let values: Vec<f32> = frame.tensors().flat_map(|(_, data)| f32s(data)).collect();
-        let file = self.frame(&mut |place| match payload {
+        let tensor_file =
+            TensorFile::parse(model).expect("a verified model must be a valid tensor file");
+        let values: Vec<f32> = tensor_file.tensors().flat_map(|(_, data)| f32s(data)).collect();
+        let file = self.tensor_file(&mut |place| match payload {
             Payload::NotFinite if place == 0 => f32::NAN,
-            Payload::Correct | Payload::Different | Payload::NotFinite => 0.125 * values[place] + number(&mut rng),
+            Payload::Correct | Payload::Different | Payload::NotFinite => {
+                0.125 * values[place] + number(&mut rng)
+            }
         });
         if self.seed.is_multiple_of(3) { with_hyperparameters(&file, round) } else { file }
     }
@@ -218,24 +252,27 @@ impl TrainScenario {
         1.0 + (shard_seed(self.seed, round, shard) % 64) as f64 / 10.0
     }
 
-    fn frame(&self, value: &mut dyn FnMut(usize) -> f32) -> Vec<u8> {
+    fn tensor_file(&self, value: &mut dyn FnMut(usize) -> f32) -> Vec<u8> {
         let spec = |(name, shape): &(&str, Vec<usize>)| TensorSpec {
             name: (*name).to_owned(),
             dtype: Dtype::F32,
             shape: shape.clone(),
         };
-        let layout =
-            Layout::new(self.shapes.iter().map(spec).collect()).expect("the layout of a scenario must be valid");
-        let data: Vec<u8> = (0..layout.elements()).flat_map(|place| value(place).to_le_bytes()).collect();
+        let layout = Layout::new(self.shapes.iter().map(spec).collect())
+            .expect("the layout of a scenario must be valid");
+        let data: Vec<u8> =
+            (0..layout.elements()).flat_map(|place| value(place).to_le_bytes()).collect();
         layout.write_concatenated(&data).expect("each element must have four bytes")
     }
 
-    /// Returns the result of a run without faults. `epochs` has the attempt of each round and shard.
-    /// Fails if the scenario is invalid.
+    /// Returns the result of a run without faults. `epochs` has the attempt of each round and
+    /// shard. Fails if the scenario is invalid.
     pub fn expected(&self, epochs: &BTreeMap<(u64, u32), u64>) -> Result<Expected, TrainError> {
-        let combine = self.combine_of_spec.as_ref().or(self.combine.as_ref()).cloned().unwrap_or_default();
+        let combine =
+            self.combine_of_spec.as_ref().or(self.combine.as_ref()).cloned().unwrap_or_default();
         let shards: Vec<u32> = (0..self.shards).collect();
-        let (mut model, mut state) = (self.first_model(), None);
+        let mut model = self.first_model();
+        let mut state = None;
         let mut expected = Expected { models: vec![sha256(&model)], ..Expected::default() };
         for round in 0..self.rounds {
             let rule = RoundRule::from_proto(&self.optimizer, &combine, round)?;
@@ -252,7 +289,8 @@ impl TrainScenario {
             expected.models.push(sha256(&next.model));
             expected.blake3s.push(blake3(&next.model));
             expected.states.push(sha256(&next.state));
-            (model, state) = (next.model, Some(next.state));
+            model = next.model;
+            state = Some(next.state);
         }
         Ok(expected)
     }
@@ -267,41 +305,56 @@ fn submit(spec: JobSpec) -> Kind {
     Kind::submit_job(SubmitJob { spec: Some(spec).into(), ..SubmitJob::default() })
 }
 
-/// Adds settings that differ between tensors and between rounds. All but the first tensor are clipped.
+/// Adds settings that differ between tensors and between rounds. All but the first tensor are
+/// clipped.
 fn with_hyperparameters(gradient: &[u8], round: u64) -> Vec<u8> {
-    let frame = Frame::parse(gradient).expect("a gradient must be a valid frame");
-    let (specs, data): (Vec<TensorSpec>, Vec<&[u8]>) = frame.tensors().map(|(spec, data)| (spec.clone(), data)).unzip();
-    let row =
-        |tensor: usize| [0.01 * (round as f64 + tensor as f64), 0.1, 0.5, 0.9, 1e-3, 1.0, tensor.min(1) as f64, 1.0];
+    let tensor_file = TensorFile::parse(gradient).expect("a gradient must be a valid tensor file");
+    let (specs, data): (Vec<TensorSpec>, Vec<&[u8]>) =
+        tensor_file.tensors().map(|(spec, data)| (spec.clone(), data)).unzip();
+    let row = |tensor: usize| {
+        [0.01 * (round as f64 + tensor as f64), 0.1, 0.5, 0.9, 1e-3, 1.0, tensor.min(1) as f64, 1.0]
+    };
     let table: Vec<u8> = (0..specs.len()).flat_map(row).flat_map(f64::to_le_bytes).collect();
-    let spec = TensorSpec { name: HYPERPARAMETERS_NAME.to_owned(), dtype: Dtype::F64, shape: vec![specs.len(), 8] };
+    let spec = TensorSpec {
+        name: HYPERPARAMETERS_NAME.to_owned(),
+        dtype: Dtype::F64,
+        shape: vec![specs.len(), 8],
+    };
     // F64 tensors come first.
-    let layout = Layout::new([vec![spec], specs].concat()).expect("the layout of a scenario must be valid");
+    let layout =
+        Layout::new([vec![spec], specs].concat()).expect("the layout of a scenario must be valid");
     layout.write(&[vec![&table[..]], data].concat()).expect("each tensor must have its data")
 }
 
 fn optimizer(rng: &mut Rng) -> Optimizer {
-    const ALGORITHMS: [&str; 8] = ["sgd", "sgd", "adam", "adamw", "fedavg", "fedavgm", "fedadam", "diloco"];
+    const ALGORITHMS: [&str; 8] =
+        ["sgd", "sgd", "adam", "adamw", "fedavg", "fedavgm", "fedadam", "diloco"];
     let algorithm = *rng.pick(&ALGORITHMS).unwrap_or(&"sgd");
-    let mut optimizer = Optimizer { algorithm: algorithm.to_owned(), learning_rate: 0.05, ..Optimizer::default() };
+    let mut optimizer =
+        Optimizer { algorithm: algorithm.to_owned(), learning_rate: 0.05, ..Optimizer::default() };
     match algorithm {
         "fedavg" => optimizer.learning_rate = 1.0,
         "fedavgm" | "diloco" => optimizer.momentum = 0.9,
         "adam" | "adamw" | "fedadam" => {
-            (optimizer.beta1, optimizer.beta2, optimizer.epsilon) = (0.9, 0.99, 1e-3);
+            optimizer.beta1 = 0.9;
+            optimizer.beta2 = 0.99;
+            optimizer.epsilon = 1e-3;
         }
         _ if rng.chance(600) => optimizer.momentum = 0.9,
         _ => {}
     }
-    optimizer.nesterov = matches!(algorithm, "sgd" | "diloco") && optimizer.momentum > 0.0 && rng.chance(500);
+    optimizer.nesterov =
+        matches!(algorithm, "sgd" | "diloco") && optimizer.momentum > 0.0 && rng.chance(500);
     if matches!(algorithm, "sgd" | "adam" | "adamw") && rng.chance(300) {
         optimizer.weight_decay = 0.01;
     }
     if algorithm != "fedavg" && rng.chance(300) {
-        let mut schedule = LearningRateSchedule { warmup_rounds: rng.below(3), ..LearningRateSchedule::default() };
+        let mut schedule =
+            LearningRateSchedule { warmup_rounds: rng.below(3), ..LearningRateSchedule::default() };
         if rng.chance(500) {
             schedule.kind = "cosine".to_owned();
-            (schedule.decay_rounds, schedule.final_factor) = (3, 0.1);
+            schedule.decay_rounds = 3;
+            schedule.final_factor = 0.1;
         }
         optimizer.set_schedule(schedule);
     }
@@ -333,16 +386,24 @@ mod tests {
     #[test]
     fn every_scenario_is_valid_and_can_run_to_its_end() {
         let mut rng = Rng::new(7);
-        let (mut algorithms, mut models) = (BTreeSet::new(), BTreeSet::new());
+        let mut algorithms = BTreeSet::new();
+        let mut models = BTreeSet::new();
         for made in 0..300 {
             let name = TrainScenario::name(1, made, rng.chance(300), 2, &mut rng);
             let scenario = TrainScenario::new(&name).expect("a train job's name");
-            let combine = scenario.combine_of_spec.clone().or(scenario.combine.clone()).unwrap_or_default();
-            check_training(&scenario.optimizer, &combine).unwrap_or_else(|why| panic!("{name}: {why}"));
-            let expected = scenario.expected(&BTreeMap::new()).unwrap_or_else(|why| panic!("{name}: {why}"));
+            let combine =
+                scenario.combine_of_spec.clone().or(scenario.combine.clone()).unwrap_or_default();
+            check_training(&scenario.optimizer, &combine)
+                .unwrap_or_else(|why| panic!("{name}: {why}"));
+            let expected =
+                scenario.expected(&BTreeMap::new()).unwrap_or_else(|why| panic!("{name}: {why}"));
             assert_eq!(expected.models.len() as u64, scenario.rounds + 1);
             assert_eq!(
-                TrainScenario::new(&name).expect("again").expected(&BTreeMap::new()).expect("again").models,
+                TrainScenario::new(&name)
+                    .expect("again")
+                    .expected(&BTreeMap::new())
+                    .expect("again")
+                    .models,
                 expected.models
             );
             algorithms.insert(scenario.optimizer.algorithm.clone());
@@ -355,7 +416,8 @@ mod tests {
     #[test]
     fn wrong_gradients_always_differ_from_the_correct_one() {
         let mut rng = Rng::new(3);
-        let scenario = TrainScenario::new(&TrainScenario::name(0, 1, true, 2, &mut rng)).expect("a train job's name");
+        let scenario = TrainScenario::new(&TrainScenario::name(0, 1, true, 2, &mut rng))
+            .expect("a train job's name");
         let model = scenario.first_model();
         let all = [Payload::Correct, Payload::Different, Payload::NotFinite]
             .map(|payload| scenario.gradient(&model, (1, 0), 7, payload));

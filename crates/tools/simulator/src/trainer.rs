@@ -1,19 +1,21 @@
 //! A simulated trainer. It does what the SDK in a task's process and the worker on its machine do.
 //!
 //! A trainer uploads model 0. Then, for one shard after another, it updates or downloads the model,
-//! computes the gradient and pushes it until it gets an Ack. If an answer is lost, it pushes again, to
-//! any replica. It also repeats some pushes needlessly, and trainers of unruly jobs sometimes send
-//! wrong gradients. If the workers are the job's aggregators, it offers its gradients, and takes
-//! updates from the slice ports of the others.
+//! computes the gradient and pushes it until it gets an Ack. If an answer is lost, it pushes again,
+//! to any replica. It also repeats some pushes needlessly, and trainers of unruly jobs sometimes
+//! send wrong gradients. If the workers are the job's aggregators, it offers its gradients, and
+//! takes updates from the slice ports of the others.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use protobuf::Message;
-use raftgrid_aggregation::{Outputs, RoundRule, Source, SourceError, TrainError, apply_update, model_layout};
+use raftgrid_aggregation::{
+    Outputs, RoundRule, Source, SourceError, TrainError, apply_update, model_layout,
+};
 use raftgrid_proto::v1::{
-    Ack, AckOutcome, Combine, FailureReason, GradientDescription, ModelPart, NextShardsRequest, RowSpan, ShardStep,
-    SlicePort, UpdateSlices,
+    Ack, AckOutcome, Combine, FailureReason, GradientDescription, ModelPart, NextShardsRequest,
+    RowSpan, ShardStep, SlicePort, UpdateSlices,
 };
 use raftgrid_replica::ports::{CallError, GradientMeta, InitModelMeta, ModelQuery, Purpose};
 use raftgrid_worker::executor::LeaseId;
@@ -117,7 +119,11 @@ impl Trainer {
         ];
         // A wrong sum is noticed only if every slice is summed twice.
         let faults = &faults[..faults.len() - usize::from(scenario.verify < 1.0)];
-        let fault = rng.pick(faults).copied().filter(|_| rng.chance(FAULTY_PORT_SHARE)).unwrap_or(PortFault::None);
+        let fault = rng
+            .pick(faults)
+            .copied()
+            .filter(|_| rng.chance(FAULTY_PORT_SHARE))
+            .unwrap_or(PortFault::None);
         // Only these jobs can show a sum that outlives one of its gradients.
         let dies = !scenario.is_deterministic && rng.chance(FAULTY_PORT_SHARE);
         let fault = if dies { PortFault::DiesDuringSum } else { fault };
@@ -175,7 +181,9 @@ impl Trainer {
                     wait_ms: POLL_WAIT_MS,
                     ..NextShardsRequest::default()
                 }),
-                Some(step) if self.model.as_ref().is_some_and(|(version, _)| *version == step.round) => {
+                Some(step)
+                    if self.model.as_ref().is_some_and(|(version, _)| *version == step.round) =>
+                {
                     let step = step.clone();
                     self.compute(&step, checks);
                     self.due_ms = now_ms + self.rng.around(compute_ms);
@@ -191,12 +199,19 @@ impl Trainer {
     /// Asks for the next file that it needs to get model `wanted`.
     fn model_request(&mut self, wanted: u64) -> Request {
         let (part, version) = match &self.model {
-            Some((version, _)) if version + 1 == wanted && (*version == 0 || self.state.is_some()) => {
+            Some((version, _))
+                if version + 1 == wanted && (*version == 0 || self.state.is_some()) =>
+            {
                 let is_sliced = self.holder.is_some() && self.unsliced_version != wanted;
                 self.unsliced_version = wanted;
-                (if is_sliced { ModelPart::PART_UPDATE_SLICES } else { ModelPart::PART_UPDATE }, wanted)
+                (
+                    if is_sliced { ModelPart::PART_UPDATE_SLICES } else { ModelPart::PART_UPDATE },
+                    wanted,
+                )
             }
-            Some((version, _)) if version + 1 == wanted => (ModelPart::PART_OPTIMIZER_STATE, *version),
+            Some((version, _)) if version + 1 == wanted => {
+                (ModelPart::PART_OPTIMIZER_STATE, *version)
+            }
             Some(_) | None => (ModelPart::PART_MODEL, wanted),
         };
         self.part = part;
@@ -217,30 +232,50 @@ impl Trainer {
             ModelPart::PART_OPTIMIZER_STATE => return self.state = Some(bytes.to_vec()),
             ModelPart::PART_MODEL => (bytes.to_vec(), None),
             // After an error, the empty model has the wrong digest.
-            ModelPart::PART_UPDATE => self.apply(bytes).map(|(model, state)| (model, Some(state))).unwrap_or_default(),
+            ModelPart::PART_UPDATE => {
+                self.apply(bytes).map(|(model, state)| (model, Some(state))).unwrap_or_default()
+            }
             ModelPart::PART_UPDATE_SLICES => match self.apply(bytes) {
                 Ok((model, state)) => (model, Some(state)),
                 Err(_) => return,
             },
         };
-        if self.steps.front().is_some_and(|step| step.round == version && step.model_digest != sha256(&model)) {
-            let (job, part) = (&self.scenario.name, self.part);
-            checks.add_violation(format!("model {version} of {job} was served with wrong bytes, as {part:?}"));
+        if self
+            .steps
+            .front()
+            .is_some_and(|step| step.round == version && step.model_digest != sha256(&model))
+        {
+            let job = &self.scenario.name;
+            let part = self.part;
+            checks.add_violation(format!(
+                "model {version} of {job} was served with wrong bytes, as {part:?}"
+            ));
             self.exit = Some(1);
         }
-        (self.model, self.state) = (Some((version, model)), state);
+        self.model = Some((version, model));
+        self.state = state;
     }
 
     /// Returns the next model and state.
     fn apply(&self, update: &[u8]) -> Result<(Vec<u8>, Vec<u8>), TrainError> {
         let (round, model) = self.model.clone().unwrap_or_default();
         let rule = RoundRule::from_proto(&self.scenario.optimizer, &Combine::default(), round)?;
-        let (state, mut next) = (self.state.as_deref(), (Vec::new(), Vec::new()));
+        let state = self.state.as_deref();
+        let mut next = (Vec::new(), Vec::new());
         let outputs = Outputs { model: &mut next.0, state: &mut next.1 };
-        let (model, state) = (&model.as_slice(), state.as_ref().map(|it| it as &dyn Source));
-        if let Some((holder, _)) = self.holder.as_ref().filter(|_| self.part == ModelPart::PART_UPDATE_SLICES) {
+        let model = &model.as_slice();
+        let state = state.as_ref().map(|it| it as &dyn Source);
+        if let Some((holder, _)) =
+            self.holder.as_ref().filter(|_| self.part == ModelPart::PART_UPDATE_SLICES)
+        {
             let slices = UpdateSlices::parse_from_bytes(update).map_err(SourceError::new)?;
-            update_slices::apply((model, state), &rule, &slices, &CachedSums { holder, others: &self.ports }, outputs)?;
+            update_slices::apply(
+                (model, state),
+                &rule,
+                &slices,
+                &CachedSums { holder, others: &self.ports },
+                outputs,
+            )?;
         } else {
             apply_update(model, state, &update, &rule.optimizer, outputs)?;
         }
@@ -285,31 +320,47 @@ impl Trainer {
     fn compute(&mut self, step: &ShardStep, checks: &mut Checks) {
         let cursor = step.get_rows().first;
         if cursor != rows_of(step.round, step.shard).first {
-            let (round, shard, job) = (step.round, step.shard, &self.scenario.name);
-            checks.add_violation(format!("25: round {round} shard {shard} of {job} got the wrong cursor {cursor}"));
+            let round = step.round;
+            let shard = step.shard;
+            let job = &self.scenario.name;
+            checks.add_violation(format!(
+                "25: round {round} shard {shard} of {job} got the wrong cursor {cursor}"
+            ));
         }
         let unruly = self.scenario.is_unruly && self.rng.chance(UNRULY_SHARE);
         // A job is rejected if a shard's gradient is refused on two nodes. So only one such
         // gradient is sent per job.
         let not_finite = unruly && checks.training.not_finite.insert(self.scenario.name.clone());
-        self.prepare(step.round, step.shard, if not_finite { Payload::NotFinite } else { Payload::Correct }, false);
+        self.prepare(
+            step.round,
+            step.shard,
+            if not_finite { Payload::NotFinite } else { Payload::Correct },
+            false,
+        );
     }
 
     fn prepare(&mut self, round: u64, shard: u32, payload: Payload, is_repeat: bool) {
         let Some((_, model)) = &self.model else { return };
         let bytes = self.scenario.gradient(model, (round, shard), self.lease.epoch, payload);
-        let (job, weight) = (self.scenario.name.clone(), self.scenario.weight(round, shard));
+        let job = self.scenario.name.clone();
+        let weight = self.scenario.weight(round, shard);
         let digest = sha256(&bytes);
         let layout = model_layout(&model.as_slice()).expect("a verified model has a layout");
         let holder = self.holder.as_ref().filter(|(holder, _)| holder.takes_next());
-        let is_offer =
-            holder.is_some_and(|(it, _)| it.hold(round, &digest, layout, Arc::new(Bytes(bytes.clone()))).is_ok());
+        let is_offer = holder.is_some_and(|(it, _)| {
+            it.hold(round, &digest, layout, Arc::new(Bytes(bytes.clone()))).is_ok()
+        });
         let push = Push { job, round, shard, digest, payload, is_repeat, is_offer, bytes, weight };
         self.stage = Stage::Push(Box::new(push));
     }
 
     /// Handles an answer, or `None` if there was none in time.
-    pub fn handle_response(&mut self, now_ms: u64, response: Option<&Response>, checks: &mut Checks) {
+    pub fn handle_response(
+        &mut self,
+        now_ms: u64,
+        response: Option<&Response>,
+        checks: &mut Checks,
+    ) {
         self.call_pending = false;
         self.due_ms = now_ms;
         if self.holder.as_ref().is_some_and(|(_, port)| self.ports.has_died(port)) {
@@ -323,15 +374,24 @@ impl Trainer {
                     self.exit = Some(0);
                 }
             }
-            Some(Response::Model(Ok((version, bytes)))) => self.receive_part(*version, bytes, checks),
-            Some(Response::Model(Err(CallError::NotFound(_)))) if self.part == ModelPart::PART_UPDATE_SLICES => {}
+            Some(Response::Model(Ok((version, bytes)))) => {
+                self.receive_part(*version, bytes, checks)
+            }
+            Some(Response::Model(Err(CallError::NotFound(_))))
+                if self.part == ModelPart::PART_UPDATE_SLICES => {}
             // An inline model has no update, so the trainer downloads it.
-            Some(Response::Model(Err(CallError::NotFound(_)))) if self.part != ModelPart::PART_MODEL => {
+            Some(Response::Model(Err(CallError::NotFound(_))))
+                if self.part != ModelPart::PART_MODEL =>
+            {
                 self.model = None
             }
             Some(Response::Upload(Ok(ack))) => self.handle_ack(now_ms, ack, checks),
             Some(
-                Response::Command(_) | Response::Read(_) | Response::Heartbeat(_) | Response::Poll(_) | Response::Kv(_),
+                Response::Command(_)
+                | Response::Read(_)
+                | Response::Heartbeat(_)
+                | Response::Poll(_)
+                | Response::Kv(_),
             ) => {}
             Some(failed @ (Response::NextShards(_) | Response::Model(_) | Response::Upload(_))) => {
                 self.failed(now_ms, failed.error(), checks);
@@ -362,7 +422,10 @@ impl Trainer {
                 | CallError::NotFound(_)
                 | CallError::Internal(_)),
             ) => {
-                checks.add_violation(format!("a valid call of {} was refused: {error}", self.lease.task_id));
+                checks.add_violation(format!(
+                    "a valid call of {} was refused: {error}",
+                    self.lease.task_id
+                ));
                 self.exit = Some(1);
             }
         }
@@ -384,9 +447,10 @@ impl Trainer {
         match ack.outcome {
             AckOutcome::ACK_ACCEPTED | AckOutcome::ACK_DUPLICATE if ack.success => {}
             // Like the SDK, it doesn't send model 0 again, whatever the answer is.
-            outcome => {
-                checks.add_violation(format!("unexpected answer {outcome:?} to model 0 of {}", self.scenario.name))
-            }
+            outcome => checks.add_violation(format!(
+                "unexpected answer {outcome:?} to model 0 of {}",
+                self.scenario.name
+            )),
         }
     }
 
@@ -395,7 +459,8 @@ impl Trainer {
             let needs_bytes = ack.failure == FailureReason::REASON_UPLOAD_INCOMPLETE;
             holder.note_offer(!needs_bytes);
             if needs_bytes {
-                return self.stage = Stage::Push(Box::new(Push { is_offer: false, ..push.clone() }));
+                return self.stage =
+                    Stage::Push(Box::new(Push { is_offer: false, ..push.clone() }));
             }
         }
         checks.training.handle_ack(push, ack);
@@ -421,7 +486,11 @@ impl Trainer {
             }
             (Payload::NotFinite, AckOutcome::ACK_REJECTED) => self.exit = Some(1),
             (Payload::Correct | Payload::Different | Payload::NotFinite, outcome) => {
-                checks.add_violation(format!("unexpected answer {outcome:?} to {}: {}", what(), ack.reason));
+                checks.add_violation(format!(
+                    "unexpected answer {outcome:?} to {}: {}",
+                    what(),
+                    ack.reason
+                ));
             }
         }
         self.steps.pop_front();
@@ -429,7 +498,8 @@ impl Trainer {
 
     /// Different bytes would count if they followed an offer that is withdrawn.
     fn after_success(&mut self, push: &Push, is_durable: bool) {
-        if is_durable && self.scenario.is_unruly && !push.is_repeat && self.rng.chance(UNRULY_SHARE) {
+        if is_durable && self.scenario.is_unruly && !push.is_repeat && self.rng.chance(UNRULY_SHARE)
+        {
             return self.prepare(push.round, push.shard, Payload::Different, true);
         }
         if !push.is_repeat && self.rng.chance(REPEAT_SHARE) {

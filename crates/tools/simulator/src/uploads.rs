@@ -24,6 +24,7 @@ pub fn begin(now_us: u64, rng: &mut Rng) -> Kind {
 }
 
 pub fn commit(artifact_id: u64) -> Kind {
-    let receipts = vec![Receipt { node_id: REPLICA, digest: DIGEST.to_vec(), ..Receipt::default() }].into();
+    let receipts =
+        vec![Receipt { node_id: REPLICA, digest: DIGEST.to_vec(), ..Receipt::default() }].into();
     Kind::commit_artifact(CommitArtifact { artifact_id, receipts, ..CommitArtifact::default() })
 }

@@ -7,18 +7,20 @@ mod trainers;
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_proto::v1::{
-    Command, Command_oneof_kind as Kind, CommandReply, HeartbeatRequest, Node, Outcome as CommandOutcome,
-    PollTaskRequest, ReportResult, Resources, Start, TaskStatus,
+    Command, Command_oneof_kind as Kind, CommandReply, HeartbeatRequest, Node,
+    Outcome as CommandOutcome, PollTaskRequest, ReportResult, Resources, Start, TaskStatus,
 };
 use raftgrid_replica::ports::CallError;
 use raftgrid_state_machine::{command, report_digest};
-use raftgrid_worker::executor::{Answer, Executor, Exit, Input, LeaseId, Output, Report, Settings, StopSignal};
+use raftgrid_worker::executor::{
+    Answer, Executor, Exit, Input, LeaseId, Output, Report, Settings, StopSignal,
+};
 
-use crate::ask::{OutgoingCall, Target};
 use crate::calls::{Request, Response};
 use crate::check::Checks;
 use crate::linearizability::{ReportAnswer, TaskEvent};
-use crate::orders::node_of;
+use crate::operator_commands::node_of;
+use crate::outgoing_calls::{OutgoingCall, Target};
 use crate::plan::RunSpec;
 use crate::rng::Rng;
 use crate::slice_ports::SlicePorts;
@@ -127,12 +129,18 @@ impl Worker {
 
     /// Returns another lease under which the task of `lease` also runs here.
     pub fn other_lease_of_task(&self, lease: &LeaseId) -> Option<&LeaseId> {
-        let mut running = self.running(&self.processes).map(|it| it.0).filter(|it| !self.killed_frozen.contains(it));
+        let mut running = self
+            .running(&self.processes)
+            .map(|it| it.0)
+            .filter(|it| !self.killed_frozen.contains(it));
         running.find(|other| other.task_id == lease.task_id && *other != lease)
     }
 
     /// Leaves out what is frozen.
-    fn running<'a, T>(&'a self, all: &'a BTreeMap<LeaseId, T>) -> impl Iterator<Item = (&'a LeaseId, &'a T)> {
+    fn running<'a, T>(
+        &'a self,
+        all: &'a BTreeMap<LeaseId, T>,
+    ) -> impl Iterator<Item = (&'a LeaseId, &'a T)> {
         all.iter().filter(|(lease, _)| !self.frozen.contains(lease))
     }
 
@@ -140,7 +148,12 @@ impl Worker {
     pub fn finish_quickly(&mut self, now_us: u64) {
         self.quick = true;
         let trainers = &self.trainers;
-        for (at, _) in self.processes.iter_mut().filter(|(lease, _)| !trainers.contains_key(*lease)).map(|it| it.1) {
+        for (at, _) in self
+            .processes
+            .iter_mut()
+            .filter(|(lease, _)| !trainers.contains_key(*lease))
+            .map(|it| it.1)
+        {
             *at = (*at).min(now_us / 1_000 + 100);
         }
     }
@@ -154,7 +167,8 @@ impl Worker {
         let pending = self.pending.values().map(|(deadline_ms, _)| *deadline_ms);
         let exits = self.running(&self.processes).map(|(_, (exit_ms, _))| *exit_ms);
         let trainers = self.running(&self.trainers).map(|(_, trainer)| trainer.due_ms());
-        let at_ms = pending.chain(exits).chain(trainers).min().unwrap_or(u64::MAX).min(self.wake_ms);
+        let at_ms =
+            pending.chain(exits).chain(trainers).min().unwrap_or(u64::MAX).min(self.wake_ms);
         at_ms.saturating_mul(1_000).max(self.away_until_us)
     }
 
@@ -165,19 +179,30 @@ impl Worker {
         if self.executor.is_none() {
             self.boot_nonce = self.rng.next() | 1;
             self.generation += 1;
-            let settings =
-                Settings { slots: self.slots, stop_grace_ms: 1_000, lease_ttl_ms: 3_000, idle_exit_ms: None };
+            let settings = Settings {
+                slots: self.slots,
+                stop_grace_ms: 1_000,
+                lease_ttl_ms: 3_000,
+                idle_exit_ms: None,
+            };
             self.executor = Some(Executor::new(settings));
             self.wake_ms = now;
         }
-        let late: Vec<u64> =
-            self.pending.iter().filter(|(_, (deadline, _))| *deadline <= now).map(|(number, _)| *number).collect();
+        let late: Vec<u64> = self
+            .pending
+            .iter()
+            .filter(|(_, (deadline, _))| *deadline <= now)
+            .map(|(number, _)| *number)
+            .collect();
         for number in late {
             self.target.set_leader(None);
             self.complete_call(now, number, None, nodes, checks, &mut calls);
         }
-        let over: Vec<LeaseId> =
-            self.running(&self.processes).filter(|(_, (at, _))| *at <= now).map(|(lease, _)| lease.clone()).collect();
+        let over: Vec<LeaseId> = self
+            .running(&self.processes)
+            .filter(|(_, (at, _))| *at <= now)
+            .map(|(lease, _)| lease.clone())
+            .collect();
         for lease in over {
             if let Some((_, exit)) = self.processes.remove(&lease) {
                 if let Some(trainer) = self.trainers.remove(&lease) {
@@ -208,7 +233,8 @@ impl Worker {
         {
             checks.task_events.extend(report_event(now_us, lease, report, reply));
         }
-        let by_leader = matches!(response, Response::Command(_) | Response::Heartbeat(_) | Response::Poll(_));
+        let by_leader =
+            matches!(response, Response::Command(_) | Response::Heartbeat(_) | Response::Poll(_));
         if by_leader && response.error().is_some() {
             self.target.set_leader(response.leader());
         }
@@ -228,18 +254,24 @@ impl Worker {
         let Some((_, pending)) = self.pending.remove(&number) else { return };
         let input = match pending {
             Pending::Heartbeat(number) => match response {
-                Some(Response::Heartbeat(Ok(answer))) => Input::HeartbeatAnswered { number, answer: answer.clone() },
+                Some(Response::Heartbeat(Ok(answer))) => {
+                    Input::HeartbeatAnswered { number, answer: answer.clone() }
+                }
                 Some(Response::Heartbeat(Err(CallError::Precondition(why)))) => {
                     Input::HeartbeatFailed { number, refused: Some(why.clone()) }
                 }
                 _ => Input::HeartbeatFailed { number, refused: None },
             },
             Pending::Poll => match response {
-                Some(Response::Poll(Ok(answer))) => Input::Polled { tasks: Some(answer.tasks.to_vec()) },
+                Some(Response::Poll(Ok(answer))) => {
+                    Input::Polled { tasks: Some(answer.tasks.to_vec()) }
+                }
                 _ => Input::Polled { tasks: None },
             },
             Pending::Start(lease) => Input::StartAnswered { lease, answer: answer_of(response) },
-            Pending::Report(lease, _) => Input::ReportAnswered { lease, answer: answer_of(response) },
+            Pending::Report(lease, _) => {
+                Input::ReportAnswered { lease, answer: answer_of(response) }
+            }
             Pending::Trainer(lease) => return self.trainer_answered(now, &lease, response, checks),
             Pending::OrphanedPush(push) => {
                 if let Some(Response::Upload(Ok(ack))) = response {
@@ -259,14 +291,27 @@ impl Worker {
         }
     }
 
-    fn ask(&mut self, deadline: u64, pending: Pending, request: Request, nodes: &[u64], calls: &mut Vec<OutgoingCall>) {
+    fn ask(
+        &mut self,
+        deadline: u64,
+        pending: Pending,
+        request: Request,
+        nodes: &[u64],
+        calls: &mut Vec<OutgoingCall>,
+    ) {
         let number = self.next_call;
         self.next_call += 1;
         self.pending.insert(number, (deadline, pending));
         calls.push(OutgoingCall { node: self.target.node(nodes, &mut self.rng), number, request });
     }
 
-    fn carry_out(&mut self, now: u64, output: Output, nodes: &[u64], calls: &mut Vec<OutgoingCall>) {
+    fn carry_out(
+        &mut self,
+        now: u64,
+        output: Output,
+        nodes: &[u64],
+        calls: &mut Vec<OutgoingCall>,
+    ) {
         match output {
             Output::Heartbeat { number, held, incarnation, describe, timeout_ms } => {
                 let request = self.heartbeat_request(&held, incarnation, describe);
@@ -289,13 +334,24 @@ impl Worker {
                 self.ask(now + CALL_MS, Pending::Poll, Request::Poll(request), nodes, calls);
             }
             Output::ConfirmStart { lease } => {
-                let start = Start { task_id: lease.task_id.clone(), epoch: lease.epoch, ..Start::default() };
+                let start = Start {
+                    task_id: lease.task_id.clone(),
+                    epoch: lease.epoch,
+                    ..Start::default()
+                };
                 let request = Request::Command(Box::new(command(Kind::start(start))));
                 self.ask(now + CALL_MS, Pending::Start(lease), request, nodes, calls);
             }
             Output::Report { lease, report } => {
-                let request = Request::Command(Box::new(report_command(&self.id(), &lease, &report)));
-                self.ask(now + CALL_MS, Pending::Report(lease, Box::new(report)), request, nodes, calls);
+                let request =
+                    Request::Command(Box::new(report_command(&self.id(), &lease, &report)));
+                self.ask(
+                    now + CALL_MS,
+                    Pending::Report(lease, Box::new(report)),
+                    request,
+                    nodes,
+                    calls,
+                );
             }
             Output::Launch { lease, task } => {
                 match TrainScenario::new(&task.job_id).filter(|_| task.task_type == "train") {
@@ -332,7 +388,8 @@ impl Worker {
             10..=11 => (now + self.rng.around(300), 75),
             _ => (now + self.rng.around(self.process_ms), 0),
         };
-        let result_data = if code == 0 { format!("{{\"by\":{}}}", self.rng.next() >> 12) } else { String::new() };
+        let result_data =
+            if code == 0 { format!("{{\"by\":{}}}", self.rng.next() >> 12) } else { String::new() };
         let reason = if code == 0 { String::new() } else { format!("exit code {code}") };
         let at = if self.quick { now + 5 } else { at };
         self.launched.push(lease.clone());
@@ -353,7 +410,12 @@ impl Worker {
         }
     }
 
-    fn heartbeat_request(&self, held: &[LeaseId], incarnation: u64, describe: bool) -> HeartbeatRequest {
+    fn heartbeat_request(
+        &self,
+        held: &[LeaseId],
+        incarnation: u64,
+        describe: bool,
+    ) -> HeartbeatRequest {
         let mut request = HeartbeatRequest::new();
         request.set_node_id(self.id());
         request.set_boot_nonce(self.boot_nonce);
@@ -362,10 +424,15 @@ impl Worker {
         request.set_active_tasks(i32::try_from(held.len()).unwrap_or(i32::MAX));
         request.set_held(held.iter().map(LeaseId::message).collect());
         if describe {
-            let capacity =
-                Resources { cpu_milli: u64::from(self.slots) * 1_000, slots: self.slots, ..Default::default() };
-            let mut node = Node { node_id: self.id(), capacity: Some(capacity).into(), ..Default::default() };
-            let (key, value) = (raftgrid_proto::sites::LABEL.to_owned(), SITES[self.number % SITES.len()].to_owned());
+            let capacity = Resources {
+                cpu_milli: u64::from(self.slots) * 1_000,
+                slots: self.slots,
+                ..Default::default()
+            };
+            let mut node =
+                Node { node_id: self.id(), capacity: Some(capacity).into(), ..Default::default() };
+            let key = raftgrid_proto::sites::LABEL.to_owned();
+            let value = SITES[self.number % SITES.len()].to_owned();
             node.labels.push(raftgrid_proto::v1::Label { key, value, ..Default::default() });
             request.set_node(node);
         }
@@ -391,7 +458,9 @@ fn report_command(node_id: &str, lease: &LeaseId, report: &Report) -> Command {
 fn answer_of(response: Option<&Response>) -> Answer {
     match response {
         Some(Response::Command(Ok(reply))) => match reply.outcome {
-            CommandOutcome::OK | CommandOutcome::EXISTING | CommandOutcome::DUPLICATE => Answer::Done,
+            CommandOutcome::OK | CommandOutcome::EXISTING | CommandOutcome::DUPLICATE => {
+                Answer::Done
+            }
             CommandOutcome::STALE_LEASE | CommandOutcome::NOT_FOUND => Answer::Stale,
             CommandOutcome::OUTCOME_UNKNOWN | CommandOutcome::EXHAUSTED => Answer::Unavailable,
             CommandOutcome::ALREADY_EXISTS
@@ -411,7 +480,12 @@ fn answer_of(response: Option<&Response>) -> Answer {
     }
 }
 
-fn report_event(at: u64, lease: &LeaseId, report: &Report, reply: &CommandReply) -> Option<TaskEvent> {
+fn report_event(
+    at: u64,
+    lease: &LeaseId,
+    report: &Report,
+    reply: &CommandReply,
+) -> Option<TaskEvent> {
     let answer = match reply.outcome {
         CommandOutcome::OK => ReportAnswer::Accepted,
         CommandOutcome::EXISTING | CommandOutcome::DUPLICATE => ReportAnswer::Repeated,

@@ -1,4 +1,5 @@
-//! The simulation of embedders finds nothing in a correct state machine, and finds the usual mistakes.
+//! The simulation of embedders finds nothing in a correct state machine, and finds the usual
+//! mistakes.
 
 use std::cell::Cell;
 
@@ -23,7 +24,8 @@ impl<const MISTAKE: u8> StateMachine for Counters<MISTAKE> {
     type Value = u64;
 
     fn apply(state: &mut State<u64>, (counter, amount): (u64, u64)) -> (u64, usize) {
-        let (key, global) = (counter.to_string(), APPLIED.replace(APPLIED.get() + 1));
+        let key = counter.to_string();
+        let global = APPLIED.replace(APPLIED.get() + 1);
         let sum = state.get(&key).unwrap_or(0) + amount;
         assert!(MISTAKE != PANICS || amount != 7, "seven is unlucky");
         match MISTAKE {
@@ -50,33 +52,57 @@ fn seeds() -> u64 {
 fn a_correct_state_machine_survives_every_kind_of_fault() {
     let simulation = simulation::<CORRECT>();
     let reports: Vec<Report> = (1..=seeds()).map(|seed| simulation.run(seed).unwrap()).collect();
-    let mean = |count: fn(&Report) -> u64| reports.iter().map(count).sum::<u64>() as f64 / reports.len() as f64;
-    let means = [mean(|it| it.commands), mean(|it| it.reads), mean(|it| it.crashes), mean(|it| it.snapshots)];
+    let mean = |count: fn(&Report) -> u64| {
+        reports.iter().map(count).sum::<u64>() as f64 / reports.len() as f64
+    };
+    let means = [
+        mean(|it| it.commands),
+        mean(|it| it.reads),
+        mean(|it| it.crashes),
+        mean(|it| it.snapshots),
+    ];
     let changes = mean(|it| it.membership_changes);
-    println!("in the mean: commands, reads, crashes and snapshots {means:?}; {changes} changes of membership");
-    assert!(means.iter().zip([100.0, 60.0, 4.0, 1.0]).all(|(mean, least)| *mean >= least) && changes >= 1.0);
+    println!(
+        "in the mean: commands, reads, crashes and snapshots {means:?}; {changes} changes of \
+         membership"
+    );
+    assert!(
+        means.iter().zip([100.0, 60.0, 4.0, 1.0]).all(|(mean, least)| *mean >= least)
+            && changes >= 1.0
+    );
     assert_eq!(simulation.run(1).unwrap(), reports[0], "a seed repeats");
 }
 
 #[test]
 fn the_mistakes_of_an_embedder_are_found() {
     let replies = simulation::<REPLY_FROM_GLOBAL>().run(1).unwrap_err().to_string();
-    assert!(replies.contains("got the replies") && replies.contains("a global variable"), "{replies}");
+    assert!(
+        replies.contains("got the replies") && replies.contains("a global variable"),
+        "{replies}"
+    );
     let values = simulation::<VALUE_FROM_GLOBAL>().run(1).unwrap_err().to_string();
     assert!(values.contains("the state is") && values.contains("a global variable"), "{values}");
     let panic = simulation::<PANICS>().run(1).unwrap_err().to_string();
     assert!(panic.contains("seven is unlucky"), "{panic}");
-    let small = simulation::<CORRECT>().invariant(|state| assert!(state.get("3") < Some(20), "too large"));
+    let small =
+        simulation::<CORRECT>().invariant(|state| assert!(state.get("3") < Some(20), "too large"));
     let invariant = small.run(1).unwrap_err().to_string();
-    assert!(invariant.starts_with("seed 1, after ") && invariant.contains("too large"), "{invariant}");
+    assert!(
+        invariant.starts_with("seed 1, after ") && invariant.contains("too large"),
+        "{invariant}"
+    );
 }
 
 /// `make sim-mutants` runs it.
 #[cfg(feature = "mutants")]
 #[test]
 fn bugs_planted_in_the_embedding_are_found() {
-    for name in ["embed_retry_applied_again", "embed_floor_ignored", "embed_incarnation_reused", "embed_read_too_early"]
-    {
+    for name in [
+        "embed_retry_applied_again",
+        "embed_floor_ignored",
+        "embed_incarnation_reused",
+        "embed_read_too_early",
+    ] {
         raftgrid_base::mutant::set(name);
         let failure = (1..=2_000).find_map(|seed| simulation::<CORRECT>().run(seed).err());
         println!("{name}: {}", failure.unwrap_or_else(|| panic!("no seed shows {name}")));

@@ -40,11 +40,13 @@ fn store_and_remove(
     next: &mut u64,
 ) -> Result<(), FragmentError> {
     loop {
-        let kept: Vec<u64> = known.iter().filter(|(_, it)| **it == Known::Kept).map(|(id, _)| *id).collect();
+        let kept: Vec<u64> =
+            known.iter().filter(|(_, it)| **it == Known::Kept).map(|(id, _)| *id).collect();
         match kept.is_empty() || (kept.len() < 6 && rng.chance(500)) {
             true => {
                 *next += 1;
-                let (id, bytes) = (*next, bytes_of(*next));
+                let id = *next;
+                let bytes = bytes_of(*next);
                 known.insert(id, Known::Begun);
                 let mut writer = store.create_for(bytes.len() as u64)?;
                 writer.write(&bytes)?;
@@ -63,7 +65,9 @@ fn store_and_remove(
 
 #[test]
 fn stored_fragments_survive_power_loss_and_files_are_never_mixed_up() {
-    let (mut crashes, mut lost, mut reappeared) = (0, 0, 0);
+    let mut crashes = 0;
+    let mut lost = 0;
+    let mut reappeared = 0;
     for run in 0..RUNS {
         let mut rng = Rng::new(run);
         let disk = SimDisk::new(rng.split());
@@ -83,7 +87,9 @@ fn stored_fragments_survive_power_loss_and_files_are_never_mixed_up() {
                         assert_eq!(bytes, bytes_of(*id), "run {run}: artifact {id}, {known:?}");
                         reappeared += u64::from(*known == Known::Removed);
                     }
-                    (Known::Kept, Err(error)) => panic!("run {run}: artifact {id} was kept: {error}"),
+                    (Known::Kept, Err(error)) => {
+                        panic!("run {run}: artifact {id} was kept: {error}")
+                    }
                     // Missing is fine, and so is complete. Anything else means that a name became
                     // durable before its content, or that a removed file was overwritten before its
                     // name was gone.

@@ -65,10 +65,17 @@ const CASES: &[TestCase] = &[
         nodes: 3,
         add_faults: |plan, rng| {
             plan.focus_on(Focus::Reads, rng);
-            (plan.partition, plan.transfer) = (0, 0);
-            (plan.clients, plan.think_us, plan.reads, plan.scattered_reads) = (20, 2_000, 500, 600);
-            (plan.delay_us, plan.fsync_us, plan.loss) = ((50, 500), 500, 150);
-            (plan.stall, plan.stall_ms) = (300, 400);
+            plan.partition = 0;
+            plan.transfer = 0;
+            plan.clients = 20;
+            plan.think_us = 2_000;
+            plan.reads = 500;
+            plan.scattered_reads = 600;
+            plan.delay_us = (50, 500);
+            plan.fsync_us = 500;
+            plan.loss = 150;
+            plan.stall = 300;
+            plan.stall_ms = 400;
             plan.faults_ms = 60_000;
         },
     },
@@ -78,7 +85,8 @@ const CASES: &[TestCase] = &[
         nodes: 3,
         add_faults: |plan, rng| {
             far_behind(plan, rng);
-            // One stall must last from the commit of a change, through a partition, until the snapshot.
+            // One stall must last from the commit of a change, through a partition, until the
+            // snapshot.
             plan.faults_ms = 300_000;
         },
     },
@@ -88,7 +96,8 @@ const CASES: &[TestCase] = &[
         nodes: 5,
         add_faults: |plan, rng| {
             far_behind(plan, rng);
-            (plan.change, plan.faults_ms) = (0, 200_000);
+            plan.change = 0;
+            plan.faults_ms = 200_000;
         },
     },
     TestCase {
@@ -129,7 +138,9 @@ const CASES: &[TestCase] = &[
         mutant: "tick_again",
         nodes: 1,
         add_faults: |plan, _| {
-            (plan.late_decisions, plan.clients, plan.think_us) = (1_000, 4, 2_000_000);
+            plan.late_decisions = 1_000;
+            plan.clients = 4;
+            plan.think_us = 2_000_000;
             // The ticks of a minute are one decision, and only some decisions are proposed twice.
             plan.faults_ms = 600_000;
         },
@@ -204,15 +215,23 @@ const CASES: &[TestCase] = &[
         mutant: "revoked_tokens_write",
         nodes: 3,
         add_faults: |plan, _| {
-            (plan.tokens, plan.clients, plan.faults_ms) = (true, 1, 20_000);
-            (plan.crash, plan.transfer, plan.stall, plan.duplicates) = (6_000, 6_000, 6_000, 50);
+            plan.tokens = true;
+            plan.clients = 1;
+            plan.faults_ms = 20_000;
+            plan.crash = 6_000;
+            plan.transfer = 6_000;
+            plan.stall = 6_000;
+            plan.duplicates = 50;
         },
     },
 ];
 
 fn keys(plan: &mut RunSpec, _: &mut Rng) {
-    (plan.kv_clients, plan.clients, plan.faults_ms) = (4, 1, 20_000);
-    (plan.crash, plan.transfer) = (6_000, 6_000);
+    plan.kv_clients = 4;
+    plan.clients = 1;
+    plan.faults_ms = 20_000;
+    plan.crash = 6_000;
+    plan.transfer = 6_000;
 }
 
 fn training(plan: &mut RunSpec, rng: &mut Rng) {
@@ -222,13 +241,22 @@ fn training(plan: &mut RunSpec, rng: &mut Rng) {
 /// Makes followers fall behind a very short log and apply nothing for seconds.
 fn far_behind(plan: &mut RunSpec, rng: &mut Rng) {
     plan.focus_on(Focus::Snapshots, rng);
-    (plan.faults_ms, plan.clients, plan.workers, plan.think_us) = (40_000, 1, 1, 200_000);
-    (plan.stall, plan.stall_ms) = (1_000, 4_000);
-    (plan.partition, plan.cut_ms) = (500, 5_000);
-    (plan.change, plan.log_tail_entries, plan.flush_after_entries) = (700, 1, 1);
+    plan.faults_ms = 40_000;
+    plan.clients = 1;
+    plan.workers = 1;
+    plan.think_us = 200_000;
+    plan.stall = 1_000;
+    plan.stall_ms = 4_000;
+    plan.partition = 500;
+    plan.cut_ms = 5_000;
+    plan.change = 700;
+    plan.log_tail_entries = 1;
+    plan.flush_after_entries = 1;
     // A leader keeps its log for a silent follower for some election timeouts, so these are short.
-    (plan.tick_ms, plan.election_ticks) = (40, 5);
-    (plan.delay_us, plan.fsync_us) = ((50, 1_000), 500);
+    plan.tick_ms = 40;
+    plan.election_ticks = 5;
+    plan.delay_us = (50, 1_000);
+    plan.fsync_us = 500;
 }
 
 fn run(case: &TestCase, seed: u64) -> Report {
@@ -248,7 +276,8 @@ mod cases_hold_without_planted_bugs {
         for case in CASES.iter().skip(first).step_by(3) {
             for seed in 1..=common::scaled(SEEDS) {
                 let report = run(case, seed);
-                let what = format!("{} (as {} would break it), seed {seed}", case.holds, case.mutant);
+                let what =
+                    format!("{} (as {} would break it), seed {seed}", case.holds, case.mutant);
                 assert_eq!(report.violations, Vec::<String>::new(), "{what}\n{}", report.tail);
                 assert!(report.entries > 5, "{what}: hardly any entries were committed");
             }
@@ -277,7 +306,8 @@ fn each_case_detects_its_planted_bug() {
     let mut missed = Vec::new();
     for case in CASES {
         raftgrid_base::mutant::set(case.mutant);
-        let shown = (1..=common::scaled(SEEDS)).find(|seed| !run(case, *seed).violations.is_empty());
+        let shown =
+            (1..=common::scaled(SEEDS)).find(|seed| !run(case, *seed).violations.is_empty());
         println!("{}: seed {shown:?}", case.mutant);
         if shown.is_none() {
             missed.push(format!("{} is not shown where {}", case.mutant, case.holds));

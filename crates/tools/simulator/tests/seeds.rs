@@ -7,7 +7,9 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use raftgrid_simulator::{Focus, Many, Options, Report, Rng, RunSpec, nodes_of, run, run_many, run_plan};
+use raftgrid_simulator::{
+    Focus, Many, Options, Report, Rng, RunSpec, nodes_of, run, run_many, run_plan,
+};
 
 use crate::common::scaled;
 
@@ -19,13 +21,22 @@ fn no_seed_loses_acknowledged_data_and_all_clusters_converge() {
     let on_failure = |report: &raftgrid_simulator::Report| {
         eprintln!("seed {}: {}", report.seed, report.violations.join("; "));
     };
-    let summary =
-        run_many(Many { first: 1, count: scaled(SEEDS), nodes: None, tasks: 0, failures_max: 5 }, &on_failure);
-    println!("{} runs, {} s of virtual time, {:?}", summary.runs, summary.virtual_us / 1_000_000, summary.counts);
+    let summary = run_many(
+        Many { first: 1, count: scaled(SEEDS), nodes: None, tasks: 0, failures_max: 5 },
+        &on_failure,
+    );
+    println!(
+        "{} runs, {} s of virtual time, {:?}",
+        summary.runs,
+        summary.virtual_us / 1_000_000,
+        summary.counts
+    );
     let failed: Vec<String> = summary
         .failed
         .iter()
-        .map(|report| format!("gridctl sim --seed {} --nodes {} --trace", report.seed, nodes_of(report.seed)))
+        .map(|report| {
+            format!("gridctl sim --seed {} --nodes {} --trace", report.seed, nodes_of(report.seed))
+        })
         .collect();
     assert!(failed.is_empty(), "replay with:\n{}", failed.join("\n"));
     assert!(summary.entries > summary.runs * 20, "only {} entries were committed", summary.entries);
@@ -46,8 +57,12 @@ const PAST_FAILURES: [u64; 2] = [
 fn seeds_that_once_failed_succeed() {
     for seed in PAST_FAILURES {
         // These runs had no clients of keys or tokens, and stored files.
-        let plan =
-            RunSpec { kv_clients: 0, tokens: false, all_inline: false, ..RunSpec::draw(&mut Rng::new(seed).split()) };
+        let plan = RunSpec {
+            kv_clients: 0,
+            tokens: false,
+            all_inline: false,
+            ..RunSpec::draw(&mut Rng::new(seed).split())
+        };
         let report = run_plan(Options { seed, nodes: nodes_of(seed), tasks: 0, sink: None }, plan);
         assert_eq!(report.violations, Vec::<String>::new(), "seed {seed}");
     }
@@ -66,9 +81,25 @@ fn thousands_of_tasks_each_end_once_under_constant_faults() {
             "gridctl sim --seed {seed} --nodes 3 --tasks {TASKS} --trace"
         );
         println!("{:?}", report.counts);
-        assert!(report.counts.get("task").is_some_and(|made| *made >= TASKS), "{:?}", report.counts);
-        for what in ["attempt", "crash", "gang placed", "task cancelled", "task failed", "tick fired", "worker-leave"] {
-            assert!(report.counts.get(what).is_some_and(|count| *count > 0), "no {what}: {:?}", report.counts);
+        assert!(
+            report.counts.get("task").is_some_and(|made| *made >= TASKS),
+            "{:?}",
+            report.counts
+        );
+        for what in [
+            "attempt",
+            "crash",
+            "gang placed",
+            "task cancelled",
+            "task failed",
+            "tick fired",
+            "worker-leave",
+        ] {
+            assert!(
+                report.counts.get(what).is_some_and(|count| *count > 0),
+                "no {what}: {:?}",
+                report.counts
+            );
         }
     }
 }
@@ -92,7 +123,11 @@ fn train_jobs_give_the_same_models_with_and_without_faults() {
         assert_eq!(report.violations, Vec::<String>::new(), "seed {seed}\n{}", report.tail);
         // Blocking jobs run on threads of their own. The order must not depend on the scheduler.
         let again = training(seed);
-        assert_eq!((report.hash, report.events), (again.hash, again.events), "two runs of seed {seed} differ");
+        assert_eq!(
+            (report.hash, report.events),
+            (again.hash, again.events),
+            "two runs of seed {seed} differ"
+        );
         report.counts.iter().for_each(|(what, count)| *counts.entry(*what).or_default() += count);
     }
     println!("{counts:?}");
@@ -126,7 +161,9 @@ fn jobs_that_hold_each_other_s_sites_all_complete() {
         let mut rng = Rng::new(seed);
         let mut plan = RunSpec::without_faults(&mut rng);
         plan.focus_on(Focus::Training, &mut rng);
-        (plan.workers, plan.slots, plan.train_jobs) = (2, 1, 400);
+        plan.workers = 2;
+        plan.slots = 1;
+        plan.train_jobs = 400;
         let report = run_plan(Options { seed, nodes: 3, tasks: 0, sink: None }, plan);
         assert_eq!(report.violations, Vec::<String>::new(), "seed {seed}\n{}", report.tail);
     }
@@ -139,7 +176,8 @@ fn trainings_that_are_stopped_rewound_and_branched_give_the_same_models() {
         let mut rng = Rng::new(seed);
         let mut plan = RunSpec::without_faults(&mut rng);
         plan.focus_on(Focus::Training, &mut rng);
-        (plan.interruption, plan.all_inline) = (200, seed.is_multiple_of(3));
+        plan.interruption = 200;
+        plan.all_inline = seed.is_multiple_of(3);
         let report = run_plan(Options { seed, nodes: 3, tasks: 0, sink: None }, plan);
         assert_eq!(report.violations, Vec::<String>::new(), "seed {seed}\n{}", report.tail);
         report.counts.iter().for_each(|(what, count)| *counts.entry(*what).or_default() += count);
@@ -158,7 +196,9 @@ fn small_rounds_in_one_log_entry_give_the_same_models() {
         let mut plan = RunSpec::without_faults(&mut rng);
         plan.focus_on(Focus::Training, &mut rng);
         // With short steps, the gradients of a round arrive together.
-        (plan.all_inline, plan.workers, plan.process_ms) = (true, 3, 8);
+        plan.all_inline = true;
+        plan.workers = 3;
+        plan.process_ms = 8;
         // A single replica gets all gradients.
         let nodes = if seed.is_multiple_of(2) { 3 } else { 1 };
         let report = run_plan(Options { seed, nodes, tasks: 0, sink: None }, plan);
@@ -166,7 +206,9 @@ fn small_rounds_in_one_log_entry_give_the_same_models() {
         report.counts.iter().for_each(|(what, count)| *counts.entry(*what).or_default() += count);
     }
     println!("{counts:?}");
-    for what in ["round committed with several gradients", "gradient again", "gradient refused", "crash"] {
+    for what in
+        ["round committed with several gradients", "gradient again", "gradient refused", "crash"]
+    {
         assert!(counts.get(what).is_some_and(|count| *count > 0), "no {what}: {counts:?}");
     }
 }
@@ -176,10 +218,18 @@ fn keys_leases_and_watches_survive_faults() {
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     for seed in 1..=8 {
         let mut plan = RunSpec::without_faults(&mut Rng::new(seed));
-        (plan.kv_clients, plan.clients) = (5, 1);
-        (plan.crash, plan.transfer, plan.pause, plan.stall) = (6_000, 4_000, 10_000, 6_000);
-        (plan.partition, plan.cut_ms, plan.loss, plan.duplicates) = (6_000, 2_000, 20, 50);
-        (plan.clock_jump, plan.drift_ppm) = (5_000, 20_000);
+        plan.kv_clients = 5;
+        plan.clients = 1;
+        plan.crash = 6_000;
+        plan.transfer = 4_000;
+        plan.pause = 10_000;
+        plan.stall = 6_000;
+        plan.partition = 6_000;
+        plan.cut_ms = 2_000;
+        plan.loss = 20;
+        plan.duplicates = 50;
+        plan.clock_jump = 5_000;
+        plan.drift_ppm = 20_000;
         let report = run_plan(Options { seed, nodes: 3, tasks: 0, sink: None }, plan);
         assert_eq!(report.violations, Vec::<String>::new(), "seed {seed}\n{}", report.tail);
         report.counts.iter().for_each(|(what, count)| *counts.entry(*what).or_default() += count);
@@ -208,10 +258,16 @@ fn keys_leases_and_watches_survive_faults() {
 #[test]
 fn a_revoked_token_writes_through_no_replica() {
     let mut plan = RunSpec::without_faults(&mut Rng::new(1));
-    (plan.tokens, plan.faults_ms, plan.transfer) = (true, 20_000, 6_000);
+    plan.tokens = true;
+    plan.faults_ms = 20_000;
+    plan.transfer = 6_000;
     let report = run_plan(Options { seed: 1, nodes: 3, tasks: 0, sink: None }, plan);
     assert_eq!(report.violations, Vec::<String>::new(), "{}", report.tail);
-    assert!(report.counts.contains_key("write with a revoked token refused"), "{:?}", report.counts);
+    assert!(
+        report.counts.contains_key("write with a revoked token refused"),
+        "{:?}",
+        report.counts
+    );
 }
 
 #[test]
@@ -219,7 +275,8 @@ fn cluster_time_is_right_after_all_replicas_were_down() {
     let mut outages = 0;
     for seed in 1..=4 {
         let mut plan = RunSpec::without_faults(&mut Rng::new(seed));
-        (plan.crash_all, plan.outage_ms) = (5_000, 3_600_000);
+        plan.crash_all = 5_000;
+        plan.outage_ms = 3_600_000;
         let report = run_plan(Options { seed, nodes: 3, tasks: 0, sink: None }, plan);
         assert_eq!(report.violations, Vec::<String>::new(), "seed {seed}\n{}", report.tail);
         outages += report.counts.get("outage").copied().unwrap_or(0);
@@ -242,7 +299,8 @@ fn trace(seed: u64) -> (u64, String) {
 #[test]
 fn equal_seeds_give_equal_traces() {
     for seed in [3, 7, 11] {
-        let (first, second) = (trace(seed), trace(seed));
+        let first = trace(seed);
+        let second = trace(seed);
         assert!(first.1.lines().count() > 1_000, "seed {seed} has a trace");
         assert!(first == second, "two runs of seed {seed} differ");
         let untraced = run(Options { seed, nodes: nodes_of(seed), tasks: 0, sink: None });

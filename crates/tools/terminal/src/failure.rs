@@ -76,7 +76,8 @@ impl Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let one_line = |text: &str| printable(&text.split_whitespace().collect::<Vec<_>>().join(" "));
+        let one_line =
+            |text: &str| printable(&text.split_whitespace().collect::<Vec<_>>().join(" "));
         write!(out, "{}", one_line(&self.cause))?;
         if self.hint.is_empty() {
             return Ok(());
@@ -89,34 +90,48 @@ impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
         use ClientError as E;
         let again = "the same command again";
-        if let (Some(problem), E::Unavailable { endpoints, .. }) = (error.handshake_problem(), &error) {
-            return Failure::new(format!("no replica at {endpoints} can be used: {problem}"), handshake_hint(problem));
+        if let (Some(problem), E::Unavailable { endpoints, .. }) =
+            (error.handshake_problem(), &error)
+        {
+            return Failure::new(
+                format!("no replica at {endpoints} can be used: {problem}"),
+                handshake_hint(problem),
+            );
         }
         match error {
-            E::Endpoints(cause) => {
-                Failure::usage(format!("invalid endpoints: {cause}"), "--endpoints HOST:PORT[,HOST:PORT…]")
-            }
+            E::Endpoints(cause) => Failure::usage(
+                format!("invalid endpoints: {cause}"),
+                "--endpoints HOST:PORT[,HOST:PORT…]",
+            ),
             E::Unavailable { endpoints, waited_ms, cause, .. } => Failure::new(
-                format!("no replica at {endpoints} served the call within {waited_ms} ms ({cause})"),
+                format!(
+                    "no replica at {endpoints} served the call within {waited_ms} ms ({cause})"
+                ),
                 "gridctl cluster status (or gridctl dev status), or a longer --timeout",
             ),
             E::Deadline(cause) => Failure::new(
                 format!("no answer in time: {cause}"),
                 "gridctl job ls or gridctl task ls, which show whether it took effect",
             ),
-            E::Invalid(cause) => Failure::new(format!("the request is invalid: {cause}"), "correct that field"),
+            E::Invalid(cause) => {
+                Failure::new(format!("the request is invalid: {cause}"), "correct that field")
+            }
             E::NotFound(cause) => Failure::refused(Refusal::NotFound, cause),
-            E::AlreadyExists(what) => Failure::new(format!("it exists already: {what}"), "another name or id"),
+            E::AlreadyExists(what) => {
+                Failure::new(format!("it exists already: {what}"), "another name or id")
+            }
             E::StaleLease(cause) => Failure::new(
                 format!("the lease was lost: {cause}"),
                 "gridctl task describe ID, which names the attempt that has the task now",
             ),
-            E::OutcomeUnknown(cause) => {
-                Failure::new(format!("the outcome is no longer known: {cause}"), "look at the state, then decide")
-            }
-            E::Precondition(cause) => {
-                Failure::refused(Refusal::Precondition, format!("the current state doesn't allow it: {cause}"))
-            }
+            E::OutcomeUnknown(cause) => Failure::new(
+                format!("the outcome is no longer known: {cause}"),
+                "look at the state, then decide",
+            ),
+            E::Precondition(cause) => Failure::refused(
+                Refusal::Precondition,
+                format!("the current state doesn't allow it: {cause}"),
+            ),
             E::InUse { cause, needed_by } => Failure::new(cause, in_use_hint(&needed_by)),
             E::Ambiguous(cause) => Failure::new(cause, "one of them"),
             E::Busy(cause) | E::Full(cause) => Failure::new(
@@ -131,10 +146,17 @@ impl From<ClientError> for Failure {
                 format!("the cluster doesn't have this call ({cause})"),
                 "a newer controld; gridctl cluster status shows versions",
             ),
-            E::Denied(cause) => Failure::new(format!("not allowed: {cause}"), "gridctl whoami, or gridctl login FILE"),
-            E::Internal(cause) => Failure::new(format!("the server failed: {cause}"), "its log (gridctl dev status)"),
+            E::Denied(cause) => Failure::new(
+                format!("not allowed: {cause}"),
+                "gridctl whoami, or gridctl login FILE",
+            ),
+            E::Internal(cause) => {
+                Failure::new(format!("the server failed: {cause}"), "its log (gridctl dev status)")
+            }
             E::Bytes(cause) => Failure::new(format!("bytes changed on their way: {cause}"), again),
-            E::Io(cause) => Failure::new(format!("failed to read or write a file: {cause}"), "check its path"),
+            E::Io(cause) => {
+                Failure::new(format!("failed to read or write a file: {cause}"), "check its path")
+            }
             E::Compacted => Failure::new("the history that was watched is no longer kept", again),
         }
     }
@@ -145,23 +167,36 @@ fn in_use_hint(needed_by: &str) -> String {
         Some((noun @ ("job" | "task"), id)) => {
             format!("again after that {noun} has ended; gridctl {noun} cancel {id} ends it now")
         }
-        Some(("schedule", id)) => format!("gridctl schedule rm {id} first, or change that schedule"),
+        Some(("schedule", id)) => {
+            format!("gridctl schedule rm {id} first, or change that schedule")
+        }
         _ => "again after they have ended; gridctl job ls and gridctl task ls list them".to_owned(),
     }
 }
 
 fn handshake_hint(problem: HandshakeProblem) -> &'static str {
     match problem {
-        HandshakeProblem::Authority => "a new access file of this cluster, and check this machine's clock",
-        HandshakeProblem::ClusterName => "an access file of this cluster, or new certificates (gridctl cluster certs)",
-        HandshakeProblem::PortWithoutTls => "--endpoints with the TLS port, or no access file (gridctl logout)",
-        HandshakeProblem::Closed => "--access FILE or gridctl login FILE, and check that it is the client port",
+        HandshakeProblem::Authority => {
+            "a new access file of this cluster, and check this machine's clock"
+        }
+        HandshakeProblem::ClusterName => {
+            "an access file of this cluster, or new certificates (gridctl cluster certs)"
+        }
+        HandshakeProblem::PortWithoutTls => {
+            "--endpoints with the TLS port, or no access file (gridctl logout)"
+        }
+        HandshakeProblem::Closed => {
+            "--access FILE or gridctl login FILE, and check that it is the client port"
+        }
     }
 }
 
 impl From<AccessFileError> for Failure {
     fn from(error: AccessFileError) -> Self {
-        Failure::usage(error.to_string(), "a file from gridctl user add, or DATA_DIR/admin.json of a replica")
+        Failure::usage(
+            error.to_string(),
+            "a file from gridctl user add, or DATA_DIR/admin.json of a replica",
+        )
     }
 }
 
@@ -181,7 +216,10 @@ mod tests {
     fn a_failure_is_one_line_with_cause_and_next_step() {
         let failure = Failure::new("script a.py\n does not exist", "ls");
         assert_eq!(failure.to_string(), "script a.py does not exist; try: ls");
-        assert_eq!(failure.about("job.toml").to_string(), "job.toml: script a.py does not exist; try: ls");
+        assert_eq!(
+            failure.about("job.toml").to_string(),
+            "job.toml: script a.py does not exist; try: ls"
+        );
         let statuses = [Failure::new("x", "y"), Failure::usage("x", "y"), Failure::interrupted()];
         assert_eq!(statuses.map(|failure| failure.status()), [1, 2, 130]);
         assert_eq!(Failure::new("x", "y").with_status(3).status(), 3);
@@ -191,12 +229,18 @@ mod tests {
     fn the_hint_depends_on_the_code_and_not_on_the_message() {
         let hint = |error: ClientError| {
             let failure = Failure::from(error).with_hint_for(Refusal::Precondition, "verb");
-            failure.with_hint_for(Refusal::NotFound, "list").with_hint_for(Refusal::Precondition, "noun").hint
+            failure
+                .with_hint_for(Refusal::NotFound, "list")
+                .with_hint_for(Refusal::Precondition, "noun")
+                .hint
         };
         for message in ["", "replica 4 does not exist", "task a is suspended; resume it"] {
             assert_eq!(hint(ClientError::NotFound(message.to_owned())), "list");
             assert_eq!(hint(ClientError::Precondition(message.to_owned())), "verb");
-            assert_eq!(hint(ClientError::Denied(message.to_owned())), "gridctl whoami, or gridctl login FILE");
+            assert_eq!(
+                hint(ClientError::Denied(message.to_owned())),
+                "gridctl whoami, or gridctl login FILE"
+            );
         }
     }
 }

@@ -18,8 +18,9 @@ impl Interrupt {
     pub fn install() -> Result<Self> {
         let flag = Arc::new(AtomicBool::new(false));
         for signal in [SIGINT, SIGTERM] {
-            signal_hook::flag::register(signal, flag.clone())
-                .map_err(|error| Failure::new(format!("failed to handle signals: {error}"), "another terminal"))?;
+            signal_hook::flag::register(signal, flag.clone()).map_err(|error| {
+                Failure::new(format!("failed to handle signals: {error}"), "another terminal")
+            })?;
         }
         Ok(Self(flag))
     }

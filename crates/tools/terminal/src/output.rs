@@ -29,7 +29,8 @@ impl Output {
         self == Self::Json
     }
 
-    /// Prints a table, or `json`. On a terminal, long reasons are cut so that each row has one line.
+    /// Prints a table, or `json`. On a terminal, long reasons are cut so that each row has one
+    /// line.
     pub fn show(self, headers: &[&str], mut rows: Vec<Vec<String>>, json: &Value) {
         match self {
             Self::Json => print_json(json),
@@ -81,15 +82,22 @@ pub fn line(text: impl Display) {
 pub fn raw(bytes: &[u8]) {
     let mut out = io::stdout().lock();
     let shown = out.is_terminal().then(|| printable(&String::from_utf8_lossy(bytes)));
-    if out.write_all(shown.as_ref().map_or(bytes, String::as_bytes)).and_then(|()| out.flush()).is_err() {
+    if out
+        .write_all(shown.as_ref().map_or(bytes, String::as_bytes))
+        .and_then(|()| out.flush())
+        .is_err()
+    {
         std::process::exit(0);
     }
 }
 
-/// Replaces control characters, except tabs and line ends. With them, the log of another user's task
-/// could give commands to the terminal.
+/// Replaces control characters, except tabs and line ends. With them, the log of another user's
+/// task could give commands to the terminal.
 pub(crate) fn printable(text: &str) -> String {
-    text.replace(|letter: char| letter.is_control() && !matches!(letter, '\t' | '\n' | '\r'), "\u{fffd}")
+    text.replace(
+        |letter: char| letter.is_control() && !matches!(letter, '\t' | '\n' | '\r'),
+        "\u{fffd}",
+    )
 }
 
 fn print_json(value: &Value) {
@@ -102,13 +110,18 @@ fn terminal_width() -> Option<usize> {
     Some(usize::from(size.ws_col)).filter(|width| *width > 0)
 }
 
-/// Cuts the column `reason` until the table fits into `width`. People copy names, addresses and paths, so
-/// these stay whole.
+/// Cuts the column `reason` until the table fits into `width`. People copy names, addresses and
+/// paths, so these stay whole.
 fn fit(headers: &[&str], rows: &mut [Vec<String>], width: usize) {
     let length = |text: &str| text.chars().count();
-    let widest = |column: usize| rows.iter().filter_map(|row| row.get(column)).map(|cell| length(cell)).max();
-    let mut widths: Vec<usize> =
-        headers.iter().enumerate().map(|(at, header)| length(header).max(widest(at).unwrap_or(0))).collect();
+    let widest = |column: usize| {
+        rows.iter().filter_map(|row| row.get(column)).map(|cell| length(cell)).max()
+    };
+    let mut widths: Vec<usize> = headers
+        .iter()
+        .enumerate()
+        .map(|(at, header)| length(header).max(widest(at).unwrap_or(0)))
+        .collect();
     // Each cell has a space on both sides.
     while widths.iter().map(|width| width + 2).sum::<usize>() > width {
         let reason = headers.iter().position(|header| header.eq_ignore_ascii_case("reason"));
@@ -116,7 +129,9 @@ fn fit(headers: &[&str], rows: &mut [Vec<String>], width: usize) {
         widths[column] -= 1;
     }
     for row in rows {
-        for (cell, width) in row.iter_mut().zip(&widths).filter(|(cell, width)| length(cell) > **width) {
+        for (cell, width) in
+            row.iter_mut().zip(&widths).filter(|(cell, width)| length(cell) > **width)
+        {
             *cell = cell.chars().take(width - 1).chain(['…']).collect();
         }
     }
@@ -124,8 +139,9 @@ fn fit(headers: &[&str], rows: &mut [Vec<String>], width: usize) {
 
 fn table(headers: &[&str], rows: Vec<Vec<String>>) -> Table {
     let numeric = |column: usize| {
-        let number =
-            |cell: &String| cell.is_empty() || cell.replace([',', '.', '-'], "").bytes().all(|b| b.is_ascii_digit());
+        let number = |cell: &String| {
+            cell.is_empty() || cell.replace([',', '.', '-'], "").bytes().all(|b| b.is_ascii_digit())
+        };
         !rows.is_empty() && rows.iter().all(|row| row.get(column).is_none_or(number))
     };
     let right: Vec<usize> = (0..headers.len()).filter(|column| numeric(*column)).collect();
@@ -148,9 +164,13 @@ pub struct Progress {
 
 impl Progress {
     pub fn bytes(what: &str, output: Output) -> Self {
-        let bar =
-            if io::stderr().is_terminal() && !output.is_json() { ProgressBar::new(0) } else { ProgressBar::hidden() };
-        let style = ProgressStyle::with_template("{msg} [{bar:30}] {bytes}/{total_bytes} {bytes_per_sec}");
+        let bar = if io::stderr().is_terminal() && !output.is_json() {
+            ProgressBar::new(0)
+        } else {
+            ProgressBar::hidden()
+        };
+        let style =
+            ProgressStyle::with_template("{msg} [{bar:30}] {bytes}/{total_bytes} {bytes_per_sec}");
         bar.set_style(style.expect("the template is right"));
         bar.set_message(what.to_owned());
         Self { bar }
@@ -216,7 +236,8 @@ mod tests {
 
     #[test]
     fn tables_have_upper_case_heads_and_right_aligned_numbers() {
-        let rows = vec![vec!["a".to_owned(), "5".to_owned()], vec!["bc".to_owned(), "1,250".to_owned()]];
+        let rows =
+            vec![vec!["a".to_owned(), "5".to_owned()], vec!["bc".to_owned(), "1,250".to_owned()]];
         let text = table(&["name", "ms"], rows).to_string();
         let lines: Vec<&str> = text.lines().map(str::trim_end).collect();
         assert_eq!(lines.len(), 3, "{text}");
@@ -226,9 +247,11 @@ mod tests {
 
     #[test]
     fn a_long_text_is_cut_to_the_width_of_the_terminal() {
-        let reason = "round 7 has 1 of at least 4 gradients after 0 extensions; missing: shards 1, 2, 3";
+        let reason =
+            "round 7 has 1 of at least 4 gradients after 0 extensions; missing: shards 1, 2, 3";
         let headers = ["job", "phase", "reason"];
-        let rows = vec![vec!["a-job-with-a-long-name".to_owned(), "paused".to_owned(), reason.to_owned()]];
+        let rows =
+            vec![vec!["a-job-with-a-long-name".to_owned(), "paused".to_owned(), reason.to_owned()]];
         let mut cut = rows.clone();
         fit(&headers, &mut cut, 60);
         assert_eq!(cut[0][..2], rows[0][..2]);

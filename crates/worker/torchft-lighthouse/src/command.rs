@@ -11,8 +11,8 @@ use rustix::process::{Pid, Signal, kill_process};
 /// How often the request to stop and the end of the command are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Runs `command` with `url` as `TORCHFT_LIGHTHOUSE`, and returns its exit status as a shell does: a
-/// signal becomes 128 plus its number.
+/// Runs `command` with `url` as `TORCHFT_LIGHTHOUSE`, and returns its exit status as a shell does:
+/// a signal becomes 128 plus its number.
 ///
 /// Each time that `stop` is set, the command gets SIGTERM. Keep the endpoint until this returns,
 /// because the command may need further quorums while it stops.

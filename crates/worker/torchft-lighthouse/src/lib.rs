@@ -40,7 +40,11 @@ impl EndpointConfig {
 
     fn empty_poll(&self) -> PollQuorumRequest {
         let settings = Some(self.settings.clone()).into();
-        PollQuorumRequest { lighthouse: self.name.clone(), settings, ..PollQuorumRequest::default() }
+        PollQuorumRequest {
+            lighthouse: self.name.clone(),
+            settings,
+            ..PollQuorumRequest::default()
+        }
     }
 }
 
@@ -70,10 +74,18 @@ impl Endpoint {
         let client = Client::with_environment(config.client, env.clone())?;
         let relay = Arc::new(Relay::new(client, template, logger.clone()));
         let (server, port) = listen(&env, &config.listen, vec![service::build(&relay)])?;
-        std::thread::Builder::new().name("heartbeats".to_owned()).spawn(move || relay.send_heartbeats())?;
+        std::thread::Builder::new()
+            .name("heartbeats".to_owned())
+            .spawn(move || relay.send_heartbeats())?;
         let host = config.listen.rsplit_once(':').map_or("localhost", |(host, _)| host);
         let url = format!("http://{host}:{port}");
-        info!(logger, "serving a lighthouse"; "name" => &config.name, "url" => &url, "tested_torchft" => TESTED_TORCHFT);
+        info!(
+            logger,
+            "serving a lighthouse";
+            "name" => &config.name,
+            "url" => &url,
+            "tested_torchft" => TESTED_TORCHFT
+        );
         Ok(Self { url, _server: server })
     }
 }

@@ -37,7 +37,8 @@ pub(crate) struct Relay {
     sequence: AtomicU64,
     session: Mutex<Session>,
     heartbeats: Mutex<Heartbeats>,
-    /// Calls that failed in their last attempt. They try again when a heartbeat has found the leader.
+    /// Calls that failed in their last attempt. They try again when a heartbeat has found the
+    /// leader.
     stalled: Mutex<Vec<oneshot::Sender<()>>>,
     has_stalled: Condvar,
 }
@@ -64,14 +65,23 @@ impl Relay {
 
     /// Returns the poll for all attempts of a new call.
     pub(crate) fn new_call(&self, member: QuorumMember) -> PollQuorumRequest {
-        let (endpoint, sequence) = (self.endpoint, self.sequence.fetch_add(1, Ordering::Relaxed));
+        let endpoint = self.endpoint;
+        let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
         let mut poll = self.template.clone();
-        poll.set_request(QuorumRequest { endpoint, sequence, member: Some(member).into(), ..QuorumRequest::default() });
+        poll.set_request(QuorumRequest {
+            endpoint,
+            sequence,
+            member: Some(member).into(),
+            ..QuorumRequest::default()
+        });
         poll
     }
 
     /// Makes one attempt. `None`: there is no quorum yet.
-    pub(crate) async fn poll(&self, poll: &mut PollQuorumRequest) -> Result<Option<FormedQuorum>, ClientError> {
+    pub(crate) async fn poll(
+        &self,
+        poll: &mut PollQuorumRequest,
+    ) -> Result<Option<FormedQuorum>, ClientError> {
         self.heartbeats.lock().note_request(&poll.get_request().get_member().replica_id);
         self.session.lock().prepare(poll);
         let response = self.streams.call_once(poll.clone()).await?;
@@ -102,7 +112,8 @@ impl Relay {
         let _ = receiver.await;
     }
 
-    /// Never returns. Also polls without heartbeats, because a new leader needs this endpoint's quorum.
+    /// Never returns. Also polls without heartbeats, because a new leader needs this endpoint's
+    /// quorum.
     pub(crate) fn send_heartbeats(&self) {
         let mut failures = 0_u64;
         loop {
@@ -116,9 +127,15 @@ impl Relay {
             let has_leader = outcome.is_ok();
             let is_searching = matches!(outcome, Err(ClientError::Unavailable { .. }));
             match outcome {
-                Ok(_) if failures >= QUIET_FAILURES => info!(self.logger, "the leader answers again"),
+                Ok(_) if failures >= QUIET_FAILURES => {
+                    info!(self.logger, "the leader answers again")
+                }
                 Err(error) if failures + 1 == QUIET_FAILURES => {
-                    warn!(self.logger, "failed to send heartbeats; trying again"; "cause" => %error);
+                    warn!(
+                        self.logger,
+                        "failed to send heartbeats; trying again";
+                        "cause" => %error
+                    );
                 }
                 _ => {}
             }

@@ -7,7 +7,9 @@ use protobuf::Message;
 use raftgrid_client::ClientError;
 use raftgrid_proto::torchft::*;
 use raftgrid_proto::v1::FormedQuorum;
-use raftgrid_rpc::grpcio::{ClientStreamingSink, RequestStream, RpcContext, RpcStatus, RpcStatusCode, Service};
+use raftgrid_rpc::grpcio::{
+    ClientStreamingSink, RequestStream, RpcContext, RpcStatus, RpcStatusCode, Service,
+};
 use raftgrid_rpc::methods::{TORCHFT_HEARTBEAT, TORCHFT_QUORUM};
 use raftgrid_rpc::request::answer_single;
 use raftgrid_rpc::serve::Handlers;
@@ -24,7 +26,8 @@ use crate::relay::Relay;
 type QuorumCall = RequestStream<LighthouseQuorumRequest>;
 
 pub(crate) fn build(relay: &Arc<Relay>) -> Service {
-    let (for_quorums, for_heartbeats) = (relay.clone(), relay.clone());
+    let for_quorums = relay.clone();
+    let for_heartbeats = relay.clone();
     let quorum = move |ctx: RpcContext<'_>, mut call: QuorumCall, sink: ClientStreamingSink<_>| {
         let relay = for_quorums.clone();
         ctx.spawn(async move {
@@ -37,13 +40,17 @@ pub(crate) fn build(relay: &Arc<Relay>) -> Service {
     let heartbeat = move |ctx: RpcContext<'_>, stream, sink| {
         let serve = |relay: Arc<Relay>, request: LighthouseHeartbeatRequest| async move {
             note_unknown_fields(&relay, &request);
-            check_id(&request.replica_id).map_err(|why| status(RpcStatusCode::INVALID_ARGUMENT, why.to_string()))?;
+            check_id(&request.replica_id)
+                .map_err(|why| status(RpcStatusCode::INVALID_ARGUMENT, why.to_string()))?;
             relay.hear(request.replica_id);
             Ok(LighthouseHeartbeatResponse::new())
         };
         ctx.spawn(answer_single(Ok(for_heartbeats.clone()), (stream, sink), serve).map(drop));
     };
-    Handlers::new().client_streaming(&TORCHFT_QUORUM, quorum).client_streaming(&TORCHFT_HEARTBEAT, heartbeat).build()
+    Handlers::new()
+        .client_streaming(&TORCHFT_QUORUM, quorum)
+        .client_streaming(&TORCHFT_HEARTBEAT, heartbeat)
+        .build()
 }
 
 /// Repeats the request until there is a quorum, the cluster refuses it for good, or the call ends.
@@ -55,7 +62,8 @@ async fn wait_for_quorum(relay: &Relay, call: &mut QuorumCall) -> Result<FormedQ
     note_unknown_fields(relay, &request);
     note_unknown_fields(relay, request.get_requester());
     let member = request.take_requester();
-    check_member(&member).map_err(|why| status(RpcStatusCode::INVALID_ARGUMENT, why.to_string()))?;
+    check_member(&member)
+        .map_err(|why| status(RpcStatusCode::INVALID_ARGUMENT, why.to_string()))?;
     let mut poll = relay.new_call(member);
     loop {
         match relay.poll(&mut poll).await {
@@ -80,7 +88,9 @@ fn call_has_ended() -> RpcStatus {
 /// Returns the code for an error that no further attempt can avoid.
 fn refusal(error: &ClientError) -> Option<RpcStatusCode> {
     match error {
-        ClientError::Denied(_) | ClientError::StaleLease(_) => Some(RpcStatusCode::PERMISSION_DENIED),
+        ClientError::Denied(_) | ClientError::StaleLease(_) => {
+            Some(RpcStatusCode::PERMISSION_DENIED)
+        }
         ClientError::Invalid(_) => Some(RpcStatusCode::INVALID_ARGUMENT),
         ClientError::Unimplemented(_) => Some(RpcStatusCode::UNIMPLEMENTED),
         _ => None,
@@ -88,10 +98,15 @@ fn refusal(error: &ClientError) -> Option<RpcStatusCode> {
 }
 
 fn response(formed: FormedQuorum) -> LighthouseQuorumResponse {
-    let (seconds, nanos) = ((formed.unix_ms / 1_000) as i64, (formed.unix_ms % 1_000) as i32 * 1_000_000);
+    let seconds = (formed.unix_ms / 1_000) as i64;
+    let nanos = (formed.unix_ms % 1_000) as i32 * 1_000_000;
     let quorum = Quorum {
         quorum_id: formed.number as i64,
-        participants: formed.requests.into_iter().map(|mut request| request.take_member()).collect(),
+        participants: formed
+            .requests
+            .into_iter()
+            .map(|mut request| request.take_member())
+            .collect(),
         created: Some(Timestamp { seconds, nanos, ..Timestamp::default() }).into(),
         ..Quorum::default()
     };
@@ -103,7 +118,10 @@ fn note_unknown_fields(relay: &Relay, message: &impl Message) {
     static WARNING: Once = Once::new();
     if message.get_unknown_fields().iter().next().is_some() {
         WARNING.call_once(|| {
-            warn!(relay.logger, "torchft sends unknown fields; raftgrid is tested with torchft {}", TESTED_TORCHFT);
+            warn!(
+                relay.logger,
+                "torchft sends unknown fields; raftgrid is tested with torchft {}", TESTED_TORCHFT
+            );
         });
     }
 }

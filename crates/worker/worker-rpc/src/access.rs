@@ -52,19 +52,29 @@ pub struct Access {
 
 impl Access {
     /// Reads the files. Writes nothing and calls no replica.
-    pub fn read(config: &WorkerConfig, options: &AccessOptions, logger: &Logger) -> Result<Self, RunError> {
+    pub fn read(
+        config: &WorkerConfig,
+        options: &AccessOptions,
+        logger: &Logger,
+    ) -> Result<Self, RunError> {
         let path = config.dir.join(IDENTITY_FILE);
         let identity = path.exists().then(|| read_identity(&path)).transpose()?;
         let join = match options.join.as_deref().map(read_join).transpose() {
             Err(error) if identity.is_some() => {
-                warn!(logger, "ignoring the join file, because this worker has an identity"; "cause" => %error);
+                warn!(
+                    logger,
+                    "ignoring the join file, because this worker has an identity";
+                    "cause" => %error
+                );
                 None
             }
             other => other?,
         };
         let file = join.as_ref().or(identity.as_ref().map(|(_, stored)| stored));
-        let endpoints =
-            file.filter(|_| !options.endpoints_given).map_or(&options.endpoints, |it| &it.endpoints).clone();
+        let endpoints = file
+            .filter(|_| !options.endpoints_given)
+            .map_or(&options.endpoints, |it| &it.endpoints)
+            .clone();
         let has_default_endpoints = file.is_none() && !options.endpoints_given;
         ClientConfig::new(&endpoints).check_endpoints()?;
         let trust = file.and_then(|it| it.trust.clone());
@@ -76,8 +86,12 @@ impl Access {
         };
         let (node_id, stored) = match identity {
             // The token is bound to the node id, so a new host name must not change it.
-            Some((node_id, stored)) if !options.node_id_given || node_id == config.node_id => (node_id, stored.token),
-            Some((node_id, _)) if invitation.is_none() => return Err(RunError::Renamed { path, node_id }),
+            Some((node_id, stored)) if !options.node_id_given || node_id == config.node_id => {
+                (node_id, stored.token)
+            }
+            Some((node_id, _)) if invitation.is_none() => {
+                return Err(RunError::Renamed { path, node_id });
+            }
             _ => (config.node_id.clone(), None),
         };
         Ok(Self {
@@ -114,7 +128,8 @@ impl Access {
 
     /// Returns the content of an access file with this token. `current` replaces the endpoints.
     pub(crate) fn file_with(&self, token: Token, current: Option<Vec<String>>) -> String {
-        let (endpoints, trust) = (current.unwrap_or_else(|| self.endpoints.clone()), self.trust.lock().clone());
+        let endpoints = current.unwrap_or_else(|| self.endpoints.clone());
+        let trust = self.trust.lock().clone();
         AccessFile { endpoints, trust, token: Some(token), ..AccessFile::default() }.to_json()
     }
 
@@ -142,22 +157,30 @@ fn read_config(path: &Path) -> Result<ClientConfig, AccessFileError> {
     AccessFile::read(path)?.client_config()
 }
 
-/// Accepts an invitation, a file without a token, and the admin.json of a replica with its own worker.
+/// Accepts an invitation, a file without a token, and the admin.json of a replica with its own
+/// worker.
 fn read_join(path: &Path) -> Result<ClientConfig, AccessFileError> {
     let config = read_config(path)?;
     match config.token.as_ref().map(Token::kind) {
         None | Some(Some(TokenKind::Invitation | TokenKind::Host)) => Ok(config),
-        Some(_) => Err(AccessFileError { name: path.display().to_string(), cause: AccessProblem::NoInvitation }),
+        Some(_) => Err(AccessFileError {
+            name: path.display().to_string(),
+            cause: AccessProblem::NoInvitation,
+        }),
     }
 }
 
 /// Returns the node id and the rest of the file.
 fn read_identity(path: &Path) -> Result<(String, ClientConfig), AccessFileError> {
     let config = read_config(path)?;
-    let json: Option<Value> = std::fs::read(path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+    let json: Option<Value> =
+        std::fs::read(path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
     match json.as_ref().and_then(|json| json["node_id"].as_str()) {
         Some(node_id) => Ok((node_id.to_owned(), config)),
-        None => Err(AccessFileError { name: path.display().to_string(), cause: AccessProblem::NoNodeId }),
+        None => Err(AccessFileError {
+            name: path.display().to_string(),
+            cause: AccessProblem::NoNodeId,
+        }),
     }
 }
 
@@ -166,35 +189,54 @@ mod tests {
     use super::*;
 
     fn read(dir: &Path, node_id: &str, options: &AccessOptions) -> Result<Access, RunError> {
-        Access::read(&WorkerConfig::new(node_id, dir, "shim"), options, &Logger::root(slog::Discard, slog::o!()))
+        Access::read(
+            &WorkerConfig::new(node_id, dir, "shim"),
+            options,
+            &Logger::root(slog::Discard, slog::o!()),
+        )
     }
 
     /// Writes a join file with this endpoint, and returns options that use it.
     fn invited(dir: &Path, endpoint: &str) -> AccessOptions {
-        let (path, token) = (dir.join("join.json"), Some(Token::generate(TokenKind::Invitation)));
-        let file = AccessFile { endpoints: vec![endpoint.to_owned()], token, ..AccessFile::default() };
+        let path = dir.join("join.json");
+        let token = Some(Token::generate(TokenKind::Invitation));
+        let file =
+            AccessFile { endpoints: vec![endpoint.to_owned()], token, ..AccessFile::default() };
         std::fs::write(&path, file.to_json()).expect("writable");
-        AccessOptions { join: Some(path), endpoints: vec!["default:1".to_owned()], ..AccessOptions::default() }
+        AccessOptions {
+            join: Some(path),
+            endpoints: vec!["default:1".to_owned()],
+            ..AccessOptions::default()
+        }
     }
 
     /// Returns the directory of the worker `old`, which has joined at `first:1`.
     fn joined() -> tempfile::TempDir {
         let dir = tempfile::tempdir().expect("a folder");
         let access = read(dir.path(), "old", &invited(dir.path(), "first:1")).expect("valid");
-        access.store(&dir.path().join(IDENTITY_FILE), &Token::generate(TokenKind::Worker)).expect("writable");
+        access
+            .store(&dir.path().join(IDENTITY_FILE), &Token::generate(TokenKind::Worker))
+            .expect("writable");
         dir
     }
 
     #[test]
     fn endpoints_come_from_the_settings_then_the_join_file_then_the_identity() {
         let dir = joined();
-        let endpoints = |options: &AccessOptions| read(dir.path(), "old", options).expect("valid").endpoints;
+        let endpoints =
+            |options: &AccessOptions| read(dir.path(), "old", options).expect("valid").endpoints;
         let options = invited(dir.path(), "second:1");
-        assert_eq!(endpoints(&AccessOptions { endpoints_given: true, ..options.clone() }), ["default:1"]);
+        assert_eq!(
+            endpoints(&AccessOptions { endpoints_given: true, ..options.clone() }),
+            ["default:1"]
+        );
         assert_eq!(endpoints(&options), ["second:1"]);
         std::fs::remove_file(dir.path().join("join.json")).expect("there");
         assert_eq!(endpoints(&options), ["first:1"]);
-        assert!(read(&dir.path().join("new"), "new", &options).is_err(), "a new worker needs its join file");
+        assert!(
+            read(&dir.path().join("new"), "new", &options).is_err(),
+            "a new worker needs its join file"
+        );
     }
 
     #[test]
@@ -202,19 +244,28 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let options = invited(dir.path(), "first:1");
         let token = Some(Token::generate(TokenKind::User));
-        let file = AccessFile { endpoints: vec!["first:1".to_owned()], token, ..AccessFile::default() };
+        let file =
+            AccessFile { endpoints: vec!["first:1".to_owned()], token, ..AccessFile::default() };
         std::fs::write(dir.path().join("join.json"), file.to_json()).expect("writable");
-        assert!(read(dir.path(), "new", &options).is_err_and(|error| error.to_string().contains("not an invitation")));
+        assert!(
+            read(dir.path(), "new", &options)
+                .is_err_and(|error| error.to_string().contains("not an invitation"))
+        );
     }
 
     #[test]
     fn a_worker_keeps_its_name_unless_it_is_given_another_and_an_invitation() {
         let dir = joined();
         let name_and_token = |options: AccessOptions| {
-            read(dir.path(), "new", &options).map(|access| (access.node_id, access.stored.is_some())).ok()
+            read(dir.path(), "new", &options)
+                .map(|access| (access.node_id, access.stored.is_some()))
+                .ok()
         };
         assert_eq!(name_and_token(AccessOptions::default()), Some(("old".to_owned(), true)));
-        assert_eq!(name_and_token(AccessOptions { node_id_given: true, ..AccessOptions::default() }), None);
+        assert_eq!(
+            name_and_token(AccessOptions { node_id_given: true, ..AccessOptions::default() }),
+            None
+        );
         let renamed = AccessOptions { node_id_given: true, ..invited(dir.path(), "first:1") };
         assert_eq!(name_and_token(renamed), Some(("new".to_owned(), false)));
     }

@@ -13,7 +13,8 @@ use serde_json::json;
 
 use crate::limits::ACKS_BYTES_MAX;
 
-/// The newest acknowledgements. When the file is full, it replaces the one before, `acks.old.jsonl`.
+/// The newest acknowledgements. When the file is full, it replaces the one before,
+/// `acks.old.jsonl`.
 pub(crate) struct Acks {
     file: Mutex<File>,
     path: PathBuf,
@@ -34,8 +35,12 @@ impl Acks {
     pub(crate) fn append(&self, head: &GradientChunk, ack: &Ack) -> std::io::Result<()> {
         let line = json!({
             "job": head.get_job_id(), "round": head.get_round(), "shard": head.get_shard(),
-            "digest": hex::encode(head.get_digest()), "task": head.get_task_id(), "epoch": head.get_lease_epoch(),
-            "outcome": outcome_name(ack.get_outcome()), "success": ack.get_success(), "position": ack.get_position(),
+            "digest": hex::encode(head.get_digest()),
+            "task": head.get_task_id(),
+            "epoch": head.get_lease_epoch(),
+            "outcome": outcome_name(ack.get_outcome()),
+            "success": ack.get_success(),
+            "position": ack.get_position(),
         });
         // A single write, so that a killed worker leaves complete lines.
         let line = format!("{line}\n");

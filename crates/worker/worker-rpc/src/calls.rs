@@ -24,7 +24,10 @@ pub(crate) struct Calls {
 
 impl Default for Calls {
     fn default() -> Self {
-        Self { running: Arc::default(), pool: Pool::on_demand("task-call", usize::MAX, usize::MAX, CALL_THREAD_IDLE) }
+        Self {
+            running: Arc::default(),
+            pool: Pool::on_demand("task-call", usize::MAX, usize::MAX, CALL_THREAD_IDLE),
+        }
     }
 }
 
@@ -48,7 +51,11 @@ impl Drop for Guard {
 impl Calls {
     /// Runs `body` on its own thread. Returns false if `caller` has too many calls, or if no thread
     /// can be started. `body` is then dropped, which ends its call.
-    pub(crate) fn spawn(&self, caller: Option<LeaseId>, body: impl FnOnce() + Send + 'static) -> bool {
+    pub(crate) fn spawn(
+        &self,
+        caller: Option<LeaseId>,
+        body: impl FnOnce() + Send + 'static,
+    ) -> bool {
         {
             let mut running = self.running.lock();
             let count = running.entry(caller.clone()).or_default();
@@ -76,7 +83,8 @@ mod tests {
     #[test]
     fn a_task_with_too_many_calls_does_not_stop_others() {
         let task = |id: &str| Some(LeaseId { task_id: id.to_owned(), epoch: 1 });
-        let (calls, (ended, end)) = (Calls::default(), channel::<()>());
+        let calls = Calls::default();
+        let (ended, end) = channel::<()>();
         let end = Arc::new(Mutex::new(end));
         for _ in 0..CALLS_PER_TASK_MAX {
             let end = end.clone();

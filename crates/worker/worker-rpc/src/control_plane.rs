@@ -1,5 +1,5 @@
-//! Connects a worker to the control plane over gRPC. Small calls, transfers and logs have connections
-//! of their own, so that none delays a heartbeat.
+//! Connects a worker to the control plane over gRPC. Small calls, transfers and logs have
+//! connections of their own, so that none delays a heartbeat.
 
 use std::io::Write;
 use std::ops::ControlFlow;
@@ -43,9 +43,13 @@ impl GrpcControlPlane {
         env: &Arc<Environment>,
     ) -> Result<Self, ClientError> {
         let client = || Client::with_environment(config.clone(), env.clone());
-        let for_logs = ClientConfig { transfer_timeout: Duration::from_millis(LOG_UPLOAD_MS), ..config.clone() };
+        let for_logs = ClientConfig {
+            transfer_timeout: Duration::from_millis(LOG_UPLOAD_MS),
+            ..config.clone()
+        };
         let logs = Client::with_environment(for_logs, env.clone())?;
-        let heartbeats = Client::with_environment(ClientConfig { pings: false, ..config.clone() }, env.clone())?;
+        let heartbeats =
+            Client::with_environment(ClientConfig { pings: false, ..config.clone() }, env.clone())?;
         Ok(Self {
             heartbeats,
             link: LeaderLink::default(),
@@ -82,7 +86,9 @@ impl GrpcControlPlane {
 
     /// Call it when a heartbeat has reached no leader after `waited`.
     fn look_for_moved_replica(&self, waited: Duration) {
-        let Some(found) = self.discovery.as_ref().and_then(|it| it.on_failure(&self.heartbeats, waited)) else {
+        let Some(found) =
+            self.discovery.as_ref().and_then(|it| it.on_failure(&self.heartbeats, waited))
+        else {
             return;
         };
         for client in self.clients() {
@@ -94,9 +100,9 @@ impl GrpcControlPlane {
 /// Like `plane_error`, for a call without which the worker can't work.
 pub(crate) fn admission_error(error: ClientError) -> ControlPlaneError {
     match error {
-        ClientError::Denied(why) => {
-            ControlPlaneError::Denied(format!("{why}; a worker needs --join with a file from `gridctl node invite`"))
-        }
+        ClientError::Denied(why) => ControlPlaneError::Denied(format!(
+            "{why}; a worker needs --join with a file from `gridctl node invite`"
+        )),
         other => control_plane_error(other),
     }
 }
@@ -120,9 +126,10 @@ fn control_plane_error(error: ClientError) -> ControlPlaneError {
         ClientError::Denied(message) => ControlPlaneError::Denied(message),
         ClientError::Invalid(message) => ControlPlaneError::Invalid(message),
         ClientError::Unimplemented(message) => ControlPlaneError::Unimplemented(message),
-        ClientError::Endpoints(_) | ClientError::Internal(_) | ClientError::Io(_) | ClientError::Compacted => {
-            ControlPlaneError::Internal(text)
-        }
+        ClientError::Endpoints(_)
+        | ClientError::Internal(_)
+        | ClientError::Io(_)
+        | ClientError::Compacted => ControlPlaneError::Internal(text),
     }
 }
 
@@ -137,16 +144,29 @@ impl ControlPlane for GrpcControlPlane {
 
     fn for_attempt(&self, lease: &LeaseId) -> Option<Arc<dyn ControlPlane>> {
         let token = self.enrolment.as_ref()?.task_token(lease);
-        let [heartbeats, calls, transfers, logs] = self.clients().map(|client| client.with_token(token.clone()));
+        let [heartbeats, calls, transfers, logs] =
+            self.clients().map(|client| client.with_token(token.clone()));
         let link = LeaderLink::default();
-        Some(Arc::new(Self { heartbeats, link, calls, transfers, logs, enrolment: None, discovery: None }))
+        Some(Arc::new(Self {
+            heartbeats,
+            link,
+            calls,
+            transfers,
+            logs,
+            enrolment: None,
+            discovery: None,
+        }))
     }
 
     fn access_file(&self, lease: &LeaseId) -> Option<String> {
         self.enrolment.as_ref().map(|enrolment| enrolment.access_file(lease, self.endpoints()))
     }
 
-    fn heartbeat(&self, request: &HeartbeatRequest, timeout: Duration) -> Result<HeartbeatResponse, ControlPlaneError> {
+    fn heartbeat(
+        &self,
+        request: &HeartbeatRequest,
+        timeout: Duration,
+    ) -> Result<HeartbeatResponse, ControlPlaneError> {
         if let Some(trust) = self.enrolment.as_ref().and_then(Enrolment::new_trust) {
             for client in self.clients() {
                 client.replace_trust(trust.clone());
@@ -187,27 +207,47 @@ impl ControlPlane for GrpcControlPlane {
         request: &ReportTaskResultRequest,
         timeout: Duration,
     ) -> Result<ReportTaskResultResponse, ControlPlaneError> {
-        self.own_calls().call_once(&REPORT_TASK_RESULT, request, timeout).map_err(control_plane_error)
+        self.own_calls()
+            .call_once(&REPORT_TASK_RESULT, request, timeout)
+            .map_err(control_plane_error)
     }
 
-    fn append_log(&self, request: &AppendLogRequest) -> Result<AppendLogResponse, ControlPlaneError> {
+    fn append_log(
+        &self,
+        request: &AppendLogRequest,
+    ) -> Result<AppendLogResponse, ControlPlaneError> {
         self.own_calls().call_once(&APPEND_LOG, request, ATTEMPT_EXTRA).map_err(control_plane_error)
     }
 
-    fn deregister(&self, request: &DeregisterRequest, timeout: Duration) -> Result<(), ControlPlaneError> {
-        self.own_calls().call(&DEREGISTER, request, timeout).map(|_| ()).map_err(control_plane_error)
+    fn deregister(
+        &self,
+        request: &DeregisterRequest,
+        timeout: Duration,
+    ) -> Result<(), ControlPlaneError> {
+        self.own_calls()
+            .call(&DEREGISTER, request, timeout)
+            .map(|_| ())
+            .map_err(control_plane_error)
     }
 
     fn pin(&self, lease: &LeaseId, key: &str, value: &str) -> Result<String, ControlPlaneError> {
-        let pin = Some(Label { key: key.to_owned(), value: value.to_owned(), ..Label::default() }).into();
-        let request =
-            PinRequest { task_id: lease.task_id.clone(), lease_epoch: lease.epoch, pin, ..Default::default() };
+        let pin =
+            Some(Label { key: key.to_owned(), value: value.to_owned(), ..Label::default() }).into();
+        let request = PinRequest {
+            task_id: lease.task_id.clone(),
+            lease_epoch: lease.epoch,
+            pin,
+            ..Default::default()
+        };
         Ok(self.own_calls().call(&PIN, &request, ATTEMPT_EXTRA).map_err(control_plane_error)?.value)
     }
 
     fn secrets(&self, lease: &LeaseId) -> Result<Vec<Label>, ControlPlaneError> {
-        let request =
-            GetSecretsRequest { task_id: lease.task_id.clone(), lease_epoch: lease.epoch, ..Default::default() };
+        let request = GetSecretsRequest {
+            task_id: lease.task_id.clone(),
+            lease_epoch: lease.epoch,
+            ..Default::default()
+        };
         Ok(self
             .own_calls()
             .call(&GET_SECRETS, &request, ATTEMPT_EXTRA)
@@ -219,7 +259,10 @@ impl ControlPlane for GrpcControlPlane {
     fn put_log(&self, bytes: Vec<u8>) -> Result<String, ControlPlaneError> {
         let upload = Upload { name: String::new(), kind: "log".to_owned(), ..Upload::default() };
         let mut source = std::io::Cursor::new(bytes);
-        let stored = self.logs.put_artifact(&upload, &mut source, &mut |_, _| {}).map_err(control_plane_error)?;
+        let stored = self
+            .logs
+            .put_artifact(&upload, &mut source, &mut |_, _| {})
+            .map_err(control_plane_error)?;
         Ok(stored.get_artifact_id().to_owned())
     }
 
@@ -228,60 +271,95 @@ impl ControlPlane for GrpcControlPlane {
         Ok(response.take_job())
     }
 
-    fn next_shards(&self, request: &NextShardsRequest) -> Result<NextShardsResponse, ControlPlaneError> {
+    fn next_shards(
+        &self,
+        request: &NextShardsRequest,
+    ) -> Result<NextShardsResponse, ControlPlaneError> {
         let timeout = Duration::from_millis(u64::from(request.get_wait_ms())) + ATTEMPT_EXTRA;
         self.calls.call_once(&NEXT_SHARDS, request, timeout).map_err(control_plane_error)
     }
 
-    fn fetch_model(&self, request: &ModelRequest, sink: ModelSink<'_>) -> Result<(), ControlPlaneError> {
+    fn fetch_model(
+        &self,
+        request: &ModelRequest,
+        sink: ModelSink<'_>,
+    ) -> Result<(), ControlPlaneError> {
         // Return the sink's own error unchanged.
         let mut sink_error = None;
         let timeout = self.transfers.config().transfer_timeout;
-        let result = self.transfers.get_model_once(request, timeout, &mut |chunk| match sink(chunk) {
-            Ok(Fetch::Continue) => Ok(ControlFlow::Continue(())),
-            Ok(Fetch::Enough) => Ok(ControlFlow::Break(())),
-            Err(error) => {
-                sink_error = Some(error.clone());
-                Err(client_error(error))
-            }
-        });
+        let result =
+            self.transfers.get_model_once(request, timeout, &mut |chunk| match sink(chunk) {
+                Ok(Fetch::Continue) => Ok(ControlFlow::Continue(())),
+                Ok(Fetch::Enough) => Ok(ControlFlow::Break(())),
+                Err(error) => {
+                    sink_error = Some(error.clone());
+                    Err(client_error(error))
+                }
+            });
         match sink_error {
             Some(error) => Err(error),
             None => result.map_err(control_plane_error),
         }
     }
 
-    fn send_gradients(&self, head: &GradientChunk, body: &mut dyn ReadSeek) -> Result<Ack, ControlPlaneError> {
+    fn send_gradients(
+        &self,
+        head: &GradientChunk,
+        body: &mut dyn ReadSeek,
+    ) -> Result<Ack, ControlPlaneError> {
         if !head.offered_digest.is_empty() {
             return self.calls.offer_gradient_once(head).map_err(control_plane_error);
         }
         let timeout = self.transfers.config().transfer_timeout;
-        self.transfers.send_gradients_once(head, &mut &mut *body, timeout).map_err(control_plane_error)
+        self.transfers
+            .send_gradients_once(head, &mut &mut *body, timeout)
+            .map_err(control_plane_error)
     }
 
-    fn init_model(&self, head: &InitModelChunk, body: &mut dyn ReadSeek) -> Result<Ack, ControlPlaneError> {
+    fn init_model(
+        &self,
+        head: &InitModelChunk,
+        body: &mut dyn ReadSeek,
+    ) -> Result<Ack, ControlPlaneError> {
         let timeout = self.transfers.config().transfer_timeout;
         self.transfers.init_model_once(head, &mut &mut *body, timeout).map_err(control_plane_error)
     }
 
     fn stat_artifact(&self, artifact: &str) -> Result<ArtifactInfo, ControlPlaneError> {
         let request = StatArtifactRequest { artifact: artifact.to_owned(), ..Default::default() };
-        let mut response = self.calls.call(&STAT_ARTIFACT, &request, ATTEMPT_EXTRA).map_err(control_plane_error)?;
+        let mut response = self
+            .calls
+            .call(&STAT_ARTIFACT, &request, ATTEMPT_EXTRA)
+            .map_err(control_plane_error)?;
         let is_there = response.found && response.get_artifact().state == "committed";
         is_there
             .then(|| response.take_artifact())
             .ok_or_else(|| ControlPlaneError::NotFound("it is not stored".to_owned()))
     }
 
-    fn get_artifact(&self, artifact: &str, target: &mut dyn Write) -> Result<Vec<u8>, ControlPlaneError> {
-        let head = self.transfers.get_artifact(artifact, target, &mut |_, _| {}).map_err(control_plane_error)?;
+    fn get_artifact(
+        &self,
+        artifact: &str,
+        target: &mut dyn Write,
+    ) -> Result<Vec<u8>, ControlPlaneError> {
+        let head = self
+            .transfers
+            .get_artifact(artifact, target, &mut |_, _| {})
+            .map_err(control_plane_error)?;
         Ok(head.digest)
     }
 
-    fn put_artifact(&self, name: &str, body: &mut dyn ReadSeek) -> Result<String, ControlPlaneError> {
-        let upload = Upload { name: name.to_owned(), kind: "output".to_owned(), versioned: true, keep: 1 };
-        let mut response =
-            self.transfers.put_artifact(&upload, &mut &mut *body, &mut |_, _| {}).map_err(control_plane_error)?;
+    fn put_artifact(
+        &self,
+        name: &str,
+        body: &mut dyn ReadSeek,
+    ) -> Result<String, ControlPlaneError> {
+        let upload =
+            Upload { name: name.to_owned(), kind: "output".to_owned(), versioned: true, keep: 1 };
+        let mut response = self
+            .transfers
+            .put_artifact(&upload, &mut &mut *body, &mut |_, _| {})
+            .map_err(control_plane_error)?;
         Ok(response.take_artifact_id())
     }
 }

@@ -47,11 +47,12 @@ impl Discovery {
         let mut current = vec![endpoint.clone()];
         current.extend(replicas.iter().filter(|replica| **replica != endpoint).cloned());
         let mut state = self.state.lock();
-        (state.failures, state.current) = (0, Some(current));
+        state.failures = 0;
+        state.current = Some(current);
     }
 
-    /// Call it when a heartbeat of `client` has failed after `waited`. Returns a new address at which
-    /// a replica answers. Blocks for at most `HINT_TIMEOUT`.
+    /// Call it when a heartbeat of `client` has failed after `waited`. Returns a new address at
+    /// which a replica answers. Blocks for at most `HINT_TIMEOUT`.
     pub(crate) fn on_failure(&self, client: &Client, waited: Duration) -> Option<String> {
         let known = client.endpoints();
         // A heartbeat that joins retries at all endpoints, until the client's timeout is near.
@@ -68,7 +69,8 @@ impl Discovery {
             return None;
         }
         let at = state.hints_tried % hints.len();
-        (state.failures, state.hints_tried) = (0, state.hints_tried + 1);
+        state.failures = 0;
+        state.hints_tried += 1;
         Some(hints.swap_remove(at))
     }
 
@@ -76,8 +78,9 @@ impl Discovery {
     /// certificate.
     fn is_replica(&self, config: &ClientConfig, address: &str) -> bool {
         let config = ClientConfig { trust: config.trust.clone(), ..ClientConfig::new([address]) };
-        let answer = Client::with_environment(config, self.env.clone())
-            .and_then(|client| client.call_on(address, &CLUSTER_STATE, &StateRequest::new(), HINT_TIMEOUT));
+        let answer = Client::with_environment(config, self.env.clone()).and_then(|client| {
+            client.call_on(address, &CLUSTER_STATE, &StateRequest::new(), HINT_TIMEOUT)
+        });
         matches!(answer, Ok(_) | Err(ClientError::Denied(_)))
     }
 }
@@ -87,13 +90,16 @@ mod tests {
     use super::*;
 
     fn discovery(hints: &'static [&'static str]) -> Discovery {
-        let hints: Hints = Arc::new(move || -> Vec<String> { hints.iter().map(|hint| (*hint).to_owned()).collect() });
+        let hints: Hints = Arc::new(move || -> Vec<String> {
+            hints.iter().map(|hint| (*hint).to_owned()).collect()
+        });
         Discovery::new(hints, raftgrid_rpc::environment("test"))
     }
 
     #[test]
     fn new_hints_take_turns_after_all_known_endpoints_have_failed() {
-        let (discovery, known) = (discovery(&["a:1", "x:1", "y:1"]), ["a:1".to_owned(), "b:1".to_owned()]);
+        let discovery = discovery(&["a:1", "x:1", "y:1"]);
+        let known = ["a:1".to_owned(), "b:1".to_owned()];
         let fail = || discovery.next_hint(&known, 1).unwrap_or_default();
         assert_eq!([fail(), fail(), fail(), fail(), fail()], ["", "x:1", "", "y:1", ""]);
         discovery.on_answer("b:1".to_owned(), &known);

@@ -80,7 +80,9 @@ impl Enrolment {
         *self.last_look.lock() = (Instant::now(), reloaded.is_err());
         match &reloaded {
             Ok(Some(_)) => info!(self.logger, "authorities replaced"),
-            Err(error) if !had_failed => warn!(self.logger, "keeping the previous authorities"; "cause" => %error),
+            Err(error) if !had_failed => {
+                warn!(self.logger, "keeping the previous authorities"; "cause" => %error)
+            }
             Ok(None) | Err(_) => {}
         }
         reloaded.ok().flatten()
@@ -100,8 +102,14 @@ impl Enrolment {
                 *self.stage.lock() = Stage::Accepted;
                 Ok(response)
             }
-            Err(ClientError::Denied(why)) if self.is_at(Stage::Stored) && self.access.invitation.is_some() => {
-                info!(self.logger, "the cluster refuses the stored token; joining again"; "why" => &why);
+            Err(ClientError::Denied(why))
+                if self.is_at(Stage::Stored) && self.access.invitation.is_some() =>
+            {
+                info!(
+                    self.logger,
+                    "the cluster refuses the stored token; joining again";
+                    "why" => &why
+                );
                 self.replace_token()?;
                 Err(ControlPlaneError::Unavailable(why))
             }
@@ -119,13 +127,18 @@ impl Enrolment {
             Some(Invitation::SameUser) | None => client.clone(),
         };
         let failed = |why: String| format!("failed to join: {why}");
-        let token = client.join(&self.access.node_id, &self.token()).map_err(|error| match admission_error(error) {
-            ControlPlaneError::Denied(why)
-            | ControlPlaneError::Precondition(why)
-            | ControlPlaneError::Invalid(why)
-            | ControlPlaneError::Unimplemented(why) => ControlPlaneError::Denied(failed(why)),
-            other => other,
-        })?;
+        let token =
+            client.join(&self.access.node_id, &self.token()).map_err(
+                |error| match admission_error(error) {
+                    ControlPlaneError::Denied(why)
+                    | ControlPlaneError::Precondition(why)
+                    | ControlPlaneError::Invalid(why)
+                    | ControlPlaneError::Unimplemented(why) => {
+                        ControlPlaneError::Denied(failed(why))
+                    }
+                    other => other,
+                },
+            )?;
         info!(self.logger, "joined the cluster"; "token_id" => &token.token_id);
         *self.stage.lock() = Stage::Accepted;
         Ok(())
@@ -134,8 +147,9 @@ impl Enrolment {
     /// A refused token is never registered again. It may have been revoked because it was stolen.
     fn replace_token(&self) -> Result<(), ControlPlaneError> {
         let token = Token::generate(TokenKind::Worker);
-        let failed =
-            |error: io::Error| ControlPlaneError::Internal(format!("failed to write {}: {error}", self.path.display()));
+        let failed = |error: io::Error| {
+            ControlPlaneError::Internal(format!("failed to write {}: {error}", self.path.display()))
+        };
         self.access.store(&self.path, &token).map_err(failed)?;
         *self.token.lock() = token;
         *self.stage.lock() = Stage::New;

@@ -18,13 +18,18 @@ pub enum RunError {
     #[error("failed to start the task API: {0}")]
     TaskApi(#[from] ListenError),
     /// The program that starts tasks doesn't exist.
-    #[error("the program {0}, which starts tasks, does not exist; build workerd, or set --worker-shim")]
+    #[error(
+        "the program {0}, which starts tasks, does not exist; build workerd, or set --worker-shim"
+    )]
     Shim(PathBuf),
     #[error("{0} in the worker's mounts does not exist; create it, or remove it from that list")]
     Mount(String),
     /// The join file or the identity file can't be used.
     #[error(transparent)]
     Access(#[from] AccessFileError),
-    #[error("the token in {path} belongs to node {node_id}; keep that --node-id, or give --join for the new one")]
+    #[error(
+        "the token in {path} belongs to node {node_id}; keep that --node-id, or give --join for \
+         the new one"
+    )]
     Renamed { path: PathBuf, node_id: String },
 }

@@ -1,7 +1,7 @@
 //! The connection on which a worker sends its heartbeats and waits for tasks.
 //!
-//! A poll is always open, so pings would never stop, and those of a large fleet would keep the leader busy.
-//! The heartbeats take their place: the poll follows them, and ends when one fails.
+//! A poll is always open, so pings would never stop, and those of a large fleet would keep the
+//! leader busy. The heartbeats take their place: the poll follows them, and ends when one fails.
 
 use std::time::Duration;
 
@@ -21,13 +21,14 @@ pub(crate) struct LeaderLink(Mutex<State>);
 struct State {
     /// The endpoint of the last poll. Dropping the sender ends the poll.
     poll: Option<(String, oneshot::Sender<()>)>,
-    /// The last endpoint that acknowledged a heartbeat, until one fails there. Polls go to it, because the
-    /// leader's own address may not be reachable from here.
+    /// The last endpoint that acknowledged a heartbeat, until one fails there. Polls go to it,
+    /// because the leader's own address may not be reachable from here.
     answered: Option<String>,
 }
 
 impl LeaderLink {
-    /// Makes one attempt. After it, the client prefers the leader, or after a failure another replica.
+    /// Makes one attempt. After it, the client prefers the leader, or after a failure another
+    /// replica.
     pub(crate) fn heartbeat(
         &self,
         client: &Client,
@@ -37,18 +38,20 @@ impl LeaderLink {
         let endpoint = client.preferred();
         let answer = client.call_once(&HEARTBEAT, request, timeout);
         let mut state = self.0.lock();
-        let has_answered_before = state.answered.take_if(|answered| *answered == endpoint).is_some();
+        let has_answered_before =
+            state.answered.take_if(|answered| *answered == endpoint).is_some();
         match &answer {
             Ok(response) => {
                 client.learn(response.get_endpoints());
                 client.prefer_known(response.get_leader_address());
-                // No heartbeat watches over a poll elsewhere. It usually ends by itself before the second one.
+                // No heartbeat watches over a poll elsewhere. It usually ends by itself before the
+                // second one.
                 state.poll.take_if(|(polled, _)| has_answered_before && *polled != endpoint);
                 state.answered = Some(endpoint);
             }
             Err(error) => {
-                // A proxy may have lost the connection. A new one is kept, because its handshake may take longer
-                // than a heartbeat.
+                // A proxy may have lost the connection. A new one is kept, because its handshake
+                // may take longer than a heartbeat.
                 if has_answered_before && matches!(error, ClientError::Deadline(_)) {
                     client.reconnect(&endpoint);
                 }
@@ -58,8 +61,13 @@ impl LeaderLink {
         answer
     }
 
-    pub(crate) fn poll(&self, client: &Client, request: &PollTaskRequest) -> Result<PollTaskResponse, ClientError> {
-        let ((end, ended), mut state) = (oneshot::channel(), self.0.lock());
+    pub(crate) fn poll(
+        &self,
+        client: &Client,
+        request: &PollTaskRequest,
+    ) -> Result<PollTaskResponse, ClientError> {
+        let (end, ended) = oneshot::channel();
+        let mut state = self.0.lock();
         let endpoint = state.answered.clone().unwrap_or_else(|| client.preferred());
         state.poll = Some((endpoint.clone(), end));
         drop(state);
@@ -92,16 +100,27 @@ mod tests {
         let leader = "127.0.0.1:1";
         let follower = Handlers::new()
             .unary(&HEARTBEAT, move |ctx, _, sink| {
-                reply(&ctx, sink, HeartbeatResponse { leader_address: leader.to_owned(), ..Default::default() });
+                reply(
+                    &ctx,
+                    sink,
+                    HeartbeatResponse { leader_address: leader.to_owned(), ..Default::default() },
+                );
             })
             .unary(&POLL_TASK, |ctx, _, sink| reply(&ctx, sink, PollTaskResponse::new()));
         let env = raftgrid_rpc::environment("test");
-        let (_server, port) = listen(&env, "127.0.0.1:0", vec![follower.build()]).expect("a free port");
-        let client = Client::new(ClientConfig::new([format!("127.0.0.1:{port}"), leader.to_owned()])).expect("valid");
+        let (_server, port) =
+            listen(&env, "127.0.0.1:0", vec![follower.build()]).expect("a free port");
+        let client =
+            Client::new(ClientConfig::new([format!("127.0.0.1:{port}"), leader.to_owned()]))
+                .expect("valid");
         let link = LeaderLink::default();
         for is_answered in [true, false, true] {
-            assert_eq!(link.heartbeat(&client, &HeartbeatRequest::new(), Duration::from_secs(60)).is_ok(), is_answered);
-            link.poll(&client, &PollTaskRequest { wait_ms: 60_000, ..Default::default() }).expect("it is answered");
+            assert_eq!(
+                link.heartbeat(&client, &HeartbeatRequest::new(), Duration::from_secs(60)).is_ok(),
+                is_answered
+            );
+            link.poll(&client, &PollTaskRequest { wait_ms: 60_000, ..Default::default() })
+                .expect("it is answered");
         }
     }
 
@@ -109,14 +128,20 @@ mod tests {
     fn a_failed_heartbeat_ends_the_poll_at_a_replica_that_hangs() {
         let stopped = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = stopped.local_addr().expect("it is bound").to_string();
-        let client = Client::new(ClientConfig { pings: false, ..ClientConfig::new([address]) }).expect("valid");
+        let client = Client::new(ClientConfig { pings: false, ..ClientConfig::new([address]) })
+            .expect("valid");
         let link = LeaderLink::default();
         let error = std::thread::scope(|scope| {
-            let poll = scope.spawn(|| link.poll(&client, &PollTaskRequest { wait_ms: 60_000, ..Default::default() }));
+            let poll = scope.spawn(|| {
+                link.poll(&client, &PollTaskRequest { wait_ms: 60_000, ..Default::default() })
+            });
             while link.0.lock().poll.is_none() {
                 std::thread::yield_now();
             }
-            assert!(link.heartbeat(&client, &HeartbeatRequest::new(), Duration::from_millis(10)).is_err());
+            assert!(
+                link.heartbeat(&client, &HeartbeatRequest::new(), Duration::from_millis(10))
+                    .is_err()
+            );
             poll.join().expect("no panic").expect_err("the replica never answers")
         });
         assert!(error.to_string().contains("the caller has ended the call"), "{error}");

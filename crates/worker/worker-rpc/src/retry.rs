@@ -39,7 +39,9 @@ pub(crate) fn retry_until_fenced<T>(
         let error = match attempt() {
             // The lease may have been lost during the call, so the answer must not reach the
             // process.
-            Ok(_) if caller.task.is_fenced() => return Err(stale(&caller.task, "another attempt may have the task")),
+            Ok(_) if caller.task.is_fenced() => {
+                return Err(stale(&caller.task, "another attempt may have the task"));
+            }
             Ok(value) => return Ok(value),
             Err(error) => error,
         };

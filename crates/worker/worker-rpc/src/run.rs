@@ -11,7 +11,8 @@ use raftgrid_rpc::route::{local_ip, local_ip_for_any};
 use raftgrid_slice_rpc::GrpcSliceClient;
 use raftgrid_worker::files::model_cache::Models;
 use raftgrid_worker::{
-    ControlPlane, HostError, Monitor, Notices, TaskTable, Worker, WorkerConfig, WorkerDir, WorkerEnd,
+    ControlPlane, HostError, Monitor, Notices, TaskTable, Worker, WorkerConfig, WorkerDir,
+    WorkerEnd,
 };
 use slog::{Logger, info, o};
 
@@ -58,9 +59,16 @@ impl Handle {
         self.worker.is_finished()
     }
 
-    /// Waits for the worker's end, and drains it when a trigger fires. Calls `tick` before each check.
-    pub fn supervise(self, triggers: &DrainTriggers<'_>, logger: &Logger, mut tick: impl FnMut()) -> WorkerEnd {
-        let (mut leaving, mut draining) = (false, false);
+    /// Waits for the worker's end, and drains it when a trigger fires. Calls `tick` before each
+    /// check.
+    pub fn supervise(
+        self,
+        triggers: &DrainTriggers<'_>,
+        logger: &Logger,
+        mut tick: impl FnMut(),
+    ) -> WorkerEnd {
+        let mut leaving = false;
+        let mut draining = false;
         while !self.is_finished() {
             tick();
             if !draining && triggers.notices.is_given() {
@@ -96,17 +104,23 @@ pub fn check_worker(config: &WorkerConfig) -> Result<(), RunError> {
 /// An address for documentation (RFC 5737). The default route leads there.
 const ANY_OTHER_MACHINE: &str = "203.0.113.1:9";
 
-/// Returns the IP that leads to the replicas. Behind a proxy there is none, and the host's name must do.
+/// Returns the IP that leads to the replicas. Behind a proxy there is none, and the host's name
+/// must do.
 fn own_address(endpoints: &[String]) -> String {
     let host_name = || rustix::system::uname().nodename().to_string_lossy().into_owned();
     // A replica on this machine, or a tunnel, says nothing about the way from other workers.
-    let outside = |ip: IpAddr| if ip.is_loopback() { local_ip(ANY_OTHER_MACHINE).unwrap_or(ip) } else { ip };
+    let outside =
+        |ip: IpAddr| if ip.is_loopback() { local_ip(ANY_OTHER_MACHINE).unwrap_or(ip) } else { ip };
     local_ip_for_any(endpoints).map_or_else(host_name, |ip| outside(ip).to_string())
 }
 
-/// Starts a worker with its own gRPC environment. `config.shim` is the path of workerd. Doesn't wait
-/// for the cluster.
-pub fn run_worker(config: WorkerConfig, access: Access, logger: &Logger) -> Result<Handle, RunError> {
+/// Starts a worker with its own gRPC environment. `config.shim` is the path of workerd. Doesn't
+/// wait for the cluster.
+pub fn run_worker(
+    config: WorkerConfig,
+    access: Access,
+    logger: &Logger,
+) -> Result<Handle, RunError> {
     run_worker_in(&raftgrid_rpc::environment("worker"), config, access, logger)
 }
 
@@ -117,7 +131,8 @@ pub fn run_worker_in(
     access: Access,
     logger: &Logger,
 ) -> Result<Handle, RunError> {
-    (config.node_id, config.endpoints) = (access.node_id.clone(), access.endpoints.clone());
+    config.node_id = access.node_id.clone();
+    config.endpoints = access.endpoints.clone();
     check_worker(&config)?;
     if config.address.is_empty() {
         config.address = own_address(&config.endpoints);
@@ -129,12 +144,20 @@ pub fn run_worker_in(
     let enrolment = Enrolment::open(access, dir.join(IDENTITY_FILE), logger).map_err(io_error)?;
     let control_plane: Arc<dyn ControlPlane> =
         Arc::new(GrpcControlPlane::new(&client_config, enrolment, discovery, env)?);
-    let (table, others) = (TaskTable::new(), Arc::new(GrpcSliceClient::default()));
+    let table = TaskTable::new();
+    let others = Arc::new(GrpcSliceClient::default());
     let parts = Parts {
         control_plane: control_plane.clone(),
         table: table.clone(),
-        models: Arc::new(Models::new(dir.join("models"), others.clone(), logger.clone()).map_err(io_error)?),
-        slices: Arc::new(SliceServer::new(config.slice_address, config.endpoints.clone(), table.clone(), others)),
+        models: Arc::new(
+            Models::new(dir.join("models"), others.clone(), logger.clone()).map_err(io_error)?,
+        ),
+        slices: Arc::new(SliceServer::new(
+            config.slice_address,
+            config.endpoints.clone(),
+            table.clone(),
+            others,
+        )),
         logger: logger.new(o!("part" => "task-api")),
     };
     let task_api = TaskApiServer::start(env, &dir.join(""), parts)?;
@@ -150,6 +173,8 @@ mod tests {
     fn a_worker_with_a_missing_mount_does_not_start() {
         let mounts = ["/", "/no/such/folder"].map(str::to_owned).into();
         let config = WorkerConfig { mounts, ..WorkerConfig::new("a", "a", "/bin/sh") };
-        assert!(matches!(check_worker(&config), Err(RunError::Mount(folder)) if folder == "/no/such/folder"));
+        assert!(
+            matches!(check_worker(&config), Err(RunError::Mount(folder)) if folder == "/no/such/folder")
+        );
     }
 }

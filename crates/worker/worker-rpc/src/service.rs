@@ -11,8 +11,8 @@ use std::time::Instant;
 use futures::executor::block_on;
 use futures::{FutureExt, SinkExt};
 use grpcio::{
-    ClientStreamingSink, DuplexSink, Environment, MetadataBuilder, RequestStream, RpcContext, RpcStatus, RpcStatusCode,
-    Server, WriteFlags,
+    ClientStreamingSink, DuplexSink, Environment, MetadataBuilder, RequestStream, RpcContext,
+    RpcStatus, RpcStatusCode, Server, WriteFlags,
 };
 use parking_lot::Mutex;
 use raftgrid_crashpoint::{Point, reach};
@@ -36,8 +36,8 @@ use crate::spool::Spools;
 use crate::upload::{Body, Received, SharedBody, UploadChunk, receive_file, receive_stream};
 
 /// The metadata key for sealed files, which replace the bytes of a stream (see
-/// `raftgrid_worker::files::sealed`). In a request for a model, it says that the process can open such a
-/// file, and the response may name one. With a gradient, it names the file that contains the
+/// `raftgrid_worker::files::sealed`). In a request for a model, it says that the process can open
+/// such a file, and the response may name one. With a gradient, it names the file that contains the
 /// gradient.
 const FILE_KEY: &str = "raftgrid-file";
 
@@ -70,8 +70,10 @@ pub struct TaskApiServer {
 impl TaskApiServer {
     /// Listens on a free loopback port. Creates `spool` and `acks.jsonl` in `folder`.
     pub fn start(env: &Arc<Environment>, folder: &Path, parts: Parts) -> Result<Self, ListenError> {
-        let io_error =
-            |cause: std::io::Error| ListenError { address: folder.display().to_string(), cause: cause.to_string() };
+        let io_error = |cause: std::io::Error| ListenError {
+            address: folder.display().to_string(),
+            cause: cause.to_string(),
+        };
         let api = TaskApi {
             parts,
             acks: Arc::new(Acks::open(folder).map_err(io_error)?),
@@ -91,13 +93,26 @@ impl TaskApiServer {
 impl TaskApi {
     fn service(&self) -> grpcio::Service {
         let api = || self.clone();
-        let (hello, result, stop, shards) = (api(), api(), api(), api());
-        let (model, gradients, init) = (api(), api(), api());
+        let hello = api();
+        let result = api();
+        let stop = api();
+        let shards = api();
+        let model = api();
+        let gradients = api();
+        let init = api();
         Handlers::new()
-            .client_streaming(&HELLO, move |ctx, stream, sink| hello.answer_now(ctx, stream, sink, describe_task))
-            .client_streaming(&SET_RESULT, move |ctx, stream, sink| result.answer_now(ctx, stream, sink, set_result))
-            .client_streaming(&SHOULD_STOP, move |ctx, stream, sink| stop.answer_now(ctx, stream, sink, should_stop))
-            .client_streaming(&NEXT_SHARDS, move |ctx, stream, sink| shards.next_shards(ctx, stream, sink))
+            .client_streaming(&HELLO, move |ctx, stream, sink| {
+                hello.answer_now(ctx, stream, sink, describe_task)
+            })
+            .client_streaming(&SET_RESULT, move |ctx, stream, sink| {
+                result.answer_now(ctx, stream, sink, set_result)
+            })
+            .client_streaming(&SHOULD_STOP, move |ctx, stream, sink| {
+                stop.answer_now(ctx, stream, sink, should_stop)
+            })
+            .client_streaming(&NEXT_SHARDS, move |ctx, stream, sink| {
+                shards.next_shards(ctx, stream, sink)
+            })
             .duplex(&GET_MODEL, move |ctx, stream, sink| model.get_model(ctx, stream, sink))
             .client_streaming(&SEND_GRADIENTS, move |ctx, stream, sink| {
                 gradients.receive_upload(ctx, stream, sink, Self::send_gradient)
@@ -110,15 +125,19 @@ impl TaskApi {
 
     /// Returns the caller that the call's token identifies.
     fn caller(&self, ctx: &RpcContext<'_>) -> Result<Caller, RpcStatus> {
-        let refused = |why: &str| status(RpcStatusCode::UNAUTHENTICATED, format!("{TOKEN_KEY}: {why}"));
-        let token = ctx.request_headers().iter().find(|(key, _)| *key == TOKEN_KEY).map(|(_, value)| value);
+        let refused =
+            |why: &str| status(RpcStatusCode::UNAUTHENTICATED, format!("{TOKEN_KEY}: {why}"));
         let token =
-            token.ok_or_else(|| refused("missing; send the value of the environment variable RAFTGRID_TOKEN"))?;
+            ctx.request_headers().iter().find(|(key, _)| *key == TOKEN_KEY).map(|(_, value)| value);
+        let token = token.ok_or_else(|| {
+            refused("missing; send the value of the environment variable RAFTGRID_TOKEN")
+        })?;
         let known = match std::str::from_utf8(token) {
             Ok(token) if token.len() <= TOKEN_BYTES_MAX => self.parts.table.by_token(token),
             _ => None,
         };
-        let task = known.ok_or_else(|| refused("does not belong to a running task of this worker"))?;
+        let task =
+            known.ok_or_else(|| refused("does not belong to a running task of this worker"))?;
         Ok(Caller { task, deadline: ctx.deadline() })
     }
 
@@ -135,16 +154,35 @@ impl TaskApi {
         control_plane_of(&self.parts.control_plane, &task.lease())
     }
 
-    fn keep_first_model(&self, task: &TaskContext, (total_bytes, digest): (u64, &[u8]), body: &mut Body) {
-        if let Err(error) = body.rewind().and_then(|()| self.parts.models.keep_first(task, total_bytes, digest, body)) {
-            warn!(self.parts.logger, "first model not cached; it will be downloaded"; "error" => %error);
+    fn keep_first_model(
+        &self,
+        task: &TaskContext,
+        (total_bytes, digest): (u64, &[u8]),
+        body: &mut Body,
+    ) {
+        if let Err(error) = body
+            .rewind()
+            .and_then(|()| self.parts.models.keep_first(task, total_bytes, digest, body))
+        {
+            warn!(
+                self.parts.logger,
+                "first model not cached; it will be downloaded";
+                "error" => %error
+            );
         }
     }
 
     /// Returns the value of `FILE_KEY`.
     fn sealed_file(ctx: &RpcContext<'_>) -> Option<String> {
-        let value = ctx.request_headers().iter().find(|(key, _)| *key == FILE_KEY).map(|(_, value)| value)?;
-        std::str::from_utf8(value).ok().filter(|text| text.len() <= PLACE_BYTES_MAX).map(str::to_owned)
+        let value = ctx
+            .request_headers()
+            .iter()
+            .find(|(key, _)| *key == FILE_KEY)
+            .map(|(_, value)| value)?;
+        std::str::from_utf8(value)
+            .ok()
+            .filter(|text| text.len() <= PLACE_BYTES_MAX)
+            .map(str::to_owned)
     }
 
     /// Answers a call that doesn't block, on the completion thread.
@@ -165,7 +203,8 @@ impl TaskApi {
         mut stream: RequestStream<NextShardsRequest>,
         sink: ClientStreamingSink<NextShardsResponse>,
     ) {
-        let (api, caller) = (self.clone(), self.live_caller(&ctx));
+        let api = self.clone();
+        let caller = self.live_caller(&ctx);
         self.calls.spawn(lease_of(&caller), move || {
             let answer = caller.and_then(|caller| {
                 let mut request = block_on(read_single(&mut stream))?;
@@ -186,16 +225,24 @@ impl TaskApi {
         });
     }
 
-    /// Computes the next model in the meantime, if the leader offers its update (decision 0061). Blocks.
-    fn wait_for_steps(&self, caller: &Caller, mut request: NextShardsRequest) -> Result<NextShardsResponse, RpcStatus> {
-        let (control_plane, started) = (self.control_plane(&caller.task), Instant::now());
+    /// Computes the next model in the meantime, if the leader offers its update (decision 0061).
+    /// Blocks.
+    fn wait_for_steps(
+        &self,
+        caller: &Caller,
+        mut request: NextShardsRequest,
+    ) -> Result<NextShardsResponse, RpcStatus> {
+        let control_plane = self.control_plane(&caller.task);
+        let started = Instant::now();
         let version = self.parts.models.next_version(&caller.task);
         request.set_wanted_model(version.unwrap_or(0));
-        let response = retry_until_fenced(caller, &self.parts.table, || control_plane.next_shards(&request))?;
+        let response =
+            retry_until_fenced(caller, &self.parts.table, || control_plane.next_shards(&request))?;
         if !response.has_wanted_model || !response.steps.is_empty() {
             return Ok(response);
         }
-        let (api, task) = (self.clone(), caller.task.clone());
+        let api = self.clone();
+        let task = caller.task.clone();
         self.calls.spawn(Some(task.lease()), move || {
             // If this fails, the process fetches the model when it needs it.
             let _ = api.parts.models.get(&task, version, api.control_plane(&task).as_ref());
@@ -205,13 +252,21 @@ impl TaskApi {
         retry_until_fenced(caller, &self.parts.table, || control_plane.next_shards(&request))
     }
 
-    fn get_model(&self, ctx: RpcContext<'_>, mut stream: RequestStream<ModelRequest>, sink: DuplexSink<ModelChunk>) {
-        let (api, caller, opens_files) = (self.clone(), self.live_caller(&ctx), Self::sealed_file(&ctx).is_some());
+    fn get_model(
+        &self,
+        ctx: RpcContext<'_>,
+        mut stream: RequestStream<ModelRequest>,
+        sink: DuplexSink<ModelChunk>,
+    ) {
+        let api = self.clone();
+        let caller = self.live_caller(&ctx);
+        let opens_files = Self::sealed_file(&ctx).is_some();
         self.calls.spawn(lease_of(&caller), move || {
             let model = caller.and_then(|caller| {
                 let request = block_on(read_single(&mut stream))?;
                 let version = request.get_version_given().then_some(request.get_version());
-                let (parts, control_plane) = (&api.parts, api.control_plane(&caller.task));
+                let parts = &api.parts;
+                let control_plane = api.control_plane(&caller.task);
                 retry_until_fenced(&caller, &parts.table, || {
                     parts.models.get(&caller.task, version, control_plane.as_ref())
                 })
@@ -235,7 +290,9 @@ impl TaskApi {
         sink: ClientStreamingSink<Ack>,
         send: fn(&Self, &Caller, Received<Chunk>) -> Result<Ack, RpcStatus>,
     ) {
-        let (api, caller, file) = (self.clone(), self.live_caller(&ctx), Self::sealed_file(&ctx));
+        let api = self.clone();
+        let caller = self.live_caller(&ctx);
+        let file = Self::sealed_file(&ctx);
         self.calls.spawn(lease_of(&caller), move || {
             let answer = caller.and_then(|caller| {
                 let received = match file {
@@ -256,9 +313,16 @@ impl TaskApi {
         });
     }
 
-    fn send_first_model(&self, caller: &Caller, received: Received<InitModelChunk>) -> Result<Ack, RpcStatus> {
-        let (Received { head, mut body }, control_plane) = (received, self.control_plane(&caller.task));
-        let ack = retry_until_fenced(caller, &self.parts.table, || control_plane.init_model(&head, &mut body))?;
+    fn send_first_model(
+        &self,
+        caller: &Caller,
+        received: Received<InitModelChunk>,
+    ) -> Result<Ack, RpcStatus> {
+        let Received { head, mut body } = received;
+        let control_plane = self.control_plane(&caller.task);
+        let ack = retry_until_fenced(caller, &self.parts.table, || {
+            control_plane.init_model(&head, &mut body)
+        })?;
         // A success with a reason means that the model was not compared with the job's.
         if ack.success && ack.reason.is_empty() {
             self.keep_first_model(&caller.task, head.announced(), &mut body);
@@ -266,11 +330,18 @@ impl TaskApi {
         Ok(ack)
     }
 
-    fn send_gradient(&self, caller: &Caller, received: Received<GradientChunk>) -> Result<Ack, RpcStatus> {
-        let (Received { mut head, body }, control_plane) = (received, self.control_plane(&caller.task));
+    fn send_gradient(
+        &self,
+        caller: &Caller,
+        received: Received<GradientChunk>,
+    ) -> Result<Ack, RpcStatus> {
+        let Received { mut head, body } = received;
+        let control_plane = self.control_plane(&caller.task);
         let file = Arc::new(SharedBody { body: Mutex::new(body), total_bytes: head.total_bytes });
         let send = |head: &GradientChunk| {
-            retry_until_fenced(caller, &self.parts.table, || control_plane.send_gradients(head, &mut *file.body.lock()))
+            retry_until_fenced(caller, &self.parts.table, || {
+                control_plane.send_gradients(head, &mut *file.body.lock())
+            })
         };
         if !head.offered_digest.is_empty() {
             // The process adds the state of its shard to an earlier gradient, or has replayed one.
@@ -284,7 +355,10 @@ impl TaskApi {
         reach(Point::GradientAcked);
         self.acks.append(&head, &ack).map_err(|error| {
             warn!(self.parts.logger, "acknowledgement not written"; "error" => %error);
-            status(RpcStatusCode::UNAVAILABLE, format!("failed to write the acknowledgement to a file: {error}"))
+            status(
+                RpcStatusCode::UNAVAILABLE,
+                format!("failed to write the acknowledgement to a file: {error}"),
+            )
         })?;
         reach(Point::GradientNoted);
         ack.digest = head.take_digest();
@@ -293,20 +367,35 @@ impl TaskApi {
 
     /// Keeps a gradient at the slice port, and enters it into the ledger. Returns `None` if the
     /// replicas must get its bytes. Blocks.
-    fn offer(&self, caller: &Caller, head: &GradientChunk, file: &Arc<SharedBody>) -> Result<Option<Ack>, RpcStatus> {
-        let (task, parts, control_plane) = (&caller.task, &self.parts, self.control_plane(&caller.task));
+    fn offer(
+        &self,
+        caller: &Caller,
+        head: &GradientChunk,
+        file: &Arc<SharedBody>,
+    ) -> Result<Option<Ack>, RpcStatus> {
+        let task = &caller.task;
+        let parts = &self.parts;
+        let control_plane = self.control_plane(&caller.task);
         let is_large = head.total_bytes > INLINE_BYTES_MAX as u64;
-        let Some(holder) = task.holder.as_ref().filter(|holder| is_large && holder.takes_next()) else {
+        let Some(holder) = task.holder.as_ref().filter(|holder| is_large && holder.takes_next())
+        else {
             return Ok(None);
         };
-        let layout = parts.models.get(task, Some(head.round), control_plane.as_ref()).ok().and_then(|it| it.layout());
-        if layout.is_none_or(|layout| holder.hold(head.round, &head.digest, layout, file.clone()).is_err()) {
+        let layout = parts
+            .models
+            .get(task, Some(head.round), control_plane.as_ref())
+            .ok()
+            .and_then(|it| it.layout());
+        if layout.is_none_or(|layout| {
+            holder.hold(head.round, &head.digest, layout, file.clone()).is_err()
+        }) {
             return Ok(None);
         }
         reach(Point::GradientHeld);
         let cause = match parts.slices.port_of(holder) {
             Ok(port) => {
-                let mut offer = GradientChunk { holder: Some(port).into(), total_bytes: 0, ..head.clone() };
+                let mut offer =
+                    GradientChunk { holder: Some(port).into(), total_bytes: 0, ..head.clone() };
                 offer.offered_digest = offer.take_digest();
                 let send = || control_plane.send_gradients(&offer, &mut std::io::empty());
                 let ack = retry_until_fenced(caller, &parts.table, send)?;
@@ -359,12 +448,18 @@ fn describe_task(task: &TaskContext, _: HelloRequest) -> Result<HelloResponse, R
     Ok(response)
 }
 
-fn set_result(task: &TaskContext, mut request: SetResultRequest) -> Result<SetResultResponse, RpcStatus> {
+fn set_result(
+    task: &TaskContext,
+    mut request: SetResultRequest,
+) -> Result<SetResultResponse, RpcStatus> {
     let json = request.take_result_json();
     if json.len() > RESULT_BYTES_MAX {
         return Err(invalid(
             "result_json",
-            format!("has {} bytes; the limit is {RESULT_BYTES_MAX}, use an artifact for more", json.len()),
+            format!(
+                "has {} bytes; the limit is {RESULT_BYTES_MAX}, use an artifact for more",
+                json.len()
+            ),
         ));
     }
     if let Err(error) = serde_json::from_str::<serde_json::Value>(&json) {
@@ -383,9 +478,13 @@ fn should_stop(task: &TaskContext, _: ShouldStopRequest) -> Result<ShouldStopRes
     Ok(response)
 }
 
-/// Sends the location of the model's sealed file in the metadata, and one chunk with version, size and
-/// digest.
-fn send_model_location(model: &CachedModel, location: &str, mut sink: DuplexSink<ModelChunk>) -> grpcio::Result<()> {
+/// Sends the location of the model's sealed file in the metadata, and one chunk with version, size
+/// and digest.
+fn send_model_location(
+    model: &CachedModel,
+    location: &str,
+    mut sink: DuplexSink<ModelChunk>,
+) -> grpcio::Result<()> {
     let mut metadata = MetadataBuilder::with_capacity(1);
     metadata.add_str(FILE_KEY, location)?;
     sink.set_headers(metadata.build());
@@ -403,7 +502,11 @@ fn model_head(model: &CachedModel) -> ModelChunk {
 
 /// Streams a model from byte `offset` on. The first chunk also has version, size and digest, and is
 /// sent even if no bytes are left.
-fn send_model(model: &CachedModel, offset: u64, mut sink: DuplexSink<ModelChunk>) -> grpcio::Result<()> {
+fn send_model(
+    model: &CachedModel,
+    offset: u64,
+    mut sink: DuplexSink<ModelChunk>,
+) -> grpcio::Result<()> {
     let mut offset = offset.min(model.total_bytes());
     let mut number = 0;
     loop {

@@ -34,15 +34,24 @@ impl SliceService {
         call: (RequestStream<Req>, ClientStreamingSink<SliceResponse>),
         to_call: fn(Req) -> SliceCall,
     ) {
-        let token = ctx.request_headers().iter().find(|(key, _)| *key == TOKEN_KEY).map(|(_, token)| token);
+        let token =
+            ctx.request_headers().iter().find(|(key, _)| *key == TOKEN_KEY).map(|(_, token)| token);
         let holder = token.and_then(|token| self.table.holder(token));
-        let holder = holder.ok_or_else(|| status(RpcStatusCode::UNAUTHENTICATED, "no running attempt has this token"));
+        let holder = holder.ok_or_else(|| {
+            status(RpcStatusCode::UNAUTHENTICATED, "no running attempt has this token")
+        });
         let others = self.others.clone();
         let serve = move |holder: Arc<Holder>, request| {
             let (sender, answer) = oneshot::channel();
-            holder.serve(to_call(request), others.as_ref(), Box::new(move |response| drop(sender.send(response))));
+            holder.serve(
+                to_call(request),
+                others.as_ref(),
+                Box::new(move |response| drop(sender.send(response))),
+            );
             answer.map(|answer| match answer {
-                Ok(response) => response.map_err(|cause| status(RpcStatusCode::UNAVAILABLE, cause.to_string())),
+                Ok(response) => {
+                    response.map_err(|cause| status(RpcStatusCode::UNAVAILABLE, cause.to_string()))
+                }
                 Err(_) => Err(status(RpcStatusCode::UNAVAILABLE, "the worker stops")),
             })
         };
@@ -85,17 +94,24 @@ impl SliceServer {
         if address.ip().is_unspecified() {
             let found = local_ip_for_any(&self.endpoints);
             let cause = "no interface leads to a replica".to_owned();
-            address.set_ip(found.ok_or_else(|| ListenError { address: address.to_string(), cause })?);
+            address
+                .set_ip(found.ok_or_else(|| ListenError { address: address.to_string(), cause })?);
         }
-        let (get, sum) = (self.service.clone(), self.service.clone());
+        let get = self.service.clone();
+        let sum = self.service.clone();
         let handlers = Handlers::new()
-            .client_streaming(&GET_SLICE, move |ctx, stream, sink| get.serve(ctx, (stream, sink), SliceCall::Get))
+            .client_streaming(&GET_SLICE, move |ctx, stream, sink| {
+                get.serve(ctx, (stream, sink), SliceCall::Get)
+            })
             .client_streaming(&SUM_SLICE, move |ctx, stream, sink| {
                 sum.serve(ctx, (stream, sink), |request| SliceCall::Sum(Box::new(request)))
             });
         let (server, port, certificate) = listen(&address.to_string(), handlers.build())?;
         address.set_port(port);
-        Ok((server, SlicePort { address: address.to_string(), certificate, ..SlicePort::default() }))
+        Ok((
+            server,
+            SlicePort { address: address.to_string(), certificate, ..SlicePort::default() },
+        ))
     }
 }
 
@@ -112,27 +128,51 @@ mod tests {
 
     #[test]
     fn only_a_caller_with_the_certificate_and_the_token_of_a_running_attempt_gets_slices() {
-        let (folder, table) = (tempfile::tempdir().expect("a folder"), TaskTable::new());
-        let holder = Arc::new(Holder::new("secret".to_owned(), folder.path().to_owned(), &Default::default()));
-        let task = Arc::new(TaskContext::from(TaskFacts { holder: Some(holder.clone()), ..TaskFacts::default() }));
+        let folder = tempfile::tempdir().expect("a folder");
+        let table = TaskTable::new();
+        let holder = Arc::new(Holder::new(
+            "secret".to_owned(),
+            folder.path().to_owned(),
+            &Default::default(),
+        ));
+        let task = Arc::new(TaskContext::from(TaskFacts {
+            holder: Some(holder.clone()),
+            ..TaskFacts::default()
+        }));
         table.insert("of the process".to_owned(), task.clone());
-        let layout = Layout::new(vec![TensorSpec { name: "w".to_owned(), dtype: Dtype::F32, shape: vec![1] }]).unwrap();
+        let layout = Layout::new(vec![TensorSpec {
+            name: "w".to_owned(),
+            dtype: Dtype::F32,
+            shape: vec![1],
+        }])
+        .unwrap();
         let bytes = layout.write_concatenated(&[0, 0, 128, 63]).unwrap();
         let mut spool = Spools::new(folder.path().to_owned()).unwrap().begin(bytes.len() as u64);
         std::io::Write::write_all(&mut spool, &bytes).unwrap();
-        let file = SharedBody { body: Mutex::new(Body::Spool(spool)), total_bytes: bytes.len() as u64 };
+        let file =
+            SharedBody { body: Mutex::new(Body::Spool(spool)), total_bytes: bytes.len() as u64 };
         holder.hold(0, b"digest", layout, Arc::new(file)).expect("it is valid");
 
         let client = Arc::new(GrpcSliceClient::default());
         let server = || {
-            SliceServer::new(([0, 0, 0, 0], 0).into(), vec!["127.0.0.1:9".to_owned()], table.clone(), client.clone())
+            SliceServer::new(
+                ([0, 0, 0, 0], 0).into(),
+                vec!["127.0.0.1:9".to_owned()],
+                table.clone(),
+                client.clone(),
+            )
         };
-        let (server, other) = (server(), server());
+        let other = server();
+        let server = server();
         let port = server.port_of(&holder).expect("a port is free");
         assert!(port.address.starts_with("127.0.0.1:"), "{}", port.address);
         let fetch = |port: SlicePort| -> Result<Vec<u8>, SliceError> {
             let (sender, answer) = std::sync::mpsc::channel();
-            client.call(&port, fetch_request(b"digest", 0), Box::new(move |response| drop(sender.send(response))));
+            client.call(
+                &port,
+                fetch_request(b"digest", 0),
+                Box::new(move |response| drop(sender.send(response))),
+            );
             Ok(answer.recv().expect("each call ends")?.get_slice().pieces[0].values.clone())
         };
         assert_eq!(fetch(port.clone()), Ok(vec![0, 0, 128, 63]));

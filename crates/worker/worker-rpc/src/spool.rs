@@ -33,8 +33,10 @@ impl Spools {
     /// spool is a file.
     pub(crate) fn begin(&self, total_bytes: u64) -> Spool {
         let wanted = usize::try_from(total_bytes).unwrap_or(usize::MAX);
-        let reserve = |used: usize| used.checked_add(wanted).filter(|sum| *sum <= SPOOL_MEMORY_BYTES_MAX);
-        let fits = wanted > 0 && self.in_memory.fetch_update(Ordering::SeqCst, Ordering::SeqCst, reserve).is_ok();
+        let reserve =
+            |used: usize| used.checked_add(wanted).filter(|sum| *sum <= SPOOL_MEMORY_BYTES_MAX);
+        let fits = wanted > 0
+            && self.in_memory.fetch_update(Ordering::SeqCst, Ordering::SeqCst, reserve).is_ok();
         let reserved = if fits { wanted } else { 0 };
         Spool {
             file: tempfile::spooled_tempfile_in(reserved, &self.folder),

@@ -43,7 +43,11 @@ macro_rules! upload_chunk {
         impl UploadChunk for $type {
             const RECEIVED: Option<Point> = $received;
             fn take_parts(&mut self) -> (u64, u32, Vec<u8>) {
-                (std::mem::take(&mut self.offset), std::mem::take(&mut self.crc32c), self.take_data())
+                (
+                    std::mem::take(&mut self.offset),
+                    std::mem::take(&mut self.crc32c),
+                    self.take_data(),
+                )
             }
             fn announced(&self) -> (u64, &[u8]) {
                 (self.get_total_bytes(), self.get_digest())
@@ -63,10 +67,14 @@ macro_rules! upload_chunk {
     };
 }
 
-upload_chunk!(GradientChunk, Some(Point::GradientReceived), |chunk: &mut GradientChunk, task: &TaskContext| {
-    chunk.set_worker_id(task.node_id.clone());
-    chunk.clear_holder();
-});
+upload_chunk!(
+    GradientChunk,
+    Some(Point::GradientReceived),
+    |chunk: &mut GradientChunk, task: &TaskContext| {
+        chunk.set_worker_id(task.node_id.clone());
+        chunk.clear_holder();
+    }
+);
 upload_chunk!(InitModelChunk, None, |chunk: &mut InitModelChunk, _| chunk.clear_offered_digest());
 
 /// An upload: its first chunk without data, and its content.
@@ -114,7 +122,9 @@ impl Source for SharedBody {
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<(), SourceError> {
         let mut body = self.body.lock();
-        body.seek(SeekFrom::Start(offset)).and_then(|_| body.read_exact(buffer)).map_err(SourceError::new)
+        body.seek(SeekFrom::Start(offset))
+            .and_then(|_| body.read_exact(buffer))
+            .map_err(SourceError::new)
     }
 }
 
@@ -123,13 +133,19 @@ fn broken(error: grpcio::Error) -> RpcStatus {
 }
 
 /// Receives the first chunk and checks that it belongs to the caller's task.
-fn receive_head<Chunk: UploadChunk>(stream: &mut RequestStream<Chunk>, task: &TaskContext) -> Result<Chunk, RpcStatus> {
+fn receive_head<Chunk: UploadChunk>(
+    stream: &mut RequestStream<Chunk>,
+    task: &TaskContext,
+) -> Result<Chunk, RpcStatus> {
     let Some(head) = block_on(stream.try_next()).map_err(broken)? else {
         return Err(invalid("stream", "must not be empty"));
     };
     let (job, named) = head.claimed_task();
     if (!job.is_empty() && job != task.job_id) || (!named.is_empty() && named != task.task_id) {
-        let why = format!("{job}/{named} is not the caller's task, which is {}/{}", task.job_id, task.task_id);
+        let why = format!(
+            "{job}/{named} is not the caller's task, which is {}/{}",
+            task.job_id, task.task_id
+        );
         return Err(invalid("task_id", why));
     }
     if head.announced().0 > MODEL_BYTES_MAX {
@@ -164,7 +180,10 @@ pub(crate) fn receive_file<Chunk: UploadChunk>(
         return Err(chunk_status(&ChunkError::TooLong(MODEL_BYTES_MAX)));
     }
     if head.announced().0 != total_bytes {
-        return Err(chunk_status(&ChunkError::Short { got: total_bytes, expected: head.announced().0 }));
+        return Err(chunk_status(&ChunkError::Short {
+            got: total_bytes,
+            expected: head.announced().0,
+        }));
     }
     if !head.take_parts().2.is_empty() || block_on(stream.try_next()).map_err(broken)?.is_some() {
         return Err(invalid("data", "must be empty if the bytes are in a file"));
@@ -197,7 +216,8 @@ pub(crate) fn receive_stream<Chunk: UploadChunk>(
     spools: &Spools,
 ) -> Result<Received<Chunk>, RpcStatus> {
     let mut head = receive_head(stream, task)?;
-    let (total_bytes, digest) = (head.announced().0, head.announced().1.to_vec());
+    let total_bytes = head.announced().0;
+    let digest = head.announced().1.to_vec();
     let mut verifier = Verifier::new(if total_bytes == 0 { MODEL_BYTES_MAX } else { total_bytes });
     let mut body = spools.begin(total_bytes);
     let mut parts = head.take_parts();
@@ -205,7 +225,10 @@ pub(crate) fn receive_stream<Chunk: UploadChunk>(
         let (offset, crc32c, data) = parts;
         verifier.chunk(offset, &data, Some(crc32c)).map_err(|error| chunk_status(&error))?;
         body.write_all(&data).map_err(|error| {
-            status(RpcStatusCode::RESOURCE_EXHAUSTED, format!("failed to buffer the upload: {error}"))
+            status(
+                RpcStatusCode::RESOURCE_EXHAUSTED,
+                format!("failed to buffer the upload: {error}"),
+            )
         })?;
         match block_on(stream.try_next()).map_err(broken)? {
             Some(mut chunk) => parts = chunk.take_parts(),
@@ -214,8 +237,9 @@ pub(crate) fn receive_stream<Chunk: UploadChunk>(
     }
     let received = verifier.received();
     let announced = (!digest.is_empty()).then_some(digest.as_slice());
-    let found =
-        verifier.finish((total_bytes > 0).then_some(total_bytes), announced).map_err(|error| chunk_status(&error))?;
+    let found = verifier
+        .finish((total_bytes > 0).then_some(total_bytes), announced)
+        .map_err(|error| chunk_status(&error))?;
     head.describe(task, received, found);
     if let Some(point) = Chunk::RECEIVED {
         reach(point);
@@ -226,7 +250,9 @@ pub(crate) fn receive_stream<Chunk: UploadChunk>(
 /// Returns ABORTED if the bytes may be sent again, and another code if the sender made a mistake.
 fn chunk_status(error: &ChunkError) -> RpcStatus {
     let code = match error {
-        ChunkError::Checksum(_) | ChunkError::Digest | ChunkError::Short { .. } => RpcStatusCode::ABORTED,
+        ChunkError::Checksum(_) | ChunkError::Digest | ChunkError::Short { .. } => {
+            RpcStatusCode::ABORTED
+        }
         ChunkError::Offset { .. } => RpcStatusCode::INVALID_ARGUMENT,
         ChunkError::TooLong(_) => RpcStatusCode::OUT_OF_RANGE,
     };

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use futures::executor::block_on;
 use futures::{SinkExt, TryStreamExt};
-use grpcio::{CallOption, Client, Environment, MetadataBuilder, RpcStatus, RpcStatusCode, WriteFlags};
+use grpcio::{
+    CallOption, Client, Environment, MetadataBuilder, RpcStatus, RpcStatusCode, WriteFlags,
+};
 use parking_lot::Mutex;
 use raftgrid_base::hex;
 use raftgrid_proto::limits::RESULT_BYTES_MAX;
@@ -18,7 +20,9 @@ use raftgrid_rpc::status::reason;
 use raftgrid_worker::control_plane::ModelSink;
 use raftgrid_worker::files::model_cache::Models;
 use raftgrid_worker::files::sealed;
-use raftgrid_worker::{ControlPlane, ControlPlaneError, Fetch, LeaseId, ReadSeek, TaskContext, TaskFacts, TaskTable};
+use raftgrid_worker::{
+    ControlPlane, ControlPlaneError, Fetch, LeaseId, ReadSeek, TaskContext, TaskFacts, TaskTable,
+};
 use raftgrid_worker_rpc::{Parts, TaskApiServer};
 use sha2::{Digest, Sha256};
 
@@ -66,16 +70,28 @@ fn unused<T>() -> Result<T, ControlPlaneError> {
 }
 
 impl ControlPlane for FakeControlPlane {
-    fn heartbeat(&self, _: &HeartbeatRequest, _: Duration) -> Result<HeartbeatResponse, ControlPlaneError> {
+    fn heartbeat(
+        &self,
+        _: &HeartbeatRequest,
+        _: Duration,
+    ) -> Result<HeartbeatResponse, ControlPlaneError> {
         unused()
     }
     fn poll(&self, _: &PollTaskRequest) -> Result<PollTaskResponse, ControlPlaneError> {
         unused()
     }
-    fn start_task(&self, _: &StartTaskRequest, _: Duration) -> Result<StartTaskResponse, ControlPlaneError> {
+    fn start_task(
+        &self,
+        _: &StartTaskRequest,
+        _: Duration,
+    ) -> Result<StartTaskResponse, ControlPlaneError> {
         unused()
     }
-    fn report(&self, _: &ReportTaskResultRequest, _: Duration) -> Result<ReportTaskResultResponse, ControlPlaneError> {
+    fn report(
+        &self,
+        _: &ReportTaskResultRequest,
+        _: Duration,
+    ) -> Result<ReportTaskResultResponse, ControlPlaneError> {
         unused()
     }
     fn append_log(&self, _: &AppendLogRequest) -> Result<AppendLogResponse, ControlPlaneError> {
@@ -87,13 +103,20 @@ impl ControlPlane for FakeControlPlane {
     fn job(&self, _: &str) -> Result<Job, ControlPlaneError> {
         unused()
     }
-    fn next_shards(&self, request: &NextShardsRequest) -> Result<NextShardsResponse, ControlPlaneError> {
+    fn next_shards(
+        &self,
+        request: &NextShardsRequest,
+    ) -> Result<NextShardsResponse, ControlPlaneError> {
         self.change(|script| {
             script.asked_shards.push(request.clone());
             script.shards.pop_front().unwrap_or_else(|| Ok(NextShardsResponse::new()))
         })
     }
-    fn fetch_model(&self, request: &ModelRequest, sink: ModelSink<'_>) -> Result<(), ControlPlaneError> {
+    fn fetch_model(
+        &self,
+        request: &ModelRequest,
+        sink: ModelSink<'_>,
+    ) -> Result<(), ControlPlaneError> {
         let (found, cut, breaks) = self.change(|script| {
             script.model_fetches += 1;
             script.model_requests.push((request.part, request.version));
@@ -107,12 +130,19 @@ impl ControlPlane for FakeControlPlane {
             let is_found = found.is_some();
             (found, script.cut_model_at.take(), script.break_model_at.pop_front_if(|_| is_found))
         });
-        let (model, result) = found.ok_or_else(|| ControlPlaneError::NotFound("no update".to_owned()))?;
+        let (model, result) =
+            found.ok_or_else(|| ControlPlaneError::NotFound("no update".to_owned()))?;
         let end = cut.or(breaks).unwrap_or(model.len());
         for (offset, data, crc32c) in chunks(&model[..end], request.get_offset()) {
-            let mut chunk = ModelChunk { offset, crc32c, data: data.to_vec(), ..Default::default() };
+            let mut chunk =
+                ModelChunk { offset, crc32c, data: data.to_vec(), ..Default::default() };
             let algorithm = "sgd".to_owned();
-            chunk.set_optimizer(Optimizer { algorithm, learning_rate: 1.0, momentum: 0.5, ..Optimizer::default() });
+            chunk.set_optimizer(Optimizer {
+                algorithm,
+                learning_rate: 1.0,
+                momentum: 0.5,
+                ..Optimizer::default()
+            });
             chunk.set_model_digest(Sha256::digest(&result).to_vec());
             chunk.set_model_blake3(raftgrid_digest::Hasher::blake3().digest_with(&result).to_vec());
             chunk.set_version(request.get_version());
@@ -127,13 +157,21 @@ impl ControlPlane for FakeControlPlane {
             None => Ok(()),
         }
     }
-    fn send_gradients(&self, head: &GradientChunk, body: &mut dyn ReadSeek) -> Result<Ack, ControlPlaneError> {
+    fn send_gradients(
+        &self,
+        head: &GradientChunk,
+        body: &mut dyn ReadSeek,
+    ) -> Result<Ack, ControlPlaneError> {
         self.change(|script| {
             script.gradients.push((head.clone(), whole(body)));
             script.answers.pop_front().unwrap_or_else(|| Ok(ack(AckOutcome::ACK_ACCEPTED, true)))
         })
     }
-    fn init_model(&self, head: &InitModelChunk, body: &mut dyn ReadSeek) -> Result<Ack, ControlPlaneError> {
+    fn init_model(
+        &self,
+        head: &InitModelChunk,
+        body: &mut dyn ReadSeek,
+    ) -> Result<Ack, ControlPlaneError> {
         self.change(|script| {
             script.models.push((head.clone(), whole(body)));
             script.answers.pop_front().unwrap_or_else(|| Ok(ack(AckOutcome::ACK_ACCEPTED, true)))
@@ -165,7 +203,8 @@ struct Fixture {
 
 fn fixture() -> Fixture {
     let folder = tempfile::tempdir().expect("a folder");
-    let (control_plane, table) = (Arc::new(FakeControlPlane::default()), TaskTable::new());
+    let control_plane = Arc::new(FakeControlPlane::default());
+    let table = TaskTable::new();
     let facts = TaskFacts {
         node_id: "node-1".to_owned(),
         job_id: "digits".to_owned(),
@@ -187,7 +226,10 @@ fn fixture() -> Fixture {
     let parts = Parts {
         control_plane: control_plane.clone(),
         table: table.clone(),
-        models: Arc::new(Models::new(folder.path().join("models"), others.clone(), logger.clone()).expect("writable")),
+        models: Arc::new(
+            Models::new(folder.path().join("models"), others.clone(), logger.clone())
+                .expect("writable"),
+        ),
         slices: Arc::new(raftgrid_worker_rpc::SliceServer::new(
             ([127, 0, 0, 1], 0).into(),
             Vec::new(),
@@ -224,7 +266,12 @@ fn status_of<T: std::fmt::Debug>(result: grpcio::Result<T>) -> RpcStatus {
 
 fn gradient(bytes: &[u8]) -> Vec<GradientChunk> {
     let mut all: Vec<GradientChunk> = chunks(bytes, 0)
-        .map(|(offset, data, crc32c)| GradientChunk { offset, data: data.to_vec(), crc32c, ..Default::default() })
+        .map(|(offset, data, crc32c)| GradientChunk {
+            offset,
+            data: data.to_vec(),
+            crc32c,
+            ..Default::default()
+        })
         .collect();
     all[0].set_round(4);
     all[0].set_shard(2);
@@ -262,7 +309,8 @@ impl Fixture {
     }
 
     fn acks(&self) -> Vec<serde_json::Value> {
-        let text = std::fs::read_to_string(self.folder.path().join("acks.jsonl")).expect("made at the start");
+        let text = std::fs::read_to_string(self.folder.path().join("acks.jsonl"))
+            .expect("made at the start");
         text.lines().map(|line| serde_json::from_str(line).expect("whole lines")).collect()
     }
 }
@@ -276,7 +324,10 @@ fn only_the_token_of_a_running_task_opens_the_service() {
     let fixture = fixture();
     let hello = |option| fixture.client.unary_call(&HELLO.method, &HelloRequest::new(), option);
     let task = hello(with_token("secret")).expect("a valid token");
-    assert_eq!((task.get_task_id(), task.get_num_shards(), task.get_init_task()), ("task-7", 6, true));
+    assert_eq!(
+        (task.get_task_id(), task.get_num_shards(), task.get_init_task()),
+        ("task-7", 6, true)
+    );
     let none = CallOption::default().timeout(Duration::from_secs(60));
     assert_eq!(status_of(hello(none)).code(), RpcStatusCode::UNAUTHENTICATED);
     assert_eq!(status_of(hello(with_token("guessed"))).code(), RpcStatusCode::UNAUTHENTICATED);
@@ -291,9 +342,14 @@ fn a_gradient_is_sent_with_the_lease_of_its_task_and_its_ack_is_written() {
     let answer = fixture.send(gradient(&body)).expect("acknowledged");
     assert!(answer.get_success() && answer.get_outcome() == AckOutcome::ACK_ACCEPTED);
     fixture.control_plane.change(|script| {
-        let [(head, sent)] = script.gradients.as_slice() else { panic!("{} times", script.gradients.len()) };
+        let [(head, sent)] = script.gradients.as_slice() else {
+            panic!("{} times", script.gradients.len())
+        };
         assert!(*sent == body);
-        assert_eq!((head.get_job_id(), head.get_task_id(), head.get_lease_epoch()), ("digits", "task-7", 77));
+        assert_eq!(
+            (head.get_job_id(), head.get_task_id(), head.get_lease_epoch()),
+            ("digits", "task-7", 77)
+        );
         assert_eq!((head.get_round(), head.get_shard(), head.get_weight()), (4, 2, 250.0));
         assert_eq!((head.get_worker_id(), head.get_total_bytes()), ("node-1", 2_500_000));
         assert!(head.get_data().is_empty());
@@ -342,7 +398,10 @@ fn a_gradient_is_sent_again_until_the_control_plane_answers() {
     assert_eq!(answer.get_outcome(), AckOutcome::ACK_DUPLICATE);
     fixture.control_plane.change(|script| {
         assert_eq!(script.gradients.len(), 3);
-        assert!(script.gradients.iter().all(|(_, body)| *body == bytes(1000)), "each attempt starts at the first byte");
+        assert!(
+            script.gradients.iter().all(|(_, body)| *body == bytes(1000)),
+            "each attempt starts at the first byte"
+        );
     });
     assert_eq!(fixture.acks().len(), 1);
 }
@@ -350,9 +409,9 @@ fn a_gradient_is_sent_again_until_the_control_plane_answers() {
 #[test]
 fn after_a_stale_lease_nothing_more_is_sent() {
     let fixture = fixture();
-    fixture
-        .control_plane
-        .change(|script| script.answers.push_back(Err(ControlPlaneError::StaleLease("epoch 77 is over".to_owned()))));
+    fixture.control_plane.change(|script| {
+        script.answers.push_back(Err(ControlPlaneError::StaleLease("epoch 77 is over".to_owned())))
+    });
     let status = status_of(fixture.send(gradient(&bytes(1000))));
     assert_eq!(status.code(), RpcStatusCode::FAILED_PRECONDITION);
     assert_eq!(reason(&status), FailureReason::REASON_STALE_LEASE, "{}", status.message());
@@ -367,12 +426,15 @@ fn after_a_stale_lease_nothing_more_is_sent() {
 fn a_fenced_task_does_not_wait_for_an_unavailable_control_plane() {
     let fixture = fixture();
     fixture.control_plane.change(|script| {
-        script.answers.extend((0..100_000).map(|_| Err(ControlPlaneError::Unavailable("no leader".to_owned()))));
+        script.answers.extend(
+            (0..100_000).map(|_| Err(ControlPlaneError::Unavailable("no leader".to_owned()))),
+        );
     });
     let task = fixture.task.clone();
     let client = fixture.client.clone();
     std::thread::scope(|scope| {
-        let sending = scope.spawn(move || status_of(send(&client, gradient(&bytes(1000)), with_token("secret"))));
+        let sending = scope
+            .spawn(move || status_of(send(&client, gradient(&bytes(1000)), with_token("secret"))));
         while fixture.control_plane.change(|script| script.gradients.is_empty()) {
             std::thread::sleep(Duration::from_millis(1));
         }
@@ -387,13 +449,21 @@ fn a_model_is_fetched_once_and_can_be_read_from_any_offset() {
     let fixture = fixture();
     let model = bytes(2_300_000);
     fixture.control_plane.change(|script| script.model = model.clone());
-    let first: Vec<u8> =
-        fixture.model(3, 0).expect("streamed").iter().flat_map(|chunk| chunk.get_data().to_vec()).collect();
+    let first: Vec<u8> = fixture
+        .model(3, 0)
+        .expect("streamed")
+        .iter()
+        .flat_map(|chunk| chunk.get_data().to_vec())
+        .collect();
     assert!(first == model);
     let rest = fixture.model(3, 1_000_000).expect("streamed");
     assert_eq!((rest[0].get_offset(), rest[0].get_version()), (1_000_000, 3));
     assert_eq!(rest[0].get_digest(), Sha256::digest(&model).as_slice());
-    assert!(rest.iter().flat_map(|chunk| chunk.get_data().to_vec()).eq(model[1_000_000..].iter().copied()));
+    assert!(
+        rest.iter()
+            .flat_map(|chunk| chunk.get_data().to_vec())
+            .eq(model[1_000_000..].iter().copied())
+    );
     assert_eq!(fixture.model(3, 2_300_000).expect("streamed")[0].get_data(), b"");
     fixture.control_plane.change(|script| assert_eq!(script.model_fetches, 1));
 }
@@ -407,16 +477,31 @@ fn a_broken_download_of_a_model_continues_at_the_last_byte() {
         script.model = model.clone();
         script.break_model_at = VecDeque::from([3 << 20, 5 << 20]);
     });
-    let got: Vec<u8> =
-        get_model(&fixture.client, 4, 0).expect("it continues").iter().flat_map(|it| it.data.clone()).collect();
+    let got: Vec<u8> = get_model(&fixture.client, 4, 0)
+        .expect("it continues")
+        .iter()
+        .flat_map(|it| it.data.clone())
+        .collect();
     assert_eq!(Sha256::digest(&got), Sha256::digest(&model));
-    assert_eq!(fixture.control_plane.change(|script| std::mem::take(&mut script.model_offsets)), [0, 3 * MIB, 5 * MIB]);
+    assert_eq!(
+        fixture.control_plane.change(|script| std::mem::take(&mut script.model_offsets)),
+        [0, 3 * MIB, 5 * MIB]
+    );
 
     // The received part also survives an attempt that gets nothing new.
-    fixture.control_plane.change(|script| script.break_model_at = VecDeque::from([2 << 20, 2 << 20]));
-    let got: Vec<u8> = get_model(&fixture.client, 9, 0).expect("again").iter().flat_map(|it| it.data.clone()).collect();
+    fixture
+        .control_plane
+        .change(|script| script.break_model_at = VecDeque::from([2 << 20, 2 << 20]));
+    let got: Vec<u8> = get_model(&fixture.client, 9, 0)
+        .expect("again")
+        .iter()
+        .flat_map(|it| it.data.clone())
+        .collect();
     assert_eq!(Sha256::digest(&got), Sha256::digest(&model));
-    assert_eq!(fixture.control_plane.change(|script| std::mem::take(&mut script.model_offsets)), [0, 2 * MIB, 2 * MIB]);
+    assert_eq!(
+        fixture.control_plane.change(|script| std::mem::take(&mut script.model_offsets)),
+        [0, 2 * MIB, 2 * MIB]
+    );
 }
 
 #[test]
@@ -426,16 +511,30 @@ fn a_process_that_can_open_files_gets_the_place_of_the_model() {
     fixture.control_plane.change(|script| script.model = model.clone());
     let request = ModelRequest { version: 3, version_given: true, ..Default::default() };
     let option = with_file("secret", "1");
-    let mut stream = fixture.client.server_streaming(&GET_MODEL.method, &request, option).expect("a call");
-    let header = block_on(stream.headers()).expect("an answer").iter().find(|(key, _)| *key == "raftgrid-file");
+    let mut stream =
+        fixture.client.server_streaming(&GET_MODEL.method, &request, option).expect("a call");
+    let header = block_on(stream.headers())
+        .expect("an answer")
+        .iter()
+        .find(|(key, _)| *key == "raftgrid-file");
     let place = String::from_utf8(header.expect("a place").1.to_vec()).expect("plain text");
     let chunks: Vec<ModelChunk> = block_on(stream.try_collect()).expect("no error");
     let [head] = chunks.as_slice() else { panic!("{} chunks", chunks.len()) };
-    assert_eq!((head.get_version(), head.get_total_bytes(), head.get_data().len()), (3, 2_300_000, 0));
+    assert_eq!(
+        (head.get_version(), head.get_total_bytes(), head.get_data().len()),
+        (3, 2_300_000, 0)
+    );
     assert_eq!(head.get_digest(), Sha256::digest(&model).as_slice());
     assert!(whole(&mut sealed::open(&place).expect("it is sealed")) == model);
     // A process that can't open files gets the same bytes in a stream.
-    assert!(fixture.model(3, 0).expect("streamed").iter().flat_map(|chunk| chunk.get_data().to_vec()).eq(model));
+    assert!(
+        fixture
+            .model(3, 0)
+            .expect("streamed")
+            .iter()
+            .flat_map(|chunk| chunk.get_data().to_vec())
+            .eq(model)
+    );
     fixture.control_plane.change(|script| assert_eq!(script.model_fetches, 1));
 }
 
@@ -446,7 +545,9 @@ fn a_gradient_can_be_sent_in_a_sealed_file() {
     let mut file = sealed::create().expect("this kernel has memfd");
     file.write_all(&body).expect("it is not sealed yet");
     let place = sealed::location_of(&file).expect("it is open");
-    let send = |chunks: Vec<GradientChunk>, place: &str| send(&fixture.client, chunks, with_file("secret", place));
+    let send = |chunks: Vec<GradientChunk>, place: &str| {
+        send(&fixture.client, chunks, with_file("secret", place))
+    };
     let head = |bytes: &[u8]| {
         let mut head = gradient(bytes)[0].clone();
         head.clear_data();
@@ -454,14 +555,31 @@ fn a_gradient_can_be_sent_in_a_sealed_file() {
     };
     let unsealed = status_of(send(head(&body), &place));
     assert_eq!(unsealed.code(), RpcStatusCode::UNIMPLEMENTED, "the file can still change");
-    assert_eq!(reason(&unsealed), FailureReason::REASON_FILE_NOT_READABLE, "{}", unsealed.message());
+    assert_eq!(
+        reason(&unsealed),
+        FailureReason::REASON_FILE_NOT_READABLE,
+        "{}",
+        unsealed.message()
+    );
     sealed::seal(&file).expect("it allows sealing");
     assert_eq!(status_of(send(head(&body), "1 2 3")).code(), RpcStatusCode::UNIMPLEMENTED);
-    assert_eq!(status_of(send(head(&body[1..]), &place)).code(), RpcStatusCode::ABORTED, "the length differs");
+    assert_eq!(
+        status_of(send(head(&body[1..]), &place)).code(),
+        RpcStatusCode::ABORTED,
+        "the length differs"
+    );
     let mut other = body.clone();
     other[7] ^= 1;
-    assert_eq!(status_of(send(head(&other), &place)).code(), RpcStatusCode::ABORTED, "the digest differs");
-    assert_eq!(status_of(send(gradient(&body), &place)).code(), RpcStatusCode::INVALID_ARGUMENT, "the stream has data");
+    assert_eq!(
+        status_of(send(head(&other), &place)).code(),
+        RpcStatusCode::ABORTED,
+        "the digest differs"
+    );
+    assert_eq!(
+        status_of(send(gradient(&body), &place)).code(),
+        RpcStatusCode::INVALID_ARGUMENT,
+        "the stream has data"
+    );
     fixture.control_plane.change(|script| assert_eq!(script.gradients.len(), 0));
 
     let mut unhashed = head(&body);
@@ -470,7 +588,10 @@ fn a_gradient_can_be_sent_in_a_sealed_file() {
     assert!(send(head(&body), &place).expect("accepted").get_success());
     fixture.control_plane.change(|script| {
         for (head, sent) in &script.gradients {
-            assert_eq!((head.get_lease_epoch(), head.get_shard(), head.get_total_bytes()), (77, 2, 1_200_000));
+            assert_eq!(
+                (head.get_lease_epoch(), head.get_shard(), head.get_total_bytes()),
+                (77, 2, 1_200_000)
+            );
             assert_eq!(head.get_digest(), Sha256::digest(&body).as_slice());
             assert!(*sent == body);
         }
@@ -487,8 +608,12 @@ fn an_incomplete_model_is_fetched_again_and_a_wrong_one_is_never_served() {
         script.model = model.clone();
         script.cut_model_at = Some(1_100_000);
     });
-    let got: Vec<u8> =
-        fixture.model(3, 0).expect("streamed").iter().flat_map(|chunk| chunk.get_data().to_vec()).collect();
+    let got: Vec<u8> = fixture
+        .model(3, 0)
+        .expect("streamed")
+        .iter()
+        .flat_map(|chunk| chunk.get_data().to_vec())
+        .collect();
     assert!(got == model);
     fixture.control_plane.change(|script| assert_eq!(script.model_fetches, 2));
     // The assignment announced another digest than the model has. The task API retries until the
@@ -513,16 +638,24 @@ fn shards_are_requested_with_the_task_s_lease_until_a_leader_answers() {
     let step = ShardStep { round: 4, model_digest: vec![5; 32], ..Default::default() };
     response.mut_steps().push(step);
     fixture.control_plane.change(|script| {
-        script.shards.extend([Err(ControlPlaneError::Unavailable("no leader".to_owned())), Ok(response)]);
+        script
+            .shards
+            .extend([Err(ControlPlaneError::Unavailable("no leader".to_owned())), Ok(response)]);
     });
     let request = NextShardsRequest { wait_ms: 60_000, ..Default::default() };
-    let got = fixture.client.unary_call(&NEXT_SHARDS.method, &request, with_token("secret")).expect("answered");
+    let got = fixture
+        .client
+        .unary_call(&NEXT_SHARDS.method, &request, with_token("secret"))
+        .expect("answered");
     assert_eq!(got.get_steps().len(), 1);
     assert_eq!(fixture.task.model_digest(4), Some(vec![5; 32]));
     fixture.control_plane.change(|script| {
         assert_eq!(script.asked_shards.len(), 2);
         let asked = &script.asked_shards[0];
-        assert_eq!((asked.get_job_id(), asked.get_task_id(), asked.get_lease_epoch()), ("digits", "task-7", 77));
+        assert_eq!(
+            (asked.get_job_id(), asked.get_task_id(), asked.get_lease_epoch()),
+            ("digits", "task-7", 77)
+        );
         assert!(asked.get_wait_ms() <= 5_000);
     });
 }
@@ -554,9 +687,13 @@ fn tensor(name: &str, value: f32) -> Vec<u8> {
     [&(header.len() as u64).to_le_bytes(), header.as_bytes(), &value.to_le_bytes()].concat()
 }
 
-/// Returns a model of a job that starts with 0, if each update is 1. The velocity is 1, 1.5, 1.75, …
+/// Returns a model of a job that starts with 0, if each update is 1. The velocity is 1, 1.5, 1.75,
+/// …
 fn model_after(updates: u64) -> Vec<u8> {
-    tensor("w", (1..=updates as i32).fold(0.0, |model, update| model - (2.0 - 0.5_f32.powi(update - 1))))
+    tensor(
+        "w",
+        (1..=updates as i32).fold(0.0, |model, update| model - (2.0 - 0.5_f32.powi(update - 1))),
+    )
 }
 
 /// Lets the process of the task API offer the model `first`.
@@ -564,7 +701,8 @@ fn offer_first(fixture: Fixture, first: &[u8]) -> Fixture {
     let (mut sender, receiver) =
         fixture.client.client_streaming(&INIT_MODEL.method, with_token("secret")).expect("open");
     for (offset, data, crc32c) in chunks(first, 0) {
-        let chunk = InitModelChunk { offset, data: data.to_vec(), crc32c, ..InitModelChunk::default() };
+        let chunk =
+            InitModelChunk { offset, data: data.to_vec(), crc32c, ..InitModelChunk::default() };
         block_on(sender.send((chunk, WriteFlags::default()))).expect("open");
     }
     block_on(sender.close()).expect("open");
@@ -576,7 +714,8 @@ fn offer_first(fixture: Fixture, first: &[u8]) -> Fixture {
 
 /// Gets a version that must have the bytes of `model`. Returns the requests that this caused.
 fn requests_for(fixture: &Fixture, version: u64, model: &[u8]) -> Vec<(ModelPart, u64)> {
-    let got: Vec<u8> = fixture.model(version, 0).expect("streamed").into_iter().flat_map(|it| it.data).collect();
+    let got: Vec<u8> =
+        fixture.model(version, 0).expect("streamed").into_iter().flat_map(|it| it.data).collect();
     assert!(got == model, "version {version} has other bytes");
     fixture.control_plane.change(|script| std::mem::take(&mut script.model_requests))
 }
@@ -584,11 +723,16 @@ fn requests_for(fixture: &Fixture, version: u64, model: &[u8]) -> Vec<(ModelPart
 #[test]
 fn a_worker_computes_models_from_updates_unless_it_is_far_behind() {
     let fixture = offer_first(fixture(), &model_after(0));
-    assert_eq!(requests_for(&fixture, 0, &model_after(0)), [], "the worker has kept the first model");
+    assert_eq!(
+        requests_for(&fixture, 0, &model_after(0)),
+        [],
+        "the worker has kept the first model"
+    );
     assert_eq!(requests_for(&fixture, 1, &model_after(1)), [(UPDATE, 1)]);
     assert_eq!(requests_for(&fixture, 4, &model_after(4)), [(UPDATE, 2), (UPDATE, 3), (UPDATE, 4)]);
     fixture.control_plane.change(|script| {
-        (script.model, script.state) = (model_after(8), tensor("momentum/w", 2.0 - 0.5_f32.powi(7)));
+        script.model = model_after(8);
+        script.state = tensor("momentum/w", 2.0 - 0.5_f32.powi(7));
     });
     assert_eq!(requests_for(&fixture, 8, &model_after(8)), [(MODEL, 8)]);
     assert_eq!(requests_for(&fixture, 9, &model_after(9)), [(UPDATE, 9), (STATE, 8)]);
@@ -597,7 +741,8 @@ fn a_worker_computes_models_from_updates_unless_it_is_far_behind() {
 
 #[test]
 fn a_first_model_that_was_not_compared_is_not_kept() {
-    let (fixture, of_job) = (fixture(), vec![1; 4_000]);
+    let fixture = fixture();
+    let of_job = vec![1; 4_000];
     let answer = Ack { reason: "not compared".to_owned(), ..ack(AckOutcome::ACK_DUPLICATE, true) };
     fixture.control_plane.change(|script| {
         script.answers.push_back(Ok(answer));
@@ -613,28 +758,35 @@ fn the_whole_model_is_fetched_if_an_update_is_missing_or_gives_other_bytes() {
         let fixture = offer_first(fixture(), &model_after(0));
         fixture.control_plane.change(|script| {
             script.model = model_after(1);
-            script.updates = update.map(|update| (1, (update, model_after(1)))).into_iter().collect();
+            script.updates =
+                update.map(|update| (1, (update, model_after(1)))).into_iter().collect();
         });
         assert_eq!(requests_for(&fixture, 1, &model_after(1)), [(UPDATE, 1), (MODEL, 1)]);
     }
 }
 
 fn next_shards(fixture: &Fixture) -> NextShardsResponse {
-    fixture.client.unary_call(&NEXT_SHARDS.method, &NextShardsRequest::new(), with_token("secret")).expect("answered")
+    fixture
+        .client
+        .unary_call(&NEXT_SHARDS.method, &NextShardsRequest::new(), with_token("secret"))
+        .expect("answered")
 }
 
 /// Returns an answer with one step, which names this model.
 fn step_with(round: u64, model: &[u8]) -> NextShardsResponse {
-    let step = ShardStep { round, model_digest: Sha256::digest(model).to_vec(), ..ShardStep::default() };
+    let step =
+        ShardStep { round, model_digest: Sha256::digest(model).to_vec(), ..ShardStep::default() };
     NextShardsResponse { steps: vec![step].into(), ..NextShardsResponse::default() }
 }
 
 fn wanted_models(fixture: &Fixture) -> Vec<u64> {
-    fixture.control_plane.change(|script| script.asked_shards.iter().map(|asked| asked.wanted_model).collect())
+    fixture
+        .control_plane
+        .change(|script| script.asked_shards.iter().map(|asked| asked.wanted_model).collect())
 }
 
-/// Starts a task API. Its worker has model 0, and has begun to fetch the update for model 1. After the
-/// offer, the plane answers with `then`.
+/// Starts a task API. Its worker has model 0, and has begun to fetch the update for model 1. After
+/// the offer, the plane answers with `then`.
 fn with_offered_update(then: &NextShardsResponse) -> Fixture {
     let fixture = offer_first(fixture(), &model_after(0));
     let offer = NextShardsResponse { has_wanted_model: true, ..NextShardsResponse::default() };
@@ -657,7 +809,8 @@ fn an_offered_update_is_fetched_once_while_the_process_waits_for_its_step() {
 
 #[test]
 fn the_result_of_an_offered_update_is_dropped_if_the_step_names_another_digest() {
-    let (fixture, committed) = (with_offered_update(&NextShardsResponse::new()), tensor("w", 7.0));
+    let fixture = with_offered_update(&NextShardsResponse::new());
+    let committed = tensor("w", 7.0);
     // This waits until the cache has the result.
     assert_eq!(requests_for(&fixture, 1, &model_after(1)), [(UPDATE, 1)]);
     fixture.control_plane.change(|script| {
@@ -680,10 +833,14 @@ fn a_task_that_loads_no_models_wants_no_model_early() {
 #[test]
 fn steps_in_an_ack_tell_the_worker_the_digest_of_their_model() {
     let fixture = fixture();
-    let answer = Ack { next: Some(step_with(5, b"next")).into(), ..ack(AckOutcome::ACK_ACCEPTED, true) };
+    let answer =
+        Ack { next: Some(step_with(5, b"next")).into(), ..ack(AckOutcome::ACK_ACCEPTED, true) };
     fixture.control_plane.change(|script| script.answers.push_back(Ok(answer.clone())));
     let digest = Sha256::digest(bytes(1000)).to_vec();
-    assert_eq!(fixture.send(gradient(&bytes(1000))).expect("acknowledged"), Ack { digest, ..answer });
+    assert_eq!(
+        fixture.send(gradient(&bytes(1000))).expect("acknowledged"),
+        Ack { digest, ..answer }
+    );
     assert_eq!(fixture.task.model_digest(5), Some(Sha256::digest(b"next").to_vec()));
 }
 
@@ -699,7 +856,13 @@ fn a_task_sets_its_result_and_learns_that_it_must_stop() {
     let text = |bytes: usize| format!("\"{}\"", "x".repeat(bytes - 2));
     assert_eq!(status_of(set(&text(RESULT_BYTES_MAX + 1))).code(), RpcStatusCode::INVALID_ARGUMENT);
     assert_eq!(fixture.task.result().as_deref(), Some(r#"{"accuracy":0.97}"#));
-    let stop = || fixture.client.unary_call(&SHOULD_STOP.method, &ShouldStopRequest::new(), with_token("secret"));
+    let stop = || {
+        fixture.client.unary_call(
+            &SHOULD_STOP.method,
+            &ShouldStopRequest::new(),
+            with_token("secret"),
+        )
+    };
     assert!(!stop().expect("answered").get_stop());
     fixture.task.ask_to_stop("drained");
     assert_eq!(stop().expect("answered").get_reason(), "drained");
@@ -710,12 +873,16 @@ fn calls_without_a_request_do_not_delay_those_of_other_tasks() {
     // More than the slots that grpcio has for four threads.
     const CALLS: usize = 4_200;
     let fixture = fixture();
-    let hello = || fixture.client.unary_call(&HELLO.method, &HelloRequest::new(), with_token("secret"));
+    let hello =
+        || fixture.client.unary_call(&HELLO.method, &HelloRequest::new(), with_token("secret"));
     // On an open connection, calls arrive in their order.
     hello().expect("it connects");
-    let begin = |token| fixture.client.duplex_streaming(&HELLO.method, with_token(token)).expect("a call");
+    let begin =
+        |token| fixture.client.duplex_streaming(&HELLO.method, with_token(token)).expect("a call");
     let _calls: Vec<_> = (0..CALLS).map(|_| begin("secret")).collect();
     hello().expect("it is served");
     let refusal = block_on(begin("wrong").1.try_next());
-    assert!(matches!(refusal, Err(grpcio::Error::RpcFailure(it)) if it.code() == RpcStatusCode::UNAUTHENTICATED));
+    assert!(
+        matches!(refusal, Err(grpcio::Error::RpcFailure(it)) if it.code() == RpcStatusCode::UNAUTHENTICATED)
+    );
 }

@@ -59,8 +59,8 @@ pub struct WorkerConfig {
     pub address: String,
     /// The worker ends after so long without a task, in milliseconds.
     pub idle_exit_ms: Option<u64>,
-    /// Set by a signal that drains the worker at once. Slurm sends it to the tasks, too, so they may end
-    /// before the drain begins.
+    /// Set by a signal that drains the worker at once. Slurm sends it to the tasks, too, so they
+    /// may end before the drain begins.
     pub is_signalled: Arc<AtomicBool>,
     /// Runs the tasks that have an image.
     pub engine: Option<Engine>,
@@ -83,7 +83,11 @@ pub struct WorkerConfig {
 
 impl WorkerConfig {
     /// Returns the defaults of the `lan` preset.
-    pub fn new(node_id: impl Into<String>, dir: impl Into<PathBuf>, shim: impl Into<PathBuf>) -> Self {
+    pub fn new(
+        node_id: impl Into<String>,
+        dir: impl Into<PathBuf>,
+        shim: impl Into<PathBuf>,
+    ) -> Self {
         Self {
             node_id: node_id.into(),
             dir: dir.into(),
@@ -135,7 +139,8 @@ impl WorkerConfig {
         }
         let folders = self.python_path.split(':').filter(|folder| !folder.is_empty()).map(absolute);
         self.python_path = folders.collect::<io::Result<Vec<_>>>()?.join(":");
-        self.mounts = self.mounts.iter().map(|folder| absolute(folder)).collect::<io::Result<_>>()?;
+        self.mounts =
+            self.mounts.iter().map(|folder| absolute(folder)).collect::<io::Result<_>>()?;
         if let Some(venvs) = &mut self.venvs {
             *venvs = std::path::absolute(&*venvs)?;
         }
@@ -153,7 +158,8 @@ mod tests {
         let mut config = WorkerConfig::new("w", "d", "s");
         config.make_paths_absolute().expect("there is a current folder");
         assert_eq!((config.python.as_str(), config.python_path.as_str()), ("python3", ""));
-        (config.python, config.python_path) = (".venv/bin/python".to_owned(), "src:/lib".to_owned());
+        config.python = ".venv/bin/python".to_owned();
+        config.python_path = "src:/lib".to_owned();
         config.make_paths_absolute().expect("there is a current folder");
         assert_eq!(config.python, format!("{folder}/.venv/bin/python"));
         assert_eq!(config.python_path, format!("{folder}/src:/lib"));

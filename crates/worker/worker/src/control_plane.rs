@@ -82,7 +82,8 @@ pub fn control_plane_of(worker: &Arc<dyn ControlPlane>, lease: &LeaseId) -> Arc<
 /// The worker makes the calls up to `secrets` in its own name. Those after it belong to an
 /// attempt, and need the plane that `plane_of` returns.
 pub trait ControlPlane: Send + Sync {
-    /// Returns the addresses of the replicas for a new task, or `None` if it gets the configured ones.
+    /// Returns the addresses of the replicas for a new task, or `None` if it gets the configured
+    /// ones.
     fn endpoints(&self) -> Option<Vec<String>> {
         None
     }
@@ -96,13 +97,20 @@ pub trait ControlPlane: Send + Sync {
         None
     }
     /// Makes one attempt at one replica. After a failure, the next call goes to the next replica.
-    fn heartbeat(&self, request: &HeartbeatRequest, timeout: Duration) -> Result<HeartbeatResponse, ControlPlaneError>;
-    /// Makes one attempt. It waits up to `wait_ms` for a task. It fails early if a heartbeat fails, or
-    /// finds another leader.
+    fn heartbeat(
+        &self,
+        request: &HeartbeatRequest,
+        timeout: Duration,
+    ) -> Result<HeartbeatResponse, ControlPlaneError>;
+    /// Makes one attempt. It waits up to `wait_ms` for a task. It fails early if a heartbeat fails,
+    /// or finds another leader.
     fn poll(&self, request: &PollTaskRequest) -> Result<PollTaskResponse, ControlPlaneError>;
     /// Tells the control plane that the task is about to run.
-    fn start_task(&self, request: &StartTaskRequest, timeout: Duration)
-    -> Result<StartTaskResponse, ControlPlaneError>;
+    fn start_task(
+        &self,
+        request: &StartTaskRequest,
+        timeout: Duration,
+    ) -> Result<StartTaskResponse, ControlPlaneError>;
     /// Reports the result of an attempt.
     fn report(
         &self,
@@ -110,11 +118,18 @@ pub trait ControlPlane: Send + Sync {
         timeout: Duration,
     ) -> Result<ReportTaskResultResponse, ControlPlaneError>;
     /// Sends a piece of live log. Logs are best effort.
-    fn append_log(&self, request: &AppendLogRequest) -> Result<AppendLogResponse, ControlPlaneError>;
+    fn append_log(
+        &self,
+        request: &AppendLogRequest,
+    ) -> Result<AppendLogResponse, ControlPlaneError>;
     /// Removes this worker's registration.
-    fn deregister(&self, request: &DeregisterRequest, timeout: Duration) -> Result<(), ControlPlaneError>;
-    /// Gives a key its value for the attempt's job, unless it has one or `value` is empty. Returns the
-    /// value that counts.
+    fn deregister(
+        &self,
+        request: &DeregisterRequest,
+        timeout: Duration,
+    ) -> Result<(), ControlPlaneError>;
+    /// Gives a key its value for the attempt's job, unless it has one or `value` is empty. Returns
+    /// the value that counts.
     fn pin(&self, _lease: &LeaseId, _key: &str, value: &str) -> Result<String, ControlPlaneError> {
         Ok(value.to_owned())
     }
@@ -129,23 +144,46 @@ pub trait ControlPlane: Send + Sync {
     /// Returns a job. Trainers get settings from it.
     fn job(&self, job_id: &str) -> Result<Job, ControlPlaneError>;
     /// Makes one attempt. It waits up to `wait_ms` for an assignment (round, shard).
-    fn next_shards(&self, request: &NextShardsRequest) -> Result<NextShardsResponse, ControlPlaneError>;
+    fn next_shards(
+        &self,
+        request: &NextShardsRequest,
+    ) -> Result<NextShardsResponse, ControlPlaneError>;
     /// Streams a part of a model from `request.offset` and verifies each chunk. Makes one attempt.
-    fn fetch_model(&self, request: &ModelRequest, sink: ModelSink<'_>) -> Result<(), ControlPlaneError>;
+    fn fetch_model(
+        &self,
+        request: &ModelRequest,
+        sink: ModelSink<'_>,
+    ) -> Result<(), ControlPlaneError>;
     /// Sends a gradient. `head` has every field but the data; `body` has `head.total_bytes` bytes.
     /// With `head.offered_digest`, it sends no bytes. Makes one attempt.
-    fn send_gradients(&self, head: &GradientChunk, body: &mut dyn ReadSeek) -> Result<Ack, ControlPlaneError>;
+    fn send_gradients(
+        &self,
+        head: &GradientChunk,
+        body: &mut dyn ReadSeek,
+    ) -> Result<Ack, ControlPlaneError>;
     /// Sends model 0 in the same way.
-    fn init_model(&self, head: &InitModelChunk, body: &mut dyn ReadSeek) -> Result<Ack, ControlPlaneError>;
+    fn init_model(
+        &self,
+        head: &InitModelChunk,
+        body: &mut dyn ReadSeek,
+    ) -> Result<Ack, ControlPlaneError>;
     /// Describes an artifact.
     fn stat_artifact(&self, artifact: &str) -> Result<ArtifactInfo, ControlPlaneError> {
         Err(ControlPlaneError::NotFound(artifact.to_owned()))
     }
     /// Writes an artifact into `target` and verifies it. Returns its SHA-256.
-    fn get_artifact(&self, artifact: &str, target: &mut dyn std::io::Write) -> Result<Vec<u8>, ControlPlaneError>;
-    /// Stores `body` under `name`, instead of what had this name. Returns the artifact id once the data
-    /// is durable. Storing the same bytes under the same name again returns the same artifact.
-    fn put_artifact(&self, name: &str, _body: &mut dyn ReadSeek) -> Result<String, ControlPlaneError> {
+    fn get_artifact(
+        &self,
+        artifact: &str,
+        target: &mut dyn std::io::Write,
+    ) -> Result<Vec<u8>, ControlPlaneError>;
+    /// Stores `body` under `name`, instead of what had this name. Returns the artifact id once the
+    /// data is durable. Storing the same bytes under the same name again returns the same artifact.
+    fn put_artifact(
+        &self,
+        name: &str,
+        _body: &mut dyn ReadSeek,
+    ) -> Result<String, ControlPlaneError> {
         Err(ControlPlaneError::Unimplemented(format!(
             "failed to store artifact {name}: this control plane does not store artifacts"
         )))

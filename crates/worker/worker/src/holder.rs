@@ -1,6 +1,6 @@
-//! What an attempt serves at the worker's slice port: its gradients, until their round is committed,
-//! and the slices that it has summed (decision 0068). It fetches the sums of other workers while the
-//! round is still being summed. The simulator runs this code too.
+//! What an attempt serves at the worker's slice port: its gradients, until their round is
+//! committed, and the slices that it has summed (decision 0068). It fetches the sums of other
+//! workers while the round is still being summed. The simulator runs this code too.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -12,12 +12,15 @@ use parking_lot::Mutex;
 use protobuf::Message;
 use raftgrid_aggregation::limits::NORM_LIMIT_DEFAULT;
 use raftgrid_aggregation::slices::{
-    SliceCall, SliceCallback, SliceClient, SliceError, SlicedGradient, Slicing, fetch_request, sum_slice,
+    SliceCall, SliceCallback, SliceClient, SliceError, SlicedGradient, Slicing, fetch_request,
+    sum_slice,
 };
 use raftgrid_aggregation::{GuardError, GuardLimits, Layout, Source};
 use raftgrid_base::panics::contain;
 use raftgrid_crashpoint::{Point, reach};
-use raftgrid_proto::v1::{GetSliceRequest, Slice, SlicePort, SliceResponse, SumSliceRequest, SummedSlice, TrainSpec};
+use raftgrid_proto::v1::{
+    GetSliceRequest, Slice, SlicePort, SliceResponse, SumSliceRequest, SummedSlice, TrainSpec,
+};
 use tempfile::SpooledTempFile;
 
 use crate::limits::{OFFERS_SKIPPED_MAX, PREFETCHES_MAX, SUMS_IN_MEMORY_BYTES_MAX};
@@ -40,7 +43,9 @@ impl Sums {
     fn put(&mut self, index: u32, slice: &Slice) -> io::Result<()> {
         let bytes = slice.write_to_bytes()?;
         let offset = match self.places.get(&index) {
-            Some((offset, length)) if *length == bytes.len() => self.file.seek(SeekFrom::Start(*offset))?,
+            Some((offset, length)) if *length == bytes.len() => {
+                self.file.seek(SeekFrom::Start(*offset))?
+            }
             Some(_) => return Ok(()),
             None => self.file.seek(SeekFrom::End(0))?,
         };
@@ -75,7 +80,8 @@ struct Gathering {
     done: SliceCallback,
 }
 
-/// Doubles the number of gradients that are stored after each refused offer. A refusal can take seconds.
+/// Doubles the number of gradients that are stored after each refused offer. A refusal can take
+/// seconds.
 #[derive(Default)]
 struct Refusals {
     pause: u32,
@@ -112,7 +118,8 @@ fn response_with(slice: Slice) -> SliceResponse {
 
 impl Holder {
     pub fn new(token: String, folder: PathBuf, train: &TrainSpec) -> Self {
-        let norm_max = Some(if train.norm_limit > 0.0 { train.norm_limit } else { NORM_LIMIT_DEFAULT });
+        let norm_max =
+            Some(if train.norm_limit > 0.0 { train.norm_limit } else { NORM_LIMIT_DEFAULT });
         Self {
             token,
             folder,
@@ -133,8 +140,15 @@ impl Holder {
 
     /// Checks a gradient, and serves it from now on. An invalid one must go to the replicas, which
     /// record why it is rejected.
-    pub fn hold(&self, round: u64, digest: &[u8], model: Layout, file: GradientFile) -> Result<(), GuardError> {
-        let gradient = SlicedGradient::new(Arc::new(Slicing::new(model)), file.as_ref(), &self.limits)?;
+    pub fn hold(
+        &self,
+        round: u64,
+        digest: &[u8],
+        model: Layout,
+        file: GradientFile,
+    ) -> Result<(), GuardError> {
+        let gradient =
+            SlicedGradient::new(Arc::new(Slicing::new(model)), file.as_ref(), &self.limits)?;
         if raftgrid_base::mutant::on("slice_survives_withdrawal")
             && self.gradients.lock().keys().all(|it| it.1 != round)
         {
@@ -188,37 +202,57 @@ impl Holder {
         let mut sums = self.sums.lock();
         let sums = sums.as_mut().filter(|sums| sums.inputs_hash == request.digest);
         let found = sums.and_then(|sums| Some((*sums.places.get(&request.index)?, &mut sums.file)));
-        let ((offset, length), file) = found.ok_or_else(|| unavailable("the worker doesn't have this slice"))?;
+        let ((offset, length), file) =
+            found.ok_or_else(|| unavailable("the worker doesn't have this slice"))?;
         let mut bytes = vec![0; length];
-        file.seek(SeekFrom::Start(offset)).and_then(|_| file.read_exact(&mut bytes)).map_err(unavailable)?;
+        file.seek(SeekFrom::Start(offset))
+            .and_then(|_| file.read_exact(&mut bytes))
+            .map_err(unavailable)?;
         Slice::parse_from_bytes(&bytes).map_err(unavailable)
     }
 
-    fn gather(self: &Arc<Self>, mut request: SumSliceRequest, others: &dyn SliceClient, done: SliceCallback) {
+    fn gather(
+        self: &Arc<Self>,
+        mut request: SumSliceRequest,
+        others: &dyn SliceClient,
+        done: SliceCallback,
+    ) {
         // So the job's model limits the memory of a call, and the size of the kept sums.
         let held = self.gradients.lock().values().next().cloned();
-        let fits =
-            |held: &Held| held.0.slicing().has_slice(&request) && (1..=self.shards).contains(&request.inputs.len());
+        let fits = |held: &Held| {
+            held.0.slicing().has_slice(&request)
+                && (1..=self.shards).contains(&request.inputs.len())
+        };
         let Some(held) = held.filter(fits) else {
             return done(Err(unavailable("the sum doesn't fit the gradients of this worker")));
         };
         request.summed.iter().for_each(|summed| self.prefetch(&request, summed, &held, others));
         if raftgrid_base::mutant::on("slice_survives_withdrawal") {
-            let digest = self.sums.lock().as_ref().map(|sums| sums.inputs_hash.clone()).unwrap_or_default();
-            if let Ok(kept) = self.summed(&GetSliceRequest { digest, index: request.index, ..Default::default() }) {
+            let digest =
+                self.sums.lock().as_ref().map(|sums| sums.inputs_hash.clone()).unwrap_or_default();
+            if let Ok(kept) =
+                self.summed(&GetSliceRequest { digest, index: request.index, ..Default::default() })
+            {
                 return done(Ok(response_with(kept)));
             }
         }
-        let (index, inputs) = (request.index, request.inputs.iter_mut());
-        let inputs: Vec<_> = inputs.map(|it| (it.holder.take(), it.digest.clone(), it.take_slice())).collect();
-        let (slices, missing) = (vec![Ok(Slice::new()); inputs.len()], inputs.len());
+        let index = request.index;
+        let inputs = request.inputs.iter_mut();
+        let inputs: Vec<_> =
+            inputs.map(|it| (it.holder.take(), it.digest.clone(), it.take_slice())).collect();
+        let slices = vec![Ok(Slice::new()); inputs.len()];
+        let missing = inputs.len();
         let gathering = Arc::new(Mutex::new(Some(Gathering { request, slices, missing, done })));
         for (at, (holder, digest, stored)) in inputs.into_iter().enumerate() {
-            let (this, gathering) = (self.clone(), gathering.clone());
-            let arrived: SliceCallback = Box::new(move |response| this.add(&gathering, at, response));
+            let this = self.clone();
+            let gathering = gathering.clone();
+            let arrived: SliceCallback =
+                Box::new(move |response| this.add(&gathering, at, response));
             match holder {
                 None => arrived(Ok(response_with(stored))),
-                Some(port) if port.token == self.token => self.serve(fetch_request(&digest, index), others, arrived),
+                Some(port) if port.token == self.token => {
+                    self.serve(fetch_request(&digest, index), others, arrived)
+                }
                 Some(port) => others.call(&port, fetch_request(&digest, index), arrived),
             }
         }
@@ -232,19 +266,25 @@ impl Holder {
         held: &Held,
         others: &dyn SliceClient,
     ) {
-        let Some(port) = request.inputs.get(summed.input as usize).and_then(|input| input.holder.as_ref()) else {
+        let Some(port) =
+            request.inputs.get(summed.input as usize).and_then(|input| input.holder.as_ref())
+        else {
             return;
         };
         let has_room = |running: usize| (running < PREFETCHES_MAX).then_some(running + 1);
         if self.prefetches.fetch_update(Ordering::Relaxed, Ordering::Relaxed, has_room).is_err() {
             return;
         }
-        let (this, held, index, inputs_hash) = (self.clone(), held.clone(), summed.index, request.inputs_hash.clone());
+        let this = self.clone();
+        let held = held.clone();
+        let index = summed.index;
+        let inputs_hash = request.inputs_hash.clone();
         let keep = move |response: Result<SliceResponse, SliceError>| {
             this.prefetches.fetch_sub(1, Ordering::Relaxed);
             if let Ok(response) = response
                 && held.0.slicing().fits(index as usize, response.get_slice())
-                && let Some(sums) = this.sums.lock().as_mut().filter(|sums| sums.inputs_hash == inputs_hash)
+                && let Some(sums) =
+                    this.sums.lock().as_mut().filter(|sums| sums.inputs_hash == inputs_hash)
             {
                 let _ = sums.put(index, response.get_slice());
             }
@@ -253,16 +293,24 @@ impl Holder {
     }
 
     /// The last input makes the sum.
-    fn add(&self, gathering: &Mutex<Option<Gathering>>, at: usize, response: Result<SliceResponse, SliceError>) {
+    fn add(
+        &self,
+        gathering: &Mutex<Option<Gathering>>,
+        at: usize,
+        response: Result<SliceResponse, SliceError>,
+    ) {
         let complete = gathering.lock().take_if(|gathering| {
             gathering.slices[at] = response.map(|mut response| response.take_slice());
             gathering.missing -= 1;
             gathering.missing == 0
         });
         let Some(Gathering { request, slices, done, .. }) = complete else { return };
-        let sum = contain(|| sum_slice(&request, &slices)).map_err(unavailable).and_then(|it| it.map_err(unavailable));
+        let sum = contain(|| sum_slice(&request, &slices))
+            .map_err(unavailable)
+            .and_then(|it| it.map_err(unavailable));
         done(sum.and_then(|slice| {
-            self.keep(&request, &slice).map_err(|error| unavailable(format!("failed to keep the sum: {error}")))?;
+            self.keep(&request, &slice)
+                .map_err(|error| unavailable(format!("failed to keep the sum: {error}")))?;
             reach(Point::SliceSummed);
             Ok(response_with(slice))
         }));
@@ -311,24 +359,53 @@ mod tests {
 
     #[test]
     fn a_holder_sums_only_slices_of_its_model_and_no_more_inputs_than_shards() {
-        let layout = Layout::new(vec![TensorSpec { name: "w".to_owned(), dtype: Dtype::F32, shape: vec![1] }]).unwrap();
-        let holder = Arc::new(Holder::new(String::new(), PathBuf::new(), &TrainSpec { shards: 2, ..TrainSpec::new() }));
+        let layout = Layout::new(vec![TensorSpec {
+            name: "w".to_owned(),
+            dtype: Dtype::F32,
+            shape: vec![1],
+        }])
+        .unwrap();
+        let holder = Arc::new(Holder::new(
+            String::new(),
+            PathBuf::new(),
+            &TrainSpec { shards: 2, ..TrainSpec::new() },
+        ));
         let file = InMemory(layout.write_concatenated(&1_f32.to_le_bytes()).unwrap());
         holder.hold(0, b"digest", layout, Arc::new(file)).unwrap();
-        let own =
-            holder.get(&GetSliceRequest { digest: b"digest".to_vec(), ..Default::default() }).unwrap().take_slice();
+        let own = holder
+            .get(&GetSliceRequest { digest: b"digest".to_vec(), ..Default::default() })
+            .unwrap()
+            .take_slice();
         let is_summed = |index: u32, elements: u32, shards: u32| {
             let mut slice = own.clone();
             slice.pieces[0].values = slice.pieces[0].values.repeat(elements as usize);
-            let first = SliceInput { checksum: checksum(&slice), slice: Some(slice).into(), ..SliceInput::new() };
-            let inputs = (0..shards).map(|shard| SliceInput { shard, weight: 1.0, ..first.clone() }).collect();
-            let request = SumSliceRequest { index, elements: vec![elements], inputs, ..SumSliceRequest::new() };
+            let first = SliceInput {
+                checksum: checksum(&slice),
+                slice: Some(slice).into(),
+                ..SliceInput::new()
+            };
+            let inputs = (0..shards)
+                .map(|shard| SliceInput { shard, weight: 1.0, ..first.clone() })
+                .collect();
+            let request = SumSliceRequest {
+                index,
+                elements: vec![elements],
+                inputs,
+                ..SumSliceRequest::new()
+            };
             let (sender, answer) = std::sync::mpsc::channel();
-            holder.serve(SliceCall::Sum(Box::new(request)), &NoOthers, Box::new(move |sum| drop(sender.send(sum))));
+            holder.serve(
+                SliceCall::Sum(Box::new(request)),
+                &NoOthers,
+                Box::new(move |sum| drop(sender.send(sum))),
+            );
             answer.recv().unwrap().is_ok()
         };
         assert!(is_summed(0, 1, 2));
-        assert_eq!([is_summed(1, 1, 2), is_summed(0, 9, 2), is_summed(0, 1, 3), is_summed(0, 1, 0)], [false; 4]);
+        assert_eq!(
+            [is_summed(1, 1, 2), is_summed(0, 9, 2), is_summed(0, 1, 3), is_summed(0, 1, 0)],
+            [false; 4]
+        );
         holder.release(1);
         assert!(!is_summed(0, 1, 2), "it has no gradient in an open round");
     }

@@ -33,8 +33,8 @@ use crate::machine::group_users::GroupUsers;
 use crate::machine::task_user;
 use crate::process::attempt;
 use crate::process::control::Control;
-use crate::process::guard::Guard;
 use crate::process::orphans;
+use crate::process::reaper::Reaper;
 use crate::process::task_data::SetupError;
 use crate::shared::Shared;
 use crate::table::TaskTable;
@@ -54,7 +54,10 @@ pub trait Host: Send {
 /// Why a worker cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
-    #[error("failed to take the directory {0}: another worker uses it; give each worker a --dir of its own")]
+    #[error(
+        "failed to take the directory {0}: another worker uses it; give each worker a --dir of \
+         its own"
+    )]
     Busy(PathBuf),
     /// The disk failed, or a process of an earlier worker can't be killed.
     #[error("failed to prepare the directory {dir}: {cause}")]
@@ -129,7 +132,7 @@ pub struct ProcessHost {
     running: BTreeMap<LeaseId, Arc<Control>>,
     logger: Logger,
     // Dropped before the directory is free for the next worker.
-    _guard: Option<Guard>,
+    _reaper: Option<Reaper>,
     _dir: WorkerDir,
 }
 
@@ -145,22 +148,30 @@ impl ProcessHost {
         logger: &Logger,
     ) -> Result<Self, HostError> {
         let failed = |cause| HostError::Io { dir: config.dir.clone(), cause };
-        let (notes_folder, tasks_folder) = (dir.join("run"), dir.join("tasks"));
+        let notes_folder = dir.join("run");
+        let tasks_folder = dir.join("tasks");
         let bundles = Bundles::new(dir.join("bundles")).map_err(failed)?;
-        let (homes_folder, venvs) = (dir.join("homes"), config.venvs.clone().unwrap_or_else(|| dir.join("venvs")));
+        let homes_folder = dir.join("homes");
+        let venvs = config.venvs.clone().unwrap_or_else(|| dir.join("venvs"));
         folders::make_empty(&homes_folder).map_err(failed)?;
-        let (inputs_folder, caches_folder) = (dir.join("inputs"), dir.join("caches"));
+        let inputs_folder = dir.join("inputs");
+        let caches_folder = dir.join("caches");
         let inputs = Inputs::open(inputs_folder.clone(), config.cache_bytes).map_err(failed)?;
         let mut users = None;
         if let Some(user) = &config.task_user {
-            let entrances = [&dir.path, &tasks_folder, &homes_folder, &venvs, &inputs_folder, &caches_folder];
+            let entrances =
+                [&dir.path, &tasks_folder, &homes_folder, &venvs, &inputs_folder, &caches_folder];
             let entrances = Vec::from(entrances.map(PathBuf::clone));
             // A worker that was killed has left the folders of its attempts open.
             for entry in fs::read_dir(&tasks_folder).map_err(failed)?.flatten() {
                 task_user::close(&entry.path()).map_err(failed)?;
             }
-            entrances.iter().try_for_each(|folder| task_user::let_all_through(folder)).map_err(failed)?;
-            users = Some(GroupUsers::new(user.clone(), dir.join("users"), entrances).map_err(failed)?);
+            entrances
+                .iter()
+                .try_for_each(|folder| task_user::let_all_through(folder))
+                .map_err(failed)?;
+            users =
+                Some(GroupUsers::new(user.clone(), dir.join("users"), entrances).map_err(failed)?);
         } else if rustix::process::geteuid().is_root() {
             warn!(
                 logger,
@@ -169,12 +180,12 @@ impl ProcessHost {
             );
         }
         let shipper = LogShipper::start(control_plane.clone(), logger).map_err(failed)?;
-        let guard = Guard::start(&config.shim, &notes_folder, dir.generation());
-        let guard = guard.map_err(|error| {
-            warn!(logger, "failed to start the guard: if this worker is killed, processes that its tasks started may \
-                continue until it starts again"; "error" => %error);
+        let reaper = Reaper::start(&config.shim, &notes_folder, dir.generation());
+        let reaper = reaper.map_err(|error| {
+            warn!(logger, "failed to start the reaper: if this worker is killed, processes that \
+                           its tasks started may continue until it starts again"; "error" => %error);
         });
-        let guard = guard.ok();
+        let reaper = reaper.ok();
         let shared = Shared {
             gpus: GpuPool::default(),
             inputs,
@@ -192,14 +203,16 @@ impl ProcessHost {
             shipper,
             notes_folder,
             generation: dir.generation(),
-            guard: guard.as_ref().map_or(0, Guard::pid),
+            reaper: reaper.as_ref().map_or(0, Reaper::pid),
             users,
             tasks_folder,
             homes_folder,
         };
-        let (shared, logger) = (Arc::new(shared), logger.clone());
-        start_cleanup(Arc::downgrade(&shared)).map_err(|cause| HostError::Io { dir: dir.path.clone(), cause })?;
-        Ok(Self { shared, running: BTreeMap::new(), logger, _guard: guard, _dir: dir })
+        let shared = Arc::new(shared);
+        let logger = logger.clone();
+        start_cleanup(Arc::downgrade(&shared))
+            .map_err(|cause| HostError::Io { dir: dir.path.clone(), cause })?;
+        Ok(Self { shared, running: BTreeMap::new(), logger, _reaper: reaper, _dir: dir })
     }
 }
 
@@ -207,22 +220,31 @@ impl Host for ProcessHost {
     fn launch(&mut self, lease: &LeaseId, task: Task) {
         let control = Arc::new(Control::default());
         self.running.insert(lease.clone(), control.clone());
-        let (shared, lease) = (self.shared.clone(), lease.clone());
+        let shared = self.shared.clone();
+        let lease = lease.clone();
         let id = lease.clone();
         shared.running.lock().insert(lease.file_name(), shared.cache(group_of(&task.principal)));
-        let started = std::thread::Builder::new().name(format!("task-{}", lease.epoch)).spawn(move || {
-            // An attempt that panics must end like any other. Otherwise its slot and its lease stay
-            // taken.
-            let run = catch_unwind(AssertUnwindSafe(|| attempt::run(&shared, &lease, &task, &control)));
-            let exit = run.unwrap_or_else(|_| {
-                SetupError::new(exit_code::OS, "the worker failed to run the task; see its log for the panic").exit()
+        let started =
+            std::thread::Builder::new().name(format!("task-{}", lease.epoch)).spawn(move || {
+                // An attempt that panics must end like any other. Otherwise its slot and its lease
+                // stay taken.
+                let run = catch_unwind(AssertUnwindSafe(|| {
+                    attempt::run(&shared, &lease, &task, &control)
+                }));
+                let exit = run.unwrap_or_else(|_| {
+                    SetupError::new(
+                        exit_code::OS,
+                        "the worker failed to run the task; see its log for the panic",
+                    )
+                    .exit()
+                });
+                let folder = shared.attempt_folder(&lease);
+                let home = shared.home(&lease);
+                // Fails if the worker is ending.
+                let _ = shared.exits.send(Input::Exited { lease: lease.clone(), exit });
+                attempt::clean(&folder, &home);
+                shared.running.lock().remove(&lease.file_name());
             });
-            let (folder, home) = (shared.attempt_folder(&lease), shared.home(&lease));
-            // Fails if the worker is ending.
-            let _ = shared.exits.send(Input::Exited { lease: lease.clone(), exit });
-            attempt::clean(&folder, &home);
-            shared.running.lock().remove(&lease.file_name());
-        });
         if let Err(error) = started {
             self.shared.running.lock().remove(&id.file_name());
             let reason = format!("failed to start a thread for the task: {error}");
@@ -237,9 +259,10 @@ impl Host for ProcessHost {
         let context = self.shared.table.find(lease);
         match (why, context) {
             (StopReason::Fenced | StopReason::Revoked, Some(context)) => context.fence(),
-            (StopReason::Cancelled | StopReason::Drained | StopReason::TimedOut(_), Some(context)) => {
-                context.ask_to_stop(&why.to_string())
-            }
+            (
+                StopReason::Cancelled | StopReason::Drained | StopReason::TimedOut(_),
+                Some(context),
+            ) => context.ask_to_stop(&why.to_string()),
             (_, None) => {}
         }
         if let Some(control) = self.running.get(lease) {
@@ -251,8 +274,11 @@ impl Host for ProcessHost {
     }
 
     fn freeze(&mut self, lease: &LeaseId, is_frozen: bool) {
-        let what =
-            if is_frozen { "freezing task: its lease was not renewed" } else { "task continues: it has its lease" };
+        let what = if is_frozen {
+            "freezing task: its lease was not renewed"
+        } else {
+            "task continues: it has its lease"
+        };
         warn!(self.logger, "{}", what; "task_id" => &lease.task_id, "epoch" => lease.epoch);
         if let Some(control) = self.running.get(lease) {
             control.freeze(is_frozen);

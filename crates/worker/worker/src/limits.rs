@@ -56,7 +56,8 @@ pub const OFFERS_SKIPPED_MAX: u32 = 64;
 pub const MODELS_KEPT: usize = 2;
 /// Jobs with cached models. The least recently used one loses them.
 pub const JOBS_WITH_MODELS_MAX: usize = 8;
-/// Updates that are applied one after the other. A worker that is further behind gets the whole model.
+/// Updates that are applied one after the other. A worker that is further behind gets the whole
+/// model.
 pub const UPDATES_CHAINED_MAX: u64 = 3;
 /// Attempts in a row without progress after which the received part of a model is discarded.
 pub const FETCH_RETRIES_MAX: u32 = 40;
@@ -96,7 +97,8 @@ pub const DISK_FREE_BYTES_MIN: u64 = 64 * 1024 * 1024;
 pub const CLOCK_SKEW_MS_MAX: u64 = 10_000;
 /// How often disk and GPUs are checked, in milliseconds.
 pub const CHECK_EVERY_MS: u64 = 10_000;
-/// Free space for which the folders of ended attempts are deleted: a quarter of the disk, within these bytes.
+/// Free space for which the folders of ended attempts are deleted: a quarter of the disk, within
+/// these bytes.
 pub const DISK_SPARE_BYTES: (u64, u64) = (128 << 20, 16 << 30);
 /// Free space for which caches are deleted, too: a fiftieth of the disk, within these bytes.
 pub const DISK_SHORT_BYTES: (u64, u64) = (128 << 20, 2 << 30);
@@ -106,10 +108,11 @@ pub const CLEANUP_EVERY_MS: u64 = 1_000;
 pub const FROZEN_MS_MAX: u64 = 60 * 60 * 1_000;
 /// How often the memory of a task is measured if it has no cgroup, in milliseconds.
 pub const MEMORY_POLL_MS: u64 = 100;
-/// How often the pipes of a task are looked for, in milliseconds. SIGPIPE comes up to so much later.
+/// How often the pipes of a task are looked for, in milliseconds. SIGPIPE comes up to so much
+/// later.
 pub const PIPE_POLL_MS: u64 = 2_000;
-/// An attempt is measured at so many looks at its pipes, and then once in so many. Measuring its memory reads
-/// its page tables.
+/// An attempt is measured at so many looks at its pipes, and then once in so many. Measuring its
+/// memory reads its page tables.
 pub const LOOKS_PER_SAMPLE: u64 = 5;
 /// How often the processes of a task that stops are looked for, in milliseconds.
 pub const STOP_POLL_MS: u64 = 20;
@@ -133,6 +136,9 @@ pub const LOCK_FILE_BYTES_MAX: u64 = 16 << 20;
 pub const NOTICE_POLL_MS: (u64, u64) = (1_000, 5_000);
 
 const _: () = assert!(STDOUT_TAIL_BYTES_MAX < RESULT_BYTES_MAX);
-const _: () = assert!(HEARTBEAT_RETRY_FIRST_MS < HEARTBEAT_DEFAULT_MS && HEARTBEAT_DEFAULT_MS < HEARTBEAT_RETRY_MAX_MS);
+const _: () = assert!(
+    HEARTBEAT_RETRY_FIRST_MS < HEARTBEAT_DEFAULT_MS
+        && HEARTBEAT_DEFAULT_MS < HEARTBEAT_RETRY_MAX_MS
+);
 const _: () = assert!(HEARTBEAT_TIMEOUT_MS.0 < HEARTBEAT_TIMEOUT_MS.1);
 const _: () = assert!(POLL_PROMPT_MS < POLL_PAUSE_MS);

@@ -4,9 +4,9 @@
 //! generators", 2014) started at `seed`: first A row by row, then B. Output x gives the element (x
 //! >> 11) · 2⁻⁵³ − ½.
 //!
-//! The checksum is the sum of `C[i][j]`, row by row, as f64. It is the same on every machine, because
-//! each `C[i][j]` adds its products in the order of k, without fused multiply-add, whatever the block
-//! size.
+//! The checksum is the sum of `C[i][j]`, row by row, as f64. It is the same on every machine,
+//! because each `C[i][j]` adds its products in the order of k, without fused multiply-add, whatever
+//! the block size.
 
 use std::time::Instant;
 
@@ -85,15 +85,20 @@ mod tests {
     fn the_generator_gives_the_published_sequence() {
         let mut random = SplitMix64::new(1_234_567);
         let first: Vec<u64> = (0..3).map(|_| random.next_u64()).collect();
-        assert_eq!(first, [6_457_827_717_110_365_317, 3_203_168_211_198_807_973, 9_817_491_932_198_370_423]);
+        assert_eq!(
+            first,
+            [6_457_827_717_110_365_317, 3_203_168_211_198_807_973, 9_817_491_932_198_370_423]
+        );
     }
 
     #[test]
     fn the_checksum_is_the_one_of_an_independent_program() {
         // Computed with plain loops in Python, which uses the same IEEE 754 doubles.
-        for (n, seed, bits) in
-            [(2, 1, 0x3fc7_ffe5_2b95_ae9f), (64, 7, 0xc040_40b6_ac1c_49cc), (100, 42, 0x4050_b13c_c3ba_8c53)]
-        {
+        for (n, seed, bits) in [
+            (2, 1, 0x3fc7_ffe5_2b95_ae9f),
+            (64, 7, 0xc040_40b6_ac1c_49cc),
+            (100, 42, 0x4050_b13c_c3ba_8c53),
+        ] {
             assert_eq!(run(n, seed).checksum.to_bits(), bits, "n = {n}, seed = {seed}");
         }
     }

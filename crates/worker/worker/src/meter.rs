@@ -35,7 +35,9 @@ impl Meter {
         let own: Vec<&GpuSample> = all.iter().filter(|sample| ids.contains(&sample.id)).collect();
         let mut state = self.state.lock();
         // Before its first process, an attempt only waits for its files.
-        let Some((sum, percents)) = state.as_mut().filter(|_| !ids.is_empty() && own.len() == ids.len()) else {
+        let Some((sum, percents)) =
+            state.as_mut().filter(|_| !ids.is_empty() && own.len() == ids.len())
+        else {
             return;
         };
         sum.gpu_samples += 1;
@@ -57,11 +59,18 @@ mod tests {
 
     #[test]
     fn only_the_own_cards_count_and_peaks_stay() {
-        let (meter, own) = (Meter::default(), ["a".to_owned(), "b".to_owned()]);
+        let meter = Meter::default();
+        let own = ["a".to_owned(), "b".to_owned()];
         let sample = |percents: [u32; 3]| {
-            let card =
-                |(id, percent): (&str, u32)| GpuSample { id: id.to_owned(), percent, memory_bytes: percent.into() };
-            meter.add_gpus(&own, &["a", "b", "other"].into_iter().zip(percents).map(card).collect::<Vec<_>>());
+            let card = |(id, percent): (&str, u32)| GpuSample {
+                id: id.to_owned(),
+                percent,
+                memory_bytes: percent.into(),
+            };
+            meter.add_gpus(
+                &own,
+                &["a", "b", "other"].into_iter().zip(percents).map(card).collect::<Vec<_>>(),
+            );
         };
         sample([1, 1, 1]);
         assert_eq!(meter.read(), None);

@@ -37,14 +37,29 @@ struct State {
 impl Monitor {
     pub(crate) fn new(slots: f64, now_ms: u64) -> Self {
         let registry = Registry::new();
-        registry.gauge("raftgrid_worker_slots_count", "tasks that the worker can run at once", &[]).set(slots);
-        let by_outcome = |name: &str, help: &str, outcome: &str| registry.counter(name, help, &[("outcome", outcome)]);
-        let ended = |outcome: &str| by_outcome("raftgrid_worker_attempts_ended_total", "attempts that ended", outcome);
-        let heartbeats = |outcome: &str| by_outcome("raftgrid_worker_heartbeats_total", "heartbeats", outcome);
+        registry
+            .gauge("raftgrid_worker_slots_count", "tasks that the worker can run at once", &[])
+            .set(slots);
+        let by_outcome = |name: &str, help: &str, outcome: &str| {
+            registry.counter(name, help, &[("outcome", outcome)])
+        };
+        let ended = |outcome: &str| {
+            by_outcome("raftgrid_worker_attempts_ended_total", "attempts that ended", outcome)
+        };
+        let heartbeats =
+            |outcome: &str| by_outcome("raftgrid_worker_heartbeats_total", "heartbeats", outcome);
         Self {
             state: Mutex::new(State { step_ms: now_ms, contact_ms: now_ms, ..State::default() }),
-            tasks: registry.gauge("raftgrid_worker_tasks_count", "tasks that the worker holds", &[]),
-            started: registry.counter("raftgrid_worker_attempts_started_total", "attempts that started", &[]),
+            tasks: registry.gauge(
+                "raftgrid_worker_tasks_count",
+                "tasks that the worker holds",
+                &[],
+            ),
+            started: registry.counter(
+                "raftgrid_worker_attempts_started_total",
+                "attempts that started",
+                &[],
+            ),
             completed: ended("completed"),
             failed: ended("failed"),
             node_failed: ended("node_failed"),
@@ -90,9 +105,14 @@ impl Monitor {
     /// Returns the metrics in the Prometheus text format. All names begin with `raftgrid_worker_`.
     pub fn metrics(&self, now_ms: u64) -> String {
         let state = self.state.lock().clone();
-        let gauge = |name: &str, help: &str, value: f64| self.registry.gauge(name, help, &[]).set(value);
+        let gauge =
+            |name: &str, help: &str, value: f64| self.registry.gauge(name, help, &[]).set(value);
         let age = now_ms.saturating_sub(state.contact_ms) as f64 / 1000.0;
-        gauge("raftgrid_worker_contact_age_seconds", "time since a heartbeat was acknowledged", age);
+        gauge(
+            "raftgrid_worker_contact_age_seconds",
+            "time since a heartbeat was acknowledged",
+            age,
+        );
         let ready = f64::from(u8::from(self.ready().is_ok()));
         gauge("raftgrid_worker_ready_state", "1: the worker is connected and accepts tasks", ready);
         self.registry.exposition()
@@ -103,7 +123,10 @@ impl Monitor {
     pub fn healthy(&self, now_ms: u64) -> Result<(), Unhealthy> {
         let idle_ms = now_ms.saturating_sub(self.state.lock().step_ms);
         if idle_ms >= STUCK_AFTER_MS {
-            return Err(Unhealthy(format!("the worker thread has made no step for {} s", idle_ms / 1000)));
+            return Err(Unhealthy(format!(
+                "the worker thread has made no step for {} s",
+                idle_ms / 1000
+            )));
         }
         Ok(())
     }
@@ -116,7 +139,8 @@ impl Monitor {
         }
         if !state.connected {
             return Err(Unhealthy(
-                "no replica answers the worker's heartbeats; check --endpoints and the replicas".to_owned(),
+                "no replica answers the worker's heartbeats; check --endpoints and the replicas"
+                    .to_owned(),
             ));
         }
         Ok(())

@@ -73,7 +73,9 @@ impl Worker {
         table: Arc<TaskTable>,
         logger: &Logger,
     ) -> Result<Self, HostError> {
-        config.make_paths_absolute().map_err(|cause| HostError::Io { dir: config.dir.clone(), cause })?;
+        config
+            .make_paths_absolute()
+            .map_err(|cause| HostError::Io { dir: config.dir.clone(), cause })?;
         let logger = logger.new(o!("node_id" => config.node_id.clone()));
         let (exits_in, exits) = unbounded();
         let generation = dir.generation();
@@ -86,7 +88,15 @@ impl Worker {
             exits_in,
             &logger,
         )?;
-        Self::start_with_host(config, generation, control_plane, table, Box::new(host), exits, &logger)
+        Self::start_with_host(
+            config,
+            generation,
+            control_plane,
+            table,
+            Box::new(host),
+            exits,
+            &logger,
+        )
     }
 
     /// Like `start`, with a given host that sends process exits to `exits`.
@@ -108,8 +118,10 @@ impl Worker {
             let _ = stale.try_send(Input::Stale { lease });
         }));
         let checks = Checks::start(&config, table.clone()).map_err(failed)?;
-        let queues = start_call_threads(&control_plane, &inputs_in, &checks, logger).map_err(failed)?;
-        let (logger, usage) = (logger.clone(), Usage::default());
+        let queues =
+            start_call_threads(&control_plane, &inputs_in, &checks, logger).map_err(failed)?;
+        let logger = logger.clone();
+        let usage = Usage::default();
         let boot_nonce = random_u64().max(1);
         let monitor = Arc::new(Monitor::new(config.slots_or_cores() as f64, boottime_ms()));
         let mut main = MainLoop {
@@ -160,7 +172,9 @@ impl Worker {
     pub fn join(mut self) -> WorkerEnd {
         match self.thread.take().map(JoinHandle::join) {
             Some(Ok(end)) => end,
-            Some(Err(_)) => WorkerEnd::Failed("a thread of the worker panicked; see its log".to_owned()),
+            Some(Err(_)) => {
+                WorkerEnd::Failed("a thread of the worker panicked; see its log".to_owned())
+            }
             None => WorkerEnd::Drained,
         }
     }
@@ -198,9 +212,16 @@ impl MainLoop {
             lease_ttl_ms: LEASE_TTL_DEFAULT_MS,
             idle_exit_ms: self.config.idle_exit_ms,
         };
-        info!(self.logger, "starting worker"; "slots" => settings.slots, "dir" => %self.config.dir.display());
+        info!(
+            self.logger,
+            "starting worker";
+            "slots" => settings.slots,
+            "dir" => %self.config.dir.display()
+        );
         let mut executor = Executor::new(settings);
-        let (mut input, mut postponed, mut is_drained) = (Input::Tick, None, false);
+        let mut input = Input::Tick;
+        let mut postponed = None;
+        let mut is_drained = false;
         loop {
             // Read the clock before the step, so that a heartbeat never counts as sent later than
             // it was.
@@ -213,20 +234,30 @@ impl MainLoop {
             for output in executor.step(now, input) {
                 match output {
                     Output::WakeAt(at) => wake_at = Some(at),
-                    Output::Finished { error, incarnation } => return self.finish(error, incarnation),
+                    Output::Finished { error, incarnation } => {
+                        return self.finish(error, incarnation);
+                    }
                     other => self.carry_out(other, executor.held_count()),
                 }
             }
             self.monitor.set_tasks(executor.held_count());
             let wait = wake_at.map_or(1_000, |at| at.saturating_sub(boottime_ms()).min(1_000));
-            input = postponed.take().unwrap_or_else(|| self.receive(inputs, exits, Duration::from_millis(wait)));
+            input = postponed
+                .take()
+                .unwrap_or_else(|| self.receive(inputs, exits, Duration::from_millis(wait)));
             if !is_drained && self.config.is_signalled.load(Ordering::SeqCst) {
-                (is_drained, postponed) = (true, Some(std::mem::replace(&mut input, Input::Drain)));
+                is_drained = true;
+                postponed = Some(std::mem::replace(&mut input, Input::Drain));
             }
         }
     }
 
-    fn receive(&self, inputs: &Receiver<Input>, exits: &Receiver<Input>, timeout: Duration) -> Input {
+    fn receive(
+        &self,
+        inputs: &Receiver<Input>,
+        exits: &Receiver<Input>,
+        timeout: Duration,
+    ) -> Input {
         select! {
             recv(inputs) -> input => input.unwrap_or(Input::Tick),
             recv(exits) -> exited => match exited {
@@ -245,8 +276,12 @@ impl MainLoop {
         match output {
             Output::Heartbeat { number, held, incarnation, describe, timeout_ms } => {
                 let request = self.heartbeat_request(&held, incarnation, describe, held_count);
-                let order = HeartbeatCall { number, request, timeout: Duration::from_millis(timeout_ms) };
-                self.queues.heartbeats.send(order).expect("the heartbeat thread lives as long as this one");
+                let order =
+                    HeartbeatCall { number, request, timeout: Duration::from_millis(timeout_ms) };
+                self.queues
+                    .heartbeats
+                    .send(order)
+                    .expect("the heartbeat thread lives as long as this one");
             }
             Output::Poll { max_tasks, incarnation, wait_ms } => {
                 let mut request = PollTaskRequest::new();
@@ -296,9 +331,14 @@ impl MainLoop {
         request.set_incarnation(incarnation);
         request.set_held(held.iter().map(LeaseId::message).collect());
         let measurement = |attempt: Arc<TaskContext>| {
-            Some(Measurement { task_id: attempt.task_id.clone(), epoch: attempt.epoch, ..attempt.meter.read()? })
+            Some(Measurement {
+                task_id: attempt.task_id.clone(),
+                epoch: attempt.epoch,
+                ..attempt.meter.read()?
+            })
         };
-        request.measurements = self.table.all().into_iter().filter_map(measurement).take(MEASUREMENTS_MAX).collect();
+        request.measurements =
+            self.table.all().into_iter().filter_map(measurement).take(MEASUREMENTS_MAX).collect();
         request.set_problem(self.checks.problem(&self.logger));
         self.monitor.set_problem(request.get_problem());
         // The leader doesn't confirm that it has the new GPUs, so each heartbeat repeats them.
@@ -314,9 +354,14 @@ impl MainLoop {
             error!(self.logger, "worker failed"; "reason" => &reason);
             return WorkerEnd::Failed(format!("node {}: {reason}", self.config.node_id));
         }
-        let request = DeregisterRequest { node_id: self.config.node_id.clone(), incarnation, ..Default::default() };
+        let request = DeregisterRequest {
+            node_id: self.config.node_id.clone(),
+            incarnation,
+            ..Default::default()
+        };
         if incarnation != 0
-            && let Err(error) = self.control_plane.deregister(&request, Duration::from_millis(CALL_TIMEOUT_MS))
+            && let Err(error) =
+                self.control_plane.deregister(&request, Duration::from_millis(CALL_TIMEOUT_MS))
         {
             warn!(self.logger, "deregistration failed"; "error" => %error);
         }
@@ -338,13 +383,25 @@ fn start_call_threads(
     let spawn = |name: &str, body: Box<dyn FnOnce() + Send>| {
         std::thread::Builder::new().name(name.to_owned()).spawn(body).map(|_| ())
     };
-    let (thread_client, answers, thread_logger) = (control_plane.clone(), inputs.clone(), logger.clone());
+    let thread_client = control_plane.clone();
+    let answers = inputs.clone();
+    let thread_logger = logger.clone();
     let checks = checks.clone();
     spawn(
         "heartbeats",
-        Box::new(move || send_heartbeats(&heartbeat_orders, thread_client.as_ref(), &answers, &checks, &thread_logger)),
+        Box::new(move || {
+            send_heartbeats(
+                &heartbeat_orders,
+                thread_client.as_ref(),
+                &answers,
+                &checks,
+                &thread_logger,
+            )
+        }),
     )?;
-    let (thread_client, answers, thread_logger) = (control_plane.clone(), inputs.clone(), logger.clone());
+    let thread_client = control_plane.clone();
+    let answers = inputs.clone();
+    let thread_logger = logger.clone();
     spawn(
         "polls",
         Box::new(move || {
@@ -363,8 +420,10 @@ fn start_call_threads(
         }),
     )?;
     for number in 0..CALL_THREADS {
-        let (thread_client, answers, orders, thread_logger) =
-            (control_plane.clone(), inputs.clone(), call_orders.clone(), logger.clone());
+        let thread_client = control_plane.clone();
+        let answers = inputs.clone();
+        let orders = call_orders.clone();
+        let thread_logger = logger.clone();
         spawn(
             &format!("calls-{number}"),
             Box::new(move || {
@@ -431,8 +490,11 @@ fn call(order: CallOrder, control_plane: &dyn ControlPlane, logger: &Logger) -> 
     let timeout = Duration::from_millis(CALL_TIMEOUT_MS);
     match order {
         CallOrder::Start(lease) => {
-            let request =
-                StartTaskRequest { task_id: lease.task_id.clone(), lease_epoch: lease.epoch, ..Default::default() };
+            let request = StartTaskRequest {
+                task_id: lease.task_id.clone(),
+                lease_epoch: lease.epoch,
+                ..Default::default()
+            };
             let answer = control_plane.start_task(&request, timeout).map(|_| ());
             Input::StartAnswered { answer: to_answer(answer, &lease, "start", logger), lease }
         }
@@ -459,22 +521,40 @@ fn call(order: CallOrder, control_plane: &dyn ControlPlane, logger: &Logger) -> 
     }
 }
 
-fn to_answer(result: Result<(), ControlPlaneError>, lease: &LeaseId, what: &str, logger: &Logger) -> Answer {
+fn to_answer(
+    result: Result<(), ControlPlaneError>,
+    lease: &LeaseId,
+    what: &str,
+    logger: &Logger,
+) -> Answer {
     let error = match result {
         Ok(()) => return Answer::Done,
         Err(error) => error,
     };
-    debug!(logger, "call failed"; "call" => what, "task_id" => &lease.task_id, "epoch" => lease.epoch, "error" => %error);
+    debug!(
+        logger,
+        "call failed";
+        "call" => what,
+        "task_id" => &lease.task_id,
+        "epoch" => lease.epoch,
+        "error" => %error
+    );
     match error {
         // If the worker's token was revoked, the next heartbeat ends the worker.
-        ControlPlaneError::Unavailable(_) | ControlPlaneError::Internal(_) | ControlPlaneError::Denied(_) => {
-            Answer::Unavailable
-        }
+        ControlPlaneError::Unavailable(_)
+        | ControlPlaneError::Internal(_)
+        | ControlPlaneError::Denied(_) => Answer::Unavailable,
         ControlPlaneError::StaleLease(_) | ControlPlaneError::NotFound(_) => Answer::Stale,
         ControlPlaneError::Precondition(reason)
         | ControlPlaneError::Invalid(reason)
         | ControlPlaneError::Unimplemented(reason) => {
-            warn!(logger, "call refused"; "call" => what, "task_id" => &lease.task_id, "reason" => &reason);
+            warn!(
+                logger,
+                "call refused";
+                "call" => what,
+                "task_id" => &lease.task_id,
+                "reason" => &reason
+            );
             Answer::Refused(reason)
         }
     }

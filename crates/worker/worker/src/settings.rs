@@ -20,34 +20,37 @@ pub struct WorkerSettings {
     /// Tasks that the worker runs at once; 0 means one per core.
     #[structopt(long, value_name = "N", default_value = "0")]
     pub worker_slots: u32,
-    /// Cores that the worker offers at most. Default: [what it was given](workerd.md#what-a-worker-offers).
+    /// Cores that the worker offers at most. Default:
+    /// [what it was given](workerd.md#what-a-worker-offers).
     #[structopt(long, value_name = "CORES")]
     pub worker_cpus: Option<f64>,
     /// Memory that the worker offers at most. Default: what it was given.
     #[structopt(long, value_name = "SIZE")]
     pub worker_memory: Option<Bytes>,
-    /// GPUs that the worker offers: numbers of `nvidia-smi` or UUIDs, separated by commas, or `none`.
-    /// Default: those of `CUDA_VISIBLE_DEVICES`, else all.
+    /// GPUs that the worker offers: numbers of `nvidia-smi` or UUIDs, separated by commas, or
+    /// `none`. Default: those of `CUDA_VISIBLE_DEVICES`, else all.
     #[structopt(long, value_name = "LIST")]
     pub worker_gpus: Vec<String>,
-    /// IP address or host name at which the other members of a gang reach this machine. Default: the
-    /// IP that leads to the replicas.
+    /// IP address or host name at which the other members of a gang reach this machine. Default:
+    /// the IP that leads to the replicas.
     #[structopt(long, value_name = "HOST")]
     pub worker_advertise_addr: Option<String>,
     /// Size of the cache for inputs that no running task needs.
     #[structopt(long, value_name = "SIZE", default_value = "100GiB")]
     pub worker_cache_size: Bytes,
-    /// Program that runs [images](../how-to/use-images.md): `podman` or `apptainer`. Default: the first
-    /// of them in `PATH`.
+    /// Program that runs [images](../how-to/use-images.md): `podman` or `apptainer`. Default: the
+    /// first of them in `PATH`.
     #[structopt(long, value_name = "NAME")]
     pub worker_engine: Option<Engine>,
     /// Folders of this machine that tasks with an image see, separated by commas.
     #[structopt(long, value_name = "DIRS")]
     pub worker_mounts: Vec<String>,
-    /// Run only the tasks of these groups, separated by commas. Default: all that its invitation allows.
+    /// Run only the tasks of these groups, separated by commas. Default: all that its invitation
+    /// allows.
     #[structopt(long, value_name = "GROUPS")]
     pub worker_accept_groups: Vec<String>,
-    /// Run only the [code that this file lists](../how-to/train-across-sites.md#accept-only-known-code).
+    /// Run only the
+    /// [code that this file lists](../how-to/train-across-sites.md#accept-only-known-code).
     /// Default: any code.
     #[structopt(long, value_name = "FILE")]
     pub worker_accept_code: Option<PathBuf>,
@@ -57,8 +60,9 @@ pub struct WorkerSettings {
     /// Folders in which Python tasks find modules, after their bundle. Separated by colons.
     #[structopt(long, value_name = "PATH")]
     pub worker_python_path: Option<String>,
-    /// Where other workers and the replicas fetch slices, in jobs with `aggregators = "workers"`. It
-    /// opens with the first such job. IP 0.0.0.0: the one that leads to the replicas. Port 0: any.
+    /// Where other workers and the replicas fetch slices, in jobs with `aggregators = "workers"`.
+    /// It opens with the first such job. IP 0.0.0.0: the one that leads to the replicas. Port 0:
+    /// any.
     #[structopt(long, value_name = "IP:PORT", default_value = "0.0.0.0:0")]
     pub worker_slice_addr: std::net::SocketAddr,
     /// Folder for the virtual environments of jobs. Workers of one machine can share it. Default:
@@ -76,10 +80,15 @@ pub struct WorkerSettings {
     #[structopt(long, value_name = "TIME")]
     pub worker_stop_grace: Option<Millis>,
     /// Label of the worker, for constraints of tasks. Can be repeated.
-    #[structopt(long = "worker-label", value_name = "KEY=VALUE", number_of_values = 1, parse(try_from_str = label))]
+    #[structopt(
+        long = "worker-label",
+        value_name = "KEY=VALUE",
+        number_of_values = 1,
+        parse(try_from_str = label)
+    )]
     pub worker_labels: Vec<Label>,
-    /// Cloud provider of the worker, for constraints of tasks. With `aws`, `gcp` or `azure`, `workerd`
-    /// reads its [notices](workerd.md#time-to-save).
+    /// Cloud provider of the worker, for constraints of tasks. With `aws`, `gcp` or `azure`,
+    /// `workerd` reads its [notices](workerd.md#time-to-save).
     #[structopt(long, value_name = "NAME")]
     pub cloud_provider: Option<String>,
     /// Region of the worker, for constraints of tasks.
@@ -89,7 +98,11 @@ pub struct WorkerSettings {
 
 impl WorkerConfig {
     /// Applies the settings and the timeouts of a preset. Fails if tasks can't run as their user.
-    pub fn with_settings(self, settings: &Settings<WorkerSettings>, preset: Preset) -> Result<Self, SettingsError> {
+    pub fn with_settings(
+        self,
+        settings: &Settings<WorkerSettings>,
+        preset: Preset,
+    ) -> Result<Self, SettingsError> {
         let stop_grace_ms = match preset {
             Preset::Local => 3_000,
             Preset::Lan | Preset::Wan => self.stop_grace_ms,
@@ -124,7 +137,8 @@ impl WorkerConfig {
     }
 }
 
-/// Returns the flag of the interpreter if the user chose one, for [`look_at_python`](crate::look_at_python).
+/// Returns the flag of the interpreter if the user chose one, for
+/// [`look_at_python`](crate::look_at_python).
 pub fn chosen_python(settings: &Settings<WorkerSettings>) -> Option<String> {
     let origin = origin!(settings.worker_python);
     origin.is_given().then(|| origin.flag())
@@ -146,7 +160,9 @@ impl FromStr for SimulatedGpus {
     fn from_str(text: &str) -> Result<Self, Malformed> {
         let mut parts = text.splitn(3, ':');
         let count = parts.next().unwrap_or_default();
-        let count = count.parse().map_err(|_| Malformed::new(format!("`{count}` is not a number of GPUs")))?;
+        let count = count
+            .parse()
+            .map_err(|_| Malformed::new(format!("`{count}` is not a number of GPUs")))?;
         let model = parts.next().filter(|model| !model.is_empty()).unwrap_or("simulated");
         let memory_bytes = parts.next().map_or(Ok(0), size::parse).map_err(Malformed::new)?;
         simulated(count, model, memory_bytes).map(Self).map_err(Malformed::new)
@@ -161,7 +177,10 @@ mod tests {
     fn simulated_gpus_are_a_number_a_model_and_a_size() {
         let simulated_gpus = |text: &str| text.parse().map(|SimulatedGpus(gpus)| gpus);
         let gpus = simulated_gpus("2:H100:80GiB").expect("well formed");
-        assert_eq!((gpus.len(), gpus[1].index, gpus[1].model.as_str(), gpus[1].memory_bytes), (2, 1, "H100", 80 << 30));
+        assert_eq!(
+            (gpus.len(), gpus[1].index, gpus[1].model.as_str(), gpus[1].memory_bytes),
+            (2, 1, "H100", 80 << 30)
+        );
         assert_eq!(simulated_gpus("0").expect("none"), []);
         assert_eq!(simulated_gpus("1").expect("one")[0].model, "simulated");
         for wrong in ["", "many", "2:H100:x", "5000", "1::99999999999999GiB"] {

@@ -44,8 +44,8 @@ pub(crate) struct Shared {
     pub(crate) notes_folder: PathBuf,
     /// As in `WorkerDir`.
     pub(crate) generation: u64,
-    /// Process id of the guard; 0 if there is none.
-    pub(crate) guard: u32,
+    /// Process id of the reaper; 0 if there is none.
+    pub(crate) reaper: u32,
     pub(crate) cgroups: OnceLock<Option<Cgroups>>,
     /// `None` if tasks have the worker's user.
     pub(crate) users: Option<GroupUsers>,
@@ -69,7 +69,8 @@ impl Shared {
         self.homes_folder.join(lease.file_name())
     }
 
-    /// Returns the folder that outlives the attempts of a group. Text from users is never part of a path.
+    /// Returns the folder that outlives the attempts of a group. Text from users is never part of a
+    /// path.
     pub(crate) fn cache(&self, group: &str) -> PathBuf {
         self.caches_folder.join(hex::encode(&Sha256::digest(group)[..8]))
     }
@@ -80,18 +81,24 @@ impl Shared {
         if let Some(user) = user {
             user.add_variables(&mut variables, &home.folder);
             variables.insert("XDG_CACHE_HOME".to_owned(), home.cache.display().to_string());
-            variables.insert("APPTAINER_CACHEDIR".to_owned(), home.cache.join("apptainer").display().to_string());
+            variables.insert(
+                "APPTAINER_CACHEDIR".to_owned(),
+                home.cache.join("apptainer").display().to_string(),
+            );
         }
         variables.insert("TMPDIR".to_owned(), home.tmpdir.display().to_string());
         activate(&mut variables, Path::new(&self.config.python));
         variables
     }
 
-    /// Deletes what no attempt needs, until `needed` bytes fit on the disk. What is cheapest to lose goes first.
-    /// The attempt `caller` has no process yet, so it needs no cache.
+    /// Deletes what no attempt needs, until `needed` bytes fit on the disk. What is cheapest to
+    /// lose goes first. The attempt `caller` has no process yet, so it needs no cache.
     pub(crate) fn free_space(&self, needed: u64, caller: Option<&LeaseId>) {
-        let remove_ended =
-            || disk::remove_ended(&self.tasks_folder, needed, &|it| self.running.lock().contains_key(it));
+        let remove_ended = || {
+            disk::remove_ended(&self.tasks_folder, needed, &|it| {
+                self.running.lock().contains_key(it)
+            })
+        };
         remove_ended();
         let is_short = || disk::is_short_of(&self.tasks_folder, needed);
         self.inputs.prune(&is_short);
@@ -104,16 +111,25 @@ impl Shared {
         }
     }
 
-    /// Moves the content of unused caches among the folders of ended attempts, while no task can start.
+    /// Moves the content of unused caches among the folders of ended attempts, while no task can
+    /// start.
     fn give_up_caches(&self, caller: Option<&LeaseId>) {
-        let (running, caller) = (self.running.lock(), caller.map(LeaseId::file_name));
-        let is_unused = |cache: &PathBuf| running.iter().all(|(name, it)| it != cache || Some(name) == caller.as_ref());
-        let list = |folder: &Path| fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+        let running = self.running.lock();
+        let caller = caller.map(LeaseId::file_name);
+        let is_unused = |cache: &PathBuf| {
+            running.iter().all(|(name, it)| it != cache || Some(name) == caller.as_ref())
+        };
+        let list = |folder: &Path| {
+            fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
+        };
         for entry in list(&self.caches_folder).filter(is_unused).flat_map(|cache| list(&cache)) {
             let aside = self.tasks_folder.join(format!("0-{}", crate::random::random_token()));
             // What can't be moved now is tried again later.
-            let _ =
-                if entry.is_dir() && !entry.is_symlink() { fs::rename(&entry, aside) } else { fs::remove_file(&entry) };
+            let _ = if entry.is_dir() && !entry.is_symlink() {
+                fs::rename(&entry, aside)
+            } else {
+                fs::remove_file(&entry)
+            };
         }
     }
 
@@ -126,24 +142,33 @@ impl Shared {
     /// Creates a cgroup if `limits` need one. Returns `None` if they don't, or if this machine has
     /// no usable cgroups.
     pub(crate) fn cgroup(&self, lease: &LeaseId, limits: &Limits) -> Option<Cgroup> {
-        let (memory, processes, cpu) = (limits.get_memory_bytes(), limits.get_processes(), limits.get_cpu_milli());
+        let memory = limits.get_memory_bytes();
+        let processes = limits.get_processes();
+        let cpu = limits.get_cpu_milli();
         if memory == 0 && processes == 0 && cpu == 0 {
             return None;
         }
         let cgroups = self.cgroups.get_or_init(|| {
             let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-            let found = Cgroups::open(Path::new(cgroup::ROOT), &own, self.guard);
+            let found = Cgroups::open(Path::new(cgroup::ROOT), &own, self.reaper);
             match &found {
                 Ok(_) => info!(self.logger, "task limits are enforced by cgroups"),
-                Err(why) => info!(self.logger, "no cgroups: the worker measures memory itself, and \
-                    process and CPU limits are not enforced"; "why" => %why),
+                Err(why) => {
+                    info!(self.logger, "no cgroups: the worker measures memory itself, and \
+                    process and CPU limits are not enforced"; "why" => %why)
+                }
             }
             found.ok()
         });
         match cgroups.as_ref()?.make(&lease.file_name(), limits) {
             Ok(cgroup) => Some(cgroup),
             Err(error) => {
-                warn!(self.logger, "failed to create a cgroup, the task runs without one"; "epoch" => lease.epoch, "error" => %error);
+                warn!(
+                    self.logger,
+                    "failed to create a cgroup, the task runs without one";
+                    "epoch" => lease.epoch,
+                    "error" => %error
+                );
                 None
             }
         }

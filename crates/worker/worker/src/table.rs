@@ -152,7 +152,8 @@ impl TaskTable {
         // Digests are compared, so that the time says nothing about a token.
         let wanted = Sha256::digest(token);
         let tasks = self.by_token.lock();
-        let mut holders = tasks.values().filter(|task| !task.is_fenced()).filter_map(|task| task.holder.as_ref());
+        let mut holders =
+            tasks.values().filter(|task| !task.is_fenced()).filter_map(|task| task.holder.as_ref());
         holders.find(|holder| Sha256::digest(&holder.token) == wanted).cloned()
     }
 

@@ -7,7 +7,9 @@ use crossbeam::channel::bounded;
 use raftgrid_aggregation::slices::{
     Check, SliceClient, SliceError, Slicing, apply_slices, checksum, fetch_request, requests_ahead,
 };
-use raftgrid_aggregation::{Hyperparameters, Outputs, RoundRule, Source, SourceError, TrainError, model_layout};
+use raftgrid_aggregation::{
+    Hyperparameters, Outputs, RoundRule, Source, SourceError, TrainError, model_layout,
+};
 use raftgrid_proto::v1::{SlicePort, UpdateSlices};
 
 #[derive(Debug, thiserror::Error)]
@@ -27,27 +29,38 @@ pub fn apply(
     outputs: Outputs<'_>,
 ) -> Result<(), TrainError> {
     let slicing = Slicing::new(model_layout(model).map_err(TrainError::Model)?);
-    let ports: Option<Vec<&SlicePort>> = update.places.iter().map(|at| update.aggregators.get(*at as usize)).collect();
-    let fits = |ports: &Vec<_>| ports.len() == slicing.count() && update.checksums.len() == ports.len();
+    let ports: Option<Vec<&SlicePort>> =
+        update.places.iter().map(|at| update.aggregators.get(*at as usize)).collect();
+    let fits =
+        |ports: &Vec<_>| ports.len() == slicing.count() && update.checksums.len() == ports.len();
     let ports = ports.filter(fits).ok_or_else(|| SourceError::new(SliceError::Manifest))?;
     let ahead = requests_ahead(update.total_bytes, ports.len(), update.aggregators.len());
     let mut answers = VecDeque::new();
     let mut next = |index: usize, check: Check<'_>| {
-        for (later, port) in ports.iter().enumerate().take(index + ahead).skip(index + answers.len()) {
+        for (later, port) in
+            ports.iter().enumerate().take(index + ahead).skip(index + answers.len())
+        {
             let (sender, answer) = bounded(1);
             let request = fetch_request(&update.inputs_hash, later as u32);
             aggregators.call(port, request, Box::new(move |response| drop(sender.send(response))));
             answers.push_back(answer);
         }
         let answer = answers.pop_front().and_then(|answer| answer.recv().ok());
-        let response = answer.unwrap_or_else(|| Err(SliceError::Unavailable("the call was dropped".to_owned())));
+        let response = answer
+            .unwrap_or_else(|| Err(SliceError::Unavailable("the call was dropped".to_owned())));
         let checked = response.map(|mut response| response.take_slice()).and_then(|slice| {
             check(&slice)?;
-            if checksum(&slice) == update.checksums[index] { Ok(slice) } else { Err(SliceError::Checksum) }
+            if checksum(&slice) == update.checksums[index] {
+                Ok(slice)
+            } else {
+                Err(SliceError::Checksum)
+            }
         });
-        checked.map_err(|cause| SourceError::new(FetchError { index, address: ports[index].address.clone(), cause }))
+        checked.map_err(|cause| {
+            SourceError::new(FetchError { index, address: ports[index].address.clone(), cause })
+        })
     };
-    let hyperparameters =
-        Hyperparameters::from_bytes(slicing.model(), &update.hyperparameters).map_err(SourceError::new)?;
+    let hyperparameters = Hyperparameters::from_bytes(slicing.model(), &update.hyperparameters)
+        .map_err(SourceError::new)?;
     apply_slices((model, state), (rule, &hyperparameters), &slicing, &mut next, outputs, None)
 }

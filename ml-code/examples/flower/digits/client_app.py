@@ -29,11 +29,14 @@ def train(message, context):
     images, labels = partition(context)
     weights = message.content["arrays"]["weights"].numpy()
     momentum = context.state["momentum"]["weights"].numpy() if "momentum" in context.state else 0
-    for batch in np.array_split(np.random.permutation(len(labels)), max(1, len(labels) // BATCH_ROWS)):
+    for batch in np.array_split(
+        np.random.permutation(len(labels)), max(1, len(labels) // BATCH_ROWS)
+    ):
         momentum = 0.5 * momentum + gradient(weights, images[batch], labels[batch])
         weights = weights - message.content["config"]["lr"] * momentum
     context.state["momentum"] = ArrayRecord({"weights": Array(momentum)})
-    arrays, metrics = ArrayRecord({"weights": Array(weights)}), MetricRecord({"num-examples": len(labels)})
+    arrays = ArrayRecord({"weights": Array(weights)})
+    metrics = MetricRecord({"num-examples": len(labels)})
     return Message(RecordDict({"arrays": arrays, "metrics": metrics}), reply_to=message)
 
 
@@ -41,5 +44,7 @@ def train(message, context):
 def evaluate(message, context):
     images, labels = partition(context)
     guesses = (images @ message.content["arrays"]["weights"].numpy()).argmax(axis=1)
-    metrics = MetricRecord({"accuracy": float(np.mean(guesses == labels)), "num-examples": len(labels)})
+    metrics = MetricRecord(
+        {"accuracy": float(np.mean(guesses == labels)), "num-examples": len(labels)}
+    )
     return Message(RecordDict({"metrics": metrics}), reply_to=message)

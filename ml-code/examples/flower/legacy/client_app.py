@@ -27,7 +27,9 @@ class Regression(NumPyClient):
 
 
 def client_fn(context):
-    return Regression(context.node_config["partition-id"], context.run_config["features"]).to_client()
+    return Regression(
+        context.node_config["partition-id"], context.run_config["features"]
+    ).to_client()
 
 
 app = ClientApp(client_fn=client_fn)

@@ -6,7 +6,9 @@ from flwr.serverapp import ServerApp
 
 
 def server_fn(context):
-    return ServerAppComponents(strategy=FedAvg(), config=ServerConfig(num_rounds=context.run_config["rounds"]))
+    return ServerAppComponents(
+        strategy=FedAvg(), config=ServerConfig(num_rounds=context.run_config["rounds"])
+    )
 
 
 app = ServerApp(server_fn=server_fn)

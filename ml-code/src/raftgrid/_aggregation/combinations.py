@@ -12,19 +12,23 @@ from .._tensors.tensor_file import Params
 from ..combine import Combine
 from . import weighted_mean
 
-_LANES, _BLOCK = 16, 4096
+_LANES = 16
+_BLOCK = 4096
 _BLOCKS_AT_ONCE = 256
 
 
 def combine(
-    rule: Combine, contributions: Sequence[Tuple[float, Params]], changes: Sequence[AbstractSet[str]] = ()
+    rule: Combine,
+    contributions: Sequence[Tuple[float, Params]],
+    changes: Sequence[AbstractSet[str]] = (),
 ) -> Params:
     """Combines gradients, which are given with their weights in the order of the shards. `changes`
     has the names in each contribution that are changes, and empty means that none has any."""
     if rule.clip_norm > 0.0:
         changes = changes or [frozenset()] * len(contributions)
         contributions = [
-            (weight, clip(params, rule.clip_norm, changed)) for (weight, params), changed in zip(contributions, changes)
+            (weight, clip(params, rule.clip_norm, changed))
+            for (weight, params), changed in zip(contributions, changes)
         ]
     if rule.strategy == "mean":
         return weighted_mean.weighted_mean(contributions)
@@ -38,7 +42,9 @@ def combine(
     return _by_element(contributions, lambda rows: _mean(rows[trimmed : shards - trimmed]))
 
 
-def _by_element(contributions: Sequence[Tuple[float, Params]], reduce: Callable[[np.ndarray], np.ndarray]) -> Params:
+def _by_element(
+    contributions: Sequence[Tuple[float, Params]], reduce: Callable[[np.ndarray], np.ndarray]
+) -> Params:
     """Calls `reduce` for each tensor with a float64 array, whose columns have the sorted values of
     an element."""
     combined: Params = {}
@@ -78,7 +84,8 @@ def l2_norm(params: Mapping[str, np.ndarray]) -> float:
     """
     total = 0.0
     for array in params.values():
-        values, tensor = np.ravel(array), 0.0
+        values = np.ravel(array)
+        tensor = 0.0
         for start in range(0, values.size, _BLOCKS_AT_ONCE * _BLOCK):
             for block in _block_sums(values[start : start + _BLOCKS_AT_ONCE * _BLOCK]):
                 tensor += block
@@ -104,5 +111,8 @@ def clip(params: Params, norm_max: float, changed: AbstractSet[str] = frozenset(
     if not norm > norm_max:
         return params
     factor = norm_max / norm
-    clipped = {name: (factor * array.astype(np.float64)).astype(array.dtype) for name, array in gradients.items()}
+    clipped = {
+        name: (factor * array.astype(np.float64)).astype(array.dtype)
+        for name, array in gradients.items()
+    }
     return {name: np.asarray(clipped.get(name, array)) for name, array in params.items()}

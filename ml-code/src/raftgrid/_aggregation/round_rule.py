@@ -11,7 +11,7 @@ import numpy as np
 from .._generated import ml_pb2
 from .._tensors import gradient_encoding, quantization, tensor_file
 from ..combine import Combine
-from ..errors import FrameError, RaftgridError
+from ..errors import RaftgridError, TensorFileError
 from ..optimizer import SGD, FedAvg, Optimizer
 from ..schedule import Schedule
 from .combinations import combine
@@ -43,10 +43,14 @@ class RoundRule:
 
     def __post_init__(self) -> None:
         if isinstance(self.optimizer, type) and issubclass(self.optimizer, get_args(Optimizer)):
-            raise TypeError(f"the optimizer is a class: write {self.optimizer.__name__}() with parentheses")
+            raise TypeError(
+                f"the optimizer is a class: write {self.optimizer.__name__}() with parentheses"
+            )
         if not isinstance(self.optimizer, get_args(Optimizer)):
             kind = f"{type(self.optimizer).__module__}.{type(self.optimizer).__qualname__}"
-            raise TypeError(f"the cluster updates the model, so it can't use {kind}; use raftgrid.SGD or raftgrid.Adam")
+            raise TypeError(
+                f"the cluster updates the model, so it can't use {kind}; use raftgrid.SGD or raftgrid.Adam"
+            )
         scheduled(self.optimizer, self.schedule, 0)
         if self.update_bits not in (0, 4, 8):
             raise ValueError(f"update_bits is {self.update_bits!r}, it must be 0, 4 or 8")
@@ -65,11 +69,24 @@ class RoundRule:
         return None if self.combine is None else self.combine.to_proto()
 
     def next_model(
-        self, model: bytes, state: Optional[bytes], contributions: Sequence[Tuple[float, bytes]], round: int
+        self,
+        model: bytes,
+        state: Optional[bytes],
+        contributions: Sequence[Tuple[float, bytes]],
+        round: int,
     ) -> Tuple[bytes, bytes]:
         """See `next_model` below."""
         rule = self.combine or Combine()
-        return next_model(model, state, contributions, self.optimizer, self.schedule, rule, round, self.update_bits)
+        return next_model(
+            model,
+            state,
+            contributions,
+            self.optimizer,
+            self.schedule,
+            rule,
+            round,
+            self.update_bits,
+        )
 
 
 def next_model(
@@ -98,11 +115,15 @@ def next_model(
     without_gradient = set.intersection(*changes)
     for name, array in update.items():
         if update_bits and name + gradient_encoding.SCALE_SUFFIX in params:
-            raise RaftgridError(f"tensor `{name}/scale` has the name of the scales of `{name}`; rename it")
+            raise RaftgridError(
+                f"tensor `{name}/scale` has the name of the scales of `{name}`; rename it"
+            )
         if update_bits and array.dtype == np.float32 and name not in without_gradient:
             try:
-                update[name] = quantization.dequantize(quantization.quantize(name, array, update_bits))
-            except FrameError as error:
+                update[name] = quantization.dequantize(
+                    quantization.quantize(name, array, update_bits)
+                )
+            except TensorFileError as error:
                 raise _diverged("model", str(error)) from error
     step = scheduled(optimizer, schedule, round)
     settings = gradient_encoding.settings(params, contributions[0][1])
@@ -111,8 +132,12 @@ def next_model(
         wrong = tensor_file.not_finite(frame)
         if wrong is not None:
             raise _diverged(what, wrong)
-    return tensor_file.to_bytes(params_next, tensor_file.description(model)), tensor_file.to_bytes(state_next)
+    return tensor_file.to_bytes(params_next, tensor_file.description(model)), tensor_file.to_bytes(
+        state_next
+    )
 
 
 def _diverged(what: str, why: str) -> RaftgridError:
-    return RaftgridError(f"failed to aggregate: the next {what}: {why}; a smaller learning rate may help")
+    return RaftgridError(
+        f"failed to aggregate: the next {what}: {why}; a smaller learning rate may help"
+    )

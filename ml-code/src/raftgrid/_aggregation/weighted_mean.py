@@ -35,11 +35,14 @@ def weighted_mean(contributions: Iterable[Tuple[float, Params]]) -> Params:
             for name, grad in grads.items():
                 product = np.asarray(grad.astype(np.float64) * weight).astype(grad.dtype)
                 before = sums.get(name)
-                sums[name] = np.asarray((np.zeros_like(grad) if before is None else before) + product)
+                sums[name] = np.asarray(
+                    (np.zeros_like(grad) if before is None else before) + product
+                )
         weight_sum += weight
     with np.errstate(all="ignore"):
         return {
-            name: np.asarray(total.astype(np.float64) / weight_sum).astype(total.dtype) for name, total in sums.items()
+            name: np.asarray(total.astype(np.float64) / weight_sum).astype(total.dtype)
+            for name, total in sums.items()
         }
 
 
@@ -64,7 +67,11 @@ def mean_metrics(contributions: Sequence[Tuple[float, str]]) -> Dict[str, float]
         except ValueError:
             continue
         for name, value in sorted(metrics.items()) if isinstance(metrics, dict) else ():
-            if isinstance(value, bool) or not isinstance(value, (int, float)) or not math.isfinite(value):
+            if (
+                isinstance(value, bool)
+                or not isinstance(value, (int, float))
+                or not math.isfinite(value)
+            ):
                 continue
             entry = sums.setdefault(name, [0.0, 0.0])
             entry[0] += weight * float(value)

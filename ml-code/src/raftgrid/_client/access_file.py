@@ -38,7 +38,11 @@ class Access:
         try:
             return cls._parse(_read_text(path))
         except OSError as error:
-            cause = f"{error.strerror}: {error.filename}" if error.filename != str(path) else error.strerror
+            cause = (
+                f"{error.strerror}: {error.filename}"
+                if error.filename != str(path)
+                else error.strerror
+            )
         except ValueError as error:
             cause = str(error)
         # The first exception may contain the file, so this one must not refer to it. And a user may
@@ -57,7 +61,9 @@ class Access:
         endpoints = fields.get("endpoints")
         if not (endpoints and isinstance(endpoints, list) and all(map(_is_endpoint, endpoints))):
             raise ValueError("`endpoints` must be a list of HOST:PORT")
-        cluster, ca, token, token_file = (_text(fields, name) for name in ("cluster", "ca", "token", "token_file"))
+        cluster, ca, token, token_file = (
+            _text(fields, name) for name in ("cluster", "ca", "token", "token_file")
+        )
         if ca is not None and "-----BEGIN CERTIFICATE-----" not in ca:
             raise ValueError("`ca` must be certificates in PEM")
         if ca is not None and not re.fullmatch(r"[\w-]{1,63}", cluster or "", re.ASCII):
@@ -78,7 +84,9 @@ class Access:
         fields = dict(cluster=self.cluster, endpoints=list(self.endpoints), ca=self.ca, token=token)
         if with_token_file:
             fields["token_file"] = self.token_file
-        return Hidden(json.dumps({name: value for name, value in fields.items() if value}, indent=2) + "\n")
+        return Hidden(
+            json.dumps({name: value for name, value in fields.items() if value}, indent=2) + "\n"
+        )
 
     def with_token(self, token: Token) -> Access:
         return replace(self, token=token, token_file="")
@@ -99,7 +107,9 @@ class Access:
         return self.token
 
 
-def find_access(path: str = "", endpoints: Optional[str] = None, default_endpoint: str = "") -> Access:
+def find_access(
+    path: str = "", endpoints: Optional[str] = None, default_endpoint: str = ""
+) -> Access:
     """Reads `path`, else the file that RAFTGRID_ACCESS names, else that of `gridctl login`.
 
     `endpoints`, else RAFTGRID_ENDPOINTS, replace those of the file. Raises ValueError if they are
@@ -109,7 +119,9 @@ def find_access(path: str = "", endpoints: Optional[str] = None, default_endpoin
     path = path or os.environ.get("RAFTGRID_ACCESS", "")
     if path:
         return Access.read(path).with_endpoints(given)
-    login = os.path.join(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"), "raftgrid/access.json")
+    login = os.path.join(
+        os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"), "raftgrid/access.json"
+    )
     if os.access(login, os.R_OK):
         access = Access.read(login)
         # Other endpoints may belong to another cluster, which must not get the token.
@@ -119,7 +131,8 @@ def find_access(path: str = "", endpoints: Optional[str] = None, default_endpoin
 
 
 def given_endpoints(option: Optional[str]) -> List[str]:
-    """Returns the endpoints of an option, else of RAFTGRID_ENDPOINTS, else none. Raises ValueError."""
+    """Returns the endpoints of an option, else of RAFTGRID_ENDPOINTS, else none. Raises
+    ValueError."""
     text = option if option is not None else os.environ.get("RAFTGRID_ENDPOINTS") or None
     return [] if text is None else parse_endpoints(text)
 

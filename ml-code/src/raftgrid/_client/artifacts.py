@@ -45,13 +45,18 @@ def put(client: Client, name: str, data: Union[bytes, File], kind: str) -> str:
     def chunks() -> Iterator[Any]:
         progress = Progress(f"uploading {name or kind}")
         for number, part in enumerate(file.chunks(CHUNK_BYTES) if len(file) else [b""]):
-            offset, more = number * CHUNK_BYTES, {} if number else first
-            yield artifact_pb2.PutArtifactChunk(data=part, offset=offset, crc32c=crc32c(part), **more)
+            offset = number * CHUNK_BYTES
+            more = {} if number else first
+            yield artifact_pb2.PutArtifactChunk(
+                data=part, offset=offset, crc32c=crc32c(part), **more
+            )
             progress.set(offset + len(part), len(file))
 
     timeout_s = _timeout_s(len(file))
     try:
-        response = client.stream(_ARTIFACTS, "Put", lambda send, left_s: send(chunks(), timeout=left_s), timeout_s)
+        response = client.stream(
+            _ARTIFACTS, "Put", lambda send, left_s: send(chunks(), timeout=left_s), timeout_s
+        )
     except grpc.RpcError as error:
         if error.code() == grpc.StatusCode.ALREADY_EXISTS:
             raise NameTaken(error.details()) from error
@@ -82,7 +87,12 @@ def names(client: Client, prefix: str) -> List[str]:
     request = artifact_pb2.ListArtifactsRequest(limit=PAGE_ROWS_MAX)
     while True:
         page = client.call(_ARTIFACTS, "List", request)
-        found += [it.name for artifact in page.artifacts for it in artifact.versions if it.name.startswith(prefix)]
+        found += [
+            it.name
+            for artifact in page.artifacts
+            for it in artifact.versions
+            if it.name.startswith(prefix)
+        ]
         if not page.next_page_token:
             return found
         request.page_token = page.next_page_token
@@ -93,7 +103,9 @@ def delete(client: Client, artifact: str) -> None:
     RaftgridError if a replica refuses it."""
     try:
         client.call(
-            _ARTIFACTS, "Delete", artifact_pb2.DeleteArtifactRequest(artifact=artifact, request_id=request_id())
+            _ARTIFACTS,
+            "Delete",
+            artifact_pb2.DeleteArtifactRequest(artifact=artifact, request_id=request_id()),
         )
     except grpc.RpcError as error:
         if error.code() not in (grpc.StatusCode.NOT_FOUND, grpc.StatusCode.FAILED_PRECONDITION):
@@ -113,20 +125,27 @@ def get(client: Client, artifact: str, digest: bytes = b"") -> Optional[bytes]:
 
 
 def get_into(client: Client, artifact: str, target: IO[bytes], digest: bytes = b"") -> bool:
-    """Like `get`, but replaces the content of a file. Returns False if the artifact doesn't exist."""
-    corrupt, download = 0, _Download(artifact, digest, target)
+    """Like `get`, but replaces the content of a file. Returns False if the artifact doesn't
+    exist."""
+    corrupt = 0
+    download = _Download(artifact, digest, target)
     while True:
         left_bytes = download.left_bytes()
         try:
-            # The first chunk can take long too, because the replica decodes or derives all bytes first.
-            size_bytes = _stat(client, artifact).artifact.total_bytes if left_bytes is None else left_bytes
+            # The first chunk can take long too, because the replica decodes or derives all bytes
+            # first.
+            size_bytes = (
+                _stat(client, artifact).artifact.total_bytes if left_bytes is None else left_bytes
+            )
             client.stream(_ARTIFACTS, "Get", download.receive, _timeout_s(size_bytes))
             download.finish()
             return True
         except _Corrupt as error:
             corrupt += 1
             if corrupt >= CORRUPT_ATTEMPTS_MAX:
-                raise TransferError(f"failed to get artifact {artifact!r} {corrupt} times: {error}") from error
+                raise TransferError(
+                    f"failed to get artifact {artifact!r} {corrupt} times: {error}"
+                ) from error
             download = _Download(artifact, digest, target)
         except Unavailable:
             if download.left_bytes() == left_bytes:
@@ -144,7 +163,9 @@ class _Download:
         self._artifact = artifact
         self._digest = digest
         self._announced: Optional[Tuple[int, bytes]] = None
-        self._target, self._received, self._hash = target, 0, hashlib.sha256()
+        self._target = target
+        self._received = 0
+        self._hash = hashlib.sha256()
         self._progress = Progress(f"downloading artifact {artifact}")
         target.seek(0)
         target.truncate()
@@ -170,7 +191,9 @@ class _Download:
             # artifact.
             self._artifact = chunk.artifact_id or self._artifact
         if chunk.offset != self._received or crc32c(chunk.data) != chunk.crc32c:
-            raise _Corrupt(f"the chunk at offset {chunk.offset} is corrupt, or {self._received} was expected")
+            raise _Corrupt(
+                f"the chunk at offset {chunk.offset} is corrupt, or {self._received} was expected"
+            )
         if self._received + len(chunk.data) > self._announced[0]:
             raise _Corrupt(f"more than the announced {self._announced[0]} bytes")
         self._target.write(chunk.data)
@@ -194,7 +217,9 @@ def _stat(client: Client, artifact: str) -> Any:
 
 
 def _failed(verb: str, artifact: str, error: grpc.RpcError) -> RaftgridError:
-    return RaftgridError(f"failed to {verb} artifact {artifact!r}: {error.code().name}: {error.details()}")
+    return RaftgridError(
+        f"failed to {verb} artifact {artifact!r}: {error.code().name}: {error.details()}"
+    )
 
 
 def _timeout_s(size_bytes: int) -> float:

@@ -1,7 +1,7 @@
 """Collects the calls of concurrent threads into batches, without a thread of its own.
 
-A few calls run at once, each alone. Further ones wait. When a running one ends, the first of them sends
-them all.
+A few calls run at once, each alone. Further ones wait. When a running one ends, the first of them
+sends them all.
 """
 
 from __future__ import annotations
@@ -30,12 +30,17 @@ class Batcher:
         self._waiting: Dict[_Call, None] = {}  # in the order of arrival
 
     def call(
-        self, request: Any, alone: Callable[[], Any], together: Callable[[List[Any]], List[Any]], timeout_s: float
+        self,
+        request: Any,
+        alone: Callable[[], Any],
+        together: Callable[[List[Any]], List[Any]],
+        timeout_s: float,
     ) -> Any:
-        """Returns the response to `request`. `together` sends a batch, and returns a response or None for each.
+        """Returns the response to `request`. `together` sends a batch, and returns a response or
+        None for each.
 
-        A call that has no response after `timeout_s` seconds or after its batch goes `alone`. So it must be
-        safe to send twice.
+        A call that has no response after `timeout_s` seconds or after its batch goes `alone`. So it
+        must be safe to send twice.
         """
         own = _Call(request)
         try:
@@ -43,7 +48,9 @@ class Batcher:
                 own.turn.acquire(timeout=timeout_s)
             self._leave(own)
             if len(own.batch) > 1:
-                for call, response in zip(own.batch, together([call.request for call in own.batch])):
+                for call, response in zip(
+                    own.batch, together([call.request for call in own.batch])
+                ):
                     call.response = response
             elif own.batch:
                 return alone()

@@ -58,7 +58,9 @@ def raise_if_refused(method: str, error: grpc.RpcError) -> None:
 
 def details(reason: int, leader: str = "", retry_after_ms: int = 0) -> bytes:
     """Returns the details that a server sends with a status. For tests."""
-    info = types_pb2.ErrorInfo(reason=types_pb2.FailureReason.Name(reason)[len("REASON_") :], domain="raftgrid")
+    info = types_pb2.ErrorInfo(
+        reason=types_pb2.FailureReason.Name(reason)[len("REASON_") :], domain="raftgrid"
+    )
     if leader:
         info.metadata["leader"] = leader
     if retry_after_ms:
@@ -69,4 +71,7 @@ def details(reason: int, leader: str = "", retry_after_ms: int = 0) -> bytes:
 
 def is_not_found(error: Exception) -> bool:
     """Returns whether a call with the status NOT_FOUND caused an error."""
-    return isinstance(error.__cause__, grpc.RpcError) and error.__cause__.code() == grpc.StatusCode.NOT_FOUND
+    return (
+        isinstance(error.__cause__, grpc.RpcError)
+        and error.__cause__.code() == grpc.StatusCode.NOT_FOUND
+    )

@@ -58,7 +58,11 @@ _OPTIONS = {
     "grpc.keepalive_timeout_ms": int(PING_TIMEOUT_S * 1000),
     "grpc.http2.max_pings_without_data": 0,
 }
-_RETRIED_ELSEWHERE = {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED}
+_RETRIED_ELSEWHERE = {
+    grpc.StatusCode.UNAVAILABLE,
+    grpc.StatusCode.DEADLINE_EXCEEDED,
+    grpc.StatusCode.CANCELLED,
+}
 _RETRIED_LATER = {grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.ABORTED}
 _CLUSTER = Service(cluster_pb2, "ClusterService")
 _TASKS = Service(task_pb2, "TaskService")
@@ -105,7 +109,9 @@ def _connect(endpoint: str, access: Access) -> grpc.Channel:
         # In spite of its name, this is the time for a connection, including the handshake.
         "grpc.min_reconnect_backoff_ms": int(ATTEMPT_TIMEOUT_S * 1000),
     }
-    return grpc.secure_channel(endpoint, grpc.ssl_channel_credentials(access.ca.encode()), list(options.items()))
+    return grpc.secure_channel(
+        endpoint, grpc.ssl_channel_credentials(access.ca.encode()), list(options.items())
+    )
 
 
 def _group_prefix(key: str) -> str:
@@ -187,23 +193,32 @@ class Client:
         grpc.RpcError."""
         return self._call_on(self.preferred, service, method, request, timeout_s)
 
-    def _call_on(self, endpoint: str, service: Service, method: str, request: Any, timeout_s: float) -> Any:
+    def _call_on(
+        self, endpoint: str, service: Service, method: str, request: Any, timeout_s: float
+    ) -> Any:
         # gRPC would refuse it with the status of a busy replica, which is retried.
         if request.ByteSize() > MESSAGE_BYTES_MAX:
-            raise RequestTooLarge(f"{method} has {request.ByteSize()} bytes, and a call may have {MESSAGE_BYTES_MAX}")
+            raise RequestTooLarge(
+                f"{method} has {request.ByteSize()} bytes, and a call may have {MESSAGE_BYTES_MAX}"
+            )
         try:
             return getattr(self.stub(service, endpoint), method)(request, timeout=timeout_s)
         except grpc.RpcError as error:
             self.note_failure(endpoint, error)
             raise
 
-    def _call_batched(self, endpoint: str, service: Service, method: str, request: Any, timeout_s: float) -> Any:
-        """Like `_call_on`, but the call may be in a batch of another thread, which may go to another endpoint. A
-        call that fails there is sent again alone, and so gets the error of its own method."""
-        field, deadline = _SESSION_FIELDS.get(type(request)), math.inf
+    def _call_batched(
+        self, endpoint: str, service: Service, method: str, request: Any, timeout_s: float
+    ) -> Any:
+        """Like `_call_on`, but the call may be in a batch of another thread, which may go to
+        another endpoint. A call that fails there is sent again alone, and so gets the error of its
+        own method."""
+        field = _SESSION_FIELDS.get(type(request))
+        deadline = math.inf
 
         def left_s() -> float:
-            # The wait for a batch doesn't count. Otherwise a slow replica would look like a failed one.
+            # The wait for a batch doesn't count. Otherwise a slow replica would look like a failed
+            # one.
             nonlocal deadline
             deadline = min(deadline, time.monotonic() + timeout_s)
             return max(0.001, deadline - time.monotonic())
@@ -214,16 +229,25 @@ class Client:
         if field is None or request.ByteSize() > SESSION_VALUE_BYTES_MAX:
             return alone()
         return self._batchers[field].call(
-            request, alone, lambda requests: self._send_batch(endpoint, field, requests, left_s()), timeout_s / 2
+            request,
+            alone,
+            lambda requests: self._send_batch(endpoint, field, requests, left_s()),
+            timeout_s / 2,
         )
 
-    def _send_batch(self, endpoint: str, field: str, requests: List[Any], timeout_s: float) -> List[Any]:
+    def _send_batch(
+        self, endpoint: str, field: str, requests: List[Any], timeout_s: float
+    ) -> List[Any]:
         batch = task_pb2.SessionBatch(calls=[{field: request} for request in requests])
         try:
             batches = list(self.stub(_TASKS, endpoint).Session(iter([batch]), timeout=timeout_s))
         except grpc.RpcError:
             return []
-        return [getattr(it, field) if it.HasField(field) else None for batch in batches for it in batch.answers]
+        return [
+            getattr(it, field) if it.HasField(field) else None
+            for batch in batches
+            for it in batch.answers
+        ]
 
     def call(
         self,
@@ -237,7 +261,10 @@ class Client:
         after the timeout, AccessDenied, LeaseLost, and grpc.RpcError for another error that a retry
         can't fix."""
         return self._retry(
-            method, lambda left_s: self.call_once(service, method, request, left_s), timeout_s, attempt_s
+            method,
+            lambda left_s: self.call_once(service, method, request, left_s),
+            timeout_s,
+            attempt_s,
         )
 
     def call_any(self, service: Service, method: str, request: Any, timeout_s: float) -> Any:
@@ -259,7 +286,9 @@ class Client:
 
         return self._retry(method, attempt, timeout_s, ATTEMPT_TIMEOUT_S)
 
-    def stream(self, service: Service, method: str, run: Callable[[Any, float], T], timeout_s: float) -> T:
+    def stream(
+        self, service: Service, method: str, run: Callable[[Any, float], T], timeout_s: float
+    ) -> T:
         """Like `call`, for streams. `run` gets the method of a replica and a timeout in seconds,
         and does one attempt."""
 
@@ -273,7 +302,9 @@ class Client:
 
         return self._retry(method, attempt, timeout_s, timeout_s)
 
-    def _retry(self, method: str, attempt: Callable[[float], T], timeout_s: float, attempt_s: float) -> T:
+    def _retry(
+        self, method: str, attempt: Callable[[float], T], timeout_s: float, attempt_s: float
+    ) -> T:
         """Repeats `attempt`, which gets its timeout in seconds."""
         deadline = math.inf if self._waits else time.monotonic() + timeout_s
         failures = slept = 0
@@ -305,7 +336,11 @@ class Client:
 
     def _raise_if_refused(self, method: str, error: grpc.RpcError) -> None:
         is_unknown = error.code() == grpc.StatusCode.UNAUTHENTICATED
-        if is_unknown and self._access.token is not None and self._access.token_for(self.preferred) is None:
+        if (
+            is_unknown
+            and self._access.token is not None
+            and self._access.token_for(self.preferred) is None
+        ):
             why = "the access file has no `ca`, and without TLS its token goes only to loopback addresses"
             raise AccessDenied(f"access to {method} is denied: {why}") from error
         call_status.raise_if_refused(method, error)
@@ -360,13 +395,18 @@ class Client:
         """Probes the known endpoints, then the other members that the first healthy one names."""
         with self._lock:
             addresses = list(self._endpoints)
-        cluster_id, replicas = self._cluster_id, set()
+        cluster_id = self._cluster_id
+        replicas = set()
         while addresses:
             address = addresses.pop(0)
             state = self._probe(address)
             # From here, a member's address may lead to another cluster, or to a replica that has
             # already answered at another address.
-            if state is None or cluster_id not in (None, state.cluster_id) or state.node_id in replicas:
+            if (
+                state is None
+                or cluster_id not in (None, state.cluster_id)
+                or state.node_id in replicas
+            ):
                 self._remove_reader(address)
                 continue
             replicas.add(state.node_id)
@@ -384,7 +424,9 @@ class Client:
         read = kv_pb2.GetRequest(key=self._probe_key, linearizable=True)
         try:
             self.stub(Service(kv_pb2, "KvService"), address).Get(read, timeout=PROBE_TIMEOUT_S)
-            return self.stub(_CLUSTER, address).State(cluster_pb2.StateRequest(), timeout=PROBE_TIMEOUT_S)
+            return self.stub(_CLUSTER, address).State(
+                cluster_pb2.StateRequest(), timeout=PROBE_TIMEOUT_S
+            )
         except grpc.RpcError:
             return None
 
@@ -399,6 +441,6 @@ class Client:
 
 
 def client_from_environment(waits: bool = False) -> Client:
-    """Returns a client for the cluster that RAFTGRID_ACCESS and RAFTGRID_ENDPOINTS name. Workers set
-    them for their tasks."""
+    """Returns a client for the cluster that RAFTGRID_ACCESS and RAFTGRID_ENDPOINTS name. Workers
+    set them for their tasks."""
     return Client(find_access(), waits)

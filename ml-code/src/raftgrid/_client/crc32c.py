@@ -25,7 +25,9 @@ _SMALL_BYTES_MAX = 64 << 10
 def _byte_table() -> np.ndarray:
     table = np.arange(256, dtype=np.uint32)
     for _ in range(8):
-        table = (table >> np.uint32(1)) ^ np.where(table & np.uint32(1), np.uint32(_POLYNOMIAL), np.uint32(0))
+        table = (table >> np.uint32(1)) ^ np.where(
+            table & np.uint32(1), np.uint32(_POLYNOMIAL), np.uint32(0)
+        )
     return table
 
 
@@ -48,7 +50,8 @@ def _shift_tables(log2_bytes: int) -> np.ndarray:
 
 
 def _advance(register: np.ndarray, tables: np.ndarray) -> np.ndarray:
-    low, high = register & np.uint32(0xFFFF), register >> np.uint32(16)
+    low = register & np.uint32(0xFFFF)
+    high = register >> np.uint32(16)
     byte = np.uint32(0xFF)
     return (
         tables[0][low & byte]
@@ -103,21 +106,34 @@ def _padded(raw: np.ndarray, lanes: int) -> np.ndarray:
 def _small(raw: np.ndarray) -> int:
     """Looks up all bytes at once, and combines the lanes one after the other."""
     table, rows, (first, second, third, fourth) = _lane_tables()
-    lanes = np.bitwise_xor.reduce(table.take(_padded(raw, -(-raw.size // _LANE_BYTES)) + rows), axis=1)
+    lanes = np.bitwise_xor.reduce(
+        table.take(_padded(raw, -(-raw.size // _LANE_BYTES)) + rows), axis=1
+    )
     crc = 0
     for lane in lanes.tolist():
-        crc = first[crc & 0xFF] ^ second[crc >> 8 & 0xFF] ^ third[crc >> 16 & 0xFF] ^ fourth[crc >> 24] ^ lane
+        crc = (
+            first[crc & 0xFF]
+            ^ second[crc >> 8 & 0xFF]
+            ^ third[crc >> 16 & 0xFF]
+            ^ fourth[crc >> 24]
+            ^ lane
+        )
     return crc ^ 0xFFFFFFFF
 
 
 @lru_cache(maxsize=None)
 def _lane_tables() -> tuple[Any, ...]:
-    """Returns what each byte at each position adds to the checksum of a lane (uint32[positions * 256]),
-    where the entries of each position start, and the tables that advance a checksum by one lane."""
+    """Returns what each byte at each position adds to the checksum of a lane (uint32[positions *
+    256]), where the entries of each position start, and the tables that advance a checksum by one
+    lane."""
     rows = [_byte_table()]
     while len(rows) < _LANE_BYTES:
         rows.append(_advance(rows[-1], _shift_tables(0)))
-    return np.concatenate(rows[::-1]), np.arange(_LANE_BYTES) * 256, _shift_tables(_LOG2_LANE_BYTES).tolist()
+    return (
+        np.concatenate(rows[::-1]),
+        np.arange(_LANE_BYTES) * 256,
+        _shift_tables(_LOG2_LANE_BYTES).tolist(),
+    )
 
 
 def _scalar(data: bytes) -> int:

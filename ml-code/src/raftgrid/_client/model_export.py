@@ -17,7 +17,9 @@ from ..errors import RaftgridError
 from . import artifacts
 from .control_plane import Client
 
-_MODEL, _ADAPTER, _ADAPTER_CONFIG = "model.safetensors", "adapter_model.safetensors", "adapter_config.json"
+_MODEL = "model.safetensors"
+_ADAPTER = "adapter_model.safetensors"
+_ADAPTER_CONFIG = "adapter_config.json"
 
 
 class _Tensor(NamedTuple):
@@ -27,7 +29,8 @@ class _Tensor(NamedTuple):
 
 
 def write(client: Client, job_id: str, folder: Path) -> List[str]:
-    """Returns the names of the files. Raises OSError, and RaftgridError if they would be incomplete."""
+    """Returns the names of the files. Raises OSError, and RaftgridError if they would be
+    incomplete."""
     for name in (_MODEL, _ADAPTER, _ADAPTER_CONFIG):
         # A loader could combine it with the new files.
         if (folder / name).exists():
@@ -35,16 +38,22 @@ def write(client: Client, job_id: str, folder: Path) -> List[str]:
     model = _download(client, f"{job_id}/model@latest", folder)
     if model is None:
         raise RaftgridError(f"job {job_id} has no model yet; try: gridctl job describe {job_id}")
-    tensors, description = _read(model), Description.of_model(model)
+    tensors = _read(model)
+    description = Description.of_model(model)
     files: Dict[str, Iterable[tensor_file.Buffer]] = {}
     if description is None:
         files[_MODEL] = _pieces(tensors)
     else:
-        frozen = _download(client, description.artifact(job_id), folder, bytes.fromhex(description.frozen))
+        frozen = _download(
+            client, description.artifact(job_id), folder, bytes.fromhex(description.frozen)
+        )
         if frozen is not None:
             files[_MODEL] = _pieces({**_read(frozen), **tensors})
         if description.adapter_name is not None:
-            saved = {adapter.saved_name(name, description.adapter_name): each for name, each in tensors.items()}
+            saved = {
+                adapter.saved_name(name, description.adapter_name): each
+                for name, each in tensors.items()
+            }
             files[_ADAPTER] = _pieces(saved)
             files[_ADAPTER_CONFIG] = [json.dumps(description.adapter_config, indent=2).encode()]
     if not files:
@@ -61,9 +70,11 @@ def write(client: Client, job_id: str, folder: Path) -> List[str]:
     return list(files)
 
 
-def _download(client: Client, artifact: str, folder: Path, digest: bytes = b"") -> Optional[mmap.mmap]:
-    """Returns None if the artifact doesn't exist. It may be larger than the memory, so its file is on the
-    disk of `folder`."""
+def _download(
+    client: Client, artifact: str, folder: Path, digest: bytes = b""
+) -> Optional[mmap.mmap]:
+    """Returns None if the artifact doesn't exist. It may be larger than the memory, so its file is
+    on the disk of `folder`."""
     existing = next(each for each in (folder, *folder.absolute().parents) if each.is_dir())
     with tempfile.TemporaryFile(dir=existing) as file:
         if not artifacts.get_into(client, artifact, file, digest):
@@ -82,11 +93,15 @@ def _read(data: tensor_file.Buffer) -> Dict[str, _Tensor]:
 
 def _pieces(tensors: Dict[str, _Tensor]) -> List[tensor_file.Buffer]:
     # Wide elements come first, so that each tensor is aligned.
-    names = sorted(tensors, key=lambda name: -(len(tensors[name].data) // max(math.prod(tensors[name].shape), 1)))
+    names = sorted(
+        tensors,
+        key=lambda name: -(len(tensors[name].data) // max(math.prod(tensors[name].shape), 1)),
+    )
     header: Dict[str, Any] = {"__metadata__": {"format": "pt"}}  # Transformers looks for it
     end = 0
     for name in names:
         dtype, shape, data = tensors[name]
-        start, end = end, end + len(data)
+        start = end
+        end = end + len(data)
         header[name] = {"dtype": dtype, "shape": shape, "data_offsets": [start, end]}
     return [tensor_file.header_bytes(header), *(tensors[name].data for name in names)]

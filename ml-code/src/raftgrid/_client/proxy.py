@@ -13,9 +13,9 @@ _PROBE_TIMEOUT_S = 1.0
 
 
 def find(endpoint: str) -> Optional[str]:
-    """Returns the URL of the proxy. `grpc_proxy` always counts. The others count only if this machine
-    has no way of its own to the endpoint, because a proxy for the internet often can't reach a
-    cluster next door."""
+    """Returns the URL of the proxy. `grpc_proxy` always counts. The others count only if this
+    machine has no way of its own to the endpoint, because a proxy for the internet often can't
+    reach a cluster next door."""
     url = next(filter(None, map(os.environ.get, _VARIABLES)), None)
     host, _, port = endpoint.rpartition(":")
     address = (host.strip("[]"), int(port) if port.isdigit() else 0)
@@ -51,7 +51,9 @@ def _has_route(address: Tuple[str, int]) -> bool:
 def _reaches(url: str, endpoint: str) -> bool:
     parts = urlsplit(url)
     try:
-        with socket.create_connection((parts.hostname, parts.port or 80), _PROBE_TIMEOUT_S) as proxy:
+        with socket.create_connection(
+            (parts.hostname, parts.port or 80), _PROBE_TIMEOUT_S
+        ) as proxy:
             proxy.sendall(f"CONNECT {endpoint} HTTP/1.0\r\n\r\n".encode())
             # 407 asks for the password, which gRPC sends.
             return proxy.recv(12, socket.MSG_WAITALL).endswith((b" 200", b" 407"))

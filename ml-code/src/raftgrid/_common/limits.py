@@ -1,4 +1,5 @@
-"""Limits and times of this package. `_generated.wire_limits` has those that other processes check."""
+"""Limits and times of this package. `_generated.wire_limits` has those that other processes
+check."""
 
 CHECKPOINT_ATTEMPTS_MAX = 100
 """How often `save` tries again after another process has saved a newer version."""
@@ -43,7 +44,8 @@ PROBE_INTERVAL_S = 2.0
 PROBE_TIMEOUT_S = 1.0
 """Timeout of each call of a probe. A slower replica gets no share of the reads."""
 BATCHES_RUNNING_MAX = 2
-"""Messages in flight, counted separately for puts and for gets. Further calls wait and share a batch."""
+"""Messages in flight, counted separately for puts and for gets. Further calls wait and share a
+batch."""
 BATCHED_REQUESTS_MAX = 512
 """Calls in one batch. They and their answers fit into a message."""
 KEY_WATCH_S = 5.0
@@ -53,11 +55,13 @@ replica."""
 BATCHES_PER_UPDATE_MAX = 4096
 """Batches that a PyTorch loop may take without a call of `optimizer.step()`."""
 NEGLIGIBLE_WEIGHT = 1e-30
-"""Of a step without a gradient. It doesn't count beside another one. A round in which all weights are 0 fails."""
+"""Of a step without a gradient. It doesn't count beside another one. A round in which all weights
+are 0 fails."""
 VARIABLE_DEPTH_MAX = 8
 """Levels of containers and objects below a variable of a loop."""
 COMPARED_ITEMS_MAX = 4096
-"""Items of a container that are compared in each step. A longer one has changed if its length has."""
+"""Items of a container that are compared in each step. A longer one has changed if its length
+has."""
 FIRST_COPY_BYTES_MAX = 256 << 20
 """Bytes of a variable that is copied before the loop, in case the loop changes it."""
 LOOP_FILES_MAX = 48
@@ -77,7 +81,7 @@ REJECTED_STEPS_KEPT = 16_384
 """Rejected steps that a trainer remembers."""
 ONE_CHUNK_BYTES_MAX = 64 << 10
 """Size of a gradient that is cheaper to send in one message than as a sealed file."""
-FRAME_HEADERS_KEPT = 8
+TENSOR_HEADERS_KEPT = 8
 """Headers of models and gradients that a process remembers. They are the same in each round."""
 FROZEN_SAMPLES = 64
 """About so many values of each frozen tensor are compared in each step."""
@@ -98,7 +102,8 @@ STATE_UPLOAD_SHARE = 0.1
 STATE_BYTES_PER_S_GUESS = 10e6
 """Speed of the upload of a state, until one was measured."""
 STATE_CHUNK_PAUSE_S = 5.0
-"""How long each chunk of a state waits during a sync. A replica ends an upload that is silent for 30 s."""
+"""How long each chunk of a state waits during a sync. A replica ends an upload that is silent for
+30 s."""
 COMMIT_POLL_S = 0.1
 """How often a trainer that must stop asks whether the round of its last gradient is committed."""
 PROGRESS_AFTER_S = 3.0
@@ -140,7 +145,8 @@ BLOB_CACHE_BYTES_MAX = 4 << 30
 UNSTORED_BYTES_MAX = 64 << 20
 """Bytes of calls that a pool hasn't stored yet. Above them, `submit` waits."""
 CLAIM_MIN_S = 0.1
-"""A runner starts the calls of a claim for this long. Then it stores the outcomes, and returns the rest."""
+"""A runner starts the calls of a claim for this long. Then it stores the outcomes, and returns the
+rest."""
 CLAIM_MAX_S = 1.0
 """Claims grow up to this time if their writes are slow, or if many runners compete."""
 CLAIM_OVERHEAD = 0.1

@@ -12,9 +12,12 @@ from __future__ import annotations
 import struct
 from typing import Tuple
 
-_PIO2_1, _PIO2_1T = float.fromhex("0x1.921fb544p+0"), float.fromhex("0x1.0b4611a626331p-34")
-_PIO2_2, _PIO2_2T = float.fromhex("0x1.0b4611a6p-34"), float.fromhex("0x1.3198a2e037073p-69")
-_PIO2_3, _PIO2_3T = float.fromhex("0x1.3198a2ep-69"), float.fromhex("0x1.b839a252049c1p-104")
+_PIO2_1 = float.fromhex("0x1.921fb544p+0")
+_PIO2_1T = float.fromhex("0x1.0b4611a626331p-34")
+_PIO2_2 = float.fromhex("0x1.0b4611a6p-34")
+_PIO2_2T = float.fromhex("0x1.3198a2e037073p-69")
+_PIO2_3 = float.fromhex("0x1.3198a2ep-69")
+_PIO2_3T = float.fromhex("0x1.b839a252049c1p-104")
 _INV_PIO2 = 6.36619772367581382433e-01
 _TO_INT = 1.5 / 2.2204460492503131e-16
 
@@ -55,16 +58,19 @@ def _remainder(x: float, high: int) -> Tuple[int, float, float]:
 
 def _remainder_near(x: float, high: int) -> Tuple[int, float, float]:
     n = x * _INV_PIO2 + _TO_INT - _TO_INT
-    r, w = x - n * _PIO2_1, n * _PIO2_1T
+    r = x - n * _PIO2_1
+    w = n * _PIO2_1T
     y0 = r - w
     exponent = high >> 20
     if exponent - (_high_word(y0) >> 20) > 16:
-        t, w = r, n * _PIO2_2
+        t = r
+        w = n * _PIO2_2
         r = t - w
         w = n * _PIO2_2T - ((t - r) - w)
         y0 = r - w
         if exponent - (_high_word(y0) >> 20) > 49:
-            t, w = r, n * _PIO2_3
+            t = r
+            w = n * _PIO2_3
             r = t - w
             w = n * _PIO2_3T - ((t - r) - w)
             y0 = r - w
@@ -75,8 +81,12 @@ def _kernel_cos(x: float, y: float) -> float:
     z = x * x
     w = z * z
     r = z * (
-        4.16666666666666019037e-02 + z * (-1.38888888888741095749e-03 + z * 2.48015872894767294178e-05)
-    ) + w * w * (-2.75573143513906633035e-07 + z * (2.08757232129817482790e-09 + z * -1.13596475577881948265e-11))
+        4.16666666666666019037e-02
+        + z * (-1.38888888888741095749e-03 + z * 2.48015872894767294178e-05)
+    ) + w * w * (
+        -2.75573143513906633035e-07
+        + z * (2.08757232129817482790e-09 + z * -1.13596475577881948265e-11)
+    )
     hz = 0.5 * z
     w = 1.0 - hz
     return w + (((1.0 - w) - hz) + (z * r - x * y))

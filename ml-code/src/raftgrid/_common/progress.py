@@ -23,11 +23,17 @@ class Progress:
         is_last = done_bytes >= total_bytes
         if not (self._was_shown if is_last else time.monotonic() >= self._due_s):
             return
-        share, on_terminal = done_bytes / max(total_bytes, 1), sys.stderr.isatty()
+        share = done_bytes / max(total_bytes, 1)
+        on_terminal = sys.stderr.isatty()
         numbers = f"{done_bytes / 1e6:,.0f} of {total_bytes / 1e6:,.0f} MB ({share:.0%})"
         if on_terminal:
             bar = ("#" * int(share * _BAR_WIDTH)).ljust(_BAR_WIDTH)
-            print(f"\r{self._what} [{bar}] {numbers}", end="\n" if is_last else "", file=sys.stderr, flush=True)
+            print(
+                f"\r{self._what} [{bar}] {numbers}",
+                end="\n" if is_last else "",
+                file=sys.stderr,
+                flush=True,
+            )
         else:
             print(f"{self._what}: {numbers}", file=sys.stderr, flush=True)
         self._was_shown = not is_last

@@ -23,17 +23,26 @@ class Service:
         return self.module.DESCRIPTOR.services_by_name[self.name].full_name
 
     def methods(self) -> Iterator[Tuple[str, str, Any, Any]]:
-        """Yields each method's name, kind (such as `unary_stream`), request class and response class."""
+        """Yields each method's name, kind (such as `unary_stream`), request class and response
+        class."""
         for method in self.module.DESCRIPTOR.services_by_name[self.name].methods:
             kind = "_".join(
-                "stream" if side else "unary" for side in (method.client_streaming, method.server_streaming)
+                "stream" if side else "unary"
+                for side in (method.client_streaming, method.server_streaming)
             )
-            yield method.name, kind, GetMessageClass(method.input_type), GetMessageClass(method.output_type)
+            yield (
+                method.name,
+                kind,
+                GetMessageClass(method.input_type),
+                GetMessageClass(method.output_type),
+            )
 
     def stub(self, channel: grpc.Channel) -> Any:
         """Returns an object that has a callable for each method."""
         calls = {
-            name: getattr(channel, kind)(f"/{self.full_name}/{name}", request.SerializeToString, response.FromString)
+            name: getattr(channel, kind)(
+                f"/{self.full_name}/{name}", request.SerializeToString, response.FromString
+            )
             for name, kind, request, response in self.methods()
         }
         return SimpleNamespace(**calls)

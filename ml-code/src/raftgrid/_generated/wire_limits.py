@@ -13,7 +13,8 @@ CHUNK_BYTES_MAX = 1 << 20
 """Most bytes of data in one chunk of a stream."""
 
 CHUNK_BYTES = 256 << 10
-"""Bytes of data in a chunk that raftgrid sends. At 20 kB/s it takes 13 s, and a replica waits for 30 s."""
+"""Bytes of data in a chunk that raftgrid sends. At 20 kB/s it takes 13 s, and a replica waits for
+30 s."""
 
 COMMAND_BYTES_MAX = 256 << 10
 """Largest proposal, in bytes: an encoded `CommandBatch`. Replicas refuse larger ones."""

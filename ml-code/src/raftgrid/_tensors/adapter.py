@@ -10,16 +10,23 @@ from typing import Any, Dict, List, Mapping, Optional, Tuple
 
 _log = logging.getLogger("raftgrid")
 _WITHOUT_EFFECT = {"base_model_name_or_path", "peft_version", "revision"}
-"""Settings that may differ between trainers. The SHA-256 of the frozen tensors identifies the base."""
+"""Settings that may differ between trainers. The SHA-256 of the frozen tensors identifies the
+base."""
 
 
 def find(module: Any) -> Any:
     """Returns the first PeftModel in a module, or None."""
     kind = getattr(sys.modules.get("peft"), "PeftModel", None)
-    return None if kind is None else next((each for each in module.modules() if isinstance(each, kind)), None)
+    return (
+        None
+        if kind is None
+        else next((each for each in module.modules() if isinstance(each, kind)), None)
+    )
 
 
-def describe(module: Any, trained: Mapping[str, Any]) -> Tuple[Optional[str], Optional[Dict[str, Any]]]:
+def describe(
+    module: Any, trained: Mapping[str, Any]
+) -> Tuple[Optional[str], Optional[Dict[str, Any]]]:
     """Returns the name and config of the module's adapter, if `saved_name` makes an adapter's file
     of the model. Otherwise both are None.
 
@@ -32,7 +39,9 @@ def describe(module: Any, trained: Mapping[str, Any]) -> Tuple[Optional[str], Op
     config = model.peft_config[name]
     if not others and not config.is_prompt_learning:
         state = model.state_dict(keep_vars=True)
-        saved = sys.modules["peft"].get_peft_model_state_dict(model, state, name, save_embedding_layers=False)
+        saved = sys.modules["peft"].get_peft_model_state_dict(
+            model, state, name, save_embedding_layers=False
+        )
         renamed = {saved_name(key, name): tensor for key, tensor in trained.items()}
         is_complete = all(renamed.get(key) is tensor for key, tensor in saved.items())
         # PEFT also loads tensors of the base, such as running means, if they have their own names.
@@ -46,8 +55,8 @@ def describe(module: Any, trained: Mapping[str, Any]) -> Tuple[Optional[str], Op
 
 
 def resized_embeddings(module: Any) -> List[Any]:
-    """Returns the embedding layers of a PEFT model if the script has resized them. The files of the base
-    lack the new rows, so the adapter must have them."""
+    """Returns the embedding layers of a PEFT model if the script has resized them. The files of the
+    base lack the new rows, so the adapter must have them."""
     model = find(module)
     base: Any = None if model is None else model.get_base_model()
     if not (source := getattr(getattr(base, "config", None), "name_or_path", "")):
@@ -65,7 +74,11 @@ def resized_embeddings(module: Any) -> List[Any]:
             source,
         )
         return []
-    return [layer for layer in (base.get_input_embeddings(), base.get_output_embeddings()) if layer is not None]
+    return [
+        layer
+        for layer in (base.get_input_embeddings(), base.get_output_embeddings())
+        if layer is not None
+    ]
 
 
 def saved_name(name: str, adapter_name: str) -> str:
@@ -78,11 +91,15 @@ def saved_name(name: str, adapter_name: str) -> str:
 
 def difference(one: Mapping[str, Any], other: Mapping[str, Any]) -> Optional[str]:
     """Returns a setting that differs between two configs. Newer versions of PEFT have more."""
-    return min((key for key in (one.keys() & other.keys()) - _WITHOUT_EFFECT if one[key] != other[key]), default=None)
+    return min(
+        (key for key in (one.keys() & other.keys()) - _WITHOUT_EFFECT if one[key] != other[key]),
+        default=None,
+    )
 
 
 def _portable(config: Dict[str, Any]) -> Dict[str, Any]:
-    """Returns adapter_config.json without what depends on the process: paths, and the order of sets."""
+    """Returns adapter_config.json without what depends on the process: paths, and the order of
+    sets."""
     base = config.get("base_model_name_or_path")
     config["base_model_name_or_path"] = None if not base or os.path.exists(base) else base
     if config.get("modules_to_save"):

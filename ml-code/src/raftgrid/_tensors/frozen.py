@@ -11,7 +11,7 @@ from typing import Any, Container, Dict, Iterator, NamedTuple, Optional, Set, Tu
 from weakref import WeakKeyDictionary
 
 from .._common.limits import FROZEN_COPY_BYTES_MAX, FROZEN_SAMPLES
-from ..errors import FrameError, RaftgridError
+from ..errors import RaftgridError, TensorFileError
 from . import adapter, tensor_file, torch_module, transfer
 from .nested_values import DTYPES
 
@@ -37,14 +37,16 @@ class Description(NamedTuple):
 
     @classmethod
     def of_model(cls, data: tensor_file.Buffer) -> Optional["Description"]:
-        """Returns None for a model without frozen tensors. Raises FrameError."""
+        """Returns None for a model without frozen tensors. Raises TensorFileError."""
         text = tensor_file.description(data)
         if not text:
             return None
         try:
             return cls(**json.loads(text))
         except (ValueError, TypeError) as error:
-            raise FrameError(f"failed to read the model's description: {error}; try a newer raftgrid") from error
+            raise TensorFileError(
+                f"failed to read the model's description: {error}; try a newer raftgrid"
+            ) from error
 
     def artifact(self, job_id: str) -> str:
         """Returns the name under which a job stores the frozen tensors. It has the form of a
@@ -62,7 +64,9 @@ class Description(NamedTuple):
             )
         setting = adapter.difference(self.adapter_config or {}, own.adapter_config or {})
         if setting is not None:
-            raise RaftgridError(f"the adapter's `{setting}` differs from that of the job's model: use the same config")
+            raise RaftgridError(
+                f"the adapter's `{setting}` differs from that of the job's model: use the same config"
+            )
 
 
 def select(module: Any, trained_later: Any) -> Tensors:
@@ -87,7 +91,11 @@ def _candidates(module: Any) -> Tensors:
     """A buffer has no flag that says whether it changes. But the base of PEFT is meant to be
     constant, and a quantized one may have all its weights in buffers."""
     buffers = torch_module.buffers(module) if adapter.find(module) is not None else {}
-    buffers = {name: buffer for name, buffer in buffers.items() if not name.startswith(torch_module.SHARED_PREFIX)}
+    buffers = {
+        name: buffer
+        for name, buffer in buffers.items()
+        if not name.startswith(torch_module.SHARED_PREFIX)
+    }
     return {**torch_module.all_parameters(module), **buffers}
 
 
@@ -96,32 +104,47 @@ def _ids(module: Any, parts: Any) -> Set[int]:
 
     found: Set[int] = set()
     for part in [parts] if isinstance(parts, (torch.nn.Module, torch.Tensor)) else parts:
-        found.update(map(id, [*part.parameters(), *part.buffers()] if isinstance(part, torch.nn.Module) else [part]))
+        found.update(
+            map(
+                id,
+                [*part.parameters(), *part.buffers()]
+                if isinstance(part, torch.nn.Module)
+                else [part],
+            )
+        )
     if not found <= set(map(id, [*module.parameters(), *module.buffers()])):
-        raise ValueError("trained_later has something that isn't in the model: pass its layers or parameters")
+        raise ValueError(
+            "trained_later has something that isn't in the model: pass its layers or parameters"
+        )
     return found
 
 
 class FrozenFile(tensor_file.File):
     """The safetensors file of tensors in their own dtypes. It reads them while it is used, and
     copies at most one at a time. If FSDP2 shards some, all ranks must read it together. Raises
-    FrameError."""
+    TensorFileError."""
 
     def __init__(self, tensors: Tensors) -> None:
         # Wide elements come first, so that each tensor is aligned.
         names = sorted(tensors, key=lambda name: (-tensors[name].element_size(), name.encode()))
         self._tensors = [tensors[name] for name in names]
         self.is_sharded = any(map(torch_module.is_sharded, self._tensors))
-        header, end = {}, 0
+        header = {}
+        end = 0
         for name, tensor in zip(names, self._tensors):
             kind = _DTYPES.get(str(tensor.dtype).removeprefix("torch."))
             if kind is None or tensor.is_meta or tensor.is_sparse:
-                raise FrameError(
+                raise TensorFileError(
                     f"failed to read frozen tensor `{name}`, {tensor.dtype} on {tensor.device}: "
                     "it must be dense, be in memory, and have a dtype of safetensors"
                 )
-            start, end = end, end + tensor.numel() * tensor.element_size()
-            header[name] = {"dtype": kind, "shape": list(tensor.shape), "data_offsets": [start, end]}
+            start = end
+            end = end + tensor.numel() * tensor.element_size()
+            header[name] = {
+                "dtype": kind,
+                "shape": list(tensor.shape),
+                "data_offsets": [start, end],
+            }
         super().__init__([tensor_file.header_bytes(header)])
         self._total_bytes += end
 
@@ -131,7 +154,11 @@ class FrozenFile(tensor_file.File):
         yield from self.pieces
         for tensor in self._tensors:
             if tensor.numel():
-                whole = tensor.detach().full_tensor() if torch_module.is_sharded(tensor) else tensor.detach()
+                whole = (
+                    tensor.detach().full_tensor()
+                    if torch_module.is_sharded(tensor)
+                    else tensor.detach()
+                )
                 flat = whole.contiguous().as_strided((tensor.numel(),), (1,))
                 for part in flat.view(torch.uint8).split(FROZEN_COPY_BYTES_MAX):
                     with transfer.Batch() as batch:
@@ -157,22 +184,28 @@ class Guard:
         self._hashed: "WeakKeyDictionary[Any, _Hashed]" = WeakKeyDictionary()
 
     def sha256(self, module: Any, tensors: Tensors) -> str:
-        """Hashes frozen tensors of a module. All ranks must call it together. Raises FrameError."""
-        file, own = FrozenFile(tensors), _own_parts(tensors)
+        """Hashes frozen tensors of a module. All ranks must call it together. Raises
+        TensorFileError."""
+        file = FrozenFile(tensors)
+        own = _own_parts(tensors)
         digest = file.sha256()
         self._hashed[module] = _Hashed(
             digest.hex(), FrozenFile(own).sha256() if file.is_sharded else digest, _marks(own)
         )
         return digest.hex()
 
-    def check(self, module: Any, model: Container[str], expected: str, reads_all: bool = False) -> Tensors:
-        """Returns the frozen tensors of a module. Raises RaftgridError unless they have the expected
-        SHA-256.
+    def check(
+        self, module: Any, model: Container[str], expected: str, reads_all: bool = False
+    ) -> Tensors:
+        """Returns the frozen tensors of a module. Raises RaftgridError unless they have the
+        expected SHA-256.
 
         model: the names of the model's tensors.
         reads_all: hash them also if no mark has changed.
         """
-        tensors = {name: tensor for name, tensor in _candidates(module).items() if name not in model}
+        tensors = {
+            name: tensor for name, tensor in _candidates(module).items() if name not in model
+        }
         known = self._hashed.get(module)
         if known is None or known.sha256 != expected:
             if self.sha256(module, tensors) == expected:
@@ -195,18 +228,27 @@ def check_not_trained(tensors: Tensors) -> None:
     """Raises RaftgridError if the script has unfrozen one of them."""
     for name, tensor in tensors.items():
         if tensor.requires_grad or tensor.grad is not None:
-            raise RaftgridError(f"parameter `{name}` was frozen at the start, so the job can't train it: {_DECLARE}")
+            raise RaftgridError(
+                f"parameter `{name}` was frozen at the start, so the job can't train it: {_DECLARE}"
+            )
 
 
 def _own_parts(tensors: Tensors) -> Tensors:
-    return {name: each.to_local() if torch_module.is_sharded(each) else each for name, each in tensors.items()}
+    return {
+        name: each.to_local() if torch_module.is_sharded(each) else each
+        for name, each in tensors.items()
+    }
 
 
 def _marks(tensors: Tensors) -> Dict[str, Any]:
     """Returns something cheap that changes with most writes. The version counter misses those
     through `.data` and NumPy, so it also has some of the values."""
     with transfer.Batch() as batch:
-        samples = {name: batch.to_host(_sample(tensor)) for name, tensor in tensors.items() if tensor.numel()}
+        samples = {
+            name: batch.to_host(_sample(tensor))
+            for name, tensor in tensors.items()
+            if tensor.numel()
+        }
     return {name: _mark(tensor, samples.get(name)) for name, tensor in tensors.items()}
 
 
@@ -215,9 +257,20 @@ def _sample(tensor: Any) -> Any:
 
     span = 1 + sum((size - 1) * stride for size, stride in zip(tensor.shape, tensor.stride()))
     stride = span // FROZEN_SAMPLES | 1  # odd, or all samples may be in one column
-    return tensor.detach().as_strided(((span - 1) // stride + 1,), (stride,)).contiguous().view(torch.uint8)
+    return (
+        tensor.detach()
+        .as_strided(((span - 1) // stride + 1,), (stride,))
+        .contiguous()
+        .view(torch.uint8)
+    )
 
 
 def _mark(tensor: Any, sample: Any) -> Tuple[Any, ...]:
     version = 0 if tensor.is_inference() else tensor._version
-    return tensor.data_ptr(), version, tensor.dtype, tensor.shape, b"" if sample is None else sample.numpy().tobytes()
+    return (
+        tensor.data_ptr(),
+        version,
+        tensor.dtype,
+        tensor.shape,
+        b"" if sample is None else sample.numpy().tobytes(),
+    )

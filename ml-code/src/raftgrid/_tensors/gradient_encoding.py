@@ -19,7 +19,7 @@ from typing import Container, Dict, Iterable, Mapping, Optional, Set, Tuple
 import numpy as np
 
 from .._generated.wire_limits import TENSOR_HEADER_BYTES_MAX
-from ..errors import FrameError
+from ..errors import TensorFileError
 from . import hyperparameters, quantization, tensor_file
 from .tensor_file import Params, Values
 
@@ -49,7 +49,9 @@ def changes(model: Mapping[str, np.ndarray], data: bytes) -> Set[str]:
     return set(model).difference(_raw_tensors(data))
 
 
-def settings(model: Mapping[str, np.ndarray], data: bytes) -> Dict[str, hyperparameters.TensorSettings]:
+def settings(
+    model: Mapping[str, np.ndarray], data: bytes
+) -> Dict[str, hyperparameters.TensorSettings]:
     """Returns the hyperparameters of a file, which may have none."""
     table = None if hyperparameters.NAME in model else _raw_tensors(data).get(hyperparameters.NAME)
     return {} if table is None else hyperparameters.from_array(model, table[1])
@@ -59,8 +61,8 @@ def encode(params: Mapping[str, np.ndarray], encoding: str) -> bytes:
     """Returns a file with the float32 arrays in `encoding`: "F16", "BF16", "I8" or "I4". float64
     arrays stay the same, and changes aren't quantized.
 
-    Values are rounded to the nearest one, ties to even. Raises FrameError for values that aren't
-    finite, or too large for the encoding.
+    Values are rounded to the nearest one, ties to even. Raises TensorFileError for values that
+    aren't finite, or too large for the encoding.
     """
     return bytes(encode_to_file(params, encoding))
 
@@ -73,7 +75,9 @@ def encode_to_file(params: Values, encoding: str) -> tensor_file.File:
     return _to_file(raw)
 
 
-def encode_with_feedback(params: Values, encoding: str, residual: Params) -> Tuple[tensor_file.File, Params]:
+def encode_with_feedback(
+    params: Values, encoding: str, residual: Params
+) -> Tuple[tensor_file.File, Params]:
     """Like `encode`, but first adds the rounding errors of the last time. Returns the file and the
     new errors, and changes no argument.
 
@@ -102,15 +106,22 @@ def _encoded(name: str, array: np.ndarray, encoding: str, names: Container[str])
     """Returns the tensor, and its scale if it has one. `names` are those of all tensors."""
     if array.dtype == np.float32 and encoding in _BITS and not name.endswith(CHANGE_SUFFIX):
         if name + SCALE_SUFFIX in names:
-            raise FrameError(f"tensor `{name + SCALE_SUFFIX}` has the name of the scale of `{name}`")
+            raise TensorFileError(
+                f"tensor `{name + SCALE_SUFFIX}` has the name of the scale of `{name}`"
+            )
         codes, scales, _ = quantization.quantize(name, array, _BITS[encoding])
-        return {name: ("I8" if encoding == "I8" else "U8", codes), name + SCALE_SUFFIX: ("F32", scales)}
+        return {
+            name: ("I8" if encoding == "I8" else "U8", codes),
+            name + SCALE_SUFFIX: ("F32", scales),
+        }
     if not np.isfinite(array).all():
-        raise FrameError(f"tensor `{name}` is not finite")
+        raise TensorFileError(f"tensor `{name}` is not finite")
     if array.dtype == np.float64:
         return {name: ("F64", array.astype("<f8"))}
     if array.dtype != np.float32:
-        raise FrameError(f"tensor `{name}` has dtype {array.dtype}, it must be float32 or float64")
+        raise TensorFileError(
+            f"tensor `{name}` has dtype {array.dtype}, it must be float32 or float64"
+        )
     if encoding in _BITS:
         return {name: ("F32", array.astype("<f4"))}
     if encoding == "BF16":
@@ -120,14 +131,19 @@ def _encoded(name: str, array: np.ndarray, encoding: str, names: Container[str])
     with np.errstate(over="ignore"):
         half = array.astype("<f2")
     if not np.isfinite(half).all():
-        raise FrameError(f"tensor `{name}` does not fit float16")
+        raise TensorFileError(f"tensor `{name}` does not fit float16")
     return {name: ("F16", half)}
 
 
 def _to_file(raw: _Raw) -> tensor_file.File:
-    header, offset = {}, 0
+    header = {}
+    offset = 0
     for name, (kind, array) in raw.items():
-        header[name] = {"dtype": kind, "shape": list(array.shape), "data_offsets": [offset, offset + array.nbytes]}
+        header[name] = {
+            "dtype": kind,
+            "shape": list(array.shape),
+            "data_offsets": [offset, offset + array.nbytes],
+        }
         offset += array.nbytes
     text = json.dumps(header, separators=(",", ":"), ensure_ascii=False).encode()
     text += b" " * (-len(text) % 8)
@@ -136,14 +152,14 @@ def _to_file(raw: _Raw) -> tensor_file.File:
 
 
 def decode(model: Mapping[str, np.ndarray], data: bytes) -> Params:
-    """Returns arrays with the names, shapes and dtypes of the model. Raises FrameError if the file
-    has others."""
+    """Returns arrays with the names, shapes and dtypes of the model. Raises TensorFileError if the
+    file has others."""
     raw = _raw_tensors(data)
     params: Params = {}
     for name, like in model.items():
         found = name if name in raw else name + CHANGE_SUFFIX
         if found not in raw:
-            raise FrameError(f"tensor `{name}` is missing: the model has it")
+            raise TensorFileError(f"tensor `{name}` is missing: the model has it")
         kind, array = raw.pop(found)
         if found != name and array.shape == (0,):
             params[name] = np.zeros_like(like)
@@ -151,30 +167,38 @@ def decode(model: Mapping[str, np.ndarray], data: bytes) -> Params:
         shape = (quantization.packed_bytes(like.size),) if kind == "U8" else like.shape
         if array.shape != shape:
             expected = "with 4 bits it must be" if kind == "U8" else "the model's has"
-            raise FrameError(f"tensor `{found}` has shape {list(array.shape)}, {expected} {list(shape)}")
+            raise TensorFileError(
+                f"tensor `{found}` has shape {list(array.shape)}, {expected} {list(shape)}"
+            )
         if kind == "F64" and like.dtype == np.float64:
             params[name] = array.astype(np.float64)
         elif kind in ("I8", "U8") and like.dtype == np.float32:
             scales = _checked_scales(name, raw.pop(found + SCALE_SUFFIX, None), like.size)
-            params[name] = quantization.dequantize(quantization.Quantized(array, scales, like.shape))
+            params[name] = quantization.dequantize(
+                quantization.Quantized(array, scales, like.shape)
+            )
         elif kind != "F64" and like.dtype == np.float32:
             params[name] = _to_float32(kind, array)
         else:
-            raise FrameError(f"tensor `{found}` has dtype {kind}, the model's has {tensor_file.dtype_name(like.dtype)}")
+            raise TensorFileError(
+                f"tensor `{found}` has dtype {kind}, the model's has {tensor_file.dtype_name(like.dtype)}"
+            )
         wrong = tensor_file.not_finite({name: params[name]})
         if wrong is not None:
-            raise FrameError(wrong)
+            raise TensorFileError(wrong)
     if hyperparameters.NAME in raw:
         hyperparameters.from_array(model, raw.pop(hyperparameters.NAME)[1])
     if raw:
-        raise FrameError(f"tensor `{min(raw)}` is unknown: the model does not have it")
+        raise TensorFileError(f"tensor `{min(raw)}` is unknown: the model does not have it")
     return params
 
 
 def _raw_tensors(data: bytes) -> _Raw:
     announced = int.from_bytes(data[:8], "little")
     if len(data) < 8 or announced > min(TENSOR_HEADER_BYTES_MAX, len(data) - 8):
-        raise FrameError(f"failed to read the frame: a header of {announced} bytes in a file of {len(data)}")
+        raise TensorFileError(
+            f"failed to read the tensor file: a header of {announced} bytes in a file of {len(data)}"
+        )
     try:
         header = json.loads(data[8 : 8 + announced])
         header.pop("__metadata__", None)
@@ -182,10 +206,13 @@ def _raw_tensors(data: bytes) -> _Raw:
         for name, entry in header.items():
             start, end = entry["data_offsets"]
             part = data[8 + announced + start : 8 + announced + end]
-            raw[name] = (entry["dtype"], np.frombuffer(part, dtype=_RAW[entry["dtype"]]).reshape(entry["shape"]))
+            raw[name] = (
+                entry["dtype"],
+                np.frombuffer(part, dtype=_RAW[entry["dtype"]]).reshape(entry["shape"]),
+            )
         return raw
     except (ValueError, KeyError, TypeError, AttributeError) as error:
-        raise FrameError(f"failed to read the frame: {error}") from error
+        raise TensorFileError(f"failed to read the tensor file: {error}") from error
 
 
 def _to_float32(kind: str, array: np.ndarray) -> np.ndarray:
@@ -195,19 +222,30 @@ def _to_float32(kind: str, array: np.ndarray) -> np.ndarray:
 
 
 def _to_bf16(array: np.ndarray) -> np.ndarray:
-    bits = np.ascontiguousarray(array, dtype=np.float32).view(np.uint32)  # finite, so the sum can't overflow
-    rounded = ((bits + np.uint32(0x7FFF) + (bits >> np.uint32(16) & np.uint32(1))) >> np.uint32(16)).astype("<u2")
+    bits = np.ascontiguousarray(array, dtype=np.float32).view(
+        np.uint32
+    )  # finite, so the sum can't overflow
+    rounded = (
+        (bits + np.uint32(0x7FFF) + (bits >> np.uint32(16) & np.uint32(1))) >> np.uint32(16)
+    ).astype("<u2")
     if ((rounded & np.uint16(0x7F80)) == 0x7F80).any():
-        raise FrameError("a value does not fit bfloat16")
+        raise TensorFileError("a value does not fit bfloat16")
     return rounded.reshape(np.shape(array))
 
 
-def _checked_scales(name: str, scale: Optional[Tuple[str, np.ndarray]], elements: int) -> np.ndarray:
+def _checked_scales(
+    name: str, scale: Optional[Tuple[str, np.ndarray]], elements: int
+) -> np.ndarray:
     if scale is None or scale[0] != "F32":
-        raise FrameError(f"the scale of tensor `{name}` is missing or not F32")
-    scales, blocks = scale[1], quantization.block_count(elements)
+        raise TensorFileError(f"the scale of tensor `{name}` is missing or not F32")
+    scales = scale[1]
+    blocks = quantization.block_count(elements)
     if scales.shape != (blocks,):
-        raise FrameError(f"the scale of tensor `{name}` has shape {list(scales.shape)}, it must be [{blocks}]")
+        raise TensorFileError(
+            f"the scale of tensor `{name}` has shape {list(scales.shape)}, it must be [{blocks}]"
+        )
     if not quantization.are_valid(scales):
-        raise FrameError(f"the scale of tensor `{name}` is negative or not finite, or 128 times it is not")
+        raise TensorFileError(
+            f"the scale of tensor `{name}` is negative or not finite, or 128 times it is not"
+        )
     return scales

@@ -10,7 +10,7 @@ from typing import Dict, Mapping, NamedTuple
 
 import numpy as np
 
-from ..errors import FrameError
+from ..errors import TensorFileError
 from .tensor_file import canonical_names
 
 NAME = "raftgrid/hyperparameters"
@@ -34,17 +34,26 @@ class TensorSettings(NamedTuple):
 
 def to_array(model: Mapping[str, np.ndarray], settings: Mapping[str, TensorSettings]) -> np.ndarray:
     """Tensors without settings must have no gradient."""
-    return np.array([settings.get(name, TensorSettings()) for name in canonical_names(model)], np.float64)
+    return np.array(
+        [settings.get(name, TensorSettings()) for name in canonical_names(model)], np.float64
+    )
 
 
 def from_array(model: Mapping[str, np.ndarray], table: np.ndarray) -> Dict[str, TensorSettings]:
-    """Raises FrameError for a wrong shape or value."""
+    """Raises TensorFileError for a wrong shape or value."""
     if table.dtype != np.float64 or table.shape != (len(model), len(TensorSettings._fields)):
-        raise FrameError("the hyperparameters must be F64, with a row of 8 values for each tensor of the model")
-    found = {name: TensorSettings(*row) for name, row in zip(canonical_names(model), table.tolist())}
+        raise TensorFileError(
+            "the hyperparameters must be F64, with a row of 8 values for each tensor of the model"
+        )
+    found = {
+        name: TensorSettings(*row) for name, row in zip(canonical_names(model), table.tolist())
+    }
     for name, row in found.items():
-        if not all(0.0 <= value <= np.finfo(np.float32).max for value in row) or max(row.beta1, row.beta2) >= 1.0:
-            raise FrameError(
+        if (
+            not all(0.0 <= value <= np.finfo(np.float32).max for value in row)
+            or max(row.beta1, row.beta2) >= 1.0
+        ):
+            raise TensorFileError(
                 f"the hyperparameters of tensor `{name}` must be finite and at least 0, and its betas below 1"
             )
     return found

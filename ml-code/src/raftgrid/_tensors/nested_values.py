@@ -17,8 +17,12 @@ from typing import Any, Dict, Mapping, Tuple
 import numpy as np
 import safetensors.numpy
 
-from .._generated.wire_limits import TENSOR_BYTES_MAX, TENSOR_HEADER_BYTES_MAX, TENSOR_NAME_BYTES_MAX
-from ..errors import FrameError
+from .._generated.wire_limits import (
+    TENSOR_BYTES_MAX,
+    TENSOR_HEADER_BYTES_MAX,
+    TENSOR_NAME_BYTES_MAX,
+)
+from ..errors import TensorFileError
 from .tensor_file import File, Params
 from .transfer import Batch
 
@@ -43,7 +47,7 @@ _TYPE_KEY = "$"
 
 
 def pack(value: Any, metadata: Mapping[str, str]) -> bytes:
-    """Returns the file of a value. Raises FrameError for a type that can't be stored."""
+    """Returns the file of a value. Raises TensorFileError for a type that can't be stored."""
     return bytes(to_file(value, metadata))
 
 
@@ -54,16 +58,20 @@ def to_file(value: Any, metadata: Mapping[str, str]) -> File:
         text = json.dumps(_to_json(value, arrays, (), batch), separators=(",", ":"))
     total = sum(array.nbytes for array in arrays.values())
     if total > TENSOR_BYTES_MAX:
-        raise FrameError(f"{total} bytes of arrays, the limit is {TENSOR_BYTES_MAX}")
+        raise TensorFileError(f"{total} bytes of arrays, the limit is {TENSOR_BYTES_MAX}")
     header: Dict[str, Any] = {"__metadata__": {**metadata, "format": FORMAT, "value": text}}
     offset = 0
     for name, array in arrays.items():
         kind = DTYPES[array.dtype.newbyteorder("=").name]
-        header[name] = {"dtype": kind, "shape": list(array.shape), "data_offsets": [offset, offset + array.nbytes]}
+        header[name] = {
+            "dtype": kind,
+            "shape": list(array.shape),
+            "data_offsets": [offset, offset + array.nbytes],
+        }
         offset += array.nbytes
     head = json.dumps(header, separators=(",", ":")).encode()
     if len(head) > TENSOR_HEADER_BYTES_MAX - 8:
-        raise FrameError(
+        raise TensorFileError(
             f"{len(head)} bytes without the arrays, the limit is {TENSOR_HEADER_BYTES_MAX - 8}; "
             "put large data into arrays"
         )
@@ -73,21 +81,26 @@ def to_file(value: Any, metadata: Mapping[str, str]) -> File:
 
 
 def unpack(data: bytes) -> Tuple[Any, Dict[str, str]]:
-    """Returns the value and metadata of a file of `pack`. Raises FrameError for other files."""
+    """Returns the value and metadata of a file of `pack`. Raises TensorFileError for other
+    files."""
     announced = int.from_bytes(data[:8], "little")
     if len(data) < 8 or announced > min(TENSOR_HEADER_BYTES_MAX, len(data) - 8):
-        raise FrameError(f"failed to read the file: a header of {announced} bytes in a file of {len(data)}")
+        raise TensorFileError(
+            f"failed to read the file: a header of {announced} bytes in a file of {len(data)}"
+        )
     try:
         metadata = dict(json.loads(data[8 : 8 + announced]).get("__metadata__", {}))
         if metadata.pop("format", "") != FORMAT:
-            raise FrameError("failed to read the file: it has another format")
+            raise TensorFileError("failed to read the file: it has another format")
         plain = json.loads(metadata.pop("value"))
         tensors = _read_tensors(data, 8 + announced)
         return _from_json(plain, tensors), metadata
-    except FrameError:
+    except TensorFileError:
         raise
-    except Exception as error:  # safetensors has its own exceptions, and a wrong header causes many others
-        raise FrameError(f"failed to read the file: {error}") from error
+    except (
+        Exception
+    ) as error:  # safetensors has its own exceptions, and a wrong header causes many others
+        raise TensorFileError(f"failed to read the file: {error}") from error
 
 
 def _read_tensors(data: bytes, start: int) -> Params:
@@ -103,7 +116,10 @@ def _read_tensors(data: bytes, start: int) -> Params:
         header[name]["dtype"] = "U16"
     head = json.dumps(header, separators=(",", ":")).encode()
     tensors = safetensors.numpy.load(len(head).to_bytes(8, "little") + head + data[start:])
-    return {name: array.view(ml_dtypes.bfloat16) if name in bfloat16 else array for name, array in tensors.items()}
+    return {
+        name: array.view(ml_dtypes.bfloat16) if name in bfloat16 else array
+        for name, array in tensors.items()
+    }
 
 
 def _to_json(value: Any, arrays: Params, path: Tuple[str, ...], batch: Batch) -> Any:
@@ -116,18 +132,27 @@ def _to_json(value: Any, arrays: Params, path: Tuple[str, ...], batch: Batch) ->
     if isinstance(value, (int, float)):
         return int(value) if isinstance(value, int) else float(value)
     if isinstance(value, Mapping):
-        pairs = [(key, _to_json(item, arrays, (*path, str(key)), batch)) for key, item in value.items()]
+        pairs = [
+            (key, _to_json(item, arrays, (*path, str(key)), batch)) for key, item in value.items()
+        ]
         if all(isinstance(key, str) for key, _ in pairs) and _TYPE_KEY not in value:
             return dict(pairs)
         items = [[_to_json(key, arrays, (*path, "a key"), batch), item] for key, item in pairs]
         return {_TYPE_KEY: "dict", "items": items}
     if isinstance(value, (list, tuple)):
-        items = [_to_json(item, arrays, (*path, str(index)), batch) for index, item in enumerate(value)]
+        items = [
+            _to_json(item, arrays, (*path, str(index)), batch) for index, item in enumerate(value)
+        ]
         return items if isinstance(value, list) else {_TYPE_KEY: "tuple", "items": items}
     if isinstance(value, bytes):
-        return {_TYPE_KEY: "bytes", "tensor": _add_array(np.frombuffer(value, dtype=np.uint8), arrays, path)}
+        return {
+            _TYPE_KEY: "bytes",
+            "tensor": _add_array(np.frombuffer(value, dtype=np.uint8), arrays, path),
+        }
     what = f"`{'.'.join(path)}` is a {type(value).__name__}"
-    raise FrameError(f"{what}, only arrays, numbers, strings, bytes, dicts, lists and tuples can be stored")
+    raise TensorFileError(
+        f"{what}, only arrays, numbers, strings, bytes, dicts, lists and tuples can be stored"
+    )
 
 
 def _add_array(array: np.ndarray, arrays: Params, path: Tuple[str, ...]) -> str:
@@ -135,9 +160,11 @@ def _add_array(array: np.ndarray, arrays: Params, path: Tuple[str, ...]) -> str:
     while name in arrays or name == "__metadata__":
         name = f"{base}#{len(arrays)}"
     if len(name.encode()) > TENSOR_NAME_BYTES_MAX:
-        raise FrameError(f"tensor name {name[:60]!r}...: more than {TENSOR_NAME_BYTES_MAX} bytes")
+        raise TensorFileError(
+            f"tensor name {name[:60]!r}...: more than {TENSOR_NAME_BYTES_MAX} bytes"
+        )
     if array.dtype.newbyteorder("=").name not in DTYPES:
-        raise FrameError(f"`{base}` has dtype {array.dtype}, which can't be stored")
+        raise TensorFileError(f"`{base}` has dtype {array.dtype}, which can't be stored")
     arrays[name] = array
     return name
 
@@ -169,7 +196,7 @@ def _from_json(plain: Any, tensors: Mapping[str, np.ndarray]) -> Any:
         return jax.numpy.asarray(array)
     if kind == "numpy":
         return np.array(array)
-    raise FrameError(f"failed to read the file: a newer version of raftgrid wrote {kind!r}")
+    raise TensorFileError(f"failed to read the file: a newer version of raftgrid wrote {kind!r}")
 
 
 def _array_kind(value: Any) -> str:
@@ -177,7 +204,8 @@ def _array_kind(value: Any) -> str:
         return "numpy"
     if isinstance(value, np.generic):
         return "scalar"
-    torch, jax = sys.modules.get("torch"), sys.modules.get("jax")
+    torch = sys.modules.get("torch")
+    jax = sys.modules.get("jax")
     if torch is not None and isinstance(value, getattr(torch, "Tensor", ())):
         return "torch"
     if jax is not None and isinstance(value, getattr(jax, "Array", ())):
@@ -191,7 +219,9 @@ def _as_array(value: Any, kind: str, batch: Batch) -> np.ndarray:
     try:
         found: np.ndarray = batch.to_host(value).numpy()
     except TypeError as error:  # bfloat16 and the like
-        raise FrameError(f"a tensor of dtype {value.dtype} can't be stored: {error}") from error
+        raise TensorFileError(
+            f"a tensor of dtype {value.dtype} can't be stored: {error}"
+        ) from error
     return found
 
 

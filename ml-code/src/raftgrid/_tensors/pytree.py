@@ -15,7 +15,7 @@ from typing import Any, Callable, Dict, List, Tuple
 
 import numpy as np
 
-from ..errors import FrameError
+from ..errors import TensorFileError
 from . import tensor_file, torch_module
 from .tensor_file import Params
 
@@ -29,24 +29,28 @@ def is_module(value: Any) -> bool:
 
 
 def values(params: Any) -> Params:
-    """Returns the parameters by name. Raises FrameError if a leaf isn't an array, or two leaves
-    have the same name."""
+    """Returns the parameters by name. Raises TensorFileError if a leaf isn't an array, or two
+    leaves have the same name."""
     if _is_dict_of_arrays(params):
         return dict(params)
     if is_module(params):
         return torch_module.values(params)
     if isinstance(params, Iterator):
-        raise FrameError("the parameters are an iterator: pass a dict of arrays, or with PyTorch the module itself")
+        raise TensorFileError(
+            "the parameters are an iterator: pass a dict of arrays, or with PyTorch the module itself"
+        )
     if _is_flat(params):
         return {name: np.asarray(value) for name, value in params.items()}
     found: Params = {}
     for path, leaf in _flatten(params)[0]:
         name = ".".join(path)
         if name in found:
-            raise FrameError(f"two leaves of the tree have the name `{name}`")
+            raise TensorFileError(f"two leaves of the tree have the name `{name}`")
         if not _is_array(leaf):
             kind = type(leaf).__name__
-            raise FrameError(f"parameter `{name}` is a {kind}, it must be an array, for example numpy.zeros(1)")
+            raise TensorFileError(
+                f"parameter `{name}` is a {kind}, it must be an array, for example numpy.zeros(1)"
+            )
         found[name] = np.asarray(leaf)
     return found
 
@@ -54,7 +58,7 @@ def values(params: Any) -> Params:
 def fill(target: Any, model: Mapping[str, np.ndarray]) -> Any:
     """Copies the model into a dict or module and returns it, or returns a new tree like `target`.
 
-    Raises FrameError if names, shapes or dtypes differ. Then `target` is unchanged.
+    Raises TensorFileError if names, shapes or dtypes differ. Then `target` is unchanged.
     """
     if _is_dict_of_arrays(target):
         return tensor_file.fill(target, model)
@@ -65,7 +69,7 @@ def fill(target: Any, model: Mapping[str, np.ndarray]) -> Any:
         return tensor_file.fill(target, model)
     wrong = tensor_file.difference(model, values(target))
     if wrong is not None:
-        raise FrameError(f"the parameters don't fit the model: {wrong}")
+        raise TensorFileError(f"the parameters don't fit the model: {wrong}")
     if isinstance(target, dict) and _is_flat(target):
         # NumPy scalars can't be overwritten, so arrays take their place.
         target.update(values(target))
@@ -91,7 +95,8 @@ def _is_dict_of_arrays(params: Any) -> bool:
 
 def _is_flat(params: Any) -> bool:
     return isinstance(params, Mapping) and all(
-        isinstance(name, str) and (isinstance(value, np.ndarray) or _is_number(value)) for name, value in params.items()
+        isinstance(name, str) and (isinstance(value, np.ndarray) or _is_number(value))
+        for name, value in params.items()
     )
 
 
@@ -100,7 +105,9 @@ def _is_number(value: Any) -> bool:
 
 
 def _is_array(value: Any) -> bool:
-    return isinstance(value, (np.ndarray, np.generic)) or (hasattr(value, "__array__") and hasattr(value, "dtype"))
+    return isinstance(value, (np.ndarray, np.generic)) or (
+        hasattr(value, "__array__") and hasattr(value, "dtype")
+    )
 
 
 def _leaf_like(leaf: Any, array: np.ndarray) -> Any:
@@ -116,7 +123,9 @@ def _flatten(tree: Any) -> Tuple[List[Tuple[Path, Any]], Callable[[List[Any]], A
     jax = sys.modules.get("jax")
     if jax is not None and hasattr(jax, "tree_util"):
         found, shape = jax.tree_util.tree_flatten_with_path(tree)
-        return [(tuple(_key_name(entry) for entry in path), leaf) for path, leaf in found], shape.unflatten
+        return [
+            (tuple(_key_name(entry) for entry in path), leaf) for path, leaf in found
+        ], shape.unflatten
     leaves: List[Tuple[Path, Any]] = []
     _collect(tree, (), leaves)
     return leaves, lambda new: _rebuild(tree, iter(new))

@@ -10,7 +10,7 @@ from typing import Iterator, NamedTuple, Tuple
 import numpy as np
 
 from .._generated.wire_limits import SCALE_BLOCK_ELEMENTS
-from ..errors import FrameError
+from ..errors import TensorFileError
 
 _CHUNK_ELEMENTS = 256 * SCALE_BLOCK_ELEMENTS
 """Elements that are processed at once, so that temporary arrays fit into the processor's cache."""
@@ -43,21 +43,32 @@ def are_valid(scales: np.ndarray) -> bool:
 
 
 def quantize(name: str, array: np.ndarray, bits: int) -> Quantized:
-    """Rounds a float32 array to 4 or 8 bits. Raises FrameError if a value is not finite, or too
-    large for a valid scale."""
-    limit, values = np.float32(2 ** (bits - 1) - 1), np.ravel(array)
+    """Rounds a float32 array to 4 or 8 bits. Raises TensorFileError if a value is not finite, or
+    too large for a valid scale."""
+    limit = np.float32(2 ** (bits - 1) - 1)
+    values = np.ravel(array)
     scales = np.empty(block_count(values.size), "<f4")
-    codes: np.ndarray = np.empty(values.size, np.int8) if bits == 8 else np.empty(packed_bytes(values.size), np.uint8)
+    codes: np.ndarray = (
+        np.empty(values.size, np.int8)
+        if bits == 8
+        else np.empty(packed_bytes(values.size), np.uint8)
+    )
     for start, end in _chunks(values.size):
         blocks = _as_blocks(values[start:end])
         with np.errstate(all="ignore"):
             scale = np.abs(blocks).max(axis=1) / limit
             if not are_valid(scale):
-                why = f"has a value that is too large for {bits} bits" if np.isfinite(scale).all() else "is not finite"
-                raise FrameError(f"tensor `{name}` {why}")
+                why = (
+                    f"has a value that is too large for {bits} bits"
+                    if np.isfinite(scale).all()
+                    else "is not finite"
+                )
+                raise TensorFileError(f"tensor `{name}` {why}")
             steps = blocks / np.where(scale > 0.0, scale, np.float32(np.inf))[:, None]
         # A subnormal scale has few digits, so a quotient can exceed the limit.
-        integers = np.clip(np.rint(steps, out=steps), -limit, limit, out=steps).astype(np.int8).ravel()
+        integers = (
+            np.clip(np.rint(steps, out=steps), -limit, limit, out=steps).astype(np.int8).ravel()
+        )
         scales[block_count(start) : block_count(end)] = scale
         if bits == 8:
             codes[start:end] = integers[: end - start]
@@ -95,7 +106,10 @@ def _decode(tensor: Quantized, start: int, end: int) -> np.ndarray:
 
 
 def _chunks(elements: int) -> Iterator[Tuple[int, int]]:
-    return ((start, min(start + _CHUNK_ELEMENTS, elements)) for start in range(0, elements, _CHUNK_ELEMENTS))
+    return (
+        (start, min(start + _CHUNK_ELEMENTS, elements))
+        for start in range(0, elements, _CHUNK_ELEMENTS)
+    )
 
 
 def _as_blocks(values: np.ndarray) -> np.ndarray:

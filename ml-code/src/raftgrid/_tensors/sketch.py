@@ -1,7 +1,7 @@
 """Count sketches: a few sums of a tensor's values with random signs.
 
-A sketch is linear and keeps lengths, so two of them give the distance of their tensors to about 10 %.
-Source: Charikar et al., "Finding Frequent Items in Data Streams", 2002.
+A sketch is linear and keeps lengths, so two of them give the distance of their tensors to about 10
+%. Source: Charikar et al., "Finding Frequent Items in Data Streams", 2002.
 """
 
 from __future__ import annotations
@@ -21,9 +21,12 @@ _BLOCK_VALUES = 1 << 18
 
 def of_array(array: np.ndarray, name: str = "") -> np.ndarray:
     """Returns `BUCKETS` float64 values. The signs depend only on the name."""
-    flat, found = np.ravel(array), np.zeros(BUCKETS)
+    flat = np.ravel(array)
+    found = np.zeros(BUCKETS)
     with np.errstate(all="ignore"):
-        for number, start in enumerate(range(0, flat.size, _BLOCK_VALUES), zlib.crc32(name.encode())):
+        for number, start in enumerate(
+            range(0, flat.size, _BLOCK_VALUES), zlib.crc32(name.encode())
+        ):
             block = flat[start : start + _BLOCK_VALUES]
             signed = np.zeros(block.size + -block.size % BUCKETS)
             signed[: block.size] = block * _signs()[number % _BLOCK_VALUES :][: block.size]
@@ -42,5 +45,7 @@ def of_contribution(contribution: tensor_file.Values) -> bytes:
 
 @lru_cache(maxsize=1)
 def _signs() -> np.ndarray:
-    bits = np.unpackbits(np.frombuffer(hashlib.shake_128(b"").digest(2 * _BLOCK_VALUES // 8), np.uint8))
+    bits = np.unpackbits(
+        np.frombuffer(hashlib.shake_128(b"").digest(2 * _BLOCK_VALUES // 8), np.uint8)
+    )
     return np.asarray(bits.astype(np.float32) * 2 - 1)

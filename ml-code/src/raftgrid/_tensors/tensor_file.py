@@ -1,4 +1,4 @@
-"""Frames: named arrays as a safetensors file.
+"""Tensor files: named arrays as a safetensors file.
 
 The files are canonical, so the same arrays give the same bytes on every machine: float64 tensors
 come before float32 ones, each sorted by name, in little-endian and row-major order. The only
@@ -17,9 +17,14 @@ from typing import Any, Dict, Iterator, List, Mapping, NamedTuple, Optional, Tup
 
 import numpy as np
 
-from .._common.limits import FRAME_HEADERS_KEPT
-from .._generated.wire_limits import TENSOR_BYTES_MAX, TENSOR_HEADER_BYTES_MAX, TENSOR_NAME_BYTES_MAX, TENSORS_MAX
-from ..errors import FrameError
+from .._common.limits import TENSOR_HEADERS_KEPT
+from .._generated.wire_limits import (
+    TENSOR_BYTES_MAX,
+    TENSOR_HEADER_BYTES_MAX,
+    TENSOR_NAME_BYTES_MAX,
+    TENSORS_MAX,
+)
+from ..errors import TensorFileError
 
 Buffer = Union[bytes, bytearray, memoryview, mmap.mmap]
 Params = Dict[str, np.ndarray]
@@ -44,8 +49,10 @@ class Delta:
     and not for a second model."""
 
     def __init__(self, before: np.ndarray, after: np.ndarray) -> None:
-        self._before, self._after = before, after
-        self.dtype, self.shape = before.dtype.newbyteorder("="), before.shape
+        self._before = before
+        self._after = after
+        self.dtype = before.dtype.newbyteorder("=")
+        self.shape = before.shape
 
     def __array__(self, dtype: Any = None, copy: Optional[bool] = None) -> np.ndarray:
         with np.errstate(all="ignore"):
@@ -107,10 +114,12 @@ class File:
             while at < piece.nbytes:
                 part = piece[at : at + size - length]
                 held.append(part)
-                at, length = at + part.nbytes, length + part.nbytes
+                at = at + part.nbytes
+                length = length + part.nbytes
                 if length == size:
                     yield b"".join(held)
-                    held, length = [], 0
+                    held = []
+                    length = 0
         if length:
             yield b"".join(held)
 
@@ -120,7 +129,8 @@ class _TensorFile(File):
 
     def __init__(self, head: bytes, tensors: Tuple[_Tensor, ...], values: Values) -> None:
         super().__init__([head])
-        self._tensors, self._values = [tensor for tensor in tensors if tensor.size], values
+        self._tensors = [tensor for tensor in tensors if tensor.size]
+        self._values = values
         self._total_bytes += sum([tensor.size * tensor.dtype.itemsize for tensor in tensors])
 
     def views(self) -> Iterator[memoryview]:
@@ -130,7 +140,7 @@ class _TensorFile(File):
 
 
 def to_bytes(params: Mapping[str, np.ndarray], description: str = "") -> bytes:
-    """Returns the canonical file of float32 and float64 arrays. Raises FrameError."""
+    """Returns the canonical file of float32 and float64 arrays. Raises TensorFileError."""
     return bytes(to_file(params, description))
 
 
@@ -140,8 +150,8 @@ def to_file(params: Values, description: str = "") -> File:
 
 
 def canonical(params: Values) -> Iterator[Tuple[str, np.ndarray]]:
-    """Yields the arrays with their names in canonical order, contiguous and in the byte order of this
-    machine. Raises FrameError."""
+    """Yields the arrays with their names in canonical order, contiguous and in the byte order of
+    this machine. Raises TensorFileError."""
     _, tensors, values = _describe(params)
     for each in tensors:
         yield each.name, np.asarray(values[each.name], each.dtype.newbyteorder("="), order="C")
@@ -149,7 +159,8 @@ def canonical(params: Values) -> Iterator[Tuple[str, np.ndarray]]:
 
 def _describe(params: Values, description: str = "") -> Tuple[bytes, Tuple[_Tensor, ...], Values]:
     """Returns the result of `_write_header`, and the values as arrays or deltas."""
-    values, forms = {}, []
+    values = {}
+    forms = []
     for name, given in params.items():
         values[name] = value = given if isinstance(given, Delta) else np.asarray(given)
         forms.append((name, value.dtype, value.shape))
@@ -157,30 +168,42 @@ def _describe(params: Values, description: str = "") -> Tuple[bytes, Tuple[_Tens
     return head, tensors, values
 
 
-@lru_cache(maxsize=FRAME_HEADERS_KEPT)
+@lru_cache(maxsize=TENSOR_HEADERS_KEPT)
 def _write_header(
     forms: Tuple[Tuple[str, np.dtype, Tuple[int, ...]], ...], description: str
 ) -> Tuple[bytes, Tuple[_Tensor, ...]]:
     """Returns the bytes of a file before its first tensor, and the tensors in canonical order.
-    Raises FrameError.
+    Raises TensorFileError.
 
     forms: name, dtype and shape of each array.
     """
     for name, dtype, _ in forms:
-        if not isinstance(name, str) or not 0 < len(name.encode()) <= TENSOR_NAME_BYTES_MAX or name == "__metadata__":
-            raise FrameError(f"tensor name {name!r}: it must be a string of 1 to {TENSOR_NAME_BYTES_MAX} bytes")
+        if (
+            not isinstance(name, str)
+            or not 0 < len(name.encode()) <= TENSOR_NAME_BYTES_MAX
+            or name == "__metadata__"
+        ):
+            raise TensorFileError(
+                f"tensor name {name!r}: it must be a string of 1 to {TENSOR_NAME_BYTES_MAX} bytes"
+            )
         if dtype_name(dtype) not in _DTYPES:
-            raise FrameError(f"tensor `{name}` has dtype {dtype}, it must be float32 or float64")
+            raise TensorFileError(
+                f"tensor `{name}` has dtype {dtype}, it must be float32 or float64"
+            )
     if len(forms) > TENSORS_MAX:
-        raise FrameError(f"{len(forms)} tensors, the limit is {TENSORS_MAX}")
-    header, tensors, end = {}, [], 0
+        raise TensorFileError(f"{len(forms)} tensors, the limit is {TENSORS_MAX}")
+    header = {}
+    tensors = []
+    end = 0
     for name, dtype, shape in sorted(forms, key=lambda form: _sort_key(form[0], form[1])):
-        kind, size = dtype_name(dtype), math.prod(shape)
-        start, end = end, end + size * dtype.itemsize
+        kind = dtype_name(dtype)
+        size = math.prod(shape)
+        start = end
+        end = end + size * dtype.itemsize
         header[name] = {"dtype": kind, "shape": list(shape), "data_offsets": [start, end]}
         tensors.append(_Tensor(name, _DTYPES[kind], shape, start, size))
     if end > TENSOR_BYTES_MAX:
-        raise FrameError(f"{end} bytes of tensors, the limit is {TENSOR_BYTES_MAX}")
+        raise TensorFileError(f"{end} bytes of tensors, the limit is {TENSOR_BYTES_MAX}")
     metadata = {"__metadata__": {_DESCRIPTION_KEY: description}} if description else {}
     return header_bytes({**metadata, **header}), tuple(tensors)
 
@@ -194,10 +217,12 @@ def header_bytes(header: Mapping[str, Any]) -> bytes:
 
 def split(data: Buffer) -> Tuple[bytes, memoryview]:
     """Returns the JSON header of a safetensors file, and a read-only view of the rest. Raises
-    FrameError."""
+    TensorFileError."""
     announced = int.from_bytes(data[:8], "little")
     if len(data) < 8 or announced > min(TENSOR_HEADER_BYTES_MAX, len(data) - 8):
-        raise FrameError(f"failed to read the frame: a header of {announced} bytes in a file of {len(data)}")
+        raise TensorFileError(
+            f"failed to read the tensor file: a header of {announced} bytes in a file of {len(data)}"
+        )
     return bytes(data[8 : 8 + announced]), memoryview(data).toreadonly()[8 + announced :]
 
 
@@ -206,50 +231,59 @@ def description(data: Buffer) -> str:
     return _read_description(split(data)[0])
 
 
-@lru_cache(maxsize=FRAME_HEADERS_KEPT)
+@lru_cache(maxsize=TENSOR_HEADERS_KEPT)
 def _read_description(header: bytes) -> str:
     return (json.loads(header).get("__metadata__") or {}).get(_DESCRIPTION_KEY, "")
 
 
 def from_bytes(data: Buffer) -> Params:
     """Returns the arrays of a file in canonical order. They are read-only views of `data`. Raises
-    FrameError."""
-    (header, body), params = split(data), {}
+    TensorFileError."""
+    (header, body) = split(data)
+    params = {}
     for name, dtype, shape, start, size in _read_header(header, len(body)):
         params[name] = np.frombuffer(body, dtype, size, start).reshape(shape)
     return params
 
 
-@lru_cache(maxsize=FRAME_HEADERS_KEPT)
+@lru_cache(maxsize=TENSOR_HEADERS_KEPT)
 def _read_header(text: bytes, body_bytes: int) -> Tuple[_Tensor, ...]:
-    """Returns the tensors in canonical order. Raises FrameError unless they fill the `body_bytes`
-    after the header."""
+    """Returns the tensors in canonical order. Raises TensorFileError unless they fill the
+    `body_bytes` after the header."""
     try:
         header = json.loads(text)
         header.pop("__metadata__", None)
-        entries = sorted((_entry(name, entry) for name, entry in header.items()), key=lambda entry: entry[3:])
+        entries = sorted(
+            (_entry(name, entry) for name, entry in header.items()), key=lambda entry: entry[3:]
+        )
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
-        raise FrameError(f"failed to read the frame: {error!r}") from error
-    at, tensors = 0, []
+        raise TensorFileError(f"failed to read the tensor file: {error!r}") from error
+    at = 0
+    tensors = []
     for name, kind, shape, start, end in entries:
         if kind not in _DTYPES:
-            raise FrameError(f"tensor `{name}` has dtype {kind}, it must be F32 or F64")
+            raise TensorFileError(f"tensor `{name}` has dtype {kind}, it must be F32 or F64")
         size = math.prod(shape)
         if start != at or end - start != size * _DTYPES[kind].itemsize or end > body_bytes:
-            raise FrameError(
-                f"failed to read the frame: tensor `{name}`, {kind} {shape}, can't have the bytes {start} to {end}"
+            raise TensorFileError(
+                f"failed to read the tensor file: tensor `{name}`, {kind} {shape}, can't have the bytes {start} to {end}"
             )
         at = end
         tensors.append(_Tensor(name, _DTYPES[kind], shape, start, size))
     if at != body_bytes:
-        raise FrameError(f"failed to read the frame: its tensors use {at} of {body_bytes} bytes")
+        raise TensorFileError(
+            f"failed to read the tensor file: its tensors use {at} of {body_bytes} bytes"
+        )
     return tuple(sorted(tensors, key=lambda tensor: _sort_key(tensor.name, tensor.dtype)))
 
 
 def _entry(name: str, entry: Any) -> Tuple[str, str, Tuple[int, ...], int, int]:
-    shape, (start, end) = entry["shape"], entry["data_offsets"]
+    shape = entry["shape"]
+    (start, end) = entry["data_offsets"]
     numbers = [*shape, start, end]
-    if not isinstance(entry["dtype"], str) or not all(type(number) is int and number >= 0 for number in numbers):
+    if not isinstance(entry["dtype"], str) or not all(
+        type(number) is int and number >= 0 for number in numbers
+    ):
         raise ValueError(f"tensor `{name}` is described by {entry!r}")
     return name, entry["dtype"], tuple(shape), start, end
 
@@ -260,7 +294,8 @@ def difference(model: Mapping[str, np.ndarray], other: Mapping[str, np.ndarray])
     for name in sorted(model):
         if name not in other:
             return f"tensor `{name}` is missing: the model has it"
-        found, expected = np.asarray(other[name]), model[name]
+        found = np.asarray(other[name])
+        expected = model[name]
         if found.shape != expected.shape:
             return f"tensor `{name}` has shape {list(found.shape)}, the model's has {list(expected.shape)}"
         if found.dtype != expected.dtype and dtype_name(found.dtype) != dtype_name(expected.dtype):
@@ -272,10 +307,15 @@ def difference(model: Mapping[str, np.ndarray], other: Mapping[str, np.ndarray])
 
 def are_finite(values: Values) -> bool:
     """Reads each array once, and needs no memory. Of a delta, it reads only the new values."""
-    arrays = (np.asarray(each._after if isinstance(each, Delta) else each) for each in values.values())  # noqa: SLF001
+    arrays = (
+        np.asarray(each._after if isinstance(each, Delta) else each)  # noqa: SLF001
+        for each in values.values()
+    )
     with np.errstate(all="ignore"):
         # A sum is finite only if its terms are, but it can also overflow.
-        return all(it.dtype.kind != "f" or np.isfinite(it.sum()) or np.isfinite(it).all() for it in arrays)
+        return all(
+            it.dtype.kind != "f" or np.isfinite(it.sum()) or np.isfinite(it).all() for it in arrays
+        )
 
 
 def not_finite(params: Mapping[str, np.ndarray]) -> Optional[str]:
@@ -289,16 +329,18 @@ def not_finite(params: Mapping[str, np.ndarray]) -> Optional[str]:
 
 def fill(target: Params, source: Mapping[str, np.ndarray]) -> Params:
     """Copies `source` into the arrays of `target`, or adds new arrays if `target` is empty. Raises
-    FrameError if names, shapes or dtypes differ, and then copies nothing."""
+    TensorFileError if names, shapes or dtypes differ, and then copies nothing."""
     if not target:
         target.update({name: np.array(array) for name, array in source.items()})
         return target
     for name, array in target.items():
         if not isinstance(array, np.ndarray):
-            raise FrameError(f"parameter `{name}` is a {type(array).__name__}, it must be a numpy.ndarray")
+            raise TensorFileError(
+                f"parameter `{name}` is a {type(array).__name__}, it must be a numpy.ndarray"
+            )
     wrong = difference(source, target)
     if wrong is not None:
-        raise FrameError(f"the parameters don't fit the model: {wrong}")
+        raise TensorFileError(f"the parameters don't fit the model: {wrong}")
     for name, array in source.items():
         np.copyto(target[name], array)
     return target

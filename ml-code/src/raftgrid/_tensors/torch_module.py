@@ -20,7 +20,7 @@ from typing import Any, Container, Dict, Mapping, NamedTuple, Optional, Set
 
 import numpy as np
 
-from ..errors import FrameError
+from ..errors import TensorFileError
 from . import hyperparameters, tensor_file, transfer
 from .gradient_encoding import CHANGE_SUFFIX, change
 from .tensor_file import Params
@@ -35,14 +35,17 @@ warnings.filterwarnings("ignore", "The given NumPy array is not writable", modul
 
 
 class WithSettings(NamedTuple):
-    """A module for `Step.push`, with the optimizer's settings of this step. It may have no gradient."""
+    """A module for `Step.push`, with the optimizer's settings of this step. It may have no
+    gradient."""
 
     module: Any
     settings: Mapping[Any, hyperparameters.TensorSettings]
     """For each parameter."""
 
 
-def values(module: Any, model: Optional[Mapping[str, np.ndarray]] = None, frozen: Container[str] = ()) -> Params:
+def values(
+    module: Any, model: Optional[Mapping[str, np.ndarray]] = None, frozen: Container[str] = ()
+) -> Params:
     """Returns the tensors of a model: views of those in memory, and copies of others.
 
     model: the buffers to return. None: all that float64 can represent.
@@ -82,26 +85,31 @@ def buffer_values(module: Any, frozen: Container[str] = ()) -> Params:
 
 
 def untrained(module: Any) -> Set[str]:
-    """Returns the names of tensors without gradient: buffers, and parameters that don't require one."""
-    return {name for name, parameter in parameters(module).items() if not parameter.requires_grad} | set(
-        buffers(module)
-    )
+    """Returns the names of tensors without gradient: buffers, and parameters that don't require
+    one."""
+    return {
+        name for name, parameter in parameters(module).items() if not parameter.requires_grad
+    } | set(buffers(module))
 
 
 def gradients(pushed: Any, model: Mapping[str, np.ndarray], frozen: Container[str]) -> Params:
     """Returns a contribution: the `.grad` of each parameter, and the changes of other tensors. A
-    parameter without `.grad` hasn't changed. Raises FrameError if no parameter has one.
+    parameter without `.grad` hasn't changed. Raises TensorFileError if no parameter has one.
 
     pushed: a module, or `WithSettings`.
     """
     module, settings = pushed if isinstance(pushed, WithSettings) else (pushed, None)
     own = parameters(module, frozen)
     if settings is None and all(parameter.grad is None for parameter in own.values()):
-        raise FrameError("no parameter of the module has a gradient: call loss.backward() before step.push(module)")
+        raise TensorFileError(
+            "no parameter of the module has a gradient: call loss.backward() before step.push(module)"
+        )
     found = arrays({name: it.grad for name, it in own.items() if it.grad is not None})
     found.update({name + CHANGE_SUFFIX: change() for name, it in own.items() if it.grad is None})
     if settings is not None:
-        by_name = {name: settings[parameter] for name, parameter in own.items() if parameter in settings}
+        by_name = {
+            name: settings[parameter] for name, parameter in own.items() if parameter in settings
+        }
         found[hyperparameters.NAME] = hyperparameters.to_array(model, by_name)
     for name, array in buffer_values(module, frozen).items():
         if name in model:
@@ -110,21 +118,29 @@ def gradients(pushed: Any, model: Mapping[str, np.ndarray], frozen: Container[st
 
 
 def fill(module: Any, model: Mapping[str, np.ndarray], frozen: Container[str] = ()) -> None:
-    """Copies the model into the module, and clears the gradients. Raises FrameError if names, shapes
-    or dtypes differ, and then copies nothing."""
+    """Copies the model into the module, and clears the gradients. Raises TensorFileError if names,
+    shapes or dtypes differ, and then copies nothing."""
     import torch
 
     own = parameters(module, frozen)
     tensors = {**own, **{name: buffer for name, buffer in buffers(module).items() if name in model}}
-    model = {name: array for name, array in model.items() if name in tensors or not name.startswith(SHARED_PREFIX)}
-    wrong = tensor_file.difference(model, {name: _like(tensor, name in own) for name, tensor in tensors.items()})
+    model = {
+        name: array
+        for name, array in model.items()
+        if name in tensors or not name.startswith(SHARED_PREFIX)
+    }
+    wrong = tensor_file.difference(
+        model, {name: _like(tensor, name in own) for name, tensor in tensors.items()}
+    )
     if wrong is not None:
-        raise FrameError(f"the parameters of the module don't fit the model: {wrong}")
+        raise TensorFileError(f"the parameters of the module don't fit the model: {wrong}")
     with torch.no_grad(), transfer.Batch() as batch:
         for name, tensor in tensors.items():
             array = np.asarray(model[name])
             if is_sharded(tensor):
-                tensor.copy_(_own_part(batch.to_device(torch.from_numpy(array), tensor.to_local()), tensor))
+                tensor.copy_(
+                    _own_part(batch.to_device(torch.from_numpy(array), tensor.to_local()), tensor)
+                )
                 continue
             if not tensor.is_floating_point():
                 array = np.asarray(np.rint(array))  # the mean of counters may be a fraction
@@ -154,20 +170,22 @@ def _own_part(whole: Any, like: Any) -> Any:
 
 
 def set_buffers(module: Any, kept: Mapping[str, np.ndarray]) -> None:
-    """Copies buffers into the module. Raises FrameError if they belong to another one."""
+    """Copies buffers into the module. Raises TensorFileError if they belong to another one."""
     import torch
 
     own = buffers(module)
     with torch.no_grad(), transfer.Batch() as batch:
         for name, array in kept.items():
             if name not in own or tuple(own[name].shape) != array.shape:
-                raise FrameError(f"the module has no buffer `{name}` of this shape")
+                raise TensorFileError(f"the module has no buffer `{name}` of this shape")
             batch.copy(own[name], torch.from_numpy(np.array(array)))
 
 
 def all_parameters(module: Any) -> Dict[str, Any]:
     """Returns a parameter that several layers share only under its first name."""
-    named = {name.replace(_CHECKPOINTED, ""): parameter for name, parameter in module.named_parameters()}
+    named = {
+        name.replace(_CHECKPOINTED, ""): parameter for name, parameter in module.named_parameters()
+    }
     return _without_wrappers(module, named)
 
 
@@ -184,7 +202,9 @@ def buffers(module: Any, frozen: Container[str] = ()) -> Dict[str, Any]:
     """Returns the buffers of the state_dict. Others are caches, which each module computes."""
     saved = set(module.state_dict(keep_vars=True))
     named = {name.replace(_CHECKPOINTED, ""): buffer for name, buffer in module.named_buffers()}
-    own = _without_wrappers(module, {name: buffer for name, buffer in named.items() if name in saved})
+    own = _without_wrappers(
+        module, {name: buffer for name, buffer in named.items() if name in saved}
+    )
     return {name: buffer for name, buffer in own.items() if name not in frozen}
 
 
@@ -199,7 +219,13 @@ def _wrapped_name(module: Any) -> str:
     import torch
 
     parallel = (torch.nn.DataParallel, torch.nn.parallel.DistributedDataParallel)
-    return "module" if isinstance(module, parallel) else "_orig_mod" if "_orig_mod" in module._modules else ""
+    return (
+        "module"
+        if isinstance(module, parallel)
+        else "_orig_mod"
+        if "_orig_mod" in module._modules
+        else ""
+    )
 
 
 def _without_wrappers(module: Any, tensors: Dict[str, Any]) -> Dict[str, Any]:
@@ -213,13 +239,16 @@ def _without_wrappers(module: Any, tensors: Dict[str, Any]) -> Dict[str, Any]:
 
     def plain(name: str) -> str:
         words = name.split(".")
-        return ".".join(word for at, word in enumerate(words) if ".".join(words[: at + 1]) not in inner)
+        return ".".join(
+            word for at, word in enumerate(words) if ".".join(words[: at + 1]) not in inner
+        )
 
     return {plain(name): tensor for name, tensor in tensors.items()}
 
 
 def _like(tensor: Any, is_parameter: bool) -> np.ndarray:
-    """Returns an array with the shape and dtype that the tensor has in a model, without its data."""
+    """Returns an array with the shape and dtype that the tensor has in a model, without its
+    data."""
     is_wide = not is_parameter or tensor.element_size() > 4
     return np.broadcast_to(np.zeros((), np.float64 if is_wide else np.float32), tuple(tensor.shape))
 
@@ -234,7 +263,8 @@ def _is_exact(array: np.ndarray) -> bool:
 
 
 def arrays(tensors: Mapping[str, Any]) -> Params:
-    """Returns tensors as dense arrays. float16 and bfloat16 become float32, which has all their values."""
+    """Returns tensors as dense arrays. float16 and bfloat16 become float32, which has all their
+    values."""
     with transfer.Batch() as batch:
         return {name: _array(name, tensor, batch) for name, tensor in tensors.items()}
 
@@ -244,7 +274,8 @@ def _array(name: str, tensor: Any, batch: transfer.Batch) -> np.ndarray:
 
     tensor = tensor.detach().to_dense() if tensor.is_sparse else tensor.detach()
     if is_sharded(tensor):
-        is_first, tensor = tensor.device_mesh.get_rank() == 0, tensor.full_tensor()
+        is_first = tensor.device_mesh.get_rank() == 0
+        tensor = tensor.full_tensor()
         if not is_first:
             return _like(tensor, is_parameter=True)
     is_narrow = tensor.is_floating_point() and tensor.element_size() < 4
@@ -252,5 +283,7 @@ def _array(name: str, tensor: Any, batch: transfer.Batch) -> np.ndarray:
     try:
         found: np.ndarray = on_host.numpy()
     except (TypeError, RuntimeError) as error:
-        raise FrameError(f"tensor `{name}` has dtype {tensor.dtype}, which NumPy doesn't have") from error
+        raise TensorFileError(
+            f"tensor `{name}` has dtype {tensor.dtype}, which NumPy doesn't have"
+        ) from error
     return found

@@ -1,7 +1,8 @@
 """Copies between a GPU and the host. This module can be imported without torch.
 
-The copies are asynchronous, and go through one pinned buffer. The host waits when the buffer is full,
-and at the end of a batch. It also converts the dtypes, so the GPU never holds a widened tensor.
+The copies are asynchronous, and go through one pinned buffer. The host waits when the buffer is
+full, and at the end of a batch. It also converts the dtypes, so the GPU never holds a widened
+tensor.
 
 Tensors that aren't on a GPU never touch the buffer. The tests simulate the GPU.
 """
@@ -40,7 +41,8 @@ class Batch:
         """Returns the values on the CPU. It copies a tensor of the CPU only for another `dtype`."""
         import torch
 
-        tensor, dtype = tensor.detach(), dtype or tensor.dtype
+        tensor = tensor.detach()
+        dtype = dtype or tensor.dtype
         if not _is_staged(tensor):
             return tensor.cpu().to(dtype)
         found = torch.empty(tensor.shape, dtype=dtype, device="cpu")
@@ -50,8 +52,8 @@ class Batch:
         return found
 
     def to_device(self, tensor: Any, like: Any) -> Any:
-        """Returns a copy with the GPU and the dtype of `like`. If that is on no GPU, or `tensor` is on
-        one already, it returns `tensor`."""
+        """Returns a copy with the GPU and the dtype of `like`. If that is on no GPU, or `tensor` is
+        on one already, it returns `tensor`."""
         if not _is_staged(like) or tensor.is_cuda:
             return tensor
         found = like.new_empty(tensor.shape)
@@ -71,18 +73,26 @@ class Batch:
                 on_device.copy_(slot, non_blocking=True)
 
     def _parts(self, on_device: Any, on_host: Any) -> Iterator[Tuple[Any, Any, Any]]:
-        """Cuts two flat tensors into parts. Yields these with a free slot of the buffer between them."""
+        """Cuts two flat tensors into parts. Yields these with a free slot of the buffer between
+        them."""
         if self._buffer is None:
             self._buffer = _take_buffer()
-        start, value_bytes = 0, on_device.element_size()
+        start = 0
+        value_bytes = on_device.element_size()
         while start < len(on_device):
             if self._used_bytes >= len(self._buffer):
                 self._flush()
-            count = min(len(on_device) - start, (len(self._buffer) - self._used_bytes) // value_bytes)
+            count = min(
+                len(on_device) - start, (len(self._buffer) - self._used_bytes) // value_bytes
+            )
             slot = self._buffer[self._used_bytes :][: count * value_bytes]
             self._used_bytes += len(slot) + -len(slot) % _ALIGNMENT_BYTES
             self._devices.add(on_device.device)
-            yield on_device[start : start + count], slot.view(on_device.dtype), on_host[start : start + count]
+            yield (
+                on_device[start : start + count],
+                slot.view(on_device.dtype),
+                on_host[start : start + count],
+            )
             start += count
 
     def _flush(self) -> None:
@@ -92,12 +102,16 @@ class Batch:
             torch.cuda.current_stream(device).synchronize()
         for on_host, slot in self._arriving:
             on_host.copy_(slot)
-        self._used_bytes, self._devices, self._arriving = 0, set(), []
+        self._used_bytes = 0
+        self._devices = set()
+        self._arriving = []
 
 
 def _is_staged(tensor: Any) -> bool:
     """Returns False also for tensors that aren't one block of memory, such as a DTensor."""
-    return tensor.is_cuda and not (tensor.is_sparse or tensor.is_quantized or hasattr(tensor, "__tensor_flatten__"))
+    return tensor.is_cuda and not (
+        tensor.is_sparse or tensor.is_quantized or hasattr(tensor, "__tensor_flatten__")
+    )
 
 
 def _take_buffer() -> Any:

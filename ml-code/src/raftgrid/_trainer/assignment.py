@@ -12,7 +12,7 @@ from .._aggregation.weighted_mean import mean_metrics
 from .._common.limits import NEGLIGIBLE_WEIGHT
 from .._tensors import gradient_encoding, hyperparameters, nested_values, sketch, tensor_file
 from .._tensors.tensor_file import Params, Values
-from ..errors import FrameError, RaftgridError
+from ..errors import RaftgridError, TensorFileError
 from .backend import GradientInfo, Outcome, PushResult, StepInfo
 from .data_rows import RowReader
 from .held_states import Held
@@ -49,7 +49,10 @@ class Assignment:
     """
 
     def __init__(self, trainer: Trainer, info: StepInfo, before: Held, is_continued: bool) -> None:
-        self.trainer, self.info, self.before, self.is_continued = trainer, info, before, is_continued
+        self.trainer = trainer
+        self.info = info
+        self.before = before
+        self.is_continued = is_continued
         self.is_replay = bool(info.gradient_digest)
         self.is_answered = self.is_skipped = False
         self.keeps_state = False
@@ -58,8 +61,11 @@ class Assignment:
         """The state after this step, once its gradient counts."""
         self.loop_files: Optional[Files] = None
         """The state of the loop after this step. Only that of shard 0 is sent."""
-        seed, island = None if trainer.is_private else trainer.backend.info.seed, trainer.island
-        self.rows = RowReader(seed, info.shard, info.num_shards, info.rows, island.rank, island.size)
+        seed = None if trainer.is_private else trainer.backend.info.seed
+        island = trainer.island
+        self.rows = RowReader(
+            seed, info.shard, info.num_shards, info.rows, island.rank, island.size
+        )
         self._sketch = b""
         self._started_s = time.monotonic() - trainer.fetch_s
 
@@ -70,7 +76,9 @@ class Assignment:
             raise ValueError(f"the weight is {weight}: it must be finite and at least 0")
         found = set(self.trainer.island.gather(weight > 0.0))
         if len(found) > 1:
-            raise RaftgridError("some ranks of this trainer skip the step, and others push: all must do the same")
+            raise RaftgridError(
+                "some ranks of this trainer skip the step, and others push: all must do the same"
+            )
         return weight > 0.0
 
     def push(
@@ -80,8 +88,8 @@ class Assignment:
         metrics: Optional[Mapping[str, float]],
         options: PushOptions,
     ) -> PushResult:
-        """See `Step.push`. Call `has_data` first. Only rank 0 uses `contribution`, and only if it has
-        a weight."""
+        """See `Step.push`. Call `has_data` first. Only rank 0 uses `contribution`, and only if it
+        has a weight."""
         compute_s = time.monotonic() - self.trainer.fetch_s - self._started_s
         options.check()
         self.trainer.check_noise_is_secret()
@@ -91,7 +99,9 @@ class Assignment:
                 "a PyTorch loop needs DataParallel, and no GradScaler"
             )
         # A single rank copies its state after it has sent the gradient, while the round is summed.
-        own = Snapshot(() if options.state is None else nested_values.to_file(options.state, {}).views())
+        own = Snapshot(
+            () if options.state is None else nested_values.to_file(options.state, {}).views()
+        )
         total, reported, script = self._with_other_ranks(
             float(weight), metrics_json({} if metrics is None else metrics), own
         )
@@ -106,12 +116,16 @@ class Assignment:
         self.has_data(0.0)
         return self.push({}, 0.0, metrics, PushOptions())
 
-    def _with_other_ranks(self, weight: float, metrics: str, state: Snapshot) -> Tuple[float, str, Snapshot]:
+    def _with_other_ranks(
+        self, weight: float, metrics: str, state: Snapshot
+    ) -> Tuple[float, str, Snapshot]:
         """Returns the weight, the metrics and the state of the whole island."""
         island = self.trainer.island
         if island.size == 1:
             return weight, metrics, state
-        weights, reports, states, spans = zip(*island.gather((weight, metrics, state.detached(), self.rows.span)))
+        weights, reports, states, spans = zip(
+            *island.gather((weight, metrics, state.detached(), self.rows.span))
+        )
         if len(set(spans)) > 1:
             raise RaftgridError(
                 "the ranks of this trainer took different numbers of rows: all must call step.rows alike"
@@ -132,49 +146,82 @@ class Assignment:
         if weight == 0.0:
             # It doesn't count, but the file must fit the model.
             frame = tensor_file.to_file(gradient_encoding.unchanged(self.model()))
-            state, self.keeps_state = ShardState(script or before.script, before.residual), not script
+            state = ShardState(script or before.script, before.residual)
+            self.keeps_state = not script
         elif not tensor_file.are_finite(contribution):
             _log.warning("%s is skipped, because its gradient isn't finite", self.info)
-            settings = {name: array for name, array in contribution.items() if name == hyperparameters.NAME}
+            settings = {
+                name: array for name, array in contribution.items() if name == hyperparameters.NAME
+            }
             frame = tensor_file.to_file({**gradient_encoding.unchanged(self.model()), **settings})
             self.is_skipped = self.keeps_state = True
-            weight, metrics, state = NEGLIGIBLE_WEIGHT, "{}", before
+            weight = NEGLIGIBLE_WEIGHT
+            metrics = "{}"
+            state = before
         else:
             self.trainer.check_model_was_loaded(self.info)
             try:
                 frame, residual = self._encode(contribution, options)
-            except FrameError as error:
-                raise FrameError(f"{self.info}: {error}") from None
+            except TensorFileError as error:
+                raise TensorFileError(f"{self.info}: {error}") from None
             state = ShardState(script, residual)
-            self._sketch = sketch.of_contribution(contribution) if self.trainer.has_tolerance else b""
+            self._sketch = (
+                sketch.of_contribution(contribution) if self.trainer.has_tolerance else b""
+            )
         if self.is_replay:
             result = self._finish_replay(frame, state)
         else:
             result = self._send(frame, weight, metrics, state, compute_s)
-        if not result.ok and not (result.outcome is Outcome.MISMATCH and self.trainer.has_tolerance):
-            _log.warning("%s: the gradient doesn't count (%s): %s", self.info, result.outcome.value, result.reason)
+        if not result.ok and not (
+            result.outcome is Outcome.MISMATCH and self.trainer.has_tolerance
+        ):
+            _log.warning(
+                "%s: the gradient doesn't count (%s): %s",
+                self.info,
+                result.outcome.value,
+                result.reason,
+            )
         if result.outcome is Outcome.REJECTED:
             self.trainer.count_rejection(self.info, result.reason)
         return result
 
-    def _encode(self, contribution: Values, options: PushOptions) -> Tuple[tensor_file.File, Optional[Params]]:
+    def _encode(
+        self, contribution: Values, options: PushOptions
+    ) -> Tuple[tensor_file.File, Optional[Params]]:
         """Returns the file of a gradient, and the residual of error feedback."""
         if options.encoding is None:
             return tensor_file.to_file(contribution), None
         encoding = ENCODINGS[options.encoding]
         if options.error_feedback:
-            return gradient_encoding.encode_with_feedback(contribution, encoding, self.before.state.residual or {})
+            return gradient_encoding.encode_with_feedback(
+                contribution, encoding, self.before.state.residual or {}
+            )
         return gradient_encoding.encode_to_file(contribution, encoding), None
 
     def _send(
-        self, frame: tensor_file.File, weight: float, metrics: str, state: ShardState, compute_s: float
+        self,
+        frame: tensor_file.File,
+        weight: float,
+        metrics: str,
+        state: ShardState,
+        compute_s: float,
     ) -> PushResult:
-        trainer, info, before = self.trainer, self.info, self.before
+        trainer = self.trainer
+        info = self.info
+        before = self.before
         stored = trainer.states.end_step(info, before, state)
         rows = self.rows.span if weight > 0.0 and self.rows.span.length else None
-        loop = trainer.loop_states.write(self.loop_files) if self.loop_files and info.shard == 0 else None
+        loop = (
+            trainer.loop_states.write(self.loop_files)
+            if self.loop_files and info.shard == 0
+            else None
+        )
         result = trainer.backend.push(
-            info, frame, GradientInfo(weight, metrics, stored, rows, compute_s, loop, self._sketch, self.is_skipped)
+            info,
+            frame,
+            GradientInfo(
+                weight, metrics, stored, rows, compute_s, loop, self._sketch, self.is_skipped
+            ),
         )
         with trainer.states.keeping:
             if result.outcome is Outcome.OFFERED or stored.replayed_rounds:
@@ -193,12 +240,17 @@ class Assignment:
         return result
 
     def _finish_replay(self, frame: tensor_file.File, state: ShardState) -> PushResult:
-        self.after = Held(state.detached(), self.info.round, self.info.gradient_digest, was_restored=True)
+        self.after = Held(
+            state.detached(), self.info.round, self.info.gradient_digest, was_restored=True
+        )
         if self.info.gradient_digest != (digest := frame.sha256()):
             self.trainer.backend.send_digest(
                 self.info.round, self.info.shard, digest, sketch=self._sketch
             )  # for the audit
-            return PushResult(Outcome.MISMATCH, "the replay differs from the accepted gradient, so its state may, too")
+            return PushResult(
+                Outcome.MISMATCH,
+                "the replay differs from the accepted gradient, so its state may, too",
+            )
         return PushResult(Outcome.DUPLICATE, "the step was replayed")
 
     def model(self) -> Params:

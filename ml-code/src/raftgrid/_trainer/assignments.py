@@ -58,13 +58,16 @@ def _of_first_rank(trainer: Trainer) -> Iterator[Assignment]:
                 # A slow second computation isn't assigned again.
                 if dropped == (info.round, info.shard):
                     raise
-                dropped, last = (info.round, info.shard), None
+                dropped = (info.round, info.shard)
+                last = None
                 continue
             if restored is None:
                 return
             before, last = restored
         if trainer.states.has_upload(info, before):
-            trainer.model(info.model_version, info.model_digest)  # first, so that it has the link to itself
+            trainer.model(
+                info.model_version, info.model_digest
+            )  # first, so that it has the link to itself
         trainer.states.begin_step(info, before)
         assignment = Assignment(trainer, info, before, is_continued=before is last)
         yield assignment
@@ -72,12 +75,20 @@ def _of_first_rank(trainer: Trainer) -> Iterator[Assignment]:
     trainer.keep_last_round()
 
 
-def _restore(trainer: Trainer, info: StepInfo) -> Generator[Assignment, None, Optional[Tuple[Held, Optional[Held]]]]:
+def _restore(
+    trainer: Trainer, info: StepInfo
+) -> Generator[Assignment, None, Optional[Tuple[Held, Optional[Held]]]]:
     """Downloads the stored state of a shard, and yields the replays since. Returns the state before
-    the step, and that of the last replay. Returns None if the script left one because it must stop."""
+    the step, and that of the last replay. Returns None if the script left one because it must
+    stop."""
     stored = info.shard_state_artifact
-    state = shard_state.from_file(trainer.backend.get_state(stored, info.shard)) if stored else ShardState()
-    held, last = Held(state, was_restored=True), None
+    state = (
+        shard_state.from_file(trainer.backend.get_state(stored, info.shard))
+        if stored
+        else ShardState()
+    )
+    held = Held(state, was_restored=True)
+    last = None
     for earlier in info.replay:
         replay = Assignment(trainer, earlier, held, is_continued=held is last)
         try:
@@ -88,10 +99,15 @@ def _restore(trainer: Trainer, info: StepInfo) -> Generator[Assignment, None, Op
             if info.replay[0].round + len(info.replay) == info.round:
                 raise _ReplayIsGone(f"{info} needs a replay of {earlier}: {error}") from error
             # The shard has missed rounds, so the job isn't reproducible anyway.
-            _log.warning("%s can't be replayed, so its shard continues with the state before it: %s", earlier, error)
+            _log.warning(
+                "%s can't be replayed, so its shard continues with the state before it: %s",
+                earlier,
+                error,
+            )
             continue
         yield replay
         if replay.after is None:
             return None
-        held, last = replay.after, None if replay.keeps_state else replay.after
+        held = replay.after
+        last = None if replay.keeps_state else replay.after
     return held, last

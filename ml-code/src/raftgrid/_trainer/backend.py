@@ -18,8 +18,8 @@ class Outcome(enum.Enum):
     ACCEPTED = "ACCEPTED"
     """It is durable and counts."""
     OFFERED = "OFFERED"
-    """The worker holds it, because the workers are the job's aggregators. It becomes durable with its
-    round. If this task ends before, another one computes the step again."""
+    """The worker holds it, because the workers are the job's aggregators. It becomes durable with
+    its round. If this task ends before, another one computes the step again."""
     DUPLICATE = "DUPLICATE"
     """The same bytes were already accepted for this shard, from this worker or another one."""
     STALE = "STALE"
@@ -152,9 +152,11 @@ class Backend(Protocol):
     def put_state(self, file: File, shard: int) -> str:
         """Stores the state of a shard, and returns its id. Any thread can call it."""
 
-    def send_digest(self, round: int, shard: int, digest: bytes, state: str = "", sketch: bytes = b"") -> None:
-        """Sends the digest of an earlier step's gradient. The ledger records a difference, or else `state`,
-        the artifact with the state after that step. Any thread can call it."""
+    def send_digest(
+        self, round: int, shard: int, digest: bytes, state: str = "", sketch: bytes = b""
+    ) -> None:
+        """Sends the digest of an earlier step's gradient. The ledger records a difference, or else
+        `state`, the artifact with the state after that step. Any thread can call it."""
 
     def push(self, step: StepInfo, frame: File, gradient: GradientInfo) -> PushResult:
         """Sends a gradient. Doesn't use `frame` after it returns."""
@@ -163,14 +165,15 @@ class Backend(Protocol):
         """Returns whether the job has ended. Any thread can call it."""
 
     def wait_for_offers(self) -> None:
-        """Waits until the round of the last offered gradient is committed, unless that needs another
-        step of this process. Any thread can call it."""
+        """Waits until the round of the last offered gradient is committed, unless that needs
+        another step of this process. Any thread can call it."""
 
     def final_version(self) -> Optional[int]:
         """Returns the version of the last model, or None for the newest."""
 
     def final_loop_state(self) -> Optional[bytes]:
-        """Returns `LoopState.data` after the last round. None until `next_step` has seen the job's end."""
+        """Returns `LoopState.data` after the last round. None until `next_step` has seen the job's
+        end."""
 
     def has_trained(self) -> bool:
         """Returns whether the job has committed a round."""

@@ -43,10 +43,19 @@ class RowReader:
     """
 
     def __init__(
-        self, seed: Optional[int], shard: int, num_shards: int, start: RowSpan, rank: int = 0, ranks: int = 1
+        self,
+        seed: Optional[int],
+        shard: int,
+        num_shards: int,
+        start: RowSpan,
+        rank: int = 0,
+        ranks: int = 1,
     ) -> None:
-        self._seed, self._shard, self._num_shards = seed, shard, num_shards
-        self._rank, self._ranks = rank, ranks
+        self._seed = seed
+        self._shard = shard
+        self._num_shards = num_shards
+        self._rank = rank
+        self._ranks = ranks
         self.span = start
 
     def epoch(self) -> int:
@@ -65,7 +74,9 @@ class RowReader:
         if not 0 < total <= ROWS_MAX:
             raise ValueError(f"total is {total}: it must be from 1 to {ROWS_MAX}")
         if self.span.total not in (0, total):
-            raise ValueError(f"total is {total}, but an epoch of this job has {self.span.total} rows: start a new job")
+            raise ValueError(
+                f"total is {total}, but an epoch of this job has {self.span.total} rows: start a new job"
+            )
         part = self._part(total)
         if not part:
             self.span = self.span._replace(total=total)
@@ -81,12 +92,15 @@ class RowReader:
             epoch, offset = divmod(cursor + done, len(part))
             piece = part[offset : offset + len(rows) - done]
             positions = np.arange(piece.start, piece.stop, dtype=np.uint64)
-            rows[done : done + len(piece)] = positions if seed is None else permute(positions, total, seed, epoch)
+            rows[done : done + len(piece)] = (
+                positions if seed is None else permute(positions, total, seed, epoch)
+            )
             done += len(piece)
         return rows
 
     def _part(self, total: int) -> range:
-        """Returns the shard's positions in an epoch. The crate `state-machine` computes the same length."""
+        """Returns the shard's positions in an epoch. The crate `state-machine` computes the same
+        length."""
         length, longer = divmod(total, self._num_shards)
         start = self._shard * length + min(self._shard, longer)
         return range(start, start + length + (self._shard < longer))
@@ -108,7 +122,8 @@ def permute(positions: np.ndarray, total: int, seed: int, epoch: int) -> np.ndar
 
 def _feistel(values: np.ndarray, keys: np.ndarray, half_bits: int) -> np.ndarray:
     shift = np.uint64(half_bits)
-    left, right = values >> shift, values & np.uint64((1 << half_bits) - 1)
+    left = values >> shift
+    right = values & np.uint64((1 << half_bits) - 1)
     for key in keys:
         mixed = (right + key) * np.uint64(0xBF58476D1CE4E5B9)
         mixed = (mixed ^ (mixed >> np.uint64(31))) * np.uint64(0x94D049BB133111EB)

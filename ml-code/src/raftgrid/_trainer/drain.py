@@ -15,8 +15,8 @@ _log = logging.getLogger("raftgrid")
 
 
 class Drain:
-    """At SIGTERM, it calls `save` on another thread. The signal then has its usual effect: a handler
-    of the script runs at once, and otherwise the process ends after `save`."""
+    """At SIGTERM, it calls `save` on another thread. The signal then has its usual effect: a
+    handler of the script runs at once, and otherwise the process ends after `save`."""
 
     def __init__(self, save: Callable[[], None]) -> None:
         self._save = save
@@ -27,11 +27,13 @@ class Drain:
         """Whether a SIGTERM has come since `leave_to_script`."""
 
     def leave_to_script(self) -> None:
-        """SIGTERM no longer ends the process: it sets `was_signalled`. A handler of the script stays."""
+        """SIGTERM no longer ends the process: it sets `was_signalled`. A handler of the script
+        stays."""
         if self._previous is signal.SIG_DFL:
             self._previous = self._note_signal
         elif (
-            threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
+            threading.current_thread() is threading.main_thread()
+            and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
         ):
             signal.signal(signal.SIGTERM, self._note_signal)
 
@@ -66,7 +68,9 @@ class Drain:
             return
         if previous is signal.SIG_DFL:  # on Slurm, the signal comes from Slurm and from the worker
             signal.signal(signal.SIGTERM, signal.SIG_IGN)
-        self._saving = threading.Thread(target=self._run, args=(previous is signal.SIG_DFL,), name="raftgrid-drain")
+        self._saving = threading.Thread(
+            target=self._run, args=(previous is signal.SIG_DFL,), name="raftgrid-drain"
+        )
         self._saving.start()
         if callable(previous):
             previous(number, frame)
@@ -75,7 +79,10 @@ class Drain:
         try:
             self._save()
         except RaftgridError as error:
-            _log.warning("the next trainer repeats some steps, because this one failed to save them: %s", error)
+            _log.warning(
+                "the next trainer repeats some steps, because this one failed to save them: %s",
+                error,
+            )
         finally:
             if ends_process:
                 os._exit(128 + signal.SIGTERM)

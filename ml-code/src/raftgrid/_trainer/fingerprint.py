@@ -13,7 +13,13 @@ from typing import Any, Dict
 import numpy as np
 
 _THREADS = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "NUMEXPR_NUM_THREADS")
-_SWITCHES = ("OPENBLAS_CORETYPE", "MKL_CBWR", "PYTHONHASHSEED", "CUBLAS_WORKSPACE_CONFIG", "NPY_DISABLE_CPU_FEATURES")
+_SWITCHES = (
+    "OPENBLAS_CORETYPE",
+    "MKL_CBWR",
+    "PYTHONHASHSEED",
+    "CUBLAS_WORKSPACE_CONFIG",
+    "NPY_DISABLE_CPU_FEATURES",
+)
 
 
 @lru_cache(maxsize=None)
@@ -29,7 +35,8 @@ def platform_fingerprint() -> bytes:
         "python": platform.python_version(),
         "simd": sorted(config.get("SIMD Extensions", {}).get("found", [])),
         "switches": {name: os.environ[name] for name in _SWITCHES if name in os.environ},
-        "threads": {name: os.environ[name] for name in _THREADS if name in os.environ} or {"cores": _cores()},
+        "threads": {name: os.environ[name] for name in _THREADS if name in os.environ}
+        or {"cores": _cores()},
         # MKL chooses other kernels for processors of other makers.
         "vendor": _first_match("/proc/cpuinfo", r"vendor_id\s*: (\S+)"),
         **_gpu(sys.modules.get("torch")),
@@ -42,10 +49,13 @@ def platform_fingerprint() -> bytes:
 
 
 def use_deterministic_kernels() -> None:
-    """Makes PyTorch choose kernels with a fixed order of their sums, if the script uses it. It warns of
-    an operation that has none."""
+    """Makes PyTorch choose kernels with a fixed order of their sums, if the script uses it. It
+    warns of an operation that has none."""
     torch = sys.modules.get("torch")
-    if not hasattr(torch, "set_deterministic_debug_mode") or os.environ.get("RAFTGRID_PLATFORM") == "any":
+    if (
+        not hasattr(torch, "set_deterministic_debug_mode")
+        or os.environ.get("RAFTGRID_PLATFORM") == "any"
+    ):
         return
     assert torch is not None
     torch.backends.cudnn.benchmark = False  # it chooses by time
@@ -85,7 +95,9 @@ def _config() -> Dict[str, Any]:
     except TypeError:  # older versions only print it
         kept = vars(np.__config__)
         libraries = [
-            name for key in ("blas_ilp64_opt_info", "blas_opt_info") for name in kept.get(key, {}).get("libraries", ())
+            name
+            for key in ("blas_ilp64_opt_info", "blas_opt_info")
+            for name in kept.get(key, {}).get("libraries", ())
         ]
         return {"Build Dependencies": {"blas": {"name": libraries[0] if libraries else ""}}}
 

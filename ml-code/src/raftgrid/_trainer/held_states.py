@@ -50,7 +50,9 @@ class _Paced(File):
 
     def __init__(self, file: File, link_is_free: threading.Event) -> None:
         super().__init__([])
-        self._file, self._total_bytes, self._link_is_free = file, len(file), link_is_free
+        self._file = file
+        self._total_bytes = len(file)
+        self._link_is_free = link_is_free
         self.paused_s = 0.0
 
     def views(self) -> Iterator[memoryview]:
@@ -65,8 +67,8 @@ class _Paced(File):
 
 
 def _is_urgent(step: StepInfo, before: Held) -> bool:
-    """The replicas keep an update for each round of a replay. Returns whether these are as large as the
-    states of all shards."""
+    """The replicas keep an update for each round of a replay. Returns whether these are as large as
+    the states of all shards."""
     return len(step.replay) * before.gradient_bytes >= step.num_shards * before.state.size_bytes()
 
 
@@ -77,7 +79,8 @@ class HeldStates:
     """
 
     def __init__(self, backend: Backend, stores: bool) -> None:
-        self._backend, self._stores = backend, stores
+        self._backend = backend
+        self._stores = stores
         self._held: Dict[int, Held] = {}  # the oldest first
         self._link_is_free = threading.Event()
         self.keeping = threading.Lock()
@@ -88,7 +91,10 @@ class HeldStates:
     def find(self, step: StepInfo) -> Optional[Held]:
         """Returns the state before a step, or None if it must be restored."""
         held = self._held.get(step.shard)
-        if held is not None and (held.round, held.digest) == (step.previous_round, step.previous_digest):
+        if held is not None and (held.round, held.digest) == (
+            step.previous_round,
+            step.previous_digest,
+        ):
             return held
         self._held.pop(step.shard, None)
         return None if step.shard_state_artifact or step.replay else Held(ShardState())
@@ -98,19 +104,23 @@ class HeldStates:
         return self._is_due(step, before) or any(held.upload for held in self._held.values())
 
     def begin_step(self, step: StepInfo, before: Held) -> None:
-        """Lets uploads use the link until `end_step`. An urgent one also uses it during the sync."""
+        """Lets uploads use the link until `end_step`. An urgent one also uses it during the
+        sync."""
         self._link_is_free.set()
         if self._is_due(step, before) and before.round is not None:
-            before.upload, before.unstored_s = _Upload(before.round, self._start_upload(before.state, step.shard)), 0.0
+            before.upload = _Upload(before.round, self._start_upload(before.state, step.shard))
+            before.unstored_s = 0.0
 
     def _is_due(self, step: StepInfo, before: Held) -> bool:
         if before.upload is not None or before.was_restored or not step.replay:
             return False
         return (
-            before.unstored_s * limits.STATE_UPLOAD_SHARE >= before.state.size_bytes() / self._bytes_per_s
+            before.unstored_s * limits.STATE_UPLOAD_SHARE
+            >= before.state.size_bytes() / self._bytes_per_s
             or _is_urgent(step, before)
             or step.round - step.replay[0].round >= REPLAYED_ROUNDS_MAX // 2
-            or step.round % (REPLAYED_ROUNDS_MAX // 2) == 0  # a job can keep a round only with all its states
+            or step.round % (REPLAYED_ROUNDS_MAX // 2)
+            == 0  # a job can keep a round only with all its states
         )
 
     def end_step(self, step: StepInfo, before: Held, after: ShardState) -> StoredState:
@@ -125,18 +135,28 @@ class HeldStates:
         size_bytes = after.size_bytes()
         if not size_bytes or not self._stores:
             return StoredState()
-        artifact, first = step.shard_state_artifact, step.replay[0].round if step.replay else step.round
+        artifact = step.shard_state_artifact
+        first = step.replay[0].round if step.replay else step.round
         upload = before.upload
-        if upload is not None and (upload.artifact.done() or step.round - first >= REPLAYED_ROUNDS_MAX):
+        if upload is not None and (
+            upload.artifact.done() or step.round - first >= REPLAYED_ROUNDS_MAX
+        ):
             before.upload = None
             # A second computation may have stored a newer state. The models before it aren't kept.
             if upload.after_round >= first:
-                artifact, first = upload.artifact.result(), upload.after_round + 1
-        others_bytes = sum(held.state.size_bytes() for shard, held in self._held.items() if shard != step.shard)
+                artifact = upload.artifact.result()
+                first = upload.after_round + 1
+        others_bytes = sum(
+            held.state.size_bytes() for shard, held in self._held.items() if shard != step.shard
+        )
         # A shard that has just moved may move again: in a job with a quorum, it does in each round.
         is_too_much = others_bytes and others_bytes + size_bytes > limits.HELD_STATES_BYTES_MAX
         may_be_lost = before.was_restored or self._is_stopping or is_too_much
-        if size_bytes <= limits.SMALL_STATE_BYTES_MAX or may_be_lost or step.round - first >= REPLAYED_ROUNDS_MAX:
+        if (
+            size_bytes <= limits.SMALL_STATE_BYTES_MAX
+            or may_be_lost
+            or step.round - first >= REPLAYED_ROUNDS_MAX
+        ):
             before.upload = None
             return StoredState(self._backend.put_state(shard_state.to_file(after), step.shard))
         return StoredState(artifact, step.round + 1 - first)
@@ -176,7 +196,8 @@ class HeldStates:
         artifact: "Future[str]" = Future()
 
         def upload() -> None:
-            file, started_s = _Paced(shard_state.to_file(state), self._link_is_free), time.monotonic()
+            file = _Paced(shard_state.to_file(state), self._link_is_free)
+            started_s = time.monotonic()
             try:
                 stored = self._backend.put_state(file, shard)
             except Exception as error:  # a push raises it

@@ -55,13 +55,16 @@ class Island:
 
         if self._group is None:
             if int(os.environ.get("WORLD_SIZE", self.size)) != self.size:
-                raise RaftgridError("the ranks of a trainer must run on one machine: start one trainer on each")
+                raise RaftgridError(
+                    "the ranks of a trainer must run on one machine: start one trainer on each"
+                )
             if not torch.distributed.is_initialized():
                 torch.distributed.init_process_group("gloo")
             self._group = torch.distributed.new_group(backend="gloo", timeout=_WAIT_MAX)
             if self.size > 2:
-                # DDP makes new buckets after the first iteration of a process. The place of a value in its
-                # bucket decides the order in which the ranks are summed. The sum of two has no order.
+                # DDP makes new buckets after the first iteration of a process. The place of a value
+                # in its bucket decides the order in which the ranks are summed. The sum of two has
+                # no order.
                 torch.distributed.Reducer._rebuild_buckets = lambda _: False  # noqa: SLF001
         return self._group
 
@@ -71,7 +74,9 @@ class Island:
         if self.size == 1:
             return
         every = {name: max(array.size // _COMPARED_VALUES, 1) for name, array in arrays.items()}
-        samples = self.gather({name: zlib.crc32(arrays[name].flat[::step].tobytes()) for name, step in every.items()})
+        samples = self.gather(
+            {name: zlib.crc32(arrays[name].flat[::step].tobytes()) for name, step in every.items()}
+        )
         for name in sorted(set().union(*samples)):
             if len({sample.get(name) for sample in samples}) > 1:
                 raise RaftgridError(
@@ -83,7 +88,9 @@ class Island:
         """Returns one file with the state of each rank. Needs no other rank."""
         if self.size == 1 or not any(own):
             return own[0]
-        return Snapshot.join([Snapshot([np.array([len(each) for each in own], "<u8").tobytes()]), *own])
+        return Snapshot.join(
+            [Snapshot([np.array([len(each) for each in own], "<u8").tobytes()]), *own]
+        )
 
     def own_state(self, joined: Snapshot) -> Snapshot:
         """Undoes `join_states` for this rank."""

@@ -16,7 +16,7 @@ from .._aggregation.round_rule import RoundRule
 from .._common.limits import ROUNDS_UNLIMITED
 from .._generated.wire_limits import SKIPPED_IN_A_ROW_MAX
 from .._tensors import gradient_encoding, tensor_file
-from ..errors import FrameError, RaftgridError
+from ..errors import RaftgridError, TensorFileError
 from ..seeds import shard_seed
 from .backend import GradientInfo, JobInfo, LoopState, Outcome, PushResult, StepInfo
 from .data_rows import RowSpan
@@ -68,7 +68,11 @@ class LocalBackend:
             return PushResult(Outcome.REJECTED, wrong)
         if self._models:
             same = self._models[0] == data
-            return PushResult(Outcome.DUPLICATE) if same else PushResult(Outcome.MISMATCH, "model 0 has other bytes")
+            return (
+                PushResult(Outcome.DUPLICATE)
+                if same
+                else PushResult(Outcome.MISMATCH, "model 0 has other bytes")
+            )
         self._models.append(data)
         self._rule = rule
         return PushResult(Outcome.ACCEPTED)
@@ -81,7 +85,9 @@ class LocalBackend:
 
     def next_step(self) -> Optional[StepInfo]:
         if not self._models:
-            raise RaftgridError("there is no model: call job.init_model(params) before job.rounds()")
+            raise RaftgridError(
+                "there is no model: call job.init_model(params) before job.rounds()"
+            )
         if self._is_stopped:
             return None
         if self._step is not None and self._step.shard not in self._accepted:
@@ -98,8 +104,11 @@ class LocalBackend:
         seed = shard_seed(self.info.seed, round_now, shard)
         last = self._step if self._accepted else None
         digest = last.model_digest if last else hashlib.sha256(self._models[-1]).digest()
-        rows, previous = RowSpan(self._row_total, self._cursors[shard]), round_now - 1 if round_now else None
-        self._step = StepInfo(round_now, shard, self.info.num_shards, seed, round_now, digest, "", rows, b"", previous)
+        rows = RowSpan(self._row_total, self._cursors[shard])
+        previous = round_now - 1 if round_now else None
+        self._step = StepInfo(
+            round_now, shard, self.info.num_shards, seed, round_now, digest, "", rows, b"", previous
+        )
         self._step = self._step._replace(loop_state=self._loop_state.data)
         return self._step
 
@@ -111,18 +120,28 @@ class LocalBackend:
         with_data = [accepted for accepted in in_order if accepted.weight > 0.0]
         if not with_data:
             raise RaftgridError(f"no shard had data in round {len(self._models) - 1}")
-        self._skipping_rounds = self._skipping_rounds + 1 if any(it.is_skipped for it in with_data) else 0
+        self._skipping_rounds = (
+            self._skipping_rounds + 1 if any(it.is_skipped for it in with_data) else 0
+        )
         if self._skipping_rounds >= SKIPPED_IN_A_ROW_MAX:
-            raise RaftgridError(f"{self._skipping_rounds} rounds in a row had a gradient that wasn't finite")
+            raise RaftgridError(
+                f"{self._skipping_rounds} rounds in a row had a gradient that wasn't finite"
+            )
         contributions = [(accepted.weight, accepted.data) for accepted in with_data]
-        model, self._state = self._rule.next_model(self._models[-1], self._state, contributions, len(self._models) - 1)
-        metrics = weighted_mean.mean_metrics([(accepted.weight, accepted.metrics_json) for accepted in with_data])
+        model, self._state = self._rule.next_model(
+            self._models[-1], self._state, contributions, len(self._models) - 1
+        )
+        metrics = weighted_mean.mean_metrics(
+            [(accepted.weight, accepted.metrics_json) for accepted in with_data]
+        )
         self.metrics.append(metrics)
         self._models[-1] = b""  # frees the last model
         self._models.append(model)
         self._accepted = {}
         self._loop_state = self._next_loop_state
-        self._loop_artifacts = {artifact: self._loop_artifacts[artifact] for artifact in self._loop_state.artifacts}
+        self._loop_artifacts = {
+            artifact: self._loop_artifacts[artifact] for artifact in self._loop_state.artifacts
+        }
         of_all = "" if self.info.rounds == ROUNDS_UNLIMITED else f"/{self.info.rounds}"
         shown = "".join(f" {name}={value:.4f}" for name, value in metrics.items())
         print(f"round {len(self._models) - 1}{of_all}{shown}", flush=True)
@@ -150,10 +169,14 @@ class LocalBackend:
 
     def put_state(self, file: tensor_file.File, shard: int) -> str:
         artifact = next(self._artifact_ids)
-        self._loop_artifacts[artifact] = file if isinstance(file, Snapshot) else Snapshot.copy_of(file)
+        self._loop_artifacts[artifact] = (
+            file if isinstance(file, Snapshot) else Snapshot.copy_of(file)
+        )
         return artifact
 
-    def send_digest(self, round: int, shard: int, digest: bytes, state: str = "", sketch: bytes = b"") -> None:
+    def send_digest(
+        self, round: int, shard: int, digest: bytes, state: str = "", sketch: bytes = b""
+    ) -> None:
         raise AssertionError("without a cluster, the trainer holds all states")
 
     def has_ended(self) -> bool:
@@ -169,15 +192,22 @@ class LocalBackend:
         before = self._accepted.get(step.shard)
         if before is not None:
             same = before.data == data
-            return PushResult(Outcome.DUPLICATE) if same else PushResult(Outcome.MISMATCH, "other bytes were accepted")
+            return (
+                PushResult(Outcome.DUPLICATE)
+                if same
+                else PushResult(Outcome.MISMATCH, "other bytes were accepted")
+            )
         try:
             gradient_encoding.decode(tensor_file.from_bytes(self._models[-1]), data)
-        except FrameError as error:
+        except TensorFileError as error:
             self._rejection = str(error)
             return PushResult(Outcome.REJECTED, self._rejection)
-        self._accepted[step.shard] = _Accepted(gradient.weight, data, gradient.metrics_json, gradient.is_skipped)
+        self._accepted[step.shard] = _Accepted(
+            gradient.weight, data, gradient.metrics_json, gradient.is_skipped
+        )
         if (rows := gradient.rows) is not None:
-            self._row_total, self._cursors[step.shard] = rows.total, rows.first + rows.length
+            self._row_total = rows.total
+            self._cursors[step.shard] = rows.first + rows.length
         self._next_loop_state = gradient.loop_state or self._next_loop_state
         self._rejection = ""
         return PushResult(Outcome.ACCEPTED)

@@ -33,7 +33,10 @@ class LoopStates:
         """Returns the files of a state, and downloads those that this process lacks."""
         stored, files = _parse(data)
         known = {**self._read, **self._written}
-        self._read = {each: known.get(each) or self._backend.get_state(each, 0) for each in set(stored.values())}
+        self._read = {
+            each: known.get(each) or self._backend.get_state(each, 0)
+            for each in set(stored.values())
+        }
         return {**files, **{name: self._read[artifact] for name, artifact in stored.items()}}
 
     def write(self, files: Mapping[str, Snapshot]) -> LoopState:
@@ -54,16 +57,25 @@ class LoopStates:
             stored[name] = artifacts[id(files[name])]
             small.remove(name)
 
-        for name in [name for name in small if id(files[name]) in artifacts or len(files[name]) > _INLINE_BYTES_MAX]:
+        for name in [
+            name
+            for name in small
+            if id(files[name]) in artifacts or len(files[name]) > _INLINE_BYTES_MAX
+        ]:
             store(name)
-        while len(data := _join(stored, {name: files[name] for name in small})) > LOOP_STATE_BYTES_MAX and small:
+        while (
+            len(data := _join(stored, {name: files[name] for name in small})) > LOOP_STATE_BYTES_MAX
+            and small
+        ):
             store(small[-1])
         self._written = {artifact: files[name] for name, artifact in stored.items()}
         return LoopState(data, tuple(self._written))
 
 
 def _join(stored: Mapping[str, str], files: Mapping[str, Snapshot]) -> bytes:
-    head = json.dumps([stored, {name: len(file) for name, file in files.items()}], separators=(",", ":"))
+    head = json.dumps(
+        [stored, {name: len(file) for name, file in files.items()}], separators=(",", ":")
+    )
     return zlib.compress(b"".join([head.encode(), b"\n", *map(bytes, files.values())]))
 
 
@@ -73,7 +85,9 @@ def _parse(data: bytes) -> Tuple[Dict[str, str], Files]:
         return {}, {}
     head, _, rest = zlib.decompress(data).partition(b"\n")
     stored, lengths = json.loads(head)
-    files, start = {}, 0
+    files = {}
+    start = 0
     for name, length in lengths.items():
-        files[name], start = Snapshot([rest[start : start + length]]), start + length
+        files[name] = Snapshot([rest[start : start + length]])
+        start = start + length
     return stored, files

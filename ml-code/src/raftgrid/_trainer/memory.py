@@ -12,7 +12,8 @@ _COPIES = 2
 
 
 def check(model_bytes: int, root: Path = Path("/")) -> None:
-    """Raises RaftgridError if the copies for a push exceed the limit. It passes where /proc is missing."""
+    """Raises RaftgridError if the copies for a push exceed the limit. It passes where /proc is
+    missing."""
     limit = _limit_bytes(root)
     used = _sizes(root / "proc/self/status").get("RssAnon", 0)
     if limit is not None and used + _COPIES * model_bytes > limit:
@@ -24,13 +25,17 @@ def check(model_bytes: int, root: Path = Path("/")) -> None:
 
 
 def _limit_bytes(root: Path) -> Optional[int]:
-    """Returns the memory of the machine with its swap, or the lowest limit of this process's cgroups."""
+    """Returns the memory of the machine with its swap, or the lowest limit of this process's
+    cgroups."""
     machine = _sizes(root / "proc/meminfo")
     limits = [machine["MemTotal"] + machine.get("SwapTotal", 0)] if "MemTotal" in machine else []
     for line in _read(root / "proc/self/cgroup").splitlines():
         if line.startswith("0::/"):
             group = Path(line[4:])
-            texts = [_read(root / "sys/fs/cgroup" / each / "memory.max").strip() for each in (group, *group.parents)]
+            texts = [
+                _read(root / "sys/fs/cgroup" / each / "memory.max").strip()
+                for each in (group, *group.parents)
+            ]
             limits += [int(text) for text in texts if text.isdigit()]
     return min(limits, default=None)
 

@@ -20,7 +20,9 @@ def metrics_json(metrics: Mapping[str, Any]) -> str:
     """Returns metrics as JSON. Numbers that aren't finite become null. Leaves out the last metrics
     if they are too many or too large. Raises TypeError for a value that isn't a number."""
     if not hasattr(metrics, "items"):
-        raise TypeError(f'metrics is a {type(metrics).__name__}, it must be a dict, for example {{"loss": 0.5}}')
+        raise TypeError(
+            f'metrics is a {type(metrics).__name__}, it must be a dict, for example {{"loss": 0.5}}'
+        )
     numbers = {str(name): _number(name, value) for name, value in metrics.items()}
     kept = _dump(numbers)
     if len(numbers) <= METRICS_MAX and len(kept) <= METRICS_BYTES_MAX:
@@ -43,9 +45,9 @@ def metrics_json(metrics: Mapping[str, Any]) -> str:
 
 
 def result_json(values: Mapping[str, Any]) -> str:
-    """Returns a result as JSON. Numbers that aren't finite become null, arrays become lists, and keys
-    become text. Leaves out the largest values if there is too much. Raises TypeError for a value
-    that JSON doesn't have."""
+    """Returns a result as JSON. Numbers that aren't finite become null, arrays become lists, and
+    keys become text. Leaves out the largest values if there is too much. Raises TypeError for a
+    value that JSON doesn't have."""
     plain: Dict[str, Any] = _plain(dict(values))
     sizes = {name: len(_dump({name: value})) - 1 for name, value in plain.items()}
     total = 1 + sum(sizes.values())
@@ -76,12 +78,16 @@ def _number(name: Any, value: Any) -> Any:
     try:
         number = float(value)
     except (TypeError, ValueError) as error:
-        raise TypeError(f"metric `{name}` is a {type(value).__name__}, it must be a number") from error
+        raise TypeError(
+            f"metric `{name}` is a {type(value).__name__}, it must be a number"
+        ) from error
     if math.isfinite(number):
         return number
     if str(name) not in _not_finite:
         _not_finite.add(str(name))
-        _log.warning("metric `%s` is %s: such values are left out of the mean of a round", name, number)
+        _log.warning(
+            "metric `%s` is %s: such values are left out of the mean of a round", name, number
+        )
     return None
 
 
@@ -97,7 +103,9 @@ def _plain(value: Any) -> Any:
         return float(value) if math.isfinite(value) else None
     if value is None or isinstance(value, (bool, int, str)):
         return value
-    raise TypeError(f"a {type(value).__name__} can't be a result: use numbers, text, lists, dicts and arrays")
+    raise TypeError(
+        f"a {type(value).__name__} can't be a result: use numbers, text, lists, dicts and arrays"
+    )
 
 
 def _dump(values: Any) -> str:

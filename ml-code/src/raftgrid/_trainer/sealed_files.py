@@ -18,15 +18,27 @@ from .._tensors.tensor_file import File
 
 # Constants of <linux/fcntl.h> and <linux/memfd.h>. Some builds of Python don't have them, nor
 # os.memfd_create, such as conda's.
-_ADD_SEALS, _GET_SEALS = 1033, 1034
-_SEAL, _SHRINK, _GROW, _WRITE = 1, 2, 4, 8
+_ADD_SEALS = 1033
+_GET_SEALS = 1034
+_SEAL = 1
+_SHRINK = 2
+_GROW = 4
+_WRITE = 8
 _ALL_SEALS = _SEAL | _SHRINK | _GROW | _WRITE
-_CLOEXEC, _ALLOW_SEALING = 1, 2
+_CLOEXEC = 1
+_ALLOW_SEALING = 2
 _MADV_COLLAPSE = 25
 _HUGE_PAGE_BYTES = 2 << 20
 _libc = ctypes.CDLL(None, use_errno=True)
 _libc.mmap.restype = ctypes.c_void_p
-_libc.mmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_long]
+_libc.mmap.argtypes = [
+    ctypes.c_void_p,
+    ctypes.c_size_t,
+    ctypes.c_int,
+    ctypes.c_int,
+    ctypes.c_int,
+    ctypes.c_long,
+]
 _libc.madvise.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int]
 _libc.munmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t]
 _MAP_FAILED = ctypes.c_void_p(-1).value
@@ -90,8 +102,8 @@ def _allocate_huge_pages(file: int, total_bytes: int) -> None:
     write, map and free it.
 
     Most systems give files in memory only small pages, unless a process asks with MADV_COLLAPSE.
-    If the kernel refuses, because it is older than 6.1 or has no free huge page, the file gets small
-    pages.
+    If the kernel refuses, because it is older than 6.1 or has no free huge page, the file gets
+    small pages.
     """
     size = total_bytes - total_bytes % _HUGE_PAGE_BYTES
     if not size:
@@ -104,7 +116,9 @@ def _allocate_huge_pages(file: int, total_bytes: int) -> None:
     if free == _MAP_FAILED:
         return
     _libc.munmap(free, size + _HUGE_PAGE_BYTES)
-    address = _libc.mmap(free + -free % _HUGE_PAGE_BYTES, size, mmap.PROT_READ, mmap.MAP_SHARED, file, 0)
+    address = _libc.mmap(
+        free + -free % _HUGE_PAGE_BYTES, size, mmap.PROT_READ, mmap.MAP_SHARED, file, 0
+    )
     if address != _MAP_FAILED:
         _libc.madvise(address, size, _MADV_COLLAPSE)
         _libc.munmap(address, size)

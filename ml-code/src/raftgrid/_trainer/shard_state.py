@@ -17,7 +17,8 @@ class ShardState(NamedTuple):
     """The state of a shard. After `detached`, its bytes and arrays never change."""
 
     script: Snapshot = Snapshot()
-    """`step.state` as a file of `nested_values`, or one for each rank of an island. Empty for None."""
+    """`step.state` as a file of `nested_values`, or one for each rank of an island. Empty for
+    None."""
     residual: Optional[Params] = None
     """The rounding errors that error feedback adds to the next gradient."""
 
@@ -32,7 +33,8 @@ class ShardState(NamedTuple):
 class _Joined(File):
     def __init__(self, *files: File) -> None:
         super().__init__([])
-        self._files, self._total_bytes = files, sum(map(len, files))
+        self._files = files
+        self._total_bytes = sum(map(len, files))
 
     def views(self) -> Iterator[memoryview]:
         return (view for file in self._files for view in file.views())

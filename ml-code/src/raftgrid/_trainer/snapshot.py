@@ -15,7 +15,8 @@ _READ_BYTES = 4 << 20
 
 
 class _OpenFile:
-    """Owns a descriptor. Another process of this machine can unpickle it as long as it is open here."""
+    """Owns a descriptor. Another process of this machine can unpickle it as long as it is open
+    here."""
 
     def __init__(self, descriptor: int) -> None:
         self.descriptor = descriptor
@@ -74,7 +75,11 @@ class Snapshot(File):
 
     def detached(self) -> "Snapshot":
         """Returns a copy if it has views of a script's arrays, which the next step changes."""
-        return self.copy_of(self) if any(isinstance(segment, memoryview) for segment in self.segments) else self
+        return (
+            self.copy_of(self)
+            if any(isinstance(segment, memoryview) for segment in self.segments)
+            else self
+        )
 
     def cut(self, start: int, end: int) -> "Snapshot":
         """Returns the bytes from `start` up to `end`."""
@@ -85,7 +90,8 @@ class Snapshot(File):
                 parts.append(segment[first:last])
             else:
                 parts.append(_Range(segment.file, segment.start + first, segment.start + last))
-            start, end = start - _length(segment), end - _length(segment)
+            start = start - _length(segment)
+            end = end - _length(segment)
         return Snapshot(parts)
 
     def views(self) -> Iterator[memoryview]:
@@ -94,4 +100,6 @@ class Snapshot(File):
                 yield memoryview(segment)
                 continue
             for at in range(segment.start, segment.end, _READ_BYTES):
-                yield memoryview(os.pread(segment.file.descriptor, min(_READ_BYTES, segment.end - at), at))
+                yield memoryview(
+                    os.pread(segment.file.descriptor, min(_READ_BYTES, segment.end - at), at)
+                )

@@ -52,7 +52,8 @@ class Trainer:
         self._has_offered_model = False
         self._own_description: Optional[Description] = None
         self._description: Optional[Description] = None
-        """That of the job's model. None: the model is complete, even if the script freezes layers."""
+        """That of the job's model. None: the model is complete, even if the script freezes
+        layers."""
         self._guard = frozen.Guard()
         self._has_hashed_at_end = False
         self._model: Optional[Buffer] = None
@@ -66,7 +67,9 @@ class Trainer:
         self._warned_of_old_model = False
         self._warned_of_public_noise = False
 
-    def init_model(self, params: Any, rule: RoundRule, trained_later: Any, store_frozen: Optional[bool]) -> PushResult:
+    def init_model(
+        self, params: Any, rule: RoundRule, trained_later: Any, store_frozen: Optional[bool]
+    ) -> PushResult:
         """See `Job.init_model`."""
         if not self.is_private:
             use_deterministic_kernels()
@@ -74,21 +77,26 @@ class Trainer:
         tensors: frozen.Tensors = {}
         if pytree.is_module(params):
             self._reshard(params)
-            self.untrained, self._first_module = torch_module.untrained(params), weakref.ref(params)
+            self.untrained = torch_module.untrained(params)
+            self._first_module = weakref.ref(params)
             tensors = frozen.select(params, trained_later)
         own = self._describe(params, tensors) if tensors else None
-        self._has_offered_model, self._own_description = True, own
+        self._has_offered_model = True
+        self._own_description = own
         values = torch_module.values(params, frozen=tensors) if tensors else pytree.values(params)
         stored: Optional[File] = None
         if own is not None and (own.adapter_name is None if store_frozen is None else store_frozen):
-            stored = self._for_first_rank(FrozenFile(tensors), own.artifact(self.backend.info.job_id))
+            stored = self._for_first_rank(
+                FrozenFile(tensors), own.artifact(self.backend.info.job_id)
+            )
         result = self.island.from_first(lambda: self._offer_model(values, rule, stored))
         self.share_local_model()
         self._script_version = None if result.outcome is Outcome.MISMATCH else 0
         return result
 
     def _for_first_rank(self, file: FrozenFile, artifact: str) -> Optional[File]:
-        """Returns a file that rank 0 can read without the others. It may return None if the artifact exists."""
+        """Returns a file that rank 0 can read without the others. It may return None if the
+        artifact exists."""
         if not file.is_sharded:
             return file
         if not self.island.from_first(lambda: self.backend.needs_frozen(artifact)):
@@ -97,7 +105,9 @@ class Trainer:
             copy.writelines(view for view in file.views() if self.island.rank == 0)
             return Snapshot.of_file(copy)
 
-    def _offer_model(self, values: Params, rule: RoundRule, frozen_file: Optional[File]) -> PushResult:
+    def _offer_model(
+        self, values: Params, rule: RoundRule, frozen_file: Optional[File]
+    ) -> PushResult:
         own = self._own_description
         file = tensor_file.to_file(values, own.to_json() if own else "")
         memory.check(len(file))
@@ -124,7 +134,9 @@ class Trainer:
             return
         version, model = backend.newest_model()
         if len(set(self.island.gather(version))) > 1:
-            version, file = self.island.from_first(lambda: (version, Snapshot.copy_of(tensor_file.File([model]))))
+            version, file = self.island.from_first(
+                lambda: (version, Snapshot.copy_of(tensor_file.File([model])))
+            )
             if self.island.rank > 0:
                 backend.follow(version, bytes(file))
 
@@ -135,7 +147,9 @@ class Trainer:
         try:
             self.states.store_all()
         except RaftgridError as error:
-            _log.warning("no job can branch from the last round, because a state wasn't stored: %s", error)
+            _log.warning(
+                "no job can branch from the last round, because a state wasn't stored: %s", error
+            )
 
     def _save_for_next_trainer(self) -> None:
         if not self.backend.has_ended():
@@ -145,7 +159,9 @@ class Trainer:
     def _describe(self, module: Any, tensors: frozen.Tensors) -> Description:
         parameters = torch_module.parameters(module, tensors)
         if not parameters:
-            raise RaftgridError("all parameters are frozen: unfreeze some, or pass them as trained_later")
+            raise RaftgridError(
+                "all parameters are frozen: unfreeze some, or pass them as trained_later"
+            )
         trained = {**parameters, **torch_module.buffers(module, tensors)}
         return Description(self._guard.sha256(module, tensors), *adapter.describe(module, trained))
 
@@ -153,11 +169,14 @@ class Trainer:
         """Returns a model as read-only arrays. The arguments are those of `Backend.get_model`."""
         if version is None or version != self._model_version or self._model_arrays is None:
             # Frees the last model first, so that memory never holds two large ones.
-            self._model_version, self._model, self._model_arrays = -1, None, None
+            self._model_version = -1
+            self._model = None
+            self._model_arrays = None
             started_s = time.monotonic()
             self._model_version, self._model = self.backend.get_model(version, digest)
             self.fetch_s += time.monotonic() - started_s
-            arrays, self._description = tensor_file.from_bytes(self._model), Description.of_model(self._model)
+            arrays = tensor_file.from_bytes(self._model)
+            self._description = Description.of_model(self._model)
             if self._description is not None and self._has_offered_model:
                 self._description.check_equals(self._own_description)
             self._model_arrays = arrays
@@ -171,7 +190,9 @@ class Trainer:
         model = self.model(version, digest)
         self._reshard(params)
         if self._description is not None and pytree.is_module(params):
-            torch_module.fill(params, model, self._guard.check(params, model, self._description.frozen))
+            torch_module.fill(
+                params, model, self._guard.check(params, model, self._description.frozen)
+            )
         else:
             params = pytree.fill({} if params is None else params, model)
         self._script_version = self._model_version
@@ -182,8 +203,8 @@ class Trainer:
             torch_module.reshard(params)
 
     def check_frozen(self, step: StepInfo, pushed: Any) -> Container[str]:
-        """Returns the names of the frozen tensors. Raises RaftgridError if the script has changed or
-        unfrozen one.
+        """Returns the names of the frozen tensors. Raises RaftgridError if the script has changed
+        or unfrozen one.
 
         pushed: what the script pushes. If that is no module, the first module is checked.
         """
@@ -229,7 +250,9 @@ class Trainer:
             return
         why = "the script uses Opacus, but the job's seed gives away its noise and its batches"
         if not self.is_local:
-            raise RaftgridError(f"{why}: submit the job with --private, or with private = true in [train]")
+            raise RaftgridError(
+                f"{why}: submit the job with --private, or with private = true in [train]"
+            )
         self._warned_of_public_noise = True
         _log.warning("%s: set RAFTGRID_PRIVATE=1", why)
 

@@ -128,7 +128,8 @@ class WorkerdBackend:
     def _hello(self) -> JobInfo:
         request = workerd_pb2.HelloRequest()
         response = self._call(
-            "Hello", lambda: self._task.Hello(request, timeout=UNARY_TIMEOUT_S, metadata=self._metadata)
+            "Hello",
+            lambda: self._task.Hello(request, timeout=UNARY_TIMEOUT_S, metadata=self._metadata),
         )
         self._workerd_opens_files = response.opens_files and self._opens_files
         self._optimizer = response.optimizer if response.HasField("optimizer") else None
@@ -146,7 +147,9 @@ class WorkerdBackend:
         )
 
     def init_model(self, frame: File, rule: RoundRule) -> PushResult:
-        first: Dict[str, Any] = dict(optimizer=rule.optimizer_message(), platform_fingerprint=platform_fingerprint())
+        first: Dict[str, Any] = dict(
+            optimizer=rule.optimizer_message(), platform_fingerprint=platform_fingerprint()
+        )
         if self._optimizer is not None and self._optimizer != first["optimizer"]:
             # The script of a resumed job may have changed.
             _log.warning(
@@ -159,7 +162,9 @@ class WorkerdBackend:
 
         def send() -> ml_pb2.Ack:
             chunks = self._chunks(ml_pb2.InitModelChunk, frame, first)
-            return self._ml.InitModel(chunks, timeout=_stream_timeout(len(frame)), metadata=self._metadata)
+            return self._ml.InitModel(
+                chunks, timeout=_stream_timeout(len(frame)), metadata=self._metadata
+            )
 
         return _push_result(self._call("InitModel", send))
 
@@ -179,7 +184,9 @@ class WorkerdBackend:
                 break
             if response.phase in ("JOB_FAILED", "JOB_REJECTED"):
                 # The code after the loop would take the model for a trained one.
-                raise RaftgridError("the job failed before its last round: gridctl job describe says why")
+                raise RaftgridError(
+                    "the job failed before its last round: gridctl job describe says why"
+                )
             if response.finished:
                 self._final_version = response.model_version if response.has_model else None
                 self._final_loop_state = response.loop_state
@@ -190,19 +197,30 @@ class WorkerdBackend:
         return self._steps.popleft()
 
     def _next_shards(self) -> ml_pb2.NextShardsResponse:
-        early, self._early_steps = self._early_steps, None
+        early = self._early_steps
+        self._early_steps = None
         if early is not None and time.monotonic() - early[0] < OFFERED_STEPS_S:
             return early[1]
         return self._ask_for_steps(NEXT_SHARDS_WAIT_MS)
 
     def _ask_for_steps(self, wait_ms: int, stop: bool = False) -> ml_pb2.NextShardsResponse:
-        job_id, task_id = self.info.job_id, self.info.task_id
-        request = ml_pb2.NextShardsRequest(job_id=job_id, task_id=task_id, wait_ms=wait_ms, stop=stop)
+        job_id = self.info.job_id
+        task_id = self.info.task_id
+        request = ml_pb2.NextShardsRequest(
+            job_id=job_id, task_id=task_id, wait_ms=wait_ms, stop=stop
+        )
         timeout = wait_ms / 1000 + UNARY_TIMEOUT_S
-        return self._call("NextShards", lambda: self._ml.NextShards(request, timeout=timeout, metadata=self._metadata))
+        return self._call(
+            "NextShards",
+            lambda: self._ml.NextShards(request, timeout=timeout, metadata=self._metadata),
+        )
 
     def get_model(self, version: Optional[int], digest: bytes) -> Tuple[int, Buffer]:
-        if version is not None and self._small_model and hashlib.sha256(self._small_model).digest() == digest:
+        if (
+            version is not None
+            and self._small_model
+            and hashlib.sha256(self._small_model).digest() == digest
+        ):
             return version, self._small_model
         corrupt = 0
         download = _Download(version, digest)
@@ -217,7 +235,9 @@ class WorkerdBackend:
             except _Corrupt as error:
                 corrupt += 1
                 if corrupt >= CORRUPT_ATTEMPTS_MAX:
-                    raise TransferError(f"failed to get the model {corrupt} times: {error}") from error
+                    raise TransferError(
+                        f"failed to get the model {corrupt} times: {error}"
+                    ) from error
                 _log.warning("the model is corrupt and is fetched again: %s", error)
                 if not download.is_resumable:
                     download = _Download(version, digest)
@@ -233,10 +253,16 @@ class WorkerdBackend:
         accepts_file = self._opens_files and not download.data
         metadata = (*self._metadata, (_FILE_KEY, "1")) if accepts_file else self._metadata
         # workerd answers when it has the whole model. This process doesn't know the size yet.
-        stream = self._ml.GetModel(request, timeout=_stream_timeout(MODEL_BYTES_MAX), metadata=metadata)
+        stream = self._ml.GetModel(
+            request, timeout=_stream_timeout(MODEL_BYTES_MAX), metadata=metadata
+        )
         try:
             for number, chunk in enumerate(stream):
-                location = _file_location(stream.initial_metadata()) if accepts_file and number == 0 else ""
+                location = (
+                    _file_location(stream.initial_metadata())
+                    if accepts_file and number == 0
+                    else ""
+                )
                 if location:
                     download.take_file(chunk, location)
                     self._workerd_opens_files = True
@@ -249,22 +275,31 @@ class WorkerdBackend:
         with tempfile.TemporaryFile() as file:
             if artifacts.get_into(self._client(shard), artifact, file):
                 return Snapshot.of_file(file)
-        raise RaftgridError(f"a state of shard {shard} is missing: artifact {artifact} does not exist")
+        raise RaftgridError(
+            f"a state of shard {shard} is missing: artifact {artifact} does not exist"
+        )
 
     def put_state(self, file: File, shard: int) -> str:
         return artifacts.put(self._client(shard), "", file, "shard-state")
 
-    def send_digest(self, round: int, shard: int, digest: bytes, state: str = "", sketch: bytes = b"") -> None:
+    def send_digest(
+        self, round: int, shard: int, digest: bytes, state: str = "", sketch: bytes = b""
+    ) -> None:
         chunk = ml_pb2.GradientChunk(
-            round=round, shard=shard, offered_digest=digest, shard_state_artifact=state, sketch=sketch
+            round=round,
+            shard=shard,
+            offered_digest=digest,
+            shard_state_artifact=state,
+            sketch=sketch,
         )
         self._call(
-            "SendGradients", lambda: self._send_one_chunk(chunk, timeout=UNARY_TIMEOUT_S, metadata=self._metadata)
+            "SendGradients",
+            lambda: self._send_one_chunk(chunk, timeout=UNARY_TIMEOUT_S, metadata=self._metadata),
         )
 
     def _client(self, shard: int = 0) -> Client:
-        """Returns the client for artifacts, which don't go through workerd. The first shard that needs
-        it chooses its replica, so that the trainers spread their states over all of them."""
+        """Returns the client for artifacts, which don't go through workerd. The first shard that
+        needs it chooses its replica, so that the trainers spread their states over all of them."""
         if self._replicas is None:
             self._replicas = client_from_environment(waits=True)
             self._replicas.prefer(shard)
@@ -276,7 +311,11 @@ class WorkerdBackend:
     def wait_for_offers(self) -> None:
         while self._offered_round is not None:
             response = self._ask_for_steps(0)
-            if response.finished or response.steps or response.rounds_committed > self._offered_round:
+            if (
+                response.finished
+                or response.steps
+                or response.rounds_committed > self._offered_round
+            ):
                 return
             time.sleep(COMMIT_POLL_S)
 
@@ -296,13 +335,20 @@ class WorkerdBackend:
         )
         if (rows := gradient.rows) is not None:
             first["rows"] = types_pb2.RowSpan(
-                total=rows.total, first=rows.first, count=rows.length, counts_batches=rows.counts_batches
+                total=rows.total,
+                first=rows.first,
+                count=rows.length,
+                counts_batches=rows.counts_batches,
             )
         if (loop := gradient.loop_state) is not None:
-            first["loop_state"] = ml_pb2.LoopState(data=loop.data, artifacts=" ".join(loop.artifacts))
+            first["loop_state"] = ml_pb2.LoopState(
+                data=loop.data, artifacts=" ".join(loop.artifacts)
+            )
         ack = self._send_gradient(frame, first)
         # The answer may list steps that this process has already.
-        self._early_steps = (time.monotonic(), ack.next) if ack.next.steps and not self._steps else None
+        self._early_steps = (
+            (time.monotonic(), ack.next) if ack.next.steps and not self._steps else None
+        )
         if ack.outcome == ml_pb2.ACK_OFFERED:
             self._offered_round = step.round
         return _push_result(ack)
@@ -331,14 +377,19 @@ class WorkerdBackend:
         OSError if there isn't enough memory."""
         with sealed_files.Sealed(frame) as file:
             chunk = ml_pb2.GradientChunk(
-                job_id=self.info.job_id, task_id=self.info.task_id, total_bytes=file.total_bytes, **first
+                job_id=self.info.job_id,
+                task_id=self.info.task_id,
+                total_bytes=file.total_bytes,
+                **first,
             )
             metadata = (*self._metadata, (_FILE_KEY, file.location))
 
             def send() -> ml_pb2.Ack:
                 try:
                     timeout = _stream_timeout(file.total_bytes)
-                    return self._ml.SendGradients(iter((chunk,)), timeout=timeout, metadata=metadata)
+                    return self._ml.SendGradients(
+                        iter((chunk,)), timeout=timeout, metadata=metadata
+                    )
                 except grpc.RpcError as error:
                     if call_status.reason(error) == types_pb2.REASON_FILE_NOT_READABLE:
                         raise _FileUnavailable(error.details()) from error
@@ -358,7 +409,9 @@ class WorkerdBackend:
         )
         offset = 0
         for data in frame.chunks(CHUNK_BYTES_MAX):
-            yield message(data=data, offset=offset, crc32c=crc32c(data), **(head if offset == 0 else {}))
+            yield message(
+                data=data, offset=offset, crc32c=crc32c(data), **(head if offset == 0 else {})
+            )
             offset += len(data)
 
     def final_version(self) -> Optional[int]:
@@ -393,7 +446,10 @@ class WorkerdBackend:
 
     def set_result(self, result_json: str) -> None:
         request = workerd_pb2.SetResultRequest(result_json=result_json)
-        self._call("SetResult", lambda: self._task.SetResult(request, timeout=UNARY_TIMEOUT_S, metadata=self._metadata))
+        self._call(
+            "SetResult",
+            lambda: self._task.SetResult(request, timeout=UNARY_TIMEOUT_S, metadata=self._metadata),
+        )
 
     def close(self) -> None:
         self._channel.close()
@@ -410,11 +466,15 @@ class WorkerdBackend:
                 if not failures:
                     _log.warning("%s is retried: %s", name, error.details())
                 time.sleep(call_status.retry_after_s(error))
-            time.sleep(backoff_s(failures, RETRY_FIRST_S, RETRY_MAX_S) * (0.5 + 0.5 * self._jitter.random()))
+            time.sleep(
+                backoff_s(failures, RETRY_FIRST_S, RETRY_MAX_S)
+                * (0.5 + 0.5 * self._jitter.random())
+            )
             failures += 1
 
     def _raise_if_final(self, name: str, error: grpc.RpcError) -> None:
-        code, details = error.code(), error.details() or ""
+        code = error.code()
+        details = error.details() or ""
         call_status.raise_if_refused(name, error)
         if code not in _RETRIED:
             raise RaftgridError(f"failed to call {name}: {code.name}: {details}") from error
@@ -460,7 +520,9 @@ class _Download:
 
     def _begin(self, chunk: ml_pb2.ModelChunk) -> None:
         if self._requested_version is not None and chunk.version != self._requested_version:
-            raise RaftgridError(f"requested model {self._requested_version}, received {chunk.version}")
+            raise RaftgridError(
+                f"requested model {self._requested_version}, received {chunk.version}"
+            )
         if self._digest and chunk.digest and chunk.digest != self._digest:
             self.is_resumable = False
             raise _Corrupt("the digest is not that of the requested model")
@@ -468,7 +530,8 @@ class _Download:
         if is_resumed and (chunk.version, chunk.total_bytes) != (self.version, self._total_bytes):
             self.is_resumable = False
             raise _Corrupt("the model changed during the transfer")
-        self.version, self._total_bytes = chunk.version, chunk.total_bytes
+        self.version = chunk.version
+        self._total_bytes = chunk.total_bytes
         self._digest = self._digest or chunk.digest
 
     def finish(self) -> Tuple[int, Buffer]:
@@ -516,9 +579,13 @@ def parse_config(text: str) -> Dict[str, Any]:
     try:
         config = json.loads(text)
     except ValueError as error:
-        raise RaftgridError(f"failed to read the job's configuration (RAFTGRID_CONFIG): {error}") from error
+        raise RaftgridError(
+            f"failed to read the job's configuration (RAFTGRID_CONFIG): {error}"
+        ) from error
     if not isinstance(config, dict):
-        raise RaftgridError("failed to read the job's configuration (RAFTGRID_CONFIG): it must be a JSON object")
+        raise RaftgridError(
+            "failed to read the job's configuration (RAFTGRID_CONFIG): it must be a JSON object"
+        )
     return config
 
 

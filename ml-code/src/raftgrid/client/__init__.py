@@ -15,4 +15,13 @@ from ._job_status import JobStatus, LogLine, Round
 from ._local_cluster import LocalCluster, local_cluster
 from ._lookup import find_cluster
 
-__all__ = ["Client", "JobHandle", "JobStatus", "LocalCluster", "LogLine", "Round", "find_cluster", "local_cluster"]
+__all__ = [
+    "Client",
+    "JobHandle",
+    "JobStatus",
+    "LocalCluster",
+    "LogLine",
+    "Round",
+    "find_cluster",
+    "local_cluster",
+]

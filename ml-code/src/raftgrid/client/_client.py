@@ -35,7 +35,11 @@ class Client:
     """
 
     def __init__(
-        self, access: StrPath = "", *, endpoints: Optional[str] = None, timeout_s: float = CLIENT_TIMEOUT_S
+        self,
+        access: StrPath = "",
+        *,
+        endpoints: Optional[str] = None,
+        timeout_s: float = CLIENT_TIMEOUT_S,
     ) -> None:
         self.connection = Connection(find_cluster(os.fspath(access), endpoints), timeout_s)
         """For other parts of this package."""
@@ -61,8 +65,8 @@ class Client:
             settings: replace keys of `job`, such as `{"train.rounds": 50}`.
 
         Raises:
-            Refused: the job is invalid or has a schedule, or its name belongs to another job, or to one that
-                has ended.
+            Refused: the job is invalid or has a schedule, or its name belongs to another job, or to
+                one that has ended.
         """
         path, text = ("-", to_toml(job)) if isinstance(job, Mapping) else (os.path.abspath(job), "")
         words = ["job", "submit", path] + ([] if name is None else [f"--name={name}"])
@@ -88,7 +92,9 @@ class Client:
             train: further keys of the section [train], such as `config`, `args` and `seed`.
         """
         section = dict(script=script, shards=shards, trainers=trainers, rounds=rounds, **train)
-        return self.submit({"name": name, "type": "train", "train": section, **({"task": task} if task else {})})
+        return self.submit(
+            {"name": name, "type": "train", "train": section, **({"task": task} if task else {})}
+        )
 
     def job(self, name: str) -> JobHandle:
         """Returns a job that exists. Raises NotFound."""
@@ -107,7 +113,8 @@ class Client:
             request.page_token = page.next_page_token
 
     def upload(self, path: StrPath, name: str) -> str:
-        """Stores a file or folder as the next version of a name. Returns `NAME@VERSION`. Raises Refused."""
+        """Stores a file or folder as the next version of a name. Returns `NAME@VERSION`. Raises
+        Refused."""
         return f"{name}@{self.connection.gridctl(['artifact', 'push', '--', os.fspath(path), name])['version']}"
 
     def download(self, artifact: str, path: StrPath) -> Path:
@@ -127,7 +134,11 @@ class Client:
 
     def read(self, artifact: str) -> bytes:
         """Like `download`, but returns the bytes."""
-        data = artifacts.get(self.connection.replicas, artifact) if self.connection.has_artifact(artifact) else None
+        data = (
+            artifacts.get(self.connection.replicas, artifact)
+            if self.connection.has_artifact(artifact)
+            else None
+        )
         if data is None:
             raise _no_artifact(artifact)
         return data

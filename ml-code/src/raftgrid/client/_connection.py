@@ -34,7 +34,9 @@ class Connection:
         try:
             return self.replicas.call(service, method, request, self.timeout_s)
         except grpc.RpcError as error:
-            raise (NotFound if error.code() == grpc.StatusCode.NOT_FOUND else Refused)(error.details()) from None
+            raise (NotFound if error.code() == grpc.StatusCode.NOT_FOUND else Refused)(
+                error.details()
+            ) from None
         except Unavailable as error:
             raise Unavailable(f"{error}; try: gridctl cluster status") from None
 
@@ -52,11 +54,14 @@ class Connection:
 
     def has_artifact(self, artifact: str) -> bool:
         """Takes an id or a name. Raises Refused if it is invalid."""
-        return self.call(_ARTIFACTS, "Stat", artifact_pb2.StatArtifactRequest(artifact=artifact)).found
+        return self.call(
+            _ARTIFACTS, "Stat", artifact_pb2.StatArtifactRequest(artifact=artifact)
+        ).found
 
     def slots(self) -> int:
         """Returns the slots of all nodes."""
-        request, slots = task_pb2.ListNodesRequest(), 0
+        request = task_pb2.ListNodesRequest()
+        slots = 0
         while True:
             page = self.call(_NODES, "ListNodes", request)
             slots += sum(node.capacity.slots for node in page.nodes)

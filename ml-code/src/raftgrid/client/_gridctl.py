@@ -29,16 +29,26 @@ def program() -> str:
 
 
 def lines(
-    words: Sequence[object], access: Optional[Access] = None, stdin: str = "", shows_notes: bool = True
+    words: Sequence[object],
+    access: Optional[Access] = None,
+    stdin: str = "",
+    shows_notes: bool = True,
 ) -> Iterator[str]:
     """Yields the lines that a command prints as JSON. Raises Refused or Unavailable if it fails."""
     with contextlib.ExitStack() as stack:
         # These files have no names, and only this user can open them.
-        given, errors, access_file = (stack.enter_context(tempfile.TemporaryFile()) for _ in range(3))
+        given, errors, access_file = (
+            stack.enter_context(tempfile.TemporaryFile()) for _ in range(3)
+        )
         command = [program(), "--output", "json"]
         if access is not None:
             access_file.write(access.to_json(with_token_file=True).encode())
-            command += ["--access", f"/dev/fd/{access_file.fileno()}", "--endpoints", ",".join(access.endpoints)]
+            command += [
+                "--access",
+                f"/dev/fd/{access_file.fileno()}",
+                "--endpoints",
+                ",".join(access.endpoints),
+            ]
         given.write(stdin.encode())
         for file in (given, access_file):
             file.seek(0)
@@ -58,7 +68,11 @@ def lines(
                 raise
         errors.seek(0)
         notes = errors.read().decode(errors="replace").splitlines()
-    cause = (notes.pop() if notes else f"gridctl ended with status {process.returncode}") if process.returncode else ""
+    cause = (
+        (notes.pop() if notes else f"gridctl ended with status {process.returncode}")
+        if process.returncode
+        else ""
+    )
     # A notebook shows `sys.stderr`, but not the standard error of other processes.
     for note in notes if shows_notes else ():
         print(note, file=sys.stderr)
@@ -67,6 +81,11 @@ def lines(
         raise (Unavailable if is_unanswered else Refused)(cause.removeprefix("gridctl: "))
 
 
-def run(words: Sequence[object], access: Optional[Access] = None, stdin: str = "", shows_notes: bool = True) -> Any:
+def run(
+    words: Sequence[object],
+    access: Optional[Access] = None,
+    stdin: str = "",
+    shows_notes: bool = True,
+) -> Any:
     """Like `lines`, for a command that prints one value."""
     return json.loads("".join(lines(words, access, stdin, shows_notes)))

@@ -33,12 +33,16 @@ def plain(value: Any, key: str = "") -> Any:
         return [plain(it, key) for it in value]
     if isinstance(value, (str, int, float)):
         return value
-    raise Refused(f"{key} is {value!r}; try: a number, a text, a list or a dict, or leave the key out")
+    raise Refused(
+        f"{key} is {value!r}; try: a number, a text, a list or a dict, or leave the key out"
+    )
 
 
 def _inline(value: Any) -> str:
     if isinstance(value, dict):
-        return "{" + ", ".join(f"{_inline(name)} = {_inline(it)}" for name, it in value.items()) + "}"
+        return (
+            "{" + ", ".join(f"{_inline(name)} = {_inline(it)}" for name, it in value.items()) + "}"
+        )
     if isinstance(value, list):
         return "[" + ", ".join(map(_inline, value)) + "]"
     return tomli_w.dumps({"v": value}).partition("=")[2].strip()

@@ -54,7 +54,8 @@ class JobHandle:
 
         Args:
             timeout_s: after this time, it raises TimeoutError. The job continues.
-            progress: whether to show a bar on standard error, with the metrics or what the job waits for.
+            progress: whether to show a bar on standard error, with the metrics or what the job
+                waits for.
 
         Raises:
             JobFailed: it has failed, was cancelled, or is paused and has no tasks left.
@@ -62,7 +63,13 @@ class JobHandle:
         deadline = time.monotonic() + timeout_s
         first = self.status()
         unit = "round" if first.type == "train" else "task"
-        with tqdm(desc=self.name, total=first.total or 1, initial=first.done, unit=unit, disable=not progress) as bar:
+        with tqdm(
+            desc=self.name,
+            total=first.total or 1,
+            initial=first.done,
+            unit=unit,
+            disable=not progress,
+        ) as bar:
             reason_due = time.monotonic() + WAITING_REASON_EVERY_S
             for job in self._poll():
                 status = status_of(job)
@@ -77,36 +84,47 @@ class JobHandle:
                     raise TimeoutError(f"job {self.name} is {status.phase} after {timeout_s:g} s")
             if status.phase != "completed":
                 cause = status.reason or "no reason is recorded"
-                raise JobFailed(f"job {self.name} has the phase {status.phase}: {cause}; try: job.logs()")
+                raise JobFailed(
+                    f"job {self.name} has the phase {status.phase}: {cause}; try: job.logs()"
+                )
             if not status.total:
                 bar.set_postfix_str("", refresh=False)
                 bar.update()
         if job.mismatches:
             warnings.warn(f"job {self.name} is not reproducible; try: job.audit()", stacklevel=2)
         if status.reason:
-            warnings.warn(f"job {self.name}: {status.reason}; the model is final; try: job.logs()", stacklevel=2)
+            warnings.warn(
+                f"job {self.name}: {status.reason}; the model is final; try: job.logs()",
+                stacklevel=2,
+            )
         return status
 
     def _poll(self) -> Iterator[job_pb2.Job]:
-        """Yields the job until it can't change by itself. Trainers report a result after the last round."""
+        """Yields the job until it can't change by itself. Trainers report a result after the last
+        round."""
         result_due = math.inf
         while True:
             response = self._connection.job(self.name)
             yield response.job
             status = status_of(response.job)
             is_idle = all(task.status in _ENDED for task in response.tasks)
-            is_storing = any(task.status == types_pb2.RUNNING and task.pending_reason for task in response.tasks)
+            is_storing = any(
+                task.status == types_pb2.RUNNING and task.pending_reason for task in response.tasks
+            )
             if status.phase == "completed" and not is_storing:
                 result_due = min(result_due, time.monotonic() + RESULT_TIMEOUT_S)
                 if is_idle or time.monotonic() > result_due:
                     return
-            elif status.phase != "completed" and (status.has_ended or (status.phase == "paused" and is_idle)):
+            elif status.phase != "completed" and (
+                status.has_ended or (status.phase == "paused" and is_idle)
+            ):
                 return
             time.sleep(JOB_POLL_S)
 
     def rounds(self, *, follow: bool = False) -> Iterator[Round]:
-        """Yields the committed rounds with their metrics, oldest first. With `follow`, it continues until
-        the job ends. The cluster keeps the newest 4,096 rounds, and only some of the older ones."""
+        """Yields the committed rounds with their metrics, oldest first. With `follow`, it continues
+        until the job ends. The cluster keeps the newest 4,096 rounds, and only some of the older
+        ones."""
         request = job_pb2.JobCurvesRequest(job_id=self.name, limit=PAGE_ROWS_MAX)
         for job in self._poll():
             while request.from_round < job.rounds_committed:
@@ -119,14 +137,18 @@ class JobHandle:
                 return
 
     def logs(self, *, follow: bool = False) -> Iterator[LogLine]:
-        """Yields the output of the newest attempt of each task. With `follow`, it continues until the job ends."""
+        """Yields the output of the newest attempt of each task. With `follow`, it continues until
+        the job ends."""
         self._connection.job(self.name)
-        for text in _gridctl.lines(["job", "logs", self.name] + ["--follow"] * follow, self._connection.access):
+        for text in _gridctl.lines(
+            ["job", "logs", self.name] + ["--follow"] * follow, self._connection.access
+        ):
             line = json.loads(text)
             yield LogLine(line["task"], line["line"])
 
     def results(self) -> List[Dict[str, Any]]:
-        """Returns each element of a sweep or array, with its `parameters`, `status` and `results`."""
+        """Returns each element of a sweep or array, with its `parameters`, `status` and
+        `results`."""
         self._connection.job(self.name)
         return self._connection.gridctl(["job", "results", self.name])
 
@@ -137,15 +159,21 @@ class JobHandle:
 
     def cancel(self) -> None:
         """Ends the job and its tasks."""
-        self._connection.call(JOBS, "Cancel", job_pb2.CancelJobRequest(job_id=self.name, request_id=request_id()))
+        self._connection.call(
+            JOBS, "Cancel", job_pb2.CancelJobRequest(job_id=self.name, request_id=request_id())
+        )
 
     def stop(self) -> None:
         """Completes a training now, with its newest model."""
-        self._connection.call(JOBS, "Stop", job_pb2.StopJobRequest(job_id=self.name, request_id=request_id()))
+        self._connection.call(
+            JOBS, "Stop", job_pb2.StopJobRequest(job_id=self.name, request_id=request_id())
+        )
 
     def delete(self) -> None:
         """Deletes a job that has ended, with its logs and models. Artifacts with a name stay."""
-        self._connection.call(JOBS, "Remove", job_pb2.RemoveJobRequest(job_id=self.name, request_id=request_id()))
+        self._connection.call(
+            JOBS, "Remove", job_pb2.RemoveJobRequest(job_id=self.name, request_id=request_id())
+        )
 
     def resume(
         self,
@@ -178,7 +206,8 @@ class JobHandle:
         config: Optional[Mapping[str, Any]] = None,
         args: Optional[Sequence[str]] = None,
     ) -> JobHandle:
-        """Starts another training at a kept round of this one, with the same code and all its states.
+        """Starts another training at a kept round of this one, with the same code and all its
+        states.
 
         Args:
             name: of the new job.
@@ -189,18 +218,23 @@ class JobHandle:
         """
         spec = self._connection.job(self.name).job.spec
         if not spec.HasField("train"):
-            raise Refused(f"job {self.name} has type {spec.type}; only a training has rounds to branch from")
+            raise Refused(
+                f"job {self.name} has type {spec.type}; only a training has rounds to branch from"
+            )
         data = json.loads(spec.task_data)
         if config is not None:
             data["config"] = {**(data.get("config") or {}), **plain(config, "config")}
         if args is not None:
             data["args"] = list(map(str, args))
-        spec.name, spec.task_data = name, json.dumps(data).encode()
+        spec.name = name
+        spec.task_data = json.dumps(data).encode()
         spec.train.origin = self.name if from_round is None else f"{self.name}@{from_round}"
         if rounds is not None:
             spec.train.rounds = rounds
         # These were about the start of this job.
         spec.task.ClearField("depends_on")
         spec.task.ClearField("deadline_unix_ms")
-        self._connection.call(JOBS, "Submit", job_pb2.SubmitJobRequest(spec=spec, request_id=request_id()))
+        self._connection.call(
+            JOBS, "Submit", job_pb2.SubmitJobRequest(spec=spec, request_id=request_id())
+        )
         return JobHandle(self._connection, name)

@@ -64,7 +64,9 @@ def status_of(job: job_pb2.Job) -> JobStatus:
     return JobStatus(
         name=job.job_id,
         type=job.spec.type,
-        phase="storing" if job.awaits_outputs else job_pb2.JobPhase.Name(job.phase).removeprefix("JOB_").lower(),
+        phase="storing"
+        if job.awaits_outputs
+        else job_pb2.JobPhase.Name(job.phase).removeprefix("JOB_").lower(),
         reason=job.reason,
         done=job.rounds_committed or job.elements.completed + job.elements.failed,
         total=job.spec.train.rounds or job.elements.count,
@@ -78,7 +80,9 @@ def status_of(job: job_pb2.Job) -> JobStatus:
 
 
 def round_of(summary: job_pb2.RoundSummary) -> Round:
-    return Round(summary.round + 1, json.loads(summary.metrics_json or "{}"), _time(summary.committed_at_ms))
+    return Round(
+        summary.round + 1, json.loads(summary.metrics_json or "{}"), _time(summary.committed_at_ms)
+    )
 
 
 def _time(unix_ms: int) -> datetime:

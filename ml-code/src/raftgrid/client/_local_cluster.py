@@ -21,7 +21,8 @@ subprocess.run([gridctl, "--dir", folder, "dev", "down"], capture_output=True)
 if is_temporary:
     shutil.rmtree(folder, ignore_errors=True)
 """
-"""Stops the cluster when its input has a byte or ends. So it also does that after a kill of the script."""
+"""Stops the cluster when its input has a byte or ends. So it also does that after a kill of the
+script."""
 
 
 class LocalCluster(Client):
@@ -35,7 +36,8 @@ class LocalCluster(Client):
         """The URL of the dashboard."""
 
     def kill(self, process: str) -> str:
-        """Sends SIGKILL to `leader`, `controld-1`, `worker-2` and so on. Returns the name of the process."""
+        """Sends SIGKILL to `leader`, `controld-1`, `worker-2` and so on. Returns the name of the
+        process."""
         return _gridctl.run(["--dir", self.folder, "dev", "kill", process])["killed"]
 
     def restart(self, process: str) -> None:
@@ -67,9 +69,22 @@ def local_cluster(
     # In a session of its own, it doesn't get the Ctrl-C of this process.
     guard = subprocess.Popen(command, stdin=subprocess.PIPE, start_new_session=True)
     is_ours = folder is None
-    variables = {name: os.environ.pop(name) for name in ("RAFTGRID_ACCESS", "RAFTGRID_ENDPOINTS") if name in os.environ}
+    variables = {
+        name: os.environ.pop(name)
+        for name in ("RAFTGRID_ACCESS", "RAFTGRID_ENDPOINTS")
+        if name in os.environ
+    }
     try:
-        flags = ["--replicas", replicas, "--workers", workers, "--slots", slots, "--python", sys.executable]
+        flags = [
+            "--replicas",
+            replicas,
+            "--workers",
+            workers,
+            "--slots",
+            slots,
+            "--python",
+            sys.executable,
+        ]
         started = _gridctl.run(["--dir", path, "dev", "up", "--detach", *flags], shows_notes=False)
         is_ours = True
         os.environ["RAFTGRID_ENDPOINTS"] = ",".join(started["endpoints"])

@@ -12,11 +12,14 @@ from . import _gridctl
 _DEV_STATE = ".raftgrid-dev/dev.json"
 
 
-def find_cluster(access: str = "", endpoints: Optional[str] = None, default_endpoint: str = "") -> Access:
-    """Returns the cluster that gridctl would call. docs/reference/gridctl.md has the order of the sources.
+def find_cluster(
+    access: str = "", endpoints: Optional[str] = None, default_endpoint: str = ""
+) -> Access:
+    """Returns the cluster that gridctl would call. docs/reference/gridctl.md has the order of the
+    sources.
 
-    Raises ValueError if the endpoints are invalid, Unavailable if no cluster is known, and RaftgridError if
-    the access file can't be used.
+    Raises ValueError if the endpoints are invalid, Unavailable if no cluster is known, and
+    RaftgridError if the access file can't be used.
     """
     if access or os.environ.get("RAFTGRID_ACCESS") or given_endpoints(endpoints):
         return find_access(access, endpoints)

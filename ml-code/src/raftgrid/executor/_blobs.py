@@ -24,7 +24,8 @@ class Blobs:
         """The arguments that this process has stored."""
 
     def put_argument(self, data: Buffer) -> Piece:
-        """Returns small data as they are. It stores large ones once, however many calls have them."""
+        """Returns small data as they are. It stores large ones once, however many calls have
+        them."""
         if len(data) < BLOB_BYTES_MIN:
             return bytes(data)
         name = hashlib.sha256(data).hexdigest()[:40]
@@ -43,7 +44,9 @@ class Blobs:
 
     def get(self, piece: Piece) -> bytes:
         """Raises NotFound."""
-        data = piece if isinstance(piece, bytes) else artifacts.get(self._client, self.prefix + piece)
+        data = (
+            piece if isinstance(piece, bytes) else artifacts.get(self._client, self.prefix + piece)
+        )
         if data is None:
             raise NotFound(f"artifact {self.prefix}{piece!s} was deleted")
         return data

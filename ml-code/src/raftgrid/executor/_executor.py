@@ -37,7 +37,8 @@ _STATES = ("failed", "waiting", "running", "finished")
 
 
 class Executor(concurrent.futures.Executor):
-    """Runs calls on the workers of a cluster. Functions, arguments and results are pickled with cloudpickle.
+    """Runs calls on the workers of a cluster. Functions, arguments and results are pickled with
+    cloudpickle.
 
     If its worker dies, a call runs again. A call with a complete future never does. If a function
     raises an exception, its future raises it too, with the worker's traceback as its `__cause__`.
@@ -46,10 +47,11 @@ class Executor(concurrent.futures.Executor):
         name: with a name, calls and results stay in the cluster until `delete`. If the script runs
             again, each equal call gets its earlier future. Without a name, `shutdown` deletes them.
         client: the cluster. The default is `Client()`.
-        max_workers: calls with equal options that run at once, at most 256. The default is the number
-            of slots in the cluster.
+        max_workers: calls with equal options that run at once, at most 256. The default is the
+            number of slots in the cluster.
         folder: has your own modules. The workers get it, and run the calls in it.
-        task: keys of the section [task] of a job file, such as `gpus=1` or `requirements=["scipy"]`.
+        task: keys of the section [task] of a job file, such as `gpus=1` or
+            `requirements=["scipy"]`.
 
     Raises:
         ValueError: the name, `max_workers`, `folder` or an option is invalid.
@@ -67,8 +69,12 @@ class Executor(concurrent.futures.Executor):
     ) -> None:
         if isinstance(name, int):
             raise ValueError(f"the first argument is a name; try: Executor(max_workers={name})")
-        if name is not None and not re.fullmatch(rf"[^\W_][\w.-]{{0,{EXECUTOR_NAME_MAX - 1}}}", name, re.ASCII):
-            raise ValueError(f"invalid name {name!r}: use up to {EXECUTOR_NAME_MAX} letters, digits, '.', '_' and '-'")
+        if name is not None and not re.fullmatch(
+            rf"[^\W_][\w.-]{{0,{EXECUTOR_NAME_MAX - 1}}}", name, re.ASCII
+        ):
+            raise ValueError(
+                f"invalid name {name!r}: use up to {EXECUTOR_NAME_MAX} letters, digits, '.', '_' and '-'"
+            )
         if max_workers is not None and not 1 <= max_workers <= RUNNERS_MAX:
             raise ValueError(f"max_workers is {max_workers}: it must be from 1 to {RUNNERS_MAX}")
         if folder is not None and not os.path.isdir(folder):
@@ -81,7 +87,9 @@ class Executor(concurrent.futures.Executor):
         self._blobs = Blobs(connection.replicas, f"executors/{connection.group()}/{self._id}/")
         path = "" if folder is None else os.path.abspath(folder)
         code = code_fingerprint(path) if path and name else ""
-        self._view = View(self._submit, PoolSpec({}, path, code, python_version()).with_options(task), None)
+        self._view = View(
+            self._submit, PoolSpec({}, path, code, python_version()).with_options(task), None
+        )
         self._lock = threading.RLock()
         self._is_shut_down = False
         self._pools: Dict[str, Pool] = {}
@@ -92,7 +100,8 @@ class Executor(concurrent.futures.Executor):
         atexit.register(self._at_exit)
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
-        """Pickles the call, uploads its large arguments, and returns. `flush` waits until it is durable.
+        """Pickles the call, uploads its large arguments, and returns. `flush` waits until it is
+        durable.
 
         Raises:
             NotPicklable: the function or an argument can't be pickled.
@@ -104,14 +113,15 @@ class Executor(concurrent.futures.Executor):
         """Returns a view that submits with other options.
 
         Args:
-            key: identifies a call when the script runs again, in place of its function and arguments.
-                `submit` raises ValueError for a second call with this key.
+            key: identifies a call when the script runs again, in place of its function and
+                arguments. `submit` raises ValueError for a second call with this key.
             task: replace keys of the section [task], such as `gpus=1, memory="16GiB"`.
         """
         return self._view.options(key=key, **task)
 
     def futures(self) -> Dict[str, Future[Any]]:
-        """Returns the futures of all calls of an executor with a name, by key. It includes earlier runs."""
+        """Returns the futures of all calls of an executor with a name, by key. It includes earlier
+        runs."""
         with self._lock:
             for key in [key for pool in self._pools.values() for key in pool.earlier]:
                 if key not in self._futures:
@@ -120,7 +130,8 @@ class Executor(concurrent.futures.Executor):
             return dict(self._futures)
 
     def flush(self) -> None:
-        """Waits until all calls are durable and have runners. They then run even if this process ends."""
+        """Waits until all calls are durable and have runners. They then run even if this process
+        ends."""
         for pool in list(self._pools.values()):
             pool.flush()
 
@@ -149,7 +160,8 @@ class Executor(concurrent.futures.Executor):
             self._close(detach=True)
 
     def _at_exit(self) -> None:
-        """Like the standard executors, it waits for the calls. Those with a name continue instead."""
+        """Like the standard executors, it waits for the calls. Those with a name continue
+        instead."""
         self._close(detach=self.name is not None)
 
     def _close(self, detach: bool, deletes: bool = False) -> None:
@@ -160,7 +172,9 @@ class Executor(concurrent.futures.Executor):
                 pool.close(detach)
                 if deletes:
                     pool.cancel_runners()
-            if deletes or (self.name is None and not any(pool.is_unavailable for pool in self._pools.values())):
+            if deletes or (
+                self.name is None and not any(pool.is_unavailable for pool in self._pools.values())
+            ):
                 for key, _ in list(self._keys.items("", with_data=False)):
                     self._keys.delete(key)
                 if deletes or self._blobs.known:
@@ -173,8 +187,16 @@ class Executor(concurrent.futures.Executor):
                 pool_id = fingerprint(text)[:16]
                 self._keys.compare_and_set(f"specs/{pool_id}", text, 0)
                 store = Store(self._connection.keys(f"{self._keys.prefix}{pool_id}/"))
-                fleet = Fleet(self._connection, store, self._id, PoolSpec(*json.loads(text)), self._blobs.prefix)
-                pool = Pool(store, self._blobs, fleet, self.max_workers, keeps=self.name is not None)
+                fleet = Fleet(
+                    self._connection,
+                    store,
+                    self._id,
+                    PoolSpec(*json.loads(text)),
+                    self._blobs.prefix,
+                )
+                pool = Pool(
+                    store, self._blobs, fleet, self.max_workers, keeps=self.name is not None
+                )
                 pool.attach()
                 self._pools[text] = pool
             return self._pools[text]
@@ -182,20 +204,25 @@ class Executor(concurrent.futures.Executor):
     def _best_earlier(self, key: str, wanted: Optional[Pool]) -> Tuple[Pool, int, str]:
         """Returns the pool, number and state of the earlier call that has come furthest."""
         found = [
-            (it, it.earlier[key], it.state_of(it.earlier[key])) for it in self._pools.values() if key in it.earlier
+            (it, it.earlier[key], it.state_of(it.earlier[key]))
+            for it in self._pools.values()
+            if key in it.earlier
         ]
         return max(found, key=lambda it: (_STATES.index(it[2]), it[0] is wanted))
 
     def _submit(self, view: View, invocation: Invocation) -> Future[Any]:
         if self._is_shut_down:
             raise RuntimeError("cannot schedule new futures after shutdown")
-        pieces, pool = dump_call(invocation), self._pool(view.spec_text)
+        pieces = dump_call(invocation)
+        pool = self._pool(view.spec_text)
         if self.name is None:
             return pool.add(Call("", tuple(map(self._blobs.put_argument, pieces))))
         try:
             key = view.key or fingerprint((view.spec.code, view.spec.environment, invocation))
         except RecursionError:
-            raise NotPicklable("the call has a set that contains itself; try: executor.options(key=...)") from None
+            raise NotPicklable(
+                "the call has a set that contains itself; try: executor.options(key=...)"
+            ) from None
         with self._lock:
             count = self._counts[key]
             self._counts[key] += 1
@@ -206,7 +233,9 @@ class Executor(concurrent.futures.Executor):
                 raise ValueError(f"another call has the key {key!r}; try: a key for each call")
             future = self._earlier_future(key, pool)
         if future is None:
-            future = self._futures[key] = pool.add(Call(key, tuple(map(self._blobs.put_argument, pieces))))
+            future = self._futures[key] = pool.add(
+                Call(key, tuple(map(self._blobs.put_argument, pieces)))
+            )
         return future
 
     def _earlier_future(self, key: str, wanted: Pool) -> Optional[Future[Any]]:
@@ -230,10 +259,14 @@ def _must_run_again(future: Future[Any]) -> bool:
 class View(concurrent.futures.Executor):
     """An executor with other options."""
 
-    def __init__(self, submit: Callable[[View, Invocation], Future[Any]], spec: PoolSpec, key: Optional[str]) -> None:
+    def __init__(
+        self, submit: Callable[[View, Invocation], Future[Any]], spec: PoolSpec, key: Optional[str]
+    ) -> None:
         if key is not None and ("#" in key or not key):
             raise ValueError(f"invalid key {key!r}: it must not be empty or contain '#'")
-        self._submit, self.spec, self.key = submit, spec, key
+        self._submit = submit
+        self.spec = spec
+        self.key = key
         self.spec_text = json.dumps(spec, sort_keys=True)
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:

@@ -1,7 +1,7 @@
 """Identifies a call in all runs of a script.
 
-Its pickle can't do that. It has the order of sets, random ids of classes, the addresses of tensors and
-the line numbers of code.
+Its pickle can't do that. It has the order of sets, random ids of classes, the addresses of tensors
+and the line numbers of code.
 """
 
 from __future__ import annotations
@@ -47,16 +47,23 @@ class _Hasher(Pickler):
             return (kind.__name__,)
         if kind is types.CodeType:
             return [getattr(value, name, None) for name in _CODE_FIELDS]
-        if kind.__name__ in ("TypedStorage", "UntypedStorage") and kind.__module__ == "torch.storage":
+        if (
+            kind.__name__ in ("TypedStorage", "UntypedStorage")
+            and kind.__module__ == "torch.storage"
+        ):
             torch = sys.modules["torch"]
-            data = torch.empty(0, dtype=torch.uint8).set_(getattr(value, "_untyped_storage", value).cpu())
+            data = torch.empty(0, dtype=torch.uint8).set_(
+                getattr(value, "_untyped_storage", value).cpu()
+            )
             return str(getattr(value, "dtype", "")), hashlib.sha256(data.numpy()).digest()
         return None
 
     def reducer_override(self, value: Any) -> Any:
         reduced = super().reducer_override(value)
         if isinstance(value, type) and reduced is not NotImplemented:
-            arguments = tuple(it for it in reduced[1] if not (isinstance(it, str) and _CLASS_ID.fullmatch(it)))
+            arguments = tuple(
+                it for it in reduced[1] if not (isinstance(it, str) and _CLASS_ID.fullmatch(it))
+            )
             return (reduced[0], (value.__name__, *arguments), *reduced[2:])
         if isinstance(value, types.FunctionType) and reduced is not NotImplemented:
             # The path by which the script was started. It still counts if the function reads it.
@@ -65,21 +72,25 @@ class _Hasher(Pickler):
 
 
 def fingerprint(value: Any) -> str:
-    """Returns 128 bits that differ for different values, in hexadecimal digits. Of a function that a
-    module has, only the name counts."""
+    """Returns 128 bits that differ for different values, in hexadecimal digits. Of a function that
+    a module has, only the name counts."""
     hasher = _Hasher()
     hasher.dump(value)
     return hasher.hash.hexdigest()[:32]
 
 
 def code_fingerprint(folder: str) -> str:
-    """Like `fingerprint`, for the Python files of a folder and those that name its packages. It skips hidden
-    folders and virtual environments."""
+    """Like `fingerprint`, for the Python files of a folder and those that name its packages. It
+    skips hidden folders and virtual environments."""
     digests = []
     for parent, folders, files in os.walk(folder):
-        folders[:] = [it for it in folders if it[0] != "." and not os.path.exists(f"{parent}/{it}/pyvenv.cfg")]
+        folders[:] = [
+            it for it in folders if it[0] != "." and not os.path.exists(f"{parent}/{it}/pyvenv.cfg")
+        ]
         for path in (os.path.join(parent, name) for name in files if name.endswith(_CODE_FILES)):
             if os.path.isfile(path):
                 with open(path, "rb") as file:
-                    digests.append((os.path.relpath(path, folder), hashlib.sha256(file.read()).digest()))
+                    digests.append(
+                        (os.path.relpath(path, folder), hashlib.sha256(file.read()).digest())
+                    )
     return fingerprint(sorted(digests))

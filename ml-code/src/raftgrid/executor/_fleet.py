@@ -15,10 +15,10 @@ from ..client._connection import JOBS, Connection
 from ..client._job_file import to_toml
 from ..errors import NotFound, Refused
 from . import _runner
-from ._board import Board, Claim
 from ._messages import FAILED, Outcome
 from ._spec import PoolSpec
 from ._store import Store
+from ._work_queue import Claim, WorkQueue
 
 _TASKS = Service(task_pb2, "TaskService")
 _PLACED = (types_pb2.ASSIGNED, types_pb2.RUNNING)
@@ -30,9 +30,14 @@ _log = logging.getLogger("raftgrid.executor")
 class Fleet:
     """The runners of one pool. They are the elements of arrays."""
 
-    def __init__(self, connection: Connection, store: Store, name: str, spec: PoolSpec, blob_prefix: str) -> None:
-        self._connection, self._store = connection, store
-        self._name, self._spec, self._blob_prefix = name, spec, blob_prefix
+    def __init__(
+        self, connection: Connection, store: Store, name: str, spec: PoolSpec, blob_prefix: str
+    ) -> None:
+        self._connection = connection
+        self._store = store
+        self._name = name
+        self._spec = spec
+        self._blob_prefix = blob_prefix
         self._own_jobs: Set[str] = set()
         self._seen_failures: Set[str] = set()
         self._unfit: Dict[str, str] = {}
@@ -40,37 +45,46 @@ class Fleet:
         self._has_warned = False
 
     def check(self, max_workers: int) -> Optional[str]:
-        """Starts the runners that are missing. Returns the reason if no runner can run the waiting calls."""
-        jobs = [job for job in map(self._job, self._store.last_board().jobs) if job is not None]
+        """Starts the runners that are missing. Returns the reason if no runner can run the waiting
+        calls."""
+        jobs = [
+            job for job in map(self._job, self._store.last_work_queue().jobs) if job is not None
+        ]
         own = [it.job for it in jobs if it.job.job_id in self._own_jobs]
         for job in own:
             if job.elements.failed:
                 self._note_failures(job.job_id)
         placed = {task.task_id for job in jobs for task in job.tasks if task.status in _PLACED}
-        for task_id, claim in self._store.last_board().claims.items():
+        for task_id, claim in self._store.last_work_queue().claims.items():
             if task_id not in placed:
                 self._recover(task_id, claim)
         live = {it.job.job_id: it for it in jobs if not it.job.finished_at_ms}
         self._own_jobs &= set(live)
-        self._store.update(lambda board: setattr(board, "jobs", list(live)))
+        self._store.update(lambda work_queue: setattr(work_queue, "jobs", list(live)))
         if any(job.phase == job_pb2.JOB_CANCELLED for job in own):
             self._unfit.clear()
             return "a user has cancelled the job of the runners"
         count = sum(job.job.elements.waiting + job.job.elements.running for job in live.values())
         is_hopeless = len(self._unfit) >= UNFIT_NODES_MAX
         if count and not any(job.job.elements.running for job in live.values()):
-            is_hopeless = self._fit_nowhere([job.tasks[0] for job in live.values() if job.tasks]) and bool(self._unfit)
+            is_hopeless = self._fit_nowhere(
+                [job.tasks[0] for job in live.values() if job.tasks]
+            ) and bool(self._unfit)
             count = 0 if is_hopeless else count
         if is_hopeless and not count:
             self.cancel_jobs(list(live))
             node, reason = self._unfit.popitem()
             self._unfit.clear()
             return f"no worker can run the call: on node {node}, {reason}"
-        board = self._store.board()
-        missing = min(max_workers, board.open_count()) - count
-        if board.waiting and missing > 0 and not is_hopeless:
+        work_queue = self._store.work_queue()
+        missing = min(max_workers, work_queue.open_count()) - count
+        if work_queue.waiting and missing > 0 and not is_hopeless:
             if self._spec.has_changed_files():
-                return None if count else "the code in `folder` or the requirements have changed; try: a new Executor"
+                return (
+                    None
+                    if count
+                    else "the code in `folder` or the requirements have changed; try: a new Executor"
+                )
             try:
                 self._start(missing)
             except Refused as error:
@@ -78,18 +92,21 @@ class Fleet:
         return None
 
     def close(self) -> None:
-        """Lets the runners end when no call is left, and cancels those that still wait for a node."""
-        self._store.board()
-        self._store.update(lambda board: setattr(board, "is_closed", True))
-        board = self._store.last_board()
-        if not board.open_count():
-            jobs = {name: self._job(name) for name in board.jobs}
+        """Lets the runners end when no call is left, and cancels those that still wait for a
+        node."""
+        self._store.work_queue()
+        self._store.update(lambda work_queue: setattr(work_queue, "is_closed", True))
+        work_queue = self._store.last_work_queue()
+        if not work_queue.open_count():
+            jobs = {name: self._job(name) for name in work_queue.jobs}
             self.cancel_jobs([name for name, job in jobs.items() if job and _only_waits(job.job)])
 
     def cancel_jobs(self, names: List[str]) -> None:
         for name in names:
             try:
-                self._connection.call(JOBS, "Cancel", job_pb2.CancelJobRequest(job_id=name, request_id=request_id()))
+                self._connection.call(
+                    JOBS, "Cancel", job_pb2.CancelJobRequest(job_id=name, request_id=request_id())
+                )
             except (NotFound, Refused):
                 pass  # it has ended
         self._own_jobs -= set(names)
@@ -101,21 +118,30 @@ class Fleet:
             return None
 
     def _start(self, count: int) -> None:
-        name, task = f"{self._name}.{secrets.token_hex(4)}", dict(self._spec.task)
+        name = f"{self._name}.{secrets.token_hex(4)}"
+        task = dict(self._spec.task)
         task["require"] = [*task.get("require", []), *(f"node!={node}" for node in self._unfit)]
         arguments = [self._store.prefix, self._blob_prefix, self._spec.python]
-        job = dict(name=name, type="python", python=dict(code=_CODE, args=arguments), task=task, array={"count": count})
+        job = dict(
+            name=name,
+            type="python",
+            python=dict(code=_CODE, args=arguments),
+            task=task,
+            array={"count": count},
+        )
         if self._spec.folder:
             job["folder"] = self._spec.folder
-        self._store.update(lambda board: board.jobs.append(name))
+        self._store.update(lambda work_queue: work_queue.jobs.append(name))
         self._connection.gridctl(["job", "submit", "-"], to_toml(job), shows_notes=False)
         self._own_jobs.add(name)
 
     def _note_failures(self, job: str) -> None:
         """A runner that has failed without a claim has failed because of its node."""
-        request = task_pb2.ListTasksRequest(job_id=job, status_filter=types_pb2.FAILED, limit=PAGE_ROWS_MAX)
+        request = task_pb2.ListTasksRequest(
+            job_id=job, status_filter=types_pb2.FAILED, limit=PAGE_ROWS_MAX
+        )
         tasks = self._connection.call(_TASKS, "ListTasks", request).tasks
-        claims = self._store.board().claims
+        claims = self._store.work_queue().claims
         for task in tasks:
             if task.task_id not in self._seen_failures and task.task_id not in claims:
                 self._unfit[task.assigned_node_id or task.task_id] = task.failure_reason
@@ -123,10 +149,12 @@ class Fleet:
 
     def _recover(self, task_id: str, claim: Claim) -> None:
         """Ends the claim of an attempt that has ended, unless its task is about to continue it."""
-        task = self._connection.call(_TASKS, "GetTask", task_pb2.GetTaskRequest(task_id=task_id)).task
+        task = self._connection.call(
+            _TASKS, "GetTask", task_pb2.GetTaskRequest(task_id=task_id)
+        ).task
         if task.status in _PLACED or task.phase == types_pb2.PHASE_BACKOFF:
             return
-        if self._store.board().claims.get(task_id) != claim:
+        if self._store.work_queue().claims.get(task_id) != claim:
             return
         number = self._store.first_open(claim)
         if task.status == types_pb2.FAILED:
@@ -136,9 +164,9 @@ class Fleet:
                 self._store.put_outcomes(number, [Outcome(FAILED, b"", text)])
                 number += 1
 
-        def release(board: Board) -> None:
-            if board.claims.get(task_id) == claim:
-                board.release(task_id, number)
+        def release(work_queue: WorkQueue) -> None:
+            if work_queue.claims.get(task_id) == claim:
+                work_queue.release(task_id, number)
 
         self._store.update(release)
 
@@ -150,7 +178,10 @@ class Fleet:
             return False
         if not self._unfit and not self._has_warned:
             self._has_warned = True
-            _log.warning("the calls wait for another node: %s", "; ".join([answers[0].summary, *answers[0].reasons]))
+            _log.warning(
+                "the calls wait for another node: %s",
+                "; ".join([answers[0].summary, *answers[0].reasons]),
+            )
         return True
 
 

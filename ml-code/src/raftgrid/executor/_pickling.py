@@ -25,7 +25,8 @@ _GLOBAL_GENERATORS = {
     "RandomState": ("numpy.random.mtrand", "_rand"),
     "Generator": ("torch", "default_generator"),
 }
-"""Module and name, by class. `from random import random` holds one, and its copies would all draw the same numbers."""
+"""Module and name, by class. `from random import random` holds one, and its copies would all draw
+the same numbers."""
 _CACHED_FUNCTION = type(functools.cache(abs))
 
 
@@ -52,7 +53,9 @@ def _cached(function: Callable[..., Any], parameters: Dict[str, Any]) -> Any:
 class _CallPickler(Pickler):
     """Notes the classes that the script defines at its top level."""
 
-    def __init__(self, file: io.BytesIO, buffer_callback: Callable[[pickle.PickleBuffer], bool]) -> None:
+    def __init__(
+        self, file: io.BytesIO, buffer_callback: Callable[[pickle.PickleBuffer], bool]
+    ) -> None:
         super().__init__(file, 5, buffer_callback)
         self.script_classes: List[type] = []
 
@@ -63,7 +66,8 @@ class _CallPickler(Pickler):
 
 
 class _OutcomePickler(Pickler):
-    """Refers to the classes of the script by name. A copy would be another class in its next run."""
+    """Refers to the classes of the script by name. A copy would be another class in its next
+    run."""
 
     def __init__(self, file: io.BytesIO, script_classes: Sequence[type]) -> None:
         super().__init__(file, 5)
@@ -76,12 +80,16 @@ class _OutcomePickler(Pickler):
 
 
 def _is_script_class(kind: type) -> bool:
-    return kind.__module__ == "__main__" and getattr(sys.modules["__main__"], kind.__name__, None) is kind
+    return (
+        kind.__module__ == "__main__"
+        and getattr(sys.modules["__main__"], kind.__name__, None) is kind
+    )
 
 
 def dump_call(invocation: Invocation) -> List[memoryview]:
     """Returns the pickle, and the large arrays without a copy. Raises NotPicklable."""
-    file, buffers = io.BytesIO(), []
+    file = io.BytesIO()
+    buffers = []
 
     def is_inline(buffer: pickle.PickleBuffer) -> bool:
         if buffer.raw().nbytes < BLOB_BYTES_MIN:
@@ -105,10 +113,15 @@ def run_call(pieces: Sequence[Any]) -> Outcome:
     """Calls the function of `dump_call`."""
     try:
         unpickler = pickle.Unpickler(io.BytesIO(pieces[0]), buffers=pieces[1:])
-        (function, args, kwargs), script_classes = unpickler.load(), unpickler.load()
+        (function, args, kwargs) = unpickler.load()
+        script_classes = unpickler.load()
     except Exception as error:
         hint = "Executor(folder='.') for your own modules, or Executor(requirements=[...]) for packages"
-        return Outcome(FAILED, b"", f"the worker failed to unpickle the call: {error!r}"[:_TEXT_MAX] + f"; try: {hint}")
+        return Outcome(
+            FAILED,
+            b"",
+            f"the worker failed to unpickle the call: {error!r}"[:_TEXT_MAX] + f"; try: {hint}",
+        )
     dump = functools.partial(_dump_outcome, script_classes)
     try:
         value = function(*args, **kwargs)
@@ -123,7 +136,9 @@ def run_call(pieces: Sequence[Any]) -> Outcome:
         return Outcome(RETURNED, dump(value))
     except Exception as error:
         return Outcome(
-            NOT_PICKLABLE, b"", f"failed to pickle the result: {error}"[:_TEXT_MAX] + "; try: return plain data"
+            NOT_PICKLABLE,
+            b"",
+            f"failed to pickle the result: {error}"[:_TEXT_MAX] + "; try: return plain data",
         )
 
 

@@ -14,11 +14,11 @@ from typing import Any, Deque, Dict, List, Optional, Set, Tuple
 from .._common.limits import BATCH_BYTES_MAX, BATCH_CALLS_MAX, RUNNER_CHECK_S, UNSTORED_BYTES_MAX
 from ..errors import NotFound, RaftgridError, Unavailable
 from ._blobs import Blobs
-from ._board import Board
 from ._fleet import Fleet
 from ._messages import FAILED, Call, Outcome
 from ._pickling import load_outcome
 from ._store import Store
+from ._work_queue import WorkQueue
 
 _WITHDRAWN = Outcome(FAILED, b"", "the call was cancelled before it ran; try: submit it again")
 
@@ -31,9 +31,14 @@ class Pool:
     keeps: whether calls and outcomes stay in the cluster when their futures are complete.
     """
 
-    def __init__(self, store: Store, blobs: Blobs, fleet: Fleet, max_workers: int, keeps: bool) -> None:
-        self._store, self._blobs, self._fleet = store, blobs, fleet
-        self._max_workers, self._keeps = max_workers, keeps
+    def __init__(
+        self, store: Store, blobs: Blobs, fleet: Fleet, max_workers: int, keeps: bool
+    ) -> None:
+        self._store = store
+        self._blobs = blobs
+        self._fleet = fleet
+        self._max_workers = max_workers
+        self._keeps = keeps
         self.earlier: Dict[str, int] = {}
         """The numbers of the calls that earlier processes have stored, by key."""
         self._changed = threading.Condition()
@@ -49,7 +54,7 @@ class Pool:
         self._cancelled: Set[int] = set()
         self._is_settled = True
         """All calls are stored, and have runners."""
-        self._board = Board()
+        self._work_queue = WorkQueue()
         # Only the thread uses these.
         self._batch_of: Dict[int, int] = {}
         """Has each stored call until its outcome is read, in ascending order."""
@@ -62,22 +67,27 @@ class Pool:
         """Creates the pool in the cluster, or reads what it has."""
         self._store.create()
         calls, outcomes = self._store.load() if self._keeps else ({}, {})
-        self._unadopted = {number: it for start, row in outcomes.items() for number, it in enumerate(row, start)}
+        self._unadopted = {
+            number: it for start, row in outcomes.items() for number, it in enumerate(row, start)
+        }
         for start, keys in sorted(calls.items()):
             self._next_number = end = start + len(keys)
             # The last process may have ended between its two writes.
-            self._store.update(functools.partial(Board.append, start=start, end=end))
+            self._store.update(functools.partial(WorkQueue.append, start=start, end=end))
             self.earlier.update(zip(keys, range(start, end)))
-            self._batch_of.update((number, start) for number in range(start, end) if number not in self._unadopted)
-        self._board = self._store.board()
+            self._batch_of.update(
+                (number, start) for number in range(start, end) if number not in self._unadopted
+            )
+        self._work_queue = self._store.work_queue()
         self._collect()
 
     def state_of(self, number: int) -> str:
-        """Returns "finished", "failed", "waiting" or "running" for an earlier call without a future."""
+        """Returns "finished", "failed", "waiting" or "running" for an earlier call without a
+        future."""
         with self._changed:
             if number in self._unadopted:
                 return "failed" if self._unadopted[number].kind == FAILED else "finished"
-            return "waiting" if self._board.is_waiting(number) else "running"
+            return "waiting" if self._work_queue.is_waiting(number) else "running"
 
     def adopt(self, number: int) -> Future[Any]:
         """Returns the future of an earlier call. Call it once for each."""
@@ -98,7 +108,10 @@ class Pool:
         future: Future[Any] = Future()
         with self._changed:
             # The callback of a future runs on the thread that makes room.
-            while self._unstored_bytes > UNSTORED_BYTES_MAX and threading.current_thread() is not self._thread:
+            while (
+                self._unstored_bytes > UNSTORED_BYTES_MAX
+                and threading.current_thread() is not self._thread
+            ):
                 self._changed.wait()
             self._raise_if_failed()
             self._unstored.append((call, future))
@@ -120,7 +133,8 @@ class Pool:
             future.cancel()
 
     def close(self, detach: bool = False) -> None:
-        """Waits for all futures. With `detach`, it cancels them instead, and their calls continue."""
+        """Waits for all futures. With `detach`, it cancels them instead, and their calls
+        continue."""
         with self._changed:
             self._is_detached |= detach
             thread = self._thread
@@ -131,7 +145,7 @@ class Pool:
             self._fleet.close()
 
     def cancel_runners(self) -> None:
-        self._fleet.cancel_jobs(self._store.board().jobs)
+        self._fleet.cancel_jobs(self._store.work_queue().jobs)
 
     @property
     def is_unavailable(self) -> bool:
@@ -139,7 +153,9 @@ class Pool:
 
     def _raise_if_failed(self) -> None:
         if self.is_unavailable:
-            raise Unavailable("this executor has lost its cluster; try: a new Executor") from self._failure
+            raise Unavailable(
+                "this executor has lost its cluster; try: a new Executor"
+            ) from self._failure
         if self._failure is not None:
             raise self._failure
 
@@ -155,7 +171,9 @@ class Pool:
 
     def _start(self) -> None:
         if self._thread is None:
-            self._thread = threading.Thread(target=self._serve, name="raftgrid-executor", daemon=True)
+            self._thread = threading.Thread(
+                target=self._serve, name="raftgrid-executor", daemon=True
+            )
             self._thread.start()
         if not self._wake.is_set():
             self._wake.set()
@@ -164,7 +182,9 @@ class Pool:
 
     def _serve(self) -> None:
         has_ended = threading.Event()
-        threading.Thread(target=self._watch, args=(has_ended,), name="raftgrid-board", daemon=True).start()
+        threading.Thread(
+            target=self._watch, args=(has_ended,), name="raftgrid-work-queue", daemon=True
+        ).start()
         try:
             while self._turn():
                 self._wake.wait(RUNNER_CHECK_S)
@@ -184,7 +204,7 @@ class Pool:
     def _turn(self) -> bool:
         """Returns False if the thread has nothing left to do."""
         self._store_calls()
-        self._board = self._store.board()
+        self._work_queue = self._store.work_queue()
         self._withdraw_cancelled()
         self._collect()
         is_checked = self._check_runners()
@@ -196,7 +216,9 @@ class Pool:
                 self._wake.set()
             if self._unstored or (self._futures and not (self._is_detached and self._is_settled)):
                 return True
-            left, self._futures, self._thread = self._futures, {}, None
+            left = self._futures
+            self._futures = {}
+            self._thread = None
         for future in left.values():
             _cancel(future)
         return False
@@ -205,7 +227,8 @@ class Pool:
         """Stores one batch. Calls that come in the meantime form the next one."""
         with self._changed:
             calls: List[Call] = []
-            dropped, size = [], 0
+            dropped = []
+            size = 0
             while self._unstored and len(calls) < BATCH_CALLS_MAX and size < BATCH_BYTES_MAX:
                 call, future = self._unstored.popleft()
                 size += _size(call)
@@ -222,7 +245,8 @@ class Pool:
             if not self._has_stored:
                 self._has_stored = True
                 self._warn_of_earlier_calls()
-            start, self._next_number = self._next_number, self._next_number + len(calls)
+            start = self._next_number
+            self._next_number = self._next_number + len(calls)
             self._store.put_calls(start, calls)
             self._batch_of.update(dict.fromkeys(range(start, self._next_number), start))
             self._open_in_batch[start] = len(calls)
@@ -245,19 +269,24 @@ class Pool:
 
     def _withdraw(self, numbers: Set[int], outcome: Outcome) -> None:
         if numbers:
-            for number in self._store.update(lambda board: board.withdraw(numbers, self._batch_of)):
+            for number in self._store.update(
+                lambda work_queue: work_queue.withdraw(numbers, self._batch_of)
+            ):
                 self._deliver(number, outcome)
-            self._board = self._store.last_board()
+            self._work_queue = self._store.last_work_queue()
 
     def _collect(self) -> None:
-        """Reads the outcomes of the calls that the board shows as over, and marks the running ones."""
-        start = next(iter(self._batch_of), self._board.submitted)
-        for end, next_start in [*self._board.open_ranges(), (self._board.submitted, 0)]:
-            for first in range(start, end) if end - start < len(self._batch_of) else list(self._batch_of):
+        """Reads the outcomes of the calls that the work queue shows as over, and marks the running
+        ones."""
+        start = next(iter(self._batch_of), self._work_queue.submitted)
+        for end, next_start in [*self._work_queue.open_ranges(), (self._work_queue.submitted, 0)]:
+            for first in (
+                range(start, end) if end - start < len(self._batch_of) else list(self._batch_of)
+            ):
                 if start <= first < end and first in self._batch_of:
                     self._collect_from(first)
             start = max(start, next_start)
-        for span, _ in self._board.claims.values():
+        for span, _ in self._work_queue.claims.values():
             future = self._futures.get(span.start)
             if future is not None and not future.running() and not future.done():
                 if not future.set_running_or_notify_cancel():
@@ -294,7 +323,8 @@ class Pool:
         try:
             value, error = load_outcome(outcome, self._blobs.get(outcome.piece))
         except NotFound as missing:
-            value, error = None, missing
+            value = None
+            error = missing
         if error is None:
             future.set_result(value)
         else:
@@ -312,10 +342,14 @@ class Pool:
 
     def _fail(self, error: BaseException) -> None:
         if isinstance(error, Unavailable) and self._keeps:
-            error = Unavailable(f"{error}; the stored results stay, so run the script again when the cluster is back")
+            error = Unavailable(
+                f"{error}; the stored results stay, so run the script again when the cluster is back"
+            )
         with self._changed:
             futures = [future for _, future in self._unstored] + list(self._futures.values())
-            self._failure, self._thread, self._unstored_bytes = error, None, 0
+            self._failure = error
+            self._thread = None
+            self._unstored_bytes = 0
             self._unstored.clear()
             self._futures.clear()
             self._changed.notify_all()
@@ -331,7 +365,9 @@ def _cancel(future: Future[Any]) -> None:
     if future.cancel():
         future.set_running_or_notify_cancel()
     elif not future.done():
-        future.set_exception(RaftgridError("the executor was shut down; the call continues in the cluster"))
+        future.set_exception(
+            RaftgridError("the executor was shut down; the call continues in the cluster")
+        )
 
 
 def _size(call: Call) -> int:

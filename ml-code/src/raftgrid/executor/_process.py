@@ -41,8 +41,8 @@ class Process:
         self.receive()
 
     def start(self, calls: Sequence[Tuple[Piece, ...]], deadline: float) -> None:
-        """Lets it run the first call, and further ones until `deadline` of `time.monotonic`. A piece that is
-        a text is the path of a file."""
+        """Lets it run the first call, and further ones until `deadline` of `time.monotonic`. A
+        piece that is a text is the path of a file."""
         try:
             self._pipe.send((calls, deadline))
         except OSError:
@@ -52,7 +52,8 @@ class Process:
         return bool(self._poller.poll(max(timeout_s, 0.0) * 1000))
 
     def receive(self) -> Optional[Outcome]:
-        """Returns the next outcome, or None if the deadline has stopped the process. Raises Crashed."""
+        """Returns the next outcome, or None if the deadline has stopped the process. Raises
+        Crashed."""
         try:
             # A fork of the function can keep the pipe open.
             while not self.has_message(_POLL_S):

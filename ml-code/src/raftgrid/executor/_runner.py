@@ -25,10 +25,10 @@ from .._generated import exit_code
 from ..errors import LeaseLost, NotFound, RaftgridError, Unavailable
 from ..kv import Keys
 from ._blobs import Blobs
-from ._board import Board, Claim, Span
 from ._messages import FAILED, Call, Outcome, Piece
 from ._process import Crashed, Process
 from ._store import Deleted, Store
+from ._work_queue import Claim, Span, WorkQueue
 
 
 def python_version() -> str:
@@ -57,8 +57,10 @@ class Runner:
     """One attempt of a runner. The cluster refuses its writes when its lease has ended."""
 
     def __init__(self, store: Store, blobs: Blobs, task: str, epoch: int) -> None:
-        self._store, self._blobs = store, blobs
-        self._task, self._epoch = task, epoch
+        self._store = store
+        self._blobs = blobs
+        self._task = task
+        self._epoch = epoch
         self._process: Optional[Process] = None
         self._batch: Tuple[int, List[Call]] = (-1, [])
         self._count = 1
@@ -71,7 +73,7 @@ class Runner:
 
     def run(self) -> None:
         """Returns when no calls have come for some time."""
-        self._store.board()
+        self._store.work_queue()
         self._store.update(self._take_over)
         idle_until = 0.0
         while True:
@@ -80,28 +82,29 @@ class Runner:
                 self._run(span)
                 idle_until = time.monotonic() + RUNNER_IDLE_S
                 continue
-            board = self._store.board()
-            if board.waiting:
+            work_queue = self._store.work_queue()
+            if work_queue.waiting:
                 continue
-            if board.is_closed or time.monotonic() >= idle_until:
+            if work_queue.is_closed or time.monotonic() >= idle_until:
                 return
             self._store.wait_for_change(self._store.revision)
 
-    def _take_over(self, board: Board) -> None:
-        """Keeps one call of an earlier attempt. If that call ends the task again, it alone is to blame."""
-        claim = board.claims.get(self._task)
+    def _take_over(self, work_queue: WorkQueue) -> None:
+        """Keeps one call of an earlier attempt. If that call ends the task again, it alone is to
+        blame."""
+        claim = work_queue.claims.get(self._task)
         if claim is not None and claim.epoch < self._epoch:
-            board.claims[self._task] = Claim(claim.span, self._epoch)
-            board.release(self._task, self._store.first_open(claim), keep=1)
+            work_queue.claims[self._task] = Claim(claim.span, self._epoch)
+            work_queue.release(self._task, self._store.first_open(claim), keep=1)
 
-    def _claim(self, board: Board) -> Optional[Span]:
-        batch = board.first_batch()
-        if self._task not in board.claims and batch is not None:
+    def _claim(self, work_queue: WorkQueue) -> Optional[Span]:
+        batch = work_queue.first_batch()
+        if self._task not in work_queue.claims and batch is not None:
             calls = self._calls(batch)
-            # The batch is gone if this board is old.
+            # The batch is gone if this work queue is old.
             if calls is not None:
-                board.claim(self._task, self._epoch, self._count, batch + len(calls))
-        claim = board.claims.get(self._task)
+                work_queue.claim(self._task, self._epoch, self._count, batch + len(calls))
+        claim = work_queue.claims.get(self._task)
         return claim and claim.span
 
     def _calls(self, batch: int) -> Optional[List[Call]]:
@@ -113,8 +116,8 @@ class Runner:
         return self._batch[1]
 
     def _run(self, span: Span) -> None:
-        """Runs the calls of a claim for a short time. It then returns those that haven't started, so that none
-        waits behind a long one."""
+        """Runs the calls of a claim for a short time. It then returns those that haven't started,
+        so that none waits behind a long one."""
         batch = self._calls(span.batch)
         if batch is None:
             raise Deleted()
@@ -126,13 +129,16 @@ class Runner:
         deadline = time.monotonic() + self._claim_s
         process.start(calls, deadline)
         outcomes: List[Outcome] = []
-        start, is_late = span.start, False
+        start = span.start
+        is_late = False
         try:
             for _ in calls:
                 if not is_late and not self._has_message(process, deadline):
                     # After the deadline, the process starts no further call.
                     self._finish(start, outcomes, keep=1)
-                    start, outcomes, is_late = start + len(outcomes), [], True
+                    start = start + len(outcomes)
+                    outcomes = []
+                    is_late = True
                 outcome = process.receive()
                 if outcome is None:
                     break
@@ -142,7 +148,11 @@ class Runner:
             outcomes += self._after_crash(start + len(outcomes), crash)
         done = start + len(outcomes) - span.start
         is_quick = time.monotonic() < deadline
-        self._count = min(max(self._count, 2 * done), BATCH_CALLS_MAX) if is_quick else max(done, self._count // 2, 1)
+        self._count = (
+            min(max(self._count, 2 * done), BATCH_CALLS_MAX)
+            if is_quick
+            else max(done, self._count // 2, 1)
+        )
         self._finish(start, outcomes)
 
     @staticmethod
@@ -155,27 +165,33 @@ class Runner:
         if self._crashes[number] < CRASHES_MAX:
             return []
         cause = f"the call has ended its process {CRASHES_MAX} times, last with {crash}"
-        return [Outcome(FAILED, b"", f"{cause}; try: gridctl task logs {self._task}, or more memory")]
+        return [
+            Outcome(FAILED, b"", f"{cause}; try: gridctl task logs {self._task}, or more memory")
+        ]
 
     def _finish(self, start: int, outcomes: Sequence[Outcome], keep: int = 0) -> None:
-        """Stores the outcomes. It then keeps the next `keep` calls of the claim, or else takes a new claim."""
-        began, rows, size = time.monotonic(), [], 0
+        """Stores the outcomes. It then keeps the next `keep` calls of the claim, or else takes a
+        new claim."""
+        began = time.monotonic()
+        rows = []
+        size = 0
         for index, outcome in enumerate(outcomes, 1):
             rows.append(outcome := self._without_large_piece(outcome))
             size += len(outcome.piece) + len(outcome.text)
             if size >= BATCH_BYTES_MAX or index == len(outcomes):
                 self._store.put_outcomes(start + index - len(rows), rows)
-                rows, size = [], 0
+                rows = []
+                size = 0
 
-        def release(board: Board) -> None:
-            claim = board.claims.get(self._task)
+        def release(work_queue: WorkQueue) -> None:
+            claim = work_queue.claims.get(self._task)
             if claim is None or claim.epoch != self._epoch:
                 raise LeaseLost("the calls of this runner belong to another one")
-            board.release(self._task, start + len(outcomes), keep)
-            self._claim(board)
+            work_queue.release(self._task, start + len(outcomes), keep)
+            self._claim(work_queue)
 
         # Other runners have changed it, and a read costs less than a write that fails.
-        self._store.board()
+        self._store.work_queue()
         self._store.update(release)
         wanted_s = max((time.monotonic() - began) / CLAIM_OVERHEAD, self._claim_s / 2)
         self._claim_s = min(max(wanted_s, CLAIM_MIN_S), CLAIM_MAX_S)
@@ -190,8 +206,8 @@ class Runner:
             return Outcome(FAILED, b"", f"{error}; try: gridctl artifact ls --usage")
 
     def _stage(self, calls: Sequence[Call]) -> List[Tuple[Piece, ...]]:
-        """Downloads blobs, and replaces their names with paths. It stops before a later call that needs a
-        download, because that would delay the earlier ones."""
+        """Downloads blobs, and replaces their names with paths. It stops before a later call that
+        needs a download, because that would delay the earlier ones."""
         staged: List[Tuple[Piece, ...]] = []
         for call in calls:
             names = [piece for piece in call.pieces if isinstance(piece, str)]
@@ -201,7 +217,9 @@ class Runner:
                 self._evict(names)
             for name in names:
                 self._file_sizes[name] = self._file_sizes.pop(name, 0) or self._download(name)
-            staged.append(tuple(it if isinstance(it, bytes) else str(self._folder / it) for it in call.pieces))
+            staged.append(
+                tuple(it if isinstance(it, bytes) else str(self._folder / it) for it in call.pieces)
+            )
         return staged
 
     def _download(self, name: str) -> int:

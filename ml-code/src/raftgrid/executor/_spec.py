@@ -38,7 +38,8 @@ class PoolSpec(NamedTuple):
         return self._replace(task=task, environment=_environment_fingerprint(task))
 
     def has_changed_files(self) -> bool:
-        """Returns whether a new runner would get other code or packages than the fingerprints say."""
+        """Returns whether a new runner would get other code or packages than the fingerprints
+        say."""
         has_other_code = bool(self.code) and self.code != code_fingerprint(self.folder)
         return has_other_code or self.environment != _environment_fingerprint(self.task)
 

@@ -2,12 +2,12 @@
 
 | key | has |
 |---|---|
-| `board` | the `Board`; each change is a compare-and-set |
+| `work_queue` | the `WorkQueue`; each change is a compare-and-set |
 | `calls/N` | a batch of calls, from number N on |
 | `outcomes/N` | the outcomes of consecutive calls, from number N on |
 
-A batch is stored before the board has it. An outcome is stored before the board says that its call is
-over, and only by the attempt that has the claim.
+A batch is stored before the work queue has it. An outcome is stored before the work queue says that
+its call is over, and only by the attempt that has the claim.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from .._common.backoff import backoff_s
 from .._common.limits import CLAIM_MIN_S
 from ..errors import Refused
 from ..kv import Keys, Value
-from ._board import Board, Claim
 from ._messages import Call, Outcome, pack, unpack_calls, unpack_outcomes
+from ._work_queue import Claim, WorkQueue
 
 T = TypeVar("T")
 
-_BOARD = "board"
+_WORK_QUEUE = "work_queue"
 _CONFLICT_PAUSE_S = 0.001
 _jitter = random.Random()
 
@@ -46,49 +46,54 @@ class Store:
         self._newest: Optional[Value] = None
 
     def create(self) -> None:
-        self._newest = self._keys.compare_and_set(_BOARD, Board().encode(), 0)[1]
+        self._newest = self._keys.compare_and_set(_WORK_QUEUE, WorkQueue().encode(), 0)[1]
 
-    def board(self) -> Board:
-        """Reads the board. Raises Deleted."""
-        self._newest = self._keys.get(_BOARD)
-        return self.last_board()
+    def work_queue(self) -> WorkQueue:
+        """Reads the work queue. Raises Deleted."""
+        self._newest = self._keys.get(_WORK_QUEUE)
+        return self.last_work_queue()
 
-    def last_board(self) -> Board:
-        """Returns the board as it was last read or written. Raises Deleted."""
+    def last_work_queue(self) -> WorkQueue:
+        """Returns the work queue as it was last read or written. Raises Deleted."""
         if self._newest is None:
             raise Deleted()
-        return Board.decode(self._newest.data)
+        return WorkQueue.decode(self._newest.data)
 
     @property
     def revision(self) -> int:
         return self._newest.revision if self._newest else 0
 
-    def update(self, change: Callable[[Board], T]) -> T:
-        """Applies `change` to the last board, and again to a newer one until no other process was faster."""
+    def update(self, change: Callable[[WorkQueue], T]) -> T:
+        """Applies `change` to the last work queue, and again to a newer one until no other process
+        was faster."""
         conflicts = 0
         while True:
-            board = self.last_board()
-            result, data = change(board), board.encode()
+            work_queue = self.last_work_queue()
+            result = change(work_queue)
+            data = work_queue.encode()
             if self._newest and data == self._newest.data:
                 return result
-            is_set, self._newest = self._keys.compare_and_set(_BOARD, data, self.revision)
+            is_set, self._newest = self._keys.compare_and_set(_WORK_QUEUE, data, self.revision)
             if is_set:
                 return result
             conflicts += 1
             if conflicts > 1:
                 time.sleep(_jitter.uniform(0, backoff_s(conflicts, _CONFLICT_PAUSE_S, CLAIM_MIN_S)))
-                self.board()
+                self.work_queue()
 
     def wait_for_change(self, revision: int) -> int:
-        """Waits for a newer board, but at most a second. Returns the revision that it has seen."""
-        value = self._keys.watch(_BOARD, 1, after=revision)
+        """Waits for a newer work queue, but at most a second. Returns the revision that it has
+        seen."""
+        value = self._keys.watch(_WORK_QUEUE, 1, after=revision)
         return revision if value is None else value.revision
 
     def put_calls(self, start: int, calls: Sequence[Call]) -> None:
         """Raises Refused if another process has used these numbers."""
         if not self._keys.compare_and_set(f"calls/{start}", pack(calls), 0)[0]:
-            raise Refused("another process submits calls to this executor; try: end it, or use another name")
-        self.update(lambda board: board.append(start, start + len(calls)))
+            raise Refused(
+                "another process submits calls to this executor; try: end it, or use another name"
+            )
+        self.update(lambda work_queue: work_queue.append(start, start + len(calls)))
 
     def calls(self, start: int) -> Optional[List[Call]]:
         value = self._keys.get(f"calls/{start}")
@@ -102,16 +107,24 @@ class Store:
         return [] if value is None else unpack_outcomes(value.data)
 
     def first_open(self, claim: Claim) -> int:
-        """Returns the first call of a claim without an outcome. The claim's attempt must have ended."""
+        """Returns the first call of a claim without an outcome. The claim's attempt must have
+        ended."""
         number = claim.span.start
         while number < claim.span.end and (outcomes := self.outcomes(number)):
             number += len(outcomes)
         return number
 
     def load(self) -> Tuple[Dict[int, List[str]], Dict[int, List[Outcome]]]:
-        """Returns the keys of all calls, and all outcomes. Both are by the number of their first call."""
-        calls = {_number(key): [it.key for it in unpack_calls(value.data)] for key, value in self._keys.items("calls/")}
-        return calls, {_number(key): unpack_outcomes(value.data) for key, value in self._keys.items("outcomes/")}
+        """Returns the keys of all calls, and all outcomes. Both are by the number of their first
+        call."""
+        calls = {
+            _number(key): [it.key for it in unpack_calls(value.data)]
+            for key, value in self._keys.items("calls/")
+        }
+        return calls, {
+            _number(key): unpack_outcomes(value.data)
+            for key, value in self._keys.items("outcomes/")
+        }
 
     def delete_calls(self, start: int) -> None:
         self._keys.delete(f"calls/{start}")

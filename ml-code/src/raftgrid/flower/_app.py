@@ -43,15 +43,24 @@ class App:
             self._run_config = get_fused_config_from_dir(self._folder, self.overrides)
             if settings.node is not None:
                 self._node_id = FIRST_NODE_ID + settings.node
-                own = [text.replace("{partition-id}", str(settings.node)) for text in settings.node_config]
+                own = [
+                    text.replace("{partition-id}", str(settings.node))
+                    for text in settings.node_config
+                ]
                 partition = {"partition-id": settings.node, "num-partitions": settings.nodes}
                 self._node_config = {**partition, **parse_config_args(own)}
         except Exception as error:  # Flower raises several kinds
-            fail(f"invalid pyproject.toml, --run-config or --node-config: {' '.join(str(error).split())}")
-        TaskIdentity.run_id, TaskIdentity.node_id, TaskIdentity.task_id = self._run_id, self._node_id, self._node_id
+            fail(
+                f"invalid pyproject.toml, --run-config or --node-config: {' '.join(str(error).split())}"
+            )
+        TaskIdentity.run_id = self._run_id
+        TaskIdentity.node_id = self._node_id
+        TaskIdentity.task_id = self._node_id
 
     def context(self, state: RecordDict) -> Context:
-        return Context(self._run_id, self._node_id, dict(self._node_config), state, dict(self._run_config))
+        return Context(
+            self._run_id, self._node_id, dict(self._node_config), state, dict(self._run_config)
+        )
 
     def load(self, component: str) -> Any:
         """Imports "serverapp" or "clientapp". Fails the task if pyproject.toml names something that
@@ -65,7 +74,9 @@ class App:
         except ModuleNotFoundError as error:
             if not reference.replace(":", ".").startswith(f"{error.name}."):
                 raise
-            fail(f"the app needs the module {error.name!r}, which is neither in its folder nor installed: {advice}")
+            fail(
+                f"the app needs the module {error.name!r}, which is neither in its folder nor installed: {advice}"
+            )
 
 
 def fail_for_missing_module(error: ModuleNotFoundError) -> NoReturn:

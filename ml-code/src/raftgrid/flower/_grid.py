@@ -27,7 +27,9 @@ from ._outbox import Outbox
 from ._settings import FIRST_NODE_ID, Settings
 from ._tasks import may_go_on_without
 
-_EXPIRED = {"error": [ErrorCode.MESSAGE_UNAVAILABLE, "the TTL of the message ended before its reply came"]}
+_EXPIRED = {
+    "error": [ErrorCode.MESSAGE_UNAVAILABLE, "the TTL of the message ended before its reply came"]
+}
 _AWAY = {"error": [ErrorCode.NODE_UNAVAILABLE, "the SuperNode is away"]}
 
 
@@ -73,7 +75,12 @@ class DurableGrid(Grid):
         return self._run
 
     def create_message(
-        self, content: RecordDict, message_type: str, dst_node_id: int, group_id: str, ttl: Optional[float] = None
+        self,
+        content: RecordDict,
+        message_type: str,
+        dst_node_id: int,
+        group_id: str,
+        ttl: Optional[float] = None,
     ) -> Message:
         return Message(content, dst_node_id, message_type, ttl=ttl, group_id=group_id)
 
@@ -86,7 +93,9 @@ class DurableGrid(Grid):
         positions = defaultdict(list)
         for position, message in enumerate(messages):
             if message.metadata.dst_node_id not in self._node_ids:
-                raise ValueError(f"no SuperNode has the id {message.metadata.dst_node_id}; see grid.get_node_ids()")
+                raise ValueError(
+                    f"no SuperNode has the id {message.metadata.dst_node_id}; see grid.get_node_ids()"
+                )
             positions[message.metadata.dst_node_id - FIRST_NODE_ID].append(position)
         ids = [""] * len(messages)
 
@@ -95,7 +104,10 @@ class DurableGrid(Grid):
             for position in positions[node]:
                 metadata = messages[position].metadata
                 sent = _Open(
-                    node, self.outbox.send(node, messages[position]), metadata, time.monotonic() + metadata.ttl
+                    node,
+                    self.outbox.send(node, messages[position]),
+                    metadata,
+                    time.monotonic() + metadata.ttl,
                 )
                 # Flower has no setter for the id.
                 ids[position] = metadata.__dict__["_message_id"] = sent.id
@@ -105,10 +117,14 @@ class DurableGrid(Grid):
         return ids
 
     def pull_messages(self, message_ids: Iterable[str]) -> List[Message]:
-        wanted = sorted({sent.id: sent for id in message_ids if (sent := self._open.get(id))}.values())
+        wanted = sorted(
+            {sent.id: sent for id in message_ids if (sent := self._open.get(id))}.values()
+        )
         return self._answer(wanted, -math.inf)
 
-    def send_and_receive(self, messages: Iterable[Message], *, timeout: Optional[float] = None) -> List[Message]:
+    def send_and_receive(
+        self, messages: Iterable[Message], *, timeout: Optional[float] = None
+    ) -> List[Message]:
         wanted = [self._open[id] for id in self.push_messages(messages)]
         return self._answer(wanted, math.inf if timeout is None else time.monotonic() + timeout)
 
@@ -131,8 +147,12 @@ class DurableGrid(Grid):
         """Returns the replies that exist at the deadline, or those that an earlier attempt got."""
         if not wanted:
             return []
-        # Each reply is given once. So after an answer with replies, the same question never comes again.
-        key = "answer/" + hashlib.sha256(" ".join(sent.id for sent in wanted).encode()).hexdigest()[:32]
+        # Each reply is given once. So after an answer with replies, the same question never comes
+        # again.
+        key = (
+            "answer/"
+            + hashlib.sha256(" ".join(sent.id for sent in wanted).encode()).hexdigest()[:32]
+        )
         replies = self._replay(key, wanted) if self._is_restarted else None
         if replies is None:
             replies = self._collect(key, wanted, deadline)
@@ -155,7 +175,13 @@ class DurableGrid(Grid):
             self.depends_on_timing = True
             # One key counts the empty answers to a question, and has the answer that followed them.
             self._mail.put(
-                key, {"empty": empty + (not replies), "ids": list(replies), "expired": expired, "away": away}
+                key,
+                {
+                    "empty": empty + (not replies),
+                    "ids": list(replies),
+                    "expired": expired,
+                    "away": away,
+                },
             )
         return replies
 
@@ -182,7 +208,10 @@ class DurableGrid(Grid):
         self.depends_on_timing = True
         if self._empty_answers[key] < record["empty"]:
             return {}
-        errors = {**dict.fromkeys(record["expired"], _EXPIRED), **dict.fromkeys(record["away"], _AWAY)}
+        errors = {
+            **dict.fromkeys(record["expired"], _EXPIRED),
+            **dict.fromkeys(record["away"], _AWAY),
+        }
         replies = {
             sent.id: errors.get(sent.id) or self._mail.get(reply_key(sent.node, sent.number))
             for sent in wanted

@@ -2,16 +2,15 @@
 
     to/NODE/NUMBER     a message to a SuperNode; each SuperNode has its own numbers, from 0
     from/NODE/NUMBER   the reply; in a reproducible run also the SuperNode's state after it
-    released/NODE/last the last reply that a private SuperNode began to send, and the id of its state
-    missed/NODE/NUMBER the ServerApp went on without the reply, because the SuperNode was away
-    secret             the seed of a private ServerApp
-    answer/HASH        an answer of the grid that depended on timing
-    differences        where a restarted ServerApp differed
+    released/NODE/last the last reply that a private SuperNode began to send, and the id of its
+    state missed/NODE/NUMBER the ServerApp went on without the reply, because the SuperNode was away
+    secret             the seed of a private ServerApp answer/HASH        an answer of the grid that
+    depended on timing differences        where a restarted ServerApp differed
 
 The cluster deletes the keys of a job when it ends, but a job may have only 1,024. So answers,
 releases, and all but the first messages and replies, are named like checkpoints of the ServerApp's
-task, for example checkpoint/JOB/serverapp/flower:to:0:500. The SuperNodes delete them. If they can't,
-the cluster does when it deletes the job, before another job can take the name.
+task, for example checkpoint/JOB/serverapp/flower:to:0:500. The SuperNodes delete them. If they
+can't, the cluster does when it deletes the job, before another job can take the name.
 
 Only the newest attempt of a task can write. A message or reply is written once, and never changes.
 """
@@ -73,8 +72,11 @@ class Mail:
 
     def _find(self, key: str) -> Tuple[Keys, str]:
         """Returns the keys that `key` belongs to, and its name there."""
-        kind, number = key.partition("/")[0], key.rpartition("/")[2]
-        if kind in ("answer", "missed", "released") or (kind in ("to", "from") and int(number) >= self._first_messages):
+        kind = key.partition("/")[0]
+        number = key.rpartition("/")[2]
+        if kind in ("answer", "missed", "released") or (
+            kind in ("to", "from") and int(number) >= self._first_messages
+        ):
             return self._keys.without_job(), self._checkpoint_key(key)
         return self._keys, self._prefix + key
 
@@ -120,7 +122,9 @@ class Mail:
         deadline = time.monotonic() + CALL_TIMEOUT_S
         while (data := artifacts.get(self.client, payload["artifact"])) is None:
             if time.monotonic() > deadline:
-                raise RaftgridError(f"artifact {payload['artifact']} with a message of this run was deleted")
+                raise RaftgridError(
+                    f"artifact {payload['artifact']} with a message of this run was deleted"
+                )
             time.sleep(RETRY_FIRST_S)
         return data
 
@@ -131,7 +135,9 @@ class Mail:
     def discard_keys(self, prefix: str) -> None:
         """Deletes the keys with this prefix that don't end with the job."""
         request = kv_pb2.ListRequest(prefix=self._keys.prefix + self._checkpoint_key(prefix))
-        while found := self.client.call(Service(kv_pb2, "KvService"), "List", request, CALL_TIMEOUT_S).keys:
+        while found := self.client.call(
+            Service(kv_pb2, "KvService"), "List", request, CALL_TIMEOUT_S
+        ).keys:
             for each in found:
                 self._keys.delete(each.key.removeprefix(self._keys.prefix))
 

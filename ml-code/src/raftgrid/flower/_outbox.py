@@ -82,7 +82,9 @@ class Outbox:
     def _note(self, node: int, what: str) -> None:
         with self._differences_lock:
             if len(self.differences) < DIFFERENCES_MAX:
-                where = f"message {self._next[node] + 1} to supernode-{node} in attempt {self._attempt}"
+                where = (
+                    f"message {self._next[node] + 1} to supernode-{node} in attempt {self._attempt}"
+                )
                 self.differences.append(f"{where}: {what}")
                 self._mail.put("differences", self.differences)
                 print(f"the ServerApp is not deterministic: {self.differences[-1]}")

@@ -41,9 +41,12 @@ def run_server(job: Job, settings: Settings) -> None:
         seed = _seed(mail, settings)
     in_background(fail_with_a_supernode, mail, settings)
     if job.attempt > 1:
-        print(f"attempt {job.attempt}: the ServerApp starts again, and gets the replies that it had before")
+        print(
+            f"attempt {job.attempt}: the ServerApp starts again, and gets the replies that it had before"
+        )
     order_legacy_results()
-    final, context = FinalArrays(), app.context(RecordDict())
+    final = FinalArrays()
+    context = app.context(RecordDict())
     Seeder().seed(seed)
     try:
         app.load("serverapp")(grid=grid, context=context)
@@ -94,7 +97,9 @@ def _save(arrays: Optional[ArrayRecord], path: Path) -> str:
     if not arrays:
         return ""
     try:
-        data = safetensors.numpy.save({name: np.asarray(array.numpy(), order="C") for name, array in arrays.items()})
+        data = safetensors.numpy.save(
+            {name: np.asarray(array.numpy(), order="C") for name, array in arrays.items()}
+        )
     except Exception as error:  # arrays of text, or in another format; the run has succeeded anyway
         print(f"the final arrays don't fit into {ARRAYS_FILE}: {error}")
         return ""

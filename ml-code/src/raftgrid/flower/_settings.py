@@ -12,7 +12,8 @@ FIRST_NODE_ID = 1000
 
 @dataclass(frozen=True)
 class Settings:
-    """The name of the job, and the `config` that crates/tools/commands/src/job/flower.rs gives to a task."""
+    """The name of the job, and the `config` that crates/tools/commands/src/job/flower.rs gives to a
+    task."""
 
     job: str
     nodes: int

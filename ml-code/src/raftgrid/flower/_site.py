@@ -24,8 +24,8 @@ _ID_BYTES = 16
 
 
 class Site:
-    """The files of one SuperNode, in XDG_STATE_HOME or /var/tmp. Only their owner can read them. Raises
-    RaftgridError if they can't be written."""
+    """The files of one SuperNode, in XDG_STATE_HOME or /var/tmp. Only their owner can read them.
+    Raises RaftgridError if they can't be written."""
 
     def __init__(self, job: str, node: int) -> None:
         self._folder = Path(os.environ.get("XDG_STATE_HOME") or "/var/tmp").absolute()
@@ -39,17 +39,21 @@ class Site:
         self._delete_old_files()
 
     def load(self, state_id: Optional[str]) -> Optional[bytes]:
-        """Makes a state of an earlier attempt the current one. Returns None if it isn't on this machine."""
+        """Makes a state of an earlier attempt the current one. Returns None if it isn't on this
+        machine."""
         if state_id is None:
             return b""
         # The id comes from the cluster, and other users can write to the folder.
-        if not re.fullmatch("[0-9a-f]+", state_id) or not _is_own(path := self._path(state_id, ".state")):
+        if not re.fullmatch("[0-9a-f]+", state_id) or not _is_own(
+            path := self._path(state_id, ".state")
+        ):
             return None
         self.state_id = state_id
         return path.read_bytes()
 
     def store(self, state: bytes) -> Optional[str]:
-        """Makes a new state the current one, and returns the id of the old one. That stays until `discard`."""
+        """Makes a new state the current one, and returns the id of the old one. That stays until
+        `discard`."""
         new_id = secrets.token_hex(_ID_BYTES) if state else None
         if new_id is not None:
             with self._writing(), open(_create(self._path(new_id, ".state")), "wb") as file:
@@ -57,7 +61,8 @@ class Site:
                 file.flush()
                 os.fsync(file.fileno())
                 sync_folder(self._folder)
-        old_id, self.state_id = self.state_id, new_id
+        old_id = self.state_id
+        self.state_id = new_id
         return old_id
 
     def discard(self, state_id: Optional[str]) -> None:
@@ -93,7 +98,8 @@ class Site:
         return self._folder / f"{self._name}{file_id}{suffix}"
 
     def _delete_old_files(self) -> None:
-        """Logs stay after their run. So does the state of a SuperNode that was cancelled or has moved."""
+        """Logs stay after their run. So does the state of a SuperNode that was cancelled or has
+        moved."""
         for path in self._folder.glob(f"{_PREFIX}*"):
             with suppress(OSError):
                 if _is_own(path) and time.time() - path.stat().st_mtime > SITE_FILES_KEPT_S:

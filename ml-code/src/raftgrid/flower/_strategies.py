@@ -1,4 +1,5 @@
-"""Wraps the loops of Flower's strategies: to fix the order of results, and to see the final arrays."""
+"""Wraps the loops of Flower's strategies: to fix the order of results, and to see the final
+arrays."""
 
 from __future__ import annotations
 

@@ -21,7 +21,9 @@ from ._site import Site
 from ._tasks import end_after_the_server, in_background
 
 _STATE_LOST = "the SuperNode restarted on a machine without its context.state, and continues with an empty one"
-_REPLY_LOST = "the SuperNode stopped while it sent its reply, and a second one would reveal more of its data"
+_REPLY_LOST = (
+    "the SuperNode stopped while it sent its reply, and a second one would reveal more of its data"
+)
 
 
 def run_supernode(settings: Settings, node: int) -> None:
@@ -33,13 +35,17 @@ def run_supernode(settings: Settings, node: int) -> None:
             _answer_reproducibly(mail, _Client(settings, node), node)
         else:
             site = Site(settings.job, node)
-            print(f"the run is private, so the output of the ClientApp stays on this machine, in {site.log}")
+            print(
+                f"the run is private, so the output of the ClientApp stays on this machine, in {site.log}"
+            )
             # First, so that `clean_up` knows the state.
             released = mail.get(release_key(node)) or {"number": None, "state": None}
             state = site.load(released["state"])
             in_background(end_after_the_server, mail, settings, node, site.clean_up)
             with site.keeping_output():
-                _answer_privately(mail, _Client(settings, node), node, site, state, released["number"])
+                _answer_privately(
+                    mail, _Client(settings, node), node, site, state, released["number"]
+                )
 
 
 def _answer_reproducibly(mail: Mail, client: _Client, node: int) -> None:
@@ -51,32 +57,49 @@ def _answer_reproducibly(mail: Mail, client: _Client, node: int) -> None:
         reply, content, new_state = client.answer(number, sent, mail.load(sent["content"]), state)
         replaced = None
         if new_state != state:
-            replaced, stored, state = stored, mail.store(new_state, f"state {number}"), new_state
+            replaced = stored
+            stored = mail.store(new_state, f"state {number}")
+            state = new_state
         # One write has the reply and the state. So after a crash, the message counts once.
-        mail.put(reply_key(node, number), {**reply, "content": mail.store(content, "reply"), "state": stored})
+        mail.put(
+            reply_key(node, number),
+            {**reply, "content": mail.store(content, "reply"), "state": stored},
+        )
         mail.discard(replaced)
 
 
 def _answer_privately(
-    mail: Mail, client: _Client, node: int, site: Site, state: Optional[bytes], released: Optional[int]
+    mail: Mail,
+    client: _Client,
+    node: int,
+    site: Site,
+    state: Optional[bytes],
+    released: Optional[int],
 ) -> None:
-    """state: None if it is lost. released: the last message whose reply an earlier attempt began to send."""
+    """state: None if it is lost. released: the last message whose reply an earlier attempt began to
+    send."""
     for number in itertools.count(_count_replies(mail, node)):
         sent = mail.wait(message_key(node, number))
         if client.settings.min_nodes is not None and mail.get(missed_key(node, number)):
-            mail.put(reply_key(node, number), _error(ErrorCode.NODE_UNAVAILABLE, "the SuperNode was away"))
+            mail.put(
+                reply_key(node, number),
+                _error(ErrorCode.NODE_UNAVAILABLE, "the SuperNode was away"),
+            )
             continue
         if state is None or number == released:
             reason = _STATE_LOST if state is None else _REPLY_LOST
-            mail.put(reply_key(node, number), {**_error(ErrorCode.NODE_UNAVAILABLE, reason), "is_loss": True})
+            mail.put(
+                reply_key(node, number),
+                {**_error(ErrorCode.NODE_UNAVAILABLE, reason), "is_loss": True},
+            )
             state = state or b""
             continue
         site.limit_log()
         reply, content, new_state = client.answer(number, sent, mail.load(sent["content"]), state)
         replaced = site.store(new_state) if new_state != state else None
         state = new_state
-        # Two replies with different noise reveal more than one. So this write comes before the first
-        # byte of the reply, and keeps later attempts from computing it again.
+        # Two replies with different noise reveal more than one. So this write comes before the
+        # first byte of the reply, and keeps later attempts from computing it again.
         mail.put(release_key(node), {"number": number, "state": site.state_id})
         site.discard(replaced)
         mail.put(reply_key(node, number), {**reply, "content": mail.store(content, "reply")})
@@ -84,12 +107,14 @@ def _answer_privately(
 
 def _count_replies(mail: Mail, node: int) -> int:
     """Returns how many replies earlier attempts have written. Their numbers have no gaps."""
-    count, stride = 0, 1
+    count = 0
+    stride = 1
     while stride:
         if mail.get(reply_key(node, count + stride - 1)) is None:
             stride //= 2
         else:
-            count, stride = count + stride, stride * 2
+            count = count + stride
+            stride = stride * 2
     return count
 
 
@@ -107,7 +132,9 @@ class _Client:
     def _seed(self, step: int) -> None:
         """Step 0 is the import, and the messages follow. Shard 0 is the ServerApp."""
         public = self.settings.seed
-        self._seeder.seed(new_secret() if public is None else shard_seed(public, step, self._node + 1))
+        self._seeder.seed(
+            new_secret() if public is None else shard_seed(public, step, self._node + 1)
+        )
 
     def _load(self) -> Optional[Dict[str, Any]]:
         self._seed(0)
@@ -140,7 +167,9 @@ class _Client:
         context = self._app.context(from_bytes(state))
         self._seed(number + 1)
         try:
-            reply = self._client_app(message=Message(content=from_bytes(content), metadata=metadata), context=context)
+            reply = self._client_app(
+                message=Message(content=from_bytes(content), metadata=metadata), context=context
+            )
             if reply.has_error():
                 return _error(reply.error.code, reply.error.reason), b"", to_bytes(context.state)
             return {}, to_bytes(reply.content), to_bytes(context.state)

@@ -1,4 +1,5 @@
-"""Lets the tasks of a run notice each other's end. A function that waits is for a thread of its own."""
+"""Lets the tasks of a run notice each other's end. A function that waits is for a thread of its
+own."""
 
 from __future__ import annotations
 
@@ -15,18 +16,26 @@ from ._settings import Settings
 
 
 def in_background(function: Callable[..., None], *args: Any) -> None:
-    threading.Thread(target=ending_on_faults()(function), args=args, name="raftgrid-tasks", daemon=True).start()
+    threading.Thread(
+        target=ending_on_faults()(function), args=args, name="raftgrid-tasks", daemon=True
+    ).start()
 
 
-def end_after_the_server(mail: Mail, settings: Settings, node: int, clean_up: Callable[[], None]) -> None:
-    """Calls `clean_up`, deletes the messages and ends this SuperNode when the ServerApp's task has ended.
+def end_after_the_server(
+    mail: Mail, settings: Settings, node: int, clean_up: Callable[[], None]
+) -> None:
+    """Calls `clean_up`, deletes the messages and ends this SuperNode when the ServerApp's task has
+    ended.
 
     A last message from the ServerApp would come too early: its process can still be killed, and
     then it needs all replies again.
     """
     request = task_pb2.GetTaskRequest(task_id=settings.server_task)
     ended = (types_pb2.COMPLETED, types_pb2.FAILED)
-    while mail.client.call(Service(task_pb2, "TaskService"), "GetTask", request).task.status not in ended:
+    while (
+        mail.client.call(Service(task_pb2, "TaskService"), "GetTask", request).task.status
+        not in ended
+    ):
         time.sleep(TASK_CHECK_S)
     clean_up()
     if node == 0:
@@ -42,13 +51,18 @@ def end_after_the_server(mail: Mail, settings: Settings, node: int, clean_up: Ca
 
 def may_go_on_without(mail: Mail, settings: Settings, node: int) -> bool:
     """Returns whether this SuperNode has no worker, and `min_nodes` others have one."""
-    tasks = mail.client.call(Service(job_pb2, "JobService"), "Get", job_pb2.GetJobRequest(job_id=settings.job)).tasks
+    tasks = mail.client.call(
+        Service(job_pb2, "JobService"), "Get", job_pb2.GetJobRequest(job_id=settings.job)
+    ).tasks
     away = {task.task_id for task in tasks if task.status == types_pb2.PENDING}
-    return settings.node_task(node) in away and settings.nodes - len(away) >= (settings.min_nodes or settings.nodes)
+    return settings.node_task(node) in away and settings.nodes - len(away) >= (
+        settings.min_nodes or settings.nodes
+    )
 
 
 def fail_with_a_supernode(mail: Mail, settings: Settings) -> None:
-    """Fails the ServerApp when a SuperNode has failed for good, because its replies will never come."""
+    """Fails the ServerApp when a SuperNode has failed for good, because its replies will never
+    come."""
     request = job_pb2.GetJobRequest(job_id=settings.job)
     note_at = time.monotonic() + START_NOTE_S
     while True:
@@ -59,5 +73,7 @@ def fail_with_a_supernode(mail: Mail, settings: Settings) -> None:
                 fail(f"task {task.task_id} failed: {task.failure_reason}")
         waiting = [task.task_id for task in tasks if task.attempt == 0]
         if waiting and time.monotonic() > note_at:
-            print(f"{len(waiting)} SuperNodes wait for a worker; to see why: gridctl task describe {waiting[0]}")
+            print(
+                f"{len(waiting)} SuperNodes wait for a worker; to see why: gridctl task describe {waiting[0]}"
+            )
             note_at = float("inf")

@@ -7,9 +7,9 @@
                 optimizer.step()
             validate(model)
 
-A process computes the steps that the cluster assigns to it, of any shard. So the block sets all that
-a step depends on: the model, the batches, the random numbers, the state of the optimizer, and the
-variables of the loop.
+A process computes the steps that the cluster assigns to it, of any shard. So the block sets all
+that a step depends on: the model, the batches, the random numbers, the state of the optimizer, and
+the variables of the loop.
 """
 
 from ._data_parallel import DataParallel

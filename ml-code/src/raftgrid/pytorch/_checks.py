@@ -18,9 +18,7 @@ NO_BATCHES = (
     "the block doesn't know the training data: loop over a DataLoader after model.train(), "
     "over raftgrid.split(data), or over run.steps()"
 )
-NO_UPDATES = (
-    "this loop doesn't call optimizer.step() of the block's optimizer: if it validates, call model.eval() before it"
-)
+NO_UPDATES = "this loop doesn't call optimizer.step() of the block's optimizer: if it validates, call model.eval() before it"
 
 
 class Accumulation:
@@ -38,12 +36,18 @@ class Accumulation:
             raise RaftgridError(f"{place}: {NO_UPDATES}")
         if not ends_update:
             return
-        if self._may_fetch_ahead and is_early and len(self._counts) == 1 and self._counts[0] == self._batches + 1:
+        if (
+            self._may_fetch_ahead
+            and is_early
+            and len(self._counts) == 1
+            and self._counts[0] == self._batches + 1
+        ):
             raise RaftgridError(
                 f"{place}: this loop fetches a batch ahead, which may be that of another shard: "
                 "loop over raftgrid.split(…) of the object that fetches ahead"
             )
-        self._counts, self._batches = [*self._counts[:1], self._batches], 0
+        self._counts = [*self._counts[:1], self._batches]
+        self._batches = 0
 
 
 class Blocks:
@@ -70,14 +74,16 @@ class WriteCheck:
     """
 
     def __init__(self, tensors: Iterable[Any], warning: str) -> None:
-        self._tensors, self._warning = list(tensors), warning
+        self._tensors = list(tensors)
+        self._warning = warning
         self._versions: List[int] = []
 
     def begin(self) -> None:
         self._versions = [tensor._version for tensor in self._tensors]
 
     def end(self) -> None:
-        versions, self._versions = self._versions, []
+        versions = self._versions
+        self._versions = []
         if any(tensor._version != version for tensor, version in zip(self._tensors, versions)):
             _log.warning("raftgrid: %s", self._warning)
             self._tensors = []
@@ -90,7 +96,9 @@ class OtherOptimizers:
     """
 
     def __init__(self, model: Any, optimizer: Any, known: Sequence[Any]) -> None:
-        self._model, self._optimizer, self._known = model, optimizer, known
+        self._model = model
+        self._optimizer = optimizer
+        self._known = known
         self._first_batch: "WeakKeyDictionary[Any, int]" = WeakKeyDictionary()
         self._batch = 0
 
@@ -99,7 +107,10 @@ class OtherOptimizers:
 
     def check_step(self, other: Any) -> None:
         # An optimizer that exists for only one batch carries nothing to the next shard.
-        is_new = self._first_batch.setdefault(other, self._batch) == self._batch and other not in self._known
+        is_new = (
+            self._first_batch.setdefault(other, self._batch) == self._batch
+            and other not in self._known
+        )
         # A wrapper may share its state with the optimizer inside it.
         if is_new or other.state is self._optimizer.state:
             return
@@ -134,7 +145,9 @@ def check_scaler_is_known(scalers: Sequence[Any]) -> None:
     while frame is not None:
         caller = frame.f_locals.get("self") if frame.f_code.co_name == "step" else None
         if is_scaler(caller) and caller not in scalers:
-            raise RaftgridError("raftgrid can't find the GradScaler among the loop's variables: pass keep=[scaler]")
+            raise RaftgridError(
+                "raftgrid can't find the GradScaler among the loop's variables: pass keep=[scaler]"
+            )
         frame = frame.f_back
 
 

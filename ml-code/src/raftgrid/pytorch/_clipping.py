@@ -16,14 +16,16 @@ from . import _checks
 
 
 class ClipHook(ExitStack):
-    """Until it is closed, `clip_grad_norm_` only measures the optimizer's gradients, and notes its limit.
+    """Until it is closed, `clip_grad_norm_` only measures the optimizer's gradients, and notes its
+    limit.
 
     place: returns the script's current line.
     """
 
     def __init__(self, optimizer: Any, place: Callable[[], str]) -> None:
         super().__init__()
-        self._optimizer, self._place = optimizer, place
+        self._optimizer = optimizer
+        self._place = place
         self.limits: Dict[Any, float] = {}
         """For each parameter that this step has clipped. The step must clear it."""
         self._norm = 0.0
@@ -33,13 +35,16 @@ class ClipHook(ExitStack):
             self._replace(clip_grad._clip_grads_with_norm_, self._clip_with_norm)
 
     def _replace(self, public: Any, own: Callable[..., Any]) -> None:
-        """Replaces the function inside of its decorator, because scripts import it by name before the block."""
+        """Replaces the function inside of its decorator, because scripts import it by name before
+        the block."""
         original = public.__wrapped__
         (cell,) = (each for each in public.__closure__ if each.cell_contents is original)
         cell.cell_contents = partial(own, original)
         self.callback(setattr, cell, "cell_contents", original)
 
-    def _clip_norm(self, original: Any, parameters: Any, max_norm: float, *args: Any, **kwargs: Any) -> Any:
+    def _clip_norm(
+        self, original: Any, parameters: Any, max_norm: float, *args: Any, **kwargs: Any
+    ) -> Any:
         parameters = _as_list(parameters)
         if not self._has_own(parameters):
             return original(parameters, max_norm, *args, **kwargs)
@@ -72,13 +77,22 @@ class ClipHook(ExitStack):
             raise self._refusal("clips only to a limit above 0")
         # A script may drop a gradient that isn't finite, and go on with the next batch.
         if self.limits and math.isfinite(self._norm):
-            raise self._refusal("clips once in an update: call clip_grad_norm_ only before optimizer.step()")
-        if any(each.grad is not None for each in set(parameters).difference(_checks.parameters(self._optimizer))):
-            raise self._refusal("clips only what the optimizer trains: leave out or freeze the other parameters")
-        self.limits, self._norm = dict.fromkeys(parameters, max_norm), _as_float(norm)
+            raise self._refusal(
+                "clips once in an update: call clip_grad_norm_ only before optimizer.step()"
+            )
+        if any(
+            each.grad is not None
+            for each in set(parameters).difference(_checks.parameters(self._optimizer))
+        ):
+            raise self._refusal(
+                "clips only what the optimizer trains: leave out or freeze the other parameters"
+            )
+        self.limits = dict.fromkeys(parameters, max_norm)
+        self._norm = _as_float(norm)
 
     def check_update(self) -> None:
-        """Raises RaftgridError unless `optimizer.step()` gets the gradients that the script has clipped."""
+        """Raises RaftgridError unless `optimizer.step()` gets the gradients that the script has
+        clipped."""
         if not self.limits or not math.isfinite(self._norm):
             return
         norm = _as_float(clip_grad.clip_grad_norm_(list(self.limits), math.inf))

@@ -17,9 +17,10 @@ from ._run import Run
 class DataParallel(Run):
     """A block in which `optimizer.step()` hands the gradients to the job (decision 0072).
 
-    The job applies the mean gradient of all shards, with the settings that the groups of `optimizer`
-    have at this moment. `clip_grad_norm_` limits that mean. So S shards follow one process with S times
-    the batch, up to rounding. `Run` has the other arguments and exceptions, except `schedule`.
+    The job applies the mean gradient of all shards, with the settings that the groups of
+    `optimizer` have at this moment. `clip_grad_norm_` limits that mean. So S shards follow one
+    process with S times the batch, up to rounding. `Run` has the other arguments and exceptions,
+    except `schedule`.
 
     Raises:
         RaftgridError: the optimizer isn't SGD, Adam or AdamW, or the loop clips in another way.
@@ -27,7 +28,9 @@ class DataParallel(Run):
 
     def __init__(self, model: Any, optimizer: Any, **options: Any) -> None:
         if "schedule" in options:
-            raise TypeError("DataParallel follows the learning rate of the loop: use a scheduler of PyTorch")
+            raise TypeError(
+                "DataParallel follows the learning rate of the loop: use a scheduler of PyTorch"
+            )
         super().__init__(model, optimizer, 1, **options)
         self._gradients: List[Tuple[Any, Any]] = []
         """Parameters with their gradients, from `optimizer.step()` until the push."""
@@ -35,7 +38,9 @@ class DataParallel(Run):
 
     def _job_settings(self) -> Dict[str, Any]:
         self._algorithm = _groups.algorithm(self.optimizer)
-        self._clipping = self._hooks.enter_context(ClipHook(self.optimizer, lambda: _frames.caller(self._loop.block)))
+        self._clipping = self._hooks.enter_context(
+            ClipHook(self.optimizer, lambda: _frames.caller(self._loop.block))
+        )
         self._write_check = _checks.WriteCheck(
             self.model.parameters(),
             "the loop changes a parameter after optimizer.step(), but DataParallel sends only gradients: "
@@ -53,7 +58,9 @@ class DataParallel(Run):
     def _check_other_optimizer(self, other: Any) -> None:
         own = set(_checks.parameters(self.optimizer))
         if not (set(_checks.parameters(other)) - own).isdisjoint(self.model.parameters()):
-            raise RaftgridError("DataParallel takes one optimizer for the model: use parameter groups, or DiLoCo")
+            raise RaftgridError(
+                "DataParallel takes one optimizer for the model: use parameter groups, or DiLoCo"
+            )
         super()._check_other_optimizer(other)
 
     def _after_any_optimizer_step(self, optimizer: Any, *args: Any) -> None:
@@ -72,19 +79,33 @@ class DataParallel(Run):
         self._clipping.check_update()
         super()._update()
         self._settings = _groups.settings(self.optimizer, self._algorithm, self._clipping.limits)
-        found = [(each, each.grad) for each in _checks.parameters(self.optimizer) if each.grad is not None]
+        found = [
+            (each, each.grad)
+            for each in _checks.parameters(self.optimizer)
+            if each.grad is not None
+        ]
         self.model.zero_grad(set_to_none=True)
         # A GradScaler leaves it to a fused optimizer to skip an overflow, and to unscale.
         if getattr(self.optimizer, "found_inf", False):
             return
         scale = getattr(self.optimizer, "grad_scale", None)
-        self._gradients = found if scale is None else [(each, gradient / scale) for each, gradient in found]
+        self._gradients = (
+            found if scale is None else [(each, gradient / scale) for each, gradient in found]
+        )
 
     def _push(self, step: Step, weight: int, metrics: Dict[str, float], state: Any) -> None:
-        gradients, self._gradients = self._gradients, []
+        gradients = self._gradients
+        self._gradients = []
         self.model.zero_grad(set_to_none=True)
         for parameter, gradient in gradients:
             parameter.grad = gradient
         # The first shard's settings count for all, even if it has skipped its update.
-        settings = self._settings or _groups.settings(self.optimizer, self._algorithm, self._clipping.limits)
-        step.push(WithSettings(self.model, settings), weight if gradients else NEGLIGIBLE_WEIGHT, metrics, state=state)
+        settings = self._settings or _groups.settings(
+            self.optimizer, self._algorithm, self._clipping.limits
+        )
+        step.push(
+            WithSettings(self.model, settings),
+            weight if gradients else NEGLIGIBLE_WEIGHT,
+            metrics,
+            state=state,
+        )

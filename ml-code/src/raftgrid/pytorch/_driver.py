@@ -18,16 +18,18 @@ _log = logging.getLogger("raftgrid")
 class Driver:
     """Takes the batches of a block. Unlike a script, it can pause an epoch between two rounds.
 
-    folders: their files are a part of each round, as the job's outputs are. The block must not be open yet.
+    folders: their files are a part of each round, as the job's outputs are. The block must not be
+    open yet.
     """
 
     def __init__(self, run: Run, loader: Any, folders: Sequence[str] = ()) -> None:
-        self._run, self._source = run, _Marked(source_of(run.job, loader, is_endless=False))
+        self._run = run
+        self._source = _Marked(source_of(run.job, loader, is_endless=False))
         run._rounds.outputs = [*run._rounds.outputs, *folders]
 
     def batches(self, continues_epoch: bool) -> Iterator[Tuple[Any, bool]]:
-        """Yields each batch, and whether it is the last one of its epoch. At the end, the module has the
-        job's model. A new process may get no batch, and continues at the job's last pause.
+        """Yields each batch, and whether it is the last one of its epoch. At the end, the module
+        has the job's model. A new process may get no batch, and continues at the job's last pause.
 
         continues_epoch: False begins the next epoch.
         """
@@ -39,17 +41,25 @@ class Driver:
         self._run._pauses = True
 
     def warn_if_job_has_ended(self, steps: int) -> bool:
-        """Call it if the block has ended before the framework. Returns False if the job goes on without
-        this process."""
-        has_ended = not self._run.job._worker_asks_to_stop() and self._run._rounds.state_before(None) is not None
+        """Call it if the block has ended before the framework. Returns False if the job goes on
+        without this process."""
+        has_ended = (
+            not self._run.job._worker_asks_to_stop()
+            and self._run._rounds.state_before(None) is not None
+        )
         if has_ended:
-            _log.warning("raftgrid: the job has ended after %d steps, before the Trainer: it needs more rounds", steps)
+            _log.warning(
+                "raftgrid: the job has ended after %d steps, before the Trainer: it needs more rounds",
+                steps,
+            )
         return has_ended
 
 
 class _Marked(Around):
     def epoch(self, start: Position) -> Iterator[Batch]:
-        return (batch._replace(value=(batch.value, batch.is_last)) for batch in self._inner.epoch(start))
+        return (
+            batch._replace(value=(batch.value, batch.is_last)) for batch in self._inner.epoch(start)
+        )
 
 
 def length_of_shard(job: Job, loader: Any) -> Optional[int]:
@@ -70,14 +80,19 @@ class Attributes:
     __slots__ = ("_owner", "_selects")
 
     def __init__(self, owner: Any, selects: Callable[[str, Any], bool]) -> None:
-        self._owner, self._selects = owner, selects
+        self._owner = owner
+        self._selects = selects
 
     @property
     def __dict__(self) -> Any:  # type: ignore[override]
         return self
 
     def items(self) -> List[Tuple[str, Any]]:
-        return [(name, value) for name, value in with_defaults(self._owner).items() if self._selects(name, value)]
+        return [
+            (name, value)
+            for name, value in with_defaults(self._owner).items()
+            if self._selects(name, value)
+        ]
 
     def __setitem__(self, name: str, value: Any) -> None:
         setattr(self._owner, name, value)

@@ -17,8 +17,15 @@ class Epochs:
     before_item: returns whether the loop continues. It may set `position`.
     """
 
-    def __init__(self, items: Iterable[Any], target: str, number: int, before_item: Callable[["Epochs"], bool]) -> None:
-        self.number, self._before_item = number, before_item
+    def __init__(
+        self,
+        items: Iterable[Any],
+        target: str,
+        number: int,
+        before_item: Callable[["Epochs"], bool],
+    ) -> None:
+        self.number = number
+        self._before_item = before_item
         self.name = f"{target} {number}"
         """Tells it from the other loops of the block, also after the script was edited."""
         self.position = 0
@@ -55,13 +62,19 @@ class RangeHook:
     """Until `remove`, `for name in range(…)` in a module iterates what `make` returns."""
 
     def __init__(self, block: FrameType, make: Callable[[range, str], Any]) -> None:
-        self._module, self._make = block.f_globals, make
+        self._module = block.f_globals
+        self._make = make
         self._module.setdefault("range", self)
 
     def __call__(self, *arguments: int) -> Any:
-        numbers, own = builtins.range(*arguments), inspect.currentframe()
+        numbers = builtins.range(*arguments)
+        own = inspect.currentframe()
         name = _bytecode.target_of_call(own.f_back) if own and own.f_back else ""
-        return self._make(numbers, name) if name and own and own.f_back and _is_statement(own.f_back) else numbers
+        return (
+            self._make(numbers, name)
+            if name and own and own.f_back and _is_statement(own.f_back)
+            else numbers
+        )
 
     def __instancecheck__(self, value: Any) -> bool:
         return isinstance(value, builtins.range)

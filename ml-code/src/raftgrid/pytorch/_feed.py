@@ -39,14 +39,24 @@ class Feed:
         """Returns the batches of a shard in an epoch, if this is the training loader."""
         return self._source.length if loader is self._data and not self._is_endless else None
 
-    def begin(self, data: Any, is_endless: bool, frames: List[FrameType], make: Callable[[Any, bool], Source]) -> None:
+    def begin(
+        self,
+        data: Any,
+        is_endless: bool,
+        frames: List[FrameType],
+        make: Callable[[Any, bool], Source],
+    ) -> None:
         """Takes the data for the script's next epoch."""
         self.place = _frames.place(frames[-1]) if frames else "the framework"
         self._site = (frames[-1].f_code, frames[-1].f_lineno) if frames else None
         if data is not self._data:
-            self.has_new_data |= self._data is not None and _rows_of(data) is not _rows_of(self._data)
+            self.has_new_data |= self._data is not None and _rows_of(data) is not _rows_of(
+                self._data
+            )
             self.close()
-            self._data, self._is_endless, self._source = data, is_endless, make(data, is_endless)
+            self._data = data
+            self._is_endless = is_endless
+            self._source = make(data, is_endless)
 
     def close(self) -> None:
         for source in () if self._data is None else (self._source, *self._of_epoch.values()):
@@ -54,7 +64,9 @@ class Feed:
 
     def belongs_to(self, epoch: int) -> None:
         """Records which epoch the data of the last `begin` are for."""
-        recent = {at: source for at, source in self._of_epoch.items() if abs(at - epoch) < _EPOCHS_KEPT}
+        recent = {
+            at: source for at, source in self._of_epoch.items() if abs(at - epoch) < _EPOCHS_KEPT
+        }
         self._of_epoch = {**recent, epoch: self._source}
 
     def source_of(self, progress: Progress) -> Source:
@@ -68,22 +80,30 @@ class Feed:
 
     def has_ended(self, progress: Progress) -> bool:
         """Returns whether the epoch has no more batches."""
-        length = None if self._is_endless else self._of_epoch.get(progress.epoch, self._source).length
+        length = (
+            None if self._is_endless else self._of_epoch.get(progress.epoch, self._source).length
+        )
         return progress.has_ended_early or (length is not None and progress.batches >= length)
 
-    def batches(self, source: Source, shard: int, progress: Progress, cursor: int) -> Generator[Batch, None, None]:
-        """Yields the next batches of a shard. If they are endless, it keeps `progress` at their place."""
+    def batches(
+        self, source: Source, shard: int, progress: Progress, cursor: int
+    ) -> Generator[Batch, None, None]:
+        """Yields the next batches of a shard. If they are endless, it keeps `progress` at their
+        place."""
         start = Position(shard, progress.epoch, progress.batches)
         if not self._is_endless:
             yield from source.epoch(start)
             return
         # With its own cursor, a shard that has missed a round misses no row.
         counted = source.position_of(shard, cursor)
-        start = counted or Position(shard, progress.pass_number, progress.batches - progress.pass_start)
+        start = counted or Position(
+            shard, progress.pass_number, progress.batches - progress.pass_start
+        )
         for epoch in itertools.count(start.epoch):
             for batch in source.epoch(start if epoch == start.epoch else Position(shard, epoch, 0)):
                 if batch.is_last and counted is None:
-                    progress.pass_number, progress.pass_start = epoch + 1, progress.batches + 1
+                    progress.pass_number = epoch + 1
+                    progress.pass_start = progress.batches + 1
                 if batch.weight or counted is None:
                     yield batch._replace(is_last=False)
 

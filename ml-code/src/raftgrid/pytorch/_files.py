@@ -1,4 +1,5 @@
-"""The output files of a job as a part of its loop's state. So a new trainer has the best model, too."""
+"""The output files of a job as a part of its loop's state. So a new trainer has the best model,
+too."""
 
 from __future__ import annotations
 
@@ -26,22 +27,34 @@ class OutputFiles:
     """
 
     def __init__(self, folder: Path, outputs: Sequence[str]) -> None:
-        self._folder, self._outputs = folder, outputs
+        self._folder = folder
+        self._outputs = outputs
         self._first = dict(self._marks())
         self._known: Dict[str, Tuple[_Mark, Snapshot]] = {}
 
     def save(self) -> Files:
-        changed = [(mark, name) for name, mark in dict(self._marks()).items() if mark != self._first.get(name)]
+        changed = [
+            (mark, name)
+            for name, mark in dict(self._marks()).items()
+            if mark != self._first.get(name)
+        ]
         opened = self._open_files() if changed else set()
-        newest = sorted(pair for pair in changed if str(self._folder / pair[1]) not in opened)[-LOOP_FILES_MAX:]
-        self._known = {name: (mark, self._unchanged(name, mark) or self._copy(name)) for mark, name in newest}
+        newest = sorted(pair for pair in changed if str(self._folder / pair[1]) not in opened)[
+            -LOOP_FILES_MAX:
+        ]
+        self._known = {
+            name: (mark, self._unchanged(name, mark) or self._copy(name)) for mark, name in newest
+        }
         return {_PREFIX + name: file for name, (_, file) in self._known.items()}
 
     def restore(self, files: Files) -> None:
-        wanted = {name[len(_PREFIX) :]: file for name, file in files.items() if name.startswith(_PREFIX)}
+        wanted = {
+            name[len(_PREFIX) :]: file for name, file in files.items() if name.startswith(_PREFIX)
+        }
         marks = dict(self._marks()) if wanted else {}
         for name, file in wanted.items():
-            path, known = self._folder / name, self._unchanged(name, marks.get(name))
+            path = self._folder / name
+            known = self._unchanged(name, marks.get(name))
             is_small = known is not None and len(known) == len(file) <= SMALL_STATE_BYTES_MAX
             if known is not file and not (is_small and known and bytes(known) == bytes(file)):
                 path.parent.mkdir(parents=True, exist_ok=True)
@@ -51,7 +64,9 @@ class OutputFiles:
             self._known[name] = _mark(path), file
 
     def _unchanged(self, name: str, mark: Optional[_Mark]) -> Optional[Snapshot]:
-        return self._known[name][1] if name in self._known and self._known[name][0] == mark else None
+        return (
+            self._known[name][1] if name in self._known and self._known[name][0] == mark else None
+        )
 
     def _copy(self, name: str) -> Snapshot:
         with (self._folder / name).open("rb") as source, tempfile.TemporaryFile() as copy:

@@ -39,12 +39,20 @@ def of_loop(block: FrameType) -> List[FrameType]:
 
 
 def _is_iterator(frame: FrameType) -> bool:
-    return bool(frame.f_code.co_flags & inspect.CO_GENERATOR) or frame.f_code.co_name in ("__iter__", "__next__")
+    return bool(frame.f_code.co_flags & inspect.CO_GENERATOR) or frame.f_code.co_name in (
+        "__iter__",
+        "__next__",
+    )
 
 
 def may_fetch_ahead(block: FrameType) -> bool:
-    """Returns False if a `for` statement takes the items, with at most a progress bar in between."""
-    wrappers = [each for each in stack(block) if _is_iterator(each) and "tqdm" not in each.f_code.co_filename]
+    """Returns False if a `for` statement takes the items, with at most a progress bar in
+    between."""
+    wrappers = [
+        each
+        for each in stack(block)
+        if _is_iterator(each) and "tqdm" not in each.f_code.co_filename
+    ]
     return bool(wrappers) or not all(map(_bytecode.waits_for_item, of_loop(block)[-1:]))
 
 
@@ -55,7 +63,12 @@ def place(frame: FrameType, line: Optional[int] = None) -> str:
 
 def caller(block: FrameType) -> str:
     """Returns the place of the script's call into a library."""
-    return place(next((each for each in reversed(stack(block)) if "-packages" not in each.f_code.co_filename), block))
+    return place(
+        next(
+            (each for each in reversed(stack(block)) if "-packages" not in each.f_code.co_filename),
+            block,
+        )
+    )
 
 
 def assign(frame: FrameType, name: str, value: Any) -> None:
@@ -66,13 +79,16 @@ def assign(frame: FrameType, name: str, value: Any) -> None:
 
 
 class Counter:
-    """The count of an `enumerate`. Python has no way to set it, so this writes to its first field."""
+    """The count of an `enumerate`. Python has no way to set it, so this writes to its first
+    field."""
 
     def __init__(self, counted: Any) -> None:
         self._counted = counted
         self._field = ctypes.c_ssize_t.from_address(id(counted) + object.__basicsize__)
         if self._field.value != counted.__reduce__()[1][1]:
-            raise RaftgridError("raftgrid can't restore `enumerate` in this version of Python: count by hand")
+            raise RaftgridError(
+                "raftgrid can't restore `enumerate` in this version of Python: count by hand"
+            )
 
     def get(self) -> int:
         return self._field.value
@@ -82,20 +98,33 @@ class Counter:
 
 
 def waiting_counters(block: FrameType, iterator: Any) -> List[Counter]:
-    """Returns the counters of the `enumerate` objects that wait for the next item of `iterator`. Raises
-    RaftgridError if a `zip` or an `islice` does, because their positions can't be set."""
+    """Returns the counters of the `enumerate` objects that wait for the next item of `iterator`.
+    Raises RaftgridError if a `zip` or an `islice` does, because their positions can't be set."""
     frames = stack(block)
     kinds = {
-        kind for kind in (enumerate, zip, itertools.islice) for it in frames if kind.__name__ in it.f_code.co_names
+        kind
+        for kind in (enumerate, zip, itertools.islice)
+        for it in frames
+        if kind.__name__ in it.f_code.co_names
     }
-    wrappers: Set[int] = {id(iterator), *(id(frame.f_locals.get("self")) for frame in frames if _is_iterator(frame))}
+    wrappers: Set[int] = {
+        id(iterator),
+        *(id(frame.f_locals.get("self")) for frame in frames if _is_iterator(frame)),
+    }
 
     def waits(outer: Any) -> bool:
         # `zip` has its iterators in a tuple.
-        inner = [each for it in gc.get_referents(outer) for each in (it if type(it) is tuple else [it])]
-        return any(id(each) in wrappers or (inspect.isgenerator(each) and each.gi_frame in frames) for each in inner)
+        inner = [
+            each for it in gc.get_referents(outer) for each in (it if type(it) is tuple else [it])
+        ]
+        return any(
+            id(each) in wrappers or (inspect.isgenerator(each) and each.gi_frame in frames)
+            for each in inner
+        )
 
-    for generation in range(3 if kinds else 0):  # it is usually young, and a search of all objects is slow
+    for generation in range(
+        3 if kinds else 0
+    ):  # it is usually young, and a search of all objects is slow
         found = [each for each in gc.get_objects(generation) if type(each) in kinds and waits(each)]
         for each in found:
             if type(each) is not enumerate:
@@ -109,7 +138,8 @@ def waiting_counters(block: FrameType, iterator: Any) -> List[Counter]:
 
 
 def running_loops(block: FrameType, outside: List[_bytecode.ForLoop]) -> List[Any]:
-    """Returns (frame, loop) for each `for` loop in the block that the caller is in, the outermost first.
+    """Returns (frame, loop) for each `for` loop in the block that the caller is in, the outermost
+    first.
 
     outside: the loops of the block's frame that contain the block.
     """

@@ -9,13 +9,16 @@ from torch.utils.data import DataLoader
 
 
 class LoaderHook:
-    """Replaces `__iter__` and `__len__` of the loaders of PyTorch, Accelerate and torchdata until `remove`.
+    """Replaces `__iter__` and `__len__` of the loaders of PyTorch, Accelerate and torchdata until
+    `remove`.
 
     iterate: returns the batches of a training loader, and None for other loaders. So does `length`.
     """
 
     def __init__(
-        self, iterate: Callable[[Any], Optional[Iterator[Any]]], length: Callable[[Any], Optional[int]]
+        self,
+        iterate: Callable[[Any], Optional[Iterator[Any]]],
+        length: Callable[[Any], Optional[int]],
     ) -> None:
         others = [
             getattr(sys.modules.get(module), name, None)

@@ -25,8 +25,9 @@ class LocalSteps(Run):
         outer: makes the next model from the changes. The default is `DiLoCo(lr=1.0, momentum=0.5)`.
             `schedule` changes its rate.
         slow_links: sends 4 bits for each parameter in both directions.
-        shared_state: for Adam and AdamW. All shards begin a round with the same, simplified state. None
-            is stored or replayed, so a crash costs one step. The model differs from that without it.
+        shared_state: for Adam and AdamW. All shards begin a round with the same, simplified state.
+            None is stored or replayed, so a crash costs one step. The model differs from that
+            without it.
     """
 
     def __init__(
@@ -42,7 +43,8 @@ class LocalSteps(Run):
     ) -> None:
         super().__init__(model, optimizer, every, **options)
         self._outer = outer or DiLoCo()
-        self._slow_links, self._shares_state = slow_links, shared_state
+        self._slow_links = slow_links
+        self._shares_state = shared_state
         self._shared: Optional[_shared_moments.SharedMoments] = None
         if shared_state:
             _shared_moments.check(self.optimizer)
@@ -67,4 +69,6 @@ class LocalSteps(Run):
     def _push(self, step: Step, weight: int, metrics: Dict[str, float], state: Any) -> None:
         # The rounding errors of error feedback would be a large state again.
         options: Dict[str, Any] = {"encoding": "i4", "error_feedback": not self._shares_state}
-        step.push_delta(None, self.model, weight, metrics, state=state, **(options if self._slow_links else {}))
+        step.push_delta(
+            None, self.model, weight, metrics, state=state, **(options if self._slow_links else {})
+        )

@@ -18,7 +18,8 @@ from ._variables import Carried, Variables
 _ROUNDS_KEPT = REPLAYED_ROUNDS_MAX + 2
 """A step can be so much older than the newest round, as a replay for a second computation."""
 _FIRST = "first "
-"""Begins the names of the files of the state before round 0. Early states have them, for its replay."""
+"""Begins the names of the files of the state before round 0. Early states have them, for its
+replay."""
 _ENTRY = "entry "
 """The same for the variables with which the current epoch's code began."""
 
@@ -31,14 +32,20 @@ class Loop:
     """
 
     def __init__(
-        self, block: FrameType, model: Any, kept: Sequence[Any], searches: bool, outputs: Sequence[str]
+        self,
+        block: FrameType,
+        model: Any,
+        kept: Sequence[Any],
+        searches: bool,
+        outputs: Sequence[str],
     ) -> None:
         self.block = block
         self.variables = Variables(block, model, kept, searches)
         self.progress = Progress()
         self.outer: Optional[Epochs] = None
         self.starts: Dict[int, Files] = {}
-        """For recent rounds that begin an epoch: the state after the script's code between the epochs."""
+        """For recent rounds that begin an epoch: the state after the script's code between the
+        epochs."""
         self.repeats_in_epoch = False
         """True if the batches have begun twice for one item of `outer`."""
         self._entry: Files = {}
@@ -52,26 +59,38 @@ class Loop:
         self._counters = _frames.waiting_counters(self.block, iterator)
         self._around_batches = _frames.running_loops(self.block, self._around_block)
         for frame, loop in self._around_batches[:1]:
-            self.outer = next((each for each in candidates if each.place == (frame, loop.start)), self.outer)
+            self.outer = next(
+                (each for each in candidates if each.place == (frame, loop.start)), self.outer
+            )
 
     def is_in_for_loop(self) -> bool:
         return bool(_frames.running_loops(self.block, self._around_block))
 
     def check_update(self) -> None:
-        """Raises RaftgridError if the update is in a `for` loop whose position can't be restored. Inside
-        the loop over the epochs, a new process can repeat one that trains only once, such as over phases."""
-        around, self._around_batches = self._around_batches, []
+        """Raises RaftgridError if the update is in a `for` loop whose position can't be restored.
+        Inside the loop over the epochs, a new process can repeat one that trains only once, such as
+        over phases."""
+        around = self._around_batches
+        self._around_batches = []
         for frame, loop in around and _frames.running_loops(self.block, self._around_block):
-            is_safe = self.outer is not None and (self.outer.place == (frame, loop.start) or not self.repeats_in_epoch)
+            is_safe = self.outer is not None and (
+                self.outer.place == (frame, loop.start) or not self.repeats_in_epoch
+            )
             if (frame, loop) in around and not is_safe:
-                change = "make it one loop with the one around it" if self.outer else "write `for … in run.epochs(…)`"
+                change = (
+                    "make it one loop with the one around it"
+                    if self.outer
+                    else "write `for … in run.epochs(…)`"
+                )
                 raise RaftgridError(
                     f"{_frames.place(frame, loop.line)}: a new process can't continue this loop: {change}"
                 )
 
     def save_entry(self) -> None:
         """Call it when the loop over the epochs takes its next item."""
-        self._entry = {_ENTRY + name: file for name, file in self.variables.save(is_complete=True)[0].items()}
+        self._entry = {
+            _ENTRY + name: file for name, file in self.variables.save(is_complete=True)[0].items()
+        }
 
     def restore_entry(self, files: Files) -> None:
         """Lets a new process repeat the code before the batches of the current epoch."""
@@ -82,7 +101,8 @@ class Loop:
         """See `Variables.save`."""
         self.progress.counters = [each.get() for each in self._counters]
         if self.outer is not None:
-            self.progress.outer_name, self.progress.outer_position = self.outer.name, self.outer.position
+            self.progress.outer_name = self.outer.name
+            self.progress.outer_position = self.outer.position
         files, carried = self.variables.save(is_complete)
         return {**files, **self._entry, **self._files.save(), **self.progress.files()}, carried
 

@@ -23,7 +23,8 @@ class Progress:
     """Of each shard in this epoch."""
     pass_number: int = 0
     pass_start: int = 0
-    """If one epoch passes over a stream again and again: the current pass, and the batches before it."""
+    """If one epoch passes over a stream again and again: the current pass, and the batches before
+    it."""
     has_ended_early: bool = False
     """True if this epoch has ended, although its source knows no length or a greater one."""
     counters: List[int] = field(default_factory=list)

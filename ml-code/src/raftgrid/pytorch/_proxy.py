@@ -8,7 +8,9 @@ from typing import Any, Callable, Iterator, Optional
 class Proxy:
     """Has the attributes of a loader, but other batches."""
 
-    def __init__(self, loader: Any, iterate: Callable[[], Iterator[Any]], length: Callable[[], Optional[int]]) -> None:
+    def __init__(
+        self, loader: Any, iterate: Callable[[], Iterator[Any]], length: Callable[[], Optional[int]]
+    ) -> None:
         vars(self).update(_loader=loader, _iterate=iterate, _length=length)
 
     def __iter__(self) -> Iterator[Any]:
@@ -31,8 +33,8 @@ class Proxy:
 
 
 class LoaderProxy(Proxy):
-    """Passes for its DataLoader. `accelerator.prepare` makes a new loader from its batch sampler, so
-    that has its length, too."""
+    """Passes for its DataLoader. `accelerator.prepare` makes a new loader from its batch sampler,
+    so that has its length, too."""
 
     @property  # type: ignore[misc]
     def __class__(self) -> Any:

@@ -1,4 +1,5 @@
-"""The steps of a job, with the parts that only a block needs: the loop's state and the counted rows."""
+"""The steps of a job, with the parts that only a block needs: the loop's state and the counted
+rows."""
 # ruff: noqa: SLF001
 
 from __future__ import annotations
@@ -15,7 +16,8 @@ class Rounds:
     """All ranks of a trainer must make the same calls."""
 
     def __init__(self, job: Job) -> None:
-        self._job, self._trainer = job, job._trainer
+        self._job = job
+        self._trainer = job._trainer
         self._steps: Any = job.rounds()
         self._next: Optional[Step] = None
         self.outputs: Sequence[str] = job._backend.info.outputs
@@ -46,11 +48,13 @@ class Rounds:
         self._steps.close()
 
     def state_before(self, step: Optional[Step]) -> Optional[Files]:
-        """Returns the state of the loop before a step. Without a step, it returns the state after the last
-        round, or None if the job goes on without this process."""
+        """Returns the state of the loop before a step. Without a step, it returns the state after
+        the last round, or None if the job goes on without this process."""
 
         def read() -> Optional[Files]:
-            data = self._trainer.backend.final_loop_state() if step is None else step._info.loop_state
+            data = (
+                self._trainer.backend.final_loop_state() if step is None else step._info.loop_state
+            )
             return None if data is None else self._trainer.loop_states.read(data)
 
         return self._trainer.island.from_first(read)
@@ -60,10 +64,17 @@ class Rounds:
         return step._info.rows.first
 
     def count(self, step: Step, span: Optional[RowSpan]) -> None:
-        """Counts the rows of a batch for the audit, unless the shard has left out some before them."""
+        """Counts the rows of a batch for the audit, unless the shard has left out some before
+        them."""
         counted = step._assignment.rows.span
-        if span is not None and span.first == counted.first + counted.length and counted.total in (0, span.total):
-            step._assignment.rows.span = span._replace(first=counted.first, length=counted.length + span.length)
+        if (
+            span is not None
+            and span.first == counted.first + counted.length
+            and counted.total in (0, span.total)
+        ):
+            step._assignment.rows.span = span._replace(
+                first=counted.first, length=counted.length + span.length
+            )
 
     def set_state_after(self, step: Step, files: Files) -> None:
         step._assignment.loop_files = files

@@ -9,7 +9,20 @@ import logging
 import sys
 from abc import ABC, abstractmethod
 from contextlib import ExitStack, contextmanager
-from typing import Any, ClassVar, Dict, Generator, Iterable, Iterator, List, Optional, Sequence, Tuple, TypeVar, Union
+from typing import (
+    Any,
+    ClassVar,
+    Dict,
+    Generator,
+    Iterable,
+    Iterator,
+    List,
+    Optional,
+    Sequence,
+    Tuple,
+    TypeVar,
+    Union,
+)
 
 import torch
 from torch.optim.optimizer import register_optimizer_step_post_hook
@@ -44,8 +57,8 @@ class Run(ABC):
     """What `with raftgrid.DiLoCo(...)` and `with raftgrid.DataParallel(...)` return.
 
     An update is a batch with `optimizer.step()`. A round ends after `every` of them, and with each
-    epoch. All shards begin the next one with the job's model, and with the variables of shard 0. The
-    job ends with the block. Then the module has the final model.
+    epoch. All shards begin the next one with the job's model, and with the variables of shard 0.
+    The job ends with the block. Then the module has the final model.
 
     Args:
         keep: objects that the loop changes, if raftgrid doesn't find them among its variables.
@@ -75,24 +88,33 @@ class Run(ABC):
         store_frozen: Optional[bool] = None,
         job: Optional[Job] = None,
     ) -> None:
-        if not isinstance(model, torch.nn.Module) or not isinstance(optimizer, torch.optim.Optimizer):
-            raise TypeError("the first arguments must be a torch.nn.Module and a torch.optim.Optimizer")
+        if not isinstance(model, torch.nn.Module) or not isinstance(
+            optimizer, torch.optim.Optimizer
+        ):
+            raise TypeError(
+                "the first arguments must be a torch.nn.Module and a torch.optim.Optimizer"
+            )
         if not isinstance(every, int) or every < 1:
             raise ValueError(f"every is {every!r}: it must be a whole number, at least 1")
         torch_module.reshard(model)
         _checks.check_parameters(model, optimizer)
-        self.model, self.optimizer, self.every = model, _slots.unwrapped(optimizer), every
+        self.model = model
+        self.optimizer = _slots.unwrapped(optimizer)
+        self.every = every
         self.job = job or init()
         self.step: Optional[Step] = None
         """The step that the current batch belongs to."""
         self.has_ended = False
         """True when the job has ended, or this task must stop."""
         self._kept = [optimizer, *keep]
-        self._schedule, self._combine = schedule, combine
+        self._schedule = schedule
+        self._combine = combine
         self._frozen_settings = {"trained_later": trained_later, "store_frozen": store_frozen}
         self._hooks = ExitStack()
-        self._rounds, self._feed = Rounds(self.job), Feed()
-        self._accumulation, self._bad_batches = _checks.Accumulation(False), BadBatches(model, self.optimizer)
+        self._rounds = Rounds(self.job)
+        self._feed = Feed()
+        self._accumulation = _checks.Accumulation(False)
+        self._bad_batches = BadBatches(model, self.optimizer)
         self._holders: Optional[List[Any]] = None
         """The objects in the state of a shard. None until the job has begun."""
         self._own: Dict[str, Any] = {}
@@ -122,26 +144,29 @@ class Run(ABC):
 
         Raises:
             LeaseLost: the task has ended, or belongs to another attempt.
-            RaftgridError: the loop wouldn't give the same result in each process, or the job has failed.
+            RaftgridError: the loop wouldn't give the same result in each process, or the job has
+                failed.
         """
         return self._begin_epoch(loader, is_endless=True)
 
     def steps(self, numbers: Union[int, range] = sys.maxsize) -> Iterator[int]:
-        """Replaces `range` or `while True` in a loop that gets its data itself. All shards get the same
-        numbers. They must draw their data at random, or choose them by `run.step.shard`.
+        """Replaces `range` or `while True` in a loop that gets its data itself. All shards get the
+        same numbers. They must draw their data at random, or choose them by `run.step.shard`.
 
         It raises the exceptions of `batches`.
         """
-        return self._begin_epoch(Numbers(self.job, numbers if isinstance(numbers, range) else range(numbers)), False)
+        return self._begin_epoch(
+            Numbers(self.job, numbers if isinstance(numbers, range) else range(numbers)), False
+        )
 
     def epochs(self, epochs: Iterable[Any]) -> Iterator[Any]:
-        """Yields the items of the loop over the epochs. A new process begins at the job's current one.
-        `for epoch in range(…)` in the file of the block doesn't need it."""
+        """Yields the items of the loop over the epochs. A new process begins at the job's current
+        one. `for epoch in range(…)` in the file of the block doesn't need it."""
         return iter(self._new_epoch_loop(epochs, ""))
 
     def end_epoch(self) -> None:
-        """Ends the loop over the batches after the current one. Unlike `break`, it keeps the updates of
-        the round. The call of shard 0 counts for all."""
+        """Ends the loop over the batches after the current one. Unlike `break`, it keeps the
+        updates of the round. The call of shard 0 counts for all."""
         self._ends_epoch = True
 
     def log(self, **metrics: Any) -> None:
@@ -157,22 +182,37 @@ class Run(ABC):
             self._logged[name] = (total + value, count + 1)
 
     def __enter__(self: R) -> R:
-        if Run._open is not None or self._holders is not None or Run._blocks.is_second(self.model, self.job):
-            raise RaftgridError("a job has one training loop: put one `with` block around all epochs")
+        if (
+            Run._open is not None
+            or self._holders is not None
+            or Run._blocks.is_second(self.model, self.job)
+        ):
+            raise RaftgridError(
+                "a job has one training loop: put one `with` block around all epochs"
+            )
         own = inspect.currentframe()
         assert own is not None and own.f_back is not None
         block = own.f_back
         # A framework's callback has no variables to save. Those of a private job must stay secret.
         is_script = not _frames.is_own(block)
-        self._loop = Loop(block, self.model, self._kept, is_script and not self.job.is_private, self._rounds.outputs)
+        self._loop = Loop(
+            block,
+            self.model,
+            self._kept,
+            is_script and not self.job.is_private,
+            self._rounds.outputs,
+        )
         self._hooks.callback(self._feed.close)
         if is_script:
             self._range_hook = RangeHook(block, self._new_epoch_loop)
             self._hooks.callback(self._range_hook.remove)
             self._hooks.callback(LoaderHook(self._hooked_batches, self._hooked_length).remove)
-        self._hooks.enter_context(self.optimizer.register_step_pre_hook(self._before_optimizer_step))
+        self._hooks.enter_context(
+            self.optimizer.register_step_pre_hook(self._before_optimizer_step)
+        )
         self._hooks.enter_context(register_optimizer_step_post_hook(self._after_any_optimizer_step))
-        # TorchScript optimizes a function after its first calls in a process, which changes the bits.
+        # TorchScript optimizes a function after its first calls in a process, which changes the
+        # bits.
         self._hooks.enter_context(torch.jit.optimized_execution(False))
         Run._open = self
         return self
@@ -202,7 +242,8 @@ class Run(ABC):
         self._note_end()
 
     def _note_end(self) -> None:
-        self.step, self.has_ended = None, True
+        self.step = None
+        self.has_ended = True
         self._rounds.close()
         Run._blocks.note_end(self.model, self.job)
 
@@ -210,8 +251,8 @@ class Run(ABC):
         return self._begin_epoch(loader, is_endless=False) if self._trains_on(loader) else None
 
     def _trains_on(self, data: Any, is_declared: bool = False) -> bool:
-        """Returns whether the script begins an epoch. It needs gradients, and two of three signs: the
-        training mode, the line of the last epoch, and its data.
+        """Returns whether the script begins an epoch. It needs gradients, and two of three signs:
+        the training mode, the line of the last epoch, and its data.
 
         is_declared: the data are those of `split`.
         """
@@ -261,7 +302,8 @@ class Run(ABC):
         return self._epoch_loops[-1]
 
     def _before_epoch(self, epochs: Epochs) -> bool:
-        """Returns whether the loop continues. In a new process, the loop over the epochs begins at the job's."""
+        """Returns whether the loop continues. In a new process, the loop over the epochs begins at
+        the job's."""
         if epochs.place is None and self._feed.place is None:
             frame = _frames.of_loop(self._loop.block)[-1]
             epochs.place = frame, frame.f_lasti
@@ -279,7 +321,8 @@ class Run(ABC):
         progress = Progress.of(files)
         if progress.outer_position and progress.outer_name == epochs.name:
             self._load_model(step)
-            # The mode tells the training loader from others, and this process doesn't know its line yet.
+            # The mode tells the training loader from others, and this process doesn't know its line
+            # yet.
             is_training = self.model.training
             self._loop.restore_entry(files)
             self.model.training = is_training
@@ -304,7 +347,8 @@ class Run(ABC):
         self._first_state = copy.deepcopy(self._state())
 
     def _next_step(self) -> Tuple[Optional[Step], Files]:
-        """Returns the next step and the loop's state before it. After the job, it returns None and the last state."""
+        """Returns the next step and the loop's state before it. After the job, it returns None and
+        the last state."""
         step = self._rounds.peek()
         files = self._rounds.state_before(step)
         if files is None:
@@ -328,7 +372,8 @@ class Run(ABC):
         if hasattr(self, "_range_hook"):
             self._range_hook.remove()
         loop.begin_batches(own_iterator(), self._epoch_loops)
-        self._epoch_loops, self._accumulation = [], _checks.Accumulation(_frames.may_fetch_ahead(loop.block))
+        self._epoch_loops = []
+        self._accumulation = _checks.Accumulation(_frames.may_fetch_ahead(loop.block))
         self._begin_job()
         is_first = True
         while True:
@@ -336,7 +381,9 @@ class Run(ABC):
             before = Progress.of(files)
             round = before.rounds if step is None else step.round
             if is_first:
-                self._note_epoch(round, before, is_new=not files or self._between_epochs == before.rounds)
+                self._note_epoch(
+                    round, before, is_new=not files or self._between_epochs == before.rounds
+                )
             is_first = False
             if step is not None and (round in loop.starts or not self._feed.has_ended(before)):
                 yield from self._step(step, loop.starts.get(round, files), files)
@@ -372,7 +419,9 @@ class Run(ABC):
                 has_ended_early=False,
                 has_new_data=has_new_data,
             )
-            loop.repeats_in_epoch = loop.outer is not None and loop.outer.position == before.outer_position
+            loop.repeats_in_epoch = (
+                loop.outer is not None and loop.outer.position == before.outer_position
+            )
             self._weights_check.end()
             loop.save_start(round)
             self._feed.belongs_to(epoch)
@@ -381,11 +430,13 @@ class Run(ABC):
         self._between_epochs = None
 
     def _step(self, step: Step, files: Files, of_source: Files) -> Generator[Any, None, None]:
-        """Pushes when the loop asks for the batch after the last update. By then, it has also called
-        its scheduler, its scaler and `log`."""
+        """Pushes when the loop asks for the batch after the last update. By then, it has also
+        called its scheduler, its scaler and `log`."""
         self._rounds.take()
         self._restore(step, files)
-        progress, weight, is_over = self._loop.progress, 0, False
+        progress = self._loop.progress
+        weight = 0
+        is_over = False
         source = self._feed.source_of(progress)
         source.restore(of_source)
         if any(name.endswith("running_var") for name, _ in self.model.named_buffers()):
@@ -395,15 +446,21 @@ class Run(ABC):
             with self._loading():
                 batch = next(batches)
             self._reseed(COMPUTING, step.seed, progress.batches)
-            self._batch_has_update, scale = False, self._scale()
+            scale = self._scale()
+            self._batch_has_update = False
             yield batch.value
             # After an overflow, a GradScaler leaves out optimizer.step() and lowers its scale.
             is_update = self._batch_has_update or self._scale() < scale
             self._end_batch()
-            self._accumulation.count_batch(is_update, self._feed.place, progress.updates <= 1 and not batch.is_last)
+            self._accumulation.count_batch(
+                is_update, self._feed.place, progress.updates <= 1 and not batch.is_last
+            )
             self._rounds.count(step, batch.span)
-            weight, self._updates, self._batch_has_update = weight + batch.weight, self._updates + is_update, False
-            progress.batches, progress.updates = progress.batches + 1, progress.updates + is_update
+            weight = weight + batch.weight
+            self._updates = self._updates + is_update
+            self._batch_has_update = False
+            progress.batches = progress.batches + 1
+            progress.updates = progress.updates + is_update
             is_over = self._ends_epoch or batch.is_last
             if not is_over and self._updates < self.every and self.job.should_all_stop():
                 self._leave()
@@ -411,7 +468,9 @@ class Run(ABC):
         if is_over and progress.updates == progress.updates_before_epoch:
             raise RaftgridError(f"{self._feed.place}: {_checks.NO_UPDATES}")
         progress.rounds = step.round + 1
-        progress.has_ended_early = self._ends_epoch or self._pauses or (is_over and source.length is None)
+        progress.has_ended_early = (
+            self._ends_epoch or self._pauses or (is_over and source.length is None)
+        )
         self._save(step, source, weight, is_complete=is_over)
 
     def _restore(self, step: Step, files: Files) -> None:
@@ -419,15 +478,24 @@ class Run(ABC):
         step.load(self.model)
         # Loading the own state copies no tensor, but converts it as a restore would.
         *states, self._own = (
-            self._state(stays=True) if step.is_continued else step.state or copy.deepcopy(self._first_state)
+            self._state(stays=True)
+            if step.is_continued
+            else step.state or copy.deepcopy(self._first_state)
         )
         for holder, state in zip(self._holders, states):
             _states.load(holder, state, self.model)
-        # A shard that has skipped or missed the last round of an epoch still has values of that one.
-        self._loop.restore(files, self._own.get("carried", {}) if Progress.of(files).batches else {})
+        # A shard that has skipped or missed the last round of an epoch still has values of that
+        # one.
+        self._loop.restore(
+            files, self._own.get("carried", {}) if Progress.of(files).batches else {}
+        )
         self._bad_batches.begin_step(self._own.get("skipped", 0))
-        self.step, self._updates, self._logged, self._ends_epoch = step, 0, {}, False
-        self._groups, self._pauses = len(self.optimizer.param_groups), False
+        self.step = step
+        self._updates = 0
+        self._logged = {}
+        self._ends_epoch = False
+        self._groups = len(self.optimizer.param_groups)
+        self._pauses = False
         self._begin_step(step)
 
     def _save(self, step: Step, source: Source, weight: int, is_complete: bool) -> None:
@@ -441,9 +509,13 @@ class Run(ABC):
         self._end_step()
         files, carried = self._loop.save(is_complete)
         self._rounds.set_state_after(step, self._loop.with_first_start({**files, **source.save()}))
-        own = {"carried": carried, "skipped": 0 if self.job.is_private else self._bad_batches.in_a_row}
+        own = {
+            "carried": carried,
+            "skipped": 0 if self.job.is_private else self._bad_batches.in_a_row,
+        }
         self._own = {name: value for name, value in own.items() if value}
-        state, self.step = self._state(), None
+        state = self._state()
+        self.step = None
         self._push(step, weight, metrics, state if any(state) else None)
 
     def _reseed(self, purpose: int, *numbers: int) -> None:
@@ -451,7 +523,9 @@ class Run(ABC):
 
     def _before_optimizer_step(self, optimizer: Any, args: Any, kwargs: Any) -> Any:
         if self.step is None:
-            if self._holders is not None and all(each.grad is None for each in _checks.parameters(optimizer)):
+            if self._holders is not None and all(
+                each.grad is None for each in _checks.parameters(optimizer)
+            ):
                 return None  # it changes nothing
             raise RaftgridError(f"{_frames.caller(self._loop.block)}: {_checks.NO_BATCHES}")
         self._loop.check_update()
@@ -463,7 +537,9 @@ class Run(ABC):
     def _update(self) -> None:
         """Called in `optimizer.step()`, when the gradients exist."""
         self._batch_has_update = True
-        if not hasattr(self.optimizer, "found_inf"):  # a GradScaler leaves an overflow to a fused optimizer
+        if not hasattr(
+            self.optimizer, "found_inf"
+        ):  # a GradScaler leaves an overflow to a fused optimizer
             self._bad_batches.check()
 
     def _after_any_optimizer_step(self, optimizer: Any, *_: Any) -> None:
@@ -494,7 +570,8 @@ class Run(ABC):
 
     @abstractmethod
     def _job_settings(self) -> Dict[str, Any]:
-        """Returns the other arguments of `Job.init_model`. Called before the first model is made."""
+        """Returns the other arguments of `Job.init_model`. Called before the first model is
+        made."""
 
     @abstractmethod
     def _has_local_state(self) -> bool:
@@ -506,8 +583,8 @@ class Run(ABC):
 
 
 def split(loader: Any, job: Optional[Job] = None) -> Any:
-    """Returns a loader whose epoch is that of one shard. Its `len` is right before the block, too. Use it
-    if a scheduler needs that number, or if the training data are no DataLoader.
+    """Returns a loader whose epoch is that of one shard. Its `len` is right before the block, too.
+    Use it if a scheduler needs that number, or if the training data are no DataLoader.
 
     Args:
         loader: a DataLoader, a wrapper around one, a list of batches, or any other iterable.

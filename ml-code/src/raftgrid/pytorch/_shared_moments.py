@@ -1,7 +1,7 @@
 """One state of Adam for all shards (decision 0069).
 
-Each shard sends the row and column means of its second moments, as buffers of the model. A round begins
-with their outer product, and with first moments of zero.
+Each shard sends the row and column means of its second moments, as buffers of the model. A round
+begins with their outer product, and with first moments of zero.
 
 Source of the factors: Shazeer and Stern, "Adafactor", 2018, arXiv:1804.04235.
 """
@@ -38,7 +38,8 @@ class SharedMoments:
     """Adds its buffers to the model, until `remove`."""
 
     def __init__(self, model: Any, optimizer: Any) -> None:
-        self._model, self._optimizer = unwrapped(model), optimizer
+        self._model = unwrapped(model)
+        self._optimizer = optimizer
         self._parameters = _checks.parameters(optimizer)
         self._names: List[List[str]] = []
         for number, parameter in enumerate(self._parameters):
@@ -59,9 +60,18 @@ class SharedMoments:
             # The mean of the changes can round a factor that has decayed to below zero.
             rows, *columns = (self._model.get_buffer(name).clamp(min=0) for name in names)
             if updates_before and rows.any():
-                second = torch.outer(rows, *columns) / rows.mean().clamp(min=_MEAN_MIN) if columns else rows
-                first, step = torch.zeros_like(parameter), torch.tensor(float(updates_before))
-                states[number] = {"step": step, "exp_avg": first, "exp_avg_sq": second.view(parameter.shape)}
+                second = (
+                    torch.outer(rows, *columns) / rows.mean().clamp(min=_MEAN_MIN)
+                    if columns
+                    else rows
+                )
+                first = torch.zeros_like(parameter)
+                step = torch.tensor(float(updates_before))
+                states[number] = {
+                    "step": step,
+                    "exp_avg": first,
+                    "exp_avg_sq": second.view(parameter.shape),
+                }
         self._optimizer.load_state_dict({**self._optimizer.state_dict(), "state": states})
 
     def end_step(self) -> None:

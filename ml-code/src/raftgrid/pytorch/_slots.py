@@ -1,4 +1,5 @@
-"""Finds the places in which a loop keeps values: its variables, and the attributes of their objects.
+"""Finds the places in which a loop keeps values: its variables, and the attributes of their
+objects.
 
 It looks into modules, optimizers, objects with a `state_dict`, and instances of the script's own
 classes. It leaves other objects of libraries alone, such as files and loggers.
@@ -83,15 +84,25 @@ class Slots:
             self._add_optimizer(path, value, depth)
         elif isinstance(value, (dict, list)) and len(value) <= COMPARED_ITEMS_MAX:
             first = next(iter(value.values())) if isinstance(value, dict) and value else None
-            if type(first) is torch.Tensor and _values.is_dense(first) and _values.address(first) in self._of_model:
+            if (
+                type(first) is torch.Tensor
+                and _values.is_dense(first)
+                and _values.address(first) in self._of_model
+            ):
                 self.views.add(path)
             items = value.items() if isinstance(value, dict) else enumerate(value)
             self._add_all(path, items, partial(operator.setitem, value), depth)
         elif isinstance(value, tuple):
-            objects = [(at, item) for at, item in enumerate(value[:COMPARED_ITEMS_MAX]) if _values.mark(item) is None]
+            objects = [
+                (at, item)
+                for at, item in enumerate(value[:COMPARED_ITEMS_MAX])
+                if _values.mark(item) is None
+            ]
             self._add_all(path, objects, _ignore, depth)
         elif id(value) in self._kept or _has_state(value.__class__):
-            if hasattr(value, "optimizer") and hasattr(value, "step"):  # they have no common base class
+            if hasattr(value, "optimizer") and hasattr(
+                value, "step"
+            ):  # they have no common base class
                 self.schedulers[path] = value
             attributes = getattr(value, "__dict__", {})
             self._add_all(path, with_defaults(value).items(), attributes.__setitem__, depth)
@@ -99,20 +110,30 @@ class Slots:
             del self.objects[path]
 
     def _add_settings(self, path: str, owner: Any) -> None:
-        """Adds the public attributes of a layer or a dataset that are scalars, or tensors of a layer."""
+        """Adds the public attributes of a layer or a dataset that are scalars, or tensors of a
+        layer."""
         if id(owner) in self._seen or isinstance(owner, (data.IterableDataset, data.Sampler)):
             return
         self._seen.add(id(owner))
-        attributes, is_layer = getattr(owner, "__dict__", {}), isinstance(owner, torch.nn.Module)
+        attributes = getattr(owner, "__dict__", {})
+        is_layer = isinstance(owner, torch.nn.Module)
         self.owners[path] = attributes.__setitem__
         for key, value in attributes.items():
             is_setting = type(value) in _values.SCALARS or (
                 is_layer and type(value) is torch.Tensor and value.grad_fn is None
             )
-            if is_setting and key[0] != "_" and (mark := _values.mark(value, self._borrowed)) is not None:
-                self.found[f"{path}.{key}"] = Slot(value, mark, partial(attributes.__setitem__, key))
+            if (
+                is_setting
+                and key[0] != "_"
+                and (mark := _values.mark(value, self._borrowed)) is not None
+            ):
+                self.found[f"{path}.{key}"] = Slot(
+                    value, mark, partial(attributes.__setitem__, key)
+                )
 
-    def _add_all(self, path: str, items: Iterable[Tuple[Any, Any]], put: Callable[..., None], depth: int) -> None:
+    def _add_all(
+        self, path: str, items: Iterable[Tuple[Any, Any]], put: Callable[..., None], depth: int
+    ) -> None:
         self.owners[path] = put
         for key, item in list(items):
             if isinstance(key, (str, int)):
@@ -126,12 +147,14 @@ class Slots:
         self.of_shard[path] = optimizer
         for number, group in enumerate(optimizer.param_groups):
             self._seen.add(id(group))
-            settings = [(key, value) for key, value in group.items() if key not in ("params", "param_names")]
+            settings = [
+                (key, value) for key, value in group.items() if key not in ("params", "param_names")
+            ]
             self._add_all(f"{path}.{number}", settings, group.__setitem__, depth)
 
     def _add_module(self, path: str, module: Any, is_model: bool) -> None:
-        """Adds settings such as `training` and `p`, and which parameters are frozen. The job has the
-        tensors of the model."""
+        """Adds settings such as `training` and `p`, and which parameters are frozen. The job has
+        the tensors of the model."""
         parameters = [each for each in module.parameters() if id(each) not in self._seen]
         tensors = {
             name: tensor
@@ -144,7 +167,9 @@ class Slots:
             self._add_settings(name, layer)
         if parameters:
             flags = "".join("01"[each.requires_grad] for each in parameters)
-            self.found[f"{path}:requires_grad"] = Slot(flags, _values.mark(flags), partial(_set_flags, parameters))
+            self.found[f"{path}:requires_grad"] = Slot(
+                flags, _values.mark(flags), partial(_set_flags, parameters)
+            )
         if tensors and not is_model:
             self.modules[path] = module
             marks = [_values.tensor_mark(tensor) for tensor in tensors.values()]
@@ -160,8 +185,14 @@ class Slots:
 
 def with_defaults(owner: Any) -> Dict[str, Any]:
     """Returns the attributes of an object. A counter may begin as an attribute of its class."""
-    of_classes = {name: value for kind in reversed(type(owner).__mro__) for name, value in vars(kind).items()}
-    defaults = {name: it for name, it in of_classes.items() if type(it) in _values.SCALARS and name[:2] != "__"}
+    of_classes = {
+        name: value for kind in reversed(type(owner).__mro__) for name, value in vars(kind).items()
+    }
+    defaults = {
+        name: it
+        for name, it in of_classes.items()
+        if type(it) in _values.SCALARS and name[:2] != "__"
+    }
     return {**defaults, **dict(getattr(owner, "__dict__", {}).items())}
 
 

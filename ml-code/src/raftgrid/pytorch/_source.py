@@ -1,4 +1,5 @@
-"""What a loop takes its batches from. A batch depends only on its shard, its epoch and its number."""
+"""What a loop takes its batches from. A batch depends only on its shard, its epoch and its
+number."""
 
 from __future__ import annotations
 
@@ -29,7 +30,8 @@ class Position(NamedTuple):
 class Batch(NamedTuple):
     value: Any
     weight: int
-    """Its rows, or 1 if they are unknown. 0: it repeats a batch, because the shard's part has ended."""
+    """Its rows, or 1 if they are unknown. 0: it repeats a batch, because the shard's part has
+    ended."""
     is_last: bool
     """Of its epoch."""
     span: Optional[RowSpan] = None
@@ -43,7 +45,8 @@ class Source(ABC):
     """
 
     def __init__(self, job: Job, rows: Any) -> None:
-        self.job, self.rows = job, rows
+        self.job = job
+        self.rows = rows
         self.length: Optional[int] = None
         """Batches of each shard in an epoch. None: unknown."""
 
@@ -52,14 +55,16 @@ class Source(ABC):
         """Yields the rest of an epoch. The caller may leave it at any time."""
 
     def position_of(self, shard: int, cursor: int) -> Optional[Position]:
-        """Returns where a shard continues that has used so many rows. None if no rows are counted."""
+        """Returns where a shard continues that has used so many rows. None if no rows are
+        counted."""
         return None
 
     def avoid_single_rows(self) -> None:  # noqa: B027
         """Makes a last batch with one row repeat another row, because a batch norm needs two."""
 
     def close(self) -> None:  # noqa: B027
-        """Ends the workers of loaders. If the garbage collector did it, it would wait seconds for each."""
+        """Ends the workers of loaders. If the garbage collector did it, it would wait seconds for
+        each."""
 
     def save(self) -> Files:
         """Returns what lets another process find the next batch quickly."""
@@ -74,14 +79,16 @@ class Numbers(Source):
 
     def __init__(self, job: Job, numbers: range) -> None:
         super().__init__(job, None)
-        self._numbers, self.length = numbers, len(numbers)
+        self._numbers = numbers
+        self.length = len(numbers)
 
     def epoch(self, start: Position) -> Iterator[Batch]:
         return (Batch(each, 1, each == self._numbers[-1]) for each in self._numbers[start.number :])
 
 
 def seed_of(job: Job, purpose: int, *numbers: int) -> Seed:
-    """Returns a seed that depends only on the job's seed and the arguments. In a private job, it is secret."""
+    """Returns a seed that depends only on the job's seed and the arguments. In a private job, it is
+    secret."""
     if job.is_private:
         return new_secret()
     seed = shard_seed(job.seed, purpose, 0xFFFFFFFF)
@@ -94,7 +101,11 @@ def reseed(seed: Seed, generators: Iterable[Any] = ()) -> None:
     """Seeds the global generators of random numbers, and those of the script."""
     seed_generators(seed)
     for each in generators:
-        own = int.from_bytes(new_secret()[:8], "little") >> 1 if isinstance(seed, bytes) else random.getrandbits(63)
+        own = (
+            int.from_bytes(new_secret()[:8], "little") >> 1
+            if isinstance(seed, bytes)
+            else random.getrandbits(63)
+        )
         if isinstance(each, torch.Generator):
             each.manual_seed(own)
         elif isinstance(each, np.random.Generator):

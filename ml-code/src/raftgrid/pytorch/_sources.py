@@ -1,4 +1,5 @@
-"""Chooses the source for what a script iterates, and keeps the effect of wrappers around a DataLoader."""
+"""Chooses the source for what a script iterates, and keeps the effect of wrappers around a
+DataLoader."""
 
 from __future__ import annotations
 
@@ -29,7 +30,11 @@ def source_of(job: Job, loader: Any, is_endless: bool) -> Source:
         return Batches(job, loader, is_endless) if is_indexed else Stream(job, loader)
     if isinstance(loader, Sequence):
         return of_sequence(job, loader, is_endless)
-    inner = [name for name, each in getattr(loader, "__dict__", {}).items() if isinstance(each, data.DataLoader)]
+    inner = [
+        name
+        for name, each in getattr(loader, "__dict__", {}).items()
+        if isinstance(each, data.DataLoader)
+    ]
     if len(inner) == 1 and has_length(loader) and len(loader) == len(getattr(loader, inner[0])):
         return _Wrapped(source_of(job, getattr(loader, inner[0]), False), loader, inner[0])
     return Stream(job, loader)
@@ -53,7 +58,8 @@ class Around(Source):
 
     def __init__(self, inner: Source) -> None:
         super().__init__(inner.job, inner.rows)
-        self._inner, self.length = inner, inner.length
+        self._inner = inner
+        self.length = inner.length
 
     def position_of(self, shard: int, cursor: int) -> Optional[Position]:
         return self._inner.position_of(shard, cursor)
@@ -79,7 +85,8 @@ class _Accelerated(Around):
         self._loader = loader
 
     def epoch(self, start: Position) -> Iterator[Batch]:
-        loader, send = self._loader, sys.modules["accelerate.utils"].send_to_device
+        loader = self._loader
+        send = sys.modules["accelerate.utils"].send_to_device
         device = loader.device if "device" in vars(loader) else loader.state.device
         loader.begin()
         try:
@@ -91,11 +98,13 @@ class _Accelerated(Around):
 
 
 class _Wrapped(Around):
-    """A loader that changes each batch of a DataLoader, and may fetch ahead. Each shard gets a copy of it."""
+    """A loader that changes each batch of a DataLoader, and may fetch ahead. Each shard gets a copy
+    of it."""
 
     def __init__(self, inner: Source, wrapper: Any, attribute: str) -> None:
         super().__init__(inner)
-        self._wrapper, self._attribute = wrapper, attribute
+        self._wrapper = wrapper
+        self._attribute = attribute
         self._running: Dict[int, Tuple[Position, Iterator[Batch]]] = {}
 
     def epoch(self, start: Position) -> Iterator[Batch]:
@@ -119,5 +128,9 @@ class _Wrapped(Around):
                 yield batch.value
 
         wrapper = copy.copy(self._wrapper)
-        setattr(wrapper, self._attribute, Proxy(getattr(wrapper, self._attribute), values, lambda: self.length))
+        setattr(
+            wrapper,
+            self._attribute,
+            Proxy(getattr(wrapper, self._attribute), values, lambda: self.length),
+        )
         return (ahead.popleft()._replace(value=value) for value in wrapper)

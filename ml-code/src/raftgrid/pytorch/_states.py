@@ -15,13 +15,16 @@ _SHARDED = "raftgrid.sharded"
 
 
 def storable(holder: Any, stays: bool = False) -> Any:
-    """Widens bfloat16 on the host, because NumPy lacks it, and `load_state_dict` casts back. Tensors
-    become contiguous, as they are after a restore, because other strides can give other bits.
+    """Widens bfloat16 on the host, because NumPy lacks it, and `load_state_dict` casts back.
+    Tensors become contiguous, as they are after a restore, because other strides can give other
+    bits.
 
     stays: the result is only for `load` in this process.
     """
     with transfer.Batch() as batch:
-        return _storable(holder.state_dict(), batch, widens=not (stays and _casts_to_parameters(holder)))
+        return _storable(
+            holder.state_dict(), batch, widens=not (stays and _casts_to_parameters(holder))
+        )
 
 
 def _storable(state: Any, batch: transfer.Batch, widens: bool) -> Any:
@@ -33,8 +36,14 @@ def _storable(state: Any, batch: transfer.Batch, widens: bool) -> Any:
         return state
     if is_sharded(state):
         dims = [getattr(placement, "dim", None) for placement in state.placements]
-        return {_SHARDED: _storable(state.to_local(), batch, widens), "shape": list(state.shape), "dims": dims}
-    return (batch.to_host(state, torch.float32) if widens and state.dtype == torch.bfloat16 else state).contiguous()
+        return {
+            _SHARDED: _storable(state.to_local(), batch, widens),
+            "shape": list(state.shape),
+            "dims": dims,
+        }
+    return (
+        batch.to_host(state, torch.float32) if widens and state.dtype == torch.bfloat16 else state
+    ).contiguous()
 
 
 def load(holder: Any, state: Any, model: Any) -> None:
@@ -43,14 +52,16 @@ def load(holder: Any, state: Any, model: Any) -> None:
         numbers = (number for group in state["param_groups"] for number in group["params"])
         parameters = dict(zip(numbers, _checks.parameters(holder)))
         with transfer.Batch() as batch:
-            moved = {key: _beside(parameters.get(key), own, batch) for key, own in state["state"].items()}
+            moved = {
+                key: _beside(parameters.get(key), own, batch) for key, own in state["state"].items()
+            }
         state = {**state, "state": moved}
     holder.load_state_dict(_loadable(state, model))
 
 
 def _casts_to_parameters(holder: Any) -> bool:
-    """Returns whether `load_state_dict` gives each tensor the device and the dtype of its parameter. An
-    optimizer with its own method or a hook may keep more bits."""
+    """Returns whether `load_state_dict` gives each tensor the device and the dtype of its
+    parameter. An optimizer with its own method or a hook may keep more bits."""
     is_standard = type(holder).load_state_dict is torch.optim.Optimizer.load_state_dict
     return is_standard and not getattr(holder, "_optimizer_load_state_dict_pre_hooks", True)
 
@@ -60,10 +71,15 @@ def _beside(parameter: Any, state: Any, batch: transfer.Batch) -> Any:
     if parameter is None or not parameter.is_floating_point():
         return state
     if isinstance(state, dict):
-        return {key: value if key == "step" else _beside(parameter, value, batch) for key, value in state.items()}
+        return {
+            key: value if key == "step" else _beside(parameter, value, batch)
+            for key, value in state.items()
+        }
     if not torch.is_tensor(state):
         return state
-    return batch.to_device(state, parameter.detach().to_local() if is_sharded(parameter) else parameter)
+    return batch.to_device(
+        state, parameter.detach().to_local() if is_sharded(parameter) else parameter
+    )
 
 
 def _loadable(state: Any, model: Any) -> Any:
@@ -79,4 +95,6 @@ def _loadable(state: Any, model: Any) -> Any:
     mesh = next(filter(is_sharded, model.parameters())).device_mesh
     placements = [Replicate() if dim is None else Shard(dim) for dim in state["dims"]]
     whole = torch.empty(state["shape"], device="meta")
-    return DTensor.from_local(state[_SHARDED], mesh, placements, shape=whole.shape, stride=whole.stride())
+    return DTensor.from_local(
+        state[_SHARDED], mesh, placements, shape=whole.shape, stride=whole.stride()
+    )

@@ -1,4 +1,5 @@
-"""Plain values: numbers, text, arrays, and containers of them. The state of a loop consists of these."""
+"""Plain values: numbers, text, arrays, and containers of them. The state of a loop consists of
+these."""
 
 from __future__ import annotations
 
@@ -28,7 +29,8 @@ class _NotPlain(Exception):
 
 
 class _Same:
-    """Equals only a reference to the same object. It keeps the object, so that no other gets its id."""
+    """Equals only a reference to the same object. It keeps the object, so that no other gets its
+    id."""
 
     def __init__(self, value: Any) -> None:
         self._value = value
@@ -38,8 +40,8 @@ class _Same:
 
 
 def mark(value: Any, borrowed: AbstractSet[int] = frozenset()) -> Optional[Tuple[Any, ...]]:
-    """Returns what equals an earlier mark as long as the value hasn't changed, or None if it isn't plain.
-    It reads only samples of large values.
+    """Returns what equals an earlier mark as long as the value hasn't changed, or None if it isn't
+    plain. It reads only samples of large values.
 
     borrowed: addresses of the storage of modules. A view of these isn't plain.
     """
@@ -53,22 +55,35 @@ def _mark(value: Any, borrowed: AbstractSet[int], depth: int) -> Any:
     if isinstance(value, _ATOMS):
         return type(value), "nan" if value != value else value
     if torch.is_tensor(value):
-        if isinstance(value, torch.nn.Parameter) or not is_dense(value) or address(value) in borrowed:
+        if (
+            isinstance(value, torch.nn.Parameter)
+            or not is_dense(value)
+            or address(value) in borrowed
+        ):
             raise _NotPlain
         return tensor_mark(value)
     if isinstance(value, np.ndarray) and value.dtype.name in nested_values.DTYPES:
-        sample = value if value.nbytes <= SMALL_STATE_BYTES_MAX else value.flat[:: value.size // COMPARED_ITEMS_MAX]
+        sample = (
+            value
+            if value.nbytes <= SMALL_STATE_BYTES_MAX
+            else value.flat[:: value.size // COMPARED_ITEMS_MAX]
+        )
         return _Same(value), zlib.crc32(sample.tobytes())
     if depth == VARIABLE_DEPTH_MAX or not isinstance(value, (dict, *_CONTAINERS.values())):
         raise _NotPlain
     items: Any = value.items() if isinstance(value, dict) else value
     if len(items) > COMPARED_ITEMS_MAX:
-        return _Same(value), len(items), _mark(list(itertools.islice(items, _SAMPLES)), borrowed, depth + 1)
+        return (
+            _Same(value),
+            len(items),
+            _mark(list(itertools.islice(items, _SAMPLES)), borrowed, depth + 1),
+        )
     return type(value), [_mark(item, borrowed, depth + 1) for item in items]
 
 
 def tensor_mark(tensor: Any) -> Any:
-    """Changes with each write. A write through `.data` has no version, so it also has some values."""
+    """Changes with each write. A write through `.data` has no version, so it also has some
+    values."""
     flat = tensor.detach().reshape(-1)
     samples = repr(flat[:: max(len(flat) // _SAMPLES, 1)].tolist())
     return _Same(tensor), tensor.is_inference() or tensor._version, samples
@@ -76,7 +91,9 @@ def tensor_mark(tensor: Any) -> Any:
 
 def is_dense(tensor: Any) -> bool:
     """Returns whether this process has all its values, in one block of memory."""
-    return tensor.layout == torch.strided and not (is_sharded(tensor) or tensor.is_meta or tensor.is_complex())
+    return tensor.layout == torch.strided and not (
+        is_sharded(tensor) or tensor.is_meta or tensor.is_complex()
+    )
 
 
 def address(tensor: Any) -> int:
@@ -89,17 +106,20 @@ def is_array(value: Any) -> bool:
 
 
 def arrays(value: Any) -> List[Any]:
-    """Returns the arrays of a plain value, without single numbers. Of a long container, it reads samples."""
+    """Returns the arrays of a plain value, without single numbers. Of a long container, it reads
+    samples."""
     if is_array(value):
         return [value] if value.ndim else []
     if isinstance(value, _ATOMS):
         return []
-    items = itertools.islice(value.values() if isinstance(value, dict) else value, COMPARED_ITEMS_MAX)
+    items = itertools.islice(
+        value.values() if isinstance(value, dict) else value, COMPARED_ITEMS_MAX
+    )
     return [array for item in items for array in arrays(item)]
 
 
 def pack(value: Any) -> Snapshot:
-    """Returns a copy as a file. Raises FrameError if the value isn't plain."""
+    """Returns a copy as a file. Raises TensorFileError if the value isn't plain."""
     return Snapshot.copy_of(nested_values.to_file(storable(value), {}))
 
 
@@ -108,7 +128,8 @@ def unpack(file: Snapshot) -> Any:
 
 
 def storable(value: Any) -> Any:
-    """Returns a form for `nested_values`, which keeps the devices of tensors and the kinds of containers."""
+    """Returns a form for `nested_values`, which keeps the devices of tensors and the kinds of
+    containers."""
     with transfer.Batch() as batch:
         return _storable(value, batch)
 
@@ -120,7 +141,12 @@ def _storable(value: Any, batch: transfer.Batch) -> Any:
     if isinstance(value, dict):
         return "dict", {key: _storable(item, batch) for key, item in value.items()}
     if isinstance(value, tuple) and hasattr(value, "_fields"):
-        return "namedtuple", [_storable(item, batch) for item in value], type(value).__name__, list(value._fields)
+        return (
+            "namedtuple",
+            [_storable(item, batch) for item in value],
+            type(value).__name__,
+            list(value._fields),
+        )
     kind = next((name for name, each in _CONTAINERS.items() if isinstance(value, each)), None)
     return value if kind is None else (kind, [_storable(item, batch) for item in value])
 
@@ -141,7 +167,12 @@ def restored(stored: Any) -> Any:
 
 def like(old: Any, new: Any) -> Any:
     """Gives a restored container the class of the one that it replaces, such as a `defaultdict`."""
-    if isinstance(old, tuple) and isinstance(new, tuple) and hasattr(old, "_make") and len(old) == len(new):
+    if (
+        isinstance(old, tuple)
+        and isinstance(new, tuple)
+        and hasattr(old, "_make")
+        and len(old) == len(new)
+    ):
         return type(old)(*new)
     if not (isinstance(old, (dict, collections.deque)) and isinstance(old, type(new))):
         return new
@@ -158,7 +189,11 @@ def fill(old: Any, new: Any) -> bool:
     elif isinstance(old, np.ndarray) and isinstance(new, np.ndarray) and old.shape == new.shape:
         old[...] = new
     elif isinstance(old, dict) and isinstance(new, dict):
-        kept = {key: old[key] for key in new if key in old and not is_array(old[key]) and fill(old[key], new[key])}
+        kept = {
+            key: old[key]
+            for key in new
+            if key in old and not is_array(old[key]) and fill(old[key], new[key])
+        }
         old.clear()
         for key, item in new.items():
             old[key] = kept.get(key, item)

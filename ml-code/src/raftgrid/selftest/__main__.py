@@ -23,12 +23,17 @@ from ._recorder import Plan, Recording
 # A worker sets the same: see `add_training` in crates/worker/worker/src/process/environment.rs.
 REPRODUCIBLE = {"PYTHONHASHSEED": "0", "CUBLAS_WORKSPACE_CONFIG": ":4096:8"}
 THREADS = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "NUMEXPR_NUM_THREADS")
-_NOT_INHERITED = ("OPENBLAS_CORETYPE", "RAFTGRID_TASK_API", "RAFTGRID_PRIVATE", "RAFTGRID_CHECKPOINTS")
+_NOT_INHERITED = (
+    "OPENBLAS_CORETYPE",
+    "RAFTGRID_TASK_API",
+    "RAFTGRID_PRIVATE",
+    "RAFTGRID_CHECKPOINTS",
+)
 
 
 def main(argv: Optional[Sequence[str]] = None) -> int:
-    """Returns 0 for equal bits, 1 for a difference, 2 if it can't tell, and 130 after Ctrl-C. Raises
-    SystemExit if an argument is invalid."""
+    """Returns 0 for equal bits, 1 for a difference, 2 if it can't tell, and 130 after Ctrl-C.
+    Raises SystemExit if an argument is invalid."""
     options = _parse(sys.argv[1:] if argv is None else argv)
     try:
         return _compare(options)
@@ -41,22 +46,43 @@ def main(argv: Optional[Sequence[str]] = None) -> int:
 
 def _parse(argv: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
-        prog="python -m raftgrid.selftest", usage="%(prog)s [FLAGS] SCRIPT [-- ARGUMENTS]", description=__doc__
+        prog="python -m raftgrid.selftest",
+        usage="%(prog)s [FLAGS] SCRIPT [-- ARGUMENTS]",
+        description=__doc__,
     )
     add = parser.add_argument
     add("script", metavar="SCRIPT", type=Path, help="a script for `gridctl train`")
-    add("--folder", metavar="DIR", type=Path, help="it starts in a copy of this folder (default: the script's)")
+    add(
+        "--folder",
+        metavar="DIR",
+        type=Path,
+        help="it starts in a copy of this folder (default: the script's)",
+    )
     add("--shards", metavar="N", type=int, default=2, help="parts of the data (default: 2)")
-    add("--rounds", metavar="N", type=int, default=10, help="compare at most N rounds (default: 10)")
-    add("--seconds", metavar="N", type=float, default=15, help="the first run trains so long (default: 15)")
-    add("--platform", choices=["same", "portable", "any"], default="same", help="that of the job (default: same)")
+    add(
+        "--rounds", metavar="N", type=int, default=10, help="compare at most N rounds (default: 10)"
+    )
+    add(
+        "--seconds",
+        metavar="N",
+        type=float,
+        default=15,
+        help="the first run trains so long (default: 15)",
+    )
+    add(
+        "--platform",
+        choices=["same", "portable", "any"],
+        default="same",
+        help="that of the job (default: same)",
+    )
     end = argv.index("--") if "--" in argv else len(argv)
     options = parser.parse_args(argv[:end])
     if min(options.shards, options.rounds) < 1:
         parser.error("--shards and --rounds must be at least 1")
     if not options.script.is_file():
         parser.error(f"script {options.script} does not exist")
-    options.arguments, options.script = argv[end + 1 :], options.script.parent.resolve() / options.script.name
+    options.arguments = argv[end + 1 :]
+    options.script = options.script.parent.resolve() / options.script.name
     options.folder = (options.folder or options.script.parent).resolve()
     if not options.script.is_relative_to(options.folder):
         parser.error(f"script {options.script} isn't in folder {options.folder}")
@@ -75,7 +101,9 @@ def _compare(options: argparse.Namespace) -> int:
             )
         last = max(first.records)
         if last == FIRST_MODEL:
-            raise RaftgridError("the script has ended before its first step: loop over its batches, or job.rounds()")
+            raise RaftgridError(
+                "the script has ended before its first step: loop over its batches, or job.rounds()"
+            )
         # The rest of an incomplete round may take long, so it keeps its order.
         complete_rounds = last.round + (last == Place(last.round, options.shards - 1, PUSH))
         plan = Plan(last, reversed_rounds=complete_rounds if options.shards > 1 else 0)
@@ -89,9 +117,13 @@ def _compare(options: argparse.Namespace) -> int:
     return 0 if place is None else 1
 
 
-def _run(which: str, plan: Plan, options: argparse.Namespace, folder: Folder, temporary: Path) -> Recording:
+def _run(
+    which: str, plan: Plan, options: argparse.Namespace, folder: Folder, temporary: Path
+) -> Recording:
     """The script's output goes to stderr."""
-    copy, plan_file, result = temporary / "folder", temporary / "plan", temporary / which
+    copy = temporary / "folder"
+    plan_file = temporary / "plan"
+    result = temporary / which
     note = f"{which} run, in a copy of {options.folder}; files outside of it aren't protected"
     print(f"raftgrid.selftest: {note}", file=sys.stderr, flush=True)
     shutil.rmtree(copy, ignore_errors=True)
@@ -114,18 +146,28 @@ def _run(which: str, plan: Plan, options: argparse.Namespace, folder: Folder, te
             os.killpg(process.pid, signal.SIGKILL)  # also the workers of its loaders
     if status or not result.exists():
         how = f"signal {-status}" if status < 0 else f"exit code {status}"
-        raise RaftgridError(f"the script failed in the {which} run, with {how}: see its output above")
+        raise RaftgridError(
+            f"the script failed in the {which} run, with {how}: see its output above"
+        )
     recording: Recording = pickle.loads(result.read_bytes())
     return recording
 
 
 def _environment(options: argparse.Namespace, folder: Path) -> Dict[str, str]:
     found = {name: value for name, value in os.environ.items() if name not in _NOT_INHERITED}
-    found.update(REPRODUCIBLE, RAFTGRID_PLATFORM=options.platform, RAFTGRID_NUM_SHARDS=str(options.shards))
+    found.update(
+        REPRODUCIBLE, RAFTGRID_PLATFORM=options.platform, RAFTGRID_NUM_SHARDS=str(options.shards)
+    )
     if options.platform == "portable":
         found.update(dict.fromkeys(THREADS, "1"), MKL_CBWR="COMPATIBLE")
-    inherited = [os.path.abspath(part) for part in found.get("PYTHONPATH", "").split(os.pathsep) if part]
-    return {**found, "PYTHONPATH": os.pathsep.join([str(folder), *inherited]), "PYTHONUNBUFFERED": "1"}
+    inherited = [
+        os.path.abspath(part) for part in found.get("PYTHONPATH", "").split(os.pathsep) if part
+    ]
+    return {
+        **found,
+        "PYTHONPATH": os.pathsep.join([str(folder), *inherited]),
+        "PYTHONUNBUFFERED": "1",
+    }
 
 
 if __name__ == "__main__":

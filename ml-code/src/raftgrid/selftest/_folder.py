@@ -1,4 +1,5 @@
-"""The folder of a script. Each run gets a fresh copy, as a task does, so it can't change the user's files."""
+"""The folder of a script. Each run gets a fresh copy, as a task does, so it can't change the user's
+files."""
 
 from __future__ import annotations
 
@@ -16,8 +17,8 @@ _GENERATED = "__pycache__ .git .venv .pytest_cache .mypy_cache .ipynb_checkpoint
 
 
 class Folder:
-    """It leaves out about the same files as `gridctl train`, but reads only the topmost ignore file.
-    Raises RaftgridError if the rest is too large."""
+    """It leaves out about the same files as `gridctl train`, but reads only the topmost ignore
+    file. Raises RaftgridError if the rest is too large."""
 
     def __init__(self, root: Path) -> None:
         self._root = root
@@ -28,10 +29,17 @@ class Folder:
         size_bytes = 0
         for parent, folders, files in os.walk(root, followlinks=True):
             folders[:] = [name for name in folders if not self._is_ignored(Path(parent, name))]
-            kept = [path for name in files if (path := Path(parent, name)).is_file() and not self._is_ignored(path)]
+            kept = [
+                path
+                for name in files
+                if (path := Path(parent, name)).is_file() and not self._is_ignored(path)
+            ]
             self._paths += [Path(parent), *kept]
             size_bytes += sum(path.stat().st_size for path in kept)
-            if size_bytes > SELFTEST_FOLDER_BYTES_MAX or len(self._paths) > SELFTEST_FOLDER_FILES_MAX:
+            if (
+                size_bytes > SELFTEST_FOLDER_BYTES_MAX
+                or len(self._paths) > SELFTEST_FOLDER_FILES_MAX
+            ):
                 raise RaftgridError(
                     f"folder {root} is too large to copy: name its data in {ignore}, and read them by absolute paths"
                 )

@@ -25,7 +25,9 @@ class Place(NamedTuple):
     def __str__(self) -> str:
         if self == FIRST_MODEL:
             return "the first model"
-        return f"round {self.round}, shard {self.shard}" + ("" if self.update == PUSH else f", update {self.update}")
+        return f"round {self.round}, shard {self.shard}" + (
+            "" if self.update == PUSH else f", update {self.update}"
+        )
 
 
 FIRST_MODEL = Place(-1, 0, 0)
@@ -50,7 +52,11 @@ class Record(NamedTuple):
     def distances(self, other: Record) -> Dict[str, float]:
         """Returns the relative L2 distance of each tensor that differs."""
         pairs = self._pairs(other).items()
-        return {name: _distance([(own, theirs)]) for name, (own, theirs) in pairs if own.sha256 != theirs.sha256}
+        return {
+            name: _distance([(own, theirs)])
+            for name, (own, theirs) in pairs
+            if own.sha256 != theirs.sha256
+        }
 
     def distance(self, other: Record) -> float:
         """Returns the relative L2 distance of all tensors together."""
@@ -59,7 +65,10 @@ class Record(NamedTuple):
     def _pairs(self, other: Record) -> Dict[str, Tuple[Summary, Summary]]:
         absent = Summary(b"", 0.0, np.zeros(sketch.BUCKETS))
         names = {**self.tensors, **other.tensors}
-        return {name: (self.tensors.get(name, absent), other.tensors.get(name, absent)) for name in names}
+        return {
+            name: (self.tensors.get(name, absent), other.tensors.get(name, absent))
+            for name in names
+        }
 
 
 def summary(array: np.ndarray) -> Summary:
@@ -72,8 +81,13 @@ def summary(array: np.ndarray) -> Summary:
 def _distance(pairs: Sequence[Tuple[Summary, Summary]]) -> float:
     """Divides by the larger norm. Values that aren't finite are infinitely far away."""
     with np.errstate(all="ignore"):
-        apart = math.hypot(*(float(np.linalg.norm(own.sketch - theirs.sketch)) for own, theirs in pairs))
-    norm = max(math.hypot(*(own.norm for own, _ in pairs)), math.hypot(*(theirs.norm for _, theirs in pairs)))
+        apart = math.hypot(
+            *(float(np.linalg.norm(own.sketch - theirs.sketch)) for own, theirs in pairs)
+        )
+    norm = max(
+        math.hypot(*(own.norm for own, _ in pairs)),
+        math.hypot(*(theirs.norm for _, theirs in pairs)),
+    )
     if not math.isfinite(apart + norm):
         return math.inf
     return apart / norm if norm else 0.0

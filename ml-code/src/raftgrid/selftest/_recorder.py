@@ -40,15 +40,22 @@ class Recording(NamedTuple):
 
 class _Recorder:
     def __init__(self, plan: Plan, result: Path) -> None:
-        self.plan, self._result = plan, result
+        self.plan = plan
+        self._result = result
         self._records: Dict[Place, Record] = {}
-        self._size_bytes, self._started_s = 0, 0.0
+        self._size_bytes = 0
+        self._started_s = 0.0
 
-    def add(self, place: Place, position: int, arrays: tensor_file.Params, rest: object = None) -> None:
-        """Ends the process after the last record. `position` counts the earlier steps of the round."""
+    def add(
+        self, place: Place, position: int, arrays: tensor_file.Params, rest: object = None
+    ) -> None:
+        """Ends the process after the last record. `position` counts the earlier steps of the
+        round."""
         if place in self._records:
             self.end()  # the script begins a second job, which it can't do on a cluster
-        record = self._records[place] = Record({name: summary(array) for name, array in arrays.items()}, rest)
+        record = self._records[place] = Record(
+            {name: summary(array) for name, array in arrays.items()}, rest
+        )
         self._size_bytes += sum(each.sketch.nbytes for each in record.tensors.values())
         if place == FIRST_MODEL:
             self._started_s = time.monotonic()
@@ -59,11 +66,13 @@ class _Recorder:
         if self.plan.budget_s is None:
             return False
         return (
-            time.monotonic() - self._started_s >= self.plan.budget_s or self._size_bytes >= SELFTEST_RECORDS_BYTES_MAX
+            time.monotonic() - self._started_s >= self.plan.budget_s
+            or self._size_bytes >= SELFTEST_RECORDS_BYTES_MAX
         )
 
     def end(self) -> NoReturn:
-        """Raises no exception, because the script might catch it, or save its model on the way out."""
+        """Raises no exception, because the script might catch it, or save its model on the way
+        out."""
         with self._result.open("wb") as file:
             pickle.dump(Recording(self._records, platform_fingerprint().decode()), file)
         sys.stdout.flush()
@@ -73,21 +82,30 @@ class _Recorder:
 class _Backend(LocalBackend):
     def __init__(self, recorder: _Recorder, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
-        self._recorder, self._updates = recorder, 0
+        self._recorder = recorder
+        self._updates = 0
 
     def _next_shard(self, round: int) -> int:
-        self._updates, position = 0, super()._next_shard(round)
-        return self.info.num_shards - 1 - position if round < self._recorder.plan.reversed_rounds else position
+        self._updates = 0
+        position = super()._next_shard(round)
+        return (
+            self.info.num_shards - 1 - position
+            if round < self._recorder.plan.reversed_rounds
+            else position
+        )
 
     def init_model(self, frame: tensor_file.File, rule: RoundRule) -> PushResult:
         result = super().init_model(frame, rule)
         if result.outcome is Outcome.ACCEPTED:
             model = self._models[0]
-            self._recorder.add(FIRST_MODEL, 0, tensor_file.from_bytes(model), tensor_file.description(model))
+            self._recorder.add(
+                FIRST_MODEL, 0, tensor_file.from_bytes(model), tensor_file.description(model)
+            )
         return result
 
     def push(self, step: StepInfo, frame: tensor_file.File, gradient: GradientInfo) -> PushResult:
-        position, result = len(self._accepted), super().push(step, frame, gradient)
+        position = len(self._accepted)
+        result = super().push(step, frame, gradient)
         if result.outcome is Outcome.ACCEPTED:
             data = self._accepted[step.shard].data
             arrays = gradient_encoding.decode(tensor_file.from_bytes(self._models[-1]), data)
@@ -96,9 +114,17 @@ class _Backend(LocalBackend):
         return result
 
     def record_update(self, names: Dict[int, str], optimizer: Any) -> None:
-        """Records the gradients, because a small rate would hide their differences in the weights."""
-        own = (each for group in optimizer.param_groups for each in group["params"] if each.grad is not None)
-        gradients = {names.get(id(each), f"parameter {at}"): each.grad for at, each in enumerate(own)}
+        """Records the gradients, because a small rate would hide their differences in the
+        weights."""
+        own = (
+            each
+            for group in optimizer.param_groups
+            for each in group["params"]
+            if each.grad is not None
+        )
+        gradients = {
+            names.get(id(each), f"parameter {at}"): each.grad for at, each in enumerate(own)
+        }
         if gradients and self._step is not None and self._step.shard not in self._accepted:
             self._updates += 1
             place = Place(self._step.round, self._step.shard, self._updates)
@@ -115,12 +141,15 @@ class _Job(Job):
 
             named = torch_module.all_parameters(params) if pytree.is_module(params) else {}
             names = {id(parameter): name for name, parameter in named.items()}
-            register_optimizer_step_post_hook(lambda optimizer, *_: self._backend.record_update(names, optimizer))
+            register_optimizer_step_post_hook(
+                lambda optimizer, *_: self._backend.record_update(names, optimizer)
+            )
         return result
 
 
 def main() -> None:
-    """The arguments are the file of a plan, the file for the recording, the script and its arguments."""
+    """The arguments are the file of a plan, the file for the recording, the script and its
+    arguments."""
     plan, result, *sys.argv = sys.argv[1:]
     recorder = _Recorder(pickle.loads(Path(plan).read_bytes()), Path(result))
     sys.path[0] = os.path.dirname(sys.argv[0])

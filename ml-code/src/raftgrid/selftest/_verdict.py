@@ -37,13 +37,23 @@ def describe_difference(first: Records, second: Records, place: Place) -> List[s
     head = f"different bits: the first difference is in {place}"
     if place not in first or place not in second:
         which = "first" if place in first else "second"
-        return [head, f"Only the {which} run got there.", f"hint: let no decision depend on the time, {_SEEDS}"]
-    own, other = first[place], second[place]
+        return [
+            head,
+            f"Only the {which} run got there.",
+            f"hint: let no decision depend on the time, {_SEEDS}",
+        ]
+    own = first[place]
+    other = second[place]
     distances = own.distances(other)
     if not distances:
-        what = "The frozen tensors differ." if place == FIRST_MODEL else "The weight or the encoding differs."
+        what = (
+            "The frozen tensors differ."
+            if place == FIRST_MODEL
+            else "The weight or the encoding differs."
+        )
         return [head, what, f"hint: {_hint(first, second, place, math.inf)}"]
-    distance, farthest = own.distance(other), sorted(distances, key=lambda name: -distances[name])[:_TENSORS_SHOWN]
+    distance = own.distance(other)
+    farthest = sorted(distances, key=lambda name: -distances[name])[:_TENSORS_SHOWN]
     total = _count(len({*own.tensors, *other.tensors}), "tensor")
     return [
         head,
@@ -60,7 +70,11 @@ def _hint(first: Records, second: Records, place: Place, distance: float) -> str
         return f"this is more than rounding: {_SEEDS}"
     cause = "this looks like a kernel that adds in any order"
     # Only the steps of this round began with equal models, as those that the audit compares do.
-    pushes = [each for each in first if each in second and each.round == place.round and each.update == PUSH]
+    pushes = [
+        each
+        for each in first
+        if each in second and each.round == place.round and each.update == PUSH
+    ]
     largest = max((first[each].distance(second[each]) for each in pushes), default=0.0)
     if not largest:
         return f"{cause}, but no complete step differs: to get a tolerance, raise --seconds or --rounds"

@@ -6,7 +6,8 @@ r"""A worker that runs tasks as calls of Python functions, without starting a pr
 A task of type `double` then calls `calls.double(data)` with its data. What the function returns is
 the task's result. Both are JSON. A program can start the worker itself::
 
-    raftgrid.serve.run({"double": lambda data: 2 * data}, endpoints="...", node_id="a", directory="a")
+    raftgrid.serve.run({"double": lambda data: 2 * data}, endpoints="...", node_id="a",
+    directory="a")
 
 One call runs at a time. With `--slots N`, the worker holds up to N tasks, so that the next one is
 ready when a call ends. Tasks and reports are sent in batches over one stream.
@@ -86,22 +87,41 @@ def _parser() -> argparse.ArgumentParser:
         metavar="LIST",
         help=f"client addresses of the replicas (default: RAFTGRID_ENDPOINTS, the invitation, {DEFAULT_ENDPOINT})",
     )
-    parser.add_argument("--join", metavar="FILE", help="invitation of `gridctl node invite`; -: standard input")
     parser.add_argument(
-        "--node-id", default=platform.node(), metavar="NAME", help="name of the worker, unique in the cluster"
+        "--join", metavar="FILE", help="invitation of `gridctl node invite`; -: standard input"
+    )
+    parser.add_argument(
+        "--node-id",
+        default=platform.node(),
+        metavar="NAME",
+        help="name of the worker, unique in the cluster",
     )
     parser.add_argument("--dir", required=True, help="data of this worker")
-    parser.add_argument("--slots", type=int, default=1, metavar="N", help="tasks that it holds; 0: one per core")
     parser.add_argument(
-        "--label", action="append", default=[], metavar="KEY=VALUE", help="label for constraints; repeatable"
+        "--slots", type=int, default=1, metavar="N", help="tasks that it holds; 0: one per core"
+    )
+    parser.add_argument(
+        "--label",
+        action="append",
+        default=[],
+        metavar="KEY=VALUE",
+        help="label for constraints; repeatable",
     )
     parser.add_argument("--cloud-provider", default="", metavar="NAME")
     parser.add_argument("--region", default="", metavar="NAME")
     parser.add_argument(
-        "--stop-grace", type=float, default=3.0, metavar="SECONDS", help="time between the request to stop and the kill"
+        "--stop-grace",
+        type=float,
+        default=3.0,
+        metavar="SECONDS",
+        help="time between the request to stop and the kill",
     )
     parser.add_argument(
-        "--poll-wait", type=float, default=2.0, metavar="SECONDS", help="how long a request for tasks waits"
+        "--poll-wait",
+        type=float,
+        default=2.0,
+        metavar="SECONDS",
+        help="how long a request for tasks waits",
     )
     parser.add_argument(
         "--function",

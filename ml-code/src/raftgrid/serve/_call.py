@@ -72,7 +72,8 @@ class Call(LeasedTask):
             reports_start = not self._has_reported_start and ran_s > REPORT_START_AFTER_S
             self._has_reported_start |= reports_start
             if timeout_s and ran_s > timeout_s and self._stop_reason is None:
-                self._stop_reason, self._kill_at = "timed out", now + self._server.stop_grace_s
+                self._stop_reason = "timed out"
+                self._kill_at = now + self._server.stop_grace_s
                 self.stopping.set()
         # Without a heartbeat, the call doesn't run yet, and `renewed_at` is the start of a poll
         # that may have waited long.
@@ -93,7 +94,8 @@ class Call(LeasedTask):
             now = self._server.now()
             # The process may have been suspended, and `check` hasn't run since.
             is_fenced = now >= self.renewed_at + self._server.fence_after_s
-            self._state, self._started_at = ("over" if is_fenced else "running"), now
+            self._state = "over" if is_fenced else "running"
+            self._started_at = now
         if is_fenced:
             self._server.remove(self)
             return
@@ -120,7 +122,9 @@ class Call(LeasedTask):
         except (TypeError, ValueError, RecursionError) as error:
             return self._failed(exit_code.DATA, f"the result is not JSON: {error}")
         if len(text.encode()) > RESULT_BYTES_MAX:
-            return self._failed(exit_code.DATA, f"the result has {len(text)} bytes, the limit is {RESULT_BYTES_MAX}")
+            return self._failed(
+                exit_code.DATA, f"the result has {len(text)} bytes, the limit is {RESULT_BYTES_MAX}"
+            )
         report = self._report()
         report.final_status = types_pb2.COMPLETED
         report.result_data = text
@@ -129,7 +133,8 @@ class Call(LeasedTask):
     def unknown_function(self, known: List[str]) -> Any:
         """Returns the report of a task whose type has no function."""
         return self._failed(
-            exit_code.DATA, f"no function {self.task.task_type!r} is served here, only {', '.join(known)}"
+            exit_code.DATA,
+            f"no function {self.task.task_type!r} is served here, only {', '.join(known)}",
         )
 
     def _stopped(self) -> Any:
@@ -137,7 +142,8 @@ class Call(LeasedTask):
             return self._failed(exit_code.CANCELLED, "cancelled")
         if self._stop_reason == "timed out":
             return self._failed(
-                exit_code.TIMED_OUT, f"ran longer than run_timeout_ms = {self.task.spec.run_timeout_ms}"
+                exit_code.TIMED_OUT,
+                f"ran longer than run_timeout_ms = {self.task.spec.run_timeout_ms}",
             )
         return self._failed(exit_code.TRY_AGAIN, self._stop_reason or "stopped")
 
@@ -149,11 +155,17 @@ class Call(LeasedTask):
         return report
 
     def _report(self) -> Any:
-        return task_pb2.ReportTaskResultRequest(task_id=self.task.task_id, lease_epoch=self.task.lease_epoch)
+        return task_pb2.ReportTaskResultRequest(
+            task_id=self.task.task_id, lease_epoch=self.task.lease_epoch
+        )
 
 
 def one_line(text: str) -> str:
     """Returns the first line that isn't empty, without control characters and cut to the length of
     a reason."""
     line = next((line.strip() for line in text.splitlines() if line.strip()), "")
-    return "".join(c if c.isprintable() else " " for c in line).encode()[:REASON_BYTES_MAX].decode("utf-8", "ignore")
+    return (
+        "".join(c if c.isprintable() else " " for c in line)
+        .encode()[:REASON_BYTES_MAX]
+        .decode("utf-8", "ignore")
+    )

@@ -21,10 +21,12 @@ _log = logging.getLogger("raftgrid.node")
 
 
 def load(folder: Path, endpoints: Sequence[str]) -> Access:
-    """Returns the access of a worker. It has no token if the worker never joined. `endpoints` can be
-    empty. Raises RaftgridError."""
+    """Returns the access of a worker. It has no token if the worker never joined. `endpoints` can
+    be empty. Raises RaftgridError."""
     path = folder / _FILE
-    return (Access.read(path) if path.exists() else Access([DEFAULT_ENDPOINT])).with_endpoints(endpoints)
+    return (Access.read(path) if path.exists() else Access([DEFAULT_ENDPOINT])).with_endpoints(
+        endpoints
+    )
 
 
 def join(folder: Path, endpoints: Sequence[str], node_id: str, invitation_file: str) -> Access:
@@ -40,7 +42,9 @@ def join(folder: Path, endpoints: Sequence[str], node_id: str, invitation_file: 
         identity = invitation.with_token(token)
         # First the file, because the answer can be lost after the invitation was used up.
         identity.write(folder / _FILE)
-        request = auth_pb2.JoinRequest(node_id=node_id, token_sha256=token.sha256(), request_id=request_id())
+        request = auth_pb2.JoinRequest(
+            node_id=node_id, token_sha256=token.sha256(), request_id=request_id()
+        )
         joined = Client(invitation, waits=True).call(_AUTH, "Join", request).token
     except grpc.RpcError as error:
         raise RaftgridError(f"failed to join: {error.details()}") from error
@@ -50,6 +54,11 @@ def join(folder: Path, endpoints: Sequence[str], node_id: str, invitation_file: 
 
 def _is_known(identity: Access, node_id: str) -> bool:
     try:
-        return Client(identity, waits=True).call(_AUTH, "Whoami", auth_pb2.WhoamiRequest()).identity.node_id == node_id
+        return (
+            Client(identity, waits=True)
+            .call(_AUTH, "Whoami", auth_pb2.WhoamiRequest())
+            .identity.node_id
+            == node_id
+        )
     except AccessDenied:
         return False

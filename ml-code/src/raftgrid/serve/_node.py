@@ -54,8 +54,8 @@ def boottime() -> float:
 
 
 def _restrict_to_owner(folder: Path) -> None:
-    """Takes all permissions from the group and from others. A failure is only a warning, because the
-    folder may belong to another user, as a mounted volume often does."""
+    """Takes all permissions from the group and from others. A failure is only a warning, because
+    the folder may belong to another user, as a mounted volume often does."""
     try:
         mode = stat.S_IMODE(folder.stat().st_mode)
         if not mode & 0o077:
@@ -65,7 +65,9 @@ def _restrict_to_owner(folder: Path) -> None:
         folder.chmod(mode & ~0o077)
     except OSError as error:
         _log.warning(
-            "failed to make the directory private, so other users may read its files dir=%s cause=%s", folder, error
+            "failed to make the directory private, so other users may read its files dir=%s cause=%s",
+            folder,
+            error,
         )
 
 
@@ -137,7 +139,9 @@ class Node:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError:
-            raise SystemExit(f"raftgrid.serve: another worker uses {self.dir}; try another --dir") from None
+            raise SystemExit(
+                f"raftgrid.serve: another worker uses {self.dir}; try another --dir"
+            ) from None
         return lock
 
     def _load_identity(self) -> Access:
@@ -157,7 +161,9 @@ class Node:
         """Runs until the worker has drained, and returns 0, or until it fails, and returns 1."""
         threads = {}
         for body in (self._check_tasks, self._send_heartbeats, self._poll):
-            threads[body] = threading.Thread(target=self._run_thread, args=(body,), name=body.__name__, daemon=True)
+            threads[body] = threading.Thread(
+                target=self._run_thread, args=(body,), name=body.__name__, daemon=True
+            )
             threads[body].start()
         _log.info("node starts node_id=%s slots=%d dir=%s", self.node_id, self.slots, self.dir)
         deadline = None
@@ -166,14 +172,17 @@ class Node:
                 continue
             deadline = deadline or self.now() + self.stop_grace_s + DRAIN_EXTRA_S
             if not self._tasks or self.now() >= deadline:
-                # The leader would refuse a heartbeat after the deregistration, and the worker would fail.
+                # The leader would refuse a heartbeat after the deregistration, and the worker would
+                # fail.
                 self._deregistering.set()
                 self._heartbeat_due.set()
                 threads[self._send_heartbeats].join(HEARTBEAT_TIMEOUT_S + 0.5)
                 self._deregister()
                 self._ended.set()
         if self._failure:
-            print(f"raftgrid.serve: node {self.node_id}: {self._failure}", file=sys.stderr, flush=True)
+            print(
+                f"raftgrid.serve: node {self.node_id}: {self._failure}", file=sys.stderr, flush=True
+            )
         for task in self._leased_tasks():
             task.kill("revoked")
         if self._failure:
@@ -213,7 +222,8 @@ class Node:
     def _check_tasks(self) -> None:
         # This thread makes no calls, so nothing delays the end of a task whose lease is over.
         while not self._ended.is_set():
-            now, fence_after_s = self.now(), self.fence_after_s
+            now = self.now()
+            fence_after_s = self.fence_after_s
             for task in self._leased_tasks():
                 task.check(now, fence_after_s)
             self._check(now)
@@ -231,13 +241,19 @@ class Node:
             sent_at = self.now()
             timeout_s = min(max(self._ttl_s / 6, 0.25), HEARTBEAT_TIMEOUT_S)
             try:
-                response = self._heartbeat_client.call_once(NODES, "Heartbeat", self._heartbeat(tasks), timeout_s)
+                response = self._heartbeat_client.call_once(
+                    NODES, "Heartbeat", self._heartbeat(tasks), timeout_s
+                )
             except grpc.RpcError as error:
                 if error.code() == grpc.StatusCode.FAILED_PRECONDITION:
                     return self._fail(error.details() or "the control plane refused this worker")
                 if error.code() in call_status.DENIED:
-                    advice = "get an invitation with `gridctl node invite`, and start with --join FILE"
-                    return self._fail(f"access is denied: {error.details()}; for a worker, {advice}")
+                    advice = (
+                        "get an invitation with `gridctl node invite`, and start with --join FILE"
+                    )
+                    return self._fail(
+                        f"access is denied: {error.details()}; for a worker, {advice}"
+                    )
                 failures += 1
                 pause_s = backoff_s(min(failures, 8), 0.025, self._interval_s)
             else:
@@ -285,7 +301,9 @@ class Node:
             region=options.region,
             labels=[types_pb2.Label(key=key, value=value) for key, value in sorted(labels.items())],
             capacity=types_pb2.Resources(
-                cpu_milli=(os.cpu_count() or 1) * 1000, memory_bytes=self._usage.memory()[0], slots=self.slots
+                cpu_milli=(os.cpu_count() or 1) * 1000,
+                memory_bytes=self._usage.memory()[0],
+                slots=self.slots,
             ),
             version=f"python-{__version__}",
             task_types=self._task_types(),
@@ -304,7 +322,9 @@ class Node:
             self._interval_s = min(response.next_heartbeat_ms / 1000, HEARTBEAT_MAX_S)
         for client in (self.client, self._heartbeat_client, self._poll_client):
             client.learn(response.endpoints, response.leader_address)
-        revoked, not_renewed, stopping = map(_ids, (response.revoked, response.not_renewed, response.stopping))
+        revoked, not_renewed, stopping = map(
+            _ids, (response.revoked, response.not_renewed, response.stopping)
+        )
         for task in tasks:
             if task.id in revoked:
                 task.kill("revoked")
@@ -345,8 +365,12 @@ class Usage:
     def memory(self) -> Tuple[int, int]:
         """Returns the total and the available memory, in bytes."""
         try:
-            lines = dict(line.split(":", 1) for line in Path("/proc/meminfo").read_text().splitlines())
-            total, available = (int(lines[name].split()[0]) * 1024 for name in ("MemTotal", "MemAvailable"))
+            lines = dict(
+                line.split(":", 1) for line in Path("/proc/meminfo").read_text().splitlines()
+            )
+            total, available = (
+                int(lines[name].split()[0]) * 1024 for name in ("MemTotal", "MemAvailable")
+            )
             return total, available
         except (OSError, KeyError, ValueError):
             return 0, 0
@@ -355,11 +379,15 @@ class Usage:
         """Returns the used shares, from 0 to 1: of the processors since the last call, and of the
         memory now."""
         try:
-            ticks = [int(word) for word in Path("/proc/stat").read_text().split("\n", 1)[0].split()[1:9]]
+            ticks = [
+                int(word) for word in Path("/proc/stat").read_text().split("\n", 1)[0].split()[1:9]
+            ]
         except (OSError, ValueError):
             return 0.0, 0.0
-        total, idle = sum(ticks), ticks[3] + ticks[4]
-        busy, elapsed = (total - idle) - self._last_ticks[0], total - self._last_ticks[1]
+        total = sum(ticks)
+        idle = ticks[3] + ticks[4]
+        busy = (total - idle) - self._last_ticks[0]
+        elapsed = total - self._last_ticks[1]
         self._last_ticks = (total - idle, total)
         memory, available = self.memory()
         return (busy / elapsed if elapsed else 0.0), (1.0 - available / memory if memory else 0.0)

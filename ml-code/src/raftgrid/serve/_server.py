@@ -15,7 +15,12 @@ from typing import Any, Callable, Deque, Dict, Iterable, List, Mapping, Optional
 import grpc
 
 from .._client import call_status
-from .._common.limits import ACKNOWLEDGED_KEPT_S, SESSION_ANSWER_S, SESSION_BYTES_MAX, SESSION_FLUSH_S
+from .._common.limits import (
+    ACKNOWLEDGED_KEPT_S,
+    SESSION_ANSWER_S,
+    SESSION_BYTES_MAX,
+    SESSION_FLUSH_S,
+)
 from .._common.services import Service
 from .._generated import exit_code, task_pb2
 from .._generated.wire_limits import SESSION_CALLS_MAX
@@ -42,7 +47,9 @@ def should_stop() -> bool:
 class Server(Node):
     """A worker that runs tasks as calls of functions."""
 
-    def __init__(self, options: argparse.Namespace, functions: Mapping[str, Callable[[Any], Any]]) -> None:
+    def __init__(
+        self, options: argparse.Namespace, functions: Mapping[str, Callable[[Any], Any]]
+    ) -> None:
         super().__init__(options)
         self._functions = dict(functions)
         self._waiting: Deque[Call] = deque()
@@ -70,7 +77,9 @@ class Server(Node):
         return {f"function.{name}": "python" for name in self._functions}
 
     def run(self) -> int:
-        threading.Thread(target=self._run_thread, args=(self._run_calls,), name="work", daemon=True).start()
+        threading.Thread(
+            target=self._run_thread, args=(self._run_calls,), name="work", daemon=True
+        ).start()
         return super().run()
 
     # Called by the calls.
@@ -104,7 +113,9 @@ class Server(Node):
         if report is not None:
             status = 0 if reason == "drained" else exit_code.TRY_AGAIN
             endpoints = self.access.endpoints
-            _final_report.exec_reporter(endpoints, self.dir, report, self.node_id, self._incarnation, status)
+            _final_report.exec_reporter(
+                endpoints, self.dir, report, self.node_id, self._incarnation, status
+            )
         os._exit(1 if self._failure else exit_code.TRY_AGAIN)
 
     # Runs the calls.
@@ -127,7 +138,10 @@ class Server(Node):
             _running = call
             call.run(self._functions[call.task.task_type])
             _running = None
-            if len(self._unsent) >= SESSION_CALLS_MAX or time.monotonic() - flushed_at > SESSION_FLUSH_S:
+            if (
+                len(self._unsent) >= SESSION_CALLS_MAX
+                or time.monotonic() - flushed_at > SESSION_FLUSH_S
+            ):
                 self._flush()
                 flushed_at = time.monotonic()
 
@@ -136,7 +150,9 @@ class Server(Node):
         is a thread in C."""
         self._is_timer_set = True
         left_s = renewed_at + self.fence_after_s - now
-        faulthandler.dump_traceback_later(max(left_s, CHECK_INTERVAL_S) + CHECK_INTERVAL_S, exit=True)
+        faulthandler.dump_traceback_later(
+            max(left_s, CHECK_INTERVAL_S) + CHECK_INTERVAL_S, exit=True
+        )
 
     # The stream to the control plane.
 
@@ -147,9 +163,12 @@ class Server(Node):
             size = 0
             for call in self._unsent:
                 call_size = call.ByteSize()
-                if batch and (len(batch) == SESSION_CALLS_MAX or size + call_size > SESSION_BYTES_MAX):
+                if batch and (
+                    len(batch) == SESSION_CALLS_MAX or size + call_size > SESSION_BYTES_MAX
+                ):
                     self._send(batch)
-                    batch, size = [], 0
+                    batch = []
+                    size = 0
                 batch.append(call)
                 size += call_size
             if batch:
@@ -163,7 +182,11 @@ class Server(Node):
         self._outgoing.put(task_pb2.SessionBatch(batch_id=self._last_batch_id, calls=calls))
 
     def _check(self, now: float) -> None:
-        renewed_at = [task.renewed_at for task in self._leased_tasks() if task.is_confirmed and not task.is_over]
+        renewed_at = [
+            task.renewed_at
+            for task in self._leased_tasks()
+            if task.is_confirmed and not task.is_over
+        ]
         if renewed_at:
             self._set_timer(min(renewed_at), now)
         elif self._is_timer_set:
@@ -173,7 +196,10 @@ class Server(Node):
         self._flush()
         with self._lock:
             oldest = next(iter(self._batches.values()), (now, []))[0]
-            if self._stream is not None and now > oldest + self._options.poll_wait + SESSION_ANSWER_S:
+            if (
+                self._stream is not None
+                and now > oldest + self._options.poll_wait + SESSION_ANSWER_S
+            ):
                 # The replica is suspended. It doesn't answer, and doesn't close the stream.
                 self._batches = {}
                 self._poll_client.avoid(self._stream_endpoint)
@@ -197,12 +223,17 @@ class Server(Node):
         """Uses one stream until it breaks, or until the replica names another leader."""
         outgoing: "queue.SimpleQueue[Any]" = queue.SimpleQueue()
         with self._lock:
-            self._outgoing, self._batches, self._is_polling = outgoing, {}, False
+            self._outgoing = outgoing
+            self._batches = {}
+            self._is_polling = False
             # The last stream may have lost some of these calls. All of them are safe to repeat.
             self._unsent = [task_pb2.SessionCall(start=start) for start in self._starts.values()]
-            self._unsent += [task_pb2.SessionCall(report=report) for report in self._reports.values()]
+            self._unsent += [
+                task_pb2.SessionCall(report=report) for report in self._reports.values()
+            ]
         stream = self._poll_client.stub(TASKS, endpoint).Session(iter(outgoing.get, None))
-        self._stream, self._stream_endpoint = stream, endpoint
+        self._stream = stream
+        self._stream_endpoint = endpoint
         try:
             self._flush()
             self._request_tasks()
@@ -233,7 +264,9 @@ class Server(Node):
             )
             self._send([task_pb2.SessionCall(poll=request)])
 
-    def _handle_answers(self, calls: Iterable[Any], answers: Iterable[Any], sent_at: float) -> Optional[str]:
+    def _handle_answers(
+        self, calls: Iterable[Any], answers: Iterable[Any], sent_at: float
+    ) -> Optional[str]:
         """Handles the answers to a batch. If another replica should get the next one, returns the
         leader's address, or "" if it is unknown."""
         leader = None
@@ -269,7 +302,10 @@ class Server(Node):
             self._starts.pop(task, None)
             self._tasks.pop(task, None)
             now = self._acknowledged_at[task] = self.now()
-            while self._acknowledged_at and now - next(iter(self._acknowledged_at.values())) > ACKNOWLEDGED_KEPT_S:
+            while (
+                self._acknowledged_at
+                and now - next(iter(self._acknowledged_at.values())) > ACKNOWLEDGED_KEPT_S
+            ):
                 self._acknowledged_at.pop(next(iter(self._acknowledged_at)))
 
     def _on_heartbeat(self) -> None:
@@ -281,7 +317,10 @@ class Server(Node):
         with self._lock:
             for task in tasks:
                 call = Call(self, task, requested_at)
-                if not any(call.id in known for known in (self._tasks, self._reports, self._acknowledged_at)):
+                if not any(
+                    call.id in known
+                    for known in (self._tasks, self._reports, self._acknowledged_at)
+                ):
                     self._tasks[call.id] = call
                     new.append(call)
         for call in new:

@@ -16,7 +16,9 @@ use crate::harness::{Cluster, wait_for};
 /// Whether the bytes contain the beginning of a token. A prefix alone also occurs in random bytes.
 fn has_token(bytes: &[u8]) -> bool {
     bytes.windows(12).any(|text| match text {
-        [b'r', b'g', kind, b'_', secret @ ..] => b"ujnth".contains(kind) && secret.iter().all(u8::is_ascii_hexdigit),
+        [b'r', b'g', kind, b'_', secret @ ..] => {
+            b"ujnth".contains(kind) && secret.iter().all(u8::is_ascii_hexdigit)
+        }
         _ => false,
     })
 }
@@ -24,7 +26,9 @@ fn has_token(bytes: &[u8]) -> bool {
 /// Skips files that the replica deletes during the search.
 fn files_with_tokens(path: &Path) -> Vec<PathBuf> {
     match std::fs::read_dir(path) {
-        Ok(entries) => entries.flatten().flat_map(|entry| files_with_tokens(&entry.path())).collect(),
+        Ok(entries) => {
+            entries.flatten().flat_map(|entry| files_with_tokens(&entry.path())).collect()
+        }
         Err(_) if has_token(&std::fs::read(path).unwrap_or_default()) => vec![path.to_owned()],
         Err(_) => Vec::new(),
     }
@@ -54,11 +58,15 @@ fn wait_for_record(secured: &Secured, file: &str, wanted: Value) {
 fn changes_and_refusals_are_recorded_and_only_the_admin_file_has_a_token() {
     let secured = Secured::start(Cluster::prepare(1, &["--log-level", "trace"]));
     let token = secured.submitter("a/anna");
-    let (anna, running) = (secured.caller(&token), secured.run_task(&token));
+    let anna = secured.caller(&token);
+    let running = secured.run_task(&token);
     assert_eq!(anna.code(&ETCD_TXN, etcd::TxnRequest::new()), OK);
     assert_eq!(anna.with(&running.task_token).code(&KV_ADD, put("groups/a/task")), OK);
     let admin = anna.with(&secured.user("a/ada", AccessRole::ROLE_ADMIN));
-    assert_ne!(admin.code(&REVOKE_TOKEN, message!(RevokeTokenRequest { token_id: token.expose() })), OK);
+    assert_ne!(
+        admin.code(&REVOKE_TOKEN, message!(RevokeTokenRequest { token_id: token.expose() })),
+        OK
+    );
     assert_eq!(anna.code(&KV_ADD, put("groups/a/key")), OK);
     assert_eq!(anna.code(&KV_ADD, put("groups/b/key")), DENIED);
     assert_eq!(anna.with(&Token::generate(TokenKind::User)).whoami(), UNAUTHENTICATED);
@@ -69,9 +77,16 @@ fn changes_and_refusals_are_recorded_and_only_the_admin_file_has_a_token() {
         "method": KV_ADD.method.name, "objects": "key groups/a/key", "result": "OK",
     });
     wait_for_record(&secured, "changes.jsonl", change);
-    wait_for_record(&secured, "changes.jsonl", json!({"role": "task", "node": "a", "task": running.task_id}));
+    wait_for_record(
+        &secured,
+        "changes.jsonl",
+        json!({"role": "task", "node": "a", "task": running.task_id}),
+    );
     let changes = secured.audit("changes.jsonl");
-    assert!(changes.iter().all(|record| record["method"] != ETCD_TXN.method.name), "a read is no change");
+    assert!(
+        changes.iter().all(|record| record["method"] != ETCD_TXN.method.name),
+        "a read is no change"
+    );
     for refusal in [
         json!({"principal": "a/anna", "objects": "key groups/b/key", "reason": "object"}),
         json!({"principal": "", "result": "UNAUTHENTICATED", "reason": "token"}),
@@ -82,7 +97,8 @@ fn changes_and_refusals_are_recorded_and_only_the_admin_file_has_a_token() {
 
     let mut backup = Backup(Vec::new());
     secured.admin.backup(&mut backup, &mut |_, _| ()).expect("an admin makes backups");
-    let printed = secured.cluster.command(0).arg("--print-config").output().expect("controld runs").stdout;
+    let printed =
+        secured.cluster.command(0).arg("--print-config").output().expect("controld runs").stdout;
     for bytes in [backup.0, printed] {
         assert!(!bytes.is_empty() && !has_token(&bytes));
     }
@@ -92,7 +108,9 @@ fn changes_and_refusals_are_recorded_and_only_the_admin_file_has_a_token() {
 #[test]
 fn an_insecure_replica_warns_and_counts_its_anonymous_calls() {
     let cluster = Cluster::start(1, &["--insecure"]);
-    wait_for("the warning", || std::fs::read_to_string(cluster.log(0)).ok()?.contains("--insecure: ").then_some(()));
+    wait_for("the warning", || {
+        std::fs::read_to_string(cluster.log(0)).ok()?.contains("--insecure: ").then_some(())
+    });
     let before = cluster.metrics(0).value("raftgrid_calls_anonymous_total");
     let caller = Caller::connect(&cluster.replicas[0].client, None);
     assert_eq!([caller.whoami(), caller.with_header("wrong").whoami()], [OK, UNAUTHENTICATED]);

@@ -8,8 +8,8 @@ use protobuf::Message;
 use raftgrid_proto::v1::WhoamiRequest;
 use raftgrid_rpc::channel::bulk_api_channel;
 use raftgrid_rpc::grpcio::{
-    CallOption, ChannelBuilder, ChannelCredentialsBuilder, Client as Stub, ClientDuplexReceiver, ClientDuplexSender,
-    Error, MetadataBuilder, Method, RpcStatus, RpcStatusCode, WriteFlags,
+    CallOption, ChannelBuilder, ChannelCredentialsBuilder, Client as Stub, ClientDuplexReceiver,
+    ClientDuplexSender, Error, MetadataBuilder, Method, RpcStatus, RpcStatusCode, WriteFlags,
 };
 use raftgrid_rpc::methods::{Rpc, WHOAMI};
 use raftgrid_rpc::tls::{TlsFiles, Trust, api_name};
@@ -34,7 +34,8 @@ pub struct Caller {
 impl Caller {
     /// Returns a caller without a token. Without `trust`, it has no TLS.
     pub fn connect(address: &str, trust: Option<&Trust>) -> Self {
-        // The usual channel fails its calls if a ping takes two seconds, as it can on a busy machine.
+        // The usual channel fails its calls if a ping takes two seconds, as it can on a busy
+        // machine.
         let channel = bulk_api_channel(&raftgrid_rpc::environment_of("attack", 1), address, trust);
         Self { stub: Stub::new(channel), header: None, timeout: WAIT_TIMEOUT }
     }
@@ -71,18 +72,27 @@ impl Caller {
             headers.add_str(METADATA_KEY, header).expect("it is ASCII");
         }
         let option = CallOption::default().timeout(self.timeout).headers(headers.build());
-        let (requests, responses) = self.stub.duplex_streaming(method, option).expect("the channel is open");
+        let (requests, responses) =
+            self.stub.duplex_streaming(method, option).expect("the channel is open");
         Call { requests, responses }
     }
 
     /// Sends one request. Returns the first response, if there is one.
-    pub fn call<Req, Resp>(&self, method: &Method<Req, Resp>, request: Req) -> Result<Option<Resp>, RpcStatus> {
+    pub fn call<Req, Resp>(
+        &self,
+        method: &Method<Req, Resp>,
+        request: Req,
+    ) -> Result<Option<Resp>, RpcStatus> {
         let mut call = self.open(method);
         call.send_last(request);
         call.receive()
     }
 
-    pub fn code<Req: Message, Resp: Message>(&self, rpc: &Rpc<Req, Resp>, request: Req) -> RpcStatusCode {
+    pub fn code<Req: Message, Resp: Message>(
+        &self,
+        rpc: &Rpc<Req, Resp>,
+        request: Req,
+    ) -> RpcStatusCode {
         self.call(&rpc.method, request).map_or_else(|status| status.code(), |_| OK)
     }
 

@@ -13,7 +13,9 @@ use crate::harness::{Cluster, wait_for};
 fn start_with_clients<const N: usize>(names: [&str; N]) -> (Secured, [TlsFiles; N]) {
     let mut cluster = Cluster::prepare(1, &[]);
     let clients = create_clients(&cluster.dir.path().join("clients"), names);
-    cluster.replicas[0].flags.extend(["--tls-client-ca".to_owned(), clients[0].authorities.display().to_string()]);
+    cluster.replicas[0]
+        .flags
+        .extend(["--tls-client-ca".to_owned(), clients[0].authorities.display().to_string()]);
     (Secured::start(cluster), clients)
 }
 
@@ -29,24 +31,54 @@ fn fingerprint(own: &TlsFiles) -> Fingerprint {
 fn a_certificate_is_the_user_that_an_admin_gives_it_until_it_is_revoked() {
     let (secured, [own, same_name]) = start_with_clients(["anna", "anna"]);
     let anna = connect(&secured, &own);
-    let unknown = anna.call(&ETCD_PUT.method, message!(etcd::PutRequest { key: "k" })).expect_err("it has no user");
+    let unknown = anna
+        .call(&ETCD_PUT.method, message!(etcd::PutRequest { key: "k" }))
+        .expect_err("it has no user");
     assert!(unknown.message().contains("gridctl user add --certificate"), "{unknown}");
 
-    let [access, certificate] = [&admin_file(&secured.cluster, 0), &own.certificate].map(|it| it.display().to_string());
-    let add =
-        ["user", "add", "anna", "--group=a", "--role=submitter", "--certificate", &certificate, "--access", &access];
+    let [access, certificate] =
+        [&admin_file(&secured.cluster, 0), &own.certificate].map(|it| it.display().to_string());
+    let add = [
+        "user",
+        "add",
+        "anna",
+        "--group=a",
+        "--role=submitter",
+        "--certificate",
+        &certificate,
+        "--access",
+        &access,
+    ];
     let (code, _, errors) = secured.cluster.gridctl(&add);
     assert_eq!(code, 0, "{errors}");
     let principal = |caller: &Caller| {
-        caller.call(&WHOAMI.method, WhoamiRequest::new()).expect("known").expect("answered").take_identity().principal
+        caller
+            .call(&WHOAMI.method, WhoamiRequest::new())
+            .expect("known")
+            .expect("answered")
+            .take_identity()
+            .principal
     };
-    assert_eq!([principal(&anna), principal(&anna.with(&secured.submitter("b/bob")))], ["a/anna", "b/bob"]);
+    assert_eq!(
+        [principal(&anna), principal(&anna.with(&secured.submitter("b/bob")))],
+        ["a/anna", "b/bob"]
+    );
     let put = |key: &str| anna.code(&ETCD_PUT, message!(etcd::PutRequest { key: key }));
     assert_eq!([put("groups/a/k"), put("groups/b/k")], [OK, DENIED]);
-    assert_eq!(anna.code(&ETCD_ALARM, etcd::AlarmRequest::new()), OK, "etcdctl endpoint health needs it");
-    assert_eq!([connect(&secured, &same_name).whoami(), secured.connect(0).whoami()], [UNAUTHENTICATED; 2]);
+    assert_eq!(
+        anna.code(&ETCD_ALARM, etcd::AlarmRequest::new()),
+        OK,
+        "etcdctl endpoint health needs it"
+    );
+    assert_eq!(
+        [connect(&secured, &same_name).whoami(), secured.connect(0).whoami()],
+        [UNAUTHENTICATED; 2]
+    );
 
-    secured.admin.revoke_token(&raftgrid_rpc::token::certificate_id(&fingerprint(&own))).expect("an admin revokes");
+    secured
+        .admin
+        .revoke_token(&raftgrid_rpc::token::certificate_id(&fingerprint(&own)))
+        .expect("an admin revokes");
     assert_eq!(put("groups/a/k"), UNAUTHENTICATED);
 }
 
@@ -54,11 +86,19 @@ fn a_certificate_is_the_user_that_an_admin_gives_it_until_it_is_revoked() {
 fn certificates_of_clients_and_replicas_count_only_on_their_own_ports() {
     let (secured, [false_replica]) = start_with_clients(["node-1.test"]);
     let replica = files(&secured.cluster.dir.path().join("certs"), 1);
-    secured.admin.add_certificate(fingerprint(&replica), "a/admin", AccessRole::ROLE_ADMIN, 0).expect("it is added");
-    assert_eq!(connect(&secured, &replica).whoami(), UNAVAILABLE, "no authority of clients has signed it");
+    secured
+        .admin
+        .add_certificate(fingerprint(&replica), "a/admin", AccessRole::ROLE_ADMIN, 0)
+        .expect("it is added");
+    assert_eq!(
+        connect(&secured, &replica).whoami(),
+        UNAVAILABLE,
+        "no authority of clients has signed it"
+    );
 
     let at_raft_port = |own| {
-        let caller = Caller::with_certificate(&secured.cluster.replicas[0].raft, &secured.trust, own);
+        let caller =
+            Caller::with_certificate(&secured.cluster.replicas[0].raft, &secured.trust, own);
         caller.code(&PEER_FORWARD, ForwardRequest::new())
     };
     assert_eq!(at_raft_port(&false_replica), UNAVAILABLE);
@@ -73,9 +113,11 @@ fn certificates_of_clients_and_replicas_count_only_on_their_own_ports() {
 #[test]
 fn members_with_tls_have_https_addresses() {
     let secured = Secured::single();
-    let (caller, replica) = (secured.caller(&secured.submitter("a/anna")), &secured.cluster.replicas[0]);
+    let caller = secured.caller(&secured.submitter("a/anna"));
+    let replica = &secured.cluster.replicas[0];
     let member = wait_for("the member's addresses", || {
-        let mut list = caller.call(&ETCD_MEMBER_LIST.method, etcd::MemberListRequest::new()).ok()??;
+        let mut list =
+            caller.call(&ETCD_MEMBER_LIST.method, etcd::MemberListRequest::new()).ok()??;
         list.members.pop().filter(|member| !member.clientURLs.is_empty())
     });
     let wanted = [format!("https://{}", replica.client), format!("https://{}", replica.raft)];

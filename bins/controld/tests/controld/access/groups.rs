@@ -11,7 +11,7 @@ use raftgrid_rpc::methods::*;
 
 use super::caller::{Caller, DENIED, OK};
 use super::secured::{Secured, batch, put};
-use crate::harness::gradient::{frame, tensors};
+use crate::harness::gradient::{tensor_file, tensors};
 use crate::harness::{trainer, wait_for};
 
 const KEY: &str = "groups/b/key";
@@ -63,7 +63,8 @@ fn touch_all(caller: &Caller, task: &str, artifact_id: &str) -> Vec<(&'static st
 
 /// Returns a transaction that hides a put in the failure branch of an inner one.
 fn nested_put(key: &str) -> etcd::TxnRequest {
-    let (mut write, mut inner) = (etcd::RequestOp::new(), etcd::RequestOp::new());
+    let mut write = etcd::RequestOp::new();
+    let mut inner = etcd::RequestOp::new();
     write.set_request_put(message!(etcd::PutRequest { key: key }));
     inner.set_request_txn(message!(etcd::TxnRequest { failure: vec![write] }));
     message!(etcd::TxnRequest { success: vec![inner] })
@@ -72,13 +73,16 @@ fn nested_put(key: &str) -> etcd::TxnRequest {
 #[test]
 fn a_group_cannot_read_or_change_the_objects_of_another() {
     let secured = Secured::single();
-    let [anna, bob, sam] = ["a/anna", "b/bob", "shared/sam"].map(|principal| secured.submitter(principal));
+    let [anna, bob, sam] =
+        ["a/anna", "b/bob", "shared/sam"].map(|principal| secured.submitter(principal));
     let running = secured.run_task(&anna);
 
-    let (owner, task) = (secured.client(&bob), secured.submit(&bob));
-    let mut model = Cursor::new(frame(&tensors(&mut SplitMix64::new(1))));
+    let owner = secured.client(&bob);
+    let task = secured.submit(&bob);
+    let mut model = Cursor::new(tensor_file(&tensors(&mut SplitMix64::new(1))));
     let upload = message!(Upload { name: "weights", kind: "model" });
-    let artifact_id = owner.put_artifact(&upload, &mut model, &mut |_, _| ()).expect("it is stored").artifact_id;
+    let artifact_id =
+        owner.put_artifact(&upload, &mut model, &mut |_, _| ()).expect("it is stored").artifact_id;
     trainer::submit(&owner, "job", &artifact_id, 1);
     wait_for("the model", || trainer::job(&owner, "job").has_model.then_some(()));
     owner.kv_put(KEY, b"secret", "").expect("the key belongs to the group");
@@ -88,15 +92,24 @@ fn a_group_cannot_read_or_change_the_objects_of_another() {
         for (name, code) in touch_all(&caller, &task, &artifact_id) {
             assert_eq!(code, DENIED, "{name}");
         }
-        assert_eq!(caller.code(&ETCD_RANGE, message!(etcd::RangeRequest { key: "\0", range_end: "\0" })), DENIED);
+        assert_eq!(
+            caller.code(&ETCD_RANGE, message!(etcd::RangeRequest { key: "\0", range_end: "\0" })),
+            DENIED
+        );
         let get = SessionCall_oneof_call::get(message!(GetRequest { key: KEY }));
         for call in [SessionCall_oneof_call::put(put(KEY)), get] {
             let answered = caller.call(&SESSION.method, batch([call]));
-            assert_eq!(answered.expect("it is open").expect("an answer").answers[0].status, i32::from(DENIED));
+            assert_eq!(
+                answered.expect("it is open").expect("an answer").answers[0].status,
+                i32::from(DENIED)
+            );
         }
         // An admin who names no job gets the model of the only running one.
         assert_ne!(caller.code(&GET_MODEL, ModelRequest::new()), OK);
-        assert_ne!(caller.code(&GET_MODEL, message!(ModelRequest { task_id: &running.task_id })), OK);
+        assert_ne!(
+            caller.code(&GET_MODEL, message!(ModelRequest { task_id: &running.task_id })),
+            OK
+        );
     }
 
     let reader = secured.caller(&secured.user("b/rita", AccessRole::ROLE_READER));

@@ -7,7 +7,9 @@ use raftgrid_client::Upload;
 use raftgrid_proto::etcd;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::grpcio::RpcStatusCode;
-use raftgrid_rpc::methods::{ETCD_PUT, ETCD_TXN, ETCD_WATCH, HEARTBEAT, PUT_ARTIFACT, SESSION, WHOAMI};
+use raftgrid_rpc::methods::{
+    ETCD_PUT, ETCD_TXN, ETCD_WATCH, HEARTBEAT, PUT_ARTIFACT, SESSION, WHOAMI,
+};
 use raftgrid_rpc::status::{reason, retry_after_ms};
 
 use super::caller::{Caller, OK};
@@ -27,7 +29,8 @@ fn a_user_above_the_rate_learns_when_to_retry_and_others_are_served() {
     let mut cluster = Cluster::prepare(1, &[]);
     cluster.env.push(("RAFTGRID_ACCESS_CALLS_PER_SECOND".to_owned(), "1".to_owned()));
     let secured = Secured::start(cluster);
-    let (other, worker) = (secured.submitter("a/bob"), secured.worker("a"));
+    let other = secured.submitter("a/bob");
+    let worker = secured.worker("a");
     let greedy = secured.caller(&secured.submitter("a/anna"));
 
     let refused = wait_for("the limit", || greedy.call(&WHOAMI.method, WhoamiRequest::new()).err());
@@ -42,7 +45,10 @@ fn a_user_above_the_rate_learns_when_to_retry_and_others_are_served() {
     assert!((1..=1_001).contains(&in_session.retry_after_ms), "{in_session:?}");
     assert_eq!(greedy.with(&other).whoami(), OK);
     for _ in 0..10 {
-        assert_ne!(greedy.with(&worker).code(&HEARTBEAT, heartbeat()), RpcStatusCode::RESOURCE_EXHAUSTED);
+        assert_ne!(
+            greedy.with(&worker).code(&HEARTBEAT, heartbeat()),
+            RpcStatusCode::RESOURCE_EXHAUSTED
+        );
     }
     wait_for("the end of the limit", || (greedy.whoami() == OK).then_some(()));
 }
@@ -59,18 +65,28 @@ fn clients_of_etcd_wait_for_their_rate() {
         let mut request = etcd::WatchRequest::new();
         request.mut_create_request().key = b"other".to_vec();
         watches.send(request);
-        assert!(watches.receive().expect("the stream is open").is_some_and(|response| !response.canceled));
+        assert!(
+            watches
+                .receive()
+                .expect("the stream is open")
+                .is_some_and(|response| !response.canceled)
+        );
     }
 }
 
 #[test]
 fn stalled_uploads_and_a_port_scanner_leave_room_for_others() {
     let secured = Secured::single();
-    let (other, worker) = (secured.submitter("b/bob"), secured.worker("a"));
+    let other = secured.submitter("b/bob");
+    let worker = secured.worker("a");
     let greedy = ["a/anna", "a/alex"].map(|user| secured.caller(&secured.submitter(user)));
     let stall = |at: usize| {
         let mut call = greedy[at % 2].open(&PUT_ARTIFACT.method);
-        let mut chunk = message!(PutArtifactChunk { total_bytes: 1_000_u64, digest: vec![1_u8; 32], data: "a" });
+        let mut chunk = message!(PutArtifactChunk {
+            total_bytes: 1_000_u64,
+            digest: vec![1_u8; 32],
+            data: "a"
+        });
         chunk.set_crc32c(crc32c::crc32c(b"a"));
         call.send(chunk);
         call
@@ -78,12 +94,15 @@ fn stalled_uploads_and_a_port_scanner_leave_room_for_others() {
     let _uploads: Vec<_> = (0..UPLOADS).map(stall).collect();
     wait_for("the refusal of half of the uploads", || {
         let refusals = secured.audit("refusals.jsonl");
-        (refusals.iter().filter(|record| record["reason"] == "rate").count() >= UPLOADS / 2).then_some(())
+        (refusals.iter().filter(|record| record["reason"] == "rate").count() >= UPLOADS / 2)
+            .then_some(())
     });
 
-    let probes: [&[u8]; 4] = [b"", b"GET / HTTP/1.0\r\n\r\n", b"\x16\x03\x01\x3f\xff\x01", &[0xff; 999]];
+    let probes: [&[u8]; 4] =
+        [b"", b"GET / HTTP/1.0\r\n\r\n", b"\x16\x03\x01\x3f\xff\x01", &[0xff; 999]];
     let scan = |probe: &&[u8]| {
-        let mut stream = TcpStream::connect(&secured.cluster.replicas[0].client).expect("the replica listens");
+        let mut stream =
+            TcpStream::connect(&secured.cluster.replicas[0].client).expect("the replica listens");
         let _ = stream.write_all(probe);
         stream
     };
@@ -91,7 +110,11 @@ fn stalled_uploads_and_a_port_scanner_leave_room_for_others() {
 
     let worker = secured.caller(&worker);
     wait_for("a heartbeat", || (worker.code(&HEARTBEAT, heartbeat()) == OK).then_some(()));
-    let stored = secured.client(&other).put_artifact(&Upload::default(), &mut Cursor::new(b"bytes"), &mut |_, _| ());
+    let stored = secured.client(&other).put_artifact(
+        &Upload::default(),
+        &mut Cursor::new(b"bytes"),
+        &mut |_, _| (),
+    );
     stored.expect("half of the permits are free");
 }
 

@@ -16,12 +16,16 @@ impl Relay {
     /// Calls `connect` for each client.
     pub fn start(mut connect: impl FnMut() -> Option<TcpStream> + Send + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-        let relay = Self { address: listener.local_addr().expect("bound").to_string(), paused: Arc::default() };
+        let relay = Self {
+            address: listener.local_addr().expect("bound").to_string(),
+            paused: Arc::default(),
+        };
         let paused = relay.paused.clone();
         spawn(move || {
             for client in listener.incoming().map_while(Result::ok) {
                 let Some(server) = connect() else { continue };
-                let (client, server) = (Arc::new(client), Arc::new(server));
+                let client = Arc::new(client);
+                let server = Arc::new(server);
                 for (from, to) in [(client.clone(), server.clone()), (server, client)] {
                     let paused = paused.clone();
                     spawn(move || pass(&from, &to, &paused));

@@ -20,7 +20,11 @@ const OPERATORS: &str = "operator admin";
 const ALLOWED: &[(&str, &str, &str)] = &[
     ("TaskService", KNOWN, "Session"),
     ("TaskService", READERS, "GetTask ListTasks WatchTask ExplainTask StreamLogs"),
-    ("TaskService", SUBMITTERS, "SubmitTask CancelTask RetryTask SuspendTask ResumeTask RequeueTask SetTaskPriority"),
+    (
+        "TaskService",
+        SUBMITTERS,
+        "SubmitTask CancelTask RetryTask SuspendTask ResumeTask RequeueTask SetTaskPriority",
+    ),
     (
         "NodeService",
         "worker admin",
@@ -42,7 +46,11 @@ const ALLOWED: &[(&str, &str, &str)] = &[
     ("SecretService", SUBMITTERS, "Put Delete"),
     ("ClusterService", MEMBERS, "State Members Leader"),
     ("ClusterService", OPERATORS, "Stats VerifyLeader Barrier"),
-    ("ClusterService", "admin", "AddLearner AddVoter DemoteVoter RemoveServer ReplaceServer LeadershipTransfer"),
+    (
+        "ClusterService",
+        "admin",
+        "AddLearner AddVoter DemoteVoter RemoveServer ReplaceServer LeadershipTransfer",
+    ),
     ("ClusterService", "admin", "Snapshot SetTime Shutdown Backup"),
     ("AuthService", KNOWN, "Whoami"),
     ("AuthService", READERS, "ListGroups GetUsage"),
@@ -71,7 +79,8 @@ const ALLOWED: &[(&str, &str, &str)] = &[
     ("Election", WRITERS, "Campaign Proclaim Resign"),
 ];
 
-const OF_OTHER_PORTS: [&str; 4] = ["WorkerdService", "LighthouseService", "PeerService", "SliceService"];
+const OF_OTHER_PORTS: [&str; 4] =
+    ["WorkerdService", "LighthouseService", "PeerService", "SliceService"];
 /// Even an empty request would disturb the cluster, so only their refusals are tested.
 const DISTURBING: [&str; 3] = ["/Shutdown", "/SetTime", "/LeadershipTransfer"];
 
@@ -85,7 +94,8 @@ enum Verdict {
 }
 
 fn expected(path: &str, role: &str) -> Verdict {
-    let (service, method) = path.rsplit('.').next().and_then(|name| name.split_once('/')).expect("it is a path");
+    let (service, method) =
+        path.rsplit('.').next().and_then(|name| name.split_once('/')).expect("it is a path");
     if OF_OTHER_PORTS.contains(&service) {
         return Verdict::NotServed;
     }
@@ -101,7 +111,8 @@ fn expected(path: &str, role: &str) -> Verdict {
 
 fn verdict(status: &RpcStatus) -> Verdict {
     match status.code() {
-        // An empty request names another node or attempt than the token. That check follows the role's.
+        // An empty request names another node or attempt than the token. That check follows the
+        // role's.
         DENIED if status.message().starts_with("the token belongs to") => Verdict::Admitted,
         DENIED => Verdict::Denied,
         UNAUTHENTICATED => Verdict::Unidentified,
@@ -123,7 +134,8 @@ fn try_methods(caller: &Caller, role: &str) -> Vec<String> {
             _ => caller.clone(),
         };
         for &name in [path].iter().chain(aliases) {
-            let answer = caller.call(&at::<WhoamiRequest, WhoamiRequest>(ty, name), WhoamiRequest::new());
+            let answer =
+                caller.call(&at::<WhoamiRequest, WhoamiRequest>(ty, name), WhoamiRequest::new());
             let status = answer.err().unwrap_or_else(RpcStatus::ok);
             if verdict(&status) != wanted {
                 wrong.push(format!("{role} at {name}: expected {wanted:?}, got {status}"));
@@ -175,7 +187,8 @@ fn each_method_admits_only_its_roles_by_each_path_at_leader_and_follower() {
         let anonymous = secured.connect(replica);
         let mut wrong = Vec::new();
         for (role, token) in &tokens {
-            let caller = token.as_ref().map_or_else(|| anonymous.clone(), |token| anonymous.with(token));
+            let caller =
+                token.as_ref().map_or_else(|| anonymous.clone(), |token| anonymous.with(token));
             try_session(&caller, role);
             wrong.extend(try_methods(&caller, role));
         }

@@ -38,7 +38,8 @@ pub struct Running {
 impl Secured {
     /// Starts the replicas of a prepared cluster.
     pub fn start(mut cluster: Cluster) -> Self {
-        let (count, dir) = (cluster.replicas.len(), cluster.dir.path().join("certs"));
+        let count = cluster.replicas.len();
+        let dir = cluster.dir.path().join("certs");
         let trust = certs::create_for_clients(&dir, count as u64);
         if count > 1 {
             cluster.avoid_elections();
@@ -52,14 +53,20 @@ impl Secured {
         let leader_seen_by = |at: usize| {
             let caller = Caller::connect(&cluster.replicas[at].client, Some(&trust));
             wait_for("a leader", || {
-                let state = caller.with(&host_token(&cluster, at)?).call(&CLUSTER_STATE.method, StateRequest::new());
+                let state = caller
+                    .with(&host_token(&cluster, at)?)
+                    .call(&CLUSTER_STATE.method, StateRequest::new());
                 state.ok()??.leader_id.checked_sub(1)
             })
         };
         let leaders: Vec<u64> = (0..count).map(leader_seen_by).collect();
         let leader = leaders[count - 1] as usize;
-        let access = AccessFile::read(&admin_file(&cluster, leader)).expect("the replica has written it");
-        let config = ClientConfig { timeout: WAIT_TIMEOUT, ..access.client_config().expect("it has a token") };
+        let access =
+            AccessFile::read(&admin_file(&cluster, leader)).expect("the replica has written it");
+        let config = ClientConfig {
+            timeout: WAIT_TIMEOUT,
+            ..access.client_config().expect("it has a token")
+        };
         Self { cluster, trust, leader, admin: Client::new(config).expect("it has an endpoint") }
     }
 
@@ -105,7 +112,8 @@ impl Secured {
 
     /// Submits a task as `user` and returns its id.
     pub fn submit(&self, user: &Token) -> String {
-        let request = message!(SubmitTaskRequest { task_type: "command", task_data: r#"{"argv":["true"]}"# });
+        let request =
+            message!(SubmitTaskRequest { task_type: "command", task_data: r#"{"argv":["true"]}"# });
         self.client(user).submit_task(request).expect("a submitter submits").task_id
     }
 
@@ -144,6 +152,7 @@ pub fn put(key: &str) -> AddRequest {
 }
 
 pub fn batch(calls: impl IntoIterator<Item = SessionCall_oneof_call>) -> SessionBatch {
-    let calls: Vec<SessionCall> = calls.into_iter().map(|call| message!(SessionCall { call: call })).collect();
+    let calls: Vec<SessionCall> =
+        calls.into_iter().map(|call| message!(SessionCall { call: call })).collect();
     message!(SessionBatch { calls: calls })
 }

@@ -13,19 +13,27 @@ use crate::harness::wait_for;
 #[test]
 fn expired_foreign_and_malformed_tokens_are_refused() {
     let secured = Secured::single();
-    let (valid, anonymous) = (secured.submitter("a/anna"), secured.connect(0));
+    let valid = secured.submitter("a/anna");
+    let anonymous = secured.connect(0);
     assert_eq!(anonymous.with(&valid).whoami(), OK);
     let foreign = [TokenKind::User, TokenKind::Invitation, TokenKind::Worker, TokenKind::Task];
     let foreign = foreign.map(|kind| Token::generate(kind).to_header());
     let malformed = ["", "Bearer", "Basic a b", "rgu_", "rgt_....", "e30.e30."].map(str::to_owned);
-    let almost = [format!("{}0", valid.expose()), valid.expose().replace("rgu_", "rgn_"), valid.id()];
+    let almost =
+        [format!("{}0", valid.expose()), valid.expose().replace("rgu_", "rgn_"), valid.id()];
     for header in foreign.iter().chain(&malformed).chain(&almost).chain([&"x".repeat(7_001)]) {
         assert_eq!(anonymous.with_header(header).whoami(), UNAUTHENTICATED, "{header}");
     }
 
-    let (expiring, _) = secured.admin.add_user("a/eve", AccessRole::ROLE_ADMIN, 1).expect("an admin adds users");
-    let refused = wait_for("the expiry", || anonymous.with(&expiring).call(&WHOAMI.method, WhoamiRequest::new()).err());
-    assert!(refused.code() == UNAUTHENTICATED && refused.message().contains("expired"), "{refused}");
+    let (expiring, _) =
+        secured.admin.add_user("a/eve", AccessRole::ROLE_ADMIN, 1).expect("an admin adds users");
+    let refused = wait_for("the expiry", || {
+        anonymous.with(&expiring).call(&WHOAMI.method, WhoamiRequest::new()).err()
+    });
+    assert!(
+        refused.code() == UNAUTHENTICATED && refused.message().contains("expired"),
+        "{refused}"
+    );
 }
 
 #[test]
@@ -51,7 +59,10 @@ fn one_of_a_hundred_workers_gets_the_only_use_of_an_invitation() {
 
     assert_eq!(invited.code(&JOIN, join(winner, &tokens[winner])), OK, "a worker repeats a call");
     let usurper = invited.with(&secured.invitation(1));
-    assert_eq!(usurper.code(&JOIN, join(winner, &Token::generate(TokenKind::Worker))), PRECONDITION);
+    assert_eq!(
+        usurper.code(&JOIN, join(winner, &Token::generate(TokenKind::Worker))),
+        PRECONDITION
+    );
     assert_eq!(invited.with(&tokens[winner]).whoami(), OK);
 }
 
@@ -60,7 +71,8 @@ fn a_revocation_ends_open_watches_and_sessions() {
     let secured = Secured::single();
     let token = secured.submitter("shared/sam");
     let caller = secured.caller(&token);
-    let (mut session, mut watch) = (caller.open(&SESSION.method), caller.open(&KV_WATCH.method));
+    let mut session = caller.open(&SESSION.method);
+    let mut watch = caller.open(&KV_WATCH.method);
     session.send(batch([SessionCall_oneof_call::put(put("before"))]));
     assert_eq!(session.receive().expect("it is open").expect("an answer").answers[0].status, 0);
     watch.send_last(message!(WatchRequest { key: "before" }));
@@ -86,17 +98,27 @@ fn workers_and_tasks_cannot_act_as_others() {
 
     let task = secured.caller(&running.task_token);
     assert_eq!(task.code(&KV_ADD, put("groups/vision/key")), OK);
-    assert_eq!(task.code(&NEXT_SHARDS, message!(NextShardsRequest { lease_epoch: running.epoch + 1 })), DENIED);
+    assert_eq!(
+        task.code(&NEXT_SHARDS, message!(NextShardsRequest { lease_epoch: running.epoch + 1 })),
+        DENIED
+    );
     secured.admin.revoke_token(&running.worker_token.id()).expect("an admin revokes");
     assert_eq!(task.whoami(), UNAUTHENTICATED, "the tokens of tasks end with that of their worker");
 }
 
 fn act_as_node_a(secured: &Secured, running: &Running, worker: &Token) {
-    let (caller, id, epoch) = (secured.caller(worker), &running.task_id, running.epoch);
-    let beat = |node: &str| heartbeat_request(node, &NodeProcess { nonce: 9, ..NodeProcess::default() });
+    let caller = secured.caller(worker);
+    let id = &running.task_id;
+    let epoch = running.epoch;
+    let beat =
+        |node: &str| heartbeat_request(node, &NodeProcess { nonce: 9, ..NodeProcess::default() });
     let poll = message!(PollTaskRequest { node_id: "a" });
     let report = |epoch: u64| {
-        message!(ReportTaskResultRequest { task_id: id, lease_epoch: epoch, final_status: TaskStatus::COMPLETED })
+        message!(ReportTaskResultRequest {
+            task_id: id,
+            lease_epoch: epoch,
+            final_status: TaskStatus::COMPLETED
+        })
     };
     let codes = [
         caller.code(&HEARTBEAT, beat("a")),
@@ -104,20 +126,32 @@ fn act_as_node_a(secured: &Secured, running: &Running, worker: &Token) {
         caller.code(&POLL_TASK, poll.clone()),
         caller.code(&DEREGISTER, message!(DeregisterRequest { node_id: "a" })),
         caller.code(&START_TASK, message!(StartTaskRequest { task_id: id, lease_epoch: epoch })),
-        caller.code(&APPEND_LOG, message!(AppendLogRequest { task_id: id, lease_epoch: epoch, data: "forged" })),
+        caller.code(
+            &APPEND_LOG,
+            message!(AppendLogRequest { task_id: id, lease_epoch: epoch, data: "forged" }),
+        ),
         caller.code(&REPORT_TASK_RESULT, report(epoch)),
     ];
     assert_eq!(codes, [DENIED; 7]);
-    assert_eq!(caller.code(&REPORT_TASK_RESULT, report(0)), PRECONDITION, "older agents send no epoch");
-    let calls = batch([SessionCall_oneof_call::poll(poll), SessionCall_oneof_call::report(report(epoch))]);
-    let answered = caller.call(&SESSION.method, calls).expect("a worker has sessions").expect("an answer");
-    let codes: Vec<_> = answered.answers.iter().map(|answer| RpcStatusCode::from(answer.status)).collect();
+    assert_eq!(
+        caller.code(&REPORT_TASK_RESULT, report(0)),
+        PRECONDITION,
+        "older agents send no epoch"
+    );
+    let calls =
+        batch([SessionCall_oneof_call::poll(poll), SessionCall_oneof_call::report(report(epoch))]);
+    let answered =
+        caller.call(&SESSION.method, calls).expect("a worker has sessions").expect("an answer");
+    let codes: Vec<_> =
+        answered.answers.iter().map(|answer| RpcStatusCode::from(answer.status)).collect();
     assert_eq!(codes, [DENIED; 2]);
     assert_eq!(secured.admin.get_task(id).expect("it exists").status, TaskStatus::RUNNING);
 }
 
 fn forge_task_tokens(secured: &Secured, running: &Running, other_worker: &Token, user: &Token) {
-    let (caller, id, epoch) = (secured.connect(0), running.task_id.as_str(), running.epoch);
+    let caller = secured.connect(0);
+    let id = running.task_id.as_str();
+    let epoch = running.epoch;
     let signed_by_other = other_worker.for_task(id, epoch);
     let mut without_mac: Vec<&str> = running.task_token.expose().splitn(4, '.').collect();
     without_mac[2] = "";

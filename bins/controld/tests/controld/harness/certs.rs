@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use raftgrid_proto::v1::{ForwardRequest, PeerHello};
 use raftgrid_rpc::grpcio::{
-    CallOption, Channel, ChannelBuilder, ChannelCredentialsBuilder, Client, Environment, RpcStatus, RpcStatusCode,
+    CallOption, Channel, ChannelBuilder, ChannelCredentialsBuilder, Client, Environment, RpcStatus,
+    RpcStatusCode,
 };
 use raftgrid_rpc::methods::PEER_FORWARD;
 use raftgrid_rpc::tls::{TlsFiles, Trust, api_name, node_name};
@@ -30,25 +31,30 @@ pub fn create(dir: &Path, nodes: &str) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Creates a new authority in `dir`, as a company's own would be. It signs certificates for the nodes
-/// 1 to `count` that also serve clients. Returns what these clients must trust.
+/// Creates a new authority in `dir`, as a company's own would be. It signs certificates for the
+/// nodes 1 to `count` that also serve clients. Returns what these clients must trust.
 pub fn create_for_clients(dir: &Path, count: u64) -> Trust {
     let params = |names: Vec<String>, common_name: String| {
         let mut params = CertificateParams::new(names).expect("they are DNS names");
         params.distinguished_name.push(DnType::CommonName, common_name);
         let now = OffsetDateTime::now_utc();
-        (params.not_before, params.not_after) = (now - Duration::days(1), now + Duration::days(90));
+        params.not_before = now - Duration::days(1);
+        params.not_after = now + Duration::days(90);
         params
     };
     let new_key = || KeyPair::generate().expect("the kernel has random numbers");
-    let (mut authority, key) = (params(Vec::new(), "authority".to_owned()), new_key());
+    let mut authority = params(Vec::new(), "authority".to_owned());
+    let key = new_key();
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let authorities = authority.self_signed(&key).expect("it signs").pem();
     let issuer = Issuer::new(authority, key);
     std::fs::create_dir_all(dir).expect("writable");
     for node in 1..=count {
-        let (name, key, files) = (node_name(CLUSTER, node), new_key(), files(dir, node));
-        let certificate = params(vec![name.clone(), api_name(CLUSTER)], name).signed_by(&key, &issuer);
+        let name = node_name(CLUSTER, node);
+        let key = new_key();
+        let files = files(dir, node);
+        let certificate =
+            params(vec![name.clone(), api_name(CLUSTER)], name).signed_by(&key, &issuer);
         std::fs::write(files.certificate, certificate.expect("it signs").pem()).expect("writable");
         std::fs::write(files.key, key.serialize_pem()).expect("writable");
         std::fs::write(files.authorities, &authorities).expect("writable");
@@ -56,20 +62,27 @@ pub fn create_for_clients(dir: &Path, count: u64) -> Trust {
     Trust::new(CLUSTER, &authorities).expect("it is PEM")
 }
 
-/// Creates an authority for clients in `dir`, and a certificate of it with each of these names. Returns
-/// the files of these certificates.
+/// Creates an authority for clients in `dir`, and a certificate of it with each of these names.
+/// Returns the files of these certificates.
 pub fn create_clients<const N: usize>(dir: &Path, names: [&str; N]) -> [TlsFiles; N] {
     let new_key = || KeyPair::generate().expect("the kernel has random numbers");
-    let (mut authority, key) = (CertificateParams::default(), new_key());
+    let mut authority = CertificateParams::default();
+    let key = new_key();
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     std::fs::create_dir_all(dir).expect("writable");
-    std::fs::write(files(dir, 0).authorities, authority.self_signed(&key).expect("it signs").pem()).expect("writable");
+    std::fs::write(files(dir, 0).authorities, authority.self_signed(&key).expect("it signs").pem())
+        .expect("writable");
     let issuer = Issuer::new(authority, key);
     std::array::from_fn(|at| {
-        let (key, files) = (new_key(), files(dir, at as u64));
+        let key = new_key();
+        let files = files(dir, at as u64);
         let mut params = CertificateParams::new([names[at].to_owned()]).expect("it is a DNS name");
         params.distinguished_name.push(DnType::CommonName, names[at]);
-        std::fs::write(&files.certificate, params.signed_by(&key, &issuer).expect("it signs").pem()).expect("writable");
+        std::fs::write(
+            &files.certificate,
+            params.signed_by(&key, &issuer).expect("it signs").pem(),
+        )
+        .expect("writable");
         std::fs::write(&files.key, key.serialize_pem()).expect("writable");
         files
     })
@@ -88,8 +101,12 @@ pub fn files(dir: &Path, node: u64) -> TlsFiles {
 /// Returns controld's flags for these files.
 pub fn flags(files: &TlsFiles) -> Vec<String> {
     let flag = |name: &str, path: &PathBuf| [name.to_owned(), path.display().to_string()];
-    [flag("--tls-cert", &files.certificate), flag("--tls-key", &files.key), flag("--tls-ca", &files.authorities)]
-        .concat()
+    [
+        flag("--tls-cert", &files.certificate),
+        flag("--tls-key", &files.key),
+        flag("--tls-ca", &files.authorities),
+    ]
+    .concat()
 }
 
 /// Prepares a cluster of `count` bootstrap members with certificates in its folder `certs`. Starts
@@ -134,13 +151,20 @@ pub fn connect(
 }
 
 /// Adds the client's credentials for a connection to node `to`.
-pub fn with_identity(options: ChannelBuilder, authorities: &Path, identity: ClientIdentity, to: u64) -> ChannelBuilder {
+pub fn with_identity(
+    options: ChannelBuilder,
+    authorities: &Path,
+    identity: ClientIdentity,
+    to: u64,
+) -> ChannelBuilder {
     let authorities = std::fs::read(authorities).expect("gridctl created it");
     let credentials = ChannelCredentialsBuilder::new().root_cert(authorities);
     let credentials = match identity {
         ClientIdentity::Plain => return options,
         ClientIdentity::NoCertificate => credentials,
-        ClientIdentity::Pair(certificate, key) => credentials.cert(certificate.into_bytes(), key.into_bytes()),
+        ClientIdentity::Pair(certificate, key) => {
+            credentials.cert(certificate.into_bytes(), key.into_bytes())
+        }
     };
     options.set_credentials(credentials.build()).override_ssl_target(node_name(CLUSTER, to))
 }
@@ -164,8 +188,11 @@ pub fn cluster_id(cluster: &Cluster) -> String {
 
 /// Forwards a call that does not exist. Returns `Ok` if the replica accepts the hello.
 pub fn call_unknown_method(channel: Channel, hello: PeerHello) -> Result<(), RpcStatus> {
-    let request =
-        ForwardRequest { hello: Some(hello).into(), method: "/unknown/serves".to_owned(), ..Default::default() };
+    let request = ForwardRequest {
+        hello: Some(hello).into(),
+        method: "/unknown/serves".to_owned(),
+        ..Default::default()
+    };
     let option = CallOption::default().timeout(WAIT_TIMEOUT);
     match Client::new(channel).unary_call(&PEER_FORWARD.method, &request, option) {
         Ok(_) => Ok(()),

@@ -1,4 +1,4 @@
-//! Builds and sends a trainer's gradients: the frame, its chunks and the outcome of the call.
+//! Builds and sends a trainer's gradients: the tensor file, its chunks and the outcome of the call.
 
 use std::time::Duration;
 
@@ -27,24 +27,33 @@ pub struct Tensor {
 pub fn tensors(rng: &mut SplitMix64) -> Vec<Tensor> {
     let mut small = || (rng.next_u64() % 2_000) as f64 / 1_000.0 - 1.0;
     let mut f32s = |count: usize| (0..count).flat_map(|_| (small() as f32).to_le_bytes()).collect();
-    let (w, b) = (f32s(12), f32s(3));
+    let w = f32s(12);
+    let b = f32s(3);
     let s = (0..2).flat_map(|_| small().to_le_bytes()).collect();
-    let tensor =
-        |name: &str, dtype, shape: &[usize], data| Tensor { name: name.to_owned(), dtype, shape: shape.to_vec(), data };
+    let tensor = |name: &str, dtype, shape: &[usize], data| Tensor {
+        name: name.to_owned(),
+        dtype,
+        shape: shape.to_vec(),
+        data,
+    };
     vec![tensor("b", "F32", &[3], b), tensor("s", "F64", &[2], s), tensor("w", "F32", &[4, 3], w)]
 }
 
 /// Encodes the tensors as a safetensors file.
-pub fn frame(tensors: &[Tensor]) -> Vec<u8> {
-    let (mut header, mut data) = (serde_json::Map::new(), Vec::new());
+pub fn tensor_file(tensors: &[Tensor]) -> Vec<u8> {
+    let mut header = serde_json::Map::new();
+    let mut data = Vec::new();
     // Like the format's own package, write the widest elements first to keep offsets aligned.
     let mut order: Vec<&Tensor> = tensors.iter().collect();
     order.sort_by_key(|tensor| (tensor.dtype != "F64", tensor.name.clone()));
     for tensor in order {
         let begin = data.len();
         data.extend_from_slice(&tensor.data);
-        let entry =
-            serde_json::json!({"dtype": tensor.dtype, "shape": tensor.shape, "data_offsets": [begin, data.len()]});
+        let entry = serde_json::json!({
+            "dtype": tensor.dtype,
+            "shape": tensor.shape,
+            "data_offsets": [begin, data.len()],
+        });
         header.insert(tensor.name.clone(), entry);
     }
     let mut text = serde_json::to_vec(&header).expect("JSON");
@@ -110,7 +119,9 @@ pub struct Refusal {
 impl From<Error> for Refusal {
     fn from(error: Error) -> Self {
         match error {
-            Error::RpcFailure(status) => Self { reason: reason(&status), message: status.message().to_owned() },
+            Error::RpcFailure(status) => {
+                Self { reason: reason(&status), message: status.message().to_owned() }
+            }
             other => panic!("no answer: {other}"),
         }
     }
@@ -119,7 +130,8 @@ impl From<Error> for Refusal {
 /// Sends the chunks. Returns the acknowledgement or the refusal.
 pub fn send(stub: &Stub, chunks: Vec<GradientChunk>) -> Result<Ack, Refusal> {
     let option = CallOption::default().timeout(CALL);
-    let (mut sink, answer) = stub.client_streaming(&SEND_GRADIENTS.method, option).expect("a call can be made");
+    let (mut sink, answer) =
+        stub.client_streaming(&SEND_GRADIENTS.method, option).expect("a call can be made");
     for chunk in chunks {
         // The server stops reading when it refuses a chunk.
         if block_on(sink.send((chunk, WriteFlags::default()))).is_err() {

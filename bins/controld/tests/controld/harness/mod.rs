@@ -128,7 +128,9 @@ impl Cluster {
     pub fn start_all(&mut self) {
         (0..self.replicas.len()).for_each(|at| self.start_replica(at));
         for at in 0..self.replicas.len() {
-            wait_for("a replica that knows a leader", || self.state(at).filter(|state| state.leader_id != 0));
+            wait_for("a replica that knows a leader", || {
+                self.state(at).filter(|state| state.leader_id != 0)
+            });
         }
         self.leader();
     }
@@ -137,14 +139,16 @@ impl Cluster {
     pub fn prepare(count: u64, flags: &[&str]) -> Self {
         let dir = tempfile::tempdir().expect("a directory can be made");
         let mut replicas = ReplicaSpec::many(dir.path(), count as usize).expect("ports are free");
-        replicas.iter_mut().for_each(|it| it.flags.extend(flags.iter().map(|flag| (*flag).to_owned())));
+        replicas
+            .iter_mut()
+            .for_each(|it| it.flags.extend(flags.iter().map(|flag| (*flag).to_owned())));
         Self { processes: Replicas::new("test", replicas), workers: BTreeMap::new(), dir }
     }
 
     /// Adds a replica that can join the cluster, but does not start it.
     pub fn add_joiner(&mut self) -> usize {
-        let replica =
-            ReplicaSpec::on_loopback(self.dir.path(), self.replicas.len() as u64 + 1).expect("ports are free");
+        let replica = ReplicaSpec::on_loopback(self.dir.path(), self.replicas.len() as u64 + 1)
+            .expect("ports are free");
         self.add(ReplicaSpec { flags: vec!["--join".to_owned()], ..replica })
     }
 
@@ -160,7 +164,8 @@ impl Cluster {
     /// Returns (node, role) of the members, as the leader has applied them.
     pub fn members(&self) -> Vec<(u64, String)> {
         let members = self.client().members().expect("a majority runs");
-        let mut members: Vec<_> = members.iter().map(|member| (member.node_id, member.role.clone())).collect();
+        let mut members: Vec<_> =
+            members.iter().map(|member| (member.node_id, member.role.clone())).collect();
         members.sort();
         members
     }
@@ -198,7 +203,10 @@ impl Cluster {
 
     /// Returns a client that calls only this replica.
     pub fn stub(&self, at: usize) -> Stub {
-        Stub::new(raftgrid_rpc::bulk_channel(&raftgrid_rpc::environment("test"), &self.replicas[at].client))
+        Stub::new(raftgrid_rpc::bulk_channel(
+            &raftgrid_rpc::environment("test"),
+            &self.replicas[at].client,
+        ))
     }
 
     /// Returns such a client for each replica.
@@ -213,8 +221,8 @@ impl Cluster {
     }
 
     pub fn state(&self, at: usize) -> Option<StateResponse> {
-        let client =
-            Client::new(ClientConfig::new([self.replicas[at].client.clone()])).expect("endpoints are well-formed");
+        let client = Client::new(ClientConfig::new([self.replicas[at].client.clone()]))
+            .expect("endpoints are well-formed");
         client.cluster_state(&self.replicas[at].client).ok()
     }
 
@@ -250,11 +258,15 @@ impl Cluster {
     pub fn leader(&self) -> usize {
         wait_for("a leader", || {
             let running = self.running();
-            let leads =
-                running.iter().copied().find(|at| self.state(*at).is_some_and(|state| state.role == "leader"))?;
+            let leads = running
+                .iter()
+                .copied()
+                .find(|at| self.state(*at).is_some_and(|state| state.role == "leader"))?;
             let node = self.replicas[leads].node;
-            let agree =
-                running.iter().filter(|at| self.state(**at).is_some_and(|state| state.leader_id == node)).count();
+            let agree = running
+                .iter()
+                .filter(|at| self.state(**at).is_some_and(|state| state.leader_id == node))
+                .count();
             (agree * 2 > running.len()).then_some(leads)
         })
     }
@@ -273,12 +285,15 @@ impl Cluster {
         });
     }
 
-    /// Like `wait_applied`, and compares the digest with the leader's. That needs a pause in the writes.
+    /// Like `wait_applied`, and compares the digest with the leader's. That needs a pause in the
+    /// writes.
     pub fn wait_caught_up(&self, at: usize) {
         self.wait_applied(at);
         wait_for("equal digests at equal positions", || {
-            let (one, other) = (self.state(self.leader())?, self.state(at)?);
-            (one.applied_index == other.applied_index).then(|| assert_eq!(one.state_digest, other.state_digest))
+            let one = self.state(self.leader())?;
+            let other = self.state(at)?;
+            (one.applied_index == other.applied_index)
+                .then(|| assert_eq!(one.state_digest, other.state_digest))
         });
     }
 

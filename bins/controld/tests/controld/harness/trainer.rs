@@ -13,7 +13,7 @@ use raftgrid_proto::v1::*;
 use raftgrid_rpc::grpcio::Client as Stub;
 use raftgrid_rpc::methods::{HEARTBEAT, NEXT_SHARDS, POLL_TASK};
 
-use super::gradient::{Case, frame, send, tensors};
+use super::gradient::{Case, send, tensor_file, tensors};
 use super::{Cluster, wait_for};
 use raftgrid_base::SplitMix64;
 
@@ -26,7 +26,7 @@ pub const SHARDS: u32 = 2;
 /// Uploads the initial model of the jobs and returns its artifact id.
 pub fn first_model(cluster: &Cluster) -> String {
     let upload = Upload { kind: "model".to_owned(), ..Upload::default() };
-    let bytes = frame(&tensors(&mut SplitMix64::new(77)));
+    let bytes = tensor_file(&tensors(&mut SplitMix64::new(77)));
     let stored = cluster.client().put_artifact(&upload, &mut Cursor::new(bytes), &mut |_, _| ());
     stored.expect("stored").artifact_id
 }
@@ -100,7 +100,12 @@ impl Nodes {
         });
         let lease = (task.task_id.clone(), task.lease_epoch);
         self.boots.lock().get_mut(node).expect("it is registered").held.push(lease);
-        Trainer { job: task.job_id.clone(), node: node.to_owned(), task: task.task_id.clone(), epoch: task.lease_epoch }
+        Trainer {
+            job: task.job_id.clone(),
+            node: node.to_owned(),
+            task: task.task_id.clone(),
+            epoch: task.lease_epoch,
+        }
     }
 
     pub fn ask(&self, trainer: &Trainer) -> Vec<ShardStep> {
@@ -137,7 +142,8 @@ pub struct Heartbeats(Arc<AtomicBool>);
 
 impl Heartbeats {
     pub fn start(nodes: &Arc<Nodes>) -> Self {
-        let (nodes, stopped) = (Arc::downgrade(nodes), Arc::<AtomicBool>::default());
+        let nodes = Arc::downgrade(nodes);
+        let stopped = Arc::<AtomicBool>::default();
         let stop = stopped.clone();
         std::thread::spawn(move || {
             while let Some(nodes) = nodes.upgrade().filter(|_| !stop.load(Ordering::Relaxed)) {
@@ -162,8 +168,16 @@ pub fn train_correctly(stubs: &[Stub], nodes: &Nodes, trainer: &Trainer, name: &
     let mut given = BTreeSet::new();
     wait_for("both shards", || {
         for step in nodes.ask(trainer) {
-            let case = Case::new(frame(&tensors(&mut SplitMix64::new(u64::from(step.shard)))), trainer, step.shard);
-            given.insert(send(&stubs[0], case.chunks()).map(|_| step.shard).expect("a valid gradient is accepted"));
+            let case = Case::new(
+                tensor_file(&tensors(&mut SplitMix64::new(u64::from(step.shard)))),
+                trainer,
+                step.shard,
+            );
+            given.insert(
+                send(&stubs[0], case.chunks())
+                    .map(|_| step.shard)
+                    .expect("a valid gradient is accepted"),
+            );
         }
         (given.len() == SHARDS as usize).then_some(())
     });

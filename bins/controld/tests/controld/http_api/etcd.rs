@@ -27,11 +27,20 @@ fn calls_have_the_paths_names_and_errors_of_etcd() {
         "success": [{"requestPut": {"key": "aw==", "value": "dg==", "lease": lease}}],
     });
     assert_eq!(curl.etcd("kv/txn", &create.to_string()).ok()["succeeded"], true);
-    let kv = json!({"key": "aw==", "value": "dg==", "create_revision": "2", "mod_revision": "2", "version": "1", "lease": lease});
+    let kv = json!({
+        "key": "aw==",
+        "value": "dg==",
+        "create_revision": "2",
+        "mod_revision": "2",
+        "version": "1",
+        "lease": lease,
+    });
     assert_eq!(curl.etcd("kv/range", r#"{"key": "aw=="}"#).ok()["kvs"], json!([kv]));
 
     let renewed = curl.etcd("lease/keepalive", &format!(r#"{{"ID": {lease}}} {{"ID": 7}}"#)).body;
-    let results = renewed.lines().map(|line| serde_json::from_str::<Value>(line).expect("it is JSON")["result"].take());
+    let results = renewed
+        .lines()
+        .map(|line| serde_json::from_str::<Value>(line).expect("it is JSON")["result"].take());
     assert_eq!(results.map(|result| result["TTL"].is_string()).collect::<Vec<_>>(), [true, false]);
 
     let missing = curl.etcd("lease/revoke", r#"{"ID": 7}"#);
@@ -40,7 +49,8 @@ fn calls_have_the_paths_names_and_errors_of_etcd() {
     for broken in ["{", "{} x", "[]", r#"{"key": 5}"#] {
         assert_eq!(curl.etcd("kv/range", broken).status, 400, "{broken}");
     }
-    let of_other_site = curl.with("-H", "Origin: http://example.org").etcd("kv/put", r#"{"key": "aw=="}"#);
+    let of_other_site =
+        curl.with("-H", "Origin: http://example.org").etcd("kv/put", r#"{"key": "aw=="}"#);
     assert_eq!(of_other_site.json()["message"], "etcdserver: user name is empty");
     let refused = curl.with_token("wrong").etcd("watch", "{}");
     assert_eq!((refused.status, &refused.json()["error"]["code"]), (401, &json!(16)));
@@ -52,8 +62,12 @@ fn a_watch_sends_each_response_at_once_and_ends_with_its_client() {
     let mut stream = TcpStream::connect(&cluster.replicas[0].http).expect("the port is open");
     stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("it is not zero");
     let body = r#"{"create_request": {"key": "aw=="}}"#;
-    write!(stream, "POST /v3/watch HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}", body.len())
-        .expect("it is sent");
+    write!(
+        stream,
+        "POST /v3/watch HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    )
+    .expect("it is sent");
     let mut lines = BufReader::new(stream).lines().map(|line| line.expect("the stream is open"));
     let mut next = || {
         let line = lines.find(|line| line.starts_with('{')).expect("the stream is open");
@@ -74,16 +88,23 @@ fn a_watch_sends_each_response_at_once_and_ends_with_its_client() {
 fn members_name_their_http_ports_and_health_needs_a_leader() {
     let cluster = Cluster::start(3, &[]);
     let curl = Curl::new(&cluster);
-    let wanted: Vec<_> = cluster.replicas.iter().map(|replica| json!([format!("http://{}", replica.http)])).collect();
+    let wanted: Vec<_> = cluster
+        .replicas
+        .iter()
+        .map(|replica| json!([format!("http://{}", replica.http)]))
+        .collect();
     wait_for("all HTTP ports", || {
         let reply = curl.etcd("cluster/member/list", "{}");
-        let mut members = serde_json::from_str::<Value>(&reply.body).ok()?["members"].as_array()?.clone();
+        let mut members =
+            serde_json::from_str::<Value>(&reply.body).ok()?["members"].as_array()?.clone();
         members.sort_by_key(|member| member["ID"].to_string());
         members.iter().map(|member| &member["clientURLs"]).eq(&wanted).then_some(())
     });
     cluster.kill(1);
     cluster.kill(2);
-    let health = wait_for("the loss of the leader", || Some(curl.get("/health")).filter(|reply| reply.status == 503));
+    let health = wait_for("the loss of the leader", || {
+        Some(curl.get("/health")).filter(|reply| reply.status == 503)
+    });
     assert_eq!(health.json()["health"], "false");
     let strict = curl.with("-H", "Grpc-Metadata-hasleader: true").etcd("maintenance/status", "{}");
     assert_eq!(strict.json()["message"], "etcdserver: no leader");
@@ -92,7 +113,8 @@ fn members_name_their_http_ports_and_health_needs_a_leader() {
 #[test]
 fn a_certificate_logs_in_over_https_but_not_for_a_web_page() {
     let (mut cluster, dir) = certs::prepare(1);
-    let ([known, unknown], port) = (certs::create_clients(&dir.join("clients"), ["a", "b"]), free_port());
+    let [known, unknown] = certs::create_clients(&dir.join("clients"), ["a", "b"]);
+    let port = free_port();
     let shown = |path: &std::path::Path| path.display().to_string();
     // controld doesn't take this spelling for loopback, so the port has TLS.
     cluster.replicas[0].http = format!("127.1:{port}");
@@ -105,16 +127,21 @@ fn a_certificate_logs_in_over_https_but_not_for_a_web_page() {
         .with("--cacert", &shown(&dir.join("ca.pem")));
     curl.wait_until_ready();
 
-    let admin = std::fs::read(cluster.data_dir(0).join("admin.json")).expect("the replica has written it");
+    let admin =
+        std::fs::read(cluster.data_dir(0).join("admin.json")).expect("the replica has written it");
     let admin: Value = serde_json::from_slice(&admin).expect("it is JSON");
-    let sha256 = Fingerprint::of_pem(&std::fs::read(&known.certificate).expect("it exists")).expect("it is PEM").0;
-    let user = json!({"tokenSha256": base64(&sha256), "principal": "shared/a", "role": "ROLE_SUBMITTER"});
+    let sha256 = Fingerprint::of_pem(&std::fs::read(&known.certificate).expect("it exists"))
+        .expect("it is PEM")
+        .0;
+    let user =
+        json!({"tokenSha256": base64(&sha256), "principal": "shared/a", "role": "ROLE_SUBMITTER"});
     let admin = curl.with_token(admin["token"].as_str().expect("it has a token"));
     admin.post("AuthService/CreateToken", &user.to_string()).ok();
 
-    let [known, unknown] =
-        [known, unknown].map(|own| curl.with("--cert", &shown(&own.certificate)).with("--key", &shown(&own.key)));
+    let [known, unknown] = [known, unknown]
+        .map(|own| curl.with("--cert", &shown(&own.certificate)).with("--key", &shown(&own.key)));
     let of_page = known.with("-H", "Origin: https://example.org");
-    let statuses = [known, unknown, of_page, curl].map(|curl| curl.etcd("kv/put", r#"{"key": "aw=="}"#).status);
+    let statuses = [known, unknown, of_page, curl]
+        .map(|curl| curl.etcd("kv/put", r#"{"key": "aw=="}"#).status);
     assert_eq!(statuses, [200, 401, 400, 400]);
 }

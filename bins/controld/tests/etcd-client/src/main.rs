@@ -1,11 +1,12 @@
-//! Calls a server with the crate `etcd-client` and prints the answers. Usage: etcd-transcript ENDPOINT
+//! Calls a server with the crate `etcd-client` and prints the answers. Usage: etcd-transcript
+//! ENDPOINT
 
 use std::time::Duration;
 
 use etcd_client::{
     Client, Compare, CompareOp, DeleteOptions, Error, GetOptions, GetResponse, LeaseGrantOptions,
-    LeaseTimeToLiveOptions, LockOptions, PutOptions, ResponseHeader, SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse,
-    TxnResponse, WatchFilterType, WatchOptions, WatchStream,
+    LeaseTimeToLiveOptions, LockOptions, PutOptions, ResponseHeader, SortOrder, SortTarget, Txn,
+    TxnOp, TxnOpResponse, TxnResponse, WatchFilterType, WatchOptions, WatchStream,
 };
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -22,7 +23,9 @@ fn show_txn(response: &TxnResponse) -> String {
     let parts = response.op_responses().into_iter().map(|part| match part {
         TxnOpResponse::Put(put) => format!("put {:?}", put.prev_key()),
         TxnOpResponse::Get(range) => show_range(&range),
-        TxnOpResponse::Delete(delete) => format!("deleted {} {:?}", delete.deleted(), delete.prev_kvs()),
+        TxnOpResponse::Delete(delete) => {
+            format!("deleted {} {:?}", delete.deleted(), delete.prev_kvs())
+        }
         TxnOpResponse::Txn(inner) => show_txn(&inner),
     });
     format!("{} [{}]", response.succeeded(), parts.collect::<Vec<_>>().join("; "))
@@ -54,13 +57,19 @@ impl Transcript {
     async fn get(&mut self, key: &str, options: GetOptions) {
         let what = format!("get {key} {options:?}");
         let outcome = self.client.get(key, Some(options)).await;
-        self.note(&what, outcome.map(|it| format!("{} {}", revision(it.header()), show_range(&it))));
+        self.note(
+            &what,
+            outcome.map(|it| format!("{} {}", revision(it.header()), show_range(&it))),
+        );
     }
 
     async fn put(&mut self, key: &str, value: &str, options: PutOptions) {
         let what = format!("put {key} {options:?}");
         let outcome = self.client.put(key, value, Some(options.with_prev_key())).await;
-        self.note(&what, outcome.map(|it| format!("{} {:?}", revision(it.header()), it.prev_key())));
+        self.note(
+            &what,
+            outcome.map(|it| format!("{} {:?}", revision(it.header()), it.prev_key())),
+        );
     }
 
     async fn txn(&mut self, txn: Txn) {
@@ -75,17 +84,22 @@ impl Transcript {
         while self.lines.len() < end {
             let it = stream.message().await?.expect("the stream is open");
             if it.events().is_empty() {
-                let state = (it.created(), it.canceled(), it.compact_revision(), it.cancel_reason());
+                let state =
+                    (it.created(), it.canceled(), it.compact_revision(), it.cancel_reason());
                 self.lines.push(format!("watch {} {state:?}", it.watch_id()));
             }
-            self.lines.extend(it.events().iter().map(|event| format!("watch {} {event:?}", it.watch_id())));
+            self.lines.extend(
+                it.events().iter().map(|event| format!("watch {} {event:?}", it.watch_id())),
+            );
         }
         Ok(())
     }
 
     async fn ranges(&mut self) {
         // No sort target has ties.
-        for (name, value) in [("b", "7"), ("c", "4"), ("a", "5"), ("b", "2"), ("b", "9"), ("c", "1")] {
+        for (name, value) in
+            [("b", "7"), ("c", "4"), ("a", "5"), ("b", "2"), ("b", "9"), ("c", "1")]
+        {
             self.put(&format!("fruit/{name}"), value, PutOptions::new()).await;
         }
         let mut cases = vec![
@@ -102,8 +116,17 @@ impl Transcript {
             prefix().with_min_create_revision(3),
             prefix().with_max_create_revision(3),
         ];
-        for target in [SortTarget::Key, SortTarget::Version, SortTarget::Create, SortTarget::Mod, SortTarget::Value] {
-            cases.extend([SortOrder::Ascend, SortOrder::Descend].map(|order| prefix().with_sort(target, order)));
+        for target in [
+            SortTarget::Key,
+            SortTarget::Version,
+            SortTarget::Create,
+            SortTarget::Mod,
+            SortTarget::Value,
+        ] {
+            cases.extend(
+                [SortOrder::Ascend, SortOrder::Descend]
+                    .map(|order| prefix().with_sort(target, order)),
+            );
         }
         for options in cases {
             self.get("fruit/", options.clone()).await;
@@ -112,7 +135,8 @@ impl Transcript {
     }
 
     async fn transactions(&mut self) {
-        for operator in [CompareOp::Equal, CompareOp::NotEqual, CompareOp::Less, CompareOp::Greater] {
+        for operator in [CompareOp::Equal, CompareOp::NotEqual, CompareOp::Less, CompareOp::Greater]
+        {
             for condition in [
                 Compare::version("fruit/c", operator, 2),
                 Compare::create_revision("none", operator, 0),
@@ -125,7 +149,10 @@ impl Transcript {
         }
         let inner = Txn::new()
             .when([Compare::version("t/outer", CompareOp::Equal, 0)])
-            .and_then([put_op("t/new"), TxnOp::txn(Txn::new().and_then([TxnOp::get("t/", Some(prefix()))]))])
+            .and_then([
+                put_op("t/new"),
+                TxnOp::txn(Txn::new().and_then([TxnOp::get("t/", Some(prefix()))])),
+            ])
             .or_else([TxnOp::delete("fruit/a", Some(DeleteOptions::new().with_prev_key()))]);
         for _ in 0..2 {
             self.txn(Txn::new().and_then([put_op("t/outer"), TxnOp::txn(inner.clone())])).await;
@@ -140,7 +167,10 @@ impl Transcript {
         let (mut keeper, mut renewals) = self.client.lease_keep_alive(7).await?;
         keeper.keep_alive().await?;
         let renewed = renewals.message().await?.map(|it| it.ttl());
-        let time = self.client.lease_time_to_live(7, Some(LeaseTimeToLiveOptions::new().with_keys())).await?;
+        let time = self
+            .client
+            .lease_time_to_live(7, Some(LeaseTimeToLiveOptions::new().with_keys()))
+            .await?;
         self.lines.push(format!("lease {renewed:?} {} {:?}", time.granted_ttl(), time.keys()));
         let lock = self.client.lock("lock", Some(LockOptions::new().with_lease(7))).await?;
         self.get("l", prefix()).await;
@@ -154,7 +184,8 @@ impl Transcript {
     }
 
     async fn watches(&mut self) -> Result<(), Error> {
-        let since = |start| WatchOptions::new().with_prefix().with_start_revision(start).with_watch_id(9);
+        let since =
+            |start| WatchOptions::new().with_prefix().with_start_revision(start).with_watch_id(9);
         for (events, options) in [
             (7, since(1).with_prev_key()),
             (4, since(5).with_fragment().with_progress_notify()),
@@ -197,7 +228,8 @@ impl Transcript {
 }
 
 async fn transcript(endpoint: &str) -> Result<String, Error> {
-    let mut transcript = Transcript { client: Client::connect([endpoint], None).await?, lines: Vec::new() };
+    let mut transcript =
+        Transcript { client: Client::connect([endpoint], None).await?, lines: Vec::new() };
     transcript.ranges().await;
     transcript.transactions().await;
     transcript.leases().await?;
@@ -208,7 +240,9 @@ async fn transcript(endpoint: &str) -> Result<String, Error> {
 
 fn main() {
     let endpoint = std::env::args().nth(1).expect("the argument is the endpoint");
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let outcome = runtime.block_on(async { tokio::time::timeout(WAIT_TIMEOUT, transcript(&endpoint)).await });
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let outcome =
+        runtime.block_on(async { tokio::time::timeout(WAIT_TIMEOUT, transcript(&endpoint)).await });
     println!("{}", outcome.expect("no call hangs").expect("the server serves the calls"));
 }

@@ -76,7 +76,9 @@ impl FakeControlPlane {
     }
 
     pub(crate) fn report_of(&self, epoch: u64) -> ReportTaskResultRequest {
-        self.wait("a report", |script| script.reports.iter().find(|report| report.lease_epoch == epoch).cloned())
+        self.wait("a report", |script| {
+            script.reports.iter().find(|report| report.lease_epoch == epoch).cloned()
+        })
     }
 }
 
@@ -84,7 +86,11 @@ impl FakeControlPlane {
 const TTL_MS: u32 = 600_000;
 
 impl ControlPlane for FakeControlPlane {
-    fn heartbeat(&self, request: &HeartbeatRequest, _: Duration) -> Result<HeartbeatResponse, ControlPlaneError> {
+    fn heartbeat(
+        &self,
+        request: &HeartbeatRequest,
+        _: Duration,
+    ) -> Result<HeartbeatResponse, ControlPlaneError> {
         self.change(|script| {
             script.heartbeats.push(request.clone());
             if script.silent {
@@ -111,7 +117,11 @@ impl ControlPlane for FakeControlPlane {
         response.set_tasks(script.tasks.drain(..count).collect());
         Ok(response)
     }
-    fn start_task(&self, request: &StartTaskRequest, _: Duration) -> Result<StartTaskResponse, ControlPlaneError> {
+    fn start_task(
+        &self,
+        request: &StartTaskRequest,
+        _: Duration,
+    ) -> Result<StartTaskResponse, ControlPlaneError> {
         self.change(|script| script.started.push((request.task_id.clone(), request.lease_epoch)));
         Ok(StartTaskResponse::new())
     }
@@ -123,7 +133,10 @@ impl ControlPlane for FakeControlPlane {
         self.change(|script| script.reports.push(request.clone()));
         Ok(ReportTaskResultResponse::new())
     }
-    fn append_log(&self, request: &AppendLogRequest) -> Result<AppendLogResponse, ControlPlaneError> {
+    fn append_log(
+        &self,
+        request: &AppendLogRequest,
+    ) -> Result<AppendLogResponse, ControlPlaneError> {
         self.change(|script| {
             let log = script.logs.entry(request.lease_epoch).or_default();
             assert_eq!(request.offset, log.len() as u64, "pieces arrive in order");
@@ -136,7 +149,10 @@ impl ControlPlane for FakeControlPlane {
         Ok(())
     }
     fn put_log(&self, bytes: Vec<u8>) -> Result<String, ControlPlaneError> {
-        assert!(!bytes.starts_with(b"panic now"), "the test asks for a panic in the thread of the attempt");
+        assert!(
+            !bytes.starts_with(b"panic now"),
+            "the test asks for a panic in the thread of the attempt"
+        );
         Ok(self.change(|script| {
             let id = format!("log-{}", script.kept.len());
             script.kept.insert(id.clone(), bytes);
@@ -152,10 +168,18 @@ impl ControlPlane for FakeControlPlane {
     fn fetch_model(&self, _: &ModelRequest, _: ModelSink<'_>) -> Result<(), ControlPlaneError> {
         Err(ControlPlaneError::Unimplemented("not in this test".to_owned()))
     }
-    fn send_gradients(&self, _: &GradientChunk, _: &mut dyn ReadSeek) -> Result<Ack, ControlPlaneError> {
+    fn send_gradients(
+        &self,
+        _: &GradientChunk,
+        _: &mut dyn ReadSeek,
+    ) -> Result<Ack, ControlPlaneError> {
         Err(ControlPlaneError::Unimplemented("not in this test".to_owned()))
     }
-    fn init_model(&self, _: &InitModelChunk, _: &mut dyn ReadSeek) -> Result<Ack, ControlPlaneError> {
+    fn init_model(
+        &self,
+        _: &InitModelChunk,
+        _: &mut dyn ReadSeek,
+    ) -> Result<Ack, ControlPlaneError> {
         Err(ControlPlaneError::Unimplemented("not in this test".to_owned()))
     }
     fn secrets(&self, _: &LeaseId) -> Result<Vec<Label>, ControlPlaneError> {
@@ -163,10 +187,20 @@ impl ControlPlane for FakeControlPlane {
     }
     fn stat_artifact(&self, artifact: &str) -> Result<ArtifactInfo, ControlPlaneError> {
         let bytes = self.change(|script| script.artifact.clone());
-        let (total_bytes, digest) = (bytes.len() as u64, Sha256::digest(&bytes).to_vec());
-        Ok(ArtifactInfo { artifact_id: artifact.to_owned(), total_bytes, digest, ..ArtifactInfo::default() })
+        let total_bytes = bytes.len() as u64;
+        let digest = Sha256::digest(&bytes).to_vec();
+        Ok(ArtifactInfo {
+            artifact_id: artifact.to_owned(),
+            total_bytes,
+            digest,
+            ..ArtifactInfo::default()
+        })
     }
-    fn get_artifact(&self, artifact: &str, target: &mut dyn Write) -> Result<Vec<u8>, ControlPlaneError> {
+    fn get_artifact(
+        &self,
+        artifact: &str,
+        target: &mut dyn Write,
+    ) -> Result<Vec<u8>, ControlPlaneError> {
         let bytes = self.change(|script| {
             script.artifact_fetches += 1;
             script.artifact.clone()
@@ -177,7 +211,11 @@ impl ControlPlane for FakeControlPlane {
         target.write_all(&bytes).map_err(|error| ControlPlaneError::Internal(error.to_string()))?;
         Ok(Sha256::digest(&bytes).to_vec())
     }
-    fn put_artifact(&self, name: &str, body: &mut dyn ReadSeek) -> Result<String, ControlPlaneError> {
+    fn put_artifact(
+        &self,
+        name: &str,
+        body: &mut dyn ReadSeek,
+    ) -> Result<String, ControlPlaneError> {
         if self.change(|script| script.failed_uploads.as_mut().map(|count| *count += 1)).is_some() {
             return Err(ControlPlaneError::Unavailable("there is no leader".to_owned()));
         }
@@ -234,13 +272,17 @@ pub(crate) fn control_plane() -> Arc<FakeControlPlane> {
 /// Whether a process is running. Zombies don't count.
 pub(crate) fn is_running(pid: i32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    stat.rsplit_once(')').is_some_and(|(_, rest)| !matches!(rest.trim_start().chars().next(), Some('Z' | 'X') | None))
+    stat.rsplit_once(')').is_some_and(|(_, rest)| {
+        !matches!(rest.trim_start().chars().next(), Some('Z' | 'X') | None)
+    })
 }
 
 /// Waits until the process is stopped by a signal, or no longer.
 pub(crate) fn wait_until_frozen(pid: i32, is_frozen: bool) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
-    while std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("it lives").contains(") T ") != is_frozen {
+    while std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("it lives").contains(") T ")
+        != is_frozen
+    {
         assert!(Instant::now() < deadline, "process {pid} is not in that state");
         std::thread::sleep(Duration::from_millis(5));
     }

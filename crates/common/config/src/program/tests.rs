@@ -46,13 +46,21 @@ fn run(
     parse(&words, environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())))
 }
 
-fn invocation(line: &str, file: Option<(&str, &str)>, environment: &[(&str, &str)]) -> Invocation<Example> {
-    let Parsed::Run(invocation) = run(line, file, environment).unwrap() else { panic!("{line} prints a text") };
+fn invocation(
+    line: &str,
+    file: Option<(&str, &str)>,
+    environment: &[(&str, &str)],
+) -> Invocation<Example> {
+    let Parsed::Run(invocation) = run(line, file, environment).unwrap() else {
+        panic!("{line} prints a text")
+    };
     *invocation
 }
 
 fn text(line: &str, file: Option<(&str, &str)>, environment: &[(&str, &str)]) -> String {
-    let Parsed::Text(text) = run(line, file, environment).unwrap() else { panic!("{line} prints nothing") };
+    let Parsed::Text(text) = run(line, file, environment).unwrap() else {
+        panic!("{line} prints nothing")
+    };
     text
 }
 
@@ -62,8 +70,12 @@ fn error(line: &str, file: Option<(&str, &str)>) -> String {
 
 #[test]
 fn later_sources_take_precedence_and_every_value_names_its_source() {
-    let file = Some(("a.toml", "node_id = 3\njoin = true\npeers = ['a', 'b']\n[raft]\nelection_timeout = '2s'\n"));
-    let environment = [("RAFTGRID_PRESET", "wan"), ("RAFTGRID_NODE_ID", "4"), ("RAFTGRID_JOIN", "false")];
+    let file = Some((
+        "a.toml",
+        "node_id = 3\njoin = true\npeers = ['a', 'b']\n[raft]\nelection_timeout = '2s'\n",
+    ));
+    let environment =
+        [("RAFTGRID_PRESET", "wan"), ("RAFTGRID_NODE_ID", "4"), ("RAFTGRID_JOIN", "false")];
     let settings = invocation("--node-id 5", file, &environment).settings;
     assert_eq!((settings.node_id, settings.preset.as_str(), settings.join), (5, "wan", false));
     assert_eq!(settings.peers, ["a", "b"]);
@@ -76,9 +88,11 @@ fn later_sources_take_precedence_and_every_value_names_its_source() {
 
 #[test]
 fn an_empty_variable_counts_as_unset_and_a_default_as_not_given() {
-    let settings = invocation("", None, &[("RAFTGRID_PRESET", ""), ("RAFTGRID_NODE_ID", "4")]).settings;
+    let settings =
+        invocation("", None, &[("RAFTGRID_PRESET", ""), ("RAFTGRID_NODE_ID", "4")]).settings;
     assert_eq!(settings.preset, "lan");
-    let given = [origin!(settings.node_id), origin!(settings.preset), origin!(settings.peers)].map(|it| it.is_given());
+    let given = [origin!(settings.node_id), origin!(settings.preset), origin!(settings.peers)]
+        .map(|it| it.is_given());
     assert_eq!(given, [true, false, false]);
 }
 
@@ -91,7 +105,8 @@ fn an_empty_flag_unsets_a_key_of_the_file() {
 
 #[test]
 fn a_repeated_flag_replaces_the_value_unless_it_is_repeatable() {
-    let line = "--raft_id 1 --node-id 2 --peers a --peers b,c --size 64KiB --size 1,2 --join -- run --join";
+    let line = "--raft_id 1 --node-id 2 --peers a --peers b,c --size 64KiB --size 1,2 --join -- \
+                run --join";
     let Invocation { settings, command, .. } = invocation(line, None, &[]);
     assert_eq!((settings.node_id, settings.join), (2, true));
     assert_eq!(settings.peers, ["b", "c"]);
@@ -105,10 +120,18 @@ fn each_error_is_one_line_that_calls_the_key_as_its_source_does() {
         ("", None, "`node_id` is not set; give --node-id"),
         ("--node-id x", None, "`node_id` = `x` (flag)"),
         ("", Some(("a.json", r#"{"raft_id": "here"}"#)), "`raft_id` = `here` (file "),
-        ("", Some(("a.json", r#"{"node_idd": 1}"#)), "unknown key `node_idd`; did you mean `node_id`?"),
+        (
+            "",
+            Some(("a.json", r#"{"node_idd": 1}"#)),
+            "unknown key `node_idd`; did you mean `node_id`?",
+        ),
         ("", Some(("a.toml", "node_id = \n")), "failed to parse"),
         ("--node-id 1", Some(("a.toml", "join = 'yes'")), "`join` = `yes`"),
-        ("--node-id 1 --raft-election-timeout 64KiB", None, "(flag): invalid duration \"64KiB\" (example: 90s)"),
+        (
+            "--node-id 1 --raft-election-timeout 64KiB",
+            None,
+            "(flag): invalid duration \"64KiB\" (example: 90s)",
+        ),
         ("--node-id 1 --size 1,much", None, "`sizes` = `1,much` (flag): `much`: invalid size"),
     ] {
         let error = error(line, file);
@@ -119,9 +142,12 @@ fn each_error_is_one_line_that_calls_the_key_as_its_source_does() {
 #[test]
 fn help_and_reference_follow_from_the_doc_comments() {
     let help = text("--help", None, &[]);
-    for line in
-        ["An example.", "Number of this replica [required]", "preset [default: lan]", "[default: that of --preset]"]
-    {
+    for line in [
+        "An example.",
+        "Number of this replica [required]",
+        "preset [default: lan]",
+        "[default: that of --preset]",
+    ] {
         assert!(help.contains(line), "{line}: {help}");
     }
     let table = "\

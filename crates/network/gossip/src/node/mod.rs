@@ -1,8 +1,8 @@
 //! One member's part of the protocol. The caller provides datagrams and the time.
 //!
 //! `foca` probes members and spreads changes. It tells a new member about a random sample of the
-//! others, and a sample of many workers rarely has a replica. So the new member also gets a datagram
-//! with only replicas.
+//! others, and a sample of many workers rarely has a replica. So the new member also gets a
+//! datagram with only replicas.
 
 #[cfg(test)]
 mod tests;
@@ -14,14 +14,16 @@ use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use bytes::BufMut;
-use foca::{Codec, Foca, Message, NoCustomBroadcast, Notification, PeriodicParams, Runtime, State, Timer};
+use foca::{
+    Codec, Foca, Message, NoCustomBroadcast, Notification, PeriodicParams, Runtime, State, Timer,
+};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 use crate::key::{Key, TAG_BYTES};
 use crate::limits::{
-    DATAGRAM_BYTES_MAX, DOWN_KEPT, MEMBERS_MAX, NEWS_INTERVAL, REPAIR_INTERVAL, REPLICAS_MAX, SEARCH_INTERVAL,
-    SUSPICION,
+    DATAGRAM_BYTES_MAX, DOWN_KEPT, MEMBERS_MAX, NEWS_INTERVAL, REPAIR_INTERVAL, REPLICAS_MAX,
+    SEARCH_INTERVAL, SUSPICION,
 };
 use crate::member::{Member, Replica, Role};
 use crate::wire::{Update, Wire, WireError};
@@ -41,7 +43,10 @@ pub enum Refusal {
     Malformed,
     #[error("the list of members is full")]
     Full,
-    #[error("its socket is closed or belongs to another user; members of several users need --gossip-key-file")]
+    #[error(
+        "its socket is closed or belongs to another user; members of several users need \
+         --gossip-key-file"
+    )]
     OtherUser,
 }
 
@@ -87,7 +92,8 @@ pub struct Node {
 
 fn swim_config() -> foca::Config {
     let count = |count| NonZeroUsize::new(count).expect("it is not 0");
-    let every = |frequency, members| Some(PeriodicParams { frequency, num_members: count(members) });
+    let every =
+        |frequency, members| Some(PeriodicParams { frequency, num_members: count(members) });
     foca::Config {
         suspect_to_down_after: SUSPICION,
         remove_down_after: Some(DOWN_KEPT),
@@ -104,13 +110,17 @@ impl Node {
     pub fn new(own: Member, key: Key, random_seed: u64) -> Self {
         let wire = Wire { own_address: own.address };
         let foca = Foca::new(own, swim_config(), SmallRng::seed_from_u64(random_seed), wire);
-        let effects = Effects { key, now: Duration::ZERO, datagrams: Vec::new(), timers: BTreeMap::new() };
+        let effects =
+            Effects { key, now: Duration::ZERO, datagrams: Vec::new(), timers: BTreeMap::new() };
         Self { foca, wire, effects, last_search: None }
     }
 
     /// Returns the other replicas that aren't down. Those that started last come first.
     pub fn replicas(&self) -> Vec<Replica> {
-        self.replica_updates().into_iter().filter_map(|update| update.id().replica().cloned()).collect()
+        self.replica_updates()
+            .into_iter()
+            .filter_map(|update| update.id().replica().cloned())
+            .collect()
     }
 
     /// Counts the other workers that aren't down.
@@ -126,13 +136,15 @@ impl Node {
     /// Runs the timers that are due. Calls `seeds` only if it needs them.
     pub fn tick(&mut self, now: Duration, seeds: impl FnOnce() -> Vec<SocketAddr>) {
         self.effects.now = now;
-        while let Some(due) = self.effects.timers.first_entry().filter(|entry| *entry.key() <= now) {
+        while let Some(due) = self.effects.timers.first_entry().filter(|entry| *entry.key() <= now)
+        {
             for timer in due.remove() {
                 // After an error, `foca` starts the next probe by itself.
                 let _ = self.foca.handle_timer(timer, &mut self.effects);
             }
         }
-        let interval = if self.replica_updates().is_empty() { SEARCH_INTERVAL } else { REPAIR_INTERVAL };
+        let interval =
+            if self.replica_updates().is_empty() { SEARCH_INTERVAL } else { REPAIR_INTERVAL };
         if self.last_search.is_none_or(|last| now >= last + interval) {
             self.last_search = Some(now);
             self.search(seeds());
@@ -143,19 +155,23 @@ impl Node {
     /// the parts of a cluster after a partition.
     fn search(&mut self, mut addresses: Vec<SocketAddr>) {
         if !self.replica_updates().is_empty() {
-            addresses.retain(|seed| self.foca.iter_members().all(|update| update.id().address != *seed));
+            addresses
+                .retain(|seed| self.foca.iter_members().all(|update| update.id().address != *seed));
         }
-        let is_lost = |update: &&Update| update.state() == State::Down && update.id().replica().is_some();
+        let is_lost =
+            |update: &&Update| update.state() == State::Down && update.id().replica().is_some();
         let lost = self.foca.iter_membership_state().filter(is_lost).take(REPLICAS_MAX);
         addresses.extend(lost.map(|update| update.id().address));
         addresses.retain(|address| *address != self.wire.own_address);
         for address in addresses {
             // Fails only if the header doesn't fit, and it always does.
-            let _ = self.foca.announce(Member { address, generation: 0, role: Role::Worker }, &mut self.effects);
+            let _ = self
+                .foca
+                .announce(Member { address, generation: 0, role: Role::Worker }, &mut self.effects);
         }
     }
 
-    /// Answers go to the address in the signed content. So a stranger who replays a datagram can't
+    /// Answers go to the address in the signed content. So an attacker who replays a datagram can't
     /// choose who gets them.
     pub fn receive(&mut self, now: Duration, datagram: &[u8]) -> Result<(), Refusal> {
         self.effects.now = now;
@@ -192,12 +208,15 @@ impl Node {
             updates.push(self.wire.decode_member(&mut body)?);
         }
         updates.retain(|update| self.has_space_for(update.id()));
-        self.foca.apply_many(updates.into_iter(), false, &mut self.effects).map_err(|_| Refusal::Malformed)
+        self.foca
+            .apply_many(updates.into_iter(), false, &mut self.effects)
+            .map_err(|_| Refusal::Malformed)
     }
 
     /// Sends as many replicas as fit into one datagram.
     fn send_replicas(&mut self, to: SocketAddr) {
-        let (mut wire, mut body) = (self.wire, Vec::<u8>::new().limit(BODY_BYTES_MAX));
+        let mut wire = self.wire;
+        let mut body = Vec::<u8>::new().limit(BODY_BYTES_MAX);
         for update in self.replica_updates() {
             if wire.encode_member(update, &mut body).is_err() {
                 break;
@@ -213,7 +232,8 @@ impl Node {
     }
 
     fn replica_updates(&self) -> Vec<&Update> {
-        let mut updates: Vec<_> = self.foca.iter_members().filter(|update| update.id().replica().is_some()).collect();
+        let mut updates: Vec<_> =
+            self.foca.iter_members().filter(|update| update.id().replica().is_some()).collect();
         updates.sort_by_key(|update| (Reverse(update.id().generation), update.id().address));
         updates.truncate(REPLICAS_MAX);
         updates

@@ -17,8 +17,14 @@ fn address(port: u16) -> SocketAddr {
 }
 
 fn replica(node_id: u64, port: u16) -> Role {
-    let (raft_address, client_address) = (format!("raft:{port}"), format!("client:{port}"));
-    Role::Replica(Replica { node_id, cluster_id: "blue-1".to_owned(), raft_address, client_address })
+    let raft_address = format!("raft:{port}");
+    let client_address = format!("client:{port}");
+    Role::Replica(Replica {
+        node_id,
+        cluster_id: "blue-1".to_owned(),
+        raft_address,
+        client_address,
+    })
 }
 
 fn member(port: u16, role: Role) -> Member {
@@ -27,7 +33,8 @@ fn member(port: u16, role: Role) -> Member {
 
 /// Returns a signed message for the worker at port 1.
 fn message(key: &Key, src: Member, message: Message<Member>) -> Vec<u8> {
-    let (mut wire, mut content) = (Wire { own_address: src.address }, vec![SWIM]);
+    let mut wire = Wire { own_address: src.address };
+    let mut content = vec![SWIM];
     let header = Header { src, src_incarnation: 0, dst: member(1, Role::Worker), message };
     wire.encode_header(&header, &mut content).expect("it fits");
     key.sign(content)
@@ -48,14 +55,21 @@ struct Network {
 }
 
 impl Network {
-    /// Starts replicas 1 to 3 at ports 1 to 3, and workers from port 100. Each has the one before it
-    /// as its seed.
+    /// Starts replicas 1 to 3 at ports 1 to 3, and workers from port 100. Each has the one before
+    /// it as its seed.
     fn start(seed: u64, workers: u16) -> Self {
-        let (in_flight, cut_off, random) = (Vec::new(), BTreeSet::new(), SplitMix64::new(seed));
-        let mut network = Self { nodes: BTreeMap::new(), in_flight, cut_off, now: Duration::ZERO, random };
+        let in_flight = Vec::new();
+        let cut_off = BTreeSet::new();
+        let random = SplitMix64::new(seed);
+        let mut network =
+            Self { nodes: BTreeMap::new(), in_flight, cut_off, now: Duration::ZERO, random };
         let mut before = 1;
         for port in (1..=3_u16).chain(100..100 + workers) {
-            network.add(port, if port < 100 { replica(port.into(), port) } else { Role::Worker }, before);
+            network.add(
+                port,
+                if port < 100 { replica(port.into(), port) } else { Role::Worker },
+                before,
+            );
             before = port;
         }
         network.wait_for_replicas(&[1, 2, 3]);
@@ -70,7 +84,8 @@ impl Network {
     fn step(&mut self) {
         self.now += TICK;
         for (to, datagram) in std::mem::take(&mut self.in_flight) {
-            let (is_delayed, is_repeated) = (self.random.percent(20), self.random.percent(5));
+            let is_delayed = self.random.percent(20);
+            let is_repeated = self.random.percent(5);
             if let Some((node, _)) = self.nodes.get_mut(&to).filter(|_| !is_delayed) {
                 assert_eq!(node.receive(self.now, &datagram), Ok(()));
             }
@@ -82,7 +97,9 @@ impl Network {
             node.tick(self.now, || vec![address(*seed)]);
             for (to, datagram) in node.take_datagrams() {
                 assert!(datagram.len() <= DATAGRAM_BYTES_MAX);
-                if self.cut_off.contains(from) == self.cut_off.contains(&to.port()) && !self.random.percent(10) {
+                if self.cut_off.contains(from) == self.cut_off.contains(&to.port())
+                    && !self.random.percent(10)
+                {
                     self.in_flight.push((to.port(), datagram));
                 }
             }
@@ -97,10 +114,13 @@ impl Network {
         }
     }
 
-    /// Whether the member at `port` knows exactly the other replicas with these ports in their addresses.
+    /// Whether the member at `port` knows exactly the other replicas with these ports in their
+    /// addresses.
     fn knows(&self, port: u16, replicas: &[u16]) -> bool {
-        let known: BTreeSet<_> = self.nodes[&port].0.replicas().into_iter().map(|it| it.raft_address).collect();
-        let wanted: BTreeSet<_> = replicas.iter().filter(|it| **it != port).map(|it| format!("raft:{it}")).collect();
+        let known: BTreeSet<_> =
+            self.nodes[&port].0.replicas().into_iter().map(|it| it.raft_address).collect();
+        let wanted: BTreeSet<_> =
+            replicas.iter().filter(|it| **it != port).map(|it| format!("raft:{it}")).collect();
         known == wanted
     }
 
@@ -113,7 +133,9 @@ impl Network {
 fn all_members_find_each_other_from_one_seed_each() {
     for seed in 0..10 {
         let mut network = Network::start(seed, 20);
-        network.run_until("the workers", |it| (1..=3_u16).all(|port| it.nodes[&port].0.workers() == 20));
+        network.run_until("the workers", |it| {
+            (1..=3_u16).all(|port| it.nodes[&port].0.workers() == 20)
+        });
     }
 }
 
@@ -164,8 +186,10 @@ fn a_false_replica_hides_no_real_one_and_disappears_when_it_does_not_answer() {
 #[test]
 fn foreign_and_damaged_datagrams_add_no_member_and_get_no_answer() {
     let announce = |key: &Key| message(key, member(2, replica(2, 2)), Message::Announce);
-    let (mut node, good) = (lone_worker(), announce(&key()));
-    let mut bad = vec![announce(&Key::new(b"other", "blue")), announce(&Key::new(b"secret", "red"))];
+    let mut node = lone_worker();
+    let good = announce(&key());
+    let mut bad =
+        vec![announce(&Key::new(b"other", "blue")), announce(&Key::new(b"secret", "red"))];
     for at in 0..good.len() {
         let mut changed = good.clone();
         changed[at] ^= 1;
@@ -176,29 +200,47 @@ fn foreign_and_damaged_datagrams_add_no_member_and_get_no_answer() {
     }
     assert!(node.replicas().is_empty() && node.take_datagrams().is_empty());
     assert_eq!(node.receive(Duration::ZERO, &good), Ok(()));
-    assert!(node.replicas().len() == 1 && node.take_datagrams().iter().all(|(to, _)| *to == address(2)));
+    assert!(
+        node.replicas().len() == 1 && node.take_datagrams().iter().all(|(to, _)| *to == address(2))
+    );
 }
 
 #[test]
 fn signed_nonsense_causes_no_panic_and_no_odd_address() {
-    let (mut node, mut random) = (lone_worker(), SplitMix64::new(4));
+    let mut node = lone_worker();
+    let mut random = SplitMix64::new(4);
     let good = message(&key(), member(2, replica(2, 2)), Message::Ping(1));
     for _ in 0..5_000 {
         let mut content = good[..good.len() - TAG_BYTES].to_vec();
-        let (at, extra) = (random.index(content.len()), random.index(3) * 20);
+        let at = random.index(content.len());
+        let extra = random.index(3) * 20;
         content[at] = random.next_u64() as u8;
         content.extend(random.bytes(extra));
         let _ = node.receive(Duration::ZERO, &key().sign(content));
-        assert!(node.replicas().iter().all(|it| !it.raft_address.contains('/') && !it.client_address.contains('/')));
+        assert!(
+            node.replicas()
+                .iter()
+                .all(|it| !it.raft_address.contains('/') && !it.client_address.contains('/'))
+        );
     }
 }
 
 #[test]
 fn the_largest_header_fits_into_a_datagram() {
     let text = format!("{}:1", "a".repeat(TEXT_BYTES_MAX - 2));
-    let replica = Replica { node_id: 1, cluster_id: text.clone(), raft_address: text.clone(), client_address: text };
-    let big = Member { address: "[::1]:1".parse().expect("valid"), generation: 1, role: Role::Replica(replica) };
-    let (mut wire, mut body) = (Wire { own_address: big.address }, Vec::<u8>::new());
+    let replica = Replica {
+        node_id: 1,
+        cluster_id: text.clone(),
+        raft_address: text.clone(),
+        client_address: text,
+    };
+    let big = Member {
+        address: "[::1]:1".parse().expect("valid"),
+        generation: 1,
+        role: Role::Replica(replica),
+    };
+    let mut wire = Wire { own_address: big.address };
+    let mut body = Vec::<u8>::new();
     let message = Message::PingReq { target: big.clone(), probe_number: 7 };
     let header = Header { src: big.clone(), src_incarnation: 3, dst: big, message };
     wire.encode_header(&header, &mut body).expect("a vector grows");
@@ -210,7 +252,9 @@ fn the_largest_header_fits_into_a_datagram() {
 fn many_workers_neither_exceed_the_limit_nor_hide_a_replica() {
     let mut node = lone_worker();
     let mut meet = |member| node.receive(Duration::ZERO, &message(&key(), member, Message::Gossip));
-    let refused = (0..MEMBERS_MAX as u16 + 10).filter(|at| meet(member(100 + at, Role::Worker)).is_err()).count();
+    let refused = (0..MEMBERS_MAX as u16 + 10)
+        .filter(|at| meet(member(100 + at, Role::Worker)).is_err())
+        .count();
     assert_eq!((refused, meet(member(2, replica(2, 2)))), (10, Ok(())));
     assert_eq!(node.workers(), MEMBERS_MAX);
 

@@ -16,8 +16,9 @@
 //! rounded in that dtype.
 //!
 //! AdamW (Loshchilov and Hutter, "Decoupled Weight Decay Regularization", ICLR 2019, algorithm 2)
-//! begins with `p := p·(1 − η·λ)` instead of the first line, so the decay doesn't affect the moments.
-//! 1 − η·λ is computed in f64 and rounded once. A schedule scales it, because it changes η.
+//! begins with `p := p·(1 − η·λ)` instead of the first line, so the decay doesn't affect the
+//! moments. 1 − η·λ is computed in f64 and rounded once. A schedule scales it, because it changes
+//! η.
 //!
 //! The state has `first_moment/NAME`, `second_moment/NAME`, and `step` (F64), the number of
 //! completed steps of each tensor. Only committed rounds with its gradient count, so t does not
@@ -69,7 +70,10 @@ impl Elementwise<2> for Adam {
     }
 
     fn slots(&self) -> [Slot; 2] {
-        [Slot { prefix: FIRST_MOMENT_PREFIX, start: 0.0 }, Slot { prefix: SECOND_MOMENT_PREFIX, start: 0.0 }]
+        [
+            Slot { prefix: FIRST_MOMENT_PREFIX, start: 0.0 },
+            Slot { prefix: SECOND_MOMENT_PREFIX, start: 0.0 },
+        ]
     }
 
     fn counts_steps(&self) -> bool {
@@ -78,16 +82,21 @@ impl Elementwise<2> for Adam {
 
     fn rule<E: Element>(&self, step: u64) -> impl Fn(E, E, [E; 2]) -> (E, [E; 2]) {
         let Moments { beta1, beta2, epsilon } = self.moments;
-        let (decay1, gain1) = (E::from_f64(beta1), E::from_f64(1.0 - beta1));
-        let (decay2, gain2) = (E::from_f64(beta2), E::from_f64(1.0 - beta2));
+        let decay1 = E::from_f64(beta1);
+        let gain1 = E::from_f64(1.0 - beta1);
+        let decay2 = E::from_f64(beta2);
+        let gain2 = E::from_f64(1.0 - beta2);
         let rate = E::from_f64(self.learning_rate / (1.0 - power(beta1, step)));
         let correction = E::from_f64((1.0 - power(beta2, step)).sqrt());
         let epsilon = E::from_f64(epsilon);
-        let (decays, decoupled) = (self.weight_decay != 0.0, self.decoupled);
-        let (decay, keep) = (E::from_f64(self.weight_decay), E::from_f64(1.0 - self.learning_rate * self.weight_decay));
+        let decays = self.weight_decay != 0.0;
+        let decoupled = self.decoupled;
+        let decay = E::from_f64(self.weight_decay);
+        let keep = E::from_f64(1.0 - self.learning_rate * self.weight_decay);
         move |parameter, gradient, [first, second]| {
             let parameter = if decays && decoupled { parameter * keep } else { parameter };
-            let gradient = if decays && !decoupled { gradient + decay * parameter } else { gradient };
+            let gradient =
+                if decays && !decoupled { gradient + decay * parameter } else { gradient };
             let first = decay1 * first + gain1 * gradient;
             let second = decay2 * second + gain2 * (gradient * gradient);
             let root = second.sqrt() / correction + epsilon;

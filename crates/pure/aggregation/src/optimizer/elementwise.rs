@@ -8,10 +8,10 @@
 use std::collections::BTreeMap;
 
 use crate::element::{Element, for_blocks};
-use crate::frame::{Dtype, Frame, FrameError, Layout, TensorSpec, f64s};
 use crate::hyperparameters::{Hyperparameters, TensorSettings};
 use crate::limits::BLOCK_ELEMENTS;
 use crate::mean::Mean;
+use crate::tensor_file::{Dtype, Layout, TensorFile, TensorFileError, TensorSpec, f64s};
 
 use super::{OptimizerError, STEP_NAME, StepOutput};
 
@@ -46,7 +46,7 @@ pub(crate) trait Elementwise<const N: usize>: Copy {
 pub(crate) fn state_layout<const N: usize>(
     algorithm: &impl Elementwise<N>,
     model: &Layout,
-) -> Result<Layout, FrameError> {
+) -> Result<Layout, TensorFileError> {
     let mut tensors = Vec::with_capacity(model.tensors().len() * N + 1);
     for slot in algorithm.slots() {
         tensors.extend(model.tensors().iter().map(|spec| TensorSpec {
@@ -56,7 +56,11 @@ pub(crate) fn state_layout<const N: usize>(
         }));
     }
     if algorithm.counts_steps() {
-        tensors.push(TensorSpec { name: STEP_NAME.to_owned(), dtype: Dtype::F64, shape: vec![model.tensors().len()] });
+        tensors.push(TensorSpec {
+            name: STEP_NAME.to_owned(),
+            dtype: Dtype::F64,
+            shape: vec![model.tensors().len()],
+        });
     }
     Layout::new(tensors)
 }
@@ -64,16 +68,19 @@ pub(crate) fn state_layout<const N: usize>(
 /// Runs one step for all tensors. Fails if the state has another layout or an invalid step number.
 pub(crate) fn step<const N: usize>(
     algorithm: &impl Elementwise<N>,
-    model: &Frame<'_>,
+    model: &TensorFile<'_>,
     (combined, hyperparameters): (&Mean, &Hyperparameters),
-    state: Option<&Frame<'_>>,
+    state: Option<&TensorFile<'_>>,
 ) -> Result<StepOutput, OptimizerError> {
     let state_layout = state_layout(algorithm, model.layout())?;
     if state.is_some_and(|state| *state.layout() != state_layout) {
         return Err(OptimizerError::State);
     }
-    let before: BTreeMap<&str, &[u8]> =
-        state.iter().flat_map(|state| state.tensors()).map(|(spec, data)| (spec.name.as_str(), data)).collect();
+    let before: BTreeMap<&str, &[u8]> = state
+        .iter()
+        .flat_map(|state| state.tensors())
+        .map(|(spec, data)| (spec.name.as_str(), data))
+        .collect();
     let mut steps = Steps::read(model.layout(), before.get(STEP_NAME).copied())?;
     let (mut model_file, model_start) = model.layout().blank(model.metadata.as_deref())?;
     let (mut state_file, state_start) = state_layout.blank(None)?;
@@ -81,16 +88,23 @@ pub(crate) fn step<const N: usize>(
         let mut after = places(&state_layout, &mut state_file[state_start..]);
         let mut rest = &mut model_file[model_start..];
         let gradients = model.layout().split(&combined.data).zip(&combined.changes);
-        for (tensor, ((spec, data), ((_, gradient), is_change))) in model.tensors().zip(gradients).enumerate() {
+        for (tensor, ((spec, data), ((_, gradient), is_change))) in
+            model.tensors().zip(gradients).enumerate()
+        {
             let (parameters, tail) = rest.split_at_mut(data.len());
             rest = tail;
             let names = algorithm.slots().map(|slot| format!("{}{}", slot.prefix, spec.name));
             let slots = names.each_ref().map(|name| before.get(name.as_str()).copied());
-            let slots_out = names.map(|name| after.remove(&name).expect("the layout has every slot"));
+            let slots_out =
+                names.map(|name| after.remove(&name).expect("the layout has every slot"));
             let step = (!is_change).then(|| steps.next_of(tensor, spec, hyperparameters));
             match spec.dtype {
-                Dtype::F32 => step_tensor::<f32, N>(algorithm, step, data, gradient, slots, parameters, slots_out),
-                Dtype::F64 => step_tensor::<f64, N>(algorithm, step, data, gradient, slots, parameters, slots_out),
+                Dtype::F32 => step_tensor::<f32, N>(
+                    algorithm, step, data, gradient, slots, parameters, slots_out,
+                ),
+                Dtype::F64 => step_tensor::<f64, N>(
+                    algorithm, step, data, gradient, slots, parameters, slots_out,
+                ),
             }
         }
         if let Some(place) = after.remove(STEP_NAME) {
@@ -128,16 +142,26 @@ pub(crate) struct Steps {
 }
 
 impl Steps {
-    /// Reads the data of [`STEP_NAME`], if the state has it. Fails unless all are integers in range.
+    /// Reads the data of [`STEP_NAME`], if the state has it. Fails unless all are integers in
+    /// range.
     pub(crate) fn read(model: &Layout, data: Option<&[u8]>) -> Result<Self, OptimizerError> {
-        let whole =
-            |steps: f64| (steps >= 0.0 && steps.fract() == 0.0 && steps + 1.0 < STEPS_END).then_some(steps as u64);
-        let before = data.map_or(Some(vec![0; model.tensors().len()]), |data| f64s(data).map(whole).collect());
+        let whole = |steps: f64| {
+            (steps >= 0.0 && steps.fract() == 0.0 && steps + 1.0 < STEPS_END)
+                .then_some(steps as u64)
+        };
+        let before = data
+            .map_or(Some(vec![0; model.tensors().len()]), |data| f64s(data).map(whole).collect());
         before.map(|before| Self { after: before.clone(), before }).ok_or(OptimizerError::State)
     }
 
-    /// Counts one step, however often it is called for a tensor. `part` is the tensor or a piece of it.
-    pub(crate) fn next_of<'a>(&mut self, tensor: usize, part: &TensorSpec, all: &'a Hyperparameters) -> TensorStep<'a> {
+    /// Counts one step, however often it is called for a tensor. `part` is the tensor or a piece of
+    /// it.
+    pub(crate) fn next_of<'a>(
+        &mut self,
+        tensor: usize,
+        part: &TensorSpec,
+        all: &'a Hyperparameters,
+    ) -> TensorStep<'a> {
         // No window has a piece of an empty tensor.
         self.after[tensor] = self.before[tensor] + u64::from(part.elements() > 0);
         TensorStep { number: self.before[tensor] + 1, settings: all.of_tensor(tensor) }
@@ -162,9 +186,12 @@ pub(crate) fn step_tensor<E: Element, const N: usize>(
     let starts = algorithm.slots().map(|slot| E::from_f64(slot.start));
     match step {
         Some(TensorStep { number, settings }) => {
-            let algorithm = settings.map_or(*algorithm, |settings| algorithm.with_settings(settings));
-            let (rule, scale) = (algorithm.rule::<E>(number), E::from_f64(settings.map_or(1.0, |it| it.scale)));
-            let scaled = |parameter: E, gradient: E, slots: [E; N]| rule(parameter, scale * gradient, slots);
+            let algorithm =
+                settings.map_or(*algorithm, |settings| algorithm.with_settings(settings));
+            let rule = algorithm.rule::<E>(number);
+            let scale = E::from_f64(settings.map_or(1.0, |it| it.scale));
+            let scaled =
+                |parameter: E, gradient: E, slots: [E; N]| rule(parameter, scale * gradient, slots);
             update_tensor(scaled, starts, data, gradient, slots, data_out, &mut slots_out);
         }
         None => {

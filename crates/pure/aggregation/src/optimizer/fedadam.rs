@@ -40,7 +40,10 @@ impl FedAdam {
     pub fn from_proto(message: &Optimizer) -> Result<Self, OptimizerError> {
         settings::unused(message, &["momentum", "weight_decay"])?;
         settings::no_nesterov(message, FEDADAM)?;
-        Ok(Self { learning_rate: settings::learning_rate(message)?, moments: Moments::from_proto(message)? })
+        Ok(Self {
+            learning_rate: settings::learning_rate(message)?,
+            moments: Moments::from_proto(message)?,
+        })
     }
 }
 
@@ -52,7 +55,10 @@ impl Elementwise<2> for FedAdam {
     fn slots(&self) -> [Slot; 2] {
         [
             Slot { prefix: FIRST_MOMENT_PREFIX, start: 0.0 },
-            Slot { prefix: SECOND_MOMENT_PREFIX, start: self.moments.epsilon * self.moments.epsilon },
+            Slot {
+                prefix: SECOND_MOMENT_PREFIX,
+                start: self.moments.epsilon * self.moments.epsilon,
+            },
         ]
     }
 
@@ -62,9 +68,12 @@ impl Elementwise<2> for FedAdam {
 
     fn rule<E: Element>(&self, _step: u64) -> impl Fn(E, E, [E; 2]) -> (E, [E; 2]) {
         let Moments { beta1, beta2, epsilon } = self.moments;
-        let (decay1, gain1) = (E::from_f64(beta1), E::from_f64(1.0 - beta1));
-        let (decay2, gain2) = (E::from_f64(beta2), E::from_f64(1.0 - beta2));
-        let (rate, adaptivity) = (E::from_f64(self.learning_rate), E::from_f64(epsilon));
+        let decay1 = E::from_f64(beta1);
+        let gain1 = E::from_f64(1.0 - beta1);
+        let decay2 = E::from_f64(beta2);
+        let gain2 = E::from_f64(1.0 - beta2);
+        let rate = E::from_f64(self.learning_rate);
+        let adaptivity = E::from_f64(epsilon);
         move |parameter, delta, [first, second]| {
             let first = decay1 * first + gain1 * delta;
             let second = decay2 * second + gain2 * (delta * delta);

@@ -30,9 +30,9 @@ pub mod sgd;
 
 use raftgrid_proto::v1::Optimizer;
 
-use crate::frame::{Frame, FrameError, Layout};
 use crate::hyperparameters::Hyperparameters;
 use crate::mean::Mean;
+use crate::tensor_file::{Layout, TensorFile, TensorFileError};
 use elementwise::Elementwise;
 
 pub use adam::{ADAM, ADAMW, Adam};
@@ -44,14 +44,16 @@ pub use sgd::{MOMENTUM_PREFIX, SGD, Sgd};
 pub const FIRST_MOMENT_PREFIX: &str = "first_moment/";
 /// Prefix of state tensors with the decayed mean of squared gradients.
 pub const SECOND_MOMENT_PREFIX: &str = "second_moment/";
-/// Name of the state tensor with the number of completed steps: F64, one for each tensor of the model.
+/// Name of the state tensor with the number of completed steps: F64, one for each tensor of the
+/// model.
 pub const STEP_NAME: &str = "step";
 
 /// Why an optimizer cannot be used. Retrying does not help.
 #[derive(Debug, thiserror::Error)]
 pub enum OptimizerError {
     #[error(
-        "failed to set up the optimizer: algorithm `{0}` is unknown; use sgd, adam, adamw, fedavg, fedavgm, fedadam or diloco"
+        "failed to set up the optimizer: algorithm `{0}` is unknown; use sgd, adam, adamw, \
+         fedavg, fedavgm, fedadam or diloco"
     )]
     Algorithm(String),
     /// A hyper-parameter is out of range.
@@ -72,9 +74,9 @@ pub enum OptimizerError {
     /// The state belongs to another model or to other hyper-parameters.
     #[error("failed to step the optimizer: its state does not match the model and the algorithm")]
     State,
-    /// A frame could not be written.
+    /// A tensor file could not be written.
     #[error(transparent)]
-    Frame(#[from] FrameError),
+    TensorFile(#[from] TensorFileError),
 }
 
 /// Model and state after a step, as canonical files.
@@ -147,17 +149,17 @@ impl ServerOptimizer {
     }
 
     /// Returns the layout of the state for a model.
-    pub fn state_layout(&self, model: &Layout) -> Result<Layout, FrameError> {
+    pub fn state_layout(&self, model: &Layout) -> Result<Layout, TensorFileError> {
         self.visit(StateLayout { model })
     }
 
-    /// Runs one step. `combined` is the combined contribution for all elements. `state` is `None` in
-    /// the first step. The caller must check that the result is finite.
+    /// Runs one step. `combined` is the combined contribution for all elements. `state` is `None`
+    /// in the first step. The caller must check that the result is finite.
     pub fn step(
         &self,
-        model: &Frame<'_>,
+        model: &TensorFile<'_>,
         combined: (&Mean, &Hyperparameters),
-        state: Option<&Frame<'_>>,
+        state: Option<&TensorFile<'_>>,
     ) -> Result<StepOutput, OptimizerError> {
         self.visit(Step { model, combined, state })
     }
@@ -168,7 +170,7 @@ struct StateLayout<'a> {
 }
 
 impl Visitor for StateLayout<'_> {
-    type Output = Result<Layout, FrameError>;
+    type Output = Result<Layout, TensorFileError>;
 
     fn visit<const N: usize>(self, algorithm: &impl Elementwise<N>) -> Self::Output {
         elementwise::state_layout(algorithm, self.model)
@@ -176,9 +178,9 @@ impl Visitor for StateLayout<'_> {
 }
 
 struct Step<'a> {
-    model: &'a Frame<'a>,
+    model: &'a TensorFile<'a>,
     combined: (&'a Mean, &'a Hyperparameters),
-    state: Option<&'a Frame<'a>>,
+    state: Option<&'a TensorFile<'a>>,
 }
 
 impl Visitor for Step<'_> {

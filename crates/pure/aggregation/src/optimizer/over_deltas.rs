@@ -17,8 +17,9 @@ use super::{OptimizerError, settings};
 /// McMahan et al., "Communication-Efficient Learning of Deep Networks from Decentralized Data",
 /// AISTATS 2017, algorithm 1.
 pub const FEDAVG: &str = "fedavg";
-/// Hsu, Qi and Brown, "Measuring the Effects of Non-Identical Data Distribution for Federated Visual
-/// Classification", 2019, section 4.3, with the server learning rate of Reddi et al., ICLR 2021.
+/// Hsu, Qi and Brown, "Measuring the Effects of Non-Identical Data Distribution for Federated
+/// Visual Classification", 2019, section 4.3, with the server learning rate of Reddi et al.,
+/// ICLR 2021.
 pub const FEDAVGM: &str = "fedavgm";
 /// Douillard et al., "DiLoCo: Distributed Low-Communication Training of Language Models", 2023,
 /// algorithm 1. The authors use η = 0.7 and μ = 0.9.
@@ -40,5 +41,9 @@ pub(super) fn with_momentum(message: &Optimizer) -> Result<Sgd, OptimizerError> 
     if !nesterov {
         settings::no_nesterov(message, FEDAVGM)?;
     }
-    Ok(Sgd::over_deltas(settings::learning_rate(message)?, settings::momentum_above_0(message)?, nesterov))
+    Ok(Sgd::over_deltas(
+        settings::learning_rate(message)?,
+        settings::momentum_above_0(message)?,
+        nesterov,
+    ))
 }

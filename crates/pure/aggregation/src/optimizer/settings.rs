@@ -56,7 +56,10 @@ pub(crate) fn unused(message: &Optimizer, names: &[&'static str]) -> Result<(), 
 }
 
 /// Checks that `nesterov` is not set.
-pub(crate) fn no_nesterov(message: &Optimizer, algorithm: &'static str) -> Result<(), OptimizerError> {
+pub(crate) fn no_nesterov(
+    message: &Optimizer,
+    algorithm: &'static str,
+) -> Result<(), OptimizerError> {
     if message.get_nesterov() {
         return Err(OptimizerError::NesterovUnused(algorithm));
     }
@@ -82,7 +85,9 @@ impl Moments {
     /// Validates β₁, β₂ and ε. A decay that rounds to 1 in f32 is refused, because that moment
     /// would never change.
     pub(crate) fn from_proto(message: &Optimizer) -> Result<Self, OptimizerError> {
-        let (beta1, beta2, epsilon) = (message.get_beta1(), message.get_beta2(), message.get_epsilon());
+        let beta1 = message.get_beta1();
+        let beta2 = message.get_beta2();
+        let epsilon = message.get_epsilon();
         let below_1 = |value: f64| (value as f32) < 1.0;
         Ok(Self {
             beta1: checked("beta1", beta1, beta1 >= 0.0 && below_1(beta1), "from 0 to below 1")?,
@@ -97,7 +102,9 @@ impl Moments {
 /// Only products are used, each rounded separately, so every machine and NumPy compute the same
 /// bits. Library `pow` functions do not guarantee that.
 pub fn power(base: f64, exponent: u64) -> f64 {
-    let (mut result, mut base, mut rest) = (1.0_f64, base, exponent);
+    let mut result = 1.0_f64;
+    let mut base = base;
+    let mut rest = exponent;
     while rest > 0 {
         if rest & 1 == 1 {
             result *= base;

@@ -46,7 +46,12 @@ impl Sgd {
         let momentum = message.get_momentum();
         let sgd = Self {
             learning_rate: settings::learning_rate(message)?,
-            momentum: settings::checked("momentum", momentum, (0.0..1.0).contains(&momentum), "from 0 to below 1")?,
+            momentum: settings::checked(
+                "momentum",
+                momentum,
+                (0.0..1.0).contains(&momentum),
+                "from 0 to below 1",
+            )?,
             nesterov: message.get_nesterov(),
             weight_decay: settings::weight_decay(message)?,
         };
@@ -62,18 +67,24 @@ impl Sgd {
     }
 
     fn from_settings(settings: &TensorSettings) -> Self {
-        let TensorSettings { learning_rate, beta1: momentum, nesterov, weight_decay, .. } = *settings;
+        let TensorSettings { learning_rate, beta1: momentum, nesterov, weight_decay, .. } =
+            *settings;
         Self { learning_rate, momentum, nesterov, weight_decay }
     }
 
     /// See [`super::ServerOptimizer::visit`].
     pub(super) fn visit<V: Visitor>(&self, visit: V) -> V::Output {
-        if self.momentum == 0.0 { visit.visit(&Plain(*self)) } else { visit.visit(&WithVelocity(*self)) }
+        if self.momentum == 0.0 {
+            visit.visit(&Plain(*self))
+        } else {
+            visit.visit(&WithVelocity(*self))
+        }
     }
 
     /// Returns the function that computes `d` of the module documentation.
     fn direction<E: Element>(&self) -> impl Fn(E, E) -> E {
-        let (decays, decay) = (self.weight_decay != 0.0, E::from_f64(self.weight_decay));
+        let decays = self.weight_decay != 0.0;
+        let decay = E::from_f64(self.weight_decay);
         move |parameter, gradient| if decays { gradient + decay * parameter } else { gradient }
     }
 }
@@ -120,7 +131,8 @@ impl Elementwise<1> for WithVelocity {
     }
 
     fn rule<E: Element>(&self, _step: u64) -> impl Fn(E, E, [E; 1]) -> (E, [E; 1]) {
-        let (rate, momentum) = (E::from_f64(self.0.learning_rate), E::from_f64(self.0.momentum));
+        let rate = E::from_f64(self.0.learning_rate);
+        let momentum = E::from_f64(self.0.momentum);
         let nesterov = self.0.nesterov;
         let direction = self.0.direction::<E>();
         move |parameter, gradient, [before]| {

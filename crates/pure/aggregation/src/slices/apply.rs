@@ -5,13 +5,13 @@ use raftgrid_proto::v1::{PieceEncoding, Slice, SliceManifest};
 use super::pieces::{SliceError, check, empty_piece, parse};
 use super::slicing::Slicing;
 use crate::aggregate::TrainError;
-use crate::guard::GuardLimits;
 use crate::hyperparameters::Hyperparameters;
 use crate::placed::read_model;
 use crate::rule::RoundRule;
 use crate::source::{Sink, Source, SourceError};
 use crate::streamed::{Outputs, Pass};
 use crate::update::{self, Agreement, UpdateWriter};
+use crate::validation::GuardLimits;
 use crate::window::Window;
 
 /// Says whether a slice can be the one that was asked for.
@@ -26,20 +26,25 @@ pub struct UpdateFile<'a> {
     pub sink: &'a mut dyn Sink,
 }
 
-/// Returns the hyperparameters of an update, from the manifest of its first gradient. If they clip, it
-/// needs all slices for their norm. Otherwise it doesn't call `next`.
+/// Returns the hyperparameters of an update, from the manifest of its first gradient. If they clip,
+/// it needs all slices for their norm. Otherwise it doesn't call `next`.
 pub fn hyperparameters_of(
     slicing: &Slicing,
     first: &SliceManifest,
     next: NextSlice<'_>,
 ) -> Result<Hyperparameters, TrainError> {
-    let given = Hyperparameters::from_bytes(slicing.model(), &first.hyperparameters).map_err(SourceError::new)?;
+    let given = Hyperparameters::from_bytes(slicing.model(), &first.hyperparameters)
+        .map_err(SourceError::new)?;
     let mut index = 0;
-    update::hyperparameters(given, (0..slicing.count()).map(|index| slicing.window(index)), |window| {
-        let slice = next(index, &|slice| check(&window.layout, slice).map(drop))?;
-        index += 1;
-        Ok(update::decode(&parse(&window.layout, &slice).map_err(SourceError::new)?))
-    })
+    update::hyperparameters(
+        given,
+        (0..slicing.count()).map(|index| slicing.window(index)),
+        |window| {
+            let slice = next(index, &|slice| check(&window.layout, slice).map(drop))?;
+            index += 1;
+            Ok(update::decode(&parse(&window.layout, &slice).map_err(SourceError::new)?))
+        },
+    )
 }
 
 /// Computes the next model and state. `slicing` must be that of `source`, the model. `state` is
@@ -53,29 +58,36 @@ pub fn apply_slices(
     update_file: Option<UpdateFile<'_>>,
 ) -> Result<(), TrainError> {
     let model = read_model(source, &GuardLimits::default()).map_err(TrainError::Model)?;
-    let (layout, bits) = (&model.layout, rule.update_bits);
+    let layout = &model.layout;
+    let bits = rule.update_bits;
     assert_eq!(layout, slicing.model(), "all models of a job have the same layout");
     update::check_names(layout, bits)?;
     let agreements = update_file.as_ref().map(|file| agreements(slicing, file.manifests));
     let writer = update_file
         .zip(agreements.as_ref())
         .map(|(file, all)| UpdateWriter::begin(layout, all, hyperparameters, bits, file.sink));
-    let (mut writer, mut index) = (writer.transpose()?, 0);
+    let mut writer = writer.transpose()?;
+    let mut index = 0;
     let mut update_of = |window: &Window| {
         let fits_the_file = |slice: &Slice| {
             let Some(agreements) = &agreements else { return Ok(()) };
             let wrong = window.pieces.iter().zip(&slice.pieces).position(|(wanted, piece)| {
-                let (agreement, spec) = (agreements[wanted.tensor], &layout.tensors()[wanted.tensor]);
+                let agreement = agreements[wanted.tensor];
+                let spec = &layout.tensors()[wanted.tensor];
                 let expected = empty_piece(&agreement.encoding(spec, bits), agreement.is_change);
                 (piece.encoding, piece.is_change) != (expected.encoding, expected.is_change)
             });
             wrong.map_or(Ok(()), |number| Err(SliceError::Piece(number)))
         };
-        let slice = next(index, &|slice| check(&window.layout, slice).and_then(|_| fits_the_file(slice)))?;
+        let slice =
+            next(index, &|slice| check(&window.layout, slice).and_then(|_| fits_the_file(slice)))?;
         index += 1;
         let part = parse(&window.layout, &slice).map_err(SourceError::new)?;
         if let Some(writer) = &mut writer {
-            writer.write(window, slice.pieces.iter().map(|piece| (&piece.values[..], &piece.scales[..])))?;
+            writer.write(
+                window,
+                slice.pieces.iter().map(|piece| (&piece.values[..], &piece.scales[..])),
+            )?;
         }
         Ok(update::decode(&part))
     };

@@ -11,7 +11,8 @@ pub enum SliceCall {
     Sum(Box<SumSliceRequest>),
 }
 
-/// Returns the call that fetches a slice. `digest` is that of a gradient, or the inputs hash of a sum.
+/// Returns the call that fetches a slice. `digest` is that of a gradient, or the inputs hash of a
+/// sum.
 pub fn fetch_request(digest: &[u8], index: u32) -> SliceCall {
     SliceCall::Get(GetSliceRequest { digest: digest.to_vec(), index, ..GetSliceRequest::default() })
 }
@@ -24,7 +25,8 @@ pub trait SliceClient: Send + Sync {
     fn call(&self, port: &SlicePort, call: SliceCall, done: SliceCallback);
 }
 
-/// Returns how many slices of a file a machine requests ahead, to keep its link and all `ports` busy.
+/// Returns how many slices of a file a machine requests ahead, to keep its link and all `ports`
+/// busy.
 pub fn requests_ahead(total_bytes: u64, slices: usize, ports: usize) -> usize {
     let by_size = SLICE_BYTES_AHEAD / (total_bytes / slices.max(1) as u64).max(1);
     (by_size.min(SLICES_MIN as u64) as usize).max(2 * ports).max(2)

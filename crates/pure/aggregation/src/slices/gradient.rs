@@ -7,9 +7,9 @@ use raftgrid_proto::v1::{Slice, SliceManifest, SlicePiece};
 
 use super::pieces::{checksum, empty_piece};
 use super::slicing::Slicing;
-use crate::guard::{GuardError, GuardLimits};
 use crate::placed::PlacedContribution;
 use crate::source::{Source, SourceError};
+use crate::validation::{GuardError, GuardLimits};
 
 /// Knows where the slices of a valid gradient are in its file.
 #[derive(Debug)]
@@ -21,17 +21,26 @@ pub struct SlicedGradient {
 
 impl SlicedGradient {
     /// Checks the file like [`crate::check_contribution_source`], and makes its manifest.
-    pub fn new(slicing: Arc<Slicing>, file: &dyn Source, limits: &GuardLimits) -> Result<Self, GuardError> {
+    pub fn new(
+        slicing: Arc<Slicing>,
+        file: &dyn Source,
+        limits: &GuardLimits,
+    ) -> Result<Self, GuardError> {
         let placed = PlacedContribution::read(slicing.model(), file, limits.bytes_max)?;
         let manifest = SliceManifest {
-            tensors: placed.places().iter().map(|place| empty_piece(&place.encoding, place.is_change)).collect(),
+            tensors: placed
+                .places()
+                .iter()
+                .map(|place| empty_piece(&place.encoding, place.is_change))
+                .collect(),
             norm: placed.check_data(slicing.model(), file, limits.norm_max)?,
             hyperparameters: placed.hyperparameters(slicing.model(), file)?.to_bytes(),
             total_bytes: file.total_bytes(),
             ..SliceManifest::default()
         };
         let mut gradient = Self { slicing, placed, manifest };
-        let checksums = (0..gradient.slicing.count()).map(|index| Ok(checksum(&gradient.read(index, file)?)));
+        let checksums =
+            (0..gradient.slicing.count()).map(|index| Ok(checksum(&gradient.read(index, file)?)));
         gradient.manifest.checksums = checksums.collect::<Result<_, SourceError>>()?;
         Ok(gradient)
     }
@@ -44,11 +53,16 @@ impl SlicedGradient {
         &self.manifest
     }
 
-    /// Reads a slice from the gradient's file. Panics unless the manifest has a checksum for `index`.
+    /// Reads a slice from the gradient's file. Panics unless the manifest has a checksum for
+    /// `index`.
     pub fn read(&self, index: usize, file: &dyn Source) -> Result<Slice, SourceError> {
         let read = |at: Range<u64>| {
             let mut data = vec![0; (at.end - at.start) as usize];
-            if data.is_empty() { Ok(data) } else { file.read_at(at.start, &mut data).map(|()| data) }
+            if data.is_empty() {
+                Ok(data)
+            } else {
+                file.read_at(at.start, &mut data).map(|()| data)
+            }
         };
         let pieces = self.slicing.window(index).pieces.into_iter().map(|piece| {
             let place = &self.placed.places()[piece.tensor];
@@ -58,6 +72,9 @@ impl SlicedGradient {
                 ..empty_piece(&place.encoding, place.is_change)
             })
         });
-        Ok(Slice { pieces: pieces.collect::<Result<Vec<_>, SourceError>>()?.into(), ..Slice::default() })
+        Ok(Slice {
+            pieces: pieces.collect::<Result<Vec<_>, SourceError>>()?.into(),
+            ..Slice::default()
+        })
     }
 }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use raftgrid_proto::v1::{PieceEncoding, Slice, SlicePiece};
 
 use crate::contribution::Contribution;
-use crate::frame::{Dtype, Layout, TensorSpec, f32s};
 use crate::placed::{Encoding, Place};
 use crate::quantization::{Bits, is_valid_scale};
+use crate::tensor_file::{Dtype, Layout, TensorSpec, f32s};
 
 /// Why a slice is missing or can't be used. The caller knows its sender.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -57,31 +57,52 @@ fn place_of(spec: &TensorSpec, piece: &SlicePiece) -> Option<Place> {
         (Dtype::F32, PieceEncoding::PIECE_F32) => Encoding::F32,
         (Dtype::F32, PieceEncoding::PIECE_F16) => Encoding::F16,
         (Dtype::F32, PieceEncoding::PIECE_BF16) => Encoding::Bf16,
-        (Dtype::F32, PieceEncoding::PIECE_I8) => Encoding::Quantized { bits: Bits::Eight, scales_start: 0 },
-        (Dtype::F32, PieceEncoding::PIECE_I4) => Encoding::Quantized { bits: Bits::Four, scales_start: 0 },
+        (Dtype::F32, PieceEncoding::PIECE_I8) => {
+            Encoding::Quantized { bits: Bits::Eight, scales_start: 0 }
+        }
+        (Dtype::F32, PieceEncoding::PIECE_I4) => {
+            Encoding::Quantized { bits: Bits::Four, scales_start: 0 }
+        }
         _ => return None,
     };
-    let (place, all) = (Place { start: 0, encoding, is_change: piece.is_change }, 0..spec.elements());
+    let place = Place { start: 0, encoding, is_change: piece.is_change };
+    let all = 0..spec.elements();
     let lengths = (place.values_of(&all).end, place.scales_of(&all).map_or(0, |scales| scales.end));
     let fits = lengths == (piece.values.len() as u64, piece.scales.len() as u64);
     (fits && f32s(&piece.scales).all(is_valid_scale)).then_some(place)
 }
 
 /// Checks the shape of a slice, but not whether its values are finite. `layout` has its pieces.
-pub(super) fn parse<'a>(layout: &Arc<Layout>, slice: &'a Slice) -> Result<Contribution<'a>, SliceError> {
-    let (found, expected) = (slice.pieces.len(), layout.tensors().len());
+pub(super) fn parse<'a>(
+    layout: &Arc<Layout>,
+    slice: &'a Slice,
+) -> Result<Contribution<'a>, SliceError> {
+    let found = slice.pieces.len();
+    let expected = layout.tensors().len();
     if found != expected {
         return Err(SliceError::Pieces { found, expected });
     }
-    let values = layout.tensors().iter().zip(&slice.pieces).enumerate().map(|(number, (spec, piece))| {
-        Ok(place_of(spec, piece).ok_or(SliceError::Piece(number))?.values(0, &piece.values, &piece.scales))
-    });
+    let values =
+        layout.tensors().iter().zip(&slice.pieces).enumerate().map(|(number, (spec, piece))| {
+            Ok(place_of(spec, piece).ok_or(SliceError::Piece(number))?.values(
+                0,
+                &piece.values,
+                &piece.scales,
+            ))
+        });
     let changes = slice.pieces.iter().map(|piece| piece.is_change).collect();
-    Ok(Contribution::from_window(layout.clone(), values.collect::<Result<_, SliceError>>()?, changes))
+    Ok(Contribution::from_window(
+        layout.clone(),
+        values.collect::<Result<_, SliceError>>()?,
+        changes,
+    ))
 }
 
 /// Like `parse`, and checks that all values are finite.
-pub(super) fn check<'a>(layout: &Arc<Layout>, slice: &'a Slice) -> Result<Contribution<'a>, SliceError> {
+pub(super) fn check<'a>(
+    layout: &Arc<Layout>,
+    slice: &'a Slice,
+) -> Result<Contribution<'a>, SliceError> {
     let contribution = parse(layout, slice)?;
     contribution.check_finite(|_| 0).map_err(|_| SliceError::NotFinite)?;
     Ok(contribution)

@@ -4,9 +4,9 @@ use raftgrid_proto::limits::SCALE_BLOCK_ELEMENTS;
 use raftgrid_proto::v1::{Slice, SliceManifest, SumSliceRequest};
 
 use super::pieces::{SliceError, parse};
-use crate::frame::{Dtype, Layout};
 use crate::hyperparameters::Hyperparameters;
 use crate::limits::{SLICE_ELEMENTS_MAX, SLICES_MIN};
+use crate::tensor_file::{Dtype, Layout};
 use crate::window::{Window, Windows, first_elements};
 
 #[derive(Debug)]
@@ -19,7 +19,8 @@ pub struct Slicing {
 
 impl Slicing {
     pub fn new(model: Layout) -> Self {
-        let elements = model.elements().div_ceil(SLICES_MIN).clamp(SCALE_BLOCK_ELEMENTS, SLICE_ELEMENTS_MAX);
+        let elements =
+            model.elements().div_ceil(SLICES_MIN).clamp(SCALE_BLOCK_ELEMENTS, SLICE_ELEMENTS_MAX);
         let mut borders = vec![0];
         for window in Windows::new(&model, elements).with_whole_blocks(SCALE_BLOCK_ELEMENTS) {
             borders.push(borders[borders.len() - 1] + window.layout.elements());
@@ -47,15 +48,19 @@ impl Slicing {
         SumSliceRequest {
             index: index as u32,
             elements: layout.tensors().iter().map(|spec| spec.elements() as u32).collect(),
-            f64_pieces: layout.tensors().iter().filter(|spec| spec.dtype == Dtype::F64).count() as u32,
+            f64_pieces: layout.tensors().iter().filter(|spec| spec.dtype == Dtype::F64).count()
+                as u32,
             ..SumSliceRequest::default()
         }
     }
 
     /// Returns whether the request describes a slice of this model.
     pub fn has_slice(&self, request: &SumSliceRequest) -> bool {
-        let expected = ((request.index as usize) < self.count()).then(|| self.sum_request(request.index as usize));
-        expected.is_some_and(|it| it.elements == request.elements && it.f64_pieces == request.f64_pieces)
+        let expected = ((request.index as usize) < self.count())
+            .then(|| self.sum_request(request.index as usize));
+        expected.is_some_and(|it| {
+            it.elements == request.elements && it.f64_pieces == request.f64_pieces
+        })
     }
 
     /// Returns whether `slice` has the shape of the slice with this index.
@@ -65,9 +70,10 @@ impl Slicing {
 
     /// Fails unless the manifest can belong to a gradient of this model.
     pub fn check_manifest(&self, manifest: &SliceManifest) -> Result<(), SliceError> {
-        let fits = manifest.tensors.len() == self.model.tensors().len() && manifest.checksums.len() == self.count();
-        let is_valid =
-            manifest.norm >= 0.0 && Hyperparameters::from_bytes(&self.model, &manifest.hyperparameters).is_ok();
+        let fits = manifest.tensors.len() == self.model.tensors().len()
+            && manifest.checksums.len() == self.count();
+        let is_valid = manifest.norm >= 0.0
+            && Hyperparameters::from_bytes(&self.model, &manifest.hyperparameters).is_ok();
         if fits && is_valid { Ok(()) } else { Err(SliceError::Manifest) }
     }
 }

@@ -9,9 +9,9 @@ use super::pieces::{SliceError, check, checksum, empty_piece};
 use crate::aggregate::TrainError;
 use crate::combine::{Combine, Combiner};
 use crate::contribution::clipping_factor;
-use crate::frame::{Dtype, Layout, TensorSpec};
 use crate::limits::SLICE_ELEMENTS_MAX;
 use crate::rule::update_bits;
+use crate::tensor_file::{Dtype, Layout, TensorSpec};
 use crate::update::{self, Agreement};
 
 /// Why a slice has no sum.
@@ -28,13 +28,17 @@ pub enum SumError {
 }
 
 /// Returns a slice of the update. `slices` has the slice of each input, or why it is missing.
-pub fn sum_slice(request: &SumSliceRequest, slices: &[Result<Slice, SliceError>]) -> Result<Slice, SumError> {
+pub fn sum_slice(
+    request: &SumSliceRequest,
+    slices: &[Result<Slice, SliceError>],
+) -> Result<Slice, SumError> {
     let layout = layout_of(request).ok_or(SumError::Request)?;
     let combine = Combine::from_proto(request.get_combine()).map_err(TrainError::from)?;
     let bits = update_bits(request.update_bits).map_err(TrainError::from)?;
     let shards: Vec<u32> = request.inputs.iter().map(|input| input.shard).collect();
     let combiner = Combiner::with_range(0..layout.elements(), &layout, &shards, combine.strategy);
-    let (mut combiner, mut agreements) = (combiner.map_err(TrainError::from)?, Agreement::for_model(&layout));
+    let mut combiner = combiner.map_err(TrainError::from)?;
+    let mut agreements = Agreement::for_model(&layout);
     for (input, slice) in request.inputs.iter().zip(slices) {
         let refused = |cause| SumError::Input { shard: input.shard, cause };
         let slice = slice.as_ref().map_err(|cause| refused(cause.clone()))?;
@@ -46,16 +50,24 @@ pub fn sum_slice(request: &SumSliceRequest, slices: &[Result<Slice, SliceError>]
             agreement.add(piece.is_change, piece.encoding == PieceEncoding::PIECE_ZEROS);
         }
         let factor = combine.clip_norm.and_then(|norm_max| clipping_factor(input.norm, norm_max));
-        combiner.add(input.shard, &contribution.scaled(factor), input.weight).map_err(TrainError::from)?;
+        combiner
+            .add(input.shard, &contribution.scaled(factor), input.weight)
+            .map_err(TrainError::from)?;
     }
     let mut combined = combiner.finish().map_err(TrainError::from)?;
     let quantized = update::round(&layout, &mut combined, bits)?;
     let described = layout.tensors().iter().zip(agreements);
-    let pieces = described.zip(update::pieces(&layout, &combined, &quantized)).map(|((spec, agreement), data)| {
-        let piece = empty_piece(&agreement.encoding(spec, bits), agreement.is_change);
-        let (values, scales) = if piece.encoding == PieceEncoding::PIECE_ZEROS { Default::default() } else { data };
-        SlicePiece { values: values.to_vec(), scales: scales.to_vec(), ..piece }
-    });
+    let pieces = described.zip(update::pieces(&layout, &combined, &quantized)).map(
+        |((spec, agreement), data)| {
+            let piece = empty_piece(&agreement.encoding(spec, bits), agreement.is_change);
+            let (values, scales) = if piece.encoding == PieceEncoding::PIECE_ZEROS {
+                Default::default()
+            } else {
+                data
+            };
+            SlicePiece { values: values.to_vec(), scales: scales.to_vec(), ..piece }
+        },
+    );
     Ok(Slice { pieces: pieces.collect(), ..Slice::default() })
 }
 
@@ -67,6 +79,9 @@ fn layout_of(request: &SumSliceRequest) -> Option<Arc<Layout>> {
         dtype: if number < request.f64_pieces as usize { Dtype::F64 } else { Dtype::F32 },
         shape: vec![*elements as usize],
     };
-    let fits = elements <= (SLICE_ELEMENTS_MAX + SCALE_BLOCK_ELEMENTS) as u64 && !request.elements.contains(&0);
-    fits.then(|| Arc::new(Layout::from_parts(request.elements.iter().enumerate().map(spec).collect())))
+    let fits = elements <= (SLICE_ELEMENTS_MAX + SCALE_BLOCK_ELEMENTS) as u64
+        && !request.elements.contains(&0);
+    fits.then(|| {
+        Arc::new(Layout::from_parts(request.elements.iter().enumerate().map(spec).collect()))
+    })
 }

@@ -18,7 +18,8 @@ pub(crate) fn file(f32s: &[(&str, &[f32])], f64s: &[(&str, &[f64])]) -> Vec<u8> 
         let data = values.iter().flat_map(|value| value.to_le_bytes()).collect();
         parts.push((spec(name, Dtype::F64, &[values.len()]), data));
     }
-    let layout = Layout::new(parts.iter().map(|(spec, _)| spec.clone()).collect()).expect("a valid layout");
+    let layout =
+        Layout::new(parts.iter().map(|(spec, _)| spec.clone()).collect()).expect("a valid layout");
     let data: Vec<&[u8]> = layout
         .tensors()
         .iter()
@@ -34,16 +35,30 @@ pub(crate) fn file(f32s: &[(&str, &[f32])], f64s: &[(&str, &[f64])]) -> Vec<u8> 
 }
 
 /// Returns the message for SGD.
-pub(crate) fn sgd(learning_rate: f64, momentum: f64, nesterov: bool, weight_decay: f64) -> Optimizer {
-    Optimizer { algorithm: "sgd".to_owned(), learning_rate, momentum, nesterov, weight_decay, ..Default::default() }
+pub(crate) fn sgd(
+    learning_rate: f64,
+    momentum: f64,
+    nesterov: bool,
+    weight_decay: f64,
+) -> Optimizer {
+    Optimizer {
+        algorithm: "sgd".to_owned(),
+        learning_rate,
+        momentum,
+        nesterov,
+        weight_decay,
+        ..Default::default()
+    }
 }
 
 /// Reads a file from `ml-code/tests/golden`.
 pub(crate) fn golden_file(name: &str) -> serde_json::Value {
     let here = std::env::var("CARGO_MANIFEST_DIR").expect("cargo runs the tests");
     let path = std::path::Path::new(&here).join("../../../ml-code/tests/golden").join(name);
-    serde_json::from_str(&std::fs::read_to_string(path).expect("the golden file is in the checkout"))
-        .expect("the golden file is JSON")
+    serde_json::from_str(
+        &std::fs::read_to_string(path).expect("the golden file is in the checkout"),
+    )
+    .expect("the golden file is JSON")
 }
 
 /// Decodes hexadecimal text.

@@ -2,10 +2,10 @@
 
 mod common;
 mod golden;
-mod guards;
 mod properties;
 mod rounding;
 mod slices;
 mod strategies;
 mod strategy_properties;
 mod streams;
+mod validation;

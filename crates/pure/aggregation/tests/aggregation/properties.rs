@@ -1,13 +1,13 @@
-//! Property tests of the mean and of frames, with random shapes, weights and orders.
+//! Property tests of the mean and of tensor files, with random shapes, weights and orders.
 
 use std::collections::BTreeMap;
 
 use crate::common::{file, sgd};
 use proptest::prelude::*;
-use raftgrid_aggregation::frame::{f32s, f64s};
 use raftgrid_aggregation::mean::{Mean, sum_range};
 use raftgrid_aggregation::norm::l2_norm;
-use raftgrid_aggregation::{Accumulator, Frame, MeanError, aggregate};
+use raftgrid_aggregation::tensor_file::{f32s, f64s};
+use raftgrid_aggregation::{Accumulator, MeanError, TensorFile, aggregate};
 
 /// The contributions of a round: (weight, values of F32 tensor `a`, values of F64 tensor `b`).
 type Round = Vec<(f64, Vec<f32>, Vec<f64>)>;
@@ -15,7 +15,8 @@ type Round = Vec<(f64, Vec<f32>, Vec<f64>)>;
 fn round() -> impl Strategy<Value = Round> {
     (1_usize..40, 0_usize..20, 1_usize..8).prop_flat_map(|(a, b, shards)| {
         let weight = prop_oneof![0.001_f64..1e6, Just(1.0), Just(1.0 / 3.0)];
-        let narrow = prop::collection::vec(prop_oneof![-1e3_f32..1e3, -1e-40_f32..1e-40, Just(-0.0_f32)], a);
+        let narrow =
+            prop::collection::vec(prop_oneof![-1e3_f32..1e3, -1e-40_f32..1e-40, Just(-0.0_f32)], a);
         let wide = prop::collection::vec(-1e3_f64..1e3, b);
         prop::collection::vec((weight, narrow, wide), shards)
     })
@@ -27,12 +28,14 @@ fn files(round: &Round) -> Vec<Vec<u8>> {
 
 fn mean_of(round: &Round) -> Mean {
     let files = files(round);
-    let frames: Vec<Frame<'_>> = files.iter().map(|bytes| Frame::parse(bytes).expect("a valid frame")).collect();
-    let contributions = frames.iter().zip(round).enumerate();
+    let tensor_files: Vec<TensorFile<'_>> =
+        files.iter().map(|bytes| TensorFile::parse(bytes).expect("a valid tensor file")).collect();
+    let contributions = tensor_files.iter().zip(round).enumerate();
     sum_range(
-        0..frames[0].layout().elements(),
-        frames[0].layout(),
-        contributions.map(|(shard, (frame, (weight, _, _)))| (shard as u32, *weight, frame)),
+        0..tensor_files[0].layout().elements(),
+        tensor_files[0].layout(),
+        contributions
+            .map(|(shard, (tensor_file, (weight, _, _)))| (shard as u32, *weight, tensor_file)),
     )
     .expect("valid")
 }
@@ -105,40 +108,50 @@ proptest! {
         let files = files(&round);
         // Shard numbers may have gaps, because a round may be sealed without some shards.
         let shards: Vec<u32> = (0..round.len() as u32).map(|shard| shard * 3 + 1).collect();
-        let first = Frame::parse(&files[0]).expect("a valid frame");
+        let first = TensorFile::parse(&files[0]).expect("a valid tensor file");
         let mut accumulator = Accumulator::new(first.layout(), &shards).expect("the shards are increasing");
         let mut spool: BTreeMap<u32, usize> = BTreeMap::new();
         for index in arrivals {
-            let frame = Frame::parse(&files[index]).expect("a valid frame");
+            let tensor_file = TensorFile::parse(&files[index]).expect("a valid tensor file");
             if accumulator.next_shard() != Some(shards[index]) {
-                let refused = accumulator.add(shards[index], &frame, round[index].0);
-                prop_assert!(matches!(refused, Err(MeanError::Order { .. })), "a shard out of order or added twice must be refused");
+                let refused = accumulator.add(shards[index], &tensor_file, round[index].0);
+                prop_assert!(
+                    matches!(refused, Err(MeanError::Order { .. })),
+                    "a shard out of order or added twice must be refused"
+                );
             }
             if accumulator.next_shard().is_some_and(|next| shards[index] >= next) {
                 spool.insert(shards[index], index);
             }
             while let Some(index) = accumulator.next_shard().and_then(|next| spool.remove(&next)) {
-                let frame = Frame::parse(&files[index]).expect("a valid frame");
-                accumulator.add(shards[index], &frame, round[index].0).expect("the shards come in order");
+                let tensor_file = TensorFile::parse(&files[index]).expect("a valid tensor file");
+                accumulator.add(shards[index], &tensor_file, round[index].0).expect("the shards come in order");
             }
         }
-        prop_assert_eq!(accumulator.finish().expect("every shard was added").data, scalar_loop(&round));
+        prop_assert_eq!(
+            accumulator.finish().expect("every shard was added").data,
+            scalar_loop(&round)
+        );
     }
 
     #[test]
-    fn ranges_put_together_are_the_whole(round in round(), cut_a in 0.0_f64..1.0, cut_b in 0.0_f64..1.0) {
+    fn ranges_put_together_are_the_whole(
+        round in round(),
+        cut_a in 0.0_f64..1.0,
+        cut_b in 0.0_f64..1.0,
+    ) {
         let files = files(&round);
-        let frames: Vec<Frame<'_>> = files.iter().map(|bytes| Frame::parse(bytes).expect("a valid frame")).collect();
-        let elements = frames[0].layout().elements();
+        let tensor_files: Vec<TensorFile<'_>> = files.iter().map(|bytes| TensorFile::parse(bytes).expect("a valid tensor file")).collect();
+        let elements = tensor_files[0].layout().elements();
         let mut cuts = [0, (cut_a * elements as f64) as usize, (cut_b * elements as f64) as usize, elements];
         cuts.sort_unstable();
         let mut joined = Vec::new();
         for pair in cuts.windows(2) {
-            let contributions = frames.iter().zip(&round).enumerate();
+            let contributions = tensor_files.iter().zip(&round).enumerate();
             let part = sum_range(
                 pair[0]..pair[1],
-                frames[0].layout(),
-                contributions.map(|(shard, (frame, (weight, _, _)))| (shard as u32, *weight, frame)),
+                tensor_files[0].layout(),
+                contributions.map(|(shard, (tensor_file, (weight, _, _)))| (shard as u32, *weight, tensor_file)),
             );
             joined.extend(part.expect("valid").data);
         }
@@ -146,24 +159,31 @@ proptest! {
     }
 
     #[test]
-    fn a_frame_survives_the_round_trip_and_its_writing_is_deterministic(round in round()) {
+    fn a_tensor_file_survives_the_round_trip_and_its_writing_is_deterministic(round in round()) {
         for bytes in files(&round) {
-            let frame = Frame::parse(&bytes).expect("a valid frame");
-            prop_assert_eq!(&frame.to_bytes().expect("writable"), &bytes);
-            prop_assert_eq!(frame.layout().data_bytes(), frame.tensors().map(|(_, data)| data.len()).sum::<usize>());
+            let tensor_file = TensorFile::parse(&bytes).expect("a valid tensor file");
+            prop_assert_eq!(&tensor_file.to_bytes().expect("writable"), &bytes);
+            prop_assert_eq!(
+                tensor_file.layout().data_bytes(),
+                tensor_file.tensors().map(|(_, data)| data.len()).sum::<usize>()
+            );
         }
     }
 
     #[test]
-    fn corrupt_files_never_panic(round in round(), at in any::<prop::sample::Index>(), value in any::<u8>()) {
+    fn corrupt_files_never_panic(
+        round in round(),
+        at in any::<prop::sample::Index>(),
+        value in any::<u8>(),
+    ) {
         let mut bytes = files(&round).remove(0);
         let index = at.index(bytes.len());
         bytes[index] = value;
-        // Any result is fine except a panic. A frame that can be parsed can also be written.
-        if let Ok(frame) = Frame::parse(&bytes) {
-            prop_assert!(frame.to_bytes().is_ok());
+        // Any result is fine except a panic. A tensor file that can be parsed can also be written.
+        if let Ok(tensor_file) = TensorFile::parse(&bytes) {
+            prop_assert!(tensor_file.to_bytes().is_ok());
         }
-        let _ = Frame::parse(&bytes[..index]);
+        let _ = TensorFile::parse(&bytes[..index]);
     }
 
     /// Compares the step with its definition in f64. Each f32 operation adds at most half a unit in
@@ -193,10 +213,13 @@ proptest! {
             }
             (model, state) = (next.model, Some(next.state));
         }
-        let frame = Frame::parse(&model).expect("a valid frame");
-        let (_, data) = frame.tensors().next().expect("one tensor");
+        let tensor_file = TensorFile::parse(&model).expect("a valid tensor file");
+        let (_, data) = tensor_file.tensors().next().expect("one tensor");
         for (found, expected) in f32s(data).zip(expected_p) {
-            prop_assert!((f64::from(found) - expected).abs() < 1e-3 * (1.0 + expected.abs()), "{found} {expected}");
+            prop_assert!(
+                (f64::from(found) - expected).abs() < 1e-3 * (1.0 + expected.abs()),
+                "{found} {expected}"
+            );
         }
     }
 }
@@ -205,9 +228,10 @@ proptest! {
 fn the_norm_is_summed_in_its_fixed_tree() {
     // 5,000 elements: one complete block of 4,096 and a partial one. A plain f32 sum would lose the
     // small values.
-    let values: Vec<f32> = (0..5000).map(|i| if i == 0 { 1e6 } else { 1e-3 * (i % 7) as f32 }).collect();
+    let values: Vec<f32> =
+        (0..5000).map(|i| if i == 0 { 1e6 } else { 1e-3 * (i % 7) as f32 }).collect();
     let bytes = file(&[("w", &values)], &[]);
-    let frame = Frame::parse(&bytes).expect("a valid frame");
+    let tensor_file = TensorFile::parse(&bytes).expect("a valid tensor file");
     let mut total = 0.0_f64;
     for block in values.chunks(4096) {
         let mut lanes = [0.0_f64; 16];
@@ -221,21 +245,27 @@ fn the_norm_is_summed_in_its_fixed_tree() {
         }
         total += lanes[0];
     }
-    assert_eq!(l2_norm(frame.tensors()).to_bits(), total.sqrt().to_bits());
+    assert_eq!(l2_norm(tensor_file.tensors()).to_bits(), total.sqrt().to_bits());
 }
 
 #[test]
 fn an_accumulator_requires_increasing_shards_a_valid_range_and_every_shard() {
     let bytes = file(&[("w", &[1.0, 2.0])], &[]);
-    let frame = Frame::parse(&bytes).expect("a valid frame");
-    let layout = frame.layout();
+    let tensor_file = TensorFile::parse(&bytes).expect("a valid tensor file");
+    let layout = tensor_file.layout();
     for shards in [&[][..], &[1, 1], &[2, 1]] {
         assert!(matches!(Accumulator::new(layout, shards), Err(MeanError::Shards)));
     }
     assert!(matches!(Accumulator::with_range(1..3, layout, &[0]), Err(MeanError::Range { .. })));
     let mut accumulator = Accumulator::new(layout, &[0, 2]).expect("the shards are increasing");
-    accumulator.add(0, &frame, 1.0).expect("the shards come in order");
-    assert!(matches!(accumulator.add(1, &frame, 1.0), Err(MeanError::Order { given: 1, expected: Some(2) })));
-    assert!(matches!(accumulator.add(2, &frame, -1.0), Err(MeanError::Contribution { shard: 2, .. })));
+    accumulator.add(0, &tensor_file, 1.0).expect("the shards come in order");
+    assert!(matches!(
+        accumulator.add(1, &tensor_file, 1.0),
+        Err(MeanError::Order { given: 1, expected: Some(2) })
+    ));
+    assert!(matches!(
+        accumulator.add(2, &tensor_file, -1.0),
+        Err(MeanError::Contribution { shard: 2, .. })
+    ));
     assert!(matches!(accumulator.finish(), Err(MeanError::Incomplete(2))));
 }

@@ -13,8 +13,13 @@ fn tensors(seed: u64, size: f32) -> Vec<u8> {
     let mut values = |count: usize, size: f32| -> Vec<f32> {
         (0..count).map(|_| (random.below(1 << 24) as f32 / 8_388_608.0 - 1.0) * size).collect()
     };
-    let (long, short, tiny) = (values(20_000, size), values(3, size), values(9, 1e-38));
-    file(&[("long", &long), ("short", &short), ("tiny", &tiny), ("zero", &[-0.0])], &[("wide", &[f64::from(size)])])
+    let long = values(20_000, size);
+    let short = values(3, size);
+    let tiny = values(9, 1e-38);
+    file(
+        &[("long", &long), ("short", &short), ("tiny", &tiny), ("zero", &[-0.0])],
+        &[("wide", &[f64::from(size)])],
+    )
 }
 
 fn rounded(update_bits: u32, optimizer: Optimizer) -> Optimizer {
@@ -22,11 +27,17 @@ fn rounded(update_bits: u32, optimizer: Optimizer) -> Optimizer {
 }
 
 /// Returns the SHA-256 of model and state after three rounds.
-fn train(optimizer: &Optimizer, mut model: Vec<u8>, contributions: impl Fn(u64) -> Vec<(f64, Vec<u8>)>) -> Vec<u8> {
+fn train(
+    optimizer: &Optimizer,
+    mut model: Vec<u8>,
+    contributions: impl Fn(u64) -> Vec<(f64, Vec<u8>)>,
+) -> Vec<u8> {
     let mut state = None::<Vec<u8>>;
     for round in 0..3 {
-        let next = aggregate(&model, state.as_deref(), contributions(round), optimizer).expect("finite");
-        (model, state) = (next.model, Some(next.state));
+        let next =
+            aggregate(&model, state.as_deref(), contributions(round), optimizer).expect("finite");
+        model = next.model;
+        state = Some(next.state);
     }
     Sha256::digest([model, state.unwrap_or_default()].concat()).to_vec()
 }
@@ -35,13 +46,24 @@ fn train(optimizer: &Optimizer, mut model: Vec<u8>, contributions: impl Fn(u64) 
 fn quantized_updates_give_the_bytes_that_numpy_gave() {
     let golden = golden_file("rounding.json");
     let edges = golden["edges"]["contributions"].as_array().expect("a list");
-    let edges: Vec<(f64, Vec<u8>)> = edges.iter().map(|it| (float(&it["weight"]), hex(&it["file"]))).collect();
+    let edges: Vec<(f64, Vec<u8>)> =
+        edges.iter().map(|it| (float(&it["weight"]), hex(&it["file"]))).collect();
     let plain = sgd(0.5, 0.0, false, 0.0);
-    let adam = Optimizer { algorithm: "adam".into(), beta1: 0.9, beta2: 0.999, epsilon: 1e-8, ..plain.clone() };
-    for (name, optimizer) in [("sgd", plain), ("nesterov", sgd(0.5, 0.9, true, 0.0)), ("adam", adam)] {
+    let adam = Optimizer {
+        algorithm: "adam".into(),
+        beta1: 0.9,
+        beta2: 0.999,
+        epsilon: 1e-8,
+        ..plain.clone()
+    };
+    for (name, optimizer) in
+        [("sgd", plain), ("nesterov", sgd(0.5, 0.9, true, 0.0)), ("adam", adam)]
+    {
         for bits in [4, 8] {
-            let (optimizer, case) = (rounded(bits, optimizer.clone()), format!("{name} {bits}"));
-            let found = train(&optimizer, tensors(0, 1.0), |round| vec![(1.0, tensors(round + 1, 0.01))]);
+            let optimizer = rounded(bits, optimizer.clone());
+            let case = format!("{name} {bits}");
+            let found =
+                train(&optimizer, tensors(0, 1.0), |round| vec![(1.0, tensors(round + 1, 0.01))]);
             assert_eq!(found, hex(&golden[&case]), "{case}");
             let found = train(&optimizer, hex(&golden["edges"]["model"]), |_| edges.clone());
             assert_eq!(found, hex(&golden[&format!("edges {case}")]), "edges {case}");
@@ -51,15 +73,24 @@ fn quantized_updates_give_the_bytes_that_numpy_gave() {
 
 #[test]
 fn the_file_of_an_update_has_its_bits_and_a_scale_for_each_block() {
-    let (model, gradient) = (tensors(0, 1.0), tensors(1, 0.01));
+    let model = tensors(0, 1.0);
+    let gradient = tensors(1, 0.01);
     for (bits, data_bytes) in [(0, 80_000), (8, 20_000 + 79 * 4), (4, 10_000 + 79 * 4)] {
-        let rule = RoundRule::from_proto(&rounded(bits, sgd(1.0, 0.0, false, 0.0)), &Combine::new(), 0).expect("valid");
+        let rule =
+            RoundRule::from_proto(&rounded(bits, sgd(1.0, 0.0, false, 0.0)), &Combine::new(), 0)
+                .expect("valid");
         let open = &mut |_| Ok(std::rc::Rc::new(gradient.as_slice()) as _);
-        let inputs = Inputs { model: &model.as_slice(), state: None, contributions: &[(0, 1.0)], open };
-        let (sizes, mut update) = (WindowSizes { sum_bytes: 1 << 12, sorted_bytes: 0 }, Vec::new());
+        let inputs =
+            Inputs { model: &model.as_slice(), state: None, contributions: &[(0, 1.0)], open };
+        let sizes = WindowSizes { sum_bytes: 1 << 12, sorted_bytes: 0 };
+        let mut update = Vec::new();
         let outputs = Outputs { model: &mut Vec::new(), state: &mut Vec::new() };
         sum_streamed(inputs, rule, sizes, outputs, Some(&mut update)).expect("finite");
-        assert!((data_bytes..data_bytes + 1_000).contains(&update.len()), "{} bytes for {bits} bits", update.len());
+        assert!(
+            (data_bytes..data_bytes + 1_000).contains(&update.len()),
+            "{} bytes for {bits} bits",
+            update.len()
+        );
     }
 }
 
@@ -79,7 +110,8 @@ fn an_update_that_cannot_be_quantized_fails_the_round() {
 fn other_numbers_of_bits_are_refused() {
     let model = tensors(0, 1.0);
     for bits in [1, 3, 6, 9, u32::MAX] {
-        let refused = aggregate(&model, None, [(1.0, &model)], &rounded(bits, sgd(1.0, 0.0, false, 0.0)));
+        let refused =
+            aggregate(&model, None, [(1.0, &model)], &rounded(bits, sgd(1.0, 0.0, false, 0.0)));
         assert!(refused.expect_err("out of range").to_string().contains("update_bits"));
     }
 }

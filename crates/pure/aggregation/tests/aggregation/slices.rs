@@ -1,17 +1,22 @@
-//! A round that is summed in slices has the bytes of the sum in memory, and a bad slice names its shard.
+//! A round that is summed in slices has the bytes of the sum in memory, and a bad slice names its
+//! shard.
 
 use std::sync::Arc;
 
 use proptest::prelude::*;
 use raftgrid_aggregation::slices::{
-    Check, SliceError, SlicedGradient, Slicing, SumError, UpdateFile, apply_slices, checksum, hyperparameters_of,
-    sum_slice,
+    Check, SliceError, SlicedGradient, Slicing, SumError, UpdateFile, apply_slices, checksum,
+    hyperparameters_of, sum_slice,
 };
-use raftgrid_aggregation::{Dtype, GuardLimits, Layout, Outputs, RoundRule, Source, SourceError, apply_update};
-use raftgrid_proto::v1::{Combine, PieceEncoding, Slice, SliceInput, SliceManifest, SumSliceRequest};
+use raftgrid_aggregation::{
+    Dtype, GuardLimits, Layout, Outputs, RoundRule, Source, SourceError, apply_update,
+};
+use raftgrid_proto::v1::{
+    Combine, PieceEncoding, Slice, SliceInput, SliceManifest, SumSliceRequest,
+};
 
 use crate::common::spec;
-use crate::streams::{Random, contribution, frame, in_memory, layout, optimizer};
+use crate::streams::{Random, contribution, in_memory, layout, optimizer, tensor_file};
 
 /// The gradients of a round, as (shard, weight, file).
 struct Round {
@@ -23,15 +28,25 @@ struct Round {
 impl Round {
     fn new(layout: &Layout, files: Vec<(u32, f64, Vec<u8>)>) -> Self {
         let slicing = Arc::new(Slicing::new(layout.clone()));
-        let slice = |file: &[u8]| SlicedGradient::new(slicing.clone(), &file, &GuardLimits::default()).expect("valid");
+        let slice = |file: &[u8]| {
+            SlicedGradient::new(slicing.clone(), &file, &GuardLimits::default()).expect("valid")
+        };
         Self { gradients: files.iter().map(|(.., file)| slice(file)).collect(), slicing, files }
     }
 
     fn request(&self, index: usize) -> (SumSliceRequest, Vec<Result<Slice, SliceError>>) {
-        let (mut request, mut slices) = (self.slicing.sum_request(index), Vec::new());
+        let mut request = self.slicing.sum_request(index);
+        let mut slices = Vec::new();
         for ((shard, weight, file), gradient) in self.files.iter().zip(&self.gradients) {
-            let (norm, checksum) = (gradient.manifest().norm, gradient.manifest().checksums[index]);
-            request.inputs.push(SliceInput { shard: *shard, weight: *weight, norm, checksum, ..SliceInput::default() });
+            let norm = gradient.manifest().norm;
+            let checksum = gradient.manifest().checksums[index];
+            request.inputs.push(SliceInput {
+                shard: *shard,
+                weight: *weight,
+                norm,
+                checksum,
+                ..SliceInput::default()
+            });
             slices.push(Ok(gradient.read(index, &file.as_slice()).expect("it is in memory")));
         }
         (request, slices)
@@ -55,7 +70,7 @@ proptest! {
         optimizer.update_bits = update_bits;
         let combine = Combine { strategy: strategy.to_owned(), clip_norm, ..Combine::default() };
         let rule = RoundRule::from_proto(&optimizer, &combine, 0).expect("valid");
-        let (mut model, mut state) = (frame(&layout, random), None::<Vec<u8>>);
+        let (mut model, mut state) = (tensor_file(&layout, random), None::<Vec<u8>>);
         for _ in 0..2 {
             let files = (0..shards).map(|shard| (2 * shard, 1.0 + random.below(9) as f64, contribution(&layout, random)));
             let round = Round::new(&layout, files.collect());
@@ -83,8 +98,12 @@ proptest! {
 
 #[test]
 fn a_wrong_short_or_non_finite_slice_names_its_shard() {
-    let (random, layout) = (&mut Random(1), Layout::new(vec![spec("w", Dtype::F32, &[600])]).expect("valid"));
-    let round = Round::new(&layout, [3, 5, 8].map(|shard| (shard, 1.0, frame(&layout, random))).to_vec());
+    let random = &mut Random(1);
+    let layout = Layout::new(vec![spec("w", Dtype::F32, &[600])]).expect("valid");
+    let round = Round::new(
+        &layout,
+        [3, 5, 8].map(|shard| (shard, 1.0, tensor_file(&layout, random))).to_vec(),
+    );
     assert_eq!(round.slicing.count(), 3);
     type Damage = fn(&mut Slice);
     let cases: [(Damage, SliceError); 6] = [
@@ -93,7 +112,10 @@ fn a_wrong_short_or_non_finite_slice_names_its_shard() {
         (|slice| slice.pieces[0].values.truncate(1_020), SliceError::Piece(0)),
         (|slice| slice.pieces[0].encoding = PieceEncoding::PIECE_F64, SliceError::Piece(0)),
         (|slice| slice.pieces.clear(), SliceError::Pieces { found: 0, expected: 1 }),
-        (|slice| slice.pieces[0].values[..4].copy_from_slice(&f32::NAN.to_le_bytes()), SliceError::NotFinite),
+        (
+            |slice| slice.pieces[0].values[..4].copy_from_slice(&f32::NAN.to_le_bytes()),
+            SliceError::NotFinite,
+        ),
     ];
     for (damage, expected) in cases {
         let (mut request, mut slices) = round.request(1);
@@ -103,7 +125,10 @@ fn a_wrong_short_or_non_finite_slice_names_its_shard() {
             request.inputs[1].checksum = checksum(slice);
         }
         let found = sum_slice(&request, &slices);
-        assert!(matches!(&found, Err(SumError::Input { shard: 5, cause }) if *cause == expected), "{found:?}");
+        assert!(
+            matches!(&found, Err(SumError::Input { shard: 5, cause }) if *cause == expected),
+            "{found:?}"
+        );
     }
     let (request, slices) = round.request(1);
     let huge = SumSliceRequest { elements: vec![u32::MAX], ..request };

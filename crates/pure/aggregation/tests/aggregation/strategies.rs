@@ -4,7 +4,8 @@
 use raftgrid_aggregation::encoding::{bf16_to_f32, f16_to_f32};
 use raftgrid_aggregation::norm::l2_norm;
 use raftgrid_aggregation::{
-    Aggregator, Combine, Combiner, Contribution, Frame, GuardLimits, RoundRule, Schedule, TrainError, aggregate,
+    Aggregator, Combine, Combiner, Contribution, GuardLimits, RoundRule, Schedule, TensorFile,
+    TrainError, aggregate,
 };
 use raftgrid_proto::v1::{Combine as CombineMessage, LearningRateSchedule, Optimizer};
 use serde_json::Value;
@@ -27,7 +28,9 @@ pub(crate) fn optimizer(value: &Value) -> Optimizer {
 
 fn contributions(round: &Value) -> Vec<(f64, Vec<u8>)> {
     let list = round["contributions"].as_array().expect("a list");
-    list.iter().map(|contribution| (bits(&contribution["weight"]), hex(&contribution["file"]))).collect()
+    list.iter()
+        .map(|contribution| (bits(&contribution["weight"]), hex(&contribution["file"])))
+        .collect()
 }
 
 #[test]
@@ -38,11 +41,22 @@ fn optimizers_give_the_bytes_that_numpy_gave() {
         let optimizer = optimizer(&case["optimizer"]);
         for round in case["rounds"].as_array().expect("a list") {
             let state = (!round["state"].is_null()).then(|| hex(&round["state"]));
-            let next =
-                aggregate(&hex(&round["model"]), state.as_deref(), contributions(round), &optimizer).expect("valid");
+            let next = aggregate(
+                &hex(&round["model"]),
+                state.as_deref(),
+                contributions(round),
+                &optimizer,
+            )
+            .expect("valid");
             assert_eq!(next.model, hex(&round["model_next"]), "model of case {}", case["name"]);
             assert_eq!(next.state, hex(&round["state_next"]), "state of case {}", case["name"]);
-            assert_eq!(Frame::parse(&next.state).expect("a valid frame").to_bytes().expect("writable"), next.state);
+            assert_eq!(
+                TensorFile::parse(&next.state)
+                    .expect("a valid tensor file")
+                    .to_bytes()
+                    .expect("writable"),
+                next.state
+            );
             rounds_checked += 1;
         }
     }
@@ -88,19 +102,33 @@ fn combinations_give_the_bytes_that_numpy_gave() {
     for case in cases {
         let combine = Combine::from_proto(&combine(&case["combine"])).expect("valid");
         let contributions = contributions(case);
-        let first = Frame::parse(&contributions[0].1).expect("a valid frame");
+        let first = TensorFile::parse(&contributions[0].1).expect("a valid tensor file");
         let layout = first.layout();
         let shards: Vec<u32> = (0..contributions.len() as u32).collect();
         let mut combiner =
-            Combiner::with_range(0..layout.elements(), layout, &shards, combine.strategy).expect("valid");
+            Combiner::with_range(0..layout.elements(), layout, &shards, combine.strategy)
+                .expect("valid");
         for (shard, ((weight, bytes), norm)) in
             contributions.iter().zip(case["norms"].as_array().expect("a list")).enumerate()
         {
-            let contribution = Contribution::parse(layout, bytes, &GuardLimits::default()).expect("valid");
-            assert_eq!(contribution.l2_norm().to_bits(), bits(norm).to_bits(), "norm in case {}", case["name"]);
-            let frame = Frame::parse(bytes).expect("a valid frame");
-            assert_eq!(l2_norm(frame.tensors()).to_bits(), bits(norm).to_bits(), "norm in case {}", case["name"]);
-            combiner.add(shard as u32, &combine.prepare(contribution), *weight).expect("the shards come in order");
+            let contribution =
+                Contribution::parse(layout, bytes, &GuardLimits::default()).expect("valid");
+            assert_eq!(
+                contribution.l2_norm().to_bits(),
+                bits(norm).to_bits(),
+                "norm in case {}",
+                case["name"]
+            );
+            let tensor_file = TensorFile::parse(bytes).expect("a valid tensor file");
+            assert_eq!(
+                l2_norm(tensor_file.tensors()).to_bits(),
+                bits(norm).to_bits(),
+                "norm in case {}",
+                case["name"]
+            );
+            combiner
+                .add(shard as u32, &combine.prepare(contribution), *weight)
+                .expect("the shards come in order");
         }
         let combined = combiner.finish().expect("every shard was added");
         let file = layout.write_concatenated(&combined.data).expect("writable");
@@ -117,10 +145,20 @@ fn schedules_give_the_bits_that_python_gave() {
         let schedule = Schedule::from_proto(&schedule(&case["schedule"])).expect("valid");
         for line in case["factors"].as_array().expect("a list") {
             let factor = schedule.factor(number(line, "round"));
-            assert_eq!(factor.to_bits(), bits(&line["factor"]).to_bits(), "{} {}", case["schedule"], line["round"]);
+            assert_eq!(
+                factor.to_bits(),
+                bits(&line["factor"]).to_bits(),
+                "{} {}",
+                case["schedule"],
+                line["round"]
+            );
         }
     }
-    let message = LearningRateSchedule { kind: "cosine".to_owned(), decay_rounds: 1000, ..Default::default() };
+    let message = LearningRateSchedule {
+        kind: "cosine".to_owned(),
+        decay_rounds: 1000,
+        ..Default::default()
+    };
     let schedule = Schedule::from_proto(&message).expect("valid");
     let mut hash = Sha256::new();
     (0..1000).for_each(|round| hash.update(schedule.factor(round).to_be_bytes()));
@@ -139,9 +177,15 @@ fn every_value_of_sixteen_bits_becomes_what_numpy_makes_of_it() {
     assert_eq!(digest(f16_to_f32), hex(&golden["encodings"]["f16_sha256"]));
     assert_eq!(digest(bf16_to_f32), hex(&golden["encodings"]["bf16_sha256"]));
     assert!(
-        f16_to_f32(0x7c00) == f32::INFINITY && f16_to_f32(0xfc00) == f32::NEG_INFINITY && f16_to_f32(0x7e00).is_nan()
+        f16_to_f32(0x7c00) == f32::INFINITY
+            && f16_to_f32(0xfc00) == f32::NEG_INFINITY
+            && f16_to_f32(0x7e00).is_nan()
     );
-    assert!(f16_to_f32(0x7c01).is_nan() && bf16_to_f32(0x7f80) == f32::INFINITY && bf16_to_f32(0xffc0).is_nan());
+    assert!(
+        f16_to_f32(0x7c01).is_nan()
+            && bf16_to_f32(0x7f80) == f32::INFINITY
+            && bf16_to_f32(0xffc0).is_nan()
+    );
 }
 
 #[test]
@@ -152,22 +196,29 @@ fn whole_rounds_give_the_bytes_that_numpy_gave() {
         optimizer.set_schedule(schedule(&case["schedule"]));
         let combine = combine(&case["combine"]);
         for round in case["rounds"].as_array().expect("a list") {
-            let rule = RoundRule::from_proto(&optimizer, &combine, number(round, "round")).expect("valid");
+            let rule =
+                RoundRule::from_proto(&optimizer, &combine, number(round, "round")).expect("valid");
             let state = (!round["state"].is_null()).then(|| hex(&round["state"]));
             let model = hex(&round["model"]);
             let contributions = contributions(round);
             let shards: Vec<u32> = (0..contributions.len() as u32).collect();
             let refused = Aggregator::new(&model, state.as_deref(), &shards, &optimizer);
-            assert!(matches!(refused, Err(TrainError::RoundNeeded)), "a schedule needs the round number");
-            let mut aggregator = Aggregator::with_rule(&model, state.as_deref(), &shards, rule).expect("valid");
-            let frame = Frame::parse(&model).expect("a valid frame");
+            assert!(
+                matches!(refused, Err(TrainError::RoundNeeded)),
+                "a schedule needs the round number"
+            );
+            let mut aggregator =
+                Aggregator::with_rule(&model, state.as_deref(), &shards, rule).expect("valid");
+            let tensor_file = TensorFile::parse(&model).expect("a valid tensor file");
             for (shard, ((weight, bytes), decoded)) in
                 contributions.iter().zip(round["decoded"].as_array().expect("a list")).enumerate()
             {
-                let contribution = Contribution::parse(frame.layout(), bytes, &GuardLimits::default()).expect("valid");
-                let data = contribution.decode(0..frame.layout().elements());
+                let contribution =
+                    Contribution::parse(tensor_file.layout(), bytes, &GuardLimits::default())
+                        .expect("valid");
+                let data = contribution.decode(0..tensor_file.layout().elements());
                 assert_eq!(
-                    frame.layout().write_concatenated(&data).expect("writable"),
+                    tensor_file.layout().write_concatenated(&data).expect("writable"),
                     hex(decoded),
                     "{}",
                     case["name"]

@@ -2,10 +2,10 @@
 //! values.
 
 use proptest::prelude::*;
-use raftgrid_aggregation::frame::f32s;
+use raftgrid_aggregation::tensor_file::f32s;
 use raftgrid_aggregation::{
-    Combine, Combiner, Contribution, Dtype, Frame, GuardLimits, Layout, Mean, RoundRule, Schedule, ServerOptimizer,
-    Strategy as CombineStrategy,
+    Combine, Combiner, Contribution, Dtype, GuardLimits, Layout, Mean, RoundRule, Schedule,
+    ServerOptimizer, Strategy as CombineStrategy, TensorFile,
 };
 use raftgrid_proto::v1::{Combine as CombineMessage, LearningRateSchedule, Optimizer};
 
@@ -41,16 +41,21 @@ fn combine(strategy: &str, fraction: f64, clip: f64) -> Combine {
 }
 
 fn combined(files: &[Vec<u8>], combine: &Combine, cuts: &[usize]) -> Vec<u8> {
-    let first = Frame::parse(&files[0]).expect("a valid frame");
+    let first = TensorFile::parse(&files[0]).expect("a valid tensor file");
     let layout = first.layout();
     let shards: Vec<u32> = (0..files.len() as u32).map(|shard| shard * 2 + 1).collect();
     let mut data = Vec::new();
     for pair in cuts.windows(2) {
-        let mut combiner = Combiner::with_range(pair[0]..pair[1], layout, &shards, combine.strategy).expect("valid");
+        let mut combiner =
+            Combiner::with_range(pair[0]..pair[1], layout, &shards, combine.strategy)
+                .expect("valid");
         for (shard, bytes) in shards.iter().zip(files) {
             assert_eq!(combiner.next_shard(), Some(*shard));
-            let contribution = Contribution::parse(layout, bytes, &GuardLimits::default()).expect("valid");
-            combiner.add(*shard, &combine.prepare(contribution), 1.0).expect("the shards come in order");
+            let contribution =
+                Contribution::parse(layout, bytes, &GuardLimits::default()).expect("valid");
+            combiner
+                .add(*shard, &combine.prepare(contribution), 1.0)
+                .expect("the shards come in order");
         }
         data.extend(combiner.finish().expect("every shard was added").data);
     }
@@ -61,12 +66,21 @@ type Values = Vec<(Vec<f32>, Vec<f64>)>;
 
 fn values() -> impl Strategy<Value = Values> {
     // Longer than the blocks of 512 and 128 elements, so that the tests cross block boundaries.
-    (prop_oneof![1_usize..40, 500_usize..1100], 0_usize..20, 1_usize..10).prop_flat_map(|(a, b, shards)| {
-        let element = prop_oneof![-1e3_f32..1e3, -1e-40_f32..1e-40, Just(-0.0_f32), Just(0.0_f32), Just(1.0_f32)];
-        let narrow = prop::collection::vec(element, a);
-        let wide = prop::collection::vec(prop_oneof![-1e3_f64..1e3, Just(-0.0_f64), Just(2.0_f64)], b);
-        prop::collection::vec((narrow, wide), shards)
-    })
+    (prop_oneof![1_usize..40, 500_usize..1100], 0_usize..20, 1_usize..10).prop_flat_map(
+        |(a, b, shards)| {
+            let element = prop_oneof![
+                -1e3_f32..1e3,
+                -1e-40_f32..1e-40,
+                Just(-0.0_f32),
+                Just(0.0_f32),
+                Just(1.0_f32)
+            ];
+            let narrow = prop::collection::vec(element, a);
+            let wide =
+                prop::collection::vec(prop_oneof![-1e3_f64..1e3, Just(-0.0_f64), Just(2.0_f64)], b);
+            prop::collection::vec((narrow, wide), shards)
+        },
+    )
 }
 
 fn files(values: &Values) -> Vec<Vec<u8>> {
@@ -79,7 +93,9 @@ fn strategies() -> impl Strategy<Value = Combine> {
         0.0_f64..0.5,
         prop_oneof![Just(0.0), 0.1_f64..1e4],
     )
-        .prop_map(|(name, fraction, clip)| combine(name, if name == "trimmed_mean" { fraction } else { 0.0 }, clip))
+        .prop_map(|(name, fraction, clip)| {
+            combine(name, if name == "trimmed_mean" { fraction } else { 0.0 }, clip)
+        })
 }
 
 /// Implements the definition in `order_statistics`, one element at a time, with the standard
@@ -87,7 +103,9 @@ fn strategies() -> impl Strategy<Value = Combine> {
 fn scalar_order(values: &[f32], combine: &Combine) -> f32 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f32::total_cmp);
-    let CombineStrategy::Order(statistic) = combine.strategy else { panic!("the strategy must be an order statistic") };
+    let CombineStrategy::Order(statistic) = combine.strategy else {
+        panic!("the strategy must be an order statistic")
+    };
     let trimmed = statistic.trimmed_at_each_end(values.len());
     let middle = &sorted[trimmed..values.len() - trimmed];
     match (statistic, middle) {
@@ -107,12 +125,20 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn windows_put_together_are_the_whole(values in values(), combine in strategies(), cut_a in 0.0_f64..1.0, cut_b in 0.0_f64..1.0) {
+    fn windows_put_together_are_the_whole(
+        values in values(),
+        combine in strategies(),
+        cut_a in 0.0_f64..1.0,
+        cut_b in 0.0_f64..1.0,
+    ) {
         let files = files(&values);
         let elements = values[0].0.len() + values[0].1.len();
         let mut cuts = [0, (cut_a * elements as f64) as usize, (cut_b * elements as f64) as usize, elements];
         cuts.sort_unstable();
-        prop_assert_eq!(combined(&files, &combine, &cuts), combined(&files, &combine, &[0, elements]));
+        prop_assert_eq!(
+            combined(&files, &combine, &cuts),
+            combined(&files, &combine, &[0, elements])
+        );
     }
 
     /// Trimmed mean and median depend only on the set of values, so shards can be exchanged.
@@ -136,7 +162,10 @@ proptest! {
 
     /// With one wrong contribution among n ≥ 3, the result lies between the correct values.
     #[test]
-    fn one_outlier_cannot_move_median_or_trimmed_mean_beyond_the_correct_values(values in values(), wrong in prop_oneof![Just(3e38_f32), Just(-3e38_f32)]) {
+    fn one_outlier_cannot_move_median_or_trimmed_mean_beyond_the_correct_values(
+        values in values(),
+        wrong in prop_oneof![Just(3e38_f32), Just(-3e38_f32)],
+    ) {
         prop_assume!(values.len() >= 3);
         let mut modified = values.clone();
         modified[1].0.iter_mut().for_each(|value| *value = wrong);
@@ -152,16 +181,19 @@ proptest! {
     }
 
     #[test]
-    fn clipping_never_raises_a_norm_and_leaves_small_ones_alone(values in values(), limit in 0.01_f64..1e4) {
+    fn clipping_never_raises_a_norm_and_leaves_small_ones_alone(
+        values in values(),
+        limit in 0.01_f64..1e4,
+    ) {
         let bytes = files(&values).remove(0);
-        let frame = Frame::parse(&bytes).expect("a valid frame");
-        let whole = 0..frame.layout().elements();
-        let before = Contribution::from_frame(frame.layout(), &frame).expect("the layout matches");
+        let tensor_file = TensorFile::parse(&bytes).expect("a valid tensor file");
+        let whole = 0..tensor_file.layout().elements();
+        let before = Contribution::from_tensor_file(tensor_file.layout(), &tensor_file).expect("the layout matches");
         let after = before.clone().clipped(limit);
         prop_assert!(after.l2_norm() <= before.l2_norm());
         // Each element is rounded to f32: by half a unit in the last place, or by half of the
         // smallest subnormal.
-        let rounding = limit * 2.0_f64.powi(-23) + frame.layout().elements() as f64 * 1e-45;
+        let rounding = limit * 2.0_f64.powi(-23) + tensor_file.layout().elements() as f64 * 1e-45;
         prop_assert!(after.l2_norm() <= limit + rounding || before.l2_norm() <= limit);
         if before.l2_norm() <= limit {
             prop_assert_eq!(after.decode(whole.clone()), before.decode(whole));
@@ -170,8 +202,8 @@ proptest! {
         }
     }
 
-    /// An encoded contribution has the same effect as a frame with its decoded values, wherever a
-    /// window begins.
+    /// An encoded contribution has the same effect as a tensor file with its decoded values,
+    /// wherever a window begins.
     #[test]
     fn an_encoded_contribution_equals_its_decoded_values(
         halves in prop::collection::vec(0_u16..0x7c00, 1..1200), is_narrow in any::<bool>(), start in 0.0_f64..1.0, kind in 0..3
@@ -190,8 +222,8 @@ proptest! {
         let contribution = Contribution::parse(&layout, &bytes, &GuardLimits::default()).expect("valid");
         let count = halves.len();
         let decoded = layout.write_concatenated(&contribution.decode(0..count)).expect("writable");
-        let frame = Frame::parse(&decoded).expect("a valid frame");
-        let plain = Contribution::from_frame(&layout, &frame).expect("the tensors match");
+        let tensor_file = TensorFile::parse(&decoded).expect("a valid tensor file");
+        let plain = Contribution::from_tensor_file(&layout, &tensor_file).expect("the tensors match");
         prop_assert_eq!(plain.l2_norm().to_bits(), contribution.l2_norm().to_bits());
         let from = (start * count as f64) as usize;
         for strategy in [CombineStrategy::Mean, combine("median", 0.0, 0.0).strategy] {
@@ -207,7 +239,11 @@ proptest! {
     /// Each element is updated separately: a large tensor (several blocks) gives the same result as
     /// many models with one element each.
     #[test]
-    fn elements_are_stepped_independently(algorithm in prop::sample::select(&ALGORITHMS[..]), at in 0_usize..1100, wide in any::<bool>()) {
+    fn elements_are_stepped_independently(
+        algorithm in prop::sample::select(&ALGORITHMS[..]),
+        at in 0_usize..1100,
+        wide in any::<bool>(),
+    ) {
         let optimizer = ServerOptimizer::from_proto(&message(algorithm)).expect("valid");
         let value = |i: usize, salt: usize| ((i * 7919 + salt * 104_729) % 2000) as f64 / 1000.0 - 1.0;
         let step = |first: usize, count: usize| {
@@ -219,18 +255,18 @@ proptest! {
             let (mut model, mut state) = (make(0), None::<Vec<u8>>);
             for round in 1..4 {
                 let (gradient, before) = (make(round), model.clone());
-                let parsed = Frame::parse(&before).expect("a valid frame");
-                let frame = Frame::parse(&gradient).expect("a valid frame");
-                let data = frame.tensors().next().expect("one tensor").1.to_vec();
+                let parsed = TensorFile::parse(&before).expect("a valid tensor file");
+                let tensor_file = TensorFile::parse(&gradient).expect("a valid tensor file");
+                let data = tensor_file.tensors().next().expect("one tensor").1.to_vec();
                 let mean = Mean { data, weight_sum: 1.0, changes: vec![false] };
-                let old = state.as_deref().map(|bytes| Frame::parse(bytes).expect("a valid frame"));
+                let old = state.as_deref().map(|bytes| TensorFile::parse(bytes).expect("a valid tensor file"));
                 let next = optimizer.step(&parsed, (&mean, &Default::default()), old.as_ref()).expect("finite");
-                assert_eq!(Frame::parse(&next.state).expect("a frame").layout(), &optimizer.state_layout(parsed.layout()).expect("a layout"));
+                assert_eq!(TensorFile::parse(&next.state).expect("a tensor file").layout(), &optimizer.state_layout(parsed.layout()).expect("a layout"));
                 (model, state) = (next.model, Some(next.state));
             }
-            let frame = Frame::parse(&model).expect("a valid frame");
+            let tensor_file = TensorFile::parse(&model).expect("a valid tensor file");
 
-            frame.tensors().next().expect("one tensor").1.to_vec()
+            tensor_file.tensors().next().expect("one tensor").1.to_vec()
         };
         let width = if wide { 8 } else { 4 };
         let (all, one) = (step(0, 1100), step(at, 1));
@@ -238,7 +274,12 @@ proptest! {
     }
 
     #[test]
-    fn a_factor_lies_between_0_and_1_and_falls_after_the_warm_up(warmup in 0_u64..20, length in 1_u64..50, floor in 0.0_f64..=1.0, cosine in any::<bool>()) {
+    fn a_factor_lies_between_0_and_1_and_falls_after_the_warm_up(
+        warmup in 0_u64..20,
+        length in 1_u64..50,
+        floor in 0.0_f64..=1.0,
+        cosine in any::<bool>(),
+    ) {
         let mut message = LearningRateSchedule { warmup_rounds: warmup, ..Default::default() };
         if cosine {
             message.set_kind("cosine".to_owned());
@@ -260,12 +301,18 @@ proptest! {
 
 /// Returns a file with one tensor `w`. `rows` is the number of scales.
 fn encoded(dtype: &str, shape: &[usize], data: Vec<u8>, rows: Option<usize>) -> Vec<u8> {
-    let mut header = format!(r#"{{"w":{{"dtype":"{dtype}","shape":{shape:?},"data_offsets":[0,{}]}}"#, data.len());
+    let mut header = format!(
+        r#"{{"w":{{"dtype":"{dtype}","shape":{shape:?},"data_offsets":[0,{}]}}"#,
+        data.len()
+    );
     let mut body = data;
     if let Some(rows) = rows {
         let scales: Vec<f32> = (0..rows).map(|row| 0.01 + row as f32).collect();
-        let (start, end) = (body.len(), body.len() + scales.len() * 4);
-        header += &format!(r#","w/scale":{{"dtype":"F32","shape":[{rows}],"data_offsets":[{start},{end}]}}"#);
+        let start = body.len();
+        let end = body.len() + scales.len() * 4;
+        header += &format!(
+            r#","w/scale":{{"dtype":"F32","shape":[{rows}],"data_offsets":[{start},{end}]}}"#
+        );
         body.extend(scales.iter().flat_map(|scale| scale.to_le_bytes()));
     }
     header += "}";
@@ -274,10 +321,13 @@ fn encoded(dtype: &str, shape: &[usize], data: Vec<u8>, rows: Option<usize>) -> 
 
 #[test]
 fn fedavg_over_deltas_gives_the_mean_of_the_trainers_models() {
-    let (model, clients) = ([1.0, -2.0, 0.5], [[0.0, 1.0, 2.0], [4.0, -3.0, 0.25]]);
+    let model = [1.0, -2.0, 0.5];
+    let clients = [[0.0, 1.0, 2.0], [4.0, -3.0, 0.25]];
     let deltas: Vec<Vec<u8>> = clients
         .iter()
-        .map(|client| file(&[], &[("w", &[model[0] - client[0], model[1] - client[1], model[2] - client[2]])]))
+        .map(|client| {
+            file(&[], &[("w", &[model[0] - client[0], model[1] - client[1], model[2] - client[2]])])
+        })
         .collect();
     let next = raftgrid_aggregation::aggregate(
         &file(&[], &[("w", &model)]),
@@ -318,12 +368,24 @@ fn wrong_settings_are_refused_by_name() {
     }
     let mut scheduled = message("fedavg");
     scheduled.mut_schedule().set_warmup_rounds(3);
-    let error = RoundRule::from_proto(&scheduled, &CombineMessage::new(), 0).expect_err("must be refused").to_string();
+    let error = RoundRule::from_proto(&scheduled, &CombineMessage::new(), 0)
+        .expect_err("must be refused")
+        .to_string();
     assert!(error.contains("fedavg does not take a schedule"), "{error}");
     let mut schedule = LearningRateSchedule { kind: "cosine".to_owned(), ..Default::default() };
-    assert!(Schedule::from_proto(&schedule).expect_err("a length is required").to_string().contains("decay_rounds"));
+    assert!(
+        Schedule::from_proto(&schedule)
+            .expect_err("a length is required")
+            .to_string()
+            .contains("decay_rounds")
+    );
     schedule.set_kind("steep".to_owned());
-    assert!(Schedule::from_proto(&schedule).expect_err("unknown").to_string().contains("`steep` is unknown"));
+    assert!(
+        Schedule::from_proto(&schedule)
+            .expect_err("unknown")
+            .to_string()
+            .contains("`steep` is unknown")
+    );
     let mut message = CombineMessage::new();
     message.set_trim_fraction(0.1);
     assert!(
@@ -334,9 +396,19 @@ fn wrong_settings_are_refused_by_name() {
     );
     message.set_strategy("trimmed_mean".to_owned());
     message.set_trim_fraction(0.5);
-    assert!(Combine::from_proto(&message).expect_err("nothing would remain").to_string().contains("below 0.5"));
+    assert!(
+        Combine::from_proto(&message)
+            .expect_err("nothing would remain")
+            .to_string()
+            .contains("below 0.5")
+    );
     message.set_strategy("krum".to_owned());
-    assert!(Combine::from_proto(&message).expect_err("unknown").to_string().contains("`krum` is unknown"));
+    assert!(
+        Combine::from_proto(&message)
+            .expect_err("unknown")
+            .to_string()
+            .contains("`krum` is unknown")
+    );
 }
 
 #[test]
@@ -344,7 +416,9 @@ fn wrong_encodings_are_refused_by_name() {
     let layout = Layout::new(vec![spec("w", Dtype::F32, &[2, 2])]).expect("a valid layout");
     let wide = Layout::new(vec![spec("w", Dtype::F64, &[2, 2])]).expect("a valid layout");
     let parse = |layout: &Layout, bytes: &[u8]| {
-        Contribution::parse(layout, bytes, &GuardLimits::default()).expect_err("must be refused").to_string()
+        Contribution::parse(layout, bytes, &GuardLimits::default())
+            .expect_err("must be refused")
+            .to_string()
     };
     let shape = [2, 2];
     let halves = encoded("F16", &shape, vec![0; 8], None);
@@ -358,14 +432,26 @@ fn wrong_encodings_are_refused_by_name() {
     for (error, expected) in [
         (parse(&wide, &halves), "tensor `w` has dtype F16, the model's has F64"),
         (parse(&layout, &encoded("I16", &shape, vec![0; 8], None)), "tensor `w` has dtype I16"),
-        (parse(&layout, &encoded("U8", &shape, vec![0; 4], Some(1))), "its values of 4 bits need [2]"),
-        (parse(&layout, &encoded("I8", &shape, vec![0; 4], None)), "scale of tensor `w` is missing"),
+        (
+            parse(&layout, &encoded("U8", &shape, vec![0; 4], Some(1))),
+            "its values of 4 bits need [2]",
+        ),
+        (
+            parse(&layout, &encoded("I8", &shape, vec![0; 4], None)),
+            "scale of tensor `w` is missing",
+        ),
         (parse(&layout, &three), "one value for each block of 256"),
         (parse(&layout, &negative), "is negative or not finite"),
         (parse(&layout, &huge), "is negative or not finite"),
         (parse(&layout, &infinite), "tensor `w` is not finite: element 1 is inf"),
-        (parse(&layout, &encoded("F16", &[4], vec![0; 8], None)), "has shape [4], the model's has [2, 2]"),
-        (parse(&layout, &encoded("F16", &shape, vec![0; 8], Some(1))), "tensor `w/scale` is unknown"),
+        (
+            parse(&layout, &encoded("F16", &[4], vec![0; 8], None)),
+            "has shape [4], the model's has [2, 2]",
+        ),
+        (
+            parse(&layout, &encoded("F16", &shape, vec![0; 8], Some(1))),
+            "tensor `w/scale` is unknown",
+        ),
     ] {
         assert!(error.contains(expected), "{error}");
     }

@@ -6,9 +6,10 @@ use std::rc::Rc;
 
 use proptest::prelude::*;
 use raftgrid_aggregation::{
-    Aggregated, AggregationStats, Aggregator, Bits, Contribution, Dtype, Frame, GuardLimits, Inputs, Layout, Outputs,
-    RoundRule, Source, SourceError, TrainError, WindowSizes, apply_update, check_contribution,
-    check_contribution_source, check_model, check_model_source, model_layout, sum_streamed,
+    Aggregated, AggregationStats, Aggregator, Bits, Contribution, Dtype, GuardLimits, Inputs,
+    Layout, Outputs, RoundRule, Source, SourceError, TensorFile, TrainError, WindowSizes,
+    apply_update, check_contribution, check_contribution_source, check_model, check_model_source,
+    model_layout, sum_streamed,
 };
 use raftgrid_proto::v1::{Combine as CombineMessage, Optimizer};
 
@@ -19,7 +20,8 @@ pub(crate) struct Random(pub u64);
 
 impl Random {
     fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        self.0 =
+            self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         self.0 >> 33
     }
 
@@ -38,10 +40,14 @@ type Tensor = (String, &'static str, Vec<usize>, Vec<u8>);
 
 /// Returns a file with the tensors in the given order.
 fn write_file(tensors: &[Tensor]) -> Vec<u8> {
-    let (mut entries, mut body) = (Vec::new(), Vec::new());
+    let mut entries = Vec::new();
+    let mut body = Vec::new();
     for (name, dtype, shape, data) in tensors {
-        let (start, end) = (body.len(), body.len() + data.len());
-        entries.push(format!(r#""{name}":{{"dtype":"{dtype}","shape":{shape:?},"data_offsets":[{start},{end}]}}"#));
+        let start = body.len();
+        let end = body.len() + data.len();
+        entries.push(format!(
+            r#""{name}":{{"dtype":"{dtype}","shape":{shape:?},"data_offsets":[{start},{end}]}}"#
+        ));
         body.extend(data);
     }
     let header = format!("{{{}}}", entries.join(","));
@@ -51,7 +57,8 @@ fn write_file(tensors: &[Tensor]) -> Vec<u8> {
 /// Returns a layout with tensors of both dtypes, including empty ones and a scalar. One tensor may
 /// be longer than a block of the summation tree.
 pub(crate) fn layout(random: &mut Random) -> Layout {
-    let mut tensors = vec![spec("long", Dtype::F32, &[random.below(5_000)]), spec("scalar", Dtype::F64, &[])];
+    let mut tensors =
+        vec![spec("long", Dtype::F32, &[random.below(5_000)]), spec("scalar", Dtype::F64, &[])];
     for number in 0..random.below(6) {
         let dtype = [Dtype::F32, Dtype::F64][random.below(2)];
         let shape = [random.below(5), random.below(40)];
@@ -60,12 +67,14 @@ pub(crate) fn layout(random: &mut Random) -> Layout {
     Layout::new(tensors).expect("a valid layout")
 }
 
-pub(crate) fn frame(layout: &Layout, random: &mut Random) -> Vec<u8> {
+pub(crate) fn tensor_file(layout: &Layout, random: &mut Random) -> Vec<u8> {
     let parts: Vec<Vec<u8>> = layout
         .tensors()
         .iter()
         .map(|spec| match spec.dtype {
-            Dtype::F32 => (0..spec.elements()).flat_map(|_| (random.value() as f32).to_le_bytes()).collect(),
+            Dtype::F32 => {
+                (0..spec.elements()).flat_map(|_| (random.value() as f32).to_le_bytes()).collect()
+            }
             Dtype::F64 => (0..spec.elements()).flat_map(|_| random.value().to_le_bytes()).collect(),
         })
         .collect();
@@ -78,7 +87,9 @@ pub(crate) fn frame(layout: &Layout, random: &mut Random) -> Vec<u8> {
 pub(crate) fn contribution(layout: &Layout, random: &mut Random) -> Vec<u8> {
     let mut tensors: Vec<Tensor> = Vec::new();
     for spec in layout.tensors() {
-        let (mut name, shape, count) = (spec.name.clone(), spec.shape.clone(), spec.elements());
+        let mut name = spec.name.clone();
+        let shape = spec.shape.clone();
+        let count = spec.elements();
         if name == "t0" || random.below(8) == 0 {
             name.push_str("/change");
             if random.below(2) == 0 {
@@ -88,7 +99,12 @@ pub(crate) fn contribution(layout: &Layout, random: &mut Random) -> Vec<u8> {
         }
         match (spec.dtype, random.below(4)) {
             (Dtype::F64, _) => {
-                tensors.push((name, "F64", shape, (0..count).flat_map(|_| random.value().to_le_bytes()).collect()));
+                tensors.push((
+                    name,
+                    "F64",
+                    shape,
+                    (0..count).flat_map(|_| random.value().to_le_bytes()).collect(),
+                ));
             }
             // An empty change of 4 bits would have the shape [0], which has no scales.
             (Dtype::F32, choice) if choice == 0 || count == 0 => {
@@ -97,27 +113,42 @@ pub(crate) fn contribution(layout: &Layout, random: &mut Random) -> Vec<u8> {
             }
             (Dtype::F32, 1) => {
                 // Values below 0x7c00 are finite.
-                let data = (0..count).flat_map(|_| (random.below(0x7c00) as u16).to_le_bytes()).collect();
+                let data =
+                    (0..count).flat_map(|_| (random.below(0x7c00) as u16).to_le_bytes()).collect();
                 tensors.push((name, "F16", shape, data));
             }
             (Dtype::F32, 2) => {
-                let data = (0..count).flat_map(|_| (0x3d00 + random.below(0x300) as u16).to_le_bytes()).collect();
+                let data = (0..count)
+                    .flat_map(|_| (0x3d00 + random.below(0x300) as u16).to_le_bytes())
+                    .collect();
                 tensors.push((name, "BF16", shape, data));
             }
             (Dtype::F32, _) => {
                 let blocks = count.div_ceil(256);
-                let scales = (0..blocks).flat_map(|_| (random.value().abs() as f32).to_le_bytes()).collect();
+                let scales =
+                    (0..blocks).flat_map(|_| (random.value().abs() as f32).to_le_bytes()).collect();
                 tensors.push((format!("{name}/scale"), "F32", vec![blocks], scales));
-                let (dtype, shape) = if random.below(2) == 0 { ("I8", shape) } else { ("U8", vec![count.div_ceil(2)]) };
+                let (dtype, shape) = if random.below(2) == 0 {
+                    ("I8", shape)
+                } else {
+                    ("U8", vec![count.div_ceil(2)])
+                };
                 let data = (0..shape.iter().product()).map(|_| random.below(256) as u8).collect();
                 tensors.push((name, dtype, shape, data));
             }
         }
     }
     if random.below(2) == 0 {
-        let mut row = |_| [random.value().abs(), 0.1, 0.5, 0.9, 1e-3, 1.0, random.below(2) as f64, 1.0];
-        let data = (0..layout.tensors().len()).flat_map(&mut row).flat_map(f64::to_le_bytes).collect();
-        tensors.push(("raftgrid/hyperparameters".to_owned(), "F64", vec![layout.tensors().len(), 8], data));
+        let mut row =
+            |_| [random.value().abs(), 0.1, 0.5, 0.9, 1e-3, 1.0, random.below(2) as f64, 1.0];
+        let data =
+            (0..layout.tensors().len()).flat_map(&mut row).flat_map(f64::to_le_bytes).collect();
+        tensors.push((
+            "raftgrid/hyperparameters".to_owned(),
+            "F64",
+            vec![layout.tensors().len(), 8],
+            data,
+        ));
     }
     for at in (1..tensors.len()).rev() {
         tensors.swap(at, random.below(at + 1));
@@ -199,10 +230,15 @@ fn streamed(
 ) -> Result<(Vec<u8>, Vec<u8>, AggregationStats), TrainError> {
     let left = Cell::new(reads);
     let source = |bytes| Failing { bytes, left: &left };
-    let (before, state_before) = (model, state);
-    let (model, state) = (source(model), state.map(source));
-    let list: Vec<(u32, f64)> = contributions.iter().map(|(shard, weight, _)| (*shard, *weight)).collect();
-    let (mut next_model, mut next_state, mut update) = (Vec::new(), Vec::new(), Vec::new());
+    let before = model;
+    let state_before = state;
+    let model = source(model);
+    let state = state.map(source);
+    let list: Vec<(u32, f64)> =
+        contributions.iter().map(|(shard, weight, _)| (*shard, *weight)).collect();
+    let mut next_model = Vec::new();
+    let mut next_state = Vec::new();
+    let mut update = Vec::new();
     let stats = sum_streamed(
         Inputs {
             model: &model,
@@ -216,8 +252,15 @@ fn streamed(
         Some(&mut update),
     )?;
     let mut again = (Vec::new(), Vec::new());
-    let (state, outputs) = (state_before.as_ref(), Outputs { model: &mut again.0, state: &mut again.1 });
-    apply_update(&before, state.map(|it| it as &dyn Source), &update.as_slice(), &rule.optimizer, outputs)?;
+    let state = state_before.as_ref();
+    let outputs = Outputs { model: &mut again.0, state: &mut again.1 };
+    apply_update(
+        &before,
+        state.map(|it| it as &dyn Source),
+        &update.as_slice(),
+        &rule.optimizer,
+        outputs,
+    )?;
     assert!(again.0 == next_model && again.1 == next_state, "the update gives other bytes");
     Ok((next_model, next_state, stats))
 }
@@ -236,7 +279,7 @@ proptest! {
     ) {
         let random = &mut Random(seed);
         let layout = layout(random);
-        let (mut model, mut state) = (frame(&layout, random), None::<Vec<u8>>);
+        let (mut model, mut state) = (tensor_file(&layout, random), None::<Vec<u8>>);
         let rule = RoundRule { update_bits: [None, None, Some(Bits::Four), Some(Bits::Eight)][random.below(4)], ..rule(random, algorithm, strategy) };
         // Windows of one element are slow, so the window grows with the layout.
         let window = window.max(layout.elements() / 100);
@@ -262,7 +305,7 @@ proptest! {
     ) {
         let random = &mut Random(seed);
         let layout = layout(random);
-        let (mut plain, mut encoded) = (frame(&layout, random), contribution(&layout, random));
+        let (mut plain, mut encoded) = (tensor_file(&layout, random), contribution(&layout, random));
         for (at, value) in flips {
             let (a, b) = (at.index(plain.len()), at.index(encoded.len()));
             plain[a] = value;
@@ -275,9 +318,12 @@ proptest! {
                 text(check_contribution_source(&layout, &bytes, &limits)),
                 text(Contribution::parse(&layout, bytes, &limits).map(drop))
             );
-            let whole = check_model(bytes, &limits).map(|frame: Frame<'_>| frame.layout().clone());
+            let whole = check_model(bytes, &limits).map(|tensor_file: TensorFile<'_>| tensor_file.layout().clone());
             let windowed = check_model_source(&bytes, &limits);
-            prop_assert_eq!(windowed.map_err(|error| error.to_string()), whole.map_err(|error| error.to_string()));
+            prop_assert_eq!(
+                windowed.map_err(|error| error.to_string()),
+                whole.map_err(|error| error.to_string())
+            );
         }
     }
 
@@ -286,7 +332,7 @@ proptest! {
     fn read_errors_are_not_reported_as_invalid_files(seed in any::<u64>(), reads in 0_usize..60) {
         let random = &mut Random(seed);
         let layout = layout(random);
-        let model = frame(&layout, random);
+        let model = tensor_file(&layout, random);
         let contributions: Vec<(u32, f64, Vec<u8>)> = (0..3).map(|shard| (shard, 1.0, contribution(&layout, random))).collect();
         let rule = rule(random, "adam", "mean");
         let sizes = WindowSizes { sum_bytes: 8 * 1024, sorted_bytes: 8 * 1024 };
@@ -314,21 +360,28 @@ fn a_model_passes_on_only_its_own_entry_of_the_metadata() {
         [&(header.len() as u64).to_le_bytes(), header.as_bytes(), &[0; 4]].concat()
     };
     let own = r#""raftgrid":"{\"frozen\":\"ab\"}""#;
-    let (rule, contributions) = (rule(&mut Random(1), "fedavg", "mean"), [(0, 1.0, file(""))]);
+    let rule = rule(&mut Random(1), "fedavg", "mean");
+    let contributions = [(0, 1.0, file(""))];
     let sizes = WindowSizes { sum_bytes: 8, sorted_bytes: 8 };
     for (model, next) in [
-        (file(&format!(r#""__metadata__":{{"format":"pt",{own}}},"#)), file(&format!(r#""__metadata__":{{{own}}},"#))),
+        (
+            file(&format!(r#""__metadata__":{{"format":"pt",{own}}},"#)),
+            file(&format!(r#""__metadata__":{{{own}}},"#)),
+        ),
         (file(r#""__metadata__":{"format":"pt"},"#), file("")),
     ] {
         assert_eq!(in_memory(&model, None, &contributions, rule).expect("finite").model, next);
-        assert_eq!(streamed(&model, None, &contributions, rule, sizes, usize::MAX).expect("finite").0, next);
+        assert_eq!(
+            streamed(&model, None, &contributions, rule, sizes, usize::MAX).expect("finite").0,
+            next
+        );
     }
 }
 
 #[test]
 fn errors_contain_the_index_in_the_whole_tensor() {
-    let layout =
-        Layout::new(vec![spec("a", Dtype::F32, &[100]), spec("b", Dtype::F32, &[100])]).expect("a valid layout");
+    let layout = Layout::new(vec![spec("a", Dtype::F32, &[100]), spec("b", Dtype::F32, &[100])])
+        .expect("a valid layout");
     let data = |bad: Option<usize>, value: f32| {
         let mut values = vec![0.5_f32; 200];
         bad.into_iter().for_each(|at| values[at] = value);
@@ -336,17 +389,21 @@ fn errors_contain_the_index_in_the_whole_tensor() {
         layout.write_concatenated(&data).expect("a valid file")
     };
     let random = &mut Random(1);
-    let adam = RoundRule::from_proto(&optimizer("adam", random), &CombineMessage::new(), 0).expect("valid");
+    let adam = RoundRule::from_proto(&optimizer("adam", random), &CombineMessage::new(), 0)
+        .expect("valid");
     let sizes = WindowSizes { sum_bytes: 7 * 8, sorted_bytes: 8 };
     let fails = |model: &[u8], contribution: Vec<u8>| {
         let contributions = [(4, 1.0, contribution)];
-        let expected = in_memory(model, None, &contributions, adam).expect_err("not finite").to_string();
-        let found = streamed(model, None, &contributions, adam, sizes, usize::MAX).expect_err("not finite");
+        let expected =
+            in_memory(model, None, &contributions, adam).expect_err("not finite").to_string();
+        let found =
+            streamed(model, None, &contributions, adam, sizes, usize::MAX).expect_err("not finite");
         assert!(found.source_error().is_none());
         assert_eq!(found.to_string(), expected);
         expected
     };
-    let (good, nan) = (data(None, 0.0), data(Some(142), f32::NAN));
+    let good = data(None, 0.0);
+    let nan = data(Some(142), f32::NAN);
     assert!(fails(&good, nan.clone()).contains("shard 4: tensor `b` is not finite: element 42"));
     assert!(fails(&nan, good.clone()).contains("the model: tensor `b` is not finite: element 42"));
     // The squares of this gradient exceed the range of f32, so the second moment is not finite.
@@ -360,22 +417,33 @@ fn an_infinite_norm_is_not_reported_as_an_infinite_element() {
     let elements = 600_000;
     let layout = Layout::new(vec![spec("w", Dtype::F64, &[elements])]).expect("a valid layout");
     let file = |at: usize, value: f64| {
-        let data: Vec<u8> = (0..elements).flat_map(|i| if i == at { value } else { 0.5 }.to_le_bytes()).collect();
+        let data: Vec<u8> =
+            (0..elements).flat_map(|i| if i == at { value } else { 0.5 }.to_le_bytes()).collect();
         layout.write_concatenated(&data).expect("a valid file")
     };
     let check = |bytes: &[u8], norm_max: Option<f64>| {
         let limits = GuardLimits { norm_max, ..GuardLimits::default() };
-        let found = check_contribution_source(&layout, &bytes, &limits).map_err(|error| error.to_string());
-        let parsed = Contribution::parse(&layout, bytes, &limits).map(drop).map_err(|error| error.to_string());
-        let expected = check_contribution(&layout, bytes, &limits).map(drop).map_err(|error| error.to_string());
+        let found =
+            check_contribution_source(&layout, &bytes, &limits).map_err(|error| error.to_string());
+        let parsed = Contribution::parse(&layout, bytes, &limits)
+            .map(drop)
+            .map_err(|error| error.to_string());
+        let expected = check_contribution(&layout, bytes, &limits)
+            .map(drop)
+            .map_err(|error| error.to_string());
         assert_eq!((&found, &parsed), (&expected, &expected));
         found
     };
     for at in [0, 511, 524_287, 524_288, elements - 1] {
         let huge = file(at, 1e200);
         assert_eq!(check(&huge, None), Ok(()));
-        assert_eq!(check(&huge, Some(1e300)), Err(format!("the norm is inf, the limit is {}", 1e300)));
-        for (value, name) in [(f64::NAN, "NaN"), (f64::INFINITY, "inf"), (f64::NEG_INFINITY, "-inf")] {
+        assert_eq!(
+            check(&huge, Some(1e300)),
+            Err(format!("the norm is inf, the limit is {}", 1e300))
+        );
+        for (value, name) in
+            [(f64::NAN, "NaN"), (f64::INFINITY, "inf"), (f64::NEG_INFINITY, "-inf")]
+        {
             for limit in [None, Some(1.0)] {
                 let expected = format!("tensor `w` is not finite: element {at} is {name}");
                 assert_eq!(check(&file(at, value), limit), Err(expected));

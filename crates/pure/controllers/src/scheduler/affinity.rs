@@ -14,7 +14,11 @@ pub(super) enum Tag {
 
 pub(super) fn tags(task: &Task) -> Vec<Tag> {
     let job = (!task.job_id.is_empty()).then(|| Tag::Job(task.job_id.clone()));
-    let labels = task.get_spec().labels.iter().map(|label| Tag::Label(label.key.clone(), label.value.clone()));
+    let labels = task
+        .get_spec()
+        .labels
+        .iter()
+        .map(|label| Tag::Label(label.key.clone(), label.value.clone()));
     job.into_iter().chain(labels).collect()
 }
 
@@ -36,7 +40,8 @@ pub(super) struct AffinityIndex {
 impl AffinityIndex {
     pub(super) fn add(&mut self, tags: &[Tag], node_id: &str) {
         for tag in tags {
-            *self.by_tag.entry(tag.clone()).or_default().entry(node_id.to_owned()).or_default() += 1;
+            *self.by_tag.entry(tag.clone()).or_default().entry(node_id.to_owned()).or_default() +=
+                1;
         }
     }
 
@@ -60,7 +65,12 @@ impl AffinityIndex {
     }
 
     /// Counts the tasks with this tag by the value that the attribute `over` has on their nodes.
-    fn by_value<'a>(&self, tag: &Tag, over: &str, node: &dyn Fn(&str) -> Option<&'a Node>) -> BTreeMap<String, u32> {
+    fn by_value<'a>(
+        &self,
+        tag: &Tag,
+        over: &str,
+        node: &dyn Fn(&str) -> Option<&'a Node>,
+    ) -> BTreeMap<String, u32> {
         let mut counts = BTreeMap::new();
         for (node_id, count) in self.nodes(tag) {
             let value = node(node_id).and_then(|node| value(node, over));
@@ -72,7 +82,11 @@ impl AffinityIndex {
     }
 
     /// Precomputes the counts needed to score nodes for the task.
-    pub(super) fn scorer<'a>(&self, task: &Task, node: &dyn Fn(&str) -> Option<&'a Node>) -> Scorer {
+    pub(super) fn scorer<'a>(
+        &self,
+        task: &Task,
+        node: &dyn Fn(&str) -> Option<&'a Node>,
+    ) -> Scorer {
         let spec = task.get_spec();
         let own: BTreeSet<Tag> = tags(task).into_iter().collect();
         let affinities = spec.affinities.iter().map(|affinity| {
@@ -90,7 +104,8 @@ impl AffinityIndex {
         let spread = (!spec.spread_over.is_empty()).then(|| {
             let mut counts = BTreeMap::new();
             let group = tags(task);
-            let job_only: Vec<&Tag> = group.iter().filter(|tag| matches!(tag, Tag::Job(_))).collect();
+            let job_only: Vec<&Tag> =
+                group.iter().filter(|tag| matches!(tag, Tag::Job(_))).collect();
             let group = if job_only.is_empty() { group.iter().collect() } else { job_only };
             for tag in group {
                 for (value, count) in self.by_value(tag, &spec.spread_over, node) {
@@ -127,14 +142,18 @@ impl Scorer {
     /// Returns the hard affinity rule that the node violates, as text.
     pub(super) fn violation(&self, node: &Node) -> Option<String> {
         self.affinities.iter().filter(|near| near.affinity.hard).find_map(|near| {
-            let there = value(node, &near.over).and_then(|value| near.counts.get(&value).copied()).unwrap_or(0);
+            let there = value(node, &near.over)
+                .and_then(|value| near.counts.get(&value).copied())
+                .unwrap_or(0);
             let tasks = match tag_of(&near.affinity) {
                 Tag::Job(job) => format!("tasks of job {job}"),
                 Tag::Label(key, value) => format!("tasks labelled {key}={value}"),
             };
             match (near.affinity.anti, there) {
                 (true, 1..) => Some(format!("must not share its {} with {tasks}", near.over)),
-                (false, 0) if !near.is_first => Some(format!("must share its {} with {tasks}", near.over)),
+                (false, 0) if !near.is_first => {
+                    Some(format!("must share its {} with {tasks}", near.over))
+                }
                 _ => None,
             }
         })
@@ -145,7 +164,8 @@ impl Scorer {
     pub(super) fn score(&self, node: &Node) -> i64 {
         let mut score = 0;
         for near in self.affinities.iter().filter(|near| !near.affinity.hard) {
-            let there = value(node, &near.over).is_some_and(|value| near.counts.contains_key(&value));
+            let there =
+                value(node, &near.over).is_some_and(|value| near.counts.contains_key(&value));
             let weight = i64::from(near.affinity.weight);
             score += match (there, near.affinity.anti) {
                 (true, true) => -weight,
@@ -154,8 +174,10 @@ impl Scorer {
             };
         }
         if let Some((over, counts)) = &self.spread {
-            let crowd = value(node, over).and_then(|value| counts.get(&value).copied()).unwrap_or(0);
-            score -= i64::from(crowd) * i64::from(raftgrid_state_machine::limits::PREFERENCE_WEIGHT_MAX);
+            let crowd =
+                value(node, over).and_then(|value| counts.get(&value).copied()).unwrap_or(0);
+            score -=
+                i64::from(crowd) * i64::from(raftgrid_state_machine::limits::PREFERENCE_WEIGHT_MAX);
         }
         score
     }

@@ -21,7 +21,12 @@ impl Planner {
     }
 
     /// Like `choose`, but stops when this pass has made `most` probes.
-    pub(super) fn choose_within(&mut self, most: usize, shape: ShapeId, gate: &mut dyn Gate) -> SearchResult {
+    pub(super) fn choose_within(
+        &mut self,
+        most: usize,
+        shape: ShapeId,
+        gate: &mut dyn Gate,
+    ) -> SearchResult {
         loop {
             let host = match self.find(most, shape) {
                 SearchResult::Host(host) => host,
@@ -40,9 +45,11 @@ impl Planner {
         }
         let entry = self.shapes.get(shape);
         let Shape { task, avoided, .. } = entry;
-        let (reserved, requester) = (&self.reserved, self.requester(shape));
+        let reserved = &self.reserved;
+        let requester = self.requester(shape);
         let fits = |host: HostId, node: &Node| fits(reserved, requester.as_ref(), host, task, node);
-        let is_avoided = |node: &Node| avoided.iter().any(|avoided| avoided.node_id == node.node_id);
+        let is_avoided =
+            |node: &Node| avoided.iter().any(|avoided| avoided.node_id == node.node_id);
         let preferred = &task.get_spec().preferred_nodes;
         if !preferred.is_empty() {
             self.probes += preferred.len();
@@ -52,8 +59,9 @@ impl Planner {
                 let node = &self.hosts.get(*host).node;
                 !is_avoided(node) && fits(*host, node)
             });
-            let best =
-                able.min_by(|a, b| predicates::compare_load(task, &self.hosts.get(*a).node, &self.hosts.get(*b).node));
+            let best = able.min_by(|a, b| {
+                predicates::compare_load(task, &self.hosts.get(*a).node, &self.hosts.get(*b).node)
+            });
             if let Some(best) = best {
                 return SearchResult::Host(best);
             }
@@ -62,7 +70,9 @@ impl Planner {
         let mut probes = self.probes;
         let can_take = |host, entry: &Host| fits(host, &entry.node) && !is_avoided(&entry.node);
         let found = match self.hosts.search(&mut search, most, &mut probes, &can_take) {
-            SearchResult::NoFit => self.find_avoided(entry, &fits).map_or(SearchResult::NoFit, SearchResult::Host),
+            SearchResult::NoFit => {
+                self.find_avoided(entry, &fits).map_or(SearchResult::NoFit, SearchResult::Host)
+            }
             found => found,
         };
         self.probes = probes;
@@ -71,24 +81,31 @@ impl Planner {
     }
 
     /// Returns a node on which the task failed before, the oldest failure first. A node on which it
-    /// failed twice qualifies only if no other node could run the task, or after `HOLD_AFTER_MS`. The
-    /// other nodes may never have room, for example because their tasks wait for this one.
+    /// failed twice qualifies only if no other node could run the task, or after `HOLD_AFTER_MS`.
+    /// The other nodes may never have room, for example because their tasks wait for this one.
     fn find_avoided(&self, shape: &Shape, fits: &dyn Fn(HostId, &Node) -> bool) -> Option<HostId> {
         if shape.avoided.is_empty() {
             return None;
         }
         let other_could = || {
-            let twice =
-                |node: &Node| shape.avoided.iter().any(|avoided| avoided.times > 1 && avoided.node_id == node.node_id);
-            self.hosts
-                .ordered()
-                .any(|(_, host)| !twice(&host.node) && predicates::could_run(&shape.task, &host.node).is_ok())
+            let twice = |node: &Node| {
+                shape
+                    .avoided
+                    .iter()
+                    .any(|avoided| avoided.times > 1 && avoided.node_id == node.node_id)
+            };
+            self.hosts.ordered().any(|(_, host)| {
+                !twice(&host.node) && predicates::could_run(&shape.task, &host.node).is_ok()
+            })
         };
-        let has_waited = shape.blocked_since.is_some_and(|since| self.planned_at >= since + HOLD_AFTER_MS);
+        let has_waited =
+            shape.blocked_since.is_some_and(|since| self.planned_at >= since + HOLD_AFTER_MS);
         shape.avoided.iter().find_map(|avoided| {
             let host = self.hosts.find(&avoided.node_id)?;
             let entry = self.hosts.get(host);
-            let may = entry.reachable && fits(host, &entry.node) && (avoided.times < 2 || has_waited || !other_could());
+            let may = entry.reachable
+                && fits(host, &entry.node)
+                && (avoided.times < 2 || has_waited || !other_could());
             may.then_some(host)
         })
     }
@@ -97,20 +114,28 @@ impl Planner {
     fn best_by_score(&mut self, shape: ShapeId) -> Option<HostId> {
         let entry = self.shapes.get(shape);
         let task = &entry.task;
-        let scorer =
-            self.affinity.scorer(task, &|node_id| self.hosts.find(node_id).map(|host| &self.hosts.get(host).node));
-        let avoided = |node: &Node| entry.avoided.iter().any(|avoided| avoided.node_id == node.node_id);
+        let scorer = self.affinity.scorer(task, &|node_id| {
+            self.hosts.find(node_id).map(|host| &self.hosts.get(host).node)
+        });
+        let avoided =
+            |node: &Node| entry.avoided.iter().any(|avoided| avoided.node_id == node.node_id);
         let mut best: Option<((bool, i64), HostId)> = None;
         let requester = self.requester(shape);
         let mut probes = 0;
         for (host, candidate) in self.hosts.ordered() {
             probes += 1;
             let node = &candidate.node;
-            if !fits(&self.reserved, requester.as_ref(), host, task, node) || scorer.violation(node).is_some() {
+            if !fits(&self.reserved, requester.as_ref(), host, task, node)
+                || scorer.violation(node).is_some()
+            {
                 continue;
             }
-            let preferred = i64::from(task.get_spec().preferred_nodes.contains(&node.node_id)) << 32;
-            let score = (!avoided(node), preferred + predicates::preference(task, node) + scorer.score(node));
+            let preferred =
+                i64::from(task.get_spec().preferred_nodes.contains(&node.node_id)) << 32;
+            let score = (
+                !avoided(node),
+                preferred + predicates::preference(task, node) + scorer.score(node),
+            );
             if best.is_none_or(|(most, _)| score > most) {
                 best = Some((score, host));
             }
@@ -167,7 +192,11 @@ mod tests {
         let mut planner = Planner::default();
         (0..NODES).for_each(|n| planner.put_node(&node(n, 4, n + 1 == NODES), true));
         let mut spec = TaskSpec::default();
-        spec.constraints.push(Constraint { key: "rare".into(), value: "yes".into(), ..Constraint::default() });
+        spec.constraints.push(Constraint {
+            key: "rare".into(),
+            value: "yes".into(),
+            ..Constraint::default()
+        });
         let task = Task { task_id: "t".into(), spec: Some(spec).into(), ..Task::default() };
         let mut row = TaskRow { sequence: 1, task: Some(task).into(), ..TaskRow::default() };
         planner.add_task(&row);

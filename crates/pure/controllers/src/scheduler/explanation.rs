@@ -32,12 +32,15 @@ impl Planner {
         let min = gang.map_or(1, |(_, min)| min);
         self.explain_quota(shape, min, &mut answer);
         self.explain_share(shape, &mut answer);
-        let scorer = self
-            .affinity
-            .scorer(&shape.task, &|node_id| self.hosts.find(node_id).map(|host| &self.hosts.get(host).node));
+        let scorer = self.affinity.scorer(&shape.task, &|node_id| {
+            self.hosts.find(node_id).map(|host| &self.hosts.get(host).node)
+        });
         let mut nodes = Vec::new();
-        let (mut count, mut of_type, mut able) = (0_usize, 0_usize, 0_usize);
-        let (mut fit_now, mut fit_when_empty) = (0_u64, 0_u64);
+        let mut count = 0_usize;
+        let mut of_type = 0_usize;
+        let mut able = 0_usize;
+        let mut fit_now = 0_u64;
+        let mut fit_when_empty = 0_u64;
         for (host, entry) in self.hosts.all() {
             count += 1;
             let node = &entry.node;
@@ -48,7 +51,9 @@ impl Planner {
                     able += 1;
                     fit_now += free_members(&shape.task, node);
                 }
-                Some(why) if nodes.len() < EXPLAINED_NODES_MAX => nodes.push(format!("node {}: {why}", node.node_id)),
+                Some(why) if nodes.len() < EXPLAINED_NODES_MAX => {
+                    nodes.push(format!("node {}: {why}", node.node_id))
+                }
                 Some(_) => {}
             }
         }
@@ -57,15 +62,21 @@ impl Planner {
             answer.gang = Some((min, u32::try_from(fit_now).unwrap_or(u32::MAX)));
             let (ready, busy) = self.gangs.counts(job);
             if busy > 0 {
-                let why = format!("gang: {ready} members wait for {busy} others that still run, stop or back off");
+                let why = format!(
+                    "gang: {ready} members wait for {busy} others that still run, stop or back off"
+                );
                 answer.reasons.push(why);
             }
         }
         self.explain_reservations(shape_id, &mut answer);
         for node in avoided {
             let times = node.times;
-            let how = if times > 1 { "waits up to 30 s for another node" } else { "prefers other nodes" };
-            answer.reasons.push(format!("avoids node {}: {times} attempts failed there; it {how}", node.node_id));
+            let how =
+                if times > 1 { "waits up to 30 s for another node" } else { "prefers other nodes" };
+            answer.reasons.push(format!(
+                "avoids node {}: {times} attempts failed there; it {how}",
+                node.node_id
+            ));
         }
         answer.reasons.extend(nodes);
         answer.summary = if count > 0 && of_type == 0 {
@@ -81,12 +92,16 @@ impl Planner {
             Some((job, _)) => self.gangs.unit(job),
             None => Some(row.sequence),
         };
-        let place = unit.and_then(|unit| self.waiting.get(&unit)).map_or(rank(row), |(rank, _)| *rank);
+        let place =
+            unit.and_then(|unit| self.waiting.get(&unit)).map_or(rank(row), |(rank, _)| *rank);
         let mut before = 0;
         for other in self.shapes.iter().filter(|other| other.queue == shape.queue) {
-            before += other.waiting.range(..place).take(EXPLAINED_POSITION_MAX + 1 - before).count();
+            before +=
+                other.waiting.range(..place).take(EXPLAINED_POSITION_MAX + 1 - before).count();
             if before > EXPLAINED_POSITION_MAX {
-                answer.reasons.push(format!("more than {EXPLAINED_POSITION_MAX} tasks in its queue are ahead of it"));
+                answer.reasons.push(format!(
+                    "more than {EXPLAINED_POSITION_MAX} tasks in its queue are ahead of it"
+                ));
                 return;
             }
         }
@@ -94,7 +109,8 @@ impl Planner {
     }
 
     fn explain_quota(&self, shape: &Shape, min: u32, answer: &mut Explanation) {
-        if let Some(Err(over)) = self.queues.get(&shape.queue).map(|queue| queue.admits(&shape.demand, u64::from(min)))
+        if let Some(Err(over)) =
+            self.queues.get(&shape.queue).map(|queue| queue.admits(&shape.demand, u64::from(min)))
         {
             answer.reasons.push(over.to_string());
             answer.quota = Some(over);
@@ -111,16 +127,24 @@ impl Planner {
         });
         let before: Vec<&str> = before.map(|(name, _)| display_name(name)).collect();
         if !before.is_empty() {
-            let part = (mine.share_with(&capacity, Default::default(), Default::default()) * 100) >> 32;
-            let (name, weight) = (display_name(&shape.queue), mine.settings.weight.max(1));
-            let why = format!("queue {name} uses {part} % of the cluster per unit of weight (weight {weight})");
-            answer.reasons.push(format!("{why}; queues with a smaller share go first: {}", before.join(", ")));
+            let part =
+                (mine.share_with(&capacity, Default::default(), Default::default()) * 100) >> 32;
+            let name = display_name(&shape.queue);
+            let weight = mine.settings.weight.max(1);
+            let why = format!(
+                "queue {name} uses {part} % of the cluster per unit of weight (weight {weight})"
+            );
+            answer.reasons.push(format!(
+                "{why}; queues with a smaller share go first: {}",
+                before.join(", ")
+            ));
         }
     }
 
     fn explain_reservations(&self, shape: u64, answer: &mut Explanation) {
         for hold in self.reserved.iter().filter(|hold| hold.shape == shape) {
-            let nodes: Vec<&str> = hold.hosts.iter().map(|host| self.hosts.get(*host).node.get_node_id()).collect();
+            let nodes: Vec<&str> =
+                hold.hosts.iter().map(|host| self.hosts.get(*host).node.get_node_id()).collect();
             let why = if hold.until.is_some() { "being vacated" } else { "reserved" };
             answer.reasons.push(format!("{why} for it: {}", nodes.join(", ")));
         }
@@ -150,7 +174,11 @@ impl Planner {
         }
         let requester = Requester::for_task(shape_id, shape);
         let other = self.reserved.iter().find(|hold| hold.excludes(host, &requester))?;
-        let holder = self.shapes.known(other.shape).and_then(|shape| shape.gang).map_or("another task", |_| "a gang");
+        let holder = self
+            .shapes
+            .known(other.shape)
+            .and_then(|shape| shape.gang)
+            .map_or("another task", |_| "a gang");
         Some(format!("held for {holder} that waits longer"))
     }
 }
@@ -171,10 +199,13 @@ fn summary(answer: &Explanation, nodes: usize, able: usize) -> String {
     }
     if let Some((min, fit)) = answer.gang {
         if fit < min {
-            return format!("its gang is placed whole: {fit} of at least {min} members would fit now");
+            return format!(
+                "its gang is placed whole: {fit} of at least {min} members would fit now"
+            );
         }
         return format!(
-            "its gang is placed whole: {fit} members would fit, {min} are needed; it is about to be placed"
+            "its gang is placed whole: {fit} members would fit, {min} are needed; it is about \
+             to be placed"
         );
     }
     if able == 0 {

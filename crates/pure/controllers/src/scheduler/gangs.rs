@@ -69,7 +69,8 @@ impl Gangs {
 
     /// Returns the members that can be placed, ordered by index.
     pub(super) fn members(&self, job: u64) -> Vec<u64> {
-        let ready = self.by_job.get(&job).map(|gang| gang.ready.values().map(|(task, ..)| *task).collect());
+        let ready =
+            self.by_job.get(&job).map(|gang| gang.ready.values().map(|(task, ..)| *task).collect());
         ready.unwrap_or_default()
     }
 

@@ -19,7 +19,8 @@ pub(super) type HostId = u32;
 
 /// Position in the load order: active tasks per slot (fixed point with 32 fractional bits, exact
 /// for up to 4,096 slots), free GPUs, CPU and memory load in steps, and label. Labels are in the
-/// order of node ids. `compare_load` in crate `state-machine` defines the same order for nodes that fit.
+/// order of node ids. `compare_load` in crate `state-machine` defines the same order for nodes that
+/// fit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Key {
     load: u64,
@@ -112,14 +113,17 @@ impl Host {
     }
 
     fn takes_work(&self) -> bool {
-        self.reachable && self.node.status == NodeStatus::HEALTHY && self.node.eligibility == Eligibility::ELIGIBLE
+        self.reachable
+            && self.node.status == NodeStatus::HEALTHY
+            && self.node.eligibility == Eligibility::ELIGIBLE
     }
 
     fn new_key(&self) -> Option<Key> {
         if !self.takes_work() {
             return None;
         }
-        let (capacity, allocated) = (self.node.get_capacity(), self.node.get_allocated());
+        let capacity = self.node.get_capacity();
+        let allocated = self.node.get_allocated();
         let active = self.node.active_tasks.max(0) as u64;
         Some(Key {
             load: (active << 32) / u64::from(capacity.slots.max(1)),
@@ -239,9 +243,13 @@ impl Hosts {
     /// Assigns a label between those of the neighbours. If none is free, relabels all hosts.
     fn label(&mut self, id: &Arc<str>, host: HostId) {
         use Bound::{Excluded, Unbounded};
-        let label = |found: Option<(&Arc<str>, &HostId)>| found.map(|(_, host)| self.list[*host as usize].label);
-        let before = label(self.ids.range::<Arc<str>, _>((Unbounded, Excluded(id))).next_back()).unwrap_or(0);
-        let after = label(self.ids.range::<Arc<str>, _>((Excluded(id), Unbounded)).next()).unwrap_or(u64::MAX);
+        let label = |found: Option<(&Arc<str>, &HostId)>| {
+            found.map(|(_, host)| self.list[*host as usize].label)
+        };
+        let before = label(self.ids.range::<Arc<str>, _>((Unbounded, Excluded(id))).next_back())
+            .unwrap_or(0);
+        let after = label(self.ids.range::<Arc<str>, _>((Excluded(id), Unbounded)).next())
+            .unwrap_or(u64::MAX);
         let between = before + (after - before) / 2;
         if between != before {
             self.list[host as usize].label = between;
@@ -298,7 +306,8 @@ impl Hosts {
         // too. Otherwise the freed resources would look as if they had always been free.
         let may_improve = self.dirty.remove(&host) || may_improve;
         let entry = &mut self.list[host as usize];
-        let (key, free) = (entry.new_key(), entry.now_free());
+        let key = entry.new_key();
+        let free = entry.now_free();
         let better = key.is_some()
             && (entry.key.is_none()
                 || key < entry.key
@@ -427,7 +436,8 @@ impl Hosts {
     }
 }
 
-/// Compares the properties that change only when a node is reconfigured, or a GPU is taken or freed.
+/// Compares the properties that change only when a node is reconfigured, or a GPU is taken or
+/// freed.
 fn same_node(a: &Node, b: &Node) -> bool {
     a.labels == b.labels
         && a.capacity == b.capacity

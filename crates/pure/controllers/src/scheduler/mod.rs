@@ -31,7 +31,9 @@ mod share;
 use std::collections::{BTreeMap, BTreeSet};
 
 use protobuf::RepeatedField;
-use raftgrid_proto::v1::{Assign, Assignment, Command_oneof_kind, Phase, PreemptTask, TaskRow, TaskStatus};
+use raftgrid_proto::v1::{
+    Assign, Assignment, Command_oneof_kind, Phase, PreemptTask, TaskRow, TaskStatus,
+};
 
 use crate::jobs;
 use crate::limits::{HELD_BACK_CHECK_MS, HOSTS_REINDEXED_MAX, PASS_PLACED_MAX};
@@ -82,7 +84,8 @@ impl Gate for LeaderGate<'_> {
     fn admits(&mut self, task: u64) -> bool {
         let view = self.context.view;
         let Some(row) = view.tasks.get(&task) else { return false };
-        let gang_is_free = row.gang.is_none() || self.outbox.is_free(&Subject::Job(row.job_sequence));
+        let gang_is_free =
+            row.gang.is_none() || self.outbox.is_free(&Subject::Job(row.job_sequence));
         gang_is_free
             && self.outbox.is_free(&Subject::Task(task))
             && jobs::wants_tasks(view, row)
@@ -109,7 +112,9 @@ impl Scheduler {
         match row.get_task().phase {
             Phase::PHASE_BACKOFF if row.get_task().status == TaskStatus::PENDING => self.delay(row),
             Phase::PHASE_QUEUED if suspects::is_requeued_member(row) => self.delay(row),
-            Phase::PHASE_QUEUED if row.get_task().status == TaskStatus::PENDING => self.enqueue(view, row),
+            Phase::PHASE_QUEUED if row.get_task().status == TaskStatus::PENDING => {
+                self.enqueue(view, row)
+            }
             Phase::PHASE_QUEUED
             | Phase::PHASE_BACKOFF
             | Phase::PHASE_BLOCKED
@@ -240,9 +245,16 @@ impl Scheduler {
     fn propose(&mut self, view: &View, placement: Placement, outbox: &mut Outbox) {
         let id = |task: &u64| view.tasks.get(task).map(|row| row.get_task().task_id.clone());
         let assignments = placement.tasks.iter().filter_map(|(task, node_id)| {
-            Some(Assignment { task_id: id(task)?, node_id: node_id.clone(), ..Assignment::default() })
+            Some(Assignment {
+                task_id: id(task)?,
+                node_id: node_id.clone(),
+                ..Assignment::default()
+            })
         });
-        let assign = Assign { assignments: RepeatedField::from_vec(assignments.collect()), ..Assign::default() };
+        let assign = Assign {
+            assignments: RepeatedField::from_vec(assignments.collect()),
+            ..Assign::default()
+        };
         let subject = match (placement.gang, placement.tasks.first()) {
             (Some(job), _) => {
                 self.gangs.insert(job, placement.tasks.iter().map(|(task, _)| *task).collect());
@@ -262,7 +274,8 @@ impl Scheduler {
             return;
         }
         self.victims.insert(task);
-        outbox.put(Subject::Task(task), preempt(row, epoch, "preempted to make room for other work"));
+        outbox
+            .put(Subject::Task(task), preempt(row, epoch, "preempted to make room for other work"));
     }
 
     /// Handles the reply to a proposal about the task. A refused or lost Assign releases the
@@ -284,7 +297,9 @@ impl Scheduler {
         let Some(tasks) = self.gangs.remove(&job) else { return };
         match verdict {
             Verdict::Accepted => {}
-            Verdict::Refused(_) | Verdict::Lost => tasks.into_iter().for_each(|task| self.withdraw(view, task)),
+            Verdict::Refused(_) | Verdict::Lost => {
+                tasks.into_iter().for_each(|task| self.withdraw(view, task))
+            }
         }
     }
 
@@ -324,7 +339,8 @@ impl Scheduler {
         } else if self.planner.is_underway(task) {
             answer.summary = "it is being assigned".to_owned();
         } else if self.backoffs.get(&task).is_some() {
-            answer.summary = suspects::hold_reason(context, &is_reachable, row).unwrap_or(answer.summary);
+            answer.summary =
+                suspects::hold_reason(context, &is_reachable, row).unwrap_or(answer.summary);
         }
         Some(answer)
     }
@@ -339,7 +355,8 @@ impl Scheduler {
 /// Returns whether the row shows the task as queued. A retry delay may still be running.
 fn is_waiting(row: &TaskRow) -> bool {
     let task = row.get_task();
-    task.status == TaskStatus::PENDING && matches!(task.phase, Phase::PHASE_QUEUED | Phase::PHASE_BACKOFF)
+    task.status == TaskStatus::PENDING
+        && matches!(task.phase, Phase::PHASE_QUEUED | Phase::PHASE_BACKOFF)
 }
 
 /// Builds a PreemptTask. Also used for tasks on draining nodes.

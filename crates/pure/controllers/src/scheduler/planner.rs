@@ -185,7 +185,11 @@ impl Planner {
         if before == after {
             return;
         }
-        let queue = if before.is_some() { self.queues.known(&entry.queue) } else { self.queues.entry(&entry.queue) };
+        let queue = if before.is_some() {
+            self.queues.known(&entry.queue)
+        } else {
+            self.queues.entry(&entry.queue)
+        };
         if let Some(rank) = before {
             queue.heads.remove(&(rank, shape));
         }
@@ -275,10 +279,17 @@ impl Planner {
         let heads = self.queues.iter().filter_map(|(_, queue)| queue.heads.first());
         let blocked = heads.filter_map(|(_, shape)| {
             let reserved = self.reserved.iter().any(|hold| hold.shape == *shape);
-            self.shapes.get(*shape).blocked_since.filter(|_| !reserved).map(|since| since + HOLD_AFTER_MS)
+            self.shapes
+                .get(*shape)
+                .blocked_since
+                .filter(|_| !reserved)
+                .map(|since| since + HOLD_AFTER_MS)
         });
         // Times up to the last plan are ignored: that plan already considered them.
-        ends.chain(blocked).chain(self.return_times.first().copied()).filter(|at| *at > self.planned_at).min()
+        ends.chain(blocked)
+            .chain(self.return_times.first().copied())
+            .filter(|at| *at > self.planned_at)
+            .min()
     }
 
     /// Ends expired reservations, and starts a new sweep if a blocked task may get one.
@@ -353,7 +364,13 @@ impl Planner {
     }
 
     /// Tries to place the first task or gang of the shape.
-    fn attempt(&mut self, now: Millis, shape: ShapeId, gate: &mut dyn Gate, plan: &mut Plan) -> Attempt {
+    fn attempt(
+        &mut self,
+        now: Millis,
+        shape: ShapeId,
+        gate: &mut dyn Gate,
+        plan: &mut Plan,
+    ) -> Attempt {
         let entry = self.shapes.get(shape);
         let tasks = match (entry.gang, entry.waiting.first()) {
             (Some((job, _)), _) => self.gangs.members(job),
@@ -368,7 +385,8 @@ impl Planner {
             self.blocked(now, shape, min, gate, plan);
             return Attempt::Blocked;
         }
-        let not_admitted: Vec<u64> = tasks.iter().copied().filter(|task| !gate.admits(*task)).collect();
+        let not_admitted: Vec<u64> =
+            tasks.iter().copied().filter(|task| !gate.admits(*task)).collect();
         if !not_admitted.is_empty() {
             chosen.into_iter().rev().for_each(|(_, undo)| self.hosts.undo(undo));
             // The search may have passed the hosts that are released here, so it must start over.
@@ -389,11 +407,22 @@ impl Planner {
     }
 
     /// Like `attempt`, for a single task.
-    fn attempt_one(&mut self, now: Millis, shape: ShapeId, task: u64, gate: &mut dyn Gate, plan: &mut Plan) -> Attempt {
+    fn attempt_one(
+        &mut self,
+        now: Millis,
+        shape: ShapeId,
+        task: u64,
+        gate: &mut dyn Gate,
+        plan: &mut Plan,
+    ) -> Attempt {
         let entry = self.shapes.get(shape);
         let usage = Usage::task(&entry.demand);
         let admitted = self.queues.known(&entry.queue).admits(&entry.demand, 1).is_ok();
-        let found = if admitted { self.choose_within(PASS_PROBES_MAX, shape, gate) } else { SearchResult::NoFit };
+        let found = if admitted {
+            self.choose_within(PASS_PROBES_MAX, shape, gate)
+        } else {
+            SearchResult::NoFit
+        };
         let host = match found {
             SearchResult::Host(host) => host,
             SearchResult::NoFit => {
@@ -415,7 +444,12 @@ impl Planner {
     }
 
     /// Chooses hosts for up to `limit` tasks of the shape and counts the tasks in.
-    fn choose_for(&mut self, shape: ShapeId, limit: usize, gate: &mut dyn Gate) -> Vec<(HostId, Undo)> {
+    fn choose_for(
+        &mut self,
+        shape: ShapeId,
+        limit: usize,
+        gate: &mut dyn Gate,
+    ) -> Vec<(HostId, Undo)> {
         let usage = Usage::task(&self.shapes.get(shape).demand);
         let mut chosen = Vec::new();
         let whole = self.shapes.get(shape).gang.map_or(1, |(_, min)| min as usize);
@@ -475,7 +509,14 @@ impl Planner {
     }
 
     /// Handles a task or gang that fits nowhere: preempts other work for it or reserves nodes.
-    fn blocked(&mut self, now: Millis, shape: ShapeId, min: usize, gate: &mut dyn Gate, plan: &mut Plan) {
+    fn blocked(
+        &mut self,
+        now: Millis,
+        shape: ShapeId,
+        min: usize,
+        gate: &mut dyn Gate,
+        plan: &mut Plan,
+    ) {
         let entry = self.shapes.get_mut(shape);
         if entry.blocked_since.is_none() && entry.avoided.iter().any(|node| node.times > 1) {
             self.return_times.insert(now + HOLD_AFTER_MS);

@@ -104,13 +104,21 @@ impl Planner {
     }
 
     /// Adds one preemption for each victim to the plan. For a gang, one member is enough.
-    fn preempt(&mut self, now: Millis, shape: ShapeId, freed_capacity: FreedCapacity, plan: &mut Plan) {
+    fn preempt(
+        &mut self,
+        now: Millis,
+        shape: ShapeId,
+        freed_capacity: FreedCapacity,
+        plan: &mut Plan,
+    ) {
         for task in &freed_capacity.evicted {
             if let Some(held) = self.held.get_mut(task) {
                 held.is_stopping = true;
             }
         }
-        plan.victims.extend(freed_capacity.victims.iter().filter_map(|victim| victim.tasks.first().copied()));
+        plan.victims.extend(
+            freed_capacity.victims.iter().filter_map(|victim| victim.tasks.first().copied()),
+        );
         let requester = Requester::for_task(shape, self.shapes.get(shape));
         self.reserved.retain(|hold| hold.shape != shape);
         self.reserved.push(Reservation {
@@ -158,7 +166,9 @@ impl Planner {
         let mut empty = entry.node.clone();
         empty.set_allocated(Default::default());
         let task = &self.shapes.get(shape).task;
-        if !entry.reachable || !fits(&self.reserved, self.requester(shape).as_ref(), host, task, &empty) {
+        if !entry.reachable
+            || !fits(&self.reserved, self.requester(shape).as_ref(), host, task, &empty)
+        {
             return None;
         }
         let preemptible = self.preemptible.get(&entry.id)?;
@@ -174,11 +184,18 @@ impl Planner {
         }
         candidates.sort_by_key(Victim::harm);
         let fits_without = |victims: &[Victim]| {
-            let (mut node, mut freed) = (entry.node.clone(), Usage::default());
-            let held = victims.iter().flat_map(|victim| &victim.tasks).filter_map(|task| self.held.get(task));
+            let mut node = entry.node.clone();
+            let mut freed = Usage::default();
+            let held = victims
+                .iter()
+                .flat_map(|victim| &victim.tasks)
+                .filter_map(|task| self.held.get(task));
             for held in held.filter(|held| held.node_id == entry.id) {
                 freed.add(held.usage);
-                node.gpus.iter_mut().filter(|gpu| held.gpu_ids.contains(&gpu.id)).for_each(|gpu| gpu.is_taken = false);
+                node.gpus
+                    .iter_mut()
+                    .filter(|gpu| held.gpu_ids.contains(&gpu.id))
+                    .for_each(|gpu| gpu.is_taken = false);
             }
             fits_with(task, node, freed)
         };
@@ -219,24 +236,44 @@ impl Planner {
         Some(Victim { priority, tasks, age })
     }
 
-    fn may_preempt(&self, shape: ShapeId, min: usize, victim: &Victim, freed_capacity: &FreedCapacity) -> bool {
+    fn may_preempt(
+        &self,
+        shape: ShapeId,
+        min: usize,
+        victim: &Victim,
+        freed_capacity: &FreedCapacity,
+    ) -> bool {
         let entry = self.shapes.get(shape);
-        let Some(held) = victim.tasks.first().and_then(|task| self.held.get(task)) else { return false };
+        let Some(held) = victim.tasks.first().and_then(|task| self.held.get(task)) else {
+            return false;
+        };
         if held.queue == entry.queue {
             return victim.priority < entry.priority;
         }
-        let (Some(mine), Some(theirs)) = (self.queues.get(&entry.queue), self.queues.get(&held.queue)) else {
+        let (Some(mine), Some(theirs)) =
+            (self.queues.get(&entry.queue), self.queues.get(&held.queue))
+        else {
             return false;
         };
         let mut more = Usage::default();
         (0..min).for_each(|_| more.add(Usage::task(&entry.demand)));
         let mut less = freed_capacity.freed.get(&held.queue).copied().unwrap_or_default();
-        victim.tasks.iter().filter_map(|task| self.held.get(task)).for_each(|held| less.add(held.usage));
+        victim
+            .tasks
+            .iter()
+            .filter_map(|task| self.held.get(task))
+            .for_each(|held| less.add(held.usage));
         let capacity = self.hosts.capacity();
-        mine.share_with(&capacity, more, Usage::default()) <= theirs.share_with(&capacity, Usage::default(), less)
+        mine.share_with(&capacity, more, Usage::default())
+            <= theirs.share_with(&capacity, Usage::default(), less)
     }
 
-    fn simulate_eviction(&mut self, _host: HostId, victims: Vec<Victim>, freed_capacity: &mut FreedCapacity) {
+    fn simulate_eviction(
+        &mut self,
+        _host: HostId,
+        victims: Vec<Victim>,
+        freed_capacity: &mut FreedCapacity,
+    ) {
         for victim in victims {
             for task in &victim.tasks {
                 let Some(held) = self.held.get(task) else { continue };

@@ -44,7 +44,11 @@ impl Requester {
     /// Returns whether this task comes before the other: by rank within a queue, by priority
     /// between queues.
     fn goes_before(&self, other: &Self) -> bool {
-        if self.queue == other.queue { self.rank < other.rank } else { self.priority > other.priority }
+        if self.queue == other.queue {
+            self.rank < other.rank
+        } else {
+            self.priority > other.priority
+        }
     }
 }
 
@@ -140,7 +144,8 @@ pub(super) fn fits(
 
 /// Returns how many tasks of this kind fit the node's free resources.
 pub(super) fn free_members(task: &Task, node: &Node) -> u64 {
-    let (capacity, allocated) = (node.get_capacity(), node.get_allocated());
+    let capacity = node.get_capacity();
+    let allocated = node.get_allocated();
     let mut free = node.clone();
     free.set_capacity(Resources {
         slots: capacity.slots.saturating_sub(allocated.slots),

@@ -139,7 +139,8 @@ fn placement_task(row: &TaskRow) -> Task {
         labels: if needs_scoring { spec.labels.clone() } else { Default::default() },
         ..TaskSpec::default()
     };
-    let mut placement_task = Task { task_type: task.task_type.clone(), queue: task.queue.clone(), ..Task::default() };
+    let mut placement_task =
+        Task { task_type: task.task_type.clone(), queue: task.queue.clone(), ..Task::default() };
     // The users of a group share their shapes.
     placement_task.principal = format!("{}/", group_of(&task.principal));
     if needs_scoring || row.gang.is_some() {
@@ -150,7 +151,9 @@ fn placement_task(row: &TaskRow) -> Task {
 }
 
 fn key_of(row: &TaskRow, avoided: &[Avoided]) -> Vec<u8> {
-    let mut key = placement_task(row).write_to_bytes().expect("a message without required fields always encodes");
+    let mut key = placement_task(row)
+        .write_to_bytes()
+        .expect("a message without required fields always encodes");
     if row.gang.is_some() {
         key.extend_from_slice(&row.job_sequence.to_be_bytes());
     }

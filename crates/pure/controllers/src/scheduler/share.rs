@@ -21,7 +21,8 @@ fn part(held: u64, total: u64) -> u64 {
         return 0;
     }
     let excess = (u64::BITS - total.leading_zeros()).saturating_sub(31);
-    let (held, total) = ((held >> excess).min(u64::from(u32::MAX)), total >> excess);
+    let held = (held >> excess).min(u64::from(u32::MAX));
+    let total = total >> excess;
     (held << 32) / total
 }
 
@@ -64,7 +65,13 @@ impl QueueState {
         }
         let mut wanted = Usage::default();
         (0..tasks).for_each(|_| wanted.add(Usage::task(demand)));
-        within_quota(&self.settings, &self.held.resources(), self.held.tasks, &wanted.resources(), tasks)
+        within_quota(
+            &self.settings,
+            &self.held.resources(),
+            self.held.tasks,
+            &wanted.resources(),
+            tasks,
+        )
     }
 
     /// Returns the next candidate of the sweep.
@@ -104,7 +111,11 @@ impl Queues {
     /// Stores new settings. `None`: the queue was deleted.
     pub(super) fn set(&mut self, name: &str, settings: Option<Queue>) {
         let queue = self.entry(name);
-        queue.settings = settings.unwrap_or_else(|| Queue { name: name.to_owned(), weight: 1, ..Queue::default() });
+        queue.settings = settings.unwrap_or_else(|| Queue {
+            name: name.to_owned(),
+            weight: 1,
+            ..Queue::default()
+        });
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&str, &QueueState)> {

@@ -4,10 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protobuf::ProtobufEnum as _;
 use raftgrid_proto::v1::{
-    ArtifactRow, ArtifactState, ContributionRow, Eligibility, GroupRow, JobPhase, JobRow, KvLeaseRow, KvStateRow,
-    MetaRow, NodeRow, Phase, Queue, QueueRow, RetentionClass, RoundRow, ScheduleRow, TaskRow, TaskStatus,
+    ArtifactRow, ArtifactState, ContributionRow, Eligibility, GroupRow, JobPhase, JobRow,
+    KvLeaseRow, KvStateRow, MetaRow, NodeRow, Phase, Queue, QueueRow, RetentionClass, RoundRow,
+    ScheduleRow, TaskRow, TaskStatus,
 };
-use raftgrid_state_machine::{BUNDLE_KIND, Change, LOG_KIND, RowsError, SHARD_STATE_KIND, Table, views};
+use raftgrid_state_machine::{
+    BUNDLE_KIND, Change, LOG_KIND, RowsError, SHARD_STATE_KIND, Table, views,
+};
 
 use super::job::JobView;
 use super::touched::{Ended, Touched};
@@ -83,9 +86,9 @@ impl View {
         Some((sequence, self.jobs.get(&sequence)?))
     }
 
-    /// Returns the jobs for which controllers may have something to do: train jobs, jobs with sites,
-    /// arrays that have elements left, and ended jobs with open tasks. The others only wait for their
-    /// tasks, and there may be many.
+    /// Returns the jobs for which controllers may have something to do: train jobs, jobs with
+    /// sites, arrays that have elements left, and ended jobs with open tasks. The others only wait
+    /// for their tasks, and there may be many.
     pub(crate) fn driven_jobs(&self) -> impl Iterator<Item = (u64, &JobView)> {
         self.driven.iter().filter_map(|sequence| Some((*sequence, self.jobs.get(sequence)?)))
     }
@@ -97,7 +100,11 @@ impl View {
 
     /// Returns the open tasks of a job, ordered by sequence.
     pub(crate) fn tasks_of_job(&self, job: u64) -> impl Iterator<Item = (u64, &TaskRow)> {
-        self.by_job.get(&job).into_iter().flatten().filter_map(|task| Some((*task, self.tasks.get(task)?)))
+        self.by_job
+            .get(&job)
+            .into_iter()
+            .flatten()
+            .filter_map(|task| Some((*task, self.tasks.get(task)?)))
     }
 
     /// Returns whether the lease (task, epoch) is open.
@@ -153,7 +160,7 @@ impl View {
             | Table::Failure
             | Table::KeptRound
             | Table::ArtifactByJob
-            | Table::ArtifactUser
+            | Table::ArtifactReference
             | Table::RemovalCursor
             | Table::Name
             | Table::Usage => Ok(Touched::Nothing),
@@ -180,7 +187,8 @@ impl View {
 
     /// Only keys that begin with 0 concern the leader.
     fn apply_dependent(&mut self, key: &[u8], present: bool) -> Result<Touched, RowsError> {
-        let (first, task) = (number(key, 0)?, number(key, 8)?);
+        let first = number(key, 0)?;
+        let task = number(key, 8)?;
         if first != 0 {
             return Ok(Touched::Nothing);
         }
@@ -219,11 +227,16 @@ impl View {
 
     fn apply_task(&mut self, sequence: u64, value: Option<&[u8]>) -> Result<Touched, RowsError> {
         let left = self.holder(sequence);
-        let was_stopping = self.tasks.get(&sequence).is_some_and(|row| row.get_task().phase == Phase::PHASE_STOPPING);
+        let was_stopping = self
+            .tasks
+            .get(&sequence)
+            .is_some_and(|row| row.get_task().phase == Phase::PHASE_STOPPING);
         let had_failures = self.tasks.get(&sequence).is_some_and(has_failures);
         self.forget_task(sequence);
         let row = decode::<TaskRow>(value)?;
-        let Some(mut row) = row.inspect(|row| self.observe(row.get_task().revision)).filter(|row| !is_over(row)) else {
+        let Some(mut row) =
+            row.inspect(|row| self.observe(row.get_task().revision)).filter(|row| !is_over(row))
+        else {
             self.avoided.remove(&sequence);
             return Ok(Touched::Task(sequence));
         };
@@ -286,7 +299,9 @@ impl View {
         match decode::<NodeRow>(value)? {
             Some(row) => {
                 self.observe(row.get_node().incarnation);
-                if row.get_node().eligibility == Eligibility::DRAINING || row.get_node().maintenance_until_ms != 0 {
+                if row.get_node().eligibility == Eligibility::DRAINING
+                    || row.get_node().maintenance_until_ms != 0
+                {
                     self.draining.insert(node_id.clone());
                 } else {
                     self.draining.remove(&node_id);
@@ -368,24 +383,34 @@ impl View {
 
     fn apply_assignment(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<Touched, RowsError> {
         // The shard is in bytes 24 to 28.
-        let (job, round, shard) = (number(key, 0)?, number(key, 8)?, number(key, 20)? as u32);
+        let job = number(key, 0)?;
+        let round = number(key, 8)?;
+        let shard = number(key, 20)? as u32;
         let Some(view) = self.jobs.get_mut(&job) else { return Ok(Touched::Nothing) };
         view.put_assignment(round, shard, key, value)?;
         Ok(Touched::Job(job))
     }
 
-    fn apply_artifact(&mut self, artifact: u64, value: Option<&[u8]>) -> Result<Touched, RowsError> {
+    fn apply_artifact(
+        &mut self,
+        artifact: u64,
+        value: Option<&[u8]>,
+    ) -> Result<Touched, RowsError> {
         self.observe(artifact);
         let row = decode::<ArtifactRow>(value)?;
         let removal = row.as_ref().and_then(|row| match row.state {
-            ArtifactState::ARTIFACT_BEGUN if row.expires_ms != 0 => Some(Removal::Expires(row.expires_ms)),
+            ArtifactState::ARTIFACT_BEGUN if row.expires_ms != 0 => {
+                Some(Removal::Expires(row.expires_ms))
+            }
             ArtifactState::ARTIFACT_DELETING => Some(Removal::Deleting(row.expires_ms)),
             ArtifactState::ARTIFACT_COMMITTED if row.kind == LOG_KIND && row.expires_ms != 0 => {
                 Some(Removal::Expires(row.expires_ms.saturating_add(LOG_KEPT_MS)))
             }
             // No contribution refers to this state yet. The first one that does attaches it to its
             // job, and the state then no longer expires.
-            ArtifactState::ARTIFACT_COMMITTED if row.kind == SHARD_STATE_KIND && row.expires_ms != 0 => {
+            ArtifactState::ARTIFACT_COMMITTED
+                if row.kind == SHARD_STATE_KIND && row.expires_ms != 0 =>
+            {
                 Some(Removal::Expires(row.expires_ms.saturating_add(STATE_UNNAMED_MS)))
             }
             // No job, task or schedule has named the bundle yet. The first one that does keeps it.
@@ -406,9 +431,16 @@ impl View {
 
 fn apply_retention(key: &[u8], present: bool) -> Result<Touched, RowsError> {
     let class = key.first().and_then(|code| RetentionClass::from_i32((*code).into()));
-    let class = class.ok_or_else(|| RowsError("a key of the table Retention has no class".to_owned()))?;
+    let class =
+        class.ok_or_else(|| RowsError("a key of the table Retention has no class".to_owned()))?;
     let owner = key.get(17..).unwrap_or_default().to_vec();
-    Ok(Touched::Retention(Ended { class, owner, ended_ms: number(key, 1)?, sequence: number(key, 9)?, present }))
+    Ok(Touched::Retention(Ended {
+        class,
+        owner,
+        ended_ms: number(key, 1)?,
+        sequence: number(key, 9)?,
+        present,
+    }))
 }
 
 fn same_settings(a: &Queue, b: &Queue) -> bool {
@@ -426,7 +458,10 @@ fn is_over(row: &TaskRow) -> bool {
 fn is_live(phase: JobPhase) -> bool {
     match phase {
         JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED => true,
-        JobPhase::JOB_COMPLETED | JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED | JobPhase::JOB_REJECTED => false,
+        JobPhase::JOB_COMPLETED
+        | JobPhase::JOB_FAILED
+        | JobPhase::JOB_CANCELLED
+        | JobPhase::JOB_REJECTED => false,
     }
 }
 
@@ -462,17 +497,25 @@ mod tests {
             row.mut_job().phase = JobPhase::JOB_RUNNING;
             change(&mut row);
             let value = Some(row.write_to_bytes().expect("memory"));
-            view.apply(&Change { table: Table::Job, key: sequence.to_be_bytes().to_vec(), value }).expect("a row");
+            view.apply(&Change { table: Table::Job, key: sequence.to_be_bytes().to_vec(), value })
+                .expect("a row");
             view.driven_jobs().map(|(sequence, _)| sequence).collect::<Vec<_>>()
         };
         assert_eq!(put(1, |_| ()), [0; 0]);
         assert_eq!(put(2, |row| row.mut_job().mut_spec().set_train(TrainSpec::default())), [2]);
         let array = |row: &mut JobRow| {
-            row.mut_job().mut_spec().set_array(ArraySpec { count: 9, max_parallel: 3, ..ArraySpec::default() });
+            row.mut_job().mut_spec().set_array(ArraySpec {
+                count: 9,
+                max_parallel: 3,
+                ..ArraySpec::default()
+            });
         };
         assert_eq!(put(3, array), [2, 3]);
         assert_eq!(put(1, |row| row.mut_job().phase = JobPhase::JOB_CANCELLED), [1, 2, 3]);
-        let ended = |row: &mut JobRow| (row.open_tasks, row.mut_job().phase) = (0, JobPhase::JOB_COMPLETED);
+        let ended = |row: &mut JobRow| {
+            row.open_tasks = 0;
+            row.mut_job().phase = JobPhase::JOB_COMPLETED;
+        };
         assert_eq!(put(2, ended), [1, 3]);
     }
 }

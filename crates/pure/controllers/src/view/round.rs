@@ -40,7 +40,9 @@ impl RoundView {
 
     /// Adds a contribution, which answers the assignment of its sender.
     pub(super) fn accept(&mut self, row: ContributionRow) {
-        for (_, held) in self.assignments.range_mut((row.shard, Vec::new())..(row.shard + 1, Vec::new())) {
+        for (_, held) in
+            self.assignments.range_mut((row.shard, Vec::new())..(row.shard + 1, Vec::new()))
+        {
             let assignment = held.get_assignment();
             held.answered |= assignment.task_id == row.task_id && assignment.epoch == row.epoch;
         }

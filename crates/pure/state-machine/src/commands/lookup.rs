@@ -7,7 +7,7 @@ use crate::error::Fault;
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, not_found, stale_lease};
-use crate::text::parse_number;
+use crate::text_limits::parse_number;
 
 pub(crate) fn task(machine: &Machine<'_>, task_id: &str) -> Result<TaskRow, Fault> {
     read::task_by_id(&machine.rows, task_id)?.ok_or_else(|| not_found("task", task_id))
@@ -15,7 +15,11 @@ pub(crate) fn task(machine: &Machine<'_>, task_id: &str) -> Result<TaskRow, Faul
 
 /// Returns the row of a task whose open lease has this epoch. Otherwise refuses the command with
 /// STALE_LEASE.
-pub(crate) fn leased_task(machine: &Machine<'_>, task_id: &str, epoch: u64) -> Result<TaskRow, Fault> {
+pub(crate) fn leased_task(
+    machine: &Machine<'_>,
+    task_id: &str,
+    epoch: u64,
+) -> Result<TaskRow, Fault> {
     let row = task(machine, task_id)?;
     let other = row.open_epoch != epoch && !mutant::on("expiry_of_any_lease");
     if epoch == 0 || other {
@@ -37,11 +41,16 @@ pub(crate) fn queue(machine: &Machine<'_>, name: &str) -> Result<QueueRow, Fault
 }
 
 pub(crate) fn artifact(machine: &Machine<'_>, artifact_id: u64) -> Result<ArtifactRow, Fault> {
-    read::artifact(&machine.rows, artifact_id)?.ok_or_else(|| not_found("artifact", &artifact_id.to_string()))
+    read::artifact(&machine.rows, artifact_id)?
+        .ok_or_else(|| not_found("artifact", &artifact_id.to_string()))
 }
 
 /// Returns a committed artifact by the id in a text field.
-pub(crate) fn committed_artifact(machine: &Machine<'_>, field: &str, id: &str) -> Result<ArtifactRow, Fault> {
+pub(crate) fn committed_artifact(
+    machine: &Machine<'_>,
+    field: &str,
+    id: &str,
+) -> Result<ArtifactRow, Fault> {
     let number = parse_number(id).ok_or_else(|| {
         invalid(field, format!("must be the id of an artifact, which is a number without leading zeros, is \"{id}\""))
     })?;

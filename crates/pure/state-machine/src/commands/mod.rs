@@ -22,7 +22,7 @@ use crate::machine::Machine;
 pub(crate) use access::tokens::check_proof;
 pub use artifacts::artifact_deletion::{LOG_KIND, SHARD_STATE_KIND, UPDATE_KIND};
 pub use artifacts::artifact_use::{BUNDLE_KIND, required_inputs_of_job, required_inputs_of_task};
-pub use artifacts::derived_artifacts::{has_files, recipe_inputs};
+pub use artifacts::derived_artifacts::{has_files, lineage_inputs};
 pub use jobs::arrays::tasks_of_element;
 pub use kv::txn::has_puts;
 pub(crate) use kv::txn::transact as read_txn;
@@ -43,13 +43,15 @@ pub const CLUSTER_VERSION: u64 = if cfg!(feature = "next-version") { 2 } else { 
 /// others. So a new command or field needs a new cluster version here. The leader raises the
 /// version when every replica knows it.
 ///
-/// Apply must not call this. An older leader can propose what only a newer binary recognizes as new,
-/// and all replicas must then save the same reply.
+/// Apply must not call this. An older leader can propose what only a newer binary recognizes as
+/// new, and all replicas must then save the same reply.
 pub fn minimum_version(kind: &Kind) -> u64 {
     match kind {
         #[cfg(feature = "next-version")]
         Kind::kv_txn(txn)
-            if kv::txn::written_keys(txn.get_request()).into_iter().any(crate::next_version::is_long_key) =>
+            if kv::txn::written_keys(txn.get_request())
+                .into_iter()
+                .any(crate::next_version::is_long_key) =>
         {
             crate::next_version::SINCE
         }
@@ -120,8 +122,8 @@ pub fn minimum_version(kind: &Kind) -> u64 {
     }
 }
 
-/// Runs one command. Then it releases the tasks that waited for a task that it ended, and starts and ends
-/// the train jobs that tasks stand for.
+/// Runs one command. Then it releases the tasks that waited for a task that it ended, and starts
+/// and ends the train jobs that tasks stand for.
 pub(crate) fn dispatch(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
     access::groups::check_target(machine, kind)?;
     let reply = match access::group_quotas::finishes_work(kind) {

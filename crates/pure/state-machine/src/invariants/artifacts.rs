@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use raftgrid_proto::v1::{ArtifactRow, ArtifactState, KvRow, NameRow};
 
 use crate::coding::Code;
-use crate::commands::artifacts::derived_artifacts::recipe_inputs;
+use crate::commands::artifacts::derived_artifacts::lineage_inputs;
 use crate::keys;
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
@@ -13,31 +13,46 @@ use crate::tables::count_all;
 
 /// Invariant 13: each fragment of an erasure-coded artifact has a receipt, and all are from
 /// different replicas.
-pub(super) fn check_fragments(rows: &dyn Rows, violations: &mut Vec<String>) -> Result<(), RowsError> {
+pub(super) fn check_fragments(
+    rows: &dyn Rows,
+    violations: &mut Vec<String>,
+) -> Result<(), RowsError> {
     read::each(rows, Table::Artifact, &[], &[], |row: ArtifactRow| {
-        if let (ArtifactState::ARTIFACT_COMMITTED, Some(code)) = (row.state, Code::from_id(row.code_id)) {
+        if let (ArtifactState::ARTIFACT_COMMITTED, Some(code)) =
+            (row.state, Code::from_id(row.code_id))
+        {
             let nodes: BTreeSet<u64> = row.receipts.iter().map(|receipt| receipt.node_id).collect();
-            let fragments: BTreeSet<u32> = row.receipts.iter().map(|receipt| receipt.fragment).collect();
+            let fragments: BTreeSet<u32> =
+                row.receipts.iter().map(|receipt| receipt.fragment).collect();
             if fragments.len() != code.fragments() || nodes.len() != row.receipts.len() {
-                violations.push(format!("13: artifact {} has receipts {:?}", row.artifact_id, row.receipts));
+                violations.push(format!(
+                    "13: artifact {} has receipts {:?}",
+                    row.artifact_id, row.receipts
+                ));
             }
         }
         true
     })
 }
 
-/// Invariant 13 for derived artifacts: each input of a recipe is committed.
-pub(super) fn check_recipes(rows: &dyn Rows, violations: &mut Vec<String>) -> Result<(), RowsError> {
-    let (mut committed, mut needed) = (BTreeSet::new(), Vec::new());
+/// Invariant 13 for derived artifacts: each input of a lineage is committed.
+pub(super) fn check_lineages(
+    rows: &dyn Rows,
+    violations: &mut Vec<String>,
+) -> Result<(), RowsError> {
+    let mut committed = BTreeSet::new();
+    let mut needed = Vec::new();
     read::each(rows, Table::Artifact, &[], &[], |row: ArtifactRow| {
         if row.state == ArtifactState::ARTIFACT_COMMITTED {
             committed.insert(row.artifact_id);
-            needed.extend(recipe_inputs(row.get_recipe()).map(|input| (row.artifact_id, input)));
+            needed.extend(lineage_inputs(row.get_lineage()).map(|input| (row.artifact_id, input)));
         }
         true
     })?;
     for (derived, input) in needed.into_iter().filter(|(_, input)| !committed.contains(input)) {
-        violations.push(format!("13: artifact {derived} is derived from artifact {input}, which is not committed"));
+        violations.push(format!(
+            "13: artifact {derived} is derived from artifact {input}, which is not committed"
+        ));
     }
     Ok(())
 }
@@ -51,8 +66,10 @@ pub(super) fn check_names(rows: &dyn Rows, violations: &mut Vec<String>) -> Resu
         let mut before = 0;
         for it in row.versions.iter() {
             if it.version <= before || it.version > row.newest {
-                violations
-                    .push(format!("18: {} has version {} after {before}, of {}", row.name, it.version, row.newest));
+                violations.push(format!(
+                    "18: {} has version {} after {before}, of {}",
+                    row.name, it.version, row.newest
+                ));
             }
             before = it.version;
             named.insert((row.name.clone(), it.version, it.artifact_id));
@@ -69,13 +86,17 @@ pub(super) fn check_names(rows: &dyn Rows, violations: &mut Vec<String>) -> Resu
         }
         for it in row.names.iter() {
             if !named.remove(&(it.name.clone(), it.version, id)) {
-                violations.push(format!("18: artifact {id} has the name {}@{}, which isn't its", it.name, it.version));
+                violations.push(format!(
+                    "18: artifact {id} has the name {}@{}, which isn't its",
+                    it.name, it.version
+                ));
             }
         }
         true
     })?;
     for (name, version, id) in named {
-        violations.push(format!("18: {name}@{version} is artifact {id}, which doesn't have this name"));
+        violations
+            .push(format!("18: {name}@{version} is artifact {id}, which doesn't have this name"));
     }
     let mut indexed = BTreeSet::new();
     rows.scan(Table::ArtifactByName, &[], &[], &mut |name, id| {
@@ -132,7 +153,8 @@ pub(super) fn check_usage(rows: &dyn Rows, violations: &mut Vec<String>) -> Resu
         let sum = counted.get(&key).cloned().unwrap_or_default();
         if (stored.bytes, stored.artifacts) != (sum.bytes, sum.artifacts) {
             let owner = String::from_utf8_lossy(&key).into_owned();
-            violations.push(format!("19: {owner:?} counts {stored:?}, its artifacts add up to {sum:?}"));
+            violations
+                .push(format!("19: {owner:?} counts {stored:?}, its artifacts add up to {sum:?}"));
         }
     }
     Ok(())

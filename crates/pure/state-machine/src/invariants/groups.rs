@@ -24,7 +24,11 @@ fn add(sums: &mut Sums, row: &impl Counted) {
     }
 }
 
-fn add_table<R: Counted + Message>(sums: &mut Sums, rows: &dyn Rows, table: Table) -> Result<(), RowsError> {
+fn add_table<R: Counted + Message>(
+    sums: &mut Sums,
+    rows: &dyn Rows,
+    table: Table,
+) -> Result<(), RowsError> {
     read::each(rows, table, &[], &[], |row: R| {
         add(sums, &row);
         true
@@ -32,7 +36,11 @@ fn add_table<R: Counted + Message>(sums: &mut Sums, rows: &dyn Rows, table: Tabl
 }
 
 /// Invariant 22: what is counted for a group is the sum of what its rows use.
-pub(super) fn check_usage(rows: &dyn Rows, tasks: &[TaskRow], violations: &mut Vec<String>) -> Result<(), RowsError> {
+pub(super) fn check_usage(
+    rows: &dyn Rows,
+    tasks: &[TaskRow],
+    violations: &mut Vec<String>,
+) -> Result<(), RowsError> {
     let mut sums = Sums::new();
     tasks.iter().for_each(|row| add(&mut sums, row));
     add_table::<JobRow>(&mut sums, rows, Table::Job)?;
@@ -43,7 +51,9 @@ pub(super) fn check_usage(rows: &dyn Rows, tasks: &[TaskRow], violations: &mut V
     let mut counted = Sums::new();
     read::each(rows, Table::Group, &[], &[], |row: GroupRow| {
         let group = row.get_group();
-        counted.extend(Resource::ALL.map(|it| ((group.group.clone(), it), it.amount(group.get_usage()))));
+        counted.extend(
+            Resource::ALL.map(|it| ((group.group.clone(), it), it.amount(group.get_usage()))),
+        );
         true
     })?;
     counted.retain(|_, amount| *amount != 0);
@@ -54,22 +64,34 @@ pub(super) fn check_usage(rows: &dyn Rows, tasks: &[TaskRow], violations: &mut V
 }
 
 /// Invariant 23: a task has the principal of its job, and the versions of a name have one group.
-pub(super) fn check_owners(rows: &dyn Rows, tasks: &[TaskRow], violations: &mut Vec<String>) -> Result<(), RowsError> {
+pub(super) fn check_owners(
+    rows: &dyn Rows,
+    tasks: &[TaskRow],
+    violations: &mut Vec<String>,
+) -> Result<(), RowsError> {
     let mut jobs: BTreeMap<u64, String> = BTreeMap::new();
     for job in super::read_jobs(rows)? {
         jobs.insert(job.sequence, job.get_job().principal.clone());
     }
     for row in tasks {
-        if jobs.get(&row.job_sequence).is_some_and(|principal| *principal != row.get_task().principal) {
-            violations.push(format!("23: task {} has another principal than its job", row.get_task().task_id));
+        if jobs
+            .get(&row.job_sequence)
+            .is_some_and(|principal| *principal != row.get_task().principal)
+        {
+            violations.push(format!(
+                "23: task {} has another principal than its job",
+                row.get_task().task_id
+            ));
         }
     }
     let mut names: BTreeMap<String, String> = BTreeMap::new();
     read::each(rows, Table::Artifact, &[], &[], |row: ArtifactRow| {
         let group = group_of(&row.principal);
         for name in row.get_names() {
-            if names.insert(name.name.clone(), group.to_owned()).is_some_and(|other| other != group) {
-                violations.push(format!("23: the name {} has versions of several groups", name.name));
+            if names.insert(name.name.clone(), group.to_owned()).is_some_and(|other| other != group)
+            {
+                violations
+                    .push(format!("23: the name {} has versions of several groups", name.name));
             }
         }
         true

@@ -22,21 +22,32 @@ pub(super) fn check(rows: &dyn Rows, violations: &mut Vec<String>) -> Result<(),
         })?;
         Ok::<_, RowsError>(all)
     };
-    let (current, old, state) = (versions(Table::Kv)?, versions(Table::KvOld)?, read::kv_state(rows)?);
+    let current = versions(Table::Kv)?;
+    let old = versions(Table::KvOld)?;
+    let state = read::kv_state(rows)?;
     let bytes = current.iter().chain(&old).map(kv_bytes).sum::<u64>();
     if (state.rows, state.bytes) != (current.len() as u64, bytes) {
-        violations.push(format!("0: there are {} keys with {bytes} bytes, counted are {state:?}", current.len()));
+        violations.push(format!(
+            "0: there are {} keys with {bytes} bytes, counted are {state:?}",
+            current.len()
+        ));
     }
     let old_bytes = old.iter().map(|row| kv_bytes(row) + row.value_bytes).sum::<u64>();
     let leases = keys_of(rows, Table::KvLease)?.len() as u64;
     if (state.old_bytes, state.leases) != (old_bytes, leases) {
-        violations.push(format!("0: {old_bytes} bytes are old, and there are {leases} leases, counted are {state:?}"));
+        violations.push(format!(
+            "0: {old_bytes} bytes are old, and there are {leases} leases, counted are {state:?}"
+        ));
     }
     let of_job = |row: &&KvRow| row.job_sequence != 0;
-    let by_job = current.iter().filter(of_job).map(|row| keys::kv_by_job(row.job_sequence, &row.key));
+    let by_job =
+        current.iter().filter(of_job).map(|row| keys::kv_by_job(row.job_sequence, &row.key));
     let of_lease = |row: &&KvRow| row.lease != 0;
-    let by_lease = current.iter().filter(of_lease).map(|row| keys::kv_by_lease(row.lease, &row.key));
-    for (table, wanted) in [(Table::KvByJob, by_job.collect()), (Table::KvByLease, by_lease.collect::<BTreeSet<_>>())] {
+    let by_lease =
+        current.iter().filter(of_lease).map(|row| keys::kv_by_lease(row.lease, &row.key));
+    for (table, wanted) in
+        [(Table::KvByJob, by_job.collect()), (Table::KvByLease, by_lease.collect::<BTreeSet<_>>())]
+    {
         if wanted != keys_of(rows, table)? {
             violations.push(format!("0: {table:?} doesn't match the keys"));
         }
@@ -56,8 +67,8 @@ pub(super) fn check(rows: &dyn Rows, violations: &mut Vec<String>) -> Result<(),
     check_history(rows, state.compacted, &current, &old, violations)
 }
 
-/// Each version has the change that made it, unless that is compacted, and each old version the change
-/// that replaced it.
+/// Each version has the change that made it, unless that is compacted, and each old version the
+/// change that replaced it.
 fn check_history(
     rows: &dyn Rows,
     compacted: u64,
@@ -65,7 +76,8 @@ fn check_history(
     old: &[KvRow],
     violations: &mut Vec<String>,
 ) -> Result<(), RowsError> {
-    let (mut made, mut replaced) = (BTreeSet::new(), BTreeMap::new());
+    let mut made = BTreeSet::new();
+    let mut replaced = BTreeMap::new();
     let mut failed = None;
     rows.scan(Table::KvEvent, &[], &[], &mut |key, value| {
         match read::decode::<KvEventRow>(Table::KvEvent, value) {
@@ -87,7 +99,10 @@ fn check_history(
     }
     for row in current.iter().chain(old).filter(|row| row.revision >= compacted) {
         if !made.remove(&(row.key.clone(), row.revision)) {
-            violations.push(format!("0: revision {} of key {:?} isn't in the history", row.revision, row.key));
+            violations.push(format!(
+                "0: revision {} of key {:?} isn't in the history",
+                row.revision, row.key
+            ));
         }
     }
     if let Some((key, revision)) = made.iter().find(|(_, revision)| *revision >= compacted) {
@@ -95,7 +110,10 @@ fn check_history(
     }
     for row in old {
         if replaced.get(&(row.key.clone(), row.revision)) != Some(&row.replaced) {
-            violations.push(format!("0: nothing replaced revision {} of key {:?}", row.revision, row.key));
+            violations.push(format!(
+                "0: nothing replaced revision {} of key {:?}",
+                row.revision, row.key
+            ));
         }
     }
     Ok(())

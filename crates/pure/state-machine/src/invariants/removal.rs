@@ -12,8 +12,14 @@ use crate::tables::{JobTable, TaskTable, is_over};
 
 /// Invariant 21: every row that belongs to a job, task or schedule belongs to one that exists, and
 /// the table `Retention` has all jobs and all ended tasks without a job.
-pub(super) fn check(rows: &dyn Rows, tasks: &[TaskRow], violations: &mut Vec<String>) -> Result<(), RowsError> {
-    let (mut jobs, mut names, mut retention) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+pub(super) fn check(
+    rows: &dyn Rows,
+    tasks: &[TaskRow],
+    violations: &mut Vec<String>,
+) -> Result<(), RowsError> {
+    let mut jobs = BTreeSet::new();
+    let mut names = BTreeSet::new();
+    let mut retention = BTreeSet::new();
     read::each(rows, Table::Job, &[], &[], |row: JobRow| {
         jobs.insert(row.sequence);
         names.insert(row.get_job().job_id.clone().into_bytes());
@@ -48,7 +54,10 @@ pub(super) fn check(rows: &dyn Rows, tasks: &[TaskRow], violations: &mut Vec<Str
         if row.job_sequence != 0 && row.state != ArtifactState::ARTIFACT_DELETING {
             by_job.insert(keys::pair(row.job_sequence, row.artifact_id));
             if !jobs.contains(&row.job_sequence) {
-                violations.push(format!("21: artifact {} belongs to a job that doesn't exist", row.artifact_id));
+                violations.push(format!(
+                    "21: artifact {} belongs to a job that doesn't exist",
+                    row.artifact_id
+                ));
             }
         }
         true
@@ -56,14 +65,18 @@ pub(super) fn check(rows: &dyn Rows, tasks: &[TaskRow], violations: &mut Vec<Str
     if by_job != keys_of(rows, Table::ArtifactByJob)? {
         violations.push("21: ArtifactByJob doesn't match the artifacts".to_owned());
     }
-    for key in keys_of(rows, Table::ArtifactUser)? {
-        let (kind, id) = (key.get(8).copied().unwrap_or_default(), key.get(9..).unwrap_or_default());
+    for key in keys_of(rows, Table::ArtifactReference)? {
+        let kind = key.get(8).copied().unwrap_or_default();
+        let id = key.get(9..).unwrap_or_default();
         let exists = match kind {
             b'j' => keys::last_number(id).is_some_and(|job| jobs.contains(&job)),
-            b't' => keys::last_number(id).is_some_and(|task| tasks.iter().any(|row| row.sequence == task)),
+            b't' => keys::last_number(id)
+                .is_some_and(|task| tasks.iter().any(|row| row.sequence == task)),
             b'k' => rows.get(Table::KeptRound, id)?.is_some(),
             b'r' => crate::read::artifact(rows, keys::last_number(id).unwrap_or_default())?
-                .is_some_and(|row| row.has_recipe() && row.state == ArtifactState::ARTIFACT_COMMITTED),
+                .is_some_and(|row| {
+                    row.has_lineage() && row.state == ArtifactState::ARTIFACT_COMMITTED
+                }),
             _ => rows.get(Table::Schedule, id)?.is_some(),
         };
         if !exists {

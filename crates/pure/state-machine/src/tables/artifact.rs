@@ -45,7 +45,9 @@ pub(crate) fn fragment_bytes(row: &ArtifactRow) -> u64 {
 fn shares(row: &ArtifactRow) -> BTreeMap<Vec<u8>, u64> {
     match row.state {
         ArtifactState::ARTIFACT_DELETING => BTreeMap::new(),
-        ArtifactState::ARTIFACT_BEGUN | ArtifactState::ARTIFACT_COMMITTED if row.has_recipe() => BTreeMap::new(),
+        ArtifactState::ARTIFACT_BEGUN | ArtifactState::ARTIFACT_COMMITTED if row.has_lineage() => {
+            BTreeMap::new()
+        }
         ArtifactState::ARTIFACT_BEGUN | ArtifactState::ARTIFACT_COMMITTED => {
             let each = fragment_bytes(row);
             let mut shares: BTreeMap<Vec<u8>, u64> =
@@ -67,7 +69,8 @@ fn job_key(row: &ArtifactRow) -> Option<Vec<u8>> {
 }
 
 fn index_by_job(machine: &mut Machine<'_>, old: Option<&ArtifactRow>, new: Option<&ArtifactRow>) {
-    let (before, after) = (old.and_then(job_key), new.and_then(job_key));
+    let before = old.and_then(job_key);
+    let after = new.and_then(job_key);
     if before == after {
         return;
     }
@@ -80,7 +83,11 @@ fn index_by_job(machine: &mut Machine<'_>, old: Option<&ArtifactRow>, new: Optio
 }
 
 /// Updates the counters for a change of an artifact's row.
-fn account(machine: &mut Machine<'_>, old: Option<&ArtifactRow>, new: Option<&ArtifactRow>) -> Result<(), RowsError> {
+fn account(
+    machine: &mut Machine<'_>,
+    old: Option<&ArtifactRow>,
+    new: Option<&ArtifactRow>,
+) -> Result<(), RowsError> {
     let before = old.map(shares).unwrap_or_default();
     let after = new.map(shares).unwrap_or_default();
     let touched = before.keys().chain(after.keys().filter(|key| !before.contains_key(*key)));

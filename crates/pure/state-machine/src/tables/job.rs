@@ -21,15 +21,24 @@ impl JobTable {
         row
     }
 
-    /// Like `put`, for a job that is new, commits a round, ends or runs again. That changes what its group uses.
-    pub(crate) fn put_and_count(machine: &mut Machine<'_>, row: JobRow) -> Result<JobRow, RowsError> {
+    /// Like `put`, for a job that is new, commits a round, ends or runs again. That changes what
+    /// its group uses.
+    pub(crate) fn put_and_count(
+        machine: &mut Machine<'_>,
+        row: JobRow,
+    ) -> Result<JobRow, RowsError> {
         let old = read::job(&machine.rows, row.sequence)?;
         GroupTable::count(&mut machine.rows, old.as_ref(), Some(&row))?;
         Ok(Self::put(machine, row))
     }
 
     pub(crate) fn retention_key(row: &JobRow) -> Vec<u8> {
-        keys::retention_of(&row.get_job().principal, row.retention_class, row.retained_since_ms, row.sequence)
+        keys::retention_of(
+            &row.get_job().principal,
+            row.retention_class,
+            row.retained_since_ms,
+            row.sequence,
+        )
     }
 
     /// Lets the age of an ended job count from now.
@@ -54,7 +63,8 @@ impl JobTable {
 
     /// Reads the row of a job that must exist.
     pub(crate) fn get(machine: &Machine<'_>, sequence: u64) -> Result<JobRow, Fault> {
-        Ok(read::job(&machine.rows, sequence)?.ok_or_else(|| RowsError(format!("job {sequence} has no row")))?)
+        Ok(read::job(&machine.rows, sequence)?
+            .ok_or_else(|| RowsError(format!("job {sequence} has no row")))?)
     }
 
     /// Updates the number of open tasks after a change of one task.
@@ -93,7 +103,8 @@ fn retention_class(row: &JobRow) -> RetentionClass {
 
 /// An initial model belongs to its owner, and stays when the job is deleted.
 fn has_made_model(job: &Job) -> bool {
-    job.has_model && (job.rounds_committed > 0 || job.get_spec().get_train().initial_model.is_empty())
+    job.has_model
+        && (job.rounds_committed > 0 || job.get_spec().get_train().initial_model.is_empty())
 }
 
 /// Moves the job in the table `Retention` if its class has changed.
@@ -106,6 +117,7 @@ fn update_retention(machine: &mut Machine<'_>, row: &mut JobRow) {
         machine.delete(Table::Retention, JobTable::retention_key(row));
     }
     row.retention_class = class;
-    row.retained_since_ms = if class == RetentionClass::RETENTION_LIVE { 0 } else { machine.now_ms() };
+    row.retained_since_ms =
+        if class == RetentionClass::RETENTION_LIVE { 0 } else { machine.now_ms() };
     machine.put_bytes(Table::Retention, JobTable::retention_key(row), Vec::new());
 }

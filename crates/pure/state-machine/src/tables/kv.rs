@@ -25,14 +25,20 @@ pub(crate) fn kv_bytes(row: &KvRow) -> u64 {
 impl KvTable {
     /// Writes a new version of a key. `old` is the current one. The caller has set
     /// the key, its value and who owns it. Refuses a version that exceeds the quota of its group.
-    pub(crate) fn put(machine: &mut Machine<'_>, old: Option<&KvRow>, mut row: KvRow) -> Result<(), Fault> {
-        let added = row.usage().key_bytes.saturating_sub(old.map_or(0, |old| old.usage().key_bytes));
+    pub(crate) fn put(
+        machine: &mut Machine<'_>,
+        old: Option<&KvRow>,
+        mut row: KvRow,
+    ) -> Result<(), Fault> {
+        let added =
+            row.usage().key_bytes.saturating_sub(old.map_or(0, |old| old.usage().key_bytes));
         group_quotas::check(machine, row.group(), Resource::KeyBytes, added)?;
         GroupTable::count(&mut machine.rows, old, Some(&row))?;
         let mut state = read::kv_state(&machine.rows)?;
         row.revision = add_event(machine, &mut state, &row.key, old, false);
         row.position = machine.position.get();
-        (row.created, row.version) = old.map_or((row.revision, 1), |old| (old.created, old.version + 1));
+        (row.created, row.version) =
+            old.map_or((row.revision, 1), |old| (old.created, old.version + 1));
         match old {
             Some(old) => archive(machine, &mut state, old, row.revision),
             None => state.rows += 1,
@@ -40,7 +46,11 @@ impl KvTable {
         state.bytes += kv_bytes(&row);
         machine.put(Table::KvState, keys::ONLY.to_vec(), &state);
         if row.job_sequence != 0 {
-            machine.put_bytes(Table::KvByJob, keys::kv_by_job(row.job_sequence, &row.key), Vec::new());
+            machine.put_bytes(
+                Table::KvByJob,
+                keys::kv_by_job(row.job_sequence, &row.key),
+                Vec::new(),
+            );
         }
         if row.lease != 0 {
             machine.put_bytes(Table::KvByLease, keys::kv_by_lease(row.lease, &row.key), Vec::new());
@@ -62,11 +72,16 @@ impl KvTable {
     }
 
     /// Deletes an old version, and returns it if it existed.
-    pub(crate) fn forget(machine: &mut Machine<'_>, key: &[u8], revision: u64) -> Result<Option<KvRow>, RowsError> {
+    pub(crate) fn forget(
+        machine: &mut Machine<'_>,
+        key: &[u8],
+        revision: u64,
+    ) -> Result<Option<KvRow>, RowsError> {
         let Some(old) = read::kv_old(&machine.rows, key, revision)? else { return Ok(None) };
         let mut state = read::kv_state(&machine.rows)?;
         state.bytes = state.bytes.checked_sub(kv_bytes(&old)).expect(COUNTED);
-        state.old_bytes = state.old_bytes.checked_sub(kv_bytes(&old) + old.value_bytes).expect(COUNTED);
+        state.old_bytes =
+            state.old_bytes.checked_sub(kv_bytes(&old) + old.value_bytes).expect(COUNTED);
         machine.put(Table::KvState, keys::ONLY.to_vec(), &state);
         machine.delete(Table::KvOld, keys::kv_old(key, revision));
         Ok(Some(old))
@@ -76,10 +91,12 @@ impl KvTable {
         machine.delete(Table::KvEvent, key);
     }
 
-    /// Marks the newest revision for the next automatic compaction, unless an older one still waits for it.
+    /// Marks the newest revision for the next automatic compaction, unless an older one still waits
+    /// for it.
     pub(crate) fn mark(state: &mut KvStateRow, now_ms: u64) {
         if state.marked <= state.compacted {
-            (state.marked, state.marked_at_ms) = (state.revision, now_ms);
+            state.marked = state.revision;
+            state.marked_at_ms = now_ms;
         }
     }
 
@@ -89,7 +106,13 @@ impl KvTable {
 }
 
 /// Adds a change to the history and returns its revision, which all changes of a command share.
-fn add_event(machine: &mut Machine<'_>, state: &mut KvStateRow, key: &[u8], old: Option<&KvRow>, deleted: bool) -> u64 {
+fn add_event(
+    machine: &mut Machine<'_>,
+    state: &mut KvStateRow,
+    key: &[u8],
+    old: Option<&KvRow>,
+    deleted: bool,
+) -> u64 {
     if machine.kv_events == 0 {
         state.revision += 1;
         KvTable::mark(state, machine.now_ms());

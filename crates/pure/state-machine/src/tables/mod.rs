@@ -1,7 +1,7 @@
 //! Writes rows together with the indexes and counters that depend on them.
 
 mod artifact;
-mod artifact_user;
+mod artifact_reference;
 mod group;
 mod job;
 mod kv;
@@ -10,7 +10,7 @@ mod queue;
 mod task;
 
 pub(crate) use artifact::{ArtifactTable, count_all, fragment_bytes, put_usage};
-pub(crate) use artifact_user::{ArtifactUsers, User};
+pub(crate) use artifact_reference::{ArtifactReferences, Reference};
 pub(crate) use group::GroupTable;
 pub(crate) use job::JobTable;
 pub(crate) use kv::{KvTable, kv_bytes};

@@ -35,12 +35,20 @@ impl NodeTable {
             allocated.memory_bytes += demand.memory_bytes;
             allocated.gpus += demand.gpus;
             allocated.slots += demand.slots;
-            assert_eq!(over_capacity(row.get_node()), None, "node {node_id} is allocated beyond its capacity");
+            assert_eq!(
+                over_capacity(row.get_node()),
+                None,
+                "node {node_id} is allocated beyond its capacity"
+            );
         })
     }
 
     /// Releases the resources of a lease that ended.
-    pub(crate) fn release(machine: &mut Machine<'_>, node_id: &str, task: &Task) -> Result<(), Fault> {
+    pub(crate) fn release(
+        machine: &mut Machine<'_>,
+        node_id: &str,
+        task: &Task,
+    ) -> Result<(), Fault> {
         const TAKEN: &str = "a lease releases what it reserved";
         let demand = demand(task);
         Self::change(machine, node_id, |row| {
@@ -49,13 +57,18 @@ impl NodeTable {
             row.open_tasks = row.open_tasks.checked_sub(1).expect(TAKEN);
             let allocated = row.mut_node().mut_allocated();
             allocated.cpu_milli = allocated.cpu_milli.checked_sub(demand.cpu_milli).expect(TAKEN);
-            allocated.memory_bytes = allocated.memory_bytes.checked_sub(demand.memory_bytes).expect(TAKEN);
+            allocated.memory_bytes =
+                allocated.memory_bytes.checked_sub(demand.memory_bytes).expect(TAKEN);
             allocated.gpus = allocated.gpus.checked_sub(demand.gpus).expect(TAKEN);
             allocated.slots = allocated.slots.checked_sub(demand.slots).expect(TAKEN);
         })
     }
 
-    fn change(machine: &mut Machine<'_>, node_id: &str, change: impl FnOnce(&mut NodeRow)) -> Result<(), Fault> {
+    fn change(
+        machine: &mut Machine<'_>,
+        node_id: &str,
+        change: impl FnOnce(&mut NodeRow),
+    ) -> Result<(), Fault> {
         let mut row = read::node(&machine.rows, node_id)?
             .ok_or_else(|| RowsError(format!("node {node_id} holds a lease and has no row")))?;
         change(&mut row);

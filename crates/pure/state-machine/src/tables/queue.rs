@@ -20,15 +20,21 @@ impl QueueTable {
 
     /// Updates the counters of the task's queue after a change of its row. Only `TaskTable::put`
     /// calls this.
-    pub(crate) fn count_task(machine: &mut Machine<'_>, old: Option<&TaskRow>, new: &TaskRow) -> Result<(), Fault> {
+    pub(crate) fn count_task(
+        machine: &mut Machine<'_>,
+        old: Option<&TaskRow>,
+        new: &TaskRow,
+    ) -> Result<(), Fault> {
         let name = &new.get_task().queue;
         if name.is_empty() {
             return Ok(());
         }
         let open = |row: &TaskRow| !is_over(row.get_task());
         let leased = |row: &TaskRow| row.open_epoch != 0;
-        let (was_open, is_open) = (old.is_some_and(open), open(new));
-        let (was_leased, is_leased) = (old.is_some_and(leased), leased(new));
+        let was_open = old.is_some_and(open);
+        let is_open = open(new);
+        let was_leased = old.is_some_and(leased);
+        let is_leased = leased(new);
         if was_open == is_open && was_leased == is_leased {
             return Ok(());
         }
@@ -37,7 +43,10 @@ impl QueueTable {
         let queue = row.mut_queue();
         match (was_open, is_open) {
             (false, true) => queue.open_tasks += 1,
-            (true, false) => queue.open_tasks = queue.open_tasks.checked_sub(1).expect("an open task was counted"),
+            (true, false) => {
+                queue.open_tasks =
+                    queue.open_tasks.checked_sub(1).expect("an open task was counted")
+            }
             (true, true) | (false, false) => {}
         }
         match (was_leased, is_leased) {

@@ -28,12 +28,24 @@ fn lease_holder(row: &TaskRow) -> Option<&str> {
 
 fn assert_valid_change(old: Option<&TaskRow>, new: &TaskRow) {
     let active = matches!(new.get_task().status, TaskStatus::ASSIGNED | TaskStatus::RUNNING);
-    assert_eq!(active, new.open_epoch != 0, "a lease is open exactly while a task is ASSIGNED or RUNNING");
+    assert_eq!(
+        active,
+        new.open_epoch != 0,
+        "a lease is open exactly while a task is ASSIGNED or RUNNING"
+    );
     let Some(old) = old else { return };
-    assert!(!is_over(old.get_task()), "task {} has ended and must not change", old.get_task().task_id);
+    assert!(
+        !is_over(old.get_task()),
+        "task {} has ended and must not change",
+        old.get_task().task_id
+    );
     if new.open_epoch != old.open_epoch && new.open_epoch != 0 {
         assert_eq!(old.open_epoch, 0, "task {} has an open lease already", old.get_task().task_id);
-        assert!(new.open_epoch > old.get_task().lease_epoch, "epochs of {} must rise", old.get_task().task_id);
+        assert!(
+            new.open_epoch > old.get_task().lease_epoch,
+            "epochs of {} must rise",
+            old.get_task().task_id
+        );
     }
 }
 
@@ -64,7 +76,8 @@ impl TaskTable {
             }
         }
         QueueTable::count_task(machine, old.as_ref(), &row)?;
-        let (was_open, is_open) = (old.as_ref().is_some_and(|old| !is_over(old.get_task())), !is_over(row.get_task()));
+        let was_open = old.as_ref().is_some_and(|old| !is_over(old.get_task()));
+        let is_open = !is_over(row.get_task());
         GroupTable::count(&mut machine.rows, old.as_ref(), Some(&row))?;
         if row.job_sequence != 0 {
             JobTable::count_task(machine, row.job_sequence, was_open, is_open)?;
@@ -74,7 +87,8 @@ impl TaskTable {
 
     /// Deletes a task that has ended and that no other task waits for.
     pub(crate) fn delete(machine: &mut Machine<'_>, row: &TaskRow) -> Result<(), RowsError> {
-        let (sequence, task) = (row.sequence, row.get_task());
+        let sequence = row.sequence;
+        let task = row.get_task();
         assert!(is_over(task), "task {} has not ended and must not be deleted", task.task_id);
         machine.delete(Table::Task, keys::number(sequence));
         machine.delete(Table::TaskById, task.task_id.clone().into_bytes());
@@ -101,15 +115,28 @@ impl TaskTable {
     }
 
     fn index(machine: &mut Machine<'_>, old: Option<&TaskRow>, new: &TaskRow) {
-        let (sequence, task) = (new.sequence, new.get_task());
+        let sequence = new.sequence;
+        let task = new.get_task();
         let old_status = old.map(|old| old.get_task().status);
         if old.is_none() {
-            machine.put_bytes(Table::TaskById, task.task_id.clone().into_bytes(), keys::number(sequence));
+            machine.put_bytes(
+                Table::TaskById,
+                task.task_id.clone().into_bytes(),
+                keys::number(sequence),
+            );
             if new.job_sequence != 0 {
-                machine.put_bytes(Table::TaskByJob, keys::pair(new.job_sequence, sequence), Vec::new());
+                machine.put_bytes(
+                    Table::TaskByJob,
+                    keys::pair(new.job_sequence, sequence),
+                    Vec::new(),
+                );
             }
             if !task.queue.is_empty() {
-                machine.put_bytes(Table::TaskByQueue, keys::task_by_queue(&task.queue, sequence), Vec::new());
+                machine.put_bytes(
+                    Table::TaskByQueue,
+                    keys::task_by_queue(&task.queue, sequence),
+                    Vec::new(),
+                );
             }
         }
         if task.array_count > 0 {
@@ -124,7 +151,11 @@ impl TaskTable {
             if let Some(status) = old_status {
                 machine.delete(Table::TaskByStatus, keys::task_by_status(status, sequence));
             }
-            machine.put_bytes(Table::TaskByStatus, keys::task_by_status(task.status, sequence), Vec::new());
+            machine.put_bytes(
+                Table::TaskByStatus,
+                keys::task_by_status(task.status, sequence),
+                Vec::new(),
+            );
         }
         let before = old.and_then(lease_holder);
         if before != lease_holder(new) {
@@ -132,7 +163,11 @@ impl TaskTable {
                 machine.delete(Table::TaskByNode, keys::task_by_node(node_id, sequence));
             }
             if let Some(node_id) = lease_holder(new) {
-                machine.put_bytes(Table::TaskByNode, keys::task_by_node(node_id, sequence), Vec::new());
+                machine.put_bytes(
+                    Table::TaskByNode,
+                    keys::task_by_node(node_id, sequence),
+                    Vec::new(),
+                );
             }
         }
     }

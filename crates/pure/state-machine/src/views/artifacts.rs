@@ -1,12 +1,14 @@
 //! Artifacts.
 
 use protobuf::Message;
-use raftgrid_proto::v1::{ArtifactInfo, ArtifactRow, ArtifactState, ArtifactUsage, ArtifactVersion, UsageRow};
+use raftgrid_proto::v1::{
+    ArtifactInfo, ArtifactRow, ArtifactState, ArtifactUsage, ArtifactVersion, UsageRow,
+};
 
 use crate::keys;
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
-use crate::text::parse_number;
+use crate::text_limits::parse_number;
 use crate::views::{Cursor, ListError, Order, PageSize, is_in_group, page_rows};
 
 /// A page of artifacts, oldest first.
@@ -24,7 +26,10 @@ pub fn artifact_row(rows: &dyn Rows, artifact_id: u64) -> Result<Option<Artifact
 }
 
 /// Visits all rows of artifacts, oldest first, until `visit` returns false.
-pub fn artifact_rows(rows: &dyn Rows, visit: impl FnMut(ArtifactRow) -> bool) -> Result<(), RowsError> {
+pub fn artifact_rows(
+    rows: &dyn Rows,
+    visit: impl FnMut(ArtifactRow) -> bool,
+) -> Result<(), RowsError> {
     read::each(rows, Table::Artifact, &[], &[], visit)
 }
 
@@ -45,7 +50,8 @@ pub fn find_artifact(rows: &dyn Rows, artifact: &str) -> Result<Option<ArtifactR
         Some(id) => Some(id),
         None => match find_model(rows, artifact)? {
             Some(id) => Some(id),
-            None => named(rows, artifact)?.map_or_else(|| job_output(rows, artifact), |id| Ok(Some(id)))?,
+            None => named(rows, artifact)?
+                .map_or_else(|| job_output(rows, artifact), |id| Ok(Some(id)))?,
         },
     };
     let Some(id) = id else { return Ok(None) };
@@ -56,7 +62,8 @@ pub fn find_artifact(rows: &dyn Rows, artifact: &str) -> Result<Option<ArtifactR
 pub fn explain_missing_artifact(rows: &dyn Rows, artifact: &str) -> Result<String, RowsError> {
     let missing = format!("artifact {artifact} does not exist");
     let Some((job_id, version)) = artifact.split_once("/model@") else { return Ok(missing) };
-    let (Some(job_row), Some(version)) = (read::job_by_id(rows, job_id)?, parse_number(version)) else {
+    let (Some(job_row), Some(version)) = (read::job_by_id(rows, job_id)?, parse_number(version))
+    else {
         return Ok(missing);
     };
     let newest = job_row.get_job().model_version;
@@ -64,8 +71,9 @@ pub fn explain_missing_artifact(rows: &dyn Rows, artifact: &str) -> Result<Strin
         return Ok(missing);
     }
     Ok(format!(
-        "{missing} any more: job {job_id} is at model {newest}, and keeps only some older ones (`gridctl job describe {job_id}`); to keep a model, \
-         give it a name in time with `gridctl artifact tag {job_id}/model@latest NAME`"
+        "{missing} any more: job {job_id} is at model {newest}, and keeps only some older ones \
+         (`gridctl job describe {job_id}`); to keep a model, give it a name in time with \
+         `gridctl artifact tag {job_id}/model@latest NAME`"
     ))
 }
 
@@ -81,10 +89,13 @@ fn named(rows: &dyn Rows, artifact: &str) -> Result<Option<u64>, RowsError> {
     Ok(found.map(|it| it.artifact_id))
 }
 
-/// The artifact id of `JOB/outputs/NAME`: the newest output with this name of any trainer of the job.
+/// The artifact id of `JOB/outputs/NAME`: the newest output with this name of any trainer of the
+/// job.
 fn job_output(rows: &dyn Rows, artifact: &str) -> Result<Option<u64>, RowsError> {
     let Some((job_id, output)) = artifact.split_once("/outputs/") else { return Ok(None) };
-    let Some(row) = read::job_by_id(rows, job_id)?.filter(|row| row.get_job().get_spec().has_train()) else {
+    let Some(row) =
+        read::job_by_id(rows, job_id)?.filter(|row| row.get_job().get_spec().has_train())
+    else {
         return Ok(None);
     };
     let mut newest = None;
@@ -115,7 +126,9 @@ fn model_id(rows: &dyn Rows, job_id: &str, version: &str) -> Result<Option<u64>,
         (_, Some(version)) if version == job.model_version => Ok(newest),
         (_, Some(version)) => match read::kept_round(rows, job_row.sequence, version)? {
             Some(kept) => Ok(Some(kept.model_artifact)),
-            None => Ok(read::round(rows, job_row.sequence, version)?.map(|round| round.model_artifact)),
+            None => {
+                Ok(read::round(rows, job_row.sequence, version)?.map(|round| round.model_artifact))
+            }
         },
         (_, None) => Ok(None),
     }
@@ -157,7 +170,7 @@ pub fn artifact_info(row: &ArtifactRow) -> ArtifactInfo {
         total_bytes: row.total_bytes,
         digest: row.digest.clone(),
         holders: row.placement.clone(),
-        derived: row.has_recipe(),
+        derived: row.has_lineage(),
         state: state.to_owned(),
         principal: row.principal.clone(),
         key: String::from_utf8_lossy(&row.key).into_owned(),
@@ -184,9 +197,15 @@ pub fn artifact_versions(rows: &dyn Rows, name: &str) -> Result<Vec<ArtifactInfo
     for it in read::name(rows, name)?.map(|row| row.versions).unwrap_or_default() {
         let Some(row) = read::artifact(rows, it.artifact_id)? else { continue };
         let mut info = artifact_info(&row);
-        let (version, created_ms) = (it.version, it.created_ms);
+        let version = it.version;
+        let created_ms = it.created_ms;
         info.name = name.to_owned();
-        let version = ArtifactVersion { name: name.to_owned(), version, created_ms, ..ArtifactVersion::default() };
+        let version = ArtifactVersion {
+            name: name.to_owned(),
+            version,
+            created_ms,
+            ..ArtifactVersion::default()
+        };
         info.versions = vec![version].into();
         found.push(info);
     }
@@ -197,7 +216,10 @@ pub fn artifact_versions(rows: &dyn Rows, name: &str) -> Result<Vec<ArtifactInfo
 pub fn artifact_usage(rows: &dyn Rows) -> Result<Vec<ArtifactUsage>, RowsError> {
     let mut all = Vec::new();
     let mut failed = None;
-    rows.scan(Table::Usage, &[], &[], &mut |key, value| match read::decode::<UsageRow>(Table::Usage, value) {
+    rows.scan(Table::Usage, &[], &[], &mut |key, value| match read::decode::<UsageRow>(
+        Table::Usage,
+        value,
+    ) {
         Ok(_) if key == keys::USAGE_OF_INLINE => true,
         Ok(row) => {
             let mut usage = ArtifactUsage {
@@ -208,7 +230,9 @@ pub fn artifact_usage(rows: &dyn Rows) -> Result<Vec<ArtifactUsage>, RowsError> 
             };
             match (key.split_first(), keys::last_number(key)) {
                 (Some((b'r', _)), Some(node_id)) => usage.node_id = node_id,
-                (Some((_, principal)), _) => usage.principal = String::from_utf8_lossy(principal).into_owned(),
+                (Some((_, principal)), _) => {
+                    usage.principal = String::from_utf8_lossy(principal).into_owned()
+                }
                 (None, _) => {}
             }
             all.push(usage);
@@ -248,7 +272,9 @@ pub fn list_artifacts(
     let cursor = Cursor::new(token, order)?;
     let limit = page_rows(limit);
     let mut page = ArtifactPage::default();
-    let (mut last, mut found, mut size) = (0, Vec::new(), PageSize::default());
+    let mut last = 0;
+    let mut found = Vec::new();
+    let mut size = PageSize::default();
     cursor.each(rows, Table::Artifact, |row: ArtifactRow| {
         if !is_in_group(&row.principal, group) {
             return true;

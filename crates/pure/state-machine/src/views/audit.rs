@@ -9,7 +9,8 @@ use protobuf::RepeatedField;
 use raftgrid_base::hex;
 use raftgrid_proto::pins;
 use raftgrid_proto::v1::{
-    ArtifactState, AuditJobResponse, Contribution, ContributionRow, JobRow, Label, RefusedResult, RoundPhase, RoundRow,
+    ArtifactState, AuditJobResponse, Contribution, ContributionRow, JobRow, Label, RefusedResult,
+    RoundPhase, RoundRow,
 };
 
 use crate::keys;
@@ -17,7 +18,7 @@ use crate::ledger::{MISMATCH, RoundInputs, chain_hash, round_inputs_hash};
 use crate::read;
 use crate::round_policy::RoundPolicy;
 use crate::rows::{Rows, RowsError, Table};
-use crate::text::short_hex;
+use crate::text_limits::short_hex;
 use crate::views::data_rows;
 
 /// The rounds that the ledger still has.
@@ -43,17 +44,23 @@ struct LedgerScan {
 }
 
 /// Audits a job. Returns `None` if it doesn't exist. Jobs of other types have an empty ledger.
-pub fn audit(rows: &dyn Rows, job_id: &str, with_contributions: bool) -> Result<Option<AuditJobResponse>, RowsError> {
+pub fn audit(
+    rows: &dyn Rows,
+    job_id: &str,
+    with_contributions: bool,
+) -> Result<Option<AuditJobResponse>, RowsError> {
     let Some(job_row) = read::job_by_id(rows, job_id)? else { return Ok(None) };
     let job = job_row.get_job();
     let scan = scan_ledger(rows, &job_row, with_contributions)?;
     // Contributions to older committed rounds.
     let pruned = job_row.sealed_contributions.saturating_sub(scan.sealed);
-    let (expected, accepted) = (scan.expected + pruned, scan.accepted + pruned);
+    let expected = scan.expected + pruned;
+    let accepted = scan.accepted + pruned;
     let (reproducible, reason) = reproducible(&job_row, &scan);
     // A private job draws its rows at random, so the cursors don't say which rows it used.
     let is_private = job.get_spec().get_train().private;
-    let used_rows = if is_private { None } else { data_rows::audit(rows, &job_row, scan.verified_from_round)? };
+    let used_rows =
+        if is_private { None } else { data_rows::audit(rows, &job_row, scan.verified_from_round)? };
     Ok(Some(AuditJobResponse {
         job_id: job_id.to_owned(),
         phase: job.phase,
@@ -97,17 +104,29 @@ fn expected_contributions(job_row: &JobRow, round: Option<&RoundRow>) -> u64 {
     u64::from(round.map_or(0, |round| round.accepted).max(least))
 }
 
-fn scan_ledger(rows: &dyn Rows, job_row: &JobRow, with_contributions: bool) -> Result<LedgerScan, RowsError> {
+fn scan_ledger(
+    rows: &dyn Rows,
+    job_row: &JobRow,
+    with_contributions: bool,
+) -> Result<LedgerScan, RowsError> {
     let job = job_row.get_job();
     let policy = RoundPolicy::from_job(job_row);
     let counted_shards = if policy.closes_early() { policy.shards as usize } else { 0 };
-    let mut scan = LedgerScan { verified: true, shard_rounds: vec![0; counted_shards], ..LedgerScan::default() };
+    let mut scan = LedgerScan {
+        verified: true,
+        shard_rounds: vec![0; counted_shards],
+        ..LedgerScan::default()
+    };
     let first = first_whole_round(rows, job_row)?;
     scan.verified_from_round = first;
     let mut chain = match first.checked_sub(1) {
         None => Vec::new(),
-        Some(_) if first == job.first_round => read::origin(rows, job_row)?.unwrap_or_default().ledger_hash,
-        Some(before) => read::round(rows, job_row.sequence, before)?.map(|row| row.chain_hash).unwrap_or_default(),
+        Some(_) if first == job.first_round => {
+            read::origin(rows, job_row)?.unwrap_or_default().ledger_hash
+        }
+        Some(before) => read::round(rows, job_row.sequence, before)?
+            .map(|row| row.chain_hash)
+            .unwrap_or_default(),
     };
     let mut artifacts = BTreeSet::new();
     for number in first..job.rounds_committed {
@@ -170,7 +189,9 @@ fn link(
 ) -> Vec<u8> {
     let hash = round_inputs_hash(&RoundInputs::from_rows(job_row, round, contributions));
     let next = chain_hash(&chain, &hash, &round.model_digest).to_vec();
-    *verified &= round.phase == RoundPhase::ROUND_COMMITTED && round.inputs_hash == hash && round.chain_hash == next;
+    *verified &= round.phase == RoundPhase::ROUND_COMMITTED
+        && round.inputs_hash == hash
+        && round.chain_hash == next;
     next
 }
 
@@ -183,18 +204,24 @@ fn scan_contributions(
     scan: &mut LedgerScan,
 ) -> Result<(), RowsError> {
     let prefix = keys::number(job_row.sequence);
-    read::each(rows, Table::Contribution, &prefix, &keys::after_prefix(&prefix), |row: ContributionRow| {
-        if scan.mismatch.is_none() {
-            scan.mismatch = describe_mismatch(&row);
-        }
-        if with_contributions {
-            if !row.digest.is_empty() {
-                scan.contributions.push(accepted(&row));
+    read::each(
+        rows,
+        Table::Contribution,
+        &prefix,
+        &keys::after_prefix(&prefix),
+        |row: ContributionRow| {
+            if scan.mismatch.is_none() {
+                scan.mismatch = describe_mismatch(&row);
             }
-            scan.contributions.extend(row.refused.iter().map(|result| refused(&row, result)));
-        }
-        true
-    })
+            if with_contributions {
+                if !row.digest.is_empty() {
+                    scan.contributions.push(accepted(&row));
+                }
+                scan.contributions.extend(row.refused.iter().map(|result| refused(&row, result)));
+            }
+            true
+        },
+    )
 }
 
 fn describe_mismatch(row: &ContributionRow) -> Option<String> {
@@ -202,7 +229,15 @@ fn describe_mismatch(row: &ContributionRow) -> Option<String> {
         .refused
         .iter()
         .filter(|refused| refused.outcome == MISMATCH)
-        .map(|r| format!("attempt {} of {} on node {} gave {}", r.attempt, r.task_id, r.node_id, short_hex(&r.digest)))
+        .map(|r| {
+            format!(
+                "attempt {} of {} on node {} gave {}",
+                r.attempt,
+                r.task_id,
+                r.node_id,
+                short_hex(&r.digest)
+            )
+        })
         .collect();
     if differing.is_empty() {
         return None;
@@ -228,26 +263,41 @@ fn reproducible(job_row: &JobRow, scan: &LedgerScan) -> (&'static str, String) {
     if job.get_spec().get_train().private {
         return ("no", "the job is private, so its random numbers are secret".to_owned());
     }
-    let (tolerance, largest) = (job.get_spec().get_train().tolerance, job.largest_distance);
+    let tolerance = job.get_spec().get_train().tolerance;
+    let largest = job.largest_distance;
     if let Some(mismatch) = &scan.mismatch {
-        let beyond = format!("; the largest relative distance is {largest:.1e}, and the tolerance {tolerance:e}");
+        let beyond = format!(
+            "; the largest relative distance is {largest:.1e}, and the tolerance {tolerance:e}"
+        );
         return ("no", mismatch.clone() + if largest > tolerance { &beyond } else { "" });
     }
     if job.mismatches > 0 {
-        return ("no", format!("{} results differed; their rows are no longer kept", job.mismatches));
+        return (
+            "no",
+            format!("{} results differed; their rows are no longer kept", job.mismatches),
+        );
     }
     if job.within_tolerance > 0 {
         let why = format!("{} results differed in their bits", job.within_tolerance);
-        return ("within tolerance", format!("{why}, by at most {largest:.1e}; the tolerance is {tolerance:e}"));
+        return (
+            "within tolerance",
+            format!("{why}, by at most {largest:.1e}; the tolerance is {tolerance:e}"),
+        );
     }
     if !job_row.platform_fingerprint_note.is_empty() {
-        return ("no", format!("platform fingerprints differ: {}", job_row.platform_fingerprint_note));
+        return (
+            "no",
+            format!("platform fingerprints differ: {}", job_row.platform_fingerprint_note),
+        );
     }
     if let Err(why) = RoundPolicy::from_job(job_row).check_deterministic() {
         return ("no", why.0);
     }
     if job.compared == 0 {
-        return ("unverified", "no (round, shard) was computed twice; see the job's `verify`".to_owned());
+        return (
+            "unverified",
+            "no (round, shard) was computed twice; see the job's `verify`".to_owned(),
+        );
     }
     let results = if job.compared == 1 { "result was" } else { "results were" };
     ("yes", format!("{} {results} computed twice, with equal bytes; none differed", job.compared))
@@ -288,6 +338,9 @@ fn environment(pin: &Label) -> String {
     match pin.key.starts_with(pins::IMAGE) {
         true => format!("image {}", pin.value),
         false if pin.value.starts_with("sha256:") => format!("uv.lock {}", pin.value),
-        false => format!("packages sha256:{}", hex::encode(&crate::text::sha256(pin.value.as_bytes()))),
+        false => format!(
+            "packages sha256:{}",
+            hex::encode(&crate::text_limits::sha256(pin.value.as_bytes()))
+        ),
     }
 }

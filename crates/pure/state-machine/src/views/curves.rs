@@ -17,7 +17,8 @@ pub fn job_curves(
     limit: usize,
 ) -> Result<Option<JobCurvesResponse>, RowsError> {
     let Some(job) = read::job_by_id(rows, job_id)? else { return Ok(None) };
-    let (begin, end) = (keys::pair(job.sequence, from), keys::after_prefix(&keys::number(job.sequence)));
+    let begin = keys::pair(job.sequence, from);
+    let end = keys::after_prefix(&keys::number(job.sequence));
     let most = page_rows(limit);
     let mut page = JobCurvesResponse::new();
     let mut size = PageSize::default();

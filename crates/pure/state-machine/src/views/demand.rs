@@ -23,8 +23,10 @@ pub struct Shape {
 
 impl Shape {
     fn of(task: &Task) -> Self {
-        let (spec, resources) = (task.get_spec(), task.get_spec().get_resources());
-        let constraints: Vec<String> = spec.constraints.iter().map(|it| format!("{} {}", it.key, wanted(it))).collect();
+        let spec = task.get_spec();
+        let resources = task.get_spec().get_resources();
+        let constraints: Vec<String> =
+            spec.constraints.iter().map(|it| format!("{} {}", it.key, wanted(it))).collect();
         Self {
             queue: task.queue.clone(),
             cpu_milli: resources.cpu_milli,
@@ -38,14 +40,17 @@ impl Shape {
 /// Counts the tasks that wait only for a node. Leaves out those beyond `DEMAND_TASKS_MAX` and
 /// `DEMAND_SHAPES_MAX`.
 pub fn demand(rows: &dyn Rows) -> Result<BTreeMap<Shape, u64>, RowsError> {
-    let (prefix, mut sequences) = ([TaskStatus::PENDING as u8], Vec::new());
+    let prefix = [TaskStatus::PENDING as u8];
+    let mut sequences = Vec::new();
     rows.scan(Table::TaskByStatus, &prefix, &keys::after_prefix(&prefix), &mut |key, _| {
         sequences.extend(key.get(prefix.len()..).and_then(keys::first_number));
         sequences.len() < DEMAND_TASKS_MAX
     })?;
     let mut counts = BTreeMap::new();
     for sequence in sequences {
-        let Some(task) = read::task(rows, sequence)?.map(|mut row| row.take_task()) else { continue };
+        let Some(task) = read::task(rows, sequence)?.map(|mut row| row.take_task()) else {
+            continue;
+        };
         let shape = Shape::of(&task);
         let has_room = counts.len() < DEMAND_SHAPES_MAX || counts.contains_key(&shape);
         if task.phase == Phase::PHASE_QUEUED && has_room {

@@ -35,7 +35,9 @@ pub struct EncodedTask {
 impl EncodedTask {
     /// Extracts the task from an encoded `TaskRow`.
     pub(crate) fn from_row(row: &[u8]) -> Result<Self, RowsError> {
-        parse(row).map_err(|cause| RowsError(format!("a row of {:?} does not decode: {cause}", Table::Task)))
+        parse(row).map_err(|cause| {
+            RowsError(format!("a row of {:?} does not decode: {cause}", Table::Task))
+        })
     }
 }
 
@@ -67,7 +69,9 @@ fn parse(row: &[u8]) -> ProtobufResult<EncodedTask> {
                 found.status = TaskStatus::from_i32(fields.read_int32()?).unwrap_or_default();
             }
             (REVISION, WireType::WireTypeVarint) => found.revision = fields.read_uint64()?,
-            (PRINCIPAL, WireType::WireTypeLengthDelimited) => found.principal = fields.read_string()?,
+            (PRINCIPAL, WireType::WireTypeLengthDelimited) => {
+                found.principal = fields.read_string()?
+            }
             (QUEUE, WireType::WireTypeLengthDelimited) => found.queue = fields.read_string()?,
             (_, wire_type) => fields.skip_field(wire_type)?,
         }
@@ -84,7 +88,8 @@ mod tests {
 
     #[test]
     fn the_task_of_a_row_is_extracted() {
-        let mut row = TaskRow { sequence: 7, open_epoch: 9, not_before_ms: 12, ..TaskRow::default() };
+        let mut row =
+            TaskRow { sequence: 7, open_epoch: 9, not_before_ms: 12, ..TaskRow::default() };
         let task = Task {
             task_id: "t".to_owned(),
             task_data: vec![0; 300],
@@ -95,9 +100,13 @@ mod tests {
             ..Task::default()
         };
         row.set_task(task.clone());
-        let found = EncodedTask::from_row(&row.write_to_bytes().expect("it encodes")).expect("it is a row");
+        let found =
+            EncodedTask::from_row(&row.write_to_bytes().expect("it encodes")).expect("it is a row");
         assert_eq!(Task::parse_from_bytes(&found.bytes).expect("it decodes"), task);
-        assert_eq!((found.status, found.revision, &*found.queue), (TaskStatus::RUNNING, 1 << 40, "gpu"));
+        assert_eq!(
+            (found.status, found.revision, &*found.queue),
+            (TaskStatus::RUNNING, 1 << 40, "gpu")
+        );
         let empty = EncodedTask::from_row(&[]).expect("an empty row");
         assert_eq!((empty.bytes, empty.revision), (Vec::new(), 0));
     }

@@ -15,17 +15,30 @@ use crate::views::timeline::timeline;
 
 /// Explains a task. Returns `None` if it doesn't exist. For a waiting task, the reasons say why
 /// each node can't run it.
-pub fn explain_task(rows: &dyn Rows, task_id: &str) -> Result<Option<ExplainTaskResponse>, RowsError> {
+pub fn explain_task(
+    rows: &dyn Rows,
+    task_id: &str,
+) -> Result<Option<ExplainTaskResponse>, RowsError> {
     let Some(row) = read::task_by_id(rows, task_id)? else { return Ok(None) };
     let task = row.get_task();
     let (summary, reasons) = match task.status {
         TaskStatus::PENDING => explain_waiting(rows, &row)?,
         TaskStatus::ASSIGNED | TaskStatus::RUNNING => {
-            let what = if task.phase == Phase::PHASE_STOPPING { "is being stopped" } else { "has its lease" };
+            let what = if task.phase == Phase::PHASE_STOPPING {
+                "is being stopped"
+            } else {
+                "has its lease"
+            };
             let node = &task.assigned_node_id;
             let waits = Some(task.pending_reason.clone()).filter(|reason| !reason.is_empty());
             let reasons = waits.into_iter().chain(failures(&row)).collect();
-            (format!("attempt {} {what} on node {node} (epoch {})", task.attempt, row.open_epoch), reasons)
+            (
+                format!(
+                    "attempt {} {what} on node {node} (epoch {})",
+                    task.attempt, row.open_epoch
+                ),
+                reasons,
+            )
         }
         TaskStatus::COMPLETED => (format!("completed in attempt {}", task.attempt), failures(&row)),
         TaskStatus::FAILED => (format!("failed: {}", task.failure_reason), failures(&row)),
@@ -67,7 +80,8 @@ fn explain_blocked(rows: &dyn Rows, row: &TaskRow) -> Result<(String, Vec<String
                 Condition::WHEN_FAILED => "fail",
                 Condition::WHEN_ENDED => "end",
             };
-            reasons.push(format!("task {} has to {wanted}; it is {:?}", other.task_id, other.status));
+            reasons
+                .push(format!("task {} has to {wanted}; it is {:?}", other.task_id, other.status));
         }
     }
     Ok((format!("blocked: it {}", pending_reason(row.unmet)), reasons))
@@ -86,18 +100,27 @@ fn explain_waiting(rows: &dyn Rows, row: &TaskRow) -> Result<(String, Vec<String
     if task.phase == Phase::PHASE_BACKOFF && row.not_before_ms > now {
         let mut reasons = failures(row);
         reasons.push(format!("the last attempt ended: {}", task.failure_reason));
-        return Ok((format!("waits {} ms before the next attempt", row.not_before_ms - now), reasons));
+        return Ok((
+            format!("waits {} ms before the next attempt", row.not_before_ms - now),
+            reasons,
+        ));
     }
-    let (mut nodes, mut of_type, mut able) = (0_usize, 0_usize, 0_usize);
+    let mut nodes = 0_usize;
+    let mut of_type = 0_usize;
+    let mut able = 0_usize;
     let mut reasons = Vec::new();
     read::each(rows, Table::Node, &[], &[], |node_row: NodeRow| {
         let node = node_row.get_node();
         nodes += 1;
         of_type += usize::from(supports_type(task, node).is_ok());
-        let fit = eligible(task, node).and_then(|()| supports_type(task, node)).and_then(|()| has_room(task, node));
+        let fit = eligible(task, node)
+            .and_then(|()| supports_type(task, node))
+            .and_then(|()| has_room(task, node));
         match fit {
             Ok(()) => able += 1,
-            Err(why) if reasons.len() < EXPLAINED_NODES_MAX => reasons.push(format!("node {}: {why}", node.node_id)),
+            Err(why) if reasons.len() < EXPLAINED_NODES_MAX => {
+                reasons.push(format!("node {}: {why}", node.node_id))
+            }
             Err(_) => {}
         }
         true

@@ -6,7 +6,8 @@ use raftgrid_proto::v1::{GroupInfo, GroupRow};
 use crate::keys;
 use crate::limits::{
     GROUP_BUDGET_DIVISOR, GROUP_KEY_BYTES_DEFAULT, GROUP_LEASES_DEFAULT, GROUP_OPEN_TASKS_DEFAULT,
-    GROUP_RECORD_BYTES_DEFAULT, GROUP_SCHEDULES_DEFAULT, GROUP_SPEC_BYTES_DEFAULT, GROUPS_LISTED_MAX,
+    GROUP_RECORD_BYTES_DEFAULT, GROUP_SCHEDULES_DEFAULT, GROUP_SPEC_BYTES_DEFAULT,
+    GROUPS_LISTED_MAX,
 };
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
@@ -30,7 +31,11 @@ fn with_limits(rows: &dyn Rows, mut info: GroupInfo) -> Result<GroupInfo, RowsEr
 }
 
 /// The quota of a group that isn't the shared one, or its default. 0: there is no limit.
-pub(crate) fn group_limit(rows: &dyn Rows, info: &GroupInfo, resource: Resource) -> Result<u64, RowsError> {
+pub(crate) fn group_limit(
+    rows: &dyn Rows,
+    info: &GroupInfo,
+    resource: Resource,
+) -> Result<u64, RowsError> {
     match fixed_limit(info, resource) {
         0 => artifact_bytes_default(rows),
         limit => Ok(limit),
@@ -57,13 +62,20 @@ fn artifact_bytes_default(rows: &dyn Rows) -> Result<u64, RowsError> {
     for member in read::members(rows)? {
         budgets.push(read::usage(rows, &keys::usage_of_node(member.node_id))?.bytes_max);
     }
-    Ok(budgets.into_iter().filter(|budget| *budget != 0).min().unwrap_or(0).div_ceil(GROUP_BUDGET_DIVISOR))
+    Ok(budgets
+        .into_iter()
+        .filter(|budget| *budget != 0)
+        .min()
+        .unwrap_or(0)
+        .div_ceil(GROUP_BUDGET_DIVISOR))
 }
 
 /// Returns how many more elements of arrays may become tasks of a group that isn't the shared one.
 /// The last command may exceed the limits for bytes.
 pub fn tasks_left(info: &GroupInfo) -> u64 {
-    let left = |resource: Resource| fixed_limit(info, resource).saturating_sub(resource.amount(info.get_usage()));
+    let left = |resource: Resource| {
+        fixed_limit(info, resource).saturating_sub(resource.amount(info.get_usage()))
+    };
     if left(Resource::SpecBytes) == 0 || left(Resource::RecordBytes) == 0 {
         return 0;
     }

@@ -35,7 +35,10 @@ pub fn job_row(rows: &dyn Rows, job_id: &str) -> Result<Option<JobRow>, RowsErro
 }
 
 /// The row of the job with this sequence, as in `TaskRow.job_sequence`.
-pub fn job_row_by_sequence(rows: &dyn Rows, job_sequence: u64) -> Result<Option<JobRow>, RowsError> {
+pub fn job_row_by_sequence(
+    rows: &dyn Rows,
+    job_sequence: u64,
+) -> Result<Option<JobRow>, RowsError> {
     read::job(rows, job_sequence)
 }
 
@@ -61,7 +64,8 @@ pub fn list_jobs(
 ) -> Result<JobPage, ListError> {
     let cursor = Cursor::new(token, order)?;
     let limit = page_rows(limit);
-    let (mut page, mut size) = (JobPage::default(), PageSize::default());
+    let mut page = JobPage::default();
+    let mut size = PageSize::default();
     let mut last = 0;
     cursor.each(rows, Table::Job, |mut row: JobRow| {
         if row.deleting || !is_in_group(&row.get_job().principal, group) {
@@ -95,14 +99,17 @@ fn training_of(rows: &dyn Rows, row: &TaskRow) -> Result<Option<JobRow>, RowsErr
     if row.get_task().train.is_empty() {
         return Ok(None);
     }
-    Ok(read::job_by_id(rows, &row.get_task().task_id)?.filter(|job| job.parent_sequence == row.job_sequence))
+    Ok(read::job_by_id(rows, &row.get_task().task_id)?
+        .filter(|job| job.parent_sequence == row.job_sequence))
 }
 
-/// If the job could go on but none of its tasks has a node, returns the task that shows why. The trainers of
-/// its trainings count as its own tasks.
+/// If the job could go on but none of its tasks has a node, returns the task that shows why. The
+/// trainers of its trainings count as its own tasks.
 pub fn waiting_task(rows: &dyn Rows, job: &JobRow) -> Result<Option<String>, RowsError> {
-    let is_active = |job: &JobRow| matches!(job.get_job().phase, JobPhase::JOB_INIT | JobPhase::JOB_RUNNING);
-    let (mut open, mut cause) = (if is_active(job) { shown_rows(rows, job)? } else { Vec::new() }, None);
+    let is_active =
+        |job: &JobRow| matches!(job.get_job().phase, JobPhase::JOB_INIT | JobPhase::JOB_RUNNING);
+    let mut open = if is_active(job) { shown_rows(rows, job)? } else { Vec::new() };
+    let mut cause = None;
     while let Some(mut row) = open.pop() {
         if row.open_epoch != 0 {
             return Ok(None);
@@ -114,7 +121,8 @@ pub fn waiting_task(rows: &dyn Rows, job: &JobRow) -> Result<Option<String>, Row
             open.extend(shown_rows(rows, &training)?);
             continue;
         }
-        // A blocked task only waits for another one, and one that has had a node probably gets one again.
+        // A blocked task only waits for another one, and one that has had a node probably gets one
+        // again.
         let rank = (row.unmet > 0, row.get_task().attempt, row.sequence, row.take_task().task_id);
         cause = cause.into_iter().chain([rank]).min();
     }
@@ -130,8 +138,10 @@ pub fn element_counts(rows: &dyn Rows, job: &JobRow) -> Result<Option<ElementCou
     let open = read::open_elements(rows, job.sequence)?;
     let mut running = 0;
     for row in &open {
-        let trainers =
-            training_of(rows, row)?.map(|training| shown_rows(rows, &training)).transpose()?.unwrap_or_default();
+        let trainers = training_of(rows, row)?
+            .map(|training| shown_rows(rows, &training))
+            .transpose()?
+            .unwrap_or_default();
         running += u64::from(trainers.iter().chain([row]).any(|row| row.open_epoch != 0));
     }
     let count = u64::from(arrays::element_count(spec));
@@ -156,7 +166,10 @@ pub fn next_elements(job: &JobRow) -> Option<(u32, u32, u32)> {
     let open = u32::try_from(job.open_tasks).unwrap_or(u32::MAX);
     let room = arrays::window(spec).saturating_sub(open).min(ELEMENTS_PER_COMMAND_MAX);
     let (from, left) = match job.retry_left {
-        0 => (job.next_element, u64::from(arrays::element_count(spec).saturating_sub(job.next_element))),
+        0 => (
+            job.next_element,
+            u64::from(arrays::element_count(spec).saturating_sub(job.next_element)),
+        ),
         left => (job.retry_from, left),
     };
     (room > 0 && left > 0).then_some((from, room, job.retry_generation))
@@ -171,12 +184,20 @@ pub fn get_round(rows: &dyn Rows, job_id: &str, round: u64) -> Result<Option<Rou
 }
 
 /// Like `get_round`, by the job's sequence.
-pub fn round_of(rows: &dyn Rows, job_sequence: u64, round: u64) -> Result<Option<RoundRow>, RowsError> {
+pub fn round_of(
+    rows: &dyn Rows,
+    job_sequence: u64,
+    round: u64,
+) -> Result<Option<RoundRow>, RowsError> {
     read::round(rows, job_sequence, round)
 }
 
 /// The assignments of a round, the oldest first.
-pub fn assignments(rows: &dyn Rows, job_sequence: u64, round: u64) -> Result<Vec<AssignmentRow>, RowsError> {
+pub fn assignments(
+    rows: &dyn Rows,
+    job_sequence: u64,
+    round: u64,
+) -> Result<Vec<AssignmentRow>, RowsError> {
     read::assignments(rows, job_sequence, round)
 }
 
@@ -211,8 +232,11 @@ pub fn previous_contribution(
     let mut row = ContributionRow::default();
     if let Some(mut origin) = read::origin(rows, job)? {
         let description = row.mut_description();
-        description.shard_state_artifact =
-            origin.shards.get(shard as usize).map(|it| it.state_artifact.clone()).unwrap_or_default();
+        description.shard_state_artifact = origin
+            .shards
+            .get(shard as usize)
+            .map(|it| it.state_artifact.clone())
+            .unwrap_or_default();
         description.loop_state = origin.loop_state.take().filter(|_| shard == 0).into();
     }
     Ok(row)
@@ -230,7 +254,11 @@ pub fn contribution_of(
 
 /// The contribution rows of a round, in shard order. A row with an empty digest has only refused
 /// results.
-pub fn contributions(rows: &dyn Rows, job_id: &str, round: u64) -> Result<Vec<ContributionRow>, RowsError> {
+pub fn contributions(
+    rows: &dyn Rows,
+    job_id: &str,
+    round: u64,
+) -> Result<Vec<ContributionRow>, RowsError> {
     match read::job_by_id(rows, job_id)? {
         Some(job) => read::contributions(rows, job.sequence, round),
         None => Ok(Vec::new()),
@@ -238,7 +266,11 @@ pub fn contributions(rows: &dyn Rows, job_id: &str, round: u64) -> Result<Vec<Co
 }
 
 /// The inputs hash that the `CommitModel` after this round must have, once the round is closed.
-pub fn expected_inputs_hash(rows: &dyn Rows, job_id: &str, round: u64) -> Result<Option<[u8; 32]>, RowsError> {
+pub fn expected_inputs_hash(
+    rows: &dyn Rows,
+    job_id: &str,
+    round: u64,
+) -> Result<Option<[u8; 32]>, RowsError> {
     let Some(job_row) = read::job_by_id(rows, job_id)? else { return Ok(None) };
     let Some(round_row) = read::round(rows, job_row.sequence, round)? else { return Ok(None) };
     let contributions = read::contributions(rows, job_row.sequence, round)?;

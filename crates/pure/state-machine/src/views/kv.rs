@@ -45,9 +45,11 @@ pub fn kv_of_lease(rows: &dyn Rows, lease: i64) -> Result<Vec<Vec<u8>>, RowsErro
 
 /// A page of the current versions, beginning at the key `from`. It is empty after the last key.
 pub fn kv_rows(rows: &dyn Rows, from: &[u8]) -> Result<Vec<KvRow>, RowsError> {
-    let (mut found, mut size) = (Vec::new(), PageSize::default());
+    let mut found = Vec::new();
+    let mut size = PageSize::default();
     read::each(rows, Table::Kv, from, &[], |row: KvRow| {
-        let fits = size.add(row.key.len() + row.value.len() + row.value_bytes as usize, page_rows(0));
+        let fits =
+            size.add(row.key.len() + row.value.len() + row.value_bytes as usize, page_rows(0));
         found.extend(fits.then_some(row));
         fits
     })?;
@@ -87,17 +89,28 @@ pub fn list_kv(
     with_data: bool,
 ) -> Result<KvPage, RowsError> {
     let after = [token, &[0]].concat();
-    let from = if token.is_empty() || after.as_slice() < prefix.as_bytes() { prefix.as_bytes() } else { &after };
+    let from = if token.is_empty() || after.as_slice() < prefix.as_bytes() {
+        prefix.as_bytes()
+    } else {
+        &after
+    };
     let end = keys::after_prefix(prefix.as_bytes());
-    let (mut found, mut size, mut more) = (Vec::new(), PageSize::default(), false);
+    let mut found = Vec::new();
+    let mut size = PageSize::default();
+    let mut more = false;
     for (low, high) in ranges_of(group) {
         let start = from.max(low.as_slice());
-        let stop = if end.is_empty() || (!high.is_empty() && high < end) { high.as_slice() } else { end.as_slice() };
+        let stop = if end.is_empty() || (!high.is_empty() && high < end) {
+            high.as_slice()
+        } else {
+            end.as_slice()
+        };
         if more || (!stop.is_empty() && start >= stop) {
             continue;
         }
         read::each(rows, Table::Kv, start, stop, |row: KvRow| {
-            let next = row.key.len() + if with_data { row.value.len() + row.value_bytes as usize } else { 0 };
+            let next = row.key.len()
+                + if with_data { row.value.len() + row.value_bytes as usize } else { 0 };
             if !size.add(next, page_rows(limit)) {
                 more = true;
                 return false;
@@ -110,15 +123,18 @@ pub fn list_kv(
         Some(last) if more => last.key.clone(),
         _ => Vec::new(),
     };
-    let (mut keys, mut out_of_line) = (Vec::with_capacity(found.len()), Vec::with_capacity(found.len()));
+    let mut keys = Vec::with_capacity(found.len());
+    let mut out_of_line = Vec::with_capacity(found.len());
     for row in found {
-        let job = if row.job_sequence == 0 { None } else { job_row_by_sequence(rows, row.job_sequence)? };
+        let job =
+            if row.job_sequence == 0 { None } else { job_row_by_sequence(rows, row.job_sequence)? };
         out_of_line.push(row.artifact_id);
         keys.push(KeyValue {
             bytes: row.value.len() as u64 + row.value_bytes,
             revision: row.revision,
             // Keys that aren't text can only come from clients of etcd.
-            key: String::from_utf8(row.key).unwrap_or_else(|key| String::from_utf8_lossy(key.as_bytes()).into_owned()),
+            key: String::from_utf8(row.key)
+                .unwrap_or_else(|key| String::from_utf8_lossy(key.as_bytes()).into_owned()),
             data: if with_data { row.value } else { Vec::new() },
             job_id: job.map(|mut row| row.take_job().job_id).unwrap_or_default(),
             ..KeyValue::default()

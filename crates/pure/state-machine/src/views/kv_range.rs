@@ -11,7 +11,7 @@ use crate::keys;
 use crate::limits::KV_ROW_MEMORY_BYTES;
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
-use crate::text::{encode, sha256};
+use crate::text_limits::{encode, sha256};
 
 /// The keys in a range.
 #[derive(Debug, Default)]
@@ -69,7 +69,8 @@ pub enum KvRangeError {
     Rows(#[from] RowsError),
 }
 
-/// Returns the first key of a range, and the first key after it. An empty end is the end of the table.
+/// Returns the first key of a range, and the first key after it. An empty end is the end of the
+/// table.
 pub(crate) fn bounds(key: &[u8], range_end: &[u8]) -> (Vec<u8>, Vec<u8>) {
     let end = match range_end {
         [] => [key, &[0]].concat(),
@@ -101,11 +102,17 @@ fn readable_revision(state: &KvStateRow, wanted: i64) -> Result<u64, KvRangeErro
 /// Whether this was the version of its key at a revision. The current version has no `replaced`.
 fn was_current(row: &KvRow, at: u64) -> bool {
     row.revision <= at
-        && (row.replaced == 0 || at < row.replaced + u64::from(raftgrid_base::mutant::on("replaced_version_read")))
+        && (row.replaced == 0
+            || at < row.replaced + u64::from(raftgrid_base::mutant::on("replaced_version_read")))
 }
 
-/// Reads the range that the request describes. With a limit, the memory doesn't depend on the size of the range.
-pub fn kv_range(rows: &dyn Rows, request: &RangeRequest, budget: &mut KvBudget) -> Result<KvRange, KvRangeError> {
+/// Reads the range that the request describes. With a limit, the memory doesn't depend on the size
+/// of the range.
+pub fn kv_range(
+    rows: &dyn Rows,
+    request: &RangeRequest,
+    budget: &mut KvBudget,
+) -> Result<KvRange, KvRangeError> {
     read_range(rows, request, budget, true)
 }
 
@@ -119,14 +126,16 @@ pub fn kv_page(
     assert!(known.covers(request), "the count belongs to another range");
     let mut passed = 0;
     if known.key < request.key {
-        let (key, range_end) = (known.key.clone(), request.key.clone());
+        let key = known.key.clone();
+        let range_end = request.key.clone();
         let before = RangeRequest { key, range_end, count_only: true, ..request.clone() };
         passed = kv_range(rows, &before, budget)?.count;
     }
     Ok(KvRange { count: known.count - passed, ..read_range(rows, request, budget, false)? })
 }
 
-/// Calls `visit` with the current version of each key of a range, until it returns false. Keeps none.
+/// Calls `visit` with the current version of each key of a range, until it returns false. Keeps
+/// none.
 pub(crate) fn kv_each<E: From<KvRangeError>>(
     rows: &dyn Rows,
     (key, range_end): (&[u8], &[u8]),
@@ -137,9 +146,13 @@ pub(crate) fn kv_each<E: From<KvRangeError>>(
         budget.rows = budget.rows.checked_sub(1).ok_or(KvRangeError::TooLarge)?;
         visit(read::decode(Table::Kv, value).map_err(KvRangeError::from)?)
     };
-    let ((from, to), mut outcome) = (bounds(key, range_end), Ok(true));
+    let (from, to) = bounds(key, range_end);
+    let mut outcome = Ok(true);
     if range_end.is_empty() {
-        outcome = rows.get(Table::Kv, key).map_err(KvRangeError::from)?.map_or(outcome, |value| take(&value));
+        outcome = rows
+            .get(Table::Kv, key)
+            .map_err(KvRangeError::from)?
+            .map_or(outcome, |value| take(&value));
     } else if to.is_empty() || from < to {
         let scanned = rows.scan(Table::Kv, &from, &to, &mut |_, value| {
             outcome = take(value);
@@ -158,7 +171,8 @@ fn read_range(
 ) -> Result<KvRange, KvRangeError> {
     let state = read::kv_state(rows)?;
     let at = readable_revision(&state, request.revision)?;
-    let limit = usize::try_from(request.limit).ok().filter(|limit| *limit != 0).unwrap_or(usize::MAX);
+    let limit =
+        usize::try_from(request.limit).ok().filter(|limit| *limit != 0).unwrap_or(usize::MAX);
     let range = KvRange { revision: state.revision, ..KvRange::default() };
     let mut reader = Reader { request, at, limit, counts_all, taken: 0, budget, range };
     let (from, mut to) = bounds(&request.key, &request.range_end);
@@ -180,14 +194,17 @@ fn read_range(
     Ok(reader.range)
 }
 
-/// Returns the revision that `revision` means, and a hash of all keys as they were then. Reads all versions.
+/// Returns the revision that `revision` means, and a hash of all keys as they were then. Reads all
+/// versions.
 pub fn kv_hash(rows: &dyn Rows, revision: i64) -> Result<(u64, u32), KvRangeError> {
-    let (at, mut hash) = (readable_revision(&read::kv_state(rows)?, revision)?, 0_u32);
+    let at = readable_revision(&read::kv_state(rows)?, revision)?;
+    let mut hash = 0_u32;
     for table in [Table::Kv, Table::KvOld] {
         read::each(rows, table, &[], &[], |row: KvRow| {
             if was_current(&row, at) {
                 let digest = sha256(&encode(&KvRow { replaced: 0, ..row }));
-                hash = hash.wrapping_add(u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]));
+                hash = hash
+                    .wrapping_add(u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]));
             }
             true
         })?;
@@ -209,7 +226,13 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn scan(&mut self, rows: &dyn Rows, table: Table, from: &[u8], to: &[u8]) -> Result<(), KvRangeError> {
+    fn scan(
+        &mut self,
+        rows: &dyn Rows,
+        table: Table,
+        from: &[u8],
+        to: &[u8],
+    ) -> Result<(), KvRangeError> {
         let mut outcome = Ok(());
         self.taken = 0;
         rows.scan(table, from, to, &mut |_, value| {
@@ -237,25 +260,28 @@ impl Reader<'_> {
             return Ok(());
         }
         if request.keys_only && request.sort_target != Target::VALUE {
-            (row.value, row.value_bytes) = (Vec::new(), 0);
+            row.value = Vec::new();
+            row.value_bytes = 0;
         }
         if self.range.rows.len() / 2 >= self.limit || self.budget.bytes < returned_bytes(&row) {
             self.sort_and_limit();
         }
-        self.budget.bytes = self.budget.bytes.checked_sub(returned_bytes(&row)).ok_or(KvRangeError::TooLarge)?;
+        self.budget.bytes =
+            self.budget.bytes.checked_sub(returned_bytes(&row)).ok_or(KvRangeError::TooLarge)?;
         self.range.rows.push(row);
         self.taken += 1;
         Ok(())
     }
 
-    /// Whether later rows of this table can't be part of the response. One more row than the limit shows
-    /// that there are more.
+    /// Whether later rows of this table can't be part of the response. One more row than the limit
+    /// shows that there are more.
     fn has_page(&self) -> bool {
         is_in_order(self.request) && self.taken > self.limit
     }
 
     fn sort_and_limit(&mut self) {
-        let (request, rows) = (self.request, &mut self.range.rows);
+        let request = self.request;
+        let rows = &mut self.range.rows;
         rows.sort_by(|one, other| {
             let order = compare(request.sort_target, one, other);
             let order = if request.sort_order == Order::DESCEND { order.reverse() } else { order };
@@ -263,7 +289,8 @@ impl Reader<'_> {
         });
         if rows.len() > self.limit {
             self.range.more = true;
-            self.budget.bytes += rows.drain(self.limit..).map(|row| returned_bytes(&row)).sum::<usize>();
+            self.budget.bytes +=
+                rows.drain(self.limit..).map(|row| returned_bytes(&row)).sum::<usize>();
         }
     }
 }

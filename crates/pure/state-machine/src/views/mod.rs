@@ -29,9 +29,9 @@ mod usage;
 
 pub(crate) use artifacts::find_model;
 pub use artifacts::{
-    ArtifactPage, artifact_info, artifact_row, artifact_rows, artifact_rows_from, artifact_usage, artifact_versions,
-    artifact_with_names, explain_missing_artifact, find_artifact, inline_bytes, list_artifacts, model_version_of,
-    principal_bytes, replica_usage,
+    ArtifactPage, artifact_info, artifact_row, artifact_rows, artifact_rows_from, artifact_usage,
+    artifact_versions, artifact_with_names, explain_missing_artifact, find_artifact, inline_bytes,
+    list_artifacts, model_version_of, principal_bytes, replica_usage,
 };
 pub use audit::audit;
 pub use cluster::{digest, members, members_with_removed, meta};
@@ -45,15 +45,17 @@ pub(crate) use groups::group_limit;
 pub use groups::{get_group, is_in_group, list_groups, tasks_left};
 pub use jobs::waiting_task;
 pub use jobs::{
-    JobPage, assignments, assignments_of_epoch, contribution_of, contributions, element_counts, expected_inputs_hash,
-    first_model_maker, get_job, get_round, job_row, job_row_by_sequence, job_rows, list_jobs, next_elements,
-    previous_contribution, round_of, shown_tasks,
+    JobPage, assignments, assignments_of_epoch, contribution_of, contributions, element_counts,
+    expected_inputs_hash, first_model_maker, get_job, get_round, job_row, job_row_by_sequence,
+    job_rows, list_jobs, next_elements, previous_contribution, round_of, shown_tasks,
 };
 pub use kv::{KvPage, kv, kv_bytes, kv_lease, kv_leases, kv_of_lease, kv_rows, kv_state, list_kv};
 pub use kv_events::{KvEvent, kv_change_after, kv_events, kv_version};
 pub(crate) use kv_range::bounds;
 pub(crate) use kv_range::kv_each;
-pub use kv_range::{KvBudget, KvCount, KvRange, KvRangeError, key_value, kv_hash, kv_page, kv_range};
+pub use kv_range::{
+    KvBudget, KvCount, KvRange, KvRangeError, key_value, kv_hash, kv_page, kv_range,
+};
 pub use nodes::{NodePage, get_node, list_nodes, node_row, node_rows};
 pub use open_round::open_round;
 pub use queues::{get_queue, list_queues};
@@ -61,8 +63,8 @@ use raftgrid_proto::limits::PAGE_ROWS_MAX;
 pub use schedules::{SchedulePage, list_schedules, schedule_row};
 pub use secrets::{list_secrets, secret_ciphertext};
 pub use tasks::{
-    TaskFilter, TaskPage, count_tasks, encoded_task, get_task, list_encoded_tasks, list_tasks, task_row, task_rows,
-    tasks_of_job, tasks_of_node,
+    TaskFilter, TaskPage, count_tasks, encoded_task, get_task, list_encoded_tasks, list_tasks,
+    task_row, task_rows, tasks_of_job, tasks_of_node,
 };
 pub use tokens::{has_expired, list_tokens, token_row};
 pub use unrunnable::why_unrunnable;
@@ -102,12 +104,22 @@ impl Cursor {
     }
 
     /// Visits the further rows of a table in which the numbers follow `prefix`.
-    fn scan(self, rows: &dyn Rows, table: Table, prefix: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
-        let (last, end) = (self.after.map(|last| [prefix, &keys::number(last)].concat()), keys::after_prefix(prefix));
+    fn scan(
+        self,
+        rows: &dyn Rows,
+        table: Table,
+        prefix: &[u8],
+        visit: Visit<'_>,
+    ) -> Result<(), RowsError> {
+        let last = self.after.map(|last| [prefix, &keys::number(last)].concat());
+        let end = keys::after_prefix(prefix);
         match self.order {
-            Order::OldestFirst => {
-                rows.scan(table, &last.map_or(prefix.to_vec(), |key| [&key[..], &[0]].concat()), &end, visit)
-            }
+            Order::OldestFirst => rows.scan(
+                table,
+                &last.map_or(prefix.to_vec(), |key| [&key[..], &[0]].concat()),
+                &end,
+                visit,
+            ),
             Order::NewestFirst => rows.scan_back(table, prefix, &last.unwrap_or(end), visit),
         }
     }
@@ -121,7 +133,10 @@ impl Cursor {
     ) -> Result<(), RowsError> {
         let mut result = Ok(());
         self.scan(rows, table, &[], &mut |_, row| {
-            read::decode(table, row).map(&mut visit).map_err(|error| result = Err(error)).unwrap_or(false)
+            read::decode(table, row)
+                .map(&mut visit)
+                .map_err(|error| result = Err(error))
+                .unwrap_or(false)
         })?;
         result
     }

@@ -33,7 +33,8 @@ pub fn list_nodes(rows: &dyn Rows, token: &[u8], limit: usize) -> Result<NodePag
         return Err(ListError::Token);
     }
     let limit = page_rows(limit);
-    let (mut page, mut size) = (NodePage::default(), PageSize::default());
+    let mut page = NodePage::default();
+    let mut size = PageSize::default();
     read::each(rows, Table::Node, token, &[], |mut row: NodeRow| {
         let node = row.take_node();
         // The token is the last id of the page before.

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use raftgrid_proto::v1::{JobPhase, JobRow, MissingShard, NodeStatus, OpenRound, RoundPhase, RoundRow};
+use raftgrid_proto::v1::{
+    JobPhase, JobRow, MissingShard, NodeStatus, OpenRound, RoundPhase, RoundRow,
+};
 
 use crate::commands::training::{assignment_holder, init_role};
 use crate::limits::MISSING_SHARDS_SHOWN;
@@ -30,13 +32,20 @@ pub fn open_round(rows: &dyn Rows, job_row: &JobRow) -> Result<Option<OpenRound>
 
 fn first_model(rows: &dyn Rows, job_row: &JobRow) -> Result<Option<OpenRound>, RowsError> {
     let Some(task_id) = init_role::current(rows, job_row)? else { return Ok(None) };
-    let mut open =
-        OpenRound { first_model: true, since_ms: job_row.get_job().created_at_ms as u64, ..Default::default() };
+    let mut open = OpenRound {
+        first_model: true,
+        since_ms: job_row.get_job().created_at_ms as u64,
+        ..Default::default()
+    };
     open.missing.push(computed_by(rows, 0, &task_id, None)?);
     Ok(Some(open))
 }
 
-fn missing_gradients(rows: &dyn Rows, job_row: &JobRow, round: &RoundRow) -> Result<OpenRound, RowsError> {
+fn missing_gradients(
+    rows: &dyn Rows,
+    job_row: &JobRow,
+    round: &RoundRow,
+) -> Result<OpenRound, RowsError> {
     let policy = RoundPolicy::from_job(job_row);
     let mut open = OpenRound {
         round: round.round,
@@ -52,12 +61,20 @@ fn missing_gradients(rows: &dyn Rows, job_row: &JobRow, round: &RoundRow) -> Res
     let accepted: BTreeSet<u32> =
         contributions.iter().filter(|row| !row.digest.is_empty()).map(|row| row.shard).collect();
     let assignments = read::assignments(rows, job_row.sequence, round.round)?;
-    for shard in policy.shard_order(round.round).filter(|shard| !accepted.contains(shard)).take(MISSING_SHARDS_SHOWN) {
-        let lease = assignments.iter().rev().find(|held| assignment_holder::is_working_on(held, shard));
-        let (task_id, epoch) =
-            lease.map(|held| (held.get_assignment().get_task_id(), held.get_assignment().epoch)).unwrap_or_default();
+    for shard in policy
+        .shard_order(round.round)
+        .filter(|shard| !accepted.contains(shard))
+        .take(MISSING_SHARDS_SHOWN)
+    {
+        let lease =
+            assignments.iter().rev().find(|held| assignment_holder::is_working_on(held, shard));
+        let (task_id, epoch) = lease
+            .map(|held| (held.get_assignment().get_task_id(), held.get_assignment().epoch))
+            .unwrap_or_default();
         let mut missing = computed_by(rows, shard, task_id, Some(epoch))?;
-        if let Some(last) = contributions.iter().find(|row| row.shard == shard).and_then(|row| row.refused.last()) {
+        if let Some(last) =
+            contributions.iter().find(|row| row.shard == shard).and_then(|row| row.refused.last())
+        {
             missing.refusal = format!("on node {} ({})", last.node_id, last.reason);
         }
         open.missing.push(missing);
@@ -66,10 +83,17 @@ fn missing_gradients(rows: &dyn Rows, job_row: &JobRow, round: &RoundRow) -> Res
 }
 
 /// Returns the shard with its trainer, unless the lease of the trainer has ended.
-fn computed_by(rows: &dyn Rows, shard: u32, task_id: &str, epoch: Option<u64>) -> Result<MissingShard, RowsError> {
+fn computed_by(
+    rows: &dyn Rows,
+    shard: u32,
+    task_id: &str,
+    epoch: Option<u64>,
+) -> Result<MissingShard, RowsError> {
     let mut missing = MissingShard { shard, ..MissingShard::default() };
     let row = read::task_by_id(rows, task_id)?;
-    let Some(row) = row.filter(|row| row.open_epoch != 0 && epoch.is_none_or(|epoch| epoch == row.open_epoch)) else {
+    let Some(row) =
+        row.filter(|row| row.open_epoch != 0 && epoch.is_none_or(|epoch| epoch == row.open_epoch))
+    else {
         return Ok(missing);
     };
     task_id.clone_into(&mut missing.task_id);

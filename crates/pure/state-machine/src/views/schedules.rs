@@ -33,7 +33,8 @@ pub fn list_schedules(
         return Err(ListError::Token);
     }
     let limit = page_rows(limit);
-    let (mut page, mut size) = (SchedulePage::default(), PageSize::default());
+    let mut page = SchedulePage::default();
+    let mut size = PageSize::default();
     read::each(rows, Table::Schedule, token, &[], |mut row: ScheduleRow| {
         let schedule = row.take_schedule();
         // The token is the last id of the page before.

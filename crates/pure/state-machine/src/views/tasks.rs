@@ -45,7 +45,10 @@ pub fn get_task(rows: &dyn Rows, task_id: &str) -> Result<Option<Task>, RowsErro
 }
 
 /// The encoded task and its sequence, or `None` if it doesn't exist.
-pub fn encoded_task(rows: &dyn Rows, task_id: &str) -> Result<Option<(u64, EncodedTask)>, RowsError> {
+pub fn encoded_task(
+    rows: &dyn Rows,
+    task_id: &str,
+) -> Result<Option<(u64, EncodedTask)>, RowsError> {
     let Some(number) = read::task_sequence(rows, task_id)? else { return Ok(None) };
     let row = rows.get(Table::Task, &keys::number(number))?.ok_or_else(|| only_in_index(number))?;
     Ok(Some((number, EncodedTask::from_row(&row)?)))
@@ -57,10 +60,15 @@ pub fn task_row(rows: &dyn Rows, task_id: &str) -> Result<Option<TaskRow>, RowsE
 }
 
 /// Visits the rows of all tasks with this status, oldest first, until `visit` returns false.
-pub fn task_rows(rows: &dyn Rows, status: TaskStatus, mut visit: impl FnMut(TaskRow) -> bool) -> Result<(), RowsError> {
+pub fn task_rows(
+    rows: &dyn Rows,
+    status: TaskStatus,
+    mut visit: impl FnMut(TaskRow) -> bool,
+) -> Result<(), RowsError> {
     let mut cursor = Cursor { order: Order::OldestFirst, after: None };
     loop {
-        let numbers = sequences(rows, Table::TaskByStatus, &keys::task_status(status), cursor, 1_000)?;
+        let numbers =
+            sequences(rows, Table::TaskByStatus, &keys::task_status(status), cursor, 1_000)?;
         let Some(last) = numbers.last() else { return Ok(()) };
         cursor.after = Some(*last);
         for number in numbers {
@@ -100,7 +108,12 @@ pub fn tasks_of_job(rows: &dyn Rows, job_sequence: u64) -> Result<Vec<TaskRow>, 
 /// A page of at most `limit` tasks. 0 means the maximum. The cost depends only on the size of the
 /// page. With several filters, it also depends on the number of tasks of the job or queue. With
 /// a group, it also depends on the tasks of other groups.
-pub fn list_tasks(rows: &dyn Rows, filter: &TaskFilter, token: &[u8], limit: usize) -> Result<TaskPage, ListError> {
+pub fn list_tasks(
+    rows: &dyn Rows,
+    filter: &TaskFilter,
+    token: &[u8],
+    limit: usize,
+) -> Result<TaskPage, ListError> {
     page(rows, filter, token, limit, |row| {
         let task = read::decode::<TaskRow>(Table::Task, row)?.take_task();
         let wanted = filter.includes(task.status, &task.queue, &task.principal);
@@ -132,7 +145,9 @@ fn page<T>(
 ) -> Result<TaskPage<T>, ListError> {
     let mut cursor = Cursor::new(token, filter.order)?;
     let limit = page_rows(limit);
-    let (mut tasks, mut next_page_token, mut size) = (Vec::new(), Vec::new(), PageSize::default());
+    let mut tasks = Vec::new();
+    let mut next_page_token = Vec::new();
+    let mut size = PageSize::default();
     let (table, prefix) = match (&filter.job_id, &filter.queue, filter.status) {
         (Some(job_id), ..) => match read::job_by_id(rows, job_id)? {
             Some(job) => (Table::TaskByJob, keys::number(job.sequence)),
@@ -173,7 +188,9 @@ fn each_of(
     let (Some(&first), Some(&last)) = (numbers.first(), numbers.last()) else { return Ok(()) };
     if last < first || last - first >= SCANNED_PER_WANTED * numbers.len() as u64 {
         for &number in numbers {
-            let row = rows.get(Table::Task, &keys::number(number))?.ok_or_else(|| only_in_index(number))?;
+            let row = rows
+                .get(Table::Task, &keys::number(number))?
+                .ok_or_else(|| only_in_index(number))?;
             if !visit(number, &row)? {
                 break;
             }
@@ -181,22 +198,32 @@ fn each_of(
         return Ok(());
     }
     let mut wanted = numbers.iter().copied().peekable();
-    let (mut failed, mut ended) = (None, false);
-    rows.scan(Table::Task, &keys::number(first), &keys::after_prefix(&keys::number(last)), &mut |key, row| {
-        let Some(number) = keys::last_number(key).filter(|number| wanted.peek() == Some(number)) else { return true };
-        wanted.next();
-        match visit(number, row) {
-            Ok(true) => wanted.peek().is_some(),
-            Ok(false) => {
-                ended = true;
-                false
+    let mut failed = None;
+    let mut ended = false;
+    rows.scan(
+        Table::Task,
+        &keys::number(first),
+        &keys::after_prefix(&keys::number(last)),
+        &mut |key, row| {
+            let Some(number) =
+                keys::last_number(key).filter(|number| wanted.peek() == Some(number))
+            else {
+                return true;
+            };
+            wanted.next();
+            match visit(number, row) {
+                Ok(true) => wanted.peek().is_some(),
+                Ok(false) => {
+                    ended = true;
+                    false
+                }
+                Err(error) => {
+                    failed = Some(error);
+                    false
+                }
             }
-            Err(error) => {
-                failed = Some(error);
-                false
-            }
-        }
-    })?;
+        },
+    )?;
     match (failed, wanted.next()) {
         (Some(error), _) => Err(error),
         (None, Some(number)) if !ended => Err(only_in_index(number)),
@@ -205,7 +232,13 @@ fn each_of(
 }
 
 /// Reads at most `most` task sequences after the cursor, in an index, under `prefix`.
-fn sequences(rows: &dyn Rows, table: Table, prefix: &[u8], cursor: Cursor, most: usize) -> Result<Vec<u64>, RowsError> {
+fn sequences(
+    rows: &dyn Rows,
+    table: Table,
+    prefix: &[u8],
+    cursor: Cursor,
+    most: usize,
+) -> Result<Vec<u64>, RowsError> {
     let mut numbers = Vec::new();
     cursor.scan(rows, table, prefix, &mut |key, _| {
         numbers.extend(keys::last_number(key));

@@ -5,7 +5,11 @@ use raftgrid_proto::v1::{AttemptEnd, AttemptRecord, Phase, TaskRow, TaskStatus, 
 /// Returns what happened to the task, oldest first. Only the newest attempts are included.
 pub(crate) fn timeline(row: &TaskRow) -> Vec<TimelineEvent> {
     let task = row.get_task();
-    let mut events = vec![TimelineEvent { at_ms: row.submitted_at_ms, what: "submitted".into(), ..Default::default() }];
+    let mut events = vec![TimelineEvent {
+        at_ms: row.submitted_at_ms,
+        what: "submitted".into(),
+        ..Default::default()
+    }];
     for record in row.get_attempts() {
         attempt(record, &mut events);
     }
@@ -16,7 +20,11 @@ pub(crate) fn timeline(row: &TaskRow) -> Vec<TimelineEvent> {
         TaskStatus::COMPLETED | TaskStatus::FAILED => {
             let at_ms = u64::try_from(task.completed_at).unwrap_or(0) * 1_000;
             if last.is_none_or(|record| record.ended_ms < at_ms) {
-                let what = if task.status == TaskStatus::COMPLETED { "completed" } else { ended_as(task.phase) };
+                let what = if task.status == TaskStatus::COMPLETED {
+                    "completed"
+                } else {
+                    ended_as(task.phase)
+                };
                 events.push(TimelineEvent {
                     at_ms,
                     what: what.to_owned(),

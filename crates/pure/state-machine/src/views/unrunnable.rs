@@ -9,7 +9,11 @@ use crate::rows::{Rows, RowsError, Table};
 
 /// Returns why the registered nodes could never run `members` tasks like this at once, with a line
 /// for each node. `None` if they could.
-pub fn why_unrunnable(rows: &dyn Rows, task: &Task, members: u64) -> Result<Option<Vec<String>>, RowsError> {
+pub fn why_unrunnable(
+    rows: &dyn Rows,
+    task: &Task,
+    members: u64,
+) -> Result<Option<Vec<String>>, RowsError> {
     let mut room = 0_u64;
     let mut why = Vec::new();
     read::each(rows, Table::Node, &[], &[], |row: NodeRow| {
@@ -25,7 +29,9 @@ pub fn why_unrunnable(rows: &dyn Rows, task: &Task, members: u64) -> Result<Opti
                     ));
                 }
             }
-            Err(unfit) if why.len() < EXPLAINED_NODES_MAX => why.push(format!("node {}: {unfit}", node.node_id)),
+            Err(unfit) if why.len() < EXPLAINED_NODES_MAX => {
+                why.push(format!("node {}: {unfit}", node.node_id))
+            }
             Err(_) => {}
         }
         room < members

@@ -1,7 +1,8 @@
 //! What attempts use, and the usage of groups.
 
 use raftgrid_proto::v1::{
-    Command_oneof_kind as Kind, LoadReport, Measurement, NodeLoad, Outcome, RegisterNode, TaskStatus,
+    Command_oneof_kind as Kind, LoadReport, Measurement, NodeLoad, Outcome, RegisterNode,
+    TaskStatus,
 };
 use raftgrid_state_machine::{Table, views};
 
@@ -15,7 +16,8 @@ fn world() -> World {
     let mut world = World::new();
     world.now_ms = 20_000 * DAY_MS - HOUR_MS;
     let mut register = RegisterNode { boot_nonce: 1, ..RegisterNode::default() };
-    (register.mut_node().node_id, register.mut_node().mut_capacity().gpus) = ("node-a".into(), 8);
+    register.mut_node().node_id = "node-a".into();
+    register.mut_node().mut_capacity().gpus = 8;
     register.mut_node().gpus = vec![Default::default(); 8].into();
     world.ok(Kind::register_node(register));
     world
@@ -23,15 +25,26 @@ fn world() -> World {
 
 /// Starts a task with half a core and two GPUs.
 fn run(world: &mut World, principal: &str, id: &str) -> u64 {
-    world.ok_as(principal, submit(id, |spec| (spec.mut_resources().cpu_milli, spec.mut_resources().gpus) = (500, 2)));
+    world.ok_as(
+        principal,
+        submit(id, |spec| {
+            spec.mut_resources().cpu_milli = 500;
+            spec.mut_resources().gpus = 2;
+        }),
+    );
     let epoch = world.assign(id, "node-a");
     world.ok(start(id, epoch));
     epoch
 }
 
 fn report_load(world: &mut World, task_id: &str, epoch: u64, cpu_ms: u64) {
-    let measurement = Measurement { task_id: task_id.into(), epoch, cpu_ms, ..Measurement::default() };
-    let load = NodeLoad { node_id: "node-a".into(), measurements: vec![measurement].into(), ..NodeLoad::default() };
+    let measurement =
+        Measurement { task_id: task_id.into(), epoch, cpu_ms, ..Measurement::default() };
+    let load = NodeLoad {
+        node_id: "node-a".into(),
+        measurements: vec![measurement].into(),
+        ..NodeLoad::default()
+    };
     world.ok(Kind::load_report(LoadReport { loads: vec![load].into(), ..LoadReport::default() }));
 }
 
@@ -39,7 +52,12 @@ fn report_load(world: &mut World, task_id: &str, epoch: u64, cpu_ms: u64) {
 fn minutes(world: &World, only: Option<&str>, days: u32) -> Vec<(String, [u64; 4])> {
     let groups = views::group_usage(&world.rows, only, days).expect("memory").groups.into_iter();
     groups
-        .map(|it| (it.group, [it.task_ms, it.cpu_reserved_ms, it.cpu_used_ms, it.gpu_ms].map(|ms| ms / 60_000)))
+        .map(|it| {
+            (
+                it.group,
+                [it.task_ms, it.cpu_reserved_ms, it.cpu_used_ms, it.gpu_ms].map(|ms| ms / 60_000),
+            )
+        })
         .collect()
 }
 
@@ -56,8 +74,10 @@ fn an_attempt_counts_once_while_it_runs_and_after_its_end() {
     let today = minutes(&world, Some("a"), 1);
     assert_eq!(today, [("a".to_owned(), [120, 60, 40, 240])], "its first hour was yesterday");
 
-    let measurement = Measurement { cpu_ms: HOUR_MS, memory_peak_bytes: 7, ..Measurement::default() };
-    let done = report("anna", epoch, TaskStatus::COMPLETED, |it| it.set_measurement(measurement.clone()));
+    let measurement =
+        Measurement { cpu_ms: HOUR_MS, memory_peak_bytes: 7, ..Measurement::default() };
+    let done =
+        report("anna", epoch, TaskStatus::COMPLETED, |it| it.set_measurement(measurement.clone()));
     world.ok(done.clone());
     world.must(done, Outcome::EXISTING);
     assert_eq!((minutes(&world, None, 2), minutes(&world, Some("a"), 1)), (both.to_vec(), today));
@@ -70,7 +90,11 @@ fn a_lost_attempt_keeps_its_last_measurement_and_the_next_one_has_none() {
     let mut world = world();
     let epoch = run(&mut world, ANNA, "task");
     let shown = |world: &World| {
-        views::explain_task(&world.rows, "task").expect("memory").expect("it exists").measurement.take()
+        views::explain_task(&world.rows, "task")
+            .expect("memory")
+            .expect("it exists")
+            .measurement
+            .take()
     };
     world.now_ms += HOUR_MS / 2;
     report_load(&mut world, "task", epoch, 600_000);
@@ -82,7 +106,11 @@ fn a_lost_attempt_keeps_its_last_measurement_and_the_next_one_has_none() {
     // The heartbeat was delayed.
     report_load(&mut world, "task", epoch, 900_000);
     assert_eq!(shown(&world), None);
-    assert_eq!(minutes(&world, None, 2), [("a".to_owned(), [30, 15, 10, 60])], "the wait between attempts is free");
+    assert_eq!(
+        minutes(&world, None, 2),
+        [("a".to_owned(), [30, 15, 10, 60])],
+        "the wait between attempts is free"
+    );
 }
 
 #[test]
@@ -92,6 +120,9 @@ fn old_days_are_deleted() {
         let epoch = run(&mut world, ANNA, id);
         world.now_ms += 1_000 * DAY_MS;
         world.ok(expire(id, epoch));
-        assert_eq!(world.rows.iter().filter(|(table, ..)| *table == Table::Accounting).count(), 400);
+        assert_eq!(
+            world.rows.iter().filter(|(table, ..)| *table == Table::Accounting).count(),
+            400
+        );
     }
 }

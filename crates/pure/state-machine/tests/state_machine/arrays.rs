@@ -31,20 +31,31 @@ fn row(world: &World) -> JobRow {
 }
 
 fn counts(world: &World) -> (u64, u64, u64, u64) {
-    let counts = views::element_counts(&world.rows, &row(world)).expect("memory").expect("an array");
+    let counts =
+        views::element_counts(&world.rows, &row(world)).expect("memory").expect("an array");
     (counts.waiting, counts.running, counts.completed, counts.failed)
 }
 
 /// Submits the next elements, as the leader would. Returns `false` if there are none.
 fn next(world: &mut World) -> bool {
     let Some((from, count, generation)) = views::next_elements(&row(world)) else { return false };
-    let next = MaterializeElements { job_id: "a".into(), from, count, generation, ..MaterializeElements::default() };
+    let next = MaterializeElements {
+        job_id: "a".into(),
+        from,
+        count,
+        generation,
+        ..MaterializeElements::default()
+    };
     world.ok(Kind::materialize_elements(next));
     true
 }
 
 fn open(world: &World) -> Vec<String> {
-    views::shown_tasks(&world.rows, &row(world)).expect("memory").into_iter().map(|task| task.task_id).collect()
+    views::shown_tasks(&world.rows, &row(world))
+        .expect("memory")
+        .into_iter()
+        .map(|task| task.task_id)
+        .collect()
 }
 
 #[test]
@@ -52,7 +63,11 @@ fn an_array_is_one_row_and_a_window_of_tasks() {
     let mut world = World::with_nodes();
     let before = world.rows.iter().count();
     world.ok(submit_job(array(1_000_000, 0)));
-    assert_eq!(world.rows.iter().count(), before + 3, "its row, its name and its row in `Retention`");
+    assert_eq!(
+        world.rows.iter().count(),
+        before + 3,
+        "its row, its name and its row in `Retention`"
+    );
     assert!(row(&world).compute_size() < 1_024);
     assert_eq!(counts(&world), (1_000_000, 0, 0, 0));
     while next(&mut world) {}
@@ -75,7 +90,10 @@ fn elements_run_in_order_in_a_window_and_the_job_ends_with_the_last() {
     assert!(!next(&mut world), "the window is full");
     let task = world.task("a/1");
     assert_eq!((task.array_index, task.array_count), (1, 7));
-    assert_eq!(String::from_utf8_lossy(&task.task_data), "{\"array_index\":1,\"argv\": [\"true\"] } ".trim_end());
+    assert_eq!(
+        String::from_utf8_lossy(&task.task_data),
+        "{\"array_index\":1,\"argv\": [\"true\"] } ".trim_end()
+    );
     world.end("a/1", COMPLETED);
     assert!(next(&mut world));
     assert_eq!(open(&world), ["a/0", "a/2", "a/3"]);
@@ -102,17 +120,29 @@ fn materializing_twice_submits_each_element_once() {
     world.ok(materialize(10, 50));
     assert_eq!(row(&world).next_element, 50, "no more than the window");
     world.must(materialize(50, 10), Outcome::PRECONDITION);
-    let other = MaterializeElements { job_id: "a".into(), from: 50, count: 1, generation: 1, ..Default::default() };
+    let other = MaterializeElements {
+        job_id: "a".into(),
+        from: 50,
+        count: 1,
+        generation: 1,
+        ..Default::default()
+    };
     world.must(Kind::materialize_elements(other), Outcome::STALE);
-    world.ok(submit_job(JobSpec { name: "one".into(), field_type: "command".into(), ..JobSpec::default() }));
-    let none = MaterializeElements { job_id: "one".into(), count: 1, ..MaterializeElements::default() };
+    world.ok(submit_job(JobSpec {
+        name: "one".into(),
+        field_type: "command".into(),
+        ..JobSpec::default()
+    }));
+    let none =
+        MaterializeElements { job_id: "one".into(), count: 1, ..MaterializeElements::default() };
     world.must(Kind::materialize_elements(none), Outcome::PRECONDITION);
 }
 
 #[test]
 fn failed_elements_are_retried_as_new_tasks() {
     let mut world = World::with_nodes();
-    let retry = || Kind::retry_elements(RetryElements { job_id: "a".into(), ..RetryElements::default() });
+    let retry =
+        || Kind::retry_elements(RetryElements { job_id: "a".into(), ..RetryElements::default() });
     world.ok(submit_job(array(9, 4)));
     next(&mut world);
     world.must(retry(), Outcome::PRECONDITION);
@@ -171,7 +201,9 @@ fn the_cost_of_an_element_does_not_depend_on_its_index() {
 fn a_sweep_is_every_combination_and_the_last_name_changes_fastest() {
     let mut world = World::with_nodes();
     let mut spec = array(0, 10);
-    for (name, values) in [("lr", vec!["0.1", "0.01"]), ("optimizer", vec!["\"sgd\"", "\"adam\"", "null"])] {
+    for (name, values) in
+        [("lr", vec!["0.1", "0.01"]), ("optimizer", vec!["\"sgd\"", "\"adam\"", "null"])]
+    {
         let values = values.into_iter().map(str::to_owned).collect();
         spec.sweep.push(SweepParameter { name: name.into(), values, ..SweepParameter::default() });
     }
@@ -181,7 +213,8 @@ fn a_sweep_is_every_combination_and_the_last_name_changes_fastest() {
     let parameters = |index: u32| {
         let task = world.task(&format!("a/{index}"));
         let data: serde_json::Value = serde_json::from_slice(&task.task_data).expect("JSON");
-        let list: Vec<String> = task.parameters.iter().map(|one| format!("{}={}", one.key, one.value)).collect();
+        let list: Vec<String> =
+            task.parameters.iter().map(|one| format!("{}={}", one.key, one.value)).collect();
         (list.join(" "), data["parameters"].to_string(), data["array_index"].clone())
     };
     assert_eq!(parameters(0).0, "lr=0.1 optimizer=\"sgd\"");
@@ -215,14 +248,23 @@ fn invalid_arrays_are_refused() {
         (array(1_000_001, 0), "is 1000001"),
         (array(5, 2_000), "spec.array.max_parallel: must be at most 1024"),
         (sweep((0..7).map(|n| parameter(&format!("p{n}"), &ten)).collect()), "is 10000000"),
-        (sweep(vec![parameter("a", &["1"]), parameter("A", &["1"])]), "two parameters are called A"),
+        (
+            sweep(vec![parameter("a", &["1"]), parameter("A", &["1"])]),
+            "two parameters are called A",
+        ),
         (sweep(vec![parameter("a-b", &["1"])]), "spec.sweep.name"),
         (sweep(vec![parameter("a", &[])]), "spec.sweep.a: needs at least one value"),
         (sweep(vec![parameter("a", &["x"])]), "spec.sweep.a: each value must be JSON"),
         (with(&|spec| spec.sweep.push(parameter("a", &["1"]))), "leave it out"),
         (with(&|spec| spec.task_data = b"[]".to_vec()), "must be a JSON object"),
-        (with(&|spec| spec.task_data = b"{\"parameters\":1}".to_vec()), "\"parameters\" is set for each element"),
-        (with(&|spec| spec.mut_task().depends_on.push(Dependency::default())), "spec.task.depends_on"),
+        (
+            with(&|spec| spec.task_data = b"{\"parameters\":1}".to_vec()),
+            "\"parameters\" is set for each element",
+        ),
+        (
+            with(&|spec| spec.mut_task().depends_on.push(Dependency::default())),
+            "spec.task.depends_on",
+        ),
         (with(&|spec| spec.field_type = "dag".into()), "spec.array: is not for a job of type dag"),
     ];
     for (spec, part) in cases {
@@ -263,16 +305,21 @@ fn a_queue_stays_while_an_array_or_a_schedule_needs_it() {
 
     let mut put = PutSchedule::default();
     let schedule = put.mut_schedule();
-    (schedule.schedule_id, schedule.cron) = ("s".into(), "* * * * *".into());
+    schedule.schedule_id = "s".into();
+    schedule.cron = "* * * * *".into();
     schedule.mut_task().task_type = "command".into();
     schedule.mut_task().mut_spec().queue = "q".into();
     world.ok(Kind::put_schedule(put));
     let refused = world.must(delete_queue("q"), Outcome::PRECONDITION);
     assert!(refused.message.contains("schedule s"), "{}", refused.message);
-    world.ok(Kind::delete_schedule(DeleteSchedule { schedule_id: "s".into(), ..DeleteSchedule::default() }));
+    world.ok(Kind::delete_schedule(DeleteSchedule {
+        schedule_id: "s".into(),
+        ..DeleteSchedule::default()
+    }));
     world.ok(delete_queue("q"));
 
-    let retry = || Kind::retry_elements(RetryElements { job_id: "a".into(), ..RetryElements::default() });
+    let retry =
+        || Kind::retry_elements(RetryElements { job_id: "a".into(), ..RetryElements::default() });
     assert!(world.must(retry(), Outcome::INVALID).message.contains("there is no queue q"));
     world.ok(put_queue("q", |_| ()));
     world.ok(retry());

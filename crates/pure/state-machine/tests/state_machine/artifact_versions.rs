@@ -6,13 +6,17 @@ use raftgrid_state_machine::{Table, views};
 
 fn versioned(name: &str, text: &str, keep: u32) -> Kind {
     let Kind::begin_artifact(mut begin) = begin("", "file", name, text) else { unreachable!() };
-    (begin.versioned, begin.keep) = (true, keep);
+    begin.versioned = true;
+    begin.keep = keep;
     Kind::begin_artifact(begin)
 }
 
 fn commit_as(name: &str, artifact_id: u64, text: &str) -> Kind {
-    let Kind::commit_artifact(mut commit) = commit_artifact(artifact_id, text) else { unreachable!() };
-    (commit.name, commit.digest) = (name.into(), sha(text));
+    let Kind::commit_artifact(mut commit) = commit_artifact(artifact_id, text) else {
+        unreachable!()
+    };
+    commit.name = name.into();
+    commit.digest = sha(text);
     Kind::commit_artifact(commit)
 }
 
@@ -25,11 +29,20 @@ fn push(world: &mut World, name: &str, text: &str, keep: u32) -> (u64, u64) {
 }
 
 fn remove(artifact: &str, all: bool) -> Kind {
-    Kind::remove_artifact(RemoveArtifact { artifact: artifact.into(), all, ..RemoveArtifact::default() })
+    Kind::remove_artifact(RemoveArtifact {
+        artifact: artifact.into(),
+        all,
+        ..RemoveArtifact::default()
+    })
 }
 
 fn name_it(from: &str, name: &str, keep: u32) -> Kind {
-    Kind::name_artifact(NameArtifact { from: from.into(), name: name.into(), keep, ..NameArtifact::default() })
+    Kind::name_artifact(NameArtifact {
+        from: from.into(),
+        name: name.into(),
+        keep,
+        ..NameArtifact::default()
+    })
 }
 
 fn found(world: &World, artifact: &str) -> Option<u64> {
@@ -51,11 +64,20 @@ fn only_different_bytes_make_a_new_version() {
     let (first, one) = push(&mut world, "net", "a", 0);
     let (second, two) = push(&mut world, "net", "b", 0);
     assert_eq!((one, two), (1, 2));
-    assert_eq!(world.must(versioned("net", "b", 0), Outcome::EXISTING).number, second, "as the newest");
+    assert_eq!(
+        world.must(versioned("net", "b", 0), Outcome::EXISTING).number,
+        second,
+        "as the newest"
+    );
     let (third, three) = push(&mut world, "net", "a", 0);
     assert_eq!(three, 3, "equal to an older one only");
-    for (artifact, id) in [("net", third), ("net@latest", third), ("net@1", first), ("net@2", second), ("net@3", third)]
-    {
+    for (artifact, id) in [
+        ("net", third),
+        ("net@latest", third),
+        ("net@1", first),
+        ("net@2", second),
+        ("net@3", third),
+    ] {
         assert_eq!(found(&world, artifact), Some(id), "{artifact}");
     }
     for absent in ["net@0", "net@4", "net@", "net@newest", "ne"] {
@@ -102,13 +124,18 @@ fn a_retry_gets_the_first_reply() {
     let first = world.run_as("ann", &gone, remove("net@1", false));
     let second = world.run_as("ann", &gone, remove("net@1", false));
     assert_eq!((first.outcome, second.outcome), (Outcome::OK, Outcome::EXISTING));
-    assert_eq!((first.id, first.number), (second.id, second.number), "a deletion says the same again");
+    assert_eq!(
+        (first.id, first.number),
+        (second.id, second.number),
+        "a deletion says the same again"
+    );
 }
 
 #[test]
 fn two_uploads_of_the_same_bytes_share_a_version() {
     let mut world = World::with_nodes();
-    let (one, two) = (world.ok(versioned("net", "a", 0)).number, world.ok(versioned("net", "a", 0)).number);
+    let one = world.ok(versioned("net", "a", 0)).number;
+    let two = world.ok(versioned("net", "a", 0)).number;
     world.ok(commit_artifact(two, "a"));
     let reply = world.must(commit_artifact(one, "a"), Outcome::EXISTING);
     assert_eq!((reply.id, reply.number), (two.to_string(), 1));
@@ -119,7 +146,8 @@ fn two_uploads_of_the_same_bytes_share_a_version() {
 #[test]
 fn a_new_version_deletes_the_versions_beyond_keep() {
     let mut world = World::with_nodes();
-    let ids: Vec<u64> = ["a", "b", "c"].iter().map(|text| push(&mut world, "net", text, 0).0).collect();
+    let ids: Vec<u64> =
+        ["a", "b", "c"].iter().map(|text| push(&mut world, "net", text, 0).0).collect();
     push(&mut world, "net", "d", 2);
     assert_eq!(versions(&world, "net"), [3, 4]);
     for (id, gone) in ids.into_iter().zip([true, true, false]) {
@@ -158,7 +186,11 @@ fn a_named_model_outlives_its_ledger() {
     let model: u64 = world.job("digits").model_artifact.parse().expect("an id");
     let reply = world.ok(name_it("digits/model@latest", "best", 0));
     assert_eq!((reply.id.as_str(), reply.number), (&*model.to_string(), 1));
-    assert_eq!(world.must(name_it("digits/model@0", "best", 0), Outcome::EXISTING).number, 1, "equal bytes");
+    assert_eq!(
+        world.must(name_it("digits/model@0", "best", 0), Outcome::EXISTING).number,
+        1,
+        "equal bytes"
+    );
     world.ok(name_it("best@1", "good", 0));
     world.ok(remove("good", false));
     assert_eq!(state(&world, model), ArtifactState::ARTIFACT_COMMITTED, "the job has it");
@@ -169,7 +201,11 @@ fn a_named_model_outlives_its_ledger() {
     world.unchecked = false;
     assert_eq!(found(&world, "digits/model@0"), None, "beyond the rounds that the ledger keeps");
     let why = world.must(name_it("digits/model@0", "late", 0), Outcome::NOT_FOUND).message;
-    assert!(why.contains("keeps only some older ones") && why.contains("artifact tag digits/model@latest"), "{why}");
+    assert!(
+        why.contains("keeps only some older ones")
+            && why.contains("artifact tag digits/model@latest"),
+        "{why}"
+    );
     let why = world.must(name_it("digits/model@150", "early", 0), Outcome::NOT_FOUND).message;
     assert_eq!(why, "artifact digits/model@150 does not exist");
     assert_eq!(found(&world, "best"), Some(model), "its name holds it");
@@ -213,13 +249,17 @@ fn the_same_bytes_can_be_two_versions_of_a_name() {
         (ArtifactState::ARTIFACT_COMMITTED, ArtifactState::ARTIFACT_COMMITTED)
     );
     world.ok(remove("net@3", false));
-    assert_eq!((found(&world, "net"), state(&world, a)), (Some(b), ArtifactState::ARTIFACT_DELETING));
+    assert_eq!(
+        (found(&world, "net"), state(&world, a)),
+        (Some(b), ArtifactState::ARTIFACT_DELETING)
+    );
 }
 
 #[test]
 fn an_unversioned_name_leaves_no_row() {
     let mut world = World::with_nodes();
-    let rows = |world: &World| world.rows.iter().filter(|(table, _, _)| *table == Table::Name).count();
+    let rows =
+        |world: &World| world.rows.iter().filter(|(table, _, _)| *table == Table::Name).count();
     let id = world.ok(begin("", "checkpoint", "task/1", "a")).number;
     world.ok(commit_artifact(id, "a"));
     assert_eq!(rows(&world), 1);
@@ -227,7 +267,11 @@ fn an_unversioned_name_leaves_no_row() {
     assert_eq!((rows(&world), found(&world, "task/1")), (0, None));
     let id = push(&mut world, "net", "a", 0).0;
     world.ok(remove(&id.to_string(), false));
-    assert_eq!((rows(&world), push(&mut world, "net", "a", 0).1), (1, 2), "the name has version numbers");
+    assert_eq!(
+        (rows(&world), push(&mut world, "net", "a", 0).1),
+        (1, 2),
+        "the name has version numbers"
+    );
 }
 
 #[test]
@@ -250,7 +294,8 @@ fn invalid_names_are_refused() {
         let before = world.rows.clone();
         let reply = world.must(kind, outcome);
         assert!(reply.message.starts_with(start), "{}", reply.message);
-        let artifacts = |rows| views::list_artifacts(rows, None, &[], 0, Default::default()).expect("no token");
+        let artifacts =
+            |rows| views::list_artifacts(rows, None, &[], 0, Default::default()).expect("no token");
         assert_eq!(artifacts(&world.rows), artifacts(&before));
     }
 }

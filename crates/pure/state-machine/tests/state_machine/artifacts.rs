@@ -2,19 +2,27 @@
 
 use crate::common::*;
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
-use raftgrid_state_machine::{ApplyError, CLUSTER_VERSION, Change, Table, apply, command, encode_batch, keys, views};
+use raftgrid_state_machine::{
+    ApplyError, CLUSTER_VERSION, Change, Table, apply, command, encode_batch, keys, views,
+};
 
 #[test]
 fn an_artifact_is_begun_committed_and_deleted_in_two_phases() {
     let mut world = World::new();
     let id = world.ok(begin("", "file", "weights", "w")).number;
     assert_eq!(id, world.index << 16, "the id is the position");
-    assert!(views::find_artifact(&world.rows, "weights").expect("memory").is_none(), "not before it is committed");
+    assert!(
+        views::find_artifact(&world.rows, "weights").expect("memory").is_none(),
+        "not before it is committed"
+    );
     world.must(delete_artifact(id, true), Outcome::PRECONDITION);
     world.ok(commit_artifact(id, "w"));
     world.must(commit_artifact(id, "w"), Outcome::EXISTING);
     for name in ["weights".to_owned(), id.to_string()] {
-        assert_eq!(views::find_artifact(&world.rows, &name).expect("memory").expect("found").artifact_id, id);
+        assert_eq!(
+            views::find_artifact(&world.rows, &name).expect("memory").expect("found").artifact_id,
+            id
+        );
     }
     world.must(delete_artifact(id, true), Outcome::PRECONDITION);
     world.ok(delete_artifact(id, false));
@@ -63,8 +71,10 @@ fn an_unversioned_name_accepts_only_the_same_bytes() {
 
 #[test]
 fn receipts_count_once_per_replica_and_must_match_the_digest() {
-    let member = |node_id, removed| Kind::put_member(PutMember { node_id, removed, ..PutMember::default() });
-    let receipt = |node_id, text: &str| Receipt { node_id, digest: sha(text), ..Receipt::default() };
+    let member =
+        |node_id, removed| Kind::put_member(PutMember { node_id, removed, ..PutMember::default() });
+    let receipt =
+        |node_id, text: &str| Receipt { node_id, digest: sha(text), ..Receipt::default() };
     // (members, placement, receipts, outcome): F + 1 receipts are needed, but not more than the
     // placement has replicas. Without members, all replicas of the placement are needed.
     let cases: [(u64, &[u64], &[u64], Outcome); 9] = [
@@ -86,9 +96,16 @@ fn receipts_count_once_per_replica_and_must_match_the_digest() {
         let id = world.ok(Kind::begin_artifact(begin)).number;
         let commit = |receipts: Vec<Receipt>| {
             let receipts = receipts.into();
-            Kind::commit_artifact(CommitArtifact { artifact_id: id, receipts, ..CommitArtifact::default() })
+            Kind::commit_artifact(CommitArtifact {
+                artifact_id: id,
+                receipts,
+                ..CommitArtifact::default()
+            })
         };
-        world.must(commit(vec![receipt(1, "x"), receipt(2, "y"), receipt(3, "x")]), Outcome::MISMATCH);
+        world.must(
+            commit(vec![receipt(1, "x"), receipt(2, "y"), receipt(3, "x")]),
+            Outcome::MISMATCH,
+        );
         world.must(commit(holders.iter().map(|&node| receipt(node, "x")).collect()), outcome);
         let row = views::artifact_row(&world.rows, id).expect("memory").expect("the row exists");
         assert_eq!(row.state == ArtifactState::ARTIFACT_COMMITTED, outcome == Outcome::OK);
@@ -118,7 +135,8 @@ fn models_are_found_by_job_and_version() {
     let mut world = World::with_nodes();
     let epochs = world.training("digits", |_| ());
     world.whole_round("digits", 0, epochs[0]);
-    let digest = |name: &str| views::find_artifact(&world.rows, name).expect("memory").map(|row| row.digest);
+    let digest =
+        |name: &str| views::find_artifact(&world.rows, name).expect("memory").map(|row| row.digest);
     assert_eq!(digest("digits/model@0"), Some(sha("m0")));
     assert_eq!(digest("digits/model@1"), Some(sha("digits m1")));
     assert_eq!(digest("digits/model@latest"), Some(sha("digits m1")));
@@ -160,14 +178,20 @@ fn a_member_keeps_its_first_store_and_a_removed_id_is_never_reused() {
     world.ok(put(|put| put.client_address = "10.0.0.2:2".to_owned()));
     let row = views::members(&world.rows).expect("memory").remove(0);
     assert!(row.leaving, "said of nothing else");
-    assert_eq!((row.raft_address.as_str(), row.client_address.as_str()), ("10.0.0.2:1", "10.0.0.2:2"));
+    assert_eq!(
+        (row.raft_address.as_str(), row.client_address.as_str()),
+        ("10.0.0.2:1", "10.0.0.2:2")
+    );
     world.ok(put(|put| put.leaving = MemberLeaving::LEAVING_NO));
     assert!(!views::members(&world.rows).expect("memory")[0].leaving);
     world.ok(put(|put| put.removed = true));
     world.must(put(|put| put.removed = true), Outcome::EXISTING);
     world.must(put(|put| put.raft_address = "10.0.0.9:1".to_owned()), Outcome::PRECONDITION);
     assert!(views::members(&world.rows).expect("memory").is_empty());
-    assert_eq!(views::members_with_removed(&world.rows).expect("memory")[0].store_uuid, vec![1; 16]);
+    assert_eq!(
+        views::members_with_removed(&world.rows).expect("memory")[0].store_uuid,
+        vec![1; 16]
+    );
 }
 
 #[test]
@@ -182,7 +206,11 @@ fn receipts_of_leaving_replicas_do_not_count() {
     world.ok(Kind::put_member(PutMember { node_id: 3, leaving, ..PutMember::default() }));
     let commit = |nodes: &[u64]| {
         let receipts = nodes.iter().map(|node| receipt(*node)).collect::<Vec<_>>().into();
-        Kind::commit_artifact(CommitArtifact { artifact_id: id, receipts, ..CommitArtifact::default() })
+        Kind::commit_artifact(CommitArtifact {
+            artifact_id: id,
+            receipts,
+            ..CommitArtifact::default()
+        })
     };
     world.must(commit(&[1, 3]), Outcome::PRECONDITION);
     world.ok(commit(&[1, 2, 3]));
@@ -217,23 +245,39 @@ fn a_copy_can_move_any_number_of_times() {
     let id = world.ok(begin("", "file", "", "x")).number;
     world.ok(commit_artifact(id, "x"));
     for node_id in 3..=80 {
-        world.ok(Kind::put_member(PutMember { node_id: node_id - 2, removed: true, ..PutMember::default() }));
+        world.ok(Kind::put_member(PutMember {
+            node_id: node_id - 2,
+            removed: true,
+            ..PutMember::default()
+        }));
         let receipts = vec![Receipt { node_id, digest: sha("x"), ..Receipt::default() }].into();
-        world.ok(Kind::add_receipts(AddReceipts { artifact_id: id, receipts, ..AddReceipts::default() }));
+        world.ok(Kind::add_receipts(AddReceipts {
+            artifact_id: id,
+            receipts,
+            ..AddReceipts::default()
+        }));
         let row = views::artifact_row(&world.rows, id).expect("memory").expect("the row exists");
-        assert!(row.placement.contains(&node_id) && row.placement.len() <= 3, "{:?}", row.placement);
+        assert!(
+            row.placement.contains(&node_id) && row.placement.len() <= 3,
+            "{:?}",
+            row.placement
+        );
     }
 }
 
 #[test]
 fn an_unknown_cluster_version_stops_the_replica() {
     let mut world = World::new();
-    let set = |version| Kind::set_cluster_version(SetClusterVersion { version, ..SetClusterVersion::default() });
+    let set = |version| {
+        Kind::set_cluster_version(SetClusterVersion { version, ..SetClusterVersion::default() })
+    };
     world.ok(set(CLUSTER_VERSION));
     world.must(set(CLUSTER_VERSION - 1), Outcome::PRECONDITION);
     let payload = encode_batch(0, vec![command(set(CLUSTER_VERSION + 1))]);
     let stopped = apply(&world.rows, 9, &[payload]);
-    let Err(ApplyError::UnknownVersion { index, wanted, known }) = stopped else { panic!("{stopped:?}") };
+    let Err(ApplyError::UnknownVersion { index, wanted, known }) = stopped else {
+        panic!("{stopped:?}")
+    };
     assert_eq!((index, wanted, known), (9, CLUSTER_VERSION + 1, CLUSTER_VERSION));
 }
 
@@ -253,11 +297,16 @@ fn a_failing_entry_is_named_and_changes_nothing() {
     let good = || encode_batch(0, vec![command(submit("t", |_| ()))]);
     let expected = apply(&world.rows, 77, &[good()]).expect("it is valid");
     let mut corrupt = world.rows.clone();
-    corrupt.write(&[Change { table: Table::Digest, key: keys::ONLY.to_vec(), value: Some(vec![1]) }]);
+    corrupt.write(&[Change {
+        table: Table::Digest,
+        key: keys::ONLY.to_vec(),
+        value: Some(vec![1]),
+    }]);
     let unknown = encode_batch(0, vec![Command::default()]);
     // Each entry fails after a command that succeeded. The caller gets no changes to write.
     for (rows, last) in [(&world.rows, vec![0xff]), (&world.rows, unknown), (&corrupt, good())] {
-        let error = apply(rows, 77, &[good(), last]).expect_err("the whole entry fails").to_string();
+        let error =
+            apply(rows, 77, &[good(), last]).expect_err("the whole entry fails").to_string();
         assert!(error.contains("entry 77"), "{error}");
     }
     assert_eq!(apply(&world.rows, 77, &[good()]).expect("it is valid"), expected);
@@ -267,14 +316,22 @@ fn a_failing_entry_is_named_and_changes_nothing() {
 fn commands_see_the_changes_of_earlier_ones_in_the_entry() {
     let mut world = World::with_nodes();
     let first = encode_batch(5, vec![command(submit("a", |_| ())), command(submit("b", |_| ()))]);
-    let second = encode_batch(3, vec![command(assign(&[("a", "node-a")])), command(assign(&[("c", "node-a")]))]);
+    let second = encode_batch(
+        3,
+        vec![command(assign(&[("a", "node-a")])), command(assign(&[("c", "node-a")]))],
+    );
     let replies = world.entry(vec![first, second]);
-    let positions: Vec<u64> = replies.iter().flatten().map(|reply| reply.position - (world.index << 16)).collect();
+    let positions: Vec<u64> =
+        replies.iter().flatten().map(|reply| reply.position - (world.index << 16)).collect();
     assert_eq!(positions, [0, 1, 2, 3]);
     let outcomes: Vec<Outcome> = replies.iter().flatten().map(|reply| reply.outcome).collect();
     assert_eq!(outcomes, [Outcome::OK, Outcome::OK, Outcome::OK, Outcome::NOT_FOUND]);
     assert_eq!(world.row("a").open_epoch, (world.index << 16) + 2);
-    assert_eq!(views::meta(&world.rows).expect("memory").cluster_time_ms, world.now_ms, "time never falls");
+    assert_eq!(
+        views::meta(&world.rows).expect("memory").cluster_time_ms,
+        world.now_ms,
+        "time never falls"
+    );
 }
 
 #[test]

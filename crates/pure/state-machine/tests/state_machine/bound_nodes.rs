@@ -5,7 +5,9 @@ use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
 
 fn invitation(secret: &str, groups: &[&str]) -> Kind {
     create_token(secret, |request| {
-        (request.role, request.ttl_ms, request.uses) = (AccessRole::ROLE_INVITATION, 1_000, 1);
+        request.role = AccessRole::ROLE_INVITATION;
+        request.ttl_ms = 1_000;
+        request.uses = 1;
         request.principal.clear();
         request.groups = groups.iter().map(|group| (*group).to_owned()).collect();
     })
@@ -22,12 +24,21 @@ fn a_bound_node_gets_only_the_tasks_of_its_groups_whatever_it_reports() {
     let mut world = World::new();
     let token = join(&mut world, "n", "secret", &["a"]);
     let mut register = RegisterNode { boot_nonce: 1, ..RegisterNode::default() };
-    register.set_node(Node { node_id: "n".into(), groups: vec!["b".to_owned()].into(), ..Node::default() });
+    register.set_node(Node {
+        node_id: "n".into(),
+        groups: vec!["b".to_owned()].into(),
+        ..Node::default()
+    });
     world.ok(Kind::register_node(register));
     for (principal, task_id) in [(ANNA, "anna"), (BEN, "ben"), ("", "shared")] {
         world.ok_as(principal, submit(task_id, |_| ()));
     }
-    assert!(world.must(assign(&[("ben", "n")]), Outcome::PRECONDITION).message.contains("no tasks of group b"));
+    assert!(
+        world
+            .must(assign(&[("ben", "n")]), Outcome::PRECONDITION)
+            .message
+            .contains("no tasks of group b")
+    );
     world.must(assign(&[("shared", "n")]), Outcome::PRECONDITION);
     world.assign("anna", "n");
 

@@ -25,20 +25,40 @@ fn begun(code_id: u32, placement: &[u64]) -> Kind {
 }
 
 fn fragment(node_id: u64, fragment: u32, fragment_bytes: u64) -> Receipt {
-    Receipt { node_id, fragment, digest: sha(&format!("f{fragment}")), fragment_bytes, ..Receipt::default() }
+    Receipt {
+        node_id,
+        fragment,
+        digest: sha(&format!("f{fragment}")),
+        fragment_bytes,
+        ..Receipt::default()
+    }
 }
 
 fn commit(artifact_id: u64, receipts: Vec<Receipt>) -> Kind {
-    Kind::commit_artifact(CommitArtifact { artifact_id, receipts: receipts.into(), ..CommitArtifact::default() })
+    Kind::commit_artifact(CommitArtifact {
+        artifact_id,
+        receipts: receipts.into(),
+        ..CommitArtifact::default()
+    })
 }
 
 fn add(artifact_id: u64, receipts: Vec<Receipt>) -> Kind {
-    Kind::add_receipts(AddReceipts { artifact_id, receipts: receipts.into(), ..AddReceipts::default() })
+    Kind::add_receipts(AddReceipts {
+        artifact_id,
+        receipts: receipts.into(),
+        ..AddReceipts::default()
+    })
 }
 
 fn recode(artifact_id: u64, code_id: u32, generation: u64, receipts: Vec<Receipt>) -> Kind {
     let receipts = receipts.into();
-    Kind::recode_artifact(RecodeArtifact { artifact_id, code_id, generation, receipts, ..RecodeArtifact::default() })
+    Kind::recode_artifact(RecodeArtifact {
+        artifact_id,
+        code_id,
+        generation,
+        receipts,
+        ..RecodeArtifact::default()
+    })
 }
 
 fn member(node_id: u64) -> PutMember {
@@ -102,7 +122,8 @@ fn a_commit_needs_every_fragment_on_a_different_replica() {
     }
     let mut world = newest(5);
     let id = world.ok(begun(THREE_TWO, &[1, 2, 3, 4, 5])).number;
-    let thirds: Vec<Receipt> = (1..=5).zip(0..).map(|(node, number)| fragment(node, number, THIRD)).collect();
+    let thirds: Vec<Receipt> =
+        (1..=5).zip(0..).map(|(node, number)| fragment(node, number, THIRD)).collect();
     let leaving = MemberLeaving::LEAVING_YES;
     world.ok(Kind::put_member(PutMember { leaving, ..member(4) }));
     world.must(commit(id, thirds.clone()), Outcome::PRECONDITION);
@@ -145,7 +166,8 @@ fn a_fragment_can_move_to_another_replica() {
 fn an_artifact_is_recoded_when_all_new_fragments_are_stored() {
     let mut world = newest(5);
     let id = world.ok(begun(TWO_ONE, &[1, 2, 3])).number;
-    let thirds: Vec<Receipt> = (1..=5).zip(0..).map(|(node, number)| fragment(node, number, THIRD)).collect();
+    let thirds: Vec<Receipt> =
+        (1..=5).zip(0..).map(|(node, number)| fragment(node, number, THIRD)).collect();
     world.must(recode(id, THREE_TWO, 1, thirds.clone()), Outcome::PRECONDITION);
     world.ok(commit(id, halves([1, 2, 3])));
     world.must(recode(id, THREE_TWO, 0, thirds.clone()), Outcome::PRECONDITION);
@@ -178,8 +200,10 @@ fn receipt() -> impl Strategy<Value = Receipt> {
 
 /// The fragments that are left without the replicas in `gone` and `lost`.
 fn left(row: &ArtifactRow, gone: &[u64], lost: &[u64]) -> usize {
-    let there = |receipt: &&Receipt| !gone.contains(&receipt.node_id) && !lost.contains(&receipt.node_id);
-    let mut numbers: Vec<u32> = row.receipts.iter().filter(there).map(|receipt| receipt.fragment).collect();
+    let there =
+        |receipt: &&Receipt| !gone.contains(&receipt.node_id) && !lost.contains(&receipt.node_id);
+    let mut numbers: Vec<u32> =
+        row.receipts.iter().filter(there).map(|receipt| receipt.fragment).collect();
     numbers.sort_unstable();
     numbers.dedup();
     numbers.len()
@@ -209,13 +233,18 @@ proptest! {
         if committed.state == ArtifactState::ARTIFACT_COMMITTED {
             for one in 1..=7 {
                 for other in 1..=7 {
-                    prop_assert!(left(&committed, &gone, &[one, other]) >= 3, "without {one}, {other}: {committed:?}");
+                    prop_assert!(
+                        left(&committed, &gone, &[one, other]) >= 3,
+                        "without {one}, {other}: {committed:?}"
+                    );
                 }
             }
             world.run(add(id, more));
             let added = row(&world, id);
             prop_assert!((1..=7).all(|one| left(&added, &gone, &[one, 1]) >= 3), "{added:?}");
-            prop_assert!(added.receipts.iter().all(|it| it.fragment_bytes == THIRD && it.digest != sha("forged") || left(&added, &[], &[]) == 5));
+            prop_assert!(
+                added.receipts.iter().all(|it| it.fragment_bytes == THIRD && it.digest != sha("forged") || left(&added, &[], &[]) == 5)
+            );
         }
         prop_assert_eq!(check_invariants(&world.rows).expect("memory"), Vec::<String>::new());
     }

@@ -42,8 +42,12 @@ fn diamond() -> JobSpec {
 fn a_dag_runs_in_order_and_has_the_result_of_its_last_task() {
     let mut world = World::with_nodes();
     assert_eq!(world.ok(submit_job(diamond())).id, "d");
-    let phases = |world: &World| ["begin", "left", "right", "end"].map(|name| world.task(&format!("d/{name}")).phase);
-    let (blocked, queued, done) = (Phase::PHASE_BLOCKED, Phase::PHASE_QUEUED, Phase::PHASE_COMPLETED);
+    let phases = |world: &World| {
+        ["begin", "left", "right", "end"].map(|name| world.task(&format!("d/{name}")).phase)
+    };
+    let blocked = Phase::PHASE_BLOCKED;
+    let queued = Phase::PHASE_QUEUED;
+    let done = Phase::PHASE_COMPLETED;
     assert_eq!(phases(&world), [queued, blocked, blocked, blocked]);
     world.end("d/begin", COMPLETED);
     assert_eq!(phases(&world), [done, queued, queued, blocked]);
@@ -53,7 +57,10 @@ fn a_dag_runs_in_order_and_has_the_result_of_its_last_task() {
     assert_eq!(world.job("d").phase, JobPhase::JOB_RUNNING);
     world.end("d/end", COMPLETED);
     let job = world.job("d");
-    assert_eq!((job.phase, job.result_json.as_str()), (JobPhase::JOB_COMPLETED, "{\"by\":\"d/end\"}"));
+    assert_eq!(
+        (job.phase, job.result_json.as_str()),
+        (JobPhase::JOB_COMPLETED, "{\"by\":\"d/end\"}")
+    );
     assert!(job.get_spec().dag.is_empty() && job.task_ids.is_empty(), "its row stays small");
 }
 
@@ -70,7 +77,10 @@ fn resubmitting_a_dag_returns_the_same_job() {
 #[test]
 fn several_last_tasks_give_an_object_of_their_results() {
     let mut world = World::with_nodes();
-    world.ok(submit_job(dag("d", vec![task("a", &[]), task("b", &[]), task("c", &[("a", WHEN_ENDED)])])));
+    world.ok(submit_job(dag(
+        "d",
+        vec![task("a", &[]), task("b", &[]), task("c", &[("a", WHEN_ENDED)])],
+    )));
     for name in ["d/a", "d/b", "d/c"] {
         world.end(name, COMPLETED);
     }
@@ -115,7 +125,12 @@ fn a_failure_that_another_task_waits_for_does_not_fail_the_job() {
                 world.end(name, COMPLETED);
             }
         }
-        assert_eq!(world.job("d").phase, phase, "{status:?}, with what needs it: {with_go}: {}", world.job("d").reason);
+        assert_eq!(
+            world.job("d").phase,
+            phase,
+            "{status:?}, with what needs it: {with_go}: {}",
+            world.job("d").reason
+        );
     }
 }
 
@@ -151,14 +166,23 @@ fn invalid_dags_are_refused() {
         (vec![task("a", &[("b", ok)])], "spec.dag.a.depends_on: there is no task b"),
         (vec![task("a", &[("a", ok)])], "wait for each other: a -> a"),
         (
-            vec![task("z", &[]), task("a", &[("c", ok), ("z", ok)]), task("b", &[("a", ok)]), task("c", &[("b", ok)])],
+            vec![
+                task("z", &[]),
+                task("a", &[("c", ok), ("z", ok)]),
+                task("b", &[("a", ok)]),
+                task("c", &[("b", ok)]),
+            ],
             "wait for each other: a -> c -> b -> a",
         ),
-        (vec![task("a", &[]), task("b", &[("a", ok), ("a", WHEN_ENDED)])], "spec.dag.b.depends_on: names a twice"),
+        (
+            vec![task("a", &[]), task("b", &[("a", ok), ("a", WHEN_ENDED)])],
+            "spec.dag.b.depends_on: names a twice",
+        ),
         (vec![task("../a", &[])], "spec.dag.name: letters"),
         (
             vec![typed],
-            "spec.dag.a.type: must be one of command, python, matmul, eval, torchrun, training, is \"train\"",
+            "spec.dag.a.type: must be one of command, python, matmul, eval, torchrun, training, \
+             is \"train\"",
         ),
         (vec![tied], "spec.dag.a.spec.depends_on"),
         (vec![greedy], "spec.dag.a.spec.resources.gpus"),
@@ -173,13 +197,26 @@ fn invalid_dags_are_refused() {
     let mut gang = diamond();
     gang.mut_gang().set_min_members(2);
     gang.mut_gang().set_max_members(2);
-    assert!(world.must(submit_job(gang), Outcome::INVALID).message.contains("spec.gang: cannot be combined"));
+    assert!(
+        world
+            .must(submit_job(gang), Outcome::INVALID)
+            .message
+            .contains("spec.gang: cannot be combined")
+    );
     let mut wrong = diamond();
     wrong.field_type = "command".into();
-    assert!(world.must(submit_job(wrong), Outcome::INVALID).message.starts_with("spec.dag: is only for"));
+    assert!(
+        world
+            .must(submit_job(wrong), Outcome::INVALID)
+            .message
+            .starts_with("spec.dag: is only for")
+    );
     world.submit("d/left");
     assert!(world.must(submit_job(diamond()), Outcome::ALREADY_EXISTS).message.contains("d/left"));
-    assert!(views::get_task(&world.rows, "d/begin").expect("memory").is_none(), "nothing is half-done");
+    assert!(
+        views::get_task(&world.rows, "d/begin").expect("memory").is_none(),
+        "nothing is half-done"
+    );
 }
 
 #[test]
@@ -209,7 +246,8 @@ fn the_result_of_an_eval_job_is_its_metrics() {
 #[test]
 fn a_failed_dag_continues_at_its_failed_step() {
     let mut world = World::with_nodes();
-    let resume = || Command_oneof_kind::resume_job(ResumeJob { job_id: "d".into(), ..ResumeJob::default() });
+    let resume =
+        || Command_oneof_kind::resume_job(ResumeJob { job_id: "d".into(), ..ResumeJob::default() });
     world.ok(submit_job(diamond()));
     for (task_id, end) in [("d/begin", COMPLETED), ("d/right", COMPLETED), ("d/left", FAILED)] {
         world.end(task_id, end);
@@ -217,12 +255,19 @@ fn a_failed_dag_continues_at_its_failed_step() {
     assert_eq!(world.job("d").phase, JobPhase::JOB_FAILED);
 
     world.ok(resume());
-    let phases = ["begin", "left", "right", "end"].map(|name| world.task(&format!("d/{name}")).phase);
-    assert_eq!(phases, [Phase::PHASE_COMPLETED, Phase::PHASE_QUEUED, Phase::PHASE_COMPLETED, Phase::PHASE_BLOCKED]);
+    let phases =
+        ["begin", "left", "right", "end"].map(|name| world.task(&format!("d/{name}")).phase);
+    assert_eq!(
+        phases,
+        [Phase::PHASE_COMPLETED, Phase::PHASE_QUEUED, Phase::PHASE_COMPLETED, Phase::PHASE_BLOCKED]
+    );
     world.end("d/left", COMPLETED);
     world.end("d/end", COMPLETED);
     let job = world.job("d");
-    assert_eq!((job.phase, job.result_json.as_str()), (JobPhase::JOB_COMPLETED, "{\"by\":\"d/end\"}"));
+    assert_eq!(
+        (job.phase, job.result_json.as_str()),
+        (JobPhase::JOB_COMPLETED, "{\"by\":\"d/end\"}")
+    );
     assert_eq!(world.row("d/left").attempts.len(), 2, "the failed attempt keeps its log");
     world.must(resume(), Outcome::PRECONDITION);
     world.check();
@@ -237,31 +282,45 @@ fn a_step_names_the_outputs_of_an_earlier_step_of_its_own_run() {
         let mut first = task("a", &[]);
         first.mut_spec().outputs.extend((name != "typo").then(|| "out/x".to_owned()));
         let dag = vec![first, second].into();
-        submit_job(JobSpec { name: name.into(), field_type: "dag".into(), dag, ..JobSpec::default() })
+        submit_job(JobSpec {
+            name: name.into(),
+            field_type: "dag".into(),
+            dag,
+            ..JobSpec::default()
+        })
     };
     world.must(pipeline("racy", &[]), Outcome::INVALID);
     world.must(pipeline("typo", &[("a", WHEN_COMPLETED)]), Outcome::INVALID);
     world.ok(pipeline("run-2", &[("a", WHEN_COMPLETED)]));
-    assert!(String::from_utf8_lossy(&world.task("run-2/b").task_data).contains("\"run-2/a/outputs/x\""));
+    assert!(
+        String::from_utf8_lossy(&world.task("run-2/b").task_data).contains("\"run-2/a/outputs/x\"")
+    );
 }
 
 #[test]
 fn a_step_begins_at_a_training_of_its_own_run() {
     let training = |name: &str, after: &[(&str, Condition)], origin: &str| {
-        let (mut own, mut step) = (train_spec(""), task(name, after));
+        let mut own = train_spec("");
+        let mut step = task(name, after);
         own.mut_train().origin = origin.to_owned();
-        (step.field_type, step.task_data, step.train) = ("training".into(), own.task_data, own.train);
+        step.field_type = "training".into();
+        step.task_data = own.task_data;
+        step.train = own.train;
         step
     };
     let mut world = World::with_nodes();
-    world.ok(submit_job(dag("run", vec![training("a", &[], ""), training("b", &[("a", WHEN_COMPLETED)], "a@1")])));
+    world.ok(submit_job(dag(
+        "run",
+        vec![training("a", &[], ""), training("b", &[("a", WHEN_COMPLETED)], "a@1")],
+    )));
     assert!(String::from_utf8_lossy(&world.task("run/b").train).contains("run/a@1"));
 }
 
 #[test]
 fn a_dag_does_not_wait_for_an_auxiliary_step_without_a_node() {
     for is_lost_later in [false, true] {
-        let (mut world, mut spec) = (World::with_nodes(), dag("d", vec![task("main", &[]), task("help", &[])]));
+        let mut world = World::with_nodes();
+        let mut spec = dag("d", vec![task("main", &[]), task("help", &[])]);
         spec.mut_task().auxiliary = true;
         spec.dag[1].spec.clear();
         world.ok(submit_job(spec));

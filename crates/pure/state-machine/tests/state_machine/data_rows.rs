@@ -18,13 +18,19 @@ impl Training {
     fn new(change: impl FnOnce(&mut TrainSpec)) -> Self {
         let mut world = World::with_nodes();
         let epochs = world.training(JOB, |train| {
-            (train.shards, train.rounds) = (3, 200);
+            train.shards = 3;
+            train.rounds = 200;
             change(train);
         });
         Self { world, epoch: epochs[0] }
     }
 
-    fn command(&mut self, round: u64, shard: u32, [total, first, count]: [u64; 3]) -> CommitGradient {
+    fn command(
+        &mut self,
+        round: u64,
+        shard: u32,
+        [total, first, count]: [u64; 3],
+    ) -> CommitGradient {
         let text = format!("g{round}.{shard}");
         let artifact = self.world.begin(JOB, "gradient", &text);
         let Kind::commit_gradient(mut commit) =
@@ -59,7 +65,12 @@ impl Training {
     fn epochs(&self) -> Vec<(u64, u64, u64)> {
         let audit = self.world.audit(JOB);
         assert_eq!(audit.get_rows().fault, "");
-        audit.get_rows().epochs.iter().map(|epochs| (epochs.first, epochs.last, epochs.used)).collect()
+        audit
+            .get_rows()
+            .epochs
+            .iter()
+            .map(|epochs| (epochs.first, epochs.last, epochs.used))
+            .collect()
     }
 }
 

@@ -14,7 +14,8 @@ fn resolve(task_sequence: u64) -> Kind {
 /// Ended tasks with dependents that weren't released yet.
 fn left(world: &World) -> Vec<u64> {
     let mut left = Vec::new();
-    let (from, to) = (keys::number(0), keys::number(1));
+    let from = keys::number(0);
+    let to = keys::number(1);
     let seen = world.rows.scan(Table::Dependent, &from, &to, &mut |key, _| {
         left.extend(keys::last_number(key));
         true
@@ -39,16 +40,24 @@ fn each_condition_is_decided_when_the_other_task_ends() {
             world.submit("a");
             if early {
                 world.ok(submit_after("b", &[("a", condition)]));
-                assert_eq!((world.task("b").phase, world.row("b").unmet), (Phase::PHASE_BLOCKED, 1));
+                assert_eq!(
+                    (world.task("b").phase, world.row("b").unmet),
+                    (Phase::PHASE_BLOCKED, 1)
+                );
                 world.must(assign(&[("b", "node-b")]), Outcome::PRECONDITION);
             }
             world.end("a", status);
             if !early {
                 world.ok(submit_after("b", &[("a", condition)]));
             }
-            let (b, what) = (world.task("b"), format!("{condition:?} of {status:?}, early: {early}"));
+            let b = world.task("b");
+            let what = format!("{condition:?} of {status:?}, early: {early}");
             if runs {
-                assert_eq!((b.status, b.phase), (TaskStatus::PENDING, Phase::PHASE_QUEUED), "{what}");
+                assert_eq!(
+                    (b.status, b.phase),
+                    (TaskStatus::PENDING, Phase::PHASE_QUEUED),
+                    "{what}"
+                );
                 world.end("b", COMPLETED);
             } else {
                 assert_eq!((b.status, b.phase), (FAILED, Phase::PHASE_DEPENDENCY_FAILED), "{what}");
@@ -74,7 +83,10 @@ fn a_task_waits_for_all_its_dependencies() {
     assert_eq!((world.task("d").phase, world.row("d").unmet), (Phase::PHASE_BLOCKED, 1));
     world.now_ms += 10_000;
     world.end("a", COMPLETED);
-    assert_eq!((world.task("d").phase, world.row("d").submitted_at_ms), (Phase::PHASE_QUEUED, world.now_ms));
+    assert_eq!(
+        (world.task("d").phase, world.row("d").submitted_at_ms),
+        (Phase::PHASE_QUEUED, world.now_ms)
+    );
 }
 
 #[test]
@@ -101,7 +113,8 @@ fn further_commands_release_dependents_beyond_the_limit() {
     }
     world.unchecked = false;
     world.end("root", COMPLETED);
-    let queued = |world: &World| (0..all).filter(|n| world.row(&format!("t{n}")).unmet == 0).count();
+    let queued =
+        |world: &World| (0..all).filter(|n| world.row(&format!("t{n}")).unmet == 0).count();
     let root = world.row("root").sequence;
     assert_eq!((queued(&world), left(&world)), (DEPENDENTS_PER_COMMAND, vec![root]));
     world.ok(resolve(root));
@@ -145,12 +158,20 @@ fn a_blocked_task_is_suspended_resumed_cancelled_and_retried_like_others() {
     world.must(retry("b"), Outcome::PRECONDITION);
     world.ok(suspend("b"));
     world.ok(resume("b"));
-    assert_eq!((world.task("b").phase, world.row("b").unmet), (Phase::PHASE_BLOCKED, 1), "it still waits");
+    assert_eq!(
+        (world.task("b").phase, world.row("b").unmet),
+        (Phase::PHASE_BLOCKED, 1),
+        "it still waits"
+    );
     world.ok(suspend("c"));
     world.ok(cancel("d", false));
     world.end("a", COMPLETED);
     assert_eq!(world.task("b").phase, Phase::PHASE_QUEUED);
-    assert_eq!((world.task("c").phase, world.row("c").unmet), (Phase::PHASE_SUSPENDED, 0), "a person holds it");
+    assert_eq!(
+        (world.task("c").phase, world.row("c").unmet),
+        (Phase::PHASE_SUSPENDED, 0),
+        "a person holds it"
+    );
     world.ok(resume("c"));
     assert_eq!(world.task("c").phase, Phase::PHASE_QUEUED);
     assert_eq!(world.task("d").phase, Phase::PHASE_CANCELLED);
@@ -184,7 +205,11 @@ fn invalid_dependencies_are_refused() {
         (&many[..], "at most 256 tasks"),
     ] {
         let reply = world.must(submit_after("b", others), Outcome::INVALID);
-        assert!(reply.message.starts_with("spec.depends_on: ") && reply.message.contains(part), "{}", reply.message);
+        assert!(
+            reply.message.starts_with("spec.depends_on: ") && reply.message.contains(part),
+            "{}",
+            reply.message
+        );
     }
     assert!(views::get_task(&world.rows, "b").expect("memory").is_none());
 }

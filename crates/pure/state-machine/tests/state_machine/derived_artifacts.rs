@@ -1,5 +1,5 @@
-//! Models and states that have a recipe instead of files. After each command, `World` checks that the
-//! inputs of all recipes exist.
+//! Models and states that have a lineage instead of files. After each command, `World` checks that
+//! the inputs of all lineages exist.
 
 use crate::common::*;
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
@@ -8,8 +8,12 @@ use raftgrid_state_machine::views;
 const JOB: &str = "digits";
 
 fn begin_derived(world: &mut World, kind: &str, text: &str) -> u64 {
-    let Kind::begin_artifact(begin) = begin(JOB, kind, "", text) else { unreachable!("it begins an artifact") };
-    world.ok(Kind::begin_artifact(BeginArtifact { derived: true, placement: Vec::new(), ..begin })).number
+    let Kind::begin_artifact(begin) = begin(JOB, kind, "", text) else {
+        unreachable!("it begins an artifact")
+    };
+    world
+        .ok(Kind::begin_artifact(BeginArtifact { derived: true, placement: Vec::new(), ..begin }))
+        .number
 }
 
 fn part(artifact_id: u64, receipts: &[Receipt]) -> CommitArtifact {
@@ -19,7 +23,10 @@ fn part(artifact_id: u64, receipts: &[Receipt]) -> CommitArtifact {
 /// Seals a round, and returns the command that commits its update.
 fn sealed(world: &mut World, round: u64, epoch: u64) -> CommitModel {
     for shard in 0..2 {
-        assert_eq!(world.gradient(JOB, round, shard, 0, epoch, &format!("g{round}.{shard}")).outcome, Outcome::OK);
+        assert_eq!(
+            world.gradient(JOB, round, shard, 0, epoch, &format!("g{round}.{shard}")).outcome,
+            Outcome::OK
+        );
     }
     let [update, model, state] = ["u", "m", "s"].map(|letter| format!("{letter}{}", round + 1));
     CommitModel {
@@ -40,7 +47,10 @@ fn sealed(world: &mut World, round: u64, epoch: u64) -> CommitModel {
 
 /// Commits rounds of a job that keeps only two. Returns the trainers' epochs and the commits.
 fn train(world: &mut World, rounds: u64) -> (Vec<u64>, Vec<CommitModel>) {
-    let epochs = world.training(JOB, |train| (train.rounds, train.retain_rounds) = (100, 2));
+    let epochs = world.training(JOB, |train| {
+        train.rounds = 100;
+        train.retain_rounds = 2;
+    });
     let commit = |round| {
         let commit = sealed(world, round, epochs[0]);
         world.ok(Kind::commit_model(commit.clone()));
@@ -81,7 +91,8 @@ fn old_updates_stay_until_a_checkpoint_replaces_them() {
         world.ok(store(commit.model_artifact, &receipts(&format!("m{version}"))));
         assert!(!has_update(&world, commit));
     }
-    let states: Vec<bool> = commits.iter().map(|commit| is_kept(&world, commit.optimizer_state_artifact)).collect();
+    let states: Vec<bool> =
+        commits.iter().map(|commit| is_kept(&world, commit.optimizer_state_artifact)).collect();
     assert_eq!(states, [false, false, true, true, true, true]);
 }
 
@@ -90,17 +101,28 @@ fn a_named_model_keeps_its_chain_after_its_job_and_frees_it_with_its_name() {
     let mut world = World::with_nodes();
     let (epochs, commits) = train(&mut world, 4);
     let from = format!("{JOB}/model@2");
-    world.ok(Kind::name_artifact(NameArtifact { from, name: "best".into(), ..NameArtifact::default() }));
+    world.ok(Kind::name_artifact(NameArtifact {
+        from,
+        name: "best".into(),
+        ..NameArtifact::default()
+    }));
     world.ok(Kind::cancel_job(CancelJob { job_id: JOB.into(), ..CancelJob::default() }));
     for (at, epoch) in (0..).zip(epochs) {
         world.run(report(&trainer(JOB, at), epoch, TaskStatus::FAILED, |_| ()));
     }
-    let refused = world.must(delete_artifact(commits[0].update_parts[1].artifact_id, false), Outcome::PRECONDITION);
+    let refused = world.must(
+        delete_artifact(commits[0].update_parts[1].artifact_id, false),
+        Outcome::PRECONDITION,
+    );
     assert!(refused.message.contains("is computed from"), "{}", refused.message);
     world.ok(Kind::remove_job(RemoveJob { job_id: JOB.into(), ..RemoveJob::default() }));
-    let updates = |world: &World| commits.iter().map(|it| has_update(world, it)).collect::<Vec<_>>();
+    let updates =
+        |world: &World| commits.iter().map(|it| has_update(world, it)).collect::<Vec<_>>();
     assert_eq!(updates(&world), [true, true, false, false]);
-    world.ok(Kind::remove_artifact(RemoveArtifact { artifact: "best".into(), ..RemoveArtifact::default() }));
+    world.ok(Kind::remove_artifact(RemoveArtifact {
+        artifact: "best".into(),
+        ..RemoveArtifact::default()
+    }));
     views::artifact_rows(&world.rows, |row| {
         assert_eq!(row.state, ArtifactState::ARTIFACT_DELETING, "{row:?}");
         true
@@ -114,9 +136,11 @@ fn a_derived_model_is_committed_only_with_a_durable_update() {
     let (epochs, _) = train(&mut world, 0);
     let commit = sealed(&mut world, 0, epochs[0]);
     let other = world.begin(JOB, "gradient", "u1");
-    let (first, second) = (&commit.update_parts[0], &commit.update_parts[1]);
-    let with =
-        |parts: &[CommitArtifact]| Kind::commit_model(CommitModel { update_parts: parts.into(), ..commit.clone() });
+    let first = &commit.update_parts[0];
+    let second = &commit.update_parts[1];
+    let with = |parts: &[CommitArtifact]| {
+        Kind::commit_model(CommitModel { update_parts: parts.into(), ..commit.clone() })
+    };
     for wrong in [
         with(&[]),
         with(&[first.clone(), first.clone()]),

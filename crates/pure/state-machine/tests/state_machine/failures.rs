@@ -9,13 +9,20 @@ const JOB: &str = "digits";
 
 fn failures(world: &World) -> (Vec<(String, u32)>, bool) {
     let found = views::job_failures(&world.rows, JOB).expect("memory").expect("the job exists");
-    (found.failures.into_iter().map(|failure| (failure.what, failure.attempt)).collect(), found.is_incomplete)
+    (
+        found.failures.into_iter().map(|failure| (failure.what, failure.attempt)).collect(),
+        found.is_incomplete,
+    )
 }
 
 #[test]
 fn a_job_keeps_more_failures_than_its_tasks_keep_attempts() {
-    let (mut world, task) = (World::with_nodes(), trainer(JOB, 0));
-    let mut epoch = world.training(JOB, |train| (train.shards, train.trainers) = (1, 1))[0];
+    let mut world = World::with_nodes();
+    let task = trainer(JOB, 0);
+    let mut epoch = world.training(JOB, |train| {
+        train.shards = 1;
+        train.trainers = 1;
+    })[0];
     world.ok(report(&task, epoch, TaskStatus::FAILED, |_| ()));
     let mut expected = vec![("failed".to_owned(), 1)];
     for attempt in 2..=130 {
@@ -31,7 +38,11 @@ fn a_job_keeps_more_failures_than_its_tasks_keep_attempts() {
 #[test]
 fn a_round_that_another_leader_commits_records_an_election() {
     let mut world = World::with_nodes();
-    let epoch = world.training(JOB, |train| (train.shards, train.trainers, train.rounds) = (1, 1, 9))[0];
+    let epoch = world.training(JOB, |train| {
+        train.shards = 1;
+        train.trainers = 1;
+        train.rounds = 9;
+    })[0];
     let mut times = Vec::new();
     for (round, term) in (0..).zip([3, 3, 5, 5, 6]) {
         world.now_ms += 1_000;
@@ -40,8 +51,10 @@ fn a_round_that_another_leader_commits_records_an_election() {
         world.ok(Kind::commit_model(CommitModel { term, ..model }));
         times.push(world.round(JOB, round).committed_at_ms);
     }
-    let found = views::job_failures(&world.rows, JOB).expect("memory").expect("the job exists").failures;
-    let found: Vec<_> = found.iter().map(|failure| (failure.what.as_str(), failure.at_ms)).collect();
+    let found =
+        views::job_failures(&world.rows, JOB).expect("memory").expect("the job exists").failures;
+    let found: Vec<_> =
+        found.iter().map(|failure| (failure.what.as_str(), failure.at_ms)).collect();
     assert_eq!(found, [("election", times[2]), ("election", times[4])]);
 }
 

@@ -30,7 +30,10 @@ fn a_group_submits_again_after_a_task_has_ended() {
     world.ok(set_quota("a", |quota| quota.open_tasks = 2));
     world.ok_as(ANNA, submit("one", |_| ()));
     let message = world.must_as(ANNA, submit_job(train_spec("j")), PRECONDITION).message;
-    assert!(message.contains("uses 1 of its quota of 2 open tasks, and this needs 2 more"), "{message}");
+    assert!(
+        message.contains("uses 1 of its quota of 2 open tasks, and this needs 2 more"),
+        "{message}"
+    );
     assert!(message.contains("after tasks have ended"), "{message}");
     world.end("one", TaskStatus::FAILED);
     world.ok_as(ANNA, submit("two", |_| ()));
@@ -85,7 +88,12 @@ fn training_finishes_its_round_and_pauses_at_the_quota() {
     let epoch = world.assign("j/trainer-0", "node-a");
     let model = world.ok_as(ANNA, begin("j", "model", "", "m0")).number;
     world.ok(model_0("j", epoch, model, "m0"));
-    let state = with_token(ANNA, &worker, Some(("j/trainer-0", epoch)), begin("", "shard-state", "", "123"));
+    let state = with_token(
+        ANNA,
+        &worker,
+        Some(("j/trainer-0", epoch)),
+        begin("", "shard-state", "", "123"),
+    );
     world.must_send(state.clone(), Outcome::OK);
     world.must_send(state, Outcome::EXHAUSTED);
     world.ok_as(ANNA, begin("j", "gradient", "", "above any quota"));
@@ -112,16 +120,21 @@ fn the_rounds_that_the_ledger_keeps_count_as_records() {
         world.whole_round("j", round, epoch);
         views::job_row(&world.rows, "j").expect("memory").expect("it exists").ledger_bytes
     };
-    let sizes: Vec<u64> = (0..LEDGER_ROUNDS + 3).map(|round| bytes_after(&mut world, round)).collect();
+    let sizes: Vec<u64> =
+        (0..LEDGER_ROUNDS + 3).map(|round| bytes_after(&mut world, round)).collect();
     let growth = |at: usize| sizes[at] - sizes[at - 1];
-    assert!(growth(sizes.len() - 1) < growth(5) / 2, "a round that leaves the ledger no longer counts: {sizes:?}");
+    assert!(
+        growth(sizes.len() - 1) < growth(5) / 2,
+        "a round that leaves the ledger no longer counts: {sizes:?}"
+    );
     assert!(world.usage("a").record_bytes > sizes[sizes.len() - 1]);
 }
 
 fn schedule(id: &str) -> Kind {
     let mut put = PutSchedule::new();
     let schedule = put.mut_schedule();
-    (schedule.schedule_id, schedule.cron) = (id.into(), "0 0 1 1 *".into());
+    schedule.schedule_id = id.into();
+    schedule.cron = "0 0 1 1 *".into();
     schedule.mut_task().task_type = "command".into();
     Kind::put_schedule(put)
 }
@@ -134,8 +147,16 @@ fn limits(world: &World, group: &str) -> GroupResources {
 fn a_group_without_a_quota_gets_a_part_of_each_limit_of_the_cluster() {
     let mut world = World::new();
     for (node_id, bytes_max) in [(1, 0), (2, 100), (3, 200)] {
-        world.ok(Kind::put_member(PutMember { node_id, raft_address: "a:1".into(), ..PutMember::default() }));
-        world.run(Kind::set_disk_quota(SetDiskQuota { node_id, bytes_max, ..SetDiskQuota::default() }));
+        world.ok(Kind::put_member(PutMember {
+            node_id,
+            raft_address: "a:1".into(),
+            ..PutMember::default()
+        }));
+        world.run(Kind::set_disk_quota(SetDiskQuota {
+            node_id,
+            bytes_max,
+            ..SetDiskQuota::default()
+        }));
     }
     let it = limits(&world, "a");
     let parts = [
@@ -162,7 +183,10 @@ fn one_group_cannot_take_all_schedules_but_a_cluster_without_groups_can() {
     }
     world.ok_as(BEN, schedule("nightly"));
     world.ok_as(ANNA, schedule("a0"));
-    world.ok_as(ANNA, Kind::delete_schedule(DeleteSchedule { schedule_id: "a0".into(), ..Default::default() }));
+    world.ok_as(
+        ANNA,
+        Kind::delete_schedule(DeleteSchedule { schedule_id: "a0".into(), ..Default::default() }),
+    );
     world.ok_as(ANNA, schedule("another"));
 }
 
@@ -170,7 +194,8 @@ fn one_group_cannot_take_all_schedules_but_a_cluster_without_groups_can() {
 fn a_group_gets_a_lease_again_after_one_has_ended() {
     let mut world = World::new();
     world.ok(set_quota("a", |quota| quota.leases = 1));
-    let grant = |lease| Kind::kv_grant_lease(KvGrantLease { lease, ttl_s: 9, ..KvGrantLease::default() });
+    let grant =
+        |lease| Kind::kv_grant_lease(KvGrantLease { lease, ttl_s: 9, ..KvGrantLease::default() });
     world.ok_as(ANNA, grant(1));
     world.must_as(ANNA, grant(2), PRECONDITION);
     world.ok_as(BEN, grant(2));
@@ -182,20 +207,27 @@ fn a_group_gets_a_lease_again_after_one_has_ended() {
 fn each_task_of_a_dag_counts_its_copy_of_the_spec_as_it_is_in_memory() {
     let mut world = World::new();
     let dag = |name: &str, tasks: u32| {
-        let mut spec = JobSpec { name: name.into(), field_type: "dag".into(), ..JobSpec::default() };
+        let mut spec =
+            JobSpec { name: name.into(), field_type: "dag".into(), ..JobSpec::default() };
         // 32 KB in the log, and many times as much in memory.
         spec.mut_task().outputs = vec!["a".to_owned(); 8_000].into();
-        let task = |n| DagTask { name: format!("t{n}"), field_type: "command".into(), ..DagTask::default() };
+        let task = |n| DagTask {
+            name: format!("t{n}"),
+            field_type: "command".into(),
+            ..DagTask::default()
+        };
         spec.dag = (0..tasks).map(task).collect();
         submit_job(spec)
     };
     world.ok(set_quota("a", |quota| quota.spec_bytes = 2 << 20));
     assert!(world.must_as(ANNA, dag("fat", 10), PRECONDITION).message.contains("bytes of specs"));
     world.ok_as(ANNA, dag("slim", 2));
-    world.ok_as(ANNA, Kind::cancel_job(CancelJob { job_id: "slim".into(), ..CancelJob::default() }));
+    world
+        .ok_as(ANNA, Kind::cancel_job(CancelJob { job_id: "slim".into(), ..CancelJob::default() }));
     assert_eq!(world.usage("a").spec_bytes, 0);
     assert!(world.usage("a").record_bytes > 1 << 20);
-    world.ok_as(ANNA, Kind::remove_job(RemoveJob { job_id: "slim".into(), ..RemoveJob::default() }));
+    world
+        .ok_as(ANNA, Kind::remove_job(RemoveJob { job_id: "slim".into(), ..RemoveJob::default() }));
     assert_eq!(world.usage("a"), GroupResources::default());
 }
 
@@ -207,14 +239,20 @@ fn empty_artifacts_and_ended_tasks_count_but_a_result_is_never_refused() {
     world.store_as(ANNA, "file", "", "");
     world.must_as(ANNA, begin("", "file", "", ""), PRECONDITION);
     let epoch = world.assign("t", "node-a");
-    world.ok_as(ANNA, report("t", epoch, TaskStatus::COMPLETED, |report| report.result_data = "1".repeat(9_000)));
+    world.ok_as(
+        ANNA,
+        report("t", epoch, TaskStatus::COMPLETED, |report| report.result_data = "1".repeat(9_000)),
+    );
     world.must_as(ANNA, submit("u", |_| ()), PRECONDITION);
 }
 
 #[test]
 fn an_array_is_refused_if_its_records_cannot_fit_and_waits_while_specs_fill_the_quota() {
     let mut world = World::with_nodes();
-    world.ok(set_quota("a", |quota| (quota.record_bytes, quota.spec_bytes) = (20 * ROW_BYTES, 3 * ROW_BYTES)));
+    world.ok(set_quota("a", |quota| {
+        quota.record_bytes = 20 * ROW_BYTES;
+        quota.spec_bytes = 3 * ROW_BYTES;
+    }));
     world.must_as(ANNA, array_job("j", 20), PRECONDITION);
     world.ok_as(ANNA, array_job("j", 9));
     world.ok(next_elements("j", 0, 2));
@@ -228,7 +266,13 @@ fn the_runs_of_a_schedule_count() {
     let mut world = World::new();
     world.ok(set_quota("a", |quota| quota.open_tasks = 1));
     world.ok_as(ANNA, schedule("s"));
-    let fire = || Kind::fire_schedule(FireSchedule { schedule_id: "s".into(), manual: true, ..Default::default() });
+    let fire = || {
+        Kind::fire_schedule(FireSchedule {
+            schedule_id: "s".into(),
+            manual: true,
+            ..Default::default()
+        })
+    };
     world.ok(fire());
     world.must(fire(), PRECONDITION);
 }
@@ -240,8 +284,12 @@ fn unknown_fields_reach_neither_the_log_nor_the_state() {
     spec.mut_unknown_fields().add_length_delimited(100, vec![1; 1_000]);
     let sent = command(submit("t", |it| *it = spec));
     let plain = command(submit("t", |it| it.set_resources(Resources::new())));
-    assert_eq!(encoded(&Command::parse_from_bytes(&encoded(&sent)).expect("it is valid")), encoded(&plain));
-    let (mut world, mut other) = (World::new(), World::new());
+    assert_eq!(
+        encoded(&Command::parse_from_bytes(&encoded(&sent)).expect("it is valid")),
+        encoded(&plain)
+    );
+    let mut world = World::new();
+    let mut other = World::new();
     world.run_command(sent);
     other.run_command(plain);
     assert!(world.rows == other.rows);

@@ -19,17 +19,26 @@ fn submit_script(input: &str) -> Kind {
 }
 
 fn schedule(input: &str) -> Kind {
-    let mut schedule = Schedule { schedule_id: "s".into(), cron: "* * * * *".into(), ..Schedule::default() };
+    let mut schedule =
+        Schedule { schedule_id: "s".into(), cron: "* * * * *".into(), ..Schedule::default() };
     schedule.set_task(script(input));
     Kind::put_schedule(PutSchedule { schedule: Some(schedule).into(), ..PutSchedule::default() })
 }
 
 fn trigger() -> Kind {
-    Kind::fire_schedule(FireSchedule { schedule_id: "s".into(), manual: true, ..FireSchedule::default() })
+    Kind::fire_schedule(FireSchedule {
+        schedule_id: "s".into(),
+        manual: true,
+        ..FireSchedule::default()
+    })
 }
 
 fn tag(from: &str, name: &str) -> Kind {
-    Kind::name_artifact(NameArtifact { from: from.into(), name: name.into(), ..NameArtifact::default() })
+    Kind::name_artifact(NameArtifact {
+        from: from.into(),
+        name: name.into(),
+        ..NameArtifact::default()
+    })
 }
 
 fn owner(world: &World, artifact_id: u64) -> String {
@@ -71,7 +80,8 @@ fn a_spec_cannot_refer_to_another_group() {
     from_model.mut_train().initial_model.clone_from(&id);
     from_model.mut_train().set_optimizer(sgd());
     let mut dag = JobSpec { name: "dag".into(), field_type: "dag".into(), ..JobSpec::default() };
-    let mut step = DagTask { name: "step".into(), field_type: "command".into(), ..DagTask::default() };
+    let mut step =
+        DagTask { name: "step".into(), field_type: "command".into(), ..DagTask::default() };
     step.mut_spec().bundle_artifact.clone_from(&id);
     dag.dag.push(step);
     let near = Affinity { job_id: "j".into(), hard: true, ..Affinity::default() };
@@ -111,7 +121,8 @@ fn a_schedule_is_checked_again_when_it_fires() {
 #[test]
 fn a_name_belongs_to_the_group_that_commits_it_first() {
     let mut world = World::new();
-    let early = ["same", "other"].map(|text| (world.ok_as(BEN, begin("", "file", "net", text)).number, text));
+    let early = ["same", "other"]
+        .map(|text| (world.ok_as(BEN, begin("", "file", "net", text)).number, text));
     let first = world.store_as(ANNA, "file", "net", "same");
     for (id, text) in early {
         world.must_as(BEN, commit_artifact(id, text), OTHER_GROUP);
@@ -171,27 +182,35 @@ fn a_deleted_task_takes_only_the_files_and_keys_of_its_group() {
 fn a_report_names_only_artifacts_of_the_group_of_its_task() {
     let mut world = World::with_nodes();
     let worker = world.ok(join_node("node-a", "w")).id;
-    let [own, other] = [ANNA, ""].map(|principal| world.store_as(principal, "log", "", "text").to_string());
+    let [own, other] =
+        [ANNA, ""].map(|principal| world.store_as(principal, "log", "", "text").to_string());
     world.ok_as(ANNA, submit("t", |_| ()));
     let epoch = world.assign("t", "node-a");
     let reporting = |result: &str, log: &str| {
         let kind = report("t", epoch, TaskStatus::COMPLETED, |it| {
-            (it.result_artifact, it.log_artifact) = (result.into(), log.into());
+            it.result_artifact = result.into();
+            it.log_artifact = log.into();
         });
         with_token("", &worker, None, kind)
     };
     world.must_send(reporting(&other, ""), OTHER_GROUP);
     world.must_send(reporting("", &other), OTHER_GROUP);
     world.must_send(reporting("not-yet", &own), Outcome::OK);
-    assert_eq!((world.task("t").result_artifact, world.task("t").log_artifact), (String::new(), own));
+    assert_eq!(
+        (world.task("t").result_artifact, world.task("t").log_artifact),
+        (String::new(), own)
+    );
 }
 
 #[test]
 fn a_contribution_cannot_take_the_state_of_another_group() {
     let mut world = World::with_nodes();
     let epoch = world.training("j", |_| ())[0];
-    let (state, artifact) = (world.store_as(BEN, "shard-state", "", "s"), world.begin("j", "gradient", "g"));
-    let Kind::commit_gradient(mut commit) = gradient("j", 0, 0, &trainer("j", 0), epoch, artifact, "g") else {
+    let state = world.store_as(BEN, "shard-state", "", "s");
+    let artifact = world.begin("j", "gradient", "g");
+    let Kind::commit_gradient(mut commit) =
+        gradient("j", 0, 0, &trainer("j", 0), epoch, artifact, "g")
+    else {
         unreachable!()
     };
     commit.mut_description().shard_state_artifact = state.to_string();
@@ -206,7 +225,8 @@ fn a_submitter_cannot_change_an_object_that_another_group_has_taken() {
     world.ok_as(BEN, schedule(""));
     world.store_as(BEN, "file", "f", "x");
     let cancel_job = Kind::cancel_job(CancelJob { job_id: "j".into(), ..CancelJob::default() });
-    let remove = Kind::remove_artifact(RemoveArtifact { artifact: "f".into(), ..RemoveArtifact::default() });
+    let remove =
+        Kind::remove_artifact(RemoveArtifact { artifact: "f".into(), ..RemoveArtifact::default() });
     for kind in [cancel("t", false), cancel_job, trigger(), remove] {
         let command = raftgrid_state_machine::command_for(ANNA, "", kind);
         world.must_send(Command { confined: true, ..command.clone() }, OTHER_GROUP);
@@ -217,7 +237,10 @@ fn a_submitter_cannot_change_an_object_that_another_group_has_taken() {
 #[test]
 fn a_lease_of_keys_belongs_to_the_group_that_created_it() {
     let mut world = World::new();
-    world.ok_as(ANNA, Kind::kv_grant_lease(KvGrantLease { lease: 7, ttl_s: 9, ..KvGrantLease::default() }));
+    world.ok_as(
+        ANNA,
+        Kind::kv_grant_lease(KvGrantLease { lease: 7, ttl_s: 9, ..KvGrantLease::default() }),
+    );
     let mut put = RequestOp::new();
     put.set_request_put(PutRequest { key: "groups/b/k".into(), lease: 7, ..PutRequest::default() });
     let mut txn = KvTxn::new();

@@ -41,12 +41,18 @@ fn a_running_task_is_suspended_when_its_lease_ends() {
         match how {
             "reported" => world.ok(report("t", epoch, TaskStatus::FAILED, |_| ())),
             "expired" => world.ok(expire("t", epoch)),
-            "given back" => world.ok(report("t", epoch, TaskStatus::FAILED, |r| r.infrastructure = true)),
+            "given back" => {
+                world.ok(report("t", epoch, TaskStatus::FAILED, |r| r.infrastructure = true))
+            }
             _ => world.ok(cancel("t", true)),
         };
         assert_eq!(state(&world, "t"), (TaskStatus::PENDING, Phase::PHASE_SUSPENDED), "{how}");
         let row = world.row("t");
-        assert_eq!((row.user_failures, row.infrastructure_failures, row.open_epoch), (0, 0, 0), "{how}");
+        assert_eq!(
+            (row.user_failures, row.infrastructure_failures, row.open_epoch),
+            (0, 0, 0),
+            "{how}"
+        );
         assert_eq!(world.node("node-a").active_tasks, 0, "{how}");
         world.ok(resume("t"));
         world.assign("t", "node-b");
@@ -128,7 +134,9 @@ fn a_priority_is_checked_and_changes_nothing_else() {
     let mut world = world();
     world.submit("t");
     for wrong in [-1, 101] {
-        assert!(world.must(set_priority("t", wrong), Outcome::INVALID).message.starts_with("priority:"));
+        assert!(
+            world.must(set_priority("t", wrong), Outcome::INVALID).message.starts_with("priority:")
+        );
     }
     world.must(set_priority("u", 1), Outcome::NOT_FOUND);
     let before = world.task("t");
@@ -137,7 +145,10 @@ fn a_priority_is_checked_and_changes_nothing_else() {
     let mut after = world.task("t");
     assert_eq!(after.get_spec().priority, 70);
     after.mut_spec().priority = before.get_spec().priority;
-    assert_eq!((after.phase, after.attempt, after.task_data), (before.phase, before.attempt, before.task_data));
+    assert_eq!(
+        (after.phase, after.attempt, after.task_data),
+        (before.phase, before.attempt, before.task_data)
+    );
     // Submitting it again still returns the same task.
     world.must(submit("t", |_| ()), Outcome::EXISTING);
 }

@@ -46,9 +46,16 @@ fn the_spec_overrides_the_settings_of_the_script() {
     world.ok(submit_job(spec));
     let epoch = world.assign(&trainer("spec", 0), "node-a");
     let model = world.begin("spec", "model", "spec");
-    let Kind::commit_model(mut commit) = model_0("spec", epoch, model, "spec") else { unreachable!() };
+    let Kind::commit_model(mut commit) = model_0("spec", epoch, model, "spec") else {
+        unreachable!()
+    };
     commit.set_combine(Combine { clip_norm: 1.0, ..Combine::default() });
-    assert!(world.must(Kind::commit_model(commit.clone()), Outcome::INVALID).message.starts_with("combine"));
+    assert!(
+        world
+            .must(Kind::commit_model(commit.clone()), Outcome::INVALID)
+            .message
+            .starts_with("combine")
+    );
     commit.combine.clear();
     world.ok(Kind::commit_model(commit));
     assert_eq!(world.job("spec").combine.as_ref(), Some(&median()));

@@ -8,7 +8,9 @@ use crate::common::*;
 
 /// Returns a gradient of job `j` with the digest of `announced`.
 fn inline_gradient(round: u64, epoch: u64, announced: &str, sent: &str) -> Kind {
-    let Kind::commit_gradient(mut command) = gradient("j", round, 0, &trainer("j", 0), epoch, 0, announced) else {
+    let Kind::commit_gradient(mut command) =
+        gradient("j", round, 0, &trainer("j", 0), epoch, 0, announced)
+    else {
         unreachable!("it is a gradient")
     };
     command.clear_receipts();
@@ -33,7 +35,12 @@ fn inline_round(world: &mut World, round: u64, epoch: u64) {
 
 /// Returns the lease epoch of the only trainer.
 fn start_job(world: &mut World) -> u64 {
-    world.training("j", |train| (train.shards, train.trainers, train.rounds, train.retain_rounds) = (1, 1, 10, 2))[0]
+    world.training("j", |train| {
+        train.shards = 1;
+        train.trainers = 1;
+        train.rounds = 10;
+        train.retain_rounds = 2;
+    })[0]
 }
 
 fn inline_bytes(world: &World) -> u64 {
@@ -41,7 +48,8 @@ fn inline_bytes(world: &World) -> u64 {
 }
 
 fn content(world: &World, artifact: &str) -> Vec<u8> {
-    let row = views::artifact_row(&world.rows, artifact.parse().expect("an id")).expect("memory does not fail");
+    let row = views::artifact_row(&world.rows, artifact.parse().expect("an id"))
+        .expect("memory does not fail");
     row.expect("it exists").inline
 }
 
@@ -61,7 +69,8 @@ fn the_ids_of_a_model_and_its_state_are_positions_of_their_entry() {
     let mut world = World::with_nodes();
     let epoch = start_job(&mut world);
     inline_round(&mut world, 0, epoch);
-    let (job, first) = (world.job("j"), world.index << 16);
+    let job = world.job("j");
+    let first = world.index << 16;
     assert_eq!(job.model_artifact, first.to_string());
     assert_eq!(job.optimizer_state_artifact, (first + 1).to_string());
 }

@@ -4,7 +4,12 @@ use crate::common::*;
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
 
 fn one_task(name: &str, kind: &str) -> JobSpec {
-    JobSpec { name: name.into(), field_type: kind.into(), task_data: b"{}".to_vec(), ..JobSpec::default() }
+    JobSpec {
+        name: name.into(),
+        field_type: kind.into(),
+        task_data: b"{}".to_vec(),
+        ..JobSpec::default()
+    }
 }
 
 fn cancel_job(job_id: &str) -> Kind {
@@ -12,7 +17,12 @@ fn cancel_job(job_id: &str) -> Kind {
 }
 
 fn fail_job(job_id: &str, phase: JobPhase) -> Kind {
-    Kind::fail_job(FailJob { job_id: job_id.into(), phase, reason: "gave up".into(), ..FailJob::default() })
+    Kind::fail_job(FailJob {
+        job_id: job_id.into(),
+        phase,
+        reason: "gave up".into(),
+        ..FailJob::default()
+    })
 }
 
 #[test]
@@ -32,10 +42,14 @@ fn a_train_job_creates_its_trainers() {
 
 #[test]
 fn other_jobs_have_one_task_and_end_with_it() {
-    let failed = |r: &mut ReportResult| (r.exit_code, r.reason) = (1, "boom".into());
-    for (status, phase) in
-        [(TaskStatus::COMPLETED, JobPhase::JOB_COMPLETED), (TaskStatus::FAILED, JobPhase::JOB_FAILED)]
-    {
+    let failed = |r: &mut ReportResult| {
+        r.exit_code = 1;
+        r.reason = "boom".into();
+    };
+    for (status, phase) in [
+        (TaskStatus::COMPLETED, JobPhase::JOB_COMPLETED),
+        (TaskStatus::FAILED, JobPhase::JOB_FAILED),
+    ] {
         let mut world = World::with_nodes();
         let mut spec = one_task("j", "matmul");
         spec.mut_task().retries_given = true;
@@ -87,7 +101,11 @@ fn an_invalid_job_is_refused_with_the_field() {
         let mut spec = train_spec("digits");
         change(&mut spec);
         let reply = world.must(submit_job(spec), Outcome::INVALID);
-        assert!(reply.message.starts_with(&format!("{field}:")), "\"{}\" names {field}", reply.message);
+        assert!(
+            reply.message.starts_with(&format!("{field}:")),
+            "\"{}\" names {field}",
+            reply.message
+        );
     }
 }
 
@@ -133,16 +151,25 @@ fn a_job_with_an_initial_model_runs_at_once() {
     world.ok(commit_artifact(model, "given"));
     let mut spec = train_spec("tune");
     spec.mut_train().initial_model = model.to_string();
-    assert!(world.must(submit_job(spec.clone()), Outcome::INVALID).message.starts_with("spec.train.optimizer"));
+    assert!(
+        world
+            .must(submit_job(spec.clone()), Outcome::INVALID)
+            .message
+            .starts_with("spec.train.optimizer")
+    );
     spec.mut_train().set_optimizer(sgd());
     world.ok(submit_job(spec));
     let job = world.job("tune");
-    assert_eq!((job.phase, job.has_model, job.model_digest), (JobPhase::JOB_RUNNING, true, sha("given")));
+    assert_eq!(
+        (job.phase, job.has_model, job.model_digest),
+        (JobPhase::JOB_RUNNING, true, sha("given"))
+    );
     assert_eq!(world.round("tune", 0).phase, RoundPhase::ROUND_OPEN);
     let epoch = world.assign(&trainer("tune", 1), "node-a");
     for round in 0..3 {
         for shard in 0..2 {
-            let reply = world.gradient("tune", round, shard, 1, epoch, &format!("tune g{round}.{shard}"));
+            let reply =
+                world.gradient("tune", round, shard, 1, epoch, &format!("tune g{round}.{shard}"));
             assert_eq!(reply.outcome, Outcome::OK, "{}", reply.message);
         }
         let model = world.next_model("tune", round);
@@ -157,12 +184,17 @@ fn a_job_outlives_a_trainer_that_used_up_its_retries() {
     let epochs = world.training("digits", |_| ());
     let fail = |world: &mut World, number: u32, epoch| {
         world.ok(report(&trainer("digits", number), epoch, TaskStatus::FAILED, |r| {
-            (r.exit_code, r.reason) = (65, "ValueError: x".into())
+            r.exit_code = 65;
+            r.reason = "ValueError: x".into();
         }));
     };
     fail(&mut world, 1, epochs[1]);
     assert_eq!(world.task("digits/trainer-1").phase, Phase::PHASE_ERROR);
-    assert_eq!(world.job("digits").phase, JobPhase::JOB_RUNNING, "the other trainer takes its shards");
+    assert_eq!(
+        world.job("digits").phase,
+        JobPhase::JOB_RUNNING,
+        "the other trainer takes its shards"
+    );
     world.whole_round("digits", 0, epochs[0]);
     fail(&mut world, 0, epochs[0]);
     let job = world.job("digits");
@@ -187,7 +219,9 @@ fn a_job_outlives_an_init_task_that_failed_before_the_first_model() {
 
     let epoch = world.assign("digits/trainer-1", "node-b");
     let model = world.begin("digits", "model", "m0");
-    let Kind::commit_model(mut commit) = model_0("digits", epoch, model, "m0") else { unreachable!() };
+    let Kind::commit_model(mut commit) = model_0("digits", epoch, model, "m0") else {
+        unreachable!()
+    };
     commit.task_id = trainer("digits", 1);
     world.ok(Kind::commit_model(commit));
     assert_eq!(world.job("digits").phase, JobPhase::JOB_RUNNING);
@@ -283,10 +317,18 @@ fn when_the_job_is_done_trainers_finish_by_themselves() {
         world.whole_round("digits", round, epochs[0]);
     }
     assert_eq!(world.job("digits").phase, JobPhase::JOB_COMPLETED);
-    assert_eq!(world.task("digits/trainer-2").phase, Phase::PHASE_CANCELLED, "it was still waiting for a node");
+    assert_eq!(
+        world.task("digits/trainer-2").phase,
+        Phase::PHASE_CANCELLED,
+        "it was still waiting for a node"
+    );
     assert_eq!(world.row("digits/trainer-0").open_epoch, epochs[0]);
-    world.ok(report("digits/trainer-1", epochs[1], TaskStatus::COMPLETED, |r| r.result_data = "{\"acc\":1}".into()));
-    world.ok(report("digits/trainer-0", epochs[0], TaskStatus::COMPLETED, |r| r.result_data = "{\"acc\":2}".into()));
+    world.ok(report("digits/trainer-1", epochs[1], TaskStatus::COMPLETED, |r| {
+        r.result_data = "{\"acc\":1}".into()
+    }));
+    world.ok(report("digits/trainer-0", epochs[0], TaskStatus::COMPLETED, |r| {
+        r.result_data = "{\"acc\":2}".into()
+    }));
     let job = world.job("digits");
     assert_eq!(
         (job.phase, job.result_json.as_str()),
@@ -303,10 +345,12 @@ fn a_failure_after_the_last_round_is_recorded_and_the_job_stays_done() {
         world.whole_round("digits", round, epochs[0]);
     }
     world.ok(report("digits/trainer-0", epochs[0], TaskStatus::FAILED, |r| {
-        (r.exit_code, r.reason) = (1, "ValueError: x".into())
+        r.exit_code = 1;
+        r.reason = "ValueError: x".into();
     }));
     world.ok(report("digits/trainer-1", epochs[1], TaskStatus::COMPLETED, |_| ()));
-    let (task, job) = (world.task("digits/trainer-0"), world.job("digits"));
+    let task = world.task("digits/trainer-0");
+    let job = world.job("digits");
     assert_eq!((task.phase, task.failure_reason.as_str()), (Phase::PHASE_ERROR, "ValueError: x"));
     assert_eq!(job.phase, JobPhase::JOB_COMPLETED);
     assert_eq!(job.reason, "digits/trainer-0 failed after the last round: ValueError: x");
@@ -335,6 +379,9 @@ fn cancel_and_fail_end_a_job_once() {
 
     world.ok(submit_job(train_spec("other")));
     world.ok(fail_job("other", JobPhase::JOB_FAILED));
-    assert_eq!((world.job("other").phase, world.job("other").reason.as_str()), (JobPhase::JOB_FAILED, "gave up"));
+    assert_eq!(
+        (world.job("other").phase, world.job("other").reason.as_str()),
+        (JobPhase::JOB_FAILED, "gave up")
+    );
     world.must(cancel_job("other"), Outcome::PRECONDITION);
 }

@@ -11,7 +11,11 @@ const JOB: &str = "digits";
 fn after(rounds: u64, change: impl FnOnce(&mut TrainSpec)) -> (World, u64) {
     let mut world = World::with_nodes();
     let epoch = world.training(JOB, |it| {
-        (it.shards, it.trainers, it.rounds, it.retain_rounds, it.keep_bytes) = (2, 1, 999, 2, 0);
+        it.shards = 2;
+        it.trainers = 1;
+        it.rounds = 999;
+        it.retain_rounds = 2;
+        it.keep_bytes = 0;
         change(it);
     })[0];
     world.unchecked = true;
@@ -23,17 +27,25 @@ fn after(rounds: u64, change: impl FnOnce(&mut TrainSpec)) -> (World, u64) {
 fn branch(origin: &str, change: impl FnOnce(&mut TrainSpec)) -> Kind {
     let mut spec = train_spec("branch");
     let train = spec.mut_train();
-    (train.shards, train.trainers, train.rounds, train.origin) = (2, 1, 999, origin.to_owned());
+    train.shards = 2;
+    train.trainers = 1;
+    train.rounds = 999;
+    train.origin = origin.to_owned();
     change(train);
     submit_job(spec)
 }
 
 /// Lets the trainer offer its own model twice, as after a lost reply. Returns its epoch.
 fn begin_training(world: &mut World, job: &str) -> u64 {
-    let (epoch, model) = (world.assign(&trainer(job, 0), NODES[0]), world.begin(job, "model", "unused"));
+    let epoch = world.assign(&trainer(job, 0), NODES[0]);
+    let model = world.begin(job, "model", "unused");
     world.ok(model_0(job, epoch, model, "unused"));
     let again = world.must(model_0(job, epoch, model, "unused"), Outcome::EXISTING);
-    assert_eq!(again.message.is_empty(), world.job(job).first_round == 0, "a worker caches its model without one");
+    assert_eq!(
+        again.message.is_empty(),
+        world.job(job).first_round == 0,
+        "a worker caches its model without one"
+    );
     epoch
 }
 
@@ -44,7 +56,10 @@ fn cancel_job(world: &mut World, job: &str) {
 
 fn delete_jobs(world: &mut World, job_sequences: &[u64]) {
     while world
-        .ok(Kind::delete_ended(DeleteEnded { job_sequences: job_sequences.to_vec(), ..Default::default() }))
+        .ok(Kind::delete_ended(DeleteEnded {
+            job_sequences: job_sequences.to_vec(),
+            ..Default::default()
+        }))
         .number
         == 0
     {}
@@ -67,7 +82,8 @@ fn a_branch_continues_the_hash_chain_of_a_round_that_has_left_the_ledger() {
     let gone = (1..).find(|round| !kept.contains(round)).expect("there are too many");
     assert_eq!((kept.len(), kept[0] < 10, gone < 30), (KEPT_ROUNDS_MAX, true, true));
     let nearest = kept.iter().find(|round| **round > gone).expect("the newest is kept");
-    let refusal = world.must(branch(&format!("{JOB}@{gone}"), |_| ()), Outcome::PRECONDITION).message;
+    let refusal =
+        world.must(branch(&format!("{JOB}@{gone}"), |_| ()), Outcome::PRECONDITION).message;
     assert!(refusal.ends_with(&nearest.to_string()), "{refusal}");
     world.must(branch(&format!("{JOB}@{nearest}"), |it| it.shards = 3), Outcome::INVALID);
     world.must(branch(&format!("{JOB}@{nearest}"), |it| it.rounds = *nearest), Outcome::INVALID);
@@ -87,7 +103,10 @@ fn a_branch_continues_the_hash_chain_of_a_round_that_has_left_the_ledger() {
 
     cancel_job(&mut world, "branch");
     delete_jobs(&mut world, &[2]);
-    assert_eq!([Table::KeptRound, Table::ArtifactUser].map(|table| count(&world, table)), [0, 0]);
+    assert_eq!(
+        [Table::KeptRound, Table::ArtifactReference].map(|table| count(&world, table)),
+        [0, 0]
+    );
 }
 
 #[test]
@@ -103,7 +122,8 @@ fn a_branch_has_the_seed_of_its_origin_unless_it_names_another() {
 #[test]
 fn a_job_returns_to_a_round_and_keeps_the_earlier_ones() {
     let (mut world, _) = after(9, |_| ());
-    let (expected, model) = (world.job(JOB).ledger_hash, world.round(JOB, 4).model_artifact);
+    let expected = world.job(JOB).ledger_hash;
+    let model = world.round(JOB, 4).model_artifact;
     let mut resume = ResumeJob { job_id: JOB.into(), ..ResumeJob::default() };
     resume.mut_changes().from_round = 4;
     world.must(Kind::resume_job(resume.clone()), Outcome::PRECONDITION);
@@ -125,8 +145,11 @@ fn a_job_returns_to_a_round_and_keeps_the_earlier_ones() {
 #[test]
 fn the_kept_rounds_fit_their_budget() {
     let (mut world, _) = after(1, |_| ());
-    let size = |id: &str| views::find_artifact(&world.rows, id).expect("memory").expect("kept").total_bytes;
-    let round_bytes = size(&world.job(JOB).model_artifact) + size(&world.job(JOB).optimizer_state_artifact);
+    let size = |id: &str| {
+        views::find_artifact(&world.rows, id).expect("memory").expect("kept").total_bytes
+    };
+    let round_bytes =
+        size(&world.job(JOB).model_artifact) + size(&world.job(JOB).optimizer_state_artifact);
     (world, _) = after(99, |it| it.keep_bytes = 5 * round_bytes);
     let kept = world.job(JOB).kept_rounds;
     assert!((3..=5).contains(&kept.len()) && kept[0] < 90 && kept.ends_with(&[99]), "{kept:?}");
@@ -137,23 +160,35 @@ fn the_kept_rounds_fit_their_budget() {
 fn a_branch_refuses_an_optimizer_with_another_state() {
     let (mut world, _) = after(2, |_| ());
     world.ok(branch(JOB, |_| ()));
-    let (epoch, model) = (world.assign(&trainer("branch", 0), NODES[0]), world.begin("branch", "model", "unused"));
-    let Kind::commit_model(mut commit) = model_0("branch", epoch, model, "unused") else { unreachable!() };
+    let epoch = world.assign(&trainer("branch", 0), NODES[0]);
+    let model = world.begin("branch", "model", "unused");
+    let Kind::commit_model(mut commit) = model_0("branch", epoch, model, "unused") else {
+        unreachable!()
+    };
     commit.mut_optimizer().momentum = if sgd().momentum == 0.0 { 0.5 } else { 0.0 };
     world.must(Kind::commit_model(commit.clone()), Outcome::INVALID);
     commit.set_optimizer(Optimizer { learning_rate: 7.0, ..sgd() });
     world.ok(Kind::commit_model(commit));
-    assert_eq!((world.job("branch").get_optimizer().learning_rate, world.job("branch").rounds_committed), (7.0, 2));
+    assert_eq!(
+        (world.job("branch").get_optimizer().learning_rate, world.job("branch").rounds_committed),
+        (7.0, 2)
+    );
 }
 
 #[test]
 fn no_removal_takes_the_origin_from_a_job() {
     let (mut world, _) = after(LEDGER_ROUNDS + 9, |_| ());
     let round = world.job(JOB).kept_rounds[0];
-    let (model, name) = (format!("{JOB}/model@{round}"), "best".to_owned());
-    let remove =
-        |artifact: &str| Kind::remove_artifact(RemoveArtifact { artifact: artifact.into(), ..Default::default() });
-    world.ok(Kind::name_artifact(NameArtifact { from: model.clone(), name, ..NameArtifact::default() }));
+    let model = format!("{JOB}/model@{round}");
+    let name = "best".to_owned();
+    let remove = |artifact: &str| {
+        Kind::remove_artifact(RemoveArtifact { artifact: artifact.into(), ..Default::default() })
+    };
+    world.ok(Kind::name_artifact(NameArtifact {
+        from: model.clone(),
+        name,
+        ..NameArtifact::default()
+    }));
     world.ok(remove("best"));
     world.ok(branch(&format!("{JOB}@{round}"), |_| ()));
     cancel_job(&mut world, JOB);
@@ -163,8 +198,10 @@ fn no_removal_takes_the_origin_from_a_job() {
 
 #[test]
 fn a_deleted_job_gives_its_group_all_bytes_back() {
-    let (mut world, mut spec) = (World::with_nodes(), train_spec(JOB));
-    (spec.mut_train().trainers, spec.mut_train().keep_bytes) = (1, 0);
+    let mut world = World::with_nodes();
+    let mut spec = train_spec(JOB);
+    spec.mut_train().trainers = 1;
+    spec.mut_train().keep_bytes = 0;
     world.ok_as(ANNA, submit_job(spec));
     let epoch = begin_training(&mut world, JOB);
     (0..2).for_each(|round| world.whole_round(JOB, round, epoch));

@@ -14,7 +14,8 @@ fn put(key: &str, value: &[u8]) -> Kind {
 }
 
 fn by(task_id: &str, epoch: u64, job_id: &str, write: KvWrite) -> Kind {
-    let writer = KvWriter { task_id: task_id.into(), epoch, job_id: job_id.into(), ..KvWriter::default() };
+    let writer =
+        KvWriter { task_id: task_id.into(), epoch, job_id: job_id.into(), ..KvWriter::default() };
     KvWrite { writer: Some(writer), ..write }.into_kind()
 }
 
@@ -159,9 +160,11 @@ fn invalid_keys_and_values_are_refused() {
     let mut world = world();
     let long = "k".repeat(KV_KEY_BYTES_MAX + 1);
     let large = vec![0; KV_INLINE_BYTES_MAX + 1];
-    for (kind, field) in
-        [(put("", b""), "request: a key is empty"), (put(&long, b""), "key:"), (put("k", &large), "value:")]
-    {
+    for (kind, field) in [
+        (put("", b""), "request: a key is empty"),
+        (put(&long, b""), "key:"),
+        (put("k", &large), "value:"),
+    ] {
         let reply = world.must(kind, Outcome::INVALID);
         assert!(reply.message.starts_with(field), "{}", reply.message);
     }
@@ -175,7 +178,8 @@ fn lists_have_a_prefix_and_pages() {
     for key in ["a", "b/1", "b/2", "b/3", "c"] {
         world.ok(put(key, key.as_bytes()));
     }
-    let (mut token, mut seen) = (Vec::new(), Vec::new());
+    let mut token = Vec::new();
+    let mut seen = Vec::new();
     loop {
         let page = views::list_kv(&world.rows, None, "b/", &token, 2, true).expect("memory");
         seen.extend(page.keys.iter().map(|key| (key.key.clone(), key.data.clone())));
@@ -184,7 +188,10 @@ fn lists_have_a_prefix_and_pages() {
             break;
         }
     }
-    let wanted: Vec<_> = ["b/1", "b/2", "b/3"].iter().map(|key| ((*key).to_owned(), key.as_bytes().to_vec())).collect();
+    let wanted: Vec<_> = ["b/1", "b/2", "b/3"]
+        .iter()
+        .map(|key| ((*key).to_owned(), key.as_bytes().to_vec()))
+        .collect();
     assert_eq!(seen, wanted);
 }
 

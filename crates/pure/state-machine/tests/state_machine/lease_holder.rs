@@ -8,7 +8,11 @@ const JOB: &str = "digits";
 
 fn leased() -> (World, Vec<u64>) {
     let mut world = World::with_nodes();
-    let epochs = world.training(JOB, |train| (train.shards, train.trainers, train.rounds) = (2, 3, 10));
+    let epochs = world.training(JOB, |train| {
+        train.shards = 2;
+        train.trainers = 3;
+        train.rounds = 10;
+    });
     world.ok(assign_shards(JOB, 0, vec![lease(0, &trainer(JOB, 0), epochs[0], false)]));
     (world, epochs)
 }
@@ -25,7 +29,11 @@ fn a_gradient_for_the_shard_of_another_trainer_is_stale() {
     for attempt in 0..3 {
         let reply = world.gradient(JOB, 0, 0, 1, epochs[1], &format!("forged {attempt}"));
         assert_eq!(reply.outcome, Outcome::STALE, "{}", reply.message);
-        assert!(reply.message.contains(&format!("assigned to {}", trainer(JOB, 0))), "{}", reply.message);
+        assert!(
+            reply.message.contains(&format!("assigned to {}", trainer(JOB, 0))),
+            "{}",
+            reply.message
+        );
         let reply = world.run(reject(JOB, 0, 0, 1, epochs[1], &format!("nan {attempt}")));
         assert_eq!(reply.outcome, Outcome::STALE, "{}", reply.message);
     }
@@ -37,7 +45,11 @@ fn a_gradient_for_the_shard_of_another_trainer_is_stale() {
     for text in ["good", "other"] {
         let reply = world.gradient(JOB, 0, 0, 1, epochs[1], text);
         assert_eq!(reply.outcome, Outcome::STALE, "{}", reply.message);
-        assert!(reply.message.contains(&format!("given by {}", trainer(JOB, 0))), "{}", reply.message);
+        assert!(
+            reply.message.contains(&format!("given by {}", trainer(JOB, 0))),
+            "{}",
+            reply.message
+        );
     }
     assert_eq!(ledger(&world), before);
     assert_eq!((world.job(JOB).mismatches, world.job(JOB).compared), (0, 0));
@@ -65,13 +77,25 @@ fn a_second_computation_that_was_leased_is_compared() {
 fn a_gradient_still_counts_after_an_extension() {
     let mut world = World::with_nodes();
     let epochs = world.training(JOB, |train| {
-        (train.shards, train.trainers, train.rounds) = (2, 3, 10);
-        (train.round_deadline_ms, train.min_contributions, train.extensions_max) = (1_000, 2, 1);
+        train.shards = 2;
+        train.trainers = 3;
+        train.rounds = 10;
+        train.round_deadline_ms = 1_000;
+        train.min_contributions = 2;
+        train.extensions_max = 1;
     });
     world.ok(assign_shards(JOB, 0, vec![lease(0, &trainer(JOB, 0), epochs[0], false)]));
     world.now_ms += 1_000;
-    world.ok(Kind::extend_round(ExtendRound { job_id: JOB.into(), round: 0, ..ExtendRound::default() }));
+    world.ok(Kind::extend_round(ExtendRound {
+        job_id: JOB.into(),
+        round: 0,
+        ..ExtendRound::default()
+    }));
     world.ok(assign_shards(JOB, 0, vec![lease(0, &trainer(JOB, 1), epochs[1], false)]));
-    assert_eq!(world.gradient(JOB, 0, 0, 0, epochs[0], "slow").outcome, Outcome::OK, "the first valid one counts");
+    assert_eq!(
+        world.gradient(JOB, 0, 0, 0, epochs[0], "slow").outcome,
+        Outcome::OK,
+        "the first valid one counts"
+    );
     assert_eq!(world.gradient(JOB, 0, 0, 1, epochs[1], "slow").outcome, Outcome::DUPLICATE);
 }

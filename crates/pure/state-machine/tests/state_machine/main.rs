@@ -34,7 +34,7 @@ mod outputs;
 mod pinned_inputs;
 mod pins;
 mod placement;
-mod premises;
+mod preconditions;
 mod properties;
 mod quarantine;
 mod removal;

@@ -29,7 +29,10 @@ fn a_new_process_of_a_node_ends_its_leases() {
     assert_eq!(second.outcome, Outcome::OK);
     assert!(second.number > first.number);
     let row = world.row("t");
-    assert_eq!((row.get_task().status, row.get_task().phase), (TaskStatus::PENDING, Phase::PHASE_BACKOFF));
+    assert_eq!(
+        (row.get_task().status, row.get_task().phase),
+        (TaskStatus::PENDING, Phase::PHASE_BACKOFF)
+    );
     assert_eq!((row.infrastructure_failures, row.user_failures), (1, 0));
     assert_eq!(world.task("stopping").phase, Phase::PHASE_CANCELLED);
     assert_eq!(world.node("node-a").active_tasks, 0);
@@ -40,7 +43,9 @@ fn a_new_process_of_a_node_ends_its_leases() {
 fn started(boot_nonce: u64, generation: u64) -> Kind {
     let register = RegisterNode { boot_nonce, generation, ..RegisterNode::default() };
     match self::register(node(4), boot_nonce) {
-        Kind::register_node(known) => Kind::register_node(RegisterNode { node: known.node, ..register }),
+        Kind::register_node(known) => {
+            Kind::register_node(RegisterNode { node: known.node, ..register })
+        }
         other => other,
     }
 }
@@ -92,8 +97,11 @@ fn a_registration_keeps_the_eligibility_and_allocations() {
     world.ok(register(node(2), 1));
     world.ok(submit("t", |spec| spec.mut_resources().slots = 2));
     world.assign("t", "n");
-    let draining =
-        SetEligibility { node_id: "n".into(), eligibility: Eligibility::DRAINING, ..SetEligibility::default() };
+    let draining = SetEligibility {
+        node_id: "n".into(),
+        eligibility: Eligibility::DRAINING,
+        ..SetEligibility::default()
+    };
     world.ok(Kind::set_eligibility(draining));
     let mut shrunk = node(1);
     shrunk.allocated = Default::default();
@@ -101,10 +109,17 @@ fn a_registration_keeps_the_eligibility_and_allocations() {
     shrunk.region = "eu".into();
     world.must(register(shrunk.clone(), 1), Outcome::EXISTING);
     let after = world.node("n");
-    assert_eq!((after.get_capacity().slots, after.get_allocated().slots), (2, 2), "not below what it runs");
+    assert_eq!(
+        (after.get_capacity().slots, after.get_allocated().slots),
+        (2, 2),
+        "not below what it runs"
+    );
     assert_eq!((after.eligibility, after.region.as_str()), (Eligibility::DRAINING, "eu"));
     world.ok(register(shrunk, 2));
-    assert_eq!((world.node("n").get_capacity().slots, world.node("n").get_allocated().slots), (1, 0));
+    assert_eq!(
+        (world.node("n").get_capacity().slots, world.node("n").get_allocated().slots),
+        (1, 0)
+    );
     assert_eq!(world.node("n").eligibility, Eligibility::DRAINING);
 }
 
@@ -153,8 +168,13 @@ fn a_status_of_an_older_incarnation_is_refused() {
             ..Default::default()
         })
     };
-    let leave =
-        |incarnation| Kind::deregister(Deregister { node_id: "node-a".into(), incarnation, ..Deregister::default() });
+    let leave = |incarnation| {
+        Kind::deregister(Deregister {
+            node_id: "node-a".into(),
+            incarnation,
+            ..Deregister::default()
+        })
+    };
     world.must(change(old), Outcome::PRECONDITION);
     world.must(leave(old), Outcome::PRECONDITION);
     assert_eq!(world.node("node-a").status, NodeStatus::HEALTHY);
@@ -170,9 +190,19 @@ fn the_tasks_of_a_deregistered_node_are_queued_again() {
     let mut world = World::with_nodes();
     world.running("t", |_| ());
     let incarnation = world.node("node-a").incarnation;
-    world.ok(Kind::deregister(Deregister { node_id: "node-a".into(), incarnation, ..Deregister::default() }));
-    assert_eq!((world.task("t").status, world.row("t").infrastructure_failures), (TaskStatus::PENDING, 1));
-    assert!(world.register("node-a", 1).number > incarnation, "a node that comes back is a new incarnation");
+    world.ok(Kind::deregister(Deregister {
+        node_id: "node-a".into(),
+        incarnation,
+        ..Deregister::default()
+    }));
+    assert_eq!(
+        (world.task("t").status, world.row("t").infrastructure_failures),
+        (TaskStatus::PENDING, 1)
+    );
+    assert!(
+        world.register("node-a", 1).number > incarnation,
+        "a node that comes back is a new incarnation"
+    );
 }
 
 #[test]
@@ -185,12 +215,25 @@ fn a_load_report_ignores_unknown_nodes() {
         last_heartbeat,
         ..NodeLoad::default()
     };
-    let loads = vec![load("node-a", 50.0, 1_800_000_000), load("unknown", 1.0, 1), load("node-b", f64::INFINITY, 5)];
+    let loads = vec![
+        load("node-a", 50.0, 1_800_000_000),
+        load("unknown", 1.0, 1),
+        load("node-b", f64::INFINITY, 5),
+    ];
     world.ok(Kind::load_report(LoadReport { loads: loads.into(), ..LoadReport::default() }));
-    assert_eq!((world.node("node-a").cpu_usage, world.node("node-a").last_heartbeat), (50.0, 1_800_000_000));
-    assert_eq!((world.node("node-b").cpu_usage, world.node("node-b").last_heartbeat), (0.0, 1_700_000_000));
+    assert_eq!(
+        (world.node("node-a").cpu_usage, world.node("node-a").last_heartbeat),
+        (50.0, 1_800_000_000)
+    );
+    assert_eq!(
+        (world.node("node-b").cpu_usage, world.node("node-b").last_heartbeat),
+        (0.0, 1_700_000_000)
+    );
     let many = vec![NodeLoad::default(); 5_000];
-    world.must(Kind::load_report(LoadReport { loads: many.into(), ..LoadReport::default() }), Outcome::INVALID);
+    world.must(
+        Kind::load_report(LoadReport { loads: many.into(), ..LoadReport::default() }),
+        Outcome::INVALID,
+    );
 }
 
 #[test]
@@ -201,11 +244,14 @@ fn a_node_is_avoided_if_the_tasks_that_fail_there_complete_elsewhere() {
         for (node_id, status) in [("node-a", TaskStatus::FAILED), ("node-b", second)] {
             world.now_ms += 600_000;
             let epoch = world.assign(task_id, node_id);
-            world.ok(report(task_id, epoch, status, |it| it.exit_code = i32::from(status == TaskStatus::FAILED)));
+            world.ok(report(task_id, epoch, status, |it| {
+                it.exit_code = i32::from(status == TaskStatus::FAILED)
+            }));
         }
         world.node("node-a").eligibility
     };
     assert!((0..9).all(|n| run_twice(&format!("broken-{n}"), TaskStatus::FAILED) == Eligibility::ELIGIBLE));
-    let seen: Vec<_> = (0..5).map(|n| run_twice(&format!("good-{n}"), TaskStatus::COMPLETED)).collect();
+    let seen: Vec<_> =
+        (0..5).map(|n| run_twice(&format!("good-{n}"), TaskStatus::COMPLETED)).collect();
     assert_eq!(seen[3..], [Eligibility::ELIGIBLE, Eligibility::CORDONED]);
 }

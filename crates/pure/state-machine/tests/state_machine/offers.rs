@@ -10,14 +10,24 @@ const JOB: &str = "digits";
 fn training(change: impl FnOnce(&mut TrainSpec)) -> (World, Vec<u64>) {
     let mut world = World::with_nodes();
     let epochs = world.training(JOB, |train| {
-        (train.shards, train.rounds, train.aggregators) = (2, 3, "workers".to_owned());
+        train.shards = 2;
+        train.rounds = 3;
+        train.aggregators = "workers".to_owned();
         change(train);
     });
     (world, epochs)
 }
 
 fn offer(shard: u32, worker: u32, epochs: &[u64]) -> Kind {
-    let stored = gradient(JOB, 0, shard, &trainer(JOB, worker), epochs[worker as usize], 0, &format!("g{shard}"));
+    let stored = gradient(
+        JOB,
+        0,
+        shard,
+        &trainer(JOB, worker),
+        epochs[worker as usize],
+        0,
+        &format!("g{shard}"),
+    );
     let Kind::commit_gradient(mut commit) = stored else { unreachable!() };
     commit.mut_holder().set_token("secret".to_owned());
     commit.mut_description().set_rows(RowSpan { total: 10, count: 3, ..RowSpan::default() });
@@ -26,7 +36,13 @@ fn offer(shard: u32, worker: u32, epochs: &[u64]) -> Kind {
 
 fn withdraw(shard: u32, position: u64) -> Kind {
     let reason = "it is gone".to_owned();
-    Kind::withdraw_gradient(WithdrawGradient { job_id: JOB.to_owned(), shard, position, reason, ..Default::default() })
+    Kind::withdraw_gradient(WithdrawGradient {
+        job_id: JOB.to_owned(),
+        shard,
+        position,
+        reason,
+        ..Default::default()
+    })
 }
 
 #[test]
@@ -56,9 +72,17 @@ fn a_withdrawal_opens_the_round_and_returns_the_rows() {
     assert_eq!(world.round(JOB, 0).deadline_from_ms, world.now_ms);
     assert_eq!((world.round(JOB, 0).phase, world.job(JOB).accepted), (RoundPhase::ROUND_OPEN, 1));
     world.must(Kind::commit_model(summed), Outcome::PRECONDITION);
-    assert_eq!(views::job_row(&world.rows, JOB).expect("memory").expect("submitted").row_cursors, [0, 3]);
+    assert_eq!(
+        views::job_row(&world.rows, JOB).expect("memory").expect("submitted").row_cursors,
+        [0, 3]
+    );
 
-    assert!(world.must(offer(0, 0, &epochs), Outcome::PRECONDITION).message.contains("needs a stored gradient"));
+    assert!(
+        world
+            .must(offer(0, 0, &epochs), Outcome::PRECONDITION)
+            .message
+            .contains("needs a stored gradient")
+    );
     world.must(offer(0, 1, &epochs), Outcome::OFFERED);
     world.must(withdraw(0, position), Outcome::STALE);
     let model = world.next_model(JOB, 0);
@@ -82,7 +106,8 @@ fn only_a_job_that_asks_for_it_takes_offers_and_a_private_one_cannot_ask() {
     world.must(offer(0, 0, &epochs), Outcome::PRECONDITION);
     for (aggregators, private) in [("workers", true), ("anyone", false)] {
         let mut spec = train_spec("other");
-        (spec.mut_train().aggregators, spec.mut_train().private) = (aggregators.to_owned(), private);
+        spec.mut_train().aggregators = aggregators.to_owned();
+        spec.mut_train().private = private;
         spec.mut_train().verify = 0.0;
         assert!(world.must(submit_job(spec), Outcome::INVALID).message.contains("aggregators"));
     }

@@ -5,7 +5,8 @@ use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
 
 /// Returns a job after its last round, and the epochs of its trainers.
 fn trained() -> (World, Vec<u64>) {
-    let (mut world, mut spec) = (World::with_nodes(), train_spec("job"));
+    let mut world = World::with_nodes();
+    let mut spec = train_spec("job");
     spec.mut_train().trainers = 2;
     spec.mut_task().outputs.push("final".to_owned());
     let epochs = world.training_of(spec);
@@ -32,8 +33,9 @@ fn trainers_that_are_lost_after_the_last_round_start_again_for_the_outputs() {
 fn the_output_of_a_trainer_that_failed_does_not_count() {
     let (mut world, epochs) = trained();
     world.ok(report(&trainer("job", 0), epochs[0], TaskStatus::FAILED, |it| it.exit_code = 1));
-    world
-        .ok(report(&trainer("job", 1), epochs[1], TaskStatus::COMPLETED, |it| it.missing_outputs.push("final".into())));
+    world.ok(report(&trainer("job", 1), epochs[1], TaskStatus::COMPLETED, |it| {
+        it.missing_outputs.push("final".into())
+    }));
     assert_eq!(state(&world), (JobPhase::JOB_FAILED, false));
     assert!(world.job("job").reason.starts_with("no task has stored the output final"));
 }

@@ -18,9 +18,12 @@ fn pinned(world: &World, task_id: &str) -> String {
 }
 
 fn python(task_id: &str, after: Option<&str>) -> Kind {
-    let mut task = SubmitTask { task_id: task_id.into(), task_type: "python".into(), ..SubmitTask::default() };
+    let mut task =
+        SubmitTask { task_id: task_id.into(), task_type: "python".into(), ..SubmitTask::default() };
     task.task_data = DATA.to_vec();
-    task.mut_spec().depends_on.extend(after.map(|id| Dependency { task_id: id.into(), ..Dependency::default() }));
+    task.mut_spec()
+        .depends_on
+        .extend(after.map(|id| Dependency { task_id: id.into(), ..Dependency::default() }));
     Kind::submit_task(task)
 }
 
@@ -38,14 +41,20 @@ fn a_task_gets_the_version_of_its_submission_or_of_its_first_start() {
     world.ok(requeue("late"));
     world.assign("late", NODES[0]);
     assert_eq!([pinned(&world, "early"), pinned(&world, "late")], [first, second.clone()]);
-    world.must(Kind::remove_artifact(RemoveArtifact { artifact: second, ..Default::default() }), Outcome::PRECONDITION);
+    world.must(
+        Kind::remove_artifact(RemoveArtifact { artifact: second, ..Default::default() }),
+        Outcome::PRECONDITION,
+    );
 }
 
 #[test]
 fn trainers_keep_their_version_after_a_resumption_and_a_rewind() {
-    let (mut world, mut spec) = (World::with_nodes(), train_spec("job"));
+    let mut world = World::with_nodes();
+    let mut spec = train_spec("job");
     let first = push(&mut world, "1");
-    (spec.task_data, spec.mut_train().trainers, spec.mut_train().rounds) = (DATA.to_vec(), 1, 9);
+    spec.task_data = DATA.to_vec();
+    spec.mut_train().trainers = 1;
+    spec.mut_train().rounds = 9;
     let epoch = world.training_of(spec)[0];
     (0..2).for_each(|round| world.whole_round("job", round, epoch));
     push(&mut world, "2");
@@ -53,18 +62,25 @@ fn trainers_keep_their_version_after_a_resumption_and_a_rewind() {
         world.ok(Kind::cancel_job(CancelJob { job_id: "job".into(), ..CancelJob::default() }));
         world.run(cancel(&trainer("job", 0), true));
         let changes = Some(JobChanges { from_round, ..JobChanges::default() }).into();
-        world.ok(Kind::resume_job(ResumeJob { job_id: "job".into(), changes, ..ResumeJob::default() }));
+        world.ok(Kind::resume_job(ResumeJob {
+            job_id: "job".into(),
+            changes,
+            ..ResumeJob::default()
+        }));
         assert_eq!(pinned(&world, &trainer("job", 0)), first);
     }
 }
 
 #[test]
 fn the_trainings_of_a_sweep_get_one_version() {
-    let (mut world, mut spec) = (World::with_nodes(), train_spec("sweep"));
+    let mut world = World::with_nodes();
+    let mut spec = train_spec("sweep");
     let first = push(&mut world, "1");
     let train = spec.take_train();
     spec.mut_array().set_train(train);
-    (spec.mut_array().count, spec.field_type, spec.task_data) = (2, "training".into(), DATA.to_vec());
+    spec.mut_array().count = 2;
+    spec.field_type = "training".into();
+    spec.task_data = DATA.to_vec();
     world.ok(submit_job(spec));
     for index in 0..2 {
         world.ok(next_elements("sweep", index, 1));

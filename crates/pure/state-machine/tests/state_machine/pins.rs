@@ -9,8 +9,14 @@ fn the_first_value_counts_for_all_trainers_and_is_in_the_audit() {
     let mut world = World::with_nodes();
     let epochs = world.training("job", |_| ());
     let mut pin = |worker: u32, epoch: u64, value: &str| {
-        let label = Label { key: format!("{IMAGE}debian"), value: value.into(), ..Label::default() };
-        let pin = Pin { task_id: trainer("job", worker), epoch, pin: Some(label).into(), ..Pin::default() };
+        let label =
+            Label { key: format!("{IMAGE}debian"), value: value.into(), ..Label::default() };
+        let pin = Pin {
+            task_id: trainer("job", worker),
+            epoch,
+            pin: Some(label).into(),
+            ..Pin::default()
+        };
         let reply = world.run(Kind::pin(pin));
         (reply.outcome == Outcome::OK).then(|| String::from_utf8(reply.data).expect("text"))
     };

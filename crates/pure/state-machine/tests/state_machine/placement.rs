@@ -9,7 +9,9 @@ fn phase(world: &World, id: &str) -> Phase {
 }
 
 fn queue(world: &World, name: &str) -> Queue {
-    views::get_queue(&world.rows, name).expect("memory").unwrap_or_else(|| panic!("no queue {name}"))
+    views::get_queue(&world.rows, name)
+        .expect("memory")
+        .unwrap_or_else(|| panic!("no queue {name}"))
 }
 
 fn constraint(key: &str, operator: Operator, value: &str) -> Constraint {
@@ -23,7 +25,8 @@ fn placed(world: &mut World, name: &str, min: u32, members: u32) -> u64 {
 }
 
 fn place(world: &mut World, name: &str, members: impl Iterator<Item = u32>) -> u64 {
-    let pairs: Vec<(String, &str)> = members.map(|i| (member(name, i), NODES[i as usize % 3])).collect();
+    let pairs: Vec<(String, &str)> =
+        members.map(|i| (member(name, i), NODES[i as usize % 3])).collect();
     let pairs: Vec<(&str, &str)> = pairs.iter().map(|(id, node)| (id.as_str(), *node)).collect();
     world.ok(assign(&pairs)).number
 }
@@ -42,13 +45,30 @@ fn invalid_placement_settings_are_refused_with_the_field() {
         (put_queue("q", |queue| queue.weight = 0), "queue.weight"),
         (put_queue("q", |queue| queue.default_priority = 101), "queue.default_priority"),
         (submit("t", |spec| spec.queue = "none".into()), "spec.queue: there is no queue none"),
-        (submit("t", |spec| spec.constraints.push(constraint("", Operator::OP_EXISTS, ""))), "spec.constraints"),
-        (submit("t", |spec| spec.constraints.push(constraint("a", Operator::OP_AT_LEAST, "x"))), "a number is needed"),
-        (submit("t", |spec| spec.constraints.push(constraint("a", Operator::OP_EXISTS, "x"))), "take no value"),
-        (submit("t", |spec| spec.constraints.push(constraint("a", Operator::OP_IN, ""))), "IN needs 1"),
-        (submit("t", |spec| spec.affinities.push(Affinity { weight: 1, ..Affinity::default() })), "a job or a label"),
         (
-            submit("t", |spec| spec.affinities.push(Affinity { job_id: "j".into(), ..Affinity::default() })),
+            submit("t", |spec| spec.constraints.push(constraint("", Operator::OP_EXISTS, ""))),
+            "spec.constraints",
+        ),
+        (
+            submit("t", |spec| spec.constraints.push(constraint("a", Operator::OP_AT_LEAST, "x"))),
+            "a number is needed",
+        ),
+        (
+            submit("t", |spec| spec.constraints.push(constraint("a", Operator::OP_EXISTS, "x"))),
+            "take no value",
+        ),
+        (
+            submit("t", |spec| spec.constraints.push(constraint("a", Operator::OP_IN, ""))),
+            "IN needs 1",
+        ),
+        (
+            submit("t", |spec| spec.affinities.push(Affinity { weight: 1, ..Affinity::default() })),
+            "a job or a label",
+        ),
+        (
+            submit("t", |spec| {
+                spec.affinities.push(Affinity { job_id: "j".into(), ..Affinity::default() })
+            }),
             "spec.affinities.weight",
         ),
         (submit_job(gang_spec("g", 0, 2)), "spec.gang.min_members"),
@@ -67,9 +87,15 @@ fn invalid_placement_settings_are_refused_with_the_field() {
 #[test]
 fn assign_checks_every_operator() {
     let mut world = World::with_nodes();
-    world.ok(submit("t", |spec| spec.constraints.push(constraint("node", Operator::OP_NOT_EQUAL, "node-a"))));
+    world.ok(submit("t", |spec| {
+        spec.constraints.push(constraint("node", Operator::OP_NOT_EQUAL, "node-a"))
+    }));
     let reply = world.must(assign(&[("t", "node-a")]), Outcome::PRECONDITION);
-    assert!(reply.message.contains("node is node-a, wanted anything but node-a"), "{}", reply.message);
+    assert!(
+        reply.message.contains("node is node-a, wanted anything but node-a"),
+        "{}",
+        reply.message
+    );
     world.assign("t", "node-b");
 }
 
@@ -105,7 +131,11 @@ fn assign_checks_the_quota_of_the_queue() {
         let epoch = world.assign("a", "node-a");
         assert_eq!(queue(&world, "q").running_tasks, 1, "{how}");
         let reply = world.must(assign(&[("b", "node-b")]), Outcome::PRECONDITION);
-        assert!(reply.message.contains("quota of queue q: running tasks: 1 of 1"), "{}", reply.message);
+        assert!(
+            reply.message.contains("quota of queue q: running tasks: 1 of 1"),
+            "{}",
+            reply.message
+        );
         match how {
             "report" => {
                 world.ok(report("a", epoch, TaskStatus::FAILED, |_| ()));
@@ -129,7 +159,11 @@ fn assign_checks_the_quota_of_the_queue() {
                 world.ok(resume("a"));
             }
         }
-        assert_eq!((queue(&world, "q").running_tasks, queue(&world, "q").get_usage().slots), (0, 0), "{how}");
+        assert_eq!(
+            (queue(&world, "q").running_tasks, queue(&world, "q").get_usage().slots),
+            (0, 0),
+            "{how}"
+        );
     }
     world.must(delete_queue("q"), Outcome::PRECONDITION);
     world.ok(cancel("a", false));
@@ -169,7 +203,10 @@ fn a_gang_is_placed_together_or_not_at_all() {
     for (id, rank) in [("g/member-0", 0), ("g/member-2", 1)] {
         let task = world.task(id);
         let place = task.get_gang_place();
-        assert_eq!((place.rank, place.world_size, place.generation, task.lease_epoch), (rank, 2, 1, epoch));
+        assert_eq!(
+            (place.rank, place.world_size, place.generation, task.lease_epoch),
+            (rank, 2, 1, epoch)
+        );
         assert_eq!(place.master_node_id, "node-a");
     }
     // The third member is too late.
@@ -182,7 +219,9 @@ fn a_failed_member_stops_its_gang_and_counts_one_failure() {
         let mut world = World::with_nodes();
         let epoch = placed(&mut world, "g", 3, 3);
         world.ok(start("g/member-1", epoch));
-        world.ok(report("g/member-0", epoch, TaskStatus::FAILED, |r| r.infrastructure = infrastructure));
+        world.ok(report("g/member-0", epoch, TaskStatus::FAILED, |r| {
+            r.infrastructure = infrastructure
+        }));
         assert_eq!(phase(&world, "g/member-0"), Phase::PHASE_BACKOFF);
         for id in ["g/member-1", "g/member-2"] {
             assert_eq!(phase(&world, id), Phase::PHASE_STOPPING, "{id}");
@@ -191,7 +230,11 @@ fn a_failed_member_stops_its_gang_and_counts_one_failure() {
         // A second failure while the gang stops doesn't count.
         world.ok(report("g/member-2", epoch, TaskStatus::FAILED, |_| ()));
         for id in ["g/member-1", "g/member-2"] {
-            assert_eq!((phase(&world, id), world.row(id).infrastructure_failures), (Phase::PHASE_QUEUED, 0), "{id}");
+            assert_eq!(
+                (phase(&world, id), world.row(id).infrastructure_failures),
+                (Phase::PHASE_QUEUED, 0),
+                "{id}"
+            );
         }
         let job = world.job("g");
         let counted = (job.gang_user_failures, job.gang_infrastructure_failures);
@@ -220,7 +263,10 @@ fn a_gangs_failures_are_counted_together_up_to_its_retries() {
     assert_eq!(phase(&world, "g/member-0"), Phase::PHASE_STOPPING);
     gone(&mut world, "g/member-0");
     let job = world.job("g");
-    assert_eq!((job.phase, job.reason.as_str()), (JobPhase::JOB_FAILED, "g/member-1 failed: exit code 1"));
+    assert_eq!(
+        (job.phase, job.reason.as_str()),
+        (JobPhase::JOB_FAILED, "g/member-1 failed: exit code 1")
+    );
     assert_eq!(phase(&world, "g/member-0"), Phase::PHASE_CANCELLED);
 }
 
@@ -253,7 +299,10 @@ fn lost_nodes_are_not_failures_of_the_gang_itself() {
         world.ok(report(&member("g", i), epoch, TaskStatus::FAILED, |r| r.exit_code = 1));
     }
     let job = world.job("g");
-    assert_eq!((job.phase, job.reason.as_str()), (JobPhase::JOB_FAILED, "g/member-0 failed: exit code 1"));
+    assert_eq!(
+        (job.phase, job.reason.as_str()),
+        (JobPhase::JOB_FAILED, "g/member-0 failed: exit code 1")
+    );
 }
 
 #[test]
@@ -263,7 +312,9 @@ fn a_gang_is_done_with_its_last_placed_member_and_gives_the_result_of_rank_0() {
     let epoch = place(&mut world, "g", 0..2);
     for i in [1, 0] {
         assert_eq!(world.job("g").phase, JobPhase::JOB_RUNNING);
-        world.ok(report(&member("g", i), epoch, TaskStatus::COMPLETED, |r| r.result_data = format!("{i}")));
+        world.ok(report(&member("g", i), epoch, TaskStatus::COMPLETED, |r| {
+            r.result_data = format!("{i}")
+        }));
     }
     let job = world.job("g");
     assert_eq!((job.phase, job.result_json.as_str()), (JobPhase::JOB_COMPLETED, "0"));
@@ -285,7 +336,11 @@ fn a_gang_fails_if_too_few_members_are_left() {
 fn a_restarted_node_stops_its_gang_once() {
     let mut world = World::with_nodes();
     world.ok(submit_job(gang_spec("g", 3, 3)));
-    world.ok(assign(&[("g/member-0", "node-a"), ("g/member-1", "node-a"), ("g/member-2", "node-b")]));
+    world.ok(assign(&[
+        ("g/member-0", "node-a"),
+        ("g/member-1", "node-a"),
+        ("g/member-2", "node-b"),
+    ]));
     assert_eq!(world.register("node-a", 2).outcome, Outcome::OK);
     assert_eq!(world.job("g").gang_infrastructure_failures, 1);
     assert_eq!(phase(&world, "g/member-2"), Phase::PHASE_STOPPING);
@@ -302,7 +357,10 @@ fn a_preempted_task_stops_with_grace_and_counts_no_failure() {
     assert_eq!(phase(&world, "t"), Phase::PHASE_STOPPING);
     world.ok(report("t", epoch, TaskStatus::FAILED, |_| ()));
     let row = world.row("t");
-    assert_eq!((phase(&world, "t"), row.user_failures, row.infrastructure_failures), (Phase::PHASE_QUEUED, 0, 0));
+    assert_eq!(
+        (phase(&world, "t"), row.user_failures, row.infrastructure_failures),
+        (Phase::PHASE_QUEUED, 0, 0)
+    );
     world.must(preempt("t", epoch), Outcome::STALE_LEASE);
 }
 
@@ -329,7 +387,12 @@ fn preempting_or_suspending_a_member_stops_its_gang() {
 fn a_maintenance_ends_at_its_time() {
     let mut world = World::with_nodes();
     let maintain = |until_ms, off| {
-        Kind::set_maintenance(SetMaintenance { node_id: "node-a".into(), until_ms, off, ..SetMaintenance::default() })
+        Kind::set_maintenance(SetMaintenance {
+            node_id: "node-a".into(),
+            until_ms,
+            off,
+            ..SetMaintenance::default()
+        })
     };
     let end = world.now_ms + 1_000;
     world.must(maintain(1, false), Outcome::INVALID);
@@ -350,14 +413,23 @@ fn tasks_that_no_node_could_ever_run_are_found() {
     let mut world = World::with_nodes();
     let mut task = Task::default();
     task.mut_spec().mut_resources().slots = 4;
-    assert_eq!(views::why_unrunnable(&world.rows, &task, 3).expect("memory"), None, "one on each node");
-    let why = views::why_unrunnable(&world.rows, &task, 4).expect("memory").expect("four do not fit");
+    assert_eq!(
+        views::why_unrunnable(&world.rows, &task, 3).expect("memory"),
+        None,
+        "one on each node"
+    );
+    let why =
+        views::why_unrunnable(&world.rows, &task, 4).expect("memory").expect("four do not fit");
     assert!(why[0].contains("node-a: has room for 1 of 4 members"), "{why:?}");
     for node in NODES {
         world.ok(submit(node, |spec| spec.mut_resources().slots = 4));
         world.assign(node, node);
     }
-    assert_eq!(views::why_unrunnable(&world.rows, &task, 1).expect("memory"), None, "full nodes are not too small");
+    assert_eq!(
+        views::why_unrunnable(&world.rows, &task, 1).expect("memory"),
+        None,
+        "full nodes are not too small"
+    );
     task.mut_spec().mut_resources().slots = 5;
     let why = views::why_unrunnable(&world.rows, &task, 1).expect("memory").expect("too large");
     assert_eq!(why[2], "node node-c: slots: 4 free, wanted 5");
@@ -367,18 +439,25 @@ fn tasks_that_no_node_could_ever_run_are_found() {
 fn tasks_and_gangs_get_their_retries_back_after_a_day_but_not_forever() {
     for (retries, hours, starts) in [(0, 25, 1), (1, 1, 2), (1, 25, 5)] {
         let mut world = World::with_nodes();
-        let allow = |spec: &mut TaskSpec| (spec.max_retries, spec.retries_given) = (retries, true);
+        let allow = |spec: &mut TaskSpec| {
+            spec.max_retries = retries;
+            spec.retries_given = true;
+        };
         let mut spec = gang_spec("g", 2, 2);
         allow(spec.mut_task());
         world.ok(submit_job(spec));
         world.ok(submit("t", allow));
         for attempt in 1..=starts {
-            let (gang, task) = (place(&mut world, "g", 0..2), world.assign("t", "node-c"));
+            let gang = place(&mut world, "g", 0..2);
+            let task = world.assign("t", "node-c");
             world.now_ms += hours * 3_600_000;
             for (id, epoch) in [("g/member-0", gang), ("g/member-1", gang), ("t", task)] {
                 world.ok(report(id, epoch, TaskStatus::FAILED, |r| r.exit_code = 1));
             }
-            let failed = [world.job("g").phase == JobPhase::JOB_FAILED, world.task("t").status == TaskStatus::FAILED];
+            let failed = [
+                world.job("g").phase == JobPhase::JOB_FAILED,
+                world.task("t").status == TaskStatus::FAILED,
+            ];
             assert_eq!(failed, [attempt == starts; 2], "attempt {attempt} of {starts}");
         }
     }

@@ -141,8 +141,10 @@ fn task(n: u8) -> String {
 fn graph(n: u8) -> JobSpec {
     let mut spec = JobSpec { name: "g".into(), field_type: "dag".into(), ..JobSpec::default() };
     let conditions = [Condition::WHEN_COMPLETED, Condition::WHEN_FAILED, Condition::WHEN_ENDED];
-    for (name, after) in [("d", vec!["b", "c"]), ("a", vec![]), ("b", vec!["a"]), ("c", vec!["a"])] {
-        let mut task = DagTask { name: name.into(), field_type: "command".into(), ..DagTask::default() };
+    for (name, after) in [("d", vec!["b", "c"]), ("a", vec![]), ("b", vec!["a"]), ("c", vec!["a"])]
+    {
+        let mut task =
+            DagTask { name: name.into(), field_type: "command".into(), ..DagTask::default() };
         task.mut_spec().retries_given = true;
         for (at, other) in after.into_iter().enumerate() {
             let condition = conditions[(usize::from(n) + at) % 3];
@@ -166,9 +168,15 @@ fn remove(name: u8, how: u8) -> Kind {
 }
 
 fn name_it(from: u8, name: u8) -> Kind {
-    let from = ["one/model@latest", "two/model@latest", "net@1", "net", "best", "best@2"][usize::from(from % 6)];
+    let from = ["one/model@latest", "two/model@latest", "net@1", "net", "best", "best@2"]
+        [usize::from(from % 6)];
     let name = ["net", "best"][usize::from(name % 2)].to_owned();
-    Kind::name_artifact(NameArtifact { from: from.to_owned(), name, keep: 3, ..NameArtifact::default() })
+    Kind::name_artifact(NameArtifact {
+        from: from.to_owned(),
+        name,
+        keep: 3,
+        ..NameArtifact::default()
+    })
 }
 
 impl Runner {
@@ -192,21 +200,33 @@ impl Runner {
         let kinds = self.kinds(step);
         self.names += 1;
         let commands = kinds.into_iter().map(|kind| match step {
-            Step::Submit(_, _, true) => command_for("ann", &uuid(self.world.now_ms, self.names % 3), kind),
-            Step::As(n, _) | Step::GroupKey(n, _) => command_for(&format!("{}/user", group(*n)), "", kind),
+            Step::Submit(_, _, true) => {
+                command_for("ann", &uuid(self.world.now_ms, self.names % 3), kind)
+            }
+            Step::As(n, _) | Step::GroupKey(n, _) => {
+                command_for(&format!("{}/user", group(*n)), "", kind)
+            }
             _ => command(kind),
         });
         let payload = encode_batch(self.world.now_ms, commands.collect());
         self.world.entry(vec![payload]);
-        for node in NODES.iter().filter_map(|id| views::get_node(&self.world.rows, id).expect("memory")) {
-            assert_eq!(node.gpus.iter().filter(|gpu| gpu.is_taken).count(), node.get_allocated().gpus as usize);
+        for node in
+            NODES.iter().filter_map(|id| views::get_node(&self.world.rows, id).expect("memory"))
+        {
+            assert_eq!(
+                node.gpus.iter().filter(|gpu| gpu.is_taken).count(),
+                node.get_allocated().gpus as usize
+            );
         }
     }
 
     fn kinds(&mut self, step: &Step) -> Vec<Kind> {
         let node = |n: u8| NODES[usize::from(n) % NODES.len()].to_owned();
-        let incarnation =
-            |id: &str| views::get_node(&self.world.rows, id).expect("memory").map_or(0, |node| node.incarnation);
+        let incarnation = |id: &str| {
+            views::get_node(&self.world.rows, id)
+                .expect("memory")
+                .map_or(0, |node| node.incarnation)
+        };
         match step {
             Step::Submit(t, priority, _) => {
                 vec![submit(&format!("t{}", t % 3), |spec| {
@@ -218,8 +238,10 @@ impl Runner {
                 })]
             }
             Step::Assign(pairs) => {
-                let pairs: Vec<(String, String)> = pairs.iter().map(|(t, n)| (task(*t), node(*n))).collect();
-                let pairs: Vec<(&str, &str)> = pairs.iter().map(|(t, n)| (t.as_str(), n.as_str())).collect();
+                let pairs: Vec<(String, String)> =
+                    pairs.iter().map(|(t, n)| (task(*t), node(*n))).collect();
+                let pairs: Vec<(&str, &str)> =
+                    pairs.iter().map(|(t, n)| (t.as_str(), n.as_str())).collect();
                 vec![assign(&pairs)]
             }
             Step::Start(t, e) => vec![start(&task(*t), self.epoch(&task(*t), *e))],
@@ -240,16 +262,21 @@ impl Runner {
                 _ => set_priority(&task(*t), i32::from(*t)),
             }],
             Step::Queue(7, _) => vec![delete_queue("q")],
-            Step::Queue(_, most) => vec![put_queue("q", |queue| queue.max_running = u32::from(most % 4))],
+            Step::Queue(_, most) => {
+                vec![put_queue("q", |queue| queue.max_running = u32::from(most % 4))]
+            }
             Step::Gang(0, _) => {
                 let mut spec = gang_spec("gang", 2, 3);
                 spec.mut_task().queue = "q".to_owned();
                 vec![put_queue("q", |_| ()), submit_job(spec)]
             }
             Step::Gang(_, pairs) => {
-                let pairs: Vec<(String, String)> =
-                    pairs.iter().map(|(i, n)| (member("gang", u32::from(i % 3)), node(*n))).collect();
-                let pairs: Vec<(&str, &str)> = pairs.iter().map(|(t, n)| (t.as_str(), n.as_str())).collect();
+                let pairs: Vec<(String, String)> = pairs
+                    .iter()
+                    .map(|(i, n)| (member("gang", u32::from(i % 3)), node(*n)))
+                    .collect();
+                let pairs: Vec<(&str, &str)> =
+                    pairs.iter().map(|(t, n)| (t.as_str(), n.as_str())).collect();
                 vec![assign(&pairs)]
             }
             Step::Preempt(t, e) => vec![preempt(&task(*t), self.epoch(&task(*t), *e))],
@@ -258,7 +285,8 @@ impl Runner {
                 named.mut_capacity().slots = 1 + u32::from(boot % 4);
                 named.mut_capacity().gpus = 2;
                 named.gpus = vec![Gpu::new(); 2].into();
-                let mut register = RegisterNode { boot_nonce: u64::from(boot / 4), ..RegisterNode::default() };
+                let mut register =
+                    RegisterNode { boot_nonce: u64::from(boot / 4), ..RegisterNode::default() };
                 register.set_node(named);
                 vec![Kind::register_node(register)]
             }
@@ -281,21 +309,34 @@ impl Runner {
             Step::Kv(k, how, who) => vec![self.kv(*k, *how, *who)],
             Step::Fail(n, paused) if *n < 2 => {
                 let phase = if *paused { JobPhase::JOB_PAUSED } else { JobPhase::JOB_FAILED };
-                vec![Kind::fail_job(FailJob { job_id: job(*n).into(), phase, ..FailJob::default() })]
+                vec![Kind::fail_job(FailJob {
+                    job_id: job(*n).into(),
+                    phase,
+                    ..FailJob::default()
+                })]
             }
             Step::Fail(..) => Vec::new(),
             Step::Ready(t, e) => {
-                let (task_id, epoch) = (task(*t), self.epoch(&task(*t), *e));
-                vec![Kind::trainer_ready(TrainerReady { task_id, epoch, ..TrainerReady::default() })]
+                let task_id = task(*t);
+                let epoch = self.epoch(&task(*t), *e);
+                vec![Kind::trainer_ready(TrainerReady {
+                    task_id,
+                    epoch,
+                    ..TrainerReady::default()
+                })]
             }
             Step::Lease(t, s, e, verify) => {
-                let leases = vec![lease(u32::from(s % 2), &task(*t), self.epoch(&task(*t), *e), *verify)];
+                let leases =
+                    vec![lease(u32::from(s % 2), &task(*t), self.epoch(&task(*t), *e), *verify)];
                 vec![assign_shards(job(*t), self.round(job(*t)) + u64::from(s / 6), leases)]
             }
             Step::Gradient(t, s, e, bytes) => self.gradient(*t, *s, *e, *bytes),
             Step::Reject(t, s, e) => {
-                let (round, epoch) = (self.round(job(*t)), self.epoch(&task(*t), *e));
-                let Kind::reject_gradient(mut reject) = reject(job(*t), round, u32::from(s % 2), 0, epoch, "n") else {
+                let round = self.round(job(*t));
+                let epoch = self.epoch(&task(*t), *e);
+                let Kind::reject_gradient(mut reject) =
+                    reject(job(*t), round, u32::from(s % 2), 0, epoch, "n")
+                else {
                     unreachable!()
                 };
                 reject.task_id = task(*t);
@@ -305,19 +346,34 @@ impl Runner {
             Step::Deadline(j, how) => self.deadline(job(*j), *how),
             Step::ResumeJob(j) => {
                 // Some get more rounds than a job has at first.
-                let changes = Some(JobChanges { rounds: 9 * u64::from(*j % 3 == 0), ..JobChanges::default() }).into();
-                vec![Kind::resume_job(ResumeJob { job_id: job(*j).into(), changes, ..ResumeJob::default() })]
+                let changes = Some(JobChanges {
+                    rounds: 9 * u64::from(*j % 3 == 0),
+                    ..JobChanges::default()
+                })
+                .into();
+                vec![Kind::resume_job(ResumeJob {
+                    job_id: job(*j).into(),
+                    changes,
+                    ..ResumeJob::default()
+                })]
             }
-            Step::StopJob(j) => vec![Kind::stop_job(StopJob { job_id: job(*j).into(), ..StopJob::default() })],
+            Step::StopJob(j) => {
+                vec![Kind::stop_job(StopJob { job_id: job(*j).into(), ..StopJob::default() })]
+            }
             Step::Unused(confirmed) => {
                 let begun = self.world.begin("", "file", &format!("file {}", self.names));
                 vec![delete_artifact(begun, false), delete_artifact(begun, *confirmed)]
             }
             Step::After(t, a, b) => {
-                let condition = [Condition::WHEN_COMPLETED, Condition::WHEN_FAILED, Condition::WHEN_ENDED];
+                let condition =
+                    [Condition::WHEN_COMPLETED, Condition::WHEN_FAILED, Condition::WHEN_ENDED];
                 let other = |n: &u8| format!("t{}", n % 4);
-                let list = [(other(a), condition[usize::from(*b) % 3]), (other(b), condition[usize::from(*a) % 3])];
-                let list: Vec<(&str, Condition)> = list.iter().map(|(id, when)| (id.as_str(), *when)).collect();
+                let list = [
+                    (other(a), condition[usize::from(*b) % 3]),
+                    (other(b), condition[usize::from(*a) % 3]),
+                ];
+                let list: Vec<(&str, Condition)> =
+                    list.iter().map(|(id, when)| (id.as_str(), *when)).collect();
                 vec![submit_after(&format!("t{}", 3 + t % 3), &list[..1 + usize::from(*t) % 2])]
             }
             Step::Graph(n) => vec![submit_job(graph(*n))],
@@ -326,14 +382,21 @@ impl Runner {
             Step::Schedule(how, at) => self.schedule(*how, *at),
             Step::Resolve => {
                 let mut left = 0;
-                let (from, to) = (raftgrid_state_machine::keys::number(0), raftgrid_state_machine::keys::number(1));
+                let from = raftgrid_state_machine::keys::number(0);
+                let to = raftgrid_state_machine::keys::number(1);
                 let mut first = |key: &[u8], _: &[u8]| {
                     left = raftgrid_state_machine::keys::last_number(key).unwrap_or(0);
                     false
                 };
-                let looked = self.world.rows.scan(raftgrid_state_machine::Table::Dependent, &from, &to, &mut first);
+                let looked = self.world.rows.scan(
+                    raftgrid_state_machine::Table::Dependent,
+                    &from,
+                    &to,
+                    &mut first,
+                );
                 looked.expect("memory");
-                let resolve = ResolveDependents { task_sequence: left, ..ResolveDependents::default() };
+                let resolve =
+                    ResolveDependents { task_sequence: left, ..ResolveDependents::default() };
                 vec![Kind::resolve_dependents(resolve)]
             }
             Step::Push(name, text) => self.push(*name, *text),
@@ -345,17 +408,26 @@ impl Runner {
             }
             Step::DeleteEnded(n) => {
                 let sequences: Vec<u64> = (1..12).map(|at| at * u64::from(n + 1)).collect();
-                let (job_sequences, task_sequences) = (sequences[..2].to_vec(), sequences);
-                vec![Kind::delete_ended(DeleteEnded { job_sequences, task_sequences, ..DeleteEnded::default() })]
+                let job_sequences = sequences[..2].to_vec();
+                let task_sequences = sequences;
+                vec![Kind::delete_ended(DeleteEnded {
+                    job_sequences,
+                    task_sequences,
+                    ..DeleteEnded::default()
+                })]
             }
             Step::Token(secret, how) => vec![self.token(*secret, *how)],
             Step::Quota(n, size) => vec![set_quota(group(*n), |quota| {
                 let size = u64::from(*size);
-                (quota.open_tasks, quota.key_bytes, quota.artifact_bytes) = (size, 5 * size, 20 * size);
+                (quota.open_tasks, quota.key_bytes, quota.artifact_bytes) =
+                    (size, 5 * size, 20 * size);
             })],
             Step::GroupKey(n, 0) => vec![delete_key(&format!("groups/{}/{}", group(*n), n / 4))],
             Step::GroupKey(n, size) => {
-                vec![put_key(&format!("groups/{}/{}", group(*n), n / 4), &"x".repeat(usize::from(*size)))]
+                vec![put_key(
+                    &format!("groups/{}/{}", group(*n), n / 4),
+                    &"x".repeat(usize::from(*size)),
+                )]
             }
             Step::As(_, step) => self.kinds(step),
             Step::Later(ms) => {
@@ -373,7 +445,8 @@ impl Runner {
             2 | 3 => revoke_token(&raftgrid_base::hex::encode(&sha(&text)[..8])),
             _ => {
                 // Long enough to take the name of a node that never registered.
-                self.world.now_ms += u64::from(how / 6) * raftgrid_state_machine::limits::JOIN_GRACE_MS;
+                self.world.now_ms +=
+                    u64::from(how / 6) * raftgrid_state_machine::limits::JOIN_GRACE_MS;
                 join_node(["node-a", "new"][usize::from(secret % 2)], &text)
             }
         }
@@ -381,12 +454,19 @@ impl Runner {
 
     /// Stores a file under one of two names, sometimes as a new version, with a small budget.
     fn push(&mut self, name: u8, text: u8) -> Vec<Kind> {
-        let (name, text) = (["net", "best"][usize::from(name % 2)], "x".repeat(usize::from(text)));
-        let Kind::begin_artifact(mut begin) = begin("", "file", name, &text) else { unreachable!() };
-        (begin.versioned, begin.keep) = (text.len() != 3, u32::from(text.len() == 4) * 2);
+        let name = ["net", "best"][usize::from(name % 2)];
+        let text = "x".repeat(usize::from(text));
+        let Kind::begin_artifact(mut begin) = begin("", "file", name, &text) else {
+            unreachable!()
+        };
+        begin.versioned = text.len() != 3;
+        begin.keep = u32::from(text.len() == 4) * 2;
         begin.principal_bytes_max = if text.len() == 7 { 20 } else { 0 };
         let reply = self.world.run(Kind::begin_artifact(begin));
-        if matches!(reply.outcome, Outcome::ALREADY_EXISTS | Outcome::EXHAUSTED | Outcome::OTHER_GROUP) {
+        if matches!(
+            reply.outcome,
+            Outcome::ALREADY_EXISTS | Outcome::EXHAUSTED | Outcome::OTHER_GROUP
+        ) {
             return Vec::new();
         }
         vec![commit_artifact(reply.number, &text)]
@@ -395,7 +475,8 @@ impl Runner {
     /// Writes one of two keys, sometimes for an attempt or a job.
     fn kv(&self, k: u8, how: u8, who: u8) -> Kind {
         let key = format!("key-{}", k % 2);
-        let revision = views::kv(&self.world.rows, &key).expect("memory").map_or(0, |row| row.revision);
+        let revision =
+            views::kv(&self.world.rows, &key).expect("memory").map_or(0, |row| row.revision);
         let mut writer = KvWriter::default();
         match who {
             0 | 1 => {
@@ -411,14 +492,16 @@ impl Runner {
             7 => Some(1),
             _ => Some(revision),
         };
-        KvWrite { key: key.into_bytes(), value, stored: None, expected, writer: Some(writer) }.into_kind()
+        KvWrite { key: key.into_bytes(), value, stored: None, expected, writer: Some(writer) }
+            .into_kind()
     }
 
     /// Submits the array, its next elements, or its failed elements again.
     fn array(&mut self, n: u8) -> Vec<Kind> {
         let row = views::job_row(&self.world.rows, "a").expect("memory");
         let Some(row) = row else {
-            let mut spec = JobSpec { name: "a".into(), field_type: "command".into(), ..JobSpec::default() };
+            let mut spec =
+                JobSpec { name: "a".into(), field_type: "command".into(), ..JobSpec::default() };
             spec.task_data = b"{}".to_vec();
             spec.mut_array().count = 9;
             spec.mut_array().max_parallel = 4;
@@ -433,18 +516,26 @@ impl Runner {
             let cancel = CancelJob { job_id: "a".into(), ..CancelJob::default() };
             return vec![Kind::cancel_job(cancel)];
         }
-        let (from, count, generation) = views::next_elements(&row).unwrap_or((row.next_element, 1, 0));
+        let (from, count, generation) =
+            views::next_elements(&row).unwrap_or((row.next_element, 1, 0));
         // Sometimes as an older leader would propose it.
         let from = if n == 7 { from.saturating_sub(1) } else { from };
-        let more =
-            MaterializeElements { job_id: "a".into(), from, count, generation, ..MaterializeElements::default() };
+        let more = MaterializeElements {
+            job_id: "a".into(),
+            from,
+            count,
+            generation,
+            ..MaterializeElements::default()
+        };
         vec![Kind::materialize_elements(more)]
     }
 
     /// Runs an open element or a task of the dag.
     fn element(&mut self, t: u8, how: u8) -> Vec<Kind> {
         let name = if t < 4 { "a" } else { "g" };
-        let Some(row) = views::job_row(&self.world.rows, name).expect("memory") else { return Vec::new() };
+        let Some(row) = views::job_row(&self.world.rows, name).expect("memory") else {
+            return Vec::new();
+        };
         let open = views::shown_tasks(&self.world.rows, &row).expect("memory");
         let open: Vec<Task> = open
             .into_iter()
@@ -464,9 +555,13 @@ impl Runner {
         let now = self.world.now_ms;
         match how {
             0 | 1 => {
-                let mut schedule =
-                    Schedule { schedule_id: "s".into(), cron: "* * * * *".into(), ..Schedule::default() };
-                let overlaps = [Overlap::OVERLAP_FORBID, Overlap::OVERLAP_ALLOW, Overlap::OVERLAP_REPLACE];
+                let mut schedule = Schedule {
+                    schedule_id: "s".into(),
+                    cron: "* * * * *".into(),
+                    ..Schedule::default()
+                };
+                let overlaps =
+                    [Overlap::OVERLAP_FORBID, Overlap::OVERLAP_ALLOW, Overlap::OVERLAP_REPLACE];
                 schedule.overlap = overlaps[usize::from(at) % 3];
                 schedule.mut_job().field_type = "command".into();
                 let put = PutSchedule { schedule: Some(schedule).into(), ..Default::default() };
@@ -481,7 +576,12 @@ impl Runner {
                 // Two leaders propose the same tick.
                 let tick_ms = (now + 1).saturating_sub(u64::from(at) * 200);
                 let generation = row.generation;
-                let fire = FireSchedule { schedule_id: "s".into(), generation, tick_ms, ..FireSchedule::default() };
+                let fire = FireSchedule {
+                    schedule_id: "s".into(),
+                    generation,
+                    tick_ms,
+                    ..FireSchedule::default()
+                };
                 let fire = FireSchedule { skip: how == 3, manual: how == 4, ..fire };
                 vec![Kind::fire_schedule(fire.clone()), Kind::fire_schedule(fire)]
             }
@@ -495,7 +595,11 @@ impl Runner {
         train.quorum = u32::from(n % 2);
         train.retain_rounds = 2;
         match n / 2 {
-            1 => (train.round_deadline_ms, train.min_contributions, train.extensions_max) = (500, 1, u32::from(n % 2)),
+            1 => {
+                train.round_deadline_ms = 500;
+                train.min_contributions = 1;
+                train.extensions_max = u32::from(n % 2);
+            }
             2 => train.round_deadline_ms = 700,
             _ => {}
         }
@@ -512,7 +616,8 @@ impl Runner {
         let round = self.round(job).saturating_sub(u64::from(bytes == 7));
         let shard = u32::from(s % 2);
         // Mostly the same bytes for the same round and shard.
-        let text = if bytes == 6 { format!("{job} x{t}") } else { format!("{job} g{round}.{shard}") };
+        let text =
+            if bytes == 6 { format!("{job} x{t}") } else { format!("{job} g{round}.{shard}") };
         let artifact = self.world.begin(job, "gradient", &text);
         let epoch = self.epoch(&task(t), e);
         vec![gradient(job, round, shard, &task(t), epoch, artifact, &text)]
@@ -520,13 +625,16 @@ impl Runner {
 
     /// Two leaders handle the same deadline, mostly when it has passed.
     fn deadline(&mut self, job: &str, how: u8) -> Vec<Kind> {
-        let Some(row) = views::get_round(&self.world.rows, job, self.round(job)).expect("memory") else {
+        let Some(row) = views::get_round(&self.world.rows, job, self.round(job)).expect("memory")
+        else {
             return Vec::new();
         };
         if how > 1 {
-            self.world.now_ms = self.world.now_ms.max(row.opened_at_ms.max(row.deadline_from_ms) + 700);
+            self.world.now_ms =
+                self.world.now_ms.max(row.opened_at_ms.max(row.deadline_from_ms) + 700);
         }
-        let (round, extension) = (row.round + u64::from(how == 7), row.extensions + u32::from(how == 6));
+        let round = row.round + u64::from(how == 7);
+        let extension = row.extensions + u32::from(how == 6);
         let job_id = job.to_owned();
         let seal = SealRound { job_id: job_id.clone(), round, extension, ..SealRound::default() };
         let extend = ExtendRound { job_id, round, extension, ..ExtendRound::default() };
@@ -535,12 +643,15 @@ impl Runner {
     }
 
     fn model(&mut self, job: &str, wrong: bool) -> Vec<Kind> {
-        let Some(now) = views::get_job(&self.world.rows, job).expect("memory") else { return Vec::new() };
+        let Some(now) = views::get_job(&self.world.rows, job).expect("memory") else {
+            return Vec::new();
+        };
         if !now.has_model {
             let artifact = self.world.begin(job, "model", "m0");
             return vec![model_0(job, self.epoch(&trainer(job, 0), 7), artifact, "m0")];
         }
-        if views::get_round(&self.world.rows, job, now.rounds_committed).expect("memory").is_none() {
+        if views::get_round(&self.world.rows, job, now.rounds_committed).expect("memory").is_none()
+        {
             return Vec::new();
         }
         let mut model = self.world.next_model(job, now.rounds_committed);
@@ -562,7 +673,9 @@ proptest! {
 
     /// `World::entry` checks the invariants after each entry.
     #[test]
-    fn random_commands_keep_every_invariant(steps in prop::collection::vec(step_with_groups(), 1..120)) {
+    fn random_commands_keep_every_invariant(
+        steps in prop::collection::vec(step_with_groups(), 1..120),
+    ) {
         run(&steps);
     }
 
@@ -579,7 +692,9 @@ proptest! {
             tables.write(&applied.changes);
             reader.write(&applied.feed);
         }
-        prop_assert!(tables.iter().filter(|(table, ..)| ![Digest, Request, RequestByAge].contains(table)).eq(reader.iter()));
+        prop_assert!(
+            tables.iter().filter(|(table, ..)| ![Digest, Request, RequestByAge].contains(table)).eq(reader.iter())
+        );
     }
 
     #[test]
@@ -591,7 +706,11 @@ proptest! {
         let mut full = MemRows::default();
         let changes = replay(&mut full, 1, &world.log);
         prop_assert_eq!(&full, &world.rows);
-        prop_assert_eq!(replay(&mut MemRows::default(), 1, &world.log), changes, "the changes are the same bytes");
+        prop_assert_eq!(
+            replay(&mut MemRows::default(), 1, &world.log),
+            changes,
+            "the changes are the same bytes"
+        );
 
         let at = (world.log.len() as f64 * cut) as usize;
         let mut before = MemRows::default();
@@ -604,7 +723,10 @@ proptest! {
         restored.write(&snapshot);
         replay(&mut restored, 1 + at as u64, &world.log[at..]);
         prop_assert_eq!(&restored, &full);
-        prop_assert_eq!(views::digest(&restored).expect("memory"), views::digest(&full).expect("memory"));
+        prop_assert_eq!(
+            views::digest(&restored).expect("memory"),
+            views::digest(&full).expect("memory")
+        );
     }
 }
 
@@ -616,15 +738,30 @@ fn random_commands_reach_committed_rounds_mismatches_and_rejections() {
     let rng = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
     let mut runner = TestRunner::new_with_rng(Config::default(), rng);
     let steps = prop::collection::vec(step(), 200);
-    let (mut rounds, mut done, mut mismatches, mut compared, mut stale, mut rejected) = (0, 0, 0, 0, 0, 0);
-    let (mut suspended, mut blocked, mut unmet, mut elements, mut graphs, mut ticks) = (0, 0, 0, 0, 0, 0);
+    let mut rounds = 0;
+    let mut done = 0;
+    let mut mismatches = 0;
+    let mut compared = 0;
+    let mut stale = 0;
+    let mut rejected = 0;
+    let mut suspended = 0;
+    let mut blocked = 0;
+    let mut unmet = 0;
+    let mut elements = 0;
+    let mut graphs = 0;
+    let mut ticks = 0;
     let mut scoped = 0;
-    let (mut named, mut models) = (0, 0);
-    let (mut gangs, mut taken_down) = (0, 0);
+    let mut named = 0;
+    let mut models = 0;
+    let mut gangs = 0;
+    let mut taken_down = 0;
     let mut removed = 0;
-    let (mut by_deadline, mut extended, mut paused) = (0, 0, 0);
+    let mut by_deadline = 0;
+    let mut extended = 0;
+    let mut paused = 0;
     for _ in 0..120 {
-        let world = run(&steps.new_tree(&mut runner).expect("a strategy without filters").current()).world;
+        let world =
+            run(&steps.new_tree(&mut runner).expect("a strategy without filters").current()).world;
         for n in 0..8 {
             let task = views::get_task(&world.rows, &task(n)).expect("memory");
             suspended += u64::from(task.is_some_and(|task| task.phase == Phase::PHASE_SUSPENDED));
@@ -637,7 +774,8 @@ fn random_commands_reach_committed_rounds_mismatches_and_rejections() {
         let keys = views::list_kv(&world.rows, None, "", &[], 0, true).expect("memory").keys;
         scoped += keys.iter().filter(|key| !key.job_id.is_empty()).count() as u64;
         for n in 0..6 {
-            let task = views::get_task(&world.rows, &format!("t{n}")).expect("memory").unwrap_or_default();
+            let task =
+                views::get_task(&world.rows, &format!("t{n}")).expect("memory").unwrap_or_default();
             blocked += u64::from(task.phase == Phase::PHASE_BLOCKED);
             unmet += u64::from(task.phase == Phase::PHASE_DEPENDENCY_FAILED);
         }
@@ -650,16 +788,22 @@ fn random_commands_reach_committed_rounds_mismatches_and_rejections() {
         let gang = views::get_job(&world.rows, "gang").expect("memory").unwrap_or_default();
         gangs += gang.gang_generation;
         taken_down += u64::from(gang.gang_user_failures + gang.gang_infrastructure_failures);
-        let jobs = views::list_jobs(&world.rows, None, &[], 0, Default::default()).expect("memory").jobs.len() as u64;
+        let jobs = views::list_jobs(&world.rows, None, &[], 0, Default::default())
+            .expect("memory")
+            .jobs
+            .len() as u64;
         removed += views::meta(&world.rows).expect("memory").next_job_sequence - 1 - jobs;
         for name in ["one", "two"] {
             let Some(job) = views::get_job(&world.rows, name).expect("memory") else { continue };
             rounds += job.rounds_committed;
-            (by_deadline, extended) = (by_deadline + job.rounds_by_deadline, extended + job.extensions);
+            by_deadline += job.rounds_by_deadline;
+            extended += job.extensions;
             paused += u64::from(job.phase == JobPhase::JOB_PAUSED);
             done += u64::from(job.phase == JobPhase::JOB_COMPLETED);
-            (mismatches, compared) = (mismatches + job.mismatches, compared + job.compared);
-            (stale, rejected) = (stale + job.stale, rejected + u64::from(job.phase == JobPhase::JOB_REJECTED));
+            mismatches += job.mismatches;
+            compared += job.compared;
+            stale += job.stale;
+            rejected += u64::from(job.phase == JobPhase::JOB_REJECTED);
         }
     }
     let reached = [

@@ -7,13 +7,25 @@ const JOB: &str = "digits";
 
 /// In each round, the trainer `rejecting` sends an invalid gradient for shard 0, then `passing`
 /// sends a valid one for each shard.
-fn train(world: &mut World, rounds: std::ops::Range<u64>, epochs: &[u64], rejecting: u32, passing: u32) {
+fn train(
+    world: &mut World,
+    rounds: std::ops::Range<u64>,
+    epochs: &[u64],
+    rejecting: u32,
+    passing: u32,
+) {
     for round in rounds {
         let bad = format!("nan {round}");
         world.ok(reject(JOB, round, 0, rejecting, epochs[rejecting as usize], &bad));
         for shard in 0..2 {
-            let reply =
-                world.gradient(JOB, round, shard, passing, epochs[passing as usize], &format!("g{round}.{shard}"));
+            let reply = world.gradient(
+                JOB,
+                round,
+                shard,
+                passing,
+                epochs[passing as usize],
+                &format!("g{round}.{shard}"),
+            );
             assert_eq!(reply.outcome, Outcome::OK, "{}", reply.message);
         }
         let model = world.next_model(JOB, round);
@@ -23,7 +35,11 @@ fn train(world: &mut World, rounds: std::ops::Range<u64>, epochs: &[u64], reject
 
 fn newest(rounds: u64) -> (World, Vec<u64>) {
     let mut world = World::with_nodes();
-    let epochs = world.training(JOB, |train| (train.shards, train.trainers, train.rounds) = (2, 3, rounds));
+    let epochs = world.training(JOB, |train| {
+        train.shards = 2;
+        train.trainers = 3;
+        train.rounds = rounds;
+    });
     (world, epochs)
 }
 
@@ -46,7 +62,8 @@ fn a_rejection_after_an_accepted_gradient_counts_once() {
     let (mut world, epochs) = newest(10);
     for round in 0..3 {
         for shard in 0..2 {
-            let reply = world.gradient(JOB, round, shard, 0, epochs[0], &format!("g{round}.{shard}"));
+            let reply =
+                world.gradient(JOB, round, shard, 0, epochs[0], &format!("g{round}.{shard}"));
             assert_eq!(reply.outcome, Outcome::OK, "{}", reply.message);
             assert!(quarantined(&world).is_empty());
         }

@@ -17,7 +17,8 @@ fn delete_ended(job_sequences: Vec<u64>, task_sequences: Vec<u64>) -> Kind {
 /// The number of rows that stand for work. Clocks, counters and artifacts that replicas still have
 /// to delete don't count.
 fn rows_of_work(world: &World) -> usize {
-    let others = [Table::Meta, Table::Digest, Table::Node, Table::Artifact, Table::Usage, Table::Accounting];
+    let others =
+        [Table::Meta, Table::Digest, Table::Node, Table::Artifact, Table::Usage, Table::Accounting];
     world.rows.iter().filter(|(table, _, _)| !others.contains(table)).count()
 }
 
@@ -38,7 +39,8 @@ fn a_removed_job_leaves_nothing_behind() {
     let mut spec = train_spec(JOB);
     spec.mut_task().bundle_artifact = code.to_string();
     world.ok(submit_job(spec));
-    let epochs = [world.assign(&trainer(JOB, 0), "node-a"), world.assign(&trainer(JOB, 1), "node-b")];
+    let epochs =
+        [world.assign(&trainer(JOB, 0), "node-a"), world.assign(&trainer(JOB, 1), "node-b")];
     let model = world.begin(JOB, "model", "m0");
     world.ok(model_0(JOB, epochs[0], model, "m0"));
     assert!(world.must(remove(JOB), Outcome::PRECONDITION).message.contains("cancel it first"));
@@ -52,8 +54,17 @@ fn a_removed_job_leaves_nothing_behind() {
     }
     assert_eq!(artifact_state(&world, code), Some(ArtifactState::ARTIFACT_COMMITTED));
     world.ok(remove(JOB));
-    assert_eq!(rows_of_work(&world), 0, "{:?}", world.rows.iter().map(|row| row.0).collect::<Vec<_>>());
-    assert_eq!(artifact_state(&world, code), Some(ArtifactState::ARTIFACT_DELETING), "no other job has this bundle");
+    assert_eq!(
+        rows_of_work(&world),
+        0,
+        "{:?}",
+        world.rows.iter().map(|row| row.0).collect::<Vec<_>>()
+    );
+    assert_eq!(
+        artifact_state(&world, code),
+        Some(ArtifactState::ARTIFACT_DELETING),
+        "no other job has this bundle"
+    );
     world.must(remove(JOB), Outcome::NOT_FOUND);
     world.ok(submit_job(train_spec(JOB)));
 }
@@ -61,7 +72,11 @@ fn a_removed_job_leaves_nothing_behind() {
 #[test]
 fn a_large_job_is_deleted_in_parts_and_cannot_be_read_meanwhile() {
     let mut world = World::with_nodes();
-    let epochs = world.training(JOB, |train| (train.rounds, train.shards, train.trainers) = (90, 16, 1));
+    let epochs = world.training(JOB, |train| {
+        train.rounds = 90;
+        train.shards = 16;
+        train.trainers = 1;
+    });
     world.unchecked = true;
     for round in 0..90 {
         world.whole_round(JOB, round, epochs[0]);
@@ -71,8 +86,18 @@ fn a_large_job_is_deleted_in_parts_and_cannot_be_read_meanwhile() {
     world.ok(remove(JOB));
     assert!(rows_of_work(&world) > 500);
     assert!(views::get_job(&world.rows, JOB).expect("memory").is_none());
-    assert!(views::list_jobs(&world.rows, None, &[], 0, Default::default()).expect("memory").jobs.is_empty());
-    assert!(world.must(submit_job(train_spec(JOB)), Outcome::PRECONDITION).message.contains("is being deleted"));
+    assert!(
+        views::list_jobs(&world.rows, None, &[], 0, Default::default())
+            .expect("memory")
+            .jobs
+            .is_empty()
+    );
+    assert!(
+        world
+            .must(submit_job(train_spec(JOB)), Outcome::PRECONDITION)
+            .message
+            .contains("is being deleted")
+    );
     let mut commands = 1;
     while world.ok(delete_ended(vec![sequence], vec![])).number == 0 {
         commands += 1;
@@ -85,28 +110,49 @@ fn a_large_job_is_deleted_in_parts_and_cannot_be_read_meanwhile() {
 #[test]
 fn what_has_a_name_or_another_user_outlives_its_job() {
     let mut world = World::with_nodes();
-    let epochs = world.training(JOB, |train| (train.rounds, train.shards, train.trainers) = (2, 1, 1));
+    let epochs = world.training(JOB, |train| {
+        train.rounds = 2;
+        train.shards = 1;
+        train.trainers = 1;
+    });
     world.whole_round(JOB, 0, epochs[0]);
     world.whole_round(JOB, 1, epochs[0]);
     world.ok(report(&trainer(JOB, 0), epochs[0], TaskStatus::COMPLETED, |_| ()));
     let first = world.round(JOB, 0).model_artifact;
     let last: u64 = world.job(JOB).model_artifact.parse().expect("a number");
-    let name = NameArtifact { from: first.to_string(), name: "best".into(), ..NameArtifact::default() };
+    let name =
+        NameArtifact { from: first.to_string(), name: "best".into(), ..NameArtifact::default() };
     world.ok(Kind::name_artifact(name));
     let mut next = train_spec("next");
     next.mut_train().initial_model = last.to_string();
     next.mut_train().set_optimizer(sgd());
     world.ok(submit_job(next));
     world.ok(remove(JOB));
-    assert_eq!(artifact_state(&world, first), Some(ArtifactState::ARTIFACT_COMMITTED), "people named it");
-    assert_eq!(artifact_state(&world, last), Some(ArtifactState::ARTIFACT_COMMITTED), "job next begins with it");
-    let by_id =
-        |id: u64| Kind::remove_artifact(RemoveArtifact { artifact: id.to_string(), ..RemoveArtifact::default() });
+    assert_eq!(
+        artifact_state(&world, first),
+        Some(ArtifactState::ARTIFACT_COMMITTED),
+        "people named it"
+    );
+    assert_eq!(
+        artifact_state(&world, last),
+        Some(ArtifactState::ARTIFACT_COMMITTED),
+        "job next begins with it"
+    );
+    let by_id = |id: u64| {
+        Kind::remove_artifact(RemoveArtifact {
+            artifact: id.to_string(),
+            ..RemoveArtifact::default()
+        })
+    };
     let refused = world.must(by_id(last), Outcome::PRECONDITION);
     assert!(refused.message.contains("job next needs artifact"), "{}", refused.message);
     world.ok(Kind::cancel_job(CancelJob { job_id: "next".into(), ..CancelJob::default() }));
     world.ok(remove("next"));
-    assert_eq!(artifact_state(&world, last), Some(ArtifactState::ARTIFACT_DELETING), "it is no longer needed");
+    assert_eq!(
+        artifact_state(&world, last),
+        Some(ArtifactState::ARTIFACT_DELETING),
+        "it is no longer needed"
+    );
     assert_eq!(artifact_state(&world, first), Some(ArtifactState::ARTIFACT_COMMITTED));
 }
 
@@ -147,13 +193,19 @@ fn only_ended_tasks_without_a_job_are_deleted_by_themselves() {
 #[test]
 fn old_models_are_deleted_if_they_are_large() {
     let mut world = World::with_nodes();
-    let epochs = world.training(JOB, |train| (train.rounds, train.shards, train.retain_rounds) = (8, 1, 2));
+    let epochs = world.training(JOB, |train| {
+        train.rounds = 8;
+        train.shards = 1;
+        train.retain_rounds = 2;
+    });
     let mut models = vec![world.round(JOB, 0).model_artifact];
     for round in 0..7 {
         let reply = world.gradient(JOB, round, 0, 0, epochs[0], &format!("g{round}"));
         assert_eq!(reply.outcome, Outcome::OK, "{}", reply.message);
         let mut model = world.next_model(JOB, round);
-        let Kind::begin_artifact(mut large) = begin(JOB, "model", "", &format!("{JOB} m{}", round + 1)) else {
+        let Kind::begin_artifact(mut large) =
+            begin(JOB, "model", "", &format!("{JOB} m{}", round + 1))
+        else {
             unreachable!()
         };
         large.total_bytes = 600 << 20;
@@ -161,8 +213,10 @@ fn old_models_are_deleted_if_they_are_large() {
         models.push(model.model_artifact);
         world.ok(Kind::commit_model(model));
     }
-    let kept: Vec<bool> =
-        models.iter().map(|id| artifact_state(&world, *id) == Some(ArtifactState::ARTIFACT_COMMITTED)).collect();
+    let kept: Vec<bool> = models
+        .iter()
+        .map(|id| artifact_state(&world, *id) == Some(ArtifactState::ARTIFACT_COMMITTED))
+        .collect();
     assert_eq!(kept, [false, false, false, false, false, true, true, true]);
     assert_eq!(world.audit(JOB).lost, 0);
 }
@@ -188,19 +242,29 @@ fn the_outputs_of_a_deleted_task_are_deleted() {
     let sequence = world.row("a").sequence;
     let epoch = world.assign("a", "node-a");
     let mut store = |text: &str| {
-        let Kind::begin_artifact(begin) = begin("", "output", "a/outputs/loss.png", text) else { unreachable!() };
-        let id = world.ok(Kind::begin_artifact(BeginArtifact { versioned: true, keep: 1, ..begin })).number;
+        let Kind::begin_artifact(begin) = begin("", "output", "a/outputs/loss.png", text) else {
+            unreachable!()
+        };
+        let id = world
+            .ok(Kind::begin_artifact(BeginArtifact { versioned: true, keep: 1, ..begin }))
+            .number;
         world.ok(commit_artifact(id, text));
         id
     };
     // Each attempt stores its own.
-    let (first, second) = (store("first"), store("second"));
+    let first = store("first");
+    let second = store("second");
     assert_eq!(artifact_state(&world, first), Some(ArtifactState::ARTIFACT_DELETING));
     assert_eq!(artifact_state(&world, second), Some(ArtifactState::ARTIFACT_COMMITTED));
     world.ok(report("a", epoch, TaskStatus::COMPLETED, |_| ()));
     world.ok(delete_ended(Vec::new(), vec![sequence]));
     assert_eq!(artifact_state(&world, second), Some(ArtifactState::ARTIFACT_DELETING));
-    assert_eq!(rows_of_work(&world), 0, "{:?}", world.rows.iter().map(|row| row.0).collect::<Vec<_>>());
+    assert_eq!(
+        rows_of_work(&world),
+        0,
+        "{:?}",
+        world.rows.iter().map(|row| row.0).collect::<Vec<_>>()
+    );
 }
 
 #[test]
@@ -218,8 +282,13 @@ fn the_checkpoints_of_a_deleted_task_are_deleted_with_their_keys() {
     let sequence = world.row("a").sequence;
     assert_eq!(world.ok(delete_ended(Vec::new(), vec![sequence])).number, 1);
     assert_eq!(artifact_state(&world, deleted), Some(ArtifactState::ARTIFACT_DELETING));
-    assert_eq!(artifact_state(&world, kept), Some(ArtifactState::ARTIFACT_COMMITTED), "it belongs to task a/b");
-    let keys: Vec<Vec<u8>> = world.rows.iter().filter(|row| row.0 == Table::Kv).map(|row| row.1.to_vec()).collect();
+    assert_eq!(
+        artifact_state(&world, kept),
+        Some(ArtifactState::ARTIFACT_COMMITTED),
+        "it belongs to task a/b"
+    );
+    let keys: Vec<Vec<u8>> =
+        world.rows.iter().filter(|row| row.0 == Table::Kv).map(|row| row.1.to_vec()).collect();
     assert_eq!(keys, [b"checkpoint/a/b/state".to_vec()]);
 }
 
@@ -254,7 +323,8 @@ fn a_job_stays_until_all_checkpoints_of_its_task_are_deleted() {
     assert!(count_rows(&world, Table::Kv) > others.len());
     world.must(submit_job(job_of_type("j", "python", r#"{"code":"1"}"#)), Outcome::PRECONDITION);
     assert_eq!(world.ok(delete_ended(vec![sequence], vec![])).number, 1);
-    let keys: Vec<Vec<u8>> = world.rows.iter().filter(|row| row.0 == Table::Kv).map(|row| row.1.to_vec()).collect();
+    let keys: Vec<Vec<u8>> =
+        world.rows.iter().filter(|row| row.0 == Table::Kv).map(|row| row.1.to_vec()).collect();
     assert_eq!(keys, others.map(|key| key.as_bytes().to_vec()));
 }
 
@@ -262,7 +332,11 @@ fn a_job_stays_until_all_checkpoints_of_its_task_are_deleted() {
 fn the_checkpoints_of_all_tasks_count_toward_the_limit_of_a_command() {
     const TASKS: u32 = 4;
     let mut world = World::with_nodes();
-    let epochs = world.training(JOB, |train| (train.rounds, train.shards, train.trainers) = (1, TASKS, TASKS));
+    let epochs = world.training(JOB, |train| {
+        train.rounds = 1;
+        train.shards = TASKS;
+        train.trainers = TASKS;
+    });
     world.whole_round(JOB, 0, epochs[0]);
     for (task, epoch) in (0..TASKS).map(|number| trainer(JOB, number)).zip(epochs) {
         world.ok(report(&task, epoch, TaskStatus::COMPLETED, |_| ()));
@@ -300,7 +374,9 @@ fn the_keys_of_others_neither_keep_a_task_nor_hide_its_keys() {
     }
     world.ok(put_key("checkpoint/a/state", "1"));
     delete_in_two_parts(&mut world);
-    assert!(world.rows.iter().all(|(table, key, _)| table != Table::Kv || key != b"checkpoint/a/state"));
+    assert!(
+        world.rows.iter().all(|(table, key, _)| table != Table::Kv || key != b"checkpoint/a/state")
+    );
     assert_eq!(count_rows(&world, Table::Kv), COUNT);
 }
 
@@ -330,7 +406,11 @@ fn the_names_of_others_neither_keep_a_task_nor_hide_its_checkpoints() {
 #[test]
 fn the_first_model_of_another_job_stays_while_its_own_job_trains_on() {
     let mut world = World::with_nodes();
-    let epochs = world.training(JOB, |train| (train.rounds, train.shards, train.trainers) = (200, 1, 1));
+    let epochs = world.training(JOB, |train| {
+        train.rounds = 200;
+        train.shards = 1;
+        train.trainers = 1;
+    });
     for round in 0..3 {
         world.whole_round(JOB, round, epochs[0]);
     }
@@ -347,7 +427,11 @@ fn the_first_model_of_another_job_stays_while_its_own_job_trains_on() {
 }
 
 fn remove_artifact(artifact: &str) -> Kind {
-    Kind::remove_artifact(RemoveArtifact { artifact: artifact.into(), all: true, ..RemoveArtifact::default() })
+    Kind::remove_artifact(RemoveArtifact {
+        artifact: artifact.into(),
+        all: true,
+        ..RemoveArtifact::default()
+    })
 }
 
 fn assert_needed_by(world: &mut World, deletion: Kind, user: &str) {
@@ -361,7 +445,8 @@ fn job_of_type(name: &str, job_type: &str, task_data: &str) -> JobSpec {
 }
 
 fn put_schedule(job: JobSpec) -> Kind {
-    let mut schedule = Schedule { schedule_id: "s".into(), cron: "* * * * *".into(), ..Schedule::default() };
+    let mut schedule =
+        Schedule { schedule_id: "s".into(), cron: "* * * * *".into(), ..Schedule::default() };
     schedule.set_job(job);
     let put = PutSchedule { schedule: Some(schedule).into(), ..Default::default() };
     Kind::put_schedule(put)
@@ -370,16 +455,31 @@ fn put_schedule(job: JobSpec) -> Kind {
 #[test]
 fn a_job_stays_while_others_need_its_models_by_name() {
     let mut world = World::with_nodes();
-    let epochs = world.training(JOB, |train| (train.rounds, train.shards, train.trainers) = (2, 1, 1));
+    let epochs = world.training(JOB, |train| {
+        train.rounds = 2;
+        train.shards = 1;
+        train.trainers = 1;
+    });
     world.whole_round(JOB, 0, epochs[0]);
-    world.ok(submit_job(job_of_type("score", "eval", r#"{"script":"e.py","model":"digits/model@0"}"#)));
-    world.ok(put_schedule(job_of_type("", "eval", r#"{"script":"e.py","model":"digits/model@latest"}"#)));
+    world.ok(submit_job(job_of_type(
+        "score",
+        "eval",
+        r#"{"script":"e.py","model":"digits/model@0"}"#,
+    )));
+    world.ok(put_schedule(job_of_type(
+        "",
+        "eval",
+        r#"{"script":"e.py","model":"digits/model@latest"}"#,
+    )));
     world.whole_round(JOB, 1, epochs[0]);
     world.ok(report(&trainer(JOB, 0), epochs[0], TaskStatus::COMPLETED, |_| ()));
     assert_needed_by(&mut world, remove_artifact("digits/model@0"), "job score");
     assert_needed_by(&mut world, remove_artifact("digits/model@latest"), "schedule s");
     assert_needed_by(&mut world, remove(JOB), "schedule s");
-    world.ok(Kind::delete_schedule(DeleteSchedule { schedule_id: "s".into(), ..DeleteSchedule::default() }));
+    world.ok(Kind::delete_schedule(DeleteSchedule {
+        schedule_id: "s".into(),
+        ..DeleteSchedule::default()
+    }));
     assert_needed_by(&mut world, remove(JOB), "job score");
 
     let row = |world: &World| views::job_row(&world.rows, JOB).expect("memory").expect("it stays");
@@ -391,7 +491,12 @@ fn a_job_stays_while_others_need_its_models_by_name() {
     world.end("score", TaskStatus::COMPLETED);
     world.ok(remove(JOB));
     world.ok(remove("score"));
-    assert_eq!(rows_of_work(&world), 0, "{:?}", world.rows.iter().map(|row| row.0).collect::<Vec<_>>());
+    assert_eq!(
+        rows_of_work(&world),
+        0,
+        "{:?}",
+        world.rows.iter().map(|row| row.0).collect::<Vec<_>>()
+    );
 }
 
 #[test]
@@ -440,7 +545,8 @@ fn the_bundle_of_a_waiting_task_cannot_be_removed() {
     world.ok(submit("a", |spec| spec.bundle_artifact = alone.clone()));
     assert_needed_by(&mut world, remove_artifact(&alone), "task a");
 
-    let mut step = DagTask { name: "step".into(), field_type: "command".into(), ..DagTask::default() };
+    let mut step =
+        DagTask { name: "step".into(), field_type: "command".into(), ..DagTask::default() };
     step.mut_spec().bundle_artifact = in_dag.clone();
     world.ok(submit_job(JobSpec { dag: vec![step].into(), ..job_of_type("d", "dag", "") }));
     assert_needed_by(&mut world, remove_artifact(&in_dag), "job d");

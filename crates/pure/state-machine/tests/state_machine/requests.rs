@@ -11,8 +11,14 @@ fn a_retried_request_gets_the_first_reply_and_must_be_the_same() {
     let first = world.run_as("ann", &id, submit("", |_| ()));
     assert_eq!(first.outcome, Outcome::OK);
     let again = world.run_as("ann", &id, submit("", |_| ()));
-    assert_eq!((again.outcome, again.position, again.id), (Outcome::EXISTING, first.position, first.id.clone()));
-    assert_eq!(world.run_as("ann", &id, submit("", |s| s.priority = 1)).outcome, Outcome::ALREADY_EXISTS);
+    assert_eq!(
+        (again.outcome, again.position, again.id),
+        (Outcome::EXISTING, first.position, first.id.clone())
+    );
+    assert_eq!(
+        world.run_as("ann", &id, submit("", |s| s.priority = 1)).outcome,
+        Outcome::ALREADY_EXISTS
+    );
     let other = world.run_as("bob", &id, submit("", |_| ()));
     assert_eq!(other.outcome, Outcome::OK, "a principal has its own ids");
 }
@@ -23,7 +29,11 @@ fn refusals_are_saved_too() {
     let id = uuid(world.now_ms, 1);
     assert_eq!(world.run_as("ann", &id, cancel("t", false)).outcome, Outcome::NOT_FOUND);
     world.submit("t");
-    assert_eq!(world.run_as("ann", &id, cancel("t", false)).outcome, Outcome::NOT_FOUND, "the first answer again");
+    assert_eq!(
+        world.run_as("ann", &id, cancel("t", false)).outcome,
+        Outcome::NOT_FOUND,
+        "the first answer again"
+    );
     assert_eq!(world.task("t").status, TaskStatus::PENDING);
 }
 
@@ -33,11 +43,15 @@ fn a_retry_can_have_another_placement() {
     let id = uuid(world.now_ms, 1);
     let Kind::begin_artifact(mut upload) = begin("", "file", "", "x") else { unreachable!() };
     let first = world.run_as("ann", &id, Kind::begin_artifact(upload.clone()));
-    (upload.placement, upload.expires_ms) = (vec![2, 3], 99);
+    upload.placement = vec![2, 3];
+    upload.expires_ms = 99;
     let again = world.run_as("ann", &id, Kind::begin_artifact(upload.clone()));
     assert_eq!((again.outcome, again.number), (Outcome::EXISTING, first.number));
     upload.total_bytes += 1;
-    assert_eq!(world.run_as("ann", &id, Kind::begin_artifact(upload)).outcome, Outcome::ALREADY_EXISTS);
+    assert_eq!(
+        world.run_as("ann", &id, Kind::begin_artifact(upload)).outcome,
+        Outcome::ALREADY_EXISTS
+    );
 }
 
 #[test]
@@ -63,7 +77,11 @@ fn a_request_is_not_executed_again_after_its_reply_was_deleted() {
     world.now_ms += limits::REQUEST_AGE_MS_MAX;
     let id = uuid(world.now_ms, 2);
     world.run_as("ann", &id, submit("", |_| ()));
-    assert_eq!(world.run_as("ann", &old, submit("", |_| ())).outcome, Outcome::EXISTING, "kept for its whole day");
+    assert_eq!(
+        world.run_as("ann", &old, submit("", |_| ())).outcome,
+        Outcome::EXISTING,
+        "kept for its whole day"
+    );
     world.now_ms += 1;
     let id = uuid(world.now_ms, 3);
     world.run_as("ann", &id, submit("", |_| ()));
@@ -78,7 +96,11 @@ fn the_leader_chooses_how_long_replies_are_kept() {
     let mut world = World::new();
     for number in 0..20 {
         world.now_ms += 50_000;
-        let command = raftgrid_state_machine::command_for("ann", &uuid(world.now_ms, number), submit("", |_| ()));
+        let command = raftgrid_state_machine::command_for(
+            "ann",
+            &uuid(world.now_ms, number),
+            submit("", |_| ()),
+        );
         let batch = CommandBatch {
             cluster_time_ms: world.now_ms,
             commands: vec![command].into(),

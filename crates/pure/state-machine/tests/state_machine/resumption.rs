@@ -6,10 +6,15 @@ use raftgrid_state_machine::views;
 
 const JOB: &str = "digits";
 
-/// Returns a job with two shards and one trainer, after the first of its two rounds, and the trainer's epoch.
+/// Returns a job with two shards and one trainer, after the first of its two rounds, and the
+/// trainer's epoch.
 fn after_one_round() -> (World, u64) {
     let mut world = World::with_nodes();
-    let epoch = world.training(JOB, |it| (it.shards, it.trainers, it.rounds) = (2, 1, 2))[0];
+    let epoch = world.training(JOB, |it| {
+        it.shards = 2;
+        it.trainers = 1;
+        it.rounds = 2;
+    })[0];
     world.whole_round(JOB, 0, epoch);
     (world, epoch)
 }
@@ -47,15 +52,28 @@ fn a_completed_job_continues_with_more_rounds_and_the_same_ledger() {
     world.ok(resume_job(|it| it.rounds = 3));
     world.must(resume_job(|_| ()), Outcome::EXISTING);
     world.must(resume_job(|it| it.rounds = 4), Outcome::PRECONDITION);
-    assert_eq!(world.gradient(JOB, 2, 0, 0, epoch, "of the old trainer").outcome, Outcome::STALE_LEASE);
+    assert_eq!(
+        world.gradient(JOB, 2, 0, 0, epoch, "of the old trainer").outcome,
+        Outcome::STALE_LEASE
+    );
     let epoch = world.assign(&trainer(JOB, 0), NODES[0]);
     world.whole_round(JOB, 2, epoch);
-    assert_eq!((world.job(JOB).phase, world.task(&trainer(JOB, 0)).attempt), (JobPhase::JOB_COMPLETED, 2));
-    assert_eq!(world.audit(JOB).get_lineage(), ["completed after 2 rounds, and resumed, up to round 3"]);
+    assert_eq!(
+        (world.job(JOB).phase, world.task(&trainer(JOB, 0)).attempt),
+        (JobPhase::JOB_COMPLETED, 2)
+    );
+    assert_eq!(
+        world.audit(JOB).get_lineage(),
+        ["completed after 2 rounds, and resumed, up to round 3"]
+    );
     world.check();
 
     let mut whole = World::with_nodes();
-    let epoch = whole.training(JOB, |it| (it.shards, it.trainers, it.rounds) = (2, 1, 3))[0];
+    let epoch = whole.training(JOB, |it| {
+        it.shards = 2;
+        it.trainers = 1;
+        it.rounds = 3;
+    })[0];
     (0..3).for_each(|round| whole.whole_round(JOB, round, epoch));
     assert_eq!(world.job(JOB).ledger_hash, whole.job(JOB).ledger_hash);
 }
@@ -75,8 +93,10 @@ fn a_job_without_trainers_pauses_and_keeps_the_gradients_of_its_round() {
 
 #[test]
 fn a_stop_without_trainers_says_that_the_outputs_are_old() {
-    let (mut world, mut spec) = (World::with_nodes(), train_spec(JOB));
-    (spec.mut_train().trainers, spec.mut_train().rounds) = (1, 2);
+    let mut world = World::with_nodes();
+    let mut spec = train_spec(JOB);
+    spec.mut_train().trainers = 1;
+    spec.mut_train().rounds = 2;
     spec.mut_task().outputs.push("best.pt".into());
     let epoch = world.training_of(spec)[0];
     world.whole_round(JOB, 0, epoch);
@@ -102,7 +122,10 @@ fn a_trainer_with_a_lease_stops_its_job_as_a_success() {
     let before = views::contributions(&world.rows, JOB, 1).expect("memory");
     world.ok(resume_job(|_| ()));
     let after = views::contributions(&world.rows, JOB, 1).expect("memory");
-    assert!(after[0] != before[0] && after[0].digest == before[0].digest, "the leader learns only of changed rows");
+    assert!(
+        after[0] != before[0] && after[0].digest == before[0].digest,
+        "the leader learns only of changed rows"
+    );
     assert!(!world.job(JOB).stopped);
     world.check();
 }
@@ -110,9 +133,11 @@ fn a_trainer_with_a_lease_stops_its_job_as_a_success() {
 #[test]
 fn corrected_code_replaces_the_old_bundle() {
     let mut world = World::with_nodes();
-    let (old, new) = (bundle(&mut world, "old"), bundle(&mut world, "new"));
+    let old = bundle(&mut world, "old");
+    let new = bundle(&mut world, "new");
     let mut spec = train_spec(JOB);
-    (spec.mut_train().trainers, spec.mut_task().bundle_artifact) = (1, old.clone());
+    spec.mut_train().trainers = 1;
+    spec.mut_task().bundle_artifact = old.clone();
     let epoch = world.training_of(spec)[0];
     world.whole_round(JOB, 0, epoch);
     end_trainer(&mut world, epoch);

@@ -14,7 +14,8 @@ fn t(i: u32) -> String {
 /// Four shards and two trainers. A round needs three gradients within ten seconds, and has one
 /// extension.
 fn rules(train: &mut TrainSpec) {
-    (train.shards, train.rounds) = (4, 3);
+    train.shards = 4;
+    train.rounds = 3;
     train.min_contributions = 3;
     train.round_deadline_ms = DEADLINE_MS;
     train.extensions_max = 1;
@@ -34,7 +35,12 @@ fn seal(round: u64, extension: u32) -> Kind {
 }
 
 fn extend(round: u64, extension: u32) -> Kind {
-    Kind::extend_round(ExtendRound { job_id: JOB.into(), round, extension, ..ExtendRound::default() })
+    Kind::extend_round(ExtendRound {
+        job_id: JOB.into(),
+        round,
+        extension,
+        ..ExtendRound::default()
+    })
 }
 
 fn resume_job() -> Kind {
@@ -58,12 +64,18 @@ fn a_deadline_closes_a_round_with_its_minimum() {
     give(&mut world, 0, 2..3, epochs[0]);
     let due = world.round(JOB, 0).opened_at_ms + DEADLINE_MS;
     world.now_ms = due;
-    assert!(world.must(seal(0, 1), Outcome::PRECONDITION).message.contains("extension 1"), "not of this extension");
+    assert!(
+        world.must(seal(0, 1), Outcome::PRECONDITION).message.contains("extension 1"),
+        "not of this extension"
+    );
     world.must(seal(1, 0), Outcome::PRECONDITION);
     assert!(world.must(extend(0, 0), Outcome::PRECONDITION).message.contains("minimum"));
     world.ok(seal(0, 0));
     let round = world.round(JOB, 0);
-    assert_eq!((round.phase, round.accepted, round.sealed_by.as_str()), (RoundPhase::ROUND_SEALED, 3, "deadline"));
+    assert_eq!(
+        (round.phase, round.accepted, round.sealed_by.as_str()),
+        (RoundPhase::ROUND_SEALED, 3, "deadline")
+    );
     world.must(seal(0, 0), Outcome::EXISTING);
     world.must(extend(0, 0), Outcome::STALE);
 
@@ -72,9 +84,16 @@ fn a_deadline_closes_a_round_with_its_minimum() {
     let model = world.next_model(JOB, 0);
     world.ok(Kind::commit_model(model));
     let audit = world.audit(JOB);
-    assert_eq!((audit.expected, audit.accepted, audit.lost, audit.rounds_by_deadline), (3, 3, 0, 1));
+    assert_eq!(
+        (audit.expected, audit.accepted, audit.lost, audit.rounds_by_deadline),
+        (3, 3, 0, 1)
+    );
     assert_eq!(audit.reproducible, "no");
-    assert!(audit.reproducible_reason.contains("deadline with 3 of 4"), "{}", audit.reproducible_reason);
+    assert!(
+        audit.reproducible_reason.contains("deadline with 3 of 4"),
+        "{}",
+        audit.reproducible_reason
+    );
     world.must(seal(0, 0), Outcome::EXISTING);
 }
 
@@ -105,8 +124,11 @@ fn the_quorum_closes_a_round_at_once() {
 #[test]
 fn an_extension_frees_the_missing_shards() {
     let (mut world, epochs) = world(|_| ());
-    let leases =
-        vec![lease(0, &t(0), epochs[0], false), lease(1, &t(1), epochs[1], false), lease(2, &t(1), epochs[1], false)];
+    let leases = vec![
+        lease(0, &t(0), epochs[0], false),
+        lease(1, &t(1), epochs[1], false),
+        lease(2, &t(1), epochs[1], false),
+    ];
     world.ok(assign_shards(JOB, 0, leases));
     give(&mut world, 0, 0..1, epochs[0]);
     let to_0 = || assign_shards(JOB, 0, vec![lease(1, &t(0), epochs[0], false)]);
@@ -115,8 +137,12 @@ fn an_extension_frees_the_missing_shards() {
     world.ok(extend(0, 0));
     let round = world.round(JOB, 0);
     assert_eq!((round.extensions, round.deadline_from_ms), (1, world.now_ms));
-    let taken: Vec<u32> =
-        world.assignments(JOB, 0).iter().filter(|held| held.taken).map(|held| held.get_assignment().shard).collect();
+    let taken: Vec<u32> = world
+        .assignments(JOB, 0)
+        .iter()
+        .filter(|held| held.taken)
+        .map(|held| held.get_assignment().shard)
+        .collect();
     assert_eq!(taken, [1, 2], "not the shard that is given");
     world.must(extend(0, 0), Outcome::PRECONDITION);
     assert_eq!(world.round(JOB, 0).extensions, 1, "the second proposal did no harm");
@@ -128,7 +154,11 @@ fn an_extension_frees_the_missing_shards() {
     // Without another trainer, the same one gets the shard again.
     world.ok(assign_shards(JOB, 0, vec![lease(2, &t(1), epochs[1], false)]));
     let held = world.assignments(JOB, 0);
-    let of_2: Vec<bool> = held.iter().filter(|held| held.get_assignment().shard == 2).map(|held| held.taken).collect();
+    let of_2: Vec<bool> = held
+        .iter()
+        .filter(|held| held.get_assignment().shard == 2)
+        .map(|held| held.taken)
+        .collect();
     assert_eq!(of_2, [false], "one lease, and it is live");
 }
 
@@ -136,8 +166,14 @@ fn an_extension_frees_the_missing_shards() {
 fn a_job_that_trouble_paused_has_the_reason_and_resumes_with_its_gradients() {
     let (mut world, epochs) = world(|train| train.quorum = 3);
     give(&mut world, 0, 0..3, epochs[0]);
-    let (phase, reason) = (JobPhase::JOB_PAUSED, "a fragment is missing");
-    world.ok(Kind::fail_job(FailJob { job_id: JOB.into(), phase, reason: reason.into(), ..FailJob::default() }));
+    let phase = JobPhase::JOB_PAUSED;
+    let reason = "a fragment is missing";
+    world.ok(Kind::fail_job(FailJob {
+        job_id: JOB.into(),
+        phase,
+        reason: reason.into(),
+        ..FailJob::default()
+    }));
     let job = world.job(JOB);
     assert_eq!((job.phase, job.reason.as_str()), (phase, reason));
     assert_eq!(world.task(&t(0)).status, TaskStatus::ASSIGNED, "its trainers wait");
@@ -145,7 +181,10 @@ fn a_job_that_trouble_paused_has_the_reason_and_resumes_with_its_gradients() {
     let model = world.next_model(JOB, 0);
     world.ok(Kind::commit_model(model));
     let job = world.job(JOB);
-    assert_eq!((job.phase, job.reason.as_str(), job.rounds_committed), (JobPhase::JOB_RUNNING, "", 1));
+    assert_eq!(
+        (job.phase, job.reason.as_str(), job.rounds_committed),
+        (JobPhase::JOB_RUNNING, "", 1)
+    );
     assert_eq!((world.audit(JOB).accepted, world.audit(JOB).lost), (3, 0));
 }
 
@@ -159,17 +198,27 @@ fn a_job_pauses_after_its_last_extension_and_can_be_resumed() {
     world.ok(extend(0, 1));
     let job = world.job(JOB);
     assert_eq!(job.phase, JobPhase::JOB_PAUSED);
-    assert!(job.reason.contains("2 of at least 3") && job.reason.contains("missing: shards 2, 3"), "{}", job.reason);
+    assert!(
+        job.reason.contains("2 of at least 3") && job.reason.contains("missing: shards 2, 3"),
+        "{}",
+        job.reason
+    );
     assert_eq!(world.task(&t(0)).status, TaskStatus::ASSIGNED, "its trainers wait");
-    for kind in [seal(0, 1), extend(0, 1), assign_shards(JOB, 0, vec![lease(2, &t(0), epochs[0], false)])] {
+    for kind in
+        [seal(0, 1), extend(0, 1), assign_shards(JOB, 0, vec![lease(2, &t(0), epochs[0], false)])]
+    {
         world.must(kind, Outcome::PRECONDITION);
     }
     // Gradients still count while the job is paused, but no model is committed.
     assert_eq!(world.gradient(JOB, 0, 2, 0, epochs[0], "g0.2").outcome, Outcome::OK);
     world.ok(resume_job());
-    let (job, round) = (world.job(JOB), world.round(JOB, 0));
+    let job = world.job(JOB);
+    let round = world.round(JOB, 0);
     assert_eq!((job.phase, job.reason.as_str()), (JobPhase::JOB_RUNNING, ""));
-    assert_eq!((round.extensions, round.extensions_before, round.deadline_from_ms), (2, 2, world.now_ms));
+    assert_eq!(
+        (round.extensions, round.extensions_before, round.deadline_from_ms),
+        (2, 2, world.now_ms)
+    );
     world.must(resume_job(), Outcome::EXISTING);
     world.must(extend(0, 1), Outcome::PRECONDITION);
     world.now_ms += DEADLINE_MS;
@@ -196,13 +245,20 @@ fn a_round_can_fill_while_its_job_is_paused() {
 
 #[test]
 fn a_job_can_fail_instead_of_pausing() {
-    let (mut world, epochs) = world(|train| (train.on_shortfall, train.extensions_max) = ("fail".into(), 0));
+    let (mut world, epochs) = world(|train| {
+        train.on_shortfall = "fail".into();
+        train.extensions_max = 0;
+    });
     give(&mut world, 0, 0..1, epochs[0]);
     world.now_ms += DEADLINE_MS;
     world.ok(extend(0, 0));
     let job = world.job(JOB);
     assert_eq!(job.phase, JobPhase::JOB_FAILED);
-    assert!(job.reason.starts_with("round 1 has 1 of at least 3 gradients after 0 extensions"), "{}", job.reason);
+    assert!(
+        job.reason.starts_with("round 1 has 1 of at least 3 gradients after 0 extensions"),
+        "{}",
+        job.reason
+    );
     world.must(resume_job(), Outcome::PRECONDITION);
     let unknown = ResumeJob { job_id: "none".into(), ..ResumeJob::default() };
     world.must(Kind::resume_job(unknown), Outcome::NOT_FOUND);
@@ -266,11 +322,31 @@ fn each_invalid_setting_is_refused_by_its_name() {
     type Case = (fn(&mut TrainSpec), &'static str);
     let cases: [Case; 8] = [
         (|t| t.min_contributions = 5, "spec.train.min_contributions"),
-        (|t| (t.quorum, t.min_contributions) = (2, 3), "spec.train.min_contributions"),
+        (
+            |t| {
+                t.quorum = 2;
+                t.min_contributions = 3;
+            },
+            "spec.train.min_contributions",
+        ),
         (|t| t.round_deadline_ms = 99, "spec.train.round_deadline_ms"),
         (|t| t.round_deadline_ms = u64::MAX, "spec.train.round_deadline_ms"),
-        (|t| (t.min_contributions, t.extensions_max, t.round_deadline_ms) = (3, 0, 0), "spec.train.min_contributions"),
-        (|t| (t.min_contributions, t.extensions_max, t.round_deadline_ms) = (0, 1, 0), "spec.train.extensions_max"),
+        (
+            |t| {
+                t.min_contributions = 3;
+                t.extensions_max = 0;
+                t.round_deadline_ms = 0;
+            },
+            "spec.train.min_contributions",
+        ),
+        (
+            |t| {
+                t.min_contributions = 0;
+                t.extensions_max = 1;
+                t.round_deadline_ms = 0;
+            },
+            "spec.train.extensions_max",
+        ),
         (|t| t.extensions_max = 1_001, "spec.train.extensions_max"),
         (|t| t.on_shortfall = "wait".into(), "spec.train.on_shortfall"),
     ];
@@ -280,7 +356,11 @@ fn each_invalid_setting_is_refused_by_its_name() {
         rules(spec.mut_train());
         change(spec.mut_train());
         let reply = world.must(submit_job(spec), Outcome::INVALID);
-        assert!(reply.message.starts_with(&format!("{field}: ")), "{} names {field}", reply.message);
+        assert!(
+            reply.message.starts_with(&format!("{field}: ")),
+            "{} names {field}",
+            reply.message
+        );
     }
 }
 

@@ -24,10 +24,13 @@ fn assign_shard(world: &mut World, shard: u32, worker: u32, epoch: u64, compare:
 fn the_init_task_makes_the_first_model() {
     let mut world = World::with_nodes();
     world.ok(submit_job(train_spec(JOB)));
-    let (init, other) = (world.assign(&t(0), "node-a"), world.assign(&t(1), "node-b"));
+    let init = world.assign(&t(0), "node-a");
+    let other = world.assign(&t(1), "node-b");
     let model = world.begin(JOB, "model", "m0");
     let by = |change: &dyn Fn(&mut CommitModel)| {
-        let Kind::commit_model(mut commit) = model_0(JOB, init, model, "m0") else { unreachable!() };
+        let Kind::commit_model(mut commit) = model_0(JOB, init, model, "m0") else {
+            unreachable!()
+        };
         change(&mut commit);
         Kind::commit_model(commit)
     };
@@ -56,8 +59,20 @@ fn the_init_task_makes_the_first_model() {
         (RoundPhase::ROUND_OPEN, model, sha("m0"))
     );
     world.must(by(&|_| ()), Outcome::EXISTING);
-    world.must(by(&|c| (c.task_id, c.epoch) = (t(1), other)), Outcome::EXISTING);
-    world.must(by(&|c| (c.task_id, c.model_digest) = (t(1), sha("x"))), Outcome::MISMATCH);
+    world.must(
+        by(&|c| {
+            c.task_id = t(1);
+            c.epoch = other;
+        }),
+        Outcome::EXISTING,
+    );
+    world.must(
+        by(&|c| {
+            c.task_id = t(1);
+            c.model_digest = sha("x");
+        }),
+        Outcome::MISMATCH,
+    );
 }
 
 /// The init task lost its lease, and two other trainers have all slots.
@@ -65,10 +80,13 @@ fn the_init_task_makes_the_first_model() {
 fn another_trainer_makes_the_first_model_if_the_init_task_has_no_lease() {
     let mut world = World::with_nodes();
     world.ok(submit_job(train_spec(JOB)));
-    let (init, other) = (world.assign(&t(0), "node-a"), world.assign(&t(1), "node-b"));
+    let init = world.assign(&t(0), "node-a");
+    let other = world.assign(&t(1), "node-b");
     let model = world.begin(JOB, "model", "m0");
     let made_by = |i: u32, epoch: u64| {
-        let Kind::commit_model(mut commit) = model_0(JOB, epoch, model, "m0") else { unreachable!() };
+        let Kind::commit_model(mut commit) = model_0(JOB, epoch, model, "m0") else {
+            unreachable!()
+        };
         commit.task_id = t(i);
         Kind::commit_model(commit)
     };
@@ -103,7 +121,9 @@ fn invalid_gradients_are_refused() {
     let artifact = world.begin(JOB, "gradient", "g");
     let foreign = world.begin("", "gradient", "h");
     let with = |change: &dyn Fn(&mut CommitGradient)| {
-        let Kind::commit_gradient(mut commit) = gradient(JOB, 0, 0, &t(0), epochs[0], artifact, "g") else {
+        let Kind::commit_gradient(mut commit) =
+            gradient(JOB, 0, 0, &t(0), epochs[0], artifact, "g")
+        else {
             unreachable!()
         };
         change(&mut commit);
@@ -115,7 +135,10 @@ fn invalid_gradients_are_refused() {
         (with(&|c| c.digest = vec![1]), Outcome::INVALID),
         (with(&|c| c.mut_description().weight_bits = (-1.0_f64).to_bits()), Outcome::INVALID),
         (with(&|c| c.mut_description().weight_bits = f64::NAN.to_bits()), Outcome::INVALID),
-        (with(&|c| c.mut_description().metrics_json = " ".repeat(METRICS_BYTES_MAX + 1)), Outcome::INVALID),
+        (
+            with(&|c| c.mut_description().metrics_json = " ".repeat(METRICS_BYTES_MAX + 1)),
+            Outcome::INVALID,
+        ),
         (with(&|c| c.round = 1), Outcome::PRECONDITION),
         (with(&|c| c.task_id = "none".into()), Outcome::NOT_FOUND),
         (with(&|c| (c.task_id, c.epoch) = ("alone".into(), alone)), Outcome::PRECONDITION),
@@ -134,7 +157,10 @@ fn invalid_gradients_are_refused() {
     world.ok(with(&|_| ()));
     assert_eq!((world.job(JOB).accepted, world.round(JOB, 0).accepted), (1, 1));
     let reused = with(&|c| c.shard = 1);
-    assert!(world.must(reused, Outcome::PRECONDITION).message.contains("COMMITTED"), "bytes count for one shard only");
+    assert!(
+        world.must(reused, Outcome::PRECONDITION).message.contains("COMMITTED"),
+        "bytes count for one shard only"
+    );
 }
 
 #[test]
@@ -163,7 +189,11 @@ fn another_attempt_with_equal_bytes_is_compared_once() {
         assert_eq!(world.gradient(JOB, 0, 0, 1, epochs[1], "g").outcome, Outcome::DUPLICATE);
     }
     let job = world.job(JOB);
-    assert_eq!((job.accepted, job.duplicates, job.compared), (1, 2, 1), "its retry is not a second comparison");
+    assert_eq!(
+        (job.accepted, job.duplicates, job.compared),
+        (1, 2, 1),
+        "its retry is not a second comparison"
+    );
     assert!(world.assignments(JOB, 0).iter().all(|lease| lease.answered));
     assert_eq!(world.audit(JOB).reproducible, "yes");
 }
@@ -194,11 +224,23 @@ fn different_bytes_are_recorded_as_a_mismatch() {
     let job = world.job(JOB);
     assert_eq!((job.accepted, job.mismatches, job.compared), (1, 1, 0));
     let ledger = views::contributions(&world.rows, JOB, 0).expect("memory");
-    assert_eq!((ledger[0].digest.clone(), ledger[0].refused.len()), (sha("g"), 1), "the first one stays");
+    assert_eq!(
+        (ledger[0].digest.clone(), ledger[0].refused.len()),
+        (sha("g"), 1),
+        "the first one stays"
+    );
     let audit = world.audit(JOB);
     assert_eq!(audit.reproducible, "no");
-    for part in ["round 0 shard 1", "attempt 1 of digits/trainer-0 on node node-a", "digits/trainer-1 on node node-b"] {
-        assert!(audit.reproducible_reason.contains(part), "\"{}\" names {part}", audit.reproducible_reason);
+    for part in [
+        "round 0 shard 1",
+        "attempt 1 of digits/trainer-0 on node node-a",
+        "digits/trainer-1 on node node-b",
+    ] {
+        assert!(
+            audit.reproducible_reason.contains(part),
+            "\"{}\" names {part}",
+            audit.reproducible_reason
+        );
     }
     let outcomes: Vec<&str> = audit.contributions.iter().map(|c| c.outcome.as_str()).collect();
     assert_eq!(outcomes, ["ACCEPTED", "MISMATCH"]);
@@ -236,7 +278,10 @@ fn the_list_of_mismatches_is_limited_but_not_their_count() {
         world.ok(expire(&t(0), epoch));
         epoch = world.assign(&t(0), "node-a");
         assign_shard(&mut world, 0, 0, epoch, true);
-        assert_eq!(world.gradient(JOB, 0, 0, 0, epoch, &format!("x{n}")).outcome, Outcome::MISMATCH);
+        assert_eq!(
+            world.gradient(JOB, 0, 0, 0, epoch, &format!("x{n}")).outcome,
+            Outcome::MISMATCH
+        );
     }
     assert_eq!(world.job(JOB).mismatches, 12);
     assert_eq!(views::contributions(&world.rows, JOB, 0).expect("memory")[0].refused.len(), 8);
@@ -249,7 +294,11 @@ fn a_closed_round_compares_gradients_and_accepts_none() {
     assign_shard(&mut world, 0, 0, epochs[0], false);
     assign_shard(&mut world, 0, 1, epochs[1], true);
     world.gradient(JOB, 0, 0, 0, epochs[0], "g");
-    assert_eq!(world.round(JOB, 0).phase, RoundPhase::ROUND_SEALED, "sealed inside the apply that filled it");
+    assert_eq!(
+        world.round(JOB, 0).phase,
+        RoundPhase::ROUND_SEALED,
+        "sealed inside the apply that filled it"
+    );
     assert_eq!(world.gradient(JOB, 0, 1, 1, epochs[1], "late").outcome, Outcome::STALE);
     let model = world.next_model(JOB, 0);
     world.ok(Kind::commit_model(model));
@@ -265,8 +314,12 @@ fn a_verification_can_arrive_after_its_round_closed() {
     let mut world = World::with_nodes();
     let epochs = world.training(JOB, |_| ());
     world.whole_round(JOB, 0, epochs[0]);
-    world.must(assign_shards(JOB, 0, vec![lease(0, &t(1), epochs[1], false)]), Outcome::PRECONDITION);
-    world.must(assign_shards(JOB, 0, vec![lease(0, &t(0), epochs[0], true)]), Outcome::PRECONDITION);
+    world.must(
+        assign_shards(JOB, 0, vec![lease(0, &t(1), epochs[1], false)]),
+        Outcome::PRECONDITION,
+    );
+    world
+        .must(assign_shards(JOB, 0, vec![lease(0, &t(0), epochs[0], true)]), Outcome::PRECONDITION);
     world.ok(assign_shards(JOB, 0, vec![lease(0, &t(1), epochs[1], true)]));
     assert_eq!(world.gradient(JOB, 0, 0, 1, epochs[1], "other").outcome, Outcome::MISMATCH);
     assert!(world.assignments(JOB, 0).iter().any(|l| l.answered && l.get_assignment().verify));
@@ -298,7 +351,11 @@ fn shards_are_free_again_when_their_trainer_ends() {
     world.ok(expire(&t(0), epochs[0]));
     world.ok(one(0, 1, epochs[1]));
     let held = world.assignments(JOB, 0);
-    assert_eq!((held.len(), held[0].get_assignment().epoch), (1, epochs[1]), "the dead lease is gone");
+    assert_eq!(
+        (held.len(), held[0].get_assignment().epoch),
+        (1, epochs[1]),
+        "the dead lease is gone"
+    );
     world.gradient(JOB, 0, 0, 1, epochs[1], "g");
     world.must(one(0, 1, epochs[1] + 1), Outcome::STALE_LEASE);
     let again = world.assign(&t(0), "node-a");
@@ -324,7 +381,13 @@ fn a_trainer_is_ready_until_its_lease_ends() {
     let epochs = world.training(JOB, |_| ());
     let ready = |task_id: &str, epoch, model_given, model_version| {
         let task_id = task_id.to_owned();
-        Kind::trainer_ready(TrainerReady { task_id, epoch, model_given, model_version, ..TrainerReady::default() })
+        Kind::trainer_ready(TrainerReady {
+            task_id,
+            epoch,
+            model_given,
+            model_version,
+            ..TrainerReady::default()
+        })
     };
     world.must(ready(&t(0), epochs[0] + 1, false, 0), Outcome::STALE_LEASE);
     world.ok(submit("alone", |_| ()));
@@ -336,15 +399,25 @@ fn a_trainer_is_ready_until_its_lease_ends() {
     let first = world.row(&t(0)).model_given_position;
     world.ok(ready(&t(0), epochs[0], true, 0));
     let second = world.row(&t(0)).model_given_position;
-    assert!(0 < first && first < second, "the same model given again is remembered, too: {first}, {second}");
+    assert!(
+        0 < first && first < second,
+        "the same model given again is remembered, too: {first}, {second}"
+    );
     world.ok(ready(&t(0), epochs[0], true, 1));
     let row = world.row(&t(0));
     assert_eq!((row.ready, row.model_given, row.model_given_version), (true, true, 1));
     world.must(ready(&t(0), epochs[0], false, 0), Outcome::EXISTING);
-    assert_eq!(world.row(&t(0)).model_given_position, row.model_given_position, "no model was given");
+    assert_eq!(
+        world.row(&t(0)).model_given_position,
+        row.model_given_position,
+        "no model was given"
+    );
     world.ok(expire(&t(0), epochs[0]));
     let row = world.row(&t(0));
-    assert!(!row.ready && !row.model_given && row.model_given_position == 0, "it belonged to the lease");
+    assert!(
+        !row.ready && !row.model_given && row.model_given_position == 0,
+        "it belonged to the lease"
+    );
 }
 
 #[test]
@@ -354,9 +427,15 @@ fn a_model_needs_a_closed_round_and_the_hash_of_its_ledger() {
     world.gradient(JOB, 0, 0, 0, epochs[0], "a");
     let early = world.next_model(JOB, 0);
     world.must(Kind::commit_model(early), Outcome::PRECONDITION);
-    world.must(Kind::seal_round(SealRound { job_id: JOB.into(), ..SealRound::default() }), Outcome::PRECONDITION);
+    world.must(
+        Kind::seal_round(SealRound { job_id: JOB.into(), ..SealRound::default() }),
+        Outcome::PRECONDITION,
+    );
     world.gradient(JOB, 0, 1, 1, epochs[1], "b");
-    world.must(Kind::seal_round(SealRound { job_id: JOB.into(), ..SealRound::default() }), Outcome::EXISTING);
+    world.must(
+        Kind::seal_round(SealRound { job_id: JOB.into(), ..SealRound::default() }),
+        Outcome::EXISTING,
+    );
     let right = world.next_model(JOB, 0);
     type Change = fn(&mut CommitModel);
     let cases: [(Change, Outcome); 8] = [
@@ -377,9 +456,13 @@ fn a_model_needs_a_closed_round_and_the_hash_of_its_ledger() {
     }
     world.ok(Kind::commit_model(right.clone()));
     let job = world.job(JOB);
-    assert_eq!((job.model_version, job.rounds_committed, job.model_digest.clone()), (1, 1, right.model_digest.clone()));
+    assert_eq!(
+        (job.model_version, job.rounds_committed, job.model_digest.clone()),
+        (1, 1, right.model_digest.clone())
+    );
     assert_eq!(job.metrics_json, right.metrics_json);
-    let (done, open) = (world.round(JOB, 0), world.round(JOB, 1));
+    let done = world.round(JOB, 0);
+    let open = world.round(JOB, 1);
     assert_eq!((done.phase, open.phase), (RoundPhase::ROUND_COMMITTED, RoundPhase::ROUND_OPEN));
     assert_eq!(
         (open.input_model_digest, open.input_optimizer_state_digest),
@@ -401,7 +484,11 @@ fn a_job_ends_if_a_shard_is_rejected_on_two_nodes() {
     world.ok(reject(JOB, 0, 0, 0, epochs[0], "n"));
     world.must(reject(JOB, 0, 0, 0, epochs[0], "n"), Outcome::EXISTING);
     world.ok(reject(JOB, 0, 0, 0, epochs[0], "n2"));
-    assert_eq!((world.job(JOB).phase, world.job(JOB).rejected), (JobPhase::JOB_RUNNING, 2), "one node only");
+    assert_eq!(
+        (world.job(JOB).phase, world.job(JOB).rejected),
+        (JobPhase::JOB_RUNNING, 2),
+        "one node only"
+    );
     world.ok(reject(JOB, 0, 1, 1, epochs[1], "n"));
     assert_eq!(world.job(JOB).phase, JobPhase::JOB_RUNNING, "another shard");
     world.ok(reject(JOB, 0, 0, 1, epochs[1], "n"));
@@ -419,7 +506,11 @@ fn a_rejection_does_not_end_the_job_if_the_shard_was_accepted() {
     assign_shard(&mut world, 0, 0, epochs[0], false);
     assign_shard(&mut world, 0, 2, epochs[2], true);
     world.ok(reject(JOB, 0, 0, 0, epochs[0], "n"));
-    assert_eq!(world.gradient(JOB, 0, 0, 1, epochs[1], "g").outcome, Outcome::OK, "the second node passes");
+    assert_eq!(
+        world.gradient(JOB, 0, 0, 1, epochs[1], "g").outcome,
+        Outcome::OK,
+        "the second node passes"
+    );
     world.ok(reject(JOB, 0, 0, 2, epochs[2], "n"));
     assert_eq!(world.job(JOB).phase, JobPhase::JOB_RUNNING);
 }
@@ -428,11 +519,13 @@ fn a_rejection_does_not_end_the_job_if_the_shard_was_accepted() {
 fn different_platform_fingerprints_are_noted_or_refused() {
     for pinned in [false, true] {
         let mut world = World::with_nodes();
-        let epochs = world.training(JOB, |train| train.platform = if pinned { "" } else { "any" }.to_owned());
+        let epochs = world
+            .training(JOB, |train| train.platform = if pinned { "" } else { "any" }.to_owned());
         world.gradient(JOB, 0, 0, 0, epochs[0], "g");
         assign_shard(&mut world, 1, 1, epochs[1], false);
         let artifact = world.begin(JOB, "gradient", "h");
-        let Kind::commit_gradient(mut other) = gradient(JOB, 0, 1, &t(1), epochs[1], artifact, "h") else {
+        let Kind::commit_gradient(mut other) = gradient(JOB, 0, 1, &t(1), epochs[1], artifact, "h")
+        else {
             unreachable!()
         };
         other.mut_description().platform_fingerprint = b"aarch64".to_vec();
@@ -455,7 +548,8 @@ fn different_platform_fingerprints_are_noted_or_refused() {
 fn skip(world: &mut World, shard: u32, epoch: u64) {
     let text = format!("zeros {shard}");
     let artifact = world.begin(JOB, "gradient", &text);
-    let Kind::commit_gradient(mut empty) = gradient(JOB, 0, shard, &t(0), epoch, artifact, &text) else {
+    let Kind::commit_gradient(mut empty) = gradient(JOB, 0, shard, &t(0), epoch, artifact, &text)
+    else {
         unreachable!()
     };
     empty.mut_description().weight_bits = 0;
@@ -465,7 +559,10 @@ fn skip(world: &mut World, shard: u32, epoch: u64) {
 #[test]
 fn shards_without_data_close_a_round_only_when_all_have_answered() {
     let mut world = World::with_nodes();
-    let epochs = world.training(JOB, |train| (train.shards, train.quorum) = (3, 1));
+    let epochs = world.training(JOB, |train| {
+        train.shards = 3;
+        train.quorum = 1;
+    });
     skip(&mut world, 0, epochs[0]);
     skip(&mut world, 1, epochs[0]);
     assert_eq!(world.round(JOB, 0).phase, RoundPhase::ROUND_OPEN, "the quorum needs a gradient");
@@ -503,7 +600,8 @@ fn an_audit_finds_missing_rows_and_artifacts() {
     let mut lost = world.clone();
     lost.rows.write(&[change(None)]);
     assert_eq!((lost.audit(JOB).lost, lost.audit(JOB).ledger_hash_verified), (1, false));
-    let mut forged = <ContributionRow as protobuf::Message>::parse_from_bytes(&value).expect("a row of ours");
+    let mut forged =
+        <ContributionRow as protobuf::Message>::parse_from_bytes(&value).expect("a row of ours");
     forged.mut_description().weight_bits = 2.0_f64.to_bits();
     world.rows.write(&[change(Some(encoded(&forged)))]);
     assert!(!world.audit(JOB).ledger_hash_verified, "a changed weight breaks the chain");
@@ -512,7 +610,10 @@ fn an_audit_finds_missing_rows_and_artifacts() {
 #[test]
 fn the_ledger_keeps_a_hundred_rounds_and_the_audit_stays_clean() {
     let mut world = World::with_nodes();
-    let epochs = world.training(JOB, |train| (train.rounds, train.shards) = (110, 1));
+    let epochs = world.training(JOB, |train| {
+        train.rounds = 110;
+        train.shards = 1;
+    });
     world.unchecked = true;
     assign_shard(&mut world, 0, 0, epochs[0], false);
     assign_shard(&mut world, 0, 1, epochs[1], true);
@@ -533,14 +634,20 @@ fn the_ledger_keeps_a_hundred_rounds_and_the_audit_stays_clean() {
     assert_eq!((audit.expected, audit.accepted, audit.lost, audit.duplicated), (110, 110, 0, 0));
     assert_eq!((audit.ledger_hash_verified, audit.verified_from_round), (true, 10));
     assert_eq!(audit.reproducible, "no");
-    assert!(audit.reproducible_reason.contains("round 0 shard 0"), "the first mismatch is named for ever");
+    assert!(
+        audit.reproducible_reason.contains("round 0 shard 0"),
+        "the first mismatch is named for ever"
+    );
     assert_eq!(world.gradient(JOB, 2, 0, 1, epochs[1], "late").outcome, Outcome::STALE);
 }
 
 #[test]
 fn old_gradients_are_deleted() {
     let mut world = World::with_nodes();
-    let epochs = world.training(JOB, |train| (train.rounds, train.retain_rounds) = (5, 2));
+    let epochs = world.training(JOB, |train| {
+        train.rounds = 5;
+        train.retain_rounds = 2;
+    });
     let first = world.round(JOB, 0).model_artifact;
     let mut gradients = Vec::new();
     for round in 0..5 {
@@ -548,7 +655,8 @@ fn old_gradients_are_deleted() {
         let row = &views::contributions(&world.rows, JOB, round).expect("memory")[0];
         gradients.push(row.artifact_id);
     }
-    let state = |id| views::artifact_row(&world.rows, id).expect("memory").expect("the row exists").state;
+    let state =
+        |id| views::artifact_row(&world.rows, id).expect("memory").expect("the row exists").state;
     let states: Vec<ArtifactState> = gradients.iter().map(|id| state(*id)).collect();
     use ArtifactState::{ARTIFACT_COMMITTED as Kept, ARTIFACT_DELETING as Going};
     assert_eq!(states, [Going, Going, Going, Kept, Kept]);
@@ -560,7 +668,10 @@ fn old_gradients_are_deleted() {
 fn the_state_of_a_shard_is_deleted_with_its_round() {
     let mut world = World::with_nodes();
     let epochs = world.training("carry", |train| {
-        (train.shards, train.trainers, train.rounds, train.retain_rounds) = (1, 1, 8, 2);
+        train.shards = 1;
+        train.trainers = 1;
+        train.rounds = 8;
+        train.retain_rounds = 2;
     });
     let kept = |world: &mut World, kind: &str, text: &str| {
         let Kind::begin_artifact(mut begun) = begin("", kind, "", text) else { unreachable!() };
@@ -577,17 +688,25 @@ fn the_state_of_a_shard_is_deleted_with_its_round() {
         let text = format!("g{round}");
         let artifact = world.begin("carry", "gradient", &text);
         let by = |state: &str| {
-            let kind = gradient("carry", round, 0, &trainer("carry", 0), epochs[0], artifact, &text);
+            let kind =
+                gradient("carry", round, 0, &trainer("carry", 0), epochs[0], artifact, &text);
             let Kind::commit_gradient(mut commit) = kind else { unreachable!() };
             commit.mut_description().shard_state_artifact = state.to_owned();
             Kind::commit_gradient(commit)
         };
         world.must(by("77"), Outcome::INVALID);
-        assert!(world.must(by(&wrong.to_string()), Outcome::INVALID).message.contains("is a bundle"));
+        assert!(
+            world.must(by(&wrong.to_string()), Outcome::INVALID).message.contains("is a bundle")
+        );
         world.ok(by(&state.to_string()));
         let row = views::artifact_row(&world.rows, state).expect("memory").expect("the row exists");
         assert_eq!((&*row.job_id, row.expires_ms), ("carry", 0), "the job's own from here on");
-        assert!(world.must(delete_artifact(state, false), Outcome::PRECONDITION).message.contains("job carry"));
+        assert!(
+            world
+                .must(delete_artifact(state, false), Outcome::PRECONDITION)
+                .message
+                .contains("job carry")
+        );
         let model = world.next_model("carry", round);
         world.ok(Kind::commit_model(model));
         states.push(state);
@@ -605,7 +724,10 @@ fn the_state_of_a_shard_is_deleted_with_its_round() {
 #[test]
 fn a_step_gets_the_last_state_of_its_shard() {
     let mut world = World::with_nodes();
-    let epochs = world.training(JOB, |train| (train.shards, train.rounds) = (2, 2));
+    let epochs = world.training(JOB, |train| {
+        train.shards = 2;
+        train.rounds = 2;
+    });
     let job = views::job_row(&world.rows, JOB).expect("memory").expect("submitted");
     let state_of = |world: &World, round, shard| {
         views::previous_contribution(&world.rows, &job, round, shard)
@@ -623,7 +745,9 @@ fn a_step_gets_the_last_state_of_its_shard() {
     let with_state = |world: &mut World, worker: u32, text: &str, state: &str| {
         let artifact = world.begin(JOB, "gradient", text);
         let epoch = epochs[worker as usize];
-        let Kind::commit_gradient(mut commit) = gradient(JOB, 0, 0, &t(worker), epoch, artifact, text) else {
+        let Kind::commit_gradient(mut commit) =
+            gradient(JOB, 0, 0, &t(worker), epoch, artifact, text)
+        else {
             unreachable!()
         };
         commit.mut_description().shard_state_artifact = state.to_owned();
@@ -644,17 +768,25 @@ fn a_step_gets_the_last_state_of_its_shard() {
 fn a_shard_that_missed_rounds_gets_its_last_state() {
     let mut world = World::with_nodes();
     let epoch = world.training(JOB, |train| {
-        (train.shards, train.rounds, train.quorum, train.retain_rounds) = (3, 12, 1, 2);
+        train.shards = 3;
+        train.rounds = 12;
+        train.quorum = 1;
+        train.retain_rounds = 2;
     })[0];
     let kept = world.begin(JOB, "shard-state", "state");
     world.ok(commit_artifact(kept, "state"));
     let artifact = world.begin(JOB, "gradient", "g");
-    let Kind::commit_gradient(mut commit) = gradient(JOB, 0, 0, &t(0), epoch, artifact, "g") else { unreachable!() };
+    let Kind::commit_gradient(mut commit) = gradient(JOB, 0, 0, &t(0), epoch, artifact, "g") else {
+        unreachable!()
+    };
     commit.mut_description().shard_state_artifact = kept.to_string();
     world.ok(Kind::commit_gradient(commit));
     for round in 0..6 {
         if round > 0 {
-            assert_eq!(world.gradient(JOB, round, 1, 0, epoch, &format!("g{round}")).outcome, Outcome::OK);
+            assert_eq!(
+                world.gradient(JOB, round, 1, 0, epoch, &format!("g{round}")).outcome,
+                Outcome::OK
+            );
         }
         let model = world.next_model(JOB, round);
         world.ok(Kind::commit_model(model));
@@ -676,13 +808,23 @@ fn a_gradient_writes_as_many_bytes_with_1024_shards_as_with_8() {
     let written = |shards: u32| -> usize {
         let mut world = World::with_nodes();
         let epoch = world.training(JOB, |train| train.shards = shards)[0];
-        world.ok(assign_shards(JOB, 0, (0..shards).map(|shard| lease(shard, &t(0), epoch, false)).collect()));
-        let (mut rows, index, entries) = (world.rows.clone(), world.index, world.log.len());
+        world.ok(assign_shards(
+            JOB,
+            0,
+            (0..shards).map(|shard| lease(shard, &t(0), epoch, false)).collect(),
+        ));
+        let mut rows = world.rows.clone();
+        let index = world.index;
+        let entries = world.log.len();
         assert_eq!(world.gradient(JOB, 0, 3, 0, epoch, "g").outcome, Outcome::OK);
         let changes = replay(&mut rows, index, &world.log[entries..]).concat();
-        changes.iter().map(|change| change.key.len() + change.value.as_ref().map_or(0, Vec::len)).sum()
+        changes
+            .iter()
+            .map(|change| change.key.len() + change.value.as_ref().map_or(0, Vec::len))
+            .sum()
     };
-    let (few, many) = (written(8), written(1_024));
+    let few = written(8);
+    let many = written(1_024);
     // The rows of the job and the round contain the number, and 1,024 takes one byte more than 8.
     assert!(many <= few + 8, "{few} bytes with 8 shards, {many} with 1,024");
 }
@@ -695,19 +837,25 @@ fn assignments_keep_their_order() {
     for shard in [2, 0, 1] {
         world.ok(assign_shards(JOB, 0, vec![lease(shard, &t(0), epoch, false)]));
     }
-    let shards: Vec<u32> = world.assignments(JOB, 0).iter().map(|held| held.get_assignment().shard).collect();
+    let shards: Vec<u32> =
+        world.assignments(JOB, 0).iter().map(|held| held.get_assignment().shard).collect();
     assert_eq!(shards, [2, 0, 1]);
 }
 
 #[test]
 fn a_second_computation_counts_as_a_mismatch_only_beyond_the_tolerance() {
     let mut world = World::with_nodes();
-    let epoch = world.training("noisy", |it| (it.shards, it.trainers, it.tolerance) = (2, 1, 0.01))[0];
+    let epoch = world.training("noisy", |it| {
+        it.shards = 2;
+        it.trainers = 1;
+        it.tolerance = 0.01;
+    })[0];
     let mut send = |text: &str, sketch: &[f32]| {
         let artifact = world.begin("noisy", "gradient", text);
         let kind = gradient("noisy", 0, 0, &trainer("noisy", 0), epoch, artifact, text);
         let Kind::commit_gradient(mut commit) = kind else { unreachable!() };
-        commit.mut_description().sketch = sketch.iter().flat_map(|value| value.to_le_bytes()).collect();
+        commit.mut_description().sketch =
+            sketch.iter().flat_map(|value| value.to_le_bytes()).collect();
         world.run(Kind::commit_gradient(commit));
         let audit = world.audit("noisy");
         (audit.reproducible, audit.within_tolerance, audit.mismatches)
@@ -722,11 +870,16 @@ fn a_second_computation_counts_as_a_mismatch_only_beyond_the_tolerance() {
 #[test]
 fn many_rounds_in_a_row_with_a_skipped_step_pause_the_job() {
     let mut world = World::with_nodes();
-    let epoch = world.training("bad", |it| (it.shards, it.trainers, it.rounds) = (1, 1, 99))[0];
+    let epoch = world.training("bad", |it| {
+        it.shards = 1;
+        it.trainers = 1;
+        it.rounds = 99;
+    })[0];
     for round in 0..24 {
         assert_eq!(world.job("bad").phase, JobPhase::JOB_RUNNING);
         let artifact = world.begin("bad", "gradient", &format!("g{round}"));
-        let kind = gradient("bad", round, 0, &trainer("bad", 0), epoch, artifact, &format!("g{round}"));
+        let kind =
+            gradient("bad", round, 0, &trainer("bad", 0), epoch, artifact, &format!("g{round}"));
         let Kind::commit_gradient(mut commit) = kind else { unreachable!() };
         commit.mut_description().skipped = round != 3;
         world.ok(Kind::commit_gradient(commit));

@@ -7,7 +7,8 @@ use raftgrid_state_machine::{Table, views};
 use TaskStatus::COMPLETED;
 
 fn schedule(change: impl FnOnce(&mut Schedule)) -> Kind {
-    let mut schedule = Schedule { schedule_id: "s".into(), cron: "* * * * *".into(), ..Schedule::default() };
+    let mut schedule =
+        Schedule { schedule_id: "s".into(), cron: "* * * * *".into(), ..Schedule::default() };
     schedule.mut_job().field_type = "command".into();
     schedule.mut_job().task_data = b"{\"argv\":[\"true\"]}".to_vec();
     change(&mut schedule);
@@ -17,7 +18,8 @@ fn schedule(change: impl FnOnce(&mut Schedule)) -> Kind {
 
 fn fire(world: &World, tick_ms: u64, change: impl FnOnce(&mut FireSchedule)) -> Kind {
     let generation = row(world).generation;
-    let mut fire = FireSchedule { schedule_id: "s".into(), generation, tick_ms, ..FireSchedule::default() };
+    let mut fire =
+        FireSchedule { schedule_id: "s".into(), generation, tick_ms, ..FireSchedule::default() };
     change(&mut fire);
     Kind::fire_schedule(fire)
 }
@@ -31,7 +33,11 @@ fn state(world: &World) -> Schedule {
 }
 
 fn pause(paused: bool) -> Kind {
-    Kind::pause_schedule(PauseSchedule { schedule_id: "s".into(), paused, ..PauseSchedule::default() })
+    Kind::pause_schedule(PauseSchedule {
+        schedule_id: "s".into(),
+        paused,
+        ..PauseSchedule::default()
+    })
 }
 
 #[test]
@@ -42,11 +48,15 @@ fn a_tick_that_two_leaders_propose_runs_once() {
     let tick = world.now_ms;
     let name = format!("sched.s.{}", tick / 1_000);
     // Both leaders chose the tick before one of the commands was applied.
-    let (one, two) = (fire(&world, tick, |_| ()), fire(&world, tick, |_| ()));
+    let one = fire(&world, tick, |_| ());
+    let two = fire(&world, tick, |_| ());
     assert_eq!(world.ok(one).id, name);
     assert_eq!(world.must(two, Outcome::EXISTING).id, name);
     world.must(fire(&world, tick - 1, |_| ()), Outcome::EXISTING);
-    assert_eq!((state(&world).fired, state(&world).last_tick_ms, state(&world).last_run), (1, tick, name.clone()));
+    assert_eq!(
+        (state(&world).fired, state(&world).last_tick_ms, state(&world).last_run),
+        (1, tick, name.clone())
+    );
     assert_eq!(world.job(&name).phase, JobPhase::JOB_RUNNING);
     world.must(fire(&world, tick + 3_600_000, |_| ()), Outcome::INVALID);
 }
@@ -67,9 +77,11 @@ fn the_id_of_a_scheduled_task_contains_its_tick() {
 
 #[test]
 fn a_running_run_is_handled_by_the_overlap_policy() {
-    for (overlap, runs, skipped) in
-        [(Overlap::OVERLAP_FORBID, 1, 1), (Overlap::OVERLAP_ALLOW, 2, 0), (Overlap::OVERLAP_REPLACE, 2, 0)]
-    {
+    for (overlap, runs, skipped) in [
+        (Overlap::OVERLAP_FORBID, 1, 1),
+        (Overlap::OVERLAP_ALLOW, 2, 0),
+        (Overlap::OVERLAP_REPLACE, 2, 0),
+    ] {
         let mut world = World::with_nodes();
         world.ok(schedule(|schedule| schedule.overlap = overlap));
         world.now_ms += 60_000;
@@ -77,7 +89,11 @@ fn a_running_run_is_handled_by_the_overlap_policy() {
         world.now_ms += 60_000;
         world.ok(fire(&world, world.now_ms, |_| ()));
         let now = state(&world);
-        assert_eq!((now.fired, now.skipped, now.last_tick_ms), (runs, skipped, world.now_ms), "{overlap:?}");
+        assert_eq!(
+            (now.fired, now.skipped, now.last_tick_ms),
+            (runs, skipped, world.now_ms),
+            "{overlap:?}"
+        );
         let cancelled = world.job(&first).phase == JobPhase::JOB_CANCELLED;
         assert_eq!(cancelled, overlap == Overlap::OVERLAP_REPLACE);
         assert_eq!(now.last_skip.contains("was not over"), overlap == Overlap::OVERLAP_FORBID);
@@ -99,7 +115,12 @@ fn an_older_run_counts_for_the_overlap_policy_too() {
         world.ok(schedule(|schedule| schedule.overlap = overlap));
         world.now_ms += 60_000;
         let first = world.ok(fire(&world, world.now_ms, |_| ())).id;
-        let manual = world.ok(fire(&world, 0, |fire| (fire.manual, fire.generation) = (true, 0))).id;
+        let manual = world
+            .ok(fire(&world, 0, |fire| {
+                fire.manual = true;
+                fire.generation = 0;
+            }))
+            .id;
         world.end(&manual, COMPLETED);
         world.ok(schedule(|schedule| schedule.overlap = overlap));
         world.now_ms += 60_000;
@@ -116,7 +137,10 @@ fn skipped_ticks_are_counted() {
     let mut world = World::with_nodes();
     world.ok(schedule(|_| ()));
     world.now_ms += 600_000;
-    world.ok(fire(&world, world.now_ms, |fire| (fire.skip, fire.passed) = (true, 9)));
+    world.ok(fire(&world, world.now_ms, |fire| {
+        fire.skip = true;
+        fire.passed = 9;
+    }));
     let now = state(&world);
     assert_eq!((now.fired, now.skipped, now.last_tick_ms), (0, 10, world.now_ms));
     world.must(fire(&world, world.now_ms - 60_000, |_| ()), Outcome::EXISTING);
@@ -146,8 +170,16 @@ fn a_triggered_run_is_not_a_tick() {
     let mut world = World::with_nodes();
     world.ok(schedule(|_| ()));
     let before = state(&world).last_tick_ms;
-    let manual = |world: &mut World| world.ok(fire(world, 0, |fire| (fire.manual, fire.generation) = (true, 0))).id;
-    let (one, two) = (manual(&mut world), manual(&mut world));
+    let manual = |world: &mut World| {
+        world
+            .ok(fire(world, 0, |fire| {
+                fire.manual = true;
+                fire.generation = 0;
+            }))
+            .id
+    };
+    let one = manual(&mut world);
+    let two = manual(&mut world);
     assert!(one.starts_with("sched.s.hand-") && one != two);
     assert_eq!((state(&world).last_tick_ms, state(&world).fired), (before, 2));
 }
@@ -173,7 +205,10 @@ fn a_run_belongs_to_the_principal_of_its_schedule() {
     assert_eq!(world.run_as("ann", "", schedule(|_| ())).outcome, Outcome::OK);
     world.now_ms += 60_000;
     let id = world.ok(fire(&world, world.now_ms, |_| ())).id;
-    assert_eq!((world.job(&id).principal, world.task(&id).principal), ("ann".to_owned(), "ann".to_owned()));
+    assert_eq!(
+        (world.job(&id).principal, world.task(&id).principal),
+        ("ann".to_owned(), "ann".to_owned())
+    );
 }
 
 #[test]
@@ -194,7 +229,12 @@ fn invalid_schedules_are_refused() {
         let reply = world.must(kind, Outcome::INVALID);
         assert!(reply.message.contains(part), "{}", reply.message);
     }
-    let delete = || Kind::delete_schedule(DeleteSchedule { schedule_id: "s".into(), ..DeleteSchedule::default() });
+    let delete = || {
+        Kind::delete_schedule(DeleteSchedule {
+            schedule_id: "s".into(),
+            ..DeleteSchedule::default()
+        })
+    };
     world.must(delete(), Outcome::NOT_FOUND);
     world.must(pause(true), Outcome::NOT_FOUND);
     world.ok(schedule(|_| ()));
@@ -208,13 +248,20 @@ fn the_code_of_a_schedule_cannot_be_removed() {
     let id = world.ok(begin("", "bundle", "", "code")).number;
     world.ok(commit_artifact(id, "code"));
     world.ok(schedule(|schedule| schedule.mut_job().mut_task().bundle_artifact = id.to_string()));
-    let remove = Kind::remove_artifact(RemoveArtifact { artifact: id.to_string(), ..RemoveArtifact::default() });
+    let remove = Kind::remove_artifact(RemoveArtifact {
+        artifact: id.to_string(),
+        ..RemoveArtifact::default()
+    });
     let refused = world.must(remove.clone(), Outcome::PRECONDITION);
     assert!(refused.message.contains("schedule s needs artifact"), "{}", refused.message);
     world.must(delete_artifact(id, false), Outcome::PRECONDITION);
-    world.ok(Kind::delete_schedule(DeleteSchedule { schedule_id: "s".into(), ..DeleteSchedule::default() }));
+    world.ok(Kind::delete_schedule(DeleteSchedule {
+        schedule_id: "s".into(),
+        ..DeleteSchedule::default()
+    }));
     world.must(remove, Outcome::NOT_FOUND);
-    let row = views::artifact_row(&world.rows, id).expect("memory").expect("its files are being deleted");
+    let row =
+        views::artifact_row(&world.rows, id).expect("memory").expect("its files are being deleted");
     assert_eq!(row.state, ArtifactState::ARTIFACT_DELETING, "nothing else uses this bundle");
 }
 
@@ -233,7 +280,10 @@ fn the_runs_of_a_schedule_are_deleted_like_other_jobs_and_tasks() {
             let id = world.ok(fire(&world, world.now_ms, |_| ())).id;
             world.end(&id, COMPLETED);
             // The leader finds in this table what is too old, or too many.
-            let ended = world.rows.iter().filter(|(table, key, _)| *table == Table::Retention && key[0] == group as u8);
+            let ended = world
+                .rows
+                .iter()
+                .filter(|(table, key, _)| *table == Table::Retention && key[0] == group as u8);
             assert_eq!(ended.count(), 1, "{group:?}");
             let row = world.row(&id);
             let mut delete = DeleteEnded::default();

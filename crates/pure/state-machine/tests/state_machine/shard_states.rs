@@ -18,7 +18,10 @@ impl Training {
     fn new() -> Self {
         let mut world = World::with_nodes();
         let epochs = world.training(JOB, |it| {
-            (it.shards, it.trainers, it.rounds, it.retain_rounds) = (1, 2, 99, 2);
+            it.shards = 1;
+            it.trainers = 2;
+            it.rounds = 99;
+            it.retain_rounds = 2;
         });
         Self { world, epoch: epochs[0], other_epoch: epochs[1] }
     }
@@ -35,7 +38,8 @@ impl Training {
         let kind = gradient(JOB, round, 0, &trainer(JOB, 0), self.epoch, artifact, &text);
         let Kind::commit_gradient(mut commit) = kind else { unreachable!() };
         let description = commit.mut_description();
-        (description.shard_state_artifact, description.replayed_rounds) = (state.to_string(), replayed_rounds);
+        description.shard_state_artifact = state.to_string();
+        description.replayed_rounds = replayed_rounds;
         self.world.run(Kind::commit_gradient(commit)).outcome
     }
 
@@ -53,7 +57,8 @@ impl Training {
 #[test]
 fn a_state_stays_until_no_kept_contribution_names_it() {
     let mut training = Training::new();
-    let (old, new) = (training.store("old"), training.store("new"));
+    let old = training.store("old");
+    let new = training.store("new");
     (0..8).for_each(|round| training.whole_round(round, old, round as u32));
     assert!(training.is_kept(old));
     (8..11).for_each(|round| training.whole_round(round, new, round as u32 - 6));
@@ -64,11 +69,16 @@ fn a_state_stays_until_no_kept_contribution_names_it() {
 #[test]
 fn a_trainer_that_stops_adds_its_newest_state_to_its_last_gradient() {
     let mut training = Training::new();
-    let (old, newest, next) = (training.store("old"), training.store("newest"), training.store("next"));
+    let old = training.store("old");
+    let newest = training.store("newest");
+    let next = training.store("next");
     (0..3).for_each(|round| training.whole_round(round, old, round as u32));
     assert_eq!(training.send(2, newest, 0), Outcome::DUPLICATE);
     let ledger = views::contributions(&training.world.rows, JOB, 2).expect("memory");
-    assert_eq!((&ledger[0].later_state_artifact, training.world.job(JOB).duplicates), (&newest.to_string(), 0));
+    assert_eq!(
+        (&ledger[0].later_state_artifact, training.world.job(JOB).duplicates),
+        (&newest.to_string(), 0)
+    );
     (3..6).for_each(|round| training.whole_round(round, next, 0));
     assert_eq!([old, newest, next].map(|state| training.is_kept(state)), [false, false, true]);
 }
@@ -76,7 +86,9 @@ fn a_trainer_that_stops_adds_its_newest_state_to_its_last_gradient() {
 #[test]
 fn a_round_is_kept_only_when_its_state_is_stored() {
     let mut training = Training::new();
-    let (first, third, fifth) = (training.store("first"), training.store("third"), training.store("fifth"));
+    let first = training.store("first");
+    let third = training.store("third");
+    let fifth = training.store("fifth");
     (0..4).for_each(|round| training.whole_round(round, first, round as u32));
     assert_eq!(training.world.job(JOB).kept_rounds, [1]);
     training.whole_round(4, third, 2);
@@ -89,37 +101,53 @@ fn a_round_is_kept_only_when_its_state_is_stored() {
 #[test]
 fn the_audit_counts_a_replay_that_differs() {
     let mut training = Training::new();
-    let (state, epoch) = (training.store("old"), training.other_epoch);
+    let state = training.store("old");
+    let epoch = training.other_epoch;
     (0..3).for_each(|round| training.whole_round(round, state, round as u32));
     let world = &mut training.world;
-    assert_eq!(world.gradient(JOB, 1, 0, 1, epoch, "other").outcome, Outcome::STALE, "it doesn't have the shard");
+    assert_eq!(
+        world.gradient(JOB, 1, 0, 1, epoch, "other").outcome,
+        Outcome::STALE,
+        "it doesn't have the shard"
+    );
     world.ok(assign_shards(JOB, 3, vec![lease(0, &trainer(JOB, 1), epoch, false)]));
     let outcomes = [0, 1, 2].map(|round| world.gradient(JOB, round, 0, 1, epoch, "other").outcome);
-    assert_eq!(outcomes, [Outcome::STALE, Outcome::MISMATCH, Outcome::MISMATCH], "the state is that after round 0");
+    assert_eq!(
+        outcomes,
+        [Outcome::STALE, Outcome::MISMATCH, Outcome::MISMATCH],
+        "the state is that after round 0"
+    );
     assert_eq!(world.audit(JOB).mismatches, 2);
 }
 
 #[test]
 fn the_artifacts_of_a_loop_stay_as_long_as_a_model_needs_them() {
     let mut training = Training::new();
-    let (old, constant, new) = (training.store("old"), training.store("constant"), training.store("new"));
+    let old = training.store("old");
+    let constant = training.store("constant");
+    let new = training.store("new");
     for round in 0..8 {
-        let (world, text) = (&mut training.world, format!("g{round}"));
+        let world = &mut training.world;
+        let text = format!("g{round}");
         let artifact = world.begin(JOB, "gradient", &text);
         let kind = gradient(JOB, round, 0, &trainer(JOB, 0), training.epoch, artifact, &text);
         let Kind::commit_gradient(mut commit) = kind else { unreachable!() };
         let named = [constant, if round < 2 { old } else { new }];
-        commit.mut_description().mut_loop_state().artifacts = named.map(|id| id.to_string()).join(" ");
+        commit.mut_description().mut_loop_state().artifacts =
+            named.map(|id| id.to_string()).join(" ");
         world.ok(Kind::commit_gradient(commit));
         // Only a few of such large models are kept.
         let mut model = world.next_model(JOB, round);
-        let Kind::begin_artifact(mut large) = begin(JOB, "model", "", &format!("{JOB} m{}", round + 1)) else {
+        let Kind::begin_artifact(mut large) =
+            begin(JOB, "model", "", &format!("{JOB} m{}", round + 1))
+        else {
             unreachable!()
         };
         large.total_bytes = 1 << 33;
         model.model_artifact = world.ok(Kind::begin_artifact(large)).number;
         world.ok(Kind::commit_model(model));
-        let has_model_2 = views::find_artifact(&world.rows, &format!("{JOB}/model@2")).expect("memory").is_some();
+        let has_model_2 =
+            views::find_artifact(&world.rows, &format!("{JOB}/model@2")).expect("memory").is_some();
         assert_eq!(training.is_kept(old), round < 2 || has_model_2, "round {round}");
     }
     assert_eq!([old, constant, new].map(|state| training.is_kept(state)), [false, true, true]);

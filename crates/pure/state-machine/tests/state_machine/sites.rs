@@ -5,11 +5,16 @@ use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
 
 /// Returns the epochs of the trainers at north and south.
 fn federation(min_contributions: u32) -> (World, Vec<u64>) {
-    let (mut world, sites) = (World::new(), ["north", "south"]);
+    let mut world = World::new();
+    let sites = ["north", "south"];
     for (node_id, site) in NODES.into_iter().zip(sites) {
         let mut node = Node { node_id: node_id.into(), ..Node::default() };
         node.labels.push(Label { key: "site".into(), value: site.into(), ..Label::default() });
-        world.ok(Kind::register_node(RegisterNode { node: Some(node).into(), boot_nonce: 1, ..Default::default() }));
+        world.ok(Kind::register_node(RegisterNode {
+            node: Some(node).into(),
+            boot_nonce: 1,
+            ..Default::default()
+        }));
     }
     let epochs = world.training("job", |train| {
         train.sites = sites.into_iter().map(String::from).collect();
@@ -35,7 +40,11 @@ fn a_round_closes_without_a_site_only_if_the_job_allows_it() {
     for (min_contributions, closes) in [(0, false), (1, true)] {
         let (mut world, epochs) = federation(min_contributions);
         assert_eq!(world.gradient("job", 0, 0, 0, epochs[0], "north").outcome, Outcome::OK);
-        world.run(Kind::seal_round(SealRound { job_id: "job".into(), sites_are_away: true, ..SealRound::default() }));
+        world.run(Kind::seal_round(SealRound {
+            job_id: "job".into(),
+            sites_are_away: true,
+            ..SealRound::default()
+        }));
         assert_eq!(world.round("job", 0).sealed_by == "absence", closes);
     }
 }

@@ -23,7 +23,11 @@ fn exists(world: &World, artifact: &str) -> bool {
 /// Deletes the row of an artifact, as only a bug would.
 fn lose(world: &mut World, artifact_id: u64) {
     world.unchecked = true;
-    world.rows.write(&[Change { table: Table::Artifact, key: keys::number(artifact_id), value: None }]);
+    world.rows.write(&[Change {
+        table: Table::Artifact,
+        key: keys::number(artifact_id),
+        value: None,
+    }]);
 }
 
 #[test]
@@ -47,7 +51,8 @@ fn a_missing_value_does_not_stop_the_sweep_of_keys() {
     let mut world = World::new();
     let [lost, other] = ["lost", "other"].map(|key| {
         let artifact_id = world.begin("", "value", key);
-        let stored = KvStoredValue { artifact_id, receipts: receipts(key), ..KvStoredValue::default() };
+        let stored =
+            KvStoredValue { artifact_id, receipts: receipts(key), ..KvStoredValue::default() };
         world.ok(KvWrite { stored: Some(stored), ..KvWrite::put(key, "") }.into_kind());
         world.ok(delete_key(key));
         artifact_id
@@ -62,12 +67,18 @@ fn a_missing_value_does_not_stop_the_sweep_of_keys() {
 #[test]
 fn a_missing_artifact_does_not_stop_the_deletion_of_jobs() {
     let mut world = World::new();
-    let job_sequences = ["bad", "good"].map(|name| world.ok(submit_job(train_spec(name))).number).to_vec();
+    let job_sequences =
+        ["bad", "good"].map(|name| world.ok(submit_job(train_spec(name))).number).to_vec();
     let lost = world.begin("bad", "model", "m");
     world.ok(cancel_job("bad"));
     world.ok(cancel_job("good"));
     lose(&mut world, lost);
-    assert_eq!(world.ok(Kind::delete_ended(DeleteEnded { job_sequences, ..DeleteEnded::default() })).number, 2);
+    assert_eq!(
+        world
+            .ok(Kind::delete_ended(DeleteEnded { job_sequences, ..DeleteEnded::default() }))
+            .number,
+        2
+    );
 }
 
 #[test]
@@ -85,18 +96,23 @@ fn retention_knows_the_group_of_a_job_and_whether_it_made_a_model() {
     }
     let rows = world.rows.iter().filter(|(table, ..)| *table == Table::Retention);
     let found: Vec<(u8, &[u8])> = rows.map(|(_, key, _)| (key[0], &key[17..])).collect();
-    let (model, job) = (RetentionClass::RETENTION_TRAINING as u8, RetentionClass::RETENTION_JOB as u8);
+    let model = RetentionClass::RETENTION_TRAINING as u8;
+    let job = RetentionClass::RETENTION_JOB as u8;
     assert_eq!(found, [(model, &b""[..]), (job, b"a"), (job, b"a")]);
 }
 
 #[test]
 fn a_shard_keeps_its_state_however_many_rounds_it_misses() {
     let mut world = World::with_nodes();
-    let epoch = world.training("j", |train| (train.quorum, train.rounds) = (1, 1_000))[0];
+    let epoch = world.training("j", |train| {
+        train.quorum = 1;
+        train.rounds = 1_000;
+    })[0];
     let state = world.store_as("", "shard-state", "", "state").to_string();
     let contribute = |world: &mut World, round: u64, shard: u32, state: &str| {
         let artifact = world.begin("j", "gradient", "g");
-        let Kind::commit_gradient(mut commit) = gradient("j", round, shard, &trainer("j", 0), epoch, artifact, "g")
+        let Kind::commit_gradient(mut commit) =
+            gradient("j", round, shard, &trainer("j", 0), epoch, artifact, "g")
         else {
             unreachable!()
         };

@@ -9,21 +9,33 @@ use raftgrid_state_machine::views;
 fn a_task_goes_from_submission_to_its_result() {
     let mut world = World::with_nodes();
     assert_eq!(world.submit("t").id, "t");
-    assert_eq!((world.task("t").status, world.task("t").created_at), (TaskStatus::PENDING, 1_700_000_000));
+    assert_eq!(
+        (world.task("t").status, world.task("t").created_at),
+        (TaskStatus::PENDING, 1_700_000_000)
+    );
     let epoch = world.assign("t", "node-b");
     let task = world.task("t");
-    assert_eq!((task.status, task.phase, task.attempt), (TaskStatus::ASSIGNED, Phase::PHASE_LEASED, 1));
+    assert_eq!(
+        (task.status, task.phase, task.attempt),
+        (TaskStatus::ASSIGNED, Phase::PHASE_LEASED, 1)
+    );
     assert_eq!((task.assigned_node_id.as_str(), task.lease_epoch), ("node-b", epoch));
     assert_eq!(world.node("node-b").active_tasks, 1);
     world.now_ms += 5_000;
     world.ok(start("t", epoch));
     world.must(start("t", epoch), Outcome::EXISTING);
-    assert_eq!((world.task("t").phase, world.task("t").started_at), (Phase::PHASE_ACTIVE, 1_700_000_005));
+    assert_eq!(
+        (world.task("t").phase, world.task("t").started_at),
+        (Phase::PHASE_ACTIVE, 1_700_000_005)
+    );
     world.ok(report("t", epoch, TaskStatus::COMPLETED, |r| r.result_data = "{\"x\":1}".into()));
     let task = world.task("t");
     assert_eq!((task.status, task.phase), (TaskStatus::COMPLETED, Phase::PHASE_COMPLETED));
     assert_eq!((task.result_data.as_str(), task.completed_at), ("{\"x\":1}", 1_700_000_005));
-    assert_eq!((world.node("node-b").active_tasks, world.node("node-b").get_allocated().slots), (0, 0));
+    assert_eq!(
+        (world.node("node-b").active_tasks, world.node("node-b").get_allocated().slots),
+        (0, 0)
+    );
 }
 
 #[test]
@@ -60,7 +72,11 @@ fn an_invalid_submission_is_refused_with_the_field() {
         let reply = world.must(kind, Outcome::INVALID);
         assert!(reply.message.starts_with(&format!("{field}:")), "{} names {field}", reply.message);
     }
-    assert_eq!(views::meta(&world.rows).expect("memory").next_task_sequence, 1, "a refusal takes no sequence");
+    assert_eq!(
+        views::meta(&world.rows).expect("memory").next_task_sequence,
+        1,
+        "a refusal takes no sequence"
+    );
 }
 
 #[test]
@@ -78,7 +94,11 @@ fn a_created_id_depends_on_the_request_or_the_sequence() {
     assert_eq!(world.submit("").id, "task-000000000001");
     world.ok(submit("task-000000000003", |_| ()));
     let taken = world.submit("");
-    assert!(taken.id.starts_with("task-000000000003-"), "{} avoids a task that has the id", taken.id);
+    assert!(
+        taken.id.starts_with("task-000000000003-"),
+        "{} avoids a task that has the id",
+        taken.id
+    );
     let id = uuid(world.now_ms, 1);
     let first = world.run_as("ann", &id, submit("", |_| ())).id;
     let other = world.run_as("bob", &id, submit("", |_| ())).id;
@@ -92,9 +112,11 @@ fn assign_refuses_tasks_and_nodes_that_do_not_fit() {
     for id in ["t", "gpu", "done", "far"] {
         world.ok(submit(id, |spec| match id {
             "gpu" => spec.mut_resources().gpus = 1,
-            "far" => {
-                spec.constraints.push(Constraint { key: "region".into(), value: "mars".into(), ..Default::default() })
-            }
+            "far" => spec.constraints.push(Constraint {
+                key: "region".into(),
+                value: "mars".into(),
+                ..Default::default()
+            }),
             _ => (),
         }));
     }
@@ -110,7 +132,11 @@ fn assign_refuses_tasks_and_nodes_that_do_not_fit() {
     };
     world.ok(status(NodeStatus::UNKNOWN));
     let eligibility = |eligibility| {
-        Kind::set_eligibility(SetEligibility { node_id: "node-c".into(), eligibility, ..Default::default() })
+        Kind::set_eligibility(SetEligibility {
+            node_id: "node-c".into(),
+            eligibility,
+            ..Default::default()
+        })
     };
     world.ok(eligibility(Eligibility::CORDONED));
     type Case<'a> = (&'a [(&'a str, &'a str)], Outcome, &'a str);
@@ -177,9 +203,13 @@ fn only_the_open_lease_can_change_a_task() {
         world.must(report("t", epoch, TaskStatus::COMPLETED, |_| ()), Outcome::STALE_LEASE);
     }
     assert_eq!(world.row("t"), row, "a stale word changes nothing");
-    for kind in
-        [start("x", 1), expire("x", 1), report("x", 1, TaskStatus::FAILED, |_| ()), cancel("x", true), retry("x")]
-    {
+    for kind in [
+        start("x", 1),
+        expire("x", 1),
+        report("x", 1, TaskStatus::FAILED, |_| ()),
+        cancel("x", true),
+        retry("x"),
+    ] {
         world.must(kind, Outcome::NOT_FOUND);
     }
 }
@@ -206,7 +236,11 @@ fn an_equal_report_gets_the_same_reply_in_any_state() {
     let first = world.ok(failed());
     assert_eq!(world.must(failed(), Outcome::EXISTING).position, first.position, "while it waits");
     let next = world.assign("t", "node-a");
-    assert_eq!(world.must(failed(), Outcome::EXISTING).position, first.position, "while another attempt runs");
+    assert_eq!(
+        world.must(failed(), Outcome::EXISTING).position,
+        first.position,
+        "while another attempt runs"
+    );
     assert_eq!(world.row("t").user_failures, 1, "and it counts once");
     world.must(report("t", epoch, TaskStatus::COMPLETED, |_| ()), Outcome::STALE_LEASE);
     let done = || report("t", next, TaskStatus::COMPLETED, |r| r.digest = vec![7; 32]);
@@ -218,10 +252,16 @@ fn an_equal_report_gets_the_same_reply_in_any_state() {
 fn a_legacy_agent_can_report_only_from_the_assigned_node() {
     let mut world = World::with_nodes();
     world.submit("t");
-    world.must(report("t", 0, TaskStatus::COMPLETED, |r| r.node_id = "node-a".into()), Outcome::STALE_LEASE);
+    world.must(
+        report("t", 0, TaskStatus::COMPLETED, |r| r.node_id = "node-a".into()),
+        Outcome::STALE_LEASE,
+    );
     world.assign("t", "node-a");
     world.must(report("t", 0, TaskStatus::COMPLETED, |_| ()), Outcome::STALE_LEASE);
-    world.must(report("t", 0, TaskStatus::COMPLETED, |r| r.node_id = "node-b".into()), Outcome::STALE_LEASE);
+    world.must(
+        report("t", 0, TaskStatus::COMPLETED, |r| r.node_id = "node-b".into()),
+        Outcome::STALE_LEASE,
+    );
     let done = || report("t", 0, TaskStatus::COMPLETED, |r| r.node_id = "node-a".into());
     world.ok(done());
     world.must(done(), Outcome::EXISTING);
@@ -232,15 +272,26 @@ fn invalid_reports_are_refused() {
     let mut world = World::with_nodes();
     let epoch = world.running("t", |_| ());
     for status in [TaskStatus::PENDING, TaskStatus::ASSIGNED, TaskStatus::RUNNING] {
-        assert!(world.must(report("t", epoch, status, |_| ()), Outcome::INVALID).message.starts_with("final_status"));
+        assert!(
+            world
+                .must(report("t", epoch, status, |_| ()), Outcome::INVALID)
+                .message
+                .starts_with("final_status")
+        );
     }
-    let large = report("t", epoch, TaskStatus::COMPLETED, |r| r.result_data = " ".repeat(RESULT_BYTES_MAX + 1));
+    let large = report("t", epoch, TaskStatus::COMPLETED, |r| {
+        r.result_data = " ".repeat(RESULT_BYTES_MAX + 1)
+    });
     assert!(world.must(large, Outcome::INVALID).message.starts_with("result_data"));
     assert_eq!(world.task("t").status, TaskStatus::RUNNING);
 }
 
 /// Lets `attempts` attempts of a task fail. `how` sets the reports. Returns the row of the task.
-fn after_failures(spec: impl Fn(&mut TaskSpec), attempts: u32, how: impl Fn(&mut ReportResult)) -> TaskRow {
+fn after_failures(
+    spec: impl Fn(&mut TaskSpec),
+    attempts: u32,
+    how: impl Fn(&mut ReportResult),
+) -> TaskRow {
     let mut world = World::with_nodes();
     world.ok(submit("t", |s| spec(s)));
     for _ in 0..attempts {
@@ -252,8 +303,16 @@ fn after_failures(spec: impl Fn(&mut TaskSpec), attempts: u32, how: impl Fn(&mut
 
 #[test]
 fn retries_are_limited_for_user_failures_only() {
-    let retries = |n| move |spec: &mut TaskSpec| (spec.max_retries, spec.retries_given) = (n, true);
-    let asks_again = |r: &mut ReportResult| (r.exit_code, r.infrastructure) = (75, true);
+    let retries = |n| {
+        move |spec: &mut TaskSpec| {
+            spec.max_retries = n;
+            spec.retries_given = true;
+        }
+    };
+    let asks_again = |r: &mut ReportResult| {
+        r.exit_code = 75;
+        r.infrastructure = true;
+    };
     let cases = [
         (after_failures(|_| (), 3, |r| r.exit_code = 1), Phase::PHASE_BACKOFF, 3, 0),
         (after_failures(|_| (), 4, |r| r.exit_code = 1), Phase::PHASE_RETRIES_EXHAUSTED, 4, 0),
@@ -272,15 +331,23 @@ fn retries_are_limited_for_user_failures_only() {
         assert_eq!(row.get_task().phase, phase);
         assert_eq!((row.user_failures, row.infrastructure_failures), (user, infrastructure));
     }
-    assert_eq!(after_failures(retries(0), 1, |r| r.exit_code = 3).get_task().failure_reason, "exit code 3");
+    assert_eq!(
+        after_failures(retries(0), 1, |r| r.exit_code = 3).get_task().failure_reason,
+        "exit code 3"
+    );
 }
 
 #[test]
 fn a_task_that_probably_ended_its_node_fails_with_the_reason() {
     let mut world = World::with_nodes();
     let epoch = world.running("t", |_| ());
-    let expire =
-        ExpireLease { task_id: "t".into(), epoch, give_up: true, reason: "too large".into(), ..Default::default() };
+    let expire = ExpireLease {
+        task_id: "t".into(),
+        epoch,
+        give_up: true,
+        reason: "too large".into(),
+        ..Default::default()
+    };
     world.ok(Kind::expire_lease(expire));
     let task = world.task("t");
     assert_eq!((task.phase, task.failure_reason.as_str()), (Phase::PHASE_LOST, "too large"));
@@ -294,7 +361,12 @@ fn a_task_is_not_retried_after_its_deadline() {
         let epoch = world.running("t", |spec| spec.deadline_unix_ms = deadline);
         world.now_ms = deadline - 1_000;
         let end = if interrupted {
-            Kind::expire_lease(ExpireLease { task_id: "t".into(), epoch, backoff_ms: 1_000, ..Default::default() })
+            Kind::expire_lease(ExpireLease {
+                task_id: "t".into(),
+                epoch,
+                backoff_ms: 1_000,
+                ..Default::default()
+            })
         } else {
             report("t", epoch, TaskStatus::FAILED, |r| r.backoff_ms = 1_000)
         };
@@ -327,7 +399,11 @@ fn a_running_task_is_stopped_before_it_is_cancelled() {
         (world.task("assigned").status, world.task("assigned").phase),
         (TaskStatus::RUNNING, Phase::PHASE_STOPPING)
     );
-    assert_eq!(world.row("assigned").open_epoch, epoch, "the lease stays open until the process is gone");
+    assert_eq!(
+        world.row("assigned").open_epoch,
+        epoch,
+        "the lease stays open until the process is gone"
+    );
     world.must(cancel("assigned", false), Outcome::EXISTING);
     world.ok(cancel("assigned", true));
     assert_eq!(
@@ -356,7 +432,10 @@ fn a_retry_skips_the_backoff_and_copies_a_failed_task() {
     let mut world = World::with_nodes();
     let epoch = world.running("t", |spec| spec.retries_given = true);
     world.must(retry("t"), Outcome::PRECONDITION);
-    world.ok(report("t", epoch, TaskStatus::FAILED, |r| (r.exit_code, r.backoff_ms) = (75, 60_000)));
+    world.ok(report("t", epoch, TaskStatus::FAILED, |r| {
+        r.exit_code = 75;
+        r.backoff_ms = 60_000;
+    }));
     world.ok(retry("t"));
     world.must(retry("t"), Outcome::EXISTING);
     let epoch = world.assign("t", "node-a");
@@ -367,7 +446,10 @@ fn a_retry_skips_the_backoff_and_copies_a_failed_task() {
     assert_eq!(world.row("t"), before, "a terminal state never changes");
     let copy = world.task("t/retry-1");
     assert_eq!((copy.parent_task_id.as_str(), copy.status), ("t", TaskStatus::PENDING));
-    assert_eq!((copy.task_data, copy.spec), (before.get_task().task_data.clone(), before.get_task().spec.clone()));
+    assert_eq!(
+        (copy.task_data, copy.spec),
+        (before.get_task().task_data.clone(), before.get_task().spec.clone())
+    );
     let epoch = world.assign("t/retry-1", "node-a");
     world.ok(report("t/retry-1", epoch, TaskStatus::COMPLETED, |_| ()));
     world.must(retry("t/retry-1"), Outcome::PRECONDITION);

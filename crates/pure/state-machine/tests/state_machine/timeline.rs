@@ -9,14 +9,25 @@ use raftgrid_state_machine::views;
 fn timeline(world: &World, id: &str) -> Vec<(u64, String, u32, String, String)> {
     let answer = views::explain_task(&world.rows, id).expect("memory").expect("there");
     let begin = answer.timeline[0].at_ms;
-    let events = answer
-        .timeline
-        .into_iter()
-        .map(|event| (event.at_ms - begin, event.what.clone(), event.attempt, event.node_id.clone(), event.detail));
+    let events = answer.timeline.into_iter().map(|event| {
+        (
+            event.at_ms - begin,
+            event.what.clone(),
+            event.attempt,
+            event.node_id.clone(),
+            event.detail,
+        )
+    });
     events.collect()
 }
 
-fn event(at: u64, what: &str, attempt: u32, node: &str, detail: &str) -> (u64, String, u32, String, String) {
+fn event(
+    at: u64,
+    what: &str,
+    attempt: u32,
+    node: &str,
+    detail: &str,
+) -> (u64, String, u32, String, String) {
     (at, what.to_owned(), attempt, node.to_owned(), detail.to_owned())
 }
 
@@ -66,7 +77,10 @@ fn the_timeline_has_stops_and_ends_without_an_attempt() {
     assert_eq!((what.as_str(), *attempt, node.as_str()), ("stopping", 1, "node-a"));
     world.ok(report("t", epoch, TaskStatus::FAILED, |_| ()));
     let (_, what, attempt, node, detail) = timeline(&world, "t").pop().expect("events");
-    assert_eq!((what.as_str(), attempt, node.as_str(), detail.as_str()), ("suspended", 1, "node-a", "suspended"));
+    assert_eq!(
+        (what.as_str(), attempt, node.as_str(), detail.as_str()),
+        ("suspended", 1, "node-a", "suspended")
+    );
     world.now_ms += 2_000;
     world.ok(cancel("t", false));
     let (_, what, attempt, ..) = timeline(&world, "t").pop().expect("events");

@@ -2,13 +2,17 @@
 
 use crate::common::*;
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
-use raftgrid_state_machine::limits::{INVITATION_USES_MAX, JOIN_GRACE_MS, TOKENS_MAX, TOKENS_WITHOUT_NODE_MAX};
+use raftgrid_state_machine::limits::{
+    INVITATION_USES_MAX, JOIN_GRACE_MS, TOKENS_MAX, TOKENS_WITHOUT_NODE_MAX,
+};
 use raftgrid_state_machine::{Change, Table, views};
 
 fn invitation(change: impl FnOnce(&mut CreateTokenRequest)) -> Kind {
     create_token("invitation", |request| {
         request.principal.clear();
-        (request.role, request.ttl_ms, request.uses) = (AccessRole::ROLE_INVITATION, 1_000, 2);
+        request.role = AccessRole::ROLE_INVITATION;
+        request.ttl_ms = 1_000;
+        request.uses = 2;
         change(request);
     })
 }
@@ -54,7 +58,11 @@ fn a_token_is_created_once_and_for_one_identity() {
 #[test]
 fn the_number_of_tokens_is_limited() {
     let mut world = World { unchecked: true, ..World::new() };
-    let row = |n: usize| Change { table: Table::Token, key: n.to_string().into_bytes(), value: Some(Vec::new()) };
+    let row = |n: usize| Change {
+        table: Table::Token,
+        key: n.to_string().into_bytes(),
+        value: Some(Vec::new()),
+    };
     world.rows.write(&(1..TOKENS_MAX).map(row).collect::<Vec<_>>());
     world.ok(join_node("n", "a worker doesn't count"));
     world.ok(create_token("last", |_| ()));
@@ -125,8 +133,14 @@ fn a_worker_takes_the_name_only_of_a_dead_or_revoked_one() {
     world.register("n", 1);
     world.now_ms += JOIN_GRACE_MS;
     world.must(join_node("n", "third"), Outcome::PRECONDITION);
-    let (incarnation, status) = (world.node("n").incarnation, NodeStatus::UNHEALTHY);
-    let silent = NodeStatusChange { node_id: "n".into(), incarnation, status, ..NodeStatusChange::default() };
+    let incarnation = world.node("n").incarnation;
+    let status = NodeStatus::UNHEALTHY;
+    let silent = NodeStatusChange {
+        node_id: "n".into(),
+        incarnation,
+        status,
+        ..NodeStatusChange::default()
+    };
     world.ok(Kind::node_status_change(silent));
     let third = world.ok(join_node("n", "third")).id;
     assert_eq!(token(&world, &second), None);
@@ -139,7 +153,9 @@ fn a_worker_takes_the_name_only_of_a_dead_or_revoked_one() {
 fn only_the_newest_tokens_of_workers_that_have_left_stay() {
     let mut world = World::with_nodes();
     world.unchecked = true;
-    let names = [NODES[0].to_owned()].into_iter().chain((0..=TOKENS_WITHOUT_NODE_MAX).map(|at| format!("pod-{at}")));
+    let names = [NODES[0].to_owned()]
+        .into_iter()
+        .chain((0..=TOKENS_WITHOUT_NODE_MAX).map(|at| format!("pod-{at}")));
     let mut ids = Vec::new();
     for name in names {
         world.now_ms += 1;

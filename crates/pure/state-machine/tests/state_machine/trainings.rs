@@ -9,17 +9,35 @@ const FIT: &str = "pipe/fit";
 /// Submits `prepare`, `fit` and `check`, and completes the first.
 fn pipeline(change: impl FnOnce(&mut TrainSpec)) -> World {
     let step = |name: &str, after: Option<&str>| {
-        let depends_on = after.map(|name| DagEdge { name: name.into(), ..DagEdge::default() }).into_iter().collect();
-        DagTask { name: name.into(), field_type: "command".into(), depends_on, ..DagTask::default() }
+        let depends_on = after
+            .map(|name| DagEdge { name: name.into(), ..DagEdge::default() })
+            .into_iter()
+            .collect();
+        DagTask {
+            name: name.into(),
+            field_type: "command".into(),
+            depends_on,
+            ..DagTask::default()
+        }
     };
-    let (mut own, mut fit) = (train_spec(""), step("fit", Some("prepare")));
+    let mut own = train_spec("");
+    let mut fit = step("fit", Some("prepare"));
     let train = own.mut_train();
-    (train.shards, train.trainers, train.rounds) = (2, 1, 2);
+    train.shards = 2;
+    train.trainers = 1;
+    train.rounds = 2;
     change(train);
-    (fit.field_type, fit.task_data, fit.train) = ("training".into(), own.task_data, own.train);
+    fit.field_type = "training".into();
+    fit.task_data = own.task_data;
+    fit.train = own.train;
     let dag = vec![step("prepare", None), fit, step("check", Some("fit"))].into();
     let mut world = World::with_nodes();
-    world.ok(submit_job(JobSpec { name: "pipe".into(), field_type: "dag".into(), dag, ..JobSpec::default() }));
+    world.ok(submit_job(JobSpec {
+        name: "pipe".into(),
+        field_type: "dag".into(),
+        dag,
+        ..JobSpec::default()
+    }));
     assert_eq!(views::job_row(&world.rows, FIT).expect("memory"), None);
     world.end("pipe/prepare", TaskStatus::COMPLETED);
     world.check();
@@ -27,7 +45,8 @@ fn pipeline(change: impl FnOnce(&mut TrainSpec)) -> World {
 }
 
 fn first_round(world: &mut World, job: &str) -> u64 {
-    let (epoch, model) = (world.assign(&trainer(job, 0), NODES[0]), world.begin(job, "model", "m0"));
+    let epoch = world.assign(&trainer(job, 0), NODES[0]);
+    let model = world.begin(job, "model", "m0");
     world.ok(model_0(job, epoch, model, "m0"));
     world.whole_round(job, 0, epoch);
     epoch
@@ -49,9 +68,15 @@ fn a_pipeline_continues_its_failed_training_and_waits_for_the_trainers() {
     world.ok(Kind::resume_job(ResumeJob { job_id: "pipe".into(), ..ResumeJob::default() }));
     let epoch = world.assign(&trainer(FIT, 0), NODES[0]);
     world.whole_round(FIT, 1, epoch);
-    assert_eq!((world.job(FIT).phase, world.task("pipe/check").phase), (JobPhase::JOB_COMPLETED, Phase::PHASE_BLOCKED));
+    assert_eq!(
+        (world.job(FIT).phase, world.task("pipe/check").phase),
+        (JobPhase::JOB_COMPLETED, Phase::PHASE_BLOCKED)
+    );
     end_trainer(&mut world, FIT, epoch);
-    world.must(Kind::remove_job(RemoveJob { job_id: FIT.into(), ..RemoveJob::default() }), Outcome::PRECONDITION);
+    world.must(
+        Kind::remove_job(RemoveJob { job_id: FIT.into(), ..RemoveJob::default() }),
+        Outcome::PRECONDITION,
+    );
     world.end("pipe/check", TaskStatus::COMPLETED);
     assert_eq!(world.job("pipe").phase, JobPhase::JOB_COMPLETED);
 
@@ -65,7 +90,10 @@ fn a_cancel_of_the_pipeline_or_of_its_training_ends_the_other() {
     for (cancelled, phases) in [("pipe", JobPhase::JOB_CANCELLED), (FIT, JobPhase::JOB_FAILED)] {
         let mut world = pipeline(|_| ());
         world.ok(Kind::cancel_job(CancelJob { job_id: cancelled.into(), ..CancelJob::default() }));
-        assert_eq!((world.job("pipe").phase, world.job(FIT).phase), (phases, JobPhase::JOB_CANCELLED));
+        assert_eq!(
+            (world.job("pipe").phase, world.job(FIT).phase),
+            (phases, JobPhase::JOB_CANCELLED)
+        );
         world.check();
     }
 }
@@ -74,7 +102,11 @@ fn a_cancel_of_the_pipeline_or_of_its_training_ends_the_other() {
 fn a_pipeline_is_resumed_only_when_its_trainers_have_stopped() {
     let mut world = pipeline(|_| ());
     first_round(&mut world, FIT);
-    world.ok(Kind::fail_job(FailJob { job_id: FIT.into(), phase: JobPhase::JOB_PAUSED, ..FailJob::default() }));
+    world.ok(Kind::fail_job(FailJob {
+        job_id: FIT.into(),
+        phase: JobPhase::JOB_PAUSED,
+        ..FailJob::default()
+    }));
     assert_eq!(world.job(FIT).phase, JobPhase::JOB_FAILED);
     world.ok(Kind::cancel_job(CancelJob { job_id: "pipe".into(), ..CancelJob::default() }));
     let resume = Kind::resume_job(ResumeJob { job_id: "pipe".into(), ..ResumeJob::default() });
@@ -93,7 +125,8 @@ fn a_training_that_can_not_start_fails_only_its_step() {
 
 #[test]
 fn each_element_of_a_sweep_trains_with_its_parameters() {
-    let (mut world, mut spec) = (World::with_nodes(), train_spec("sweep"));
+    let mut world = World::with_nodes();
+    let mut spec = train_spec("sweep");
     let train = TrainSpec { shards: 2, trainers: 1, rounds: 1, ..spec.take_train() };
     spec.mut_array().set_train(train);
     spec.field_type = "training".into();
@@ -105,8 +138,14 @@ fn each_element_of_a_sweep_trains_with_its_parameters() {
     world.ok(set_quota("a", |quota| quota.open_tasks = 3));
     world.ok_as(ANNA, submit_job(spec));
     for (index, job, parameters) in [(0, "sweep/0", r#"{"lr":1}"#), (1, "sweep/1", r#"{"lr":2}"#)] {
-        assert_eq!(world.ok(next_elements("sweep", index, 2)).number, 1, "the quota has room for one");
-        assert!(String::from_utf8_lossy(&world.task(&trainer(job, 0)).task_data).contains(parameters));
+        assert_eq!(
+            world.ok(next_elements("sweep", index, 2)).number,
+            1,
+            "the quota has room for one"
+        );
+        assert!(
+            String::from_utf8_lossy(&world.task(&trainer(job, 0)).task_data).contains(parameters)
+        );
         let epoch = first_round(&mut world, job);
         end_trainer(&mut world, job, epoch);
     }
@@ -133,6 +172,11 @@ fn a_training_fails_after_its_time_limit() {
     let epochs = world.training("job", |train| train.trainers = 1);
     world.whole_round("job", 0, epochs[0]);
     let task_id = trainer("job", 0);
-    world.ok(Kind::cancel_task(CancelTask { task_id, confirmed: true, overdue: true, ..CancelTask::default() }));
+    world.ok(Kind::cancel_task(CancelTask {
+        task_id,
+        confirmed: true,
+        timed_out: true,
+        ..CancelTask::default()
+    }));
     assert_eq!(world.job("job").phase, JobPhase::JOB_FAILED);
 }

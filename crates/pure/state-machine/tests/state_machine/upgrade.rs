@@ -2,7 +2,9 @@
 //! `cargo test -p raftgrid-state-machine --features next-version`.
 
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
-use raftgrid_state_machine::{CLUSTER_VERSION, KvWrite, NEWEST_KEY_BYTES_MAX, minimum_version, views};
+use raftgrid_state_machine::{
+    CLUSTER_VERSION, KvWrite, NEWEST_KEY_BYTES_MAX, minimum_version, views,
+};
 
 use crate::common::*;
 

@@ -14,7 +14,12 @@ fn begun(world: &mut World, text: &str) -> u64 {
 }
 
 fn put_command(key: &str, artifact_id: u64, text: &str) -> KvWrite {
-    let stored = KvStoredValue { artifact_id, receipts: receipts(text), digest: sha(text), ..KvStoredValue::default() };
+    let stored = KvStoredValue {
+        artifact_id,
+        receipts: receipts(text),
+        digest: sha(text),
+        ..KvStoredValue::default()
+    };
     KvWrite { stored: Some(stored), ..KvWrite::put(key, "") }
 }
 
@@ -66,7 +71,8 @@ fn setting_a_key_commits_its_value_and_the_last_one_is_deleted_with_the_history(
             assert_eq!(state(world, other), COMMITTED);
         },
         |world| {
-            let (other, expected) = (begun(world, "swapped"), row(world, "k").revision);
+            let other = begun(world, "swapped");
+            let expected = row(world, "k").revision;
             world.ok(swap("k", other, "swapped", expected));
             assert_eq!(state(world, other), COMMITTED);
         },
@@ -105,10 +111,14 @@ fn a_refused_compare_and_set_leaves_the_value_uncommitted() {
 fn a_retry_gets_the_revision_of_the_first_try() {
     let mut world = World::with_nodes();
     let id = uuid(world.now_ms, 1);
-    let (one, two) = (begun(&mut world, "v"), begun(&mut world, "v"));
+    let one = begun(&mut world, "v");
+    let two = begun(&mut world, "v");
     let first = world.run_as("ann", &id, put("k", one, "v"));
     let second = world.run_as("ann", &id, put("k", two, "v"));
-    assert_eq!((first.outcome, second.outcome, first.number), (Outcome::OK, Outcome::EXISTING, second.number));
+    assert_eq!(
+        (first.outcome, second.outcome, first.number),
+        (Outcome::OK, Outcome::EXISTING, second.number)
+    );
     assert_eq!((row(&world, "k").artifact_id, state(&world, two)), (one, BEGUN));
     let other = begun(&mut world, "other");
     assert_eq!(world.run_as("ann", &id, put("k", other, "other")).outcome, Outcome::ALREADY_EXISTS);
@@ -132,7 +142,8 @@ fn a_value_with_a_name_outlives_its_key() {
     let mut world = World::with_nodes();
     let id = begun(&mut world, "v");
     world.ok(put("k", id, "v"));
-    let name = NameArtifact { from: id.to_string(), name: "kept".into(), ..NameArtifact::default() };
+    let name =
+        NameArtifact { from: id.to_string(), name: "kept".into(), ..NameArtifact::default() };
     world.ok(Kind::name_artifact(name));
     world.ok(delete("k"));
     compact(&mut world);

@@ -13,6 +13,15 @@ fn request(id: &str, sequence: u64) -> QuorumRequest {
 
 fn empty_poll(min_members: u32, join_timeout_ms: u64) -> PollQuorumRequest {
     let heartbeat_timeout_ms = HEARTBEAT_TIMEOUT_MS;
-    let settings = QuorumSettings { min_members, join_timeout_ms, heartbeat_timeout_ms, ..QuorumSettings::default() };
-    PollQuorumRequest { lighthouse: "job".to_owned(), settings: Some(settings).into(), ..PollQuorumRequest::default() }
+    let settings = QuorumSettings {
+        min_members,
+        join_timeout_ms,
+        heartbeat_timeout_ms,
+        ..QuorumSettings::default()
+    };
+    PollQuorumRequest {
+        lighthouse: "job".to_owned(),
+        settings: Some(settings).into(),
+        ..PollQuorumRequest::default()
+    }
 }

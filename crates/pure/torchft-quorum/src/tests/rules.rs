@@ -26,7 +26,8 @@ impl Leader {
     }
 
     fn poll(&mut self, fill: impl FnOnce(&mut PollQuorumRequest)) -> String {
-        let (mut poll, now_us) = (empty_poll(2, JOIN_TIMEOUT_MS), self.now_ms * 1_000);
+        let mut poll = empty_poll(2, JOIN_TIMEOUT_MS);
+        let now_us = self.now_ms * 1_000;
         fill(&mut poll);
         assert_eq!(self.lighthouse.receive(now_us, &poll), Ok(()));
         let Some(draft) = self.lighthouse.begin(now_us) else { return String::new() };
@@ -90,7 +91,11 @@ fn shrink_only_keeps_a_new_member_waiting() {
 fn a_new_leader_waits_one_heartbeat_timeout_for_a_stored_member() {
     let mut leader = Leader::new(2, "a\nb\nc");
     assert_eq!(leader.ask("ab", 1), "");
-    assert_eq!(leader.beat(HEARTBEAT_TIMEOUT_MS - 1, "ab"), "", "although the join timeout has passed");
+    assert_eq!(
+        leader.beat(HEARTBEAT_TIMEOUT_MS - 1, "ab"),
+        "",
+        "although the join timeout has passed"
+    );
     assert_eq!(leader.ask("ab", 1), "");
     assert_eq!(leader.beat(HEARTBEAT_TIMEOUT_MS, "ab"), "8: a b");
 }

@@ -98,7 +98,8 @@ impl World {
     }
 
     fn run(mut self) -> Result<(), String> {
-        let mut trainers: Vec<Trainer> = (0..5).map(|_| Trainer { id: self.new_id(), ..Trainer::default() }).collect();
+        let mut trainers: Vec<Trainer> =
+            (0..5).map(|_| Trainer { id: self.new_id(), ..Trainer::default() }).collect();
         while self.now_us < END_US {
             self.now_us += TICK_US;
             let has_formed = self.step_leader();
@@ -128,7 +129,12 @@ impl World {
         let leader = self.leaders.last_mut().expect("there is one");
         let Some(mut draft) = leader.draft.take_if(|_| self.random.one_in(2)) else { return false };
         if let Some(number) = draft.number {
-            leader.lighthouse.as_mut().expect("it made the draft").finish(self.now_us, 0, draft, number);
+            leader.lighthouse.as_mut().expect("it made the draft").finish(
+                self.now_us,
+                0,
+                draft,
+                number,
+            );
             return true;
         }
         self.stored = Membership::from_key(self.stored.number + 1, &draft.value());
@@ -145,7 +151,9 @@ impl World {
         }
         self.advance(&mut trainer.heartbeat, &mut trainer.session);
         if let Some(quorum) = self.advance(&mut trainer.call, &mut trainer.session) {
-            let Phase::Asking(call) = &trainer.phase else { unreachable!("only a call gets a quorum") };
+            let Phase::Asking(call) = &trainer.phase else {
+                unreachable!("only a call gets a quorum")
+            };
             self.check(call, &quorum)?;
             trainer.phase = Phase::Reducing(quorum);
         }
@@ -161,8 +169,11 @@ impl World {
                 poll.set_request(call.clone());
                 trainer.call = Some(self.send(poll, &trainer.session));
             }
-            Phase::Reducing(quorum) if quorum.requests.iter().all(|it| self.returned.contains(&it.sequence)) => {
-                (trainer.phase, trainer.stepped_us) = (Phase::Computing, self.now_us);
+            Phase::Reducing(quorum)
+                if quorum.requests.iter().all(|it| self.returned.contains(&it.sequence)) =>
+            {
+                trainer.phase = Phase::Computing;
+                trainer.stepped_us = self.now_us;
                 if self.has_fault(200) {
                     trainer.id = self.new_id();
                 }
@@ -182,7 +193,11 @@ impl World {
     }
 
     /// Moves an attempt on by at most one stage. Returns the quorum that its member gets.
-    fn advance(&mut self, open: &mut Option<Attempt>, session: &mut Session) -> Option<FormedQuorum> {
+    fn advance(
+        &mut self,
+        open: &mut Option<Attempt>,
+        session: &mut Session,
+    ) -> Option<FormedQuorum> {
         let mut attempt = open.take().filter(|attempt| self.now_us < attempt.deadline_us)?;
         if self.random.one_in(2) {
             attempt.stage = match std::mem::replace(&mut attempt.stage, Stage::Lost) {
@@ -198,14 +213,17 @@ impl World {
     }
 
     fn arrive(&mut self, attempt: &Attempt) -> Stage {
-        let (term, now_us) = (attempt.term, self.now_us);
+        let term = attempt.term;
+        let now_us = self.now_us;
         let leads = term == self.leaders.len() as u64;
         let leader = &mut self.leaders[term as usize - 1];
         if attempt.poll.term != term {
             let response = PollQuorumResponse { term, ..PollQuorumResponse::default() };
             return if leads { Stage::Answered(response) } else { Stage::Lost };
         }
-        let lighthouse = leader.lighthouse.get_or_insert_with(|| Lighthouse::new(now_us, term, self.stored.clone()));
+        let lighthouse = leader
+            .lighthouse
+            .get_or_insert_with(|| Lighthouse::new(now_us, term, self.stored.clone()));
         assert_eq!(lighthouse.receive(now_us, &attempt.poll), Ok(()));
         if let Some(draft) = lighthouse.begin(now_us) {
             leader.draft = Some(draft);
@@ -214,8 +232,10 @@ impl World {
     }
 
     fn respond(&self, attempt: &Attempt) -> Stage {
-        let lighthouse = self.leaders[attempt.term as usize - 1].lighthouse.as_ref().expect("it holds the poll");
-        let mut response = PollQuorumResponse { term: attempt.term, ..PollQuorumResponse::default() };
+        let lighthouse =
+            self.leaders[attempt.term as usize - 1].lighthouse.as_ref().expect("it holds the poll");
+        let mut response =
+            PollQuorumResponse { term: attempt.term, ..PollQuorumResponse::default() };
         if let Some(request) = attempt.poll.request.as_ref() {
             let Some(quorum) = lighthouse.answer(request) else { return Stage::Held };
             response.set_quorum(FormedQuorum::clone(&quorum));
@@ -226,7 +246,8 @@ impl World {
     fn check(&mut self, call: &QuorumRequest, quorum: &FormedQuorum) -> Result<(), String> {
         assert!(quorum.requests.contains(call));
         self.returned.insert(call.sequence);
-        let ids: Vec<String> = quorum.requests.iter().map(|request| member_id(request).to_owned()).collect();
+        let ids: Vec<String> =
+            quorum.requests.iter().map(|request| member_id(request).to_owned()).collect();
         if *self.members_by_number.entry(quorum.number).or_insert_with(|| ids.clone()) != ids {
             return Err(format!("number {} stands for two memberships", quorum.number));
         }

@@ -14,7 +14,9 @@ use super::refusal::{REASONS, Refusal};
 use super::targets::Target;
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::limits::{AUDITED_TARGETS_MAX, AUDITED_TEXT_CHARS_MAX, REFUSALS_BURST, REFUSALS_PER_SECOND};
+use crate::limits::{
+    AUDITED_TARGETS_MAX, AUDITED_TEXT_CHARS_MAX, REFUSALS_BURST, REFUSALS_PER_SECOND,
+};
 use crate::metrics::code_name;
 
 pub(super) struct Audit {
@@ -41,21 +43,39 @@ impl Audit {
 
     /// Whether a call that is served gets a record. The replica that the client called writes it.
     pub(super) fn records(&self, context: &Context, method: Method) -> bool {
-        let has_token = !matches!(context.identity.proof, ProofKind::PROOF_NONE | ProofKind::PROOF_LOCAL_USER);
+        let has_token =
+            !matches!(context.identity.proof, ProofKind::PROOF_NONE | ProofKind::PROOF_LOCAL_USER);
         let manages = matches!(method.rule.need, Need::Operate | Need::Admin | Need::Join);
         method.rule.audited && !context.forwarded && (has_token || manages || self.all)
     }
 
-    pub(super) fn served(&self, context: &Context, method: Method, targets: &[Target], code: RpcStatusCode) {
+    pub(super) fn served(
+        &self,
+        context: &Context,
+        method: Method,
+        targets: &[Target],
+        code: RpcStatusCode,
+    ) {
         if self.records(context, method) {
-            info!(describe(&self.changes, context, method, targets), "served"; "result" => code_name(code));
+            info!(
+                describe(&self.changes, context, method, targets),
+                "served";
+                "result" => code_name(code)
+            );
         }
     }
 
     /// Records a refusal, and returns what the caller gets.
-    pub(super) fn refused(&self, context: &Context, method: Method, targets: &[Target], refusal: Refusal) -> Failure {
+    pub(super) fn refused(
+        &self,
+        context: &Context,
+        method: Method,
+        targets: &[Target],
+        refusal: Refusal,
+    ) -> Failure {
         let for_etcd = as_etcd(method, &refusal);
-        let (reason, failure) = (refusal.reason(), Failure::from(refusal));
+        let reason = refusal.reason();
+        let failure = Failure::from(refusal);
         if let (Some(reason), Failure::Status(status)) = (reason, &failure) {
             self.count(reason, 1);
             if self.recorded_refusals.take(&context.ip_address()).is_ok() {
@@ -74,7 +94,8 @@ impl Audit {
 
 fn describe(logger: &Logger, context: &Context, method: Method, targets: &[Target]) -> Logger {
     let identity = &context.identity;
-    let mut objects: Vec<_> = targets.iter().take(AUDITED_TARGETS_MAX).map(|it| shortened(&it.to_string())).collect();
+    let mut objects: Vec<_> =
+        targets.iter().take(AUDITED_TARGETS_MAX).map(|it| shortened(&it.to_string())).collect();
     if targets.len() > objects.len() {
         objects.push(format!("{} more", targets.len() - objects.len()));
     }

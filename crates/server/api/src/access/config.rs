@@ -13,11 +13,13 @@ pub struct AccessConfig {
     pub host_token: Option<Token>,
     /// `None`: JWTs are refused.
     pub provider: Option<Arc<dyn IdentityProvider>>,
-    /// Limit for each user, worker and task at this replica. Twice as many may come at once. 0: none.
+    /// Limit for each user, worker and task at this replica. Twice as many may come at once. 0:
+    /// none.
     pub calls_per_second: u32,
     /// Gets a record for each change.
     pub changes: Logger,
-    /// Gets a record for each refusal. It is separate, so that strangers can't push changes out.
+    /// Gets a record for each refusal. It is separate, so that unauthenticated clients can't push
+    /// changes out.
     pub refusals: Logger,
     /// Whether `changes` also gets the tasks, artifacts and keys of callers without a token.
     pub audit_all: bool,

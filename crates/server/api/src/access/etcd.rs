@@ -11,8 +11,10 @@ use crate::failure::Failure;
 const AUTH_FAILED: (Code, &str) =
     (Code::INVALID_ARGUMENT, "etcdserver: authentication failed, invalid user ID or password");
 const USER_EMPTY: (Code, &str) = (Code::INVALID_ARGUMENT, "etcdserver: user name is empty");
-pub(crate) const INVALID_AUTH_TOKEN: (Code, &str) = (Code::UNAUTHENTICATED, "etcdserver: invalid auth token");
-pub(crate) const PERMISSION_DENIED: (Code, &str) = (Code::PERMISSION_DENIED, "etcdserver: permission denied");
+pub(crate) const INVALID_AUTH_TOKEN: (Code, &str) =
+    (Code::UNAUTHENTICATED, "etcdserver: invalid auth token");
+pub(crate) const PERMISSION_DENIED: (Code, &str) =
+    (Code::PERMISSION_DENIED, "etcdserver: permission denied");
 
 /// Begin the paths of etcd's methods.
 const PACKAGES: [&str; 3] = ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb."];
@@ -30,7 +32,9 @@ pub(super) fn as_etcd(method: Method, refusal: &Refusal) -> Option<Failure> {
     let is_stream = matches!(method.ty, MethodType::Duplex);
     let (code, message) = match refusal {
         Refusal::Rate(why, _) if is_stream => (Code::UNAVAILABLE, why.as_str()),
-        Refusal::Failed(_) if is_stream => (Code::UNAVAILABLE, "failed to check the caller; try again"),
+        Refusal::Failed(_) if is_stream => {
+            (Code::UNAVAILABLE, "failed to check the caller; try again")
+        }
         Refusal::Rate(..) | Refusal::Missing(..) | Refusal::Failed(_) => return None,
         Refusal::OtherHost | Refusal::UnknownCertificate(_) => return None,
         _ if method.path == ETCD_AUTHENTICATE.method.name => AUTH_FAILED,

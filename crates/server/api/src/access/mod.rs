@@ -2,10 +2,12 @@
 //!
 //! The router takes each call through these steps:
 //!
-//! 1. `identify` finds out who calls (`authenticate`), and compares the role with the method's need.
+//! 1. `identify` finds out who calls (`authenticate`), and compares the role with the method's
+//!    need.
 //! 2. `authorize` checks the caller's rate and the objects that the request names (`targets`,
 //!    `permissions`).
-//! 3. The handler runs. Its commands carry the caller's token id, which the state machine checks again.
+//! 3. The handler runs. Its commands carry the caller's token id, which the state machine checks
+//!    again.
 //! 4. `Grant::finish` repeats the checks of a read, and writes the audit log.
 //!
 //! A replica checks its own rows, which may lag. That is safe for reads: rows without a revocation
@@ -31,8 +33,8 @@ use futures::future::{Either, select};
 use grpcio::{MethodType, RpcStatusCode};
 use raftgrid_proto::v1::{AccessRole, CallerIdentity, Consistency, ProofKind};
 use raftgrid_rpc::methods::{
-    ETCD_CAMPAIGN, ETCD_LOCK, GET_ARTIFACT, GET_MODEL, HEARTBEAT, NEXT_SHARDS, POLL_TASK, QUORUM_POLL_STREAM, Rpc,
-    STREAM_LOGS,
+    ETCD_CAMPAIGN, ETCD_LOCK, GET_ARTIFACT, GET_MODEL, HEARTBEAT, NEXT_SHARDS, POLL_TASK,
+    QUORUM_POLL_STREAM, Rpc, STREAM_LOGS,
 };
 use raftgrid_rpc::rule::{Need, Rule, role_name};
 use raftgrid_rpc::token::Token;
@@ -66,7 +68,8 @@ impl<Req, Resp> From<&Rpc<Req, Resp>> for Method {
 }
 
 impl Method {
-    /// Returns the method for one request of an open stream, which takes no share of the caller's streams.
+    /// Returns the method for one request of an open stream, which takes no share of the caller's
+    /// streams.
     pub(crate) fn within_stream(self) -> Self {
         Self { ty: MethodType::Unary, ..self }
     }
@@ -93,7 +96,12 @@ impl Method {
 }
 
 /// Returns `context` with the caller's identity. Fails if there is none, or its role is too weak.
-pub(crate) async fn identify(core: &Core, context: Context, given: Credentials, method: Method) -> Answer<Context> {
+pub(crate) async fn identify(
+    core: &Core,
+    context: Context,
+    given: Credentials,
+    method: Method,
+) -> Answer<Context> {
     if method.rule.need == Need::Open {
         return Ok(context);
     }
@@ -108,19 +116,28 @@ pub(crate) async fn identify(core: &Core, context: Context, given: Credentials, 
 }
 
 /// Fails if the token of an identified caller has ended since.
-pub(crate) async fn check_still_valid(core: &Core, context: &Context, method: Method) -> Answer<()> {
+pub(crate) async fn check_still_valid(
+    core: &Core,
+    context: &Context,
+    method: Method,
+) -> Answer<()> {
     let rows = read(core, Consistency::LOCAL).await?.rows;
     authenticate::recheck(&*rows, &context.identity)
         .map_err(|refusal| core.access.audit.refused(context, method, &[], refusal))
 }
 
 /// Counts a call that needs no identity for its IP address.
-pub(crate) fn stranger_share(core: &Core, context: &Context) -> Answer<Share> {
+pub(crate) fn unauthenticated_share(core: &Core, context: &Context) -> Answer<Share> {
     let address = format!("address {}", context.ip_address());
-    Ok(core.access.shares.take("calls without an identity", address, limits::STRANGER_CALLS_MAX)?)
+    Ok(core.access.shares.take(
+        "calls without an identity",
+        address,
+        limits::UNAUTHENTICATED_CALLS_MAX,
+    )?)
 }
 
-/// Waits until the reflection service may answer a request. An answer is thousands of times as long.
+/// Waits until the reflection service may answer a request. An answer is thousands of times as
+/// long.
 pub(crate) async fn wait_for_reflection(core: &Core) {
     let delay = core.access.reflections.reserve("", Duration::MAX).unwrap_or_else(|delay| delay);
     if !delay.is_zero() {
@@ -130,7 +147,12 @@ pub(crate) async fn wait_for_reflection(core: &Core) {
 
 /// Counts a poll that this replica forwards for its worker.
 pub(crate) fn forwarded_poll_share(core: &Core, context: &Context) -> Answer<Option<Share>> {
-    Ok(worker_share(core, &context.identity, "forwarded polls", limits::FORWARDED_POLLS_PER_WORKER_MAX)?)
+    Ok(worker_share(
+        core,
+        &context.identity,
+        "forwarded polls",
+        limits::FORWARDED_POLLS_PER_WORKER_MAX,
+    )?)
 }
 
 /// Returns `None` for an admin, because it may call for many nodes.
@@ -141,11 +163,18 @@ fn worker_share(
     max: usize,
 ) -> Result<Option<Share>, Refusal> {
     let is_worker = identity.role == AccessRole::ROLE_WORKER;
-    is_worker.then(|| core.access.shares.take(kind, format!("node {}", identity.node_id), max)).transpose()
+    is_worker
+        .then(|| core.access.shares.take(kind, format!("node {}", identity.node_id), max))
+        .transpose()
 }
 
 /// Checks a token that a client of etcd gives as its password.
-pub(crate) async fn check_password(core: &Core, context: &Context, method: Method, password: &str) -> Answer<()> {
+pub(crate) async fn check_password(
+    core: &Core,
+    context: &Context,
+    method: Method,
+    password: &str,
+) -> Answer<()> {
     let checked = match Token::parse(password) {
         Ok(token) => authenticate_token(core, context, &token).await.map(drop),
         Err(why) => Err(Refusal::Token(why.to_string())),
@@ -157,8 +186,11 @@ fn check_role(identity: &CallerIdentity, need: Need) -> Result<(), Refusal> {
     if need.is_met_by(identity.role) {
         return Ok(());
     }
-    let (needed, has) = (role_name(need.weakest_role()), role_name(identity.role));
-    Err(Refusal::Role(format!("this call needs the role {needed}, and the caller has the role {has}")))
+    let needed = role_name(need.weakest_role());
+    let has = role_name(identity.role);
+    Err(Refusal::Role(format!(
+        "this call needs the role {needed}, and the caller has the role {has}"
+    )))
 }
 
 /// The permission for one call.
@@ -171,7 +203,12 @@ pub(crate) struct Grant {
 }
 
 /// Checks a request of an identified caller. The calls within a stream need this, too.
-pub(crate) async fn authorize(core: &Core, context: &Context, method: Method, request: &dyn Targeted) -> Answer<Grant> {
+pub(crate) async fn authorize(
+    core: &Core,
+    context: &Context,
+    method: Method,
+    request: &dyn Targeted,
+) -> Answer<Grant> {
     let method = method.for_request(request);
     let mut grant = Grant { method, targets: Vec::new(), _share: None, _group_share: None };
     if method.rule.need == Need::Open {
@@ -197,7 +234,8 @@ fn is_unlimited(identity: &CallerIdentity) -> bool {
 
 impl Grant {
     async fn check(&mut self, core: &Core, context: &Context) -> Result<(), Refusal> {
-        let (identity, rule) = (&*context.identity, self.method.rule);
+        let identity = &*context.identity;
+        let rule = self.method.rule;
         check_role(identity, rule.need)?;
         if is_unlimited(identity) {
             return Ok(());
@@ -205,19 +243,25 @@ impl Grant {
         if !context.forwarded {
             self.check_limits(core, context).await?;
         }
-        // These calls can take effect without a command, so the state machine doesn't check their token.
-        if rule.audited && matches!(rule.need, Need::Operate | Need::Admin) && !identity.token_id.is_empty() {
+        // These calls can take effect without a command, so the state machine doesn't check their
+        // token.
+        if rule.audited
+            && matches!(rule.need, Need::Operate | Need::Admin)
+            && !identity.token_id.is_empty()
+        {
             authenticate::recheck(&*read(core, Consistency::LINEARIZABLE).await?.rows, identity)?;
         }
         let missing = if self.method.is_unary_read() { Missing::Allowed } else { Missing::Refused };
-        lag::on_fresh_rows(core, |rows| permissions::check(rows, identity, &self.targets, missing)).await
+        lag::on_fresh_rows(core, |rows| permissions::check(rows, identity, &self.targets, missing))
+            .await
     }
 
     async fn check_limits(&mut self, core: &Core, context: &Context) -> Result<(), Refusal> {
         let identity = &*context.identity;
         // Heartbeats have no rate, so that a worker's other calls can't cost it its leases.
         if self.method.path == HEARTBEAT.method.name {
-            self._share = worker_share(core, identity, "heartbeats", limits::HEARTBEATS_PER_WORKER_MAX)?;
+            self._share =
+                worker_share(core, identity, "heartbeats", limits::HEARTBEATS_PER_WORKER_MAX)?;
             return Ok(());
         }
         let owner = match identity.role {
@@ -226,17 +270,25 @@ impl Grant {
             _ if identity.principal.is_empty() => "callers without a principal".to_owned(),
             _ => identity.principal.clone(),
         };
-        let caller = if identity.task_id.is_empty() { owner.clone() } else { format!("task {}", identity.task_id) };
+        let caller = if identity.task_id.is_empty() {
+            owner.clone()
+        } else {
+            format!("task {}", identity.task_id)
+        };
         // Clients of etcd don't try again, and a watch that is refused has ended for good.
-        let delay_max = if etcd::is_etcd(self.method) { limits::RATE_DELAY_MAX } else { Duration::ZERO };
+        let delay_max =
+            if etcd::is_etcd(self.method) { limits::RATE_DELAY_MAX } else { Duration::ZERO };
         let delay = core.access.calls.reserve(&caller, delay_max);
-        let delay = delay.map_err(|wait| Refusal::Rate(format!("too many calls of {caller}"), wait))?;
+        let delay =
+            delay.map_err(|wait| Refusal::Rate(format!("too many calls of {caller}"), wait))?;
         if !delay.is_zero() {
             sleep(core, delay).await;
         }
         let is_download =
-            [GET_MODEL.method.name, GET_ARTIFACT.method.name, STREAM_LOGS.method.name].contains(&self.method.path);
-        let waits_for_turn = [ETCD_LOCK.method.name, ETCD_CAMPAIGN.method.name].contains(&self.method.path);
+            [GET_MODEL.method.name, GET_ARTIFACT.method.name, STREAM_LOGS.method.name]
+                .contains(&self.method.path);
+        let waits_for_turn =
+            [ETCD_LOCK.method.name, ETCD_CAMPAIGN.method.name].contains(&self.method.path);
         let is_lighthouse = self.method.path == QUORUM_POLL_STREAM.method.name;
         let (kind, total) = match self.method.ty {
             MethodType::Unary if waits_for_turn => ("watches", limits::WATCHES_MAX),
@@ -244,21 +296,35 @@ impl Grant {
             MethodType::ClientStreaming => ("uploads", limits::UPLOADS_MAX),
             MethodType::ServerStreaming if is_download => ("downloads", limits::DOWNLOADS_MAX),
             MethodType::ServerStreaming => ("watches", limits::WATCHES_MAX),
-            MethodType::Duplex if is_lighthouse => ("streams of lighthouses", limits::QUORUM_STREAMS_MAX),
+            MethodType::Duplex if is_lighthouse => {
+                ("streams of lighthouses", limits::QUORUM_STREAMS_MAX)
+            }
             MethodType::Duplex => ("streams", limits::SESSIONS_MAX),
         };
         self._share = Some(core.access.shares.take(kind, owner, total / 2)?);
-        let of_group = context.limited_group().map(|group| core.access.shares.take_for_group(kind, group, total));
+        let of_group = context
+            .limited_group()
+            .map(|group| core.access.shares.take_for_group(kind, group, total));
         self._group_share = of_group.transpose()?;
         Ok(())
     }
 
-    /// Returns the answer of the handler. A read or a poll fails instead if the caller has lost its permission.
-    pub(crate) async fn finish<T>(self, core: &Core, context: &Context, answer: Answer<T>) -> Answer<T> {
+    /// Returns the answer of the handler. A read or a poll fails instead if the caller has lost its
+    /// permission.
+    pub(crate) async fn finish<T>(
+        self,
+        core: &Core,
+        context: &Context,
+        answer: Answer<T>,
+    ) -> Answer<T> {
         if self.method.is_unary_read() || self.method.is_poll() {
             self.recheck(core, context).await?;
         }
-        self.record(core, context, answer.as_ref().map_or_else(|failure| failure.code(), |_| RpcStatusCode::OK));
+        self.record(
+            core,
+            context,
+            answer.as_ref().map_or_else(|failure| failure.code(), |_| RpcStatusCode::OK),
+        );
         answer
     }
 
@@ -275,7 +341,9 @@ impl Grant {
         let rows = read(core, Consistency::LOCAL).await?.rows;
         authenticate::recheck(&*rows, identity)
             .and_then(|()| permissions::check(&*rows, identity, &self.targets, Missing::Allowed))
-            .map_err(|refusal| core.access.audit.refused(context, self.method, &self.targets, refusal))
+            .map_err(|refusal| {
+                core.access.audit.refused(context, self.method, &self.targets, refusal)
+            })
     }
 
     /// Runs the handler of a stream. Returns `None` if the caller loses its permission first. The

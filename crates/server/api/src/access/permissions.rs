@@ -1,6 +1,8 @@
 //! Decides whether a caller may touch the objects that its request names.
 
-use raftgrid_proto::groups::{KEYS_OF_GROUPS, SHARED, group_of, group_of_key, key_prefix, owns_range};
+use raftgrid_proto::groups::{
+    KEYS_OF_GROUPS, SHARED, group_of, group_of_key, key_prefix, owns_range,
+};
 use raftgrid_proto::v1::{AccessRole, CallerIdentity};
 use raftgrid_state_machine::Rows;
 
@@ -31,24 +33,34 @@ pub(super) fn check(
     let Some(group) = confining_group(identity) else { return Ok(()) };
     let owned = |kind: &'static str, id: &str, principal: Option<String>| match principal {
         Some(principal) if group_of(&principal) == group => Ok(()),
-        Some(_) => Err(Refusal::Object(format!("{kind} {id:?} belongs to another group than {group}"))),
+        Some(_) => {
+            Err(Refusal::Object(format!("{kind} {id:?} belongs to another group than {group}")))
+        }
         None if missing == Missing::Allowed => Ok(()),
         None => Err(Refusal::Missing(kind, id.to_owned())),
     };
     targets.iter().try_for_each(|target| match target {
         Target::Named(..) => Ok(()),
-        Target::Task(id) => owned("task", id, views::task_row(rows, id)?.map(|mut row| row.take_task().principal)),
-        Target::Job(id) => owned("job", id, views::job_row(rows, id)?.map(|mut row| row.take_job().principal)),
+        Target::Task(id) => {
+            owned("task", id, views::task_row(rows, id)?.map(|mut row| row.take_task().principal))
+        }
+        Target::Job(id) => {
+            owned("job", id, views::job_row(rows, id)?.map(|mut row| row.take_job().principal))
+        }
         Target::Schedule(id) => {
             let row = raftgrid_state_machine::views::schedule_row(rows, id)?;
             owned("schedule", id, row.map(|mut row| row.take_schedule().principal))
         }
-        Target::Artifact(name) => owned("artifact", name, views::artifact(rows, name)?.map(|info| info.principal)),
+        Target::Artifact(name) => {
+            owned("artifact", name, views::artifact(rows, name)?.map(|info| info.principal))
+        }
         Target::Keys { from, to } if owns_range(group, from, to.as_deref()) => Ok(()),
         Target::Keys { .. } => Err(other_keys(group)),
         Target::KeyLease(lease) => check_key_lease(rows, group, *lease),
         Target::Node(node_id) if *node_id == identity.node_id => Ok(()),
-        Target::Node(_) => Err(Refusal::Object(format!("the token belongs to node {}", identity.node_id))),
+        Target::Node(_) => {
+            Err(Refusal::Object(format!("the token belongs to node {}", identity.node_id)))
+        }
         Target::Attempt { task_id, epoch } => check_attempt(rows, identity, task_id, *epoch),
     })
 }
@@ -64,26 +76,45 @@ fn other_keys(group: &str) -> Refusal {
 fn check_key_lease(rows: &dyn Rows, group: &str, lease: i64) -> Result<(), Refusal> {
     let row = raftgrid_state_machine::views::kv_lease(rows, lease)?;
     if row.is_some_and(|row| group_of(&row.principal) != group) {
-        return Err(Refusal::Object(format!("lease {lease:x} belongs to another group than {group}")));
+        return Err(Refusal::Object(format!(
+            "lease {lease:x} belongs to another group than {group}"
+        )));
     }
     let keys = raftgrid_state_machine::views::kv_of_lease(rows, lease)?;
     match keys.iter().all(|key| group_of_key(key) == Some(group)) {
         true => Ok(()),
-        false => Err(Refusal::Object(format!("lease {lease:x} has keys of another group than {group}"))),
+        false => {
+            Err(Refusal::Object(format!("lease {lease:x} has keys of another group than {group}")))
+        }
     }
 }
 
-fn check_attempt(rows: &dyn Rows, identity: &CallerIdentity, task_id: &str, epoch: u64) -> Result<(), Refusal> {
+fn check_attempt(
+    rows: &dyn Rows,
+    identity: &CallerIdentity,
+    task_id: &str,
+    epoch: u64,
+) -> Result<(), Refusal> {
     if identity.role == AccessRole::ROLE_TASK {
         // Without an id, the handler uses that of the token.
-        let is_own = (task_id.is_empty() || task_id == identity.task_id) && epoch == identity.lease_epoch;
-        let other = || Refusal::Object(format!("the token belongs to one attempt of task {}", identity.task_id));
+        let is_own =
+            (task_id.is_empty() || task_id == identity.task_id) && epoch == identity.lease_epoch;
+        let other = || {
+            Refusal::Object(format!(
+                "the token belongs to one attempt of task {}",
+                identity.task_id
+            ))
+        };
         return is_own.then_some(()).ok_or_else(other);
     }
-    let task = views::task_row(rows, task_id)?.ok_or_else(|| Refusal::Missing("task", task_id.to_owned()))?.take_task();
+    let task = views::task_row(rows, task_id)?
+        .ok_or_else(|| Refusal::Missing("task", task_id.to_owned()))?
+        .take_task();
     if epoch == 0 || task.lease_epoch != epoch || task.assigned_node_id.is_empty() {
         return Err(Refusal::Lease(format!("task {task_id} has no lease with epoch {epoch}")));
     }
-    let other = || Refusal::Object(format!("task {task_id} runs on another node than {}", identity.node_id));
+    let other = || {
+        Refusal::Object(format!("task {task_id} runs on another node than {}", identity.node_id))
+    };
     (task.assigned_node_id == identity.node_id).then_some(()).ok_or_else(other)
 }

@@ -18,8 +18,8 @@ pub(super) struct RateLimiter {
 
 #[derive(Default)]
 struct State {
-    /// By caller: the theoretical arrival time, at which it would have made all its calls at the allowed
-    /// rate.
+    /// By caller: the theoretical arrival time, at which it would have made all its calls at the
+    /// allowed rate.
     due: HashMap<String, Instant>,
     forget_above: usize,
 }
@@ -41,7 +41,12 @@ impl RateLimiter {
         self.reserve_at(caller, delay_max, Instant::now())
     }
 
-    fn reserve_at(&self, caller: &str, delay_max: Duration, now: Instant) -> Result<Duration, Duration> {
+    fn reserve_at(
+        &self,
+        caller: &str,
+        delay_max: Duration,
+        now: Instant,
+    ) -> Result<Duration, Duration> {
         if self.interval.is_zero() {
             return Ok(Duration::ZERO);
         }
@@ -72,14 +77,17 @@ mod tests {
 
     #[test]
     fn delayed_events_keep_the_rate() {
-        let (limiter, start, ms) = (RateLimiter::new(10, 1), Instant::now(), Duration::from_millis);
+        let limiter = RateLimiter::new(10, 1);
+        let start = Instant::now();
+        let ms = Duration::from_millis;
         let outcomes = [(); 4].map(|()| limiter.reserve_at("a", ms(200), start));
         assert_eq!(outcomes, [Ok(ms(0)), Ok(ms(100)), Ok(ms(200)), Err(ms(300))]);
     }
 
     #[test]
     fn a_caller_gets_its_burst_and_then_learns_how_long_to_wait() {
-        let (limiter, start) = (RateLimiter::new(10, 3), Instant::now());
+        let limiter = RateLimiter::new(10, 3);
+        let start = Instant::now();
         let outcomes = [(); 4].map(|()| limiter.take_at("a", start));
         assert_eq!(outcomes, [Ok(()), Ok(()), Ok(()), Err(Duration::from_millis(100))]);
         assert_eq!(limiter.take_at("b", start), Ok(()), "others are not affected");
@@ -88,9 +96,13 @@ mod tests {
 
     #[test]
     fn idle_callers_are_forgotten() {
-        let (limiter, start) = (RateLimiter::new(10, 3), Instant::now());
+        let limiter = RateLimiter::new(10, 3);
+        let start = Instant::now();
         for number in 0..10_000 {
-            assert_eq!(limiter.take_at(&number.to_string(), start + Duration::from_secs(number)), Ok(()));
+            assert_eq!(
+                limiter.take_at(&number.to_string(), start + Duration::from_secs(number)),
+                Ok(())
+            );
         }
         assert!(limiter.state.lock().due.len() <= REMEMBERED_MIN);
     }

@@ -36,11 +36,15 @@ pub(crate) enum Refusal {
 }
 
 impl Refusal {
-    /// Returns the label for metrics and the audit log. `None`: the call fails for an ordinary reason.
+    /// Returns the label for metrics and the audit log. `None`: the call fails for an ordinary
+    /// reason.
     pub(super) fn reason(&self) -> Option<&'static str> {
         match self {
             Self::Anonymous(_) => Some("anonymous"),
-            Self::Token(_) | Self::UnknownToken(_) | Self::UnknownCertificate(_) | Self::OtherHost => Some("token"),
+            Self::Token(_)
+            | Self::UnknownToken(_)
+            | Self::UnknownCertificate(_)
+            | Self::OtherHost => Some("token"),
             Self::Role(_) => Some("role"),
             Self::Object(_) => Some("object"),
             Self::Lease(_) => Some("lease"),
@@ -72,23 +76,35 @@ impl From<RowsError> for Refusal {
 impl From<Refusal> for Failure {
     fn from(refusal: Refusal) -> Self {
         Failure::Status(match refusal {
-            Refusal::Anonymous(why) | Refusal::Token(why) => status(RpcStatusCode::UNAUTHENTICATED, why),
+            Refusal::Anonymous(why) | Refusal::Token(why) => {
+                status(RpcStatusCode::UNAUTHENTICATED, why)
+            }
             Refusal::UnknownToken(id) => {
-                let why = format!("token {id} was revoked, has expired or belongs to another cluster; get a new one");
+                let why = format!(
+                    "token {id} was revoked, has expired or belongs to another cluster; get a \
+                     new one"
+                );
                 status(RpcStatusCode::UNAUTHENTICATED, why)
             }
             Refusal::UnknownCertificate(id) => {
-                let why =
-                    format!("no user has certificate {id}; an admin adds it with `gridctl user add --certificate`");
+                let why = format!(
+                    "no user has certificate {id}; an admin adds it with `gridctl user add \
+                     --certificate`"
+                );
                 status(RpcStatusCode::UNAUTHENTICATED, why)
             }
             // Not UNAUTHENTICATED, so that a client goes on to the replica that knows the token.
             Refusal::OtherHost => {
-                let why = "admin.json is valid only at the replica that wrote it, and only until that replica stops";
+                let why = "admin.json is valid only at the replica that wrote it, and only \
+                           until that replica stops";
                 status(RpcStatusCode::UNAVAILABLE, why)
             }
-            Refusal::Role(why) | Refusal::Object(why) => status(RpcStatusCode::PERMISSION_DENIED, why),
-            Refusal::Lease(why) => failure(RpcStatusCode::FAILED_PRECONDITION, FailureReason::REASON_STALE_LEASE, why),
+            Refusal::Role(why) | Refusal::Object(why) => {
+                status(RpcStatusCode::PERMISSION_DENIED, why)
+            }
+            Refusal::Lease(why) => {
+                failure(RpcStatusCode::FAILED_PRECONDITION, FailureReason::REASON_STALE_LEASE, why)
+            }
             Refusal::Rate(why, wait) => rate_limited(&why, wait.as_millis() as u64 + 1),
             Refusal::Missing(kind, id) => return not_found(kind, &id),
             Refusal::Failed(failure) => return failure,

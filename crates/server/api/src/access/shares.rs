@@ -27,16 +27,35 @@ pub(crate) struct Share {
 
 impl Shares {
     /// Counts a stream for its group, so that many users can't do what one can't.
-    pub(super) fn take_for_group(&self, kind: &'static str, group: &str, total: usize) -> Result<Charge, Refusal> {
-        let budget = self.groups.lock().entry(kind).or_insert_with(|| Budget::new(kind, total)).of(Some(group));
+    pub(super) fn take_for_group(
+        &self,
+        kind: &'static str,
+        group: &str,
+        total: usize,
+    ) -> Result<Charge, Refusal> {
+        let budget = self
+            .groups
+            .lock()
+            .entry(kind)
+            .or_insert_with(|| Budget::new(kind, total))
+            .of(Some(group));
         budget.try_charge(1, false).map_err(|why| Refusal::Rate(why.to_string(), SHARE_RETRY_AFTER))
     }
 
-    pub(super) fn take(&self, kind: &'static str, caller: String, max: usize) -> Result<Share, Refusal> {
-        let (key, mut open) = ((kind, caller), self.open.lock());
+    pub(super) fn take(
+        &self,
+        kind: &'static str,
+        caller: String,
+        max: usize,
+    ) -> Result<Share, Refusal> {
+        let key = (kind, caller);
+        let mut open = self.open.lock();
         let count = open.entry(key.clone()).or_default();
         if *count >= max {
-            return Err(Refusal::Rate(format!("too many open {kind} of {} (at most {max})", key.1), SHARE_RETRY_AFTER));
+            return Err(Refusal::Rate(
+                format!("too many open {kind} of {} (at most {max})", key.1),
+                SHARE_RETRY_AFTER,
+            ));
         }
         *count += 1;
         Ok(Share { shares: self.clone(), key })

@@ -29,9 +29,15 @@ impl Access {
     pub(crate) fn new(config: AccessConfig, metrics: &Registry) -> Self {
         let help = "calls that were served without any proof of identity";
         Self {
-            calls: RateLimiter::new(config.calls_per_second, config.calls_per_second.saturating_mul(2)),
+            calls: RateLimiter::new(
+                config.calls_per_second,
+                config.calls_per_second.saturating_mul(2),
+            ),
             unknown_tokens: RateLimiter::new(limits::REFUSALS_PER_SECOND, limits::REFUSALS_BURST),
-            reflections: RateLimiter::new(limits::REFLECTIONS_PER_SECOND, limits::REFLECTIONS_PER_SECOND),
+            reflections: RateLimiter::new(
+                limits::REFLECTIONS_PER_SECOND,
+                limits::REFLECTIONS_PER_SECOND,
+            ),
             shares: Shares::default(),
             audit: Audit::new(&config, metrics),
             anonymous_calls: metrics.counter("raftgrid_calls_anonymous_total", help, &[]),

@@ -40,11 +40,18 @@ impl fmt::Display for Target {
             Self::Job(id) => write!(out, "job {id}"),
             Self::Schedule(id) => write!(out, "schedule {id}"),
             Self::Artifact(name) => write!(out, "artifact {name}"),
-            Self::Keys { from, to: Some(to) } if to.strip_suffix(b"\0") == Some(from.as_slice()) => {
+            Self::Keys { from, to: Some(to) }
+                if to.strip_suffix(b"\0") == Some(from.as_slice()) =>
+            {
                 write!(out, "key {}", from.escape_ascii())
             }
             Self::Keys { from, to } => {
-                write!(out, "keys {}..{}", from.escape_ascii(), to.as_deref().unwrap_or_default().escape_ascii())
+                write!(
+                    out,
+                    "keys {}..{}",
+                    from.escape_ascii(),
+                    to.as_deref().unwrap_or_default().escape_ascii()
+                )
             }
             Self::KeyLease(lease) => write!(out, "lease {lease:x}"),
             Self::Node(id) => write!(out, "node {id}"),
@@ -153,7 +160,11 @@ impl Targeted for etcd::TxnRequest {
     fn targets(&self) -> Vec<Target> {
         use etcd::RequestOp_oneof_request as Operation;
         let compared = self.compare.iter().map(|compare| range(&compare.key, &compare.range_end));
-        let operations = self.success.iter().chain(&self.failure).filter_map(|operation| operation.request.as_ref());
+        let operations = self
+            .success
+            .iter()
+            .chain(&self.failure)
+            .filter_map(|operation| operation.request.as_ref());
         let touched = operations.flat_map(|operation| match operation {
             Operation::request_range(request) => request.targets(),
             Operation::request_put(request) => request.targets(),
@@ -164,9 +175,11 @@ impl Targeted for etcd::TxnRequest {
     }
 
     fn stronger_need(&self) -> Option<Need> {
-        let writes = self.success.iter().chain(&self.failure).any(|operation| match operation.has_request_txn() {
-            true => operation.get_request_txn().stronger_need().is_some(),
-            false => !operation.has_request_range(),
+        let writes = self.success.iter().chain(&self.failure).any(|operation| {
+            match operation.has_request_txn() {
+                true => operation.get_request_txn().stronger_need().is_some(),
+                false => !operation.has_request_range(),
+            }
         });
         writes.then_some(Need::Write)
     }

@@ -16,31 +16,48 @@ pub(super) type EtcdError = (Code, &'static str);
 
 pub(super) const EMPTY_KEY: EtcdError = (Code::INVALID_ARGUMENT, "etcdserver: key is not provided");
 pub(super) const KEY_NOT_FOUND: EtcdError = (Code::INVALID_ARGUMENT, "etcdserver: key not found");
-pub(super) const VALUE_PROVIDED: EtcdError = (Code::INVALID_ARGUMENT, "etcdserver: value is provided");
-pub(super) const LEASE_PROVIDED: EtcdError = (Code::INVALID_ARGUMENT, "etcdserver: lease is provided");
+pub(super) const VALUE_PROVIDED: EtcdError =
+    (Code::INVALID_ARGUMENT, "etcdserver: value is provided");
+pub(super) const LEASE_PROVIDED: EtcdError =
+    (Code::INVALID_ARGUMENT, "etcdserver: lease is provided");
 pub(super) const TOO_MANY_OPERATIONS: EtcdError =
     (Code::INVALID_ARGUMENT, "etcdserver: too many operations in txn request");
-pub(super) const DUPLICATE_KEY: EtcdError = (Code::INVALID_ARGUMENT, "etcdserver: duplicate key given in txn request");
-pub(super) const REQUEST_TOO_LARGE: EtcdError = (Code::INVALID_ARGUMENT, "etcdserver: request is too large");
-pub(super) const COMPACTED: EtcdError = (Code::OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted");
+pub(super) const DUPLICATE_KEY: EtcdError =
+    (Code::INVALID_ARGUMENT, "etcdserver: duplicate key given in txn request");
+pub(super) const REQUEST_TOO_LARGE: EtcdError =
+    (Code::INVALID_ARGUMENT, "etcdserver: request is too large");
+pub(super) const COMPACTED: EtcdError =
+    (Code::OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted");
 pub(super) const FUTURE_REVISION: EtcdError =
     (Code::OUT_OF_RANGE, "etcdserver: mvcc: required revision is a future revision");
-pub(super) const NO_SPACE: EtcdError = (Code::RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded");
-pub(super) const TOO_MANY_REQUESTS: EtcdError = (Code::RESOURCE_EXHAUSTED, "etcdserver: too many requests");
-pub(super) const LEASE_NOT_FOUND: EtcdError = (Code::NOT_FOUND, "etcdserver: requested lease not found");
-pub(super) const LEASE_EXISTS: EtcdError = (Code::FAILED_PRECONDITION, "etcdserver: lease already exists");
-pub(super) const LEASE_TOO_LONG: EtcdError = (Code::OUT_OF_RANGE, "etcdserver: too large lease TTL");
+pub(super) const NO_SPACE: EtcdError =
+    (Code::RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded");
+pub(super) const TOO_MANY_REQUESTS: EtcdError =
+    (Code::RESOURCE_EXHAUSTED, "etcdserver: too many requests");
+pub(super) const LEASE_NOT_FOUND: EtcdError =
+    (Code::NOT_FOUND, "etcdserver: requested lease not found");
+pub(super) const LEASE_EXISTS: EtcdError =
+    (Code::FAILED_PRECONDITION, "etcdserver: lease already exists");
+pub(super) const LEASE_TOO_LONG: EtcdError =
+    (Code::OUT_OF_RANGE, "etcdserver: too large lease TTL");
 /// Only for a call that requires a leader.
 pub(super) const NO_LEADER: EtcdError = (Code::UNAVAILABLE, "etcdserver: no leader");
 pub(super) const TIMED_OUT: EtcdError = (Code::UNAVAILABLE, "etcdserver: request timed out");
 pub(super) const MEMBER_NOT_FOUND: EtcdError = (Code::NOT_FOUND, "etcdserver: member not found");
-pub(super) const PEER_URL_EXISTS: EtcdError = (Code::FAILED_PRECONDITION, "etcdserver: Peer URLs already exists");
-pub(super) const INVALID_PEER_URL: EtcdError = (Code::INVALID_ARGUMENT, "etcdserver: given member URLs are invalid");
-pub(super) const NOT_LEARNER: EtcdError = (Code::FAILED_PRECONDITION, "etcdserver: can only promote a learner member");
-pub(super) const LEARNER_NOT_READY: EtcdError =
-    (Code::FAILED_PRECONDITION, "etcdserver: can only promote a learner member which is in sync with leader");
-pub(super) const BAD_TRANSFEREE: EtcdError = (Code::FAILED_PRECONDITION, "etcdserver: bad leader transferee");
-pub(super) const AUTH_NOT_ENABLED: EtcdError = (Code::FAILED_PRECONDITION, "etcdserver: authentication is not enabled");
+pub(super) const PEER_URL_EXISTS: EtcdError =
+    (Code::FAILED_PRECONDITION, "etcdserver: Peer URLs already exists");
+pub(super) const INVALID_PEER_URL: EtcdError =
+    (Code::INVALID_ARGUMENT, "etcdserver: given member URLs are invalid");
+pub(super) const NOT_LEARNER: EtcdError =
+    (Code::FAILED_PRECONDITION, "etcdserver: can only promote a learner member");
+pub(super) const LEARNER_NOT_READY: EtcdError = (
+    Code::FAILED_PRECONDITION,
+    "etcdserver: can only promote a learner member which is in sync with leader",
+);
+pub(super) const BAD_TRANSFEREE: EtcdError =
+    (Code::FAILED_PRECONDITION, "etcdserver: bad leader transferee");
+pub(super) const AUTH_NOT_ENABLED: EtcdError =
+    (Code::FAILED_PRECONDITION, "etcdserver: authentication is not enabled");
 
 pub(super) fn refuse((code, message): EtcdError) -> Failure {
     Failure::Status(status(code, message))
@@ -56,8 +73,12 @@ pub(super) fn as_etcd(failure: Failure) -> Failure {
     match failure {
         failure if lacks_leader(&failure) => refuse(TIMED_OUT),
         Failure::Status(status) if status.code() == Code::DEADLINE_EXCEEDED => refuse(TIMED_OUT),
-        Failure::Status(status) if status.code() == Code::UNAUTHENTICATED => refuse(INVALID_AUTH_TOKEN),
-        Failure::Status(status) if status.code() == Code::PERMISSION_DENIED => refuse(PERMISSION_DENIED),
+        Failure::Status(status) if status.code() == Code::UNAUTHENTICATED => {
+            refuse(INVALID_AUTH_TOKEN)
+        }
+        Failure::Status(status) if status.code() == Code::PERMISSION_DENIED => {
+            refuse(PERMISSION_DENIED)
+        }
         failure if failure.reason() == FailureReason::REASON_FULL => refuse(NO_SPACE),
         failure if is_busy(&failure) => refuse(TOO_MANY_REQUESTS),
         other => other,
@@ -69,12 +90,16 @@ pub(super) fn is_busy(failure: &Failure) -> bool {
     failure.reason() == FailureReason::REASON_BUSY
 }
 
-/// Like `as_etcd`, for a stream. Clients open it again after UNAVAILABLE, but not after other codes.
+/// Like `as_etcd`, for a stream. Clients open it again after UNAVAILABLE, but not after other
+/// codes.
 pub(super) fn try_again(failure: Failure) -> Failure {
     // With another code, etcd's text for a full queue would mislead its clients.
-    let failure = if failure.code() == Code::RESOURCE_EXHAUSTED { failure } else { as_etcd(failure) };
+    let failure =
+        if failure.code() == Code::RESOURCE_EXHAUSTED { failure } else { as_etcd(failure) };
     match failure {
-        refused if [Code::UNAUTHENTICATED, Code::PERMISSION_DENIED].contains(&refused.code()) => refused,
+        refused if [Code::UNAUTHENTICATED, Code::PERMISSION_DENIED].contains(&refused.code()) => {
+            refused
+        }
         Failure::Status(failed) => Failure::Status(status(Code::UNAVAILABLE, failed.message())),
         other => other,
     }
@@ -106,7 +131,10 @@ pub(super) fn applied(reply: CommandReply) -> Answer<CommandReply> {
 /// Returns the header of a response. `revision` is that of the store.
 pub(super) fn header(core: &Core, revision: u64) -> ResponseHeader {
     ResponseHeader {
-        cluster_id: *core.etcd.cluster_id.get_or_init(|| cluster_number(core.ports.cluster.state().get_cluster_id())),
+        cluster_id: *core
+            .etcd
+            .cluster_id
+            .get_or_init(|| cluster_number(core.ports.cluster.state().get_cluster_id())),
         member_id: core.node_id,
         revision: revision as i64,
         raft_term: core.ports.cluster.leader_and_term().1,
@@ -130,12 +158,17 @@ mod tests {
     #[test]
     fn a_full_disk_and_a_full_queue_have_the_texts_of_etcd() {
         let text = |failure: Failure| match as_etcd(failure) {
-            Failure::Status(status) if status.code() == Code::RESOURCE_EXHAUSTED => status.message().to_owned(),
+            Failure::Status(status) if status.code() == Code::RESOURCE_EXHAUSTED => {
+                status.message().to_owned()
+            }
             other => panic!("{other:?}"),
         };
         // Only the kind of the error counts, not its words.
         let why = || "the disk of this busy replica is almost full".to_owned();
-        assert_eq!(text(CallError::Full(why()).into()), "etcdserver: mvcc: database space exceeded");
+        assert_eq!(
+            text(CallError::Full(why()).into()),
+            "etcdserver: mvcc: database space exceeded"
+        );
         assert_eq!(text(CallError::Busy(why()).into()), "etcdserver: too many requests");
         assert_eq!(text(busy("too many forwarded calls")), "etcdserver: too many requests");
         assert!(!text(range_failure(KvRangeError::TooLarge)).starts_with("etcdserver"));
@@ -144,12 +177,20 @@ mod tests {
     #[test]
     fn no_failure_of_a_stream_is_final_for_its_client() {
         let why = || "why".to_owned();
-        let errors = [CallError::NotLeader { leader: 0 }, CallError::Unavailable(why()), CallError::Unknown];
-        for error in
-            errors.into_iter().chain([CallError::Busy(why()), CallError::Full(why()), CallError::NotFound(why())])
-        {
-            let Failure::Status(status) = try_again(error.into()) else { panic!("it has no status") };
-            assert!(status.code() == Code::UNAVAILABLE && status.message() != NO_LEADER.1, "{status:?}");
+        let errors =
+            [CallError::NotLeader { leader: 0 }, CallError::Unavailable(why()), CallError::Unknown];
+        for error in errors.into_iter().chain([
+            CallError::Busy(why()),
+            CallError::Full(why()),
+            CallError::NotFound(why()),
+        ]) {
+            let Failure::Status(status) = try_again(error.into()) else {
+                panic!("it has no status")
+            };
+            assert!(
+                status.code() == Code::UNAVAILABLE && status.message() != NO_LEADER.1,
+                "{status:?}"
+            );
         }
     }
 }

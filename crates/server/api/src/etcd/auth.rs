@@ -1,4 +1,5 @@
-//! The Auth service. A user's password is a token of raftgrid, and so is the token that etcd would issue.
+//! The Auth service. A user's password is a token of raftgrid, and so is the token that etcd would
+//! issue.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,9 +28,12 @@ const MANAGED_ELSEWHERE: EtcdError = (
 );
 
 pub(super) fn register(router: Router) -> Router {
-    let (for_status, for_login) = (router.anonymous.clone(), router.anonymous.clone());
+    let for_status = router.anonymous.clone();
+    let for_login = router.anonymous.clone();
     router
-        .local(&methods::ETCD_AUTH_STATUS, move |core, context, _| status(core, context, for_status.clone()))
+        .local(&methods::ETCD_AUTH_STATUS, move |core, context, _| {
+            status(core, context, for_status.clone())
+        })
         .local(&methods::ETCD_AUTHENTICATE, move |core, context, request| {
             authenticate(core, context, request, for_login.clone())
         })
@@ -39,7 +43,11 @@ pub(super) fn register(router: Router) -> Router {
 }
 
 /// Authentication is enabled if this client needs a token.
-async fn status(core: Arc<Core>, context: Context, anonymous: Anonymous) -> Answer<AuthStatusResponse> {
+async fn status(
+    core: Arc<Core>,
+    context: Context,
+    anonymous: Anonymous,
+) -> Answer<AuthStatusResponse> {
     let mut response = AuthStatusResponse::new();
     response.set_enabled(!anonymous.admits(&context.connection));
     response.set_header(header(&core, 0));
@@ -54,24 +62,37 @@ async fn authenticate(
     anonymous: Anonymous,
 ) -> Answer<AuthenticateResponse> {
     let password = request.password.trim();
-    let is_token = password.starts_with(JWT_PREFIX) || Token::parse(password).is_ok_and(|token| token.kind().is_some());
+    let is_token = password.starts_with(JWT_PREFIX)
+        || Token::parse(password).is_ok_and(|token| token.kind().is_some());
     // After this answer, a client continues without a token. So a revoked token must not get it.
     if !is_token && anonymous.admits(&context.connection) {
         return Err(refuse(AUTH_NOT_ENABLED));
     }
     let method = Method::from(&methods::ETCD_AUTHENTICATE);
     check_password(&core, &context, method, password).await.map_err(as_etcd)?;
-    Ok(AuthenticateResponse { token: password.to_owned(), header: Some(header(&core, 0)).into(), ..Default::default() })
+    Ok(AuthenticateResponse {
+        token: password.to_owned(),
+        header: Some(header(&core, 0)).into(),
+        ..Default::default()
+    })
 }
 
-async fn users(core: Arc<Core>, _: Context, _: AuthUserListRequest) -> Answer<AuthUserListResponse> {
+async fn users(
+    core: Arc<Core>,
+    _: Context,
+    _: AuthUserListRequest,
+) -> Answer<AuthUserListResponse> {
     let mut response = AuthUserListResponse::new();
     response.set_users(of_users(&core, |token| token.principal).await?.into());
     response.set_header(header(&core, 0));
     Ok(response)
 }
 
-async fn roles(core: Arc<Core>, _: Context, _: AuthRoleListRequest) -> Answer<AuthRoleListResponse> {
+async fn roles(
+    core: Arc<Core>,
+    _: Context,
+    _: AuthRoleListRequest,
+) -> Answer<AuthRoleListResponse> {
     let mut response = AuthRoleListResponse::new();
     response.set_roles(of_users(&core, |token| role_name(token.role).to_owned()).await?.into());
     response.set_header(header(&core, 0));
@@ -87,10 +108,13 @@ async fn of_users(core: &Core, field: fn(TokenInfo) -> String) -> Answer<Vec<Str
 
 fn tokens_of_users(rows: &dyn Rows) -> Result<Vec<TokenInfo>, RowsError> {
     let now_ms = views::meta(rows)?.cluster_time_ms;
-    let (mut tokens, mut from) = (Vec::new(), Vec::new());
+    let mut tokens = Vec::new();
+    let mut from = Vec::new();
     loop {
         let (mut page, next) = views::list_tokens(rows, &from)?;
-        page.retain(|token| !token.principal.is_empty() && !views::has_expired(token.expires_ms, now_ms));
+        page.retain(|token| {
+            !token.principal.is_empty() && !views::has_expired(token.expires_ms, now_ms)
+        });
         tokens.append(&mut page);
         if next.is_empty() {
             return Ok(tokens);

@@ -1,5 +1,5 @@
-//! What clients of etcd expect of every call: it waits for an election and for its turn in a burst, and a
-//! member shows the writes that it has acknowledged.
+//! What clients of etcd expect of every call: it waits for an election and for its turn in a burst,
+//! and a member shows the writes that it has acknowledged.
 
 use std::future::Future;
 use std::pin::pin;
@@ -50,11 +50,14 @@ pub(super) async fn serve<Req: Message + Clone, Resp: Message, F: Future<Output 
 ) -> Answer<Resp> {
     let attempt = move || async move {
         match handler(core.clone(), context.clone(), request.clone()).await {
-            Err(Failure::NotLeader { leader }) => forward::to_leader(core, context, leader, path, request).await,
+            Err(Failure::NotLeader { leader }) => {
+                forward::to_leader(core, context, leader, path, request).await
+            }
             other => other,
         }
     };
-    with_leader(core, context, move || when_free(core, Waiting::of(context, request), attempt)).await
+    with_leader(core, context, move || when_free(core, Waiting::of(context, request), attempt))
+        .await
 }
 
 fn has_leader(core: &Core) -> bool {
@@ -66,8 +69,9 @@ pub(super) fn check_leader(core: &Core, context: &Context) -> Answer<()> {
     (!context.requires_leader || has_leader(core)).then_some(()).ok_or_else(|| refuse(NO_LEADER))
 }
 
-/// Runs the handler of a stream. Clients take `NO_LEADER` as final, so only a stream that requires a leader
-/// gets it: at once, or when an election takes too long. After other failures, they open the stream again.
+/// Runs the handler of a stream. Clients take `NO_LEADER` as final, so only a stream that requires
+/// a leader gets it: at once, or when an election takes too long. After other failures, they open
+/// the stream again.
 pub(super) async fn serve_stream(
     core: &Core,
     context: &Context,
@@ -112,35 +116,41 @@ impl<'a> Waiting<'a> {
     }
 
     fn bytes(self) -> usize {
-        limits::WAITING_CALL_BYTES + self.request.map_or(0, |request| request.compute_size() as usize)
+        limits::WAITING_CALL_BYTES
+            + self.request.map_or(0, |request| request.compute_size() as usize)
     }
 }
 
-/// Repeats an attempt for a while, as long as it fails without an effect because some queue or budget is
-/// full. etcd lets a burst wait, so its clients don't try again.
+/// Repeats an attempt for a while, as long as it fails without an effect because some queue or
+/// budget is full. etcd lets a burst wait, so its clients don't try again.
 pub(super) async fn when_free<T, F: Future<Output = Answer<T>>>(
     core: &Core,
     waiting: Waiting<'_>,
     attempt: impl Fn() -> F,
 ) -> Answer<T> {
-    let (started, mut charge) = (Instant::now(), None);
+    let started = Instant::now();
+    let mut charge = None;
     loop {
         let failure = match attempt().await {
             Err(failure) if is_busy(&failure) && started.elapsed() < limits::BUSY_WAIT => failure,
             answer => return answer,
         };
         if charge.is_none() {
-            charge = Some(core.etcd.waiting_bytes.of(waiting.group).charge(waiting.bytes(), false)?);
+            charge =
+                Some(core.etcd.waiting_bytes.of(waiting.group).charge(waiting.bytes(), false)?);
         }
-        // The pauses grow with the wait, so that many calls don't keep the replica busy with their attempts.
-        sleep(core, (started.elapsed() / 4).clamp(limits::BUSY_PAUSE_MIN, limits::BUSY_PAUSE_MAX)).await;
+        // The pauses grow with the wait, so that many calls don't keep the replica busy with their
+        // attempts.
+        sleep(core, (started.elapsed() / 4).clamp(limits::BUSY_PAUSE_MIN, limits::BUSY_PAUSE_MAX))
+            .await;
         if waiting.deadline.is_some_and(Deadline::exceeded) {
             return Err(failure);
         }
     }
 }
 
-/// Repeats an attempt for a while, as long as it fails without an effect because there is no leader.
+/// Repeats an attempt for a while, as long as it fails without an effect because there is no
+/// leader.
 pub(super) async fn with_leader<T, F: Future<Output = Answer<T>>>(
     core: &Core,
     context: &Context,
@@ -163,7 +173,11 @@ pub(super) async fn with_leader<T, F: Future<Output = Answer<T>>>(
 }
 
 /// Proposes a command and returns its reply, even if the state machine refuses it.
-pub(super) async fn propose(core: &Core, context: &Context, kind: Command_oneof_kind) -> Answer<CommandReply> {
+pub(super) async fn propose(
+    core: &Core,
+    context: &Context,
+    kind: Command_oneof_kind,
+) -> Answer<CommandReply> {
     let reply = propose_unchecked(core, context, "", kind).await?;
     core.etcd.acknowledged.fetch_max(reply.position, Ordering::SeqCst);
     Ok(reply)
@@ -184,7 +198,12 @@ pub(super) async fn read_local(core: &Core) -> Answer<ReadView> {
         return Ok(view);
     }
     // Further reads must not wait as well.
-    let _ = core.etcd.acknowledged.compare_exchange(acknowledged, 0, Ordering::SeqCst, Ordering::SeqCst);
+    let _ = core.etcd.acknowledged.compare_exchange(
+        acknowledged,
+        0,
+        Ordering::SeqCst,
+        Ordering::SeqCst,
+    );
     read(core, Consistency::LOCAL).await
 }
 

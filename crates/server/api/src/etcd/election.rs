@@ -53,15 +53,24 @@ async fn campaign(
 
 /// A comparison that holds while the key of a leader exists.
 fn still_leads(leader: &LeaderKey) -> Compare {
-    let mut compare = Compare { key: leader.key.clone(), target: Compare_CompareTarget::CREATE, ..Compare::default() };
+    let mut compare = Compare {
+        key: leader.key.clone(),
+        target: Compare_CompareTarget::CREATE,
+        ..Compare::default()
+    };
     compare.set_create_revision(leader.rev);
     compare
 }
 
-async fn proclaim(core: Arc<Core>, context: Context, mut request: ProclaimRequest) -> Answer<ProclaimResponse> {
+async fn proclaim(
+    core: Arc<Core>,
+    context: Context,
+    mut request: ProclaimRequest,
+) -> Answer<ProclaimResponse> {
     let leader = request.leader.take().ok_or_else(|| refuse(MISSING_LEADER))?;
     let value = request.take_value();
-    let put = PutRequest { key: leader.key.clone(), value, lease: leader.lease, ..PutRequest::default() };
+    let put =
+        PutRequest { key: leader.key.clone(), value, lease: leader.lease, ..PutRequest::default() };
     let operation = RequestOp_oneof_request::request_put(put);
     let (revision, leads) = run_if(&core, &context, still_leads(&leader), operation).await?;
     if !leads {
@@ -70,15 +79,21 @@ async fn proclaim(core: Arc<Core>, context: Context, mut request: ProclaimReques
     Ok(ProclaimResponse { header: Some(header(&core, revision)).into(), ..Default::default() })
 }
 
-async fn resign(core: Arc<Core>, context: Context, mut request: ResignRequest) -> Answer<ResignResponse> {
+async fn resign(
+    core: Arc<Core>,
+    context: Context,
+    mut request: ResignRequest,
+) -> Answer<ResignResponse> {
     let leader = request.leader.take().ok_or_else(|| refuse(MISSING_LEADER))?;
-    let (revision, _) = run_if(&core, &context, still_leads(&leader), deletion(&leader.key)).await?;
+    let (revision, _) =
+        run_if(&core, &context, still_leads(&leader), deletion(&leader.key)).await?;
     Ok(ResignResponse { header: Some(header(&core, revision)).into(), ..Default::default() })
 }
 
 /// Returns the oldest key of the election, and the store's revision.
 async fn elected(core: &Core, view: &ReadView, name: &[u8]) -> Answer<(Option<KvRow>, u64)> {
-    let oldest = RangeRequest { sort_target: RangeRequest_SortTarget::CREATE, limit: 1, ..members(name) };
+    let oldest =
+        RangeRequest { sort_target: RangeRequest_SortTarget::CREATE, limit: 1, ..members(name) };
     find_first(core, view, &oldest).await
 }
 
@@ -107,12 +122,17 @@ async fn observe(
     (sink, answer)
 }
 
-async fn send_leaders(core: &Arc<Core>, name: &[u8], sink: &mut Outgoing<LeaderResponse>) -> Answer<()> {
+async fn send_leaders(
+    core: &Arc<Core>,
+    name: &[u8],
+    sink: &mut Outgoing<LeaderResponse>,
+) -> Answer<()> {
     let _permit = core.watches.admit()?;
     let range = members(name);
     let watched = kv_changes(&range.key, &range.range_end);
     // The key and the revision of the last version that was sent.
-    let (mut key, mut sent) = (Vec::new(), 0);
+    let mut key = Vec::new();
+    let mut sent = 0;
     loop {
         let view = read_local(core).await?;
         let (leader, revision) = elected(core, &view, name).await?;
@@ -123,7 +143,8 @@ async fn send_leaders(core: &Arc<Core>, name: &[u8], sink: &mut Outgoing<LeaderR
         }
         // The keys of two leaders can have the same revision.
         if let Some(row) = leader.filter(|row| row.revision != sent || row.key != key) {
-            (key, sent) = (row.key.clone(), row.revision);
+            key = row.key.clone();
+            sent = row.revision;
             sink.send(response(core, row, revision).await?).await?;
         }
         wait_for_change(core, view.position, Some(watched.clone()), limits::WATCH_IDLE).await;

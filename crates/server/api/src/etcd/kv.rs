@@ -7,7 +7,8 @@ use protobuf::{Message, SingularPtrField};
 use raftgrid_proto::etcd::*;
 use raftgrid_proto::limits::{ETCD_VALUES_BYTES_MAX, KV_INLINE_BYTES_MAX};
 use raftgrid_proto::v1::{
-    Command_oneof_kind, CommandReply, KvCompact, KvRow, KvStoredValue, KvTxn, KvTxnReply, KvValueRef, Outcome,
+    Command_oneof_kind, CommandReply, KvCompact, KvRow, KvStoredValue, KvTxn, KvTxnReply,
+    KvValueRef, Outcome,
 };
 use raftgrid_rpc::methods;
 use raftgrid_rpc::status::status;
@@ -41,9 +42,14 @@ fn invalid(why: InvalidTxn) -> Failure {
     })
 }
 
-pub(super) async fn put(core: Arc<Core>, context: Context, request: PutRequest) -> Answer<PutResponse> {
+pub(super) async fn put(
+    core: Arc<Core>,
+    context: Context,
+    request: PutRequest,
+) -> Answer<PutResponse> {
     let returns = request.prev_kv;
-    let (revision, response) = write(&core, &context, RequestOp_oneof_request::request_put(request)).await?;
+    let (revision, response) =
+        write(&core, &context, RequestOp_oneof_request::request_put(request)).await?;
     let mut put = match response {
         Some(ResponseOp_oneof_response::response_put(put)) if returns => put,
         _ => PutResponse::new(),
@@ -57,7 +63,8 @@ pub(super) async fn delete_range(
     context: Context,
     request: DeleteRangeRequest,
 ) -> Answer<DeleteRangeResponse> {
-    let (revision, response) = write(&core, &context, RequestOp_oneof_request::request_delete_range(request)).await?;
+    let (revision, response) =
+        write(&core, &context, RequestOp_oneof_request::request_delete_range(request)).await?;
     let mut delete = match response {
         Some(ResponseOp_oneof_response::response_delete_range(delete)) => delete,
         _ => DeleteRangeResponse::new(),
@@ -88,7 +95,10 @@ async fn txn(core: Arc<Core>, context: Context, request: TxnRequest) -> Answer<T
         // The state machine says nothing about a single put, except its revision.
         let mut put = PutResponse::new();
         put.mut_header().revision = revision as i64;
-        let only = ResponseOp { response: Some(ResponseOp_oneof_response::response_put(put)), ..ResponseOp::default() };
+        let only = ResponseOp {
+            response: Some(ResponseOp_oneof_response::response_put(put)),
+            ..ResponseOp::default()
+        };
         TxnResponse { succeeded: true, responses: vec![only].into(), ..TxnResponse::default() }
     });
     response.set_header(header(&core, revision));
@@ -97,13 +107,20 @@ async fn txn(core: Arc<Core>, context: Context, request: TxnRequest) -> Answer<T
 
 /// Whether the transaction only reads.
 fn is_read(request: &TxnRequest) -> bool {
-    let reads = |operation: &RequestOp| matches!(operation.request, Some(RequestOp_oneof_request::request_range(_)));
+    let reads = |operation: &RequestOp| {
+        matches!(operation.request, Some(RequestOp_oneof_request::request_range(_)))
+    };
     request.success.iter().chain(request.failure.iter()).all(reads)
 }
 
 /// Whether a transaction has ranges, and all of them accept old data.
 fn is_serializable(request: &TxnRequest) -> bool {
-    let mut ranges = request.success.iter().chain(request.failure.iter()).map(RequestOp::get_request_range).peekable();
+    let mut ranges = request
+        .success
+        .iter()
+        .chain(request.failure.iter())
+        .map(RequestOp::get_request_range)
+        .peekable();
     ranges.peek().is_some() && ranges.all(|range| range.serializable)
 }
 
@@ -133,7 +150,11 @@ pub(super) async fn transact(
     check_kv_txn(&request).map_err(invalid)?;
     let stored = store_values(core, context, &mut request).await?;
     let artifacts: Vec<u64> = stored.iter().map(|value| value.artifact_id).collect();
-    let txn = KvTxn { request: SingularPtrField::some(request), values: stored.into(), ..KvTxn::default() };
+    let txn = KvTxn {
+        request: SingularPtrField::some(request),
+        values: stored.into(),
+        ..KvTxn::default()
+    };
     let reply = propose(core, context, Command_oneof_kind::kv_txn(txn)).await?;
     if reply.outcome != Outcome::OK {
         for artifact_id in artifacts {
@@ -146,9 +167,13 @@ pub(super) async fn transact(
     Ok((reply.number, response))
 }
 
-/// Stores the largest values as artifacts, until the others fit into the log. The state machine numbers the
-/// puts in the same order.
-async fn store_values(core: &Arc<Core>, context: &Context, request: &mut TxnRequest) -> Answer<Vec<KvStoredValue>> {
+/// Stores the largest values as artifacts, until the others fit into the log. The state machine
+/// numbers the puts in the same order.
+async fn store_values(
+    core: &Arc<Core>,
+    context: &Context,
+    request: &mut TxnRequest,
+) -> Answer<Vec<KvStoredValue>> {
     let mut bytes = request.compute_size() as usize;
     if bytes <= KV_INLINE_BYTES_MAX {
         return Ok(Vec::new());
@@ -156,7 +181,8 @@ async fn store_values(core: &Arc<Core>, context: &Context, request: &mut TxnRequ
     let mut puts = Vec::new();
     collect_puts(request, &mut puts);
     let value_bytes: usize = puts.iter().map(|put| put.value.len()).sum();
-    if value_bytes > ETCD_VALUES_BYTES_MAX || bytes - value_bytes > limits::KV_TXN_INLINE_BYTES_MAX {
+    if value_bytes > ETCD_VALUES_BYTES_MAX || bytes - value_bytes > limits::KV_TXN_INLINE_BYTES_MAX
+    {
         return Err(refuse(REQUEST_TOO_LARGE));
     }
     let mut puts: Vec<_> = puts.into_iter().zip(0..).collect();
@@ -178,13 +204,17 @@ fn collect_puts<'a>(request: &'a mut TxnRequest, puts: &mut Vec<&'a mut PutReque
         match &mut operation.request {
             Some(RequestOp_oneof_request::request_put(put)) => puts.push(put),
             Some(RequestOp_oneof_request::request_txn(inner)) => collect_puts(inner, puts),
-            Some(RequestOp_oneof_request::request_range(_) | RequestOp_oneof_request::request_delete_range(_))
+            Some(
+                RequestOp_oneof_request::request_range(_)
+                | RequestOp_oneof_request::request_delete_range(_),
+            )
             | None => {}
         }
     }
 }
 
-/// Decodes the response of a transaction and reads its out-of-line values. Returns `None` for a plain put.
+/// Decodes the response of a transaction and reads its out-of-line values. Returns `None` for a
+/// plain put.
 async fn with_values(core: &Arc<Core>, reply: &CommandReply) -> Answer<Option<TxnResponse>> {
     if reply.data.is_empty() {
         return Ok(None);
@@ -210,20 +240,31 @@ async fn with_values(core: &Arc<Core>, reply: &CommandReply) -> Answer<Option<Tx
 fn collect_kvs<'a>(response: &'a mut TxnResponse, kvs: &mut Vec<&'a mut KeyValue>) {
     for answer in response.responses.iter_mut() {
         match &mut answer.response {
-            Some(ResponseOp_oneof_response::response_range(range)) => kvs.extend(range.kvs.iter_mut()),
+            Some(ResponseOp_oneof_response::response_range(range)) => {
+                kvs.extend(range.kvs.iter_mut())
+            }
             Some(ResponseOp_oneof_response::response_put(put)) => kvs.extend(put.prev_kv.as_mut()),
-            Some(ResponseOp_oneof_response::response_delete_range(delete)) => kvs.extend(delete.prev_kvs.iter_mut()),
+            Some(ResponseOp_oneof_response::response_delete_range(delete)) => {
+                kvs.extend(delete.prev_kvs.iter_mut())
+            }
             Some(ResponseOp_oneof_response::response_txn(inner)) => collect_kvs(inner, kvs),
             None => {}
         }
     }
 }
 
-async fn compact(core: Arc<Core>, context: Context, request: CompactionRequest) -> Answer<CompactionResponse> {
+async fn compact(
+    core: Arc<Core>,
+    context: Context,
+    request: CompactionRequest,
+) -> Answer<CompactionResponse> {
     let revision = u64::try_from(request.revision).unwrap_or_default();
     let kind = Command_oneof_kind::kv_compact(KvCompact { revision, ..KvCompact::default() });
     applied(propose(&core, &context, kind).await?)?;
-    Ok(CompactionResponse { header: Some(header(&core, local_revision(&core).await?)).into(), ..Default::default() })
+    Ok(CompactionResponse {
+        header: Some(header(&core, local_revision(&core).await?)).into(),
+        ..Default::default()
+    })
 }
 
 /// Returns a version as etcd's clients know it, with its out-of-line value.

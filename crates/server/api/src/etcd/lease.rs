@@ -6,7 +6,8 @@ use futures::TryStreamExt;
 use grpcio::{DuplexSink, RequestStream};
 use raftgrid_proto::etcd::*;
 use raftgrid_proto::v1::{
-    Command_oneof_kind, Consistency, KvGrantLease, KvRevokeLease, RenewLeaseRequest, RenewLeaseResponse,
+    Command_oneof_kind, Consistency, KvGrantLease, KvRevokeLease, RenewLeaseRequest,
+    RenewLeaseResponse,
 };
 use raftgrid_replica::ports::KvLeaseTime;
 use raftgrid_rpc::methods;
@@ -32,23 +33,39 @@ pub(super) fn register(router: Router) -> Router {
         .conversation(&methods::ETCD_LEASE_KEEP_ALIVE, keep_alive)
 }
 
-async fn grant(core: Arc<Core>, context: Context, request: LeaseGrantRequest) -> Answer<LeaseGrantResponse> {
+async fn grant(
+    core: Arc<Core>,
+    context: Context,
+    request: LeaseGrantRequest,
+) -> Answer<LeaseGrantResponse> {
     if request.TTL > KV_LEASE_S_MAX as i64 {
         return Err(refuse(LEASE_TOO_LONG));
     }
     let ttl_s = u64::try_from(request.TTL).unwrap_or_default().max(KV_LEASE_S_MIN);
     let grant = KvGrantLease { lease: request.ID, ttl_s, ..KvGrantLease::default() };
-    let reply = applied(propose(&core, &context, Command_oneof_kind::kv_grant_lease(grant)).await?)?;
-    let mut response =
-        LeaseGrantResponse { ID: reply.number as i64, TTL: ttl_s as i64, ..LeaseGrantResponse::default() };
+    let reply =
+        applied(propose(&core, &context, Command_oneof_kind::kv_grant_lease(grant)).await?)?;
+    let mut response = LeaseGrantResponse {
+        ID: reply.number as i64,
+        TTL: ttl_s as i64,
+        ..LeaseGrantResponse::default()
+    };
     response.set_header(header(&core, local_revision(&core).await?));
     Ok(response)
 }
 
-async fn revoke(core: Arc<Core>, context: Context, request: LeaseRevokeRequest) -> Answer<LeaseRevokeResponse> {
+async fn revoke(
+    core: Arc<Core>,
+    context: Context,
+    request: LeaseRevokeRequest,
+) -> Answer<LeaseRevokeResponse> {
     let revoke = KvRevokeLease { lease: request.ID, ..KvRevokeLease::default() };
-    let reply = applied(propose(&core, &context, Command_oneof_kind::kv_revoke_lease(revoke)).await?)?;
-    Ok(LeaseRevokeResponse { header: Some(header(&core, reply.number)).into(), ..Default::default() })
+    let reply =
+        applied(propose(&core, &context, Command_oneof_kind::kv_revoke_lease(revoke)).await?)?;
+    Ok(LeaseRevokeResponse {
+        header: Some(header(&core, reply.number)).into(),
+        ..Default::default()
+    })
 }
 
 /// Asks the controllers of this replica, which must lead.
@@ -69,9 +86,16 @@ fn seconds(ms: u64) -> i64 {
     ms.div_ceil(1_000) as i64
 }
 
-async fn renew(core: Arc<Core>, _: Context, request: RenewLeaseRequest) -> Answer<RenewLeaseResponse> {
+async fn renew(
+    core: Arc<Core>,
+    _: Context,
+    request: RenewLeaseRequest,
+) -> Answer<RenewLeaseResponse> {
     let time = time(&core, request.get_lease(), true).await?;
-    Ok(RenewLeaseResponse { left_s: time.map_or(0, |time| seconds(time.left_ms) as u64), ..Default::default() })
+    Ok(RenewLeaseResponse {
+        left_s: time.map_or(0, |time| seconds(time.left_ms) as u64),
+        ..Default::default()
+    })
 }
 
 type Sink = Outgoing<LeaseKeepAliveResponse, DuplexSink<LeaseKeepAliveResponse>>;
@@ -88,9 +112,13 @@ async fn keep_alive(
             let renew_request = RenewLeaseRequest { lease: request.ID, ..Default::default() };
             let method = Method::from(&methods::ETCD_LEASE_KEEP_ALIVE).within_stream();
             let _grant = authorize(&core, &context, method, &renew_request).await?;
-            let renewed = serve(&core, &context, methods::KV_RENEW_LEASE.method.name, renew, &renew_request).await?;
-            let (id, ttl) = (request.ID, renewed.get_left_s() as i64);
-            let mut response = LeaseKeepAliveResponse { ID: id, TTL: ttl, ..LeaseKeepAliveResponse::default() };
+            let renewed =
+                serve(&core, &context, methods::KV_RENEW_LEASE.method.name, renew, &renew_request)
+                    .await?;
+            let id = request.ID;
+            let ttl = renewed.get_left_s() as i64;
+            let mut response =
+                LeaseKeepAliveResponse { ID: id, TTL: ttl, ..LeaseKeepAliveResponse::default() };
             response.set_header(header(&core, local_revision(&core).await?));
             sink.feed(response).await?;
             sink.flush().await?;
@@ -101,10 +129,16 @@ async fn keep_alive(
     (requests, sink, answer)
 }
 
-async fn time_to_live(core: Arc<Core>, _: Context, request: LeaseTimeToLiveRequest) -> Answer<LeaseTimeToLiveResponse> {
-    let mut response = LeaseTimeToLiveResponse { ID: request.ID, TTL: -1, ..LeaseTimeToLiveResponse::default() };
+async fn time_to_live(
+    core: Arc<Core>,
+    _: Context,
+    request: LeaseTimeToLiveRequest,
+) -> Answer<LeaseTimeToLiveResponse> {
+    let mut response =
+        LeaseTimeToLiveResponse { ID: request.ID, TTL: -1, ..LeaseTimeToLiveResponse::default() };
     if let Some(time) = time(&core, request.ID, false).await? {
-        (response.TTL, response.grantedTTL) = (seconds(time.left_ms), seconds(time.lasts_ms));
+        response.TTL = seconds(time.left_ms);
+        response.grantedTTL = seconds(time.lasts_ms);
         if request.keys {
             let view = read(&core, Consistency::LOCAL).await?;
             response.set_keys(views::kv_of_lease(&*view.rows, request.ID)?.into());
@@ -118,7 +152,8 @@ async fn leases(core: Arc<Core>, _: Context, _: LeaseLeasesRequest) -> Answer<Le
     let view = read(&core, Consistency::LINEARIZABLE).await?;
     let leases = views::kv_leases(&*view.rows)?.into_iter();
     let leases = leases.map(|lease| LeaseStatus { ID: lease, ..LeaseStatus::default() });
-    let mut response = LeaseLeasesResponse { leases: leases.collect(), ..LeaseLeasesResponse::default() };
+    let mut response =
+        LeaseLeasesResponse { leases: leases.collect(), ..LeaseLeasesResponse::default() };
     response.set_header(header(&core, views::kv_state(&*view.rows)?.revision));
     Ok(response)
 }

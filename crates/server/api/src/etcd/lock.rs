@@ -29,14 +29,22 @@ async fn lock(
     request: LockRequest,
     sink: &mut Outgoing<LockResponse>,
 ) -> Answer<()> {
-    let request = CampaignRequest { name: request.name, lease: request.lease, ..CampaignRequest::default() };
+    let request =
+        CampaignRequest { name: request.name, lease: request.lease, ..CampaignRequest::default() };
     let (owner, revision) = wait_for_turn(core, context, request, sink).await?;
     let mut response = LockResponse { key: owner.key, ..LockResponse::default() };
     response.set_header(header(core, revision));
     sink.send(response).await
 }
 
-async fn unlock(core: Arc<Core>, context: Context, request: UnlockRequest) -> Answer<UnlockResponse> {
+async fn unlock(
+    core: Arc<Core>,
+    context: Context,
+    request: UnlockRequest,
+) -> Answer<UnlockResponse> {
     let delete = DeleteRangeRequest { key: request.key, ..DeleteRangeRequest::default() };
-    Ok(UnlockResponse { header: delete_range(core, context, delete).await?.header, ..UnlockResponse::default() })
+    Ok(UnlockResponse {
+        header: delete_range(core, context, delete).await?.header,
+        ..UnlockResponse::default()
+    })
 }

@@ -28,7 +28,8 @@ pub(super) fn register(router: Router) -> Router {
 }
 
 async fn status(core: Arc<Core>, _: Context, _: StatusRequest) -> Answer<StatusResponse> {
-    let (view, state) = (read_local(&core).await?, core.ports.cluster.state());
+    let view = read_local(&core).await?;
+    let state = core.ports.cluster.state();
     let keys = views::kv_state(&*view.rows)?;
     let mut response = StatusResponse {
         version: ETCD_API_VERSION.to_owned(),
@@ -79,18 +80,33 @@ async fn alarm(core: Arc<Core>, _: Context, request: AlarmRequest) -> Answer<Ala
     let keys = views::kv_state(&*read_local(&core).await?.rows)?;
     let mut response = AlarmResponse::new();
     if keys.bytes > KV_BYTES_MAX && request.action == AlarmRequest_AlarmAction::GET {
-        response.alarms.push(AlarmMember { memberID: core.node_id, alarm: AlarmType::NOSPACE, ..Default::default() });
+        response.alarms.push(AlarmMember {
+            memberID: core.node_id,
+            alarm: AlarmType::NOSPACE,
+            ..Default::default()
+        });
     }
     response.set_header(header(&core, keys.revision));
     Ok(response)
 }
 
 /// Does nothing, because the tables are compacted in the background.
-async fn defragment(core: Arc<Core>, _: Context, _: DefragmentRequest) -> Answer<DefragmentResponse> {
-    Ok(DefragmentResponse { header: Some(header(&core, local_revision(&core).await?)).into(), ..Default::default() })
+async fn defragment(
+    core: Arc<Core>,
+    _: Context,
+    _: DefragmentRequest,
+) -> Answer<DefragmentResponse> {
+    Ok(DefragmentResponse {
+        header: Some(header(&core, local_revision(&core).await?)).into(),
+        ..Default::default()
+    })
 }
 
-async fn move_leader(core: Arc<Core>, _: Context, request: MoveLeaderRequest) -> Answer<MoveLeaderResponse> {
+async fn move_leader(
+    core: Arc<Core>,
+    _: Context,
+    request: MoveLeaderRequest,
+) -> Answer<MoveLeaderResponse> {
     read(&core, Consistency::LINEARIZABLE).await?;
     if !is_voter(&core, request.targetID) {
         return Err(refuse(BAD_TRANSFEREE));

@@ -1,5 +1,5 @@
-//! The counts of the newest pages. Each page tells how many keys are left, and counting them again for each
-//! one would take quadratic time.
+//! The counts of the newest pages. Each page tells how many keys are left, and counting them again
+//! for each one would take quadratic time.
 
 use std::collections::VecDeque;
 
@@ -26,8 +26,10 @@ impl PageCounts {
             None => views::kv_range(rows, request, &mut budget)?,
         };
         if found.more && request.key.len().max(request.range_end.len()) <= KV_KEY_BYTES_MAX {
-            let revision = if request.revision > 0 { request.revision as u64 } else { found.revision };
-            let (key, range_end) = (request.key.clone(), request.range_end.clone());
+            let revision =
+                if request.revision > 0 { request.revision as u64 } else { found.revision };
+            let key = request.key.clone();
+            let range_end = request.range_end.clone();
             let mut counts = self.0.lock();
             counts.truncate(limits::PAGE_COUNTS_MAX - 1);
             counts.push_front(KvCount { revision, key, range_end, count: found.count });
@@ -39,6 +41,11 @@ impl PageCounts {
         if request.revision <= 0 {
             return None;
         }
-        self.0.lock().iter().filter(|known| known.covers(request)).min_by_key(|known| known.count).cloned()
+        self.0
+            .lock()
+            .iter()
+            .filter(|known| known.covers(request))
+            .min_by_key(|known| known.count)
+            .cloned()
     }
 }

@@ -1,4 +1,5 @@
-//! Ranges of keys. A response is in memory as a whole, so it counts against a budget until it is sent.
+//! Ranges of keys. A response is in memory as a whole, so it counts against a budget until it is
+//! sent.
 
 use std::sync::Arc;
 
@@ -25,13 +26,18 @@ pub(super) fn register(router: Router) -> Router {
     router.local_charged(&methods::ETCD_RANGE, range)
 }
 
-async fn range(core: Arc<Core>, context: Context, request: RangeRequest) -> Answer<(RangeResponse, Option<Charge>)> {
+async fn range(
+    core: Arc<Core>,
+    context: Context,
+    request: RangeRequest,
+) -> Answer<(RangeResponse, Option<Charge>)> {
     check_leader(&core, &context)?;
     if request.key.is_empty() {
         return Err(refuse(EMPTY_KEY));
     }
     let waiting = Waiting::of(&context, &request);
-    with_leader(&core, &context, || when_free(&core, waiting, || read(&core, waiting, &request))).await
+    with_leader(&core, &context, || when_free(&core, waiting, || read(&core, waiting, &request)))
+        .await
 }
 
 async fn read(
@@ -40,8 +46,13 @@ async fn read(
     request: &RangeRequest,
 ) -> Answer<(RangeResponse, Option<Charge>)> {
     for _ in 0..limits::VALUE_READS_MAX {
-        let (found, charge) = find(core, waiting, &view(core, request.serializable).await?, request).await?;
-        let mut response = RangeResponse { more: found.more, count: found.count as i64, ..RangeResponse::default() };
+        let (found, charge) =
+            find(core, waiting, &view(core, request.serializable).await?, request).await?;
+        let mut response = RangeResponse {
+            more: found.more,
+            count: found.count as i64,
+            ..RangeResponse::default()
+        };
         response.set_header(header(core, found.revision));
         if let Some(kvs) = with_values(core, waiting, found.rows, request.keys_only).await? {
             response.set_kvs(kvs.into());
@@ -59,7 +70,10 @@ async fn with_values(
     keys_only: bool,
 ) -> Answer<Option<Vec<KeyValue>>> {
     if keys_only {
-        rows.iter_mut().for_each(|row| (row.value, row.artifact_id) = (Vec::new(), 0));
+        rows.iter_mut().for_each(|row| {
+            row.value = Vec::new();
+            row.artifact_id = 0;
+        });
     }
     let missing: Vec<usize> = (0..rows.len()).filter(|at| rows[*at].artifact_id != 0).collect();
     for part in missing.chunks(limits::RANGE_FETCHES_MAX) {
@@ -77,13 +91,18 @@ async fn fetch(core: &Arc<Core>, waiting: Waiting<'_>, row: &KvRow) -> Answer<Op
 }
 
 /// Returns the only row of a range with the limit 1, and the store's revision.
-pub(super) async fn find_first(core: &Core, view: &ReadView, request: &RangeRequest) -> Answer<(Option<KvRow>, u64)> {
-    let (mut found, _) = when_free(core, Waiting::SMALL, || find(core, Waiting::SMALL, view, request)).await?;
+pub(super) async fn find_first(
+    core: &Core,
+    view: &ReadView,
+    request: &RangeRequest,
+) -> Answer<(Option<KvRow>, u64)> {
+    let (mut found, _) =
+        when_free(core, Waiting::SMALL, || find(core, Waiting::SMALL, view, request)).await?;
     Ok((found.rows.pop(), found.revision))
 }
 
-/// Reads a short range on this thread, and a long one on a thread for scans. Each thread charges what it
-/// has read before it reads more.
+/// Reads a short range on this thread, and a long one on a thread for scans. Each thread charges
+/// what it has read before it reads more.
 async fn find(
     core: &Core,
     waiting: Waiting<'_>,
@@ -91,8 +110,10 @@ async fn find(
     request: &RangeRequest,
 ) -> Answer<(KvRange, Option<Charge>)> {
     let reading = |rows, bytes, reserved: Option<Charge>| {
-        let (tables, request) = (view.rows.clone(), request.clone());
-        let (counts, budget) = (core.etcd.counts.clone(), core.etcd.range_bytes.of(waiting.group));
+        let tables = view.rows.clone();
+        let request = request.clone();
+        let counts = core.etcd.counts.clone();
+        let budget = core.etcd.range_bytes.of(waiting.group);
         move || -> Answer<Option<(KvRange, Option<Charge>)>> {
             let found = match counts.read(&*tables, &request, KvBudget { rows, bytes }) {
                 Err(KvRangeError::TooLarge) => return Ok(None),
@@ -109,11 +130,15 @@ async fn find(
     if let Some(short) = reading(limits::SHORT_RANGE_ROWS, limits::RANGE_BYTES_MAX, None)()? {
         return Ok(short);
     }
-    if let Some(long) = core.etcd.scans.run(reading(usize::MAX, limits::RANGE_BYTES_MAX, None)).await?? {
+    if let Some(long) =
+        core.etcd.scans.run(reading(usize::MAX, limits::RANGE_BYTES_MAX, None)).await??
+    {
         return Ok(long);
     }
     let most = limits::HUGE_RANGE_BYTES_MAX;
-    let reserved = when_free(core, waiting, || async { core.etcd.huge_range_bytes.charge(most, false) }).await?;
+    let reserved =
+        when_free(core, waiting, || async { core.etcd.huge_range_bytes.charge(most, false) })
+            .await?;
     core.etcd.scans.run(reading(usize::MAX, most, Some(reserved))).await??.ok_or_else(|| {
         let why = format!("the range has more than {most} bytes; read it in pages, with a limit");
         status(RpcStatusCode::RESOURCE_EXHAUSTED, why).into()

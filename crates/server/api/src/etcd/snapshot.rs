@@ -1,5 +1,5 @@
-//! Maintenance.Snapshot: all keys at one revision, for `gridctl kv import`. docs/reference/etcd-api.md describes
-//! the format.
+//! Maintenance.Snapshot: all keys at one revision, for `gridctl kv import`.
+//! docs/reference/etcd-api.md describes the format.
 
 use std::sync::Arc;
 
@@ -18,7 +18,8 @@ use crate::failure::Answer;
 use crate::serving::router::Router;
 use crate::serving::streams::Outgoing;
 
-/// Clients accept only a size that a database of etcd could have: a multiple of this, then the hash.
+/// Clients accept only a size that a database of etcd could have: a multiple of this, then the
+/// hash.
 const PAGE_BYTES: usize = 512;
 
 pub(super) fn register(router: Router) -> Router {
@@ -36,14 +37,20 @@ async fn send(core: &Arc<Core>, sink: &mut Outgoing<SnapshotResponse>) -> Answer
         let header = Some(header(core, state.revision)).into();
         SnapshotResponse { header, blob, remaining_bytes, ..SnapshotResponse::default() }
     };
-    let (mut blob, mut from, mut sent, mut hash) = (KV_SNAPSHOT_MAGIC.to_vec(), Vec::new(), 0, Sha256::new());
+    let mut blob = KV_SNAPSHOT_MAGIC.to_vec();
+    let mut from = Vec::new();
+    let mut sent = 0;
+    let mut hash = Sha256::new();
     loop {
         let rows = view.rows.clone();
         let page = core.etcd.scans.run(move || views::kv_rows(&*rows, &from)).await??;
         let Some(last) = page.last() else { break };
         from = [last.get_key(), &[0]].concat();
         for row in page {
-            complete(core, row).await?.write_length_delimited_to_vec(&mut blob).expect("memory takes it");
+            complete(core, row)
+                .await?
+                .write_length_delimited_to_vec(&mut blob)
+                .expect("memory takes it");
         }
         hash.update(&blob);
         sent += blob.len();

@@ -16,7 +16,8 @@ use crate::resources::pool::{AsyncPool, Gate};
 pub(crate) struct EtcdState {
     /// The cluster's id as a number.
     pub(super) cluster_id: OnceLock<u64>,
-    /// Position of the newest write that this replica has acknowledged. A follower applies it later.
+    /// Position of the newest write that this replica has acknowledged. A follower applies it
+    /// later.
     pub(super) acknowledged: AtomicU64,
     pub(super) recent_events: RecentEvents,
     pub(super) pacer: Pacer,
@@ -48,7 +49,10 @@ impl EtcdState {
             scans: AsyncPool::new("scan", limits::SCAN_THREADS, limits::SCANS_WAITING_MAX),
             counts: Arc::default(),
             range_bytes: Budget::new("bytes in responses to ranges", limits::RANGES_BYTES_MAX),
-            huge_range_bytes: Budget::new("bytes in responses to huge ranges", limits::HUGE_RANGE_BYTES_MAX),
+            huge_range_bytes: Budget::new(
+                "bytes in responses to huge ranges",
+                limits::HUGE_RANGE_BYTES_MAX,
+            ),
             waiting_bytes: Budget::new("bytes in waiting calls", limits::WAITING_BYTES_MAX),
             watch_bytes: Budget::new("bytes in watches", limits::WATCHES_BYTES_MAX),
             member_additions: Gate::new("additions of members", 1),

@@ -1,8 +1,8 @@
 //! The Watch service: the changes of keys, in order and without gaps.
 //!
-//! A stream has any number of watches. Each knows the revision that it needs next and reads the changes
-//! from the tables. So a slow client delays no write. If it falls behind so far that the history was
-//! deleted, its watch ends and says so.
+//! A stream has any number of watches. Each knows the revision that it needs next and reads the
+//! changes from the tables. So a slow client delays no write. If it falls behind so far that the
+//! history was deleted, its watch ends and says so.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -46,7 +46,8 @@ const NO_WATCH: i64 = -1;
 /// Why a watch is canceled at once, as etcd words it.
 struct CancelReason(&'static str);
 
-const DENIED: CancelReason = CancelReason("rpc error: code = PermissionDenied desc = etcdserver: permission denied");
+const DENIED: CancelReason =
+    CancelReason("rpc error: code = PermissionDenied desc = etcdserver: permission denied");
 const TOO_MANY: CancelReason = CancelReason(super::answers::TOO_MANY_REQUESTS.1);
 
 /// How the changes of a watch are sent.
@@ -80,7 +81,11 @@ async fn watch(
     };
     let answer = serve_stream(&core, &context, stream.run()).await;
     if stream.sink.is_stalled() {
-        slog::warn!(stream.core.logger, "ended the watches of a client that doesn't read"; "client" => &context.connection);
+        slog::warn!(
+            stream.core.logger,
+            "ended the watches of a client that doesn't read";
+            "client" => &context.connection
+        );
         stream.sink.wait_for_reader().await;
     }
     (stream.requests.into_inner(), stream.sink, answer)
@@ -113,10 +118,11 @@ impl Stream {
         }
     }
 
-    /// Waits for a request, or until there may be changes to send. `up_to_date_at` is the position up to
-    /// which all changes were sent, or `None` if a watch is behind.
+    /// Waits for a request, or until there may be changes to send. `up_to_date_at` is the position
+    /// up to which all changes were sent, or `None` if a watch is behind.
     async fn wait(&mut self, up_to_date_at: Option<u64>) -> Answer<Option<WatchRequest>> {
-        let (core, watched) = (self.core.clone(), self.set.watched());
+        let core = self.core.clone();
+        let watched = self.set.watched();
         let pause = core.etcd.pacer.pause(Instant::now(), std::mem::take(&mut self.responses));
         let change = async move {
             // A stream that is behind lets other calls run, even if it has found nothing to send.
@@ -136,7 +142,8 @@ impl Stream {
         Ok(None)
     }
 
-    /// Fails if the client has ended the call. A client that only has no more requests keeps its watches.
+    /// Fails if the client has ended the call. A client that only has no more requests keeps its
+    /// watches.
     async fn next_request(&mut self) -> Answer<WatchRequest> {
         match self.requests.next().await {
             Some(request) => request.map_err(|error| invalid("request", error)),
@@ -146,8 +153,12 @@ impl Stream {
 
     async fn serve(&mut self, request: WatchRequest, view: &ReadView) -> Answer<()> {
         let state = views::kv_state(&*view.rows)?;
-        let (revision, mut old) = (state.revision, None);
-        let mut response = WatchResponse { header: Some(header(&self.core, revision)).into(), ..Default::default() };
+        let revision = state.revision;
+        let mut old = None;
+        let mut response = WatchResponse {
+            header: Some(header(&self.core, revision)).into(),
+            ..Default::default()
+        };
         match request.request_union {
             Some(WatchRequest_oneof_request_union::create_request(create)) => {
                 response.created = true;
@@ -155,10 +166,12 @@ impl Stream {
                 match allowed.and_then(|()| self.create(create, revision)) {
                     Ok(id) => {
                         response.watch_id = id;
-                        old = Some(id).filter(|id| self.set.watches[id].begins_before_history(&state));
+                        old = Some(id)
+                            .filter(|id| self.set.watches[id].begins_before_history(&state));
                     }
                     Err(why) => {
-                        (response.watch_id, response.canceled) = (NO_WATCH, true);
+                        response.watch_id = NO_WATCH;
+                        response.canceled = true;
                         response.cancel_reason = why.0.to_owned();
                     }
                 }
@@ -167,7 +180,8 @@ impl Stream {
                 if self.set.watches.remove(&cancel.watch_id).is_none() {
                     return Ok(());
                 }
-                (response.watch_id, response.canceled) = (cancel.watch_id, true);
+                response.watch_id = cancel.watch_id;
+                response.canceled = true;
             }
             Some(WatchRequest_oneof_request_union::progress_request(_)) => {
                 // The answer means that all changes up to its revision were sent.
@@ -192,7 +206,8 @@ impl Stream {
     /// Ends a watch that needs changes which were deleted.
     async fn end_compacted(&mut self, id: i64, state: &KvStateRow) -> Answer<()> {
         self.set.watches.remove(&id);
-        let mut response = WatchResponse { watch_id: id, canceled: true, ..WatchResponse::default() };
+        let mut response =
+            WatchResponse { watch_id: id, canceled: true, ..WatchResponse::default() };
         response.compact_revision = state.compacted as i64;
         response.set_header(header(&self.core, state.revision));
         self.sink.feed(response).await
@@ -217,7 +232,9 @@ impl Stream {
         }
         // A waiting stream has further copies of its keys.
         let budget = self.core.etcd.watch_bytes.of(self.context.limited_group());
-        let memory = budget.charge(limits::WATCH_BYTES + 2 * (from.len() + to.len()), false).map_err(|_| TOO_MANY)?;
+        let memory = budget
+            .charge(limits::WATCH_BYTES + 2 * (from.len() + to.len()), false)
+            .map_err(|_| TOO_MANY)?;
         let id = match create.watch_id {
             0 => {
                 while self.set.watches.contains_key(&self.next_id) {
@@ -257,9 +274,13 @@ impl Stream {
     /// Sends the next changes to each watch. Returns whether that was all.
     async fn send_changes(&mut self, view: &ReadView) -> Answer<bool> {
         let mut pass = Pass::new(&self.set, &*view.rows)?;
-        while let Some((id, delivery)) = pass.advance(&mut self.set, &*view.rows, &self.core.etcd.recent_events)? {
+        while let Some((id, delivery)) =
+            pass.advance(&mut self.set, &*view.rows, &self.core.etcd.recent_events)?
+        {
             match delivery {
-                Delivery::Events(events) => self.send_events(id, &events, view, pass.state.revision).await?,
+                Delivery::Events(events) => {
+                    self.send_events(id, &events, view, pass.state.revision).await?
+                }
                 Delivery::Compacted => self.end_compacted(id, &pass.state).await?,
             }
         }
@@ -280,18 +301,25 @@ impl Stream {
             watch_id: id,
             ..WatchResponse::default()
         };
-        let (mut response, mut bytes, mut last) = (new(), 0, 0);
+        let mut response = new();
+        let mut bytes = 0;
+        let mut last = 0;
         for shared in events {
-            let (event, message) = (&shared.change, encode(&self.core, view, shared, watch.prev_kv).await?);
+            let event = &shared.change;
+            let message = encode(&self.core, view, shared, watch.prev_kv).await?;
             let size = message.len();
-            // The changes of one revision stay together, unless the client accepts fragments or they are huge.
-            let may_split = watch.fragment || event.revision != last || bytes > limits::WATCH_RESPONSE_BYTES_MAX;
+            // The changes of one revision stay together, unless the client accepts fragments or
+            // they are huge.
+            let may_split = watch.fragment
+                || event.revision != last
+                || bytes > limits::WATCH_RESPONSE_BYTES_MAX;
             if bytes + size > limits::WATCH_RESPONSE_BYTES && bytes > 0 && may_split {
                 response.fragment = event.revision == last;
                 self.sink.feed(std::mem::replace(&mut response, new())).await?;
                 bytes = 0;
             }
-            (bytes, last) = (bytes + size, event.revision);
+            bytes += size;
+            last = event.revision;
             encoded::push(&mut response, encoded::WATCH_RESPONSE_EVENTS, message);
         }
         if bytes > 0 {
@@ -306,7 +334,10 @@ impl Stream {
     async fn report_progress(&mut self, revision: u64) -> Answer<()> {
         let interval = self.core.etcd.progress_interval;
         for (id, watch) in &mut self.set.watches {
-            if watch.data.progress_notify && watch.next == revision + 1 && watch.data.sent.elapsed() >= interval {
+            if watch.data.progress_notify
+                && watch.next == revision + 1
+                && watch.data.sent.elapsed() >= interval
+            {
                 watch.data.sent = Instant::now();
                 let mut response = WatchResponse { watch_id: *id, ..WatchResponse::default() };
                 response.set_header(header(&self.core, revision));
@@ -318,7 +349,11 @@ impl Stream {
 }
 
 /// The inner error cancels only this watch. The outer one ends the stream.
-async fn may_watch(core: &Core, context: &Context, create: &WatchCreateRequest) -> Answer<Result<(), CancelReason>> {
+async fn may_watch(
+    core: &Core,
+    context: &Context,
+    create: &WatchCreateRequest,
+) -> Answer<Result<(), CancelReason>> {
     let method = Method::from(&methods::ETCD_WATCH).within_stream();
     match authorize(core, context, method, create).await {
         Ok(_) => Ok(Ok(())),
@@ -328,26 +363,40 @@ async fn may_watch(core: &Core, context: &Context, create: &WatchCreateRequest) 
 }
 
 /// Returns a change as an encoded `Event`.
-async fn encode(core: &Arc<Core>, view: &ReadView, shared: &SharedEvent, prev_kv: bool) -> Answer<Vec<u8>> {
+async fn encode(
+    core: &Arc<Core>,
+    view: &ReadView,
+    shared: &SharedEvent,
+    prev_kv: bool,
+) -> Answer<Vec<u8>> {
     let is_shared = !prev_kv && shared.change.row.as_ref().is_none_or(|row| row.artifact_id == 0);
     if let Some(encoded) = shared.encoded.get().filter(|_| is_shared) {
         return Ok(encoded.clone());
     }
-    let encoded = to_event(core, view, &shared.change, prev_kv).await?.write_to_bytes().expect("memory takes it");
+    let encoded = to_event(core, view, &shared.change, prev_kv)
+        .await?
+        .write_to_bytes()
+        .expect("memory takes it");
     if is_shared {
         shared.encoded.get_or_init(|| encoded.clone());
     }
     Ok(encoded)
 }
 
-async fn to_event(core: &Arc<Core>, view: &ReadView, event: &KvEvent, prev_kv: bool) -> Answer<Event> {
+async fn to_event(
+    core: &Arc<Core>,
+    view: &ReadView,
+    event: &KvEvent,
+    prev_kv: bool,
+) -> Answer<Event> {
     let mut message = Event::new();
     match &event.row {
         Some(row) => message.set_kv(complete(core, row.clone()).await?),
         None => {
             message.field_type = Event_EventType::DELETE;
             let kv = message.mut_kv();
-            (kv.key, kv.mod_revision) = (event.key.clone(), event.revision as i64);
+            kv.key = event.key.clone();
+            kv.mod_revision = event.revision as i64;
         }
     }
     // As in etcd, a compacted version is left out.

@@ -2,7 +2,8 @@
 //!
 //! A call of the replica passes through other threads, and waking them costs more than most
 //! requests. So while the replica is busy with one call, the next one lets the requests that gRPC
-//! has already received join it. It never waits for an earlier call, and a single client never waits.
+//! has already received join it. It never waits for an earlier call, and a single client never
+//! waits.
 
 use std::future::Future;
 
@@ -68,8 +69,9 @@ impl<I, O> Batcher<I, O> {
         Self { size_max, abandoned, state: Mutex::new(State { running: 0, open: None }) }
     }
 
-    /// Returns the outcome of `item`. Only the first caller of a batch uses its functions: other items
-    /// can join until `pause` ends, and then `run` returns one outcome for each item, in order.
+    /// Returns the outcome of `item`. Only the first caller of a batch uses its functions: other
+    /// items can join until `pause` ends, and then `run` returns one outcome for each item, in
+    /// order.
     pub(crate) async fn call<P: Future<Output = ()>, R: Future<Output = Answer<Vec<O>>>>(
         &self,
         item: I,
@@ -78,7 +80,9 @@ impl<I, O> Batcher<I, O> {
         run: impl FnOnce(Vec<I>) -> R,
     ) -> Answer<O> {
         let (_running, items, others) = match self.add(item, size) {
-            Role::Joins(outcome) => return outcome.await.unwrap_or_else(|_| Err(self.abandoned.clone().into())),
+            Role::Joins(outcome) => {
+                return outcome.await.unwrap_or_else(|_| Err(self.abandoned.clone().into()));
+            }
             Role::Alone(running, item) => (running, vec![item], Vec::new()),
             Role::Opens(mut running) => {
                 pause().await;
@@ -141,7 +145,8 @@ mod tests {
 
     impl Fixture {
         fn new() -> Self {
-            let (paused, answers) = (Cell::new(true), Cell::new(false));
+            let paused = Cell::new(true);
+            let answers = Cell::new(false);
             Self {
                 batcher: Batcher::new(10, CallError::Unavailable(String::new())),
                 paused,
@@ -189,7 +194,8 @@ mod tests {
     #[test]
     fn no_call_joins_a_batch_that_has_reached_the_replica() {
         let fixture = Fixture::new();
-        let (first, mut second) = (fixture.start(1), fixture.start(2));
+        let first = fixture.start(1);
+        let mut second = fixture.start(2);
         fixture.paused.set(false);
         assert!(second.as_mut().now_or_never().is_none());
         let third = fixture.start(3);
@@ -201,7 +207,8 @@ mod tests {
     fn all_calls_of_a_batch_get_its_failure() {
         let fixture = Fixture::new();
         let outcomes = fixture.finish([1, 2, 0].map(|item| fixture.start(item)).into());
-        let failed = |outcome: &Answer<usize>| matches!(outcome, Err(Failure::NotLeader { leader: 7 }));
+        let failed =
+            |outcome: &Answer<usize>| matches!(outcome, Err(Failure::NotLeader { leader: 7 }));
         assert_eq!(outcomes.iter().map(failed).collect::<Vec<_>>(), [false, true, true]);
     }
 
@@ -212,6 +219,9 @@ mod tests {
         drop(second);
         let fourth = fixture.start(4);
         let outcomes = fixture.finish(vec![first, third, fourth]);
-        assert!(matches!(outcomes[..], [Ok(10), Err(Failure::Unavailable(_)), Ok(40)]), "{outcomes:?}");
+        assert!(
+            matches!(outcomes[..], [Ok(10), Err(Failure::Unavailable(_)), Ok(40)]),
+            "{outcomes:?}"
+        );
     }
 }

@@ -116,7 +116,9 @@ mod tests {
     #[test]
     fn each_group_leaves_as_much_as_it_takes() {
         let budget = Budget::new("things", 64);
-        let fill = |group| std::iter::from_fn(|| budget.of(group).charge(1, false).ok()).collect::<Vec<_>>();
+        let fill = |group| {
+            std::iter::from_fn(|| budget.of(group).charge(1, false).ok()).collect::<Vec<_>>()
+        };
         let held = [Some("a"), Some("b"), Some("c"), None].map(fill);
         assert_eq!(held.each_ref().map(Vec::len), [32, 16, 8, 8]);
         drop(held);

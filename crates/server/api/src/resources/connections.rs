@@ -56,7 +56,10 @@ mod tests {
         connections.note("a:1", "w1");
         connections.note("b:2", "w2");
         connections.note("a:1", "w3");
-        assert_eq!((connections.node_id("a:1").as_str(), connections.node_id("b:2").as_str()), ("w3", "w2"));
+        assert_eq!(
+            (connections.node_id("a:1").as_str(), connections.node_id("b:2").as_str()),
+            ("w3", "w2")
+        );
         assert_eq!(connections.node_id("c:3"), "");
         for number in 0..limits::CONNECTIONS_MAX - 1 {
             connections.note(&format!("n:{number}"), "w");

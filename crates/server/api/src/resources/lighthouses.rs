@@ -14,7 +14,9 @@ use raftgrid_torchft_quorum::{Draft, Lighthouse, Membership};
 use super::pool::Gate;
 use super::waiters::Waiters;
 use crate::failure::{Answer, Failure, busy};
-use crate::limits::{GROUP_LIGHTHOUSES_MAX, LIGHTHOUSE_IDLE, LIGHTHOUSES_MAX, QUORUM_POLLS_MAX, QUORUM_STREAMS_MAX};
+use crate::limits::{
+    GROUP_LIGHTHOUSES_MAX, LIGHTHOUSE_IDLE, LIGHTHOUSES_MAX, QUORUM_POLLS_MAX, QUORUM_STREAMS_MAX,
+};
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct LighthouseId {
@@ -43,8 +45,8 @@ impl Hosted {
         self.polls.join()
     }
 
-    /// Returns the subscriptions. Dropping them wakes their polls, which need the lock. So drop them
-    /// outside of `Lighthouses::with`.
+    /// Returns the subscriptions. Dropping them wakes their polls, which need the lock. So drop
+    /// them outside of `Lighthouses::with`.
     #[must_use]
     pub(crate) fn take_polls(&mut self) -> Waiters {
         std::mem::take(&mut self.polls)
@@ -79,7 +81,10 @@ impl Lighthouses {
         }
         let displaced = make_room(&mut hosted, &id.group)?;
         let lighthouse = Lighthouse::new(self.now_us(), id.term, stored);
-        hosted.insert(id.clone(), Hosted { lighthouse, polls: Waiters::default(), used: Instant::now() });
+        hosted.insert(
+            id.clone(),
+            Hosted { lighthouse, polls: Waiters::default(), used: Instant::now() },
+        );
         drop(hosted);
         // This wakes its polls, so the lock must be free.
         drop(displaced);
@@ -88,15 +93,20 @@ impl Lighthouses {
 
     /// Forgets the idle lighthouses, and those of terms before `term`.
     pub(crate) fn forget_unused(&self, term: u64) {
-        let is_unused =
-            |id: &LighthouseId, hosted: &mut Hosted| id.term < term || hosted.used.elapsed() > LIGHTHOUSE_IDLE;
+        let is_unused = |id: &LighthouseId, hosted: &mut Hosted| {
+            id.term < term || hosted.used.elapsed() > LIGHTHOUSE_IDLE
+        };
         let forgotten: Vec<_> = self.hosted.lock().extract_if(.., is_unused).collect();
         // This wakes their polls, so the lock must be free.
         drop(forgotten);
     }
 
     /// Calls `change` with the lighthouse and the time in microseconds.
-    pub(crate) fn with<T>(&self, id: &LighthouseId, change: impl FnOnce(&mut Hosted, u64) -> T) -> Answer<T> {
+    pub(crate) fn with<T>(
+        &self,
+        id: &LighthouseId,
+        change: impl FnOnce(&mut Hosted, u64) -> T,
+    ) -> Answer<T> {
         let mut all = self.hosted.lock();
         let hosted = all.get_mut(id).ok_or_else(leader_changed)?;
         hosted.used = Instant::now();
@@ -118,7 +128,8 @@ pub(crate) struct DraftGuard<'a> {
 impl DraftGuard<'_> {
     /// Makes the draft a quorum. The polls that wait for it came earlier, so they continue first.
     pub(crate) async fn finish(self, draft: Draft, number: u64) -> Answer<()> {
-        let (lighthouses, id) = (self.lighthouses, self.id);
+        let lighthouses = self.lighthouses;
+        let id = self.id;
         std::mem::forget(self);
         let (turn, woken) = lighthouses.with(id, |hosted, now_us| {
             hosted.lighthouse.finish(now_us, unix_ms(), draft, number);
@@ -147,7 +158,9 @@ fn make_room(hosted: &mut BTreeMap<LighthouseId, Hosted>, group: &str) -> Answer
     }
     let own = counts.get(group).copied().unwrap_or(0);
     if own >= GROUP_LIGHTHOUSES_MAX {
-        return Err(busy(format!("too many lighthouses (at most {GROUP_LIGHTHOUSES_MAX} of one group)")));
+        return Err(busy(format!(
+            "too many lighthouses (at most {GROUP_LIGHTHOUSES_MAX} of one group)"
+        )));
     }
     if hosted.len() < LIGHTHOUSES_MAX {
         return Ok(None);
@@ -155,7 +168,9 @@ fn make_room(hosted: &mut BTreeMap<LighthouseId, Hosted>, group: &str) -> Answer
     let ranked = hosted.iter().map(|(id, it)| (counts[id.group.as_str()], Reverse(it.used), id));
     match ranked.max().filter(|(count, ..)| *count > own + 1).map(|(.., id)| id.clone()) {
         Some(id) => Ok(hosted.remove(&id)),
-        None => Err(busy(format!("too many lighthouses (at most {LIGHTHOUSES_MAX}; this group has its share)"))),
+        None => Err(busy(format!(
+            "too many lighthouses (at most {LIGHTHOUSES_MAX}; this group has its share)"
+        ))),
     }
 }
 
@@ -175,7 +190,10 @@ mod tests {
 
     #[test]
     fn a_group_has_its_own_keys_and_a_share_of_the_lighthouses() {
-        assert_eq!([id(1, "shared", 1).key(), id(1, "a", 1).key()], ["lighthouses/1", "groups/a/lighthouses/1"]);
+        assert_eq!(
+            [id(1, "shared", 1).key(), id(1, "a", 1).key()],
+            ["lighthouses/1", "groups/a/lighthouses/1"]
+        );
         let lighthouses = Lighthouses::new();
         let add = |id: LighthouseId| lighthouses.add(&id, Membership::default()).is_ok();
         assert!((0..GROUP_LIGHTHOUSES_MAX).all(|name| add(id(1, "a", name))));
@@ -187,7 +205,8 @@ mod tests {
 
     #[test]
     fn a_dropped_handler_gives_up_its_draft() {
-        let (lighthouses, id) = (Lighthouses::new(), id(1, "a", 1));
+        let lighthouses = Lighthouses::new();
+        let id = id(1, "a", 1);
         lighthouses.add(&id, Membership::default()).expect("there is room");
         let mut poll = PollQuorumRequest::new();
         poll.mut_settings().set_heartbeat_timeout_ms(1_000);
@@ -207,11 +226,15 @@ mod tests {
     #[test]
     fn groups_that_come_late_get_an_equal_share() {
         let lighthouses = Lighthouses::new();
-        let (groups, names) = (["a", "b", "c", "d"], 0..GROUP_LIGHTHOUSES_MAX);
+        let groups = ["a", "b", "c", "d"];
+        let names = 0..GROUP_LIGHTHOUSES_MAX;
         let add = |id: LighthouseId| lighthouses.add(&id, Membership::default()).is_ok();
-        let added = groups.map(|group| names.clone().take_while(|name| add(id(1, group, *name))).count());
+        let added =
+            groups.map(|group| names.clone().take_while(|name| add(id(1, group, *name))).count());
         assert_eq!(added, [256, 256, 170, 128]);
-        let kept = groups.map(|group| names.clone().filter(|name| lighthouses.contains(&id(1, group, *name))).count());
+        let kept = groups.map(|group| {
+            names.clone().filter(|name| lighthouses.contains(&id(1, group, *name))).count()
+        });
         assert_eq!(kept, [128; 4]);
         assert!(!add(id(1, "a", GROUP_LIGHTHOUSES_MAX)), "no group takes a slot back");
     }

@@ -83,7 +83,9 @@ impl LogStore {
             let file = file?;
             let path = file.path();
             match (path.file_stem().and_then(|stem| stem.to_str()), read_header(&path)) {
-                (Some(stem), Ok(Some(entry))) => found.push((file.metadata()?.modified()?, stem.to_owned(), entry)),
+                (Some(stem), Ok(Some(entry))) => {
+                    found.push((file.metadata()?.modified()?, stem.to_owned(), entry))
+                }
                 _ => fs::remove_file(&path)?,
             }
         }
@@ -97,7 +99,13 @@ impl LogStore {
 
     /// Appends the part of `data` that is new, and returns the offset of the next byte. If bytes
     /// before `offset` are missing, the log starts again at `offset`.
-    pub(crate) fn append(&self, task_id: &str, epoch: u64, offset: u64, data: &[u8]) -> Result<u64, LogStoreError> {
+    pub(crate) fn append(
+        &self,
+        task_id: &str,
+        epoch: u64,
+        offset: u64,
+        data: &[u8],
+    ) -> Result<u64, LogStoreError> {
         let stem = stem(task_id);
         let path = self.path(&stem);
         let mut index = self.index.lock();
@@ -105,12 +113,15 @@ impl LogStore {
         if let Some(newer) = known.map(|entry| entry.epoch).filter(|newer| *newer > epoch) {
             return Err(LogStoreError::Stale { newer });
         }
-        let (end, now) = (offset.saturating_add(data.len() as u64), SystemTime::now());
+        let end = offset.saturating_add(data.len() as u64);
+        let now = SystemTime::now();
         let mut entry = match known.filter(|entry| entry.epoch == epoch && offset <= entry.end) {
             Some(entry) if end <= entry.end => return Ok(entry.end),
             Some(entry) => {
-                let skip = usize::try_from(entry.end - offset).unwrap_or(data.len()).min(data.len());
-                // Not at the end of the file: an append that failed may have left a part of its bytes.
+                let skip =
+                    usize::try_from(entry.end - offset).unwrap_or(data.len()).min(data.len());
+                // Not at the end of the file: an append that failed may have left a part of its
+                // bytes.
                 let mut file = OpenOptions::new().write(true).open(&path)?;
                 file.seek(SeekFrom::Start(HEADER_BYTES + (entry.end - entry.first)))?;
                 file.write_all(&data[skip..])?;
@@ -140,19 +151,34 @@ impl LogStore {
 
     /// Reads at most `bytes_max` bytes from `offset`, or from the first byte kept. Returns no bytes
     /// at the end, and `None` if there is no log.
-    pub(crate) fn read(&self, task_id: &str, offset: u64, bytes_max: usize) -> io::Result<Option<LogPart>> {
+    pub(crate) fn read(
+        &self,
+        task_id: &str,
+        offset: u64,
+        bytes_max: usize,
+    ) -> io::Result<Option<LogPart>> {
         let stem = stem(task_id);
         let index = self.index.lock();
         let Some(entry) = index.entries.get(&stem) else { return Ok(None) };
         let start = offset.clamp(entry.first, entry.end);
         let length = (entry.end - start).min(bytes_max as u64);
-        let data = if length == 0 { Vec::new() } else { read_range(&self.path(&stem), entry.first, start, length)? };
+        let data = if length == 0 {
+            Vec::new()
+        } else {
+            read_range(&self.path(&stem), entry.first, start, length)?
+        };
         Ok(Some(LogPart { epoch: entry.epoch, offset: start, data, truncated: start > offset }))
     }
 
     fn evict(&self, index: &mut Index, keep: &str) -> io::Result<()> {
-        while index.total > limits::LOG_TOTAL_BYTES_MAX || index.entries.len() > limits::LOG_FILES_MAX {
-            let oldest = index.entries.iter().filter(|(stem, _)| *stem != keep).min_by_key(|(_, entry)| entry.written);
+        while index.total > limits::LOG_TOTAL_BYTES_MAX
+            || index.entries.len() > limits::LOG_FILES_MAX
+        {
+            let oldest = index
+                .entries
+                .iter()
+                .filter(|(stem, _)| *stem != keep)
+                .min_by_key(|(_, entry)| entry.written);
             let Some(stem) = oldest.map(|(stem, _)| stem.clone()) else { break };
             self.remove(index, &stem)?;
         }
@@ -196,8 +222,13 @@ fn read_header(path: &Path) -> io::Result<Option<(u64, u64, u64)>> {
         let bytes: [u8; 8] = header[from..from + 8].try_into().expect("a slice of 8 bytes");
         u64::from_le_bytes(bytes)
     };
-    let (epoch, first) = (number(8), number(16));
-    Ok((&header[..8] == MAGIC).then_some((epoch, first, first.saturating_add(length - HEADER_BYTES))))
+    let epoch = number(8);
+    let first = number(16);
+    Ok((&header[..8] == MAGIC).then_some((
+        epoch,
+        first,
+        first.saturating_add(length - HEADER_BYTES),
+    )))
 }
 
 fn write_log(path: &Path, epoch: u64, first: u64, data: &[u8]) -> io::Result<()> {
@@ -233,7 +264,9 @@ mod tests {
             book.append(task, 1, 0, b"text").expect("writable");
         }
         let old = book.path(&stem("old"));
-        File::open(&old).and_then(|file| file.set_modified(SystemTime::now() - 2 * DAY)).expect("our file");
+        File::open(&old)
+            .and_then(|file| file.set_modified(SystemTime::now() - 2 * DAY))
+            .expect("our file");
         let book = LogStore::open(directory.path(), DAY).expect("our logs");
         book.append("new", 1, 0, b"text").expect("writable");
         let is_kept = |task| book.read(task, 0, 9).expect("readable").is_some();
@@ -258,7 +291,11 @@ mod tests {
         book.append("t", 1, 0, b"first ").expect("room for it");
         // The disk was full in the middle of the second append.
         let path = book.path(&stem("t"));
-        OpenOptions::new().append(true).open(path).and_then(|mut file| file.write_all(b"sec")).expect("room for it");
+        OpenOptions::new()
+            .append(true)
+            .open(path)
+            .and_then(|mut file| file.write_all(b"sec"))
+            .expect("room for it");
         book.append("t", 1, 6, b"second").expect("room again");
         assert_eq!(data(&book, "t", 0).1, b"first second");
     }
@@ -307,7 +344,10 @@ mod tests {
         let (first, tail, truncated) = data(&book, "t", 0);
         assert!(truncated && tail.ends_with(b"the end"));
         assert_eq!(first + tail.len() as u64, 3_000_007);
-        assert!((tail.len() as u64) >= limits::LOG_TAIL_BYTES && (tail.len() as u64) <= limits::LOG_FILE_BYTES_MAX);
+        assert!(
+            (tail.len() as u64) >= limits::LOG_TAIL_BYTES
+                && (tail.len() as u64) <= limits::LOG_FILE_BYTES_MAX
+        );
         assert!(!directory.path().join("stray").exists());
         assert_eq!(book.append("t", 7, 3_000_007, b"!").expect("continues"), 3_000_008);
     }
@@ -318,7 +358,10 @@ mod tests {
         for number in 0..=limits::LOG_FILES_MAX {
             book.append(&format!("t{number}"), 1, 0, b"done").expect("append");
         }
-        assert_eq!(fs::read_dir(directory.path()).expect("readable").count(), limits::LOG_FILES_MAX);
+        assert_eq!(
+            fs::read_dir(directory.path()).expect("readable").count(),
+            limits::LOG_FILES_MAX
+        );
         assert!(book.read("t0", 0, 1).expect("readable").is_none());
     }
 

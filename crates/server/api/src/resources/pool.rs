@@ -21,12 +21,26 @@ pub(crate) struct AsyncPool {
 
 impl AsyncPool {
     pub(crate) fn new(name: &'static str, threads_max: usize, queue_max: usize) -> Self {
-        Self { name, pool: Pool::on_demand(&format!("api-{name}"), threads_max, queue_max, THREAD_IDLE_TIMEOUT) }
+        Self {
+            name,
+            pool: Pool::on_demand(
+                &format!("api-{name}"),
+                threads_max,
+                queue_max,
+                THREAD_IDLE_TIMEOUT,
+            ),
+        }
     }
 
     /// Runs `job` on a thread of the pool. Fails with RESOURCE_EXHAUSTED if the queue is full.
-    pub(crate) async fn run<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> Answer<T> {
-        let slot = self.pool.slot().map_err(|error| busy(format!("too many {} calls: {error}", self.name)))?;
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Answer<T> {
+        let slot = self
+            .pool
+            .slot()
+            .map_err(|error| busy(format!("too many {} calls: {error}", self.name)))?;
         let (sender, receiver) = oneshot::channel();
         slot.run(Box::new(move || {
             let _ = sender.send(job());
@@ -103,7 +117,9 @@ mod tests {
         let slot = pool.pool.slot().expect("one job may wait");
         slot.run(Box::new(move || queued_in.send(2).expect("the test waits for it")));
         let refused = block_on(pool.run(|| 3)).expect_err("the queue is full");
-        assert!(matches!(&refused, Failure::Status(status) if status.code() == RpcStatusCode::RESOURCE_EXHAUSTED));
+        assert!(
+            matches!(&refused, Failure::Status(status) if status.code() == RpcStatusCode::RESOURCE_EXHAUSTED)
+        );
         go.send(()).expect("the first job waits");
         assert_eq!(first.join().expect("no panic").expect("it ran"), 1);
         assert_eq!(queued_done.recv().expect("it ran"), 2);
@@ -113,8 +129,11 @@ mod tests {
     #[test]
     fn a_job_that_panics_fails_and_its_thread_continues() {
         let pool = AsyncPool::new("test", 1, 4);
-        let failed = block_on(pool.run(|| -> u32 { std::panic::panic_any("planted") })).expect_err("it panicked");
-        assert!(matches!(&failed, Failure::Status(status) if status.code() == RpcStatusCode::INTERNAL));
+        let failed = block_on(pool.run(|| -> u32 { std::panic::panic_any("planted") }))
+            .expect_err("it panicked");
+        assert!(
+            matches!(&failed, Failure::Status(status) if status.code() == RpcStatusCode::INTERNAL)
+        );
         assert_eq!(block_on(pool.run(|| 5)).expect("the thread lives"), 5);
     }
 

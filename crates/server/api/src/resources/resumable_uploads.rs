@@ -40,7 +40,12 @@ pub(crate) struct PartialUpload {
 }
 
 impl PartialUpload {
-    pub(crate) fn new(upload: Box<dyn Upload>, bytes_max: u64, checked: bool, digest: Option<Vec<u8>>) -> Self {
+    pub(crate) fn new(
+        upload: Box<dyn Upload>,
+        bytes_max: u64,
+        checked: bool,
+        digest: Option<Vec<u8>>,
+    ) -> Self {
         Self { upload, sequence: Sequence::new(bytes_max), checked, digest }
     }
 
@@ -52,7 +57,10 @@ impl PartialUpload {
     /// Verifies a chunk and writes it.
     pub(crate) fn write(mut self, offset: u64, checksum: u32, data: &[u8]) -> Answer<Self> {
         if data.len() > CHUNK_BYTES_MAX {
-            return Err(invalid("data", format!("has {} bytes; a chunk has at most {CHUNK_BYTES_MAX}", data.len())));
+            return Err(invalid(
+                "data",
+                format!("has {} bytes; a chunk has at most {CHUNK_BYTES_MAX}", data.len()),
+            ));
         }
         self.sequence.chunk(offset, data, self.checked.then_some(checksum))?;
         self.upload.write(data)?;
@@ -102,12 +110,19 @@ impl ResumableUploads {
         let uploads = Arc::new(Self { state: Mutex::default() });
         let watched = Arc::downgrade(&uploads);
         let expire = move || {
-            while let Some(pause) = watched.upgrade().map(|uploads| uploads.delete_expired(timeout)) {
+            while let Some(pause) = watched.upgrade().map(|uploads| uploads.delete_expired(timeout))
+            {
                 std::thread::sleep(pause);
             }
         };
-        if let Err(error) = std::thread::Builder::new().name("upload-expiry".to_owned()).spawn(expire) {
-            warn!(logger, "failed to start a thread, broken uploads do not expire"; "error" => %error);
+        if let Err(error) =
+            std::thread::Builder::new().name("upload-expiry".to_owned()).spawn(expire)
+        {
+            warn!(
+                logger,
+                "failed to start a thread, broken uploads do not expire";
+                "error" => %error
+            );
         }
         uploads
     }
@@ -140,22 +155,29 @@ impl ResumableUploads {
     pub(crate) fn keep(&self, key: Key, upload: PartialUpload) -> Vec<PartialUpload> {
         let mut state = self.state.lock();
         let mut dropped = Vec::new();
-        dropped.extend(state.partial.insert(key, (upload, Instant::now())).map(|(upload, _)| upload));
+        dropped
+            .extend(state.partial.insert(key, (upload, Instant::now())).map(|(upload, _)| upload));
         while state.partial.len() > RESUMABLE_UPLOADS_MAX {
-            let oldest = state.partial.iter().min_by_key(|(_, (_, since))| *since).map(|(key, _)| *key);
-            let Some((upload, _)) = oldest.and_then(|key| state.partial.remove(&key)) else { break };
+            let oldest =
+                state.partial.iter().min_by_key(|(_, (_, since))| *since).map(|(key, _)| *key);
+            let Some((upload, _)) = oldest.and_then(|key| state.partial.remove(&key)) else {
+                break;
+            };
             dropped.push(upload);
         }
         dropped
     }
 
-    /// Deletes the uploads that were not resumed in time. Returns the time until another can expire.
+    /// Deletes the uploads that were not resumed in time. Returns the time until another can
+    /// expire.
     fn delete_expired(&self, timeout: Duration) -> Duration {
         let mut state = self.state.lock();
-        let (expired, kept): (BTreeMap<_, _>, BTreeMap<_, _>) =
-            std::mem::take(&mut state.partial).into_iter().partition(|(_, (_, since))| since.elapsed() >= timeout);
+        let (expired, kept): (BTreeMap<_, _>, BTreeMap<_, _>) = std::mem::take(&mut state.partial)
+            .into_iter()
+            .partition(|(_, (_, since))| since.elapsed() >= timeout);
         state.partial = kept;
-        let oldest = state.partial.values().map(|(_, since)| since.elapsed()).max().unwrap_or_default();
+        let oldest =
+            state.partial.values().map(|(_, since)| since.elapsed()).max().unwrap_or_default();
         // Deleting files blocks, so unlock first.
         drop(state);
         drop(expired);
@@ -193,7 +215,10 @@ mod tests {
         let logger = Logger::root(slog::Discard, slog::o!());
         let uploads = ResumableUploads::start(Duration::from_millis(10), &logger);
         for _ in 0..2 {
-            assert_eq!(keep_one(&uploads).recv_timeout(Duration::from_secs(120)), Err(RecvTimeoutError::Disconnected));
+            assert_eq!(
+                keep_one(&uploads).recv_timeout(Duration::from_secs(120)),
+                Err(RecvTimeoutError::Disconnected)
+            );
         }
         let day = Duration::from_secs(86_400);
         let patient = ResumableUploads::start(day, &logger);

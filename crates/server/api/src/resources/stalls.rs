@@ -1,5 +1,5 @@
-//! Ends transfers that move no data. The number of transfers is limited, so stalled ones would block
-//! all others.
+//! Ends transfers that move no data. The number of transfers is limited, so stalled ones would
+//! block all others.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -12,8 +12,8 @@ use futures::future::poll_fn;
 use parking_lot::Mutex;
 use slog::{Logger, warn};
 
-/// When each waiting transfer must have moved something, and how to wake it. The number distinguishes
-/// transfers with the same deadline.
+/// When each waiting transfer must have moved something, and how to wake it. The number
+/// distinguishes transfers with the same deadline.
 type Waiting = Mutex<BTreeMap<(Instant, u64), Waker>>;
 
 /// Limits how long transfers may move nothing.
@@ -35,7 +35,11 @@ impl StallWatch {
             }
         };
         if let Err(error) = std::thread::Builder::new().name("api-stalls".to_owned()).spawn(look) {
-            warn!(logger, "failed to start a thread, stalled transfers are not ended"; "error" => %error);
+            warn!(
+                logger,
+                "failed to start a thread, stalled transfers are not ended";
+                "error" => %error
+            );
         }
         Self { limit, waiting }
     }
@@ -50,7 +54,11 @@ impl StallWatch {
     }
 
     /// Like `run`, for a step that may take longer.
-    pub(crate) async fn run_for<F: Future + Unpin>(&self, limit: Duration, mut step: F) -> Option<F::Output> {
+    pub(crate) async fn run_for<F: Future + Unpin>(
+        &self,
+        limit: Duration,
+        mut step: F,
+    ) -> Option<F::Output> {
         let deadline = Instant::now() + limit;
         let mut registration = Registration { waiting: &self.waiting, key: None };
         poll_fn(|cx| {

@@ -74,9 +74,11 @@ async fn put(
             response.set_existing(existing);
             Ok(response)
         }
-        Received::Stored(Uploaded::Ack(_) | Uploaded::Value { .. }) | Received::Progress(_) => Err(Failure::from(
-            raftgrid_replica::ports::CallError::Internal("the replica stored an artifact as something else".to_owned()),
-        )),
+        Received::Stored(Uploaded::Ack(_) | Uploaded::Value { .. }) | Received::Progress(_) => {
+            Err(Failure::from(raftgrid_replica::ports::CallError::Internal(
+                "the replica stored an artifact as something else".to_owned(),
+            )))
+        }
     });
     (stream, answer)
 }
@@ -87,7 +89,8 @@ async fn get(
     mut request: GetArtifactRequest,
     mut sink: Outgoing<ArtifactChunk>,
 ) -> (Outgoing<ArtifactChunk>, Answer<()>) {
-    let (artifact, offset) = (request.take_artifact(), request.get_offset());
+    let artifact = request.take_artifact();
+    let offset = request.get_offset();
     let answer = async {
         validate::artifact_reference("artifact", &artifact)?;
         find(&core, |view| views::artifact(&*view.rows, &artifact)).await?;
@@ -103,7 +106,12 @@ async fn get(
             };
             Ok((download, head))
         };
-        let fill = |chunk, DownloadChunk { offset, data, crc32c }| ArtifactChunk { offset, data, crc32c, ..chunk };
+        let fill = |chunk, DownloadChunk { offset, data, crc32c }| ArtifactChunk {
+            offset,
+            data,
+            crc32c,
+            ..chunk
+        };
         send(&core, &mut sink, offset, open, fill).await
     }
     .await;
@@ -117,11 +125,16 @@ async fn pin_to_group(core: &Core, context: &Context, artifact: String) -> Answe
         return Ok(artifact);
     }
     let view = read(core, Consistency::LOCAL).await?;
-    let info = views::artifact(&*view.rows, &artifact)?.filter(|info| context.sees(&info.principal));
+    let info =
+        views::artifact(&*view.rows, &artifact)?.filter(|info| context.sees(&info.principal));
     info.map(|info| info.artifact_id).ok_or_else(|| not_found("artifact", &artifact))
 }
 
-async fn stat(core: Arc<Core>, _: Context, request: StatArtifactRequest) -> Answer<StatArtifactResponse> {
+async fn stat(
+    core: Arc<Core>,
+    _: Context,
+    request: StatArtifactRequest,
+) -> Answer<StatArtifactResponse> {
     validate::artifact_reference("artifact", request.get_artifact())?;
     let view = read(&core, Consistency::LINEARIZABLE).await?;
     let mut response = StatArtifactResponse::new();
@@ -140,8 +153,13 @@ async fn delete(
 ) -> Answer<DeleteArtifactResponse> {
     validate::artifact_reference("artifact", request.get_artifact())?;
     validate::optional_name("request_id", request.get_request_id())?;
-    let (artifact, all) = (request.take_artifact(), request.get_all());
-    let kind = Command_oneof_kind::remove_artifact(RemoveArtifact { artifact, all, ..RemoveArtifact::default() });
+    let artifact = request.take_artifact();
+    let all = request.get_all();
+    let kind = Command_oneof_kind::remove_artifact(RemoveArtifact {
+        artifact,
+        all,
+        ..RemoveArtifact::default()
+    });
     let reply = propose(&core, &context, request.get_request_id(), kind).await?;
     let mut response = DeleteArtifactResponse::new();
     response.set_artifact_id(reply.get_id().to_owned());
@@ -149,7 +167,11 @@ async fn delete(
     Ok(response)
 }
 
-async fn name(core: Arc<Core>, context: Context, mut request: NameArtifactRequest) -> Answer<NameArtifactResponse> {
+async fn name(
+    core: Arc<Core>,
+    context: Context,
+    mut request: NameArtifactRequest,
+) -> Answer<NameArtifactResponse> {
     validate::artifact_reference("artifact", request.get_artifact())?;
     validate::name("name", request.get_name())?;
     validate::optional_name("request_id", request.get_request_id())?;
@@ -167,13 +189,19 @@ async fn name(core: Arc<Core>, context: Context, mut request: NameArtifactReques
     Ok(response)
 }
 
-async fn list(core: Arc<Core>, context: Context, request: ListArtifactsRequest) -> Answer<ListArtifactsResponse> {
+async fn list(
+    core: Arc<Core>,
+    context: Context,
+    request: ListArtifactsRequest,
+) -> Answer<ListArtifactsResponse> {
     let view = read(&core, Consistency::LINEARIZABLE).await?;
     let mut response = ListArtifactsResponse::new();
     if request.get_usage() {
         let mut usage = views::artifact_usage(&*view.rows)?;
         // The row of a replica counts the artifacts of all groups.
-        usage.retain(|row| context.group().is_none() || (row.node_id == 0 && context.sees(&row.principal)));
+        usage.retain(|row| {
+            context.group().is_none() || (row.node_id == 0 && context.sees(&row.principal))
+        });
         response.set_usage(usage.into());
         return Ok(response);
     }

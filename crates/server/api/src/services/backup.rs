@@ -33,20 +33,26 @@ async fn send(core: &Arc<Core>, min_index: u64, sink: &mut Outgoing<BackupChunk>
     // Waits a while if this replica is behind.
     let view = read_at(core, min_index << 16).await?;
     if view.position >> 16 < min_index {
-        let why = format!("this replica has applied index {}, but the backup needs {min_index}", view.position >> 16);
+        let why = format!(
+            "this replica has applied index {}, but the backup needs {min_index}",
+            view.position >> 16
+        );
         return Err(Failure::from(CallError::Unavailable(why)));
     }
     let index = ask(|done| core.ports.cluster.snapshot(done)).await?;
     let cluster = core.ports.cluster.clone();
-    let mut snapshot = core.data_pool.run(move || cluster.open_snapshot(index.max(min_index))).await??;
+    let mut snapshot =
+        core.data_pool.run(move || cluster.open_snapshot(index.max(min_index))).await??;
     let files = snapshot.files();
     let mut head = Some(head(core, &*snapshot, &files));
     sink.enable_batching();
     for (number, (name, bytes)) in files.iter().enumerate() {
-        let (mut at, bytes) = (0, *bytes);
+        let mut at = 0;
+        let bytes = *bytes;
         loop {
             let file = name.clone();
-            let (returned, data) = core.data_pool.run(move || read_chunk(snapshot, &file, at, bytes)).await??;
+            let (returned, data) =
+                core.data_pool.run(move || read_chunk(snapshot, &file, at, bytes)).await??;
             snapshot = returned;
             let mut chunk = BackupChunk::new();
             if let Some(head) = head.take() {
@@ -82,11 +88,18 @@ fn head(core: &Core, snapshot: &dyn SnapshotDownload, files: &[(String, u64)]) -
 
 type ReadChunk = (Box<dyn SnapshotDownload>, Vec<u8>);
 
-fn read_chunk(mut snapshot: Box<dyn SnapshotDownload>, file: &str, at: u64, bytes: u64) -> Answer<ReadChunk> {
-    let wanted = usize::try_from((bytes - at).min(CHUNK_BYTES_MAX as u64)).unwrap_or(CHUNK_BYTES_MAX);
+fn read_chunk(
+    mut snapshot: Box<dyn SnapshotDownload>,
+    file: &str,
+    at: u64,
+    bytes: u64,
+) -> Answer<ReadChunk> {
+    let wanted =
+        usize::try_from((bytes - at).min(CHUNK_BYTES_MAX as u64)).unwrap_or(CHUNK_BYTES_MAX);
     let data = snapshot.read(file, at, wanted)?;
     if data.len() != wanted {
-        let why = format!("{file} in the snapshot ends at {} instead of {bytes}", at + data.len() as u64);
+        let why =
+            format!("{file} in the snapshot ends at {} instead of {bytes}", at + data.len() as u64);
         return Err(Failure::from(CallError::Internal(why)));
     }
     Ok((snapshot, data))

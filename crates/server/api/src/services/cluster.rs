@@ -18,14 +18,27 @@ pub(crate) fn register(router: Router) -> Router {
     router
         .unary(&methods::CLUSTER_STATE, |core, _, _| async move { Ok(core.ports.cluster.state()) })
         .unary(&methods::CLUSTER_STATS, stats)
-        .unary(&methods::CLUSTER_LEADER, |core, _, _| async move { Ok(core.ports.cluster.leader()) })
+        .unary(
+            &methods::CLUSTER_LEADER,
+            |core, _, _| async move { Ok(core.ports.cluster.leader()) },
+        )
         .unary(&methods::CLUSTER_MEMBERS, members)
         .unary(&methods::CLUSTER_SNAPSHOT, snapshot)
-        .unary(&methods::CLUSTER_ADD_LEARNER, |core, _, request| change(core, MemberVerb::AddLearner, request))
-        .unary(&methods::CLUSTER_ADD_VOTER, |core, _, request| change(core, MemberVerb::AddVoter, request))
-        .unary(&methods::CLUSTER_DEMOTE_VOTER, |core, _, request| change(core, MemberVerb::Demote, request))
-        .unary(&methods::CLUSTER_REMOVE_SERVER, |core, _, request| change(core, MemberVerb::Remove, request))
-        .unary(&methods::CLUSTER_REPLACE_SERVER, |core, _, request| change(core, MemberVerb::Replace, request))
+        .unary(&methods::CLUSTER_ADD_LEARNER, |core, _, request| {
+            change(core, MemberVerb::AddLearner, request)
+        })
+        .unary(&methods::CLUSTER_ADD_VOTER, |core, _, request| {
+            change(core, MemberVerb::AddVoter, request)
+        })
+        .unary(&methods::CLUSTER_DEMOTE_VOTER, |core, _, request| {
+            change(core, MemberVerb::Demote, request)
+        })
+        .unary(&methods::CLUSTER_REMOVE_SERVER, |core, _, request| {
+            change(core, MemberVerb::Remove, request)
+        })
+        .unary(&methods::CLUSTER_REPLACE_SERVER, |core, _, request| {
+            change(core, MemberVerb::Replace, request)
+        })
         .unary(&methods::CLUSTER_TRANSFER, transfer)
         .unary(&methods::CLUSTER_VERIFY_LEADER, verify_leader)
         .unary(&methods::CLUSTER_BARRIER, barrier)
@@ -50,10 +63,17 @@ async fn members(core: Arc<Core>, _: Context, request: MembersRequest) -> Answer
 }
 
 async fn snapshot(core: Arc<Core>, _: Context, _: SnapshotRequest) -> Answer<SnapshotResponse> {
-    Ok(SnapshotResponse { index: ask(|done| core.ports.cluster.snapshot(done)).await?, ..Default::default() })
+    Ok(SnapshotResponse {
+        index: ask(|done| core.ports.cluster.snapshot(done)).await?,
+        ..Default::default()
+    })
 }
 
-async fn change(core: Arc<Core>, verb: MemberVerb, mut request: ChangeMemberRequest) -> Answer<ChangeMemberResponse> {
+async fn change(
+    core: Arc<Core>,
+    verb: MemberVerb,
+    mut request: ChangeMemberRequest,
+) -> Answer<ChangeMemberResponse> {
     if request.get_node_id() == 0 {
         return Err(invalid("node_id", "must not be 0"));
     }
@@ -64,7 +84,10 @@ async fn change(core: Arc<Core>, verb: MemberVerb, mut request: ChangeMemberRequ
         validate::required("raft_address", request.get_raft_address())?;
     }
     if (verb == MemberVerb::Replace) != (request.get_replaces() != 0) {
-        return Err(invalid("replaces", "must be the replica to replace for ReplaceServer, and 0 otherwise"));
+        return Err(invalid(
+            "replaces",
+            "must be the replica to replace for ReplaceServer, and 0 otherwise",
+        ));
     }
     if request.get_replaces() == request.get_node_id() {
         return Err(invalid("replaces", "must differ from node_id"));
@@ -92,19 +115,27 @@ async fn transfer(
     Ok(LeadershipTransferResponse::new())
 }
 
-async fn verify_leader(core: Arc<Core>, _: Context, _: VerifyLeaderRequest) -> Answer<VerifyLeaderResponse> {
+async fn verify_leader(
+    core: Arc<Core>,
+    _: Context,
+    _: VerifyLeaderRequest,
+) -> Answer<VerifyLeaderResponse> {
     let mut response = VerifyLeaderResponse::new();
     response.set_read_index(ask(|done| core.ports.cluster.verify_leader(done)).await?);
     Ok(response)
 }
 
 async fn set_time(core: Arc<Core>, _: Context, request: SetTimeRequest) -> Answer<SetTimeResponse> {
-    let (before, after) = ask(|done| core.ports.cluster.set_time(request.get_unix_ms(), done)).await?;
+    let (before, after) =
+        ask(|done| core.ports.cluster.set_time(request.get_unix_ms(), done)).await?;
     Ok(SetTimeResponse { before_ms: before, after_ms: after, ..Default::default() })
 }
 
 async fn barrier(core: Arc<Core>, _: Context, _: BarrierRequest) -> Answer<BarrierResponse> {
-    Ok(BarrierResponse { index: ask(|done| core.ports.cluster.barrier(done)).await?, ..Default::default() })
+    Ok(BarrierResponse {
+        index: ask(|done| core.ports.cluster.barrier(done)).await?,
+        ..Default::default()
+    })
 }
 
 async fn shutdown(core: Arc<Core>, _: Context, _: ShutdownRequest) -> Answer<ShutdownResponse> {

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use futures::SinkExt;
 use grpcio::{
-    ClientStreamingSink, DuplexSink, MethodType, RequestStream, RpcContext, RpcStatusCode, ServiceBuilder, WriteFlags,
+    ClientStreamingSink, DuplexSink, MethodType, RequestStream, RpcContext, RpcStatusCode,
+    ServiceBuilder, WriteFlags,
 };
 use grpcio_health::ServingStatus;
 use grpcio_health::proto::{HealthCheckRequest, HealthCheckResponse};
@@ -14,7 +15,7 @@ use raftgrid_rpc::status::status;
 use crate::calls::sleep;
 use crate::context::{Context, Core};
 use crate::limits;
-use crate::serving::single::Single;
+use crate::serving::single_request::Single;
 
 type Requests = RequestStream<HealthCheckRequest>;
 
@@ -42,9 +43,10 @@ impl ReplicaHealth {
         let method = at::<HealthCheckRequest, HealthCheckResponse>;
         let other = self.clone();
         ServiceBuilder::new()
-            .add_client_streaming_handler(&method(MethodType::Unary, HEALTH_CHECK), move |ctx, stream, sink| {
-                self.check(&ctx, stream, sink)
-            })
+            .add_client_streaming_handler(
+                &method(MethodType::Unary, HEALTH_CHECK),
+                move |ctx, stream, sink| self.check(&ctx, stream, sink),
+            )
             .add_duplex_streaming_handler(
                 &method(MethodType::ServerStreaming, HEALTH_WATCH),
                 move |ctx, stream, sink| other.watch(&ctx, stream, sink),
@@ -52,11 +54,17 @@ impl ReplicaHealth {
             .build()
     }
 
-    fn check(&self, ctx: &RpcContext<'_>, stream: Requests, sink: ClientStreamingSink<HealthCheckResponse>) {
-        let (health, context) = (self.clone(), Context::from_rpc(&self.core, ctx));
+    fn check(
+        &self,
+        ctx: &RpcContext<'_>,
+        stream: Requests,
+        sink: ClientStreamingSink<HealthCheckResponse>,
+    ) {
+        let health = self.clone();
+        let context = Context::from_rpc(&self.core, ctx);
         ctx.spawn(async move {
             let mut single = Single::new(stream);
-            let request = single.read_from_stranger(&health.core, &context).await;
+            let request = single.read_from_unauthenticated(&health.core, &context).await;
             // This fails only if the client has ended the call.
             let _ = match request.map(|request| health.serving_status(request.get_service())) {
                 Err(failure) => sink.fail(health.core.status_of(failure)).await,
@@ -68,14 +76,21 @@ impl ReplicaHealth {
         });
     }
 
-    fn watch(&self, ctx: &RpcContext<'_>, stream: Requests, mut sink: DuplexSink<HealthCheckResponse>) {
-        let (health, context) = (self.clone(), Context::from_rpc(&self.core, ctx));
+    fn watch(
+        &self,
+        ctx: &RpcContext<'_>,
+        stream: Requests,
+        mut sink: DuplexSink<HealthCheckResponse>,
+    ) {
+        let health = self.clone();
+        let context = Context::from_rpc(&self.core, ctx);
         ctx.spawn(async move {
             let mut single = Single::new(stream);
-            let request = single.read_from_stranger(&health.core, &context).await;
+            let request = single.read_from_unauthenticated(&health.core, &context).await;
             // The rest of the request is dropped, because unknown fields grow when they are parsed.
             let service = request.map(|mut request| request.take_service());
-            let admitted = service.and_then(|service| Ok((service, health.core.health_watches.admit()?)));
+            let admitted =
+                service.and_then(|service| Ok((service, health.core.health_watches.admit()?)));
             let (service, _permit) = match admitted {
                 Ok(admitted) => admitted,
                 Err(failure) => {
@@ -104,7 +119,8 @@ impl ReplicaHealth {
 /// Whether this port has the service. "" means the replica as a whole.
 fn is_known(service: &str) -> bool {
     let has = |path: &str| path.trim_start_matches('/').split('/').next() == Some(service);
-    service.is_empty() || PATHS.iter().any(|(path, aliases)| has(path) || aliases.iter().any(|alias| has(alias)))
+    service.is_empty()
+        || PATHS.iter().any(|(path, aliases)| has(path) || aliases.iter().any(|alias| has(alias)))
 }
 
 fn response(serving: ServingStatus) -> HealthCheckResponse {

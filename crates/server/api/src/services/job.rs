@@ -30,18 +30,30 @@ pub(crate) fn register(router: Router) -> Router {
         .server_streaming(&methods::WATCH_JOB, watch::job)
 }
 
-async fn submit(core: Arc<Core>, context: Context, mut request: SubmitJobRequest) -> Answer<SubmitJobResponse> {
+async fn submit(
+    core: Arc<Core>,
+    context: Context,
+    mut request: SubmitJobRequest,
+) -> Answer<SubmitJobResponse> {
     validate::job(request.get_spec())?;
     validate::optional_name("request_id", request.get_request_id())?;
     inputs::check_job(&core, request.get_spec()).await?;
     let steps = request.get_spec().dag.iter().map(|step| step.get_spec());
-    super::secret::check_exist(&core, &context, Vec::from_iter(steps.chain([request.get_spec().get_task()]))).await?;
+    super::secret::check_exist(
+        &core,
+        &context,
+        Vec::from_iter(steps.chain([request.get_spec().get_task()])),
+    )
+    .await?;
     if request.get_fail_fast() {
         fail_fast::job(&core, &context, request.get_spec()).await?;
     }
     let request_id = request.take_request_id();
     let name = request.get_spec().get_name().to_owned();
-    let kind = Command_oneof_kind::submit_job(SubmitJob { spec: request.spec.take().into(), ..SubmitJob::default() });
+    let kind = Command_oneof_kind::submit_job(SubmitJob {
+        spec: request.spec.take().into(),
+        ..SubmitJob::default()
+    });
     let reply = propose(&core, &context, &request_id, kind).await?;
     let mut response = SubmitJobResponse::new();
     response.set_job_id(if reply.get_id().is_empty() { name } else { reply.get_id().to_owned() });
@@ -69,10 +81,18 @@ async fn get(core: Arc<Core>, _: Context, request: GetJobRequest) -> Answer<GetJ
     Ok(response)
 }
 
-async fn list(core: Arc<Core>, context: Context, request: ListJobsRequest) -> Answer<ListJobsResponse> {
+async fn list(
+    core: Arc<Core>,
+    context: Context,
+    request: ListJobsRequest,
+) -> Answer<ListJobsResponse> {
     let view = read(&core, request.get_consistency()).await?;
-    let (rows, group, is_slow) = (view.rows.clone(), context.group().map(str::to_owned), request.with_waiting);
-    let page = move || views::jobs(&*rows, group.as_deref(), validate::page(request.get_limit()), &request);
+    let rows = view.rows.clone();
+    let group = context.group().map(str::to_owned);
+    let is_slow = request.with_waiting;
+    let page = move || {
+        views::jobs(&*rows, group.as_deref(), validate::page(request.get_limit()), &request)
+    };
     let (jobs, next) = if is_slow { core.data_pool.run(page).await?? } else { page()? };
     let mut response = ListJobsResponse::new();
     response.set_jobs(jobs.into());
@@ -82,22 +102,42 @@ async fn list(core: Arc<Core>, context: Context, request: ListJobsRequest) -> An
     Ok(response)
 }
 
-async fn cancel(core: Arc<Core>, context: Context, request: CancelJobRequest) -> Answer<CancelJobResponse> {
-    let (job_id, reason) = (request.job_id.clone(), "cancelled by request".to_owned());
+async fn cancel(
+    core: Arc<Core>,
+    context: Context,
+    request: CancelJobRequest,
+) -> Answer<CancelJobResponse> {
+    let job_id = request.job_id.clone();
+    let reason = "cancelled by request".to_owned();
     let kind = Command_oneof_kind::cancel_job(CancelJob { job_id, reason, ..CancelJob::default() });
     let job = change(&core, &context, &request.job_id, &request.request_id, kind).await?;
     Ok(CancelJobResponse { job: Some(job).into(), ..Default::default() })
 }
 
-async fn stop(core: Arc<Core>, context: Context, request: StopJobRequest) -> Answer<StopJobResponse> {
-    let kind = Command_oneof_kind::stop_job(StopJob { job_id: request.job_id.clone(), ..StopJob::default() });
+async fn stop(
+    core: Arc<Core>,
+    context: Context,
+    request: StopJobRequest,
+) -> Answer<StopJobResponse> {
+    let kind = Command_oneof_kind::stop_job(StopJob {
+        job_id: request.job_id.clone(),
+        ..StopJob::default()
+    });
     let job = change(&core, &context, &request.job_id, &request.request_id, kind).await?;
     Ok(StopJobResponse { job: Some(job).into(), ..Default::default() })
 }
 
-async fn resume(core: Arc<Core>, context: Context, request: ResumeJobRequest) -> Answer<ResumeJobResponse> {
+async fn resume(
+    core: Arc<Core>,
+    context: Context,
+    request: ResumeJobRequest,
+) -> Answer<ResumeJobResponse> {
     validate::changes(request.get_changes())?;
-    let resume = ResumeJob { job_id: request.job_id.clone(), changes: request.changes, ..ResumeJob::default() };
+    let resume = ResumeJob {
+        job_id: request.job_id.clone(),
+        changes: request.changes,
+        ..ResumeJob::default()
+    };
     let kind = Command_oneof_kind::resume_job(resume);
     let job = change(&core, &context, &request.job_id, &request.request_id, kind).await?;
     Ok(ResumeJobResponse { job: Some(job).into(), ..Default::default() })
@@ -118,11 +158,16 @@ async fn change(
     Ok(views::job_row(&*view.rows, job_id)?.ok_or_else(|| not_found("job", job_id))?.take_job())
 }
 
-async fn remove(core: Arc<Core>, context: Context, request: RemoveJobRequest) -> Answer<RemoveJobResponse> {
+async fn remove(
+    core: Arc<Core>,
+    context: Context,
+    request: RemoveJobRequest,
+) -> Answer<RemoveJobResponse> {
     validate::name("job_id", request.get_job_id())?;
     validate::optional_name("request_id", request.get_request_id())?;
     let remove = RemoveJob { job_id: request.get_job_id().to_owned(), ..RemoveJob::default() };
-    propose(&core, &context, request.get_request_id(), Command_oneof_kind::remove_job(remove)).await?;
+    propose(&core, &context, request.get_request_id(), Command_oneof_kind::remove_job(remove))
+        .await?;
     Ok(RemoveJobResponse::new())
 }
 
@@ -133,12 +178,13 @@ async fn retry_elements(
 ) -> Answer<RetryElementsResponse> {
     validate::name("job_id", request.get_job_id())?;
     validate::optional_name("request_id", request.get_request_id())?;
-    let retry = RetryElements { job_id: request.get_job_id().to_owned(), ..RetryElements::default() };
+    let retry =
+        RetryElements { job_id: request.get_job_id().to_owned(), ..RetryElements::default() };
     let kind = Command_oneof_kind::retry_elements(retry);
     let reply = propose(&core, &context, request.get_request_id(), kind).await?;
     let view = read_at(&core, reply.get_position()).await?;
-    let row =
-        views::job_row(&*view.rows, request.get_job_id())?.ok_or_else(|| not_found("job", request.get_job_id()))?;
+    let row = views::job_row(&*view.rows, request.get_job_id())?
+        .ok_or_else(|| not_found("job", request.get_job_id()))?;
     let elements = views::element_counts(&*view.rows, &row)?;
     let mut response = RetryElementsResponse::new();
     response.job = row.job;
@@ -146,17 +192,27 @@ async fn retry_elements(
     Ok(response)
 }
 
-async fn curves(core: Arc<Core>, _: Context, request: JobCurvesRequest) -> Answer<JobCurvesResponse> {
+async fn curves(
+    core: Arc<Core>,
+    _: Context,
+    request: JobCurvesRequest,
+) -> Answer<JobCurvesResponse> {
     validate::name("job_id", request.get_job_id())?;
     let view = read(&core, Consistency::LINEARIZABLE).await?;
-    let (job_id, from) = (request.get_job_id(), request.get_from_round());
+    let job_id = request.get_job_id();
+    let from = request.get_from_round();
     views::job_curves(&*view.rows, job_id, from, validate::page(request.get_limit()))?
         .ok_or_else(|| not_found("job", job_id))
 }
 
-async fn failures(core: Arc<Core>, _: Context, request: JobFailuresRequest) -> Answer<JobFailuresResponse> {
+async fn failures(
+    core: Arc<Core>,
+    _: Context,
+    request: JobFailuresRequest,
+) -> Answer<JobFailuresResponse> {
     validate::name("job_id", &request.job_id)?;
-    let (rows, job_id) = (read(&core, Consistency::LINEARIZABLE).await?.rows, request.job_id.clone());
+    let rows = read(&core, Consistency::LINEARIZABLE).await?.rows;
+    let job_id = request.job_id.clone();
     let found = core.data_pool.run(move || views::job_failures(&*rows, &job_id)).await??;
     found.ok_or_else(|| not_found("job", &request.job_id))
 }
@@ -177,7 +233,9 @@ async fn recompute_round(
     validate::name("job_id", request.get_job_id())?;
     // Another replica may have told the caller about the round, so catch up first.
     read(&core, Consistency::LINEARIZABLE).await?;
-    let (bytes, job_id, round) = (core.ports.bytes.clone(), request.get_job_id().to_owned(), request.get_round());
+    let bytes = core.ports.bytes.clone();
+    let job_id = request.get_job_id().to_owned();
+    let round = request.get_round();
     let recomputed = core.data_pool.run(move || bytes.recompute(&job_id, round)).await??;
     let mut response = RecomputeRoundResponse::new();
     response.set_round(round);

@@ -13,7 +13,9 @@ use raftgrid_proto::v1::*;
 use raftgrid_replica::ports::{CallError, ReadView};
 use raftgrid_rpc::methods;
 use raftgrid_rpc::status::status;
-use raftgrid_state_machine::{KvWrite, NEWEST_KEY_BYTES_MAX, Position, Rows, RowsError, views, watched};
+use raftgrid_state_machine::{
+    KvWrite, NEWEST_KEY_BYTES_MAX, Position, Rows, RowsError, views, watched,
+};
 use serde_json::json;
 
 use crate::calls::{propose_unchecked, read, read_at, wait_for_change};
@@ -48,22 +50,39 @@ pub(super) fn check_key(key: &str) -> Answer<()> {
 }
 
 /// Checks the fields that all writes have, and returns the writer if they name one.
-fn check_write(key: &str, request_id: &str, (task_id, epoch): (&str, u64), job_id: &str) -> Answer<Option<KvWriter>> {
+fn check_write(
+    key: &str,
+    request_id: &str,
+    (task_id, epoch): (&str, u64),
+    job_id: &str,
+) -> Answer<Option<KvWriter>> {
     check_key(key)?;
     validate::size("key", key.len(), NEWEST_KEY_BYTES_MAX)?;
     validate::optional_name("request_id", request_id)?;
     validate::optional_name("task_id", task_id)?;
     validate::optional_name("job_id", job_id)?;
-    let writer = KvWriter { task_id: task_id.to_owned(), epoch, job_id: job_id.to_owned(), ..KvWriter::default() };
+    let writer = KvWriter {
+        task_id: task_id.to_owned(),
+        epoch,
+        job_id: job_id.to_owned(),
+        ..KvWriter::default()
+    };
     Ok((!task_id.is_empty() || !job_id.is_empty()).then_some(writer))
 }
 
 /// Proposes a write. Fails if it is refused, but not if the key has another revision.
-async fn propose(core: &Arc<Core>, context: &Context, request_id: &str, write: KvWrite) -> Answer<CommandReply> {
+async fn propose(
+    core: &Arc<Core>,
+    context: &Context,
+    request_id: &str,
+    write: KvWrite,
+) -> Answer<CommandReply> {
     let artifact_id = write.stored.as_ref().map(|value| value.artifact_id);
     let reply = propose_unchecked(core, context, request_id, write.into_kind()).await?;
     // After a retry, the key has the artifact of the first try.
-    if let Some(unused) = artifact_id.filter(|_| reply.outcome != Outcome::OK || !KvWrite::took_effect(&reply)) {
+    if let Some(unused) =
+        artifact_id.filter(|_| reply.outcome != Outcome::OK || !KvWrite::took_effect(&reply))
+    {
         values::discard(core, unused).await;
     }
     accepted(reply)
@@ -93,9 +112,11 @@ pub(crate) fn put_response(reply: &CommandReply) -> AddResponse {
 
 async fn get(core: Arc<Core>, _: Context, request: GetRequest) -> Answer<GetResponse> {
     check_key(request.get_key())?;
-    let fresh = if request.get_linearizable() { Consistency::LINEARIZABLE } else { Consistency::LOCAL };
+    let fresh =
+        if request.get_linearizable() { Consistency::LINEARIZABLE } else { Consistency::LOCAL };
     let (view, row) = values::read_key(&core, request.get_key(), || read(&core, fresh)).await?;
-    let mut response = GetResponse { read_at_index: Position::from(view.position).index(), ..Default::default() };
+    let mut response =
+        GetResponse { read_at_index: Position::from(view.position).index(), ..Default::default() };
     if let Some(row) = row {
         response.set_found(true);
         response.set_revision(row.get_revision());
@@ -107,10 +128,13 @@ async fn get(core: Arc<Core>, _: Context, request: GetRequest) -> Answer<GetResp
 
 /// Answers a get of a session from `view`.
 pub(super) fn get_small(view: &ReadView, request: &GetRequest) -> Answer<GetResponse> {
-    let response = GetResponse { read_at_index: Position::from(view.position).index(), ..Default::default() };
+    let response =
+        GetResponse { read_at_index: Position::from(view.position).index(), ..Default::default() };
     let Some(row) = views::kv(&*view.rows, request.get_key())? else { return Ok(response) };
     if row.artifact_id != 0 || row.value.len() > SESSION_VALUE_BYTES_MAX {
-        let why = format!("key: its value has more than {SESSION_VALUE_BYTES_MAX} bytes; call KvService.Get");
+        let why = format!(
+            "key: its value has more than {SESSION_VALUE_BYTES_MAX} bytes; call KvService.Get"
+        );
         return Err(status(RpcStatusCode::OUT_OF_RANGE, why).into());
     }
     Ok(GetResponse { found: true, revision: row.revision, data: row.value, ..response })
@@ -137,9 +161,12 @@ async fn compare_and_set(
     context: Context,
     request: CompareAndSetRequest,
 ) -> Answer<CompareAndSetResponse> {
-    let CompareAndSetRequest { key, data, expected, request_id, task_id, lease_epoch, job_id, .. } = request;
+    let CompareAndSetRequest {
+        key, data, expected, request_id, task_id, lease_epoch, job_id, ..
+    } = request;
     let writer = check_write(&key, &request_id, (&task_id, lease_epoch), &job_id)?;
-    let mut write = KvWrite { expected: Some(expected), writer, ..KvWrite::put(key.as_str(), data.as_slice()) };
+    let mut write =
+        KvWrite { expected: Some(expected), writer, ..KvWrite::put(key.as_str(), data.as_slice()) };
     values::store(&core, &context, "data", &mut write).await?;
     let reply = propose(&core, &context, &request_id, write).await?;
     let swapped = KvWrite::took_effect(&reply);
@@ -150,16 +177,26 @@ async fn compare_and_set(
         let (_, row) = values::read_key(&core, &key, || read_at(&core, reply.position)).await?;
         row.map(|row| (row.revision, row.value))
     };
-    let (found, (revision, data)) = (now.is_some(), now.unwrap_or_default());
+    let found = now.is_some();
+    let (revision, data) = now.unwrap_or_default();
     Ok(CompareAndSetResponse { swapped, found, data, revision, ..CompareAndSetResponse::default() })
 }
 
-async fn delete(core: Arc<Core>, context: Context, request: DeleteRequest) -> Answer<DeleteResponse> {
+async fn delete(
+    core: Arc<Core>,
+    context: Context,
+    request: DeleteRequest,
+) -> Answer<DeleteResponse> {
     let DeleteRequest { key, expected, request_id, task_id, lease_epoch, .. } = request;
     let writer = check_write(&key, &request_id, (&task_id, lease_epoch), "")?;
-    let write = KvWrite { expected: (expected != 0).then_some(expected), writer, ..KvWrite::delete(key.as_str()) };
+    let write = KvWrite {
+        expected: (expected != 0).then_some(expected),
+        writer,
+        ..KvWrite::delete(key.as_str())
+    };
     let reply = propose(&core, &context, &request_id, write).await?;
-    let mut response = DeleteResponse { deleted: KvWrite::took_effect(&reply), ..DeleteResponse::default() };
+    let mut response =
+        DeleteResponse { deleted: KvWrite::took_effect(&reply), ..DeleteResponse::default() };
     if !response.deleted && expected != 0 {
         // As above, the revision may be newer than the one that didn't match.
         let view = read_at(&core, reply.position).await?;
@@ -172,25 +209,36 @@ async fn list(core: Arc<Core>, context: Context, request: ListRequest) -> Answer
     let limit = validate::page(request.get_limit());
     for _ in 0..limits::VALUE_READS_MAX {
         let view = read(&core, Consistency::LINEARIZABLE).await?;
-        let (prefix, token, with_data) = (request.get_prefix(), request.get_page_token(), request.get_with_data());
-        let mut page = views::list_kv(&*view.rows, context.group(), prefix, token, limit, with_data)?;
+        let prefix = request.get_prefix();
+        let token = request.get_page_token();
+        let with_data = request.get_with_data();
+        let mut page =
+            views::list_kv(&*view.rows, context.group(), prefix, token, limit, with_data)?;
         if with_data && !fetch_values(&core, &mut page).await? {
             continue;
         }
-        let response =
-            ListResponse { keys: page.keys.into(), next_page_token: page.next_page_token, ..Default::default() };
+        let response = ListResponse {
+            keys: page.keys.into(),
+            next_page_token: page.next_page_token,
+            ..Default::default()
+        };
         return Ok(response);
     }
-    let why = format!("the keys with prefix {:?} change faster than they can be read", request.get_prefix());
+    let why = format!(
+        "the keys with prefix {:?} change faster than they can be read",
+        request.get_prefix()
+    );
     Err(CallError::Unavailable(why).into())
 }
 
 /// Fetches the out-of-line values of a page. Returns false if one of them was overwritten in
 /// between.
 async fn fetch_values(core: &Arc<Core>, page: &mut views::KvPage) -> Answer<bool> {
-    for (key, artifact_id) in page.keys.iter_mut().zip(&page.out_of_line).filter(|(_, artifact_id)| **artifact_id != 0)
+    for (key, artifact_id) in
+        page.keys.iter_mut().zip(&page.out_of_line).filter(|(_, artifact_id)| **artifact_id != 0)
     {
-        let mut row = KvRow { key: key.get_key().into(), artifact_id: *artifact_id, ..KvRow::default() };
+        let mut row =
+            KvRow { key: key.get_key().into(), artifact_id: *artifact_id, ..KvRow::default() };
         match values::read_value(core, &mut row).await? {
             Some(value) => key.set_data(value),
             None => return Ok(false),
@@ -209,8 +257,8 @@ async fn watch(
     (sink, answer)
 }
 
-/// What the client of a watch knows: the changes up to a revision and up to a log position, and whether
-/// the key existed then. Legacy clients name only the position, others only the revision.
+/// What the client of a watch knows: the changes up to a revision and up to a log position, and
+/// whether the key existed then. Legacy clients name only the position, others only the revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Known {
     revision: u64,
@@ -234,7 +282,12 @@ impl Known {
 
     /// Advances to the next change that the client doesn't know, and returns the key's new version
     /// (`None`: it was deleted). `rows` are those at `position`.
-    fn advance(&mut self, rows: &dyn Rows, position: u64, key: &[u8]) -> Result<Option<Option<KvRow>>, RowsError> {
+    fn advance(
+        &mut self,
+        rows: &dyn Rows,
+        position: u64,
+        key: &[u8],
+    ) -> Result<Option<Option<KvRow>>, RowsError> {
         let state = views::kv_state(rows)?;
         if position < self.position || state.revision < self.revision {
             // This replica is behind the client.
@@ -243,7 +296,9 @@ impl Known {
         let newest = views::kv_bytes(rows, key)?;
         let exists = newest.is_some();
         let change = match newest {
-            _ if self.revision >= state.swept.max(1) => views::kv_change_after(rows, key, self.revision)?,
+            _ if self.revision >= state.swept.max(1) => {
+                views::kv_change_after(rows, key, self.revision)?
+            }
             Some(row) if row.revision > self.revision && row.position > self.position => {
                 Some((row.revision, Some(row)))
             }
@@ -251,7 +306,8 @@ impl Known {
             Some(_) | None => None,
         };
         let Some((revision, row)) = change else {
-            (self.revision, self.exists) = (state.revision, exists);
+            self.revision = state.revision;
+            self.exists = exists;
             return Ok(None);
         };
         let position = match &row {
@@ -266,8 +322,16 @@ impl Known {
 }
 
 /// Returns the message for the change that led to `known`. `None`: its value is gone.
-async fn change_message(core: &Arc<Core>, known: Known, row: Option<KvRow>) -> Answer<Option<WatchResponse>> {
-    let mut message = WatchResponse { revision: known.revision, deleted: row.is_none(), ..WatchResponse::default() };
+async fn change_message(
+    core: &Arc<Core>,
+    known: Known,
+    row: Option<KvRow>,
+) -> Answer<Option<WatchResponse>> {
+    let mut message = WatchResponse {
+        revision: known.revision,
+        deleted: row.is_none(),
+        ..WatchResponse::default()
+    };
     message.set_current_index(Position::from(known.position).index());
     if let Some(mut row) = row {
         message.set_value(values::as_text(&row));
@@ -277,23 +341,33 @@ async fn change_message(core: &Arc<Core>, known: Known, row: Option<KvRow>) -> A
     Ok(Some(message))
 }
 
-async fn watch_key(core: &Arc<Core>, request: &WatchRequest, sink: &mut Outgoing<WatchResponse>) -> Answer<()> {
+async fn watch_key(
+    core: &Arc<Core>,
+    request: &WatchRequest,
+    sink: &mut Outgoing<WatchResponse>,
+) -> Answer<()> {
     check_key(request.get_key())?;
     let _permit = core.watches.admit()?;
     let deadline = match u64::try_from(request.get_timeout_seconds()) {
         Err(_) => return Err(invalid("timeout_seconds", "must not be negative")),
         Ok(0) => None,
-        Ok(seconds) => Some(Instant::now() + Duration::from_secs(seconds.min(limits::KV_WATCH_SECONDS_MAX))),
+        Ok(seconds) => {
+            Some(Instant::now() + Duration::from_secs(seconds.min(limits::KV_WATCH_SECONDS_MAX)))
+        }
     };
     let mut known = Known::from_request(request);
     loop {
         let view = read(core, Consistency::LOCAL).await?;
-        while let Some(row) = known.advance(&*view.rows, view.position, request.get_key().as_bytes())? {
+        while let Some(row) =
+            known.advance(&*view.rows, view.position, request.get_key().as_bytes())?
+        {
             if let Some(message) = change_message(core, known, row).await? {
                 sink.send(message).await?;
             }
         }
-        let left = deadline.map_or(limits::WATCH_IDLE, |deadline| deadline.saturating_duration_since(Instant::now()));
+        let left = deadline.map_or(limits::WATCH_IDLE, |deadline| {
+            deadline.saturating_duration_since(Instant::now())
+        });
         if left.is_zero() {
             return Ok(());
         }
@@ -333,33 +407,46 @@ mod tests {
 
         /// Returns what a watch sends, in the notation of `entry`.
         fn changes(&self, known: &mut Known) -> String {
-            let next = || known.advance(&self.rows, Position::new(self.index, 0xffff).get(), b"k").expect("memory");
+            let next = || {
+                known
+                    .advance(&self.rows, Position::new(self.index, 0xffff).get(), b"k")
+                    .expect("memory")
+            };
             std::iter::from_fn(next).map(|row| row.map_or('-', |row| row.value[0].into())).collect()
         }
     }
 
     #[test]
     fn a_watch_sends_the_value_and_then_each_change_once() {
-        let (mut store, mut first) = (Store::default(), Known::default());
+        let mut store = Store::default();
+        let mut first = Known::default();
         assert_eq!(store.changes(&mut first), "", "it never existed");
         store.entry("a-");
         store.entry("bc");
         let mut second = Known::default();
-        assert_eq!((store.changes(&mut first), store.changes(&mut second)), ("a-bc".into(), "c".into()));
+        assert_eq!(
+            (store.changes(&mut first), store.changes(&mut second)),
+            ("a-bc".into(), "c".into())
+        );
         store.entry("-d-");
-        assert_eq!((store.changes(&mut first), store.changes(&mut second)), ("-d-".into(), "-d-".into()));
+        assert_eq!(
+            (store.changes(&mut first), store.changes(&mut second)),
+            ("-d-".into(), "-d-".into())
+        );
         assert_eq!(store.changes(&mut first), "");
     }
 
     #[test]
     fn a_resumed_watch_gets_newer_changes_and_ignores_a_replica_that_is_behind() {
-        let (behind, mut store) = (Store::default(), Store::default());
+        let behind = Store::default();
+        let mut store = Store::default();
         store.entry("a");
         for request in [
             WatchRequest { min_index: 1, ..WatchRequest::default() },
             WatchRequest { from_revision: 2, ..WatchRequest::default() },
         ] {
-            let (mut known, mut store) = (Known::from_request(&request), store.clone());
+            let mut known = Known::from_request(&request);
+            let mut store = store.clone();
             assert_eq!(behind.changes(&mut known), "", "this replica has not applied the key yet");
             assert_eq!(store.changes(&mut known), "", "the client has it");
             store.entry("b-");
@@ -370,12 +457,16 @@ mod tests {
     #[test]
     fn a_watch_that_needs_deleted_history_gets_the_newest_state() {
         for (later, newest) in [("bc", "c"), ("b-", "-")] {
-            let (mut store, mut known) = (Store::default(), Known::default());
+            let mut store = Store::default();
+            let mut known = Known::default();
             store.entry("a");
             assert_eq!(store.changes(&mut known), "a");
             store.entry(later);
             let compact = KvCompact { revision: 4, ..KvCompact::default() };
-            store.run([Command_oneof_kind::kv_compact(compact), Command_oneof_kind::kv_sweep(KvSweep::new())]);
+            store.run([
+                Command_oneof_kind::kv_compact(compact),
+                Command_oneof_kind::kv_sweep(KvSweep::new()),
+            ]);
             assert_eq!(store.changes(&mut known), newest);
         }
     }

@@ -27,17 +27,26 @@ use crate::{limits, views};
 const LOG_PATH: &str = "raftgrid/log";
 
 /// NodeService/AppendLog. Served by the replica that is called.
-pub(crate) async fn append(core: Arc<Core>, _: Context, mut request: AppendLogRequest) -> Answer<AppendLogResponse> {
+pub(crate) async fn append(
+    core: Arc<Core>,
+    _: Context,
+    mut request: AppendLogRequest,
+) -> Answer<AppendLogResponse> {
     validate::name("task_id", request.get_task_id())?;
     validate::size("data", request.get_data().len(), LOG_APPEND_BYTES_MAX)?;
-    let (logs, task_id, data) = (core.logs.clone(), request.take_task_id(), request.take_data());
-    let (epoch, offset) = (request.get_lease_epoch(), request.get_offset());
+    let logs = core.logs.clone();
+    let task_id = request.take_task_id();
+    let data = request.take_data();
+    let epoch = request.get_lease_epoch();
+    let offset = request.get_offset();
     let next = run_blocking(&core, move || logs.append(&task_id, epoch, offset, &data)).await?;
     let mut response = AppendLogResponse::new();
     response.set_next_offset(next.map_err(|error| match error {
-        LogStoreError::Stale { .. } => {
-            failure(RpcStatusCode::FAILED_PRECONDITION, FailureReason::REASON_STALE_LEASE, error.to_string())
-        }
+        LogStoreError::Stale { .. } => failure(
+            RpcStatusCode::FAILED_PRECONDITION,
+            FailureReason::REASON_STALE_LEASE,
+            error.to_string(),
+        ),
         LogStoreError::Io(_) => status(RpcStatusCode::INTERNAL, error.to_string()),
     })?);
     Ok(response)
@@ -49,13 +58,16 @@ pub(crate) fn register_peer_reads(mut router: Router) -> Router {
     let dispatch: Dispatch = Arc::new(move |_, request| {
         let core = core.clone();
         Box::pin(async move {
-            let request = StreamLogsRequest::parse_from_bytes(&request)
-                .map_err(|error| status(RpcStatusCode::INVALID_ARGUMENT, format!("request: {error}")))?;
+            let request = StreamLogsRequest::parse_from_bytes(&request).map_err(|error| {
+                status(RpcStatusCode::INVALID_ARGUMENT, format!("request: {error}"))
+            })?;
             let part = read_local(&core, request.get_task_id(), request.get_offset())
                 .await
                 .map_err(|failure| core.status_of(failure))?;
             let chunk = part.map(to_chunk).unwrap_or_default();
-            chunk.write_to_bytes().map_err(|error| status(RpcStatusCode::INTERNAL, error.to_string()))
+            chunk
+                .write_to_bytes()
+                .map_err(|error| status(RpcStatusCode::INTERNAL, error.to_string()))
         })
     });
     router.forwardable.insert(LOG_PATH, dispatch);
@@ -72,12 +84,19 @@ fn to_chunk(part: LogPart) -> LogChunk {
 }
 
 async fn read_local(core: &Arc<Core>, task_id: &str, offset: u64) -> Answer<Option<LogPart>> {
-    let (logs, task_id) = (core.logs.clone(), task_id.to_owned());
-    let part = run_blocking(core, move || logs.read(&task_id, offset, limits::LOG_CHUNK_BYTES_MAX)).await?;
-    part.map_err(|error| Failure::Status(status(RpcStatusCode::INTERNAL, format!("failed to read the log: {error}"))))
+    let logs = core.logs.clone();
+    let task_id = task_id.to_owned();
+    let part = run_blocking(core, move || logs.read(&task_id, offset, limits::LOG_CHUNK_BYTES_MAX))
+        .await?;
+    part.map_err(|error| {
+        Failure::Status(status(RpcStatusCode::INTERNAL, format!("failed to read the log: {error}")))
+    })
 }
 
-async fn run_blocking<T: Send + 'static>(core: &Arc<Core>, job: impl FnOnce() -> T + Send + 'static) -> Answer<T> {
+async fn run_blocking<T: Send + 'static>(
+    core: &Arc<Core>,
+    job: impl FnOnce() -> T + Send + 'static,
+) -> Answer<T> {
     let _permit = core.log_calls.admit()?;
     core.data_pool.run(job).await
 }
@@ -106,7 +125,11 @@ impl Cursor {
         match chunk.get_lease_epoch() {
             0 => Relation::Nothing,
             epoch if epoch > self.epoch && self.epoch != 0 => Relation::NewerAttempt,
-            epoch if epoch < self.epoch || chunk.get_data().is_empty() || chunk.get_offset() < self.offset => {
+            epoch
+                if epoch < self.epoch
+                    || chunk.get_data().is_empty()
+                    || chunk.get_offset() < self.offset =>
+            {
                 Relation::Nothing
             }
             _ => Relation::Next,
@@ -146,7 +169,8 @@ async fn follow(
         }
         cursor.epoch = row.get_task().get_lease_epoch();
     }
-    let (first_epoch, mut ended) = (cursor.epoch, false);
+    let first_epoch = cursor.epoch;
+    let mut ended = false;
     loop {
         let from = cursor.offset;
         if let Some(found) = next_visible_chunk(core, context, task_id, &mut cursor).await? {
@@ -156,19 +180,25 @@ async fn follow(
             if from == 0 && found.get_offset() > 0 {
                 // No replica has the beginning any more, but the worker may have saved the log.
                 cursor.epoch = found.get_lease_epoch();
-                if let Some(saved) = saved_log(core, context, task_id, &cursor, request.get_follow()).await? {
+                if let Some(saved) =
+                    saved_log(core, context, task_id, &cursor, request.get_follow()).await?
+                {
                     return saved.send(core, &cursor, sink).await;
                 }
             }
-            cursor =
-                Cursor { epoch: found.get_lease_epoch(), offset: found.get_offset() + found.get_data().len() as u64 };
+            cursor = Cursor {
+                epoch: found.get_lease_epoch(),
+                offset: found.get_offset() + found.get_data().len() as u64,
+            };
             sink.send(found).await?;
             continue;
         }
         if ended {
             return Ok(());
         }
-        if let Some(saved) = saved_log(core, context, task_id, &cursor, request.get_follow()).await? {
+        if let Some(saved) =
+            saved_log(core, context, task_id, &cursor, request.get_follow()).await?
+        {
             // No reachable replica has more, and the log that the worker saved stays as long as its
             // artifact.
             return saved.send(core, &cursor, sink).await;
@@ -200,8 +230,8 @@ fn task_in(view: &ReadView, context: &Context, task_id: &str) -> Answer<Option<T
     Ok(views::task_row(&*view.rows, task_id)?.filter(|row| context.sees(&row.get_task().principal)))
 }
 
-/// Like `next_chunk`. A log outlives its task, and another group can take the id. So a caller that sees
-/// one group gets only the attempts that the row of its task names.
+/// Like `next_chunk`. A log outlives its task, and another group can take the id. So a caller that
+/// sees one group gets only the attempts that the row of its task names.
 async fn next_visible_chunk(
     core: &Arc<Core>,
     context: &Context,
@@ -212,7 +242,9 @@ async fn next_visible_chunk(
     let chunk = next_chunk(core, context, task_id, &mut moved).await?;
     if context.group().is_some() {
         let row = visible_task(core, context, task_id).await?.unwrap_or_default();
-        if moved.epoch == 0 || ![row.get_task().lease_epoch, row.get_last_report().epoch].contains(&moved.epoch) {
+        if moved.epoch == 0
+            || ![row.get_task().lease_epoch, row.get_last_report().epoch].contains(&moved.epoch)
+        {
             return Ok(None);
         }
     }
@@ -231,7 +263,9 @@ async fn saved_log(
 ) -> Answer<Option<SavedLog>> {
     let Some(row) = visible_task(core, context, task_id).await? else { return Ok(None) };
     let finished = views::is_task_finished(row.get_task().get_status());
-    let Some(saved) = SavedLog::find(&row, cursor).filter(|_| finished || !follow) else { return Ok(None) };
+    let Some(saved) = SavedLog::find(&row, cursor).filter(|_| finished || !follow) else {
+        return Ok(None);
+    };
     let view = read(core, Consistency::LOCAL).await?;
     let Some(info) = views::artifact(&*view.rows, &saved.artifact)? else { return Ok(None) };
     // If the worker shortened the log, its offsets differ from the reader's. Then it can only be
@@ -272,9 +306,15 @@ impl SavedLog {
     }
 
     /// Sends the log from the reader's offset on.
-    async fn send(self, core: &Arc<Core>, cursor: &Cursor, sink: &mut Outgoing<LogChunk>) -> Answer<()> {
+    async fn send(
+        self,
+        core: &Arc<Core>,
+        cursor: &Cursor,
+        sink: &mut Outgoing<LogChunk>,
+    ) -> Answer<()> {
         let _permit = core.downloads.admit()?;
-        let (bytes, artifact) = (core.ports.bytes.clone(), self.artifact);
+        let bytes = core.ports.bytes.clone();
+        let artifact = self.artifact;
         let mut download = core.data_pool.run(move || bytes.open_artifact(&artifact)).await??;
         let total = download.total_bytes();
         let mut at = cursor.offset.min(total);
@@ -282,8 +322,11 @@ impl SavedLog {
             let (returned, data) = core
                 .data_pool
                 .run(move || {
-                    let mut data =
-                        vec![0; limits::LOG_CHUNK_BYTES_MAX.min(usize::try_from(total - at).unwrap_or(usize::MAX))];
+                    let mut data = vec![
+                        0;
+                        limits::LOG_CHUNK_BYTES_MAX
+                            .min(usize::try_from(total - at).unwrap_or(usize::MAX))
+                    ];
                     let read = download.read_at(at, &mut data);
                     read.map(|count| {
                         data.truncate(count);
@@ -319,7 +362,10 @@ async fn next_chunk(
         let here = read_local(core, task_id, cursor.offset).await?.map(to_chunk);
         if let Some(found) = here {
             newest = newest.max(found.get_lease_epoch());
-            if cursor.epoch != 0 && cursor.relation(&found) == Relation::Next && !found.get_truncated() {
+            if cursor.epoch != 0
+                && cursor.relation(&found) == Relation::Next
+                && !found.get_truncated()
+            {
                 return Ok(Some(found));
             }
             best = Some(found);
@@ -341,7 +387,9 @@ async fn next_chunk(
         }
         match best.map(|found| (cursor.relation(&found), found)) {
             Some((Relation::Next, found)) => return Ok(Some(found)),
-            Some((Relation::NewerAttempt, found)) => *cursor = Cursor { epoch: found.get_lease_epoch(), offset: 0 },
+            Some((Relation::NewerAttempt, found)) => {
+                *cursor = Cursor { epoch: found.get_lease_epoch(), offset: 0 }
+            }
             Some((Relation::Nothing, _)) | None => return Ok(None),
         }
     }
@@ -349,14 +397,24 @@ async fn next_chunk(
 }
 
 /// Returns the chunks of the other members. Ignores members that don't answer.
-async fn read_from_members(core: &Arc<Core>, context: &Context, task_id: &str, offset: u64) -> Vec<LogChunk> {
+async fn read_from_members(
+    core: &Arc<Core>,
+    context: &Context,
+    task_id: &str,
+    offset: u64,
+) -> Vec<LogChunk> {
     let request = StreamLogsRequest { task_id: task_id.to_owned(), offset, ..Default::default() };
     let Ok(encoded) = request.write_to_bytes() else { return Vec::new() };
     let members = core.ports.cluster.members();
-    let others = members.get_members().iter().map(Member::get_node_id).filter(|node| *node != core.node_id);
+    let others =
+        members.get_members().iter().map(Member::get_node_id).filter(|node| *node != core.node_id);
     let calls = others.map(|node| forward::to_node(core, context, node, LOG_PATH, encoded.clone()));
     let answers = futures::future::join_all(calls).await;
-    answers.into_iter().flatten().filter_map(|answer| LogChunk::parse_from_bytes(&answer).ok()).collect()
+    answers
+        .into_iter()
+        .flatten()
+        .filter_map(|answer| LogChunk::parse_from_bytes(&answer).ok())
+        .collect()
 }
 
 #[cfg(test)]
@@ -374,7 +432,10 @@ mod tests {
         let at = |epoch| Cursor { epoch, offset: 3 };
         assert!(SavedLog::find(&row, &at(5)).is_none(), "no log was saved");
         row.mut_task().set_log_artifact("77".to_owned());
-        assert_eq!(SavedLog::find(&row, &at(5)).map(|saved| (saved.artifact, saved.epoch)), Some(("77".to_owned(), 5)));
+        assert_eq!(
+            SavedLog::find(&row, &at(5)).map(|saved| (saved.artifact, saved.epoch)),
+            Some(("77".to_owned(), 5))
+        );
         assert!(SavedLog::find(&row, &at(0)).is_some(), "the reader has found no log yet");
         assert!(SavedLog::find(&row, &at(6)).is_none() && SavedLog::find(&row, &at(4)).is_none());
     }
@@ -383,12 +444,24 @@ mod tests {
     fn a_reader_takes_the_chunks_that_continue_its_log() {
         let cursor = Cursor { epoch: 5, offset: 10 };
         assert_eq!(cursor.relation(&chunk(5, 10, b"x")), Relation::Next);
-        assert_eq!(cursor.relation(&chunk(5, 12, b"x")), Relation::Next, "no replica has the bytes in between");
-        assert_eq!(cursor.relation(&chunk(5, 3, b"x")), Relation::Nothing, "the other replica is behind");
+        assert_eq!(
+            cursor.relation(&chunk(5, 12, b"x")),
+            Relation::Next,
+            "no replica has the bytes in between"
+        );
+        assert_eq!(
+            cursor.relation(&chunk(5, 3, b"x")),
+            Relation::Nothing,
+            "the other replica is behind"
+        );
         assert_eq!(cursor.relation(&chunk(5, 10, b"")), Relation::Nothing);
         assert_eq!(cursor.relation(&chunk(4, 10, b"x")), Relation::Nothing, "an older attempt");
         assert_eq!(cursor.relation(&chunk(6, 0, b"")), Relation::NewerAttempt);
-        assert_eq!(cursor.relation(&chunk(0, 0, b"")), Relation::Nothing, "the other replica has no log");
+        assert_eq!(
+            cursor.relation(&chunk(0, 0, b"")),
+            Relation::Nothing,
+            "the other replica has no log"
+        );
         assert_eq!(Cursor::default().relation(&chunk(5, 0, b"x")), Relation::Next);
     }
 }

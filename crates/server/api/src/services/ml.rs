@@ -1,13 +1,16 @@
 //! MLWorkerService: sends models, receives gradients and assigns shards.
 
 use raftgrid_proto::limits::{
-    LOOP_STATE_BYTES_MAX, METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX, SKETCH_BYTES_MAX, SLICE_PORT_BYTES_MAX,
+    LOOP_STATE_BYTES_MAX, METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX, SKETCH_BYTES_MAX,
+    SLICE_PORT_BYTES_MAX,
 };
 use std::sync::Arc;
 
 use protobuf::Message;
 use raftgrid_proto::v1::*;
-use raftgrid_replica::ports::{CallError, GradientMeta, InitModelMeta, ModelQuery, OpenedModel, Purpose, Uploaded};
+use raftgrid_replica::ports::{
+    CallError, GradientMeta, InitModelMeta, ModelQuery, OpenedModel, Purpose, Uploaded,
+};
 use raftgrid_rpc::methods;
 
 use crate::calls::{ask, propose, read_at};
@@ -49,7 +52,8 @@ async fn get_model(
     mut sink: Outgoing<ModelChunk>,
 ) -> (Outgoing<ModelChunk>, Answer<()>) {
     // For a caller without a lease, the replica records the model that it got.
-    if request.part != ModelPart::PART_MODEL && (request.lease_epoch == 0 || !request.version_given) {
+    if request.part != ModelPart::PART_MODEL && (request.lease_epoch == 0 || !request.version_given)
+    {
         return (sink, Err(invalid("part", "needs `lease_epoch` and `version`")));
     }
     let query = ModelQuery {
@@ -96,10 +100,18 @@ impl UploadChunk for GradientChunk {
         validate::optional_name("worker_id", self.get_worker_id())?;
         validate::optional_name("task_id", self.get_task_id())?;
         validate::json("metrics_json", self.get_metrics_json(), METRICS_BYTES_MAX)?;
-        validate::size("platform_fingerprint", self.get_platform_fingerprint().len(), PLATFORM_FINGERPRINT_BYTES_MAX)?;
+        validate::size(
+            "platform_fingerprint",
+            self.get_platform_fingerprint().len(),
+            PLATFORM_FINGERPRINT_BYTES_MAX,
+        )?;
         validate::size("holder", self.get_holder().compute_size() as usize, SLICE_PORT_BYTES_MAX)?;
         validate::size("loop_state.data", self.get_loop_state().data.len(), LOOP_STATE_BYTES_MAX)?;
-        validate::size("loop_state", self.get_loop_state().compute_size() as usize, 2 * LOOP_STATE_BYTES_MAX)?;
+        validate::size(
+            "loop_state",
+            self.get_loop_state().compute_size() as usize,
+            2 * LOOP_STATE_BYTES_MAX,
+        )?;
         validate::size("sketch", self.get_sketch().len(), SKETCH_BYTES_MAX)?;
         let weight = self.get_weight();
         if !weight.is_finite() || weight < 0.0 {
@@ -114,12 +126,21 @@ impl UploadChunk for GradientChunk {
         };
         let description = GradientDescription {
             weight_bits: weight.to_bits(),
-            metrics_json: String::from_utf8(self.take_metrics_json()).map_err(|why| invalid("metrics_json", why))?,
+            metrics_json: String::from_utf8(self.take_metrics_json())
+                .map_err(|why| invalid("metrics_json", why))?,
             shard_state_artifact: self.take_shard_state_artifact(),
             platform_fingerprint: self.take_platform_fingerprint(),
             // Without its unknown fields, which would stay in the ledger.
-            rows: self.rows.take().map(|span| RowSpan { unknown_fields: Default::default(), ..span }).into(),
-            loop_state: self.loop_state.take().map(|it| LoopState { unknown_fields: Default::default(), ..it }).into(),
+            rows: self
+                .rows
+                .take()
+                .map(|span| RowSpan { unknown_fields: Default::default(), ..span })
+                .into(),
+            loop_state: self
+                .loop_state
+                .take()
+                .map(|it| LoopState { unknown_fields: Default::default(), ..it })
+                .into(),
             replayed_rounds: self.replayed_rounds,
             compute_ms: self.compute_ms,
             sketch: self.take_sketch(),
@@ -166,7 +187,11 @@ impl UploadChunk for InitModelChunk {
     fn head(&mut self, context: &Context) -> Answer<UploadHead> {
         validate::optional_name("job_id", self.get_job_id())?;
         validate::optional_name("task_id", self.get_task_id())?;
-        validate::size("platform_fingerprint", self.get_platform_fingerprint().len(), PLATFORM_FINGERPRINT_BYTES_MAX)?;
+        validate::size(
+            "platform_fingerprint",
+            self.get_platform_fingerprint().len(),
+            PLATFORM_FINGERPRINT_BYTES_MAX,
+        )?;
         let meta = InitModelMeta {
             job_id: self.take_job_id(),
             task_id: or_metadata(self.take_task_id(), &context.task_id),
@@ -219,14 +244,16 @@ fn to_ack(received: Received) -> Answer<Ack> {
                 // The sender knows that the stream broke before this replica does.
                 Progress::Running => {
                     ack.set_failure(FailureReason::REASON_UPLOAD_RUNNING);
-                    ack.set_reason("the previous stream of the upload has not ended yet".to_owned());
+                    ack.set_reason(
+                        "the previous stream of the upload has not ended yet".to_owned(),
+                    );
                 }
             }
             Ok(ack)
         }
-        Received::Stored(Uploaded::Artifact { .. } | Uploaded::Value { .. }) => {
-            Err(Failure::from(CallError::Internal("the replica stored a gradient as something else".to_owned())))
-        }
+        Received::Stored(Uploaded::Artifact { .. } | Uploaded::Value { .. }) => Err(Failure::from(
+            CallError::Internal("the replica stored a gradient as something else".to_owned()),
+        )),
     }
 }
 
@@ -248,12 +275,21 @@ async fn init_model(
     (stream, answer)
 }
 
-async fn next_shards(core: Arc<Core>, context: Context, mut request: NextShardsRequest) -> Answer<NextShardsResponse> {
+async fn next_shards(
+    core: Arc<Core>,
+    context: Context,
+    mut request: NextShardsRequest,
+) -> Answer<NextShardsResponse> {
     let task_id = or_metadata(request.take_task_id(), &context.task_id);
     validate::name("task_id", &task_id)?;
     if request.stop {
-        let stop = StopJob { task_id: task_id.clone(), epoch: request.lease_epoch, ..StopJob::default() };
-        read_at(&core, propose(&core, &context, "", Command_oneof_kind::stop_job(stop)).await?.position).await?;
+        let stop =
+            StopJob { task_id: task_id.clone(), epoch: request.lease_epoch, ..StopJob::default() };
+        read_at(
+            &core,
+            propose(&core, &context, "", Command_oneof_kind::stop_job(stop)).await?.position,
+        )
+        .await?;
     }
     request.set_task_id(task_id);
     ask(|done| core.ports.leader.next_shards(request, done)).await

@@ -34,7 +34,11 @@ pub(crate) fn register(router: Router) -> Router {
         .unary(&methods::SET_MAINTENANCE, set_maintenance)
 }
 
-async fn heartbeat(core: Arc<Core>, context: Context, request: HeartbeatRequest) -> Answer<HeartbeatResponse> {
+async fn heartbeat(
+    core: Arc<Core>,
+    context: Context,
+    request: HeartbeatRequest,
+) -> Answer<HeartbeatResponse> {
     validate::name("node_id", request.get_node_id())?;
     if request.get_boot_nonce() == 0 {
         core.connections.note(&context.connection, request.get_node_id());
@@ -46,14 +50,23 @@ async fn heartbeat(core: Arc<Core>, context: Context, request: HeartbeatRequest)
         response.set_leader_address(core.ports.cluster.leader().get_address().to_owned());
     }
     if response.get_endpoints().is_empty() {
-        let addresses =
-            core.ports.cluster.members().take_members().into_iter().map(|mut member| member.take_client_address());
+        let addresses = core
+            .ports
+            .cluster
+            .members()
+            .take_members()
+            .into_iter()
+            .map(|mut member| member.take_client_address());
         response.set_endpoints(addresses.filter(|address| !address.is_empty()).collect());
     }
     Ok(response)
 }
 
-pub(crate) async fn poll(core: Arc<Core>, context: Context, request: PollTaskRequest) -> Answer<PollTaskResponse> {
+pub(crate) async fn poll(
+    core: Arc<Core>,
+    context: Context,
+    request: PollTaskRequest,
+) -> Answer<PollTaskResponse> {
     validate::name("node_id", request.get_node_id())?;
     if request.get_incarnation() == 0 {
         core.connections.note(&context.connection, request.get_node_id());
@@ -119,7 +132,11 @@ pub(crate) fn report_response(reply: &CommandReply) -> ReportTaskResultResponse 
 /// A client without leases is the node that used this connection before. If there is none, because
 /// the client has reconnected or is a tool, the report counts as one of the node that has the task.
 /// Then only the state of the task decides.
-async fn reporting_node(core: &Arc<Core>, context: &Context, request: &ReportTaskResultRequest) -> Answer<String> {
+async fn reporting_node(
+    core: &Arc<Core>,
+    context: &Context,
+    request: &ReportTaskResultRequest,
+) -> Answer<String> {
     if request.get_lease_epoch() != 0 || !context.node_id.is_empty() {
         return Ok(context.node_id.clone());
     }
@@ -128,7 +145,11 @@ async fn reporting_node(core: &Arc<Core>, context: &Context, request: &ReportTas
     Ok(row.map(|row| row.get_task().get_assigned_node_id().to_owned()).unwrap_or_default())
 }
 
-async fn start(core: Arc<Core>, context: Context, request: StartTaskRequest) -> Answer<StartTaskResponse> {
+async fn start(
+    core: Arc<Core>,
+    context: Context,
+    request: StartTaskRequest,
+) -> Answer<StartTaskResponse> {
     propose(&core, &context, "", start_command(request)?).await?;
     Ok(start_response())
 }
@@ -137,39 +158,61 @@ async fn start(core: Arc<Core>, context: Context, request: StartTaskRequest) -> 
 pub(crate) fn start_command(mut request: StartTaskRequest) -> Answer<Command_oneof_kind> {
     validate::name("task_id", request.get_task_id())?;
     validate::size("pending_reason", request.pending_reason.len(), REASON_BYTES_MAX)?;
-    let (task_id, epoch, pending_reason) = (request.take_task_id(), request.lease_epoch, request.pending_reason);
+    let task_id = request.take_task_id();
+    let epoch = request.lease_epoch;
+    let pending_reason = request.pending_reason;
     Ok(Command_oneof_kind::start(Start { task_id, epoch, pending_reason, ..Start::default() }))
 }
 
 async fn pin(core: Arc<Core>, context: Context, request: PinRequest) -> Answer<PinResponse> {
     validate::name("task_id", &request.task_id)?;
-    let pin = Pin { task_id: request.task_id, epoch: request.lease_epoch, pin: request.pin, ..Pin::default() };
+    let pin = Pin {
+        task_id: request.task_id,
+        epoch: request.lease_epoch,
+        pin: request.pin,
+        ..Pin::default()
+    };
     let reply = propose(&core, &context, "", Command_oneof_kind::pin(pin)).await?;
-    Ok(PinResponse { value: String::from_utf8_lossy(&reply.data).into_owned(), ..PinResponse::default() })
+    Ok(PinResponse {
+        value: String::from_utf8_lossy(&reply.data).into_owned(),
+        ..PinResponse::default()
+    })
 }
 
 pub(crate) fn start_response() -> StartTaskResponse {
     StartTaskResponse { acknowledged: true, ..Default::default() }
 }
 
-async fn list(core: Arc<Core>, context: Context, mut request: ListNodesRequest) -> Answer<ListNodesResponse> {
+async fn list(
+    core: Arc<Core>,
+    context: Context,
+    mut request: ListNodesRequest,
+) -> Answer<ListNodesResponse> {
     let mut response = ListNodesResponse::new();
     let view = read(&core, request.get_consistency()).await?;
     response.set_read_position(view.position);
     response.set_age_ms(view.age_ms);
     // There can be a thousand rows, and the read may have ended on the raft thread.
     let token = request.take_page_token();
-    let (mut nodes, next_page_token) = core.data_pool.run(move || views::nodes(&*view.rows, &token)).await??;
+    let (mut nodes, next_page_token) =
+        core.data_pool.run(move || views::nodes(&*view.rows, &token)).await??;
     // A node may run the tasks of other groups.
     if context.group().is_some() {
-        nodes.iter_mut().flat_map(|node| node.measurements.iter_mut()).for_each(|it| it.task_id.clear());
+        nodes
+            .iter_mut()
+            .flat_map(|node| node.measurements.iter_mut())
+            .for_each(|it| it.task_id.clear());
     }
     response.set_nodes(nodes.into());
     response.set_next_page_token(next_page_token);
     Ok(response)
 }
 
-async fn drain(core: Arc<Core>, context: Context, request: DrainNodeRequest) -> Answer<DrainNodeResponse> {
+async fn drain(
+    core: Arc<Core>,
+    context: Context,
+    request: DrainNodeRequest,
+) -> Answer<DrainNodeResponse> {
     validate::name("node_id", request.get_node_id())?;
     let kind = Command_oneof_kind::set_eligibility(SetEligibility {
         node_id: request.get_node_id().to_owned(),
@@ -178,8 +221,8 @@ async fn drain(core: Arc<Core>, context: Context, request: DrainNodeRequest) -> 
     });
     let reply = propose(&core, &context, "", kind).await?;
     let view = read_at(&core, reply.get_position()).await?;
-    let node =
-        views::get_node(&*view.rows, request.get_node_id())?.ok_or_else(|| not_found("node", request.get_node_id()))?;
+    let node = views::get_node(&*view.rows, request.get_node_id())?
+        .ok_or_else(|| not_found("node", request.get_node_id()))?;
     Ok(DrainNodeResponse { node: Some(node).into(), ..Default::default() })
 }
 
@@ -190,8 +233,10 @@ async fn set_maintenance(
 ) -> Answer<SetMaintenanceResponse> {
     validate::name("node_id", request.get_node_id())?;
     let now =
-        raftgrid_state_machine::views::meta(&*read(&core, Consistency::LINEARIZABLE).await?.rows)?.cluster_time_ms;
-    let until_ms = if request.get_for_ms() == 0 { 0 } else { now.saturating_add(request.get_for_ms()) };
+        raftgrid_state_machine::views::meta(&*read(&core, Consistency::LINEARIZABLE).await?.rows)?
+            .cluster_time_ms;
+    let until_ms =
+        if request.get_for_ms() == 0 { 0 } else { now.saturating_add(request.get_for_ms()) };
     let kind = Command_oneof_kind::set_maintenance(SetMaintenance {
         node_id: request.get_node_id().to_owned(),
         until_ms: if request.get_off() { 0 } else { until_ms },
@@ -200,12 +245,16 @@ async fn set_maintenance(
     });
     let reply = propose(&core, &context, "", kind).await?;
     let view = read_at(&core, reply.get_position()).await?;
-    let node =
-        views::get_node(&*view.rows, request.get_node_id())?.ok_or_else(|| not_found("node", request.get_node_id()))?;
+    let node = views::get_node(&*view.rows, request.get_node_id())?
+        .ok_or_else(|| not_found("node", request.get_node_id()))?;
     Ok(SetMaintenanceResponse { node: Some(node).into(), ..Default::default() })
 }
 
-async fn deregister(core: Arc<Core>, context: Context, request: DeregisterRequest) -> Answer<DeregisterResponse> {
+async fn deregister(
+    core: Arc<Core>,
+    context: Context,
+    request: DeregisterRequest,
+) -> Answer<DeregisterResponse> {
     validate::name("node_id", request.get_node_id())?;
     let kind = Command_oneof_kind::deregister(Deregister {
         node_id: request.get_node_id().to_owned(),

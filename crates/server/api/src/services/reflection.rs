@@ -4,7 +4,9 @@
 use std::sync::Arc;
 
 use futures::{SinkExt, TryStreamExt};
-use grpcio::{DuplexSink, MethodType, RequestStream, RpcContext, RpcStatusCode, ServiceBuilder, WriteFlags};
+use grpcio::{
+    DuplexSink, MethodType, RequestStream, RpcContext, RpcStatusCode, ServiceBuilder, WriteFlags,
+};
 use protobuf::Message;
 use protobuf::descriptor::{FileDescriptorProto, FileDescriptorSet};
 use raftgrid_proto::v1::{
@@ -14,7 +16,7 @@ use raftgrid_proto::v1::{
 };
 use raftgrid_rpc::methods::{REFLECTION, at};
 
-use crate::access::{stranger_share, wait_for_reflection};
+use crate::access::{unauthenticated_share, wait_for_reflection};
 use crate::context::{Context, Core};
 
 /// A file of `proto/`.
@@ -26,19 +28,22 @@ struct File {
 /// The descriptors are built in; if they can't be decoded, there are none.
 fn files() -> Vec<File> {
     let set = FileDescriptorSet::parse_from_bytes(raftgrid_proto::DESCRIPTORS).unwrap_or_default();
-    let encode =
-        |descriptor: FileDescriptorProto| Some(File { encoded: descriptor.write_to_bytes().ok()?, descriptor });
+    let encode = |descriptor: FileDescriptorProto| {
+        Some(File { encoded: descriptor.write_to_bytes().ok()?, descriptor })
+    };
     set.file.into_iter().filter_map(encode).collect()
 }
 
 pub(crate) fn service(core: Arc<Core>) -> grpcio::Service {
     let files = Arc::new(files());
-    let method = at::<ServerReflectionRequest, ServerReflectionResponse>(MethodType::Duplex, REFLECTION);
+    let method =
+        at::<ServerReflectionRequest, ServerReflectionResponse>(MethodType::Duplex, REFLECTION);
     let handler = move |ctx: RpcContext<'_>,
                         mut requests: RequestStream<ServerReflectionRequest>,
                         mut sink: DuplexSink<ServerReflectionResponse>| {
-        let (core, files) = (core.clone(), files.clone());
-        let share = stranger_share(&core, &Context::from_rpc(&core, &ctx));
+        let core = core.clone();
+        let files = files.clone();
+        let share = unauthenticated_share(&core, &Context::from_rpc(&core, &ctx));
         let admitted = share.and_then(|share| Ok((share, core.reflections.admit()?)));
         ctx.spawn(async move {
             let _admitted = match admitted {
@@ -63,15 +68,16 @@ pub(crate) fn service(core: Arc<Core>) -> grpcio::Service {
 fn answer(files: &[File], request: ServerReflectionRequest) -> ServerReflectionResponse {
     let answered = match &request.message_request {
         Some(Asked::list_services(_)) => Answered::list_services_response(services(files)),
-        Some(Asked::file_by_filename(name)) => {
-            with_imports(files, files.iter().find(|file| file.descriptor.get_name() == name.as_str()))
-        }
+        Some(Asked::file_by_filename(name)) => with_imports(
+            files,
+            files.iter().find(|file| file.descriptor.get_name() == name.as_str()),
+        ),
         Some(Asked::file_containing_symbol(symbol)) => {
             with_imports(files, files.iter().find(|file| declares(&file.descriptor, symbol)))
         }
-        Some(Asked::file_containing_extension(_)) | Some(Asked::all_extension_numbers_of_type(_)) | None => {
-            failure(RpcStatusCode::NOT_FOUND, "this server has no extensions")
-        }
+        Some(Asked::file_containing_extension(_))
+        | Some(Asked::all_extension_numbers_of_type(_))
+        | None => failure(RpcStatusCode::NOT_FOUND, "this server has no extensions"),
     };
     ServerReflectionResponse {
         valid_host: request.host.clone(),
@@ -82,7 +88,11 @@ fn answer(files: &[File], request: ServerReflectionRequest) -> ServerReflectionR
 }
 
 fn failure(code: RpcStatusCode, message: &str) -> Answered {
-    let error = ErrorResponse { error_code: code.into(), error_message: message.to_owned(), ..Default::default() };
+    let error = ErrorResponse {
+        error_code: code.into(),
+        error_message: message.to_owned(),
+        ..Default::default()
+    };
     Answered::error_response(error)
 }
 
@@ -95,9 +105,12 @@ fn full_name(file: &FileDescriptorProto, name: &str) -> String {
 
 fn services(files: &[File]) -> ListServiceResponse {
     let files = files.iter().map(|file| &file.descriptor);
-    let names = files.flat_map(|file| file.get_service().iter().map(|one| full_name(file, one.get_name())));
+    let names =
+        files.flat_map(|file| file.get_service().iter().map(|one| full_name(file, one.get_name())));
     let mut list = ListServiceResponse::new();
-    list.set_service(names.map(|name| ServiceResponse { name, ..ServiceResponse::default() }).collect());
+    list.set_service(
+        names.map(|name| ServiceResponse { name, ..ServiceResponse::default() }).collect(),
+    );
     list
 }
 
@@ -105,7 +118,11 @@ fn services(files: &[File]) -> ListServiceResponse {
 fn declares(file: &FileDescriptorProto, symbol: &str) -> bool {
     let services = file.get_service().iter().any(|service| {
         let name = full_name(file, service.get_name());
-        symbol == name || service.get_method().iter().any(|method| symbol == format!("{name}.{}", method.get_name()))
+        symbol == name
+            || service
+                .get_method()
+                .iter()
+                .any(|method| symbol == format!("{name}.{}", method.get_name()))
     });
     let messages = file.get_message_type().iter().map(|message| message.get_name());
     let enums = file.get_enum_type().iter().map(|one| one.get_name());
@@ -144,10 +161,17 @@ mod tests {
         for name in ["raftgrid.v1.JobService", "raftpb.TaskService", "api.MLWorkerService"] {
             assert!(names.iter().any(|have| have == name), "{name} in {names:?}");
         }
-        let found = files.iter().find(|file| declares(&file.descriptor, "raftgrid.v1.JobService.Submit"));
-        let Answered::file_descriptor_response(answer) = with_imports(&files, found) else { panic!("not found") };
-        let parsed =
-            |bytes: &Vec<u8>| FileDescriptorProto::parse_from_bytes(bytes).expect("encoded here").get_name().to_owned();
+        let found =
+            files.iter().find(|file| declares(&file.descriptor, "raftgrid.v1.JobService.Submit"));
+        let Answered::file_descriptor_response(answer) = with_imports(&files, found) else {
+            panic!("not found")
+        };
+        let parsed = |bytes: &Vec<u8>| {
+            FileDescriptorProto::parse_from_bytes(bytes)
+                .expect("encoded here")
+                .get_name()
+                .to_owned()
+        };
         let sent: Vec<String> = answer.file_descriptor_proto.iter().map(parsed).collect();
         assert_eq!(sent[0], "raftgrid/v1/job.proto");
         assert!(sent.contains(&"raftgrid/v1/types.proto".to_owned()), "{sent:?}");

@@ -42,7 +42,11 @@ async fn read_schedule(core: &Core, position: u64, id: &str) -> Answer<Schedule>
     Ok(with_next_tick(row.schedule.unwrap_or_default()))
 }
 
-async fn put(core: Arc<Core>, context: Context, mut request: PutScheduleRequest) -> Answer<PutScheduleResponse> {
+async fn put(
+    core: Arc<Core>,
+    context: Context,
+    mut request: PutScheduleRequest,
+) -> Answer<PutScheduleResponse> {
     let schedule = request.take_schedule();
     let id = schedule.get_schedule_id().to_owned();
     validate::name("schedule_id", &id)?;
@@ -56,22 +60,29 @@ async fn put(core: Arc<Core>, context: Context, mut request: PutScheduleRequest)
     validate::outputs("task.spec.outputs", schedule.get_task().get_spec())?;
     validate::json("task.task_data", schedule.get_task().get_task_data(), TASK_DATA_BYTES_MAX)?;
     let steps = schedule.get_job().dag.iter().map(|step| step.get_spec());
-    let specs = steps.chain([schedule.get_job().get_task(), schedule.get_task().get_spec()]).collect();
+    let specs =
+        steps.chain([schedule.get_job().get_task(), schedule.get_task().get_spec()]).collect();
     super::secret::check_exist(&core, &context, specs).await?;
     let view = read(&core, Consistency::LOCAL).await?;
     let now_ms = views::cluster_time_ms(&*view.rows)?;
     // The message begins with the name of the field.
     Cron::parse(schedule.get_cron(), schedule.get_time_zone(), now_ms)
         .map_err(|error| CallError::Invalid(error.to_string()))?;
-    let kind =
-        Command_oneof_kind::put_schedule(PutSchedule { schedule: Some(schedule).into(), ..PutSchedule::default() });
+    let kind = Command_oneof_kind::put_schedule(PutSchedule {
+        schedule: Some(schedule).into(),
+        ..PutSchedule::default()
+    });
     let reply = propose(&core, &context, request.get_request_id(), kind).await?;
     let mut response = PutScheduleResponse::new();
     response.set_schedule(read_schedule(&core, reply.get_position(), &id).await?);
     Ok(response)
 }
 
-async fn get(core: Arc<Core>, _: Context, request: GetScheduleRequest) -> Answer<GetScheduleResponse> {
+async fn get(
+    core: Arc<Core>,
+    _: Context,
+    request: GetScheduleRequest,
+) -> Answer<GetScheduleResponse> {
     validate::name("schedule_id", request.get_schedule_id())?;
     let view = read(&core, Consistency::LINEARIZABLE).await?;
     let mut response = GetScheduleResponse::new();
@@ -82,17 +93,29 @@ async fn get(core: Arc<Core>, _: Context, request: GetScheduleRequest) -> Answer
     Ok(response)
 }
 
-async fn list(core: Arc<Core>, context: Context, request: ListSchedulesRequest) -> Answer<ListSchedulesResponse> {
+async fn list(
+    core: Arc<Core>,
+    context: Context,
+    request: ListSchedulesRequest,
+) -> Answer<ListSchedulesResponse> {
     let view = read(&core, Consistency::LINEARIZABLE).await?;
-    let (list, next) =
-        views::schedules(&*view.rows, context.group(), validate::page(request.get_limit()), request.get_page_token())?;
+    let (list, next) = views::schedules(
+        &*view.rows,
+        context.group(),
+        validate::page(request.get_limit()),
+        request.get_page_token(),
+    )?;
     let mut response = ListSchedulesResponse::new();
     response.set_schedules(list.into_iter().map(with_next_tick).collect());
     response.set_next_page_token(next);
     Ok(response)
 }
 
-async fn pause(core: Arc<Core>, context: Context, request: PauseScheduleRequest) -> Answer<PauseScheduleResponse> {
+async fn pause(
+    core: Arc<Core>,
+    context: Context,
+    request: PauseScheduleRequest,
+) -> Answer<PauseScheduleResponse> {
     let id = request.get_schedule_id();
     validate::name("schedule_id", id)?;
     validate::optional_name("request_id", request.get_request_id())?;
@@ -105,11 +128,18 @@ async fn pause(core: Arc<Core>, context: Context, request: PauseScheduleRequest)
     Ok(response)
 }
 
-async fn delete(core: Arc<Core>, context: Context, request: DeleteScheduleRequest) -> Answer<DeleteScheduleResponse> {
+async fn delete(
+    core: Arc<Core>,
+    context: Context,
+    request: DeleteScheduleRequest,
+) -> Answer<DeleteScheduleResponse> {
     validate::name("schedule_id", request.get_schedule_id())?;
     validate::optional_name("request_id", request.get_request_id())?;
     let schedule_id = request.get_schedule_id().to_owned();
-    let kind = Command_oneof_kind::delete_schedule(DeleteSchedule { schedule_id, ..DeleteSchedule::default() });
+    let kind = Command_oneof_kind::delete_schedule(DeleteSchedule {
+        schedule_id,
+        ..DeleteSchedule::default()
+    });
     propose(&core, &context, request.get_request_id(), kind).await?;
     Ok(DeleteScheduleResponse::new())
 }

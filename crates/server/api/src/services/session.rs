@@ -1,8 +1,9 @@
 //! Session: a stream of batches of calls.
 //!
 //! The commands of a batch are proposed together, so its calls share a message, a log entry and an
-//! fsync. The gets run after the commands, and share one view. Each call has its own answer. A follower
-//! forwards the whole proposal to the leader, and each poll separately, so no call is made twice.
+//! fsync. The gets run after the commands, and share one view. Each call has its own answer. A
+//! follower forwards the whole proposal to the leader, and each poll separately, so no call is made
+//! twice.
 
 use raftgrid_proto::limits::{COMMAND_BYTES_MAX, SESSION_CALLS_MAX, SESSION_VALUE_BYTES_MAX};
 use std::sync::Arc;
@@ -42,17 +43,28 @@ async fn session(
     (batches, sink, answer)
 }
 
-async fn answer_batches(core: &Arc<Core>, context: &Context, batches: &mut Batches, sink: &mut Sink) -> Answer<()> {
+async fn answer_batches(
+    core: &Arc<Core>,
+    context: &Context,
+    batches: &mut Batches,
+    sink: &mut Sink,
+) -> Answer<()> {
     let _permit = core.sessions.admit()?;
-    let mut pipeline = Pipeline::<SessionAnswers>::new(core.session_bytes.of(context.limited_group()));
+    let mut pipeline =
+        Pipeline::<SessionAnswers>::new(core.session_bytes.of(context.limited_group()));
     let start = |batch: SessionBatch| {
-        let values = batch.calls.iter().filter(|call| call.has_get()).count() * SESSION_VALUE_BYTES_MAX;
-        let bytes = batch.compute_size() as usize + batch.calls.len() * limits::SESSION_CALL_OVERHEAD_BYTES + values;
+        let values =
+            batch.calls.iter().filter(|call| call.has_get()).count() * SESSION_VALUE_BYTES_MAX;
+        let bytes = batch.compute_size() as usize
+            + batch.calls.len() * limits::SESSION_CALL_OVERHEAD_BYTES
+            + values;
         (bytes, serve(core.clone(), context.clone(), batch).boxed())
     };
     loop {
         // The batch counts until its answers are sent.
-        let Some((answers, _charge)) = poll_fn(|cx| pipeline.poll_answer(cx, &mut *batches, &start)).await? else {
+        let Some((answers, _charge)) =
+            poll_fn(|cx| pipeline.poll_answer(cx, &mut *batches, &start)).await?
+        else {
             return Ok(());
         };
         sink.feed(answers).await?;
@@ -76,7 +88,10 @@ struct Pending {
 async fn serve(core: Arc<Core>, context: Context, mut batch: SessionBatch) -> SessionAnswers {
     let calls = batch.take_calls().into_vec();
     let mut answers: Vec<Answer<Response>> = Vec::with_capacity(calls.len());
-    let (mut pending, mut gets, mut polls, mut grants) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let mut pending = Vec::new();
+    let mut gets = Vec::new();
+    let mut polls = Vec::new();
+    let mut grants = Vec::new();
     let too_many = calls.len() > SESSION_CALLS_MAX;
     for (index, call) in calls.into_iter().enumerate() {
         // This answer remains if the replica doesn't reply to the command.
@@ -91,7 +106,9 @@ async fn serve(core: Arc<Core>, context: Context, mut batch: SessionBatch) -> Se
             .await
         };
         match prepared {
-            Ok(Prepared::Write(command, to_response)) => pending.push(Pending { index, command, to_response }),
+            Ok(Prepared::Write(command, to_response)) => {
+                pending.push(Pending { index, command, to_response })
+            }
             Ok(Prepared::Get(request)) => gets.push((index, request)),
             Ok(Prepared::Poll(request)) => polls.push((index, request)),
             Err(failure) => answers[index] = Err(failure),
@@ -109,7 +126,8 @@ async fn serve(core: Arc<Core>, context: Context, mut batch: SessionBatch) -> Se
         }
     }
     let mut response = SessionAnswers { batch_id: batch.batch_id, ..SessionAnswers::default() };
-    response.set_answers(answers.into_iter().map(|answer| to_session_answer(&core, answer)).collect());
+    response
+        .set_answers(answers.into_iter().map(|answer| to_session_answer(&core, answer)).collect());
     response
 }
 
@@ -118,7 +136,9 @@ async fn authorize_call(core: &Core, context: &Context, call: &SessionCall) -> A
     let (method, request): (Method, &dyn Targeted) = match &call.call {
         Some(SessionCall_oneof_call::submit(request)) => ((&methods::SUBMIT_TASK).into(), request),
         Some(SessionCall_oneof_call::start(request)) => ((&methods::START_TASK).into(), request),
-        Some(SessionCall_oneof_call::report(request)) => ((&methods::REPORT_TASK_RESULT).into(), request),
+        Some(SessionCall_oneof_call::report(request)) => {
+            ((&methods::REPORT_TASK_RESULT).into(), request)
+        }
         Some(SessionCall_oneof_call::put(request)) => ((&methods::KV_ADD).into(), request),
         Some(SessionCall_oneof_call::get(request)) => ((&methods::KV_GET).into(), request),
         Some(SessionCall_oneof_call::poll(request)) => ((&methods::POLL_TASK).into(), request),
@@ -139,13 +159,16 @@ enum Prepared {
 }
 
 async fn prepare(core: &Arc<Core>, context: &Context, call: SessionCall) -> Answer<Prepared> {
-    let (request_id, kind, to_response): (String, Command_oneof_kind, ToResponse) = match call.call {
+    let (request_id, kind, to_response): (String, Command_oneof_kind, ToResponse) = match call.call
+    {
         Some(SessionCall_oneof_call::submit(request)) => {
             let (request_id, kind) = task::submit_command(core, context, request).await?;
             (request_id, kind, |reply| Response::submit(task::submit_response(reply)))
         }
         Some(SessionCall_oneof_call::start(request)) => {
-            (String::new(), node::start_command(request)?, |_| Response::start(node::start_response()))
+            (String::new(), node::start_command(request)?, |_| {
+                Response::start(node::start_response())
+            })
         }
         Some(SessionCall_oneof_call::report(request)) => {
             let kind = node::report_command(core, context, request).await?;
@@ -172,11 +195,14 @@ async fn prepare(core: &Arc<Core>, context: &Context, call: SessionCall) -> Answ
 async fn write(core: &Arc<Core>, pending: Vec<Pending>, answers: &mut [Answer<Response>]) {
     let mut rest = pending.into_iter().peekable();
     while rest.peek().is_some() {
-        let (mut calls, mut commands, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut calls = Vec::new();
+        let mut commands = Vec::new();
+        let mut bytes = 0;
         // A command that is larger than a proposal should be gets a proposal of its own.
-        while let Some(next) = rest
-            .next_if(|next| bytes == 0 || bytes + next.command.get_cached_size() as usize <= limits::PROPOSAL_BYTES_MAX)
-        {
+        while let Some(next) = rest.next_if(|next| {
+            bytes == 0
+                || bytes + next.command.get_cached_size() as usize <= limits::PROPOSAL_BYTES_MAX
+        }) {
             bytes += next.command.get_cached_size() as usize + limits::COMMAND_FRAME_BYTES;
             calls.push((next.index, next.to_response));
             commands.push(next.command);
@@ -202,19 +228,26 @@ async fn get(core: &Arc<Core>, gets: Vec<(usize, GetRequest)>, answers: &mut [An
         return;
     }
     // A follower may not have applied the writes of the batch yet.
-    let is_local = gets.len() == answers.len() && !gets.iter().any(|(_, request)| request.linearizable);
-    let view = read(core, if is_local { Consistency::LOCAL } else { Consistency::LINEARIZABLE }).await;
+    let is_local =
+        gets.len() == answers.len() && !gets.iter().any(|(_, request)| request.linearizable);
+    let view =
+        read(core, if is_local { Consistency::LOCAL } else { Consistency::LINEARIZABLE }).await;
     for (index, request) in gets {
         let view = view.as_ref().map_err(Failure::clone);
         answers[index] = view.and_then(|view| kv::get_small(view, &request)).map(Response::get);
     }
 }
 
-async fn poll(core: &Arc<Core>, context: &Context, mut request: PollTaskRequest) -> Answer<PollTaskResponse> {
+async fn poll(
+    core: &Arc<Core>,
+    context: &Context,
+    mut request: PollTaskRequest,
+) -> Answer<PollTaskResponse> {
     match node::poll(core.clone(), context.clone(), request.clone()).await {
         Err(Failure::NotLeader { leader }) => {
             request.wait_ms = request.wait_ms.min(limits::FORWARDED_POLL_WAIT_MS_MAX);
-            forward::to_leader(core, context, leader, methods::POLL_TASK.method.name, &request).await
+            forward::to_leader(core, context, leader, methods::POLL_TASK.method.name, &request)
+                .await
         }
         other => other,
     }

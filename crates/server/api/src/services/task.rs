@@ -31,7 +31,11 @@ pub(crate) fn register(router: Router) -> Router {
         .server_streaming(&methods::STREAM_LOGS, logs::stream)
 }
 
-async fn submit(core: Arc<Core>, context: Context, mut request: SubmitTaskRequest) -> Answer<SubmitTaskResponse> {
+async fn submit(
+    core: Arc<Core>,
+    context: Context,
+    mut request: SubmitTaskRequest,
+) -> Answer<SubmitTaskResponse> {
     if context.legacy {
         adapt_legacy(request.mut_spec());
     }
@@ -58,7 +62,10 @@ pub(crate) async fn submit_command(
     validate::optional_name("request_id", request.get_request_id())?;
     validate::outputs("spec.outputs", request.get_spec())?;
     if !request.get_spec().get_outputs().is_empty() && request.get_task_id().contains([':', '@']) {
-        return Err(invalid("task_id", "must not contain ':' or '@', because the names of the outputs begin with it"));
+        return Err(invalid(
+            "task_id",
+            "must not contain ':' or '@', because the names of the outputs begin with it",
+        ));
     }
     inputs::check_task(core, &request).await?;
     super::secret::check_exist(core, context, vec![request.get_spec()]).await?;
@@ -99,10 +106,15 @@ async fn get(core: Arc<Core>, _: Context, request: GetTaskRequest) -> Answer<Get
     Ok(response)
 }
 
-async fn list(core: Arc<Core>, context: Context, request: ListTasksRequest) -> Answer<ListTasksResponse> {
+async fn list(
+    core: Arc<Core>,
+    context: Context,
+    request: ListTasksRequest,
+) -> Answer<ListTasksResponse> {
     validate::optional_name("job_id", request.get_job_id())?;
     let view = read(&core, request.get_consistency()).await?;
-    let status = request.filter.as_ref().map(|ListTasksRequest_oneof_filter::status_filter(status)| *status);
+    let status =
+        request.filter.as_ref().map(|ListTasksRequest_oneof_filter::status_filter(status)| *status);
     let page = views::TaskPage {
         status,
         job_id: request.get_job_id(),
@@ -123,49 +135,76 @@ async fn list(core: Arc<Core>, context: Context, request: ListTasksRequest) -> A
     Ok(response)
 }
 
-async fn cancel(core: Arc<Core>, context: Context, request: CancelTaskRequest) -> Answer<CancelTaskResponse> {
+async fn cancel(
+    core: Arc<Core>,
+    context: Context,
+    request: CancelTaskRequest,
+) -> Answer<CancelTaskResponse> {
     let kind = Command_oneof_kind::cancel_task(CancelTask {
         task_id: request.get_task_id().to_owned(),
         reason: "cancelled by request".to_owned(),
         ..CancelTask::default()
     });
-    let task = change(&core, &context, request.get_task_id(), request.get_request_id(), kind).await?;
+    let task =
+        change(&core, &context, request.get_task_id(), request.get_request_id(), kind).await?;
     Ok(CancelTaskResponse { task: Some(task).into(), ..Default::default() })
 }
 
-async fn retry(core: Arc<Core>, context: Context, request: RetryTaskRequest) -> Answer<RetryTaskResponse> {
-    let kind =
-        Command_oneof_kind::retry_task(RetryTask { task_id: request.get_task_id().to_owned(), ..RetryTask::default() });
-    let task = change(&core, &context, request.get_task_id(), request.get_request_id(), kind).await?;
+async fn retry(
+    core: Arc<Core>,
+    context: Context,
+    request: RetryTaskRequest,
+) -> Answer<RetryTaskResponse> {
+    let kind = Command_oneof_kind::retry_task(RetryTask {
+        task_id: request.get_task_id().to_owned(),
+        ..RetryTask::default()
+    });
+    let task =
+        change(&core, &context, request.get_task_id(), request.get_request_id(), kind).await?;
     Ok(RetryTaskResponse { task: Some(task).into(), ..Default::default() })
 }
 
-async fn suspend(core: Arc<Core>, context: Context, request: SuspendTaskRequest) -> Answer<SuspendTaskResponse> {
+async fn suspend(
+    core: Arc<Core>,
+    context: Context,
+    request: SuspendTaskRequest,
+) -> Answer<SuspendTaskResponse> {
     let kind = Command_oneof_kind::suspend_task(SuspendTask {
         task_id: request.get_task_id().to_owned(),
         reason: "suspended by request".to_owned(),
         ..SuspendTask::default()
     });
-    let task = change(&core, &context, request.get_task_id(), request.get_request_id(), kind).await?;
+    let task =
+        change(&core, &context, request.get_task_id(), request.get_request_id(), kind).await?;
     Ok(SuspendTaskResponse { task: Some(task).into(), ..Default::default() })
 }
 
-async fn resume(core: Arc<Core>, context: Context, request: ResumeTaskRequest) -> Answer<ResumeTaskResponse> {
+async fn resume(
+    core: Arc<Core>,
+    context: Context,
+    request: ResumeTaskRequest,
+) -> Answer<ResumeTaskResponse> {
     let kind = Command_oneof_kind::resume_task(ResumeTask {
         task_id: request.get_task_id().to_owned(),
         ..ResumeTask::default()
     });
-    let task = change(&core, &context, request.get_task_id(), request.get_request_id(), kind).await?;
+    let task =
+        change(&core, &context, request.get_task_id(), request.get_request_id(), kind).await?;
     Ok(ResumeTaskResponse { task: Some(task).into(), ..Default::default() })
 }
 
-async fn requeue(core: Arc<Core>, context: Context, request: RequeueTaskRequest) -> Answer<RequeueTaskResponse> {
+async fn requeue(
+    core: Arc<Core>,
+    context: Context,
+    request: RequeueTaskRequest,
+) -> Answer<RequeueTaskResponse> {
     let kind = Command_oneof_kind::requeue_task(RequeueTask {
         task_id: request.get_task_id().to_owned(),
         reason: "requeued by request".to_owned(),
         ..RequeueTask::default()
     });
-    let task = change(&core, &context, request.get_task_id(), request.get_request_id(), kind).await?;
+    let task =
+        change(&core, &context, request.get_task_id(), request.get_request_id(), kind).await?;
     Ok(RequeueTaskResponse { task: Some(task).into(), ..Default::default() })
 }
 
@@ -179,7 +218,8 @@ async fn set_priority(
         priority: request.get_priority(),
         ..SetPriority::default()
     });
-    let task = change(&core, &context, request.get_task_id(), request.get_request_id(), kind).await?;
+    let task =
+        change(&core, &context, request.get_task_id(), request.get_request_id(), kind).await?;
     Ok(SetTaskPriorityResponse { task: Some(task).into(), ..Default::default() })
 }
 
@@ -203,16 +243,22 @@ async fn change(
     }
 }
 
-async fn explain(core: Arc<Core>, _: Context, request: ExplainTaskRequest) -> Answer<ExplainTaskResponse> {
+async fn explain(
+    core: Arc<Core>,
+    _: Context,
+    request: ExplainTaskRequest,
+) -> Answer<ExplainTaskResponse> {
     validate::name("task_id", request.get_task_id())?;
     let view = read(&core, Consistency::LINEARIZABLE).await?;
     let task_id = request.get_task_id();
-    let mut explanation = views::explain_task(&*view.rows, task_id)?.ok_or_else(|| not_found("task", task_id))?;
+    let mut explanation =
+        views::explain_task(&*view.rows, task_id)?.ok_or_else(|| not_found("task", task_id))?;
     let row = views::task_row(&*view.rows, task_id)?.unwrap_or_default();
     if row.get_task().get_status() != TaskStatus::PENDING {
         if row.ready {
             // Only the leader knows why the round of a trainer isn't committed.
-            let from_leader = ask(|done| core.ports.leader.explain(task_id.to_owned(), done)).await?;
+            let from_leader =
+                ask(|done| core.ports.leader.explain(task_id.to_owned(), done)).await?;
             explanation.round_problem = from_leader.unwrap_or_default().summary;
         }
         return Ok(explanation);

@@ -1,8 +1,8 @@
 //! QuorumService: the leader's part of the lighthouses for torchft (decision 0051).
 //!
-//! The crate `torchft-quorum` decides. This file stores each membership in a key, and confirms the leader
-//! before a quorum is answered. The key's revision is the quorum's number. Revisions never repeat, so
-//! neither do numbers, even if a user changes or deletes the key.
+//! The crate `torchft-quorum` decides. This file stores each membership in a key, and confirms the
+//! leader before a quorum is answered. The key's revision is the quorum's number. Revisions never
+//! repeat, so neither do numbers, even if a user changes or deletes the key.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -30,10 +30,16 @@ use crate::serving::streams::Outgoing;
 
 /// Polls are not forwarded, because each would occupy a thread of the follower while it waits.
 pub(crate) fn register(router: Router) -> Router {
-    router.local(&methods::QUORUM_POLL, serve_call).conversation(&methods::QUORUM_POLL_STREAM, serve_stream)
+    router
+        .local(&methods::QUORUM_POLL, serve_call)
+        .conversation(&methods::QUORUM_POLL_STREAM, serve_stream)
 }
 
-async fn serve_call(core: Arc<Core>, context: Context, poll: PollQuorumRequest) -> Answer<PollQuorumResponse> {
+async fn serve_call(
+    core: Arc<Core>,
+    context: Context,
+    poll: PollQuorumRequest,
+) -> Answer<PollQuorumResponse> {
     serve_poll(&core, &context, &poll, &mut Alarm::default()).await
 }
 
@@ -50,7 +56,12 @@ async fn serve_stream(
     (polls, sink, answer)
 }
 
-async fn answer_polls(core: &Core, context: &Context, polls: &mut Polls, sink: &mut Sink) -> Answer<()> {
+async fn answer_polls(
+    core: &Core,
+    context: &Context,
+    polls: &mut Polls,
+    sink: &mut Sink,
+) -> Answer<()> {
     let _permit = core.lighthouses.streams.admit()?;
     let mut alarm = Alarm::default();
     while let Ok(Some(poll)) = polls.try_next().await {
@@ -90,7 +101,8 @@ async fn serve_poll(
     poll: &PollQuorumRequest,
     alarm: &mut Alarm,
 ) -> Answer<PollQuorumResponse> {
-    check_poll(poll).map_err(|why| status(grpcio::RpcStatusCode::INVALID_ARGUMENT, why.to_string()))?;
+    check_poll(poll)
+        .map_err(|why| status(grpcio::RpcStatusCode::INVALID_ARGUMENT, why.to_string()))?;
     let _permit = core.lighthouses.polls.admit()?;
     let term = leading_term(core)?;
     let mut response = PollQuorumResponse { term, ..PollQuorumResponse::default() };
@@ -102,7 +114,8 @@ async fn serve_poll(
     let id = LighthouseId { term, group, name: poll.lighthouse.clone() };
     if !core.lighthouses.contains(&id) {
         let row = read_key(core, &id, Consistency::LINEARIZABLE).await?;
-        let stored = row.map(|row| Membership::from_key(row.revision, &row.value)).unwrap_or_default();
+        let stored =
+            row.map(|row| Membership::from_key(row.revision, &row.value)).unwrap_or_default();
         core.lighthouses.add(&id, stored)?;
     }
     if let Some(draft) = receive(core, &id, poll)? {
@@ -110,8 +123,12 @@ async fn serve_poll(
     }
     if let Some(request) = poll.request.as_ref() {
         // The endpoint must repeat the request well before it expires.
-        let wait = QUORUM_WAIT_MAX.min(Duration::from_millis(poll.get_settings().heartbeat_timeout_ms / 4));
-        response.quorum = wait_for_answer(core, &id, request, alarm, wait).await?.map(Arc::unwrap_or_clone).into();
+        let wait = QUORUM_WAIT_MAX
+            .min(Duration::from_millis(poll.get_settings().heartbeat_timeout_ms / 4));
+        response.quorum = wait_for_answer(core, &id, request, alarm, wait)
+            .await?
+            .map(Arc::unwrap_or_clone)
+            .into();
     } else {
         // A step may take longer than a lease. The next quorum should still find one.
         core.ports.cluster.keep_read_lease(term);
@@ -122,11 +139,13 @@ async fn serve_poll(
 /// Passes the poll to its lighthouse, and returns the next quorum if that is due.
 fn receive(core: &Core, id: &LighthouseId, poll: &PollQuorumRequest) -> Answer<Option<Draft>> {
     let (draft, _woken) = core.lighthouses.with(id, |hosted, now_us| {
-        let draft = hosted.lighthouse.receive(now_us, poll).map(|()| hosted.lighthouse.begin(now_us));
+        let draft =
+            hosted.lighthouse.receive(now_us, poll).map(|()| hosted.lighthouse.begin(now_us));
         // The quorum of an earlier leader may answer polls that wait.
         (draft, poll.has_delivered().then(|| hosted.take_polls()))
     })?;
-    draft.map_err(|Full| busy(format!("lighthouse {:?} has {MEMBERS_MAX} members already", id.name)))
+    draft
+        .map_err(|Full| busy(format!("lighthouse {:?} has {MEMBERS_MAX} members already", id.name)))
 }
 
 async fn form(core: &Core, context: &Context, id: &LighthouseId, draft: Draft) -> Answer<()> {
@@ -142,7 +161,8 @@ async fn confirm(core: &Core, context: &Context, id: &LighthouseId, draft: &Draf
         if !core.ports.cluster.keep_read_lease(id.term) {
             confirm_leader(core, id.term).await?;
         }
-        // A user or a deposed leader may have written the key. The next leader needs the real members.
+        // A user or a deposed leader may have written the key. The next leader needs the real
+        // members.
         if read_key(core, id, Consistency::LOCAL).await?.is_some_and(|row| row.revision == number) {
             return Ok(number);
         }
@@ -161,8 +181,9 @@ async fn wait_for_answer(
     alarm: &mut Alarm,
     wait: Duration,
 ) -> Answer<Option<Arc<FormedQuorum>>> {
-    let found =
-        core.lighthouses.with(id, |hosted, _| hosted.lighthouse.answer(request).ok_or_else(|| hosted.subscribe()))?;
+    let found = core.lighthouses.with(id, |hosted, _| {
+        hosted.lighthouse.answer(request).ok_or_else(|| hosted.subscribe())
+    })?;
     let next_quorum = match found {
         Ok(quorum) => return Ok(Some(quorum)),
         Err(next_quorum) => next_quorum,
@@ -172,7 +193,11 @@ async fn wait_for_answer(
     core.lighthouses.with(id, |hosted, _| hosted.lighthouse.answer(request))
 }
 
-async fn read_key(core: &Core, id: &LighthouseId, consistency: Consistency) -> Answer<Option<KvRow>> {
+async fn read_key(
+    core: &Core,
+    id: &LighthouseId,
+    consistency: Consistency,
+) -> Answer<Option<KvRow>> {
     let view = read(core, consistency).await?;
     Ok(views::kv(&*view.rows, &id.key())?)
 }
@@ -183,7 +208,9 @@ fn leading_term(core: &Core) -> Answer<u64> {
     if leader != core.node_id {
         // Ends the polls that still wait here, so that they move to the new leader.
         core.lighthouses.forget_unused(term);
-        return Err(Failure::Unavailable("only the leader serves lighthouses; try again".to_owned()));
+        return Err(Failure::Unavailable(
+            "only the leader serves lighthouses; try again".to_owned(),
+        ));
     }
     Ok(term)
 }

@@ -44,10 +44,12 @@ async fn watch_task(
     let _permit = core.watches.admit()?;
     let mut sent = request.get_from_position();
     let look = |view: &ReadView| {
-        Ok(views::encoded_task(&*view.rows, task_id)?.filter(|(_, task)| context.sees(&task.principal)))
+        Ok(views::encoded_task(&*view.rows, task_id)?
+            .filter(|(_, task)| context.sees(&task.principal)))
     };
     loop {
-        let (view, (sequence, task)) = find(core, look).await?.ok_or_else(|| not_found("task", task_id))?;
+        let (view, (sequence, task)) =
+            find(core, look).await?.ok_or_else(|| not_found("task", task_id))?;
         let finished = is_task_finished(task.status);
         if task.revision > sent || sent == 0 {
             sent = task.revision;
@@ -85,8 +87,10 @@ async fn watch_job(
     let mut sent = request.get_from_position();
     let mut next_round = None;
     let mut last_position = None;
-    let look =
-        |view: &ReadView| Ok(views::job_row(&*view.rows, job_id)?.filter(|row| context.sees(&row.get_job().principal)));
+    let look = |view: &ReadView| {
+        Ok(views::job_row(&*view.rows, job_id)?
+            .filter(|row| context.sees(&row.get_job().principal)))
+    };
     loop {
         let (view, row) = find(core, look).await?.ok_or_else(|| not_found("job", job_id))?;
         if last_position.replace(view.position) == Some(view.position) && is_full_follower(core) {
@@ -99,13 +103,17 @@ async fn watch_job(
         };
         let rounds = match first {
             Some(first) => {
-                views::committed_rounds(&*view.rows, &row, first, limits::WATCH_ROUNDS_MAX)?.map(|it| (first, it))
+                views::committed_rounds(&*view.rows, &row, first, limits::WATCH_ROUNDS_MAX)?
+                    .map(|it| (first, it))
             }
             None => None,
         };
         let Some((first, rounds)) = rounds else {
-            let message =
-                WatchJobResponse { compacted: true, position: row.get_job().get_revision(), ..Default::default() };
+            let message = WatchJobResponse {
+                compacted: true,
+                position: row.get_job().get_revision(),
+                ..Default::default()
+            };
             return sink.send(message).await;
         };
         next_round = Some(first + rounds.len() as u64);
@@ -126,8 +134,8 @@ async fn watch_job(
     }
 }
 
-/// Whether this replica follows and its disk is almost full. It then applies nothing after the first
-/// large entry, such as an inline gradient.
+/// Whether this replica follows and its disk is almost full. It then applies nothing after the
+/// first large entry, such as an inline gradient.
 fn is_full_follower(core: &Core) -> bool {
     let state = core.ports.cluster.state();
     state.lacks_disk_space && state.leader_id != state.node_id
@@ -168,7 +176,12 @@ fn messages(job: &Job, rounds: &[RoundRow], sent: u64, more: bool) -> Vec<WatchJ
 
 /// Waits until one of the rows changes, for `WATCH_IDLE` at most. Fails if the client has ended the
 /// call.
-async fn wait<T>(core: &Core, view: &ReadView, watched: Watched, sink: &mut Outgoing<T>) -> Answer<()> {
+async fn wait<T>(
+    core: &Core,
+    view: &ReadView,
+    watched: Watched,
+    sink: &mut Outgoing<T>,
+) -> Answer<()> {
     wait_for_change(core, view.position, Some(watched), limits::WATCH_IDLE).await;
     sink.check_open().await
 }
@@ -192,7 +205,10 @@ mod tests {
 
     fn facts(messages: &[WatchJobResponse]) -> Vec<(u64, Option<u64>, JobPhase)> {
         let round = |message: &WatchJobResponse| message.round.as_ref().map(|round| round.round);
-        messages.iter().map(|message| (message.position, round(message), message.get_job().phase)).collect()
+        messages
+            .iter()
+            .map(|message| (message.position, round(message), message.get_job().phase))
+            .collect()
     }
 
     #[test]
@@ -202,7 +218,11 @@ mod tests {
         let running = JobPhase::JOB_RUNNING;
         assert_eq!(
             facts(&all),
-            [(10, Some(0), running), (20, Some(1), running), (30, Some(2), JobPhase::JOB_COMPLETED)]
+            [
+                (10, Some(0), running),
+                (20, Some(1), running),
+                (30, Some(2), JobPhase::JOB_COMPLETED)
+            ]
         );
         let later = job(JobPhase::JOB_COMPLETED, 40);
         let all = messages(&later, &[round(2, 30)], 20, false);
@@ -221,6 +241,10 @@ mod tests {
     fn a_page_of_rounds_that_is_not_the_last_never_ends_the_watch() {
         let done = job(JobPhase::JOB_COMPLETED, 90);
         let all = messages(&done, &[round(0, 10), round(1, 20)], 0, true);
-        assert!(facts(&all).iter().all(|(_, round, phase)| round.is_some() && *phase == JobPhase::JOB_RUNNING));
+        assert!(
+            facts(&all)
+                .iter()
+                .all(|(_, round, phase)| round.is_some() && *phase == JobPhase::JOB_RUNNING)
+        );
     }
 }

@@ -30,8 +30,11 @@ mod tests {
         push(&mut page, LIST_TASKS_RESPONSE_TASKS, bytes("a"));
         push(&mut page, LIST_TASKS_RESPONSE_TASKS, bytes("b"));
         let read = ListTasksResponse::parse_from_bytes(&page.write_to_bytes().expect("it encodes"));
-        let wanted =
-            ListTasksResponse { read_position: 9, tasks: vec![task("a"), task("b")].into(), ..Default::default() };
+        let wanted = ListTasksResponse {
+            read_position: 9,
+            tasks: vec![task("a"), task("b")].into(),
+            ..Default::default()
+        };
         assert_eq!(read.expect("it decodes"), wanted);
         let mut seen = WatchTaskResponse { position: 5, ..WatchTaskResponse::default() };
         push(&mut seen, WATCH_TASK_RESPONSE_TASK, bytes("a"));

@@ -22,7 +22,8 @@ use crate::limits;
 
 pub(crate) type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 /// A handler of encoded messages.
-pub(crate) type Dispatch = Arc<dyn Fn(CallerIdentity, Vec<u8>) -> BoxFuture<Result<Vec<u8>, RpcStatus>> + Send + Sync>;
+pub(crate) type Dispatch =
+    Arc<dyn Fn(CallerIdentity, Vec<u8>) -> BoxFuture<Result<Vec<u8>, RpcStatus>> + Send + Sync>;
 
 /// Forwards a call to `leader`.
 pub(crate) async fn to_leader<Req: Message, Resp: Message>(
@@ -49,7 +50,11 @@ pub(crate) async fn to_node(
     if node == 0 || node == core.node_id {
         return Err(Failure::Unavailable("no leader is known; try again".to_owned()));
     }
-    let _share = if path == methods::POLL_TASK.method.name { forwarded_poll_share(core, context)? } else { None };
+    let _share = if path == methods::POLL_TASK.method.name {
+        forwarded_poll_share(core, context)?
+    } else {
+        None
+    };
     let is_heartbeat = path == methods::HEARTBEAT.method.name;
     let _permit = if is_heartbeat { None } else { Some(core.forwarding.admit()?) };
     let (pool, timeout) = match is_heartbeat {
@@ -66,7 +71,9 @@ pub(crate) async fn to_node(
     };
     let answer = pool.run(move || peers.forward(node, call, timeout)).await?;
     let answer = answer.map_err(|error| match error {
-        CallError::NotLeader { .. } => Failure::Unavailable("the leader is changing; try again".to_owned()),
+        CallError::NotLeader { .. } => {
+            Failure::Unavailable("the leader is changing; try again".to_owned())
+        }
         // The other replica refuses this replica, not the client's call.
         CallError::Precondition(why) => Failure::Unavailable(why),
         other => other.into(),
@@ -100,13 +107,16 @@ impl Forwarded {
     pub fn call(&self, request: ForwardRequest) -> BoxFuture<ForwardResponse> {
         let answer = self.handlers.get(request.method.as_str()).map(|dispatch| {
             // A replica without access control serves every caller as an admin.
-            let admin = || CallerIdentity { role: AccessRole::ROLE_ADMIN, ..CallerIdentity::default() };
+            let admin =
+                || CallerIdentity { role: AccessRole::ROLE_ADMIN, ..CallerIdentity::default() };
             dispatch(request.identity.into_option().unwrap_or_else(admin), request.request)
         });
         Box::pin(async move {
             let answer = match answer {
                 Some(answer) => answer.await,
-                None => Err(status(RpcStatusCode::UNIMPLEMENTED, "this method cannot be forwarded")),
+                None => {
+                    Err(status(RpcStatusCode::UNIMPLEMENTED, "this method cannot be forwarded"))
+                }
             };
             let mut response = ForwardResponse::new();
             match answer {

@@ -4,5 +4,5 @@ pub(crate) mod encoded;
 pub(crate) mod forward;
 pub(crate) mod pipeline;
 pub(crate) mod router;
-pub(crate) mod single;
+pub(crate) mod single_request;
 pub(crate) mod streams;

@@ -37,7 +37,10 @@ impl<T: Send + 'static> Pipeline<T> {
         batches: &mut (impl Stream<Item = grpcio::Result<B>> + Unpin),
         start: &impl Fn(B) -> (usize, BoxFuture<'static, T>),
     ) -> Poll<Answer<Option<(T, Charge)>>> {
-        while self.reads && self.running.len() < SESSION_BATCHES_MAX && self.bytes < SESSION_BYTES_MAX {
+        while self.reads
+            && self.running.len() < SESSION_BATCHES_MAX
+            && self.bytes < SESSION_BYTES_MAX
+        {
             match batches.poll_next_unpin(cx) {
                 Poll::Ready(Some(Ok(batch))) => {
                     let (bytes, answer) = start(batch);

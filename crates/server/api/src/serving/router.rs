@@ -22,16 +22,18 @@ use raftgrid_rpc::status::status;
 use slog::debug;
 
 use super::forward::{self, Dispatch};
-use super::single::Single;
+use super::single_request::Single;
 use super::streams::{Incoming, Outgoing};
-use crate::access::{Anonymous, Credentials, Grant, Method, Targeted, authorize, check_still_valid, identify};
+use crate::access::{
+    Anonymous, Credentials, Grant, Method, Targeted, authorize, check_still_valid, identify,
+};
 use crate::context::{Context, Core};
 use crate::failure::{Answer, Failure};
 use crate::limits::{RECHECK_INTERVAL, RESPONSE_BYTES_PER_TIMEOUT};
 use crate::resources::budget::Charge;
 
-/// Sends a response that counts against a budget. Gives up on a client that doesn't read, because others
-/// wait for the bytes.
+/// Sends a response that counts against a budget. Gives up on a client that doesn't read, because
+/// others wait for the bytes.
 async fn send_charged(
     core: &Core,
     sending: impl Future<Output = grpcio::Result<()>> + Unpin,
@@ -51,7 +53,12 @@ struct Arrival {
 
 impl Arrival {
     fn forwarded(core: Arc<Core>, method: Method, identity: CallerIdentity) -> Self {
-        Self { core, method, context: Context::from_follower(), credentials: Credentials::Forwarded(identity) }
+        Self {
+            core,
+            method,
+            context: Context::from_follower(),
+            credentials: Credentials::Forwarded(identity),
+        }
     }
 
     async fn identify(self) -> Answer<Context> {
@@ -61,19 +68,22 @@ impl Arrival {
     /// The future is on the heap, so that it doesn't enlarge that of each handler.
     fn admit(self, request: &dyn Targeted) -> BoxFuture<'_, Answer<(Context, Grant)>> {
         Box::pin(async move {
-            let (core, method) = (self.core.clone(), self.method);
+            let core = self.core.clone();
+            let method = self.method;
             let context = self.identify().await?;
             let grant = authorize(&core, &context, method, request).await?;
             Ok((context, grant))
         })
     }
 
-    /// Identifies the caller, and only then reads its request. So a stranger is refused at once.
+    /// Identifies the caller, and only then reads its request. So an unauthenticated client is
+    /// refused at once.
     async fn receive<Req>(self, single: &mut Single<Req>) -> Answer<(Context, Req)> {
-        let (core, method) = (self.core.clone(), self.method);
+        let core = self.core.clone();
+        let method = self.method;
         let context = self.identify().await?;
         if !method.needs_identity() {
-            let request = single.read_from_stranger(&core, &context).await?;
+            let request = single.read_from_unauthenticated(&core, &context).await?;
             return Ok((context, request));
         }
         let identified = Instant::now();
@@ -115,8 +125,12 @@ impl Router {
     }
 
     /// Returns a function that reads the metadata of a method's calls.
-    fn arrivals(&self, method: Method) -> impl Fn(&RpcContext<'_>) -> Arrival + Clone + Send + 'static {
-        let (core, anonymous) = (self.core.clone(), self.anonymous.clone());
+    fn arrivals(
+        &self,
+        method: Method,
+    ) -> impl Fn(&RpcContext<'_>) -> Arrival + Clone + Send + 'static {
+        let core = self.core.clone();
+        let anonymous = self.anonymous.clone();
         move |ctx: &RpcContext<'_>| {
             let context = Context::from_rpc(&core, ctx);
             let credentials = Credentials::from_rpc(ctx, &context.connection, &anonymous);
@@ -171,11 +185,17 @@ impl Router {
         H: Fn(Arc<Core>, Context, Req) -> F + Clone + Send + Sync + 'static,
         F: Future<Output = Answer<Resp>> + Send + 'static,
     {
-        self.local_charged(rpc, move |core, context, request| handler(core, context, request).map_ok(|it| (it, None)))
+        self.local_charged(rpc, move |core, context, request| {
+            handler(core, context, request).map_ok(|it| (it, None))
+        })
     }
 
     /// Like `local`. The handler may add a charge for its response, which lasts until that is sent.
-    pub(crate) fn local_charged<Req, Resp, H, F>(mut self, rpc: &'static Rpc<Req, Resp>, handler: H) -> Self
+    pub(crate) fn local_charged<Req, Resp, H, F>(
+        mut self,
+        rpc: &'static Rpc<Req, Resp>,
+        handler: H,
+    ) -> Self
     where
         Req: Message + Targeted,
         Resp: Message,
@@ -183,12 +203,19 @@ impl Router {
         F: Future<Output = Answer<(Resp, Option<Charge>)>> + Send + 'static,
     {
         let path = rpc.method.name;
-        let (arrive, metrics) = (self.arrivals(rpc.into()), Arc::new(self.core.metrics.method(path)));
+        let arrive = self.arrivals(rpc.into());
+        let metrics = Arc::new(self.core.metrics.method(path));
         self.handlers = self.handlers.client_streaming(
             rpc,
-            move |ctx: RpcContext<'_>, stream: RequestStream<Req>, sink: ClientStreamingSink<Resp>| {
-                let (started, arrival, metrics) = (Instant::now(), arrive(&ctx), metrics.clone());
-                let (core, method, handler) = (arrival.core.clone(), arrival.method, handler.clone());
+            move |ctx: RpcContext<'_>,
+                  stream: RequestStream<Req>,
+                  sink: ClientStreamingSink<Resp>| {
+                let started = Instant::now();
+                let arrival = arrive(&ctx);
+                let metrics = metrics.clone();
+                let core = arrival.core.clone();
+                let method = arrival.method;
+                let handler = handler.clone();
                 ctx.spawn(async move {
                     let mut single = Single::new(stream);
                     let call = Box::pin(async {
@@ -203,8 +230,11 @@ impl Router {
                         Ok((message, charge)) => {
                             metrics.record(started, RpcStatusCode::OK);
                             match charge {
-                                // Dropping the unfinished `single` cancels the call, which frees the response.
-                                Some(charge) => send_charged(&core, sink.success(message), &charge).await,
+                                // Dropping the unfinished `single` cancels the call, which frees
+                                // the response.
+                                Some(charge) => {
+                                    send_charged(&core, sink.success(message), &charge).await
+                                }
                                 None => sink.success(message).await,
                             }
                         }
@@ -215,7 +245,12 @@ impl Router {
                         }
                     };
                     if let Err(error) = sent {
-                        debug!(core.logger, "answer not delivered"; "method" => path, "error" => %error);
+                        debug!(
+                            core.logger,
+                            "answer not delivered";
+                            "method" => path,
+                            "error" => %error
+                        );
                     }
                 });
             },
@@ -224,7 +259,11 @@ impl Router {
     }
 
     /// Lets other replicas forward the calls of a method to this one.
-    pub(crate) fn forwardable<Req, Resp, H, F>(mut self, rpc: &'static Rpc<Req, Resp>, handler: H) -> Self
+    pub(crate) fn forwardable<Req, Resp, H, F>(
+        mut self,
+        rpc: &'static Rpc<Req, Resp>,
+        handler: H,
+    ) -> Self
     where
         Req: Message + Targeted,
         Resp: Message,
@@ -233,19 +272,25 @@ impl Router {
     {
         let core = self.core.clone();
         let dispatch: Dispatch = Arc::new(move |identity, request| {
-            let (core, handler) = (core.clone(), handler.clone());
+            let core = core.clone();
+            let handler = handler.clone();
             Box::pin(async move {
-                let request = Req::parse_from_bytes(&request)
-                    .map_err(|error| status(RpcStatusCode::INVALID_ARGUMENT, format!("request: {error}")))?;
+                let request = Req::parse_from_bytes(&request).map_err(|error| {
+                    status(RpcStatusCode::INVALID_ARGUMENT, format!("request: {error}"))
+                })?;
                 let method = Method::from(rpc);
                 let call = async {
-                    let context = Arrival::forwarded(core.clone(), method, identity).identify().await?;
+                    let context =
+                        Arrival::forwarded(core.clone(), method, identity).identify().await?;
                     serve(core.clone(), context, method, request, handler).await
                 };
                 let served = contained(call).await;
-                let answer =
-                    served.unwrap_or_else(|| Err(Failure::panicked())).map_err(|failure| core.status_of(failure))?;
-                answer.write_to_bytes().map_err(|error| status(RpcStatusCode::INTERNAL, error.to_string()))
+                let answer = served
+                    .unwrap_or_else(|| Err(Failure::panicked()))
+                    .map_err(|failure| core.status_of(failure))?;
+                answer
+                    .write_to_bytes()
+                    .map_err(|error| status(RpcStatusCode::INTERNAL, error.to_string()))
             })
         });
         self.forwardable.insert(rpc.method.name, dispatch);
@@ -253,18 +298,27 @@ impl Router {
     }
 
     /// Adds a method with a stream of requests and one response. Never forwarded.
-    pub(crate) fn client_streaming<Req, Resp, H, F>(mut self, rpc: &'static Rpc<Req, Resp>, handler: H) -> Self
+    pub(crate) fn client_streaming<Req, Resp, H, F>(
+        mut self,
+        rpc: &'static Rpc<Req, Resp>,
+        handler: H,
+    ) -> Self
     where
         Req: Message + Targeted,
         Resp: Message,
         H: Fn(Arc<Core>, Context, Incoming<Req>) -> F + Clone + Send + 'static,
         F: Future<Output = (Incoming<Req>, Answer<Resp>)> + Send + 'static,
     {
-        let (arrive, method, path) = (self.arrivals(rpc.into()), Method::from(rpc), rpc.method.name);
+        let arrive = self.arrivals(rpc.into());
+        let method = Method::from(rpc);
+        let path = rpc.method.name;
         self.handlers = self.handlers.client_streaming(
             rpc,
-            move |ctx: RpcContext<'_>, stream: RequestStream<Req>, sink: ClientStreamingSink<Resp>| {
-                let (arrival, handler) = (arrive(&ctx), handler.clone());
+            move |ctx: RpcContext<'_>,
+                  stream: RequestStream<Req>,
+                  sink: ClientStreamingSink<Resp>| {
+                let arrival = arrive(&ctx);
+                let handler = handler.clone();
                 let core = arrival.core.clone();
                 ctx.spawn(async move {
                     // Dropping the stream cancels the call, and the client would not get the
@@ -272,15 +326,18 @@ impl Router {
                     let mut incoming = Incoming::new(stream, core.stalls.clone());
                     let admitted = async {
                         let context = arrival.identify().await?;
-                        // The first message describes the upload. The handler refuses a stream without one.
-                        let first = incoming.peek().await?.map_or(&() as &dyn Targeted, |first| first);
+                        // The first message describes the upload. The handler refuses a stream
+                        // without one.
+                        let first =
+                            incoming.peek().await?.map_or(&() as &dyn Targeted, |first| first);
                         let grant = authorize(&core, &context, method, first).await?;
                         Ok((context, grant))
                     };
                     let (_stream, answer) = match admitted.await {
                         Err(failure) => (Some(incoming), Err(failure)),
                         Ok((context, grant)) => {
-                            let served = contained(handler(core.clone(), context.clone(), incoming));
+                            let served =
+                                contained(handler(core.clone(), context.clone(), incoming));
                             match grant.watch_over(&core, &context, served).await {
                                 Some(Some((stream, answer))) => {
                                     (Some(stream), grant.finish(&core, &context, answer).await)
@@ -295,7 +352,12 @@ impl Router {
                         Err(failure) => sink.fail(core.status_of(failure)).await,
                     };
                     if let Err(error) = sent {
-                        debug!(core.logger, "answer not delivered"; "method" => path, "error" => %error);
+                        debug!(
+                            core.logger,
+                            "answer not delivered";
+                            "method" => path,
+                            "error" => %error
+                        );
                     }
                 });
             },
@@ -305,33 +367,55 @@ impl Router {
 
     /// Adds a method with a stream in each direction, which `handler` reads and writes as it likes.
     /// The handler must authorize each request that names an object.
-    pub(crate) fn conversation<Req, Resp, H, F>(mut self, rpc: &'static Rpc<Req, Resp>, handler: H) -> Self
+    pub(crate) fn conversation<Req, Resp, H, F>(
+        mut self,
+        rpc: &'static Rpc<Req, Resp>,
+        handler: H,
+    ) -> Self
     where
         Req: Message,
         Resp: Message,
-        H: Fn(Arc<Core>, Context, RequestStream<Req>, Outgoing<Resp, DuplexSink<Resp>>) -> F + Clone + Send + 'static,
-        F: Future<Output = (RequestStream<Req>, Outgoing<Resp, DuplexSink<Resp>>, Answer<()>)> + Send + 'static,
+        H: Fn(Arc<Core>, Context, RequestStream<Req>, Outgoing<Resp, DuplexSink<Resp>>) -> F
+            + Clone
+            + Send
+            + 'static,
+        F: Future<Output = (RequestStream<Req>, Outgoing<Resp, DuplexSink<Resp>>, Answer<()>)>
+            + Send
+            + 'static,
     {
-        let (arrive, path) = (self.arrivals(rpc.into()), rpc.method.name);
+        let arrive = self.arrivals(rpc.into());
+        let path = rpc.method.name;
         self.handlers = self.handlers.duplex(
             rpc,
             move |ctx: RpcContext<'_>, stream: RequestStream<Req>, sink: DuplexSink<Resp>| {
-                let (arrival, handler) = (arrive(&ctx), handler.clone());
+                let arrival = arrive(&ctx);
+                let handler = handler.clone();
                 let core = arrival.core.clone();
                 ctx.spawn(async move {
                     let sink = Outgoing::new(sink, core.stalls.clone());
-                    // Dropping the stream of requests cancels the call, and the client would not get the
-                    // status.
+                    // Dropping the stream of requests cancels the call, and the client would not
+                    // get the status.
                     let (_stream, sink, answer) = match arrival.admit(&()).await {
                         Err(failure) => (stream, sink, Err(failure)),
                         Ok((context, grant)) => {
-                            let served = contained(handler(core.clone(), context.clone(), stream, sink));
-                            let Some(Some(ended)) = grant.watch_over(&core, &context, served).await else { return };
+                            let served =
+                                contained(handler(core.clone(), context.clone(), stream, sink));
+                            let Some(Some(ended)) = grant.watch_over(&core, &context, served).await
+                            else {
+                                return;
+                            };
                             ended
                         }
                     };
-                    if let Err(error) = sink.end(answer.map_err(|failure| core.status_of(failure))).await {
-                        debug!(core.logger, "stream not ended"; "method" => path, "error" => %error);
+                    if let Err(error) =
+                        sink.end(answer.map_err(|failure| core.status_of(failure))).await
+                    {
+                        debug!(
+                            core.logger,
+                            "stream not ended";
+                            "method" => path,
+                            "error" => %error
+                        );
                     }
                 });
             },
@@ -340,21 +424,29 @@ impl Router {
     }
 
     /// Adds a method with one request and a stream of responses. Never forwarded.
-    pub(crate) fn server_streaming<Req, Resp, H, F>(mut self, rpc: &'static Rpc<Req, Resp>, handler: H) -> Self
+    pub(crate) fn server_streaming<Req, Resp, H, F>(
+        mut self,
+        rpc: &'static Rpc<Req, Resp>,
+        handler: H,
+    ) -> Self
     where
         Req: Message + Targeted,
         Resp: Message,
         H: Fn(Arc<Core>, Context, Req, Outgoing<Resp>) -> F + Clone + Send + 'static,
         F: Future<Output = (Outgoing<Resp>, Answer<()>)> + Send + 'static,
     {
-        let (arrive, path) = (self.arrivals(rpc.into()), rpc.method.name);
+        let arrive = self.arrivals(rpc.into());
+        let path = rpc.method.name;
         self.handlers = self.handlers.duplex(
             rpc,
             move |ctx: RpcContext<'_>, stream: RequestStream<Req>, sink: DuplexSink<Resp>| {
-                let (arrival, handler) = (arrive(&ctx), handler.clone());
-                let (core, method) = (arrival.core.clone(), arrival.method);
+                let arrival = arrive(&ctx);
+                let handler = handler.clone();
+                let core = arrival.core.clone();
+                let method = arrival.method;
                 ctx.spawn(async move {
-                    let (mut single, sink) = (Single::new(stream), Outgoing::new(sink, core.stalls.clone()));
+                    let mut single = Single::new(stream);
+                    let sink = Outgoing::new(sink, core.stalls.clone());
                     let admitted = Box::pin(async {
                         let (context, request) = arrival.receive(&mut single).await?;
                         let grant = authorize(&core, &context, method, &request).await?;
@@ -364,16 +456,28 @@ impl Router {
                     let (sink, answer) = match admitted {
                         Err(failure) => (sink, Err(failure)),
                         Ok((context, request, grant)) => {
-                            // The record comes first, because a client can end the stream at any time.
+                            // The record comes first, because a client can end the stream at any
+                            // time.
                             grant.record(&core, &context, RpcStatusCode::OK);
                             // If the handler panics, its sink is dropped, which ends the call.
-                            let served = contained(handler(core.clone(), context.clone(), request, sink));
-                            let Some(Some(ended)) = grant.watch_over(&core, &context, served).await else { return };
+                            let served =
+                                contained(handler(core.clone(), context.clone(), request, sink));
+                            let Some(Some(ended)) = grant.watch_over(&core, &context, served).await
+                            else {
+                                return;
+                            };
                             ended
                         }
                     };
-                    if let Err(error) = sink.end(answer.map_err(|failure| core.status_of(failure))).await {
-                        debug!(core.logger, "stream not ended"; "method" => path, "error" => %error);
+                    if let Err(error) =
+                        sink.end(answer.map_err(|failure| core.status_of(failure))).await
+                    {
+                        debug!(
+                            core.logger,
+                            "stream not ended";
+                            "method" => path,
+                            "error" => %error
+                        );
                     }
                 });
             },

@@ -45,7 +45,9 @@ impl<T> Incoming<T> {
 }
 
 /// What gRPC has for a stream of responses.
-pub(crate) trait ResponseSink<T>: Sink<(T, WriteFlags), Error = grpcio::Error> + Unpin + Send {
+pub(crate) trait ResponseSink<T>:
+    Sink<(T, WriteFlags), Error = grpcio::Error> + Unpin + Send
+{
     fn enable_batching(&mut self);
     fn end_with(self, status: RpcStatus) -> BoxFuture<'static, grpcio::Result<()>>;
 }
@@ -118,10 +120,11 @@ impl<T, S: ResponseSink<T>> Outgoing<T, S> {
     /// Waits until the client ends the call, for example at its deadline.
     pub(crate) async fn closed(&mut self) -> Failure {
         if !self.failed {
-            let closed = |cx: &mut std::task::Context<'_>| match Pin::new(&mut self.sink).poll_ready(cx) {
-                Poll::Ready(Err(_)) => Poll::Ready(()),
-                Poll::Ready(Ok(())) | Poll::Pending => Poll::Pending,
-            };
+            let closed =
+                |cx: &mut std::task::Context<'_>| match Pin::new(&mut self.sink).poll_ready(cx) {
+                    Poll::Ready(Err(_)) => Poll::Ready(()),
+                    Poll::Ready(Ok(())) | Poll::Pending => Poll::Pending,
+                };
             futures::future::poll_fn(closed).await;
         }
         self.failed = true;

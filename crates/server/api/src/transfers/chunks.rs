@@ -88,11 +88,15 @@ pub(crate) async fn receive<C: UploadChunk>(
         }
     }
     let open_stream = key.map(|key| core.resumable_uploads.open_stream(key));
-    let resumed = key.filter(|_| chunk.offset > 0).and_then(|key| core.resumable_uploads.resume(&key, chunk.offset));
+    let resumed = key
+        .filter(|_| chunk.offset > 0)
+        .and_then(|key| core.resumable_uploads.resume(&key, chunk.offset));
     let total_bytes = head.total_bytes;
-    // A broken stream can look like a complete one. Tensors have their own size, but artifacts don't.
-    let end_is_unknown =
-        matches!(head.purpose, Purpose::Artifact(_)) && total_bytes.is_none() && head.digest.is_empty();
+    // A broken stream can look like a complete one. Tensors have their own size, but artifacts
+    // don't.
+    let end_is_unknown = matches!(head.purpose, Purpose::Artifact(_))
+        && total_bytes.is_none()
+        && head.digest.is_empty();
     let mut upload = match resumed {
         Some(upload) => upload,
         None => begin(core, context, head).await?,
@@ -102,7 +106,10 @@ pub(crate) async fn receive<C: UploadChunk>(
             return Err(invalid("total_bytes", "the first chunk must have it, or `digest`"));
         }
         core.metrics.uploaded_bytes.add(chunk.data.len() as u64);
-        upload = core.data_pool.run(move || upload.write(chunk.offset, chunk.checksum, &chunk.data)).await??;
+        upload = core
+            .data_pool
+            .run(move || upload.write(chunk.offset, chunk.checksum, &chunk.data))
+            .await??;
         match stream.next().await {
             Ok(Some(mut next)) => chunk = Part::take_from(&mut next),
             Ok(None) => break,
@@ -147,9 +154,15 @@ fn key_of(caller: &Caller, first: &impl UploadChunk) -> Option<Key> {
 async fn begin(core: &Core, context: &Context, head: UploadHead) -> Answer<PartialUpload> {
     let bytes_max = head.total_bytes.unwrap_or(ARTIFACT_BYTES_MAX);
     let digest = (!head.digest.is_empty()).then_some(head.digest);
-    let (bytes, caller) = (core.ports.bytes.clone(), context.caller.clone());
-    let (purpose, total_bytes, announced) = (head.purpose, head.total_bytes, digest.clone());
-    let upload = core.data_pool.run(move || bytes.begin_upload(&caller, purpose, total_bytes, announced)).await??;
+    let bytes = core.ports.bytes.clone();
+    let caller = context.caller.clone();
+    let purpose = head.purpose;
+    let total_bytes = head.total_bytes;
+    let announced = digest.clone();
+    let upload = core
+        .data_pool
+        .run(move || bytes.begin_upload(&caller, purpose, total_bytes, announced))
+        .await??;
     Ok(PartialUpload::new(upload, bytes_max, head.checked, digest))
 }
 
@@ -183,7 +196,8 @@ pub(crate) async fn send<T: Default + Send + 'static>(
         return Err(invalid("offset", format!("{offset} is beyond the end at {total_bytes}")));
     }
     sink.enable_batching();
-    let (mut at, mut head) = (offset, Some(head));
+    let mut at = offset;
+    let mut head = Some(head);
     while at < total_bytes || head.is_some() {
         let (back, chunk) = core.data_pool.run(move || read_chunk(download, at)).await??;
         download = back;
@@ -195,7 +209,10 @@ pub(crate) async fn send<T: Default + Send + 'static>(
     Ok(())
 }
 
-fn read_chunk(mut download: Box<dyn Download>, at: u64) -> Answer<(Box<dyn Download>, DownloadChunk)> {
+fn read_chunk(
+    mut download: Box<dyn Download>,
+    at: u64,
+) -> Answer<(Box<dyn Download>, DownloadChunk)> {
     let total_bytes = download.total_bytes();
     let wanted = (total_bytes - at).min(CHUNK_BYTES as u64) as usize;
     let mut data = chunk_buffer(wanted);

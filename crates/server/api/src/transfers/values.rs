@@ -20,7 +20,12 @@ use crate::validation::validate;
 
 /// Moves the value of a write out of line if it is too large for the log. `field` names it in
 /// errors.
-pub(crate) async fn store(core: &Arc<Core>, context: &Context, field: &str, write: &mut KvWrite) -> Answer<()> {
+pub(crate) async fn store(
+    core: &Arc<Core>,
+    context: &Context,
+    field: &str,
+    write: &mut KvWrite,
+) -> Answer<()> {
     if let Some(value) = write.value.as_mut().filter(|value| value.len() > KV_INLINE_BYTES_MAX) {
         validate::data_size(field, value.len(), KV_VALUE_BYTES_MAX)?;
         write.stored = Some(store_out_of_line(core, context, std::mem::take(value)).await?);
@@ -29,9 +34,15 @@ pub(crate) async fn store(core: &Arc<Core>, context: &Context, field: &str, writ
 }
 
 /// Stores a value as an artifact, whatever its size is. It is durable when this returns.
-pub(crate) async fn store_out_of_line(core: &Arc<Core>, context: &Context, value: Vec<u8>) -> Answer<KvStoredValue> {
+pub(crate) async fn store_out_of_line(
+    core: &Arc<Core>,
+    context: &Context,
+    value: Vec<u8>,
+) -> Answer<KvStoredValue> {
     let _permit = core.uploads.admit()?;
-    let (bytes, caller, total) = (core.ports.bytes.clone(), context.caller.clone(), value.len() as u64);
+    let bytes = core.ports.bytes.clone();
+    let caller = context.caller.clone();
+    let total = value.len() as u64;
     let (sender, stored) = futures::channel::oneshot::channel();
     core.data_pool
         .run(move || {
@@ -53,9 +64,9 @@ pub(crate) async fn store_out_of_line(core: &Arc<Core>, context: &Context, value
             digest: digest.to_vec(),
             ..KvStoredValue::default()
         }),
-        Uploaded::Ack(_) | Uploaded::Artifact { .. } => {
-            Err(Failure::from(CallError::Internal("the replica stored a value as something else".to_owned())))
-        }
+        Uploaded::Ack(_) | Uploaded::Artifact { .. } => Err(Failure::from(CallError::Internal(
+            "the replica stored a value as something else".to_owned(),
+        ))),
     }
 }
 
@@ -78,7 +89,8 @@ pub(crate) async fn read_value(core: &Arc<Core>, row: &mut KvRow) -> Answer<Opti
         Err(failure) => {
             // The artifact is deleted with the value, so check whether the history still has it.
             let view = read(core, Consistency::LOCAL).await?;
-            rows::kv_version(&*view.rows, row.get_key(), row.revision)?.map_or(Ok(None), |_| Err(failure))
+            rows::kv_version(&*view.rows, row.get_key(), row.revision)?
+                .map_or(Ok(None), |_| Err(failure))
         }
     }
 }
@@ -89,13 +101,18 @@ pub(crate) async fn fetch(core: &Arc<Core>, artifact_id: u64) -> Answer<Vec<u8>>
     let bytes = core.ports.bytes.clone();
     let read = move || {
         let mut download = bytes.open_artifact(&artifact_id.to_string())?;
-        let length = usize::try_from(download.total_bytes()).ok().filter(|length| *length <= KV_VALUE_BYTES_MAX);
-        let length =
-            length.ok_or_else(|| CallError::Internal(format!("artifact {artifact_id} is too large for a value")))?;
+        let length = usize::try_from(download.total_bytes())
+            .ok()
+            .filter(|length| *length <= KV_VALUE_BYTES_MAX);
+        let length = length.ok_or_else(|| {
+            CallError::Internal(format!("artifact {artifact_id} is too large for a value"))
+        })?;
         let mut value = vec![0; length];
         match download.read_at(0, &mut value)? {
             got if got == length => Ok(value),
-            got => Err(CallError::Internal(format!("artifact {artifact_id} ends at {got} instead of {length}"))),
+            got => Err(CallError::Internal(format!(
+                "artifact {artifact_id} ends at {got} instead of {length}"
+            ))),
         }
     };
     Ok(core.data_pool.run(read).await??)
@@ -103,7 +120,11 @@ pub(crate) async fn fetch(core: &Arc<Core>, artifact_id: u64) -> Answer<Vec<u8>>
 
 /// Returns a key's row with its value, and the view that contains it. Calls `next` for a new view
 /// if the value is overwritten while it is read.
-pub(crate) async fn read_key<F>(core: &Arc<Core>, key: &str, next: impl Fn() -> F) -> Answer<(ReadView, Option<KvRow>)>
+pub(crate) async fn read_key<F>(
+    core: &Arc<Core>,
+    key: &str,
+    next: impl Fn() -> F,
+) -> Answer<(ReadView, Option<KvRow>)>
 where
     F: std::future::Future<Output = Answer<ReadView>>,
 {
@@ -115,7 +136,9 @@ where
             return Ok((view, Some(row)));
         }
     }
-    Err(Failure::from(CallError::Unavailable(format!("the key {key} changes faster than it can be read"))))
+    Err(Failure::from(CallError::Unavailable(format!(
+        "the key {key} changes faster than it can be read"
+    ))))
 }
 
 /// Returns a value as text for legacy clients. Returns "" for an out-of-line value, which would

@@ -16,7 +16,12 @@ use crate::failure::{Answer, Failure};
 /// Nodes that the message names.
 const NAMED_MAX: usize = 3;
 
-pub(crate) async fn task(core: &Arc<Core>, context: &Context, task_type: &str, spec: &TaskSpec) -> Answer<()> {
+pub(crate) async fn task(
+    core: &Arc<Core>,
+    context: &Context,
+    task_type: &str,
+    spec: &TaskSpec,
+) -> Answer<()> {
     require(core, context, task_type, spec, 1).await
 }
 
@@ -35,7 +40,8 @@ pub(crate) async fn job(core: &Arc<Core>, context: &Context, spec: &JobSpec) -> 
     let mut checked = Vec::new();
     for (task_type, task, train) in Vec::from_iter(steps.chain(own)) {
         for index in 0..train.sites.len().max(1) {
-            let mut task = TaskSpec { env: Default::default(), outputs: Default::default(), ..task.clone() };
+            let mut task =
+                TaskSpec { env: Default::default(), outputs: Default::default(), ..task.clone() };
             task.constraints.extend(train.sites.get(index).map(|site| sites::constraint(site)));
             let needs = (task_type, task);
             if !checked.contains(&needs) {
@@ -47,7 +53,13 @@ pub(crate) async fn job(core: &Arc<Core>, context: &Context, spec: &JobSpec) -> 
     Ok(())
 }
 
-async fn require(core: &Arc<Core>, context: &Context, task_type: &str, spec: &TaskSpec, members: u64) -> Answer<()> {
+async fn require(
+    core: &Arc<Core>,
+    context: &Context,
+    task_type: &str,
+    spec: &TaskSpec,
+    members: u64,
+) -> Answer<()> {
     let mut task = Task { task_type: task_type.to_owned(), ..Task::default() };
     task.principal.clone_from(&context.caller.principal);
     task.set_spec(spec.clone());
@@ -57,7 +69,11 @@ async fn require(core: &Arc<Core>, context: &Context, task_type: &str, spec: &Ta
     match reasons.len() {
         0 => text.push_str(": none is registered"),
         1..=NAMED_MAX => text.push_str(&format!(": {}", reasons.join("; "))),
-        more => text.push_str(&format!(": {}; and {} more", reasons[..NAMED_MAX].join("; "), more - NAMED_MAX)),
+        more => text.push_str(&format!(
+            ": {}; and {} more",
+            reasons[..NAMED_MAX].join("; "),
+            more - NAMED_MAX
+        )),
     }
     Err(Failure::Status(status(RpcStatusCode::FAILED_PRECONDITION, text)))
 }

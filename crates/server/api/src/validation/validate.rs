@@ -21,7 +21,10 @@ pub(crate) fn size(field: &str, bytes: usize, max: usize) -> Answer<()> {
 /// Checks the size of a field for which an artifact could be used instead.
 pub(crate) fn data_size(field: &str, bytes: usize, max: usize) -> Answer<()> {
     if bytes > max {
-        return Err(invalid(field, format!("has {bytes} bytes; the limit is {max}, use an artifact for more")));
+        return Err(invalid(
+            field,
+            format!("has {bytes} bytes; the limit is {max}, use an artifact for more"),
+        ));
     }
     Ok(())
 }
@@ -133,13 +136,20 @@ pub(crate) fn changes(changes: &raftgrid_proto::v1::JobChanges) -> Answer<()> {
 pub(crate) fn outputs(field: &str, spec: &TaskSpec) -> Answer<()> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     let mut names = BTreeSet::new();
-    for path in spec.outputs.iter().chain(spec.optional_outputs.iter().filter(|it| !spec.outputs.contains(it))) {
+    for path in spec
+        .outputs
+        .iter()
+        .chain(spec.optional_outputs.iter().filter(|it| !spec.outputs.contains(it)))
+    {
         required(field, path)?;
         line(field, path, limits::OUTPUT_PATH_BYTES_MAX)?;
         plain_parts(field, path)?;
         let file = path.rsplit('/').next().unwrap_or_default();
         if !file.chars().all(plain) {
-            return Err(invalid(field, format!("`{file}` must consist of letters, digits, '.', '_' and '-'")));
+            return Err(invalid(
+                field,
+                format!("`{file}` must consist of letters, digits, '.', '_' and '-'"),
+            ));
         }
         if !names.insert(file) {
             return Err(invalid(field, format!("two outputs have the name `{file}`")));
@@ -204,7 +214,8 @@ mod tests {
         let refusal = message(name("task_id", &format!("{longest}x")));
         assert!(refusal.ends_with(&format!("the limit is {ID_BYTES_MAX}")), "{refusal}");
         assert!(artifact_reference("artifact", &format!("{longest}@latest")).is_ok());
-        let spec = TaskSpec { outputs: vec![format!("{longest}/loss.png")].into(), ..TaskSpec::default() };
+        let spec =
+            TaskSpec { outputs: vec![format!("{longest}/loss.png")].into(), ..TaskSpec::default() };
         assert!(outputs("outputs", &spec).is_ok(), "a path is not an id");
     }
 
@@ -225,8 +236,12 @@ mod tests {
         assert!(message(size("task_data", 11, 10)).starts_with("task_data: "));
         assert!(message(name("task_id", "")).starts_with("task_id: "));
         assert!(message(name("task_id", "a\nb")).starts_with("task_id: "));
-        assert!(message(json("task_data", b"{\"n\": }", 100)).starts_with("task_data: is not JSON"));
-        assert!(json("task_data", b"{\"n\": 1}", 100).is_ok() && json("task_data", b"", 100).is_ok());
+        assert!(
+            message(json("task_data", b"{\"n\": }", 100)).starts_with("task_data: is not JSON")
+        );
+        assert!(
+            json("task_data", b"{\"n\": 1}", 100).is_ok() && json("task_data", b"", 100).is_ok()
+        );
     }
 
     #[test]

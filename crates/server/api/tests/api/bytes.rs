@@ -84,7 +84,10 @@ fn a_model_is_streamed_in_checked_chunks_and_can_be_resumed() {
     node.replica.state().models.insert("digits".to_owned(), data.clone());
     let get = |offset: u64| -> Vec<ModelChunk> {
         let request = ModelRequest { job_id: "digits".to_owned(), offset, ..Default::default() };
-        let stream = node.client.server_streaming(&methods::GET_MODEL.method, &request, option()).expect("started");
+        let stream = node
+            .client
+            .server_streaming(&methods::GET_MODEL.method, &request, option())
+            .expect("started");
         block_on(stream.try_collect()).expect("streamed")
     };
     let whole = get(0);
@@ -92,7 +95,10 @@ fn a_model_is_streamed_in_checked_chunks_and_can_be_resumed() {
     assert_eq!(whole[0].get_digest(), Sha256::digest(&data).as_slice());
     let mut joined = Vec::new();
     for (number, chunk) in whole.iter().enumerate() {
-        assert_eq!((chunk.get_chunk_id() as usize, chunk.get_offset()), (number, joined.len() as u64));
+        assert_eq!(
+            (chunk.get_chunk_id() as usize, chunk.get_offset()),
+            (number, joined.len() as u64)
+        );
         assert_eq!(chunk.get_crc32c(), crc32c::crc32c(chunk.get_data()));
         joined.extend_from_slice(chunk.get_data());
     }
@@ -125,8 +131,13 @@ fn an_artifact_is_stored_and_an_unknown_one_is_not_found() {
     assert_eq!((put.get_artifact_id(), put.get_digest()), ("77", Sha256::digest(&data).as_slice()));
     assert_eq!(node.replica.state().finished[0].0, "bundle:bundle-1");
     let request = GetArtifactRequest { artifact: "nothing".to_owned(), ..Default::default() };
-    let stream = node.client.server_streaming(&methods::GET_ARTIFACT.method, &request, option()).expect("started");
-    let status = block_on(stream.try_collect::<Vec<ArtifactChunk>>()).map_err(status_of).expect_err("unknown");
+    let stream = node
+        .client
+        .server_streaming(&methods::GET_ARTIFACT.method, &request, option())
+        .expect("started");
+    let status = block_on(stream.try_collect::<Vec<ArtifactChunk>>())
+        .map_err(status_of)
+        .expect_err("unknown");
     assert_eq!(status.code(), RpcStatusCode::NOT_FOUND);
 }
 
@@ -134,8 +145,13 @@ fn an_artifact_is_stored_and_an_unknown_one_is_not_found() {
 fn a_replica_without_a_leader_does_not_answer_that_an_artifact_is_unknown() {
     let node = start(1, 0);
     let request = GetArtifactRequest { artifact: "77".to_owned(), ..Default::default() };
-    let stream = node.client.server_streaming(&methods::GET_ARTIFACT.method, &request, option()).expect("started");
-    let status = block_on(stream.try_collect::<Vec<ArtifactChunk>>()).map_err(status_of).expect_err("unknown");
+    let stream = node
+        .client
+        .server_streaming(&methods::GET_ARTIFACT.method, &request, option())
+        .expect("started");
+    let status = block_on(stream.try_collect::<Vec<ArtifactChunk>>())
+        .map_err(status_of)
+        .expect_err("unknown");
     assert_eq!(status.code(), RpcStatusCode::UNAVAILABLE);
     assert_eq!(reason(&status), FailureReason::REASON_NO_LEADER, "{}", status.message());
 }
@@ -146,8 +162,10 @@ fn uploads_that_send_nothing_more_free_their_permits() {
     let data = content(2 * 1024 * 1024);
     let stalled: Vec<_> = (0..limits::UPLOADS_MAX)
         .map(|shard| {
-            let (mut sender, receiver) =
-                node.client.client_streaming(&methods::SEND_GRADIENTS.method, option()).expect("started");
+            let (mut sender, receiver) = node
+                .client
+                .client_streaming(&methods::SEND_GRADIENTS.method, option())
+                .expect("started");
             let mut first = gradient_chunks(&data).remove(0);
             first.set_shard(shard as u32);
             // On a busy machine, the call may have been ended already.
@@ -179,7 +197,10 @@ fn a_download_that_is_not_read_is_ended() {
     node.replica.state().models.insert("digits".to_owned(), content(24 * 1024 * 1024));
     let ended = (0..100).any(|_| {
         let request = ModelRequest { job_id: "digits".to_owned(), ..Default::default() };
-        let mut stream = node.client.server_streaming(&methods::GET_MODEL.method, &request, option()).expect("started");
+        let mut stream = node
+            .client
+            .server_streaming(&methods::GET_MODEL.method, &request, option())
+            .expect("started");
         let Ok(first) = block_on(stream.try_next()) else { return false };
         assert!(first.is_some());
         // On a busy machine, the replica may notice later. Then the next round shows it.

@@ -12,7 +12,8 @@ fn the_refusal_of_an_invalid_field_names_the_field() {
     let refused = node.call(&methods::SUBMIT_TASK, &submission(&large)).expect_err("too large");
     assert_eq!(refused.code(), RpcStatusCode::INVALID_ARGUMENT);
     assert!(refused.message().starts_with("task_data: "), "{}", refused.message());
-    let refused = node.call(&methods::SUBMIT_TASK, &submission(b"{\"n\":")).expect_err("invalid JSON");
+    let refused =
+        node.call(&methods::SUBMIT_TASK, &submission(b"{\"n\":")).expect_err("invalid JSON");
     assert!(refused.message().starts_with("task_data: "), "{}", refused.message());
     let mut nameless = submission(b"{}");
     nameless.set_task_type(String::new());
@@ -39,7 +40,11 @@ fn outcomes_become_statuses() {
     let refused = node.call(&methods::SUBMIT_TASK, &other).expect_err("another spec");
     assert_eq!(refused.code(), RpcStatusCode::ALREADY_EXISTS);
 
-    let start = StartTaskRequest { task_id: "task-of-mine".to_owned(), lease_epoch: 5, ..Default::default() };
+    let start = StartTaskRequest {
+        task_id: "task-of-mine".to_owned(),
+        lease_epoch: 5,
+        ..Default::default()
+    };
     let refused = node.call(&methods::START_TASK, &start).expect_err("no lease");
     assert_eq!(refused.code(), RpcStatusCode::FAILED_PRECONDITION);
     assert_eq!(reason(&refused), FailureReason::REASON_STALE_LEASE, "{}", refused.message());

@@ -24,7 +24,11 @@ fn put(key: &str, lease: i64) -> PutRequest {
 }
 
 fn login(password: &str) -> AuthenticateRequest {
-    AuthenticateRequest { name: "anna".into(), password: password.into(), ..AuthenticateRequest::default() }
+    AuthenticateRequest {
+        name: "anna".into(),
+        password: password.into(),
+        ..AuthenticateRequest::default()
+    }
 }
 
 #[test]
@@ -33,11 +37,21 @@ fn a_token_is_a_password_until_it_is_revoked() {
     let anna = User::submitter(&node, "a/anna");
     let authenticate = |password: &str| node.call(&methods::ETCD_AUTHENTICATE, &login(password));
     assert_eq!(authenticate(anna.token.expose()).expect("valid").token, anna.token.expose());
-    assert_refused(authenticate("hunter2"), Code::FAILED_PRECONDITION, "etcdserver: authentication is not enabled");
-    let users = node.call(&methods::ETCD_USER_LIST, &AuthUserListRequest::new()).expect("listed").users;
-    let roles = node.call(&methods::ETCD_ROLE_LIST, &AuthRoleListRequest::new()).expect("listed").roles;
+    assert_refused(
+        authenticate("hunter2"),
+        Code::FAILED_PRECONDITION,
+        "etcdserver: authentication is not enabled",
+    );
+    let users =
+        node.call(&methods::ETCD_USER_LIST, &AuthUserListRequest::new()).expect("listed").users;
+    let roles =
+        node.call(&methods::ETCD_ROLE_LIST, &AuthRoleListRequest::new()).expect("listed").roles;
     assert_eq!([users.join(" "), roles.join(" ")], ["a/anna", "submitter"]);
-    assert_refused(anna.call(&methods::ETCD_PUT, &put("groups/b/k", 0)), Code::PERMISSION_DENIED, DENIED);
+    assert_refused(
+        anna.call(&methods::ETCD_PUT, &put("groups/b/k", 0)),
+        Code::PERMISSION_DENIED,
+        DENIED,
+    );
 
     let revoke = RevokeTokenRequest { token_id: anna.token.id(), ..RevokeTokenRequest::default() };
     node.call(&methods::REVOKE_TOKEN, &revoke).expect("revoked");
@@ -51,10 +65,17 @@ fn a_token_is_a_password_until_it_is_revoked() {
 fn a_port_that_needs_tokens_says_so() {
     let node = start(1, 1);
     let services = node.services.public(raftgrid_api::Anonymous::Refused);
-    let (_server, port) = raftgrid_rpc::serve::listen(&node.env, "127.0.0.1:0", services).expect("a free port");
+    let (_server, port) =
+        raftgrid_rpc::serve::listen(&node.env, "127.0.0.1:0", services).expect("a free port");
     let client = Client::new(raftgrid_rpc::channel(&node.env, &format!("127.0.0.1:{port}")));
-    assert!(call(&client, &methods::ETCD_AUTH_STATUS.method, &AuthStatusRequest::new()).expect("open").enabled);
-    assert!(!node.call(&methods::ETCD_AUTH_STATUS, &AuthStatusRequest::new()).expect("open").enabled);
+    assert!(
+        call(&client, &methods::ETCD_AUTH_STATUS.method, &AuthStatusRequest::new())
+            .expect("open")
+            .enabled
+    );
+    assert!(
+        !node.call(&methods::ETCD_AUTH_STATUS, &AuthStatusRequest::new()).expect("open").enabled
+    );
     let written = call(&client, &methods::ETCD_PUT.method, &put("k", 0));
     assert_refused(written, Code::INVALID_ARGUMENT, "etcdserver: user name is empty");
     assert_refused(
@@ -73,7 +94,8 @@ fn a_watch_of_other_keys_is_canceled_and_its_stream_continues() {
     let mut create = |key: &str, range_end: &str| {
         let mut request = WatchRequest::new();
         let watch = request.mut_create_request();
-        (watch.key, watch.range_end) = (key.into(), range_end.into());
+        watch.key = key.into();
+        watch.range_end = range_end.into();
         block_on(sink.send((request, WriteFlags::default()))).expect("sent");
         block_on(stream.try_next()).expect("answered").expect("a response")
     };
@@ -88,12 +110,14 @@ fn a_watch_of_other_keys_is_canceled_and_its_stream_continues() {
 #[test]
 fn a_lease_serves_only_its_group() {
     let node = start(1, 1);
-    let (anna, ben) = (User::submitter(&node, "a/anna"), User::submitter(&node, "b/ben"));
+    let anna = User::submitter(&node, "a/anna");
+    let ben = User::submitter(&node, "b/ben");
     let grant = LeaseGrantRequest { ID: 7, TTL: 60, ..LeaseGrantRequest::default() };
     anna.call(&methods::ETCD_LEASE_GRANT, &grant).expect("granted");
     let keep_alive = |user: &User| {
         let method = &methods::ETCD_LEASE_KEEP_ALIVE.method;
-        let (mut sink, mut stream) = user.client.duplex_streaming(method, user.option()).expect("open");
+        let (mut sink, mut stream) =
+            user.client.duplex_streaming(method, user.option()).expect("open");
         let request = LeaseKeepAliveRequest { ID: 7, ..LeaseKeepAliveRequest::default() };
         // A refusal can arrive before the send has ended.
         match block_on(sink.send((request, WriteFlags::default()))) {
@@ -103,16 +127,28 @@ fn a_lease_serves_only_its_group() {
     };
     assert_eq!(keep_alive(&anna).expect("renewed").map(|response| response.TTL), Some(60));
     assert_refused(keep_alive(&ben), Code::PERMISSION_DENIED, DENIED);
-    assert_refused(ben.call(&methods::ETCD_PUT, &put("groups/b/k", 7)), Code::PERMISSION_DENIED, DENIED);
+    assert_refused(
+        ben.call(&methods::ETCD_PUT, &put("groups/b/k", 7)),
+        Code::PERMISSION_DENIED,
+        DENIED,
+    );
     let renew = RenewLeaseRequest { lease: 7, ..RenewLeaseRequest::default() };
-    assert_eq!(ben.call(&methods::KV_RENEW_LEASE, &renew).expect_err("refused").code(), Code::PERMISSION_DENIED);
+    assert_eq!(
+        ben.call(&methods::KV_RENEW_LEASE, &renew).expect_err("refused").code(),
+        Code::PERMISSION_DENIED
+    );
     anna.call(&methods::ETCD_PUT, &put("groups/a/k", 7)).expect("attached");
 }
 
 #[test]
 fn the_management_of_users_names_the_command_to_use() {
     let node = start(1, 1);
-    let add = raftgrid_fake_replica::unary::<AuthenticateRequest, AuthStatusResponse>("/etcdserverpb.Auth/UserAdd");
+    let add = raftgrid_fake_replica::unary::<AuthenticateRequest, AuthStatusResponse>(
+        "/etcdserverpb.Auth/UserAdd",
+    );
     let status = call(&node.client, &add, &login("secret")).expect_err("it is refused");
-    assert!(status.code() == Code::UNIMPLEMENTED && status.message().contains("gridctl user add"), "{status:?}");
+    assert!(
+        status.code() == Code::UNIMPLEMENTED && status.message().contains("gridctl user add"),
+        "{status:?}"
+    );
 }

@@ -40,7 +40,8 @@ fn reword<Req: Message, Resp: Message + Unpin>(
 fn proxy(server: &TestServer) -> (Server, String) {
     let handlers = reword(Handlers::new(), &methods::SUBMIT_TASK, &server.client);
     let handlers = reword(handlers, &methods::START_TASK, &server.client);
-    let (proxy, port) = listen(&server.env, "127.0.0.1:0", vec![handlers.build()]).expect("a free port");
+    let (proxy, port) =
+        listen(&server.env, "127.0.0.1:0", vec![handlers.build()]).expect("a free port");
     (proxy, format!("127.0.0.1:{port}"))
 }
 
@@ -51,7 +52,8 @@ fn request_id(created_ms: u64) -> String {
 
 #[test]
 fn a_client_understands_refusals_without_their_messages() {
-    let (leader, follower) = (start(1, 1), start(2, 1));
+    let leader = start(1, 1);
+    let follower = start(2, 1);
     let (_leader_proxy, leader_address) = proxy(&leader);
     let (_follower_proxy, follower_address) = proxy(&follower);
     // The follower can't reach the leader, so it refuses writes and names the leader.
@@ -67,10 +69,16 @@ fn a_client_understands_refusals_without_their_messages() {
     let mut other = submission(b"{\"n\":2}");
     other.set_task_id("mine".to_owned());
     let refused = client.submit_task(other).expect_err("the name exists");
-    assert!(matches!(&refused, ClientError::AlreadyExists(message) if message == "x"), "{refused:?}");
+    assert!(
+        matches!(&refused, ClientError::AlreadyExists(message) if message == "x"),
+        "{refused:?}"
+    );
 
-    let start = StartTaskRequest { task_id: "mine".to_owned(), lease_epoch: 5, ..Default::default() };
-    let refused = client.call(&methods::START_TASK, &start, client.config().timeout).expect_err("there is no lease");
+    let start =
+        StartTaskRequest { task_id: "mine".to_owned(), lease_epoch: 5, ..Default::default() };
+    let refused = client
+        .call(&methods::START_TASK, &start, client.config().timeout)
+        .expect_err("there is no lease");
     assert!(matches!(&refused, ClientError::StaleLease(message) if message == "x"), "{refused:?}");
 
     // After a day, the answer to the first request is no longer kept.
@@ -79,5 +87,8 @@ fn a_client_understands_refusals_without_their_messages() {
     later.set_request_id(request_id(wall_ms() + REQUEST_AGE_MS_MAX + 1_000));
     client.submit_task(later).expect("a new request");
     let refused = client.submit_task(first).expect_err("the outcome is no longer known");
-    assert!(matches!(&refused, ClientError::OutcomeUnknown(message) if message == "x"), "{refused:?}");
+    assert!(
+        matches!(&refused, ClientError::OutcomeUnknown(message) if message == "x"),
+        "{refused:?}"
+    );
 }

@@ -13,13 +13,15 @@ use raftgrid_fake_replica::*;
 type Call = SessionCall_oneof_call;
 
 fn batch(batch_id: u64, calls: Vec<Call>) -> SessionBatch {
-    let calls = calls.into_iter().map(|call| SessionCall { call: Some(call), ..SessionCall::default() });
+    let calls =
+        calls.into_iter().map(|call| SessionCall { call: Some(call), ..SessionCall::default() });
     SessionBatch { batch_id, calls: calls.collect(), ..SessionBatch::default() }
 }
 
 /// Sends the batches in one session. Returns all answers in the order of their arrival.
 fn converse(node: &TestServer, batches: Vec<SessionBatch>) -> Vec<SessionAnswers> {
-    let (mut sink, stream) = node.client.duplex_streaming(&methods::SESSION.method, option()).expect("started");
+    let (mut sink, stream) =
+        node.client.duplex_streaming(&methods::SESSION.method, option()).expect("started");
     block_on(async move {
         let send = async {
             for batch in batches {
@@ -44,7 +46,8 @@ fn named(task_id: &str) -> Call {
 #[test]
 fn the_answers_of_a_batch_have_the_order_of_its_calls() {
     let node = start(1, 1);
-    let calls = vec![named("a"), Call::submit(submission(b"{no json")), named("b"), named("a/../b c")];
+    let calls =
+        vec![named("a"), Call::submit(submission(b"{no json")), named("b"), named("a/../b c")];
     let mut with_empty_call = batch(7, calls);
     with_empty_call.mut_calls().push(SessionCall::default());
     let answers = converse(&node, vec![with_empty_call]);
@@ -63,19 +66,29 @@ fn the_answers_of_a_batch_have_the_order_of_its_calls() {
 fn a_task_can_be_submitted_started_and_reported_in_sessions() {
     let node = start(1, 1);
     let described = Node { node_id: "w".to_owned(), ..Default::default() };
-    let register = RegisterNode { node: Some(described).into(), boot_nonce: 1, ..RegisterNode::default() };
-    node.replica.apply(raftgrid_state_machine::command(Command_oneof_kind::register_node(register)));
+    let register =
+        RegisterNode { node: Some(described).into(), boot_nonce: 1, ..RegisterNode::default() };
+    node.replica
+        .apply(raftgrid_state_machine::command(Command_oneof_kind::register_node(register)));
     converse(&node, vec![batch(1, vec![named("t")])]);
-    let assignment = Assignment { task_id: "t".to_owned(), node_id: "w".to_owned(), ..Assignment::default() };
+    let assignment =
+        Assignment { task_id: "t".to_owned(), node_id: "w".to_owned(), ..Assignment::default() };
     let assign = Assign { assignments: vec![assignment].into(), ..Assign::default() };
-    let epoch = node.replica.apply(raftgrid_state_machine::command(Command_oneof_kind::assign(assign))).get_number();
+    let epoch = node
+        .replica
+        .apply(raftgrid_state_machine::command(Command_oneof_kind::assign(assign)))
+        .get_number();
 
     let poll = PollTaskRequest { node_id: "w".to_owned(), ..PollTaskRequest::default() };
     let polled = converse(&node, vec![batch(2, vec![Call::poll(poll)])]);
     let task = polled[0].get_answers()[0].get_poll().get_task().clone();
     assert_eq!((task.get_task_id(), task.get_lease_epoch()), ("t", epoch));
 
-    let started = StartTaskRequest { task_id: "t".to_owned(), lease_epoch: epoch, ..StartTaskRequest::default() };
+    let started = StartTaskRequest {
+        task_id: "t".to_owned(),
+        lease_epoch: epoch,
+        ..StartTaskRequest::default()
+    };
     let report = |lease_epoch| {
         Call::report(ReportTaskResultRequest {
             task_id: "t".to_owned(),
@@ -89,7 +102,12 @@ fn a_task_can_be_submitted_started_and_reported_in_sessions() {
     let answers = converse(&node, vec![batch(3, calls)]).remove(0).take_answers();
     assert!(answers[0].get_start().get_acknowledged());
     assert_eq!(answers[1].get_status(), i32::from(RpcStatusCode::FAILED_PRECONDITION));
-    assert_eq!(answers[1].get_reason(), FailureReason::REASON_STALE_LEASE, "{}", answers[1].get_message());
+    assert_eq!(
+        answers[1].get_reason(),
+        FailureReason::REASON_STALE_LEASE,
+        "{}",
+        answers[1].get_message()
+    );
     assert_eq!(answers[2].get_report().get_outcome(), ReportOutcome::REPORT_ACCEPTED);
     assert_eq!(answers[3].get_report().get_outcome(), ReportOutcome::REPORT_DUPLICATE);
 }
@@ -97,12 +115,15 @@ fn a_task_can_be_submitted_started_and_reported_in_sessions() {
 #[test]
 fn every_batch_is_answered() {
     let node = start(1, 1);
-    let batches = (0..200).map(|id| batch(id, (0..20).map(|n| named(&format!("t-{id}-{n}"))).collect()));
+    let batches =
+        (0..200).map(|id| batch(id, (0..20).map(|n| named(&format!("t-{id}-{n}"))).collect()));
     let answers = converse(&node, batches.collect());
     let mut ids: Vec<u64> = answers.iter().map(SessionAnswers::get_batch_id).collect();
     ids.sort_unstable();
     assert_eq!(ids, (0..200).collect::<Vec<_>>());
-    assert!(answers.iter().all(|answer| answer.get_answers().iter().all(|one| one.get_status() == 0)));
+    assert!(
+        answers.iter().all(|answer| answer.get_answers().iter().all(|one| one.get_status() == 0))
+    );
     assert_eq!(node.replica.state().index, 4_000);
 }
 
@@ -123,9 +144,12 @@ fn a_session_survives_calls_that_fail_without_a_leader() {
 fn a_batch_with_too_many_calls_has_no_effect() {
     let node = start(1, 1);
     let many = SESSION_CALLS_MAX + 1;
-    let answers = converse(&node, vec![batch(1, (0..many).map(|n| named(&format!("t-{n}"))).collect())]);
+    let answers =
+        converse(&node, vec![batch(1, (0..many).map(|n| named(&format!("t-{n}"))).collect())]);
     assert_eq!(answers[0].get_answers().len(), many);
-    assert!(answers[0].get_answers().iter().all(|answer| answer.get_message().starts_with("calls: ")));
+    assert!(
+        answers[0].get_answers().iter().all(|answer| answer.get_message().starts_with("calls: "))
+    );
     assert_eq!(node.replica.state().index, 0);
 }
 
@@ -133,9 +157,12 @@ fn a_batch_with_too_many_calls_has_no_effect() {
 fn abandoned_sessions_free_their_permits() {
     let node = start(1, 1);
     for round in 0..50 {
-        let (mut sink, mut stream) = node.client.duplex_streaming(&methods::SESSION.method, option()).expect("started");
+        let (mut sink, mut stream) =
+            node.client.duplex_streaming(&methods::SESSION.method, option()).expect("started");
         block_on(async {
-            sink.send((batch(1, vec![named(&format!("left-{round}"))]), WriteFlags::default())).await.expect("sent");
+            sink.send((batch(1, vec![named(&format!("left-{round}"))]), WriteFlags::default()))
+                .await
+                .expect("sent");
             if round % 2 == 0 {
                 stream.next().await.expect("an answer").expect("answered");
             }
@@ -151,22 +178,34 @@ fn abandoned_sessions_free_their_permits() {
 fn each_put_of_a_batch_has_its_own_revision_or_error() {
     let put = |key: &str| Call::put(AddRequest { key: key.to_owned(), ..AddRequest::default() });
     let answers = converse(&start(1, 1), vec![batch(1, vec![put("a"), put(""), put("a")])]);
-    let found: Vec<_> = answers[0].answers.iter().map(|answer| (answer.status, answer.get_put().revision)).collect();
+    let found: Vec<_> = answers[0]
+        .answers
+        .iter()
+        .map(|answer| (answer.status, answer.get_put().revision))
+        .collect();
     assert_eq!(found, [(0, 2), (RpcStatusCode::INVALID_ARGUMENT.into(), 0), (0, 3)]);
 }
 
 #[test]
 fn gets_see_the_puts_of_their_batch_and_return_only_small_values() {
-    let put = |key: &str, bytes| Call::put(AddRequest { key: key.into(), data: vec![7; bytes], ..Default::default() });
+    let put = |key: &str, bytes| {
+        Call::put(AddRequest { key: key.into(), data: vec![7; bytes], ..Default::default() })
+    };
     let get = |key: &str| Call::get(GetRequest { key: key.to_owned(), ..GetRequest::default() });
-    let (small, large) = (put("small", SESSION_VALUE_BYTES_MAX), put("large", SESSION_VALUE_BYTES_MAX + 1));
+    let small = put("small", SESSION_VALUE_BYTES_MAX);
+    let large = put("large", SESSION_VALUE_BYTES_MAX + 1);
     let calls = vec![get("small"), get("large"), get("absent"), get(""), small, large];
     let answers = converse(&start(1, 1), vec![batch(1, calls)]).remove(0).take_answers();
-    let codes: Vec<RpcStatusCode> = answers.iter().take(4).map(|answer| answer.status.into()).collect();
+    let codes: Vec<RpcStatusCode> =
+        answers.iter().take(4).map(|answer| answer.status.into()).collect();
     let ok = RpcStatusCode::OK;
     assert_eq!(codes, [ok, RpcStatusCode::OUT_OF_RANGE, ok, RpcStatusCode::INVALID_ARGUMENT]);
-    let (found, revision) = (answers[0].get_get(), answers[4].get_put().revision);
-    assert_eq!((found.found, found.revision, &found.data), (true, revision, &vec![7; SESSION_VALUE_BYTES_MAX]));
+    let found = answers[0].get_get();
+    let revision = answers[4].get_put().revision;
+    assert_eq!(
+        (found.found, found.revision, &found.data),
+        (true, revision, &vec![7; SESSION_VALUE_BYTES_MAX])
+    );
     assert!(answers[2].has_get() && !answers[2].get_get().found);
 }
 
@@ -177,7 +216,8 @@ fn empty_calls(count: usize) -> SessionBatch {
 #[test]
 fn a_batch_that_would_fill_the_memory_ends_its_session() {
     let node = start(1, 1);
-    let (mut sink, mut stream) = node.client.duplex_streaming(&methods::SESSION.method, option()).expect("started");
+    let (mut sink, mut stream) =
+        node.client.duplex_streaming(&methods::SESSION.method, option()).expect("started");
     // The message has only 1 MiB, but each call takes memory.
     let huge = empty_calls(SESSIONS_BYTES_MAX / SESSION_CALL_OVERHEAD_BYTES);
     // The call may end before the client learns that it was sent.
@@ -190,11 +230,12 @@ fn a_batch_that_would_fill_the_memory_ends_its_session() {
 #[test]
 fn a_session_that_reads_no_answers_is_ended() {
     let node = start_with(1, 1, Duration::from_millis(200));
-    let (mut sink, stream) = node.client.duplex_streaming(&methods::SESSION.method, option()).expect("started");
-    // The answers are much larger than the calls. A send waits when the replica has stopped reading.
+    let (mut sink, stream) =
+        node.client.duplex_streaming(&methods::SESSION.method, option()).expect("started");
+    // The answers are much larger than the calls. A send waits when the replica has stopped
+    // reading.
     while block_on(sink.send((empty_calls(SESSION_CALLS_MAX), WriteFlags::default()))).is_ok() {}
     let ended = block_on(stream.try_collect::<Vec<_>>()).map(drop).expect_err("ended");
-    let timed_out =
-        matches!(&ended, grpcio::Error::RpcFailure(status) if status.code() == RpcStatusCode::DEADLINE_EXCEEDED);
+    let timed_out = matches!(&ended, grpcio::Error::RpcFailure(status) if status.code() == RpcStatusCode::DEADLINE_EXCEEDED);
     assert!(!timed_out, "the replica kept the session until the client's deadline");
 }

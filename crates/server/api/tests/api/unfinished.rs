@@ -3,9 +3,12 @@
 use futures::TryStreamExt;
 use futures::executor::block_on;
 use futures::future::select_all;
-use grpcio::{Client, ClientDuplexReceiver, ClientDuplexSender, Method, MethodType, RpcStatusCode as Code, Server};
+use grpcio::{
+    Client, ClientDuplexReceiver, ClientDuplexSender, Method, MethodType, RpcStatusCode as Code,
+    Server,
+};
 use raftgrid_api::Anonymous;
-use raftgrid_api::limits::STRANGER_CALLS_MAX;
+use raftgrid_api::limits::UNAUTHENTICATED_CALLS_MAX;
 use raftgrid_proto::v1::{AccessRole, WhoamiRequest, WhoamiResponse};
 use raftgrid_rpc::methods::{self, at};
 
@@ -17,7 +20,8 @@ type Call = (ClientDuplexSender<WhoamiRequest>, ClientDuplexReceiver<WhoamiRespo
 fn port(node: &TestServer, anonymous: Anonymous) -> (Server, Client) {
     let env = raftgrid_rpc::environment_of("unfinished", 1);
     let services = node.services.public(anonymous);
-    let (server, port) = raftgrid_rpc::serve::listen(&env, "127.0.0.1:0", services).expect("a free port");
+    let (server, port) =
+        raftgrid_rpc::serve::listen(&env, "127.0.0.1:0", services).expect("a free port");
     (server, Client::new(raftgrid_rpc::channel(&node.env, &format!("127.0.0.1:{port}"))))
 }
 
@@ -29,12 +33,13 @@ fn begin(client: &Client, path: &'static str) -> Call {
 
 /// Returns the status of the call that ends first.
 fn first_end(calls: &mut [Call]) -> Code {
-    let (ended, ..) = block_on(select_all(calls.iter_mut().map(|(_, responses)| responses.try_next())));
+    let (ended, ..) =
+        block_on(select_all(calls.iter_mut().map(|(_, responses)| responses.try_next())));
     status_of(ended.expect_err("it has no request")).code()
 }
 
 #[test]
-fn a_stranger_is_refused_before_its_request_arrives() {
+fn an_unauthenticated_client_is_refused_before_its_request_arrives() {
     let node = start(1, 1);
     let (_server, client) = port(&node, Anonymous::Refused);
     for path in [methods::GET_TASK.method.name, methods::WATCH_TASK.method.name] {
@@ -46,7 +51,8 @@ fn a_stranger_is_refused_before_its_request_arrives() {
 fn an_address_has_a_limit_for_calls_that_need_no_identity() {
     for path in methods::open_paths() {
         let node = start(1, 1);
-        let mut calls: Vec<Call> = (0..=STRANGER_CALLS_MAX).map(|_| begin(&node.client, path)).collect();
+        let mut calls: Vec<Call> =
+            (0..=UNAUTHENTICATED_CALLS_MAX).map(|_| begin(&node.client, path)).collect();
         assert_eq!(first_end(&mut calls), Code::RESOURCE_EXHAUSTED, "{path}");
         node.call(&methods::WHOAMI, &WhoamiRequest::new()).expect("other methods are served");
     }
@@ -61,6 +67,7 @@ fn unfinished_requests_do_not_delay_other_calls() {
     let whoami = || call(&client, &methods::WHOAMI.method, &WhoamiRequest::new());
     // On an open connection, calls arrive in their order.
     whoami().expect("it connects");
-    let _calls: Vec<Call> = (0..CALLS).map(|_| begin(&client, methods::WHOAMI.method.name)).collect();
+    let _calls: Vec<Call> =
+        (0..CALLS).map(|_| begin(&client, methods::WHOAMI.method.name)).collect();
     whoami().expect("it is served");
 }

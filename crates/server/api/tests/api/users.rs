@@ -23,7 +23,8 @@ impl User {
         let token = Token::generate(TokenKind::User);
         let mut create = CreateToken::new();
         let request = create.mut_request();
-        (request.token_sha256, request.principal) = (token.sha256(), principal.to_owned());
+        request.token_sha256 = token.sha256();
+        request.principal = principal.to_owned();
         request.role = role;
         apply(node, "", Command_oneof_kind::create_token(create));
         Self { client: node.other_client(), token }
@@ -33,7 +34,8 @@ impl User {
         let token = Token::generate(TokenKind::Worker);
         let mut join = JoinNode::new();
         let request = join.mut_request();
-        (request.token_sha256, request.node_id) = (token.sha256(), node_id.to_owned());
+        request.token_sha256 = token.sha256();
+        request.node_id = node_id.to_owned();
         apply(node, "", Command_oneof_kind::join_node(join));
         Self { client: node.other_client(), token }
     }

@@ -23,7 +23,8 @@ fn job(committed: u64, phase: JobPhase, position: u64) -> Vec<Change> {
     job.mut_job().set_phase(phase);
     job.mut_job().set_rounds_committed(committed);
     job.mut_job().set_revision(position);
-    let by_id = Change { table: Table::JobById, key: b"digits".to_vec(), value: Some(keys::number(1)) };
+    let by_id =
+        Change { table: Table::JobById, key: b"digits".to_vec(), value: Some(keys::number(1)) };
     vec![row(Table::Job, keys::number(1), &job), by_id]
 }
 
@@ -48,12 +49,17 @@ fn commit(node: &TestServer, number: u64, phase: JobPhase) {
 }
 
 fn watch(node: &TestServer, from: u64) -> grpcio::ClientSStreamReceiver<WatchJobResponse> {
-    let request = WatchJobRequest { job_id: "digits".to_owned(), from_position: from, ..Default::default() };
+    let request =
+        WatchJobRequest { job_id: "digits".to_owned(), from_position: from, ..Default::default() };
     node.client.server_streaming(&methods::WATCH_JOB.method, &request, option()).expect("started")
 }
 
 fn rounds(messages: &[WatchJobResponse]) -> Vec<u64> {
-    messages.iter().filter(|message| message.has_round()).map(|message| message.get_round().get_round()).collect()
+    messages
+        .iter()
+        .filter(|message| message.has_round())
+        .map(|message| message.get_round().get_round())
+        .collect()
 }
 
 #[test]
@@ -82,12 +88,20 @@ fn a_watch_gives_each_round_once_in_order_and_ends_with_the_job() {
     commit(&node, 20, JobPhase::JOB_COMPLETED);
     messages.extend(block_on(stream.try_collect::<Vec<_>>()).expect("it ends by itself"));
     assert_eq!(rounds(&messages), (0..=20).collect::<Vec<u64>>());
-    assert!(messages.windows(2).all(|pair| pair[0].get_position() < pair[1].get_position()), "positions rise");
-    let done = |message: &WatchJobResponse| message.get_job().get_phase() == JobPhase::JOB_COMPLETED;
+    assert!(
+        messages.windows(2).all(|pair| pair[0].get_position() < pair[1].get_position()),
+        "positions rise"
+    );
+    let done =
+        |message: &WatchJobResponse| message.get_job().get_phase() == JobPhase::JOB_COMPLETED;
     assert!(done(messages.last().expect("some")));
     assert_eq!(messages.iter().filter(|message| done(message)).count(), 1);
-    let seven = messages.iter().find(|message| message.get_round().get_round() == 7).expect("round 7");
-    assert_eq!((seven.get_round().get_contributions(), seven.get_round().get_metrics_json()), (6, "{\"loss\":7}"));
+    let seven =
+        messages.iter().find(|message| message.get_round().get_round() == 7).expect("round 7");
+    assert_eq!(
+        (seven.get_round().get_contributions(), seven.get_round().get_metrics_json()),
+        (6, "{\"loss\":7}")
+    );
 
     for (at, message) in messages.iter().enumerate() {
         let rest: Vec<WatchJobResponse> =
@@ -110,7 +124,10 @@ fn a_watch_pauses_after_a_read_and_then_reads_all_changes_at_once() {
     end_pause(Woken::default());
     let messages = block_on(stream.try_collect::<Vec<_>>()).expect("it ends by itself");
     assert_eq!(rounds(&messages), [1, 2]);
-    assert!(messages.iter().all(|message| message.get_job().get_rounds_committed() == 3), "one read has both");
+    assert!(
+        messages.iter().all(|message| message.get_job().get_rounds_committed() == 3),
+        "one read has both"
+    );
 }
 
 #[test]
@@ -119,20 +136,30 @@ fn a_watch_reports_that_missed_rounds_were_deleted() {
     let mut changes = job(10, JobPhase::JOB_RUNNING, position(9));
     changes.extend([round(8), round(9)]);
     node.replica.write(&changes);
-    let first = block_on(watch(&node, position(2)).try_next()).expect("streamed").expect("a message");
+    let first =
+        block_on(watch(&node, position(2)).try_next()).expect("streamed").expect("a message");
     assert!(first.get_compacted());
-    let kept = block_on(watch(&node, position(8)).try_next()).expect("streamed").expect("a message");
+    let kept =
+        block_on(watch(&node, position(8)).try_next()).expect("streamed").expect("a message");
     assert_eq!(kept.get_round().get_round(), 9);
     let all = block_on(watch(&node, 0).try_next()).expect("streamed").expect("a message");
-    assert_eq!(all.get_round().get_round(), 8, "a watch from the beginning gets all rounds that are kept");
+    assert_eq!(
+        all.get_round().get_round(),
+        8,
+        "a watch from the beginning gets all rounds that are kept"
+    );
 }
 
 #[test]
 fn a_watch_of_a_task_ends_when_it_has_finished() {
     let node = start(1, 1);
-    let task_id = node.call(&methods::SUBMIT_TASK, &submission(b"{}")).expect("accepted").take_task_id();
+    let task_id =
+        node.call(&methods::SUBMIT_TASK, &submission(b"{}")).expect("accepted").take_task_id();
     let request = WatchTaskRequest { task_id: task_id.clone(), ..Default::default() };
-    let mut stream = node.client.server_streaming(&methods::WATCH_TASK.method, &request, option()).expect("started");
+    let mut stream = node
+        .client
+        .server_streaming(&methods::WATCH_TASK.method, &request, option())
+        .expect("started");
     let first = block_on(stream.try_next()).expect("streamed").expect("the state");
     assert_eq!(first.get_task().get_status(), TaskStatus::PENDING);
     let cancel = CancelTaskRequest { task_id, ..Default::default() };
@@ -145,14 +172,18 @@ fn a_watch_of_a_task_ends_when_it_has_finished() {
 #[test]
 fn a_replica_that_may_lag_does_not_deny_a_job() {
     let follower = start(2, 1);
-    let status = block_on(watch(&follower, 0).try_collect::<Vec<_>>()).map_err(status_of).expect_err("it can't know");
+    let status = block_on(watch(&follower, 0).try_collect::<Vec<_>>())
+        .map_err(status_of)
+        .expect_err("it can't know");
     assert_eq!(status.code(), RpcStatusCode::UNAVAILABLE);
 }
 
 #[test]
 fn a_watch_of_an_unknown_job_fails_with_not_found() {
     let node = start(1, 1);
-    let status = block_on(watch(&node, 0).try_collect::<Vec<_>>()).map_err(status_of).expect_err("no such job");
+    let status = block_on(watch(&node, 0).try_collect::<Vec<_>>())
+        .map_err(status_of)
+        .expect_err("no such job");
     assert_eq!(status.code(), RpcStatusCode::NOT_FOUND);
 }
 

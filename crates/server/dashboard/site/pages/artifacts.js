@@ -6,10 +6,16 @@ import { jobState, stateBadge } from '../states.js';
 import { card, code, detail, empty, heading, link } from '../widgets.js';
 import { JOBS } from './jobs.js';
 
-const ARTIFACTS = { method: 'ArtifactService/List', field: 'artifacts', request: { newestFirst: true } };
+const ARTIFACTS = {
+  method: 'ArtifactService/List',
+  field: 'artifacts',
+  request: { newestFirst: true },
+};
 
 const title = (artifact) =>
-  artifact.versions?.map((it) => `${it.name}@${it.version}`).join(', ') ?? artifact.name ?? artifact.key;
+  artifact.versions?.map((it) => `${it.name}@${it.version}`).join(', ') ??
+  artifact.name ??
+  artifact.key;
 
 function fileDownload({ artifactId, versions, kind = 'artifact', state }) {
   if (state !== 'committed') return state;
@@ -17,7 +23,11 @@ function fileDownload({ artifactId, versions, kind = 'artifact', state }) {
 }
 
 const FILE_COLUMNS = [
-  ['Artifact', (it) => (title(it) ? [title(it), detail(`id ${it.artifactId}`)] : it.artifactId), 'name'],
+  [
+    'Artifact',
+    (it) => (title(it) ? [title(it), detail(`id ${it.artifactId}`)] : it.artifactId),
+    'name',
+  ],
   ['Kind', (it) => it.kind ?? NONE, 'wide'],
   ['Replicas', (it) => it.holders?.join(', ') ?? (it.derived ? 'derived' : NONE), 'wide'],
   ['SHA-256', (it) => code(shortDigest(it.digest)), 'wide'],
@@ -35,8 +45,10 @@ const MODEL_COLUMNS = [
 ];
 
 export function artifactsPage(live, { query }) {
-  const nothing = (what, ...hint) => () =>
-    (query.get('search') ? empty(`No matching ${what}`) : empty(`No ${what} yet`, hint));
+  const nothing =
+    (what, ...hint) =>
+    () =>
+      query.get('search') ? empty(`No matching ${what}`) : empty(`No ${what} yet`, hint);
   // An artifact doesn't name its job, so the models come from the list of jobs.
   const hasModel = (job) => job.hasModel && query.finds(modelName(job), job.principal);
   const models = pagedTable(live, {
@@ -47,7 +59,8 @@ export function artifactsPage(live, { query }) {
   });
   // Most artifacts are gradients and have no name.
   const keep = (it) =>
-    (it.versions || query.get('show') === 'all') && query.finds(title(it), it.artifactId, it.kind, it.principal);
+    (it.versions || query.get('show') === 'all') &&
+    query.finds(title(it), it.artifactId, it.kind, it.principal);
   const files = pagedTable(live, {
     query,
     source: { ...ARTIFACTS, keep },

@@ -14,14 +14,22 @@ import { card, empty, excerpt, heading, link, loading, table } from '../widgets.
 export const JOBS_COMPARED_MAX = 8;
 
 export const compareLink = (ids, text) =>
-  h('a', { class: 'button', href: `#/compare?${new URLSearchParams(ids.map((id) => ['job', id]))}` }, text);
+  h(
+    'a',
+    { class: 'button', href: `#/compare?${new URLSearchParams(ids.map((id) => ['job', id]))}` },
+    text,
+  );
 
 export function comparePage(live, { query }) {
   const wanted = query.getAll('job');
-  const compared = wanted.slice(0, JOBS_COMPARED_MAX).map((name) => ({ name, rounds: new Rounds() }));
-  const note = wanted.length > compared.length && `The first ${compared.length} of ${wanted.length} jobs`;
+  const compared = wanted
+    .slice(0, JOBS_COMPARED_MAX)
+    .map((name) => ({ name, rounds: new Rounds() }));
+  const note =
+    wanted.length > compared.length && `The first ${compared.length} of ${wanted.length} jobs`;
   const top = heading('Compare', { parent: h('a', { href: '#/jobs' }, 'Jobs'), note });
-  if (!compared.length) return [top, card(null, empty('No jobs are selected', 'Select some in the list of jobs.'))];
+  if (!compared.length)
+    return [top, card(null, empty('No jobs are selected', 'Select some in the list of jobs.'))];
 
   const [curves, list] = [new Curves(query), loading()];
   // Not a watch for each job: a browser opens only six connections to a host.
@@ -41,22 +49,34 @@ export function comparePage(live, { query }) {
 function settings({ spec, optimizer }) {
   const { script, args, config, parameters } = taskData(spec) ?? {};
   const { seed = '0', shards } = spec.train ?? {};
-  const own = { script, arguments: commandLine(args) || undefined, seed, shards, optimizer: optimizer?.algorithm };
+  const own = {
+    script,
+    arguments: commandLine(args) || undefined,
+    seed,
+    shards,
+    optimizer: optimizer?.algorithm,
+  };
   return fields({ ...own, ...config, ...parameters });
 }
 
 function jobTable(jobs) {
   const all = jobs.map(settings);
-  const differs = ([name, value]) => all.some((other) => JSON.stringify(other.get(name)) !== JSON.stringify(value));
+  const differs = ([name, value]) =>
+    all.some((other) => JSON.stringify(other.get(name)) !== JSON.stringify(value));
   const differences = (job) => {
-    const own = [...all[jobs.indexOf(job)]].filter(([, value]) => value !== undefined).filter(differs);
+    const own = [...all[jobs.indexOf(job)]]
+      .filter(([, value]) => value !== undefined)
+      .filter(differs);
     return excerpt(pairs(Object.fromEntries(own))) ?? NONE;
   };
-  return table([
-    ['Job', (job) => [swatch(jobs.indexOf(job)), link('jobs', job.jobId)], 'name narrow'],
-    ['Status', (job) => stateBadge(jobState(job))],
-    ['Settings that differ', differences, 'wrap'],
-    ['Rounds', (job) => count(job.roundsCommitted), 'right wide'],
-    ['Duration', jobDuration, 'right wide'],
-  ], jobs);
+  return table(
+    [
+      ['Job', (job) => [swatch(jobs.indexOf(job)), link('jobs', job.jobId)], 'name narrow'],
+      ['Status', (job) => stateBadge(jobState(job))],
+      ['Settings that differ', differences, 'wrap'],
+      ['Rounds', (job) => count(job.roundsCommitted), 'right wide'],
+      ['Duration', jobDuration, 'right wide'],
+    ],
+    jobs,
+  );
 }

@@ -2,7 +2,17 @@
 
 import { download } from '../download.js';
 import { h } from '../dom.js';
-import { commandLine, fields, metric, pairs, parseJson, plural, resources, taskData, valueText } from '../format.js';
+import {
+  commandLine,
+  fields,
+  metric,
+  pairs,
+  parseJson,
+  plural,
+  resources,
+  taskData,
+  valueText,
+} from '../format.js';
 import { card, empty, excerpt, facts, link } from '../widgets.js';
 
 const RESULTS_SHOWN = 24;
@@ -11,7 +21,9 @@ const RESULTS_SHOWN = 24;
 function packages({ pins = [], spec: { task = {} } }) {
   const pinned = pins.find(({ key }) => key.startsWith('packages '))?.value;
   if (pinned?.startsWith('sha256:')) return excerpt(`uv.lock ${pinned}`);
-  const lines = (pinned ?? task.requirements)?.split('\n').filter((line) => line && !line.startsWith('#'));
+  const lines = (pinned ?? task.requirements)
+    ?.split('\n')
+    .filter((line) => line && !line.startsWith('#'));
   if (lines?.length) return h('pre', { class: 'lines', tabindex: 0 }, lines.join('\n'));
   return excerpt(task.requirementsFile) ?? `those of the ${task.image ? 'image' : 'worker'}`;
 }
@@ -24,7 +36,7 @@ export function definition(job) {
   const { task = {}, array, train = array?.train } = job.spec;
   const data = taskData(job.spec) ?? {};
   const image = job.pins?.find(({ key }) => key === `image ${task.image}`)?.value ?? task.image;
-  const outputs = [...task.outputs ?? [], ...task.optionalOutputs ?? []];
+  const outputs = [...(task.outputs ?? []), ...(task.optionalOutputs ?? [])];
   const stored = `#/artifacts?${new URLSearchParams({ search: `${job.jobId}/ outputs/` })}`;
   const rows = facts([
     ['Script', excerpt(data.script ?? data.code)],
@@ -44,13 +56,15 @@ export function definition(job) {
     ['Each task needs', resources(task.resources)],
     ['Queue', task.queue],
   ]);
-  const bundle = task.bundleArtifact && download('Download code', task.bundleArtifact, `${job.jobId}.tar`);
+  const bundle =
+    task.bundleArtifact && download('Download code', task.bundleArtifact, `${job.jobId}.tar`);
   return rows.hasChildNodes() && card('Definition', rows, bundle);
 }
 
 export function result({ resultJson }) {
   if (!resultJson) return card('Result', empty('No result', 'A script sets it with job.result.'));
   const values = [...fields(parseJson(resultJson) ?? resultJson)].slice(0, RESULTS_SHOWN);
-  const show = (value) => (typeof value === 'number' ? h('strong', {}, valueText(value)) : excerpt(valueText(value)));
+  const show = (value) =>
+    typeof value === 'number' ? h('strong', {}, valueText(value)) : excerpt(valueText(value));
   return card('Result', facts(values.map(([name, value]) => [name, show(value)])));
 }

@@ -1,12 +1,34 @@
 import { h, update } from '../dom.js';
 import { modelDownload } from '../download.js';
 import {
-  NONE, count, duration, jobDuration, jobKind, metric, metrics, number, plural, sentence, shortDigest,
+  NONE,
+  count,
+  duration,
+  jobDuration,
+  jobKind,
+  metric,
+  metrics,
+  number,
+  plural,
+  sentence,
+  shortDigest,
 } from '../format.js';
 import { pagedTable } from '../paged-table.js';
 import { hasJobEnded, jobState, stateBadge } from '../states.js';
 import { readJob } from '../waiting.js';
-import { action, card, code, empty, heading, link, loading, notice, slot, tiles, time } from '../widgets.js';
+import {
+  action,
+  card,
+  code,
+  empty,
+  heading,
+  link,
+  loading,
+  notice,
+  slot,
+  tiles,
+  time,
+} from '../widgets.js';
 import { definition, result } from './definition.js';
 import { sweep } from './sweep.js';
 import { taskLog } from './task-log.js';
@@ -65,11 +87,16 @@ function top(job) {
   return heading(job.jobId, {
     parent: h('a', { href: '#/jobs' }, 'Jobs'),
     status: stateBadge(jobState(job)),
-    note: [`${sentence(jobKind(job))}${job.elements ? '' : ' job'}, submitted `, time(job.createdAtMs), owner],
+    note: [
+      `${sentence(jobKind(job))}${job.elements ? '' : ' job'}, submitted `,
+      time(job.createdAtMs),
+      owner,
+    ],
     actions: [
       job.hasModel && modelDownload('Download model', job),
       job.phase === 'JOB_PAUSED' && action('Resume', { ...common, method: 'JobService/Resume' }),
-      !hasJobEnded(job) && action('Cancel job', { ...common, method: 'JobService/Cancel', question }),
+      !hasJobEnded(job) &&
+        action('Cancel job', { ...common, method: 'JobService/Cancel', question }),
     ],
   });
 }
@@ -78,7 +105,8 @@ function problem(job, round) {
   if (job.reason) {
     if (job.phase === 'JOB_CANCELLED') return notice('idle', sentence(job.reason));
     if (job.phase === 'JOB_PAUSED') return notice('warn', 'Why it is paused', [job.reason]);
-    if (job.phase === 'JOB_COMPLETED') return notice('warn', 'The model is final, but a trainer failed', [job.reason]);
+    if (job.phase === 'JOB_COMPLETED')
+      return notice('warn', 'The model is final, but a trainer failed', [job.reason]);
     if (hasJobEnded(job)) return notice('bad', 'Why it failed', [job.reason]);
   }
   if (jobState(job) === 'waiting') {
@@ -86,12 +114,16 @@ function problem(job, round) {
     const lines = [[link('tasks', taskId), `: ${summary}`], ...reasons.map(sentence)];
     return notice(never ? 'warn' : 'idle', 'Why it waits', lines);
   }
-  if (!round || hasJobEnded(job) || number(round.round) < number(job.roundsCommitted)) return undefined;
-  if (round.firstModel) return notice('idle', 'The job waits for a trainer to send the first model');
+  if (!round || hasJobEnded(job) || number(round.round) < number(job.roundsCommitted))
+    return undefined;
+  if (round.firstModel)
+    return notice('idle', 'The job waits for a trainer to send the first model');
   const openMs = Date.now() - round.sinceMs;
   if (!round.missing || openMs < SLOW_ROUND_MS) return undefined;
   const shard = ({ shard = 0, taskId, nodeId }) =>
-    taskId ? `${taskId} computes shard ${shard} on ${nodeId}.` : `No trainer computes shard ${shard}.`;
+    taskId
+      ? `${taskId} computes shard ${shard} on ${nodeId}.`
+      : `No trainer computes shard ${shard}.`;
   const gradients = `${count(round.accepted)} of ${plural(round.quorum, 'gradient')}`;
   const title = `Round ${count(number(round.round) + 1)} has ${gradients} after ${duration(openMs)}`;
   return notice('warn', title, round.missing.slice(0, MISSING_SHARDS_SHOWN).map(shard));
@@ -102,8 +134,7 @@ function lastRound({ lastRoundTimes }) {
   if (!lastRoundTimes) return ['Last round', NONE];
   const times = ROUND_PARTS.map((part) => number(lastRoundTimes[`${part}Ms`]));
   const total = times.reduce((sum, ms) => sum + ms);
-  const shares = ROUND_PARTS
-    .map((part, at) => [part, Math.round((100 * times[at]) / (total || 1))])
+  const shares = ROUND_PARTS.map((part, at) => [part, Math.round((100 * times[at]) / (total || 1))])
     .filter(([, percent]) => percent > 0)
     .map(([part, percent]) => `${part}\u00a0${percent}%`);
   return ['Last round', duration(total), shares.join(', ')];
@@ -112,18 +143,29 @@ function lastRound({ lastRoundTimes }) {
 /** Assumes that the other rounds take as long as the recent ones. */
 function timeLeft(job, roundMs) {
   const rounds = number(job.spec.train.rounds) - number(job.roundsCommitted);
-  return jobState(job) === 'running' && roundMs !== undefined && `, about ${duration(rounds * roundMs)} left`;
+  return (
+    jobState(job) === 'running' &&
+    roundMs !== undefined &&
+    `, about ${duration(rounds * roundMs)} left`
+  );
 }
 
 function elementTiles({ elements }) {
   const { waiting, running, completed, failed } = elements;
-  return Object.entries({ waiting, running, completed, failed })
-    .map(([name, value]) => [sentence(name), count(value), `of ${count(elements.count)}`]);
+  return Object.entries({ waiting, running, completed, failed }).map(([name, value]) => [
+    sentence(name),
+    count(value),
+    `of ${count(elements.count)}`,
+  ]);
 }
 
 function numbers(job, roundMs, failures) {
   const { train } = job.spec;
-  const elapsed = ['Duration', jobDuration(job), hasJobEnded(job) ? 'from submission to end' : 'since submission'];
+  const elapsed = [
+    'Duration',
+    jobDuration(job),
+    hasJobEnded(job) ? 'from submission to end' : 'since submission',
+  ];
   if (train) {
     return tiles([
       ['Rounds', count(job.roundsCommitted), [`of ${count(train.rounds)}`, timeLeft(job, roundMs)]],
@@ -131,7 +173,11 @@ function numbers(job, roundMs, failures) {
       lastRound(job),
       failures ?? ['Failures', NONE],
       job.hasModel
-        ? ['Model', `v${number(job.modelVersion)}`, ['SHA-256 ', code(shortDigest(job.modelDigest))]]
+        ? [
+            'Model',
+            `v${number(job.modelVersion)}`,
+            ['SHA-256 ', code(shortDigest(job.modelDigest))],
+          ]
         : ['Model', NONE],
     ]);
   }

@@ -7,10 +7,19 @@ import { withWaiting } from '../waiting.js';
 import { bar, card, code, detail, empty, heading, link, muted, time } from '../widgets.js';
 import { compareLink } from './compare.js';
 
-export const JOBS = { method: 'JobService/List', field: 'jobs', request: { newestFirst: true, withWaiting: true } };
+export const JOBS = {
+  method: 'JobService/List',
+  field: 'jobs',
+  request: { newestFirst: true, withWaiting: true },
+};
 
 const FILTERS = {
-  '': 'All', open: 'Not ended', waiting: 'Waiting', completed: 'Completed', failed: 'Failed', cancelled: 'Cancelled',
+  '': 'All',
+  open: 'Not ended',
+  waiting: 'Waiting',
+  completed: 'Completed',
+  failed: 'Failed',
+  cancelled: 'Cancelled',
 };
 
 function hasStatus(job, status) {
@@ -45,17 +54,32 @@ export const JOB_COLUMNS = [
 ];
 
 export const noJobs = () =>
-  empty('No jobs yet', 'Start one with ', code('gridctl train'), ' or ', code('gridctl job submit'), '.');
+  empty(
+    'No jobs yet',
+    'Start one with ',
+    code('gridctl train'),
+    ' or ',
+    code('gridctl job submit'),
+    '.',
+  );
 
 /** The column that selects train jobs for a comparison. */
 function selection(query) {
   const checkbox = ({ jobId }) => {
     const onclick = ({ target }) =>
-      query.set('job', ...query.getAll('job').filter((id) => id !== jobId), target.checked && jobId);
+      query.set(
+        'job',
+        ...query.getAll('job').filter((id) => id !== jobId),
+        target.checked && jobId,
+      );
     const checked = query.getAll('job').includes(jobId);
     return h('input', { type: 'checkbox', 'aria-label': `Compare ${jobId}`, checked, onclick });
   };
-  return [h('span', { class: 'unseen' }, 'Compare'), (job) => job.spec?.train && checkbox(job), 'select'];
+  return [
+    h('span', { class: 'unseen' }, 'Compare'),
+    (job) => job.spec?.train && checkbox(job),
+    'select',
+  ];
 }
 
 export function jobsPage(live, { query }) {
@@ -68,15 +92,20 @@ export function jobsPage(live, { query }) {
   query.onChange(showActions);
   showActions();
 
-  const keep = (job) => hasStatus(job, query.get('status')) && query.finds(job.jobId, job.principal, jobKind(job));
+  const keep = (job) =>
+    hasStatus(job, query.get('status')) && query.finds(job.jobId, job.principal, jobKind(job));
   return [
     heading('Jobs', { actions }),
     toolbar(search(query, 'Name, owner or type'), choice(query, 'status', 'Status', FILTERS)),
-    card(null, pagedTable(live, {
-      source: { ...JOBS, keep, complete: withWaiting },
-      columns: [selection(query), ...JOB_COLUMNS],
-      whenEmpty: () => (query.get('search') || query.get('status') ? empty('No matching jobs') : noJobs()),
-      query,
-    })),
+    card(
+      null,
+      pagedTable(live, {
+        source: { ...JOBS, keep, complete: withWaiting },
+        columns: [selection(query), ...JOB_COLUMNS],
+        whenEmpty: () =>
+          query.get('search') || query.get('status') ? empty('No matching jobs') : noJobs(),
+        query,
+      }),
+    ),
   ];
 }

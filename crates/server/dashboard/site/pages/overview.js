@@ -62,7 +62,9 @@ function verdict({ state, members, answering, nodes, healthy }) {
   }
   const silent = members.filter((member) => !answering.includes(member));
   // Nodes come and go. One that is only silent disappears by itself.
-  const unhealthy = nodes.items.filter((node) => node.status && (node.problem || !healthy.length)).length;
+  const unhealthy = nodes.items.filter(
+    (node) => node.status && (node.problem || !healthy.length),
+  ).length;
   const problems = [
     ...silent.map((member) => `Replica ${member.nodeId} doesn't answer.`),
     state.lacksDiskSpace && 'Disks are almost full, so the replica refuses new data.',
@@ -75,7 +77,8 @@ function verdict({ state, members, answering, nodes, healthy }) {
 
 function numbers({ state, members, answering, nodes, healthy, running, waiting }) {
   const total = ({ items, next }) => count(items.length) + (next ? '+' : '');
-  const sum = (part, resource) => healthy.reduce((all, node) => all + number(node[part]?.[resource]), 0);
+  const sum = (part, resource) =>
+    healthy.reduce((all, node) => all + number(node[part]?.[resource]), 0);
   const [slots, gpus] = [sum('capacity', 'slots'), sum('capacity', 'gpus')];
   const present = { ...nodes, items: nodes.items.filter((node) => !isGone(node)) };
   const gone = nodes.items.length - present.items.length;
@@ -86,9 +89,16 @@ function numbers({ state, members, answering, nodes, healthy, running, waiting }
     state.leaderId
       ? ['Replicas', `${answering.length} of ${members.length}`, `replica ${state.leaderId} leads`]
       : ['Replicas', count(members.length), 'no leader'],
-    ['Nodes', nodeLink('', `${count(healthy.length)} of ${total(present)}`),
-      ['healthy', gone > 0 && [', and ', nodeLink('?show=gone', `${count(gone)} gone`)]]],
-    gpus > 0 && ['GPUs', nodeLink('?show=gpus', `${count(sum('allocated', 'gpus'))} of ${count(gpus)}`), gpuNote],
+    [
+      'Nodes',
+      nodeLink('', `${count(healthy.length)} of ${total(present)}`),
+      ['healthy', gone > 0 && [', and ', nodeLink('?show=gone', `${count(gone)} gone`)]],
+    ],
+    gpus > 0 && [
+      'GPUs',
+      nodeLink('?show=gpus', `${count(sum('allocated', 'gpus'))} of ${count(gpus)}`),
+      gpuNote,
+    ],
     ['Running tasks', tasks('RUNNING', total(running)), `the nodes have ${plural(slots, 'slot')}`],
     ['Waiting tasks', tasks('PENDING', total(waiting)), 'without a node'],
   ]);
@@ -101,10 +111,17 @@ function replicaTable({ state, members, answering }) {
     if (!answering.includes(member)) return badge('bad', 'no answer');
     return badge('good', member.role === 'voter' ? 'follower' : member.role);
   };
-  return table([
-    ['Replica', (member) => member.nodeId],
-    ['Status', status],
-    ['Address', (member) => member.clientAddress],
-    ['Log position', (member) => (member.matchIndex ? count(member.matchIndex) : NONE), 'right wide'],
-  ], members);
+  return table(
+    [
+      ['Replica', (member) => member.nodeId],
+      ['Status', status],
+      ['Address', (member) => member.clientAddress],
+      [
+        'Log position',
+        (member) => (member.matchIndex ? count(member.matchIndex) : NONE),
+        'right wide',
+      ],
+    ],
+    members,
+  );
 }

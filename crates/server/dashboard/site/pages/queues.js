@@ -9,7 +9,11 @@ function running({ runningTasks, maxRunning }) {
 }
 
 const COLUMNS = [
-  ['Queue', ({ name }) => h('a', { href: `#/tasks?queue=${encodeURIComponent(name)}` }, name), 'name'],
+  [
+    'Queue',
+    ({ name }) => h('a', { href: `#/tasks?queue=${encodeURIComponent(name)}` }, name),
+    'name',
+  ],
   ['Running', running],
   ['Waiting', (queue) => count(number(queue.openTasks) - number(queue.runningTasks)), 'right'],
   ['Weight', (queue) => count(queue.weight), 'right'],
@@ -21,9 +25,17 @@ export function queuesPage(live) {
   const content = loading();
   live.poll(async (signal) => {
     const { queues } = await call('QueueService/List', {}, signal);
-    update(content, queues
-      ? table(COLUMNS, queues)
-      : empty('No queues', 'Tasks run without one. Create one with ', code('gridctl queue put'), '.'));
+    update(
+      content,
+      queues
+        ? table(COLUMNS, queues)
+        : empty(
+            'No queues',
+            'Tasks run without one. Create one with ',
+            code('gridctl queue put'),
+            '.',
+          ),
+    );
   });
   return [heading('Queues', { note: 'How tasks share the cluster' }), card(null, content)];
 }

@@ -37,12 +37,15 @@ export function signInPage(onToken, reason) {
     signIn(pasted.value);
   }
 
-  return h('form', { class: 'card sign-in', onsubmit },
+  return h(
+    'form',
+    { class: 'card sign-in', onsubmit },
     h('h1', {}, 'Sign in'),
     h('p', { class: 'muted' }, 'Use the access file that an admin gave you.'),
     h('label', {}, 'Choose an access file', h('input', { type: 'file', onchange })),
     h('label', {}, 'Or paste an access file or a token', pasted),
     problem,
     h('button', { class: 'primary' }, 'Sign in'),
-    h('p', { class: 'detail' }, 'The browser keeps the token only for this tab.'));
+    h('p', { class: 'detail' }, 'The browser keeps the token only for this tab.'),
+  );
 }

@@ -6,7 +6,18 @@ import { NONE, count, fields, parseJson, plural, valueText } from '../format.js'
 import { PAGE_SIZE } from '../paged-table.js';
 import { hasJobEnded, hasTaskEnded, jobState, stateBadge, taskState } from '../states.js';
 import { findJob, runsAsJob } from '../waiting.js';
-import { card, detail, empty, link, loading, muted, notice, pager, slot, table } from '../widgets.js';
+import {
+  card,
+  detail,
+  empty,
+  link,
+  loading,
+  muted,
+  notice,
+  pager,
+  slot,
+  table,
+} from '../widgets.js';
 import { JOBS_COMPARED_MAX, compareLink } from './compare.js';
 import { TASKS, taskReason } from './tasks.js';
 
@@ -30,7 +41,10 @@ export function sweep(live, query, newestJob) {
   async function readTraining(task, signal) {
     const isFinal = hasTaskEnded(task) && trainings.get(task.taskId)?.revision === task.revision;
     if (!isFinal && (runsAsJob(task) || hasTaskEnded(task))) {
-      trainings.set(task.taskId, { revision: task.revision, job: await findJob(task.taskId, signal) });
+      trainings.set(task.taskId, {
+        revision: task.revision,
+        job: await findJob(task.taskId, signal),
+      });
     }
   }
 
@@ -43,22 +57,36 @@ export function sweep(live, query, newestJob) {
     const sortable = (column) => {
       const order = column === sortedBy && (direction ? 'descending' : 'ascending');
       const onclick = () => query.set('sort', `${order === 'ascending' ? '-' : ''}${column.key}`);
-      return [h('button', { type: 'button', onclick }, column.name), column.cell, column.classes, order];
+      return [
+        h('button', { type: 'button', onclick }, column.name),
+        column.cell,
+        column.classes,
+        order,
+      ];
     };
     const turnTo = (wanted) => () => {
       page = wanted;
       draw();
     };
     const pages = Math.ceil(sorted.length / PAGE_SIZE);
-    const best = sorted.filter((it) => it.job).slice(0, JOBS_COMPARED_MAX).map((it) => it.job.jobId);
-    const text = best.length < sorted.length ? `Compare the first ${best.length}` : 'Compare their curves';
-    update(aside, best.length > 1 ? compareLink(best, text) : muted('Choose a column to sort by it'));
-    return update(content,
+    const best = sorted
+      .filter((it) => it.job)
+      .slice(0, JOBS_COMPARED_MAX)
+      .map((it) => it.job.jobId);
+    const text =
+      best.length < sorted.length ? `Compare the first ${best.length}` : 'Compare their curves';
+    update(
+      aside,
+      best.length > 1 ? compareLink(best, text) : muted('Choose a column to sort by it'),
+    );
+    return update(
+      content,
       table(columns.map(sortable), sorted.slice(page * PAGE_SIZE, (page + 1) * PAGE_SIZE)),
       pager(`Page ${page + 1} of ${count(pages)}`, [
         ['Previous', page > 0 && turnTo(page - 1)],
         ['Next', page + 1 < pages && turnTo(page + 1)],
-      ]));
+      ]),
+    );
   }
 
   query.onChange(() => {
@@ -68,7 +96,10 @@ export function sweep(live, query, newestJob) {
   live.poll(async (signal) => {
     const job = newestJob();
     if (job.revision === finalRevision) return;
-    const { items, isComplete } = await listAll({ ...TASKS, request: { jobId: job.jobId } }, signal);
+    const { items, isComplete } = await listAll(
+      { ...TASKS, request: { jobId: job.jobId } },
+      signal,
+    );
     // A retried element has several tasks. The newest one counts.
     const tasks = [...new Map(items.map((task) => [task.arrayIndex ?? 0, task])).values()];
     if (job.spec.array?.train && job.elements.count <= TRAININGS_READ_MAX) {
@@ -95,7 +126,7 @@ function element(task, job) {
     task,
     job,
     state: job ? jobState(job) : taskState(task),
-    reason: job ? job.waiting?.summary ?? job.reason : taskReason(task),
+    reason: job ? (job.waiting?.summary ?? job.reason) : taskReason(task),
     parameters: new Map(task.parameters?.map(({ key, value }) => [key, parseJson(value)])),
     results,
   };
@@ -113,24 +144,46 @@ function columnsOf(job, elements) {
   const valueColumn = (group, name, index) => {
     const value = (it) => it[group].get(name) ?? undefined;
     const cell = (it) => valueCell(value(it), group === 'parameters');
-    return { key: `${group}.${name}`, name, value, cell, classes: `right ${group}${index ? '' : ' first'}` };
+    return {
+      key: `${group}.${name}`,
+      name,
+      value,
+      cell,
+      classes: `right ${group}${index ? '' : ' first'}`,
+    };
   };
   const isSingle = ([, value]) => value !== null && typeof value !== 'object';
-  const results = new Set(elements.flatMap((it) => [...it.results].filter(isSingle).map(([name]) => name)));
+  const results = new Set(
+    elements.flatMap((it) => [...it.results].filter(isSingle).map(([name]) => name)),
+  );
   const name = (it) => [link(it.job ? 'jobs' : 'tasks', it.task.taskId), detail(it.reason)];
   return [
-    { key: 'element', name: 'Element', value: (it) => it.task.arrayIndex ?? 0, cell: name, classes: 'name narrow' },
+    {
+      key: 'element',
+      name: 'Element',
+      value: (it) => it.task.arrayIndex ?? 0,
+      cell: name,
+      classes: 'name narrow',
+    },
     { key: 'status', name: 'Status', value: (it) => it.state, cell: (it) => stateBadge(it.state) },
-    ...(job.spec.sweep ?? []).map((parameter, index) => valueColumn('parameters', parameter.name, index)),
-    ...[...results].slice(0, RESULT_COLUMNS_MAX).map((result, index) => valueColumn('results', result, index)),
+    ...(job.spec.sweep ?? []).map((parameter, index) =>
+      valueColumn('parameters', parameter.name, index),
+    ),
+    ...[...results]
+      .slice(0, RESULT_COLUMNS_MAX)
+      .map((result, index) => valueColumn('results', result, index)),
   ];
 }
 
 /** Elements without a value come last in both directions. */
 function sort(elements, value, sign) {
-  const compare = (a, b) => (typeof a === 'number' && typeof b === 'number'
-    ? a - b
-    : valueText(a).localeCompare(valueText(b), 'en', { numeric: true }));
-  const { true: known = [], false: unknown = [] } = Object.groupBy(elements, (it) => value(it) !== undefined);
+  const compare = (a, b) =>
+    typeof a === 'number' && typeof b === 'number'
+      ? a - b
+      : valueText(a).localeCompare(valueText(b), 'en', { numeric: true });
+  const { true: known = [], false: unknown = [] } = Object.groupBy(
+    elements,
+    (it) => value(it) !== undefined,
+  );
   return [...known.sort((a, b) => sign * compare(value(a), value(b))), ...unknown];
 }

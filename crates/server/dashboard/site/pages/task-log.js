@@ -43,7 +43,8 @@ export function taskLog(live, getTask, title = 'Log') {
     if (!offset) update(body, empty(attempt ? 'No output yet' : 'The task has not started'));
     const request = { taskId: task.taskId, attempt, offset: String(offset), follow: true };
     try {
-      if (attempt) for await (const chunk of stream('TaskService/StreamLogs', request, signal)) append(chunk);
+      if (attempt)
+        for await (const chunk of stream('TaskService/StreamLogs', request, signal)) append(chunk);
     } catch (error) {
       // A new attempt has just begun, or the log has expired.
       if (error.code !== 'NOT_FOUND') throw error;

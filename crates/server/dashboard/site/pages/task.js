@@ -1,11 +1,32 @@
 import { ApiError, call } from '../api.js';
 import { h, update } from '../dom.js';
 import {
-  bytes, clock, commandLine, count, decodeBase64, duration, number, parseJson, resources, sentence,
+  bytes,
+  clock,
+  commandLine,
+  count,
+  decodeBase64,
+  duration,
+  number,
+  parseJson,
+  resources,
+  sentence,
 } from '../format.js';
 import { hasTaskEnded, stateBadge, taskState } from '../states.js';
 import { runsAsJob } from '../waiting.js';
-import { action, card, detail, excerpt, facts, heading, link, loading, notice, slot, time } from '../widgets.js';
+import {
+  action,
+  card,
+  detail,
+  excerpt,
+  facts,
+  heading,
+  link,
+  loading,
+  notice,
+  slot,
+  time,
+} from '../widgets.js';
 import { taskLog } from './task-log.js';
 import { taskDuration } from './tasks.js';
 
@@ -28,7 +49,12 @@ export function taskPage(live, { id }) {
     update(details, taskFacts(task, explanation.measurement));
   });
 
-  const columns = h('div', { class: 'columns' }, card('Timeline', timeline), card('Details', details));
+  const columns = h(
+    'div',
+    { class: 'columns' },
+    card('Timeline', timeline),
+    card('Details', details),
+  );
   return [summary, taskLog(live, getTask), columns];
 }
 
@@ -40,25 +66,40 @@ function top(task) {
     status: stateBadge(taskState(task)),
     note: ['Submitted ', time(task.createdAt * 1000), task.principal && ` by ${task.principal}`],
     actions: [
-      task.phase === 'PHASE_SUSPENDED' && action('Resume', { ...common, method: 'TaskService/ResumeTask' }),
-      !hasTaskEnded(task) && action('Cancel task', { ...common, method: 'TaskService/CancelTask', question }),
+      task.phase === 'PHASE_SUSPENDED' &&
+        action('Resume', { ...common, method: 'TaskService/ResumeTask' }),
+      !hasTaskEnded(task) &&
+        action('Cancel task', { ...common, method: 'TaskService/CancelTask', question }),
     ],
   });
 }
 
 function reason(task, { summary = '', reasons = [], never, roundProblem }) {
-  if (roundProblem) return notice('warn', 'The leader failed to commit the next model', [roundProblem]);
-  if (runsAsJob(task)) return notice('idle', 'It waits for its train job', [link('jobs', task.taskId)]);
-  if (!task.status) return notice(never ? 'warn' : 'idle', 'Why it waits', [summary, ...reasons].map(sentence));
+  if (roundProblem)
+    return notice('warn', 'The leader failed to commit the next model', [roundProblem]);
+  if (runsAsJob(task))
+    return notice('idle', 'It waits for its train job', [link('jobs', task.taskId)]);
+  if (!task.status)
+    return notice(never ? 'warn' : 'idle', 'Why it waits', [summary, ...reasons].map(sentence));
   if (task.status !== 'FAILED' || task.phase === 'PHASE_CANCELLED') return undefined;
   return notice('bad', 'Why it failed', [task.failureReason ?? summary]);
 }
 
 function event({ atMs, what, attempt, nodeId, detail: text }) {
   const place = [attempt && `attempt ${attempt}`, nodeId].filter(Boolean).join(' on ');
-  return h('li', {},
+  return h(
+    'li',
+    {},
     h('time', { title: new Date(number(atMs)).toLocaleString() }, clock(atMs)),
-    h('div', {}, h('strong', {}, sentence(what)), ' ', h('span', { class: 'muted' }, place), detail(text)));
+    h(
+      'div',
+      {},
+      h('strong', {}, sentence(what)),
+      ' ',
+      h('span', { class: 'muted' }, place),
+      detail(text),
+    ),
+  );
 }
 
 function measuredFacts(task, { cpuMs, memoryBytes, memoryPeakBytes, gpuSamples, ...gpu }) {
@@ -67,7 +108,11 @@ function measuredFacts(task, { cpuMs, memoryBytes, memoryPeakBytes, gpuSamples, 
   return [
     ['Processor time', duration(number(cpuMs))],
     ['Memory', memoryPeakBytes && memory(memoryBytes, memoryPeakBytes)],
-    ['GPU load', gpuSamples && nowAnd(`${number(gpu.gpuPercent)} %`, `${number(gpu.gpuMeanPercent)} % on average`)],
+    [
+      'GPU load',
+      gpuSamples &&
+        nowAnd(`${number(gpu.gpuPercent)} %`, `${number(gpu.gpuMeanPercent)} % on average`),
+    ],
     ['GPU memory', gpuSamples && memory(gpu.gpuMemoryBytes, gpu.gpuMemoryPeakBytes)],
   ];
 }

@@ -7,7 +7,13 @@ import { card, code, detail, empty, heading, link, time } from '../widgets.js';
 
 export const TASKS = { method: 'TaskService/ListTasks', field: 'tasks' };
 
-const FILTERS = { '': 'All', PENDING: 'Waiting', RUNNING: 'Running', COMPLETED: 'Completed', FAILED: 'Failed' };
+const FILTERS = {
+  '': 'All',
+  PENDING: 'Waiting',
+  RUNNING: 'Running',
+  COMPLETED: 'Completed',
+  FAILED: 'Failed',
+};
 
 export function taskDuration({ status, startedAt, completedAt }) {
   if (!startedAt || !status) return NONE;
@@ -21,7 +27,8 @@ export function taskReason(task) {
 }
 
 /** A task has its measurement when an attempt has ended. */
-const peakMemory = ({ measurement }) => (measurement?.memoryPeakBytes ? bytes(measurement.memoryPeakBytes) : NONE);
+const peakMemory = ({ measurement }) =>
+  measurement?.memoryPeakBytes ? bytes(measurement.memoryPeakBytes) : NONE;
 
 export const TASK_COLUMNS = [
   ['Task', (task) => [link('tasks', task.taskId), detail(taskReason(task))], 'name'],
@@ -37,15 +44,23 @@ export const TASK_COLUMNS = [
 export function tasksPage(live, { query }) {
   const [queue, node] = [query.get('queue'), query.get('node')];
   const status = () => Object.keys(FILTERS).find((it) => it && it === query.get('status'));
-  const keep = (task) => (!node || task.assignedNodeId === node) &&
+  const keep = (task) =>
+    (!node || task.assignedNodeId === node) &&
     query.finds(task.taskId, task.principal, task.taskType, task.assignedNodeId);
-  const whenEmpty = () => (status() || queue || node || query.get('search')
-    ? empty('No matching tasks')
-    : empty('No tasks yet', 'Run one with ', code('gridctl task run -- echo hello'), '.'));
-  const source = () => ({ ...TASKS, request: { statusFilter: status(), queue, newestFirst: true }, keep });
+  const whenEmpty = () =>
+    status() || queue || node || query.get('search')
+      ? empty('No matching tasks')
+      : empty('No tasks yet', 'Run one with ', code('gridctl task run -- echo hello'), '.');
+  const source = () => ({
+    ...TASKS,
+    request: { statusFilter: status(), queue, newestFirst: true },
+    keep,
+  });
   const scope = (queue && `In the queue ${queue}`) || (node && `On the node ${node}`);
   return [
-    heading('Tasks', { note: scope && [scope, ' · ', h('a', { href: '#/tasks' }, 'Show all tasks')] }),
+    heading('Tasks', {
+      note: scope && [scope, ' · ', h('a', { href: '#/tasks' }, 'Show all tasks')],
+    }),
     toolbar(search(query, 'Name, owner, type or node'), choice(query, 'status', 'Status', FILTERS)),
     card(null, pagedTable(live, { source, columns: TASK_COLUMNS, whenEmpty, query })),
   ];

@@ -36,11 +36,15 @@ export function training(live, query, job, onProgress) {
     const found = hasReadRounds ? withDelays(failures.items, rounds) : [];
     curves.show([{ name: jobId, rounds }], failureMarks(found, job));
     update(failureCard, failureList(found, failures.isComplete, job));
-    update(roundList, roundTable(rounds.items, rounds.metricNames, gradients, tableEnd, (end) => {
-      tableEnd = end;
-      draw();
-    }));
-    const tile = hasReadRounds && hasReadFailures ? failureTile(found, failures.isComplete) : undefined;
+    update(
+      roundList,
+      roundTable(rounds.items, rounds.metricNames, gradients, tableEnd, (end) => {
+        tableEnd = end;
+        draw();
+      }),
+    );
+    const tile =
+      hasReadRounds && hasReadFailures ? failureTile(found, failures.isComplete) : undefined;
     onProgress({ job, roundMs: rounds.usualMs(), failures: tile });
   }, DRAW_PAUSE_MS);
 
@@ -77,8 +81,9 @@ export function training(live, query, job, onProgress) {
 
   live.poll(async (signal) => {
     const report = await call('JobService/Audit', { jobId, withContributions: true }, signal);
-    const accepted = (report.contributions ?? [])
-      .filter((it) => it.outcome === 'ACCEPTED' && number(it.round) < number(report.roundsCommitted));
+    const accepted = (report.contributions ?? []).filter(
+      (it) => it.outcome === 'ACCEPTED' && number(it.round) < number(report.roundsCommitted),
+    );
     gradients = Map.groupBy(accepted, (it) => number(it.round) + 1);
     update(contributors, contributorTable(accepted, gradients.size));
     update(audit, auditFacts(report));
@@ -86,12 +91,18 @@ export function training(live, query, job, onProgress) {
     return hasJobEnded(report) ? DONE : undefined;
   }, AUDIT_PAUSE_MS);
 
-  const columns = h('div', { class: 'columns' }, card('Contributors', contributors), card('Audit', audit));
+  const columns = h(
+    'div',
+    { class: 'columns' },
+    card('Contributors', contributors),
+    card('Audit', audit),
+  );
   return { progress: [curves.element, failureCard], ledger: [columns, card('Rounds', roundList)] };
 }
 
 function roundTable(rounds, names, gradients, end, onTurn) {
-  if (!rounds.length) return empty('No rounds yet', 'Each round appears here when it is committed.');
+  if (!rounds.length)
+    return empty('No rounds yet', 'Each round appears here when it is committed.');
   const stop = rounds.findLastIndex((it) => it.round <= end) + 1;
   const start = Math.max(0, stop - ROUNDS_PER_PAGE);
   const nodes = ({ round }) => {
@@ -100,8 +111,11 @@ function roundTable(rounds, names, gradients, end, onTurn) {
     const shown = ids.slice(0, NODES_PER_ROUND_SHOWN).join(', ');
     return more > 0 ? `${shown} and ${more} more` : shown || NONE;
   };
-  const metricColumn = (name, index) =>
-    [name, (it) => metric(it.metrics.get(name)), index ? 'right wide' : 'right'];
+  const metricColumn = (name, index) => [
+    name,
+    (it) => metric(it.metrics.get(name)),
+    index ? 'right wide' : 'right',
+  ];
   const columns = [
     ['Round', (it) => count(it.round)],
     ...names.slice(0, METRIC_COLUMNS_MAX).map(metricColumn),
@@ -110,7 +124,9 @@ function roundTable(rounds, names, gradients, end, onTurn) {
     ['Committed', (it) => clock(it.atMs), 'right'],
   ];
   // The newest page follows new rounds.
-  const newer = rounds[stop + ROUNDS_PER_PAGE] ? rounds[stop + ROUNDS_PER_PAGE - 1].round : Infinity;
+  const newer = rounds[stop + ROUNDS_PER_PAGE]
+    ? rounds[stop + ROUNDS_PER_PAGE - 1].round
+    : Infinity;
   return [
     table(columns, rounds.slice(start, stop).reverse()),
     pager('Newest first', [
@@ -127,18 +143,25 @@ function contributorTable(accepted, rounds) {
     .sort((a, b) => a.id.localeCompare(b.id, 'en', { numeric: true }));
   const share = ({ gradients }) =>
     bar(gradients, accepted.length, `${Math.round((100 * gradients) / accepted.length)} %`);
-  return table([
-    ['Node', (node) => node.id],
-    [`Share of the last ${plural(rounds, 'round')}`, share],
-    ['Gradients', (node) => count(node.gradients), 'right'],
-  ], nodes);
+  return table(
+    [
+      ['Node', (node) => node.id],
+      [`Share of the last ${plural(rounds, 'round')}`, share],
+      ['Gradients', (node) => count(node.gradients), 'right'],
+    ],
+    nodes,
+  );
 }
 
 function auditFacts(report) {
   const isIntact = !report.lost && !report.duplicated;
   const reproducible = [report.reproducible, report.reproducibleReason].filter(Boolean).join(': ');
   const faults = `${count(report.lost)} lost, ${count(report.duplicated)} counted twice`;
-  const refused = [[report.stale, 'late'], [report.rejected, 'invalid'], [report.mismatches, 'different']];
+  const refused = [
+    [report.stale, 'late'],
+    [report.rejected, 'invalid'],
+    [report.mismatches, 'different'],
+  ];
   return facts([
     ['Ledger', isIntact ? badge('good', 'complete') : badge('bad', 'incomplete')],
     ['Gradients', `${count(report.accepted)} of ${count(report.expected)}, ${faults}`],

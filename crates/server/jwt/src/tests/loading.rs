@@ -31,12 +31,19 @@ struct Server {
 impl Server {
     fn start(tls: Option<Arc<ServerConfig>>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let server = Self { address: listener.local_addr().unwrap(), answer: Arc::default(), requests: Arc::default() };
+        let server = Self {
+            address: listener.local_addr().unwrap(),
+            answer: Arc::default(),
+            requests: Arc::default(),
+        };
         let shared = server.clone();
         std::thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
                 match &tls {
-                    Some(tls) => shared.serve(StreamOwned::new(ServerConnection::new(tls.clone()).unwrap(), stream)),
+                    Some(tls) => shared.serve(StreamOwned::new(
+                        ServerConnection::new(tls.clone()).unwrap(),
+                        stream,
+                    )),
                     None => shared.serve(stream),
                 }
             }
@@ -52,7 +59,8 @@ impl Server {
     }
 
     fn answer_with(&self, status: &str, body: &str) {
-        *self.answer.lock() = format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        *self.answer.lock() =
+            format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     }
 
     fn publish(&self, signer: &Signer) {
@@ -101,7 +109,8 @@ fn gauge(metrics: &Registry, name: &str) -> u64 {
 #[test]
 fn a_token_with_a_new_key_causes_a_load_that_ends_the_old_key() {
     let server = Server::start(None);
-    let verifier = Verifier::start(config(server.source("http")), &Registry::new(), &silent()).unwrap();
+    let verifier =
+        Verifier::start(config(server.source("http")), &Registry::new(), &silent()).unwrap();
     let mut old_token: Option<String> = None;
     // The last key has the id of the one before.
     for signer in ["a", "b", "b"].map(Signer::new) {
@@ -114,7 +123,8 @@ fn a_token_with_a_new_key_causes_a_load_that_ends_the_old_key() {
 
 #[test]
 fn unknown_keys_cause_no_load_within_the_shortest_interval() {
-    let (server, metrics) = (Server::start(None), Registry::new());
+    let server = Server::start(None);
+    let metrics = Registry::new();
     server.publish(&Signer::new("a"));
     let slow = Config { reload_interval_min: NEVER, ..config(server.source("http")) };
     let verifier = Verifier::start(slow, &metrics, &silent()).unwrap();
@@ -129,7 +139,9 @@ fn unknown_keys_cause_no_load_within_the_shortest_interval() {
 
 #[test]
 fn a_provider_that_is_down_keeps_its_keys_and_gets_one_warning_each_time() {
-    let (server, signer, metrics) = (Server::start(None), Signer::new("a"), Registry::new());
+    let server = Server::start(None);
+    let signer = Signer::new("a");
+    let metrics = Registry::new();
     let warnings = Arc::new(AtomicUsize::new(0));
     let logger = Logger::root(Warnings(warnings.clone()), slog::o!());
     let eager = Config { reload_interval: SOON, ..config(server.source("http")) };
@@ -146,13 +158,19 @@ fn a_provider_that_is_down_keeps_its_keys_and_gets_one_warning_each_time() {
     let before = server.requests();
     wait_until(|| server.requests() > before + 3);
     assert!(verifier.verify(&signer.sign(&claims())).is_ok());
-    assert_eq!((gauge(&metrics, FAILING), gauge(&metrics, COUNT), warnings.load(Ordering::SeqCst)), (1, 1, 2));
+    assert_eq!(
+        (gauge(&metrics, FAILING), gauge(&metrics, COUNT), warnings.load(Ordering::SeqCst)),
+        (1, 1, 2)
+    );
 }
 
 #[test]
 fn a_half_written_file_keeps_the_keys_and_an_empty_list_ends_them() {
-    let (signer, metrics, file) = (Signer::new("a"), Registry::new(), tempfile::NamedTempFile::new().unwrap());
-    let (path, whole) = (file.path().to_str().unwrap(), jwks(&[signer.jwk()]));
+    let signer = Signer::new("a");
+    let metrics = Registry::new();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let path = file.path().to_str().unwrap();
+    let whole = jwks(&[signer.jwk()]);
     std::fs::write(path, &whole).unwrap();
     let eager = Config { reload_interval: SOON, ..config(KeySource::new(path).unwrap()) };
     let verifier = Verifier::start(eager, &metrics, &silent()).unwrap();
@@ -174,11 +192,20 @@ fn http_is_only_for_loopback_and_an_answer_is_limited() {
     for url in ["https://id.example/keys", "http://localhost:8080/keys", "http://[::1]/keys"] {
         assert!(KeySource::new(url).is_ok(), "{url}");
     }
-    for url in ["http://id.example/", "http://127.0.0.1.id.example/", "http://localhost@id.example/", "ftp://[::1]/"] {
+    for url in [
+        "http://id.example/",
+        "http://127.0.0.1.id.example/",
+        "http://localhost@id.example/",
+        "ftp://[::1]/",
+    ] {
         assert!(KeySource::new(url).is_err(), "{url}");
     }
-    let (server, other) = (Server::start(None), Server::start(None));
-    server.answer_with("200 OK", &json!({"keys": [], "more": "x".repeat(JWKS_BYTES_MAX)}).to_string());
+    let server = Server::start(None);
+    let other = Server::start(None);
+    server.answer_with(
+        "200 OK",
+        &json!({"keys": [], "more": "x".repeat(JWKS_BYTES_MAX)}).to_string(),
+    );
     assert!(server.source("http").load().is_err_and(|why| why.to_string().contains("more than")));
     server.redirect_to(&other);
     assert!(server.source("http").load().is_err());
@@ -189,13 +216,23 @@ fn http_is_only_for_loopback_and_an_answer_is_limited() {
 fn https_needs_a_trusted_certificate_and_follows_no_redirect_to_http() {
     let made = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
     let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
-    let tls = ServerConfig::builder().with_no_client_auth().with_single_cert(vec![made.cert.der().clone()], key);
-    let (server, plain) = (Server::start(Some(Arc::new(tls.unwrap()))), Server::start(None));
+    let tls = ServerConfig::builder()
+        .with_no_client_auth()
+        .with_single_cert(vec![made.cert.der().clone()], key);
+    let server = Server::start(Some(Arc::new(tls.unwrap())));
+    let plain = Server::start(None);
     server.publish(&Signer::new("a"));
     assert!(server.source("https").load().is_err());
 
     let file = tempfile::NamedTempFile::new().unwrap();
-    assert!(server.source("https").with_authorities(file.path()).unwrap_err().to_string().contains("no certificate"));
+    assert!(
+        server
+            .source("https")
+            .with_authorities(file.path())
+            .unwrap_err()
+            .to_string()
+            .contains("no certificate")
+    );
     std::fs::write(file.path(), made.cert.pem()).unwrap();
     let source = server.source("https").with_authorities(file.path()).unwrap();
     assert_eq!(source.load().map(|keys| keys.count()).ok(), Some(1));

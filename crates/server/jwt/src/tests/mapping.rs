@@ -13,11 +13,19 @@ fn the_strongest_role_wins_and_no_match_needs_a_default() {
     let strict = Mapping { roles, default_role: None, ..default_mapping() };
     assert_eq!(strict.role(&json!({"roles": ["view", 7, "own", "run"]})), Ok(ROLE_ADMIN));
     assert_eq!(strict.role(&json!({"roles": "run"})), Ok(ROLE_SUBMITTER));
-    for claims in [json!({}), json!({"roles": "owner"}), json!({"roles": ["admin"]}), json!({"roles": {"own": 1}})] {
+    for claims in [
+        json!({}),
+        json!({"roles": "owner"}),
+        json!({"roles": ["admin"]}),
+        json!({"roles": {"own": 1}}),
+    ] {
         assert!(strict.role(&claims).is_err(), "{claims}");
     }
     let open = Mapping { default_role: Some(ROLE_SUBMITTER), ..strict };
-    assert_eq!([open.role(&json!({})), open.role(&json!({"roles": "view"}))], [Ok(ROLE_SUBMITTER), Ok(ROLE_READER)]);
+    assert_eq!(
+        [open.role(&json!({})), open.role(&json!({"roles": "view"}))],
+        [Ok(ROLE_SUBMITTER), Ok(ROLE_READER)]
+    );
 }
 
 #[test]
@@ -25,7 +33,10 @@ fn a_dot_is_part_of_a_name_or_of_a_path() {
     for (claim, claims) in [
         ("realm_access.roles", json!({"realm_access": {"roles": ["own"]}})),
         ("https://example.org/roles", json!({"https://example.org/roles": ["own"]})),
-        ("clients.example.org.roles", json!({"clients": {"example": {}, "example.org": {"roles": "own"}}})),
+        (
+            "clients.example.org.roles",
+            json!({"clients": {"example": {}, "example.org": {"roles": "own"}}}),
+        ),
     ] {
         let roles = vec![("own".to_owned(), ROLE_ADMIN)];
         let mapping = Mapping { roles_claim: claim.to_owned(), roles, ..default_mapping() };
@@ -35,9 +46,11 @@ fn a_dot_is_part_of_a_name_or_of_a_path() {
 
 #[test]
 fn the_first_pair_that_matches_gives_the_group() {
-    let groups = [("/cv", "vision"), ("/nlp", "speech")].map(|(value, group)| (value.to_owned(), group.to_owned()));
+    let groups = [("/cv", "vision"), ("/nlp", "speech")]
+        .map(|(value, group)| (value.to_owned(), group.to_owned()));
     let mapping = Mapping { groups: groups.to_vec(), ..default_mapping() };
-    let principal = |groups: Value| mapping.principal(&json!({"sub": "anna", "groups": groups})).unwrap();
+    let principal =
+        |groups: Value| mapping.principal(&json!({"sub": "anna", "groups": groups})).unwrap();
     assert_eq!(principal(json!(["/nlp", "/cv"])), "vision/anna");
     assert_eq!(principal(json!("/nlp")), "speech/anna");
     assert_eq!(principal(json!(["vision"])), "shared/anna");
@@ -45,11 +58,14 @@ fn the_first_pair_that_matches_gives_the_group() {
 
 #[test]
 fn two_subjects_never_become_one_principal() {
-    for subject in [json!("an na"), json!("vision/anna"), json!("a".repeat(96)), json!(""), json!(7)] {
+    for subject in
+        [json!("an na"), json!("vision/anna"), json!("a".repeat(96)), json!(""), json!(7)]
+    {
         assert!(default_mapping().principal(&json!({ "sub": subject })).is_err(), "{subject}");
     }
     let by_email = Mapping { name_claim: "email".to_owned(), ..default_mapping() };
-    let principal = |subject: Value| by_email.principal(&json!({"sub": subject, "email": "anna@example.org"}));
+    let principal =
+        |subject: Value| by_email.principal(&json!({"sub": subject, "email": "anna@example.org"}));
     assert_eq!(principal(json!("abc")).unwrap(), "shared/anna@example.org:ba7816bf8f01cfea");
     assert_ne!(principal(json!("abc")).unwrap(), principal(json!("a/b c")).unwrap());
     assert!(principal(Value::Null).is_err());

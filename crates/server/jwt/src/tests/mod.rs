@@ -62,7 +62,10 @@ fn jwks(keys: &[Value]) -> String {
 #[track_caller]
 fn assert_refused(verifier: &Verifier, token: &str, words: &str) {
     let why = verifier.verify(token).expect_err(words).to_string();
-    assert!(why.contains(words) && why.len() < 200 && !why.contains('\n'), "expected {words:?}: {why}");
+    assert!(
+        why.contains(words) && why.len() < 200 && !why.contains('\n'),
+        "expected {words:?}: {why}"
+    );
 }
 
 /// A new key for ES256.
@@ -73,7 +76,8 @@ struct Signer {
 
 impl Signer {
     fn new(id: &'static str) -> Self {
-        let (algorithm, random) = (&ECDSA_P256_SHA256_FIXED_SIGNING, SystemRandom::new());
+        let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
+        let random = SystemRandom::new();
         let pkcs8 = EcdsaKeyPair::generate_pkcs8(algorithm, &random).unwrap();
         Self { id, pair: EcdsaKeyPair::from_pkcs8(algorithm, pkcs8.as_ref(), &random).unwrap() }
     }

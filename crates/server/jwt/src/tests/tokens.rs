@@ -12,7 +12,12 @@ fn verifier_with(keys: &[Value]) -> Verifier {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), jwks(keys)).unwrap();
     let source = KeySource::new(file.path().to_str().unwrap()).unwrap();
-    Verifier::start(Config { reload_interval_min: NEVER, ..config(source) }, &Registry::new(), &silent()).unwrap()
+    Verifier::start(
+        Config { reload_interval_min: NEVER, ..config(source) },
+        &Registry::new(),
+        &silent(),
+    )
+    .unwrap()
 }
 
 fn with(mut object: Value, name: &str, value: Value) -> Value {
@@ -29,10 +34,15 @@ fn examples() -> Value {
 fn each_algorithm_accepts_its_token_and_refuses_other_claims() {
     let examples = examples();
     let verifier = verifier_with(examples["keys"].as_array().unwrap());
-    for algorithm in ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA"] {
+    for algorithm in
+        ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA"]
+    {
         let token = examples["tokens"][algorithm].as_str().unwrap();
         let identity = verifier.verify(token).expect(algorithm);
-        assert_eq!((identity.principal.as_str(), identity.role), ("shared/anna", AccessRole::ROLE_READER));
+        assert_eq!(
+            (identity.principal.as_str(), identity.role),
+            ("shared/anna", AccessRole::ROLE_READER)
+        );
         let parts: Vec<&str> = token.split('.').collect();
         let forged = encode(with(claims(), "sub", json!("boss")).to_string());
         assert_refused(&verifier, &format!("{}.{forged}.{}", parts[0], parts[2]), "signature");
@@ -42,12 +52,17 @@ fn each_algorithm_accepts_its_token_and_refuses_other_claims() {
 #[test]
 fn a_key_is_used_only_for_its_algorithm_and_purpose() {
     let examples = examples();
-    let (rsa, other) = (&examples["keys"][0], Signer::new("other"));
+    let rsa = &examples["keys"][0];
+    let other = Signer::new("other");
     let token = |algorithm: &str| examples["tokens"][algorithm].as_str().unwrap().to_owned();
     let verifier = verifier_with(&[with(rsa.clone(), "alg", json!("RS256")), other.jwk()]);
     assert!(verifier.verify(&token("RS256")).is_ok());
     assert_refused(&verifier, &token("PS256"), "no key");
-    assert_refused(&verifier, &other.sign_with(&json!({"alg": "ES384", "kid": "other"}), &claims()), "no key");
+    assert_refused(
+        &verifier,
+        &other.sign_with(&json!({"alg": "ES384", "kid": "other"}), &claims()),
+        "no key",
+    );
     for (name, value) in [("use", json!("enc")), ("key_ops", json!(["encrypt"])), ("n", json!(7))] {
         let verifier = verifier_with(&[with(rsa.clone(), name, value), other.jwk()]);
         assert_refused(&verifier, &token("RS256"), "no key");
@@ -56,7 +71,8 @@ fn a_key_is_used_only_for_its_algorithm_and_purpose() {
 
 #[test]
 fn tokens_without_the_private_key_are_refused() {
-    let (signer, attacker) = (Signer::new("a"), Signer::new("a"));
+    let signer = Signer::new("a");
+    let attacker = Signer::new("a");
     let symmetric = json!({"kty": "oct", "kid": "a", "k": encode(signer.public_key())});
     let verifier = verifier_with(&[signer.jwk(), symmetric]);
     assert!(verifier.verify(&signer.sign(&claims())).is_ok());
@@ -64,7 +80,10 @@ fn tokens_without_the_private_key_are_refused() {
     let unsigned = |algorithm: &str| message(&json!({"alg": algorithm, "kid": "a"}), &claims());
     assert_refused(&verifier, &format!("{}.", unsigned("none")), "signed JWT");
     assert_refused(&verifier, &format!("{}.", unsigned("ES256")), "signature");
-    let mac = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, signer.public_key()), unsigned("HS256").as_bytes());
+    let mac = hmac::sign(
+        &hmac::Key::new(hmac::HMAC_SHA256, signer.public_key()),
+        unsigned("HS256").as_bytes(),
+    );
     assert_refused(&verifier, &format!("{}.{}", unsigned("HS256"), encode(mac)), "shared secret");
     assert_refused(&verifier, &attacker.sign(&claims()), "signature");
     assert_refused(
@@ -84,7 +103,8 @@ fn tokens_without_the_private_key_are_refused() {
 
 #[test]
 fn a_token_needs_a_kid_if_several_keys_fit() {
-    let (first, second) = (Signer::new("a"), Signer::new("b"));
+    let first = Signer::new("a");
+    let second = Signer::new("b");
     let token = first.sign_with(&json!({"alg": "ES256"}), &claims());
     assert!(verifier_with(&[first.jwk()]).verify(&token).is_ok());
     assert_refused(&verifier_with(&[first.jwk(), second.jwk()]), &token, "no key");
@@ -94,7 +114,11 @@ fn a_token_needs_a_kid_if_several_keys_fit() {
 fn wrong_and_missing_claims_are_refused() {
     let signer = Signer::new("a");
     let verifier = verifier_with(&[signer.jwk()]);
-    assert!(verifier.verify(&signer.sign(&with(claims(), "aud", json!(["account", "raftgrid"])))).is_ok());
+    assert!(
+        verifier
+            .verify(&signer.sign(&with(claims(), "aud", json!(["account", "raftgrid"]))))
+            .is_ok()
+    );
     for (name, value, words) in [
         ("iss", json!("https://id.example/"), "another issuer"),
         ("iss", json!(1), "`iss`"),

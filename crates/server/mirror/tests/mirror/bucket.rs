@@ -49,14 +49,22 @@ impl Drop for Server {
 
 impl Server {
     fn start() -> Self {
-        let port = TcpListener::bind("127.0.0.1:0").and_then(|it| it.local_addr()).expect("there is a port").port();
+        let port = TcpListener::bind("127.0.0.1:0")
+            .and_then(|it| it.local_addr())
+            .expect("there is a port")
+            .port();
         let mut command = Command::new(python());
-        command.arg(script()).args(["serve", &port.to_string()]).stdin(Stdio::null()).stdout(Stdio::piped());
+        command
+            .arg(script())
+            .args(["serve", &port.to_string()])
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped());
         let mut child = command.spawn().expect("the interpreter runs");
         let mut line = String::new();
         let out = child.stdout.take().expect("it is piped");
         BufReader::new(out).read_line(&mut line).expect("readable");
-        let (key, secret) = line.trim().split_once(' ').expect("the packages `dev` of ml-code have the server");
+        let (key, secret) =
+            line.trim().split_once(' ').expect("the packages `dev` of ml-code have the server");
         Self { port, key: key.to_owned(), secret: secret.to_owned(), child }
     }
 
@@ -64,17 +72,32 @@ impl Server {
     fn objects(&self) -> (Vec<(String, String)>, usize) {
         let folder = tempfile::tempdir().expect("a directory can be made");
         let mut command = Command::new(python());
-        command.arg(script()).args(["objects", &self.port.to_string(), &self.key, &self.secret, "models"]);
+        command.arg(script()).args([
+            "objects",
+            &self.port.to_string(),
+            &self.key,
+            &self.secret,
+            "models",
+        ]);
         let output = command.arg(folder.path()).output().expect("the interpreter runs");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        let (mut found, mut folders) = (Vec::new(), vec![folder.path().to_owned()]);
+        let mut found = Vec::new();
+        let mut folders = vec![folder.path().to_owned()];
         while let Some(at) = folders.pop() {
-            for path in std::fs::read_dir(at).expect("readable").flatten().map(|entry| entry.path()) {
+            for path in std::fs::read_dir(at).expect("readable").flatten().map(|entry| entry.path())
+            {
                 if path.is_dir() {
                     folders.push(path);
                 } else {
-                    let name = path.strip_prefix(folder.path()).expect("it is below").display().to_string();
-                    found.push((name, hex::encode(&Sha256::digest(std::fs::read(&path).expect("readable")))));
+                    let name = path
+                        .strip_prefix(folder.path())
+                        .expect("it is below")
+                        .display()
+                        .to_string();
+                    found.push((
+                        name,
+                        hex::encode(&Sha256::digest(std::fs::read(&path).expect("readable"))),
+                    ));
                 }
             }
         }
@@ -88,8 +111,11 @@ impl Server {
 }
 
 fn start_mirror(world: &Arc<World>, server: &Server, secret: &str) -> (Mirror, Registry) {
-    let credential =
-        object_store::aws::AwsCredential { key_id: server.key.clone(), secret_key: secret.to_owned(), token: None };
+    let credential = object_store::aws::AwsCredential {
+        key_id: server.key.clone(),
+        secret_key: secret.to_owned(),
+        token: None,
+    };
     let config = Config {
         address: "s3://models/raft/grid".parse().expect("an address"),
         reach: S3Settings {
@@ -110,12 +136,15 @@ fn start_mirror(world: &Arc<World>, server: &Server, secret: &str) -> (Mirror, R
 
 #[test]
 fn a_bucket_checks_credentials_hides_unfinished_uploads_and_gets_everything_once() {
-    let (server, world) = (Server::start(), World::leading());
+    let server = Server::start();
+    let world = World::leading();
     let bytes = 2 * PART_BYTES as usize + 99;
     let large = hex::encode(&world.add(1, "large", "model", bytes, Mood::WaitsAt(2 * PART_BYTES)));
-    let (stranger, registry) = start_mirror(&world, &server, "another-secret");
-    wait_for("a refusal", || (value(&registry, "raftgrid_mirror_failing_state") == 1.0).then_some(()));
-    drop(stranger);
+    let (outsider, registry) = start_mirror(&world, &server, "another-secret");
+    wait_for("a refusal", || {
+        (value(&registry, "raftgrid_mirror_failing_state") == 1.0).then_some(())
+    });
+    drop(outsider);
     assert_eq!(server.objects(), (Vec::new(), 0));
 
     // A leader that stops between two parts, as if it had been killed. Only the note is visible.
@@ -141,15 +170,19 @@ fn a_bucket_checks_credentials_hides_unfinished_uploads_and_gets_everything_once
     ];
     names.sort();
     let (found, unended) = server.objects();
-    assert_eq!((found.iter().map(|(name, _)| name.clone()).collect::<Vec<_>>(), unended), (names, 0));
+    assert_eq!(
+        (found.iter().map(|(name, _)| name.clone()).collect::<Vec<_>>(), unended),
+        (names, 0)
+    );
     for (name, digest) in &found {
         assert!(name.ends_with(".json") || *name == blob(digest), "{name} has other bytes");
     }
     // The first leader continues. Its upload is gone, and it finds that the other leader has sent
     // everything. (The test server prints a stack trace here.)
     world.mood(1, Mood::Good);
-    let turns =
-        |outcome: &str| value(&of_the_old, &format!("raftgrid_mirror_artifacts_total{{outcome=\"{outcome}\"}}"));
+    let turns = |outcome: &str| {
+        value(&of_the_old, &format!("raftgrid_mirror_artifacts_total{{outcome=\"{outcome}\"}}"))
+    };
     wait_for("its questions", || (turns("found") == 1.0).then_some(()));
     assert_eq!((turns("failed"), turns("sent")), (1.0, 0.0));
     assert_eq!(server.objects(), (found, 0));

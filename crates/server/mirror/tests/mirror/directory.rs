@@ -62,14 +62,20 @@ fn check_objects(folder: &Path) -> usize {
     let found = files(folder);
     let mut pointers = 0;
     for name in &found {
-        if let Some(wanted) = name.strip_prefix("test-00ff/blobs/").filter(|name| !name.contains('#')) {
+        if let Some(wanted) =
+            name.strip_prefix("test-00ff/blobs/").filter(|name| !name.contains('#'))
+        {
             let digest = hex::encode(&Sha256::digest(std::fs::read(folder.join(name)).unwrap()));
             assert_eq!(digest, wanted, "an object is not what its name says");
         } else if name.ends_with(".json") {
             let text = std::fs::read(folder.join(name)).unwrap();
             let pointer: serde_json::Value = serde_json::from_slice(&text).unwrap();
             let object = folder.join("test-00ff").join(pointer["object"].as_str().unwrap());
-            assert_eq!(std::fs::metadata(object).unwrap().len(), pointer["total_bytes"], "{name} has the wrong size");
+            assert_eq!(
+                std::fs::metadata(object).unwrap().len(),
+                pointer["total_bytes"],
+                "{name} has the wrong size"
+            );
             pointers += 1;
         }
     }
@@ -78,7 +84,8 @@ fn check_objects(folder: &Path) -> usize {
 
 #[test]
 fn committed_artifacts_arrive_once_and_others_never() {
-    let (world, folder) = (World::leading(), tempfile::tempdir().unwrap());
+    let world = World::leading();
+    let folder = tempfile::tempdir().unwrap();
     let large = world.add(10, "digits/best", "file", 2 * PART_BYTES as usize + 4_321, Mood::Good);
     let empty = world.add(11, "", "state", 0, Mood::Good);
     world.add(12, "", "gradient", 50, Mood::Good);
@@ -101,20 +108,24 @@ fn committed_artifacts_arrive_once_and_others_never() {
     let bytes = world.bodies.lock()[&10].clone();
     let ArtifactStatus::Committed(first) = world.row_of(10) else { panic!("it is committed") };
     world.bodies.lock().insert(14, bytes);
-    let second = ArtifactStatus::Committed(Artifact { artifact_id: 14, name: "again".to_owned(), ..first });
+    let second =
+        ArtifactStatus::Committed(Artifact { artifact_id: 14, name: "again".to_owned(), ..first });
     world.rows.lock().insert(14, second);
     names.push("test-00ff/names/again/@14.json".to_owned());
     there(&names);
     assert_eq!(world.reads.load(Ordering::SeqCst), 2, "the same bytes are not sent again");
     assert_eq!(check_objects(folder.path()), 3);
     wait_for_value(&registry, "raftgrid_mirror_artifacts_total{outcome=\"sent\"}", 3.0);
-    wait_for("nothing that waits", || (value(&registry, "raftgrid_mirror_pending_count") == 0.0).then_some(()));
+    wait_for("nothing that waits", || {
+        (value(&registry, "raftgrid_mirror_pending_count") == 0.0).then_some(())
+    });
     drop(mirror);
     // Another mirror finds everything there. What was deleted from the cluster remains.
     world.rows.lock().remove(&11);
     let (_mirror, registry) = start_mirror(&world, folder.path());
     wait_for("its questions", || {
-        (value(&registry, "raftgrid_mirror_artifacts_total{outcome=\"found\"}") == 2.0).then_some(())
+        (value(&registry, "raftgrid_mirror_artifacts_total{outcome=\"found\"}") == 2.0)
+            .then_some(())
     });
     assert_eq!(value(&registry, "raftgrid_mirror_sent_bytes_total"), 0.0);
     there(&names);
@@ -122,7 +133,8 @@ fn committed_artifacts_arrive_once_and_others_never() {
 
 #[test]
 fn broken_artifacts_never_become_visible_and_do_not_block_others() {
-    let (world, folder) = (World::leading(), tempfile::tempdir().unwrap());
+    let world = World::leading();
+    let folder = tempfile::tempdir().unwrap();
     let three_parts = 2 * PART_BYTES as usize + 5;
     world.add(1, "broken", "file", three_parts, Mood::BreaksAt(PART_BYTES));
     world.add(2, "wrong", "file", three_parts, Mood::Wrong);
@@ -143,19 +155,27 @@ fn broken_artifacts_never_become_visible_and_do_not_block_others() {
     for artifact_id in 1..=3 {
         world.mood(artifact_id, Mood::Good);
     }
-    wait_for("all of them", || (value(&registry, "raftgrid_mirror_pending_count") == 0.0).then_some(()));
+    wait_for("all of them", || {
+        (value(&registry, "raftgrid_mirror_pending_count") == 0.0).then_some(())
+    });
     assert_eq!(check_objects(folder.path()), 4);
     assert!(files(folder.path()).iter().all(|name| !name.contains('#')), "a half upload is left");
 }
 
 #[test]
 fn a_deposed_leader_stops_sending_and_the_next_one_starts_over() {
-    let (world, folder) = (World::leading(), tempfile::tempdir().unwrap());
-    let digest = world.add(1, "model", "model", 3 * PART_BYTES as usize, Mood::WaitsAt(2 * PART_BYTES));
+    let world = World::leading();
+    let folder = tempfile::tempdir().unwrap();
+    let digest =
+        world.add(1, "model", "model", 3 * PART_BYTES as usize, Mood::WaitsAt(2 * PART_BYTES));
     let (first, registry) = start_mirror(&world, folder.path());
     wait_for("two parts", || world.waits.load(Ordering::SeqCst).then_some(()));
     assert_eq!(value(&registry, "raftgrid_mirror_sent_bytes_total"), 2.0 * PART_BYTES as f64);
-    assert_eq!(files(folder.path()), vec![format!("{}#1", blob(&digest))], "half of it is there, under no name");
+    assert_eq!(
+        files(folder.path()),
+        vec![format!("{}#1", blob(&digest))],
+        "half of it is there, under no name"
+    );
     world.leads.store(false, Ordering::SeqCst);
     world.mood(1, Mood::Good);
     wait_for("the end of the upload", || files(folder.path()).is_empty().then_some(()));
@@ -168,12 +188,16 @@ fn a_deposed_leader_stops_sending_and_the_next_one_starts_over() {
     let (_next, registry) = start_mirror(&world, folder.path());
     let all = vec![blob(&digest), "test-00ff/names/model/@1.json".to_owned()];
     wait_for("the artifact", || (files(folder.path()) == all).then_some(()));
-    assert_eq!((check_objects(folder.path()), value(&registry, "raftgrid_mirror_uploads_aborted_total")), (1, 1.0));
+    assert_eq!(
+        (check_objects(folder.path()), value(&registry, "raftgrid_mirror_uploads_aborted_total")),
+        (1, 1.0)
+    );
 }
 
 #[test]
 fn a_missing_directory_is_not_created_and_everything_arrives_when_it_returns() {
-    let (world, parent) = (World::leading(), tempfile::tempdir().unwrap());
+    let world = World::leading();
+    let parent = tempfile::tempdir().unwrap();
     let folder = parent.path().join("disk");
     let first = world.add(1, "first", "file", 1_000, Mood::Good);
     let (_mirror, registry) = start_mirror(&world, &folder);
@@ -195,11 +219,23 @@ fn a_missing_directory_is_not_created_and_everything_arrives_when_it_returns() {
 
 #[test]
 fn many_rows_and_hostile_names_stay_below_the_cluster_s_folder() {
-    let (world, parent) = (World::leading(), tempfile::tempdir().unwrap());
+    let world = World::leading();
+    let parent = tempfile::tempdir().unwrap();
     let folder = parent.path().join("mirror");
     std::fs::create_dir(&folder).unwrap();
-    let names =
-        ["../../out", "..", "/etc/passwd", "a//b", "a/./b", "%2e%2e/%2e%2e/out", "x#1", "a\\b", "ä/ö", "a", "a/b"];
+    let names = [
+        "../../out",
+        "..",
+        "/etc/passwd",
+        "a//b",
+        "a/./b",
+        "%2e%2e/%2e%2e/out",
+        "x#1",
+        "a\\b",
+        "ä/ö",
+        "a",
+        "a/b",
+    ];
     for (at, name) in names.iter().enumerate() {
         world.add(at as u64 + 1, name, "file", 10, Mood::Good);
     }
@@ -214,7 +250,9 @@ fn many_rows_and_hostile_names_stay_below_the_cluster_s_folder() {
         (sent == (rows + names.len() as u64) as f64).then_some(())
     });
     assert_eq!(check_objects(&folder) as u64, rows + names.len() as u64);
-    let outside: Vec<String> =
-        files(parent.path()).into_iter().filter(|name| !name.starts_with("mirror/test-00ff/")).collect();
+    let outside: Vec<String> = files(parent.path())
+        .into_iter()
+        .filter(|name| !name.starts_with("mirror/test-00ff/"))
+        .collect();
     assert_eq!(outside, Vec::<String>::new());
 }

@@ -9,11 +9,21 @@ use raftgrid_transport::{BootstrapCheck, Identity};
 use crate::ground::*;
 
 fn closed_port() -> u16 {
-    std::net::TcpListener::bind("127.0.0.1:0").expect("a free port").local_addr().expect("bound").port()
+    std::net::TcpListener::bind("127.0.0.1:0")
+        .expect("a free port")
+        .local_addr()
+        .expect("bound")
+        .port()
 }
 
-/// Replica `node` of cluster "blue" with this store id (empty: none yet), which knows these addresses.
-fn check(node: NodeId, store_uuid: Vec<u8>, members: &[(NodeId, String)], wait: Duration) -> Result<(), String> {
+/// Replica `node` of cluster "blue" with this store id (empty: none yet), which knows these
+/// addresses.
+fn check(
+    node: NodeId,
+    store_uuid: Vec<u8>,
+    members: &[(NodeId, String)],
+    wait: Duration,
+) -> Result<(), String> {
     let own = members.iter().find(|(member, _)| *member == node);
     let check = BootstrapCheck {
         same_user: None,
@@ -34,7 +44,8 @@ fn a_replica_without_data_may_not_create_a_cluster_in_which_it_had_some() {
     let two = plain_peer(2);
     let members = [(1, "127.0.0.1:0".to_owned()), (2, two.address.clone())];
     assert_eq!(check(1, Vec::new(), &members, Duration::MAX), Ok(()), "replica 2 has not met it");
-    let (mut transport, _reports) = transport(&two.env, "blue", book(2, &two.address), Arc::default());
+    let (mut transport, _reports) =
+        transport(&two.env, "blue", book(2, &two.address), Arc::default());
     transport.send(vec![message(2, b"hello")]);
     two.raft_calls.recv_timeout(WAIT_TIMEOUT).expect("it arrives");
     let refused = check(1, Vec::new(), &members, WAIT_TIMEOUT).expect_err("it lost its data");
@@ -46,7 +57,8 @@ fn a_replica_without_data_may_not_create_a_cluster_in_which_it_had_some() {
 #[test]
 fn members_of_a_new_cluster_answer_each_other_while_they_ask() {
     let ports = [closed_port(), closed_port()];
-    let members: Vec<_> = (1..).zip(ports).map(|(node, port)| (node, format!("127.0.0.1:{port}"))).collect();
+    let members: Vec<_> =
+        (1..).zip(ports).map(|(node, port)| (node, format!("127.0.0.1:{port}"))).collect();
     let start = |node: NodeId, port: u16| {
         let outcome = check(node, Vec::new(), &members, WAIT_TIMEOUT);
         // The replica itself opens the port then. The other one may still ask.

@@ -9,8 +9,11 @@ use crate::ground::*;
 /// Proposes a batch of two commands at node 2 and returns the positions in the replies.
 fn propose(clients: &PeerClients) -> Result<Vec<u64>, CallError> {
     let (sender, answer) = channel();
-    let batch = CommandBatch { commands: vec![Command::new(); 2].into(), ..CommandBatch::default() };
-    let done = move |replies: Result<Vec<CommandReply>, _>| sender.send(replies).expect("the test listens");
+    let batch =
+        CommandBatch { commands: vec![Command::new(); 2].into(), ..CommandBatch::default() };
+    let done = move |replies: Result<Vec<CommandReply>, _>| {
+        sender.send(replies).expect("the test listens")
+    };
     clients.propose(2, batch, WAIT_TIMEOUT, Box::new(done));
     let replies = answer.recv_timeout(WAIT_TIMEOUT).expect("the callback was called")?;
     Ok(replies.iter().map(|reply| reply.position).collect())
@@ -53,7 +56,10 @@ fn the_error_of_a_proposal_is_returned_unchanged() {
 #[test]
 fn a_proposal_of_another_cluster_is_refused() {
     let refused = proposed(Echo(Ok(0)), "red");
-    assert!(matches!(&refused, Err(CallError::Precondition(why)) if why.contains("\"red\"")), "{refused:?}");
+    assert!(
+        matches!(&refused, Err(CallError::Precondition(why)) if why.contains("\"red\"")),
+        "{refused:?}"
+    );
 }
 
 #[test]
@@ -71,7 +77,11 @@ fn a_call_to_an_unreachable_or_unknown_peer_is_unavailable() {
 /// Asks node 2 for a read index.
 fn ask(clients: &PeerClients) -> Result<u64, CallError> {
     let (sender, answer) = channel();
-    clients.read_index(2, WAIT_TIMEOUT, Box::new(move |index| sender.send(index).expect("the test listens")));
+    clients.read_index(
+        2,
+        WAIT_TIMEOUT,
+        Box::new(move |index| sender.send(index).expect("the test listens")),
+    );
     answer.recv_timeout(WAIT_TIMEOUT).expect("the callback was called")
 }
 
@@ -82,7 +92,10 @@ fn a_read_index_or_its_error_is_returned_unchanged() {
         ask(&PeerClients::new(two.env.clone(), identity("blue", 1), book(2, &two.address)))
     };
     assert_eq!(asked(Echo(Ok(7))), Ok(7));
-    for error in [CallError::NotLeader { leader: 3 }, CallError::Busy("too many reads are waiting".to_owned())] {
+    for error in [
+        CallError::NotLeader { leader: 3 },
+        CallError::Busy("too many reads are waiting".to_owned()),
+    ] {
         assert_eq!(asked(Echo(Err(error.clone()))), Err(error));
     }
 }

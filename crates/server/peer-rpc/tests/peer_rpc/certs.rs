@@ -42,7 +42,8 @@ impl Authority {
         let mut params = CertificateParams::new(vec![name.to_owned()]).expect("a name");
         params.use_authority_key_identifier_extension = true;
         let end = OffsetDateTime::now_utc() + Duration::days(days);
-        (params.not_before, params.not_after) = (end - Duration::days(900), end);
+        params.not_before = end - Duration::days(900);
+        params.not_after = end;
         let certificate = params.signed_by(&key, &self.issuer).expect("it signs").pem();
         Pair { certificate, key: key.serialize_pem() }
     }
@@ -60,9 +61,11 @@ pub fn put(folder: &Path, pair: &Pair, authorities: &str) -> TlsFiles {
         authorities: folder.join("ca.pem"),
         client_authorities: None,
     };
-    for (path, text) in
-        [(&files.certificate, &*pair.certificate), (&files.key, &pair.key), (&files.authorities, authorities)]
-    {
+    for (path, text) in [
+        (&files.certificate, &*pair.certificate),
+        (&files.key, &pair.key),
+        (&files.authorities, authorities),
+    ] {
         std::fs::write(path, text).expect("writable");
     }
     files

@@ -35,7 +35,12 @@ fn good(rng: &mut SplitMix64) -> Vec<FragmentChunk> {
 }
 
 fn chunk(offset: usize, data: &[u8]) -> FragmentChunk {
-    FragmentChunk { offset: offset as u64, crc32c: crc32c::crc32c(data), data: data.to_vec(), ..Default::default() }
+    FragmentChunk {
+        offset: offset as u64,
+        crc32c: crc32c::crc32c(data),
+        data: data.to_vec(),
+        ..Default::default()
+    }
 }
 
 type Forge = fn(&mut SplitMix64, &mut Vec<FragmentChunk>);
@@ -93,7 +98,8 @@ const KINDS: [(&str, &[&str], Forge); 10] = [
 
 fn put(client: &Client, chunks: Vec<FragmentChunk>) -> Result<(), RpcStatus> {
     let option = CallOption::default().timeout(WAIT_TIMEOUT);
-    let (mut sender, receiver) = client.client_streaming(&PEER_PUT_FRAGMENT.method, option).expect("started");
+    let (mut sender, receiver) =
+        client.client_streaming(&PEER_PUT_FRAGMENT.method, option).expect("started");
     for chunk in chunks {
         // The receiver stops reading when it refuses a chunk.
         if block_on(sender.send((chunk, WriteFlags::default()))).is_err() {
@@ -120,9 +126,14 @@ fn a_thousand_invalid_streams_of_each_kind_are_refused_and_nothing_is_stored() {
             let mut rng = SplitMix64::new((kind as u64) << 32 | case);
             let mut chunks = good(&mut rng);
             forge(&mut rng, &mut chunks);
-            let status = put(&client, chunks).expect_err(&format!("{name}, case {case}: was accepted"));
+            let status =
+                put(&client, chunks).expect_err(&format!("{name}, case {case}: was accepted"));
             let why = status.message();
-            assert!(words.iter().any(|word| why.contains(word)), "{name}, case {case}: {} {why}", status.code());
+            assert!(
+                words.iter().any(|word| why.contains(word)),
+                "{name}, case {case}: {} {why}",
+                status.code()
+            );
             assert_ne!(status.code(), RpcStatusCode::INTERNAL, "{name}, case {case}: {why}");
         }
         assert!(*two.fragments.lock() == kept, "{name}: something was stored");

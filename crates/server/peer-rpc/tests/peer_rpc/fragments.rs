@@ -36,7 +36,10 @@ fn a_fragment_is_stored_at_a_peer_and_fetched_again() {
 fn the_receipt_has_the_digest_that_the_sender_did_not_know() {
     let two = plain_peer(2);
     let clients = PeerClients::new(two.env.clone(), identity("blue", 1), book(2, &two.address));
-    assert_eq!(clients.put_fragment(2, 5, 0, &mut Sent(Kept(content()), None)), Ok(Kept(content()).digest()));
+    assert_eq!(
+        clients.put_fragment(2, 5, 0, &mut Sent(Kept(content()), None)),
+        Ok(Kept(content()).digest())
+    );
 }
 
 #[test]
@@ -65,7 +68,9 @@ fn a_fragment_with_a_wrong_digest_or_a_corrupt_chunk_is_not_stored() {
     let _ = block_on(sender.send((chunk, WriteFlags::default())));
     let _ = block_on(sender.close());
     match block_on(receiver) {
-        Err(grpcio::Error::RpcFailure(status)) => assert_eq!(status.code(), RpcStatusCode::DATA_LOSS),
+        Err(grpcio::Error::RpcFailure(status)) => {
+            assert_eq!(status.code(), RpcStatusCode::DATA_LOSS)
+        }
         other => panic!("{:?}", other),
     }
     assert!(two.fragments.lock().is_empty());
@@ -74,7 +79,8 @@ fn a_fragment_with_a_wrong_digest_or_a_corrupt_chunk_is_not_stored() {
 #[test]
 fn a_peer_that_is_down_is_unavailable_and_found_again_when_it_is_back() {
     let two = plain_peer(2);
-    let port: u16 = two.address.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
+    let port: u16 =
+        two.address.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
     let env = raftgrid_rpc::environment("sender");
     let clients = PeerClients::new(env, identity("blue", 1), book(2, &two.address));
     let put = || {
@@ -95,7 +101,10 @@ fn a_large_transfer_waits_longer_for_a_stalled_peer() {
     let clients = PeerClients::new(two.env.clone(), identity("blue", 1), book(2, &two.address));
     let _stall = two.disk.stall_at(1);
     let outcome = clients.put_fragment(2, 6, 0, &mut Sent::with_digest(vec![0; 128 << 20]));
-    assert_eq!(outcome, Err(CallError::Unavailable("replica 2 transferred nothing for 10 s".to_owned())));
+    assert_eq!(
+        outcome,
+        Err(CallError::Unavailable("replica 2 transferred nothing for 10 s".to_owned()))
+    );
 }
 
 #[test]
@@ -112,7 +121,10 @@ fn a_transfer_with_a_stalled_peer_times_out() {
     };
     // The call has no deadline, but each chunk has one.
     let outcome = clients.get_fragment(2, 5, 0, &mut take);
-    assert!(matches!(&outcome, Err(CallError::Unavailable(why)) if why.contains("transferred nothing")), "{outcome:?}");
+    assert!(
+        matches!(&outcome, Err(CallError::Unavailable(why)) if why.contains("transferred nothing")),
+        "{outcome:?}"
+    );
     assert_eq!(got, raftgrid_proto::limits::CHUNK_BYTES, "the first chunk arrived");
     let outcome = clients.put_fragment(2, 6, 0, &mut source);
     assert!(matches!(outcome, Err(CallError::Unavailable(_))), "{outcome:?}");

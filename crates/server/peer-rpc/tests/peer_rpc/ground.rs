@@ -82,7 +82,11 @@ pub fn raft() -> (RaftSlot, Receiver<RaftCall>) {
 pub fn raft_that(drops: u32, leads: u32) -> (RaftSlot, Receiver<RaftCall>) {
     let (sender, receiver) = channel();
     let raft_slot = RaftSlot::new();
-    let raft = RecordingRaft { calls: Mutex::new(sender), drops: Mutex::new(drops), leads: Mutex::new(leads) };
+    let raft = RecordingRaft {
+        calls: Mutex::new(sender),
+        drops: Mutex::new(drops),
+        leads: Mutex::new(leads),
+    };
     raft_slot.fill(Arc::new(raft));
     (raft_slot, receiver)
 }
@@ -137,8 +141,10 @@ struct Source {
 impl SnapshotSource for Source {
     fn files(&self) -> Vec<SnapshotFile> {
         let more = u64::from(self.lies);
-        let each =
-            |(name, data): (&String, &Vec<u8>)| SnapshotFile { name: name.clone(), bytes: data.len() as u64 + more };
+        let each = |(name, data): (&String, &Vec<u8>)| SnapshotFile {
+            name: name.clone(),
+            bytes: data.len() as u64 + more,
+        };
         self.files.iter().map(each).collect()
     }
     fn read(&mut self, file: &str, offset: u64, length: usize) -> Result<Vec<u8>, BoxError> {
@@ -168,7 +174,10 @@ impl SnapshotSink for Sink {
         }
         let name = format!("staged-{}", self.index);
         self.snapshots.kept.lock().insert(name.clone(), self.files);
-        Ok(Snapshot { meta: SnapshotMeta { index: self.index, term: self.term, ..SnapshotMeta::default() }, name })
+        Ok(Snapshot {
+            meta: SnapshotMeta { index: self.index, term: self.term, ..SnapshotMeta::default() },
+            name,
+        })
     }
 }
 
@@ -344,12 +353,17 @@ pub struct Echo(pub Result<u64, CallError>);
 impl Forwarding for Echo {
     fn propose(&self, batch: CommandBatch, done: Callback<Vec<CommandReply>>) {
         let reply = |position| CommandReply { position, ..CommandReply::default() };
-        done(self.0.clone().map(|position| batch.commands.iter().map(|_| reply(position)).collect()));
+        done(
+            self.0.clone().map(|position| batch.commands.iter().map(|_| reply(position)).collect()),
+        );
     }
     fn read_index(&self, done: Callback<u64>) {
         done(self.0.clone());
     }
-    fn call(&self, request: ForwardRequest) -> Pin<Box<dyn Future<Output = ForwardResponse> + Send>> {
+    fn call(
+        &self,
+        request: ForwardRequest,
+    ) -> Pin<Box<dyn Future<Output = ForwardResponse> + Send>> {
         let mut response = ForwardResponse::new();
         response.set_response([&request.request, request.method.as_bytes()].concat());
         Box::pin(async move { response })
@@ -395,7 +409,13 @@ impl TestPeer {
     }
 }
 
-pub fn test_peer(cluster: &str, node: NodeId, port: u16, snapshots: TestSnapshots, echo: Echo) -> TestPeer {
+pub fn test_peer(
+    cluster: &str,
+    node: NodeId,
+    port: u16,
+    snapshots: TestSnapshots,
+    echo: Echo,
+) -> TestPeer {
     start_peer(cluster, node, port, snapshots, echo, None)
 }
 
@@ -416,19 +436,35 @@ fn start_peer(
     let (raft_slot, raft_calls) = raft_that(snapshots.steps_dropped, 0);
     let snapshots = Arc::new(snapshots);
     let bytes = Fragments::default();
-    let (fragments, disk) = (bytes.kept.clone(), bytes.disk.clone());
+    let fragments = bytes.kept.clone();
+    let disk = bytes.disk.clone();
     let files = Arc::new(Files(snapshots.clone()));
     let registry = Registry::new();
-    let (service, gate) =
-        RaftService::new(identity(cluster, node), Arc::new(FirstStores::default()), raft_slot, files, logger())
-            .with_metrics(&registry)
-            .with_tls(tls.clone())
-            .build();
-    let services = vec![service, PeerService::new(gate, Arc::new(bytes), echo, &registry, logger()).build()];
+    let (service, gate) = RaftService::new(
+        identity(cluster, node),
+        Arc::new(FirstStores::default()),
+        raft_slot,
+        files,
+        logger(),
+    )
+    .with_metrics(&registry)
+    .with_tls(tls.clone())
+    .build();
+    let services =
+        vec![service, PeerService::new(gate, Arc::new(bytes), echo, &registry, logger()).build()];
     let address = format!("127.0.0.1:{port}");
     let opened = raftgrid_rpc::serve::listen_mutual(&env, &address, services, tls.as_ref());
     let (server, port) = opened.expect("a free port");
-    TestPeer { env, raft_calls, snapshots, fragments, disk, address: format!("127.0.0.1:{port}"), server, registry }
+    TestPeer {
+        env,
+        raft_calls,
+        snapshots,
+        fragments,
+        disk,
+        address: format!("127.0.0.1:{port}"),
+        server,
+        registry,
+    }
 }
 
 pub fn plain_peer(node: NodeId) -> TestPeer {

@@ -16,7 +16,8 @@ fn messages_arrive_in_order_and_with_their_sender() {
     // Repeat it: messages that arrive while the stream is being opened must not open it a second
     // time.
     for _ in 0..40 {
-        let (mut transport, _reports) = transport(&two.env, "blue", book(2, &two.address), Arc::default());
+        let (mut transport, _reports) =
+            transport(&two.env, "blue", book(2, &two.address), Arc::default());
         for number in 0..1_000_u32 {
             transport.send(vec![message(2, &number.to_be_bytes())]);
             if number < 100 {
@@ -35,8 +36,9 @@ fn a_stream_of_another_cluster_or_for_another_node_is_refused() {
     let two = plain_peer(2);
     let refuse = |hello: Option<PeerHello>| {
         let client = Client::new(raftgrid_rpc::channel(&two.env, &two.address));
-        let (mut sender, receiver) =
-            client.client_streaming(&PEER_RAFT.method, CallOption::default().timeout(WAIT_TIMEOUT)).expect("started");
+        let (mut sender, receiver) = client
+            .client_streaming(&PEER_RAFT.method, CallOption::default().timeout(WAIT_TIMEOUT))
+            .expect("started");
         let mut frame = RaftFrame::new();
         frame.hello = hello.into();
         frame.mut_messages().push(b"vote for me".to_vec());
@@ -48,10 +50,17 @@ fn a_stream_of_another_cluster_or_for_another_node_is_refused() {
         }
     };
     let hello = |cluster: &str, to: u64| {
-        let hello = PeerHello { cluster_id: cluster.to_owned(), from_node: 1, to_node: to, ..Default::default() };
+        let hello = PeerHello {
+            cluster_id: cluster.to_owned(),
+            from_node: 1,
+            to_node: to,
+            ..Default::default()
+        };
         Some(hello)
     };
-    for (wrong, why) in [(hello("red", 2), "cluster"), (hello("blue", 3), "for node 3"), (None, "hello")] {
+    for (wrong, why) in
+        [(hello("red", 2), "cluster"), (hello("blue", 3), "for node 3"), (None, "hello")]
+    {
         let status = refuse(wrong);
         assert_eq!(status.code(), RpcStatusCode::FAILED_PRECONDITION);
         assert!(status.message().contains(why), "{}", status.message());
@@ -65,10 +74,18 @@ fn who_was_refused_for_its_version_is_sent_nothing_until_it_is_let_in() {
     let (raft_slot, reports) = raft();
     let versions = PeerVersions::new(|| ());
     raft_slot.set_versions(versions.clone());
-    let mut transport =
-        transport_with_slot(raft_slot, two.env.clone().into(), "blue", book(2, &two.address), Arc::default());
+    let mut transport = transport_with_slot(
+        raft_slot,
+        two.env.clone().into(),
+        "blue",
+        book(2, &two.address),
+        Arc::default(),
+    );
     let arrives = |data: &[u8]| {
-        assert_eq!(two.raft_calls.recv_timeout(WAIT_TIMEOUT).expect("it arrives"), RaftCall::Step(message(2, data)));
+        assert_eq!(
+            two.raft_calls.recv_timeout(WAIT_TIMEOUT).expect("it arrives"),
+            RaftCall::Step(message(2, data))
+        );
     };
     transport.send(vec![message(2, b"before")]);
     arrives(b"before");
@@ -84,7 +101,8 @@ fn who_was_refused_for_its_version_is_sent_nothing_until_it_is_let_in() {
 #[test]
 fn a_refused_transport_reports_the_peer_as_unreachable() {
     let two = plain_peer(2);
-    let (mut transport, reports) = transport(&two.env, "red", book(2, &two.address), Arc::default());
+    let (mut transport, reports) =
+        transport(&two.env, "red", book(2, &two.address), Arc::default());
     // A later message notices the refusal.
     let first_report = (0..600).find_map(|_| {
         transport.send(vec![message(2, b"x")]);
@@ -101,8 +119,12 @@ fn a_peer_that_comes_back_is_found_on_its_port_and_at_a_new_one() {
     let env = raftgrid_rpc::environment("sender");
     let (mut transport, _reports) = transport(&env, "blue", book.clone(), Arc::default());
     transport.send(vec![message(2, b"first")]);
-    assert_eq!(first.raft_calls.recv_timeout(WAIT_TIMEOUT).expect("it arrives"), RaftCall::Step(message(2, b"first")));
-    let port: u16 = first.address.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
+    assert_eq!(
+        first.raft_calls.recv_timeout(WAIT_TIMEOUT).expect("it arrives"),
+        RaftCall::Step(message(2, b"first"))
+    );
+    let port: u16 =
+        first.address.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
     drop(first.server);
     // Raft keeps sending, so some message is the first to get through.
     let mut until_heard = |test_peer: &TestPeer| {

@@ -18,10 +18,16 @@ use raftgrid_tcp_proxy::Proxy;
 const LARGE: usize = 12_000_000;
 
 fn files() -> BTreeMap<String, Vec<u8>> {
-    let bytes = |seed: u32, many: usize| (0..many as u32).map(|at| (at.wrapping_mul(31) ^ seed) as u8).collect();
-    [("000012.sst", bytes(1, LARGE)), ("000014.sst", bytes(2, 3_000_000)), ("CURRENT", bytes(3, 20))]
-        .map(|(name, data)| (name.to_owned(), data))
-        .into()
+    let bytes = |seed: u32, many: usize| {
+        (0..many as u32).map(|at| (at.wrapping_mul(31) ^ seed) as u8).collect()
+    };
+    [
+        ("000012.sst", bytes(1, LARGE)),
+        ("000014.sst", bytes(2, 3_000_000)),
+        ("CURRENT", bytes(3, 20)),
+    ]
+    .map(|(name, data)| (name.to_owned(), data))
+    .into()
 }
 
 fn snapshots() -> Arc<TestSnapshots> {
@@ -53,14 +59,19 @@ fn begun(test_peer: &TestPeer) -> u32 {
 fn a_snapshot_with_a_broken_stream_resumes_at_the_last_verified_byte() {
     let two = plain_peer(2);
     let proxy = Proxy::to(&two.address, &[5_000_000, 6_000_000], false);
-    let (mut transport, reports) = transport(&two.env, "blue", book(2, &proxy.address), snapshots());
+    let (mut transport, reports) =
+        transport(&two.env, "blue", book(2, &proxy.address), snapshots());
     transport.send(vec![snapshot(2)]);
-    let RaftCall::Step(message) = two.raft_calls.recv_timeout(WAIT_TIMEOUT).expect("stepped") else {
+    let RaftCall::Step(message) = two.raft_calls.recv_timeout(WAIT_TIMEOUT).expect("stepped")
+    else {
         panic!("not a message")
     };
     let staged = message.snapshot.expect("it names the staged files");
     assert!(two.snapshots.kept.lock()[&staged.name] == files(), "the same files");
-    assert_eq!(reports.recv_timeout(WAIT_TIMEOUT).expect("reported"), RaftCall::SnapshotSent(2, true));
+    assert_eq!(
+        reports.recv_timeout(WAIT_TIMEOUT).expect("reported"),
+        RaftCall::SnapshotSent(2, true)
+    );
     assert!(reports.try_recv().is_err() && two.raft_calls.try_recv().is_err(), "once");
     assert_eq!(begun(&two), 1, "all three streams belong to one transfer");
     assert!(*proxy.connections.lock() >= 3, "it was cut twice");
@@ -70,10 +81,17 @@ fn a_snapshot_with_a_broken_stream_resumes_at_the_last_verified_byte() {
 fn a_snapshot_without_progress_is_reported_as_failed_once() {
     let two = plain_peer(2);
     let proxy = Proxy::to(&two.address, &[200_000], true);
-    let (mut transport, reports) = transport(&two.env, "blue", book(2, &proxy.address), snapshots());
+    let (mut transport, reports) =
+        transport(&two.env, "blue", book(2, &proxy.address), snapshots());
     transport.send(vec![snapshot(2)]);
-    assert_eq!(reports.recv_timeout(WAIT_TIMEOUT).expect("reported"), RaftCall::SnapshotSent(2, false));
-    assert!(reports.try_recv().is_err() && two.raft_calls.try_recv().is_err(), "once, and nothing was stepped");
+    assert_eq!(
+        reports.recv_timeout(WAIT_TIMEOUT).expect("reported"),
+        RaftCall::SnapshotSent(2, false)
+    );
+    assert!(
+        reports.try_recv().is_err() && two.raft_calls.try_recv().is_err(),
+        "once, and nothing was stepped"
+    );
 }
 
 #[test]
@@ -86,8 +104,19 @@ fn a_peer_that_accepts_nothing_delays_no_message_and_is_reported() {
     let (mut transport, reports) = transport(&two.env, "blue", book, snapshots());
     transport.send(vec![snapshot(5), message(2, b"heartbeat")]);
     let event = two.raft_calls.recv_timeout(WAIT_TIMEOUT).expect("stepped");
-    assert_eq!(event, RaftCall::Step(Message { to: 2, from: 1, data: b"heartbeat".to_vec().into(), snapshot: None }));
-    assert_eq!(reports.recv_timeout(WAIT_TIMEOUT).expect("reported"), RaftCall::SnapshotSent(5, false));
+    assert_eq!(
+        event,
+        RaftCall::Step(Message {
+            to: 2,
+            from: 1,
+            data: b"heartbeat".to_vec().into(),
+            snapshot: None
+        })
+    );
+    assert_eq!(
+        reports.recv_timeout(WAIT_TIMEOUT).expect("reported"),
+        RaftCall::SnapshotSent(5, false)
+    );
 }
 
 /// A chunk with the first `bytes` bytes of the large file.
@@ -107,10 +136,17 @@ fn first_chunk(from: u64, name: &str, resumed: bool, bytes: usize) -> SnapshotCh
 }
 
 /// Sends the first `bytes` bytes of the large file and then ends the stream.
-fn send_part(test_peer: &TestPeer, from: u64, name: &str, resumed: bool, bytes: usize) -> RpcStatusCode {
+fn send_part(
+    test_peer: &TestPeer,
+    from: u64,
+    name: &str,
+    resumed: bool,
+    bytes: usize,
+) -> RpcStatusCode {
     let client = Client::new(raftgrid_rpc::channel(&test_peer.env, &test_peer.address));
-    let (mut sender, receiver) =
-        client.client_streaming(&PEER_SNAPSHOT.method, CallOption::default().timeout(WAIT_TIMEOUT)).expect("started");
+    let (mut sender, receiver) = client
+        .client_streaming(&PEER_SNAPSHOT.method, CallOption::default().timeout(WAIT_TIMEOUT))
+        .expect("started");
     let _ = block_on(sender.send((first_chunk(from, name, resumed, bytes), WriteFlags::default())));
     let _ = block_on(sender.close());
     match block_on(receiver) {
@@ -120,7 +156,12 @@ fn send_part(test_peer: &TestPeer, from: u64, name: &str, resumed: bool, bytes: 
 }
 
 /// Returns whether the transfer is known, and the number of verified bytes.
-fn query_progress(test_peer: &TestPeer, from: u64, name: &str, index: u64) -> Result<(bool, u64), RpcStatusCode> {
+fn query_progress(
+    test_peer: &TestPeer,
+    from: u64,
+    name: &str,
+    index: u64,
+) -> Result<(bool, u64), RpcStatusCode> {
     let mut request = SnapshotProgressRequest::new();
     request.set_hello(hello(from));
     request.set_index(index);
@@ -144,7 +185,8 @@ fn progress_is_unavailable_until_the_previous_stream_has_ended() {
     let two = plain_peer(2);
     let client = Client::new(raftgrid_rpc::channel(&two.env, &two.address));
     let option = CallOption::default().timeout(WAIT_TIMEOUT);
-    let (mut sender, receiver) = client.client_streaming(&PEER_SNAPSHOT.method, option).expect("started");
+    let (mut sender, receiver) =
+        client.client_streaming(&PEER_SNAPSHOT.method, option).expect("started");
     let chunk = first_chunk(1, "checkpoint-7", false, 700_000);
     block_on(sender.send((chunk, WriteFlags::default()))).expect("sent");
     let deadline = Instant::now() + WAIT_TIMEOUT;
@@ -162,7 +204,9 @@ fn progress_is_unavailable_until_the_previous_stream_has_ended() {
     drop((sender, receiver));
     let known = loop {
         match query_progress(&two, 1, "checkpoint-7", 70) {
-            Err(RpcStatusCode::UNAVAILABLE) if Instant::now() < deadline => sleep(Duration::from_millis(1)),
+            Err(RpcStatusCode::UNAVAILABLE) if Instant::now() < deadline => {
+                sleep(Duration::from_millis(1))
+            }
             other => break other,
         }
     };
@@ -173,20 +217,33 @@ fn progress_is_unavailable_until_the_previous_stream_has_ended() {
 fn only_the_same_snapshot_of_the_same_sender_is_resumed() {
     let two = plain_peer(2);
     assert_eq!(progress(&two, 1, "checkpoint-7", 70), (false, 0));
-    assert_eq!(send_part(&two, 1, "checkpoint-7", true, 5), RpcStatusCode::ABORTED, "nothing is kept yet");
+    assert_eq!(
+        send_part(&two, 1, "checkpoint-7", true, 5),
+        RpcStatusCode::ABORTED,
+        "nothing is kept yet"
+    );
     assert_eq!(send_part(&two, 1, "checkpoint-7", false, 700_000), RpcStatusCode::DATA_LOSS);
     assert_eq!(progress(&two, 1, "checkpoint-7", 70), (true, 700_000));
-    for (from, name, index) in [(3, "checkpoint-7", 70), (1, "checkpoint-8", 70), (1, "checkpoint-7", 71)] {
+    for (from, name, index) in
+        [(3, "checkpoint-7", 70), (1, "checkpoint-8", 70), (1, "checkpoint-7", 71)]
+    {
         assert_eq!(progress(&two, from, name, index), (false, 0), "{from} {name} {index}");
     }
     // A stream of another sender discards it.
     assert_eq!(send_part(&two, 3, "checkpoint-9", false, 10), RpcStatusCode::DATA_LOSS);
     assert_eq!(progress(&two, 1, "checkpoint-7", 70), (false, 0));
     assert_eq!(send_part(&two, 1, "checkpoint-7", false, 10), RpcStatusCode::DATA_LOSS);
-    assert_eq!(send_part(&two, 1, "checkpoint-8", true, 10), RpcStatusCode::ABORTED, "another snapshot's part is kept");
+    assert_eq!(
+        send_part(&two, 1, "checkpoint-8", true, 10),
+        RpcStatusCode::ABORTED,
+        "another snapshot's part is kept"
+    );
     assert_eq!(begun(&two), 3);
     let (mut transport, reports) = transport(&two.env, "blue", book(2, &two.address), snapshots());
     transport.send(vec![snapshot(2)]);
-    assert_eq!(reports.recv_timeout(WAIT_TIMEOUT).expect("reported"), RaftCall::SnapshotSent(2, true));
+    assert_eq!(
+        reports.recv_timeout(WAIT_TIMEOUT).expect("reported"),
+        RaftCall::SnapshotSent(2, true)
+    );
     assert!(two.snapshots.kept.lock()["staged-70"] == files(), "the same files");
 }

@@ -7,7 +7,9 @@ use std::time::Instant;
 
 use futures::executor::block_on;
 use futures::{SinkExt, TryStreamExt};
-use grpcio::{CallOption, ChannelBuilder, ChannelCredentialsBuilder, Client, RpcStatusCode, WriteFlags};
+use grpcio::{
+    CallOption, ChannelBuilder, ChannelCredentialsBuilder, Client, RpcStatusCode, WriteFlags,
+};
 use raftgrid_peer_rpc::PeerClients;
 use raftgrid_proto::v1::*;
 use raftgrid_raft_driver::{NodeId, Snapshot, SnapshotMeta, Transport};
@@ -21,7 +23,11 @@ use crate::certs::*;
 use crate::ground::*;
 
 fn clients(two: &TestPeer, node: NodeId, tls: Option<Arc<Tls>>) -> PeerClients {
-    PeerClients::new(Dialer::new(two.env.clone(), tls), identity(CLUSTER, node), book(2, &two.address))
+    PeerClients::new(
+        Dialer::new(two.env.clone(), tls),
+        identity(CLUSTER, node),
+        book(2, &two.address),
+    )
 }
 
 fn called(clients: &PeerClients) -> Result<Vec<u8>, CallError> {
@@ -37,7 +43,11 @@ fn every_kind_of_call_works_with_mutual_tls() {
     let clients = clients(&two, 1, Some(one.clone()));
     assert_eq!(called(&clients), Ok(b"x".to_vec()));
     let (sender, index) = channel();
-    clients.read_index(2, WAIT_TIMEOUT, Box::new(move |index| sender.send(index).expect("the test listens")));
+    clients.read_index(
+        2,
+        WAIT_TIMEOUT,
+        Box::new(move |index| sender.send(index).expect("the test listens")),
+    );
     assert_eq!(index.recv_timeout(WAIT_TIMEOUT), Ok(Ok(0)));
     let mut source = Sent::with_digest(vec![7; 3 << 20]);
     clients.put_fragment(2, 5, 0, &mut source).expect("durable there");
@@ -53,9 +63,11 @@ fn every_kind_of_call_works_with_mutual_tls() {
     let kept = [("000001.sst".to_owned(), vec![3; 2_000_000])];
     snapshots.kept.lock().insert("at-70".to_owned(), kept.into());
     let dialer = Dialer::new(two.env.clone(), Some(one));
-    let (mut transport, reports) = transport_with_dialer(dialer, CLUSTER, book(2, &two.address), snapshots);
+    let (mut transport, reports) =
+        transport_with_dialer(dialer, CLUSTER, book(2, &two.address), snapshots);
     transport.send(vec![message(2, b"a message")]);
-    let RaftCall::Step(received) = two.raft_calls.recv_timeout(WAIT_TIMEOUT).expect("it arrives") else {
+    let RaftCall::Step(received) = two.raft_calls.recv_timeout(WAIT_TIMEOUT).expect("it arrives")
+    else {
         panic!("no message")
     };
     assert_eq!((&*received.data, received.from), (&b"a message"[..], 1));
@@ -93,28 +105,50 @@ fn streamed<Req: protobuf::Message, Resp: protobuf::Message + Unpin>(
 }
 
 /// Makes each kind of call in the name of `from` and returns the outcomes.
-fn each_call(client: &Client, from: NodeId, store: u8) -> Vec<(&'static str, Result<(), grpcio::Error>)> {
+fn each_call(
+    client: &Client,
+    from: NodeId,
+    store: u8,
+) -> Vec<(&'static str, Result<(), grpcio::Error>)> {
     let option = || CallOption::default().timeout(WAIT_TIMEOUT);
     let mut frame = RaftFrame::new();
     frame.set_hello(hello(from, store));
     frame.set_messages(vec![b"stolen".to_vec()].into());
     let chunk = SnapshotChunk { hello: Some(hello(from, store)).into(), ..Default::default() };
-    let progress = SnapshotProgressRequest { hello: Some(hello(from, store)).into(), ..Default::default() };
+    let progress =
+        SnapshotProgressRequest { hello: Some(hello(from, store)).into(), ..Default::default() };
     let fragment = FragmentChunk { hello: Some(hello(from, store)).into(), ..Default::default() };
     let get = GetFragmentRequest { hello: Some(hello(from, store)).into(), ..Default::default() };
     let forward = ForwardRequest { hello: Some(hello(from, store)).into(), ..Default::default() };
     let propose = ProposeRequest { hello: Some(hello(from, store)).into(), ..Default::default() };
-    let read_index = ReadIndexRequest { hello: Some(hello(from, store)).into(), ..Default::default() };
-    let got = client.server_streaming(&methods::PEER_GET_FRAGMENT.method, &get, option()).expect("started");
+    let read_index =
+        ReadIndexRequest { hello: Some(hello(from, store)).into(), ..Default::default() };
+    let got = client
+        .server_streaming(&methods::PEER_GET_FRAGMENT.method, &get, option())
+        .expect("started");
     vec![
         ("raft", streamed(client, &methods::PEER_RAFT, frame)),
         ("snapshot", streamed(client, &methods::PEER_SNAPSHOT, chunk)),
-        ("progress", client.unary_call(&methods::PEER_SNAPSHOT_PROGRESS.method, &progress, option()).map(|_| ())),
+        (
+            "progress",
+            client
+                .unary_call(&methods::PEER_SNAPSHOT_PROGRESS.method, &progress, option())
+                .map(|_| ()),
+        ),
         ("put fragment", streamed(client, &methods::PEER_PUT_FRAGMENT, fragment)),
         ("get fragment", block_on(got.try_collect::<Vec<_>>()).map(|_| ())),
-        ("propose", client.unary_call(&methods::PEER_PROPOSE.method, &propose, option()).map(|_| ())),
-        ("read index", client.unary_call(&methods::PEER_READ_INDEX.method, &read_index, option()).map(|_| ())),
-        ("forward", client.unary_call(&methods::PEER_FORWARD.method, &forward, option()).map(|_| ())),
+        (
+            "propose",
+            client.unary_call(&methods::PEER_PROPOSE.method, &propose, option()).map(|_| ()),
+        ),
+        (
+            "read index",
+            client.unary_call(&methods::PEER_READ_INDEX.method, &read_index, option()).map(|_| ()),
+        ),
+        (
+            "forward",
+            client.unary_call(&methods::PEER_FORWARD.method, &forward, option()).map(|_| ()),
+        ),
     ]
 }
 
@@ -127,7 +161,12 @@ fn no_call_accepts_the_certificate_of_another_member() {
     let client = Client::new(channel_to(&two.env, &two.address, proof));
     for (kind, ended) in each_call(&client, 1, 9) {
         let Err(grpcio::Error::RpcFailure(status)) = ended else { panic!("{kind}: {ended:?}") };
-        assert_eq!(status.code(), RpcStatusCode::FAILED_PRECONDITION, "{kind}: {}", status.message());
+        assert_eq!(
+            status.code(),
+            RpcStatusCode::FAILED_PRECONDITION,
+            "{kind}: {}",
+            status.message()
+        );
         assert!(
             status.message().contains("node 1 speaks with the certificate of \"node-3.blue\""),
             "{kind}: {status:?}"
@@ -144,38 +183,48 @@ fn no_call_accepts_the_certificate_of_another_member() {
 }
 
 /// Creates a client with the given certificate, or without one.
-fn stranger(two: &TestPeer, authorities: &str, pair: Option<Pair>) -> Client {
-    let mut credentials = ChannelCredentialsBuilder::new().root_cert(authorities.as_bytes().to_vec());
+fn outsider(two: &TestPeer, authorities: &str, pair: Option<Pair>) -> Client {
+    let mut credentials =
+        ChannelCredentialsBuilder::new().root_cert(authorities.as_bytes().to_vec());
     if let Some(pair) = pair {
         credentials = credentials.cert(pair.certificate.into_bytes(), pair.key.into_bytes());
     }
     let options = ChannelBuilder::new(two.env.clone()).use_local_subchannel_pool(true);
-    let options = options.set_credentials(credentials.build()).override_ssl_target(node_name(CLUSTER, 2));
+    let options =
+        options.set_credentials(credentials.build()).override_ssl_target(node_name(CLUSTER, 2));
     Client::new(options.connect(&two.address))
 }
 
 #[test]
 fn a_client_without_a_valid_certificate_of_the_authority_cannot_connect() {
-    let (authority, other) = (Authority::new(), Authority::new());
+    let authority = Authority::new();
+    let other = Authority::new();
     let two = tls_peer(2, loaded(&authority, 2));
     let plain = Client::new(raftgrid_rpc::channel(&two.env, &two.address));
     let expired = authority.sign(&node_name(CLUSTER, 1), -1);
     for (who, client) in [
         ("plain", plain),
-        ("without a certificate", stranger(&two, &authority.pem, None)),
-        ("of another authority", stranger(&two, &authority.pem, Some(other.member(1)))),
-        ("expired", stranger(&two, &authority.pem, Some(expired))),
+        ("without a certificate", outsider(&two, &authority.pem, None)),
+        ("of another authority", outsider(&two, &authority.pem, Some(other.member(1)))),
+        ("expired", outsider(&two, &authority.pem, Some(expired))),
     ] {
         for (kind, ended) in each_call(&client, 1, 1) {
-            let Err(grpcio::Error::RpcFailure(status)) = ended else { panic!("{who}, {kind}: {ended:?}") };
-            assert_eq!(status.code(), RpcStatusCode::UNAVAILABLE, "{who}, {kind}: {}", status.message());
+            let Err(grpcio::Error::RpcFailure(status)) = ended else {
+                panic!("{who}, {kind}: {ended:?}")
+            };
+            assert_eq!(
+                status.code(),
+                RpcStatusCode::UNAVAILABLE,
+                "{who}, {kind}: {}",
+                status.message()
+            );
         }
     }
     assert!(two.raft_calls.try_recv().is_err(), "nothing was stepped");
     assert_eq!(two.refused(), 0, "the handshakes failed before any stream began");
     // The same client is accepted with the right certificate, so the certificate made the
     // difference.
-    let member = stranger(&two, &authority.pem, Some(authority.member(1)));
+    let member = outsider(&two, &authority.pem, Some(authority.member(1)));
     let option = CallOption::default().timeout(WAIT_TIMEOUT);
     let forward = ForwardRequest { hello: Some(hello(1, 1)).into(), ..Default::default() };
     member.unary_call(&methods::PEER_FORWARD.method, &forward, option).expect("accepted");
@@ -183,7 +232,8 @@ fn a_client_without_a_valid_certificate_of_the_authority_cannot_connect() {
 
 #[test]
 fn a_replica_sends_nothing_to_a_server_with_the_wrong_certificate() {
-    let (authority, other) = (Authority::new(), Authority::new());
+    let authority = Authority::new();
+    let other = Authority::new();
     let one = loaded(&authority, 1);
     // Node 3 at node 2's address, a server with another authority's certificate, and one without
     // TLS.
@@ -210,8 +260,10 @@ fn load(folder: &Path, pair: &Pair, authorities: &str, node: NodeId) -> Arc<Tls>
 
 #[test]
 fn certificates_and_authorities_are_replaced_without_a_restart() {
-    let (old, new) = (Authority::new(), Authority::new());
-    let (here, there) = (tempfile::tempdir().expect("writable"), tempfile::tempdir().expect("writable"));
+    let old = Authority::new();
+    let new = Authority::new();
+    let here = tempfile::tempdir().expect("writable");
+    let there = tempfile::tempdir().expect("writable");
     let two = tls_peer(2, load(there.path(), &old.member(2), &old.pem, 2));
     let tls = load(here.path(), &old.member(1), &old.pem, 1);
     let clients = clients(&two, 1, Some(tls.clone()));
@@ -231,17 +283,18 @@ fn certificates_and_authorities_are_replaced_without_a_restart() {
         assert_eq!(tls.generation(), generation);
     }
     // If a client with an old certificate is refused, the new files are in use.
-    let left = stranger(&two, &both, Some(old.member(3)));
+    let left = outsider(&two, &both, Some(old.member(3)));
     let kinds = each_call(&left, 3, 3);
     assert!(kinds.iter().all(|(_, ended)| ended.is_err()), "{kinds:?}");
-    let joined = stranger(&two, &new.pem, Some(new.member(3)));
+    let joined = outsider(&two, &new.pem, Some(new.member(3)));
     let (_, ended) = each_call(&joined, 3, 3).pop().expect("there are six");
     assert!(ended.is_ok(), "{ended:?}");
 }
 
 #[test]
 fn unusable_files_do_not_replace_loaded_ones() {
-    let (authority, other) = (Authority::new(), Authority::new());
+    let authority = Authority::new();
+    let other = Authority::new();
     let folder = tempfile::tempdir().expect("writable");
     let good = authority.member(1);
     let tls = load(folder.path(), &good, &authority.pem, 1);
@@ -254,7 +307,11 @@ fn unusable_files_do_not_replace_loaded_ones() {
         (&fresh.certificate, &fresh.key, &other.pem),
         (&authority.sign(&node_name(CLUSTER, 1), -1).certificate, &fresh.key, &authority.pem),
     ] {
-        put(folder.path(), &Pair { certificate: certificate.to_owned(), key: key.to_owned() }, authorities);
+        put(
+            folder.path(),
+            &Pair { certificate: certificate.to_owned(), key: key.to_owned() },
+            authorities,
+        );
         wait_for_reload();
         assert_eq!(tls.generation(), 1);
     }
@@ -265,11 +322,13 @@ fn unusable_files_do_not_replace_loaded_ones() {
 
 #[test]
 fn a_replica_does_not_start_with_invalid_files_and_names_the_file() {
-    let (authority, other) = (Authority::new(), Authority::new());
+    let authority = Authority::new();
+    let other = Authority::new();
     let folder = tempfile::tempdir().expect("writable");
     let good = authority.member(1);
     let refused = |pair: &Pair, authorities: &str, node| {
-        let error = Tls::load(put(folder.path(), pair, authorities), CLUSTER, node, logger()).expect_err("refused");
+        let error = Tls::load(put(folder.path(), pair, authorities), CLUSTER, node, logger())
+            .expect_err("refused");
         assert!(!error.to_string().contains('\n'), "{error}");
         (error.file, error.cause)
     };
@@ -289,8 +348,16 @@ fn a_replica_does_not_start_with_invalid_files_and_names_the_file() {
             "this replica is node-2.blue, and the certificate is for node-1.blue",
         ),
         (refused(&authority.sign("node-1.red", 9), ca, 1), TlsFile::Certificate, "node-1.red"),
-        (refused(&authority.sign("node-1.blue", -3), ca, 1), TlsFile::Certificate, "it expired 3 days"),
-        (refused(&authority.sign("node-1.blue", 1_000), ca, 1), TlsFile::Certificate, "not valid yet"),
+        (
+            refused(&authority.sign("node-1.blue", -3), ca, 1),
+            TlsFile::Certificate,
+            "it expired 3 days",
+        ),
+        (
+            refused(&authority.sign("node-1.blue", 1_000), ca, 1),
+            TlsFile::Certificate,
+            "not valid yet",
+        ),
     ] {
         assert!(file == expected && cause.to_string().contains(words), "{file:?}: {cause}");
     }

@@ -30,23 +30,33 @@ impl Artifacts {
     ) -> Result<PlacedArtifact, CallError> {
         let total_bytes = written.total_bytes();
         let placement = &candidates[..copies.min(candidates.len())];
-        let begun = self.begin(description, total_bytes, digest, placement, Coding::copies(copies - 1))?;
-        let BeginOutcome::New(artifact_id) = begun else { return Ok(begun.placed(digest, total_bytes)) };
+        let begun =
+            self.begin(description, total_bytes, digest, placement, Coding::copies(copies - 1))?;
+        let BeginOutcome::New(artifact_id) = begun else {
+            return Ok(begun.placed(digest, total_bytes));
+        };
         let number = ArtifactFiles { artifact_id, generation: 0 }.number(COPY);
         self.files.keep(written, artifact_id, number)?;
-        let mut holders: Vec<u64> = candidates.iter().copied().filter(|node| *node == self.node).take(copies).collect();
-        let others: Vec<u64> = candidates.iter().copied().filter(|node| *node != self.node).collect();
-        let (files, peers) = (self.files.clone(), self.peers.clone());
+        let mut holders: Vec<u64> =
+            candidates.iter().copied().filter(|node| *node == self.node).take(copies).collect();
+        let others: Vec<u64> =
+            candidates.iter().copied().filter(|node| *node != self.node).collect();
+        let files = self.files.clone();
+        let peers = self.peers.clone();
         let attempt: Attempt = Arc::new(move |node, steps| {
             let copy = LocalFragment { reader: files.open_fragment(artifact_id, number)?, digest };
-            peers.put_fragment(node, artifact_id, number, &mut TrackedFragment { data: copy, steps }).map(drop)
+            peers
+                .put_fragment(node, artifact_id, number, &mut TrackedFragment { data: copy, steps })
+                .map(drop)
         });
         let mut last_error = None;
         if description.kind == UPDATE_KIND && raftgrid_base::mutant::on("update_committed_early") {
             holders = placement.to_vec();
         }
         let wanted = copies.saturating_sub(holders.len());
-        for (node, outcome) in self.peers.run_hedged(&others, wanted, hedge_delay(total_bytes), attempt) {
+        for (node, outcome) in
+            self.peers.run_hedged(&others, wanted, hedge_delay(total_bytes), attempt)
+        {
             match self.note_outcome(node, artifact_id, outcome) {
                 Ok(()) => holders.push(node),
                 Err(_) if raftgrid_base::mutant::on("receipt_of_silence") => holders.push(node),
@@ -65,13 +75,23 @@ impl Artifacts {
     }
 
     /// Sends this replica's copy to `node`, and returns when it is durable there.
-    pub(crate) fn copy_to(&self, node: u64, files: ArtifactFiles, digest: [u8; 32]) -> Result<(), CallError> {
+    pub(crate) fn copy_to(
+        &self,
+        node: u64,
+        files: ArtifactFiles,
+        digest: [u8; 32],
+    ) -> Result<(), CallError> {
         if node == self.node {
             return Ok(());
         }
         let reader = self.files.open_fragment(files.artifact_id, files.number(COPY))?;
         self.peers
-            .put_fragment(node, files.artifact_id, files.number(COPY), &mut LocalFragment { reader, digest })
+            .put_fragment(
+                node,
+                files.artifact_id,
+                files.number(COPY),
+                &mut LocalFragment { reader, digest },
+            )
             .map(drop)
     }
 
@@ -82,7 +102,12 @@ impl Artifacts {
             Ok(reader) if reader.digest() == digest => return Ok(reader),
             Ok(_) | Err(FragmentError::NotFound { .. }) => {}
             Err(error) => {
-                warn!(self.logger, "failed to read a copy; downloading another"; "artifact" => row.artifact_id, "cause" => %error);
+                warn!(
+                    self.logger,
+                    "failed to read a copy; downloading another";
+                    "artifact" => row.artifact_id,
+                    "cause" => %error
+                );
             }
         }
         self.download_copy(row)
@@ -90,15 +115,25 @@ impl Artifacts {
 
     /// Downloads a copy from another holder, and replaces the file on this disk. Blocks.
     pub(crate) fn download_copy(&self, row: &ArtifactRow) -> Result<FragmentReader, CallError> {
-        let mut holders: Vec<u64> =
-            row.receipts.iter().map(|receipt| receipt.node_id).filter(|node| *node != self.node).collect();
+        let mut holders: Vec<u64> = row
+            .receipts
+            .iter()
+            .map(|receipt| receipt.node_id)
+            .filter(|node| *node != self.node)
+            .collect();
         self.unresponsive.move_last(&mut holders, self.clock.monotonic_ms());
-        let mut last_error = CallError::NotFound(format!("artifact {} has no other copy", row.artifact_id));
-        let attempt = self.copy_attempt(ArtifactFiles::from_row(row), row.total_bytes, digest_of(row)?);
-        for (node, outcome) in self.peers.run_hedged(&holders, 1, hedge_delay(row.total_bytes), attempt) {
+        let mut last_error =
+            CallError::NotFound(format!("artifact {} has no other copy", row.artifact_id));
+        let attempt =
+            self.copy_attempt(ArtifactFiles::from_row(row), row.total_bytes, digest_of(row)?);
+        for (node, outcome) in
+            self.peers.run_hedged(&holders, 1, hedge_delay(row.total_bytes), attempt)
+        {
             match self.note_outcome(node, row.artifact_id, outcome) {
                 Ok(()) => {
-                    let copy = self.files.open_fragment(row.artifact_id, ArtifactFiles::from_row(row).number(COPY));
+                    let copy = self
+                        .files
+                        .open_fragment(row.artifact_id, ArtifactFiles::from_row(row).number(COPY));
                     return copy.map_err(CallError::from);
                 }
                 Err(error) => last_error = error,
@@ -106,15 +141,20 @@ impl Artifacts {
         }
         Err(match last_error {
             CallError::Unavailable(_) => last_error,
-            other => CallError::Unavailable(format!("no copy of artifact {} can be read: {other}", row.artifact_id)),
+            other => CallError::Unavailable(format!(
+                "no copy of artifact {} can be read: {other}",
+                row.artifact_id
+            )),
         })
     }
 
     /// Returns an attempt that downloads a copy from one holder. Several attempts may run at once,
     /// because all write the same bytes.
     fn copy_attempt(&self, from: ArtifactFiles, total_bytes: u64, digest: [u8; 32]) -> Attempt {
-        let (files, peers) = (self.files.clone(), self.peers.clone());
-        let (artifact_id, number) = (from.artifact_id, from.number(COPY));
+        let files = self.files.clone();
+        let peers = self.peers.clone();
+        let artifact_id = from.artifact_id;
+        let number = from.number(COPY);
         Arc::new(move |holder, steps| {
             let mut writer = files.create_for(total_bytes)?;
             peers.get_fragment(holder, artifact_id, number, &mut |data| {
@@ -161,9 +201,14 @@ pub(crate) struct ServedFragment {
 }
 
 impl ServedFragment {
-    pub(crate) fn open(artifacts: &Arc<Artifacts>, artifact_id: u64, number: u64) -> Result<Self, CallError> {
+    pub(crate) fn open(
+        artifacts: &Arc<Artifacts>,
+        artifact_id: u64,
+        number: u64,
+    ) -> Result<Self, CallError> {
         let opened = artifacts.files.open_fragment(artifact_id, number);
-        let reader = opened.map_err(|error| CallError::from(artifacts.corrupt.note_error(error)))?;
+        let reader =
+            opened.map_err(|error| CallError::from(artifacts.corrupt.note_error(error)))?;
         Ok(Self { reader, artifacts: artifacts.clone() })
     }
 }

@@ -39,27 +39,41 @@ fn unknown_digest(artifact_id: u64, fragment: u32) -> CallError {
 
 impl Artifacts {
     /// Returns the whole artifact, from the cache or decoded into it. Blocks.
-    pub(crate) fn open_decoded(&self, row: &ArtifactRow, coding: Coding) -> Result<FragmentReader, CallError> {
+    pub(crate) fn open_decoded(
+        &self,
+        row: &ArtifactRow,
+        coding: Coding,
+    ) -> Result<FragmentReader, CallError> {
         let digest = digest_of(row)?;
         if let Some(reader) = self.cached(row) {
             return Ok(reader);
         }
         let _held = self.decode_locks.lock(&*self.clock, row.artifact_id);
-        self.cached(row).map_or_else(|| self.decode(row, Layout::new(coding, row.total_bytes), digest), Ok)
+        self.cached(row)
+            .map_or_else(|| self.decode(row, Layout::new(coding, row.total_bytes), digest), Ok)
     }
 
     pub(super) fn cached(&self, row: &ArtifactRow) -> Option<FragmentReader> {
         self.files.cache().get(row.artifact_id).filter(|reader| row.digest == reader.digest())
     }
 
-    fn decode(&self, row: &ArtifactRow, layout: Layout, digest: [u8; 32]) -> Result<FragmentReader, CallError> {
+    fn decode(
+        &self,
+        row: &ArtifactRow,
+        layout: Layout,
+        digest: [u8; 32],
+    ) -> Result<FragmentReader, CallError> {
         self.check_space_to_decode(row)?;
         let mut excluded: BTreeSet<usize> = BTreeSet::new();
         // After a wrong result, each of its fragments is left out in turn.
         let mut suspects: Option<Vec<usize>> = None;
         let (written, used) = loop {
             let suspect = suspects.as_ref().and_then(|suspects| suspects.last().copied());
-            let sources = self.collect_fragments(row, layout, &excluded.iter().copied().chain(suspect).collect())?;
+            let sources = self.collect_fragments(
+                row,
+                layout,
+                &excluded.iter().copied().chain(suspect).collect(),
+            )?;
             let mut target = self.files.create_for(row.total_bytes)?;
             match decode(layout, &sources, &mut target) {
                 Ok(()) => {
@@ -69,12 +83,16 @@ impl Artifacts {
                         // A fragment has valid checksums, but the wrong content. Most likely it is
                         // a file on this disk. But a sender may have encoded any of them wrongly.
                         Err(error) => {
-                            let left = suspects.get_or_insert_with(|| used.into_iter().rev().collect());
+                            let left =
+                                suspects.get_or_insert_with(|| used.into_iter().rev().collect());
                             if suspect.is_some() {
                                 left.pop();
                             }
                             if left.is_empty() {
-                                return Err(CallError::Unavailable(format!("artifact {}: {error}", row.artifact_id)));
+                                return Err(CallError::Unavailable(format!(
+                                    "artifact {}: {error}",
+                                    row.artifact_id
+                                )));
                             }
                             self.corrupt.note(row.artifact_id);
                         }
@@ -93,7 +111,11 @@ impl Artifacts {
             }
         };
         let whole = Arc::new(written.reader()?);
-        let own = row.receipts.iter().find(|receipt| receipt.node_id == self.node).map(|receipt| receipt.fragment);
+        let own = row
+            .receipts
+            .iter()
+            .find(|receipt| receipt.node_id == self.node)
+            .map(|receipt| receipt.fragment);
         if let Some(fragment) = own.filter(|fragment| !used.contains(&(*fragment as usize))) {
             self.repair_own(row, layout, fragment, &whole);
         }
@@ -114,7 +136,13 @@ impl Artifacts {
     }
 
     /// Replaces this replica's own fragment, which is missing or corrupt.
-    fn repair_own(&self, row: &ArtifactRow, layout: Layout, fragment: u32, whole: &Arc<FragmentReader>) {
+    fn repair_own(
+        &self,
+        row: &ArtifactRow,
+        layout: Layout,
+        fragment: u32,
+        whole: &Arc<FragmentReader>,
+    ) {
         let repaired = self.encode_fragment(row, layout, fragment, whole).and_then(|writer| {
             self.files
                 .keep(writer, row.artifact_id, ArtifactFiles::from_row(row).number(fragment))
@@ -122,7 +150,12 @@ impl Artifacts {
         });
         match repaired {
             Ok(()) => {
-                info!(self.logger, "fragment repaired"; "artifact" => row.artifact_id, "fragment" => fragment);
+                info!(
+                    self.logger,
+                    "fragment repaired";
+                    "artifact" => row.artifact_id,
+                    "fragment" => fragment
+                );
             }
             Err(error) => {
                 warn!(self.logger, "failed to repair a fragment";
@@ -139,8 +172,11 @@ impl Artifacts {
         whole: &Arc<FragmentReader>,
     ) -> Result<FragmentWriter, CallError> {
         let digest = fragment_digest(row, fragment)?;
-        let mut writer = self.files.create_for(layout.fragment_bytes())?.for_fragment(Some(&digest));
-        EncodedFragment::new(whole.clone(), layout, fragment as usize).write_to(&mut writer).map_err(stripes_error)?;
+        let mut writer =
+            self.files.create_for(layout.fragment_bytes())?.for_fragment(Some(&digest));
+        EncodedFragment::new(whole.clone(), layout, fragment as usize)
+            .write_to(&mut writer)
+            .map_err(stripes_error)?;
         writer.finish(Some(layout.fragment_bytes()), Some(&digest))?;
         Ok(writer)
     }
@@ -164,7 +200,8 @@ impl Artifacts {
         let mut excluded = BTreeSet::from([fragment as usize]);
         loop {
             let sources = self.collect_fragments(row, layout, &excluded)?;
-            let mut target = self.files.create_for(layout.fragment_bytes())?.for_fragment(Some(&digest));
+            let mut target =
+                self.files.create_for(layout.fragment_bytes())?.for_fragment(Some(&digest));
             match rebuild(layout, &sources, fragment as usize, &mut target) {
                 Ok(()) => {
                     target.finish(Some(layout.fragment_bytes()), Some(&digest))?;
@@ -180,13 +217,20 @@ impl Artifacts {
     }
 
     /// Returns the fragments on this disk whose footers match the row.
-    fn own_fragments(&self, row: &ArtifactRow, layout: Layout, excluded: &BTreeSet<usize>) -> FragmentFiles {
+    fn own_fragments(
+        &self,
+        row: &ArtifactRow,
+        layout: Layout,
+        excluded: &BTreeSet<usize>,
+    ) -> FragmentFiles {
         let mut own = Vec::new();
         for (fragment, digest) in fragment_digests(row) {
             if excluded.contains(&(fragment as usize)) {
                 continue;
             }
-            if let Ok(reader) = self.files.open_fragment(row.artifact_id, ArtifactFiles::from_row(row).number(fragment))
+            if let Ok(reader) = self
+                .files
+                .open_fragment(row.artifact_id, ArtifactFiles::from_row(row).number(fragment))
                 && reader.digest() == digest
                 && reader.total_bytes() == layout.fragment_bytes()
             {
@@ -210,7 +254,9 @@ impl Artifacts {
             .receipts
             .iter()
             .map(|receipt| (receipt.node_id, receipt.fragment))
-            .filter(|(node, fragment)| *node != self.node && !excluded.contains(&(*fragment as usize)))
+            .filter(|(node, fragment)| {
+                *node != self.node && !excluded.contains(&(*fragment as usize))
+            })
             .collect();
         // Unresponsive peers are last. Data fragments come before parity, because they need no
         // computation.
@@ -227,7 +273,8 @@ impl Artifacts {
                 }
             }
             if nodes.len() + have.len() < k {
-                let (id, there) = (row.artifact_id, nodes.len() + have.len());
+                let id = row.artifact_id;
+                let there = nodes.len() + have.len();
                 return Err(CallError::Unavailable(format!(
                     "only {there} of the {k} fragments that artifact {id} needs can be read"
                 )));
@@ -249,12 +296,16 @@ impl Artifacts {
         wanted: usize,
     ) -> FragmentFiles {
         let got: Arc<Mutex<FragmentFiles>> = Arc::default();
-        let (files, peers, from, taken) =
-            (self.files.clone(), self.peers.clone(), ArtifactFiles::from_row(row), got.clone());
-        let (digests, bytes) = (fragment_digests(row), layout.fragment_bytes());
+        let files = self.files.clone();
+        let peers = self.peers.clone();
+        let from = ArtifactFiles::from_row(row);
+        let taken = got.clone();
+        let digests = fragment_digests(row);
+        let bytes = layout.fragment_bytes();
         let attempt: Attempt = Arc::new(move |node, steps| {
             let fragment = asked[&node];
-            let digest = digests.get(&fragment).ok_or_else(|| unknown_digest(from.artifact_id, fragment))?;
+            let digest =
+                digests.get(&fragment).ok_or_else(|| unknown_digest(from.artifact_id, fragment))?;
             let mut writer = files.create_for(bytes)?.for_fragment(Some(digest));
             peers.get_fragment(node, from.artifact_id, from.number(fragment), &mut |data| {
                 steps.advance()?;
@@ -270,7 +321,13 @@ impl Artifacts {
             // fragment is not unresponsive.
             match outcome {
                 Err(error @ (CallError::NotFound(_) | CallError::Internal(_))) => {
-                    warn!(self.logger, "peer does not have its fragment"; "peer" => node, "artifact" => row.artifact_id, "cause" => %error);
+                    warn!(
+                        self.logger,
+                        "peer does not have its fragment";
+                        "peer" => node,
+                        "artifact" => row.artifact_id,
+                        "cause" => %error
+                    );
                 }
                 outcome => drop(self.note_outcome(node, row.artifact_id, outcome)),
             }

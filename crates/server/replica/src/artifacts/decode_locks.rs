@@ -1,4 +1,5 @@
-//! Lets only one thread decode or derive an artifact. The others wait, and then find it in the cache.
+//! Lets only one thread decode or derive an artifact. The others wait, and then find it in the
+//! cache.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -37,9 +38,15 @@ impl DecodeLocks {
     }
 
     /// Returns false if the artifact is locked for all of `wait`. Blocks.
-    pub(crate) fn wait_for_release(&self, clock: &dyn Clock, artifact_id: u64, wait: Duration) -> bool {
+    pub(crate) fn wait_for_release(
+        &self,
+        clock: &dyn Clock,
+        artifact_id: u64,
+        wait: Duration,
+    ) -> bool {
         let (wake, woken) = bounded(1);
-        let is_locked = self.waiting.lock().get_mut(&artifact_id).map(|waiting| waiting.push(wake)).is_some();
+        let is_locked =
+            self.waiting.lock().get_mut(&artifact_id).map(|waiting| waiting.push(wake)).is_some();
         !is_locked || receive(clock, &woken, wait).is_some()
     }
 }

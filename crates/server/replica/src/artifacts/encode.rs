@@ -69,9 +69,10 @@ struct Encoding {
 impl Encoding {
     /// Makes a fragment durable on `node`, and records its receipt. Blocks.
     fn store(&self, fragment: usize, node: u64, steps: &AttemptProgress) -> Result<(), CallError> {
-        let (is_copy, bytes) = (self.layout.coding().is_copies(), self.layout.fragment_bytes());
-        let (artifact_id, number) =
-            (self.files.artifact_id, self.files.number(if is_copy { COPY } else { fragment as u32 }));
+        let is_copy = self.layout.coding().is_copies();
+        let bytes = self.layout.fragment_bytes();
+        let artifact_id = self.files.artifact_id;
+        let number = self.files.number(if is_copy { COPY } else { fragment as u32 });
         let known = is_copy.then(|| self.whole.digest());
         let mut encoded = EncodedFragment::new(self.whole.clone(), self.layout, fragment);
         let digest = if node == self.node {
@@ -82,10 +83,18 @@ impl Encoding {
             digest
         } else {
             let data = OutgoingFragment { fragment: encoded, digest: known };
-            self.peers.put_fragment(node, artifact_id, number, &mut TrackedFragment { data, steps })?
+            self.peers.put_fragment(
+                node,
+                artifact_id,
+                number,
+                &mut TrackedFragment { data, steps },
+            )?
         };
-        let receipt =
-            if is_copy { copy_receipt(node, digest) } else { fragment_receipt(node, fragment as u32, digest, bytes) };
+        let receipt = if is_copy {
+            copy_receipt(node, digest)
+        } else {
+            fragment_receipt(node, fragment as u32, digest, bytes)
+        };
         self.receipts.lock().insert(fragment, receipt);
         Ok(())
     }
@@ -114,10 +123,15 @@ impl Artifacts {
             receipts: Mutex::default(),
         });
         let mut refused = self.store_fragments(&encoding, chosen, 0..fragments)?;
-        let missing: Vec<usize> =
-            (0..fragments).filter(|fragment| !encoding.receipts.lock().contains_key(fragment)).collect();
+        let missing: Vec<usize> = (0..fragments)
+            .filter(|fragment| !encoding.receipts.lock().contains_key(fragment))
+            .collect();
         if !missing.is_empty() && missing.len() <= substitutes.len() {
-            refused.extend(self.store_fragments(&encoding, &substitutes[..missing.len()], missing)?);
+            refused.extend(self.store_fragments(
+                &encoding,
+                &substitutes[..missing.len()],
+                missing,
+            )?);
         }
         let receipts = std::mem::take(&mut *encoding.receipts.lock());
         if receipts.len() < fragments {
@@ -134,13 +148,17 @@ impl Artifacts {
         nodes: &[u64],
         fragments: impl IntoIterator<Item = usize>,
     ) -> Result<Vec<u64>, CallError> {
-        let (fragment_of, shared): (BTreeMap<u64, usize>, _) =
-            (nodes.iter().copied().zip(fragments).collect(), encoding.clone());
-        let attempt: Attempt = Arc::new(move |node, steps| shared.store(fragment_of[&node], node, steps));
+        let fragment_of: BTreeMap<u64, usize> = nodes.iter().copied().zip(fragments).collect();
+        let shared = encoding.clone();
+        let attempt: Attempt =
+            Arc::new(move |node, steps| shared.store(fragment_of[&node], node, steps));
         let mut refused = Vec::new();
-        for (node, outcome) in
-            self.peers.run_hedged(nodes, nodes.len(), hedge_delay(encoding.layout.fragment_bytes()), attempt)
-        {
+        for (node, outcome) in self.peers.run_hedged(
+            nodes,
+            nodes.len(),
+            hedge_delay(encoding.layout.fragment_bytes()),
+            attempt,
+        ) {
             if node == self.node {
                 outcome?;
             } else if self.note_outcome(node, encoding.files.artifact_id, outcome).is_err() {
@@ -153,7 +171,13 @@ impl Artifacts {
 
 /// Returns a receipt for a fragment of an erasure-coded artifact.
 pub(crate) fn fragment_receipt(node: u64, fragment: u32, digest: [u8; 32], bytes: u64) -> Receipt {
-    Receipt { node_id: node, fragment, digest: digest.to_vec(), fragment_bytes: bytes, ..Default::default() }
+    Receipt {
+        node_id: node,
+        fragment,
+        digest: digest.to_vec(),
+        fragment_bytes: bytes,
+        ..Default::default()
+    }
 }
 
 #[cfg(test)]
@@ -168,7 +192,12 @@ mod tests {
     const FILES: ArtifactFiles = ArtifactFiles { artifact_id: 7, generation: 0 };
 
     /// Encodes `bytes` at replica 1 of four.
-    fn encode(fixture: &TestFixture, bytes: &[u8], coding: Coding, nodes: &[u64]) -> Result<EncodeOutcome, CallError> {
+    fn encode(
+        fixture: &TestFixture,
+        bytes: &[u8],
+        coding: Coding,
+        nodes: &[u64],
+    ) -> Result<EncodeOutcome, CallError> {
         let mut whole = fixture.nodes[&1].files.create_in_memory(bytes.len() as u64);
         whole.write(bytes).unwrap();
         whole.finish(None, None).unwrap();
@@ -178,10 +207,12 @@ mod tests {
 
     #[test]
     fn each_receipt_has_the_holder_and_the_digest_of_its_fragment() {
-        let (fixture, coding) = (TestFixture::new(4), Coding::new(2, 1).unwrap());
+        let fixture = TestFixture::new(4);
+        let coding = Coding::new(2, 1).unwrap();
         let bytes = SplitMix64::new(1).bytes(300_001);
         // Replica 9 doesn't exist, so replica 4 takes its fragment.
-        let Ok(EncodeOutcome::Complete(receipts)) = encode(&fixture, &bytes, coding, &[2, 9, 1, 4]) else {
+        let Ok(EncodeOutcome::Complete(receipts)) = encode(&fixture, &bytes, coding, &[2, 9, 1, 4])
+        else {
             panic!("the fragments are not stored")
         };
         assert_eq!(receipts.iter().map(|receipt| receipt.node_id).collect::<Vec<_>>(), [2, 4, 1]);
@@ -190,7 +221,11 @@ mod tests {
             let stored = files.open_fragment(7, FILES.number(receipt.fragment)).unwrap();
             assert!(stored.read_all().unwrap() == fragment);
             assert_eq!(receipt.digest, stored.digest());
-            assert_ne!(receipt.digest, Sha256::digest(&fragment).to_vec(), "a table digest is enough");
+            assert_ne!(
+                receipt.digest,
+                Sha256::digest(&fragment).to_vec(),
+                "a table digest is enough"
+            );
         }
     }
 
@@ -199,24 +234,30 @@ mod tests {
         let coding = Coding::new(2, 1).unwrap();
         for (wrong, holder) in [1, 2, 3].into_iter().enumerate() {
             let fixture = TestFixture::new(4);
-            let mut stored = fixture.store(7, coding, SplitMix64::new(1).bytes(300_001), &[1, 2, 3]);
+            let mut stored =
+                fixture.store(7, coding, SplitMix64::new(1).bytes(300_001), &[1, 2, 3]);
             let mut bytes = fragments(&stored.bytes, coding).swap_remove(wrong);
             bytes[100] ^= 1;
             let files = &fixture.nodes[&holder].files;
             let mut writer = files.create().unwrap();
             writer.write(&bytes).unwrap();
-            stored.row.mut_receipts()[wrong].set_digest(writer.finish(None, None).unwrap().to_vec());
+            stored.row.mut_receipts()[wrong]
+                .set_digest(writer.finish(None, None).unwrap().to_vec());
             files.keep(writer, 7, FILES.number(wrong as u32)).unwrap();
             fixture.rows.put(&stored.row);
             for (node, artifacts) in &fixture.nodes {
-                assert!(read_by(artifacts, &stored.row).as_ref() == Ok(&stored.bytes), "fragment {wrong}, at {node}");
+                assert!(
+                    read_by(artifacts, &stored.row).as_ref() == Ok(&stored.bytes),
+                    "fragment {wrong}, at {node}"
+                );
             }
         }
     }
 
     #[test]
     fn a_peer_that_refuses_is_reported_and_the_own_disk_is_an_error() {
-        let (fixture, coding) = (TestFixture::new(4), Coding::new(2, 1).unwrap());
+        let fixture = TestFixture::new(4);
+        let coding = Coding::new(2, 1).unwrap();
         let outcome = encode(&fixture, &[5; 200_000], coding, &[2, 9, 3]);
         assert!(matches!(outcome, Ok(EncodeOutcome::Incomplete(refused)) if refused == [9]));
         // A file is in the place of the artifact's folder.

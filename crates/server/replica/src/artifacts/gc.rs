@@ -30,7 +30,9 @@ pub(crate) struct ArtifactGc {
 }
 
 /// Ends the thread when it is dropped.
-pub(crate) struct GcStop(#[allow(dead_code, reason = "the thread ends when this sender is gone")] Sender<()>);
+pub(crate) struct GcStop(
+    #[allow(dead_code, reason = "the thread ends when this sender is gone")] Sender<()>,
+);
 
 /// Runs the collector whenever a change may have made files unnecessary.
 pub(crate) struct GcLoop {
@@ -101,7 +103,9 @@ impl GcLoop {
             }
             Since::Events(events) => {
                 for event in events {
-                    for change in event.changes.iter().filter(|change| change.table == Table::Artifact) {
+                    for change in
+                        event.changes.iter().filter(|change| change.table == Table::Artifact)
+                    {
                         gc.handle_change(change, &mut self.deleting);
                     }
                 }
@@ -112,14 +116,21 @@ impl GcLoop {
 
 /// Returns whether the change makes files unnecessary. A new or deleted row doesn't.
 fn may_free_files(change: &Change) -> bool {
-    let frees = |row: ArtifactRow| row.state == ArtifactState::ARTIFACT_DELETING || row.generation > 0;
+    let frees =
+        |row: ArtifactRow| row.state == ArtifactState::ARTIFACT_DELETING || row.generation > 0;
     change.table == Table::Artifact
-        && change.value.as_deref().is_some_and(|row| ArtifactRow::parse_from_bytes(row).is_ok_and(frees))
+        && change
+            .value
+            .as_deref()
+            .is_some_and(|row| ArtifactRow::parse_from_bytes(row).is_ok_and(frees))
 }
 
 impl ArtifactGc {
     fn handle_change(&self, change: &Change, deleting: &mut BTreeSet<u64>) {
-        let Some(artifact_id) = change.key.as_slice().try_into().ok().map(u64::from_be_bytes) else { return };
+        let Some(artifact_id) = change.key.as_slice().try_into().ok().map(u64::from_be_bytes)
+        else {
+            return;
+        };
         let Some(value) = &change.value else {
             // A fragment that was being stored may have arrived after the first deletion.
             if deleting.remove(&artifact_id) {
@@ -147,7 +158,12 @@ impl ArtifactGc {
         let Ok(numbers) = self.files.fragments(row.artifact_id) else { return };
         for number in numbers.into_iter().filter(|number| generation_of(*number) < row.generation) {
             if let Err(error) = self.files.remove_fragment(row.artifact_id, number) {
-                warn!(self.logger, "failed to delete a fragment"; "artifact" => row.artifact_id, "cause" => %error);
+                warn!(
+                    self.logger,
+                    "failed to delete a fragment";
+                    "artifact" => row.artifact_id,
+                    "cause" => %error
+                );
             }
         }
     }
@@ -177,7 +193,12 @@ impl ArtifactGc {
 
     fn delete(&self, artifact_id: u64) {
         if let Err(error) = self.files.remove(artifact_id) {
-            warn!(self.logger, "failed to delete an artifact"; "artifact" => artifact_id, "cause" => %error);
+            warn!(
+                self.logger,
+                "failed to delete an artifact";
+                "artifact" => artifact_id,
+                "cause" => %error
+            );
         }
     }
 }
@@ -222,7 +243,10 @@ mod tests {
         assert!(!may_free_files(&put(1, ArtifactState::ARTIFACT_COMMITTED, 0)));
         assert!(may_free_files(&put(1, ArtifactState::ARTIFACT_COMMITTED, 1)));
         assert!(may_free_files(&put(1, ArtifactState::ARTIFACT_DELETING, 0)));
-        assert!(!may_free_files(&Change { table: Table::Job, ..put(1, ArtifactState::ARTIFACT_DELETING, 0) }));
+        assert!(!may_free_files(&Change {
+            table: Table::Job,
+            ..put(1, ArtifactState::ARTIFACT_DELETING, 0)
+        }));
     }
 
     #[test]
@@ -232,7 +256,10 @@ mod tests {
         // A real inline artifact has no file. This one shows whether the collector looks for it.
         store_fragment(&gc_loop.gc.files, 7);
         for id in 1..=100 {
-            gc_loop.gc.change_feed.publish(id, vec![deleted(id - 1), put(id, ArtifactState::ARTIFACT_COMMITTED, 0)]);
+            gc_loop
+                .gc
+                .change_feed
+                .publish(id, vec![deleted(id - 1), put(id, ArtifactState::ARTIFACT_COMMITTED, 0)]);
         }
         assert!(!gc_loop.is_woken());
         gc_loop.round();
@@ -243,7 +270,9 @@ mod tests {
     fn a_fragment_that_arrives_during_the_deletion_is_deleted_too() {
         let folder = tempfile::tempdir().unwrap();
         let mut gc_loop = collector(&folder);
-        for (position, change) in [(8, put(7, ArtifactState::ARTIFACT_DELETING, 0)), (9, deleted(7))] {
+        for (position, change) in
+            [(8, put(7, ArtifactState::ARTIFACT_DELETING, 0)), (9, deleted(7))]
+        {
             store_fragment(&gc_loop.gc.files, 7);
             gc_loop.gc.change_feed.publish(position, vec![change]);
             gc_loop.round();

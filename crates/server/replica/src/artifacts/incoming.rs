@@ -42,11 +42,22 @@ pub(crate) struct IncomingFragment {
 impl IncomingFragment {
     /// Returns `Invalid` or `Precondition` if the fragment does not match the row. A retry then
     /// does not help.
-    pub(crate) fn begin(artifacts: &Artifacts, announced: AnnouncedFragment) -> Result<Self, CallError> {
+    pub(crate) fn begin(
+        artifacts: &Artifacts,
+        announced: AnnouncedFragment,
+    ) -> Result<Self, CallError> {
         let (rows, position) = artifacts.views.view();
         check_row(rows.as_ref(), position, &announced)?;
-        let writer = artifacts.files.create_to_keep(announced.total_bytes)?.for_fragment(announced.digest.as_ref());
-        Ok(Self { files: artifacts.files.clone(), views: artifacts.views.clone(), writer, announced })
+        let writer = artifacts
+            .files
+            .create_to_keep(announced.total_bytes)?
+            .for_fragment(announced.digest.as_ref());
+        Ok(Self {
+            files: artifacts.files.clone(),
+            views: artifacts.views.clone(),
+            writer,
+            announced,
+        })
     }
 }
 
@@ -57,10 +68,15 @@ impl FragmentSink for IncomingFragment {
 
     fn finish(mut self: Box<Self>) -> Result<[u8; 32], CallError> {
         let AnnouncedFragment { artifact_id, number, total_bytes, digest } = self.announced;
-        let found = self.writer.finish(Some(total_bytes), digest.as_ref().map(|digest| &digest[..]))?;
+        let found =
+            self.writer.finish(Some(total_bytes), digest.as_ref().map(|digest| &digest[..]))?;
         // The row may have changed during the transfer, and the digest is known now.
         let (rows, position) = self.views.view();
-        check_row(rows.as_ref(), position, &AnnouncedFragment { digest: Some(found), ..self.announced })?;
+        check_row(
+            rows.as_ref(),
+            position,
+            &AnnouncedFragment { digest: Some(found), ..self.announced },
+        )?;
         self.files.keep(self.writer, artifact_id, number)?;
         reach(Point::PeerFragmentKept);
         Ok(found)
@@ -68,7 +84,11 @@ impl FragmentSink for IncomingFragment {
 }
 
 /// Checks that the artifact needs this fragment, as far as this replica knows.
-fn check_row(rows: &dyn Rows, position: u64, announced: &AnnouncedFragment) -> Result<(), CallError> {
+fn check_row(
+    rows: &dyn Rows,
+    position: u64,
+    announced: &AnnouncedFragment,
+) -> Result<(), CallError> {
     let id = announced.artifact_id;
     let Some(row) = views::artifact_row(rows, id)? else {
         if id < position {
@@ -78,33 +98,46 @@ fn check_row(rows: &dyn Rows, position: u64, announced: &AnnouncedFragment) -> R
         // the digest.
         return Ok(());
     };
-    let (generation, newest) = (generation_of(announced.number), row.generation);
+    let generation = generation_of(announced.number);
+    let newest = row.generation;
     match row.state {
-        ArtifactState::ARTIFACT_DELETING => Err(CallError::Precondition(format!("artifact {id} is being deleted"))),
-        ArtifactState::ARTIFACT_BEGUN | ArtifactState::ARTIFACT_COMMITTED => match generation.cmp(&newest) {
-            Ordering::Equal => check_current_generation(&row, announced),
-            // The artifact is being encoded again, and the commit is not applied here yet.
-            Ordering::Greater => check_newer_generation(&row, announced),
-            Ordering::Less => Err(CallError::Precondition(format!(
-                "artifact {id} is at generation {newest}, but the fragment has generation {generation}"
-            ))),
-        },
+        ArtifactState::ARTIFACT_DELETING => {
+            Err(CallError::Precondition(format!("artifact {id} is being deleted")))
+        }
+        ArtifactState::ARTIFACT_BEGUN | ArtifactState::ARTIFACT_COMMITTED => {
+            match generation.cmp(&newest) {
+                Ordering::Equal => check_current_generation(&row, announced),
+                // The artifact is being encoded again, and the commit is not applied here yet.
+                Ordering::Greater => check_newer_generation(&row, announced),
+                Ordering::Less => Err(CallError::Precondition(format!(
+                    "artifact {id} is at generation {newest}, but the fragment has generation \
+                     {generation}"
+                ))),
+            }
+        }
     }
 }
 
 /// Compares the number, the length and, if it is known, the digest with the row.
-fn check_current_generation(row: &ArtifactRow, announced: &AnnouncedFragment) -> Result<(), CallError> {
-    let (id, fragment) = (row.artifact_id, fragment_of(announced.number));
+fn check_current_generation(
+    row: &ArtifactRow,
+    announced: &AnnouncedFragment,
+) -> Result<(), CallError> {
+    let id = row.artifact_id;
+    let fragment = fragment_of(announced.number);
     let (fragments, expected, digest) = match coding_of(row)? {
         None => (COPY as usize + 1, row.total_bytes, Some(digest_of(row)?)),
         Some(coding) => {
-            let committed = row.state == ArtifactState::ARTIFACT_COMMITTED && (fragment as usize) < coding.fragments();
+            let committed = row.state == ArtifactState::ARTIFACT_COMMITTED
+                && (fragment as usize) < coding.fragments();
             let digest = if committed { Some(fragment_digest(row, fragment)?) } else { None };
             (coding.fragments(), coding.fragment_bytes(row.total_bytes), digest)
         }
     };
     if fragment as usize >= fragments {
-        return Err(CallError::Invalid(format!("artifact {id} has {fragments} fragments, and no number {fragment}")));
+        return Err(CallError::Invalid(format!(
+            "artifact {id} has {fragments} fragments, and no number {fragment}"
+        )));
     }
     if announced.total_bytes != expected {
         let announced = announced.total_bytes;
@@ -113,17 +146,23 @@ fn check_current_generation(row: &ArtifactRow, announced: &AnnouncedFragment) ->
         )));
     }
     if digest.zip(announced.digest).is_some_and(|(known, announced)| known != announced) {
-        return Err(CallError::Invalid(format!("fragment {fragment} of artifact {id} has another digest")));
+        return Err(CallError::Invalid(format!(
+            "fragment {fragment} of artifact {id} has another digest"
+        )));
     }
     Ok(())
 }
 
 /// The erasure code is not known before the commit. But no fragment is longer than a plain copy
 /// with its padding.
-fn check_newer_generation(row: &ArtifactRow, announced: &AnnouncedFragment) -> Result<(), CallError> {
+fn check_newer_generation(
+    row: &ArtifactRow,
+    announced: &AnnouncedFragment,
+) -> Result<(), CallError> {
     let max = row.total_bytes.next_multiple_of(SHARD_ALIGN_BYTES as u64);
     if announced.total_bytes > max {
-        let (id, announced) = (row.artifact_id, announced.total_bytes);
+        let id = row.artifact_id;
+        let announced = announced.total_bytes;
         return Err(CallError::Invalid(format!(
             "a fragment of artifact {id} has at most {max} bytes, not {announced}"
         )));

@@ -1,5 +1,5 @@
-//! Inline artifacts: the files of a small round travel in its commands, and stay in their rows. That
-//! saves a command and several fsyncs for each.
+//! Inline artifacts: the files of a small round travel in its commands, and stay in their rows.
+//! That saves a command and several fsyncs for each.
 
 use raftgrid_fragments::{FragmentError, FragmentReader, FragmentStore, FragmentWriter};
 use raftgrid_proto::limits::INLINE_BYTES_MAX;
@@ -12,7 +12,10 @@ use crate::limits::{INLINE_ROUND_BYTES_MAX, INLINE_TOTAL_BYTES_MAX};
 use crate::ports::CallError;
 
 /// Creates the file of a gradient, model or state. It is in memory if it may become inline.
-pub(crate) fn create_round_file(files: &FragmentStore, total_bytes: u64) -> Result<FragmentWriter, FragmentError> {
+pub(crate) fn create_round_file(
+    files: &FragmentStore,
+    total_bytes: u64,
+) -> Result<FragmentWriter, FragmentError> {
     if total_bytes <= INLINE_BYTES_MAX as u64 {
         return Ok(files.create_in_memory(total_bytes));
     }
@@ -22,7 +25,8 @@ pub(crate) fn create_round_file(files: &FragmentStore, total_bytes: u64) -> Resu
 impl PlacedArtifact {
     /// Stores nothing, and returns the bytes for the command.
     pub(crate) fn inline(written: &FragmentWriter, digest: [u8; 32]) -> Result<Self, CallError> {
-        let (total_bytes, inline) = (written.total_bytes(), written.reader()?.read_all()?);
+        let total_bytes = written.total_bytes();
+        let inline = written.reader()?.read_all()?;
         Ok(Self { artifact_id: 0, digest, total_bytes, receipts: Vec::new(), inline })
     }
 }
@@ -42,8 +46,8 @@ impl Artifacts {
 
     /// Returns whether one of `per_round` similar files of a round becomes inline.
     pub(crate) fn is_inline(&self, total_bytes: u64, per_round: u32) -> Result<bool, CallError> {
-        let is_small =
-            total_bytes <= INLINE_BYTES_MAX as u64 && total_bytes * u64::from(per_round) <= INLINE_ROUND_BYTES_MAX;
+        let is_small = total_bytes <= INLINE_BYTES_MAX as u64
+            && total_bytes * u64::from(per_round) <= INLINE_ROUND_BYTES_MAX;
         Ok(self.settings.inline
             && is_small
             && views::inline_bytes(self.views.view().0.as_ref())? < INLINE_TOTAL_BYTES_MAX)

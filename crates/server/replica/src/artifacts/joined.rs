@@ -16,7 +16,8 @@ impl<D: Download> Download for Joined<D> {
     fn digest(&self) -> [u8; 32] {
         match &self.0[..] {
             [only] => only.digest(),
-            parts => Hasher::sha256().digest_with(parts.iter().map(D::digest).collect::<Vec<_>>().as_flattened()),
+            parts => Hasher::sha256()
+                .digest_with(parts.iter().map(D::digest).collect::<Vec<_>>().as_flattened()),
         }
     }
 
@@ -25,9 +26,11 @@ impl<D: Download> Download for Joined<D> {
     }
 
     fn read_at(&mut self, offset: u64, buffer: &mut [u8]) -> Result<usize, CallError> {
-        let (mut start, mut done) = (0, 0);
+        let mut start = 0;
+        let mut done = 0;
         for part in &mut self.0 {
-            let (at, end) = (offset + done as u64, start + part.total_bytes());
+            let at = offset + done as u64;
+            let end = start + part.total_bytes();
             if (start..end).contains(&at) && done < buffer.len() {
                 done += part.read_at(at - start, &mut buffer[done..])?;
             }

@@ -29,8 +29,12 @@ impl RepairingReader {
     }
 
     /// Opens committed artifacts as one file. Blocks.
-    pub(crate) fn joined(artifacts: &Arc<Artifacts>, parts: &[u64]) -> Result<Joined<Self>, CallError> {
-        let rows: Vec<ArtifactRow> = parts.iter().map(|part| artifacts.committed(*part)).collect::<Result<_, _>>()?;
+    pub(crate) fn joined(
+        artifacts: &Arc<Artifacts>,
+        parts: &[u64],
+    ) -> Result<Joined<Self>, CallError> {
+        let rows: Vec<ArtifactRow> =
+            parts.iter().map(|part| artifacts.committed(*part)).collect::<Result<_, _>>()?;
         // First, because decoding one part may remove others from the cache.
         let cached: Vec<_> = rows.iter().map(|row| artifacts.cached(row)).collect();
         let open = |(row, cached): (ArtifactRow, Option<FragmentReader>)| {
@@ -43,9 +47,10 @@ impl RepairingReader {
     /// Reads from another file with the same content: one that another reader has repaired since,
     /// or a new download.
     fn read_replacement(&mut self, offset: u64, buffer: &mut [u8]) -> Result<usize, CallError> {
-        let (id, files) = (self.row.artifact_id, &self.artifacts.files);
+        let id = self.row.artifact_id;
+        let files = &self.artifacts.files;
         let again = match coding_of(&self.row)? {
-            None if !self.row.has_recipe() => {
+            None if !self.row.has_lineage() => {
                 files.open_fragment(id, ArtifactFiles::from_row(&self.row).number(COPY)).ok()
             }
             Some(_) | None => files.cache().get(id),
@@ -60,7 +65,9 @@ impl RepairingReader {
         // The new file has the SHA-256 that is in the row, so the reader can continue in the
         // middle.
         self.reader = self.artifacts.fetch(&self.row)?;
-        self.reader.read_at(offset, buffer).map_err(|error| CallError::Unavailable(error.to_string()))
+        self.reader
+            .read_at(offset, buffer)
+            .map_err(|error| CallError::Unavailable(error.to_string()))
     }
 }
 
@@ -86,7 +93,9 @@ impl Download for RepairingReader {
                 self.artifacts.corrupt.note(self.row.artifact_id);
                 self.read_replacement(offset, buffer)
             }
-            Err(error @ (FragmentError::NotFound { .. } | FragmentError::Refused(_))) => Err(CallError::from(error)),
+            Err(error @ (FragmentError::NotFound { .. } | FragmentError::Refused(_))) => {
+                Err(CallError::from(error))
+            }
         }
     }
 }

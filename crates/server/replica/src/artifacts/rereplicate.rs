@@ -10,10 +10,11 @@ use std::sync::Arc;
 use raftgrid_fragments::coding::{Coding, Layout};
 use raftgrid_fragments::{FragmentReader, placement};
 use raftgrid_proto::v1::{
-    AddReceipts, ArtifactRow, ArtifactState, Command, Command_oneof_kind, Outcome, Receipt, RecodeArtifact,
+    AddReceipts, ArtifactRow, ArtifactState, Command, Command_oneof_kind, Outcome, Receipt,
+    RecodeArtifact,
 };
 use raftgrid_state_machine::limits::{GENERATION_MAX, PLACEMENT_MAX};
-use raftgrid_state_machine::{has_files, premise, views};
+use raftgrid_state_machine::{has_files, precondition, views};
 use slog::{Logger, info};
 
 use crate::artifacts::copies::{LocalFragment, copy_receipt};
@@ -51,7 +52,10 @@ impl Rereplication {
     /// Restores all committed artifacts on `staying`, the voters after the change. Blocks until
     /// none lacks anything. After an error, the next call continues where this one ended.
     pub(crate) fn run(&self, staying: &[u64]) -> Result<(), CallError> {
-        let restored = restore_all(|| self.find_shortages(staying), |artifact_id| self.restore(artifact_id, staying))?;
+        let restored = restore_all(
+            || self.find_shortages(staying),
+            |artifact_id| self.restore(artifact_id, staying),
+        )?;
         if restored > 0 {
             info!(self.logger, "redundancy restored"; "artifacts" => restored);
         }
@@ -92,7 +96,8 @@ impl Rereplication {
     }
 
     fn add_copies(&self, row: &ArtifactRow, staying: &[u64]) -> Result<bool, CallError> {
-        let (id, digest) = (row.artifact_id, digest_of(row)?);
+        let id = row.artifact_id;
+        let digest = digest_of(row)?;
         // Makes sure that this replica has a valid copy to send.
         drop(self.artifacts.open(row)?);
         let mut have = holders(row, staying);
@@ -125,7 +130,12 @@ impl Rereplication {
     }
 
     /// Rebuilds each missing fragment and stores it on a replica that has none.
-    fn add_fragments(&self, row: &ArtifactRow, missing: &[u32], staying: &[u64]) -> Result<bool, CallError> {
+    fn add_fragments(
+        &self,
+        row: &ArtifactRow,
+        missing: &[u32],
+        staying: &[u64],
+    ) -> Result<bool, CallError> {
         let id = row.artifact_id;
         let Some(coding) = coding_of(row)? else { return Ok(false) };
         let have = holders(row, staying);
@@ -168,14 +178,20 @@ impl Rereplication {
     }
 
     fn add_receipts(&self, row: &ArtifactRow, receipts: Vec<Receipt>) -> Result<bool, CallError> {
-        let add = AddReceipts { artifact_id: row.artifact_id, receipts: receipts.into(), ..Default::default() };
+        let add = AddReceipts {
+            artifact_id: row.artifact_id,
+            receipts: receipts.into(),
+            ..Default::default()
+        };
         self.propose(row, Command_oneof_kind::add_receipts(add))
     }
 
     /// Receipts are valid only for the generation of files that `row` has.
     fn propose(&self, row: &ArtifactRow, kind: Command_oneof_kind) -> Result<bool, CallError> {
         let mut command = Command::new();
-        command.premises.push(premise::artifact_files(row.artifact_id, Some(row.generation)));
+        command
+            .preconditions
+            .push(precondition::artifact_files(row.artifact_id, Some(row.generation)));
         command.kind = Some(kind);
         let reply = self.artifacts.proposals.propose_one(command)?;
         match reply.outcome {
@@ -189,7 +205,12 @@ impl Rereplication {
     /// Encodes the artifact again, into files of a new generation. Readers use the old files until
     /// the change is committed. If a replica does not accept its fragment, the artifact is encoded
     /// over fewer replicas.
-    pub(super) fn recode(&self, row: &ArtifactRow, whole: FragmentReader, staying: &[u64]) -> Result<bool, CallError> {
+    pub(super) fn recode(
+        &self,
+        row: &ArtifactRow,
+        whole: FragmentReader,
+        staying: &[u64],
+    ) -> Result<bool, CallError> {
         let id = row.artifact_id;
         let term = self.artifacts.handle.status().term;
         let whole = Arc::new(whole);
@@ -202,15 +223,26 @@ impl Rereplication {
                     "artifact {id} would have too few fragments: only replicas {nodes:?} accept any"
                 )));
             }
-            let is_plain = row.has_recipe() && !self.artifacts.settings.coded;
-            let coding = if is_plain { Coding::copies(failures) } else { choose_coding(row, nodes.len(), failures)? };
+            let is_plain = row.has_lineage() && !self.artifacts.settings.coded;
+            let coding = if is_plain {
+                Coding::copies(failures)
+            } else {
+                choose_coding(row, nodes.len(), failures)?
+            };
             // Each attempt has its own generation. Garbage collection deletes the files of failed
             // attempts.
             generation = next_generation(generation, term).ok_or_else(|| {
-                CallError::Internal(format!("artifact {id} cannot be encoded again: no generation number is left"))
+                CallError::Internal(format!(
+                    "artifact {id} cannot be encoded again: no generation number is left"
+                ))
             })?;
             let files = ArtifactFiles { artifact_id: id, generation };
-            match self.artifacts.encode(&whole, Layout::new(coding, row.total_bytes), files, &nodes)? {
+            match self.artifacts.encode(
+                &whole,
+                Layout::new(coding, row.total_bytes),
+                files,
+                &nodes,
+            )? {
                 EncodeOutcome::Complete(receipts) => break (coding, receipts),
                 EncodeOutcome::Incomplete(refused) => nodes.retain(|node| !refused.contains(node)),
             }
@@ -221,8 +253,14 @@ impl Rereplication {
         recode.set_generation(generation);
         recode.set_receipts(receipts.into());
         let recorded = self.propose(row, Command_oneof_kind::recode_artifact(recode))?;
-        if recorded && !row.has_recipe() {
-            info!(self.logger, "artifact encoded again"; "artifact" => id, "k" => coding.k(), "m" => coding.m());
+        if recorded && !row.has_lineage() {
+            info!(
+                self.logger,
+                "artifact encoded again";
+                "artifact" => id,
+                "k" => coding.k(),
+                "m" => coding.m()
+            );
         }
         Ok(recorded)
     }
@@ -234,7 +272,8 @@ fn restore_all(
     mut find: impl FnMut() -> Result<Vec<u64>, CallError>,
     mut restore: impl FnMut(u64) -> Result<bool, CallError>,
 ) -> Result<usize, CallError> {
-    let (mut restored, mut same_passes) = (0_usize, 0_usize);
+    let mut restored = 0_usize;
+    let mut same_passes = 0_usize;
     let mut previous: Vec<u64> = Vec::new();
     loop {
         let artifacts = find()?;
@@ -242,8 +281,9 @@ fn restore_all(
         same_passes = if artifacts == previous { same_passes + 1 } else { 0 };
         if same_passes == SAME_PASSES_MAX {
             return Err(CallError::Precondition(format!(
-                "artifact {first} still lacks copies or fragments after {SAME_PASSES_MAX} attempts; check that the \
-                 remaining replicas run and have disk space, and try again"
+                "artifact {first} still lacks copies or fragments after {SAME_PASSES_MAX} \
+                 attempts; check that the remaining replicas run and have disk space, and try \
+                 again"
             )));
         }
         for artifact_id in &artifacts {
@@ -277,8 +317,10 @@ pub(crate) fn shortage(row: &ArtifactRow, staying: &[u64]) -> Result<Option<Shor
         return Ok((have.len() < placement::copies(staying.len())).then_some(Shortage::Copies));
     };
     let held = |receipt: &&Receipt| have.contains(&receipt.node_id);
-    let present: BTreeSet<u32> = row.receipts.iter().filter(held).map(|receipt| receipt.fragment).collect();
-    let missing: Vec<u32> = (0..coding.fragments() as u32).filter(|fragment| !present.contains(fragment)).collect();
+    let present: BTreeSet<u32> =
+        row.receipts.iter().filter(held).map(|receipt| receipt.fragment).collect();
+    let missing: Vec<u32> =
+        (0..coding.fragments() as u32).filter(|fragment| !present.contains(fragment)).collect();
     if coding.m() >= failures && missing.len() <= staying.len() - have.len() {
         return Ok((!missing.is_empty()).then_some(Shortage::Fragments(missing)));
     }
@@ -296,8 +338,12 @@ fn next_generation(current: u64, term: u64) -> Option<u64> {
 }
 
 fn holders(row: &ArtifactRow, among: &[u64]) -> Vec<u64> {
-    let mut holders: Vec<u64> =
-        row.receipts.iter().map(|receipt| receipt.node_id).filter(|node| among.contains(node)).collect();
+    let mut holders: Vec<u64> = row
+        .receipts
+        .iter()
+        .map(|receipt| receipt.node_id)
+        .filter(|node| among.contains(node))
+        .collect();
     holders.sort_unstable();
     holders.dedup();
     holders
@@ -314,7 +360,10 @@ mod tests {
         row.set_state(ArtifactState::ARTIFACT_COMMITTED);
         row.set_total_bytes(5 << 20);
         row.set_code_id(code_id);
-        row.receipts = holders.iter().map(|(node, fragment)| fragment_receipt(*node, *fragment, [7; 32], 9)).collect();
+        row.receipts = holders
+            .iter()
+            .map(|(node, fragment)| fragment_receipt(*node, *fragment, [7; 32], 9))
+            .collect();
         row
     }
 
@@ -337,8 +386,14 @@ mod tests {
             assert_eq!(shortage(&two_one, staying).expect("a known code"), expected, "{staying:?}");
         }
         let three_two = row(0x0001_0302, &[(1, 0), (2, 1), (3, 2), (4, 3), (5, 4)]);
-        assert_eq!(shortage(&three_two, &[1, 2, 3]).expect("known"), Some(Shortage::Code(code(2, 1))));
-        assert_eq!(shortage(&three_two, &[1, 2, 3, 6, 7]).expect("known"), Some(Shortage::Fragments(vec![3, 4])));
+        assert_eq!(
+            shortage(&three_two, &[1, 2, 3]).expect("known"),
+            Some(Shortage::Code(code(2, 1)))
+        );
+        assert_eq!(
+            shortage(&three_two, &[1, 2, 3, 6, 7]).expect("known"),
+            Some(Shortage::Fragments(vec![3, 4]))
+        );
         let plain = row(0, &[(1, 0), (2, 0)]);
         assert_eq!(shortage(&plain, &[1, 2, 3]).expect("known"), None);
         assert_eq!(shortage(&plain, &[1, 3, 4]).expect("known"), Some(Shortage::Copies));
@@ -348,7 +403,11 @@ mod tests {
     fn two_leaders_never_write_the_same_generation() {
         assert_eq!(next_generation(0, 3), Some(3 << 6));
         assert_eq!(next_generation(3 << 6, 3), Some((3 << 6) + 1));
-        assert_eq!(next_generation((3 << 6) + 63, 3), None, "the next number belongs to the next leader");
+        assert_eq!(
+            next_generation((3 << 6) + 63, 3),
+            None,
+            "the next number belongs to the next leader"
+        );
         assert_eq!(next_generation((3 << 6) + 63, 4), Some(4 << 6));
         assert_eq!(next_generation(9 << 6, 3), None, "an old leader");
         assert_eq!(next_generation(0, u64::MAX), None);
@@ -370,8 +429,25 @@ mod tests {
             let coding = code(k, m);
             let known = Code::from_id(coding.code_id()).expect("the state machine knows it");
             assert_eq!((known.fragments(), known.failures()), (coding.fragments(), coding.m()));
-            for total in [0, 1, 63, 64, 65, 131_071, 131_072, 131_073, 196_608, 5 << 20, (5 << 20) + 1, 12_345_678] {
-                assert_eq!(known.fragment_bytes(total), coding.fragment_bytes(total), "{k}+{m}, {total} bytes");
+            for total in [
+                0,
+                1,
+                63,
+                64,
+                65,
+                131_071,
+                131_072,
+                131_073,
+                196_608,
+                5 << 20,
+                (5 << 20) + 1,
+                12_345_678,
+            ] {
+                assert_eq!(
+                    known.fragment_bytes(total),
+                    coding.fragment_bytes(total),
+                    "{k}+{m}, {total} bytes"
+                );
             }
         }
     }
@@ -382,6 +458,9 @@ mod tests {
         let stuck = restore_all(|| Ok(same.next().unwrap_or_default()), |_| Ok(false));
         assert!(matches!(stuck, Err(CallError::Precondition(why)) if why.contains("artifact 7")));
         let mut different = (0..100_u64).map(|id| vec![id]);
-        assert_eq!(restore_all(|| Ok(different.next().unwrap_or_default()), |_| Ok(true)).ok(), Some(100));
+        assert_eq!(
+            restore_all(|| Ok(different.next().unwrap_or_default()), |_| Ok(true)).ok(),
+            Some(100)
+        );
     }
 }

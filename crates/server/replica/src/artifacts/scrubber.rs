@@ -24,8 +24,8 @@ use crate::artifacts::decode::fragment_digest;
 use crate::artifacts::rereplicate::{Rereplication, shortage};
 use crate::artifacts::store::{ArtifactFiles, Artifacts, coding_of, digest_of};
 use crate::limits::{
-    RECYCLED_AGE_MS, REPAIR_BYTES_PER_MS, REPAIR_PAUSE_MS_MAX, REPAIR_ROWS_MAX, REPAIR_SCAN_AGAIN_MS, REPAIR_SCAN_MS,
-    SCRUB_AGAIN_MS, SCRUB_BYTES_PER_LOOK, SCRUB_FIRST_MS,
+    RECYCLED_AGE_MS, REPAIR_BYTES_PER_MS, REPAIR_PAUSE_MS_MAX, REPAIR_ROWS_MAX,
+    REPAIR_SCAN_AGAIN_MS, REPAIR_SCAN_MS, SCRUB_AGAIN_MS, SCRUB_BYTES_PER_LOOK, SCRUB_FIRST_MS,
 };
 use crate::ports::CallError;
 
@@ -71,7 +71,11 @@ pub(crate) fn start(mut scrubber: Scrubber) -> (Sender<()>, JoinHandle<()>) {
             while pause(&stopped, REPAIR_SCAN_MS) {
                 let cause = scrubber.scan(&stopped).err().map(|error| error.to_string());
                 if let Some(new) = cause.as_ref().filter(|_| cause != last_cause) {
-                    warn!(scrubber.rereplication.logger, "failed to scan the artifacts"; "cause" => new);
+                    warn!(
+                        scrubber.rereplication.logger,
+                        "failed to scan the artifacts";
+                        "cause" => new
+                    );
                 }
                 last_cause = cause;
             }
@@ -140,7 +144,9 @@ impl Scrubber {
         mut wanted: impl FnMut(&ArtifactRow) -> bool,
     ) -> Result<Vec<ArtifactRow>, CallError> {
         let (rows, _) = self.artifacts().views.view();
-        let (mut found, mut visited, mut last) = (Vec::new(), 0, None);
+        let mut found = Vec::new();
+        let mut visited = 0;
+        let mut last = None;
         views::artifact_rows_from(rows.as_ref(), cursor.0, |row| {
             visited += 1;
             last = Some(row.artifact_id);
@@ -230,7 +236,12 @@ impl Scrubber {
             Err(error) => Err(error),
         };
         if let Err(error) = outcome {
-            warn!(self.rereplication.logger, "failed to repair a fragment"; "artifact" => id, "cause" => %error);
+            warn!(
+                self.rereplication.logger,
+                "failed to repair a fragment";
+                "artifact" => id,
+                "cause" => %error
+            );
             self.artifacts().corrupt.note(id);
             self.repairs.note_failure(id, self.clock.monotonic_ms());
         } else {
@@ -250,7 +261,9 @@ impl Scrubber {
                 None => (COPY, digest_of(row)?),
             };
             let number = ArtifactFiles::from_row(row).number(fragment);
-            let Ok(reader) = self.artifacts().files.open_fragment(row.artifact_id, number) else { return Ok(false) };
+            let Ok(reader) = self.artifacts().files.open_fragment(row.artifact_id, number) else {
+                return Ok(false);
+            };
             if reader.digest() != digest || (depth == Depth::Content && reader.verify().is_err()) {
                 return Ok(false);
             }
@@ -268,7 +281,11 @@ impl Scrubber {
             Err(error) => return Err(error),
         };
         let node = self.artifacts().node;
-        let own = row.receipts.iter().find(|receipt| receipt.node_id == node).map(|receipt| receipt.fragment);
+        let own = row
+            .receipts
+            .iter()
+            .find(|receipt| receipt.node_id == node)
+            .map(|receipt| receipt.fragment);
         let Some(fragment) = own else { return Ok(()) };
         let bytes = match coding_of(&row)? {
             Some(coding) => {
@@ -280,7 +297,12 @@ impl Scrubber {
             }
             None => self.artifacts().fetch(&row)?.total_bytes(),
         };
-        info!(self.rereplication.logger, "fragment repaired"; "artifact" => row.artifact_id, "fragment" => fragment);
+        info!(
+            self.rereplication.logger,
+            "fragment repaired";
+            "artifact" => row.artifact_id,
+            "fragment" => fragment
+        );
         throttle(stopped, bytes);
         Ok(())
     }
@@ -292,7 +314,8 @@ impl Scrubber {
             return Ok(());
         };
         let mut cursor = std::mem::take(&mut self.redundancy);
-        let rows = self.next_rows(&mut cursor, |row| matches!(shortage(row, &voters), Ok(Some(_))))?;
+        let rows =
+            self.next_rows(&mut cursor, |row| matches!(shortage(row, &voters), Ok(Some(_))))?;
         self.redundancy = cursor;
         for row in rows {
             if self.stable_voters()?.as_ref() != Some(&voters) {
@@ -303,7 +326,12 @@ impl Scrubber {
                 continue;
             }
             if let Err(error) = self.rereplication.restore(id, &voters) {
-                warn!(self.rereplication.logger, "failed to restore redundancy"; "artifact" => id, "cause" => %error);
+                warn!(
+                    self.rereplication.logger,
+                    "failed to restore redundancy";
+                    "artifact" => id,
+                    "cause" => %error
+                );
                 self.restorations.note_failure(id, self.clock.monotonic_ms());
             }
             // An attempt that fails may also have read the whole artifact.

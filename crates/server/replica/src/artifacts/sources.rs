@@ -31,21 +31,26 @@ pub(crate) fn read_tensors<T>(
 ) -> Result<Result<T, InvalidTensors>, CallError> {
     match contain(read) {
         Ok(Ok(found)) => Ok(Ok(found)),
-        Ok(Err(error)) => {
-            error.source_error().map_or_else(|| Ok(Err(InvalidTensors(error.to_string()))), |it| Err(call_error(it)))
-        }
-        Err(panic) => {
-            Ok(Err(InvalidTensors(format!("the reader of tensors panicked: {panic}; please report this bug"))))
-        }
+        Ok(Err(error)) => error
+            .source_error()
+            .map_or_else(|| Ok(Err(InvalidTensors(error.to_string()))), |it| Err(call_error(it))),
+        Err(panic) => Ok(Err(InvalidTensors(format!(
+            "the reader of tensors panicked: {panic}; please report this bug"
+        )))),
     }
 }
 
-fn check_length(read: Result<usize, CallError>, offset: u64, wanted: usize) -> Result<(), SourceError> {
+fn check_length(
+    read: Result<usize, CallError>,
+    offset: u64,
+    wanted: usize,
+) -> Result<(), SourceError> {
     let read = read.map_err(SourceError::new)?;
     if read == wanted {
         return Ok(());
     }
-    let (end, expected) = (offset + read as u64, offset + wanted as u64);
+    let end = offset + read as u64;
+    let expected = offset + wanted as u64;
     let cause = format!("the file ends at byte {end}, but {expected} bytes were expected");
     Err(SourceError::new(CallError::Internal(cause)))
 }
@@ -151,8 +156,8 @@ fn not_begun() -> CallError {
 
 impl Sink for OutputFile {
     fn begin(&mut self, total_bytes: u64) -> Result<(), SourceError> {
-        let begun =
-            create_round_file(&self.files, total_bytes).map_err(|error| SourceError::new(CallError::from(error)))?;
+        let begun = create_round_file(&self.files, total_bytes)
+            .map_err(|error| SourceError::new(CallError::from(error)))?;
         self.begun = Some((begun, total_bytes));
         Ok(())
     }
@@ -185,7 +190,8 @@ mod tests {
     use std::rc::Rc;
 
     use raftgrid_aggregation::{
-        Aggregator, Dtype, Inputs, Layout, Outputs, RoundRule, TensorSpec, WindowSizes, sum_streamed,
+        Aggregator, Dtype, Inputs, Layout, Outputs, RoundRule, TensorSpec, WindowSizes,
+        sum_streamed,
     };
     use raftgrid_fragments::FragmentStore;
     use raftgrid_proto::v1::{Combine, Optimizer};
@@ -194,8 +200,11 @@ mod tests {
     use super::*;
 
     fn layout() -> Layout {
-        let spec =
-            |name: &str, dtype, shape: &[usize]| TensorSpec { name: name.to_owned(), dtype, shape: shape.to_vec() };
+        let spec = |name: &str, dtype, shape: &[usize]| TensorSpec {
+            name: name.to_owned(),
+            dtype,
+            shape: shape.to_vec(),
+        };
         let tensors = vec![
             spec("layer.weight", Dtype::F32, &[300, 401]),
             spec("layer.bias", Dtype::F32, &[300]),
@@ -208,7 +217,9 @@ mod tests {
     fn file(layout: &Layout, salt: u64) -> Vec<u8> {
         let mut state = salt;
         let mut value = || {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            state = state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
             (state >> 33) as f64 / (1_u64 << 30) as f64 - 1.0
         };
         let mut data = Vec::new();
@@ -244,21 +255,28 @@ mod tests {
         optimizer.set_beta2(0.99);
         optimizer.set_epsilon(1e-8);
         for (strategy, clip_norm) in [("mean", 0.0), ("mean", 2.0), ("median", 0.0)] {
-            let combine = Combine { strategy: strategy.to_owned(), clip_norm, ..Default::default() };
-            let (mut model, mut state) = (file(&layout, 1), None::<Vec<u8>>);
+            let combine =
+                Combine { strategy: strategy.to_owned(), clip_norm, ..Default::default() };
+            let mut model = file(&layout, 1);
+            let mut state = None::<Vec<u8>>;
             for round in 0..2 {
                 let rule = RoundRule::from_proto(&optimizer, &combine, round).unwrap();
-                let list: Vec<(u32, f64)> = (0..3).map(|shard| (shard, f64::from(shard) + 0.5)).collect();
-                let files: Vec<Vec<u8>> = (0..3).map(|shard| file(&layout, 10 * round + shard + 2)).collect();
-                let mut in_memory = Aggregator::with_rule(&model, state.as_deref(), &[0, 1, 2], rule).unwrap();
-                list.iter()
-                    .zip(&files)
-                    .for_each(|((shard, weight), file)| in_memory.add(*shard, *weight, file).unwrap());
+                let list: Vec<(u32, f64)> =
+                    (0..3).map(|shard| (shard, f64::from(shard) + 0.5)).collect();
+                let files: Vec<Vec<u8>> =
+                    (0..3).map(|shard| file(&layout, 10 * round + shard + 2)).collect();
+                let mut in_memory =
+                    Aggregator::with_rule(&model, state.as_deref(), &[0, 1, 2], rule).unwrap();
+                list.iter().zip(&files).for_each(|((shard, weight), file)| {
+                    in_memory.add(*shard, *weight, file).unwrap()
+                });
                 let expected = in_memory.finish().unwrap();
-                let sources: Vec<Rc<SpooledFile>> = files.iter().map(|file| Rc::new(spooled(&store, file))).collect();
-                let (model_file, state_file) =
-                    (spooled(&store, &model), state.as_deref().map(|it| spooled(&store, it)));
-                let (mut next_model, mut next_state) = (OutputFile::new(store.clone()), OutputFile::new(store.clone()));
+                let sources: Vec<Rc<SpooledFile>> =
+                    files.iter().map(|file| Rc::new(spooled(&store, file))).collect();
+                let model_file = spooled(&store, &model);
+                let state_file = state.as_deref().map(|it| spooled(&store, it));
+                let mut next_model = OutputFile::new(store.clone());
+                let mut next_state = OutputFile::new(store.clone());
                 let inputs = Inputs {
                     model: &model_file,
                     state: state_file.as_ref().map(|file| file as &dyn Source),
@@ -268,12 +286,19 @@ mod tests {
                 let sizes = WindowSizes { sum_bytes: 1_000 * 8, sorted_bytes: 3_333 * 8 };
                 let outputs = Outputs { model: &mut next_model, state: &mut next_state };
                 sum_streamed(inputs, rule, sizes, outputs, None).unwrap();
-                for (output, bytes) in [(next_model, &expected.model), (next_state, &expected.state)] {
+                for (output, bytes) in
+                    [(next_model, &expected.model), (next_state, &expected.state)]
+                {
                     let FinishedFile { writer, digest } = output.finish().unwrap();
-                    assert_eq!(digest, <[u8; 32]>::from(Sha256::digest(bytes)), "{strategy}, round {round}");
+                    assert_eq!(
+                        digest,
+                        <[u8; 32]>::from(Sha256::digest(bytes)),
+                        "{strategy}, round {round}"
+                    );
                     assert_eq!(writer.reader().unwrap().read_all().unwrap(), *bytes);
                 }
-                (model, state) = (expected.model, Some(expected.state));
+                model = expected.model;
+                state = Some(expected.state);
             }
         }
     }
@@ -290,14 +315,28 @@ mod tests {
         writer.write(&bytes).unwrap();
         writer.finish(None, None).unwrap();
         let corrupt = SpooledFile(Arc::new(writer.reader().unwrap()));
-        let path = std::fs::read_dir(folder.path().join("incoming")).unwrap().next().unwrap().unwrap().path();
+        let path = std::fs::read_dir(folder.path().join("incoming"))
+            .unwrap()
+            .next()
+            .unwrap()
+            .unwrap()
+            .path();
         let mut changed = std::fs::read(&path).unwrap();
         changed[300_000] ^= 1;
         std::fs::write(&path, changed).unwrap();
-        let read = read_tensors(|| raftgrid_aggregation::check_model_source(&corrupt, &Default::default()));
+        let read = read_tensors(|| {
+            raftgrid_aggregation::check_model_source(&corrupt, &Default::default())
+        });
         assert!(matches!(read, Err(CallError::Internal(_))), "{read:?}");
-        let other = Layout::new(vec![TensorSpec { name: "w".to_owned(), dtype: Dtype::F32, shape: vec![1] }]).unwrap();
-        let read = read_tensors(|| raftgrid_aggregation::check_contribution_source(&other, &good, &Default::default()));
+        let other = Layout::new(vec![TensorSpec {
+            name: "w".to_owned(),
+            dtype: Dtype::F32,
+            shape: vec![1],
+        }])
+        .unwrap();
+        let read = read_tensors(|| {
+            raftgrid_aggregation::check_contribution_source(&other, &good, &Default::default())
+        });
         assert!(matches!(&read, Ok(Err(why)) if why.0.contains("`w` is missing")), "{read:?}");
     }
 
@@ -306,7 +345,10 @@ mod tests {
         let read = read_tensors(|| -> Result<(), GuardError> {
             panic!("contained: {}", raftgrid_base::panics::is_contained())
         });
-        assert!(matches!(&read, Ok(Err(why)) if why.0.contains("panicked: contained: true")), "{read:?}");
+        assert!(
+            matches!(&read, Ok(Err(why)) if why.0.contains("panicked: contained: true")),
+            "{read:?}"
+        );
         assert!(!raftgrid_base::panics::is_contained());
     }
 }

@@ -12,19 +12,21 @@ use raftgrid_fragments::coding::{CODE_PLAIN_COPIES, Coding, Layout};
 use raftgrid_fragments::{FragmentReader, FragmentStore, FragmentWriter, file_number, placement};
 use raftgrid_os::clock::Clock;
 use raftgrid_proto::v1::{
-    ArtifactRow, ArtifactState, BeginArtifact, Command, Command_oneof_kind, CommandProof, DeleteArtifact, Outcome,
-    Receipt,
+    ArtifactRow, ArtifactState, BeginArtifact, Command, Command_oneof_kind, CommandProof,
+    DeleteArtifact, Outcome, Receipt,
 };
 use raftgrid_raft_driver::RaftHandle;
 use raftgrid_state_machine::limits::PLACEMENT_MAX;
-use raftgrid_state_machine::{Code, SHARD_STATE_KIND, premise, views};
+use raftgrid_state_machine::{Code, SHARD_STATE_KIND, precondition, views};
 use slog::{Logger, warn};
 
 use crate::artifacts::corrupt::CorruptFiles;
 use crate::artifacts::decode_locks::DecodeLocks;
 use crate::artifacts::encode::EncodeOutcome;
 use crate::artifacts::unresponsive::UnresponsivePeers;
-use crate::limits::{HEDGE_AFTER_MS, HEDGE_BYTES_PER_MS, PREPARATION_WAIT_MS, UPLOAD_BYTES_PER_MS, UPLOAD_EXPIRES_MS};
+use crate::limits::{
+    HEDGE_AFTER_MS, HEDGE_BYTES_PER_MS, PREPARATION_WAIT_MS, UPLOAD_BYTES_PER_MS, UPLOAD_EXPIRES_MS,
+};
 use crate::log::proposals::Proposals;
 use crate::log::quota::{self, ArtifactSettings};
 use crate::log::views::Views;
@@ -62,7 +64,13 @@ impl BeginOutcome {
     /// The artifact that the caller commits. One that is committed already needs no new receipts.
     pub(crate) fn placed(&self, digest: [u8; 32], total_bytes: u64) -> PlacedArtifact {
         let (Self::New(artifact_id) | Self::Committed(artifact_id)) = *self;
-        PlacedArtifact { artifact_id, digest, total_bytes, receipts: Vec::new(), inline: Vec::new() }
+        PlacedArtifact {
+            artifact_id,
+            digest,
+            total_bytes,
+            receipts: Vec::new(),
+            inline: Vec::new(),
+        }
     }
 }
 
@@ -108,7 +116,8 @@ pub(crate) struct Description {
     /// Whether the principal's limit does not apply. Results of a round are exempt, because only
     /// the commit of the round frees its inputs.
     pub unbudgeted: bool,
-    /// Bytes of other artifacts that travel before this one is committed. It expires that much later.
+    /// Bytes of other artifacts that travel before this one is committed. It expires that much
+    /// later.
     pub waits_for_bytes: u64,
 }
 
@@ -147,20 +156,30 @@ impl Artifacts {
         loop {
             let mut avoided = self.unresponsive.list(self.clock.monotonic_ms());
             avoided.extend(&failed);
-            let mut candidates: Vec<u64> = nodes.iter().copied().filter(|node| !full.contains(node)).collect();
+            let mut candidates: Vec<u64> =
+                nodes.iter().copied().filter(|node| !full.contains(node)).collect();
             candidates.sort_by_key(|node| avoided.contains(node));
-            let live = candidates.iter().filter(|node| !avoided.contains(node)).count().min(PLACEMENT_MAX);
+            let live =
+                candidates.iter().filter(|node| !avoided.contains(node)).count().min(PLACEMENT_MAX);
             let coding = Coding::choose(live, failures, total_bytes);
             let copies = coding.is_copies() || !self.settings.coded;
-            let bytes_each = if copies { total_bytes } else { Layout::new(coding, total_bytes).fragment_bytes() };
+            let bytes_each = if copies {
+                total_bytes
+            } else {
+                Layout::new(coding, total_bytes).fragment_bytes()
+            };
             let before = full.len();
-            full.extend(candidates.iter().filter(|node| budgets.get(*node).is_some_and(|budget| *budget < bytes_each)));
+            full.extend(
+                candidates
+                    .iter()
+                    .filter(|node| budgets.get(*node).is_some_and(|budget| *budget < bytes_each)),
+            );
             if full.len() > before {
                 let others = nodes.len() - full.len();
                 if others < placement::copies(conf.voters.len()) {
                     let why = format!(
-                        "replicas {full:?} have no space for {bytes_each} bytes, and {others} others are too few; \
-                         delete some artifacts, or raise artifacts.bytes_max"
+                        "replicas {full:?} have no space for {bytes_each} bytes, and {others} \
+                         others are too few; delete some artifacts, or raise artifacts.bytes_max"
                     );
                     return Err(CallError::Full(why));
                 }
@@ -178,16 +197,29 @@ impl Artifacts {
             let layout = Layout::new(coding, total_bytes);
             let placement = &candidates[..coding.fragments()];
             let begun = self.begin(description, total_bytes, digest, placement, coding)?;
-            let BeginOutcome::New(artifact_id) = begun else { return Ok(begun.placed(digest, total_bytes)) };
+            let BeginOutcome::New(artifact_id) = begun else {
+                return Ok(begun.placed(digest, total_bytes));
+            };
             let whole = Arc::new(written.reader()?);
-            match self.encode(&whole, layout, ArtifactFiles { artifact_id, generation: 0 }, &candidates[..live])? {
+            match self.encode(
+                &whole,
+                layout,
+                ArtifactFiles { artifact_id, generation: 0 },
+                &candidates[..live],
+            )? {
                 EncodeOutcome::Complete(receipts) => {
                     // A reader on this replica then needs no fragments of other replicas. The state
                     // of a shard is read only if its trainer is lost.
                     if description.kind != SHARD_STATE_KIND {
                         self.files.cache().keep(written, artifact_id)?;
                     }
-                    return Ok(PlacedArtifact { artifact_id, digest, total_bytes, receipts, inline: Vec::new() });
+                    return Ok(PlacedArtifact {
+                        artifact_id,
+                        digest,
+                        total_bytes,
+                        receipts,
+                        inline: Vec::new(),
+                    });
                 }
                 EncodeOutcome::Incomplete(refused) => {
                     // The next attempt uses fewer replicas, and plain copies in the end. If the
@@ -217,7 +249,8 @@ impl Artifacts {
     fn without_leaving(&self, voters: &[u64]) -> Result<Vec<u64>, CallError> {
         let (rows, _) = self.views.view();
         let members = views::members(rows.as_ref())?;
-        let is_leaving = |node: &u64| members.iter().any(|member| member.node_id == *node && member.leaving);
+        let is_leaving =
+            |node: &u64| members.iter().any(|member| member.node_id == *node && member.leaving);
         Ok(voters.iter().copied().filter(|node| !is_leaving(node)).collect())
     }
 
@@ -230,7 +263,7 @@ impl Artifacts {
     pub(crate) fn abandon(&self, artifact_id: u64) {
         let delete = DeleteArtifact { artifact_id, ..Default::default() };
         let mut command = Command::new();
-        command.premises.push(premise::artifact(artifact_id, Some(artifact_id)));
+        command.preconditions.push(precondition::artifact(artifact_id, Some(artifact_id)));
         command.kind = Some(Command_oneof_kind::delete_artifact(delete));
         let _ = self.proposals.propose_one(command);
     }
@@ -255,7 +288,11 @@ impl Artifacts {
         begin.set_code_id(coding.code_id());
         let (rows, _) = self.views.view();
         let cluster_time = views::meta(rows.as_ref())?.cluster_time_ms;
-        begin.set_expires_ms(expires_ms(cluster_time, self.clock.wall_ms(), total_bytes + description.waits_for_bytes));
+        begin.set_expires_ms(expires_ms(
+            cluster_time,
+            self.clock.wall_ms(),
+            total_bytes + description.waits_for_bytes,
+        ));
         begin.set_versioned(description.versioned);
         begin.set_keep(description.keep);
         if !description.unbudgeted {
@@ -278,22 +315,31 @@ impl Artifacts {
         }
     }
 
-    /// Fails with `Busy` if another thread decodes or derives the artifact, and takes long. Call it before
-    /// opening one for a client: otherwise its readers would occupy all threads for transfers. Blocks.
+    /// Fails with `Busy` if another thread decodes or derives the artifact, and takes long. Call it
+    /// before opening one for a client: otherwise its readers would occupy all threads for
+    /// transfers. Blocks.
     pub(crate) fn wait_for_preparation(&self, row: &ArtifactRow) -> Result<(), CallError> {
-        let locked = if row.has_recipe() { row.get_recipe().next_model } else { row.artifact_id };
-        if self.decode_locks.wait_for_release(&*self.clock, locked, Duration::from_millis(PREPARATION_WAIT_MS)) {
+        let locked = if row.has_lineage() { row.get_lineage().next_model } else { row.artifact_id };
+        if self.decode_locks.wait_for_release(
+            &*self.clock,
+            locked,
+            Duration::from_millis(PREPARATION_WAIT_MS),
+        ) {
             return Ok(());
         }
-        Err(CallError::Busy(format!("artifact {} is being prepared for another reader; try again", row.artifact_id)))
+        Err(CallError::Busy(format!(
+            "artifact {} is being prepared for another reader; try again",
+            row.artifact_id
+        )))
     }
 
-    /// Opens a committed artifact. Downloads, decodes or derives it if it is not on this disk. Blocks.
+    /// Opens a committed artifact. Downloads, decodes or derives it if it is not on this disk.
+    /// Blocks.
     pub(crate) fn open(self: &Arc<Self>, row: &ArtifactRow) -> Result<FragmentReader, CallError> {
         self.with_current_row(row, &|row| match coding_of(row)? {
             Some(coding) => self.open_decoded(row, coding),
             None if !row.inline.is_empty() => self.open_inline(row),
-            None if row.has_recipe() => self.open_derived(row),
+            None if row.has_lineage() => self.open_derived(row),
             None => self.open_copy(row),
         })
     }
@@ -305,7 +351,7 @@ impl Artifacts {
                 self.files.cache().forget(row.artifact_id);
                 self.open_decoded(row, coding)
             }
-            None if row.has_recipe() => {
+            None if row.has_lineage() => {
                 self.files.cache().forget(row.artifact_id);
                 self.open_derived(row)
             }
@@ -337,7 +383,13 @@ impl Artifacts {
             Ok(()) => self.unresponsive.forget(node),
             Err(error) => {
                 self.unresponsive.note(node, self.clock.monotonic_ms());
-                warn!(self.logger, "failed to send or receive a fragment"; "peer" => node, "artifact" => artifact_id, "cause" => %error);
+                warn!(
+                    self.logger,
+                    "failed to send or receive a fragment";
+                    "peer" => node,
+                    "artifact" => artifact_id,
+                    "cause" => %error
+                );
             }
         }
         outcome
@@ -355,7 +407,9 @@ impl Artifacts {
 
 pub(crate) fn digest_of(row: &ArtifactRow) -> Result<[u8; 32], CallError> {
     let digest = row.digest.as_slice().try_into();
-    digest.map_err(|_| CallError::Internal(format!("artifact {} has no SHA-256 in its row", row.artifact_id)))
+    digest.map_err(|_| {
+        CallError::Internal(format!("artifact {} has no SHA-256 in its row", row.artifact_id))
+    })
 }
 
 /// Returns the erasure code of the artifact, or `None` for plain copies.
@@ -365,7 +419,9 @@ pub(crate) fn coding_of(row: &ArtifactRow) -> Result<Option<Coding>, CallError> 
     }
     let fragments = Code::from_id(row.code_id).map_or(0, Code::fragments);
     let coding = Coding::from_code_id(row.code_id, fragments);
-    coding.map(Some).map_err(|error| CallError::Internal(format!("artifact {}: {error}", row.artifact_id)))
+    coding
+        .map(Some)
+        .map_err(|error| CallError::Internal(format!("artifact {}: {error}", row.artifact_id)))
 }
 
 /// Returns a number that differs between artifacts, so that they are spread over the replicas.
@@ -377,7 +433,9 @@ fn placement_salt(digest: &[u8; 32]) -> u64 {
 /// the rows of this replica may be old, or have no cluster time yet in a new cluster. An upload
 /// that expires too late only keeps its files longer. One that expires too early fails.
 fn expires_ms(cluster_time_ms: u64, wall_ms: u64, total_bytes: u64) -> u64 {
-    cluster_time_ms.max(wall_ms).saturating_add(UPLOAD_EXPIRES_MS + total_bytes / UPLOAD_BYTES_PER_MS)
+    cluster_time_ms
+        .max(wall_ms)
+        .saturating_add(UPLOAD_EXPIRES_MS + total_bytes / UPLOAD_BYTES_PER_MS)
 }
 
 /// Returns how long a peer may make no progress before the next peer is tried as well. Grows with
@@ -394,7 +452,10 @@ mod tests {
     fn an_upload_does_not_expire_at_once_on_a_replica_without_cluster_time() {
         let wall = 1_700_000_000_000;
         assert_eq!(expires_ms(0, wall, 100), wall + UPLOAD_EXPIRES_MS);
-        assert!(expires_ms(0, wall, 4 << 30) >= wall + UPLOAD_EXPIRES_MS + 16_384_000, "at 256 KiB/s");
+        assert!(
+            expires_ms(0, wall, 4 << 30) >= wall + UPLOAD_EXPIRES_MS + 16_384_000,
+            "at 256 KiB/s"
+        );
         assert_eq!(
             expires_ms(wall + 5, wall, 100),
             wall + 5 + UPLOAD_EXPIRES_MS,

@@ -33,7 +33,8 @@ impl UnresponsivePeers {
     /// Returns the peers with a failure in the last `UNRESPONSIVE_PEER_MS`.
     pub(crate) fn list(&self, now_ms: u64) -> BTreeSet<u64> {
         let since = self.since_ms.lock();
-        let fresh = since.iter().filter(|(_, at)| now_ms.saturating_sub(**at) < UNRESPONSIVE_PEER_MS);
+        let fresh =
+            since.iter().filter(|(_, at)| now_ms.saturating_sub(**at) < UNRESPONSIVE_PEER_MS);
         fresh.map(|(node, _)| *node).collect()
     }
 }

@@ -24,11 +24,13 @@ impl TaskBackoffs {
         Self { jitter: Mutex::new(Jitter::new(config.jitter_seed)), config, views }
     }
 
-    /// Sets the backoff of each report of a failure that has none. A trainer that has asked for work
-    /// gets none for its first failure since its last gradient, because the job waits for it.
+    /// Sets the backoff of each report of a failure that has none. A trainer that has asked for
+    /// work gets none for its first failure since its last gradient, because the job waits for it.
     pub(crate) fn set_backoffs(&self, commands: &mut [Command]) {
         for command in commands {
-            let Some(Command_oneof_kind::report_result(report)) = &mut command.kind else { continue };
+            let Some(Command_oneof_kind::report_result(report)) = &mut command.kind else {
+                continue;
+            };
             if report.final_status != TaskStatus::FAILED || report.backoff_ms != 0 {
                 continue;
             }
@@ -36,11 +38,14 @@ impl TaskBackoffs {
             // An unknown task gets the shortest backoff. The state machine checks the report
             // anyway.
             let row = views::task_row(rows.as_ref(), &report.task_id).ok().flatten();
-            if row.as_ref().is_some_and(|row| row.ready && row.user_failures == 0 && row.infrastructure_failures == 0) {
+            if row.as_ref().is_some_and(|row| {
+                row.ready && row.user_failures == 0 && row.infrastructure_failures == 0
+            }) {
                 continue;
             }
-            let (user, interrupted, node_faults) =
-                row.map_or((0, 0, 0), |row| (row.user_failures, row.infrastructure_failures, row.node_faults));
+            let (user, interrupted, node_faults) = row.map_or((0, 0, 0), |row| {
+                (row.user_failures, row.infrastructure_failures, row.node_faults)
+            });
             // If the node was at fault, another node can try soon.
             let node_failed = report.infrastructure && report.exit_code != exit_code::TRY_AGAIN;
             let failures = match (node_failed, node_faults < NODE_FAILURES_FREE) {
@@ -72,14 +77,20 @@ mod tests {
     #[test]
     fn only_failures_without_a_backoff_get_one() {
         let report = |status, backoff_ms| {
-            let report = ReportResult { final_status: status, backoff_ms, ..ReportResult::default() };
+            let report =
+                ReportResult { final_status: status, backoff_ms, ..ReportResult::default() };
             Command { kind: Some(Command_oneof_kind::report_result(report)), ..Command::default() }
         };
-        let mut commands =
-            [report(TaskStatus::FAILED, 0), report(TaskStatus::FAILED, 7), report(TaskStatus::COMPLETED, 0)];
+        let mut commands = [
+            report(TaskStatus::FAILED, 0),
+            report(TaskStatus::FAILED, 7),
+            report(TaskStatus::COMPLETED, 0),
+        ];
         let before = commands.clone();
         TaskBackoffs::new(Config::local(), Arc::new(Empty)).set_backoffs(&mut commands);
-        let Some(Command_oneof_kind::report_result(first)) = &commands[0].kind else { panic!("still a report") };
+        let Some(Command_oneof_kind::report_result(first)) = &commands[0].kind else {
+            panic!("still a report")
+        };
         assert!((125..=250).contains(&first.backoff_ms), "{}", first.backoff_ms);
         assert_eq!(commands[1..], before[1..]);
     }
@@ -95,7 +106,11 @@ mod tests {
             let value = Some(row.write_to_bytes().expect("rows encode"));
             rows.write(&[
                 Change { table: Table::Task, key: 1u64.to_be_bytes().to_vec(), value },
-                Change { table: Table::TaskById, key: b"task-1".to_vec(), value: Some(1u64.to_be_bytes().to_vec()) },
+                Change {
+                    table: Table::TaskById,
+                    key: b"task-1".to_vec(),
+                    value: Some(1u64.to_be_bytes().to_vec()),
+                },
             ]);
             (Arc::new(rows), 0)
         }
@@ -111,8 +126,10 @@ mod tests {
                 exit_code,
                 ..ReportResult::default()
             };
-            let mut commands =
-                [Command { kind: Some(Command_oneof_kind::report_result(report)), ..Command::default() }];
+            let mut commands = [Command {
+                kind: Some(Command_oneof_kind::report_result(report)),
+                ..Command::default()
+            }];
             let row = TaskRow { infrastructure_failures: interrupted, ..TaskRow::default() };
             TaskBackoffs::new(Config::local(), Arc::new(OneTask(row))).set_backoffs(&mut commands);
             match commands[0].kind.clone() {
@@ -132,10 +149,17 @@ mod tests {
     fn only_the_first_failure_of_a_working_trainer_has_no_backoff() {
         let has_backoff = |ready: bool, user_failures: u32, infrastructure_failures: u32| {
             let task_id = "task-1".to_owned();
-            let report = ReportResult { task_id, final_status: TaskStatus::FAILED, ..ReportResult::default() };
-            let mut commands =
-                [Command { kind: Some(Command_oneof_kind::report_result(report)), ..Command::default() }];
-            let row = TaskRow { ready, user_failures, infrastructure_failures, ..TaskRow::default() };
+            let report = ReportResult {
+                task_id,
+                final_status: TaskStatus::FAILED,
+                ..ReportResult::default()
+            };
+            let mut commands = [Command {
+                kind: Some(Command_oneof_kind::report_result(report)),
+                ..Command::default()
+            }];
+            let row =
+                TaskRow { ready, user_failures, infrastructure_failures, ..TaskRow::default() };
             TaskBackoffs::new(Config::local(), Arc::new(OneTask(row))).set_backoffs(&mut commands);
             commands[0].get_report_result().backoff_ms > 0
         };

@@ -9,7 +9,8 @@
 //! could renew leases that the new leader has already closed.
 //!
 //! Load must never look like the death of a worker. So a heartbeat never waits behind requests of
-//! clients. It does wait until the entries before it are applied: one of them may have closed the lease.
+//! clients. It does wait until the entries before it are applied: one of them may have closed the
+//! lease.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -25,11 +26,11 @@ use raftgrid_crashpoint::{Point, reach};
 use raftgrid_os::clock::Clock;
 use raftgrid_proto::limits::{ID_BYTES_MAX, MEASUREMENTS_MAX, REASON_BYTES_MAX};
 use raftgrid_proto::v1::{
-    Command, Command_oneof_kind, CommandBatch, HeartbeatRequest, HeartbeatResponse, Lease, MemberRow, MetaRow,
-    PutMember, SetClusterVersion,
+    Command, Command_oneof_kind, CommandBatch, HeartbeatRequest, HeartbeatResponse, Lease,
+    MemberRow, MetaRow, PutMember, SetClusterVersion,
 };
 use raftgrid_raft_driver::{PeerVersions, RaftHandle, Role};
-use raftgrid_state_machine::{Rows, premise, views};
+use raftgrid_state_machine::{Rows, precondition, views};
 use slog::{Logger, info, warn};
 
 use crate::artifacts::checkpoints::Checkpoints;
@@ -175,7 +176,9 @@ impl ControlLoop {
                     return false;
                 }
                 Event::Wake => {}
-                Event::Heartbeat(request, done) => self.receive_heartbeat(*request, done, &mut inputs),
+                Event::Heartbeat(request, done) => {
+                    self.receive_heartbeat(*request, done, &mut inputs)
+                }
                 Event::Ask(question) => self.receive_question(*question, &mut inputs),
                 Event::Confirmed { term, ticket, index } => self.confirmed(term, ticket, index),
                 Event::Input(input) => inputs.push(*input),
@@ -188,7 +191,9 @@ impl ControlLoop {
         self.step(inputs);
         self.questions.refuse();
         let metrics = &self.context.proposals.metrics;
-        metrics.leader_step_seconds.observe(seconds(self.context.clock.monotonic_us().saturating_sub(started_us)));
+        metrics
+            .leader_step_seconds
+            .observe(seconds(self.context.clock.monotonic_us().saturating_sub(started_us)));
         true
     }
 
@@ -227,7 +232,9 @@ impl ControlLoop {
     }
 
     fn confirmed(&mut self, for_term: u64, ticket: u64, index: Option<u64>) {
-        let Some(leadership) = self.leadership.as_mut().filter(|leadership| leadership.term == for_term) else {
+        let Some(leadership) =
+            self.leadership.as_mut().filter(|leadership| leadership.term == for_term)
+        else {
             return;
         };
         leadership.confirming_since = None;
@@ -241,8 +248,17 @@ impl ControlLoop {
     fn follow_role(&mut self) {
         let status = self.context.handle.status();
         let leads = status.role == Role::Leader;
-        if self.leadership.as_ref().is_some_and(|leadership| !leads || leadership.term != status.term) {
-            info!(self.context.logger, "leadership lost"; "term" => status.term, "leader" => status.leader);
+        if self
+            .leadership
+            .as_ref()
+            .is_some_and(|leadership| !leads || leadership.term != status.term)
+        {
+            info!(
+                self.context.logger,
+                "leadership lost";
+                "term" => status.term,
+                "leader" => status.leader
+            );
             self.leadership = None;
             self.wake_at = None;
             self.refuse_heartbeats();
@@ -255,7 +271,10 @@ impl ControlLoop {
         }
         if leads && self.leadership.is_none() {
             info!(self.context.logger, "leadership gained"; "term" => status.term);
-            let upgrade = VersionUpgrade::new(self.context.cluster_version_max, self.context.versions.clone());
+            let upgrade = VersionUpgrade::new(
+                self.context.cluster_version_max,
+                self.context.versions.clone(),
+            );
             self.leadership = Some(Leadership {
                 term: status.term,
                 control: None,
@@ -274,13 +293,17 @@ impl ControlLoop {
     /// Builds the state of the controllers from the tables, if they contain everything committed
     /// before this term.
     fn load_state(&mut self) {
-        let Some(load_at) = self.leadership.as_ref().and_then(|leadership| leadership.load_at) else { return };
+        let Some(load_at) = self.leadership.as_ref().and_then(|leadership| leadership.load_at)
+        else {
+            return;
+        };
         let now = self.context.clock.monotonic_ms();
         let (rows, position) = self.context.views.view();
         if position < end_of_entry(load_at) {
             return;
         }
-        let outage = views::meta(rows.as_ref()).map_or_else(|_| Outage::default(), |meta| self.set_time(&meta, now));
+        let outage = views::meta(rows.as_ref())
+            .map_or_else(|_| Outage::default(), |meta| self.set_time(&meta, now));
         self.record_members(rows.as_ref());
         let mut control = Control::new(self.context.config.clone(), now);
         control.set_outage(outage);
@@ -293,7 +316,11 @@ impl ControlLoop {
                 }
             }
             Err(error) => {
-                slog::error!(self.context.logger, "failed to load the state of the controllers"; "cause" => %error)
+                slog::error!(
+                    self.context.logger,
+                    "failed to load the state of the controllers";
+                    "cause" => %error
+                )
             }
         }
     }
@@ -312,7 +339,11 @@ impl ControlLoop {
             warn!(self.context.logger, "wall clock and cluster time differ by more than a minute");
         }
         if meta.cluster_time_ms < outage.until_ms {
-            info!(self.context.logger, "the cluster was down"; "ms" => outage.until_ms - outage.from_ms);
+            info!(
+                self.context.logger,
+                "the cluster was down";
+                "ms" => outage.until_ms - outage.from_ms
+            );
             // Every batch carries the time. If this one is lost, the next one does.
             self.context.proposals.propose_local(CommandBatch::new(), Box::new(|_| ()));
         }
@@ -322,12 +353,17 @@ impl ControlLoop {
     /// Loads a part of what `load_state` left out. Returns whether there was something, so that
     /// another step is needed.
     fn load_more(&mut self) -> bool {
-        let Some(Leadership { control: Some(control), loading, .. }) = self.leadership.as_mut() else { return false };
+        let Some(Leadership { control: Some(control), loading, .. }) = self.leadership.as_mut()
+        else {
+            return false;
+        };
         let Some(rows) = loading.as_ref() else { return false };
         match control.load_more(rows.as_ref()) {
             Ok(true) => {}
             Ok(false) => *loading = None,
-            Err(error) => panic!("failed to load a row: {error}; this replica stops, nothing acknowledged is lost"),
+            Err(error) => panic!(
+                "failed to load a row: {error}; this replica stops, nothing acknowledged is lost"
+            ),
         }
         true
     }
@@ -347,7 +383,7 @@ impl ControlLoop {
                 put.set_raft_address(member.raft_address.clone());
                 put.set_client_address(member.client_address.clone());
                 let mut command = Command::new();
-                command.premises.push(premise::member(member.node_id, false));
+                command.preconditions.push(precondition::member(member.node_id, false));
                 command.kind = Some(Command_oneof_kind::put_member(put));
                 command
             })
@@ -373,19 +409,22 @@ impl ControlLoop {
         };
         let Some(leadership) = self.leadership.as_mut().filter(is_due) else { return };
         leadership.confirming_since = Some(now);
-        let (for_term, ticket) = (leadership.term, self.next_ticket - 1);
+        let for_term = leadership.term;
+        let ticket = self.next_ticket - 1;
         let inbox = self.inbox.clone();
         self.context.handle.confirm_leadership(Box::new(move |index| {
             inbox.try_send(Event::Confirmed { term: for_term, ticket, index: index.ok() });
         }));
     }
 
-    /// Lets the controllers answer the confirmed heartbeats before which everything is applied. Returns
-    /// whether others still wait.
+    /// Lets the controllers answer the confirmed heartbeats before which everything is applied.
+    /// Returns whether others still wait.
     fn take_applied(&mut self, inputs: &mut Vec<Input>) -> bool {
         let applied = self.context.handle.status().applied;
         let Some(leadership) = self.leadership.as_mut() else { return false };
-        while let Some((_, ticket)) = leadership.unapplied.pop_front_if(|(index, _)| *index <= applied) {
+        while let Some((_, ticket)) =
+            leadership.unapplied.pop_front_if(|(index, _)| *index <= applied)
+        {
             inputs.push(Input::QuorumConfirmed { ticket });
         }
         !leadership.unapplied.is_empty()
@@ -398,7 +437,8 @@ impl ControlLoop {
         if self.leadership.as_ref().is_some_and(|leadership| leadership.control.is_none()) {
             self.load_state();
         }
-        let Some(Leadership { control: Some(control), cursor, .. }) = self.leadership.as_mut() else {
+        let Some(Leadership { control: Some(control), cursor, .. }) = self.leadership.as_mut()
+        else {
             if self.leadership.as_ref().is_some_and(|leadership| leadership.load_at.is_none()) {
                 self.confirm_leadership();
             }
@@ -416,14 +456,18 @@ impl ControlLoop {
                             // The row is corrupt. Ending the process is safer than leading with a
                             // wrong state.
                             panic!(
-                                "failed to read a changed row: {error}; this replica stops, nothing acknowledged is lost"
+                                "failed to read a changed row: {error}; this replica stops, \
+                                 nothing acknowledged is lost"
                             );
                         }
                     }
                 }
             }
             Since::Compacted => {
-                warn!(self.context.logger, "control loop lagged behind the change feed, loading its state again");
+                warn!(
+                    self.context.logger,
+                    "control loop lagged behind the change feed, loading its state again"
+                );
                 // The new state knows neither the waiting heartbeats nor the running proposals.
                 // Workers and controllers repeat them.
                 self.refuse_heartbeats();
@@ -446,8 +490,11 @@ impl ControlLoop {
 
     /// Proposes a newer cluster version once all members support it.
     fn propose_upgrade(&mut self, now: u64) {
-        let Some(upgrade) =
-            self.leadership.as_mut().map(|leadership| &mut leadership.upgrade).filter(|upgrade| upgrade.is_possible())
+        let Some(upgrade) = self
+            .leadership
+            .as_mut()
+            .map(|leadership| &mut leadership.upgrade)
+            .filter(|upgrade| upgrade.is_possible())
         else {
             return;
         };
@@ -479,13 +526,14 @@ impl ControlLoop {
         }
     }
 
-    /// Returns what the controllers have decided since the last call. Each needs a call of `propose`.
+    /// Returns what the controllers have decided since the last call. Each needs a call of
+    /// `propose`.
     pub(crate) fn take_decisions(&mut self) -> Vec<Decision> {
         std::mem::take(&mut self.decisions)
     }
 
-    /// Proposes a decision in its own term only, and never forwards it: a deposed leader could end a
-    /// lease that the new one has renewed.
+    /// Proposes a decision in its own term only, and never forwards it: a deposed leader could end
+    /// a lease that the new one has renewed.
     pub(crate) fn propose(&self, decision: Decision) {
         let Decision { term, tag, commands } = decision;
         if term != self.context.handle.status().term {
@@ -511,15 +559,20 @@ impl ControlLoop {
                 self.decisions.push(Decision { term, tag, commands });
             }
             Action::Aggregate { job_id, round } => {
-                let (inbox, job) = (self.inbox.clone(), job_id.clone());
-                let done = Box::new(move |result| inbox.input(Input::Aggregated { job_id: job, round, result }));
+                let inbox = self.inbox.clone();
+                let job = job_id.clone();
+                let done = Box::new(move |result| {
+                    inbox.input(Input::Aggregated { job_id: job, round, result })
+                });
                 if !self.context.aggregator.start(job_id.clone(), round, done) {
                     let why = "too many rounds are waiting to be aggregated".to_owned();
                     let result = Err(AggregateError::Temporary(why));
                     self.inbox.try_input(Input::Aggregated { job_id, round, result });
                 }
             }
-            Action::Checkpoint { model_artifact } => self.context.checkpoints.start_if_due(model_artifact),
+            Action::Checkpoint { model_artifact } => {
+                self.context.checkpoints.start_if_due(model_artifact)
+            }
             Action::AnswerHeartbeat { ticket, answer } => {
                 if let Some(done) = self.heartbeats.remove(&ticket) {
                     done(answer.map_or_else(
@@ -531,10 +584,14 @@ impl ControlLoop {
                     ));
                 }
             }
-            Action::Explained { ticket, explanation } => self.questions.explained(ticket, explanation),
+            Action::Explained { ticket, explanation } => {
+                self.questions.explained(ticket, explanation)
+            }
             Action::KvLeaseTime { ticket, time } => self.questions.lease_time(ticket, time),
             Action::Planned { ticket, assignments } => self.questions.planned(ticket, assignments),
-            Action::WakeAt(at) => self.wake_at = Some(self.wake_at.map_or(at, |other| other.min(at))),
+            Action::WakeAt(at) => {
+                self.wake_at = Some(self.wake_at.map_or(at, |other| other.min(at)))
+            }
         }
     }
 
@@ -547,7 +604,8 @@ impl ControlLoop {
 }
 
 fn to_heartbeat(request: HeartbeatRequest) -> Heartbeat {
-    let measurements = request.measurements.into_iter().filter(|it| it.task_id.len() <= ID_BYTES_MAX);
+    let measurements =
+        request.measurements.into_iter().filter(|it| it.task_id.len() <= ID_BYTES_MAX);
     Heartbeat {
         measurements: measurements.take(MEASUREMENTS_MAX).collect(),
         held: request.held.iter().map(|lease| (lease.task_id.clone(), lease.epoch)).collect(),
@@ -565,7 +623,10 @@ fn to_heartbeat(request: HeartbeatRequest) -> Heartbeat {
 /// Cuts the text to the length that the state machine keeps. Otherwise the stored text would always
 /// differ from the reported one.
 fn truncated(mut problem: String) -> String {
-    let end = (0..=REASON_BYTES_MAX.min(problem.len())).rev().find(|&at| problem.is_char_boundary(at)).unwrap_or(0);
+    let end = (0..=REASON_BYTES_MAX.min(problem.len()))
+        .rev()
+        .find(|&at| problem.is_char_boundary(at))
+        .unwrap_or(0);
     problem.truncate(end);
     problem
 }
@@ -573,14 +634,16 @@ fn truncated(mut problem: String) -> String {
 fn to_error(refusal: Refusal) -> CallError {
     match refusal {
         Refusal::Overtaken => CallError::Precondition(
-            "a newer process has registered this node; choose another --node-id, or stop the other worker".to_owned(),
+            "a newer process has registered this node; choose another --node-id, or stop the \
+             other worker"
+                .to_owned(),
         ),
-        Refusal::Deregistered => {
-            CallError::Precondition("the cluster has removed this node; start the worker again".to_owned())
-        }
-        Refusal::TooManyNodes => {
-            CallError::Full(format!("the cluster has {NODES_MAX} nodes, and no more are allowed; stop some workers"))
-        }
+        Refusal::Deregistered => CallError::Precondition(
+            "the cluster has removed this node; start the worker again".to_owned(),
+        ),
+        Refusal::TooManyNodes => CallError::Full(format!(
+            "the cluster has {NODES_MAX} nodes, and no more are allowed; stop some workers"
+        )),
     }
 }
 

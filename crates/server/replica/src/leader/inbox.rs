@@ -73,7 +73,8 @@ impl LeaderInbox {
             if !changes_only_keys(changes) {
                 self.wake();
             } else if !is_scheduled.swap(true, Ordering::SeqCst) {
-                let (inbox, is_scheduled) = (self.clone(), is_scheduled.clone());
+                let inbox = self.clone();
+                let is_scheduled = is_scheduled.clone();
                 let wake = move || {
                     is_scheduled.store(false, Ordering::SeqCst);
                     inbox.wake();
@@ -87,7 +88,8 @@ impl LeaderInbox {
     ///
     /// Those of idle workers go in batches. In a large fleet, each would otherwise wake the loop.
     pub(crate) fn heartbeat(&self, request: HeartbeatRequest, done: Callback<HeartbeatResponse>) {
-        let is_idle = request.held.is_empty() && request.incarnation != 0 && request.problem.is_empty();
+        let is_idle =
+            request.held.is_empty() && request.incarnation != 0 && request.problem.is_empty();
         let mut delayed = self.delayed.lock();
         if !is_idle || delayed.len() >= LEADER_INBOX_MAX {
             drop(delayed);
@@ -96,7 +98,10 @@ impl LeaderInbox {
         delayed.push((request, done));
         if delayed.len() == 1 {
             let inbox = self.clone();
-            self.timer.after(Duration::from_millis(HEARTBEAT_BATCH_MS), Box::new(move || inbox.send_delayed()));
+            self.timer.after(
+                Duration::from_millis(HEARTBEAT_BATCH_MS),
+                Box::new(move || inbox.send_delayed()),
+            );
         }
     }
 
@@ -109,7 +114,8 @@ impl LeaderInbox {
         match self.events.try_send(Event::Heartbeat(Box::new(request), done)) {
             Ok(()) => {}
             Err(
-                TrySendError::Full(Event::Heartbeat(_, done)) | TrySendError::Disconnected(Event::Heartbeat(_, done)),
+                TrySendError::Full(Event::Heartbeat(_, done))
+                | TrySendError::Disconnected(Event::Heartbeat(_, done)),
             ) => {
                 done(Err(CallError::Busy("the leader's queue is full".to_owned())));
             }
@@ -120,11 +126,15 @@ impl LeaderInbox {
     /// Asks the controllers. Fails with `Busy` if half of the inbox is full, or all of it for
     /// a lease. The other half is for renewals.
     pub(crate) fn ask(&self, question: Question) {
-        if !matches!(question, Question::KvLease { .. }) && self.events.len() >= LEADER_INBOX_MAX / 2 {
+        if !matches!(question, Question::KvLease { .. })
+            && self.events.len() >= LEADER_INBOX_MAX / 2
+        {
             return question.fail(CallError::Busy("the leader's queue is full".to_owned()));
         }
-        if let Err(TrySendError::Full(Event::Ask(question)) | TrySendError::Disconnected(Event::Ask(question))) =
-            self.events.try_send(Event::Ask(Box::new(question)))
+        if let Err(
+            TrySendError::Full(Event::Ask(question))
+            | TrySendError::Disconnected(Event::Ask(question)),
+        ) = self.events.try_send(Event::Ask(Box::new(question)))
         {
             question.fail(CallError::Busy("the leader's queue is full".to_owned()));
         }
@@ -196,7 +206,9 @@ mod tests {
         let busy = HeartbeatRequest { held: vec![Lease::new()].into(), ..idle.clone() };
         let leaving = HeartbeatRequest { problem: "it drains".to_owned(), ..idle.clone() };
         for _ in 0..2 {
-            for request in [idle.clone(), HeartbeatRequest::new(), busy.clone(), leaving.clone(), idle.clone()] {
+            for request in
+                [idle.clone(), HeartbeatRequest::new(), busy.clone(), leaving.clone(), idle.clone()]
+            {
                 inbox.heartbeat(request, Box::new(|_| ()));
             }
             assert_eq!(queue.try_iter().count(), 3);
@@ -211,7 +223,8 @@ mod tests {
         let (inbox, _queue) = inbox(Timer::new(Arc::new(ManualClock::default())));
         (0..LEADER_INBOX_MAX).for_each(|_| inbox.wake());
         assert_eq!(inbox.queued(), 1, "the loop looks for all changes at once");
-        (0..LEADER_INBOX_MAX).for_each(|_| inbox.ask(Question::Explain("t".to_owned(), Box::new(|_| ()))));
+        (0..LEADER_INBOX_MAX)
+            .for_each(|_| inbox.ask(Question::Explain("t".to_owned(), Box::new(|_| ()))));
         assert_eq!(inbox.queued(), LEADER_INBOX_MAX / 2);
         inbox.heartbeat(HeartbeatRequest::new(), Box::new(|_| ()));
         assert_eq!(inbox.queued(), LEADER_INBOX_MAX / 2 + 1);
@@ -220,7 +233,8 @@ mod tests {
     #[test]
     fn changes_of_keys_wake_the_loop_later_and_other_changes_at_once() {
         use raftgrid_state_machine::{Change, Table};
-        let changes = |tables: [Table; 2]| tables.map(|table| Change { table, key: Vec::new(), value: None });
+        let changes =
+            |tables: [Table; 2]| tables.map(|table| Change { table, key: Vec::new(), value: None });
         let subscribed = |timer: &Timer| {
             let (inbox, queue) = inbox(timer.clone());
             (inbox.subscriber(Arc::new(AtomicBool::new(true))), queue)
@@ -233,7 +247,9 @@ mod tests {
         clock.advance(KEY_CHANGES_DELAY_MS);
         timer.run_due();
         assert_eq!(queue.len(), 1);
-        for tables in [[Table::Kv, Table::KvLease], [Table::Kv, Table::Task], [Table::Meta, Table::KvState]] {
+        for tables in
+            [[Table::Kv, Table::KvLease], [Table::Kv, Table::Task], [Table::Meta, Table::KvState]]
+        {
             let (notify, queue) = subscribed(&timer);
             notify(&changes(tables));
             assert_eq!(queue.len(), 1, "{tables:?}");

@@ -15,7 +15,12 @@ pub(crate) enum Question {
     /// The time of a lease of the etcd API, after renewing it if `renew`.
     KvLease { lease: i64, renew: bool, done: Callback<Option<KvLeaseTime>> },
     /// The assignments of the round after `round`, if that has these contributions.
-    PlanNext { job_id: String, round: u64, contributions: Vec<ContributionRow>, done: Callback<Option<AssignShards>> },
+    PlanNext {
+        job_id: String,
+        round: u64,
+        contributions: Vec<ContributionRow>,
+        done: Callback<Option<AssignShards>>,
+    },
 }
 
 impl Question {
@@ -39,10 +44,15 @@ impl Questions {
     pub(crate) fn ask(&mut self, ticket: u64, mut question: Question) -> Input {
         let input = match &mut question {
             Question::Explain(task_id, _) => Input::Explain { ticket, task_id: task_id.clone() },
-            Question::KvLease { lease, renew, .. } => Input::KvLease { ticket, lease: *lease, renew: *renew },
-            Question::PlanNext { job_id, round, contributions, .. } => {
-                Input::PlanNext { ticket, job_id: take(job_id), round: *round, contributions: take(contributions) }
+            Question::KvLease { lease, renew, .. } => {
+                Input::KvLease { ticket, lease: *lease, renew: *renew }
             }
+            Question::PlanNext { job_id, round, contributions, .. } => Input::PlanNext {
+                ticket,
+                job_id: take(job_id),
+                round: *round,
+                contributions: take(contributions),
+            },
         };
         self.open.insert(ticket, question);
         input
@@ -66,8 +76,8 @@ impl Questions {
         }
     }
 
-    /// Fails the questions that this turn did not answer. That happens only while a new leader loads
-    /// its state.
+    /// Fails the questions that this turn did not answer. That happens only while a new leader
+    /// loads its state.
     pub(crate) fn refuse(&mut self) {
         for (_, question) in take(&mut self.open) {
             question.fail(CallError::Unavailable("a new leader is taking over".to_owned()));

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use crossbeam::channel::bounded;
 use raftgrid_controllers::Config;
 use raftgrid_proto::v1::{
-    Assign, Assignment, Command_oneof_kind as Kind, HeartbeatRequest, Lease, Node, RegisterNode, SubmitTask,
+    Assign, Assignment, Command_oneof_kind as Kind, HeartbeatRequest, Lease, Node, RegisterNode,
+    SubmitTask,
 };
 use raftgrid_raft_driver::testing::{MemoryDisk, MemoryLog, MemoryMachine};
 use raftgrid_raft_driver::{RaftHandle, Role, SteppedRunner};
@@ -31,13 +32,22 @@ fn running_task() -> (FixedRows, HeartbeatRequest) {
     let mut register = RegisterNode { boot_nonce: 7, ..RegisterNode::default() };
     register.set_node(Node { node_id: "w".into(), ..Node::default() });
     let incarnation = rows.run(1, Kind::register_node(register));
-    let submit = SubmitTask { task_id: "t".into(), task_type: "command".into(), ..SubmitTask::default() };
+    let submit =
+        SubmitTask { task_id: "t".into(), task_type: "command".into(), ..SubmitTask::default() };
     rows.run(2, Kind::submit_task(submit));
-    let assignment = Assignment { task_id: "t".into(), node_id: "w".into(), ..Assignment::default() };
+    let assignment =
+        Assignment { task_id: "t".into(), node_id: "w".into(), ..Assignment::default() };
     let assign = Assign { assignments: vec![assignment].into(), ..Assign::default() };
-    let lease = Lease { task_id: "t".into(), epoch: rows.run(3, Kind::assign(assign)), ..Lease::default() };
+    let lease =
+        Lease { task_id: "t".into(), epoch: rows.run(3, Kind::assign(assign)), ..Lease::default() };
     let held = vec![lease].into();
-    let heartbeat = HeartbeatRequest { node_id: "w".into(), boot_nonce: 7, incarnation, held, ..Default::default() };
+    let heartbeat = HeartbeatRequest {
+        node_id: "w".into(),
+        boot_nonce: 7,
+        incarnation,
+        held,
+        ..Default::default()
+    };
     (rows, heartbeat)
 }
 
@@ -57,7 +67,8 @@ fn lead() -> (RaftHandle, Group) {
     let (log, machine) = MemoryDisk::bootstrapped(&[1]).open();
     let mut config = raftgrid_raft_driver::Config::new(1);
     config.client_inbox_max = CLIENT_INBOX;
-    let (handle, mut group) = SteppedRunner::start(&config, log, machine, NoGroup, NoGroup, &logger()).expect("valid");
+    let (handle, mut group) =
+        SteppedRunner::start(&config, log, machine, NoGroup, NoGroup, &logger()).expect("valid");
     while handle.status().role != Role::Leader {
         group.tick();
         settle(&mut group);
@@ -67,7 +78,8 @@ fn lead() -> (RaftHandle, Group) {
 
 fn control_loop(handle: &RaftHandle, rows: FixedRows) -> (LeaderInbox, ControlLoop) {
     let fixture = TestFixture::new(1);
-    let (artifacts, clock) = (fixture.nodes[&1].clone(), fixture.clock.clone());
+    let artifacts = fixture.nodes[&1].clone();
+    let clock = fixture.clock.clone();
     let proposals = proposals(handle, artifacts.peers.clone(), clock.clone());
     let pool = Executor::Stepped(Vec::new()).blocking_pool("aggregate", 1, 1);
     let models = Arc::new(Models::new(artifacts.clone()));
@@ -92,7 +104,8 @@ fn control_loop(handle: &RaftHandle, rows: FixedRows) -> (LeaderInbox, ControlLo
         cluster_version_max: 1,
         logger: logger(),
     };
-    let (inbox, queue) = inbox(crate::timer::Timer::new(Arc::new(raftgrid_os::clock::ManualClock::default())));
+    let (inbox, queue) =
+        inbox(crate::timer::Timer::new(Arc::new(raftgrid_os::clock::ManualClock::default())));
     (inbox.clone(), ControlLoop::new(context, inbox, queue))
 }
 
@@ -109,10 +122,14 @@ fn a_lease_is_renewed_while_the_queue_for_proposals_is_full() {
     (0..CLIENT_INBOX).for_each(|_| handle.propose(Bytes::from_static(b"work"), Box::new(|_| ())));
     assert_eq!(handle.queued().0, CLIENT_INBOX);
     let (sender, answer) = bounded(1);
-    inbox.heartbeat(heartbeat, Box::new(move |answer| sender.send(answer).expect("the test waits")));
+    inbox
+        .heartbeat(heartbeat, Box::new(move |answer| sender.send(answer).expect("the test waits")));
     leader.turn(None);
     group.turn().expect("memory does not fail");
     leader.turn(None);
-    let answer = answer.try_recv().expect("the heartbeat waits for nothing else").expect("this replica leads");
+    let answer = answer
+        .try_recv()
+        .expect("the heartbeat waits for nothing else")
+        .expect("this replica leads");
     assert!(answer.get_revoked().is_empty() && answer.get_not_renewed().is_empty(), "{answer:?}");
 }

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use raftgrid_os::clock::Clock;
 use raftgrid_proto::v1::{
-    Command, Command_oneof_kind, JobRow, NextShardsRequest, NextShardsResponse, TaskRow, TrainerReady,
+    Command, Command_oneof_kind, JobRow, NextShardsRequest, NextShardsResponse, TaskRow,
+    TrainerReady,
 };
 use raftgrid_state_machine::watched::Watched;
 use raftgrid_state_machine::{Rows, Table, keys, views};
@@ -32,7 +33,11 @@ pub(crate) struct ShardPolls {
 
 impl ShardPolls {
     /// Implements `ports::Leader::next_shards`.
-    pub(crate) fn next_shards(self: &Arc<Self>, request: NextShardsRequest, done: Callback<NextShardsResponse>) {
+    pub(crate) fn next_shards(
+        self: &Arc<Self>,
+        request: NextShardsRequest,
+        done: Callback<NextShardsResponse>,
+    ) {
         let deadline = self.clock.monotonic_ms() + u64::from(request.wait_ms.min(POLL_WAIT_MS_MAX));
         self.next_shards_until(request, deadline, done);
     }
@@ -88,7 +93,8 @@ impl ShardPolls {
         }
         let mut found = shards_for(rows, &task, &job, request)?;
         if request.wanted_model > job.get_job().model_version {
-            found.response.has_wanted_model = self.models.offered(&job, request.wanted_model).is_some();
+            found.response.has_wanted_model =
+                self.models.offered(&job, request.wanted_model).is_some();
             found.ready |= found.response.has_wanted_model;
             // The leader offers an update just before it begins its artifact.
             found.watched.push((Table::ArtifactByJob, keys::number(job.sequence)));
@@ -97,7 +103,11 @@ impl ShardPolls {
     }
 
     fn report_ready(&self, request: &NextShardsRequest) {
-        let ready = TrainerReady { task_id: request.task_id.clone(), epoch: request.lease_epoch, ..Default::default() };
+        let ready = TrainerReady {
+            task_id: request.task_id.clone(),
+            epoch: request.lease_epoch,
+            ..Default::default()
+        };
         let mut command = Command::new();
         command.kind = Some(Command_oneof_kind::trainer_ready(ready));
         // If the proposal is lost, the next poll repeats it.
@@ -117,7 +127,9 @@ impl ShardPolls {
             let open: Vec<TaskRow> = views::tasks_of_job(rows.as_ref(), job.sequence)?
                 .into_iter()
                 .filter(|row| row.open_epoch != 0)
-                .filter(|row| query.node_id.is_empty() || row.get_task().assigned_node_id == query.node_id)
+                .filter(|row| {
+                    query.node_id.is_empty() || row.get_task().assigned_node_id == query.node_id
+                })
                 .collect();
             <[TaskRow; 1]>::try_from(open).ok().map(|[row]| row)
         } else {

@@ -1,7 +1,8 @@
 //! The long polls with which workers ask for tasks.
 //!
-//! A poll reads the rows. If there is nothing to return, it waits until the tasks of its node change.
-//! A fleet keeps thousands of polls open for minutes, so nothing else wakes one without a reason.
+//! A poll reads the rows. If there is nothing to return, it waits until the tasks of its node
+//! change. A fleet keeps thousands of polls open for minutes, so nothing else wakes one without a
+//! reason.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +17,9 @@ use raftgrid_raft_driver::{RaftHandle, Role};
 use raftgrid_state_machine::{Rows, Table, keys, views};
 
 use crate::leader::in_flight::InFlight;
-use crate::limits::{POLL_BYTES_MAX, POLL_TASKS_MAX, POLL_WAIT_MS_MAX, TASK_RESEND_MS, WORKER_POLL_WAIT_MS_MAX};
+use crate::limits::{
+    POLL_BYTES_MAX, POLL_TASKS_MAX, POLL_WAIT_MS_MAX, TASK_RESEND_MS, WORKER_POLL_WAIT_MS_MAX,
+};
 use crate::log::change_feed::ChangeFeed;
 use crate::log::views::Views;
 use crate::ports::{CallError, Callback};
@@ -28,8 +31,8 @@ pub(crate) struct TaskPolls {
     clock: Arc<dyn Clock>,
     in_flight: Mutex<InFlight>,
     next_number: AtomicU64,
-    /// The newest poll of each node. The replica doesn't notice that a worker has cancelled an older
-    /// one, which would take its next task.
+    /// The newest poll of each node. The replica doesn't notice that a worker has cancelled an
+    /// older one, which would take its next task.
     newest: Mutex<BTreeMap<String, Newest>>,
 }
 
@@ -47,7 +50,8 @@ struct Poll {
 }
 
 impl Poll {
-    /// Returns the node id, or `None` for a client without leases. That gets its task again in each poll.
+    /// Returns the node id, or `None` for a client without leases. That gets its task again in each
+    /// poll.
     fn worker(&self) -> Option<String> {
         (self.request.incarnation != 0).then(|| self.request.node_id.clone())
     }
@@ -72,18 +76,29 @@ impl TaskPolls {
         Self { views, change_feed, handle, clock, in_flight, next_number, newest }
     }
 
-    /// Call it when the replica no longer leads. A deposed leader without connections sees no changes.
+    /// Call it when the replica no longer leads. A deposed leader without connections sees no
+    /// changes.
     pub(crate) fn end_all(change_feed: &ChangeFeed) {
         change_feed.expire_watchers_of(Table::TaskByNode);
     }
 
     /// Implements `ports::Leader::poll_task`.
-    pub(crate) fn poll(self: &Arc<Self>, request: PollTaskRequest, done: Callback<PollTaskResponse>) {
-        let wait_ms_max = if request.incarnation == 0 { POLL_WAIT_MS_MAX.into() } else { WORKER_POLL_WAIT_MS_MAX };
+    pub(crate) fn poll(
+        self: &Arc<Self>,
+        request: PollTaskRequest,
+        done: Callback<PollTaskResponse>,
+    ) {
+        let wait_ms_max = if request.incarnation == 0 {
+            POLL_WAIT_MS_MAX.into()
+        } else {
+            WORKER_POLL_WAIT_MS_MAX
+        };
         let deadline_ms = self.clock.monotonic_ms() + u64::from(request.wait_ms).min(wait_ms_max);
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let poll = Poll { request, number, deadline_ms, done };
-        let older = poll.worker().and_then(|worker| self.newest.lock().insert(worker, Newest { number, wait: None }));
+        let older = poll
+            .worker()
+            .and_then(|worker| self.newest.lock().insert(worker, Newest { number, wait: None }));
         if let Some(wait) = older.and_then(|older| older.wait) {
             self.change_feed.expire(wait);
         }
@@ -103,19 +118,31 @@ impl TaskPolls {
         match self.assigned_tasks(rows.as_ref(), &poll.request) {
             Ok(Assigned { tasks, has_in_flight }) if tasks.is_empty() && left_ms > 0 => {
                 // A task that the worker doesn't start must be returned again.
-                self.wait(poll, position, if has_in_flight { left_ms.min(TASK_RESEND_MS) } else { left_ms });
+                self.wait(
+                    poll,
+                    position,
+                    if has_in_flight { left_ms.min(TASK_RESEND_MS) } else { left_ms },
+                );
             }
             found => self.answer(poll, found.map(|found| found.tasks)),
         }
     }
 
     fn wait(self: &Arc<Self>, poll: Poll, position: u64, wait_ms: u64) {
-        let (polls, worker, number) = (self.clone(), poll.worker(), poll.number);
+        let polls = self.clone();
+        let worker = poll.worker();
+        let number = poll.number;
         let watched = vec![(Table::TaskByNode, keys::node_tasks(&poll.request.node_id))];
-        let (timeout, wake) = (Duration::from_millis(wait_ms), Box::new(move |_| polls.look(poll)));
-        let Some(wait) = self.change_feed.wait_for_change(position, Some(watched), timeout, wake) else { return };
+        let timeout = Duration::from_millis(wait_ms);
+        let wake = Box::new(move |_| polls.look(poll));
+        let Some(wait) = self.change_feed.wait_for_change(position, Some(watched), timeout, wake)
+        else {
+            return;
+        };
         // Either may have changed before the wait began.
-        if !self.update_newest(worker.as_deref(), number, Some(wait)) || self.handle.status().role != Role::Leader {
+        if !self.update_newest(worker.as_deref(), number, Some(wait))
+            || self.handle.status().role != Role::Leader
+        {
             self.change_feed.expire(wait);
         }
     }
@@ -143,16 +170,24 @@ impl TaskPolls {
         }));
     }
 
-    fn assigned_tasks(&self, rows: &dyn Rows, request: &PollTaskRequest) -> Result<Assigned, CallError> {
+    fn assigned_tasks(
+        &self,
+        rows: &dyn Rows,
+        request: &PollTaskRequest,
+    ) -> Result<Assigned, CallError> {
         let now = self.clock.monotonic_ms();
         let tasks_max = usize::try_from(request.max_tasks).unwrap_or(1).clamp(1, POLL_TASKS_MAX);
         let found = views::tasks_of_node(rows, &request.node_id)?;
         let mut in_flight = self.in_flight.lock();
         in_flight.expire(now);
-        let (mut assigned, mut bytes) = (Assigned::default(), 0);
+        let mut assigned = Assigned::default();
+        let mut bytes = 0;
         for row in found {
             let task = row.get_task();
-            if task.status != TaskStatus::ASSIGNED || row.open_epoch == 0 || assigned.tasks.len() == tasks_max {
+            if task.status != TaskStatus::ASSIGNED
+                || row.open_epoch == 0
+                || assigned.tasks.len() == tasks_max
+            {
                 continue;
             }
             // The tasks must fit into one message. The next poll returns the rest.

@@ -30,7 +30,9 @@ pub(crate) struct Event {
 
 /// Returns the memory that the changes of an entry take in the feed.
 pub(crate) fn feed_bytes(changes: &[Change]) -> usize {
-    let bytes = |change: &Change| size_of::<Change>() + change.key.len() + change.value.as_ref().map_or(0, Vec::len);
+    let bytes = |change: &Change| {
+        size_of::<Change>() + change.key.len() + change.value.as_ref().map_or(0, Vec::len)
+    };
     size_of::<Event>() + changes.iter().map(bytes).sum::<usize>()
 }
 
@@ -73,17 +75,26 @@ impl State {
     fn changed_since(&self, position: u64, watched: Option<&Watched>) -> bool {
         let newer = self.events.iter().rev().take_while(|event| event.position > position);
         position < self.dropped
-            || newer.into_iter().any(|event| watched.is_none_or(|watched| touches(watched, &event.changes)))
+            || newer
+                .into_iter()
+                .any(|event| watched.is_none_or(|watched| touches(watched, &event.changes)))
     }
 
     /// Drops the events that are no longer needed, or that exceed the limit.
     fn shorten(&mut self) {
-        let positions = self.cursors.iter().filter_map(Weak::upgrade).map(|position| position.load(Ordering::Relaxed));
+        let positions = self
+            .cursors
+            .iter()
+            .filter_map(Weak::upgrade)
+            .map(|position| position.load(Ordering::Relaxed));
         let read = positions.min().unwrap_or(u64::MAX);
         // The newest event stays, however large it is.
         while self.events.len() > 1 && self.bytes > FEED_BYTES_MIN {
             let is_full = self.bytes > FEED_BYTES_MAX;
-            let Some(oldest) = self.events.pop_front_if(|event| is_full || event.position <= read) else { break };
+            let Some(oldest) = self.events.pop_front_if(|event| is_full || event.position <= read)
+            else {
+                break;
+            };
             self.bytes -= feed_bytes(&oldest.changes);
             self.dropped = oldest.position;
         }
@@ -146,12 +157,17 @@ impl ChangeFeed {
     /// in order of position.
     pub(crate) fn publish(&self, position: u64, changes: Vec<Change>) {
         let mut state = self.state.lock();
-        assert!(position >= state.last, "entries are applied in order, but {position} came after {}", state.last);
+        assert!(
+            position >= state.last,
+            "entries are applied in order, but {position} came after {}",
+            state.last
+        );
         state.last = position;
         self.unread.fetch_add(1, Ordering::Relaxed);
         self.report_demand(&mut state);
         let affected = state.watch_index.take_affected(&changes);
-        let woken: Vec<Waiter> = affected.iter().filter_map(|id| state.waiters.remove(id)).collect();
+        let woken: Vec<Waiter> =
+            affected.iter().filter_map(|id| state.waiters.remove(id)).collect();
         let unchanged_revision = state.kv_revision;
         state.kv_revision = kv_revision(&changes).unwrap_or(unchanged_revision);
         state.bytes += feed_bytes(&changes);
@@ -168,7 +184,8 @@ impl ChangeFeed {
     pub(crate) fn reset(&self, position: u64) {
         let mut state = self.state.lock();
         state.events.clear();
-        (state.bytes, state.kv_revision) = (0, 0);
+        state.bytes = 0;
+        state.kv_revision = 0;
         state.dropped = position;
         state.last = position;
         state.watch_index = WatchIndex::default();
@@ -210,7 +227,8 @@ impl ChangeFeed {
 
     /// Returns a cursor at position 0.
     pub(crate) fn cursor(&self) -> Cursor {
-        let (cursor, mut state) = (Cursor(Arc::default()), self.state.lock());
+        let cursor = Cursor(Arc::default());
+        let mut state = self.state.lock();
         state.cursors.retain(|position| position.strong_count() > 0);
         state.cursors.push(Arc::downgrade(&cursor.0));
         cursor
@@ -218,7 +236,8 @@ impl ChangeFeed {
 
     /// Returns the events after the cursor, and moves it to their end.
     pub(crate) fn since(&self, cursor: &Cursor) -> Since {
-        let (state, position) = (self.state.lock(), cursor.0.load(Ordering::Relaxed));
+        let state = self.state.lock();
+        let position = cursor.0.load(Ordering::Relaxed);
         if position < state.dropped {
             return Since::Compacted;
         }
@@ -286,7 +305,8 @@ impl ChangeFeed {
         }
     }
 
-    /// Soon ends all waits for rows of a table, as if their time were over. Never calls them back itself.
+    /// Soon ends all waits for rows of a table, as if their time were over. Never calls them back
+    /// itself.
     pub(crate) fn expire_watchers_of(&self, table: Table) {
         let change_feed = self.clone();
         let expire = move || {
@@ -346,12 +366,20 @@ mod tests {
 
     #[test]
     fn the_state_is_in_demand_after_a_read_and_while_a_client_waits() {
-        let (change_feed, (sender, reports)) = (feed(), unbounded());
+        let change_feed = feed();
+        let (sender, reports) = unbounded();
         change_feed.on_demand(Box::new(move |demand| sender.send(demand).unwrap()));
-        let publish_many = || (0..UNREAD_ENTRIES_MAX).for_each(|_| change_feed.publish(1, Vec::new()));
+        let publish_many =
+            || (0..UNREAD_ENTRIES_MAX).for_each(|_| change_feed.publish(1, Vec::new()));
         let reported = || reports.try_iter().collect::<Vec<bool>>();
-        let (timeout, jobs) = (Duration::from_secs(1), vec![(Table::Job, Vec::new())]);
-        change_feed.wait_for_change(0, Some(vec![(Table::Member, Vec::new())]), timeout, Box::new(|_| {}));
+        let timeout = Duration::from_secs(1);
+        let jobs = vec![(Table::Job, Vec::new())];
+        change_feed.wait_for_change(
+            0,
+            Some(vec![(Table::Member, Vec::new())]),
+            timeout,
+            Box::new(|_| {}),
+        );
         change_feed.wait_for_client(u64::MAX, Some(Vec::new()), timeout, Box::new(|_| {}));
         publish_many();
         assert_eq!(reported(), [false], "the replica's own waits and sleeping clients don't count");
@@ -368,9 +396,11 @@ mod tests {
 
     #[test]
     fn a_waiter_wakes_only_for_changes_of_its_rows() {
-        let (change_feed, (sender, woken)) = (feed(), unbounded());
+        let change_feed = feed();
+        let (sender, woken) = unbounded();
         let wait = |position| {
-            let (sender, watched) = (sender.clone(), vec![(Table::Kv, b"jobs/".to_vec())]);
+            let sender = sender.clone();
+            let watched = vec![(Table::Kv, b"jobs/".to_vec())];
             let wake = Box::new(move |woken: Woken| sender.send(woken.unchanged_revision).unwrap());
             change_feed.wait_for_change(position, Some(watched), Duration::from_secs(1), wake);
         };
@@ -392,8 +422,10 @@ mod tests {
         let change_feed = feed();
         let publish = |positions: std::ops::RangeInclusive<u64>| {
             for position in positions {
-                change_feed
-                    .publish(position, vec![Change { value: Some(vec![0; 1 << 20]), ..change(Table::Kv, b"k") }]);
+                change_feed.publish(
+                    position,
+                    vec![Change { value: Some(vec![0; 1 << 20]), ..change(Table::Kv, b"k") }],
+                );
             }
             change_feed.counts().0
         };

@@ -3,8 +3,8 @@
 //! It continues from the last known cluster time by the leader's monotonic clock, and approaches
 //! the wall clock by at most 10 %. So it never runs backwards and never jumps with the wall clock.
 //!
-//! It stops while no replica runs. The first leader after such an outage moves it forward to its own
-//! wall clock at once (decision 0045).
+//! It stops while no replica runs. The first leader after such an outage moves it forward to its
+//! own wall clock at once (decision 0045).
 
 use raftgrid_controllers::Outage;
 
@@ -28,7 +28,12 @@ pub struct ClusterTime {
 impl ClusterTime {
     /// Starts from the time in the state tables, which was read at `monotonic_ms`.
     pub fn new(cluster_ms: u64, monotonic_ms: u64) -> Self {
-        Self { now_ms: cluster_ms, observed_at_ms: monotonic_ms, after_start: true, outage: Outage::default() }
+        Self {
+            now_ms: cluster_ms,
+            observed_at_ms: monotonic_ms,
+            after_start: true,
+            outage: Outage::default(),
+        }
     }
 
     /// Another replica leads, so it has made up for an outage.
@@ -42,7 +47,8 @@ impl ClusterTime {
     }
 
     fn set(&mut self, now_ms: u64, monotonic_ms: u64) {
-        (self.now_ms, self.observed_at_ms) = (now_ms, self.observed_at_ms.max(monotonic_ms));
+        self.now_ms = now_ms;
+        self.observed_at_ms = self.observed_at_ms.max(monotonic_ms);
     }
 
     /// Takes over the time of an applied batch, if it is ahead.
@@ -52,8 +58,8 @@ impl ClusterTime {
         }
     }
 
-    /// Returns the time for a batch that the leader proposes now. A new cluster starts with the wall
-    /// clock, and one that was down continues with it.
+    /// Returns the time for a batch that the leader proposes now. A new cluster starts with the
+    /// wall clock, and one that was down continues with it.
     pub fn stamp(&mut self, monotonic_ms: u64, wall_ms: u64) -> u64 {
         let after_start = std::mem::take(&mut self.after_start);
         if self.now_ms == 0 {
@@ -114,9 +120,17 @@ mod tests {
     fn the_first_leader_after_an_outage_continues_with_its_wall_clock() {
         let mut time = ClusterTime::new(1_000_000, 100);
         time.observe(1_000_500, 200);
-        assert_eq!(time.stamp(300, 9_000_000), 9_000_000, "entries that are applied again change nothing");
+        assert_eq!(
+            time.stamp(300, 9_000_000),
+            9_000_000,
+            "entries that are applied again change nothing"
+        );
         assert_eq!(time.outage(), Outage { from_ms: 1_000_600, until_ms: 9_000_000 });
-        assert_eq!(time.stamp(1_300, 20_000_000), 9_001_100, "later, the wall clock may have jumped");
+        assert_eq!(
+            time.stamp(1_300, 20_000_000),
+            9_001_100,
+            "later, the wall clock may have jumped"
+        );
     }
 
     #[test]

@@ -78,14 +78,20 @@ impl DiskMonitor {
                 self.cache.limit_recycled_files(free_bytes);
                 self.record(free_bytes, low);
             }
-            Err(cause) => warn!(self.logger, "failed to measure free disk space"; "cause" => %cause),
+            Err(cause) => {
+                warn!(self.logger, "failed to measure free disk space"; "cause" => %cause)
+            }
         }
     }
 
     fn record(&mut self, free_bytes: u64, low: bool) {
         let before = self.disk_space.update(free_bytes, low);
         if low && !before {
-            error!(self.logger, "disk almost full, new data is refused"; "free_bytes" => free_bytes);
+            error!(
+                self.logger,
+                "disk almost full, new data is refused";
+                "free_bytes" => free_bytes
+            );
         } else if before && !low {
             info!(self.logger, "disk has enough space again"; "free_bytes" => free_bytes);
         }
@@ -121,15 +127,22 @@ impl BudgetReporter {
             return;
         }
         let (rows, _) = self.views.view();
-        let member = views::members(rows.as_ref()).is_ok_and(|all| all.iter().any(|row| row.node_id == self.node));
+        let member = views::members(rows.as_ref())
+            .is_ok_and(|all| all.iter().any(|row| row.node_id == self.node));
         if !member
-            || !views::replica_usage(rows.as_ref(), self.node).is_ok_and(|budget| budget.bytes_max != self.bytes_max)
+            || !views::replica_usage(rows.as_ref(), self.node)
+                .is_ok_and(|budget| budget.bytes_max != self.bytes_max)
         {
             return;
         }
         self.checks_until_retry = BUDGET_RETRY_CHECKS;
-        let set = SetDiskQuota { node_id: self.node, bytes_max: self.bytes_max, ..SetDiskQuota::default() };
-        let command = Command { kind: Some(Command_oneof_kind::set_disk_quota(set)), ..Command::default() };
+        let set = SetDiskQuota {
+            node_id: self.node,
+            bytes_max: self.bytes_max,
+            ..SetDiskQuota::default()
+        };
+        let command =
+            Command { kind: Some(Command_oneof_kind::set_disk_quota(set)), ..Command::default() };
         self.proposals.propose(vec![command], Box::new(|_| ()));
     }
 }

@@ -22,7 +22,8 @@ impl DiskSpace {
     /// Fails with `Full` if the disk is almost full.
     pub(crate) fn check(&self) -> Result<(), CallError> {
         if self.low.load(Ordering::Relaxed) {
-            let why = "the disk of this replica is almost full (below disk.low_water_bytes); free space, or delete jobs and artifacts";
+            let why = "the disk of this replica is almost full (below disk.low_water_bytes); \
+                       free space, or delete jobs and artifacts";
             return Err(CallError::Full(why.to_owned()));
         }
         Ok(())
@@ -42,13 +43,18 @@ impl DiskSpace {
 
     /// Fails with `Full` if the disk here is almost full, or those of so many replicas that the
     /// group lacks space. Accepts commands that free space.
-    pub(crate) fn check_commands(&self, commands: &[Command], group_lacks_space: bool) -> Result<(), CallError> {
+    pub(crate) fn check_commands(
+        &self,
+        commands: &[Command],
+        group_lacks_space: bool,
+    ) -> Result<(), CallError> {
         if commands.iter().all(frees_space) {
             return Ok(());
         }
         self.check()?;
         if group_lacks_space {
-            let why = "the disks of too many replicas are almost full; free space there, or delete jobs and artifacts";
+            let why = "the disks of too many replicas are almost full; free space there, or \
+                       delete jobs and artifacts";
             return Err(CallError::Full(why.to_owned()));
         }
         Ok(())
@@ -58,20 +64,31 @@ impl DiskSpace {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raftgrid_proto::v1::{Command_oneof_kind, CommitGradient, CommitModel, DeleteArtifact, SubmitTask};
+    use raftgrid_proto::v1::{
+        Command_oneof_kind, CommitGradient, CommitModel, DeleteArtifact, SubmitTask,
+    };
 
     #[test]
     fn on_a_full_disk_only_commands_that_free_space_are_accepted() {
         let disk_space = DiskSpace::default();
-        let submit = Command { kind: Some(Command_oneof_kind::submit_task(SubmitTask::new())), ..Command::default() };
-        let delete =
-            Command { kind: Some(Command_oneof_kind::delete_artifact(DeleteArtifact::new())), ..Command::default() };
-        let (submits, deletes) = ([submit.clone()], [delete.clone()]);
+        let submit = Command {
+            kind: Some(Command_oneof_kind::submit_task(SubmitTask::new())),
+            ..Command::default()
+        };
+        let delete = Command {
+            kind: Some(Command_oneof_kind::delete_artifact(DeleteArtifact::new())),
+            ..Command::default()
+        };
+        let submits = [submit.clone()];
+        let deletes = [delete.clone()];
         assert_eq!(disk_space.check_commands(&submits, false), Ok(()));
         assert!(matches!(disk_space.check_commands(&submits, true), Err(CallError::Full(_))));
         assert_eq!(disk_space.check_commands(&deletes, true), Ok(()));
         disk_space.low.store(true, Ordering::Relaxed);
-        assert!(matches!(disk_space.check_commands(&[delete, submit], false), Err(CallError::Full(_))));
+        assert!(matches!(
+            disk_space.check_commands(&[delete, submit], false),
+            Err(CallError::Full(_))
+        ));
         assert_eq!(disk_space.check_commands(&deletes, false), Ok(()));
         assert!(matches!(disk_space.check(), Err(CallError::Full(_))));
     }
@@ -81,7 +98,10 @@ mod tests {
         let gradient = Command_oneof_kind::commit_gradient(CommitGradient::new());
         for kind in [gradient, Command_oneof_kind::commit_model(CommitModel::new())] {
             let command = Command { kind: Some(kind), ..Command::default() };
-            assert!(matches!(DiskSpace::default().check_commands(&[command], true), Err(CallError::Full(_))));
+            assert!(matches!(
+                DiskSpace::default().check_commands(&[command], true),
+                Err(CallError::Full(_))
+            ));
         }
     }
 }

@@ -28,7 +28,8 @@ pub struct Proposals {
     pub peers: Arc<dyn Peers>,
     pub clock: Arc<dyn Clock>,
     pub cluster_time: Mutex<ClusterTime>,
-    /// How long replies are kept for retries. Batches carry it, so that all replicas use the same value.
+    /// How long replies are kept for retries. Batches carry it, so that all replicas use the same
+    /// value.
     pub(crate) request_age_ms: u64,
     pub(crate) disk_space: DiskSpace,
     /// For the current cluster version.
@@ -47,7 +48,9 @@ impl Proposals {
         if status.role != Role::Leader {
             return done(Err(CallError::NotLeader { leader: status.leader }));
         }
-        if let Err(full) = self.disk_space.check_commands(batch.get_commands(), status.lacks_disk_space) {
+        if let Err(full) =
+            self.disk_space.check_commands(batch.get_commands(), status.lacks_disk_space)
+        {
             return done(Err(full));
         }
         if let Err(new) = self.check_version(batch.get_commands()) {
@@ -56,7 +59,11 @@ impl Proposals {
         let stamp = {
             let mut time = self.cluster_time.lock();
             let stamp = time.stamp(self.clock.monotonic_ms(), self.clock.wall_ms());
-            if raftgrid_base::mutant::on("cluster_time_from_wall_clock") { self.clock.wall_ms() } else { stamp }
+            if raftgrid_base::mutant::on("cluster_time_from_wall_clock") {
+                self.clock.wall_ms()
+            } else {
+                stamp
+            }
         };
         batch.set_cluster_time_ms(stamp);
         batch.set_request_age_ms(self.request_age_ms);
@@ -68,13 +75,16 @@ impl Proposals {
         };
         if payload.len() > COMMAND_BYTES_MAX {
             return done(Err(CallError::Invalid(format!(
-                "the request is {} bytes as a command; the limit is {COMMAND_BYTES_MAX}: put the bytes into an artifact",
+                "the request is {} bytes as a command; the limit is {COMMAND_BYTES_MAX}: put \
+                 the bytes into an artifact",
                 payload.len()
             ))));
         }
         self.handle.propose(
             Bytes::from(payload),
-            Box::new(move |outcome| done(outcome.map_err(propose_failed).and_then(|it| decode_replies(&it.reply)))),
+            Box::new(move |outcome| {
+                done(outcome.map_err(propose_failed).and_then(|it| decode_replies(&it.reply)))
+            }),
         );
     }
 
@@ -91,13 +101,17 @@ impl Proposals {
             let before = time.stamp(self.clock.monotonic_ms(), self.clock.wall_ms());
             if !time.advance_to(to, self.clock.monotonic_ms()) {
                 return done(Err(CallError::Precondition(format!(
-                    "cluster time is {before} ms since 1970, which is after {to}; it never goes back"
+                    "cluster time is {before} ms since 1970, which is after {to}; it never goes \
+                     back"
                 ))));
             }
             (before, to)
         };
         // Every batch carries the time, even an empty one.
-        self.propose_local(CommandBatch::new(), Box::new(move |replies| done(replies.map(|_| (before, to)))));
+        self.propose_local(
+            CommandBatch::new(),
+            Box::new(move |replies| done(replies.map(|_| (before, to)))),
+        );
     }
 
     /// Refuses commands that need a newer cluster version. An older replica could misread them.
@@ -108,19 +122,23 @@ impl Proposals {
             ));
         }
         let current = self.versions.current();
-        let needed = commands.iter().filter_map(|command| command.kind.as_ref()).map(minimum_version).max();
+        let needed =
+            commands.iter().filter_map(|command| command.kind.as_ref()).map(minimum_version).max();
         match needed.filter(|needed| *needed > current) {
-            Some(needed) => {
-                Err(CallError::Precondition(format!("needs cluster version {needed}, the cluster is at {current}")))
-            }
+            Some(needed) => Err(CallError::Precondition(format!(
+                "needs cluster version {needed}, the cluster is at {current}"
+            ))),
             None => Ok(()),
         }
     }
 
     fn with_metrics(&self, done: Callback<Vec<CommandReply>>) -> Callback<Vec<CommandReply>> {
-        let (metrics, clock, started_us) = (self.metrics.clone(), self.clock.clone(), self.clock.monotonic_us());
+        let metrics = self.metrics.clone();
+        let clock = self.clock.clone();
+        let started_us = self.clock.monotonic_us();
         Box::new(move |outcome| {
-            metrics.proposed(clock.monotonic_us().saturating_sub(started_us), outcome.as_ref().err());
+            metrics
+                .proposed(clock.monotonic_us().saturating_sub(started_us), outcome.as_ref().err());
             done(outcome);
         })
     }
@@ -135,13 +153,17 @@ impl Proposals {
     pub fn propose_and_wait(&self, commands: Vec<Command>) -> Result<Vec<CommandReply>, CallError> {
         let (sender, outcome) = bounded(1);
         self.propose(commands, Box::new(move |it| drop(sender.send(it))));
-        receive(&*self.clock, &outcome, Duration::from_millis(PROPOSE_WAIT_MS)).unwrap_or(Err(CallError::Unknown))
+        receive(&*self.clock, &outcome, Duration::from_millis(PROPOSE_WAIT_MS))
+            .unwrap_or(Err(CallError::Unknown))
     }
 
     /// Proposes one command and waits for its reply. Blocks.
     pub fn propose_one(&self, command: Command) -> Result<CommandReply, CallError> {
         let replies = self.propose_and_wait(vec![command])?;
-        replies.into_iter().next().ok_or_else(|| CallError::Internal("failed to get the reply of a command".to_owned()))
+        replies
+            .into_iter()
+            .next()
+            .ok_or_else(|| CallError::Internal("failed to get the reply of a command".to_owned()))
     }
 }
 
@@ -178,11 +200,15 @@ impl Proposals {
     }
 }
 
-fn forwarded(replies: Result<Vec<CommandReply>, CallError>) -> Result<Vec<CommandReply>, CallError> {
+fn forwarded(
+    replies: Result<Vec<CommandReply>, CallError>,
+) -> Result<Vec<CommandReply>, CallError> {
     match replies {
         Ok(replies) => Ok(replies),
         // A forwarded batch is not forwarded again.
-        Err(CallError::NotLeader { .. }) => Err(CallError::Unavailable("leadership is changing".to_owned())),
+        Err(CallError::NotLeader { .. }) => {
+            Err(CallError::Unavailable("leadership is changing".to_owned()))
+        }
         // The leader refuses this replica, not the caller.
         Err(CallError::Precondition(why)) => Err(CallError::Unavailable(why)),
         Err(error) => Err(error),
@@ -193,7 +219,9 @@ fn propose_failed(error: ProposeError) -> CallError {
     match error {
         ProposeError::NotLeader { leader } => CallError::NotLeader { leader },
         ProposeError::Busy => CallError::Busy("this replica is busy".to_owned()),
-        ProposeError::TooLarge => CallError::Invalid(format!("a command is larger than {COMMAND_BYTES_MAX} bytes")),
+        ProposeError::TooLarge => {
+            CallError::Invalid(format!("a command is larger than {COMMAND_BYTES_MAX} bytes"))
+        }
         ProposeError::Superseded => {
             CallError::Unavailable("leadership changed before the command was committed".to_owned())
         }
@@ -215,7 +243,8 @@ pub(crate) fn encode_replies(replies: &[CommandReply]) -> Vec<u8> {
 pub(crate) fn decode_replies(bytes: &[u8]) -> Result<Vec<CommandReply>, CallError> {
     let mut input = CodedInputStream::from_bytes(bytes);
     let mut replies = Vec::new();
-    let failed = |error| CallError::Internal(format!("failed to decode the reply of a command: {error}"));
+    let failed =
+        |error| CallError::Internal(format!("failed to decode the reply of a command: {error}"));
     while !input.eof().map_err(failed)? {
         replies.push(input.read_message::<CommandReply>().map_err(failed)?);
     }

@@ -31,15 +31,22 @@ impl Default for ArtifactSettings {
 
 impl ArtifactSettings {
     /// Fails with `Full` if the principal has no budget for `total_bytes` more.
-    pub(crate) fn check_principal(self, rows: &dyn Rows, principal: &str, total_bytes: u64) -> Result<(), CallError> {
+    pub(crate) fn check_principal(
+        self,
+        rows: &dyn Rows,
+        principal: &str,
+        total_bytes: u64,
+    ) -> Result<(), CallError> {
         let limit = self.principal_bytes_max;
         if limit == 0 {
             return Ok(());
         }
         let used = views::principal_bytes(rows, principal)?;
         if used.saturating_add(total_bytes) > limit {
-            let why =
-                format!("your artifacts hold {used} of {limit} bytes, and this one has {total_bytes}; delete some");
+            let why = format!(
+                "your artifacts hold {used} of {limit} bytes, and this one has {total_bytes}; \
+                 delete some"
+            );
             return Err(CallError::Full(why));
         }
         Ok(())
@@ -50,7 +57,14 @@ impl ArtifactSettings {
 pub(crate) fn bytes_left(rows: &dyn Rows, nodes: &[u64]) -> Result<BTreeMap<u64, u64>, CallError> {
     let left_on = |node: &u64| {
         let usage = views::replica_usage(rows, *node)?;
-        Ok((*node, if usage.bytes_max == 0 { u64::MAX } else { usage.bytes_max.saturating_sub(usage.bytes) }))
+        Ok((
+            *node,
+            if usage.bytes_max == 0 {
+                u64::MAX
+            } else {
+                usage.bytes_max.saturating_sub(usage.bytes)
+            },
+        ))
     };
     nodes.iter().map(left_on).collect()
 }

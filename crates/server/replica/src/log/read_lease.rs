@@ -19,9 +19,17 @@ impl ReadLease {
     /// Returns the lease for a quorum read that started at `started_ms`, or `None` if leadership or
     /// the configuration changed during the read. `before` and `after` are the status at its start
     /// and end.
-    pub(crate) fn granted(before: &Status, after: &Status, started_ms: u64, lease_ms: u64) -> Option<Self> {
-        let lease =
-            Self { term: before.term, conf: before.conf.clone(), until_ms: started_ms.saturating_add(lease_ms) };
+    pub(crate) fn granted(
+        before: &Status,
+        after: &Status,
+        started_ms: u64,
+        lease_ms: u64,
+    ) -> Option<Self> {
+        let lease = Self {
+            term: before.term,
+            conf: before.conf.clone(),
+            until_ms: started_ms.saturating_add(lease_ms),
+        };
         (lease.matches_status(before) && lease.matches_status(after)).then_some(lease)
     }
 
@@ -31,7 +39,9 @@ impl ReadLease {
 
     /// Returns the lease that ends later. A newer term counts more.
     pub(crate) fn newest(self, other: Option<Self>) -> Self {
-        other.filter(|other| (other.term, other.until_ms) > (self.term, self.until_ms)).unwrap_or(self)
+        other
+            .filter(|other| (other.term, other.until_ms) > (self.term, self.until_ms))
+            .unwrap_or(self)
     }
 
     fn matches_status(&self, status: &Status) -> bool {
@@ -54,14 +64,16 @@ mod tests {
 
     #[test]
     fn a_lease_starts_with_the_quorum_read_and_expires() {
-        let lease = ReadLease::granted(&leading(3), &leading(3), 1_000, 150).expect("leadership did not change");
+        let lease = ReadLease::granted(&leading(3), &leading(3), 1_000, 150)
+            .expect("leadership did not change");
         assert!(lease.is_valid(&leading(3), 1_149));
         assert!(!lease.is_valid(&leading(3), 1_150));
     }
 
     #[test]
     fn anything_that_could_elect_another_leader_ends_it() {
-        let lease = ReadLease::granted(&leading(3), &leading(3), 0, 150).expect("leadership did not change");
+        let lease = ReadLease::granted(&leading(3), &leading(3), 0, 150)
+            .expect("leadership did not change");
         let follower = Status { role: Role::Follower, ..leading(3) };
         let transferred = Status { transferred: true, ..leading(3) };
         let mut changed = leading(3);
@@ -72,16 +84,27 @@ mod tests {
             assert!(!lease.is_valid(&other, 1), "{other:?}");
             assert_eq!(ReadLease::granted(&leading(3), &other, 0, 150), None, "{other:?}");
         }
-        assert_eq!(ReadLease::granted(&leading(2), &leading(3), 0, 150), None, "it lost and regained leadership");
+        assert_eq!(
+            ReadLease::granted(&leading(2), &leading(3), 0, 150),
+            None,
+            "it lost and regained leadership"
+        );
     }
 
     #[test]
     fn a_late_answer_does_not_shorten_a_newer_lease() {
-        let lease =
-            |started| ReadLease::granted(&leading(3), &leading(3), started, 150).expect("leadership did not change");
+        let lease = |started| {
+            ReadLease::granted(&leading(3), &leading(3), started, 150)
+                .expect("leadership did not change")
+        };
         assert_eq!(lease(10).newest(Some(lease(60))), lease(60));
         assert_eq!(lease(60).newest(Some(lease(10))), lease(60));
-        let next = ReadLease::granted(&leading(4), &leading(4), 20, 150).expect("leadership did not change");
-        assert_eq!(next.clone().newest(Some(lease(60))), next, "the other lease is of an earlier term");
+        let next = ReadLease::granted(&leading(4), &leading(4), 20, 150)
+            .expect("leadership did not change");
+        assert_eq!(
+            next.clone().newest(Some(lease(60))),
+            next,
+            "the other lease is of an earlier term"
+        );
     }
 }

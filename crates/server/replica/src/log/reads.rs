@@ -17,7 +17,8 @@ use raftgrid_os::clock::Clock;
 use raftgrid_raft_driver::{Index, RaftHandle, ReadError, Role, Status};
 
 use crate::limits::{
-    READ_APPLY_WAIT_MS, READ_INDEX_REQUESTS_MAX, READ_INDEX_TIMEOUT_MS, READ_WAIT_MS, READS_WAITING_MAX,
+    READ_APPLY_WAIT_MS, READ_INDEX_REQUESTS_MAX, READ_INDEX_TIMEOUT_MS, READ_WAIT_MS,
+    READS_WAITING_MAX,
 };
 use crate::log::change_feed::ChangeFeed;
 use crate::log::read_lease::ReadLease;
@@ -87,7 +88,9 @@ impl Reads {
                 self.metrics.local_reads.inc();
                 done(Ok(self.view_now(self.staleness.age_ms(self.clock.boottime_ms()))));
             }
-            Freshness::Linearizable if self.handle.status().role == Role::Leader => self.read_with_quorum(done),
+            Freshness::Linearizable if self.handle.status().role == Role::Leader => {
+                self.read_with_quorum(done)
+            }
             Freshness::Linearizable => self.read_with_leader(done),
             Freshness::Lease => self.read_with_lease(done),
         }
@@ -110,7 +113,11 @@ impl Reads {
         let is_valid = is_fresh || self.has_lease(&before, started_ms);
         if !is_fresh && !self.is_renewing.swap(true, Ordering::AcqRel) {
             let this = self.clone();
-            self.renew_lease(before, started_ms, Box::new(move |_| this.is_renewing.store(false, Ordering::Release)));
+            self.renew_lease(
+                before,
+                started_ms,
+                Box::new(move |_| this.is_renewing.store(false, Ordering::Release)),
+            );
         }
         is_valid
     }
@@ -126,7 +133,8 @@ impl Reads {
     }
 
     fn read_with_quorum(self: &Arc<Self>, done: Callback<ReadView>) {
-        let (this, started_us) = (self.clone(), self.clock.monotonic_us());
+        let this = self.clone();
+        let started_us = self.clock.monotonic_us();
         self.read_index(Box::new(move |index| {
             this.metrics.quorum_reads.record(&*this.clock, started_us, index.is_ok());
             done(index.map(|_| this.view_now(0)));
@@ -139,8 +147,8 @@ impl Reads {
             return done(Err(CallError::NotLeader { leader: before.leader }));
         }
         if self.lease_ms == 0 {
-            let why =
-                "read leases are off; set raft.lease_reads on every replica, or ask for a linearizable or local read";
+            let why = "read leases are off; set raft.lease_reads on every replica, or ask for a \
+                       linearizable or local read";
             return done(Err(CallError::Precondition(why.to_owned())));
         }
         // The status was read after this call began and before the rows. If another leader was
@@ -150,7 +158,8 @@ impl Reads {
             self.metrics.lease_reads.inc();
             return done(Ok(self.view_now(0)));
         }
-        let (this, started_us) = (self.clone(), self.clock.monotonic_us());
+        let this = self.clone();
+        let started_us = self.clock.monotonic_us();
         let serve: Callback<u64> = Box::new(move |index| {
             this.metrics.quorum_reads.record(&*this.clock, started_us, index.is_ok());
             done(index.map(|_| this.view_now(0)));
@@ -176,7 +185,8 @@ impl Reads {
         self.read_index(Box::new(move |index| {
             if index.is_ok() {
                 let after = this.handle.status();
-                let granted = ReadLease::granted(&before, &after, started_ms, this.granted_ms(&after));
+                let granted =
+                    ReadLease::granted(&before, &after, started_ms, this.granted_ms(&after));
                 let mut lease = this.lease.lock();
                 let known = lease.take();
                 *lease = match granted {
@@ -190,7 +200,8 @@ impl Reads {
 
     fn read_with_leader(self: &Arc<Self>, done: Callback<ReadView>) {
         let started_us = self.clock.monotonic_us();
-        let read = PendingRead { started_us, deadline_ms: self.clock.monotonic_ms() + READ_WAIT_MS, done };
+        let read =
+            PendingRead { started_us, deadline_ms: self.clock.monotonic_ms() + READ_WAIT_MS, done };
         let overflow = {
             let mut follower_reads = self.follower_reads.lock();
             if follower_reads.waiting.len() < READS_WAITING_MAX {
@@ -201,7 +212,9 @@ impl Reads {
             }
         };
         match overflow {
-            Some(read) => (read.done)(Err(CallError::Busy("too many reads are waiting".to_owned()))),
+            Some(read) => {
+                (read.done)(Err(CallError::Busy("too many reads are waiting".to_owned())))
+            }
             None => self.request_index(),
         }
     }
@@ -224,11 +237,20 @@ impl Reads {
         match leader {
             0 => on_index(Err(CallError::NotLeader { leader: 0 })),
             leader if leader == self.node => self.read_index(on_index),
-            leader => self.peers.read_index(leader, Duration::from_millis(READ_INDEX_TIMEOUT_MS), on_index),
+            leader => self.peers.read_index(
+                leader,
+                Duration::from_millis(READ_INDEX_TIMEOUT_MS),
+                on_index,
+            ),
         }
     }
 
-    fn on_index(self: &Arc<Self>, asked: u64, batch: Vec<PendingRead>, index: Result<u64, CallError>) {
+    fn on_index(
+        self: &Arc<Self>,
+        asked: u64,
+        batch: Vec<PendingRead>,
+        index: Result<u64, CallError>,
+    ) {
         self.request_ended(asked);
         match index {
             Ok(index) => {
@@ -261,7 +283,9 @@ impl Reads {
         let error = match error {
             CallError::NotLeader { .. } => CallError::NotLeader { leader },
             // A request for a read index changes nothing, so its outcome is not unknown.
-            CallError::Unknown => CallError::Unavailable("the leader did not answer in time".to_owned()),
+            CallError::Unknown => {
+                CallError::Unavailable("the leader did not answer in time".to_owned())
+            }
             // The leader refuses this replica, for example because its data was lost. Another
             // replica can serve the caller.
             CallError::Precondition(why) => CallError::Unavailable(why),
@@ -279,7 +303,12 @@ impl Reads {
 
     /// Serves the batch once everything up to `position` is applied here. If that takes too long,
     /// sends the callers to the leader.
-    fn serve_when_applied(self: &Arc<Self>, position: u64, deadline_ms: u64, batch: Vec<PendingRead>) {
+    fn serve_when_applied(
+        self: &Arc<Self>,
+        position: u64,
+        deadline_ms: u64,
+        batch: Vec<PendingRead>,
+    ) {
         let view = self.view_now(0);
         if view.position >= position {
             for read in batch {
@@ -299,7 +328,12 @@ impl Reads {
         }
         let this = self.clone();
         let again = Box::new(move |_| this.serve_when_applied(position, deadline_ms, batch));
-        self.change_feed.wait_for_change(view.position, None, Duration::from_millis(deadline_ms - now), again);
+        self.change_feed.wait_for_change(
+            view.position,
+            None,
+            Duration::from_millis(deadline_ms - now),
+            again,
+        );
     }
 }
 

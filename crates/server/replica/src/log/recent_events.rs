@@ -12,7 +12,8 @@ use crate::limits::{EVENTS_KEPT_BYTES_MAX, EVENTS_READ_BYTES_MAX, EVENTS_READ_MA
 /// A change that all watches share.
 pub struct SharedEvent {
     pub change: KvEvent,
-    /// The change as etcd's `Event`, without the version before. Never set for an out-of-line value.
+    /// The change as etcd's `Event`, without the version before. Never set for an out-of-line
+    /// value.
     pub encoded: OnceLock<Vec<u8>>,
 }
 
@@ -26,7 +27,11 @@ pub struct EventLimits {
 
 impl Default for EventLimits {
     fn default() -> Self {
-        Self { read_events: EVENTS_READ_MAX, read_bytes: EVENTS_READ_BYTES_MAX, kept_bytes: EVENTS_KEPT_BYTES_MAX }
+        Self {
+            read_events: EVENTS_READ_MAX,
+            read_bytes: EVENTS_READ_BYTES_MAX,
+            kept_bytes: EVENTS_KEPT_BYTES_MAX,
+        }
     }
 }
 
@@ -58,8 +63,8 @@ impl RecentEvents {
         Self { limits, recent: Mutex::default() }
     }
 
-    /// Returns changes from a revision on, and the revision where the next ones begin. `newest` is the
-    /// newest revision in `rows`, and not before `from`.
+    /// Returns changes from a revision on, and the revision where the next ones begin. `newest` is
+    /// the newest revision in `rows`, and not before `from`.
     pub(crate) fn read(
         &self,
         rows: &dyn Rows,
@@ -77,7 +82,8 @@ impl RecentEvents {
         if from > recent.next {
             *recent = Recent { first: from, next: from, ..Recent::default() };
         }
-        // Only as far as this caller needs it: reading on would push out the changes that it needs next.
+        // Only as far as this caller needs it: reading on would push out the changes that it needs
+        // next.
         if recent.next <= newest && recent.between(from, newest, read_events).len() < read_events {
             let (events, next) = kv_events(rows, recent.next, read_events, read_bytes)?;
             recent.bytes += events.iter().map(bytes).sum::<usize>();
@@ -100,8 +106,11 @@ impl Recent {
     fn between(&self, from: u64, newest: u64, count: usize) -> Vec<Arc<SharedEvent>> {
         let start = self.events.partition_point(|event| event.change.revision < from);
         let mut found: Vec<Arc<SharedEvent>> = Vec::new();
-        for event in self.events.range(start..).take_while(|event| event.change.revision <= newest) {
-            if found.len() >= count && found.last().is_some_and(|last| last.change.revision != event.change.revision) {
+        for event in self.events.range(start..).take_while(|event| event.change.revision <= newest)
+        {
+            if found.len() >= count
+                && found.last().is_some_and(|last| last.change.revision != event.change.revision)
+            {
                 break;
             }
             found.push(event.clone());
@@ -112,8 +121,12 @@ impl Recent {
     /// Drops the oldest revisions if there are too many.
     fn shorten(&mut self, bytes_max: usize) {
         while self.bytes > bytes_max {
-            let Some(oldest) = self.events.front().map(|event| event.change.revision) else { break };
-            while let Some(event) = self.events.pop_front_if(|event| event.change.revision == oldest) {
+            let Some(oldest) = self.events.front().map(|event| event.change.revision) else {
+                break;
+            };
+            while let Some(event) =
+                self.events.pop_front_if(|event| event.change.revision == oldest)
+            {
                 self.bytes -= bytes(&event.change);
             }
             self.first = oldest + 1;
@@ -129,7 +142,8 @@ mod tests {
 
     #[test]
     fn each_reader_gets_all_changes_in_order_wherever_it_begins() {
-        let (mut rows, recent) = (MemRows::default(), RecentEvents::default());
+        let mut rows = MemRows::default();
+        let recent = RecentEvents::default();
         for index in 2..3_000 {
             let put = KvWrite::put(b"k".to_vec(), vec![0; 20_000]);
             let payload = encode_batch(1, vec![command(put.into_kind())]);
@@ -138,7 +152,8 @@ mod tests {
             let newest = views::kv_state(&rows).expect("memory").revision;
             let from = [newest, 2, newest.saturating_sub(700).max(2)][index as usize % 3];
             if index % 97 == 0 {
-                let (mut next, mut seen) = (from, Vec::new());
+                let mut next = from;
+                let mut seen = Vec::new();
                 while next <= newest {
                     let (events, after) = recent.read(&rows, newest, next).expect("memory");
                     assert!(after > next && events.len() <= EVENTS_READ_MAX);

@@ -14,16 +14,22 @@ pub(crate) struct Staleness {
 impl Staleness {
     /// `offline_ms`: how long the replica was not running, or 0 if that is not known.
     pub(crate) fn new(now_ms: u64, offline_ms: u64) -> Self {
-        Self { last_contact_ms: Arc::new(AtomicI64::new(signed(now_ms).saturating_sub(signed(offline_ms)))) }
+        Self {
+            last_contact_ms: Arc::new(AtomicI64::new(
+                signed(now_ms).saturating_sub(signed(offline_ms)),
+            )),
+        }
     }
 
     /// Records a contact that was `ago_ms` before `now_ms`.
     pub(crate) fn record_contact(&self, now_ms: u64, ago_ms: u64) {
-        self.last_contact_ms.fetch_max(signed(now_ms).saturating_sub(signed(ago_ms)), Ordering::Relaxed);
+        self.last_contact_ms
+            .fetch_max(signed(now_ms).saturating_sub(signed(ago_ms)), Ordering::Relaxed);
     }
 
     pub(crate) fn age_ms(&self, now_ms: u64) -> u64 {
-        u64::try_from(signed(now_ms).saturating_sub(self.last_contact_ms.load(Ordering::Relaxed))).unwrap_or(0)
+        u64::try_from(signed(now_ms).saturating_sub(self.last_contact_ms.load(Ordering::Relaxed)))
+            .unwrap_or(0)
     }
 }
 

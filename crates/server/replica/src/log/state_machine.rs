@@ -1,7 +1,7 @@
 //! Applies committed entries to the state tables, on the driver's apply thread.
 //!
-//! The crate `state-machine` computes the changes of each entry. They are written in one batch together
-//! with the entry's index and term, and then published to the change feed.
+//! The crate `state-machine` computes the changes of each entry. They are written in one batch
+//! together with the entry's index and term, and then published to the change feed.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -14,7 +14,9 @@ use raftgrid_crashpoint::{Point, reach};
 use raftgrid_os::clock::Clock;
 use raftgrid_os::pool::Pool;
 use raftgrid_proto::v1::MetaRow;
-use raftgrid_raft_driver::{Committed, ConfState, Index, PeerVersions, Role, Snapshot, StateMachine, Term};
+use raftgrid_raft_driver::{
+    Committed, ConfState, Index, PeerVersions, Role, Snapshot, StateMachine, Term,
+};
 use raftgrid_state_machine::{CLUSTER_VERSION, Change, Rows, TAILS, Table, apply, views};
 use raftgrid_store::{Checkpointer, Disk, StateTables, TablesReader};
 use slog::{Logger, crit};
@@ -74,12 +76,21 @@ impl<D: Disk> TableStateMachine<D> {
 
     /// Panics, which ends the process: the state tables can no longer be trusted to match the log.
     fn stop_replica(&self, what: &str, cause: &dyn std::fmt::Display) -> ! {
-        crit!(self.logger, "state machine failed, stopping the replica"; "step" => what, "cause" => %cause);
+        crit!(
+            self.logger,
+            "state machine failed, stopping the replica";
+            "step" => what,
+            "cause" => %cause
+        );
         panic!("failed to {what}: {cause}; this replica stops, nothing acknowledged is lost");
     }
 
     fn observe_meta(&self, changes: &[Change]) {
-        let row = changes.iter().rev().find(|change| change.table == Table::Meta).and_then(|it| it.value.as_deref());
+        let row = changes
+            .iter()
+            .rev()
+            .find(|change| change.table == Table::Meta)
+            .and_then(|it| it.value.as_deref());
         let Some(meta) = row.and_then(|row| MetaRow::parse_from_bytes(row).ok()) else { return };
         self.versions.set_current(meta.cluster_version);
         let proposals = self.proposals.lock().clone();
@@ -93,7 +104,11 @@ impl<D: Disk> Drop for TableStateMachine<D> {
     /// Flushes the tables, so that fewer entries are applied again at the next start.
     fn drop(&mut self) {
         if let Err(error) = self.tables.flush() {
-            slog::warn!(self.logger, "failed to flush the state tables, the next start replays more of the log"; "cause" => %error);
+            slog::warn!(
+                self.logger,
+                "failed to flush the state tables, the next start replays more of the log";
+                "cause" => %error
+            );
         }
     }
 }
@@ -102,18 +117,23 @@ impl<D: Disk> StateMachine for TableStateMachine<D> {
     fn apply(&mut self, entries: &[Committed]) -> Vec<Vec<Bytes>> {
         let mut replies = Vec::with_capacity(entries.len());
         for entry in entries {
-            let applied = match with_entry(entry.index, || apply(&self.tables, entry.index, &entry.payloads)) {
-                Ok(applied) => applied,
-                Err(error) => self.stop_replica("apply a committed entry", &error),
-            };
+            let applied =
+                match with_entry(entry.index, || apply(&self.tables, entry.index, &entry.payloads))
+                {
+                    Ok(applied) => applied,
+                    Err(error) => self.stop_replica("apply a committed entry", &error),
+                };
             reach(Point::StateBeforeWrite);
-            if let Err(error) = self.tables.commit(&applied.changes, (entry.index, entry.term), None) {
+            if let Err(error) =
+                self.tables.commit(&applied.changes, (entry.index, entry.term), None)
+            {
                 self.stop_replica("write the state tables", &error);
             }
             reach(Point::StateWritten);
             self.observe_meta(&applied.changes);
             self.change_feed.publish(end_of_entry(entry.index), applied.feed);
-            replies.push(applied.replies.iter().map(|it| Bytes::from(encode_replies(it))).collect());
+            replies
+                .push(applied.replies.iter().map(|it| Bytes::from(encode_replies(it))).collect());
         }
         replies
     }
@@ -164,7 +184,8 @@ impl<D: Disk> StateMachine for TableStateMachine<D> {
         let version = views::meta(&self.tables).map_or(0, |meta| meta.cluster_version);
         if version > CLUSTER_VERSION {
             let cause = format!(
-                "it has cluster version {version}, but this program supports at most {CLUSTER_VERSION}; upgrade this replica"
+                "it has cluster version {version}, but this program supports at most \
+                 {CLUSTER_VERSION}; upgrade this replica"
             );
             self.stop_replica("use an installed snapshot", &cause);
         }
@@ -199,8 +220,15 @@ impl<D: Disk> Views for TableViews<D> {
         match view.applied() {
             Ok((index, _)) => (Arc::new(view), end_of_entry(index)),
             Err(error) => {
-                crit!(self.logger, "failed to read the state tables, stopping the replica"; "cause" => %error);
-                eprintln!("failed to read the state tables: {error}; this replica stops, nothing acknowledged is lost");
+                crit!(
+                    self.logger,
+                    "failed to read the state tables, stopping the replica";
+                    "cause" => %error
+                );
+                eprintln!(
+                    "failed to read the state tables: {error}; this replica stops, nothing \
+                     acknowledged is lost"
+                );
                 // A panic would only fail the call that this thread serves.
                 std::process::abort();
             }

@@ -1,9 +1,9 @@
 //! The upgrade of the cluster.
 //!
 //! Once every member, including learners, is connected and supports a newer version, the leader
-//! proposes `SetClusterVersion`. A replica that applied a version that it doesn't support would have
-//! to stop. So a missing member delays the upgrade. The current version is part of the replicated
-//! state.
+//! proposes `SetClusterVersion`. A replica that applied a version that it doesn't support would
+//! have to stop. So a missing member delays the upgrade. The current version is part of the
+//! replicated state.
 
 use raftgrid_raft_driver::{ConfState, NodeId, PeerVersions};
 
@@ -31,7 +31,13 @@ impl VersionUpgrade {
     }
 
     /// Returns the version to propose now, if any. `leader` is this replica.
-    pub(crate) fn next_proposal(&mut self, now_ms: u64, current: u64, leader: NodeId, conf: &ConfState) -> Option<u64> {
+    pub(crate) fn next_proposal(
+        &mut self,
+        now_ms: u64,
+        current: u64,
+        leader: NodeId,
+        conf: &ConfState,
+    ) -> Option<u64> {
         self.current = current;
         if self.proposed_at_ms.is_some_and(|at| now_ms < at + RETRY_MS) {
             return None;
@@ -77,14 +83,30 @@ mod tests {
         let _two = versions.register(2, 2);
         assert_eq!(upgrade.next_proposal(0, 1, 1, &group), None, "the learner is not connected");
         let old = versions.register(3, 1);
-        assert_eq!(upgrade.next_proposal(0, 1, 1, &group), None, "the learner runs an older program");
+        assert_eq!(
+            upgrade.next_proposal(0, 1, 1, &group),
+            None,
+            "the learner runs an older program"
+        );
         drop(old);
         assert_eq!(upgrade.next_proposal(0, 1, 1, &group), None, "the learner's stream ended");
         let _new = versions.register(3, 5);
-        assert_eq!(upgrade.next_proposal(0, 1, 1, &group), Some(2), "the newest version that all support");
-        assert_eq!(upgrade.next_proposal(RETRY_MS - 1, 1, 1, &group), None, "it was proposed recently");
+        assert_eq!(
+            upgrade.next_proposal(0, 1, 1, &group),
+            Some(2),
+            "the newest version that all support"
+        );
+        assert_eq!(
+            upgrade.next_proposal(RETRY_MS - 1, 1, 1, &group),
+            None,
+            "it was proposed recently"
+        );
         assert_eq!(upgrade.retry_at_ms(), Some(RETRY_MS));
-        assert_eq!(upgrade.next_proposal(RETRY_MS, 1, 1, &group), Some(2), "the proposal may have been lost");
+        assert_eq!(
+            upgrade.next_proposal(RETRY_MS, 1, 1, &group),
+            Some(2),
+            "the proposal may have been lost"
+        );
         assert_eq!(upgrade.next_proposal(9 * RETRY_MS, 2, 1, &group), None, "the upgrade is done");
     }
 

@@ -27,7 +27,9 @@ impl Waits {
 
     /// Reserves a permit of the pool's queue.
     pub(crate) fn slot(&self) -> Result<Slot, CallError> {
-        self.pool.slot().map_err(|_| CallError::Busy("too many calls are waiting on this replica".to_owned()))
+        self.pool
+            .slot()
+            .map_err(|_| CallError::Busy("too many calls are waiting on this replica".to_owned()))
     }
 
     /// Runs `resume` on the pool when a row of `watched` changes after `position`, or at
@@ -43,7 +45,12 @@ impl Waits {
     ) {
         let Ok(slot) = self.slot() else { return };
         let left = Duration::from_millis(deadline_ms.saturating_sub(self.now_ms()));
-        self.change_feed.wait_for_client(position, Some(watched), left, Box::new(move |_| slot.run(Box::new(resume))));
+        self.change_feed.wait_for_client(
+            position,
+            Some(watched),
+            left,
+            Box::new(move |_| slot.run(Box::new(resume))),
+        );
     }
 }
 
@@ -65,12 +72,15 @@ mod tests {
         let clock = Arc::new(ManualClock::default());
         let timer = Timer::new(clock.clone());
         let pool = Pool::start("test", 1, WAITING + 1);
-        let waits = Waits { change_feed: ChangeFeed::new(0, timer.clone()), pool, clock: clock.clone() };
+        let waits =
+            Waits { change_feed: ChangeFeed::new(0, timer.clone()), pool, clock: clock.clone() };
         let watched: Watched = vec![(Table::Job, Vec::new())];
         let (sender, resumed) = unbounded();
         for number in 0..WAITING {
             let sender = sender.clone();
-            waits.after_change(0, watched.clone(), 5_000, move || sender.send(number).expect("the test listens"));
+            waits.after_change(0, watched.clone(), 5_000, move || {
+                sender.send(number).expect("the test listens")
+            });
         }
         let (answer, answered) = unbounded();
         waits
@@ -80,7 +90,8 @@ mod tests {
         answered.recv().expect("it ran while the others waited");
         assert!(resumed.is_empty());
         waits.change_feed.publish(1, job_changed());
-        let mut all: Vec<usize> = (0..WAITING).map(|_| resumed.recv().expect("the call continues")).collect();
+        let mut all: Vec<usize> =
+            (0..WAITING).map(|_| resumed.recv().expect("the call continues")).collect();
         all.sort_unstable();
         assert_eq!(all, (0..WAITING).collect::<Vec<_>>());
         // Without a change, the wait ends at the deadline.
@@ -96,9 +107,15 @@ mod tests {
     fn a_waiting_call_keeps_its_place_in_the_queue() {
         let clock = Arc::new(ManualClock::default());
         let timer = Timer::new(clock.clone());
-        let waits = Waits { change_feed: ChangeFeed::new(0, timer), pool: Pool::start("test", 1, 1), clock };
+        let waits = Waits {
+            change_feed: ChangeFeed::new(0, timer),
+            pool: Pool::start("test", 1, 1),
+            clock,
+        };
         let (sender, resumed) = unbounded();
-        waits.after_change(0, vec![(Table::Job, Vec::new())], 9, move || sender.send(()).expect("the test listens"));
+        waits.after_change(0, vec![(Table::Job, Vec::new())], 9, move || {
+            sender.send(()).expect("the test listens")
+        });
         assert!(matches!(waits.slot(), Err(CallError::Busy(_))));
         waits.change_feed.publish(1, job_changed());
         resumed.recv().expect("the call continues");

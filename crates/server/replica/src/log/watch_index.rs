@@ -30,7 +30,12 @@ impl WatchIndex {
             Some(list) => {
                 for (table, prefix) in list {
                     let lengths = self.prefixes.entry(*table).or_default();
-                    lengths.entry(prefix.len()).or_default().entry(prefix.clone()).or_default().insert(waiter);
+                    lengths
+                        .entry(prefix.len())
+                        .or_default()
+                        .entry(prefix.clone())
+                        .or_default()
+                        .insert(waiter);
                 }
             }
         }
@@ -43,7 +48,9 @@ impl WatchIndex {
             Some(None) => {
                 self.any_change.remove(&waiter);
             }
-            Some(Some(list)) => list.iter().for_each(|(table, prefix)| self.remove_prefix(*table, prefix, waiter)),
+            Some(Some(list)) => {
+                list.iter().for_each(|(table, prefix)| self.remove_prefix(*table, prefix, waiter))
+            }
         }
     }
 
@@ -98,10 +105,13 @@ mod tests {
 
     #[test]
     fn the_index_finds_the_same_waiters_as_a_linear_search() {
-        let (tables, prefixes) = ([Table::Task, Table::Kv], [&b""[..], b"a", b"ab", b"abc", b"b", b"bc"]);
+        let tables = [Table::Task, Table::Kv];
+        let prefixes = [&b""[..], b"a", b"ab", b"abc", b"b", b"bc"];
         let mut draw = 1_u64;
         let mut next = |most: usize| {
-            draw = draw.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            draw = draw
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
             (draw >> 33) as usize % most
         };
         let mut index = WatchIndex::default();
@@ -121,7 +131,8 @@ mod tests {
                 reference.remove(&gone);
             }
             if waiter % 3 == 0 {
-                let changes = [change(tables[next(2)], prefixes[next(6)]), change(tables[next(2)], b"abcd")];
+                let changes =
+                    [change(tables[next(2)], prefixes[next(6)]), change(tables[next(2)], b"abcd")];
                 let expected: BTreeSet<u64> = reference
                     .iter()
                     .filter(|(_, it)| it.as_ref().is_none_or(|watched| touches(watched, &changes)))
@@ -132,6 +143,8 @@ mod tests {
             }
         }
         reference.keys().for_each(|waiter| index.remove(*waiter));
-        assert!(index.prefixes.is_empty() && index.by_waiter.is_empty() && index.any_change.is_empty());
+        assert!(
+            index.prefixes.is_empty() && index.by_waiter.is_empty() && index.any_change.is_empty()
+        );
     }
 }

@@ -104,7 +104,8 @@ impl Pass {
         for (id, watch) in set.watches.iter().filter(|(_, watch)| watch.next <= state.revision) {
             groups.entry(watch.next).or_default().push(*id);
         }
-        let (groups, ids) = (groups.into_iter(), Vec::new().into_iter());
+        let groups = groups.into_iter();
+        let ids = Vec::new().into_iter();
         Ok(Self { state, groups, ids, events: Vec::new(), next: 0, is_complete: true })
     }
 
@@ -124,7 +125,12 @@ impl Pass {
                     return Ok(Some((id, Delivery::Compacted)));
                 }
                 watch.next = self.next;
-                let events: Vec<_> = self.events.iter().filter(|event| watch.wants(&event.change)).cloned().collect();
+                let events: Vec<_> = self
+                    .events
+                    .iter()
+                    .filter(|event| watch.wants(&event.change))
+                    .cloned()
+                    .collect();
                 if !events.is_empty() {
                     return Ok(Some((id, Delivery::Events(events))));
                 }

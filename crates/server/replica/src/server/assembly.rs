@@ -28,8 +28,8 @@ use crate::leader::inbox::{LeaderInbox, inbox};
 use crate::leader::shard_polls::ShardPolls;
 use crate::leader::task_polls::TaskPolls;
 use crate::limits::{
-    AGGREGATE_THREADS, FORWARD_THREADS, MEMBER_CHANGE_THREADS, MEMBER_CHANGES_WAITING_MAX, POOL_WAITING_MAX,
-    SNAPSHOTS_WAITING_MAX, UPLOAD_THREADS,
+    AGGREGATE_THREADS, FORWARD_THREADS, MEMBER_CHANGE_THREADS, MEMBER_CHANGES_WAITING_MAX,
+    POOL_WAITING_MAX, SNAPSHOTS_WAITING_MAX, UPLOAD_THREADS,
 };
 use crate::log::change_feed::ChangeFeed;
 use crate::log::cluster_time::ClusterTime;
@@ -76,8 +76,8 @@ pub(crate) struct Assembly<R> {
     pub disk_monitor: DiskMonitor,
 }
 
-/// Wakes the control loop and the polls when the role or the leader changes. Records contact with the
-/// leader.
+/// Wakes the control loop and the polls when the role or the leader changes. Records contact with
+/// the leader.
 pub(crate) struct StatusObserver {
     leader: LeaderInbox,
     change_feed: ChangeFeed,
@@ -109,7 +109,12 @@ pub(crate) fn assemble<D: Disk, R>(
     booted: Booted<D>,
     environment: Environment,
     executor: &mut Executor,
-    start: impl FnOnce(raftgrid_raft_driver::Config, RaftLog<D>, TableStateMachine<D>, StatusObserver) -> StartedGroup<R>,
+    start: impl FnOnce(
+        raftgrid_raft_driver::Config,
+        RaftLog<D>,
+        TableStateMachine<D>,
+        StatusObserver,
+    ) -> StartedGroup<R>,
 ) -> Result<Assembly<R>, StartError> {
     let Environment { peers, workers, clock, medium, logger } = environment;
     let node = config.driver.node;
@@ -124,10 +129,13 @@ pub(crate) fn assemble<D: Disk, R>(
     let reader = tables.reader();
     // Read the time before anything is proposed. A cluster that has a time must not take it from
     // the wall clock.
-    let (cluster_time_ms, cluster_version) =
-        views::meta(&reader.view()).map_or((0, 1), |meta| (meta.cluster_time_ms, meta.cluster_version));
+    let (cluster_time_ms, cluster_version) = views::meta(&reader.view())
+        .map_or((0, 1), |meta| (meta.cluster_time_ms, meta.cluster_version));
     if cluster_version > config.cluster_version_max {
-        return Err(StartError::TooNew { found: cluster_version, newest: config.cluster_version_max });
+        return Err(StartError::TooNew {
+            found: cluster_version,
+            newest: config.cluster_version_max,
+        });
     }
     let snapshots = executor.pool("snapshot", 1, SNAPSHOTS_WAITING_MAX);
     let (leader, queue) = inbox(timer.clone());
@@ -145,7 +153,8 @@ pub(crate) fn assemble<D: Disk, R>(
     );
     let metrics = Metrics::new(&config.driver.metrics);
     let lease_ms = config.driver.lease_ms;
-    let offline_ms = if cluster_time_ms == 0 { 0 } else { clock.wall_ms().saturating_sub(cluster_time_ms) };
+    let offline_ms =
+        if cluster_time_ms == 0 { 0 } else { clock.wall_ms().saturating_sub(cluster_time_ms) };
     let staleness = Staleness::new(clock.boottime_ms(), offline_ms);
     let leads = Arc::new(AtomicBool::new(false));
     let observer = StatusObserver {
@@ -170,7 +179,8 @@ pub(crate) fn assemble<D: Disk, R>(
         pool: executor.pool("forward", FORWARD_THREADS, POOL_WAITING_MAX),
     });
     *late_proposals.lock() = Some(proposals.clone());
-    let views: Arc<dyn Views> = Arc::new(TableViews { tables: reader.clone(), logger: logger.clone() });
+    let views: Arc<dyn Views> =
+        Arc::new(TableViews { tables: reader.clone(), logger: logger.clone() });
     let artifacts = Arc::new(Artifacts {
         node,
         files: files.clone(),
@@ -229,7 +239,8 @@ pub(crate) fn assemble<D: Disk, R>(
         views: views.clone(),
         logger: logger.clone(),
     });
-    let task_polls = Arc::new(TaskPolls::new(views.clone(), change_feed.clone(), handle.clone(), clock.clone()));
+    let task_polls =
+        Arc::new(TaskPolls::new(views.clone(), change_feed.clone(), handle.clone(), clock.clone()));
     let shard_polls = Arc::new(ShardPolls {
         views: views.clone(),
         change_feed: change_feed.clone(),
@@ -265,7 +276,10 @@ pub(crate) fn assemble<D: Disk, R>(
         running: Mutex::default(),
         logger: logger.clone(),
     });
-    let scrubber = Scrubber::new(Rereplication { artifacts: artifacts.clone(), logger: logger.clone() }, clock.clone());
+    let scrubber = Scrubber::new(
+        Rereplication { artifacts: artifacts.clone(), logger: logger.clone() },
+        clock.clone(),
+    );
     let budget_reporter = BudgetReporter {
         node,
         bytes_max: config.artifacts.bytes_max,

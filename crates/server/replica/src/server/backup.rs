@@ -5,13 +5,16 @@ use raftgrid_store::{Disk, SnapshotReader, SnapshotStore, StoreError};
 use crate::ports::{CallError, SnapshotDownload};
 
 /// Opens the newest snapshot. Fails if its index is below the argument. Blocks on the disk.
-pub(crate) type OpenSnapshot = Box<dyn Fn(u64) -> Result<Box<dyn SnapshotDownload>, CallError> + Send + Sync>;
+pub(crate) type OpenSnapshot =
+    Box<dyn Fn(u64) -> Result<Box<dyn SnapshotDownload>, CallError> + Send + Sync>;
 
 pub(crate) fn snapshot_opener<D: Disk>(snapshots: SnapshotStore<D>) -> OpenSnapshot {
     Box::new(move |min_index| {
         let newest = snapshots.newest().filter(|snapshot| snapshot.meta.index >= min_index);
         let newest = newest.ok_or_else(|| {
-            CallError::NotFound(format!("this replica has no snapshot at index {min_index} or above"))
+            CallError::NotFound(format!(
+                "this replica has no snapshot at index {min_index} or above"
+            ))
         })?;
         Ok(Box::new(StoredSnapshot { reader: snapshots.open(&newest.name).map_err(store_failed)? }))
     })

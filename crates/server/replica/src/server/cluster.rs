@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use crate::ports::{CallError, Callback, Cluster, MemberChange, SnapshotDownload};
 use crate::server::replica::Replica;
-use raftgrid_proto::v1::{LeaderResponse, Member, MembersResponse, Stat, StateResponse, StatsResponse};
+use raftgrid_proto::v1::{
+    LeaderResponse, Member, MembersResponse, Stat, StateResponse, StatsResponse,
+};
 use raftgrid_raft_driver::{Role, SnapshotError, Status, TransferError};
 use raftgrid_state_machine::views;
 use raftgrid_telemetry::Registry;
@@ -54,7 +56,9 @@ impl Cluster for ReplicaCluster {
         state.set_first_index(status.first);
         state.set_flushed_index(self.replica.flushed_index());
         state.set_version(self.version.clone());
-        state.set_lacks_disk_space(status.lacks_disk_space || self.replica.proposals.disk_space.latest().0);
+        state.set_lacks_disk_space(
+            status.lacks_disk_space || self.replica.proposals.disk_space.latest().0,
+        );
         if let Ok(digest) = views::digest(view.rows.as_ref()) {
             state.set_state_digest(digest.to_vec());
         }
@@ -71,7 +75,8 @@ impl Cluster for ReplicaCluster {
         // The metrics have this counter only by reason.
         let dropped = self.replica.handle().peer_messages_dropped();
         values.push(("raftgrid_peer_messages_dropped_total".to_owned(), dropped as f64));
-        values.push(("raftgrid_wall_clock_ms".to_owned(), self.replica.reads.clock.wall_ms() as f64));
+        values
+            .push(("raftgrid_wall_clock_ms".to_owned(), self.replica.reads.clock.wall_ms() as f64));
         let mut stats = StatsResponse::new();
         for (name, value) in values {
             stats.stats.push(Stat { name, value, ..Stat::default() });
@@ -84,19 +89,30 @@ impl Cluster for ReplicaCluster {
         let recorded = self.replica.members().unwrap_or_default();
         let conf = &status.conf;
         let voters = conf.voters.iter().chain(&conf.voters_outgoing).map(|node| (*node, "voter"));
-        let learners = conf.learners.iter().chain(&conf.learners_next).map(|node| (*node, "learner"));
+        let learners =
+            conf.learners.iter().chain(&conf.learners_next).map(|node| (*node, "learner"));
         let mut response = MembersResponse::new();
         for (node, role) in voters.chain(learners) {
             if response.members.iter().any(|member| member.node_id == node) {
                 continue;
             }
-            let mut member =
-                Member { node_id: node, role: role.to_owned(), leader: node == status.leader, ..Default::default() };
-            if let Some(row) = recorded.iter().chain(&self.replica.bootstrap_members).find(|row| row.node_id == node) {
+            let mut member = Member {
+                node_id: node,
+                role: role.to_owned(),
+                leader: node == status.leader,
+                ..Default::default()
+            };
+            if let Some(row) = recorded
+                .iter()
+                .chain(&self.replica.bootstrap_members)
+                .find(|row| row.node_id == node)
+            {
                 member.set_raft_address(row.raft_address.clone());
                 member.set_client_address(row.client_address.clone());
             }
-            if let Some((_, matched, active)) = status.progress.iter().find(|(of, _, _)| *of == node) {
+            if let Some((_, matched, active)) =
+                status.progress.iter().find(|(of, _, _)| *of == node)
+            {
                 member.set_match_index(*matched);
                 member.set_recently_active(*active);
             }
@@ -129,8 +145,12 @@ impl Cluster for ReplicaCluster {
         self.replica.handle().snapshot_now(Box::new(move |snapshot| {
             done(match snapshot {
                 Ok(meta) => Ok(meta.index),
-                Err(SnapshotError::Busy) => Err(CallError::Busy("a snapshot is being made".to_owned())),
-                Err(SnapshotError::Stopped) => Err(CallError::Unavailable("this replica is shutting down".to_owned())),
+                Err(SnapshotError::Busy) => {
+                    Err(CallError::Busy("a snapshot is being made".to_owned()))
+                }
+                Err(SnapshotError::Stopped) => {
+                    Err(CallError::Unavailable("this replica is shutting down".to_owned()))
+                }
                 Err(SnapshotError::Failed(cause)) => Err(CallError::Internal(cause)),
             });
         }));
@@ -151,7 +171,9 @@ impl Cluster for ReplicaCluster {
             Box::new(move |result| {
                 done(match result {
                     Ok(_) => Ok(()),
-                    Err(TransferError::NotLeader { leader }) => Err(CallError::NotLeader { leader }),
+                    Err(TransferError::NotLeader { leader }) => {
+                        Err(CallError::NotLeader { leader })
+                    }
                     Err(TransferError::Refused { reason }) => Err(CallError::Precondition(reason)),
                     Err(error @ (TransferError::TimedOut | TransferError::Stopped)) => {
                         Err(CallError::Unavailable(error.to_string()))
@@ -164,7 +186,9 @@ impl Cluster for ReplicaCluster {
     fn verify_leader(&self, done: Callback<u64>) {
         self.replica.handle().read(Box::new(move |index| {
             done(index.map_err(|error| match error {
-                raftgrid_raft_driver::ReadError::NotLeader { leader } => CallError::NotLeader { leader },
+                raftgrid_raft_driver::ReadError::NotLeader { leader } => {
+                    CallError::NotLeader { leader }
+                }
                 other => CallError::Unavailable(other.to_string()),
             }));
         }));

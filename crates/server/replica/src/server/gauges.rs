@@ -16,7 +16,11 @@ impl Replica {
         self.row_counts.sample(registry, &*self.views, &*self.reads.clock);
         let (low, free_bytes) = self.proposals.disk_space.latest();
         let gauge = |name: &str, help: &str, value: f64| registry.gauge(name, help, &[]).set(value);
-        gauge("raftgrid_disk_free_bytes", "free bytes of the disk of the data directory", free_bytes as f64);
+        gauge(
+            "raftgrid_disk_free_bytes",
+            "free bytes of the disk of the data directory",
+            free_bytes as f64,
+        );
         gauge(
             "raftgrid_disk_low_state",
             "1: the disk is almost full and new data is refused",
@@ -44,7 +48,9 @@ impl Replica {
         ];
         for (queue, depth) in depths {
             let help = "items in an internal queue of the replica";
-            registry.gauge("raftgrid_queue_depth_count", help, &[("queue", queue)]).set(depth as f64);
+            registry
+                .gauge("raftgrid_queue_depth_count", help, &[("queue", queue)])
+                .set(depth as f64);
         }
         let help = "entries in the change feed";
         registry.gauge("raftgrid_change_feed_entries_count", help, &[]).set(events as f64);
@@ -60,7 +66,9 @@ fn sample_group(registry: &Registry, status: &Status, flushed: u64) {
     ];
     for (role, active) in roles {
         let help = "1 for the current role of this replica";
-        registry.gauge("raftgrid_role_state", help, &[("role", role)]).set(f64::from(u8::from(active)));
+        registry
+            .gauge("raftgrid_role_state", help, &[("role", role)])
+            .set(f64::from(u8::from(active)));
     }
     let figures = [
         ("raftgrid_term", "term of the raft group", status.term),
@@ -70,8 +78,16 @@ fn sample_group(registry: &Registry, status: &Status, flushed: u64) {
         ("raftgrid_flushed_index", "highest index whose rows are durable in the tables", flushed),
         ("raftgrid_log_first_index", "first index in the log", status.first),
         ("raftgrid_log_last_index", "last index in the log", status.last),
-        ("raftgrid_voters_count", "voters of the configuration applied here", status.conf.voters.len() as u64),
-        ("raftgrid_learners_count", "learners of the configuration applied here", status.conf.learners.len() as u64),
+        (
+            "raftgrid_voters_count",
+            "voters of the configuration applied here",
+            status.conf.voters.len() as u64,
+        ),
+        (
+            "raftgrid_learners_count",
+            "learners of the configuration applied here",
+            status.conf.learners.len() as u64,
+        ),
     ];
     for (name, help, value) in figures {
         registry.gauge(name, help, &[]).set(value as f64);
@@ -87,11 +103,20 @@ fn sample_peers(registry: &Registry, status: &Status) {
             (node.to_string(), lag, f64::from(u8::from(*active)))
         })
         .collect();
-    let labels: Vec<[(&str, &str); 1]> = figures.iter().map(|(node, _, _)| [("peer", node.as_str())]).collect();
+    let labels: Vec<[(&str, &str); 1]> =
+        figures.iter().map(|(node, _, _)| [("peer", node.as_str())]).collect();
     let values = |pick: fn(&(String, f64, f64)) -> f64| -> Vec<(&[(&str, &str)], f64)> {
-        labels.iter().zip(&figures).map(|(labels, figure)| (labels.as_slice(), pick(figure))).collect()
+        labels
+            .iter()
+            .zip(&figures)
+            .map(|(labels, figure)| (labels.as_slice(), pick(figure)))
+            .collect()
     };
-    registry.sampled("raftgrid_peer_lag_entries", "leader only: entries that a replica lacks", &values(|it| it.1));
+    registry.sampled(
+        "raftgrid_peer_lag_entries",
+        "leader only: entries that a replica lacks",
+        &values(|it| it.1),
+    );
     registry.sampled(
         "raftgrid_peer_active_state",
         "leader only: 1 if the replica was heard recently",
@@ -111,11 +136,19 @@ mod tests {
         sample_peers(&registry, &status);
         let text = registry.exposition();
         assert!(text.contains("raftgrid_peer_lag_entries{peer=\"3\"} 60\n"), "{text}");
-        assert!(text.contains("raftgrid_peer_active_state{peer=\"3\"} 0\n") && !text.contains("peer=\"1\""), "{text}");
+        assert!(
+            text.contains("raftgrid_peer_active_state{peer=\"3\"} 0\n")
+                && !text.contains("peer=\"1\""),
+            "{text}"
+        );
         status.progress = vec![(1, 100, true), (2, 100, true)];
         sample_peers(&registry, &status);
         let text = registry.exposition();
-        assert!(text.contains("raftgrid_peer_lag_entries{peer=\"2\"} 0\n") && !text.contains("peer=\"3\""), "{text}");
+        assert!(
+            text.contains("raftgrid_peer_lag_entries{peer=\"2\"} 0\n")
+                && !text.contains("peer=\"3\""),
+            "{text}"
+        );
         sample_peers(&registry, &Status::default());
         assert!(!registry.exposition().contains("peer=\""), "a follower knows no lag");
     }

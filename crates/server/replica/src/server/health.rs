@@ -17,7 +17,8 @@ impl Replica {
     /// of the thread with those of earlier calls.
     pub fn healthy(&self) -> Result<(), Unhealthy> {
         let mut last = self.last_turn.lock();
-        let (turns, now_ms) = (self.handle.turns(), self.reads.clock.monotonic_ms());
+        let turns = self.handle.turns();
+        let now_ms = self.reads.clock.monotonic_ms();
         if last.0 != turns {
             *last = (turns, now_ms);
         }
@@ -30,10 +31,15 @@ fn health(idle: Duration, fsync: Duration) -> Result<(), Unhealthy> {
     // The disk comes first, because the raft thread may wait for it.
     if fsync >= FSYNC_STUCK_AFTER {
         let seconds = fsync.as_secs();
-        return Err(Unhealthy(format!("an fsync of the raft log has not ended for {seconds} s; check the disk")));
+        return Err(Unhealthy(format!(
+            "an fsync of the raft log has not ended for {seconds} s; check the disk"
+        )));
     }
     if idle >= RAFT_STUCK_AFTER {
-        return Err(Unhealthy(format!("the raft thread has made no step for {} s", idle.as_secs())));
+        return Err(Unhealthy(format!(
+            "the raft thread has made no step for {} s",
+            idle.as_secs()
+        )));
     }
     Ok(())
 }
@@ -44,7 +50,8 @@ mod tests {
 
     #[test]
     fn a_hanging_fsync_is_reported_within_seconds() {
-        let after = |idle: u64, fsync: u64| health(Duration::from_secs(idle), Duration::from_secs(fsync));
+        let after =
+            |idle: u64, fsync: u64| health(Duration::from_secs(idle), Duration::from_secs(fsync));
         assert_eq!(after(5, 1), Ok(()));
         assert!(after(0, 5).unwrap_err().0.contains("check the disk"));
         assert!(after(30, 30).unwrap_err().0.contains("check the disk"));

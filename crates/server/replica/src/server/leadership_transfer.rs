@@ -24,7 +24,13 @@ impl Replica {
         match outcome.recv_timeout(TRANSFER_TIMEOUT) {
             Ok(Ok(to)) => info!(logger, "leadership handed over"; "to" => to),
             Ok(Err(error)) => warn!(logger, "failed to hand over leadership"; "cause" => %error),
-            Err(_) => warn!(logger, "failed to hand over leadership"; "cause" => "no replica took over in time"),
+            Err(_) => {
+                warn!(
+                    logger,
+                    "failed to hand over leadership";
+                    "cause" => "no replica took over in time"
+                )
+            }
         }
     }
 }

@@ -39,11 +39,15 @@ impl Membership {
     /// Makes the change in the background and returns the index at which it was applied.
     pub(crate) fn change(self: &Arc<Self>, change: MemberChange, done: Callback<u64>) {
         let Ok(slot) = self.pool.slot() else {
-            return done(Err(CallError::Busy("too many membership changes are waiting".to_owned())));
+            return done(Err(CallError::Busy(
+                "too many membership changes are waiting".to_owned(),
+            )));
         };
         let key = (change.verb, change.node_id, change.replaces);
         if !self.running.lock().insert(key) {
-            return done(Err(CallError::Unavailable("this change is under way; try again".to_owned())));
+            return done(Err(CallError::Unavailable(
+                "this change is under way; try again".to_owned(),
+            )));
         }
         let this = self.clone();
         slot.run(Box::new(move || {
@@ -132,7 +136,11 @@ impl Membership {
         // If the leader changed, the new leader may have made the standby a voter already. Then
         // only the old one must leave.
         let votes = self.handle.status().conf.voters.contains(&new);
-        let step = if votes { MembershipChange::Remove { node: old } } else { MembershipChange::Replace { old, new } };
+        let step = if votes {
+            MembershipChange::Remove { node: old }
+        } else {
+            MembershipChange::Replace { old, new }
+        };
         let changed = self.propose(step, change);
         self.finish_removal(old, changed)
     }
@@ -140,7 +148,8 @@ impl Membership {
     fn check_not_self(&self, node: u64) -> Result<(), CallError> {
         if node == self.node {
             return Err(CallError::Precondition(format!(
-                "replica {node} is the leader; transfer leadership first (gridctl cluster move-leader)"
+                "replica {node} is the leader; transfer leadership first (gridctl cluster \
+                 move-leader)"
             )));
         }
         Ok(())
@@ -157,21 +166,34 @@ impl Membership {
                 return Ok(());
             }
             // There is no event for this, and the check is cheap.
-            let _ = crossbeam::channel::never::<()>().recv_timeout(Duration::from_millis(MEMBERSHIP_POLL_MS));
+            let _ = crossbeam::channel::never::<()>()
+                .recv_timeout(Duration::from_millis(MEMBERSHIP_POLL_MS));
         }
         Err(CallError::Unavailable(format!("replica {new} has not caught up yet")))
     }
 
     /// Marks `node` as leaving and copies its artifacts to the remaining voters and to `new` (0:
     /// none).
-    fn rereplicate_from(&self, node: u64, change: &MemberChange, new: u64) -> Result<(), CallError> {
+    fn rereplicate_from(
+        &self,
+        node: u64,
+        change: &MemberChange,
+        new: u64,
+    ) -> Result<(), CallError> {
         self.set_leaving(node, MemberLeaving::LEAVING_YES)?;
         if change.force {
             return Ok(());
         }
         let find_staying = || {
-            let mut staying: Vec<u64> =
-                self.handle.status().conf.voters.iter().copied().filter(|voter| *voter != node).collect();
+            let mut staying: Vec<u64> = self
+                .handle
+                .status()
+                .conf
+                .voters
+                .iter()
+                .copied()
+                .filter(|voter| *voter != node)
+                .collect();
             if new != 0 && !staying.contains(&new) {
                 staying.push(new);
             }
@@ -195,7 +217,8 @@ impl Membership {
             CallError::NotLeader { .. } | CallError::Unknown => error,
             // Not `Unavailable`: the client would retry automatically, but an operator must act.
             why => CallError::Precondition(format!(
-                "failed to copy the artifacts of replica {node}: {why}; start more replicas, or lose data with --force-losing-data"
+                "failed to copy the artifacts of replica {node}: {why}; start more replicas, or \
+                 lose data with --force-losing-data"
             )),
         })
     }
@@ -214,7 +237,8 @@ impl Membership {
                 Ok(index)
             }
             Err(error) => {
-                if self.handle.status().conf.contains(node) && !matches!(error, CallError::Unknown) {
+                if self.handle.status().conf.contains(node) && !matches!(error, CallError::Unknown)
+                {
                     let _ = self.set_leaving(node, MemberLeaving::LEAVING_NO);
                 }
                 Err(error)
@@ -230,9 +254,12 @@ impl Membership {
             if !self.handle.status().conf.contains(node) {
                 return Ok(());
             }
-            let _ = crossbeam::channel::never::<()>().recv_timeout(Duration::from_millis(MEMBERSHIP_POLL_MS));
+            let _ = crossbeam::channel::never::<()>()
+                .recv_timeout(Duration::from_millis(MEMBERSHIP_POLL_MS));
         }
-        Err(CallError::Unavailable(format!("replica {node} is leaving, but still needed; try again")))
+        Err(CallError::Unavailable(format!(
+            "replica {node} is leaving, but still needed; try again"
+        )))
     }
 
     /// Marks the id of a removed replica, so that it is never used again.
@@ -252,7 +279,11 @@ impl Membership {
     fn propose(&self, step: MembershipChange, change: &MemberChange) -> Result<u64, CallError> {
         let (sender, outcome) = bounded(1);
         let context = change.request_id.clone().into_bytes();
-        self.handle.change_membership(step, context.into(), Box::new(move |it| drop(sender.send(it))));
+        self.handle.change_membership(
+            step,
+            context.into(),
+            Box::new(move |it| drop(sender.send(it))),
+        );
         match outcome.recv_timeout(Duration::from_millis(PROPOSE_WAIT_MS)) {
             Ok(changed) => changed.map_err(change_failed),
             Err(_) => Err(CallError::Unknown),
@@ -265,7 +296,9 @@ fn change_failed(error: ChangeError) -> CallError {
         ChangeError::NotLeader { leader } => CallError::NotLeader { leader },
         ChangeError::Busy => CallError::Busy(error.to_string()),
         ChangeError::Refused { reason } => CallError::Precondition(reason.to_string()),
-        ChangeError::NotCaughtUp { node } => CallError::NotCaughtUp(format!("replica {node} has not caught up yet")),
+        ChangeError::NotCaughtUp { node } => {
+            CallError::NotCaughtUp(format!("replica {node} has not caught up yet"))
+        }
         ChangeError::Superseded | ChangeError::Stopped => CallError::Unavailable(error.to_string()),
         ChangeError::Unknown => CallError::Unknown,
     }

@@ -21,7 +21,8 @@ impl Replica {
             return Err(Unhealthy("no leader is known".to_owned()));
         }
         let clock = &self.reads.clock;
-        let (committed, deadline_ms) = (end_of_entry(status.commit), clock.monotonic_ms() + READY_WAIT_MS);
+        let committed = end_of_entry(status.commit);
+        let deadline_ms = clock.monotonic_ms() + READY_WAIT_MS;
         loop {
             let (_, position) = self.views.view();
             if position >= committed {

@@ -11,8 +11,9 @@ use raftgrid_fragments::RecycleLimits;
 use raftgrid_fragments::medium::SystemMedium;
 use raftgrid_os::clock::Clock;
 use raftgrid_proto::v1::{
-    Command, Command_oneof_kind, CommandReply, ExplainTaskResponse, HeartbeatRequest, HeartbeatResponse, MemberRow,
-    NextShardsRequest, NextShardsResponse, PollTaskRequest, PollTaskResponse, PutMember,
+    Command, Command_oneof_kind, CommandReply, ExplainTaskResponse, HeartbeatRequest,
+    HeartbeatResponse, MemberRow, NextShardsRequest, NextShardsResponse, PollTaskRequest,
+    PollTaskResponse, PutMember,
 };
 use raftgrid_raft_driver::{PeerVersions, RaftHandle, Runner, Transport};
 use raftgrid_state_machine::watched::Watched;
@@ -40,9 +41,9 @@ use crate::log::reads;
 use crate::log::views::Views;
 use crate::pool::Executor;
 use crate::ports::{
-    CallError, Callback, Caller, CancelWait, Commands, DataPlane, Download, FragmentSink, Freshness, KvLeaseTime,
-    Leader, ModelQuery, OpenedModel, Peers, Purpose, ReadView, Reads, Recomputed, SliceClient, SnapshotDownload,
-    Upload, WakeCallback,
+    CallError, Callback, Caller, CancelWait, Commands, DataPlane, Download, FragmentSink,
+    Freshness, KvLeaseTime, Leader, ModelQuery, OpenedModel, Peers, Purpose, ReadView, Reads,
+    Recomputed, SliceClient, SnapshotDownload, Upload, WakeCallback,
 };
 use crate::server::assembly::{Assembly, Environment, assemble};
 use crate::server::backup::OpenSnapshot;
@@ -86,7 +87,9 @@ pub enum StartError {
     /// The replicated state has a newer cluster version than this replica may run. Nothing was
     /// changed.
     #[error(
-        "failed to start: the state in this data directory is at cluster version {found}, which never falls, but this replica may run at most version {newest}; start a newer program, or raise raft.cluster_version_max"
+        "failed to start: the state in this data directory is at cluster version {found}, which \
+         never falls, but this replica may run at most version {newest}; start a newer program, \
+         or raise raft.cluster_version_max"
     )]
     TooNew {
         /// Version of the state.
@@ -146,11 +149,22 @@ impl Replica {
         logger: &Logger,
     ) -> Result<Arc<Self>, StartError> {
         let mut executor = Executor::Threads;
-        let environment = Environment { peers, workers, clock, medium: Arc::new(SystemMedium), logger: logger.clone() };
-        let Assembly { replica, runner, leader, gc, scrubber, disk_monitor } =
-            assemble(config, booted, environment, &mut executor, |config, log, machine, observer| {
+        let environment = Environment {
+            peers,
+            workers,
+            clock,
+            medium: Arc::new(SystemMedium),
+            logger: logger.clone(),
+        };
+        let Assembly { replica, runner, leader, gc, scrubber, disk_monitor } = assemble(
+            config,
+            booted,
+            environment,
+            &mut executor,
+            |config, log, machine, observer| {
                 Runner::start(config, log, machine, transport, observer, logger.clone())
-            })?;
+            },
+        )?;
         let timer_thread = replica.timer.start();
         let leader_thread = control_loop::start(leader);
         let (gc, gc_thread) = gc::start(gc);
@@ -237,7 +251,10 @@ impl Replica {
     }
 
     /// Opens the newest snapshot. Fails if its index is below `min_index`. Blocks on the disk.
-    pub(crate) fn open_snapshot(&self, min_index: u64) -> Result<Box<dyn SnapshotDownload>, CallError> {
+    pub(crate) fn open_snapshot(
+        &self,
+        min_index: u64,
+    ) -> Result<Box<dyn SnapshotDownload>, CallError> {
         (self.open_snapshot)(min_index)
     }
 
@@ -259,7 +276,8 @@ impl Replica {
 
     /// Records the id of this replica's data directory and its addresses, unless they are recorded.
     /// Other replicas then refuse another directory under the same node id, and find this one after
-    /// it moved. `own` has the store id, and the addresses as far as they were configured for others.
+    /// it moved. `own` has the store id, and the addresses as far as they were configured for
+    /// others.
     pub fn record_self(&self, members: &[MemberRow], own: &MemberRow) {
         let is_new = |known: &str, own: &str| !own.is_empty() && known != own;
         let missing = |row: &MemberRow| {
@@ -303,8 +321,8 @@ impl Reads for Replica {
         timeout: Duration,
         done: WakeCallback,
     ) -> CancelWait {
-        let (change_feed, wait) =
-            (self.change_feed.clone(), self.change_feed.wait_for_client(position, watched, timeout, done));
+        let change_feed = self.change_feed.clone();
+        let wait = self.change_feed.wait_for_client(position, watched, timeout, done);
         Box::new(move || wait.into_iter().for_each(|wait| change_feed.cancel(wait)))
     }
 }
@@ -341,8 +359,12 @@ impl Leader for Replica {
 
     fn explain(&self, task_id: String, done: Callback<Option<ExplainTaskResponse>>) {
         let refusal = self.uploads.space_refusals.reason(&task_id);
-        let refusal = refusal.map(|summary| ExplainTaskResponse { summary, ..ExplainTaskResponse::default() });
-        self.leader.ask(Question::Explain(task_id, Box::new(move |found| done(found.map(|it| it.or(refusal))))));
+        let refusal = refusal
+            .map(|summary| ExplainTaskResponse { summary, ..ExplainTaskResponse::default() });
+        self.leader.ask(Question::Explain(
+            task_id,
+            Box::new(move |found| done(found.map(|it| it.or(refusal)))),
+        ));
     }
 
     fn kv_lease(&self, lease: i64, renew: bool, done: Callback<Option<KvLeaseTime>>) {
@@ -373,7 +395,10 @@ impl DataPlane for Replica {
     fn open_artifact(&self, artifact: &str) -> Result<Box<dyn Download>, CallError> {
         let (rows, _) = self.views.view();
         let Some(row) = views::find_artifact(rows.as_ref(), artifact)? else {
-            return Err(CallError::NotFound(views::explain_missing_artifact(rows.as_ref(), artifact)?));
+            return Err(CallError::NotFound(views::explain_missing_artifact(
+                rows.as_ref(),
+                artifact,
+            )?));
         };
         drop(rows);
         self.artifacts.wait_for_preparation(&row)?;
@@ -404,7 +429,11 @@ impl DataPlane for Replica {
         Ok(Box::new(incoming?))
     }
 
-    fn open_fragment(&self, artifact_id: u64, fragment: u64) -> Result<Box<dyn Download>, CallError> {
+    fn open_fragment(
+        &self,
+        artifact_id: u64,
+        fragment: u64,
+    ) -> Result<Box<dyn Download>, CallError> {
         Ok(Box::new(ServedFragment::open(&self.artifacts, artifact_id, fragment)?))
     }
 }

@@ -81,9 +81,13 @@ impl CountsByState {
             ("raftgrid_jobs_count", "jobs by phase", &self.jobs),
         ];
         for (name, help, counts) in families {
-            let labels: Vec<[(&str, &str); 1]> = counts.keys().map(|state| [("state", *state)]).collect();
-            let values: Vec<(&[(&str, &str)], f64)> =
-                labels.iter().zip(counts.values()).map(|(labels, count)| (labels.as_slice(), *count as f64)).collect();
+            let labels: Vec<[(&str, &str); 1]> =
+                counts.keys().map(|state| [("state", *state)]).collect();
+            let values: Vec<(&[(&str, &str)], f64)> = labels
+                .iter()
+                .zip(counts.values())
+                .map(|(labels, count)| (labels.as_slice(), *count as f64))
+                .collect();
             registry.sampled(name, help, &values);
         }
     }
@@ -91,15 +95,25 @@ impl CountsByState {
     fn export_demand(&self, registry: &Registry) {
         let names = ["queue", "cpu_milli", "memory_bytes", "gpus", "constraints"];
         let texts = |it: &views::Shape| {
-            let numbers = [it.cpu_milli, it.memory_bytes, it.gpus.into()].map(|number| number.to_string());
+            let numbers =
+                [it.cpu_milli, it.memory_bytes, it.gpus.into()].map(|number| number.to_string());
             [&[it.queue.clone()][..], &numbers, std::slice::from_ref(&it.constraints)].concat()
         };
         let texts: Vec<Vec<String>> = self.demand.keys().map(texts).collect();
-        let labels: Vec<Vec<(&str, &str)>> =
-            texts.iter().map(|texts| names.into_iter().zip(texts.iter().map(String::as_str)).collect()).collect();
-        let values: Vec<(&[(&str, &str)], f64)> =
-            labels.iter().zip(self.demand.values()).map(|(labels, count)| (labels.as_slice(), *count as f64)).collect();
-        registry.sampled("raftgrid_demand_tasks_count", "tasks that wait for a node, by what they need", &values);
+        let labels: Vec<Vec<(&str, &str)>> = texts
+            .iter()
+            .map(|texts| names.into_iter().zip(texts.iter().map(String::as_str)).collect())
+            .collect();
+        let values: Vec<(&[(&str, &str)], f64)> = labels
+            .iter()
+            .zip(self.demand.values())
+            .map(|(labels, count)| (labels.as_slice(), *count as f64))
+            .collect();
+        registry.sampled(
+            "raftgrid_demand_tasks_count",
+            "tasks that wait for a node, by what they need",
+            &values,
+        );
     }
 }
 
@@ -146,8 +160,14 @@ mod tests {
         let mut run = |kind: Command_oneof_kind| {
             index += 1;
             let command = Command { kind: Some(kind), ..Command::default() };
-            let applied = apply(&rows, index, &[encode_batch(1_000, vec![command])]).expect("it applies");
-            assert_eq!(applied.replies[0][0].get_outcome(), raftgrid_proto::v1::Outcome::OK, "{:?}", applied.replies);
+            let applied =
+                apply(&rows, index, &[encode_batch(1_000, vec![command])]).expect("it applies");
+            assert_eq!(
+                applied.replies[0][0].get_outcome(),
+                raftgrid_proto::v1::Outcome::OK,
+                "{:?}",
+                applied.replies
+            );
             rows.write(&applied.changes);
         };
         for name in ["a", "b", "c"] {
@@ -160,12 +180,18 @@ mod tests {
         let cancel = CancelTask { task_id: "b".to_owned(), ..Default::default() };
         run(Command_oneof_kind::cancel_task(cancel));
         let counts = CountsByState::from_rows(&rows).expect("rows in memory");
-        assert_eq!((counts.tasks["pending"], counts.tasks["failed"], counts.tasks["running"]), (2, 1, 0));
+        assert_eq!(
+            (counts.tasks["pending"], counts.tasks["failed"], counts.tasks["running"]),
+            (2, 1, 0)
+        );
         let registry = Registry::new();
         counts.export(&registry);
         assert!(registry.exposition().contains("raftgrid_tasks_count{state=\"pending\"} 2\n"));
         let text = registry.exposition();
-        let demand = text.lines().find(|line| line.starts_with("raftgrid_demand_tasks_count{")).expect("two wait");
+        let demand = text
+            .lines()
+            .find(|line| line.starts_with("raftgrid_demand_tasks_count{"))
+            .expect("two wait");
         assert!(demand.contains("gpus=\"0\"") && demand.ends_with("} 2"), "{demand}");
     }
 }

@@ -41,7 +41,9 @@ pub trait SteppedGroup {
     fn report_flushed(&mut self);
 }
 
-impl<L: LogStore, M: StateMachine, T: Transport, O: Observer> SteppedGroup for SteppedRunner<L, M, T, O> {
+impl<L: LogStore, M: StateMachine, T: Transport, O: Observer> SteppedGroup
+    for SteppedRunner<L, M, T, O>
+{
     fn tick(&mut self) {
         SteppedRunner::tick(self);
     }
@@ -96,10 +98,15 @@ impl SteppedReplica {
         let mut executor = Executor::Stepped(Vec::new());
         let environment = Environment { peers, workers, clock, medium, logger: logger.clone() };
         // The scrubber does not run here: the simulator never loses single files.
-        let Assembly { replica, runner, leader, mut gc, scrubber: _, disk_monitor } =
-            assemble(config, booted, environment, &mut executor, |config, log, machine, observer| {
+        let Assembly { replica, runner, leader, mut gc, scrubber: _, disk_monitor } = assemble(
+            config,
+            booted,
+            environment,
+            &mut executor,
+            |config, log, machine, observer| {
                 SteppedRunner::start(&config, log, machine, transport, observer, logger)
-            })?;
+            },
+        )?;
         // The gc thread also starts with a round.
         gc.round();
         let pools = match executor {

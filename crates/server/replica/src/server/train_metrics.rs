@@ -35,7 +35,10 @@ impl TrainMetrics {
     /// Call it for each job, oldest first. The newest jobs remain.
     pub(super) fn add(&mut self, row: &JobRow) {
         let job = row.get_job();
-        let is_live = matches!(job.get_phase(), JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED);
+        let is_live = matches!(
+            job.get_phase(),
+            JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED
+        );
         if !is_live || job.get_spec().get_field_type() != TRAIN {
             return;
         }
@@ -59,7 +62,8 @@ impl TrainMetrics {
         for job in &mut self.jobs {
             let Some(newest) = job.rounds_committed.checked_sub(1) else { continue };
             let round = views::round_of(rows, job.sequence, newest)?;
-            job.round_ms = round.map(|round| round.committed_at_ms.saturating_sub(round.opened_at_ms));
+            job.round_ms =
+                round.map(|round| round.committed_at_ms.saturating_sub(round.opened_at_ms));
         }
         Ok(())
     }
@@ -85,22 +89,42 @@ impl TrainMetrics {
                 series.push(([("job_id", job.id.as_str()), ("part", part)], ms as f64 / 1000.0));
             }
         }
-        replace(registry, "raftgrid_train_round_part_seconds", "where the time of the newest round went", &series);
+        replace(
+            registry,
+            "raftgrid_train_round_part_seconds",
+            "where the time of the newest round went",
+            &series,
+        );
 
-        let reported: Vec<Vec<(String, f64)>> = self.jobs.iter().map(|job| reported(&job.metrics_json)).collect();
+        let reported: Vec<Vec<(String, f64)>> =
+            self.jobs.iter().map(|job| reported(&job.metrics_json)).collect();
         let mut series = Vec::new();
         for (job, metrics) in self.jobs.iter().zip(&reported) {
             for (name, value) in metrics {
                 series.push(([("job_id", job.id.as_str()), ("name", name.as_str())], *value));
             }
         }
-        replace(registry, "raftgrid_train_metric_value", "what the trainers reported in the newest round", &series);
+        replace(
+            registry,
+            "raftgrid_train_metric_value",
+            "what the trainers reported in the newest round",
+            &series,
+        );
     }
 
-    fn export_by_job(&self, registry: &Registry, name: &str, help: &str, value: impl Fn(&TrainJob) -> Option<f64>) {
+    fn export_by_job(
+        &self,
+        registry: &Registry,
+        name: &str,
+        help: &str,
+        value: impl Fn(&TrainJob) -> Option<f64>,
+    ) {
         // Prometheus sets the label `job` itself.
-        let series: Vec<_> =
-            self.jobs.iter().filter_map(|job| Some(([("job_id", job.id.as_str())], value(job)?))).collect();
+        let series: Vec<_> = self
+            .jobs
+            .iter()
+            .filter_map(|job| Some(([("job_id", job.id.as_str())], value(job)?)))
+            .collect();
         replace(registry, name, help, &series);
     }
 }
@@ -112,7 +136,12 @@ fn reported(json: &str) -> Vec<(String, f64)> {
     loss.into_iter().chain(all).take(TRAIN_METRICS_NAMES_MAX).collect()
 }
 
-fn replace<const N: usize>(registry: &Registry, name: &str, help: &str, series: &[([(&str, &str); N], f64)]) {
+fn replace<const N: usize>(
+    registry: &Registry,
+    name: &str,
+    help: &str,
+    series: &[([(&str, &str); N], f64)],
+) {
     let values: Vec<_> = series.iter().map(|(labels, value)| (labels.as_slice(), *value)).collect();
     registry.sampled(name, help, &values);
 }
@@ -139,10 +168,23 @@ mod tests {
         job.mut_spec().set_field_type(TRAIN.to_owned());
         job.mut_spec().mut_train().set_rounds(60);
         job.mut_last_round_times().set_summing_ms(250);
-        let round = RoundRow { round: 2, opened_at_ms: 1_000, committed_at_ms: 2_500, ..RoundRow::default() };
+        let round = RoundRow {
+            round: 2,
+            opened_at_ms: 1_000,
+            committed_at_ms: 2_500,
+            ..RoundRow::default()
+        };
         rows.write(&[
-            Change { table: Table::Job, key: keys::number(sequence), value: row.write_to_bytes().ok() },
-            Change { table: Table::Round, key: keys::pair(sequence, 2), value: round.write_to_bytes().ok() },
+            Change {
+                table: Table::Job,
+                key: keys::number(sequence),
+                value: row.write_to_bytes().ok(),
+            },
+            Change {
+                table: Table::Round,
+                key: keys::pair(sequence, 2),
+                value: round.write_to_bytes().ok(),
+            },
         ]);
     }
 
@@ -158,7 +200,8 @@ mod tests {
 
     #[test]
     fn a_train_job_has_the_documented_series_until_it_ends() {
-        let (mut rows, registry) = (MemRows::default(), Registry::new());
+        let mut rows = MemRows::default();
+        let registry = Registry::new();
         put_job(&mut rows, 1, JobPhase::JOB_RUNNING, r#"{"loss":0.25}"#);
         let text = exported(&rows, &registry);
         for line in [
@@ -177,15 +220,22 @@ mod tests {
 
     #[test]
     fn the_series_are_limited_to_the_newest_jobs_and_always_include_the_loss() {
-        let (mut rows, registry) = (MemRows::default(), Registry::new());
-        let others: Vec<String> = (0..TRAIN_METRICS_NAMES_MAX).map(|number| format!("\"a{number}\":1")).collect();
+        let mut rows = MemRows::default();
+        let registry = Registry::new();
+        let others: Vec<String> =
+            (0..TRAIN_METRICS_NAMES_MAX).map(|number| format!("\"a{number}\":1")).collect();
         let metrics_json = format!("{{{},\"loss\":2}}", others.join(","));
         for sequence in 1..=TRAIN_METRICS_JOBS_MAX as u64 + 1 {
             put_job(&mut rows, sequence, JobPhase::JOB_RUNNING, &metrics_json);
         }
         let text = exported(&rows, &registry);
-        assert_eq!(text.matches(",name=").count(), TRAIN_METRICS_JOBS_MAX * TRAIN_METRICS_NAMES_MAX);
+        assert_eq!(
+            text.matches(",name=").count(),
+            TRAIN_METRICS_JOBS_MAX * TRAIN_METRICS_NAMES_MAX
+        );
         assert_eq!(text.matches(",name=\"loss\"").count(), TRAIN_METRICS_JOBS_MAX);
-        assert!(text.contains("raftgrid_train_jobs_omitted_count 1\n") && !text.contains("\"job-1\""));
+        assert!(
+            text.contains("raftgrid_train_jobs_omitted_count 1\n") && !text.contains("\"job-1\"")
+        );
     }
 }

@@ -11,7 +11,10 @@ pub(crate) fn refusal(outcome: AckOutcome, reason: String) -> Ack {
 
 /// The answer to a digest, if the job needs the bytes.
 pub(crate) fn needs_bytes(reason: String) -> Ack {
-    Ack { failure: FailureReason::REASON_UPLOAD_INCOMPLETE, ..refusal(AckOutcome::ACK_STALE, reason) }
+    Ack {
+        failure: FailureReason::REASON_UPLOAD_INCOMPLETE,
+        ..refusal(AckOutcome::ACK_STALE, reason)
+    }
 }
 
 /// The state machine's reply as an answer.
@@ -50,7 +53,9 @@ mod tests {
 
     #[test]
     fn an_invalid_command_is_an_error_and_a_late_one_is_an_answer() {
-        let ack = |outcome| ack_of(CommandReply { outcome, message: "why".to_owned(), ..CommandReply::default() });
+        let ack = |outcome| {
+            ack_of(CommandReply { outcome, message: "why".to_owned(), ..CommandReply::default() })
+        };
         assert!(matches!(ack(Outcome::INVALID), Err(CallError::Invalid(why)) if why == "why"));
         assert!(matches!(ack(Outcome::EXHAUSTED), Err(CallError::Full(_))), "it may be sent again");
         assert!(matches!(ack(Outcome::OTHER_GROUP), Err(CallError::OtherGroup(_))));

@@ -3,8 +3,8 @@
 //! The aggregator reads the model, the optimizer state and the gradients in windows, so memory does
 //! not grow with the model. It writes the update, the next model and the next state to files. It
 //! makes the update durable, from which the other two can be derived, and returns the command that
-//! commits them. The result has the same bytes on every replica, so a new leader can repeat the sum.
-//! If workers hold gradients, `sliced_sum` provides the windows of the update.
+//! commits them. The result has the same bytes on every replica, so a new leader can repeat the
+//! sum. If workers hold gradients, `sliced_sum` provides the windows of the update.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -22,14 +22,22 @@ use raftgrid_crashpoint::{Point, reach};
 use raftgrid_digest::Hasher;
 use raftgrid_os::pool::Pool;
 use raftgrid_proto::aggregators;
-use raftgrid_proto::v1::{CommitModel, ContributionRow, JobRow, Recipe, RoundPhase, RoundRow, UpdateSlices};
-use raftgrid_state_machine::{RoundInputs, RoundPolicy, Rows, UPDATE_KIND, round_inputs_hash, views};
+use raftgrid_proto::v1::{
+    CommitModel, ContributionRow, JobRow, Lineage, RoundPhase, RoundRow, UpdateSlices,
+};
+use raftgrid_state_machine::{
+    RoundInputs, RoundPolicy, Rows, UPDATE_KIND, round_inputs_hash, views,
+};
 use slog::{Logger, warn};
 
 use crate::artifacts::joined::Joined;
-use crate::artifacts::sources::{ArtifactSource, FinishedFile, HashedSink, OutputFile, SpooledFile, call_error};
+use crate::artifacts::sources::{
+    ArtifactSource, FinishedFile, HashedSink, OutputFile, SpooledFile, call_error,
+};
 use crate::artifacts::store::{Artifacts, Description};
-use crate::limits::{CHAINED_UPDATES_MAX, OFFERED_MODEL_BYTES_MIN, SORT_WINDOW_BYTES, SUM_WINDOW_BYTES};
+use crate::limits::{
+    CHAINED_UPDATES_MAX, OFFERED_MODEL_BYTES_MIN, SORT_WINDOW_BYTES, SUM_WINDOW_BYTES,
+};
 use crate::ports::{CallError, ModelDigests, Recomputed};
 use crate::timer::Timer;
 use crate::training::early_sums::{EarlySums, InputsHash};
@@ -79,7 +87,11 @@ struct Contributions<'a> {
 }
 
 impl<'a> Contributions<'a> {
-    fn new(artifacts: &'a Arc<Artifacts>, ledger: &'a [ContributionRow], files: &'a [SpooledFile]) -> Self {
+    fn new(
+        artifacts: &'a Arc<Artifacts>,
+        ledger: &'a [ContributionRow],
+        files: &'a [SpooledFile],
+    ) -> Self {
         Self { artifacts, ledger, files, held: vec![None; ledger.len()] }
     }
 
@@ -88,10 +100,14 @@ impl<'a> Contributions<'a> {
             return Ok(source.clone());
         }
         let row = &self.ledger[number];
-        let source: Rc<dyn Source> = match self.files.iter().find(|file| row.digest == file.0.digest()) {
-            Some(file) => Rc::new(file.clone()),
-            None => Rc::new(ArtifactSource::open(self.artifacts, row.artifact_id).map_err(SourceError::new)?),
-        };
+        let source: Rc<dyn Source> =
+            match self.files.iter().find(|file| row.digest == file.0.digest()) {
+                Some(file) => Rc::new(file.clone()),
+                None => Rc::new(
+                    ArtifactSource::open(self.artifacts, row.artifact_id)
+                        .map_err(SourceError::new)?,
+                ),
+            };
         self.held[number] = Some(source.clone());
         Ok(source)
     }
@@ -126,12 +142,19 @@ impl RoundAggregator {
         if !self.running.lock().insert((job_id.clone(), round)) {
             return true;
         }
-        let (this, job) = (self.clone(), job_id.clone());
+        let this = self.clone();
+        let job = job_id.clone();
         let sum = Box::new(move || {
             let result = this.sum(&job_id, round).map(Box::new).map_err(aggregate_error);
             this.running.lock().remove(&(job_id.clone(), round));
             if let Err(cause) = &result {
-                warn!(this.logger, "failed to sum a round"; "job" => &job_id, "round" => round, "cause" => %cause);
+                warn!(
+                    this.logger,
+                    "failed to sum a round";
+                    "job" => &job_id,
+                    "round" => round,
+                    "cause" => %cause
+                );
             }
             done(result);
         });
@@ -169,14 +192,17 @@ impl RoundAggregator {
     }
 
     fn sum(&self, job_id: &str, round: u64) -> Result<CommitModel, CallError> {
-        let (job, sealed, ledger) = round_rows(self.artifacts.views.view().0.as_ref(), job_id, round)?;
+        let (job, sealed, ledger) =
+            round_rows(self.artifacts.views.view().0.as_ref(), job_id, round)?;
         if sealed.phase == RoundPhase::ROUND_SEALED
             && job.get_job().get_spec().get_train().aggregators == aggregators::WORKERS
         {
             UpdateParts::delete_leftovers(&self.artifacts, &job, &sealed)?;
         }
         reach(Point::RoundBeforeSum);
-        let output = match self.early.take(job_id, &round_inputs_hash(&RoundInputs::from_rows(&job, &sealed, &ledger)))
+        let output = match self
+            .early
+            .take(job_id, &round_inputs_hash(&RoundInputs::from_rows(&job, &sealed, &ledger)))
         {
             Some(output) => output,
             None => {
@@ -189,14 +215,20 @@ impl RoundAggregator {
         let is_offered = sealed.phase == RoundPhase::ROUND_SEALED
             && output.model.writer.total_bytes() >= OFFERED_MODEL_BYTES_MIN
             && round + 1 < RoundPolicy::from_job(&job).rounds;
-        let offered = output.update.as_ref().filter(|_| is_offered).map(UpdateParts::spooled).transpose()?;
-        let model = ModelDigests { sha256: output.model.digest.to_vec(), blake3: output.model_blake3.to_vec() };
+        let offered =
+            output.update.as_ref().filter(|_| is_offered).map(UpdateParts::spooled).transpose()?;
+        let model = ModelDigests {
+            sha256: output.model.digest.to_vec(),
+            blake3: output.model_blake3.to_vec(),
+        };
         if let Some(slices) = &output.slices {
-            let bytes = slices.write_to_bytes().map_err(|error| CallError::Internal(error.to_string()))?;
+            let bytes =
+                slices.write_to_bytes().map_err(|error| CallError::Internal(error.to_string()))?;
             let file = Joined(vec![self.file_of(&bytes)?.spooled()?]);
             self.models.keep_slices(&job, round + 1, OfferedUpdate { file, model: model.clone() });
         }
-        let _offer = offered.map(|file| self.models.offer(&job, round + 1, OfferedUpdate { file, model }));
+        let _offer =
+            offered.map(|file| self.models.offer(&job, round + 1, OfferedUpdate { file, model }));
         self.commit(&job, &sealed, &ledger, output)
     }
 
@@ -206,7 +238,10 @@ impl RoundAggregator {
         // Round 0 has no previous round, and old rounds are no longer kept.
         let Some(previous) = next.checked_sub(1) else { return };
         let (rows, _) = self.artifacts.views.view();
-        let Ok((_, round, ledger)) = round_rows(rows.as_ref(), &job.get_job().job_id, previous) else { return };
+        let Ok((_, round, ledger)) = round_rows(rows.as_ref(), &job.get_job().job_id, previous)
+        else {
+            return;
+        };
         let cache = self.artifacts.files.cache();
         ledger.iter().for_each(|row| cache.forget(row.artifact_id));
         cache.forget(round.optimizer_state_artifact);
@@ -215,32 +250,46 @@ impl RoundAggregator {
     }
 
     /// Sums a committed round again and returns the digests, together with those in the ledger. The
-    /// results are not stored. If workers have held gradients, it only applies the update again. Fails
-    /// if the round is not committed or its gradients are no longer kept.
+    /// results are not stored. If workers have held gradients, it only applies the update again.
+    /// Fails if the round is not committed or its gradients are no longer kept.
     pub(crate) fn recompute(&self, job_id: &str, round: u64) -> Result<Recomputed, CallError> {
         let (rows, _) = self.artifacts.views.view();
         let (job, row, ledger) = round_rows(rows.as_ref(), job_id, round)?;
         if row.phase != RoundPhase::ROUND_COMMITTED {
-            return Err(CallError::Precondition(format!("round {round} of job {job_id} is not committed")));
+            return Err(CallError::Precondition(format!(
+                "round {round} of job {job_id} is not committed"
+            )));
         }
         if round < job.retained_from_round {
             let from = job.retained_from_round;
-            return Err(CallError::Precondition(format!("job {job_id} keeps only the gradients from round {from} on")));
+            return Err(CallError::Precondition(format!(
+                "job {job_id} keeps only the gradients from round {from} on"
+            )));
         }
         let next = views::round_of(rows.as_ref(), job.sequence, round + 1)?;
         drop(rows);
         // The input of the next round is the result of this one. After the last round, the job's
         // row has it.
-        let ledger_optimizer_state_digest =
-            next.map_or_else(|| job.optimizer_state_digest.clone(), |next| next.input_optimizer_state_digest);
+        let ledger_optimizer_state_digest = next.map_or_else(
+            || job.optimizer_state_digest.clone(),
+            |next| next.input_optimizer_state_digest,
+        );
         let (model, state, contributions) = if ledger.iter().all(|row| row.artifact_id != 0) {
             let output = self.compute(&job, &row, &ledger, &[])?;
             (output.model, output.state, ledger.len())
         } else {
-            let (model, state, update_parts) = (row.model_artifact, row.optimizer_state_artifact, row.update_parts);
+            let model = row.model_artifact;
+            let state = row.optimizer_state_artifact;
+            let update_parts = row.update_parts;
             let optimizer = job.get_job().optimizer.clone();
-            let results =
-                self.artifacts.derive(&Recipe { model, state, update_parts, optimizer, round, ..Recipe::default() })?;
+            let results = self.artifacts.derive(&Lineage {
+                model,
+                state,
+                update_parts,
+                optimizer,
+                round,
+                ..Lineage::default()
+            })?;
             (results.model, results.state, 0)
         };
         Ok(Recomputed {
@@ -269,19 +318,25 @@ impl RoundAggregator {
             0 => None,
             artifact_id => Some(ArtifactSource::open(&self.artifacts, artifact_id)?),
         };
-        let weighed: Vec<ContributionRow> = ledger.iter().filter(|row| weight(row) > 0.0).cloned().collect();
+        let weighed: Vec<ContributionRow> =
+            ledger.iter().filter(|row| weight(row) > 0.0).cloned().collect();
         if weighed.is_empty() {
             return Err(CallError::Invalid("no shard had data in this round".to_owned()));
         }
-        let (mut next_model, mut next_state) = (self.output_file(), self.output_file());
+        let mut next_model = self.output_file();
+        let mut next_state = self.output_file();
         let mut hashed = HashedSink { sink: &mut next_model, hasher: Hasher::blake3() };
         let outputs = Outputs { model: &mut hashed, state: &mut next_state };
         let is_sliced = weighed.iter().any(ContributionRow::has_holder);
-        // The parts would expire after an early sum that isn't used, or while a whole model is stored.
-        let is_stored_early = is_sliced && sealed.phase == RoundPhase::ROUND_SEALED && self.may_derive(job, sealed)?;
+        // The parts would expire after an early sum that isn't used, or while a whole model is
+        // stored.
+        let is_stored_early = is_sliced
+            && sealed.phase == RoundPhase::ROUND_SEALED
+            && self.may_derive(job, sealed)?;
         let pool = is_stored_early.then(|| self.storing_pool.clone());
         // At worst, the leader fetches all gradients before the last part is stored.
-        let waits_for_bytes = if is_stored_early { (weighed.len() as u64 + 1) * model.total_bytes() } else { 0 };
+        let waits_for_bytes =
+            if is_stored_early { (weighed.len() as u64 + 1) * model.total_bytes() } else { 0 };
         let description = Description { waits_for_bytes, ..describe(job, UPDATE_KIND) };
         let mut update = (!self.artifacts.is_inline(model.total_bytes(), 1)?)
             .then(|| UpdateParts::new(self.artifacts.clone(), description, pool));
@@ -294,10 +349,13 @@ impl RoundAggregator {
             self.sum_stored(&weighed, files, before, rule, outputs, update_file)?;
             None
         };
-        let (model_blake3, whole) = (hashed.hasher.digest(), update.as_ref().map(UpdateParts::spooled).transpose()?);
-        let slices =
-            sliced.zip(whole).and_then(|(sum, update)| sum.places(update.0.iter().map(Source::total_bytes).sum()));
-        let (model, state) = (next_model.finish()?, next_state.finish()?);
+        let model_blake3 = hashed.hasher.digest();
+        let whole = update.as_ref().map(UpdateParts::spooled).transpose()?;
+        let slices = sliced
+            .zip(whole)
+            .and_then(|(sum, update)| sum.places(update.0.iter().map(Source::total_bytes).sum()));
+        let model = next_model.finish()?;
+        let state = next_state.finish()?;
         let sum_ms = self.artifacts.clock.monotonic_ms() - started_ms;
         Ok(RoundOutput { model, model_blake3, state, update, inputs_hash, slices, sum_ms })
     }
@@ -311,13 +369,25 @@ impl RoundAggregator {
         outputs: Outputs<'_>,
         update_file: Option<&mut dyn Sink>,
     ) -> Result<(), CallError> {
-        let by_arrival = if raftgrid_base::mutant::on("sum_by_arrival") { by_arrival(ledger) } else { Vec::new() };
+        let by_arrival = if raftgrid_base::mutant::on("sum_by_arrival") {
+            by_arrival(ledger)
+        } else {
+            Vec::new()
+        };
         let summed = if by_arrival.is_empty() { ledger } else { &by_arrival[..] };
         let list: Vec<(u32, f64)> = summed.iter().map(|row| (row.shard, weight(row))).collect();
         let mut contributions = Contributions::new(&self.artifacts, summed, files);
         let sizes = WindowSizes { sum_bytes: SUM_WINDOW_BYTES, sorted_bytes: SORT_WINDOW_BYTES };
-        let inputs = Inputs { model, state, contributions: &list, open: &mut |number| contributions.open(number) };
-        contain(|| sum_streamed(inputs, rule, sizes, outputs, update_file)).map_err(panicked)?.map(drop).map_err(failed)
+        let inputs = Inputs {
+            model,
+            state,
+            contributions: &list,
+            open: &mut |number| contributions.open(number),
+        };
+        contain(|| sum_streamed(inputs, rule, sizes, outputs, update_file))
+            .map_err(panicked)?
+            .map(drop)
+            .map_err(failed)
     }
 
     fn sum_in_slices<'a>(
@@ -330,17 +400,23 @@ impl RoundAggregator {
     ) -> Result<SlicedSum<'a>, CallError> {
         let layout = self.models.layout(round.job, round.row.model_artifact)?;
         let slicing = Arc::new(Slicing::new(layout.as_ref().clone()));
-        let mut sum = SlicedSum::begin(&self.artifacts, self.workers.as_ref(), round, slicing.clone())?;
-        let (manifests, hyperparameters) = (sum.manifests().to_vec(), sum.find_hyperparameters().map_err(failed)?);
+        let mut sum =
+            SlicedSum::begin(&self.artifacts, self.workers.as_ref(), round, slicing.clone())?;
+        let manifests = sum.manifests().to_vec();
+        let hyperparameters = sum.find_hyperparameters().map_err(failed)?;
         let update_file = update_file.map(|sink| UpdateFile { manifests: &manifests, sink });
         let next = &mut |index, check: Check<'_>| sum.next(index, check).map_err(SourceError::new);
-        apply_slices(before, (&rule, &hyperparameters), &slicing, next, outputs, update_file).map_err(failed)?;
+        apply_slices(before, (&rule, &hyperparameters), &slicing, next, outputs, update_file)
+            .map_err(failed)?;
         Ok(sum)
     }
 
     fn file_of(&self, data: &[u8]) -> Result<FinishedFile, CallError> {
         let mut output = self.output_file();
-        output.begin(data.len() as u64).and_then(|()| output.write_at(0, data)).map_err(|error| call_error(&error))?;
+        output
+            .begin(data.len() as u64)
+            .and_then(|()| output.write_at(0, data))
+            .map_err(|error| call_error(&error))?;
         output.finish()
     }
 
@@ -356,8 +432,8 @@ impl RoundAggregator {
         self.file_of(&data)
     }
 
-    /// Returns whether the next model needs no files. The last one outlives its job and this release,
-    /// so it depends on no arithmetic.
+    /// Returns whether the next model needs no files. The last one outlives its job and this
+    /// release, so it depends on no arithmetic.
     fn may_derive(&self, job: &JobRow, sealed: &RoundRow) -> Result<bool, CallError> {
         Ok(sealed.round + 1 < RoundPolicy::from_job(job).rounds
             && self.artifacts.chain_of(sealed.model_artifact)?.updates < CHAINED_UPDATES_MAX)
@@ -371,7 +447,8 @@ impl RoundAggregator {
         output: RoundOutput,
     ) -> Result<CommitModel, CallError> {
         let is_derived = output.update.is_some() && self.may_derive(job, sealed)?;
-        // An artifact expires if its commit is late, so the one that takes longest to store is first.
+        // An artifact expires if its commit is late, so the one that takes longest to store is
+        // first.
         let (early, late) = if is_derived { (output.update, None) } else { (None, output.update) };
         let early = early.map(UpdateParts::store).transpose()?;
         let place = if is_derived { Artifacts::place_derived } else { Artifacts::place_result };
@@ -382,7 +459,9 @@ impl RoundAggregator {
         let model = place(&self.artifacts, &description("model"), output.model)?;
         reach(Point::RoundModelPlaced);
         let state = match sealed.optimizer_state_artifact {
-            before if before != 0 && raftgrid_base::mutant::on("state_of_before") => self.copy_artifact(before)?,
+            before if before != 0 && raftgrid_base::mutant::on("state_of_before") => {
+                self.copy_artifact(before)?
+            }
             _ => output.state,
         };
         let state = place(&self.artifacts, &description("state"), state)?;
@@ -406,7 +485,9 @@ impl RoundAggregator {
         let weighed = ledger.iter().filter(|row| weight(row) > 0.0);
         let metrics: Vec<(f64, &str)> =
             weighed.map(|row| (weight(row), row.get_description().metrics_json.as_str())).collect();
-        commit.set_metrics_json(contain(|| raftgrid_aggregation::mean_metrics(&metrics)).map_err(panicked)?);
+        commit.set_metrics_json(
+            contain(|| raftgrid_aggregation::mean_metrics(&metrics)).map_err(panicked)?,
+        );
         commit.set_sum_ms(output.sum_ms);
         commit.set_inputs_hash(output.inputs_hash.to_vec());
         Ok(commit)
@@ -485,14 +566,18 @@ mod tests {
     use super::*;
     use crate::test_fixture::TestFixture;
 
-    const NUMBERS: [f64; 10] = [0.0, 1e-50, 1e-8, 0.3, 0.5, 0.999_999_999_9, 1.0, 2.0, 1e39, f64::NAN];
+    const NUMBERS: [f64; 10] =
+        [0.0, 1e-50, 1e-8, 0.3, 0.5, 0.999_999_999_9, 1.0, 2.0, 1e39, f64::NAN];
 
     /// A small random number generator for test cases.
     struct Draw(u64);
 
     impl Draw {
         fn below(&mut self, end: usize) -> usize {
-            self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            self.0 = self
+                .0
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
             ((self.0 >> 33) as usize) % end
         }
 
@@ -506,12 +591,14 @@ mod tests {
         }
 
         fn optimizer(&mut self) -> Optimizer {
-            let algorithm = self.name(&["sgd", "adam", "adamw", "fedavg", "fedavgm", "fedadam", "diloco", "magic"]);
+            let algorithm = self
+                .name(&["sgd", "adam", "adamw", "fedavg", "fedavgm", "fedadam", "diloco", "magic"]);
             let moments = matches!(algorithm.as_str(), "adam" | "adamw" | "fedadam");
             let usual = |there: bool, value: f64| if there { value } else { 0.0 };
             let mut optimizer = Optimizer {
                 learning_rate: self.number(usual(true, 1.0)),
-                momentum: self.number(usual(matches!(algorithm.as_str(), "fedavgm" | "diloco"), 0.9)),
+                momentum: self
+                    .number(usual(matches!(algorithm.as_str(), "fedavgm" | "diloco"), 0.9)),
                 nesterov: self.below(8) == 0,
                 weight_decay: self.number(0.0),
                 beta1: self.number(usual(moments, 0.9)),
@@ -523,7 +610,8 @@ mod tests {
             };
             if self.below(3) == 0 {
                 let kind = self.name(&["", "constant", "cosine", "linear", "step", "steep"]);
-                let (decays, step) = (kind == "cosine" || kind == "linear", kind == "step");
+                let decays = kind == "cosine" || kind == "linear";
+                let step = kind == "step";
                 optimizer.set_schedule(LearningRateSchedule {
                     warmup_rounds: self.below(3) as u64,
                     decay_rounds: usual(decays ^ (self.below(8) == 0), 7.0) as u64,
@@ -549,12 +637,17 @@ mod tests {
         let fixture = TestFixture::new(3);
         fixture.store(7, Coding::copies(1), vec![5; 16], &[1, 2]);
         // More would come close to the usual limit of 1,024 open files, which all tests share.
-        let ledger: Vec<ContributionRow> =
-            (0..200).map(|shard| ContributionRow { shard, artifact_id: 7, ..ContributionRow::default() }).collect();
+        let ledger: Vec<ContributionRow> = (0..200)
+            .map(|shard| ContributionRow { shard, artifact_id: 7, ..ContributionRow::default() })
+            .collect();
         let mut contributions = Contributions::new(&fixture.nodes[&1], &ledger, &[]);
-        let first: Vec<Rc<dyn Source>> = (0..ledger.len()).map(|number| contributions.open(number).unwrap()).collect();
+        let first: Vec<Rc<dyn Source>> =
+            (0..ledger.len()).map(|number| contributions.open(number).unwrap()).collect();
         for (number, source) in first.iter().enumerate() {
-            assert!(Rc::ptr_eq(source, &contributions.open(number).unwrap()), "{number} was opened again");
+            assert!(
+                Rc::ptr_eq(source, &contributions.open(number).unwrap()),
+                "{number} was opened again"
+            );
         }
     }
 
@@ -568,12 +661,18 @@ mod tests {
 
     #[test]
     fn what_the_machine_accepts_is_what_the_step_can_do() {
-        let (mut draw, mut accepted) = (Draw(7), 0);
+        let mut draw = Draw(7);
+        let mut accepted = 0;
         for _ in 0..40_000 {
-            let (optimizer, combine) = (draw.optimizer(), draw.combine());
+            let optimizer = draw.optimizer();
+            let combine = draw.combine();
             let machine = check_training(&optimizer, &combine);
             let step = RoundRule::from_proto(&optimizer, &combine, 3);
-            assert_eq!(machine.is_ok(), step.is_ok(), "{machine:?} but {step:?} for {optimizer:?} {combine:?}");
+            assert_eq!(
+                machine.is_ok(),
+                step.is_ok(),
+                "{machine:?} but {step:?} for {optimizer:?} {combine:?}"
+            );
             accepted += usize::from(machine.is_ok());
         }
         assert!((4_000..36_000).contains(&accepted), "both kinds come up: {accepted}");

@@ -23,12 +23,22 @@ struct DiskNeed {
 
 impl DiskNeed {
     fn new(train: &TrainSpec, model: &Layout, optimizer: &Optimizer, voters: usize) -> Self {
-        let state = ServerOptimizer::from_proto(optimizer).ok().and_then(|it| it.state_layout(model).ok());
-        let (state, model) = (state.map_or(0, |state| state.data_bytes() as u64), model.data_bytes() as u64);
-        let update = if optimizer.update_bits == 0 { model } else { model * u64::from(optimizer.update_bits) / 32 };
+        let state =
+            ServerOptimizer::from_proto(optimizer).ok().and_then(|it| it.state_layout(model).ok());
+        let state = state.map_or(0, |state| state.data_bytes() as u64);
+        let model = model.data_bytes() as u64;
+        let update = if optimizer.update_bits == 0 {
+            model
+        } else {
+            model * u64::from(optimizer.update_bits) / 32
+        };
         // Only the script knows the encoding of its gradients, and the smallest has 4 bits.
         let shards = if train.quorum == 0 { train.shards } else { train.quorum };
-        let gradients = if train.aggregators == aggregators::WORKERS { 0 } else { u64::from(shards) * model / 8 };
+        let gradients = if train.aggregators == aggregators::WORKERS {
+            0
+        } else {
+            u64::from(shards) * model / 8
+        };
         let rounds = train.rounds.min(RETAIN_ROUNDS_MIN + 1);
         let data_fragments = (voters - placement::failures_survived(voters)).max(1) as u64;
         Self {
@@ -42,7 +52,8 @@ fn gigabytes(bytes: u64) -> String {
     format!("{:.2} GB", bytes as f64 / 1e9)
 }
 
-/// Returns why the job doesn't fit this replica's disk or the quotas of the others, or `None` if it may.
+/// Returns why the job doesn't fit this replica's disk or the quotas of the others, or `None` if it
+/// may.
 pub(super) fn shortage(
     artifacts: &Artifacts,
     train: &TrainSpec,
@@ -62,12 +73,15 @@ pub(super) fn shortage(
         Some((node, left)) if voters.len() - too_small.len() < placement::copies(voters.len()) => {
             format!("artifacts.bytes_max leaves {} on replica {node}", gigabytes(**left))
         }
-        _ if free != 0 && free < stored + working => format!("replica {} has {} free", artifacts.node, gigabytes(free)),
+        _ if free != 0 && free < stored + working => {
+            format!("replica {} has {} free", artifacts.node, gigabytes(free))
+        }
         _ => return Ok(None),
     };
     Ok(Some(format!(
-        "the job doesn't fit the disks: with a model of {}, each replica stores at least {}, and the leader \
-         needs {} more to sum a round, but {lacking}; free some space, freeze parameters, or use update_bits=4",
+        "the job doesn't fit the disks: with a model of {}, each replica stores at least {}, \
+         and the leader needs {} more to sum a round, but {lacking}; free some space, freeze \
+         parameters, or use update_bits=4",
         gigabytes(model.data_bytes() as u64),
         gigabytes(stored),
         gigabytes(working),

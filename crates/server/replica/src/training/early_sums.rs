@@ -55,7 +55,8 @@ impl<T: Send + 'static> EarlySums<T> {
         let mut by_job = self.by_job.lock();
         let running = by_job.remove(job_id);
         if let Some(result) = result {
-            let (shared, job) = (self.by_job.clone(), job_id.to_owned());
+            let shared = self.by_job.clone();
+            let job = job_id.to_owned();
             let expire = Box::new(move || drop(remove_done(&shared, &job)));
             let expiry = self.timer.after(Duration::from_millis(EARLY_SUM_KEPT_MS), expire);
             by_job.insert(job_id.to_owned(), Sum::Done { inputs, result, expiry });
@@ -76,7 +77,9 @@ impl<T: Send + 'static> EarlySums<T> {
 
     /// Removes the job's result, and returns it if it has these inputs.
     pub(crate) fn take(&self, job_id: &str, inputs: &InputsHash) -> Option<T> {
-        let Sum::Done { inputs: known, result, expiry } = remove_done(&self.by_job, job_id)? else { return None };
+        let Sum::Done { inputs: known, result, expiry } = remove_done(&self.by_job, job_id)? else {
+            return None;
+        };
         self.timer.cancel(expiry);
         (known == *inputs).then_some(result)
     }
@@ -117,9 +120,15 @@ mod tests {
     fn work_waits_for_a_running_sum_even_if_that_fails() {
         let (sums, _) = sums();
         for result in [Some(7), None] {
-            let ((sender, taken), shared) = (unbounded(), sums.clone());
+            let (sender, taken) = unbounded();
+            let shared = sums.clone();
             assert!(sums.begin("a", &[1; 32]));
-            sums.after("a", Box::new(move || sender.send(shared.take("a", &[1; 32])).expect("the test listens")));
+            sums.after(
+                "a",
+                Box::new(move || {
+                    sender.send(shared.take("a", &[1; 32])).expect("the test listens")
+                }),
+            );
             assert!(taken.is_empty());
             sums.finish("a", [1; 32], result);
             assert_eq!(taken.try_recv(), Ok(result));

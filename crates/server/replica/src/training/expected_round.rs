@@ -33,12 +33,17 @@ impl Arrival {
 
 /// Returns the round's row if the leader can foresee its inputs. The job must be running, and the
 /// round must be open and wait for all shards.
-pub(crate) fn foreseeable(rows: &dyn Rows, job: &JobRow, round: u64) -> Result<Option<RoundRow>, RowsError> {
+pub(crate) fn foreseeable(
+    rows: &dyn Rows,
+    job: &JobRow,
+    round: u64,
+) -> Result<Option<RoundRow>, RowsError> {
     let policy = RoundPolicy::from_job(job);
     if policy.quorum != policy.shards || job.get_job().phase != JobPhase::JOB_RUNNING {
         return Ok(None);
     }
-    Ok(views::round_of(rows, job.sequence, round)?.filter(|row| row.phase == RoundPhase::ROUND_OPEN))
+    Ok(views::round_of(rows, job.sequence, round)?
+        .filter(|row| row.phase == RoundPhase::ROUND_OPEN))
 }
 
 pub(crate) struct ExpectedRound {
@@ -61,7 +66,9 @@ impl ExpectedRound {
     ) -> Result<Option<Self>, RowsError> {
         let shards = RoundPolicy::from_job(job).shards as usize;
         let may_be_complete = |row: &RoundRow| row.accepted as usize + arrivals.len() >= shards;
-        let Some(round) = foreseeable(rows, job, round)?.filter(may_be_complete) else { return Ok(None) };
+        let Some(round) = foreseeable(rows, job, round)?.filter(may_be_complete) else {
+            return Ok(None);
+        };
         let mut ledger = match round.accepted {
             0 => Vec::new(),
             _ => views::contributions(rows, &job.get_job().job_id, round.round)?,

@@ -26,7 +26,11 @@ pub(crate) struct GradientTarget {
 type TargetOrAck = Result<GradientTarget, Box<Ack>>;
 
 impl GradientTarget {
-    pub(crate) fn find(rows: &dyn Rows, meta: &GradientMeta, digest: [u8; 32]) -> Result<TargetOrAck, CallError> {
+    pub(crate) fn find(
+        rows: &dyn Rows,
+        meta: &GradientMeta,
+        digest: [u8; 32],
+    ) -> Result<TargetOrAck, CallError> {
         if meta.lease_epoch == 0 {
             return infer(rows, meta, digest);
         }
@@ -35,7 +39,10 @@ impl GradientTarget {
         let job = views::job_row(rows, &job_id)?.ok_or_else(|| stale_lease(meta))?;
         let shards = job.get_job().get_spec().get_train().shards;
         if meta.shard >= shards {
-            return Err(CallError::Invalid(format!("shard: {} does not exist; the job has {shards}", meta.shard)));
+            return Err(CallError::Invalid(format!(
+                "shard: {} does not exist; the job has {shards}",
+                meta.shard
+            )));
         }
         // The state machine checks whether the epoch is still open.
         Ok(Ok(Self { epoch: meta.lease_epoch, round: meta.round, shard: meta.shard, job, task }))
@@ -43,7 +50,10 @@ impl GradientTarget {
 }
 
 pub(crate) fn stale_lease(meta: &GradientMeta) -> CallError {
-    CallError::StaleLease(format!("task {} is not leased with epoch {}", meta.task_id, meta.lease_epoch))
+    CallError::StaleLease(format!(
+        "task {} is not leased with epoch {}",
+        meta.task_id, meta.lease_epoch
+    ))
 }
 
 /// Finds the target of a client without a lease: the first shard without an answer that its node's
@@ -72,10 +82,11 @@ fn infer(rows: &dyn Rows, meta: &GradientMeta, digest: [u8; 32]) -> Result<Targe
     if views::round_of(rows, job.sequence, round)?.is_none() {
         return stale(format!("round {round} is no longer kept"));
     }
-    let own: Vec<(u32, bool)> = views::assignments_of_epoch(rows, job.sequence, round, task.open_epoch)?
-        .iter()
-        .map(|held| (held.get_assignment().shard, held.answered))
-        .collect();
+    let own: Vec<(u32, bool)> =
+        views::assignments_of_epoch(rows, job.sequence, round, task.open_epoch)?
+            .iter()
+            .map(|held| (held.get_assignment().shard, held.answered))
+            .collect();
     let ledger = views::contributions(rows, &job_id, round)?;
     let retried = ledger.into_iter().find(|row| is_retry(row, &task, digest)).map(|row| row.shard);
     // If every shard has its answer, the state machine compares other bytes with those of the last.
@@ -96,7 +107,11 @@ fn is_retry(row: &ContributionRow, task: &TaskRow, digest: [u8; 32]) -> bool {
 }
 
 /// Returns whether the sender has seen newer rows than this replica, which is at `position`.
-pub(crate) fn is_ahead(rows: &dyn Rows, position: u64, meta: &GradientMeta) -> Result<bool, CallError> {
+pub(crate) fn is_ahead(
+    rows: &dyn Rows,
+    position: u64,
+    meta: &GradientMeta,
+) -> Result<bool, CallError> {
     if meta.lease_epoch == 0 {
         return awaits_assignment(rows, meta);
     }
@@ -118,7 +133,8 @@ fn awaits_assignment(rows: &dyn Rows, meta: &GradientMeta) -> Result<bool, CallE
         let Some(job) = views::job_row_by_sequence(rows, task.job_sequence)? else { continue };
         let round = views::round_of(rows, job.sequence, task.model_given_version)?;
         let Some(open) = round.filter(|row| row.phase == RoundPhase::ROUND_OPEN) else { continue };
-        if views::assignments_of_epoch(rows, job.sequence, open.round, task.open_epoch)?.is_empty() {
+        if views::assignments_of_epoch(rows, job.sequence, open.round, task.open_epoch)?.is_empty()
+        {
             return Ok(true);
         }
     }

@@ -64,9 +64,13 @@ impl Gradient {
             Err(error) => return (self.done)(Err(error)),
             Ok(false) => {}
             Ok(true) if self.uploads.waits.now_ms() < self.deadline_ms => {
-                let (waits, deadline_ms) = (self.uploads.waits.clone(), self.deadline_ms);
-                let watched =
-                    vec![(Table::Round, Vec::new()), (Table::Assignment, Vec::new()), (Table::Task, Vec::new())];
+                let waits = self.uploads.waits.clone();
+                let deadline_ms = self.deadline_ms;
+                let watched = vec![
+                    (Table::Round, Vec::new()),
+                    (Table::Assignment, Vec::new()),
+                    (Table::Task, Vec::new()),
+                ];
                 return waits.after_change(position, watched, deadline_ms, move || self.finish());
             }
             // A client without a lease gets an answer from the rows as they are.
@@ -83,7 +87,11 @@ impl Gradient {
             Ok(Next::Answer(ack)) => done(Ok(Uploaded::Ack(ack))),
             Ok(Next::SmallRound(job, commit, arrival)) => {
                 let command = caller.command("", Command_oneof_kind::commit_gradient(commit));
-                uploads.small_rounds.commit(rows.as_ref(), &job, InlineGradient { command, arrival, done });
+                uploads.small_rounds.commit(
+                    rows.as_ref(),
+                    &job,
+                    InlineGradient { command, arrival, done },
+                );
             }
             Err(error) => done(Err(error)),
         }
@@ -99,7 +107,8 @@ fn commit(
     rows: &SharedRows,
     file: FinishedFile,
 ) -> Result<Next, CallError> {
-    let (writer, digest) = (file.writer, meta.offered_digest.unwrap_or(file.digest));
+    let writer = file.writer;
+    let digest = meta.offered_digest.unwrap_or(file.digest);
     let target = match GradientTarget::find(rows.as_ref(), meta, digest)? {
         Ok(target) => target,
         Err(refused) => return Ok(Next::Answer(*refused)),
@@ -122,12 +131,17 @@ fn commit(
         return propose(uploads, caller, command).map(Next::Answer);
     }
     let spooled = SpooledFile(Arc::new(writer.reader()?));
-    if let Some(refused) =
-        check(uploads, rows.as_ref(), &target, &spooled, f64::from_bits(meta.description.weight_bits))?
-    {
+    if let Some(refused) = check(
+        uploads,
+        rows.as_ref(),
+        &target,
+        &spooled,
+        f64::from_bits(meta.description.weight_bits),
+    )? {
         return Ok(Next::Answer(refused));
     }
-    let (artifacts, shards) = (&uploads.artifacts, RoundPolicy::from_job(&target.job).shards);
+    let artifacts = &uploads.artifacts;
+    let shards = RoundPolicy::from_job(&target.job).shards;
     let leads = artifacts.handle.status().role == Role::Leader;
     let arrival = Arrival::new(&command, spooled);
     if artifacts.is_inline(writer.total_bytes(), shards)? {
@@ -144,7 +158,8 @@ fn commit(
         job_id: target.job.get_job().job_id.clone(),
         principal: caller.principal.clone(),
         // The gradients of the other shards share the link.
-        waits_for_bytes: (u64::from(shards).clamp(1, UPLOAD_THREADS as u64) - 1) * writer.total_bytes(),
+        waits_for_bytes: (u64::from(shards).clamp(1, UPLOAD_THREADS as u64) - 1)
+            * writer.total_bytes(),
         ..Description::default()
     };
     set_artifact(&mut command, artifacts.place(&description, writer, digest)?);
@@ -159,16 +174,20 @@ fn refusal_of_offer(
     meta: &GradientMeta,
     digest: &[u8],
 ) -> Result<Option<String>, CallError> {
-    let shard = views::contribution_of(rows, target.job.sequence, target.round, target.shard)?.unwrap_or_default();
-    let Some(holder) = meta.holder.as_ref().filter(|_| may_offer(&target.job, &target.task, &shard)) else {
+    let shard = views::contribution_of(rows, target.job.sequence, target.round, target.shard)?
+        .unwrap_or_default();
+    let Some(holder) =
+        meta.holder.as_ref().filter(|_| may_offer(&target.job, &target.task, &shard))
+    else {
         return Ok(Some("the job needs the bytes of this gradient".to_owned()));
     };
     let answer = call(uploads.workers.as_ref(), holder, manifest_request(digest));
-    let cause = match receive(&*uploads.artifacts.clock, &answer, Duration::from_millis(HOLDER_PROBE_MS)) {
-        Some(Ok(_)) => return Ok(None),
-        Some(Err(cause)) => cause.to_string(),
-        None => format!("no answer within {HOLDER_PROBE_MS} ms"),
-    };
+    let cause =
+        match receive(&*uploads.artifacts.clock, &answer, Duration::from_millis(HOLDER_PROBE_MS)) {
+            Some(Ok(_)) => return Ok(None),
+            Some(Err(cause)) => cause.to_string(),
+            None => format!("no answer within {HOLDER_PROBE_MS} ms"),
+        };
     Ok(Some(format!("replica {} can't reach {}: {cause}", uploads.artifacts.node, holder.address)))
 }
 
@@ -180,7 +199,8 @@ fn check(
     gradient: &SpooledFile,
     weight: f64,
 ) -> Result<Option<Ack>, CallError> {
-    let gone = || refusal(AckOutcome::ACK_STALE, format!("model {} is no longer kept", target.round));
+    let gone =
+        || refusal(AckOutcome::ACK_STALE, format!("model {} is no longer kept", target.round));
     let Some(model) = views::round_of(rows, target.job.sequence, target.round)? else {
         return Ok(Some(gone()));
     };
@@ -189,7 +209,9 @@ fn check(
         Err(CallError::Invalid(why)) => {
             // No gradient can ever fit the model with which the job was submitted.
             let id = model.model_artifact;
-            let reason = format!("artifact {id} is not a valid model: {why}; submit the job with a safetensors file");
+            let reason = format!(
+                "artifact {id} is not a valid model: {why}; submit the job with a safetensors file"
+            );
             return uploads.fail_job(&target.job, reason).map(Some);
         }
         layout => layout?,
@@ -220,7 +242,12 @@ fn acknowledge_too_early(uploads: &Uploads, caller: &Caller, commit: CommitGradi
     ack
 }
 
-fn reject(uploads: &Uploads, target: &GradientTarget, reason: &str, digest: [u8; 32]) -> Result<Ack, CallError> {
+fn reject(
+    uploads: &Uploads,
+    target: &GradientTarget,
+    reason: &str,
+    digest: [u8; 32],
+) -> Result<Ack, CallError> {
     let mut reject = RejectGradient::new();
     reject.set_job_id(target.job.get_job().job_id.clone());
     reject.set_round(target.round);
@@ -254,11 +281,17 @@ fn check_gradient(
     weight: f64,
     limits: &GuardLimits,
 ) -> Result<Option<String>, CallError> {
-    let check = || check_contribution_source(model, gradient, limits).and_then(|()| effective_weight(weight));
+    let check = || {
+        check_contribution_source(model, gradient, limits).and_then(|()| effective_weight(weight))
+    };
     Ok(read_tensors(check)?.err().map(|why| why.0))
 }
 
-fn commit_gradient(target: &GradientTarget, meta: &GradientMeta, digest: [u8; 32]) -> CommitGradient {
+fn commit_gradient(
+    target: &GradientTarget,
+    meta: &GradientMeta,
+    digest: [u8; 32],
+) -> CommitGradient {
     CommitGradient {
         job_id: target.job.get_job().job_id.clone(),
         round: target.round,

@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use raftgrid_aggregation::{GuardLimits, check_model_source};
 use raftgrid_crashpoint::{Point, reach};
-use raftgrid_proto::v1::{Ack, AckOutcome, Command_oneof_kind, CommitModel, JobPhase, JobRow, Outcome};
+use raftgrid_proto::v1::{
+    Ack, AckOutcome, Command_oneof_kind, CommitModel, JobPhase, JobRow, Outcome,
+};
 use raftgrid_state_machine::watched::{self, Watched};
 use raftgrid_state_machine::{Rows, views};
 
@@ -63,7 +65,8 @@ impl InitialModel {
                 (self.done)(Err(CallError::Unavailable(why)));
             }
             Ok(Readiness::Waiting(position, watched_rows)) => {
-                let (waits, deadline_ms) = (self.uploads.waits.clone(), self.deadline_ms);
+                let waits = self.uploads.waits.clone();
+                let deadline_ms = self.deadline_ms;
                 waits.after_change(position, watched_rows, deadline_ms, move || self.finish());
             }
         }
@@ -71,7 +74,8 @@ impl InitialModel {
 
     fn readiness(&self) -> Result<Readiness, CallError> {
         let (rows, position) = self.uploads.artifacts.views.view();
-        let (rows, meta) = (rows.as_ref(), &self.meta);
+        let rows = rows.as_ref();
+        let meta = &self.meta;
         let Some(row) = views::job_row(rows, &meta.job_id)? else {
             if meta.lease_epoch > position {
                 return Ok(Readiness::Waiting(position, watched::job(&meta.job_id, None)));
@@ -84,7 +88,9 @@ impl InitialModel {
         let mut watched_rows = watched::job(&meta.job_id, Some(row.sequence));
         match row.get_job().phase {
             JobPhase::JOB_INIT => {}
-            JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED => return Ok(Readiness::Waiting(position, watched_rows)),
+            JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED => {
+                return Ok(Readiness::Waiting(position, watched_rows));
+            }
             _ => return Err(CallError::StaleLease(format!("job {} is over", meta.job_id))),
         }
         if views::first_model_maker(rows, &row)?.as_ref() == Some(&meta.task_id) {
@@ -118,7 +124,8 @@ fn commit(
         Err(reason) => return Ok(refusal(AckOutcome::ACK_REJECTED, reason.0)),
     };
     let train = job.get_job().get_spec().get_train();
-    if let Some(reason) = disk_need::shortage(&uploads.artifacts, train, &layout, &meta.optimizer)? {
+    if let Some(reason) = disk_need::shortage(&uploads.artifacts, train, &layout, &meta.optimizer)?
+    {
         return uploads.fail_job(job, reason);
     }
     let description = Description {
@@ -150,17 +157,23 @@ fn commit(
 }
 
 fn compare_with_model_0(rows: &dyn Rows, job: &JobRow, digest: [u8; 32]) -> Result<Ack, CallError> {
-    let duplicate = |reason: &str| Ack { success: true, ..refusal(AckOutcome::ACK_DUPLICATE, reason.to_owned()) };
+    let duplicate = |reason: &str| Ack {
+        success: true,
+        ..refusal(AckOutcome::ACK_DUPLICATE, reason.to_owned())
+    };
     let first = match views::round_of(rows, job.sequence, 0)? {
         Some(round) => round.input_model_digest,
         None if job.get_job().model_version == 0 => job.get_job().model_digest.clone(),
         // The trainer continues. Its worker caches the model only if the answer has no reason.
-        None => return Ok(duplicate("the model was not compared, because round 0 is no longer kept")),
+        None => {
+            return Ok(duplicate("the model was not compared, because round 0 is no longer kept"));
+        }
     };
     if first == digest {
         return Ok(duplicate(""));
     }
-    let reason = "the initial model differs from the job's; make its initial values depend only on job.seed";
+    let reason =
+        "the initial model differs from the job's; make its initial values depend only on job.seed";
     Ok(refusal(AckOutcome::ACK_MISMATCH, reason.to_owned()))
 }
 
@@ -176,7 +189,8 @@ mod tests {
             let mut job = JobRow::default();
             job.mut_job().model_version = model_version;
             job.mut_job().model_digest = vec![1; 32];
-            let ack = compare_with_model_0(&MemRows::default(), &job, digest).expect("the rows can be read");
+            let ack = compare_with_model_0(&MemRows::default(), &job, digest)
+                .expect("the rows can be read");
             (ack.success, ack.reason.is_empty())
         };
         assert_eq!(answer(0, [1; 32]), (true, true));

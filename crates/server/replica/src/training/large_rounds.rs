@@ -35,9 +35,14 @@ impl LargeRounds {
         let round = arrival.row.round;
         let of_round = (job.sequence, round, 0)..=(job.sequence, round, u64::MAX);
         let mut storing = self.storing.lock();
-        let key = (job.sequence, round, storing.range(of_round.clone()).next_back().map_or(0, |(key, _)| key.2 + 1));
+        let key = (
+            job.sequence,
+            round,
+            storing.range(of_round.clone()).next_back().map_or(0, |(key, _)| key.2 + 1),
+        );
         storing.insert(key, arrival);
-        let arrivals: Vec<Arrival> = storing.range(of_round).map(|(_, arrival)| arrival.clone()).collect();
+        let arrivals: Vec<Arrival> =
+            storing.range(of_round).map(|(_, arrival)| arrival.clone()).collect();
         drop(storing);
         // Only now, so that the rows have the gradients that are no longer in `storing`.
         let (rows, _) = self.views.view();

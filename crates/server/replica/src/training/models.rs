@@ -20,8 +20,8 @@ pub(crate) struct Models {
     artifacts: Arc<Artifacts>,
     /// By job sequence. All models of a job have the same layout.
     layouts: Mutex<BTreeMap<u64, Arc<Layout>>>,
-    /// The updates that this replica has summed and is storing, by job sequence and the version that
-    /// they make.
+    /// The updates that this replica has summed and is storing, by job sequence and the version
+    /// that they make.
     offered: Mutex<BTreeMap<(u64, u64), OfferedUpdate>>,
     /// By job sequence: the newest version that workers have summed, and its `UpdateSlices`.
     slices: Mutex<BTreeMap<u64, (u64, OfferedUpdate)>>,
@@ -48,7 +48,12 @@ impl Drop for Offer<'_> {
 
 impl Models {
     pub(crate) fn new(artifacts: Arc<Artifacts>) -> Self {
-        Self { artifacts, layouts: Mutex::default(), offered: Mutex::default(), slices: Mutex::default() }
+        Self {
+            artifacts,
+            layouts: Mutex::default(),
+            offered: Mutex::default(),
+            slices: Mutex::default(),
+        }
     }
 
     /// `update` must be the result of a sealed round. Another model gets this version only after a
@@ -79,19 +84,26 @@ impl Models {
         query: &ModelQuery,
         version: u64,
     ) -> Result<OpenedModel, CallError> {
-        let is_trainer = |task: TaskRow| task.job_sequence == job.sequence && task.open_epoch == query.lease_epoch;
-        let is_member =
-            query.may_train && query.lease_epoch != 0 && views::task_row(rows, &query.task_id)?.is_some_and(is_trainer);
+        let is_trainer = |task: TaskRow| {
+            task.job_sequence == job.sequence && task.open_epoch == query.lease_epoch
+        };
+        let is_member = query.may_train
+            && query.lease_epoch != 0
+            && views::task_row(rows, &query.task_id)?.is_some_and(is_trainer);
         let model = match self.offered(job, version) {
             Some(offered) => offered.model,
-            None => result_of(views::round_of(rows, job.sequence, version.saturating_sub(1))?.unwrap_or_default()),
+            None => result_of(
+                views::round_of(rows, job.sequence, version.saturating_sub(1))?.unwrap_or_default(),
+            ),
         };
         match self.slices.lock().get(&job.sequence) {
             Some((kept, slices)) if is_member && *kept == version && model == slices.model => {
                 let update = Some((job.get_job().get_optimizer().clone(), model));
                 Ok(OpenedModel { version, download: Box::new(slices.file.clone()), update })
             }
-            Some(_) | None => Err(CallError::NotFound(format!("this replica knows no slices of update {version}"))),
+            Some(_) | None => Err(CallError::NotFound(format!(
+                "this replica knows no slices of update {version}"
+            ))),
         }
     }
 
@@ -102,7 +114,9 @@ impl Models {
             return Ok(found.clone());
         }
         let model = ArtifactSource::open(&self.artifacts, artifact_id)?;
-        let layout = Arc::new(read_tensors(|| model_layout(&model))?.map_err(|why| CallError::Invalid(why.0))?);
+        let layout = Arc::new(
+            read_tensors(|| model_layout(&model))?.map_err(|why| CallError::Invalid(why.0))?,
+        );
         let mut layouts = self.layouts.lock();
         layouts.insert(job.sequence, layout.clone());
         while layouts.len() > LAYOUTS_KEPT_MAX {
@@ -114,13 +128,20 @@ impl Models {
     /// Opens a model, its update or its optimizer state for streaming. Blocks.
     pub(crate) fn open(&self, query: &ModelQuery) -> Result<OpenedModel, CallError> {
         let (rows, position) = self.artifacts.views.view();
-        let behind = || CallError::Unavailable("this replica has not applied the model yet; try again".to_owned());
+        let behind = || {
+            CallError::Unavailable(
+                "this replica has not applied the model yet; try again".to_owned(),
+            )
+        };
         if query.lease_epoch > position {
             return Err(behind());
         }
         let job = job_of(rows.as_ref(), query)?;
         if !job.get_job().has_model {
-            return Err(CallError::Unavailable(format!("job {} has no model yet", job.get_job().job_id)));
+            return Err(CallError::Unavailable(format!(
+                "job {} has no model yet",
+                job.get_job().job_id
+            )));
         }
         let newest = job.get_job().model_version;
         let version = query.version.unwrap_or(newest);
@@ -130,15 +151,26 @@ impl Models {
             && query.part == ModelPart::PART_UPDATE
             && let Some(OfferedUpdate { file, model }) = self.offered(&job, version)
         {
-            return Ok(OpenedModel { version, download: Box::new(file), update: Some((optimizer(), model)) });
+            return Ok(OpenedModel {
+                version,
+                download: Box::new(file),
+                update: Some((optimizer(), model)),
+            });
         }
-        let is_offered = query.part == ModelPart::PART_UPDATE_SLICES && self.offered(&job, version).is_some();
-        if version > newest && has_lease && !is_offered && !raftgrid_base::mutant::on("behind_says_never") {
+        let is_offered =
+            query.part == ModelPart::PART_UPDATE_SLICES && self.offered(&job, version).is_some();
+        if version > newest
+            && has_lease
+            && !is_offered
+            && !raftgrid_base::mutant::on("behind_says_never")
+        {
             // The trainer got this version from another replica, in a step. This replica will have
             // it soon.
             return Err(behind());
         }
-        let round = |number: u64| views::round_of(rows.as_ref(), job.sequence, number).map(Option::unwrap_or_default);
+        let round = |number: u64| {
+            views::round_of(rows.as_ref(), job.sequence, number).map(Option::unwrap_or_default)
+        };
         let (what, parts, update) = match query.part {
             ModelPart::PART_MODEL if version == newest => {
                 ("model", vec![job.get_job().model_artifact.parse().unwrap_or(0)], None)
@@ -147,7 +179,9 @@ impl Models {
             ModelPart::PART_OPTIMIZER_STATE => {
                 ("optimizer state", vec![round(version)?.optimizer_state_artifact], None)
             }
-            ModelPart::PART_UPDATE_SLICES => return self.open_slices(rows.as_ref(), &job, query, version),
+            ModelPart::PART_UPDATE_SLICES => {
+                return self.open_slices(rows.as_ref(), &job, query, version);
+            }
             ModelPart::PART_UPDATE => {
                 let before = version.checked_sub(1).map(round).transpose()?.unwrap_or_default();
                 ("update", before.update_parts.clone(), Some((optimizer(), result_of(before))))
@@ -156,10 +190,16 @@ impl Models {
         drop(rows);
         let Some(first) = parts.first().filter(|artifact_id| **artifact_id != 0) else {
             let id = &job.get_job().job_id;
-            return Err(CallError::NotFound(format!("job {id} has no {what} {version}; the newest is {newest}")));
+            return Err(CallError::NotFound(format!(
+                "job {id} has no {what} {version}; the newest is {newest}"
+            )));
         };
         self.artifacts.wait_for_preparation(&self.artifacts.committed(*first)?)?;
-        Ok(OpenedModel { version, download: Box::new(RepairingReader::joined(&self.artifacts, &parts)?), update })
+        Ok(OpenedModel {
+            version,
+            download: Box::new(RepairingReader::joined(&self.artifacts, &parts)?),
+            update,
+        })
     }
 }
 
@@ -170,18 +210,22 @@ fn result_of(round: RoundRow) -> ModelDigests {
 /// Returns the job of the query: by its id, by the caller's task, or the only running train job.
 /// Jobs of groups that the caller doesn't see are left out.
 pub(crate) fn job_of(rows: &dyn Rows, query: &ModelQuery) -> Result<JobRow, CallError> {
-    let is_visible = |row: &JobRow| views::is_in_group(&row.get_job().principal, query.group.as_deref());
+    let is_visible =
+        |row: &JobRow| views::is_in_group(&row.get_job().principal, query.group.as_deref());
     let mut job_id = query.job_id.clone();
     if job_id.is_empty() && !query.task_id.is_empty() {
-        job_id = views::task_row(rows, &query.task_id)?.map_or_else(String::new, |row| row.get_task().job_id.clone());
+        job_id = views::task_row(rows, &query.task_id)?
+            .map_or_else(String::new, |row| row.get_task().job_id.clone());
     }
     if !job_id.is_empty() {
         let found = views::job_row(rows, &job_id)?.filter(is_visible);
         return found.ok_or_else(|| CallError::NotFound(format!("job {job_id} does not exist")));
     }
     let mut running = Vec::new();
-    let is_running =
-        |row: &JobRow| row.get_job().get_spec().field_type == "train" && row.get_job().phase == JobPhase::JOB_RUNNING;
+    let is_running = |row: &JobRow| {
+        row.get_job().get_spec().field_type == "train"
+            && row.get_job().phase == JobPhase::JOB_RUNNING
+    };
     views::job_rows(rows, |row| {
         if is_running(&row) && is_visible(&row) {
             running.push(row);
@@ -190,6 +234,9 @@ pub(crate) fn job_of(rows: &dyn Rows, query: &ModelQuery) -> Result<JobRow, Call
     })?;
     match <[JobRow; 1]>::try_from(running) {
         Ok([job]) => Ok(job),
-        Err(running) => Err(CallError::Precondition(format!("{} train jobs are running; set job_id", running.len()))),
+        Err(running) => Err(CallError::Precondition(format!(
+            "{} train jobs are running; set job_id",
+            running.len()
+        ))),
     }
 }

@@ -10,16 +10,17 @@ use std::time::Duration;
 
 use crossbeam::channel::{Receiver, bounded, never};
 use raftgrid_aggregation::slices::{
-    Check, SliceCall, SliceClient, SliceError, SlicedGradient, Slicing, SumError, checksum, fetch_request,
-    hyperparameters_of, requests_ahead, sum_slice,
+    Check, SliceCall, SliceClient, SliceError, SlicedGradient, Slicing, SumError, checksum,
+    fetch_request, hyperparameters_of, requests_ahead, sum_slice,
 };
 use raftgrid_aggregation::{GuardLimits, Hyperparameters, SourceError, TrainError};
 use raftgrid_base::SplitMix64;
 use raftgrid_os::clock::receive;
 use raftgrid_proto::limits::SLICE_MESSAGE_BYTES_MAX;
 use raftgrid_proto::v1::{
-    Command_oneof_kind, ContributionRow, GetSliceRequest, JobPhase, JobRow, RoundRow, Slice, SliceInput, SliceManifest,
-    SlicePort, SliceResponse, SumSliceRequest, SummedSlice, UpdateSlices, WithdrawGradient,
+    Command_oneof_kind, ContributionRow, GetSliceRequest, JobPhase, JobRow, RoundRow, Slice,
+    SliceInput, SliceManifest, SlicePort, SliceResponse, SumSliceRequest, SummedSlice,
+    UpdateSlices, WithdrawGradient,
 };
 use raftgrid_raft_driver::Role;
 use raftgrid_state_machine::views;
@@ -27,7 +28,9 @@ use slog::warn;
 
 use crate::artifacts::sources::{ArtifactSource, call_error, read_tensors};
 use crate::artifacts::store::Artifacts;
-use crate::limits::{HOLDER_ATTEMPTS_MAX, HOLDER_PAUSE_MS, SLICE_CHECK_EVERY_MS, UNANNOUNCED_TURNS_EVERY};
+use crate::limits::{
+    HOLDER_ATTEMPTS_MAX, HOLDER_PAUSE_MS, SLICE_CHECK_EVERY_MS, UNANNOUNCED_TURNS_EVERY,
+};
 use crate::ports::{CallError, Caller};
 
 /// The answer of a worker, once it has arrived.
@@ -40,7 +43,11 @@ pub(super) fn call(workers: &dyn SliceClient, port: &SlicePort, call: SliceCall)
 }
 
 pub(super) fn manifest_request(digest: &[u8]) -> SliceCall {
-    SliceCall::Get(GetSliceRequest { digest: digest.to_vec(), manifest: true, ..GetSliceRequest::default() })
+    SliceCall::Get(GetSliceRequest {
+        digest: digest.to_vec(),
+        manifest: true,
+        ..GetSliceRequest::default()
+    })
 }
 
 /// A sealed round.
@@ -102,7 +109,9 @@ impl<'a> SlicedSum<'a> {
             announced: vec![0; round.ledger.len()],
             hyperparameters: Hyperparameters::default(),
         };
-        for (at, answer) in sum.ask_holders(|at| manifest_request(&round.ledger[at].digest)).into_iter().enumerate() {
+        for (at, answer) in
+            sum.ask_holders(|at| manifest_request(&round.ledger[at].digest)).into_iter().enumerate()
+        {
             let manifest = match answer {
                 Some(answer) => sum.held_manifest(at, answer)?,
                 None => sum.open_stored(at)?,
@@ -119,7 +128,8 @@ impl<'a> SlicedSum<'a> {
 
     /// Returns those of the update. If they clip, it sums all slices once for their norm. Blocks.
     pub(super) fn find_hyperparameters(&mut self) -> Result<Hyperparameters, TrainError> {
-        let (slicing, first) = (self.slicing.clone(), self.manifests.first().cloned().unwrap_or_default());
+        let slicing = self.slicing.clone();
+        let first = self.manifests.first().cloned().unwrap_or_default();
         let next = &mut |index, check: Check<'_>| self.next(index, check).map_err(SourceError::new);
         self.hyperparameters = hyperparameters_of(&slicing, &first, next)?;
         self.finished.clear();
@@ -128,37 +138,45 @@ impl<'a> SlicedSum<'a> {
     }
 
     fn held_manifest(&self, at: usize, answer: Answer) -> Result<SliceManifest, CallError> {
-        let response = self.wait_for_holder(at, answer, manifest_request(&self.round.ledger[at].digest))?;
+        let response =
+            self.wait_for_holder(at, answer, manifest_request(&self.round.ledger[at].digest))?;
         let manifest = response.map(|mut response| response.take_manifest());
-        let checked = manifest.and_then(|manifest| self.slicing.check_manifest(&manifest).map(|()| manifest));
+        let checked =
+            manifest.and_then(|manifest| self.slicing.check_manifest(&manifest).map(|()| manifest));
         checked.map_err(|cause| self.withdraw(at, &cause.to_string()))
     }
 
     fn open_stored(&mut self, at: usize) -> Result<SliceManifest, CallError> {
         let file = ArtifactSource::open(self.artifacts, self.round.ledger[at].artifact_id)?;
-        let gradient = read_tensors(|| SlicedGradient::new(self.slicing.clone(), &file, &GuardLimits::default()))?;
+        let gradient = read_tensors(|| {
+            SlicedGradient::new(self.slicing.clone(), &file, &GuardLimits::default())
+        })?;
         let gradient = gradient.map_err(|why| CallError::Invalid(why.0))?;
         let manifest = gradient.manifest().clone();
         self.stored.insert(at, (gradient, file));
         Ok(manifest)
     }
 
-    /// The leader must send each stored gradient to the aggregators, and fetch the update. If that is
-    /// no less than the gradients of the workers, it sums all slices itself.
+    /// The leader must send each stored gradient to the aggregators, and fetch the update. If that
+    /// is no less than the gradients of the workers, it sums all slices itself.
     fn choose_aggregators(&mut self) {
-        let (ledger, stored) = (self.round.ledger, self.stored.len());
+        let ledger = self.round.ledger;
+        let stored = self.stored.len();
         let stored_bytes: u64 = self.stored.keys().map(|at| self.manifests[*at].total_bytes).sum();
-        let fits = stored_bytes / (self.slicing.count() as u64) < SLICE_MESSAGE_BYTES_MAX as u64 / 4;
+        let fits =
+            stored_bytes / (self.slicing.count() as u64) < SLICE_MESSAGE_BYTES_MAX as u64 / 4;
         if fits && ledger.len() - stored > stored + 1 {
             let holders = ledger.iter().enumerate().filter(|(_, row)| row.has_holder());
-            let by_worker: BTreeMap<&str, usize> = holders.map(|(at, row)| (&*row.node_id, at)).collect();
+            let by_worker: BTreeMap<&str, usize> =
+                holders.map(|(at, row)| (&*row.node_id, at)).collect();
             self.aggregators = by_worker.into_values().collect();
         }
     }
 
     /// Returns a slice of the update. The indices must come in order. Blocks.
     pub(super) fn next(&mut self, index: usize, check: Check<'_>) -> Result<Slice, CallError> {
-        let (count, gradient_bytes) = (self.slicing.count(), self.manifests.iter().map(|it| it.total_bytes));
+        let count = self.slicing.count();
+        let gradient_bytes = self.manifests.iter().map(|it| it.total_bytes);
         let ahead = match self.aggregators.len() {
             0 => requests_ahead(gradient_bytes.sum(), count, 1),
             workers => requests_ahead(gradient_bytes.max().unwrap_or(0), count, workers),
@@ -166,7 +184,9 @@ impl<'a> SlicedSum<'a> {
         for later in index + self.started.len()..count.min(index + ahead) {
             let first = self.start(later, None)?;
             let second = match first {
-                Summing::Worker(at, _) if self.is_compared(later) => Some(self.start(later, Some(at))?),
+                Summing::Worker(at, _) if self.is_compared(later) => {
+                    Some(self.start(later, Some(at))?)
+                }
                 Summing::Worker(..) | Summing::Leader(_) => None,
             };
             self.started.push_back((first, second));
@@ -182,14 +202,21 @@ impl<'a> SlicedSum<'a> {
 
     /// Returns where workers find the slices, unless the leader has summed some.
     pub(super) fn places(&self, total_bytes: u64) -> Option<UpdateSlices> {
-        let mut used: Vec<usize> = self.finished.iter().map(|(at, _)| *at).collect::<Option<_>>()?;
+        let mut used: Vec<usize> =
+            self.finished.iter().map(|(at, _)| *at).collect::<Option<_>>()?;
         let places = used.clone();
         used.sort_unstable();
         used.dedup();
         Some(UpdateSlices {
             inputs_hash: self.round.inputs_hash.to_vec(),
-            aggregators: used.iter().map(|at| self.round.ledger[*at].get_holder().clone()).collect(),
-            places: places.iter().map(|at| used.partition_point(|other| other < at) as u32).collect(),
+            aggregators: used
+                .iter()
+                .map(|at| self.round.ledger[*at].get_holder().clone())
+                .collect(),
+            places: places
+                .iter()
+                .map(|at| used.partition_point(|other| other < at) as u32)
+                .collect(),
             checksums: self.finished.iter().map(|(_, checksum)| *checksum).collect(),
             total_bytes,
             hyperparameters: self.hyperparameters.to_bytes(),
@@ -201,11 +228,12 @@ impl<'a> SlicedSum<'a> {
     fn is_compared(&self, index: usize) -> bool {
         let salt = u64::from_le_bytes(std::array::from_fn(|byte| self.round.inputs_hash[byte]));
         let draw = SplitMix64::new(salt ^ index as u64).next_u64() >> 11;
-        (draw as f64) < self.round.job.get_job().get_spec().get_train().verify * (1_u64 << 53) as f64
+        (draw as f64)
+            < self.round.job.get_job().get_spec().get_train().verify * (1_u64 << 53) as f64
     }
 
-    /// Fails if the two sums of a slice differ. If a worker's sum differs from the leader's, its gradient
-    /// is withdrawn. It is then no aggregator in the next attempt.
+    /// Fails if the two sums of a slice differ. If a worker's sum differs from the leader's, its
+    /// gradient is withdrawn. It is then no aggregator in the next attempt.
     fn compare(
         &mut self,
         index: usize,
@@ -228,14 +256,19 @@ impl<'a> SlicedSum<'a> {
     }
 
     fn start(&mut self, index: usize, except: Option<usize>) -> Result<Summing, CallError> {
-        let candidates: Vec<usize> = self.aggregators.iter().copied().filter(|at| Some(*at) != except).collect();
+        let candidates: Vec<usize> =
+            self.aggregators.iter().copied().filter(|at| Some(*at) != except).collect();
         let Some(at) = index.checked_rem(candidates.len()).map(|turn| candidates[turn]) else {
             return Ok(Summing::Leader(self.fetch_inputs(index)));
         };
         let request = SumSliceRequest { summed: self.announce(at).into(), ..self.request(index)? };
         Ok(Summing::Worker(
             at,
-            call(self.workers, self.round.ledger[at].get_holder(), SliceCall::Sum(Box::new(request))),
+            call(
+                self.workers,
+                self.round.ledger[at].get_holder(),
+                SliceCall::Sum(Box::new(request)),
+            ),
         ))
     }
 
@@ -244,7 +277,8 @@ impl<'a> SlicedSum<'a> {
     fn announce(&mut self, at: usize) -> Vec<SummedSlice> {
         let known = std::mem::replace(&mut self.announced[at], self.finished.len());
         let summed = |(index, (aggregator, _)): (usize, &(Option<usize>, u32))| {
-            let is_left_out = (index / self.aggregators.len() + 1).is_multiple_of(UNANNOUNCED_TURNS_EVERY);
+            let is_left_out =
+                (index / self.aggregators.len() + 1).is_multiple_of(UNANNOUNCED_TURNS_EVERY);
             let input = aggregator.filter(|other| *other != at && !is_left_out)? as u32;
             Some(SummedSlice { index: index as u32, input, ..SummedSlice::default() })
         };
@@ -265,8 +299,9 @@ impl<'a> SlicedSum<'a> {
                 Summing::Worker(at, answer) => (at, answer),
                 Summing::Leader(answers) => {
                     let slice = self.sum_here(index, answers)?;
-                    check(&slice)
-                        .map_err(|cause| CallError::Invalid(format!("slice {index} of the update: {cause}")))?;
+                    check(&slice).map_err(|cause| {
+                        CallError::Invalid(format!("slice {index} of the update: {cause}"))
+                    })?;
                     return Ok((slice, None));
                 }
             };
@@ -274,9 +309,12 @@ impl<'a> SlicedSum<'a> {
                 let slice = self.wait(&answer)?.map(|mut response| response.take_slice());
                 match slice.and_then(|slice| check(&slice).map(|()| slice)) {
                     Ok(slice) => return Ok((slice, Some(at))),
-                    Err(cause) => warn!(self.artifacts.logger, "an aggregator has failed; others get its slices";
-                        "job" => &self.round.job.get_job().job_id, "node" => &self.round.ledger[at].node_id,
-                        "slice" => index, "cause" => %cause),
+                    Err(cause) => {
+                        warn!(self.artifacts.logger, "an aggregator has failed; others get its slices";
+                        "job" => &self.round.job.get_job().job_id,
+                        "node" => &self.round.ledger[at].node_id,
+                        "slice" => index, "cause" => %cause)
+                    }
                 }
                 self.aggregators.remove(place);
             }
@@ -287,7 +325,8 @@ impl<'a> SlicedSum<'a> {
     fn request(&self, index: usize) -> Result<SumSliceRequest, CallError> {
         let mut request = self.slicing.sum_request(index);
         for (at, (row, manifest)) in self.round.ledger.iter().zip(&self.manifests).enumerate() {
-            let stored = self.stored.get(&at).map(|(gradient, file)| gradient.read(index, file)).transpose();
+            let stored =
+                self.stored.get(&at).map(|(gradient, file)| gradient.read(index, file)).transpose();
             request.inputs.push(SliceInput {
                 shard: row.shard,
                 weight: f64::from_bits(row.get_description().weight_bits),
@@ -301,13 +340,16 @@ impl<'a> SlicedSum<'a> {
         }
         let job = self.round.job.get_job();
         request.inputs_hash = self.round.inputs_hash.to_vec();
-        (request.combine, request.update_bits) = (job.combine.clone(), job.get_optimizer().update_bits);
+        request.combine = job.combine.clone();
+        request.update_bits = job.get_optimizer().update_bits;
         Ok(request)
     }
 
     fn ask_holders(&self, request: impl Fn(usize) -> SliceCall) -> Vec<Option<Answer>> {
         let holders = self.round.ledger.iter().map(|row| row.holder.as_ref()).enumerate();
-        holders.map(|(at, holder)| holder.map(|holder| call(self.workers, holder, request(at)))).collect()
+        holders
+            .map(|(at, holder)| holder.map(|holder| call(self.workers, holder, request(at))))
+            .collect()
     }
 
     fn fetch_inputs(&self, index: usize) -> Vec<Option<Answer>> {
@@ -316,14 +358,18 @@ impl<'a> SlicedSum<'a> {
 
     /// Sums a slice on this replica. Blocks.
     fn sum_here(&self, index: usize, answers: Vec<Option<Answer>>) -> Result<Slice, CallError> {
-        let (mut request, mut slices) = (self.request(index)?, Vec::new());
+        let mut request = self.request(index)?;
+        let mut slices = Vec::new();
         for (at, (input, answer)) in request.inputs.iter_mut().zip(answers).enumerate() {
             let Some(answer) = answer else {
                 slices.push(Ok(input.take_slice()));
                 continue;
             };
-            let response = self.wait_for_holder(at, answer, fetch_request(&input.digest, index as u32))?;
-            let slice = response.map_err(|cause| self.withdraw(at, &format!("slice {index}: {cause}")))?.take_slice();
+            let response =
+                self.wait_for_holder(at, answer, fetch_request(&input.digest, index as u32))?;
+            let slice = response
+                .map_err(|cause| self.withdraw(at, &format!("slice {index}: {cause}")))?
+                .take_slice();
             slices.push(Ok(slice));
         }
         sum_slice(&request, &slices).map_err(|error| match error {
@@ -349,7 +395,11 @@ impl<'a> SlicedSum<'a> {
             }
             self.check_wanted()?;
             receive::<()>(&*self.artifacts.clock, &never(), Duration::from_millis(HOLDER_PAUSE_MS));
-            response = self.wait(&call(self.workers, self.round.ledger[at].get_holder(), request.clone()))?;
+            response = self.wait(&call(
+                self.workers,
+                self.round.ledger[at].get_holder(),
+                request.clone(),
+            ))?;
         }
         Ok(response)
     }
@@ -357,7 +407,11 @@ impl<'a> SlicedSum<'a> {
     /// Blocks as long as the sum is wanted. The client ends the call if the worker is silent.
     fn wait(&self, answer: &Answer) -> Result<Result<SliceResponse, SliceError>, CallError> {
         loop {
-            match receive(&*self.artifacts.clock, answer, Duration::from_millis(SLICE_CHECK_EVERY_MS)) {
+            match receive(
+                &*self.artifacts.clock,
+                answer,
+                Duration::from_millis(SLICE_CHECK_EVERY_MS),
+            ) {
                 Some(response) => return Ok(response),
                 None => self.check_wanted()?,
             }
@@ -367,17 +421,24 @@ impl<'a> SlicedSum<'a> {
     /// Fails if this sum can no longer be committed, or if the lease of a holder has ended.
     fn check_wanted(&self) -> Result<(), CallError> {
         let (rows, _) = self.artifacts.views.view();
-        let job = views::job_row_by_sequence(rows.as_ref(), self.round.job.sequence)?.unwrap_or_default();
-        let round = views::round_of(rows.as_ref(), job.sequence, self.round.row.round)?.unwrap_or_default();
-        let is_same = (round.phase, round.sealed_at_ms) == (self.round.row.phase, self.round.row.sealed_at_ms);
+        let job =
+            views::job_row_by_sequence(rows.as_ref(), self.round.job.sequence)?.unwrap_or_default();
+        let round =
+            views::round_of(rows.as_ref(), job.sequence, self.round.row.round)?.unwrap_or_default();
+        let is_same = (round.phase, round.sealed_at_ms)
+            == (self.round.row.phase, self.round.row.sealed_at_ms);
         if !is_same
             || job.get_job().phase != JobPhase::JOB_RUNNING
             || self.artifacts.handle.status().role != Role::Leader
         {
-            return Err(CallError::Unavailable("the round or the leader has changed during the sum".to_owned()));
+            return Err(CallError::Unavailable(
+                "the round or the leader has changed during the sum".to_owned(),
+            ));
         }
         for (at, row) in self.round.ledger.iter().enumerate().filter(|(_, row)| row.has_holder()) {
-            if views::task_row(rows.as_ref(), &row.task_id)?.is_none_or(|task| task.open_epoch != row.epoch) {
+            if views::task_row(rows.as_ref(), &row.task_id)?
+                .is_none_or(|task| task.open_epoch != row.epoch)
+            {
                 return Err(self.withdraw(at, "the attempt has ended"));
             }
         }
@@ -388,13 +449,20 @@ impl<'a> SlicedSum<'a> {
     fn withdraw(&self, at: usize, reason: &str) -> CallError {
         let ContributionRow { round, shard, position, ref node_id, .. } = self.round.ledger[at];
         let job_id = self.round.job.get_job().job_id.clone();
-        let command =
-            WithdrawGradient { job_id, round, shard, position, reason: reason.to_owned(), ..Default::default() };
+        let command = WithdrawGradient {
+            job_id,
+            round,
+            shard,
+            position,
+            reason: reason.to_owned(),
+            ..Default::default()
+        };
         // If the command is lost, the next sum fails in the same way.
-        let _ = self
-            .artifacts
-            .proposals
-            .propose_one(Caller::default().command("", Command_oneof_kind::withdraw_gradient(command)));
-        CallError::Unavailable(format!("the gradient of shard {shard} on node {node_id} is withdrawn: {reason}"))
+        let _ = self.artifacts.proposals.propose_one(
+            Caller::default().command("", Command_oneof_kind::withdraw_gradient(command)),
+        );
+        CallError::Unavailable(format!(
+            "the gradient of shard {shard} on node {node_id} is withdrawn: {reason}"
+        ))
     }
 }

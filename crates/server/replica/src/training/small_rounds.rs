@@ -17,7 +17,8 @@ use raftgrid_os::clock::receive;
 use raftgrid_os::pool::Pool;
 use raftgrid_proto::limits::COMMAND_BYTES_MAX;
 use raftgrid_proto::v1::{
-    Ack, AssignShards, Command, Command_oneof_kind, ContributionRow, JobRow, NextShardsResponse, Outcome,
+    Ack, AssignShards, Command, Command_oneof_kind, ContributionRow, JobRow, NextShardsResponse,
+    Outcome,
 };
 use raftgrid_state_machine::{RoundPolicy, Rows, RowsError, views};
 
@@ -84,7 +85,12 @@ impl SmallRounds {
     }
 
     /// Commits the gradient and answers its call, now or together with others. Blocks.
-    pub(crate) fn commit(self: &Arc<Self>, rows: &dyn Rows, job: &JobRow, gradient: InlineGradient) {
+    pub(crate) fn commit(
+        self: &Arc<Self>,
+        rows: &dyn Rows,
+        job: &JobRow,
+        gradient: InlineGradient,
+    ) {
         let key = (job.sequence, gradient.arrival.row.round);
         // The gradients may take half of a proposal. The rest is enough for the model.
         let bytes_max = COMMAND_BYTES_MAX / 2 / RoundPolicy::from_job(job).shards as usize;
@@ -94,7 +100,8 @@ impl SmallRounds {
             batches.extend(missing.map(|missing| (key, self.new_batch(key, missing))));
         }
         let is_awaited = |batch: &Batch| {
-            batch.missing.contains(&gradient.arrival.row.shard) && gradient.command.compute_size() as usize <= bytes_max
+            batch.missing.contains(&gradient.arrival.row.shard)
+                && gradient.command.compute_size() as usize <= bytes_max
         };
         let mut entry = match batches.entry(key) {
             Entry::Occupied(entry) if is_awaited(entry.get()) => entry,
@@ -119,7 +126,8 @@ impl SmallRounds {
     fn new_batch(self: &Arc<Self>, key: Key, missing: BTreeSet<u32>) -> Batch {
         let this = self.clone();
         let give_up = move || this.give_up(key);
-        let timeout = self.timer.after(Duration::from_millis(SMALL_ROUND_WAIT_MS), Box::new(give_up));
+        let timeout =
+            self.timer.after(Duration::from_millis(SMALL_ROUND_WAIT_MS), Box::new(give_up));
         Batch { gradients: Vec::new(), missing, timeout }
     }
 
@@ -143,9 +151,16 @@ impl SmallRounds {
     }
 
     /// Returns CommitModel and AssignShards for a round that ends with these gradients. Blocks.
-    fn closing_commands(&self, job: &JobRow, round: u64, gradients: &[InlineGradient]) -> Option<Vec<Command>> {
-        let arrivals: Vec<Arrival> = gradients.iter().map(|gradient| gradient.arrival.clone()).collect();
-        let expected = ExpectedRound::new(self.views.view().0.as_ref(), job, round, &arrivals).ok()??;
+    fn closing_commands(
+        &self,
+        job: &JobRow,
+        round: u64,
+        gradients: &[InlineGradient],
+    ) -> Option<Vec<Command>> {
+        let arrivals: Vec<Arrival> =
+            gradients.iter().map(|gradient| gradient.arrival.clone()).collect();
+        let expected =
+            ExpectedRound::new(self.views.view().0.as_ref(), job, round, &arrivals).ok()??;
         // The controllers plan while this thread sums.
         let (sender, plan) = bounded(1);
         let done = Box::new(move |assignments| drop(sender.send(assignments)));
@@ -154,16 +169,32 @@ impl SmallRounds {
         // Without a plan, the controllers assign the shards when the next round is open.
         let planned = receive(&*self.proposals.clock, &plan, Duration::from_millis(PLAN_WAIT_MS));
         let assignments = planned.and_then(Result::ok).flatten();
-        let kinds = [Some(Command_oneof_kind::commit_model(model)), assignments.map(Command_oneof_kind::assign_shards)];
-        Some(kinds.into_iter().flatten().map(|kind| Command { kind: Some(kind), ..Command::default() }).collect())
+        let kinds = [
+            Some(Command_oneof_kind::commit_model(model)),
+            assignments.map(Command_oneof_kind::assign_shards),
+        ];
+        Some(
+            kinds
+                .into_iter()
+                .flatten()
+                .map(|kind| Command { kind: Some(kind), ..Command::default() })
+                .collect(),
+        )
     }
 
     /// Proposes the gradients, followed by `closing`, and answers their calls. Blocks.
     fn propose(&self, mut gradients: Vec<InlineGradient>, closing: Vec<Command>) {
-        let commands = gradients.iter_mut().map(|gradient| std::mem::take(&mut gradient.command)).chain(closing);
+        let commands = gradients
+            .iter_mut()
+            .map(|gradient| std::mem::take(&mut gradient.command))
+            .chain(closing);
         let replies = match self.proposals.propose_and_wait(commands.collect()) {
             Ok(replies) => replies,
-            Err(error) => return gradients.into_iter().for_each(|gradient| (gradient.done)(Err(error.clone()))),
+            Err(error) => {
+                return gradients
+                    .into_iter()
+                    .for_each(|gradient| (gradient.done)(Err(error.clone())));
+            }
         };
         gradients.iter().for_each(|_| reach(Point::GradientCommitted));
         let model = replies.get(gradients.len()).filter(|reply| reply.outcome == Outcome::OK);
@@ -171,9 +202,13 @@ impl SmallRounds {
             reach(Point::RoundCommitted);
         }
         // A replica that has just lost its leadership may not have the entry yet.
-        let rows = model.and_then(|reply| Some(self.views.view()).filter(|(_, position)| *position >= reply.position));
+        let rows = model.and_then(|reply| {
+            Some(self.views.view()).filter(|(_, position)| *position >= reply.position)
+        });
         for (InlineGradient { arrival, done, .. }, reply) in gradients.into_iter().zip(replies) {
-            let next = rows.as_ref().and_then(|(rows, _)| steps_of_sender(rows.as_ref(), &arrival.row).ok()?);
+            let next = rows
+                .as_ref()
+                .and_then(|(rows, _)| steps_of_sender(rows.as_ref(), &arrival.row).ok()?);
             done(ack_of(reply).map(|ack| Uploaded::Ack(Ack { next: next.into(), ..ack })));
         }
     }
@@ -181,9 +216,14 @@ impl SmallRounds {
 
 /// Returns the shards that a small round lacks, if each is the only one of some trainer. Otherwise
 /// they can't arrive together: a trainer sends its next gradient only after an answer.
-pub(super) fn missing_shards(rows: &dyn Rows, job: &JobRow, round: u64) -> Result<Option<BTreeSet<u32>>, RowsError> {
+pub(super) fn missing_shards(
+    rows: &dyn Rows,
+    job: &JobRow,
+    round: u64,
+) -> Result<Option<BTreeSet<u32>>, RowsError> {
     let shards = RoundPolicy::from_job(job).shards;
-    let Some(round) = foreseeable(rows, job, round)?.filter(|_| shards <= SMALL_ROUND_SHARDS_MAX) else {
+    let Some(round) = foreseeable(rows, job, round)?.filter(|_| shards <= SMALL_ROUND_SHARDS_MAX)
+    else {
         return Ok(None);
     };
     for artifact_id in [round.model_artifact, round.optimizer_state_artifact] {
@@ -192,15 +232,24 @@ pub(super) fn missing_shards(rows: &dyn Rows, job: &JobRow, round: u64) -> Resul
         }
     }
     let assignments = views::assignments(rows, job.sequence, round.round)?;
-    let open = assignments.iter().filter(|held| !held.answered && !held.taken).map(|held| held.get_assignment());
-    let by_trainer: BTreeMap<&str, u32> = open.filter(|it| !it.verify).map(|it| (&*it.task_id, it.shard)).collect();
+    let open = assignments
+        .iter()
+        .filter(|held| !held.answered && !held.taken)
+        .map(|held| held.get_assignment());
+    let by_trainer: BTreeMap<&str, u32> =
+        open.filter(|it| !it.verify).map(|it| (&*it.task_id, it.shard)).collect();
     let missing: BTreeSet<u32> = by_trainer.into_values().collect();
     Ok((missing.len() + round.accepted as usize == shards as usize).then_some(missing))
 }
 
 /// Returns the steps of the trainer that sent `row`, if it has any.
-fn steps_of_sender(rows: &dyn Rows, row: &ContributionRow) -> Result<Option<NextShardsResponse>, RowsError> {
-    let Some(task) = views::task_row(rows, &row.task_id)?.filter(|task| task.open_epoch == row.epoch) else {
+fn steps_of_sender(
+    rows: &dyn Rows,
+    row: &ContributionRow,
+) -> Result<Option<NextShardsResponse>, RowsError> {
+    let Some(task) =
+        views::task_row(rows, &row.task_id)?.filter(|task| task.open_epoch == row.epoch)
+    else {
         return Ok(None);
     };
     let Some(job) = views::job_row_by_sequence(rows, task.job_sequence)? else { return Ok(None) };

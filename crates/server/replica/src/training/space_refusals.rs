@@ -16,7 +16,9 @@ impl SpaceRefusals {
     /// Records how the call with a gradient has ended.
     pub(crate) fn note(&self, task_id: &str, now_ms: u64, error: Option<&CallError>) {
         let mut refusals = self.0.lock();
-        refusals.retain(|other, (at_ms, _)| other != task_id && now_ms < *at_ms + SPACE_REFUSAL_KEPT_MS);
+        refusals.retain(|other, (at_ms, _)| {
+            other != task_id && now_ms < *at_ms + SPACE_REFUSAL_KEPT_MS
+        });
         if let Some(CallError::Full(reason)) = error {
             refusals.insert(task_id.to_owned(), (now_ms, reason.clone()));
         }

@@ -2,8 +2,8 @@
 //! model to compute over, a seed, and the state and cursor of the shard.
 
 use raftgrid_proto::v1::{
-    AssignmentRow, ContributionRow, JobPhase, JobRow, NextShardsResponse, RoundPhase, RoundRow, ShardAssignment,
-    ShardStep, TaskRow,
+    AssignmentRow, ContributionRow, JobPhase, JobRow, NextShardsResponse, RoundPhase, RoundRow,
+    ShardAssignment, ShardStep, TaskRow,
 };
 use raftgrid_state_machine::{Rows, RowsError, views};
 
@@ -22,7 +22,10 @@ pub(crate) fn next_steps(
     response.set_rounds_committed(job.rounds_committed.max(job.first_round));
     response.set_model_version(job.model_version);
     response.set_has_model(job.has_model);
-    response.set_finished(!matches!(job.phase, JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED));
+    response.set_finished(!matches!(
+        job.phase,
+        JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED
+    ));
     response.set_steps(steps_of(rows, task, row, epoch)?.into());
     if response.finished {
         response.set_loop_state(loop_state(rows, row, job.rounds_committed)?);
@@ -34,7 +37,12 @@ pub(crate) fn next_steps(
 }
 
 /// Returns the steps of the trainer, oldest round first.
-fn steps_of(rows: &dyn Rows, task: &TaskRow, job: &JobRow, epoch: u64) -> Result<Vec<ShardStep>, RowsError> {
+fn steps_of(
+    rows: &dyn Rows,
+    task: &TaskRow,
+    job: &JobRow,
+    epoch: u64,
+) -> Result<Vec<ShardStep>, RowsError> {
     let newest = job.get_job().rounds_committed;
     let mut steps = Vec::new();
     if job.get_job().stopped {
@@ -63,11 +71,19 @@ fn open_leases<'row>(
     task: &'row TaskRow,
 ) -> impl Iterator<Item = &'row ShardAssignment> {
     let task_id = &task.get_task().task_id;
-    let held = assignments.iter().filter(|held| !held.answered && !held.taken).map(|held| held.get_assignment());
+    let held = assignments
+        .iter()
+        .filter(|held| !held.answered && !held.taken)
+        .map(|held| held.get_assignment());
     held.filter(move |lease| lease.task_id == *task_id)
 }
 
-fn step(rows: &dyn Rows, job: &JobRow, round: &RoundRow, shard: u32) -> Result<ShardStep, RowsError> {
+fn step(
+    rows: &dyn Rows,
+    job: &JobRow,
+    round: &RoundRow,
+    shard: u32,
+) -> Result<ShardStep, RowsError> {
     let mut previous = views::previous_contribution(rows, job, round.round, shard)?;
     let (state, replay) = match previous.take_later_state_artifact() {
         later if later.is_empty() => {
@@ -85,19 +101,33 @@ fn step(rows: &dyn Rows, job: &JobRow, round: &RoundRow, shard: u32) -> Result<S
 }
 
 /// Returns the steps between the state that a contribution names, and the state after it.
-fn replay(rows: &dyn Rows, job: &JobRow, last: &ContributionRow) -> Result<Vec<ShardStep>, RowsError> {
+fn replay(
+    rows: &dyn Rows,
+    job: &JobRow,
+    last: &ContributionRow,
+) -> Result<Vec<ShardStep>, RowsError> {
     let mut steps = Vec::new();
-    for number in (last.round + 1).saturating_sub(last.get_description().replayed_rounds.into())..=last.round {
+    for number in
+        (last.round + 1).saturating_sub(last.get_description().replayed_rounds.into())..=last.round
+    {
         let contribution = views::contribution_of(rows, job.sequence, number, last.shard)?;
         let accepted = contribution.filter(|row| !row.digest.is_empty());
         if let Some((row, round)) = accepted.zip(views::round_of(rows, job.sequence, number)?) {
-            steps.push(ShardStep { gradient_digest: row.digest, ..step_without_state(rows, job, &round, last.shard)? });
+            steps.push(ShardStep {
+                gradient_digest: row.digest,
+                ..step_without_state(rows, job, &round, last.shard)?
+            });
         }
     }
     Ok(steps)
 }
 
-fn step_without_state(rows: &dyn Rows, job: &JobRow, round: &RoundRow, shard: u32) -> Result<ShardStep, RowsError> {
+fn step_without_state(
+    rows: &dyn Rows,
+    job: &JobRow,
+    round: &RoundRow,
+    shard: u32,
+) -> Result<ShardStep, RowsError> {
     let train = job.get_job().get_spec().get_train();
     Ok(ShardStep {
         round: round.round,

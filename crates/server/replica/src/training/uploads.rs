@@ -10,16 +10,19 @@ use raftgrid_crashpoint::{Point, reach};
 use raftgrid_fragments::FragmentWriter;
 use raftgrid_proto::limits::MODEL_BYTES_MAX;
 use raftgrid_proto::v1::{
-    Ack, AckOutcome, Command_oneof_kind, CommandReply, CommitArtifact, FailJob, JobPhase, JobRow, Outcome,
+    Ack, AckOutcome, Command_oneof_kind, CommandReply, CommitArtifact, FailJob, JobPhase, JobRow,
+    Outcome,
 };
-use raftgrid_state_machine::premise;
+use raftgrid_state_machine::precondition;
 
 use crate::artifacts::inline::create_round_file;
 use crate::artifacts::sources::FinishedFile;
 use crate::artifacts::store::{Artifacts, Description};
 use crate::log::proposals::Proposals;
 use crate::log::waits::Waits;
-use crate::ports::{ArtifactMeta, CallError, Callback, Caller, Purpose, SliceClient, Upload, Uploaded};
+use crate::ports::{
+    ArtifactMeta, CallError, Callback, Caller, Purpose, SliceClient, Upload, Uploaded,
+};
 use crate::training::acks::refusal;
 use crate::training::gradients::Gradient;
 use crate::training::initial_model::InitialModel;
@@ -57,7 +60,11 @@ impl Uploads {
         self.proposals.disk_space.check()?;
         if self.artifacts.settings.principal_bytes_max != 0 {
             let (rows, _) = self.artifacts.views.view();
-            self.artifacts.settings.check_principal(rows.as_ref(), &caller.principal, total_bytes.unwrap_or(0))?;
+            self.artifacts.settings.check_principal(
+                rows.as_ref(),
+                &caller.principal,
+                total_bytes.unwrap_or(0),
+            )?;
         }
         let files = &self.artifacts.files;
         let writer = match total_bytes {
@@ -76,28 +83,47 @@ impl Uploads {
     }
 
     /// Proposes one command and returns its reply. Blocks.
-    pub(crate) fn propose(&self, caller: &Caller, kind: Command_oneof_kind) -> Result<CommandReply, CallError> {
+    pub(crate) fn propose(
+        &self,
+        caller: &Caller,
+        kind: Command_oneof_kind,
+    ) -> Result<CommandReply, CallError> {
         self.proposals.propose_one(caller.command("", kind))
     }
 
     /// Fails a job because of its model, and returns the answer to the upload. Blocks.
     pub(crate) fn fail_job(&self, job: &JobRow, reason: String) -> Result<Ack, CallError> {
         let job_id = job.get_job().job_id.clone();
-        let fail = FailJob { job_id, phase: JobPhase::JOB_FAILED, reason: reason.clone(), ..FailJob::default() };
+        let fail = FailJob {
+            job_id,
+            phase: JobPhase::JOB_FAILED,
+            reason: reason.clone(),
+            ..FailJob::default()
+        };
         let mut command = Caller::default().command("", Command_oneof_kind::fail_job(fail));
-        command.premises.push(premise::job_phase(job.sequence, Some(job)));
+        command.preconditions.push(precondition::job_phase(job.sequence, Some(job)));
         self.proposals.propose_one(command)?;
         Ok(refusal(AckOutcome::ACK_REJECTED, reason))
     }
 
     fn finish_value(&self, caller: Caller, file: FinishedFile) -> Result<Uploaded, CallError> {
         let Caller { principal, proof, .. } = caller;
-        let description = Description { kind: "value".to_owned(), principal, proof, ..Description::default() };
+        let description =
+            Description { kind: "value".to_owned(), principal, proof, ..Description::default() };
         let placed = self.artifacts.place(&description, file.writer, file.digest)?;
-        Ok(Uploaded::Value { artifact_id: placed.artifact_id, receipts: placed.receipts, digest: placed.digest })
+        Ok(Uploaded::Value {
+            artifact_id: placed.artifact_id,
+            receipts: placed.receipts,
+            digest: placed.digest,
+        })
     }
 
-    fn finish_artifact(&self, caller: &Caller, meta: ArtifactMeta, file: FinishedFile) -> Result<Uploaded, CallError> {
+    fn finish_artifact(
+        &self,
+        caller: &Caller,
+        meta: ArtifactMeta,
+        file: FinishedFile,
+    ) -> Result<Uploaded, CallError> {
         let digest = file.digest;
         let description = Description {
             name: meta.name,
@@ -109,8 +135,13 @@ impl Uploads {
             ..Description::default()
         };
         let placed = self.artifacts.place(&description, file.writer, digest)?;
-        let (begun, is_new) = (placed.artifact_id, !placed.receipts.is_empty());
-        let mut commit = CommitArtifact { artifact_id: begun, receipts: placed.receipts.into(), ..Default::default() };
+        let begun = placed.artifact_id;
+        let is_new = !placed.receipts.is_empty();
+        let mut commit = CommitArtifact {
+            artifact_id: begun,
+            receipts: placed.receipts.into(),
+            ..Default::default()
+        };
         if meta.versioned {
             commit.set_name(description.name.clone());
             commit.set_digest(digest.to_vec());
@@ -153,7 +184,9 @@ impl Upload for PendingUpload {
     fn write(&mut self, data: &[u8]) -> Result<(), CallError> {
         let tensors = !matches!(self.purpose, Purpose::Artifact(_) | Purpose::Value);
         if tensors && self.writer.total_bytes() + data.len() as u64 > MODEL_BYTES_MAX {
-            return Err(CallError::Invalid(format!("the stream is longer than {MODEL_BYTES_MAX} bytes")));
+            return Err(CallError::Invalid(format!(
+                "the stream is longer than {MODEL_BYTES_MAX} bytes"
+            )));
         }
         self.writer.write(data).map_err(CallError::from)
     }
@@ -174,12 +207,16 @@ impl Upload for PendingUpload {
 
 impl PendingUpload {
     fn commit(self, digest: [u8; 32], done: Callback<Uploaded>) {
-        let (uploads, caller, file) = (self.uploads, self.caller, FinishedFile { writer: self.writer, digest });
+        let uploads = self.uploads;
+        let caller = self.caller;
+        let file = FinishedFile { writer: self.writer, digest };
         match self.purpose {
             Purpose::Artifact(meta) => done(uploads.finish_artifact(&caller, meta, file)),
             Purpose::Value => done(uploads.finish_value(caller, file)),
             Purpose::Gradient(meta) => Gradient::new(uploads, caller, meta, file, done).finish(),
-            Purpose::InitModel(meta) => InitialModel::new(uploads, caller, meta, file, done).finish(),
+            Purpose::InitModel(meta) => {
+                InitialModel::new(uploads, caller, meta, file, done).finish()
+            }
         }
     }
 }

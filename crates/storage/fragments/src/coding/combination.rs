@@ -53,10 +53,14 @@ impl Combination {
     pub(super) fn make(&mut self, sources: &[&[u8]]) {
         let log = &tables::get_exp_log().log;
         let groups_per_shard = UNIT_BYTES / SHARD_ALIGN_BYTES;
-        for (factors, target) in self.factors.iter().zip(self.targets.chunks_exact_mut(groups_per_shard)) {
+        for (factors, target) in
+            self.factors.iter().zip(self.targets.chunks_exact_mut(groups_per_shard))
+        {
             for (number, (factor, source)) in factors.iter().zip(sources).enumerate() {
                 let (source, _) = source.as_chunks::<SHARD_ALIGN_BYTES>();
-                for (source, target) in source.chunks(GROUPS_AT_ONCE).zip(target.chunks_mut(GROUPS_AT_ONCE)) {
+                for (source, target) in
+                    source.chunks(GROUPS_AT_ONCE).zip(target.chunks_mut(GROUPS_AT_ONCE))
+                {
                     let target = &mut target[..source.len()];
                     let product = &mut self.product[..source.len()];
                     match (number, *factor) {
@@ -89,22 +93,30 @@ fn factors(coding: Coding, sources: &[usize], targets: &[usize]) -> Vec<Vec<GfEl
     let generator = generator(coding);
     let inverse = inverse(sources.iter().map(|source| generator[*source].clone()).collect());
     let factor = |target: usize, source: usize| {
-        let products = generator[target].iter().zip(&inverse).map(|(element, row)| product(*element, row[source]));
+        let products = generator[target]
+            .iter()
+            .zip(&inverse)
+            .map(|(element, row)| product(*element, row[source]));
         let factor = products.fold(0, |sum, product| sum ^ product);
         // Otherwise k - 1 sources would be enough. Also, 0 has no logarithm.
         assert_ne!(factor, 0, "fragment {target} needs each of {sources:?}");
         factor
     };
-    targets.iter().map(|target| (0..sources.len()).map(|source| factor(*target, source)).collect()).collect()
+    targets
+        .iter()
+        .map(|target| (0..sources.len()).map(|source| factor(*target, source)).collect())
+        .collect()
 }
 
 /// Returns the generator matrix: k + m rows with the factor of each data shard. It comes from the
 /// library's encoder. In the input, group i of data shard i is `UNIT_VECTOR` and everything else is
 /// zero. Then group i of any output shard is the factor of data shard i.
 fn generator(coding: Coding) -> Vec<Vec<GfElement>> {
-    let (k, m) = (coding.k(), coding.m());
+    let k = coding.k();
+    let m = coding.m();
     let known = "k shards of one length, of a code that exists";
-    let mut encoder = HighRateEncoder::new(k, m, k * SHARD_ALIGN_BYTES, DefaultEngine::new(), None).expect(known);
+    let mut encoder =
+        HighRateEncoder::new(k, m, k * SHARD_ALIGN_BYTES, DefaultEngine::new(), None).expect(known);
     let mut rows = Vec::with_capacity(k + m);
     for number in 0..k {
         let mut shard = vec![[0; SHARD_ALIGN_BYTES]; k];
@@ -127,14 +139,18 @@ fn inverse(mut rows: Vec<Vec<GfElement>>) -> Vec<Vec<GfElement>> {
         row.extend((0..k).map(|at| GfElement::from(at == number)));
     }
     for column in 0..k {
-        let pivot = (column..k).find(|row| rows[*row][column] != 0).expect("any k rows are independent");
+        let pivot =
+            (column..k).find(|row| rows[*row][column] != 0).expect("any k rows are independent");
         rows.swap(column, pivot);
         let scale = reciprocal(rows[column][column]);
-        let scaled: Vec<GfElement> = rows[column].iter().map(|element| product(*element, scale)).collect();
+        let scaled: Vec<GfElement> =
+            rows[column].iter().map(|element| product(*element, scale)).collect();
         for (number, row) in rows.iter_mut().enumerate() {
             let factor = row[column];
             if number != column && factor != 0 {
-                row.iter_mut().zip(&scaled).for_each(|(element, scaled)| *element ^= product(*scaled, factor));
+                row.iter_mut()
+                    .zip(&scaled)
+                    .for_each(|(element, scaled)| *element ^= product(*scaled, factor));
             }
         }
         rows[column] = scaled;

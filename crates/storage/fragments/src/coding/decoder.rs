@@ -25,16 +25,24 @@ fn sources(coding: Coding, present: &[usize]) -> Result<Vec<usize>, CodingError>
 
 /// Returns the length of the shards. Fails unless there is one for each source and all have the
 /// expected length.
-fn check_shards(layout: Layout, sources: &[usize], stripe: u64, shards: &[&[u8]]) -> Result<usize, CodingError> {
+fn check_shards(
+    layout: Layout,
+    sources: &[usize],
+    stripe: u64,
+    shards: &[&[u8]],
+) -> Result<usize, CodingError> {
     let expected = shard_bytes(layout.coding(), layout.stripe_bytes(stripe)?);
     if shards.len() != sources.len() {
         return Err(CodingError::ShardCount { expected: sources.len(), found: shards.len() });
     }
     match sources.iter().zip(shards).find(|(_, shard)| shard.len() != expected) {
         None => Ok(expected),
-        Some((fragment, shard)) => {
-            Err(CodingError::ShardLength { fragment: *fragment, stripe, expected, found: shard.len() })
-        }
+        Some((fragment, shard)) => Err(CodingError::ShardLength {
+            fragment: *fragment,
+            stripe,
+            expected,
+            found: shard.len(),
+        }),
     }
 }
 
@@ -110,7 +118,8 @@ impl Decoder {
             (Shard::Lost(number), Some(lost)) => lost.target(number, length),
             (Shard::Lost(_), None) => unreachable!("lost shards have a combination"),
         };
-        let part = |(fragment, shard)| Ok(&whole(shard)[..self.layout.data_bytes(stripe, fragment)?]);
+        let part =
+            |(fragment, shard)| Ok(&whole(shard)[..self.layout.data_bytes(stripe, fragment)?]);
         self.data.iter().enumerate().map(part).collect()
     }
 }
@@ -134,7 +143,8 @@ impl Rebuilder {
     pub fn new(layout: Layout, present: &[usize], lost: usize) -> Result<Self, CodingError> {
         let coding = layout.coding();
         coding.check_fragment(lost)?;
-        let present: Vec<usize> = present.iter().copied().filter(|fragment| *fragment != lost).collect();
+        let present: Vec<usize> =
+            present.iter().copied().filter(|fragment| *fragment != lost).collect();
         let sources = sources(coding, &present)?;
         let lost = (!coding.is_copies()).then(|| Combination::new(coding, &sources, &[lost]));
         Ok(Self { layout, sources, lost })

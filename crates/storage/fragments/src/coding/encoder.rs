@@ -25,7 +25,10 @@ pub struct Encoder {
 impl std::fmt::Debug for Encoder {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { coding, total_bytes, finished, .. } = self;
-        write!(formatter, "Encoder {{ coding: {coding:?}, total_bytes: {total_bytes}, finished: {finished} }}")
+        write!(
+            formatter,
+            "Encoder {{ coding: {coding:?}, total_bytes: {total_bytes}, finished: {finished} }}"
+        )
     }
 }
 
@@ -44,7 +47,13 @@ impl Encoder {
         let parity = if coding.is_copies() {
             None
         } else {
-            let made = HighRateEncoder::new(coding.k(), coding.m(), UNIT_BYTES, DefaultEngine::new(), None);
+            let made = HighRateEncoder::new(
+                coding.k(),
+                coding.m(),
+                UNIT_BYTES,
+                DefaultEngine::new(),
+                None,
+            );
             Some(made.map_err(|_| CodingError::Unsupported { k: coding.k(), m: coding.m() })?)
         };
         Ok(Self { coding, parity, partial: Vec::new(), total_bytes: 0, finished: false })
@@ -90,13 +99,18 @@ impl Encoder {
     /// stripe.
     pub fn finish(&mut self) -> Option<Stripe<'_>> {
         let full = self.coding.stripe_bytes();
-        if std::mem::replace(&mut self.finished, true) || self.partial.is_empty() || self.partial.len() == full {
+        if std::mem::replace(&mut self.finished, true)
+            || self.partial.is_empty()
+            || self.partial.len() == full
+        {
             return None;
         }
         let shard_bytes = shard_bytes(self.coding, self.partial.len());
         self.partial.resize(shard_bytes * self.coding.k(), 0);
         if let Some(parity) = &mut self.parity {
-            parity.reset(self.coding.k(), self.coding.m(), shard_bytes).expect("a shard is a multiple of 64 bytes");
+            parity
+                .reset(self.coding.k(), self.coding.m(), shard_bytes)
+                .expect("a shard is a multiple of 64 bytes");
         }
         Some(stripe(self.coding, self.parity.as_mut(), &self.partial, shard_bytes))
     }
@@ -137,6 +151,7 @@ impl Stripe<'_> {
 
     /// Returns the shards of all fragments in order.
     pub fn shards(&self) -> impl Iterator<Item = &[u8]> {
-        (0..self.coding.fragments()).map(|fragment| self.shard(fragment).expect("the fragment exists"))
+        (0..self.coding.fragments())
+            .map(|fragment| self.shard(fragment).expect("the fragment exists"))
     }
 }

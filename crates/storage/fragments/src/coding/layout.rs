@@ -47,7 +47,8 @@ impl Layout {
     /// Length of each fragment in bytes, including padding.
     pub fn fragment_bytes(&self) -> u64 {
         let last = (self.total_bytes % self.full_stripe()) as usize;
-        self.total_bytes / self.full_stripe() * UNIT_BYTES as u64 + shard_bytes(self.coding, last) as u64
+        self.total_bytes / self.full_stripe() * UNIT_BYTES as u64
+            + shard_bytes(self.coding, last) as u64
     }
 
     /// Bytes of the artifact in a stripe.

@@ -4,8 +4,8 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use raftgrid_base::hex;
 use raftgrid_fragments::coding::{
-    CODE_PLAIN_COPIES, CODED_BYTES_MIN, Coding, CodingError, DATA_FRAGMENTS_MAX, Decoder, Encoder, Layout,
-    PARITY_FRAGMENTS_MAX, Rebuilder, SHARD_ALIGN_BYTES, UNIT_BYTES,
+    CODE_PLAIN_COPIES, CODED_BYTES_MIN, Coding, CodingError, DATA_FRAGMENTS_MAX, Decoder, Encoder,
+    Layout, PARITY_FRAGMENTS_MAX, Rebuilder, SHARD_ALIGN_BYTES, UNIT_BYTES,
 };
 use raftgrid_fragments::placement::failures_survived;
 use reed_solomon_simd::engine::{DefaultEngine, Engine, Naive, NoSimd};
@@ -34,7 +34,10 @@ fn encoded(coding: Coding, pieces: &[&[u8]]) -> Vec<Vec<u8>> {
             for (fragment, shard) in fragments.iter_mut().zip(stripe.shards()) {
                 fragment.extend_from_slice(shard);
                 // An encoder that returns the same stripe forever must not fill the memory.
-                assert!(fragment.len() as u64 <= coding.fragment_bytes(total_bytes), "too many stripes");
+                assert!(
+                    fragment.len() as u64 <= coding.fragment_bytes(total_bytes),
+                    "too many stripes"
+                );
             }
         }
         assert!(rest.is_empty());
@@ -60,8 +63,13 @@ fn decoded(layout: Layout, fragments: &[Vec<u8>], present: &[usize]) -> Vec<u8> 
     let mut out = Vec::new();
     for stripe in 0..layout.stripes() {
         let range = layout.shard_range(stripe).unwrap();
-        let shards: Vec<&[u8]> = sources.iter().map(|source| part(&fragments[*source], range.clone())).collect();
-        decoder.stripe(stripe, &shards).unwrap().iter().for_each(|part| out.extend_from_slice(part));
+        let shards: Vec<&[u8]> =
+            sources.iter().map(|source| part(&fragments[*source], range.clone())).collect();
+        decoder
+            .stripe(stripe, &shards)
+            .unwrap()
+            .iter()
+            .for_each(|part| out.extend_from_slice(part));
     }
     out
 }
@@ -73,7 +81,8 @@ fn rebuilt(layout: Layout, fragments: &[Vec<u8>], present: &[usize], lost: usize
     let mut out = Vec::new();
     for stripe in 0..layout.stripes() {
         let range = layout.shard_range(stripe).unwrap();
-        let shards: Vec<&[u8]> = sources.iter().map(|source| part(&fragments[*source], range.clone())).collect();
+        let shards: Vec<&[u8]> =
+            sources.iter().map(|source| part(&fragments[*source], range.clone())).collect();
         out.extend_from_slice(rebuild.stripe(stripe, &shards).unwrap());
     }
     out
@@ -99,8 +108,10 @@ fn any_coding() -> impl Strategy<Value = Coding> {
 
 /// Returns sizes that include the boundaries of stripes, units and groups.
 fn any_size() -> impl Strategy<Value = usize> {
-    let near =
-        |step: usize| (0..=5 * 1024 * 1024 / step, 0..3usize).prop_map(move |(n, d)| (n * step + d).saturating_sub(1));
+    let near = |step: usize| {
+        (0..=5 * 1024 * 1024 / step, 0..3usize)
+            .prop_map(move |(n, d)| (n * step + d).saturating_sub(1))
+    };
     prop_oneof![0..5 * 1024 * 1024usize, near(UNIT_BYTES), 0..300usize, near(UNIT_BYTES * 3)]
 }
 
@@ -129,9 +140,15 @@ proptest! {
         let mut shuffled: Vec<usize> = (0..coding.fragments()).collect();
         shuffled.sort_by_key(|fragment| bytes(8, order ^ (*fragment as u64 + 1) << 32));
         let (present, lost) = shuffled.split_at(coding.k());
-        prop_assert!(decoded(layout, &fragments, present) == artifact, "{coding:?} from {present:?}");
+        prop_assert!(
+            decoded(layout, &fragments, present) == artifact,
+            "{coding:?} from {present:?}"
+        );
         for lost in lost {
-            prop_assert!(rebuilt(layout, &fragments, present, *lost) == fragments[*lost], "{coding:?}: {lost} from {present:?}");
+            prop_assert!(
+                rebuilt(layout, &fragments, present, *lost) == fragments[*lost],
+                "{coding:?}: {lost} from {present:?}"
+            );
         }
     }
 }
@@ -144,7 +161,10 @@ fn every_k_of_the_fragments_are_enough() {
             let fragments = encoded(coding, &[&artifact]);
             let layout = Layout::new(coding, size as u64);
             for present in subsets(coding.fragments(), coding.k()) {
-                assert!(decoded(layout, &fragments, &present) == artifact, "{coding:?} from {present:?}, {size} bytes");
+                assert!(
+                    decoded(layout, &fragments, &present) == artifact,
+                    "{coding:?} from {present:?}, {size} bytes"
+                );
             }
         }
     }
@@ -161,7 +181,10 @@ fn the_largest_code_works_from_parity_alone_and_from_a_mixture() {
     for present in [parity, odd] {
         assert!(decoded(layout, &fragments, &present) == artifact, "from {present:?}");
         for lost in (0..coding.fragments()).filter(|fragment| !present.contains(fragment)) {
-            assert!(rebuilt(layout, &fragments, &present, lost) == fragments[lost], "{lost} from {present:?}");
+            assert!(
+                rebuilt(layout, &fragments, &present, lost) == fragments[lost],
+                "{lost} from {present:?}"
+            );
         }
     }
 }
@@ -187,14 +210,16 @@ fn the_first_fragments_are_plain_and_one_parity_is_the_xor_of_the_data() {
     assert_eq!(fragments[0][UNIT_BYTES..], artifact[2 * UNIT_BYTES..][..SHARD_ALIGN_BYTES]);
     assert_eq!(fragments[1][UNIT_BYTES..][..36], artifact[2 * UNIT_BYTES + 64..]);
     assert_eq!(fragments[1][UNIT_BYTES + 36..], [0; 28]);
-    let xor: Vec<u8> = fragments[0].iter().zip(&fragments[1]).map(|(one, other)| one ^ other).collect();
+    let xor: Vec<u8> =
+        fragments[0].iter().zip(&fragments[1]).map(|(one, other)| one ^ other).collect();
     assert!(fragments[2] == xor);
 }
 
 #[test]
 fn every_engine_of_the_library_gives_the_same_parity() {
     fn parity<E: Engine>(engine: E, shards: &[&[u8]], m: usize) -> Vec<Vec<u8>> {
-        let mut encoder = HighRateEncoder::new(shards.len(), m, shards[0].len(), engine, None).unwrap();
+        let mut encoder =
+            HighRateEncoder::new(shards.len(), m, shards[0].len(), engine, None).unwrap();
         for shard in shards {
             encoder.add_original_shard(shard).unwrap();
         }
@@ -217,9 +242,11 @@ fn every_engine_of_the_library_gives_the_same_parity() {
 #[test]
 fn lost_shards_are_those_of_the_librarys_own_decoder() {
     for coding in codings().filter(|coding| !coding.is_copies()) {
-        let (k, m) = (coding.k(), coding.m());
+        let k = coding.k();
+        let m = coding.m();
         // Random shards instead of a codeword, so that only the code determines the lost ones.
-        let shards: Vec<Vec<u8>> = (0..k + m).map(|fragment| bytes(640, 100 + fragment as u64)).collect();
+        let shards: Vec<Vec<u8>> =
+            (0..k + m).map(|fragment| bytes(640, 100 + fragment as u64)).collect();
         for present in subsets(k + m, k) {
             let mut oracle = HighRateDecoder::new(k, m, 640, DefaultEngine::new(), None).unwrap();
             for fragment in &present {
@@ -231,7 +258,8 @@ fn lost_shards_are_those_of_the_librarys_own_decoder() {
             let expected = oracle.decode().unwrap();
             let layout = Layout::new(coding, 640 * k as u64);
             let mut decoder = Decoder::new(layout, &present).unwrap();
-            let given: Vec<&[u8]> = decoder.sources().iter().map(|source| &shards[*source][..]).collect();
+            let given: Vec<&[u8]> =
+                decoder.sources().iter().map(|source| &shards[*source][..]).collect();
             let found = decoder.stripe(0, &given).unwrap();
             for (fragment, found) in found.into_iter().enumerate() {
                 assert_eq!(
@@ -252,20 +280,35 @@ fn fragments_on_disk_are_those_of_the_golden_vectors() {
     let golden = include_str!("golden/coding.txt");
     let mut found = String::new();
     let all = &[0, 1, 100, 65_536, 131_072, 1_000_003][..];
-    let shapes = [(1, 1, all), (2, 1, all), (3, 1, all), (3, 2, all), (4, 3, all), (6, 3, all), (16, 16, &all[5..])];
+    let shapes = [
+        (1, 1, all),
+        (2, 1, all),
+        (3, 1, all),
+        (3, 2, all),
+        (4, 3, all),
+        (6, 3, all),
+        (16, 16, &all[5..]),
+    ];
     for (k, m, sizes) in shapes {
         let coding = Coding::new(k, m).unwrap();
         for &size in sizes {
             for (number, fragment) in encoded(coding, &[&bytes(size, 42)]).iter().enumerate() {
                 let digest = hex::encode(&Sha256::digest(fragment));
                 let id = coding.code_id();
-                found += &format!("code {id:#08x} bytes {size} fragment {number} length {} {digest}\n", fragment.len());
+                found += &format!(
+                    "code {id:#08x} bytes {size} fragment {number} length {} {digest}\n",
+                    fragment.len()
+                );
             }
         }
     }
     // RAFTGRID_GOLDEN=write writes the vectors for a new code.
     if std::env::var_os("RAFTGRID_GOLDEN").is_some_and(|value| value == "write") {
-        std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fragments/golden/coding.txt"), &found).unwrap();
+        std::fs::write(
+            concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fragments/golden/coding.txt"),
+            &found,
+        )
+        .unwrap();
         return;
     }
     for (found, golden) in found.lines().zip(golden.lines()) {
@@ -333,7 +376,10 @@ fn invalid_input_returns_a_specific_error() {
     assert_eq!(refused(&[0, 1, 5]), CodingError::NoSuchFragment { fragment: 5, fragments: 5 });
     assert_eq!(refused(&[0, 1, 1]), CodingError::FragmentTwice { fragment: 1 });
     let copies = Layout::new(Coding::copies(1), 10);
-    assert_eq!(Decoder::new(copies, &[]).unwrap_err(), CodingError::TooFewFragments { needed: 1, found: 0 });
+    assert_eq!(
+        Decoder::new(copies, &[]).unwrap_err(),
+        CodingError::TooFewFragments { needed: 1, found: 0 }
+    );
     assert_eq!(
         Rebuilder::new(layout, &[0, 1, 2], 2).unwrap_err(),
         CodingError::TooFewFragments { needed: 3, found: 2 },
@@ -353,11 +399,19 @@ fn invalid_input_returns_a_specific_error() {
     let refused = decoder.stripe(0, &[&shard, &shard, &shard[1..]]).unwrap_err();
     assert_eq!(
         refused,
-        CodingError::ShardLength { fragment: 4, stripe: 0, expected: UNIT_BYTES, found: UNIT_BYTES - 1 }
+        CodingError::ShardLength {
+            fragment: 4,
+            stripe: 0,
+            expected: UNIT_BYTES,
+            found: UNIT_BYTES - 1
+        }
     );
     let refused = decoder.stripe(1, &[&shard, &shard, &shard]).unwrap_err();
     let expected = (last.end - last.start) as usize;
-    assert_eq!(refused, CodingError::ShardLength { fragment: 0, stripe: 1, expected, found: UNIT_BYTES });
+    assert_eq!(
+        refused,
+        CodingError::ShardLength { fragment: 0, stripe: 1, expected, found: UNIT_BYTES }
+    );
     let refused = decoder.stripe(2, &[&shard, &shard, &shard]).unwrap_err();
     assert_eq!(refused, CodingError::NoSuchStripe { stripe: 2, stripes: 2 });
 }

@@ -40,7 +40,8 @@ fn the_order_of_writes_does_not_matter_but_gaps_are_refused() {
     let store = FragmentStore::open(folder.path()).unwrap();
     let data = bytes(3_300_000);
     // Writes two regions in parallel, like a state with two slots, then the rest at once.
-    let (middle, end) = (1_400_000, 2_800_000);
+    let middle = 1_400_000;
+    let end = 2_800_000;
     let mut writer = store.create().unwrap();
     for at in (0..middle).step_by(70_000) {
         writer.write_at(at as u64, &data[at..at + 70_000]).unwrap();
@@ -56,7 +57,10 @@ fn the_order_of_writes_does_not_matter_but_gaps_are_refused() {
         let mut writer = store.create().unwrap();
         writer.write(&data[..10]).unwrap();
         writer.write_at(offset, &data[..length]).unwrap();
-        assert!(matches!(writer.finish(None, None), Err(FragmentError::Refused(_))), "a gap, or a byte twice");
+        assert!(
+            matches!(writer.finish(None, None), Err(FragmentError::Refused(_))),
+            "a gap, or a byte twice"
+        );
     }
 }
 
@@ -72,7 +76,10 @@ fn a_changed_byte_is_detected_and_never_returned() {
         bad[at] ^= 4;
         std::fs::write(&path, &bad).unwrap();
         let read = store.open_fragment(7, 0).and_then(|reader| reader.read_all());
-        assert!(matches!(read, Err(FragmentError::Corrupt { artifact_id: 7, fragment: 0 })), "byte {at}: {read:?}");
+        assert!(
+            matches!(read, Err(FragmentError::Corrupt { artifact_id: 7, fragment: 0 })),
+            "byte {at}: {read:?}"
+        );
     }
     std::fs::write(&path, &good[..good.len() - 3]).unwrap();
     assert!(matches!(store.open_fragment(7, 0), Err(FragmentError::Corrupt { .. })));

@@ -55,7 +55,9 @@ fn a_removed_file_is_overwritten() {
 fn readers_are_not_affected_by_a_removal() {
     let root = tempfile::tempdir().unwrap();
     let store = open(root.path(), LIMITS);
-    let expect = |reader: &FragmentReader, byte: u8| assert_eq!(reader.read_all().unwrap(), vec![byte; 50_000]);
+    let expect = |reader: &FragmentReader, byte: u8| {
+        assert_eq!(reader.read_all().unwrap(), vec![byte; 50_000])
+    };
 
     store_artifact(&store, 1, &[1; 50_000]);
     let reader = store.open_fragment(1, 0).unwrap();
@@ -91,7 +93,9 @@ fn readers_are_not_affected_by_a_removal() {
     for artifact_id in 10..20 {
         store_artifact(&store, artifact_id, &[9; 50_000]);
     }
-    [(&reader, 1), (&finished, 2), (&kept, 3), (&cached, 4)].iter().for_each(|(reader, byte)| expect(reader, *byte));
+    [(&reader, 1), (&finished, 2), (&kept, 3), (&cached, 4)]
+        .iter()
+        .for_each(|(reader, byte)| expect(reader, *byte));
 }
 
 #[test]
@@ -151,7 +155,11 @@ fn a_full_disk_recycles_fewer_files() {
     store.cache().limit_recycled_files(10_000_000);
     assert_eq!(recycled_count(root.path()), 6);
     store.cache().limit_recycled_files(350_000);
-    assert_eq!(recycled_count(root.path()), 3, "a quarter of 350,000 and of a little more than 300,000");
+    assert_eq!(
+        recycled_count(root.path()),
+        3,
+        "a quarter of 350,000 and of a little more than 300,000"
+    );
     store.remove(7).unwrap();
     assert_eq!(recycled_count(root.path()), 3, "the newest take the place of the oldest");
     store.cache().limit_recycled_files(10_000_000);
@@ -192,7 +200,8 @@ fn reads_never_return_bytes_of_another_file() {
     let content = |id: u64, bytes: u64| vec![(id % 251) as u8; bytes as usize];
     let mut named: BTreeMap<u64, u64> = BTreeMap::new();
     let mut open: Vec<(FragmentReader, u64, u64)> = Vec::new();
-    let (mut written_over, mut next) = (0, 0);
+    let mut written_over = 0;
+    let mut next = 0;
     for _ in 0..4_000 {
         match below(5) {
             0 | 1 => {
@@ -215,12 +224,18 @@ fn reads_never_return_bytes_of_another_file() {
                 }
             }
             2 => {
-                let Some(id) = named.keys().nth(below(named.len().max(1) as u64) as usize).copied() else { continue };
+                let Some(id) = named.keys().nth(below(named.len().max(1) as u64) as usize).copied()
+                else {
+                    continue;
+                };
                 store.remove(id).unwrap();
                 named.remove(&id);
             }
             3 => {
-                let Some((id, bytes)) = named.iter().nth(below(named.len().max(1) as u64) as usize) else { continue };
+                let Some((id, bytes)) = named.iter().nth(below(named.len().max(1) as u64) as usize)
+                else {
+                    continue;
+                };
                 open.push((store.open_fragment(*id, 0).unwrap(), *id, *bytes));
             }
             _ if !open.is_empty() => {
@@ -258,14 +273,18 @@ fn concurrent_reads_return_a_complete_version() {
         }
     };
     std::thread::scope(|scope| {
-        let writers = [scope.spawn(|| write(0)), scope.spawn(|| write(100)), scope.spawn(|| write(200))];
+        let writers =
+            [scope.spawn(|| write(0)), scope.spawn(|| write(100)), scope.spawn(|| write(200))];
         let mut found = 0;
         loop {
             let over = writers.iter().all(|writer| writer.is_finished());
             if let Ok(reader) = store.open_fragment(1, 0) {
                 std::thread::yield_now();
                 let bytes = reader.read_all().unwrap();
-                assert!(bytes.len() == 2_000 && bytes.iter().all(|byte| *byte == bytes[0]), "{bytes:?}");
+                assert!(
+                    bytes.len() == 2_000 && bytes.iter().all(|byte| *byte == bytes[0]),
+                    "{bytes:?}"
+                );
                 found += 1;
             }
             if over {

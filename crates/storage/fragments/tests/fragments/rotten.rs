@@ -24,20 +24,26 @@ const KINDS: [(&str, Corruption); 8] = [
     }),
     ("some bytes", |file, from, to, byte| {
         let range = range(file.len(), from, to);
-        file[range].iter_mut().enumerate().for_each(|(at, it)| *it = it.wrapping_mul(3).wrapping_add(byte ^ at as u8));
+        file[range]
+            .iter_mut()
+            .enumerate()
+            .for_each(|(at, it)| *it = it.wrapping_mul(3).wrapping_add(byte ^ at as u8));
     }),
     ("zeros", |file, from, to, _| {
         let range = range(file.len(), from, to);
         file[range].fill(0);
     }),
     ("cut", |file, at, _, _| file.truncate(at.index(file.len()))),
-    ("longer", |file, at, _, byte| file.extend(std::iter::repeat_n(byte, 1 + at.index(2 * BLOCK_BYTES)))),
+    ("longer", |file, at, _, byte| {
+        file.extend(std::iter::repeat_n(byte, 1 + at.index(2 * BLOCK_BYTES)))
+    }),
     ("without some of its middle", |file, from, to, _| {
         let range = range(file.len(), from, to);
         file.drain(range);
     }),
     ("a block in another's place", |file, one, other, _| {
-        let (one, other) = (one.index(3), other.index(2));
+        let one = one.index(3);
+        let other = other.index(2);
         let other = if other >= one { other + 1 } else { other };
         let block = file[one * BLOCK_BYTES..][..BLOCK_BYTES].to_vec();
         file[other * BLOCK_BYTES..][..BLOCK_BYTES].copy_from_slice(&block);
@@ -46,7 +52,8 @@ const KINDS: [(&str, Corruption); 8] = [
 
 /// Returns a range of at least one byte.
 fn range(length: usize, one: Index, other: Index) -> std::ops::Range<usize> {
-    let (one, other) = (one.index(length), other.index(length));
+    let one = one.index(length);
+    let other = other.index(length);
     one.min(other)..one.max(other) + 1
 }
 
@@ -65,7 +72,11 @@ fn reads_of_a_changed_file_are_right_or_fail_and_verify_always_fails() {
     let data: Vec<u8> = (0..BYTES).map(|at| (at * 131 + at / 251) as u8).collect();
     let good = stored(&store, folder.path(), &data);
     for (name, corrupt) in KINDS {
-        let mut runner = TestRunner::new(Config { cases: CASES, failure_persistence: None, ..Config::default() });
+        let mut runner = TestRunner::new(Config {
+            cases: CASES,
+            failure_persistence: None,
+            ..Config::default()
+        });
         let places = (any::<Index>(), any::<Index>(), any::<u8>(), any::<Index>(), any::<Index>());
         let outcome = runner.run(&places, |(one, other, byte, from, to)| {
             let mut bad = good.clone();
@@ -81,14 +92,21 @@ fn reads_of_a_changed_file_are_right_or_fail_and_verify_always_fails() {
                     Err(error) => error.to_string(),
                 },
             );
-            prop_assert!(result.contains("its bytes have changed") || result.contains("failed to read"), "{}", result);
+            prop_assert!(
+                result.contains("its bytes have changed") || result.contains("failed to read"),
+                "{}",
+                result
+            );
             let Ok(reader) = opened else { return Ok(()) };
             prop_assert!(reader.read_all().is_err());
             let range = range(BYTES, from, to);
             let mut some = vec![0; range.len()];
             match reader.read_at(range.start as u64, &mut some) {
                 Ok(got) => prop_assert!(got == some.len() && some == data[range], "other bytes"),
-                Err(FragmentError::Corrupt { artifact_id: 7, fragment: 0 } | FragmentError::Io { .. }) => {}
+                Err(
+                    FragmentError::Corrupt { artifact_id: 7, fragment: 0 }
+                    | FragmentError::Io { .. },
+                ) => {}
                 Err(other) => return Err(TestCaseError::fail(other.to_string())),
             }
             Ok(())

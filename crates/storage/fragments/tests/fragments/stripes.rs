@@ -20,7 +20,8 @@ fn written(store: &FragmentStore, bytes: &[u8]) -> FragmentWriter {
 /// Returns all fragments of artifact 1 as files.
 fn fragments(store: &FragmentStore, layout: Layout) -> Vec<FragmentWriter> {
     let encode = |number| {
-        let mut fragment = EncodedFragment::new(Arc::new(store.open_fragment(1, 0).unwrap()), layout, number);
+        let mut fragment =
+            EncodedFragment::new(Arc::new(store.open_fragment(1, 0).unwrap()), layout, number);
         let mut writer = store.create().unwrap();
         fragment.write_to(&mut writer).unwrap();
         writer.finish(Some(layout.fragment_bytes()), None).unwrap();
@@ -44,7 +45,9 @@ fn but(all: &[FragmentWriter], lost: &[usize]) -> Vec<(usize, FragmentReader)> {
 fn any_k_fragments_restore_the_artifact_and_every_fragment() {
     let root = tempfile::tempdir().unwrap();
     let store = FragmentStore::open(root.path()).unwrap();
-    for (k, m, bytes) in [(2, 1, 3 * UNIT_BYTES + 77), (3, 2, 6 * UNIT_BYTES), (3, 2, 12_345), (2, 1, 1)] {
+    for (k, m, bytes) in
+        [(2, 1, 3 * UNIT_BYTES + 77), (3, 2, 6 * UNIT_BYTES), (3, 2, 12_345), (2, 1, 1)]
+    {
         let layout = Layout::new(Coding::new(k, m).unwrap(), bytes as u64);
         let original = content(bytes);
         store.keep(written(&store, &original), 1, 0).unwrap();
@@ -57,7 +60,10 @@ fn any_k_fragments_restore_the_artifact_and_every_fragment() {
             let mut target = store.create().unwrap();
             decode(layout, &left, &mut target).unwrap();
             target.finish(Some(bytes as u64), Some(&whole.digest())).unwrap();
-            assert!(target.reader().unwrap().read_all().unwrap() == original, "{k}+{m}, without {lost:?}");
+            assert!(
+                target.reader().unwrap().read_all().unwrap() == original,
+                "{k}+{m}, without {lost:?}"
+            );
             let mut target = store.create().unwrap();
             rebuild(layout, &left, first, &mut target).unwrap();
             let digest = all[first].reader().unwrap().digest();
@@ -74,7 +80,8 @@ fn the_error_names_the_corrupt_source() {
     store.keep(written(&store, &content(400_000)), 1, 0).unwrap();
     let all = fragments(&store, layout);
     let mut readers = but(&all, &[0]);
-    let (mut broken, whole) = (store.create().unwrap(), readers[1].1.read_all().unwrap());
+    let mut broken = store.create().unwrap();
+    let whole = readers[1].1.read_all().unwrap();
     broken.write(&whole).unwrap();
     broken.finish(None, None).unwrap();
     store.keep(broken, 2, 0).unwrap();

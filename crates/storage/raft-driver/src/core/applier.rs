@@ -29,7 +29,10 @@ pub enum ApplyError {
         applied: Index,
     },
     /// The state machine did not return one reply for each payload.
-    #[error("failed to apply entry {index}: the state machine returned {replies} replies to {payloads} payloads")]
+    #[error(
+        "failed to apply entry {index}: the state machine returned {replies} replies to \
+         {payloads} payloads"
+    )]
     Replies { index: Index, replies: usize, payloads: usize },
 }
 
@@ -111,11 +114,23 @@ impl Applier {
                 rest = &rest[1..];
             }
         }
-        Ok((ApplyReport { index: self.applied, changes, restored: false, flushed: machine.flushed() }, outcomes))
+        Ok((
+            ApplyReport {
+                index: self.applied,
+                changes,
+                restored: false,
+                flushed: machine.flushed(),
+            },
+            outcomes,
+        ))
     }
 
     /// Replaces the state with that of an installed snapshot.
-    pub fn restore<M: StateMachine>(&mut self, machine: &mut M, snapshot: &Snapshot) -> ApplyReport {
+    pub fn restore<M: StateMachine>(
+        &mut self,
+        machine: &mut M,
+        snapshot: &Snapshot,
+    ) -> ApplyReport {
         machine.restore(snapshot);
         assert_eq!(
             machine.applied(),
@@ -124,7 +139,12 @@ impl Applier {
         );
         self.applied = snapshot.meta.index;
         self.conf = snapshot.meta.conf.clone();
-        ApplyReport { index: self.applied, changes: Vec::new(), restored: true, flushed: machine.flushed() }
+        ApplyReport {
+            index: self.applied,
+            changes: Vec::new(),
+            restored: true,
+            flushed: machine.flushed(),
+        }
     }
 
     /// Runs a task of the core. Returns `None` for `BuildSnapshot`: the caller starts that with its
@@ -158,17 +178,27 @@ impl Applier {
         let mut committed = Vec::with_capacity(entries.len());
         for entry in entries {
             self.step_to(entry.index)?;
-            let payloads = unpack(&entry.data).map_err(|cause| ApplyError::Payloads { index: entry.index, cause })?;
-            committed.push(crate::traits::Committed { index: entry.index, term: entry.term, payloads });
+            let payloads = unpack(&entry.data)
+                .map_err(|cause| ApplyError::Payloads { index: entry.index, cause })?;
+            committed.push(crate::traits::Committed {
+                index: entry.index,
+                term: entry.term,
+                payloads,
+            });
         }
         let mut replies = machine.apply(&committed).into_iter();
         for entry in &committed {
             let replies = replies.next().unwrap_or_default();
             if replies.len() != entry.payloads.len() {
-                let (index, payloads) = (entry.index, entry.payloads.len());
+                let index = entry.index;
+                let payloads = entry.payloads.len();
                 return Err(ApplyError::Replies { index, replies: replies.len(), payloads });
             }
-            outcomes.push(AppliedEntry { index: entry.index, term: entry.term, outcome: Outcome::Normal(replies) });
+            outcomes.push(AppliedEntry {
+                index: entry.index,
+                term: entry.term,
+                outcome: Outcome::Normal(replies),
+            });
         }
         Ok(())
     }
@@ -191,7 +221,9 @@ impl Applier {
         };
         if let Ok(conf) = &made {
             self.conf = conf.clone();
-            let (index, kind, data) = (entry.index, entry.kind, entry.data.clone());
+            let index = entry.index;
+            let kind = entry.kind;
+            let data = entry.data.clone();
             changes.push(AppliedChange { index, kind, data, conf: conf.clone() });
         }
         let recorded = before.as_ref().unwrap_or(&self.conf);

@@ -27,7 +27,10 @@ impl<L: LogStore> Core<L> {
         if is_new && follows && raft.raft_log.committed < raft.raft_log.last_index() {
             // The acknowledgement of these entries may have left with the old hint. To the leader,
             // this message is a repeated response. It has no context, so it confirms no read.
-            let (from, to, term, commit) = (raft.id, raft.leader_id, raft.term, raft.raft_log.committed);
+            let from = raft.id;
+            let to = raft.leader_id;
+            let term = raft.term;
+            let commit = raft.raft_log.committed;
             let mut message = Message { from, to, term, commit, ..Default::default() };
             message.set_msg_type(MessageType::MsgHeartbeatResponse);
             raft.msgs.push(message);
@@ -54,11 +57,13 @@ impl<L: LogStore> Core<L> {
         // A message that waits for the next drain may carry the commit index already.
         let mut messages = std::mem::take(&mut self.node.raft.msgs);
         self.note_sent_commit(&messages);
-        let due: Vec<NodeId> = self.members_without_commit().filter(|node| is_due(self, *node)).collect();
+        let due: Vec<NodeId> =
+            self.members_without_commit().filter(|node| is_due(self, *node)).collect();
         if !due.is_empty() {
             // raft-rs makes heartbeats only for all members at once.
             self.node.ping();
-            messages.extend(self.node.raft.msgs.drain(..).filter(|message| due.contains(&message.to)));
+            messages
+                .extend(self.node.raft.msgs.drain(..).filter(|message| due.contains(&message.to)));
         }
         self.node.raft.msgs = messages;
     }
@@ -70,7 +75,8 @@ impl<L: LogStore> Core<L> {
         let commit = self.node.raft.raft_log.committed;
         self.node.raft.prs().iter().filter_map(move |(node, progress)| {
             let sent = self.sent_commit.get(node).copied().unwrap_or(0);
-            (is_lazy && *node != self.config.node && sent < commit.min(progress.matched)).then_some(*node)
+            (is_lazy && *node != self.config.node && sent < commit.min(progress.matched))
+                .then_some(*node)
         })
     }
 
@@ -80,7 +86,8 @@ impl<L: LogStore> Core<L> {
             return;
         }
         for message in messages {
-            if matches!(message.get_msg_type(), MessageType::MsgAppend | MessageType::MsgHeartbeat) {
+            if matches!(message.get_msg_type(), MessageType::MsgAppend | MessageType::MsgHeartbeat)
+            {
                 let sent = self.sent_commit.entry(message.to).or_default();
                 *sent = message.commit.max(*sent);
             }

@@ -37,7 +37,8 @@ impl LogBytes {
         }
         for entry in entries {
             self.written += (entry.data.len() + entry.context.len() + ENTRY_OVERHEAD_BYTES) as u64;
-            if self.written >= self.marks.back().map_or(self.compacted, |(_, at)| *at) + MARK_BYTES {
+            if self.written >= self.marks.back().map_or(self.compacted, |(_, at)| *at) + MARK_BYTES
+            {
                 self.marks.push_back((entry.index, self.written));
             }
         }
@@ -76,7 +77,8 @@ impl<L: LogStore> Core<L> {
         }
         let truncated = self.reader.first_index() - 1;
         let tail = self.config.log_tail_entries;
-        let flushed = if mutant::on("compaction_past_flushed") { self.applied } else { self.flushed };
+        let flushed =
+            if mutant::on("compaction_past_flushed") { self.applied } else { self.flushed };
         let mut target = flushed.min(self.applied).min(self.applied.saturating_sub(tail));
         // The applied index of raft-rs may be lower for a moment, and `hup` reads from there.
         target = target.min(self.node.raft.raft_log.applied);
@@ -93,7 +95,10 @@ impl<L: LogStore> Core<L> {
         self.log.compact(target)?;
         self.log_bytes.compact(target);
         let first = self.reader.first_index();
-        assert!(first > truncated && first - 1 <= flushed, "the log is never compacted past the durable tables");
+        assert!(
+            first > truncated && first - 1 <= flushed,
+            "the log is never compacted past the durable tables"
+        );
         Ok(())
     }
 
@@ -108,7 +113,12 @@ impl<L: LogStore> Core<L> {
                 && !self.low_disk_space
                 && self.log_bytes.after(*index) <= self.config.kept_log_bytes_max
         };
-        members.map(|(_, progress)| position(progress)).chain(wanted).filter(fits).min().unwrap_or(Index::MAX)
+        members
+            .map(|(_, progress)| position(progress))
+            .chain(wanted)
+            .filter(fits)
+            .min()
+            .unwrap_or(Index::MAX)
     }
 
     /// Returns whether another replica is not away.
@@ -126,8 +136,13 @@ mod tests {
 
     fn entries(indexes: std::ops::Range<Index>) -> Vec<Entry> {
         let data = Bytes::from(vec![0; 300 << 10]);
-        let entry =
-            |index| Entry { index, term: 1, kind: EntryKind::Normal, data: data.clone(), context: Bytes::new() };
+        let entry = |index| Entry {
+            index,
+            term: 1,
+            kind: EntryKind::Normal,
+            data: data.clone(),
+            context: Bytes::new(),
+        };
         indexes.map(entry).collect()
     }
 
@@ -138,8 +153,12 @@ mod tests {
         bytes.add(&entries(10..60));
         let check = |bytes: &LogBytes, last: Index, from: Index| {
             for index in from..=last {
-                let (exact, found) = ((last - index) * entry_bytes, bytes.after(index));
-                assert!((exact..exact + MARK_BYTES + entry_bytes).contains(&found), "{index}: {found}, not {exact}");
+                let exact = (last - index) * entry_bytes;
+                let found = bytes.after(index);
+                assert!(
+                    (exact..exact + MARK_BYTES + entry_bytes).contains(&found),
+                    "{index}: {found}, not {exact}"
+                );
             }
         };
         check(&bytes, 59, 10);

@@ -23,7 +23,10 @@ fn impossible(error: impl std::error::Error) -> InvalidMembership {
 
 /// Decodes the change in an entry, or returns `None` for a normal entry. A `ConfChangeV2` entry
 /// without data leaves the joint configuration.
-pub(super) fn decode(kind: EntryKind, data: &[u8]) -> Result<Option<ConfChangeV2>, InvalidMembership> {
+pub(super) fn decode(
+    kind: EntryKind,
+    data: &[u8],
+) -> Result<Option<ConfChangeV2>, InvalidMembership> {
     match kind {
         EntryKind::Normal => Ok(None),
         EntryKind::ConfChange => {
@@ -32,7 +35,9 @@ pub(super) fn decode(kind: EntryKind, data: &[u8]) -> Result<Option<ConfChangeV2
             v2.mut_changes().push(single(v1.node_id, v1.get_change_type()));
             Ok(Some(v2))
         }
-        EntryKind::ConfChangeV2 => Ok(Some(ConfChangeV2::parse_from_bytes(data).map_err(impossible)?)),
+        EntryKind::ConfChangeV2 => {
+            Ok(Some(ConfChangeV2::parse_from_bytes(data).map_err(impossible)?))
+        }
     }
 }
 
@@ -46,7 +51,10 @@ pub(super) fn after_entry(conf: &ConfState, entry: &Entry) -> Result<ConfState, 
 }
 
 /// Returns `conf` after `change`.
-pub(super) fn next(conf: &ConfState, change: &ConfChangeV2) -> Result<ConfState, InvalidMembership> {
+pub(super) fn next(
+    conf: &ConfState,
+    change: &ConfChangeV2,
+) -> Result<ConfState, InvalidMembership> {
     let mut tracker = tracker(conf).map_err(impossible)?;
     let changer = &mut Changer::new(&tracker);
     let (configuration, changes) = if change.leave_joint() {
@@ -82,13 +90,18 @@ fn tracker(conf: &ConfState) -> raft::Result<ProgressTracker> {
     incoming.extend(add(&conf.voters, ConfChangeType::AddNode));
     incoming.extend(add(&conf.learners, ConfChangeType::AddLearnerNode));
     incoming.extend(add(&conf.learners_next, ConfChangeType::AddLearnerNode));
-    let singly = if conf.is_joint() { add(&conf.voters_outgoing, ConfChangeType::AddNode) } else { incoming.clone() };
+    let singly = if conf.is_joint() {
+        add(&conf.voters_outgoing, ConfChangeType::AddNode)
+    } else {
+        incoming.clone()
+    };
     for change in singly {
         let (configuration, changes) = Changer::new(&tracker).simple(&[change])?;
         tracker.apply_conf(configuration, changes, 1);
     }
     if conf.is_joint() {
-        let (configuration, changes) = Changer::new(&tracker).enter_joint(conf.auto_leave, &incoming)?;
+        let (configuration, changes) =
+            Changer::new(&tracker).enter_joint(conf.auto_leave, &incoming)?;
         tracker.apply_conf(configuration, changes, 1);
     }
     Ok(tracker)

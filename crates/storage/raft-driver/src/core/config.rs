@@ -24,8 +24,8 @@ pub struct CoreConfig {
     /// Whether to ignore requests for votes for one election timeout after contact with a leader,
     /// and after the start. Read leases rely on it.
     pub hold_votes: bool,
-    /// The longest read lease that is safe with the election timeout here, in milliseconds. The core
-    /// only tells it to the leader.
+    /// The longest read lease that is safe with the election timeout here, in milliseconds. The
+    /// core only tells it to the leader.
     pub lease_max_ms: u64,
     /// A different number at every start of the process, so that read contexts are never reused.
     pub boot_nonce: u64,
@@ -95,11 +95,15 @@ pub(super) fn check_start<R: LogReader>(
     if config.log_tail_entries == 0 {
         return invalid("log_tail_entries is 0");
     }
-    let (first, last) = (reader.first_index(), reader.last_index());
-    let (applied, commit) = (initial.applied, initial.hard_state.commit);
+    let first = reader.first_index();
+    let last = reader.last_index();
+    let applied = initial.applied;
+    let commit = initial.hard_state.commit;
     let inconsistent = |what: String| Err(StartError::Inconsistent(what));
     if !(first - 1 <= applied && applied <= commit && commit <= last) {
-        return inconsistent(format!("first {first}, applied {applied}, commit {commit}, last {last}"));
+        return inconsistent(format!(
+            "first {first}, applied {applied}, commit {commit}, last {last}"
+        ));
     }
     if initial.conf == ConfState::default() {
         // An empty replica waits for a snapshot, which carries the configuration.
@@ -111,5 +115,6 @@ pub(super) fn check_start<R: LogReader>(
     if applied == 0 {
         return inconsistent("there is a configuration, but no applied entry".to_owned());
     }
-    conf::check(&initial.conf).or_else(|reason| inconsistent(format!("invalid configuration: {reason}")))
+    conf::check(&initial.conf)
+        .or_else(|reason| inconsistent(format!("invalid configuration: {reason}")))
 }

@@ -13,7 +13,13 @@ pub(super) fn entry_from(raft: &eraftpb::Entry) -> Entry {
         eraftpb::EntryType::EntryConfChange => EntryKind::ConfChange,
         eraftpb::EntryType::EntryConfChangeV2 => EntryKind::ConfChangeV2,
     };
-    Entry { index: raft.index, term: raft.term, kind, data: raft.data.clone(), context: raft.context.clone() }
+    Entry {
+        index: raft.index,
+        term: raft.term,
+        kind,
+        data: raft.data.clone(),
+        context: raft.context.clone(),
+    }
 }
 
 pub(super) fn entry_to(ours: Entry) -> eraftpb::Entry {
@@ -33,7 +39,12 @@ pub(super) fn hard_state_from(raft: &eraftpb::HardState) -> HardState {
 }
 
 pub(super) fn hard_state_to(ours: &HardState) -> eraftpb::HardState {
-    eraftpb::HardState { term: ours.term, vote: ours.vote, commit: ours.commit, ..Default::default() }
+    eraftpb::HardState {
+        term: ours.term,
+        vote: ours.vote,
+        commit: ours.commit,
+        ..Default::default()
+    }
 }
 
 /// Converts a configuration and sorts its lists, because raft-rs returns them in the order of a
@@ -76,7 +87,11 @@ pub(super) fn conf_to(ours: &ConfState) -> eraftpb::ConfState {
 pub(super) fn snapshot_from(raft: &eraftpb::Snapshot) -> Snapshot {
     let meta = raft.get_metadata();
     Snapshot {
-        meta: SnapshotMeta { index: meta.index, term: meta.term, conf: conf_from(meta.get_conf_state()) },
+        meta: SnapshotMeta {
+            index: meta.index,
+            term: meta.term,
+            conf: conf_from(meta.get_conf_state()),
+        },
         name: String::from_utf8_lossy(raft.get_data()).into_owned(),
     }
 }
@@ -92,9 +107,11 @@ pub(super) fn snapshot_to(ours: &Snapshot) -> eraftpb::Snapshot {
 }
 
 pub(super) fn message_from(raft: &eraftpb::Message, hints: Hints) -> Message {
-    let snapshot =
-        (raft.get_msg_type() == eraftpb::MessageType::MsgSnapshot).then(|| snapshot_from(raft.get_snapshot()));
-    let mut data = raft.write_to_bytes().expect("a message of raft-rs has no required fields and is far below 2 GiB");
+    let snapshot = (raft.get_msg_type() == eraftpb::MessageType::MsgSnapshot)
+        .then(|| snapshot_from(raft.get_snapshot()));
+    let mut data = raft
+        .write_to_bytes()
+        .expect("a message of raft-rs has no required fields and is far below 2 GiB");
     hints.append_to(&mut data);
     Message { to: raft.to, from: raft.from, data: Bytes::from(data), snapshot }
 }

@@ -44,7 +44,11 @@ impl<L: LogStore> Core<L> {
         if !self.disk_hangs() {
             // The response to a heartbeat confirms the term and no entry. If it waited for the
             // fsync of entries, a leader would lose its quorum whenever the disks are busy.
-            immediate.extend(after.extract_if(.., |sent| sent.get_msg_type() == MessageType::MsgHeartbeatResponse));
+            immediate.extend(
+                after.extract_if(.., |sent| {
+                    sent.get_msg_type() == MessageType::MsgHeartbeatResponse
+                }),
+            );
         }
         if self.node.raft.term > self.durable_term && !mutant::on("immediate_before_durable_term") {
             // A single voter becomes leader before its vote is durable. Its messages must wait for
@@ -75,7 +79,14 @@ impl<L: LogStore> Core<L> {
         self.node.advance_append_async(ready);
         if must_sync {
             let tick = self.ticks;
-            let element = Unpersisted { sync_number: number, persist_number: number, tick, term, after, snapshot };
+            let element = Unpersisted {
+                sync_number: number,
+                persist_number: number,
+                tick,
+                term,
+                after,
+                snapshot,
+            };
             self.unpersisted.push_back(element);
             self.effects.sync = Some(self.watermark(number));
         } else if let Some(last) = self.unpersisted.back_mut() {
@@ -84,7 +95,10 @@ impl<L: LogStore> Core<L> {
             last.persist_number = number;
             last.after.append(&mut after);
         } else {
-            assert!(term <= self.durable_term, "a term that is not durable has an fsync in progress");
+            assert!(
+                term <= self.durable_term,
+                "a term that is not durable has an fsync in progress"
+            );
             self.node.on_persist_ready(number);
             self.send(&after);
         }
@@ -94,12 +108,15 @@ impl<L: LogStore> Core<L> {
 
     /// Returns whether an fsync has taken longer than a busy disk needs.
     fn disk_hangs(&self) -> bool {
-        self.unpersisted.front().is_some_and(|oldest| self.ticks - oldest.tick > self.config.fsync_ticks_max)
+        self.unpersisted
+            .front()
+            .is_some_and(|oldest| self.ticks - oldest.tick > self.config.fsync_ticks_max)
     }
 
     /// Converts a `Ready` into one atomic write.
     fn batch(&self, ready: &mut Ready) -> LogBatch {
-        let mut batch = LogBatch { hard_state: ready.hs().map(hard_state_from), ..LogBatch::default() };
+        let mut batch =
+            LogBatch { hard_state: ready.hs().map(hard_state_from), ..LogBatch::default() };
         if !ready.snapshot().is_empty() {
             batch.snapshot = Some(snapshot_from(ready.snapshot()));
             batch.hard_state = Some(hard_state_from(&self.node.raft.hard_state()));
@@ -113,7 +130,10 @@ impl<L: LogStore> Core<L> {
         batch.entries = ready.take_entries().iter().map(entry_from).collect();
         if let (Some(first), None) = (batch.entries.first(), &batch.snapshot) {
             let last = self.reader.last_index();
-            assert!(first.index > self.reader.first_index() - 1 && first.index <= last + 1, "the log is contiguous");
+            assert!(
+                first.index > self.reader.first_index() - 1 && first.index <= last + 1,
+                "the log is contiguous"
+            );
             assert!(first.index > self.applied, "an applied entry is never replaced");
             batch.truncate_after = (first.index <= last).then(|| first.index - 1);
         }
@@ -197,11 +217,20 @@ impl<L: LogStore> Core<L> {
         }
         let made = self.node.apply_conf_change(&decoded);
         let made = made.expect("raft and the apply side start from the same configuration");
-        assert_eq!(conf_from(&made), change.conf, "raft and the apply side compute the same configuration");
+        assert_eq!(
+            conf_from(&made),
+            change.conf,
+            "raft and the apply side compute the same configuration"
+        );
         self.note_demotions(&change.conf);
         self.conf = change.conf.clone();
         self.last_heard.retain(|node, _| change.conf.contains(*node));
-        slog::info!(self.logger, "membership changed"; "index" => change.index, "conf" => ?self.conf);
+        slog::info!(
+            self.logger,
+            "membership changed";
+            "index" => change.index,
+            "conf" => ?self.conf
+        );
         self.after_raft();
         self.transfer_if_not_voter();
     }
@@ -225,7 +254,9 @@ impl<L: LogStore> Core<L> {
         let log = &self.node.raft.raft_log;
         let truncated = self.reader.first_index() - 1;
         assert!(
-            truncated <= self.applied && self.applied <= log.committed && log.committed <= log.last_index(),
+            truncated <= self.applied
+                && self.applied <= log.committed
+                && log.committed <= log.last_index(),
             "truncated {truncated}, applied {}, commit {}, last {}",
             self.applied,
             log.committed,

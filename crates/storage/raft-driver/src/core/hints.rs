@@ -39,18 +39,30 @@ pub(super) struct Hints {
 impl Hints {
     pub(super) fn from_message(message: &RaftMessage) -> Self {
         let fields = message.get_unknown_fields();
-        let field = |number: u32| fields.get(number).and_then(|values| values.varint.last().copied()).unwrap_or(0);
-        let (bits, no_readers) = (field(FIELD), field(NO_READERS_FIELD) != 0);
-        Self { low_disk_space: bits & 1 != 0, must_accept: bits & 2 != 0, lease_max_ms: bits >> 2, no_readers }
+        let field = |number: u32| {
+            fields.get(number).and_then(|values| values.varint.last().copied()).unwrap_or(0)
+        };
+        let bits = field(FIELD);
+        let no_readers = field(NO_READERS_FIELD) != 0;
+        Self {
+            low_disk_space: bits & 1 != 0,
+            must_accept: bits & 2 != 0,
+            lease_max_ms: bits >> 2,
+            no_readers,
+        }
     }
 
     /// Appends the fields to an encoded message.
     pub(super) fn append_to(self, data: &mut Vec<u8>) {
-        let bits = self.lease_max_ms << 2 | u64::from(self.must_accept) << 1 | u64::from(self.low_disk_space);
+        let bits = self.lease_max_ms << 2
+            | u64::from(self.must_accept) << 1
+            | u64::from(self.low_disk_space);
         for (field, value) in [(FIELD, bits), (NO_READERS_FIELD, u64::from(self.no_readers))] {
             if value != 0 {
                 let mut out = CodedOutputStream::vec(data);
-                out.write_uint64(field, value).and_then(|()| out.flush()).expect("a vector takes all bytes");
+                out.write_uint64(field, value)
+                    .and_then(|()| out.flush())
+                    .expect("a vector takes all bytes");
             }
         }
     }
@@ -70,7 +82,11 @@ impl<L: LogStore> Core<L> {
         Hints {
             low_disk_space: self.low_disk_space,
             must_accept: kind == MessageType::MsgAppend && self.must_accept(message.to),
-            lease_max_ms: if kind == MessageType::MsgHeartbeatResponse { self.config.lease_max_ms } else { 0 },
+            lease_max_ms: if kind == MessageType::MsgHeartbeatResponse {
+                self.config.lease_max_ms
+            } else {
+                0
+            },
             no_readers: !self.has_readers && !self.leads(),
         }
     }
@@ -103,7 +119,8 @@ impl<L: LogStore> Core<L> {
     /// Returns whether a commit needs voters whose disks are almost full.
     pub(super) fn lacks_disk_space(&self) -> bool {
         [&self.conf.voters, &self.conf.voters_outgoing].into_iter().any(|voters| {
-            let has_space = |node: &&NodeId| self.is_healthy(**node) && !self.is_low_on_disk(**node);
+            let has_space =
+                |node: &&NodeId| self.is_healthy(**node) && !self.is_low_on_disk(**node);
             voters.iter().any(|node| self.is_low_on_disk(*node))
                 && voters.iter().filter(has_space).count() < voters.len() / 2 + 1
         })
@@ -114,7 +131,9 @@ impl<L: LogStore> Core<L> {
     fn must_accept(&self, node: NodeId) -> bool {
         let near = || {
             let progress = self.node.raft.prs().get(node);
-            progress.is_some_and(|it| self.log_bytes.after(position(it)) <= LOW_DISK_SPACE_BACKLOG_BYTES_MAX)
+            progress.is_some_and(|it| {
+                self.log_bytes.after(position(it)) <= LOW_DISK_SPACE_BACKLOG_BYTES_MAX
+            })
         };
         self.is_low_on_disk(node) && self.leads() && self.lacks_disk_space() && near()
     }
@@ -137,7 +156,8 @@ mod tests {
         let mut message = RaftMessage { from: 1, to: 2, term: 3, ..Default::default() };
         message.set_msg_type(MessageType::MsgAppend);
         assert_eq!(Hints::from_message(&message), Hints::default());
-        let hints = Hints { low_disk_space: true, must_accept: false, lease_max_ms: 760, no_readers: true };
+        let hints =
+            Hints { low_disk_space: true, must_accept: false, lease_max_ms: 760, no_readers: true };
         for hints in [hints, Hints { must_accept: true, ..Hints::default() }, Hints::default()] {
             let mut data = message.write_to_bytes().unwrap();
             hints.append_to(&mut data);

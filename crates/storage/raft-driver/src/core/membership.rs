@@ -26,7 +26,8 @@ impl<L: LogStore> Core<L> {
             return Err(ChangeError::NotLeader { leader: self.leader() });
         }
         self.check_change(change).map_err(|reason| ChangeError::Refused { reason })?;
-        if let MembershipChange::Promote { node } | MembershipChange::Replace { new: node, .. } = change
+        if let MembershipChange::Promote { node } | MembershipChange::Replace { new: node, .. } =
+            change
             && !self.is_caught_up(*node)
         {
             return Err(ChangeError::NotCaughtUp { node: *node });
@@ -34,11 +35,20 @@ impl<L: LogStore> Core<L> {
         let steps = match change {
             MembershipChange::AddLearner { node }
             | MembershipChange::AddStandby { node }
-            | MembershipChange::Demote { node } => vec![conf::single(*node, ConfChangeType::AddLearnerNode)],
-            MembershipChange::Promote { node } => vec![conf::single(*node, ConfChangeType::AddNode)],
-            MembershipChange::Remove { node } => vec![conf::single(*node, ConfChangeType::RemoveNode)],
+            | MembershipChange::Demote { node } => {
+                vec![conf::single(*node, ConfChangeType::AddLearnerNode)]
+            }
+            MembershipChange::Promote { node } => {
+                vec![conf::single(*node, ConfChangeType::AddNode)]
+            }
+            MembershipChange::Remove { node } => {
+                vec![conf::single(*node, ConfChangeType::RemoveNode)]
+            }
             MembershipChange::Replace { old, new } => {
-                vec![conf::single(*new, ConfChangeType::AddNode), conf::single(*old, ConfChangeType::RemoveNode)]
+                vec![
+                    conf::single(*new, ConfChangeType::AddNode),
+                    conf::single(*old, ConfChangeType::RemoveNode),
+                ]
             }
         };
         let proposed = self.propose_changes(steps, context)?;
@@ -49,7 +59,8 @@ impl<L: LogStore> Core<L> {
     }
 
     fn check_change(&self, change: &MembershipChange) -> Result<(), InvalidMembership> {
-        let (voters, learners) = (&self.conf.voters, &self.conf.learners);
+        let voters = &self.conf.voters;
+        let learners = &self.conf.learners;
         match change {
             MembershipChange::AddLearner { node: 0 } | MembershipChange::AddStandby { node: 0 } => {
                 Err(InvalidMembership::ZeroId)
@@ -69,7 +80,9 @@ impl<L: LogStore> Core<L> {
             {
                 Err(InvalidMembership::NotVoter(*node))
             }
-            MembershipChange::Remove { node } if !self.conf.contains(*node) => Err(InvalidMembership::NotMember(*node)),
+            MembershipChange::Remove { node } if !self.conf.contains(*node) => {
+                Err(InvalidMembership::NotMember(*node))
+            }
             // In raft-rs 0.7, a leader that loses its vote stays leader.
             MembershipChange::Demote { node }
             | MembershipChange::Remove { node }
@@ -89,7 +102,11 @@ impl<L: LogStore> Core<L> {
 
     /// Proposes `changes` as one entry. Several changes make a joint configuration, which the
     /// leader leaves by itself.
-    pub(crate) fn propose_changes(&mut self, changes: Vec<ConfChangeSingle>, context: Bytes) -> ChangeStart {
+    pub(crate) fn propose_changes(
+        &mut self,
+        changes: Vec<ConfChangeSingle>,
+        context: Bytes,
+    ) -> ChangeStart {
         let refused = |reason| ChangeError::Refused { reason };
         if context.len() > CHANGE_CONTEXT_BYTES_MAX {
             return Err(refused(InvalidMembership::ContextTooLarge));
@@ -111,8 +128,18 @@ impl<L: LogStore> Core<L> {
         if proposed.is_err() {
             return Err(ChangeError::Busy);
         }
-        let entry = self.node.raft.raft_log.unstable_entries().last().expect("a leader appends every proposal");
-        assert_eq!(entry.get_entry_type(), EntryType::EntryConfChangeV2, "raft-rs keeps the change");
+        let entry = self
+            .node
+            .raft
+            .raft_log
+            .unstable_entries()
+            .last()
+            .expect("a leader appends every proposal");
+        assert_eq!(
+            entry.get_entry_type(),
+            EntryType::EntryConfChangeV2,
+            "raft-rs keeps the change"
+        );
         Ok((entry.index, entry.term))
     }
 
@@ -122,18 +149,21 @@ impl<L: LogStore> Core<L> {
         for half in [&next.voters, &next.voters_outgoing] {
             let healthy = half.iter().filter(|node| self.is_healthy(**node)).count();
             if !half.is_empty() && healthy < half.len() / 2 + 1 {
-                let unresponsive = half.iter().copied().filter(|node| !self.is_healthy(*node)).collect();
+                let unresponsive =
+                    half.iter().copied().filter(|node| !self.is_healthy(*node)).collect();
                 return Err(InvalidMembership::NoHealthyQuorum { unresponsive });
             }
         }
         Ok(())
     }
 
-    /// Returns whether `node` has all entries that were committed one election timeout ago. A limit in
-    /// entries would never be reached over a slow network under load.
+    /// Returns whether `node` has all entries that were committed one election timeout ago. A limit
+    /// in entries would never be reached over a slow network under load.
     pub(super) fn is_caught_up(&self, node: NodeId) -> bool {
         let log = &self.node.raft.raft_log;
-        let near = |matched: Index| matched > 0 && self.commits.front().is_some_and(|commit| matched >= *commit);
+        let near = |matched: Index| {
+            matched > 0 && self.commits.front().is_some_and(|commit| matched >= *commit)
+        };
         let caught_up = |p: &Progress| match p.state {
             ProgressState::Replicate => near(p.matched),
             // raft-rs stays in this state if the response to a snapshot arrives before the report
@@ -162,9 +192,11 @@ impl<L: LogStore> Core<L> {
         if !self.leads() || !self.config.auto_promote || !self.node.raft.commit_to_current_term() {
             return;
         }
-        let ready = |node: &&NodeId| !self.no_auto_promote.contains(node) && self.is_caught_up(**node);
+        let ready =
+            |node: &&NodeId| !self.no_auto_promote.contains(node) && self.is_caught_up(**node);
         let Some(node) = self.conf.learners.iter().find(ready).copied() else { return };
-        let promoted = self.propose_changes(vec![conf::single(node, ConfChangeType::AddNode)], Bytes::new());
+        let promoted =
+            self.propose_changes(vec![conf::single(node, ConfChangeType::AddNode)], Bytes::new());
         // If this failed, another change is in progress or too few voters are healthy. The next
         // tick tries again.
         if let Ok((index, _)) = promoted {
@@ -173,8 +205,11 @@ impl<L: LogStore> Core<L> {
     }
 
     pub(super) fn note_demotions(&mut self, next: &ConfState) {
-        let learner_soon = |node: &NodeId| next.learners.contains(node) || next.learners_next.contains(node);
-        let was_voter = |node: &NodeId| self.conf.voters.contains(node) || self.conf.voters_outgoing.contains(node);
+        let learner_soon =
+            |node: &NodeId| next.learners.contains(node) || next.learners_next.contains(node);
+        let was_voter = |node: &NodeId| {
+            self.conf.voters.contains(node) || self.conf.voters_outgoing.contains(node)
+        };
         let all = next.learners.iter().chain(&next.learners_next);
         let fresh: Vec<NodeId> = all.copied().filter(|node| was_voter(node)).collect();
         self.no_auto_promote.extend(fresh);

@@ -35,9 +35,9 @@ mod config;
 mod convert;
 mod drain;
 mod effects;
-mod guard;
 mod hints;
 mod membership;
+mod message_filter;
 mod peers;
 mod promise;
 mod propose;
@@ -49,7 +49,7 @@ mod view;
 pub use applier::{AppliedChange, AppliedEntry, Applier, ApplyError, ApplyReport, Outcome};
 pub use config::CoreConfig;
 pub use effects::{ApplyTask, ChangeStart, Effects, Proposed, Ticket};
-pub use guard::Dropped;
+pub use message_filter::Dropped;
 
 use config::check_start;
 use view::LogView;
@@ -166,7 +166,8 @@ impl<L: LogStore> Core<L> {
             ..raft::Config::default()
         };
         let view = LogView::new(reader.clone(), &initial);
-        let node = RawNode::new(&raft_config, view, &logger).map_err(|e| StartError::Config(e.to_string()))?;
+        let node = RawNode::new(&raft_config, view, &logger)
+            .map_err(|e| StartError::Config(e.to_string()))?;
         let conf = convert::sorted(&initial.conf);
         let mut core = Self {
             reads: read::Reads::new(config.node, config.boot_nonce),
@@ -242,11 +243,14 @@ impl<L: LogStore> Core<L> {
     /// Returns the replica's view of its group.
     pub fn status(&self) -> Status {
         let raft = &self.node.raft;
-        let (mut progress, mut caught_up) = (Vec::new(), Vec::new());
+        let mut progress = Vec::new();
+        let mut caught_up = Vec::new();
         if self.leads() {
-            progress.extend(raft.prs().iter().map(|(id, pr)| (*id, pr.matched, self.is_healthy(*id))));
+            progress
+                .extend(raft.prs().iter().map(|(id, pr)| (*id, pr.matched, self.is_healthy(*id))));
             progress.sort_unstable();
-            caught_up.extend(self.conf.learners.iter().copied().filter(|node| self.is_caught_up(*node)));
+            caught_up
+                .extend(self.conf.learners.iter().copied().filter(|node| self.is_caught_up(*node)));
         }
         Status {
             node: self.config.node,
@@ -328,8 +332,11 @@ impl<L: LogStore> Core<L> {
         }
         let spread = self.config.election_ticks;
         let mix = |value: u64| SplitMix64::new(value).next_u64();
-        let drawn = mix(mix(self.config.timeout_seed ^ mix(self.config.node)) ^ self.timeout_epoch) % spread;
-        self.node.raft.set_randomized_election_timeout(to_ticks(self.config.election_ticks + drawn));
+        let drawn = mix(mix(self.config.timeout_seed ^ mix(self.config.node)) ^ self.timeout_epoch)
+            % spread;
+        self.node
+            .raft
+            .set_randomized_election_timeout(to_ticks(self.config.election_ticks + drawn));
         if let Some(snapshot) = self.node.raft.raft_log.unstable_snapshot() {
             let index = snapshot.get_metadata().index;
             if self.installing != Some(index) {

@@ -5,8 +5,8 @@ use std::cmp::Reverse;
 use raft::eraftpb::{Message as RaftMessage, MessageType};
 use raft::{ProgressState, SnapshotStatus, StateRole};
 
-use super::guard::{self, Dropped, ReplicaState};
 use super::hints::Hints;
+use super::message_filter::{self, Dropped, ReplicaState};
 use super::{Core, convert};
 use crate::traits::LogStore;
 use crate::types::{ConfState, Message, NodeId};
@@ -29,7 +29,12 @@ impl<L: LogStore> Core<L> {
                 slog::error!(self.logger, "log lacks entries that the leader assumes, not voting until restart";
                     "leader" => message.from, "last" => self.node.raft.raft_log.last_index());
             }
-            slog::debug!(self.logger, "dropped a message"; "from" => message.from, "reason" => ?reason);
+            slog::debug!(
+                self.logger,
+                "dropped a message";
+                "from" => message.from,
+                "reason" => ?reason
+            );
         }
     }
 
@@ -49,12 +54,14 @@ impl<L: LogStore> Core<L> {
             low_disk_space: self.low_disk_space && !hints.must_accept,
             is_member: &|node| raft.prs().get(node).is_some(),
         };
-        guard::check(&mut decoded, message.from, message.snapshot.as_ref(), &replica)?;
+        message_filter::check(&mut decoded, message.from, message.snapshot.as_ref(), &replica)?;
         self.check_rejection(&mut decoded)?;
         if self.breaks_promise(&decoded) {
             return Err(Dropped::Promised);
         }
-        let (from, kind, term) = (decoded.from, decoded.get_msg_type(), decoded.term);
+        let from = decoded.from;
+        let kind = decoded.get_msg_type();
+        let term = decoded.term;
         if self.conf.contains(from) {
             self.last_heard.insert(from, self.ticks);
             self.note_hints(from, kind, hints);
@@ -77,9 +84,9 @@ impl<L: LogStore> Core<L> {
 
     /// Returns whether this replica should end its campaign for the sender of `message`.
     ///
-    /// In raft-rs, two replicas that ask for pre-votes at the same time grant each other's. Each then
-    /// votes for itself, and the group waits another election timeout. So the one with the older log
-    /// gives way, or else the one with the higher id.
+    /// In raft-rs, two replicas that ask for pre-votes at the same time grant each other's. Each
+    /// then votes for itself, and the group waits another election timeout. So the one with the
+    /// older log gives way, or else the one with the higher id.
     fn is_better_rival(&self, message: &RaftMessage) -> bool {
         let raft = &self.node.raft;
         let rank = || (raft.raft_log.last_term(), raft.raft_log.last_index(), Reverse(raft.id));
@@ -106,15 +113,16 @@ impl<L: LogStore> Core<L> {
         }
         if message.log_term > 0 {
             // Resolve the hint as raft-rs does, to be able to limit the result.
-            message.reject_hint = raft.raft_log.find_conflict_by_term(message.reject_hint, message.log_term).0;
+            message.reject_hint =
+                raft.raft_log.find_conflict_by_term(message.reject_hint, message.log_term).0;
             message.log_term = 0;
         }
         message.reject_hint = message.reject_hint.max(progress.matched);
         Ok(())
     }
 
-    /// Sets whether the local disk is almost full. A follower then accepts only small appends, unless
-    /// a commit needs it. Raft sends the others again until there is space.
+    /// Sets whether the local disk is almost full. A follower then accepts only small appends,
+    /// unless a commit needs it. Raft sends the others again until there is space.
     pub fn set_low_disk_space(&mut self, low: bool) {
         self.low_disk_space = low;
     }
@@ -127,7 +135,12 @@ impl<L: LogStore> Core<L> {
 
     /// Reports whether a message with a snapshot was sent. Call this exactly once for each.
     pub fn snapshot_sent(&mut self, to: NodeId, ok: bool) {
-        let pending = self.node.raft.prs().get(to).filter(|progress| progress.state == ProgressState::Snapshot);
+        let pending = self
+            .node
+            .raft
+            .prs()
+            .get(to)
+            .filter(|progress| progress.state == ProgressState::Snapshot);
         if let (false, Some(index)) = (ok, pending.map(|progress| progress.pending_snapshot)) {
             // The next attempt may continue with the same snapshot.
             self.keep_log_after(index);

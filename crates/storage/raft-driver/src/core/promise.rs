@@ -31,7 +31,10 @@ pub(super) struct Contact {
 impl<L: LogStore> Core<L> {
     /// Returns whether `message` requests a vote that the promise forbids.
     pub(super) fn breaks_promise(&self, message: &RaftMessage) -> bool {
-        let asks = matches!(message.get_msg_type(), MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);
+        let asks = matches!(
+            message.get_msg_type(),
+            MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
+        );
         let holds = self.ticks - self.contact.leader_heard < self.config.election_ticks;
         asks && self.config.hold_votes && holds && message.context.as_ref() != CAMPAIGN_TRANSFER
     }
@@ -42,7 +45,10 @@ impl<L: LogStore> Core<L> {
         if self.leads() {
             return self.note_quorum();
         }
-        let leads = matches!(kind, MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot);
+        let leads = matches!(
+            kind,
+            MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot
+        );
         if leads && from == self.leader() && term == self.node.raft.term {
             self.contact.leader_heard = self.ticks;
             self.effects.contact_ticks_ago = Some(0);
@@ -65,7 +71,9 @@ impl<L: LogStore> Core<L> {
             ticks.get(voters.len() / 2).copied()
         };
         let halves = [&self.conf.voters, &self.conf.voters_outgoing];
-        let Some(tick) = halves.into_iter().filter_map(|voters| quorum_tick(voters)).min() else { return };
+        let Some(tick) = halves.into_iter().filter_map(|voters| quorum_tick(voters)).min() else {
+            return;
+        };
         if tick > self.contact.quorum_reported {
             self.contact.quorum_reported = tick;
             self.effects.contact_ticks_ago = Some(self.ticks - tick);

@@ -1,8 +1,8 @@
 //! Proposals. They enter the log at once if all entries are committed, and are packed otherwise.
 //!
-//! Each entry costs every replica an fsync and several wake-ups, so under load few large entries are
-//! faster than many small ones. A proposal waits for earlier entries only until the next tick, because
-//! followers can be far away.
+//! Each entry costs every replica an fsync and several wake-ups, so under load few large entries
+//! are faster than many small ones. A proposal waits for earlier entries only until the next tick,
+//! because followers can be far away.
 
 use bytes::Bytes;
 use raft::eraftpb;
@@ -14,7 +14,8 @@ use crate::pack::{FRAME_BYTES, pack_front};
 use crate::traits::LogStore;
 
 impl<L: LogStore> Core<L> {
-    /// Adds a proposal. It becomes an entry in the next drain, or when the entries before it are committed.
+    /// Adds a proposal. It becomes an entry in the next drain, or when the entries before it are
+    /// committed.
     pub fn propose(&mut self, ticket: Ticket, payload: Bytes) {
         if let Err(error) = self.may_propose(&payload) {
             self.effects.refused.push((ticket, error));
@@ -31,7 +32,8 @@ impl<L: LogStore> Core<L> {
         // On a follower, raft-rs would forward the proposal, and its outcome would never be known
         // here.
         self.check_leads()?;
-        let lag = self.node.raft.raft_log.committed - self.applied.min(self.node.raft.raft_log.committed);
+        let lag =
+            self.node.raft.raft_log.committed - self.applied.min(self.node.raft.raft_log.committed);
         let full = self.waiting_bytes + payload.len() > PROPOSALS_WAITING_BYTES_MAX;
         if lag > self.config.apply_lag_max || full {
             return Err(ProposeError::Busy);
@@ -68,7 +70,8 @@ impl<L: LogStore> Core<L> {
         let mut taken = 0;
         let mut counts = Vec::new();
         while taken < self.waiting.len() {
-            let (data, count) = pack_front(self.waiting.iter().skip(taken).map(|(_, payload)| payload));
+            let (data, count) =
+                pack_front(self.waiting.iter().skip(taken).map(|(_, payload)| payload));
             message.mut_entries().push(eraftpb::Entry { data, ..Default::default() });
             counts.push(count);
             taken += count;
@@ -80,7 +83,8 @@ impl<L: LogStore> Core<L> {
             // Too many bytes are uncommitted.
             return self.refuse_waiting(&ProposeError::Busy);
         }
-        let (last, term) = (self.node.raft.raft_log.last_index(), self.node.raft.term);
+        let last = self.node.raft.raft_log.last_index();
+        let term = self.node.raft.term;
         assert_eq!(last + 1 - first, counts.len() as u64, "a leader appends every proposal");
         for (index, count) in (first..).zip(counts) {
             let tickets = self.waiting.drain(..count).map(|(ticket, _)| ticket).collect();
@@ -91,6 +95,8 @@ impl<L: LogStore> Core<L> {
 
     fn refuse_waiting(&mut self, error: &ProposeError) {
         self.waiting_bytes = 0;
-        self.effects.refused.extend(self.waiting.drain(..).map(|(ticket, _)| (ticket, error.clone())));
+        self.effects
+            .refused
+            .extend(self.waiting.drain(..).map(|(ticket, _)| (ticket, error.clone())));
     }
 }

@@ -1,8 +1,8 @@
 //! Linearizable reads with ReadIndex (Raft thesis, section 6.4). Reads that arrive during a round
 //! of heartbeats share the next one. It starts when that round ends, or at the next tick.
 //!
-//! The first round of a tick goes to all members. The others go only to the quorum that confirmed the
-//! round before. If one of those has failed, the next heartbeat repeats the round to all.
+//! The first round of a tick goes to all members. The others go only to the quorum that confirmed
+//! the round before. If one of those has failed, the next heartbeat repeats the round to all.
 //!
 //! A read context consists of node, boot nonce and counter, and is never reused. A reused one could
 //! answer a newer read with an older index.
@@ -41,7 +41,9 @@ pub(super) struct Reads {
 
 impl Reads {
     pub(super) fn new(node: NodeId, boot_nonce: u64) -> Self {
-        let (waiting, rounds, confirmed) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
+        let waiting = Vec::new();
+        let rounds = BTreeMap::new();
+        let confirmed = BTreeMap::new();
         Self {
             node,
             boot_nonce,
@@ -58,12 +60,17 @@ impl Reads {
 
     fn next_context(&mut self) -> Vec<u8> {
         self.counter += 1;
-        [self.node, self.boot_nonce, self.counter].iter().flat_map(|part| part.to_be_bytes()).collect()
+        [self.node, self.boot_nonce, self.counter]
+            .iter()
+            .flat_map(|part| part.to_be_bytes())
+            .collect()
     }
 
     fn counter_of(&self, context: &[u8]) -> Option<u64> {
         let mut parts = context.chunks_exact(8).map(|part| part.try_into().map(u64::from_be_bytes));
-        let (node, nonce, counter) = (parts.next()?.ok()?, parts.next()?.ok()?, parts.next()?.ok()?);
+        let node = parts.next()?.ok()?;
+        let nonce = parts.next()?.ok()?;
+        let counter = parts.next()?.ok()?;
         (node == self.node && nonce == self.boot_nonce).then_some(counter)
     }
 }
@@ -88,11 +95,15 @@ impl<L: LogStore> Core<L> {
         }
     }
 
-    /// Asks a quorum whether this replica still leads. The answer is a read index. Unlike a read, it
-    /// doesn't wait until the state machine has applied the index, and is never refused as `Busy`.
+    /// Asks a quorum whether this replica still leads. The answer is a read index. Unlike a read,
+    /// it doesn't wait until the state machine has applied the index, and is never refused as
+    /// `Busy`.
     pub fn confirm_leadership(&mut self, ticket: Ticket) {
         if !self.leads() {
-            return self.effects.reads.push((ticket, Err(ReadError::NotLeader { leader: self.leader() })));
+            return self
+                .effects
+                .reads
+                .push((ticket, Err(ReadError::NotLeader { leader: self.leader() })));
         }
         self.reads.count += 1;
         self.reads.waiting.push(ticket);
@@ -107,11 +118,16 @@ impl<L: LogStore> Core<L> {
     /// Starts a round for all waiting reads. Until the leader has committed an entry in its term,
     /// raft-rs silently drops requests, so the reads wait here.
     pub(super) fn start_reads(&mut self) {
-        if mutant::on("read_before_noop") && self.leads() && !self.node.raft.commit_to_current_term() {
+        if mutant::on("read_before_noop")
+            && self.leads()
+            && !self.node.raft.commit_to_current_term()
+        {
             let waiting = std::mem::take(&mut self.reads.waiting);
             self.reads.confirmed.entry(self.applied).or_default().extend(waiting);
         }
-        if let (true, Some(mut round)) = (mutant::on("read_context_reused"), self.reads.rounds.last_entry()) {
+        if let (true, Some(mut round)) =
+            (mutant::on("read_context_reused"), self.reads.rounds.last_entry())
+        {
             round.get_mut().1.append(&mut self.reads.waiting);
         }
         let ready = self.leads() && self.node.raft.commit_to_current_term();
@@ -130,7 +146,10 @@ impl<L: LogStore> Core<L> {
             self.reads.quorum.clear();
         } else {
             let quorum = &self.reads.quorum;
-            self.node.raft.msgs.retain(|message| message.context != context || quorum.contains(&message.to));
+            self.node
+                .raft
+                .msgs
+                .retain(|message| message.context != context || quorum.contains(&message.to));
         }
         let after = self.node.raft.pending_read_count() + self.node.raft.ready_read_count();
         self.after_raft();
@@ -182,7 +201,8 @@ impl<L: LogStore> Core<L> {
             self.reads.count -= tickets.len();
             self.effects.reads.extend(tickets.into_iter().map(|ticket| (ticket, Ok(index))));
         }
-        let (leads, term) = (self.leads(), self.node.raft.term);
+        let leads = self.leads();
+        let term = self.node.raft.term;
         let mut lost = Vec::new();
         if !leads {
             lost.append(&mut self.reads.waiting);
@@ -199,6 +219,8 @@ impl<L: LogStore> Core<L> {
             self.reads.confirmations.remove(ticket);
         }
         let leader = self.leader();
-        self.effects.reads.extend(lost.into_iter().map(|ticket| (ticket, Err(ReadError::NotLeader { leader }))));
+        self.effects
+            .reads
+            .extend(lost.into_iter().map(|ticket| (ticket, Err(ReadError::NotLeader { leader }))));
     }
 }

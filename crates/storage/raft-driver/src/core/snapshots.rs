@@ -17,8 +17,8 @@ pub(super) struct Snapshots {
     waiting: Vec<Ticket>,
     /// Applied index when the newest snapshot was ordered. The snapshot has at least this index.
     ordered_at: Index,
-    /// A follower needs the log from this index on, because it will soon get a snapshot of this or a
-    /// later index. Valid until the tick.
+    /// A follower needs the log from this index on, because it will soon get a snapshot of this or
+    /// a later index. Valid until the tick.
     wanted: Option<(Index, u64)>,
     /// Index of the newest snapshot made here, or the applied index at boot.
     newest: Index,
@@ -94,8 +94,8 @@ impl<L: LogStore> Core<L> {
         self.keep_log_after(self.snapshots.ordered_at);
     }
 
-    /// Keeps the log from `index` on for some time, so that a snapshot of this index is still useful
-    /// when raft-rs asks for one again.
+    /// Keeps the log from `index` on for some time, so that a snapshot of this index is still
+    /// useful when raft-rs asks for one again.
     pub(super) fn keep_log_after(&mut self, index: Index) {
         let until = self.ticks + self.config.away_election_timeouts * self.config.election_ticks;
         self.snapshots.wanted = Some((index, until));
@@ -109,7 +109,9 @@ impl<L: LogStore> Core<L> {
         }
         self.snapshots.next_tick = self.ticks + interval;
         let fresh = self.applied.saturating_sub(self.snapshots.newest);
-        if fresh >= self.config.snapshot_threshold_entries.max(1) && self.snapshots.building.is_none() {
+        if fresh >= self.config.snapshot_threshold_entries.max(1)
+            && self.snapshots.building.is_none()
+        {
             self.build_snapshot();
         }
     }
@@ -118,13 +120,19 @@ impl<L: LogStore> Core<L> {
     /// follower would never get entries again.
     fn fail_unreported(&mut self) {
         let progress = self.node.raft.prs().iter();
-        let sending: Vec<NodeId> =
-            progress.filter(|(_, p)| self.leads() && p.state == ProgressState::Snapshot).map(|(id, _)| *id).collect();
+        let sending: Vec<NodeId> = progress
+            .filter(|(_, p)| self.leads() && p.state == ProgressState::Snapshot)
+            .map(|(id, _)| *id)
+            .collect();
         self.snapshots.sending.retain(|node, _| sending.contains(node));
         for node in sending {
             let since = *self.snapshots.sending.entry(node).or_insert(self.ticks);
             if self.ticks - since > self.config.snapshot_report_ticks {
-                slog::error!(self.logger, "timed out waiting for the report of a sent snapshot"; "to" => node);
+                slog::error!(
+                    self.logger,
+                    "timed out waiting for the report of a sent snapshot";
+                    "to" => node
+                );
                 self.snapshots.sending.remove(&node);
                 self.snapshot_sent(node, false);
             }

@@ -49,8 +49,8 @@ impl<L: LogStore> Core<L> {
         Ok(())
     }
 
-    /// Returns the other voter of `conf` with the most entries. Healthy voters come first, then those
-    /// with disk space.
+    /// Returns the other voter of `conf` with the most entries. Healthy voters come first, then
+    /// those with disk space.
     fn successor(&self, conf: &ConfState) -> Option<NodeId> {
         let candidates = conf.voters.iter().copied().filter(|node| *node != self.config.node);
         candidates.max_by_key(|node| {
@@ -68,7 +68,11 @@ impl<L: LogStore> Core<L> {
             return;
         }
         if let Some(to) = self.successor(&self.conf) {
-            slog::info!(self.logger, "leader is no longer a voter, transferring leadership"; "to" => to);
+            slog::info!(
+                self.logger,
+                "leader is no longer a voter, transferring leadership";
+                "to" => to
+            );
             self.note_transfer();
             self.node.transfer_leader(to);
             self.after_raft();
@@ -79,7 +83,11 @@ impl<L: LogStore> Core<L> {
     /// voter of `next` to campaign.
     pub(super) fn step_down(&mut self, next: &ConfState) {
         let to = self.successor(next);
-        slog::info!(self.logger, "leader is no longer a member, stepping down"; "to" => to.unwrap_or(0));
+        slog::info!(
+            self.logger,
+            "leader is no longer a member, stepping down";
+            "to" => to.unwrap_or(0)
+        );
         if let Some(to) = to {
             self.note_transfer();
             self.node.raft.send_timeout_now(to);
@@ -89,17 +97,24 @@ impl<L: LogStore> Core<L> {
         self.after_raft();
     }
 
-    /// Gives up leadership if an fsync here takes too long, while a quorum without this replica makes
-    /// entries durable. Such a leader still sends heartbeats, so no other
-    /// replica would campaign, but it applies and answers nothing.
+    /// Gives up leadership if an fsync here takes too long, while a quorum without this replica
+    /// makes entries durable. Such a leader still sends heartbeats, so no other replica would
+    /// campaign, but it applies and answers nothing.
     pub(super) fn leave_to_faster_disks(&mut self) {
         let Some(since) = self.unpersisted.front().map(|oldest| oldest.tick) else { return };
-        let (raft, timeout) = (&self.node.raft, self.config.fsync_ticks_max);
-        if !self.leads() || self.ticks - since <= timeout || raft.raft_log.committed <= raft.raft_log.persisted {
+        let raft = &self.node.raft;
+        let timeout = self.config.fsync_ticks_max;
+        if !self.leads()
+            || self.ticks - since <= timeout
+            || raft.raft_log.committed <= raft.raft_log.persisted
+        {
             return;
         }
         if self.ticks - since > STALLED_ELECTION_TIMEOUTS * timeout {
-            slog::error!(self.logger, "the disk still hangs and no replica took over, stepping down");
+            slog::error!(
+                self.logger,
+                "the disk still hangs and no replica took over, stepping down"
+            );
             let term = raft.term;
             self.node.raft.become_follower(term, 0);
             self.after_raft();

@@ -57,7 +57,11 @@ impl<R: LogReader> Storage for LogView<R> {
     fn term(&self, index: u64) -> raft::Result<u64> {
         if index == 0 {
             // The position before the log. raft-rs compares it with (0, 0).
-            return if self.reader.first_index() <= 1 { Ok(0) } else { Err(storage_error(LogReadError::Compacted)) };
+            return if self.reader.first_index() <= 1 {
+                Ok(0)
+            } else {
+                Err(storage_error(LogReadError::Compacted))
+            };
         }
         self.reader.term(index).map_err(storage_error)
     }
@@ -76,7 +80,8 @@ impl<R: LogReader> Storage for LogView<R> {
             // Without the receiver in its configuration, or with a gap to the log, raft-rs would
             // send the snapshot again and again.
             SnapshotAnswer::Ready(snapshot)
-                if snapshot.meta.conf.contains(to) && snapshot.meta.index >= request_index.max(truncated).max(1) =>
+                if snapshot.meta.conf.contains(to)
+                    && snapshot.meta.index >= request_index.max(truncated).max(1) =>
             {
                 Ok(snapshot_to(&snapshot))
             }

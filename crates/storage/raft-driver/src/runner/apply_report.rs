@@ -74,7 +74,10 @@ mod tests {
             conf: ConfState::default(),
         };
         assert!(!reports.add(at(5, 2)) && !reports.add(at(6, 1)));
-        assert!(reports.add(ApplyReport { changes: vec![change.clone()], ..at(7, 2) }), "a change wakes the raft side");
+        assert!(
+            reports.add(ApplyReport { changes: vec![change.clone()], ..at(7, 2) }),
+            "a change wakes the raft side"
+        );
         assert!(!reports.add(at(8, 3)) && !reports.add(at(9, 3)));
         let taken: Vec<(u64, u64, usize)> =
             reports.take().iter().map(|it| (it.index, it.flushed, it.changes.len())).collect();
@@ -82,6 +85,9 @@ mod tests {
         assert!(reports.is_empty());
         reports.set_awaited(true);
         assert!(reports.add(at(10, 3)), "a read waits");
-        assert!(reports.add(ApplyReport { restored: true, ..at(20, 20) }), "an install wakes the raft side");
+        assert!(
+            reports.add(ApplyReport { restored: true, ..at(20, 20) }),
+            "an install wakes the raft side"
+        );
     }
 }

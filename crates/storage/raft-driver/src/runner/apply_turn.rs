@@ -187,12 +187,15 @@ fn answer_entry(settled: Settled<Waiter>, entry: AppliedEntry) {
             Waiter::Change(reply) => reply.call(Err(ChangeError::Superseded)),
         }
     }
-    let (index, term) = (entry.index, entry.term);
+    let index = entry.index;
+    let term = entry.term;
     match entry.outcome {
         Outcome::Normal(replies) => {
             for ((ordinal, waiter), reply) in (0u32..).zip(settled.done).zip(replies) {
                 match waiter {
-                    Waiter::Propose(callback) => callback.call(Ok(ProposeDone { index, term, ordinal, reply })),
+                    Waiter::Propose(callback) => {
+                        callback.call(Ok(ProposeDone { index, term, ordinal, reply }))
+                    }
                     Waiter::Change(callback) => callback.call(Err(ChangeError::Superseded)),
                 }
             }

@@ -42,7 +42,8 @@ mod tests {
 
     #[test]
     fn the_age_counts_only_during_an_fsync() {
-        let seconds = Registry::new().histogram("raftgrid_log_fsync_seconds", "one fsync", &[], &[1.0]);
+        let seconds =
+            Registry::new().histogram("raftgrid_log_fsync_seconds", "one fsync", &[], &[1.0]);
         let timer = FsyncTimer::new(seconds.clone());
         assert_eq!(timer.age(), Duration::ZERO);
         let (during, took) = timer.run(|| {

@@ -11,7 +11,9 @@ use raftgrid_base::BoxError;
 
 use super::fsync_timer::FsyncTimer;
 use super::reply::Reply;
-use crate::error::{ChangeError, ProposeDone, ProposeError, ReadError, SnapshotError, TransferError};
+use crate::error::{
+    ChangeError, ProposeDone, ProposeError, ReadError, SnapshotError, TransferError,
+};
 use crate::limits::PAYLOAD_BYTES_MAX;
 use crate::metrics::Metrics;
 use crate::types::{Index, MembershipChange, Message, NodeId, Snapshot, SnapshotMeta, Status};
@@ -54,8 +56,8 @@ pub(super) enum PeerInput {
     Unreachable(NodeId),
 }
 
-/// Inputs that are never dropped and come before all others. There are few: each answers a request of
-/// the raft thread, reports a rare change of state, or waits for the answer to the one before.
+/// Inputs that are never dropped and come before all others. There are few: each answers a request
+/// of the raft thread, reports a rare change of state, or waits for the answer to the one before.
 pub(super) enum Completion {
     Synced(u64),
     /// The apply side has added a report that must not wait (see `ApplyReports::add`).
@@ -72,8 +74,8 @@ pub(super) enum Completion {
 
 pub(super) struct Shared {
     pub(super) stopped: AtomicBool,
-    /// The receiving ends of the clients' inboxes. A stop empties them, because a bounded channel keeps
-    /// inputs that are never received, and their callbacks would not be called.
+    /// The receiving ends of the clients' inboxes. A stop empties them, because a bounded channel
+    /// keeps inputs that are never received, and their callbacks would not be called.
     client_inboxes: [Receiver<ClientInput>; 2],
     status: Mutex<Arc<Status>>,
     peer_messages_dropped: AtomicU64,
@@ -82,9 +84,14 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new(status: Status, client_inboxes: [Receiver<ClientInput>; 2], metrics: Metrics) -> Self {
+    pub(super) fn new(
+        status: Status,
+        client_inboxes: [Receiver<ClientInput>; 2],
+        metrics: Metrics,
+    ) -> Self {
         let status = Mutex::new(Arc::new(status));
-        let (stopped, peer_messages_dropped) = (AtomicBool::new(false), AtomicU64::new(0));
+        let stopped = AtomicBool::new(false);
+        let peer_messages_dropped = AtomicU64::new(0);
         let fsync_timer = FsyncTimer::new(metrics.fsync_seconds.clone());
         Self { stopped, client_inboxes, status, peer_messages_dropped, metrics, fsync_timer }
     }
@@ -135,7 +142,9 @@ impl RaftHandle {
         if payload.len() > PAYLOAD_BYTES_MAX {
             return reply.call(Err(ProposeError::TooLarge));
         }
-        if let Some(ClientInput::Propose(_, reply)) = self.send(ClientInput::Propose(payload, reply)) {
+        if let Some(ClientInput::Propose(_, reply)) =
+            self.send(ClientInput::Propose(payload, reply))
+        {
             reply.call(Err(ProposeError::Busy));
         }
     }
@@ -153,8 +162,8 @@ impl RaftHandle {
     /// Asks a quorum whether this replica still leads. The callback gets a read index, which the
     /// state machine may not have applied yet.
     ///
-    /// This never waits behind requests of clients. So the caller must wait for the answer before it
-    /// calls this again.
+    /// This never waits behind requests of clients. So the caller must wait for the answer before
+    /// it calls this again.
     pub fn confirm_leadership(&self, callback: ReadCallback) {
         let reply = Reply::new(callback, Err(ReadError::Stopped));
         // After a stop, the input is dropped, which calls the callback.
@@ -163,9 +172,16 @@ impl RaftHandle {
 
     /// Changes the membership. `StateMachine::apply_membership` gets `context` with the change. The
     /// callback is called when the change is applied here.
-    pub fn change_membership(&self, change: MembershipChange, context: Bytes, callback: ChangeCallback) {
+    pub fn change_membership(
+        &self,
+        change: MembershipChange,
+        context: Bytes,
+        callback: ChangeCallback,
+    ) {
         let reply = Reply::new(callback, Err(ChangeError::Stopped));
-        if let Some(ClientInput::Change(_, _, reply)) = self.send(ClientInput::Change(change, context, reply)) {
+        if let Some(ClientInput::Change(_, _, reply)) =
+            self.send(ClientInput::Change(change, context, reply))
+        {
             reply.call(Err(ChangeError::Busy));
         }
     }
@@ -175,7 +191,9 @@ impl RaftHandle {
     pub fn transfer_leadership(&self, to: Option<NodeId>, callback: TransferCallback) {
         let reply = Reply::new(callback, Err(TransferError::Stopped));
         if let Some(ClientInput::Transfer(_, reply)) = self.send(ClientInput::Transfer(to, reply)) {
-            reply.call(Err(TransferError::Refused { reason: "this replica is busy; try again later".to_owned() }));
+            reply.call(Err(TransferError::Refused {
+                reason: "this replica is busy; try again later".to_owned(),
+            }));
         }
     }
 
@@ -240,7 +258,8 @@ impl RaftHandle {
         self.shared.metrics.turn_seconds.count()
     }
 
-    /// Returns for how long the current fsync of the log has been running, or zero if there is none.
+    /// Returns for how long the current fsync of the log has been running, or zero if there is
+    /// none.
     pub fn fsync_age(&self) -> Duration {
         self.shared.fsync_timer.age()
     }

@@ -54,7 +54,8 @@ impl InlineSync {
         }
         self.fast += 1;
         if self.fast == FAST_AGAIN {
-            (self.fast, self.pause_slow) = (0, PAUSE_SLOW_MIN);
+            self.fast = 0;
+            self.pause_slow = PAUSE_SLOW_MIN;
         }
         if backlog {
             self.pause = PAUSE_BUSY;
@@ -100,6 +101,10 @@ mod tests {
         assert_eq!(pause(&mut inline), PAUSE_SLOW_MAX);
         (0..FAST_AGAIN).for_each(|_| inline.note(SLOW, false));
         inline.note(SLOW * 2, false);
-        assert_eq!(pause(&mut inline), PAUSE_SLOW_MIN, "the pause is short again after many fast fsyncs");
+        assert_eq!(
+            pause(&mut inline),
+            PAUSE_SLOW_MIN,
+            "the pause is short again after many fast fsyncs"
+        );
     }
 }

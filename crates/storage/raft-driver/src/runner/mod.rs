@@ -45,7 +45,9 @@ pub mod stepped;
 mod sync_thread;
 
 pub use fatal::Fatal;
-pub use handle::{ChangeCallback, ProposeCallback, RaftHandle, ReadCallback, SnapshotCallback, TransferCallback};
+pub use handle::{
+    ChangeCallback, ProposeCallback, RaftHandle, ReadCallback, SnapshotCallback, TransferCallback,
+};
 
 use apply_report::ApplyReports;
 use apply_turn::ApplyTurn;
@@ -152,10 +154,15 @@ impl Config {
             return Err(StartError::Config("tick_ms is 0".to_owned()));
         }
         if self.lease_ms > self.lease_max_ms() {
-            return Err(StartError::Config(format!("a lease is at most {} ms", self.lease_max_ms())));
+            return Err(StartError::Config(format!(
+                "a lease is at most {} ms",
+                self.lease_max_ms()
+            )));
         }
         if self.client_inbox_max == 0 || self.peer_inbox_max == 0 {
-            return Err(StartError::Config("client_inbox_max and peer_inbox_max must be at least 1".to_owned()));
+            return Err(StartError::Config(
+                "client_inbox_max and peer_inbox_max must be at least 1".to_owned(),
+            ));
         }
         let election_ticks = self.election_timeout_ms / self.tick_ms;
         Ok(CoreConfig {
@@ -167,7 +174,9 @@ impl Config {
             timeout_seed: self.timeout_seed,
             hold_votes: self.hold_votes,
             lease_max_ms: if self.hold_votes { self.lease_max_ms() } else { 0 },
-            boot_nonce: self.boot_nonce.unwrap_or_else(|| RandomState::new().build_hasher().finish()),
+            boot_nonce: self
+                .boot_nonce
+                .unwrap_or_else(|| RandomState::new().build_hasher().finish()),
             apply_lag_max: self.apply_lag_max,
             log_tail_entries: self.log_tail_entries,
             kept_log_bytes_max: limits::KEPT_LOG_BYTES_MAX,
@@ -202,10 +211,12 @@ impl<L: LogStore, M: StateMachine, T: Transport, O: Observer> Parts<L, M, T, O> 
         logger: &Logger,
     ) -> Result<Self, StartError> {
         let core_config = config.to_core()?;
-        let (reader, syncer) = (log.reader(), log.syncer());
+        let reader = log.reader();
+        let syncer = log.syncer();
         let core = Core::new(core_config, log, logger.clone())?;
         let applier = core.applier();
-        let (tables, opened) = (machine.applied().0, applier.applied());
+        let tables = machine.applied().0;
+        let opened = applier.applied();
         if tables != opened {
             return Err(StartError::Inconsistent(format!(
                 "the tables are at index {tables}, but the log was opened at {opened}"
@@ -218,13 +229,17 @@ impl<L: LogStore, M: StateMachine, T: Transport, O: Observer> Parts<L, M, T, O> 
         let (watermarks, watermarks_inbox) = channel::unbounded();
         let (jobs, jobs_inbox) = channel::unbounded();
         let metrics = Metrics::new(&config.metrics);
-        let shared =
-            Arc::new(Shared::new(core.status(), [clients_inbox.clone(), reads_inbox.clone()], metrics.clone()));
+        let shared = Arc::new(Shared::new(
+            core.status(),
+            [clients_inbox.clone(), reads_inbox.clone()],
+            metrics.clone(),
+        ));
         let waiters = Arc::new(Mutex::new(Waiters::default()));
         let queued_bytes = Arc::new(AtomicUsize::new(0));
         let stop = Arc::new(AtomicBool::new(false));
         let reports = Arc::new(ApplyReports::default());
-        let handle = RaftHandle::new(Arc::clone(&shared), clients, reads, peers, completions.clone());
+        let handle =
+            RaftHandle::new(Arc::clone(&shared), clients, reads, peers, completions.clone());
         let raft = RaftTurn {
             core,
             transport,
@@ -269,7 +284,8 @@ impl<L: LogStore, M: StateMachine, T: Transport, O: Observer> Parts<L, M, T, O> 
             metrics,
         };
         let syncer = Arc::new(Mutex::new(syncer));
-        let sync = SyncTurn { syncer, watermarks: watermarks_inbox, completions: completions.clone() };
+        let sync =
+            SyncTurn { syncer, watermarks: watermarks_inbox, completions: completions.clone() };
         Ok(Self { handle, raft, sync, apply, shared, completions })
     }
 }
@@ -299,11 +315,13 @@ impl Runner {
     {
         let Parts { handle, raft, sync, apply, shared, completions } =
             Parts::new(&config, log, machine, transport, observer, &logger)?;
-        let (timer, apply_seconds) = (shared.fsync_timer.clone(), shared.metrics.apply_seconds.clone());
+        let timer = shared.fsync_timer.clone();
+        let apply_seconds = shared.metrics.apply_seconds.clone();
         let sync_inline = sync.clone();
         let raft = raft_thread::RaftThread::new(raft, sync_inline, timer.clone(), logger.clone());
         let sync = sync_thread::SyncThread { turn: sync, timer, logger: logger.clone() };
-        let apply = apply_thread::ApplyThread { turn: apply, apply_seconds, logger: logger.clone() };
+        let apply =
+            apply_thread::ApplyThread { turn: apply, apply_seconds, logger: logger.clone() };
         let mut runner = Runner { shared, completions, threads: Vec::new() };
         runner.threads.push(spawn("raft", &logger, move || raft.run())?);
         runner.threads.push(spawn("raft-sync", &logger, move || sync.run())?);
@@ -337,7 +355,11 @@ impl Drop for Runner {
 
 /// Starts a thread. A panic on it ends the process: otherwise the replica would accept calls and do
 /// nothing.
-fn spawn(name: &str, logger: &Logger, run: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>, StartError> {
+fn spawn(
+    name: &str,
+    logger: &Logger,
+    run: impl FnOnce() + Send + 'static,
+) -> Result<JoinHandle<()>, StartError> {
     let logger = logger.clone();
     let body = move || {
         if std::panic::catch_unwind(AssertUnwindSafe(run)).is_err() {

@@ -25,7 +25,12 @@ pub(super) struct RaftThread<L: LogStore, T, O> {
 }
 
 impl<L: LogStore, T: Transport, O: Observer> RaftThread<L, T, O> {
-    pub(super) fn new(turn: RaftTurn<L, T, O>, sync: SyncTurn<L::Syncer>, timer: FsyncTimer, logger: Logger) -> Self {
+    pub(super) fn new(
+        turn: RaftTurn<L, T, O>,
+        sync: SyncTurn<L::Syncer>,
+        timer: FsyncTimer,
+        logger: Logger,
+    ) -> Self {
         Self { turn, sync, inline: InlineSync::new(), timer, send_commit_at: None, logger }
     }
 
@@ -93,7 +98,8 @@ impl<L: LogStore, T: Transport, O: Observer> RaftThread<L, T, O> {
         if !self.turn.core.has_unsent_commit() {
             self.send_commit_at = None;
         } else if self.send_commit_at.is_none() {
-            self.send_commit_at = Some(Instant::now() + Duration::from_millis(self.turn.config.commit_timeout_ms));
+            self.send_commit_at =
+                Some(Instant::now() + Duration::from_millis(self.turn.config.commit_timeout_ms));
         }
     }
 

@@ -14,8 +14,8 @@ use parking_lot::Mutex;
 use super::apply_report::ApplyReports;
 use super::apply_turn::{Job, unknown};
 use super::handle::{
-    ChangeReply, ClientInput, Completion, PeerInput, ProposeReply, ReadReply, Shared, SnapshotReply, TransferReply,
-    Waiter,
+    ChangeReply, ClientInput, Completion, PeerInput, ProposeReply, ReadReply, Shared,
+    SnapshotReply, TransferReply, Waiter,
 };
 use super::{Config, Fatal};
 use crate::core::{ApplyTask, Core, Dropped, Effects, Ticket};
@@ -162,12 +162,20 @@ impl<L: LogStore, T: Transport, O: Observer> RaftTurn<L, T, O> {
                 self.core.confirm_leadership(ticket);
             }
             Completion::SnapshotBuilt(built) => {
-                let counter = if built.is_ok() { &self.metrics.snapshots_made } else { &self.metrics.snapshots_failed };
+                let counter = if built.is_ok() {
+                    &self.metrics.snapshots_made
+                } else {
+                    &self.metrics.snapshots_failed
+                };
                 counter.inc();
                 self.core.snapshot_built(built);
             }
             Completion::SnapshotSent(to, ok) => {
-                let counter = if ok { &self.metrics.snapshots_sent } else { &self.metrics.snapshots_not_sent };
+                let counter = if ok {
+                    &self.metrics.snapshots_sent
+                } else {
+                    &self.metrics.snapshots_not_sent
+                };
                 counter.inc();
                 self.core.snapshot_sent(to, ok);
             }
@@ -296,7 +304,8 @@ impl<L: LogStore, T: Transport, O: Observer> RaftTurn<L, T, O> {
         for proposed in effects.proposed.drain(..) {
             let mut replies = Vec::with_capacity(proposed.tickets.len());
             for ticket in &proposed.tickets {
-                let mut reply = self.pending.proposals.remove(ticket).expect("a ticket is answered once");
+                let mut reply =
+                    self.pending.proposals.remove(ticket).expect("a ticket is answered once");
                 reply.set_fallback(Err(ProposeError::Unknown));
                 replies.push(Waiter::Propose(reply));
             }
@@ -304,7 +313,8 @@ impl<L: LogStore, T: Transport, O: Observer> RaftTurn<L, T, O> {
         }
         let mut refused = Vec::new();
         for (ticket, outcome) in effects.changes.drain(..) {
-            let mut reply = self.pending.changes.remove(&ticket).expect("a ticket is answered once");
+            let mut reply =
+                self.pending.changes.remove(&ticket).expect("a ticket is answered once");
             match outcome {
                 Ok((index, term)) => {
                     reply.set_fallback(Err(ChangeError::Unknown));
@@ -323,7 +333,9 @@ impl<L: LogStore, T: Transport, O: Observer> RaftTurn<L, T, O> {
                 let bytes: usize = entries.iter().map(entry_bytes).sum();
                 let queued = self.queued_bytes.load(Ordering::SeqCst);
                 match (entries.first(), entries.last()) {
-                    (Some(first), Some(last)) if queued > 0 && queued + bytes > self.config.apply_queue_bytes_max => {
+                    (Some(first), Some(last))
+                        if queued > 0 && queued + bytes > self.config.apply_queue_bytes_max =>
+                    {
                         Job::Range(first.index, last.index)
                     }
                     _ => {

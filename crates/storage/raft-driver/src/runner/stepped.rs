@@ -32,7 +32,8 @@ impl<L: LogStore, M: StateMachine, T: Transport, O: Observer> SteppedRunner<L, M
         observer: O,
         logger: &Logger,
     ) -> Result<(RaftHandle, Self), StartError> {
-        let Parts { handle, raft, sync, apply, .. } = Parts::new(config, log, machine, transport, observer, logger)?;
+        let Parts { handle, raft, sync, apply, .. } =
+            Parts::new(config, log, machine, transport, observer, logger)?;
         Ok((handle, Self { raft, sync, apply, syncing: None }))
     }
 

@@ -24,7 +24,11 @@ pub(super) struct SyncTurn<S> {
 
 impl<S> Clone for SyncTurn<S> {
     fn clone(&self) -> Self {
-        Self { syncer: self.syncer.clone(), watermarks: self.watermarks.clone(), completions: self.completions.clone() }
+        Self {
+            syncer: self.syncer.clone(),
+            watermarks: self.watermarks.clone(),
+            completions: self.completions.clone(),
+        }
     }
 }
 

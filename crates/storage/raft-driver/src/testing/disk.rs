@@ -6,8 +6,13 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::machine::{MemoryMachine, Tables};
-use crate::traits::{DurableWatermark, LogError, LogReadError, LogReader, LogStore, SnapshotAnswer, Syncer};
-use crate::types::{ConfState, Entry, HardState, Index, InitialState, LogBatch, NodeId, Snapshot, SnapshotMeta, Term};
+use crate::traits::{
+    DurableWatermark, LogError, LogReadError, LogReader, LogStore, SnapshotAnswer, Syncer,
+};
+use crate::types::{
+    ConfState, Entry, HardState, Index, InitialState, LogBatch, NodeId, Snapshot, SnapshotMeta,
+    Term,
+};
 
 /// A replica's disk. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -136,8 +141,11 @@ impl MemoryDisk {
         if let Some(installed) = inner.durable.installed.clone()
             && inner.flushed.applied < installed.meta.index
         {
-            inner.flushed =
-                inner.checkpoints.get(&installed.name).expect("a snapshot is staged before its install").clone();
+            inner.flushed = inner
+                .checkpoints
+                .get(&installed.name)
+                .expect("a snapshot is staged before its install")
+                .clone();
         }
         let tables = inner.flushed.clone();
         drop(inner);
@@ -194,7 +202,12 @@ impl MemoryDisk {
     /// Stages a snapshot from the disk `from`, as a transport does before it steps the message.
     /// Returns it with its name here.
     pub fn stage(&self, from: &MemoryDisk, snapshot: &Snapshot) -> Snapshot {
-        let tables = from.lock().checkpoints.get(&snapshot.name).expect("the sender has the snapshot").clone();
+        let tables = from
+            .lock()
+            .checkpoints
+            .get(&snapshot.name)
+            .expect("the sender has the snapshot")
+            .clone();
         let mut inner = self.lock();
         inner.names += 1;
         let name = format!("staged-{}-{}", snapshot.meta.index, inner.names);
@@ -207,13 +220,18 @@ impl MemoryDisk {
         let mut inner = self.lock();
         inner.names += 1;
         let name = format!("staged-{}-{}", meta.index, inner.names);
-        let tables = Tables { applied: meta.index, term: meta.term, conf: meta.conf.clone(), ..Tables::default() };
+        let tables = Tables {
+            applied: meta.index,
+            term: meta.term,
+            conf: meta.conf.clone(),
+            ..Tables::default()
+        };
         inner.checkpoints.insert(name.clone(), tables);
         Snapshot { meta: meta.clone(), name }
     }
 
-    /// Replaces the snapshot that the log offers to followers, and returns the old one. With this, a
-    /// simulator can let time pass until a new snapshot is complete.
+    /// Replaces the snapshot that the log offers to followers, and returns the old one. With this,
+    /// a simulator can let time pass until a new snapshot is complete.
     pub fn offer(&self, snapshot: Option<Snapshot>) -> Option<Snapshot> {
         std::mem::replace(&mut self.lock().newest, snapshot)
     }
@@ -246,7 +264,11 @@ impl LogStore for MemoryLog {
         let inner = self.disk.lock();
         let mut hard_state = inner.durable.hard_state;
         hard_state.commit = hard_state.commit.max(inner.flushed.applied);
-        InitialState { hard_state, conf: inner.flushed.conf.clone(), applied: inner.flushed.applied }
+        InitialState {
+            hard_state,
+            conf: inner.flushed.conf.clone(),
+            applied: inner.flushed.applied,
+        }
     }
 
     fn write(&mut self, batch: LogBatch) -> Result<(), LogError> {

@@ -50,8 +50,11 @@ impl StateMachine for MemoryMachine {
         for entry in entries {
             assert_eq!(entry.index, tables.applied + 1, "entries come in order");
             assert!(entry.term >= tables.term, "terms never fall");
-            (tables.applied, tables.term) = (entry.index, entry.term);
-            tables.payloads.extend(entry.payloads.iter().map(|payload| (entry.index, payload.clone())));
+            tables.applied = entry.index;
+            tables.term = entry.term;
+            tables
+                .payloads
+                .extend(entry.payloads.iter().map(|payload| (entry.index, payload.clone())));
         }
         entries.iter().map(|entry| entry.payloads.clone()).collect()
     }
@@ -59,7 +62,8 @@ impl StateMachine for MemoryMachine {
     fn apply_membership(&mut self, index: Index, term: Term, conf: &ConfState, context: &Bytes) {
         let mut tables = self.tables.lock();
         assert_eq!(index, tables.applied + 1, "entries come in order");
-        (tables.applied, tables.term) = (index, term);
+        tables.applied = index;
+        tables.term = term;
         tables.conf = conf.clone();
         tables.contexts.push((index, context.clone()));
     }
@@ -80,14 +84,19 @@ impl StateMachine for MemoryMachine {
 
     fn restore(&mut self, snapshot: &Snapshot) {
         let mut disk = self.disk.lock();
-        let staged = disk.checkpoints.get(&snapshot.name).expect("a snapshot is staged before its install").clone();
+        let staged = disk
+            .checkpoints
+            .get(&snapshot.name)
+            .expect("a snapshot is staged before its install")
+            .clone();
         disk.flushed = staged.clone();
         *self.tables.lock() = staged;
     }
 
     fn build_snapshot(&mut self, done: Box<dyn FnOnce(Result<Snapshot, BoxError>) + Send>) {
         let tables = self.tables.lock().clone();
-        let meta = SnapshotMeta { index: tables.applied, term: tables.term, conf: tables.conf.clone() };
+        let meta =
+            SnapshotMeta { index: tables.applied, term: tables.term, conf: tables.conf.clone() };
         let mut disk = self.disk.lock();
         disk.names += 1;
         let name = format!("checkpoint-{}-{}", meta.index, disk.names);

@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use protobuf::Message as _;
-use raft::eraftpb::{ConfChangeType, ConfChangeV2, Entry, EntryType, Message as RaftMessage, MessageType};
+use raft::eraftpb::{
+    ConfChangeType, ConfChangeV2, Entry, EntryType, Message as RaftMessage, MessageType,
+};
 use slog::{Discard, Logger, o};
 
 use crate::core::conf::single;
@@ -24,7 +26,8 @@ pub(super) struct SteppedCore {
 impl SteppedCore {
     pub(super) fn open(node: NodeId, disk: MemoryDisk) -> Self {
         let (log, machine) = disk.open();
-        let core = Core::new(CoreConfig::new(node), log, Logger::root(Discard, o!())).expect("the disk is valid");
+        let core = Core::new(CoreConfig::new(node), log, Logger::root(Discard, o!()))
+            .expect("the disk is valid");
         let applier = core.applier();
         Self { disk, core, applier, machine, sync: None, sent: Vec::new(), tasks: Vec::new() }
     }
@@ -49,7 +52,9 @@ impl SteppedCore {
     /// Applies the pending tasks. Returns the reports without passing them to the core.
     pub(super) fn run_tasks(&mut self) -> Vec<ApplyReport> {
         let tasks = std::mem::take(&mut self.tasks);
-        let run = |task| self.applier.run(&mut self.machine, task).ok().flatten().map(|(applied, _)| applied);
+        let run = |task| {
+            self.applier.run(&mut self.machine, task).ok().flatten().map(|(applied, _)| applied)
+        };
         tasks.iter().filter_map(run).collect()
     }
 
@@ -71,7 +76,9 @@ impl SteppedCore {
             self.core.tick();
             self.settle();
             let term = self.status().term;
-            for kind in [MessageType::MsgRequestPreVoteResponse, MessageType::MsgRequestVoteResponse] {
+            for kind in
+                [MessageType::MsgRequestPreVoteResponse, MessageType::MsgRequestVoteResponse]
+            {
                 let future = u64::from(kind == MessageType::MsgRequestPreVoteResponse);
                 for voter in voters.iter().filter(|voter| **voter != own) {
                     if self.status().role == Role::Candidate {
@@ -135,13 +142,20 @@ pub(super) fn append(
     entries: Vec<Entry>,
 ) -> RaftMessage {
     let mut message = message(MessageType::MsgAppend, from, to, term);
-    (message.index, message.log_term, message.commit) = (after.0, after.1, commit);
+    message.index = after.0;
+    message.log_term = after.1;
+    message.commit = commit;
     message.set_entries(entries.into());
     message
 }
 
 /// Returns a message with a snapshot at `meta`, which is staged on the disk of `to`.
-pub(super) fn snapshot_message(from: NodeId, to: &SteppedCore, term: u64, meta: &SnapshotMeta) -> Message {
+pub(super) fn snapshot_message(
+    from: NodeId,
+    to: &SteppedCore,
+    term: u64,
+    meta: &SnapshotMeta,
+) -> Message {
     let staged = to.disk.stage_tables(meta);
     let mut message = message(MessageType::MsgSnapshot, from, to.status().node, term);
     let snapshot = message.mut_snapshot();

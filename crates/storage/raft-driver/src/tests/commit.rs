@@ -21,7 +21,8 @@ impl Group {
     pub(super) fn new() -> Self {
         let start = |node: NodeId| {
             let (log, _) = MemoryDisk::bootstrapped(&[1, 2, 3]).open();
-            let config = CoreConfig { lazy_commit: true, heartbeat_ticks: 10, ..CoreConfig::new(node) };
+            let config =
+                CoreConfig { lazy_commit: true, heartbeat_ticks: 10, ..CoreConfig::new(node) };
             Core::new(config, log, Logger::root(Discard, o!())).expect("it starts")
         };
         let mut group = Self { cores: vec![start(1), start(2), start(3)], tickets: 0 };
@@ -145,7 +146,8 @@ fn a_tick_sends_one_heartbeat_to_each_follower() {
 fn a_follower_that_acknowledges_late_gets_the_commit_index_early() {
     let mut group = Group::new();
     group.propose();
-    let (late, early): (Vec<Message>, Vec<Message>) = group.drain(1).into_iter().partition(|it| it.to == 3);
+    let (late, early): (Vec<Message>, Vec<Message>) =
+        group.drain(1).into_iter().partition(|it| it.to == 3);
     early.iter().for_each(|message| group.core(2).step(message));
     group.settle();
     assert_eq!(group.send_commit(), [2]);

@@ -47,7 +47,8 @@ pub(super) fn hostile(rng: &mut SplitMix64, to: &SteppedCore) -> Message {
     let kind = KINDS[rng.below(KINDS.len() as u64) as usize];
     let addressee = if rng.percent(95) { status.node } else { number(rng, 1) };
     // If terms only grew, most messages would be stale.
-    let term = if rng.percent(80) { status.term } else { number(rng, status.term).min(status.term + 3) };
+    let term =
+        if rng.percent(80) { status.term } else { number(rng, status.term).min(status.term + 3) };
     let from = 2 + rng.below(3);
     let mut m = message(kind, from, addressee, term);
     m.index = number(rng, status.last);
@@ -88,7 +89,11 @@ fn hostile_messages_never_panic() {
     let mut reasons = std::collections::BTreeSet::new();
     for seed in 1..=150 {
         let mut rng = SplitMix64::new(seed);
-        let disk = if seed % 5 == 0 { MemoryDisk::default() } else { MemoryDisk::bootstrapped(&[1, 2, 3]) };
+        let disk = if seed % 5 == 0 {
+            MemoryDisk::default()
+        } else {
+            MemoryDisk::bootstrapped(&[1, 2, 3])
+        };
         let mut one = SteppedCore::open(1, disk);
         for _ in 0..400 {
             let message = hostile(&mut rng, &one);
@@ -105,7 +110,7 @@ fn hostile_messages_never_panic() {
     for reason in [
         Dropped::Misaddressed,
         Dropped::Local,
-        Dropped::Stranger,
+        Dropped::NonMember,
         Dropped::OutOfRange,
         Dropped::MalformedAppend,
         Dropped::SecondLeader,
@@ -129,7 +134,9 @@ fn a_leader_survives_hostile_responses() {
             let mut m = RaftMessage::default();
             let kinds = [MessageType::MsgAppendResponse, MessageType::MsgHeartbeatResponse];
             m.set_msg_type(kinds[rng.below(2) as usize]);
-            (m.from, m.to, m.term) = (2 + rng.below(2), 1, one.status().term);
+            m.from = 2 + rng.below(2);
+            m.to = 1;
+            m.term = one.status().term;
             m.index = number(&mut rng, one.status().last);
             m.reject = rng.percent(60);
             m.reject_hint = number(&mut rng, one.status().last);

@@ -65,7 +65,7 @@ fn replayed(sim: &mut Sim, to: NodeId) -> Option<RaftMessage> {
 /// Returns a response or a request for a vote from a replica that is in no configuration. It is
 /// never an append: a replica may not know the newest configuration, so it accepts appends of a new
 /// term from anyone.
-fn from_stranger(rng: &mut SplitMix64, to: &Status) -> HostileMessage {
+fn from_non_member(rng: &mut SplitMix64, to: &Status) -> HostileMessage {
     let responses = [
         MessageType::MsgAppendResponse,
         MessageType::MsgHeartbeatResponse,
@@ -82,7 +82,9 @@ fn from_stranger(rng: &mut SplitMix64, to: &Status) -> HostileMessage {
         _ => to.term + rng.below(3),
     };
     let mut m = message(kind, 7 + rng.below(3), to.node, term);
-    (m.index, m.log_term, m.commit) = (number(rng, to.last), number(rng, to.term), number(rng, to.commit));
+    m.index = number(rng, to.last);
+    m.log_term = number(rng, to.term);
+    m.commit = number(rng, to.commit);
     m.reject = rng.percent(50);
     if asks && rng.percent(50) {
         m.context = Bytes::from_static(b"CampaignTransfer");
@@ -114,9 +116,12 @@ fn from_broken_member(rng: &mut SplitMix64, to: &Status) -> HostileMessage {
             m.mut_entries().push(entry(number(rng, to.last), to.term));
         }
         3 if leader != 0 && leader != from => {
-            let kinds = [MessageType::MsgAppend, MessageType::MsgHeartbeat, MessageType::MsgSnapshot];
+            let kinds =
+                [MessageType::MsgAppend, MessageType::MsgHeartbeat, MessageType::MsgSnapshot];
             m.set_msg_type(kind_of(rng, &kinds));
-            (m.index, m.log_term, m.commit) = (to.last, to.term, to.commit);
+            m.index = to.last;
+            m.log_term = to.term;
+            m.commit = to.commit;
         }
         4 if leader != from => m.set_msg_type(MessageType::MsgTimeoutNow),
         5 if to.role == Role::Leader => {
@@ -135,7 +140,10 @@ fn from_broken_member(rng: &mut SplitMix64, to: &Status) -> HostileMessage {
                 0 => m.set_entries(vec![entry(to.last + 2, to.term)].into()),
                 1 => m.set_entries(vec![entry(to.last + 1, to.term + 1)].into()),
                 2 => m.set_entries(vec![good.clone(), good].into()),
-                3 => (m.index, m.log_term) = (to.last + 1, 0),
+                3 => {
+                    m.index = to.last + 1;
+                    m.log_term = 0;
+                }
                 _ => {
                     let mut large = good;
                     large.data = Bytes::from(vec![1; ENTRY_BYTES_MAX + 1]);
@@ -155,7 +163,7 @@ fn next_message(sim: &mut Sim, to: &Status) -> HostileMessage {
             let data = Bytes::from(some_bytes(&mut sim.rng, 300));
             (Message { to: to.node, from: member, data, snapshot: None }, true)
         }
-        15..=29 => from_stranger(&mut sim.rng, to),
+        15..=29 => from_non_member(&mut sim.rng, to),
         30..=59 => from_broken_member(&mut sim.rng, to),
         60 if to.leader != 0 && to.leader != to.node => {
             // The commit index is beyond the log, so the log seems to have lost entries. The
@@ -165,7 +173,9 @@ fn next_message(sim: &mut Sim, to: &Status) -> HostileMessage {
             (wrap(&m, None), true)
         }
         60..=79 => {
-            let Some(mut m) = replayed(sim, to.node) else { return from_stranger(&mut sim.rng, to) };
+            let Some(mut m) = replayed(sim, to.node) else {
+                return from_non_member(&mut sim.rng, to);
+            };
             match sim.rng.below(4) {
                 0 => m.to = 9,
                 1 => m.from = [0, to.node][sim.rng.below(2) as usize],
@@ -180,15 +190,19 @@ fn next_message(sim: &mut Sim, to: &Status) -> HostileMessage {
         }
         _ => match replayed(sim, to.node) {
             Some(m) => (wrap(&m, None), m.get_msg_type() == MessageType::MsgSnapshot),
-            None => from_stranger(&mut sim.rng, to),
+            None => from_non_member(&mut sim.rng, to),
         },
     }
 }
 
 fn attack(sim: &mut Sim, count: u64, tally: &mut Tally) {
     for _ in 0..count {
-        let alive: Vec<NodeId> = VOTERS.into_iter().filter(|node| sim.nodes[node].live.is_some()).collect();
-        let Some(node) = alive.get(sim.rng.below(alive.len().max(1) as u64) as usize).copied() else { return };
+        let alive: Vec<NodeId> =
+            VOTERS.into_iter().filter(|node| sim.nodes[node].live.is_some()).collect();
+        let Some(node) = alive.get(sim.rng.below(alive.len().max(1) as u64) as usize).copied()
+        else {
+            return;
+        };
         let status = sim.core(node).status();
         let (message, must_refuse) = next_message(sim, &status);
         let before = sim.core(node).dropped().clone();
@@ -224,7 +238,10 @@ fn forged(sim: &mut Sim, copy: &SteppedCore) -> Message {
                 6 => m.reject_hint = number(rng, near.last),
                 7 => m.from = 1 + rng.below(9),
                 8 => m.mut_entries().iter_mut().for_each(|e| e.term = number(rng, near.term)),
-                _ => m.mut_entries().iter_mut().for_each(|e| e.data = Bytes::from_static(b"\x01\xff\xff\xff\xff")),
+                _ => m
+                    .mut_entries()
+                    .iter_mut()
+                    .for_each(|e| e.data = Bytes::from_static(b"\x01\xff\xff\xff\xff")),
             }
         }
         return wrap(&m, None);
@@ -313,8 +330,10 @@ fn run(seed: u64, tally: &mut Tally) -> usize {
 #[test]
 fn a_group_works_and_agrees_after_hostile_messages() {
     let messages = std::env::var("RAFTGRID_HOSTILE_MESSAGES").ok();
-    let messages: u64 = messages.map_or(MESSAGES_DEFAULT, |number| number.parse().expect("a number of messages"));
-    let (mut tally, mut acked) = (Tally::default(), 0);
+    let messages: u64 =
+        messages.map_or(MESSAGES_DEFAULT, |number| number.parse().expect("a number of messages"));
+    let mut tally = Tally::default();
+    let mut acked = 0;
     for seed in 1..=messages.div_ceil(MESSAGES_PER_WORLD) {
         acked += run(seed, &mut tally);
     }
@@ -326,10 +345,14 @@ fn a_group_works_and_agrees_after_hostile_messages() {
     println!("{acked} proposals acknowledged, each applied once on every replica");
     // A full disk and the vote promise are states of the replica, not faults of a message. `traps`
     // and `lease` test them.
-    let of_messages = |reason: &Dropped| !matches!(reason, Dropped::LowDiskSpace | Dropped::Promised);
+    let of_messages =
+        |reason: &Dropped| !matches!(reason, Dropped::LowDiskSpace | Dropped::Promised);
     for reason in Dropped::ALL.into_iter().filter(of_messages) {
         assert!(tally.refused.contains_key(&reason), "{reason:?} never occurred");
     }
-    assert!(tally.at_live + tally.at_copies >= messages * 9 / 10, "replicas were down for most of the test");
+    assert!(
+        tally.at_live + tally.at_copies >= messages * 9 / 10,
+        "replicas were down for most of the test"
+    );
     assert!(acked > 0, "no proposal was acknowledged");
 }

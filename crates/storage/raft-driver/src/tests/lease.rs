@@ -39,7 +39,11 @@ struct Leases {
 }
 
 fn statuses(sim: &Sim) -> Vec<Status> {
-    sim.nodes.values().filter_map(|host| host.live.as_ref()).map(|live| live.core.status()).collect()
+    sim.nodes
+        .values()
+        .filter_map(|host| host.live.as_ref())
+        .map(|live| live.core.status())
+        .collect()
 }
 
 impl Leases {
@@ -47,7 +51,10 @@ impl Leases {
         for status in statuses(sim).into_iter().filter(|status| status.role == Role::Leader) {
             let at = sim.now;
             let ticket = sim.read(status.node);
-            self.pending.insert(ticket, PendingRead { node: status.node, term: status.term, conf: status.conf, at });
+            self.pending.insert(
+                ticket,
+                PendingRead { node: status.node, term: status.term, conf: status.conf, at },
+            );
         }
     }
 
@@ -56,11 +63,12 @@ impl Leases {
         let statuses = statuses(sim);
         for (ticket, _) in std::mem::take(&mut sim.history.served) {
             let Some(pending) = self.pending.remove(&ticket) else { continue };
-            let still = statuses
-                .iter()
-                .any(|now| now.node == pending.node && now.term == pending.term && now.role == Role::Leader);
+            let still = statuses.iter().any(|now| {
+                now.node == pending.node && now.term == pending.term && now.role == Role::Leader
+            });
             if still {
-                let lease = Lease { term: pending.term, conf: pending.conf, until: pending.at + LEASE_US };
+                let lease =
+                    Lease { term: pending.term, conf: pending.conf, until: pending.at + LEASE_US };
                 self.held.insert(pending.node, lease);
             }
         }
@@ -76,7 +84,8 @@ impl Leases {
                 continue;
             }
             self.checks += 1;
-            let rival = statuses.iter().find(|other| other.role == Role::Leader && other.term > lease.term);
+            let rival =
+                statuses.iter().find(|other| other.role == Role::Leader && other.term > lease.term);
             self.violations.extend(rival.map(|rival| (sim.now, holder.node, rival.node)));
         }
     }
@@ -84,7 +93,8 @@ impl Leases {
 
 /// Runs one seed. Restarts are quick, because the risk is a voter that forgot its leader.
 fn run(seed: u64, hold_votes: bool) -> Leases {
-    let options = Options { loss_percent: seed % 5, double_percent: 3, hold_votes, ..Options::default() };
+    let options =
+        Options { loss_percent: seed % 5, double_percent: 3, hold_votes, ..Options::default() };
     let mut sim = Sim::bootstrap(seed, options, &VOTERS);
     let mut leases = Leases::default();
     for step in 0..3_000u64 {
@@ -149,7 +159,10 @@ fn no_leader_is_elected_during_the_lease_of_another() {
 
 #[test]
 fn without_the_vote_promise_a_restarted_voter_breaks_a_lease() {
-    assert!((1..=120).any(|seed| !run(seed, false).violations.is_empty()), "the check above detects nothing");
+    assert!(
+        (1..=120).any(|seed| !run(seed, false).violations.is_empty()),
+        "the check above detects nothing"
+    );
 }
 
 #[test]

@@ -10,7 +10,9 @@ const SECOND: u64 = 1_000_000;
 fn bootstrap(seed: u64, voters: &[NodeId]) -> (Sim, NodeId) {
     let options = Options { log_tail_entries: 5, flush_percent: 100, ..Options::default() };
     let mut sim = Sim::bootstrap(seed, options, voters);
-    assert!(sim.run_until(10 * SECOND, |sim| sim.leader().is_some_and(|l| sim.core(l).status().applied > 1)));
+    assert!(sim.run_until(10 * SECOND, |sim| {
+        sim.leader().is_some_and(|l| sim.core(l).status().applied > 1)
+    }));
     let leader = sim.leader().expect("just seen");
     sim.run_for(SECOND);
     (sim, leader)
@@ -31,10 +33,16 @@ fn a_new_replica_becomes_a_learner_then_a_voter_and_its_address_is_recorded() {
     sim.run_for(SECOND);
     sim.add(4, MemoryDisk::default());
     sim.change(leader, MembershipChange::AddLearner { node: 4 }, b"four:1");
-    assert!(sim.run_until(20 * SECOND, |sim| sim.conf_everywhere(&[1, 2, 3, 4], |c| c.voters == [1, 2, 3, 4])));
-    assert!(sim.history.snapshots > 0, "a new replica needs a snapshot, because no log has index 1");
+    assert!(sim.run_until(20 * SECOND, |sim| {
+        sim.conf_everywhere(&[1, 2, 3, 4], |c| c.voters == [1, 2, 3, 4])
+    }));
     assert!(
-        sim.tables(4).contexts.iter().any(|(_, context)| context[..] == b"four:1"[..]) || sim.tables(4).applied > 0
+        sim.history.snapshots > 0,
+        "a new replica needs a snapshot, because no log has index 1"
+    );
+    assert!(
+        sim.tables(4).contexts.iter().any(|(_, context)| context[..] == b"four:1"[..])
+            || sim.tables(4).applied > 0
     );
     assert!(sim.tables(leader).contexts.iter().any(|(_, context)| context[..] == b"four:1"[..]));
     // While isolated it never leads, not even after a restart.
@@ -53,15 +61,24 @@ fn a_new_replica_becomes_a_learner_then_a_voter_and_its_address_is_recorded() {
 
 #[test]
 fn a_learner_is_promoted_in_an_idle_group_if_its_response_precedes_the_snapshot_report() {
-    let options = Options { log_tail_entries: 5, flush_percent: 100, report_late_us: SECOND / 5, ..Options::default() };
+    let options = Options {
+        log_tail_entries: 5,
+        flush_percent: 100,
+        report_late_us: SECOND / 5,
+        ..Options::default()
+    };
     let mut sim = Sim::bootstrap(11, options, &[1, 2, 3]);
-    assert!(sim.run_until(10 * SECOND, |sim| sim.leader().is_some_and(|l| sim.core(l).status().applied > 1)));
+    assert!(sim.run_until(10 * SECOND, |sim| {
+        sim.leader().is_some_and(|l| sim.core(l).status().applied > 1)
+    }));
     let leader = sim.leader().expect("just seen");
     sim.add(4, MemoryDisk::default());
     sim.change(leader, MembershipChange::AddLearner { node: 4 }, b"four:1");
     // Without new proposals, raft-rs keeps probing a follower that has all entries, and never sends
     // to it again.
-    assert!(sim.run_until(20 * SECOND, |sim| sim.conf_everywhere(&[1, 2, 3, 4], |c| c.voters == [1, 2, 3, 4])));
+    assert!(sim.run_until(20 * SECOND, |sim| {
+        sim.conf_everywhere(&[1, 2, 3, 4], |c| c.voters == [1, 2, 3, 4])
+    }));
 }
 
 #[test]
@@ -91,19 +108,42 @@ fn harmful_changes_are_refused() {
     let (mut sim, leader) = bootstrap(3, &[1, 2, 3]);
     let other = if leader == 1 { 2 } else { 1 };
     let third = 6 - leader - other;
-    let refused = |outcome: Result<(u64, u64), ChangeError>| matches!(outcome, Err(ChangeError::Refused { .. }));
-    assert!(refused(outcome(&mut sim, leader, MembershipChange::Remove { node: leader })), "self-removal");
-    assert!(refused(outcome(&mut sim, leader, MembershipChange::Demote { node: leader })), "self-demotion");
-    assert!(refused(outcome(&mut sim, leader, MembershipChange::AddLearner { node: other })), "a member");
-    assert!(refused(outcome(&mut sim, leader, MembershipChange::AddLearner { node: 0 })), "an invalid id");
-    assert!(refused(outcome(&mut sim, leader, MembershipChange::Remove { node: 77 })), "not a member");
-    assert!(refused(outcome(&mut sim, leader, MembershipChange::Promote { node: 77 })), "not a learner");
+    let refused = |outcome: Result<(u64, u64), ChangeError>| {
+        matches!(outcome, Err(ChangeError::Refused { .. }))
+    };
+    assert!(
+        refused(outcome(&mut sim, leader, MembershipChange::Remove { node: leader })),
+        "self-removal"
+    );
+    assert!(
+        refused(outcome(&mut sim, leader, MembershipChange::Demote { node: leader })),
+        "self-demotion"
+    );
+    assert!(
+        refused(outcome(&mut sim, leader, MembershipChange::AddLearner { node: other })),
+        "a member"
+    );
+    assert!(
+        refused(outcome(&mut sim, leader, MembershipChange::AddLearner { node: 0 })),
+        "an invalid id"
+    );
+    assert!(
+        refused(outcome(&mut sim, leader, MembershipChange::Remove { node: 77 })),
+        "not a member"
+    );
+    assert!(
+        refused(outcome(&mut sim, leader, MembershipChange::Promote { node: 77 })),
+        "not a learner"
+    );
     let not_leader = outcome(&mut sim, other, MembershipChange::Remove { node: third });
     assert_eq!(not_leader, Err(ChangeError::NotLeader { leader }));
     // With one of three down, removing a healthy voter would leave one of two.
     sim.crash(third);
     sim.run_for(2 * SECOND);
-    assert!(refused(outcome(&mut sim, leader, MembershipChange::Remove { node: other })), "no quorum would be left");
+    assert!(
+        refused(outcome(&mut sim, leader, MembershipChange::Remove { node: other })),
+        "no quorum would be left"
+    );
     assert!(
         outcome(&mut sim, leader, MembershipChange::Remove { node: third }).is_ok(),
         "the replica that is down can be removed"
@@ -121,7 +161,11 @@ fn a_second_change_is_refused_during_the_first() {
     let second = sim.change(leader, MembershipChange::AddLearner { node: 9 }, b"");
     sim.run_for(SECOND);
     assert!(sim.history.changes[&first].is_ok());
-    assert_eq!(sim.history.changes[&second], Err(ChangeError::Busy), "raft would turn it into an empty entry");
+    assert_eq!(
+        sim.history.changes[&second],
+        Err(ChangeError::Busy),
+        "raft would turn it into an empty entry"
+    );
     assert_eq!(sim.core(leader).status().conf.learners, [8]);
 }
 
@@ -181,6 +225,8 @@ fn a_standby_waits_without_a_vote_and_replaces_a_voter_in_one_step() {
     outcome(&mut sim, leader, MembershipChange::Replace { old, new: 4 }).expect("caught up");
     let mut left: Vec<NodeId> = [1, 2, 3, 4].into_iter().filter(|node| *node != old).collect();
     left.sort_unstable();
-    assert!(sim.run_until(10 * SECOND, |sim| sim.conf_everywhere(&left, |c| c.voters == left && !c.is_joint())));
+    assert!(sim.run_until(10 * SECOND, |sim| {
+        sim.conf_everywhere(&left, |c| c.voters == left && !c.is_joint())
+    }));
     sim.check_end(&left);
 }

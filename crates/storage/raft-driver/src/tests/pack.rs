@@ -29,7 +29,9 @@ proptest! {
     }
 
     #[test]
-    fn invalid_data_never_panics_and_never_grows(data in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn invalid_data_never_panics_and_never_grows(
+        data in proptest::collection::vec(any::<u8>(), 0..200),
+    ) {
         let size = data.len();
         if let Ok(payloads) = unpack(&Bytes::from(data)) {
             prop_assert!(payloads.iter().map(Bytes::len).sum::<usize>() <= size);

@@ -48,7 +48,12 @@ fn run(seed: u64) -> Sim {
         }
     }
     let mut members = VOTERS.to_vec();
-    if sim.nodes.values().filter_map(|host| host.live.as_ref()).any(|live| live.core.status().conf.contains(4)) {
+    if sim
+        .nodes
+        .values()
+        .filter_map(|host| host.live.as_ref())
+        .any(|live| live.core.status().conf.contains(4))
+    {
         members.push(4);
     }
     sim.check_end(&members);
@@ -83,7 +88,11 @@ fn fault(sim: &mut Sim) {
 
 #[test]
 fn no_acknowledged_proposal_is_lost_and_a_term_has_one_leader() {
-    let (mut acked, mut crashes, mut snapshots, mut reads, mut packed) = (0, 0, 0, 0, 0);
+    let mut acked = 0;
+    let mut crashes = 0;
+    let mut snapshots = 0;
+    let mut reads = 0;
+    let mut packed = 0;
     for seed in 1..=200 {
         let sim = run(seed);
         acked += sim.history.acked.len();
@@ -92,7 +101,10 @@ fn no_acknowledged_proposal_is_lost_and_a_term_has_one_leader() {
         reads += sim.history.reads;
         packed = packed.max(sim.history.packed);
     }
-    println!("{acked} acknowledged, {crashes} crashes, {snapshots} installs, {reads} reads, packed up to {packed}");
+    println!(
+        "{acked} acknowledged, {crashes} crashes, {snapshots} installs, {reads} reads, packed \
+         up to {packed}"
+    );
     // A run in which nothing happens proves nothing.
     assert!(acked > 10_000 && crashes > 200 && snapshots > 20 && reads > 1_000 && packed > 1);
 }

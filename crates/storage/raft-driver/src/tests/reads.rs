@@ -3,12 +3,16 @@
 use super::commit::Group;
 use crate::types::NodeId;
 
-/// Passes the leader's messages to the members in `answering`, in that order, and their responses back.
-/// Returns the receivers, and the number of reads that were served.
+/// Passes the leader's messages to the members in `answering`, in that order, and their responses
+/// back. Returns the receivers, and the number of reads that were served.
 fn exchange(group: &mut Group, answering: &[NodeId]) -> (Vec<NodeId>, usize) {
-    let (messages, mut served) = (group.drain(1), 0);
+    let messages = group.drain(1);
+    let mut served = 0;
     for node in answering {
-        messages.iter().filter(|message| message.to == *node).for_each(|message| group.core(*node).step(message));
+        messages
+            .iter()
+            .filter(|message| message.to == *node)
+            .for_each(|message| group.core(*node).step(message));
         for response in group.drain(*node) {
             group.core(1).step(&response);
             served += group.core(1).drain().expect("memory does not fail").reads.len();
@@ -43,5 +47,9 @@ fn a_read_survives_the_failure_of_the_member_that_was_asked() {
         group.core(1).tick();
         exchange(&mut group, &[2]).1
     };
-    assert_eq!((0..10).map(|_| after_tick()).sum::<usize>(), 1, "the next heartbeat repeats the round");
+    assert_eq!(
+        (0..10).map(|_| after_tick()).sum::<usize>(),
+        1,
+        "the next heartbeat repeats the round"
+    );
 }

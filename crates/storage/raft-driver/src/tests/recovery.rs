@@ -12,7 +12,9 @@ const SECOND: u64 = 1_000_000;
 const VOTERS: [NodeId; 3] = [1, 2, 3];
 
 fn lead(sim: &mut Sim) -> NodeId {
-    assert!(sim.run_until(10 * SECOND, |sim| sim.leader().is_some_and(|l| sim.core(l).status().applied > 1)));
+    assert!(sim.run_until(10 * SECOND, |sim| {
+        sim.leader().is_some_and(|l| sim.core(l).status().applied > 1)
+    }));
     sim.leader().expect("just seen")
 }
 
@@ -23,7 +25,8 @@ fn another(than: NodeId) -> NodeId {
 /// Lets a follower return when the log no longer has what it lacks, under a steady load of a
 /// proposal each millisecond. Returns the number of snapshots that it installed.
 fn snapshots_until_caught_up(options: Options) -> u64 {
-    let mut sim = Sim::bootstrap(3, Options { log_tail_entries: 20, flush_percent: 100, ..options }, &VOTERS);
+    let mut sim =
+        Sim::bootstrap(3, Options { log_tail_entries: 20, flush_percent: 100, ..options }, &VOTERS);
     let leader = lead(&mut sim);
     let away = another(leader);
     sim.crash(away);
@@ -36,8 +39,12 @@ fn snapshots_until_caught_up(options: Options) -> u64 {
         sim.propose(leader);
         sim.run_for(SECOND / 1_000);
     }
-    let (ahead, behind) = (sim.core(leader).status().commit, sim.core(away).status().commit);
-    assert!(ahead > 500 && ahead - behind < ahead / 4, "the follower is at {behind}, the leader at {ahead}");
+    let ahead = sim.core(leader).status().commit;
+    let behind = sim.core(away).status().commit;
+    assert!(
+        ahead > 500 && ahead - behind < ahead / 4,
+        "the follower is at {behind}, the leader at {ahead}"
+    );
     let snapshots = sim.history.snapshots;
     sim.check_end(&VOTERS);
     snapshots
@@ -51,14 +58,20 @@ fn a_follower_needs_one_snapshot_although_the_transfer_outlasts_the_tail_of_the_
 
 #[test]
 fn a_snapshot_is_useful_although_making_it_outlasts_the_tail_of_the_log() {
-    let snapshots = snapshots_until_caught_up(Options { build_us: SECOND / 5, ..Options::default() });
+    let snapshots =
+        snapshots_until_caught_up(Options { build_us: SECOND / 5, ..Options::default() });
     assert!((1..=2).contains(&snapshots), "{snapshots} snapshots");
 }
 
 #[test]
 fn the_log_is_kept_for_a_responsive_follower_up_to_a_limit() {
     for (kept_log_bytes_max, kept) in [(u64::MAX, true), (0, false)] {
-        let options = Options { log_tail_entries: 20, flush_percent: 100, kept_log_bytes_max, ..Options::default() };
+        let options = Options {
+            log_tail_entries: 20,
+            flush_percent: 100,
+            kept_log_bytes_max,
+            ..Options::default()
+        };
         let mut sim = Sim::bootstrap(4, options, &VOTERS);
         let leader = lead(&mut sim);
         let slow = another(leader);
@@ -73,7 +86,12 @@ fn the_log_is_kept_for_a_responsive_follower_up_to_a_limit() {
         }
         let status = sim.core(leader).status();
         assert!(status.commit > lacks + 50, "the others are a majority");
-        assert_eq!(status.first <= lacks, kept, "the log starts at {}, the follower lacks {lacks}", status.first);
+        assert_eq!(
+            status.first <= lacks,
+            kept,
+            "the log starts at {}, the follower lacks {lacks}",
+            status.first
+        );
         sim.input(slow, |live| live.core.set_low_disk_space(false));
         sim.check_end(&VOTERS);
     }
@@ -190,7 +208,11 @@ fn a_distant_learner_is_promoted_under_load() {
         sim.propose(leader);
         sim.run_for(SECOND / 1_000);
         let status = sim.core(leader).status();
-        let matched = status.progress.iter().find(|(node, _, _)| *node == 4).map_or(0, |(_, matched, _)| *matched);
+        let matched = status
+            .progress
+            .iter()
+            .find(|(node, _, _)| *node == 4)
+            .map_or(0, |(_, matched, _)| *matched);
         if matched > 0 {
             least_lag = least_lag.min(status.commit - matched);
         }
@@ -219,7 +241,9 @@ fn a_distant_standby_replaces_a_voter_under_load() {
         assert!(waits < 10_000, "it never counts as caught up");
     }
     let status = sim.core(leader).status();
-    assert!(status.progress.iter().any(|(node, matched, _)| *node == 4 && *matched < status.applied));
+    assert!(
+        status.progress.iter().any(|(node, matched, _)| *node == 4 && *matched < status.applied)
+    );
     let ticket = sim.change(leader, MembershipChange::Replace { old, new: 4 }, b"");
     (0..1_000).for_each(|_| load(&mut sim));
     assert!(sim.history.changes[&ticket].is_ok(), "{:?}", sim.history.changes[&ticket]);

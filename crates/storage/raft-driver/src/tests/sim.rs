@@ -152,7 +152,9 @@ impl Sim {
         host.incarnation += 1;
         let (log, machine) = host.disk.open();
         let mut config = CoreConfig::new(node);
-        (config.boot_nonce, config.log_tail_entries, config.timeout_seed) = (boot_nonce, tail, 7);
+        config.boot_nonce = boot_nonce;
+        config.log_tail_entries = tail;
+        config.timeout_seed = 7;
         config.kept_log_bytes_max = self.options.kept_log_bytes_max;
         config.hold_votes = self.options.hold_votes;
         config.snapshot_report_ticks = 200;
@@ -255,7 +257,8 @@ impl Sim {
             }
             Event::SyncDone(node, incarnation, watermark, count) => {
                 if self.hung.contains(&node) {
-                    return self.schedule(TICK_US, Event::SyncDone(node, incarnation, watermark, count));
+                    return self
+                        .schedule(TICK_US, Event::SyncDone(node, incarnation, watermark, count));
                 }
                 if self.live(node, incarnation).is_some() {
                     self.nodes[&node].disk.sync(count);
@@ -276,7 +279,9 @@ impl Sim {
                 }
             }
             Event::Deliver(message, incarnation) => self.deliver(message, incarnation),
-            Event::SnapshotReported(from, incarnation, to, ok) => self.report_snapshot(from, incarnation, to, ok),
+            Event::SnapshotReported(from, incarnation, to, ok) => {
+                self.report_snapshot(from, incarnation, to, ok)
+            }
             Event::SnapshotBuilt(node, incarnation, built) => {
                 if self.live(node, incarnation).is_some() {
                     if let Ok(snapshot) = &built {
@@ -317,7 +322,8 @@ impl Sim {
             let first = *self.history.leaders.entry(status.term).or_insert(node);
             assert_eq!(first, node, "term {} has two leaders", status.term);
         }
-        self.trace = self.trace.rotate_left(5) ^ status.term ^ status.commit << 20 ^ self.now << 32 ^ node;
+        self.trace =
+            self.trace.rotate_left(5) ^ status.term ^ status.commit << 20 ^ self.now << 32 ^ node;
     }
 
     fn start_sync(&mut self, node: NodeId, incarnation: u64, watermark: DurableWatermark) {
@@ -343,7 +349,8 @@ impl Sim {
 
     fn apply_step(&mut self, node: NodeId, incarnation: u64) {
         let flush = self.rng.percent(self.options.flush_percent);
-        let (disk, build_us) = (self.nodes[&node].disk.clone(), self.options.build_us);
+        let disk = self.nodes[&node].disk.clone();
+        let build_us = self.options.build_us;
         let Some(live) = self.live(node, incarnation) else { return };
         live.applying = false;
         let task = live.queue.pop_front().expect("scheduled for a task");
@@ -357,8 +364,11 @@ impl Sim {
             self.schedule(build_us, Event::SnapshotBuilt(node, incarnation, result));
             return self.start_apply(node, incarnation);
         }
-        let (applied, outcomes) =
-            live.applier.run(&mut live.machine, &task).expect("committed entries can be applied").expect("a task");
+        let (applied, outcomes) = live
+            .applier
+            .run(&mut live.machine, &task)
+            .expect("committed entries can be applied")
+            .expect("a task");
         if flush {
             live.machine.request_flush();
         }
@@ -397,11 +407,20 @@ impl Sim {
         let decoded = RaftMessage::parse_from_bytes(&message.data).expect("own message");
         let (hard, last) = self.nodes[&node].disk.durable();
         let kind = decoded.get_msg_type();
-        let future = [MessageType::MsgRequestPreVote, MessageType::MsgRequestPreVoteResponse].contains(&kind);
+        let future = [MessageType::MsgRequestPreVote, MessageType::MsgRequestPreVoteResponse]
+            .contains(&kind);
         if !future {
-            assert!(decoded.term <= hard.term, "{kind:?} of term {} leaves, {} is durable", decoded.term, hard.term);
+            assert!(
+                decoded.term <= hard.term,
+                "{kind:?} of term {} leaves, {} is durable",
+                decoded.term,
+                hard.term
+            );
         }
-        if kind == MessageType::MsgRequestVoteResponse && !decoded.reject && decoded.term == hard.term {
+        if kind == MessageType::MsgRequestVoteResponse
+            && !decoded.reject
+            && decoded.term == hard.term
+        {
             assert_eq!(hard.vote, decoded.to, "a vote leaves before it is durable");
         }
         if kind == MessageType::MsgAppendResponse && !decoded.reject && decoded.term == hard.term {
@@ -412,7 +431,11 @@ impl Sim {
     fn send(&mut self, node: NodeId, incarnation: u64, message: Message) {
         assert_eq!(message.from, node);
         // The transport drops larger messages, and raft would send them again and again.
-        assert!(message.data.len() <= MESSAGE_BYTES_MAX, "a message of {} bytes", message.data.len());
+        assert!(
+            message.data.len() <= MESSAGE_BYTES_MAX,
+            "a message of {} bytes",
+            message.data.len()
+        );
         if self.options.check_promises {
             self.check_promise(node, &message);
         }
@@ -426,7 +449,9 @@ impl Sim {
                 return;
             }
         }
-        let copies = 1 + usize::from(self.rng.percent(self.options.double_percent) && message.snapshot.is_none());
+        let copies = 1 + usize::from(
+            self.rng.percent(self.options.double_percent) && message.snapshot.is_none(),
+        );
         for _ in 0..copies {
             let lost = self.rng.percent(self.options.loss_percent);
             let mut delay = 50 + self.rng.below(self.options.delay_us);
@@ -453,12 +478,17 @@ impl Sim {
     }
 
     fn deliver(&mut self, mut message: Message, incarnation: u64) {
-        let (from, to) = (message.from, message.to);
-        let there = self.nodes.get(&to).is_some_and(|host| host.live.is_some()) && !self.cut.contains(&(from, to));
+        let from = message.from;
+        let to = message.to;
+        let there = self.nodes.get(&to).is_some_and(|host| host.live.is_some())
+            && !self.cut.contains(&(from, to));
         if message.snapshot.is_some() {
             let ok = there && !self.rng.percent(self.options.loss_percent);
             if self.options.report_late_us > 0 {
-                self.schedule(self.options.report_late_us, Event::SnapshotReported(from, incarnation, to, ok));
+                self.schedule(
+                    self.options.report_late_us,
+                    Event::SnapshotReported(from, incarnation, to, ok),
+                );
             } else {
                 self.report_snapshot(from, incarnation, to, ok);
             }
@@ -474,8 +504,11 @@ impl Sim {
     }
 
     pub(super) fn leader(&self) -> Option<NodeId> {
-        let leads = |host: &Node| host.live.as_ref().map(|live| live.core.status()).filter(|s| s.role == Role::Leader);
-        let all = self.nodes.iter().filter_map(|(id, host)| leads(host).map(|status| (status.term, *id)));
+        let leads = |host: &Node| {
+            host.live.as_ref().map(|live| live.core.status()).filter(|s| s.role == Role::Leader)
+        };
+        let all =
+            self.nodes.iter().filter_map(|(id, host)| leads(host).map(|status| (status.term, *id)));
         all.max().map(|(_, id)| id)
     }
 
@@ -513,15 +546,26 @@ impl Sim {
         for (ticket, outcome) in reads {
             let newest = live.reads.remove(&ticket).expect("a read is answered once");
             if let Ok(index) = outcome {
-                assert!(index >= newest, "a read at {index} misses what was acknowledged at {newest}");
-                assert!(live.machine.applied().0 >= index, "a read is served when its index is applied");
+                assert!(
+                    index >= newest,
+                    "a read at {index} misses what was acknowledged at {newest}"
+                );
+                assert!(
+                    live.machine.applied().0 >= index,
+                    "a read is served when its index is applied"
+                );
                 self.history.reads += 1;
                 self.history.served.insert(ticket, self.now);
             }
         }
     }
 
-    pub(super) fn change(&mut self, node: NodeId, change: MembershipChange, context: &'static [u8]) -> u64 {
+    pub(super) fn change(
+        &mut self,
+        node: NodeId,
+        change: MembershipChange,
+        context: &'static [u8],
+    ) -> u64 {
         let ticket = self.ticket();
         self.input(node, |live| live.core.change(ticket, &change, Bytes::from_static(context)));
         ticket
@@ -535,8 +579,14 @@ impl Sim {
         &self.nodes[&node].live.as_ref().expect("alive").core
     }
 
-    pub(super) fn conf_everywhere(&self, nodes: &[NodeId], fits: impl Fn(&crate::ConfState) -> bool) -> bool {
-        nodes.iter().all(|node| fits(&self.core(*node).status().conf) && fits(&self.tables(*node).conf))
+    pub(super) fn conf_everywhere(
+        &self,
+        nodes: &[NodeId],
+        fits: impl Fn(&crate::ConfState) -> bool,
+    ) -> bool {
+        nodes
+            .iter()
+            .all(|node| fits(&self.core(*node).status().conf) && fits(&self.tables(*node).conf))
     }
 
     /// Ends the faults. Then the group must elect a leader and commit, and every replica must have
@@ -545,13 +595,17 @@ impl Sim {
         self.cut.clear();
         self.hung.clear();
         self.lose = None;
-        (self.options.loss_percent, self.options.double_percent) = (0, 0);
+        self.options.loss_percent = 0;
+        self.options.double_percent = 0;
         for node in members {
             if self.nodes[node].live.is_none() {
                 self.start(*node);
             }
         }
-        assert!(self.run_until(20_000_000, |sim| sim.leader().is_some()), "no replica leads after the faults");
+        assert!(
+            self.run_until(20_000_000, |sim| sim.leader().is_some()),
+            "no replica leads after the faults"
+        );
         self.run_for(3_000_000);
         let leader = self.leader().expect("the leader stays");
         let last = self.propose(leader);
@@ -559,7 +613,8 @@ impl Sim {
         assert!(acked, "the group does not commit after the faults");
         let index = self.history.acked[&last];
         let all = members.to_vec();
-        let caught_up = self.run_until(10_000_000, |sim| all.iter().all(|node| sim.tables(*node).applied >= index));
+        let caught_up = self
+            .run_until(10_000_000, |sim| all.iter().all(|node| sim.tables(*node).applied >= index));
         assert!(caught_up, "a replica does not catch up after the faults");
         for node in members {
             let mut count: BTreeMap<u64, (Index, u64)> = BTreeMap::new();
@@ -569,7 +624,11 @@ impl Sim {
                 entry.1 += 1;
             }
             for (ticket, index) in &self.history.acked {
-                assert_eq!(count.get(ticket), Some(&(*index, 1)), "acknowledged {ticket} at {index} on {node}");
+                assert_eq!(
+                    count.get(ticket),
+                    Some(&(*index, 1)),
+                    "acknowledged {ticket} at {index} on {node}"
+                );
             }
         }
     }

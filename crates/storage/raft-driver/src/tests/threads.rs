@@ -65,7 +65,8 @@ struct Group {
 
 impl Group {
     fn bootstrap(nodes: &[NodeId]) -> Self {
-        let mut group = Self { peers: Peers::default(), running: BTreeMap::new(), changes: mpsc::channel() };
+        let mut group =
+            Self { peers: Peers::default(), running: BTreeMap::new(), changes: mpsc::channel() };
         nodes.iter().for_each(|node| group.start(*node, MemoryDisk::bootstrapped(nodes)));
         group
     }
@@ -74,14 +75,18 @@ impl Group {
         let (log, machine) = disk.open();
         let tables = machine.watch();
         let mut config = Config::new(node);
-        (config.tick_ms, config.election_timeout_ms) = (10, 200);
-        (config.log_tail_entries, config.flush_after_entries) = (50, 100);
+        config.tick_ms = 10;
+        config.election_timeout_ms = 200;
+        config.log_tail_entries = 50;
+        config.flush_after_entries = 100;
         // Small, so that the apply thread also reads from the log.
         config.apply_queue_bytes_max = 16 << 10;
-        let transport = LocalTransport { from: node, disk: disk.clone(), peers: Arc::clone(&self.peers) };
+        let transport =
+            LocalTransport { from: node, disk: disk.clone(), peers: Arc::clone(&self.peers) };
         let watch = Watch(self.changes.0.clone());
         let logger = Logger::root(Discard, o!());
-        let (handle, runner) = Runner::start(config, log, machine, transport, watch, logger).expect("it starts");
+        let (handle, runner) =
+            Runner::start(config, log, machine, transport, watch, logger).expect("it starts");
         self.peers.lock().insert(node, (handle, disk.clone()));
         self.running.insert(node, (runner, tables, disk));
     }
@@ -101,7 +106,8 @@ impl Group {
 
     fn leader(&self) -> NodeId {
         wait(|| {
-            let handles: Vec<RaftHandle> = self.peers.lock().values().map(|(handle, _)| handle.clone()).collect();
+            let handles: Vec<RaftHandle> =
+                self.peers.lock().values().map(|(handle, _)| handle.clone()).collect();
             let leads = |handle: &RaftHandle| handle.status().role == Role::Leader;
             handles.iter().find(|handle| leads(handle)).map(|handle| handle.status().node)
         })
@@ -158,7 +164,8 @@ fn three_replicas_continue_when_their_leader_is_killed() {
                 assert!(positions.insert((done.index, done.ordinal)), "positions are unique");
                 acked.insert(number, done.index);
             }
-            Err(ProposeError::Busy | ProposeError::NotLeader { .. } | ProposeError::Superseded) => {}
+            Err(ProposeError::Busy | ProposeError::NotLeader { .. } | ProposeError::Superseded) => {
+            }
             Err(error) => panic!("{error}"),
         }
     }
@@ -182,12 +189,18 @@ fn three_replicas_continue_when_their_leader_is_killed() {
     for (_, tables, _) in group.running.values() {
         wait(|| (tables.lock().applied >= last.index).then_some(()));
         let tables = tables.lock();
-        let has = |index: u64, payload: &[u8]| tables.payloads.iter().any(|(i, p)| *i == index && p[..] == *payload);
-        assert!(acked.iter().all(|(number, index)| has(*index, &number.to_be_bytes())), "nothing acknowledged is lost");
+        let has = |index: u64, payload: &[u8]| {
+            tables.payloads.iter().any(|(i, p)| *i == index && p[..] == *payload)
+        };
+        assert!(
+            acked.iter().all(|(number, index)| has(*index, &number.to_be_bytes())),
+            "nothing acknowledged is lost"
+        );
         assert!(has(after.index, b"after the kill") && has(last.index, b"the last"));
     }
     let statuses: Vec<Status> = group.changes.1.try_iter().collect();
-    let led: Vec<NodeId> = statuses.iter().filter(|s| s.role == Role::Leader).map(|s| s.node).collect();
+    let led: Vec<NodeId> =
+        statuses.iter().filter(|s| s.role == Role::Leader).map(|s| s.node).collect();
     assert!(led.contains(&leader) && led.contains(&second), "observers see each leader");
 }
 
@@ -200,7 +213,11 @@ fn a_single_replica_serves_grows_and_transfers_leadership() {
     group.start(2, MemoryDisk::default());
     let (sender, joined) = mpsc::channel();
     let change = MembershipChange::AddLearner { node: 2 };
-    group.handle(1).change_membership(change, Bytes::from_static(b"two"), Box::new(move |r| drop(sender.send(r))));
+    group.handle(1).change_membership(
+        change,
+        Bytes::from_static(b"two"),
+        Box::new(move |r| drop(sender.send(r))),
+    );
     assert!(joined.recv().expect("a callback is called").is_ok());
     wait(|| (group.handle(2).status().conf.voters == [1, 2]).then_some(()));
     let (sender, moved) = mpsc::channel();
@@ -217,7 +234,8 @@ fn a_single_replica_serves_grows_and_transfers_leadership() {
     assert!(group.handle(1).status().first > 2, "the log is compacted");
     let (sender, made) = mpsc::channel();
     group.handle(2).snapshot_now(Box::new(move |r| drop(sender.send(r))));
-    let meta = made.recv().expect("a callback is called").expect("a snapshot in memory does not fail");
+    let meta =
+        made.recv().expect("a callback is called").expect("a snapshot in memory does not fail");
     assert!(meta.index >= done.index && meta.conf.voters == [1, 2]);
 }
 
@@ -246,9 +264,12 @@ fn a_received_snapshot_is_taken_even_if_the_inbox_for_peers_is_full() {
     let (log, machine) = MemoryDisk::bootstrapped(&[1]).open();
     let mut config = Config::new(1);
     config.peer_inbox_max = 1;
-    let transport = LocalTransport { from: 1, disk: MemoryDisk::default(), peers: Peers::default() };
-    let (watch, logger) = (Watch(mpsc::channel().0), Logger::root(Discard, o!()));
-    let (handle, _runner) = SteppedRunner::start(&config, log, machine, transport, watch, &logger).expect("it starts");
+    let transport =
+        LocalTransport { from: 1, disk: MemoryDisk::default(), peers: Peers::default() };
+    let watch = Watch(mpsc::channel().0);
+    let logger = Logger::root(Discard, o!());
+    let (handle, _runner) =
+        SteppedRunner::start(&config, log, machine, transport, watch, &logger).expect("it starts");
     let message = Message { to: 1, from: 2, data: Bytes::new(), snapshot: None };
     assert!(handle.step(message.clone()));
     assert!(!handle.step(message.clone()), "raft sends it again");

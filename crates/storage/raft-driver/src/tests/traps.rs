@@ -15,7 +15,9 @@ use crate::types::{ConfState, MembershipChange, NodeId, Role, SnapshotMeta};
 const SECOND: u64 = 1_000_000;
 
 fn lead(sim: &mut Sim) -> NodeId {
-    assert!(sim.run_until(10 * SECOND, |sim| sim.leader().is_some_and(|l| sim.core(l).status().applied > 1)));
+    assert!(sim.run_until(10 * SECOND, |sim| {
+        sim.leader().is_some_and(|l| sim.core(l).status().applied > 1)
+    }));
     sim.leader().expect("just seen")
 }
 
@@ -27,7 +29,8 @@ fn the_empty_entry_that_leaves_a_joint_configuration_is_applied() {
     let gone = *[1, 2, 3].iter().find(|node| **node != leader).expect("two others");
     let stay: Vec<NodeId> = [1, 2, 3, 4].into_iter().filter(|node| *node != gone).collect();
     sim.input(leader, |live| {
-        let changes = vec![single(4, ConfChangeType::AddNode), single(gone, ConfChangeType::RemoveNode)];
+        let changes =
+            vec![single(4, ConfChangeType::AddNode), single(gone, ConfChangeType::RemoveNode)];
         live.core.propose_changes(changes, Bytes::new()).expect("no other change is under way");
     });
     let left = sim.run_until(10 * SECOND, |sim| {
@@ -60,7 +63,10 @@ fn a_group_grows_from_one_to_three_during_crashes() {
         }
         sim.run_for(10 * SECOND);
         let all = [1, 2, 3];
-        assert!(sim.conf_everywhere(&all, |conf| conf.voters == all), "seed {seed}: all three vote");
+        assert!(
+            sim.conf_everywhere(&all, |conf| conf.voters == all),
+            "seed {seed}: all three vote"
+        );
         sim.check_end(&all);
     }
 }
@@ -82,7 +88,8 @@ fn two_replicas_that_campaign_at_the_same_time_do_not_split_the_vote() {
         });
         // Replica 3 is dead. The messages of the others cross, and no time passes.
         for _ in 0..4 {
-            let sent: Vec<_> = pair.iter_mut().flat_map(|replica| std::mem::take(&mut replica.sent)).collect();
+            let sent: Vec<_> =
+                pair.iter_mut().flat_map(|replica| std::mem::take(&mut replica.sent)).collect();
             for crossing in sent.iter().filter(|crossing| crossing.to != 3) {
                 pair[crossing.to as usize - 1].step(crossing);
             }
@@ -190,7 +197,12 @@ fn a_single_voter_does_not_campaign_on_entries_that_are_not_durable() {
 #[test]
 fn a_single_voter_keeps_acknowledged_proposals_over_restarts() {
     for seed in 1..=30 {
-        let options = Options { sync_us: 20_000, flush_percent: 5, log_tail_entries: 10, ..Options::default() };
+        let options = Options {
+            sync_us: 20_000,
+            flush_percent: 5,
+            log_tail_entries: 10,
+            ..Options::default()
+        };
         let mut sim = Sim::bootstrap(seed, options, &[1]);
         for _ in 0..200 {
             sim.run_for(40_000);
@@ -203,7 +215,10 @@ fn a_single_voter_keeps_acknowledged_proposals_over_restarts() {
                 sim.start(1);
             }
         }
-        assert!(sim.history.acked.len() > 100 && sim.history.reads > 10, "seed {seed} does something");
+        assert!(
+            sim.history.acked.len() > 100 && sim.history.reads > 10,
+            "seed {seed} does something"
+        );
         sim.check_end(&[1]);
     }
 }
@@ -212,11 +227,14 @@ fn a_single_voter_keeps_acknowledged_proposals_over_restarts() {
 fn a_removed_leader_steps_down_and_another_replica_leads() {
     for kind in [ConfChangeType::RemoveNode, ConfChangeType::AddLearnerNode] {
         // Some entries are not durable yet when the removal is applied.
-        let mut sim = Sim::bootstrap(3, Options { sync_us: 30_000, ..Options::default() }, &[1, 2, 3]);
+        let mut sim =
+            Sim::bootstrap(3, Options { sync_us: 30_000, ..Options::default() }, &[1, 2, 3]);
         let leader = lead(&mut sim);
         // `change` refuses this. It can still happen if leadership moves during a removal.
         sim.input(leader, |live| {
-            live.core.propose_changes(vec![single(leader, kind)], Bytes::new()).expect("no other change");
+            live.core
+                .propose_changes(vec![single(leader, kind)], Bytes::new())
+                .expect("no other change");
         });
         let others: Vec<NodeId> = [1, 2, 3].into_iter().filter(|node| *node != leader).collect();
         for _ in 0..1000 {
@@ -245,15 +263,23 @@ fn a_late_rejection_does_not_move_next_below_matched() {
     let term = sim.core(leader).status().term;
     let (matched, _) = sim.core(leader).progress_of(follower).expect("a member");
     assert!(matched > 5);
-    for (index, hint, hint_term) in [(matched, 0, 0), (matched, 1, 1), (matched + 1, 1, 1), (2, 1, 1)] {
+    for (index, hint, hint_term) in
+        [(matched, 0, 0), (matched, 1, 1), (matched + 1, 1, 1), (2, 1, 1)]
+    {
         let mut late = message(MessageType::MsgAppendResponse, follower, leader, term);
-        (late.index, late.reject, late.reject_hint, late.log_term) = (index, true, hint, hint_term);
+        late.index = index;
+        late.reject = true;
+        late.reject_hint = hint;
+        late.log_term = hint_term;
         sim.input(leader, |live| {
             live.core.unreachable(follower);
             live.core.step(&super::alone::wrap(&late, None));
         });
         let (matched, next) = sim.core(leader).progress_of(follower).expect("a member");
-        assert!(next > matched, "rejection of {index} with hint {hint}: next {next} is not above match {matched}");
+        assert!(
+            next > matched,
+            "rejection of {index} with hint {hint}: next {next} is not above match {matched}"
+        );
     }
     sim.check_end(&[1, 2, 3]);
 }
@@ -266,7 +292,8 @@ fn a_replica_that_lost_the_end_of_its_log_does_not_vote() {
     three.step(&heartbeat);
     assert!(three.core.is_distrusted());
     let mut ask = message(MessageType::MsgRequestVote, 2, 3, 3);
-    (ask.index, ask.log_term) = (60, 2);
+    ask.index = 60;
+    ask.log_term = 2;
     three.step(&ask);
     (0..200).for_each(|_| three.core.tick());
     three.settle();
@@ -295,7 +322,10 @@ fn a_follower_refuses_proposals_and_reads() {
     three.core.read(3);
     three.core.confirm_leadership(4);
     let effects = three.core.drain().expect("memory does not fail");
-    assert_eq!(effects.refused, [(1, ProposeError::NotLeader { leader: 1 }), (2, ProposeError::TooLarge)]);
+    assert_eq!(
+        effects.refused,
+        [(1, ProposeError::NotLeader { leader: 1 }), (2, ProposeError::TooLarge)]
+    );
     let refused = Err(ReadError::NotLeader { leader: 1 });
     assert_eq!(effects.reads, [(3, refused.clone()), (4, refused)]);
     assert!(effects.send.iter().all(|m| m.snapshot.is_none()) && effects.apply.is_empty());
@@ -326,7 +356,11 @@ fn proposals_are_packed_while_an_fsync_is_under_way() {
     for ticket in 2..=50 {
         one.core.propose(ticket, Bytes::from_static(b"more"));
     }
-    assert_eq!(one.core.drain().expect("memory does not fail").proposed, [], "they wait for the fsync");
+    assert_eq!(
+        one.core.drain().expect("memory does not fail").proposed,
+        [],
+        "they wait for the fsync"
+    );
     let all = one.disk.unsynced();
     one.disk.sync(all);
     one.core.synced(first.sync.expect("an entry must be synced").ready_number);
@@ -371,7 +405,8 @@ fn a_follower_with_a_full_disk_drops_appends_until_it_has_space() {
     assert_eq!(sim.leader(), Some(leader), "it still answers heartbeats");
     assert!(sim.core(full).dropped().get(&Dropped::LowDiskSpace).is_some_and(|count| *count > 0));
     sim.input(full, |live| live.core.set_low_disk_space(false));
-    assert!(sim.run_until(10 * SECOND, |sim| sim.core(full).status().last == sim.core(leader).status().last));
+    assert!(sim.run_until(10 * SECOND, |sim| sim.core(full).status().last
+        == sim.core(leader).status().last));
     sim.check_end(&[1, 2, 3]);
 }
 
@@ -384,7 +419,10 @@ fn a_group_with_full_disks_still_commits_small_entries() {
     }
     let before = sim.core(leader).status().commit;
     sim.propose(leader);
-    assert!(sim.run_until(10 * SECOND, |sim| sim.core(leader).status().commit > before), "a deletion must get through");
+    assert!(
+        sim.run_until(10 * SECOND, |sim| sim.core(leader).status().commit > before),
+        "a deletion must get through"
+    );
 }
 
 #[test]

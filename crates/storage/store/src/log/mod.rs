@@ -22,8 +22,8 @@ use parking_lot::{Mutex, RwLock};
 use raftgrid_base::mutant;
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_raft_driver::{
-    DurableWatermark, Entry, HardState, Index, InitialState, LogBatch, LogError, LogReadError, LogReader, LogStore,
-    NodeId, Snapshot, SnapshotAnswer, SnapshotMeta, Syncer, Term,
+    DurableWatermark, Entry, HardState, Index, InitialState, LogBatch, LogError, LogReadError,
+    LogReader, LogStore, NodeId, Snapshot, SnapshotAnswer, SnapshotMeta, Syncer, Term,
 };
 
 use crate::disk::{DbRead, Direction, Disk, DiskError, LogDb};
@@ -70,10 +70,23 @@ impl<D: Disk> RaftLog<D> {
         snapshot_store: SnapshotStore<D>,
         initial: InitialState,
     ) -> Self {
-        let (first, last) = (AtomicU64::new(window.first()), AtomicU64::new(window.last));
+        let first = AtomicU64::new(window.first());
+        let last = AtomicU64::new(window.last);
         let window = RwLock::new(window);
         let watermark = Mutex::new(OpenWatermark::new(watermark));
-        Self { shared: Arc::new(Shared { disk, layout, db, window, first, last, watermark, snapshot_store }), initial }
+        Self {
+            shared: Arc::new(Shared {
+                disk,
+                layout,
+                db,
+                window,
+                first,
+                last,
+                watermark,
+                snapshot_store,
+            }),
+            initial,
+        }
     }
 
     /// Returns the snapshot from which the log starts: the initial configuration, the last
@@ -131,21 +144,25 @@ impl<D: Disk> LogStore for RaftLog<D> {
             // An install may replace every entry. A truncation keeps the entries before it.
             let keep = match (&plan.reset, plan.truncate_after) {
                 (Some(_), _) => Some(window.truncated),
-                (None, Some(keep)) => Some((keep, window.term(keep).map_err(|e| broken("write", e))?)),
+                (None, Some(keep)) => {
+                    Some((keep, window.term(keep).map_err(|e| broken("write", e))?))
+                }
                 (None, None) => None,
             };
             (plan, keep)
         };
         if let Some(keep) = keep {
-            shared.watermark.lock().begin_shortening(&shared.disk, &shared.layout, keep).map_err(failed("write"))?;
+            shared
+                .watermark
+                .lock()
+                .begin_shortening(&shared.disk, &shared.layout, keep)
+                .map_err(failed("write"))?;
         }
         if mutant::on("install_in_two_batches") && plan.reset.is_some() {
-            let (name, rest): (Vec<_>, Vec<_>) = plan
-                .ops
-                .ops
-                .iter()
-                .cloned()
-                .partition(|op| matches!(op, crate::disk::Op::Put(key, _) if key == records::BASE));
+            let (name, rest): (Vec<_>, Vec<_>) =
+                plan.ops.ops.iter().cloned().partition(
+                    |op| matches!(op, crate::disk::Op::Put(key, _) if key == records::BASE),
+                );
             shared.db.write(&crate::disk::Batch { ops: rest }).map_err(failed("write"))?;
             shared.db.write(&crate::disk::Batch { ops: name }).map_err(failed("write"))?;
         } else {
@@ -204,7 +221,9 @@ impl<D: Disk> LogReaderImpl<D> {
         let mut gap = None;
         let mut visit = |key: &[u8], value: &[u8]| {
             let wanted = low + out.len() as u64;
-            let entry = key_index(key).filter(|index| *index == wanted).and_then(|index| decode_entry(index, value));
+            let entry = key_index(key)
+                .filter(|index| *index == wanted)
+                .and_then(|index| decode_entry(index, value));
             let Some(entry) = entry else {
                 gap = Some(wanted);
                 return false;
@@ -216,7 +235,8 @@ impl<D: Disk> LogReaderImpl<D> {
             out.push(entry);
             true
         };
-        let scan = self.shared.db.scan(&entry_key(low), &entry_key(high), Direction::Up, &mut visit);
+        let scan =
+            self.shared.db.scan(&entry_key(low), &entry_key(high), Direction::Up, &mut visit);
         scan.map_err(failed("read"))?;
         if gap.is_none() && !out.is_empty() {
             return Ok(out);
@@ -229,7 +249,8 @@ impl<D: Disk> LogReaderImpl<D> {
             return Err(LogReadError::Unavailable);
         }
         let index = gap.unwrap_or(low);
-        Err(LogError { action: "read", cause: format!("entry {index} is missing or invalid") }.into())
+        Err(LogError { action: "read", cause: format!("entry {index} is missing or invalid") }
+            .into())
     }
 }
 
@@ -312,17 +333,25 @@ impl<D: Disk> Syncer for SyncerImpl<D> {
     /// Records the state of the log at the start of the fsync, which is at least that in
     /// `watermark`. Only the number of the `Ready` is taken from `watermark`.
     fn sync(&mut self, watermark: DurableWatermark) -> Result<(), LogError> {
-        let SyncStart { ticket, state } = self.started.take().unwrap_or_else(|| self.capture_start());
+        let SyncStart { ticket, state } =
+            self.started.take().unwrap_or_else(|| self.capture_start());
         let recorded = DurableWatermark { ready_number: watermark.ready_number, ..state };
         if recorded.term < watermark.term {
-            let cause = format!("the hard state has term {}, but the driver wrote {}", recorded.term, watermark.term);
+            let cause = format!(
+                "the hard state has term {}, but the driver wrote {}",
+                recorded.term, watermark.term
+            );
             return Err(LogError { action: "sync", cause });
         }
         let shared = &self.shared;
         if !mutant::on("fsync_skipped") {
             shared.db.sync().map_err(failed("sync"))?;
         }
-        shared.watermark.lock().record(&shared.disk, &shared.layout, ticket, recorded).map_err(failed("sync"))?;
+        shared
+            .watermark
+            .lock()
+            .record(&shared.disk, &shared.layout, ticket, recorded)
+            .map_err(failed("sync"))?;
         reach(Point::LogSynced);
         Ok(())
     }

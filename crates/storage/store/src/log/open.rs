@@ -5,8 +5,9 @@ use raftgrid_raft_driver::{HardState, Index, Term};
 use crate::disk::{Batch, Direction, DiskResult, LogDb};
 use crate::layout::parse_state;
 use crate::log::records::{
-    BASE, Base, ENTRY_END, HARD_STATE, RUN_END, TRUNCATED, decode_base, decode_entry, decode_hard_state,
-    decode_position, decode_term, encode_base, encode_hard_state, encode_position, entry_key, key_index, run_key,
+    BASE, Base, ENTRY_END, HARD_STATE, RUN_END, TRUNCATED, decode_base, decode_entry,
+    decode_hard_state, decode_position, decode_term, encode_base, encode_hard_state,
+    encode_position, entry_key, key_index, run_key,
 };
 use crate::log::window::Window;
 
@@ -35,7 +36,11 @@ pub(crate) fn create(db: &impl LogDb, base: &Base, hard_state: &HardState) -> Di
 
 /// Reads the bounds, terms and hard state, and checks that they match. `synced` is an index up to
 /// which the log was durable.
-pub(crate) fn load(db: &impl LogDb, base: Base, synced: Index) -> DiskResult<Result<Window, CorruptLog>> {
+pub(crate) fn load(
+    db: &impl LogDb,
+    base: Base,
+    synced: Index,
+) -> DiskResult<Result<Window, CorruptLog>> {
     end_before_gap(db, synced)?;
     let truncated = db.get(TRUNCATED)?;
     let hard_state = db.get(HARD_STATE)?;
@@ -62,7 +67,8 @@ pub(crate) fn load(db: &impl LogDb, base: Base, synced: Index) -> DiskResult<Res
         && runs.last().map_or(last == truncated, |run| run.0 <= last.0 && run.1 == last.1);
     if !fits {
         return Ok(Err(CorruptLog(format!(
-            "start {truncated:?}, first entry {first:?}, last entry {last:?} and {} runs of terms do not match",
+            "start {truncated:?}, first entry {first:?}, last entry {last:?} and {} runs of \
+             terms do not match",
             runs.len()
         ))));
     }
@@ -98,7 +104,9 @@ fn end_before_gap(db: &impl LogDb, synced: Index) -> DiskResult<()> {
     let mut next = synced.max(truncated.0) + 1;
     let mut has_gap = false;
     db.scan(&entry_key(next), ENTRY_END, Direction::Up, &mut |key, value| {
-        let Some(entry) = key_index(key).and_then(|index| decode_entry(index, value)) else { return false };
+        let Some(entry) = key_index(key).and_then(|index| decode_entry(index, value)) else {
+            return false;
+        };
         // If the missing batch replaced entries of an earlier term, the old ones are still there.
         let term = runs[..runs.partition_point(|run| run.0 <= next)].last().map(|run| run.1);
         has_gap = entry.index != next || Some(entry.term) != term;

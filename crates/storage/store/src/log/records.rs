@@ -63,7 +63,8 @@ fn kind_byte(kind: EntryKind) -> u8 {
 }
 
 pub(crate) fn encode_entry(entry: &Entry) -> Vec<u8> {
-    let mut out = Writer(Vec::with_capacity(ENTRY_HEAD_BYTES + entry.context.len() + entry.data.len()));
+    let mut out =
+        Writer(Vec::with_capacity(ENTRY_HEAD_BYTES + entry.context.len() + entry.data.len()));
     out.u8(kind_byte(entry.kind));
     out.u64(entry.term);
     out.bytes(&entry.context);
@@ -153,8 +154,16 @@ mod tests {
         assert_eq!(decode_entry(7, &encode_entry(&entry)), Some(entry.clone()));
         let empty = Entry { data: Bytes::new(), context: Bytes::new(), ..entry };
         assert_eq!(decode_entry(7, &encode_entry(&empty)), Some(empty));
-        let conf = ConfState { voters: vec![1, 2], learners: vec![3], auto_leave: true, ..ConfState::default() };
-        let base = Base { state_dir: "state-1-0".into(), snapshot: SnapshotMeta { index: 9, term: 2, conf } };
+        let conf = ConfState {
+            voters: vec![1, 2],
+            learners: vec![3],
+            auto_leave: true,
+            ..ConfState::default()
+        };
+        let base = Base {
+            state_dir: "state-1-0".into(),
+            snapshot: SnapshotMeta { index: 9, term: 2, conf },
+        };
         assert_eq!(decode_base(&encode_base(&base)), Some(base));
         assert_eq!(key_index(&entry_key(0x0102_0304)), Some(0x0102_0304));
     }

@@ -9,13 +9,15 @@
 
 use std::collections::VecDeque;
 
-use raftgrid_raft_driver::{Entry, HardState, Index, LogBatch, LogError, LogReadError, SnapshotMeta, Term};
+use raftgrid_raft_driver::{
+    Entry, HardState, Index, LogBatch, LogError, LogReadError, SnapshotMeta, Term,
+};
 
 use crate::disk::Batch;
 use crate::limits::{ENTRY_OVERHEAD_BYTES, LOG_CACHE_BYTES_MAX, LOG_CACHE_ENTRIES_MAX};
 use crate::log::records::{
-    BASE, Base, ENTRY_END, HARD_STATE, RUN_END, TRUNCATED, encode_base, encode_entry, encode_hard_state,
-    encode_position, encode_term, entry_key, run_key,
+    BASE, Base, ENTRY_END, HARD_STATE, RUN_END, TRUNCATED, encode_base, encode_entry,
+    encode_hard_state, encode_position, encode_term, entry_key, run_key,
 };
 
 /// Returns the bytes that an entry counts when a reply is limited in size.
@@ -116,7 +118,11 @@ impl Window {
             if meta.index <= self.truncated.0 {
                 return Err(broken(
                     "write",
-                    format!("snapshot at {} is before the start of the log at {}", meta.index, self.first()),
+                    format!(
+                        "snapshot at {} is before the start of the log at {}",
+                        meta.index,
+                        self.first()
+                    ),
                 ));
             }
             truncated = (meta.index, meta.term);
@@ -137,7 +143,10 @@ impl Window {
         if keep < truncated.0 {
             return Err(broken(
                 "write",
-                format!("cannot delete the entries after {keep}: the log starts at {}", truncated.0 + 1),
+                format!(
+                    "cannot delete the entries after {keep}: the log starts at {}",
+                    truncated.0 + 1
+                ),
             ));
         }
         if keep < last {
@@ -146,12 +155,18 @@ impl Window {
             plan.truncate_after = Some(keep);
             last = keep;
         }
-        let last_term =
-            if last == truncated.0 { truncated.1 } else { self.term(last).map_err(|error| broken("write", error))? };
+        let last_term = if last == truncated.0 {
+            truncated.1
+        } else {
+            self.term(last).map_err(|error| broken("write", error))?
+        };
         self.plan_entries(&batch.entries, (last, last_term), last == truncated.0, &mut plan)?;
         if let Some(state) = &batch.hard_state {
             if state.term < self.hard_state.term {
-                return Err(broken("write", format!("the term falls from {} to {}", self.hard_state.term, state.term)));
+                return Err(broken(
+                    "write",
+                    format!("the term falls from {} to {}", self.hard_state.term, state.term),
+                ));
             }
             plan.ops.put(HARD_STATE, encode_hard_state(state));
         }
@@ -167,12 +182,18 @@ impl Window {
     ) -> Result<(), LogError> {
         for entry in entries {
             if entry.index != previous.0 + 1 {
-                return Err(broken("write", format!("gap in the log: entry {} follows {}", entry.index, previous.0)));
+                return Err(broken(
+                    "write",
+                    format!("gap in the log: entry {} follows {}", entry.index, previous.0),
+                ));
             }
             if entry.term < previous.1 || entry.term == 0 {
                 return Err(broken(
                     "write",
-                    format!("entry {} has term {} after term {}", entry.index, entry.term, previous.1),
+                    format!(
+                        "entry {} has term {} after term {}",
+                        entry.index, entry.term, previous.1
+                    ),
                 ));
             }
             if empty || entry.term != previous.1 {
@@ -233,7 +254,10 @@ impl Window {
             return Ok(None);
         }
         if index > self.last {
-            return Err(broken("compact", format!("cannot compact the log up to {index}: it ends at {}", self.last)));
+            return Err(broken(
+                "compact",
+                format!("cannot compact the log up to {index}: it ends at {}", self.last),
+            ));
         }
         let term = self.term(index).map_err(|error| broken("compact", error))?;
         let mut ops = Batch::default();

@@ -4,7 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::common::{
-    Machine, RocksMachine, SimMachine, advance, append, apply_to, bootstrap, join, voters, watermark_of,
+    Machine, RocksMachine, SimMachine, advance, append, apply_to, bootstrap, join, voters,
+    watermark_of,
 };
 use raftgrid_raft_driver::{HardState, LogBatch, LogReader, LogStore, SnapshotAnswer, Syncer};
 use raftgrid_recovery::{Recovery, recover};
@@ -25,7 +26,10 @@ fn bootstrap_writes_the_base<M: Machine>() {
         assert_eq!((reader.first_index(), reader.last_index(), reader.term(1).unwrap()), (2, 1, 1));
         let meta = booted.log.snapshot_meta();
         assert_eq!((meta.index, meta.term, meta.conf), (1, 1, voters(&[1, 2, 3])));
-        assert_eq!((booted.tables.applied(), booted.tables.conf()), ((1, 1), Some(&voters(&[1, 2, 3]))));
+        assert_eq!(
+            (booted.tables.applied(), booted.tables.conf()),
+            ((1, 1), Some(&voters(&[1, 2, 3])))
+        );
         assert_eq!(booted.tables.flushed().unwrap(), 1);
         // Without a snapshot, a bootstrap member orders one. It never returns the base.
         assert!(matches!(reader.snapshot(1, 2), SnapshotAnswer::Ordered));
@@ -45,7 +49,8 @@ fn bootstrap_members_write_the_same_base_and_open_it_again() {
 #[test]
 fn a_boot_writes_the_watermark_of_the_found_log_durably() {
     let machine = SimMachine::new();
-    let watermark = |machine: &SimMachine| machine.disk().read(&machine.dir().join("synced")).unwrap().unwrap();
+    let watermark =
+        |machine: &SimMachine| machine.disk().read(&machine.dir().join("synced")).unwrap().unwrap();
     let mut booted = machine.open(bootstrap(1, &[1])).unwrap();
     booted.log.write(append([(2, 1), (3, 1)], 1)).unwrap();
     crate::common::sync(&booted, 1);
@@ -55,7 +60,11 @@ fn a_boot_writes_the_watermark_of_the_found_log_durably() {
     let again = cut.open(bootstrap(1, &[1])).unwrap();
     assert_eq!(again.log.reader().last_index(), 3);
     let renewed = watermark(&cut);
-    assert_eq!(watermark(&cut.after_crash(crate::common::Crash::WorstPower)), renewed, "the boot fsynced it");
+    assert_eq!(
+        watermark(&cut.after_crash(crate::common::Crash::WorstPower)),
+        renewed,
+        "the boot fsynced it"
+    );
     // Index and term of the last entry, and the term and vote of the hard state: everything except
     // the number of the `Ready`.
     assert_eq!(renewed[16..48], noted[16..48]);
@@ -136,7 +145,10 @@ fn invalid_bootstrap_members_are_refused_before_anything_is_written() {
         join(0),
         empty,
     ] {
-        assert!(matches!(machine.open(mode.clone()), Err(StoreError::BootstrapMembers { .. })), "{mode:?}");
+        assert!(
+            matches!(machine.open(mode.clone()), Err(StoreError::BootstrapMembers { .. })),
+            "{mode:?}"
+        );
     }
     assert!(!machine.dir().exists());
 }
@@ -187,7 +199,8 @@ fn tables_older_than_the_start_of_the_log_are_refused() {
 /// Returns the newest write-ahead file of the log, which contains the entries.
 fn wal(dir: &Path) -> PathBuf {
     let names = fs::read_dir(dir.join("log")).unwrap().map(|entry| entry.unwrap().path());
-    let mut files: Vec<_> = names.filter(|path| path.extension().is_some_and(|kind| kind == "log")).collect();
+    let mut files: Vec<_> =
+        names.filter(|path| path.extension().is_some_and(|kind| kind == "log")).collect();
     files.sort();
     files.pop().unwrap()
 }
@@ -211,7 +224,9 @@ fn killed_replica_with_a_long_log() -> (RocksMachine, PathBuf, Vec<u8>) {
 
 fn refused_as_lost(machine: &RocksMachine, what: &str) {
     let error = match machine.open(bootstrap(2, &[1, 2, 3])) {
-        Ok(booted) => panic!("{what}: opened with the log ending at {}", booted.log.reader().last_index()),
+        Ok(booted) => {
+            panic!("{what}: opened with the log ending at {}", booted.log.reader().last_index())
+        }
         Err(error) => error,
     };
     assert!(matches!(error, StoreError::LostLog { .. }), "{what}: {error}");
@@ -261,7 +276,8 @@ fn a_torn_record_that_was_never_synced_is_not_a_loss() {
 fn the_log_ends_before_a_gap_that_was_never_synced() {
     // Keys and values as in docs/reference/storage-format.md.
     let key = |first: u8, index: u64| [&[first][..], &index.to_be_bytes()].concat();
-    let (run, entry) = (|index| key(0x10, index), |index| key(0x20, index));
+    let run = |index| key(0x10, index);
+    let entry = |index| key(0x20, index);
     let of_term_3 = [&[0][..], &3u64.to_le_bytes(), &[0; 4], b"new"].concat();
     let mut middle = Batch::default();
     middle.delete(entry(22));
@@ -271,7 +287,11 @@ fn the_log_ends_before_a_gap_that_was_never_synced() {
     // The missing batch replaced the entries from 22 on.
     let mut replacement = Batch::default();
     replacement.put(entry(23), of_term_3);
-    let cases = [(middle, [2, 2, 2, 2], 21), (first_of_a_term, [2, 2, 3, 3], 22), (replacement, [2, 2, 2, 2], 22)];
+    let cases = [
+        (middle, [2, 2, 2, 2], 21),
+        (first_of_a_term, [2, 2, 3, 3], 22),
+        (replacement, [2, 2, 2, 2], 22),
+    ];
     for (lost, terms, end) in cases {
         let machine = SimMachine::new();
         let mut booted = machine.open(bootstrap(2, &[1, 2, 3])).unwrap();
@@ -286,8 +306,14 @@ fn the_log_ends_before_a_gap_that_was_never_synced() {
         for _ in 0..2 {
             let booted = machine.open(bootstrap(2, &[1, 2, 3])).unwrap();
             assert_eq!(booted.log.reader().last_index(), end, "{lost:?}");
-            assert_eq!(booted.log.reader().entries(2, end + 1, u64::MAX).unwrap().len() as u64, end - 1);
-            assert_eq!(booted.log.initial_state().hard_state, HardState { commit: end, ..hard_state });
+            assert_eq!(
+                booted.log.reader().entries(2, end + 1, u64::MAX).unwrap().len() as u64,
+                end - 1
+            );
+            assert_eq!(
+                booted.log.initial_state().hard_state,
+                HardState { commit: end, ..hard_state }
+            );
         }
         let mut booted = machine.open(bootstrap(2, &[1, 2, 3])).unwrap();
         booted.log.write(append([(end + 1, 3)], 3)).unwrap();
@@ -308,7 +334,11 @@ fn writes_during_an_fsync_may_be_lost_without_an_error() {
     let noted = fs::read(machine.dir().join("synced")).unwrap();
     fs::write(before.dir().join("synced"), noted).unwrap();
     let booted = before.open(bootstrap(2, &[1, 2, 3])).unwrap();
-    assert_eq!(booted.log.reader().last_index(), 20, "the watermark describes the start of the fsync");
+    assert_eq!(
+        booted.log.reader().last_index(),
+        20,
+        "the watermark describes the start of the fsync"
+    );
 }
 
 #[test]
@@ -358,11 +388,17 @@ fn a_log_without_an_identity_or_without_its_tables_is_refused() {
     for text in ["", "{", "{\"format\":1}", "{\"format\":0}", "[]"] {
         let spoiled = machine.after_crash(crate::common::Crash::Process);
         fs::write(spoiled.dir().join("identity"), text).unwrap();
-        assert!(matches!(spoiled.open(bootstrap(2, &[1, 2, 3])), Err(StoreError::Corrupt { .. })), "{text:?}");
+        assert!(
+            matches!(spoiled.open(bootstrap(2, &[1, 2, 3])), Err(StoreError::Corrupt { .. })),
+            "{text:?}"
+        );
     }
     let newer = machine.after_crash(crate::common::Crash::Process);
     fs::write(newer.dir().join("identity"), "{\"format\":3,\"shape\":\"unknown\"}").unwrap();
-    assert!(matches!(newer.open(bootstrap(2, &[1, 2, 3])), Err(StoreError::NewerFormat { found: 3, .. })));
+    assert!(matches!(
+        newer.open(bootstrap(2, &[1, 2, 3])),
+        Err(StoreError::NewerFormat { found: 3, .. })
+    ));
 }
 
 #[test]
@@ -370,7 +406,12 @@ fn leftovers_are_removed_and_other_files_stay() {
     let machine = RocksMachine::new();
     drop(machine.open(bootstrap(2, &[1, 2, 3])).unwrap());
     let dir = machine.dir();
-    for name in ["state-9-0123456789abcdef", "staging-0123456789abcdef", "snapshots/making-0123456789abcdef", "blobs"] {
+    for name in [
+        "state-9-0123456789abcdef",
+        "staging-0123456789abcdef",
+        "snapshots/making-0123456789abcdef",
+        "blobs",
+    ] {
         machine.disk().create_dir(&dir.join(name)).unwrap();
         fs::write(dir.join(name).join("x"), "x").unwrap();
     }
@@ -386,18 +427,29 @@ fn invalid_batches_are_refused_and_change_nothing() {
     let mut booted = machine.open(bootstrap(2, &[1, 2, 3])).unwrap();
     advance(&mut booted, 10, 3);
     let entries = |list: &[(u64, u64)]| {
-        let entries = list.iter().map(|(index, term)| crate::common::entry(*index, *term, "x")).collect();
+        let entries =
+            list.iter().map(|(index, term)| crate::common::entry(*index, *term, "x")).collect();
         LogBatch { entries, ..LogBatch::default() }
     };
     let fallen = HardState { term: 2, vote: 0, commit: 1 };
     let cut = LogBatch { truncate_after: Some(0), ..LogBatch::default() };
     let old = LogBatch { hard_state: Some(fallen), ..LogBatch::default() };
-    for bad in [entries(&[(12, 3)]), entries(&[(11, 3), (13, 3)]), entries(&[(11, 2)]), entries(&[(1, 1)]), cut, old] {
+    for bad in [
+        entries(&[(12, 3)]),
+        entries(&[(11, 3), (13, 3)]),
+        entries(&[(11, 2)]),
+        entries(&[(1, 1)]),
+        cut,
+        old,
+    ] {
         assert!(booted.log.write(bad.clone()).is_err(), "{bad:?}");
     }
     assert!(booted.log.compact(11).is_err());
     let reader = booted.log.reader();
-    assert_eq!((reader.first_index(), reader.last_index(), booted.log.hard_state().term), (2, 10, 3));
+    assert_eq!(
+        (reader.first_index(), reader.last_index(), booted.log.hard_state().term),
+        (2, 10, 3)
+    );
     booted.log.write(entries(&[(11, 3)])).unwrap();
 }
 
@@ -429,7 +481,10 @@ fn a_cluster_is_created_only_with_permission_and_a_refusal_leaves_the_directory_
     machine.open(join(4)).expect("it can join under another id");
 
     let machine = RocksMachine::new();
-    drop(Store::open_with(machine.disk(), &machine.dir(), mode.clone(), |_| Ok(())).expect("created"));
+    drop(
+        Store::open_with(machine.disk(), &machine.dir(), mode.clone(), |_| Ok(()))
+            .expect("created"),
+    );
     let again = Store::open_with(machine.disk(), &machine.dir(), mode, |_| panic!("it exists"));
     assert!(!again.expect("opened").report.created);
 }

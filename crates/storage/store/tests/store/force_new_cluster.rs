@@ -7,13 +7,16 @@ use std::path::Path;
 use crate::common::{Budget, FaultDisk, Machine, RocksMachine, SimMachine, bootstrap};
 use bytes::Bytes;
 use raftgrid_proto::v1::{
-    Assign, Assignment, Command, Command_oneof_kind as Kind, MemberRow, PutMember, RegisterNode, SubmitTask, TaskStatus,
+    Assign, Assignment, Command, Command_oneof_kind as Kind, MemberRow, PutMember, RegisterNode,
+    SubmitTask, TaskStatus,
 };
 use raftgrid_raft_driver::pack::pack_front;
 use raftgrid_raft_driver::{Entry, EntryKind, HardState, LogBatch, LogReader, LogStore};
 use raftgrid_recovery::limits::{BASE_EPOCH_UNIX_S, BASE_GAP};
 use raftgrid_recovery::{Recovery, Restoration, RestoreFile, new_cluster_id, recover, restore};
-use raftgrid_state_machine::{apply, check_invariants, command, encode_batch, force_new_cluster, views};
+use raftgrid_state_machine::{
+    apply, check_invariants, command, encode_batch, force_new_cluster, views,
+};
 use raftgrid_store::{BootMode, Booted, Disk, Store, StoreError};
 
 const PLENTY: i64 = 1 << 40;
@@ -30,7 +33,11 @@ fn submit(id: &str) -> Command {
 }
 
 fn member(node_id: u64) -> Command {
-    command(Kind::put_member(PutMember { node_id, raft_address: format!("{node_id}:1"), ..PutMember::default() }))
+    command(Kind::put_member(PutMember {
+        node_id,
+        raft_address: format!("{node_id}:1"),
+        ..PutMember::default()
+    }))
 }
 
 fn node(id: &str) -> Command {
@@ -40,7 +47,8 @@ fn node(id: &str) -> Command {
 }
 
 fn assign(task: &str, node: &str) -> Command {
-    let one = Assignment { task_id: task.to_owned(), node_id: node.to_owned(), ..Assignment::default() };
+    let one =
+        Assignment { task_id: task.to_owned(), node_id: node.to_owned(), ..Assignment::default() };
     command(Kind::assign(Assign { assignments: vec![one].into(), ..Assign::default() }))
 }
 
@@ -51,7 +59,13 @@ fn entry(index: u64, term: u64, commands: Vec<Command>) -> Entry {
 }
 
 fn change(index: u64, term: u64) -> Entry {
-    Entry { index, term, kind: EntryKind::ConfChangeV2, data: Bytes::from_static(b"a change"), context: Bytes::new() }
+    Entry {
+        index,
+        term,
+        kind: EntryKind::ConfChangeV2,
+        data: Bytes::from_static(b"a change"),
+        context: Bytes::new(),
+    }
 }
 
 fn write<D: Disk>(booted: &mut Booted<D>, entries: Vec<Entry>, commit: u64) {
@@ -93,12 +107,18 @@ fn recovery_settings() -> Recovery {
 /// term are above all old ones.
 fn check_recovered<D: Disk>(booted: &Booted<D>) {
     for task in ["applied", "leased", "committed", "perhaps", "last"] {
-        assert!(views::get_task(&booted.tables, task).expect("readable").is_some(), "{task} is lost");
+        assert!(
+            views::get_task(&booted.tables, task).expect("readable").is_some(),
+            "{task} is lost"
+        );
     }
     assert_eq!(booted.tables.conf().expect("a configuration").voters, [1]);
     let (index, term) = booted.tables.applied();
     assert!(index >= 9 + BASE_GAP && term == 4, "{index} {term}");
-    assert_eq!((booted.log.reader().first_index(), booted.log.reader().last_index()), (index + 1, index));
+    assert_eq!(
+        (booted.log.reader().first_index(), booted.log.reader().last_index()),
+        (index + 1, index)
+    );
     assert_eq!(booted.log.initial_state().hard_state, HardState { term, vote: 0, commit: index });
     let ever = views::members_with_removed(&booted.tables).expect("readable");
     let closed: Vec<u64> = ever.iter().filter(|row| row.removed).map(|row| row.node_id).collect();
@@ -112,10 +132,14 @@ fn a_recovered_replica_keeps_all_data<M: Machine>() {
     let machine = M::new();
     member_of_three(&mut machine.open(bootstrap(1, &MEMBERS)).expect("founded"));
     let dry =
-        recover(machine.disk(), &machine.dir(), Recovery { dry_run: true, ..recovery_settings() }).expect("looked at");
+        recover(machine.disk(), &machine.dir(), Recovery { dry_run: true, ..recovery_settings() })
+            .expect("looked at");
     assert_eq!((dry.committed, dry.last, dry.changes_dropped), (5, (9, 3), 2));
     assert_eq!(dry.voters, MEMBERS);
-    assert_eq!(machine.open(bootstrap(1, &MEMBERS)).expect("untouched").log.reader().last_index(), 9);
+    assert_eq!(
+        machine.open(bootstrap(1, &MEMBERS)).expect("untouched").log.reader().last_index(),
+        9
+    );
     let done = recover(machine.disk(), &machine.dir(), recovery_settings()).expect("recovered");
     assert_eq!(done.old_cluster_id, "grid-1");
     // Both the usual settings and the new cluster id open it. Its identity has the new id.
@@ -142,17 +166,20 @@ fn a_directory_in_use_or_of_another_node_or_without_state_is_not_recovered() {
     let mut booted = machine.open(bootstrap(1, &MEMBERS)).expect("founded");
     member_of_three(&mut booted);
     let refused = |recovery, expected: &str| {
-        let error = recover(machine.disk(), &machine.dir(), recovery).expect_err("refused").to_string();
+        let error =
+            recover(machine.disk(), &machine.dir(), recovery).expect_err("refused").to_string();
         assert!(error.contains(expected), "{error}");
     };
     refused(recovery_settings(), "another process has it open");
     drop(booted);
     refused(Recovery { node_id: 2, ..recovery_settings() }, "belongs to replica 1");
     let empty = RocksMachine::new();
-    let error = recover(empty.disk(), &empty.dir(), recovery_settings()).expect_err("refused").to_string();
+    let error =
+        recover(empty.disk(), &empty.dir(), recovery_settings()).expect_err("refused").to_string();
     assert!(error.contains("no replica's data"), "{error}");
     drop(empty.open(crate::common::join(1)).expect("joined"));
-    let error = recover(empty.disk(), &empty.dir(), recovery_settings()).expect_err("refused").to_string();
+    let error =
+        recover(empty.disk(), &empty.dir(), recovery_settings()).expect_err("refused").to_string();
     assert!(error.contains("never got any state"), "{error}");
 }
 
@@ -162,7 +189,10 @@ fn an_interrupted_recovery_can_be_repeated_and_loses_nothing() {
     for changes in 0.. {
         let machine = SimMachine::new();
         let disk = FaultDisk { inner: machine.disk(), budget: Budget::new(PLENTY) };
-        member_of_three(&mut Store::open(disk.clone(), &machine.dir(), bootstrap(1, &MEMBERS)).expect("founded"));
+        member_of_three(
+            &mut Store::open(disk.clone(), &machine.dir(), bootstrap(1, &MEMBERS))
+                .expect("founded"),
+        );
         disk.budget.set(changes);
         let first = recover(disk.clone(), &machine.dir(), recovery_settings());
         let done = !disk.budget.is_spent();
@@ -171,20 +201,28 @@ fn an_interrupted_recovery_can_be_repeated_and_loses_nothing() {
             let next = machine.after_crash(crash);
             match recover(next.disk(), &next.dir(), recovery_settings()) {
                 Ok(_) => ended.push(false),
-                Err(StoreError::NewCluster { cause, .. }) if cause.contains("the only member already") => {
+                Err(StoreError::NewCluster { cause, .. })
+                    if cause.contains("the only member already") =>
+                {
                     ended.push(true)
                 }
                 Err(error) => panic!("after {changes} changes and {crash:?}: {error}"),
             }
             let booted = next.open(bootstrap(1, &MEMBERS)).expect("it opens");
             check_recovered(&booted);
-            assert_ne!(booted.identity.cluster_id, "grid-1", "a recovered replica must not use the old cluster id");
+            assert_ne!(
+                booted.identity.cluster_id, "grid-1",
+                "a recovered replica must not use the old cluster id"
+            );
         }
         if done {
             break;
         }
     }
-    assert!(ended.contains(&false) && ended.contains(&true), "the recovery was stopped before and after its last step");
+    assert!(
+        ended.contains(&false) && ended.contains(&true),
+        "the recovery was stopped before and after its last step"
+    );
 }
 
 /// Names and contents of a snapshot's files.
@@ -201,12 +239,20 @@ fn files<D: Disk>(booted: &Booted<D>) -> ((u64, u64), Files) {
         }
         data
     };
-    let all = reader.files().iter().map(|file| (file.name.clone(), read(&file.name, file.bytes))).collect();
+    let all = reader
+        .files()
+        .iter()
+        .map(|file| (file.name.clone(), read(&file.name, file.bytes)))
+        .collect();
     ((made.meta.index, made.meta.term), all)
 }
 
 fn bootstrap_members() -> Vec<MemberRow> {
-    let row = |node_id| MemberRow { node_id, raft_address: format!("new-{node_id}:1"), ..MemberRow::default() };
+    let row = |node_id| MemberRow {
+        node_id,
+        raft_address: format!("new-{node_id}:1"),
+        ..MemberRow::default()
+    };
     [1, 2].map(row).to_vec()
 }
 
@@ -228,7 +274,10 @@ fn restore_to<D: Disk>(
         settle: &|rows| force_new_cluster::replace_members(rows, &members, &|_| vec![1, 2]),
     };
     let each = |(name, data): &(String, Vec<u8>)| {
-        Ok(RestoreFile { name: name.clone(), content: Box::new(std::io::Cursor::new(data.clone())) })
+        Ok(RestoreFile {
+            name: name.clone(),
+            content: Box::new(std::io::Cursor::new(data.clone())),
+        })
     };
     restore(disk, dir, &plan, files.iter().map(each), || Ok(()))
 }
@@ -242,16 +291,28 @@ fn a_restored_cluster_has_the_rows<M: Machine>() {
     let mut seen = Vec::new();
     for node_id in [1, 2] {
         let machine = M::new();
-        let done = restore_to(machine.disk(), &machine.dir(), node_id, applied, &files).expect("restored");
+        let done =
+            restore_to(machine.disk(), &machine.dir(), node_id, applied, &files).expect("restored");
         assert_eq!(done.leases_ended, 1);
-        let mode = BootMode::Bootstrap { cluster_id: "grid-2".to_owned(), node_id, bootstrap_members: vec![1, 2] };
+        let mode = BootMode::Bootstrap {
+            cluster_id: "grid-2".to_owned(),
+            node_id,
+            bootstrap_members: vec![1, 2],
+        };
         let booted = machine.open(mode).expect("a bootstrap member's start opens it");
         assert_eq!(booted.identity.cluster_id, new_cluster_id("grid-2", 77));
         assert_eq!(booted.tables.conf().expect("a configuration").voters, [1, 2]);
-        assert_eq!((booted.tables.applied(), booted.log.reader().last_index()), (done.base, done.base.0));
+        assert_eq!(
+            (booted.tables.applied(), booted.log.reader().last_index()),
+            (done.base, done.base.0)
+        );
         assert!(done.base.0 >= 4 + BASE_GAP && done.base.1 == 2, "{:?}", done.base);
         let leased = views::task_row(&booted.tables, "leased").expect("readable").expect("there");
-        assert_eq!((leased.open_epoch, leased.get_task().status), (0, TaskStatus::PENDING), "tried again");
+        assert_eq!(
+            (leased.open_epoch, leased.get_task().status),
+            (0, TaskStatus::PENDING),
+            "tried again"
+        );
         assert!(views::get_task(&booted.tables, "applied").expect("readable").is_some());
         let members = views::members_with_removed(&booted.tables).expect("readable");
         assert_eq!(members, bootstrap_members(), "the members of the old cluster are gone");
@@ -274,11 +335,16 @@ fn an_invalid_backup_is_refused_and_an_incomplete_restore_does_not_start() {
     let mut booted = donor.open(bootstrap(1, &MEMBERS)).expect("founded");
     member_of_three(&mut booted);
     let (applied, files) = files(&booted);
-    let bootstrap_member =
-        BootMode::Bootstrap { cluster_id: "grid-2".to_owned(), node_id: 1, bootstrap_members: vec![1, 2] };
+    let bootstrap_member = BootMode::Bootstrap {
+        cluster_id: "grid-2".to_owned(),
+        node_id: 1,
+        bootstrap_members: vec![1, 2],
+    };
     let refused = |applied, files: &[(String, Vec<u8>)], expected: &str| {
         let machine = RocksMachine::new();
-        let error = restore_to(machine.disk(), &machine.dir(), 1, applied, files).expect_err("refused").to_string();
+        let error = restore_to(machine.disk(), &machine.dir(), 1, applied, files)
+            .expect_err("refused")
+            .to_string();
         assert!(error.contains(expected), "{error}");
         assert!(
             matches!(machine.open(bootstrap_member.clone()), Err(StoreError::OtherCluster { .. })),
@@ -295,6 +361,8 @@ fn an_invalid_backup_is_refused_and_an_incomplete_restore_does_not_start() {
     refused(applied, &rotten, "failed to");
     let machine = RocksMachine::new();
     restore_to(machine.disk(), &machine.dir(), 1, applied, &files).expect("restored");
-    let again = restore_to(machine.disk(), &machine.dir(), 1, applied, &files).expect_err("refused").to_string();
+    let again = restore_to(machine.disk(), &machine.dir(), 1, applied, &files)
+        .expect_err("refused")
+        .to_string();
     assert!(again.contains("not empty"), "{again}");
 }

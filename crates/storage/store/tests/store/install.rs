@@ -2,8 +2,8 @@
 //! next boot must find the old log with the old tables, or the new log with the new tables.
 
 use crate::common::{
-    Budget, Crash, FaultDisk, Machine, RocksMachine, SimMachine, advance, append, bootstrap, donor, join, transfer,
-    watermark_of,
+    Budget, Crash, FaultDisk, Machine, RocksMachine, SimMachine, advance, append, bootstrap, donor,
+    join, transfer, watermark_of,
 };
 use raftgrid_raft_driver::{HardState, LogBatch, LogReader, LogStore, Snapshot, Syncer};
 use raftgrid_state_machine::{Rows, Table};
@@ -26,9 +26,15 @@ enum Reached {
 }
 
 fn install<A: Disk, D: Disk>(donor: &Booted<A>, made: &Snapshot, to: &mut Booted<D>) -> Reached {
-    let Ok(snapshot) = transfer(&donor.snapshots, made, &to.snapshots) else { return Reached::Nothing };
+    let Ok(snapshot) = transfer(&donor.snapshots, made, &to.snapshots) else {
+        return Reached::Nothing;
+    };
     let hard_state = HardState { term: 4, vote: 0, commit: 20 };
-    let batch = LogBatch { snapshot: Some(snapshot.clone()), hard_state: Some(hard_state), ..LogBatch::default() };
+    let batch = LogBatch {
+        snapshot: Some(snapshot.clone()),
+        hard_state: Some(hard_state),
+        ..LogBatch::default()
+    };
     if to.log.write(batch).is_err() {
         return Reached::Staged;
     }
@@ -112,7 +118,10 @@ fn stop_after_each_change_of_an_install<M: Machine>(mode: BootMode) {
     }
     seen.dedup();
     // The budget has stopped the install at every stage.
-    assert_eq!(seen, [Reached::Nothing, Reached::Staged, Reached::Written, Reached::Synced, Reached::Restored]);
+    assert_eq!(
+        seen,
+        [Reached::Nothing, Reached::Staged, Reached::Written, Reached::Synced, Reached::Restored]
+    );
 }
 
 #[test]
@@ -140,7 +149,10 @@ fn an_install_succeeds_even_if_the_old_state_cannot_be_removed() {
         if install(&donor, &made, &mut booted) == Reached::Restored {
             // The removal comes last, so it was the change that failed.
             assert!(disk.budget.is_spent());
-            assert_eq!(booted.tables.get(Table::Task, b"from").unwrap().as_deref(), Some(&b"donor"[..]));
+            assert_eq!(
+                booted.tables.get(Table::Task, b"from").unwrap().as_deref(),
+                Some(&b"donor"[..])
+            );
             break;
         }
     }
@@ -161,8 +173,15 @@ fn stop_after_each_change_of_a_first_start<M: Machine>(mode: BootMode) {
                 panic!("after {changes} changes and {crash:?}: {error}");
             });
             let reader = booted.log.reader();
-            let expected = if matches!(mode, BootMode::Bootstrap { .. }) { (2, 1, (1, 1)) } else { (1, 0, (0, 0)) };
-            assert_eq!((reader.first_index(), reader.last_index(), booted.tables.applied()), expected);
+            let expected = if matches!(mode, BootMode::Bootstrap { .. }) {
+                (2, 1, (1, 1))
+            } else {
+                (1, 0, (0, 0))
+            };
+            assert_eq!(
+                (reader.first_index(), reader.last_index(), booted.tables.applied()),
+                expected
+            );
             // Once the replica was open, others may know it. So it must keep its identity.
             assert!(uuid.is_none_or(|uuid| uuid == booted.identity.store_uuid && !booted.report.created));
             assert_eq!(leftovers(&next, &booted), Vec::<String>::new());
@@ -199,11 +218,13 @@ fn a_crash_while_the_log_is_shortened_is_not_taken_for_a_loss() {
         disk.budget.set(changes);
         let written = booted.log.write(append([(5, 2), (6, 2)], 4)).is_ok();
         let hard_state = booted.log.hard_state();
-        let synced = written && booted.log.syncer().sync(watermark_of(&booted.log, 3, hard_state)).is_ok();
+        let synced =
+            written && booted.log.syncer().sync(watermark_of(&booted.log, 3, hard_state)).is_ok();
         for crash in SimMachine::crashes() {
             let next = machine.after_crash(crash);
-            let booted =
-                next.open(mode.clone()).unwrap_or_else(|error| panic!("{changes} changes, {crash:?}: {error}"));
+            let booted = next
+                .open(mode.clone())
+                .unwrap_or_else(|error| panic!("{changes} changes, {crash:?}: {error}"));
             let last = booted.log.reader().last_index();
             assert!(if synced { last == 6 } else { last == 9 || last == 6 }, "{last}");
         }
@@ -220,7 +241,10 @@ fn a_missing_staged_state_is_never_installed() {
         let mut snapshot = Snapshot { name: name.into(), ..Snapshot::default() };
         snapshot.meta.index = 20;
         snapshot.meta.term = 4;
-        assert!(booted.log.write(LogBatch { snapshot: Some(snapshot), ..LogBatch::default() }).is_err(), "{name}");
+        assert!(
+            booted.log.write(LogBatch { snapshot: Some(snapshot), ..LogBatch::default() }).is_err(),
+            "{name}"
+        );
     }
     assert_eq!(booted.log.reader().last_index(), 10);
 }
@@ -229,7 +253,8 @@ fn corrupt_transfers_are_refused<M: Machine>() {
     let (_donor_machine, donor, made) = donor::<M>(20, 4);
     let (machine, _disk, booted) = prepared::<M>(&bootstrap(2, &[1, 2, 3]));
     let reader = donor.snapshots.open(&made.name).unwrap();
-    let full = |name: &str| reader.files().iter().find(|file| file.bytes > 0 && file.name.ends_with(name));
+    let full =
+        |name: &str| reader.files().iter().find(|file| file.bytes > 0 && file.name.ends_with(name));
     let data = full(".sst").expect("a file with rows").name.clone();
     for damage in ["flip", "leave out", "other index"] {
         let index = if damage == "other index" { 21 } else { 20 };
@@ -250,7 +275,9 @@ fn corrupt_transfers_are_refused<M: Machine>() {
     }
     let mut staging = booted.snapshots.stage(20, 4).unwrap();
     staging.write("a", 0, b"123").unwrap();
-    for (file, offset) in [("a", 0), ("a", 4), ("../a", 0), (".a", 0), ("b/c", 0), ("b", 1), ("SNAPSHOT", 0)] {
+    for (file, offset) in
+        [("a", 0), ("a", 4), ("../a", 0), (".a", 0), ("b/c", 0), ("b", 1), ("SNAPSHOT", 0)]
+    {
         assert!(staging.write(file, offset, b"x").is_err(), "{file} at {offset}");
     }
     drop(staging);

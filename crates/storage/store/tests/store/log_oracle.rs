@@ -10,7 +10,8 @@ use raft::storage::{MemStorage, Storage};
 
 use crate::common::{Machine, RocksMachine, SimMachine, bootstrap, donor, transfer, watermark_of};
 use raftgrid_raft_driver::{
-    Entry, EntryKind, HardState, Index, LogBatch, LogReadError, LogReader, LogStore, Snapshot, Syncer, Term,
+    Entry, EntryKind, HardState, Index, LogBatch, LogReadError, LogReader, LogStore, Snapshot,
+    Syncer, Term,
 };
 use raftgrid_store::Booted;
 
@@ -78,7 +79,8 @@ impl<M: Machine> Pair<M> {
             Step::Append { back, count, bump, size } => self.append(back, count, bump, size),
             Step::Vote { bump, vote } => {
                 let term = self.hard_state.term + u64::from(bump);
-                let vote = if bump || self.hard_state.vote == 0 { vote } else { self.hard_state.vote };
+                let vote =
+                    if bump || self.hard_state.vote == 0 { vote } else { self.hard_state.vote };
                 let state = HardState { term, vote, ..self.hard_state };
                 self.write(LogBatch { hard_state: Some(state), ..LogBatch::default() });
             }
@@ -102,7 +104,8 @@ impl<M: Machine> Pair<M> {
 
     fn sync(&mut self) {
         self.ready += 1;
-        let (ready, state) = (self.ready, self.hard_state);
+        let ready = self.ready;
+        let state = self.hard_state;
         let log = &self.booted().log;
         log.syncer().sync(watermark_of(log, ready, state)).unwrap();
     }
@@ -110,7 +113,8 @@ impl<M: Machine> Pair<M> {
     fn append(&mut self, back: u64, count: u64, bump: bool, size: usize) {
         let applied = self.booted().tables.applied().0;
         let last = self.oracle.last_index().unwrap();
-        let after = last.saturating_sub(back).max(applied.max(self.oracle.first_index().unwrap() - 1));
+        let after =
+            last.saturating_sub(back).max(applied.max(self.oracle.first_index().unwrap() - 1));
         // Only the leader of a higher term replaces entries. Its first entries may be of an older
         // term.
         let term = self.hard_state.term + u64::from(bump || after < last);
@@ -119,7 +123,8 @@ impl<M: Machine> Pair<M> {
             .map(|at| Entry {
                 index: after + at,
                 term: if at <= count / 2 { start_term } else { term },
-                kind: [EntryKind::Normal, EntryKind::ConfChange, EntryKind::ConfChangeV2][(at % 3) as usize],
+                kind: [EntryKind::Normal, EntryKind::ConfChange, EntryKind::ConfChangeV2]
+                    [(at % 3) as usize],
                 data: Bytes::from(vec![at as u8; if at % 4 == 0 { 0 } else { size }]),
                 context: Bytes::from(vec![7; size % 5]),
             })
@@ -132,7 +137,8 @@ impl<M: Machine> Pair<M> {
     }
 
     fn compact(&mut self, tenths: u64) {
-        let (first, last) = (self.oracle.first_index().unwrap(), self.oracle.last_index().unwrap());
+        let first = self.oracle.first_index().unwrap();
+        let last = self.oracle.last_index().unwrap();
         let applied = self.booted().tables.applied();
         let index = (first - 1) + (last + 1 - first) * tenths / 10;
         if index > applied.0 {
@@ -146,7 +152,8 @@ impl<M: Machine> Pair<M> {
         // snapshot at that index keeps it.
         if index >= first {
             let term = self.oracle.term(index).unwrap();
-            let tail = self.oracle.entries(index + 1, last + 1, None, GetEntriesContext::empty(false));
+            let tail =
+                self.oracle.entries(index + 1, last + 1, None, GetEntriesContext::empty(false));
             let tail = if index < last { tail.unwrap() } else { Vec::new() };
             self.oracle = MemStorage::new();
             self.oracle.wl().apply_snapshot(oracle_snapshot(index, term)).unwrap();
@@ -159,10 +166,15 @@ impl<M: Machine> Pair<M> {
         let index = applied.max(self.oracle.first_index().unwrap()) + ahead;
         let term = self.hard_state.term + u64::from(bump);
         let (_machine, donor, made) = donor::<M>(index, term);
-        let snapshot: Snapshot = transfer(&donor.snapshots, &made, &self.booted().snapshots).unwrap();
+        let snapshot: Snapshot =
+            transfer(&donor.snapshots, &made, &self.booted().snapshots).unwrap();
         let vote = if bump { 0 } else { self.hard_state.vote };
         let state = HardState { term, vote, commit: index };
-        self.write(LogBatch { snapshot: Some(snapshot.clone()), hard_state: Some(state), ..LogBatch::default() });
+        self.write(LogBatch {
+            snapshot: Some(snapshot.clone()),
+            hard_state: Some(state),
+            ..LogBatch::default()
+        });
         self.sync();
         self.booted().tables.restore(&snapshot).unwrap();
         self.oracle.wl().apply_snapshot(oracle_snapshot(index, term)).unwrap();
@@ -173,23 +185,41 @@ impl<M: Machine> Pair<M> {
         let log = &self.booted.as_ref().expect("open").log;
         assert_eq!(log.hard_state(), hard_state);
         let reader = log.reader();
-        let (first, last) = (self.oracle.first_index().unwrap(), self.oracle.last_index().unwrap());
+        let first = self.oracle.first_index().unwrap();
+        let last = self.oracle.last_index().unwrap();
         assert_eq!((reader.first_index(), reader.last_index()), (first, last));
         for index in first - 1..=last {
-            assert_eq!(reader.term(index).unwrap(), self.oracle.term(index).unwrap(), "term of {index}");
+            assert_eq!(
+                reader.term(index).unwrap(),
+                self.oracle.term(index).unwrap(),
+                "term of {index}"
+            );
         }
         assert!(first < 2 || matches!(reader.term(first - 2), Err(LogReadError::Compacted)));
         assert!(matches!(reader.term(last + 1), Err(LogReadError::Unavailable)));
         assert!(matches!(reader.entries(first - 1, first, u64::MAX), Err(LogReadError::Compacted)));
-        assert!(matches!(reader.entries(last + 1, last + 2, u64::MAX), Err(LogReadError::Unavailable)));
+        assert!(matches!(
+            reader.entries(last + 1, last + 2, u64::MAX),
+            Err(LogReadError::Unavailable)
+        ));
         for low in first..=last {
-            let want = self.oracle.entries(low, last + 1, None, GetEntriesContext::empty(false)).unwrap();
+            let want =
+                self.oracle.entries(low, last + 1, None, GetEntriesContext::empty(false)).unwrap();
             let got = reader.entries(low, last + 1, u64::MAX).unwrap();
-            assert_eq!(got.iter().map(oracle_entry).collect::<Vec<_>>(), want, "entries from {low}");
+            assert_eq!(
+                got.iter().map(oracle_entry).collect::<Vec<_>>(),
+                want,
+                "entries from {low}"
+            );
             for limit in [0, 100, 1_000] {
                 let some = reader.entries(low, last + 1, limit).unwrap();
-                assert!(!some.is_empty() && some[..] == got[..some.len()], "a prefix of at least one");
-                let data = |entries: &[Entry]| entries.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
+                assert!(
+                    !some.is_empty() && some[..] == got[..some.len()],
+                    "a prefix of at least one"
+                );
+                let data = |entries: &[Entry]| {
+                    entries.iter().map(|entry| entry.data.len() as u64).sum::<u64>()
+                };
                 assert!(some.len() == 1 || data(&some) <= limit);
             }
         }

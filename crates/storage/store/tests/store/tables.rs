@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use crate::common::{
-    Budget, FaultDisk, Machine, RocksMachine, SimMachine, advance, append, apply_to, bootstrap, donor, put, transfer,
-    voters,
+    Budget, FaultDisk, Machine, RocksMachine, SimMachine, advance, append, apply_to, bootstrap,
+    donor, put, transfer, voters,
 };
 use raftgrid_raft_driver::{HardState, LogBatch, LogReader, LogStore, Snapshot, SnapshotAnswer};
 use raftgrid_state_machine::keys::ONLY;
@@ -27,7 +27,9 @@ fn triple(index: u64) -> Vec<Change> {
 }
 
 fn number(rows: &impl Rows, table: Table, key: &[u8]) -> u64 {
-    rows.get(table, key).unwrap().map_or(1, |value| String::from_utf8_lossy(&value[..20]).parse().unwrap())
+    rows.get(table, key)
+        .unwrap()
+        .map_or(1, |value| String::from_utf8_lossy(&value[..20]).parse().unwrap())
 }
 
 #[test]
@@ -71,7 +73,8 @@ fn the_tables_answer_like_rows_in_memory() {
         let keys: [&[u8]; 7] = [b"", b"a", b"ab", b"b", b"\x00", b"\xff", b"\xff\xff"];
         let mut changes = Vec::new();
         for table in [Table::Meta, Table::Task, Table::TaskById, Table::Digest] {
-            changes.extend(keys.iter().map(|key| put(table, key, &[&[table as u8], *key].concat())));
+            changes
+                .extend(keys.iter().map(|key| put(table, key, &[&[table as u8], *key].concat())));
         }
         changes.push(Change { table: Table::Task, key: b"ab".to_vec(), value: None });
         oracle.write(&changes);
@@ -79,7 +82,10 @@ fn the_tables_answer_like_rows_in_memory() {
         let view = booted.tables.view();
         for table in [Table::Meta, Table::Task, Table::TaskById, Table::Node, Table::Digest] {
             for from in keys {
-                assert_eq!(booted.tables.get(table, from).unwrap(), oracle.get(table, from).unwrap());
+                assert_eq!(
+                    booted.tables.get(table, from).unwrap(),
+                    oracle.get(table, from).unwrap()
+                );
                 // `MemRows`, like any sorted map, requires `from <= to`.
                 for to in keys.into_iter().filter(|to| to.is_empty() || from <= *to) {
                     let all = |rows: &dyn Rows, back: bool, limit: usize| {
@@ -97,7 +103,11 @@ fn the_tables_answer_like_rows_in_memory() {
                     };
                     for (back, limit) in [(false, 99), (true, 99), (false, 2), (true, 2)] {
                         let want = all(&oracle, back, limit);
-                        assert_eq!(all(&booted.tables, back, limit), want, "{table:?} {from:?}..{to:?}");
+                        assert_eq!(
+                            all(&booted.tables, back, limit),
+                            want,
+                            "{table:?} {from:?}..{to:?}"
+                        );
                         assert_eq!(all(&view, back, limit), want, "{table:?} {from:?}..{to:?}");
                     }
                 }
@@ -125,11 +135,16 @@ fn snapshots_made_during_writes_are_consistent() {
                 let mut joiner = target.open(crate::common::join(4)).unwrap();
                 let received = transfer(&snapshot_store, &snapshot, &joiner.snapshots).unwrap();
                 let hard_state = HardState { term: 9, vote: 0, commit: received.meta.index };
-                let batch =
-                    LogBatch { snapshot: Some(received.clone()), hard_state: Some(hard_state), ..LogBatch::default() };
+                let batch = LogBatch {
+                    snapshot: Some(received.clone()),
+                    hard_state: Some(hard_state),
+                    ..LogBatch::default()
+                };
                 joiner.log.write(batch).unwrap();
                 joiner.tables.restore(&received).unwrap();
-                for (table, key) in [(Table::Task, b"a"), (Table::Node, b"b"), (Table::Digest, b"c")] {
+                for (table, key) in
+                    [(Table::Task, b"a"), (Table::Node, b"b"), (Table::Digest, b"c")]
+                {
                     assert_eq!(number(&joiner.tables, table, key), snapshot.meta.index);
                 }
                 made.push(snapshot.meta.index);
@@ -235,7 +250,13 @@ fn a_corrupt_snapshot_is_removed_when_it_is_sent_again() {
     let made = sent_once(&mut booted);
     let sending = booted.snapshots.open(&made.name).unwrap();
     let folder = machine.dir().join("snapshots").join(&made.name);
-    let table = sending.files().iter().find(|file| file.name.ends_with(".sst")).expect("it has rows").name.clone();
+    let table = sending
+        .files()
+        .iter()
+        .find(|file| file.name.ends_with(".sst"))
+        .expect("it has rows")
+        .name
+        .clone();
     // The file is a hard link to a file of the tables in use. So corrupt a copy of it.
     let mut bytes = std::fs::read(folder.join(&table)).unwrap();
     bytes.iter_mut().take(64).for_each(|byte| *byte ^= 0x55);
@@ -259,7 +280,10 @@ fn a_snapshot_stays_if_its_check_fails_for_another_reason() {
     let mut booted = Store::open(disk, &machine.dir(), bootstrap(2, &[1, 2, 3])).unwrap();
     let made = sent_once(&mut booted);
     budget.set(-1);
-    assert!(matches!(booted.snapshots.open(&made.name), Err(StoreError::Disk(_))), "the disk does not answer");
+    assert!(
+        matches!(booted.snapshots.open(&made.name), Err(StoreError::Disk(_))),
+        "the disk does not answer"
+    );
     assert_eq!(booted.snapshots.newest().as_ref(), Some(&made));
     budget.set(1 << 40);
     assert_eq!(booted.snapshots.open(&made.name).unwrap().snapshot(), &made);
@@ -298,14 +322,24 @@ fn a_restore_replaces_the_state_and_old_views_stay_valid() {
     let mut booted = machine.open(bootstrap(2, &[1, 2, 3])).unwrap();
     advance(&mut booted, 10, 2);
     booted.tables.flush().unwrap();
-    let (old_view, reader, old_dir) = (booted.tables.view(), booted.tables.reader(), booted.log.state_dir());
+    let old_view = booted.tables.view();
+    let reader = booted.tables.reader();
+    let old_dir = booted.log.state_dir();
     let unused = transfer(&donor.snapshots, &made, &booted.snapshots).unwrap();
     let received = transfer(&donor.snapshots, &made, &booted.snapshots).unwrap();
     let hard_state = HardState { term: 4, vote: 0, commit: 50 };
-    let batch = LogBatch { snapshot: Some(received.clone()), hard_state: Some(hard_state), ..LogBatch::default() };
+    let batch = LogBatch {
+        snapshot: Some(received.clone()),
+        hard_state: Some(hard_state),
+        ..LogBatch::default()
+    };
     booted.log.write(batch).unwrap();
     crate::common::sync(&booted, 3);
-    assert_eq!(booted.tables.applied(), (10, 2), "the tables change only when the apply thread restores the snapshot");
+    assert_eq!(
+        booted.tables.applied(),
+        (10, 2),
+        "the tables change only when the apply thread restores the snapshot"
+    );
     booted.tables.restore(&received).unwrap();
     booted.tables.restore(&received).unwrap();
     assert_eq!((booted.tables.applied(), booted.tables.flushed().unwrap()), ((50, 4), 50));

@@ -4,7 +4,8 @@
 use std::borrow::Cow;
 
 use crate::common::{
-    Budget, FaultDisk, Machine, RocksMachine, SimMachine, advance, bootstrap, donor, put, sync, transfer,
+    Budget, FaultDisk, Machine, RocksMachine, SimMachine, advance, bootstrap, donor, put, sync,
+    transfer,
 };
 use raftgrid_raft_driver::{HardState, LogBatch, LogStore};
 use raftgrid_state_machine::rows::TAIL_BYTES_MAX;
@@ -31,7 +32,10 @@ fn compare<D: Disk>(tables: &StateTables<D>) {
     let view = tables.view();
     for number in 0..KEYS {
         let from = [number];
-        assert!(tables.get(Table::Round, &from).unwrap() == view.get(Table::Round, &from).unwrap(), "row {number}");
+        assert!(
+            tables.get(Table::Round, &from).unwrap() == view.get(Table::Round, &from).unwrap(),
+            "row {number}"
+        );
         for to in [Vec::new(), vec![number], vec![number + 3]] {
             for (back, most) in [(false, 2), (true, 2), (false, 99), (true, 99)] {
                 let expected = scanned(&view, &from, &to, back, most);
@@ -55,7 +59,10 @@ fn a_table_that_outgrows_its_tail_is_read_correctly_before_and_after_a_restart()
         let key = vec![(u32::from(step) * 17 % u32::from(KEYS)) as u8];
         let value = (!step.is_multiple_of(7)).then(|| vec![step; TAIL_BYTES_MAX / 8]);
         advance(&mut booted, step.into(), 1);
-        booted.tables.commit(&[Change { table: Table::Round, key, value }], (step.into(), 1), None).unwrap();
+        booted
+            .tables
+            .commit(&[Change { table: Table::Round, key, value }], (step.into(), 1), None)
+            .unwrap();
         compare(&booted.tables);
     }
     assert!(is_in_memory(&booted.tables, KEYS - 1) && !is_in_memory(&booted.tables, 0));
@@ -77,7 +84,11 @@ fn a_restore_replaces_the_rows_in_memory() {
     assert!(booted.tables.get(Table::Task, b"last").unwrap().is_some());
     let received = transfer(&donor.snapshots, &made, &booted.snapshots).unwrap();
     let hard_state = HardState { term: 4, vote: 0, commit: 50 };
-    let batch = LogBatch { snapshot: Some(received.clone()), hard_state: Some(hard_state), ..LogBatch::default() };
+    let batch = LogBatch {
+        snapshot: Some(received.clone()),
+        hard_state: Some(hard_state),
+        ..LogBatch::default()
+    };
     booted.log.write(batch).unwrap();
     sync(&booted, 11);
     booted.tables.restore(&received).unwrap();

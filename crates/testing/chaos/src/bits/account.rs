@@ -30,12 +30,16 @@ impl Account {
     /// Compares the model and the ledger with the run without faults. Returns a description of the
     /// difference.
     pub fn differs(&self, undisturbed: &Self) -> Option<String> {
-        let pairs = [("model", &self.model, &undisturbed.model), ("ledger", &self.ledger, &undisturbed.ledger)];
+        let pairs = [
+            ("model", &self.model, &undisturbed.model),
+            ("ledger", &self.ledger, &undisturbed.ledger),
+        ];
         let differing = pairs.into_iter().find(|(_, here, there)| here != there);
         if let Some((what, here, there)) = differing {
             return Some(format!("the {what} is {here}, but {there} in the run without faults"));
         }
-        (self.bytes != undisturbed.bytes).then(|| "the models differ although the ledgers are equal".to_owned())
+        (self.bytes != undisturbed.bytes)
+            .then(|| "the models differ although the ledgers are equal".to_owned())
     }
 }
 
@@ -43,7 +47,8 @@ impl Account {
 pub fn account(tools: &Tools, cluster: &Cluster, acks: &[PathBuf], dir: &Path) -> Result<Account> {
     cluster.equal_digests()?;
     let endpoints = cluster.endpoints();
-    let mut words: Vec<String> = ["job", "audit", JOB, "--recompute", "--output", "json"].map(str::to_owned).to_vec();
+    let mut words: Vec<String> =
+        ["job", "audit", JOB, "--recompute", "--output", "json"].map(str::to_owned).to_vec();
     for file in acks {
         words.extend(["--acks".to_owned(), file.display().to_string()]);
     }
@@ -52,10 +57,12 @@ pub fn account(tools: &Tools, cluster: &Cluster, acks: &[PathBuf], dir: &Path) -
     let mut account = check_audit(&audit, tools.rounds, cluster.replicas.len())?;
     for (at, endpoint) in endpoints.iter().enumerate() {
         let file = dir.join(format!("model-{}.safetensors", at + 1));
-        let (name, target) = (format!("{JOB}/model@latest"), file.display().to_string());
+        let name = format!("{JOB}/model@latest");
+        let target = file.display().to_string();
         let words = ["artifact", "get", name.as_str(), "-f", target.as_str()].map(str::to_owned);
         run_gridctl(tools, &words, std::slice::from_ref(endpoint))?;
-        let bytes = std::fs::read(&file).with_context(|| format!("failed to read {}", file.display()))?;
+        let bytes =
+            std::fs::read(&file).with_context(|| format!("failed to read {}", file.display()))?;
         if at > 0 && bytes != account.bytes {
             bail!("replicas {} and 1 return different bytes for the last model", at + 1);
         }
@@ -68,9 +75,14 @@ pub fn account(tools: &Tools, cluster: &Cluster, acks: &[PathBuf], dir: &Path) -
 /// gradient, and each replica can recompute every round.
 fn check_audit(audit: &Value, rounds: u64, replicas: usize) -> Result<Account> {
     let has_offers = audit["acks"]["offered"].as_u64().is_some_and(|offered| offered > 0);
-    let figure = |name: &str| audit[name].as_u64().with_context(|| format!("the audit has no field {name}: {audit}"));
+    let figure = |name: &str| {
+        audit[name].as_u64().with_context(|| format!("the audit has no field {name}: {audit}"))
+    };
     let text = |name: &str| {
-        audit[name].as_str().map(str::to_owned).with_context(|| format!("the audit has no field {name}: {audit}"))
+        audit[name]
+            .as_str()
+            .map(str::to_owned)
+            .with_context(|| format!("the audit has no field {name}: {audit}"))
     };
     let expected = rounds * SHARDS;
     let wanted = [
@@ -97,8 +109,14 @@ fn check_audit(audit: &Value, rounds: u64, replicas: usize) -> Result<Account> {
     let acknowledged = audit["acks"]["acknowledged"].as_u64().unwrap_or(0);
     let missing = audit["acks"]["missing"].as_array().is_none_or(|missing| !missing.is_empty());
     // An offered gradient is acknowledged with its round, which the counters above show.
-    if (acknowledged == 0 && !has_offers) || missing || audit["acks"]["in_ledger"].as_u64() != Some(acknowledged) {
-        bail!("acknowledged gradients are missing in the ledger, or the workers recorded none: {audit}");
+    if (acknowledged == 0 && !has_offers)
+        || missing
+        || audit["acks"]["in_ledger"].as_u64() != Some(acknowledged)
+    {
+        bail!(
+            "acknowledged gradients are missing in the ledger, or the workers recorded none: \
+             {audit}"
+        );
     }
     let model = text("model_sha256")?;
     let recomputed = audit["recomputed"].as_array().map_or(&[][..], Vec::as_slice);
@@ -112,15 +130,27 @@ fn check_audit(audit: &Value, rounds: u64, replicas: usize) -> Result<Account> {
         bail!("not every replica could recompute every round: {audit}");
     }
     let repeated = figure("refused_duplicates")?;
-    Ok(Account { model, ledger: text("ledger_sha256")?, bytes: Vec::new(), repeated, acknowledged, reproducible })
+    Ok(Account {
+        model,
+        ledger: text("ledger_sha256")?,
+        bytes: Vec::new(),
+        repeated,
+        acknowledged,
+        reproducible,
+    })
 }
 
 fn run_gridctl(tools: &Tools, words: &[String], endpoints: &[String]) -> Result<String> {
     let mut command = Command::new(&tools.gridctl);
     command.args(words).args(["--endpoints", &endpoints.join(",")]).stdin(Stdio::null());
-    let output = command.output().with_context(|| format!("failed to start {}", tools.gridctl.display()))?;
+    let output =
+        command.output().with_context(|| format!("failed to start {}", tools.gridctl.display()))?;
     if !output.status.success() {
-        bail!("gridctl {} failed: {}", words.join(" "), String::from_utf8_lossy(&output.stderr).trim());
+        bail!(
+            "gridctl {} failed: {}",
+            words.join(" "),
+            String::from_utf8_lossy(&output.stderr).trim()
+        );
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
@@ -136,10 +166,20 @@ mod tests {
     }
 
     fn audit() -> Value {
-        let recomputed = json!({"model_sha256": "ab", "from_round": 0, "to_round": 2, "differing": []});
+        let recomputed =
+            json!({"model_sha256": "ab", "from_round": 0, "to_round": 2, "differing": []});
         json!({
-            "rounds": 2, "expected": 12, "accepted": 12, "lost": 0, "duplicated": 0, "mismatches": 0, "rejected": 0,
-            "ledger_verified": true, "verified_from_round": 0, "reproducible": "yes", "model_sha256": "ab",
+            "rounds": 2,
+            "expected": 12,
+            "accepted": 12,
+            "lost": 0,
+            "duplicated": 0,
+            "mismatches": 0,
+            "rejected": 0,
+            "ledger_verified": true,
+            "verified_from_round": 0,
+            "reproducible": "yes",
+            "model_sha256": "ab",
             "ledger_sha256": "cd", "refused_duplicates": 3,
             "acks": {"acknowledged": 12, "in_ledger": 12, "missing": []},
             "recomputed": thrice(recomputed),
@@ -149,7 +189,10 @@ mod tests {
     #[test]
     fn an_audit_with_any_error_is_rejected() {
         let account = check_audit(&audit(), 2, 3).expect("the audit has no errors");
-        assert_eq!((account.model.as_str(), account.ledger.as_str(), account.repeated), ("ab", "cd", 3));
+        assert_eq!(
+            (account.model.as_str(), account.ledger.as_str(), account.repeated),
+            ("ab", "cd", 3)
+        );
         for (key, wrong) in [
             ("rounds", json!(1)),
             ("accepted", json!(11)),
@@ -164,9 +207,27 @@ mod tests {
             ("acks", json!({"acknowledged": 2, "in_ledger": 1, "missing": ["round 0 shard 1"]})),
             ("acks", Value::Null),
             ("recomputed", json!([])),
-            ("recomputed", thrice(json!({"model_sha256": "ab", "from_round": 1, "to_round": 2, "differing": []}))),
-            ("recomputed", thrice(json!({"model_sha256": "ac", "from_round": 0, "to_round": 2, "differing": []}))),
-            ("recomputed", thrice(json!({"model_sha256": "ab", "from_round": 0, "to_round": 2, "differing": ["x"]}))),
+            (
+                "recomputed",
+                thrice(
+                    json!({"model_sha256": "ab", "from_round": 1, "to_round": 2, "differing": []}),
+                ),
+            ),
+            (
+                "recomputed",
+                thrice(
+                    json!({"model_sha256": "ac", "from_round": 0, "to_round": 2, "differing": []}),
+                ),
+            ),
+            (
+                "recomputed",
+                thrice(json!({
+                    "model_sha256": "ab",
+                    "from_round": 0,
+                    "to_round": 2,
+                    "differing": ["x"],
+                })),
+            ),
         ] {
             let mut audit = audit();
             audit[key] = wrong;
@@ -179,7 +240,8 @@ mod tests {
         let account = check_audit(&audit(), 2, 3).expect("the audit has no errors");
         assert_eq!(account.differs(&account), None);
         assert_eq!(
-            Account { repeated: 9, reproducible: "unverified".to_owned(), ..account.clone() }.differs(&account),
+            Account { repeated: 9, reproducible: "unverified".to_owned(), ..account.clone() }
+                .differs(&account),
             None
         );
         for other in [

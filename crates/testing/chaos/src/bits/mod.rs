@@ -29,7 +29,8 @@ const JOB: &str = "bits";
 /// Number of shards, independent of the number of workers.
 const SHARDS: u64 = 6;
 /// The thresholds are low so that snapshots and log compaction happen all the time.
-const SETTINGS: &str = "[raft]\nlog_tail_entries = 20\nsnapshot_threshold = 40\nsnapshot_interval = '200ms'\n";
+const SETTINGS: &str =
+    "[raft]\nlog_tail_entries = 20\nsnapshot_threshold = 40\nsnapshot_interval = '200ms'\n";
 
 /// The programs and the script that all runs use.
 pub struct Tools {
@@ -65,9 +66,13 @@ pub struct Campaign {
 pub fn prove(tools: &Tools, campaign: &Campaign, dir: &Path) -> Result<Vec<String>> {
     let job = processes::lay_out_job(&dir.join("job"), &tools.script, tools.rounds, campaign)?;
     let first = dir.join("undisturbed");
-    let undisturbed = run::undisturbed(tools, &first, &job, campaign.seed).context("the run without faults")?;
+    let undisturbed =
+        run::undisturbed(tools, &first, &job, campaign.seed).context("the run without faults")?;
     remove_dir(&first)?;
-    println!("without faults, 1 worker, {} s: model {}", undisturbed.seconds, undisturbed.account.model);
+    println!(
+        "without faults, 1 worker, {} s: model {}",
+        undisturbed.seconds, undisturbed.account.model
+    );
     let mut tally = Tally::default();
     let mut rows = Vec::new();
     for mut plan in plan::campaign(campaign.seed, campaign.runs, tools.rounds, campaign.short) {
@@ -89,7 +94,11 @@ pub fn prove(tools: &Tools, campaign: &Campaign, dir: &Path) -> Result<Vec<Strin
             Ok(_) => remove_dir(&folder)?,
             Err(error) => {
                 tally.wrong.push(format!("run {}: {}", plan.number, crate::report::causes(error)));
-                println!("WRONG run {} (files kept in {}): {error:#}\nplan: {plan:?}", plan.number, folder.display());
+                println!(
+                    "WRONG run {} (files kept in {}): {error:#}\nplan: {plan:?}",
+                    plan.number,
+                    folder.display()
+                );
             }
         }
         println!("{}", table::line(&plan, outcome.as_ref().ok()));
@@ -121,8 +130,14 @@ struct Tally {
 
 impl Tally {
     fn add(&mut self, outcome: &Outcome) {
-        outcome.kills.iter().for_each(|(kind, count)| *self.kills.entry(*kind).or_default() += count);
-        outcome.hits.iter().for_each(|(point, count)| *self.hits.entry(*point).or_default() += count);
+        outcome
+            .kills
+            .iter()
+            .for_each(|(kind, count)| *self.kills.entry(*kind).or_default() += count);
+        outcome
+            .hits
+            .iter()
+            .for_each(|(point, count)| *self.hits.entry(*point).or_default() += count);
         self.armed.extend(&outcome.armed);
         for (point, (ordered, count)) in &outcome.python {
             let all = self.python.entry(*point).or_default();
@@ -133,13 +148,17 @@ impl Tally {
     /// Returns what was planned but never happened. The campaign would prove nothing about it.
     fn missing(&self) -> Vec<String> {
         let hits = |point: &Point| self.hits.get(point).copied().unwrap_or(0);
-        let points = POINTS.iter().filter(|place| self.armed.contains(&place.point) && hits(&place.point) == 0);
-        let mut missing: Vec<String> =
-            points.map(|place| format!("the crash point {} was armed but never reached", place.name)).collect();
-        let python = PythonPoint::ALL.iter().filter(|point| self.python.get(point) == Some(&(true, 0)));
-        missing.extend(
-            python.map(|point| format!("no Python process reached {point}, although a kill was requested there")),
-        );
+        let points = POINTS
+            .iter()
+            .filter(|place| self.armed.contains(&place.point) && hits(&place.point) == 0);
+        let mut missing: Vec<String> = points
+            .map(|place| format!("the crash point {} was armed but never reached", place.name))
+            .collect();
+        let python =
+            PythonPoint::ALL.iter().filter(|point| self.python.get(point) == Some(&(true, 0)));
+        missing.extend(python.map(|point| {
+            format!("no Python process reached {point}, although a kill was requested there")
+        }));
         let kinds = Kind::ALL.iter().filter(|kind| self.kills.get(kind).copied().unwrap_or(0) == 0);
         missing.extend(kinds.map(|kind| format!("no kill of this kind happened: {kind}")));
         missing

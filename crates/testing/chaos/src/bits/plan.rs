@@ -33,7 +33,8 @@ pub enum Kind {
 }
 
 impl Kind {
-    pub const ALL: [Kind; 6] = [Kind::Leader, Kind::Follower, Kind::Worker, Kind::Python, Kind::Workers, Kind::All];
+    pub const ALL: [Kind; 6] =
+        [Kind::Leader, Kind::Follower, Kind::Worker, Kind::Python, Kind::Workers, Kind::All];
 }
 
 impl fmt::Display for Kind {
@@ -125,7 +126,8 @@ pub struct CrashSchedule {
 impl CrashSchedule {
     /// Returns who sums the gradients. Some crash points need the workers for that.
     pub fn aggregators(&self) -> &'static str {
-        let of_slices = [Point::GradientHeld, Point::SliceRequested, Point::SliceSummed, Point::SumRequested];
+        let of_slices =
+            [Point::GradientHeld, Point::SliceRequested, Point::SliceSummed, Point::SumRequested];
         if self.worker_points.iter().any(|point| of_slices.contains(point)) {
             aggregators::WORKERS
         } else {
@@ -142,7 +144,8 @@ struct Deck {
 
 impl Deck {
     fn for_owner(owner: Owner) -> Self {
-        let all = POINTS.iter().filter(|place| place.owner == owner).map(|place| place.point).collect();
+        let all =
+            POINTS.iter().filter(|place| place.owner == owner).map(|place| place.point).collect();
         Self { all, left: Vec::new() }
     }
 
@@ -154,7 +157,14 @@ impl Deck {
             }
             let at = rng.below(self.left.len() as u64) as usize;
             // Skip points that this run already has. They remain for the next run.
-            match self.left.iter().cycle().skip(at).take(self.left.len()).find(|point| !drawn.contains(point)) {
+            match self
+                .left
+                .iter()
+                .cycle()
+                .skip(at)
+                .take(self.left.len())
+                .find(|point| !drawn.contains(point))
+            {
                 Some(point) => {
                     let point = *point;
                     self.left.retain(|left| *left != point);
@@ -170,20 +180,23 @@ impl Deck {
 /// Returns the plans of a campaign. `rounds` is the job's number of rounds.
 pub fn campaign(seed: u64, runs: u64, rounds: u64, short: bool) -> Vec<CrashSchedule> {
     let mut rng = Rng::new(seed, 40);
-    let (mut replica_deck, mut worker_deck) = (Deck::for_owner(Owner::Controld), Deck::for_owner(Owner::Workerd));
+    let mut replica_deck = Deck::for_owner(Owner::Controld);
+    let mut worker_deck = Deck::for_owner(Owner::Workerd);
     let mut plans = Vec::new();
     for number in 1..=runs {
         let count = if short { REPLICA_POINTS_SHORT } else { REPLICA_POINTS };
         let mut replica_points = replica_deck.draw(count, &mut rng);
-        replica_points
-            .sort_by_key(|point| (reached(*point).0 != ReachedWhen::DuringInit, *point == Point::FirstModelCommitted));
+        replica_points.sort_by_key(|point| {
+            (reached(*point).0 != ReachedWhen::DuringInit, *point == Point::FirstModelCommitted)
+        });
         let worker_points = worker_deck.draw(WORKER_POINTS, &mut rng);
         // Points that haven't been reached by then are armed again in the last rounds.
         let early_round = |rng: &mut Rng| rng.between(1, (rounds * 3 / 5).max(2));
-        let mut kills: Vec<(u64, Kind)> = [Kind::Leader, Kind::Follower, Kind::Worker, Kind::Python]
-            .into_iter()
-            .map(|kind| (early_round(&mut rng), kind))
-            .collect();
+        let mut kills: Vec<(u64, Kind)> =
+            [Kind::Leader, Kind::Follower, Kind::Worker, Kind::Python]
+                .into_iter()
+                .map(|kind| (early_round(&mut rng), kind))
+                .collect();
         if rng.one_in(3) {
             kills.push((early_round(&mut rng), Kind::All));
         }
@@ -192,10 +205,11 @@ pub fn campaign(seed: u64, runs: u64, rounds: u64, short: bool) -> Vec<CrashSche
         }
         kills.sort();
         let first = (number - 1) as usize % PythonPoint::OF_STEPS.len();
-        let mut python: Vec<(u64, PythonPoint)> = [first, (first + 1) % PythonPoint::OF_STEPS.len()]
-            .into_iter()
-            .map(|at| (early_round(&mut rng), PythonPoint::OF_STEPS[at]))
-            .collect();
+        let mut python: Vec<(u64, PythonPoint)> =
+            [first, (first + 1) % PythonPoint::OF_STEPS.len()]
+                .into_iter()
+                .map(|at| (early_round(&mut rng), PythonPoint::OF_STEPS[at]))
+                .collect();
         python.sort();
         plans.push(CrashSchedule {
             number,
@@ -220,7 +234,9 @@ mod tests {
         for seed in 1..50 {
             let plans = campaign(seed, 40, 40, false);
             for place in POINTS {
-                let armed = plans.iter().flat_map(|plan| plan.replica_points.iter().chain(&plan.worker_points));
+                let armed = plans
+                    .iter()
+                    .flat_map(|plan| plan.replica_points.iter().chain(&plan.worker_points));
                 let count = armed.filter(|point| **point == place.point).count();
                 assert!(count >= 2, "seed {seed}: {} is armed {count} times", place.name);
             }
@@ -242,9 +258,16 @@ mod tests {
     fn points_of_model_0_are_armed_first() {
         for seed in 1..200 {
             for plan in campaign(seed, 8, 40, false) {
-                let at_first = plan.replica_points.iter().map(|point| reached(*point).0 == ReachedWhen::DuringInit);
+                let at_first = plan
+                    .replica_points
+                    .iter()
+                    .map(|point| reached(*point).0 == ReachedWhen::DuringInit);
                 let order: Vec<bool> = at_first.collect();
-                assert!(order.windows(2).all(|pair| pair[0] || !pair[1]), "{:?}", plan.replica_points);
+                assert!(
+                    order.windows(2).all(|pair| pair[0] || !pair[1]),
+                    "{:?}",
+                    plan.replica_points
+                );
             }
         }
     }

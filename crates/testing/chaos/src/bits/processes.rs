@@ -101,15 +101,29 @@ pub struct Processes<'a> {
 
 impl<'a> Processes<'a> {
     /// Prepares the processes without starting them.
-    pub fn new(tools: &'a Tools, cluster: &'a Cluster, dir: &Path, workers: usize, python_path: String) -> Self {
+    pub fn new(
+        tools: &'a Tools,
+        cluster: &'a Cluster,
+        dir: &Path,
+        workers: usize,
+        python_path: String,
+    ) -> Self {
         let replicas = cluster
             .replicas
             .iter()
             .map(|instance| ProcessState { log: instance.log.clone(), ..ProcessState::default() })
             .collect();
         let names: Vec<String> = (1..=workers).map(|number| format!("worker-{number}")).collect();
-        let state = |name: &String| ProcessState { log: dir.join(format!("{name}.log")), ..ProcessState::default() };
-        let instance = |name: &String| WorkerInstance { name: name.clone(), slots: 2, wrap: Vec::new(), process: None };
+        let state = |name: &String| ProcessState {
+            log: dir.join(format!("{name}.log")),
+            ..ProcessState::default()
+        };
+        let instance = |name: &String| WorkerInstance {
+            name: name.clone(),
+            slots: 2,
+            wrap: Vec::new(),
+            process: None,
+        };
         Self {
             tools,
             cluster,
@@ -178,7 +192,8 @@ impl<'a> Processes<'a> {
         match target {
             Target::Replica(at) => Ok(self.cluster.start_command(at, &mut command)?),
             Target::Worker(at) => {
-                self.instances[at].process = Some(Child::start(&mut command, &self.workers[at].log)?);
+                self.instances[at].process =
+                    Some(Child::start(&mut command, &self.workers[at].log)?);
                 Ok(())
             }
         }
@@ -187,7 +202,13 @@ impl<'a> Processes<'a> {
     fn worker_command(&self, at: usize) -> Command {
         let instance = &self.instances[at];
         let mut command = wrapped(&instance.wrap, &self.tools.workerd);
-        command.args(worker_arguments(&self.dir, &instance.name, &self.cluster.endpoints(), instance.slots, PRESET));
+        command.args(worker_arguments(
+            &self.dir,
+            &instance.name,
+            &self.cluster.endpoints(),
+            instance.slots,
+            PRESET,
+        ));
         command.arg("--python").arg(&self.tools.python).args(["--python-path", &self.python_path]);
         command
     }
@@ -215,7 +236,8 @@ impl<'a> Processes<'a> {
             Target::Replica(at) => self.cluster.kill(at),
             Target::Worker(at) => self.instances[at].process = None,
         }
-        let reached_point = self.state(target).reached_point().filter(|_| status.signal() == Some(SIGKILL));
+        let reached_point =
+            self.state(target).reached_point().filter(|_| status.signal() == Some(SIGKILL));
         Some(reached_point.map_or(ExitCause::Other(status), ExitCause::AtPoint))
     }
 
@@ -231,7 +253,8 @@ impl<'a> Processes<'a> {
 
     /// Returns the process ids of the workers' Python processes.
     pub fn python_processes(&self) -> Vec<i32> {
-        let pids = self.instances.iter().filter_map(|instance| instance.process.as_ref().map(Child::id));
+        let pids =
+            self.instances.iter().filter_map(|instance| instance.process.as_ref().map(Child::id));
         let with_ranks = |task: i32| [vec![task], python::tasks_of(task.cast_unsigned())].concat();
         pids.flat_map(python::tasks_of).flat_map(with_ranks).collect()
     }
@@ -243,7 +266,10 @@ impl<'a> Processes<'a> {
 
     /// Returns the files in which the workers recorded their acknowledged gradients.
     pub fn acks_files(&self) -> Vec<PathBuf> {
-        (0..self.instances.len()).map(|at| self.acks_file(at)).filter(|file| file.is_file()).collect()
+        (0..self.instances.len())
+            .map(|at| self.acks_file(at))
+            .filter(|file| file.is_file())
+            .collect()
     }
 
     /// Returns the last lines of all logs.
@@ -266,20 +292,27 @@ impl Drop for Processes<'_> {
 
 /// Writes the job file. Copies the script to a directory of its own, because the job's bundle
 /// contains the script's whole directory.
-pub fn lay_out_job(dir: &Path, script: &Path, rounds: u64, campaign: &super::Campaign) -> Result<PathBuf> {
+pub fn lay_out_job(
+    dir: &Path,
+    script: &Path,
+    rounds: u64,
+    campaign: &super::Campaign,
+) -> Result<PathBuf> {
     let super::Campaign { seed, processes, .. } = campaign;
     let code = dir.join("code");
     std::fs::create_dir_all(&code).with_context(|| format!("failed to make {}", code.display()))?;
     let name = script.file_name().context("the script has no name")?;
-    std::fs::copy(script, code.join(name)).with_context(|| format!("failed to copy {}", script.display()))?;
+    std::fs::copy(script, code.join(name))
+        .with_context(|| format!("failed to copy {}", script.display()))?;
     let file = dir.join("job.toml");
     // Each kill of a Python process counts as a failed attempt, so the job needs many retries. The
     // script draws its batches from the step's seed, which reveals a seed that depends on the run.
     // With this many hidden units, models, states and gradients are larger than 128 KiB and so
     // erasure-coded.
     let text = format!(
-        "name = \"{}\"\ntype = \"train\"\n\n[task]\nmax_retries = 1000\n\n[train]\nscript = \"code/{}\"\nargs = [\"--batch\", \"64\", \"--hidden\", \"512\"]\nshards = {}\n\
-         trainers = 1\nprocesses = {processes}\nrounds = {rounds}\nseed = {seed}\nverify = 0.05\n",
+        "name = \"{}\"\ntype = \"train\"\n\n[task]\nmax_retries = 1000\n\n[train]\nscript = \
+         \"code/{}\"\nargs = [\"--batch\", \"64\", \"--hidden\", \"512\"]\nshards = {}\ntrainers \
+         = 1\nprocesses = {processes}\nrounds = {rounds}\nseed = {seed}\nverify = 0.05\n",
         super::JOB,
         name.to_string_lossy(),
         super::SHARDS,

@@ -35,11 +35,18 @@ pub enum PythonPoint {
 
 impl PythonPoint {
     /// Every script reaches these.
-    pub const OF_STEPS: [PythonPoint; 4] = [Self::Loaded, Self::BeforePush, Self::Uploading, Self::Pushed];
+    pub const OF_STEPS: [PythonPoint; 4] =
+        [Self::Loaded, Self::BeforePush, Self::Uploading, Self::Pushed];
     /// These need a script with a large state.
     pub const OF_STATES: [PythonPoint; 2] = [Self::Replaying, Self::StateStored];
-    pub const ALL: [PythonPoint; 6] =
-        [Self::Loaded, Self::BeforePush, Self::Uploading, Self::Pushed, Self::Replaying, Self::StateStored];
+    pub const ALL: [PythonPoint; 6] = [
+        Self::Loaded,
+        Self::BeforePush,
+        Self::Uploading,
+        Self::Pushed,
+        Self::Replaying,
+        Self::StateStored,
+    ];
 }
 
 impl fmt::Display for PythonPoint {
@@ -64,9 +71,11 @@ impl KillOrders {
     /// Creates the directory and writes the module to it.
     pub fn new(folder: PathBuf) -> Result<Self> {
         for part in ["orders", "taken"] {
-            fs::create_dir_all(folder.join(part)).with_context(|| format!("failed to make {}", folder.display()))?;
+            fs::create_dir_all(folder.join(part))
+                .with_context(|| format!("failed to make {}", folder.display()))?;
         }
-        fs::write(folder.join("sitecustomize.py"), HOOK).context("failed to write the Python module")?;
+        fs::write(folder.join("sitecustomize.py"), HOOK)
+            .context("failed to write the Python module")?;
         Ok(Self { folder })
     }
 
@@ -77,7 +86,8 @@ impl KillOrders {
 
     /// Makes the next process that reaches `point` kill itself.
     pub fn give(&self, point: PythonPoint) -> Result<()> {
-        fs::write(self.folder.join("orders").join(point.to_string()), "").context("failed to write a kill order")
+        fs::write(self.folder.join("orders").join(point.to_string()), "")
+            .context("failed to write a kill order")
     }
 
     /// Returns how many processes have killed themselves at `point`.
@@ -103,7 +113,9 @@ pub fn tasks_of(worker: u32) -> Vec<i32> {
     let pids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<i32>().ok());
     let of_task = |pid: &i32| {
         let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-        environment.split(|byte| *byte == 0).any(|variable| variable.starts_with(TASK_MARK.as_bytes()))
+        environment
+            .split(|byte| *byte == 0)
+            .any(|variable| variable.starts_with(TASK_MARK.as_bytes()))
     };
     pids.filter(|pid| parent(*pid) == i32::try_from(worker).ok()).filter(of_task).collect()
 }
@@ -128,8 +140,11 @@ mod tests {
         let kill_orders = KillOrders::new(folder.path().to_owned()).expect("writable");
         kill_orders.give(PythonPoint::Pushed).expect("writable");
         assert_eq!(kill_orders.taken(PythonPoint::Pushed), 0);
-        fs::rename(folder.path().join("orders/python.pushed"), folder.path().join("taken/python.pushed.77"))
-            .expect("it is there");
+        fs::rename(
+            folder.path().join("orders/python.pushed"),
+            folder.path().join("taken/python.pushed.77"),
+        )
+        .expect("it is there");
         assert_eq!(kill_orders.taken(PythonPoint::Pushed), 1);
         assert_eq!(kill_orders.taken(PythonPoint::Loaded), 0);
     }

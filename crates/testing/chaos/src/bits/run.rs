@@ -24,7 +24,9 @@ use super::processes::{ArmedPoint, ExitCause, Processes, Target};
 use super::python::{self, KillOrders, PythonPoint};
 use super::{JOB, SETTINGS, Tools};
 use crate::cluster::{Cluster, Program};
-use crate::limits::{CHECK_PAUSE, JOB_STATE_TIMEOUT, REARM_ROUNDS, RESTART_PAUSE_MS_MAX, RUN_TIMEOUT, STOPPED_ROUNDS};
+use crate::limits::{
+    CHECK_PAUSE, JOB_STATE_TIMEOUT, REARM_ROUNDS, RESTART_PAUSE_MS_MAX, RUN_TIMEOUT, STOPPED_ROUNDS,
+};
 
 /// The result of a run.
 pub struct Outcome {
@@ -83,8 +85,10 @@ pub fn run(tools: &Tools, plan: &CrashSchedule, dir: &Path, job: &Path) -> Resul
     let trained = run.train(tools, job).map(|()| started.elapsed().as_secs());
     let judged = trained.and_then(|seconds| Ok((seconds, run.account(tools, dir)?)));
     // The logs are long, so they follow the error.
-    let (seconds, account) = judged.map_err(|error| anyhow!("{error:#}\n{}", run.processes.last_words()))?;
-    let python = PythonPoint::ALL.map(|point| (point, (run.ordered.contains(&point), run.kill_orders.taken(point))));
+    let (seconds, account) =
+        judged.map_err(|error| anyhow!("{error:#}\n{}", run.processes.last_words()))?;
+    let python = PythonPoint::ALL
+        .map(|point| (point, (run.ordered.contains(&point), run.kill_orders.taken(point))));
     let Run { kills, hits, armed, .. } = run;
     Ok(Outcome { seconds, kills, hits, armed, python: python.into_iter().collect(), account })
 }
@@ -114,8 +118,10 @@ impl Run<'_> {
         for target in self.processes.all_targets() {
             self.start(target, 0)?;
         }
-        let (progress, stop) = (Mutex::new(Progress::default()), AtomicBool::new(false));
-        let (cluster, workers) = (self.cluster, (self.plan.workers, self.plan.aggregators()));
+        let progress = Mutex::new(Progress::default());
+        let stop = AtomicBool::new(false);
+        let cluster = self.cluster;
+        let workers = (self.plan.workers, self.plan.aggregators());
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 if let Err(error) = run_client(tools, cluster, job, workers, &progress, &stop) {
@@ -149,9 +155,12 @@ impl Run<'_> {
                 return Ok(());
             }
             if started.elapsed() > RUN_TIMEOUT {
-                let (limit, doing, at) = (RUN_TIMEOUT.as_secs(), current.doing, current.committed);
+                let limit = RUN_TIMEOUT.as_secs();
+                let doing = current.doing;
+                let at = current.committed;
                 bail!(
-                    "the job has not finished after {limit} s: {doing}, {at} of {} rounds are committed",
+                    "the job has not finished after {limit} s: {doing}, {at} of {} rounds are \
+                     committed",
                     self.rounds
                 );
             }
@@ -214,7 +223,8 @@ impl Run<'_> {
             ReachedWhen::EveryRound => true,
             ReachedWhen::AfterOutage => false,
         };
-        let point = self.unreached.iter().copied().find(|point| points.contains(point) && suits(point))?;
+        let point =
+            self.unreached.iter().copied().find(|point| points.contains(point) && suits(point))?;
         let count = self.plan.rng.between(1, reached(point).1 + 1);
         Some(ArmedPoint { point, count })
     }
@@ -252,8 +262,10 @@ impl Run<'_> {
             Kind::Leader => self.cluster.leader().map(Target::Replica),
             Kind::Follower => self.random_follower().map(Target::Replica),
             Kind::Worker => {
-                let running: Vec<Target> =
-                    (0..self.plan.workers).map(Target::Worker).filter(|target| self.processes.runs(*target)).collect();
+                let running: Vec<Target> = (0..self.plan.workers)
+                    .map(Target::Worker)
+                    .filter(|target| self.processes.runs(*target))
+                    .collect();
                 (!running.is_empty()).then(|| *self.plan.rng.pick(&running))
             }
             Kind::Python => {
@@ -308,7 +320,8 @@ impl Run<'_> {
 
     fn random_follower(&mut self) -> Option<usize> {
         let leader = self.cluster.leader()?;
-        let followers: Vec<usize> = self.cluster.running().into_iter().filter(|at| *at != leader).collect();
+        let followers: Vec<usize> =
+            self.cluster.running().into_iter().filter(|at| *at != leader).collect();
         (!followers.is_empty()).then(|| *self.plan.rng.pick(&followers))
     }
 
@@ -318,19 +331,26 @@ impl Run<'_> {
         if committed < self.rounds * 3 / 5 {
             return Ok(());
         }
-        let (replicas, workers): (Vec<Target>, Vec<Target>) =
-            self.processes.all_targets().into_iter().partition(|target| matches!(target, Target::Replica(_)));
+        let (replicas, workers): (Vec<Target>, Vec<Target>) = self
+            .processes
+            .all_targets()
+            .into_iter()
+            .partition(|target| matches!(target, Target::Replica(_)));
         for (side, all_targets) in [replicas, workers].into_iter().enumerate() {
             let points = self.points_of(all_targets[0]);
-            let open = |point: &Point| points.contains(point) && reached(*point).0 == ReachedWhen::EveryRound;
+            let open = |point: &Point| {
+                points.contains(point) && reached(*point).0 == ReachedWhen::EveryRound
+            };
             let Some(point) = self.unreached.iter().copied().find(open) else { continue };
-            let waits =
-                self.rearmed[side].is_some_and(|(rearmed, at)| rearmed == point && committed < at + REARM_ROUNDS);
+            let waits = self.rearmed[side]
+                .is_some_and(|(rearmed, at)| rearmed == point && committed < at + REARM_ROUNDS);
             if waits {
                 continue;
             }
             self.rearmed[side] = Some((point, committed));
-            let kind = |target: &Target| if matches!(target, Target::Replica(_)) { Kind::All } else { Kind::Worker };
+            let kind = |target: &Target| {
+                if matches!(target, Target::Replica(_)) { Kind::All } else { Kind::Worker }
+            };
             for target in all_targets {
                 if self.is_stopped(target) {
                     continue;
@@ -352,15 +372,26 @@ impl Run<'_> {
         if let Some((at, until)) = self.stopped_replica {
             if committed >= until {
                 self.stopped_replica = None;
-                let point = self.unreached.iter().copied().find(|point| reached(*point).0 == ReachedWhen::AfterOutage);
-                self.start_armed(Target::Replica(at), point.map(|point| ArmedPoint { point, count: 1 }))?;
+                let point = self
+                    .unreached
+                    .iter()
+                    .copied()
+                    .find(|point| reached(*point).0 == ReachedWhen::AfterOutage);
+                self.start_armed(
+                    Target::Replica(at),
+                    point.map(|point| ArmedPoint { point, count: 1 }),
+                )?;
             }
             return Ok(());
         }
-        let wanted = self.unreached.iter().any(|point| reached(*point).0 == ReachedWhen::AfterOutage);
+        let wanted =
+            self.unreached.iter().any(|point| reached(*point).0 == ReachedWhen::AfterOutage);
         let returned = self.processes.all_targets().into_iter().any(|target| {
             self.processes.runs(target)
-                && self.processes.armed(target).is_some_and(|arm| reached(arm.point).0 == ReachedWhen::AfterOutage)
+                && self
+                    .processes
+                    .armed(target)
+                    .is_some_and(|arm| reached(arm.point).0 == ReachedWhen::AfterOutage)
         });
         if wanted
             && !returned
@@ -392,7 +423,8 @@ fn run_client(
     let doing = |what: &str| update(progress, |progress| progress.doing = what.to_owned());
     let stopped = || stop.load(Ordering::SeqCst);
     doing("waiting for the newest cluster version");
-    let newest = |at| cluster.state(at).is_some_and(|state| state.cluster_version == CLUSTER_VERSION);
+    let newest =
+        |at| cluster.state(at).is_some_and(|state| state.cluster_version == CLUSTER_VERSION);
     while !stopped() && !(0..cluster.replicas.len()).all(newest) {
         std::thread::sleep(CHECK_PAUSE);
     }
@@ -408,7 +440,8 @@ fn run_client(
         std::thread::sleep(CHECK_PAUSE);
         // There may be no leader at the moment.
         let Ok(answer) = client.call(&GET_JOB, &request, JOB_STATE_TIMEOUT) else { continue };
-        let finished = |task: &Task| matches!(task.get_status(), TaskStatus::COMPLETED | TaskStatus::FAILED);
+        let finished =
+            |task: &Task| matches!(task.get_status(), TaskStatus::COMPLETED | TaskStatus::FAILED);
         match answer.get_job().get_phase() {
             JobPhase::JOB_COMPLETED if answer.get_tasks().iter().all(finished) => {
                 update(progress, |progress| progress.finished = true)
@@ -425,12 +458,18 @@ fn run_client(
 
 /// Submits the job. Returns false if the caller must retry. The job's name makes retries
 /// idempotent.
-pub fn submit(tools: &Tools, endpoints: &[String], job: &Path, (workers, aggregators): (usize, &str)) -> Result<bool> {
+pub fn submit(
+    tools: &Tools,
+    endpoints: &[String],
+    job: &Path,
+    (workers, aggregators): (usize, &str),
+) -> Result<bool> {
     let mut command = Command::new(&tools.gridctl);
     command.args(["job", "submit"]).arg(job).args(["--set", &format!("train.trainers={workers}")]);
     command.args(["--set", &format!("train.aggregators=\"{aggregators}\"")]);
     command.args(["--timeout", "5s", "--endpoints", &endpoints.join(",")]).stdin(Stdio::null());
-    let output = command.output().with_context(|| format!("failed to start {}", tools.gridctl.display()))?;
+    let output =
+        command.output().with_context(|| format!("failed to start {}", tools.gridctl.display()))?;
     match output.status.code() {
         Some(0) => Ok(true),
         // Retrying doesn't help against invalid arguments.

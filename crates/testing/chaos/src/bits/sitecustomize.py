@@ -16,7 +16,10 @@ def reach(point: str, pause_s: float = 0.0) -> None:
     """Kills this process if there is an order for `point` and no other process takes it first."""
     try:
         # If several processes try this, only one succeeds.
-        os.rename(os.path.join(HERE, "orders", point), os.path.join(HERE, "taken", f"{point}.{os.getpid()}"))
+        os.rename(
+            os.path.join(HERE, "orders", point),
+            os.path.join(HERE, "taken", f"{point}.{os.getpid()}"),
+        )
     except OSError:
         return
     time.sleep(pause_s)
@@ -28,7 +31,10 @@ def install() -> None:
     from raftgrid._trainer.workerd_backend import WorkerdBackend
     from raftgrid.step import Step
 
-    load, push, send_up, put_state = Step.load, Assignment.push, WorkerdBackend.push, WorkerdBackend.put_state
+    load = Step.load
+    push = Assignment.push
+    send_up = WorkerdBackend.push
+    put_state = WorkerdBackend.put_state
 
     def load_then(self, *args, **kwargs):
         loaded = load(self, *args, **kwargs)
@@ -61,8 +67,10 @@ def install() -> None:
             self.sends_slowly = True
         return send_up(self, *args, **kwargs)
 
-    Step.load, Assignment.push = load_then, push_between
-    WorkerdBackend.push, WorkerdBackend.put_state = send_slowly, put_state_then
+    Step.load = load_then
+    Assignment.push = push_between
+    WorkerdBackend.push = send_slowly
+    WorkerdBackend.put_state = put_state_then
 
 
 # A worker also starts Python to check the interpreter. Those processes don't train.

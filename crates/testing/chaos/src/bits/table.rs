@@ -13,8 +13,9 @@ const DIGEST_SHOWN: usize = 16;
 
 /// Returns a line for a finished run.
 pub(super) fn line(plan: &CrashSchedule, outcome: Option<&Outcome>) -> String {
-    let names =
-        |points: &[raftgrid_crashpoint::Point]| points.iter().map(|point| point.name()).collect::<Vec<_>>().join(" ");
+    let names = |points: &[raftgrid_crashpoint::Point]| {
+        points.iter().map(|point| point.name()).collect::<Vec<_>>().join(" ")
+    };
     let head = format!(
         "run {} ({} workers, {} replicas; {} | {})",
         plan.number,
@@ -26,7 +27,8 @@ pub(super) fn line(plan: &CrashSchedule, outcome: Option<&Outcome>) -> String {
     match outcome {
         None => format!("{head}: WRONG"),
         Some(outcome) => {
-            let (killed, at_points) = (outcome.kills.values().sum::<u64>(), outcome.hits.values().sum::<u64>());
+            let killed = outcome.kills.values().sum::<u64>();
+            let at_points = outcome.hits.values().sum::<u64>();
             format!(
                 "{head}: {} s, {killed} killed, {at_points} at points, model {}",
                 outcome.seconds, outcome.account.model
@@ -58,11 +60,14 @@ pub(super) fn runs(rows: &[(CrashSchedule, Option<Outcome>)]) -> String {
         "model",
     ]);
     for (plan, outcome) in rows {
-        let mut row = vec![plan.number.to_string(), plan.workers.to_string(), plan.replicas.to_string()];
+        let mut row =
+            vec![plan.number.to_string(), plan.workers.to_string(), plan.replicas.to_string()];
         match outcome {
             None => row.push("WRONG".to_owned()),
             Some(outcome) => {
-                let kills = Kind::ALL.iter().map(|kind| outcome.kills.get(kind).copied().unwrap_or(0).to_string());
+                let kills = Kind::ALL
+                    .iter()
+                    .map(|kind| outcome.kills.get(kind).copied().unwrap_or(0).to_string());
                 row.push(outcome.seconds.to_string());
                 row.extend(kills);
                 row.push(outcome.hits.values().sum::<u64>().to_string());
@@ -100,13 +105,20 @@ pub(super) fn points(tally: &Tally) -> String {
         let (ordered, count) = tally.python.get(&point).copied().unwrap_or_default();
         if ordered {
             python += usize::from(count > 0);
-            table.add_row([point.to_string(), "python".to_owned(), count.to_string(), String::new()]);
+            table.add_row([
+                point.to_string(),
+                "python".to_owned(),
+                count.to_string(),
+                String::new(),
+            ]);
         }
     }
     let armed = tally.armed.len() + tally.python.values().filter(|(ordered, _)| *ordered).count();
     let reached = POINTS.iter().filter(|place| hits(place.point) > 0).count() + python;
-    let kills: Vec<String> =
-        Kind::ALL.iter().map(|kind| format!("{kind} {}", tally.kills.get(kind).copied().unwrap_or(0))).collect();
+    let kills: Vec<String> = Kind::ALL
+        .iter()
+        .map(|kind| format!("{kind} {}", tally.kills.get(kind).copied().unwrap_or(0)))
+        .collect();
     let all = POINTS.len() + PythonPoint::ALL.len();
     format!(
         "{table}\ncrash points reached: {reached} of {armed} armed ({all} exist); random kills: {}",

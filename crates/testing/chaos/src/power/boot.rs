@@ -44,13 +44,18 @@ pub enum BootOutcome {
 /// Opens the store in `dir` and looks for all `acks`. Fails if the store opens but a submission is
 /// missing or has changed.
 pub fn boot(dir: &Path, cluster_id: &str, acks: &[Ack]) -> Result<BootOutcome> {
-    let mode = BootMode::Bootstrap { cluster_id: cluster_id.to_owned(), node_id: 1, bootstrap_members: vec![1] };
+    let mode = BootMode::Bootstrap {
+        cluster_id: cluster_id.to_owned(),
+        node_id: 1,
+        bootstrap_members: vec![1],
+    };
     let booted = match Store::open(RocksDisk::new(), dir, mode) {
         Ok(booted) => booted,
         Err(error) => return Ok(BootOutcome::Refused(error.to_string())),
     };
     let reader = booted.log.reader();
-    let (first, last) = (reader.first_index(), reader.last_index());
+    let first = reader.first_index();
+    let last = reader.last_index();
     let applied = booted.tables.applied().0;
     // The tags of each log entry.
     let logged_tags = match logged_tags(&reader, first, last) {
@@ -61,7 +66,9 @@ pub fn boot(dir: &Path, cluster_id: &str, acks: &[Ack]) -> Result<BootOutcome> {
     };
     for ack in acks {
         let found = if ack.index > applied {
-            logged_tags.get((ack.index.saturating_sub(first)) as usize).is_some_and(|tags| tags.contains(&ack.tag))
+            logged_tags
+                .get((ack.index.saturating_sub(first)) as usize)
+                .is_some_and(|tags| tags.contains(&ack.tag))
         } else {
             match views::get_task(&booted.tables, &ack.task) {
                 Ok(task) => task.is_some_and(|task| tag_in(&task.task_data) == Some(ack.tag)),
@@ -70,7 +77,8 @@ pub fn boot(dir: &Path, cluster_id: &str, acks: &[Ack]) -> Result<BootOutcome> {
         };
         if !found {
             bail!(
-                "{} (tag {}, index {}) was acknowledged but is lost: the log is {first}..={last}, applied {applied}",
+                "{} (tag {}, index {}) was acknowledged but is lost: the log is \
+                 {first}..={last}, applied {applied}",
                 ack.task,
                 ack.tag,
                 ack.index
@@ -85,11 +93,14 @@ fn logged_tags(reader: &impl LogReader, first: u64, last: u64) -> Result<Vec<Vec
     let mut out = Vec::new();
     while first + (out.len() as u64) <= last {
         let next = first + out.len() as u64;
-        let entries =
-            reader.entries(next, last + 1, READ_BYTES).with_context(|| format!("failed to read entry {next}"))?;
+        let entries = reader
+            .entries(next, last + 1, READ_BYTES)
+            .with_context(|| format!("failed to read entry {next}"))?;
         for entry in entries {
             let mut tags = Vec::new();
-            for payload in unpack(&entry.data).with_context(|| format!("failed to unpack entry {}", entry.index))? {
+            for payload in unpack(&entry.data)
+                .with_context(|| format!("failed to unpack entry {}", entry.index))?
+            {
                 let batch: CommandBatch = protobuf::Message::parse_from_bytes(&payload)
                     .with_context(|| format!("failed to decode entry {}", entry.index))?;
                 for command in batch.get_commands() {
@@ -110,12 +121,15 @@ pub fn write_image(image: &Image, dir: &Path) -> Result<()> {
     for (path, content) in image {
         let path = dir.join(path);
         match content {
-            None => std::fs::create_dir_all(&path).with_context(|| format!("failed to make {}", path.display()))?,
+            None => std::fs::create_dir_all(&path)
+                .with_context(|| format!("failed to make {}", path.display()))?,
             Some(content) => {
                 if let Some(parent) = path.parent() {
-                    std::fs::create_dir_all(parent).with_context(|| format!("failed to make {}", parent.display()))?;
+                    std::fs::create_dir_all(parent)
+                        .with_context(|| format!("failed to make {}", parent.display()))?;
                 }
-                std::fs::write(&path, content).with_context(|| format!("failed to write {}", path.display()))?;
+                std::fs::write(&path, content)
+                    .with_context(|| format!("failed to write {}", path.display()))?;
             }
         }
     }
@@ -128,7 +142,9 @@ pub fn read_image(dir: &Path) -> Result<Image> {
     let mut unread = vec![String::new()];
     while let Some(below) = unread.pop() {
         let folder = dir.join(&below);
-        for entry in std::fs::read_dir(&folder).with_context(|| format!("failed to list {}", folder.display()))? {
+        for entry in std::fs::read_dir(&folder)
+            .with_context(|| format!("failed to list {}", folder.display()))?
+        {
             let entry = entry.context("failed to read a directory")?;
             let leaf = entry.file_name().into_string().ok().context("a name is not UTF-8")?;
             if below.is_empty() && leaf == BALLAST {
@@ -139,7 +155,8 @@ pub fn read_image(dir: &Path) -> Result<Image> {
                 image.insert(path.clone(), None);
                 unread.push(path);
             } else {
-                let content = std::fs::read(entry.path()).with_context(|| format!("failed to read {path}"))?;
+                let content = std::fs::read(entry.path())
+                    .with_context(|| format!("failed to read {path}"))?;
                 image.insert(path, Some(content));
             }
         }

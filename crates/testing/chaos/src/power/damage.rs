@@ -36,7 +36,13 @@ pub fn torn_tail(recording: &Recording, step: usize, keep: &Path) -> Result<Vec<
         for cut in (1..=TAIL_BYTES.min(bytes.len())).step_by(step.max(1)) {
             let mut image = recording.final_image.clone();
             image.insert(path.clone(), Some(bytes[..bytes.len() - cut].to_vec()));
-            start_store(recording, &image, &format!("{path} without its last {cut} bytes"), keep, &mut result)?;
+            start_store(
+                recording,
+                &image,
+                &format!("{path} without its last {cut} bytes"),
+                keep,
+                &mut result,
+            )?;
         }
         all.push(result);
     }
@@ -44,7 +50,12 @@ pub fn torn_tail(recording: &Recording, step: usize, keep: &Path) -> Result<Vec<
 }
 
 /// Flips `flips` random bits in each kind of file, one bit per start.
-pub fn bit_flips(recording: &Recording, flips: usize, seed: u64, keep: &Path) -> Result<Vec<BootResults>> {
+pub fn bit_flips(
+    recording: &Recording,
+    flips: usize,
+    seed: u64,
+    keep: &Path,
+) -> Result<Vec<BootResults>> {
     let kinds: [(&str, OfKind); 4] = [
         ("write-ahead log files", is_write_ahead_log),
         ("other files of the log", |path| path.starts_with("log/") && !is_write_ahead_log(path)),
@@ -57,8 +68,11 @@ pub fn bit_flips(recording: &Recording, flips: usize, seed: u64, keep: &Path) ->
     let mut all = Vec::new();
     for (name, of_kind) in kinds {
         let mut result = BootResults::new(format!("a bit flipped in {name}"));
-        let filled = |path: &&String| content(&recording.final_image, path).is_ok_and(|bytes| !bytes.is_empty());
-        let paths: Vec<&String> = recording.final_image.keys().filter(|path| of_kind(path)).filter(filled).collect();
+        let filled = |path: &&String| {
+            content(&recording.final_image, path).is_ok_and(|bytes| !bytes.is_empty())
+        };
+        let paths: Vec<&String> =
+            recording.final_image.keys().filter(|path| of_kind(path)).filter(filled).collect();
         for _ in 0..if paths.is_empty() { 0 } else { flips } {
             let path = *rng.pick(&paths);
             let mut bytes = content(&recording.final_image, path)?.clone();
@@ -67,14 +81,26 @@ pub fn bit_flips(recording: &Recording, flips: usize, seed: u64, keep: &Path) ->
             bytes[at] ^= 1 << bit;
             let mut image = recording.final_image.clone();
             image.insert(path.clone(), Some(bytes));
-            start_store(recording, &image, &format!("{path}, byte {at}, bit {bit}"), keep, &mut result)?;
+            start_store(
+                recording,
+                &image,
+                &format!("{path}, byte {at}, bit {bit}"),
+                keep,
+                &mut result,
+            )?;
         }
         all.push(result);
     }
     Ok(all)
 }
 
-fn start_store(recording: &Recording, image: &Image, what: &str, keep: &Path, result: &mut BootResults) -> Result<()> {
+fn start_store(
+    recording: &Recording,
+    image: &Image,
+    what: &str,
+    keep: &Path,
+    result: &mut BootResults,
+) -> Result<()> {
     let memory = temporary_dir()?;
     let dir = memory.path().join("replica");
     write_image(image, &dir)?;

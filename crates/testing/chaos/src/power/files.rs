@@ -35,8 +35,16 @@ enum NameChange {
 
 #[derive(Clone, Debug)]
 enum Node {
-    File { visible: Vec<u8>, durable: Vec<u8>, pending: Vec<(usize, Change)> },
-    Dir { visible: BTreeMap<String, usize>, durable: BTreeMap<String, usize>, pending: Vec<(usize, NameChange)> },
+    File {
+        visible: Vec<u8>,
+        durable: Vec<u8>,
+        pending: Vec<(usize, Change)>,
+    },
+    Dir {
+        visible: BTreeMap<String, usize>,
+        durable: BTreeMap<String, usize>,
+        pending: Vec<(usize, NameChange)>,
+    },
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -79,7 +87,8 @@ pub struct Files {
 fn change(content: &mut Vec<u8>, change: &Change) {
     match change {
         Change::Bytes { at, data } => {
-            let (start, end) = (*at as usize, *at as usize + data.len());
+            let start = *at as usize;
+            let end = *at as usize + data.len();
             if content.len() < end {
                 content.resize(end, 0);
             }
@@ -109,7 +118,8 @@ fn name(names: &mut BTreeMap<String, usize>, change_name: &NameChange) {
 impl Files {
     /// Creates an empty, durable directory with this absolute path.
     pub fn new(root: &Path) -> Self {
-        let dir = Node::Dir { visible: BTreeMap::new(), durable: BTreeMap::new(), pending: Vec::new() };
+        let dir =
+            Node::Dir { visible: BTreeMap::new(), durable: BTreeMap::new(), pending: Vec::new() };
         Self { root: root.display().to_string(), nodes: vec![dir], descriptors: BTreeMap::new() }
     }
 
@@ -132,11 +142,16 @@ impl Files {
             Call::Open { at, path, create, truncate, append, fd } => {
                 self.descriptors.remove(fd);
                 let Some((dir, leaf)) = self.resolve(*at, path)? else { return Ok(false) };
-                let known = if leaf.is_empty() { Some(dir) } else { self.names(dir)?.get(&leaf).copied() };
+                let known =
+                    if leaf.is_empty() { Some(dir) } else { self.names(dir)?.get(&leaf).copied() };
                 let node = match known {
                     Some(node) => node,
                     None if *create => {
-                        let file = Node::File { visible: Vec::new(), durable: Vec::new(), pending: Vec::new() };
+                        let file = Node::File {
+                            visible: Vec::new(),
+                            durable: Vec::new(),
+                            pending: Vec::new(),
+                        };
                         self.add(dir, leaf, file, line)?
                     }
                     None => bail!("{path} was opened but does not exist"),
@@ -158,30 +173,46 @@ impl Files {
             }
             Call::Write { fd, data } => {
                 let Some(descriptor) = self.descriptors.get(fd).copied() else { return Ok(false) };
-                let at = if descriptor.append { self.length(descriptor.node) } else { descriptor.at };
+                let at =
+                    if descriptor.append { self.length(descriptor.node) } else { descriptor.at };
                 self.change(descriptor.node, line, Change::Bytes { at, data: data.clone() })?;
-                self.descriptors.insert(*fd, Descriptor { at: at + data.len() as u64, ..descriptor });
+                self.descriptors
+                    .insert(*fd, Descriptor { at: at + data.len() as u64, ..descriptor });
             }
             Call::WriteAt { fd, at, data } => {
-                return self.change_by_descriptor(*fd, line, Change::Bytes { at: *at, data: data.clone() });
+                return self.change_by_descriptor(
+                    *fd,
+                    line,
+                    Change::Bytes { at: *at, data: data.clone() },
+                );
             }
-            Call::Truncate { fd, length } => return self.change_by_descriptor(*fd, line, Change::Length(*length)),
-            Call::Extend { fd, length } => return self.change_by_descriptor(*fd, line, Change::AtLeast(*length)),
+            Call::Truncate { fd, length } => {
+                return self.change_by_descriptor(*fd, line, Change::Length(*length));
+            }
+            Call::Extend { fd, length } => {
+                return self.change_by_descriptor(*fd, line, Change::AtLeast(*length));
+            }
             Call::Sync { fd } => {
                 let Some(descriptor) = self.descriptors.get(fd).copied() else { return Ok(false) };
                 self.sync(descriptor.node, event.began);
             }
             Call::Rename { at, from, to_at, to } => {
-                let (Some(from), Some(to)) = (self.resolve(*at, from)?, self.resolve(*to_at, to)?) else {
+                let (Some(from), Some(to)) = (self.resolve(*at, from)?, self.resolve(*to_at, to)?)
+                else {
                     return Ok(false);
                 };
                 self.rename(from, to, line)?;
             }
             Call::Link { at, from, to_at, to } => {
-                let (Some(from), Some(to)) = (self.resolve(*at, from)?, self.resolve(*to_at, to)?) else {
+                let (Some(from), Some(to)) = (self.resolve(*at, from)?, self.resolve(*to_at, to)?)
+                else {
                     return Ok(false);
                 };
-                let node = self.names(from.0)?.get(&from.1).copied().context("a link to a file that does not exist")?;
+                let node = self
+                    .names(from.0)?
+                    .get(&from.1)
+                    .copied()
+                    .context("a link to a file that does not exist")?;
                 self.change_name(to.0, line, NameChange::Put(to.1, node))?;
             }
             Call::Remove { at, path } => {
@@ -190,7 +221,11 @@ impl Files {
             }
             Call::MakeDir { at, path } => {
                 let Some((dir, leaf)) = self.resolve(*at, path)? else { return Ok(false) };
-                let node = Node::Dir { visible: BTreeMap::new(), durable: BTreeMap::new(), pending: Vec::new() };
+                let node = Node::Dir {
+                    visible: BTreeMap::new(),
+                    durable: BTreeMap::new(),
+                    pending: Vec::new(),
+                };
                 self.add(dir, leaf, node, line)?;
             }
         }
@@ -225,7 +260,11 @@ impl Files {
         if from.0 == to.0 {
             return self.change_name(from.0, line, NameChange::Move(from.1, to.1));
         }
-        let node = self.names(from.0)?.get(&from.1).copied().context("a rename of a file that does not exist")?;
+        let node = self
+            .names(from.0)?
+            .get(&from.1)
+            .copied()
+            .context("a rename of a file that does not exist")?;
         self.change_name(to.0, line, NameChange::Put(to.1, node))?;
         self.change_name(from.0, line, NameChange::Drop(from.1))
     }
@@ -277,14 +316,18 @@ impl Files {
             (None, _) if !path.starts_with('/') && !path.is_empty() => return Ok(None),
             _ => return Ok(None),
         };
-        let mut names: Vec<&str> = rest.split('/').filter(|name| !name.is_empty() && *name != ".").collect();
+        let mut names: Vec<&str> =
+            rest.split('/').filter(|name| !name.is_empty() && *name != ".").collect();
         if names == [BALLAST] && dir == 0 {
             return Ok(None);
         }
         let leaf = names.pop().unwrap_or_default().to_owned();
         for name in names {
             // The trace contains only successful calls, so the directory must exist.
-            dir = *self.names(dir)?.get(name).with_context(|| format!("{path}: {name} does not exist"))?;
+            dir = *self
+                .names(dir)?
+                .get(name)
+                .with_context(|| format!("{path}: {name} does not exist"))?;
         }
         Ok(Some((dir, leaf)))
     }
@@ -324,12 +367,17 @@ impl Files {
                         }
                     };
                     pending[..kept].iter().for_each(|(_, what)| name(&mut names, what));
-                    let below = |leaf: &str| if path.is_empty() { leaf.to_owned() } else { format!("{path}/{leaf}") };
+                    let below = |leaf: &str| {
+                        if path.is_empty() { leaf.to_owned() } else { format!("{path}/{leaf}") }
+                    };
                     left.extend(names.iter().map(|(leaf, node)| (below(leaf), *node)));
                 }
                 // Hard links to a file have the same content.
                 Node::File { .. } => {
-                    let content = contents.entry(node).or_insert_with(|| self.content(node, survival, rng)).clone();
+                    let content = contents
+                        .entry(node)
+                        .or_insert_with(|| self.content(node, survival, rng))
+                        .clone();
                     image.insert(path, Some(content));
                 }
             }
@@ -352,9 +400,13 @@ impl Files {
         let last = kept.iter().rposition(|kept| *kept);
         for (at, (_, what)) in pending.iter().enumerate().filter(|(at, _)| kept[*at]) {
             match what {
-                Change::Bytes { at: start, data } if Some(at) == last && survival != Survival::Everything => {
-                    let torn =
-                        Change::Bytes { at: *start, data: data[..torn_at(*start, data.len(), survival, rng)].to_vec() };
+                Change::Bytes { at: start, data }
+                    if Some(at) == last && survival != Survival::Everything =>
+                {
+                    let torn = Change::Bytes {
+                        at: *start,
+                        data: data[..torn_at(*start, data.len(), survival, rng)].to_vec(),
+                    };
                     change(&mut content, &torn);
                 }
                 what => change(&mut content, what),

@@ -62,7 +62,8 @@ impl BootResults {
 /// Replaces numbers and paths in a reason, so that equal reasons can be counted.
 fn generalize(why: &str) -> String {
     let words = why.split_whitespace().map(|word| {
-        let plain: String = word.chars().map(|c| if c.is_ascii_digit() { '#' } else { c }).collect();
+        let plain: String =
+            word.chars().map(|c| if c.is_ascii_digit() { '#' } else { c }).collect();
         if word.contains('/') { "…".to_owned() } else { plain }
     });
     words.collect::<Vec<_>>().join(" ").chars().take(110).collect()

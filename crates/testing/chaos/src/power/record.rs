@@ -48,17 +48,27 @@ pub fn strace_works() -> Result<()> {
     let output = Command::new("strace").args(["-f", "-o", "/dev/null", "true"]).output();
     let output = output.context("failed to run strace")?;
     if !output.status.success() {
-        bail!("strace is not allowed to trace processes here: {}", String::from_utf8_lossy(&output.stderr).trim());
+        bail!(
+            "strace is not allowed to trace processes here: {}",
+            String::from_utf8_lossy(&output.stderr).trim()
+        );
     }
     Ok(())
 }
 
 /// Runs a replica `runs` times, each time with `tasks` submissions, and parses the traces.
-pub fn record(controld: &Path, dir: &Path, seed: u64, runs: usize, tasks: u64) -> Result<Recording> {
+pub fn record(
+    controld: &Path,
+    dir: &Path,
+    seed: u64,
+    runs: usize,
+    tasks: u64,
+) -> Result<Recording> {
     std::fs::create_dir_all(dir).with_context(|| format!("failed to make {}", dir.display()))?;
     let dir = dir.canonicalize().context("failed to resolve the folder")?;
     let config = dir.join("controld.toml");
-    let text = "[raft]\nlog_tail_entries = 40\nsnapshot_threshold = 120\nsnapshot_interval = '1s'\n";
+    let text =
+        "[raft]\nlog_tail_entries = 40\nsnapshot_threshold = 120\nsnapshot_interval = '1s'\n";
     std::fs::write(&config, text).context("failed to write the settings")?;
     let mut instances = Cluster::loopback(&dir, 1)?;
     let data_dir = instances[0].data_dir.clone();
@@ -71,15 +81,22 @@ pub fn record(controld: &Path, dir: &Path, seed: u64, runs: usize, tasks: u64) -
         let path = dir.join(format!("trace-{run}"));
         let mut instance = instances[0].clone();
         // With -D, controld is the direct child and not strace, so that a kill reaches controld.
-        instance.wrapper = ["strace", "-D", "-f", "-ttt", "-xx", "--seccomp-bpf", "-s"].map(str::to_owned).to_vec();
-        instance.wrapper.extend([STRING_BYTES_MAX.to_string(), "-e".to_owned(), format!("trace={}", trace::CALLS)]);
+        instance.wrapper = ["strace", "-D", "-f", "-ttt", "-xx", "--seccomp-bpf", "-s"]
+            .map(str::to_owned)
+            .to_vec();
+        instance.wrapper.extend([
+            STRING_BYTES_MAX.to_string(),
+            "-e".to_owned(),
+            format!("trace={}", trace::CALLS),
+        ]);
         instance.wrapper.extend(["-o".to_owned(), path.display().to_string()]);
         let cluster = Cluster::new(controld, vec![instance])?;
         cluster.start(0)?;
         cluster.wait_for_leader().with_context(|| cluster.last_words())?;
         acks.extend(submit(&cluster, seed, run as u64, tasks)?);
         if run + 1 < runs {
-            let (caller, request) = (caller(&cluster, seed, 900)?, SnapshotRequest::new());
+            let caller = caller(&cluster, seed, 900)?;
+            let request = SnapshotRequest::new();
             // This fails if there is nothing new to put into a snapshot.
             let _ = { caller }.once(&CLUSTER_SNAPSHOT, &request, Duration::from_secs(10));
         }
@@ -89,7 +106,11 @@ pub fn record(controld: &Path, dir: &Path, seed: u64, runs: usize, tasks: u64) -
         cluster.kill(0);
         traces.push(wait_for("strace to finish the trace", || {
             let text = std::fs::read_to_string(&path).ok()?;
-            text.lines().last().filter(|line| line.contains("+++ killed by SIGKILL")).is_some().then_some(text)
+            text.lines()
+                .last()
+                .filter(|line| line.contains("+++ killed by SIGKILL"))
+                .is_some()
+                .then_some(text)
         })?);
     }
     let mut read = Vec::new();
@@ -100,9 +121,12 @@ pub fn record(controld: &Path, dir: &Path, seed: u64, runs: usize, tasks: u64) -
     }
     acks.sort_by_key(|ack| ack.at);
     let final_image = read_image(&data_dir)?;
-    let identity = final_image.get("identity").and_then(Option::as_ref).context("the run left no identity")?;
-    let identity: serde_json::Value = serde_json::from_slice(identity).context("failed to read the identity")?;
-    let cluster_id = identity["cluster_id"].as_str().context("the identity names no cluster")?.to_owned();
+    let identity =
+        final_image.get("identity").and_then(Option::as_ref).context("the run left no identity")?;
+    let identity: serde_json::Value =
+        serde_json::from_slice(identity).context("failed to read the identity")?;
+    let cluster_id =
+        identity["cluster_id"].as_str().context("the identity names no cluster")?.to_owned();
     let recording = Recording { runs: read, acks, data_dir, final_image, cluster_id };
     recording.check_model()?;
     Ok(recording)
@@ -122,7 +146,10 @@ fn stop_between_calls(cluster: &Cluster, trace: &Path) -> Result<()> {
 }
 
 fn caller(cluster: &Cluster, seed: u64, stream: u64) -> Result<Caller> {
-    let mut caller = Caller::new(Endpoints::new(vec![cluster.replicas[0].client.clone()]), Rng::new(seed, stream))?;
+    let mut caller = Caller::new(
+        Endpoints::new(vec![cluster.replicas[0].client.clone()]),
+        Rng::new(seed, stream),
+    )?;
     caller.attempt_timeout = Duration::from_secs(10);
     Ok(caller)
 }
@@ -131,18 +158,25 @@ fn submit(cluster: &Cluster, seed: u64, run: u64, tasks: u64) -> Result<Vec<Ack>
     let acks = Arc::new(Mutex::new(Vec::new()));
     let mut threads = Vec::new();
     for client in 0..CLIENTS {
-        let (acks, mut caller) = (acks.clone(), caller(cluster, seed, run * CLIENTS + client + 400)?);
+        let acks = acks.clone();
+        let mut caller = caller(cluster, seed, run * CLIENTS + client + 400)?;
         threads.push(std::thread::spawn(move || {
             for number in 0..tasks / CLIENTS {
                 let tag = 1 + (run * CLIENTS + client) * 1_000_000 + number;
-                let mut request = SubmitTaskRequest { task_type: "command".to_owned(), ..Default::default() };
+                let mut request =
+                    SubmitTaskRequest { task_type: "command".to_owned(), ..Default::default() };
                 let filler = "x".repeat(caller.rng.below(1_500) as usize);
                 let data = format!(r#"{{"argv":["true"],"tag":{tag},"filler":"{filler}"}}"#);
                 request.set_task_data(data.into_bytes());
                 request.set_request_id(request_id());
                 request.set_spec(unplaceable_spec());
                 if let WriteOutcome::Done(response) = caller.write(&SUBMIT_TASK, &request) {
-                    let ack = Ack { at: micros_now(), index: response.position >> 16, task: response.task_id, tag };
+                    let ack = Ack {
+                        at: micros_now(),
+                        index: response.position >> 16,
+                        task: response.task_id,
+                        tag,
+                    };
                     acks.lock().push(ack);
                 }
             }
@@ -155,7 +189,11 @@ fn submit(cluster: &Cluster, seed: u64, run: u64, tasks: u64) -> Result<Vec<Ack>
     }
     let acks = acks.lock().clone();
     if (acks.len() as u64) < tasks / 2 {
-        bail!("only {} of {tasks} submissions were acknowledged\n{}", acks.len(), cluster.last_words());
+        bail!(
+            "only {} of {tasks} submissions were acknowledged\n{}",
+            acks.len(),
+            cluster.last_words()
+        );
     }
     Ok(acks)
 }
@@ -173,7 +211,8 @@ impl Recording {
         }
         let visible = files.visible();
         let differs = |path: &&String| visible.get(*path) != self.final_image.get(*path);
-        let wrong: BTreeSet<&String> = self.final_image.keys().chain(visible.keys()).filter(differs).take(5).collect();
+        let wrong: BTreeSet<&String> =
+            self.final_image.keys().chain(visible.keys()).filter(differs).take(5).collect();
         if !wrong.is_empty() {
             bail!("the trace does not match the data directory; these files differ: {wrong:?}");
         }

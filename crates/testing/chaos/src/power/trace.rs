@@ -15,9 +15,7 @@ use anyhow::{Context, Result, bail};
 use raftgrid_base::hex;
 
 /// The calls that strace records.
-pub const CALLS: &str = "openat,open,creat,close,dup,dup2,dup3,fcntl,lseek,write,pwrite64,writev,pwritev,pwritev2,fsync,fdatasync,sync,\
-syncfs,rename,renameat,renameat2,unlink,unlinkat,rmdir,mkdir,mkdirat,link,linkat,symlink,symlinkat,ftruncate,truncate,fallocate,\
-copy_file_range,sendfile";
+pub const CALLS: &str = "openat,open,creat,close,dup,dup2,dup3,fcntl,lseek,write,pwrite64,writev,pwritev,pwritev2,fsync,fdatasync,sync,syncfs,rename,renameat,renameat2,unlink,unlinkat,rmdir,mkdir,mkdirat,link,linkat,symlink,symlinkat,ftruncate,truncate,fallocate,copy_file_range,sendfile";
 
 /// The directory in which a relative path starts: an open descriptor, or `None` for the working
 /// directory.
@@ -87,14 +85,19 @@ pub fn read(text: &str, first_line: usize) -> Result<Vec<Event>> {
         } else if call_text.starts_with("<... close resumed>") {
             continue;
         } else if let Some(resumed) = call_text.strip_prefix("<... ") {
-            let (_, end) = resumed.split_once("resumed>").with_context(|| format!("incomplete line: {line:.120}"))?;
-            let (began, start) =
-                open.remove(pid).with_context(|| format!("a call was resumed but never begun: {line:.120}"))?;
+            let (_, end) = resumed
+                .split_once("resumed>")
+                .with_context(|| format!("incomplete line: {line:.120}"))?;
+            let (began, start) = open
+                .remove(pid)
+                .with_context(|| format!("a call was resumed but never begun: {line:.120}"))?;
             (began, format!("{start}{end}"))
         } else {
             (ended, call_text.to_owned())
         };
-        if let Some(call) = call(&whole).with_context(|| format!("failed to read line {ended}: {line:.200}"))? {
+        if let Some(call) =
+            call(&whole).with_context(|| format!("failed to read line {ended}: {line:.200}"))?
+        {
             events.push(Event { began, ended, at: micros(time)?, call });
         }
     }
@@ -124,8 +127,9 @@ fn call(text: &str) -> Result<Option<Call>> {
     };
     let arguments = split(arguments);
     let text = |at: usize| arguments.get(at).map(|word| word.as_str()).unwrap_or_default();
-    let number =
-        |at: usize| -> Result<i64> { text(at).parse().with_context(|| format!("invalid number: {:.60}", text(at))) };
+    let number = |at: usize| -> Result<i64> {
+        text(at).parse().with_context(|| format!("invalid number: {:.60}", text(at)))
+    };
     let path = |at: usize| -> Result<String> { Ok(String::from_utf8(bytes(text(at))?)?) };
     let call = match name {
         "openat" => opened(parse_directory(text(0))?, path(1)?, text(2), result),
@@ -136,14 +140,22 @@ fn call(text: &str) -> Result<Option<Call>> {
         "fcntl" if text(1).starts_with("F_DUPFD") => Call::Dup { fd: number(0)?, new: result },
         "fcntl" | "sync_file_range" => return Ok(None),
         "lseek" => Call::Seek { fd: number(0)?, to: result as u64 },
-        "write" => Call::Write { fd: number(0)?, data: truncate_to_result(bytes(text(1))?, result)? },
-        "writev" => Call::Write { fd: number(0)?, data: truncate_to_result(vector(text(1))?, result)? },
-        "pwrite64" => {
-            Call::WriteAt { fd: number(0)?, at: number(3)? as u64, data: truncate_to_result(bytes(text(1))?, result)? }
+        "write" => {
+            Call::Write { fd: number(0)?, data: truncate_to_result(bytes(text(1))?, result)? }
         }
-        "pwritev" | "pwritev2" => {
-            Call::WriteAt { fd: number(0)?, at: number(3)? as u64, data: truncate_to_result(vector(text(1))?, result)? }
+        "writev" => {
+            Call::Write { fd: number(0)?, data: truncate_to_result(vector(text(1))?, result)? }
         }
+        "pwrite64" => Call::WriteAt {
+            fd: number(0)?,
+            at: number(3)? as u64,
+            data: truncate_to_result(bytes(text(1))?, result)?,
+        },
+        "pwritev" | "pwritev2" => Call::WriteAt {
+            fd: number(0)?,
+            at: number(3)? as u64,
+            data: truncate_to_result(vector(text(1))?, result)?,
+        },
         "fsync" | "fdatasync" => Call::Sync { fd: number(0)? },
         "ftruncate" => Call::Truncate { fd: number(0)?, length: number(1)? as u64 },
         "fallocate" if text(1).contains("KEEP_SIZE") => return Ok(None),
@@ -156,9 +168,12 @@ fn call(text: &str) -> Result<Option<Call>> {
             to: path(3)?,
         },
         "link" => Call::Link { at: None, from: path(0)?, to_at: None, to: path(1)? },
-        "linkat" => {
-            Call::Link { at: parse_directory(text(0))?, from: path(1)?, to_at: parse_directory(text(2))?, to: path(3)? }
-        }
+        "linkat" => Call::Link {
+            at: parse_directory(text(0))?,
+            from: path(1)?,
+            to_at: parse_directory(text(2))?,
+            to: path(3)?,
+        },
         "unlink" | "rmdir" => Call::Remove { at: None, path: path(0)? },
         "unlinkat" => Call::Remove { at: parse_directory(text(0))?, path: path(1)? },
         "mkdir" => Call::MakeDir { at: None, path: path(0)? },
@@ -170,7 +185,14 @@ fn call(text: &str) -> Result<Option<Call>> {
 
 fn opened(at: At, path: String, flags: &str, fd: i64) -> Call {
     let has = |flag: &str| flags.split('|').any(|word| word == flag);
-    Call::Open { at, path, create: has("O_CREAT"), truncate: has("O_TRUNC"), append: has("O_APPEND"), fd }
+    Call::Open {
+        at,
+        path,
+        create: has("O_CREAT"),
+        truncate: has("O_TRUNC"),
+        append: has("O_APPEND"),
+        fd,
+    }
 }
 
 fn parse_directory(text: &str) -> Result<At> {
@@ -193,7 +215,8 @@ fn truncate_to_result(mut data: Vec<u8>, result: i64) -> Result<Vec<u8>> {
 /// Splits the arguments at commas, except inside strings and brackets.
 fn split(arguments: &str) -> Vec<String> {
     let mut out = vec![String::new()];
-    let (mut quoted, mut depth) = (false, 0);
+    let mut quoted = false;
+    let mut depth = 0;
     for c in arguments.chars() {
         match c {
             '"' => quoted = !quoted,
@@ -217,7 +240,8 @@ fn bytes(text: &str) -> Result<Vec<u8>> {
     if text.ends_with("...") {
         bail!("a string was cut off: {:.40}", text);
     }
-    let inner = text.strip_prefix('"').and_then(|it| it.strip_suffix('"')).context("not a string")?;
+    let inner =
+        text.strip_prefix('"').and_then(|it| it.strip_suffix('"')).context("not a string")?;
     hex::decode(&inner.replace("\\x", "")).with_context(|| format!("invalid bytes: {text:.40}"))
 }
 
@@ -265,7 +289,8 @@ mod tests {
             (1_007, 1_007, Call::WriteAt { fd: 7, at: 512, data: b",\"".to_vec() }),
             (1_008, 1_008, Call::Remove { at: Some(9), path: "b".to_owned() }),
         ];
-        let got: Vec<(usize, usize, Call)> = events.into_iter().map(|it| (it.began, it.ended, it.call)).collect();
+        let got: Vec<(usize, usize, Call)> =
+            events.into_iter().map(|it| (it.began, it.ended, it.call)).collect();
         assert_eq!(got, expected);
     }
 
@@ -277,7 +302,10 @@ mod tests {
 12 100.000004 pwrite64(7, "\x68", 1, 0) = 1
 "#;
         let calls: Vec<Call> = read(text, 0).unwrap().into_iter().map(|event| event.call).collect();
-        assert!(matches!(calls[..], [Call::Close { fd: 7 }, Call::Open { .. }, Call::WriteAt { .. }]), "{calls:?}");
+        assert!(
+            matches!(calls[..], [Call::Close { fd: 7 }, Call::Open { .. }, Call::WriteAt { .. }]),
+            "{calls:?}"
+        );
     }
 
     #[test]

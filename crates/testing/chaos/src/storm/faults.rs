@@ -66,8 +66,10 @@ pub struct Faults<'a> {
 impl<'a> Faults<'a> {
     /// Without `net`, there are no partitions.
     pub fn new(storm: &Storm, net: Option<&'a Net>) -> Self {
-        let schedule = Schedule::new(storm.seed, storm.faults_per_hour, storm.shortening, net.is_some());
-        let faults = schedule.kinds().into_iter().chain([Kind::KillLeader]).map(|kind| (kind, 0)).collect();
+        let schedule =
+            Schedule::new(storm.seed, storm.faults_per_hour, storm.shortening, net.is_some());
+        let faults =
+            schedule.kinds().into_iter().chain([Kind::KillLeader]).map(|kind| (kind, 0)).collect();
         Self {
             net,
             schedule,
@@ -79,7 +81,8 @@ impl<'a> Faults<'a> {
         }
     }
 
-    /// Notes an acknowledgement that a worker just got. The storm begins when all trainers have one.
+    /// Notes an acknowledgement that a worker just got. The storm begins when all trainers have
+    /// one.
     pub fn observe(&mut self, worker: usize, ack: &Ack) {
         if !ack.is_first {
             return;
@@ -88,7 +91,12 @@ impl<'a> Faults<'a> {
         if self.tally.start.is_none() && self.working.iter().all(Option::is_some) {
             self.tally.start = Some((Instant::now(), ack.round));
         }
-        if let Some(at) = self.tally.away.iter().position(|(last, _)| last.task == ack.task && last.epoch < ack.epoch) {
+        if let Some(at) = self
+            .tally
+            .away
+            .iter()
+            .position(|(last, _)| last.task == ack.task && last.epoch < ack.epoch)
+        {
             let (_, killed) = self.tally.away.swap_remove(at);
             self.tally.returns_ms.push(killed.elapsed().as_millis() as u64);
         }
@@ -128,11 +136,14 @@ impl<'a> Faults<'a> {
             return Ok(false);
         }
         let at = victims[(fault.victim % victims.len() as u64) as usize];
-        let (Some(last), Some(worker)) = (self.working[at].take(), processes.worker_id(at)) else { return Ok(false) };
+        let (Some(last), Some(worker)) = (self.working[at].take(), processes.worker_id(at)) else {
+            return Ok(false);
+        };
         let Some(&trainer) = python::tasks_of(worker).first() else { return Ok(false) };
         let now = Instant::now();
         let stall = |stalled: Vec<i32>| {
-            let all = stalled.iter().filter(|pid| python::signal(**pid, Signal::STOP)).count() == stalled.len();
+            let all = stalled.iter().filter(|pid| python::signal(**pid, Signal::STOP)).count()
+                == stalled.len();
             (all, Some(stalled))
         };
         let (hit, outage) = match (fault.kind, self.net) {
@@ -140,8 +151,12 @@ impl<'a> Faults<'a> {
             (Kind::KillWorker, _) => (restart(processes, Target::Worker(at)), None),
             (Kind::StallTrainer, _) => stall(vec![trainer]),
             (Kind::StallWorker, _) => stall(vec![worker as i32, trainer]),
-            (Kind::Partition, Some(net)) => (net.set_link(at, false).map(|()| true)?, Some(Vec::new())),
-            (Kind::Partition | Kind::KillLeader, _) => unreachable!("the schedule has no {}", fault.kind),
+            (Kind::Partition, Some(net)) => {
+                (net.set_link(at, false).map(|()| true)?, Some(Vec::new()))
+            }
+            (Kind::Partition | Kind::KillLeader, _) => {
+                unreachable!("the schedule has no {}", fault.kind)
+            }
         };
         if let Some(stalled) = outage {
             self.outages.insert(at, Outage { until: now + fault.lasts, stalled });
@@ -169,7 +184,8 @@ impl<'a> Faults<'a> {
     }
 }
 
-/// Kills a process, and lets it start again soon, as a service manager would. Returns whether it ran.
+/// Kills a process, and lets it start again soon, as a service manager would. Returns whether it
+/// ran.
 fn restart(processes: &mut Processes<'_>, target: Target) -> bool {
     let ran = processes.kill(target).is_some();
     processes.due_at(target, Instant::now() + STORM_RESTART_PAUSE);

@@ -29,16 +29,29 @@ pub struct Ack {
 impl Ack {
     /// Returns `None` for a gradient that was refused.
     fn parse(line: &str) -> Result<Option<Self>> {
-        let json: Value = serde_json::from_str(line).with_context(|| format!("invalid acknowledgement {line}"))?;
-        let number = |name: &str| json[name].as_u64().with_context(|| format!("no {name} in {line}"));
-        let text = |name: &str| json[name].as_str().map(str::to_owned).with_context(|| format!("no {name} in {line}"));
+        let json: Value = serde_json::from_str(line)
+            .with_context(|| format!("invalid acknowledgement {line}"))?;
+        let number =
+            |name: &str| json[name].as_u64().with_context(|| format!("no {name} in {line}"));
+        let text = |name: &str| {
+            json[name].as_str().map(str::to_owned).with_context(|| format!("no {name} in {line}"))
+        };
         let is_first = match text("outcome")?.as_str() {
             "ACCEPTED" => true,
             "DUPLICATE" => false,
             _ => return Ok(None),
         };
-        let (round, shard, epoch) = (number("round")?, number("shard")?, number("epoch")?);
-        Ok(Some(Self { round, shard, digest: text("digest")?, task: text("task")?, epoch, is_first }))
+        let round = number("round")?;
+        let shard = number("shard")?;
+        let epoch = number("epoch")?;
+        Ok(Some(Self {
+            round,
+            shard,
+            digest: text("digest")?,
+            task: text("task")?,
+            epoch,
+            is_first,
+        }))
     }
 }
 
@@ -58,7 +71,8 @@ impl AcksFile {
         // The worker may not have made it yet.
         let Ok(mut file) = File::open(&self.path) else { return Ok(Vec::new()) };
         let mut text = String::new();
-        let read = file.seek(SeekFrom::Start(self.offset)).and_then(|_| file.read_to_string(&mut text));
+        let read =
+            file.seek(SeekFrom::Start(self.offset)).and_then(|_| file.read_to_string(&mut text));
         read.with_context(|| format!("failed to read {}", self.path.display()))?;
         let complete = &text[..text.rfind('\n').map_or(0, |at| at + 1)];
         self.offset += complete.len() as u64;
@@ -82,7 +96,10 @@ impl Ledger {
             let digest = hex::encode(&one.digest);
             let before = self.digests.insert((one.round, u64::from(one.shard)), digest.clone());
             if before.is_some_and(|before| before != digest) {
-                self.wrong.push(format!("the gradient of round {} shard {} was replaced", one.round, one.shard));
+                self.wrong.push(format!(
+                    "the gradient of round {} shard {} was replaced",
+                    one.round, one.shard
+                ));
             }
         }
         let errors = [
@@ -96,7 +113,8 @@ impl Ledger {
             self.wrong.push(format!("after {rounds} rounds, {count} gradients were {what}"));
         }
         if !audit.ledger_hash_verified {
-            self.wrong.push(format!("after {rounds} rounds, the ledger's hash chain does not verify"));
+            self.wrong
+                .push(format!("after {rounds} rounds, the ledger's hash chain does not verify"));
         }
         self.audit = audit;
     }
@@ -112,9 +130,13 @@ impl Ledger {
         for round in (0..rounds).filter(|round| self.shards_of(*round) != shards) {
             wrong.push(format!("round {round} has {} of {shards} shards", self.shards_of(round)));
         }
-        for ack in acks.iter().filter(|ack| self.digests.get(&(ack.round, ack.shard)) != Some(&ack.digest)) {
-            wrong
-                .push(format!("the ledger lacks the acknowledged gradient of round {} shard {}", ack.round, ack.shard));
+        for ack in
+            acks.iter().filter(|ack| self.digests.get(&(ack.round, ack.shard)) != Some(&ack.digest))
+        {
+            wrong.push(format!(
+                "the ledger lacks the acknowledged gradient of round {} shard {}",
+                ack.round, ack.shard
+            ));
         }
         if acks.is_empty() {
             wrong.push("the workers recorded no acknowledgements".to_owned());
@@ -130,10 +152,18 @@ mod tests {
     use super::*;
 
     fn audit(round: u64, shards: u32, digest: u8) -> AuditJobResponse {
-        let mut audit = AuditJobResponse { ledger_hash_verified: true, ..AuditJobResponse::default() };
+        let mut audit =
+            AuditJobResponse { ledger_hash_verified: true, ..AuditJobResponse::default() };
         for shard in 0..shards {
-            let (digest, outcome) = (vec![digest], "ACCEPTED".to_owned());
-            audit.contributions.push(Contribution { round, shard, digest, outcome, ..Contribution::default() });
+            let digest = vec![digest];
+            let outcome = "ACCEPTED".to_owned();
+            audit.contributions.push(Contribution {
+                round,
+                shard,
+                digest,
+                outcome,
+                ..Contribution::default()
+            });
         }
         audit
     }
@@ -146,10 +176,21 @@ mod tests {
             ledger.check(2, 3, &[Ack { digest: digest.to_owned(), ..Ack::default() }]).len()
         };
         assert_eq!(errors(vec![audit(0, 3, 7), audit(1, 3, 7)], "07"), 0);
-        assert_eq!(errors(vec![audit(0, 3, 7), audit(1, 3, 7)], "08"), 1, "another gradient was acknowledged");
+        assert_eq!(
+            errors(vec![audit(0, 3, 7), audit(1, 3, 7)], "08"),
+            1,
+            "another gradient was acknowledged"
+        );
         assert_eq!(errors(vec![audit(0, 2, 7), audit(1, 3, 7)], "07"), 1, "a shard is missing");
-        assert_eq!(errors(vec![audit(0, 1, 6), audit(0, 3, 7), audit(1, 3, 7)], "07"), 1, "one was replaced");
-        assert_eq!(errors(vec![AuditJobResponse { lost: 1, ..audit(0, 3, 7) }, audit(1, 3, 7)], "07"), 1);
+        assert_eq!(
+            errors(vec![audit(0, 1, 6), audit(0, 3, 7), audit(1, 3, 7)], "07"),
+            1,
+            "one was replaced"
+        );
+        assert_eq!(
+            errors(vec![AuditJobResponse { lost: 1, ..audit(0, 3, 7) }, audit(1, 3, 7)], "07"),
+            1
+        );
     }
 
     #[test]
@@ -157,11 +198,15 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("acks.jsonl");
         let line = |outcome: &str| {
-            format!(r#"{{"round":1,"shard":2,"epoch":3,"digest":"ab","task":"t","outcome":"{outcome}"}}"#) + "\n"
+            format!(
+                r#"{{"round":1,"shard":2,"epoch":3,"digest":"ab","task":"t","outcome":"{outcome}"}}"#
+            ) + "\n"
         };
         let text = ["ACCEPTED", "STALE", "DUPLICATE"].map(line).concat();
         let mut file = AcksFile::new(path.clone());
-        for (length, firsts) in [(text.len() - 5, vec![true]), (text.len(), vec![false]), (text.len(), vec![])] {
+        for (length, firsts) in
+            [(text.len() - 5, vec![true]), (text.len(), vec![false]), (text.len(), vec![])]
+        {
             std::fs::write(&path, &text[..length]).expect("writable");
             let acks = file.read_new().expect("the lines are valid");
             assert_eq!(acks.iter().map(|ack| ack.is_first).collect::<Vec<_>>(), firsts);

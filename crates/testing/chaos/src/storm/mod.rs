@@ -43,7 +43,10 @@ pub struct Storm {
 
 /// Runs the job without faults and then in a storm, with all files in `dir`. Returns what is wrong.
 pub fn storm(tools: &Tools, storm: &Storm, dir: &Path) -> Result<Vec<String>> {
-    ensure!((2..=STORM_TRAINERS_MAX).contains(&storm.trainers), "--trainers must be from 2 to {STORM_TRAINERS_MAX}");
+    ensure!(
+        (2..=STORM_TRAINERS_MAX).contains(&storm.trainers),
+        "--trainers must be from 2 to {STORM_TRAINERS_MAX}"
+    );
     ensure!(storm.faults_per_hour > 0, "--faults-per-hour must be at least 1");
     let started = Instant::now();
     let job = write_job(tools, storm, Duration::ZERO, &dir.join("calm.toml"))?;
@@ -52,7 +55,9 @@ pub fn storm(tools: &Tools, storm: &Storm, dir: &Path) -> Result<Vec<String>> {
     let expected = hex::encode(&calm.ledger.audit.model_digest);
     println!("calm, {CALM_TRAINERS} trainers, {} s: model {expected}", started.elapsed().as_secs());
 
-    let net = Net::new(storm.trainers).inspect_err(|error| println!("skipped: partitions ({error:#})")).ok();
+    let net = Net::new(storm.trainers)
+        .inspect_err(|error| println!("skipped: partitions ({error:#})"))
+        .ok();
     let job = write_job(tools, storm, storm.step, &dir.join("storm.toml"))?;
     let plan = StormOptions { tools, job: &job, workers: storm.trainers, net: net.as_ref() };
     let mut faults = Faults::new(storm, net.as_ref());
@@ -60,7 +65,9 @@ pub fn storm(tools: &Tools, storm: &Storm, dir: &Path) -> Result<Vec<String>> {
     let model = hex::encode(&outcome.ledger.audit.model_digest);
     println!("storm, {} trainers: model {model}", storm.trainers);
     println!("{}", report::table(storm, &faults.tally, &outcome));
-    report::longest_pauses(&faults.tally, &outcome.rounds).iter().for_each(|line| println!("{line}"));
+    report::longest_pauses(&faults.tally, &outcome.rounds)
+        .iter()
+        .for_each(|line| println!("{line}"));
 
     let mut wrong = outcome.ledger.check(tools.rounds, storm.trainers as u64, &outcome.acks);
     if model != expected {
@@ -75,16 +82,22 @@ pub fn storm(tools: &Tools, storm: &Storm, dir: &Path) -> Result<Vec<String>> {
 /// Writes a job file. The job has the default number of retries, and its bundle is the script's
 /// whole directory.
 fn write_job(tools: &Tools, storm: &Storm, step: Duration, file: &Path) -> Result<PathBuf> {
-    let script = tools.script.canonicalize().with_context(|| format!("failed to find {}", tools.script.display()))?;
+    let script = tools
+        .script
+        .canonicalize()
+        .with_context(|| format!("failed to find {}", tools.script.display()))?;
     let text = format!(
-        "name = \"{JOB}\"\ntype = \"train\"\n\n[train]\nscript = {script:?}\nshards = {}\ntrainers = 1\nrounds = {}\n\
-         seed = {}\n\n[task.env]\nSTEP_SECONDS = \"{:.3}\"\n",
+        "name = \"{JOB}\"\ntype = \"train\"\n\n[train]\nscript = {script:?}\nshards = {}\n\
+         trainers = 1\nrounds = {}\nseed = {}\n\n[task.env]\nSTEP_SECONDS = \"{:.3}\"\n",
         storm.trainers,
         tools.rounds,
         storm.seed,
         step.as_secs_f64(),
     );
-    let written = file.parent().map_or(Ok(()), std::fs::create_dir_all).and_then(|()| std::fs::write(file, text));
+    let written = file
+        .parent()
+        .map_or(Ok(()), std::fs::create_dir_all)
+        .and_then(|()| std::fs::write(file, text));
     written.with_context(|| format!("failed to write {}", file.display()))?;
     Ok(file.to_owned())
 }

@@ -23,8 +23,8 @@ use crate::limits::{RUN_TIMEOUT, STORM_AUDIT_ROUNDS, STORM_CHECK_PAUSE, STORM_WA
 use crate::netns::Net;
 
 const REPLICAS: usize = 3;
-/// Python runs this before the script. Without it, 32 trainers that start at once take the cores from
-/// the replicas, lose their leases, and start again.
+/// Python runs this before the script. Without it, 32 trainers that start at once take the cores
+/// from the replicas, lose their leases, and start again.
 const LOW_PRIORITY: &str = "import os\n\nos.nice(10)\n";
 
 pub struct StormOptions<'a> {
@@ -45,7 +45,11 @@ pub struct Outcome {
 }
 
 /// Runs the job to its end, with all files in `dir`.
-pub fn run(plan: &StormOptions<'_>, dir: &Path, faults: Option<&mut Faults<'_>>) -> Result<Outcome> {
+pub fn run(
+    plan: &StormOptions<'_>,
+    dir: &Path,
+    faults: Option<&mut Faults<'_>>,
+) -> Result<Outcome> {
     let mut instances = Cluster::loopback(dir, REPLICAS)?;
     if let Some(net) = plan.net {
         for instance in &mut instances {
@@ -54,14 +58,16 @@ pub fn run(plan: &StormOptions<'_>, dir: &Path, faults: Option<&mut Faults<'_>>)
         }
     }
     let cluster = Cluster::new(&plan.tools.controld, instances)?;
-    std::fs::write(dir.join("sitecustomize.py"), LOW_PRIORITY).context("failed to write the Python module")?;
+    std::fs::write(dir.join("sitecustomize.py"), LOW_PRIORITY)
+        .context("failed to write the Python module")?;
     let python_path = format!("{}:{}", dir.display(), plan.tools.python_path.display());
     let mut processes = Processes::new(plan.tools, &cluster, dir, plan.workers, python_path);
     for at in 0..plan.workers {
         processes.configure_worker(at, 1, plan.net.map(|net| net.wrap(at)).unwrap_or_default());
     }
     // The logs are long, so they follow the error.
-    train(plan, &cluster, &mut processes, faults).map_err(|error| anyhow!("{error:#}\n{}", cluster.last_words()))
+    train(plan, &cluster, &mut processes, faults)
+        .map_err(|error| anyhow!("{error:#}\n{}", cluster.last_words()))
 }
 
 fn train(
@@ -73,12 +79,18 @@ fn train(
     for target in processes.all_targets() {
         processes.start(target, None)?;
     }
-    let is_newest = |at| cluster.state(at).is_some_and(|state| state.cluster_version == CLUSTER_VERSION);
+    let is_newest =
+        |at| cluster.state(at).is_some_and(|state| state.cluster_version == CLUSTER_VERSION);
     wait_for("the newest cluster version", || (0..REPLICAS).all(is_newest).then_some(()))?;
     let endpoints = cluster.running_endpoints();
     let submitted = || {
-        submit(plan.tools, &endpoints, plan.job, (plan.workers, raftgrid_proto::aggregators::REPLICAS))
-            .map(|done| done.then_some(()))
+        submit(
+            plan.tools,
+            &endpoints,
+            plan.job,
+            (plan.workers, raftgrid_proto::aggregators::REPLICAS),
+        )
+        .map(|done| done.then_some(()))
     };
     wait_for("the cluster to accept the job", || submitted().transpose())??;
     let client = Client::new(ClientConfig::new(endpoints)).context("failed to make a client")?;
@@ -89,7 +101,8 @@ fn train(
         stop.store(true, Ordering::SeqCst);
         (watcher.join().expect("the client doesn't panic"), acks)
     });
-    let (acks, ledger) = (acks?, ledger?);
+    let acks = acks?;
+    let ledger = ledger?;
     for target in processes.all_targets() {
         match target {
             Target::Replica(_) if !processes.runs(target) => processes.start(target, None)?,
@@ -101,7 +114,11 @@ fn train(
     }
     cluster.wait_for_leader()?;
     cluster.equal_digests()?;
-    Ok(Outcome { ledger, acks, rounds: client.job_curves(JOB).context("failed to get the job's rounds")? })
+    Ok(Outcome {
+        ledger,
+        acks,
+        rounds: client.job_curves(JOB).context("failed to get the job's rounds")?,
+    })
 }
 
 /// Restarts killed processes and injects faults until `has_ended`. Returns all acknowledgements.
@@ -112,7 +129,8 @@ fn supervise(
     mut faults: Option<&mut Faults<'_>>,
     has_ended: impl Fn() -> bool,
 ) -> Result<Vec<Ack>> {
-    let mut files: Vec<AcksFile> = (0..plan.workers).map(|at| AcksFile::new(processes.acks_file(at))).collect();
+    let mut files: Vec<AcksFile> =
+        (0..plan.workers).map(|at| AcksFile::new(processes.acks_file(at))).collect();
     let mut acks = Vec::new();
     loop {
         let is_last = has_ended();
@@ -146,7 +164,8 @@ fn supervise(
 /// progress.
 fn watch(client: &Client, stop: &AtomicBool) -> Result<Ledger> {
     let mut ledger = Ledger::default();
-    let (mut committed, mut since) = (0, Instant::now());
+    let mut committed = 0;
+    let mut since = Instant::now();
     while !stop.load(Ordering::SeqCst) && ledger.audit.phase != JobPhase::JOB_COMPLETED {
         let timeout = RUN_TIMEOUT.as_secs();
         ensure!(since.elapsed() < RUN_TIMEOUT, "round {committed} has not ended after {timeout} s");
@@ -160,7 +179,8 @@ fn watch(client: &Client, stop: &AtomicBool) -> Result<Ledger> {
             other => bail!("the job is in phase {other:?}: {}", job.reason),
         };
         if job.rounds_committed > committed {
-            (committed, since) = (job.rounds_committed, Instant::now());
+            committed = job.rounds_committed;
+            since = Instant::now();
         }
         if (is_done || committed >= ledger.audit.rounds_committed + STORM_AUDIT_ROUNDS)
             && let Ok(audit) = client.audit_job(JOB, true)

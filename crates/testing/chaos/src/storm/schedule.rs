@@ -78,7 +78,10 @@ impl Schedule {
     pub fn new(seed: u64, per_hour: u64, shortening: u64, with_partitions: bool) -> Self {
         let mut schedule = Self {
             rng: Rng::new(seed, 2_000),
-            mix: MIX.into_iter().filter(|(kind, _)| with_partitions || *kind != Kind::Partition).collect(),
+            mix: MIX
+                .into_iter()
+                .filter(|(kind, _)| with_partitions || *kind != Kind::Partition)
+                .collect(),
             gap_ms: (HOUR_MS / per_hour).max(1),
             shortening,
             planned: VecDeque::new(),
@@ -149,7 +152,10 @@ mod tests {
             let faults = first(200, seed, true);
             assert!(faults.is_sorted_by_key(|fault| fault.at));
             let count = |kinds: &[Kind]| {
-                faults.iter().filter(|fault| fault.at.as_secs() < 1_800 && kinds.contains(&fault.kind)).count()
+                faults
+                    .iter()
+                    .filter(|fault| fault.at.as_secs() < 1_800 && kinds.contains(&fault.kind))
+                    .count()
             };
             assert!(count(&[Kind::KillTrainer, Kind::KillWorker]) >= 30, "seed {seed}");
             assert!(count(&[Kind::StallTrainer, Kind::StallWorker]) >= 9, "seed {seed}");
@@ -162,7 +168,10 @@ mod tests {
         for seed in 0..20 {
             for (before, fault) in (0..).zip(first(200, seed, seed < 10)) {
                 // The rate is lowest just before a fault.
-                assert!(fault.at * 125 <= Duration::from_millis(HOUR_MS) * before, "seed {seed}: {fault:?}");
+                assert!(
+                    fault.at * 125 <= Duration::from_millis(HOUR_MS) * before,
+                    "seed {seed}: {fault:?}"
+                );
             }
         }
     }
@@ -171,7 +180,10 @@ mod tests {
     fn the_seed_decides_and_each_kind_comes_at_the_start() {
         assert_eq!(first(50, 1, true), first(50, 1, true));
         assert_ne!(first(50, 1, true), first(50, 2, true));
-        assert_eq!(first(5, 1, true).iter().map(|fault| fault.kind).collect::<BTreeSet<_>>().len(), 5);
+        assert_eq!(
+            first(5, 1, true).iter().map(|fault| fault.kind).collect::<BTreeSet<_>>().len(),
+            5
+        );
         assert!(first(50, 1, false).iter().all(|fault| fault.kind != Kind::Partition));
     }
 }

@@ -61,7 +61,18 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("transport", &["transport-proto", "grpc", "raft-driver", "store"]),
     // The simulator runs it, so it has neither RocksDB nor gRPC.
     ("embed-core", &["raft-driver", "rows", "store"]),
-    ("embed", &["embed-core", "grpc", "raft-driver", "store", "store-rocks", "transport", "transport-proto"]),
+    (
+        "embed",
+        &[
+            "embed-core",
+            "grpc",
+            "raft-driver",
+            "store",
+            "store-rocks",
+            "transport",
+            "transport-proto",
+        ],
+    ),
     ("client", &["proto", "rpc", "digest"]),
     // Starts and stops compiled programs, and calls them to get their state.
     ("local-cluster", &["client", "os", "proto", "rpc", "terminal"]),
@@ -82,7 +93,20 @@ const ARROWS: &[(&str, &[&str])] = &[
     // Its results are only hints. The programs pass them to `transport` and `worker-rpc`.
     ("gossip", &["os"]),
     // Forwards calls of Python programs, with the retries of `client`.
-    ("worker-rpc", &["proto", "aggregation", "rpc", "slice-rpc", "client", "worker", "crashpoint", "digest", "os"]),
+    (
+        "worker-rpc",
+        &[
+            "proto",
+            "aggregation",
+            "rpc",
+            "slice-rpc",
+            "client",
+            "worker",
+            "crashpoint",
+            "digest",
+            "os",
+        ],
+    ),
     // Derives the configuration of each part of `controld`, and starts none.
     (
         "replica-settings",
@@ -213,7 +237,10 @@ const ONLY_HERE: &[(&str, &[&str])] = &[
     ("raft-proto", &["raft-driver"]),
     ("rocksdb", &["store-rocks"]),
     ("librocksdb-sys", &["store-rocks"]),
-    ("grpcio", &["grpc", "rpc", "client", "slice-rpc", "transport", "peer-rpc", "api", "worker-rpc"]),
+    (
+        "grpcio",
+        &["grpc", "rpc", "client", "slice-rpc", "transport", "peer-rpc", "api", "worker-rpc"],
+    ),
     ("grpcio-sys", &[]),
     ("grpcio-health", &["api"]),
     // One crate checks certificates, one checks JWTs, one checks datagrams, and one hashes files.
@@ -233,11 +260,28 @@ const ONLY_HERE: &[(&str, &[&str])] = &[
 ];
 
 /// Crates without clocks, threads, sockets, files, random numbers and logging.
-const PURE: &[&str] =
-    &["base", "transport-proto", "proto", "rows", "state-machine", "controllers", "aggregation", "torchft-quorum"];
+const PURE: &[&str] = &[
+    "base",
+    "transport-proto",
+    "proto",
+    "rows",
+    "state-machine",
+    "controllers",
+    "aggregation",
+    "torchft-quorum",
+];
 /// Libraries that pure crates may use.
-const PURE_LIBRARIES: &[&str] =
-    &["protobuf", "protobuf-build", "bytes", "sha2", "thiserror", "libm", "safetensors", "serde", "serde_json"];
+const PURE_LIBRARIES: &[&str] = &[
+    "protobuf",
+    "protobuf-build",
+    "bytes",
+    "sha2",
+    "thiserror",
+    "libm",
+    "safetensors",
+    "serde",
+    "serde_json",
+];
 
 /// Further libraries of one pure crate. Calendars and time zones are data. `purity.rs` forbids the
 /// clock of `chrono`.
@@ -291,7 +335,8 @@ fn breaches_of_crate(name: &str, dependencies: &[String], ours: &[&str]) -> Vec<
         {
             breaches.push(format!("{name} must not know {dependency}: only {only:?} may"));
         }
-        let extra = PURE_EXTRA.iter().any(|(of, list)| *of == krate && list.contains(&dependency.as_str()));
+        let extra =
+            PURE_EXTRA.iter().any(|(of, list)| *of == krate && list.contains(&dependency.as_str()));
         if pure && !extra && !PURE_LIBRARIES.contains(&dependency.as_str()) {
             breaches.push(format!("{name} is pure and must not know {dependency}"));
         }
@@ -323,7 +368,12 @@ fn each_kind_of_breach_of_the_table_is_seen() {
     let breach = |name: &str, dependency: &str, kind: Value| {
         let mut packages: Vec<Value> = ARROWS
             .iter()
-            .map(|(krate, _)| serde_json::json!({"name": format!("raftgrid-{krate}"), "dependencies": []}))
+            .map(|(krate, _)| {
+                serde_json::json!({
+                    "name": format!("raftgrid-{krate}"),
+                    "dependencies": [],
+                })
+            })
             .collect();
         packages.retain(|package| package["name"] != name);
         let dependencies = serde_json::json!([{"name": dependency, "kind": kind}]);
@@ -354,10 +404,14 @@ fn each_kind_of_breach_of_the_table_is_seen() {
         ("gridctl", "raftgrid-chaos"),
         ("raftgrid-simulator", "raftgrid-chaos"),
         ("raftgrid-benches", "raft"),
-        ("raftgrid-stranger", "serde"),
+        ("raftgrid-unknown", "serde"),
     ] {
         assert_eq!(breach(name, dependency, normal()).len(), 1, "{name} → {dependency}");
-        assert_eq!(breach(name, dependency, Value::from("build")).len(), 1, "{name} → {dependency}, to build");
+        assert_eq!(
+            breach(name, dependency, Value::from("build")).len(),
+            1,
+            "{name} → {dependency}, to build"
+        );
     }
     for (name, dependency) in [
         ("raftgrid-controllers", "raftgrid-state-machine"),
@@ -367,7 +421,11 @@ fn each_kind_of_breach_of_the_table_is_seen() {
         ("raftgrid-replica", "raftgrid-telemetry"),
         ("controld", "raftgrid-store-rocks"),
     ] {
-        assert_eq!(breach(name, dependency, normal()), Vec::<String>::new(), "{name} → {dependency}");
+        assert_eq!(
+            breach(name, dependency, normal()),
+            Vec::<String>::new(),
+            "{name} → {dependency}"
+        );
     }
     assert_eq!(
         breach("raftgrid-store", "raft", Value::from("dev")),
@@ -382,41 +440,57 @@ fn an_embedder_compiles_nothing_of_tasks_or_training() {
     let mut found = vec!["raftgrid-embed".to_owned()];
     let mut at = 0;
     while let Some(next) = found.get(at).and_then(|name| crates.get(name)) {
-        let new: Vec<_> =
-            next.iter().filter(|name| crates.contains_key(*name) && !found.contains(name)).cloned().collect();
+        let new: Vec<_> = next
+            .iter()
+            .filter(|name| crates.contains_key(*name) && !found.contains(name))
+            .cloned()
+            .collect();
         found.extend(new);
         at += 1;
     }
     found.sort();
     let found: Vec<&str> = found.iter().map(|name| short(name)).collect();
-    let expected =
-        "base crashpoint embed embed-core grpc raft-driver rows store store-rocks telemetry transport transport-proto";
+    let expected = "base crashpoint embed embed-core grpc raft-driver rows store store-rocks \
+                    telemetry transport transport-proto";
     assert_eq!(found.join(" "), expected);
 }
 
 /// Returns the dependencies for which the package `name` enables the feature.
 fn asks_for(metadata: &Value, name: &str, feature: &str) -> Vec<String> {
     let packages = metadata["packages"].as_array().expect("metadata lists packages");
-    let package = packages.iter().find(|package| package["name"] == name).expect("the package is there");
+    let package =
+        packages.iter().find(|package| package["name"] == name).expect("the package is there");
     let dependencies = package["dependencies"].as_array().expect("it lists dependencies");
     let asks = |dependency: &&Value| {
-        dependency["features"].as_array().is_some_and(|features| features.iter().any(|it| it == feature))
+        dependency["features"]
+            .as_array()
+            .is_some_and(|features| features.iter().any(|it| it == feature))
     };
-    let mut found: Vec<String> = dependencies.iter().filter(asks).map(|it| it["name"].to_string()).collect();
+    let mut found: Vec<String> =
+        dependencies.iter().filter(asks).map(|it| it["name"].to_string()).collect();
     // The package must not enable it with its default features either.
     let default = package["features"]["default"].as_array().cloned().unwrap_or_default();
-    found.extend(default.iter().filter(|it| it.to_string().contains(feature)).map(Value::to_string));
+    found
+        .extend(default.iter().filter(|it| it.to_string().contains(feature)).map(Value::to_string));
     found
 }
 
 #[test]
 fn planted_bugs_and_the_synthetic_version_are_in_no_program_by_default() {
     let metadata = metadata();
-    let names: Vec<&str> =
-        metadata["packages"].as_array().expect("packages").iter().filter_map(|it| it["name"].as_str()).collect();
+    let names: Vec<&str> = metadata["packages"]
+        .as_array()
+        .expect("packages")
+        .iter()
+        .filter_map(|it| it["name"].as_str())
+        .collect();
     for feature in ["mutants", "next-version"] {
         for name in &names {
-            assert_eq!(asks_for(&metadata, name, feature), Vec::<String>::new(), "{name} switches {feature} on");
+            assert_eq!(
+                asks_for(&metadata, name, feature),
+                Vec::<String>::new(),
+                "{name} switches {feature} on"
+            );
         }
     }
     let bad = serde_json::json!({"packages": [{

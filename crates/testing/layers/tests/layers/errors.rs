@@ -1,4 +1,5 @@
-//! The errors of library crates are types. A caller can't tell two texts apart without reading them.
+//! The errors of library crates are types. A caller can't tell two texts apart without reading
+//! them.
 
 use std::fs;
 
@@ -6,7 +7,8 @@ use crate::source::{code, crates, root, rust_files, without_tests};
 
 /// Returns the last of several type arguments, without spaces. `text` begins after the `<`.
 fn last_argument(text: &str) -> Option<String> {
-    let (mut depth, mut arguments) = (0, vec![String::new()]);
+    let mut depth = 0;
+    let mut arguments = vec![String::new()];
     for c in text.replace("->", "").chars().filter(|c| !c.is_whitespace()) {
         match c {
             '>' if depth == 0 => break,
@@ -35,10 +37,13 @@ fn text_errors(source: &str) -> Vec<usize> {
 
 #[test]
 fn no_library_returns_a_text_as_its_error() {
-    let (top, mut found) = (root().join("crates"), Vec::new());
+    let top = root().join("crates");
+    let mut found = Vec::new();
     let libraries = crates().into_iter().filter(|folder| folder.starts_with(&top));
-    let files: Vec<_> =
-        libraries.flat_map(|folder| ["src", "examples"].map(|part| rust_files(&folder.join(part)))).flatten().collect();
+    let files: Vec<_> = libraries
+        .flat_map(|folder| ["src", "examples"].map(|part| rust_files(&folder.join(part))))
+        .flatten()
+        .collect();
     assert!(!files.is_empty(), "the crates are not where this test looks for them");
     for file in files {
         let name = file.strip_prefix(&top).expect("it is below crates").display().to_string();

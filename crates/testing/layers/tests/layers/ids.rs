@@ -11,8 +11,11 @@ const MAY_PARSE: [&str; 2] = ["text.rs", "attributes.rs"];
 fn the_state_machine_reads_ids_only_with_parse_number() {
     let mut parsing = Vec::new();
     for file in rust_files(&root().join("crates/pure/state-machine/src")) {
-        let text = without_tests(&code(&fs::read_to_string(&file).expect("a source file can be read")));
-        if [".parse(", ".parse::<", "::from_str("].iter().any(|call| text.replace("json::from_str", "").contains(call))
+        let text =
+            without_tests(&code(&fs::read_to_string(&file).expect("a source file can be read")));
+        if [".parse(", ".parse::<", "::from_str("]
+            .iter()
+            .any(|call| text.replace("json::from_str", "").contains(call))
         {
             parsing.extend(file.file_name().map(|name| name.to_string_lossy().into_owned()));
         }

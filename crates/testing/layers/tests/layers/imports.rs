@@ -12,7 +12,8 @@ use crate::source::{code, crates, root, rust_files, without_tests};
 
 /// Folders of a crate, lowest first. A file may import files of its own folder, of lower folders,
 /// and files that are in none of these folders.
-const FOLDERS: &[(&str, &[&str])] = &[("crates/server/replica", &["log", "artifacts", "training", "leader", "server"])];
+const FOLDERS: &[(&str, &[&str])] =
+    &[("crates/server/replica", &["log", "artifacts", "training", "leader", "server"])];
 
 /// Maximum number of files in an import cycle.
 const RING_FILES_MAX: usize = 3;
@@ -48,8 +49,13 @@ fn named_paths(text: &str, module: &Module) -> Vec<Vec<String>> {
                 "self::" => module.clone(),
                 _ => module[..module.len().saturating_sub(1)].to_vec(),
             };
-            let rest: String =
-                text[at + start.len()..].split(';').next().unwrap_or_default().chars().take(600).collect();
+            let rest: String = text[at + start.len()..]
+                .split(';')
+                .next()
+                .unwrap_or_default()
+                .chars()
+                .take(600)
+                .collect();
             collect(&rest, &mut path, &mut paths);
         }
     }
@@ -60,7 +66,8 @@ fn named_paths(text: &str, module: &Module) -> Vec<Vec<String>> {
 fn collect(text: &str, path: &mut Vec<String>, paths: &mut Vec<Vec<String>>) {
     let text = text.trim_start();
     if let Some(group) = text.strip_prefix('{') {
-        let (mut depth, mut from) = (0, 0);
+        let mut depth = 0;
+        let mut from = 0;
         for (at, c) in group.char_indices() {
             match c {
                 '{' => depth += 1,
@@ -100,7 +107,10 @@ fn imports_of(sources: &[(Module, String)]) -> Imports {
     for (module, text) in sources {
         let found = imports.entry(module.clone()).or_default();
         for path in named_paths(&without_tests(&code(text)), module) {
-            let target = (1..=path.len()).rev().map(|length| path[..length].to_vec()).find(|it| modules.contains(it));
+            let target = (1..=path.len())
+                .rev()
+                .map(|length| path[..length].to_vec())
+                .find(|it| modules.contains(it));
             // A module may always import the modules that contain it.
             found.extend(target.filter(|target| !module.starts_with(target)));
         }
@@ -121,7 +131,8 @@ fn sources_of(krate: &Path) -> Vec<(Module, String)> {
 }
 
 fn reachable<'a>(imports: &'a Imports, from: &'a Module) -> BTreeSet<&'a Module> {
-    let (mut seen, mut next) = (BTreeSet::new(), vec![from]);
+    let mut seen = BTreeSet::new();
+    let mut next = vec![from];
     while let Some(module) = next.pop() {
         for target in imports.get(module).into_iter().flatten() {
             if seen.insert(target) {
@@ -153,13 +164,16 @@ fn rings(imports: &Imports) -> Vec<Vec<Module>> {
 /// Returns the imports that lead from a lower folder to a higher one.
 fn climbs(imports: &Imports, folders: &[&str]) -> Vec<String> {
     let floor = |module: &Module| {
-        let folder = module.first().and_then(|first| folders.iter().position(|folder| folder == first));
+        let folder =
+            module.first().and_then(|first| folders.iter().position(|folder| folder == first));
         folder.map_or(0, |at| at + 1)
     };
     let mut found = Vec::new();
     for (module, targets) in imports.iter().filter(|(module, _)| !module.is_empty()) {
         let higher = targets.iter().filter(|target| floor(target) > floor(module));
-        found.extend(higher.map(|target| format!("{} imports {}", module.join("/"), target.join("/"))));
+        found.extend(
+            higher.map(|target| format!("{} imports {}", module.join("/"), target.join("/"))),
+        );
     }
     found
 }
@@ -169,10 +183,17 @@ fn folders_have_one_direction() {
     for (krate, folders) in FOLDERS {
         let sources = sources_of(&root().join(krate));
         for folder in *folders {
-            assert!(sources.iter().any(|(module, _)| module[..] == [folder.to_string()]), "{krate} has no {folder}");
+            assert!(
+                sources.iter().any(|(module, _)| module[..] == [folder.to_string()]),
+                "{krate} has no {folder}"
+            );
         }
         let found = climbs(&imports_of(&sources), folders);
-        assert!(found.is_empty(), "{krate}: lower folders import higher ones:\n{}", found.join("\n"));
+        assert!(
+            found.is_empty(),
+            "{krate}: lower folders import higher ones:\n{}",
+            found.join("\n")
+        );
     }
 }
 
@@ -180,12 +201,19 @@ fn folders_have_one_direction() {
 fn no_large_ring_of_imports() {
     let mut found = Vec::new();
     for krate in crates() {
-        for ring in rings(&imports_of(&sources_of(&krate))).into_iter().filter(|ring| ring.len() > RING_FILES_MAX) {
+        for ring in rings(&imports_of(&sources_of(&krate)))
+            .into_iter()
+            .filter(|ring| ring.len() > RING_FILES_MAX)
+        {
             let names: Vec<String> = ring.iter().map(|module| module.join("/")).collect();
             found.push(format!("{}: {} files: {}", krate.display(), ring.len(), names.join(" ")));
         }
     }
-    assert!(found.is_empty(), "the files of an import cycle must be merged or separated:\n{}", found.join("\n"));
+    assert!(
+        found.is_empty(),
+        "the files of an import cycle must be merged or separated:\n{}",
+        found.join("\n")
+    );
 }
 
 #[test]
@@ -194,7 +222,10 @@ fn no_source_is_included_from_another_crate() {
     for krate in crates() {
         for file in rust_files(&krate) {
             let text = fs::read_to_string(&file).expect("a source file can be read");
-            for path in text.lines().filter_map(|line| line.trim().strip_prefix("#[path = \"")?.strip_suffix("\"]")) {
+            for path in text
+                .lines()
+                .filter_map(|line| line.trim().strip_prefix("#[path = \"")?.strip_suffix("\"]"))
+            {
                 let folder = file.parent().expect("a file is in a folder");
                 let included = folder.join(path).canonicalize().expect("what is included exists");
                 if !included.starts_with(krate.canonicalize().expect("the crate exists")) {
@@ -203,12 +234,18 @@ fn no_source_is_included_from_another_crate() {
             }
         }
     }
-    assert!(found.is_empty(), "move code that several crates share to a crate of its own:\n{}", found.join("\n"));
+    assert!(
+        found.is_empty(),
+        "move code that several crates share to a crate of its own:\n{}",
+        found.join("\n")
+    );
 }
 
 #[test]
 fn each_kind_of_breach_is_found() {
-    let module = |path: &str| path.split('/').filter(|part| !part.is_empty()).map(str::to_owned).collect::<Module>();
+    let module = |path: &str| {
+        path.split('/').filter(|part| !part.is_empty()).map(str::to_owned).collect::<Module>()
+    };
     let sources = |files: &[(&str, &str)]| -> Vec<(Module, String)> {
         files.iter().map(|(path, text)| (module(path), (*text).to_owned())).collect()
     };

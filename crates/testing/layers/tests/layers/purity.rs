@@ -46,7 +46,9 @@ fn impurities(source: &str) -> Vec<(usize, &'static str)> {
     for (at, line) in text.lines().enumerate() {
         // Paths may contain spaces: `a :: b`.
         let line: String = line.split("::").map(str::trim_end).collect::<Vec<_>>().join("::");
-        found.extend(FORBIDDEN.iter().filter(|word| contains_word(&line, word)).map(|word| (at + 1, *word)));
+        found.extend(
+            FORBIDDEN.iter().filter(|word| contains_word(&line, word)).map(|word| (at + 1, *word)),
+        );
     }
     found
 }
@@ -90,15 +92,24 @@ fn each_impurity_is_seen_and_comments_strings_and_tests_are_not() {
     for (source, expected) in [
         ("let now = Instant::now();", vec![(1, "Instant::now")]),
         ("use std::time::SystemTime;", vec![(1, "SystemTime")]),
-        ("fn a() {\n    std::thread::spawn(|| ());\n}", vec![(2, "thread::spawn"), (2, "std::thread")]),
+        (
+            "fn a() {\n    std::thread::spawn(|| ());\n}",
+            vec![(2, "thread::spawn"), (2, "std::thread")],
+        ),
         ("use std::collections::{BTreeMap, HashMap};", vec![(1, "HashMap")]),
         ("use std::collections::HashSet as Set;", vec![(1, "HashSet")]),
         ("let n = rand::thread_rng();", vec![(1, "thread_rng")]),
         ("let t = Instant ::now();", vec![(1, "Instant::now")]),
         ("/* a /* b */ c */ use std::fs;", vec![(1, "std::fs")]),
-        ("let quote = '\"'; let now = SystemTime::now(); let other = '\"';", vec![(1, "SystemTime")]),
+        (
+            "let quote = '\"'; let now = SystemTime::now(); let other = '\"';",
+            vec![(1, "SystemTime")],
+        ),
         ("let r = r#\"a \" b\"#; HashMap::new();", vec![(1, "HashMap")]),
-        ("#[cfg(test)]\nmod tests {\n    use std::fs;\n}\nuse std::net::TcpStream;", vec![(5, "std::net")]),
+        (
+            "#[cfg(test)]\nmod tests {\n    use std::fs;\n}\nuse std::net::TcpStream;",
+            vec![(5, "std::net")],
+        ),
         ("#[cfg(test)]\nuse std::collections::HashMap;\nuse std::env;", vec![(3, "std::env")]),
     ] {
         assert_eq!(impurities(source), expected, "{source}");
@@ -108,7 +119,8 @@ fn each_impurity_is_seen_and_comments_strings_and_tests_are_not() {
         "/* thread::spawn */ let a = 1;",
         "let why = \"no SystemTime here \\\" HashMap\";",
         "let why = r#\"thread_rng \" HashSet\"#;",
-        "#[cfg(test)]\nmod tests {\n    fn a() { let m = HashMap::new(); }\n    use std::fs;\n}\nlet b = 2;",
+        "#[cfg(test)]\nmod tests {\n    fn a() { let m = HashMap::new(); }\n    use std::fs;\n\
+         }\nlet b = 2;",
         "struct MyHashMapLike; fn instant_now() {}",
         "let life: &'static str = a; let c = 'x';",
     ] {

@@ -24,7 +24,9 @@ pub fn metadata() -> serde_json::Value {
 pub fn crates() -> Vec<PathBuf> {
     let inside = |folder: PathBuf| {
         let entries = fs::read_dir(folder).expect("a folder can be read");
-        entries.map(|entry| entry.expect("a folder can be read").path()).filter(|path| path.is_dir())
+        entries
+            .map(|entry| entry.expect("a folder can be read").path())
+            .filter(|path| path.is_dir())
     };
     inside(root().join("crates"))
         .chain([root().join("bins")])
@@ -39,7 +41,8 @@ pub fn rust_files(path: &Path) -> Vec<PathBuf> {
         return vec![path.to_owned()];
     }
     let Ok(entries) = fs::read_dir(path) else { return Vec::new() };
-    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("a folder can be read").path()).collect();
+    let mut paths: Vec<PathBuf> =
+        entries.map(|entry| entry.expect("a folder can be read").path()).collect();
     paths.sort();
     let mut files = Vec::new();
     for path in paths {
@@ -64,7 +67,9 @@ pub fn code(source: &str) -> String {
             ['/', '*', ..] => block_comment(rest),
             ['"', ..] => string(rest),
             ['r', '"', ..] | ['r', '#', ..] if !ends_in_word(&out) => raw_string(rest),
-            ['\'', '\\', ..] => rest.iter().skip(3).position(|c| *c == '\'').map_or(rest.len(), |end| end + 4),
+            ['\'', '\\', ..] => {
+                rest.iter().skip(3).position(|c| *c == '\'').map_or(rest.len(), |end| end + 4)
+            }
             ['\'', _, '\'', ..] => 3,
             _ => 0,
         };
@@ -85,11 +90,18 @@ fn ends_in_word(text: &str) -> bool {
 }
 
 fn block_comment(rest: &[char]) -> usize {
-    let (mut depth, mut at) = (0, 0);
+    let mut depth = 0;
+    let mut at = 0;
     while at < rest.len() {
         match &rest[at..] {
-            ['/', '*', ..] => (depth, at) = (depth + 1, at + 2),
-            ['*', '/', ..] => (depth, at) = (depth - 1, at + 2),
+            ['/', '*', ..] => {
+                depth += 1;
+                at += 2;
+            }
+            ['*', '/', ..] => {
+                depth -= 1;
+                at += 2;
+            }
             _ => at += 1,
         }
         if depth == 0 {
@@ -119,7 +131,9 @@ fn raw_string(rest: &[char]) -> usize {
     }
     let end: Vec<char> = std::iter::once('"').chain(std::iter::repeat_n('#', hashes)).collect();
     let body = 2 + hashes;
-    (body..rest.len()).find(|at| rest[*at..].starts_with(&end)).map_or(rest.len(), |at| at + end.len())
+    (body..rest.len())
+        .find(|at| rest[*at..].starts_with(&end))
+        .map_or(rest.len(), |at| at + end.len())
 }
 
 /// Removes items under `#[cfg(test)]`. Keeps line breaks.
@@ -155,6 +169,7 @@ fn item_end(item: &str) -> usize {
 
 pub fn contains_word(line: &str, word: &str) -> bool {
     let edge = |c: Option<char>| !c.is_some_and(|c| c.is_alphanumeric() || c == '_');
-    line.match_indices(word)
-        .any(|(at, _)| edge(line[..at].chars().next_back()) && edge(line[at + word.len()..].chars().next()))
+    line.match_indices(word).any(|(at, _)| {
+        edge(line[..at].chars().next_back()) && edge(line[at + word.len()..].chars().next())
+    })
 }

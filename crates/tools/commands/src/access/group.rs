@@ -11,8 +11,16 @@ use structopt::StructOpt;
 use crate::context::Context;
 use crate::task::queue::used;
 
-const HEADERS: &[&str] =
-    &["group", "open tasks", "key bytes", "artifact bytes", "spec bytes", "record bytes", "schedules", "leases"];
+const HEADERS: &[&str] = &[
+    "group",
+    "open tasks",
+    "key bytes",
+    "artifact bytes",
+    "spec bytes",
+    "record bytes",
+    "schedules",
+    "leases",
+];
 
 #[derive(Debug, StructOpt)]
 pub enum Group {
@@ -61,7 +69,11 @@ pub fn run(context: &Context, command: Group) -> Result<()> {
             context.output.show(HEADERS, groups.iter().map(row).collect(), &json);
         }
         Group::Quota(args) => {
-            let mut quota = groups.into_iter().find(|it| it.group == args.group).unwrap_or_default().take_quota();
+            let mut quota = groups
+                .into_iter()
+                .find(|it| it.group == args.group)
+                .unwrap_or_default()
+                .take_quota();
             quota.open_tasks = args.open_tasks.unwrap_or(quota.open_tasks);
             quota.key_bytes = args.key_bytes.unwrap_or(quota.key_bytes);
             quota.artifact_bytes = args.artifact_bytes.unwrap_or(quota.artifact_bytes);
@@ -77,7 +89,8 @@ pub fn run(context: &Context, command: Group) -> Result<()> {
 }
 
 fn row(group: &GroupInfo) -> Vec<String> {
-    let (usage, quota) = (group.get_usage(), group.get_limits());
+    let usage = group.get_usage();
+    let quota = group.get_limits();
     vec![
         group.group.clone(),
         used(usage.open_tasks, quota.open_tasks, |number| number),
@@ -91,13 +104,22 @@ fn row(group: &GroupInfo) -> Vec<String> {
 }
 
 fn group_json(group: &GroupInfo) -> Value {
-    let (usage, quota) = (resources_json(group.get_usage()), resources_json(group.get_quota()));
-    json!({"group": group.group, "usage": usage, "quota": quota, "limits": resources_json(group.get_limits())})
+    let usage = resources_json(group.get_usage());
+    let quota = resources_json(group.get_quota());
+    json!({
+        "group": group.group,
+        "usage": usage,
+        "quota": quota,
+        "limits": resources_json(group.get_limits()),
+    })
 }
 
 fn resources_json(it: &GroupResources) -> Value {
     json!({
         "open_tasks": it.open_tasks, "key_bytes": it.key_bytes, "artifact_bytes": it.artifact_bytes,
-        "spec_bytes": it.spec_bytes, "record_bytes": it.record_bytes, "schedules": it.schedules, "leases": it.leases,
+        "spec_bytes": it.spec_bytes,
+        "record_bytes": it.record_bytes,
+        "schedules": it.schedules,
+        "leases": it.leases,
     })
 }

@@ -60,7 +60,12 @@ pub struct Invite {
     #[structopt(long, number_of_values = 1, value_name = "GROUP")]
     pub group: Vec<String>,
     /// Time until the invitation expires
-    #[structopt(long, default_value = "24h", value_name = "TIME", parse(try_from_str = duration::parse_ms))]
+    #[structopt(
+        long,
+        default_value = "24h",
+        value_name = "TIME",
+        parse(try_from_str = duration::parse_ms)
+    )]
     pub ttl: u64,
     #[structopt(flatten)]
     pub destination: Destination,
@@ -75,7 +80,8 @@ pub struct Destination {
 }
 
 impl Destination {
-    /// Writes or prints `file`. Never overwrites a file, because it may have the only copy of a token.
+    /// Writes or prints `file`. Never overwrites a file, because it may have the only copy of a
+    /// token.
     fn deliver(&self, output: Output, file: &AccessFile, mut summary: Value) -> Result<()> {
         let text = file.to_json();
         let Some(path) = &self.out else {
@@ -83,10 +89,12 @@ impl Destination {
             return Ok(());
         };
         let created = File::options().write(true).create_new(true).mode(0o600).open(path);
-        created.and_then(|mut out| out.write_all(text.as_bytes()).and_then(|()| out.sync_all())).map_err(|error| {
-            let cause = format!("failed to write {}: {error}", path.display());
-            Failure::new(cause, "--out with a new file in a folder that you may write")
-        })?;
+        created
+            .and_then(|mut out| out.write_all(text.as_bytes()).and_then(|()| out.sync_all()))
+            .map_err(|error| {
+                let cause = format!("failed to write {}: {error}", path.display());
+                Failure::new(cause, "--out with a new file in a folder that you may write")
+            })?;
         if output.is_json() {
             summary["file"] = json!(path.to_string_lossy());
             output.done("", &summary);
@@ -103,19 +111,32 @@ pub fn user(context: &Context, User::Add(args): User) -> Result<()> {
     exit_on_interrupt();
     let principal = format!("{}/{}", args.group, args.name);
     check_principal(&principal).map_err(|why| {
-        Failure::usage(format!("invalid user {principal:?}: {why}"), "gridctl user add NAME --group GROUP --role ROLE")
+        Failure::usage(
+            format!("invalid user {principal:?}: {why}"),
+            "gridctl user add NAME --group GROUP --role ROLE",
+        )
     })?;
     if args.ttl == Some(0) {
         return Err(Failure::usage("a token can't expire at once", "--ttl 90d, or no --ttl"));
     }
     if let Some(path) = &args.certificate {
         let fingerprint = read_fingerprint(path)?;
-        let token = context.client()?.add_certificate(fingerprint, &principal, args.role, args.ttl.unwrap_or(0))?;
-        let sentence = format!("certificate {} logs in as the {} {principal}", token.token_id, role_name(token.role));
+        let token = context.client()?.add_certificate(
+            fingerprint,
+            &principal,
+            args.role,
+            args.ttl.unwrap_or(0),
+        )?;
+        let sentence = format!(
+            "certificate {} logs in as the {} {principal}",
+            token.token_id,
+            role_name(token.role)
+        );
         context.output.done(sentence, &token_json(&token));
         return Ok(());
     }
-    let create = |client: &Client| Ok(client.add_user(&principal, args.role, args.ttl.unwrap_or(0))?);
+    let create =
+        |client: &Client| Ok(client.add_user(&principal, args.role, args.ttl.unwrap_or(0))?);
     let token = issue(context, &args.destination, create)?;
     context.output.note(format_args!(
         "token {} of the {} {principal} expires {}; use it with: gridctl login {}",
@@ -130,12 +151,17 @@ pub fn user(context: &Context, User::Add(args): User) -> Result<()> {
 fn read_fingerprint(path: &Path) -> Result<Fingerprint> {
     let pem = std::fs::read(path).map_err(|error| CertificateError::Unreadable(error.to_string()));
     pem.and_then(|pem| Fingerprint::of_pem(&pem)).map_err(|cause| {
-        Failure::new(format!("failed to use {}: {cause}", path.display()), "--certificate with the client's PEM file")
+        Failure::new(
+            format!("failed to use {}: {cause}", path.display()),
+            "--certificate with the client's PEM file",
+        )
     })
 }
 
 pub(crate) fn invite(context: &Context, args: &Invite) -> Result<()> {
-    let token = issue(context, &args.destination, |client| Ok(client.invite(args.uses, args.ttl, &args.group)?))?;
+    let token = issue(context, &args.destination, |client| {
+        Ok(client.invite(args.uses, args.ttl, &args.group)?)
+    })?;
     context.output.note(format_args!(
         "invitation {} admits {} {} and expires {}; use it with: workerd --join {}",
         token.token_id,
@@ -152,7 +178,9 @@ pub(crate) fn without_token(context: &Context, destination: &Destination) -> Res
     let file = cluster_file(&context.client()?)?;
     destination.deliver(context.output, &file, json!({"endpoints": file.endpoints}))?;
     let name = destination.name();
-    context.output.note(format_args!("the file has no token; use it with: gridctl login {name} --token-file PATH"));
+    context.output.note(format_args!(
+        "the file has no token; use it with: gridctl login {name} --token-file PATH"
+    ));
     Ok(())
 }
 
@@ -173,19 +201,26 @@ fn issue(
     Ok(info)
 }
 
-/// Returns an access file without a token. The client's own endpoints may work only on this machine.
+/// Returns an access file without a token. The client's own endpoints may work only on this
+/// machine.
 fn cluster_file(client: &Client) -> Result<AccessFile> {
-    let is_all_interfaces = |address: &str| address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_unspecified());
+    let is_all_interfaces =
+        |address: &str| address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_unspecified());
     let addresses = client.members()?.into_iter().map(|member| member.client_address);
-    let endpoints: Vec<String> = addresses.filter(|it| !it.is_empty() && !is_all_interfaces(it)).collect();
+    let endpoints: Vec<String> =
+        addresses.filter(|it| !it.is_empty() && !is_all_interfaces(it)).collect();
     if endpoints.is_empty() {
         let hint = "set advertise_address in the settings of controld";
-        return Err(Failure::new("the cluster doesn't know at which addresses clients reach it", hint));
+        return Err(Failure::new(
+            "the cluster doesn't know at which addresses clients reach it",
+            hint,
+        ));
     }
     let trust = client.config().trust.clone();
     if trust.is_none() && !endpoints.iter().all(|address| is_loopback(address)) {
         return Err(Failure::new(
-            "the file would have no authority, because this command doesn't use TLS, and a token needs TLS",
+            "the file would have no authority, because this command doesn't use TLS, and a \
+             token needs TLS",
             "--access DATA_DIR/admin.json, on a replica with TLS on its client port",
         ));
     }

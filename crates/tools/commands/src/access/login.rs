@@ -34,24 +34,30 @@ pub fn login(context: &Context, args: &Login) -> Result<()> {
     exit_on_interrupt();
     let path = login_path()?;
     let mut file = lookup::read(&args.file, &context.global)?;
-    // Only the user may name a file to send. The access file may come from a stranger.
+    // Only the user may name a file to send. The access file may come from an attacker.
     file.token_file = None;
     if let Some(token_file) = &args.token_file {
         // Later commands run in other directories.
-        (file.token, file.token_file) = (None, Some(absolute(token_file)?));
+        file.token = None;
+        file.token_file = Some(absolute(token_file)?);
     }
     if file.token.is_none() && file.token_file.is_none() {
-        return Err(Failure::usage("the access file has no token", "--token-file PATH, with the file of your JWT"));
+        return Err(Failure::usage(
+            "the access file has no token",
+            "--token-file PATH, with the file of your JWT",
+        ));
     }
     let identity = connect(file.client_config()?, &context.global)?.whoami()?;
     check_is_user(&identity)?;
     store(&path, &file).map_err(|error| failed("write", &path, &error))?;
     if identity.proof == ProofKind::PROOF_HOST_TOKEN {
-        context
-            .output
-            .note("warning: admin.json is valid until its replica stops; gridctl user add makes a lasting file");
+        context.output.note(
+            "warning: admin.json is valid until its replica stops; gridctl user add makes \
+                   a lasting file",
+        );
     }
-    let sentence = format!("logged in as {}, with the role {}", name(&identity), role_name(identity.role));
+    let sentence =
+        format!("logged in as {}, with the role {}", name(&identity), role_name(identity.role));
     context.output.done(sentence, &identity_json(&identity, &file.endpoints));
     Ok(())
 }
@@ -59,21 +65,26 @@ pub fn login(context: &Context, args: &Login) -> Result<()> {
 fn check_is_user(identity: &CallerIdentity) -> Result<()> {
     let hint = "a file from gridctl user add";
     match (identity.role, identity.proof) {
-        (AccessRole::ROLE_INVITATION, _) => {
-            Err(Failure::usage("the file is an invitation for workers", format!("workerd --join FILE, or {hint}")))
-        }
+        (AccessRole::ROLE_INVITATION, _) => Err(Failure::usage(
+            "the file is an invitation for workers",
+            format!("workerd --join FILE, or {hint}"),
+        )),
         (AccessRole::ROLE_WORKER | AccessRole::ROLE_TASK, _) => {
             Err(Failure::usage(format!("the file belongs to a {}", role_name(identity.role)), hint))
         }
-        (_, ProofKind::PROOF_NONE | ProofKind::PROOF_LOCAL_USER) => {
-            Err(Failure::usage("the file has no authority, and a token never travels without TLS", hint))
-        }
+        (_, ProofKind::PROOF_NONE | ProofKind::PROOF_LOCAL_USER) => Err(Failure::usage(
+            "the file has no authority, and a token never travels without TLS",
+            hint,
+        )),
         _ => Ok(()),
     }
 }
 
 fn store(path: &Path, file: &AccessFile) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path.parent().expect("it is in the folder raftgrid"))?;
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(path.parent().expect("it is in the folder raftgrid"))?;
     raftgrid_os::durable::replace_private(path, file.to_json().as_bytes())
 }
 
@@ -91,7 +102,8 @@ pub fn logout(context: &Context) -> Result<()> {
 pub fn whoami(context: &Context) -> Result<()> {
     exit_on_interrupt();
     let identity = context.client()?.whoami()?;
-    let (group, endpoints) = (group_of(&identity.principal), context.endpoints()?);
+    let group = group_of(&identity.principal);
+    let endpoints = context.endpoints()?;
     let pairs = vec![
         ("user", name(&identity).to_owned()),
         ("role", role_name(identity.role).to_owned()),
@@ -119,15 +131,24 @@ fn identity_json(identity: &CallerIdentity, endpoints: &[String]) -> Value {
     let group = group_of(&identity.principal);
     json!({
         "principal": identity.principal, "role": role_name(identity.role), "group": group,
-        "key_prefix": key_prefix(group), "proof": word(identity.proof, "PROOF_"), "token_id": identity.token_id,
-        "expires_ms": identity.expires_ms, "node": identity.node_id, "task": identity.task_id, "endpoints": endpoints,
+        "key_prefix": key_prefix(group),
+        "proof": word(identity.proof, "PROOF_"),
+        "token_id": identity.token_id,
+        "expires_ms": identity.expires_ms,
+        "node": identity.node_id,
+        "task": identity.task_id,
+        "endpoints": endpoints,
     })
 }
 
 fn login_path() -> Result<PathBuf> {
-    lookup::login_path().ok_or_else(|| Failure::new("neither XDG_CONFIG_HOME nor HOME is set", "--access FILE"))
+    lookup::login_path()
+        .ok_or_else(|| Failure::new("neither XDG_CONFIG_HOME nor HOME is set", "--access FILE"))
 }
 
 fn failed(verb: &str, path: &Path, error: &io::Error) -> Failure {
-    Failure::new(format!("failed to {verb} {}: {error}", path.display()), "check the space and permissions there")
+    Failure::new(
+        format!("failed to {verb} {}: {error}", path.display()),
+        "check the space and permissions there",
+    )
 }

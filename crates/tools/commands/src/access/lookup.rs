@@ -15,7 +15,8 @@ pub(crate) fn find(global: &Global) -> Result<AccessFile> {
     }
     if let Some(endpoints) = global.given_endpoints()? {
         // The token of one cluster must not go to another.
-        let login = login()?.filter(|login| login.endpoints.iter().any(|known| endpoints.contains(known)));
+        let login =
+            login()?.filter(|login| login.endpoints.iter().any(|known| endpoints.contains(known)));
         return Ok(AccessFile { endpoints, ..login.unwrap_or_default() });
     }
     let directory = global.dir();
@@ -25,7 +26,10 @@ pub(crate) fn find(global: &Global) -> Result<AccessFile> {
     let dev = dev.map(|state| AccessFile { endpoints: state.endpoints(), ..AccessFile::default() });
     login.or(dev).ok_or_else(|| {
         Failure::new(
-            format!("no cluster is known: you aren't logged in, and {} has no dev cluster", directory.display()),
+            format!(
+                "no cluster is known: you aren't logged in, and {} has no dev cluster",
+                directory.display()
+            ),
             "gridctl dev up --detach, gridctl login FILE, or --endpoints HOST:PORT[,HOST:PORT…]",
         )
     })
@@ -49,7 +53,8 @@ pub(super) fn login_path() -> Option<PathBuf> {
 fn login() -> Result<Option<AccessFile>> {
     let Some(path) = login_path().filter(|path| path.exists()) else { return Ok(None) };
     let file = AccessFile::read(&path);
-    file.map(Some).map_err(|error| Failure::new(error.to_string(), "gridctl login FILE, or gridctl logout"))
+    file.map(Some)
+        .map_err(|error| Failure::new(error.to_string(), "gridctl login FILE, or gridctl logout"))
 }
 
 /// An empty variable counts as unset.

@@ -45,7 +45,8 @@ pub fn run(context: &Context, command: Token) -> Result<()> {
         Token::List => {
             let mut tokens = client.list_tokens()?;
             tokens.sort_by_key(|token| token.created_ms);
-            let headers = ["id", "role", "user", "node", "uses left", "expires", "created", "created by"];
+            let headers =
+                ["id", "role", "user", "node", "uses left", "expires", "created", "created by"];
             let json = Value::Array(tokens.iter().map(token_json).collect());
             context.output.show(&headers, tokens.iter().map(row).collect(), &json);
         }
@@ -63,12 +64,14 @@ fn chosen(client: &Client, args: Revoke) -> Result<Vec<String>> {
     if let Some(id) = args.id {
         return Ok(vec![id]);
     }
-    let user = args.user.map(|user| if user.contains('/') { user } else { format!("{SHARED}/{user}") });
+    let user =
+        args.user.map(|user| if user.contains('/') { user } else { format!("{SHARED}/{user}") });
     let is_chosen = |token: &TokenInfo| match token.role {
         AccessRole::ROLE_WORKER => args.node.as_ref() == Some(&token.node_id),
         _ => user.as_ref() == Some(&token.principal),
     };
-    let mut ids: Vec<String> = client.list_tokens()?.into_iter().filter(is_chosen).map(|it| it.token_id).collect();
+    let mut ids: Vec<String> =
+        client.list_tokens()?.into_iter().filter(is_chosen).map(|it| it.token_id).collect();
     if ids.is_empty() {
         let holder = user.or(args.node).unwrap_or_default();
         return Err(Failure::new(format!("{holder} has no token"), "gridctl token list"));
@@ -97,7 +100,9 @@ pub(super) fn token_json(token: &TokenInfo) -> Value {
     json!({
         "token_id": token.token_id, "role": role_name(token.role), "principal": token.principal,
         "node": token.node_id, "uses_left": token.uses_left, "expires_ms": token.expires_ms,
-        "created_ms": token.created_ms, "created_by": token.created_by, "groups": token.groups.to_vec(),
+        "created_ms": token.created_ms,
+        "created_by": token.created_by,
+        "groups": token.groups.to_vec(),
     })
 }
 

@@ -18,7 +18,8 @@ pub struct Usage {
 }
 
 fn hours(usage: &GroupUsage) -> [f64; 4] {
-    [usage.task_ms, usage.cpu_reserved_ms, usage.cpu_used_ms, usage.gpu_ms].map(|ms| ms as f64 / HOUR_MS)
+    [usage.task_ms, usage.cpu_reserved_ms, usage.cpu_used_ms, usage.gpu_ms]
+        .map(|ms| ms as f64 / HOUR_MS)
 }
 
 pub fn run(context: &Context, args: &Usage) -> Result<()> {
@@ -27,16 +28,25 @@ pub fn run(context: &Context, args: &Usage) -> Result<()> {
     }
     let groups = context.client()?.usage(args.days)?.groups;
     let row = |usage: &GroupUsage| {
-        std::iter::once(usage.group.clone()).chain(hours(usage).map(|hours| format!("{hours:.3}"))).collect()
+        std::iter::once(usage.group.clone())
+            .chain(hours(usage).map(|hours| format!("{hours:.3}")))
+            .collect()
     };
     let object = |usage: &GroupUsage| {
         let [task, reserved, used, gpu] = hours(usage);
         json!({
-            "group": usage.group, "task_hours": task, "core_hours_reserved": reserved, "core_hours_used": used,
+            "group": usage.group,
+            "task_hours": task,
+            "core_hours_reserved": reserved,
+            "core_hours_used": used,
             "gpu_hours": gpu,
         })
     };
     let headers = ["group", "task hours", "core hours reserved", "core hours used", "gpu hours"];
-    context.output.show(&headers, groups.iter().map(row).collect(), &Value::Array(groups.iter().map(object).collect()));
+    context.output.show(
+        &headers,
+        groups.iter().map(row).collect(),
+        &Value::Array(groups.iter().map(object).collect()),
+    );
     Ok(())
 }

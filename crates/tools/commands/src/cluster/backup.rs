@@ -27,7 +27,12 @@ pub struct Backup {
     #[structopt(long, number_of_values = 1, value_name = "KEY")]
     pub recipient: Vec<String>,
     /// Keep running, and add a verified backup to the directory PATH this often
-    #[structopt(long, requires = "keep", parse(try_from_str = duration::parse), value_name = "TIME")]
+    #[structopt(
+        long,
+        requires = "keep",
+        parse(try_from_str = duration::parse),
+        value_name = "TIME"
+    )]
     pub every: Option<Duration>,
     /// With --every: delete all backups but the newest N
     #[structopt(long, requires = "every", value_name = "N")]
@@ -88,10 +93,21 @@ pub(super) fn create(context: &Context, command: &Backup) -> Result<()> {
         return Ok(());
     };
     let Some(keep) = command.keep.and_then(NonZeroUsize::new).filter(|_| !every.is_zero()) else {
-        return Err(Failure::usage("--every and --keep must be more than 0", "--every 6h --keep 28"));
+        return Err(Failure::usage(
+            "--every and --keep must be more than 0",
+            "--every 6h --keep 28",
+        ));
     };
-    let (metrics_file, connect) = (command.metrics_file.as_deref(), &|| context.client());
-    let schedule = Schedule { folder: &command.target, every, keep, recipients: &recipients, metrics_file, connect };
+    let metrics_file = command.metrics_file.as_deref();
+    let connect = &|| context.client();
+    let schedule = Schedule {
+        folder: &command.target,
+        every,
+        keep,
+        recipients: &recipients,
+        metrics_file,
+        connect,
+    };
     schedule.run(&scratch()?, context.output, |path, made| report(context, path, made))
 }
 
@@ -100,7 +116,9 @@ fn report(context: &Context, target: &Path, made: &Manifest) {
     let state_bytes: u64 = made.state.iter().map(|file| file.bytes).sum();
     let json = json!({
         "backup": target, "cluster_id": made.cluster_id, "index": made.index, "term": made.term,
-        "state_bytes": state_bytes, "artifacts": made.artifacts.len(), "artifact_bytes": artifact_bytes,
+        "state_bytes": state_bytes,
+        "artifacts": made.artifacts.len(),
+        "artifact_bytes": artifact_bytes,
         "state_digest": made.state_digest,
     });
     let sentence = format!(
@@ -122,10 +140,18 @@ pub(super) fn generate_key(context: &Context, path: &Path) -> Result<()> {
 
 pub(super) fn verify(context: &Context, source: &Source) -> Result<()> {
     keep_new_files_private();
-    let manifest = raftgrid_backup::verify(&source.backup, &source.identities()?, &scratch()?, context.output)?;
+    let manifest = raftgrid_backup::verify(
+        &source.backup,
+        &source.identities()?,
+        &scratch()?,
+        context.output,
+    )?;
     let artifacts = manifest.artifacts.len();
     let json = json!({
-        "backup": source.backup, "cluster_id": manifest.cluster_id, "index": manifest.index, "artifacts": artifacts,
+        "backup": source.backup,
+        "cluster_id": manifest.cluster_id,
+        "index": manifest.index,
+        "artifacts": artifacts,
         "made_unix_s": manifest.made_unix_s, "state_digest": manifest.state_digest,
     });
     let sentence = format!(
@@ -141,8 +167,10 @@ pub(super) fn verify(context: &Context, source: &Source) -> Result<()> {
 pub(super) fn restore(context: &Context, command: &Restore) -> Result<()> {
     keep_new_files_private();
     let members = bootstrap_members(&command.peers)?;
-    let cluster = NewCluster { name: &command.cluster_name, members: &members, into: &command.into };
-    let restored = cluster.restore(&command.source.backup, &command.source.identities()?, context.output)?;
+    let cluster =
+        NewCluster { name: &command.cluster_name, members: &members, into: &command.into };
+    let restored =
+        cluster.restore(&command.source.backup, &command.source.identities()?, context.output)?;
     report_restore(context, command, &members, &restored);
     Ok(())
 }
@@ -164,18 +192,29 @@ fn bootstrap_members(list: &str) -> Result<Vec<MemberRow>> {
         row.set_raft_address(raft.to_owned());
         row.set_client_address(client.to_owned());
         if members.iter().any(|other| other.node_id == row.node_id) {
-            return Err(Failure::usage(format!("replica {id} is listed twice"), "another id for each replica"));
+            return Err(Failure::usage(
+                format!("replica {id} is listed twice"),
+                "another id for each replica",
+            ));
         }
         members.push(row);
     }
     members.sort_by_key(|row| row.node_id);
     match members.is_empty() {
-        true => Err(Failure::usage("--peers lists no replica", "--peers ID=RAFT_HOST:PORT/CLIENT_HOST:PORT,…")),
+        true => Err(Failure::usage(
+            "--peers lists no replica",
+            "--peers ID=RAFT_HOST:PORT/CLIENT_HOST:PORT,…",
+        )),
         false => Ok(members),
     }
 }
 
-fn report_restore(context: &Context, command: &Restore, members: &[MemberRow], restored: &RestoredCluster) {
+fn report_restore(
+    context: &Context,
+    command: &Restore,
+    members: &[MemberRow],
+    restored: &RestoredCluster,
+) {
     let RestoredCluster { cluster_id, manifest, state, directories } = restored;
     let output = context.output;
     for (member, dir) in members.iter().zip(directories) {
@@ -187,17 +226,22 @@ fn report_restore(context: &Context, command: &Restore, members: &[MemberRow], r
     ));
     output.note(format!("replicas that join later also need --cluster-id '{cluster_id}'"));
     output.note(
-        "tokens that were revoked after the backup are valid again; before others can reach the cluster, \
-         look at `gridctl token list` and use `gridctl token revoke ID`",
+        "tokens that were revoked after the backup are valid again; before others can reach the \
+         cluster, look at `gridctl token list` and use `gridctl token revoke ID`",
     );
     let json = json!({
-        "cluster_id": cluster_id, "from_cluster_id": manifest.cluster_id, "from_index": manifest.index,
-        "base_index": state.base.0, "base_term": state.base.1, "artifacts": manifest.artifacts.len(),
+        "cluster_id": cluster_id,
+        "from_cluster_id": manifest.cluster_id,
+        "from_index": manifest.index,
+        "base_index": state.base.0,
+        "base_term": state.base.1,
+        "artifacts": manifest.artifacts.len(),
         "leases_ended": state.leases_ended, "state_digest": hex::encode(&state.digest),
         "directories": directories,
     });
     let sentence = format!(
-        "restored cluster {} up to index {}, with {} artifacts; {} tasks that ran at that time will run again",
+        "restored cluster {} up to index {}, with {} artifacts; {} tasks that ran at that time \
+         will run again",
         manifest.cluster_id,
         manifest.index,
         manifest.artifacts.len(),

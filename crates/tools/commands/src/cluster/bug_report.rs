@@ -11,7 +11,9 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use raftgrid_proto::limits::PAGE_ROWS_MAX;
-use raftgrid_proto::v1::{Consistency, Job, ListJobsRequest, ListTasksRequest, Node, Resources, Task, TaskStatus};
+use raftgrid_proto::v1::{
+    Consistency, Job, ListJobsRequest, ListTasksRequest, Node, Resources, Task, TaskStatus,
+};
 use raftgrid_rpc::methods as rpc;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
@@ -40,22 +42,36 @@ pub(super) fn run(context: &Context, target: &Path) -> Result<()> {
         archive.add(&name, replica.metrics.map(|metrics| json!(metrics.values)));
         states.push(match replica.state {
             Ok(state) => state_json(&endpoint, &state),
-            Err(cause) => json!({"node_id": replica.id, "endpoint": endpoint, "role": "no answer", "error": cause.0}),
+            Err(cause) => json!({
+                "node_id": replica.id,
+                "endpoint": endpoint,
+                "role": "no answer",
+                "error": cause.0,
+            }),
         });
     }
     archive.add("replicas.json", Ok(Value::Array(states)));
-    archive.add("members.json", survey.members.map(|members| members.iter().map(member_json).collect()));
-    let nodes = survey.nodes.map(|it| List { rows: it.rows.iter().map(node_json).collect(), truncated: it.truncated });
+    archive.add(
+        "members.json",
+        survey.members.map(|members| members.iter().map(member_json).collect()),
+    );
+    let nodes = survey
+        .nodes
+        .map(|it| List { rows: it.rows.iter().map(node_json).collect(), truncated: it.truncated });
     archive.add_list("nodes.json", nodes);
     archive.add_list("jobs.json", jobs(&reader));
     // One list of all tasks would begin with the oldest, and could end before those that run.
-    for status in [TaskStatus::PENDING, TaskStatus::ASSIGNED, TaskStatus::RUNNING, TaskStatus::FAILED] {
+    for status in
+        [TaskStatus::PENDING, TaskStatus::ASSIGNED, TaskStatus::RUNNING, TaskStatus::FAILED]
+    {
         archive.add_list(&format!("tasks-{}.json", word(status, "")), tasks(&reader, status));
     }
 
     let now = now_unix_s();
     let about = json!({
-        "made_unix_s": now, "gridctl_version": env!("CARGO_PKG_VERSION"), "read_from": reader.endpoint,
+        "made_unix_s": now,
+        "gridctl_version": env!("CARGO_PKG_VERSION"),
+        "read_from": reader.endpoint,
         "missing": archive.missing,
     });
     archive.add("about.json", Ok(about));
@@ -69,7 +85,8 @@ pub(super) fn run(context: &Context, target: &Path) -> Result<()> {
         context.output.note(format_args!("warning: the archive lacks {part}"));
     }
     let names: Vec<&str> = archive.files.iter().map(|(name, _)| name.as_str()).collect();
-    let json = json!({"archive": target.to_string_lossy(), "files": names, "missing": archive.missing});
+    let json =
+        json!({"archive": target.to_string_lossy(), "files": names, "missing": archive.missing});
     context.output.done(format!("{} has {} files", target.display(), names.len()), &json);
     Ok(())
 }
@@ -150,7 +167,8 @@ fn node_json(node: &Node) -> Value {
         "eligibility": word(node.get_eligibility(), ""), "problem": node.get_problem(),
         "last_heartbeat": node.get_last_heartbeat(), "active_tasks": node.get_active_tasks(),
         "cpu_usage": node.get_cpu_usage(), "memory_usage": node.get_memory_usage(),
-        "capacity": resources_json(node.get_capacity()), "allocated": resources_json(node.get_allocated()),
+        "capacity": resources_json(node.get_capacity()),
+        "allocated": resources_json(node.get_allocated()),
         "task_types": node.get_task_types(), "unable": node.get_unable(),
     })
 }
@@ -160,7 +178,9 @@ fn job_json(job: &Job) -> Value {
         "job": job.get_job_id(), "phase": crate::job::rounds::phase_word(job),
         "created_at_ms": job.get_created_at_ms(), "finished_at_ms": job.get_finished_at_ms(),
         "rounds_committed": job.get_rounds_committed(), "accepted": job.get_accepted(),
-        "stale": job.get_stale(), "rejected": job.get_rejected(), "mismatches": job.get_mismatches(),
+        "stale": job.get_stale(),
+        "rejected": job.get_rejected(),
+        "mismatches": job.get_mismatches(),
     })
 }
 
@@ -168,8 +188,11 @@ fn task_json(task: &Task) -> Value {
     json!({
         "task": task.get_task_id(), "type": task.get_task_type(), "job": task.get_job_id(),
         "queue": task.get_queue(), "phase": word(task.get_phase(), "PHASE_"),
-        "node": task.get_assigned_node_id(), "attempt": task.get_attempt(), "lease_epoch": task.get_lease_epoch(),
-        "priority": task.get_spec().get_priority(), "resources": resources_json(task.get_spec().get_resources()),
+        "node": task.get_assigned_node_id(),
+        "attempt": task.get_attempt(),
+        "lease_epoch": task.get_lease_epoch(),
+        "priority": task.get_spec().get_priority(),
+        "resources": resources_json(task.get_spec().get_resources()),
         "created_at": task.get_created_at(), "started_at": task.get_started_at(),
         "completed_at": task.get_completed_at(),
     })

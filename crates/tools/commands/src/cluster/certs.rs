@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 use raftgrid_rpc::tls::{api_name, can_be_certified, node_name, verify};
 use raftgrid_terminal::failure::{Failure, Result};
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose,
 };
 use serde_json::json;
 use structopt::StructOpt;
@@ -66,7 +66,9 @@ pub fn run(context: &Context, command: &Certs) -> Result<()> {
     let nodes = nodes(&command.nodes)?;
     let hosts = command.hosts.as_deref().map_or(Ok(Vec::new()), |list| hosts(list, name))?;
     let dir = context.global.dir.clone();
-    let dir = dir.ok_or_else(|| Failure::usage("--dir is not given", "--dir DIR, the directory for the files"))?;
+    let dir = dir.ok_or_else(|| {
+        Failure::usage("--dir is not given", "--dir DIR, the directory for the files")
+    })?;
     let taken = nodes.iter().flat_map(|node| [certificate(&dir, *node), key(&dir, *node)]);
     if let Some(path) = taken.into_iter().find(|path| path.exists()) {
         let cause = format!("{} exists already, and keys are never overwritten", path.display());
@@ -78,20 +80,24 @@ pub fn run(context: &Context, command: &Certs) -> Result<()> {
     fs::create_dir_all(&dir).map_err(|error| failed(&dir, error))?;
     let (authority, made) = authority(&dir, name)?;
     let shared_names = [vec![api_name(name)], hosts.clone()].concat();
-    let signed = nodes.iter().map(|node| sign(&authority, &node_name(name, *node), &shared_names, command.days));
+    let signed = nodes
+        .iter()
+        .map(|node| sign(&authority, &node_name(name, *node), &shared_names, command.days));
     for (node, signed) in nodes.iter().zip(signed.collect::<Result<Vec<_>>>()?) {
         write(&key(&dir, *node), &signed.key, 0o600)?;
         write(&certificate(&dir, *node), &signed.certificate, 0o644)?;
     }
     if made {
         context.output.note(format!(
-            "{} can sign certificates for any replica: keep it off the replicas, which only need {CA}",
+            "{} can sign certificates for any replica: keep it off the replicas, which only \
+             need {CA}",
             dir.join(CA_KEY).display()
         ));
     }
     let first = nodes.iter().next().copied().unwrap_or_default();
     context.output.note(format!(
-        "on replica {first}: controld … --cluster-name {name} --tls-cert {} --tls-key {} --tls-ca {}",
+        "on replica {first}: controld … --cluster-name {name} --tls-cert {} --tls-key {} \
+         --tls-ca {}",
         certificate(&dir, first).display(),
         key(&dir, first).display(),
         dir.join(CA).display()
@@ -100,7 +106,11 @@ pub fn run(context: &Context, command: &Certs) -> Result<()> {
     let list = nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
     let sentence = format!("{what} for replicas {list} of {name} are in {}", dir.display());
     let json = json!({
-        "dir": dir, "cluster_name": name, "nodes": nodes, "authority_made": made, "days": command.days,
+        "dir": dir,
+        "cluster_name": name,
+        "nodes": nodes,
+        "authority_made": made,
+        "days": command.days,
         "hosts": hosts,
     });
     context.output.done(sentence, &json);
@@ -120,7 +130,9 @@ fn nodes(list: &str) -> Result<BTreeSet<u64>> {
     let mut nodes = BTreeSet::new();
     for item in list.split(',').map(str::trim) {
         let node = item.parse().ok().filter(|node| *node > 0);
-        let node = node.ok_or_else(|| bad(&format!("`{item}` is not a replica id, which is a number from 1 on")))?;
+        let node = node.ok_or_else(|| {
+            bad(&format!("`{item}` is not a replica id, which is a number from 1 on"))
+        })?;
         if !nodes.insert(node) {
             return Err(bad(&format!("{node} is listed twice")));
         }
@@ -131,12 +143,13 @@ fn nodes(list: &str) -> Result<BTreeSet<u64>> {
     Ok(nodes)
 }
 
-/// Every certificate gets these names. So none may match the name of a replica, or each replica could
-/// act as that one.
+/// Every certificate gets these names. So none may match the name of a replica, or each replica
+/// could act as that one.
 fn hosts(list: &str, cluster_name: &str) -> Result<Vec<String>> {
     let check = |host: &str| {
         let host = host.trim().to_ascii_lowercase();
-        let id = host.strip_prefix("node-").and_then(|rest| rest.split('.').next()?.parse::<u64>().ok());
+        let id =
+            host.strip_prefix("node-").and_then(|rest| rest.split('.').next()?.parse::<u64>().ok());
         let why = if id.is_some_and(|id| host.eq_ignore_ascii_case(&node_name(cluster_name, id))) {
             "is the name by which a replica proves its identity"
         } else if host.parse::<IpAddr>().is_err() && !host.split('.').all(can_be_certified) {
@@ -144,7 +157,10 @@ fn hosts(list: &str, cluster_name: &str) -> Result<Vec<String>> {
         } else {
             return Ok(host);
         };
-        Err(Failure::usage(format!("--hosts: `{host}` {why}"), "--hosts grid.example.org,10.0.0.1, without ports"))
+        Err(Failure::usage(
+            format!("--hosts: `{host}` {why}"),
+            "--hosts grid.example.org,10.0.0.1, without ports",
+        ))
     };
     list.split(',').map(check).collect()
 }
@@ -162,12 +178,14 @@ struct Signed {
 
 /// Reads the authority of the directory, or makes one. Returns true if it is new.
 fn authority(dir: &Path, cluster_name: &str) -> Result<(Authority, bool)> {
-    let (certificate_path, key_path) = (dir.join(CA), dir.join(CA_KEY));
+    let certificate_path = dir.join(CA);
+    let key_path = dir.join(CA_KEY);
     let params = authority_params(cluster_name)?;
     match (certificate_path.exists(), key_path.exists()) {
         (true, true) => {
             let read = |path: &Path| fs::read_to_string(path).map_err(|error| failed(path, error));
-            let (certificate, key) = (read(&certificate_path)?, read(&key_path)?);
+            let certificate = read(&certificate_path)?;
+            let key = read(&key_path)?;
             let key = KeyPair::from_pem(&key).map_err(|error| failed(&key_path, error))?;
             Ok((Authority { issuer: Issuer::new(params, key), certificate }, false))
         }
@@ -180,7 +198,11 @@ fn authority(dir: &Path, cluster_name: &str) -> Result<(Authority, bool)> {
         }
         (there, _) => {
             let missing = if there { &key_path } else { &certificate_path };
-            let cause = format!("the authority in {} is incomplete: {} is missing", dir.display(), missing.display());
+            let cause = format!(
+                "the authority in {} is incomplete: {} is missing",
+                dir.display(),
+                missing.display()
+            );
             Err(Failure::new(cause, "put the missing file there, or another --dir"))
         }
     }
@@ -192,7 +214,8 @@ fn authority_params(cluster_name: &str) -> Result<CertificateParams> {
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let now = OffsetDateTime::now_utc();
-    (params.not_before, params.not_after) = (now - CLOCK_SLACK, now + Duration::days(CA_DAYS));
+    params.not_before = now - CLOCK_SLACK;
+    params.not_after = now + Duration::days(CA_DAYS);
     Ok(params)
 }
 
@@ -210,14 +233,17 @@ fn sign(authority: &Authority, name: &str, shared_names: &[String], days: u32) -
     params.distinguished_name = named(name);
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    params.extended_key_usages =
+        vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     params.use_authority_key_identifier_extension = true;
     let now = OffsetDateTime::now_utc();
-    (params.not_before, params.not_after) = (now - CLOCK_SLACK, now + Duration::days(i64::from(days)));
+    params.not_before = now - CLOCK_SLACK;
+    params.not_after = now + Duration::days(i64::from(days));
     let certificate = params.signed_by(&key, &authority.issuer).map_err(not_made)?.pem();
     let signed = Signed { certificate, key: key.serialize_pem() };
     verify(&signed.certificate, &signed.key, &authority.certificate, name).map_err(|cause| {
-        let cause = format!("the authority in --dir does not fit the certificate for {name}: {cause}");
+        let cause =
+            format!("the authority in --dir does not fit the certificate for {name}: {cause}");
         Failure::new(cause, "the --cluster-name that the authority was made for, or another --dir")
     })?;
     Ok(signed)
@@ -226,12 +252,16 @@ fn sign(authority: &Authority, name: &str, shared_names: &[String], days: u32) -
 /// Creates a file. Fails if it exists.
 fn write(path: &Path, text: &str, mode: u32) -> Result<()> {
     let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
-    let written = file.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()));
+    let written =
+        file.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()));
     written.map_err(|error| failed(path, error))
 }
 
 fn failed(path: &Path, error: impl std::fmt::Display) -> Failure {
-    Failure::new(format!("failed to use {}: {error}", path.display()), "another --dir, or other permissions")
+    Failure::new(
+        format!("failed to use {}: {error}", path.display()),
+        "another --dir, or other permissions",
+    )
 }
 
 fn not_made(error: rcgen::Error) -> Failure {
@@ -244,7 +274,10 @@ mod tests {
 
     #[test]
     fn nodes_are_numbers_from_one_each_once() {
-        assert_eq!(nodes("3, 1,2").expect("they are numbers").into_iter().collect::<Vec<_>>(), [1, 2, 3]);
+        assert_eq!(
+            nodes("3, 1,2").expect("they are numbers").into_iter().collect::<Vec<_>>(),
+            [1, 2, 3]
+        );
         for bad in ["", "0", "1,1", "1,,2", "a", "-1"] {
             assert!(nodes(bad).is_err(), "{bad}");
         }

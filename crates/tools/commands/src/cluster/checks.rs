@@ -86,14 +86,21 @@ fn summarize(check: &'static str, mut findings: Vec<Finding>) -> Check {
     }
     let status = findings.iter().map(|finding| finding.status).fold(Status::Ok, Status::max);
     findings.retain(|finding| finding.status == status);
-    let mut texts: Vec<String> = findings.iter().take(FINDINGS_MAX).map(|finding| finding.text.clone()).collect();
+    let mut texts: Vec<String> =
+        findings.iter().take(FINDINGS_MAX).map(|finding| finding.text.clone()).collect();
     if findings.len() > FINDINGS_MAX {
         texts.push(format!("and {} more", findings.len() - FINDINGS_MAX));
     }
-    let advice: BTreeSet<&str> = findings.iter().take(FINDINGS_MAX).map(|finding| finding.advice.as_str()).collect();
+    let advice: BTreeSet<&str> =
+        findings.iter().take(FINDINGS_MAX).map(|finding| finding.advice.as_str()).collect();
     // Some texts come from other machines.
     let finding = texts.join(", ").replace(char::is_control, " ");
-    Check { check, status, finding, advice: Vec::from_iter(advice).join("; ").replace(char::is_control, " ") }
+    Check {
+        check,
+        status,
+        finding,
+        advice: Vec::from_iter(advice).join("; ").replace(char::is_control, " "),
+    }
 }
 
 fn name(replica: &Replica) -> String {
@@ -109,40 +116,51 @@ fn quorum(survey: &Survey) -> Finding {
         Ok(()) => ok("a majority follows the leader"),
         Err(cause) => problem(
             format!("no leader has a majority ({cause})"),
-            "start the stopped replicas and check their network; if they are lost for good, gridctl cluster recover",
+            "start the stopped replicas and check their network; if they are lost for good, \
+             gridctl cluster recover",
         ),
     }
 }
 
 fn replicas(survey: &Survey) -> Vec<Finding> {
     let members = survey.members.as_deref().unwrap_or_default();
-    let is_stranger = |id: u64| survey.members.is_ok() && members.iter().all(|member| member.node_id != id);
+    let is_non_member =
+        |id: u64| survey.members.is_ok() && members.iter().all(|member| member.node_id != id);
     let mut findings = Vec::new();
     for replica in &survey.replicas {
         let name = name(replica);
         findings.push(match &replica.state {
-            Err(cause) if survey.has_host_token => {
-                unknown(format!("{name} was not checked ({cause})"), "an access file from gridctl user add")
-            }
+            Err(cause) if survey.has_host_token => unknown(
+                format!("{name} was not checked ({cause})"),
+                "an access file from gridctl user add",
+            ),
             Err(cause) => problem(
                 format!("{name} doesn't answer ({cause})"),
                 "start it and read its log; if it is lost for good, gridctl member replace",
             ),
-            Ok(state) if is_stranger(state.node_id) => {
-                problem(format!("{name} is not a member"), "gridctl member add, or remove it from the endpoints")
-            }
-            Ok(state) if state.leader_id == 0 => {
-                problem(format!("{name} knows no leader"), "check that the replicas reach each other's Raft ports")
-            }
+            Ok(state) if is_non_member(state.node_id) => problem(
+                format!("{name} is not a member"),
+                "gridctl member add, or remove it from the endpoints",
+            ),
+            Ok(state) if state.leader_id == 0 => problem(
+                format!("{name} knows no leader"),
+                "check that the replicas reach each other's Raft ports",
+            ),
             Ok(state) => ok(format!("{name} is {}", state.get_role())),
         });
     }
-    for member in members.iter().filter(|member| survey.replicas.iter().all(|it| it.id != Some(member.node_id))) {
+    for member in members
+        .iter()
+        .filter(|member| survey.replicas.iter().all(|it| it.id != Some(member.node_id)))
+    {
         let text = format!("replica {} is not at any known address", member.node_id);
         findings.push(problem(text, "start it, and add its address to --endpoints"));
     }
     if let Err(cause) = &survey.members {
-        findings.push(unknown(format!("failed to list the members ({cause})"), "the same command again"));
+        findings.push(unknown(
+            format!("failed to list the members ({cause})"),
+            "the same command again",
+        ));
     }
     findings
 }
@@ -171,10 +189,14 @@ fn state(survey: &Survey) -> Vec<Finding> {
             let both = format!("replicas {} and {}", one.node_id, other.node_id);
             let digests = [one.get_state_digest(), other.get_state_digest()];
             // A replica that fails to read its digest sends none.
-            let comparable = one.applied_index == other.applied_index && digests.iter().all(|it| !it.is_empty());
+            let comparable =
+                one.applied_index == other.applied_index && digests.iter().all(|it| !it.is_empty());
             if one.get_cluster_id() != other.get_cluster_id() {
                 let text = format!("{both} belong to different clusters");
-                findings.push(problem(text, "check the endpoints, and the data directory of each replica"));
+                findings.push(problem(
+                    text,
+                    "check the endpoints, and the data directory of each replica",
+                ));
             } else if comparable && digests[0] != digests[1] {
                 let text = format!("{both} have different states at index {}", one.applied_index);
                 findings.push(problem(text, "keep all data directories, and report this as a bug"));
@@ -193,7 +215,8 @@ fn versions(survey: &Survey) -> Vec<Finding> {
         releases.entry(state.get_version()).or_default().0 += 1;
     }
     // Legacy agents have no version.
-    let counts = |node: &&Node| node.get_status() == NodeStatus::HEALTHY && !node.get_version().is_empty();
+    let counts =
+        |node: &&Node| node.get_status() == NodeStatus::HEALTHY && !node.get_version().is_empty();
     for node in survey.nodes.iter().flat_map(|nodes| &nodes.rows).filter(counts) {
         releases.entry(node.get_version()).or_default().1 += 1;
     }
@@ -201,7 +224,11 @@ fn versions(survey: &Survey) -> Vec<Finding> {
     for (release, (replicas, workers)) in &releases {
         let text = format!("{release} (replicas: {replicas}, workers: {workers})");
         findings.push(if releases.len() > 1 {
-            problem(text, "finish the upgrade; gridctl cluster status and gridctl node ls -o json show the versions")
+            problem(
+                text,
+                "finish the upgrade; gridctl cluster status and gridctl node ls -o \
+                           json show the versions",
+            )
         } else {
             ok(text)
         });
@@ -215,10 +242,15 @@ fn from_metrics(survey: &Survey, judge: fn(&str, &Metrics) -> Option<Finding>) -
     let finding = |replica: &Replica| {
         let name = name(replica);
         match &replica.metrics {
-            Ok(metrics) => judge(&name, metrics)
-                .unwrap_or_else(|| unknown(format!("{name} doesn't report it"), "check it on that machine")),
-            Err(_) if replica.state.is_err() => unknown(format!("{name} doesn't answer"), REPAIR_REPLICAS),
-            Err(cause) => unknown(format!("no metrics of {name} ({cause})"), "read its log, or upgrade it"),
+            Ok(metrics) => judge(&name, metrics).unwrap_or_else(|| {
+                unknown(format!("{name} doesn't report it"), "check it on that machine")
+            }),
+            Err(_) if replica.state.is_err() => {
+                unknown(format!("{name} doesn't answer"), REPAIR_REPLICAS)
+            }
+            Err(cause) => {
+                unknown(format!("no metrics of {name} ({cause})"), "read its log, or upgrade it")
+            }
         }
     };
     survey.replicas.iter().map(finding).collect()
@@ -226,18 +258,27 @@ fn from_metrics(survey: &Survey, judge: fn(&str, &Metrics) -> Option<Finding>) -
 
 /// Reports only a difference that a slow answer can't explain.
 fn clock(name: &str, metrics: &Metrics) -> Option<Finding> {
-    let (ahead, behind) = (*metrics.clock_offset_ms.start(), -*metrics.clock_offset_ms.end());
-    let advice = "synchronize the clocks of the replicas and of this machine, for example with chrony";
+    let ahead = *metrics.clock_offset_ms.start();
+    let behind = -*metrics.clock_offset_ms.end();
+    let advice =
+        "synchronize the clocks of the replicas and of this machine, for example with chrony";
     Some(if ahead > CLOCK_OFFSET_MS_MAX {
-        problem(format!("{name} is at least {:.0} s ahead of this machine", (ahead / 1e3).floor()), advice)
+        problem(
+            format!("{name} is at least {:.0} s ahead of this machine", (ahead / 1e3).floor()),
+            advice,
+        )
     } else if behind > CLOCK_OFFSET_MS_MAX {
-        problem(format!("{name} is at least {:.0} s behind this machine", (behind / 1e3).floor()), advice)
+        problem(
+            format!("{name} is at least {:.0} s behind this machine", (behind / 1e3).floor()),
+            advice,
+        )
     } else {
         ok(format!("{name} agrees with this machine"))
     })
 }
 
-const FREE_DISK: &str = "enlarge the disk, or delete data with gridctl job rm and gridctl artifact rm";
+const FREE_DISK: &str =
+    "enlarge the disk, or delete data with gridctl job rm and gridctl artifact rm";
 
 fn disks(survey: &Survey) -> Vec<Finding> {
     let mut findings = from_metrics(survey, disk);
@@ -252,7 +293,10 @@ fn disk(name: &str, metrics: &Metrics) -> Option<Finding> {
     let fsync = metrics.value("raftgrid_log_fsync_age_seconds")?;
     let text = format!("{name} has {} free", HumanBytes(free as u64));
     Some(if fsync > FSYNC_SECONDS_MAX {
-        problem(format!("an fsync of {name} has hung for {fsync:.0} s"), "check the disk and the kernel's log")
+        problem(
+            format!("an fsync of {name} has hung for {fsync:.0} s"),
+            "check the disk and the kernel's log",
+        )
     } else if free < DISK_FREE_BYTES_MIN {
         problem(text, FREE_DISK)
     } else {
@@ -266,7 +310,8 @@ fn artifacts(name: &str, metrics: &Metrics) -> Option<Finding> {
     Some(if count > 0.0 {
         problem(
             format!("{name} has missing or corrupt files (artifacts: {count})"),
-            "start all replicas; if the problem remains, an artifact may be lost: read the replica's log",
+            "start all replicas; if the problem remains, an artifact may be lost: read the \
+             replica's log",
         )
     } else {
         ok(format!("{name} knows of no corrupt file"))
@@ -274,24 +319,38 @@ fn artifacts(name: &str, metrics: &Metrics) -> Option<Finding> {
 }
 
 fn certificate(name: &str, metrics: &Metrics) -> Option<Finding> {
-    if metrics.value("raftgrid_peer_certificate_refused_state").is_some_and(|refused| refused > 0.0) {
+    if metrics.value("raftgrid_peer_certificate_refused_state").is_some_and(|refused| refused > 0.0)
+    {
         let text = format!("{name} can't use its certificate files, so it can't restart");
-        return Some(problem(text, "copy the files again; the replica's log names the file and the cause"));
+        return Some(problem(
+            text,
+            "copy the files again; the replica's log names the file and the cause",
+        ));
     }
     let advice = "renew it with gridctl cluster certs";
-    Some(match metrics.value("raftgrid_peer_certificate_left_seconds").map(|seconds| seconds / 86_400.0) {
-        None => ok(format!("{name} doesn't use TLS")),
-        Some(days) if days <= 0.0 => problem(format!("the certificate of {name} has expired"), advice),
-        Some(days) if days < CERTIFICATE_DAYS_MIN => {
-            problem(format!("the certificate of {name} expires in {days:.1} days"), advice)
-        }
-        Some(days) => ok(format!("{name} has {days:.0} days left")),
-    })
+    Some(
+        match metrics
+            .value("raftgrid_peer_certificate_left_seconds")
+            .map(|seconds| seconds / 86_400.0)
+        {
+            None => ok(format!("{name} doesn't use TLS")),
+            Some(days) if days <= 0.0 => {
+                problem(format!("the certificate of {name} has expired"), advice)
+            }
+            Some(days) if days < CERTIFICATE_DAYS_MIN => {
+                problem(format!("the certificate of {name} expires in {days:.1} days"), advice)
+            }
+            Some(days) => ok(format!("{name} has {days:.0} days left")),
+        },
+    )
 }
 
 fn access(name: &str, metrics: &Metrics) -> Option<Finding> {
     Some(if metrics.value("raftgrid_insecure_state")? > 0.0 {
-        problem(format!("{name} runs with --insecure"), "give it certificates, and start it without --insecure")
+        problem(
+            format!("{name} runs with --insecure"),
+            "give it certificates, and start it without --insecure",
+        )
     } else {
         ok(format!("{name} runs without --insecure"))
     })
@@ -310,24 +369,42 @@ fn open_files(name: &str, metrics: &Metrics) -> Option<Finding> {
 
 fn workers(survey: &Survey) -> Vec<Finding> {
     let nodes = match (&survey.quorum, &survey.nodes) {
-        (Err(_), _) => return vec![unknown("only a leader knows the health of workers", REPAIR_REPLICAS)],
-        (_, Err(cause)) => return vec![unknown(format!("failed to list the workers ({cause})"), "gridctl node ls")],
+        (Err(_), _) => {
+            return vec![unknown("only a leader knows the health of workers", REPAIR_REPLICAS)];
+        }
+        (_, Err(cause)) => {
+            return vec![unknown(
+                format!("failed to list the workers ({cause})"),
+                "gridctl node ls",
+            )];
+        }
         (_, Ok(nodes)) => nodes,
     };
     let healthy = nodes.rows.iter().filter(|node| node.get_status() == NodeStatus::HEALTHY).count();
     let mut findings = vec![ok(format!("{healthy} of {} are healthy", nodes.rows.len()))];
     if nodes.truncated {
-        findings.push(unknown(format!("only the first {} workers were checked", nodes.rows.len()), "gridctl node ls"));
+        findings.push(unknown(
+            format!("only the first {} workers were checked", nodes.rows.len()),
+            "gridctl node ls",
+        ));
     }
     // An operator has already taken a cordoned or drained worker out of service.
-    let in_service = nodes.rows.iter().filter(|node| node.get_eligibility() == Eligibility::ELIGIBLE);
+    let in_service =
+        nodes.rows.iter().filter(|node| node.get_eligibility() == Eligibility::ELIGIBLE);
     // Workers come and go. One that is only silent disappears by itself.
-    for node in
-        in_service.filter(|node| node.status == NodeStatus::UNHEALTHY && (!node.problem.is_empty() || healthy == 0))
-    {
-        let cause = if node.get_problem().is_empty() { "it sends no heartbeats" } else { node.get_problem() };
+    for node in in_service.filter(|node| {
+        node.status == NodeStatus::UNHEALTHY && (!node.problem.is_empty() || healthy == 0)
+    }) {
+        let cause = if node.get_problem().is_empty() {
+            "it sends no heartbeats"
+        } else {
+            node.get_problem()
+        };
         let text = format!("{} is unhealthy ({cause})", node.get_node_id());
-        findings.push(problem(text, &format!("repair or start it, or gridctl node cordon {}", node.get_node_id())));
+        findings.push(problem(
+            text,
+            &format!("repair or start it, or gridctl node cordon {}", node.get_node_id()),
+        ));
     }
     findings
 }

@@ -24,7 +24,12 @@ fn replica(id: u64) -> Replica {
     state.set_version("1.0".to_owned());
     let values = BTreeMap::from(METRICS.map(|(name, value)| (format!("raftgrid_{name}"), value)));
     let metrics = Metrics { values, clock_offset_ms: -500.0..=1_500.0 };
-    Replica { id: Some(id), endpoint: format!("host-{id}:1"), state: Ok(state), metrics: Ok(metrics) }
+    Replica {
+        id: Some(id),
+        endpoint: format!("host-{id}:1"),
+        state: Ok(state),
+        metrics: Ok(metrics),
+    }
 }
 
 fn healthy() -> Survey {
@@ -74,28 +79,43 @@ fn accepts(change: impl FnOnce(&mut Survey)) {
     let mut survey = healthy();
     change(&mut survey);
     let checks = judge(&survey);
-    assert!(checks.iter().all(|check| check.status == Status::Ok && check.advice.is_empty()), "{checks:?}");
+    assert!(
+        checks.iter().all(|check| check.status == Status::Ok && check.advice.is_empty()),
+        "{checks:?}"
+    );
 }
 
 #[test]
 fn each_fault_is_found_by_its_check_only() {
     finds("quorum", "timeout", |it| it.quorum = Err(NoAnswer("timeout".to_owned())));
-    finds("replicas", "replica 3 doesn't answer (a b)", |it| it.replicas[2].state = Err(NoAnswer("a\nb".to_owned())));
+    finds("replicas", "replica 3 doesn't answer (a b)", |it| {
+        it.replicas[2].state = Err(NoAnswer("a\nb".to_owned()))
+    });
     finds("replicas", "replica 3 knows no leader", |it| state(it).set_leader_id(0));
     finds("replicas", "replica 4 is not a member", |it| it.replicas.push(replica(4)));
     finds("replicas", "replica 3 is not at any", |it| it.replicas.truncate(2));
     finds("lag", "replica 3 is 10001 entries behind", |it| state(it).set_applied_index(39_999));
     finds("state", "1 and 3 have different states", |it| state(it).set_state_digest(vec![8; 32]));
     finds("state", "different clusters", |it| state(it).set_cluster_id("other".to_owned()));
-    finds("versions", "1.1 (replicas: 1, workers: 0)", |it| state(it).set_version("1.1".to_owned()));
-    finds("versions", "0.9 (replicas: 0, workers: 1)", |it| worker(it).set_version("0.9".to_owned()));
+    finds("versions", "1.1 (replicas: 1, workers: 0)", |it| {
+        state(it).set_version("1.1".to_owned())
+    });
+    finds("versions", "0.9 (replicas: 0, workers: 1)", |it| {
+        worker(it).set_version("0.9".to_owned())
+    });
     finds("clocks", "6 s ahead", |it| metrics(it).clock_offset_ms = 6_000.0..=8_000.0);
     finds("clocks", "6 s behind", |it| metrics(it).clock_offset_ms = -8_000.0..=-6_000.0);
     finds("disks", "replica 3 has 500 B free", |it| set_metric(it, "disk_free_bytes", 500.0));
     finds("disks", "hung for 9 s", |it| set_metric(it, "log_fsync_age_seconds", 9.0));
-    finds("artifacts", "corrupt files (artifacts: 2)", |it| set_metric(it, "corrupt_artifacts_count", 2.0));
-    finds("certificates", "in 2.0 days", |it| set_metric(it, "peer_certificate_left_seconds", 172_800.0));
-    finds("certificates", "certificate files", |it| set_metric(it, "peer_certificate_refused_state", 1.0));
+    finds("artifacts", "corrupt files (artifacts: 2)", |it| {
+        set_metric(it, "corrupt_artifacts_count", 2.0)
+    });
+    finds("certificates", "in 2.0 days", |it| {
+        set_metric(it, "peer_certificate_left_seconds", 172_800.0)
+    });
+    finds("certificates", "certificate files", |it| {
+        set_metric(it, "peer_certificate_refused_state", 1.0)
+    });
     finds("certificates", "has expired", |it| set_metric(it, "peer_certificate_left_seconds", 0.0));
     finds("access", "replica 3 runs with --insecure", |it| set_metric(it, "insecure_state", 1.0));
     finds("limits", "801 of 1000", |it| set_metric(it, "process_open_fds_count", 801.0));

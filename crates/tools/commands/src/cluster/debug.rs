@@ -28,29 +28,39 @@ pub enum DebugCommand {
 pub fn run(context: &Context, command: DebugCommand) -> Result<()> {
     exit_on_interrupt();
     let client = context.client()?;
-    let (output, timeout) = (context.output, context.global.timeout());
+    let output = context.output;
+    let timeout = context.global.timeout();
     match command {
         DebugCommand::Stats => {
             let answer = client.call(&rpc::CLUSTER_STATS, &StatsRequest::new(), timeout)?;
             let stats = answer.get_stats();
-            let rows =
-                stats.iter().map(|stat| vec![stat.get_name().to_owned(), stat.get_value().to_string()]).collect();
-            let json = stats.iter().map(|stat| (stat.get_name().to_owned(), json!(stat.get_value())));
+            let rows = stats
+                .iter()
+                .map(|stat| vec![stat.get_name().to_owned(), stat.get_value().to_string()])
+                .collect();
+            let json =
+                stats.iter().map(|stat| (stat.get_name().to_owned(), json!(stat.get_value())));
             output.show(&["name", "value"], rows, &Value::Object(json.collect()));
         }
         DebugCommand::VerifyLeader => {
-            let answer = client.call(&rpc::CLUSTER_VERIFY_LEADER, &VerifyLeaderRequest::new(), timeout)?;
+            let answer =
+                client.call(&rpc::CLUSTER_VERIFY_LEADER, &VerifyLeaderRequest::new(), timeout)?;
             let index = answer.get_read_index();
-            output.done(format!("the leader has a quorum at index {index}"), &json!({"read_index": index}));
+            output.done(
+                format!("the leader has a quorum at index {index}"),
+                &json!({"read_index": index}),
+            );
         }
         DebugCommand::Barrier => {
-            let index = client.call(&rpc::CLUSTER_BARRIER, &BarrierRequest::new(), timeout)?.get_index();
+            let index =
+                client.call(&rpc::CLUSTER_BARRIER, &BarrierRequest::new(), timeout)?.get_index();
             output.done(format!("applied up to index {index}"), &json!({"index": index}));
         }
         DebugCommand::SetTime { unix_ms } => {
             let request = SetTimeRequest { unix_ms: unix_ms.unwrap_or(0), ..Default::default() };
             let answer = client.call(&rpc::CLUSTER_SET_TIME, &request, timeout)?;
-            let (before, after) = (answer.get_before_ms(), answer.get_after_ms());
+            let before = answer.get_before_ms();
+            let after = answer.get_after_ms();
             let moved = format!("the cluster time moved forward by {} ms", after - before);
             output.done(moved, &json!({"before_ms": before, "after_ms": after}));
         }

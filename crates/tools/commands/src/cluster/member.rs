@@ -74,11 +74,14 @@ pub fn run(context: &Context, command: Member) -> Result<()> {
         Member::List => {
             let members = client.members()?;
             let json = Value::Array(members.iter().map(member_json).collect());
-            let headers = ["id", "role", "leader", "client", "raft", "match index", "active", "version"];
+            let headers =
+                ["id", "role", "leader", "client", "raft", "match index", "active", "version"];
             context.output.show(&headers, members.iter().map(row).collect(), &json);
             return Ok(());
         }
-        Member::Add(Add { replica, learner: _learner }) => (&rpc::CLUSTER_ADD_LEARNER, change(replica)),
+        Member::Add(Add { replica, learner: _learner }) => {
+            (&rpc::CLUSTER_ADD_LEARNER, change(replica))
+        }
         Member::Promote(replica) => (&rpc::CLUSTER_ADD_VOTER, change(replica)),
         Member::Demote(replica) => (&rpc::CLUSTER_DEMOTE_VOTER, change(replica)),
         Member::Remove { id, force_losing_data } => {
@@ -117,7 +120,9 @@ fn row(member: &MemberMessage) -> Vec<String> {
         member.get_raft_address().to_owned(),
         member.get_match_index().to_string(),
         yes(member.get_recently_active()),
-        Some(member.cluster_version).filter(|it| *it != 0).map_or_else(String::new, |it| it.to_string()),
+        Some(member.cluster_version)
+            .filter(|it| *it != 0)
+            .map_or_else(String::new, |it| it.to_string()),
     ]
 }
 

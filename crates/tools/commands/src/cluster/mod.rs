@@ -14,7 +14,9 @@ mod survey;
 use std::path::PathBuf;
 
 use raftgrid_base::hex;
-use raftgrid_proto::v1::{LeaderRequest, LeadershipTransferRequest, SnapshotRequest, StateResponse};
+use raftgrid_proto::v1::{
+    LeaderRequest, LeadershipTransferRequest, SnapshotRequest, StateResponse,
+};
 use raftgrid_rpc::methods as rpc;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
@@ -87,14 +89,20 @@ pub fn run(context: &Context, command: Cluster) -> Result<()> {
 
 fn leader(context: &Context) -> Result<()> {
     exit_on_interrupt();
-    let leader = context.client()?.call(&rpc::CLUSTER_LEADER, &LeaderRequest::new(), context.global.timeout())?;
+    let leader = context.client()?.call(
+        &rpc::CLUSTER_LEADER,
+        &LeaderRequest::new(),
+        context.global.timeout(),
+    )?;
     if leader.get_node_id() == 0 {
         return Err(Failure::new(
             "the cluster has no leader now",
             "gridctl cluster status, and the same command after the election",
         ));
     }
-    let (id, address, term) = (leader.get_node_id(), leader.get_address(), leader.get_term());
+    let id = leader.get_node_id();
+    let address = leader.get_address();
+    let term = leader.get_term();
     let json = json!({"node_id": id, "address": address, "term": term});
     context.output.done(format!("replica {id} at {address} leads in term {term}"), &json);
     Ok(())
@@ -110,9 +118,15 @@ fn move_leader(context: &Context, id: Option<u64>) -> Result<()> {
 
 fn snapshot(context: &Context) -> Result<()> {
     exit_on_interrupt();
-    let answer = context.client()?.call(&rpc::CLUSTER_SNAPSHOT, &SnapshotRequest::new(), context.global.timeout())?;
+    let answer = context.client()?.call(
+        &rpc::CLUSTER_SNAPSHOT,
+        &SnapshotRequest::new(),
+        context.global.timeout(),
+    )?;
     let index = answer.get_index();
-    context.output.done(format!("the snapshot has everything up to index {index}"), &json!({"index": index}));
+    context
+        .output
+        .done(format!("the snapshot has everything up to index {index}"), &json!({"index": index}));
     Ok(())
 }
 
@@ -120,7 +134,9 @@ fn snapshot(context: &Context) -> Result<()> {
 fn status(context: &Context) -> Result<()> {
     exit_on_interrupt();
     let states = survey::ask_states(&context.client()?)?;
-    let (mut rows, mut items, mut answered) = (Vec::new(), Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut items = Vec::new();
+    let mut answered = 0;
     for (address, state) in &states {
         match state {
             Ok(state) => {
@@ -132,20 +148,32 @@ fn status(context: &Context) -> Result<()> {
                 let mut row = vec![String::new(), address.clone(), "no answer".to_owned()];
                 row.resize(9, String::new());
                 rows.push(row);
-                items.push(json!({"endpoint": address, "role": "no answer", "error": error.to_string()}));
+                items.push(
+                    json!({"endpoint": address, "role": "no answer", "error": error.to_string()}),
+                );
             }
         }
     }
     let headers = ["id", "endpoint", "role", "term", "leader", "commit", "applied", "version"];
     context.output.show(&headers, rows, &Value::Array(items));
-    for state in states.iter().filter_map(|(_, state)| state.as_ref().ok()).filter(|state| state.lacks_disk_space) {
-        context.output.note(format_args!("warning: replica {} refuses new data: disks are almost full", state.node_id));
+    for state in states
+        .iter()
+        .filter_map(|(_, state)| state.as_ref().ok())
+        .filter(|state| state.lacks_disk_space)
+    {
+        context.output.note(format_args!(
+            "warning: replica {} refuses new data: disks are almost full",
+            state.node_id
+        ));
     }
     if answered * 2 > states.len() {
         return Ok(());
     }
     let cause = format!("{answered} of {} replicas answer, which is not a majority", states.len());
-    Err(Failure::new(cause, "start the others (gridctl dev restart NODE, or controld on their machines)"))
+    Err(Failure::new(
+        cause,
+        "start the others (gridctl dev restart NODE, or controld on their machines)",
+    ))
 }
 
 fn state_row(address: &str, state: &StateResponse) -> Vec<String> {
@@ -163,12 +191,18 @@ fn state_row(address: &str, state: &StateResponse) -> Vec<String> {
 
 fn state_json(address: &str, state: &StateResponse) -> Value {
     json!({
-        "node_id": state.get_node_id(), "endpoint": address, "cluster_id": state.get_cluster_id(), "role": state.get_role(),
-        "term": state.get_term(), "leader_id": state.get_leader_id(), "leader_address": state.get_leader_address(),
+        "node_id": state.get_node_id(),
+        "endpoint": address,
+        "cluster_id": state.get_cluster_id(),
+        "role": state.get_role(),
+        "term": state.get_term(),
+        "leader_id": state.get_leader_id(),
+        "leader_address": state.get_leader_address(),
         "commit_index": state.get_commit_index(), "applied_index": state.get_applied_index(),
         "last_index": state.get_last_index(), "first_index": state.get_first_index(),
         "flushed_index": state.get_flushed_index(),
-        "state_digest": hex::encode(state.get_state_digest()), "cluster_version": state.get_cluster_version(),
+        "state_digest": hex::encode(state.get_state_digest()),
+        "cluster_version": state.get_cluster_version(),
         "cluster_version_since": state.get_cluster_version_since(),
         "cluster_version_since_ms": state.get_cluster_version_since_ms(),
         "version": state.get_version(), "lacks_disk_space": state.get_lacks_disk_space(),

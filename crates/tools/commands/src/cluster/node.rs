@@ -5,7 +5,9 @@ use std::time::Duration;
 use indicatif::HumanBytes;
 use raftgrid_client::Client;
 use raftgrid_config::duration;
-use raftgrid_proto::v1::{Eligibility, ListTasksRequest, Node as NodeMessage, NodeStatus, TaskStatus};
+use raftgrid_proto::v1::{
+    Eligibility, ListTasksRequest, Node as NodeMessage, NodeStatus, TaskStatus,
+};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
 use raftgrid_terminal::output::{Output, ago, line, word};
@@ -57,9 +59,10 @@ impl Node {
     /// Returns the node that the command is about. None if it takes none or several.
     pub fn object(&self) -> Option<&str> {
         match self {
-            Self::Describe(node) | Self::Drain { node, .. } | Self::Cordon(node) | Self::Uncordon(node) => {
-                Some(&node.id)
-            }
+            Self::Describe(node)
+            | Self::Drain { node, .. }
+            | Self::Cordon(node)
+            | Self::Uncordon(node) => Some(&node.id),
             Self::Ls { .. } | Self::Invite(_) => None,
         }
     }
@@ -70,10 +73,13 @@ pub fn run(context: &Context, command: Node) -> Result<()> {
     let client = context.client()?;
     let node = match command {
         Node::Ls { all } => {
-            let (shown, gone): (Vec<_>, Vec<_>) = client.list_nodes()?.into_iter().partition(|it| all || !is_gone(it));
+            let (shown, gone): (Vec<_>, Vec<_>) =
+                client.list_nodes()?.into_iter().partition(|it| all || !is_gone(it));
             list(context, &shown);
             if !gone.is_empty() {
-                context.output.note(format_args!("{} more gone; try: gridctl node ls --all", gone.len()));
+                context
+                    .output
+                    .note(format_args!("{} more gone; try: gridctl node ls --all", gone.len()));
             }
             return Ok(());
         }
@@ -82,7 +88,9 @@ pub fn run(context: &Context, command: Node) -> Result<()> {
         Node::Drain { node, period: Some(period) } => {
             client.set_maintenance(&node.id, period.as_millis() as u64, false)?
         }
-        Node::Drain { node, period: None } => client.set_node_eligibility(&node.id, Eligibility::DRAINING)?,
+        Node::Drain { node, period: None } => {
+            client.set_node_eligibility(&node.id, Eligibility::DRAINING)?
+        }
         Node::Cordon(node) => client.set_node_eligibility(&node.id, Eligibility::CORDONED)?,
         Node::Uncordon(node) => client.set_node_eligibility(&node.id, Eligibility::ELIGIBLE)?,
     };
@@ -122,9 +130,13 @@ fn describe(context: &Context, client: &Client, id: &str) -> Result<()> {
     tasks.retain(|task| task.get_assigned_node_id() == id);
     let mut json = node_json(node);
     json["tasks"] = Value::Array(tasks.iter().map(task_table::json).collect());
-    let labels: Vec<String> =
-        node.get_labels().iter().map(|label| format!("{}={}", label.get_key(), label.get_value())).collect();
-    let (capacity, allocated) = (node.get_capacity(), node.get_allocated());
+    let labels: Vec<String> = node
+        .get_labels()
+        .iter()
+        .map(|label| format!("{}={}", label.get_key(), label.get_value()))
+        .collect();
+    let capacity = node.get_capacity();
+    let allocated = node.get_allocated();
     let pairs = vec![
         ("node", id.to_owned()),
         ("status", status(node)),
@@ -137,7 +149,14 @@ fn describe(context: &Context, client: &Client, id: &str) -> Result<()> {
         ("system", format!("{} {}", node.get_os(), node.get_arch()).trim().to_owned()),
         ("version", node.get_version().to_owned()),
         ("slots", format!("{} of {} in use", allocated.get_slots(), capacity.get_slots())),
-        ("cores", format!("{} of {} in use", cores(allocated.get_cpu_milli()), cores(capacity.get_cpu_milli()))),
+        (
+            "cores",
+            format!(
+                "{} of {} in use",
+                cores(allocated.get_cpu_milli()),
+                cores(capacity.get_cpu_milli())
+            ),
+        ),
         (
             "memory",
             format!(
@@ -155,7 +174,11 @@ fn describe(context: &Context, client: &Client, id: &str) -> Result<()> {
     context.output.show_one(pairs, &json);
     if context.output == Output::Table && !tasks.is_empty() {
         line("");
-        context.output.show(task_table::HEADERS, tasks.iter().map(task_table::row).collect(), &Value::Null);
+        context.output.show(
+            task_table::HEADERS,
+            tasks.iter().map(task_table::row).collect(),
+            &Value::Null,
+        );
     }
     Ok(())
 }
@@ -207,7 +230,12 @@ fn gpus(node: &NodeMessage) -> String {
     }
     let free = node.gpus.iter().filter(|gpu| !gpu.is_taken).count();
     let free = (!models.is_empty()).then(|| format!("{free} free"));
-    models.iter().map(|(model, count)| format!("{count}×{model}")).chain(free).collect::<Vec<_>>().join(", ")
+    models
+        .iter()
+        .map(|(model, count)| format!("{count}×{model}"))
+        .chain(free)
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 fn node_json(node: &NodeMessage) -> Value {
@@ -231,12 +259,16 @@ fn node_json(node: &NodeMessage) -> Value {
         "unable": node.get_unable().to_vec(),
         "problem": node.get_problem(),
         "gpus": node.get_gpus().iter().map(|gpu| json!({
-            "id": gpu.id, "model": gpu.model, "memory_bytes": gpu.memory_bytes, "is_taken": gpu.is_taken,
+            "id": gpu.id,
+            "model": gpu.model,
+            "memory_bytes": gpu.memory_bytes,
+            "is_taken": gpu.is_taken,
         })).collect::<Vec<_>>(),
         "cpu_milli": node.get_capacity().cpu_milli,
         "memory_bytes": node.get_capacity().memory_bytes,
         "engine": node.container_engine,
         "suspicious_failures": node.suspicious_failures,
-        "labels": node.get_labels().iter().map(|it| (it.get_key().to_owned(), json!(it.get_value()))).collect::<serde_json::Map<_, _>>(),
+        "labels": node.get_labels().iter().map(|it| (it.get_key().to_owned(), json!(it.get_value()))).collect::<serde_json::Map<_,
+        _>>(),
     })
 }

@@ -39,40 +39,59 @@ pub fn run(context: &Context, command: &Recover) -> Result<()> {
     let lost = not_here(&command.data_dir, &seen.artifacts)?;
     warn(context, command, &seen, &lost);
     if !command.yes {
-        return Err(Failure::new("nothing was changed", "the same command with --yes, once you have read this"));
+        return Err(Failure::new(
+            "nothing was changed",
+            "the same command with --yes, once you have read this",
+        ));
     }
     let done = recover(RocksDisk::new(), &command.data_dir, ask(false)).map_err(refused)?;
     let json = json!({
-        "node_id": command.node_id, "old_cluster_id": done.old_cluster_id, "cluster_id": done.cluster_id,
-        "committed_index": done.committed, "last_index": done.last.0, "base_index": done.base.0, "base_term": done.base.1,
+        "node_id": command.node_id,
+        "old_cluster_id": done.old_cluster_id,
+        "cluster_id": done.cluster_id,
+        "committed_index": done.committed,
+        "last_index": done.last.0,
+        "base_index": done.base.0,
+        "base_term": done.base.1,
         "closed": done.closed, "changes_dropped": done.changes_dropped, "artifacts_lost": lost,
     });
     context.output.note("start the replica as before; it will lead alone");
     context.output.note(format!(
-        "then add new replicas, with new ids and empty directories: controld --join --cluster-id '{}' …, and gridctl member add",
+        "then add new replicas, with new ids and empty directories: controld --join \
+         --cluster-id '{}' …, and gridctl member add",
         done.cluster_id
     ));
-    let sentence = format!("replica {} is now the only member of cluster {}", command.node_id, done.cluster_id);
+    let sentence = format!(
+        "replica {} is now the only member of cluster {}",
+        command.node_id, done.cluster_id
+    );
     context.output.done(sentence, &json);
     Ok(())
 }
 
 fn refused(error: StoreError) -> Failure {
-    Failure::new(error.to_string(), "stop controld, and give --data-dir and --node-id of the remaining replica")
+    Failure::new(
+        error.to_string(),
+        "stop controld, and give --data-dir and --node-id of the remaining replica",
+    )
 }
 
 /// The artifacts that this replica has no copy of. Of an erasure-coded artifact it has one
 /// fragment, which is not enough. A derived artifact is lost with any of its inputs.
 fn not_here(data_dir: &Path, artifacts: &[CommittedArtifact]) -> Result<Vec<u64>> {
-    let unreadable =
-        |error: raftgrid_fragments::FragmentError| Failure::new(error.to_string(), "the data directory of the replica");
+    let unreadable = |error: raftgrid_fragments::FragmentError| {
+        Failure::new(error.to_string(), "the data directory of the replica")
+    };
     let store = FragmentStore::open(&data_dir.join("blobs")).map_err(unreadable)?;
     let copied = |it: &CommittedArtifact| it.code_id == CODE_PLAIN_COPIES;
-    let here = |it: &CommittedArtifact| copied(it) && store.has(it.id, file_number(it.generation, COPY));
+    let here =
+        |it: &CommittedArtifact| copied(it) && store.has(it.id, file_number(it.generation, COPY));
     // Both lists are sorted by id.
     let mut lost = Vec::new();
     for it in artifacts {
-        if (it.inputs.is_empty() && !here(it)) || it.inputs.iter().any(|input| lost.binary_search(input).is_ok()) {
+        if (it.inputs.is_empty() && !here(it))
+            || it.inputs.iter().any(|input| lost.binary_search(input).is_ok())
+        {
             lost.push(it.id);
         }
     }
@@ -83,7 +102,8 @@ fn not_here(data_dir: &Path, artifacts: &[CommittedArtifact]) -> Result<Vec<u64>
 fn warn(context: &Context, command: &Recover, seen: &Recovered, lost: &[u64]) {
     let note = |text: String| context.output.note(text);
     let ids = |list: &[u64]| list.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
-    let others: Vec<u64> = seen.voters.iter().copied().filter(|node| *node != command.node_id).collect();
+    let others: Vec<u64> =
+        seen.voters.iter().copied().filter(|node| *node != command.node_id).collect();
     note(format!(
         "replica {} of cluster {} will continue alone, without {}",
         command.node_id,
@@ -91,7 +111,8 @@ fn warn(context: &Context, command: &Recover, seen: &Recovered, lost: &[u64]) {
         ids(&others)
     ));
     note(
-        "do this only if a majority of the replicas is lost for good; if their disks still exist, start them instead"
+        "do this only if a majority of the replicas is lost for good; if their disks still \
+         exist, start them instead"
             .to_owned(),
     );
     note(format!(
@@ -99,10 +120,12 @@ fn warn(context: &Context, command: &Recover, seen: &Recovered, lost: &[u64]) {
         seen.last.0, seen.last.1, seen.committed
     ));
     let tail = seen.last.0.saturating_sub(seen.committed);
-    note(format!("kept: {tail} entries that may not be committed; clients may have no answer for them"));
     note(format!(
-        "lost: whatever the others committed after index {}; if several replicas remain, recover the one with the highest term, and among \
-         those the one with the highest index",
+        "kept: {tail} entries that may not be committed; clients may have no answer for them"
+    ));
+    note(format!(
+        "lost: whatever the others committed after index {}; if several replicas remain, \
+         recover the one with the highest term, and among those the one with the highest index",
         seen.last.0
     ));
     if seen.changes_dropped > 0 {
@@ -117,8 +140,9 @@ fn warn(context: &Context, command: &Recover, seen: &Recovered, lost: &[u64]) {
         ));
     }
     note(format!(
-        "delete the data directories of the other replicas ({}): if a majority of them is started, they continue as the old cluster. This replica \
-         refuses them from now on, and their ids can't be used again",
+        "delete the data directories of the other replicas ({}): if a majority of them is \
+         started, they continue as the old cluster. This replica refuses them from now on, and \
+         their ids can't be used again",
         ids(&seen.closed)
     ));
 }

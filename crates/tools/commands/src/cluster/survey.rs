@@ -8,8 +8,8 @@ use std::time::Duration;
 use protobuf::Message;
 use raftgrid_client::{Client, ClientError};
 use raftgrid_proto::v1::{
-    Consistency, ListNodesRequest, Member, MembersRequest, Node, ProofKind, StateResponse, StatsRequest, StatsResponse,
-    VerifyLeaderRequest, WhoamiRequest,
+    Consistency, ListNodesRequest, Member, MembersRequest, Node, ProofKind, StateResponse,
+    StatsRequest, StatsResponse, VerifyLeaderRequest, WhoamiRequest,
 };
 use raftgrid_rpc::methods::{self as rpc, Rpc};
 use raftgrid_rpc::rule::{Need, role_name};
@@ -54,15 +54,18 @@ impl Metrics {
     fn fetch(client: &Client, endpoint: &str, timeout: Duration) -> Answer<Self> {
         let now_ms = || raftgrid_os::clock::unix_time().as_millis() as f64;
         let asked_ms = now_ms();
-        let answer = client.call_on(endpoint, &rpc::CLUSTER_STATS, &StatsRequest::new(), timeout).map_err(cause)?;
+        let answer = client
+            .call_on(endpoint, &rpc::CLUSTER_STATS, &StatsRequest::new(), timeout)
+            .map_err(cause)?;
         Self::from_stats(&answer, asked_ms, now_ms())
     }
 
     fn from_stats(answer: &StatsResponse, asked_ms: f64, answered_ms: f64) -> Answer<Self> {
         let values: BTreeMap<String, f64> =
             answer.get_stats().iter().map(|stat| (stat.name.clone(), stat.value)).collect();
-        let clock_ms =
-            *values.get("raftgrid_wall_clock_ms").ok_or_else(|| NoAnswer("it reports no clock".to_owned()))?;
+        let clock_ms = *values
+            .get("raftgrid_wall_clock_ms")
+            .ok_or_else(|| NoAnswer("it reports no clock".to_owned()))?;
         Ok(Self { values, clock_offset_ms: (clock_ms - answered_ms)..=(clock_ms - asked_ms) })
     }
 
@@ -91,14 +94,18 @@ impl Reader {
         rpc: &Rpc<Req, Resp>,
         request: &Req,
     ) -> Answer<Resp> {
-        let endpoint = self.endpoint.as_deref().ok_or_else(|| NoAnswer("no replica answers".to_owned()))?;
+        let endpoint =
+            self.endpoint.as_deref().ok_or_else(|| NoAnswer("no replica answers".to_owned()))?;
         self.client.call_on(endpoint, rpc, request, self.timeout).map_err(cause)
     }
 }
 
 /// Reads a list. `page` returns the rows for a token, and the next token.
-pub(super) fn read_pages<T>(mut page: impl FnMut(Vec<u8>) -> Answer<(Vec<T>, Vec<u8>)>) -> Answer<List<T>> {
-    let (mut rows, mut token) = (Vec::new(), Vec::new());
+pub(super) fn read_pages<T>(
+    mut page: impl FnMut(Vec<u8>) -> Answer<(Vec<T>, Vec<u8>)>,
+) -> Answer<List<T>> {
+    let mut rows = Vec::new();
+    let mut token = Vec::new();
     for _ in 0..SURVEY_PAGES_MAX {
         let (more, next) = page(token)?;
         rows.extend(more);
@@ -119,9 +126,11 @@ fn cause(error: ClientError) -> NoAnswer {
 }
 
 fn best_endpoint(states: &[(String, Result<StateResponse, ClientError>)]) -> Option<String> {
-    let answers = states.iter().filter_map(|(endpoint, state)| Some((endpoint, state.as_ref().ok()?)));
-    let best =
-        answers.max_by_key(|(_, state)| ((state.get_role() == "leader").then_some(state.term), state.applied_index));
+    let answers =
+        states.iter().filter_map(|(endpoint, state)| Some((endpoint, state.as_ref().ok()?)));
+    let best = answers.max_by_key(|(_, state)| {
+        ((state.get_role() == "leader").then_some(state.term), state.applied_index)
+    });
     best.map(|(endpoint, _)| endpoint.clone())
 }
 
@@ -131,8 +140,9 @@ type States = Vec<(String, Result<StateResponse, ClientError>)>;
 /// Asks each replica for its state. Fails if none answers and the caller's access is the reason.
 pub(super) fn ask_states(client: &Client) -> Result<States, Failure> {
     let mut states = client.cluster_states();
-    let is_refusal =
-        |error: &ClientError| matches!(error, ClientError::Denied(_)) || error.handshake_problem().is_some();
+    let is_refusal = |error: &ClientError| {
+        matches!(error, ClientError::Denied(_)) || error.handshake_problem().is_some()
+    };
     let refused = states.iter().position(|(_, state)| state.as_ref().is_err_and(is_refusal));
     match refused.filter(|_| states.iter().all(|(_, state)| state.is_err())) {
         Some(at) => Err(states.swap_remove(at).1.expect_err("it has refused").into()),
@@ -140,26 +150,39 @@ pub(super) fn ask_states(client: &Client) -> Result<States, Failure> {
     }
 }
 
-/// Surveys the cluster. The reader serves further questions. Fails only if the caller isn't allowed to.
+/// Surveys the cluster. The reader serves further questions. Fails only if the caller isn't allowed
+/// to.
 pub(super) fn collect(context: &Context, client: Client) -> Result<(Survey, Reader), Failure> {
     let timeout = context.global.timeout().min(SURVEY_TIMEOUT);
     let mut states = ask_states(&client)?;
     let mut reader = Reader { client, endpoint: best_endpoint(&states), timeout };
 
-    let caller = reader.call(&rpc::WHOAMI, &WhoamiRequest::new()).ok().map(|mut answer| answer.take_identity());
+    let caller = reader
+        .call(&rpc::WHOAMI, &WhoamiRequest::new())
+        .ok()
+        .map(|mut answer| answer.take_identity());
     if let Some(caller) = caller.as_ref().filter(|caller| !Need::Operate.is_met_by(caller.role)) {
-        let cause = format!("not allowed: this needs the role operator, and yours is {}", role_name(caller.role));
+        let cause = format!(
+            "not allowed: this needs the role operator, and yours is {}",
+            role_name(caller.role)
+        );
         return Err(Failure::new(cause, "gridctl cluster status"));
     }
     let has_host_token = caller.is_some_and(|caller| caller.proof == ProofKind::PROOF_HOST_TOKEN);
 
     let request = MembersRequest { consistency: Consistency::LOCAL, ..MembersRequest::default() };
-    let members = reader.call(&rpc::CLUSTER_MEMBERS, &request).map(|mut answer| answer.take_members().into_vec());
+    let members = reader
+        .call(&rpc::CLUSTER_MEMBERS, &request)
+        .map(|mut answer| answer.take_members().into_vec());
     let known = members.as_deref().unwrap_or_default();
     // The endpoints of the command line may name only some of the members.
-    let has_answered = |id: u64| states.iter().any(|(_, state)| state.as_ref().is_ok_and(|state| state.node_id == id));
+    let has_answered = |id: u64| {
+        states.iter().any(|(_, state)| state.as_ref().is_ok_and(|state| state.node_id == id))
+    };
     let others = known.iter().filter(|member| !has_answered(member.node_id));
-    reader.client.learn(&others.map(|member| member.get_client_address().to_owned()).collect::<Vec<_>>());
+    reader
+        .client
+        .learn(&others.map(|member| member.get_client_address().to_owned()).collect::<Vec<_>>());
     if reader.client.endpoints().len() > states.len() {
         states = reader.client.cluster_states();
         reader.endpoint = best_endpoint(&states);
@@ -167,7 +190,11 @@ pub(super) fn collect(context: &Context, client: Client) -> Result<(Survey, Read
 
     let quorum = reader.call(&rpc::CLUSTER_VERIFY_LEADER, &VerifyLeaderRequest::new()).map(drop);
     let nodes = read_pages(|token| {
-        let request = ListNodesRequest { consistency: Consistency::LOCAL, page_token: token, ..Default::default() };
+        let request = ListNodesRequest {
+            consistency: Consistency::LOCAL,
+            page_token: token,
+            ..Default::default()
+        };
         let mut page = reader.call(&rpc::LIST_NODES, &request)?;
         Ok((page.take_nodes().into_vec(), page.take_next_page_token()))
     });
@@ -197,7 +224,14 @@ mod tests {
     fn the_time_of_the_call_bounds_the_offset_of_the_clock() {
         let mut answer = StatsResponse::new();
         assert!(Metrics::from_stats(&answer, 10.0, 13.0).is_err(), "the clock is missing");
-        answer.stats.push(Stat { name: "raftgrid_wall_clock_ms".to_owned(), value: 60.0, ..Stat::default() });
-        assert_eq!(Metrics::from_stats(&answer, 10.0, 13.0).expect("a clock").clock_offset_ms, 47.0..=50.0);
+        answer.stats.push(Stat {
+            name: "raftgrid_wall_clock_ms".to_owned(),
+            value: 60.0,
+            ..Stat::default()
+        });
+        assert_eq!(
+            Metrics::from_stats(&answer, 10.0, 13.0).expect("a clock").clock_offset_ms,
+            47.0..=50.0
+        );
     }
 }

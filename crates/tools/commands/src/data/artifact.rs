@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 
 use raftgrid_base::hex;
 use raftgrid_client::{Client, ClientError, Upload};
-use raftgrid_proto::v1::{ArtifactInfo, ArtifactUsage, Job, ListArtifactsRequest, StatArtifactRequest};
+use raftgrid_proto::v1::{
+    ArtifactInfo, ArtifactUsage, Job, ListArtifactsRequest, StatArtifactRequest,
+};
 use raftgrid_rpc::methods::{LIST_ARTIFACTS, STAT_ARTIFACT};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::interrupt::exit_on_interrupt;
@@ -20,7 +22,8 @@ use crate::context::Context;
 /// Artifacts of one call.
 const PAGE: i32 = 1_000;
 /// Kinds of artifacts that the cluster stores for itself.
-const OF_THE_CLUSTER: [&str; 8] = ["bundle", "gradient", "log", "model", "shard-state", "state", "update", "value"];
+const OF_THE_CLUSTER: [&str; 8] =
+    ["bundle", "gradient", "log", "model", "shard-state", "state", "update", "value"];
 
 #[derive(Debug, StructOpt)]
 pub enum Artifact {
@@ -53,7 +56,13 @@ pub enum Artifact {
         #[structopt(parse(from_os_str), value_name = "FILE", required_unless = "file")]
         path: Option<PathBuf>,
         /// File to write, the same as the argument
-        #[structopt(short = "f", long, parse(from_os_str), value_name = "FILE", conflicts_with = "path")]
+        #[structopt(
+            short = "f",
+            long,
+            parse(from_os_str),
+            value_name = "FILE",
+            conflicts_with = "path"
+        )]
         file: Option<PathBuf>,
     },
     /// List models, outputs and named artifacts, or the versions of a name
@@ -123,9 +132,12 @@ pub fn run(context: &Context, command: Artifact) -> Result<()> {
     let client = context.client()?;
     match command {
         Artifact::Push { file, name, keep } => push(context, &client, &file, name, keep.keep),
-        Artifact::Tag { artifact, name, keep } => tag(context, &client, &artifact.artifact, &name, keep.keep),
+        Artifact::Tag { artifact, name, keep } => {
+            tag(context, &client, &artifact.artifact, &name, keep.keep)
+        }
         Artifact::Get { artifact, path, file } => {
-            let file = path.or(file).ok_or_else(|| Failure::usage("no file is given", "-f FILE"))?;
+            let file =
+                path.or(file).ok_or_else(|| Failure::usage("no file is given", "-f FILE"))?;
             get(context, &client, &artifact.artifact, &file)
         }
         Artifact::Ls { usage: true, .. } => usage(context, &client),
@@ -134,14 +146,19 @@ pub fn run(context: &Context, command: Artifact) -> Result<()> {
         Artifact::Rm { artifacts, all } => {
             artifacts.iter().try_for_each(|artifact| delete(context, &client, artifact, all))
         }
-        Artifact::Verify { artifacts } => artifacts.iter().try_for_each(|artifact| verify(context, artifact)),
+        Artifact::Verify { artifacts } => {
+            artifacts.iter().try_for_each(|artifact| verify(context, artifact))
+        }
     }
 }
 
 fn ls(context: &Context, client: &Client, name: Option<&str>, all: bool) -> Result<()> {
     let mut artifacts = list(context, client, name)?;
     if let (Some(name), true) = (name, artifacts.is_empty()) {
-        return Err(Failure::new(format!("no artifact has the name {name}"), "gridctl artifact ls"));
+        return Err(Failure::new(
+            format!("no artifact has the name {name}"),
+            "gridctl artifact ls",
+        ));
     }
     let json = Value::Array(artifacts.iter().map(info_json).collect());
     let mut hidden = 0;
@@ -156,7 +173,9 @@ fn ls(context: &Context, client: &Client, name: Option<&str>, all: bool) -> Resu
     context.output.show(&headers, artifacts.iter().map(row).collect(), &json);
     if hidden > 0 {
         let hidden = thousands(hidden as u128);
-        context.output.note(format_args!("{hidden} more are hidden, such as gradients and logs; --all lists them"));
+        context.output.note(format_args!(
+            "{hidden} more are hidden, such as gradients and logs; --all lists them"
+        ));
     }
     Ok(())
 }
@@ -164,7 +183,9 @@ fn ls(context: &Context, client: &Client, name: Option<&str>, all: bool) -> Resu
 /// The newest model of each job: its artifact's id, and `JOB/model`.
 fn newest_models(jobs: &[Job]) -> BTreeMap<String, String> {
     let trained = jobs.iter().filter(|job| job.get_has_model());
-    trained.map(|job| (job.get_model_artifact().to_owned(), format!("{}/model", job.get_job_id()))).collect()
+    trained
+        .map(|job| (job.get_model_artifact().to_owned(), format!("{}/model", job.get_job_id())))
+        .collect()
 }
 
 /// Whether users look for this artifact. Also sets the name of a job's newest model.
@@ -181,11 +202,14 @@ fn is_for_users(info: &mut ArtifactInfo, models: &BTreeMap<String, String>) -> b
 
 fn delete(context: &Context, client: &Client, artifact: &str, all: bool) -> Result<()> {
     let deleted = client.delete_artifact(artifact, all).map_err(|error| match error {
-        ClientError::Ambiguous(cause) => Failure::new(cause, format!("gridctl artifact rm {artifact} --all")),
+        ClientError::Ambiguous(cause) => {
+            Failure::new(cause, format!("gridctl artifact rm {artifact} --all"))
+        }
         ClientError::Precondition(cause) => Failure::new(cause, ""),
         error => error.into(),
     })?;
-    let (id, versions) = (deleted.get_artifact_id(), deleted.get_versions());
+    let id = deleted.get_artifact_id();
+    let versions = deleted.get_versions();
     let sentence = match versions {
         0 | 1 => format!("artifact {id} is deleted"),
         _ => format!("{versions} versions of {artifact} are deleted"),
@@ -198,7 +222,10 @@ fn describe(context: &Context, client: &Client, artifact: &str) -> Result<()> {
     let request = StatArtifactRequest { artifact: artifact.to_owned(), ..Default::default() };
     let answer = client.call(&STAT_ARTIFACT, &request, context.global.timeout())?;
     if !answer.get_found() {
-        return Err(Failure::new(format!("artifact {artifact} does not exist"), "gridctl artifact ls"));
+        return Err(Failure::new(
+            format!("artifact {artifact} does not exist"),
+            "gridctl artifact ls",
+        ));
     }
     let info = answer.get_artifact();
     let pairs = vec![
@@ -216,17 +243,40 @@ fn describe(context: &Context, client: &Client, artifact: &str) -> Result<()> {
     Ok(())
 }
 
-fn push(context: &Context, client: &Client, file: &Path, name: Option<String>, keep: u32) -> Result<()> {
+fn push(
+    context: &Context,
+    client: &Client,
+    file: &Path,
+    name: Option<String>,
+    keep: u32,
+) -> Result<()> {
     if keep != 0 && name.is_none() {
-        return Err(Failure::usage("--keep needs a name", "gridctl artifact push FILE NAME --keep N"));
+        return Err(Failure::usage(
+            "--keep needs a name",
+            "gridctl artifact push FILE NAME --keep N",
+        ));
     }
-    let upload =
-        Upload { name: name.clone().unwrap_or_default(), versioned: name.is_some(), keep, ..Upload::default() };
+    let upload = Upload {
+        name: name.clone().unwrap_or_default(),
+        versioned: name.is_some(),
+        keep,
+        ..Upload::default()
+    };
     let stored = local_file::put(client, file, upload, context.output)?;
-    let (id, digest) = (stored.get_artifact_id(), hex::encode(stored.get_digest()));
-    let (version, existing) = (stored.get_version(), stored.get_existing());
-    let json = json!({"artifact": id, "sha256": digest, "existing": existing, "name": name, "version": version});
-    let tag = name.filter(|_| version != 0).map_or_else(String::new, |name| format!(", {name}@{version}"));
+    let id = stored.get_artifact_id();
+    let digest = hex::encode(stored.get_digest());
+    let version = stored.get_version();
+    let existing = stored.get_existing();
+    let json = json!({
+        "artifact": id,
+        "sha256": digest,
+        "existing": existing,
+        "name": name,
+        "version": version,
+    });
+    let tag = name
+        .filter(|_| version != 0)
+        .map_or_else(String::new, |name| format!(", {name}@{version}"));
     let known = if existing { " (it exists already)" } else { "" };
     context.output.done(format!("artifact {id}, SHA-256 {digest}{tag}{known}"), &json);
     Ok(())
@@ -234,7 +284,9 @@ fn push(context: &Context, client: &Client, file: &Path, name: Option<String>, k
 
 fn tag(context: &Context, client: &Client, artifact: &str, name: &str, keep: u32) -> Result<()> {
     let named = client.name_artifact(artifact, name, keep)?;
-    let (id, version, existing) = (named.get_artifact_id(), named.get_version(), named.get_existing());
+    let id = named.get_artifact_id();
+    let version = named.get_version();
+    let existing = named.get_existing();
     let known = if existing { " (it has this name already)" } else { "" };
     let json = json!({"artifact": id, "name": name, "version": version, "existing": existing});
     context.output.done(format!("artifact {id} is {name}@{version}{known}"), &json);
@@ -255,34 +307,55 @@ fn usage(context: &Context, client: &Client) -> Result<()> {
         limit => thousands(u128::from(limit)),
     };
     let row = |it: &ArtifactUsage| {
-        let (bytes, artifacts) = (u128::from(it.get_bytes()), u128::from(it.get_artifacts()));
+        let bytes = u128::from(it.get_bytes());
+        let artifacts = u128::from(it.get_artifacts());
         vec![owner(it), thousands(bytes), thousands(artifacts), limit(it)]
     };
     let item = |it: &ArtifactUsage| {
         let node = Some(it.get_node_id()).filter(|node| *node != 0);
         let principal = Some(it.get_principal()).filter(|_| node.is_none());
-        let (bytes, artifacts, limit) = (it.get_bytes(), it.get_artifacts(), it.get_bytes_max());
-        json!({"principal": principal, "node_id": node, "bytes": bytes, "artifacts": artifacts, "bytes_max": limit})
+        let bytes = it.get_bytes();
+        let artifacts = it.get_artifacts();
+        let limit = it.get_bytes_max();
+        json!({
+            "principal": principal,
+            "node_id": node,
+            "bytes": bytes,
+            "artifacts": artifacts,
+            "bytes_max": limit,
+        })
     };
     let json = Value::Array(all.iter().map(item).collect());
-    context.output.show(&["owner", "bytes", "artifacts", "limit"], all.iter().map(row).collect(), &json);
+    context.output.show(
+        &["owner", "bytes", "artifacts", "limit"],
+        all.iter().map(row).collect(),
+        &json,
+    );
     Ok(())
 }
 
 /// Writes FILE.part, and renames it when it is complete. Writes into a pipe or device directly.
 fn get(context: &Context, client: &Client, artifact: &str, file: &Path) -> Result<()> {
     // /dev/stdout may lead to a plain file, which must not be replaced either.
-    let is_special = file.starts_with("/dev") || fs::metadata(file).is_ok_and(|metadata| !metadata.is_file());
+    let is_special =
+        file.starts_with("/dev") || fs::metadata(file).is_ok_and(|metadata| !metadata.is_file());
     let mut part = file.as_os_str().to_owned();
     if !is_special {
         part.push(".part");
     }
     let failed = |error: std::io::Error| {
-        Failure::new(format!("failed to write {}: {error}", file.display()), "a path that you may write")
+        Failure::new(
+            format!("failed to write {}: {error}", file.display()),
+            "a path that you may write",
+        )
     };
     // This never creates a file at the path of a pipe.
-    let mut target =
-        File::options().write(true).create(!is_special).truncate(!is_special).open(&part).map_err(failed)?;
+    let mut target = File::options()
+        .write(true)
+        .create(!is_special)
+        .truncate(!is_special)
+        .open(&part)
+        .map_err(failed)?;
     let progress = Progress::bytes("downloading", context.output);
     let head = client.get_artifact(artifact, &mut target, &mut |done, all| progress.set(done, all));
     progress.finish();
@@ -300,7 +373,12 @@ fn get(context: &Context, client: &Client, artifact: &str, file: &Path) -> Resul
         raftgrid_os::durable::persist(&target, Path::new(&part), file).map_err(failed)?;
     }
     let digest = hex::encode(&head.digest);
-    let json = json!({"artifact": head.artifact_id, "sha256": digest, "bytes": head.total_bytes, "file": file});
+    let json = json!({
+        "artifact": head.artifact_id,
+        "sha256": digest,
+        "bytes": head.total_bytes,
+        "file": file,
+    });
     let bytes = thousands(u128::from(head.total_bytes));
     let text = format!("{}: {bytes} bytes, SHA-256 {digest}", file.display());
     if is_special {
@@ -317,24 +395,37 @@ fn verify(context: &Context, artifact: &str) -> Result<()> {
     for endpoint in context.endpoints()? {
         let client = context.client_at(&endpoint)?;
         let progress = Progress::bytes("reading", context.output);
-        let head = client.get_artifact(artifact, &mut std::io::sink(), &mut |done, all| progress.set(done, all));
+        let head = client
+            .get_artifact(artifact, &mut std::io::sink(), &mut |done, all| progress.set(done, all));
         progress.finish();
-        let head =
-            head.map_err(|error| Failure::from(error).about(format!("artifact {artifact}, replica at {endpoint}")))?;
-        let (digest, bytes) = (hex::encode(&head.digest), thousands(u128::from(head.total_bytes)));
+        let head = head.map_err(|error| {
+            Failure::from(error).about(format!("artifact {artifact}, replica at {endpoint}"))
+        })?;
+        let digest = hex::encode(&head.digest);
+        let bytes = thousands(u128::from(head.total_bytes));
         let json = json!({
-            "artifact": head.artifact_id, "endpoint": endpoint, "sha256": digest, "bytes": head.total_bytes,
+            "artifact": head.artifact_id,
+            "endpoint": endpoint,
+            "sha256": digest,
+            "bytes": head.total_bytes,
         });
-        context
-            .output
-            .done(format!("artifact {} from {endpoint}: {bytes} bytes, SHA-256 {digest}", head.artifact_id), &json);
+        context.output.done(
+            format!(
+                "artifact {} from {endpoint}: {bytes} bytes, SHA-256 {digest}",
+                head.artifact_id
+            ),
+            &json,
+        );
     }
     Ok(())
 }
 
 fn list(context: &Context, client: &Client, name: Option<&str>) -> Result<Vec<ArtifactInfo>> {
-    let mut request =
-        ListArtifactsRequest { name: name.unwrap_or_default().to_owned(), limit: PAGE, ..Default::default() };
+    let mut request = ListArtifactsRequest {
+        name: name.unwrap_or_default().to_owned(),
+        limit: PAGE,
+        ..Default::default()
+    };
     let mut all = Vec::new();
     loop {
         let mut page = client.call(&LIST_ARTIFACTS, &request, context.global.timeout())?;
@@ -360,8 +451,11 @@ fn row(info: &ArtifactInfo) -> Vec<String> {
 
 /// Each name with its version, such as NAME@7. While the upload runs, the name without a version.
 fn names(info: &ArtifactInfo) -> Vec<String> {
-    let all: Vec<String> =
-        info.get_versions().iter().map(|it| format!("{}@{}", it.get_name(), it.get_version())).collect();
+    let all: Vec<String> = info
+        .get_versions()
+        .iter()
+        .map(|it| format!("{}@{}", it.get_name(), it.get_version()))
+        .collect();
     if all.is_empty() && !info.get_name().is_empty() {
         return vec![info.get_name().to_owned()];
     }
@@ -371,8 +465,13 @@ fn names(info: &ArtifactInfo) -> Vec<String> {
 fn info_json(info: &ArtifactInfo) -> Value {
     json!({
         "artifact": info.get_artifact_id(), "name": info.get_name(), "kind": info.get_kind(),
-        "bytes": info.get_total_bytes(), "sha256": hex::encode(info.get_digest()), "holders": info.get_holders(),
-        "derived": info.derived, "state": info.get_state(), "names": names(info), "principal": info.get_principal(),
+        "bytes": info.get_total_bytes(),
+        "sha256": hex::encode(info.get_digest()),
+        "holders": info.get_holders(),
+        "derived": info.derived,
+        "state": info.get_state(),
+        "names": names(info),
+        "principal": info.get_principal(),
     })
 }
 
@@ -393,13 +492,25 @@ mod tests {
 
     #[test]
     fn users_see_newest_models_outputs_and_named_artifacts() {
-        let job =
-            Job { job_id: "digits".to_owned(), has_model: true, model_artifact: "7".to_owned(), ..Default::default() };
+        let job = Job {
+            job_id: "digits".to_owned(),
+            has_model: true,
+            model_artifact: "7".to_owned(),
+            ..Default::default()
+        };
         let models = newest_models(&[job, Job::new()]);
         let shown = |id: &str, kind: &str, name: &str| {
-            let mut info = ArtifactInfo { artifact_id: id.to_owned(), kind: kind.to_owned(), ..Default::default() };
+            let mut info = ArtifactInfo {
+                artifact_id: id.to_owned(),
+                kind: kind.to_owned(),
+                ..Default::default()
+            };
             if !name.is_empty() {
-                info.mut_versions().push(ArtifactVersion { name: name.to_owned(), version: 1, ..Default::default() });
+                info.mut_versions().push(ArtifactVersion {
+                    name: name.to_owned(),
+                    version: 1,
+                    ..Default::default()
+                });
             }
             is_for_users(&mut info, &models).then(|| names(&info).join(" "))
         };

@@ -73,7 +73,9 @@ impl Kv {
     /// Returns the key that the command is about. None if it takes none or several.
     pub fn object(&self) -> Option<&str> {
         match self {
-            Self::Put(Put { key, .. }) | Self::Get(Key { key }) | Self::Watch(Key { key }) => Some(key),
+            Self::Put(Put { key, .. }) | Self::Get(Key { key }) | Self::Watch(Key { key }) => {
+                Some(key)
+            }
             Self::Ls { .. } | Self::Rm { .. } | Self::Import { .. } => None,
         }
     }
@@ -101,7 +103,9 @@ pub fn run(context: &Context, command: Kv) -> Result<()> {
             client.kv_watch(&key, context.global.timeout, &mut |change| {
                 match change.get_deleted() {
                     true if context.output.is_json() => {
-                        line(json!({"key": key, "deleted": true, "revision": change.get_revision()}));
+                        line(
+                            json!({"key": key, "deleted": true, "revision": change.get_revision()}),
+                        );
                     }
                     true => line(format_args!("key {key} is deleted")),
                     false => show(context, &key, change.get_data(), change.get_revision(), true),
@@ -112,7 +116,11 @@ pub fn run(context: &Context, command: Kv) -> Result<()> {
         Kv::Ls { prefix } => {
             let keys = client.kv_list(&prefix)?;
             let json = Value::Array(keys.iter().map(key_json).collect());
-            context.output.show(&["key", "bytes", "revision", "job"], keys.iter().map(row).collect(), &json);
+            context.output.show(
+                &["key", "bytes", "revision", "job"],
+                keys.iter().map(row).collect(),
+                &json,
+            );
         }
         Kv::Import { file } => super::kv_import::run(context, &client, &file)?,
         Kv::Rm { keys } => {
@@ -120,7 +128,9 @@ pub fn run(context: &Context, command: Kv) -> Result<()> {
                 if !client.kv_delete(&key)? {
                     return Err(absent(&key));
                 }
-                context.output.done(format!("key {key} is deleted"), &json!({"key": key, "deleted": true}));
+                context
+                    .output
+                    .done(format!("key {key} is deleted"), &json!({"key": key, "deleted": true}));
             }
         }
     }
@@ -153,12 +163,18 @@ fn read_value(value: &str) -> Result<Vec<u8>> {
             let mut bytes = Vec::new();
             let read = std::io::stdin().lock().read_to_end(&mut bytes);
             read.map_err(|error| {
-                Failure::usage(format!("failed to read standard input: {error}"), "gridctl kv put KEY @FILE")
+                Failure::usage(
+                    format!("failed to read standard input: {error}"),
+                    "gridctl kv put KEY @FILE",
+                )
             })?;
             Ok(bytes)
         }
         Some(path) => std::fs::read(path).map_err(|error| {
-            Failure::usage(format!("failed to read {path}: {error}"), "the path of a file that you may read")
+            Failure::usage(
+                format!("failed to read {path}: {error}"),
+                "the path of a file that you may read",
+            )
         }),
     }
 }
@@ -166,8 +182,17 @@ fn read_value(value: &str) -> Result<Vec<u8>> {
 fn show(context: &Context, key: &str, value: &[u8], revision: u64, newline: bool) {
     if context.output.is_json() {
         line(match std::str::from_utf8(value) {
-            Ok(text) => json!({"key": key, "value": text, "bytes": value.len(), "revision": revision}),
-            Err(_) => json!({"key": key, "value_hex": hex::encode(value), "bytes": value.len(), "revision": revision}),
+            Ok(text) => {
+                json!({"key": key, "value": text, "bytes": value.len(), "revision": revision})
+            }
+            Err(_) => {
+                json!({
+                    "key": key,
+                    "value_hex": hex::encode(value),
+                    "bytes": value.len(),
+                    "revision": revision,
+                })
+            }
         });
         return;
     }
@@ -184,5 +209,10 @@ fn row(key: &KeyValue) -> Vec<String> {
 }
 
 fn key_json(key: &KeyValue) -> Value {
-    json!({"key": key.get_key(), "bytes": key.get_bytes(), "revision": key.get_revision(), "job": key.get_job_id()})
+    json!({
+        "key": key.get_key(),
+        "bytes": key.get_bytes(),
+        "revision": key.get_revision(),
+        "job": key.get_job_id(),
+    })
 }

@@ -1,4 +1,5 @@
-//! `gridctl kv import`: sets the keys of a snapshot. docs/reference/etcd-api.md describes the format.
+//! `gridctl kv import`: sets the keys of a snapshot. docs/reference/etcd-api.md describes the
+//! format.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
@@ -25,11 +26,18 @@ pub(crate) fn run(context: &Context, client: &Client, path: &Path) -> Result<()>
     };
     let mut file = BufReader::new(open_verified(path).map_err(unreadable)?);
     let mut input = CodedInputStream::from_buffered_reader(&mut file);
-    let (mut txn, mut txn_bytes, mut imported, mut leased) = (TxnRequest::new(), 0, 0_u64, 0_u64);
+    let mut txn = TxnRequest::new();
+    let mut txn_bytes = 0;
+    let mut imported = 0_u64;
+    let mut leased = 0_u64;
     loop {
-        let KeyValue { key, value, lease, .. } = input.read_message().map_err(|error| unreadable(error.into()))?;
+        let KeyValue { key, value, lease, .. } =
+            input.read_message().map_err(|error| unreadable(error.into()))?;
         let bytes = key.len() + value.len();
-        if key.is_empty() || txn.success.len() == KV_OPERATIONS_MAX || txn_bytes + bytes > KV_INLINE_BYTES_MAX {
+        if key.is_empty()
+            || txn.success.len() == KV_OPERATIONS_MAX
+            || txn_bytes + bytes > KV_INLINE_BYTES_MAX
+        {
             client.call(&ETCD_TXN, &std::mem::take(&mut txn), IMPORT_CALL_TIMEOUT)?;
             txn_bytes = 0;
         }
@@ -46,7 +54,11 @@ pub(crate) fn run(context: &Context, client: &Client, path: &Path) -> Result<()>
             // It came through KvService, so its key is text.
             client.kv_put(&String::from_utf8_lossy(&key), &value, "")?;
         } else {
-            txn.success.push_default().set_request_put(PutRequest { key, value, ..PutRequest::default() });
+            txn.success.push_default().set_request_put(PutRequest {
+                key,
+                value,
+                ..PutRequest::default()
+            });
             txn_bytes += bytes;
         }
     }
@@ -57,14 +69,19 @@ pub(crate) fn run(context: &Context, client: &Client, path: &Path) -> Result<()>
 
 /// Checks the format and the SHA-256. Returns the file at its first key.
 fn open_verified(path: &Path) -> io::Result<File> {
-    let (mut file, mut magic) = (File::open(path)?, Vec::new());
+    let mut file = File::open(path)?;
+    let mut magic = Vec::new();
     (&file).take(KV_SNAPSHOT_MAGIC.len() as u64).read_to_end(&mut magic)?;
     if magic != KV_SNAPSHOT_MAGIC {
         return Err(io::Error::other("it is not a snapshot of raftgrid's keys"));
     }
     file.rewind()?;
-    let (mut hash, mut saved) = (Sha256::new(), Vec::new());
-    io::copy(&mut (&file).take(file.metadata()?.len().saturating_sub(Sha256::output_size() as u64)), &mut hash)?;
+    let mut hash = Sha256::new();
+    let mut saved = Vec::new();
+    io::copy(
+        &mut (&file).take(file.metadata()?.len().saturating_sub(Sha256::output_size() as u64)),
+        &mut hash,
+    )?;
     file.read_to_end(&mut saved)?;
     if hash.finalize()[..] != saved {
         return Err(io::Error::other("it is corrupt or incomplete"));

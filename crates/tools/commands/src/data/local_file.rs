@@ -15,7 +15,12 @@ use raftgrid_terminal::output::{Output, Progress};
 use sha2::{Digest, Sha256};
 
 /// Sets the kind of `upload`.
-pub(crate) fn put(client: &Client, path: &Path, upload: Upload, output: Output) -> Result<PutArtifactResponse> {
+pub(crate) fn put(
+    client: &Client,
+    path: &Path,
+    upload: Upload,
+    output: Output,
+) -> Result<PutArtifactResponse> {
     let (kind, source) = open(path, output)?;
     send(client, source, &Upload { kind: kind.to_owned(), ..upload }, output)
 }
@@ -27,7 +32,11 @@ pub(crate) fn put_by_content(client: &Client, path: &Path, output: Output) -> Re
     let read = source.rewind().and_then(|()| io::copy(&mut source, &mut hash));
     read.map_err(|error| Failure::new(format!("failed to read {}: {error}", path.display()), ""))?;
     // Names are common to all groups.
-    let name = format!("input/{}/{}", group_of(&client.whoami()?.principal), hex::encode(&hash.finalize()[..16]));
+    let name = format!(
+        "input/{}/{}",
+        group_of(&client.whoami()?.principal),
+        hex::encode(&hash.finalize()[..16])
+    );
     let upload = Upload { name, kind: kind.to_owned(), ..Upload::default() };
     Ok(send(client, source, &upload, output)?.take_artifact_id())
 }
@@ -39,7 +48,8 @@ fn open(path: &Path, output: Output) -> Result<(&'static str, File)> {
     let found = fs::metadata(path).map_err(failed)?;
     Ok(if found.is_dir() {
         let failed = |error: io::Error| {
-            let hint = if error.kind() == io::ErrorKind::StorageFull { "TMPDIR=LARGER_DISK" } else { "" };
+            let hint =
+                if error.kind() == io::ErrorKind::StorageFull { "TMPDIR=LARGER_DISK" } else { "" };
             Failure::new(format!("failed to pack {}: {error}", path.display()), hint)
         };
         (FOLDER_KIND, pack(path, output).map_err(failed)?)
@@ -50,15 +60,20 @@ fn open(path: &Path, output: Output) -> Result<(&'static str, File)> {
     })
 }
 
-fn send(client: &Client, mut source: File, upload: &Upload, output: Output) -> Result<PutArtifactResponse> {
+fn send(
+    client: &Client,
+    mut source: File,
+    upload: &Upload,
+    output: Output,
+) -> Result<PutArtifactResponse> {
     let progress = Progress::bytes("uploading", output);
     let stored = client.put_artifact(upload, &mut source, &mut |done, all| progress.set(done, all));
     progress.finish();
     Ok(stored?)
 }
 
-/// The bytes depend only on names, contents and the executable bit. Links are followed, and credentials
-/// are left out.
+/// The bytes depend only on names, contents and the executable bit. Links are followed, and
+/// credentials are left out.
 fn pack(folder: &Path, output: Output) -> io::Result<File> {
     let folder = folder.canonicalize()?;
     let mut builder = tar::Builder::new(BufWriter::new(tempfile::tempfile()?));
@@ -67,15 +82,21 @@ fn pack(folder: &Path, output: Output) -> io::Result<File> {
     let mut open = vec![Path::new(folder.file_name().unwrap_or("root".as_ref())).to_owned()];
     while let Some(inside) = open.pop() {
         let path = folder.join(inside.iter().skip(1).collect::<std::path::PathBuf>());
-        let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+        let named =
+            |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
         if path != folder && credentials::look_like(&path) {
             let hint = "to send it, name the file itself";
-            output.note(format_args!("warning: {} is left out: it looks like a credential; {hint}", path.display()));
+            output.note(format_args!(
+                "warning: {} is left out: it looks like a credential; {hint}",
+                path.display()
+            ));
             continue;
         }
         builder.append_path_with_name(&path, &inside).map_err(named)?;
         if path.is_dir() {
-            let names = fs::read_dir(&path).map_err(named)?.map(|entry| Ok(inside.join(entry?.file_name())));
+            let names = fs::read_dir(&path)
+                .map_err(named)?
+                .map(|entry| Ok(inside.join(entry?.file_name())));
             let mut names = names.collect::<io::Result<Vec<_>>>()?;
             names.sort_by(|one, other| other.cmp(one));
             open.extend(names);

@@ -35,27 +35,48 @@ pub struct Name {
 
 pub fn run(context: &Context, command: Secret) -> Result<()> {
     exit_on_interrupt();
-    let (client, timeout, request_id) = (context.client()?, context.global.timeout(), raftgrid_client::request_id());
+    let client = context.client()?;
+    let timeout = context.global.timeout();
+    let request_id = raftgrid_client::request_id();
     match command {
         Secret::Put(Name { name }) => {
-            let request =
-                PutSecretRequest { name: name.clone(), value: value_of(&name)?, request_id, ..Default::default() };
+            let request = PutSecretRequest {
+                name: name.clone(),
+                value: value_of(&name)?,
+                request_id,
+                ..Default::default()
+            };
             client.call(&PUT_SECRET, &request, timeout)?;
             context.output.done(format!("secret {name} is stored"), &json!({"secret": name}));
         }
         Secret::Ls => {
-            let secrets = client.call(&LIST_SECRETS, &ListSecretsRequest::new(), timeout)?.take_secrets();
-            let row =
-                |it: &SecretInfo| vec![it.name.clone(), it.changed_by.clone(), ago((it.changed_ms / 1_000) as i64)];
-            let item =
-                |it: &SecretInfo| json!({"secret": it.name, "changed_by": it.changed_by, "changed_ms": it.changed_ms});
+            let secrets =
+                client.call(&LIST_SECRETS, &ListSecretsRequest::new(), timeout)?.take_secrets();
+            let row = |it: &SecretInfo| {
+                vec![it.name.clone(), it.changed_by.clone(), ago((it.changed_ms / 1_000) as i64)]
+            };
+            let item = |it: &SecretInfo| {
+                json!({
+                    "secret": it.name,
+                    "changed_by": it.changed_by,
+                    "changed_ms": it.changed_ms,
+                })
+            };
             let json = Value::Array(secrets.iter().map(item).collect());
-            context.output.show(&["secret", "changed by", "changed"], secrets.iter().map(row).collect(), &json);
+            context.output.show(
+                &["secret", "changed by", "changed"],
+                secrets.iter().map(row).collect(),
+                &json,
+            );
         }
         Secret::Rm(Name { name }) => {
-            let request = DeleteSecretRequest { name: name.clone(), request_id, ..Default::default() };
+            let request =
+                DeleteSecretRequest { name: name.clone(), request_id, ..Default::default() };
             client.call(&DELETE_SECRET, &request, timeout)?;
-            context.output.done(format!("secret {name} is deleted"), &json!({"secret": name, "deleted": true}));
+            context.output.done(
+                format!("secret {name} is deleted"),
+                &json!({"secret": name, "deleted": true}),
+            );
         }
     }
     Ok(())
@@ -71,9 +92,9 @@ fn value_of(name: &str) -> Result<String> {
         read.map_err(|error| wrong(format!("failed to read standard input: {error}")))?;
     }
     match value.strip_suffix('\n').unwrap_or(&value) {
-        "" => {
-            std::env::var(name).map_err(|_| wrong("the value is neither on standard input nor in that variable".into()))
-        }
+        "" => std::env::var(name).map_err(|_| {
+            wrong("the value is neither on standard input nor in that variable".into())
+        }),
         value => Ok(value.to_owned()),
     }
 }

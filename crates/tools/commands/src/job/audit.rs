@@ -40,7 +40,11 @@ pub fn run(context: &Context, client: &Client, args: &Audit) -> Result<()> {
     if args.contributions {
         json["contributions"] = Value::Array(contributions.iter().map(contribution_json).collect());
     }
-    let recomputed = if args.recompute { recompute(context, client, report.answer.get_job_id())? } else { Vec::new() };
+    let recomputed = if args.recompute {
+        recompute(context, client, report.answer.get_job_id())?
+    } else {
+        Vec::new()
+    };
     if args.recompute {
         json["recomputed"] = Value::Array(recomputed.iter().map(Recomputed::json).collect());
     }
@@ -52,12 +56,14 @@ pub fn run(context: &Context, client: &Client, args: &Audit) -> Result<()> {
         if !report.answer.get_shard_rounds().is_empty() {
             line("");
             let shards = report.answer.get_shard_rounds().iter().zip(report.shares()).enumerate();
-            let rows =
-                shards.map(|(shard, (rounds, share))| vec![shard.to_string(), rounds.to_string(), share]).collect();
+            let rows = shards
+                .map(|(shard, (rounds, share))| vec![shard.to_string(), rounds.to_string(), share])
+                .collect();
             context.output.show(&["shard", "rounds", "share"], rows, &Value::Null);
         }
         line("");
-        let headers = ["round", "shard", "node", "attempt", "outcome", "weight", "digest", "reason"];
+        let headers =
+            ["round", "shard", "node", "attempt", "outcome", "weight", "digest", "reason"];
         let row = |one: &Contribution| {
             vec![
                 one.get_round().to_string(),
@@ -76,21 +82,31 @@ pub fn run(context: &Context, client: &Client, args: &Audit) -> Result<()> {
         None => Recomputed::check(&args.name, &recomputed),
         Some(broken) => Err(Failure::new(
             format!("job {}: {broken}", args.name),
-            format!("gridctl job audit {} --contributions, and keep the data directories", args.name),
+            format!(
+                "gridctl job audit {} --contributions, and keep the data directories",
+                args.name
+            ),
         )),
     }
 }
 
 /// Asks every replica, one after another, since each of them needs all of its cores.
 fn recompute(context: &Context, cluster: &Client, job: &str) -> Result<Vec<Recomputed>> {
-    let on = |endpoint: String| Ok(Recomputed::get(cluster, &context.client_at(&endpoint)?, endpoint, job));
+    let on = |endpoint: String| {
+        Ok(Recomputed::get(cluster, &context.client_at(&endpoint)?, endpoint, job))
+    };
     context.endpoints()?.into_iter().map(on).collect()
 }
 
 fn contribution_json(one: &Contribution) -> Value {
     json!({
-        "round": one.get_round(), "shard": one.get_shard(), "node": one.get_node_id(), "task": one.get_task_id(),
-        "attempt": one.get_attempt(), "sha256": hex::encode(one.get_digest()), "weight": one.get_weight(),
+        "round": one.get_round(),
+        "shard": one.get_shard(),
+        "node": one.get_node_id(),
+        "task": one.get_task_id(),
+        "attempt": one.get_attempt(),
+        "sha256": hex::encode(one.get_digest()),
+        "weight": one.get_weight(),
         "outcome": one.get_outcome(), "reason": one.get_reason(),
         "platform_fingerprint": String::from_utf8_lossy(one.get_platform_fingerprint()),
     })

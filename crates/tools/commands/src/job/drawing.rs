@@ -57,8 +57,13 @@ fn text(curves: &Curves) -> String {
     let shown: Vec<_> = curves.all().iter().take(CURVES_MAX).collect();
     let width = shown.iter().map(|curve| curve.metric.chars().count()).max().unwrap_or(0);
     let of_curve = |curve: &&Curve| {
-        let (first, newest) = (curve.points.first()?.1, curve.points.last()?.1);
-        Some(format!("{:width$}  {first:.4} {} {newest:.4}", curve.metric, sparkline(&curve.points, WIDTH)))
+        let first = curve.points.first()?.1;
+        let newest = curve.points.last()?.1;
+        Some(format!(
+            "{:width$}  {first:.4} {} {newest:.4}",
+            curve.metric,
+            sparkline(&curve.points, WIDTH)
+        ))
     };
     shown.iter().filter_map(of_curve).collect::<Vec<_>>().join("\n")
 }
@@ -75,7 +80,8 @@ mod tests {
         }
         assert_eq!(
             text(&curves),
-            "loss      2.0000 \u{2588}\u{2585}\u{2581} 1.0000\naccuracy  0.5000 \u{2585}\u{2585}\u{2585} 0.5000"
+            "loss      2.0000 \u{2588}\u{2585}\u{2581} 1.0000\naccuracy  0.5000 \
+             \u{2585}\u{2585}\u{2585} 0.5000"
         );
         assert_eq!(text(&Curves::default()), "");
     }
@@ -87,6 +93,9 @@ mod tests {
         drawing.earlier(1, "{\"loss\":2}");
         drawing.round(2, "{\"loss\":1}", || printed += 1);
         drawing.end(|| printed += 1);
-        assert_eq!((printed, drawing.bar.is_hidden(), drawing.curves.all()[0].points.len()), (2, true, 2));
+        assert_eq!(
+            (printed, drawing.bar.is_hidden(), drawing.curves.all()[0].points.len()),
+            (2, true, 2)
+        );
     }
 }

@@ -29,8 +29,9 @@ const RETRIES: u32 = 100;
 const CODE: &str = "from raftgrid.flower import main; main()";
 /// The output with the final arrays.
 const ARRAYS_FILE: &str = "arrays.safetensors";
-const EXPOSED: &str = "warning: with --reproducible, the cluster knows the random numbers, state and output of the \
-                       ClientApps, so differential privacy and secure aggregation protect nothing";
+const EXPOSED: &str = "warning: with --reproducible, the cluster knows the random numbers, \
+                       state and output of the ClientApps, so differential privacy and secure \
+                       aggregation protect nothing";
 
 #[derive(Debug, StructOpt)]
 pub enum Flower {
@@ -86,7 +87,8 @@ pub fn run(context: &Context, command: Flower) -> Result<()> {
         return Err(Failure::usage(cause, "the folder of a Flower app"));
     }
     let mut file = job_file(&args)?;
-    let (client, output) = (context.client()?, context.output);
+    let client = context.client()?;
+    let output = context.output;
     let bundle = upload(&client, &mut file, output)?;
     let answer = submit_spec(&client, file.spec, bundle.as_ref(), false, context.output)?;
     let name = answer.get_job_id();
@@ -94,10 +96,15 @@ pub fn run(context: &Context, command: Flower) -> Result<()> {
         output.note(EXPOSED);
     }
     if args.detach {
-        output.done(format!("job {name} submitted"), &json!({"job": name, "existing": answer.get_existing()}));
+        output.done(
+            format!("job {name} submitted"),
+            &json!({"job": name, "existing": answer.get_existing()}),
+        );
         return Ok(());
     }
-    output.note(format_args!("job {name} submitted; the logs of its SuperNodes: gridctl job logs {name}"));
+    output.note(format_args!(
+        "job {name} submitted; the logs of its SuperNodes: gridctl job logs {name}"
+    ));
     if output == Output::Table {
         let task = format!("{name}/{SERVER_TASK}");
         let _reasons = WaitingReasons::for_task(client.clone(), task.clone(), output);
@@ -118,18 +125,33 @@ fn job_file(args: &Run) -> Result<JobFile> {
         return Err(Failure::usage(format!("--nodes must be 1 to {SUPERNODES_MAX}"), "--nodes 2"));
     }
     if args.sites.len() > args.nodes as usize {
-        return Err(Failure::usage("each site needs a SuperNode", format!("--nodes {}", args.sites.len())));
+        return Err(Failure::usage(
+            "each site needs a SuperNode",
+            format!("--nodes {}", args.sites.len()),
+        ));
     }
     if args.min_nodes.is_some_and(|count| !(1..=args.nodes).contains(&count)) {
-        return Err(Failure::usage(format!("--min-nodes must be 1 to {}", args.nodes), "--min-nodes 1"));
+        return Err(Failure::usage(
+            format!("--min-nodes must be 1 to {}", args.nodes),
+            "--min-nodes 1",
+        ));
     }
     if args.seed.is_some() && !args.reproducible {
-        let cause = "--seed needs --reproducible, because a private run has only secret random numbers";
-        return Err(Failure::usage(cause, "without --seed, or with --reproducible if the data need no privacy"));
+        let cause =
+            "--seed needs --reproducible, because a private run has only secret random numbers";
+        return Err(Failure::usage(
+            cause,
+            "without --seed, or with --reproducible if the data need no privacy",
+        ));
     }
     // A run without a seed is private.
-    let seed = if args.reproducible { format!("seed = {}, ", args.seed.unwrap_or(0)) } else { String::new() };
-    let min_nodes = args.min_nodes.map(|count| format!("min_nodes = {count}, ")).unwrap_or_default();
+    let seed = if args.reproducible {
+        format!("seed = {}, ", args.seed.unwrap_or(0))
+    } else {
+        String::new()
+    };
+    let min_nodes =
+        args.min_nodes.map(|count| format!("min_nodes = {count}, ")).unwrap_or_default();
     let config = format!(
         "nodes = {}, {seed}{min_nodes}run_config = {}, node_config = {}",
         args.nodes,
@@ -137,25 +159,32 @@ fn job_file(args: &Run) -> Result<JobFile> {
         toml::Value::from(args.node_config.clone()),
     );
     let section = |name: &str, more: &str| {
-        format!("[dag.{name}]\ntype = 'python'\npython.code = '{CODE}'\npython.config = {{ {config}{more} }}\n")
+        format!(
+            "[dag.{name}]\ntype = 'python'\npython.code = '{CODE}'\npython.config = {{ \
+             {config}{more} }}\n"
+        )
     };
     // Without PYTHONHASHSEED, sets of texts have another order in each process.
-    let mut text = format!("type = 'dag'\n[task]\nmax_retries = {RETRIES}\nenv.PYTHONHASHSEED = '0'\n");
-    // Only a task that is spread returns to a worker where it died twice while the others are full. They
-    // may be full of this job's tasks, which wait for it.
+    let mut text =
+        format!("type = 'dag'\n[task]\nmax_retries = {RETRIES}\nenv.PYTHONHASHSEED = '0'\n");
+    // Only a task that is spread returns to a worker where it died twice while the others are full.
+    // They may be full of this job's tasks, which wait for it.
     text.push_str("spread_over = 'node'\n");
     text.push_str(&section(SERVER_TASK, ""));
     for node in 0..args.nodes {
         text.push_str(&section(&format!("supernode-{node}"), &format!(", node = {node}")));
     }
     let mut file = raftgrid_job_files::parse(&text, Path::new("."), &args.settings)?;
-    file.spec.name =
-        args.name.clone().unwrap_or_else(|| format!("flower-{}", raftgrid_os::clock::unix_time().as_secs()));
+    file.spec.name = args
+        .name
+        .clone()
+        .unwrap_or_else(|| format!("flower-{}", raftgrid_os::clock::unix_time().as_secs()));
     file.folder = Some(args.app.clone());
     let shared = file.spec.mut_task();
     shared.auxiliary = args.min_nodes.is_some();
     // Each app has a pyproject.toml, so that alone doesn't ask for an environment.
-    let has_packages = args.settings.iter().any(|it| it.contains("requirements")) || !shared.image.is_empty();
+    let has_packages =
+        args.settings.iter().any(|it| it.contains("requirements")) || !shared.image.is_empty();
     if !has_packages && args.app.join(requirements::LOCK).is_file() {
         shared.requirements_file = requirements::LOCK.to_owned();
     }
@@ -166,7 +195,8 @@ fn job_file(args: &Run) -> Result<JobFile> {
         file.spec.dag.sort_by_key(|step| step.name == SERVER_TASK);
     }
     for task in file.spec.dag.iter_mut() {
-        let node = task.name.strip_prefix("supernode-").and_then(|number| number.parse::<usize>().ok());
+        let node =
+            task.name.strip_prefix("supernode-").and_then(|number| number.parse::<usize>().ok());
         let site = node.and_then(|node| args.sites.get(node.checked_rem(args.sites.len())?));
         if node.is_some() && site.is_none() {
             continue;
@@ -183,7 +213,11 @@ fn job_file(args: &Run) -> Result<JobFile> {
                     operator: Operator::OP_NOT_EXISTS,
                     ..Constraint::default()
                 };
-                spec.preferences.push(Preference { wanted: Some(wanted).into(), weight: 100, ..Preference::default() });
+                spec.preferences.push(Preference {
+                    wanted: Some(wanted).into(),
+                    weight: 100,
+                    ..Preference::default()
+                });
             }
             // A ServerApp may end without arrays.
             spec.optional_outputs.push(ARRAYS_FILE.to_owned());
@@ -198,7 +232,8 @@ fn job_file(args: &Run) -> Result<JobFile> {
 fn follow_log(client: &Client, task: &str, output: Output) {
     let mut end = 0;
     loop {
-        let (began, from) = (Instant::now(), end);
+        let began = Instant::now();
+        let from = end;
         let mut print = |chunk: &LogChunk| {
             end = chunk.get_offset() + chunk.get_data().len() as u64;
             raw(chunk.get_data());
@@ -222,13 +257,25 @@ mod tests {
     use super::*;
 
     fn job(flags: &[&str]) -> Result<JobFile> {
-        job_file(&Run::from_iter_safe([["run", "."].as_slice(), flags].concat()).expect("it is well formed"))
+        job_file(
+            &Run::from_iter_safe([["run", "."].as_slice(), flags].concat())
+                .expect("it is well formed"),
+        )
     }
 
     #[test]
     fn an_app_becomes_a_server_and_its_supernodes() {
         let values = "name=\"it's\"\npath='a\\b'";
-        let flags = ["--nodes", "3", "--run-config", values, "--set", "task.gpus=1", "--outputs", "model.pt"];
+        let flags = [
+            "--nodes",
+            "3",
+            "--run-config",
+            values,
+            "--set",
+            "task.gpus=1",
+            "--outputs",
+            "model.pt",
+        ];
         let spec = job(&flags).expect("valid").spec;
         let names: Vec<&str> = spec.get_dag().iter().map(|task| task.get_name()).collect();
         assert_eq!(names, ["serverapp", "supernode-0", "supernode-1", "supernode-2"]);
@@ -239,22 +286,32 @@ mod tests {
 
         let server = spec.get_dag()[0].get_spec();
         assert_eq!((server.get_max_retries(), server.get_resources().get_gpus()), (RETRIES, 1));
-        assert_eq!([&server.optional_outputs[0], &server.outputs[0]], ["arrays.safetensors", "model.pt"]);
+        assert_eq!(
+            [&server.optional_outputs[0], &server.outputs[0]],
+            ["arrays.safetensors", "model.pt"]
+        );
         assert!(spec.get_task().get_outputs().is_empty() && !spec.get_dag()[1].has_spec());
     }
 
     #[test]
     fn each_supernode_stays_at_its_site() {
         let spec = job(&["--nodes", "3", "--sites", "north,south"]).expect("valid").spec;
-        let constraints = spec.dag.iter().map(|task| task.get_spec().constraints.first().map(|it| it.get_value()));
-        assert_eq!(constraints.collect::<Vec<_>>(), [Some("north"), Some("south"), Some("north"), None]);
+        let constraints = spec
+            .dag
+            .iter()
+            .map(|task| task.get_spec().constraints.first().map(|it| it.get_value()));
+        assert_eq!(
+            constraints.collect::<Vec<_>>(),
+            [Some("north"), Some("south"), Some("north"), None]
+        );
     }
 
     #[test]
     fn only_a_reproducible_run_has_a_seed() {
         let seed = |flags: &[&str]| {
             let spec = job(flags).expect("valid").spec;
-            let data: Value = serde_json::from_slice(spec.get_dag()[1].get_task_data()).expect("JSON");
+            let data: Value =
+                serde_json::from_slice(spec.get_dag()[1].get_task_data()).expect("JSON");
             data["config"]["seed"].as_u64()
         };
         assert_eq!(seed(&[]), None);

@@ -13,8 +13,17 @@ use super::job_json;
 use super::rounds::phase_word;
 use crate::context::Context;
 
-const PHASES: &[&str] =
-    &["waiting", "init", "running", "paused", "storing", "completed", "failed", "rejected", "cancelled"];
+const PHASES: &[&str] = &[
+    "waiting",
+    "init",
+    "running",
+    "paused",
+    "storing",
+    "completed",
+    "failed",
+    "rejected",
+    "cancelled",
+];
 
 #[derive(Debug, StructOpt)]
 pub struct Ls {
@@ -22,7 +31,13 @@ pub struct Ls {
     #[structopt(value_name = "TEXT")]
     pub text: Option<String>,
     /// Phase of the jobs, such as waiting, running or failed
-    #[structopt(long, alias = "status", possible_values = PHASES, hide_possible_values = true, value_name = "PHASE")]
+    #[structopt(
+        long,
+        alias = "status",
+        possible_values = PHASES,
+        hide_possible_values = true,
+        value_name = "PHASE"
+    )]
     pub phase: Option<String>,
     /// User who submitted the jobs
     #[structopt(long, value_name = "USER")]
@@ -35,8 +50,12 @@ pub struct Ls {
 impl Ls {
     fn includes(&self, job: &Job) -> bool {
         // The principal of a user in a group is GROUP/USER.
-        let is_owner = |owner: &String| job.principal == *owner || job.principal.ends_with(&format!("/{owner}"));
-        self.text.as_ref().is_none_or(|text| job.job_id.to_lowercase().contains(&text.to_lowercase()))
+        let is_owner = |owner: &String| {
+            job.principal == *owner || job.principal.ends_with(&format!("/{owner}"))
+        };
+        self.text
+            .as_ref()
+            .is_none_or(|text| job.job_id.to_lowercase().contains(&text.to_lowercase()))
             && self.phase.as_ref().is_none_or(|phase| *phase == phase_word(job))
             && self.owner.as_ref().is_none_or(is_owner)
     }
@@ -46,23 +65,34 @@ pub(super) fn run(context: &Context, args: &Ls) -> Result<()> {
     if args.limit == 0 {
         return Err(Failure::usage("--limit must be at least 1", "--limit 100"));
     }
-    let (client, mut jobs) = (context.client()?, Vec::new());
-    let limit = i32::try_from(args.limit.saturating_add(1)).unwrap_or(PAGE_ROWS_MAX).min(PAGE_ROWS_MAX);
-    let mut request = ListJobsRequest { limit, newest_first: true, with_waiting: true, ..Default::default() };
+    let client = context.client()?;
+    let mut jobs = Vec::new();
+    let limit =
+        i32::try_from(args.limit.saturating_add(1)).unwrap_or(PAGE_ROWS_MAX).min(PAGE_ROWS_MAX);
+    let mut request =
+        ListJobsRequest { limit, newest_first: true, with_waiting: true, ..Default::default() };
     while jobs.len() <= args.limit {
         let page = client.call(&LIST_JOBS, &request, client.config().timeout)?;
         jobs.extend(page.jobs.into_iter().filter(|job| args.includes(job)));
         if page.next_page_token.is_empty() || page.next_page_token == request.page_token {
             break;
         }
-        (request.page_token, request.limit) = (page.next_page_token, PAGE_ROWS_MAX);
+        request.page_token = page.next_page_token;
+        request.limit = PAGE_ROWS_MAX;
     }
     let more = jobs.drain(args.limit.min(jobs.len())..).count() > 0;
     jobs.iter_mut().for_each(|job| explain(&client, job));
-    let (rows, json) = (jobs.iter().map(row).collect(), Value::Array(jobs.iter().map(job_json).collect()));
-    context.output.show(&["job", "type", "phase", "rounds", "owner", "created", "reason"], rows, &json);
+    let rows = jobs.iter().map(row).collect();
+    let json = Value::Array(jobs.iter().map(job_json).collect());
+    context.output.show(
+        &["job", "type", "phase", "rounds", "owner", "created", "reason"],
+        rows,
+        &json,
+    );
     if more {
-        context.output.note(format_args!("there are more than {} jobs; try: --limit N", args.limit));
+        context
+            .output
+            .note(format_args!("there are more than {} jobs; try: --limit N", args.limit));
     }
     Ok(())
 }

@@ -21,7 +21,13 @@ const READERS_MAX: usize = 32;
 /// Time between two requests for new tasks.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(crate) fn run(context: &Context, client: &Client, name: &str, follow: bool, tail: Option<usize>) -> Result<()> {
+pub(crate) fn run(
+    context: &Context,
+    client: &Client,
+    name: &str,
+    follow: bool,
+    tail: Option<usize>,
+) -> Result<()> {
     let mut readers: BTreeMap<String, JoinHandle<Result<()>>> = BTreeMap::new();
     loop {
         // Ask for the job before its tasks, so that no task is missing when the job has ended.
@@ -42,23 +48,31 @@ pub(crate) fn run(context: &Context, client: &Client, name: &str, follow: bool, 
         thread::sleep(POLL_INTERVAL);
     }
     if readers.is_empty() {
-        context.output.note(format_args!("no task of job {name} has run (gridctl job describe {name})"));
+        context
+            .output
+            .note(format_args!("no task of job {name} has run (gridctl job describe {name})"));
     }
     for (id, reader) in readers {
-        let panicked = |_| Err(Failure::new("its reader panicked", "the same command again, and report it"));
-        reader.join().unwrap_or_else(panicked).map_err(|failure| failure.about(format!("log of task {id}")))?;
+        let panicked =
+            |_| Err(Failure::new("its reader panicked", "the same command again, and report it"));
+        reader
+            .join()
+            .unwrap_or_else(panicked)
+            .map_err(|failure| failure.about(format!("log of task {id}")))?;
     }
     Ok(())
 }
 
-/// Returns the tasks of a job, and the trainers of its trainings. `get_job` has only the open tasks of
-/// an array.
+/// Returns the tasks of a job, and the trainers of its trainings. `get_job` has only the open tasks
+/// of an array.
 fn tasks_of(client: &Client, name: &str) -> Result<Vec<Task>> {
     let request = ListTasksRequest { job_id: name.to_owned(), ..ListTasksRequest::default() };
     let mut tasks = Vec::new();
     for task in task_table::list(client, request, usize::MAX)?.0 {
         // A training that hasn't started is no job yet.
-        if task.get_task_type() == task_types::TRAINING && client.get_job(task.get_task_id()).is_ok() {
+        if task.get_task_type() == task_types::TRAINING
+            && client.get_job(task.get_task_id()).is_ok()
+        {
             tasks.extend(tasks_of(client, task.get_task_id())?);
         }
         tasks.push(task);
@@ -73,16 +87,25 @@ fn start(
     follow: bool,
     tail: Option<usize>,
 ) -> Result<JoinHandle<Result<()>>> {
-    let thread =
-        thread::Builder::new().name("logs".to_owned()).spawn(move || read(&client, output, &task, follow, tail));
-    thread.map_err(|error| Failure::new(format!("failed to start a thread: {error}"), "again with more memory"))
+    let thread = thread::Builder::new()
+        .name("logs".to_owned())
+        .spawn(move || read(&client, output, &task, follow, tail));
+    thread.map_err(|error| {
+        Failure::new(format!("failed to start a thread: {error}"), "again with more memory")
+    })
 }
 
 fn has_run(task: &Task) -> bool {
     task.get_attempt() > 0
 }
 
-fn read(client: &Client, output: Output, task: &str, follow: bool, tail: Option<usize>) -> Result<()> {
+fn read(
+    client: &Client,
+    output: Output,
+    task: &str,
+    follow: bool,
+    tail: Option<usize>,
+) -> Result<()> {
     let mut lines = Lines::default();
     let print = |text: &str| match output {
         Output::Json => line(json!({"task": task, "line": text})),

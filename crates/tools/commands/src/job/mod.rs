@@ -3,10 +3,10 @@
 pub mod apply;
 pub mod audit;
 mod drawing;
-pub(crate) mod existing;
 pub mod flower;
 pub mod list;
 pub(crate) mod logs;
+pub(crate) mod name_conflict;
 pub mod plot;
 pub mod rerun;
 pub mod results;
@@ -130,13 +130,19 @@ pub fn run(context: &Context, command: Job) -> Result<()> {
             show(context, &response, waiting::reason(&client, &response).unwrap_or_default());
             Ok(())
         }
-        Job::Logs { job, follow, tail } => logs::run(context, &context.client()?, &job.name, follow, tail),
-        Job::Watch(Name { name }) => rounds::verdict(&rounds::follow(context, &context.client()?, &name, true)?),
+        Job::Logs { job, follow, tail } => {
+            logs::run(context, &context.client()?, &job.name, follow, tail)
+        }
+        Job::Watch(Name { name }) => {
+            rounds::verdict(&rounds::follow(context, &context.client()?, &name, true)?)
+        }
         Job::Wait(Name { name }) => wait(context, &context.client()?, &name),
         Job::Retry(Name { name }) => {
             let job = context.client()?.retry_elements(&name)?;
             let waiting = job.get_elements().get_waiting();
-            context.output.done(format!("job {name} runs {waiting} elements again"), &job_json(&job));
+            context
+                .output
+                .done(format!("job {name} runs {waiting} elements again"), &job_json(&job));
             Ok(())
         }
         Job::Rerun(args) => rerun::run(context, &args),
@@ -144,7 +150,8 @@ pub fn run(context: &Context, command: Job) -> Result<()> {
         Job::Stop(Name { name }) => {
             let client = context.client()?;
             if !client.get_job(&name)?.get_job().get_spec().has_train() {
-                let cause = format!("job {name} is no training, so it has no result before its end");
+                let cause =
+                    format!("job {name} is no training, so it has no result before its end");
                 return Err(Failure::new(cause, format!("gridctl job cancel {name}")));
             }
             changed(&client.stop_job(&name)?)
@@ -153,9 +160,16 @@ pub fn run(context: &Context, command: Job) -> Result<()> {
         Job::Rm { names } => {
             let client = context.client()?;
             for name in names {
-                let runs = || client.get_job(&name).is_ok_and(|job| !rounds::is_over(job.get_job().get_phase()));
+                let runs = || {
+                    client
+                        .get_job(&name)
+                        .is_ok_and(|job| !rounds::is_over(job.get_job().get_phase()))
+                };
                 client.remove_job(&name).map_err(|error| not_removed(&name, error, runs))?;
-                context.output.done(format!("job {name} is deleted"), &json!({ "job": name, "deleted": true }));
+                context.output.done(
+                    format!("job {name} is deleted"),
+                    &json!({ "job": name, "deleted": true }),
+                );
             }
             Ok(())
         }
@@ -167,7 +181,9 @@ pub fn run(context: &Context, command: Job) -> Result<()> {
 /// The failure of `job rm`. A job that still runs must be cancelled first.
 fn not_removed(name: &str, error: ClientError, runs: impl FnOnce() -> bool) -> Failure {
     match error {
-        ClientError::Precondition(cause) if runs() => Failure::new(cause, format!("gridctl job cancel {name}")),
+        ClientError::Precondition(cause) if runs() => {
+            Failure::new(cause, format!("gridctl job cancel {name}"))
+        }
         ClientError::Precondition(cause) => Failure::new(cause, ""),
         error => error.into(),
     }
@@ -178,7 +194,9 @@ pub(crate) fn wait(context: &Context, client: &Client, name: &str) -> Result<()>
     let job = rounds::follow(context, client, name, false)?;
     let result = brief(job.get_result_json());
     let result = if result.is_empty() { result } else { format!(": {result}") };
-    context.output.done(format!("job {name} is {}{result}", rounds::phase_word(&job)), &job_json(&job));
+    context
+        .output
+        .done(format!("job {name} is {}{result}", rounds::phase_word(&job)), &job_json(&job));
     rounds::verdict(&job)
 }
 
@@ -222,7 +240,9 @@ pub(crate) fn job_json(job: &JobMessage) -> Value {
 fn elements_json(job: &JobMessage) -> Value {
     let Some(counts) = job.elements.as_ref() else { return Value::Null };
     json!({
-        "count": counts.get_count(), "waiting": counts.get_waiting(), "running": counts.get_running(),
+        "count": counts.get_count(),
+        "waiting": counts.get_waiting(),
+        "running": counts.get_running(),
         "completed": counts.get_completed(), "failed": counts.get_failed(),
     })
 }
@@ -246,7 +266,12 @@ fn ended_by(job: &JobMessage) -> String {
     if round_rules::text(job.get_spec().get_train()).is_empty() {
         return String::new();
     }
-    raftgrid_audit::ended_by(own_rounds(job), job.rounds_by_deadline, job.rounds_by_absence, job.extensions)
+    raftgrid_audit::ended_by(
+        own_rounds(job),
+        job.rounds_by_deadline,
+        job.rounds_by_absence,
+        job.extensions,
+    )
 }
 
 fn show(context: &Context, response: &GetJobResponse, waits: String) {
@@ -267,7 +292,10 @@ fn show(context: &Context, response: &GetJobResponse, waits: String) {
     if job.get_spec().has_train() {
         let stopped = if job.get_stopped() { ", then stopped" } else { "" };
         pairs.extend([
-            ("rounds", format!("{} of {}{stopped}", job.get_rounds_committed(), train.get_rounds())),
+            (
+                "rounds",
+                format!("{} of {}{stopped}", job.get_rounds_committed(), train.get_rounds()),
+            ),
             ("kept rounds", ranges(job.get_kept_rounds())),
             ("shards", train.get_shards().to_string()),
             ("rules", round_rules::text(train)),
@@ -276,12 +304,21 @@ fn show(context: &Context, response: &GetJobResponse, waits: String) {
             ("mean round", round_times::text(job.total_round_times.as_ref(), own_rounds(job))),
             ("metrics", rounds::metrics_text(job.get_metrics_json())),
             ("quarantined", job.get_quarantined_nodes().join(", ")),
-            ("model", format!("version {}, SHA-256 {}", job.get_model_version(), hex::encode(job.get_model_digest()))),
+            (
+                "model",
+                format!(
+                    "version {}, SHA-256 {}",
+                    job.get_model_version(),
+                    hex::encode(job.get_model_digest())
+                ),
+            ),
         ]);
     }
     if let Some(counts) = job.elements.as_ref() {
-        let (waiting, running) = (counts.get_waiting(), counts.get_running());
-        let (completed, failed) = (counts.get_completed(), counts.get_failed());
+        let waiting = counts.get_waiting();
+        let running = counts.get_running();
+        let completed = counts.get_completed();
+        let failed = counts.get_failed();
         let text = format!(
             "{}: {waiting} waiting, {running} running, {completed} completed, {failed} failed",
             counts.get_count()
@@ -311,7 +348,8 @@ mod tests {
 
     #[test]
     fn the_hint_is_about_the_job_that_needs_the_model() {
-        let refused = ClientError::InUse { cause: "any words".to_owned(), needed_by: "job b".to_owned() };
+        let refused =
+            ClientError::InUse { cause: "any words".to_owned(), needed_by: "job b".to_owned() };
         let text = not_removed("a", refused, || false).to_string();
         assert!(text.ends_with("gridctl job cancel b ends it now"), "{text}");
     }

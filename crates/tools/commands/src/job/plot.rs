@@ -15,7 +15,13 @@ pub struct Plot {
     #[structopt(value_name = "NAME")]
     pub name: String,
     /// Picture to write: FILE.png or FILE.svg
-    #[structopt(short = "f", long, parse(from_os_str), value_name = "FILE", default_value = "loss.png")]
+    #[structopt(
+        short = "f",
+        long,
+        parse(from_os_str),
+        value_name = "FILE",
+        default_value = "loss.png"
+    )]
     pub file: PathBuf,
     /// Metric to draw; repeatable [default: loss, accuracy, then others, six at most]
     #[structopt(long, value_name = "NAME", number_of_values = 1)]
@@ -36,7 +42,8 @@ pub fn run(context: &Context, args: &Plot) -> Result<()> {
     let title = format!("{}, {committed} of {} rounds", args.name, train.get_rounds());
     draw(&args.file, form, &title, &chosen)?;
     let names: Vec<&str> = chosen.iter().map(|curve| curve.metric.as_str()).collect();
-    let (file, rounds) = (args.file.display(), chosen.iter().map(|curve| curve.points.len()).max());
+    let file = args.file.display();
+    let rounds = chosen.iter().map(|curve| curve.points.len()).max();
     context.output.done(
         format!("{file} shows {} of job {}", names.join(", "), args.name),
         &json!({"job": args.name, "file": args.file, "metrics": names, "points": rounds}),
@@ -49,15 +56,26 @@ fn chosen(job: &str, curves: &Curves, asked: &[String]) -> Result<Vec<Curve>> {
     let all: Vec<&str> = curves.all().iter().map(|curve| curve.metric.as_str()).collect();
     if all.is_empty() {
         let cause = format!("job {job} has no round with metrics yet");
-        return Err(Failure::new(cause, "step.push(grads, metrics={\"loss\": loss}) in the script"));
+        return Err(Failure::new(
+            cause,
+            "step.push(grads, metrics={\"loss\": loss}) in the script",
+        ));
     }
     if asked.len() > PANELS_MAX {
-        return Err(Failure::usage(format!("{} metrics in one picture", asked.len()), format!("at most {PANELS_MAX}")));
+        return Err(Failure::usage(
+            format!("{} metrics in one picture", asked.len()),
+            format!("at most {PANELS_MAX}"),
+        ));
     }
     if asked.is_empty() {
         return Ok(curves.all().iter().take(PANELS_MAX).cloned().collect());
     }
-    let missing = |name| Failure::new(format!("job {job} has no metric {name}"), format!("one of {}", all.join(", ")));
+    let missing = |name| {
+        Failure::new(
+            format!("job {job} has no metric {name}"),
+            format!("one of {}", all.join(", ")),
+        )
+    };
     asked.iter().map(|name| curves.get(name).cloned().ok_or_else(|| missing(name))).collect()
 }
 

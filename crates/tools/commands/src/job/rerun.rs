@@ -50,7 +50,10 @@ pub fn run(context: &Context, args: &Rerun) -> Result<()> {
             return Err(Failure::new(cause, "gridctl job submit, which uploads the files again"));
         }
         Err(ClientError::NotFound(cause)) => {
-            return Err(Failure::new(format!("job {} can't run again: {cause}", args.job), "create it again"));
+            return Err(Failure::new(
+                format!("job {} can't run again: {cause}", args.job),
+                "create it again",
+            ));
         }
         Err(error) => return Err(error.into()),
     }
@@ -73,12 +76,16 @@ pub(super) fn next_name(client: &Client, old: &str) -> Result<String> {
             Err(error) => return Err(error.into()),
         }
     }
-    Err(Failure::new(format!("jobs with the next {NAMES_MAX} names after {old} exist"), "--name NAME"))
+    Err(Failure::new(
+        format!("jobs with the next {NAMES_MAX} names after {old} exist"),
+        "--name NAME",
+    ))
 }
 
 /// `digits` is followed by `digits-2`, and `digits-2` by `digits-3`.
 fn next_names(old: &str) -> impl Iterator<Item = String> + '_ {
-    let numbered = old.rsplit_once('-').and_then(|(base, number)| Some((base, number.parse::<u32>().ok()?)));
+    let numbered =
+        old.rsplit_once('-').and_then(|(base, number)| Some((base, number.parse::<u32>().ok()?)));
     let (base, number) = numbered.unwrap_or((old, 1));
     (1..=NAMES_MAX).map(move |step| format!("{base}-{}", u64::from(number) + step))
 }
@@ -103,7 +110,9 @@ fn spec_of(mut old: GetJobResponse) -> JobSpec {
 }
 
 fn dag_task(job_id: &str, mut task: Task) -> DagTask {
-    let name = |id: &str| id.strip_prefix(job_id).and_then(|id| id.strip_prefix('/')).unwrap_or(id).to_owned();
+    let name = |id: &str| {
+        id.strip_prefix(job_id).and_then(|id| id.strip_prefix('/')).unwrap_or(id).to_owned()
+    };
     let mut spec = task.take_spec();
     let edge = |dependency: raftgrid_proto::v1::Dependency| DagEdge {
         name: name(&dependency.task_id),
@@ -116,7 +125,10 @@ fn dag_task(job_id: &str, mut task: Task) -> DagTask {
         field_type: task.take_task_type(),
         task_data: task.take_task_data(),
         spec: Some(spec).into(),
-        train: TrainSpec::parse_from_bytes(&task.train).ok().filter(|_| !task.train.is_empty()).into(),
+        train: TrainSpec::parse_from_bytes(&task.train)
+            .ok()
+            .filter(|_| !task.train.is_empty())
+            .into(),
         depends_on,
         ..DagTask::default()
     }
@@ -141,7 +153,8 @@ mod tests {
         old.mut_job().set_job_id("d".to_owned());
         old.mut_job().mut_spec().set_field_type("dag".to_owned());
         let task = |id: &str, after: &[&str]| {
-            let mut task = Task { task_id: id.to_owned(), task_type: "command".to_owned(), ..Task::default() };
+            let mut task =
+                Task { task_id: id.to_owned(), task_type: "command".to_owned(), ..Task::default() };
             let dependency = |id: &&str| Dependency {
                 task_id: (*id).to_owned(),
                 condition: Condition::WHEN_ENDED,

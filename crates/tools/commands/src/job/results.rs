@@ -1,4 +1,5 @@
-//! `gridctl job results`: a row for each element of a sweep or array, with its parameters and results.
+//! `gridctl job results`: a row for each element of a sweep or array, with its parameters and
+//! results.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,31 +43,40 @@ struct Element {
 
 fn fields(json: &str) -> Map<String, Value> {
     match json_or_text(json) {
-        Value::Object(fields) => fields.into_iter().filter(|(name, _)| !EXIT_FIELDS.contains(&name.as_str())).collect(),
+        Value::Object(fields) => {
+            fields.into_iter().filter(|(name, _)| !EXIT_FIELDS.contains(&name.as_str())).collect()
+        }
         _ if json.is_empty() => Map::new(),
         other => Map::from_iter([("result".to_owned(), other)]),
     }
 }
 
 impl Element {
-    /// A training also has the metrics of its newest round. Its job counts, because it may have been resumed.
+    /// A training also has the metrics of its newest round. Its job counts, because it may have
+    /// been resumed.
     fn read(client: &Client, task: &Task) -> Result<Self> {
-        let (mut status, mut results) = (word(task.status, ""), fields(&task.result_data));
+        let mut status = word(task.status, "");
+        let mut results = fields(&task.result_data);
         match (!task.train.is_empty()).then(|| client.get_job(&task.task_id)) {
             Some(Ok(answer)) => {
                 let job = answer.get_job();
-                (status, results) = (phase_word(job), fields(&job.metrics_json));
+                status = phase_word(job);
+                results = fields(&job.metrics_json);
                 results.extend(fields(&job.result_json));
             }
             None | Some(Err(ClientError::NotFound(_))) => {}
             Some(Err(error)) => return Err(error.into()),
         }
-        let parameters = task.parameters.iter().map(|it| (it.key.clone(), json_or_text(&it.value))).collect();
+        let parameters =
+            task.parameters.iter().map(|it| (it.key.clone(), json_or_text(&it.value))).collect();
         Ok(Self { id: task.task_id.clone(), status, parameters, results })
     }
 
     fn value(&self, column: &str) -> Option<&Value> {
-        self.results.get(column).or_else(|| self.parameters.get(column)).filter(|value| !value.is_null())
+        self.results
+            .get(column)
+            .or_else(|| self.parameters.get(column))
+            .filter(|value| !value.is_null())
     }
 }
 
@@ -83,27 +93,46 @@ fn compare(a: Option<&Value>, b: Option<&Value>, descending: bool) -> Ordering {
 }
 
 fn cell(value: Option<&Value>) -> String {
-    value.map_or_else(String::new, |value| brief(&value.as_str().map_or_else(|| value.to_string(), str::to_owned)))
+    value.map_or_else(String::new, |value| {
+        brief(&value.as_str().map_or_else(|| value.to_string(), str::to_owned))
+    })
 }
 
 pub(super) fn run(context: &Context, args: &Results) -> Result<()> {
-    let (client, name) = (context.client()?, &args.name);
+    let client = context.client()?;
+    let name = &args.name;
     let job = client.get_job(name)?.take_job();
     if !job.has_elements() {
-        return Err(Failure::new(format!("job {name} is no sweep or array"), format!("gridctl job describe {name}")));
+        return Err(Failure::new(
+            format!("job {name} is no sweep or array"),
+            format!("gridctl job describe {name}"),
+        ));
     }
     let request = ListTasksRequest { job_id: name.clone(), ..ListTasksRequest::default() };
     // A retried element has several tasks. The newest one counts.
-    let tasks: BTreeMap<u32, Task> =
-        task_table::list(&client, request, usize::MAX)?.0.into_iter().map(|task| (task.array_index, task)).collect();
-    let mut elements = tasks.values().map(|task| Element::read(&client, task)).collect::<Result<Vec<_>>>()?;
-    let parameters: Vec<&str> = job.get_spec().sweep.iter().map(|parameter| parameter.name.as_str()).collect();
+    let tasks: BTreeMap<u32, Task> = task_table::list(&client, request, usize::MAX)?
+        .0
+        .into_iter()
+        .map(|task| (task.array_index, task))
+        .collect();
+    let mut elements =
+        tasks.values().map(|task| Element::read(&client, task)).collect::<Result<Vec<_>>>()?;
+    let parameters: Vec<&str> =
+        job.get_spec().sweep.iter().map(|parameter| parameter.name.as_str()).collect();
     let is_single = |(_, value): &(&String, &Value)| !value.is_array() && !value.is_object();
-    let results: BTreeSet<String> =
-        elements.iter().flat_map(|it| &it.results).filter(is_single).map(|(name, _)| name.clone()).collect();
+    let results: BTreeSet<String> = elements
+        .iter()
+        .flat_map(|it| &it.results)
+        .filter(is_single)
+        .map(|(name, _)| name.clone())
+        .collect();
     if let Some(column) = &args.sort {
-        if !results.is_empty() && !results.contains(column) && !parameters.contains(&column.as_str()) {
-            let known: Vec<&str> = parameters.iter().copied().chain(results.iter().map(String::as_str)).collect();
+        if !results.is_empty()
+            && !results.contains(column)
+            && !parameters.contains(&column.as_str())
+        {
+            let known: Vec<&str> =
+                parameters.iter().copied().chain(results.iter().map(String::as_str)).collect();
             return Err(Failure::usage(
                 format!("job {name} has no column {column}"),
                 format!("one of {}", known.join(", ")),
@@ -111,8 +140,11 @@ pub(super) fn run(context: &Context, args: &Results) -> Result<()> {
         }
         elements.sort_by(|a, b| compare(a.value(column), b.value(column), args.descending));
     }
-    let is_shown = |(at, name): &(usize, &String)| *at < RESULT_COLUMNS_MAX || Some(*name) == args.sort.as_ref();
-    let results: Vec<&str> = results.iter().enumerate().filter(is_shown).map(|(_, name)| name.as_str()).collect();
+    let is_shown = |(at, name): &(usize, &String)| {
+        *at < RESULT_COLUMNS_MAX || Some(*name) == args.sort.as_ref()
+    };
+    let results: Vec<&str> =
+        results.iter().enumerate().filter(is_shown).map(|(_, name)| name.as_str()).collect();
     let row = |it: &Element| {
         let values = parameters
             .iter()
@@ -120,7 +152,14 @@ pub(super) fn run(context: &Context, args: &Results) -> Result<()> {
             .chain(results.iter().map(|name| it.results.get(*name)));
         [it.id.clone(), it.status.clone()].into_iter().chain(values.map(cell)).collect()
     };
-    let object = |it: &Element| json!({"element": it.id, "status": it.status, "parameters": it.parameters, "results": it.results});
+    let object = |it: &Element| {
+        json!({
+            "element": it.id,
+            "status": it.status,
+            "parameters": it.parameters,
+            "results": it.results,
+        })
+    };
     let headers = [&["element", "status"], &parameters[..], &results].concat();
     context.output.show(
         &headers,
@@ -128,7 +167,11 @@ pub(super) fn run(context: &Context, args: &Results) -> Result<()> {
         &Value::Array(elements.iter().map(object).collect()),
     );
     if (elements.len() as u64) < job.get_elements().count {
-        context.output.note(format_args!("{} of {} elements have a task", elements.len(), job.get_elements().count));
+        context.output.note(format_args!(
+            "{} of {} elements have a task",
+            elements.len(),
+            job.get_elements().count
+        ));
     }
     Ok(())
 }

@@ -38,7 +38,11 @@ pub struct Resume {
     #[structopt(long = "input", value_name = "FILE=ARTIFACT", number_of_values = 1)]
     pub inputs: Vec<String>,
     /// Which machines train from now on
-    #[structopt(long, value_name = "KIND", possible_values = &[platforms::SAME, platforms::PORTABLE, platforms::ANY])]
+    #[structopt(
+        long,
+        value_name = "KIND",
+        possible_values = &[platforms::SAME, platforms::PORTABLE, platforms::ANY]
+    )]
     pub platform: Option<String>,
     #[structopt(flatten)]
     pub resources: Resources,
@@ -52,20 +56,31 @@ pub struct Resume {
 
 pub fn run(context: &Context, args: &Resume) -> Result<()> {
     if args.from_round == Some(0) {
-        return Err(Failure::usage("--from-round must be at least 1", format!("gridctl job rerun {}", args.name)));
+        return Err(Failure::usage(
+            "--from-round must be at least 1",
+            format!("gridctl job rerun {}", args.name),
+        ));
     }
-    let (client, name) = (context.client()?, &args.name);
+    let client = context.client()?;
+    let name = &args.name;
     let mut old = ended_tasks(context, &client, name)?.take_job();
     let trained = old.get_rounds_committed();
     let may_be_over = old.get_spec().has_train() && args.from_round.is_none();
     if may_be_over && args.rounds.unwrap_or(old.get_spec().get_train().rounds) <= trained {
-        let hint = format!("gridctl job resume {name} --rounds {}, which counts these too", (2 * trained).max(1));
+        let hint = format!(
+            "gridctl job resume {name} --rounds {}, which counts these too",
+            (2 * trained).max(1)
+        );
         return Err(Failure::new(format!("job {name} has trained {trained} rounds"), hint));
     }
     let changes = changes(&client, args, old.take_spec(), context.output)?;
     let job = client.resume_job(name, changes)?;
     context.output.done(format!("job {name} is {}", rounds::phase_word(&job)), &job_json(&job));
-    if args.watch { rounds::verdict(&rounds::follow(context, &client, name, true)?) } else { Ok(()) }
+    if args.watch {
+        rounds::verdict(&rounds::follow(context, &client, name, true)?)
+    } else {
+        Ok(())
+    }
 }
 
 /// Returns the job. If it has ended, it first waits until its tasks have, too.
@@ -73,35 +88,57 @@ fn ended_tasks(context: &Context, client: &Client, name: &str) -> Result<GetJobR
     let mut has_noted = false;
     loop {
         let answer = client.get_job(name)?;
-        if !rounds::is_over(answer.get_job().get_phase()) || answer.get_tasks().iter().all(rounds::has_ended) {
+        if !rounds::is_over(answer.get_job().get_phase())
+            || answer.get_tasks().iter().all(rounds::has_ended)
+        {
             return Ok(answer);
         }
         if !std::mem::replace(&mut has_noted, true) {
-            context.output.note(format_args!("waiting until the old tasks of job {name} have ended"));
+            context
+                .output
+                .note(format_args!("waiting until the old tasks of job {name} have ended"));
         }
         thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// Uploads the new code, if there is any.
-fn changes(client: &Client, args: &Resume, mut spec: JobSpec, output: Output) -> Result<JobChanges> {
-    let (rounds, platform) = (args.rounds.unwrap_or(0), args.platform.clone().unwrap_or_default());
-    let mut changes =
-        JobChanges { rounds, platform, from_round: args.from_round.unwrap_or(0), ..JobChanges::default() };
-    let (old_task, mut data) = (spec.get_task().clone(), json_or_text(&String::from_utf8_lossy(&spec.task_data)));
+fn changes(
+    client: &Client,
+    args: &Resume,
+    mut spec: JobSpec,
+    output: Output,
+) -> Result<JobChanges> {
+    let rounds = args.rounds.unwrap_or(0);
+    let platform = args.platform.clone().unwrap_or_default();
+    let mut changes = JobChanges {
+        rounds,
+        platform,
+        from_round: args.from_round.unwrap_or(0),
+        ..JobChanges::default()
+    };
+    let old_task = spec.get_task().clone();
+    let mut data = json_or_text(&String::from_utf8_lossy(&spec.task_data));
     let has_resources = args.resources.are_given();
     let changes_data = !args.args.is_empty() || !args.inputs.is_empty();
-    if !spec.has_train() && (args.rounds.is_some() || args.from_round.is_some() || changes_data || has_resources) {
+    if !spec.has_train()
+        && (args.rounds.is_some() || args.from_round.is_some() || changes_data || has_resources)
+    {
         return Err(Failure::usage(format!("job {} is no training", args.name), "only --folder"));
     }
     if let Some(folder) = &args.folder {
         let script = data["script"].as_str().map(|script| folder.join(script));
         if let Some(script) = script.as_ref().filter(|script| !script.is_file()) {
-            let cause = format!("the job runs {}, and {} does not exist", data["script"], script.display());
+            let cause =
+                format!("the job runs {}, and {} does not exist", data["script"], script.display());
             return Err(Failure::new(cause, "--folder DIR, with the script at its old place"));
         }
-        let mut file =
-            JobFile { spec, scripts: script.into_iter().collect(), folder: Some(folder.clone()), schedule: None };
+        let mut file = JobFile {
+            spec,
+            scripts: script.into_iter().collect(),
+            folder: Some(folder.clone()),
+            schedule: None,
+        };
         upload(client, &mut file, output)?;
         spec = file.spec;
     }
@@ -115,8 +152,14 @@ fn changes(client: &Client, args: &Resume, mut spec: JobSpec, output: Output) ->
         }
         for (file, artifact) in train::inputs(&args.inputs)? {
             if data["inputs"][file] == artifact {
-                let cause = format!("job {} keeps the version that {artifact} meant at its start", args.name);
-                return Err(Failure::new(cause, format!("--input {file}=NAME@VERSION, from gridctl artifact ls")));
+                let cause = format!(
+                    "job {} keeps the version that {artifact} meant at its start",
+                    args.name
+                );
+                return Err(Failure::new(
+                    cause,
+                    format!("--input {file}=NAME@VERSION, from gridctl artifact ls"),
+                ));
             }
             data["inputs"][file] = artifact.into();
         }

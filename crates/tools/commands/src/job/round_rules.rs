@@ -88,6 +88,9 @@ mod tests {
             ..RoundRules::default()
         };
         put_rules(&rules, 4, &mut train).expect("good rules");
-        assert_eq!(text(&train), "deadline 1500 ms with at least 3, 2 extensions, then it is paused");
+        assert_eq!(
+            text(&train),
+            "deadline 1500 ms with at least 3, 2 extensions, then it is paused"
+        );
     }
 }

@@ -18,7 +18,8 @@ pub(super) fn text(times: Option<&RoundTimes>, rounds: u64) -> String {
         ms if is_short => format!("{ms:.0} ms"),
         ms => format!("{:.1} s", ms / 1e3),
     };
-    let each: Vec<String> = parts.iter().map(|(part, ms)| format!("{part} {}", time(*ms))).collect();
+    let each: Vec<String> =
+        parts.iter().map(|(part, ms)| format!("{part} {}", time(*ms))).collect();
     format!("{}: {}", time(total_ms), each.join(", "))
 }
 
@@ -29,7 +30,8 @@ mod tests {
     #[test]
     fn the_unit_fits_the_mean_round() {
         let times = RoundTimes { computing_ms: 9_000, storing_ms: 2_400, ..RoundTimes::default() };
-        let long = "5.7 s: computing 4.5 s, sending 0.0 s, waiting 0.0 s, summing 0.0 s, storing 1.2 s";
+        let long =
+            "5.7 s: computing 4.5 s, sending 0.0 s, waiting 0.0 s, summing 0.0 s, storing 1.2 s";
         assert_eq!(text(Some(&times), 2), long);
         assert!(text(Some(&times), 100).starts_with("114 ms: computing 90 ms, "));
         assert_eq!(json(Some(&times))["storing"], 2_400);

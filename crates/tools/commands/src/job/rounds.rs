@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use raftgrid_client::Client;
-use raftgrid_proto::v1::{GetJobResponse, Job, JobPhase, RoundSummary, Task, TaskStatus, WatchJobResponse};
+use raftgrid_proto::v1::{
+    GetJobResponse, Job, JobPhase, RoundSummary, Task, TaskStatus, WatchJobResponse,
+};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::{line, thousands, word};
 use serde_json::{Value, json};
@@ -34,13 +36,17 @@ pub(crate) struct LeaderView {
 
 impl LeaderView {
     pub(crate) fn start(client: Client) -> Self {
-        let (newest, stop) = (Arc::new(Mutex::new("?".to_owned())), Arc::new(AtomicBool::new(false)));
-        let (slot, ended) = (newest.clone(), stop.clone());
+        let newest = Arc::new(Mutex::new("?".to_owned()));
+        let stop = Arc::new(AtomicBool::new(false));
+        let slot = newest.clone();
+        let ended = stop.clone();
         let look = move || {
             while !ended.load(Ordering::Relaxed) {
                 let states = client.cluster_states();
                 let answers = states.iter().filter_map(|(_, state)| state.as_ref().ok());
-                let leader = answers.filter(|state| state.get_role() == "leader").max_by_key(|state| state.get_term());
+                let leader = answers
+                    .filter(|state| state.get_role() == "leader")
+                    .max_by_key(|state| state.get_term());
                 let name = leader.map_or("none".to_owned(), |state| {
                     format!("controld-{} (term {})", state.get_node_id(), state.get_term())
                 });
@@ -97,18 +103,29 @@ impl Rounds {
     /// newest round is returned.
     pub(crate) fn next(&mut self, change: &WatchJobResponse) -> Option<Round> {
         let job = change.get_job();
-        let number = if change.has_round() { change.get_round().get_round() + 1 } else { job.get_rounds_committed() };
+        let number = if change.has_round() {
+            change.get_round().get_round() + 1
+        } else {
+            job.get_rounds_committed()
+        };
         if number <= self.newest {
             return None;
         }
-        let (seen, committed_at_ms) = (Instant::now(), change.round.as_ref().map(|round| round.committed_at_ms));
+        let seen = Instant::now();
+        let committed_at_ms = change.round.as_ref().map(|round| round.committed_at_ms);
         // Fast rounds arrive together, so only the cluster knows how long each took.
         let took = match self.committed_at_ms.zip(committed_at_ms) {
-            Some((before, now)) => Duration::from_millis(u64::try_from(now.saturating_sub(before)).unwrap_or(0)),
+            Some((before, now)) => {
+                Duration::from_millis(u64::try_from(now.saturating_sub(before)).unwrap_or(0))
+            }
             None => seen.saturating_duration_since(self.seen),
         };
         *self = Self { newest: number, seen, committed_at_ms };
-        let metrics = if change.has_round() { change.get_round().get_metrics_json() } else { job.get_metrics_json() };
+        let metrics = if change.has_round() {
+            change.get_round().get_metrics_json()
+        } else {
+            job.get_metrics_json()
+        };
         Some(Round {
             number,
             rounds: job.get_spec().get_train().get_rounds(),
@@ -138,7 +155,8 @@ fn how_it_ended(round: &RoundSummary) -> String {
 /// Formats metrics as `loss 0.4312  accuracy 0.9120`, then others by name.
 pub(crate) fn metrics_text(metrics_json: &str) -> String {
     let pairs = numbers(metrics_json);
-    let words: Vec<String> = pairs.into_iter().take(6).map(|(name, value)| format!("{name} {value:.4}")).collect();
+    let words: Vec<String> =
+        pairs.into_iter().take(6).map(|(name, value)| format!("{name} {value:.4}")).collect();
     words.join("  ")
 }
 
@@ -148,7 +166,10 @@ pub(crate) fn round_line(round: &Round, leader: &str) -> String {
     let metrics = metrics_text(&round.metrics_json);
     let ms = thousands(round.took.as_millis());
     let ended = if round.ended.is_empty() { String::new() } else { format!("  {}", round.ended) };
-    format!("round {:>width$}/{}  {metrics}  leader {leader}  +{ms} ms{ended}", round.number, round.rounds)
+    format!(
+        "round {:>width$}/{}  {metrics}  leader {leader}  +{ms} ms{ended}",
+        round.number, round.rounds
+    )
 }
 
 /// The predicate of a sentence about a job.
@@ -163,7 +184,8 @@ pub(crate) fn phase_in_words(phase: JobPhase) -> &'static str {
     }
 }
 
-/// Returns the phase of a job for tables and JSON. It isn't `completed` before the outputs are stored.
+/// Returns the phase of a job for tables and JSON. It isn't `completed` before the outputs are
+/// stored.
 pub(crate) fn phase_word(job: &Job) -> String {
     match (job.awaits_outputs, job.waiting_task.is_empty()) {
         (true, _) => "storing".to_owned(),
@@ -174,13 +196,16 @@ pub(crate) fn phase_word(job: &Job) -> String {
 
 /// Fails unless the job has succeeded.
 pub(crate) fn verdict(job: &Job) -> Result<()> {
-    let (name, how) = (job.get_job_id(), phase_in_words(job.get_phase()));
+    let name = job.get_job_id();
+    let how = phase_in_words(job.get_phase());
     if job.get_phase() == JobPhase::JOB_COMPLETED {
         return Ok(());
     }
-    let reason = if job.get_reason().is_empty() { "no reason is recorded" } else { job.get_reason() };
+    let reason =
+        if job.get_reason().is_empty() { "no reason is recorded" } else { job.get_reason() };
     let mut hint = format!("gridctl job describe {name}, and gridctl job logs {name}");
-    let has_more = (1..job.get_spec().get_train().rounds).contains(&job.rounds_committed.max(job.first_round));
+    let has_more =
+        (1..job.get_spec().get_train().rounds).contains(&job.rounds_committed.max(job.first_round));
     if has_more || job.get_spec().get_field_type() == "dag" {
         hint += &format!("; to continue it: gridctl job resume {name}");
     } else if is_over(job.get_phase()) {
@@ -192,7 +217,10 @@ pub(crate) fn verdict(job: &Job) -> Result<()> {
 /// Whether the phase is final.
 pub(crate) fn is_over(phase: JobPhase) -> bool {
     match phase {
-        JobPhase::JOB_COMPLETED | JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED | JobPhase::JOB_REJECTED => true,
+        JobPhase::JOB_COMPLETED
+        | JobPhase::JOB_FAILED
+        | JobPhase::JOB_CANCELLED
+        | JobPhase::JOB_REJECTED => true,
         JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED => false,
     }
 }
@@ -200,7 +228,9 @@ pub(crate) fn is_over(phase: JobPhase) -> bool {
 /// Whether a job is paused and has no tasks left. It does nothing until a user resumes it.
 pub(crate) fn is_idle(answer: &GetJobResponse) -> bool {
     let job = answer.get_job();
-    job.get_phase() == JobPhase::JOB_PAUSED && job.get_spec().has_train() && answer.get_tasks().iter().all(has_ended)
+    job.get_phase() == JobPhase::JOB_PAUSED
+        && job.get_spec().has_train()
+        && answer.get_tasks().iter().all(has_ended)
 }
 
 /// Whether a task has ended.
@@ -239,7 +269,10 @@ pub(crate) fn follow(context: &Context, client: &Client, name: &str, lines: bool
             drawing.above(|| warn_of_mismatches(context, name));
         }
         let has_all_rounds = rounds.newest >= job.get_rounds_committed();
-        if job.get_phase() == JobPhase::JOB_PAUSED && has_all_rounds && is_idle(&client.get_job(name)?) {
+        if job.get_phase() == JobPhase::JOB_PAUSED
+            && has_all_rounds
+            && is_idle(&client.get_job(name)?)
+        {
             break;
         }
     }
@@ -253,7 +286,9 @@ pub(crate) fn follow(context: &Context, client: &Client, name: &str, lines: bool
     }
     if job.get_phase() == JobPhase::JOB_COMPLETED && !job.get_reason().is_empty() {
         let reason = job.get_reason();
-        context.output.note(format_args!("warning: {reason}; the model is final; try: gridctl job logs {name}"));
+        context.output.note(format_args!(
+            "warning: {reason}; the model is final; try: gridctl job logs {name}"
+        ));
     }
     Ok(job)
 }
@@ -268,7 +303,14 @@ fn warn_of_mismatches(context: &Context, name: &str) {
 fn round_json(round: &Round, leader: &str) -> Value {
     let metrics = serde_json::from_str::<Value>(&round.metrics_json).unwrap_or(Value::Null);
     let ms = u64::try_from(round.took.as_millis()).unwrap_or(u64::MAX);
-    json!({"round": round.number, "rounds": round.rounds, "metrics": metrics, "leader": leader, "ms": ms, "ended": round.ended})
+    json!({
+        "round": round.number,
+        "rounds": round.rounds,
+        "metrics": metrics,
+        "leader": leader,
+        "ms": ms,
+        "ended": round.ended,
+    })
 }
 
 /// Waits for the results of a finished job, which its trainers report shortly after the last round.
@@ -345,11 +387,18 @@ mod tests {
 
     #[test]
     fn only_a_job_that_is_done_has_succeeded() {
-        let mut job = Job { job_id: "digits".to_owned(), phase: JobPhase::JOB_COMPLETED, ..Default::default() };
+        let mut job = Job {
+            job_id: "digits".to_owned(),
+            phase: JobPhase::JOB_COMPLETED,
+            ..Default::default()
+        };
         assert!(verdict(&job).is_ok());
         job.set_phase(JobPhase::JOB_FAILED);
         job.set_reason("the script raised ValueError".to_owned());
         let line = verdict(&job).unwrap_err().to_string();
-        assert!(line.starts_with("job digits failed: the script raised ValueError; try: "), "{line}");
+        assert!(
+            line.starts_with("job digits failed: the script raised ValueError; try: "),
+            "{line}"
+        );
     }
 }

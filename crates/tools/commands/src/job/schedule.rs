@@ -51,7 +51,9 @@ impl Schedule {
     /// Returns the schedule that the command is about. None if it takes none or several.
     pub fn object(&self) -> Option<&str> {
         match self {
-            Self::Describe(it) | Self::Pause(it) | Self::Resume(it) | Self::Trigger(it) => Some(&it.id),
+            Self::Describe(it) | Self::Pause(it) | Self::Resume(it) | Self::Trigger(it) => {
+                Some(&it.id)
+            }
             Self::Apply(_) | Self::Ls | Self::Rm { .. } => None,
         }
     }
@@ -67,14 +69,18 @@ pub fn run(context: &Context, command: Schedule) -> Result<()> {
             context.output.show(HEADERS, list.iter().map(row).collect(), &json);
         }
         Schedule::Describe(Id { id }) => show(context, &context.client()?.get_schedule(&id)?),
-        Schedule::Pause(Id { id }) => done(context, "is paused", &context.client()?.pause_schedule(&id, true)?),
+        Schedule::Pause(Id { id }) => {
+            done(context, "is paused", &context.client()?.pause_schedule(&id, true)?)
+        }
         Schedule::Resume(Id { id }) => {
             let schedule = context.client()?.pause_schedule(&id, false)?;
             done(context, &format!("is active; next run: {}", next(&schedule)), &schedule);
         }
         Schedule::Trigger(Id { id }) => {
             let run = context.client()?.trigger_schedule(&id)?;
-            context.output.done(format!("schedule {id} runs as {run}"), &json!({"schedule": id, "run": run}));
+            context
+                .output
+                .done(format!("schedule {id} runs as {run}"), &json!({"schedule": id, "run": run}));
         }
         Schedule::Rm { ids } => {
             let client = context.client()?;
@@ -105,7 +111,9 @@ pub(crate) fn put(context: &Context, mut file: JobFile) -> Result<()> {
 }
 
 fn done(context: &Context, what: &str, schedule: &ScheduleMessage) {
-    context.output.done(format!("schedule {} {what}", schedule.get_schedule_id()), &schedule_json(schedule));
+    context
+        .output
+        .done(format!("schedule {} {what}", schedule.get_schedule_id()), &schedule_json(schedule));
 }
 
 /// Formats a time in UTC as RFC 3339 does.
@@ -113,7 +121,8 @@ fn utc(unix_ms: u64) -> String {
     let seconds = i64::try_from(unix_ms / 1_000).unwrap_or(i64::MAX);
     match time::OffsetDateTime::from_unix_timestamp(seconds) {
         Ok(at) => {
-            let (date, clock) = (at.date(), at.time());
+            let date = at.date();
+            let clock = at.time();
             let month = u8::from(date.month());
             format!(
                 "{:04}-{month:02}-{:02}T{:02}:{:02}:{:02}Z",
@@ -139,7 +148,8 @@ fn state(schedule: &ScheduleMessage) -> &'static str {
     if schedule.get_paused() { "paused" } else { "active" }
 }
 
-const HEADERS: &[&str] = &["schedule", "cron", "zone", "state", "next run", "fired", "skipped", "last run"];
+const HEADERS: &[&str] =
+    &["schedule", "cron", "zone", "state", "next run", "fired", "skipped", "last run"];
 
 fn row(schedule: &ScheduleMessage) -> Vec<String> {
     vec![

@@ -10,7 +10,7 @@ use raftgrid_terminal::output::Output;
 use serde_json::json;
 use structopt::StructOpt;
 
-use super::existing;
+use super::name_conflict;
 use super::upload::upload;
 use crate::context::Context;
 use raftgrid_job_files::JobFile;
@@ -23,7 +23,13 @@ pub struct FileArgs {
     #[structopt(parse(from_os_str), value_name = "FILE")]
     pub path: Option<PathBuf>,
     /// Job file, the same as the argument
-    #[structopt(short = "f", long, parse(from_os_str), value_name = "FILE", conflicts_with = "path")]
+    #[structopt(
+        short = "f",
+        long,
+        parse(from_os_str),
+        value_name = "FILE",
+        conflicts_with = "path"
+    )]
     pub file: Option<PathBuf>,
     /// Name of the job or schedule, instead of the one in the file
     #[structopt(long, value_name = "NAME")]
@@ -40,7 +46,8 @@ impl FileArgs {
 
     /// Reads the file. Needs no cluster.
     pub(crate) fn read(&self) -> Result<JobFile> {
-        let path = self.path().ok_or_else(|| Failure::usage("no job file is given", "-f FILE.toml"))?;
+        let path =
+            self.path().ok_or_else(|| Failure::usage("no job file is given", "-f FILE.toml"))?;
         self.named(raftgrid_job_files::read(path, &self.settings)?)
     }
 
@@ -49,7 +56,10 @@ impl FileArgs {
             file.spec.name.clone_from(name);
         }
         if file.spec.name.is_empty() {
-            return Err(Failure::usage("the job has no name", "--name NAME, or name = \"NAME\" in the file"));
+            return Err(Failure::usage(
+                "the job has no name",
+                "--name NAME, or name = \"NAME\" in the file",
+            ));
         }
         Ok(file)
     }
@@ -80,7 +90,10 @@ pub fn run(context: &Context, args: &Submit) -> Result<()> {
     // Check the file before connecting.
     let file = read(args)?;
     if file.schedule.is_some() {
-        return Err(Failure::usage("the file has a section [schedule]", "gridctl schedule apply -f FILE"));
+        return Err(Failure::usage(
+            "the file has a section [schedule]",
+            "gridctl schedule apply -f FILE",
+        ));
     }
     submit(context, file, args.wait)
 }
@@ -98,19 +111,21 @@ pub(crate) fn submit(context: &Context, mut file: JobFile, wait: bool) -> Result
         context.output.note(format_args!("job {name} submitted{known}"));
         return super::wait(context, &client, &name);
     }
-    let json = json!({"job": name, "existing": answer.get_existing(), "position": answer.get_position()});
+    let json =
+        json!({"job": name, "existing": answer.get_existing(), "position": answer.get_position()});
     context.output.done(format!("job {name} submitted{known}"), &json);
     Ok(())
 }
 
-/// Submits the job of a file, unless the same job exists, even if it has ended. So a script can apply its
-/// files again and again.
+/// Submits the job of a file, unless the same job exists, even if it has ended. So a script can
+/// apply its files again and again.
 pub(crate) fn apply(context: &Context, mut file: JobFile) -> Result<()> {
     let client = context.client()?;
     let bundle = upload(&client, &mut file, context.output)?;
     let spec = file.spec;
     let answer = submit_or_explain(&client, spec, bundle.as_ref(), false, context.output)?;
-    let (name, existing) = (answer.get_job_id(), answer.get_existing());
+    let name = answer.get_job_id();
+    let existing = answer.get_existing();
     let what = if existing { "exists already" } else { "submitted" };
     let json = json!({"job": name, "existing": existing, "position": answer.get_position()});
     context.output.done(format!("job {name} {what}"), &json);
@@ -128,7 +143,7 @@ pub(crate) fn submit_spec(
 ) -> Result<SubmitJobResponse> {
     let answer = submit_or_explain(client, spec, bundle, fail_fast, output)?;
     if answer.get_existing() {
-        existing::check_runs(client, answer.get_job_id())?;
+        name_conflict::check_runs(client, answer.get_job_id())?;
     }
     Ok(answer)
 }
@@ -144,7 +159,7 @@ fn submit_or_explain(
     match send(client, &spec, fail_fast, output) {
         Ok(answer) => Ok(answer),
         Err(error @ ClientError::AlreadyExists(_)) => match client.get_job(spec.get_name()) {
-            Ok(old) => Err(existing::other_spec(client, old.get_job(), &spec, bundle)?),
+            Ok(old) => Err(name_conflict::other_spec(client, old.get_job(), &spec, bundle)?),
             // The name of one of its tasks is taken.
             Err(_) => Err(error.into()),
         },
@@ -160,13 +175,16 @@ pub(crate) fn send(
     output: Output,
 ) -> std::result::Result<SubmitJobResponse, ClientError> {
     warn_if_unplaceable(fail_fast, output, SubmitJobResponse::get_existing, |fail_fast| {
-        let (spec, request_id) = (Some(spec.clone()).into(), raftgrid_client::request_id());
-        let request = SubmitJobRequest { spec, request_id, fail_fast, ..SubmitJobRequest::default() };
+        let spec = Some(spec.clone()).into();
+        let request_id = raftgrid_client::request_id();
+        let request =
+            SubmitJobRequest { spec, request_id, fail_fast, ..SubmitJobRequest::default() };
         client.call(&SUBMIT_JOB, &request, client.config().timeout)
     })
 }
 
-/// Calls `submit` with `fail_fast` first. Unless the user has chosen that, its refusal is only a warning.
+/// Calls `submit` with `fail_fast` first. Unless the user has chosen that, its refusal is only a
+/// warning.
 pub(crate) fn warn_if_unplaceable<T>(
     fail_fast: bool,
     output: Output,
@@ -191,15 +209,21 @@ pub(crate) fn note_unused_gpus(client: &Client, spec: &JobSpec, output: Output) 
         return;
     }
     // The job runs without this note, too.
-    if client.list_nodes().is_ok_and(|nodes| nodes.iter().any(|node| node.get_capacity().gpus > 0)) {
-        output.note(format_args!("the trainers get no GPU; to give each one, use --gpus 1, or gpus = 1 in [task]"));
+    if client.list_nodes().is_ok_and(|nodes| nodes.iter().any(|node| node.get_capacity().gpus > 0))
+    {
+        output.note(format_args!(
+            "the trainers get no GPU; to give each one, use --gpus 1, or gpus = 1 in [task]"
+        ));
     }
 }
 
 fn read(args: &Submit) -> Result<JobFile> {
     let mut file = match (args.file.path(), &args.job_type) {
         (Some(_), Some(_)) => {
-            return Err(Failure::usage("a job file and --type exclude each other", "gridctl job submit FILE.toml"));
+            return Err(Failure::usage(
+                "a job file and --type exclude each other",
+                "gridctl job submit FILE.toml",
+            ));
         }
         (Some(_), None) if !args.words.is_empty() => {
             return Err(Failure::usage(
@@ -208,12 +232,18 @@ fn read(args: &Submit) -> Result<JobFile> {
             ));
         }
         (Some(_), None) if args.folder.is_some() => {
-            return Err(Failure::usage("a job file and --folder exclude each other", "folder = \"DIR\" in the file"));
+            return Err(Failure::usage(
+                "a job file and --folder exclude each other",
+                "folder = \"DIR\" in the file",
+            ));
         }
         (Some(_), None) => args.file.read()?,
-        (None, Some(job_type)) => {
-            args.file.named(by_flags(job_type, &args.words, args.folder.as_deref(), &args.file.settings)?)?
-        }
+        (None, Some(job_type)) => args.file.named(by_flags(
+            job_type,
+            &args.words,
+            args.folder.as_deref(),
+            &args.file.settings,
+        )?)?,
         (None, None) => {
             let hint = "gridctl job submit FILE.toml, or --name N --type command -- PROGRAM";
             return Err(Failure::usage("no job file and no --type is given", hint));
@@ -226,9 +256,17 @@ fn read(args: &Submit) -> Result<JobFile> {
 }
 
 /// Turns the flags into the text of a job file, so that both are checked in the same way.
-fn by_flags(job_type: &str, words: &[String], folder: Option<&Path>, settings: &[String]) -> Result<JobFile> {
+fn by_flags(
+    job_type: &str,
+    words: &[String],
+    folder: Option<&Path>,
+    settings: &[String],
+) -> Result<JobFile> {
     let Some((first, rest)) = words.split_first() else {
-        return Err(Failure::usage(format!("a job of type {job_type} needs words after --"), "-- PROGRAM ARGUMENTS"));
+        return Err(Failure::usage(
+            format!("a job of type {job_type} needs words after --"),
+            "-- PROGRAM ARGUMENTS",
+        ));
     };
     let mut table = toml::Table::new();
     table.insert("type".to_owned(), job_type.into());

@@ -65,10 +65,18 @@ pub struct Train {
     #[structopt(long)]
     pub private: bool,
     /// Who sums the gradients [default: replicas]
-    #[structopt(long, value_name = "WHO", possible_values = &[aggregators::REPLICAS, aggregators::WORKERS])]
+    #[structopt(
+        long,
+        value_name = "WHO",
+        possible_values = &[aggregators::REPLICAS, aggregators::WORKERS]
+    )]
     pub aggregators: Option<String>,
     /// Which machines train [default: same]
-    #[structopt(long, value_name = "KIND", possible_values = &[platforms::SAME, platforms::PORTABLE, platforms::ANY])]
+    #[structopt(
+        long,
+        value_name = "KIND",
+        possible_values = &[platforms::SAME, platforms::PORTABLE, platforms::ANY]
+    )]
     pub platform: Option<String>,
     /// Processes of each trainer, for DDP or FSDP2 on one machine [default: 1]
     #[structopt(long, value_name = "N")]
@@ -116,7 +124,9 @@ pub fn run(context: &Context, args: &Train) -> Result<()> {
         &hex::encode(&submitted.bundle.digest)[..16],
     );
     let json = json!({
-        "job": name, "existing": submitted.existing, "bundle_sha256": hex::encode(&submitted.bundle.digest),
+        "job": name,
+        "existing": submitted.existing,
+        "bundle_sha256": hex::encode(&submitted.bundle.digest),
         "bundle_bytes": submitted.bundle.tar.len(), "bundle_files": submitted.bundle.files,
     });
     context.output.done(sentence, &json);
@@ -131,14 +141,19 @@ pub fn run(context: &Context, args: &Train) -> Result<()> {
 pub(crate) fn check(args: &Train) -> Result<()> {
     let wrong = |what: &str, hint: &str| Err(Failure::usage(what.to_owned(), hint.to_owned()));
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    if args.name.is_empty() || args.name.len() > JOB_NAME_BYTES_MAX || !args.name.chars().all(plain) {
+    if args.name.is_empty() || args.name.len() > JOB_NAME_BYTES_MAX || !args.name.chars().all(plain)
+    {
         let rule = format!(
-            "the name of a job has 1 to {JOB_NAME_BYTES_MAX} of the characters a-z, A-Z, 0-9, `-`, `_` and `.`"
+            "the name of a job has 1 to {JOB_NAME_BYTES_MAX} of the characters a-z, A-Z, 0-9, \
+             `-`, `_` and `.`"
         );
         return wrong(&rule, "--name digits-1");
     }
     if args.shards == 0 || args.trainers == 0 || args.rounds == 0 {
-        return wrong("--shards, --trainers and --rounds must be at least 1", "--shards 6 --trainers 3 --rounds 60");
+        return wrong(
+            "--shards, --trainers and --rounds must be at least 1",
+            "--shards 6 --trainers 3 --rounds 60",
+        );
     }
     if args.quorum.is_some_and(|quorum| quorum == 0 || quorum > args.shards) {
         return wrong(
@@ -162,14 +177,20 @@ pub(crate) fn submit(client: &Client, args: &Train, output: Output) -> Result<Su
     note_unused_gpus(client, &spec, output);
     let at = Instant::now();
     let answer = submit_spec(client, spec, Some(&bundle), args.task.placement.fail_fast, output)?;
-    Ok(Submitted { job_id: answer.get_job_id().to_owned(), at, bundle, existing: answer.get_existing() })
+    Ok(Submitted {
+        job_id: answer.get_job_id().to_owned(),
+        at,
+        bundle,
+        existing: answer.get_existing(),
+    })
 }
 
 /// Returns the artifacts of `--input` by their file names.
 pub(crate) fn inputs(flags: &[String]) -> Result<BTreeMap<&str, &str>> {
     let mut inputs = BTreeMap::new();
     for text in flags {
-        let is_new_file = |(file, _): &(&str, &str)| !file.contains('/') && !inputs.contains_key(file);
+        let is_new_file =
+            |(file, _): &(&str, &str)| !file.contains('/') && !inputs.contains_key(file);
         let Some((file, artifact)) = text.split_once('=').filter(is_new_file) else {
             let hint = "--input tokens.bin=tokens, once for each file name";
             return Err(Failure::usage(format!("invalid input \"{text}\" for --input"), hint));
@@ -185,15 +206,22 @@ fn job_file(args: &Train) -> Result<JobFile> {
     let inputs = inputs(&args.inputs)?;
     let mut file = json!({"type": "train", "folder": folder.display().to_string(), "train": {
         "script": args.script.display().to_string(), "args": args.args, "shards": args.shards,
-        "trainers": args.trainers, "rounds": args.rounds, "quorum": args.quorum.unwrap_or(0), "verify": args.verify,
+        "trainers": args.trainers,
+        "rounds": args.rounds,
+        "quorum": args.quorum.unwrap_or(0),
+        "verify": args.verify,
         "private": args.private, "aggregators": args.aggregators.clone().unwrap_or_default(),
-        "processes": args.processes.unwrap_or(0), "platform": args.platform.clone().unwrap_or_default(),
-        "from": args.from.clone().unwrap_or_default(), "tolerance": args.tolerance, "sites": args.sites,
+        "processes": args.processes.unwrap_or(0),
+        "platform": args.platform.clone().unwrap_or_default(),
+        "from": args.from.clone().unwrap_or_default(),
+        "tolerance": args.tolerance,
+        "sites": args.sites,
     }});
     if !inputs.is_empty() {
         file["train"]["inputs"] = json!(inputs);
     }
-    let text = toml::to_string(&file).map_err(|error| Failure::usage(error.to_string(), "smaller numbers"))?;
+    let text = toml::to_string(&file)
+        .map_err(|error| Failure::usage(error.to_string(), "smaller numbers"))?;
     let mut file = raftgrid_job_files::parse(&text, Path::new(""), &args.settings)?;
     let spec = &mut file.spec;
     spec.set_name(args.name.clone());
@@ -207,7 +235,8 @@ fn job_file(args: &Train) -> Result<JobFile> {
     }
     let mut task = args.task.put(spec.take_task(), Some(folder))?;
     if let Some(retries) = args.retries {
-        (task.max_retries, task.retries_given) = (retries, true);
+        task.max_retries = retries;
+        task.retries_given = true;
     }
     spec.set_task(task);
     Ok(file)
@@ -224,15 +253,20 @@ mod tests {
 
     #[test]
     fn trainers_get_the_flags_of_a_task_and_the_keys_of_a_job_file() {
-        let line = "train src/lib.rs --name a --shards 2 --trainers 2 --rounds 3 --gpus 1 --require zone=a --retries 0 \
-                    --input data.bin=tokens --set task.cpu=2 --set train.config.lr=0.5 -- --fast";
+        let line = "train src/lib.rs --name a --shards 2 --trainers 2 --rounds 3 --gpus 1 \
+                    --require zone=a --retries 0 --input data.bin=tokens --set task.cpu=2 --set \
+                    train.config.lr=0.5 -- --fast";
         let args = Train::from_iter_safe(line.split_whitespace()).expect("it is well formed");
         let spec = job_file(&args).expect("it is complete").spec;
         let task = spec.get_task();
         assert_eq!((task.get_resources().gpus, task.get_resources().cpu_milli), (1, 2_000));
         assert_eq!((task.constraints[0].get_value(), task.retries_given), ("a", true));
-        let data =
-            json!({"script": "lib.rs", "args": ["--fast"], "config": {"lr": 0.5}, "inputs": {"data.bin": "tokens"}});
+        let data = json!({
+            "script": "lib.rs",
+            "args": ["--fast"],
+            "config": {"lr": 0.5},
+            "inputs": {"data.bin": "tokens"},
+        });
         assert_eq!(serde_json::from_slice::<serde_json::Value>(&spec.task_data).ok(), Some(data));
     }
 
@@ -245,13 +279,26 @@ mod tests {
             ("--name digits --shards 6 --trainers 3 --rounds 60 --quorum 7", "--quorum"),
             ("--name digits --shards 6 --trainers 3 --rounds 60 --verify 1.5", "--verify"),
             (
-                "--name digits --shards 6 --trainers 3 --rounds 60 --min-contributions 7 --round-deadline 10s",
+                "--name digits --shards 6 --trainers 3 --rounds 60 --min-contributions 7 \
+                 --round-deadline 10s",
                 "--min-contributions",
             ),
-            ("--name digits --shards 6 --trainers 3 --rounds 60 --min-contributions 4", "--round-deadline"),
-            ("--name digits --shards 6 --trainers 3 --rounds 60 --round-deadline 0", "--round-deadline"),
+            (
+                "--name digits --shards 6 --trainers 3 --rounds 60 --min-contributions 4",
+                "--round-deadline",
+            ),
+            (
+                "--name digits --shards 6 --trainers 3 --rounds 60 --round-deadline 0",
+                "--round-deadline",
+            ),
             ("--name a/b --shards 6 --trainers 3 --rounds 60", "name"),
-            (&format!("--name {} --shards 6 --trainers 3 --rounds 60", "a".repeat(JOB_NAME_BYTES_MAX + 1)), "1 to 64"),
+            (
+                &format!(
+                    "--name {} --shards 6 --trainers 3 --rounds 60",
+                    "a".repeat(JOB_NAME_BYTES_MAX + 1)
+                ),
+                "1 to 64",
+            ),
         ] {
             let failure = check(&args(wrong)).unwrap_err();
             assert_eq!(failure.status(), 2, "{wrong}");

@@ -11,29 +11,41 @@ use raftgrid_proto::v1::{JobSpec, TaskSpec};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::{Output, Progress};
 
-use super::existing::named;
+use super::name_conflict::named;
 use crate::data::local_file;
 
 /// Parts of the names of variables that usually hold a credential.
 const CREDENTIAL_WORDS: [&str; 5] = ["_TOKEN", "_SECRET", "PASSWORD", "API_KEY", "ACCESS_KEY"];
 
-/// Uploads the files of a job, and names their artifacts in its spec. Returns the folder that it packed.
-pub(crate) fn upload(client: &Client, file: &mut JobFile, output: Output) -> Result<Option<Bundle>> {
+/// Uploads the files of a job, and names their artifacts in its spec. Returns the folder that it
+/// packed.
+pub(crate) fn upload(
+    client: &Client,
+    file: &mut JobFile,
+    output: Output,
+) -> Result<Option<Bundle>> {
     let spec = &mut file.spec;
     warn_of_credentials(spec, output);
     for lock in file.folder.iter().flat_map(|folder| needed(spec, &[], folder)) {
         if let Some(package) = requirements::unlocked(&lock) {
-            return Err(Failure::new(format!("{} lacks {package} of its pyproject.toml", lock.display()), "uv lock"));
+            return Err(Failure::new(
+                format!("{} lacks {package} of its pyproject.toml", lock.display()),
+                "uv lock",
+            ));
         }
     }
-    let pack = |folder: &Path| bundle::pack(folder, &needed(spec, &file.scripts, folder), &inputs::local_paths(spec));
+    let pack = |folder: &Path| {
+        bundle::pack(folder, &needed(spec, &file.scripts, folder), &inputs::local_paths(spec))
+    };
     let bundle = file.folder.as_deref().map(pack).transpose()?;
     upload_inputs(client, spec, output)?;
     if let Some((bundle, folder)) = bundle.as_ref().zip(file.folder.as_deref()) {
         let upload = Upload { kind: "bundle".to_owned(), ..Upload::default() };
         let progress = Progress::bytes("uploading", output);
         let stored =
-            client.put_artifact(&upload, &mut Cursor::new(&bundle.tar), &mut |done, all| progress.set(done, all));
+            client.put_artifact(&upload, &mut Cursor::new(&bundle.tar), &mut |done, all| {
+                progress.set(done, all)
+            });
         progress.finish();
         spec.mut_task().set_bundle_artifact(stored?.take_artifact_id());
         spec.set_bundle_digest(bundle.digest.to_vec());
@@ -58,31 +70,50 @@ fn tasks(spec: &JobSpec) -> impl Iterator<Item = &TaskSpec> {
 
 /// The files without which no task can start.
 fn needed(spec: &JobSpec, scripts: &[PathBuf], folder: &Path) -> Vec<PathBuf> {
-    let requirements = tasks(spec).map(TaskSpec::get_requirements_file).filter(|file| !file.is_empty());
+    let requirements =
+        tasks(spec).map(TaskSpec::get_requirements_file).filter(|file| !file.is_empty());
     scripts.iter().cloned().chain(requirements.map(|file| folder.join(file))).collect()
 }
 
 /// Says which folder travels, and what of it doesn't.
 fn describe(bundle: &Bundle, folder: &Path, task: &TaskSpec, output: Output) {
-    let without = if bundle.ignored.is_empty() { "" } else { ", without credentials, generated and ignored files" };
+    let without = if bundle.ignored.is_empty() {
+        ""
+    } else {
+        ", without credentials, generated and ignored files"
+    };
     let has_list = folder.join("requirements.txt").is_file();
-    let (folder, ignored) = (folder.display(), named(bundle.ignored.clone()));
-    output.note(format_args!("the tasks get the folder {folder} ({} files){without}{ignored}", bundle.files));
+    let folder = folder.display();
+    let ignored = named(bundle.ignored.clone());
+    output.note(format_args!(
+        "the tasks get the folder {folder} ({} files){without}{ignored}",
+        bundle.files
+    ));
     if !task.requirements_file.is_empty() {
         output.note(format_args!("they get the packages of its {}", task.requirements_file));
     }
-    if task.requirements.is_empty() && task.requirements_file.is_empty() && task.image.is_empty() && has_list {
-        output.note("they use the packages of the worker; for those of the folder: --requirements requirements.txt");
+    if task.requirements.is_empty()
+        && task.requirements_file.is_empty()
+        && task.image.is_empty()
+        && has_list
+    {
+        output.note(
+            "they use the packages of the worker; for those of the folder: \
+                     --requirements requirements.txt",
+        );
     }
     for path in &bundle.left_out {
-        output.note(format_args!("warning: {} is left out: it is no file or folder", path.display()));
+        output
+            .note(format_args!("warning: {} is left out: it is no file or folder", path.display()));
     }
 }
 
 fn warn_of_credentials(spec: &JobSpec, output: Output) {
     for name in tasks(spec).flat_map(|task| &task.env).map(|variable| variable.get_key()) {
         if CREDENTIAL_WORDS.iter().any(|word| name.ends_with(word)) {
-            output.note(format_args!("warning: all who may read the job see {name}; use gridctl secret put {name}"));
+            output.note(format_args!(
+                "warning: all who may read the job see {name}; use gridctl secret put {name}"
+            ));
         }
     }
 }

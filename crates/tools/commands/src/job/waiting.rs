@@ -7,7 +7,9 @@ use std::thread;
 use std::time::Duration;
 
 use raftgrid_client::Client;
-use raftgrid_proto::v1::{GetJobResponse, JobPhase, NodeStatus, OpenRound, StateResponse, Task, TaskStatus};
+use raftgrid_proto::v1::{
+    GetJobResponse, JobPhase, NodeStatus, OpenRound, StateResponse, Task, TaskStatus,
+};
 use raftgrid_terminal::output::{Output, ago, word};
 
 /// Time between two looks. Most jobs start earlier than the first.
@@ -20,7 +22,8 @@ pub(crate) struct WaitingReasons {
 
 impl WaitingReasons {
     pub(crate) fn start(client: Client, job: String, output: Output) -> Self {
-        let (mut told, mut rounds) = (String::new(), RoundWatch::default());
+        let mut told = String::new();
+        let mut rounds = RoundWatch::default();
         Self::repeat(move || {
             let Ok(answer) = client.get_job(&job) else { return };
             let reason = if is_running(&answer) && held_up(&answer).is_none() {
@@ -38,7 +41,9 @@ impl WaitingReasons {
     pub(crate) fn for_task(client: Client, id: String, output: Output) -> Self {
         let mut told = String::new();
         Self::repeat(move || {
-            if client.get_task(&id).is_ok_and(|task| task.get_status() == TaskStatus::PENDING || is_held_up(&task))
+            if client
+                .get_task(&id)
+                .is_ok_and(|task| task.get_status() == TaskStatus::PENDING || is_held_up(&task))
                 && let Some(reason) = if_new(&mut told, task_reason(&client, &id))
             {
                 output.note(reason);
@@ -68,9 +73,11 @@ impl Drop for WaitingReasons {
     }
 }
 
-/// Returns the reason unless it repeats the last one. Ignores numbers, such as the time that is left.
+/// Returns the reason unless it repeats the last one. Ignores numbers, such as the time that is
+/// left.
 fn if_new(told: &mut String, reason: Option<String>) -> Option<String> {
-    let words = reason.as_deref().unwrap_or_default().replace(|letter: char| letter.is_ascii_digit(), "");
+    let words =
+        reason.as_deref().unwrap_or_default().replace(|letter: char| letter.is_ascii_digit(), "");
     let is_new = words != *told;
     *told = words;
     reason.filter(|_| is_new)
@@ -95,20 +102,25 @@ impl RoundWatch {
     fn is_stuck(&mut self, round: &OpenRound) -> bool {
         let progress = Some((round.get_round(), round.get_accepted()));
         if self.progress != progress {
-            (self.progress, self.looks) = (progress, 0);
+            self.progress = progress;
+            self.looks = 0;
             return false;
         }
         self.looks += 1;
         if self.looks < self.interval {
             return false;
         }
-        (self.looks, self.interval) = (0, self.interval.saturating_mul(2));
+        self.looks = 0;
+        self.interval = self.interval.saturating_mul(2);
         true
     }
 }
 
 fn is_running(answer: &GetJobResponse) -> bool {
-    answer.get_tasks().iter().any(|task| matches!(task.get_status(), TaskStatus::ASSIGNED | TaskStatus::RUNNING))
+    answer
+        .get_tasks()
+        .iter()
+        .any(|task| matches!(task.get_status(), TaskStatus::ASSIGNED | TaskStatus::RUNNING))
         && answer.get_job().get_phase() != JobPhase::JOB_PAUSED
 }
 
@@ -123,9 +135,13 @@ fn held_up(answer: &GetJobResponse) -> Option<&Task> {
 
 /// Returns what the job waits for, or `None` if its tasks run and it doesn't train.
 pub(crate) fn reason(client: &Client, answer: &GetJobResponse) -> Option<String> {
-    let (job, message) = (answer.get_job().get_job_id(), answer.get_job());
+    let job = answer.get_job().get_job_id();
+    let message = answer.get_job();
     if message.get_phase() == JobPhase::JOB_PAUSED {
-        return Some(format!("paused ({}); continue with: gridctl job resume {job}", message.get_reason()));
+        return Some(format!(
+            "paused ({}); continue with: gridctl job resume {job}",
+            message.get_reason()
+        ));
     }
     if !message.waiting_task.is_empty() {
         return task_reason(client, &message.waiting_task);
@@ -139,24 +155,34 @@ pub(crate) fn reason(client: &Client, answer: &GetJobResponse) -> Option<String>
     task_reason(client, longest_waiting(answer)?.get_task_id())
 }
 
-/// A task that has had no node yet is more likely the cause than one that waits for its next attempt.
+/// A task that has had no node yet is more likely the cause than one that waits for its next
+/// attempt.
 fn longest_waiting(answer: &GetJobResponse) -> Option<&Task> {
-    answer.get_tasks().iter().filter(|task| task.get_status() == TaskStatus::PENDING).min_by_key(|task| task.attempt)
+    answer
+        .get_tasks()
+        .iter()
+        .filter(|task| task.get_status() == TaskStatus::PENDING)
+        .min_by_key(|task| task.attempt)
 }
 
 fn task_reason(client: &Client, id: &str) -> Option<String> {
     let why = client.explain_task(id).ok()?;
     let reasons = why.get_reasons().iter().map(String::as_str);
-    let all: Vec<&str> = std::iter::once(why.get_summary()).chain(reasons).filter(|text| !text.is_empty()).collect();
+    let all: Vec<&str> =
+        std::iter::once(why.get_summary()).chain(reasons).filter(|text| !text.is_empty()).collect();
     Some(format!("task {id}: {}{}", all.join("; "), disk_reason(client)))
 }
 
 /// Returns a clause to append if a replica refuses new data. Otherwise it is empty.
 fn disk_reason(client: &Client) -> String {
-    let mut states: Vec<_> = client.cluster_states().into_iter().filter_map(|(_, state)| state.ok()).collect();
+    let mut states: Vec<_> =
+        client.cluster_states().into_iter().filter_map(|(_, state)| state.ok()).collect();
     // Only the leader knows about the other disks, and the endpoints may not include it.
     if !states.iter().any(is_leader) {
-        let address = states.iter().map(StateResponse::get_leader_address).find(|address| !address.is_empty());
+        let address = states
+            .iter()
+            .map(StateResponse::get_leader_address)
+            .find(|address| !address.is_empty());
         let leader = address.and_then(|address| client.cluster_state(address).ok());
         states.extend(leader);
     }
@@ -171,10 +197,13 @@ fn is_leader(state: &StateResponse) -> bool {
 fn disk_text(states: &[StateResponse]) -> String {
     let full = || states.iter().filter(|state| state.get_lacks_disk_space());
     if full().any(is_leader) {
-        return "; disks of the replicas are almost full: free space there, or delete jobs and artifacts".to_owned();
+        return "; disks of the replicas are almost full: free space there, or delete jobs and \
+                artifacts"
+            .to_owned();
     }
     let ids: BTreeSet<u64> = full().map(StateResponse::get_node_id).collect();
-    let clauses: Vec<_> = ids.iter().map(|id| format!("; the disk of replica {id} is almost full")).collect();
+    let clauses: Vec<_> =
+        ids.iter().map(|id| format!("; the disk of replica {id} is almost full")).collect();
     clauses.concat()
 }
 
@@ -186,8 +215,13 @@ pub(crate) fn round_reason(client: &Client, answer: &GetJobResponse) -> Option<S
         return task_reason(client, task.get_task_id());
     }
     let running = answer.get_tasks().iter().find(|task| task.get_status() == TaskStatus::RUNNING);
-    let awaited = round.get_missing().iter().map(|missing| missing.get_task_id()).find(|id| !id.is_empty());
-    let trainer = if round.get_missing().is_empty() { running.map(|task| task.get_task_id()) } else { awaited };
+    let awaited =
+        round.get_missing().iter().map(|missing| missing.get_task_id()).find(|id| !id.is_empty());
+    let trainer = if round.get_missing().is_empty() {
+        running.map(|task| task.get_task_id())
+    } else {
+        awaited
+    };
     let why = trainer.and_then(|id| client.explain_task(id).ok()).unwrap_or_default();
     Some(round_text(answer, round, why.get_round_problem()) + &disk_reason(client))
 }
@@ -202,7 +236,9 @@ fn round_text(answer: &GetJobResponse, round: &OpenRound, problem: &str) -> Stri
             status => format!(", which is {}", word(status, "")),
         };
         let trainer = match missing.get_task_id() {
-            "" if !missing.refusal.is_empty() => format!("another trainer, after a refusal {}", missing.refusal),
+            "" if !missing.refusal.is_empty() => {
+                format!("another trainer, after a refusal {}", missing.refusal)
+            }
             "" => "a trainer that is free".to_owned(),
             task_id => format!("{task_id} on node {}{status}", missing.get_node_id()),
         };
@@ -213,7 +249,8 @@ fn round_text(answer: &GetJobResponse, round: &OpenRound, problem: &str) -> Stri
         return format!("submitted {began}, waits for the first model from {trainer}");
     }
     let rounds = answer.get_job().get_spec().get_train().get_rounds();
-    let (accepted, quorum) = (round.get_accepted(), round.get_quorum());
+    let accepted = round.get_accepted();
+    let quorum = round.get_quorum();
     let head = format!(
         "round {}/{rounds} began {began} and has {accepted} of {quorum} gradients; it waits for",
         round.get_round() + 1
@@ -222,7 +259,9 @@ fn round_text(answer: &GetJobResponse, round: &OpenRound, problem: &str) -> Stri
         return format!("{head} space for the missing ones: {problem}");
     }
     if !problem.is_empty() {
-        return format!("{head} the leader, which failed to commit the model and tries again: {problem}");
+        return format!(
+            "{head} the leader, which failed to commit the model and tries again: {problem}"
+        );
     }
     if by_trainer.is_empty() {
         return format!("{head} the leader, which computes the model");
@@ -247,7 +286,8 @@ mod tests {
     #[test]
     fn a_round_without_progress_is_reported_less_and_less_often() {
         let mut watch = RoundWatch::default();
-        let mut looks = |round: OpenRound, times: u32| (0..times).filter(|_| watch.is_stuck(&round)).count();
+        let mut looks =
+            |round: OpenRound, times: u32| (0..times).filter(|_| watch.is_stuck(&round)).count();
         assert_eq!(looks(round(0, 1), 1), 0, "the first look");
         assert_eq!(looks(round(0, 1), 1), 1);
         assert_eq!(looks(round(0, 2), 2), 0, "it goes on");
@@ -286,9 +326,13 @@ mod tests {
         let mut open = round(7, 1);
         let text = round_text(&answer, &open, "");
         assert!(
-            text.starts_with("round 8/60 began") && text.ends_with("waits for the leader, which computes the model")
+            text.starts_with("round 8/60 began")
+                && text.ends_with("waits for the leader, which computes the model")
         );
-        assert!(round_text(&answer, &open, "the disks are full").ends_with("tries again: the disks are full"));
+        assert!(
+            round_text(&answer, &open, "the disks are full")
+                .ends_with("tries again: the disks are full")
+        );
         open.missing = vec![
             missing(0, "d/trainer-1", NodeStatus::UNKNOWN),
             missing(2, "", NodeStatus::HEALTHY),
@@ -301,6 +345,9 @@ mod tests {
         assert!(text.ends_with(end), "{text}");
         open.missing[1].refusal = "on node b (not finite)".to_owned();
         let text = round_text(&answer, &open, "");
-        assert!(text.contains("shard 2 from another trainer, after a refusal on node b (not finite)"), "{text}");
+        assert!(
+            text.contains("shard 2 from another trainer, after a refusal on node b (not finite)"),
+            "{text}"
+        );
     }
 }

@@ -82,7 +82,10 @@ pub fn run(context: &Context, command: Dev) -> Result<()> {
             let state = DevState::expect(&directory)?;
             let (text, ready_ms) = match state.shortage() {
                 Some(_) => (format!("started {name}, but it is not ready"), None),
-                None => (format!("started {name}, ready after {} ms", thousands(ms)), u64::try_from(ms).ok()),
+                None => (
+                    format!("started {name}, ready after {} ms", thousands(ms)),
+                    u64::try_from(ms).ok(),
+                ),
             };
             context.output.done(text, &json!({"started": name, "ready_ms": ready_ms}));
             if let Some(down) = state.down() {
@@ -93,7 +96,10 @@ pub fn run(context: &Context, command: Dev) -> Result<()> {
         Dev::Down => {
             let count = down(&directory)?;
             let json = json!({"ended": count});
-            context.output.done(format!("{count} processes ended; the data stays in {}", directory.display()), &json);
+            context.output.done(
+                format!("{count} processes ended; the data stays in {}", directory.display()),
+                &json,
+            );
             Ok(())
         }
     }
@@ -106,7 +112,12 @@ fn killed_text(killed: &Killed) -> String {
         text.push_str(&format!(", the leader of term {term}"));
     }
     if let Some((next, ms)) = &killed.successor {
-        text.push_str(&format!("; {} leads in term {} after {} ms", next.name, next.term, thousands(*ms)));
+        text.push_str(&format!(
+            "; {} leads in term {} after {} ms",
+            next.name,
+            next.term,
+            thousands(*ms)
+        ));
     }
     // A worker doesn't help the replicas.
     if let Some(shortage) = killed.shortage.as_ref().filter(|_| name.starts_with("controld")) {
@@ -131,10 +142,14 @@ fn up(context: &Context, directory: &Path, args: &Up) -> Result<()> {
     // Check the flags before anything runs. After the first start, every failure stops the cluster.
     if let Some(python) = python_of_workers(directory, args)? {
         // An interpreter that is gone counts, too: the replicas don't need it.
-        if launch::missing_modules(&python, &["raftgrid"]).map_or(true, |missing| !missing.is_empty()) {
+        if launch::missing_modules(&python, &["raftgrid"])
+            .map_or(true, |missing| !missing.is_empty())
+        {
             let python = python.display();
             let hint = "make deps, or --python FILE";
-            context.output.note(format_args!("{python} has no package raftgrid: train tasks will fail; try: {hint}"));
+            context.output.note(format_args!(
+                "{python} has no package raftgrid: train tasks will fail; try: {hint}"
+            ));
         }
     }
     let state = start(directory, args, &interrupt)?;
@@ -148,7 +163,9 @@ fn up(context: &Context, directory: &Path, args: &Up) -> Result<()> {
     };
     show(context.output, &state.0, &ready);
     note_dashboard(context.output, &state.0);
-    context.output.note("gridctl dev kill NODE kills a process, and gridctl dev restart NODE starts it again");
+    context.output.note(
+        "gridctl dev kill NODE kills a process, and gridctl dev restart NODE starts it again",
+    );
     if args.detach {
         return Ok(());
     }
@@ -170,19 +187,25 @@ fn plan(args: &Up) -> Result<ClusterSpec> {
     Ok(plan)
 }
 
-/// The interpreter that the workers will use: a cluster that was stopped keeps its own. None if there
-/// are no workers. Fails if the cluster can't be started.
+/// The interpreter that the workers will use: a cluster that was stopped keeps its own. None if
+/// there are no workers. Fails if the cluster can't be started.
 fn python_of_workers(directory: &Path, args: &Up) -> Result<Option<PathBuf>> {
     let plan = plan(args)?;
     match DevState::load(directory)? {
-        Some(state) => Ok(launch::python_of(&resume(directory, state, args, &plan)?).map(Path::to_owned)),
+        Some(state) => {
+            Ok(launch::python_of(&resume(directory, state, args, &plan)?).map(Path::to_owned))
+        }
         None => Ok(Some(plan.python).filter(|_| plan.workers > 0)),
     }
 }
 
 /// Starts a new cluster, or one that was stopped. Doesn't wait until the processes are ready; see
 /// [`ready`].
-pub(crate) fn start(directory: &Path, args: &Up, interrupt: &Interrupt) -> Result<(DevState, Instant)> {
+pub(crate) fn start(
+    directory: &Path,
+    args: &Up,
+    interrupt: &Interrupt,
+) -> Result<(DevState, Instant)> {
     let plan = plan(args)?;
     let _lock = Lock::take(directory)?;
     let mut state = match DevState::load(directory)? {
@@ -191,7 +214,8 @@ pub(crate) fn start(directory: &Path, args: &Up, interrupt: &Interrupt) -> Resul
     };
     let begin = Instant::now();
     for index in 0..state.nodes.len() {
-        let started = interrupt.check().and_then(|()| launch::start(directory, &mut state.nodes[index]));
+        let started =
+            interrupt.check().and_then(|()| launch::start(directory, &mut state.nodes[index]));
         // Saved after each start, so that `dev down` finds the processes even if this gridctl is
         // killed.
         state.save(directory)?;
@@ -204,20 +228,30 @@ pub(crate) fn start(directory: &Path, args: &Up, interrupt: &Interrupt) -> Resul
 }
 
 /// Checks that an existing cluster is stopped and has the requested size.
-fn resume(directory: &Path, mut state: DevState, args: &Up, plan: &ClusterSpec) -> Result<DevState> {
+fn resume(
+    directory: &Path,
+    mut state: DevState,
+    args: &Up,
+    plan: &ClusterSpec,
+) -> Result<DevState> {
     let here = directory.display();
     if state.nodes.iter().any(Node::alive) || !family(directory, &[]).is_empty() {
-        let shortage = state.shortage().map(|shortage| format!(", but {shortage}")).unwrap_or_default();
+        let shortage =
+            state.shortage().map(|shortage| format!(", but {shortage}")).unwrap_or_default();
         let cause = format!("the cluster of {here} is up already{shortage}");
         return Err(Failure::new(cause, "gridctl dev status, gridctl dev down, or another --dir"));
     }
-    let (replicas, workers) = (state.replicas().count(), state.workers().count());
-    let differs = |wanted: Option<u32>, has: usize| wanted.is_some_and(|wanted| wanted as usize != has);
+    let replicas = state.replicas().count();
+    let workers = state.workers().count();
+    let differs =
+        |wanted: Option<u32>, has: usize| wanted.is_some_and(|wanted| wanted as usize != has);
     if differs(args.replicas, replicas) || differs(args.workers, workers) {
         let cause = format!("{here} holds a cluster of {replicas} replicas and {workers} workers");
         return Err(Failure::new(
             cause,
-            format!("gridctl dev up without --replicas and --workers, another --dir, or rm -r {here}"),
+            format!(
+                "gridctl dev up without --replicas and --workers, another --dir, or rm -r {here}"
+            ),
         ));
     }
     if args.python.is_some() {
@@ -228,7 +262,10 @@ fn resume(directory: &Path, mut state: DevState, args: &Up, plan: &ClusterSpec) 
 
 /// Waits until all nodes are ready. Returns the milliseconds since the start, in the order of the
 /// nodes.
-pub(crate) fn ready((state, begin): &(DevState, Instant), interrupt: &Interrupt) -> Result<Vec<u128>> {
+pub(crate) fn ready(
+    (state, begin): &(DevState, Instant),
+    interrupt: &Interrupt,
+) -> Result<Vec<u128>> {
     let replicas: Vec<&Node> = state.replicas().collect();
     let mut ready = launch::wait_replicas(&replicas, *begin, interrupt)?;
     ready.extend(launch::wait_workers(state, *begin, interrupt)?);
@@ -237,7 +274,8 @@ pub(crate) fn ready((state, begin): &(DevState, Instant), interrupt: &Interrupt)
 
 /// Prints the nodes with their addresses and the time that each took.
 pub(crate) fn show(output: Output, state: &DevState, ready: &[u128]) {
-    let (mut rows, mut items) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut items = Vec::new();
     for (node, ms) in state.nodes.iter().zip(ready) {
         let pid = node.process.as_ref().map_or(0, |process| process.pid);
         let address = node.client_address().unwrap_or_default();
@@ -245,7 +283,8 @@ pub(crate) fn show(output: Output, state: &DevState, ready: &[u128]) {
         let ms = u64::try_from(*ms).unwrap_or(u64::MAX);
         items.push(json!({"name": node.name, "endpoint": address, "pid": pid, "ready_ms": ms}));
     }
-    let json = json!({"endpoints": state.endpoints(), "dashboard": state.dashboard(), "nodes": items});
+    let json =
+        json!({"endpoints": state.endpoints(), "dashboard": state.dashboard(), "nodes": items});
     output.show(&["node", "endpoint", "pid", "ready ms"], rows, &json);
 }
 
@@ -267,7 +306,11 @@ fn foreground(context: &Context, directory: &Path, interrupt: &Interrupt) -> Res
         let dead = state.nodes.iter().filter(|node| node.process.is_some() && !node.alive());
         for node in dead {
             if !reported.contains(&node.name) {
-                context.output.note(format_args!("{}; or: gridctl dev restart {}", launch::ended(node), node.name));
+                context.output.note(format_args!(
+                    "{}; or: gridctl dev restart {}",
+                    launch::ended(node),
+                    node.name
+                ));
                 reported.push(node.name.clone());
             }
         }
@@ -286,8 +329,11 @@ fn status(context: &Context, directory: &Path) -> Result<()> {
     let state = DevState::expect(directory)?;
     let client = asker(&state)?;
     let leads = leader(&state, &client);
-    let answers = |node: &Node| node.client_address().is_some_and(|address| client.cluster_state(address).is_ok());
-    let (mut rows, mut items) = (Vec::new(), Vec::new());
+    let answers = |node: &Node| {
+        node.client_address().is_some_and(|address| client.cluster_state(address).is_ok())
+    };
+    let mut rows = Vec::new();
+    let mut items = Vec::new();
     for node in &state.nodes {
         let alive = node.alive();
         let leader = leads.as_ref().is_some_and(|leader| leader.name == node.name);
@@ -304,12 +350,24 @@ fn status(context: &Context, directory: &Path) -> Result<()> {
         let shown = pid.map(|pid| pid.to_string()).unwrap_or_default();
         let metrics = node.metrics();
         let page = metrics.clone().unwrap_or_default();
-        rows.push(vec![node.name.clone(), role.to_owned(), address.to_owned(), shown, page, log.clone()]);
+        rows.push(vec![
+            node.name.clone(),
+            role.to_owned(),
+            address.to_owned(),
+            shown,
+            page,
+            log.clone(),
+        ]);
         items.push(json!({"name": node.name, "state": role, "endpoint": address, "pid": pid, "metrics": metrics,
             "log": log}));
     }
     let leads = leads.map(|leader| json!({"name": leader.name, "term": leader.term}));
-    let json = json!({"leader": leads, "endpoints": state.endpoints(), "dashboard": state.dashboard(), "nodes": items});
+    let json = json!({
+        "leader": leads,
+        "endpoints": state.endpoints(),
+        "dashboard": state.dashboard(),
+        "nodes": items,
+    });
     context.output.show(&["node", "state", "endpoint", "pid", "metrics", "log"], rows, &json);
     note_dashboard(context.output, &state);
     if let Some(down) = state.down() {
@@ -348,7 +406,10 @@ mod tests {
     fn the_python_that_is_checked_is_that_of_the_workers() {
         let python = |folder: &tempfile::TempDir, args: &Up| python_of_workers(folder.path(), args);
         let stopped = saved(None);
-        assert_eq!(python(&stopped, &up(None, 1)).expect("stopped"), Some(PathBuf::from("/old/python")));
+        assert_eq!(
+            python(&stopped, &up(None, 1)).expect("stopped"),
+            Some(PathBuf::from("/old/python"))
+        );
         let given = python(&stopped, &up(Some("/bin/sh"), 1)).expect("stopped");
         assert_eq!(given, Some(PathBuf::from("/bin/sh")));
         let empty = tempfile::tempdir().expect("a temporary directory");
@@ -361,12 +422,22 @@ mod tests {
     #[test]
     fn a_kill_that_leaves_no_majority_names_the_command_that_helps() {
         let process = Process::from_pid(std::process::id().cast_signed()).expect("it runs");
-        let shortage = Some("no majority of the replicas is running (1 of 3), so the cluster waits".to_owned());
-        let mut killed =
-            Killed { name: "controld-2".to_owned(), process, term: Some(3), successor: None, shortage: None };
+        let shortage = Some(
+            "no majority of the replicas is running (1 of 3), so the cluster waits".to_owned(),
+        );
+        let mut killed = Killed {
+            name: "controld-2".to_owned(),
+            process,
+            term: Some(3),
+            successor: None,
+            shortage: None,
+        };
         assert!(killed_text(&killed).ends_with("the leader of term 3"));
         killed.shortage = shortage;
         let text = killed_text(&killed);
-        assert!(text.contains("(1 of 3), so the cluster waits; gridctl dev restart controld-2 starts"), "{text}");
+        assert!(
+            text.contains("(1 of 3), so the cluster waits; gridctl dev restart controld-2 starts"),
+            "{text}"
+        );
     }
 }

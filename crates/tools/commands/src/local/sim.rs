@@ -20,7 +20,12 @@ pub struct Sim {
     #[structopt(long, default_value = "1", value_name = "K")]
     pub seeds: u64,
     /// Replicas at the start: 1, 2, 3, 5 or 7 [default: 1, 3 or 5, by seed]
-    #[structopt(long, possible_values = &["1", "2", "3", "5", "7"], hide_possible_values = true, value_name = "N")]
+    #[structopt(
+        long,
+        possible_values = &["1", "2", "3", "5", "7"],
+        hide_possible_values = true,
+        value_name = "N"
+    )]
     pub nodes: Option<u64>,
     /// Run until N tasks were submitted, instead of for a fixed time
     #[structopt(long, default_value = "0", hide_default_value = true, value_name = "N")]
@@ -36,14 +41,19 @@ pub fn run(args: &Sim) -> Result<()> {
     }
     let started = Instant::now();
     let print = |report: &Report| output::line(failed(report, args));
-    let (first, count, nodes, tasks) = (args.seed, args.seeds, args.nodes, args.tasks);
+    let first = args.seed;
+    let count = args.seeds;
+    let nodes = args.nodes;
+    let tasks = args.tasks;
     let summary = run_many(Many { first, count, nodes, tasks, failures_max: FAILURES_MAX }, &print);
     let real = started.elapsed().as_secs_f64();
     let virtual_s = summary.virtual_us as f64 / 1e6;
-    let counts: Vec<String> = summary.counts.iter().map(|(what, count)| format!("{what} {count}")).collect();
+    let counts: Vec<String> =
+        summary.counts.iter().map(|(what, count)| format!("{what} {count}")).collect();
     output::line(format!("counts: {}", counts.join(", ")));
     output::line(format!(
-        "{} seeds, {} failed; {virtual_s:.0} s of virtual time in {real:.1} s ({:.0} times as fast), {} events, {} entries",
+        "{} seeds, {} failed; {virtual_s:.0} s of virtual time in {real:.1} s ({:.0} times as \
+         fast), {} events, {} entries",
         summary.runs,
         summary.failed.len(),
         virtual_s / real.max(1e-9),
@@ -73,9 +83,16 @@ fn trace(args: &Sim) -> Result<()> {
     for seed in args.seed..args.seed + args.seeds {
         let nodes = args.nodes.unwrap_or(nodes_of(seed));
         let tasks = args.tasks;
-        let report =
-            raftgrid_simulator::run(Options { seed, nodes, tasks, sink: Some(Box::new(|line| output::line(line))) });
-        output::line(format!("seed {seed} nodes {nodes}: hash {:016x}, {} events", report.hash, report.events));
+        let report = raftgrid_simulator::run(Options {
+            seed,
+            nodes,
+            tasks,
+            sink: Some(Box::new(|line| output::line(line))),
+        });
+        output::line(format!(
+            "seed {seed} nodes {nodes}: hash {:016x}, {} events",
+            report.hash, report.events
+        ));
         for violation in &report.violations {
             output::line(format!("violation: {violation}"));
         }
@@ -88,6 +105,7 @@ fn trace(args: &Sim) -> Result<()> {
 }
 
 fn failure(seeds: u64) -> Failure {
-    let hint = "replay a failing seed with --trace, and read the last events (docs/how-to/run-the-campaigns.md)";
+    let hint = "replay a failing seed with --trace, and read the last events \
+                (docs/how-to/run-the-campaigns.md)";
     Failure::new(format!("{seeds} seeds failed"), hint)
 }

@@ -17,7 +17,9 @@ pub(crate) fn brief(text: &str) -> String {
         Ok(Value::Object(fields)) => {
             let pairs: Vec<String> = fields
                 .iter()
-                .map(|(name, value)| format!("{name}: {}", cut(&value.to_string(), VALUE_CHARS_MAX)))
+                .map(|(name, value)| {
+                    format!("{name}: {}", cut(&value.to_string(), VALUE_CHARS_MAX))
+                })
                 .collect();
             pairs.join(", ")
         }
@@ -49,11 +51,17 @@ mod tests {
     #[test]
     fn a_long_value_hides_no_other() {
         let text = json!({"log": "x".repeat(500), "loss": 0.25}).to_string();
-        assert_eq!(brief(&text), format!("log: \"{}…, loss: 0.25 (-o json shows all)", "x".repeat(39)));
+        assert_eq!(
+            brief(&text),
+            format!("log: \"{}…, loss: 0.25 (-o json shows all)", "x".repeat(39))
+        );
     }
 
     #[test]
     fn any_other_text_is_cut_between_characters() {
-        assert_eq!(brief(&"é".repeat(500)), format!("{}… (-o json shows all)", "é".repeat(TEXT_CHARS_MAX)));
+        assert_eq!(
+            brief(&"é".repeat(500)),
+            format!("{}… (-o json shows all)", "é".repeat(TEXT_CHARS_MAX))
+        );
     }
 }

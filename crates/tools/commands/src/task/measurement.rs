@@ -8,7 +8,10 @@ use serde_json::{Value, json};
 pub(crate) fn text(measurement: Option<&Measurement>) -> String {
     let Some(it) = measurement else { return String::new() };
     let mut parts = vec![format!("{:.1} s of processor time", it.cpu_ms as f64 / 1_000.0)];
-    parts.extend((it.memory_peak_bytes > 0).then(|| format!("up to {} of memory", HumanBytes(it.memory_peak_bytes))));
+    parts.extend(
+        (it.memory_peak_bytes > 0)
+            .then(|| format!("up to {} of memory", HumanBytes(it.memory_peak_bytes))),
+    );
     if it.gpu_samples > 0 {
         parts.push(format!("GPU load {} %", it.gpu_mean_percent));
         parts.push(format!("up to {} of GPU memory", HumanBytes(it.gpu_memory_peak_bytes)));

@@ -10,7 +10,8 @@ pub(crate) mod task_table;
 
 use raftgrid_client::Client;
 use raftgrid_proto::v1::{
-    ExplainTaskResponse, ListTasksRequest, RetryTaskRequest, Task as TaskMessage, TaskStatus, TimelineEvent,
+    ExplainTaskResponse, ListTasksRequest, RetryTaskRequest, Task as TaskMessage, TaskStatus,
+    TimelineEvent,
 };
 use raftgrid_rpc::methods::RETRY_TASK;
 use raftgrid_terminal::failure::{Failure, Result};
@@ -81,7 +82,11 @@ pub struct Id {
 #[derive(Clone, Debug, StructOpt)]
 pub struct Ls {
     /// Status of the tasks
-    #[structopt(long, possible_values = &["pending", "assigned", "running", "completed", "failed"], value_name = "STATUS")]
+    #[structopt(
+        long,
+        possible_values = &["pending", "assigned", "running", "completed", "failed"],
+        value_name = "STATUS"
+    )]
     pub status: Option<String>,
     /// Job of the tasks
     #[structopt(long, value_name = "NAME")]
@@ -138,7 +143,10 @@ pub fn run(context: &Context, command: Task) -> Result<()> {
             let mut request = RetryTaskRequest::new();
             request.set_task_id(id.clone());
             request.set_request_id(raftgrid_client::request_id());
-            let task = context.client()?.call(&RETRY_TASK, &request, context.global.timeout())?.take_task();
+            let task = context
+                .client()?
+                .call(&RETRY_TASK, &request, context.global.timeout())?
+                .take_task();
             context.output.done(retried(&id, &task), &task_table::json(&task));
             Ok(())
         }
@@ -161,7 +169,8 @@ fn describe(context: &Context, id: &str) -> Result<()> {
 
 /// Prints a task. With an explanation, also why it waits and its timeline.
 fn show(context: &Context, task: &TaskMessage, explanation: Option<&ExplainTaskResponse>) {
-    let used = explanation.map_or(&task.measurement, |explanation| &explanation.measurement).as_ref();
+    let used =
+        explanation.map_or(&task.measurement, |explanation| &explanation.measurement).as_ref();
     let pairs = vec![
         ("task", task.get_task_id().to_owned()),
         ("type", task.get_task_type().to_owned()),
@@ -198,7 +207,8 @@ fn explanation_text(answer: &ExplainTaskResponse) -> String {
     let begin = answer.get_timeline().first().map_or(0, TimelineEvent::get_at_ms);
     for event in answer.get_timeline() {
         let after_ms = event.get_at_ms().saturating_sub(begin);
-        let mut line = format!("  {:>8}.{:03} s  {}", after_ms / 1_000, after_ms % 1_000, event.get_what());
+        let mut line =
+            format!("  {:>8}.{:03} s  {}", after_ms / 1_000, after_ms % 1_000, event.get_what());
         if event.get_attempt() > 0 {
             line.push_str(&format!(", attempt {} on {}", event.get_attempt(), event.get_node_id()));
         }
@@ -248,7 +258,9 @@ fn list(context: &Context, args: Ls) -> Result<()> {
     let json = Value::Array(tasks.iter().map(task_table::json).collect());
     context.output.show(task_table::HEADERS, tasks.iter().map(task_table::row).collect(), &json);
     if more {
-        context.output.note(format_args!("there are more than {} tasks; try: --limit N", args.limit));
+        context
+            .output
+            .note(format_args!("there are more than {} tasks; try: --limit N", args.limit));
     }
     Ok(())
 }
@@ -276,7 +288,8 @@ fn print_log(client: &Client, id: &str, attempt: Option<u32>, follow: bool) -> R
     let mut end = 0;
     client.stream_logs(id, attempt, 0, follow, &mut |chunk| {
         if chunk.get_truncated() || chunk.get_offset() > end {
-            raw(format!("[no replica that answers has bytes {end} to {}]\n", chunk.get_offset()).as_bytes());
+            raw(format!("[no replica that answers has bytes {end} to {}]\n", chunk.get_offset())
+                .as_bytes());
         }
         end = chunk.get_offset() + chunk.get_data().len() as u64;
         raw(chunk.get_data());
@@ -289,11 +302,18 @@ fn print_log(client: &Client, id: &str, attempt: Option<u32>, follow: bool) -> R
 fn without_log(context: &Context, client: &Client, id: &str) -> Result<()> {
     let task = client.get_task(id)?;
     let members = client.members()?;
-    let addresses = members.iter().map(|member| member.get_client_address()).filter(|address| !address.is_empty());
-    let unresponsive: Vec<&str> = addresses.filter(|address| client.cluster_state(address).is_err()).collect();
+    let addresses = members
+        .iter()
+        .map(|member| member.get_client_address())
+        .filter(|address| !address.is_empty());
+    let unresponsive: Vec<&str> =
+        addresses.filter(|address| client.cluster_state(address).is_err()).collect();
     if !unresponsive.is_empty() {
         return Err(Failure::new(
-            format!("no log of task {id} was found, but {} does not answer and may have it", unresponsive.join(", ")),
+            format!(
+                "no log of task {id} was found, but {} does not answer and may have it",
+                unresponsive.join(", ")
+            ),
             "gridctl cluster status, and the same command when it is back",
         ));
     }

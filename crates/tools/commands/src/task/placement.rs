@@ -54,9 +54,16 @@ impl Placement {
         }
         for text in &self.label {
             let (key, value) = text.split_once('=').ok_or_else(|| {
-                Failure::usage(format!("invalid label \"{text}\" for --label (example: app=web)"), "--label KEY=VALUE")
+                Failure::usage(
+                    format!("invalid label \"{text}\" for --label (example: app=web)"),
+                    "--label KEY=VALUE",
+                )
             })?;
-            spec.mut_labels().push(Label { key: key.to_owned(), value: value.to_owned(), ..Label::default() });
+            spec.mut_labels().push(Label {
+                key: key.to_owned(),
+                value: value.to_owned(),
+                ..Label::default()
+            });
         }
         Ok(spec)
     }
@@ -66,7 +73,10 @@ impl Placement {
 pub(crate) fn gang(text: &str) -> Result<GangSpec> {
     let number = |text: &str| {
         text.parse::<u32>().map_err(|_| {
-            Failure::usage(format!("invalid number \"{text}\" for --gang (example: 4)"), "--gang 4, or --gang 2:4")
+            Failure::usage(
+                format!("invalid number \"{text}\" for --gang (example: 4)"),
+                "--gang 4, or --gang 2:4",
+            )
         })
     };
     let (min, max) = text.split_once(':').unwrap_or((text, text));

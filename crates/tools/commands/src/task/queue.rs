@@ -80,16 +80,21 @@ pub fn run(context: &Context, command: Queue) -> Result<()> {
         Queue::Describe { name } => {
             let queues = client.list_queues()?;
             let Some(queue) = queues.iter().find(|queue| queue.get_name() == name) else {
-                return Err(Failure::new(format!("queue {name} does not exist"), "gridctl queue ls"));
+                return Err(Failure::new(
+                    format!("queue {name} does not exist"),
+                    "gridctl queue ls",
+                ));
             };
-            context.output.show_one(HEADERS.iter().copied().zip(row(queue)).collect(), &queue_json(queue));
+            context
+                .output
+                .show_one(HEADERS.iter().copied().zip(row(queue)).collect(), &queue_json(queue));
         }
         Queue::Rm { names } => {
             for name in names {
                 let hint = format!("gridctl task ls --queue {name}");
-                client
-                    .delete_queue(&name)
-                    .map_err(|error| Failure::from(error).with_hint_for(Refusal::Precondition, hint))?;
+                client.delete_queue(&name).map_err(|error| {
+                    Failure::from(error).with_hint_for(Refusal::Precondition, hint)
+                })?;
                 context.output.done(format!("queue {name} is deleted"), &json!({"queue": name}));
             }
         }
@@ -107,7 +112,8 @@ fn message(args: Put) -> QueueMessage {
     queue
 }
 
-const HEADERS: &[&str] = &["queue", "weight", "tasks", "running", "cpus", "memory", "gpus", "slots", "priority"];
+const HEADERS: &[&str] =
+    &["queue", "weight", "tasks", "running", "cpus", "memory", "gpus", "slots", "priority"];
 
 /// Returns `USED/QUOTA`, or only `USED` if there is no quota.
 pub(crate) fn used<T: Display>(used: u64, quota: u64, shown: impl Fn(u64) -> T) -> String {
@@ -118,7 +124,8 @@ pub(crate) fn used<T: Display>(used: u64, quota: u64, shown: impl Fn(u64) -> T) 
 }
 
 fn row(queue: &QueueMessage) -> Vec<String> {
-    let (usage, quota) = (queue.get_usage(), queue.get_quota());
+    let usage = queue.get_usage();
+    let quota = queue.get_quota();
     let number = |number: u64| number;
     vec![
         queue.get_name().to_owned(),

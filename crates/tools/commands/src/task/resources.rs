@@ -14,7 +14,12 @@ pub struct Resources {
     #[structopt(long = "cpus", value_name = "CORES", parse(try_from_str = cpu_milli))]
     pub cpu_milli: Option<u64>,
     /// Memory, such as 512MiB
-    #[structopt(long, overrides_with = "memory", value_name = "SIZE", parse(try_from_str = size::parse))]
+    #[structopt(
+        long,
+        overrides_with = "memory",
+        value_name = "SIZE",
+        parse(try_from_str = size::parse)
+    )]
     pub memory: Option<u64>,
     /// GPUs
     #[structopt(long, value_name = "N")]
@@ -78,7 +83,10 @@ mod tests {
         let mut spec = TaskSpec::new();
         for bytes in [7, 0] {
             Resources { memory: Some(bytes), ..Resources::default() }.put(&mut spec);
-            assert_eq!((spec.get_resources().memory_bytes, spec.get_limits().memory_bytes), (bytes, bytes));
+            assert_eq!(
+                (spec.get_resources().memory_bytes, spec.get_limits().memory_bytes),
+                (bytes, bytes)
+            );
         }
     }
 

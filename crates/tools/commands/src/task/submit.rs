@@ -6,7 +6,9 @@ use std::thread;
 use std::time::Duration;
 
 use raftgrid_client::Client;
-use raftgrid_proto::v1::{GangSpec, JobSpec, SubmitTaskRequest, SubmitTaskResponse, Task, TaskSpec, TaskStatus};
+use raftgrid_proto::v1::{
+    GangSpec, JobSpec, SubmitTaskRequest, SubmitTaskResponse, Task, TaskSpec, TaskStatus,
+};
 use raftgrid_terminal::failure::{FAILED, Failure, Result};
 use raftgrid_terminal::output::{Output, ago, json_or_text, line};
 use serde_json::{Value, json};
@@ -102,7 +104,8 @@ enum Submitted {
 
 pub(crate) fn submit(context: &Context, args: &Submit) -> Result<()> {
     // Check the flags before connecting.
-    let (data, spec) = (data(&args.data)?, args.flags.spec()?);
+    let data = data(&args.data)?;
+    let spec = args.flags.spec()?;
     let client = context.client()?;
     match args.flags.submit(context, &client, &args.task_type, data, spec)? {
         Submitted::Task(id, _) if args.wait => {
@@ -117,7 +120,10 @@ pub(crate) fn submit(context: &Context, args: &Submit) -> Result<()> {
         }
         Submitted::Gang(name, _) if args.wait => job::wait(context, &client, &name),
         Submitted::Gang(name, json) => {
-            context.output.done(format!("job {name} submitted; its tasks are {name}/member-0 and so on"), &json);
+            context.output.done(
+                format!("job {name} submitted; its tasks are {name}/member-0 and so on"),
+                &json,
+            );
             Ok(())
         }
     }
@@ -126,7 +132,8 @@ pub(crate) fn submit(context: &Context, args: &Submit) -> Result<()> {
 pub fn run(context: &Context, args: &Run) -> Result<()> {
     let script = python_script(&args.words);
     let folder = script.map(bundle::folder_of);
-    let mut task = TaskSpec { max_retries: args.retries, retries_given: true, ..TaskSpec::default() };
+    let mut task =
+        TaskSpec { max_retries: args.retries, retries_given: true, ..TaskSpec::default() };
     task.set_requirements_file(folder.and_then(requirements::find).unwrap_or_default().to_owned());
     let (task_type, mut data) = match script.zip(folder) {
         Some((script, folder)) => {
@@ -143,7 +150,13 @@ pub fn run(context: &Context, args: &Run) -> Result<()> {
     let mut file = JobFile { spec, scripts, folder: folder.map(Path::to_owned), schedule: None };
     let client = context.client()?;
     upload(&client, &mut file, context.output)?;
-    match args.flags.submit(context, &client, task_type, file.spec.take_task_data(), file.spec.take_task())? {
+    match args.flags.submit(
+        context,
+        &client,
+        task_type,
+        file.spec.take_task_data(),
+        file.spec.take_task(),
+    )? {
         Submitted::Task(id, json) | Submitted::Gang(id, json) if args.detach => {
             context.output.done(id, &json);
             Ok(())
@@ -171,7 +184,8 @@ pub fn run(context: &Context, args: &Run) -> Result<()> {
 /// Returns the script of `python SCRIPT …` if it is a local file. The node doesn't have it, so it
 /// must be uploaded.
 fn python_script(words: &[String]) -> Option<&Path> {
-    let (program, script) = (words.first()?, words.get(1)?);
+    let program = words.first()?;
+    let script = words.get(1)?;
     let is_python = matches!(program.as_str(), "python" | "python3");
     Some(Path::new(script)).filter(|script| is_python && script.is_file())
 }
@@ -186,8 +200,12 @@ impl SpecFlags {
         spec.image = self.image.clone().unwrap_or(spec.image);
         match &self.requirements {
             Some(path) if requirements::is_project_file(path) => {
-                let no_folder =
-                    || Failure::usage(format!("{} needs a folder", path.display()), "python SCRIPT, or a job file");
+                let no_folder = || {
+                    Failure::usage(
+                        format!("{} needs a folder", path.display()),
+                        "python SCRIPT, or a job file",
+                    )
+                };
                 spec.set_requirements_file(bundle::place(path, folder.ok_or_else(no_folder)?)?);
             }
             Some(path) => spec.set_requirements(fs::read_to_string(path).map_err(|error| {
@@ -226,7 +244,8 @@ impl TaskFlags {
         if spec != TaskSpec::new() {
             request.set_spec(spec);
         }
-        let submit = |fail_fast| client.submit_task(SubmitTaskRequest { fail_fast, ..request.clone() });
+        let submit =
+            |fail_fast| client.submit_task(SubmitTaskRequest { fail_fast, ..request.clone() });
         let answer = job::submit::warn_if_unplaceable(
             self.spec.placement.fail_fast,
             context.output,
@@ -237,7 +256,11 @@ impl TaskFlags {
         if answer.get_existing() {
             check_not_ended(&client.get_task(&id)?)?;
         }
-        let json = json!({"task": id, "position": answer.get_position(), "existing": answer.get_existing()});
+        let json = json!({
+            "task": id,
+            "position": answer.get_position(),
+            "existing": answer.get_existing(),
+        });
         Ok(Submitted::Task(id, json))
     }
 
@@ -250,30 +273,42 @@ impl TaskFlags {
         task: TaskSpec,
         gang: GangSpec,
     ) -> Result<Submitted> {
-        let name = self.id.clone().ok_or_else(|| Failure::usage("--gang needs --id", "--gang 4 --id NAME"))?;
+        let name = self
+            .id
+            .clone()
+            .ok_or_else(|| Failure::usage("--gang needs --id", "--gang 4 --id NAME"))?;
         let mut spec = JobSpec { name: name.clone(), task_data: data, ..JobSpec::default() };
         spec.set_field_type(task_type.to_owned());
         spec.set_gang(gang);
         spec.set_task(task);
-        let answer = job::submit::send(client, &spec, self.spec.placement.fail_fast, context.output)?;
+        let answer =
+            job::submit::send(client, &spec, self.spec.placement.fail_fast, context.output)?;
         if answer.get_existing() {
-            job::existing::check_runs(client, &name)?;
+            job::name_conflict::check_runs(client, &name)?;
         }
-        let json = json!({"job": name, "position": answer.get_position(), "existing": answer.get_existing()});
+        let json = json!({
+            "job": name,
+            "position": answer.get_position(),
+            "existing": answer.get_existing(),
+        });
         Ok(Submitted::Gang(name, json))
     }
 }
 
-/// Fails if a task that was submitted before has ended. Otherwise the user would take its old output
-/// for a new one.
+/// Fails if a task that was submitted before has ended. Otherwise the user would take its old
+/// output for a new one.
 fn check_not_ended(task: &Task) -> Result<()> {
     let how = match task.get_status() {
         TaskStatus::COMPLETED => "completed",
         TaskStatus::FAILED => "failed",
         TaskStatus::PENDING | TaskStatus::ASSIGNED | TaskStatus::RUNNING => return Ok(()),
     };
-    let (id, when) = (task.get_task_id(), ago(task.get_completed_at()));
-    Err(Failure::new(format!("task {id} has ended already: it {how} {when}"), "another --id, or none"))
+    let id = task.get_task_id();
+    let when = ago(task.get_completed_at());
+    Err(Failure::new(
+        format!("task {id} has ended already: it {how} {when}"),
+        "another --id, or none",
+    ))
 }
 
 /// Waits until a task ends.
@@ -305,17 +340,25 @@ fn exit_status(task: &Task) -> u8 {
 /// Reads `--data`. Checks that it is JSON, because only the worker would find the mistake.
 fn data(given: &str) -> Result<Vec<u8>> {
     let text = match given.strip_prefix('@') {
-        Some(file) => fs::read_to_string(file)
-            .map_err(|error| Failure::new(format!("failed to read {file}: {error}"), "--data '{…}' or --data @FILE"))?,
+        Some(file) => fs::read_to_string(file).map_err(|error| {
+            Failure::new(format!("failed to read {file}: {error}"), "--data '{…}' or --data @FILE")
+        })?,
         None => given.to_owned(),
     };
     if text.len() > TASK_DATA_BYTES_MAX {
-        let cause = format!("--data has {} bytes, more than {} KiB", text.len(), TASK_DATA_BYTES_MAX >> 10);
-        return Err(Failure::usage(cause, "gridctl artifact push FILE, and name the artifact in --data"));
+        let cause =
+            format!("--data has {} bytes, more than {} KiB", text.len(), TASK_DATA_BYTES_MAX >> 10);
+        return Err(Failure::usage(
+            cause,
+            "gridctl artifact push FILE, and name the artifact in --data",
+        ));
     }
     match serde_json::from_str::<Value>(&text) {
         Ok(_) => Ok(text.into_bytes()),
-        Err(error) => Err(Failure::usage(format!("--data is not JSON: {error}"), "--data '{\"n\": 256, \"seed\": 1}'")),
+        Err(error) => Err(Failure::usage(
+            format!("--data is not JSON: {error}"),
+            "--data '{\"n\": 256, \"seed\": 1}'",
+        )),
     }
 }
 
@@ -344,7 +387,8 @@ mod tests {
 
     #[test]
     fn a_task_that_has_ended_is_not_taken_for_a_new_one() {
-        let mut task = Task { task_id: "x".to_owned(), status: TaskStatus::RUNNING, ..Default::default() };
+        let mut task =
+            Task { task_id: "x".to_owned(), status: TaskStatus::RUNNING, ..Default::default() };
         assert!(check_not_ended(&task).is_ok());
         task.set_status(TaskStatus::COMPLETED);
         task.set_completed_at(86_400);
@@ -358,13 +402,17 @@ mod tests {
         let file = folder.path().join("requirements.txt");
         fs::write(&file, "numpy\n").expect("written");
         let line = format!(
-            "submit --type python --data {{}} --gang 2 --id g --memory 1GiB --cpus 1.5 --gpus 1 --requirements {}",
+            "submit --type python --data {{}} --gang 2 --id g --memory 1GiB --cpus 1.5 --gpus 1 \
+             --requirements {}",
             file.display()
         );
         let args = Submit::from_iter_safe(line.split(' ')).expect("well formed");
         let spec = args.flags.spec().expect("complete");
         let resources = spec.get_resources();
-        assert_eq!((resources.memory_bytes, resources.cpu_milli, resources.gpus), (1 << 30, 1_500, 1));
+        assert_eq!(
+            (resources.memory_bytes, resources.cpu_milli, resources.gpus),
+            (1 << 30, 1_500, 1)
+        );
         assert_eq!((spec.get_limits().memory_bytes, spec.get_requirements()), (1 << 30, "numpy\n"));
     }
 
@@ -373,7 +421,10 @@ mod tests {
         let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
         assert_eq!(python_script(&words("python /nowhere.py")), None);
         assert_eq!(python_script(&words("sh Cargo.toml")), None);
-        assert_eq!(python_script(&words("python3 Cargo.toml --lr 1")), Some(Path::new("Cargo.toml")));
+        assert_eq!(
+            python_script(&words("python3 Cargo.toml --lr 1")),
+            Some(Path::new("Cargo.toml"))
+        );
         let mut task = Task { status: TaskStatus::FAILED, ..Default::default() };
         assert_eq!(verdict(&task).unwrap_err().status(), FAILED);
         task.set_result_data("{\"exit_code\": 3}".to_owned());

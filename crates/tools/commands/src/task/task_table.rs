@@ -9,11 +9,17 @@ use serde_json::{Value, json};
 /// Tasks in one answer of the cluster.
 const PAGE_TASKS: i32 = 1_000;
 
-pub(crate) const HEADERS: &[&str] = &["task", "type", "status", "phase", "node", "attempt", "created", "reason"];
+pub(crate) const HEADERS: &[&str] =
+    &["task", "type", "status", "phase", "node", "attempt", "created", "reason"];
 
 /// Returns up to `limit` tasks, and whether there are more.
-pub(crate) fn list(client: &Client, mut request: ListTasksRequest, limit: usize) -> Result<(Vec<Task>, bool)> {
-    // Only one more task proves that there are more. The next page may have only those of other groups.
+pub(crate) fn list(
+    client: &Client,
+    mut request: ListTasksRequest,
+    limit: usize,
+) -> Result<(Vec<Task>, bool)> {
+    // Only one more task proves that there are more. The next page may have only those of other
+    // groups.
     request.set_limit(i32::try_from(limit.saturating_add(1)).unwrap_or(PAGE_TASKS).min(PAGE_TASKS));
     let mut tasks = Vec::new();
     loop {
@@ -33,8 +39,11 @@ pub(crate) fn list(client: &Client, mut request: ListTasksRequest, limit: usize)
 }
 
 pub(crate) fn row(task: &Task) -> Vec<String> {
-    let reason =
-        if task.get_failure_reason().is_empty() { task.get_pending_reason() } else { task.get_failure_reason() };
+    let reason = if task.get_failure_reason().is_empty() {
+        task.get_pending_reason()
+    } else {
+        task.get_failure_reason()
+    };
     vec![
         task.get_task_id().to_owned(),
         task.get_task_type().to_owned(),

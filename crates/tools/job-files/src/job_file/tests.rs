@@ -42,14 +42,17 @@ fn every_example_is_a_job_with_scripts_that_exist() {
             types.extend(file.schedule.map(|_| "schedule".to_owned()));
         }
     }
-    for wanted in ["command", "python", "train", "matmul", "eval", "dag", "array", "sweep", "schedule"] {
+    for wanted in
+        ["command", "python", "train", "matmul", "eval", "dag", "array", "sweep", "schedule"]
+    {
         assert!(types.iter().any(|found| found == wanted), "no example of {wanted} in {types:?}");
     }
 }
 
 #[test]
 fn the_document_has_every_key_and_no_other() {
-    let document = std::fs::read_to_string(checkout().join("docs/reference/job-files.md")).expect("there is one");
+    let document = std::fs::read_to_string(checkout().join("docs/reference/job-files.md"))
+        .expect("there is one");
     for part in document.split("\n## ").skip(1) {
         let (head, rows) = part.split_once('\n').expect("a section has text");
         let place = match head.trim_matches(['`', '[', ']']) {
@@ -58,14 +61,18 @@ fn the_document_has_every_key_and_no_other() {
             section => format!("{}.", section.replace("NAME", "a")),
         };
         // The error for an unknown key lists the known ones.
-        let failure = parse(&format!("{place}unknown = 0"), Path::new("/jobs"), &[]).expect_err(head).to_string();
-        let (_, known) = failure.split_once("expected ").unwrap_or_else(|| panic!("{head}: {failure}"));
+        let failure = parse(&format!("{place}unknown = 0"), Path::new("/jobs"), &[])
+            .expect_err(head)
+            .to_string();
+        let (_, known) =
+            failure.split_once("expected ").unwrap_or_else(|| panic!("{head}: {failure}"));
         let (known, _) = known.split_once("; try: ").expect("a hint");
         let mut known: Vec<&str> = known.split('`').skip(1).step_by(2).collect();
         if !place.is_empty() {
             known.pop(); // the section, in "in `task`"
         }
-        let mut named: Vec<&str> = rows.lines().filter_map(|row| row.strip_prefix("| `")?.split('`').next()).collect();
+        let mut named: Vec<&str> =
+            rows.lines().filter_map(|row| row.strip_prefix("| `")?.split('`').next()).collect();
         known.sort_unstable();
         named.sort_unstable();
         assert_eq!(named, known, "docs/reference/job-files.md, {head}");
@@ -107,9 +114,15 @@ fn a_file_says_all_that_a_task_has() {
     );
     let task = file.spec.get_task();
     let resources = task.get_resources();
-    assert_eq!((resources.cpu_milli, resources.memory_bytes, resources.gpus, resources.slots), (1_500, 2 << 30, 1, 2));
+    assert_eq!(
+        (resources.cpu_milli, resources.memory_bytes, resources.gpus, resources.slots),
+        (1_500, 2 << 30, 1, 2)
+    );
     assert_eq!((task.priority, task.max_retries, task.retries_given), (7, 0, true));
-    assert_eq!((task.start_timeout_ms, task.run_timeout_ms, task.queue_ttl_ms), (30_000, 90_000, 7_200_000));
+    assert_eq!(
+        (task.start_timeout_ms, task.run_timeout_ms, task.queue_ttl_ms),
+        (30_000, 90_000, 7_200_000)
+    );
     assert_eq!((task.constraints[0].key.as_str(), task.env[0].value.as_str()), ("region", "3"));
     assert_eq!(task.depends_on[1].condition, Condition::WHEN_ENDED);
     assert_eq!(task.outputs.to_vec(), ["loss.png", "out"]);
@@ -120,9 +133,14 @@ fn keys_are_given_other_values_from_the_command_line() {
     let text = "name = \"m\"\ntype = \"matmul\"\n[matmul]\nn = 8\n";
     let settings = ["matmul.n=2".to_owned(), "name=other".to_owned(), "task.env.A=b c".to_owned()];
     let file = parse(text, Path::new("/jobs"), &settings).expect("good");
-    assert_eq!((file.spec.name.as_str(), file.spec.get_task_data()), ("other", &br#"{"n":2,"seed":0}"#[..]));
+    assert_eq!(
+        (file.spec.name.as_str(), file.spec.get_task_data()),
+        ("other", &br#"{"n":2,"seed":0}"#[..])
+    );
     assert_eq!(file.spec.get_task().env[0].value, "b c");
-    for (setting, part) in [("matmul", "no `=`"), ("=3", "no key"), ("name.x=3", "`name` is not a section")] {
+    for (setting, part) in
+        [("matmul", "no `=`"), ("=3", "no key"), ("name.x=3", "`name` is not a section")]
+    {
         let failure = parse(text, Path::new("/jobs"), &[setting.to_owned()]).expect_err(setting);
         assert!(failure.to_string().contains(part), "{failure}");
     }
@@ -130,11 +148,14 @@ fn keys_are_given_other_values_from_the_command_line() {
 
 #[test]
 fn scripts_are_found_beside_the_file_and_travel_from_one_folder() {
-    let file = parsed("name = \"a\"\ntype = \"python\"\npython.script = \"code/a.py\"\npython.config.lr = 0.1\n");
+    let file = parsed(
+        "name = \"a\"\ntype = \"python\"\npython.script = \"code/a.py\"\npython.config.lr = 0.1\n",
+    );
     assert_eq!(file.scripts, [PathBuf::from("/jobs/code/a.py")]);
     assert_eq!(json_of(&file.spec.task_data), json!({"script": "a.py", "config": {"lr": 0.1}}));
     let line = wrong(
-        "type = \"dag\"\n[dag.a]\ntype=\"python\"\npython.script=\"a.py\"\n[dag.b]\ntype=\"python\"\npython.script=\"x/b.py\"\n",
+        "type = \"dag\"\n[dag.a]\ntype=\"python\"\npython.script=\"a.py\"\n[dag.b]\n\
+         type=\"python\"\npython.script=\"x/b.py\"\n",
     );
     assert!(line.contains("dag.b.python.script is in another folder"), "{line}");
 }
@@ -143,13 +164,18 @@ fn scripts_are_found_beside_the_file_and_travel_from_one_folder() {
 fn a_dag_and_a_sweep_keep_their_shape() {
     let file = parsed(
         "name = \"d\"\ntype = \"dag\"\n[dag.a]\ntype = \"command\"\ncommand.argv = [\"true\"]\n\
-         [dag.b]\ntype = \"command\"\ncommand.argv = [\"false\"]\ntask.gpus = 1\ndepends_on = [{ task = \"a\", when = \"failed\" }]\n",
+         [dag.b]\ntype = \"command\"\ncommand.argv = [\"false\"]\ntask.gpus = 1\ndepends_on = [{ \
+         task = \"a\", when = \"failed\" }]\n",
     );
     let dag = file.spec.get_dag();
     assert_eq!((dag.len(), dag[1].depends_on[0].name.as_str()), (2, "a"));
-    assert_eq!((dag[1].depends_on[0].condition, dag[1].get_spec().get_resources().gpus), (Condition::WHEN_FAILED, 1));
+    assert_eq!(
+        (dag[1].depends_on[0].condition, dag[1].get_spec().get_resources().gpus),
+        (Condition::WHEN_FAILED, 1)
+    );
     assert!(dag[0].spec.is_none(), "it takes the job's");
-    let text = "name = \"s\"\ntype = \"command\"\ncommand.argv = [\"a\"]\n[sweep]\nb = [1, \"x\"]\n[array]\nmax_parallel = 3\n";
+    let text = "name = \"s\"\ntype = \"command\"\ncommand.argv = [\"a\"]\n[sweep]\nb = [1, \
+                \"x\"]\n[array]\nmax_parallel = 3\n";
     let file = parsed(text);
     assert_eq!(file.spec.sweep[0].values.to_vec(), ["1", "\"x\""]);
     assert_eq!((file.spec.get_array().count, file.spec.get_array().max_parallel), (0, 3));
@@ -163,12 +189,24 @@ fn each_mistake_is_one_line_that_names_its_place() {
         ("type = \"comand\"\n".to_owned(), "type is `comand`; try: one of command, python"),
         ("type = ".to_owned(), "line 1"),
         (format!("{command}nam = \"a\"\n"), "unknown field `nam`, expected one of `name`, `type`"),
-        (format!("{command}task.memroy = 3\n"), "unknown field `memroy`, expected one of `cpu`, `memory`"),
+        (
+            format!("{command}task.memroy = 3\n"),
+            "unknown field `memroy`, expected one of `cpu`, `memory`",
+        ),
         (format!("{command}task.gpus = -1\n"), "integer `-1`, expected u32 in `task.gpus`"),
-        (format!("{command}task.cpu = -0.5\n"), "expected a number of cores, found -0.5 in `task.cpu`"),
+        (
+            format!("{command}task.cpu = -0.5\n"),
+            "expected a number of cores, found -0.5 in `task.cpu`",
+        ),
         (format!("{command}task.cpu = nan\n"), "found NaN in `task.cpu`"),
-        (format!("{command}task.memory = \"-1GiB\"\n"), "invalid size \"-1GiB\" (example: 512MiB) in `task.memory`"),
-        (format!("{command}task.run_timeout = -1\n"), "invalid duration \"-1\" (example: 90s) in `task.run_timeout`"),
+        (
+            format!("{command}task.memory = \"-1GiB\"\n"),
+            "invalid size \"-1GiB\" (example: 512MiB) in `task.memory`",
+        ),
+        (
+            format!("{command}task.run_timeout = -1\n"),
+            "invalid duration \"-1\" (example: 90s) in `task.run_timeout`",
+        ),
         (format!("{command}task.run_timeout = [3]\n"), "found array in `task.run_timeout`"),
         (format!("{command}task.run_timeout = \"soon\"\n"), "invalid duration \"soon\""),
         (
@@ -177,15 +215,30 @@ fn each_mistake_is_one_line_that_names_its_place() {
         ),
         (format!("{command}task.depends_on = [3]\n"), "in `task.depends_on`"),
         (format!("{command}name = 3\n"), "integer `3`, expected a string in `name`"),
-        (format!("{command}[python]\nscript = \"a.py\"\n"), "python is not for a job of type command"),
+        (
+            format!("{command}[python]\nscript = \"a.py\"\n"),
+            "python is not for a job of type command",
+        ),
         (format!("{command}[sweep]\nlr = 3\n"), "expected a sequence in `sweep.lr`"),
         (format!("{command}[sweep]\nlr = [nan]\n"), "JSON can't contain NaN in `sweep.lr`"),
-        (format!("{command}[schedule]\ncronn = \"* * * * *\"\n"), "unknown field `cronn`, expected one of `cron`"),
-        (format!("{command}[schedule]\ntime_zone = \"UTC\"\n"), "missing field `cron` in `schedule`"),
-        (format!("{command}[schedule]\ncron = \"* * * * *\"\noverlap = \"never\"\n"), "unknown variant `never`"),
+        (
+            format!("{command}[schedule]\ncronn = \"* * * * *\"\n"),
+            "unknown field `cronn`, expected one of `cron`",
+        ),
+        (
+            format!("{command}[schedule]\ntime_zone = \"UTC\"\n"),
+            "missing field `cron` in `schedule`",
+        ),
+        (
+            format!("{command}[schedule]\ncron = \"* * * * *\"\noverlap = \"never\"\n"),
+            "unknown variant `never`",
+        ),
         ("type = \"command\"\n".to_owned(), "command is missing; try: a section [command]"),
         ("type = \"command\"\ncommand.argv = []\n".to_owned(), "command.argv is empty"),
-        ("type = \"python\"\npython.script = \"a\"\npython.code = \"b\"\n".to_owned(), "either script or code"),
+        (
+            "type = \"python\"\npython.script = \"a\"\npython.code = \"b\"\n".to_owned(),
+            "either script or code",
+        ),
         ("type = \"eval\"\neval.script = \"a\"\n".to_owned(), "missing field `model` in `eval`"),
         (
             "type = \"train\"\ntrain.script = \"a\"\ntrain.shards = 3\n".to_owned(),
@@ -193,7 +246,10 @@ fn each_mistake_is_one_line_that_names_its_place() {
         ),
         ("type = \"matmul\"\nmatmul.seed = 3\n".to_owned(), "missing field `n` in `matmul`"),
         ("type = \"dag\"\n".to_owned(), "dag is missing"),
-        ("type = \"dag\"\n[dag.a]\ncommand.argv = [\"a\"]\n".to_owned(), "missing field `type` in `dag.a`"),
+        (
+            "type = \"dag\"\n[dag.a]\ncommand.argv = [\"a\"]\n".to_owned(),
+            "missing field `type` in `dag.a`",
+        ),
         (
             "type = \"dag\"\n[dag.a]\ntype=\"command\"\ncommand.argvv = [\"a\"]\n".to_owned(),
             "unknown field `argvv`, expected one of `argv`",
@@ -226,9 +282,12 @@ fn variables_from_the_command_line_arrive_as_typed() {
 #[test]
 fn the_project_file_of_the_folder_counts_unless_the_task_says_otherwise() {
     let folder = tempfile::tempdir().expect("a folder");
-    let write = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).expect("written");
+    let write =
+        |name: &str, text: &str| std::fs::write(folder.path().join(name), text).expect("written");
     let file_of = |more: &str| {
-        let file = parse(&format!("type = 'python'\npython.script = 'a.py'\n{more}"), folder.path(), &[]).expect(more);
+        let file =
+            parse(&format!("type = 'python'\npython.script = 'a.py'\n{more}"), folder.path(), &[])
+                .expect(more);
         file.spec.get_task().requirements_file.clone()
     };
     write("pyproject.toml", "[tool.ruff]");
@@ -238,7 +297,8 @@ fn the_project_file_of_the_folder_counts_unless_the_task_says_otherwise() {
     write("uv.lock", "");
     assert_eq!(file_of("task.cpu = 1"), "uv.lock");
     assert_eq!(file_of("task.requirements = 'mine.txt'"), "mine.txt");
-    for more in ["task.requirements = []", "task.requirements = ['numpy']", "task.image = 'debian'"] {
+    for more in ["task.requirements = []", "task.requirements = ['numpy']", "task.image = 'debian'"]
+    {
         assert_eq!(file_of(more), "", "{more}");
     }
 }

@@ -7,7 +7,10 @@ use raftgrid_state_machine::{Rows, RowsError, views};
 
 /// Returns a violation for each cancelled task that is not in `requested`. The tasks of a job are
 /// cancelled when it ends, and the next run of a schedule may replace a task. So those don't count.
-pub fn unrequested(requested: &BTreeSet<String>, rows: &dyn Rows) -> Result<Vec<String>, RowsError> {
+pub fn unrequested(
+    requested: &BTreeSet<String>,
+    rows: &dyn Rows,
+) -> Result<Vec<String>, RowsError> {
     let mut found = Vec::new();
     views::task_rows(rows, TaskStatus::FAILED, |row| {
         let task = row.get_task();

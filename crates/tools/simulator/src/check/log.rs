@@ -31,7 +31,8 @@ pub struct Logs {
 }
 
 fn next_hash(before: PrefixHash, entry: &Entry) -> PrefixHash {
-    let head = mix(before ^ mix(entry.index)) ^ mix(entry.term.wrapping_add(entry.kind as u64) << 8);
+    let head =
+        mix(before ^ mix(entry.index)) ^ mix(entry.term.wrapping_add(entry.kind as u64) << 8);
     mix(mix(head) ^ hash_bytes(&entry.data) ^ hash_bytes(&entry.context).rotate_left(17))
 }
 
@@ -49,7 +50,8 @@ impl Logs {
         log: &impl LogReader,
         volatile: Term,
     ) -> Result<(), Violation> {
-        let (first, mut last) = (log.first_index(), log.last_index());
+        let first = log.first_index();
+        let mut last = log.last_index();
         while last >= first && log.term(last).is_ok_and(|term| term >= volatile) {
             last -= 1;
         }
@@ -59,7 +61,9 @@ impl Logs {
         // Find the last entry that hasn't changed. Comparing the terms is enough: that is what log
         // matching guarantees.
         let mut known = last;
-        while known >= first && observed.entries.get(&known).map(|(term, _)| *term) != log.term(known).ok() {
+        while known >= first
+            && observed.entries.get(&known).map(|(term, _)| *term) != log.term(known).ok()
+        {
             known -= 1;
         }
         if known >= last {
@@ -67,16 +71,19 @@ impl Logs {
         }
         let start = known.max(first - 1) + 1;
         observed.entries.split_off(&start);
-        let entries = log.entries(start, last + 1, u64::MAX).map_err(|error| Violation(error.to_string()))?;
+        let entries =
+            log.entries(start, last + 1, u64::MAX).map_err(|error| Violation(error.to_string()))?;
         let mut hash = self.hash_before(start, observed, log);
         for entry in entries {
             hash = hash.map(|hash| next_hash(hash, &entry));
             let Some(hash) = hash else { continue };
             let seen = *self.hashes.entry((entry.index, entry.term)).or_insert(hash);
             if seen != hash {
-                let (index, term) = (entry.index, entry.term);
+                let index = entry.index;
+                let term = entry.term;
                 return Err(Violation(format!(
-                    "log matching: entry {index} of term {term} or an earlier entry differs on node {node}"
+                    "log matching: entry {index} of term {term} or an earlier entry differs on \
+                     node {node}"
                 )));
             }
             observed.entries.insert(entry.index, (entry.term, hash));
@@ -85,7 +92,12 @@ impl Logs {
     }
 
     /// Returns the hash of everything before `start`, or `None` if no check has ever seen it.
-    fn hash_before(&self, start: Index, observed: &ObservedLog, log: &impl LogReader) -> Option<PrefixHash> {
+    fn hash_before(
+        &self,
+        start: Index,
+        observed: &ObservedLog,
+        log: &impl LogReader,
+    ) -> Option<PrefixHash> {
         let before = start - 1;
         if before <= 1 {
             return Some(before);
@@ -96,7 +108,12 @@ impl Logs {
     }
 
     /// Checks that the applied index never falls and that the same entries are applied everywhere.
-    pub fn check_applied(&mut self, node: NodeId, observed: &mut ObservedLog, applied: Index) -> Result<(), Violation> {
+    pub fn check_applied(
+        &mut self,
+        node: NodeId,
+        observed: &mut ObservedLog,
+        applied: Index,
+    ) -> Result<(), Violation> {
         if applied < observed.applied {
             return Err(Violation(format!(
                 "the applied index of node {node} fell from {} to {applied}",
@@ -105,11 +122,14 @@ impl Logs {
         }
         let before = observed.applied;
         observed.applied = applied;
-        for (index, seen) in observed.entries.range(before..=applied).filter(|(index, _)| **index > before) {
+        for (index, seen) in
+            observed.entries.range(before..=applied).filter(|(index, _)| **index > before)
+        {
             let first = *self.committed.entry(*index).or_insert(*seen);
             if first != *seen {
                 return Err(Violation(format!(
-                    "applied prefix: entry {index} was applied in term {}, and on node {node} in term {}",
+                    "applied prefix: entry {index} was applied in term {}, and on node {node} \
+                     in term {}",
                     first.0, seen.0
                 )));
             }

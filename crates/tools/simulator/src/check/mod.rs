@@ -1,12 +1,12 @@
 //! The checkers of a run. They see only log entries, table rows, messages and answers, and don't
 //! use the code that they check.
 
+pub mod acknowledged;
 pub mod cancels;
 pub mod kv;
 pub mod log;
 pub mod promise;
 pub mod state;
-pub mod taken;
 pub mod tally;
 pub mod ticks;
 pub mod training;
@@ -36,7 +36,7 @@ pub struct Checks {
     /// The operations of all clients.
     pub history: History,
     /// Jobs, schedules, dependent tasks and artifacts that were acknowledged.
-    pub taken: Vec<taken::Accepted>,
+    pub taken: Vec<acknowledged::Accepted>,
     /// Ids of the tasks that a client tried to cancel.
     pub cancel_requests: BTreeSet<String>,
     pub training: training::Training,
@@ -64,7 +64,10 @@ impl Checks {
         }
         let first = *self.leaders.entry(status.term).or_insert(status.node);
         if first != status.node {
-            self.add_violation(format!("term {} has two leaders: {first} and {}", status.term, status.node));
+            self.add_violation(format!(
+                "term {} has two leaders: {first} and {}",
+                status.term, status.node
+            ));
         }
     }
 
@@ -74,16 +77,27 @@ impl Checks {
         // After a resumption, a trainer's id stands for several tasks. Each of them may succeed.
         for event in &mut self.task_events {
             if let TaskEvent::Reported { task, epoch, .. } = event
-                && task.rsplit_once('/').is_some_and(|(job, _)| self.training.interrupted.contains(job))
+                && task
+                    .rsplit_once('/')
+                    .is_some_and(|(job, _)| self.training.interrupted.contains(job))
             {
                 *task = format!("{task} under lease {epoch}");
             }
         }
-        found.extend(check_positions(&self.history).iter().map(|violation| format!("history: {violation}")));
-        found.extend(check_tasks(&self.task_events).iter().map(|violation| format!("tasks: {violation}")));
+        found.extend(
+            check_positions(&self.history).iter().map(|violation| format!("history: {violation}")),
+        );
+        found.extend(
+            check_tasks(&self.task_events).iter().map(|violation| format!("tasks: {violation}")),
+        );
         let searched = search(&self.history);
         found.extend(searched.violations.iter().map(|violation| format!("history: {violation}")));
-        found.extend(searched.undecided.iter().map(|key| format!("history of {key}: the search was given up")));
+        found.extend(
+            searched
+                .undecided
+                .iter()
+                .map(|key| format!("history of {key}: the search was given up")),
+        );
         found.into_iter().for_each(|violation| self.add_violation(violation));
     }
 }

@@ -80,9 +80,14 @@ impl Promises {
             )));
         }
         if let Some(vote) = vote.filter(|vote| *vote != voted) {
-            return Err(Violation(format!("node {from} votes for {vote} in term {term}, and {voted} is durable")));
+            return Err(Violation(format!(
+                "node {from} votes for {vote} in term {term}, and {voted} is durable"
+            )));
         }
-        if message.kind == Kind::AppendResponse && !message.reject && !is_entry_durable(disk, message.index) {
+        if message.kind == Kind::AppendResponse
+            && !message.reject
+            && !is_entry_durable(disk, message.index)
+        {
             return Err(Violation(format!(
                 "node {from} acknowledges entry {} in term {term}, which is not durable",
                 message.index
@@ -94,7 +99,8 @@ impl Promises {
 
 /// Returns whether an entry is durable, either in the log or in the state that replaced it.
 fn is_entry_durable(disk: &SimDisk, index: u64) -> bool {
-    let truncated = disk.durable_log_row(TRUNCATED).and_then(|record| number(&record, 0)).unwrap_or(0);
+    let truncated =
+        disk.durable_log_row(TRUNCATED).and_then(|record| number(&record, 0)).unwrap_or(0);
     let mut key = vec![ENTRY];
     key.extend_from_slice(&index.to_be_bytes());
     index <= truncated || disk.durable_log_row(&key).is_some()

@@ -19,7 +19,12 @@ pub struct States {
 
 impl States {
     /// Checks the tables of `node` at the index `applied`.
-    pub fn check_tables(&mut self, node: NodeId, applied: Index, rows: &dyn Rows) -> Result<(), Violation> {
+    pub fn check_tables(
+        &mut self,
+        node: NodeId,
+        applied: Index,
+        rows: &dyn Rows,
+    ) -> Result<(), Violation> {
         let digest = views::digest(rows)?;
         let first = self.digests.entry(applied).or_insert_with(|| digest.clone());
         if *first != digest {
@@ -31,7 +36,9 @@ impl States {
         self.times.entry(applied).or_insert(time);
         let before = self.times.range(..applied).next_back().map_or(0, |(_, time)| *time);
         if time < before {
-            return Err(Violation(format!("12: cluster time fell from {before} to {time} at index {applied}")));
+            return Err(Violation(format!(
+                "12: cluster time fell from {before} to {time} at index {applied}"
+            )));
         }
         Ok(())
     }
@@ -54,10 +61,13 @@ impl States {
 fn ended_by_old_leases(rows: &dyn Rows) -> Result<Vec<String>, RowsError> {
     let mut broken = Vec::new();
     views::task_rows(rows, TaskStatus::COMPLETED, |row| {
-        let (task, epoch) = (row.get_task(), row.get_last_report().epoch);
+        let task = row.get_task();
+        let epoch = row.get_last_report().epoch;
         if epoch != task.lease_epoch {
-            broken
-                .push(format!("1: {} was ended by lease {epoch}, but it had lease {}", task.task_id, task.lease_epoch));
+            broken.push(format!(
+                "1: {} was ended by lease {epoch}, but it had lease {}",
+                task.task_id, task.lease_epoch
+            ));
         }
         true
     })?;
@@ -71,8 +81,11 @@ fn timed_out_after_start(rows: &dyn Rows) -> Result<Vec<String>, RowsError> {
         views::task_rows(rows, status, |row| {
             for record in row.get_attempts() {
                 if record.started_ms != 0 && record.reason.contains(START_TIMEOUT_PASSED) {
-                    let (task, attempt) = (&row.get_task().task_id, record.attempt);
-                    broken.push(format!("attempt {attempt} of {task} had started, but its start_timeout ended it"));
+                    let task = &row.get_task().task_id;
+                    let attempt = record.attempt;
+                    broken.push(format!(
+                        "attempt {attempt} of {task} had started, but its start_timeout ended it"
+                    ));
                 }
             }
             true

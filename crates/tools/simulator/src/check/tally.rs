@@ -32,7 +32,10 @@ pub fn tally(rows: &dyn Rows) -> Result<BTreeMap<&'static str, u64>, RowsError> 
             add("gradient again", row.get_job().duplicates);
             add("gradient refused", row.get_job().mismatches + row.get_job().rejected);
             for event in ["resumed", "returned", "branched"] {
-                add(event, row.get_job().lineage.iter().filter(|line| line.contains(event)).count() as u64);
+                add(
+                    event,
+                    row.get_job().lineage.iter().filter(|line| line.contains(event)).count() as u64,
+                );
             }
             add("train job of a pipeline", u64::from(row.parent_sequence != 0));
             jobs.push(row.clone());
@@ -44,7 +47,10 @@ pub fn tally(rows: &dyn Rows) -> Result<BTreeMap<&'static str, u64>, RowsError> 
         for round in job.get_job().first_round..job.get_job().rounds_committed {
             let ledger = views::contributions(rows, &job.get_job().job_id, round)?;
             let refused = ledger.iter().flat_map(|row| &row.refused);
-            add("gradient withdrawn", refused.filter(|one| one.outcome == "WITHDRAWN").count() as u64);
+            add(
+                "gradient withdrawn",
+                refused.filter(|one| one.outcome == "WITHDRAWN").count() as u64,
+            );
             let in_last_entry = gradients_in_last_entry(rows, job, round)?;
             add("round committed with a gradient", u64::from(in_last_entry > 0));
             add("round committed with several gradients", u64::from(in_last_entry > 1));

@@ -1,8 +1,8 @@
 //! Checks the ticks of schedules: each tick either started exactly one task or was counted as
 //! skipped.
 //!
-//! The expected ticks follow from simple arithmetic, because the schedules of `work::schedule` are
-//! due every minute and never change.
+//! The expected ticks follow from simple arithmetic, because the schedules of `workload::schedule`
+//! are due every minute and never change.
 
 use raftgrid_proto::v1::Schedule;
 use raftgrid_state_machine::{Rows, RowsError, views};
@@ -24,10 +24,12 @@ pub fn check(rows: &dyn Rows) -> Vec<String> {
     }))
 }
 
-/// Returns a description of a schedule with overdue ticks, if there is one.
+/// Returns a description of a schedule with missed ticks, if there is one.
 pub fn behind(rows: &dyn Rows) -> Result<Option<String>, RowsError> {
     let now = views::meta(rows)?.cluster_time_ms;
-    let is_behind = |schedule: &Schedule| now.saturating_sub(LATE_MS) / MINUTE_MS > schedule.last_tick_ms / MINUTE_MS;
+    let is_behind = |schedule: &Schedule| {
+        now.saturating_sub(LATE_MS) / MINUTE_MS > schedule.last_tick_ms / MINUTE_MS
+    };
     let found = schedules(rows)?.into_iter().find(is_behind);
     Ok(found.map(|it| {
         format!(
@@ -52,7 +54,8 @@ fn schedules(rows: &dyn Rows) -> Result<Vec<Schedule>, RowsError> {
 
 fn check_schedule(rows: &dyn Rows, schedule: &Schedule) -> Result<Vec<String>, RowsError> {
     let id = &schedule.schedule_id;
-    let (first, last) = (schedule.created_at_ms / MINUTE_MS, schedule.last_tick_ms / MINUTE_MS);
+    let first = schedule.created_at_ms / MINUTE_MS;
+    let last = schedule.last_tick_ms / MINUTE_MS;
     let mut runs = 0;
     for minute in first + 1..=last {
         let tick_ms = minute * MINUTE_MS;
@@ -64,8 +67,10 @@ fn check_schedule(rows: &dyn Rows, schedule: &Schedule) -> Result<Vec<String>, R
     }
     if schedule.fired + schedule.skipped != last - first {
         let counted = (schedule.fired, schedule.skipped);
-        broken
-            .push(format!("schedule {id} counts (fired, skipped) ticks as {counted:?}, but {} were due", last - first));
+        broken.push(format!(
+            "schedule {id} counts (fired, skipped) ticks as {counted:?}, but {} were due",
+            last - first
+        ));
     }
     Ok(broken)
 }

@@ -2,8 +2,8 @@
 //! uses no cluster.
 //!
 //! Every acknowledged gradient must be in the ledger, and every shard must be there exactly once.
-//! All models must be equal to the expected ones, bit for bit. If the trainers aren't deterministic,
-//! the ledger says which attempts count. The cluster's own audit must find no error.
+//! All models must be equal to the expected ones, bit for bit. If the trainers aren't
+//! deterministic, the ledger says which attempts count. The cluster's own audit must find no error.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -70,7 +70,12 @@ impl Training {
         Ok(broken)
     }
 
-    fn check_job(&self, rows: &dyn Rows, row: &JobRow, scenario: &TrainScenario) -> Result<Vec<String>, RowsError> {
+    fn check_job(
+        &self,
+        rows: &dyn Rows,
+        row: &JobRow,
+        scenario: &TrainScenario,
+    ) -> Result<Vec<String>, RowsError> {
         let job = row.get_job();
         let mut broken = self.lost(rows, job)?;
         let mut epochs = BTreeMap::new();
@@ -89,8 +94,12 @@ impl Training {
         match job.phase {
             JobPhase::JOB_COMPLETED => {
                 let last = expected.models.last().map(|digest| digest.to_vec());
-                if job.model_version != scenario.rounds || Some(&job.model_digest) != last.as_ref() {
-                    broken.push(format!("its last model, {}, is not that of the undisturbed run", job.model_version));
+                if job.model_version != scenario.rounds || Some(&job.model_digest) != last.as_ref()
+                {
+                    broken.push(format!(
+                        "its last model, {}, is not that of the undisturbed run",
+                        job.model_version
+                    ));
                 }
                 if row.optimizer_state_digest != expected.states[expected.states.len() - 1] {
                     broken.push("its last state is not that of the undisturbed run".to_owned());
@@ -114,7 +123,9 @@ impl Training {
         for ((job, round, shard), digest) in of_job {
             let there = views::contributions(rows, job, *round)?;
             if !there.iter().any(|row| row.shard == *shard && row.digest == digest) {
-                broken.push(format!("round {round} shard {shard} was acknowledged but is not in the ledger"));
+                broken.push(format!(
+                    "round {round} shard {shard} was acknowledged but is not in the ledger"
+                ));
             }
         }
         Ok(broken)
@@ -143,7 +154,8 @@ fn check_round(
     number: u64,
 ) -> Result<Vec<String>, RowsError> {
     let at = usize::try_from(number).unwrap_or(usize::MAX);
-    let (Some(gradients), Some(round)) = (expected.gradients.get(at), views::round_of(rows, job.sequence, number)?)
+    let (Some(gradients), Some(round)) =
+        (expected.gradients.get(at), views::round_of(rows, job.sequence, number)?)
     else {
         return Ok(vec![format!("it has no round {number}")]);
     };
@@ -157,9 +169,13 @@ fn check_round(
     given.retain(|row| !row.digest.is_empty());
     require(given.len() == gradients.len(), "its ledger does not have each shard exactly once");
     for (row, digest) in given.iter().zip(gradients) {
-        let worker: Option<usize> = row.node_id.rsplit('-').next().and_then(|number| number.parse().ok());
+        let worker: Option<usize> =
+            row.node_id.rsplit('-').next().and_then(|number| number.parse().ok());
         let site = (row.shard as usize).checked_rem(scenario.sites().len());
-        require(site.is_none() || site == worker.map(|number| number % SITES.len()), "a shard has left its site");
+        require(
+            site.is_none() || site == worker.map(|number| number % SITES.len()),
+            "a shard has left its site",
+        );
         let weight = scenario.weight(number, row.shard).to_bits();
         require(
             row.digest == digest && row.get_description().weight_bits == weight,
@@ -167,15 +183,25 @@ fn check_round(
         );
     }
     require(round.input_model_digest == expected.models[at], "it began with another model");
-    require(round.model_digest == expected.models[at + 1], "its model is not that of the undisturbed run");
+    require(
+        round.model_digest == expected.models[at + 1],
+        "its model is not that of the undisturbed run",
+    );
     require(
         round.update_parts.is_empty() || round.model_blake3 == expected.blake3s[at],
         "its model has another BLAKE3",
     );
-    let state = at.checked_sub(1).map(|before| expected.states[before].to_vec()).unwrap_or_default();
-    require(round.input_optimizer_state_digest == state, "it began with the state of another round");
+    let state =
+        at.checked_sub(1).map(|before| expected.states[before].to_vec()).unwrap_or_default();
+    require(
+        round.input_optimizer_state_digest == state,
+        "it began with the state of another round",
+    );
     let inputs = views::expected_inputs_hash(rows, &scenario.name, number)?;
-    require(inputs.is_some_and(|hash| round.inputs_hash == hash), "its inputs hash does not match its ledger");
+    require(
+        inputs.is_some_and(|hash| round.inputs_hash == hash),
+        "its inputs hash does not match its ledger",
+    );
     Ok(broken)
 }
 
@@ -183,10 +209,16 @@ fn check_audit(audit: &AuditJobResponse, scenario: &TrainScenario) -> Vec<String
     let counts = (audit.lost, audit.duplicated, audit.accepted);
     let mut broken = Vec::new();
     if counts != (0, 0, audit.expected) || !audit.ledger_hash_verified {
-        broken.push(format!("the audit says (lost, duplicated, accepted) {counts:?} of {}", audit.expected));
+        broken.push(format!(
+            "the audit says (lost, duplicated, accepted) {counts:?} of {}",
+            audit.expected
+        ));
     }
-    if !scenario.is_unruly && (audit.rejected != 0 || (audit.mismatches != 0 && scenario.is_deterministic)) {
-        broken.push(format!("{} results differ, {} were rejected", audit.mismatches, audit.rejected));
+    if !scenario.is_unruly
+        && (audit.rejected != 0 || (audit.mismatches != 0 && scenario.is_deterministic))
+    {
+        broken
+            .push(format!("{} results differ, {} were rejected", audit.mismatches, audit.rejected));
     }
     broken
 }

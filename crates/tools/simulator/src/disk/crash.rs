@@ -97,7 +97,10 @@ impl SimDisk {
             }
         }
         let count = pieces.len() as u64;
-        let Some(file) = pieces.into_iter().nth(usize::try_from(rng.below(count)).unwrap_or(0)) else { return false };
+        let Some(file) = pieces.into_iter().nth(usize::try_from(rng.below(count)).unwrap_or(0))
+        else {
+            return false;
+        };
         if file.visible.is_empty() {
             return false;
         }
@@ -169,7 +172,11 @@ fn crash_file(file: &mut File, crash: Crash, rng: &mut Rng) {
     for (number, (offset, data)) in writes.iter().take(keep).enumerate() {
         let torn = number + 1 == keep && data.len() > SECTOR_BYTES && rng.chance(500);
         let sectors = (data.len() / SECTOR_BYTES) as u64;
-        let length = if torn { SECTOR_BYTES * usize::try_from(rng.below(sectors)).unwrap_or(0) } else { data.len() };
+        let length = if torn {
+            SECTOR_BYTES * usize::try_from(rng.below(sectors)).unwrap_or(0)
+        } else {
+            data.len()
+        };
         overwrite(&mut file.durable, *offset, &data[..length]);
     }
     file.visible.clone_from(&file.durable);
@@ -189,7 +196,9 @@ impl Medium {
         for body in self.inodes.values() {
             let Inode::Dir(dir) = body else { continue };
             if dir.visible.contains_key("SNAPSHOT") {
-                pieces.extend(dir.visible.iter().filter(|(name, _)| *name != "SNAPSHOT").map(|(_, ino)| *ino));
+                pieces.extend(
+                    dir.visible.iter().filter(|(name, _)| *name != "SNAPSHOT").map(|(_, ino)| *ino),
+                );
             }
         }
         pieces
@@ -198,10 +207,13 @@ impl Medium {
     /// Closes the tables that were opened from files if these files are corrupt now.
     fn close_torn_tables(&mut self) {
         let torn = |ino: &Ino, body: &Inode| match body {
-            Inode::Dir(Dir { db: Some(Db::State(rows)), .. }) => rows.from_files && read_rows(self, *ino).is_err(),
+            Inode::Dir(Dir { db: Some(Db::State(rows)), .. }) => {
+                rows.from_files && read_rows(self, *ino).is_err()
+            }
             Inode::Dir(_) | Inode::File(_) => false,
         };
-        let torn: Vec<Ino> = self.inodes.iter().filter(|(ino, body)| torn(ino, body)).map(|(ino, _)| *ino).collect();
+        let torn: Vec<Ino> =
+            self.inodes.iter().filter(|(ino, body)| torn(ino, body)).map(|(ino, _)| *ino).collect();
         for ino in torn {
             if let Some(dir) = self.dir_mut(ino) {
                 dir.db = None;

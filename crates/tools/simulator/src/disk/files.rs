@@ -61,7 +61,10 @@ impl Medium for SimDisk {
     }
 
     fn create_dir_all(&self, path: &Path) -> Result<()> {
-        self.changing("create", path).and_then(|mut medium| medium.create_dir(path)).map(drop).map_err(io)
+        self.changing("create", path)
+            .and_then(|mut medium| medium.create_dir(path))
+            .map(drop)
+            .map_err(io)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<()> {

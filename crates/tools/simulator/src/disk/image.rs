@@ -74,9 +74,12 @@ pub(super) fn rows<'a>(file: impl Fn(&str) -> Option<&'a [u8]>) -> Result<Rows, 
         opened(bytes).ok_or_else(|| CorruptImage::Checksum(name.to_string()))
     };
     let current = body(CURRENT)?;
-    let (count, total) = current.split_at_checked(4).ok_or(CorruptImage::Malformed("CURRENT is too short"))?;
-    let count =
-        count.try_into().map(u32::from_le_bytes).map_err(|_| CorruptImage::Malformed("CURRENT is too short"))?;
+    let (count, total) =
+        current.split_at_checked(4).ok_or(CorruptImage::Malformed("CURRENT is too short"))?;
+    let count = count
+        .try_into()
+        .map(u32::from_le_bytes)
+        .map_err(|_| CorruptImage::Malformed("CURRENT is too short"))?;
     let mut rows = Rows::new();
     for number in 0..count {
         let mut rest = body(&format!("{number:06}.sst"))?;
@@ -101,14 +104,18 @@ pub(super) fn peek<'a>(
     let current = opened(current)
         .and_then(|body| body.split_at_checked(4))
         .ok_or(CorruptImage::Malformed("CURRENT is corrupt"))?;
-    let count =
-        current.0.try_into().map(u32::from_le_bytes).map_err(|_| CorruptImage::Malformed("CURRENT is too short"))?;
+    let count = current
+        .0
+        .try_into()
+        .map(u32::from_le_bytes)
+        .map_err(|_| CorruptImage::Malformed("CURRENT is too short"))?;
     let mut found = vec![None; keys.len()];
     for number in 0..count {
         let name = format!("{number:06}.sst");
         let bytes = file(&name).ok_or_else(|| CorruptImage::Missing(name.clone()))?;
         let mut rest = bytes.get(..bytes.len().saturating_sub(4)).unwrap_or_default();
-        while let Some((key, value)) = take(&mut rest).and_then(|key| Some((key, take(&mut rest)?))) {
+        while let Some((key, value)) = take(&mut rest).and_then(|key| Some((key, take(&mut rest)?)))
+        {
             let Some(place) = keys.iter().position(|wanted| *wanted == key) else { continue };
             opened(bytes).ok_or_else(|| CorruptImage::Checksum(name.clone()))?;
             found[place] = Some(value.to_vec());

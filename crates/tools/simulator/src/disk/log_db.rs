@@ -20,10 +20,16 @@ impl SimLog {
         Self { disk, ino, path: path.to_owned() }
     }
 
-    fn rows<'a>(&self, medium: &'a mut Medium, action: &'static str) -> DiskResult<&'a mut LogRows> {
+    fn rows<'a>(
+        &self,
+        medium: &'a mut Medium,
+        action: &'static str,
+    ) -> DiskResult<&'a mut LogRows> {
         match medium.db(self.ino) {
             Some(Db::Log(rows)) => Ok(rows),
-            _ => Err(failed(DiskErrorKind::Missing, action, &self.path, "the log no longer exists")),
+            _ => {
+                Err(failed(DiskErrorKind::Missing, action, &self.path, "the log no longer exists"))
+            }
         }
     }
 }
@@ -43,7 +49,8 @@ pub(super) fn walk(rows: &Rows, from: &[u8], to: &[u8], direction: Direction, vi
     if from >= to {
         return;
     }
-    let mut range = rows.range::<[u8], _>((std::ops::Bound::Included(from), std::ops::Bound::Excluded(to)));
+    let mut range =
+        rows.range::<[u8], _>((std::ops::Bound::Included(from), std::ops::Bound::Excluded(to)));
     loop {
         let row = match direction {
             Direction::Up => range.next(),
@@ -64,7 +71,13 @@ impl DbRead for SimLog {
 
     /// Holds the disk's lock while it calls `visit`. That is safe because the store's visitors of
     /// the log don't access the disk.
-    fn scan(&self, from: &[u8], to: &[u8], direction: Direction, visit: Visit<'_>) -> DiskResult<()> {
+    fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        direction: Direction,
+        visit: Visit<'_>,
+    ) -> DiskResult<()> {
         let mut medium = self.disk.live("read", &self.path)?;
         walk(&self.rows(&mut medium, "read")?.visible, from, to, direction, visit);
         Ok(())

@@ -70,7 +70,11 @@ impl SimDisk {
     }
 
     /// Locks the disk for a read. Fails if the process of this handle has crashed.
-    pub(super) fn live(&self, action: &'static str, path: &Path) -> DiskResult<MutexGuard<'_, Medium>> {
+    pub(super) fn live(
+        &self,
+        action: &'static str,
+        path: &Path,
+    ) -> DiskResult<MutexGuard<'_, Medium>> {
         let medium = self.lock();
         if medium.generation != self.generation || medium.crash_countdown == Some(0) {
             return Err(failed(DiskErrorKind::Other, action, path, "the process has crashed"));
@@ -79,19 +83,32 @@ impl SimDisk {
     }
 
     /// Locks the disk for a change. The process may crash at this change.
-    pub(super) fn changing(&self, action: &'static str, path: &Path) -> DiskResult<MutexGuard<'_, Medium>> {
+    pub(super) fn changing(
+        &self,
+        action: &'static str,
+        path: &Path,
+    ) -> DiskResult<MutexGuard<'_, Medium>> {
         let mut medium = self.live(action, path)?;
         if let Some(left) = medium.crash_countdown {
             medium.crash_countdown = Some(left - 1);
             if left == 1 {
-                return Err(failed(DiskErrorKind::Other, action, path, "the process crashes at this change"));
+                return Err(failed(
+                    DiskErrorKind::Other,
+                    action,
+                    path,
+                    "the process crashes at this change",
+                ));
             }
         }
         Ok(medium)
     }
 
     /// Locks the disk for a change that needs free space.
-    pub(super) fn writable(&self, action: &'static str, path: &Path) -> DiskResult<MutexGuard<'_, Medium>> {
+    pub(super) fn writable(
+        &self,
+        action: &'static str,
+        path: &Path,
+    ) -> DiskResult<MutexGuard<'_, Medium>> {
         let medium = self.changing(action, path)?;
         if medium.damage.full {
             return Err(failed(DiskErrorKind::NoSpace, action, path, "the disk is full"));
@@ -123,7 +140,8 @@ impl SimDisk {
         self.lock().free_bytes = bytes.unwrap_or(FREE_BYTES);
     }
 
-    /// Returns a copy of the disk with other random numbers. A test can crash many copies of one state.
+    /// Returns a copy of the disk with other random numbers. A test can crash many copies of one
+    /// state.
     pub fn fork(&self, seed: u64) -> Self {
         let medium = Medium { rng: Rng::new(seed), ..self.lock().clone() };
         Self { generation: medium.generation, medium: Arc::new(Mutex::new(medium)) }
@@ -135,7 +153,11 @@ impl SimDisk {
         Self { medium: Arc::clone(&self.medium), generation }
     }
 
-    fn database(&self, path: &Path, make: impl FnOnce(&Medium, Ino) -> DiskResult<Db>) -> DiskResult<Ino> {
+    fn database(
+        &self,
+        path: &Path,
+        make: impl FnOnce(&Medium, Ino) -> DiskResult<Db>,
+    ) -> DiskResult<Ino> {
         let mut medium = self.live("open", path)?;
         let ino = medium.create_dir(path)?;
         if medium.db(ino).is_none() {
@@ -150,7 +172,9 @@ impl SimDisk {
 
 /// Reads the state-table rows in the files of a directory.
 pub(super) fn read_rows(medium: &Medium, ino: Ino) -> Result<Rows, CorruptImage> {
-    let Some(Inode::Dir(dir)) = medium.inodes.get(&ino) else { return Err(CorruptImage::Malformed("not a directory")) };
+    let Some(Inode::Dir(dir)) = medium.inodes.get(&ino) else {
+        return Err(CorruptImage::Malformed("not a directory"));
+    };
     image::rows(|name| content(medium, dir, name))
 }
 
@@ -163,11 +187,14 @@ fn content<'a>(medium: &'a Medium, dir: &Dir, name: &str) -> Option<&'a [u8]> {
 
 /// Reads all rows of a state-table database that no process has open.
 fn closed_rows(medium: &Medium, path: &Path) -> DiskResult<Rows> {
-    let ino = medium.find(path).ok_or_else(|| failed(DiskErrorKind::Missing, "open", path, "not found"))?;
+    let ino = medium
+        .find(path)
+        .ok_or_else(|| failed(DiskErrorKind::Missing, "open", path, "not found"))?;
     if let Some(Inode::Dir(Dir { db: Some(Db::State(state)), .. })) = medium.inodes.get(&ino) {
         return Ok((*state.visible).clone());
     }
-    read_rows(medium, ino).map_err(|cause| failed(DiskErrorKind::Corrupted, "open", path, &cause.to_string()))
+    read_rows(medium, ino)
+        .map_err(|cause| failed(DiskErrorKind::Corrupted, "open", path, &cause.to_string()))
 }
 
 impl Disk for SimDisk {
@@ -200,7 +227,9 @@ impl Disk for SimDisk {
 
     fn read_at(&self, path: &Path, offset: u64, length: usize) -> DiskResult<Vec<u8>> {
         let medium = self.live("read", path)?;
-        let file = medium.file(path).ok_or_else(|| failed(DiskErrorKind::Missing, "read", path, "not found"))?;
+        let file = medium
+            .file(path)
+            .ok_or_else(|| failed(DiskErrorKind::Missing, "read", path, "not found"))?;
         let from = usize::try_from(offset).unwrap_or(usize::MAX).min(file.visible.len());
         let to = from.saturating_add(length).min(file.visible.len());
         Ok(file.visible[from..to].to_vec())
@@ -241,7 +270,9 @@ impl Disk for SimDisk {
         let ino = self.database(path, |_, _| Ok(Db::Log(LogRows::default())))?;
         let mut medium = self.live("open", path)?;
         match medium.db(ino) {
-            Some(Db::Log(rows)) if rows.open => Err(failed(DiskErrorKind::Locked, "open", path, "it is open")),
+            Some(Db::Log(rows)) if rows.open => {
+                Err(failed(DiskErrorKind::Locked, "open", path, "it is open"))
+            }
             Some(Db::Log(rows)) if rows.corrupt => {
                 Err(failed(DiskErrorKind::Corrupted, "open", path, "a checksum is wrong"))
             }
@@ -258,17 +289,22 @@ impl Disk for SimDisk {
 
     fn open_state(&self, path: &Path) -> DiskResult<SimState> {
         let ino = self.database(path, |medium, ino| {
-            let Some(Inode::Dir(dir)) = medium.inodes.get(&ino) else { return Ok(Db::State(StateRows::default())) };
+            let Some(Inode::Dir(dir)) = medium.inodes.get(&ino) else {
+                return Ok(Db::State(StateRows::default()));
+            };
             if dir.visible.is_empty() {
                 return Ok(Db::State(StateRows::default()));
             }
-            let rows = read_rows(medium, ino)
-                .map_err(|cause| failed(DiskErrorKind::Corrupted, "open", path, &cause.to_string()))?;
+            let rows = read_rows(medium, ino).map_err(|cause| {
+                failed(DiskErrorKind::Corrupted, "open", path, &cause.to_string())
+            })?;
             Ok(Db::State(StateRows::new(rows)))
         })?;
         let mut medium = self.live("open", path)?;
         match medium.db(ino) {
-            Some(Db::State(rows)) if rows.open => Err(failed(DiskErrorKind::Locked, "open", path, "it is open")),
+            Some(Db::State(rows)) if rows.open => {
+                Err(failed(DiskErrorKind::Locked, "open", path, "it is open"))
+            }
             Some(Db::State(rows)) => {
                 rows.open = true;
                 drop(medium);
@@ -280,14 +316,21 @@ impl Disk for SimDisk {
 
     fn peek_state(&self, path: &Path, keys: &[&[u8]]) -> DiskResult<Vec<Option<Vec<u8>>>> {
         let medium = self.live("open", path)?;
-        let ino = medium.find(path).ok_or_else(|| failed(DiskErrorKind::Missing, "open", path, "not found"))?;
+        let ino = medium
+            .find(path)
+            .ok_or_else(|| failed(DiskErrorKind::Missing, "open", path, "not found"))?;
         match medium.inodes.get(&ino) {
             Some(Inode::Dir(Dir { db: Some(Db::State(state)), .. })) => {
                 Ok(keys.iter().map(|key| state.visible.get(*key).cloned()).collect())
             }
-            Some(Inode::Dir(dir)) => image::peek(|name| content(&medium, dir, name), keys)
-                .map_err(|cause| failed(DiskErrorKind::Corrupted, "open", path, &cause.to_string())),
-            Some(Inode::File(_)) | None => Err(failed(DiskErrorKind::Missing, "open", path, "not a directory")),
+            Some(Inode::Dir(dir)) => {
+                image::peek(|name| content(&medium, dir, name), keys).map_err(|cause| {
+                    failed(DiskErrorKind::Corrupted, "open", path, &cause.to_string())
+                })
+            }
+            Some(Inode::File(_)) | None => {
+                Err(failed(DiskErrorKind::Missing, "open", path, "not a directory"))
+            }
         }
     }
 

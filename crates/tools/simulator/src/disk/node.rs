@@ -156,7 +156,9 @@ impl LogRows {
             match op {
                 Op::Put(put, value) if put == key => return Some(value),
                 Op::Delete(deleted) if deleted == key => return None,
-                Op::DeleteRange(from, to) if from.as_slice() <= key && key < to.as_slice() => return None,
+                Op::DeleteRange(from, to) if from.as_slice() <= key && key < to.as_slice() => {
+                    return None;
+                }
                 Op::Put(..) | Op::Delete(_) | Op::DeleteRange(..) => {}
             }
         }
@@ -207,7 +209,8 @@ pub(super) fn apply(rows: &mut Rows, batch: &Batch) {
             }
             Op::DeleteRange(from, to) => {
                 if from < to {
-                    let keys: Vec<Vec<u8>> = rows.range::<Vec<u8>, _>(from..to).map(|(key, _)| key.clone()).collect();
+                    let keys: Vec<Vec<u8>> =
+                        rows.range::<Vec<u8>, _>(from..to).map(|(key, _)| key.clone()).collect();
                     for key in keys {
                         rows.remove(&key);
                     }
@@ -217,6 +220,11 @@ pub(super) fn apply(rows: &mut Rows, batch: &Batch) {
     }
 }
 
-pub(super) fn failed(kind: DiskErrorKind, action: &'static str, path: &Path, cause: &str) -> DiskError {
+pub(super) fn failed(
+    kind: DiskErrorKind,
+    action: &'static str,
+    path: &Path,
+    cause: &str,
+) -> DiskError {
     DiskError { kind, action, path: path.display().to_string(), cause: cause.to_owned() }
 }

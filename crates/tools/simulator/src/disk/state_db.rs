@@ -23,10 +23,19 @@ impl SimState {
         Self { disk, ino, path: path.to_owned() }
     }
 
-    fn rows<'a>(&self, medium: &'a mut Medium, action: &'static str) -> DiskResult<&'a mut StateRows> {
+    fn rows<'a>(
+        &self,
+        medium: &'a mut Medium,
+        action: &'static str,
+    ) -> DiskResult<&'a mut StateRows> {
         match medium.db(self.ino) {
             Some(Db::State(rows)) => Ok(rows),
-            _ => Err(failed(DiskErrorKind::Missing, action, &self.path, "the state tables no longer exist")),
+            _ => Err(failed(
+                DiskErrorKind::Missing,
+                action,
+                &self.path,
+                "the state tables no longer exist",
+            )),
         }
     }
 
@@ -52,7 +61,13 @@ impl DbRead for SimState {
         Ok(self.rows(&mut medium, "read")?.visible.get(key).cloned())
     }
 
-    fn scan(&self, from: &[u8], to: &[u8], direction: Direction, visit: Visit<'_>) -> DiskResult<()> {
+    fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        direction: Direction,
+        visit: Visit<'_>,
+    ) -> DiskResult<()> {
         // Doesn't hold the lock, because visitors may read from the disk.
         let rows = self.visible()?;
         walk(&rows, from, to, direction, visit);
@@ -109,9 +124,14 @@ impl StateDb for SimState {
     }
 
     fn view(self: &Arc<Self>) -> SimStateView {
-        // A process that has crashed runs to the end of its turn. Its views must not go back in time.
+        // A process that has crashed runs to the end of its turn. Its views must not go back in
+        // time.
         let mut medium = self.disk.lock();
-        SimStateView(self.rows(&mut medium, "read").map(|rows| Arc::clone(&rows.visible)).unwrap_or_default())
+        SimStateView(
+            self.rows(&mut medium, "read")
+                .map(|rows| Arc::clone(&rows.visible))
+                .unwrap_or_default(),
+        )
     }
 }
 
@@ -123,7 +143,13 @@ impl DbRead for SimStateView {
         Ok(self.0.get(key).cloned())
     }
 
-    fn scan(&self, from: &[u8], to: &[u8], direction: Direction, visit: Visit<'_>) -> DiskResult<()> {
+    fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        direction: Direction,
+        visit: Visit<'_>,
+    ) -> DiskResult<()> {
         walk(&self.0, from, to, direction, visit);
         Ok(())
     }

@@ -16,7 +16,9 @@ fn missing(action: &'static str, path: &Path) -> DiskError {
 fn names(path: &Path) -> impl Iterator<Item = &str> {
     path.components().filter_map(|part| match part {
         Component::Normal(name) => name.to_str(),
-        Component::RootDir | Component::CurDir | Component::Prefix(_) | Component::ParentDir => None,
+        Component::RootDir | Component::CurDir | Component::Prefix(_) | Component::ParentDir => {
+            None
+        }
     })
 }
 
@@ -48,7 +50,10 @@ impl Medium {
 
     fn parent_of<'a>(&self, action: &'static str, path: &'a Path) -> DiskResult<(Ino, &'a str)> {
         let name = names(path).last().ok_or_else(|| missing(action, path))?;
-        let parent = path.parent().and_then(|parent| self.find(parent)).ok_or_else(|| missing(action, path))?;
+        let parent = path
+            .parent()
+            .and_then(|parent| self.find(parent))
+            .ok_or_else(|| missing(action, path))?;
         Ok((parent, name))
     }
 
@@ -64,7 +69,14 @@ impl Medium {
         for name in names(path) {
             let found = match self.inodes.get(&at) {
                 Some(Inode::Dir(dir)) => dir.visible.get(name).copied(),
-                _ => return Err(failed(DiskErrorKind::Other, "create", path, "a file with this name exists")),
+                _ => {
+                    return Err(failed(
+                        DiskErrorKind::Other,
+                        "create",
+                        path,
+                        "a file with this name exists",
+                    ));
+                }
             };
             at = match found {
                 Some(ino) => ino,
@@ -82,7 +94,12 @@ impl Medium {
         let (parent, old) = self.parent_of("rename", from)?;
         let (target, new) = self.parent_of("rename", to)?;
         if parent != target {
-            return Err(failed(DiskErrorKind::Other, "rename", from, "can't rename across directories"));
+            return Err(failed(
+                DiskErrorKind::Other,
+                "rename",
+                from,
+                "can't rename across directories",
+            ));
         }
         let ino = self.find(from).ok_or_else(|| missing("rename", from))?;
         self.link(parent, NameOp::Rename(old.to_owned(), new.to_owned(), ino));
@@ -132,7 +149,8 @@ impl Medium {
         let Some(dir) = self.dir_mut(ino) else { return };
         // The database loses its files first.
         dir.db = None;
-        let children: Vec<(String, Ino)> = dir.visible.iter().map(|(name, ino)| (name.clone(), *ino)).collect();
+        let children: Vec<(String, Ino)> =
+            dir.visible.iter().map(|(name, ino)| (name.clone(), *ino)).collect();
         for (name, child) in children {
             self.empty(child);
             self.link(ino, NameOp::Unlink(name));
@@ -140,7 +158,9 @@ impl Medium {
     }
 
     pub(super) fn list(&self, path: &Path) -> Vec<DirEntry> {
-        let Some(Inode::Dir(dir)) = self.find(path).and_then(|ino| self.inodes.get(&ino)) else { return Vec::new() };
+        let Some(Inode::Dir(dir)) = self.find(path).and_then(|ino| self.inodes.get(&ino)) else {
+            return Vec::new();
+        };
         let entry = |(name, ino): (&String, &Ino)| {
             let (is_dir, bytes) = match self.inodes.get(ino) {
                 Some(Inode::File(file)) => (false, file.visible.len() as u64),

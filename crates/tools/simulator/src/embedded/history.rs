@@ -1,7 +1,7 @@
 //! Checks what the replicas apply and what the clients are told.
 //!
-//! The log gives all commands one order. The calls are linearizable if each reply is that of its place in
-//! this order, and no call has its place before that of a call that ended earlier.
+//! The log gives all commands one order. The calls are linearizable if each reply is that of its
+//! place in this order, and no call has its place before that of a call that ended earlier.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -38,13 +38,19 @@ impl<M: Simulated> StateMachine for Numbered<M> {
     fn apply(state: &mut State<'_, M::Value>, (number, command): Self::Command) -> M::Reply {
         let text = format!("{command:?}");
         let reply = M::apply(state, command);
-        let application = Application { index: state.index(), number, command: text, reply: format!("{reply:?}") };
+        let application = Application {
+            index: state.index(),
+            number,
+            command: text,
+            reply: format!("{reply:?}"),
+        };
         APPLICATIONS.with_borrow_mut(|all| all.push(application));
         reply
     }
 }
 
-const NOT_DETERMINISTIC: &str = "does `apply` use a clock, a random number, a global variable or a HashMap?";
+const NOT_DETERMINISTIC: &str =
+    "does `apply` use a clock, a random number, a global variable or a HashMap?";
 
 #[derive(Default)]
 pub(super) struct History {
@@ -68,11 +74,17 @@ impl History {
             let first = self.commands.entry(now.number).or_insert_with(|| now.clone());
             let command = &now.command;
             if first.index != now.index {
-                return Err(Violation(format!("{command} was applied twice, at {} and {}", first.index, now.index)));
+                return Err(Violation(format!(
+                    "{command} was applied twice, at {} and {}",
+                    first.index, now.index
+                )));
             }
             if *first != now {
-                let (one, other) = (&first.reply, &now.reply);
-                return Err(Violation(format!("{command} got the replies {one} and {other}; {NOT_DETERMINISTIC}")));
+                let one = &first.reply;
+                let other = &now.reply;
+                return Err(Violation(format!(
+                    "{command} got the replies {one} and {other}; {NOT_DETERMINISTIC}"
+                )));
             }
         }
         Ok(())
@@ -81,18 +93,29 @@ impl History {
     pub(super) fn check_state(&mut self, index: Index, state: String) -> Result<(), Violation> {
         let first = self.states.entry(index).or_insert_with(|| state.clone());
         if *first != state {
-            return Err(Violation(format!("at {index}, the state is {first} and {state}; {NOT_DETERMINISTIC}")));
+            return Err(Violation(format!(
+                "at {index}, the state is {first} and {state}; {NOT_DETERMINISTIC}"
+            )));
         }
         Ok(())
     }
 
     /// `before` was `acknowledged` when the call began.
-    pub(super) fn check_reply(&mut self, number: u64, before: Index, reply: &str) -> Result<(), Violation> {
+    pub(super) fn check_reply(
+        &mut self,
+        number: u64,
+        before: Index,
+        reply: &str,
+    ) -> Result<(), Violation> {
         let Some(applied) = self.commands.get(&number) else {
-            return Err(Violation(format!("command {number} got the reply {reply}, but was never applied")));
+            return Err(Violation(format!(
+                "command {number} got the reply {reply}, but was never applied"
+            )));
         };
         if applied.reply != reply || applied.index <= before {
-            return Err(Violation(format!("a call after index {before} got the reply {reply} for {applied:?}")));
+            return Err(Violation(format!(
+                "a call after index {before} got the reply {reply} for {applied:?}"
+            )));
         }
         self.acknowledged = self.acknowledged.max(applied.index);
         Ok(())
@@ -101,7 +124,9 @@ impl History {
     /// `before` was `acknowledged` when the read began.
     pub(super) fn check_read(&mut self, before: Index, seen: Index) -> Result<(), Violation> {
         if seen < before {
-            return Err(Violation(format!("a read saw index {seen}, but {before} was acknowledged before")));
+            return Err(Violation(format!(
+                "a read saw index {seen}, but {before} was acknowledged before"
+            )));
         }
         self.acknowledged = self.acknowledged.max(seen);
         Ok(())

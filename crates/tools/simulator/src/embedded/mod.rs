@@ -1,8 +1,9 @@
 //! Runs an embedder's state machine in a simulated cluster.
 //!
 //! The replicas run the code of `raftgrid-embed`, with simulated disks, clocks and network. Clients
-//! propose and read on all of them. The simulator loses, repeats and delays messages, cuts the network,
-//! kills processes, cuts the power, and adds and removes replicas. A seed determines all of that.
+//! propose and read on all of them. The simulator loses, repeats and delays messages, cuts the
+//! network, kills processes, cuts the power, and adds and removes replicas. A seed determines all
+//! of that.
 //!
 //! ```
 //! use raftgrid_embed_core::{State, StateMachine}; // `raftgrid_embed` has the same two.
@@ -39,7 +40,8 @@ use raftgrid_embed_core::{State, StateMachine};
 
 use crate::rng::Rng;
 
-/// A state machine that the simulator can check. It compares replies and values by their `Debug` text.
+/// A state machine that the simulator can check. It compares replies and values by their `Debug`
+/// text.
 pub trait Simulated: StateMachine<Command: Debug, Reply: Debug, Value: Debug> {}
 
 impl<M: StateMachine<Command: Debug, Reply: Debug, Value: Debug>> Simulated for M {}

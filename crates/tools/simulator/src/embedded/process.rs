@@ -93,7 +93,12 @@ pub(super) type SimService<M> = Arc<Service<Numbered<M>, SimDisk>>;
 
 pub(super) struct Process<M: Simulated> {
     pub(super) tasks: Vec<LocalBoxFuture<'static, Ended>>,
-    pub(super) driver: SteppedRunner<RaftLog<SimDisk>, Applier<Numbered<M>, SimDisk>, SimTransport, LeaderObserver>,
+    pub(super) driver: SteppedRunner<
+        RaftLog<SimDisk>,
+        Applier<Numbered<M>, SimDisk>,
+        SimTransport,
+        LeaderObserver,
+    >,
     pub(super) service: SimService<M>,
     pub(super) snapshots: SnapshotStore<SimDisk>,
     pub(super) transport: SimTransport,
@@ -128,18 +133,40 @@ impl<M: Simulated> Process<M> {
         };
         let attempt_timeout = Duration::from_millis(config.election_timeout_ms);
         let settings = Settings { id, attempt_timeout, call_timeout: CALL_TIMEOUT };
-        let (transport, effects) = (SimTransport::default(), Outbox::default());
-        let (host, logger) = (Arc::new(effects.clone()), Logger::root(slog::Discard, slog::o!()));
-        let (service, driver) = Service::start(settings, booted.tables, host, |applier, observer| {
-            SteppedRunner::start(&config, booted.log, applier, transport.clone(), observer, &logger)
-        })?;
-        let (service, snapshots, pending) = (Arc::new(service), booted.snapshots, BTreeSet::new());
-        Ok(Self { tasks: Vec::new(), driver, service, snapshots, transport, effects, pending, checked: None })
+        let transport = SimTransport::default();
+        let effects = Outbox::default();
+        let host = Arc::new(effects.clone());
+        let logger = Logger::root(slog::Discard, slog::o!());
+        let (service, driver) =
+            Service::start(settings, booted.tables, host, |applier, observer| {
+                SteppedRunner::start(
+                    &config,
+                    booted.log,
+                    applier,
+                    transport.clone(),
+                    observer,
+                    &logger,
+                )
+            })?;
+        let service = Arc::new(service);
+        let snapshots = booted.snapshots;
+        let pending = BTreeSet::new();
+        Ok(Self {
+            tasks: Vec::new(),
+            driver,
+            service,
+            snapshots,
+            transport,
+            effects,
+            pending,
+            checked: None,
+        })
     }
 
     /// Lets every task go on as far as it can.
     pub(super) fn poll(&mut self) -> Vec<Ended> {
-        let (mut context, mut ended) = (Context::from_waker(Waker::noop()), Vec::new());
+        let mut context = Context::from_waker(Waker::noop());
+        let mut ended = Vec::new();
         self.tasks.retain_mut(|task| match task.poll_unpin(&mut context) {
             Poll::Ready(end) => {
                 ended.push(end);
@@ -153,8 +180,11 @@ impl<M: Simulated> Process<M> {
     /// Returns the turns that have work and are not enqueued, and counts them as enqueued.
     pub(super) fn take_due(&mut self) -> Vec<Turn> {
         let driver = &self.driver;
-        let wanted =
-            [(Turn::Raft, driver.has_input()), (Turn::Apply, driver.has_job()), (Turn::SyncBegin, driver.wants_sync())];
+        let wanted = [
+            (Turn::Raft, driver.has_input()),
+            (Turn::Apply, driver.has_job()),
+            (Turn::SyncBegin, driver.wants_sync()),
+        ];
         wanted
             .into_iter()
             .filter(|(turn, wanted)| *wanted && self.pending.insert(*turn))

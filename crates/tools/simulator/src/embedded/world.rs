@@ -65,8 +65,12 @@ pub(super) struct World<'a, M: Simulated> {
 impl<'a, M: Simulated> World<'a, M> {
     pub(super) fn new(simulation: &'a Simulation<M>, seed: u64) -> Self {
         let mut rng = Rng::new(seed);
-        let (loss, duplicates, late, reorders) = (rng.below(80), rng.below(100), rng.below(40), rng.chance(500));
-        let plan = RunSpec { loss, duplicates, late, reorders, ..RunSpec::without_faults(&mut rng) };
+        let loss = rng.below(80);
+        let duplicates = rng.below(100);
+        let late = rng.below(40);
+        let reorders = rng.chance(500);
+        let plan =
+            RunSpec { loss, duplicates, late, reorders, ..RunSpec::without_faults(&mut rng) };
         History::discard_applications();
         Self {
             simulation,
@@ -95,12 +99,20 @@ impl<'a, M: Simulated> World<'a, M> {
             let ((at_us, _), action) = self.actions.pop_first().expect("the clients never stop");
             self.now_us = at_us;
             let checked = if at_us > END_US {
-                let (members, change, recovered) = (&self.members, self.change, &self.recovered);
-                Err(Violation(format!("of {members:?}, only {recovered:?} serve commands; open change: {change:?}")))
+                let members = &self.members;
+                let change = self.change;
+                let recovered = &self.recovered;
+                Err(Violation(format!(
+                    "of {members:?}, only {recovered:?} serve commands; open change: {change:?}"
+                )))
             } else {
                 action(&mut self)
             };
-            checked.map_err(|Violation(cause)| Failure { seed: self.seed, at_ms: at_us / 1_000, cause })?;
+            checked.map_err(|Violation(cause)| Failure {
+                seed: self.seed,
+                at_ms: at_us / 1_000,
+                cause,
+            })?;
         }
         Ok(self.report)
     }
@@ -116,7 +128,8 @@ impl<'a, M: Simulated> World<'a, M> {
         self.after(delay_us, action);
     }
 
-    /// Runs `step` on the process of `to` whenever a message from `from` arrives: not, once or twice.
+    /// Runs `step` on the process of `to` whenever a message from `from` arrives: not, once or
+    /// twice.
     fn send(&mut self, from: NodeId, to: NodeId, step: impl FnOnce(&mut Process<M>) + Clone + 'a) {
         for at_us in self.network.arrivals(self.now_us, from, to) {
             let step = step.clone();
@@ -129,7 +142,10 @@ impl<'a, M: Simulated> World<'a, M> {
     }
 
     fn add_machine(&mut self, id: NodeId) {
-        self.machines.insert(id, Machine { disk: SimDisk::new(self.rng.split()), generation: 0, process: None });
+        self.machines.insert(
+            id,
+            Machine { disk: SimDisk::new(self.rng.split()), generation: 0, process: None },
+        );
         self.around(CALL_US, move |world| world.start(id));
     }
 
@@ -138,28 +154,36 @@ impl<'a, M: Simulated> World<'a, M> {
     }
 
     fn start(&mut self, id: NodeId) -> Checked {
-        let (cluster_id, node_id) = ("simulated".to_owned(), id);
+        let cluster_id = "simulated".to_owned();
+        let node_id = id;
         let mode = match FOUNDERS.contains(&id) {
-            true => BootMode::Bootstrap { cluster_id, node_id, bootstrap_members: FOUNDERS.to_vec() },
+            true => {
+                BootMode::Bootstrap { cluster_id, node_id, bootstrap_members: FOUNDERS.to_vec() }
+            }
             false => BootMode::Join { cluster_id, node_id },
         };
         let disk = self.machine(id).disk.reopened();
         let process = Process::start(id, mode, disk, &self.plan, &mut self.rng);
-        let process = process.map_err(|error| Violation(format!("replica {id} doesn't start: {error}")))?;
+        let process =
+            process.map_err(|error| Violation(format!("replica {id} doesn't start: {error}")))?;
         self.machine(id).process = Some(process);
         self.enqueue_turn(id, 0, Turn::Tick);
         Ok(())
     }
 
     fn crash(&mut self, id: NodeId) {
-        let crash = *self.rng.pick(&[Crash::Process, Crash::Power, Crash::WorstPower]).expect("there are three");
+        let crash = *self
+            .rng
+            .pick(&[Crash::Process, Crash::Power, Crash::WorstPower])
+            .expect("there are three");
         let machine = self.machine(id);
         if machine.process.is_none() {
             return;
         }
         // The disk fails first, so that the process writes nothing while it is dropped.
         machine.disk.crash(crash);
-        (machine.process, machine.generation) = (None, machine.generation + 1);
+        machine.process = None;
+        machine.generation += 1;
         self.report.crashes += 1;
         self.around(OUTAGE_US, move |world| world.start(id));
     }
@@ -171,11 +195,14 @@ impl<'a, M: Simulated> World<'a, M> {
             self.machines.values().for_each(|machine| machine.disk.set_crash_countdown(None));
             return Ok(());
         }
-        let (victim, changes) = (self.any_machine(), self.rng.between(1, 20));
+        let victim = self.any_machine();
+        let changes = self.rng.between(1, 20);
         match self.rng.below(10) {
             0 | 1 => self.crash(victim),
             2 => ids.into_iter().for_each(|id| self.crash(id)),
-            3 if self.machine(victim).process.is_some() => self.machine(victim).disk.set_crash_countdown(Some(changes)),
+            3 if self.machine(victim).process.is_some() => {
+                self.machine(victim).disk.set_crash_countdown(Some(changes))
+            }
             4 | 5 => drop(self.network.cut(&ids)),
             6 | 7 if self.change.is_none() => self.begin_change(victim),
             _ => self.network.reconnect(),
@@ -205,14 +232,18 @@ impl<'a, M: Simulated> World<'a, M> {
                     Change::Remove(old) => service.remove_member(old).await,
                 }
             };
-            process.tasks.push(task.map(move |result| Ended::Changed(change, result)).boxed_local());
+            process
+                .tasks
+                .push(task.map(move |result| Ended::Changed(change, result)).boxed_local());
         })
     }
 
     /// Starts a client's call on some replica.
     fn call(&mut self) -> Checked {
         self.around(CALL_US, Self::call);
-        let (id, number, before) = (self.any_machine(), self.counter, self.history.acknowledged);
+        let id = self.any_machine();
+        let number = self.counter;
+        let before = self.history.acknowledged;
         let command = self.rng.chance(600).then(|| (self.simulation.command)(&mut self.rng));
         self.touch(id, |process| {
             let service = process.service.clone();
@@ -220,7 +251,8 @@ impl<'a, M: Simulated> World<'a, M> {
                 let Some(command) = command else {
                     return Ended::Read { before, seen: service.read(|state| state.index()).await };
                 };
-                let reply = service.propose((number, command)).await.map(|reply| format!("{reply:?}"));
+                let reply =
+                    service.propose((number, command)).await.map(|reply| format!("{reply:?}"));
                 Ended::Proposed { number, before, reply }
             };
             process.tasks.push(task.boxed_local());
@@ -230,10 +262,9 @@ impl<'a, M: Simulated> World<'a, M> {
     /// Runs `step` after a delay, unless the process has crashed by then.
     fn later(&mut self, id: NodeId, delay_us: u64, step: impl FnOnce(&mut Self) -> Checked + 'a) {
         let generation = self.machine(id).generation;
-        self.after(
-            delay_us,
-            move |world| if world.machine(id).generation == generation { step(world) } else { Ok(()) },
-        );
+        self.after(delay_us, move |world| {
+            if world.machine(id).generation == generation { step(world) } else { Ok(()) }
+        });
     }
 
     fn enqueue_turn(&mut self, id: NodeId, delay_us: u64, turn: Turn) {
@@ -279,9 +310,15 @@ impl<'a, M: Simulated> World<'a, M> {
     }
 
     /// Runs a step of a process, if it is up. Then checks it, and carries out what it wants.
-    fn step(&mut self, id: NodeId, step: impl FnOnce(&mut Process<M>) -> Result<(), Fatal>) -> Checked {
+    fn step(
+        &mut self,
+        id: NodeId,
+        step: impl FnOnce(&mut Process<M>) -> Result<(), Fatal>,
+    ) -> Checked {
         let invariant = &self.simulation.invariant;
-        let Some(Machine { disk, process: Some(process), .. }) = self.machines.get_mut(&id) else { return Ok(()) };
+        let Some(Machine { disk, process: Some(process), .. }) = self.machines.get_mut(&id) else {
+            return Ok(());
+        };
         let outcome = catch_unwind(AssertUnwindSafe(|| -> Result<_, raftgrid_base::BoxError> {
             step(process)?;
             let state = process.service.read_local(|state| {
@@ -300,7 +337,9 @@ impl<'a, M: Simulated> World<'a, M> {
         let (state, ended) = outcome
             .unwrap_or_else(|_| Err(crate::panics::last().into()))
             .map_err(|cause| Violation(format!("replica {id}: {cause}")))?;
-        let (messages, effects, due) = (process.transport.0.take(), process.effects.take(), process.take_due());
+        let messages = process.transport.0.take();
+        let effects = process.effects.take();
+        let due = process.take_due();
         self.history.check_applications()?;
         state.into_iter().try_for_each(|(index, state)| self.history.check_state(index, state))?;
         ended.into_iter().try_for_each(|ended| self.end_task(id, ended))?;
@@ -308,7 +347,8 @@ impl<'a, M: Simulated> World<'a, M> {
         effects.into_iter().for_each(|effect| self.carry_out(id, effect));
         for turn in due {
             // Sometimes a thread stalls, so that the state lags behind the log.
-            let wait_us = self.rng.around(self.plan.turn_us) * if self.rng.chance(10) { 1_000 } else { 1 };
+            let wait_us =
+                self.rng.around(self.plan.turn_us) * if self.rng.chance(10) { 1_000 } else { 1 };
             self.enqueue_turn(id, 1 + wait_us, turn);
         }
         Ok(())
@@ -334,7 +374,8 @@ impl<'a, M: Simulated> World<'a, M> {
                     Change::Add(new) => self.members.insert(new),
                     Change::Remove(old) => self.members.remove(&old),
                 };
-                (self.change, self.report.membership_changes) = (None, self.report.membership_changes + 1);
+                self.change = None;
+                self.report.membership_changes += 1;
             }
             Ended::Proposed { reply: Err(error), .. }
             | Ended::Read { seen: Err(error), .. }
@@ -350,18 +391,27 @@ impl<'a, M: Simulated> World<'a, M> {
     fn carry_out(&mut self, id: NodeId, effect: Effect) {
         let random_us = self.rng.around(OUTAGE_US);
         match effect {
-            Effect::Sleep(duration, sleeper) => self.later(id, duration.as_micros() as u64, move |world| {
-                if sleeper.send(()).is_ok() { world.touch(id, |_| ()) } else { Ok(()) }
-            }),
-            Effect::Job(job) => self.later(id, random_us / 100, move |world| world.touch(id, |_| job())),
+            Effect::Sleep(duration, sleeper) => {
+                self.later(id, duration.as_micros() as u64, move |world| {
+                    if sleeper.send(()).is_ok() { world.touch(id, |_| ()) } else { Ok(()) }
+                })
+            }
+            Effect::Job(job) => {
+                self.later(id, random_us / 100, move |world| world.touch(id, |_| job()))
+            }
             Effect::Call(to, request, caller) => {
                 // The call breaks some time after its messages are lost.
                 let open = caller.clone();
                 self.later(id, random_us, move |world| world.touch(id, |_| drop(open)));
                 self.send(id, to, move |process| {
                     let service = process.service.clone();
-                    let task =
-                        async move { Ended::Served { from: id, caller, response: service.serve(id, request).await } };
+                    let task = async move {
+                        Ended::Served {
+                            from: id,
+                            caller,
+                            response: service.serve(id, request).await,
+                        }
+                    };
                     process.tasks.push(task.boxed_local());
                 });
             }
@@ -369,20 +419,26 @@ impl<'a, M: Simulated> World<'a, M> {
     }
 
     fn send_message(&mut self, message: Message) {
-        let (from, to) = (message.from, message.to);
+        let from = message.from;
+        let to = message.to;
         let Some(snapshot) = &message.snapshot else {
             return self.send(from, to, move |process| {
                 process.service.raft().step(message);
             });
         };
-        let files = self.machine(from).process.as_ref().and_then(|process| process.snapshots.open(&snapshot.name).ok());
+        let files = self
+            .machine(from)
+            .process
+            .as_ref()
+            .and_then(|process| process.snapshots.open(&snapshot.name).ok());
         let transfer_us = self.rng.around(OUTAGE_US / 10);
         self.later(from, transfer_us, move |world| {
             let mut received = false;
             if let Some(files) = files.filter(|_| !world.network.is_blocked(from, to)) {
                 world.touch(to, |process| {
                     let Ok(staged) = receive_snapshot(&process.snapshots, &files) else { return };
-                    received = process.service.raft().step(Message { snapshot: Some(staged), ..message });
+                    received =
+                        process.service.raft().step(Message { snapshot: Some(staged), ..message });
                 })?;
             }
             world.report.snapshots += u64::from(received);

@@ -1,24 +1,24 @@
 //! A client of keys. It has one watch and at most one lease, and runs one operation at a time.
 //!
-//! It repeats each operation until it gets an answer. Commands have request ids, so no outcome stays
-//! unknown.
+//! It repeats each operation until it gets an answer. Commands have request ids, so no outcome
+//! stays unknown.
 
 use std::collections::BTreeMap;
 
 use protobuf::Message;
 use raftgrid_proto::etcd::{KeyValue, ResponseOp_oneof_response};
 use raftgrid_proto::v1::{
-    Command, Command_oneof_kind as Kind, CommandReply, KvCompact, KvGrantLease, KvRefusal, KvRevokeLease, KvSweep,
-    KvTxn, KvTxnReply, Outcome,
+    Command, Command_oneof_kind as Kind, CommandReply, KvCompact, KvGrantLease, KvRefusal,
+    KvRevokeLease, KvSweep, KvTxn, KvTxnReply, Outcome,
 };
 use raftgrid_state_machine::command_for;
 
 use super::queries::{KvAnswer, KvQuery};
 use super::{FIRST_REVISION, Key, KeyRange, Txn};
-use crate::ask::{OutgoingCall, Target, request_id};
 use crate::calls::{Request, Response};
 use crate::check::kv::KvChecks;
 use crate::check::violation::Violation;
+use crate::outgoing_calls::{OutgoingCall, Target, request_id};
 use crate::rng::Rng;
 
 /// Number of keys. It is small, so that clients compete.
@@ -129,7 +129,12 @@ impl KvClient {
     }
 
     /// Starts the next operation or repeats the current one, if it is time.
-    pub fn wake(&mut self, now_us: u64, nodes: &[u64], checks: &mut KvChecks) -> Option<OutgoingCall> {
+    pub fn wake(
+        &mut self,
+        now_us: u64,
+        nodes: &[u64],
+        checks: &mut KvChecks,
+    ) -> Option<OutgoingCall> {
         if now_us < self.wake_us? {
             return None;
         }
@@ -167,28 +172,40 @@ impl KvClient {
         let request = pending.request();
         self.pending = Some(pending);
         self.attempt += 1;
-        (self.sent_us, self.wake_us) = (now_us, Some(now_us + ATTEMPT_US));
+        self.sent_us = now_us;
+        self.wake_us = Some(now_us + ATTEMPT_US);
         Some(OutgoingCall { node, number: self.attempt, request })
     }
 
     fn choose(&mut self, now_us: u64, checks: &mut KvChecks) -> Operation {
-        let watch = Operation::Query(KvQuery::Watch { from: self.watch_from, keys: self.watched, connects: false });
+        let watch = Operation::Query(KvQuery::Watch {
+            from: self.watch_from,
+            keys: self.watched,
+            connects: false,
+        });
         if self.finishing {
             return watch;
         }
-        let older = checks.floor().saturating_sub(self.rng.between(0, REVISIONS_BACK_MAX)).max(FIRST_REVISION);
+        let older = checks
+            .floor()
+            .saturating_sub(self.rng.between(0, REVISIONS_BACK_MAX))
+            .max(FIRST_REVISION);
         match self.rng.below(100) {
             0..=25 => Operation::Txn(self.choose_txn(checks.unique_number())),
             26..=31 => self.pack(now_us, short_lived_key(checks)),
             32..=41 => Operation::Query(KvQuery::Range { at: 0 }),
             42..=49 => Operation::Query(KvQuery::Range { at: older }),
-            50..=69 if self.lease == 0 => {
-                Operation::Grant { lease: checks.unique_number(), ttl_s: self.rng.between(1, TTL_S_MAX) }
-            }
+            50..=69 if self.lease == 0 => Operation::Grant {
+                lease: checks.unique_number(),
+                ttl_s: self.rng.between(1, TTL_S_MAX),
+            },
             50..=55 if !self.lease_is_used => {
                 let lease = self.lease;
                 checks.allow_reuse(lease);
-                self.pack(now_us, [Operation::Revoke { lease }, Operation::Grant { lease, ttl_s: REUSED_TTL_S }])
+                self.pack(
+                    now_us,
+                    [Operation::Revoke { lease }, Operation::Grant { lease, ttl_s: REUSED_TTL_S }],
+                )
             }
             50..=67 => Operation::Query(KvQuery::Renew { lease: self.lease }),
             68..=69 => {
@@ -205,14 +222,18 @@ impl KvClient {
     }
 
     fn pack(&mut self, now_us: u64, operations: [Operation; 2]) -> Operation {
-        Operation::Packed(operations.into_iter().map(|it| (it, request_id(now_us, &mut self.rng))).collect())
+        Operation::Packed(
+            operations.into_iter().map(|it| (it, request_id(now_us, &mut self.rng))).collect(),
+        )
     }
 
     fn choose_txn(&mut self, tag: i64) -> Txn {
         let first = self.rng.below(KEYS);
         let key = |offset: u64| format!("key-{}", (first + offset) % KEYS).into_bytes();
-        let (compares, puts) = (self.rng.below(3), self.rng.between(1, 3));
-        let expect = |offset: u64| (key(offset), self.revisions.get(&key(offset)).copied().unwrap_or(0));
+        let compares = self.rng.below(3);
+        let puts = self.rng.between(1, 3);
+        let expect =
+            |offset: u64| (key(offset), self.revisions.get(&key(offset)).copied().unwrap_or(0));
         let expected = (0..compares).map(expect).collect();
         let lease = if self.rng.chance(400) { self.lease } else { 0 };
         self.lease_is_used |= lease != 0;
@@ -237,37 +258,40 @@ impl KvClient {
             return None;
         }
         let pending = self.pending.take()?;
-        let checked =
-            match (&pending.operation, response) {
-                (Operation::Query(query), Response::Kv(Ok(answer))) => {
-                    self.handle_answer(now_us, pending.floor, query.clone(), answer, checks)
-                }
-                (_, Response::Command(Ok(reply))) if reply.outcome != Outcome::EXHAUSTED => {
-                    self.handle_reply(&pending, &pending.operation, reply, checks)
-                }
-                (Operation::Packed(parts), Response::Kv(Ok(KvAnswer::Replies(replies))))
-                    if replies.iter().all(|reply| reply.outcome != Outcome::EXHAUSTED) =>
-                {
-                    let mut answered = parts.iter().zip(replies);
-                    answered
-                        .try_for_each(|((part, _), reply)| self.handle_reply(&pending, part, reply, checks).map(drop))
-                        .map(|()| {
-                            if matches!(parts[0].0, Operation::Txn(_)) {
-                                "kv txns packed"
-                            } else {
-                                "kv lease id reused"
-                            }
-                        })
-                }
-                _ => {
-                    self.target.set_leader(response.leader());
-                    self.wake_us = Some(now_us + RETRY_US);
-                    self.pending = Some(pending);
-                    return None;
-                }
-            };
+        let checked = match (&pending.operation, response) {
+            (Operation::Query(query), Response::Kv(Ok(answer))) => {
+                self.handle_answer(now_us, pending.floor, query.clone(), answer, checks)
+            }
+            (_, Response::Command(Ok(reply))) if reply.outcome != Outcome::EXHAUSTED => {
+                self.handle_reply(&pending, &pending.operation, reply, checks)
+            }
+            (Operation::Packed(parts), Response::Kv(Ok(KvAnswer::Replies(replies))))
+                if replies.iter().all(|reply| reply.outcome != Outcome::EXHAUSTED) =>
+            {
+                let mut answered = parts.iter().zip(replies);
+                answered
+                    .try_for_each(|((part, _), reply)| {
+                        self.handle_reply(&pending, part, reply, checks).map(drop)
+                    })
+                    .map(|()| {
+                        if matches!(parts[0].0, Operation::Txn(_)) {
+                            "kv txns packed"
+                        } else {
+                            "kv lease id reused"
+                        }
+                    })
+            }
+            _ => {
+                self.target.set_leader(response.leader());
+                self.wake_us = Some(now_us + RETRY_US);
+                self.pending = Some(pending);
+                return None;
+            }
+        };
         self.wake_us = Some(now_us + self.rng.around(THINK_US));
-        Some(checked.map_err(|why| Violation(format!("keys: {why}; the operation was {:?}", pending.operation))))
+        Some(checked.map_err(|why| {
+            Violation(format!("keys: {why}; the operation was {:?}", pending.operation))
+        }))
     }
 
     fn handle_reply(
@@ -286,27 +310,41 @@ impl KvClient {
                 checks.check_ended(txn.lease).map(|()| "kv txn without its lease")
             }
             Operation::Grant { lease, ttl_s } if applied => {
-                (self.lease, self.lease_is_used) = (*lease, false);
+                self.lease = *lease;
+                self.lease_is_used = false;
                 // The reply may be that of the first attempt.
-                checks.check_confirmed(*lease, pending.invoked_us, ttl_s * 1_000).map(|()| "kv lease granted")
+                checks
+                    .check_confirmed(*lease, pending.invoked_us, ttl_s * 1_000)
+                    .map(|()| "kv lease granted")
             }
             // The next command of the entry grants it again.
-            Operation::Revoke { .. } if (applied || no_lease) && matches!(pending.operation, Operation::Packed(_)) => {
+            Operation::Revoke { .. }
+                if (applied || no_lease) && matches!(pending.operation, Operation::Packed(_)) =>
+            {
                 Ok("kv lease revoked")
             }
             Operation::Revoke { lease } if applied || no_lease => {
                 self.lease = 0;
                 checks.check_ended(*lease).map(|()| "kv lease revoked")
             }
-            Operation::Compact { .. } if applied || reply.kv_refusal == KvRefusal::KV_COMPACTED => Ok("kv compaction"),
+            Operation::Compact { .. } if applied || reply.kv_refusal == KvRefusal::KV_COMPACTED => {
+                Ok("kv compaction")
+            }
             Operation::Sweep if applied => Ok("kv sweep"),
             _ => Err(Violation(format!("unexpected reply {reply:?}"))),
         }
     }
 
-    fn handle_txn(&mut self, floor: u64, txn: &Txn, reply: &CommandReply, checks: &mut KvChecks) -> Checked {
-        let response =
-            KvTxnReply::parse_from_bytes(&reply.data).map_err(|error| Violation(error.to_string()))?.take_response();
+    fn handle_txn(
+        &mut self,
+        floor: u64,
+        txn: &Txn,
+        reply: &CommandReply,
+        checks: &mut KvChecks,
+    ) -> Checked {
+        let response = KvTxnReply::parse_from_bytes(&reply.data)
+            .map_err(|error| Violation(error.to_string()))?
+            .take_response();
         // The reply to a single put has no response.
         if reply.data.is_empty() || response.succeeded {
             self.revisions.extend(txn.puts.iter().map(|key| (key.clone(), reply.number as i64)));
@@ -352,7 +390,8 @@ impl KvClient {
                 checks.check_watch(keys, from, *next, changes).map(|()| "kv watch answered")
             }
             (KvQuery::Watch { from, .. }, KvAnswer::Compacted(revision)) => {
-                (self.watch_from, self.watch_node) = (*revision, 0);
+                self.watch_from = *revision;
+                self.watch_node = 0;
                 checks.check_compacted(from, *revision).map(|()| "kv watch compacted")
             }
             _ => Err(Violation(format!("unexpected answer {answer:?}"))),
@@ -366,19 +405,27 @@ impl KvClient {
 
 /// Returns two transactions. The first creates a key, and the second deletes it.
 fn short_lived_key(checks: &mut KvChecks) -> [Operation; 2] {
-    [(SHORT_LIVED_KEY, None), (b"key-0".as_slice(), Some(SHORT_LIVED_KEY.to_vec()))].map(|(put, delete)| {
-        let value = checks.unique_number().to_string().into_bytes();
-        Operation::Txn(Txn { expected: Vec::new(), puts: vec![put.to_vec()], value, lease: 0, delete })
-    })
+    [(SHORT_LIVED_KEY, None), (b"key-0".as_slice(), Some(SHORT_LIVED_KEY.to_vec()))].map(
+        |(put, delete)| {
+            let value = checks.unique_number().to_string().into_bytes();
+            Operation::Txn(Txn {
+                expected: Vec::new(),
+                puts: vec![put.to_vec()],
+                value,
+                lease: 0,
+                delete,
+            })
+        },
+    )
 }
 
 impl Pending {
     fn request(&self) -> Request {
         match &self.operation {
             Operation::Query(query) => Request::Kv(query.clone()),
-            Operation::Packed(parts) => {
-                Request::Kv(KvQuery::Packed(parts.iter().map(|(part, id)| part.command(id)).collect()))
-            }
+            Operation::Packed(parts) => Request::Kv(KvQuery::Packed(
+                parts.iter().map(|(part, id)| part.command(id)).collect(),
+            )),
             operation => Request::Command(Box::new(operation.command(&self.request_id))),
         }
     }
@@ -387,14 +434,22 @@ impl Pending {
 impl Operation {
     fn command(&self, request_id: &str) -> Command {
         let kind = match *self {
-            Operation::Txn(ref txn) => Kind::kv_txn(KvTxn { request: Some(txn.request()).into(), ..KvTxn::default() }),
+            Operation::Txn(ref txn) => {
+                Kind::kv_txn(KvTxn { request: Some(txn.request()).into(), ..KvTxn::default() })
+            }
             Operation::Grant { lease, ttl_s } => {
                 Kind::kv_grant_lease(KvGrantLease { lease, ttl_s, ..KvGrantLease::default() })
             }
-            Operation::Revoke { lease } => Kind::kv_revoke_lease(KvRevokeLease { lease, ..KvRevokeLease::default() }),
-            Operation::Compact { revision } => Kind::kv_compact(KvCompact { revision, ..KvCompact::default() }),
+            Operation::Revoke { lease } => {
+                Kind::kv_revoke_lease(KvRevokeLease { lease, ..KvRevokeLease::default() })
+            }
+            Operation::Compact { revision } => {
+                Kind::kv_compact(KvCompact { revision, ..KvCompact::default() })
+            }
             Operation::Sweep => Kind::kv_sweep(KvSweep::new()),
-            Operation::Query(_) | Operation::Packed(_) => unreachable!("{self:?} is not one command"),
+            Operation::Query(_) | Operation::Packed(_) => {
+                unreachable!("{self:?} is not one command")
+            }
         };
         command_for("", request_id, kind)
     }

@@ -1,15 +1,16 @@
 //! Clients of replicated keys: transactions, ranges, leases, compactions and watches.
 //!
-//! `client` chooses the operations, `queries` and `watches` serve those that aren't single commands,
-//! and `check::kv` checks the answers.
+//! `client` chooses the operations, `queries` and `watches` serve those that aren't single
+//! commands, and `check::kv` checks the answers.
 
 pub mod client;
 pub mod queries;
 pub mod watches;
 
 use raftgrid_proto::etcd::{
-    Compare, Compare_CompareResult, Compare_CompareTarget, Compare_oneof_target_union, DeleteRangeRequest, KeyValue,
-    PutRequest, RangeRequest, RequestOp, RequestOp_oneof_request, TxnRequest,
+    Compare, Compare_CompareResult, Compare_CompareTarget, Compare_oneof_target_union,
+    DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RequestOp, RequestOp_oneof_request,
+    TxnRequest,
 };
 use raftgrid_state_machine::views::{KvEvent, key_value};
 
@@ -80,8 +81,12 @@ impl Txn {
             request.success.push(operation(RequestOp_oneof_request::request_delete_range(delete)));
         }
         for key in &self.puts {
-            let put =
-                PutRequest { key: key.clone(), value: self.value.clone(), lease: self.lease, ..PutRequest::default() };
+            let put = PutRequest {
+                key: key.clone(),
+                value: self.value.clone(),
+                lease: self.lease,
+                ..PutRequest::default()
+            };
             request.success.push(operation(RequestOp_oneof_request::request_put(put)));
         }
         if !self.expected.is_empty() {
@@ -93,5 +98,10 @@ impl Txn {
 
 /// Returns a request for all keys at a revision. 0: the newest.
 fn all_keys(revision: u64) -> RangeRequest {
-    RangeRequest { key: vec![0], range_end: vec![0], revision: revision as i64, ..RangeRequest::default() }
+    RangeRequest {
+        key: vec![0],
+        range_end: vec![0],
+        revision: revision as i64,
+        ..RangeRequest::default()
+    }
 }

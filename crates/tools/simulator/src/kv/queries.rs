@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use raftgrid_proto::etcd::KeyValue;
 use raftgrid_proto::v1::{Command, CommandReply};
-use raftgrid_replica::ports::{CallError, Callback, Commands, Freshness, KvLeaseTime, Leader, ReadView, Reads};
+use raftgrid_replica::ports::{
+    CallError, Callback, Commands, Freshness, KvLeaseTime, Leader, ReadView, Reads,
+};
 use raftgrid_replica::{RecentEvents, Replica};
 use raftgrid_state_machine::views::{self, KvBudget, KvRangeError};
 
@@ -45,16 +47,26 @@ pub enum KvAnswer {
     Replies(Vec<CommandReply>),
 }
 
-pub fn serve(replica: &Arc<Replica>, recent: &Arc<RecentEvents>, query: KvQuery, done: Callback<KvAnswer>) {
+pub fn serve(
+    replica: &Arc<Replica>,
+    recent: &Arc<RecentEvents>,
+    query: KvQuery,
+    done: Callback<KvAnswer>,
+) {
     match query {
         KvQuery::Range { at } => {
-            let answer = move |view: Result<ReadView, CallError>| done(view.and_then(|view| range(&view, at)));
+            let answer = move |view: Result<ReadView, CallError>| {
+                done(view.and_then(|view| range(&view, at)))
+            };
             replica.read(Freshness::Linearizable, Box::new(answer));
         }
         KvQuery::Renew { lease } => renew(replica, lease, done),
-        KvQuery::Watch { from, keys, connects } => watches::serve(replica, recent, keys, from, connects, done),
+        KvQuery::Watch { from, keys, connects } => {
+            watches::serve(replica, recent, keys, from, connects, done)
+        }
         KvQuery::Packed(commands) => {
-            replica.propose(commands, Box::new(move |replies| done(replies.map(KvAnswer::Replies))));
+            replica
+                .propose(commands, Box::new(move |replies| done(replies.map(KvAnswer::Replies))));
         }
     }
 }
@@ -86,7 +98,9 @@ fn renew(replica: &Arc<Replica>, lease: i64, done: Callback<KvAnswer>) {
         let answer = move |view: Result<ReadView, CallError>| {
             let Some(replica) = weak.upgrade() else { return };
             done(view.and_then(|_| match leader_and_term(&replica) {
-                after if after == before && after.0 == replica.node() => Ok(KvAnswer::Renewed { left_ms }),
+                after if after == before && after.0 == replica.node() => {
+                    Ok(KvAnswer::Renewed { left_ms })
+                }
                 (leader, _) => Err(CallError::NotLeader { leader }),
             }));
         };

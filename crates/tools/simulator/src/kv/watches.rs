@@ -11,7 +11,8 @@ use super::queries::KvAnswer;
 use super::{Change, KeyRange};
 
 /// They are small, so that reads leave changes out, and watches fall behind the shared ones.
-pub const EVENT_LIMITS: EventLimits = EventLimits { read_events: 4, read_bytes: usize::MAX, kept_bytes: 3_000 };
+pub const EVENT_LIMITS: EventLimits =
+    EventLimits { read_events: 4, read_bytes: usize::MAX, kept_bytes: 3_000 };
 /// How long a watch waits for a change before it reports its progress.
 const IDLE: Duration = Duration::from_millis(700);
 const ID: i64 = 0;
@@ -25,7 +26,14 @@ pub fn serve(
     connects: bool,
     done: Callback<KvAnswer>,
 ) {
-    let watch = Watch { from: keys.from.to_vec(), to: keys.to.to_vec(), next, puts: true, deletions: true, data: () };
+    let watch = Watch {
+        from: keys.from.to_vec(),
+        to: keys.to.to_vec(),
+        next,
+        puts: true,
+        deletions: true,
+        data: (),
+    };
     let view = replica.view();
     match views::kv_state(view.rows.as_ref()) {
         Ok(state) if connects && watch.begins_before_history(&state) => {
@@ -40,7 +48,9 @@ pub fn serve(
         answer => return done(answer),
     }
     // The replica owns the callback, so the callback must not own it.
-    let (weak, recent, watched) = (Arc::downgrade(replica), Arc::clone(recent), set.watched());
+    let weak = Arc::downgrade(replica);
+    let recent = Arc::clone(recent);
+    let watched = set.watched();
     let resume = move |woken| {
         let Some(replica) = weak.upgrade() else { return };
         set.skip_unchanged(woken);
@@ -51,12 +61,18 @@ pub fn serve(
 }
 
 /// Runs passes until the watch gets something, or is up to date.
-fn read(set: &mut WatchSet<()>, view: &ReadView, recent: &RecentEvents) -> Result<KvAnswer, CallError> {
+fn read(
+    set: &mut WatchSet<()>,
+    view: &ReadView,
+    recent: &RecentEvents,
+) -> Result<KvAnswer, CallError> {
     loop {
         let mut pass = Pass::new(set, view.rows.as_ref())?;
         let changes = match pass.advance(set, view.rows.as_ref(), recent)? {
             Some((_, Delivery::Compacted)) => return Ok(KvAnswer::Compacted(pass.state.compacted)),
-            Some((_, Delivery::Events(events))) => events.iter().map(|it| Change::from(it.change.clone())).collect(),
+            Some((_, Delivery::Events(events))) => {
+                events.iter().map(|it| Change::from(it.change.clone())).collect()
+            }
             None if pass.is_complete() => Vec::new(),
             None => continue,
         };

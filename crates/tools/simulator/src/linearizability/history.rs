@@ -135,6 +135,10 @@ impl History {
 
     /// Returns the operations with these indices as text, one per line.
     pub fn lines(&self, indices: &[usize]) -> String {
-        indices.iter().filter_map(|index| self.ops.get(*index)).map(|op| format!("{op}\n")).collect()
+        indices
+            .iter()
+            .filter_map(|index| self.ops.get(*index))
+            .map(|op| format!("{op}\n"))
+            .collect()
     }
 }

@@ -11,7 +11,9 @@ pub fn step(state: State, kind: Kind, answer: Option<Answer>) -> Option<State> {
     let (after, expected) = match kind {
         Kind::Write { tag } => (Some(Value::new(tag)), Answer::Accepted),
         Kind::Read => (state, Answer::Found(state)),
-        Kind::Swap { expect, tag } if state == expect.map(Value::new) => (Some(Value::new(tag)), Answer::Accepted),
+        Kind::Swap { expect, tag } if state == expect.map(Value::new) => {
+            (Some(Value::new(tag)), Answer::Accepted)
+        }
         Kind::Swap { .. } => (state, Answer::Refused),
         Kind::Seal => match state {
             Some(value) => (Some(Value { sealed: true, ..value }), Answer::Accepted),

@@ -44,9 +44,18 @@ pub fn check_positions(history: &History) -> Vec<Anomaly> {
     let mut violations = check_time_order(history, &floors);
     let mut taken: BTreeMap<u64, (usize, &str, Change)> = BTreeMap::new();
     for (key, indices) in history.by_key() {
-        let writers = indices.iter().filter_map(|index| Some((writes(&history.ops[*index])?, *index))).collect();
-        let mut checker =
-            KeyChecker { history, floors: &floors, key, indices: &indices, writers, violations: &mut violations };
+        let writers = indices
+            .iter()
+            .filter_map(|index| Some((writes(&history.ops[*index])?, *index)))
+            .collect();
+        let mut checker = KeyChecker {
+            history,
+            floors: &floors,
+            key,
+            indices: &indices,
+            writers,
+            violations: &mut violations,
+        };
         let changes = checker.changes();
         checker.check_unique_positions(&changes, &mut taken);
         checker.replay(&changes);
@@ -63,11 +72,15 @@ fn highest_position(op: &Op) -> Option<u64> {
 fn floors(history: &History) -> Vec<u64> {
     let mut asked: Vec<usize> = (0..history.ops.len()).collect();
     asked.sort_by_key(|index| history.ops[*index].invoked);
-    let mut answers: Vec<(u64, u64)> =
-        history.ops.iter().filter_map(|op| Some((op.done()?.at, highest_position(op).unwrap_or(0)))).collect();
+    let mut answers: Vec<(u64, u64)> = history
+        .ops
+        .iter()
+        .filter_map(|op| Some((op.done()?.at, highest_position(op).unwrap_or(0))))
+        .collect();
     answers.sort_unstable();
     let mut floors = vec![0; history.ops.len()];
-    let (mut floor, mut at) = (0, 0);
+    let mut floor = 0;
+    let mut at = 0;
     for index in asked {
         while answers.get(at).is_some_and(|(answered, _)| *answered < history.ops[index].invoked) {
             floor = floor.max(answers[at].1);
@@ -92,7 +105,9 @@ fn check_time_order(history: &History, floors: &[u64]) -> Vec<Anomaly> {
             _ => position < floor,
         };
         if wrong {
-            let cause = format!("position {position}, though {floor} had been answered before it was asked");
+            let cause = format!(
+                "position {position}, though {floor} had been answered before it was asked"
+            );
             out.push(Anomaly { key: op.key.clone(), ops: vec![index], cause });
         }
     }
@@ -130,7 +145,9 @@ impl<'h> KeyChecker<'_, 'h> {
                 (Kind::Write { tag } | Kind::Swap { tag, .. }, Answer::Accepted) => {
                     done.position.map(|at| (at, Change::Set(tag)))
                 }
-                (Kind::Seal, Answer::Accepted) => done.version.or(done.position).map(|at| (at, Change::Seal)),
+                (Kind::Seal, Answer::Accepted) => {
+                    done.version.or(done.position).map(|at| (at, Change::Seal))
+                }
                 (_, Answer::Found(Some(value))) => done.version.map(|at| (at, last_change(value))),
                 (_, Answer::Found(None) | Answer::Refused | Answer::Accepted) => None,
             };
@@ -140,7 +157,10 @@ impl<'h> KeyChecker<'_, 'h> {
                     changes.insert((at, EXACT), (change, index));
                 }
                 Some((other, by)) if other != change => {
-                    self.wrong(&[by, index], format!("position {at} was reported as {other:?} and as {change:?}"));
+                    self.wrong(
+                        &[by, index],
+                        format!("position {at} was reported as {other:?} and as {change:?}"),
+                    );
                 }
                 Some(_) => {}
             }
@@ -190,23 +210,34 @@ impl<'h> KeyChecker<'_, 'h> {
     fn expected_value(&self, tag: Tag, at: Place) -> Option<(Tag, Place, usize)> {
         let writer = self.writers.get(&tag).copied()?;
         match self.op(writer).kind {
-            Kind::Swap { expect: Some(expected_value), .. } => Some((expected_value, (at.0, at.1 - 1), writer)),
+            Kind::Swap { expect: Some(expected_value), .. } => {
+                Some((expected_value, (at.0, at.1 - 1), writer))
+            }
             Kind::Swap { expect: None, .. } | Kind::Write { .. } | Kind::Read | Kind::Seal => None,
         }
     }
 
-    fn infer_seals(&self, changes: &mut BTreeMap<Place, (Change, usize)>, sets: &BTreeMap<Tag, Place>) {
+    fn infer_seals(
+        &self,
+        changes: &mut BTreeMap<Place, (Change, usize)>,
+        sets: &BTreeMap<Tag, Place>,
+    ) {
         let mut sealed: Vec<(u64, usize, Tag)> = Vec::new();
         for index in self.indices.iter().copied() {
             let Some(done) = self.op(index).done() else { continue };
-            if let (Answer::Found(Some(Value { tag, sealed: true })), Some(position)) = (done.answer, done.position) {
+            if let (Answer::Found(Some(Value { tag, sealed: true })), Some(position)) =
+                (done.answer, done.position)
+            {
                 sealed.push((position, index, tag));
             }
         }
         sealed.sort_unstable();
         for (position, index, tag) in sealed {
-            let Some(set) = sets.get(&tag).copied().filter(|set| set.0 <= position) else { continue };
-            let known = changes.range(set..=(position, SEALED_BY_THEN)).any(|(_, it)| it.0 == Change::Seal);
+            let Some(set) = sets.get(&tag).copied().filter(|set| set.0 <= position) else {
+                continue;
+            };
+            let known =
+                changes.range(set..=(position, SEALED_BY_THEN)).any(|(_, it)| it.0 == Change::Seal);
             if !known {
                 changes.insert((position, SEALED_BY_THEN), (Change::Seal, index));
             }
@@ -224,7 +255,10 @@ impl<'h> KeyChecker<'_, 'h> {
                 continue;
             }
             if let Some((other, key, what)) = taken.insert(*at, (*by, self.key, *change)) {
-                self.wrong(&[other, *by], format!("position {at} is {change:?} of this key and {what:?} of {key}"));
+                self.wrong(
+                    &[other, *by],
+                    format!("position {at} is {change:?} of this key and {what:?} of {key}"),
+                );
             }
         }
     }
@@ -239,10 +273,14 @@ impl<'h> KeyChecker<'_, 'h> {
                 // have followed.
                 (Kind::Seal, Answer::Accepted) => {
                     reads.extend(
-                        done.version.or(done.position).map(|reported| (reported.max(self.floors[index]), index)),
+                        done.version
+                            .or(done.position)
+                            .map(|reported| (reported.max(self.floors[index]), index)),
                     );
                 }
-                (_, Answer::Found(_) | Answer::Refused) => reads.extend(done.position.map(|at| (at, index))),
+                (_, Answer::Found(_) | Answer::Refused) => {
+                    reads.extend(done.position.map(|at| (at, index)))
+                }
                 (_, Answer::Accepted) => {}
             }
         }
@@ -252,7 +290,9 @@ impl<'h> KeyChecker<'_, 'h> {
         let mut version = None;
         let mut set_at: BTreeMap<Tag, Place> = BTreeMap::new();
         for (at, (change, by)) in changes {
-            while let Some((_, index)) = reads.next_if(|(position, _)| (*position, SEALED_BY_THEN) < *at) {
+            while let Some((_, index)) =
+                reads.next_if(|(position, _)| (*position, SEALED_BY_THEN) < *at)
+            {
                 self.check_read(index, state, version);
             }
             self.check_change(*at, *change, *by, state, &mut set_at);
@@ -273,20 +313,29 @@ impl<'h> KeyChecker<'_, 'h> {
         let Some(done) = op.done() else { return };
         match (op.kind, done.answer) {
             (_, Answer::Found(found)) if found != state => {
-                let cause = format!("it read {found:?}, but the log has {state:?}, last changed at {version:?}");
+                let cause = format!(
+                    "it read {found:?}, but the log has {state:?}, last changed at {version:?}"
+                );
                 self.wrong(&[index], cause);
             }
             (_, Answer::Found(_)) => {
                 if let (Some(reported), Some((at, EXACT))) = (done.version, version)
                     && reported != at
                 {
-                    self.wrong(&[index], format!("it read version {reported}, but the log has {at}"));
+                    self.wrong(
+                        &[index],
+                        format!("it read version {reported}, but the log has {at}"),
+                    );
                 }
             }
             (Kind::Swap { expect, .. }, Answer::Refused)
-                if state == expect.map(Value::new) && !self.may_follow_unanswered(done.position) =>
+                if state == expect.map(Value::new)
+                    && !self.may_follow_unanswered(done.position) =>
             {
-                self.wrong(&[index], format!("it was refused, although the expected value was there: {state:?}"));
+                self.wrong(
+                    &[index],
+                    format!("it was refused, although the expected value was there: {state:?}"),
+                );
             }
             (Kind::Seal, Answer::Refused) if state.is_some() => {
                 self.wrong(&[index], format!("it was refused, although {state:?} was there"));
@@ -296,7 +345,10 @@ impl<'h> KeyChecker<'_, 'h> {
                 if reported != version {
                     self.wrong(
                         &[index],
-                        format!("its answer reports a seal at {reported:?}, but the last change is at {version:?}"),
+                        format!(
+                            "its answer reports a seal at {reported:?}, but the last change \
+                                 is at {version:?}"
+                        ),
                     );
                 }
             }
@@ -306,16 +358,27 @@ impl<'h> KeyChecker<'_, 'h> {
 
     /// Returns whether a change without an answer may have happened before `position`.
     fn may_follow_unanswered(&self, position: Option<u64>) -> bool {
-        let mut changes = self.indices.iter().copied().filter(|index| self.op(*index).kind != Kind::Read);
+        let mut changes =
+            self.indices.iter().copied().filter(|index| self.op(*index).kind != Kind::Read);
         changes.any(|index| self.op(index).done().is_none() && Some(self.floors[index]) < position)
     }
 
     /// Rule 3.
-    fn check_change(&mut self, at: Place, change: Change, by: usize, before: State, set_at: &mut BTreeMap<Tag, Place>) {
+    fn check_change(
+        &mut self,
+        at: Place,
+        change: Change,
+        by: usize,
+        before: State,
+        set_at: &mut BTreeMap<Tag, Place>,
+    ) {
         match change {
             Change::Set(tag) => {
                 if let Some(first) = set_at.insert(tag, at) {
-                    self.wrong(&[by], format!("{tag} took effect at {first:?} and again at {at:?}"));
+                    self.wrong(
+                        &[by],
+                        format!("{tag} took effect at {first:?} and again at {at:?}"),
+                    );
                 }
                 match self.writers.get(&tag).copied() {
                     None => self.wrong(&[by], format!("{tag} took effect, but no client wrote it")),
@@ -324,10 +387,18 @@ impl<'h> KeyChecker<'_, 'h> {
             }
             Change::Seal => {
                 if self.seal_floor(at).is_none_or(|floor| floor >= at.0) {
-                    self.wrong(&[by], format!("it was sealed at {at:?}, before any client requested that"));
+                    self.wrong(
+                        &[by],
+                        format!("it was sealed at {at:?}, before any client requested that"),
+                    );
                 }
-                if before.is_none_or(|value| value.sealed) && !self.may_follow_unanswered(Some(at.0)) {
-                    self.wrong(&[by], format!("it was sealed at {at:?}, where the value was {before:?}"));
+                if before.is_none_or(|value| value.sealed)
+                    && !self.may_follow_unanswered(Some(at.0))
+                {
+                    self.wrong(
+                        &[by],
+                        format!("it was sealed at {at:?}, where the value was {before:?}"),
+                    );
                 }
             }
         }
@@ -339,7 +410,9 @@ impl<'h> KeyChecker<'_, 'h> {
         let can_be = |op: &Op| match op.done() {
             None => true,
             Some(done) if done.answer == Answer::Refused => false,
-            Some(done) => done.version.or(done.position).is_none_or(|reported| (reported, EXACT) == at),
+            Some(done) => {
+                done.version.or(done.position).is_none_or(|reported| (reported, EXACT) == at)
+            }
         };
         let seals = self.indices.iter().copied().filter(|index| self.op(*index).kind == Kind::Seal);
         seals.filter(|index| can_be(self.op(*index))).map(|index| self.floors[index]).min()
@@ -352,7 +425,10 @@ impl<'h> KeyChecker<'_, 'h> {
                 self.wrong(&[writer, by], format!("{tag} was refused, but it took effect"));
             }
             if done.position.is_some_and(|position| (position, EXACT) != at) {
-                let cause = format!("{tag} was acknowledged at {:?}, but it took effect at {at:?}", done.position);
+                let cause = format!(
+                    "{tag} was acknowledged at {:?}, but it took effect at {at:?}",
+                    done.position
+                );
                 self.wrong(&[writer, by], cause);
             }
         }
@@ -366,7 +442,10 @@ impl<'h> KeyChecker<'_, 'h> {
         if let Kind::Swap { expect, .. } = op.kind
             && before != expect.map(Value::new)
         {
-            self.wrong(&[writer, by], format!("{tag} replaced {before:?}, but it expected {expect:?}"));
+            self.wrong(
+                &[writer, by],
+                format!("{tag} replaced {before:?}, but it expected {expect:?}"),
+            );
         }
     }
 }

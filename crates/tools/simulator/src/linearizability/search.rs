@@ -66,7 +66,12 @@ pub fn search(history: &History) -> SearchReport {
 }
 
 /// Checks one key. `places` are the indices of its operations. Also returns the number of steps.
-pub fn search_key(history: &History, key: &str, indices: &[usize], steps_max: u64) -> (Verdict, u64) {
+pub fn search_key(
+    history: &History,
+    key: &str,
+    indices: &[usize],
+    steps_max: u64,
+) -> (Verdict, u64) {
     let all: Vec<(usize, &Op)> =
         indices.iter().filter_map(|index| history.ops.get(*index).map(|op| (*index, op))).collect();
     let seen = seen_tags(&all);
@@ -81,7 +86,8 @@ pub fn search_key(history: &History, key: &str, indices: &[usize], steps_max: u6
             // Report the answers that the longest partial order couldn't explain.
             let stuck = run.stuck.iter().take(NAMED_OPS_MAX).map(|at| ops[*at].0).collect();
             let cause = format!(
-                "no order of its {} operations explains all answers; the best one explains {} of {}",
+                "no order of its {} operations explains all answers; the best one explains {} \
+                 of {}",
                 ops.len(),
                 run.best,
                 run.answered
@@ -109,7 +115,8 @@ fn seen_tags(ops: &[(usize, &Op)]) -> BTreeSet<Tag> {
 /// Returns the operation's kind, with `UNSEEN` as the tag if the operation got no answer and its
 /// value was never seen. This makes such operations equal to each other.
 fn normalize(op: &Op, seen: &BTreeSet<Tag>) -> Kind {
-    let normalize = |tag: Tag| if op.done().is_some() || seen.contains(&tag) { tag } else { UNSEEN };
+    let normalize =
+        |tag: Tag| if op.done().is_some() || seen.contains(&tag) { tag } else { UNSEEN };
     match op.kind {
         Kind::Write { tag } => Kind::Write { tag: normalize(tag) },
         Kind::Swap { expect, tag } => Kind::Swap { expect, tag: normalize(tag) },
@@ -171,17 +178,22 @@ struct Links {
 
 impl Links {
     fn new(events: usize) -> Self {
-        Self { next: (1..=events + 1).collect(), previous: (0..=events + 1).map(|at| at.saturating_sub(1)).collect() }
+        Self {
+            next: (1..=events + 1).collect(),
+            previous: (0..=events + 1).map(|at| at.saturating_sub(1)).collect(),
+        }
     }
 
     fn lift(&mut self, node: usize) {
-        let (before, after) = (self.previous[node], self.next[node]);
+        let before = self.previous[node];
+        let after = self.next[node];
         self.next[before] = after;
         self.previous[after] = before;
     }
 
     fn put_back(&mut self, node: usize) {
-        let (before, after) = (self.previous[node], self.next[node]);
+        let before = self.previous[node];
+        let after = self.next[node];
         self.next[before] = node;
         self.previous[after] = node;
     }
@@ -262,21 +274,28 @@ impl<'a> Run<'a> {
             // After the last return there are only calls of unanswered operations. So the end of
             // the list is a dead end, like a return.
             match self.events.get(node - 1).copied() {
-                Some(Event::Call(at)) if self.return_node[at].is_none() != unanswered => node = self.links.next[node],
+                Some(Event::Call(at)) if self.return_node[at].is_none() != unanswered => {
+                    node = self.links.next[node]
+                }
                 Some(Event::Call(at)) => match self.next_state(at, state) {
                     Some(after) if self.take(node, at, state, after) => {
                         state = after;
-                        (node, unanswered) = (self.links.next[0], false);
+                        node = self.links.next[0];
+                        unanswered = false;
                     }
                     _ => node = self.links.next[node],
                 },
-                Some(Event::Return(_)) | None if !unanswered => (node, unanswered) = (self.links.next[0], true),
+                Some(Event::Return(_)) | None if !unanswered => {
+                    node = self.links.next[0];
+                    unanswered = true;
+                }
                 Some(Event::Return(_)) | None => {
                     self.note_stuck();
                     let Some((call, at, before)) = self.done.pop() else { return Some(false) };
                     self.undo(call, at);
                     state = before;
-                    (node, unanswered) = (self.links.next[call], self.return_node[at].is_none());
+                    node = self.links.next[call];
+                    unanswered = self.return_node[at].is_none();
                 }
             }
         }

@@ -99,7 +99,9 @@ pub enum TaskEvent {
 impl TaskEvent {
     fn task(&self) -> &str {
         match self {
-            TaskEvent::Submitted { task, .. } | TaskEvent::Read { task, .. } | TaskEvent::Reported { task, .. } => task,
+            TaskEvent::Submitted { task, .. }
+            | TaskEvent::Read { task, .. }
+            | TaskEvent::Reported { task, .. } => task,
         }
     }
 }
@@ -112,7 +114,8 @@ pub fn check_tasks(events: &[TaskEvent]) -> Vec<Anomaly> {
     }
     let mut violations = Vec::new();
     for (task, indices) in tasks {
-        let mut checker = TaskChecker { events, task, indices: &indices, violations: &mut violations };
+        let mut checker =
+            TaskChecker { events, task, indices: &indices, violations: &mut violations };
         checker.existence();
         checker.rows();
         checker.order();
@@ -138,7 +141,9 @@ impl<'a> TaskChecker<'a> {
     fn reads(&self) -> Vec<(usize, Time, Time, Option<&'a TaskSnapshot>)> {
         let events = self.events;
         let read = |index: &usize| match &events[*index] {
-            TaskEvent::Read { invoked, at, snapshot, .. } => Some((*index, *invoked, *at, snapshot.as_ref())),
+            TaskEvent::Read { invoked, at, snapshot, .. } => {
+                Some((*index, *invoked, *at, snapshot.as_ref()))
+            }
             TaskEvent::Submitted { .. } | TaskEvent::Reported { .. } => None,
         };
         self.indices.iter().filter_map(read).collect()
@@ -155,21 +160,29 @@ impl<'a> TaskChecker<'a> {
         let Some((known, by)) = submitted.min() else { return };
         for (index, invoked, _, snapshot) in reads {
             if snapshot.is_none() && invoked > known {
-                self.wrong(&[by, index], "the task existed, but a later read did not find it".to_owned());
+                self.wrong(
+                    &[by, index],
+                    "the task existed, but a later read did not find it".to_owned(),
+                );
             }
         }
     }
 
     /// Rules 2 (equal revisions have equal rows), 3 and 4.
     fn rows(&mut self) {
-        let mut rows: Vec<(&TaskSnapshot, usize)> =
-            self.reads().into_iter().filter_map(|(index, _, _, snapshot)| Some((snapshot?, index))).collect();
+        let mut rows: Vec<(&TaskSnapshot, usize)> = self
+            .reads()
+            .into_iter()
+            .filter_map(|(index, _, _, snapshot)| Some((snapshot?, index)))
+            .collect();
         rows.sort_unstable();
         for pair in rows.windows(2) {
-            let ((before, first), (after, second)) = (pair[0], pair[1]);
+            let (before, first) = pair[0];
+            let (after, second) = pair[1];
             let cause = if before.revision == after.revision {
-                (before != after)
-                    .then(|| format!("revision {} has two rows: {before:?} and {after:?}", before.revision))
+                (before != after).then(|| {
+                    format!("revision {} has two rows: {before:?} and {after:?}", before.revision)
+                })
             } else if before.state.is_terminal() {
                 Some(format!("the task had ended with {before:?}, but it changed to {after:?}"))
             } else if after.epoch < before.epoch || after.attempt < before.attempt {
@@ -187,10 +200,13 @@ impl<'a> TaskChecker<'a> {
     fn order(&mut self) {
         let mut reads = self.reads();
         reads.sort_by_key(|(_, invoked, _, _)| *invoked);
-        let mut answered: Vec<(Time, u64, usize)> =
-            reads.iter().filter_map(|(index, _, at, snapshot)| Some((*at, (*snapshot)?.revision, *index))).collect();
+        let mut answered: Vec<(Time, u64, usize)> = reads
+            .iter()
+            .filter_map(|(index, _, at, snapshot)| Some((*at, (*snapshot)?.revision, *index)))
+            .collect();
         answered.sort_unstable();
-        let (mut newest, mut at) = ((0, 0), 0);
+        let mut newest = (0, 0);
+        let mut at = 0;
         for (index, invoked, _, snapshot) in reads {
             while answered.get(at).is_some_and(|(time, _, _)| *time < invoked) {
                 newest = newest.max((answered[at].1, answered[at].2));
@@ -198,7 +214,10 @@ impl<'a> TaskChecker<'a> {
             }
             let revision = snapshot.map_or(u64::MAX, |row| row.revision);
             if revision < newest.0 {
-                self.wrong(&[newest.1, index], format!("revision {revision} was read after {}", newest.0));
+                self.wrong(
+                    &[newest.1, index],
+                    format!("revision {revision} was read after {}", newest.0),
+                );
             }
         }
     }
@@ -209,7 +228,9 @@ impl<'a> TaskChecker<'a> {
         let mut accepted: BTreeMap<u64, usize> = BTreeMap::new();
         let mut success: Option<usize> = None;
         for index in self.indices.iter().copied() {
-            let TaskEvent::Reported { epoch, completed, answer, .. } = &events[index] else { continue };
+            let TaskEvent::Reported { epoch, completed, answer, .. } = &events[index] else {
+                continue;
+            };
             if *answer != ReportAnswer::Accepted {
                 continue;
             }
@@ -227,7 +248,10 @@ impl<'a> TaskChecker<'a> {
             let Some(row) = snapshot else { continue };
             let over_by_it = row.state == TaskState::Completed && row.result == *result;
             if (invoked > *at || row.state.is_terminal()) && !over_by_it {
-                self.wrong(&[index, read], format!("{result:?} was accepted, but a read returned {row:?}"));
+                self.wrong(
+                    &[index, read],
+                    format!("{result:?} was accepted, but a read returned {row:?}"),
+                );
             }
         }
     }
@@ -236,7 +260,13 @@ impl<'a> TaskChecker<'a> {
     fn repeats(&mut self, accepted: &BTreeMap<u64, usize>) {
         let events = self.events;
         for index in self.indices.iter().copied() {
-            let TaskEvent::Reported { epoch, completed, result, answer: ReportAnswer::Repeated, .. } = &events[index]
+            let TaskEvent::Reported {
+                epoch,
+                completed,
+                result,
+                answer: ReportAnswer::Repeated,
+                ..
+            } = &events[index]
             else {
                 continue;
             };
@@ -244,7 +274,10 @@ impl<'a> TaskChecker<'a> {
             if let TaskEvent::Reported { completed: counted, result: said, .. } = &events[first]
                 && (completed, result) != (counted, said)
             {
-                self.wrong(&[first, index], format!("{result:?} was answered as a repetition of {said:?}"));
+                self.wrong(
+                    &[first, index],
+                    format!("{result:?} was answered as a repetition of {said:?}"),
+                );
             }
         }
     }

@@ -3,9 +3,9 @@
 use raftgrid_worker::executor::{Exit, LeaseId};
 
 use super::{CALL_MS, Pending, Worker};
-use crate::ask::OutgoingCall;
 use crate::calls::{Request, Response};
 use crate::check::Checks;
+use crate::outgoing_calls::OutgoingCall;
 use crate::train_scenario::TrainScenario;
 use crate::trainer::Trainer;
 
@@ -19,8 +19,9 @@ const QUICK_GRADIENT_MS: u64 = 5;
 impl Worker {
     /// Keeps the pending push of a dead trainer in half of the cases, so that it still arrives.
     pub(super) fn orphan_push(&mut self, trainer: &Trainer) {
-        if let Some(push) =
-            trainer.push().filter(|_| self.orphaned_pushes.len() < ORPHANED_PUSHES_MAX && self.rng.chance(500))
+        if let Some(push) = trainer
+            .push()
+            .filter(|_| self.orphaned_pushes.len() < ORPHANED_PUSHES_MAX && self.rng.chance(500))
         {
             self.orphaned_pushes.push((push.clone(), trainer.push_request(push)));
         }
@@ -34,16 +35,33 @@ impl Worker {
         calls: &mut Vec<OutgoingCall>,
     ) {
         for (push, request) in std::mem::take(&mut self.orphaned_pushes) {
-            self.call_any_replica(now + UPLOAD_MS, Pending::OrphanedPush(Box::new(push)), request, nodes, calls);
+            self.call_any_replica(
+                now + UPLOAD_MS,
+                Pending::OrphanedPush(Box::new(push)),
+                request,
+                nodes,
+                calls,
+            );
         }
         let compute_ms = if self.quick { QUICK_GRADIENT_MS } else { self.process_ms / 4 };
-        let due: Vec<LeaseId> =
-            self.running(&self.trainers).filter(|(_, it)| it.due_ms() <= now).map(|(lease, _)| lease.clone()).collect();
+        let due: Vec<LeaseId> = self
+            .running(&self.trainers)
+            .filter(|(_, it)| it.due_ms() <= now)
+            .map(|(lease, _)| lease.clone())
+            .collect();
         for lease in due {
-            let request = self.trainers.get_mut(&lease).and_then(|it| it.wake(now, compute_ms, checks));
+            let request =
+                self.trainers.get_mut(&lease).and_then(|it| it.wake(now, compute_ms, checks));
             if let Some(request) = request {
-                let timeout_ms = if matches!(request, Request::Upload(_)) { UPLOAD_MS } else { CALL_MS };
-                self.call_any_replica(now + timeout_ms, Pending::Trainer(lease), request, nodes, calls);
+                let timeout_ms =
+                    if matches!(request, Request::Upload(_)) { UPLOAD_MS } else { CALL_MS };
+                self.call_any_replica(
+                    now + timeout_ms,
+                    Pending::Trainer(lease),
+                    request,
+                    nodes,
+                    calls,
+                );
             }
         }
     }
@@ -59,7 +77,9 @@ impl Worker {
         calls: &mut Vec<OutgoingCall>,
     ) {
         self.ask(deadline, pending, request, nodes, calls);
-        if let (true, Some(ask), Some(node)) = (self.rng.chance(500), calls.last_mut(), self.rng.pick(nodes)) {
+        if let (true, Some(ask), Some(node)) =
+            (self.rng.chance(500), calls.last_mut(), self.rng.pick(nodes))
+        {
             ask.node = *node;
         }
     }
@@ -75,7 +95,8 @@ impl Worker {
         trainer.handle_response(now, response, checks);
         if let (Some(code), Some((at, exit))) = (trainer.exit(), self.processes.get_mut(lease)) {
             let reason = if code == 0 { String::new() } else { format!("exit code {code}") };
-            (*at, *exit) = (now, Exit { code, reason, ..Exit::default() });
+            *at = now;
+            *exit = Exit { code, reason, ..Exit::default() };
         }
     }
 
@@ -83,7 +104,14 @@ impl Worker {
     pub(super) fn launch_trainer(&mut self, now: u64, lease: LeaseId, scenario: TrainScenario) {
         self.launched.push(lease.clone());
         self.processes.insert(lease.clone(), (u64::MAX, Exit::default()));
-        let trainer = Trainer::new(lease.clone(), self.id(), scenario, self.slice_ports.clone(), now, self.rng.split());
+        let trainer = Trainer::new(
+            lease.clone(),
+            self.id(),
+            scenario,
+            self.slice_ports.clone(),
+            now,
+            self.rng.split(),
+        );
         self.trainers.insert(lease, trainer);
     }
 }

@@ -16,8 +16,12 @@ const REPEATED: u64 = 300;
 impl World {
     /// Runs a turn of the control loop if `is_due` says so.
     pub(super) fn run_leader(&mut self, node: u64, is_due: impl FnOnce(&mut LiveProcess) -> bool) {
-        let is_late = self.plan.late_decisions > 0 && !self.healing && self.rng.chance(self.plan.late_decisions);
-        let Some(generation) = self.nodes.get(&node).map(|machine| machine.generation) else { return };
+        let is_late = self.plan.late_decisions > 0
+            && !self.healing
+            && self.rng.chance(self.plan.late_decisions);
+        let Some(generation) = self.nodes.get(&node).map(|machine| machine.generation) else {
+            return;
+        };
         let mut held = Vec::new();
         self.run_on(node, |live| {
             if is_due(live) {
@@ -34,7 +38,10 @@ impl World {
             if self.rng.chance(REPEATED) {
                 self.count("decision proposed twice");
                 let again = delay + self.rng.around(HELD_US);
-                self.enqueue_after(again, Event::Decision { node, generation, decision: decision.clone() });
+                self.enqueue_after(
+                    again,
+                    Event::Decision { node, generation, decision: decision.clone() },
+                );
             }
             self.enqueue_after(delay, Event::Decision { node, generation, decision });
         }

@@ -2,7 +2,8 @@
 //! again.
 
 use raftgrid_proto::v1::{
-    ArtifactState, Command_oneof_kind as Kind, DeleteEnded, DeleteSchedule, RemoveArtifact, RemoveJob, TaskStatus,
+    ArtifactState, Command_oneof_kind as Kind, DeleteEnded, DeleteSchedule, RemoveArtifact,
+    RemoveJob, TaskStatus,
 };
 use raftgrid_state_machine::{Rows, RowsError, Table, views};
 
@@ -32,7 +33,7 @@ const TABLES: [Table; 19] = [
     Table::KeptRound,
     Table::Retention,
     Table::ArtifactByJob,
-    Table::ArtifactUser,
+    Table::ArtifactReference,
 ];
 
 impl World {
@@ -50,7 +51,9 @@ impl World {
             }
             return late;
         };
-        let Some(live) = self.nodes.get(&leader).and_then(|machine| machine.live.as_ref()) else { return false };
+        let Some(live) = self.nodes.get(&leader).and_then(|machine| machine.live.as_ref()) else {
+            return false;
+        };
         let view = live.stepped.replica.view();
         let left = match rows_left(view.rows.as_ref()) {
             Ok(left) => left,
@@ -63,7 +66,9 @@ impl World {
             let broken = States::invariants(leader, view.rows.as_ref());
             broken.into_iter().for_each(|line| self.checks.add_violation(line));
             if left > 0 {
-                self.checks.add_violation(format!("21: {left} rows are left of jobs and tasks that were deleted"));
+                self.checks.add_violation(format!(
+                    "21: {left} rows are left of jobs and tasks that were deleted"
+                ));
             }
             self.count("state emptied");
             return true;
@@ -93,10 +98,14 @@ fn rows_left(rows: &dyn Rows) -> Result<usize, RowsError> {
 /// Commands that delete the schedules, the jobs, the uploads, and the ended tasks without a job.
 fn deletions(rows: &dyn Rows) -> Result<Vec<Kind>, RowsError> {
     let mut commands = Vec::new();
-    let schedules =
-        views::list_schedules(rows, None, &[], 0).map_err(|error| RowsError(format!("{error:?}")))?.schedules;
+    let schedules = views::list_schedules(rows, None, &[], 0)
+        .map_err(|error| RowsError(format!("{error:?}")))?
+        .schedules;
     for schedule_id in schedules.into_iter().map(|schedule| schedule.schedule_id) {
-        commands.push(Kind::delete_schedule(DeleteSchedule { schedule_id, ..DeleteSchedule::default() }));
+        commands.push(Kind::delete_schedule(DeleteSchedule {
+            schedule_id,
+            ..DeleteSchedule::default()
+        }));
     }
     views::job_rows(rows, |row| {
         let job_id = row.get_job().job_id.clone();
@@ -106,7 +115,10 @@ fn deletions(rows: &dyn Rows) -> Result<Vec<Kind>, RowsError> {
     views::artifact_rows(rows, |row| {
         if row.kind == crate::uploads::KIND && row.state != ArtifactState::ARTIFACT_DELETING {
             let artifact = row.artifact_id.to_string();
-            commands.push(Kind::remove_artifact(RemoveArtifact { artifact, ..RemoveArtifact::default() }));
+            commands.push(Kind::remove_artifact(RemoveArtifact {
+                artifact,
+                ..RemoveArtifact::default()
+            }));
         }
         true
     })?;
@@ -137,7 +149,9 @@ mod tests {
 
     #[test]
     fn an_artifact_that_outlives_its_job_is_left() {
-        for (state, left) in [(ArtifactState::ARTIFACT_COMMITTED, 1), (ArtifactState::ARTIFACT_DELETING, 0)] {
+        for (state, left) in
+            [(ArtifactState::ARTIFACT_COMMITTED, 1), (ArtifactState::ARTIFACT_DELETING, 0)]
+        {
             let row = ArtifactRow { artifact_id: 7, state, ..ArtifactRow::default() };
             let value = Some(row.write_to_bytes().expect("rows can be encoded"));
             let mut rows = MemRows::default();

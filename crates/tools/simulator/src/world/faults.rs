@@ -21,7 +21,11 @@ impl World {
 
     /// Returns the replicas whose process runs.
     fn running_replicas(&self) -> Vec<u64> {
-        self.nodes.iter().filter(|(_, machine)| machine.is_up(self.now_us)).map(|(node, _)| *node).collect()
+        self.nodes
+            .iter()
+            .filter(|(_, machine)| machine.is_up(self.now_us))
+            .map(|(node, _)| *node)
+            .collect()
     }
 
     fn random_replica(&mut self) -> Option<u64> {
@@ -68,7 +72,8 @@ impl World {
             Fault::Stall => self.stall(),
             Fault::ClockJump => {
                 let by = i64::try_from(self.rng.below(7_200_000)).unwrap_or(0) - 3_600_000;
-                if let Some(machine) = self.random_replica().and_then(|node| self.nodes.get(&node)) {
+                if let Some(machine) = self.random_replica().and_then(|node| self.nodes.get(&node))
+                {
                     machine.clock.jump(by);
                 }
             }
@@ -84,7 +89,8 @@ impl World {
             }
             Fault::LostDisk => self.lose_disk(),
             Fault::CorruptSnapshot => {
-                if let Some(machine) = self.random_replica().and_then(|node| self.nodes.get(&node)) {
+                if let Some(machine) = self.random_replica().and_then(|node| self.nodes.get(&node))
+                {
                     machine.disk.flip_snapshot_bit();
                 }
             }
@@ -98,7 +104,9 @@ impl World {
                     });
                 }
             }
-            Fault::WorkerDeath | Fault::WorkerPause => self.disturb_worker(fault == Fault::WorkerDeath),
+            Fault::WorkerDeath | Fault::WorkerPause => {
+                self.disturb_worker(fault == Fault::WorkerDeath)
+            }
             Fault::WorkerLeave => self.shut_down_worker(),
             Fault::Interruption => self.interrupt_trainings(),
         }
@@ -130,7 +138,8 @@ impl World {
     fn skip_outage(&mut self) {
         self.nodes.values().for_each(|machine| machine.clock.jump(self.plan.outage_ms));
         if self.plan.outage_ms > 0 {
-            self.heap.retain(|_, event| !matches!(**event, Event::Message { .. } | Event::Snapshot(_)));
+            self.heap
+                .retain(|_, event| !matches!(**event, Event::Message { .. } | Event::Snapshot(_)));
         }
     }
 
@@ -144,7 +153,8 @@ impl World {
             return;
         }
         if self.rng.chance(400) {
-            if let Some(live) = self.nodes.get_mut(&node).and_then(|machine| machine.live.as_mut()) {
+            if let Some(live) = self.nodes.get_mut(&node).and_then(|machine| machine.live.as_mut())
+            {
                 live.doomed = true;
             }
             return;
@@ -179,9 +189,13 @@ impl World {
     /// member is already lost, if there are fewer than three voters, or during a membership change.
     fn lose_disk(&mut self) {
         let Some(leader) = self.leader() else { return };
-        let lost = |node: &u64| self.nodes.get(node).is_none_or(|machine| machine.gone || machine.suspect);
+        let lost =
+            |node: &u64| self.nodes.get(node).is_none_or(|machine| machine.gone || machine.suspect);
         let voters = &leader.conf.voters;
-        if leader.conf.is_joint() || voters.len() < 3 || voters.iter().chain(&leader.conf.learners).any(lost) {
+        if leader.conf.is_joint()
+            || voters.len() < 3
+            || voters.iter().chain(&leader.conf.learners).any(lost)
+        {
             return;
         }
         let Some(node) = self.random_replica() else { return };

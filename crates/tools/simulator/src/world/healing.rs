@@ -10,7 +10,7 @@ use super::event::Event;
 use crate::calls::Caller;
 use crate::check::state::States;
 use crate::check::tally::tally;
-use crate::check::{cancels, taken, ticks, violations_or_error};
+use crate::check::{acknowledged, cancels, ticks, violations_or_error};
 use crate::disk::Damage;
 use crate::limits::{HEAL_MORE_MS, HEAL_MS, HEAL_PER_TASK_MS};
 use crate::linearizability::{Answer, Done, Kind, Op, Outcome, TaskEvent, Value};
@@ -25,7 +25,8 @@ impl World {
         self.note("heal", [0; 4]);
         self.healing = true;
         self.healed_us = self.now_us;
-        self.converged_until_us = self.now_us + (HEAL_MS + self.plan.tasks * HEAL_PER_TASK_MS) * 1_000;
+        self.converged_until_us =
+            self.now_us + (HEAL_MS + self.plan.tasks * HEAL_PER_TASK_MS) * 1_000;
         self.network.heal();
         let now = self.now_us;
         for machine in self.nodes.values_mut() {
@@ -37,8 +38,12 @@ impl World {
             machine.paused_until_us = machine.paused_until_us.min(now);
             machine.stalled_until_us = machine.stalled_until_us.map(|until| until.min(now));
         }
-        let down: Vec<u64> =
-            self.nodes.iter().filter(|(_, machine)| !machine.gone && machine.live.is_none()).map(|it| *it.0).collect();
+        let down: Vec<u64> = self
+            .nodes
+            .iter()
+            .filter(|(_, machine)| !machine.gone && machine.live.is_none())
+            .map(|it| *it.0)
+            .collect();
         for node in down {
             self.enqueue_after(1_000, Event::Start { node });
         }
@@ -59,7 +64,8 @@ impl World {
     /// Returns whether the plan requires more tasks than have been created.
     pub(super) fn is_short_of_tasks(&self) -> bool {
         let made = |live: &LiveProcess| {
-            views::meta(live.stepped.replica.view().rows.as_ref()).map_or(0, |it| it.next_task_sequence)
+            views::meta(live.stepped.replica.view().rows.as_ref())
+                .map_or(0, |it| it.next_task_sequence)
         };
         let up = self.nodes.values().filter_map(|machine| machine.live.as_ref());
         up.map(made).max().unwrap_or(0) < self.plan.tasks
@@ -77,7 +83,8 @@ impl World {
             self.reading = Some(reading);
             return self.enqueue_after(CHECK_INTERVAL_US, Event::CheckConvergence);
         }
-        let short = self.resume_trainings().map(|job| format!("job {job} has not trained all its rounds"));
+        let short =
+            self.resume_trainings().map(|job| format!("job {job} has not trained all its rounds"));
         match self.unfinished().or(short) {
             None => {
                 self.finish();
@@ -90,26 +97,32 @@ impl World {
             }
             Some(why) if self.now_us > self.converged_until_us && !self.has_more_time() => {
                 let heal_ms = (self.now_us - self.healed_us) / 1_000;
-                self.checks.add_violation(format!("not converged {heal_ms} ms after the last fault: {why}"));
+                self.checks.add_violation(format!(
+                    "not converged {heal_ms} ms after the last fault: {why}"
+                ));
                 self.finish();
             }
             Some(_) => self.enqueue_after(CHECK_INTERVAL_US, Event::CheckConvergence),
         }
     }
 
-    /// Extends the time to converge if tasks or rounds have ended since the last extension. The plan
-    /// may contain more work than the workers can finish in the usual time, but clients no longer
-    /// submit any.
+    /// Extends the time to converge if tasks or rounds have ended since the last extension. The
+    /// plan may contain more work than the workers can finish in the usual time, but clients no
+    /// longer submit any.
     fn has_more_time(&mut self) -> bool {
         let Some(leader) = self.leader() else { return false };
-        let Some(live) = self.nodes.get(&leader.node).and_then(|machine| machine.live.as_ref()) else { return false };
+        let Some(live) = self.nodes.get(&leader.node).and_then(|machine| machine.live.as_ref())
+        else {
+            return false;
+        };
         let view = live.stepped.replica.view();
         let ended = |status| views::count_tasks(view.rows.as_ref(), status).unwrap_or(0);
         let jobs = crate::check::training::train_jobs(view.rows.as_ref()).unwrap_or_default();
         let rounds: u64 = jobs.iter().map(|job| job.get_job().rounds_committed).sum();
         let ended = ended(TaskStatus::COMPLETED) + ended(TaskStatus::FAILED) + rounds;
         let more = ended > self.ended_tasks;
-        (self.ended_tasks, self.converged_until_us) = (ended, self.now_us + HEAL_MORE_MS * 1_000);
+        self.ended_tasks = ended;
+        self.converged_until_us = self.now_us + HEAL_MORE_MS * 1_000;
         more
     }
 
@@ -120,14 +133,19 @@ impl World {
             return Some(format!("client {client} has not finished"));
         }
         if leader.conf.is_joint() || leader.applied != leader.last {
-            return Some(format!("the leader {} stands at {} of {}", leader.node, leader.applied, leader.last));
+            return Some(format!(
+                "the leader {} stands at {} of {}",
+                leader.node, leader.applied, leader.last
+            ));
         }
         let conf = &leader.conf;
         for node in conf.voters.iter().chain(&conf.learners) {
             if self.nodes.get(node).is_none_or(|machine| machine.gone) {
                 continue;
             }
-            let Some(status) = self.status(*node) else { return Some(format!("node {node} is down")) };
+            let Some(status) = self.status(*node) else {
+                return Some(format!("node {node} is down"));
+            };
             if let Some(why) = behind(&leader, &status) {
                 return Some(why);
             }
@@ -138,8 +156,12 @@ impl World {
     fn describe_missing_leader(&self) -> String {
         let one = |(node, machine): (&u64, &ReplicaMachine)| match self.status(*node) {
             Some(it) => {
-                let (voters, outgoing) = (&it.conf.voters, &it.conf.voters_outgoing);
-                format!("{node} in term {} at {} of {}, voters {voters:?} {outgoing:?}", it.term, it.applied, it.last)
+                let voters = &it.conf.voters;
+                let outgoing = &it.conf.voters_outgoing;
+                format!(
+                    "{node} in term {} at {} of {}, voters {voters:?} {outgoing:?}",
+                    it.term, it.applied, it.last
+                )
             }
             None if machine.gone => format!("{node} is gone"),
             None => format!("{node} is down"),
@@ -167,11 +189,16 @@ impl World {
         let mut live = None;
         let looked = views::job_rows(view.rows.as_ref(), |row| {
             let job = row.get_job();
-            let goes_on = matches!(job.phase, JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED);
-            live = goes_on.then(|| format!("job {} has not ended: {:?}, {job:?}", job.job_id, job.phase));
+            let goes_on = matches!(
+                job.phase,
+                JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED
+            );
+            live = goes_on
+                .then(|| format!("job {} has not ended: {:?}, {job:?}", job.job_id, job.phase));
             live.is_none()
         });
-        let late = || ticks::behind(view.rows.as_ref()).unwrap_or_else(|error| Some(error.to_string()));
+        let late =
+            || ticks::behind(view.rows.as_ref()).unwrap_or_else(|error| Some(error.to_string()));
         looked.err().map(|error| error.to_string()).or(live).or_else(late)
     }
 
@@ -181,14 +208,17 @@ impl World {
         self.note("finish", [0; 4]);
         let nodes: Vec<u64> = self.nodes.keys().copied().collect();
         for node in nodes {
-            let Some(live) = self.nodes.get(&node).and_then(|machine| machine.live.as_ref()) else { continue };
+            let Some(live) = self.nodes.get(&node).and_then(|machine| machine.live.as_ref()) else {
+                continue;
+            };
             let view = live.stepped.replica.view();
             let broken = States::invariants(node, view.rows.as_ref());
             broken.into_iter().for_each(|line| self.checks.add_violation(line));
         }
         self.read_everything();
         self.checks.check_history();
-        if let (None, Err(violation)) = (self.unfinished_kv(), self.kv_checks.check_all_explained()) {
+        if let (None, Err(violation)) = (self.unfinished_kv(), self.kv_checks.check_all_explained())
+        {
             self.checks.add_violation(violation);
         }
     }
@@ -198,17 +228,23 @@ impl World {
         let wall_ms = self.nodes.get(&leader).map_or(0, |machine| machine.clock.wall_ms());
         let lag_ms = wall_ms.saturating_sub(views::meta(rows)?.cluster_time_ms);
         let missed = self.plan.outage_ms > 0 && lag_ms > self.plan.outage_ms.unsigned_abs() / 2;
-        Ok(missed.then(|| format!("cluster time is {lag_ms} ms behind the leader's clock")).into_iter().collect())
+        Ok(missed
+            .then(|| format!("cluster time is {lag_ms} ms behind the leader's clock"))
+            .into_iter()
+            .collect())
     }
 
     /// Adds a final read of every submitted task to the history, with the leader's state.
     fn read_everything(&mut self) {
         let Some(leader) = self.leader() else { return };
-        let Some(live) = self.nodes.get(&leader.node).and_then(|machine| machine.live.as_ref()) else { return };
+        let Some(live) = self.nodes.get(&leader.node).and_then(|machine| machine.live.as_ref())
+        else {
+            return;
+        };
         let view = live.stepped.replica.view();
         let rows = view.rows.as_ref();
         let judged = [
-            violations_or_error(taken::missing(&self.checks.taken, rows)),
+            violations_or_error(acknowledged::missing(&self.checks.taken, rows)),
             violations_or_error(cancels::unrequested(&self.checks.cancel_requests, rows)),
             ticks::check(rows),
             violations_or_error(self.checks.training.check(rows)),
@@ -216,20 +252,31 @@ impl World {
         ];
         judged.into_iter().flatten().for_each(|line| self.checks.add_violation(line));
         match tally(rows) {
-            Ok(counts) => counts.into_iter().for_each(|(what, count)| *self.counts.entry(what).or_default() += count),
+            Ok(counts) => counts
+                .into_iter()
+                .for_each(|(what, count)| *self.counts.entry(what).or_default() += count),
             Err(error) => return self.checks.add_violation(error.to_string()),
         }
         let mut keys = self.keys.clone();
         keys.sort_unstable();
         keys.dedup();
-        let (invoked, at) = (self.now_us + 1, self.now_us + 2);
+        let invoked = self.now_us + 1;
+        let at = self.now_us + 2;
         for key in keys {
             let row = match views::task_row(view.rows.as_ref(), &key) {
                 Ok(row) => row,
                 Err(error) => return self.checks.add_violation(error.to_string()),
             };
-            let value = row.as_ref().and_then(|row| tasks::tag(row.get_task().get_task_data())).map(Value::new);
-            let done = Done { at, answer: Answer::Found(value), position: Some(view.position), version: None };
+            let value = row
+                .as_ref()
+                .and_then(|row| tasks::tag(row.get_task().get_task_data()))
+                .map(Value::new);
+            let done = Done {
+                at,
+                answer: Answer::Found(value),
+                position: Some(view.position),
+                version: None,
+            };
             let outcome = Outcome::Done(done);
             let op = Op { client: u32::MAX, key: key.clone(), kind: Kind::Read, invoked, outcome };
             self.checks.history.ops.push(op);
@@ -253,7 +300,13 @@ fn behind(leader: &Status, status: &Status) -> Option<String> {
     (!same).then(|| {
         format!(
             "node {} is at {} of {} in term {}, the leader {} at {} in term {}",
-            status.node, status.applied, status.last, status.term, leader.node, leader.applied, leader.term
+            status.node,
+            status.applied,
+            status.last,
+            status.term,
+            leader.node,
+            leader.applied,
+            leader.term
         )
     })
 }

@@ -5,14 +5,21 @@ use crate::calls::{Caller, Response};
 
 impl World {
     pub(super) fn wake_kv_client(&mut self, client: usize) {
-        if let Some(call) = self.kv_clients[client].wake(self.now_us, &self.known, &mut self.kv_checks) {
+        if let Some(call) =
+            self.kv_clients[client].wake(self.now_us, &self.known, &mut self.kv_checks)
+        {
             self.send_call(Caller::Kv(client), call);
         }
         self.enqueue_kv_client(client);
     }
 
     pub(super) fn answer_kv_client(&mut self, client: usize, number: u64, response: &Response) {
-        match self.kv_clients[client].handle_response(self.now_us, number, response, &mut self.kv_checks) {
+        match self.kv_clients[client].handle_response(
+            self.now_us,
+            number,
+            response,
+            &mut self.kv_checks,
+        ) {
             Some(Ok(what)) => self.count(what),
             Some(Err(violation)) => self.checks.add_violation(violation),
             None => {}
@@ -30,7 +37,10 @@ impl World {
     pub(super) fn unfinished_kv(&self) -> Option<String> {
         match self.kv_clients.iter().position(|client| client.wake_us().is_some()) {
             Some(client) => Some(format!("client {client} of keys has not finished")),
-            None => self.kv_checks.open_lease().map(|lease| format!("lease {lease} of keys has not ended")),
+            None => self
+                .kv_checks
+                .open_lease()
+                .map(|lease| format!("lease {lease} of keys has not ended")),
         }
     }
 }

@@ -23,7 +23,8 @@ impl World {
         let members: Vec<u64> = conf.voters.iter().chain(&conf.learners).copied().collect();
         let gone = |node: &u64| self.nodes.get(node).is_none_or(|machine| machine.gone);
         let lost = members.iter().copied().find(gone);
-        let others: Vec<u64> = conf.voters.iter().copied().filter(|node| *node != leader.node).collect();
+        let others: Vec<u64> =
+            conf.voters.iter().copied().filter(|node| *node != leader.node).collect();
         let learner = self.rng.pick(&conf.learners).copied();
         let voter = self.rng.pick(&others).copied();
         let standby = self.rng.chance(self.plan.standbys);
@@ -38,7 +39,9 @@ impl World {
             (_, 0 | 1 | 3) if members.len() < MEMBERS_MAX && standby => {
                 MembershipChange::AddStandby { node: self.add_machine() }
             }
-            (_, 0 | 1 | 3) if members.len() < MEMBERS_MAX => MembershipChange::AddLearner { node: self.add_machine() },
+            (_, 0 | 1 | 3) if members.len() < MEMBERS_MAX => {
+                MembershipChange::AddLearner { node: self.add_machine() }
+            }
             (_, draw) => match (draw, voter, learner) {
                 (2, Some(node), _) if conf.voters.len() > 3 => MembershipChange::Demote { node },
                 (_, Some(node), _) if conf.voters.len() > 3 => MembershipChange::Remove { node },
@@ -63,7 +66,9 @@ impl World {
         for (change, outcome) in self.changes.take() {
             self.count(if outcome.is_ok() { "changed" } else { "not changed" });
             let out = match change {
-                MembershipChange::Remove { node } | MembershipChange::Replace { old: node, .. } => Some(node),
+                MembershipChange::Remove { node } | MembershipChange::Replace { old: node, .. } => {
+                    Some(node)
+                }
                 MembershipChange::AddLearner { .. }
                 | MembershipChange::AddStandby { .. }
                 | MembershipChange::Promote { .. }
@@ -102,7 +107,8 @@ impl World {
     /// Transfers the leadership to a random replica, or lets the leader choose one.
     pub(super) fn transfer(&mut self) {
         let Some(leader) = self.leader() else { return };
-        let to = if self.rng.chance(500) { None } else { self.rng.pick(&leader.conf.voters).copied() };
+        let to =
+            if self.rng.chance(500) { None } else { self.rng.pick(&leader.conf.voters).copied() };
         self.run_on(leader.node, |live| {
             live.stepped.replica.handle().transfer_leadership(to, Box::new(|_| ()));
             Ok(())

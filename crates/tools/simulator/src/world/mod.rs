@@ -4,7 +4,7 @@
 //! All random choices come from the seed. An event may enqueue further events.
 //!
 //! - `turns` runs the loops of the replicas, and `decisions` the leader's controllers.
-//! - `traffic` and `questions` deliver messages and calls.
+//! - `traffic` and `peer_calls` deliver messages and calls.
 //! - `workers` runs the workers, `kv` the clients of keys, and `tokens` the client of tokens.
 //! - `faults` injects faults, and `members` changes the membership.
 //! - `healing` ends the faults and checks that everything converges.
@@ -19,7 +19,7 @@ mod healing;
 mod kv;
 mod members;
 mod owners;
-mod questions;
+mod peer_calls;
 mod tokens;
 mod traffic;
 mod training;
@@ -34,7 +34,6 @@ use raftgrid_state_machine::command;
 use raftgrid_store::BootMode;
 use slog::Logger;
 
-use crate::ask::OutgoingCall;
 use crate::calls::Caller;
 use crate::check::Checks;
 use crate::check::kv::KvChecks;
@@ -44,6 +43,7 @@ use crate::kv::client::KvClient;
 use crate::limits::{EVENTS_MAX, EVENTS_PER_TASK_MAX};
 use crate::network::{Network, OUTSIDE};
 use crate::node::ReplicaMachine;
+use crate::outgoing_calls::OutgoingCall;
 use crate::plan::RunSpec;
 use crate::ports::Outbox;
 use crate::rng::Rng;
@@ -300,7 +300,9 @@ impl World {
     fn handle_event(&mut self, event: Event) {
         if let Some((node, generation)) = event.node() {
             let Some(machine) = self.nodes.get_mut(&node) else { return };
-            if generation.is_some_and(|generation| generation != machine.generation || machine.live.is_none()) {
+            if generation.is_some_and(|generation| {
+                generation != machine.generation || machine.live.is_none()
+            }) {
                 return;
             }
             if machine.paused_until_us > self.now_us {
@@ -324,9 +326,15 @@ impl World {
             Event::PeerCall { to, from, generation, number, request } => {
                 self.deliver_peer_call(to, (from, generation, number), request)
             }
-            Event::PeerReply { to, number, answer, .. } => self.deliver_peer_reply(to, number, answer),
-            Event::Call { node, caller, number, request } => self.deliver_call(node, caller, number, request),
-            Event::Answer { caller, number, response } => self.deliver_answer(caller, number, response),
+            Event::PeerReply { to, number, answer, .. } => {
+                self.deliver_peer_reply(to, number, answer)
+            }
+            Event::Call { node, caller, number, request } => {
+                self.deliver_call(node, caller, number, request)
+            }
+            Event::Answer { caller, number, response } => {
+                self.deliver_answer(caller, number, response)
+            }
             Event::Wake(caller) => self.wake(caller),
             Event::WorkerAway { worker, until_us } => self.make_unavailable(worker, until_us, true),
             Event::Fault(fault) => self.fault(fault),
@@ -336,7 +344,9 @@ impl World {
             }
             Event::Repair { node } => self.repair(node),
             Event::Retire { node } => self.retire(node),
-            Event::Heal if self.is_short_of_tasks() => self.enqueue_after(HEAL_RETRY_US, Event::Heal),
+            Event::Heal if self.is_short_of_tasks() => {
+                self.enqueue_after(HEAL_RETRY_US, Event::Heal)
+            }
             Event::Heal => self.heal(),
             Event::CheckConvergence => self.check_convergence(),
         }
@@ -349,11 +359,16 @@ impl World {
         if machine.gone || machine.live.is_some() {
             return;
         }
-        if self.plan.crash_inside > 0 && !self.healing && self.rng.chance(self.plan.crash_inside / 2) {
+        if self.plan.crash_inside > 0
+            && !self.healing
+            && self.rng.chance(self.plan.crash_inside / 2)
+        {
             machine.disk.set_crash_countdown(Some(self.rng.between(1, 30)));
         }
         let started = machine.start(&self.plan, &self.logger);
-        let (generation, may_fail, suspect) = (machine.generation, machine.may_fail(), machine.suspect);
+        let generation = machine.generation;
+        let may_fail = machine.may_fail();
+        let suspect = machine.suspect;
         match started {
             Ok(()) => {
                 self.note("start", [node, generation, 0, 0]);
@@ -374,7 +389,8 @@ impl World {
                 } else if may_fail {
                     self.crash(node, Crash::Process);
                 } else {
-                    self.checks.add_violation(format!("node {node} does not start again: {}", cause.0));
+                    self.checks
+                        .add_violation(format!("node {node} does not start again: {}", cause.0));
                     self.lose(node);
                 }
             }
@@ -384,19 +400,25 @@ impl World {
     /// Ends a replica's process abruptly and enqueues its restart.
     fn crash(&mut self, node: u64, crash: Crash) {
         // Half of the restarts happen so fast that other replicas may not notice the crash.
-        let pause =
-            if self.rng.chance(500) { 1_000 + self.rng.below(60_000) } else { 100_000 + self.rng.around(1_500_000) };
+        let pause = if self.rng.chance(500) {
+            1_000 + self.rng.below(60_000)
+        } else {
+            100_000 + self.rng.around(1_500_000)
+        };
         let Some(machine) = self.nodes.get_mut(&node) else { return };
         // Crash the disk first, so that the process can't write while it is dropped.
         machine.disk.crash(crash);
         let live = machine.live.take();
         let dropped = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| drop(live)));
-        let (gone, starting) = (machine.gone, machine.starting);
+        let gone = machine.gone;
+        let starting = machine.starting;
         machine.starting = !gone;
         self.note("crash", [node, crash as u64, 0, 0]);
         if dropped.is_err() {
             let cause = crate::panics::last();
-            self.checks.add_violation(format!("node {node} panicked while its process was dropped: {cause}"));
+            self.checks.add_violation(format!(
+                "node {node} panicked while its process was dropped: {cause}"
+            ));
         }
         if !gone && !starting {
             self.enqueue_after(pause, Event::Start { node });
@@ -445,8 +467,10 @@ impl World {
             return;
         }
         self.run_on(node, |live| {
-            let batch =
-                CommandBatch { commands: commands.into_iter().map(command).collect(), ..CommandBatch::default() };
+            let batch = CommandBatch {
+                commands: commands.into_iter().map(command).collect(),
+                ..CommandBatch::default()
+            };
             live.stepped.replica.proposals().propose_local(batch, Box::new(|_| ()));
             Ok(())
         });
@@ -476,8 +500,12 @@ impl World {
 
     fn wake_client(&mut self, number: usize) {
         let Some(client) = self.clients.get_mut(number) else { return };
-        let mut context =
-            ClientContext { now_us: self.now_us, nodes: &self.known, keys: &mut self.keys, checks: &mut self.checks };
+        let mut context = ClientContext {
+            now_us: self.now_us,
+            nodes: &self.known,
+            keys: &mut self.keys,
+            checks: &mut self.checks,
+        };
         let ask = client.wake(&mut context);
         self.after_client(number, ask);
     }

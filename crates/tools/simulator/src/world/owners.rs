@@ -1,5 +1,6 @@
-//! The owners of train jobs. They stop, cancel, resume, rewind and branch them. When the faults have
-//! ended, they let each job train all its rounds, so its models must be those of an undisturbed run.
+//! The owners of train jobs. They stop, cancel, resume, rewind and branch them. When the faults
+//! have ended, they let each job train all its rounds, so its models must be those of an
+//! undisturbed run.
 
 use raftgrid_proto::v1::{
     CancelJob, Command_oneof_kind as Kind, Job, JobChanges, JobPhase, JobRow, ResumeJob, StopJob,
@@ -18,24 +19,35 @@ impl World {
     pub(super) fn interrupt_trainings(&mut self) {
         let Some((leader, jobs)) = self.trainings_at_leader() else { return };
         // Most jobs have done all their rounds, and the others matter more.
-        let open: Vec<_> = jobs.iter().filter(|(job, scenario)| job.rounds_committed < scenario.rounds).collect();
+        let open: Vec<_> =
+            jobs.iter().filter(|(job, scenario)| job.rounds_committed < scenario.rounds).collect();
         let mut commands = Vec::new();
         for _ in 0..JOBS_PER_INTERRUPTION {
-            let picked = if self.rng.chance(800) { self.rng.pick(&open).copied() } else { self.rng.pick(&jobs) };
+            let picked = if self.rng.chance(800) {
+                self.rng.pick(&open).copied()
+            } else {
+                self.rng.pick(&jobs)
+            };
             commands.extend(picked.and_then(|(job, scenario)| self.interruption(job, scenario)));
         }
         self.propose(leader, commands);
     }
 
     fn interruption(&mut self, job: &Job, scenario: &TrainScenario) -> Option<Kind> {
-        let (job_id, pipeline) = (job.job_id.clone(), scenario.pipeline().filter(|_| self.rng.chance(500)));
+        let job_id = job.job_id.clone();
+        let pipeline = scenario.pipeline().filter(|_| self.rng.chance(500));
         if job.phase == JobPhase::JOB_REJECTED {
             return None;
         }
         self.checks.training.interrupted.insert(job_id.clone());
-        // A new job lacks the ledger before its origin, with the attempts that have computed the gradients.
+        // A new job lacks the ledger before its origin, with the attempts that have computed the
+        // gradients.
         let may_return = scenario.is_deterministic && !scenario.is_unruly;
-        let kept = self.rng.pick(&job.kept_rounds).copied().filter(|round| may_return && *round < scenario.rounds);
+        let kept = self
+            .rng
+            .pick(&job.kept_rounds)
+            .copied()
+            .filter(|round| may_return && *round < scenario.rounds);
         let is_running = matches!(job.phase, JobPhase::JOB_INIT | JobPhase::JOB_RUNNING);
         Some(match (kept, is_running, self.rng.below(4)) {
             (Some(round), _, 0) => scenario.submit_branch(round, self.sequence),
@@ -43,7 +55,10 @@ impl World {
                 self.checks.training.rewound.insert(job_id.clone());
                 resume(job_id, scenario.rounds, round)
             }
-            (_, true, 1) => Kind::cancel_job(CancelJob { job_id: pipeline.unwrap_or(job_id), ..CancelJob::default() }),
+            (_, true, 1) => Kind::cancel_job(CancelJob {
+                job_id: pipeline.unwrap_or(job_id),
+                ..CancelJob::default()
+            }),
             (_, true, _) => Kind::stop_job(StopJob { job_id, ..StopJob::default() }),
             (_, false, _) => match pipeline {
                 Some(pipeline) => resume(pipeline, 0, 0),
@@ -60,7 +75,10 @@ impl World {
             by_owner && job.rounds_committed < scenario.rounds
         });
         self.checks.training.interrupted.extend(jobs.iter().map(|(job, _)| job.job_id.clone()));
-        self.propose(leader, jobs.iter().map(|(job, it)| resume(job.job_id.clone(), it.rounds, 0)).collect());
+        self.propose(
+            leader,
+            jobs.iter().map(|(job, it)| resume(job.job_id.clone(), it.rounds, 0)).collect(),
+        );
         jobs.pop().map(|(job, _)| job.job_id)
     }
 
@@ -73,7 +91,8 @@ impl World {
 }
 
 fn trainings(rows: &dyn Rows) -> Result<Vec<(Job, TrainScenario)>, RowsError> {
-    let with_scenario = |mut row: JobRow| TrainScenario::new(&row.get_job().job_id).map(|it| (row.take_job(), it));
+    let with_scenario =
+        |mut row: JobRow| TrainScenario::new(&row.get_job().job_id).map(|it| (row.take_job(), it));
     Ok(train_jobs(rows)?.into_iter().filter_map(with_scenario).collect())
 }
 

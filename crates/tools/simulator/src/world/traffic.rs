@@ -8,11 +8,11 @@ use raftgrid_store::PeerStoreStatus;
 
 use super::World;
 use super::event::{Event, Transfer, Turn};
-use crate::ask::OutgoingCall;
 use crate::calls::{Caller, Request, Response, serve};
 use crate::check::wire::{self, Kind};
 use crate::client::ClientContext;
 use crate::network::OUTSIDE;
+use crate::outgoing_calls::OutgoingCall;
 use crate::ports::receive_snapshot;
 use crate::rng::hash_bytes;
 
@@ -26,7 +26,9 @@ pub(super) const REFUSED_US: u64 = 2_000;
 impl World {
     /// Collects what a replica's process has sent, checks it and enqueues its delivery.
     pub(super) fn collect_output(&mut self, node: u64) {
-        let Some(live) = self.nodes.get(&node).and_then(|machine| machine.live.as_ref()) else { return };
+        let Some(live) = self.nodes.get(&node).and_then(|machine| machine.live.as_ref()) else {
+            return;
+        };
         let store = live.store_uuid;
         let messages = live.messages.take();
         let answers = std::mem::take(&mut *live.answers.lock());
@@ -48,7 +50,8 @@ impl World {
 
     fn send(&mut self, from: u64, store: [u8; 16], message: &Message) {
         let to = message.to;
-        let cut = self.network.is_blocked(from, to) || self.nodes.get(&to).is_none_or(|it| it.live.is_none());
+        let cut = self.network.is_blocked(from, to)
+            || self.nodes.get(&to).is_none_or(|it| it.live.is_none());
         if cut && self.rng.chance(200) {
             // The transport noticed that the stream broke.
             if let Some(live) = self.nodes.get(&from).and_then(|machine| machine.live.as_ref()) {
@@ -75,7 +78,8 @@ impl World {
         let to = message.to;
         let Some(machine) = self.nodes.get(&from) else { return };
         let from_generation = machine.generation;
-        let name = message.snapshot.as_ref().map(|snapshot| snapshot.name.clone()).unwrap_or_default();
+        let name =
+            message.snapshot.as_ref().map(|snapshot| snapshot.name.clone()).unwrap_or_default();
         if self.plan.corrupt_snapshot > 0 && !self.healing && self.rng.chance(300) {
             machine.disk.flip_snapshot_bit();
         }
@@ -87,8 +91,10 @@ impl World {
                 let transfer = Transfer { from, from_generation, to, store, message, reader };
                 self.enqueue_after(takes, Event::Snapshot(Box::new(transfer)));
             }
-            _ => self
-                .enqueue_after(takes, Event::SnapshotReport { node: from, generation: from_generation, to, ok: false }),
+            _ => self.enqueue_after(
+                takes,
+                Event::SnapshotReport { node: from, generation: from_generation, to, ok: false },
+            ),
         }
     }
 
@@ -119,12 +125,16 @@ impl World {
             if self.plan.crash > 0
                 && !self.healing
                 && self.rng.chance(300)
-                && let Some(live) = self.nodes.get_mut(&to).and_then(|machine| machine.live.as_mut())
+                && let Some(live) =
+                    self.nodes.get_mut(&to).and_then(|machine| machine.live.as_mut())
             {
                 live.doomed = true;
             }
         }
-        self.enqueue_after(takes, Event::SnapshotReport { node: from, generation: from_generation, to, ok });
+        self.enqueue_after(
+            takes,
+            Event::SnapshotReport { node: from, generation: from_generation, to, ok },
+        );
     }
 
     pub(super) fn report_snapshot(&mut self, node: u64, to: u64, ok: bool) {
@@ -167,12 +177,21 @@ impl World {
         });
         if self.rng.chance(500) {
             let away = 10_000 + self.rng.around(500_000);
-            self.enqueue_after(1, Event::WorkerAway { worker: number, until_us: self.now_us + away });
+            self.enqueue_after(
+                1,
+                Event::WorkerAway { worker: number, until_us: self.now_us + away },
+            );
         }
         self.rng.around(LATE_REPORT_US)
     }
 
-    pub(super) fn deliver_call(&mut self, node: u64, caller: Caller, number: u64, request: Request) {
+    pub(super) fn deliver_call(
+        &mut self,
+        node: u64,
+        caller: Caller,
+        number: u64,
+        request: Request,
+    ) {
         self.note("call", [node, caller.number(), number, request.code()]);
         let listening = self.nodes.get(&node).is_some_and(|machine| machine.live.is_some());
         if !listening {
@@ -219,7 +238,13 @@ impl World {
                     let at = it.away_until_us;
                     return self.enqueue(at, Event::Answer { caller, number, response });
                 }
-                let calls = it.handle_response(self.now_us, number, &response, &self.known, &mut self.checks);
+                let calls = it.handle_response(
+                    self.now_us,
+                    number,
+                    &response,
+                    &self.known,
+                    &mut self.checks,
+                );
                 self.check_acks();
                 self.after_worker(worker, calls);
             }
@@ -237,7 +262,8 @@ impl World {
                 continue;
             };
             let Some(machine) = self.nodes.get(&node) else { return };
-            let found = self.checks.promises.check_message(node, message.to, &decoded, &machine.disk);
+            let found =
+                self.checks.promises.check_message(node, message.to, &decoded, &machine.disk);
             if let Err(violation) = found {
                 self.checks.add_violation(violation);
             }
@@ -264,7 +290,8 @@ impl World {
             // If that replica doesn't know the lease yet, a more advanced replica that is down has
             // assigned it. Then the lease counts as open.
             row.is_some_and(|row| {
-                row.open_epoch != lease.get_epoch() && row.get_task().lease_epoch >= lease.get_epoch()
+                row.open_epoch != lease.get_epoch()
+                    && row.get_task().lease_epoch >= lease.get_epoch()
             })
         };
         heartbeat.held.iter().filter(is_over).cloned().collect()
@@ -276,8 +303,10 @@ impl World {
 fn wrongly_renewed(answer: &HeartbeatResponse, lease: &Lease) -> Option<String> {
     let named = |list: &[Lease]| list.contains(lease);
     let refused = named(&answer.revoked) || named(&answer.not_renewed);
-    let (task, epoch) = (lease.get_task_id(), lease.get_epoch());
-    (answer.acknowledged && !refused).then(|| format!("1: the lease {epoch} of {task} was renewed after it was over"))
+    let task = lease.get_task_id();
+    let epoch = lease.get_epoch();
+    (answer.acknowledged && !refused)
+        .then(|| format!("1: the lease {epoch} of {task} was renewed after it was over"))
 }
 
 fn may_be_late(request: &Request) -> bool {
@@ -285,7 +314,11 @@ fn may_be_late(request: &Request) -> bool {
         Request::Command(command) => command.has_report_result(),
         Request::Heartbeat(heartbeat) => heartbeat.incarnation == 0,
         Request::Upload(_) => true,
-        Request::Read(_) | Request::Poll(_) | Request::NextShards(_) | Request::Model(_) | Request::Kv(_) => false,
+        Request::Read(_)
+        | Request::Poll(_)
+        | Request::NextShards(_)
+        | Request::Model(_)
+        | Request::Kv(_) => false,
     }
 }
 

@@ -52,12 +52,16 @@ impl World {
         let up = self.nodes.values().filter_map(|machine| machine.live.as_ref());
         let views = up.map(|live| live.stepped.replica.view());
         // If no running replica has reached the Ack's position, there is nothing to compare with.
-        let Some(view) = views.max_by_key(|view| view.position).filter(|view| view.position >= acked.position) else {
+        let Some(view) =
+            views.max_by_key(|view| view.position).filter(|view| view.position >= acked.position)
+        else {
             return Ok(());
         };
         let rows = view.rows.as_ref();
         let given = views::contributions(rows, job, *round)?;
-        let Some(given) = given.iter().find(|row| row.shard == *shard && row.digest == acked.digest) else {
+        let Some(given) =
+            given.iter().find(|row| row.shard == *shard && row.digest == acked.digest)
+        else {
             if self.checks.training.rewound.contains(job) {
                 return Ok(()); // the ledger must have it again in the end
             }
@@ -73,12 +77,15 @@ impl World {
         // A gradient that a worker has held is durable as a part of its round's result.
         let update = views::round_of(rows, job.sequence, *round)?.unwrap_or_default();
         let is_in_update = given.artifact_id == 0 && update.committed_position != 0;
-        for artifact_id in if is_in_update { update.update_parts } else { vec![given.artifact_id] } {
+        for artifact_id in if is_in_update { update.update_parts } else { vec![given.artifact_id] }
+        {
             let row = views::artifact_row(rows, artifact_id)?;
             let row = row.filter(|row| row.state == ArtifactState::ARTIFACT_COMMITTED);
-            let row = row
-                .ok_or_else(|| Violation(format!("13: {what} was acknowledged, and its artifact is not committed")))?;
-            self.check_copies(&row).map_err(|why| Violation(format!("{what} was acknowledged: {why}")))?;
+            let row = row.ok_or_else(|| {
+                Violation(format!("13: {what} was acknowledged, and its artifact is not committed"))
+            })?;
+            self.check_copies(&row)
+                .map_err(|why| Violation(format!("{what} was acknowledged: {why}")))?;
         }
         Ok(())
     }
@@ -87,7 +94,7 @@ impl World {
     /// changes in runs with train jobs.
     fn check_copies(&self, row: &ArtifactRow) -> Result<(), Violation> {
         if !has_files(row) {
-            // Its bytes or its recipe are in the log, which other checks cover.
+            // Its bytes or its lineage are in the log, which other checks cover.
             return Ok(());
         }
         let durable = self.nodes.values().filter(|machine| is_durable(&machine.disk, row)).count();
@@ -105,7 +112,10 @@ impl World {
     fn committed(&self) -> Vec<ArtifactRow> {
         let mut found = Vec::new();
         let Some(leader) = self.leader() else { return found };
-        let Some(live) = self.nodes.get(&leader.node).and_then(|machine| machine.live.as_ref()) else { return found };
+        let Some(live) = self.nodes.get(&leader.node).and_then(|machine| machine.live.as_ref())
+        else {
+            return found;
+        };
         let looked = views::artifact_rows(live.stepped.replica.view().rows.as_ref(), |row| {
             if row.state == ArtifactState::ARTIFACT_COMMITTED && row.kind != crate::uploads::KIND {
                 found.push(row);
@@ -125,7 +135,7 @@ impl World {
             return None;
         }
         for row in &committed {
-            if row.has_recipe() {
+            if row.has_lineage() {
                 self.count("derived artifact");
             } else if row.generation > 0 {
                 self.count("checkpoint");
@@ -135,14 +145,22 @@ impl World {
             }
         }
         for _ in 0..placement::failures_survived(self.bootstrap_members) {
-            let up: Vec<u64> =
-                self.nodes.iter().filter(|(_, machine)| machine.live.is_some()).map(|(node, _)| *node).collect();
+            let up: Vec<u64> = self
+                .nodes
+                .iter()
+                .filter(|(_, machine)| machine.live.is_some())
+                .map(|(node, _)| *node)
+                .collect();
             if let Some(node) = self.rng.pick(&up).copied() {
                 self.switch_off(node);
             }
         }
-        let up: Vec<u64> =
-            self.nodes.iter().filter(|(_, machine)| machine.live.is_some()).map(|(node, _)| *node).collect();
+        let up: Vec<u64> = self
+            .nodes
+            .iter()
+            .filter(|(_, machine)| machine.live.is_some())
+            .map(|(node, _)| *node)
+            .collect();
         let reading = Arc::new(Mutex::new(Readings { left: up.len(), failed: Vec::new() }));
         for node in up {
             self.read_all(node, &committed, &reading);
@@ -152,17 +170,22 @@ impl World {
     }
 
     fn read_all(&mut self, node: u64, committed: &[ArtifactRow], reading: &Reading) {
-        let (reading, rows) = (Arc::clone(reading), committed.to_vec());
+        let reading = Arc::clone(reading);
+        let rows = committed.to_vec();
         self.run_on(node, |live| {
             let replica = Arc::clone(&live.stepped.replica);
             let read = move || {
                 for row in rows {
                     let name = row.artifact_id.to_string();
-                    let read = replica.open_artifact(&name).and_then(|mut download| download_all(download.as_mut()));
+                    let read = replica
+                        .open_artifact(&name)
+                        .and_then(|mut download| download_all(download.as_mut()));
                     let right = read.as_ref().is_ok_and(|bytes| row.digest == sha256(bytes));
                     if !right {
-                        let why = read.err().map_or("other bytes".to_owned(), |error| error.to_string());
-                        let what = format!("{} {name} can't be read on node {node}: {why}", row.kind);
+                        let why =
+                            read.err().map_or("other bytes".to_owned(), |error| error.to_string());
+                        let what =
+                            format!("{} {name} can't be read on node {node}: {why}", row.kind);
                         reading.lock().failed.push(what);
                     }
                 }
@@ -191,7 +214,10 @@ impl World {
             return false;
         }
         if late {
-            self.checks.add_violation(format!("{} replicas did not finish reading all artifacts", readings.left));
+            self.checks.add_violation(format!(
+                "{} replicas did not finish reading all artifacts",
+                readings.left
+            ));
         }
         readings.failed.iter().for_each(|what| self.checks.add_violation(what.clone()));
         true
@@ -200,11 +226,18 @@ impl World {
 
 /// Returns whether the disk would have the whole artifact after a loss of power.
 fn is_durable(disk: &SimDisk, row: &ArtifactRow) -> bool {
-    let path = Path::new(BLOBS).join(row.artifact_id.to_string()).join(file_number(row.generation, 0).to_string());
-    let Some(file) = disk.durable_file(&path).filter(|file| file.len() >= FIXED_BYTES) else { return false };
-    let Ok(total) = Footer::total_bytes_of(&file) else { return false };
-    let Some((data, footer)) = usize::try_from(total).ok().and_then(|total| file.split_at_checked(total)) else {
+    let path = Path::new(BLOBS)
+        .join(row.artifact_id.to_string())
+        .join(file_number(row.generation, 0).to_string());
+    let Some(file) = disk.durable_file(&path).filter(|file| file.len() >= FIXED_BYTES) else {
         return false;
     };
-    Footer::decode(footer).is_ok_and(|footer| footer.digest == sha256(data) && row.digest == footer.digest)
+    let Ok(total) = Footer::total_bytes_of(&file) else { return false };
+    let Some((data, footer)) =
+        usize::try_from(total).ok().and_then(|total| file.split_at_checked(total))
+    else {
+        return false;
+    };
+    Footer::decode(footer)
+        .is_ok_and(|footer| footer.digest == sha256(data) && row.digest == footer.digest)
 }

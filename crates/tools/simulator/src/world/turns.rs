@@ -36,7 +36,11 @@ impl World {
     fn processor_wait(&mut self) -> u64 {
         let processor_wait = 1 + self.rng.around(self.plan.turn_us);
         if !self.healing && self.rng.chance(self.plan.stalls) {
-            if self.rng.chance(250) { processor_wait + self.rng.around(2_000_000) } else { processor_wait * 100 }
+            if self.rng.chance(250) {
+                processor_wait + self.rng.around(2_000_000)
+            } else {
+                processor_wait * 100
+            }
         } else {
             processor_wait
         }
@@ -48,7 +52,11 @@ impl World {
     }
 
     /// Runs a step of a replica's process. If it fails or panics, the process ends.
-    pub(super) fn run_on(&mut self, node: u64, run: impl FnOnce(&mut LiveProcess) -> Result<(), Fatal>) {
+    pub(super) fn run_on(
+        &mut self,
+        node: u64,
+        run: impl FnOnce(&mut LiveProcess) -> Result<(), Fatal>,
+    ) {
         let Some(machine) = self.nodes.get_mut(&node) else { return };
         let Some(live) = machine.live.as_mut() else { return };
         let outcome = catch_unwind(AssertUnwindSafe(|| run(live)));
@@ -108,7 +116,9 @@ impl World {
                 true
             }),
             Turn::LeaderDue(at) => {
-                self.run_leader(node, |live| live.pending.leader_us.take_if(|due| *due == at).is_some());
+                self.run_leader(node, |live| {
+                    live.pending.leader_us.take_if(|due| *due == at).is_some()
+                });
             }
             Turn::Timer(at) => self.timer(node, at),
             Turn::Pool => {
@@ -203,7 +213,9 @@ impl World {
                 at.push((due_us, Turn::LeaderDue(due_us)));
             }
         }
-        due.extend(live.jobs.take_due().into_iter().map(|(number, waits)| Turn::Job(number, waits)));
+        due.extend(
+            live.jobs.take_due().into_iter().map(|(number, waits)| Turn::Job(number, waits)),
+        );
         for (number, waits, most) in live.jobs.take_waits() {
             let most_us = u64::try_from(most.as_micros()).unwrap_or(u64::MAX / 4);
             at.push((now + machine.clock.span_us(most_us), Turn::Job(number, waits)));
@@ -224,8 +236,15 @@ impl World {
         let status = live.stepped.replica.handle().status();
         let mut found = Vec::new();
         let last_term = raftgrid_raft_driver::LogReader::term(&live.log, status.last).unwrap_or(0);
-        let mark =
-            [status.term, status.role as u64, status.leader, status.commit, status.first, status.last, last_term];
+        let mark = [
+            status.term,
+            status.role as u64,
+            status.leader,
+            status.commit,
+            status.first,
+            status.last,
+            last_term,
+        ];
         if live.last_status != mark {
             live.last_status = mark;
             self.checks.check_status(&status);
@@ -235,7 +254,9 @@ impl World {
                 // Check the log again after the next turn, when the term may be durable.
                 live.last_status[0] = 0;
             }
-            found.extend(self.checks.logs.check_log(node, &mut live.observed_log, &live.log, volatile).err());
+            found.extend(
+                self.checks.logs.check_log(node, &mut live.observed_log, &live.log, volatile).err(),
+            );
             self.trace.note(
                 self.now_us,
                 "status",
@@ -245,10 +266,13 @@ impl World {
         if std::mem::take(&mut live.tables_changed) {
             let view = live.stepped.replica.view();
             let applied = view.position >> 16;
-            found.extend(self.checks.logs.check_applied(node, &mut live.observed_log, applied).err());
+            found.extend(
+                self.checks.logs.check_applied(node, &mut live.observed_log, applied).err(),
+            );
             found.extend(self.checks.states.check_tables(node, applied, view.rows.as_ref()).err());
             if !self.kv_clients.is_empty() {
-                let observed = self.kv_checks.observe(self.now_us, view.position, view.rows.as_ref());
+                let observed =
+                    self.kv_checks.observe(self.now_us, view.position, view.rows.as_ref());
                 found.extend(violations_or_error(observed).into_iter().map(Violation));
             }
             self.trace.note(self.now_us, "applied", [node, applied, 0, 0]);

@@ -3,8 +3,8 @@
 use raftgrid_worker::executor::LeaseId;
 
 use super::World;
-use crate::ask::OutgoingCall;
 use crate::calls::Caller;
+use crate::outgoing_calls::OutgoingCall;
 use crate::rng::hash_bytes;
 use crate::worker::{KILL_TAKES_MS, Worker};
 
@@ -25,7 +25,8 @@ impl World {
         for ask in calls {
             self.send_call(Caller::Worker(number), ask);
         }
-        if let Some(at) = self.workers.get(number).map(Worker::wake_us).filter(|at| *at < u64::MAX) {
+        if let Some(at) = self.workers.get(number).map(Worker::wake_us).filter(|at| *at < u64::MAX)
+        {
             self.enqueue_wake(Caller::Worker(number), at.max(self.now_us + 1_000));
         }
     }
@@ -34,27 +35,35 @@ impl World {
     ///
     /// A worker that can't renew a lease must end the process before the lease ends. Workers that
     /// are paused, or that were paused until just now, are exempt: they can't act in time, and
-    /// their processes' results are ignored. So are runs in which the leader doesn't wait for a stop as
-    /// long as a worker may take.
+    /// their processes' results are ignored. So are runs in which the leader doesn't wait for a
+    /// stop as long as a worker may take.
     fn check_processes(&mut self, number: usize) {
-        let leader_waits = self.plan.cancel_grace_ms >= raftgrid_controllers::Config::local().cancel_grace_ms;
+        let leader_waits =
+            self.plan.cancel_grace_ms >= raftgrid_controllers::Config::local().cancel_grace_ms;
         let Some(worker) = self.workers.get_mut(number) else { return };
         let launched: Vec<LeaseId> = std::mem::take(&mut worker.launched);
         let thawed: Vec<LeaseId> = std::mem::take(&mut worker.thawed);
-        let all = launched.into_iter().map(|it| (it, "process")).chain(thawed.into_iter().map(|it| (it, "thaw")));
+        let all = launched
+            .into_iter()
+            .map(|it| (it, "process"))
+            .chain(thawed.into_iter().map(|it| (it, "thaw")));
         for (lease, what) in all {
             self.count(what);
             self.note(what, [number as u64, lease.epoch, hash_bytes(lease.task_id.as_bytes()), 0]);
-            let is_active = |other: &&Worker| other.away_until_us + KILL_TAKES_MS * 1_000 <= self.now_us;
+            let is_active =
+                |other: &&Worker| other.away_until_us + KILL_TAKES_MS * 1_000 <= self.now_us;
             let duplicate = self
                 .workers
                 .iter()
                 .filter(is_active)
                 .find_map(|other| Some((other.number, other.other_lease_of_task(&lease)?)));
             if let Some((other, old)) = duplicate.filter(|_| leader_waits) {
-                let (task, epoch, before) = (&lease.task_id, lease.epoch, old.epoch);
+                let task = &lease.task_id;
+                let epoch = lease.epoch;
+                let before = old.epoch;
                 self.checks.add_violation(format!(
-                    "worker {number} starts {task} under lease {epoch}, and worker {other} still runs it under {before}"
+                    "worker {number} starts {task} under lease {epoch}, and worker {other} \
+                     still runs it under {before}"
                 ));
             }
         }
@@ -73,7 +82,9 @@ impl World {
     /// Shuts a random worker down gracefully, as SIGTERM does.
     pub(super) fn shut_down_worker(&mut self) {
         let number = self.some_worker();
-        let Some(worker) = self.workers.get_mut(number).filter(|worker| worker.away_until_us <= self.now_us) else {
+        let Some(worker) =
+            self.workers.get_mut(number).filter(|worker| worker.away_until_us <= self.now_us)
+        else {
             return;
         };
         let calls = worker.leave(self.now_us, &self.known);

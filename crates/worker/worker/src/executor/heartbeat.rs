@@ -8,7 +8,9 @@ use raftgrid_proto::v1::HeartbeatResponse;
 
 use super::task::HeldTask;
 use super::{LeaseId, Millis, Output};
-use crate::limits::{HEARTBEAT_AFTER_POLL_MS, HEARTBEAT_RETRY_FIRST_MS, HEARTBEAT_RETRY_MAX_MS, HEARTBEAT_TIMEOUT_MS};
+use crate::limits::{
+    HEARTBEAT_AFTER_POLL_MS, HEARTBEAT_RETRY_FIRST_MS, HEARTBEAT_RETRY_MAX_MS, HEARTBEAT_TIMEOUT_MS,
+};
 
 /// The heartbeat in flight.
 pub(super) struct Sent {
@@ -59,8 +61,8 @@ impl HeartbeatTimer {
         self.due_at = Some(self.due_at.map_or(at, |due| due.min(at)));
     }
 
-    /// Schedules a heartbeat soon, because the leader may have changed. A new one gives no tasks to a
-    /// node that it hasn't heard from.
+    /// Schedules a heartbeat soon, because the leader may have changed. A new one gives no tasks to
+    /// a node that it hasn't heard from.
     pub(super) fn look_for_leader(&mut self) {
         self.due_at(self.last_sent_at.map_or(0, |at| at.saturating_add(HEARTBEAT_AFTER_POLL_MS)));
     }
@@ -70,12 +72,19 @@ impl HeartbeatTimer {
     }
 
     /// Sends a heartbeat if one is due. Returns when to call it again.
-    pub(super) fn advance(&mut self, now: Millis, held: &BTreeMap<LeaseId, HeldTask>, out: &mut Vec<Output>) -> Millis {
+    pub(super) fn advance(
+        &mut self,
+        now: Millis,
+        held: &BTreeMap<LeaseId, HeldTask>,
+        out: &mut Vec<Output>,
+    ) -> Millis {
         if self.sent.is_some() {
             return Millis::MAX;
         }
         let regular_at = self.last_sent_at.map_or(0, |at| at.saturating_add(self.interval_ms));
-        let next_at = self.retry_at.unwrap_or_else(|| self.due_at.map_or(regular_at, |due| due.min(regular_at)));
+        let next_at = self
+            .retry_at
+            .unwrap_or_else(|| self.due_at.map_or(regular_at, |due| due.min(regular_at)));
         if now < next_at {
             return next_at;
         }
@@ -87,7 +96,8 @@ impl HeartbeatTimer {
             held: leases.clone(),
             incarnation: self.incarnation,
             describe: !self.registered,
-            timeout_ms: (self.lease_ttl_ms / 6).clamp(HEARTBEAT_TIMEOUT_MS.0, HEARTBEAT_TIMEOUT_MS.1),
+            timeout_ms: (self.lease_ttl_ms / 6)
+                .clamp(HEARTBEAT_TIMEOUT_MS.0, HEARTBEAT_TIMEOUT_MS.1),
         });
         self.last_sent_at = Some(now);
         self.due_at = None;
@@ -98,7 +108,12 @@ impl HeartbeatTimer {
 
     /// Handles a response. Returns the heartbeat if its leases are renewed, and `None` if it wasn't
     /// in flight or wasn't acknowledged.
-    pub(super) fn answered(&mut self, now: Millis, number: u64, answer: &HeartbeatResponse) -> Option<Sent> {
+    pub(super) fn answered(
+        &mut self,
+        now: Millis,
+        number: u64,
+        answer: &HeartbeatResponse,
+    ) -> Option<Sent> {
         let sent = self.sent.take_if(|sent| sent.number == number)?;
         if !answer.get_acknowledged() {
             self.pause(now);

@@ -25,7 +25,9 @@ use raftgrid_proto::v1::{HeartbeatResponse, Task};
 use crate::limits::{DRAIN_EXTRA_MS, POLL_PAUSE_MS, POLL_PROMPT_MS};
 use heartbeat::HeartbeatTimer;
 use task::{HeldTask, State};
-pub use types::{Answer, Exit, Input, LeaseId, Millis, Output, Report, Settings, StopReason, StopSignal};
+pub use types::{
+    Answer, Exit, Input, LeaseId, Millis, Output, Report, Settings, StopReason, StopSignal,
+};
 
 /// What to do if another worker has this node id.
 const NAME_IN_USE: &str = "choose another --node-id, or stop the other worker";
@@ -82,7 +84,9 @@ impl Executor {
         }
         match input {
             Input::Tick => {}
-            Input::HeartbeatAnswered { number, answer } => self.heartbeat_answered(now, number, &answer, &mut out),
+            Input::HeartbeatAnswered { number, answer } => {
+                self.heartbeat_answered(now, number, &answer, &mut out)
+            }
             Input::HeartbeatFailed { number, refused } => {
                 self.heartbeats.failed(now, number);
                 if let Some(reason) = refused {
@@ -90,10 +94,16 @@ impl Executor {
                 }
             }
             Input::Polled { tasks } => self.polled(now, tasks, &mut out),
-            Input::StartAnswered { lease, answer } => self.start_answered(now, &lease, answer, &mut out),
-            Input::Storing { lease } => self.held.get_mut(&lease).into_iter().for_each(HeldTask::begin_storing),
+            Input::StartAnswered { lease, answer } => {
+                self.start_answered(now, &lease, answer, &mut out)
+            }
+            Input::Storing { lease } => {
+                self.held.get_mut(&lease).into_iter().for_each(HeldTask::begin_storing)
+            }
             Input::Exited { lease, exit } => self.exited(now, &lease, exit, &mut out),
-            Input::ReportAnswered { lease, answer } => self.report_answered(now, &lease, answer, &mut out),
+            Input::ReportAnswered { lease, answer } => {
+                self.report_answered(now, &lease, answer, &mut out)
+            }
             Input::Stale { lease } => self.revoke(&lease, &mut out),
             Input::Drain => self.drain(now, &mut out),
             Input::Leave { wait_ms } => self.leave(now, wait_ms),
@@ -109,7 +119,10 @@ impl Executor {
             self.drain(now, out);
         }
         self.idle_since = self.held.is_empty().then(|| self.idle_since.unwrap_or(now));
-        let idle_exit_at = self.idle_since.zip(self.settings.idle_exit_ms).map(|(since, ms)| since.saturating_add(ms));
+        let idle_exit_at = self
+            .idle_since
+            .zip(self.settings.idle_exit_ms)
+            .map(|(since, ms)| since.saturating_add(ms));
         if idle_exit_at.is_some_and(|at| now >= at) {
             self.drain(now, out);
         }
@@ -150,7 +163,8 @@ impl Executor {
     fn advance_poll(&mut self, now: Millis, out: &mut Vec<Output>) -> Millis {
         // Until the start is confirmed, the leader would return the same task again at once.
         let starting = self.held.values().any(|held| matches!(held.state, State::Starting { .. }));
-        let free = u32::try_from(self.held.len()).map_or(0, |held| self.settings.slots.saturating_sub(held));
+        let free = u32::try_from(self.held.len())
+            .map_or(0, |held| self.settings.slots.saturating_sub(held));
         let idle = self.heartbeats.registered && !self.is_leaving() && !starting && free > 0;
         if !idle || self.poll.is_some() {
             return Millis::MAX;
@@ -160,7 +174,11 @@ impl Executor {
         }
         let wait_ms = self.heartbeats.poll_wait_ms();
         self.poll = Some((now, now + wait_ms));
-        out.push(Output::Poll { max_tasks: free, incarnation: self.heartbeats.incarnation, wait_ms });
+        out.push(Output::Poll {
+            max_tasks: free,
+            incarnation: self.heartbeats.incarnation,
+            wait_ms,
+        });
         Millis::MAX
     }
 
@@ -173,7 +191,8 @@ impl Executor {
         let prompt = now.saturating_sub(sent_at) < POLL_PROMPT_MS;
         let mut new = 0;
         for task in tasks.into_iter().flatten() {
-            let lease = LeaseId { task_id: task.get_task_id().to_owned(), epoch: task.get_lease_epoch() };
+            let lease =
+                LeaseId { task_id: task.get_task_id().to_owned(), epoch: task.get_lease_epoch() };
             if self.held.contains_key(&lease) || self.superseded.is_some() {
                 continue;
             }
@@ -197,21 +216,30 @@ impl Executor {
         }
     }
 
-    fn heartbeat_answered(&mut self, now: Millis, number: u64, answer: &HeartbeatResponse, out: &mut Vec<Output>) {
+    fn heartbeat_answered(
+        &mut self,
+        now: Millis,
+        number: u64,
+        answer: &HeartbeatResponse,
+        out: &mut Vec<Output>,
+    ) {
         let known = self.heartbeats.incarnation;
         let Some(sent) = self.heartbeats.answered(now, number, answer) else { return };
         if known != 0 && answer.get_incarnation() != known {
             // Polling with the new incarnation would take the tasks of the worker that owns it.
             let other = answer.get_incarnation();
-            let reason =
-                format!("another worker has registered under this node id (incarnation {other}, ours was {known})");
+            let reason = format!(
+                "another worker has registered under this node id (incarnation {other}, ours \
+                 was {known})"
+            );
             self.supersede(format!("{reason}; {NAME_IN_USE}"), out);
             return;
         }
         for lease in answer.get_revoked() {
             self.revoke(&LeaseId::from_message(lease), out);
         }
-        let not_renewed: Vec<LeaseId> = answer.get_not_renewed().iter().map(LeaseId::from_message).collect();
+        let not_renewed: Vec<LeaseId> =
+            answer.get_not_renewed().iter().map(LeaseId::from_message).collect();
         for lease in sent.held.iter().filter(|lease| !not_renewed.contains(lease)) {
             if let Some(held) = self.held.get_mut(lease) {
                 held.renewed_at = held.renewed_at.max(sent.at);
@@ -225,7 +253,13 @@ impl Executor {
         }
     }
 
-    fn start_answered(&mut self, now: Millis, lease: &LeaseId, answer: Answer, out: &mut Vec<Output>) {
+    fn start_answered(
+        &mut self,
+        now: Millis,
+        lease: &LeaseId,
+        answer: Answer,
+        out: &mut Vec<Output>,
+    ) {
         match answer {
             Answer::Stale => self.revoke(lease, out),
             Answer::Done => {
@@ -264,7 +298,13 @@ impl Executor {
         }
     }
 
-    fn report_answered(&mut self, now: Millis, lease: &LeaseId, answer: Answer, out: &mut Vec<Output>) {
+    fn report_answered(
+        &mut self,
+        now: Millis,
+        lease: &LeaseId,
+        answer: Answer,
+        out: &mut Vec<Output>,
+    ) {
         match answer {
             Answer::Done | Answer::Stale => self.forget(lease, out),
             Answer::Unavailable => {
@@ -297,12 +337,14 @@ impl Executor {
         }
     }
 
-    /// The leader deletes a node that was silent for long. So a worker that was registered tries once more.
+    /// The leader deletes a node that was silent for long. So a worker that was registered tries
+    /// once more.
     fn refused(&mut self, reason: String, out: &mut Vec<Output>) {
         if !self.heartbeats.registered || self.is_leaving() {
             return self.supersede(reason, out);
         }
-        (self.heartbeats.registered, self.heartbeats.incarnation) = (false, 0);
+        self.heartbeats.registered = false;
+        self.heartbeats.incarnation = 0;
         self.revoke_all(out);
     }
 

@@ -56,13 +56,19 @@ pub(super) struct HeldTask {
     /// When the heartbeat that last renewed the lease was sent; at first, when the task arrived.
     pub(super) renewed_at: Millis,
     pub(super) state: State,
-    /// Only the outputs are left. They are the only copy, so the time limits for processes don't apply.
+    /// Only the outputs are left. They are the only copy, so the time limits for processes don't
+    /// apply.
     is_storing: bool,
 }
 
 impl HeldTask {
     pub(super) fn new(task: Task, now: Millis) -> Self {
-        Self { task, renewed_at: now, state: State::Starting { call: Call::new() }, is_storing: false }
+        Self {
+            task,
+            renewed_at: now,
+            state: State::Starting { call: Call::new() },
+            is_storing: false,
+        }
     }
 
     pub(super) fn begin_storing(&mut self) {
@@ -78,7 +84,10 @@ impl HeldTask {
     pub(super) fn has_process(&self) -> bool {
         match self.state {
             State::Starting { .. } | State::Reporting { .. } => false,
-            State::Running { .. } | State::Frozen { .. } | State::Stopping { .. } | State::Killing { .. } => true,
+            State::Running { .. }
+            | State::Frozen { .. }
+            | State::Stopping { .. }
+            | State::Killing { .. } => true,
         }
     }
 
@@ -106,7 +115,8 @@ impl HeldTask {
             (_, true) => self.kill(lease, StopReason::Fenced, out),
             (_, false) => {}
         }
-        let timeout_ms = if self.is_storing { 0 } else { self.task.get_spec().get_run_timeout_ms() };
+        let timeout_ms =
+            if self.is_storing { 0 } else { self.task.get_spec().get_run_timeout_ms() };
         if let State::Running { since } = self.state
             && timeout_ms != 0
             && now >= since.saturating_add(timeout_ms)
@@ -114,11 +124,18 @@ impl HeldTask {
             self.stop(lease, now, stop_grace_ms, StopReason::TimedOut(timeout_ms), out);
         }
         match &mut self.state {
-            State::Starting { call } => advance_call(call, now, || Output::ConfirmStart { lease: lease.clone() }, out),
-            State::Reporting { call, report } => {
-                advance_call(call, now, || Output::Report { lease: lease.clone(), report: report.clone() }, out)
+            State::Starting { call } => {
+                advance_call(call, now, || Output::ConfirmStart { lease: lease.clone() }, out)
             }
-            State::Running { since } if timeout_ms != 0 => fence_at.min(since.saturating_add(timeout_ms)),
+            State::Reporting { call, report } => advance_call(
+                call,
+                now,
+                || Output::Report { lease: lease.clone(), report: report.clone() },
+                out,
+            ),
+            State::Running { since } if timeout_ms != 0 => {
+                fence_at.min(since.saturating_add(timeout_ms))
+            }
             State::Running { .. } => fence_at,
             State::Frozen { .. } => give_up_at,
             State::Stopping { kill_at, why } => {
@@ -153,18 +170,31 @@ impl HeldTask {
 
     /// Sends SIGTERM, and SIGKILL after the grace period. A task without a process is returned to
     /// the scheduler.
-    pub(super) fn stop(&mut self, lease: &LeaseId, now: Millis, grace_ms: u64, why: StopReason, out: &mut Vec<Output>) {
+    pub(super) fn stop(
+        &mut self,
+        lease: &LeaseId,
+        now: Millis,
+        grace_ms: u64,
+        why: StopReason,
+        out: &mut Vec<Output>,
+    ) {
         match self.state {
             State::Starting { .. } => self.return_unstarted(why),
             State::Running { .. } => {
-                out.push(Output::Stop { lease: lease.clone(), signal: StopSignal::Terminate, why: why.clone() });
+                out.push(Output::Stop {
+                    lease: lease.clone(),
+                    signal: StopSignal::Terminate,
+                    why: why.clone(),
+                });
                 self.state = State::Stopping { kill_at: now + grace_ms, why };
             }
             State::Frozen { .. } if why == StopReason::Drained => self.kill(lease, why, out),
             // The next heartbeat repeats a cancellation. Then the task can use its grace period.
             State::Frozen { .. } => {}
             // A cancellation replaces the reason of a drain, so that the task isn't retried.
-            State::Stopping { why: ref mut present, .. } if why == StopReason::Cancelled => *present = why,
+            State::Stopping { why: ref mut present, .. } if why == StopReason::Cancelled => {
+                *present = why
+            }
             State::Stopping { .. } | State::Killing { .. } | State::Reporting { .. } => {}
         }
     }
@@ -178,7 +208,11 @@ impl HeldTask {
                 }
             }
             State::Running { .. } | State::Frozen { .. } | State::Stopping { .. } => {
-                out.push(Output::Stop { lease: lease.clone(), signal: StopSignal::Kill, why: why.clone() });
+                out.push(Output::Stop {
+                    lease: lease.clone(),
+                    signal: StopSignal::Kill,
+                    why: why.clone(),
+                });
                 self.state = State::Killing { why };
             }
             State::Starting { .. } | State::Reporting { .. } => {}
@@ -196,7 +230,9 @@ impl HeldTask {
     pub(super) fn exited(&mut self, now: Millis, exit: Exit) -> bool {
         let report = match &self.state {
             State::Running { .. } | State::Frozen { .. } => Some(report_of_finished(exit)),
-            State::Stopping { why, .. } | State::Killing { why } if exit.complete && *why != StopReason::Revoked => {
+            State::Stopping { why, .. } | State::Killing { why }
+                if exit.complete && *why != StopReason::Revoked =>
+            {
                 Some(report_of_finished(exit))
             }
             State::Stopping { why, .. } | State::Killing { why } => report_of_stopped(why, &exit),
@@ -212,9 +248,16 @@ impl HeldTask {
     pub(super) fn report_refusal(&mut self, why: &str) -> bool {
         match &mut self.state {
             State::Reporting { report, call } if report.exit_code != exit_code::DATA => {
-                let reason = crate::process::output::one_line(&format!("the control plane refused the result: {why}"));
+                let reason = crate::process::output::one_line(&format!(
+                    "the control plane refused the result: {why}"
+                ));
                 let log_artifact = std::mem::take(&mut report.log_artifact);
-                *report = report_of_finished(Exit { code: exit_code::DATA, reason, log_artifact, ..Exit::default() });
+                *report = report_of_finished(Exit {
+                    code: exit_code::DATA,
+                    reason,
+                    log_artifact,
+                    ..Exit::default()
+                });
                 *call = Call::new();
                 true
             }
@@ -235,12 +278,20 @@ impl HeldTask {
                 call.next_at = now + CALL_BACKOFF.delay_ms(call.failures);
                 call.failures = call.failures.saturating_add(1);
             }
-            State::Running { .. } | State::Frozen { .. } | State::Stopping { .. } | State::Killing { .. } => {}
+            State::Running { .. }
+            | State::Frozen { .. }
+            | State::Stopping { .. }
+            | State::Killing { .. } => {}
         }
     }
 }
 
-fn advance_call(call: &mut Call, now: Millis, make: impl FnOnce() -> Output, out: &mut Vec<Output>) -> Millis {
+fn advance_call(
+    call: &mut Call,
+    now: Millis,
+    make: impl FnOnce() -> Output,
+    out: &mut Vec<Output>,
+) -> Millis {
     if call.under_way {
         return Millis::MAX;
     }
@@ -255,7 +306,15 @@ fn advance_call(call: &mut Call, now: Millis, make: impl FnOnce() -> Output, out
 /// Report of a process that ended by itself.
 fn report_of_finished(exit: Exit) -> Report {
     let status = if exit.code == 0 { TaskStatus::COMPLETED } else { TaskStatus::FAILED };
-    let Exit { code: exit_code, reason, result_data, node_failed, log_artifact, missing_outputs, complete: _ } = exit;
+    let Exit {
+        code: exit_code,
+        reason,
+        result_data,
+        node_failed,
+        log_artifact,
+        missing_outputs,
+        complete: _,
+    } = exit;
     Report { status, exit_code, reason, result_data, node_failed, log_artifact, missing_outputs }
 }
 
@@ -272,6 +331,13 @@ fn report_of_stopped(why: &StopReason, exit: &Exit) -> Option<Report> {
         StopReason::Cancelled | StopReason::TimedOut(_) => exit.result_data.clone(),
         StopReason::Fenced | StopReason::Drained | StopReason::Revoked => String::new(),
     };
-    let (reason, log_artifact) = (why.to_string(), exit.log_artifact.clone());
-    Some(report_of_finished(Exit { code: exit_code, reason, result_data, log_artifact, ..Exit::default() }))
+    let reason = why.to_string();
+    let log_artifact = exit.log_artifact.clone();
+    Some(report_of_finished(Exit {
+        code: exit_code,
+        reason,
+        result_data,
+        log_artifact,
+        ..Exit::default()
+    }))
 }

@@ -9,7 +9,12 @@ const TTL: u64 = 3_000;
 const GRACE: u64 = 500;
 
 fn executor() -> Executor {
-    Executor::new(Settings { slots: 2, stop_grace_ms: GRACE, lease_ttl_ms: TTL, idle_exit_ms: None })
+    Executor::new(Settings {
+        slots: 2,
+        stop_grace_ms: GRACE,
+        lease_ttl_ms: TTL,
+        idle_exit_ms: None,
+    })
 }
 
 fn task(id: &str, epoch: u64) -> Task {
@@ -67,11 +72,15 @@ fn running_task(task: Task) -> (Executor, u64) {
     let mut executor = executor();
     let first = heartbeat_number(&executor.step(1_000, Input::Tick));
     let out = executor.step(1_000, answered(first, answer()));
-    assert!(out.contains(&Output::Poll { max_tasks: 2, incarnation: 9, wait_ms: 2_500 }), "{out:?}");
+    assert!(
+        out.contains(&Output::Poll { max_tasks: 2, incarnation: 9, wait_ms: 2_500 }),
+        "{out:?}"
+    );
     let out = executor.step(1_000, Input::Polled { tasks: Some(vec![task]) });
     assert!(out.contains(&Output::ConfirmStart { lease: lease("a", 5) }), "{out:?}");
     let number = heartbeat_number(&out);
-    let out = executor.step(1_000, Input::StartAnswered { lease: lease("a", 5), answer: Answer::Done });
+    let out =
+        executor.step(1_000, Input::StartAnswered { lease: lease("a", 5), answer: Answer::Done });
     assert!(matches!(out[0], Output::Launch { .. }), "{out:?}");
     (executor, number)
 }
@@ -80,21 +89,33 @@ fn running_task(task: Task) -> (Executor, u64) {
 fn the_first_heartbeat_describes_the_node_and_must_succeed_before_a_poll() {
     let mut executor = executor();
     let out = executor.step(0, Input::Tick);
-    assert!(matches!(&out[..], [Output::Heartbeat { describe: true, incarnation: 0, .. }, ..]), "{out:?}");
+    assert!(
+        matches!(&out[..], [Output::Heartbeat { describe: true, incarnation: 0, .. }, ..]),
+        "{out:?}"
+    );
     assert!(!out.iter().any(|output| matches!(output, Output::Poll { .. })));
     let number = heartbeat_number(&out);
     executor.step(10, answered(number, answer()));
     let out = executor.step(260, Input::Tick);
-    assert!(matches!(&out[..], [Output::Heartbeat { describe: false, incarnation: 9, .. }, ..]), "{out:?}");
+    assert!(
+        matches!(&out[..], [Output::Heartbeat { describe: false, incarnation: 9, .. }, ..]),
+        "{out:?}"
+    );
 }
 
 #[test]
 fn a_poll_that_ends_early_brings_the_next_heartbeat_of_a_large_fleet_forward() {
-    for (at, tasks, is_due) in [(5_000, None, true), (5_000, Some(Vec::new()), true), (500, None, false)] {
+    for (at, tasks, is_due) in
+        [(5_000, None, true), (5_000, Some(Vec::new()), true), (500, None, false)]
+    {
         let mut executor = executor();
         let first = heartbeat_number(&executor.step(0, Input::Tick));
-        let out = executor.step(0, answered(first, HeartbeatResponse { next_heartbeat_ms: 60_000, ..answer() }));
-        assert!(out.contains(&Output::Poll { max_tasks: 2, incarnation: 9, wait_ms: 600_000 }), "{out:?}");
+        let out = executor
+            .step(0, answered(first, HeartbeatResponse { next_heartbeat_ms: 60_000, ..answer() }));
+        assert!(
+            out.contains(&Output::Poll { max_tasks: 2, incarnation: 9, wait_ms: 600_000 }),
+            "{out:?}"
+        );
         let out = executor.step(at, Input::Polled { tasks });
         assert_eq!(matches!(out[0], Output::Heartbeat { .. }), is_due, "{out:?}");
         assert!(is_due || out.contains(&Output::WakeAt(1_000)), "{out:?}");
@@ -136,20 +157,34 @@ fn a_task_that_stays_frozen_is_killed_and_has_no_result() {
     let (mut executor, _) = running();
     assert!(freezes(&executor.step(3_000, Input::Tick)));
     let end = 3_000 + crate::limits::FROZEN_MS_MAX;
-    assert!(!has_kill(&executor.step(end - 1, Input::Tick)) && has_kill(&executor.step(end, Input::Tick)));
+    assert!(
+        !has_kill(&executor.step(end - 1, Input::Tick))
+            && has_kill(&executor.step(end, Input::Tick))
+    );
     let exit = Exit { result_data: "{\"accuracy\":1}".to_owned(), ..Exit::default() };
-    let report = report(&executor.step(end, Input::Exited { lease: lease("a", 5), exit })).expect("it is given back");
-    assert_eq!((report.status, report.exit_code, report.result_data.as_str()), (TaskStatus::FAILED, 75, ""));
+    let report = report(&executor.step(end, Input::Exited { lease: lease("a", 5), exit }))
+        .expect("it is given back");
+    assert_eq!(
+        (report.status, report.exit_code, report.result_data.as_str()),
+        (TaskStatus::FAILED, 75, "")
+    );
 }
 
 #[test]
 fn a_worker_exits_when_it_has_been_idle_for_long_enough() {
-    let finishes = |out: Vec<Output>| matches!(out.last(), Some(Output::Finished { error: None, .. }));
+    let finishes =
+        |out: Vec<Output>| matches!(out.last(), Some(Output::Finished { error: None, .. }));
     let (mut executor, _) = running();
     executor.settings.idle_exit_ms = Some(100);
-    assert!(!finishes(executor.step(1_500, Input::Exited { lease: lease("a", 5), exit: Exit::default() })));
-    assert!(!finishes(executor.step(1_700, Input::ReportAnswered { lease: lease("a", 5), answer: Answer::Done })));
-    assert!(!finishes(executor.step(1_799, Input::Tick)) && finishes(executor.step(1_800, Input::Tick)));
+    assert!(!finishes(
+        executor.step(1_500, Input::Exited { lease: lease("a", 5), exit: Exit::default() })
+    ));
+    assert!(!finishes(
+        executor.step(1_700, Input::ReportAnswered { lease: lease("a", 5), answer: Answer::Done })
+    ));
+    assert!(
+        !finishes(executor.step(1_799, Input::Tick)) && finishes(executor.step(1_800, Input::Tick))
+    );
 }
 
 #[test]
@@ -157,11 +192,13 @@ fn a_start_that_is_confirmed_after_the_fence_starts_nothing_before_a_renewal() {
     let mut executor = executor();
     let first = heartbeat_number(&executor.step(1_000, Input::Tick));
     executor.step(1_000, answered(first, answer()));
-    let second = heartbeat_number(&executor.step(1_000, Input::Polled { tasks: Some(vec![task("a", 5)]) }));
+    let second =
+        heartbeat_number(&executor.step(1_000, Input::Polled { tasks: Some(vec![task("a", 5)]) }));
     executor.step(2_000, Input::HeartbeatFailed { number: second, refused: None });
     let third = heartbeat_number(&executor.step(2_500, Input::Tick));
     let started = |answer| Input::StartAnswered { lease: lease("a", 5), answer };
-    let launches = |out: &[Output]| out.iter().any(|output| matches!(output, Output::Launch { .. }));
+    let launches =
+        |out: &[Output]| out.iter().any(|output| matches!(output, Output::Launch { .. }));
     let out = executor.step(3_000, started(Answer::Done));
     assert!(!launches(&out), "{out:?}");
     // It confirms the start again and gets the same response. Another attempt may have the lease by
@@ -220,9 +257,16 @@ fn a_revoked_task_is_killed_at_once_and_nothing_is_reported() {
     let mut response = answer();
     response.set_revoked(RepeatedField::from_vec(vec![lease("a", 5).message()]));
     let out = executor.step(1_100, answered(number, response));
-    assert!(out.contains(&Output::Stop { lease: lease("a", 5), signal: StopSignal::Kill, why: StopReason::Revoked }));
+    assert!(out.contains(&Output::Stop {
+        lease: lease("a", 5),
+        signal: StopSignal::Kill,
+        why: StopReason::Revoked
+    }));
     let out = executor.step(1_110, Input::Exited { lease: lease("a", 5), exit: Exit::default() });
-    assert!(report(&out).is_none() && out.contains(&Output::Forget { lease: lease("a", 5) }), "{out:?}");
+    assert!(
+        report(&out).is_none() && out.contains(&Output::Forget { lease: lease("a", 5) }),
+        "{out:?}"
+    );
 }
 
 #[test]
@@ -240,7 +284,8 @@ fn a_cancelled_task_gets_sigterm_then_after_the_grace_sigkill_then_a_report() {
     assert!(!has_kill(&executor.step(1_599, Input::Tick)));
     assert!(executor.step(1_600, Input::Tick).contains(&stop(StopSignal::Kill)));
     let exit = Exit { code: 137, ..Exit::default() };
-    let report = report(&executor.step(1_610, Input::Exited { lease: lease("a", 5), exit })).expect("a report");
+    let report = report(&executor.step(1_610, Input::Exited { lease: lease("a", 5), exit }))
+        .expect("a report");
     assert_eq!((report.status, report.reason.as_str()), (TaskStatus::FAILED, "cancelled"));
 }
 
@@ -251,12 +296,14 @@ fn a_result_is_reported_until_accepted_and_occupies_its_slot_until_then() {
     let exit = Exit { result_data: "{}".to_owned(), ..Exit::default() };
     let out = executor.step(1_100, Input::Exited { lease: lease("a", 5), exit });
     assert_eq!(report(&out).expect("reported").status, TaskStatus::COMPLETED);
-    let out = executor.step(1_200, Input::ReportAnswered { lease: lease("a", 5), answer: Answer::Unavailable });
+    let out = executor
+        .step(1_200, Input::ReportAnswered { lease: lease("a", 5), answer: Answer::Unavailable });
     assert!(report(&out).is_none(), "not at once again");
     let out = executor.step(1_250, Input::Tick);
     assert!(report(&out).is_some());
     assert_eq!(executor.held_count(), 1);
-    let out = executor.step(1_260, Input::ReportAnswered { lease: lease("a", 5), answer: Answer::Done });
+    let out =
+        executor.step(1_260, Input::ReportAnswered { lease: lease("a", 5), answer: Answer::Done });
     assert!(out.contains(&Output::Forget { lease: lease("a", 5) }));
     assert_eq!(executor.held_count(), 0);
 }
@@ -266,7 +313,10 @@ fn a_refused_result_is_reported_as_a_failure() {
     let (mut executor, _) = running();
     let exit = Exit { result_data: "x".repeat(1_000_000), ..Exit::default() };
     executor.step(1_100, Input::Exited { lease: lease("a", 5), exit });
-    let refused = || Input::ReportAnswered { lease: lease("a", 5), answer: Answer::Refused("too long".to_owned()) };
+    let refused = || Input::ReportAnswered {
+        lease: lease("a", 5),
+        answer: Answer::Refused("too long".to_owned()),
+    };
     let second = report(&executor.step(1_110, refused())).expect("another report");
     assert_eq!(second.status, TaskStatus::FAILED);
     assert!(second.reason.contains("too long") && second.result_data.is_empty());
@@ -278,7 +328,10 @@ fn a_refused_result_is_reported_as_a_failure() {
 fn a_task_that_is_assigned_twice_runs_once() {
     let (mut executor, _) = running();
     let out = executor.step(1_300, Input::Polled { tasks: Some(vec![task("a", 5)]) });
-    assert!(!out.iter().any(|output| matches!(output, Output::ConfirmStart { .. } | Output::Launch { .. })));
+    assert!(
+        !out.iter()
+            .any(|output| matches!(output, Output::ConfirmStart { .. } | Output::Launch { .. }))
+    );
     assert_eq!(executor.held_count(), 1);
 }
 
@@ -288,7 +341,8 @@ fn a_start_that_is_refused_as_stale_starts_nothing() {
     let number = heartbeat_number(&executor.step(0, Input::Tick));
     executor.step(0, answered(number, answer()));
     executor.step(0, Input::Polled { tasks: Some(vec![task("a", 5)]) });
-    let out = executor.step(5, Input::StartAnswered { lease: lease("a", 5), answer: Answer::Stale });
+    let out =
+        executor.step(5, Input::StartAnswered { lease: lease("a", 5), answer: Answer::Stale });
     assert!(out.contains(&Output::Forget { lease: lease("a", 5) }));
     assert!(!out.iter().any(|output| matches!(output, Output::Launch { .. })));
 }
@@ -310,7 +364,8 @@ fn a_drain_stops_polling_returns_running_tasks_and_ends() {
     let out = executor.step(1_210, Input::Polled { tasks: Some(vec![task("b", 6)]) });
     assert_eq!(report(&out).expect("a report").exit_code, 75);
     executor.step(1_220, Input::ReportAnswered { lease: lease("b", 6), answer: Answer::Done });
-    let out = executor.step(1_230, Input::ReportAnswered { lease: lease("a", 5), answer: Answer::Done });
+    let out =
+        executor.step(1_230, Input::ReportAnswered { lease: lease("a", 5), answer: Answer::Done });
     assert_eq!(out.last(), Some(&Output::Finished { error: None, incarnation: 9 }));
 }
 
@@ -321,21 +376,32 @@ fn a_worker_that_leaves_sends_a_heartbeat_before_it_frees_a_slot() {
         executor.step(1_010, answered(number, answer()));
         executor.step(1_100, input).iter().any(|it| matches!(it, Output::Heartbeat { .. }))
     };
-    assert_eq!([Input::Tick, Input::Drain, Input::Leave { wait_ms: 500 }].map(beats), [false, true, true]);
+    assert_eq!(
+        [Input::Tick, Input::Drain, Input::Leave { wait_ms: 500 }].map(beats),
+        [false, true, true]
+    );
 }
 
 #[test]
 fn a_leaving_worker_accepts_no_tasks_and_lets_running_ones_finish() {
     let (mut executor, _) = running();
     let out = executor.step(1_100, Input::Leave { wait_ms: 500 });
-    assert!(!out.iter().any(|output| matches!(output, Output::Stop { .. } | Output::Poll { .. })), "{out:?}");
+    assert!(
+        !out.iter().any(|output| matches!(output, Output::Stop { .. } | Output::Poll { .. })),
+        "{out:?}"
+    );
     // A task from a late poll response is returned without a start.
     let out = executor.step(1_110, Input::Polled { tasks: Some(vec![task("b", 6)]) });
     assert_eq!(report(&out).expect("a report").exit_code, 75);
     executor.step(1_120, Input::ReportAnswered { lease: lease("b", 6), answer: Answer::Done });
     let out = executor.step(1_200, Input::Exited { lease: lease("a", 5), exit: Exit::default() });
-    assert_eq!(report(&out).expect("a report").status, TaskStatus::COMPLETED, "it has finished by itself");
-    let out = executor.step(1_210, Input::ReportAnswered { lease: lease("a", 5), answer: Answer::Done });
+    assert_eq!(
+        report(&out).expect("a report").status,
+        TaskStatus::COMPLETED,
+        "it has finished by itself"
+    );
+    let out =
+        executor.step(1_210, Input::ReportAnswered { lease: lease("a", 5), answer: Answer::Done });
     assert_eq!(out.last(), Some(&Output::Finished { error: None, incarnation: 9 }));
 }
 
@@ -371,10 +437,16 @@ fn a_drain_ends_without_responses_to_the_reports() {
 #[test]
 fn a_refused_worker_kills_its_tasks_registers_once_more_and_ends_with_the_reason() {
     let (mut executor, number) = running();
-    let refused = |number| Input::HeartbeatFailed { number, refused: Some("incarnation 9 is over".to_owned()) };
+    let refused = |number| Input::HeartbeatFailed {
+        number,
+        refused: Some("incarnation 9 is over".to_owned()),
+    };
     assert!(has_kill(&executor.step(1_100, refused(number))));
     let out = executor.step(2_000, Input::Exited { lease: lease("a", 5), exit: Exit::default() });
-    assert!(out.iter().any(|output| matches!(output, Output::Heartbeat { describe: true, .. })), "{out:?}");
+    assert!(
+        out.iter().any(|output| matches!(output, Output::Heartbeat { describe: true, .. })),
+        "{out:?}"
+    );
     let out = executor.step(2_010, refused(heartbeat_number(&out)));
     let end = Output::Finished { error: Some("incarnation 9 is over".to_owned()), incarnation: 0 };
     assert_eq!(out.last(), Some(&end));
@@ -386,7 +458,10 @@ fn a_response_with_another_incarnation_ends_the_worker_before_it_polls() {
     let mut response = answer();
     response.set_incarnation(12);
     let out = executor.step(1_100, answered(number, response));
-    assert!(has_kill(&out) && !out.iter().any(|output| matches!(output, Output::Poll { .. })), "{out:?}");
+    assert!(
+        has_kill(&out) && !out.iter().any(|output| matches!(output, Output::Poll { .. })),
+        "{out:?}"
+    );
     let out = executor.step(1_110, Input::Exited { lease: lease("a", 5), exit: Exit::default() });
     assert!(matches!(out.last(), Some(Output::Finished { error: Some(_), .. })), "{out:?}");
 }
@@ -399,10 +474,20 @@ fn a_task_that_runs_too_long_is_stopped_and_says_so() {
     executor.step(1_010, answered(number, answer()));
     assert!(!has_kill(&executor.step(1_250, Input::Tick)));
     let out = executor.step(1_300, Input::Tick);
-    assert!(out.iter().any(|output| matches!(output, Output::Stop { signal: StopSignal::Terminate, .. })), "{out:?}");
-    let out = executor.step(1_310, Input::Exited { lease: lease("a", 5), exit: Exit { code: 143, ..Exit::default() } });
+    assert!(
+        out.iter()
+            .any(|output| matches!(output, Output::Stop { signal: StopSignal::Terminate, .. })),
+        "{out:?}"
+    );
+    let out = executor.step(
+        1_310,
+        Input::Exited { lease: lease("a", 5), exit: Exit { code: 143, ..Exit::default() } },
+    );
     let report = report(&out).expect("a report");
-    assert_eq!((report.exit_code, report.reason.as_str()), (124, "ran longer than run_timeout_ms = 300"));
+    assert_eq!(
+        (report.exit_code, report.reason.as_str()),
+        (124, "ran longer than run_timeout_ms = 300")
+    );
 }
 
 #[test]
@@ -448,12 +533,19 @@ fn a_drain_waits_for_outputs_beyond_the_grace_period_and_the_time_limit() {
     limited.mut_spec().run_timeout_ms = 100;
     limited.mut_spec().on_disconnect = "continue".to_owned();
     let (mut executor, _) = running_task(limited);
-    let ends = |out: &[Output]| out.iter().any(|it| matches!(it, Output::Stop { .. } | Output::Finished { .. }));
+    let ends = |out: &[Output]| {
+        out.iter().any(|it| matches!(it, Output::Stop { .. } | Output::Finished { .. }))
+    };
     executor.step(1_050, Input::Storing { lease: lease("a", 5) });
     assert!(!ends(&executor.step(2_000, Input::Tick)));
     executor.step(2_000, Input::Drain);
     assert!(!ends(&executor.step(60_000, Input::Tick)));
-    let out =
-        executor.step(90_000, Input::Exited { lease: lease("a", 5), exit: Exit { complete: true, ..Exit::default() } });
-    assert_eq!((report(&out).map(|it| it.status), ends(&out)), (Some(TaskStatus::COMPLETED), false));
+    let out = executor.step(
+        90_000,
+        Input::Exited { lease: lease("a", 5), exit: Exit { complete: true, ..Exit::default() } },
+    );
+    assert_eq!(
+        (report(&out).map(|it| it.status), ends(&out)),
+        (Some(TaskStatus::COMPLETED), false)
+    );
 }

@@ -66,8 +66,8 @@ pub struct Exit {
     pub log_artifact: String,
     /// Required outputs that the task left to other trainers or members.
     pub missing_outputs: Vec<String>,
-    /// The process ended by itself. A later stop makes the result incomplete only if it prevents an output
-    /// from being stored.
+    /// The process ended by itself. A later stop makes the result incomplete only if it prevents an
+    /// output from being stored.
     pub complete: bool,
 }
 
@@ -110,7 +110,9 @@ pub enum StopReason {
 impl std::fmt::Display for StopReason {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Fenced => out.write_str("fenced: no acknowledged renewal for two thirds of the lease"),
+            Self::Fenced => {
+                out.write_str("fenced: no acknowledged renewal for two thirds of the lease")
+            }
             Self::Revoked => out.write_str("the lease was given to another attempt"),
             Self::Cancelled => out.write_str("cancelled"),
             Self::Drained => out.write_str("drained"),

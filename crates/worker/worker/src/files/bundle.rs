@@ -76,10 +76,14 @@ pub fn unpack(archive: impl Read, folder: &Path) -> Result<(), BundleError> {
                     _ => BundleError::Io(error),
                 })?;
                 let copied = std::io::copy(&mut (&mut entry).take(bytes_left + 1), &mut file)?;
-                bytes_left = bytes_left
-                    .checked_sub(copied)
-                    .ok_or_else(|| BundleError::TooLarge(format!("{BUNDLE_UNPACKED_BYTES_MAX} bytes")))?;
-                file.set_permissions(fs::Permissions::from_mode(if executable { 0o755 } else { 0o644 }))?;
+                bytes_left = bytes_left.checked_sub(copied).ok_or_else(|| {
+                    BundleError::TooLarge(format!("{BUNDLE_UNPACKED_BYTES_MAX} bytes"))
+                })?;
+                file.set_permissions(fs::Permissions::from_mode(if executable {
+                    0o755
+                } else {
+                    0o644
+                }))?;
             }
             tar::EntryType::XGlobalHeader => {}
             tar::EntryType::Symlink | tar::EntryType::Link => {
@@ -138,7 +142,10 @@ impl Bundles {
             };
             drop(slot);
             copy_tree(&source, target).map_err(|error| {
-                SetupError::new(exit_code::OS, format!("failed to copy the bundle on this worker: {error}"))
+                SetupError::new(
+                    exit_code::OS,
+                    format!("failed to copy the bundle on this worker: {error}"),
+                )
             })?;
             source.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
         };
@@ -172,30 +179,48 @@ impl Bundles {
         }
     }
 
-    fn fetch(&self, artifact: &str, control_plane: &dyn ControlPlane) -> Result<PathBuf, SetupError> {
+    fn fetch(
+        &self,
+        artifact: &str,
+        control_plane: &dyn ControlPlane,
+    ) -> Result<PathBuf, SetupError> {
         let disk_error = |error: std::io::Error| {
-            SetupError::new(exit_code::OS, format!("failed to store the bundle on this worker: {error}"))
+            SetupError::new(
+                exit_code::OS,
+                format!("failed to store the bundle on this worker: {error}"),
+            )
         };
         let mut file = tempfile::tempfile_in(&self.folder).map_err(disk_error)?;
-        let digest = control_plane.get_artifact(artifact, &mut file).map_err(|error| match error {
-            ControlPlaneError::NotFound(_) => {
-                SetupError::new(exit_code::NO_INPUT, format!("bundle {artifact} does not exist"))
-            }
-            ControlPlaneError::Denied(why) => SetupError::new(exit_code::NO_INPUT, format!("bundle {artifact}: {why}")),
-            other => SetupError::new(exit_code::TRY_AGAIN, format!("failed to fetch bundle {artifact}: {other}")),
-        })?;
+        let digest =
+            control_plane.get_artifact(artifact, &mut file).map_err(|error| match error {
+                ControlPlaneError::NotFound(_) => SetupError::new(
+                    exit_code::NO_INPUT,
+                    format!("bundle {artifact} does not exist"),
+                ),
+                ControlPlaneError::Denied(why) => {
+                    SetupError::new(exit_code::NO_INPUT, format!("bundle {artifact}: {why}"))
+                }
+                other => SetupError::new(
+                    exit_code::TRY_AGAIN,
+                    format!("failed to fetch bundle {artifact}: {other}"),
+                ),
+            })?;
         file.seek(SeekFrom::Start(0)).map_err(disk_error)?;
         let target = self.folder.join(hex::encode(&digest));
         if target.is_dir() {
             return Ok(target);
         }
-        let unpacked = tempfile::Builder::new().prefix("unpack-").tempdir_in(&self.folder).map_err(disk_error)?;
+        let unpacked = tempfile::Builder::new()
+            .prefix("unpack-")
+            .tempdir_in(&self.folder)
+            .map_err(disk_error)?;
         unpack(std::io::BufReader::new(file), unpacked.path()).map_err(|error| {
             // A full disk says nothing about the bundle.
             let ours = matches!(&error, BundleError::Io(cause) if is_local_cause(cause.kind()));
             SetupError::new(if ours { exit_code::OS } else { exit_code::DATA }, error.to_string())
         })?;
-        fs::set_permissions(unpacked.path(), fs::Permissions::from_mode(0o755)).map_err(disk_error)?;
+        fs::set_permissions(unpacked.path(), fs::Permissions::from_mode(0o755))
+            .map_err(disk_error)?;
         reach(Point::BundleUnpacked);
         match fs::rename(unpacked.path(), &target) {
             Ok(()) => Ok(target),
@@ -209,7 +234,10 @@ impl Bundles {
 /// Whether the cause is this machine's disk.
 fn is_local_cause(kind: std::io::ErrorKind) -> bool {
     use std::io::ErrorKind as Kind;
-    matches!(kind, Kind::StorageFull | Kind::QuotaExceeded | Kind::ReadOnlyFilesystem | Kind::PermissionDenied)
+    matches!(
+        kind,
+        Kind::StorageFull | Kind::QuotaExceeded | Kind::ReadOnlyFilesystem | Kind::PermissionDenied
+    )
 }
 
 /// Copies files and folders with their permissions. `to` must not exist. `unpack` has limited the
@@ -232,7 +260,13 @@ fn copy_tree(from: &Path, to: &Path) -> std::io::Result<()> {
 mod tests {
     use super::*;
 
-    fn entry(builder: &mut tar::Builder<Vec<u8>>, name: &str, kind: tar::EntryType, data: &[u8], link: Option<&str>) {
+    fn entry(
+        builder: &mut tar::Builder<Vec<u8>>,
+        name: &str,
+        kind: tar::EntryType,
+        data: &[u8],
+        link: Option<&str>,
+    ) {
         let mut header = tar::Header::new_gnu();
         // Write the name as bytes, because the tar crate refuses such paths.
         header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
@@ -282,7 +316,9 @@ mod tests {
             let mut builder = tar::Builder::new(Vec::new());
             header.set_size(0);
             header.set_mode(0o644);
-            builder.append_data(&mut header, "d/".repeat(levels - 1) + "x", &b""[..]).expect("memory");
+            builder
+                .append_data(&mut header, "d/".repeat(levels - 1) + "x", &b""[..])
+                .expect("memory");
             unpack(&builder.into_inner().expect("memory")[..], folder.path())
         };
         at_depth(BUNDLE_DEPTH_MAX).expect("allowed");

@@ -8,11 +8,12 @@ use rustix::fs::statvfs;
 use super::folders;
 use crate::limits::{DISK_SHORT_BYTES, DISK_SPARE_BYTES, TASK_DIRS_KEPT};
 
-/// Whether the disk has less than `needed` bytes free beside a reserve: its size divided by `parts`,
-/// within `bounds`.
+/// Whether the disk has less than `needed` bytes free beside a reserve: its size divided by
+/// `parts`, within `bounds`.
 fn lacks(folder: &Path, needed: u64, parts: u64, bounds: (u64, u64)) -> bool {
     statvfs(folder).is_ok_and(|disk| {
-        let reserve = (disk.f_blocks.saturating_mul(disk.f_frsize) / parts).clamp(bounds.0, bounds.1);
+        let reserve =
+            (disk.f_blocks.saturating_mul(disk.f_frsize) / parts).clamp(bounds.0, bounds.1);
         disk.f_bavail.saturating_mul(disk.f_frsize) < needed.saturating_add(reserve)
     })
 }
@@ -31,8 +32,9 @@ pub(crate) fn is_short(folder: &Path) -> bool {
     is_short_of(folder, 0)
 }
 
-/// Deletes the folders of the oldest attempts that have ended, while there are too many or the disk has
-/// little room beside `needed` bytes. `is_running` gets the name of a folder, which begins with the epoch.
+/// Deletes the folders of the oldest attempts that have ended, while there are too many or the disk
+/// has little room beside `needed` bytes. `is_running` gets the name of a folder, which begins with
+/// the epoch.
 pub(crate) fn remove_ended(tasks_folder: &Path, needed: u64, is_running: &dyn Fn(&str) -> bool) {
     let ended = |entry: fs::DirEntry| {
         let name = entry.file_name().into_string().ok().filter(|name| !is_running(name))?;
@@ -58,7 +60,8 @@ mod tests {
     #[test]
     fn folders_of_running_attempts_stay_even_if_the_disk_is_full() {
         let folder = tempfile::tempdir().expect("a folder");
-        let (path, last) = (|epoch| folder.path().join(format!("{epoch}-ab")), TASK_DIRS_KEPT + 10);
+        let path = |epoch| folder.path().join(format!("{epoch}-ab"));
+        let last = TASK_DIRS_KEPT + 10;
         (1..=last).for_each(|epoch| fs::create_dir(path(epoch)).expect("writable"));
         let kept = |needed| {
             remove_ended(folder.path(), needed, &|name| name == "3-ab");

@@ -105,7 +105,8 @@ mod tests {
     #[test]
     fn links_are_not_followed_and_read_only_folders_are_removed() {
         let outer = tempfile::tempdir().expect("a folder");
-        let (folder, kept) = (outer.path().join("a"), outer.path().join("kept"));
+        let folder = outer.path().join("a");
+        let kept = outer.path().join("kept");
         fs::create_dir_all(folder.join("b/c/d")).expect("writable");
         fs::create_dir(&kept).expect("writable");
         fs::write(kept.join("file"), "").expect("writable");
@@ -113,7 +114,8 @@ mod tests {
         std::os::unix::fs::symlink(&kept, folder.join("b/link")).expect("writable");
         std::os::unix::fs::symlink(&kept, folder.join("link")).expect("writable");
         for name in ["b/c/d", "b/c", "b"] {
-            fs::set_permissions(folder.join(name), fs::Permissions::from_mode(0o500)).expect("ours");
+            fs::set_permissions(folder.join(name), fs::Permissions::from_mode(0o500))
+                .expect("ours");
         }
         remove(&folder).expect("removed");
         assert!(!folder.exists() && kept.join("file").exists());

@@ -1,5 +1,5 @@
-//! The files of an attempt that are never part of an output: its token, its TMPDIR and the cache of its
-//! group.
+//! The files of an attempt that are never part of an output: its token, its TMPDIR and the cache of
+//! its group.
 
 use std::fs;
 use std::io::{self, Write};
@@ -41,14 +41,21 @@ impl Home {
         folders::make_private(&home.tmpdir)?;
         folders::make_private(&home.cache)?;
         if let (Some(path), Some(access)) = (&home.access_file, access) {
-            fs::File::options().write(true).create_new(true).mode(0o600).open(path)?.write_all(access.as_bytes())?;
+            fs::File::options()
+                .write(true)
+                .create_new(true)
+                .mode(0o600)
+                .open(path)?
+                .write_all(access.as_bytes())?;
         }
         if let Some(user) = user {
             user.give_privately(&home.cache)?;
             user.give_privately(&home.folder)?;
         }
         let link = short_link(&home.folder);
-        if home.tmpdir.as_os_str().len() > TMPDIR_BYTES_MAX && std::os::unix::fs::symlink(&home.tmpdir, &link).is_ok() {
+        if home.tmpdir.as_os_str().len() > TMPDIR_BYTES_MAX
+            && std::os::unix::fs::symlink(&home.tmpdir, &link).is_ok()
+        {
             home.tmpdir = link;
         }
         Ok(home)
@@ -70,5 +77,9 @@ impl Home {
 }
 
 fn short_link(folder: &Path) -> PathBuf {
-    format!("/tmp/raftgrid-{}", hex::encode(&Sha256::digest(folder.as_os_str().as_encoded_bytes())[..8])).into()
+    format!(
+        "/tmp/raftgrid-{}",
+        hex::encode(&Sha256::digest(folder.as_os_str().as_encoded_bytes())[..8])
+    )
+    .into()
 }

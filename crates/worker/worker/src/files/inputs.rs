@@ -1,8 +1,8 @@
 //! The cache of inputs. A worker downloads each content once, and tasks get a link to it.
 //!
-//! The files are read-only, but that doesn't stop root. So they all get one time of modification, and a
-//! census finds those that have another. The cluster is asked for each attempt, so it still decides who
-//! may read an artifact.
+//! The files are read-only, but that doesn't stop root. So they all get one time of modification,
+//! and a census finds those that have another. The cluster is asked for each attempt, so it still
+//! decides who may read an artifact.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
@@ -33,7 +33,8 @@ use crate::process::task_data::{SetupError, os_error};
 const MARKER: &str = "marker.json";
 /// The folder of an entry that has the input under its name. Libraries look at the ending of that.
 const CONTENT: &str = "content";
-/// The time of modification of all cached files, in Unix seconds. Zip files can't have one before 1980.
+/// The time of modification of all cached files, in Unix seconds. Zip files can't have one
+/// before 1980.
 const MODIFIED_S: u64 = 946_684_800;
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -49,8 +50,12 @@ pub(crate) struct InputRequest<'a> {
 
 impl InputRequest<'_> {
     /// Repeats a call while the cluster is unavailable.
-    fn ask<T>(&self, mut call: impl FnMut() -> Result<T, ControlPlaneError>) -> Result<T, SetupError> {
-        let (Self { name, artifact, control, .. }, begun_ms) = (self, boottime_ms());
+    fn ask<T>(
+        &self,
+        mut call: impl FnMut() -> Result<T, ControlPlaneError>,
+    ) -> Result<T, SetupError> {
+        let Self { name, artifact, control, .. } = self;
+        let begun_ms = boottime_ms();
         loop {
             let (code, why) = match call() {
                 Ok(answer) => return Ok(answer),
@@ -106,13 +111,20 @@ fn modified() -> SystemTime {
 }
 
 /// Visits a path and all that is below it. It follows no link.
-fn walk(path: &Path, visit: &mut dyn FnMut(&Path, &fs::Metadata) -> io::Result<()>) -> io::Result<()> {
+fn walk(
+    path: &Path,
+    visit: &mut dyn FnMut(&Path, &fs::Metadata) -> io::Result<()>,
+) -> io::Result<()> {
     let mut open = vec![path.to_owned()];
     while let Some(path) = open.pop() {
         let found = fs::symlink_metadata(&path)?;
         visit(&path, &found)?;
         if found.is_dir() {
-            open.extend(fs::read_dir(&path)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?);
+            open.extend(
+                fs::read_dir(&path)?
+                    .map(|entry| Ok(entry?.path()))
+                    .collect::<io::Result<Vec<_>>>()?,
+            );
         }
     }
     Ok(())
@@ -137,20 +149,28 @@ pub(crate) struct Input {
 
 impl Input {
     fn new(entry: PathBuf, marker: Marker) -> Self {
-        Self { path: entry.join(CONTENT).join(&marker.name), entry, marker, is_discarded: AtomicBool::new(false) }
+        Self {
+            path: entry.join(CONTENT).join(&marker.name),
+            entry,
+            marker,
+            is_discarded: AtomicBool::new(false),
+        }
     }
 
     pub(crate) fn name(&self) -> &str {
         &self.marker.name
     }
 
-    /// Whether a file was changed or deleted. New files don't count, because libraries put an index there.
+    /// Whether a file was changed or deleted. New files don't count, because libraries put an index
+    /// there.
     pub(crate) fn was_changed(&self) -> bool {
         !Census::of(&self.path).is_ok_and(|now| now.original == self.marker.census.original)
     }
 
     fn used_at(&self) -> SystemTime {
-        fs::metadata(self.entry.join(MARKER)).and_then(|it| it.modified()).unwrap_or(SystemTime::UNIX_EPOCH)
+        fs::metadata(self.entry.join(MARKER))
+            .and_then(|it| it.modified())
+            .unwrap_or(SystemTime::UNIX_EPOCH)
     }
 
     fn discard(self: Arc<Self>) {
@@ -184,59 +204,83 @@ impl Inputs {
         folders::make_private(&folder)?;
         let mut slots = BTreeMap::new();
         for entry in fs::read_dir(&folder)?.flatten().map(|entry| entry.path()) {
-            let marker = fs::read(entry.join(MARKER)).ok().and_then(|it| serde_json::from_slice::<Marker>(&it).ok());
+            let marker = fs::read(entry.join(MARKER))
+                .ok()
+                .and_then(|it| serde_json::from_slice::<Marker>(&it).ok());
             match marker.filter(|marker| !slots.contains_key(&marker.key)) {
-                Some(marker) => {
-                    drop(slots.insert(marker.key.clone(), Arc::new(Some(Input::new(entry, marker).into()).into())))
-                }
+                Some(marker) => drop(slots.insert(
+                    marker.key.clone(),
+                    Arc::new(Some(Input::new(entry, marker).into()).into()),
+                )),
                 None => drop(folders::remove(&entry)),
             }
         }
         Ok(Self { folder, bytes_max, slots: Mutex::new(slots) })
     }
 
-    /// Returns an input, and downloads it first if necessary. Calls `make_room` with the bytes for that.
-    pub(crate) fn get(&self, request: &InputRequest<'_>, make_room: &dyn Fn(u64)) -> Result<Arc<Input>, SetupError> {
+    /// Returns an input, and downloads it first if necessary. Calls `make_room` with the bytes for
+    /// that.
+    pub(crate) fn get(
+        &self,
+        request: &InputRequest<'_>,
+        make_room: &dyn Fn(u64),
+    ) -> Result<Arc<Input>, SetupError> {
         let stat = |name: &str| request.control_plane.stat_artifact(name);
         let info = request.ask(|| match stat(request.artifact) {
-            Err(error @ ControlPlaneError::NotFound(_)) if request.artifact.contains("/outputs/") => {
+            Err(error @ ControlPlaneError::NotFound(_))
+                if request.artifact.contains("/outputs/") =>
+            {
                 stat(&format!("{}{FOLDER_SUFFIX}", request.artifact)).or(Err(error))
             }
             answer => answer,
         })?;
-        let (readers, is_folder) = (request.user.map(|user| user.gid), request.is_folder(&info));
-        let key = format!("{} {readers:?} {is_folder} {} {}", request.group, hex::encode(&info.digest), request.name);
+        let readers = request.user.map(|user| user.gid);
+        let is_folder = request.is_folder(&info);
+        let key = format!(
+            "{} {readers:?} {is_folder} {} {}",
+            request.group,
+            hex::encode(&info.digest),
+            request.name
+        );
         let key = hex::encode(&Sha256::digest(key)[..16]);
         let slot = self.slots.lock().entry(key.clone()).or_default().clone();
         let mut slot = loop {
             match slot.try_lock_for(PAUSE) {
                 Some(slot) => break slot,
-                None if request.control.stopped() => return Err(SetupError::new(exit_code::TRY_AGAIN, "stopped")),
+                None if request.control.stopped() => {
+                    return Err(SetupError::new(exit_code::TRY_AGAIN, "stopped"));
+                }
                 None => {}
             }
         };
-        if let Some(changed) =
-            slot.take_if(|input| !Census::of(&input.path).is_ok_and(|now| now == input.marker.census))
+        if let Some(changed) = slot
+            .take_if(|input| !Census::of(&input.path).is_ok_and(|now| now == input.marker.census))
         {
             changed.discard();
         }
         if let Some(input) = slot.as_ref() {
             // Best effort: the time only determines the order of removal.
-            let _ = File::open(input.entry.join(MARKER)).and_then(|file| file.set_modified(SystemTime::now()));
+            let _ = File::open(input.entry.join(MARKER))
+                .and_then(|file| file.set_modified(SystemTime::now()));
             return Ok(input.clone());
         }
         let bytes = info.total_bytes.saturating_mul(if is_folder { 2 } else { 1 });
         make_room(bytes);
         if !disk::fits(&self.folder, bytes) {
-            let why = format!("input `{}`: the disk of this worker has no room for {bytes} bytes", request.name);
+            let why = format!(
+                "input `{}`: the disk of this worker has no room for {bytes} bytes",
+                request.name
+            );
             return Err(SetupError::new(exit_code::TRY_AGAIN, why));
         }
         let entry = self.folder.join(crate::random::random_token());
-        let input = download(request, &info, &entry, key).inspect_err(|_| drop(folders::remove(&entry)))?;
+        let input =
+            download(request, &info, &entry, key).inspect_err(|_| drop(folders::remove(&entry)))?;
         Ok(slot.insert(Arc::new(input)).clone())
     }
 
-    /// Deletes the entries that were used longest ago, while there are too many bytes or the disk `is_short`.
+    /// Deletes the entries that were used longest ago, while there are too many bytes or the disk
+    /// `is_short`.
     pub(crate) fn prune(&self, is_short: &dyn Fn() -> bool) {
         let mut slots = self.slots.lock();
         slots.retain(|_, slot| Arc::strong_count(slot) > 1 || slot.lock().is_some());
@@ -246,7 +290,8 @@ impl Inputs {
             let input = locked.as_mut().filter(|input| Arc::strong_count(input) == 1)?;
             Some((input.used_at(), input.marker.census.original.1, slot.clone()))
         };
-        let mut unused: Vec<(SystemTime, u64, Slot)> = slots.values().filter_map(describe).collect();
+        let mut unused: Vec<(SystemTime, u64, Slot)> =
+            slots.values().filter_map(describe).collect();
         drop(slots);
         unused.sort_by_key(|(used_at, ..)| *used_at);
         let mut total: u64 = unused.iter().map(|(_, bytes, _)| bytes).sum();
@@ -275,19 +320,32 @@ impl Write for Download<'_> {
     }
 }
 
-fn download(request: &InputRequest<'_>, info: &ArtifactInfo, entry: &Path, key: String) -> Result<Input, SetupError> {
-    let (failed, received) = (os_error("store an input"), entry.join("received"));
+fn download(
+    request: &InputRequest<'_>,
+    info: &ArtifactInfo,
+    entry: &Path,
+    key: String,
+) -> Result<Input, SetupError> {
+    let failed = os_error("store an input");
+    let received = entry.join("received");
     folders::make_private(entry).map_err(&failed)?;
     let mut file = File::create_new(&received).map_err(&failed)?;
     request.ask(|| {
-        file.set_len(0).and_then(|()| file.rewind()).map_err(|error| ControlPlaneError::Internal(error.to_string()))?;
-        request.control_plane.get_artifact(&info.artifact_id, &mut Download(&mut file, request.control))
+        file.set_len(0)
+            .and_then(|()| file.rewind())
+            .map_err(|error| ControlPlaneError::Internal(error.to_string()))?;
+        request
+            .control_plane
+            .get_artifact(&info.artifact_id, &mut Download(&mut file, request.control))
     })?;
     let content = match request.is_folder(info) {
         false => received,
         true => unpack(&received).map_err(|error| match error.kind() {
             io::ErrorKind::StorageFull => failed(error),
-            _ => SetupError::new(exit_code::DATA, format!("input `{}`: failed to unpack it: {error}", request.name)),
+            _ => SetupError::new(
+                exit_code::DATA,
+                format!("input `{}`: failed to unpack it: {error}", request.name),
+            ),
         })?,
     };
     seal(request, entry, &content, key).map_err(failed)
@@ -305,17 +363,28 @@ fn unpack(tar: &Path) -> io::Result<PathBuf> {
 }
 
 /// Moves the content to its place, makes it read-only and durable, and writes the marker.
-fn seal(request: &InputRequest<'_>, entry: &Path, content: &Path, key: String) -> io::Result<Input> {
+fn seal(
+    request: &InputRequest<'_>,
+    entry: &Path,
+    content: &Path,
+    key: String,
+) -> io::Result<Input> {
     let path = entry.join(CONTENT).join(request.name);
     fs::create_dir(entry.join(CONTENT))?;
-    fs::set_permissions(content, Permissions::from_mode(if content.is_dir() { 0o700 } else { 0o600 }))?;
+    fs::set_permissions(
+        content,
+        Permissions::from_mode(if content.is_dir() { 0o700 } else { 0o600 }),
+    )?;
     fs::rename(content, &path)?;
     walk(&entry.join(CONTENT), &mut |path, found| {
         if found.is_symlink() {
             return Ok(());
         }
         let is_executable = found.is_dir() || found.permissions().mode() & 0o100 != 0;
-        fs::set_permissions(path, Permissions::from_mode(if is_executable { 0o555 } else { 0o444 }))?;
+        fs::set_permissions(
+            path,
+            Permissions::from_mode(if is_executable { 0o555 } else { 0o444 }),
+        )?;
         File::open(path)?.set_modified(modified())
     })?;
     if let Some(user) = request.user {

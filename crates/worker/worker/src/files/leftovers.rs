@@ -29,16 +29,25 @@ impl Leftovers {
     }
 
     fn list(files: &TaskFiles<'_>, top: &Path) -> Self {
-        let (mut found, mut open, mut seen) = (BTreeMap::new(), vec![PathBuf::new()], 0);
+        let mut found = BTreeMap::new();
+        let mut open = vec![PathBuf::new()];
+        let mut seen = 0;
         while let Some(folder) = open.pop() {
             let Ok(pinned) = files.pin(&top.join(&folder)) else { continue };
-            for entry in fs::read_dir(pinned.path()).into_iter().flatten().flatten().take(LEFTOVERS_SEEN_MAX - seen) {
+            for entry in fs::read_dir(pinned.path())
+                .into_iter()
+                .flatten()
+                .flatten()
+                .take(LEFTOVERS_SEEN_MAX - seen)
+            {
                 seen += 1;
                 let path = folder.join(entry.file_name());
                 let is_own = top == files.folder && OWN.iter().any(|own| path == Path::new(own));
                 match entry.metadata() {
                     Ok(it) if it.is_dir() && entry.file_name() != "__pycache__" => open.push(path),
-                    Ok(it) if it.is_file() && !is_own => drop(found.insert(path, (it.len(), it.modified().ok()))),
+                    Ok(it) if it.is_file() && !is_own => {
+                        found.insert(path, (it.len(), it.modified().ok()));
+                    }
                     Ok(_) | Err(_) => {}
                 }
             }
@@ -49,25 +58,42 @@ impl Leftovers {
     /// Whether an output has only the files that it had before the task started.
     pub(crate) fn is_untouched(&self, files: &TaskFiles<'_>, folder: &Path, output: &str) -> bool {
         let output = inside(folder, output);
-        let below = |all: &Self| Vec::from_iter(all.found.clone().into_iter().filter(|it| it.0.starts_with(&output)));
+        let below = |all: &Self| {
+            Vec::from_iter(all.found.clone().into_iter().filter(|it| it.0.starts_with(&output)))
+        };
         let before = below(self);
         // A list that was cut short can miss a change.
         !before.is_empty()
             && self.is_whole
-            && Some(Self::list(files, folder)).is_some_and(|now| now.is_whole && below(&now) == before)
+            && Some(Self::list(files, folder))
+                .is_some_and(|now| now.is_whole && below(&now) == before)
     }
 
     /// Returns a line for the log that names the largest new or changed files, if there are any.
-    pub(crate) fn describe(&self, files: &TaskFiles<'_>, folder: &Path, outputs: &[String]) -> Option<String> {
+    pub(crate) fn describe(
+        &self,
+        files: &TaskFiles<'_>,
+        folder: &Path,
+        outputs: &[String],
+    ) -> Option<String> {
         let outputs: Vec<PathBuf> = outputs.iter().map(|output| inside(folder, output)).collect();
         let mut lost: Vec<_> = Self::list(files, folder).found.into_iter().collect();
-        lost.retain(|(path, now)| self.found.get(path) != Some(now) && !outputs.iter().any(|it| path.starts_with(it)));
+        lost.retain(|(path, now)| {
+            self.found.get(path) != Some(now) && !outputs.iter().any(|it| path.starts_with(it))
+        });
         lost.retain(|(_, (bytes, _))| *bytes > 0);
         lost.sort_by_key(|(_, (bytes, _))| std::cmp::Reverse(*bytes));
-        let names: Vec<String> = lost.iter().take(LEFTOVERS_NAMED_MAX).map(|it| it.0.display().to_string()).collect();
-        let more =
-            if lost.len() > names.len() { format!(" and {} more", lost.len() - names.len()) } else { String::new() };
-        let line = format!("\nraftgrid: not kept: {}{more}; to keep a file, list it in outputs\n", names.join(", "));
+        let names: Vec<String> =
+            lost.iter().take(LEFTOVERS_NAMED_MAX).map(|it| it.0.display().to_string()).collect();
+        let more = if lost.len() > names.len() {
+            format!(" and {} more", lost.len() - names.len())
+        } else {
+            String::new()
+        };
+        let line = format!(
+            "\nraftgrid: not kept: {}{more}; to keep a file, list it in outputs\n",
+            names.join(", ")
+        );
         (!names.is_empty()).then_some(line)
     }
 }

@@ -50,11 +50,16 @@ impl Beyond {
 impl AttemptLog {
     pub(crate) fn create(path: &Path) -> std::io::Result<Self> {
         let file = File::options().read(true).write(true).create(true).truncate(true).open(path)?;
-        Ok(Self { file, beyond: Mutex::default(), written: AtomicU64::new(0), ended_at: AtomicU64::new(0) })
+        Ok(Self {
+            file,
+            beyond: Mutex::default(),
+            written: AtomicU64::new(0),
+            ended_at: AtomicU64::new(0),
+        })
     }
 
-    /// Appends output. After `LOG_BYTES_MAX` bytes, keeps only the newest. Drops what doesn't fit on
-    /// the disk, because the task must continue.
+    /// Appends output. After `LOG_BYTES_MAX` bytes, keeps only the newest. Drops what doesn't fit
+    /// on the disk, because the task must continue.
     pub(crate) fn append(&self, data: &[u8]) {
         let mut beyond = self.beyond.lock();
         let written = self.written.load(Ordering::SeqCst);
@@ -72,7 +77,8 @@ impl AttemptLog {
         let mut end = written + data.len() as u64;
         if cut || end == LOG_BYTES_MAX {
             let mark = format!(
-                "\n[raftgrid: more than {LOG_BYTES_MAX} bytes; the end is in the log when the task has ended]\n"
+                "\n[raftgrid: more than {LOG_BYTES_MAX} bytes; the end is in the log when the \
+                 task has ended]\n"
             );
             if self.file.write_all_at(mark.as_bytes(), end).is_ok() {
                 end += mark.len() as u64;
@@ -96,7 +102,8 @@ impl AttemptLog {
                 Err(_) => Vec::new(),
             }
         };
-        let (head, tail) = (KEPT_LOG_HEAD_BYTES, KEPT_LOG_TAIL_BYTES);
+        let head = KEPT_LOG_HEAD_BYTES;
+        let tail = KEPT_LOG_TAIL_BYTES;
         let beyond = self.beyond.lock();
         if written <= head + tail && beyond.total_bytes == 0 {
             return read(0, written);
@@ -107,12 +114,14 @@ impl AttemptLog {
         let in_file = written.min(LOG_BYTES_MAX);
         let left_out = in_file + beyond.total_bytes - head - tail;
         let mark = format!("\n[raftgrid: {left_out} bytes of the log are left out here]\n");
-        [&read(0, head)[..], mark.as_bytes(), &read(in_file - from_file, from_file), from_memory].concat()
+        [&read(0, head)[..], mark.as_bytes(), &read(in_file - from_file, from_file), from_memory]
+            .concat()
     }
 
     fn piece(&self, offset: u64) -> Vec<u8> {
         let left = self.written.load(Ordering::SeqCst).saturating_sub(offset);
-        let mut data = vec![0; usize::try_from(left).unwrap_or(usize::MAX).min(LOG_APPEND_BYTES_MAX)];
+        let mut data =
+            vec![0; usize::try_from(left).unwrap_or(usize::MAX).min(LOG_APPEND_BYTES_MAX)];
         match self.file.read_exact_at(&mut data, offset) {
             Ok(()) => data,
             Err(_) => Vec::new(),
@@ -133,16 +142,25 @@ pub(crate) struct LogShipper {
 }
 
 impl LogShipper {
-    pub(crate) fn start(control_plane: Arc<dyn ControlPlane>, logger: &Logger) -> std::io::Result<Self> {
-        let shipper = Self { active: Arc::new(Mutex::new(Vec::new())), stop: Arc::new(AtomicBool::new(false)) };
-        let (active, stop) = (shipper.active.clone(), shipper.stop.clone());
+    pub(crate) fn start(
+        control_plane: Arc<dyn ControlPlane>,
+        logger: &Logger,
+    ) -> std::io::Result<Self> {
+        let shipper = Self {
+            active: Arc::new(Mutex::new(Vec::new())),
+            stop: Arc::new(AtomicBool::new(false)),
+        };
+        let active = shipper.active.clone();
+        let stop = shipper.stop.clone();
         let logger = logger.new(o!("part" => "logs"));
         std::thread::Builder::new().name("logs".to_owned()).spawn(move || {
             while !stop.load(Ordering::SeqCst) {
                 // Make the calls without the lock, so that a new attempt doesn't wait for them.
                 let batch = std::mem::take(&mut *active.lock());
-                let kept: Vec<Active> =
-                    batch.into_iter().filter_map(|one| ship(one, control_plane.as_ref(), &logger)).collect();
+                let kept: Vec<Active> = batch
+                    .into_iter()
+                    .filter_map(|one| ship(one, control_plane.as_ref(), &logger))
+                    .collect();
                 active.lock().extend(kept);
                 std::thread::sleep(Duration::from_millis(LOG_INTERVAL_MS));
             }
@@ -185,7 +203,12 @@ fn ship(mut one: Active, control_plane: &dyn ControlPlane, logger: &Logger) -> O
                 return (!given_up).then_some(one);
             }
             Err(error) => {
-                debug!(logger, "failed to send a log"; "task_id" => &one.lease.task_id, "error" => %error);
+                debug!(
+                    logger,
+                    "failed to send a log";
+                    "task_id" => &one.lease.task_id,
+                    "error" => %error
+                );
                 return None;
             }
         }
@@ -214,7 +237,11 @@ mod tests {
         let kept = String::from_utf8(log.kept()).expect("text");
         assert!(kept.ends_with("xthe last line"));
         let left_out = total - KEPT_LOG_HEAD_BYTES - KEPT_LOG_TAIL_BYTES;
-        assert!(kept.contains(&format!("\n[raftgrid: {left_out} bytes of the log are left out here]\n")));
+        assert!(
+            kept.contains(&format!(
+                "\n[raftgrid: {left_out} bytes of the log are left out here]\n"
+            ))
+        );
         assert_eq!(kept.matches("[raftgrid").count(), 1);
     }
 
@@ -225,12 +252,16 @@ mod tests {
         assert!(log.kept().is_empty());
         log.append(b"the beginning");
         assert_eq!(log.kept(), b"the beginning");
-        let (head, tail) = (KEPT_LOG_HEAD_BYTES, KEPT_LOG_TAIL_BYTES);
+        let head = KEPT_LOG_HEAD_BYTES;
+        let tail = KEPT_LOG_TAIL_BYTES;
         log.append(&vec![b'x'; (head + tail) as usize]);
         log.append(b"the end");
         let kept = String::from_utf8(log.kept()).expect("text");
         assert!(kept.starts_with("the beginningx") && kept.ends_with("xthe end"));
-        assert!(kept.contains("\n[raftgrid: 20 bytes of the log are left out here]\n"), "13 + 7 more than is kept");
+        assert!(
+            kept.contains("\n[raftgrid: 20 bytes of the log are left out here]\n"),
+            "13 + 7 more than is kept"
+        );
         assert!((kept.len() as u64) < head + tail + 100);
     }
 

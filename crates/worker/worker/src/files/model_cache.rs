@@ -39,8 +39,8 @@ pub struct CachedModel {
 impl CachedModel {
     fn new(version: u64, digest: Vec<u8>, tensors: TensorFile) -> Self {
         // A file on disk can't be sealed.
-        let is_shared =
-            sealed::seal(&tensors.file).is_ok() || tensors.file.set_permissions(Permissions::from_mode(0o400)).is_ok();
+        let is_shared = sealed::seal(&tensors.file).is_ok()
+            || tensors.file.set_permissions(Permissions::from_mode(0o400)).is_ok();
         Self { version, digest, tensors, is_shared }
     }
 
@@ -59,7 +59,8 @@ impl CachedModel {
         sealed::location_of(&self.tensors.file).ok().filter(|_| self.is_shared)
     }
 
-    /// Fills `buffer` with the bytes at `offset`. This works even after the cache has dropped the model.
+    /// Fills `buffer` with the bytes at `offset`. This works even after the cache has dropped the
+    /// model.
     pub fn read_at(&self, offset: u64, buffer: &mut [u8]) -> std::io::Result<()> {
         self.tensors.file.read_exact_at(buffer, offset)
     }
@@ -95,7 +96,11 @@ pub struct Models {
 
 impl Models {
     /// Empties `folder`, which gets the large files.
-    pub fn new(folder: PathBuf, aggregators: Arc<dyn SliceClient>, logger: Logger) -> std::io::Result<Self> {
+    pub fn new(
+        folder: PathBuf,
+        aggregators: Arc<dyn SliceClient>,
+        logger: Logger,
+    ) -> std::io::Result<Self> {
         Ok(Self {
             files: ModelFiles::new(folder)?,
             aggregators,
@@ -114,32 +119,53 @@ impl Models {
     ) -> Result<CachedModel, ControlPlaneError> {
         let (version, wanted) = match version {
             Some(version) => (version, task.model_digest(version)),
-            None => newest_head(task, control_plane).map(|head| (head.version, Some(head.digest)))?,
+            None => {
+                newest_head(task, control_plane).map(|head| (head.version, Some(head.digest)))?
+            }
         };
-        let is_right = |entry: &Entry| wanted.as_ref().is_none_or(|digest| *digest == entry.model.digest);
-        let recent = (key_of(task), version.saturating_sub(UPDATES_CHAINED_MAX))..(key_of(task), version);
-        let recent: Vec<Slot> = self.slots.lock().range(recent).map(|(_, slot)| slot.clone()).collect();
+        let is_right =
+            |entry: &Entry| wanted.as_ref().is_none_or(|digest| *digest == entry.model.digest);
+        let recent =
+            (key_of(task), version.saturating_sub(UPDATES_CHAINED_MAX))..(key_of(task), version);
+        let recent: Vec<Slot> =
+            self.slots.lock().range(recent).map(|(_, slot)| slot.clone()).collect();
         let slot = self.slot(&key_of(task), version);
         let mut slot = slot.lock();
         if let Some(entry) = slot.as_ref().filter(|entry| is_right(entry)) {
             return Ok(entry.model.clone());
         }
         let base = recent.iter().rev().find_map(|slot| slot.lock().clone());
-        let entry = match base.map(|base| self.compute(task, base, version, control_plane)).transpose() {
+        let entry = match base
+            .map(|base| self.compute(task, base, version, control_plane))
+            .transpose()
+        {
             Ok(Some(entry)) if is_right(&entry) => entry,
-            Err(error @ (ControlPlaneError::Unavailable(_) | ControlPlaneError::StaleLease(_))) => return Err(error),
+            Err(error @ (ControlPlaneError::Unavailable(_) | ControlPlaneError::StaleLease(_))) => {
+                return Err(error);
+            }
             // Small models have no updates, and old updates are deleted.
-            Ok(_) | Err(ControlPlaneError::NotFound(_)) => self.download(task, version, control_plane)?,
+            Ok(_) | Err(ControlPlaneError::NotFound(_)) => {
+                self.download(task, version, control_plane)?
+            }
             Err(error) => {
-                warn!(self.logger, "failed to apply an update; downloading the model"; "job" => &task.job_id, "cause" => %error);
+                warn!(
+                    self.logger,
+                    "failed to apply an update; downloading the model";
+                    "job" => &task.job_id,
+                    "cause" => %error
+                );
                 self.download(task, version, control_plane)?
             }
         };
         if !is_right(&entry) {
-            return Err(ControlPlaneError::Unavailable(format!("model {version} doesn't have the digest of its step")));
+            return Err(ControlPlaneError::Unavailable(format!(
+                "model {version} doesn't have the digest of its step"
+            )));
         }
         reach(Point::ModelFetched);
-        recent.iter().for_each(|older| older.lock().iter_mut().for_each(|older| older.state = None));
+        recent
+            .iter()
+            .for_each(|older| older.lock().iter_mut().for_each(|older| older.state = None));
         let model = slot.insert(entry).model.clone();
         reach(Point::ModelCached);
         Ok(model)
@@ -148,11 +174,16 @@ impl Models {
     /// Returns the version that the task's job will need next, if its processes load models.
     pub fn next_version(&self, task: &TaskContext) -> Option<u64> {
         let of_job = (key_of(task), 0)..=(key_of(task), u64::MAX);
-        self.slots.lock().range(of_job).next_back().and_then(|((_, version), _)| version.checked_add(1))
+        self.slots
+            .lock()
+            .range(of_job)
+            .next_back()
+            .and_then(|((_, version), _)| version.checked_add(1))
     }
 
     /// Keeps the first model that a process has made and the job has accepted, so that it needn't
-    /// be downloaded. `body` must have this SHA-256. Does nothing if the cache has versions of the job.
+    /// be downloaded. `body` must have this SHA-256. Does nothing if the cache has versions of the
+    /// job.
     pub fn keep_first(
         &self,
         task: &TaskContext,
@@ -181,19 +212,32 @@ impl Models {
         let download = |part, version| self.files.download(task, part, version, control_plane);
         (base.model.version..version).try_fold(base, |Entry { model, state }, before| {
             // Before the state, which is of no use if the job has no updates.
-            let slices = task.holder.as_ref().and_then(|_| download(ModelPart::PART_UPDATE_SLICES, before + 1).ok());
+            let slices = task
+                .holder
+                .as_ref()
+                .and_then(|_| download(ModelPart::PART_UPDATE_SLICES, before + 1).ok());
             let is_sliced = slices.is_some();
-            let sums = task.holder.as_ref().map(|holder| CachedSums { holder, others: self.aggregators.as_ref() });
+            let sums = task
+                .holder
+                .as_ref()
+                .map(|holder| CachedSums { holder, others: self.aggregators.as_ref() });
             let update = slices.map_or_else(|| download(ModelPart::PART_UPDATE, before + 1), Ok)?;
             let state = match state {
                 None if before > 0 => Some(download(ModelPart::PART_OPTIMIZER_STATE, before)?.file),
                 state => state,
             };
             let apply = |update: Download, aggregators| -> Result<Entry, ControlPlaneError> {
-                let (next, state) = self.files.apply(&model.tensors, state.as_ref(), &update, aggregators)?;
-                Ok(Entry { model: CachedModel::new(before + 1, update.head.model_digest, next), state: Some(state) })
+                let (next, state) =
+                    self.files.apply(&model.tensors, state.as_ref(), &update, aggregators)?;
+                Ok(Entry {
+                    model: CachedModel::new(before + 1, update.head.model_digest, next),
+                    state: Some(state),
+                })
             };
-            match apply(update, sums.as_ref().filter(|_| is_sliced).map(|sums| sums as &dyn SliceClient)) {
+            match apply(
+                update,
+                sums.as_ref().filter(|_| is_sliced).map(|sums| sums as &dyn SliceClient),
+            ) {
                 Err(error) if is_sliced => {
                     warn!(self.logger, "failed to get an update from other workers; downloading it";
                         "job" => &task.job_id, "cause" => %error);
@@ -210,7 +254,8 @@ impl Models {
         version: u64,
         control_plane: &dyn ControlPlane,
     ) -> Result<Entry, ControlPlaneError> {
-        let Download { head, file } = self.files.download(task, ModelPart::PART_MODEL, version, control_plane)?;
+        let Download { head, file } =
+            self.files.download(task, ModelPart::PART_MODEL, version, control_plane)?;
         Ok(Entry { model: CachedModel::new(version, head.digest, file), state: None })
     }
 
@@ -218,7 +263,11 @@ impl Models {
         let mut slots = self.slots.lock();
         let slot = slots.entry((job.clone(), version)).or_default().clone();
         let of_job: Vec<_> = slots.keys().filter(|(other, _)| other == job).cloned().collect();
-        for old in of_job.iter().take(of_job.len().saturating_sub(MODELS_KEPT)).filter(|(_, old)| *old != version) {
+        for old in of_job
+            .iter()
+            .take(of_job.len().saturating_sub(MODELS_KEPT))
+            .filter(|(_, old)| *old != version)
+        {
             slots.remove(old);
         }
         let mut jobs = self.jobs.lock();

@@ -60,7 +60,8 @@ struct Writer<'a> {
 
 impl Writer<'_> {
     fn create(&mut self, total_bytes: u64) -> io::Result<()> {
-        let in_memory = if total_bytes <= MODEL_IN_MEMORY_BYTES_MAX { sealed::create().ok() } else { None };
+        let in_memory =
+            if total_bytes <= MODEL_IN_MEMORY_BYTES_MAX { sealed::create().ok() } else { None };
         let file = in_memory.map_or_else(|| tempfile::tempfile_in(&self.files.folder), Ok)?;
         self.file = Some(TensorFile { file: Arc::new(file), total_bytes });
         Ok(())
@@ -88,7 +89,8 @@ impl Sink for Writer<'_> {
 }
 
 fn is_same(head: &ModelChunk, other: &ModelChunk) -> bool {
-    (head.version, head.total_bytes, &head.digest) == (other.version, other.total_bytes, &other.digest)
+    (head.version, head.total_bytes, &head.digest)
+        == (other.version, other.total_bytes, &other.digest)
 }
 
 /// A download that several streams may continue.
@@ -102,15 +104,22 @@ struct Transfer<'a> {
 
 impl Transfer<'_> {
     fn add(&mut self, chunk: &ModelChunk, begins_stream: bool) -> Result<(), ControlPlaneError> {
-        let disk_error = |error: io::Error| ControlPlaneError::Internal(format!("failed to store a model: {error}"));
+        let disk_error = |error: io::Error| {
+            ControlPlaneError::Internal(format!("failed to store a model: {error}"))
+        };
         if self.head.is_none() {
             self.writer.create(chunk.total_bytes).map_err(disk_error)?;
         }
-        let head = self.head.get_or_insert_with(|| ModelChunk { data: Vec::new(), ..chunk.clone() });
+        let head =
+            self.head.get_or_insert_with(|| ModelChunk { data: Vec::new(), ..chunk.clone() });
         let end = self.received + chunk.data.len() as u64;
-        if (begins_stream && !is_same(head, chunk)) || end > head.total_bytes.min(ARTIFACT_BYTES_MAX) {
+        if (begins_stream && !is_same(head, chunk))
+            || end > head.total_bytes.min(ARTIFACT_BYTES_MAX)
+        {
             self.is_spoiled = true;
-            return Err(ControlPlaneError::Unavailable("the model differs from its first chunk".to_owned()));
+            return Err(ControlPlaneError::Unavailable(
+                "the model differs from its first chunk".to_owned(),
+            ));
         }
         self.writer.write(self.received, &chunk.data).map_err(disk_error)?;
         self.received = end;
@@ -131,7 +140,8 @@ impl ModelFiles {
 
     /// Copies a file that was verified before.
     pub(super) fn copy(&self, total_bytes: u64, body: &mut dyn Read) -> io::Result<TensorFile> {
-        let (mut writer, mut buffer) = (self.writer(None), vec![0; CHUNK_BYTES_MAX]);
+        let mut writer = self.writer(None);
+        let mut buffer = vec![0; CHUNK_BYTES_MAX];
         writer.create(total_bytes)?;
         for offset in (0..total_bytes).step_by(CHUNK_BYTES_MAX) {
             let data = &mut buffer[..(total_bytes - offset).min(CHUNK_BYTES_MAX as u64) as usize];
@@ -153,17 +163,23 @@ impl ModelFiles {
         let mut request = request_of(task, part, Some(version));
         // The model that an update makes is checked instead.
         let hash = (part != ModelPart::PART_UPDATE).then(Hasher::sha256);
-        let mut transfer = Transfer { writer: self.writer(hash), head: None, received: 0, is_spoiled: false };
+        let mut transfer =
+            Transfer { writer: self.writer(hash), head: None, received: 0, is_spoiled: false };
         let mut retries = 0;
         loop {
             let mut begins = true;
             let fetched = control_plane.fetch_model(&request, &mut |chunk: &ModelChunk| {
                 transfer.add(chunk, std::mem::take(&mut begins)).map(|()| Fetch::Continue)
             });
-            let is_broken = fetched.as_ref().is_err_and(ControlPlaneError::retryable) && !transfer.is_spoiled;
+            let is_broken =
+                fetched.as_ref().is_err_and(ControlPlaneError::retryable) && !transfer.is_spoiled;
             if is_broken && transfer.received > request.offset {
                 retries = 0;
-            } else if is_broken && transfer.received > 0 && retries < FETCH_RETRIES_MAX && !task.is_fenced() {
+            } else if is_broken
+                && transfer.received > 0
+                && retries < FETCH_RETRIES_MAX
+                && !task.is_fenced()
+            {
                 // The received part is worth waiting for the next leader.
                 retries += 1;
                 std::thread::sleep(Duration::from_millis(FETCH_RETRY_PAUSE_MS));
@@ -172,8 +188,13 @@ impl ModelFiles {
             }
             request.set_offset(transfer.received);
         }
-        let wrong = || ControlPlaneError::Unavailable("the model doesn't match its digest, size or version".to_owned());
-        let is_right = |head: &ModelChunk| head.total_bytes == transfer.received && head.version == version;
+        let wrong = || {
+            ControlPlaneError::Unavailable(
+                "the model doesn't match its digest, size or version".to_owned(),
+            )
+        };
+        let is_right =
+            |head: &ModelChunk| head.total_bytes == transfer.received && head.version == version;
         let head = transfer.head.filter(is_right).ok_or_else(wrong)?;
         Ok(Download { file: transfer.writer.finish(&head.digest).ok_or_else(wrong)?, head })
     }
@@ -187,10 +208,13 @@ impl ModelFiles {
         update: &Download,
         aggregators: Option<&dyn SliceClient>,
     ) -> Result<(TensorFile, TensorFile), ControlPlaneError> {
-        let (head, state) = (&update.head, state.map(|state| state as &dyn Source));
-        let (mut next_model, mut next_state) = (self.writer(Some(Hasher::blake3())), self.writer(None));
+        let head = &update.head;
+        let state = state.map(|state| state as &dyn Source);
+        let mut next_model = self.writer(Some(Hasher::blake3()));
+        let mut next_state = self.writer(None);
         let applied = contain(|| {
-            let rule = RoundRule::from_proto(head.get_optimizer(), &Combine::default(), head.version - 1)?;
+            let rule =
+                RoundRule::from_proto(head.get_optimizer(), &Combine::default(), head.version - 1)?;
             let outputs = Outputs { model: &mut next_model, state: &mut next_state };
             let Some(aggregators) = aggregators else {
                 return apply_update(model, state, &update.file, &rule.optimizer, outputs);
@@ -201,9 +225,13 @@ impl ModelFiles {
             update_slices::apply((model, state), &rule, &slices, aggregators, outputs)
         });
         let failed = ControlPlaneError::Internal;
-        applied.map_err(|panic| failed(panic.to_string()))?.map_err(|error| failed(error.to_string()))?;
+        applied
+            .map_err(|panic| failed(panic.to_string()))?
+            .map_err(|error| failed(error.to_string()))?;
         let next = next_model.finish(&head.model_blake3).zip(next_state.finish(&[]));
-        next.ok_or_else(|| failed(format!("this machine computes other bytes for model {}", head.version)))
+        next.ok_or_else(|| {
+            failed(format!("this machine computes other bytes for model {}", head.version))
+        })
     }
 }
 
@@ -213,10 +241,13 @@ pub(super) fn newest_head(
     control_plane: &dyn ControlPlane,
 ) -> Result<ModelChunk, ControlPlaneError> {
     let mut head = None;
-    control_plane.fetch_model(&request_of(task, ModelPart::PART_MODEL, None), &mut |chunk: &ModelChunk| {
-        head = Some(chunk.clone());
-        Ok(Fetch::Enough)
-    })?;
+    control_plane.fetch_model(
+        &request_of(task, ModelPart::PART_MODEL, None),
+        &mut |chunk: &ModelChunk| {
+            head = Some(chunk.clone());
+            Ok(Fetch::Enough)
+        },
+    )?;
     head.ok_or_else(|| ControlPlaneError::Unavailable("the stream has no model".to_owned()))
 }
 

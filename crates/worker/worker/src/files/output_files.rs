@@ -32,7 +32,10 @@ impl TaskFiles<'_> {
 }
 
 /// Opens a file, or a folder as a tar file. Returns what its name gets at the end.
-pub(super) fn open<'a>(files: &'a TaskFiles<'a>, path: &Path) -> io::Result<(Box<dyn ReadSeek + 'a>, &'static str)> {
+pub(super) fn open<'a>(
+    files: &'a TaskFiles<'a>,
+    path: &Path,
+) -> io::Result<(Box<dyn ReadSeek + 'a>, &'static str)> {
     let pinned = files.pin(path)?;
     Ok(match pinned.metadata()?.is_dir() {
         true => (Box::new(PackedFolder::new(files, path)?), FOLDER_SUFFIX),
@@ -55,7 +58,8 @@ mod tests {
         fs::write(folder.path().join("out/plots/a.png"), "png").expect("written");
         std::os::unix::net::UnixListener::bind(folder.path().join("out/socket")).expect("made");
         std::os::unix::fs::symlink("plots/a.png", folder.path().join("out/newest")).expect("made");
-        let (long, large) = (format!("out/{}", "n".repeat(150)), vec![7; 70_001]);
+        let long = format!("out/{}", "n".repeat(150));
+        let large = vec![7; 70_001];
         fs::write(folder.path().join("outside"), &large).expect("written");
         std::os::unix::fs::symlink("../outside", folder.path().join(&long)).expect("made");
         let files = TaskFiles { folder: folder.path(), uid: None };
@@ -67,13 +71,19 @@ mod tests {
             stored.push(bytes);
             io::Result::Ok(suffix)
         };
-        assert_eq!([store("out/loss.csv").expect("a file"), store("out").expect("a folder")], ["", ".tar"]);
+        assert_eq!(
+            [store("out/loss.csv").expect("a file"), store("out").expect("a folder")],
+            ["", ".tar"]
+        );
         assert!(store("missing").expect_err("missing").to_string().contains("No such file"));
         assert_eq!(stored[0], b"0.5");
         let target = tempfile::tempdir().expect("a folder");
         tar::Archive::new(&stored[1][..]).unpack(target.path()).expect("a tar");
         assert_eq!(fs::read(target.path().join("out/plots/a.png")).expect("unpacked"), b"png");
-        assert_eq!(fs::read_link(target.path().join("out/newest")).expect("a link"), Path::new("plots/a.png"));
+        assert_eq!(
+            fs::read_link(target.path().join("out/newest")).expect("a link"),
+            Path::new("plots/a.png")
+        );
         assert_eq!(fs::read(target.path().join(long)).expect("the link was followed"), large);
     }
 }

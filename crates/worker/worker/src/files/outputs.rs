@@ -1,7 +1,7 @@
 //! Stores the files that a task declares as its outputs, when its process has ended.
 //!
-//! Each becomes the artifact `TASK/outputs/NAME`, and replaces that of an earlier attempt. If the program
-//! has succeeded, the attempt waits until the cluster takes them. It has the only copy.
+//! Each becomes the artifact `TASK/outputs/NAME`, and replaces that of an earlier attempt. If the
+//! program has succeeded, the attempt waits until the cluster takes them. It has the only copy.
 
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
@@ -37,8 +37,8 @@ pub(crate) struct Outputs<'a> {
 }
 
 impl Outputs<'_> {
-    /// Stores as many outputs as it can. Returns the first failure, or the required outputs that don't exist.
-    /// Those are a failure if the task `must_write` them.
+    /// Stores as many outputs as it can. Returns the first failure, or the required outputs that
+    /// don't exist. Those are a failure if the task `must_write` them.
     pub(crate) fn store(
         &self,
         spec: &TaskSpec,
@@ -60,17 +60,24 @@ impl Outputs<'_> {
         reasons: &Sender<String>,
     ) -> Result<Vec<String>, SetupError> {
         let required = spec.outputs.iter().map(|output| (output, must_write));
-        let (mut first_failure, mut missing) = (None, Vec::new());
-        for (output, is_required) in required.chain(spec.optional_outputs.iter().map(|output| (output, false))) {
+        let mut first_failure = None;
+        let mut missing = Vec::new();
+        for (output, is_required) in
+            required.chain(spec.optional_outputs.iter().map(|output| (output, false)))
+        {
             let line = match self.store_one(output, has_succeeded, reasons) {
-                Ok(name) => format!("{output} is stored; get it with: gridctl artifact get {name} FILE"),
+                Ok(name) => {
+                    format!("{output} is stored; get it with: gridctl artifact get {name} FILE")
+                }
                 Err(error) if error.kind() == io::ErrorKind::NotFound && !is_required => {
                     missing.extend(spec.outputs.contains(output).then(|| output.clone()));
                     continue;
                 }
                 Err(error) => {
                     let (code, hint) = match error.kind() {
-                        io::ErrorKind::NotFound => (exit_code::NO_INPUT, "; write it, or list it in optional_outputs"),
+                        io::ErrorKind::NotFound => {
+                            (exit_code::NO_INPUT, "; write it, or list it in optional_outputs")
+                        }
                         _ => (exit_code::DATA, ""),
                     };
                     let line = format!("output {output} is not stored: {error}{hint}");
@@ -84,23 +91,34 @@ impl Outputs<'_> {
     }
 
     /// Returns the name of the artifact.
-    fn store_one(&self, output: &str, has_succeeded: bool, reasons: &Sender<String>) -> io::Result<String> {
+    fn store_one(
+        &self,
+        output: &str,
+        has_succeeded: bool,
+        reasons: &Sender<String>,
+    ) -> io::Result<String> {
         let (mut file, suffix) = output_files::open(self.files, &self.folder.join(output))?;
         if self.leftovers.is_untouched(self.files, self.folder, output) {
-            return Err(io::Error::new(io::ErrorKind::NotFound, "it came with the job's folder, and is unchanged"));
+            return Err(io::Error::new(
+                io::ErrorKind::NotFound,
+                "it came with the job's folder, and is unchanged",
+            ));
         }
         let name = artifact_of(&self.lease.task_id, output) + suffix;
-        let (own_plane, begun_ms) = (control_plane_of(self.control_plane, self.lease), boottime_ms());
+        let own_plane = control_plane_of(self.control_plane, self.lease);
+        let begun_ms = boottime_ms();
         let mut source = LeasedFile { file: &mut *file, control: self.control };
         let mut failures = 0;
         loop {
             let Err(error) = own_plane.put_artifact(&name, &mut source) else { return Ok(name) };
             let may_pass = match error {
-                ControlPlaneError::Unavailable(_) => has_succeeded || boottime_ms() - begun_ms < FAILED_OUTPUT_MS,
-                // The quota of a group is a precondition.
-                ControlPlaneError::Precondition(_) | ControlPlaneError::Denied(_) | ControlPlaneError::Internal(_) => {
-                    has_succeeded && !self.control.stopped()
+                ControlPlaneError::Unavailable(_) => {
+                    has_succeeded || boottime_ms() - begun_ms < FAILED_OUTPUT_MS
                 }
+                // The quota of a group is a precondition.
+                ControlPlaneError::Precondition(_)
+                | ControlPlaneError::Denied(_)
+                | ControlPlaneError::Internal(_) => has_succeeded && !self.control.stopped(),
                 ControlPlaneError::StaleLease(_)
                 | ControlPlaneError::NotFound(_)
                 | ControlPlaneError::Invalid(_)
@@ -115,9 +133,11 @@ impl Outputs<'_> {
         }
     }
 
-    /// Tells the cluster if storing takes long, and the newest reason. The leader then gives the task time.
+    /// Tells the cluster if storing takes long, and the newest reason. The leader then gives the
+    /// task time.
     fn keep_informed(&self, reasons: &Receiver<String>) {
-        let (mut reason, mut told) = ("stores its outputs".to_owned(), String::new());
+        let mut reason = "stores its outputs".to_owned();
+        let mut told = String::new();
         loop {
             match reasons.recv_timeout(Duration::from_millis(STORING_NOTICE_MS)) {
                 Ok(new) if new != reason => {
@@ -135,15 +155,20 @@ impl Outputs<'_> {
 
     /// Returns whether the cluster has the reason.
     fn tell(&self, reason: &str) -> bool {
-        let (task_id, lease_epoch) = (self.lease.task_id.clone(), self.lease.epoch);
-        let request =
-            StartTaskRequest { task_id, lease_epoch, pending_reason: reason.to_owned(), ..Default::default() };
+        let task_id = self.lease.task_id.clone();
+        let lease_epoch = self.lease.epoch;
+        let request = StartTaskRequest {
+            task_id,
+            lease_epoch,
+            pending_reason: reason.to_owned(),
+            ..Default::default()
+        };
         self.control_plane.start_task(&request, Duration::from_millis(CALL_TIMEOUT_MS)).is_ok()
     }
 }
 
-/// A file that can be read only with the lease. Otherwise a slow upload could replace the files of the next
-/// attempt.
+/// A file that can be read only with the lease. Otherwise a slow upload could replace the files of
+/// the next attempt.
 struct LeasedFile<'a> {
     file: &'a mut dyn ReadSeek,
     control: &'a Control,

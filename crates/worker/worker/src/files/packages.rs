@@ -1,7 +1,7 @@
 //! The Python packages of a task. uv resolves and installs them.
 //!
-//! The first attempt of a job resolves its requirements for all platforms, and pins the result in the
-//! cluster. All other attempts install those versions. A `uv.lock` has them already.
+//! The first attempt of a job resolves its requirements for all platforms, and pins the result in
+//! the cluster. All other attempts install those versions. A `uv.lock` has them already.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -76,16 +76,19 @@ impl Source {
         let path = spec.requirements_file.clone();
         if !spec.requirements.is_empty() {
             write_readable(&folder.join(TEXT_FILE), &spec.requirements)?;
-            let (path, text) = (TEXT_FILE.to_owned(), spec.requirements.clone());
+            let path = TEXT_FILE.to_owned();
+            let text = spec.requirements.clone();
             return Ok(Some(Self { format: Format::Requirements, path, text }));
         } else if path.is_empty() {
             return Ok(None);
         }
-        let missing =
-            |why: &dyn std::fmt::Display| SetupError::new(exit_code::NO_INPUT, format!("requirements: {why}"));
+        let missing = |why: &dyn std::fmt::Display| {
+            SetupError::new(exit_code::NO_INPUT, format!("requirements: {why}"))
+        };
         // The worker reads the file itself. So a path on its machine could name its token.
         let bundle = project.bundle.ok_or_else(|| missing(&format!("`{path}` needs a bundle")))?;
-        let file = script_path(&path, Some(bundle)).map_err(|_| missing(&format!("`{path}` is not in the bundle")))?;
+        let file = script_path(&path, Some(bundle))
+            .map_err(|_| missing(&format!("`{path}` is not in the bundle")))?;
         if fs::metadata(&file).is_ok_and(|found| found.len() > LOCK_FILE_BYTES_MAX) {
             return Err(missing(&format!("`{path}` has more than {LOCK_FILE_BYTES_MAX} bytes")));
         }
@@ -94,7 +97,8 @@ impl Source {
             Some("pyproject.toml") => Format::Pyproject,
             _ => Format::Requirements,
         };
-        let text = fs::read_to_string(file).map_err(|error| missing(&format!("failed to read `{path}`: {error}")))?;
+        let text = fs::read_to_string(file)
+            .map_err(|error| missing(&format!("failed to read `{path}`: {error}")))?;
         Ok(Some(Self { format, path, text }))
     }
 
@@ -123,7 +127,8 @@ impl Source {
     }
 }
 
-/// Returns the virtual environment that the task asks for, or `None` if it uses the machine's Python.
+/// Returns the virtual environment that the task asks for, or `None` if it uses the machine's
+/// Python.
 pub(crate) fn prepare(
     venvs: &Venvs,
     project: &Project<'_>,
@@ -131,7 +136,9 @@ pub(crate) fn prepare(
     pin: Pin<'_>,
     run: Run<'_>,
 ) -> Result<Option<Venv>, SetupError> {
-    let (task, user, folder) = (project.task, project.user, project.bundle.unwrap_or(project.attempt_folder));
+    let task = project.task;
+    let user = project.user;
+    let folder = project.bundle.unwrap_or(project.attempt_folder);
     let Some(source) = Source::read(project, folder)? else { return Ok(None) };
     let bundle = if source.names_files(folder) { project.bundle_digest } else { "" };
     let key = format!("{}{}", pins::PACKAGES, sha256(&format!("{bundle} {}", source.text)));
@@ -143,50 +150,84 @@ pub(crate) fn prepare(
     let [excludes, versions, urls] =
         ["excludes.txt", "versions.txt", "urls.txt"].map(|name| project.attempt_folder.join(name));
     write_readable(&excludes, OWN_PACKAGE)?;
-    let (excludes_flag, inside) = (format!("--excludes={}", excludes.display()), source.project_folder());
-    let known = if source.format == Format::Lock { format!("sha256:{}", sha256(&source.text)) } else { String::new() };
+    let excludes_flag = format!("--excludes={}", excludes.display());
+    let inside = source.project_folder();
+    let known = if source.format == Format::Lock {
+        format!("sha256:{}", sha256(&source.text))
+    } else {
+        String::new()
+    };
     let mut pinned = pin(&key, &known)?;
     if pinned.is_empty() {
         let plain = ["--universal", "--no-header", "--no-annotate", "--no-strip-extras", "--quiet"];
-        let words =
-            [&["pip", "compile", "--python", venvs.python(), &excludes_flag], &plain[..], &["--", &source.path]];
-        pinned = pin(&key, &versions_in(&uv.run(run, "resolve them", &words.concat(), Variables::new())?)?)?;
+        let words = [
+            &["pip", "compile", "--python", venvs.python(), &excludes_flag],
+            &plain[..],
+            &["--", &source.path],
+        ];
+        pinned = pin(
+            &key,
+            &versions_in(&uv.run(run, "resolve them", &words.concat(), Variables::new())?)?,
+        )?;
     }
     // As a constraint, the commit of a repository would conflict with its branch.
-    let lines = pinned.lines().filter(|line| line.starts_with(|it: char| it.is_ascii_alphanumeric()));
-    let (with_url, plain): (Vec<&str>, Vec<&str>) = lines.partition(|line| line.contains(['@', '/']));
+    let lines =
+        pinned.lines().filter(|line| line.starts_with(|it: char| it.is_ascii_alphanumeric()));
+    let (with_url, plain): (Vec<&str>, Vec<&str>) =
+        lines.partition(|line| line.contains(['@', '/']));
     write_readable(&versions, &plain.join("\n"))?;
     write_readable(&urls, &if project.trusts_pins { with_url.join("\n") } else { String::new() })?;
     let urls_flag = format!("--overrides={}", urls.display());
     let install = |venv: &Path, run: Run<'_>| {
-        let (python, versions) = (venv.join("bin/python").display().to_string(), versions.display().to_string());
+        let python = venv.join("bin/python").display().to_string();
+        let versions = versions.display().to_string();
         let mut words = match source.format {
-            Format::Lock => vec!["sync", "--frozen", "--project", &inside, "--no-install-package", OWN_PACKAGE],
+            Format::Lock => {
+                vec!["sync", "--frozen", "--project", &inside, "--no-install-package", OWN_PACKAGE]
+            }
             _ => vec!["pip", "install", "-r", &source.path, "-c", &versions, &excludes_flag],
         };
-        words.extend((source.format != Format::Lock && !with_url.is_empty()).then_some(urls_flag.as_str()));
+        words.extend(
+            (source.format != Format::Lock && !with_url.is_empty()).then_some(urls_flag.as_str()),
+        );
         words.extend(source.is_package().then_some(inside.as_str()));
         words.extend(["--no-editable", "--python", &python]);
-        let target = ["UV_PROJECT_ENVIRONMENT", "VIRTUAL_ENV"].map(|key| (key.to_owned(), venv.display().to_string()));
-        // The versions exist, so a failure is probably this machine's: its disk, its network or its Python.
-        let of_node =
-            |error: SetupError| SetupError { code: if error.code == 1 { exit_code::OS } else { error.code }, ..error };
+        let target = ["UV_PROJECT_ENVIRONMENT", "VIRTUAL_ENV"]
+            .map(|key| (key.to_owned(), venv.display().to_string()));
+        // The versions exist, so a failure is probably this machine's: its disk, its network or its
+        // Python.
+        let of_node = |error: SetupError| SetupError {
+            code: if error.code == 1 { exit_code::OS } else { error.code },
+            ..error
+        };
         uv.run(run, "install them", &words, target.into()).map(drop).map_err(of_node)
     };
-    let (packages, group) = (format!("{key}\n{pinned}"), group_of(task.get_principal()));
-    let wanted = VenvRequest { packages: &packages, install: &install, folder, job: task.get_job_id(), group, user };
+    let packages = format!("{key}\n{pinned}");
+    let group = group_of(task.get_principal());
+    let wanted = VenvRequest {
+        packages: &packages,
+        install: &install,
+        folder,
+        job: task.get_job_id(),
+        group,
+        user,
+    };
     venvs.get(&wanted, stopped, run).map(Some)
 }
 
 /// Keeps the lines of a resolution that are the same on all machines.
 fn versions_in(resolution: &str) -> Result<String, SetupError> {
-    let is_remote = |line: &&str| line.contains("==") || (line.contains(" @ ") && line.contains("://"));
-    let lines = resolution
-        .lines()
-        .filter(|line| is_remote(line) && !line.contains("file:") && !line.starts_with(['.', '-', '/']));
-    let versions: String = ["# resolved by uv"].into_iter().chain(lines).flat_map(|line| [line, "\n"]).collect();
+    let is_remote =
+        |line: &&str| line.contains("==") || (line.contains(" @ ") && line.contains("://"));
+    let lines = resolution.lines().filter(|line| {
+        is_remote(line) && !line.contains("file:") && !line.starts_with(['.', '-', '/'])
+    });
+    let versions: String =
+        ["# resolved by uv"].into_iter().chain(lines).flat_map(|line| [line, "\n"]).collect();
     if versions.len() > PIN_BYTES_MAX {
-        let why = format!("requirements: their versions have more than {PIN_BYTES_MAX} bytes; use a uv.lock");
+        let why = format!(
+            "requirements: their versions have more than {PIN_BYTES_MAX} bytes; use a uv.lock"
+        );
         return Err(SetupError::new(exit_code::DATA, why));
     }
     Ok(versions)
@@ -201,32 +242,52 @@ struct Uv<'a> {
 
 impl<'a> Uv<'a> {
     fn new(folder: &'a Path, of_pip: &Variables) -> Self {
-        let mut variables: Variables = SETTINGS.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+        let mut variables: Variables =
+            SETTINGS.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
         for (setting, variable, separator) in FROM_PIP {
-            let values = of_pip.get(setting).map(|values| values.split_whitespace().collect::<Vec<_>>());
+            let values =
+                of_pip.get(setting).map(|values| values.split_whitespace().collect::<Vec<_>>());
             variables.extend(values.map(|values| (variable.to_owned(), values.join(separator))));
         }
-        let has_no_index = of_pip.get("no-index").is_some_and(|it| ["1", "true", "yes", "on"].contains(&it.as_str()));
+        let has_no_index = of_pip
+            .get("no-index")
+            .is_some_and(|it| ["1", "true", "yes", "on"].contains(&it.as_str()));
         Self { folder, variables, has_no_index }
     }
 
     /// `what` is a verb with its object. Returns stdout.
-    fn run(&self, run: Run<'_>, what: &str, words: &[&str], mut variables: Variables) -> Result<String, SetupError> {
+    fn run(
+        &self,
+        run: Run<'_>,
+        what: &str,
+        words: &[&str],
+        mut variables: Variables,
+    ) -> Result<String, SetupError> {
         let mut words = [&["uv"], words].concat();
         if self.has_no_index && words[1] == "pip" {
             words.insert(3, "--no-index");
         }
         variables.extend(self.variables.clone());
-        run(Helper { variables, ..Helper::new(self.folder, &words) })?.map_err(|failed| match failed.code {
-            exit_code::NOT_FOUND => {
-                SetupError::new(exit_code::TRY_AGAIN, "requirements: the worker has no uv; pip install uv there")
-            }
-            // No retry finds other versions.
-            _ if failed.reason.contains("unsatisfiable") && !failed.reason.contains("Python") => {
-                SetupError::new(exit_code::DATA, format!("requirements: failed to {what}: {}", failed.reason))
-            }
-            _ => SetupError::new(1, format!("requirements: failed to {what}: {}", failed.reason)),
-        })
+        run(Helper { variables, ..Helper::new(self.folder, &words) })?.map_err(
+            |failed| match failed.code {
+                exit_code::NOT_FOUND => SetupError::new(
+                    exit_code::TRY_AGAIN,
+                    "requirements: the worker has no uv; pip install uv there",
+                ),
+                // No retry finds other versions.
+                _ if failed.reason.contains("unsatisfiable")
+                    && !failed.reason.contains("Python") =>
+                {
+                    SetupError::new(
+                        exit_code::DATA,
+                        format!("requirements: failed to {what}: {}", failed.reason),
+                    )
+                }
+                _ => {
+                    SetupError::new(1, format!("requirements: failed to {what}: {}", failed.reason))
+                }
+            },
+        )
     }
 }
 
@@ -236,7 +297,8 @@ fn sha256(text: &str) -> String {
 
 /// The task's user must be able to read it. It doesn't own the folder yet.
 fn write_readable(path: &Path, text: &str) -> Result<(), SetupError> {
-    let written = fs::write(path, text).and_then(|()| fs::set_permissions(path, Permissions::from_mode(0o644)));
+    let written = fs::write(path, text)
+        .and_then(|()| fs::set_permissions(path, Permissions::from_mode(0o644)));
     written.map_err(os_error("write the requirements"))
 }
 
@@ -249,10 +311,17 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         fs::create_dir(folder.path().join("mine")).expect("writable");
         fs::write(folder.path().join("mine/a.whl"), "").expect("writable");
-        let names_files =
-            |format, text: &str| Source { format, path: String::new(), text: text.into() }.names_files(folder.path());
-        for text in ["mine/a.whl", "mine/", "mine[extra]", "a @ mine/a.whl", "numpy\nmine/a.whl # ours", "-r more.txt"]
-        {
+        let names_files = |format, text: &str| {
+            Source { format, path: String::new(), text: text.into() }.names_files(folder.path())
+        };
+        for text in [
+            "mine/a.whl",
+            "mine/",
+            "mine[extra]",
+            "a @ mine/a.whl",
+            "numpy\nmine/a.whl # ours",
+            "-r more.txt",
+        ] {
             assert!(names_files(Format::Requirements, text), "{text}");
         }
         assert!(!names_files(Format::Requirements, "numpy==1"));
@@ -262,8 +331,8 @@ mod tests {
 
     #[test]
     fn a_requirements_file_is_only_read_from_the_bundle() {
-        let (folder, secret) =
-            (tempfile::tempdir().expect("a folder"), tempfile::NamedTempFile::new().expect("a file"));
+        let folder = tempfile::tempdir().expect("a folder");
+        let secret = tempfile::NamedTempFile::new().expect("a file");
         let mut task = Task::default();
         task.mut_spec().set_requirements_file(secret.path().display().to_string());
         for bundle in [None, Some(folder.path())] {
@@ -275,7 +344,10 @@ mod tests {
                 user: None,
                 trusts_pins: true,
             };
-            assert_eq!(Source::read(&project, folder.path()).err().map(|error| error.code), Some(exit_code::NO_INPUT));
+            assert_eq!(
+                Source::read(&project, folder.path()).err().map(|error| error.code),
+                Some(exit_code::NO_INPUT)
+            );
         }
     }
 }

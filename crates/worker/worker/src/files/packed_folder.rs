@@ -36,12 +36,18 @@ impl<'a> PackedFolder<'a> {
         Ok(packed)
     }
 
-    /// Adds a file or folder under this name. Leaves out sockets, pipes and devices, which have no content.
+    /// Adds a file or folder under this name. Leaves out sockets, pipes and devices, which have no
+    /// content.
     fn add(&mut self, path: &Path, name: &Path) -> io::Result<()> {
         if name.components().count() > OUTPUT_DEPTH_MAX {
-            return Err(io::Error::other(format!("it has more than {OUTPUT_DEPTH_MAX} levels of folders")));
+            return Err(io::Error::other(format!(
+                "it has more than {OUTPUT_DEPTH_MAX} levels of folders"
+            )));
         }
-        let pinned = self.files.pin(path).map_err(|error| io::Error::other(format!("{}: {error}", name.display())))?;
+        let pinned = self
+            .files
+            .pin(path)
+            .map_err(|error| io::Error::other(format!("{}: {error}", name.display())))?;
         let found = pinned.metadata()?;
         if found.is_file() || found.is_dir() {
             self.push(path, name, &found, None)?;
@@ -52,9 +58,14 @@ impl<'a> PackedFolder<'a> {
         let mut entries = fs::read_dir(pinned.path())?.collect::<io::Result<Vec<_>>>()?;
         entries.sort_by_key(fs::DirEntry::file_name);
         for entry in entries {
-            let (path, name) = (path.join(entry.file_name()), name.join(entry.file_name()));
-            // A link that leads out of the folder would mean nothing to the reader, so it is followed.
-            match fs::read_link(entry.path()).ok().filter(|target| stays_inside(&name, target) || !path.exists()) {
+            let path = path.join(entry.file_name());
+            let name = name.join(entry.file_name());
+            // A link that leads out of the folder would mean nothing to the reader, so it is
+            // followed.
+            match fs::read_link(entry.path())
+                .ok()
+                .filter(|target| stays_inside(&name, target) || !path.exists())
+            {
                 Some(target) => self.push(&path, &name, &entry.metadata()?, Some(&target))?,
                 None => self.add(&path, &name)?,
             }
@@ -62,14 +73,22 @@ impl<'a> PackedFolder<'a> {
         Ok(())
     }
 
-    fn push(&mut self, path: &Path, name: &Path, found: &fs::Metadata, target: Option<&Path>) -> io::Result<()> {
-        let (mut builder, mut header) = (tar::Builder::new(Vec::new()), tar::Header::new_gnu());
+    fn push(
+        &mut self,
+        path: &Path,
+        name: &Path,
+        found: &fs::Metadata,
+        target: Option<&Path>,
+    ) -> io::Result<()> {
+        let mut builder = tar::Builder::new(Vec::new());
+        let mut header = tar::Header::new_gnu();
         header.set_metadata(found);
         match target {
             Some(target) => builder.append_link(&mut header, name, target)?,
             None => builder.append_data(&mut header, name, io::empty())?,
         }
-        let (bytes, header) = (header.size()?, std::mem::take(builder.get_mut()));
+        let bytes = header.size()?;
+        let header = std::mem::take(builder.get_mut());
         let start = self.bytes;
         self.bytes += header.len() as u64 + bytes.next_multiple_of(BLOCK_BYTES);
         self.entries.push(Entry { start, header, path: path.to_owned(), bytes });
@@ -78,8 +97,10 @@ impl<'a> PackedFolder<'a> {
 
     fn read_here(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let at = self.entries.partition_point(|entry| entry.start <= self.position) - 1;
-        let (entry, end) = (&self.entries[at], self.entries.get(at + 1).map_or(self.bytes, |next| next.start));
-        let Some(offset) = (self.position - entry.start).checked_sub(entry.header.len() as u64) else {
+        let entry = &self.entries[at];
+        let end = self.entries.get(at + 1).map_or(self.bytes, |next| next.start);
+        let Some(offset) = (self.position - entry.start).checked_sub(entry.header.len() as u64)
+        else {
             return (&entry.header[(self.position - entry.start) as usize..]).read(buffer);
         };
         if offset >= entry.bytes {

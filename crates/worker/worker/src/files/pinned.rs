@@ -21,14 +21,20 @@ impl Pinned {
 
     /// Fails if the last part of `path` is a link or no folder.
     pub(crate) fn folder(path: &Path) -> io::Result<Self> {
-        Ok(Self(File::from(open(path, FLAGS | OFlags::DIRECTORY | OFlags::NOFOLLOW, Mode::empty())?)))
+        Ok(Self(File::from(open(
+            path,
+            FLAGS | OFlags::DIRECTORY | OFlags::NOFOLLOW,
+            Mode::empty(),
+        )?)))
     }
 
     /// Fails if `path`, or a link on the way, leads out of `folder`. Needs Linux 5.6.
     pub(crate) fn inside(folder: &Path, path: &Path) -> io::Result<Self> {
-        let outside = || io::Error::other("it is outside the task's folder, or behind an absolute link");
+        let outside =
+            || io::Error::other("it is outside the task's folder, or behind an absolute link");
         let relative = Path::new(".").join(path.strip_prefix(folder).map_err(|_| outside())?);
-        let (folder, resolve) = (Self::folder(folder)?, ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS);
+        let folder = Self::folder(folder)?;
+        let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
         match openat2(&folder.0, relative.as_path(), FLAGS, Mode::empty(), resolve) {
             Ok(found) => Ok(Self(File::from(found))),
             Err(Errno::XDEV) => Err(outside()),
@@ -84,8 +90,16 @@ mod tests {
         for (link, target) in [("near", "file"), ("up", "../secret"), ("far", "/etc")] {
             symlink(target, folder.join(link)).expect("writable");
         }
-        assert!(std::process::Command::new("mkfifo").arg(folder.join("pipe")).status().expect("it runs").success());
-        let readable = |name: &str| Pinned::inside(&folder, &folder.join(name)).and_then(|it| it.read()).is_ok();
+        assert!(
+            std::process::Command::new("mkfifo")
+                .arg(folder.join("pipe"))
+                .status()
+                .expect("it runs")
+                .success()
+        );
+        let readable = |name: &str| {
+            Pinned::inside(&folder, &folder.join(name)).and_then(|it| it.read()).is_ok()
+        };
         assert!(readable("file") && readable("near"));
         for name in ["up", "far/passwd", "../secret", "/etc/passwd", "pipe"] {
             assert!(!readable(name), "{name}");

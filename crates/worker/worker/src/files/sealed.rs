@@ -4,9 +4,9 @@
 //! A sealed file can't change any more. The reader sees the bytes that were sealed, whatever the
 //! other process does, so verified content needs no second verification.
 //!
-//! A location, `PID FD INODE`, names a sealed file on this machine. `open` opens it through /proc, and
-//! only if the file is sealed and has that inode. The descriptor may have been reused for another
-//! file, and process ids differ between namespaces.
+//! A location, `PID FD INODE`, names a sealed file on this machine. `open` opens it through /proc,
+//! and only if the file is sealed and has that inode. The descriptor may have been reused for
+//! another file, and process ids differ between namespaces.
 
 use std::fs::File;
 use std::io;
@@ -19,7 +19,8 @@ use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, fcntl_get_seals, memfd_
 use super::pinned::Pinned;
 
 /// No writes, no change of length, no change of seals.
-const ALL: SealFlags = SealFlags::WRITE.union(SealFlags::GROW).union(SealFlags::SHRINK).union(SealFlags::SEAL);
+const ALL: SealFlags =
+    SealFlags::WRITE.union(SealFlags::GROW).union(SealFlags::SHRINK).union(SealFlags::SEAL);
 
 /// Creates an empty file in memory. Write to it, then `seal` it.
 pub fn create() -> io::Result<File> {
@@ -46,10 +47,16 @@ pub fn location_of(file: &File) -> io::Result<String> {
 /// Opens a sealed file of another process. Fails if there is none at `location` or if the file can
 /// still change.
 pub fn open(location: &str) -> io::Result<File> {
-    let wrong =
-        |why: &str| io::Error::new(io::ErrorKind::InvalidInput, format!("no sealed file at `{location}`: {why}"));
+    let wrong = |why: &str| {
+        io::Error::new(
+            io::ErrorKind::InvalidInput,
+            format!("no sealed file at `{location}`: {why}"),
+        )
+    };
     let numbers: Option<Vec<u64>> = location.split(' ').map(|word| word.parse().ok()).collect();
-    let Some([pid, descriptor, inode]) = numbers.as_deref() else { return Err(wrong("expected PID FD INODE")) };
+    let Some([pid, descriptor, inode]) = numbers.as_deref() else {
+        return Err(wrong("expected PID FD INODE"));
+    };
     // The process could put a pipe at this descriptor after the check.
     let pinned = Pinned::new(Path::new(&format!("/proc/{pid}/fd/{descriptor}")))?;
     if pinned.metadata()?.ino() != *inode {
@@ -87,7 +94,8 @@ mod tests {
         let plain = File::create(folder.path().join("plain")).expect("writable");
         let sealed = create().expect("this kernel has memfd");
         seal(&sealed).expect("it allows sealing");
-        let (location, own) = (location_of(&sealed).expect("open"), std::process::id());
+        let location = location_of(&sealed).expect("open");
+        let own = std::process::id();
         let inode = sealed.metadata().expect("open").ino();
         assert!(open(&location).is_ok());
         for wrong in [

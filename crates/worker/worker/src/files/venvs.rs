@@ -54,8 +54,8 @@ print(sys.prefix)
 for path in site.getsitepackages():
     print(path)
 ";
-/// Writes a `.pth` file that adds the folders of its argument after the environment's own packages. Their
-/// own `.pth` files count, too, because raftgrid may be installed as editable.
+/// Writes a `.pth` file that adds the folders of its argument after the environment's own packages.
+/// Their own `.pth` files count, too, because raftgrid may be installed as editable.
 const ADD_PACKAGES: &str = "\
 import pathlib, sys, sysconfig
 lines = [f'import site; site.addsitedir({path!r})' + chr(10) for path in sys.argv[1].splitlines()]
@@ -110,7 +110,8 @@ struct Claim(File);
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        // Closing is not enough while another thread starts a process, which has the file open, too.
+        // Closing is not enough while another thread starts a process, which has the file open,
+        // too.
         let _ = flock(&self.0, FlockOperation::Unlock);
     }
 }
@@ -158,15 +159,29 @@ impl Venvs {
                 return Ok(venv);
             }
         }
-        Err(SetupError::new(exit_code::TRY_AGAIN, "running tasks use all copies of the environment"))
+        Err(SetupError::new(
+            exit_code::TRY_AGAIN,
+            "running tasks use all copies of the environment",
+        ))
     }
 
     fn open_lock(&self, name: &str) -> io::Result<File> {
-        File::options().create(true).truncate(false).read(true).write(true).mode(0o600).open(self.folder.join(name))
+        File::options()
+            .create(true)
+            .truncate(false)
+            .read(true)
+            .write(true)
+            .mode(0o600)
+            .open(self.folder.join(name))
     }
 
     /// Reserves a copy for `job`. Returns `None` if another job uses it.
-    fn claim(&self, name: &str, job: &str, stopped: &dyn Fn() -> bool) -> Result<Option<Claim>, SetupError> {
+    fn claim(
+        &self,
+        name: &str,
+        job: &str,
+        stopped: &dyn Fn() -> bool,
+    ) -> Result<Option<Claim>, SetupError> {
         let claims = self.open_lock(CLAIMS_LOCK).map_err(os_error("lock an environment"))?;
         lock_until_stopped(&claims, FlockOperation::NonBlockingLockExclusive, stopped)?;
         let name = format!("{name}.job");
@@ -192,7 +207,8 @@ impl Venvs {
     ) -> Result<Option<Venv>, SetupError> {
         let folder = self.folder.join(name);
         let Some(claim) = self.claim(name, wanted.job, stopped)? else { return Ok(None) };
-        let lock = self.open_lock(&format!("{name}.lock")).map_err(os_error("lock an environment"))?;
+        let lock =
+            self.open_lock(&format!("{name}.lock")).map_err(os_error("lock an environment"))?;
         for _ in 0..LOCK_TRIES_MAX {
             // Waits while another attempt builds it.
             lock_until_stopped(&lock, FlockOperation::NonBlockingLockShared, stopped)?;
@@ -202,7 +218,9 @@ impl Venvs {
                 return Ok(Some(Venv { folder, _lock: lock, _claim: claim }));
             }
             // Unlock first. Two attempts with shared locks would wait for each other.
-            flock(&lock, FlockOperation::Unlock).map_err(io::Error::from).map_err(os_error("unlock an environment"))?;
+            flock(&lock, FlockOperation::Unlock)
+                .map_err(io::Error::from)
+                .map_err(os_error("unlock an environment"))?;
             if flock(&lock, FlockOperation::NonBlockingLockExclusive).is_err() {
                 std::thread::sleep(LOCK_PAUSE);
             } else if !is_intact(&folder) {
@@ -220,12 +238,20 @@ impl Venvs {
         let mut command = task_user::command(user, &self.python);
         command.args(["-c", ASK]);
         let text = probe::output_of(command, VENV_PROBE_MS).map_err(|error| {
-            SetupError::new(exit_code::OS, format!("failed to run the interpreter {}: {error}", self.python))
+            SetupError::new(
+                exit_code::OS,
+                format!("failed to run the interpreter {}: {error}", self.python),
+            )
         })?;
         let packages = text.lines().skip(2).map(str::to_owned).collect();
         let text = text.lines().take(2).collect::<Vec<_>>().join("\n");
         let pip_settings = pip_settings(task_user::command(user, &self.python));
-        Ok(self.identities.lock().entry(uid).or_insert(Identity { text, packages, pip_settings }).clone())
+        Ok(self
+            .identities
+            .lock()
+            .entry(uid)
+            .or_insert(Identity { text, packages, pip_settings })
+            .clone())
     }
 
     /// Removes the least recently used environments beyond `VENVS_KEPT`, and more while the disk
@@ -269,12 +295,16 @@ fn name(wanted: &VenvRequest<'_>, identity: &Identity) -> String {
 
 fn is_complete(folder: &Path) -> bool {
     // A package could write a marker while it is installed.
-    let is_ours = |marker: fs::Metadata| marker.is_file() && marker.uid() == rustix::process::geteuid().as_raw();
-    fs::symlink_metadata(folder.join(MARKER)).is_ok_and(is_ours) && folder.join("bin/python").exists()
+    let is_ours = |marker: fs::Metadata| {
+        marker.is_file() && marker.uid() == rustix::process::geteuid().as_raw()
+    };
+    fs::symlink_metadata(folder.join(MARKER)).is_ok_and(is_ours)
+        && folder.join("bin/python").exists()
 }
 
 fn is_intact(folder: &Path) -> bool {
-    is_complete(folder) && fs::read_to_string(folder.join(MARKER)).is_ok_and(|text| text == fingerprint(folder))
+    is_complete(folder)
+        && fs::read_to_string(folder.join(MARKER)).is_ok_and(|text| text == fingerprint(folder))
 }
 
 /// Returns a hash of the names, sizes and times of all files. Python's caches don't count.
@@ -292,7 +322,13 @@ fn fingerprint(folder: &Path) -> String {
             if found.is_dir() {
                 folders.push(path);
             } else {
-                let line = format!("{} {} {} {}\n", path.display(), found.len(), found.mtime(), found.mtime_nsec());
+                let line = format!(
+                    "{} {} {} {}\n",
+                    path.display(),
+                    found.len(),
+                    found.mtime(),
+                    found.mtime_nsec()
+                );
                 hash.update(line.as_bytes());
             }
         }
@@ -306,10 +342,17 @@ fn used(folder: &Path) -> SystemTime {
 
 fn touch(folder: &Path) {
     // Best effort: the time only determines the order of removal.
-    let _ = File::options().write(true).open(folder.join(MARKER)).and_then(|file| file.set_modified(SystemTime::now()));
+    let _ = File::options()
+        .write(true)
+        .open(folder.join(MARKER))
+        .and_then(|file| file.set_modified(SystemTime::now()));
 }
 
-fn lock_until_stopped(lock: &File, operation: FlockOperation, stopped: &dyn Fn() -> bool) -> Result<(), SetupError> {
+fn lock_until_stopped(
+    lock: &File,
+    operation: FlockOperation,
+    stopped: &dyn Fn() -> bool,
+) -> Result<(), SetupError> {
     loop {
         match flock(lock, operation) {
             Ok(()) => return Ok(()),
@@ -336,9 +379,11 @@ fn make(
     if let Some(user) = user {
         user.give_privately(folder).map_err(os_error("prepare an environment"))?;
     }
-    let (target, own) = (folder.display().to_string(), folder.join("bin/python").display().to_string());
+    let target = folder.display().to_string();
+    let own = folder.join("bin/python").display().to_string();
     let step = |run: Run<'_>, words: &[&str]| {
-        let failure = |why| SetupError::new(1, format!("requirements: failed to make an environment: {why}"));
+        let failure =
+            |why| SetupError::new(1, format!("requirements: failed to make an environment: {why}"));
         run(Helper::new(wanted.folder, words))?.map_err(|failed| failure(failed.reason))
     };
     // Isolated (-I): the steps run in the folder of the bundle, and its modules must not replace
@@ -355,7 +400,8 @@ fn make(
     }
     // After a power cut, an environment with a marker must have all its packages.
     let opened = File::open(folder).map_err(os_error("complete an environment"))?;
-    rustix::fs::syncfs(&opened).map_err(|error| os_error("complete an environment")(error.into()))?;
+    rustix::fs::syncfs(&opened)
+        .map_err(|error| os_error("complete an environment")(error.into()))?;
     raftgrid_os::durable::replace_private(&folder.join(MARKER), fingerprint(folder).as_bytes())
         .map_err(os_error("complete an environment"))
 }
@@ -366,12 +412,17 @@ fn pip_settings(mut python: std::process::Command) -> Variables {
     let text = probe::output_of(python, VENV_PROBE_MS).unwrap_or_default();
     // A line is `global.index-url='…'`, and `install` comes after `global`.
     let parse = |line: &str| {
-        let (key, value) = line.strip_prefix("global.").or(line.strip_prefix("install."))?.split_once('=')?;
+        let (key, value) =
+            line.strip_prefix("global.").or(line.strip_prefix("install."))?.split_once('=')?;
         Some((key.to_owned(), value.trim_matches('\'').replace("\\n", " ")))
     };
-    let of_variable =
-        |(key, value): (String, String)| Some((key.strip_prefix("PIP_")?.to_lowercase().replace('_', "-"), value));
-    text.lines().filter_map(parse).chain(inherited(&[]).into_iter().filter_map(of_variable)).collect()
+    let of_variable = |(key, value): (String, String)| {
+        Some((key.strip_prefix("PIP_")?.to_lowercase().replace('_', "-"), value))
+    };
+    text.lines()
+        .filter_map(parse)
+        .chain(inherited(&[]).into_iter().filter_map(of_variable))
+        .collect()
 }
 
 #[cfg(test)]
@@ -379,7 +430,14 @@ mod tests {
     use super::*;
 
     fn wanted(packages: &str) -> VenvRequest<'_> {
-        VenvRequest { packages, install: &|_, _| Ok(()), folder: Path::new("/"), job: "", group: "a", user: None }
+        VenvRequest {
+            packages,
+            install: &|_, _| Ok(()),
+            folder: Path::new("/"),
+            job: "",
+            group: "a",
+            user: None,
+        }
     }
 
     fn identity(text: &str) -> Identity {
@@ -396,11 +454,16 @@ mod tests {
         let python = folder.path().join("python");
         fs::write(&python, "#!/bin/sh\nid -u").expect("writable");
         for path in [folder.path(), &python] {
-            fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o755)).expect("ours");
+            fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o755))
+                .expect("ours");
         }
         let venvs = Venvs::new(PathBuf::new(), python.display().to_string());
-        let answer =
-            |uid| venvs.identity(Some(&TaskUser { name: String::new(), uid, gid: uid })).expect("it runs").text;
+        let answer = |uid| {
+            venvs
+                .identity(Some(&TaskUser { name: String::new(), uid, gid: uid }))
+                .expect("it runs")
+                .text
+        };
         assert_eq!([answer(7_001), answer(7_002)], ["7001", "7002"]);
     }
 
@@ -409,7 +472,10 @@ mod tests {
         let base = name(&wanted("numpy==1"), &identity("3.11"));
         assert_ne!(base, name(&wanted("numpy==2"), &identity("3.11")));
         assert_ne!(base, name(&wanted("numpy==1"), &identity("3.12")));
-        assert_ne!(base, name(&VenvRequest { group: "b", ..wanted("numpy==1") }, &identity("3.11")));
+        assert_ne!(
+            base,
+            name(&VenvRequest { group: "b", ..wanted("numpy==1") }, &identity("3.11"))
+        );
     }
 
     #[test]
@@ -423,7 +489,8 @@ mod tests {
                 if let Some(at) = argv.iter().position(|word| word == "--without-pip") {
                     let bin = Path::new(&argv[at + 1]).join("bin");
                     fs::create_dir_all(&bin).expect("writable");
-                    fs::create_dir_all(Path::new(&argv[at + 1]).join("lib/python3/site-packages")).expect("writable");
+                    fs::create_dir_all(Path::new(&argv[at + 1]).join("lib/python3/site-packages"))
+                        .expect("writable");
                     fs::write(bin.join("python"), "").expect("writable");
                 }
                 Ok(Ok(String::new()))
@@ -446,11 +513,22 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let venvs = Venvs::new(folder.path().to_owned(), "python3".to_owned());
         let mut run = |_: Helper<'_>| {
-            Ok(Err(crate::process::helper::Failed { code: 1, reason: "ERROR: No matching".to_owned() }))
+            Ok(Err(crate::process::helper::Failed {
+                code: 1,
+                reason: "ERROR: No matching".to_owned(),
+            }))
         };
         let error = venvs.get(&wanted("x"), &|| false, &mut run).expect_err("it failed");
-        assert!(error.reason.starts_with("requirements: failed to make an environment: ERROR: No matching"), "{error}");
-        let complete = fs::read_dir(folder.path()).expect("there").flatten().any(|entry| is_complete(&entry.path()));
+        assert!(
+            error
+                .reason
+                .starts_with("requirements: failed to make an environment: ERROR: No matching"),
+            "{error}"
+        );
+        let complete = fs::read_dir(folder.path())
+            .expect("there")
+            .flatten()
+            .any(|entry| is_complete(&entry.path()));
         assert!(!complete);
     }
 
@@ -462,7 +540,9 @@ mod tests {
             let one = folder.path().join(format!("v{number:02}"));
             fs::create_dir(&one).expect("writable");
             let marker = File::create(one.join(MARKER)).expect("writable");
-            marker.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(number + 1)).expect("ours");
+            marker
+                .set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(number + 1))
+                .expect("ours");
         }
         let used = File::create(folder.path().join("v00.lock")).expect("writable");
         flock(&used, FlockOperation::NonBlockingLockShared).expect("free");
@@ -491,8 +571,10 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         // Two workers of one machine.
         let worker = || Venvs::new(folder.path().to_owned(), "python3".to_owned());
-        let (one, two) = (worker(), worker());
-        let (first, second) = (get_for(&one, "a"), get_for(&two, "a"));
+        let one = worker();
+        let two = worker();
+        let first = get_for(&one, "a");
+        let second = get_for(&two, "a");
         let shared = first.folder().to_owned();
         assert_eq!(second.folder(), shared.as_path(), "tasks of one job");
         drop(first);

@@ -29,9 +29,9 @@ pub(crate) struct Cgroups {
 }
 
 impl Cgroups {
-    /// Prepares the worker's cgroup, which also contains the process `guard`. `own` is the content
+    /// Prepares the worker's cgroup, which also contains the process `reaper`. `own` is the content
     /// of /proc/self/cgroup. Fails with the reason in one line if cgroups can't be used.
-    pub(crate) fn open(root: &Path, own: &str, guard: u32) -> io::Result<Self> {
+    pub(crate) fn open(root: &Path, own: &str, reaper: u32) -> io::Result<Self> {
         let path = own
             .lines()
             .find_map(|line| line.strip_prefix("0::"))
@@ -39,9 +39,12 @@ impl Cgroups {
         let base = root.join(path.trim_start_matches('/'));
         let has = fs::read_to_string(base.join("cgroup.controllers"))
             .map_err(|error| io::Error::other(format!("no cgroup v2: {error}")))?;
-        let missing = CONTROLLERS.iter().find(|name| !has.split_whitespace().any(|word| word == **name));
+        let missing =
+            CONTROLLERS.iter().find(|name| !has.split_whitespace().any(|word| word == **name));
         if let Some(missing) = missing {
-            return Err(io::Error::other(format!("the cgroup of this worker has no controller `{missing}`")));
+            return Err(io::Error::other(format!(
+                "the cgroup of this worker has no controller `{missing}`"
+            )));
         }
         let leaf = base.join("worker");
         let step = |what: &str| {
@@ -49,15 +52,17 @@ impl Cgroups {
             move |error: io::Error| io::Error::other(format!("failed to {what}: {error}"))
         };
         fs::create_dir_all(&leaf).map_err(step("make a cgroup"))?;
-        // 0 means the writing process. The guard may have ended.
-        let _ = fs::write(leaf.join("cgroup.procs"), guard.to_string());
+        // 0 means the writing process. The reaper may have ended.
+        let _ = fs::write(leaf.join("cgroup.procs"), reaper.to_string());
         fs::write(leaf.join("cgroup.procs"), "0").map_err(step("enter a cgroup of its own"))?;
         if let Err(error) = fs::write(base.join("cgroup.subtree_control"), "+cpu +memory +pids") {
             // Move back. If that fails, only an unused folder remains.
-            let _ = fs::write(base.join("cgroup.procs"), guard.to_string());
+            let _ = fs::write(base.join("cgroup.procs"), reaper.to_string());
             let _ = fs::write(base.join("cgroup.procs"), "0");
             let _ = fs::remove_dir(&leaf);
-            return Err(io::Error::other(format!("failed to give controllers to cgroups of tasks: {error}")));
+            return Err(io::Error::other(format!(
+                "failed to give controllers to cgroups of tasks: {error}"
+            )));
         }
         for entry in fs::read_dir(&base).into_iter().flatten().flatten() {
             // Left by an earlier worker. Its processes are dead.
@@ -118,7 +123,10 @@ impl Cgroup {
     /// Number of processes that the kernel killed because of the memory limit.
     pub(crate) fn oom_kills(&self) -> u64 {
         let events = fs::read_to_string(self.folder.join("memory.events")).unwrap_or_default();
-        events.lines().find_map(|line| line.strip_prefix("oom_kill ")?.trim().parse().ok()).unwrap_or(0)
+        events
+            .lines()
+            .find_map(|line| line.strip_prefix("oom_kill ")?.trim().parse().ok())
+            .unwrap_or(0)
     }
 
     /// Sends SIGKILL to all processes in the cgroup, including those being forked.
@@ -158,18 +166,24 @@ mod tests {
     #[test]
     fn limits_are_written_in_the_format_of_the_kernel() {
         let root = tree("cpuset cpu io memory pids\n");
-        let cgroups = Cgroups::open(root.path(), "1:name=systemd:/x\n0::/unit\n", 0).expect("delegated");
+        let cgroups =
+            Cgroups::open(root.path(), "1:name=systemd:/x\n0::/unit\n", 0).expect("delegated");
         let base = root.path().join("unit");
         assert!(!base.join("task-4").exists(), "what a predecessor left is gone");
         let text = |name: &str| fs::read_to_string(base.join(name)).expect("written");
         assert_eq!(text("worker/cgroup.procs"), "0");
         assert_eq!(text("cgroup.subtree_control"), "+cpu +memory +pids");
-        let limits = Limits { memory_bytes: 4_096, processes: 7, cpu_milli: 1_500, ..Default::default() };
+        let limits =
+            Limits { memory_bytes: 4_096, processes: 7, cpu_milli: 1_500, ..Default::default() };
         let cgroup = cgroups.make("9", &limits).expect("made");
-        assert_eq!((text("task-9/memory.max"), text("task-9/pids.max")), ("4096".to_owned(), "7".to_owned()));
+        assert_eq!(
+            (text("task-9/memory.max"), text("task-9/pids.max")),
+            ("4096".to_owned(), "7".to_owned())
+        );
         assert_eq!(text("task-9/cpu.max"), "150000 100000");
         assert_eq!(cgroup.oom_kills(), 0);
-        fs::write(cgroup.folder().join("memory.events"), "low 0\noom 3\noom_kill 2\n").expect("writable");
+        fs::write(cgroup.folder().join("memory.events"), "low 0\noom 3\noom_kill 2\n")
+            .expect("writable");
         assert_eq!(cgroup.oom_kills(), 2);
         cgroup.kill();
         assert_eq!(text("task-9/cgroup.kill"), "1");
@@ -180,17 +194,23 @@ mod tests {
     fn the_files_of_limits_are_read_only() {
         let root = tree("cpu memory pids\n");
         let cgroups = Cgroups::open(root.path(), "0::/unit\n", 0).expect("delegated");
-        let limits = Limits { memory_bytes: 4_096, processes: 7, cpu_milli: 500, ..Limits::default() };
+        let limits =
+            Limits { memory_bytes: 4_096, processes: 7, cpu_milli: 500, ..Limits::default() };
         let cgroup = cgroups.make("9", &limits).expect("made");
         for name in ["memory.max", "memory.oom.group", "memory.swap.max", "pids.max", "cpu.max"] {
-            assert!(fs::metadata(cgroup.folder().join(name)).expect("written").permissions().readonly(), "{name}");
+            assert!(
+                fs::metadata(cgroup.folder().join(name)).expect("written").permissions().readonly(),
+                "{name}"
+            );
         }
     }
 
     #[test]
     fn the_error_says_why_cgroups_cannot_be_used() {
         let root = tree("cpu pids\n");
-        let why = |own: &str| Cgroups::open(root.path(), own, 0).expect_err("no memory controller").to_string();
+        let why = |own: &str| {
+            Cgroups::open(root.path(), own, 0).expect_err("no memory controller").to_string()
+        };
         assert!(why("0::/unit\n").contains("`memory`"));
         assert!(why("0::/nowhere\n").contains("no cgroup v2"));
         assert!(why("4:memory:/unit\n").contains("no cgroup v2"));

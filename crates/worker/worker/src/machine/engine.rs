@@ -16,7 +16,9 @@ impl Engine {
     /// Returns the first one that is in PATH.
     pub(crate) fn find() -> Option<Self> {
         let path = std::env::var_os("PATH")?;
-        Self::ALL.into_iter().find(|it| std::env::split_paths(&path).any(|folder| folder.join(it.name()).is_file()))
+        Self::ALL
+            .into_iter()
+            .find(|it| std::env::split_paths(&path).any(|folder| folder.join(it.name()).is_file()))
     }
 
     /// The name of its program.
@@ -32,6 +34,9 @@ impl FromStr for Engine {
     type Err = Malformed;
 
     fn from_str(text: &str) -> Result<Self, Malformed> {
-        Self::ALL.into_iter().find(|it| it.name() == text).ok_or_else(|| Malformed::new("expected podman or apptainer"))
+        Self::ALL
+            .into_iter()
+            .find(|it| it.name() == text)
+            .ok_or_else(|| Malformed::new("expected podman or apptainer"))
     }
 }

@@ -1,5 +1,5 @@
-//! Gives a GPU to one attempt at a time. The cluster chooses the cards, but it frees them when a lease
-//! ends. The processes of that attempt may still be dying.
+//! Gives a GPU to one attempt at a time. The cluster chooses the cards, but it frees them when a
+//! lease ends. The processes of that attempt may still be dying.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,7 +19,11 @@ pub(crate) struct GpuPool {
 impl GpuPool {
     /// Takes the GPUs with these ids. Waits for those of an attempt that is ending, until `stopped`
     /// returns true.
-    pub(crate) fn take(&self, ids: &[String], stopped: &dyn Fn() -> bool) -> Result<GpuLease<'_>, SetupError> {
+    pub(crate) fn take(
+        &self,
+        ids: &[String],
+        stopped: &dyn Fn() -> bool,
+    ) -> Result<GpuLease<'_>, SetupError> {
         let deadline = boottime_ms() + GPU_WAIT_MS;
         loop {
             let mut taken = self.taken.lock();
@@ -66,7 +70,8 @@ mod tests {
     #[test]
     fn a_gpu_is_free_when_all_processes_of_its_attempt_are_dead() {
         let pool = GpuPool::default();
-        let take = |ids: &str| pool.take(&ids.split(',').map(str::to_owned).collect::<Vec<_>>(), &|| true);
+        let take =
+            |ids: &str| pool.take(&ids.split(',').map(str::to_owned).collect::<Vec<_>>(), &|| true);
         let first = take("a,b").expect("free");
         assert_eq!(take("b,c").expect_err("b is taken").code, exit_code::TRY_AGAIN);
         drop(first);

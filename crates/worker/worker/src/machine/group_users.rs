@@ -1,8 +1,9 @@
-//! Chooses a user for the tasks of each group, so that groups can't read each other's files and memory.
+//! Chooses a user for the tasks of each group, so that groups can't read each other's files and
+//! memory.
 //!
 //! The group `shared` has the user that the worker was given. Another group has the account
-//! `USER-GROUP` if there is one, and else a number that follows from its name. So a group has the same
-//! number after a restart and on every machine.
+//! `USER-GROUP` if there is one, and else a number that follows from its name. So a group has the
+//! same number after a restart and on every machine.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -31,7 +32,11 @@ pub(crate) struct GroupUsers {
 
 impl GroupUsers {
     /// Fails if `shared` can't enter one of `entrances`.
-    pub(crate) fn new(shared: TaskUser, owners: PathBuf, entrances: Vec<PathBuf>) -> io::Result<Self> {
+    pub(crate) fn new(
+        shared: TaskUser,
+        owners: PathBuf,
+        entrances: Vec<PathBuf>,
+    ) -> io::Result<Self> {
         folders::make_private(&owners)?;
         entrances.iter().try_for_each(|folder| shared.check_reaches(folder))?;
         let checked = Mutex::new(BTreeMap::from([(SHARED.to_owned(), shared.clone())]));
@@ -53,11 +58,16 @@ impl GroupUsers {
             [("user", user.uid, self.shared.uid), ("primary group", user.gid, self.shared.gid)]
         {
             let id = format!("{kind} {number}");
-            let owner =
-                if number == of_shared { SHARED.to_owned() } else { claim(&self.owners.lock().join(&id), group)? };
+            let owner = if number == of_shared {
+                SHARED.to_owned()
+            } else {
+                claim(&self.owners.lock().join(&id), group)?
+            };
             if owner != group {
-                let why =
-                    format!("{id} belongs to the group {owner}; give {} an account with numbers of its own", user.name);
+                let why = format!(
+                    "{id} belongs to the group {owner}; give {} an account with numbers of its own",
+                    user.name
+                );
                 return Err(io::Error::other(why));
             }
         }
@@ -69,11 +79,12 @@ impl GroupUsers {
 
 fn number_of(group: &str) -> u32 {
     let hash = Sha256::digest(group);
-    NUMBERS.start + u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]) % (NUMBERS.end - NUMBERS.start)
+    NUMBERS.start
+        + u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]) % (NUMBERS.end - NUMBERS.start)
 }
 
-/// Returns the group that has a number. It stays with the first one, because files and processes of a
-/// task can outlive the worker.
+/// Returns the group that has a number. It stays with the first one, because files and processes of
+/// a task can outlive the worker.
 fn claim(file: &Path, group: &str) -> io::Result<String> {
     if !file.try_exists()? {
         raftgrid_os::durable::replace_private(file, group.as_bytes())?;
@@ -94,13 +105,19 @@ mod tests {
             .expect("the numbers are finite");
         let folder = tempfile::tempdir().expect("a folder");
         let shared = TaskUser { name: "no-such-user".to_owned(), uid: 7, gid: 7 };
-        let start = || GroupUsers::new(shared.clone(), folder.path().join("users"), Vec::new()).expect("writable");
+        let start = || {
+            GroupUsers::new(shared.clone(), folder.path().join("users"), Vec::new())
+                .expect("writable")
+        };
 
         let user = start().of(&first).expect("it is the first");
         assert!(NUMBERS.contains(&user.uid) && user.gid == user.uid, "{user:?}");
         let restarted = start();
         let refusal = restarted.of(&second).expect_err("the number is taken").to_string();
-        assert!(refusal.contains(&format!("belongs to the group {first}; give no-such-user-{second}")), "{refusal}");
+        assert!(
+            refusal.contains(&format!("belongs to the group {first}; give no-such-user-{second}")),
+            "{refusal}"
+        );
         assert_eq!(restarted.of(&first).ok(), Some(user));
         assert_eq!(restarted.of(SHARED).ok(), Some(shared.clone()));
     }

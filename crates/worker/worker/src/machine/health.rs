@@ -39,13 +39,19 @@ struct State {
 }
 
 impl Checks {
-    /// Runs the checks once, then periodically on a thread until the value is dropped. That thread also
-    /// measures the GPUs of the attempts in `table`.
-    pub(crate) fn start(config: &WorkerConfig, table: Arc<TaskTable>) -> std::io::Result<Arc<Self>> {
+    /// Runs the checks once, then periodically on a thread until the value is dropped. That thread
+    /// also measures the GPUs of the attempts in `table`.
+    pub(crate) fn start(
+        config: &WorkerConfig,
+        table: Arc<TaskTable>,
+    ) -> std::io::Result<Arc<Self>> {
         let mut gpus = config.gpus.clone();
         let machine = detect(config, &mut gpus);
-        let checks = Arc::new(Self { state: Mutex::new(State { machine, gpus: gpus.clone(), ..State::default() }) });
-        let (weak, config) = (Arc::downgrade(&checks), config.clone());
+        let checks = Arc::new(Self {
+            state: Mutex::new(State { machine, gpus: gpus.clone(), ..State::default() }),
+        });
+        let weak = Arc::downgrade(&checks);
+        let config = config.clone();
         std::thread::Builder::new().name("checks".to_owned()).spawn(move || {
             loop {
                 std::thread::sleep(Duration::from_millis(CHECK_EVERY_MS));
@@ -55,7 +61,8 @@ impl Checks {
                 }
                 let Some(checks) = weak.upgrade() else { return };
                 let mut state = checks.state.lock();
-                (state.machine, state.gpus) = (found, gpus.clone());
+                state.machine = found;
+                state.gpus = gpus.clone();
             }
         })?;
         Ok(checks)
@@ -67,7 +74,8 @@ impl Checks {
         if leader_unix_ms == 0 {
             return;
         }
-        let clamped = leader_unix_ms.clamp(sent_unix_ms.min(now_unix_ms), now_unix_ms.max(sent_unix_ms));
+        let clamped =
+            leader_unix_ms.clamp(sent_unix_ms.min(now_unix_ms), now_unix_ms.max(sent_unix_ms));
         let number = |time: u64| i64::try_from(time).unwrap_or(i64::MAX);
         self.state.lock().skew_ms = number(leader_unix_ms) - number(clamped);
     }
@@ -85,15 +93,22 @@ impl Checks {
     pub(crate) fn problem(&self, logger: &Logger) -> String {
         let mut state = self.state.lock();
         let skew_ms = state.skew_ms.unsigned_abs();
-        let clock =
-            (skew_ms > CLOCK_SKEW_MS_MAX).then(|| format!("its clock differs from the leader's by {skew_ms} ms"));
+        let clock = (skew_ms > CLOCK_SKEW_MS_MAX)
+            .then(|| format!("its clock differs from the leader's by {skew_ms} ms"));
         let leaving = state.leaving.then(|| "it is draining".to_owned());
-        let found: Vec<String> = [leaving, state.machine.clone(), clock].into_iter().flatten().collect();
+        let found: Vec<String> =
+            [leaving, state.machine.clone(), clock].into_iter().flatten().collect();
         let problem = one_line(&found.join("; "));
         if problem != state.reported {
             match problem.as_str() {
                 "" => info!(logger, "this machine is healthy again"),
-                _ => warn!(logger, "this machine is unhealthy and accepts no new tasks"; "problem" => &problem),
+                _ => {
+                    warn!(
+                        logger,
+                        "this machine is unhealthy and accepts no new tasks";
+                        "problem" => &problem
+                    )
+                }
             }
             state.reported.clone_from(&problem);
         }
@@ -116,7 +131,8 @@ fn detect(config: &WorkerConfig, gpus: &mut Vec<Gpu>) -> Option<String> {
 }
 
 fn check_disk(dir: &Path) -> Result<(), Unhealthy> {
-    let stats = statvfs(dir).map_err(|error| Unhealthy(format!("failed to read its free disk space: {error}")))?;
+    let stats = statvfs(dir)
+        .map_err(|error| Unhealthy(format!("failed to read its free disk space: {error}")))?;
     let free = stats.f_bavail.saturating_mul(stats.f_frsize);
     if free < DISK_FREE_BYTES_MIN {
         return Err(Unhealthy(format!(
@@ -134,7 +150,8 @@ fn check_writable(dir: &Path) -> Result<(), Unhealthy> {
     written.map_err(|error| Unhealthy(format!("its folder cannot be written: {error}")))
 }
 
-/// Adds GPUs that have appeared, and fails if one has disappeared because a driver or a device failed.
+/// Adds GPUs that have appeared, and fails if one has disappeared because a driver or a device
+/// failed.
 fn check_gpus(config: &WorkerConfig, known: &mut Vec<Gpu>) -> Result<(), Unhealthy> {
     if !config.gpus_are_real {
         return Ok(());
@@ -164,13 +181,18 @@ mod tests {
         let config = WorkerConfig::new("n", folder.path(), "/s");
         assert_eq!(detect(&config, &mut Vec::new()), None);
         let config = WorkerConfig::new("n", "/nowhere", "/s");
-        assert!(detect(&config, &mut Vec::new()).expect("a problem").contains("its folder cannot be written"));
+        assert!(
+            detect(&config, &mut Vec::new())
+                .expect("a problem")
+                .contains("its folder cannot be written")
+        );
     }
 
     #[test]
     fn the_clock_check_allows_for_the_time_of_the_heartbeat() {
         let folder = tempfile::tempdir().expect("a folder");
-        let checks = Checks::start(&WorkerConfig::new("n", folder.path(), "/s"), TaskTable::new()).expect("a thread");
+        let checks = Checks::start(&WorkerConfig::new("n", folder.path(), "/s"), TaskTable::new())
+            .expect("a thread");
         let logger = Logger::root(slog::Discard, slog::o!());
         checks.on_leader_time(100_000, 130_000, 101_000);
         assert_eq!(checks.problem(&logger), "");

@@ -14,7 +14,8 @@ use crate::limits::INTERPRETER_PROBE_MS;
 use crate::process::output::one_line;
 
 /// Modules that `train` tasks need: the package raftgrid and its dependencies.
-pub(crate) const PACKAGES: [&str; 5] = ["raftgrid", "numpy", "grpc", "google.protobuf", "safetensors"];
+pub(crate) const PACKAGES: [&str; 5] =
+    ["raftgrid", "numpy", "grpc", "google.protobuf", "safetensors"];
 
 /// Searches the modules without importing them, because importing takes a second.
 const SCRIPT: &str = "\
@@ -72,7 +73,11 @@ pub struct UnusablePython(String);
 /// Checks the configured interpreter and stores which task types it can't run. Fails only if the
 /// user chose the interpreter and it can't be used; `chosen` is the name of that flag. Without a
 /// usable default interpreter, the worker starts and accepts only tasks that don't need Python.
-pub fn look_at_python(config: &mut WorkerConfig, chosen: Option<&str>, logger: &Logger) -> Result<(), UnusablePython> {
+pub fn look_at_python(
+    config: &mut WorkerConfig,
+    chosen: Option<&str>,
+    logger: &Logger,
+) -> Result<(), UnusablePython> {
     let command = task_user::command(config.task_user.as_ref(), &config.python);
     let found = Interpreter::probe_with(command, &config.python_path);
     config.unable = found.unable();
@@ -84,11 +89,17 @@ pub fn look_at_python(config: &mut WorkerConfig, chosen: Option<&str>, logger: &
         (Interpreter::Ready, _) => {}
         (Interpreter::Unusable(cause), Some(flag)) => {
             return Err(UnusablePython(format!(
-                "failed to use the interpreter {python}: {cause}; try: {flag} FILE, a Python with the package raftgrid"
+                "failed to use the interpreter {python}: {cause}; try: {flag} FILE, a Python \
+                 with the package raftgrid"
             )));
         }
         (Interpreter::Unusable(cause), None) => {
-            warn!(logger, "no usable python; this node accepts no python, eval or train tasks"; "python" => python, "cause" => cause);
+            warn!(
+                logger,
+                "no usable python; this node accepts no python, eval or train tasks";
+                "python" => python,
+                "cause" => cause
+            );
         }
         (Interpreter::Lacks(missing), _) => {
             warn!(logger, "python packages are missing; this node accepts no train tasks";
@@ -100,7 +111,8 @@ pub fn look_at_python(config: &mut WorkerConfig, chosen: Option<&str>, logger: &
 
 /// Returns where the package raftgrid is.
 fn package_folder(config: &WorkerConfig) -> Option<PathBuf> {
-    let script = "import importlib.util as u, sys; sys.path[0:1] = sys.argv[1].split(':') if sys.argv[1] else []; \
+    let script = "import importlib.util as u, sys; sys.path[0:1] = sys.argv[1].split(':') if \
+                  sys.argv[1] else []; \
                   print(*u.find_spec('raftgrid').submodule_search_locations)";
     let mut command = task_user::command(config.task_user.as_ref(), &config.python);
     command.args(["-B", "-c", script, &config.python_path]);
@@ -110,7 +122,9 @@ fn package_folder(config: &WorkerConfig) -> Option<PathBuf> {
 /// Whether a Python program failed because one of `PACKAGES` is missing. Then the node is at fault,
 /// not the script.
 pub(crate) fn lacks_package(reason: &str) -> bool {
-    let Some((_, rest)) = reason.split_once("ModuleNotFoundError: No module named '") else { return false };
+    let Some((_, rest)) = reason.split_once("ModuleNotFoundError: No module named '") else {
+        return false;
+    };
     let Some((module, _)) = rest.split_once('\'') else { return false };
     PACKAGES.iter().any(|package| {
         let top = package.split('.').next().unwrap_or(package);
@@ -119,11 +133,17 @@ pub(crate) fn lacks_package(reason: &str) -> bool {
 }
 
 fn ask(mut command: Command, python_path: &str) -> Result<Vec<String>, ProbeError> {
-    command.args(["-c", SCRIPT]).args(PACKAGES).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+        .args(["-c", SCRIPT])
+        .args(PACKAGES)
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
     // `--check-config` must not write files.
     command.env("PYTHONDONTWRITEBYTECODE", "1");
     let inherited = std::env::var("PYTHONPATH").unwrap_or_default();
-    let path: Vec<&str> = [python_path, &inherited].into_iter().filter(|part| !part.is_empty()).collect();
+    let path: Vec<&str> =
+        [python_path, &inherited].into_iter().filter(|part| !part.is_empty()).collect();
     if !path.is_empty() {
         command.env("PYTHONPATH", path.join(":"));
     }
@@ -133,7 +153,8 @@ fn ask(mut command: Command, python_path: &str) -> Result<Vec<String>, ProbeErro
     })?;
     let status = probe::wait(&mut child, INTERPRETER_PROBE_MS)?;
     // Both outputs are short and fit into the pipes, so the process didn't block on them.
-    let (mut stdout, mut stderr) = (String::new(), Vec::new());
+    let mut stdout = String::new();
+    let mut stderr = Vec::new();
     child.stdout.take().map(|mut pipe| pipe.read_to_string(&mut stdout));
     child.stderr.take().map(|mut pipe| pipe.read_to_end(&mut stderr));
     if !status.success() {
@@ -167,20 +188,30 @@ mod tests {
         ];
         for (python, why) in cases {
             let found = Interpreter::probe(&python, "");
-            assert!(matches!(&found, Interpreter::Unusable(cause) if cause.contains(why)), "{found:?}");
+            assert!(
+                matches!(&found, Interpreter::Unusable(cause) if cause.contains(why)),
+                "{found:?}"
+            );
             assert_eq!(found.unable(), ["python", "eval", "train"]);
         }
         let found = Interpreter::probe(&program(&folder, "#!/bin/sh\necho hello\n"), "");
-        assert!(matches!(&found, Interpreter::Unusable(cause) if cause.contains("not a Python")), "{found:?}");
+        assert!(
+            matches!(&found, Interpreter::Unusable(cause) if cause.contains("not a Python")),
+            "{found:?}"
+        );
     }
 
     #[test]
     fn missing_packages_are_named_and_rule_out_train_tasks() {
         let folder = tempfile::tempdir().expect("a folder");
-        let found = Interpreter::probe(&program(&folder, "#!/bin/sh\necho missing raftgrid numpy\n"), "");
+        let found =
+            Interpreter::probe(&program(&folder, "#!/bin/sh\necho missing raftgrid numpy\n"), "");
         assert_eq!(found, Interpreter::Lacks(vec!["raftgrid".to_owned(), "numpy".to_owned()]));
         assert_eq!(found.unable(), ["train"]);
-        assert_eq!(Interpreter::probe(&program(&folder, "#!/bin/sh\necho missing\n"), ""), Interpreter::Ready);
+        assert_eq!(
+            Interpreter::probe(&program(&folder, "#!/bin/sh\necho missing\n"), ""),
+            Interpreter::Ready
+        );
     }
 
     #[test]
@@ -193,7 +224,10 @@ mod tests {
             std::fs::write(path.join("__init__.py"), "").expect("writable");
         }
         std::fs::write(folder.path().join("google/__init__.py"), "").expect("writable");
-        assert_eq!(Interpreter::probe("python3", &folder.path().display().to_string()), Interpreter::Ready);
+        assert_eq!(
+            Interpreter::probe("python3", &folder.path().display().to_string()),
+            Interpreter::Ready
+        );
     }
 
     #[test]

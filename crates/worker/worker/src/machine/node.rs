@@ -11,7 +11,9 @@ use crate::config::WorkerConfig;
 pub(crate) fn describe(config: &WorkerConfig, gpus: &[super::gpus::Gpu]) -> Node {
     let mut capacity = Resources::new();
     capacity.set_cpu_milli(offer::cpu_milli(config.cpu_milli));
-    capacity.set_memory_bytes(memory().map_or(0, |(total, _)| offer::memory_bytes(config.memory_bytes, total)));
+    capacity.set_memory_bytes(
+        memory().map_or(0, |(total, _)| offer::memory_bytes(config.memory_bytes, total)),
+    );
     capacity.set_slots(config.slots_or_cores());
     capacity.set_gpus(u32::try_from(gpus.len()).unwrap_or(u32::MAX));
     let mut node = Node::new();
@@ -32,7 +34,12 @@ pub(crate) fn describe(config: &WorkerConfig, gpus: &[super::gpus::Gpu]) -> Node
 }
 
 fn gpu(gpu: &super::gpus::Gpu) -> Gpu {
-    Gpu { id: gpu.id.clone(), model: gpu.model.clone(), memory_bytes: gpu.memory_bytes, ..Gpu::default() }
+    Gpu {
+        id: gpu.id.clone(),
+        model: gpu.model.clone(),
+        memory_bytes: gpu.memory_bytes,
+        ..Gpu::default()
+    }
 }
 
 /// The configured labels, plus `arch` and `os` unless the configuration sets them.
@@ -54,7 +61,12 @@ fn memory() -> Option<(u64, u64)> {
 fn parse_meminfo(meminfo: &str) -> Option<(u64, u64)> {
     let field = |name: &str| -> Option<u64> {
         let rest = meminfo.lines().find_map(|line| line.strip_prefix(name))?;
-        rest.trim_start_matches(':').split_ascii_whitespace().next()?.parse::<u64>().ok().map(|kib| kib * 1024)
+        rest.trim_start_matches(':')
+            .split_ascii_whitespace()
+            .next()?
+            .parse::<u64>()
+            .ok()
+            .map(|kib| kib * 1024)
     };
     Some((field("MemTotal")?, field("MemAvailable")?))
 }
@@ -62,7 +74,8 @@ fn parse_meminfo(meminfo: &str) -> Option<(u64, u64)> {
 /// Returns (busy, total) clock ticks of all cores since boot.
 fn parse_cpu_ticks(stat: &str) -> Option<(u64, u64)> {
     let line = stat.lines().next()?.strip_prefix("cpu ")?;
-    let ticks: Vec<u64> = line.split_ascii_whitespace().take(8).map_while(|word| word.parse().ok()).collect();
+    let ticks: Vec<u64> =
+        line.split_ascii_whitespace().take(8).map_while(|word| word.parse().ok()).collect();
     let all = ticks.iter().sum::<u64>();
     let idle = ticks.get(3)? + ticks.get(4)?;
     Some((all - idle, all))
@@ -78,12 +91,16 @@ impl Usage {
     /// Returns the share of CPU used since the last call and the share of memory in use. Both are 0
     /// to 1, and 0 if they can't be read.
     pub(crate) fn now(&mut self) -> (f64, f64) {
-        let ticks =
-            std::fs::read_to_string("/proc/stat").ok().and_then(|stat| parse_cpu_ticks(&stat)).unwrap_or(self.last);
-        let (busy, all) = (ticks.0.saturating_sub(self.last.0), ticks.1.saturating_sub(self.last.1));
+        let ticks = std::fs::read_to_string("/proc/stat")
+            .ok()
+            .and_then(|stat| parse_cpu_ticks(&stat))
+            .unwrap_or(self.last);
+        let busy = ticks.0.saturating_sub(self.last.0);
+        let all = ticks.1.saturating_sub(self.last.1);
         self.last = ticks;
         let processor = if all == 0 { 0.0 } else { (busy as f64 / all as f64).clamp(0.0, 1.0) };
-        let memory = memory().map_or(0.0, |(total, available)| 1.0 - available as f64 / total.max(1) as f64);
+        let memory =
+            memory().map_or(0.0, |(total, available)| 1.0 - available as f64 / total.max(1) as f64);
         (processor, memory.clamp(0.0, 1.0))
     }
 }
@@ -96,10 +113,16 @@ mod tests {
     fn the_description_has_gpus_and_labels() {
         let mut config = WorkerConfig::new("n", "/d", "/s");
         config.gpus = crate::machine::gpus::simulated(2, "H100", 80 << 30).expect("a few");
-        config.labels.push(Label { key: "os".to_owned(), value: "mine".to_owned(), ..Label::default() });
+        config.labels.push(Label {
+            key: "os".to_owned(),
+            value: "mine".to_owned(),
+            ..Label::default()
+        });
         let node = describe(&config, &config.gpus);
         assert_eq!((node.get_capacity().get_gpus(), node.get_gpus()[1].get_model()), (2, "H100"));
-        let label = |key: &str| node.get_labels().iter().find(|it| it.get_key() == key).map(|it| it.get_value());
+        let label = |key: &str| {
+            node.get_labels().iter().find(|it| it.get_key() == key).map(|it| it.get_value())
+        };
         assert_eq!((label("arch"), label("os")), (Some(std::env::consts::ARCH), Some("mine")));
     }
 

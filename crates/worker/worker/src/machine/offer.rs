@@ -1,5 +1,5 @@
-//! The cores and the memory that the worker was given: the least of what the machine, its cgroups, its
-//! affinity, Slurm and its own flags allow.
+//! The cores and the memory that the worker was given: the least of what the machine, its cgroups,
+//! its affinity, Slurm and its own flags allow.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,8 +20,11 @@ pub(crate) fn affinity() -> u64 {
 
 /// `most` is the worker's own setting.
 pub(crate) fn memory_bytes(most: Option<u64>, of_machine: u64) -> u64 {
-    let per_core = of_slurm("SLURM_MEM_PER_CPU").zip(of_slurm("SLURM_CPUS_ON_NODE")).map(|(mib, cores)| mib * cores);
-    let of_slurm = of_slurm("SLURM_MEM_PER_NODE").or(per_core).map(|mib| mib.saturating_mul(1 << 20));
+    let per_core = of_slurm("SLURM_MEM_PER_CPU")
+        .zip(of_slurm("SLURM_CPUS_ON_NODE"))
+        .map(|(mib, cores)| mib * cores);
+    let of_slurm =
+        of_slurm("SLURM_MEM_PER_NODE").or(per_core).map(|mib| mib.saturating_mul(1 << 20));
     let of_cgroups = cgroup_memory_bytes(Path::new(ROOT), &own_cgroups());
     [most, of_cgroups, of_slurm].into_iter().flatten().fold(of_machine, u64::min)
 }
@@ -35,8 +38,8 @@ fn own_cgroups() -> String {
     fs::read_to_string("/proc/self/cgroup").unwrap_or_default()
 }
 
-/// Returns the folders of the cgroups that limit this process, in version 1 and 2. `own` is the content
-/// of /proc/self/cgroup.
+/// Returns the folders of the cgroups that limit this process, in version 1 and 2. `own` is the
+/// content of /proc/self/cgroup.
 fn folders(root: &Path, own: &str, controller: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for line in own.lines() {
@@ -46,7 +49,9 @@ fn folders(root: &Path, own: &str, controller: &str) -> Vec<PathBuf> {
             _ if controllers.split(',').any(|name| name == controller) => root.join(controller),
             _ => continue,
         };
-        found.extend(Path::new(path.trim_start_matches('/')).ancestors().map(|path| mount.join(path)));
+        found.extend(
+            Path::new(path.trim_start_matches('/')).ancestors().map(|path| mount.join(path)),
+        );
     }
     found
 }
@@ -58,14 +63,16 @@ fn numbers(folder: &Path, name: &str) -> Vec<u64> {
 }
 
 fn cgroup_memory_bytes(root: &Path, own: &str) -> Option<u64> {
-    let limits =
-        |folder: &PathBuf| ["memory.max", "memory.high", "memory.limit_in_bytes"].map(|it| numbers(folder, it));
+    let limits = |folder: &PathBuf| {
+        ["memory.max", "memory.high", "memory.limit_in_bytes"].map(|it| numbers(folder, it))
+    };
     folders(root, own, "memory").iter().flat_map(limits).flatten().min()
 }
 
 fn cgroup_cpu_milli(root: &Path, own: &str) -> Option<u64> {
     let limit = |folder: &PathBuf| {
-        let files = ["cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us"].map(|name| numbers(folder, name));
+        let files =
+            ["cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us"].map(|name| numbers(folder, name));
         let [quota, period] = files.concat()[..] else { return None };
         quota.saturating_mul(1_000).checked_div(period)
     };
@@ -102,6 +109,9 @@ mod tests {
             ("cpu/cpu.cfs_quota_us", "-1\n"),
             ("cpu/cpu.cfs_period_us", "100000\n"),
         ];
-        assert_eq!(limits("4:memory:/docker/1\n3:cpu,cpuacct:/docker/1\n", &version_1), (None, Some(8_192)));
+        assert_eq!(
+            limits("4:memory:/docker/1\n3:cpu,cpuacct:/docker/1\n", &version_1),
+            (None, Some(8_192))
+        );
     }
 }

@@ -29,7 +29,8 @@ pub(crate) fn output_of(mut command: Command, limit_ms: u64) -> Result<String, P
         _ => failed(error),
     })?;
     let status = wait(&mut child, limit_ms)?;
-    let (stdout, stderr) = (drain(child.stdout.take()).map_err(failed)?, drain(child.stderr.take()).map_err(failed)?);
+    let stdout = drain(child.stdout.take()).map_err(failed)?;
+    let stderr = drain(child.stderr.take()).map_err(failed)?;
     let text = String::from_utf8_lossy(&stdout).into_owned();
     if !status.success() {
         let errors = String::from_utf8_lossy(&stderr).into_owned();
@@ -75,7 +76,9 @@ mod tests {
     fn a_process_that_keeps_the_pipe_open_does_not_delay_the_answer() {
         let folder = tempfile::tempdir().expect("a folder");
         let mut shell = Command::new("sh");
-        shell.args(["-c", r#"while [ -d "$0" ]; do sleep 0.1; done & echo answer"#]).arg(folder.path());
+        shell
+            .args(["-c", r#"while [ -d "$0" ]; do sleep 0.1; done & echo answer"#])
+            .arg(folder.path());
         assert_eq!(output_of(shell, 60_000), Ok("answer\n".to_owned()));
     }
 }

@@ -53,10 +53,12 @@ impl TaskUser {
     /// Returns `None` if the machine has no such account.
     pub(crate) fn look_up(name: &str) -> Result<Option<Self>, TaskUserError> {
         // Unlike /etc/passwd, it also knows the users of LDAP and systemd.
-        // Its exit code 2 means that there is no such user. Any other failure must not look like that.
+        // Its exit code 2 means that there is no such user. Any other failure must not look like
+        // that.
         let mut getent = Command::new("/bin/sh");
         getent.args(["-c", r#"getent passwd -- "$0" || [ $? = 2 ]"#, name]);
-        let line = probe::output_of(getent, USER_PROBE_MS).map_err(|error| TaskUserError::LookUp(error.to_string()))?;
+        let line = probe::output_of(getent, USER_PROBE_MS)
+            .map_err(|error| TaskUserError::LookUp(error.to_string()))?;
         match Self::parse(&line) {
             Some(user) if user.uid == 0 || user.gid == 0 => Err(TaskUserError::Privileged),
             found => Ok(found),
@@ -87,8 +89,11 @@ impl TaskUser {
         let mut shell = command(Some(self), "/bin/sh");
         shell.args(["-c", ":"]).current_dir(folder);
         probe::output_of(shell, USER_PROBE_MS).map(drop).map_err(|error| {
-            let (name, folder) = (&self.name, folder.display());
-            io::Error::other(format!("user {name} can't enter {folder}: {error}; check the folders above it"))
+            let name = &self.name;
+            let folder = folder.display();
+            io::Error::other(format!(
+                "user {name} can't enter {folder}: {error}; check the folders above it"
+            ))
         })
     }
 
@@ -126,7 +131,10 @@ impl TaskUser {
             lchown(&path, Some(0), Some(self.gid))?;
             if !found.is_symlink() {
                 let is_executable = found.is_dir() || found.mode() & 0o100 != 0;
-                fs::set_permissions(&path, Permissions::from_mode(if is_executable { 0o750 } else { 0o640 }))?;
+                fs::set_permissions(
+                    &path,
+                    Permissions::from_mode(if is_executable { 0o750 } else { 0o640 }),
+                )?;
             }
             if found.is_dir() {
                 for entry in fs::read_dir(&path)? {
@@ -202,7 +210,9 @@ mod tests {
     #[test]
     fn a_frozen_folder_belongs_to_root_and_its_links_are_not_followed() {
         if !geteuid().is_root() {
-            assert!(TaskUser::find("nobody").expect_err("not root").to_string().contains("only root"));
+            assert!(
+                TaskUser::find("nobody").expect_err("not root").to_string().contains("only root")
+            );
             eprintln!("skipped: it needs root");
             return;
         }
@@ -217,10 +227,15 @@ mod tests {
             fs::set_permissions(path(name), Permissions::from_mode(mode)).expect("ours");
         }
         symlink(path("secret"), path("env/link")).expect("writable");
-        let state = |name: &str| fs::metadata(path(name)).map(|it| (it.uid(), it.mode() & 0o7777)).expect("there");
+        let state = |name: &str| {
+            fs::metadata(path(name)).map(|it| (it.uid(), it.mode() & 0o7777)).expect("there")
+        };
         user.give(&path("env")).expect("root may");
         assert_eq!(["secret", "env/lib/tool"].map(state), [(0, 0o600), (user.uid, 0o777)]);
         user.freeze(&path("env")).expect("root may");
-        assert_eq!(["secret", "env/lib", "env/lib/tool"].map(state), [(0, 0o600), (0, 0o750), (0, 0o750)]);
+        assert_eq!(
+            ["secret", "env/lib", "env/lib/tool"].map(state),
+            [(0, 0o600), (0, 0o750), (0, 0o750)]
+        );
     }
 }

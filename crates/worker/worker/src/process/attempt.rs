@@ -52,14 +52,22 @@ pub(crate) fn run(shared: &Shared, lease: &LeaseId, task: &Task, control: &Contr
             "" => "it was taken off its node".to_owned(),
             reason => one_line(reason),
         };
-        let line = format!("[raftgrid: the task starts again; attempt {} ended: {why}]\n", task.get_attempt() - 1);
+        let line = format!(
+            "[raftgrid: the task starts again; attempt {} ended: {why}]\n",
+            task.get_attempt() - 1
+        );
         attempt.log.append(line.as_bytes());
     }
     let mut exit = attempt.run().unwrap_or_else(SetupError::exit);
     if attempt.user.is_some() {
         // The folder stays for a while, and later tasks of the group have the same user.
         if let Err(error) = task_user::close(&folder) {
-            warn!(shared.logger, "failed to close a folder to tasks"; "folder" => %folder.display(), "error" => %error);
+            warn!(
+                shared.logger,
+                "failed to close a folder to tasks";
+                "folder" => %folder.display(),
+                "error" => %error
+            );
         }
     }
     exit.log_artifact = attempt.keep_log();
@@ -109,11 +117,25 @@ impl<'a> Attempt<'a> {
         if let Some(user) = &user {
             user.let_through(folder).map_err(os_error("make a folder"))?;
         }
-        let log = Arc::new(AttemptLog::create(&folder.join("log")).map_err(os_error("open the log"))?);
-        let (tag, redaction) = (Tag::random(), Redaction::default());
-        let attempt = Self { shared, lease, task, control, folder, user, tag, log, redaction, keep_note: false };
+        let log =
+            Arc::new(AttemptLog::create(&folder.join("log")).map_err(os_error("open the log"))?);
+        let tag = Tag::random();
+        let redaction = Redaction::default();
+        let attempt = Self {
+            shared,
+            lease,
+            task,
+            control,
+            folder,
+            user,
+            tag,
+            log,
+            redaction,
+            keep_note: false,
+        };
         let note = Note { tag, worker: shared.generation };
-        orphans::write(&shared.notes_folder, &lease.file_name(), note).map_err(os_error("note the process"))?;
+        orphans::write(&shared.notes_folder, &lease.file_name(), note)
+            .map_err(os_error("note the process"))?;
         shared.shipper.add(lease.clone(), attempt.log.clone());
         Ok(attempt)
     }
@@ -124,10 +146,25 @@ impl<'a> Attempt<'a> {
         let mut gpus = shared.gpus.take(&task.gpu_ids, &|| control.stopped())?;
         let secrets = self.fetch_secrets()?;
         self.redaction = Redaction::new(secrets.values());
-        let (user, cache) = (self.user.clone(), shared.cache(group_of(task.get_principal())));
-        let home = Home::make(shared.home(lease), cache, shared.control_plane.access_file(lease), user.as_ref());
+        let user = self.user.clone();
+        let cache = shared.cache(group_of(task.get_principal()));
+        let home = Home::make(
+            shared.home(lease),
+            cache,
+            shared.control_plane.access_file(lease),
+            user.as_ref(),
+        );
         let home = home.map_err(os_error("make a home folder"))?;
-        let stage = Stage { shared, lease, task, control, folder, home: &home, user: user.as_ref(), secrets: &secrets };
+        let stage = Stage {
+            shared,
+            lease,
+            task,
+            control,
+            folder,
+            home: &home,
+            user: user.as_ref(),
+            secrets: &secrets,
+        };
         let staged = stage.prepare(&mut |helper| self.run_helper(helper, &home, &secrets))?;
         let files = TaskFiles { folder, uid: user.as_ref().map(|user| user.uid) };
         let leftovers = Leftovers::before_start(&files, &staged.folder);
@@ -151,9 +188,17 @@ impl<'a> Attempt<'a> {
     }
 
     /// Stores the outputs. A program that has succeeded fails without them.
-    fn finish(&self, exit: &mut Exit, staged: &Staged, files: &TaskFiles<'_>, leftovers: &Leftovers) {
-        let (spec, has_succeeded) = (self.task.get_spec(), exit.code == 0);
-        exit.complete = !self.control.stopped() && !self.shared.config.is_signalled.load(Ordering::SeqCst);
+    fn finish(
+        &self,
+        exit: &mut Exit,
+        staged: &Staged,
+        files: &TaskFiles<'_>,
+        leftovers: &Leftovers,
+    ) {
+        let spec = self.task.get_spec();
+        let has_succeeded = exit.code == 0;
+        exit.complete =
+            !self.control.stopped() && !self.shared.config.is_signalled.load(Ordering::SeqCst);
         let outputs = Outputs {
             control_plane: &self.shared.control_plane,
             lease: self.lease,
@@ -176,11 +221,17 @@ impl<'a> Attempt<'a> {
         }
         let changed = staged.inputs.iter().find(|input| input.was_changed());
         let changed = changed.map(|input| {
-            SetupError::new(1, format!("a task has changed the input {}; copy it to change it", input.name()))
+            SetupError::new(
+                1,
+                format!("a task has changed the input {}; copy it to change it", input.name()),
+            )
         });
-        if let Some(error) = stored.map(|missing| exit.missing_outputs = missing).err().or(changed) {
+        if let Some(error) = stored.map(|missing| exit.missing_outputs = missing).err().or(changed)
+        {
             *exit = Exit { complete: exit.complete && !self.control.stopped(), ..error.exit() };
-        } else if let Some(line) = leftovers.describe(files, &staged.folder, &staged.context.outputs) {
+        } else if let Some(line) =
+            leftovers.describe(files, &staged.folder, &staged.context.outputs)
+        {
             self.log.append(self.redaction.apply(&line).as_bytes());
         }
     }
@@ -200,30 +251,63 @@ impl<'a> Attempt<'a> {
             variables.extend(self.shared.variables(home, user).into_iter().chain(secrets.clone()));
         }
         let program = Program::Exec(helper.argv);
-        let mut command = self.command(&program, &Confinement::default().with_user(user), &variables, helper.folder);
+        let mut command = self.command(
+            &program,
+            &Confinement::default().with_user(user),
+            &variables,
+            helper.folder,
+        );
         command.stdin(Stdio::null());
         let supervisor = Supervisor { logs_stdout: false, ..self.supervisor() };
-        let ended = supervisor.wait(self.control.start(command)?).map_err(os_error("wait for a program"))?;
+        let ended = supervisor
+            .wait(self.control.start(command)?)
+            .map_err(os_error("wait for a program"))?;
         Ok(match ended.code() {
             0 => Ok(ended.stdout),
-            code => Err(Failed { code, reason: failure_reason(ended.reason, ended.status.signal(), code) }),
+            code => Err(Failed {
+                code,
+                reason: failure_reason(ended.reason, ended.status.signal(), code),
+            }),
         })
     }
 
     fn supervisor(&self) -> Supervisor<'_> {
         let Self { control, tag, ref log, ref redaction, .. } = *self;
         let is_signalled = &self.shared.config.is_signalled;
-        Supervisor { control, tag, log, redaction, is_signalled, logs_stdout: true, memory_limit: None, meter: None }
+        Supervisor {
+            control,
+            tag,
+            log,
+            redaction,
+            is_signalled,
+            logs_stdout: true,
+            memory_limit: None,
+            meter: None,
+        }
     }
 
     /// Returns the command that starts a program through the shim.
-    fn command(&self, program: &Program, confinement: &Confinement, variables: &Variables, folder: &Path) -> Command {
+    fn command(
+        &self,
+        program: &Program,
+        confinement: &Confinement,
+        variables: &Variables,
+        folder: &Path,
+    ) -> Command {
         let mut command = Command::new(&self.shared.config.shim);
-        command.args(["run-task", "--parent", &std::process::id().to_string(), "--tag", &self.tag.to_string()]);
+        command.args([
+            "run-task",
+            "--parent",
+            &std::process::id().to_string(),
+            "--tag",
+            &self.tag.to_string(),
+        ]);
         command.args(confinement.words());
         match program {
             Program::Exec(argv) => command.arg("exec").arg("--").args(argv),
-            Program::Matmul { n, seed } => command.arg("matmul").arg(n.to_string()).arg(seed.to_string()),
+            Program::Matmul { n, seed } => {
+                command.arg("matmul").arg(n.to_string()).arg(seed.to_string())
+            }
         };
         command.env_clear().envs(for_shim(variables)).current_dir(folder);
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
@@ -233,16 +317,21 @@ impl<'a> Attempt<'a> {
     fn start_and_wait(&mut self, staged: &Staged) -> Result<Exit, SetupError> {
         let limits = self.task.get_spec().get_limits();
         // podman moves the processes into a cgroup of its own.
-        let cgroup = if staged.is_privileged() { None } else { self.shared.cgroup(self.lease, limits) };
+        let cgroup =
+            if staged.is_privileged() { None } else { self.shared.cgroup(self.lease, limits) };
         let user = self.user.as_ref().filter(|_| !staged.is_privileged());
-        let confinement = Confinement::from_limits(limits, cgroup.as_ref().map(Cgroup::folder)).with_user(user);
+        let confinement =
+            Confinement::from_limits(limits, cgroup.as_ref().map(Cgroup::folder)).with_user(user);
         if let Program::Exec(argv) = &staged.program {
             let path = staged.variables.get("PATH").map_or("/bin:/usr/bin", String::as_str);
-            if let Err(error) = program::check(argv.first().map_or("", String::as_str), path, &staged.folder) {
+            if let Err(error) =
+                program::check(argv.first().map_or("", String::as_str), path, &staged.folder)
+            {
                 return Ok(Exit { result_data: command_result(error.code, ""), ..error.exit() });
             }
         }
-        let mut command = self.command(&staged.program, &confinement, &staged.variables, &staged.folder);
+        let mut command =
+            self.command(&staged.program, &confinement, &staged.variables, &staged.folder);
         command.stdin(self.stdin(staged).map_err(os_error("prepare the process"))?);
         if let Some(user) = &self.user {
             // From here on, the worker writes no file by its path in this folder.
@@ -252,13 +341,23 @@ impl<'a> Attempt<'a> {
         let child = self.control.start(command)?;
         reach(Point::ProcessStarted);
         let memory_limit = Some(limits.memory_bytes).filter(|bytes| *bytes > 0 && cgroup.is_none());
-        let ended = Supervisor { memory_limit, meter: Some(&staged.context.meter), ..self.supervisor() }.wait(child);
+        let ended =
+            Supervisor { memory_limit, meter: Some(&staged.context.meter), ..self.supervisor() }
+                .wait(child);
         let ended = ended.map_err(os_error("wait for the process"))?;
         self.keep_note = !ended.all_dead;
         let oom_kills = cgroup.as_ref().map_or(0, Cgroup::oom_kills);
         let limit = match ended.memory_used {
-            Some(used) => Some(format!("over its memory limit of {} bytes: it used {used}", limits.memory_bytes)),
-            None => exceeded_limit(limits, oom_kills, ended.status.signal(), ended.reason.as_deref().unwrap_or("")),
+            Some(used) => Some(format!(
+                "over its memory limit of {} bytes: it used {used}",
+                limits.memory_bytes
+            )),
+            None => exceeded_limit(
+                limits,
+                oom_kills,
+                ended.status.signal(),
+                ended.reason.as_deref().unwrap_or(""),
+            ),
         };
         Ok(self.exit_of(staged, ended, limit))
     }
@@ -273,11 +372,14 @@ impl<'a> Attempt<'a> {
 
     /// `limit` is the one that the task exceeded, as a reason.
     fn exit_of(&self, staged: &Staged, ended: Ended, limit: Option<String>) -> Exit {
-        let (code, Ended { status, stdout, reason, .. }) = (ended.code(), ended);
+        let code = ended.code();
+        let Ended { status, stdout, reason, .. } = ended;
         if code == 0 {
             let result_data = match staged.context.result() {
                 Some(result) => self.redaction.apply(&result),
-                None if matches!(staged.program, Program::Matmul { .. }) => stdout.trim().to_owned(),
+                None if matches!(staged.program, Program::Matmul { .. }) => {
+                    stdout.trim().to_owned()
+                }
                 None => command_result(code, &stdout),
             };
             return Exit { code, result_data, ..Exit::default() };
@@ -286,12 +388,22 @@ impl<'a> Attempt<'a> {
         let lacks_space = said.contains("No space left on device") && disk::is_short(self.folder);
         // A program may end with TRY_AGAIN each time, so its retries are limited. Those after a
         // failure of the worker with this code are not.
-        let node_failed = code == exit_code::TRY_AGAIN || lacks_space || (staged.is_python && lacks_package(said));
+        let node_failed = code == exit_code::TRY_AGAIN
+            || lacks_space
+            || (staged.is_python && lacks_package(said));
         let mut reason = limit.unwrap_or_else(|| failure_reason(reason, status.signal(), code));
         if code == exit_code::TRY_AGAIN {
-            reason = one_line(&format!("the program asked for another attempt with exit code {code}: {reason}"));
+            reason = one_line(&format!(
+                "the program asked for another attempt with exit code {code}: {reason}"
+            ));
         }
-        Exit { code, reason, result_data: command_result(code, &stdout), node_failed, ..Exit::default() }
+        Exit {
+            code,
+            reason,
+            result_data: command_result(code, &stdout),
+            node_failed,
+            ..Exit::default()
+        }
     }
 
     /// Stores the log where it outlives this worker. Returns its artifact id, or "" if it wasn't
@@ -303,7 +415,12 @@ impl<'a> Attempt<'a> {
         }
         let stored = control_plane_of(&self.shared.control_plane, self.lease).put_log(kept);
         stored.unwrap_or_else(|error| {
-            debug!(self.shared.logger, "failed to store a log"; "task_id" => &self.lease.task_id, "error" => %error);
+            debug!(
+                self.shared.logger,
+                "failed to store a log";
+                "task_id" => &self.lease.task_id,
+                "error" => %error
+            );
             String::new()
         })
     }

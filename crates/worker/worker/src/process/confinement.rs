@@ -1,7 +1,7 @@
 //! Resource limits of a task's processes, and the messages for tasks that exceed one.
 //!
-//! The memory limit applies to what all processes of an attempt have in use together. Its cgroup enforces
-//! it, or else `supervisor`.
+//! The memory limit applies to what all processes of an attempt have in use together. Its cgroup
+//! enforces it, or else `supervisor`.
 
 use std::fs;
 use std::io;
@@ -68,19 +68,23 @@ impl Confinement {
     /// Parses these arguments at the start of `words` and returns the rest. Returns `None` if they
     /// are malformed.
     pub fn parse<'a>(words: &'a [&'a str]) -> Option<(Self, &'a [&'a str])> {
-        let (mut confinement, mut words) = (Self::default(), words);
+        let mut confinement = Self::default();
+        let mut words = words;
         if let ["--cgroup", folder, rest @ ..] = words {
-            (confinement.cgroup, words) = (Some(PathBuf::from(folder)), rest);
+            confinement.cgroup = Some(PathBuf::from(folder));
+            words = rest;
         }
         if let ["--limits", numbers, rest @ ..] = words {
-            let numbers: Vec<u64> = numbers.split(',').map(str::parse).collect::<Result<_, _>>().ok()?;
+            let numbers: Vec<u64> =
+                numbers.split(',').map(str::parse).collect::<Result<_, _>>().ok()?;
             let [cpu_seconds, open_files, file_bytes] = numbers.try_into().ok()?;
             confinement = Self { cpu_seconds, open_files, file_bytes, ..confinement };
             words = rest;
         }
         if let ["--user", ids, rest @ ..] = words {
             let (uid, gid) = ids.split_once(':')?;
-            (confinement.user, words) = (Some((uid.parse().ok()?, gid.parse().ok()?)), rest);
+            confinement.user = Some((uid.parse().ok()?, gid.parse().ok()?));
+            words = rest;
         }
         Some((confinement, words))
     }
@@ -89,8 +93,9 @@ impl Confinement {
     pub(crate) fn apply(&self) -> io::Result<()> {
         if let Some(cgroup) = &self.cgroup {
             // 0 means the writing process.
-            fs::write(cgroup.join("cgroup.procs"), "0")
-                .map_err(|error| io::Error::other(format!("failed to enter the cgroup: {error}")))?;
+            fs::write(cgroup.join("cgroup.procs"), "0").map_err(|error| {
+                io::Error::other(format!("failed to enter the cgroup: {error}"))
+            })?;
         }
         let limits = [
             (Resource::Cpu, self.cpu_seconds, CPU_GRACE_S),
@@ -100,13 +105,16 @@ impl Confinement {
         for (resource, most, grace) in limits.into_iter().filter(|(_, most, _)| *most > 0) {
             // An unprivileged process can't exceed the existing hard limit.
             let ceiling = getrlimit(resource).maximum.unwrap_or(u64::MAX);
-            let (soft, hard) = (most.min(ceiling), most.saturating_add(grace).min(ceiling));
-            setrlimit(resource, Rlimit { current: Some(soft), maximum: Some(hard) })
-                .map_err(|error| io::Error::other(format!("failed to set the limit {resource:?}: {error}")))?;
+            let soft = most.min(ceiling);
+            let hard = most.saturating_add(grace).min(ceiling);
+            setrlimit(resource, Rlimit { current: Some(soft), maximum: Some(hard) }).map_err(
+                |error| io::Error::other(format!("failed to set the limit {resource:?}: {error}")),
+            )?;
         }
         if let Some((uid, gid)) = self.user {
-            task_user::switch_to(uid, gid)
-                .map_err(|error| io::Error::other(format!("failed to become user {uid}: {error}")))?;
+            task_user::switch_to(uid, gid).map_err(|error| {
+                io::Error::other(format!("failed to become user {uid}: {error}"))
+            })?;
         }
         Ok(())
     }
@@ -114,10 +122,17 @@ impl Confinement {
 
 /// Returns the reason for a failed task if it exceeded one of its limits. `said` is the reason that
 /// its process gave.
-pub(crate) fn exceeded_limit(limits: &Limits, oom_kills: u64, signal: Option<i32>, said: &str) -> Option<String> {
+pub(crate) fn exceeded_limit(
+    limits: &Limits,
+    oom_kills: u64,
+    signal: Option<i32>,
+    said: &str,
+) -> Option<String> {
     let memory = limits.get_memory_bytes();
     if oom_kills > 0 {
-        return Some(format!("over its memory limit of {memory} bytes: the kernel ended {oom_kills} of its processes"));
+        return Some(format!(
+            "over its memory limit of {memory} bytes: the kernel ended {oom_kills} of its processes"
+        ));
     }
     if limits.get_cpu_seconds() > 0 && signal == Some(Signal::XCPU.as_raw()) {
         return Some(format!("over its limit of {} s of processor time", limits.get_cpu_seconds()));
@@ -127,10 +142,16 @@ pub(crate) fn exceeded_limit(limits: &Limits, oom_kills: u64, signal: Option<i32
     }
     let any = |words: &[&str]| words.iter().any(|word| said.to_ascii_lowercase().contains(word));
     if limits.get_file_bytes() > 0 && any(&["file too large"]) {
-        return Some(one_line(&format!("over its limit of {} bytes of a file: {said}", limits.get_file_bytes())));
+        return Some(one_line(&format!(
+            "over its limit of {} bytes of a file: {said}",
+            limits.get_file_bytes()
+        )));
     }
     if limits.get_open_files() > 0 && any(&["too many open files"]) {
-        return Some(one_line(&format!("over its limit of {} open files: {said}", limits.get_open_files())));
+        return Some(one_line(&format!(
+            "over its limit of {} open files: {said}",
+            limits.get_open_files()
+        )));
     }
     None
 }
@@ -148,7 +169,9 @@ mod tests {
             file_bytes: 4,
             user: Some((5, 6)),
         };
-        for confinement in [Confinement::default(), all.clone(), Confinement { cgroup: None, ..all }] {
+        for confinement in
+            [Confinement::default(), all.clone(), Confinement { cgroup: None, ..all }]
+        {
             let mut words = confinement.words();
             words.push("exec".to_owned());
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
@@ -164,7 +187,8 @@ mod tests {
         assert_eq!(exceeded_limit(&limits, 0, Some(24), "MemoryError"), None);
         limits.set_memory_bytes(100);
         limits.set_cpu_seconds(3);
-        let said = |oom, signal, said| exceeded_limit(&limits, oom, signal, said).unwrap_or_default();
+        let said =
+            |oom, signal, said| exceeded_limit(&limits, oom, signal, said).unwrap_or_default();
         assert!(said(1, Some(9), "").starts_with("over its memory limit of 100 bytes"));
         assert_eq!(said(0, None, "torch.OutOfMemoryError: CUDA out of memory."), "");
         assert_eq!(said(0, Some(24), ""), "over its limit of 3 s of processor time");

@@ -1,10 +1,10 @@
 //! Runs a task in an image, with the machine's podman or apptainer.
 //!
-//! The container shares the network and the process ids of the machine, and inherits the attempt's tag.
-//! So the worker serves, measures, freezes and stops its processes like any others.
+//! The container shares the network and the process ids of the machine, and inherits the attempt's
+//! tag. So the worker serves, measures, freezes and stops its processes like any others.
 //!
-//! The engine never gets the task's variables. They could steer it, and it would show secrets. A shell in
-//! the container reads them from a file.
+//! The engine never gets the task's variables. They could steer it, and it would show secrets. A
+//! shell in the container reads them from a file.
 
 use std::fs;
 use std::io::{self, Write};
@@ -27,12 +27,12 @@ use crate::machine::task_user::TaskUser;
 pub(crate) const PACKAGE: &str = "/raftgrid/python/raftgrid";
 /// A second place of the attempt's home, so that its TMPDIR has a short path.
 pub(crate) const HOME: &str = "/raftgrid/home";
-/// Reads the variables, and runs the program. The engine ends the container with this shell. So after SIGTERM,
-/// it stops itself until `termination` sees that the other processes have ended.
+/// Reads the variables, and runs the program. The engine ends the container with this shell. So
+/// after SIGTERM, it stops itself until `termination` sees that the other processes have ended.
 pub(super) const FIRST_PROCESS: &str = r#". "$0" || exit; is_ending=; trap is_ending=1 TERM; (exec "$@"); code=$?; [ -z "$is_ending" ] || kill -STOP $$; exit $code"#;
 
-/// Downloads the image, and returns its name with the digest that it has for this job. If it is missing,
-/// the task waits without using up a retry.
+/// Downloads the image, and returns its name with the digest that it has for this job. If it is
+/// missing, the task waits without using up a retry.
 pub(crate) fn pull(
     engine: Engine,
     image: &str,
@@ -42,11 +42,15 @@ pub(crate) fn pull(
 ) -> Result<String, SetupError> {
     let key = format!("{}{image}", pins::IMAGE);
     let mut ask = |words: &[&str]| {
-        let answer = run(Helper { is_privileged: engine == Engine::Podman, ..Helper::new(folder, words) })?;
-        let missing = |why: String| SetupError::new(exit_code::TRY_AGAIN, format!("image {image} is missing: {why}"));
+        let answer =
+            run(Helper { is_privileged: engine == Engine::Podman, ..Helper::new(folder, words) })?;
+        let missing = |why: String| {
+            SetupError::new(exit_code::TRY_AGAIN, format!("image {image} is missing: {why}"))
+        };
         answer.map(|stdout| stdout.trim().to_owned()).map_err(|failed| missing(failed.reason))
     };
-    let (name, digest) = image.split_once('@').map_or((image, None), |(name, digest)| (name, Some(digest)));
+    let (name, digest) =
+        image.split_once('@').map_or((image, None), |(name, digest)| (name, Some(digest)));
     let exact = |digest: &str| format!("{}@{digest}", without_tag(name));
     let mut pinned = pin(&key, &digest.map(exact).unwrap_or_default())?;
     if pinned.is_empty() {
@@ -57,17 +61,29 @@ pub(crate) fn pull(
                 ask(&["podman", "image", "inspect", "--format", "{{.Digest}}", &id])?
             }
             // Apptainer can't tell a digest.
-            Engine::Apptainer => ask(&["skopeo", "inspect", "--no-tags", "--format", "{{.Digest}}", &source])?,
+            Engine::Apptainer => {
+                ask(&["skopeo", "inspect", "--no-tags", "--format", "{{.Digest}}", &source])?
+            }
         };
         pinned = pin(&key, &exact(&digest))?;
     }
-    // Another worker may have made the pin. It can choose only among the versions that the task allows.
+    // Another worker may have made the pin. It can choose only among the versions that the task
+    // allows.
     let pinned = exact(digest.or(pinned.rsplit('@').next()).unwrap_or_default());
     let source = format!("docker://{pinned}");
     match engine {
         Engine::Podman if ask(&["podman", "image", "exists", &pinned]).is_ok() => {}
         Engine::Podman => drop(ask(&["podman", "pull", "--quiet", &source])?),
-        Engine::Apptainer => drop(ask(&["apptainer", "--silent", "exec", "--contain", &source, "/bin/sh", "-c", ":"])?),
+        Engine::Apptainer => drop(ask(&[
+            "apptainer",
+            "--silent",
+            "exec",
+            "--contain",
+            &source,
+            "/bin/sh",
+            "-c",
+            ":",
+        ])?),
     }
     Ok(pinned)
 }
@@ -105,7 +121,8 @@ pub(crate) struct Container {
 }
 
 impl Container {
-    /// Returns the command that runs `program` in `folder`. `variables` is the file of `write_variables`.
+    /// Returns the command that runs `program` in `folder`. `variables` is the file of
+    /// `write_variables`.
     pub(crate) fn argv(
         &self,
         program: Vec<String>,
@@ -115,18 +132,31 @@ impl Container {
     ) -> Vec<String> {
         let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
         let mount = |it: &Mount| {
-            format!("{}:{}:{}", it.source.display(), it.target.display(), if it.is_writable { "rw" } else { "ro" })
+            format!(
+                "{}:{}:{}",
+                it.source.display(),
+                it.target.display(),
+                if it.is_writable { "rw" } else { "ro" }
+            )
         };
         let mut argv;
         match self.engine {
             Engine::Podman => {
-                argv = words("podman run --rm --interactive --pull=never --log-driver=none --entrypoint=/bin/sh");
+                argv = words(
+                    "podman run --rm --interactive --pull=never --log-driver=none \
+                     --entrypoint=/bin/sh",
+                );
                 argv.extend(words("--network=host --pid=host --ipc=host --uts=host"));
                 argv.extend(podman_limits(&self.limits));
                 argv.extend(words("--security-opt=no-new-privileges --security-opt=label=disable"));
-                argv.extend([format!("--name={}", self.name), format!("--workdir={}", folder.display())]);
+                argv.extend([
+                    format!("--name={}", self.name),
+                    format!("--workdir={}", folder.display()),
+                ]);
                 // Without root, the container's root is the worker's user.
-                argv.push(user.map_or("--user=0:0".to_owned(), |user| format!("--user={}:{}", user.uid, user.gid)));
+                argv.push(user.map_or("--user=0:0".to_owned(), |user| {
+                    format!("--user={}:{}", user.uid, user.gid)
+                }));
                 argv.extend(self.mounts.iter().map(|it| format!("--volume={}", mount(it))));
                 argv.extend(self.gpu_ids.iter().map(|id| format!("--device=nvidia.com/gpu={id}")));
                 argv.push(self.image.clone());
@@ -146,15 +176,19 @@ impl Container {
     }
 }
 
-/// podman replaces the cgroup and the limits that a process inherits. The worker measures the memory itself.
+/// podman replaces the cgroup and the limits that a process inherits. The worker measures the
+/// memory itself.
 fn podman_limits(limits: &Limits) -> Vec<String> {
-    let ulimit = |name: &str, value: u64| (value > 0).then(|| format!("--ulimit={name}={value}:{value}"));
+    let ulimit =
+        |name: &str, value: u64| (value > 0).then(|| format!("--ulimit={name}={value}:{value}"));
     let flags = [
         Some(format!(
             "--pids-limit={}",
             if limits.processes > 0 { limits.processes.to_string() } else { "-1".to_owned() }
         )),
-        (limits.cpu_milli > 0).then(|| format!("--cpus={}.{:03}", limits.cpu_milli / 1_000, limits.cpu_milli % 1_000)),
+        (limits.cpu_milli > 0).then(|| {
+            format!("--cpus={}.{:03}", limits.cpu_milli / 1_000, limits.cpu_milli % 1_000)
+        }),
         ulimit("nofile", limits.open_files),
         ulimit("fsize", limits.file_bytes),
         ulimit("cpu", limits.cpu_seconds),
@@ -173,8 +207,13 @@ impl Drop for Container {
     }
 }
 
-/// Writes a shell script that sets the variables. The image's own PYTHONPATH comes after the task's.
-pub(crate) fn write_variables(path: &Path, variables: &Variables, user: Option<&TaskUser>) -> io::Result<()> {
+/// Writes a shell script that sets the variables. The image's own PYTHONPATH comes after the
+/// task's.
+pub(crate) fn write_variables(
+    path: &Path,
+    variables: &Variables,
+    user: Option<&TaskUser>,
+) -> io::Result<()> {
     let mut file = fs::File::options().write(true).create_new(true).mode(0o600).open(path)?;
     std::os::unix::fs::fchown(&file, user.map(|user| user.uid), None)?;
     let is_name = |key: &str| {
@@ -195,12 +234,17 @@ mod tests {
     #[test]
     fn the_shell_gives_the_program_its_variables_as_they_are() {
         let folder = tempfile::tempdir().expect("a folder");
-        let (path, value) = (folder.path().join("variables"), "it's $(a)\n`b` \\ \"c\"");
-        let variables =
-            [("A", value), ("B;rm", "x"), ("PYTHONPATH", "/code")].map(|(a, b)| (a.to_owned(), b.to_owned()));
+        let path = folder.path().join("variables");
+        let value = "it's $(a)\n`b` \\ \"c\"";
+        let variables = [("A", value), ("B;rm", "x"), ("PYTHONPATH", "/code")]
+            .map(|(a, b)| (a.to_owned(), b.to_owned()));
         write_variables(&path, &variables.into(), None).expect("writable");
         let mut shell = Command::new("/bin/sh");
-        shell.env("PYTHONPATH", "/image").args(["-c", FIRST_PROCESS]).arg(&path).args(["printenv", "A", "PYTHONPATH"]);
+        shell.env("PYTHONPATH", "/image").args(["-c", FIRST_PROCESS]).arg(&path).args([
+            "printenv",
+            "A",
+            "PYTHONPATH",
+        ]);
         assert_eq!(probe::output_of(shell, 60_000), Ok(format!("{value}\n/code:/image\n")));
     }
 
@@ -221,11 +265,17 @@ mod tests {
     fn podman_gets_the_limits_of_the_task_instead_of_its_own() {
         assert_eq!(podman_limits(&Limits::new()), ["--pids-limit=-1"]);
         let limits = Limits { cpu_milli: 1_050, processes: 9, open_files: 64, ..Limits::default() };
-        assert_eq!(podman_limits(&limits), ["--pids-limit=9", "--cpus=1.050", "--ulimit=nofile=64:64"]);
+        assert_eq!(
+            podman_limits(&limits),
+            ["--pids-limit=9", "--cpus=1.050", "--ulimit=nofile=64:64"]
+        );
     }
 
     #[test]
     fn the_port_of_a_registry_is_no_tag() {
-        assert_eq!(["a:1", "host:5000/a", "host:5000/a:1"].map(without_tag), ["a", "host:5000/a", "host:5000/a"]);
+        assert_eq!(
+            ["a:1", "host:5000/a", "host:5000/a:1"].map(without_tag),
+            ["a", "host:5000/a", "host:5000/a"]
+        );
     }
 }

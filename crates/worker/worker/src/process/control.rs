@@ -14,7 +14,8 @@ use crate::executor::StopSignal;
 /// Pause before a call is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Kills and freezes the process group at once. `supervisor` does the rest, which needs a scan of /proc.
+/// Kills and freezes the process group at once. `supervisor` does the rest, which needs a scan of
+/// /proc.
 #[derive(Default)]
 pub(crate) struct Control {
     state: Mutex<Orders>,
@@ -23,7 +24,8 @@ pub(crate) struct Control {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Orders {
-    /// Set until the group's leader is reaped. After that, the kernel may give its id to another group.
+    /// Set until the group's leader is reaped. After that, the kernel may give its id to another
+    /// group.
     pub(super) group: Option<Pid>,
     pub(super) leader_has_ended: bool,
     pub(super) stop: Option<StopSignal>,
@@ -44,11 +46,15 @@ impl Control {
     }
 
     pub(crate) fn stop(&self, signal: StopSignal) {
-        self.change((signal == StopSignal::Kill).then_some(Signal::KILL), |state| state.stop = Some(signal));
+        self.change((signal == StopSignal::Kill).then_some(Signal::KILL), |state| {
+            state.stop = Some(signal)
+        });
     }
 
     pub(crate) fn freeze(&self, is_frozen: bool) {
-        self.change(Some(if is_frozen { Signal::STOP } else { Signal::CONT }), |state| state.is_frozen = is_frozen);
+        self.change(Some(if is_frozen { Signal::STOP } else { Signal::CONT }), |state| {
+            state.is_frozen = is_frozen
+        });
     }
 
     /// Marks the lease as lost. Nothing more of this attempt is sent.
@@ -63,7 +69,10 @@ impl Control {
     /// Kills the process group for the last time. Its leader must not be reaped yet.
     pub(super) fn close_group(&self) {
         self.change(Some(Signal::KILL), |_| ());
-        self.change(None, |state| (state.group, state.leader_has_ended) = (None, false));
+        self.change(None, |state| {
+            state.group = None;
+            state.leader_has_ended = false;
+        });
     }
 
     pub(crate) fn stopped(&self) -> bool {
@@ -95,12 +104,19 @@ impl Control {
     pub(crate) fn pause_unless_killed(&self, time: Duration) -> bool {
         let mut state = self.state.lock();
         let seen = state.stop;
-        self.changed.wait_while_for(&mut state, |state| state.stop == seen && seen != Some(StopSignal::Kill), time);
+        self.changed.wait_while_for(
+            &mut state,
+            |state| state.stop == seen && seen != Some(StopSignal::Kill),
+            time,
+        );
         state.stop != Some(StopSignal::Kill)
     }
 
     /// Repeats a call until it gets a response or the attempt is stopped.
-    pub(crate) fn retry<T>(&self, mut ask: impl FnMut() -> Result<T, ControlPlaneError>) -> Result<T, SetupError> {
+    pub(crate) fn retry<T>(
+        &self,
+        mut ask: impl FnMut() -> Result<T, ControlPlaneError>,
+    ) -> Result<T, SetupError> {
         loop {
             match ask() {
                 Ok(value) => return Ok(value),

@@ -12,10 +12,12 @@ use raftgrid_proto::platforms::PORTABLE;
 use raftgrid_proto::v1::{Task, TaskSpec, TrainSpec};
 
 /// Settings for equal bytes that cost no speed.
-const REPRODUCIBLE: [(&str, &str); 2] = [("PYTHONHASHSEED", "0"), ("CUBLAS_WORKSPACE_CONFIG", ":4096:8")];
+const REPRODUCIBLE: [(&str, &str); 2] =
+    [("PYTHONHASHSEED", "0"), ("CUBLAS_WORKSPACE_CONFIG", ":4096:8")];
 
 /// These limit the threads of numerical libraries.
-const THREADS: [&str; 4] = ["OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "NUMEXPR_NUM_THREADS"];
+const THREADS: [&str; 4] =
+    ["OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "NUMEXPR_NUM_THREADS"];
 
 /// Credentials that a worker may have for its own use, such as for the mirror of `controld`. Tasks
 /// don't inherit them. docs/reference/workerd.md lists them.
@@ -41,7 +43,8 @@ const CREDENTIALS: [&str; 16] = [
 /// With these, a task could report to systemd in the name of the worker.
 const SYSTEMD: [&str; 3] = ["NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC"];
 
-/// Beginnings of the variables of the worker's own batch job. Frameworks would take their ranks from them.
+/// Beginnings of the variables of the worker's own batch job. Frameworks would take their ranks
+/// from them.
 const BATCH_JOB: [&str; 4] = ["SLURM_", "PMI_", "PMIX_", "OMPI_COMM_"];
 
 /// Variables of the dynamic linker begin with this.
@@ -54,7 +57,8 @@ pub(crate) type Variables = BTreeMap<String, String>;
 
 /// Returns the environment of this process, except variables that aren't text.
 fn own() -> impl Iterator<Item = (String, String)> {
-    std::env::vars_os().filter_map(|(key, value)| Some((key.into_string().ok()?, value.into_string().ok()?)))
+    std::env::vars_os()
+        .filter_map(|(key, value)| Some((key.into_string().ok()?, value.into_string().ok()?)))
 }
 
 /// Returns the part of the worker's environment that tasks inherit. It has credentials only if they
@@ -66,10 +70,12 @@ pub(crate) fn inherited(pass_env: &[String]) -> Variables {
 
 fn inherited_from(own: impl Iterator<Item = (String, String)>, pass_env: &[String]) -> Variables {
     let is_of_batch_job = |key: &String| BATCH_JOB.iter().any(|start| key.starts_with(start));
-    let is_secret =
-        |key: &String| (CREDENTIALS.contains(&key.as_str()) || is_of_batch_job(key)) && !pass_env.contains(key);
+    let is_secret = |key: &String| {
+        (CREDENTIALS.contains(&key.as_str()) || is_of_batch_job(key)) && !pass_env.contains(key)
+    };
     let is_private = |key: &String| key.starts_with("RAFTGRID_") || SYSTEMD.contains(&key.as_str());
-    let mut variables: Variables = own.filter(|(key, _)| !is_private(key) && !is_secret(key)).collect();
+    let mut variables: Variables =
+        own.filter(|(key, _)| !is_private(key) && !is_secret(key)).collect();
     variables.entry("PYTHONUNBUFFERED".to_owned()).or_insert_with(|| "1".to_owned());
     variables
 }
@@ -84,8 +90,13 @@ pub(crate) fn linker_variables() -> Variables {
 /// and given up root.
 pub(crate) fn for_shim(variables: &Variables) -> Variables {
     let rename = |key: &String, value: &String| {
-        let is_inherited = !key.starts_with(LINKER) && std::env::var(key).is_ok_and(|own| own == *value);
-        if is_inherited || key.starts_with("RAFTGRID_") { key.clone() } else { format!("{FOR_PROGRAM}{key}") }
+        let is_inherited =
+            !key.starts_with(LINKER) && std::env::var(key).is_ok_and(|own| own == *value);
+        if is_inherited || key.starts_with("RAFTGRID_") {
+            key.clone()
+        } else {
+            format!("{FOR_PROGRAM}{key}")
+        }
     };
     let mut all = linker_variables();
     all.extend(variables.iter().map(|(key, value)| (rename(key, value), value.clone())));
@@ -105,7 +116,11 @@ pub(crate) fn restore(program: &mut Command) {
 }
 
 /// Adds the variables of the task's spec and JSON, except names that begin with RAFTGRID_.
-pub(crate) fn add_task_variables(variables: &mut Variables, spec: &TaskSpec, json: &BTreeMap<String, String>) {
+pub(crate) fn add_task_variables(
+    variables: &mut Variables,
+    spec: &TaskSpec,
+    json: &BTreeMap<String, String>,
+) {
     let of_spec = spec.get_env().iter().map(|label| (label.get_key(), label.get_value()));
     let of_json = json.iter().map(|(key, value)| (key.as_str(), value.as_str()));
     for (key, value) in of_spec.chain(of_json) {
@@ -130,14 +145,23 @@ pub(crate) fn add_element(variables: &mut Variables, task: &Task) {
             Ok(_) | Err(_) => parameter.get_value().to_owned(),
         };
         if !value.contains('\0') {
-            variables.insert(format!("RAFTGRID_PARAM_{}", parameter.get_key().to_ascii_uppercase()), value);
+            variables.insert(
+                format!("RAFTGRID_PARAM_{}", parameter.get_key().to_ascii_uppercase()),
+                value,
+            );
         }
     }
 }
 
-/// Limits the threads of each of a task's `processes`, unless its spec chooses a number. Together they get
-/// the cores that it reserves, or else `offered_milli`, if the worker has only a part of the machine.
-pub(crate) fn add_threads(variables: &mut Variables, spec: &TaskSpec, processes: u32, offered_milli: Option<u64>) {
+/// Limits the threads of each of a task's `processes`, unless its spec chooses a number. Together
+/// they get the cores that it reserves, or else `offered_milli`, if the worker has only a part of
+/// the machine.
+pub(crate) fn add_threads(
+    variables: &mut Variables,
+    spec: &TaskSpec,
+    processes: u32,
+    offered_milli: Option<u64>,
+) {
     let is_set = THREADS.iter().any(|key| variables.contains_key(*key));
     let reserved = Some(spec.get_resources().cpu_milli).filter(|milli| *milli > 0);
     let Some(milli) = reserved.or(offered_milli.filter(|_| !is_set)) else { return };
@@ -160,12 +184,15 @@ pub(crate) fn activate(variables: &mut Variables, python: &Path) {
 
 /// Returns the worker's variables that also apply inside an image.
 pub(crate) fn for_container(mut inherited: Variables, pass_env: &[String]) -> Variables {
-    let applies = |key: &String| key.to_ascii_lowercase().ends_with("_proxy") || THREADS.contains(&key.as_str());
+    let applies = |key: &String| {
+        key.to_ascii_lowercase().ends_with("_proxy") || THREADS.contains(&key.as_str())
+    };
     inherited.retain(|key, _| applies(key) || key == "PYTHONUNBUFFERED" || pass_env.contains(key));
     inherited
 }
 
-/// Adds the settings of `train` tasks. If the job sets no `openblas_coretype`, OpenBLAS detects the machine's.
+/// Adds the settings of `train` tasks. If the job sets no `openblas_coretype`, OpenBLAS detects the
+/// machine's.
 pub(crate) fn add_training(variables: &mut Variables, train: &TrainSpec) {
     if train.platform == PORTABLE {
         variables.extend(THREADS.map(|key| (key.to_owned(), "1".to_owned())));
@@ -193,7 +220,8 @@ pub(crate) fn add_training(variables: &mut Variables, train: &TrainSpec) {
 pub(crate) fn add_python(variables: &mut Variables, bundle: Option<&str>, python_path: &str) {
     let inherited = variables.get("PYTHONPATH").cloned().unwrap_or_default();
     let parts = [bundle.unwrap_or_default(), python_path, &inherited];
-    let joined = parts.iter().filter(|part| !part.is_empty()).copied().collect::<Vec<_>>().join(":");
+    let joined =
+        parts.iter().filter(|part| !part.is_empty()).copied().collect::<Vec<_>>().join(":");
     if !joined.is_empty() {
         variables.insert("PYTHONPATH".to_owned(), joined);
     }
@@ -207,7 +235,8 @@ mod tests {
     fn spec(pairs: &[(&str, &str)]) -> TaskSpec {
         let mut spec = TaskSpec::new();
         for (key, value) in pairs {
-            let label = Label { key: (*key).to_owned(), value: (*value).to_owned(), ..Default::default() };
+            let label =
+                Label { key: (*key).to_owned(), value: (*value).to_owned(), ..Default::default() };
             spec.mut_env().push(label);
         }
         spec
@@ -216,8 +245,14 @@ mod tests {
     #[test]
     fn credentials_of_the_worker_are_not_inherited_unless_they_are_named() {
         let own = || {
-            let names =
-                ["PATH", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_REGION", "RAFTGRID_DIR", "SLURM_PROCID"];
+            let names = [
+                "PATH",
+                "AWS_ACCESS_KEY_ID",
+                "AWS_SECRET_ACCESS_KEY",
+                "AWS_REGION",
+                "RAFTGRID_DIR",
+                "SLURM_PROCID",
+            ];
             names.into_iter().map(|name| (name.to_owned(), "x".to_owned()))
         };
         let names = |pass: &[&str]| {
@@ -231,13 +266,20 @@ mod tests {
 
     #[test]
     fn tasks_do_not_inherit_the_socket_of_systemd() {
-        let own = ["NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC"].map(|name| (name.to_owned(), "1".to_owned()));
-        assert_eq!(inherited_from(own.into_iter(), &[]).into_keys().collect::<Vec<_>>(), ["PYTHONUNBUFFERED"]);
+        let own = ["NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC"]
+            .map(|name| (name.to_owned(), "1".to_owned()));
+        assert_eq!(
+            inherited_from(own.into_iter(), &[]).into_keys().collect::<Vec<_>>(),
+            ["PYTHONUNBUFFERED"]
+        );
     }
 
     #[test]
     fn the_shim_does_not_start_with_the_task_s_libraries() {
-        let task = Variables::from([("LD_PRELOAD".to_owned(), "/x.so".to_owned()), ("A".to_owned(), "1".to_owned())]);
+        let task = Variables::from([
+            ("LD_PRELOAD".to_owned(), "/x.so".to_owned()),
+            ("A".to_owned(), "1".to_owned()),
+        ]);
         let shim = for_shim(&task);
         assert_ne!(shim.get("LD_PRELOAD").map(String::as_str), Some("/x.so"));
         assert_eq!((shim["RAFTGRID_PROGRAM_LD_PRELOAD"].as_str(), shim.get("A")), ("/x.so", None));
@@ -246,11 +288,15 @@ mod tests {
     #[test]
     fn only_a_portable_job_gives_up_speed() {
         let settings = |platform: &str, cpu_milli: u64, env: &[(&str, &str)]| {
-            let (mut variables, mut spec) = (Variables::new(), spec(env));
+            let mut variables = Variables::new();
+            let mut spec = spec(env);
             spec.mut_resources().cpu_milli = cpu_milli;
             add_threads(&mut variables, &spec, 1, None);
             add_task_variables(&mut variables, &spec, &BTreeMap::new());
-            add_training(&mut variables, &TrainSpec { platform: platform.to_owned(), ..TrainSpec::default() });
+            add_training(
+                &mut variables,
+                &TrainSpec { platform: platform.to_owned(), ..TrainSpec::default() },
+            );
             ["OMP_NUM_THREADS", "MKL_CBWR"].map(|key| variables.remove(key).unwrap_or_default())
         };
         let own = [("OMP_NUM_THREADS", "8")];

@@ -1,8 +1,8 @@
 //! Finds out from stderr why a process failed.
 //!
 //! The reason is the line with the type and message of the last Python exception, or else the last
-//! line. An exception that only reports the failure of another process doesn't replace an earlier one.
-//! The parser works on the stream and keeps at most four lines, however long the output is.
+//! line. An exception that only reports the failure of another process doesn't replace an earlier
+//! one. The parser works on the stream and keeps at most four lines, however long the output is.
 
 use raftgrid_proto::limits::REASON_BYTES_MAX;
 
@@ -95,8 +95,12 @@ impl ReasonParser {
             }
         } else if let Some(error) = self.last.as_ref().filter(|last| explains(last, bare)) {
             self.last = Some(one_line(&format!("{error} {}", bare.trim())));
-        } else if self.raised.is_none() || !(line.trim_start().starts_with(['|', '+']) || is_progress(bare)) {
-            (self.last, self.age, self.ignores_next) = (Some(one_line(bare)), self.age + 1, false);
+        } else if self.raised.is_none()
+            || !(line.trim_start().starts_with(['|', '+']) || is_progress(bare))
+        {
+            self.last = Some(one_line(bare));
+            self.age += 1;
+            self.ignores_next = false;
         }
     }
 
@@ -104,7 +108,8 @@ impl ReasonParser {
         let is_recent = std::mem::take(&mut self.age) < CAUSE_LINES_MAX;
         let is_consequence = is_recent && CONSEQUENCES.iter().any(|part| exception.contains(part));
         let earlier = self.raised.replace(exception);
-        (self.cause, self.last) = (self.cause.take().or(earlier).filter(|_| is_consequence), None);
+        self.cause = self.cause.take().or(earlier).filter(|_| is_consequence);
+        self.last = None;
     }
 
     /// Returns the reason in one line, or `None` if there was no output.
@@ -139,7 +144,11 @@ fn without_rank(line: &str) -> &str {
 fn without_colors(line: &str) -> String {
     let mut parts = line.split("\u{1b}[");
     let first = parts.next().into_iter();
-    first.chain(parts.filter_map(|part| Some(part.split_once(|it: char| it.is_ascii_alphabetic())?.1))).collect()
+    first
+        .chain(
+            parts.filter_map(|part| Some(part.split_once(|it: char| it.is_ascii_alphabetic())?.1)),
+        )
+        .collect()
 }
 
 #[cfg(test)]
@@ -159,26 +168,42 @@ mod tests {
 
     #[test]
     fn an_exception_gives_its_first_line_with_type_and_message() {
-        let head = "Traceback (most recent call last):\n  File \"x.py\", line 1, in <module>\n    raise X\n";
-        assert_eq!(reason(&format!("{head}ValueError: bad\n\n")).as_deref(), Some("ValueError: bad"));
-        let text = reason(&format!("{head}ValueError: the shapes differ:\nwant (3, 4)\ngot (4, 3)\n"));
+        let head = "Traceback (most recent call last):\n  File \"x.py\", line 1, in \
+                    <module>\n    raise X\n";
+        assert_eq!(
+            reason(&format!("{head}ValueError: bad\n\n")).as_deref(),
+            Some("ValueError: bad")
+        );
+        let text =
+            reason(&format!("{head}ValueError: the shapes differ:\nwant (3, 4)\ngot (4, 3)\n"));
         assert_eq!(text.as_deref(), Some("ValueError: the shapes differ: … got (4, 3)"));
         let chained = format!(
-            "{head}KeyError: 'a'\n\nDuring handling of the above exception, another occurred:\n\n{head}ValueError: b\n"
+            "{head}KeyError: 'a'\n\nDuring handling of the above exception, another occurred:\n\
+             \n{head}ValueError: b\n"
         );
         assert_eq!(reason(&chained).as_deref(), Some("ValueError: b"));
-        assert_eq!(reason(&format!("warming up\n{head}KeyboardInterrupt\n")).as_deref(), Some("KeyboardInterrupt"));
+        assert_eq!(
+            reason(&format!("warming up\n{head}KeyboardInterrupt\n")).as_deref(),
+            Some("KeyboardInterrupt")
+        );
     }
 
     #[test]
     fn an_exception_that_ended_nothing_is_not_the_reason() {
         let raise = |what: &str| format!("{HEAD}\n  File \"x.py\"\n{what}\n");
-        let at_exit =
-            format!("{}Exception ignored in: <function __del__>\n{}", raise("ValueError: a"), raise("OSError"));
+        let at_exit = format!(
+            "{}Exception ignored in: <function __del__>\n{}",
+            raise("ValueError: a"),
+            raise("OSError")
+        );
         assert_eq!(reason(&at_exit).as_deref(), Some("ValueError: a"));
-        let handled = raise("KeyError") + &"step\n".repeat(CAUSE_LINES_MAX) + &raise("CalledProcessError: b");
+        let handled =
+            raise("KeyError") + &"step\n".repeat(CAUSE_LINES_MAX) + &raise("CalledProcessError: b");
         assert_eq!(reason(&handled).as_deref(), Some("CalledProcessError: b"));
-        assert_eq!([exception_in(&raise("KeyError")), exception_in("loss 1")], [Some("KeyError".to_owned()), None]);
+        assert_eq!(
+            [exception_in(&raise("KeyError")), exception_in("loss 1")],
+            [Some("KeyError".to_owned()), None]
+        );
     }
 
     #[test]
@@ -188,27 +213,36 @@ mod tests {
             "more\n".repeat(200_000)
         );
         assert_eq!(reason(&text).as_deref(), Some("ValueError: first … more"));
-        let long = format!("Traceback (most recent call last):\n  File \"x\"\nValueError: {}\n", "é".repeat(500_000));
+        let long = format!(
+            "Traceback (most recent call last):\n  File \"x\"\nValueError: {}\n",
+            "é".repeat(500_000)
+        );
         let found = reason(&long).expect("something was written");
-        assert!(found.starts_with("ValueError: éé") && found.len() <= REASON_BYTES_MAX, "{}", found.len());
+        assert!(
+            found.starts_with("ValueError: éé") && found.len() <= REASON_BYTES_MAX,
+            "{}",
+            found.len()
+        );
     }
 
     #[test]
     fn without_a_traceback_the_last_line_counts() {
         assert_eq!(reason("a\nfatal: b\n\n").as_deref(), Some("fatal: b"));
         assert_eq!(reason("no newline at the end").as_deref(), Some("no newline at the end"));
-        let syntax = "  File \"x.py\", line 1\n    foo(\n       ^\nSyntaxError: '(' was never closed\n";
+        let syntax =
+            "  File \"x.py\", line 1\n    foo(\n       ^\nSyntaxError: '(' was never closed\n";
         assert_eq!(reason(syntax).as_deref(), Some("SyntaxError: '(' was never closed"));
         assert_eq!(reason("\n \n"), None);
         // The program caught and printed the exception. The reason why it ended follows.
-        let caught = "Traceback (most recent call last):\n  File \"x\"\nKeyError: 'a'\ngiving up: no data\n";
+        let caught =
+            "Traceback (most recent call last):\n  File \"x\"\nKeyError: 'a'\ngiving up: no data\n";
         assert_eq!(reason(caught).as_deref(), Some("KeyError: 'a' … giving up: no data"));
     }
 
     #[test]
     fn an_error_of_uv_keeps_its_cause() {
-        let text =
-            "error: Couldn't parse requirement\n  cause: no such operator\n     numpy=1\n          ^^\n\nhint: a\n";
+        let text = "error: Couldn't parse requirement\n  cause: no such operator\n     \
+                    numpy=1\n          ^^\n\nhint: a\n";
         let whole = "error: Couldn't parse requirement cause: no such operator numpy=1 hint: a";
         assert_eq!(reason(text).as_deref(), Some(whole));
         assert_eq!(reason(&format!("{text}giving up\n")).as_deref(), Some("giving up"));
@@ -216,26 +250,38 @@ mod tests {
 
     #[test]
     fn an_exception_group_gives_the_group() {
-        let text = "  + Exception Group Traceback (most recent call last):\n  |   File \"x.py\", line 1, in <module>\n  |     raise \
-                    ExceptionGroup(\"eg\", [ValueError(1), TypeError(2)])\n  | ExceptionGroup: eg (2 sub-exceptions)\n  \
-                    +-+---------------- 1 ----------------\n    | ValueError: 1\n    +---------------- 2 ----------------\n    \
-                    | TypeError: 2\n    +------------------------------------\n";
+        let text = "  + Exception Group Traceback (most recent call last):\n  |   File \
+                    \"x.py\", line 1, in <module>\n  |     raise ExceptionGroup(\"eg\", \
+                    [ValueError(1), TypeError(2)])\n  | ExceptionGroup: eg (2 sub-exceptions)\n  \
+                    +-+---------------- 1 ----------------\n    | ValueError: 1\n    \
+                    +---------------- 2 ----------------\n    | TypeError: 2\n    \
+                    +------------------------------------\n";
         assert_eq!(reason(text).as_deref(), Some("ExceptionGroup: eg (2 sub-exceptions)"));
     }
 
     #[test]
     fn launchers_other_ranks_and_progress_bars_do_not_hide_the_exception() {
         let traceback = |prefix: &str, exception: &str| {
-            [HEAD, "  File \"x.py\", line 1", exception].map(|line| format!("{prefix}{line}\n")).concat()
+            [HEAD, "  File \"x.py\", line 1", exception]
+                .map(|line| format!("{prefix}{line}\n"))
+                .concat()
         };
         let own = traceback("[rank1]: ", "ValueError: 9 classes");
-        let peer = traceback("[rank0]: ", "RuntimeError: [gloo/pair.cc:534] Connection closed by peer");
-        let launcher = traceback("", "torch.distributed.elastic.multiprocessing.errors.ChildFailedError: ") + "====\n";
-        let outer = traceback("", "subprocess.CalledProcessError: Command 'torchrun' returned non-zero exit status 1.");
+        let peer =
+            traceback("[rank0]: ", "RuntimeError: [gloo/pair.cc:534] Connection closed by peer");
+        let launcher =
+            traceback("", "torch.distributed.elastic.multiprocessing.errors.ChildFailedError: ")
+                + "====\n";
+        let outer = traceback(
+            "",
+            "subprocess.CalledProcessError: Command 'torchrun' returned non-zero exit status 1.",
+        );
         let bar = "\r 50%|#####     | 5/10 [00:01<00:01, 4.9it/s]".repeat(200);
         let colored = traceback("", "\u{1b}[1;35mValueError\u{1b}[0m: 9 classes");
         let plain = traceback("", "ValueError: 9 classes");
-        for text in [format!("{own}{peer}{launcher}{outer}"), format!("{bar}{plain}{bar}\n"), colored] {
+        for text in
+            [format!("{own}{peer}{launcher}{outer}"), format!("{bar}{plain}{bar}\n"), colored]
+        {
             assert_eq!(reason(&text).as_deref(), Some("ValueError: 9 classes"), "{text}");
         }
         assert!(reason(&outer).expect("an exception").starts_with("subprocess.CalledProcessError"));

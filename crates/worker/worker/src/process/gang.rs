@@ -48,18 +48,25 @@ mod tests {
 
     #[test]
     fn all_members_share_a_port_that_changes_with_each_placement() {
-        let place = |rank, generation| Place { rank, world_size: 4, master_address: "host-a".to_owned(), generation };
+        let place = |rank, generation| Place {
+            rank,
+            world_size: 4,
+            master_address: "host-a".to_owned(),
+            generation,
+        };
         let variables_for = |place: &Place| {
-            let mut variables = Variables::from([("RANK".to_owned(), "of the worker's shell".to_owned())]);
+            let mut variables =
+                Variables::from([("RANK".to_owned(), "of the worker's shell".to_owned())]);
             add(&mut variables, place);
             variables
         };
-        let (first, second, again) = (
-            variables_for(&place(0, 1 << 40)),
-            variables_for(&place(3, 1 << 40)),
-            variables_for(&place(3, (1 << 40) + 1)),
+        let first = variables_for(&place(0, 1 << 40));
+        let second = variables_for(&place(3, 1 << 40));
+        let again = variables_for(&place(3, (1 << 40) + 1));
+        assert_eq!(
+            (first["RANK"].as_str(), second["RANK"].as_str(), second["WORLD_SIZE"].as_str()),
+            ("0", "3", "4")
         );
-        assert_eq!((first["RANK"].as_str(), second["RANK"].as_str(), second["WORLD_SIZE"].as_str()), ("0", "3", "4"));
         assert_eq!(first["MASTER_PORT"], second["MASTER_PORT"]);
         assert_ne!(second["MASTER_PORT"], again["MASTER_PORT"]);
         assert_eq!(second["MASTER_ADDR"], "host-a");

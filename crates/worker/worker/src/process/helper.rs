@@ -1,5 +1,5 @@
-//! Programs that prepare an attempt, such as uv and podman. They stop with the attempt, and their stderr
-//! goes into its log.
+//! Programs that prepare an attempt, such as uv and podman. They stop with the attempt, and their
+//! stderr goes into its log.
 
 use std::path::Path;
 
@@ -31,8 +31,9 @@ pub(crate) struct Failed {
 }
 
 /// Runs a helper, and returns its stdout. The outer error means that it couldn't start.
-pub(crate) type Run<'a> = &'a mut dyn FnMut(Helper<'_>) -> Result<Result<String, Failed>, SetupError>;
+pub(crate) type Run<'a> =
+    &'a mut dyn FnMut(Helper<'_>) -> Result<Result<String, Failed>, SetupError>;
 
-/// Gives a key its value for the whole job, unless it has one or the value is empty. Returns the value
-/// that counts.
+/// Gives a key its value for the whole job, unless it has one or the value is empty. Returns the
+/// value that counts.
 pub(crate) type Pin<'a> = &'a dyn Fn(&str, &str) -> Result<String, SetupError>;

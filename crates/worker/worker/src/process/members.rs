@@ -19,12 +19,19 @@ pub(super) fn find(tag: Tag) -> Vec<Pid> {
 
 /// Returns the content of /proc/PID/NAME. It is empty if the process has ended.
 pub(super) fn read(pid: Pid, name: &str) -> String {
-    String::from_utf8_lossy(&fs::read(format!("/proc/{}/{name}", pid.as_raw_nonzero())).unwrap_or_default()).into()
+    String::from_utf8_lossy(
+        &fs::read(format!("/proc/{}/{name}", pid.as_raw_nonzero())).unwrap_or_default(),
+    )
+    .into()
 }
 
 /// `command_line` is the content of /proc/PID/cmdline.
 pub(super) fn is_shell(command_line: &str) -> bool {
-    command_line.split('\0').next().and_then(|path| path.rsplit('/').next()).is_some_and(|it| SHELLS.contains(&it))
+    command_line
+        .split('\0')
+        .next()
+        .and_then(|path| path.rsplit('/').next())
+        .is_some_and(|it| SHELLS.contains(&it))
 }
 
 /// Sends a signal to each process once, also to those that start during the scan.
@@ -45,11 +52,13 @@ fn resident_bytes(pid: &Pid) -> u64 {
     sum_of_fields(&read(*pid, "status"), &["RssAnon:", "RssShmem:", "VmSwap:"]).unwrap_or(0)
 }
 
-/// Returns the bytes that the processes have in use together. Mapped files don't count, because the kernel
-/// can drop their pages.
+/// Returns the bytes that the processes have in use together. Mapped files don't count, because the
+/// kernel can drop their pages.
 pub(super) fn memory_bytes(pids: &[Pid]) -> u64 {
     // Forks share pages, and this slower file divides them among the processes.
-    let shared = |pid: &Pid| sum_of_fields(&read(*pid, "smaps_rollup"), &["Pss_Anon:", "Pss_Shmem:", "SwapPss:"]);
+    let shared = |pid: &Pid| {
+        sum_of_fields(&read(*pid, "smaps_rollup"), &["Pss_Anon:", "Pss_Shmem:", "SwapPss:"])
+    };
     match pids {
         [only] => resident_bytes(only),
         _ => pids.iter().map(|pid| shared(pid).unwrap_or_else(|| resident_bytes(pid))).sum(),
@@ -65,7 +74,8 @@ pub(super) fn memory_above(tag: Tag, limit: u64) -> Option<u64> {
     Some(memory_bytes(&pids)).filter(|used| *used > limit)
 }
 
-/// Returns the processor time of the processes, with that of the children that they have waited for.
+/// Returns the processor time of the processes, with that of the children that they have waited
+/// for.
 pub(super) fn cpu_ms(pids: &[Pid]) -> u64 {
     let ticks = |pid: &Pid| -> u64 {
         // Fields 14 to 17 of proc(5). The first field after the name is field 3.
@@ -78,6 +88,8 @@ pub(super) fn cpu_ms(pids: &[Pid]) -> u64 {
 
 /// Returns bytes. The file has KiB. `None` if a field is missing.
 fn sum_of_fields(text: &str, names: &[&str]) -> Option<u64> {
-    let field = |name: &&str| text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next();
+    let field = |name: &&str| {
+        text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()
+    };
     names.iter().map(|name| Some(field(name)?.parse::<u64>().ok()? << 10)).sum()
 }

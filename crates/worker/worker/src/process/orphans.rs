@@ -6,7 +6,7 @@
 //! parent, or cleared its environment.
 //!
 //! The worker writes a note with the tag to disk before it starts the first process. When the
-//! worker dies, its `guard` reads the notes, and so does the next worker in the directory.
+//! worker dies, its `reaper` reads the notes, and so does the next worker in the directory.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -111,7 +111,8 @@ pub(crate) fn kill_all(folder: &Path) -> std::io::Result<usize> {
     if !left.is_empty() {
         let left: Vec<String> = left.iter().map(|pid| pid.as_raw_nonzero().to_string()).collect();
         let text = format!(
-            "failed to kill processes of an earlier worker; end them, then start this worker again: {}",
+            "failed to kill processes of an earlier worker; end them, then start this worker \
+             again: {}",
             left.join(", ")
         );
         return Err(std::io::Error::other(text));
@@ -185,7 +186,8 @@ pub(super) fn find(tags: &BTreeSet<Tag>) -> Vec<Pid> {
 fn is_alive(process: &Path) -> bool {
     let Ok(stat) = fs::read(process.join("stat")) else { return false };
     let stat = String::from_utf8_lossy(&stat);
-    // The name in parentheses may contain anything, and may end in the middle of a character. The first field after it is field 3 of proc(5).
+    // The name in parentheses may contain anything, and may end in the middle of a character. The
+    // first field after it is field 3 of proc(5).
     let mut fields = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_ascii_whitespace();
     let state = fields.next().unwrap_or("X");
     let threads: usize = fields.nth(20 - 4).and_then(|count| count.parse().ok()).unwrap_or(0);
@@ -201,7 +203,10 @@ mod tests {
     /// and without an environment.
     fn hidden(tag: Tag) -> Child {
         let locks = format!("--locks={tag}:");
-        Command::new("setsid").args(["prlimit", &locks, "env", "-i", "sleep", "60"]).spawn().expect("util-linux")
+        Command::new("setsid")
+            .args(["prlimit", &locks, "env", "-i", "sleep", "60"])
+            .spawn()
+            .expect("util-linux")
     }
 
     fn wait_for_tag(child: &mut Child, tag: Tag) {
@@ -214,8 +219,11 @@ mod tests {
 
     #[test]
     fn only_a_tagged_process_has_a_tag() {
-        let line =
-            |soft: &str| format!("Max cpu time  1  2  seconds\nMax file locks            {soft}  unlimited  locks\n");
+        let line = |soft: &str| {
+            format!(
+                "Max cpu time  1  2  seconds\nMax file locks            {soft}  unlimited  locks\n"
+            )
+        };
         assert_eq!(Tag::from_limits(&line("77")), Some(Tag(77)));
         assert_eq!(Tag::from_limits(&line("unlimited")), None);
         assert_eq!(Tag::from_limits(""), None);
@@ -225,8 +233,10 @@ mod tests {
     #[test]
     fn processes_of_noted_attempts_are_killed_and_no_others() {
         let folder = tempfile::tempdir().expect("a folder");
-        let (noted, other) = (Tag::random(), Tag::random());
-        let (mut left, mut bystander) = (hidden(noted), hidden(other));
+        let noted = Tag::random();
+        let other = Tag::random();
+        let mut left = hidden(noted);
+        let mut bystander = hidden(other);
         wait_for_tag(&mut left, noted);
         wait_for_tag(&mut bystander, other);
         write(folder.path(), "7", Note { tag: noted, worker: 3 }).expect("writable");

@@ -49,7 +49,9 @@ pub(crate) fn one_line(text: &str) -> String {
 pub(crate) fn failure_reason(said: Option<String>, signal: Option<i32>, code: i32) -> String {
     match (said, signal) {
         (Some(said), None) => said,
-        (Some(said), Some(signal)) => one_line(&format!("killed by signal {signal}; it said last: {said}")),
+        (Some(said), Some(signal)) => {
+            one_line(&format!("killed by signal {signal}; it said last: {said}"))
+        }
         (None, Some(signal)) => format!("killed by signal {signal} with no output on stderr"),
         (None, None) => format!("exit code {code} with no output on stderr"),
     }
@@ -91,7 +93,10 @@ mod tests {
     fn the_reason_is_from_stderr_and_always_names_the_signal() {
         assert_eq!(failure_reason(Some("ValueError: bad".to_owned()), None, 1), "ValueError: bad");
         assert_eq!(failure_reason(None, None, 3), "exit code 3 with no output on stderr");
-        assert_eq!(failure_reason(None, Some(9), 137), "killed by signal 9 with no output on stderr");
+        assert_eq!(
+            failure_reason(None, Some(9), 137),
+            "killed by signal 9 with no output on stderr"
+        );
         let reason = failure_reason(Some("epoch 3".to_owned()), Some(9), 137);
         assert_eq!(reason, "killed by signal 9; it said last: epoch 3");
     }

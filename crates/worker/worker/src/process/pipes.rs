@@ -1,5 +1,6 @@
-//! The pipes between the processes of an attempt. In `python train.py | tee log`, tee ends at SIGTERM. The
-//! worker then reads the pipe in its place, so that the next `print` doesn't end the script.
+//! The pipes between the processes of an attempt. In `python train.py | tee log`, tee ends at
+//! SIGTERM. The worker then reads the pipe in its place, so that the next `print` doesn't end the
+//! script.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -30,7 +31,11 @@ impl Pipes {
     pub(super) fn add(&mut self, readers: impl IntoIterator<Item = Pid>) {
         for pid in readers {
             // A shell also reads the output of `$(…)`, at one of its first descriptors.
-            let count = if members::is_shell(&members::read(pid, "cmdline")) { SHELL_DESCRIPTORS } else { 1 };
+            let count = if members::is_shell(&members::read(pid, "cmdline")) {
+                SHELL_DESCRIPTORS
+            } else {
+                1
+            };
             for (inode, file) in (0..count).filter_map(|descriptor| open_input(pid, descriptor)) {
                 match self.0.iter_mut().find(|pipe| pipe.inode == inode) {
                     Some(pipe) => pipe.readers.push(pid),
@@ -42,7 +47,8 @@ impl Pipes {
 
     /// Passes the content of the pipes without a living reader to `sink`.
     pub(super) fn drain(&self, alive: &[Pid], sink: &mut dyn FnMut(&[u8])) {
-        for pipe in self.0.iter().filter(|pipe| !pipe.readers.iter().any(|pid| alive.contains(pid))) {
+        for pipe in self.0.iter().filter(|pipe| !pipe.readers.iter().any(|pid| alive.contains(pid)))
+        {
             let mut data = Vec::new();
             // Fails when the pipe is empty.
             let _ = (&pipe.file).take(PIPE_BYTES_MAX).read_to_end(&mut data);

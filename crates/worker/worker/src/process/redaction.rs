@@ -17,7 +17,8 @@ impl Redaction {
             let quoted = serde_json::Value::from(value.trim()).to_string();
             [value.trim().as_bytes().to_vec(), quoted.as_bytes()[1..quoted.len() - 1].to_vec()]
         };
-        let mut values: Vec<Vec<u8>> = values.flat_map(forms).filter(|value| !value.is_empty()).collect();
+        let mut values: Vec<Vec<u8>> =
+            values.flat_map(forms).filter(|value| !value.is_empty()).collect();
         values.sort_by_key(|value| std::cmp::Reverse(value.len()));
         Self { values, held: Vec::new() }
     }
@@ -42,9 +43,11 @@ impl Redaction {
         if self.values.is_empty() {
             return std::mem::take(&mut self.held);
         }
-        let (mut shown, mut rest) = (Vec::new(), &self.held[..]);
+        let mut shown = Vec::new();
+        let mut rest = &self.held[..];
         while let Some((first, others)) = rest.split_first() {
-            let may_begin = |value: &&Vec<u8>| rest.starts_with(value) || (!is_last && value.starts_with(rest));
+            let may_begin =
+                |value: &&Vec<u8>| rest.starts_with(value) || (!is_last && value.starts_with(rest));
             match self.values.iter().find(may_begin) {
                 Some(value) if value.len() > rest.len() => break,
                 Some(value) => {
@@ -72,9 +75,14 @@ mod tests {
         let text = "hunter22 hunter2 hunt a\nb \"a\\nb\" hhunter hunt";
         for size in 1..=text.len() {
             let mut redaction = Redaction::new(values.iter());
-            let mut shown: Vec<u8> = text.as_bytes().chunks(size).flat_map(|piece| redaction.push(piece)).collect();
+            let mut shown: Vec<u8> =
+                text.as_bytes().chunks(size).flat_map(|piece| redaction.push(piece)).collect();
             shown.extend(redaction.finish());
-            assert_eq!(String::from_utf8_lossy(&shown), "*** ***2 hunt *** \"***\" h*** hunt", "{size}");
+            assert_eq!(
+                String::from_utf8_lossy(&shown),
+                "*** ***2 hunt *** \"***\" h*** hunt",
+                "{size}"
+            );
         }
     }
 }

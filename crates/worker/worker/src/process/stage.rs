@@ -16,11 +16,15 @@ use raftgrid_proto::v1::{GangPlace, Job, Task};
 
 use super::container::{self, Container, Mount};
 use super::control::Control;
-use super::environment::{self, Variables, add_element, add_python, add_task_variables, add_threads, add_training};
+use super::environment::{
+    self, Variables, add_element, add_python, add_task_variables, add_threads, add_training,
+};
 use super::gang::{self, Place};
 use super::helper::{Pin, Run};
 use super::island;
-use super::task_data::{MODEL_FILE, PythonWorkload, SetupError, Workload, os_error, plan, script_path};
+use super::task_data::{
+    MODEL_FILE, PythonWorkload, SetupError, Workload, os_error, plan, script_path,
+};
 use crate::control_plane::{ControlPlane, control_plane_of};
 use crate::executor::LeaseId;
 use crate::files::home::{self, Home};
@@ -88,9 +92,12 @@ impl Stage<'_> {
     pub(crate) fn prepare(&self, run: Run<'_>) -> Result<Staged, SetupError> {
         let Self { shared, lease, task, control, folder, .. } = *self;
         let plan = plan(task.get_task_type(), task.get_task_data())?;
-        let (control_plane, group) = (control_plane_of(&shared.control_plane, lease), group_of(task.get_principal()));
+        let control_plane = control_plane_of(&shared.control_plane, lease);
+        let group = group_of(task.get_principal());
         let is_trainer = matches!(plan, Workload::Train(_));
-        let job = is_trainer.then(|| control.retry(|| control_plane.job(task.get_job_id()))).transpose()?;
+        let job = is_trainer
+            .then(|| control.retry(|| control_plane.job(task.get_job_id())))
+            .transpose()?;
         let code = folder.join(CODE_FOLDER);
         let digest = match task.get_spec().get_bundle_artifact() {
             "" => String::new(),
@@ -98,9 +105,18 @@ impl Stage<'_> {
         };
         policy::check(&shared.config, task, job.as_ref(), &digest)?;
         let bundle = (!digest.is_empty()).then_some(code.as_path());
-        let pin = |key: &str, value: &str| control.retry(|| shared.control_plane.pin(lease, key, value));
-        let (user, trusts_pins) = (self.user, shared.config.accepted_code.is_none());
-        let project = Project { task, attempt_folder: folder, bundle, bundle_digest: &digest, user, trusts_pins };
+        let pin =
+            |key: &str, value: &str| control.retry(|| shared.control_plane.pin(lease, key, value));
+        let user = self.user;
+        let trusts_pins = shared.config.accepted_code.is_none();
+        let project = Project {
+            task,
+            attempt_folder: folder,
+            bundle,
+            bundle_digest: &digest,
+            user,
+            trusts_pins,
+        };
         let venv = packages::prepare(&shared.venvs, &project, &|| control.stopped(), &pin, run)?;
         let inputs = self.fetch_inputs(&plan, control_plane.as_ref())?;
         let container = self.container(&plan, &inputs, &pin, run)?;
@@ -111,7 +127,8 @@ impl Stage<'_> {
             (None, Some(venv)) => (of_worker.clone(), venv.python()),
             (None, None) => (of_worker.clone(), shared.config.python.clone()),
         };
-        let (mut program, stdin) = self.program(&plan, job.as_ref(), python.clone(), bundle, &mut variables)?;
+        let (mut program, stdin) =
+            self.program(&plan, job.as_ref(), python.clone(), bundle, &mut variables)?;
         if venv.is_some() {
             environment::activate(&mut variables, Path::new(&python));
         }
@@ -122,14 +139,25 @@ impl Stage<'_> {
         let folder = bundle.unwrap_or(folder).to_owned();
         if let (Some(container), Program::Exec(argv)) = (&container, &mut program) {
             let file = self.home.variables_file();
-            container::write_variables(&file, &variables, self.user).map_err(os_error("write the task's variables"))?;
+            container::write_variables(&file, &variables, self.user)
+                .map_err(os_error("write the task's variables"))?;
             *argv = container.argv(std::mem::take(argv), &folder, &file, self.user);
             let is_privileged = container.engine == Engine::Podman;
             variables = if is_privileged { environment::inherited(&[]) } else { of_worker };
         }
         shared.table.insert(token, context.clone());
         let is_python = plan.python().is_some() && container.is_none();
-        Ok(Staged { program, variables, folder, stdin, context, is_python, inputs, container, _venv: venv })
+        Ok(Staged {
+            program,
+            variables,
+            folder,
+            stdin,
+            context,
+            is_python,
+            inputs,
+            container,
+            _venv: venv,
+        })
     }
 
     /// Returns the program and its standard input. Adds the variables that the task has chosen.
@@ -141,15 +169,19 @@ impl Stage<'_> {
         bundle: Option<&Path>,
         variables: &mut Variables,
     ) -> Result<(Program, Option<String>), SetupError> {
-        let (config, spec) = (&self.shared.config, self.task.get_spec());
+        let config = &self.shared.config;
+        let spec = self.task.get_spec();
         let processes = match plan {
             Workload::Torchrun(torchrun) => torchrun.nproc_per_node,
             _ => job.map_or(1, |job| job.get_spec().get_train().processes),
         };
-        let offered = Some(offer::cpu_milli(config.cpu_milli)).filter(|milli| *milli < offer::affinity() * 1_000);
+        let offered = Some(offer::cpu_milli(config.cpu_milli))
+            .filter(|milli| *milli < offer::affinity() * 1_000);
         add_threads(variables, spec, processes, offered);
         let script = match plan {
-            Workload::Matmul(matmul) => return Ok((Program::Matmul { n: matmul.n, seed: matmul.seed }, None)),
+            Workload::Matmul(matmul) => {
+                return Ok((Program::Matmul { n: matmul.n, seed: matmul.seed }, None));
+            }
             Workload::Command(command) => {
                 add_task_variables(variables, spec, &command.env);
                 return Ok((Program::Exec(command.argv.clone()), command.stdin.clone()));
@@ -168,7 +200,11 @@ impl Stage<'_> {
                     torchrun.local_addr.clone_from(&config.address);
                 }
                 gang::add_interface(variables, &torchrun.local_addr);
-                torchrun.argv(argv, place_of(self.task).map_or(1, |place| place.world_size), &rendezvous_id(self.task))
+                torchrun.argv(
+                    argv,
+                    place_of(self.task).map_or(1, |place| place.world_size),
+                    &rendezvous_id(self.task),
+                )
             }
             _ => island::prepare(argv, variables, processes),
         };
@@ -177,12 +213,15 @@ impl Stage<'_> {
 
     /// Adds the variables that the task can't change.
     fn add_variables(&self, variables: &mut Variables, plan: &Workload, job: Option<&Job>) {
-        let (config, task) = (&self.shared.config, self.task);
+        let config = &self.shared.config;
+        let task = self.task;
         variables.extend(self.secrets.clone());
         // Otherwise torchrun kills its ranks after 30 s, while they store their states.
         let grace_s = config.stop_grace_ms.div_ceil(1_000).max(1).to_string();
         variables.entry("TORCH_ELASTIC_SHUTDOWN_TIMEOUT".to_owned()).or_insert(grace_s);
-        let mut set = |key: &str, value: &dyn std::fmt::Display| variables.insert(key.to_owned(), value.to_string());
+        let mut set = |key: &str, value: &dyn std::fmt::Display| {
+            variables.insert(key.to_owned(), value.to_string())
+        };
         set("RAFTGRID_CACHE", &self.home.cache.display());
         if let Some(file) = &self.home.access_file {
             set("RAFTGRID_ACCESS", &file.display());
@@ -195,7 +234,10 @@ impl Stage<'_> {
         if plan.python().is_some_and(|python| !python.model.is_empty()) {
             set("RAFTGRID_MODEL", &inputs.join(MODEL_FILE).display());
         }
-        if !config.gpus.is_empty() || !task.gpu_ids.is_empty() || (config.gpus_are_real && gpus::has_driver()) {
+        if !config.gpus.is_empty()
+            || !task.gpu_ids.is_empty()
+            || (config.gpus_are_real && gpus::has_driver())
+        {
             // Empty if the task asked for none, so that it can't use the GPUs of others.
             set("CUDA_VISIBLE_DEVICES", &task.gpu_ids.join(","));
             set("CUDA_DEVICE_ORDER", &"PCI_BUS_ID");
@@ -211,16 +253,31 @@ impl Stage<'_> {
     }
 
     /// Puts a link to each input into the attempt's folder.
-    fn fetch_inputs(&self, plan: &Workload, control_plane: &dyn ControlPlane) -> Result<Vec<Arc<Input>>, SetupError> {
+    fn fetch_inputs(
+        &self,
+        plan: &Workload,
+        control_plane: &dyn ControlPlane,
+    ) -> Result<Vec<Arc<Input>>, SetupError> {
         let pinned: BTreeMap<&String, &String> =
             self.task.pinned_inputs.iter().map(|it| (&it.key, &it.value)).collect();
-        let (folder, group) = (self.folder.join(INPUTS_FOLDER), group_of(self.task.get_principal()));
+        let folder = self.folder.join(INPUTS_FOLDER);
+        let group = group_of(self.task.get_principal());
         let fetch = |(name, artifact): (&String, &String)| {
             let artifact = pinned.get(artifact).unwrap_or(&artifact);
-            let request = InputRequest { name, artifact, group, user: self.user, control_plane, control: self.control };
-            let input = self.shared.inputs.get(&request, &|bytes| self.shared.free_space(bytes, Some(self.lease)))?;
-            let linked =
-                fs::create_dir_all(&folder).and_then(|()| std::os::unix::fs::symlink(&input.path, folder.join(name)));
+            let request = InputRequest {
+                name,
+                artifact,
+                group,
+                user: self.user,
+                control_plane,
+                control: self.control,
+            };
+            let input = self
+                .shared
+                .inputs
+                .get(&request, &|bytes| self.shared.free_space(bytes, Some(self.lease)))?;
+            let linked = fs::create_dir_all(&folder)
+                .and_then(|()| std::os::unix::fs::symlink(&input.path, folder.join(name)));
             linked.map(|()| input).map_err(os_error("link an input"))
         };
         plan.inputs().map(fetch).collect()
@@ -234,23 +291,30 @@ impl Stage<'_> {
         pin: Pin<'_>,
         run: Run<'_>,
     ) -> Result<Option<Container>, SetupError> {
-        let (config, image) = (&self.shared.config, self.task.get_spec().get_image());
+        let config = &self.shared.config;
+        let image = self.task.get_spec().get_image();
         if image.is_empty() || matches!(plan, Workload::Matmul(_)) {
             return Ok(None);
         }
-        let no_engine = || SetupError::new(exit_code::TRY_AGAIN, "this worker has neither podman nor apptainer");
+        let no_engine = || {
+            SetupError::new(exit_code::TRY_AGAIN, "this worker has neither podman nor apptainer")
+        };
         let engine = config.engine.ok_or_else(no_engine)?;
         let image = container::pull(engine, image, Path::new("/"), pin, run)?;
-        let own = [self.folder, &self.home.folder, &self.home.cache].map(|folder| Mount::same(folder, true));
+        let own = [self.folder, &self.home.folder, &self.home.cache]
+            .map(|folder| Mount::same(folder, true));
         let mut mounts = Vec::from(own);
         mounts.extend(config.mounts.iter().map(|folder| Mount::same(folder, true)));
         mounts.extend(inputs.iter().map(|input| Mount::same(&input.path, false)));
-        // The task's user could replace a folder inside it by a link, which root's podman would follow.
-        mounts.push(Mount { target: container::HOME.into(), ..Mount::same(&self.home.folder, true) });
+        // The task's user could replace a folder inside it by a link, which root's podman would
+        // follow.
+        mounts
+            .push(Mount { target: container::HOME.into(), ..Mount::same(&self.home.folder, true) });
         let package = config.package_folder.iter().map(|folder| Mount::same(folder, false));
         mounts.extend(package.map(|mount| Mount { target: container::PACKAGE.into(), ..mount }));
         let name = format!("raftgrid-{}-{}", self.lease.file_name(), self.shared.generation);
-        let (gpu_ids, limits) = (self.task.gpu_ids.to_vec(), self.task.get_spec().get_limits().clone());
+        let gpu_ids = self.task.gpu_ids.to_vec();
+        let limits = self.task.get_spec().get_limits().clone();
         Ok(Some(Container { engine, image, name, mounts, gpu_ids, limits }))
     }
 
@@ -277,9 +341,11 @@ fn context(
     user: Option<&TaskUser>,
 ) -> TaskContext {
     let train = job.map(|job| job.get_spec().get_train());
-    let (config, init) = plan.python().map_or((None, false), |python| (python.config.clone(), python.init));
+    let (config, init) =
+        plan.python().map_or((None, false), |python| (python.config.clone(), python.init));
     // The first trainer creates model 0, unless the job was submitted with one.
-    let first = job.is_some_and(|job| job.get_task_ids().first().is_some_and(|first| *first == lease.task_id));
+    let first = job
+        .is_some_and(|job| job.get_task_ids().first().is_some_and(|first| *first == lease.task_id));
     let given = train.is_some_and(|train| !train.get_initial_model().is_empty());
     let facts = TaskFacts {
         node_id: shared.config.node_id.clone(),
@@ -298,9 +364,9 @@ fn context(
         outputs: [task.get_spec().get_outputs(), task.get_spec().get_optional_outputs()].concat(),
         init_task: init || (first && !given),
         gpu_ids: task.gpu_ids.to_vec(),
-        holder: train
-            .filter(|train| train.aggregators == aggregators::WORKERS)
-            .map(|train| Arc::new(Holder::new(crate::random::random_token(), shared.config.dir.clone(), train))),
+        holder: train.filter(|train| train.aggregators == aggregators::WORKERS).map(|train| {
+            Arc::new(Holder::new(crate::random::random_token(), shared.config.dir.clone(), train))
+        }),
     };
     TaskContext::from(facts)
 }
@@ -319,7 +385,8 @@ fn place_of(task: &Task) -> Option<Place> {
 /// Returns the rendezvous id of a torchrun job. It changes with each placement, because the
 /// previous rendezvous may be closed.
 fn rendezvous_id(task: &Task) -> String {
-    let placement = task.gang_place.as_ref().map_or(u64::from(task.get_attempt()), GangPlace::get_generation);
+    let placement =
+        task.gang_place.as_ref().map_or(u64::from(task.get_attempt()), GangPlace::get_generation);
     let name = if task.get_job_id().is_empty() { task.get_task_id() } else { task.get_job_id() };
     format!("{name}.{placement}")
 }
@@ -350,7 +417,8 @@ fn add_raftgrid_variables(
     bundle: String,
     folder: &Path,
 ) {
-    let endpoints = shared.control_plane.endpoints().unwrap_or_else(|| shared.config.endpoints.clone());
+    let endpoints =
+        shared.control_plane.endpoints().unwrap_or_else(|| shared.config.endpoints.clone());
     let own = [
         ("RAFTGRID_TASK_API", shared.task_api_address.clone()),
         ("RAFTGRID_TOKEN", token.to_owned()),

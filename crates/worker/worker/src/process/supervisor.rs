@@ -24,8 +24,8 @@ use super::termination::Termination;
 use crate::executor::StopSignal;
 use crate::files::logs::AttemptLog;
 use crate::limits::{
-    LOOKS_PER_SAMPLE, MEMORY_POLL_MS, OUTPUT_LINGER_MS, PIPE_POLL_MS, SIGNAL_DELAY_MS, STDOUT_TAIL_BYTES_MAX,
-    STOP_POLL_MS,
+    LOOKS_PER_SAMPLE, MEMORY_POLL_MS, OUTPUT_LINGER_MS, PIPE_POLL_MS, SIGNAL_DELAY_MS,
+    STDOUT_TAIL_BYTES_MAX, STOP_POLL_MS,
 };
 use crate::meter::Meter;
 
@@ -60,7 +60,10 @@ pub(super) struct Ended {
 impl Ended {
     /// Returns the exit code, or 128 + the signal, as shells do.
     pub(super) fn code(&self) -> i32 {
-        self.status.code().or_else(|| self.status.signal().map(|signal| 128 + signal)).unwrap_or(exit_code::OS)
+        self.status
+            .code()
+            .or_else(|| self.status.signal().map(|signal| 128 + signal))
+            .unwrap_or(exit_code::OS)
     }
 }
 
@@ -71,17 +74,28 @@ impl Supervisor<'_> {
             self.follow(pipe, self.logs_stdout, tail, Tail::push, |tail| tail.text())
         });
         let stderr = child.stderr.take();
-        let stderr = stderr
-            .map(|pipe| self.follow(pipe, true, ReasonParser::default(), ReasonParser::push, ReasonParser::finish));
+        let stderr = stderr.map(|pipe| {
+            self.follow(
+                pipe,
+                true,
+                ReasonParser::default(),
+                ReasonParser::push,
+                ReasonParser::finish,
+            )
+        });
         let leader = Pid::from_child(&child);
         let memory_used = std::thread::scope(|scope| {
             scope.spawn(|| {
                 // The leader stays a zombie, so that its id still belongs to the group.
                 let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
                 let status = retry_on_intr(|| waitid(WaitId::Pid(leader), options)).ok().flatten();
-                let got_sigterm = status.is_some_and(|it| it.terminating_signal() == Some(Signal::TERM.as_raw()));
-                // Slurm signals all processes at once. A shell ends first, and its children still save.
-                if (got_sigterm || self.is_signalled.load(Ordering::SeqCst)) && !members::find(self.tag).is_empty() {
+                let got_sigterm =
+                    status.is_some_and(|it| it.terminating_signal() == Some(Signal::TERM.as_raw()));
+                // Slurm signals all processes at once. A shell ends first, and its children still
+                // save.
+                if (got_sigterm || self.is_signalled.load(Ordering::SeqCst))
+                    && !members::find(self.tag).is_empty()
+                {
                     self.control.pause(Duration::from_millis(SIGNAL_DELAY_MS));
                 }
                 self.control.note_end_of_leader();
@@ -102,8 +116,12 @@ impl Supervisor<'_> {
 
     /// Returns when the leader has ended. After SIGTERM, it also waits for the other processes.
     fn watch(&self, leader: Pid) -> Option<u64> {
-        let (mut seen, mut termination, mut memory_used) = (Orders::default(), None, None);
-        let (mut redaction, mut pipes, mut pipes_seen_at) = (self.redaction.clone(), Pipes::default(), Instant::now());
+        let mut seen = Orders::default();
+        let mut termination = None;
+        let mut memory_used = None;
+        let mut redaction = self.redaction.clone();
+        let mut pipes = Pipes::default();
+        let mut pipes_seen_at = Instant::now();
         let mut looks = 0;
         loop {
             let timeout = match (&termination, self.memory_limit) {
@@ -113,7 +131,10 @@ impl Supervisor<'_> {
             };
             let orders = self.control.next(seen, timeout);
             if orders.is_frozen != seen.is_frozen {
-                members::signal_all(self.tag, if orders.is_frozen { Signal::STOP } else { Signal::CONT });
+                members::signal_all(
+                    self.tag,
+                    if orders.is_frozen { Signal::STOP } else { Signal::CONT },
+                );
             }
             seen = orders;
             let is_saving = orders.stop == Some(StopSignal::Terminate) && {
@@ -124,24 +145,34 @@ impl Supervisor<'_> {
             if orders.leader_has_ended && !is_saving {
                 return memory_used;
             }
-            // Slurm ends their readers before the worker acts, so it keeps the pipes open ahead of time.
-            if pipes_seen_at.elapsed() >= PIPE_POLL && !is_saving && !self.is_signalled.load(Ordering::SeqCst) {
-                (pipes, pipes_seen_at) = (Pipes::default(), Instant::now());
+            // Slurm ends their readers before the worker acts, so it keeps the pipes open ahead of
+            // time.
+            if pipes_seen_at.elapsed() >= PIPE_POLL
+                && !is_saving
+                && !self.is_signalled.load(Ordering::SeqCst)
+            {
+                pipes = Pipes::default();
+                pipes_seen_at = Instant::now();
                 let pids = members::find(self.tag);
                 looks += 1;
-                if let Some(meter) = self.meter.filter(|_| looks < LOOKS_PER_SAMPLE || looks % LOOKS_PER_SAMPLE == 0) {
+                if let Some(meter) =
+                    self.meter.filter(|_| looks < LOOKS_PER_SAMPLE || looks % LOOKS_PER_SAMPLE == 0)
+                {
                     meter.add_processes(members::cpu_ms(&pids), Some(members::memory_bytes(&pids)));
                 }
                 pipes.add(pids);
             }
-            if let Some(used) = self.memory_limit.and_then(|limit| members::memory_above(self.tag, limit)) {
+            if let Some(used) =
+                self.memory_limit.and_then(|limit| members::memory_above(self.tag, limit))
+            {
                 memory_used = Some(used);
                 members::signal_all(self.tag, Signal::KILL);
             }
         }
     }
 
-    /// Copies a pipe into `sink`, and into the log if it `is_logged`. Then sends the result of `finish`.
+    /// Copies a pipe into `sink`, and into the log if it `is_logged`. Then sends the result of
+    /// `finish`.
     fn follow<S: Send + 'static, T: Send + 'static>(
         &self,
         mut pipe: impl Read + Send + 'static,
@@ -151,7 +182,8 @@ impl Supervisor<'_> {
         finish: fn(S) -> T,
     ) -> Receiver<T> {
         let (sender, receiver) = bounded(1);
-        let (log, mut redaction) = (is_logged.then(|| self.log.clone()), self.redaction.clone());
+        let log = is_logged.then(|| self.log.clone());
+        let mut redaction = self.redaction.clone();
         std::thread::spawn(move || {
             let mut show = |data: Vec<u8>| {
                 log.iter().for_each(|log| log.append(&data));

@@ -177,7 +177,8 @@ impl Workload {
 
     /// Returns the artifacts by file name.
     pub(crate) fn inputs(&self) -> impl Iterator<Item = (&String, &String)> {
-        let of_command = if let Self::Command(command) = self { Some(&command.inputs) } else { None };
+        let of_command =
+            if let Self::Command(command) = self { Some(&command.inputs) } else { None };
         self.python().map(|python| &python.inputs).or(of_command).into_iter().flatten()
     }
 }
@@ -192,7 +193,8 @@ pub fn plan(task_type: &str, task_data: &[u8]) -> Result<Workload, SetupError> {
         "train" => Workload::Train(with_parameters(parse(task_data)?)),
         "torchrun" => Workload::Torchrun(parse(task_data)?),
         other => {
-            let reason = format!("unknown task type `{other}`; this worker knows {}", TASK_TYPES.join(", "));
+            let reason =
+                format!("unknown task type `{other}`; this worker knows {}", TASK_TYPES.join(", "));
             return Err(SetupError::new(exit_code::USAGE, reason));
         }
     };
@@ -232,7 +234,10 @@ fn with_parameters(mut plan: PythonWorkload) -> PythonWorkload {
 
 fn parse<T: for<'a> Deserialize<'a>>(task_data: &[u8]) -> Result<T, SetupError> {
     serde_json::from_slice(task_data).map_err(|error| {
-        SetupError::new(exit_code::DATA, format!("task_data is not the JSON that is expected: {error}"))
+        SetupError::new(
+            exit_code::DATA,
+            format!("task_data is not the JSON that is expected: {error}"),
+        )
     })
 }
 
@@ -272,13 +277,22 @@ fn check(plan: &Workload) -> Result<(), SetupError> {
 
 fn check_inputs(inputs: &BTreeMap<String, String>) -> Result<(), SetupError> {
     if inputs.len() > INPUTS_MAX {
-        return Err(invalid(format!("inputs: {} files, but at most {INPUTS_MAX} are allowed", inputs.len())));
+        return Err(invalid(format!(
+            "inputs: {} files, but at most {INPUTS_MAX} are allowed",
+            inputs.len()
+        )));
     }
-    let plain = |name: &str| matches!(Path::new(name).components().collect::<Vec<_>>()[..], [Component::Normal(_)]);
-    match inputs.iter().find(|(name, artifact)| !plain(name) || name.contains(['/', '\0']) || artifact.is_empty()) {
-        Some((name, _)) => {
-            Err(invalid(format!("inputs: `{}` must be a file name, and its value an artifact", name.escape_default())))
-        }
+    let plain = |name: &str| {
+        matches!(Path::new(name).components().collect::<Vec<_>>()[..], [Component::Normal(_)])
+    };
+    match inputs
+        .iter()
+        .find(|(name, artifact)| !plain(name) || name.contains(['/', '\0']) || artifact.is_empty())
+    {
+        Some((name, _)) => Err(invalid(format!(
+            "inputs: `{}` must be a file name, and its value an artifact",
+            name.escape_default()
+        ))),
         None => Ok(()),
     }
 }
@@ -293,7 +307,9 @@ fn no_zero_bytes<'a>(
     }
     let bad = |key: &str| key.is_empty() || key.contains(['=', '\0']);
     match env.iter().find(|(key, value)| bad(key) || value.contains('\0')) {
-        Some((key, _)) => Err(invalid(format!("env: `{}` is not a valid variable", key.escape_default()))),
+        Some((key, _)) => {
+            Err(invalid(format!("env: `{}` is not a valid variable", key.escape_default())))
+        }
         None => Ok(()),
     }
 }
@@ -305,13 +321,17 @@ pub fn script_path(script: &str, bundle: Option<&Path>) -> Result<PathBuf, Setup
     let Some(bundle) = bundle else {
         return match (relative.is_absolute(), relative.is_file()) {
             (true, true) => Ok(relative.to_owned()),
-            (true, false) => Err(missing(format!("script `{script}` does not exist on this worker"))),
+            (true, false) => {
+                Err(missing(format!("script `{script}` does not exist on this worker")))
+            }
             (false, _) => Err(missing(format!(
-                "script `{script}` needs a bundle; or give its absolute path on the workers, or its source as `code`"
+                "script `{script}` needs a bundle; or give its absolute path on the workers, or \
+                 its source as `code`"
             ))),
         };
     };
-    let inside = relative.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir));
+    let inside =
+        relative.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir));
     let path = bundle.join(relative);
     if !inside {
         return Err(missing(format!("script `{script}` is not a path inside the bundle")));
@@ -325,7 +345,8 @@ pub fn script_path(script: &str, bundle: Option<&Path>) -> Result<PathBuf, Setup
 fn top_of(folder: &Path) -> String {
     const NAMES_MAX: usize = 8;
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
-    let mut names: Vec<String> = entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
+    let mut names: Vec<String> =
+        entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
     names.sort();
     let more = names.len().saturating_sub(NAMES_MAX);
     names.truncate(NAMES_MAX);
@@ -347,12 +368,16 @@ mod tests {
 
     #[test]
     fn a_torchrun_task_runs_an_agent_with_its_rendezvous_id() {
-        let data = br#"{"script":"a.py","nnodes":"1:4","nproc_per_node":2,"rdzv_conf":"join_timeout=9"}"#;
-        let Ok(Workload::Torchrun(torchrun)) = plan("torchrun", data) else { panic!("it is well formed") };
+        let data =
+            br#"{"script":"a.py","nnodes":"1:4","nproc_per_node":2,"rdzv_conf":"join_timeout=9"}"#;
+        let Ok(Workload::Torchrun(torchrun)) = plan("torchrun", data) else {
+            panic!("it is well formed")
+        };
         let python = ["python3", "/code/a.py", "--lr"].map(str::to_owned).to_vec();
         let argv = torchrun.argv(python.clone(), 8, "job.3").join(" ");
-        let wanted = "python3 -m raftgrid.torchrun --nnodes=1:4 --nproc-per-node=2 --max-restarts=0 \
-                      --rdzv-backend=raftgrid --rdzv-id=job.3 --rdzv-conf=join_timeout=9 /code/a.py --lr";
+        let wanted = "python3 -m raftgrid.torchrun --nnodes=1:4 --nproc-per-node=2 \
+                      --max-restarts=0 --rdzv-backend=raftgrid --rdzv-id=job.3 \
+                      --rdzv-conf=join_timeout=9 /code/a.py --lr";
         assert_eq!(argv, wanted);
         let Ok(Workload::Torchrun(plain)) = plan("torchrun", br#"{"script":"a.py"}"#) else {
             panic!("it is well formed")
@@ -364,13 +389,20 @@ mod tests {
 
     #[test]
     fn each_type_is_read() {
-        let command = plan("command", br#"{"argv":["echo","hi"],"env":{"A":"1"},"stdin":"x"}"#).expect("valid");
+        let command = plan("command", br#"{"argv":["echo","hi"],"env":{"A":"1"},"stdin":"x"}"#)
+            .expect("valid");
         assert!(
             matches!(command, Workload::Command(command) if command.argv == ["echo", "hi"] && command.env["A"] == "1")
         );
         assert!(matches!(plan("python", br#"{"code":"print(1)"}"#), Ok(Workload::Python(_))));
-        assert!(matches!(plan("train", br#"{"script":"a.py","args":["--x"],"other":1}"#), Ok(Workload::Train(_))));
-        assert_eq!(plan("matmul", br#"{"n":4,"seed":2}"#), Ok(Workload::Matmul(MatmulWorkload { n: 4, seed: 2 })));
+        assert!(matches!(
+            plan("train", br#"{"script":"a.py","args":["--x"],"other":1}"#),
+            Ok(Workload::Train(_))
+        ));
+        assert_eq!(
+            plan("matmul", br#"{"n":4,"seed":2}"#),
+            Ok(Workload::Matmul(MatmulWorkload { n: 4, seed: 2 }))
+        );
         let eval = plan("eval", br#"{"script":"e.py","model":"digits/model@7"}"#).expect("valid");
         assert!(matches!(eval, Workload::Python(eval) if eval.inputs["model"] == "digits/model@7"));
         for task_type in TASK_TYPES {
@@ -381,17 +413,35 @@ mod tests {
 
     #[test]
     fn parameters_of_an_element_are_in_its_configuration() {
-        let data = br#"{"array_index":1,"parameters":{"lr":0.1},"script":"a.py","config":{"lr":1,"n":2}}"#;
-        let Workload::Python(python) = plan("python", data).expect("valid") else { panic!("it is python") };
+        let data =
+            br#"{"array_index":1,"parameters":{"lr":0.1},"script":"a.py","config":{"lr":1,"n":2}}"#;
+        let Workload::Python(python) = plan("python", data).expect("valid") else {
+            panic!("it is python")
+        };
         assert_eq!(python.config, Some(serde_json::json!({"lr": 0.1, "n": 2})));
     }
 
     #[test]
     fn each_mistake_is_one_line_that_names_it() {
         let cases: [(&str, &[u8], i32, &str); 14] = [
-            ("python", br#"{"code":"1","inputs":{"../x":"7"}}"#, exit_code::DATA, "`../x` must be a file name"),
-            ("train", br#"{"script":"a.py","inputs":{"/tmp/x":"7"}}"#, exit_code::DATA, "`/tmp/x` must be a file name"),
-            ("python", br#"{"code":"1","inputs":{"x":""}}"#, exit_code::DATA, "its value an artifact"),
+            (
+                "python",
+                br#"{"code":"1","inputs":{"../x":"7"}}"#,
+                exit_code::DATA,
+                "`../x` must be a file name",
+            ),
+            (
+                "train",
+                br#"{"script":"a.py","inputs":{"/tmp/x":"7"}}"#,
+                exit_code::DATA,
+                "`/tmp/x` must be a file name",
+            ),
+            (
+                "python",
+                br#"{"code":"1","inputs":{"x":""}}"#,
+                exit_code::DATA,
+                "its value an artifact",
+            ),
             ("eval", br#"{"code":"1"}"#, exit_code::DATA, "model is missing"),
             ("matmul", b"{}", exit_code::DATA, "missing field"),
             ("rust", b"{}", exit_code::USAGE, "unknown task type `rust`"),
@@ -400,7 +450,12 @@ mod tests {
             ("command", br#"{"argv":[]}"#, exit_code::DATA, "the program is missing"),
             ("command", br#"{"argv":["a\u0000b"]}"#, exit_code::DATA, "zero byte"),
             ("command", br#"{"argv":["a"],"env":{"A=B":"1"}}"#, exit_code::DATA, "A=B"),
-            ("python", br#"{"script":"a.py","code":"1"}"#, exit_code::DATA, "either script or code"),
+            (
+                "python",
+                br#"{"script":"a.py","code":"1"}"#,
+                exit_code::DATA,
+                "either script or code",
+            ),
             ("train", br#"{"args":[]}"#, exit_code::DATA, "script is missing"),
             ("matmul", br#"{"n":0}"#, exit_code::DATA, "n is 0"),
         ];
@@ -420,7 +475,12 @@ mod tests {
             assert!(script_path(outside, Some(folder.path())).is_err(), "{outside}");
         }
         let error = script_path("b.py", Some(folder.path())).expect_err("missing");
-        assert_eq!((error.code, error.reason.as_str()), (66, "script `b.py` is not in the bundle, which has a.py"));
-        assert!(script_path("a.py", None).expect_err("no bundle").reason.contains("needs a bundle"));
+        assert_eq!(
+            (error.code, error.reason.as_str()),
+            (66, "script `b.py` is not in the bundle, which has a.py")
+        );
+        assert!(
+            script_path("a.py", None).expect_err("no bundle").reason.contains("needs a bundle")
+        );
     }
 }

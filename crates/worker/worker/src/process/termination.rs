@@ -1,8 +1,8 @@
 //! Sends SIGTERM to the processes of an attempt, so that each of them can save its work.
 //!
-//! A process that its parent manages gets the signal when that parent has ended. These are forks, such as
-//! the workers of a data loader, and the ranks of a launcher, which passes the signal on itself. A shell
-//! manages nothing.
+//! A process that its parent manages gets the signal when that parent has ended. These are forks,
+//! such as the workers of a data loader, and the ranks of a launcher, which passes the signal on
+//! itself. A shell manages nothing.
 
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
@@ -11,8 +11,15 @@ use super::pipes::Pipes;
 use super::{container, members};
 
 /// Processes of container engines. They end with the container, and carry its output until then.
-const ENGINES: [&str; 7] =
-    ["podman", "conmon", "starter", "starter-suid", "squashfuse", "squashfuse_ll", "fuse-overlayfs"];
+const ENGINES: [&str; 7] = [
+    "podman",
+    "conmon",
+    "starter",
+    "starter-suid",
+    "squashfuse",
+    "squashfuse_ll",
+    "fuse-overlayfs",
+];
 
 struct Process {
     pid: Pid,
@@ -27,12 +34,21 @@ impl Process {
         let stat = members::read(pid, "stat");
         let (name, fields) = stat.split_once('(')?.1.rsplit_once(')')?;
         let mut numbers = fields.split_whitespace().skip(1).map_while(|word| word.parse().ok());
-        let (parent, group, command_line) = (numbers.next()?, numbers.next()?, members::read(pid, "cmdline"));
-        (!ENGINES.contains(&name)).then_some(Self { pid, parent, group, command_line, is_signalled: false })
+        let parent = numbers.next()?;
+        let group = numbers.next()?;
+        let command_line = members::read(pid, "cmdline");
+        (!ENGINES.contains(&name)).then_some(Self {
+            pid,
+            parent,
+            group,
+            command_line,
+            is_signalled: false,
+        })
     }
 
     fn is_managed_by(&self, parent: &Self) -> bool {
-        let is_pool = ["--multiprocessing-fork", "multiprocessing.forkserver"].map(|it| self.command_line.contains(it));
+        let is_pool = ["--multiprocessing-fork", "multiprocessing.forkserver"]
+            .map(|it| self.command_line.contains(it));
         let is_fork = self.command_line == parent.command_line;
         !parent.is_shell() && (self.group != parent.group || is_fork || is_pool.contains(&true))
     }
@@ -50,7 +66,8 @@ pub(super) struct Termination {
 }
 
 impl Termination {
-    /// `leader` is the first process of the attempt. `pipes` are those that the worker has open already.
+    /// `leader` is the first process of the attempt. `pipes` are those that the worker has open
+    /// already.
     pub(super) fn new(tag: Tag, leader: Pid, mut pipes: Pipes) -> Self {
         let pids = members::find(tag);
         if pids.is_empty() {
@@ -62,8 +79,8 @@ impl Termination {
         Self { tag, processes, pipes }
     }
 
-    /// Sends the signals that are due, and passes the content of pipes without a reader to `sink`. Returns
-    /// whether a process is left.
+    /// Sends the signals that are due, and passes the content of pipes without a reader to `sink`.
+    /// Returns whether a process is left.
     pub(super) fn step(&mut self, sink: &mut dyn FnMut(&[u8])) -> bool {
         let alive = members::find(self.tag);
         self.processes.retain(|process| alive.contains(&process.pid));
@@ -79,8 +96,9 @@ impl Termination {
 
     /// Lets the first process of a container end if no other is left.
     fn release_container(&self, alive: &[Pid]) {
-        let is_first =
-            |process: &&Process| process.is_shell() && process.command_line.contains(container::FIRST_PROCESS);
+        let is_first = |process: &&Process| {
+            process.is_shell() && process.command_line.contains(container::FIRST_PROCESS)
+        };
         let Some(first) = self.processes.iter().find(is_first) else { return };
         if alive.iter().all(|pid| *pid == first.pid || Process::read(*pid).is_none()) {
             // Fails if the process has just ended.
@@ -89,7 +107,10 @@ impl Termination {
     }
 
     fn is_due(&self, process: &Process) -> bool {
-        let parent = || self.processes.iter().find(|other| other.pid.as_raw_nonzero().get() == process.parent);
-        !process.is_signalled && parent().is_none_or(|parent| parent.is_signalled && !process.is_managed_by(parent))
+        let parent = || {
+            self.processes.iter().find(|other| other.pid.as_raw_nonzero().get() == process.parent)
+        };
+        !process.is_signalled
+            && parent().is_none_or(|parent| parent.is_signalled && !process.is_managed_by(parent))
     }
 }

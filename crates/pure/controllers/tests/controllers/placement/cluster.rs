@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use raftgrid_controllers::{Action, Config, Control, Explanation, Heartbeat, Input};
 use raftgrid_proto::v1::{
-    CancelTask, Command, Command_oneof_kind as Kind, CommandReply, Node, Outcome, Phase, ReportResult, Start, TaskRow,
-    TaskStatus,
+    CancelTask, Command, Command_oneof_kind as Kind, CommandReply, Node, Outcome, Phase,
+    ReportResult, Start, TaskRow, TaskStatus,
 };
 use raftgrid_state_machine::{MemRows, apply, check_invariants, command, encode_batch, views};
 
@@ -76,7 +76,8 @@ impl Cluster {
     pub(crate) fn propose(&mut self, commands: Vec<Command>) -> Vec<CommandReply> {
         self.index += 1;
         let payload = encode_batch(CLUSTER_MS + self.now, commands);
-        let applied = apply(&self.rows, self.index, std::slice::from_ref(&payload)).expect("the entry applies");
+        let applied = apply(&self.rows, self.index, std::slice::from_ref(&payload))
+            .expect("the entry applies");
         self.log.push(payload);
         self.rows.write(&applied.changes);
         for change in &applied.feed {
@@ -101,7 +102,8 @@ impl Cluster {
     /// The tests change quotas only while the queues are empty, so usage must never exceed them.
     fn check_quotas(&self) {
         for queue in views::list_queues(&self.rows).expect("rows in memory can be read") {
-            let (usage, quota) = (queue.get_usage(), queue.get_quota());
+            let usage = queue.get_usage();
+            let quota = queue.get_quota();
             let over = |used: u64, most: u64| most != 0 && used > most;
             assert!(!over(queue.running_tasks.into(), queue.max_running.into()), "{queue:?}");
             assert!(!over(usage.slots.into(), quota.slots.into()), "{queue:?}");
@@ -149,7 +151,10 @@ impl Cluster {
                     self.inputs.push(Input::Proposed { tag, replies: Some(replies) });
                 }
                 Action::AnswerHeartbeat { ticket, answer } => {
-                    let (Some(worker), Some(answer)) = (self.waiting.remove(&ticket), answer) else { continue };
+                    let (Some(worker), Some(answer)) = (self.waiting.remove(&ticket), answer)
+                    else {
+                        continue;
+                    };
                     let worker = &mut self.workers[worker];
                     worker.incarnation = answer.incarnation;
                     answer.revoked.iter().for_each(|lease| {
@@ -163,7 +168,9 @@ impl Cluster {
                     unreachable!("there are no train jobs")
                 }
                 Action::KvLeaseTime { .. } => unreachable!("there are no keys"),
-                Action::WakeAt(at) => assert!(at > self.now, "a step must not wake itself immediately"),
+                Action::WakeAt(at) => {
+                    assert!(at > self.now, "a step must not wake itself immediately")
+                }
             }
         }
         self.work();
@@ -173,7 +180,9 @@ impl Cluster {
         for command in commands {
             match &command.kind {
                 Some(Kind::preempt_task(_)) => self.preemptions += 1,
-                Some(Kind::assign(assign)) if assign.assignments.len() > 1 => self.gangs_placed += 1,
+                Some(Kind::assign(assign)) if assign.assignments.len() > 1 => {
+                    self.gangs_placed += 1
+                }
                 _ => {}
             }
         }
@@ -208,7 +217,9 @@ impl Cluster {
                 continue;
             }
             let node_id = self.workers[n].node.node_id.clone();
-            for row in views::tasks_of_node(&self.rows, &node_id).expect("rows in memory can be read") {
+            for row in
+                views::tasks_of_node(&self.rows, &node_id).expect("rows in memory can be read")
+            {
                 let task = row.get_task();
                 let lease = (task.task_id.clone(), row.open_epoch);
                 if task.phase == Phase::PHASE_STOPPING {
@@ -217,16 +228,27 @@ impl Cluster {
                 } else if !self.workers[n].running.contains_key(&lease) {
                     let ends = self.now + 50 + self.rng.below(2_000);
                     self.workers[n].running.insert(lease.clone(), ends);
-                    commands.push(Kind::start(Start { task_id: lease.0, epoch: lease.1, ..Start::default() }));
+                    commands.push(Kind::start(Start {
+                        task_id: lease.0,
+                        epoch: lease.1,
+                        ..Start::default()
+                    }));
                 }
             }
             let now = self.now;
-            let over: Vec<_> =
-                self.workers[n].running.iter().filter(|(_, at)| **at <= now).map(|(lease, _)| lease.clone()).collect();
+            let over: Vec<_> = self.workers[n]
+                .running
+                .iter()
+                .filter(|(_, at)| **at <= now)
+                .map(|(lease, _)| lease.clone())
+                .collect();
             for lease in over {
                 self.workers[n].running.remove(&lease);
                 let failed = self.failures > 0 && self.rng.one_in(self.failures);
-                commands.push(report(&lease, if failed { TaskStatus::FAILED } else { TaskStatus::COMPLETED }));
+                commands.push(report(
+                    &lease,
+                    if failed { TaskStatus::FAILED } else { TaskStatus::COMPLETED },
+                ));
             }
         }
         for kind in commands {
@@ -252,7 +274,10 @@ impl Cluster {
     }
 
     pub(crate) fn cancel(&mut self, task_id: &str) {
-        self.run(Kind::cancel_task(CancelTask { task_id: task_id.into(), ..CancelTask::default() }));
+        self.run(Kind::cancel_task(CancelTask {
+            task_id: task_id.into(),
+            ..CancelTask::default()
+        }));
     }
 
     /// Asks the leader why a task waits.

@@ -1,8 +1,8 @@
 //! Random worlds, and the explanations for tasks that wait.
 
 use raftgrid_proto::v1::{
-    Command_oneof_kind as Kind, Constraint, Eligibility, GangSpec, JobSpec, Node, PutQueue, Queue, SetEligibility,
-    SetMaintenance, SubmitJob, SubmitTask, TaskSpec, TaskStatus,
+    Command_oneof_kind as Kind, Constraint, Eligibility, GangSpec, JobSpec, Node, PutQueue, Queue,
+    SetEligibility, SetMaintenance, SubmitJob, SubmitTask, TaskSpec, TaskStatus,
 };
 use raftgrid_state_machine::predicates;
 
@@ -30,13 +30,18 @@ fn spec(rng: &mut SplitMix64) -> TaskSpec {
     let mut spec = TaskSpec { priority: rng.below(4) as i32 * 10, ..TaskSpec::default() };
     spec.queue = ["", "small", "wide"][rng.below(3) as usize].to_owned();
     spec.preemptible = rng.one_in(2);
-    (spec.retries_given, spec.max_retries) = (true, 10);
+    spec.retries_given = true;
+    spec.max_retries = 10;
     let resources = spec.mut_resources();
     resources.slots = 1 + rng.below(2) as u32;
     resources.cpu_milli = 500 * rng.below(3);
     resources.gpus = u32::from(rng.one_in(8));
     if rng.one_in(5) {
-        spec.constraints.push(Constraint { key: "region".into(), value: "us".into(), ..Constraint::default() });
+        spec.constraints.push(Constraint {
+            key: "region".into(),
+            value: "us".into(),
+            ..Constraint::default()
+        });
     }
     if rng.one_in(6) {
         spec.spread_over = "region".into();
@@ -49,7 +54,8 @@ fn submit(cluster: &mut Cluster, n: u64) {
     let spec = spec(&mut rng);
     if rng.one_in(6) {
         let members = 2 + rng.below(3) as u32;
-        let mut job = JobSpec { name: format!("gang-{n}"), task_data: b"{}".to_vec(), ..JobSpec::default() };
+        let mut job =
+            JobSpec { name: format!("gang-{n}"), task_data: b"{}".to_vec(), ..JobSpec::default() };
         job.field_type = "command".into();
         let min_members = members - rng.below(2) as u32;
         job.set_gang(GangSpec { min_members, max_members: members, ..GangSpec::default() });
@@ -57,8 +63,11 @@ fn submit(cluster: &mut Cluster, n: u64) {
         let submit = SubmitJob { spec: Some(job).into(), ..Default::default() };
         cluster.ok(Kind::submit_job(submit));
     } else {
-        let mut submit =
-            SubmitTask { task_id: format!("task-{n}"), task_type: "command".into(), ..SubmitTask::default() };
+        let mut submit = SubmitTask {
+            task_id: format!("task-{n}"),
+            task_type: "command".into(),
+            ..SubmitTask::default()
+        };
         submit.set_spec(spec);
         cluster.ok(Kind::submit_task(submit));
     }
@@ -83,11 +92,19 @@ fn inject_fault(cluster: &mut Cluster) {
             let eligibility = [Eligibility::CORDONED, Eligibility::DRAINING, Eligibility::ELIGIBLE];
             let eligibility = eligibility[cluster.rng.below(3) as usize];
             // Fails if the node has not registered yet. That is fine here.
-            cluster.run(Kind::set_eligibility(SetEligibility { node_id, eligibility, ..SetEligibility::default() }));
+            cluster.run(Kind::set_eligibility(SetEligibility {
+                node_id,
+                eligibility,
+                ..SetEligibility::default()
+            }));
         }
         5 => {
             let until_ms = 1_700_000_000_000 + cluster.now + cluster.rng.below(5_000) + 1;
-            cluster.run(Kind::set_maintenance(SetMaintenance { node_id, until_ms, ..SetMaintenance::default() }));
+            cluster.run(Kind::set_maintenance(SetMaintenance {
+                node_id,
+                until_ms,
+                ..SetMaintenance::default()
+            }));
         }
         _ => {
             let open = cluster.open_tasks();
@@ -131,7 +148,11 @@ fn heal(cluster: &mut Cluster) {
         cluster.revive(worker);
         let node_id = cluster.workers[worker].node.node_id.clone();
         let eligibility = Eligibility::ELIGIBLE;
-        cluster.run(Kind::set_eligibility(SetEligibility { node_id, eligibility, ..SetEligibility::default() }));
+        cluster.run(Kind::set_eligibility(SetEligibility {
+            node_id,
+            eligibility,
+            ..SetEligibility::default()
+        }));
     }
     let until = cluster.now + HEALED_MS;
     while cluster.now < until && !cluster.open_tasks().iter().all(|row| !could_run(cluster, row)) {
@@ -143,7 +164,8 @@ fn heal(cluster: &mut Cluster) {
 fn could_run(cluster: &Cluster, row: &raftgrid_proto::v1::TaskRow) -> bool {
     let task = row.get_task();
     let members = row.gang.as_ref().map_or(1, |gang| u64::from(gang.min_members));
-    let room: u64 = cluster.workers.iter().map(|worker| predicates::capacity_for(task, &worker.node)).sum();
+    let room: u64 =
+        cluster.workers.iter().map(|worker| predicates::capacity_for(task, &worker.node)).sum();
     let wanted = u64::from(task.get_spec().get_resources().slots.max(1)) * members;
     let quota = match task.queue.as_str() {
         "small" => members <= 5,
@@ -155,7 +177,9 @@ fn could_run(cluster: &Cluster, row: &raftgrid_proto::v1::TaskRow) -> bool {
 
 #[test]
 fn random_worlds_keep_every_invariant_and_place_everything_in_the_end() {
-    let (mut preempted, mut gangs, mut done) = (0, 0, 0);
+    let mut preempted = 0;
+    let mut gangs = 0;
+    let mut done = 0;
     for seed in 0..60 {
         let cluster = run_world(seed);
         let stuck: Vec<String> = cluster
@@ -170,7 +194,10 @@ fn random_worlds_keep_every_invariant_and_place_everything_in_the_end() {
         done += cluster.rows_of(TaskStatus::COMPLETED).len();
     }
     // The test is only meaningful if enough preemptions, gangs and results occurred.
-    assert!(preempted > 20 && gangs > 50 && done > 1_000, "{preempted} preempted, {gangs} gangs, {done} done");
+    assert!(
+        preempted > 20 && gangs > 50 && done > 1_000,
+        "{preempted} preempted, {gangs} gangs, {done} done"
+    );
 }
 
 #[test]
@@ -193,7 +220,11 @@ fn settled(nodes: Vec<Node>) -> Cluster {
 }
 
 fn submit_task(cluster: &mut Cluster, task_id: &str, change: impl FnOnce(&mut TaskSpec)) {
-    let mut submit = SubmitTask { task_id: task_id.into(), task_type: "command".into(), ..SubmitTask::default() };
+    let mut submit = SubmitTask {
+        task_id: task_id.into(),
+        task_type: "command".into(),
+        ..SubmitTask::default()
+    };
     change(submit.mut_spec());
     cluster.ok(Kind::submit_task(submit));
 }
@@ -223,8 +254,14 @@ fn explain_distinguishes_impossible_tasks_quotas_and_queue_positions() {
     put_queue(&mut cluster, "q", |queue| queue.max_running = 1);
     submit_task(&mut cluster, "large", |spec| spec.mut_resources().slots = 3);
     let why = cluster.explain("large").expect("the task waits");
-    assert!(why.never && why.summary.contains("no node of this cluster can ever run it"), "{why:?}");
-    assert!(why.reasons.iter().any(|reason| reason == "node node-0: slots: 2 free, wanted 3"), "{why:?}");
+    assert!(
+        why.never && why.summary.contains("no node of this cluster can ever run it"),
+        "{why:?}"
+    );
+    assert!(
+        why.reasons.iter().any(|reason| reason == "node node-0: slots: 2 free, wanted 3"),
+        "{why:?}"
+    );
     submit_task(&mut cluster, "a", |spec| spec.queue = "q".into());
     cluster.step();
     submit_task(&mut cluster, "b", |spec| spec.queue = "q".into());
@@ -245,7 +282,11 @@ fn a_draining_node_releases_its_tasks_and_a_maintenance_ends_on_time() {
     (0..4).for_each(|_| cluster.step());
     let until_ms = 1_700_000_000_000 + cluster.now + 3_000;
     let node_id = "node-0".to_owned();
-    cluster.ok(Kind::set_maintenance(SetMaintenance { node_id, until_ms, ..SetMaintenance::default() }));
+    cluster.ok(Kind::set_maintenance(SetMaintenance {
+        node_id,
+        until_ms,
+        ..SetMaintenance::default()
+    }));
     let node = |cluster: &Cluster| {
         raftgrid_state_machine::views::get_node(&cluster.rows, "node-0")
             .expect("rows in memory can be read")
@@ -259,7 +300,12 @@ fn a_draining_node_releases_its_tasks_and_a_maintenance_ends_on_time() {
     }
     assert_eq!(node(&cluster).eligibility, Eligibility::DRAINING);
     for row in cluster.open_tasks() {
-        assert_eq!((row.user_failures, row.infrastructure_failures), (0, 0), "{}", row.get_task().task_id);
+        assert_eq!(
+            (row.user_failures, row.infrastructure_failures),
+            (0, 0),
+            "{}",
+            row.get_task().task_id
+        );
     }
     while node(&cluster).eligibility != Eligibility::ELIGIBLE {
         cluster.step();

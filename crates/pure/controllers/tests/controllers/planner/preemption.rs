@@ -84,7 +84,11 @@ fn a_gang_is_preempted_as_a_whole_and_costs_more() {
         urgent(1)(spec);
         spec.constraints.push(equal("node", "a"));
     });
-    assert_eq!(world.plan().victims, [1], "one preemption is enough; the state machine ends the whole gang");
+    assert_eq!(
+        world.plan().victims,
+        [1],
+        "one preemption is enough; the state machine ends the whole gang"
+    );
 }
 
 #[test]
@@ -171,8 +175,10 @@ fn a_queue_below_its_share_preempts_one_above_without_oscillation() {
 #[test]
 fn a_task_keeps_a_card_that_would_not_suit_the_one_that_waits() {
     for (card, victims) in [("small", vec![]), ("large", vec![1])] {
-        let (mut world, mut node) = (World::default(), empty("a", 4));
-        let gpu = |id: &str| Gpu { id: id.into(), model: id.into(), is_taken: true, ..Gpu::default() };
+        let mut world = World::default();
+        let mut node = empty("a", 4);
+        let gpu =
+            |id: &str| Gpu { id: id.into(), model: id.into(), is_taken: true, ..Gpu::default() };
         node.gpus = ["small", "large"].into_iter().map(gpu).collect();
         node.mut_capacity().gpus = 2;
         node.mut_allocated().gpus = 2;

@@ -43,11 +43,13 @@ fn the_dominant_resource_counts() {
     for task in 1..=10 {
         world.waits(task, |spec| {
             spec.queue = "one".into();
-            (spec.mut_resources().cpu_milli, spec.mut_resources().memory_bytes) = (1_000, 4);
+            spec.mut_resources().cpu_milli = 1_000;
+            spec.mut_resources().memory_bytes = 4;
         });
         world.waits(1_000 + task, |spec| {
             spec.queue = "two".into();
-            (spec.mut_resources().cpu_milli, spec.mut_resources().memory_bytes) = (3_000, 1);
+            spec.mut_resources().cpu_milli = 3_000;
+            spec.mut_resources().memory_bytes = 1;
         });
     }
     let placed = world.tasks();

@@ -32,7 +32,8 @@ fn tasks_that_cannot_be_placed_block_no_others() {
 #[test]
 fn a_search_that_failed_finds_the_node_that_improved() {
     let mut world = World::with(&[1, 1]);
-    let (mut a, mut b) = (empty("a", 1), empty("b", 1));
+    let mut a = empty("a", 1);
+    let mut b = empty("b", 1);
     world.runs(1, &mut a, |_| ());
     world.runs(2, &mut b, |_| ());
     world.waits(3, |_| ());
@@ -132,7 +133,10 @@ fn two_gangs_never_reserve_half_of_the_nodes_each() {
     world.gang(2, 11, (6, 6), slots(1));
     world.waits(50, |_| ());
     let placed = world.placed();
-    assert!(placed.len() == 4 && placed.iter().all(|(task, _)| *task < 5), "five slots are free: {placed:?}");
+    assert!(
+        placed.len() == 4 && placed.iter().all(|(task, _)| *task < 5),
+        "five slots are free: {placed:?}"
+    );
     assert_eq!(world.placed(), [], "the last slot is reserved for the second gang");
 }
 
@@ -221,7 +225,11 @@ fn affinities_bring_tasks_together_or_keep_them_apart() {
     assert_eq!(placed, [at(1, "a"), at(2, "b"), at(3, "c")], "there is no fourth node");
     let mut world = World::with(&[2, 2, 2]);
     (1..=4).for_each(|task| world.waits(task, with(false)));
-    assert_eq!(world.placed(), [at(1, "a"), at(2, "a")], "the others wait for room on the same node");
+    assert_eq!(
+        world.placed(),
+        [at(1, "a"), at(2, "a")],
+        "the others wait for room on the same node"
+    );
 }
 
 #[test]

@@ -1,7 +1,9 @@
 //! A planner with helpers that make the tests short to read.
 
 use raftgrid_controllers::{Gate, Plan, Planner};
-use raftgrid_proto::v1::{Constraint, GangMember, Label, Node, Phase, Queue, Task, TaskRow, TaskSpec, TaskStatus};
+use raftgrid_proto::v1::{
+    Constraint, GangMember, Label, Node, Phase, Queue, Task, TaskRow, TaskSpec, TaskStatus,
+};
 
 /// A gate that admits everything. Every node is reachable except `unreachable`.
 #[derive(Default)]
@@ -54,14 +56,25 @@ impl World {
     }
 
     /// Adds the members of gang `job` as tasks `first`, `first` + 1, …
-    pub(crate) fn gang(&mut self, job: u64, first: u64, (min, max): (u32, u32), change: impl Fn(&mut TaskSpec)) {
+    pub(crate) fn gang(
+        &mut self,
+        job: u64,
+        first: u64,
+        (min, max): (u32, u32),
+        change: impl Fn(&mut TaskSpec),
+    ) {
         for index in 0..max {
             self.planner.add_task(&member(job, first, index, (min, max), &change));
         }
     }
 
     /// Runs the task on the node and updates the node's row.
-    pub(crate) fn runs(&mut self, sequence: u64, node: &mut Node, change: impl FnOnce(&mut TaskSpec)) {
+    pub(crate) fn runs(
+        &mut self,
+        sequence: u64,
+        node: &mut Node,
+        change: impl FnOnce(&mut TaskSpec),
+    ) {
         let mut row = row(sequence, change);
         self.lease(&mut row, node);
     }
@@ -70,7 +83,8 @@ impl World {
         self.epoch += 1;
         row.open_epoch = self.epoch;
         let task = row.mut_task();
-        (task.status, task.phase) = (TaskStatus::RUNNING, Phase::PHASE_ACTIVE);
+        task.status = TaskStatus::RUNNING;
+        task.phase = Phase::PHASE_ACTIVE;
         task.assigned_node_id = node.node_id.clone();
         let slots = task.get_spec().get_resources().slots.max(1);
         node.active_tasks += 1;
@@ -111,7 +125,8 @@ pub(crate) fn empty(node_id: &str, slots: u32) -> Node {
 pub(crate) fn row(sequence: u64, change: impl FnOnce(&mut TaskSpec)) -> TaskRow {
     let mut spec = TaskSpec::default();
     change(&mut spec);
-    let mut task = Task { task_id: format!("task-{sequence}"), queue: spec.queue.clone(), ..Task::default() };
+    let mut task =
+        Task { task_id: format!("task-{sequence}"), queue: spec.queue.clone(), ..Task::default() };
     task.set_spec(spec);
     let mut row = TaskRow { sequence, submitted_at_ms: sequence, ..TaskRow::default() };
     row.set_task(task);

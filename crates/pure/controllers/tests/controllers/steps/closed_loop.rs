@@ -9,12 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use protobuf::Message;
 use raftgrid_controllers::{Action, AggregateError, Config, Control, Heartbeat, Input};
 use raftgrid_proto::v1::{
-    BeginArtifact, Command, Command_oneof_kind as Kind, CommandReply, CommitGradient, CommitModel, ContributionRow,
-    GradientDescription, JobPhase, JobRow, JobSpec, Node, Optimizer, Outcome, Receipt, ReportResult, RoundPhase,
-    RoundRow, Start, SubmitJob, TaskRow, TaskSpec, TaskStatus, TrainSpec, TrainerReady,
+    BeginArtifact, Command, Command_oneof_kind as Kind, CommandReply, CommitGradient, CommitModel,
+    ContributionRow, GradientDescription, JobPhase, JobRow, JobSpec, Node, Optimizer, Outcome,
+    Receipt, ReportResult, RoundPhase, RoundRow, Start, SubmitJob, TaskRow, TaskSpec, TaskStatus,
+    TrainSpec, TrainerReady,
 };
 use raftgrid_state_machine::{
-    MemRows, RoundInputs, Rows, Table, apply, check_invariants, command, encode_batch, round_inputs_hash, views,
+    MemRows, RoundInputs, Rows, Table, apply, check_invariants, command, encode_batch,
+    round_inputs_hash, views,
 };
 
 const CLUSTER_MS: u64 = 1_700_000_000_000;
@@ -141,11 +143,23 @@ impl Cluster {
         self.submit_with(trainers, verify, |_| ());
     }
 
-    pub(crate) fn submit_with(&mut self, trainers: u32, verify: f64, change: impl FnOnce(&mut TrainSpec)) {
-        let mut train =
-            TrainSpec { shards: SHARDS, trainers, rounds: ROUNDS, seed: 42, verify, ..TrainSpec::default() };
+    pub(crate) fn submit_with(
+        &mut self,
+        trainers: u32,
+        verify: f64,
+        change: impl FnOnce(&mut TrainSpec),
+    ) {
+        let mut train = TrainSpec {
+            shards: SHARDS,
+            trainers,
+            rounds: ROUNDS,
+            seed: 42,
+            verify,
+            ..TrainSpec::default()
+        };
         change(&mut train);
-        let mut spec = JobSpec { name: "digits".into(), field_type: "train".into(), ..JobSpec::default() };
+        let mut spec =
+            JobSpec { name: "digits".into(), field_type: "train".into(), ..JobSpec::default() };
         spec.task_data = br#"{"script":"a.py","args":[]}"#.to_vec();
         spec.set_task(TaskSpec::default());
         spec.set_train(train);
@@ -250,13 +264,18 @@ impl Cluster {
     }
 
     fn train(&mut self, node_id: &str, row: &TaskRow) {
-        let (task_id, epoch) = (row.get_task().task_id.clone(), row.open_epoch);
+        let task_id = row.get_task().task_id.clone();
+        let epoch = row.open_epoch;
         let job = self.job();
         match job.get_job().phase {
             JobPhase::JOB_INIT if job.init_task == task_id => self.init_model(&task_id, epoch),
             JobPhase::JOB_INIT => {}
             JobPhase::JOB_RUNNING if !row.ready => {
-                self.propose_one(Kind::trainer_ready(TrainerReady { task_id, epoch, ..TrainerReady::default() }));
+                self.propose_one(Kind::trainer_ready(TrainerReady {
+                    task_id,
+                    epoch,
+                    ..TrainerReady::default()
+                }));
             }
             JobPhase::JOB_RUNNING => self.contribute(node_id, &task_id, epoch),
             JobPhase::JOB_PAUSED => {}
@@ -292,7 +311,8 @@ impl Cluster {
     fn init_model(&mut self, task_id: &str, epoch: u64) {
         let digest = vec![7; 32];
         let (id, receipts) = self.artifact("model", &digest);
-        let optimizer = Optimizer { algorithm: "sgd".into(), learning_rate: 0.1, ..Optimizer::default() };
+        let optimizer =
+            Optimizer { algorithm: "sgd".into(), learning_rate: 0.1, ..Optimizer::default() };
         let commit = CommitModel {
             job_id: "digits".into(),
             model_artifact: id,
@@ -309,11 +329,17 @@ impl Cluster {
     /// Sends one gradient for a shard that is assigned to this trainer.
     fn contribute(&mut self, node_id: &str, task_id: &str, epoch: u64) {
         let lease = (task_id.to_owned(), epoch);
-        let (now, at) =
-            (self.now, self.workers.iter().position(|worker| worker.node_id == node_id).expect("the worker exists"));
+        let now = self.now;
+        let at = self
+            .workers
+            .iter()
+            .position(|worker| worker.node_id == node_id)
+            .expect("the worker exists");
         let pair = match self.workers[at].computing.get(&lease) {
             Some((until, _)) if now < *until => return,
-            Some(_) => self.workers[at].computing.remove(&lease).expect("the computation was just found").1,
+            Some(_) => {
+                self.workers[at].computing.remove(&lease).expect("the computation was just found").1
+            }
             None => {
                 let Some(pair) = self.next_pair(task_id, epoch) else { return };
                 if self.workers[at].pace_ms > 0 {
@@ -329,14 +355,20 @@ impl Cluster {
 
     /// Returns the next shard to compute, as NextShards does.
     fn next_pair(&self, task_id: &str, epoch: u64) -> Option<Pair> {
-        let (job, rounds) = (self.job(), self.scan::<RoundRow>(Table::Round));
+        let job = self.job();
+        let rounds = self.scan::<RoundRow>(Table::Round);
         let mine = |round: &RoundRow| {
-            let assignments = views::assignments(&self.rows, job.sequence, round.round).expect("memory does not fail");
+            let assignments = views::assignments(&self.rows, job.sequence, round.round)
+                .expect("memory does not fail");
             let held = assignments.iter().find(|held| {
-                let (lease, free) = (held.get_assignment(), !held.answered && !held.taken);
-                free && lease.task_id == task_id && lease.epoch == epoch && self.unanswered_shard != Some(lease.shard)
+                let lease = held.get_assignment();
+                let free = !held.answered && !held.taken;
+                free && lease.task_id == task_id
+                    && lease.epoch == epoch
+                    && self.unanswered_shard != Some(lease.shard)
             })?;
-            let (shard, verify) = (held.get_assignment().shard, held.get_assignment().verify);
+            let shard = held.get_assignment().shard;
+            let verify = held.get_assignment().verify;
             Some(Pair { round: round.round, shard, verify })
         };
         rounds.iter().rev().find_map(mine)
@@ -356,14 +388,22 @@ impl Cluster {
             artifact_id,
             receipts: receipts.into(),
             digest,
-            description: Some(GradientDescription { weight_bits: 1.5f64.to_bits(), ..Default::default() }).into(),
+            description: Some(GradientDescription {
+                weight_bits: 1.5f64.to_bits(),
+                ..Default::default()
+            })
+            .into(),
             ..CommitGradient::default()
         };
         let reply = self.propose_one(Kind::commit_gradient(commit));
         // A worker that is slower than its lease or than others sends too late.
         let late = matches!(reply.outcome, Outcome::STALE | Outcome::STALE_LEASE);
         let fine = late || matches!(reply.outcome, Outcome::OK | Outcome::DUPLICATE);
-        assert!(fine, "{node_id} {task_id} round {round} shard {shard}: {:?} {}", reply.outcome, reply.message);
+        assert!(
+            fine,
+            "{node_id} {task_id} round {round} shard {shard}: {:?} {}",
+            reply.outcome, reply.message
+        );
         if verify {
             self.verified.insert((round, shard));
         }
@@ -371,15 +411,22 @@ impl Cluster {
 
     fn aggregate(&mut self, job_id: &str, round: u64) -> Result<Box<CommitModel>, String> {
         let job = self.job();
-        let row =
-            self.scan::<RoundRow>(Table::Round).into_iter().find(|row| row.round == round).ok_or("no such round")?;
+        let row = self
+            .scan::<RoundRow>(Table::Round)
+            .into_iter()
+            .find(|row| row.round == round)
+            .ok_or("no such round")?;
         assert_eq!(row.phase, RoundPhase::ROUND_SEALED);
-        let contributions: Vec<ContributionRow> =
-            self.scan::<ContributionRow>(Table::Contribution).into_iter().filter(|row| row.round == round).collect();
+        let contributions: Vec<ContributionRow> = self
+            .scan::<ContributionRow>(Table::Contribution)
+            .into_iter()
+            .filter(|row| row.round == round)
+            .collect();
         let hash = round_inputs_hash(&RoundInputs::from_rows(&job, &row, &contributions));
         let optimizer_state_digest: Vec<u8> = hash.iter().map(|byte| byte ^ 0xff).collect();
         let (model_artifact, model_receipts) = self.artifact("model", &hash);
-        let (optimizer_state_artifact, optimizer_state_receipts) = self.artifact("state", &optimizer_state_digest);
+        let (optimizer_state_artifact, optimizer_state_receipts) =
+            self.artifact("state", &optimizer_state_digest);
         Ok(Box::new(CommitModel {
             job_id: job_id.into(),
             version: round + 1,
@@ -451,7 +498,8 @@ fn a_job_survives_new_leaders_a_killed_worker_and_lost_proposals_with_the_same_m
         let mut cluster = Cluster::new(3);
         cluster.lossy = true;
         cluster.submit(3, 0.05);
-        let (mut elections, mut dead) = (0, false);
+        let mut elections = 0;
+        let mut dead = false;
         let job = cluster.run(120_000, |cluster| {
             let done = cluster.job().get_job().rounds_committed;
             if (elections == 0 && done >= 3) || (elections == 1 && done >= 8) {
@@ -491,7 +539,8 @@ fn a_restarted_worker_gets_its_trainer_back_immediately() {
         }
     });
     assert_complete(&job);
-    let (killed, resumed) = (killed_at.expect("killed").0, resumed_at.expect("resumed"));
+    let killed = killed_at.expect("killed").0;
+    let resumed = resumed_at.expect("resumed");
     assert!(
         resumed - killed < Config::local().lease_ttl_ms,
         "the trainer should restart before its lease expires: {} ms",
@@ -508,7 +557,8 @@ fn the_same_calls_give_the_same_rows() {
         cluster.run(60_000, |_| ());
         (cluster.rows, cluster.verified)
     };
-    let (first, second) = (run(), run());
+    let first = run();
+    let second = run();
     assert_eq!(first.1, second.1);
     assert!(first.0 == second.0, "two equal runs differ");
 }

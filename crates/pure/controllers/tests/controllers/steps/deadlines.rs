@@ -1,7 +1,9 @@
 //! Tests which command a round deadline proposes, and when.
 
 use raftgrid_controllers::{Action, Outage};
-use raftgrid_proto::v1::{Command_oneof_kind as Kind, JobPhase, JobRow, MetaRow, RoundPhase, RoundRow};
+use raftgrid_proto::v1::{
+    Command_oneof_kind as Kind, JobPhase, JobRow, MetaRow, RoundPhase, RoundRow,
+};
 use raftgrid_state_machine::Table;
 
 use crate::steps::world::*;
@@ -11,12 +13,20 @@ const DEADLINE_MS: u64 = 1_000;
 fn job() -> JobRow {
     let mut row = train_job(0.0);
     let train = row.mut_job().mut_spec().mut_train();
-    (train.min_contributions, train.round_deadline_ms, train.extensions_max) = (4, DEADLINE_MS, 2);
+    train.min_contributions = 4;
+    train.round_deadline_ms = DEADLINE_MS;
+    train.extensions_max = 2;
     row
 }
 
 fn open(accepted: u32, extensions: u32, from_ms: u64) -> RoundRow {
-    RoundRow { accepted, extensions, opened_at_ms: from_ms, model_artifact: 9, ..round_row(5, RoundPhase::ROUND_OPEN) }
+    RoundRow {
+        accepted,
+        extensions,
+        opened_at_ms: from_ms,
+        model_artifact: 9,
+        ..round_row(5, RoundPhase::ROUND_OPEN)
+    }
 }
 
 /// Returns a world in which the round has just been opened and there is no trainer.
@@ -87,7 +97,11 @@ fn an_outage_of_the_whole_cluster_does_not_count() {
     let (world, opened) = world(3, 2);
     let mut next = World::new();
     next.rows = world.rows.clone();
-    next.put(Table::Meta, vec![0], &MetaRow { cluster_time_ms: opened + OUTAGE_MS, ..MetaRow::default() });
+    next.put(
+        Table::Meta,
+        vec![0],
+        &MetaRow { cluster_time_ms: opened + OUTAGE_MS, ..MetaRow::default() },
+    );
     next.control.set_outage(Outage { from_ms: opened, until_ms: opened + OUTAGE_MS });
     next.load();
     assert_eq!(proposed(&next.step(vec![])), []);

@@ -2,8 +2,8 @@
 
 use raftgrid_controllers::{Action, Config, Input};
 use raftgrid_proto::v1::{
-    ArtifactRow, ArtifactState, CancelTask, Command_oneof_kind as Kind, DeleteArtifact, JobPhase, Phase, TaskRow,
-    TaskStatus,
+    ArtifactRow, ArtifactState, CancelTask, Command_oneof_kind as Kind, DeleteArtifact, JobPhase,
+    Phase, TaskRow, TaskStatus,
 };
 use raftgrid_state_machine::Table;
 
@@ -33,7 +33,8 @@ fn cluster(world: &World) -> u64 {
 /// Runs a step at `now` with a heartbeat that renews the lease of task-1 on node-0.
 fn renewed(world: &mut World, now: u64) -> Vec<Action> {
     world.now = now;
-    let (ticket, mut inputs) = world.heartbeat_input(heartbeat_with_leases("node-0", &[("task-1", 1_000)]));
+    let (ticket, mut inputs) =
+        world.heartbeat_input(heartbeat_with_leases("node-0", &[("task-1", 1_000)]));
     inputs.push(Input::QuorumConfirmed { ticket });
     world.step(inputs)
 }
@@ -46,12 +47,16 @@ fn the_leader_confirms_a_cancel_after_its_grace() {
     row.mut_task().phase = Phase::PHASE_STOPPING;
     row.stop_requested_ms = cluster(&world);
     world.task(row);
-    let (begun, grace) = (world.now, Config::local().cancel_grace_ms);
+    let begun = world.now;
+    let grace = Config::local().cancel_grace_ms;
     for at in (begun..begun + grace).step_by(250) {
         assert_eq!(cancels(&renewed(&mut world, at)), vec![]);
     }
     let [cancel] = &cancels(&renewed(&mut world, begun + grace))[..] else { panic!("one cancel") };
-    assert!(cancel.confirmed && cancel.task_id == "task-1" && cancel.reason.is_empty(), "{cancel:?}");
+    assert!(
+        cancel.confirmed && cancel.task_id == "task-1" && cancel.reason.is_empty(),
+        "{cancel:?}"
+    );
 }
 
 #[test]
@@ -62,7 +67,8 @@ fn a_task_that_stores_its_outputs_outlives_its_grace_and_its_time_limit() {
         let mut row = with_times(running(1, "node-0", 1_000), |spec| spec.run_timeout_ms = 1);
         row.stop_requested_ms = cluster(&world);
         let task = row.mut_task();
-        (task.phase, task.pending_reason) = (phase, "stores its outputs".to_owned());
+        task.phase = phase;
+        task.pending_reason = "stores its outputs".to_owned();
         world.task(row);
         for at in (world.now..world.now + 2 * Config::local().cancel_grace_ms).step_by(250) {
             assert_eq!(cancels(&renewed(&mut world, at)), vec![]);
@@ -87,21 +93,27 @@ fn tasks_end_by_deadline_queue_ttl_run_timeout_and_start_timeout() {
     let mut ran = with_times(running(3, "node-0", 1_000), |spec| spec.run_timeout_ms = 1_000);
     ran.mut_task().started_at = (at / 1_000) as i64;
     world.task(ran);
-    let mut starting = with_times(running(4, "node-0", 1_001), |spec| spec.start_timeout_ms = 1_000);
+    let mut starting =
+        with_times(running(4, "node-0", 1_001), |spec| spec.start_timeout_ms = 1_000);
     starting.mut_task().status = TaskStatus::ASSIGNED;
     starting.mut_task().phase = Phase::PHASE_LEASED;
     world.task(starting);
     assert_eq!(decisions(&world.step(vec![])), vec![]);
     world.now += 1_000;
     let actions = world.step(vec![]);
-    let ended: Vec<_> =
-        cancels(&actions).into_iter().map(|cancel| (cancel.task_id, cancel.reason, cancel.confirmed)).collect();
+    let ended: Vec<_> = cancels(&actions)
+        .into_iter()
+        .map(|cancel| (cancel.task_id, cancel.reason, cancel.confirmed))
+        .collect();
     let expected = [
         ("task-1", "deadline passed", true),
         ("task-2", "queue_ttl passed", true),
         ("task-3", "run_timeout passed", false),
     ];
-    assert_eq!(ended, expected.map(|(task, why, confirmed)| (task.to_owned(), why.to_owned(), confirmed)));
+    assert_eq!(
+        ended,
+        expected.map(|(task, why, confirmed)| (task.to_owned(), why.to_owned(), confirmed))
+    );
     assert_eq!(expired(&actions), vec![("task-4".to_owned(), 1_001)]);
 }
 
@@ -117,7 +129,8 @@ fn trainers_of_a_job_that_is_done_have_the_time_they_need() {
     let task = trainer_id(0);
     for _ in 0..3_600 {
         world.now += 1_000;
-        let (ticket, mut inputs) = world.heartbeat_input(heartbeat_with_leases("node-0", &[(&task, 1_001)]));
+        let (ticket, mut inputs) =
+            world.heartbeat_input(heartbeat_with_leases("node-0", &[(&task, 1_001)]));
         inputs.push(Input::QuorumConfirmed { ticket });
         assert_eq!(cancels(&world.step(inputs)), vec![]);
     }
@@ -147,11 +160,20 @@ fn a_train_job_without_tasks_fails() {
     job.open_tasks = 0;
     world.job(&job);
     let kinds = decisions(&world.step(vec![]));
-    assert!(matches!(&kinds[..], [Kind::fail_job(fail)] if fail.phase == JobPhase::JOB_FAILED), "{kinds:?}");
+    assert!(
+        matches!(&kinds[..], [Kind::fail_job(fail)] if fail.phase == JobPhase::JOB_FAILED),
+        "{kinds:?}"
+    );
 }
 
 fn artifact(world: &mut World, id: u64, state: ArtifactState, expires_ms: u64) {
-    let row = ArtifactRow { artifact_id: id, state, expires_ms, kind: "gradient".into(), ..ArtifactRow::default() };
+    let row = ArtifactRow {
+        artifact_id: id,
+        state,
+        expires_ms,
+        kind: "gradient".into(),
+        ..ArtifactRow::default()
+    };
     world.put(Table::Artifact, id.to_be_bytes().to_vec(), &row);
 }
 
@@ -167,37 +189,59 @@ fn an_upload_that_was_not_committed_is_deleted_when_it_expires() {
     assert_eq!(deletions(&world.at(begun + 999)), vec![]);
     artifact(&mut world, 3, ArtifactState::ARTIFACT_COMMITTED, expires);
     let gone = deletions(&world.at(begun + 1_000));
-    assert_eq!(gone.iter().map(|delete| (delete.artifact_id, delete.confirmed)).collect::<Vec<_>>(), [(1, false)]);
+    assert_eq!(
+        gone.iter().map(|delete| (delete.artifact_id, delete.confirmed)).collect::<Vec<_>>(),
+        [(1, false)]
+    );
 }
 
 #[test]
 fn a_log_is_deleted_when_it_has_been_kept_for_long_enough() {
     let mut world = World::settled();
-    let (begun, expires_ms) = (world.now, cluster(&world) + 1_000);
+    let begun = world.now;
+    let expires_ms = cluster(&world) + 1_000;
     let state = ArtifactState::ARTIFACT_COMMITTED;
-    let row = ArtifactRow { artifact_id: 1, state, expires_ms, kind: "log".into(), ..ArtifactRow::default() };
+    let row = ArtifactRow {
+        artifact_id: 1,
+        state,
+        expires_ms,
+        kind: "log".into(),
+        ..ArtifactRow::default()
+    };
     world.put(Table::Artifact, 1_u64.to_be_bytes().to_vec(), &row);
     artifact(&mut world, 2, state, expires_ms);
     let week = 7 * 24 * 60 * 60 * 1_000;
     assert_eq!(deletions(&world.at(begun + 1_000 + week - 1)), vec![]);
     let gone = deletions(&world.at(begun + 1_000 + week));
-    assert_eq!(gone.iter().map(|delete| (delete.artifact_id, delete.confirmed)).collect::<Vec<_>>(), [(1, false)]);
+    assert_eq!(
+        gone.iter().map(|delete| (delete.artifact_id, delete.confirmed)).collect::<Vec<_>>(),
+        [(1, false)]
+    );
 }
 
 #[test]
 fn a_state_that_no_contribution_named_is_deleted_after_a_day_and_one_of_a_job_never() {
     let mut world = World::settled();
-    let (begun, expires_ms) = (world.now, cluster(&world) + 1_000);
+    let begun = world.now;
+    let expires_ms = cluster(&world) + 1_000;
     let state = ArtifactState::ARTIFACT_COMMITTED;
     for (id, expires_ms) in [(1, expires_ms), (2, 0)] {
-        let row =
-            ArtifactRow { artifact_id: id, state, expires_ms, kind: "shard-state".into(), ..ArtifactRow::default() };
+        let row = ArtifactRow {
+            artifact_id: id,
+            state,
+            expires_ms,
+            kind: "shard-state".into(),
+            ..ArtifactRow::default()
+        };
         world.put(Table::Artifact, id.to_be_bytes().to_vec(), &row);
     }
     let day = 24 * 60 * 60 * 1_000;
     assert_eq!(deletions(&world.at(begun + 1_000 + day - 1)), vec![]);
     let gone = deletions(&world.at(begun + 1_000 + day));
-    assert_eq!(gone.iter().map(|delete| (delete.artifact_id, delete.confirmed)).collect::<Vec<_>>(), [(1, false)]);
+    assert_eq!(
+        gone.iter().map(|delete| (delete.artifact_id, delete.confirmed)).collect::<Vec<_>>(),
+        [(1, false)]
+    );
 }
 
 #[test]
@@ -209,7 +253,10 @@ fn the_second_phase_of_a_deletion_follows_the_first() {
     world.step(vec![]);
     assert_eq!(deletions(&world.at(begun + 29_999)), vec![]);
     let gone = deletions(&world.at(begun + 30_000));
-    assert_eq!(gone.iter().map(|delete| (delete.artifact_id, delete.confirmed)).collect::<Vec<_>>(), [(1, true)]);
+    assert_eq!(
+        gone.iter().map(|delete| (delete.artifact_id, delete.confirmed)).collect::<Vec<_>>(),
+        [(1, true)]
+    );
 }
 
 /// Otherwise the rows would pile up while each leader lasts less than the delay.
@@ -220,7 +267,10 @@ fn a_new_leader_does_not_begin_the_delay_of_a_deletion_again() {
     let since = cluster(&world) - 30_000;
     artifact(&mut world, 1, ArtifactState::ARTIFACT_DELETING, since);
     let gone = deletions(&world.step(vec![]));
-    assert_eq!(gone.iter().map(|delete| (delete.artifact_id, delete.confirmed)).collect::<Vec<_>>(), [(1, true)]);
+    assert_eq!(
+        gone.iter().map(|delete| (delete.artifact_id, delete.confirmed)).collect::<Vec<_>>(),
+        [(1, true)]
+    );
 }
 
 #[test]
@@ -237,7 +287,10 @@ fn a_lost_proposal_is_repeated_if_the_rows_still_require_it() {
     world.task(running(1, "node-0", 1_000));
     world.now += 100;
     let kinds = decisions(&world.step(vec![]));
-    assert!(matches!(&kinds[..], [Kind::assign(assign)] if assign.assignments[0].task_id == "task-2"), "{kinds:?}");
+    assert!(
+        matches!(&kinds[..], [Kind::assign(assign)] if assign.assignments[0].task_id == "task-2"),
+        "{kinds:?}"
+    );
 }
 
 #[test]

@@ -29,8 +29,18 @@ fn ended(world: &mut World, group: RetentionClass, ended_ms: u64, sequence: u64)
 fn old_jobs_and_tasks_are_deleted_when_it_is_time() {
     let mut world = World::settled();
     let now = world.now;
-    ended(&mut world, RetentionClass::RETENTION_TRAINING, CLUSTER_MS - RETENTION_MS_DEFAULT + 60_000, 7);
-    ended(&mut world, RetentionClass::RETENTION_TASK, CLUSTER_MS - RETENTION_MS_DEFAULT + 60_000, 9);
+    ended(
+        &mut world,
+        RetentionClass::RETENTION_TRAINING,
+        CLUSTER_MS - RETENTION_MS_DEFAULT + 60_000,
+        7,
+    );
+    ended(
+        &mut world,
+        RetentionClass::RETENTION_TASK,
+        CLUSTER_MS - RETENTION_MS_DEFAULT + 60_000,
+        9,
+    );
     ended(&mut world, RetentionClass::RETENTION_JOB, CLUSTER_MS, 8);
     let actions = world.step(vec![]);
     assert_eq!(deleted(&actions), None);
@@ -47,14 +57,29 @@ fn a_count_deletes_the_oldest_job_but_none_that_has_just_ended() {
     let hours_ago = |hours: u64| CLUSTER_MS - hours * RETENTION_MS_MIN;
     ended(&mut world, RetentionClass::RETENTION_TRAINING, hours_ago(50), 1);
     for sequence in 0..RETENTION_MAX_DEFAULT as u64 {
-        ended(&mut world, RetentionClass::RETENTION_JOB, hours_ago(1) + 30_000 + sequence, 10 + sequence);
+        ended(
+            &mut world,
+            RetentionClass::RETENTION_JOB,
+            hours_ago(1) + 30_000 + sequence,
+            10 + sequence,
+        );
     }
     assert_eq!(deleted(&world.step(vec![])), None);
     ended(&mut world, RetentionClass::RETENTION_JOB, hours_ago(3), 2);
-    assert_eq!(deleted(&world.step(vec![])), Some((vec![2], vec![])), "the oldest job, and no training");
+    assert_eq!(
+        deleted(&world.step(vec![])),
+        Some((vec![2], vec![])),
+        "the oldest job, and no training"
+    );
 }
 
-fn ended_in(world: &mut World, principal: &str, group: RetentionClass, ended_ms: u64, sequences: Range<u64>) {
+fn ended_in(
+    world: &mut World,
+    principal: &str,
+    group: RetentionClass,
+    ended_ms: u64,
+    sequences: Range<u64>,
+) {
     for sequence in sequences {
         let key = keys::retention_of(principal, group, ended_ms, sequence);
         world.change(Change { table: Table::Retention, key, value: Some(Vec::new()) });
@@ -169,7 +194,10 @@ fn a_new_leader_loads_jobs_in_pieces_between_renewals() {
     let snapshot = world.rows.clone();
     world.round(last, &round_row(0, RoundPhase::ROUND_SEALED));
     for piece in 0..3 {
-        assert!(sums(&world.step(vec![])).is_empty(), "the last job is loaded after {piece} pieces");
+        assert!(
+            sums(&world.step(vec![])).is_empty(),
+            "the last job is loaded after {piece} pieces"
+        );
         let answer = world.heartbeat(heartbeat_with_leases("node-0", &[("task-1", 1_000)]));
         assert_eq!((answer.revoked, answer.not_renewed), (vec![], vec![]));
         assert!(world.control.load_more(&snapshot).expect("rows can be decoded"));

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 
 use raftgrid_controllers::{Action, Config, Control, Cron, Input};
 use raftgrid_proto::v1::{
-    ArraySpec, CatchUp, Command, Command_oneof_kind as Kind, CommandReply, Dependency, JobPhase, JobSpec, LoadReport,
-    Overlap, PutSchedule, ReportResult, ResolveDependents, Schedule, SubmitJob, SubmitTask, TaskStatus,
+    ArraySpec, CatchUp, Command, Command_oneof_kind as Kind, CommandReply, Dependency, JobPhase,
+    JobSpec, LoadReport, Overlap, PutSchedule, ReportResult, ResolveDependents, Schedule,
+    SubmitJob, SubmitTask, TaskStatus,
 };
 use raftgrid_state_machine::{MemRows, apply, check_invariants, command, encode_batch, views};
 
@@ -37,7 +38,10 @@ impl Group {
 
     /// A small deterministic random number generator.
     fn draw(&mut self, below: u64) -> u64 {
-        self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        self.random = self
+            .random
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         (self.random >> 33) % below
     }
 
@@ -131,7 +135,11 @@ fn schedule(cron: &str, zone: &str, catch_up: CatchUp) -> Kind {
         catch_up,
         ..Schedule::default()
     };
-    schedule.set_job(JobSpec { field_type: "command".into(), task_data: b"{}".to_vec(), ..JobSpec::default() });
+    schedule.set_job(JobSpec {
+        field_type: "command".into(),
+        task_data: b"{}".to_vec(),
+        ..JobSpec::default()
+    });
     let put = PutSchedule { schedule: Some(schedule).into(), ..Default::default() };
     Kind::put_schedule(put)
 }
@@ -155,7 +163,8 @@ fn every_tick_fires_once_through_elections_lost_replies_and_two_leaders() {
         group.submit(schedule(line, zone, CatchUp::CATCH_UP_ALL));
         while group.now < 8 * 60 * 60 * 1_000 {
             // Sometimes there is no leader for up to half an hour.
-            let pause = if group.draw(20) == 0 { group.draw(1_800_000) } else { group.draw(90_000) };
+            let pause =
+                if group.draw(20) == 0 { group.draw(1_800_000) } else { group.draw(90_000) };
             group.now += pause + 1;
             match group.draw(6) {
                 0 => group.elect(),
@@ -173,18 +182,27 @@ fn every_tick_fires_once_through_elections_lost_replies_and_two_leaders() {
         let wanted = ticks_until(line, zone, group.now);
         assert!(wanted.len() > 60);
         assert_eq!(fired, wanted, "in {zone}");
-        let row =
-            views::schedule_row(&group.rows, "s").expect("rows in memory can be read").expect("the schedule exists");
-        assert_eq!((row.get_schedule().fired, row.get_schedule().skipped), (wanted.len() as u64, 0));
-        assert_eq!(check_invariants(&group.rows).expect("rows in memory can be read"), Vec::<String>::new());
+        let row = views::schedule_row(&group.rows, "s")
+            .expect("rows in memory can be read")
+            .expect("the schedule exists");
+        assert_eq!(
+            (row.get_schedule().fired, row.get_schedule().skipped),
+            (wanted.len() as u64, 0)
+        );
+        assert_eq!(
+            check_invariants(&group.rows).expect("rows in memory can be read"),
+            Vec::<String>::new()
+        );
     }
 }
 
 #[test]
 fn missed_ticks_follow_the_catch_up_policy() {
-    for (catch_up, fired, skipped) in
-        [(CatchUp::CATCH_UP_NONE, 2, 59), (CatchUp::CATCH_UP_LAST, 2, 59), (CatchUp::CATCH_UP_ALL, 61, 0)]
-    {
+    for (catch_up, fired, skipped) in [
+        (CatchUp::CATCH_UP_NONE, 2, 59),
+        (CatchUp::CATCH_UP_LAST, 2, 59),
+        (CatchUp::CATCH_UP_ALL, 61, 0),
+    ] {
         let mut group = Group::new();
         group.submit(schedule("* * * * *", "", catch_up));
         group.settle();
@@ -199,8 +217,9 @@ fn missed_ticks_follow_the_catch_up_policy() {
             group.settle();
             group.now += 200;
         }
-        let row =
-            views::schedule_row(&group.rows, "s").expect("rows in memory can be read").expect("the schedule exists");
+        let row = views::schedule_row(&group.rows, "s")
+            .expect("rows in memory can be read")
+            .expect("the schedule exists");
         let state = row.get_schedule();
         assert_eq!((state.fired, state.skipped), (fired, skipped), "{catch_up:?}");
     }
@@ -209,8 +228,12 @@ fn missed_ticks_follow_the_catch_up_policy() {
 #[test]
 fn an_array_goes_through_its_window_under_changing_leaders_and_each_element_runs_once() {
     let mut group = Group::new();
-    let mut spec =
-        JobSpec { name: "a".into(), field_type: "command".into(), task_data: b"{}".to_vec(), ..JobSpec::default() };
+    let mut spec = JobSpec {
+        name: "a".into(),
+        field_type: "command".into(),
+        task_data: b"{}".to_vec(),
+        ..JobSpec::default()
+    };
     spec.set_array(ArraySpec { count: 500, max_parallel: 20, ..ArraySpec::default() });
     group.submit(Kind::submit_job(SubmitJob { spec: Some(spec).into(), ..SubmitJob::default() }));
     let node = raftgrid_proto::v1::Node { node_id: "n".into(), ..Default::default() };
@@ -225,7 +248,9 @@ fn an_array_goes_through_its_window_under_changing_leaders_and_each_element_runs
             group.elect();
         }
         group.settle();
-        let row = views::job_row(&group.rows, "a").expect("rows in memory can be read").expect("the job exists");
+        let row = views::job_row(&group.rows, "a")
+            .expect("rows in memory can be read")
+            .expect("the job exists");
         if row.get_job().phase == JobPhase::JOB_COMPLETED {
             break;
         }
@@ -240,21 +265,35 @@ fn an_array_goes_through_its_window_under_changing_leaders_and_each_element_runs
             });
             let epoch = group.apply(vec![command(Kind::assign(assign))]).remove(0).number;
             let final_status = TaskStatus::COMPLETED;
-            let report = ReportResult { task_id: task.task_id.clone(), epoch, final_status, ..ReportResult::default() };
+            let report = ReportResult {
+                task_id: task.task_id.clone(),
+                epoch,
+                final_status,
+                ..ReportResult::default()
+            };
             group.submit(Kind::report_result(report));
             ran += 1;
         }
     }
-    let row = views::job_row(&group.rows, "a").expect("rows in memory can be read").expect("the job exists");
-    assert_eq!((row.get_job().phase, row.elements_completed, ran), (JobPhase::JOB_COMPLETED, 500, 500));
-    assert_eq!(check_invariants(&group.rows).expect("rows in memory can be read"), Vec::<String>::new());
+    let row = views::job_row(&group.rows, "a")
+        .expect("rows in memory can be read")
+        .expect("the job exists");
+    assert_eq!(
+        (row.get_job().phase, row.elements_completed, ran),
+        (JobPhase::JOB_COMPLETED, 500, 500)
+    );
+    assert_eq!(
+        check_invariants(&group.rows).expect("rows in memory can be read"),
+        Vec::<String>::new()
+    );
 }
 
 #[test]
 fn a_new_leader_resolves_the_remaining_dependents() {
     let mut group = Group::new();
     let task = |id: String, after: &str| {
-        let mut submit = SubmitTask { task_id: id, task_type: "command".into(), ..SubmitTask::default() };
+        let mut submit =
+            SubmitTask { task_id: id, task_type: "command".into(), ..SubmitTask::default() };
         if !after.is_empty() {
             let dependency = Dependency { task_id: after.into(), ..Dependency::default() };
             submit.mut_spec().depends_on.push(dependency);

@@ -26,8 +26,14 @@ fn a_new_leader_with_living_workers_expires_no_lease() {
         if at + 250 > first {
             for n in 0..200 {
                 let task_id = format!("task-{}", n + 1);
-                let answer = world.heartbeat(heartbeat_with_leases(&format!("node-{n}"), &[(&task_id, 1_000 + n)]));
-                assert_eq!((answer.revoked, answer.not_renewed, answer.stopping), (vec![], vec![], vec![]));
+                let answer = world.heartbeat(heartbeat_with_leases(
+                    &format!("node-{n}"),
+                    &[(&task_id, 1_000 + n)],
+                ));
+                assert_eq!(
+                    (answer.revoked, answer.not_renewed, answer.stopping),
+                    (vec![], vec![], vec![])
+                );
             }
         }
     }
@@ -90,7 +96,8 @@ fn a_renewal_counts_from_the_arrival_of_its_heartbeat() {
     world.step(vec![]);
     let arrived = world.now + 2_000;
     world.now = arrived;
-    let (ticket, heartbeat) = world.heartbeat_input(heartbeat_with_leases("node-0", &[("task-1", 1_000)]));
+    let (ticket, heartbeat) =
+        world.heartbeat_input(heartbeat_with_leases("node-0", &[("task-1", 1_000)]));
     world.step(heartbeat);
     world.now = arrived + 500;
     let actions = world.step(vec![Input::QuorumConfirmed { ticket }]);
@@ -110,13 +117,18 @@ fn a_lease_is_not_renewed_without_the_quorums_confirmation() {
     let mut expiries = Vec::new();
     for at in (seen + 250..=seen + ttl()).step_by(250) {
         world.now = at;
-        let (ticket, heartbeat) = world.heartbeat_input(heartbeat_with_leases("node-0", &[("task-1", 1_000)]));
+        let (ticket, heartbeat) =
+            world.heartbeat_input(heartbeat_with_leases("node-0", &[("task-1", 1_000)]));
         let actions = world.step(heartbeat);
         assert!(answer(&actions, ticket).is_none(), "no answer before a quorum");
         unanswered.push(ticket);
         expiries.extend(expired(&actions));
     }
-    assert_eq!(expiries, vec![("task-1".to_owned(), 1_000)], "unconfirmed heartbeats renew nothing");
+    assert_eq!(
+        expiries,
+        vec![("task-1".to_owned(), 1_000)],
+        "unconfirmed heartbeats renew nothing"
+    );
     let actions = world.at(seen + ttl() + ttl() / 3);
     assert_eq!(
         answer(&actions, *unanswered.last().expect("heartbeats were sent")),
@@ -139,7 +151,8 @@ fn a_lease_with_an_expiry_in_flight_is_not_renewed() {
     // The expiry was lost. After a delay, the next heartbeat renews the lease.
     world.step(vec![Input::Proposed { tag: tags(&actions)[0], replies: None }]);
     world.now += 100;
-    let (ticket, mut inputs) = world.heartbeat_input(heartbeat_with_leases("node-0", &[("task-1", 1_000)]));
+    let (ticket, mut inputs) =
+        world.heartbeat_input(heartbeat_with_leases("node-0", &[("task-1", 1_000)]));
     inputs.push(Input::QuorumConfirmed { ticket });
     let actions = world.step(inputs);
     let answer = answer(&actions, ticket).expect("answered").expect("with a quorum");
@@ -173,10 +186,16 @@ fn held_epochs_are_revoked_stopping_or_not_renewed_as_the_rows_say() {
         ("task-6", 5_000),
     ];
     let answer = world.heartbeat(heartbeat_with_leases("node-0", &held));
-    let pairs = |list: &[(&str, u64)]| list.iter().map(|(id, epoch)| ((*id).to_owned(), *epoch)).collect::<Vec<_>>();
+    let pairs = |list: &[(&str, u64)]| {
+        list.iter().map(|(id, epoch)| ((*id).to_owned(), *epoch)).collect::<Vec<_>>()
+    };
     assert_eq!(answer.revoked, pairs(&[("task-2", 1_400), ("task-3", 1_600), ("task-4", 1_700)]));
     assert_eq!(answer.stopping, pairs(&[("task-5", 1_800)]));
-    assert_eq!(answer.not_renewed, pairs(&[("task-6", 5_000)]), "the epoch is newer than the leader's rows");
+    assert_eq!(
+        answer.not_renewed,
+        pairs(&[("task-6", 5_000)]),
+        "the epoch is newer than the leader's rows"
+    );
 }
 
 #[test]

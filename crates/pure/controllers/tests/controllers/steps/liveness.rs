@@ -2,7 +2,9 @@
 
 use raftgrid_controllers::limits::NODES_MAX;
 use raftgrid_controllers::{Action, Config, Heartbeat, Input, Refusal};
-use raftgrid_proto::v1::{Command_oneof_kind as Kind, CommandReply, Node, NodeRow, NodeStatus, Outcome};
+use raftgrid_proto::v1::{
+    Command_oneof_kind as Kind, CommandReply, Node, NodeRow, NodeStatus, Outcome,
+};
 use raftgrid_state_machine::{Change, Table};
 
 use crate::steps::world::*;
@@ -19,11 +21,18 @@ fn statuses(kinds: &[Kind]) -> Vec<(String, NodeStatus)> {
 fn an_unknown_node_is_answered_only_when_its_row_shows_the_incarnation() {
     let mut world = World::settled();
     let node = Node { region: "eu".into(), ..Node::default() };
-    let fresh = Heartbeat { node_id: "node-0".into(), boot_nonce: 7, node: Some(node), ..Heartbeat::default() };
+    let fresh = Heartbeat {
+        node_id: "node-0".into(),
+        boot_nonce: 7,
+        node: Some(node),
+        ..Heartbeat::default()
+    };
     let (ticket, mut inputs) = world.heartbeat_input(fresh);
     inputs.push(Input::QuorumConfirmed { ticket });
     let actions = world.step(inputs);
-    let [Kind::register_node(register)] = &decisions(&actions)[..] else { panic!("one registration, not {actions:?}") };
+    let [Kind::register_node(register)] = &decisions(&actions)[..] else {
+        panic!("one registration, not {actions:?}")
+    };
     assert_eq!(
         (register.boot_nonce, register.get_node().get_node_id(), register.get_node().get_region()),
         (7, "node-0", "eu")
@@ -32,7 +41,10 @@ fn an_unknown_node_is_answered_only_when_its_row_shows_the_incarnation() {
     world.node("node-0");
     let actions = world.step(vec![accepted(tags(&actions)[0], 1)]);
     let answered = answer(&actions, ticket).expect("answered").expect("registered");
-    assert_eq!((answered.incarnation, answered.next_heartbeat_ms, answered.lease_ttl_ms), (70, 250, 3_000));
+    assert_eq!(
+        (answered.incarnation, answered.next_heartbeat_ms, answered.lease_ttl_ms),
+        (70, 250, 3_000)
+    );
 }
 
 #[test]
@@ -45,7 +57,9 @@ fn the_first_heartbeat_of_an_older_process_is_refused() {
     let (ticket, inputs) = world.heartbeat_input(late);
     let mut actions = world.step(inputs);
     actions.extend(world.step(vec![Input::QuorumConfirmed { ticket }]));
-    let answer = answer(&actions, ticket).expect("the heartbeat is answered").expect("the leader has a quorum");
+    let answer = answer(&actions, ticket)
+        .expect("the heartbeat is answered")
+        .expect("the leader has a quorum");
     assert_eq!(answer.refusal, Some(Refusal::Overtaken));
     assert!(commands(&actions).is_empty(), "{actions:?}");
 }
@@ -56,12 +70,16 @@ fn a_heartbeat_does_not_bring_back_a_node_that_has_deregistered() {
         let mut world = World::settled();
         world.live_node("node-0");
         let (ticket, mut inputs) = world.heartbeat_input(heartbeat("node-0"));
-        let mut actions = world.step(if arrives_first { std::mem::take(&mut inputs) } else { vec![] });
+        let mut actions =
+            world.step(if arrives_first { std::mem::take(&mut inputs) } else { vec![] });
         world.change(Change { table: Table::Node, key: b"node-0".to_vec(), value: None });
         inputs.push(Input::QuorumConfirmed { ticket });
         actions.extend(world.step(inputs));
         assert_eq!(decisions(&actions), vec![]);
-        assert_eq!(answer(&actions, ticket).flatten().and_then(|answer| answer.refusal), Some(Refusal::Deregistered));
+        assert_eq!(
+            answer(&actions, ticket).flatten().and_then(|answer| answer.refusal),
+            Some(Refusal::Deregistered)
+        );
     }
 }
 
@@ -78,7 +96,8 @@ fn a_node_beyond_the_limit_takes_the_place_of_one_that_is_gone() {
     (2..NODES_MAX).for_each(|number| world.node(&format!("node-{number}")));
 
     let newcomer = |world: &mut World, node_id: &str| {
-        let (ticket, mut inputs) = world.heartbeat_input(Heartbeat { incarnation: 0, ..heartbeat(node_id) });
+        let (ticket, mut inputs) =
+            world.heartbeat_input(Heartbeat { incarnation: 0, ..heartbeat(node_id) });
         inputs.push(Input::QuorumConfirmed { ticket });
         let actions = world.step(inputs);
         (answer(&actions, ticket).flatten().and_then(|answer| answer.refusal), decisions(&actions))
@@ -88,7 +107,10 @@ fn a_node_beyond_the_limit_takes_the_place_of_one_that_is_gone() {
     assert_eq!((refusal, gone.node_id.as_str(), gone.incarnation), (None, "gone-1", 70));
     world.change(Change { table: Table::Node, key: b"gone-1".to_vec(), value: None });
     let kinds = decisions(&world.step(vec![]));
-    assert!(matches!(&kinds[..], [Kind::register_node(node)] if node.get_node().node_id == "new"), "{kinds:?}");
+    assert!(
+        matches!(&kinds[..], [Kind::register_node(node)] if node.get_node().node_id == "new"),
+        "{kinds:?}"
+    );
 
     world.node("new");
     world.change(Change { table: Table::Node, key: b"gone-0".to_vec(), value: None });
@@ -102,12 +124,19 @@ fn a_new_nonce_registers_again_and_an_old_one_is_revoked() {
     let mut world = World::settled();
     world.live_node("node-0");
     world.task(running(1, "node-0", 1_000));
-    let (_, inputs) = world.heartbeat_input(Heartbeat { boot_nonce: 8, incarnation: 0, ..heartbeat("node-0") });
+    let (_, inputs) =
+        world.heartbeat_input(Heartbeat { boot_nonce: 8, incarnation: 0, ..heartbeat("node-0") });
     let kinds = decisions(&world.step(inputs));
-    assert!(matches!(&kinds[..], [Kind::register_node(register)] if register.boot_nonce == 8), "{kinds:?}");
+    assert!(
+        matches!(&kinds[..], [Kind::register_node(register)] if register.boot_nonce == 8),
+        "{kinds:?}"
+    );
 
-    let overtaken =
-        Heartbeat { boot_nonce: 6, incarnation: 60, ..heartbeat_with_leases("node-0", &[("task-1", 1_000)]) };
+    let overtaken = Heartbeat {
+        boot_nonce: 6,
+        incarnation: 60,
+        ..heartbeat_with_leases("node-0", &[("task-1", 1_000)])
+    };
     let (ticket, mut inputs) = world.heartbeat_input(overtaken);
     inputs.push(Input::QuorumConfirmed { ticket });
     let actions = world.step(inputs);
@@ -122,7 +151,10 @@ fn a_legacy_agent_is_registered_only_once() {
     let old = Heartbeat { node_id: "node-0".into(), ..Heartbeat::default() };
     let (_, inputs) = world.heartbeat_input(old.clone());
     let kinds = decisions(&world.step(inputs));
-    assert!(matches!(&kinds[..], [Kind::register_node(register)] if register.boot_nonce == 0), "{kinds:?}");
+    assert!(
+        matches!(&kinds[..], [Kind::register_node(register)] if register.boot_nonce == 0),
+        "{kinds:?}"
+    );
     world.node("node-0");
     let (_, inputs) = world.heartbeat_input(old);
     assert_eq!(decisions(&world.step(inputs)), vec![]);
@@ -145,7 +177,10 @@ fn missed_heartbeats_make_a_node_unknown_then_unhealthy() {
     world.step(vec![accepted(tags(&actions)[0], 1)]);
     world.now += 10;
     let (_, inputs) = world.heartbeat_input(heartbeat("node-0"));
-    assert_eq!(statuses(&commands(&world.step(inputs))), vec![("node-0".to_owned(), NodeStatus::HEALTHY)]);
+    assert_eq!(
+        statuses(&commands(&world.step(inputs))),
+        vec![("node-0".to_owned(), NodeStatus::HEALTHY)]
+    );
 }
 
 /// Regression test for simulator seed 2962: a full disk refused the change, and the node's status
@@ -159,7 +194,8 @@ fn a_status_that_was_refused_is_proposed_again() {
     assert_eq!(statuses(&commands(&actions)), vec![("node-0".to_owned(), NodeStatus::UNKNOWN)]);
     let refused = CommandReply { outcome: Outcome::EXHAUSTED, ..CommandReply::default() };
     world.step(vec![Input::Proposed { tag: tags(&actions)[0], replies: Some(vec![refused]) }]);
-    let again: Vec<_> = (1..=3).flat_map(|n| statuses(&commands(&world.at(heard + 1_000 + n * 100)))).collect();
+    let again: Vec<_> =
+        (1..=3).flat_map(|n| statuses(&commands(&world.at(heard + 1_000 + n * 100)))).collect();
     assert_eq!(again, vec![("node-0".to_owned(), NodeStatus::UNKNOWN)]);
 }
 
@@ -191,7 +227,14 @@ fn loads_go_into_one_report_at_most_every_two_seconds() {
         let mut inputs = Vec::new();
         for n in 0..3 {
             let load = (at - first) as f64 / 10_000.0;
-            inputs.extend(world.heartbeat_input(Heartbeat { cpu_usage: load, ..heartbeat(&format!("node-{n}")) }).1);
+            inputs.extend(
+                world
+                    .heartbeat_input(Heartbeat {
+                        cpu_usage: load,
+                        ..heartbeat(&format!("node-{n}"))
+                    })
+                    .1,
+            );
         }
         let actions = world.step(inputs);
         for kind in commands(&actions) {
@@ -215,7 +258,8 @@ fn loads_go_into_one_report_at_most_every_two_seconds() {
 fn every_node_is_reported_although_each_report_is_full() {
     let mut world = World::settled();
     // So many that a report fills with bytes, before it fills with nodes.
-    let measurement = raftgrid_proto::v1::Measurement { task_id: "t".repeat(200), ..Default::default() };
+    let measurement =
+        raftgrid_proto::v1::Measurement { task_id: "t".repeat(200), ..Default::default() };
     let nodes: Vec<String> = (0..40).map(|number| format!("node-{number:02}")).collect();
     nodes.iter().for_each(|node| world.node(node));
     let mut reported = std::collections::BTreeSet::new();
@@ -231,7 +275,10 @@ fn every_node_is_reported_although_each_report_is_full() {
         let actions = world.step(inputs);
         for kind in commands(&actions) {
             let Kind::load_report(report) = kind else { continue };
-            assert!(report.loads.len() < 20 && report.loads.iter().all(|load| load.measurements.len() == 64));
+            assert!(
+                report.loads.len() < 20
+                    && report.loads.iter().all(|load| load.measurements.len() == 64)
+            );
             reported.extend(report.loads.iter().map(|load| load.node_id.clone()));
         }
         for action in &actions {
@@ -245,7 +292,8 @@ fn every_node_is_reported_although_each_report_is_full() {
 
 /// Returns a world with 10,000 idle nodes. Each has sent a heartbeat.
 fn fleet() -> (World, Vec<String>) {
-    let (mut world, nodes) = (World::settled(), Vec::from_iter((0..10_000).map(|number| format!("node-{number}"))));
+    let mut world = World::settled();
+    let nodes = Vec::from_iter((0..10_000).map(|number| format!("node-{number}")));
     nodes.iter().for_each(|node| world.node(node));
     beat_all(&mut world, &nodes);
     (world, nodes)
@@ -270,7 +318,8 @@ fn accept_all(world: &mut World, actions: &[Action]) {
 
 #[test]
 fn the_loads_of_10_000_nodes_are_all_reported() {
-    let ((mut world, nodes), mut reported) = (fleet(), std::collections::BTreeSet::new());
+    let (mut world, nodes) = fleet();
+    let mut reported = std::collections::BTreeSet::new();
     for _ in 0..10 {
         world.now += 2_000;
         for kind in commands(&beat_all(&mut world, &nodes)) {
@@ -326,15 +375,21 @@ fn an_idle_node_of_a_large_fleet_owes_a_heartbeat_as_soon_as_it_gets_a_task() {
     world.now += 500;
     world.heartbeat(heartbeat_with_leases("node-1", &[("t", 1)]));
     assert_eq!(statuses(&commands(&world.at(world.now + 499))), []);
-    assert_eq!(statuses(&commands(&world.at(world.now + 1))), [("node-2".to_owned(), NodeStatus::UNKNOWN)]);
+    assert_eq!(
+        statuses(&commands(&world.at(world.now + 1))),
+        [("node-2".to_owned(), NodeStatus::UNKNOWN)]
+    );
 }
 
 #[test]
 fn invalid_loads_are_reported_as_zero() {
     let mut world = World::settled();
     world.node("node-0");
-    let (_, inputs) =
-        world.heartbeat_input(Heartbeat { cpu_usage: f64::NAN, memory_usage: -1.0, ..heartbeat("node-0") });
+    let (_, inputs) = world.heartbeat_input(Heartbeat {
+        cpu_usage: f64::NAN,
+        memory_usage: -1.0,
+        ..heartbeat("node-0")
+    });
     for kind in commands(&world.step(inputs)) {
         let Kind::load_report(report) = kind else { continue };
         assert_eq!((report.loads[0].cpu_usage, report.loads[0].memory_usage), (0.0, 0.0));
@@ -402,6 +457,8 @@ fn a_node_that_stays_silent_disappears() {
     world.live_node("node-0");
     let gone_at = world.now + raftgrid_controllers::limits::GONE_AFTER_MS;
     world.put(Table::Node, b"node-0".to_vec(), &node_row("node-0", NodeStatus::UNHEALTHY));
-    let deletes = |actions: Vec<Action>| decisions(&actions).iter().any(|kind| matches!(kind, Kind::deregister(_)));
+    let deletes = |actions: Vec<Action>| {
+        decisions(&actions).iter().any(|kind| matches!(kind, Kind::deregister(_)))
+    };
     assert!(!deletes(world.at(gone_at - 1)) && deletes(world.at(gone_at)));
 }

@@ -34,15 +34,22 @@ fn job(rounds_committed: u64) -> JobRow {
 
 fn write_round(world: &mut World, phase: RoundPhase, held: &[Held]) {
     let rows = held.iter().map(|&(shard, trainer, verify, answered)| {
-        let (task_id, epoch) = (trainer_id(trainer), 1_001 + trainer);
-        leased(&ShardAssignment { shard, task_id, epoch, verify, ..ShardAssignment::default() }, answered)
+        let task_id = trainer_id(trainer);
+        let epoch = 1_001 + trainer;
+        leased(
+            &ShardAssignment { shard, task_id, epoch, verify, ..ShardAssignment::default() },
+            answered,
+        )
     });
     world.assigned_round(1, &round_row(ROUND, phase), rows.collect());
 }
 
 /// Returns the proposed assignments in their order, as if they were answered.
 fn proposed(actions: &[Action]) -> Vec<Held> {
-    shard_assignments(actions).iter().map(|(_, it)| (it.shard, it.epoch - 1_001, it.verify, true)).collect()
+    shard_assignments(actions)
+        .iter()
+        .map(|(_, it)| (it.shard, it.epoch - 1_001, it.verify, true))
+        .collect()
 }
 
 fn by_shard(mut held: Vec<Held>) -> Vec<u64> {
@@ -57,8 +64,10 @@ fn next_round_of(job: &JobRow, trainers: &[u64], held: &[Held]) -> Vec<Held> {
     write_round(&mut world, RoundPhase::ROUND_SEALED, held);
     world.load();
     world.step(vec![]);
-    let commit = CommitModel { job_id: "digits".into(), version: ROUND + 1, ..CommitModel::default() };
-    let aggregated = Input::Aggregated { job_id: "digits".into(), round: ROUND, result: Ok(Box::new(commit)) };
+    let commit =
+        CommitModel { job_id: "digits".into(), version: ROUND + 1, ..CommitModel::default() };
+    let aggregated =
+        Input::Aggregated { job_id: "digits".into(), round: ROUND, result: Ok(Box::new(commit)) };
     proposed(&world.step(vec![aggregated]))
 }
 
@@ -113,10 +122,15 @@ fn the_load_is_even_after_any_round() {
     for number in 0..3_u64.pow(6) {
         let start = [1, 3, 9, 27, 81, 243].map(|digit: u64| number / digit % 3);
         let next = by_shard(next_round(&[0, 1, 2], &computed_by(start)));
-        let count = |trainers: &[u64], trainer: u64| trainers.iter().filter(|it| **it == trainer).count();
+        let count =
+            |trainers: &[u64], trainer: u64| trainers.iter().filter(|it| **it == trainer).count();
         assert_eq!([0, 1, 2].map(|trainer| count(&next, trainer)), [2, 2, 2], "after {start:?}");
         let must_move: usize = (0..3).map(|trainer| count(&start, trainer).saturating_sub(2)).sum();
-        assert_eq!(start.iter().zip(&next).filter(|(old, new)| old != new).count(), must_move, "after {start:?}");
+        assert_eq!(
+            start.iter().zip(&next).filter(|(old, new)| old != new).count(),
+            must_move,
+            "after {start:?}"
+        );
     }
 }
 

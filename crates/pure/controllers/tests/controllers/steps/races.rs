@@ -1,7 +1,9 @@
 //! Puts a client's command between a controller's view and its proposal. These tests use the real
 //! state machine.
 
-use raftgrid_controllers::limits::{BUNDLE_UNUSED_MS, DELETIONS_PER_STEP_MAX, LOG_KEPT_MS, RETENTION_MS_DEFAULT};
+use raftgrid_controllers::limits::{
+    BUNDLE_UNUSED_MS, DELETIONS_PER_STEP_MAX, LOG_KEPT_MS, RETENTION_MS_DEFAULT,
+};
 use raftgrid_controllers::{Action, Config, Control, Heartbeat, Input};
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
 use raftgrid_state_machine::{MemRows, apply, check_invariants, command, encode_batch, views};
@@ -22,7 +24,8 @@ struct Leader {
 impl Leader {
     fn new() -> Self {
         let control = Control::new(Config::local(), 0);
-        let mut leader = Self { rows: MemRows::default(), control, index: 0, now: 0, is_node_alive: true };
+        let mut leader =
+            Self { rows: MemRows::default(), control, index: 0, now: 0, is_node_alive: true };
         leader.control.load(&leader.rows).expect("memory");
         while leader.control.load_more(&leader.rows).expect("memory") {}
         let mut register = RegisterNode::new();
@@ -37,7 +40,10 @@ impl Leader {
         let payload = encode_batch(CLUSTER_MS + self.now, commands);
         let mut applied = apply(&self.rows, self.index, &[payload]).expect("the entry applies");
         self.rows.write(&applied.changes);
-        applied.changes.iter().for_each(|change| self.control.fold(change).expect("rows can be decoded"));
+        applied
+            .changes
+            .iter()
+            .for_each(|change| self.control.fold(change).expect("rows can be decoded"));
         applied.replies.remove(0)
     }
 
@@ -68,13 +74,15 @@ impl Leader {
     #[track_caller]
     fn decide(&mut self, passed_ms: u64, wanted: fn(&Command) -> bool) -> Command {
         let commands = self.step(passed_ms).into_iter().flat_map(|(_, commands)| commands);
-        let [one]: [Command; 1] = commands.filter(wanted).collect::<Vec<_>>().try_into().expect("one command");
+        let [one]: [Command; 1] =
+            commands.filter(wanted).collect::<Vec<_>>().try_into().expect("one command");
         one
     }
 
     /// Applies the proposals of one step, and returns them.
     fn work(&mut self, passed_ms: u64) -> Vec<Command> {
-        let (mut proposals, mut all) = (self.step(passed_ms), Vec::new());
+        let mut proposals = self.step(passed_ms);
+        let mut all = Vec::new();
         while let Some((tag, commands)) = proposals.pop() {
             all.extend(commands.clone());
             let replies = Some(self.run(commands));
@@ -87,7 +95,8 @@ impl Leader {
         all
     }
 
-    /// Checks that the decision takes effect if nothing comes between, and is refused after `rivals`.
+    /// Checks that the decision takes effect if nothing comes between, and is refused after
+    /// `rivals`.
     #[track_caller]
     fn race(&mut self, decision: Command, rivals: Vec<Kind>) {
         let payload = encode_batch(CLUSTER_MS + self.now, vec![decision.clone()]);
@@ -114,13 +123,23 @@ impl Leader {
 
     /// Begins an upload that expires in a second.
     fn begin(&mut self, kind: &str) -> u64 {
-        let (digest, expires_ms) = (vec![1; 32], CLUSTER_MS + self.now + 1_000);
-        let begin = BeginArtifact { kind: kind.into(), digest, placement: vec![1], expires_ms, ..Default::default() };
+        let digest = vec![1; 32];
+        let expires_ms = CLUSTER_MS + self.now + 1_000;
+        let begin = BeginArtifact {
+            kind: kind.into(),
+            digest,
+            placement: vec![1],
+            expires_ms,
+            ..Default::default()
+        };
         self.ok(Kind::begin_artifact(begin))
     }
 
     fn state(&self, artifact_id: u64) -> ArtifactState {
-        views::artifact_row(&self.rows, artifact_id).expect("memory").expect("the artifact has a row").state
+        views::artifact_row(&self.rows, artifact_id)
+            .expect("memory")
+            .expect("the artifact has a row")
+            .state
     }
 
     fn phase(&self) -> Phase {
@@ -129,14 +148,16 @@ impl Leader {
 }
 
 fn submit(change: impl FnOnce(&mut TaskSpec)) -> Kind {
-    let mut submit = SubmitTask { task_id: "t".into(), task_type: "command".into(), ..SubmitTask::default() };
+    let mut submit =
+        SubmitTask { task_id: "t".into(), task_type: "command".into(), ..SubmitTask::default() };
     submit.mut_spec().legacy_agents = true;
     change(submit.mut_spec());
     Kind::submit_task(submit)
 }
 
 fn assign(task_id: &str) -> Kind {
-    let assignment = Assignment { task_id: task_id.into(), node_id: NODE.into(), ..Assignment::default() };
+    let assignment =
+        Assignment { task_id: task_id.into(), node_id: NODE.into(), ..Assignment::default() };
     Kind::assign(Assign { assignments: vec![assignment].into(), ..Assign::default() })
 }
 
@@ -145,7 +166,8 @@ fn start(epoch: u64) -> Kind {
 }
 
 fn failure(task_id: &str, epoch: u64) -> Kind {
-    let (task_id, final_status) = (task_id.into(), TaskStatus::FAILED);
+    let task_id = task_id.into();
+    let final_status = TaskStatus::FAILED;
     Kind::report_result(ReportResult { task_id, epoch, final_status, ..ReportResult::default() })
 }
 
@@ -162,7 +184,11 @@ fn cancel(task_id: &str) -> Kind {
 }
 
 fn eligibility(eligibility: Eligibility) -> Kind {
-    Kind::set_eligibility(SetEligibility { node_id: NODE.into(), eligibility, ..SetEligibility::default() })
+    Kind::set_eligibility(SetEligibility {
+        node_id: NODE.into(),
+        eligibility,
+        ..SetEligibility::default()
+    })
 }
 
 fn commit(artifact_id: u64) -> Kind {
@@ -192,7 +218,8 @@ fn an_expiry_deletes_no_bundle_that_got_a_name() {
     let id = leader.begin("bundle");
     leader.ok(commit(id));
     let expiry = leader.decide(1_000 + BUNDLE_UNUSED_MS, Command::has_delete_artifact);
-    let name = NameArtifact { from: id.to_string(), name: "code".into(), ..NameArtifact::default() };
+    let name =
+        NameArtifact { from: id.to_string(), name: "code".into(), ..NameArtifact::default() };
     leader.race(expiry, vec![Kind::name_artifact(name)]);
 }
 
@@ -268,11 +295,18 @@ fn the_elements_of_a_removed_array_are_not_made_for_a_new_job_with_its_name() {
 #[test]
 fn the_expiry_of_a_lease_of_keys_does_not_end_a_new_one_with_its_id() {
     let mut leader = Leader::new();
-    let grant = || Kind::kv_grant_lease(KvGrantLease { lease: 7, ttl_s: 1, ..KvGrantLease::default() });
+    let grant =
+        || Kind::kv_grant_lease(KvGrantLease { lease: 7, ttl_s: 1, ..KvGrantLease::default() });
     leader.ok(grant());
     leader.step(0);
     let expiry = leader.decide(1_000, Command::has_kv_revoke_lease);
-    leader.race(expiry, vec![Kind::kv_revoke_lease(KvRevokeLease { lease: 7, ..KvRevokeLease::default() }), grant()]);
+    leader.race(
+        expiry,
+        vec![
+            Kind::kv_revoke_lease(KvRevokeLease { lease: 7, ..KvRevokeLease::default() }),
+            grant(),
+        ],
+    );
 }
 
 #[test]
@@ -282,7 +316,11 @@ fn a_user_cannot_delay_the_expiry_of_a_lease_by_changing_the_priority() {
     leader.step(0);
     leader.is_node_alive = false;
     let expiry = leader.decide(Config::local().lease_ttl_ms, Command::has_expire_lease);
-    leader.ok(Kind::set_priority(SetPriority { task_id: "t".into(), priority: 7, ..SetPriority::default() }));
+    leader.ok(Kind::set_priority(SetPriority {
+        task_id: "t".into(),
+        priority: 7,
+        ..SetPriority::default()
+    }));
     assert_eq!(leader.run(vec![expiry])[0].outcome, Outcome::OK);
 }
 
@@ -292,12 +330,18 @@ fn an_old_job_that_has_run_again_is_not_deleted() {
     leader.ok(job(|spec| spec.mut_array().count = 1));
     let next = |generation| {
         let job_id = "j".into();
-        Kind::materialize_elements(MaterializeElements { job_id, count: 1, generation, ..Default::default() })
+        Kind::materialize_elements(MaterializeElements {
+            job_id,
+            count: 1,
+            generation,
+            ..Default::default()
+        })
     };
     leader.ok(next(0));
     leader.ok(cancel("j/0"));
     let deletion = leader.decide(RETENTION_MS_DEFAULT, Command::has_delete_ended);
-    leader.ok(Kind::retry_elements(RetryElements { job_id: "j".into(), ..RetryElements::default() }));
+    leader
+        .ok(Kind::retry_elements(RetryElements { job_id: "j".into(), ..RetryElements::default() }));
     leader.ok(next(1));
     leader.ok(cancel("j/0/retry-1"));
     leader.run(vec![deletion]);
@@ -314,7 +358,12 @@ fn expired_artifacts_that_a_task_needs_neither_hold_up_other_deletions_nor_fill_
     let (unused, needed) = ids.split_last().expect("there are some");
     let inputs: Vec<String> = needed.iter().map(|id| format!("\"{id}\":\"{id}\"")).collect();
     let task_data = format!("{{\"inputs\":{{{}}}}}", inputs.join(",")).into_bytes();
-    let submit = SubmitTask { task_id: "t".into(), task_type: "python".into(), task_data, ..SubmitTask::default() };
+    let submit = SubmitTask {
+        task_id: "t".into(),
+        task_type: "python".into(),
+        task_data,
+        ..SubmitTask::default()
+    };
     leader.ok(Kind::submit_task(submit));
     leader.ok(suspend());
     let mut proposed = leader.work(1_000 + LOG_KEPT_MS);

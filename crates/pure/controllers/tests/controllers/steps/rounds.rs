@@ -31,8 +31,12 @@ fn requested_aggregations(actions: &[Action]) -> Vec<(String, u64)> {
 }
 
 fn aggregated(round: u64) -> Input {
-    let commit =
-        CommitModel { job_id: "digits".into(), version: round + 1, model_artifact: 9, ..CommitModel::default() };
+    let commit = CommitModel {
+        job_id: "digits".into(),
+        version: round + 1,
+        model_artifact: 9,
+        ..CommitModel::default()
+    };
     Input::Aggregated { job_id: "digits".into(), round, result: Ok(Box::new(commit)) }
 }
 
@@ -44,7 +48,8 @@ fn failed(error: AggregateError) -> Input {
 /// before it, or `None` if the leader does not give up within a day.
 fn fails_after(error: &AggregateError) -> Option<(FailJob, usize)> {
     let mut world = sealed(3, 5);
-    let (end, mut requests) = (world.now + 24 * 3_600_000, 0);
+    let end = world.now + 24 * 3_600_000;
+    let mut requests = 0;
     let mut inputs = vec![];
     while world.now < end {
         let actions = world.step(std::mem::take(&mut inputs));
@@ -88,9 +93,13 @@ fn commit_model_is_proposed_with_the_next_rounds_assignments() {
     let mut world = sealed(3, 5);
     world.step(vec![]);
     let actions = world.step(vec![aggregated(5)]);
-    let [Action::Propose { commands, .. }, ..] = &actions[..] else { panic!("one proposal, not {actions:?}") };
+    let [Action::Propose { commands, .. }, ..] = &actions[..] else {
+        panic!("one proposal, not {actions:?}")
+    };
     let kinds: Vec<&Kind> = commands.iter().filter_map(|command| command.kind.as_ref()).collect();
-    let [Kind::commit_model(commit), Kind::assign_shards(lease)] = kinds[..] else { panic!("unexpected {kinds:?}") };
+    let [Kind::commit_model(commit), Kind::assign_shards(lease)] = kinds[..] else {
+        panic!("unexpected {kinds:?}")
+    };
     assert_eq!((commit.version, lease.round, lease.assignments.len()), (6, 6, 6));
     // The row shows the assignments, so none is missing.
     world.round(1, &round_row(5, RoundPhase::ROUND_COMMITTED));
@@ -135,7 +144,12 @@ fn a_refused_commit_is_summed_again_after_a_pause() {
     let actions = world.step(vec![aggregated(5)]);
     let refusal = CommandReply { outcome: Outcome::PRECONDITION, ..CommandReply::default() };
     let tag = tags(&actions)[0];
-    assert_eq!(requested_aggregations(&world.step(vec![Input::Proposed { tag, replies: Some(vec![refusal; 2]) }])), []);
+    assert_eq!(
+        requested_aggregations(
+            &world.step(vec![Input::Proposed { tag, replies: Some(vec![refusal; 2]) }])
+        ),
+        []
+    );
     world.now += 499;
     assert_eq!(requested_aggregations(&world.step(vec![])), []);
     world.now += 1;
@@ -144,10 +158,17 @@ fn a_refused_commit_is_summed_again_after_a_pause() {
 
 #[test]
 fn only_errors_of_the_data_fail_the_job_and_full_disks_make_it_wait() {
-    let (fail, requests) = fails_after(&AggregateError::Data("the next model is not finite".into())).expect("it fails");
+    let (fail, requests) =
+        fails_after(&AggregateError::Data("the next model is not finite".into()))
+            .expect("it fails");
     assert_eq!((fail.phase, requests), (JobPhase::JOB_FAILED, 2));
-    assert!(fail.reason.contains("round 6") && fail.reason.contains("not finite"), "{}", fail.reason);
-    let (fail, requests) = fails_after(&AggregateError::Temporary("a fragment is missing".into())).expect("it pauses");
+    assert!(
+        fail.reason.contains("round 6") && fail.reason.contains("not finite"),
+        "{}",
+        fail.reason
+    );
+    let (fail, requests) =
+        fails_after(&AggregateError::Temporary("a fragment is missing".into())).expect("it pauses");
     assert_eq!((fail.phase, requests), (JobPhase::JOB_PAUSED, 40));
     assert!(fail.reason.contains("a fragment is missing"), "{}", fail.reason);
     assert_eq!(fails_after(&AggregateError::NoSpace("the disks are full".into())), None);
@@ -159,7 +180,11 @@ fn a_late_result_of_another_round_is_ignored() {
     world.step(vec![]);
     assert_eq!(decisions(&world.step(vec![aggregated(4)])), vec![]);
     world.round(1, &round_row(5, RoundPhase::ROUND_COMMITTED));
-    assert_eq!(decisions(&world.step(vec![aggregated(5)])), vec![], "the round is already committed");
+    assert_eq!(
+        decisions(&world.step(vec![aggregated(5)])),
+        vec![],
+        "the round is already committed"
+    );
 }
 
 #[test]
@@ -180,5 +205,8 @@ fn the_explanation_of_a_trainer_names_full_disks() {
     world.step(vec![failed(AggregateError::NoSpace("the disks are full".into()))]);
     let actions = world.step(vec![Input::Explain { ticket: 1, task_id: trainer_id(0) }]);
     let why = Explanation { summary: "the disks are full".into(), ..Explanation::default() };
-    assert!(actions.contains(&Action::Explained { ticket: 1, explanation: Some(Box::new(why)) }), "{actions:?}");
+    assert!(
+        actions.contains(&Action::Explained { ticket: 1, explanation: Some(Box::new(why)) }),
+        "{actions:?}"
+    );
 }

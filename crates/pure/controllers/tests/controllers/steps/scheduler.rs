@@ -2,7 +2,9 @@
 
 use raftgrid_controllers::limits::HOLD_AFTER_MS;
 use raftgrid_controllers::{Action, Heartbeat, Input};
-use raftgrid_proto::v1::{Command_oneof_kind as Kind, CommandReply, NodeStatus, Outcome, Phase, TaskStatus};
+use raftgrid_proto::v1::{
+    Command_oneof_kind as Kind, CommandReply, NodeStatus, Outcome, Phase, TaskStatus,
+};
 use raftgrid_state_machine::Table;
 
 use crate::steps::world::*;
@@ -16,7 +18,10 @@ fn placed(actions: &[Action]) -> Vec<(String, String)> {
                 1,
                 "one Assign for each task, so that a refusal affects only that task"
             );
-            list.push((assign.assignments[0].task_id.clone(), assign.assignments[0].node_id.clone()));
+            list.push((
+                assign.assignments[0].task_id.clone(),
+                assign.assignments[0].node_id.clone(),
+            ));
         }
     }
     list
@@ -39,10 +44,15 @@ fn tasks_go_to_the_least_loaded_node() {
     for sequence in 1..=4 {
         world.task(pending(sequence));
     }
-    let expected = [("task-1", "node-1"), ("task-2", "node-1"), ("task-3", "node-0"), ("task-4", "node-1")];
+    let expected =
+        [("task-1", "node-1"), ("task-2", "node-1"), ("task-3", "node-0"), ("task-4", "node-1")];
     let actions = world.step(vec![]);
     assert_eq!(placed(&actions), expected.map(|(task, node)| pair(task, node)));
-    assert_eq!(actions.iter().filter(|action| matches!(action, Action::Propose { .. })).count(), 1, "one proposal");
+    assert_eq!(
+        actions.iter().filter(|action| matches!(action, Action::Propose { .. })).count(),
+        1,
+        "one proposal"
+    );
 }
 
 #[test]
@@ -55,7 +65,8 @@ fn equal_nodes_are_ordered_by_load_then_by_id() {
     for sequence in 1..=3 {
         world.task(pending(sequence));
     }
-    let expected = vec![pair("task-1", "node-1"), pair("task-2", "node-2"), pair("task-3", "node-0")];
+    let expected =
+        vec![pair("task-1", "node-1"), pair("task-2", "node-2"), pair("task-3", "node-0")];
     assert_eq!(placed(&world.step(vec![])), expected);
 }
 
@@ -72,7 +83,8 @@ fn nothing_is_placed_beyond_capacity_and_proposals_under_way_count() {
     assert_eq!(placed(&world.step(vec![])), vec![], "8 assignments to 8 slots are in flight");
     // All are refused. Other tasks can use the slots at once, and the refused ones after a delay.
     let refusal = CommandReply { outcome: Outcome::PRECONDITION, ..CommandReply::default() };
-    let others = world.step(vec![Input::Proposed { tag: tags(&first)[0], replies: Some(vec![refusal; 8]) }]);
+    let others =
+        world.step(vec![Input::Proposed { tag: tags(&first)[0], replies: Some(vec![refusal; 8]) }]);
     assert_eq!(placed(&others).len(), 3);
     world.now += 100;
     assert_eq!(placed(&world.step(vec![])).len(), 5);
@@ -93,7 +105,8 @@ fn higher_priority_goes_first_until_waiting_outweighs_it() {
     world.task(with(3, 0, 10 * 30 + 1));
     world.task(with(4, 10, 0));
     let (_, inputs) = world.heartbeat_input(heartbeat("node-0"));
-    let order: Vec<String> = placed(&world.step(inputs)).into_iter().map(|(task, _)| task).collect();
+    let order: Vec<String> =
+        placed(&world.step(inputs)).into_iter().map(|(task, _)| task).collect();
     assert_eq!(order, ["task-3", "task-2", "task-4", "task-1"]);
 }
 
@@ -104,9 +117,17 @@ fn an_unreachable_or_unhealthy_node_gets_no_tasks() {
     world.live_node("node-1");
     world.put(Table::Node, b"node-1".to_vec(), &node_row("node-1", NodeStatus::UNHEALTHY));
     world.task(pending(1));
-    assert_eq!(placed(&world.step(vec![])), vec![], "node-0 sent no heartbeat, node-1 is unhealthy");
+    assert_eq!(
+        placed(&world.step(vec![])),
+        vec![],
+        "node-0 sent no heartbeat, node-1 is unhealthy"
+    );
     let (_, inputs) = world.heartbeat_input(heartbeat("node-0"));
-    assert_eq!(placed(&world.step(inputs)), vec![pair("task-1", "node-0")], "node-0 is reachable now");
+    assert_eq!(
+        placed(&world.step(inputs)),
+        vec![pair("task-1", "node-0")],
+        "node-0 is reachable now"
+    );
 }
 
 #[test]
@@ -216,7 +237,10 @@ fn one_free_node() -> World {
 /// Sends the heartbeats of both nodes at `now`. Returns the placements.
 fn placed_at(world: &mut World, now: u64) -> Vec<(String, String)> {
     world.now = now;
-    let inputs = ["node-0", "node-1"].into_iter().flat_map(|node| world.heartbeat_input(heartbeat(node)).1).collect();
+    let inputs = ["node-0", "node-1"]
+        .into_iter()
+        .flat_map(|node| world.heartbeat_input(heartbeat(node)).1)
+        .collect();
     placed(&world.step(inputs))
 }
 
@@ -259,7 +283,10 @@ fn a_failure_of_one_task_says_nothing_about_another() {
     loaded(&mut world, "node-1", 3);
     fails_on(&mut world, 1, "node-0", 11);
     world.task(pending(2));
-    assert_eq!(placed(&world.step(vec![])), vec![pair("task-1", "node-1"), pair("task-2", "node-0")]);
+    assert_eq!(
+        placed(&world.step(vec![])),
+        vec![pair("task-1", "node-1"), pair("task-2", "node-0")]
+    );
 }
 
 #[test]
@@ -293,6 +320,8 @@ fn a_bound_node_is_passed_over_for_the_tasks_of_other_groups() {
         row.mut_task().principal = principal.into();
         world.task(row);
     }
-    let [Kind::assign(assign)] = &decisions(&world.step(vec![]))[..] else { panic!("one task is assigned") };
+    let [Kind::assign(assign)] = &decisions(&world.step(vec![]))[..] else {
+        panic!("one task is assigned")
+    };
     assert_eq!(assign.assignments[0].task_id, "task-2");
 }

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use raftgrid_controllers::{Action, Input};
 use raftgrid_proto::v1::{
-    Command_oneof_kind as Kind, JobPhase, NodeStatus, Phase, RefusedResult, RoundPhase, ShardAssignment, TaskStatus,
+    Command_oneof_kind as Kind, JobPhase, NodeStatus, Phase, RefusedResult, RoundPhase,
+    ShardAssignment, TaskStatus,
 };
 use raftgrid_state_machine::{PLATFORM, Table};
 
@@ -31,7 +32,12 @@ fn per_trainer(leases: &[(u64, ShardAssignment)]) -> BTreeMap<String, Vec<u32>> 
 
 /// Writes the assignments into the round's row, as the state machine does, and answers the
 /// proposal. Returns the actions of the next step.
-fn grant(world: &mut World, round: u64, actions: &[Action], answered: impl Fn(u32) -> bool) -> Vec<Action> {
+fn grant(
+    world: &mut World,
+    round: u64,
+    actions: &[Action],
+    answered: impl Fn(u32) -> bool,
+) -> Vec<Action> {
     let leases = shard_assignments(actions);
     let rows = leases.iter().map(|(_, lease)| leased(lease, answered(lease.shard))).collect();
     world.assigned_round(1, &round_row(round, RoundPhase::ROUND_OPEN), rows);
@@ -40,7 +46,9 @@ fn grant(world: &mut World, round: u64, actions: &[Action], answered: impl Fn(u3
 
 #[test]
 fn six_shards_are_balanced_over_any_number_of_trainers() {
-    for (trainers, most, least) in [(1, 6, 6), (2, 3, 3), (3, 2, 2), (4, 2, 1), (5, 2, 1), (6, 1, 1)] {
+    for (trainers, most, least) in
+        [(1, 6, 6), (2, 3, 3), (3, 2, 2), (4, 2, 1), (5, 2, 1), (6, 1, 1)]
+    {
         let mut world = open_round(trainers, 5, 0.0);
         let leases = shard_assignments(&world.step(vec![]));
         assert_eq!(
@@ -49,7 +57,11 @@ fn six_shards_are_balanced_over_any_number_of_trainers() {
         );
         let counts: Vec<usize> = per_trainer(&leases).values().map(Vec::len).collect();
         assert_eq!(counts.len() as u64, trainers);
-        assert_eq!((counts.iter().max(), counts.iter().min()), (Some(&most), Some(&least)), "{trainers} trainers");
+        assert_eq!(
+            (counts.iter().max(), counts.iter().min()),
+            (Some(&most), Some(&least)),
+            "{trainers} trainers"
+        );
     }
 }
 
@@ -57,12 +69,16 @@ fn six_shards_are_balanced_over_any_number_of_trainers() {
 fn all_unleased_shards_go_into_one_command_and_are_leased_once() {
     let mut world = open_round(3, 5, 0.0);
     let actions = world.step(vec![]);
-    assert_eq!(commands(&actions).iter().filter(|kind| matches!(kind, Kind::assign_shards(_))).count(), 1);
+    assert_eq!(
+        commands(&actions).iter().filter(|kind| matches!(kind, Kind::assign_shards(_))).count(),
+        1
+    );
     assert_eq!(shard_assignments(&world.step(vec![])), vec![], "the assignments are in flight");
     grant(&mut world, 5, &actions, |_| false);
     world.now += 500;
     for n in 0..3 {
-        let (task, epoch) = (trainer_id(n), 1_001 + n);
+        let task = trainer_id(n);
+        let epoch = 1_001 + n;
         world.heartbeat(heartbeat_with_leases(&format!("node-{n}"), &[(&task, epoch)]));
     }
     assert_eq!(shard_assignments(&world.step(vec![])), vec![], "all shards are assigned");
@@ -131,7 +147,11 @@ fn a_quarantined_node_gets_shards_only_where_no_other_trainer_is_in_reach() {
 
     let mut world = open_round(1, 5, 0.0);
     world.job(&job);
-    assert_eq!(shard_assignments(&world.step(vec![])).len(), 6, "a quarantined node is better than none");
+    assert_eq!(
+        shard_assignments(&world.step(vec![])).len(),
+        6,
+        "a quarantined node is better than none"
+    );
 }
 
 #[test]
@@ -155,11 +175,15 @@ fn a_verification_runs_on_another_node() {
         world.round(1, &round_row(5, RoundPhase::ROUND_OPEN));
         let leases = shard_assignments(&world.step(vec![]));
         assert_eq!(leases.len(), 12, "every pair twice");
-        let node = |task_id: &str| task_id.rsplit('-').next().and_then(|n| n.parse::<u64>().ok()).map(|n| n % nodes);
+        let node = |task_id: &str| {
+            task_id.rsplit('-').next().and_then(|n| n.parse::<u64>().ok()).map(|n| n % nodes)
+        };
         for shard in 0..6 {
-            let assignment = |verify| leases.iter().find(|(_, lease)| lease.shard == shard && lease.verify == verify);
-            let (first, second) =
-                (assignment(false).expect("the shard is assigned"), assignment(true).expect("the shard is verified"));
+            let assignment = |verify| {
+                leases.iter().find(|(_, lease)| lease.shard == shard && lease.verify == verify)
+            };
+            let first = assignment(false).expect("the shard is assigned");
+            let second = assignment(true).expect("the shard is verified");
             assert_ne!(
                 node(&first.1.task_id),
                 node(&second.1.task_id),
@@ -196,7 +220,8 @@ fn the_first_shard_is_verified_until_one_comparison_was_made() {
     let verified = |round, (compared, mismatches)| {
         let mut world = open_round(3, round, 1e-12);
         let mut job = train_job(1e-12);
-        (job.mut_job().compared, job.mut_job().mismatches) = (compared, mismatches);
+        job.mut_job().compared = compared;
+        job.mut_job().mismatches = mismatches;
         world.job(&job);
         shard_assignments(&world.step(vec![]))
             .into_iter()
@@ -231,7 +256,10 @@ fn a_shard_is_verified_later_if_the_second_trainer_was_missing() {
     world.live_node("node-1");
     world.task(trainer_row(1, "node-1"));
     let leases = shard_assignments(&world.step(vec![]));
-    assert!(leases.iter().all(|(_, lease)| lease.verify && lease.task_id == trainer_id(1)), "{leases:?}");
+    assert!(
+        leases.iter().all(|(_, lease)| lease.verify && lease.task_id == trainer_id(1)),
+        "{leases:?}"
+    );
     assert_eq!(leases.len(), 6);
 }
 
@@ -261,8 +289,13 @@ fn round_0_does_not_wait_for_ever() {
         world.now += 250;
         let mut inputs = Vec::new();
         for n in 0..2 {
-            let (task, epoch) = (trainer_id(n), 1_001 + n);
-            inputs.extend(world.heartbeat_input(heartbeat_with_leases(&format!("node-{n}"), &[(&task, epoch)])).1);
+            let task = trainer_id(n);
+            let epoch = 1_001 + n;
+            inputs.extend(
+                world
+                    .heartbeat_input(heartbeat_with_leases(&format!("node-{n}"), &[(&task, epoch)]))
+                    .1,
+            );
         }
         if !shard_assignments(&world.step(inputs)).is_empty() {
             leased_at = Some(world.now - begun);
@@ -305,7 +338,8 @@ fn with_deadlines_a_withdrawn_shard_can_return_to_the_only_trainer() {
         job.mut_job().mut_spec().mut_train().round_deadline_ms = 2 * CLUSTER_MS;
         world.job(&job);
         let mut row = refused_on(0, "node-0");
-        (row.refused[0].outcome, row.refused[0].task_id) = (outcome.into(), trainer_id(0));
+        row.refused[0].outcome = outcome.into();
+        row.refused[0].task_id = trainer_id(0);
         world.contribution(1, &row);
         let again = shard_assignments(&grant(&mut world, 5, &actions, |shard| shard == 0));
         assert_eq!(again.len(), expected, "{outcome}");
@@ -324,11 +358,17 @@ fn stop_after_refusal(outcome: &str) -> (u64, JobPhase, String) {
     let begun = world.now;
     let mut rejected = None;
     while rejected.is_none() && world.now < begun + 60_000 {
-        let (task, epoch) = (trainer_id(0), 1_001);
-        let (ticket, mut inputs) = world.heartbeat_input(heartbeat_with_leases("node-0", &[(&task, epoch)]));
+        let task = trainer_id(0);
+        let epoch = 1_001;
+        let (ticket, mut inputs) =
+            world.heartbeat_input(heartbeat_with_leases("node-0", &[(&task, epoch)]));
         inputs.push(Input::QuorumConfirmed { ticket });
         let actions = world.step(inputs);
-        assert_eq!(shard_assignments(&actions), vec![], "the same attempt never gets the shard again");
+        assert_eq!(
+            shard_assignments(&actions),
+            vec![],
+            "the same attempt never gets the shard again"
+        );
         rejected = decisions(&actions).into_iter().find_map(|kind| match kind {
             Kind::fail_job(fail) => Some((world.now - begun, fail.phase, fail.reason)),
             _ => None,
@@ -349,7 +389,10 @@ fn a_job_pauses_if_all_its_trainers_have_another_platform() {
 fn a_refused_shard_without_another_trainer_ends_the_job() {
     let (after, phase, reason) = stop_after_refusal("REJECTED");
     assert_eq!((after, phase), (20_000, JobPhase::JOB_REJECTED));
-    assert!(reason.contains("shard 0") && reason.contains("node-0") && reason.contains("not finite"), "{reason}");
+    assert!(
+        reason.contains("shard 0") && reason.contains("node-0") && reason.contains("not finite"),
+        "{reason}"
+    );
 }
 
 #[test]
@@ -362,8 +405,10 @@ fn a_shard_on_an_unresponsive_node_goes_to_a_second_trainer_before_its_lease_end
     for _ in 0..3 {
         world.now += 500;
         for n in [0, 2] {
-            let (task, epoch) = (trainer_id(n), 1_001 + n);
-            let (_, inputs) = world.heartbeat_input(heartbeat_with_leases(&format!("node-{n}"), &[(&task, epoch)]));
+            let task = trainer_id(n);
+            let epoch = 1_001 + n;
+            let (_, inputs) = world
+                .heartbeat_input(heartbeat_with_leases(&format!("node-{n}"), &[(&task, epoch)]));
             seconds.extend(shard_assignments(&world.step(inputs)));
         }
     }

@@ -2,7 +2,9 @@
 
 use raftgrid_controllers::limits::{HELD_BACK_CHECK_MS, HELD_BACK_MS, SUDDEN_LOSS_MS};
 use raftgrid_controllers::{Action, Config, Input};
-use raftgrid_proto::v1::{AttemptEnd, AttemptRecord, Command_oneof_kind as Kind, GangMember, JobPhase, Phase, TaskRow};
+use raftgrid_proto::v1::{
+    AttemptEnd, AttemptRecord, Command_oneof_kind as Kind, GangMember, JobPhase, Phase, TaskRow,
+};
 
 use crate::steps::world::*;
 
@@ -90,7 +92,11 @@ fn a_task_that_is_held_back_may_risk_another_node_later_but_not_the_last_one() {
         world.task(row);
         assert!(!is_assigned(&pass(&mut world, 0, alive)));
         assert!(!is_assigned(&pass(&mut world, HELD_BACK_MS - 1, alive)), "too early");
-        assert_eq!(is_assigned(&pass(&mut world, HELD_BACK_CHECK_MS, alive)), expected, "{alive:?}");
+        assert_eq!(
+            is_assigned(&pass(&mut world, HELD_BACK_CHECK_MS, alive)),
+            expected,
+            "{alive:?}"
+        );
     }
 }
 
@@ -135,7 +141,10 @@ fn a_task_fails_after_the_sudden_loss_of_a_third_node() {
             _ => None,
         });
         let expiry = expiry.expect("the lease is over");
-        assert_eq!((expiry.give_up, expiry.reason.contains("node-c, node-b, node-a")), (expected, expected));
+        assert_eq!(
+            (expiry.give_up, expiry.reason.contains("node-c, node-b, node-a")),
+            (expected, expected)
+        );
     }
 }
 
@@ -168,8 +177,11 @@ fn a_gang_is_held_back_also_if_it_loses_the_node_of_another_member_each_time() {
 #[test]
 fn a_third_node_pauses_the_job_of_a_trainer_or_gang_that_was_held_back() {
     type Change = fn(&mut TaskRow);
-    let cases: [(Change, u64, bool); 3] =
-        [(make_trainer, HELD_BACK_MS, true), (make_member, HELD_BACK_MS, true), (make_trainer, 0, false)];
+    let cases: [(Change, u64, bool); 3] = [
+        (make_trainer, HELD_BACK_MS, true),
+        (make_member, HELD_BACK_MS, true),
+        (make_trainer, 0, false),
+    ];
     for (change, held_ms, expected) in cases {
         let mut world = world();
         let mut row = running(1, "node-c", 1_000);
@@ -177,17 +189,28 @@ fn a_third_node_pauses_the_job_of_a_trainer_or_gang_that_was_held_back() {
         row.mut_task().job_id = "digits".into();
         row.infrastructure_failures = 2;
         let lost_ms = cluster_ms(&world) - held_ms;
-        row.attempts.push(attempt("node-a", AttemptEnd::ATTEMPT_LOST, lost_ms - 9_000, lost_ms - 6_000));
+        row.attempts.push(attempt(
+            "node-a",
+            AttemptEnd::ATTEMPT_LOST,
+            lost_ms - 9_000,
+            lost_ms - 6_000,
+        ));
         row.attempts.push(attempt("node-b", AttemptEnd::ATTEMPT_LOST, lost_ms - 5_000, lost_ms));
         row.attempts.push(attempt("node-c", AttemptEnd::ATTEMPT_OPEN, cluster_ms(&world), 0));
         world.task(row);
         pass(&mut world, 0, &["node-d"]);
         let commands = pass(&mut world, Config::local().lease_ttl_ms, &["node-d"]);
-        assert!(commands.iter().any(|kind| matches!(kind, Kind::expire_lease(expiry) if !expiry.give_up)));
+        assert!(
+            commands
+                .iter()
+                .any(|kind| matches!(kind, Kind::expire_lease(expiry) if !expiry.give_up))
+        );
         let pause = commands.iter().find_map(|kind| match kind {
-            Kind::fail_job(fail) => {
-                Some((fail.get_job_id(), fail.phase, fail.reason.contains("node-c, node-b, node-a")))
-            }
+            Kind::fail_job(fail) => Some((
+                fail.get_job_id(),
+                fail.phase,
+                fail.reason.contains("node-c, node-b, node-a"),
+            )),
             _ => None,
         });
         assert_eq!(pause, expected.then_some(("digits", JobPhase::JOB_PAUSED, true)));

@@ -4,9 +4,9 @@
 use protobuf::Message;
 use raftgrid_controllers::{Action, Config, Control, Heartbeat, HeartbeatAnswer, Input, Millis};
 use raftgrid_proto::v1::{
-    AssignmentRow, Command, Command_oneof_kind as Kind, CommandReply, ContributionRow, Job, JobPhase, JobRow, MetaRow,
-    Node, NodeRow, NodeStatus, Phase, RetentionClass, RoundPhase, RoundRow, ShardAssignment, Task, TaskRow, TaskSpec,
-    TaskStatus, TrainSpec,
+    AssignmentRow, Command, Command_oneof_kind as Kind, CommandReply, ContributionRow, Job,
+    JobPhase, JobRow, MetaRow, Node, NodeRow, NodeStatus, Phase, RetentionClass, RoundPhase,
+    RoundRow, ShardAssignment, Task, TaskRow, TaskSpec, TaskStatus, TrainSpec,
 };
 use raftgrid_state_machine::{Change, MemRows, Rows, Table, keys, views};
 
@@ -28,8 +28,13 @@ impl World {
     /// changes.
     pub(crate) fn new() -> Self {
         let control = Control::new(Config::local(), START);
-        let mut world = Self { rows: MemRows::default(), control, now: START, loaded: false, ticket: 0 };
-        world.put(Table::Meta, vec![0], &MetaRow { cluster_time_ms: CLUSTER_MS, ..MetaRow::default() });
+        let mut world =
+            Self { rows: MemRows::default(), control, now: START, loaded: false, ticket: 0 };
+        world.put(
+            Table::Meta,
+            vec![0],
+            &MetaRow { cluster_time_ms: CLUSTER_MS, ..MetaRow::default() },
+        );
         world
     }
 
@@ -70,10 +75,12 @@ impl World {
         self.control.step(self.now, inputs)
     }
 
-    /// Lets time pass, and returns all actions until `now`. With leases, it makes steps on the way, because
-    /// a leader takes a long pause for a stop of its process.
+    /// Lets time pass, and returns all actions until `now`. With leases, it makes steps on the way,
+    /// because a leader takes a long pause for a stop of its process.
     pub(crate) fn at(&mut self, now: Millis) -> Vec<Action> {
-        let (pause_ms, mut has_leases, mut actions) = (Config::local().lease_ttl_ms, false, Vec::new());
+        let pause_ms = Config::local().lease_ttl_ms;
+        let mut has_leases = false;
+        let mut actions = Vec::new();
         let mut look = |_: &[u8], row: &[u8]| {
             has_leases = TaskRow::parse_from_bytes(row).expect("a task").open_epoch != 0;
             !has_leases
@@ -81,7 +88,9 @@ impl World {
         self.rows.scan(Table::Task, &[], &[0xff], &mut look).expect("memory does not fail");
         while has_leases && self.now + pause_ms < now {
             self.now += pause_ms;
-            actions.extend(self.step(vec![]).into_iter().filter(|action| !matches!(action, Action::WakeAt(_))));
+            actions.extend(
+                self.step(vec![]).into_iter().filter(|action| !matches!(action, Action::WakeAt(_))),
+            );
         }
         self.now = now;
         actions.extend(self.step(vec![]));
@@ -104,7 +113,9 @@ impl World {
         let (ticket, inputs) = self.heartbeat_input(heartbeat);
         let mut actions = self.step(inputs);
         actions.extend(self.step(vec![Input::QuorumConfirmed { ticket }]));
-        answer(&actions, ticket).expect("the heartbeat is answered").expect("the leader has a quorum")
+        answer(&actions, ticket)
+            .expect("the heartbeat is answered")
+            .expect("the leader has a quorum")
     }
 
     pub(crate) fn heartbeat_input(&mut self, heartbeat: Heartbeat) -> (u64, Vec<Input>) {
@@ -134,7 +145,12 @@ impl World {
     }
 
     /// Writes the round, and replaces its assignments.
-    pub(crate) fn assigned_round(&mut self, job: u64, row: &RoundRow, assignments: Vec<AssignmentRow>) {
+    pub(crate) fn assigned_round(
+        &mut self,
+        job: u64,
+        row: &RoundRow,
+        assignments: Vec<AssignmentRow>,
+    ) {
         self.put(Table::Round, keys::pair(job, row.round), row);
         for old in views::assignments(&self.rows, job, row.round).expect("rows can be decoded") {
             let key = keys::assignment(job, row.round, old.get_assignment());
@@ -142,7 +158,11 @@ impl World {
         }
         for (mut held, place) in assignments.into_iter().zip(0_u32..) {
             held.place = place;
-            self.put(Table::Assignment, keys::assignment(job, row.round, held.get_assignment()), &held);
+            self.put(
+                Table::Assignment,
+                keys::assignment(job, row.round, held.get_assignment()),
+                &held,
+            );
         }
     }
 
@@ -194,7 +214,11 @@ pub(crate) fn task_row(sequence: u64, task: Task) -> TaskRow {
 pub(crate) fn pending(sequence: u64) -> TaskRow {
     task_row(
         sequence,
-        Task { task_id: format!("task-{sequence}"), spec: Some(TaskSpec::default()).into(), ..Task::default() },
+        Task {
+            task_id: format!("task-{sequence}"),
+            spec: Some(TaskSpec::default()).into(),
+            ..Task::default()
+        },
     )
 }
 
@@ -227,7 +251,8 @@ pub(crate) fn trainer_id(trainer: u64) -> String {
 
 /// Returns job 1, a running train job with 6 shards and 60 rounds.
 pub(crate) fn train_job(verify: f64) -> JobRow {
-    let train = TrainSpec { shards: 6, trainers: 3, rounds: 60, seed: 42, verify, ..TrainSpec::default() };
+    let train =
+        TrainSpec { shards: 6, trainers: 3, rounds: 60, seed: 42, verify, ..TrainSpec::default() };
     let mut job = Job { job_id: "digits".into(), phase: JobPhase::JOB_RUNNING, ..Job::default() };
     job.mut_spec().field_type = "train".into();
     job.mut_spec().set_train(train);
@@ -244,7 +269,12 @@ pub(crate) fn leased(lease: &ShardAssignment, answered: bool) -> AssignmentRow {
     AssignmentRow { assignment: Some(lease.clone()).into(), answered, ..AssignmentRow::default() }
 }
 
-pub(crate) fn contribution_row(round: u64, shard: u32, trainer: u64, node_id: &str) -> ContributionRow {
+pub(crate) fn contribution_row(
+    round: u64,
+    shard: u32,
+    trainer: u64,
+    node_id: &str,
+) -> ContributionRow {
     ContributionRow {
         round,
         shard,
@@ -262,7 +292,11 @@ pub(crate) fn commands(actions: &[Action]) -> Vec<Kind> {
     let mut list = Vec::new();
     for action in actions {
         if let Action::Propose { commands, .. } = action {
-            list.extend(commands.iter().map(|command: &Command| command.kind.clone().expect("a command has a kind")));
+            list.extend(
+                commands
+                    .iter()
+                    .map(|command: &Command| command.kind.clone().expect("a command has a kind")),
+            );
         }
     }
     list
@@ -271,7 +305,11 @@ pub(crate) fn commands(actions: &[Action]) -> Vec<Kind> {
 /// Returns the tags of all proposals except load reports.
 pub(crate) fn tags(actions: &[Action]) -> Vec<u64> {
     let tag = |action: &Action| match action {
-        Action::Propose { tag, commands } if !matches!(commands[0].kind, Some(Kind::load_report(_))) => Some(*tag),
+        Action::Propose { tag, commands }
+            if !matches!(commands[0].kind, Some(Kind::load_report(_))) =>
+        {
+            Some(*tag)
+        }
         Action::Propose { .. }
         | Action::Aggregate { .. }
         | Action::Checkpoint { .. }
@@ -291,7 +329,9 @@ pub(crate) fn decisions(actions: &[Action]) -> Vec<Kind> {
 
 pub(crate) fn answer(actions: &[Action], ticket: u64) -> Option<Option<HeartbeatAnswer>> {
     actions.iter().find_map(|action| match action {
-        Action::AnswerHeartbeat { ticket: answered, answer } if *answered == ticket => Some(answer.clone()),
+        Action::AnswerHeartbeat { ticket: answered, answer } if *answered == ticket => {
+            Some(answer.clone())
+        }
         Action::AnswerHeartbeat { .. }
         | Action::Propose { .. }
         | Action::Aggregate { .. }
@@ -321,7 +361,9 @@ pub(crate) fn shard_assignments(actions: &[Action]) -> Vec<(u64, ShardAssignment
     let mut list = Vec::new();
     for kind in commands(actions) {
         if let Kind::assign_shards(command) = kind {
-            list.extend(command.get_assignments().iter().map(|lease| (command.round, lease.clone())));
+            list.extend(
+                command.get_assignments().iter().map(|lease| (command.round, lease.clone())),
+            );
         }
     }
     list

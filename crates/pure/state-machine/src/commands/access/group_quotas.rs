@@ -5,11 +5,13 @@
 //! A refusal is PRECONDITION. Clients would repeat a call after EXHAUSTED, and the user would not
 //! see why it waits.
 //!
-//! Training goes on to the end of its round, because only that frees the round's gradients. Then the
-//! job pauses.
+//! Training goes on to the end of its round, because only that frees the round's gradients. Then
+//! the job pauses.
 
 use raftgrid_proto::groups::{SHARED, check_group, group_of};
-use raftgrid_proto::v1::{Command_oneof_kind as Kind, CommandReply, GroupInfo, Job, JobPhase, Outcome, SetGroupQuota};
+use raftgrid_proto::v1::{
+    Command_oneof_kind as Kind, CommandReply, GroupInfo, Job, JobPhase, Outcome, SetGroupQuota,
+};
 
 use crate::commands::jobs::job_types::TRAIN;
 use crate::error::{Fault, Handled};
@@ -25,7 +27,10 @@ use crate::views;
 pub(crate) fn set(machine: &mut Machine<'_>, command: &SetGroupQuota) -> Handled {
     check_group(&command.group).map_err(|why| invalid("group", why))?;
     if command.group == SHARED {
-        return Err(invalid("group", format!("{SHARED} can't have a quota; put its users into another group")));
+        return Err(invalid(
+            "group",
+            format!("{SHARED} can't have a quota; put its users into another group"),
+        ));
     }
     let mut group = read::group(&machine.rows, &command.group)?;
     group.set_quota(command.get_quota().clone());
@@ -39,7 +44,11 @@ fn counted(machine: &Machine<'_>, group: &str) -> Result<Option<GroupInfo>, Faul
 }
 
 /// Returns the usage and the limit of a resource, or `None` if it has no limit.
-fn usage_and_quota(machine: &Machine<'_>, info: &GroupInfo, resource: Resource) -> Result<Option<(u64, u64)>, Fault> {
+fn usage_and_quota(
+    machine: &Machine<'_>,
+    info: &GroupInfo,
+    resource: Resource,
+) -> Result<Option<(u64, u64)>, Fault> {
     let quota = views::group_limit(&machine.rows, info, resource)?;
     Ok((quota != 0).then_some((resource.amount(info.get_usage()), quota)))
 }
@@ -67,14 +76,20 @@ pub(crate) fn finishes_work(kind: &Kind) -> bool {
     }
 }
 
-/// Runs a handler, and refuses its command if the sender's group then uses more than before and more
-/// than its quota.
-pub(crate) fn enforce(machine: &mut Machine<'_>, handle: impl FnOnce(&mut Machine<'_>) -> Handled) -> Handled {
-    let Some(before) = counted(machine, group_of(machine.principal))? else { return handle(machine) };
+/// Runs a handler, and refuses its command if the sender's group then uses more than before and
+/// more than its quota.
+pub(crate) fn enforce(
+    machine: &mut Machine<'_>,
+    handle: impl FnOnce(&mut Machine<'_>) -> Handled,
+) -> Handled {
+    let Some(before) = counted(machine, group_of(machine.principal))? else {
+        return handle(machine);
+    };
     let reply = handle(machine)?;
     let after = read::group(&machine.rows, &before.group)?;
     for resource in Resource::ALL {
-        let wanted = resource.amount(after.get_usage()).saturating_sub(resource.amount(before.get_usage()));
+        let wanted =
+            resource.amount(after.get_usage()).saturating_sub(resource.amount(before.get_usage()));
         check_room(machine, &before, resource, wanted)?;
     }
     Ok(reply)
@@ -82,14 +97,24 @@ pub(crate) fn enforce(machine: &mut Machine<'_>, handle: impl FnOnce(&mut Machin
 
 /// Refuses a command that needs `wanted` more than the quota allows. This is for what `enforce`
 /// doesn't see: later needs, and those of another group than the sender's.
-pub(crate) fn check(machine: &Machine<'_>, group: &str, resource: Resource, wanted: u64) -> Result<(), Fault> {
+pub(crate) fn check(
+    machine: &Machine<'_>,
+    group: &str,
+    resource: Resource,
+    wanted: u64,
+) -> Result<(), Fault> {
     if wanted == 0 || machine.is_trusted() {
         return Ok(());
     }
     counted(machine, group)?.map_or(Ok(()), |info| check_room(machine, &info, resource, wanted))
 }
 
-fn check_room(machine: &Machine<'_>, info: &GroupInfo, resource: Resource, wanted: u64) -> Result<(), Fault> {
+fn check_room(
+    machine: &Machine<'_>,
+    info: &GroupInfo,
+    resource: Resource,
+    wanted: u64,
+) -> Result<(), Fault> {
     if wanted == 0 {
         return Ok(());
     }
@@ -126,9 +151,13 @@ pub(crate) fn pause_if_exceeded(machine: &Machine<'_>, job: &mut Job) -> Result<
     let Some(info) = counted(machine, group_of(&job.principal))? else { return Ok(()) };
     let group = &info.group;
     for resource in [Resource::KeyBytes, Resource::ArtifactBytes, Resource::RecordBytes] {
-        if let Some((used, quota)) = usage_and_quota(machine, &info, resource)?.filter(|(used, quota)| used > quota) {
+        if let Some((used, quota)) =
+            usage_and_quota(machine, &info, resource)?.filter(|(used, quota)| used > quota)
+        {
             let (unit, freed) = words(resource);
-            job.reason = format!("group {group} uses {used} of its quota of {quota} {unit}; resume after {freed}");
+            job.reason = format!(
+                "group {group} uses {used} of its quota of {quota} {unit}; resume after {freed}"
+            );
             job.phase = JobPhase::JOB_PAUSED;
         }
     }

@@ -7,9 +7,9 @@
 
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::v1::{
-    CancelJob, CancelTask, Command_oneof_kind as Kind, DeleteSchedule, FireSchedule, JobSpec, Outcome, PauseSchedule,
-    RemoveJob, RequeueTask, ResumeJob, ResumeTask, RetryElements, RetryTask, SetPriority, StopJob, SuspendTask,
-    TaskSpec,
+    CancelJob, CancelTask, Command_oneof_kind as Kind, DeleteSchedule, FireSchedule, JobSpec,
+    Outcome, PauseSchedule, RemoveJob, RequeueTask, ResumeJob, ResumeTask, RetryElements,
+    RetryTask, SetPriority, StopJob, SuspendTask, TaskSpec,
 };
 
 use crate::commands::artifacts::artifact_use;
@@ -21,7 +21,7 @@ use crate::machine::Machine;
 use crate::read;
 use crate::reply::refuse;
 use crate::rows::{Rows as _, Table};
-use crate::text::parse_number;
+use crate::text_limits::parse_number;
 use crate::views;
 
 /// Refuses the command unless `principal`, who owns the object, is in `group`.
@@ -33,7 +33,12 @@ pub(crate) fn check_owner(group: &str, noun: &str, id: &str, principal: &str) ->
 }
 
 /// Like `check_owner`, for the group of the command's sender.
-pub(crate) fn check_reference(machine: &Machine<'_>, noun: &str, id: &str, principal: &str) -> Result<(), Fault> {
+pub(crate) fn check_reference(
+    machine: &Machine<'_>,
+    noun: &str,
+    id: &str,
+    principal: &str,
+) -> Result<(), Fault> {
     if machine.is_trusted() {
         return Ok(());
     }
@@ -58,13 +63,23 @@ pub(crate) fn check_job(machine: &Machine<'_>, group: &str, job_id: &str) -> Res
 }
 
 /// Applies to trusted commands, too.
-pub(crate) fn check_schedule(machine: &Machine<'_>, group: &str, schedule_id: &str) -> Result<(), Fault> {
+pub(crate) fn check_schedule(
+    machine: &Machine<'_>,
+    group: &str,
+    schedule_id: &str,
+) -> Result<(), Fault> {
     let row = read::schedule(&machine.rows, schedule_id)?;
-    row.map_or(Ok(()), |row| check_owner(group, "schedule", schedule_id, &row.get_schedule().principal))
+    row.map_or(Ok(()), |row| {
+        check_owner(group, "schedule", schedule_id, &row.get_schedule().principal)
+    })
 }
 
 /// `artifact` is an id, a name or the model of a job.
-pub(crate) fn check_artifact(machine: &Machine<'_>, group: &str, artifact: &str) -> Result<(), Fault> {
+pub(crate) fn check_artifact(
+    machine: &Machine<'_>,
+    group: &str,
+    artifact: &str,
+) -> Result<(), Fault> {
     if machine.is_trusted() || artifact.is_empty() {
         return Ok(());
     }
@@ -111,7 +126,9 @@ pub(crate) fn check_job_spec(machine: &Machine<'_>, spec: &JobSpec) -> Result<()
     for task in spec.get_dag() {
         check_task_spec(machine, group, &task.field_type, &task.task_data, task.get_spec())?;
     }
-    artifact_use::named_by_job(spec).into_iter().try_for_each(|artifact| check_artifact(machine, group, artifact))
+    artifact_use::named_by_job(spec)
+        .into_iter()
+        .try_for_each(|artifact| check_artifact(machine, group, artifact))
 }
 
 /// Checks that an artifact of `group` may get this name. Applies to trusted commands, too.
@@ -138,11 +155,15 @@ pub(crate) fn check_new_id(machine: &Machine<'_>, group: &str, id: &str) -> Resu
         })?;
         for number in numbers {
             let principal = match table {
-                Table::TaskById => read::task(&machine.rows, number)?.map(|mut row| row.take_task().principal),
+                Table::TaskById => {
+                    read::task(&machine.rows, number)?.map(|mut row| row.take_task().principal)
+                }
                 _ => read::artifact(&machine.rows, number)?.map(|row| row.principal),
             };
             if principal.is_some_and(|principal| group_of(&principal) != group) {
-                let why = format!("another group than {group} uses a name below {id}; choose another name");
+                let why = format!(
+                    "another group than {group} uses a name below {id}; choose another name"
+                );
                 return Err(refuse(Outcome::OTHER_GROUP, why));
             }
         }
@@ -151,19 +172,28 @@ pub(crate) fn check_new_id(machine: &Machine<'_>, group: &str, id: &str) -> Resu
 }
 
 /// Refuses a new id or name that a task, job or schedule of another group may need.
-pub(crate) fn check_not_reserved(machine: &Machine<'_>, group: &str, name: &str) -> Result<(), Fault> {
+pub(crate) fn check_not_reserved(
+    machine: &Machine<'_>,
+    group: &str,
+    name: &str,
+) -> Result<(), Fault> {
     match reserved_for(machine, name)? {
         Some((id, principal)) if group_of(&principal) != group => {
-            let why = format!("another group than {group} uses {id} and the names below it; choose another name");
+            let why = format!(
+                "another group than {group} uses {id} and the names below it; choose another name"
+            );
             Err(refuse(Outcome::OTHER_GROUP, why))
         }
         Some(_) | None => Ok(()),
     }
 }
 
-/// Returns the longest prefix of `name` that is the id of a task, a job or a schedule's run, and its
-/// principal.
-pub(crate) fn reserved_for<'a>(machine: &Machine<'_>, name: &'a str) -> Result<Option<(&'a str, String)>, Fault> {
+/// Returns the longest prefix of `name` that is the id of a task, a job or a schedule's run, and
+/// its principal.
+pub(crate) fn reserved_for<'a>(
+    machine: &Machine<'_>,
+    name: &'a str,
+) -> Result<Option<(&'a str, String)>, Fault> {
     let ends = name.rmatch_indices('/').map(|(end, _)| end);
     for id in [name.len()].into_iter().chain(ends).map(|end| &name[..end]) {
         if let Some(mut row) = read::task_by_id(&machine.rows, id)? {
@@ -173,7 +203,8 @@ pub(crate) fn reserved_for<'a>(machine: &Machine<'_>, name: &'a str) -> Result<O
             return Ok(Some((id, row.take_job().principal)));
         }
         // Runs are the jobs `sched.ID.TICK` and the tasks `sched/ID/TICK`.
-        let of_job = id.strip_prefix("sched.").and_then(|rest| rest.rsplit_once('.')).map(|(id, _)| id);
+        let of_job =
+            id.strip_prefix("sched.").and_then(|rest| rest.rsplit_once('.')).map(|(id, _)| id);
         let Some(schedule_id) = of_job.or(id.strip_prefix("sched/")) else { continue };
         if let Some(mut row) = read::schedule(&machine.rows, schedule_id)? {
             return Ok(Some((id, row.take_schedule().principal)));
@@ -203,7 +234,9 @@ pub(crate) fn check_target(machine: &Machine<'_>, kind: &Kind) -> Result<(), Fau
         | Kind::retry_elements(RetryElements { job_id, .. }) => check_job(machine, group, job_id),
         Kind::delete_schedule(DeleteSchedule { schedule_id, .. })
         | Kind::pause_schedule(PauseSchedule { schedule_id, .. })
-        | Kind::fire_schedule(FireSchedule { schedule_id, .. }) => check_schedule(machine, group, schedule_id),
+        | Kind::fire_schedule(FireSchedule { schedule_id, .. }) => {
+            check_schedule(machine, group, schedule_id)
+        }
         Kind::remove_artifact(command) => check_artifact(machine, group, &command.artifact),
         _ => Ok(()),
     }

@@ -8,7 +8,9 @@
 //! call them. The names in an artifact's row are its reference count: an artifact that was begun
 //! with a name is deleted with its last name.
 
-use raftgrid_proto::v1::{ArtifactName, ArtifactRow, ArtifactState, CommandReply, DeleteArtifact, RemoveArtifact};
+use raftgrid_proto::v1::{
+    ArtifactName, ArtifactRow, ArtifactState, CommandReply, DeleteArtifact, RemoveArtifact,
+};
 
 use super::{derived_artifacts, names};
 use crate::commands::jobs::job_phase;
@@ -19,8 +21,8 @@ use crate::machine::Machine;
 use crate::read;
 use crate::reply::{ambiguous, in_use, not_found, precondition};
 use crate::rows::{Rows, RowsError};
-use crate::tables::{ArtifactTable, ArtifactUsers};
-use crate::text::{check_bytes, parse_number};
+use crate::tables::{ArtifactReferences, ArtifactTable};
+use crate::text_limits::{check_bytes, parse_number};
 use crate::views;
 
 /// The kind of artifacts that are logs of tasks.
@@ -44,12 +46,14 @@ pub(crate) fn delete(machine: &mut Machine<'_>, command: &DeleteArtifact) -> Han
         }
         (ArtifactState::ARTIFACT_DELETING, false) => Ok(machine.existing(machine.position.get())),
         (ArtifactState::ARTIFACT_BEGUN | ArtifactState::ARTIFACT_COMMITTED, true) => {
-            Err(precondition(format!("artifact {number} is not being deleted, and its bytes may be in use")))
+            Err(precondition(format!(
+                "artifact {number} is not being deleted, and its bytes may be in use"
+            )))
         }
         (ArtifactState::ARTIFACT_BEGUN | ArtifactState::ARTIFACT_COMMITTED, false) => {
             check_unused(machine, &row)?;
             check_not_needed(find_user(&machine.rows, number)?, &number.to_string())?;
-            check_no_recipe_needs(machine, number)?;
+            check_no_lineage_needs(machine, number)?;
             start_deleting(machine, row)?;
             Ok(machine.ok())
         }
@@ -68,8 +72,12 @@ pub(crate) fn check_unused(machine: &Machine<'_>, row: &ArtifactRow) -> Result<(
     }
     let Some(job_row) = read::job_by_id(&machine.rows, &row.job_id)? else { return Ok(()) };
     let job = job_row.get_job();
-    let in_ledger = matches!(row.kind.as_str(), "gradient" | "model" | "state" | UPDATE_KIND | SHARD_STATE_KIND);
-    if in_ledger && row.state == ArtifactState::ARTIFACT_COMMITTED && !job_phase::is_over(job.phase) {
+    let in_ledger = matches!(
+        row.kind.as_str(),
+        "gradient" | "model" | "state" | UPDATE_KIND | SHARD_STATE_KIND
+    );
+    if in_ledger && row.state == ArtifactState::ARTIFACT_COMMITTED && !job_phase::is_over(job.phase)
+    {
         let why = format!(
             "artifact {} belongs to the ledger of job {}; cancel the job or wait for its end",
             row.artifact_id, job.job_id
@@ -79,30 +87,35 @@ pub(crate) fn check_unused(machine: &Machine<'_>, row: &ArtifactRow) -> Result<(
     Ok(())
 }
 
-fn check_no_recipe_needs(machine: &Machine<'_>, artifact_id: u64) -> Result<(), Fault> {
-    let Some(derived) = ArtifactUsers::find_recipe(&machine.rows, artifact_id)? else { return Ok(()) };
-    Err(precondition(format!("artifact {derived} is computed from artifact {artifact_id}; delete it or its job first")))
+fn check_no_lineage_needs(machine: &Machine<'_>, artifact_id: u64) -> Result<(), Fault> {
+    let Some(derived) = ArtifactReferences::find_lineage(&machine.rows, artifact_id)? else {
+        return Ok(());
+    };
+    Err(precondition(format!(
+        "artifact {derived} is computed from artifact {artifact_id}; delete it or its job first"
+    )))
 }
 
 /// The first phase of a deletion. It records its time in `expires_ms`. An inline artifact has no
-/// files, so it needs no second phase. An input of a recipe only loses its names for now.
+/// files, so it needs no second phase. An input of a lineage only loses its names for now.
 pub(crate) fn start_deleting(machine: &mut Machine<'_>, mut row: ArtifactRow) -> Result<(), Fault> {
     names::drop_all(machine, &mut row)?;
-    if ArtifactUsers::find_recipe(&machine.rows, row.artifact_id)?.is_some() {
+    if ArtifactReferences::find_lineage(&machine.rows, row.artifact_id)?.is_some() {
         return release(machine, row);
     }
     if !row.inline.is_empty() {
         return Ok(ArtifactTable::delete(machine, row.artifact_id)?);
     }
-    (row.state, row.expires_ms) = (ArtifactState::ARTIFACT_DELETING, machine.now_ms());
+    row.state = ArtifactState::ARTIFACT_DELETING;
+    row.expires_ms = machine.now_ms();
     ArtifactTable::put(machine, &row)?;
-    derived_artifacts::free_inputs(machine, row.artifact_id, row.get_recipe())
+    derived_artifacts::free_inputs(machine, row.artifact_id, row.get_lineage())
 }
 
-/// Deletes an artifact that its job, key or task doesn't need any more. If people gave it a name, or
-/// a spec or a recipe names it, it stays until the last of them is gone.
+/// Deletes an artifact that its job, key or task doesn't need any more. If people gave it a name,
+/// or a spec or a lineage names it, it stays until the last of them is gone.
 pub(crate) fn release(machine: &mut Machine<'_>, mut row: ArtifactRow) -> Result<(), Fault> {
-    if !row.names.is_empty() || ArtifactUsers::exist(&machine.rows, row.artifact_id)? {
+    if !row.names.is_empty() || ArtifactReferences::exist(&machine.rows, row.artifact_id)? {
         row.released = true;
         return Ok(ArtifactTable::put(machine, &row)?);
     }
@@ -133,7 +146,8 @@ pub(crate) fn remove(machine: &mut Machine<'_>, command: &RemoveArtifact) -> Han
                 return Err(not_found("artifact", text));
             }
             if names.len() > 1 && !command.all {
-                let list: Vec<String> = names.iter().map(|it| format!("{}@{}", it.name, it.version)).collect();
+                let list: Vec<String> =
+                    names.iter().map(|it| format!("{}@{}", it.name, it.version)).collect();
                 return Err(ambiguous(format!(
                     "artifact {id} has the names {}; set `all` to remove them together",
                     list.join(", ")
@@ -141,14 +155,15 @@ pub(crate) fn remove(machine: &mut Machine<'_>, command: &RemoveArtifact) -> Han
             }
             check_not_needed(find_user(&machine.rows, id)?, text)?;
             check_unused(machine, &row)?;
-            check_no_recipe_needs(machine, id)?;
+            check_no_lineage_needs(machine, id)?;
             start_deleting(machine, row)?;
             (id, names.len().max(1))
         }
         Target::Versions(name, versions) => {
             if versions.len() > 1 && !command.all {
                 let why = format!(
-                    "{name} has {} versions; name one ({name}@{}), or set `all` to remove them together",
+                    "{name} has {} versions; name one ({name}@{}), or set `all` to remove them \
+                     together",
                     versions.len(),
                     versions[0]
                 );
@@ -156,7 +171,10 @@ pub(crate) fn remove(machine: &mut Machine<'_>, command: &RemoveArtifact) -> Han
             }
             let mut last = 0;
             for version in &versions {
-                check_not_needed(needed_by(&machine.rows, &name, *version)?, &format!("{name}@{version}"))?;
+                check_not_needed(
+                    needed_by(&machine.rows, &name, *version)?,
+                    &format!("{name}@{version}"),
+                )?;
                 last = remove_version(machine, &name, *version)?;
             }
             (last, versions.len())
@@ -182,8 +200,11 @@ fn find_target(machine: &Machine<'_>, text: &str) -> Result<Target, Fault> {
     if let Some(model) = views::find_model(&machine.rows, text)? {
         return Ok(Target::Id(model));
     }
-    let (name, version) = text.rsplit_once('@').map_or((text, None), |(name, version)| (name, Some(version)));
-    let entry = read::name(&machine.rows, name)?.filter(|entry| !entry.versions.is_empty()).ok_or_else(missing)?;
+    let (name, version) =
+        text.rsplit_once('@').map_or((text, None), |(name, version)| (name, Some(version)));
+    let entry = read::name(&machine.rows, name)?
+        .filter(|entry| !entry.versions.is_empty())
+        .ok_or_else(missing)?;
     let all: Vec<u64> = entry.versions.iter().map(|it| it.version).collect();
     let versions = match version {
         None => all,
@@ -201,12 +222,20 @@ fn find_target(machine: &Machine<'_>, text: &str) -> Result<Target, Fault> {
 
 /// Removes one version of a name, and deletes the artifact if that was its last name. Returns the
 /// artifact's id.
-pub(crate) fn remove_version(machine: &mut Machine<'_>, name: &str, version: u64) -> Result<u64, Fault> {
+pub(crate) fn remove_version(
+    machine: &mut Machine<'_>,
+    name: &str,
+    version: u64,
+) -> Result<u64, Fault> {
     let Some((_, mut row)) = names::version_of(&machine.rows, name, version)? else {
         return Err(not_found("artifact", &format!("{name}@{version}")));
     };
-    let left: Vec<ArtifactName> =
-        row.names.to_vec().into_iter().filter(|it| (&*it.name, it.version) != (name, version)).collect();
+    let left: Vec<ArtifactName> = row
+        .names
+        .to_vec()
+        .into_iter()
+        .filter(|it| (&*it.name, it.version) != (name, version))
+        .collect();
     names::drop_version(machine, name, version, true)?;
     row.names = left.into();
     let artifact_id = row.artifact_id;
@@ -222,11 +251,15 @@ pub(crate) fn remove_version(machine: &mut Machine<'_>, name: &str, version: u64
 /// has released it, and no kept round has it.
 fn ends_with_last_name(rows: &dyn Rows, row: &ArtifactRow) -> Result<bool, RowsError> {
     let is_free = (row.released || !row.name.is_empty()) && row.key.is_empty();
-    Ok(is_free && !ArtifactUsers::is_in_kept_round(rows, row.artifact_id)?)
+    Ok(is_free && !ArtifactReferences::is_in_kept_round(rows, row.artifact_id)?)
 }
 
 /// Returns who needs this version's bytes, if the removal would delete them.
-pub(crate) fn needed_by(rows: &dyn Rows, name: &str, version: u64) -> Result<Option<String>, RowsError> {
+pub(crate) fn needed_by(
+    rows: &dyn Rows,
+    name: &str,
+    version: u64,
+) -> Result<Option<String>, RowsError> {
     let Some((_, row)) = names::version_of(rows, name, version)? else { return Ok(None) };
     if !ends_with_last_name(rows, &row)? || row.names.len() > 1 {
         return Ok(None);
@@ -236,26 +269,30 @@ pub(crate) fn needed_by(rows: &dyn Rows, name: &str, version: u64) -> Result<Opt
 
 /// Returns who still needs this artifact: a schedule, or a job or task that hasn't ended.
 fn find_user(rows: &dyn Rows, artifact_id: u64) -> Result<Option<String>, RowsError> {
-    if let Some(user) = ArtifactUsers::find_live(rows, artifact_id)? {
-        return Ok(Some(user));
+    if let Some(reference) = ArtifactReferences::find_live(rows, artifact_id)? {
+        return Ok(Some(reference));
     }
     let Some(artifact) = read::artifact(rows, artifact_id)? else { return Ok(None) };
     let id = artifact_id.to_string();
     let Some(owner) = read::job(rows, artifact.job_sequence)? else { return Ok(None) };
     let job = owner.get_job();
-    if !job_phase::is_over(job.phase) && (job.model_artifact == id || job.optimizer_state_artifact == id) {
+    if !job_phase::is_over(job.phase)
+        && (job.model_artifact == id || job.optimizer_state_artifact == id)
+    {
         return Ok(Some(format!("job {}", job.job_id)));
     }
     if job.model_artifact != id {
         return Ok(None);
     }
-    // `JOB/model@latest` may have meant an older model when its user was submitted.
-    ArtifactUsers::find_live(rows, ArtifactUsers::models_of(owner.sequence))
+    // `JOB/model@latest` may have meant an older model when its reference was submitted.
+    ArtifactReferences::find_live(rows, ArtifactReferences::models_of(owner.sequence))
 }
 
-fn check_not_needed(user: Option<String>, text: &str) -> Result<(), Fault> {
-    match user {
-        Some(user) => Err(in_use(user.clone(), format!("{user} needs artifact {text}"))),
+fn check_not_needed(reference: Option<String>, text: &str) -> Result<(), Fault> {
+    match reference {
+        Some(reference) => {
+            Err(in_use(reference.clone(), format!("{reference} needs artifact {text}")))
+        }
         None => Ok(()),
     }
 }

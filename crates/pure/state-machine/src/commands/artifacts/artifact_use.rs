@@ -1,10 +1,10 @@
 //! Keeps the artifacts that jobs, tasks and schedules name in their specs.
 //!
-//! A bundle is deleted with its last user, because it was uploaded for it. Any other artifact is
-//! deleted then only if its own job has released it before.
+//! A bundle is deleted with its last reference, because it was uploaded for it. Any other artifact
+//! is deleted then only if its own job has released it before.
 //!
-//! Inputs may be given by name, and the meaning of a name changes. So the user's row lists the ids
-//! that it keeps. `pinned_inputs` decides which ones a task gets.
+//! Inputs may be given by name, and the meaning of a name changes. So the reference's row lists the
+//! ids that it keeps. `pinned_inputs` decides which ones a task gets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,8 +16,8 @@ use crate::commands::jobs::job_types::{COMMAND, EVAL, PYTHON, TORCHRUN, TRAIN, T
 use crate::error::Fault;
 use crate::machine::Machine;
 use crate::read;
-use crate::tables::{ArtifactTable, ArtifactUsers, User};
-use crate::text::parse_number;
+use crate::tables::{ArtifactReferences, ArtifactTable, Reference};
+use crate::text_limits::parse_number;
 use crate::views;
 
 /// The kind of artifacts that contain the folder of a job. An uploaded bundle expires if no spec
@@ -31,9 +31,13 @@ pub(crate) fn named_by_job(spec: &JobSpec) -> [&str; 2] {
 
 /// The artifacts that the job or task of a schedule names.
 pub(crate) fn named_by_schedule(schedule: &Schedule) -> Vec<&str> {
-    let (job, task) = (schedule.get_job(), schedule.get_task());
+    let job = schedule.get_job();
+    let task = schedule.get_task();
     let of_tasks = job.dag.iter().map(|task| task.get_spec()).chain([task.get_spec()]);
-    named_by_job(job).into_iter().chain(of_tasks.map(|spec| spec.bundle_artifact.as_str())).collect()
+    named_by_job(job)
+        .into_iter()
+        .chain(of_tasks.map(|spec| spec.bundle_artifact.as_str()))
+        .collect()
 }
 
 /// The fields of a script's `task_data` that name artifacts.
@@ -58,9 +62,11 @@ pub(crate) fn inputs_of_task(task_type: &str, task_data: &[u8]) -> Vec<String> {
 /// Like `inputs_of_task`, for all tasks of a job.
 pub(crate) fn inputs_of_job(spec: &JobSpec) -> Vec<String> {
     let mut inputs = inputs_of_task(&spec.field_type, &spec.task_data);
-    inputs.extend(spec.dag.iter().flat_map(|task| inputs_of_task(&task.field_type, &task.task_data)));
+    inputs
+        .extend(spec.dag.iter().flat_map(|task| inputs_of_task(&task.field_type, &task.task_data)));
     // Its trainings start later. Until then, their origins must not be removed or rewound.
-    for train in spec.dag.iter().map(|task| task.get_train()).chain([spec.get_array().get_train()]) {
+    for train in spec.dag.iter().map(|task| task.get_train()).chain([spec.get_array().get_train()])
+    {
         let job_id = train.origin.split('@').next().filter(|job_id| !job_id.is_empty());
         inputs.extend(job_id.map(|job_id| format!("{job_id}/model")));
         inputs.push(train.initial_model.clone());
@@ -70,7 +76,11 @@ pub(crate) fn inputs_of_job(spec: &JobSpec) -> Vec<String> {
 
 /// Returns the inputs that must exist when a task is submitted. A task that depends on others has
 /// none, because they may create its inputs.
-pub fn required_inputs_of_task(task_type: &str, task_data: &[u8], spec: &TaskSpec) -> BTreeSet<String> {
+pub fn required_inputs_of_task(
+    task_type: &str,
+    task_data: &[u8],
+    spec: &TaskSpec,
+) -> BTreeSet<String> {
     if !spec.depends_on.is_empty() {
         return BTreeSet::new();
     }
@@ -87,12 +97,18 @@ pub fn required_inputs_of_job(spec: &JobSpec) -> BTreeSet<String> {
         inputs.extend(required_inputs_of_task(&task.field_type, &task.task_data, task.get_spec()));
     }
     // The refusal of a missing `depends_on` is more useful.
-    inputs.retain(|input| !spec.dag.iter().any(|step| raftgrid_proto::outputs::is_result_of(step, input)));
+    inputs.retain(|input| {
+        !spec.dag.iter().any(|step| raftgrid_proto::outputs::is_result_of(step, input))
+    });
     inputs
 }
 
-/// Keeps the inputs that exist now for this user. Returns the ids that `end_inputs` needs.
-pub(crate) fn begin_inputs(machine: &mut Machine<'_>, inputs: &[String], user: User<'_>) -> Result<Vec<u64>, Fault> {
+/// Keeps the inputs that exist now for this reference. Returns the ids that `end_inputs` needs.
+pub(crate) fn begin_inputs(
+    machine: &mut Machine<'_>,
+    inputs: &[String],
+    reference: Reference<'_>,
+) -> Result<Vec<u64>, Fault> {
     let mut ids = BTreeSet::new();
     for input in inputs.iter().filter(|input| !input.is_empty()) {
         if let Some(row) = views::find_artifact(&machine.rows, input)? {
@@ -103,40 +119,60 @@ pub(crate) fn begin_inputs(machine: &mut Machine<'_>, inputs: &[String], user: U
         let Some(job_id) = name.strip_suffix("/model") else { continue };
         let job_row = read::job_by_id(&machine.rows, job_id)?;
         if let Some(row) = job_row.filter(|row| row.get_job().get_spec().field_type == TRAIN) {
-            ids.insert(ArtifactUsers::models_of(row.sequence));
+            ids.insert(ArtifactReferences::models_of(row.sequence));
         }
     }
     for id in &ids {
-        ArtifactUsers::add(machine, *id, user);
+        ArtifactReferences::add(machine, *id, reference);
     }
     Ok(ids.into_iter().collect())
 }
 
 /// Calls `end` for the ids that `begin_inputs` returned.
-pub(crate) fn end_inputs(machine: &mut Machine<'_>, ids: &[u64], user: User<'_>) -> Result<(), Fault> {
-    ids.iter().try_for_each(|id| end(machine, &id.to_string(), user))
+pub(crate) fn end_inputs(
+    machine: &mut Machine<'_>,
+    ids: &[u64],
+    reference: Reference<'_>,
+) -> Result<(), Fault> {
+    ids.iter().try_for_each(|id| end(machine, &id.to_string(), reference))
 }
 
-/// Keeps an artifact for this user. `artifact` is its id, or "".
-pub(crate) fn begin(machine: &mut Machine<'_>, artifact: &str, user: User<'_>) -> Result<(), Fault> {
+/// Keeps an artifact for this reference. `artifact` is its id, or "".
+pub(crate) fn begin(
+    machine: &mut Machine<'_>,
+    artifact: &str,
+    reference: Reference<'_>,
+) -> Result<(), Fault> {
     let Some(artifact_id) = parse_number(artifact) else { return Ok(()) };
     let Some(mut row) = read::artifact(&machine.rows, artifact_id)? else { return Ok(()) };
-    if row.kind == BUNDLE_KIND && row.expires_ms != 0 && row.state == ArtifactState::ARTIFACT_COMMITTED {
+    if row.kind == BUNDLE_KIND
+        && row.expires_ms != 0
+        && row.state == ArtifactState::ARTIFACT_COMMITTED
+    {
         row.expires_ms = 0;
         ArtifactTable::put(machine, &row)?;
     }
-    ArtifactUsers::add(machine, artifact_id, user);
+    ArtifactReferences::add(machine, artifact_id, reference);
     Ok(())
 }
 
-/// Deletes the artifact if this was its last user and nothing else keeps it.
-pub(crate) fn end(machine: &mut Machine<'_>, artifact: &str, user: User<'_>) -> Result<(), Fault> {
+/// Deletes the artifact if this was its last reference and nothing else keeps it.
+pub(crate) fn end(
+    machine: &mut Machine<'_>,
+    artifact: &str,
+    reference: Reference<'_>,
+) -> Result<(), Fault> {
     let Some(artifact_id) = parse_number(artifact) else { return Ok(()) };
-    if !ArtifactUsers::remove(machine, artifact_id, user)? || ArtifactUsers::exist(&machine.rows, artifact_id)? {
+    if !ArtifactReferences::remove(machine, artifact_id, reference)?
+        || ArtifactReferences::exist(&machine.rows, artifact_id)?
+    {
         return Ok(());
     }
     match read::artifact(&machine.rows, artifact_id)? {
-        Some(row) if row.state == ArtifactState::ARTIFACT_COMMITTED && (row.released || row.kind == BUNDLE_KIND) => {
+        Some(row)
+            if row.state == ArtifactState::ARTIFACT_COMMITTED
+                && (row.released || row.kind == BUNDLE_KIND) =>
+        {
             artifact_deletion::release(machine, row)
         }
         Some(_) | None => Ok(()),

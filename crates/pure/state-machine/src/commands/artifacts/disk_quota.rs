@@ -1,5 +1,5 @@
-//! SetDiskQuota: how many bytes of artifacts a replica may hold, as it reports itself. BeginArtifact
-//! checks it, and replicas use it to choose where to put new artifacts.
+//! SetDiskQuota: how many bytes of artifacts a replica may hold, as it reports itself.
+//! BeginArtifact checks it, and replicas use it to choose where to put new artifacts.
 
 use raftgrid_proto::v1::SetDiskQuota;
 

@@ -1,5 +1,5 @@
-//! Inline artifacts: small gradients, models and optimizer states. Their bytes are in the command and
-//! then in their row. They are as durable as the log, so they need no files and no receipts.
+//! Inline artifacts: small gradients, models and optimizer states. Their bytes are in the command
+//! and then in their row. They are as durable as the log, so they need no files and no receipts.
 
 use raftgrid_proto::limits::INLINE_BYTES_MAX;
 use raftgrid_proto::v1::{ArtifactRow, ArtifactState, JobRow};
@@ -9,7 +9,7 @@ use crate::error::Fault;
 use crate::machine::Machine;
 use crate::reply::invalid;
 use crate::tables::ArtifactTable;
-use crate::text::check_bytes;
+use crate::text_limits::check_bytes;
 
 /// Makes a committed artifact of the job. `kind` is "gradient", "model" or "state".
 pub(crate) fn commit(

@@ -1,7 +1,9 @@
 //! NameArtifact, and how an artifact becomes the next version of a name.
 
 use raftgrid_proto::groups::group_of;
-use raftgrid_proto::v1::{ArtifactName, ArtifactRow, CommandReply, NameArtifact, NameVersion, Outcome};
+use raftgrid_proto::v1::{
+    ArtifactName, ArtifactRow, CommandReply, NameArtifact, NameVersion, Outcome,
+};
 
 use super::{artifact_deletion, names};
 use crate::commands::access::groups;
@@ -11,7 +13,7 @@ use crate::machine::Machine;
 use crate::read;
 use crate::reply::refuse;
 use crate::tables::ArtifactTable;
-use crate::text::check_bytes;
+use crate::text_limits::check_bytes;
 use crate::views;
 
 /// Gives an existing artifact another name. The reply has the artifact's id and the version. If the
@@ -21,7 +23,10 @@ pub(crate) fn name(machine: &mut Machine<'_>, command: &NameArtifact) -> Handled
     check_bytes("from", command.from.len(), NAMED_BYTES_MAX)?;
     groups::check_artifact(machine, group_of(machine.principal), &command.from)?;
     let Some(row) = views::find_artifact(&machine.rows, &command.from)? else {
-        return Err(refuse(Outcome::NOT_FOUND, views::explain_missing_artifact(&machine.rows, &command.from)?));
+        return Err(refuse(
+            Outcome::NOT_FOUND,
+            views::explain_missing_artifact(&machine.rows, &command.from)?,
+        ));
     };
     groups::check_name(machine, group_of(&row.principal), &command.name)?;
     if let Some((version, newest)) = names::newest(&machine.rows, &command.name)?
@@ -51,7 +56,8 @@ pub(crate) fn add_version(
     entry.name = name.to_owned();
     if keep == 0 && entry.versions.len() >= NAME_VERSIONS_MAX {
         let why = format!(
-            "{name} has {NAME_VERSIONS_MAX} versions, and no more are allowed; remove some, or set how many to keep"
+            "{name} has {NAME_VERSIONS_MAX} versions, and no more are allowed; remove some, or \
+             set how many to keep"
         );
         return Err(refuse(Outcome::EXHAUSTED, why));
     }

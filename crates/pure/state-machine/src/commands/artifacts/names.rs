@@ -13,7 +13,7 @@ use crate::machine::Machine;
 use crate::read;
 use crate::reply::invalid;
 use crate::rows::{Rows, RowsError, Table};
-use crate::text::check_name;
+use crate::text_limits::check_name;
 
 /// Checks a new name. It can't be a number, because numbers are ids.
 pub(crate) fn check(name: &str) -> Result<(), Fault> {
@@ -26,7 +26,9 @@ pub(crate) fn check(name: &str) -> Result<(), Fault> {
 
 /// Returns the newest version of a name, and its artifact.
 pub(crate) fn newest(rows: &dyn Rows, name: &str) -> Result<Option<(u64, ArtifactRow)>, RowsError> {
-    let Some(last) = read::name(rows, name)?.and_then(|row| row.versions.last().cloned()) else { return Ok(None) };
+    let Some(last) = read::name(rows, name)?.and_then(|row| row.versions.last().cloned()) else {
+        return Ok(None);
+    };
     Ok(read::artifact(rows, last.artifact_id)?.map(|row| (last.version, row)))
 }
 
@@ -54,9 +56,15 @@ pub(crate) fn forget(machine: &mut Machine<'_>, name: &str) -> Result<(), Fault>
 ///
 /// The row is deleted with the last version, unless a caller may refer to versions by number. So
 /// names that programs use once leave nothing behind.
-pub(crate) fn drop_version(machine: &mut Machine<'_>, name: &str, version: u64, numbered: bool) -> Result<(), Fault> {
+pub(crate) fn drop_version(
+    machine: &mut Machine<'_>,
+    name: &str,
+    version: u64,
+    numbered: bool,
+) -> Result<(), Fault> {
     let Some(mut entry) = read::name(&machine.rows, name)? else { return Ok(()) };
-    let left: Vec<NameVersion> = entry.versions.iter().filter(|it| it.version != version).cloned().collect();
+    let left: Vec<NameVersion> =
+        entry.versions.iter().filter(|it| it.version != version).cloned().collect();
     entry.versions = left.into();
     entry.numbered |= numbered;
     put(machine, &entry);
@@ -76,9 +84,14 @@ pub(crate) fn drop_all(machine: &mut Machine<'_>, row: &mut ArtifactRow) -> Resu
 }
 
 /// Returns a version of a name, and its artifact.
-pub(crate) fn version_of(rows: &dyn Rows, name: &str, version: u64) -> Result<Option<(u64, ArtifactRow)>, RowsError> {
+pub(crate) fn version_of(
+    rows: &dyn Rows,
+    name: &str,
+    version: u64,
+) -> Result<Option<(u64, ArtifactRow)>, RowsError> {
     let entry = read::name(rows, name)?;
-    let found = entry.and_then(|entry| entry.versions.iter().find(|it| it.version == version).cloned());
+    let found =
+        entry.and_then(|entry| entry.versions.iter().find(|it| it.version == version).cloned());
     match found {
         Some(found) => Ok(read::artifact(rows, found.artifact_id)?.map(|row| (found.version, row))),
         None => Ok(None),

@@ -26,16 +26,22 @@ pub(crate) fn recode(machine: &mut Machine<'_>, command: &RecodeArtifact) -> Han
         return Err(precondition(format!("artifact {id} is not committed")));
     }
     if command.generation > GENERATION_MAX {
-        return Err(invalid("generation", format!("must be at most {GENERATION_MAX}, is {}", command.generation)));
+        return Err(invalid(
+            "generation",
+            format!("must be at most {GENERATION_MAX}, is {}", command.generation),
+        ));
     }
     if command.generation <= row.generation {
-        let (newest, asked) = (row.generation, command.generation);
-        return Err(precondition(format!("artifact {id} is at generation {newest}, so {asked} is too old")));
+        let newest = row.generation;
+        let asked = command.generation;
+        return Err(precondition(format!(
+            "artifact {id} is at generation {newest}, so {asked} is too old"
+        )));
     }
     let members = read::members_with_removed(&machine.rows)?;
-    let recipe = row.recipe.take();
+    let lineage = row.lineage.take();
     // For a first placement, the leader decides, because only it knows which members vote.
-    let before = if recipe.is_some() { command.receipts.len() } else { row.receipts.len() };
+    let before = if lineage.is_some() { command.receipts.len() } else { row.receipts.len() };
     let copies = copies_needed(&members, row.code_id, before);
     row.code_id = command.code_id;
     row.generation = command.generation;
@@ -55,7 +61,7 @@ pub(crate) fn recode(machine: &mut Machine<'_>, command: &RecodeArtifact) -> Han
     }
     set_holders(&mut row, holders);
     ArtifactTable::put(machine, &row)?;
-    derived_artifacts::free_inputs(machine, id, &recipe.unwrap_or_default())?;
+    derived_artifacts::free_inputs(machine, id, &lineage.unwrap_or_default())?;
     Ok(machine.ok())
 }
 

@@ -8,8 +8,8 @@ use raftgrid_proto::erasure_code::CODE_PLAIN_COPIES;
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, ID_BYTES_MAX};
 use raftgrid_proto::v1::{
-    AddReceipts, ArtifactRow, ArtifactState, BeginArtifact, CommandReply, CommitArtifact, MemberRow, Outcome, Receipt,
-    Recipe,
+    AddReceipts, ArtifactRow, ArtifactState, BeginArtifact, CommandReply, CommitArtifact, Lineage,
+    MemberRow, Outcome, Receipt,
 };
 
 use super::artifact_deletion::{CHECKPOINT_KIND, OUTPUT_KIND};
@@ -24,7 +24,7 @@ use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, precondition, refuse};
 use crate::tables::{ArtifactTable, fragment_bytes};
-use crate::text::{check_bytes, check_digest};
+use crate::text_limits::{check_bytes, check_digest};
 
 pub(crate) fn begin(machine: &mut Machine<'_>, command: &BeginArtifact) -> Handled {
     if !command.name.is_empty() {
@@ -35,7 +35,11 @@ pub(crate) fn begin(machine: &mut Machine<'_>, command: &BeginArtifact) -> Handl
     let coded = command.code_id != CODE_PLAIN_COPIES;
     if !command.derived {
         check_placement(&command.placement)?;
-    } else if coded || !command.placement.is_empty() || !command.name.is_empty() || command.job_id.is_empty() {
+    } else if coded
+        || !command.placement.is_empty()
+        || !command.name.is_empty()
+        || command.job_id.is_empty()
+    {
         return Err(invalid("derived", "needs a job, and no name, code or placement"));
     }
     if coded {
@@ -68,7 +72,7 @@ pub(crate) fn begin(machine: &mut Machine<'_>, command: &BeginArtifact) -> Handl
         principal,
         versioned: command.versioned,
         keep: command.keep,
-        recipe: command.derived.then(Recipe::default).into(),
+        lineage: command.derived.then(Lineage::default).into(),
         ..ArtifactRow::default()
     };
     check_space(machine, &row, command.principal_bytes_max)?;
@@ -95,24 +99,38 @@ fn find_owner(machine: &Machine<'_>, command: &BeginArtifact) -> Result<(u64, St
 
 /// Refuses an artifact that exceeds the budget of its principal, or the space of a replica that
 /// gets a part of it.
-fn check_space(machine: &Machine<'_>, row: &ArtifactRow, principal_bytes_max: u64) -> Result<(), Fault> {
+fn check_space(
+    machine: &Machine<'_>,
+    row: &ArtifactRow,
+    principal_bytes_max: u64,
+) -> Result<(), Fault> {
     let bytes = row.total_bytes;
     if bytes > ARTIFACT_BYTES_MAX {
-        return Err(invalid("total_bytes", format!("must be at most {ARTIFACT_BYTES_MAX}, is {bytes}")));
+        return Err(invalid(
+            "total_bytes",
+            format!("must be at most {ARTIFACT_BYTES_MAX}, is {bytes}"),
+        ));
     }
     let used = read::usage(&machine.rows, &keys::usage_of_principal(&row.principal))?.bytes;
     if principal_bytes_max != 0 && used.saturating_add(bytes) > principal_bytes_max {
-        let owner = if row.principal.is_empty() { "callers without a token" } else { &*row.principal };
-        let why =
-            format!("the artifacts of {owner} hold {used} of {principal_bytes_max} bytes, and this one has {bytes}");
+        let owner =
+            if row.principal.is_empty() { "callers without a token" } else { &*row.principal };
+        let why = format!(
+            "the artifacts of {owner} hold {used} of {principal_bytes_max} bytes, and this one \
+             has {bytes}"
+        );
         return Err(refuse(Outcome::EXHAUSTED, why));
     }
     let needed = fragment_bytes(row);
     for node in &row.placement {
         let usage = read::usage(&machine.rows, &keys::usage_of_node(*node))?;
-        let (used, most) = (usage.bytes, usage.bytes_max);
+        let used = usage.bytes;
+        let most = usage.bytes_max;
         if most != 0 && used.saturating_add(needed) > most {
-            let why = format!("replica {node} holds {used} of {most} bytes of artifacts, and would get {needed} more");
+            let why = format!(
+                "replica {node} holds {used} of {most} bytes of artifacts, and would get \
+                 {needed} more"
+            );
             return Err(refuse(Outcome::EXHAUSTED, why));
         }
     }
@@ -121,7 +139,10 @@ fn check_space(machine: &Machine<'_>, row: &ArtifactRow, principal_bytes_max: u6
 
 fn check_placement(placement: &[u64]) -> Result<(), Fault> {
     if placement.is_empty() || placement.len() > PLACEMENT_MAX {
-        return Err(invalid("placement", format!("must be 1 to {PLACEMENT_MAX} replicas, is {}", placement.len())));
+        return Err(invalid(
+            "placement",
+            format!("must be 1 to {PLACEMENT_MAX} replicas, is {}", placement.len()),
+        ));
     }
     let mut sorted = placement.to_vec();
     sorted.sort_unstable();
@@ -153,14 +174,25 @@ fn receipts_needed(members: usize, row: &ArtifactRow) -> usize {
 }
 
 /// Adds the replicas that hold the bytes of `row` to `holders`, each once.
-fn count_holders(row: &ArtifactRow, receipts: &[Receipt], holders: &mut Vec<u64>) -> Result<(), Fault> {
+fn count_holders(
+    row: &ArtifactRow,
+    receipts: &[Receipt],
+    holders: &mut Vec<u64>,
+) -> Result<(), Fault> {
     if receipts.len() > RECEIPTS_MAX {
-        return Err(invalid("receipts", format!("must be at most {RECEIPTS_MAX}, is {}", receipts.len())));
+        return Err(invalid(
+            "receipts",
+            format!("must be at most {RECEIPTS_MAX}, is {}", receipts.len()),
+        ));
     }
     for receipt in receipts {
         if receipt.digest != row.digest {
-            let (node, id) = (receipt.node_id, row.artifact_id);
-            let why = format!("replica {node} holds other bytes than artifact {id} was begun with; upload it again");
+            let node = receipt.node_id;
+            let id = row.artifact_id;
+            let why = format!(
+                "replica {node} holds other bytes than artifact {id} was begun with; upload it \
+                 again"
+            );
             return Err(refuse(Outcome::MISMATCH, why));
         }
         if receipt.node_id != 0 && !holders.contains(&receipt.node_id) {
@@ -184,7 +216,9 @@ pub(crate) fn commit_by_receipts(
     derived_artifacts::check_not_derived(&row)?;
     match row.state {
         ArtifactState::ARTIFACT_COMMITTED => return Ok(row),
-        ArtifactState::ARTIFACT_DELETING => return Err(precondition(format!("artifact {id} is being deleted"))),
+        ArtifactState::ARTIFACT_DELETING => {
+            return Err(precondition(format!("artifact {id} is being deleted")));
+        }
         ArtifactState::ARTIFACT_BEGUN => {}
     }
     let members = read::members_with_removed(&machine.rows)?;
@@ -204,7 +238,9 @@ pub(crate) fn commit_by_receipts(
     if row.name.is_empty() {
         ArtifactTable::put(machine, &row)?;
     } else {
-        let (name, numbered, keep) = (row.name.clone(), row.versioned, row.keep);
+        let name = row.name.clone();
+        let numbered = row.versioned;
+        let keep = row.keep;
         name_versions::add_version(machine, &name, row, numbered, keep)?;
         return lookup::artifact(machine, id);
     }
@@ -218,7 +254,9 @@ pub(crate) fn count_receipts(
     row: &ArtifactRow,
     receipts: &[Receipt],
 ) -> Result<(CountedReceipts, usize), Fault> {
-    let stays = |node| !members.iter().any(|member| member.node_id == node && (member.leaving || member.removed));
+    let stays = |node| {
+        !members.iter().any(|member| member.node_id == node && (member.leaving || member.removed))
+    };
     if let Some(code) = Code::from_id(row.code_id) {
         let receipts = coding::countable_receipts(row, code, receipts, &stays)?;
         // Each receipt is for another fragment on another replica, so any `failures` of them may be
@@ -230,7 +268,8 @@ pub(crate) fn count_receipts(
     count_holders(row, receipts, &mut holders)?;
     holders.retain(|node| stays(*node));
     let needed = receipts_needed(members.iter().filter(|member| !member.removed).count(), row);
-    let receipts = receipts.iter().filter(|receipt| holders.contains(&receipt.node_id)).cloned().collect();
+    let receipts =
+        receipts.iter().filter(|receipt| holders.contains(&receipt.node_id)).cloned().collect();
     Ok((CountedReceipts { holders, receipts }, needed))
 }
 
@@ -265,8 +304,10 @@ pub(crate) fn add_receipts(machine: &mut Machine<'_>, command: &AddReceipts) -> 
         return add_fragments(machine, row, code, command.get_receipts());
     }
     let members = read::members_with_removed(&machine.rows)?;
-    let has_left = |node: u64| members.iter().any(|member| member.node_id == node && member.removed);
-    row.receipts = row.take_receipts().into_iter().filter(|receipt| !has_left(receipt.node_id)).collect();
+    let has_left =
+        |node: u64| members.iter().any(|member| member.node_id == node && member.removed);
+    row.receipts =
+        row.take_receipts().into_iter().filter(|receipt| !has_left(receipt.node_id)).collect();
     let mut holders: Vec<u64> = row.receipts.iter().map(|receipt| receipt.node_id).collect();
     let before = holders.len();
     count_holders(&row, command.get_receipts(), &mut holders)?;
@@ -291,26 +332,40 @@ pub(crate) fn add_receipts(machine: &mut Machine<'_>, command: &AddReceipts) -> 
 
 /// Records fragments of an erasure-coded artifact on further replicas, one fragment for each
 /// replica. Drops the receipts of replicas that have left.
-fn add_fragments(machine: &mut Machine<'_>, mut row: ArtifactRow, code: Code, receipts: &[Receipt]) -> Handled {
+fn add_fragments(
+    machine: &mut Machine<'_>,
+    mut row: ArtifactRow,
+    code: Code,
+    receipts: &[Receipt],
+) -> Handled {
     if receipts.len() > RECEIPTS_MAX {
-        return Err(invalid("receipts", format!("must be at most {RECEIPTS_MAX}, is {}", receipts.len())));
+        return Err(invalid(
+            "receipts",
+            format!("must be at most {RECEIPTS_MAX}, is {}", receipts.len()),
+        ));
     }
     let mut kept = row.take_receipts().into_vec();
     let mut added = 0;
     for receipt in receipts {
         coding::check_receipt(&row, code, receipt)?;
-        if kept.iter().any(|known| known.fragment == receipt.fragment && known.digest != receipt.digest) {
+        if kept
+            .iter()
+            .any(|known| known.fragment == receipt.fragment && known.digest != receipt.digest)
+        {
             return Err(coding::fragment_mismatch(&row, receipt));
         }
         match kept.iter().find(|known| known.node_id == receipt.node_id) {
             Some(known) if known.fragment == receipt.fragment => {}
             Some(known) => {
-                let (node, fragment) = (known.node_id, known.fragment);
+                let node = known.node_id;
+                let fragment = known.fragment;
                 return Err(precondition(format!(
                     "replica {node} holds fragment {fragment} already, and a replica holds one"
                 )));
             }
-            None if receipt.node_id == 0 => return Err(invalid("receipts.node_id", "must not be 0")),
+            None if receipt.node_id == 0 => {
+                return Err(invalid("receipts.node_id", "must not be 0"));
+            }
             None => {
                 kept.push(receipt.clone());
                 added += 1;
@@ -321,10 +376,12 @@ fn add_fragments(machine: &mut Machine<'_>, mut row: ArtifactRow, code: Code, re
         return Ok(machine.existing(row.artifact_id));
     }
     let members = read::members_with_removed(&machine.rows)?;
-    let has_left = |node: u64| members.iter().any(|member| member.node_id == node && member.removed);
+    let has_left =
+        |node: u64| members.iter().any(|member| member.node_id == node && member.removed);
     // The last receipt of a fragment is kept, even if its replica has left: it has the digest that
     // the fragment must have when it is restored.
-    let held: Vec<u32> = kept.iter().filter(|it| !has_left(it.node_id)).map(|it| it.fragment).collect();
+    let held: Vec<u32> =
+        kept.iter().filter(|it| !has_left(it.node_id)).map(|it| it.fragment).collect();
     kept.retain(|it| !has_left(it.node_id) || !held.contains(&it.fragment));
     if kept.len() > RECEIPTS_MAX {
         return Err(precondition(format!(
@@ -350,8 +407,8 @@ pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitArtifact) -> Han
     if row.state == ArtifactState::ARTIFACT_BEGUN {
         // Another group may have taken the name since the upload began.
         groups::check_name(machine, group_of(&row.principal), &row.name)?;
-        if let Some(other) =
-            find_by_name(machine, &row.name)?.filter(|it| it.artifact_id != id && it.digest == row.digest)
+        if let Some(other) = find_by_name(machine, &row.name)?
+            .filter(|it| it.artifact_id != id && it.digest == row.digest)
         {
             // Another client has committed the same bytes under this name. They are that version,
             // and this copy isn't needed.

@@ -10,7 +10,7 @@ use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, precondition};
 use crate::rows::Table;
-use crate::text::check_bytes;
+use crate::text_limits::check_bytes;
 
 /// Writes the row of a replica. Its id belongs to the first data directory that used it, and is
 /// never used again after the replica was removed.
@@ -38,13 +38,22 @@ pub(crate) fn put(machine: &mut Machine<'_>, command: &PutMember) -> Handled {
         )));
     }
     let mut row = known.unwrap_or_else(|| MemberRow { node_id, ..MemberRow::default() });
-    if !row.store_uuid.is_empty() && !command.store_uuid.is_empty() && row.store_uuid != command.store_uuid {
+    if !row.store_uuid.is_empty()
+        && !command.store_uuid.is_empty()
+        && row.store_uuid != command.store_uuid
+    {
         return Err(precondition(format!(
-            "replica {node_id} has another data directory; a replica with a new disk must join with a new id"
+            "replica {node_id} has another data directory; a replica with a new disk must join \
+             with a new id"
         )));
     }
     if command.removed {
-        row = MemberRow { node_id, store_uuid: row.store_uuid, removed: true, ..MemberRow::default() };
+        row = MemberRow {
+            node_id,
+            store_uuid: row.store_uuid,
+            removed: true,
+            ..MemberRow::default()
+        };
     } else {
         set_if_given(&mut row.raft_address, &command.raft_address);
         set_if_given(&mut row.client_address, &command.client_address);

@@ -7,8 +7,8 @@ use protobuf::SingularPtrField;
 use raftgrid_proto::limits::MEASUREMENTS_MAX;
 use raftgrid_proto::limits::{GPUS_MAX, ID_BYTES_MAX};
 use raftgrid_proto::v1::{
-    CommandReply, Deregister, LoadReport, Node, NodeRow, NodeStatus, NodeStatusChange, Outcome, RegisterNode,
-    SetEligibility,
+    CommandReply, Deregister, LoadReport, Node, NodeRow, NodeStatus, NodeStatusChange, Outcome,
+    RegisterNode, SetEligibility,
 };
 
 use crate::commands::lookup;
@@ -22,7 +22,7 @@ use crate::read;
 use crate::reply::{invalid, precondition, refuse};
 use crate::rows::Table;
 use crate::tables::NodeTable;
-use crate::text::{check_bytes, check_id, check_name, check_resources, cut};
+use crate::text_limits::{check_bytes, check_id, check_name, check_resources, cut};
 
 fn check_node(node: &Node) -> Result<(), Fault> {
     check_id("node.node_id", &node.node_id)?;
@@ -39,18 +39,32 @@ fn check_node(node: &Node) -> Result<(), Fault> {
         check_bytes(field, text.len(), NOTE_BYTES_MAX)?;
     }
     if node.labels.len() > LABELS_MAX {
-        return Err(invalid("node.labels", format!("must be at most {LABELS_MAX}, is {}", node.labels.len())));
+        return Err(invalid(
+            "node.labels",
+            format!("must be at most {LABELS_MAX}, is {}", node.labels.len()),
+        ));
     }
     if node.unable.len() > LABELS_MAX {
-        return Err(invalid("node.unable", format!("must be at most {LABELS_MAX}, is {}", node.unable.len())));
+        return Err(invalid(
+            "node.unable",
+            format!("must be at most {LABELS_MAX}, is {}", node.unable.len()),
+        ));
     }
     if node.task_types.len() > LABELS_MAX {
         let count = node.task_types.len();
-        return Err(invalid("node.task_types", format!("must be at most {LABELS_MAX}, is {count}")));
+        return Err(invalid(
+            "node.task_types",
+            format!("must be at most {LABELS_MAX}, is {count}"),
+        ));
     }
-    node.task_types.iter().try_for_each(|name| check_name("node.task_types", name, ID_BYTES_MAX, b"/:"))?;
+    node.task_types
+        .iter()
+        .try_for_each(|name| check_name("node.task_types", name, ID_BYTES_MAX, b"/:"))?;
     if node.gpus.len() > GPUS_MAX as usize {
-        return Err(invalid("node.gpus", format!("must be at most {GPUS_MAX}, is {}", node.gpus.len())));
+        return Err(invalid(
+            "node.gpus",
+            format!("must be at most {GPUS_MAX}, is {}", node.gpus.len()),
+        ));
     }
     let mut ids = BTreeSet::new();
     for gpu in node.gpus.iter().filter(|gpu| !gpu.id.is_empty()) {
@@ -116,7 +130,10 @@ pub(crate) fn register(machine: &mut Machine<'_>, command: &RegisterNode) -> Han
     let mut known = read::node(&machine.rows, &reported.node_id)?;
     let same = known.as_ref().is_some_and(|row| row.boot_nonce == command.boot_nonce);
     if known.as_ref().is_some_and(|row| overtaken(row, command.boot_nonce, command.generation)) {
-        let why = format!("a newer process of node {} has registered; this one must stop", reported.node_id);
+        let why = format!(
+            "a newer process of node {} has registered; this one must stop",
+            reported.node_id
+        );
         return Err(refuse(Outcome::STALE, why));
     }
     if !same && known.is_some() {
@@ -135,7 +152,8 @@ pub(crate) fn register(machine: &mut Machine<'_>, command: &RegisterNode) -> Han
         node.incarnation = machine.position.get();
     } else if over_capacity(&node).is_some() {
         // A node that reports less than its tasks use keeps its old size until it restarts.
-        node.capacity = known.as_ref().map(|row| row.get_node().capacity.clone()).unwrap_or_default();
+        node.capacity =
+            known.as_ref().map(|row| row.get_node().capacity.clone()).unwrap_or_default();
     }
     let row = NodeRow {
         boot_nonce: command.boot_nonce,
@@ -150,9 +168,13 @@ pub(crate) fn register(machine: &mut Machine<'_>, command: &RegisterNode) -> Han
     Ok(CommandReply { id: reported.node_id.clone(), number: incarnation, ..reply })
 }
 
-/// Gives a registered node the groups of its new token. If they differ, its leases end: the holder of
-/// that token must not act in the tasks of the old one.
-pub(crate) fn bind(machine: &mut Machine<'_>, node_id: &str, groups: &[String]) -> Result<(), Fault> {
+/// Gives a registered node the groups of its new token. If they differ, its leases end: the holder
+/// of that token must not act in the tasks of the old one.
+pub(crate) fn bind(
+    machine: &mut Machine<'_>,
+    node_id: &str,
+    groups: &[String],
+) -> Result<(), Fault> {
     if read::node(&machine.rows, node_id)?.is_none_or(|row| row.get_node().get_groups() == groups) {
         return Ok(());
     }
@@ -166,7 +188,9 @@ pub(crate) fn bind(machine: &mut Machine<'_>, node_id: &str, groups: &[String]) 
 fn end_leases(machine: &mut Machine<'_>, node_id: &str, reason: &str) -> Result<(), Fault> {
     for row in read::tasks_of_node(&machine.rows, node_id)? {
         // The end of a task may end its job and change the other tasks, so each row is read again.
-        if let Some(row) = read::task(&machine.rows, row.sequence)?.filter(|row| row.open_epoch != 0) {
+        if let Some(row) =
+            read::task(&machine.rows, row.sequence)?.filter(|row| row.open_epoch != 0)
+        {
             interrupt(machine, row, Interruption::Lost, 0, reason)?;
         }
     }
@@ -177,8 +201,10 @@ pub(crate) fn change_status(machine: &mut Machine<'_>, command: &NodeStatusChang
     let mut row = lookup::node(machine, &command.node_id)?;
     let current = row.get_node().incarnation;
     if command.incarnation < current {
-        let why =
-            format!("incarnation {} of node {} is over; {current} is current", command.incarnation, command.node_id);
+        let why = format!(
+            "incarnation {} of node {} is over; {current} is current",
+            command.incarnation, command.node_id
+        );
         return Err(precondition(why));
     }
     row.mut_node().status = command.status;
@@ -202,7 +228,10 @@ pub(crate) fn deregister(machine: &mut Machine<'_>, command: &Deregister) -> Han
     let row = lookup::node(machine, &command.node_id)?;
     let current = row.get_node().incarnation;
     if command.incarnation != current {
-        let why = format!("node {} is at incarnation {current}, not {}", command.node_id, command.incarnation);
+        let why = format!(
+            "node {} is at incarnation {current}, not {}",
+            command.node_id, command.incarnation
+        );
         return Err(precondition(why));
     }
     end_leases(machine, &command.node_id, "the node was deregistered")?;
@@ -213,7 +242,10 @@ pub(crate) fn deregister(machine: &mut Machine<'_>, command: &Deregister) -> Han
 /// Updates the load of many nodes, as the leader collected it. Skips nodes that have left.
 pub(crate) fn report_load(machine: &mut Machine<'_>, command: &LoadReport) -> Handled {
     if command.loads.len() > LOADS_MAX {
-        return Err(invalid("loads", format!("must be at most {LOADS_MAX}, is {}", command.loads.len())));
+        return Err(invalid(
+            "loads",
+            format!("must be at most {LOADS_MAX}, is {}", command.loads.len()),
+        ));
     }
     for load in command.get_loads() {
         let Some(mut row) = read::node(&machine.rows, &load.node_id)? else { continue };

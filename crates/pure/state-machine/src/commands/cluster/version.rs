@@ -19,7 +19,9 @@ pub(crate) fn set_version(machine: &mut Machine<'_>, command: &SetClusterVersion
     }
     let current = machine.meta.cluster_version;
     if command.version < current {
-        return Err(precondition(format!("the cluster is at cluster version {current}, which never falls")));
+        return Err(precondition(format!(
+            "the cluster is at cluster version {current}, which never falls"
+        )));
     }
     if command.version > current {
         machine.meta.cluster_version = command.version;

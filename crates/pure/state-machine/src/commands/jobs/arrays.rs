@@ -13,8 +13,8 @@ use super::job_phase::JobEnd;
 use crate::error::Fault;
 use crate::keys;
 use crate::limits::{
-    ARRAY_CHUNK, ARRAY_ELEMENTS_MAX, ARRAY_WINDOW_DEFAULT, ARRAY_WINDOW_MAX, PARAMETER_NAME_BYTES_MAX, SWEEP_BYTES_MAX,
-    SWEEP_PARAMETERS_MAX,
+    ARRAY_CHUNK, ARRAY_ELEMENTS_MAX, ARRAY_WINDOW_DEFAULT, ARRAY_WINDOW_MAX,
+    PARAMETER_NAME_BYTES_MAX, SWEEP_BYTES_MAX, SWEEP_PARAMETERS_MAX,
 };
 use crate::machine::Machine;
 use crate::read;
@@ -55,21 +55,31 @@ pub(crate) fn window(spec: &JobSpec) -> u32 {
 pub(crate) fn check(spec: &JobSpec) -> Result<(), Fault> {
     let array = spec.get_array();
     if !spec.sweep.is_empty() && array.count != 0 {
-        return Err(invalid("spec.array.count", "a sweep has as many elements as combinations; leave it out"));
+        return Err(invalid(
+            "spec.array.count",
+            "a sweep has as many elements as combinations; leave it out",
+        ));
     }
     check_sweep(spec)?;
     let count = u64::from(element_count(spec));
     if count == 0 || count > ARRAY_ELEMENTS_MAX {
-        return Err(invalid("spec.array.count", format!("must be 1 to {ARRAY_ELEMENTS_MAX} elements, is {count}")));
+        return Err(invalid(
+            "spec.array.count",
+            format!("must be 1 to {ARRAY_ELEMENTS_MAX} elements, is {count}"),
+        ));
     }
     if array.max_parallel > ARRAY_WINDOW_MAX {
         let why = format!("must be at most {ARRAY_WINDOW_MAX}, is {}", array.max_parallel);
         return Err(invalid("spec.array.max_parallel", why));
     }
-    let data: Map<String, Value> = serde_json::from_slice(&spec.task_data)
-        .map_err(|cause| invalid("spec.task_data", format!("must be a JSON object for an array: {cause}")))?;
+    let data: Map<String, Value> = serde_json::from_slice(&spec.task_data).map_err(|cause| {
+        invalid("spec.task_data", format!("must be a JSON object for an array: {cause}"))
+    })?;
     match RESERVED_KEYS.iter().find(|key| data.contains_key(**key)) {
-        Some(key) => Err(invalid("spec.task_data", format!("\"{key}\" is set for each element; use another key"))),
+        Some(key) => Err(invalid(
+            "spec.task_data",
+            format!("\"{key}\" is set for each element; use another key"),
+        )),
         None => Ok(()),
     }
 }
@@ -86,22 +96,27 @@ fn check_sweep(spec: &JobSpec) -> Result<(), Fault> {
     let mut names = std::collections::BTreeSet::new();
     for parameter in list {
         let name = &parameter.name;
-        let valid_characters = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+        let valid_characters =
+            name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
         let starts_with_letter = name.bytes().next().is_some_and(|byte| byte.is_ascii_alphabetic());
         if !valid_characters || !starts_with_letter || name.len() > PARAMETER_NAME_BYTES_MAX {
             let why = format!("must be a letter, then letters, digits and '_', is \"{name}\"");
             return Err(invalid("spec.sweep.name", why));
         }
         if !names.insert(name.to_ascii_uppercase()) {
-            return Err(invalid("spec.sweep", format!("two parameters are called {name} (case is ignored)")));
+            return Err(invalid(
+                "spec.sweep",
+                format!("two parameters are called {name} (case is ignored)"),
+            ));
         }
         if parameter.values.is_empty() {
             return Err(invalid(&format!("spec.sweep.{name}"), "needs at least one value"));
         }
         for value in parameter.get_values() {
             bytes += value.len();
-            serde_json::from_str::<Value>(value)
-                .map_err(|cause| invalid(&format!("spec.sweep.{name}"), format!("each value must be JSON: {cause}")))?;
+            serde_json::from_str::<Value>(value).map_err(|cause| {
+                invalid(&format!("spec.sweep.{name}"), format!("each value must be JSON: {cause}"))
+            })?;
         }
     }
     if bytes > SWEEP_BYTES_MAX {
@@ -188,10 +203,12 @@ pub(crate) fn element_ended(
     task_row: &TaskRow,
     mut job_row: JobRow,
 ) -> Result<Option<JobEnd>, Fault> {
-    let (task, sequence) = (task_row.get_task(), job_row.sequence);
+    let task = task_row.get_task();
+    let sequence = job_row.sequence;
     let index = task.array_index;
     let chunk_number = u64::from(index / ARRAY_CHUNK);
-    let mut chunk: ArrayChunkRow = read::array_chunk(&machine.rows, sequence, chunk_number)?.unwrap_or_default();
+    let mut chunk: ArrayChunkRow =
+        read::array_chunk(&machine.rows, sequence, chunk_number)?.unwrap_or_default();
     assert!(
         !is_marked(&chunk.completed, index) && !is_marked(&chunk.failed, index),
         "element {index} of {} ended twice",
@@ -209,12 +226,17 @@ pub(crate) fn element_ended(
     }
     machine.put(Table::ArrayChunk, keys::pair(sequence, chunk_number), &chunk);
     let count = u64::from(element_count(job_row.get_job().get_spec()));
-    let is_last = job_row.open_tasks == 0 && job_row.retry_left == 0 && u64::from(job_row.next_element) == count;
+    let is_last = job_row.open_tasks == 0
+        && job_row.retry_left == 0
+        && u64::from(job_row.next_element) == count;
     let failed = job_row.elements_failed;
     let end = match failed {
         _ if !is_last => None,
         0 => Some(JobEnd::Done),
-        _ => Some(JobEnd::Failed(format!("{failed} of {count} elements failed; the first: {}", job_row.first_failure))),
+        _ => Some(JobEnd::Failed(format!(
+            "{failed} of {count} elements failed; the first: {}",
+            job_row.first_failure
+        ))),
     };
     JobTable::put(machine, job_row);
     Ok(end)

@@ -20,7 +20,7 @@ use crate::machine::Machine;
 use crate::read;
 use crate::reply::invalid;
 use crate::tables::JobTable;
-use crate::text::{check_bytes, check_name, check_spec};
+use crate::text_limits::{check_bytes, check_name, check_spec};
 
 /// Whether the job's tasks depend on each other.
 pub(crate) fn is_graph(spec: &JobSpec) -> bool {
@@ -31,7 +31,10 @@ pub(crate) fn is_graph(spec: &JobSpec) -> bool {
 /// those that it depends on.
 pub(crate) fn order(tasks: &[DagTask]) -> Result<Vec<usize>, Fault> {
     if tasks.is_empty() || tasks.len() > DAG_TASKS_MAX {
-        return Err(invalid("spec.dag", format!("must be 1 to {DAG_TASKS_MAX} tasks, is {}", tasks.len())));
+        return Err(invalid(
+            "spec.dag",
+            format!("must be 1 to {DAG_TASKS_MAX} tasks, is {}", tasks.len()),
+        ));
     }
     let mut by_name = BTreeMap::new();
     for (at, task) in tasks.iter().enumerate() {
@@ -43,7 +46,10 @@ pub(crate) fn order(tasks: &[DagTask]) -> Result<Vec<usize>, Fault> {
     }
     let edges: usize = tasks.iter().map(|task| task.depends_on.len()).sum();
     if edges > DAG_EDGES_MAX {
-        return Err(invalid("spec.dag", format!("has {edges} dependencies, at most {DAG_EDGES_MAX} are allowed")));
+        return Err(invalid(
+            "spec.dag",
+            format!("has {edges} dependencies, at most {DAG_EDGES_MAX} are allowed"),
+        ));
     }
     let mut unmet = Vec::with_capacity(tasks.len());
     let mut dependents: Vec<Vec<usize>> = vec![Vec::new(); tasks.len()];
@@ -51,9 +57,9 @@ pub(crate) fn order(tasks: &[DagTask]) -> Result<Vec<usize>, Fault> {
         let mut seen = BTreeSet::new();
         for edge in task.get_depends_on() {
             let field = format!("spec.dag.{}.depends_on", task.name);
-            let other = by_name
-                .get(edge.name.as_str())
-                .ok_or_else(|| invalid(&field, format!("there is no task {} in this job", edge.name)))?;
+            let other = by_name.get(edge.name.as_str()).ok_or_else(|| {
+                invalid(&field, format!("there is no task {} in this job", edge.name))
+            })?;
             if !seen.insert(*other) {
                 return Err(invalid(&field, format!("names {} twice", edge.name)));
             }
@@ -109,11 +115,13 @@ fn cycle(tasks: &[DagTask], by_name: &BTreeMap<&str, usize>, unmet: &[usize]) ->
     let mut at = unmet.iter().position(|unmet| *unmet > 0);
     while let Some(now) = at {
         if let Some(begin) = path.iter().position(|seen| *seen == now) {
-            let names: Vec<&str> = path[begin..].iter().chain([&now]).map(|at| tasks[*at].name.as_str()).collect();
+            let names: Vec<&str> =
+                path[begin..].iter().chain([&now]).map(|at| tasks[*at].name.as_str()).collect();
             return names.join(" -> ");
         }
         path.push(now);
-        let others = tasks[now].get_depends_on().iter().filter_map(|edge| by_name.get(edge.name.as_str()));
+        let others =
+            tasks[now].get_depends_on().iter().filter_map(|edge| by_name.get(edge.name.as_str()));
         at = others.copied().find(|other| unmet[*other] > 0);
     }
     String::new()
@@ -128,7 +136,8 @@ pub(crate) fn task_id(spec: &JobSpec, name: &str) -> String {
 /// It isn't if another task of the job waits for this failure, or if the task itself was only
 /// needed for a failure that didn't happen.
 fn is_unexpected(machine: &Machine<'_>, row: &TaskRow) -> Result<bool, Fault> {
-    let was_idle = row.get_task().get_spec().auxiliary && row.get_task().phase == Phase::PHASE_CANCELLED;
+    let was_idle =
+        row.get_task().get_spec().auxiliary && row.get_task().phase == Phase::PHASE_CANCELLED;
     if row.get_task().status == TaskStatus::COMPLETED || row.unneeded || was_idle {
         return Ok(false);
     }
@@ -152,7 +161,8 @@ pub(crate) fn task_ended(
         job_row.failed_tasks += 1;
         // A failed dependency is only a consequence. The first cause is more useful.
         if job_row.first_failure.is_empty() && task.phase != Phase::PHASE_DEPENDENCY_FAILED {
-            job_row.first_failure = format!("task {} failed: {}", task.task_id, task.failure_reason);
+            job_row.first_failure =
+                format!("task {} failed: {}", task.task_id, task.failure_reason);
         }
         job_row = JobTable::put(machine, job_row);
     }
@@ -170,7 +180,8 @@ pub(crate) fn task_ended(
         JobTable::put(machine, job_row);
         return Ok(Some(JobEnd::Done));
     }
-    let (failed, first) = (job_row.failed_tasks, &job_row.first_failure);
+    let failed = job_row.failed_tasks;
+    let first = &job_row.first_failure;
     let reason = match first.is_empty() {
         true => format!("{failed} tasks could not run: {}", task.failure_reason),
         false if failed == 1 => first.clone(),
@@ -179,8 +190,12 @@ pub(crate) fn task_ended(
     Ok(Some(JobEnd::Failed(reason)))
 }
 
-/// Returns the open steps if all of them are auxiliary. The job's own task spec says whether it has any.
-pub(crate) fn idle_auxiliaries(machine: &Machine<'_>, job_row: &JobRow) -> Result<Vec<TaskRow>, Fault> {
+/// Returns the open steps if all of them are auxiliary. The job's own task spec says whether it has
+/// any.
+pub(crate) fn idle_auxiliaries(
+    machine: &Machine<'_>,
+    job_row: &JobRow,
+) -> Result<Vec<TaskRow>, Fault> {
     let spec = job_row.get_job().get_spec();
     if !is_graph(spec) || !spec.get_task().auxiliary {
         return Ok(Vec::new());

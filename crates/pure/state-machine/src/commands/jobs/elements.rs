@@ -4,9 +4,13 @@
 //! allows.
 
 use raftgrid_proto::groups::group_of;
-use raftgrid_proto::v1::{CommandReply, JobPhase, JobRow, MaterializeElements, Outcome, RetryElements};
+use raftgrid_proto::v1::{
+    CommandReply, JobPhase, JobRow, MaterializeElements, Outcome, RetryElements,
+};
 
-use super::arrays::{element, element_count, element_data, is_array, is_marked, mark, tasks_of_element, window};
+use super::arrays::{
+    element, element_count, element_data, is_array, is_marked, mark, tasks_of_element, window,
+};
 use super::job_end::end_job;
 use super::job_phase::{phase_name, require_running};
 use crate::commands::access::group_quotas;
@@ -16,37 +20,51 @@ use crate::commands::tasks::placement_spec::check_placement;
 use crate::commands::tasks::stand_ins;
 use crate::error::{Fault, Handled};
 use crate::keys;
-use crate::limits::{ARRAY_CHUNK, ARRAY_RETRIES_MAX, CHUNKS_PER_COMMAND_MAX, ELEMENTS_PER_COMMAND_MAX};
+use crate::limits::{
+    ARRAY_CHUNK, ARRAY_RETRIES_MAX, CHUNKS_PER_COMMAND_MAX, ELEMENTS_PER_COMMAND_MAX,
+};
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, precondition, refuse};
 use crate::rows::Table;
 use crate::tables::JobTable;
-use crate::text::encode;
+use crate::text_limits::encode;
 
 /// Creates the tasks of the next elements: as many as the command requests and the window allows.
 pub(crate) fn materialize(machine: &mut Machine<'_>, command: &MaterializeElements) -> Handled {
     if command.count == 0 || command.count > ELEMENTS_PER_COMMAND_MAX {
-        return Err(invalid("count", format!("must be 1 to {ELEMENTS_PER_COMMAND_MAX}, is {}", command.count)));
+        return Err(invalid(
+            "count",
+            format!("must be 1 to {ELEMENTS_PER_COMMAND_MAX}, is {}", command.count),
+        ));
     }
     let row = find_array(machine, &command.job_id)?;
     require_running(row.get_job().phase, &command.job_id)?;
     let retrying = row.retry_left > 0;
     let cursor = if retrying { row.retry_from } else { row.next_element };
     if command.generation != row.retry_generation || command.from != cursor {
-        return Err(refuse(Outcome::STALE, format!("the next element of job {} is {cursor}", command.job_id)));
+        return Err(refuse(
+            Outcome::STALE,
+            format!("the next element of job {} is {cursor}", command.job_id),
+        ));
     }
     let open = u32::try_from(row.open_tasks).unwrap_or(u32::MAX);
     let most = window(row.get_job().get_spec()).saturating_sub(open).min(command.count);
     if most == 0 {
-        return Err(precondition(format!("job {} has as many open tasks as its window allows", command.job_id)));
+        return Err(precondition(format!(
+            "job {} has as many open tasks as its window allows",
+            command.job_id
+        )));
     }
     let group = group_of(&row.get_job().principal);
-    let most = most.min(group_quotas::tasks_left(machine, group)? / tasks_of_element(row.get_job().get_spec()));
+    let most = most.min(
+        group_quotas::tasks_left(machine, group)? / tasks_of_element(row.get_job().get_spec()),
+    );
     if most == 0 {
         return Err(precondition(format!("group {group} has as many tasks as its quota allows")));
     }
-    let made = if retrying { make_retries(machine, &row, most)? } else { make_next(machine, &row, most)? };
+    let made =
+        if retrying { make_retries(machine, &row, most)? } else { make_next(machine, &row, most)? };
     Ok(CommandReply { id: command.job_id.clone(), number: u64::from(made), ..machine.ok() })
 }
 
@@ -68,13 +86,16 @@ fn make_next(machine: &mut Machine<'_>, row: &JobRow, most: u32) -> Result<u32, 
 
 /// Creates new tasks for failed elements.
 fn make_retries(machine: &mut Machine<'_>, row: &JobRow, most: u32) -> Result<u32, Fault> {
-    let (sequence, generation) = (row.sequence, row.retry_generation);
+    let sequence = row.sequence;
+    let generation = row.retry_generation;
     let count = element_count(row.get_job().get_spec());
-    let (mut index, mut made) = (row.retry_from, 0);
+    let mut index = row.retry_from;
+    let mut made = 0;
     for _ in 0..CHUNKS_PER_COMMAND_MAX {
         let chunk_number = u64::from(index / ARRAY_CHUNK);
         let end = count.min((index / ARRAY_CHUNK + 1).saturating_mul(ARRAY_CHUNK));
-        let mut chunk = read::array_chunk(&machine.rows, sequence, chunk_number)?.unwrap_or_default();
+        let mut chunk =
+            read::array_chunk(&machine.rows, sequence, chunk_number)?.unwrap_or_default();
         while index < end && made < most {
             if is_marked(&chunk.failed, index) {
                 mark(&mut chunk.failed, index, false);
@@ -101,7 +122,12 @@ fn make_retries(machine: &mut Machine<'_>, row: &JobRow, most: u32) -> Result<u3
 
 /// Creates the task of an element. If a task outside the job has its id, fails the job and returns
 /// false.
-fn make_element(machine: &mut Machine<'_>, row: &JobRow, index: u32, task_id: String) -> Result<bool, Fault> {
+fn make_element(
+    machine: &mut Machine<'_>,
+    row: &JobRow,
+    index: u32,
+    task_id: String,
+) -> Result<bool, Fault> {
     if read::task_by_id(&machine.rows, &task_id)?.is_some() {
         let reason = format!("the id {task_id} of an element belongs to a task outside this job");
         end_job(machine, row.sequence, JobPhase::JOB_FAILED, &reason)?;
@@ -121,7 +147,11 @@ fn make_element(machine: &mut Machine<'_>, row: &JobRow, index: u32, task_id: St
         predecessor: None,
     };
     let task_row = create(machine, new)?;
-    stand_ins::attach(machine, task_row, spec.get_array().train.as_ref().map(encode).unwrap_or_default())?;
+    stand_ins::attach(
+        machine,
+        task_row,
+        spec.get_array().train.as_ref().map(encode).unwrap_or_default(),
+    )?;
     Ok(true)
 }
 
@@ -141,14 +171,19 @@ pub(crate) fn retry(machine: &mut Machine<'_>, command: &RetryElements) -> Handl
     let all_ended = row.elements_completed + row.elements_failed == count;
     if row.get_job().phase != JobPhase::JOB_FAILED || !all_ended {
         let phase = phase_name(row.get_job().phase);
-        let why =
-            format!("job {} is {phase}; elements can be retried when all have ended and some failed", command.job_id);
+        let why = format!(
+            "job {} is {phase}; elements can be retried when all have ended and some failed",
+            command.job_id
+        );
         return Err(precondition(why));
     }
     if row.retry_generation >= ARRAY_RETRIES_MAX {
         return Err(refuse(
             Outcome::EXHAUSTED,
-            format!("job {} was retried {ARRAY_RETRIES_MAX} times already; submit it as a new job", command.job_id),
+            format!(
+                "job {} was retried {ARRAY_RETRIES_MAX} times already; submit it as a new job",
+                command.job_id
+            ),
         ));
     }
     // Its queue may have been deleted since.

@@ -2,7 +2,9 @@
 
 use raftgrid_proto::limits::METRICS_BYTES_MAX;
 use raftgrid_proto::sites;
-use raftgrid_proto::v1::{CommandReply, JobPhase, JobRow, Phase, RoundPhase, StopJob, TaskRow, TaskStatus};
+use raftgrid_proto::v1::{
+    CommandReply, JobPhase, JobRow, Phase, RoundPhase, StopJob, TaskRow, TaskStatus,
+};
 
 use super::job_phase::{JobEnd, is_over, phase_name};
 use super::job_types::{EVAL, TRAIN};
@@ -17,7 +19,7 @@ use crate::read;
 use crate::reply::precondition;
 use crate::round_policy::RoundPolicy;
 use crate::tables::{self, JobTable};
-use crate::text::cut;
+use crate::text_limits::cut;
 
 /// Ends a job that hasn't ended, and cancels its open tasks. Tasks that may have a process are
 /// STOPPING until a worker confirms their end.
@@ -43,13 +45,18 @@ pub(crate) fn end_job(
 /// Ends a job successfully. Running trainers may finish by themselves. Tasks that wait for a node
 /// are cancelled, unless they must store the outputs of a training.
 pub(crate) fn done(machine: &mut Machine<'_>, mut row: JobRow) -> Result<(), Fault> {
-    let (sequence, has_trainers) = (row.sequence, row.open_tasks > 0);
+    let sequence = row.sequence;
+    let has_trainers = row.open_tasks > 0;
     let job = row.mut_job();
-    (job.phase, job.finished_at_ms) = (JobPhase::JOB_COMPLETED, machine.now_ms() as i64);
-    let has_outputs = job.get_spec().field_type == TRAIN && !job.get_spec().get_task().outputs.is_empty();
+    job.phase = JobPhase::JOB_COMPLETED;
+    job.finished_at_ms = machine.now_ms() as i64;
+    let has_outputs =
+        job.get_spec().field_type == TRAIN && !job.get_spec().get_task().outputs.is_empty();
     if has_outputs && job.stopped && !has_trainers {
         job.reason =
-            "no trainer was left at the stop, so the outputs may be missing, or those of an earlier round".into();
+            "no trainer was left at the stop, so the outputs may be missing, or those of an \
+             earlier round"
+                .into();
     } else if has_outputs {
         job.awaits_outputs = true;
         row.restarts_trainers = true;
@@ -77,7 +84,10 @@ pub(crate) fn stop(machine: &mut Machine<'_>, command: &StopJob) -> Handled {
         return Ok(CommandReply { id: job_id, ..machine.existing(job.revision) });
     }
     if is_over(job.phase) {
-        return Err(precondition(format!("job {job_id} has ended already: it is {}", phase_name(job.phase))));
+        return Err(precondition(format!(
+            "job {job_id} has ended already: it is {}",
+            phase_name(job.phase)
+        )));
     }
     if !job.has_model {
         return Err(precondition(format!("job {job_id} has no model yet; cancel it instead")));
@@ -111,11 +121,17 @@ pub(super) fn stop_tasks(
 }
 
 fn note_for_parent(machine: &mut Machine<'_>, row: &JobRow) {
-    machine.training_events.extend((row.parent_sequence != 0).then_some(TrainingEvent::JobChanged(row.sequence)));
+    machine
+        .training_events
+        .extend((row.parent_sequence != 0).then_some(TrainingEvent::JobChanged(row.sequence)));
 }
 
 /// Ends the job as its task has decided. The job's row must be written before.
-pub(crate) fn end_by_task(machine: &mut Machine<'_>, job_sequence: u64, end: Option<JobEnd>) -> Result<(), Fault> {
+pub(crate) fn end_by_task(
+    machine: &mut Machine<'_>,
+    job_sequence: u64,
+    end: Option<JobEnd>,
+) -> Result<(), Fault> {
     match end {
         None => Ok(()),
         Some(JobEnd::Done) => {
@@ -126,8 +142,12 @@ pub(crate) fn end_by_task(machine: &mut Machine<'_>, job_sequence: u64, end: Opt
                 None => done(machine, row),
             }
         }
-        Some(JobEnd::Failed(reason)) => end_job(machine, job_sequence, JobPhase::JOB_FAILED, &reason),
-        Some(JobEnd::Cancelled(reason)) => end_job(machine, job_sequence, JobPhase::JOB_CANCELLED, &reason),
+        Some(JobEnd::Failed(reason)) => {
+            end_job(machine, job_sequence, JobPhase::JOB_FAILED, &reason)
+        }
+        Some(JobEnd::Cancelled(reason)) => {
+            end_job(machine, job_sequence, JobPhase::JOB_CANCELLED, &reason)
+        }
     }
 }
 
@@ -178,10 +198,13 @@ fn single_task_ended(machine: &mut Machine<'_>, task_row: &TaskRow, mut job_row:
 fn has_all_contributions(machine: &Machine<'_>, job_row: &JobRow) -> Result<bool, Fault> {
     let policy = RoundPolicy::from_job(job_row);
     for number in job_row.get_job().rounds_committed..policy.rounds {
-        let complete = read::round(&machine.rows, job_row.sequence, number)?.is_some_and(|round| match round.phase {
-            RoundPhase::ROUND_SEALED | RoundPhase::ROUND_COMMITTED => true,
-            RoundPhase::ROUND_OPEN => policy.counted(&round) >= policy.quorum,
-        });
+        let complete =
+            read::round(&machine.rows, job_row.sequence, number)?.is_some_and(|round| match round
+                .phase
+            {
+                RoundPhase::ROUND_SEALED | RoundPhase::ROUND_COMMITTED => true,
+                RoundPhase::ROUND_OPEN => policy.counted(&round) >= policy.quorum,
+            });
         if !complete {
             return Ok(false);
         }
@@ -197,19 +220,28 @@ fn lacks_sites(machine: &Machine<'_>, job_row: &JobRow) -> Result<bool, Fault> {
     }
     let mut trainers = read::tasks_of_job(&machine.rows, job_row.sequence)?;
     trainers.retain(|row| !tables::is_over(row.get_task()));
-    let has_trainer = |shard: &u32| trainers.iter().any(|row| sites::may_compute(train, row.get_task(), *shard));
-    Ok((0..train.shards).filter(has_trainer).count() < RoundPolicy::from_job(job_row).minimum as usize)
+    let has_trainer =
+        |shard: &u32| trainers.iter().any(|row| sites::may_compute(train, row.get_task(), *shard));
+    Ok((0..train.shards).filter(has_trainer).count()
+        < RoundPolicy::from_job(job_row).minimum as usize)
 }
 
-/// Records the end of a trainer after the last round. The model is final, so only a missing output fails the job.
-fn trainer_ended_late(machine: &mut Machine<'_>, task_row: &TaskRow, mut job_row: JobRow) -> Result<(), Fault> {
-    let (task, old) = (task_row.get_task(), job_row.clone());
+/// Records the end of a trainer after the last round. The model is final, so only a missing output
+/// fails the job.
+fn trainer_ended_late(
+    machine: &mut Machine<'_>,
+    task_row: &TaskRow,
+    mut job_row: JobRow,
+) -> Result<(), Fault> {
+    let task = task_row.get_task();
+    let old = job_row.clone();
     let job = job_row.mut_job();
     if task.status == TaskStatus::COMPLETED && job.result_json.is_empty() {
         job.result_json.clone_from(&task.result_data);
     }
     if matches!(task.phase, Phase::PHASE_ERROR | Phase::PHASE_DEADLINE) && job.reason.is_empty() {
-        job.reason = cut(&format!("{} failed after the last round: {}", task.task_id, task.failure_reason));
+        job.reason =
+            cut(&format!("{} failed after the last round: {}", task.task_id, task.failure_reason));
     }
     outputs::settle(machine, &mut job_row, Some(task_row))?;
     if job_row != old {
@@ -219,10 +251,16 @@ fn trainer_ended_late(machine: &mut Machine<'_>, task_row: &TaskRow, mut job_row
 }
 
 /// Fails the job if the init task ended without an error and without a model, because the script
-/// makes none. If the other trainers can't give the missing contributions, it pauses the job, or fails
-/// one that has trained nothing. Otherwise they take over: the shards, and the first model too.
-fn trainer_ended(machine: &mut Machine<'_>, task_row: &TaskRow, mut job_row: JobRow) -> Result<Option<JobEnd>, Fault> {
-    let (task, job) = (task_row.get_task(), job_row.get_job());
+/// makes none. If the other trainers can't give the missing contributions, it pauses the job, or
+/// fails one that has trained nothing. Otherwise they take over: the shards, and the first model
+/// too.
+fn trainer_ended(
+    machine: &mut Machine<'_>,
+    task_row: &TaskRow,
+    mut job_row: JobRow,
+) -> Result<Option<JobEnd>, Fault> {
+    let task = task_row.get_task();
+    let job = job_row.get_job();
     let completed = task.status == TaskStatus::COMPLETED;
     if job.phase == JobPhase::JOB_COMPLETED {
         return trainer_ended_late(machine, task_row, job_row).map(|()| None);
@@ -230,26 +268,39 @@ fn trainer_ended(machine: &mut Machine<'_>, task_row: &TaskRow, mut job_row: Job
     if is_over(job.phase) {
         return Ok(None);
     }
-    let (id, rounds) = (&task.task_id, job.get_spec().get_train().rounds);
-    let ended = if completed { "ended without error".to_owned() } else { format!("failed: {}", task.failure_reason) };
-    let reason = if !job.has_model && job_row.init_task == *id && (completed || job_row.open_tasks == 0) {
-        format!("{id}, which was to make model 0, {ended}")
-    } else if job_row.open_tasks == 0 && !has_all_contributions(machine, &job_row)? {
-        format!("no trainer is left after {} of {rounds} rounds; the last, {id}, {ended}", job.rounds_committed)
-    } else if job.phase != JobPhase::JOB_PAUSED
-        && lacks_sites(machine, &job_row)?
-        && !has_all_contributions(machine, &job_row)?
-    {
-        format!("too few sites are left after {} of {rounds} rounds; {id} {ended}", job.rounds_committed)
+    let id = &task.task_id;
+    let rounds = job.get_spec().get_train().rounds;
+    let ended = if completed {
+        "ended without error".to_owned()
     } else {
-        return Ok(None);
+        format!("failed: {}", task.failure_reason)
     };
+    let reason =
+        if !job.has_model && job_row.init_task == *id && (completed || job_row.open_tasks == 0) {
+            format!("{id}, which was to make model 0, {ended}")
+        } else if job_row.open_tasks == 0 && !has_all_contributions(machine, &job_row)? {
+            format!(
+                "no trainer is left after {} of {rounds} rounds; the last, {id}, {ended}",
+                job.rounds_committed
+            )
+        } else if job.phase != JobPhase::JOB_PAUSED
+            && lacks_sites(machine, &job_row)?
+            && !has_all_contributions(machine, &job_row)?
+        {
+            format!(
+                "too few sites are left after {} of {rounds} rounds; {id} {ended}",
+                job.rounds_committed
+            )
+        } else {
+            return Ok(None);
+        };
     let was_stopped = matches!(task.phase, Phase::PHASE_CANCELLED | Phase::PHASE_DEADLINE);
     // A pipeline or sweep would wait for a paused job without a word.
     if job.rounds_committed == 0 || was_stopped || job_row.parent_sequence != 0 {
         return Ok(Some(JobEnd::Failed(reason)));
     }
-    (job_row.mut_job().phase, job_row.mut_job().reason) = (JobPhase::JOB_PAUSED, cut(&reason));
+    job_row.mut_job().phase = JobPhase::JOB_PAUSED;
+    job_row.mut_job().reason = cut(&reason);
     JobTable::put(machine, job_row);
     Ok(None)
 }

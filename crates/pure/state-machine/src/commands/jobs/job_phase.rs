@@ -15,7 +15,10 @@ pub(crate) enum JobEnd {
 /// Whether the phase is final.
 pub(crate) fn is_over(phase: JobPhase) -> bool {
     match phase {
-        JobPhase::JOB_COMPLETED | JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED | JobPhase::JOB_REJECTED => true,
+        JobPhase::JOB_COMPLETED
+        | JobPhase::JOB_FAILED
+        | JobPhase::JOB_CANCELLED
+        | JobPhase::JOB_REJECTED => true,
         JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED => false,
     }
 }

@@ -22,7 +22,7 @@ use crate::limits::{DAG_TASKS_MAX, NOTE_BYTES_MAX, ROUNDS_MAX, SHARDS_MAX, TRAIN
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, refuse};
-use crate::text::{check_bytes, check_spec};
+use crate::text_limits::{check_bytes, check_spec};
 
 /// `task_data` of a train job, as users submit it.
 #[derive(Deserialize)]
@@ -51,7 +51,8 @@ struct TrainerData<'a> {
     parameters: Option<Value>,
 }
 
-/// Checks a spec except its name, and returns it with the digest of its bundle and the full names of its inputs.
+/// Checks a spec except its name, and returns it with the digest of its bundle and the full names
+/// of its inputs.
 pub(crate) fn checked(machine: &Machine<'_>, spec: &JobSpec) -> Result<JobSpec, Fault> {
     check_bytes("spec.task_data", spec.task_data.len(), TASK_DATA_BYTES_MAX)?;
     check_spec("spec.task", spec.get_task())?;
@@ -63,7 +64,10 @@ pub(crate) fn checked(machine: &Machine<'_>, spec: &JobSpec) -> Result<JobSpec, 
     groups::check_job_spec(machine, &spec)?;
     fill_bundle_digest(machine, &mut spec)?;
     if spec.field_type == TRAIN {
-        let train = spec.train.as_ref().ok_or_else(|| invalid("spec.train", "is missing for a job of type train"))?;
+        let train = spec
+            .train
+            .as_ref()
+            .ok_or_else(|| invalid("spec.train", "is missing for a job of type train"))?;
         check_train(machine, train)?;
         trainer_data(&spec)?;
     } else if spec.field_type != DAG && !TASK_TYPES.contains(&spec.field_type.as_str()) {
@@ -86,13 +90,17 @@ pub(crate) fn checked(machine: &Machine<'_>, spec: &JobSpec) -> Result<JobSpec, 
 /// Checks which tasks the job consists of.
 fn check_shape(machine: &Machine<'_>, spec: &JobSpec) -> Result<(), Fault> {
     let only_for = |field: &str, kind: &str| {
-        Err(invalid(field, format!("is only for jobs of type {kind}, this one is {}", spec.field_type)))
+        Err(invalid(
+            field,
+            format!("is only for jobs of type {kind}, this one is {}", spec.field_type),
+        ))
     };
     let is_array = arrays::is_array(spec);
     if spec.gang.is_some() && (is_array || dag::is_graph(spec)) {
         return Err(invalid(
             "spec.gang",
-            "cannot be combined with an array, a sweep or a dag: the members of a gang are equal tasks",
+            "cannot be combined with an array, a sweep or a dag: the members of a gang are \
+             equal tasks",
         ));
     }
     if spec.field_type != DAG && !spec.dag.is_empty() {
@@ -104,7 +112,10 @@ fn check_shape(machine: &Machine<'_>, spec: &JobSpec) -> Result<(), Fault> {
     if dag::is_graph(spec) {
         dag::check_task_defaults(spec.get_task())?;
         dag::order(&spec.dag)?;
-        return check_ids_unused(machine, spec.dag.iter().map(|task| dag::task_id(spec, &task.name)));
+        return check_ids_unused(
+            machine,
+            spec.dag.iter().map(|task| dag::task_id(spec, &task.name)),
+        );
     }
     if is_array {
         dag::check_task_defaults(spec.get_task())?;
@@ -120,21 +131,34 @@ fn check_shape(machine: &Machine<'_>, spec: &JobSpec) -> Result<(), Fault> {
 fn check_trainings(machine: &Machine<'_>, spec: &JobSpec) -> Result<(), Fault> {
     let last_element = arrays::element_count(spec).saturating_sub(1).to_string();
     let own = (&last_element, &spec.field_type, spec.get_array().train.as_ref(), &spec.task_data);
-    let steps = spec.dag.iter().map(|it| (&it.name, &it.field_type, it.train.as_ref(), &it.task_data));
+    let steps =
+        spec.dag.iter().map(|it| (&it.name, &it.field_type, it.train.as_ref(), &it.task_data));
     let mut trainers = 0;
     for (name, task_type, train, task_data) in steps.chain([own]) {
-        let field = if spec.dag.is_empty() { "spec.array.train".to_owned() } else { format!("spec.dag.{name}.train") };
+        let field = if spec.dag.is_empty() {
+            "spec.array.train".to_owned()
+        } else {
+            format!("spec.dag.{name}.train")
+        };
         if train.is_some() != (task_type == TRAINING) {
-            return Err(invalid(&field, format!("must be set if the type is {TRAINING}, and only then")));
+            return Err(invalid(
+                &field,
+                format!("must be set if the type is {TRAINING}, and only then"),
+            ));
         }
         let Some(train) = train else { continue };
-        check_bytes("the name of a training, JOB/TASK", dag::task_id(spec, name).len(), JOB_NAME_BYTES_MAX)?;
+        check_bytes(
+            "the name of a training, JOB/TASK",
+            dag::task_id(spec, name).len(),
+            JOB_NAME_BYTES_MAX,
+        )?;
         check_train(machine, train)?;
         trainer_data(&JobSpec { task_data: task_data.clone(), ..JobSpec::default() })?;
         Origin::check_for_later(machine, train)?;
         groups::check_artifact(machine, group_of(machine.principal), &train.initial_model)?;
         // The states of an origin cost about as much as trainers.
-        trainers += train.trainers.max(if train.origin.is_empty() { 0 } else { train.shards }) as usize;
+        trainers +=
+            train.trainers.max(if train.origin.is_empty() { 0 } else { train.shards }) as usize;
     }
     if trainers > DAG_TASKS_MAX {
         return Err(invalid(
@@ -145,7 +169,10 @@ fn check_trainings(machine: &Machine<'_>, spec: &JobSpec) -> Result<(), Fault> {
     Ok(())
 }
 
-pub(crate) fn check_ids_unused(machine: &Machine<'_>, ids: impl Iterator<Item = String>) -> Result<(), Fault> {
+pub(crate) fn check_ids_unused(
+    machine: &Machine<'_>,
+    ids: impl Iterator<Item = String>,
+) -> Result<(), Fault> {
     for id in ids {
         if read::task_by_id(&machine.rows, &id)?.is_some() {
             return Err(refuse(
@@ -166,7 +193,10 @@ pub(super) fn fill_bundle_digest(machine: &Machine<'_>, spec: &mut JobSpec) -> R
     if spec.bundle_digest.is_empty() {
         spec.bundle_digest = row.digest;
     } else if spec.bundle_digest != row.digest {
-        return Err(invalid("spec.bundle_digest", format!("does not match artifact {bundle}; leave it out")));
+        return Err(invalid(
+            "spec.bundle_digest",
+            format!("does not match artifact {bundle}; leave it out"),
+        ));
     }
     Ok(())
 }
@@ -185,19 +215,26 @@ fn check_train(machine: &Machine<'_>, train: &TrainSpec) -> Result<(), Fault> {
     ];
     for (name, value, most) in numbers {
         if value == 0 || value > most {
-            return Err(invalid(&format!("spec.train.{name}"), format!("must be 1 to {most}, is {value}")));
+            return Err(invalid(
+                &format!("spec.train.{name}"),
+                format!("must be 1 to {most}, is {value}"),
+            ));
         }
     }
     check_rounds(train.rounds)?;
     if train.quorum > train.shards {
-        let why = format!("must be 0 (all shards) or at most {}, is {}", train.shards, train.quorum);
+        let why =
+            format!("must be 0 (all shards) or at most {}, is {}", train.shards, train.quorum);
         return Err(invalid("spec.train.quorum", why));
     }
     if !(0.0..=1.0).contains(&train.verify) {
         return Err(invalid("spec.train.verify", format!("must be 0 to 1, is {}", train.verify)));
     }
     if !(0.0..1.0).contains(&train.tolerance) {
-        return Err(invalid("spec.train.tolerance", format!("must be 0 to below 1, is {}", train.tolerance)));
+        return Err(invalid(
+            "spec.train.tolerance",
+            format!("must be 0 to below 1, is {}", train.tolerance),
+        ));
     }
     check_bytes("spec.train.origin", train.origin.len(), ID_BYTES_MAX)?;
     if !train.origin.is_empty() && !train.initial_model.is_empty() {
@@ -222,7 +259,10 @@ fn check_train(machine: &Machine<'_>, train: &TrainSpec) -> Result<(), Fault> {
 /// Returns the task data of the job's trainers.
 pub(crate) fn trainer_data(spec: &JobSpec) -> Result<Vec<u8>, Fault> {
     let data: TrainData = serde_json::from_slice(&spec.task_data).map_err(|cause| {
-        invalid("spec.task_data", format!("must be JSON like {{\"script\":\"a.py\",\"args\":[]}}: {cause}"))
+        invalid(
+            "spec.task_data",
+            format!("must be JSON like {{\"script\":\"a.py\",\"args\":[]}}: {cause}"),
+        )
     })?;
     if data.script.is_empty() {
         return Err(invalid("spec.task_data", "script must not be empty"));

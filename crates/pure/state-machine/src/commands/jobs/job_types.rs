@@ -20,7 +20,10 @@ pub(crate) const TASK_TYPES: [&str; 6] = [COMMAND, PYTHON, "matmul", EVAL, TORCH
 
 pub(crate) fn check_task_type(field: &str, task_type: &str) -> Result<(), Fault> {
     if !TASK_TYPES.contains(&task_type) {
-        return Err(invalid(field, format!("must be one of {}, is \"{task_type}\"", TASK_TYPES.join(", "))));
+        return Err(invalid(
+            field,
+            format!("must be one of {}, is \"{task_type}\"", TASK_TYPES.join(", ")),
+        ));
     }
     Ok(())
 }

@@ -24,7 +24,7 @@ use crate::machine::Machine;
 use crate::read;
 use crate::reply::{in_use, invalid, precondition};
 use crate::rows::{Rows as _, RowsError, Table};
-use crate::tables::{self, ArtifactUsers, JobTable, TaskTable, User};
+use crate::tables::{self, ArtifactReferences, JobTable, Reference, TaskTable};
 
 /// Deletes a job by its name, as a user asked.
 pub(crate) fn remove_job(machine: &mut Machine<'_>, command: &RemoveJob) -> Handled {
@@ -35,7 +35,10 @@ pub(crate) fn remove_job(machine: &mut Machine<'_>, command: &RemoveJob) -> Hand
         return Err(precondition(why));
     }
     if row.open_tasks > 0 {
-        let why = format!("{} tasks of job {} are still stopping; try again in a moment", row.open_tasks, job.job_id);
+        let why = format!(
+            "{} tasks of job {} are still stopping; try again in a moment",
+            row.open_tasks, job.job_id
+        );
         return Err(precondition(why));
     }
     if let Some(user) = find_model_user(machine, &row)? {
@@ -52,20 +55,27 @@ fn find_model_user(machine: &Machine<'_>, row: &JobRow) -> Result<Option<String>
     if row.deleting {
         return Ok(None);
     }
-    ArtifactUsers::find_live(&machine.rows, ArtifactUsers::models_of(row.sequence))
+    ArtifactReferences::find_live(&machine.rows, ArtifactReferences::models_of(row.sequence))
 }
 
 /// Deletes the jobs and tasks that the leader names, as far as one command may. Those that don't
-/// exist or haven't ended are passed over. The reply has the number of jobs and tasks that are gone.
+/// exist or haven't ended are passed over. The reply has the number of jobs and tasks that are
+/// gone.
 pub(crate) fn delete_ended(machine: &mut Machine<'_>, command: &DeleteEnded) -> Handled {
     let count = command.job_sequences.len() + command.task_sequences.len();
     if count == 0 || count > ENDED_PER_COMMAND_MAX {
-        return Err(invalid("job_sequences", format!("must be 1 to {ENDED_PER_COMMAND_MAX} with tasks, is {count}")));
+        return Err(invalid(
+            "job_sequences",
+            format!("must be 1 to {ENDED_PER_COMMAND_MAX} with tasks, is {count}"),
+        ));
     }
-    let (mut left, mut gone) = (ROWS_REMOVED_PER_COMMAND, 0);
+    let mut left = ROWS_REMOVED_PER_COMMAND;
+    let mut gone = 0;
     for sequence in &command.job_sequences {
         let Some(row) = read::job(&machine.rows, *sequence)? else { continue };
-        let ran_again = !row.deleting && command.ended_by_ms != 0 && row.retained_since_ms > command.ended_by_ms;
+        let ran_again = !row.deleting
+            && command.ended_by_ms != 0
+            && row.retained_since_ms > command.ended_by_ms;
         if left > 0 && is_over(row.get_job().phase) && row.open_tasks == 0 && !ran_again {
             if find_model_user(machine, &row)?.is_some() {
                 // Otherwise the leader would propose it again at once.
@@ -80,7 +90,7 @@ pub(crate) fn delete_ended(machine: &mut Machine<'_>, command: &DeleteEnded) -> 
         let Some(row) = read::task(&machine.rows, *sequence)? else { continue };
         if left > 0 && row.job_sequence == 0 && tables::is_over(row.get_task()) {
             left -= 1;
-            gone += u64::from(remove_task(machine, &row, User::Task(*sequence), &mut left)?);
+            gone += u64::from(remove_task(machine, &row, Reference::Task(*sequence), &mut left)?);
         }
     }
     Ok(CommandReply { number: gone, ..machine.ok() })
@@ -91,7 +101,12 @@ pub(crate) fn delete_ended(machine: &mut Machine<'_>, command: &DeleteEnded) -> 
 ///
 /// Its outputs may need several commands. The task stays until the last one, so no new task can
 /// take its id and lose its own outputs.
-fn remove_task(machine: &mut Machine<'_>, row: &TaskRow, user: User<'_>, left: &mut usize) -> Result<bool, Fault> {
+fn remove_task(
+    machine: &mut Machine<'_>,
+    row: &TaskRow,
+    user: Reference<'_>,
+    left: &mut usize,
+) -> Result<bool, Fault> {
     // The job that it stands for stays only if it runs again, or if its model is needed.
     if let Some(job) = stand_ins::job_of(machine, row)?
         && is_over(job.get_job().phase)
@@ -114,7 +129,11 @@ fn remove_task(machine: &mut Machine<'_>, row: &TaskRow, user: User<'_>, left: &
 }
 
 /// Deletes `left` rows of a job. Returns whether the job is gone.
-fn remove_part(machine: &mut Machine<'_>, mut row: JobRow, left: &mut usize) -> Result<bool, Fault> {
+fn remove_part(
+    machine: &mut Machine<'_>,
+    mut row: JobRow,
+    left: &mut usize,
+) -> Result<bool, Fault> {
     let sequence = row.sequence;
     row.deleting = true;
     let has_no_rounds = kept_rounds::remove(machine, &mut row, left)?;
@@ -133,9 +152,9 @@ fn remove_part(machine: &mut Machine<'_>, mut row: JobRow, left: &mut usize) -> 
         return Ok(false);
     }
     for artifact in artifact_use::named_by_job(row.get_job().get_spec()) {
-        artifact_use::end(machine, artifact, User::Job(sequence))?;
+        artifact_use::end(machine, artifact, Reference::Job(sequence))?;
     }
-    artifact_use::end_inputs(machine, &row.inputs, User::Job(sequence))?;
+    artifact_use::end_inputs(machine, &row.inputs, Reference::Job(sequence))?;
     JobTable::delete(machine, &row)?;
     Ok(true)
 }
@@ -149,9 +168,15 @@ fn remove_part(machine: &mut Machine<'_>, mut row: JobRow, left: &mut usize) -> 
 /// So a command that stops early stores a cursor, and the next one continues there.
 ///
 /// Subtracts the rows that it reads from `left`. Returns false if another command may find more.
-fn remove_outputs(machine: &mut Machine<'_>, row: &TaskRow, left: &mut usize) -> Result<bool, Fault> {
-    let (task_id, group) = (&row.get_task().task_id, group_of(&row.get_task().principal));
-    let cursor = machine.rows.get(Table::RemovalCursor, &keys::number(row.sequence))?.unwrap_or_default();
+fn remove_outputs(
+    machine: &mut Machine<'_>,
+    row: &TaskRow,
+    left: &mut usize,
+) -> Result<bool, Fault> {
+    let task_id = &row.get_task().task_id;
+    let group = group_of(&row.get_task().principal);
+    let cursor =
+        machine.rows.get(Table::RemovalCursor, &keys::number(row.sequence))?.unwrap_or_default();
     remove_output(machine, task_id, group)?;
     // In the order of the tables' numbers.
     let prefixes = [
@@ -174,7 +199,9 @@ fn remove_outputs(machine: &mut Machine<'_>, row: &TaskRow, left: &mut usize) ->
         for key in found {
             let slashes = key[prefix.len()..].iter().filter(|byte| **byte == b'/').count();
             match (table, slashes) {
-                (Table::ArtifactByName, 1) => remove_output(machine, &String::from_utf8_lossy(&key), group)?,
+                (Table::ArtifactByName, 1) => {
+                    remove_output(machine, &String::from_utf8_lossy(&key), group)?
+                }
                 (Table::Kv, 0) => writes::delete_if_present(machine, &key)?,
                 _ => {}
             }
@@ -194,10 +221,14 @@ fn remove_outputs(machine: &mut Machine<'_>, row: &TaskRow, left: &mut usize) ->
 /// Deletes the name if a task of `group` has stored an output or a checkpoint under it.
 fn remove_output(machine: &mut Machine<'_>, name: &str, group: &str) -> Result<(), Fault> {
     let Some(mut row) = read::artifact_by_name(&machine.rows, name)? else { return Ok(()) };
-    if row.name != name || group_of(&row.principal) != group || ![OUTPUT_KIND, CHECKPOINT_KIND].contains(&&*row.kind) {
+    if row.name != name
+        || group_of(&row.principal) != group
+        || ![OUTPUT_KIND, CHECKPOINT_KIND].contains(&&*row.kind)
+    {
         return Ok(());
     }
-    let (own, others): (Vec<_>, Vec<_>) = row.take_names().into_iter().partition(|it| it.name == name);
+    let (own, others): (Vec<_>, Vec<_>) =
+        row.take_names().into_iter().partition(|it| it.name == name);
     for version in own {
         names::drop_version(machine, name, version.version, false)?;
     }
@@ -206,7 +237,8 @@ fn remove_output(machine: &mut Machine<'_>, name: &str, group: &str) -> Result<(
     artifact_deletion::release(machine, row)
 }
 
-/// Returns the keys of a job's rows from `from` on, at most `left` of them, and whether that is all.
+/// Returns the keys of a job's rows from `from` on, at most `left` of them, and whether that is
+/// all.
 fn keys_of_job(
     machine: &Machine<'_>,
     table: Table,
@@ -214,19 +246,30 @@ fn keys_of_job(
     job_sequence: u64,
     left: &mut usize,
 ) -> Result<(Vec<Vec<u8>>, bool), RowsError> {
-    let (mut found, mut all) = (Vec::new(), true);
-    machine.rows.scan(table, &from, &keys::after_prefix(&keys::number(job_sequence)), &mut |key, _| {
-        all = found.len() < *left;
-        if all {
-            found.push(key.to_vec());
-        }
-        all
-    })?;
+    let mut found = Vec::new();
+    let mut all = true;
+    machine.rows.scan(
+        table,
+        &from,
+        &keys::after_prefix(&keys::number(job_sequence)),
+        &mut |key, _| {
+            all = found.len() < *left;
+            if all {
+                found.push(key.to_vec());
+            }
+            all
+        },
+    )?;
     *left -= found.len();
     Ok((found, all))
 }
 
-fn remove_rows(machine: &mut Machine<'_>, table: Table, job_sequence: u64, left: &mut usize) -> Result<bool, Fault> {
+fn remove_rows(
+    machine: &mut Machine<'_>,
+    table: Table,
+    job_sequence: u64,
+    left: &mut usize,
+) -> Result<bool, Fault> {
     let (found, all) = keys_of_job(machine, table, keys::number(job_sequence), job_sequence, left)?;
     for key in found {
         machine.delete(table, key);
@@ -235,11 +278,17 @@ fn remove_rows(machine: &mut Machine<'_>, table: Table, job_sequence: u64, left:
 }
 
 /// Artifacts with a name, and those that other jobs use, stay without their job.
-fn remove_artifacts(machine: &mut Machine<'_>, job_sequence: u64, left: &mut usize) -> Result<bool, Fault> {
+fn remove_artifacts(
+    machine: &mut Machine<'_>,
+    job_sequence: u64,
+    left: &mut usize,
+) -> Result<bool, Fault> {
     let from = keys::number(job_sequence);
     let (found, all) = keys_of_job(machine, Table::ArtifactByJob, from, job_sequence, left)?;
     for key in found {
-        let Some(mut row) = read::artifact(&machine.rows, keys::last_number(&key).unwrap_or_default())? else {
+        let Some(mut row) =
+            read::artifact(&machine.rows, keys::last_number(&key).unwrap_or_default())?
+        else {
             // A refusal would stop the deletion of all other jobs.
             machine.delete(Table::ArtifactByJob, key);
             continue;
@@ -253,7 +302,11 @@ fn remove_artifacts(machine: &mut Machine<'_>, job_sequence: u64, left: &mut usi
 
 /// Tasks are deleted in their order. The job's row says how far, so that no command reads the
 /// deleted ones again.
-fn remove_tasks(machine: &mut Machine<'_>, row: &mut JobRow, left: &mut usize) -> Result<bool, Fault> {
+fn remove_tasks(
+    machine: &mut Machine<'_>,
+    row: &mut JobRow,
+    left: &mut usize,
+) -> Result<bool, Fault> {
     let from = keys::pair(row.sequence, row.tasks_deleted_to + 1);
     let (found, all) = keys_of_job(machine, Table::TaskByJob, from, row.sequence, &mut { *left })?;
     for sequence in found.iter().filter_map(|key| keys::last_number(key)) {
@@ -262,7 +315,7 @@ fn remove_tasks(machine: &mut Machine<'_>, row: &mut JobRow, left: &mut usize) -
         *left = rest;
         let task = read::task(&machine.rows, sequence)?
             .ok_or_else(|| RowsError(format!("task {sequence} is in the index of jobs only")))?;
-        if !remove_task(machine, &task, User::Job(row.sequence), left)? {
+        if !remove_task(machine, &task, Reference::Job(row.sequence), left)? {
             return Ok(false);
         }
         row.tasks_deleted_to = sequence;

@@ -5,7 +5,9 @@
 
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::limits::TASK_DATA_BYTES_MAX;
-use raftgrid_proto::v1::{CommandReply, JobChanges, JobPhase, JobRow, JobSpec, ResumeJob, TaskRow, TaskStatus};
+use raftgrid_proto::v1::{
+    CommandReply, JobChanges, JobPhase, JobRow, JobSpec, ResumeJob, TaskRow, TaskStatus,
+};
 
 use super::job_phase::{is_over, phase_name};
 use super::job_spec::{fill_bundle_digest, trainer_data};
@@ -25,12 +27,13 @@ use crate::machine::Machine;
 use crate::read;
 use crate::reply::{in_use, invalid, precondition};
 use crate::rows::Table;
-use crate::tables::{self, ArtifactUsers, JobTable, TaskTable, User};
-use crate::text::{check_bytes, check_spec};
+use crate::tables::{self, ArtifactReferences, JobTable, Reference, TaskTable};
+use crate::text_limits::{check_bytes, check_spec};
 
 pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled {
     let mut row = lookup::job(machine, &command.job_id)?;
-    let (changes, old) = (command.get_changes(), row.get_job().clone());
+    let changes = command.get_changes();
+    let old = row.get_job().clone();
     if changes.from_round > 0 {
         return rewind(machine, &row, changes);
     }
@@ -38,7 +41,8 @@ pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled 
     if matches!(old.phase, JobPhase::JOB_INIT | JobPhase::JOB_RUNNING) && !has_changes {
         return Ok(CommandReply { id: old.job_id, ..machine.existing(old.revision) });
     }
-    let (trains, has_ended) = (old.get_spec().field_type == TRAIN, is_over(old.phase));
+    let trains = old.get_spec().field_type == TRAIN;
+    let has_ended = is_over(old.phase);
     if has_ended || has_changes {
         check_may_restart(&row)?;
         change_spec(machine, &mut row, changes)?;
@@ -46,19 +50,27 @@ pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled 
     let job = row.mut_job();
     let rounds = job.get_spec().get_train().rounds;
     if trains && rounds <= old.rounds_committed.max(old.first_round) {
-        let why = format!("job {} has trained {} rounds; resume it with more", old.job_id, old.rounds_committed);
+        let why = format!(
+            "job {} has trained {} rounds; resume it with more",
+            old.job_id, old.rounds_committed
+        );
         return Err(precondition(why));
     }
     job.phase = if trains && !job.has_model { JobPhase::JOB_INIT } else { JobPhase::JOB_RUNNING };
-    (job.finished_at_ms, job.stopped) = (0, false);
+    job.finished_at_ms = 0;
+    job.stopped = false;
     job.reason.clear();
     job.result_json.clear();
     if has_ended {
-        (row.failed_tasks, row.first_failure) = (0, String::new());
+        row.failed_tasks = 0;
+        row.first_failure = String::new();
     }
     if trains && (has_ended || has_changes) {
-        let event =
-            format!("{} after {} rounds, and resumed", phase_name(old.phase).to_lowercase(), old.rounds_committed);
+        let event = format!(
+            "{} after {} rounds, and resumed",
+            phase_name(old.phase).to_lowercase(),
+            old.rounds_committed
+        );
         lineage::add(row.mut_job(), event, old.get_spec());
     }
     let row = JobTable::put_and_count(machine, row)?;
@@ -77,11 +89,19 @@ pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled 
 /// Refuses a job whose tasks can't all be replaced now.
 fn check_may_restart(row: &JobRow) -> Result<(), Fault> {
     let job = row.get_job();
-    let (id, phase, spec) = (&job.job_id, phase_name(job.phase), job.get_spec());
+    let id = &job.job_id;
+    let phase = phase_name(job.phase);
+    let spec = job.get_spec();
     let why = if row.has_trainings && !dag::is_graph(spec) {
-        format!("job {id} is a sweep; resume each of its trainings, such as {id}/0, or retry the failed ones")
+        format!(
+            "job {id} is a sweep; resume each of its trainings, such as {id}/0, or retry the \
+             failed ones"
+        )
     } else if spec.field_type != TRAIN && !dag::is_graph(spec) {
-        format!("job {id} is {phase}, and only trainings and pipelines can begin in the middle; run it again")
+        format!(
+            "job {id} is {phase}, and only trainings and pipelines can begin in the middle; run \
+             it again"
+        )
     } else if dag::is_graph(spec) && job.phase == JobPhase::JOB_COMPLETED {
         format!("job {id} is {phase}, so it has no failed step")
     } else if !is_over(job.phase) && (row.open_tasks > 0 || dag::is_graph(spec)) {
@@ -95,7 +115,11 @@ fn check_may_restart(row: &JobRow) -> Result<(), Fault> {
 }
 
 /// Applies the changes to the job's spec. The caller writes the row.
-fn change_spec(machine: &mut Machine<'_>, row: &mut JobRow, changes: &JobChanges) -> Result<(), Fault> {
+fn change_spec(
+    machine: &mut Machine<'_>,
+    row: &mut JobRow,
+    changes: &JobChanges,
+) -> Result<(), Fault> {
     let old = row.get_job().get_spec();
     let mut spec = old.clone();
     check_bytes("changes.task_data", changes.task_data.len(), TASK_DATA_BYTES_MAX)?;
@@ -122,11 +146,16 @@ fn change_spec(machine: &mut Machine<'_>, row: &mut JobRow, changes: &JobChanges
     } else if changes.rounds > 0 || !changes.task_data.is_empty() || !changes.platform.is_empty() {
         return Err(invalid("changes", "a pipeline can get only new code"));
     }
-    let (group, user) = (group_of(&row.get_job().principal), User::Job(row.sequence));
+    let group = group_of(&row.get_job().principal);
+    let user = Reference::Job(row.sequence);
     groups::check_task_spec(machine, group, &spec.field_type, &spec.task_data, spec.get_task())?;
     artifact_use::begin(machine, &spec.get_task().bundle_artifact, user)?;
-    if spec.task_data != old.task_data || spec.get_task() != old.get_task() || !changes.platform.is_empty() {
-        let inputs = artifact_use::begin_inputs(machine, &artifact_use::inputs_of_job(&spec), user)?;
+    if spec.task_data != old.task_data
+        || spec.get_task() != old.get_task()
+        || !changes.platform.is_empty()
+    {
+        let inputs =
+            artifact_use::begin_inputs(machine, &artifact_use::inputs_of_job(&spec), user)?;
         row.inputs.extend(inputs);
         row.inputs.sort_unstable();
         row.inputs.dedup();
@@ -138,16 +167,23 @@ fn change_spec(machine: &mut Machine<'_>, row: &mut JobRow, changes: &JobChanges
     Ok(())
 }
 
-/// Replaces a job by a new one with its name and its tasks, which begins at a kept round. So nothing
-/// of the later rounds is left in any cache. The leader deletes their rows, like those of any job.
+/// Replaces a job by a new one with its name and its tasks, which begins at a kept round. So
+/// nothing of the later rounds is left in any cache. The leader deletes their rows, like those of
+/// any job.
 fn rewind(machine: &mut Machine<'_>, old: &JobRow, changes: &JobChanges) -> Handled {
-    let (job, mut changed) = (old.get_job(), old.clone());
+    let job = old.get_job();
+    let mut changed = old.clone();
     check_may_restart(old)?;
     change_spec(machine, &mut changed, changes)?;
     let mut origin = Origin::of_own_past(machine, &changed, changes.from_round)?;
     origin.job_row.mut_job().set_spec(job.get_spec().clone());
-    if let Some(user) = ArtifactUsers::find_live(&machine.rows, ArtifactUsers::models_of(old.sequence))? {
-        return Err(in_use(user.clone(), format!("{user} needs a model of job {}; cancel it first", job.job_id)));
+    if let Some(user) =
+        ArtifactReferences::find_live(&machine.rows, ArtifactReferences::models_of(old.sequence))?
+    {
+        return Err(in_use(
+            user.clone(),
+            format!("{user} needs a model of job {}; cancel it first", job.job_id),
+        ));
     }
     let spec = changed.get_job().get_spec().clone();
     JobTable::put_and_count(machine, changed)?;
@@ -156,11 +192,19 @@ fn rewind(machine: &mut Machine<'_>, old: &JobRow, changes: &JobChanges) -> Hand
     }
     let mut replaced = JobTable::get(machine, old.sequence)?;
     // No user can choose this name.
-    (replaced.mut_job().job_id, replaced.deleting) = (format!("{}#{}", job.job_id, old.sequence), true);
-    machine.put_bytes(Table::JobById, replaced.get_job().job_id.clone().into_bytes(), keys::number(old.sequence));
+    replaced.mut_job().job_id = format!("{}#{}", job.job_id, old.sequence);
+    replaced.deleting = true;
+    machine.put_bytes(
+        Table::JobById,
+        replaced.get_job().job_id.clone().into_bytes(),
+        keys::number(old.sequence),
+    );
     JobTable::put(machine, JobRow { parent_sequence: 0, ..replaced });
-    let mut new = submission::make_job(machine, &spec, (&job.principal, old.parent_sequence), Some(&origin))?;
-    old.pinned_inputs.iter().for_each(|pinned| pinned_inputs::add(machine, &mut new, pinned.clone()));
+    let mut new =
+        submission::make_job(machine, &spec, (&job.principal, old.parent_sequence), Some(&origin))?;
+    old.pinned_inputs
+        .iter()
+        .for_each(|pinned| pinned_inputs::add(machine, &mut new, pinned.clone()));
     new.mut_job().pins = job.pins.clone();
     let new = JobTable::put(machine, new);
     if !spec.get_train().initial_model.is_empty() {
@@ -174,21 +218,33 @@ fn rewind(machine: &mut Machine<'_>, old: &JobRow, changes: &JobChanges) -> Hand
         TaskTable::delete(machine, &task)?;
         restart(machine, &spec, "", TaskRow { job_sequence: new.sequence, ..task })?;
     }
-    artifact_use::end(machine, &job.get_spec().get_task().bundle_artifact, User::Job(old.sequence))?;
+    artifact_use::end(
+        machine,
+        &job.get_spec().get_task().bundle_artifact,
+        Reference::Job(old.sequence),
+    )?;
     Ok(CommandReply { id: job.job_id.clone(), ..machine.ok() })
 }
 
 fn check_is_resolved(machine: &Machine<'_>, row: &TaskRow) -> Result<(), Fault> {
     let is_stopping = |job: JobRow| is_over(job.get_job().phase) && job.open_tasks > 0;
-    if dependents::are_unresolved(machine, row.sequence)? || stand_ins::job_of(machine, row)?.is_some_and(is_stopping) {
+    if dependents::are_unresolved(machine, row.sequence)?
+        || stand_ins::job_of(machine, row)?.is_some_and(is_stopping)
+    {
         let job_id = &row.get_task().job_id;
-        return Err(precondition(format!("tasks of job {job_id} are still stopping; try again in a moment")));
+        return Err(precondition(format!(
+            "tasks of job {job_id} are still stopping; try again in a moment"
+        )));
     }
     Ok(())
 }
 
 /// Replaces the trainers that have ended, or the steps of a pipeline that have failed.
-fn restart_tasks(machine: &mut Machine<'_>, job_row: &JobRow, old_bundle: &str) -> Result<(), Fault> {
+fn restart_tasks(
+    machine: &mut Machine<'_>,
+    job_row: &JobRow,
+    old_bundle: &str,
+) -> Result<(), Fault> {
     let spec = job_row.get_job().get_spec();
     let is_due = |row: &TaskRow| match dag::is_graph(spec) {
         true => row.get_task().status == TaskStatus::FAILED && !row.unneeded,
@@ -210,13 +266,18 @@ fn restart_tasks(machine: &mut Machine<'_>, job_row: &JobRow, old_bundle: &str) 
     }
     let is_used = kept.iter().any(|row| row.get_task().get_spec().bundle_artifact == old_bundle);
     if old_bundle != spec.get_task().bundle_artifact && !is_used {
-        artifact_use::end(machine, old_bundle, User::Job(job_row.sequence))?;
+        artifact_use::end(machine, old_bundle, Reference::Job(job_row.sequence))?;
     }
     Ok(())
 }
 
 /// Creates the successor of a task that was deleted.
-fn restart(machine: &mut Machine<'_>, job: &JobSpec, old_bundle: &str, mut old: TaskRow) -> Result<(), Fault> {
+fn restart(
+    machine: &mut Machine<'_>,
+    job: &JobSpec,
+    old_bundle: &str,
+    mut old: TaskRow,
+) -> Result<(), Fault> {
     let mut task = old.take_task();
     let (mut spec, task_data) = match job.field_type == TRAIN {
         true => (sites::spec_of_trainer(job, &task.task_id), trainer_data(job)?),

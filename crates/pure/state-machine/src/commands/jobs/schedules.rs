@@ -13,8 +13,8 @@ use raftgrid_base::mutant;
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::limits::{ID_BYTES_MAX, TASK_DATA_BYTES_MAX};
 use raftgrid_proto::v1::{
-    CommandReply, DeleteSchedule, FireSchedule, JobPhase, JobSpec, Outcome, Overlap, PauseSchedule, PutSchedule,
-    Schedule, ScheduleRow, SubmitJob, SubmitTask,
+    CommandReply, DeleteSchedule, FireSchedule, JobPhase, JobSpec, Outcome, Overlap, PauseSchedule,
+    PutSchedule, Schedule, ScheduleRow, SubmitJob, SubmitTask,
 };
 
 use super::{job_end, job_phase, job_spec, submission};
@@ -22,13 +22,15 @@ use crate::commands::access::{group_quotas, groups};
 use crate::commands::artifacts::artifact_use;
 use crate::commands::tasks::{launch, lifecycle};
 use crate::error::{Fault, Handled};
-use crate::limits::{CRON_BYTES_MAX, EARLIER_RUNS_MAX, SCHEDULE_ID_BYTES_MAX, SCHEDULES_MAX, TICK_AHEAD_MS_MAX};
+use crate::limits::{
+    CRON_BYTES_MAX, EARLIER_RUNS_MAX, SCHEDULE_ID_BYTES_MAX, SCHEDULES_MAX, TICK_AHEAD_MS_MAX,
+};
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, not_found, precondition, refuse};
 use crate::rows::{Rows as _, Table};
-use crate::tables::{GroupTable, User, is_over};
-use crate::text::{check_bytes, check_name, check_spec, cut, parse_number};
+use crate::tables::{GroupTable, Reference, is_over};
+use crate::text_limits::{check_bytes, check_name, check_spec, cut, parse_number};
 
 fn get(machine: &Machine<'_>, id: &str) -> Result<ScheduleRow, Fault> {
     read::schedule(&machine.rows, id)?.ok_or_else(|| not_found("schedule", id))
@@ -53,7 +55,9 @@ fn job_of(schedule: &Schedule, suffix: &str) -> JobSpec {
 }
 
 fn run_of(schedule: &Schedule, job_suffix: &str, task_suffix: &str) -> Run {
-    let Some(task) = schedule.task.as_ref() else { return Run::Job(Box::new(job_of(schedule, job_suffix))) };
+    let Some(task) = schedule.task.as_ref() else {
+        return Run::Job(Box::new(job_of(schedule, job_suffix)));
+    };
     Run::Task(SubmitTask {
         task_id: format!("sched/{}/{task_suffix}", schedule.schedule_id),
         task_type: task.task_type.clone(),
@@ -96,11 +100,14 @@ pub(crate) fn put(machine: &mut Machine<'_>, command: &PutSchedule) -> Handled {
     let generation = machine.position.get();
     // First those of the new version, so that an artifact that both name stays.
     for artifact in artifact_use::named_by_schedule(asked) {
-        artifact_use::begin(machine, artifact, User::Schedule(id))?;
+        artifact_use::begin(machine, artifact, Reference::Schedule(id))?;
     }
     let mut named = artifact_use::inputs_of_job(asked.get_job());
-    named.extend(artifact_use::inputs_of_task(&asked.get_task().task_type, &asked.get_task().task_data));
-    let inputs = artifact_use::begin_inputs(machine, &named, User::Schedule(id))?;
+    named.extend(artifact_use::inputs_of_task(
+        &asked.get_task().task_type,
+        &asked.get_task().task_data,
+    ));
+    let inputs = artifact_use::begin_inputs(machine, &named, Reference::Schedule(id))?;
     if let Some(old) = &old {
         end_uses(machine, old, &used_artifacts(asked, &inputs))?;
     }
@@ -119,9 +126,14 @@ fn used_artifacts(schedule: &Schedule, inputs: &[u64]) -> BTreeSet<u64> {
 }
 
 /// Releases the artifacts that the old version of a schedule uses, except those in `kept`.
-fn end_uses(machine: &mut Machine<'_>, old: &ScheduleRow, kept: &BTreeSet<u64>) -> Result<(), Fault> {
-    let unused: Vec<u64> = used_artifacts(old.get_schedule(), &old.inputs).difference(kept).copied().collect();
-    artifact_use::end_inputs(machine, &unused, User::Schedule(&old.get_schedule().schedule_id))
+fn end_uses(
+    machine: &mut Machine<'_>,
+    old: &ScheduleRow,
+    kept: &BTreeSet<u64>,
+) -> Result<(), Fault> {
+    let unused: Vec<u64> =
+        used_artifacts(old.get_schedule(), &old.inputs).difference(kept).copied().collect();
+    artifact_use::end_inputs(machine, &unused, Reference::Schedule(&old.get_schedule().schedule_id))
 }
 
 fn is_full(machine: &Machine<'_>) -> Result<bool, Fault> {
@@ -147,13 +159,24 @@ fn check_run(machine: &Machine<'_>, asked: &Schedule) -> Result<(), Fault> {
             check_name("task.task_type", &task.task_type, ID_BYTES_MAX, b"/:")?;
             check_bytes("task.task_data", task.task_data.len(), TASK_DATA_BYTES_MAX)?;
             if !task.get_spec().depends_on.is_empty() {
-                return Err(invalid("task.spec.depends_on", "must be empty: a run waits only for its tick"));
+                return Err(invalid(
+                    "task.spec.depends_on",
+                    "must be empty: a run waits only for its tick",
+                ));
             }
             check_spec("task.spec", task.get_spec())?;
             let group = group_of(machine.principal);
-            groups::check_task_spec(machine, group, &task.task_type, &task.task_data, task.get_spec())
+            groups::check_task_spec(
+                machine,
+                group,
+                &task.task_type,
+                &task.task_data,
+                task.get_spec(),
+            )
         }
-        (Some(_), Some(_)) | (None, None) => Err(invalid("job", "either a job or a task must be given")),
+        (Some(_), Some(_)) | (None, None) => {
+            Err(invalid("job", "either a job or a task must be given"))
+        }
     }
 }
 
@@ -199,10 +222,16 @@ pub(crate) fn fire(machine: &mut Machine<'_>, command: &FireSchedule) -> Handled
     }
     let already = command.tick_ms <= schedule.last_tick_ms && !mutant::on("tick_again");
     if already {
-        return Ok(CommandReply { id: schedule.last_run.clone(), ..machine.existing(schedule.revision) });
+        return Ok(CommandReply {
+            id: schedule.last_run.clone(),
+            ..machine.existing(schedule.revision)
+        });
     }
     if command.tick_ms > machine.now_ms().saturating_add(TICK_AHEAD_MS_MAX) {
-        return Err(invalid("tick_ms", format!("must not be in the future, is {}", command.tick_ms)));
+        return Err(invalid(
+            "tick_ms",
+            format!("must not be in the future, is {}", command.tick_ms),
+        ));
     }
     row.mut_schedule().last_tick_ms = command.tick_ms;
     row.mut_schedule().skipped = row.get_schedule().skipped.saturating_add(command.passed);
@@ -212,18 +241,26 @@ pub(crate) fn fire(machine: &mut Machine<'_>, command: &FireSchedule) -> Handled
     let open = open_runs(machine, &row)?;
     match (row.get_schedule().overlap, open.last()) {
         (Overlap::OVERLAP_ALLOW, _) | (_, None) => {}
-        (Overlap::OVERLAP_FORBID, Some(run)) => return Ok(skip_run(machine, row, &format!("{run} was not over"))),
+        (Overlap::OVERLAP_FORBID, Some(run)) => {
+            return Ok(skip_run(machine, row, &format!("{run} was not over")));
+        }
         (Overlap::OVERLAP_REPLACE, Some(_)) => {
-            let reason = format!("schedule {} starts the run of tick {}", command.schedule_id, command.tick_ms);
+            let reason = format!(
+                "schedule {} starts the run of tick {}",
+                command.schedule_id, command.tick_ms
+            );
             open.iter().try_for_each(|run| cancel_run(machine, run, &reason))?;
         }
     }
-    let (job_suffix, task_suffix) = ((command.tick_ms / 1_000).to_string(), command.tick_ms.to_string());
+    let job_suffix = (command.tick_ms / 1_000).to_string();
+    let task_suffix = command.tick_ms.to_string();
     let run = run_of(row.get_schedule(), &job_suffix, &task_suffix);
     Ok(match start(machine, &row, run)? {
         Ok(reply) => record_run(machine, row, reply.id)?,
         // The tick is used up: the same run would be refused again.
-        Err(refusal) => skip_run(machine, row, &format!("the run was refused: {}", refusal.message)),
+        Err(refusal) => {
+            skip_run(machine, row, &format!("the run was refused: {}", refusal.message))
+        }
     })
 }
 
@@ -265,7 +302,8 @@ fn open_runs(machine: &Machine<'_>, row: &ScheduleRow) -> Result<Vec<String>, Fa
         let is_open = if run.contains('/') {
             read::task_by_id(&machine.rows, run)?.is_some_and(|row| !is_over(row.get_task()))
         } else {
-            read::job_by_id(&machine.rows, run)?.is_some_and(|row| !job_phase::is_over(row.get_job().phase))
+            read::job_by_id(&machine.rows, run)?
+                .is_some_and(|row| !job_phase::is_over(row.get_job().phase))
         };
         if is_open {
             open.push(run.clone());
@@ -287,12 +325,17 @@ fn cancel_run(machine: &mut Machine<'_>, run: &str, reason: &str) -> Result<(), 
 
 /// Submits the run as the principal that put the schedule. If it is refused, its changes are
 /// dropped, and the inner result has the refusal.
-fn start(machine: &mut Machine<'_>, row: &ScheduleRow, run: Run) -> Result<Result<CommandReply, CommandReply>, Fault> {
+fn start(
+    machine: &mut Machine<'_>,
+    row: &ScheduleRow,
+    run: Run,
+) -> Result<Result<CommandReply, CommandReply>, Fault> {
     machine.try_as(&row.get_schedule().principal, |inner| {
         group_quotas::enforce(inner, |inner| match run {
-            Run::Job(spec) => {
-                submission::submit(inner, &SubmitJob { spec: Some(*spec).into(), ..SubmitJob::default() })
-            }
+            Run::Job(spec) => submission::submit(
+                inner,
+                &SubmitJob { spec: Some(*spec).into(), ..SubmitJob::default() },
+            ),
             Run::Task(task) => launch::submit(inner, &task),
         })
     })

@@ -5,8 +5,8 @@ use protobuf::{RepeatedField, SingularPtrField};
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::limits::JOB_NAME_BYTES_MAX;
 use raftgrid_proto::v1::{
-    ArtifactRow, CancelJob, CommandReply, Condition, DagTask, Dependency, FailJob, GangMember, Job, JobPhase, JobRow,
-    JobSpec, Outcome, SubmitJob,
+    ArtifactRow, CancelJob, CommandReply, Condition, DagTask, Dependency, FailJob, GangMember, Job,
+    JobPhase, JobRow, JobSpec, Outcome, SubmitJob,
 };
 
 use super::job_end::end_job;
@@ -27,8 +27,8 @@ use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, precondition, refuse};
 use crate::rows::Table;
-use crate::tables::{JobTable, User};
-use crate::text::{check_name, cut, encode, hash_parts};
+use crate::tables::{JobTable, Reference};
+use crate::text_limits::{check_name, cut, encode, hash_parts};
 use crate::usage::{Resource, row_bytes};
 
 pub(crate) fn submit(machine: &mut Machine<'_>, command: &SubmitJob) -> Handled {
@@ -36,7 +36,10 @@ pub(crate) fn submit(machine: &mut Machine<'_>, command: &SubmitJob) -> Handled 
     check_name("spec.name", &asked.name, JOB_NAME_BYTES_MAX, b"")?;
     match read::job_of_name(&machine.rows, &asked.name)? {
         Some(row) if row.deleting => {
-            return Err(precondition(format!("job {} is being deleted; try again in a moment", asked.name)));
+            return Err(precondition(format!(
+                "job {} is being deleted; try again in a moment",
+                asked.name
+            )));
         }
         Some(row) => return submitted_before(machine, asked, &row),
         None => {}
@@ -46,7 +49,11 @@ pub(crate) fn submit(machine: &mut Machine<'_>, command: &SubmitJob) -> Handled 
 }
 
 /// Makes a job with a new name, and returns its row. `parent_sequence` is that of the row.
-pub(super) fn create(machine: &mut Machine<'_>, asked: &JobSpec, parent_sequence: u64) -> Result<JobRow, Fault> {
+pub(super) fn create(
+    machine: &mut Machine<'_>,
+    asked: &JobSpec,
+    parent_sequence: u64,
+) -> Result<JobRow, Fault> {
     let mut spec = checked(machine, asked)?;
     let origin = Origin::of_spec(machine, spec.get_train())?;
     if let Some(origin) = &origin {
@@ -58,10 +65,21 @@ pub(super) fn create(machine: &mut Machine<'_>, asked: &JobSpec, parent_sequence
         // Its elements wait for the quota. They would wait forever if their records can't fit.
         let group = group_of(machine.principal);
         let each = row_bytes(spec.get_task()) + spec.task_data.len() as u64;
-        group_quotas::check(machine, group, Resource::OpenTasks, arrays::tasks_of_element(&spec).into())?;
-        group_quotas::check(machine, group, Resource::RecordBytes, each * u64::from(arrays::element_count(&spec)))?;
+        group_quotas::check(
+            machine,
+            group,
+            Resource::OpenTasks,
+            arrays::tasks_of_element(&spec).into(),
+        )?;
+        group_quotas::check(
+            machine,
+            group,
+            Resource::RecordBytes,
+            each * u64::from(arrays::element_count(&spec)),
+        )?;
     }
-    // These refusals come before the tasks are made, because making them can take a tenth of a second.
+    // These refusals come before the tasks are made, because making them can take a tenth of a
+    // second.
     check_room_for_tasks(machine, &spec, ids.len())?;
     let first_model = &spec.get_train().initial_model;
     let first_model = (!first_model.is_empty())
@@ -79,20 +97,21 @@ pub(super) fn create(machine: &mut Machine<'_>, asked: &JobSpec, parent_sequence
     JobTable::get(machine, row.sequence)
 }
 
-/// A position in the data means other rows with another seed. So a branch has its origin's by default.
+/// A position in the data means other rows with another seed. So a branch has its origin's by
+/// default.
 fn inherit_seed(spec: &mut JobSpec, other: &Job) {
     if !spec.get_train().origin.is_empty() && spec.get_train().seed == 0 {
         spec.mut_train().seed = other.get_spec().get_train().seed;
     }
 }
 
-/// Refuses a job if the least that its tasks need exceeds the quota. `listed` is the number of `task_ids`.
+/// Refuses a job if the least that its tasks need exceeds the quota. `listed` is the number of
+/// `task_ids`.
 fn check_room_for_tasks(machine: &Machine<'_>, spec: &JobSpec, listed: usize) -> Result<(), Fault> {
     let common = row_bytes(spec.get_task());
-    let of_dag = spec
-        .dag
-        .iter()
-        .map(|task| task.task_data.len() as u64 + task.spec.as_ref().map_or(common, |own| row_bytes(own)));
+    let of_dag = spec.dag.iter().map(|task| {
+        task.task_data.len() as u64 + task.spec.as_ref().map_or(common, |own| row_bytes(own))
+    });
     let bytes = listed as u64 * (common + spec.task_data.len() as u64) + of_dag.sum::<u64>();
     let count = (listed + spec.dag.len()) as u64;
     for (resource, wanted) in
@@ -117,14 +136,22 @@ fn submitted_before(machine: &Machine<'_>, asked: &JobSpec, row: &JobRow) -> Han
         // matters.
         asked.mut_task().bundle_artifact = job.get_spec().get_task().bundle_artifact.clone();
     }
-    let same = if row.spec_digest.is_empty() { asked == *job.get_spec() } else { digest(&asked) == row.spec_digest };
+    let same = if row.spec_digest.is_empty() {
+        asked == *job.get_spec()
+    } else {
+        digest(&asked) == row.spec_digest
+    };
     if !same || job.principal != machine.principal {
         return Err(refuse(
             Outcome::ALREADY_EXISTS,
             format!("job {} exists with another spec; choose another name", job.job_id),
         ));
     }
-    Ok(CommandReply { id: job.job_id.clone(), number: row.sequence, ..machine.existing(job.revision) })
+    Ok(CommandReply {
+        id: job.job_id.clone(),
+        number: row.sequence,
+        ..machine.existing(job.revision)
+    })
 }
 
 /// Returns a digest of the spec. It is for jobs that don't keep their whole spec in the row.
@@ -153,12 +180,17 @@ pub(super) fn make_job(
     (principal, parent_sequence): (&str, u64),
     origin: Option<&Origin>,
 ) -> Result<JobRow, Fault> {
-    let (train, ids) = (spec.field_type == TRAIN, task_ids(spec));
+    let train = spec.field_type == TRAIN;
+    let ids = task_ids(spec);
     let sequence = machine.meta.next_job_sequence;
     machine.meta.next_job_sequence += 1;
-    let inputs = artifact_use::begin_inputs(machine, &artifact_use::inputs_of_job(spec), User::Job(sequence))?;
+    let inputs = artifact_use::begin_inputs(
+        machine,
+        &artifact_use::inputs_of_job(spec),
+        Reference::Job(sequence),
+    )?;
     for artifact in artifact_use::named_by_job(spec) {
-        artifact_use::begin(machine, artifact, User::Job(sequence))?;
+        artifact_use::begin(machine, artifact, Reference::Job(sequence))?;
     }
     let mut kept = spec.clone();
     let spec_digest = if spec.dag.is_empty() { Vec::new() } else { digest(spec) };
@@ -173,9 +205,21 @@ pub(super) fn make_job(
         combine: spec.get_train().combine.clone(),
         ..Job::default()
     };
-    let init_task = if train && spec.get_train().initial_model.is_empty() { ids[0].clone() } else { String::new() };
+    let init_task = if train && spec.get_train().initial_model.is_empty() {
+        ids[0].clone()
+    } else {
+        String::new()
+    };
     let job = SingularPtrField::some(job);
-    let mut row = JobRow { sequence, init_task, spec_digest, job, inputs, parent_sequence, ..JobRow::default() };
+    let mut row = JobRow {
+        sequence,
+        init_task,
+        spec_digest,
+        job,
+        inputs,
+        parent_sequence,
+        ..JobRow::default()
+    };
     if let Some(origin) = origin {
         let start = origin.hand_over(machine, &mut row)?;
         lineage::add(row.mut_job(), start, origin.job_row.get_job().get_spec());
@@ -184,8 +228,14 @@ pub(super) fn make_job(
     Ok(JobTable::put_and_count(machine, row)?)
 }
 
-fn make_tasks(machine: &mut Machine<'_>, spec: &JobSpec, sequence: u64, ids: Vec<String>) -> Result<(), Fault> {
-    let task_data = if spec.field_type == TRAIN { trainer_data(spec)? } else { spec.task_data.clone() };
+fn make_tasks(
+    machine: &mut Machine<'_>,
+    spec: &JobSpec,
+    sequence: u64,
+    ids: Vec<String>,
+) -> Result<(), Fault> {
+    let task_data =
+        if spec.field_type == TRAIN { trainer_data(spec)? } else { spec.task_data.clone() };
     for (index, task_id) in ids.into_iter().enumerate() {
         let member = spec.gang.as_ref().map(|gang| GangMember {
             index: index as u32,
@@ -216,7 +266,8 @@ fn make_tasks(machine: &mut Machine<'_>, spec: &JobSpec, sequence: u64, ids: Vec
 fn make_dag_tasks(machine: &mut Machine<'_>, spec: &JobSpec, sequence: u64) -> Result<(), Fault> {
     for at in dag::order(&spec.dag)? {
         let task = &spec.dag[at];
-        let mut own = if task.spec.is_some() { task.get_spec().clone() } else { spec.get_task().clone() };
+        let mut own =
+            if task.spec.is_some() { task.get_spec().clone() } else { spec.get_task().clone() };
         if own.bundle_artifact.is_empty() {
             own.bundle_artifact = spec.get_task().bundle_artifact.clone();
         }
@@ -270,7 +321,11 @@ pub(crate) fn cancel(machine: &mut Machine<'_>, command: &CancelJob) -> Handled 
     if job.awaits_outputs {
         job_end::stop_tasks(machine, row.sequence, reason, true)?;
     } else if is_over(job.phase) {
-        return Err(precondition(format!("job {} has ended already: it is {}", job.job_id, phase_name(job.phase))));
+        return Err(precondition(format!(
+            "job {} has ended already: it is {}",
+            job.job_id,
+            phase_name(job.phase)
+        )));
     } else {
         end_job(machine, row.sequence, JobPhase::JOB_CANCELLED, reason)?;
     }
@@ -283,12 +338,17 @@ pub(crate) fn fail(machine: &mut Machine<'_>, command: &FailJob) -> Handled {
     let mut row = lookup::job(machine, &command.job_id)?;
     // A pipeline or sweep would wait for a paused job without a word.
     let must_end = command.phase == JobPhase::JOB_PAUSED && row.parent_sequence != 0;
-    let (phase, job) = (if must_end { JobPhase::JOB_FAILED } else { command.phase }, row.get_job());
+    let phase = if must_end { JobPhase::JOB_FAILED } else { command.phase };
+    let job = row.get_job();
     if phase == job.phase {
         return Ok(CommandReply { id: job.job_id.clone(), ..machine.existing(job.revision) });
     }
     if is_over(job.phase) {
-        return Err(precondition(format!("job {} has ended already: it is {}", job.job_id, phase_name(job.phase))));
+        return Err(precondition(format!(
+            "job {} has ended already: it is {}",
+            job.job_id,
+            phase_name(job.phase)
+        )));
     }
     match phase {
         JobPhase::JOB_FAILED | JobPhase::JOB_REJECTED => {
@@ -299,8 +359,14 @@ pub(crate) fn fail(machine: &mut Machine<'_>, command: &FailJob) -> Handled {
             row.mut_job().reason = cut(&command.reason);
             JobTable::put(machine, row);
         }
-        JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_COMPLETED | JobPhase::JOB_CANCELLED => {
-            return Err(invalid("phase", format!("must be FAILED, PAUSED or REJECTED, is {}", phase_name(phase))));
+        JobPhase::JOB_INIT
+        | JobPhase::JOB_RUNNING
+        | JobPhase::JOB_COMPLETED
+        | JobPhase::JOB_CANCELLED => {
+            return Err(invalid(
+                "phase",
+                format!("must be FAILED, PAUSED or REJECTED, is {}", phase_name(phase)),
+            ));
         }
     }
     Ok(CommandReply { id: command.job_id.clone(), ..machine.ok() })

@@ -1,8 +1,8 @@
 //! KvCompact and KvSweep: delete the history of keys.
 //!
 //! A compaction makes the history before its revision unreadable at once. The leader has the rows
-//! deleted some seconds later, so that watches which are nearly up to date can read on. This happens in
-//! parts, in the order of the revisions.
+//! deleted some seconds later, so that watches which are nearly up to date can read on. This
+//! happens in parts, in the order of the revisions.
 
 use raftgrid_proto::v1::{CommandReply, KvCompact, KvEventRow, KvRefusal, KvRow, KvStateRow};
 
@@ -24,7 +24,10 @@ pub(crate) fn compact(machine: &mut Machine<'_>, command: &KvCompact) -> Handled
         return Err(refused(KvRefusal::KV_COMPACTED, why));
     }
     if command.revision > state.revision {
-        return Err(refused(KvRefusal::KV_FUTURE_REVISION, format!("the newest revision is {}", state.revision)));
+        return Err(refused(
+            KvRefusal::KV_FUTURE_REVISION,
+            format!("the newest revision is {}", state.revision),
+        ));
     }
     if state.swept >= state.compacted {
         state.compacted_at_ms = machine.now_ms();
@@ -40,14 +43,17 @@ pub(crate) fn sweep(machine: &mut Machine<'_>) -> Handled {
     let state = read::kv_state(&machine.rows)?;
     let part = changes(machine, state.swept, state.compacted, KV_SWEPT_PER_COMMAND)?;
     let complete = part.len() < KV_SWEPT_PER_COMMAND;
-    let mut swept = part.last().map_or(state.compacted, |(key, _)| keys::first_number(key).unwrap_or_default() + 1);
+    let mut swept = part
+        .last()
+        .map_or(state.compacted, |(key, _)| keys::first_number(key).unwrap_or_default() + 1);
     for (key, change) in part {
         forget(machine, &change)?;
         KvTable::forget_event(machine, key);
     }
     if complete {
         swept = state.compacted;
-        // A watch can begin at the compacted revision, so its changes stay. What they replaced doesn't.
+        // A watch can begin at the compacted revision, so its changes stay. What they replaced
+        // doesn't.
         for (_, change) in changes(machine, swept, swept + 1, usize::MAX)? {
             forget(machine, &change)?;
         }
@@ -57,20 +63,31 @@ pub(crate) fn sweep(machine: &mut Machine<'_>) -> Handled {
     Ok(CommandReply { number: swept, ..machine.ok() })
 }
 
-/// The first `most` changes with a revision in this range, and the others of the last revision, with their
-/// keys in the table.
-fn changes(machine: &Machine<'_>, from: u64, to: u64, most: usize) -> Result<Vec<(Vec<u8>, KvEventRow)>, Fault> {
-    let (mut found, mut failed) = (Vec::<(Vec<u8>, KvEventRow)>::new(), None);
-    machine.rows.scan(Table::KvEvent, &keys::kv_event(from, 0), &keys::kv_event(to, 0), &mut |key, value| {
-        if found.len() >= most && found.last().is_some_and(|(last, _)| last[..8] != key[..8]) {
-            return false;
-        }
-        match read::decode(Table::KvEvent, value) {
-            Ok(row) => found.push((key.to_vec(), row)),
-            Err(error) => failed = Some(error),
-        }
-        failed.is_none()
-    })?;
+/// The first `most` changes with a revision in this range, and the others of the last revision,
+/// with their keys in the table.
+fn changes(
+    machine: &Machine<'_>,
+    from: u64,
+    to: u64,
+    most: usize,
+) -> Result<Vec<(Vec<u8>, KvEventRow)>, Fault> {
+    let mut found = Vec::<(Vec<u8>, KvEventRow)>::new();
+    let mut failed = None;
+    machine.rows.scan(
+        Table::KvEvent,
+        &keys::kv_event(from, 0),
+        &keys::kv_event(to, 0),
+        &mut |key, value| {
+            if found.len() >= most && found.last().is_some_and(|(last, _)| last[..8] != key[..8]) {
+                return false;
+            }
+            match read::decode(Table::KvEvent, value) {
+                Ok(row) => found.push((key.to_vec(), row)),
+                Err(error) => failed = Some(error),
+            }
+            failed.is_none()
+        },
+    )?;
     failed.map_or(Ok(found), |error| Err(error.into()))
 }
 

@@ -7,7 +7,9 @@ use super::txn::refused;
 use crate::commands::access::groups;
 use crate::error::{Fault, Handled};
 use crate::keys;
-use crate::limits::{KV_BYTES_PER_COMMAND, KV_LEASE_KEYS_PER_COMMAND, KV_LEASE_S_MAX, KV_LEASE_S_MIN, KV_LEASES_MAX};
+use crate::limits::{
+    KV_BYTES_PER_COMMAND, KV_LEASE_KEYS_PER_COMMAND, KV_LEASE_S_MAX, KV_LEASE_S_MIN, KV_LEASES_MAX,
+};
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::invalid;
@@ -28,13 +30,22 @@ pub(crate) fn grant(machine: &mut Machine<'_>, command: &KvGrantLease) -> Handle
     }
     let mut state = read::kv_state(&machine.rows)?;
     if state.leases >= KV_LEASES_MAX {
-        return Err(refused(KvRefusal::KV_NO_SPACE, format!("there are {KV_LEASES_MAX} leases; end some")));
+        return Err(refused(
+            KvRefusal::KV_NO_SPACE,
+            format!("there are {KV_LEASES_MAX} leases; end some"),
+        ));
     }
     state.leases += 1;
     KvTable::put_state(machine, &state);
-    let (principal, granted) = (machine.principal.to_owned(), machine.position.get());
-    let row =
-        KvLeaseRow { lease, ttl_s: command.ttl_s.max(KV_LEASE_S_MIN), principal, granted, ..KvLeaseRow::default() };
+    let principal = machine.principal.to_owned();
+    let granted = machine.position.get();
+    let row = KvLeaseRow {
+        lease,
+        ttl_s: command.ttl_s.max(KV_LEASE_S_MIN),
+        principal,
+        granted,
+        ..KvLeaseRow::default()
+    };
     GroupTable::count(&mut machine.rows, None, Some(&row))?;
     machine.put(Table::KvLease, keys::kv_lease(lease), &row);
     Ok(CommandReply { number: lease as u64, ..machine.ok() })
@@ -55,11 +66,15 @@ fn free_id(machine: &Machine<'_>) -> Result<i64, Fault> {
 pub(crate) fn revoke(machine: &mut Machine<'_>, command: &KvRevokeLease) -> Handled {
     let lease = command.lease;
     let Some(row) = read::kv_lease(&machine.rows, lease)? else {
-        return Err(refused(KvRefusal::KV_LEASE_NOT_FOUND, format!("lease {lease:x} doesn't exist")));
+        return Err(refused(
+            KvRefusal::KV_LEASE_NOT_FOUND,
+            format!("lease {lease:x} doesn't exist"),
+        ));
     };
     groups::check_reference(machine, "lease", &format!("{lease:x}"), &row.principal)?;
     let keys = read::kv_of_lease(&machine.rows, lease, KV_LEASE_KEYS_PER_COMMAND)?;
-    let (mut bytes, mut complete) = (0, keys.len() < KV_LEASE_KEYS_PER_COMMAND);
+    let mut bytes = 0;
+    let mut complete = keys.len() < KV_LEASE_KEYS_PER_COMMAND;
     for key in &keys {
         if bytes > KV_BYTES_PER_COMMAND {
             complete = false;

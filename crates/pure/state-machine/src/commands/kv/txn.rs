@@ -6,10 +6,11 @@
 use std::cmp::Ordering;
 
 use raftgrid_proto::etcd::{
-    Compare, Compare_CompareResult as Wanted, Compare_CompareTarget as Target, Compare_oneof_target_union as Operand,
-    DeleteRangeRequest, DeleteRangeResponse, KeyValue, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
-    RequestOp_oneof_request as Operation, ResponseHeader, ResponseOp, ResponseOp_oneof_response as Response,
-    TxnRequest, TxnResponse,
+    Compare, Compare_CompareResult as Wanted, Compare_CompareTarget as Target,
+    Compare_oneof_target_union as Operand, DeleteRangeRequest, DeleteRangeResponse, KeyValue,
+    PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
+    RequestOp_oneof_request as Operation, ResponseHeader, ResponseOp,
+    ResponseOp_oneof_response as Response, TxnRequest, TxnResponse,
 };
 use raftgrid_proto::limits::KV_INLINE_BYTES_MAX;
 use raftgrid_proto::v1::{
@@ -21,7 +22,8 @@ use super::writes;
 use crate::commands::access::groups;
 use crate::error::{Fault, Handled};
 use crate::limits::{
-    KV_BYTES_MAX, KV_BYTES_PER_COMMAND, KV_DELETED_BYTES_MAX, KV_REPLY_BYTES_MAX, KV_ROWS_PER_COMMAND,
+    KV_BYTES_MAX, KV_BYTES_PER_COMMAND, KV_DELETED_BYTES_MAX, KV_REPLY_BYTES_MAX,
+    KV_ROWS_PER_COMMAND,
 };
 use crate::machine::Machine;
 use crate::next_version::key_bytes_max;
@@ -29,7 +31,7 @@ use crate::read;
 use crate::reply::{invalid, refuse};
 use crate::rows::Rows;
 use crate::tables::KvTable;
-use crate::text::{check_bytes, encode, sha256};
+use crate::text_limits::{check_bytes, encode, sha256};
 use crate::views::{KvBudget, KvRangeError, key_value, kv_each, kv_range};
 
 /// Runs the transaction. The reply has its revision, and the response if it says more than that.
@@ -76,9 +78,10 @@ pub(crate) fn refused(refusal: KvRefusal, why: impl Into<String>) -> Fault {
         KvRefusal::KV_LEASE_NOT_FOUND | KvRefusal::KV_KEY_NOT_FOUND => Outcome::NOT_FOUND,
         KvRefusal::KV_LEASE_EXISTS => Outcome::ALREADY_EXISTS,
         KvRefusal::KV_NO_SPACE => Outcome::EXHAUSTED,
-        KvRefusal::KV_OTHER | KvRefusal::KV_COMPACTED | KvRefusal::KV_FUTURE_REVISION | KvRefusal::KV_TOO_LARGE => {
-            Outcome::PRECONDITION
-        }
+        KvRefusal::KV_OTHER
+        | KvRefusal::KV_COMPACTED
+        | KvRefusal::KV_FUTURE_REVISION
+        | KvRefusal::KV_TOO_LARGE => Outcome::PRECONDITION,
     };
     match refuse(outcome, why) {
         Fault::Refused(reply) => Fault::Refused(CommandReply { kv_refusal: refusal, ..reply }),
@@ -86,10 +89,12 @@ pub(crate) fn refused(refusal: KvRefusal, why: impl Into<String>) -> Fault {
     }
 }
 
-/// Whether the response is that of a single put without `prev_kv`. Then the revision says everything.
+/// Whether the response is that of a single put without `prev_kv`. Then the revision says
+/// everything.
 fn is_plain_put(response: &TxnResponse) -> bool {
     let [only] = response.get_responses() else { return false };
-    response.succeeded && matches!(&only.response, Some(Response::response_put(put)) if put.prev_kv.is_none())
+    response.succeeded
+        && matches!(&only.response, Some(Response::response_put(put)) if put.prev_kv.is_none())
 }
 
 /// Whether the transaction has a put, so that it may need space.
@@ -162,8 +167,8 @@ fn operations(request: &TxnRequest, succeeded: bool) -> &[RequestOp] {
     }
 }
 
-/// Whether the comparison holds for all keys of its range. A key that doesn't exist has version 0, but no
-/// value.
+/// Whether the comparison holds for all keys of its range. A key that doesn't exist has version 0,
+/// but no value.
 fn holds(rows: &dyn Rows, compare: &Compare, budget: &mut KvBudget) -> Result<bool, Fault> {
     let mut verdict = None;
     kv_each::<Fault>(rows, (&compare.key, &compare.range_end), budget, |row| {
@@ -202,10 +207,13 @@ fn compare_value(rows: &dyn Rows, compare: &Compare, row: &KvRow) -> Result<Orde
         return Ok(row.value.as_slice().cmp(wanted));
     }
     if !matches!(compare.result, Wanted::EQUAL | Wanted::NOT_EQUAL) {
-        let why = format!("values of more than {KV_INLINE_BYTES_MAX} bytes can only be compared for equality");
+        let why = format!(
+            "values of more than {KV_INLINE_BYTES_MAX} bytes can only be compared for equality"
+        );
         return Err(refused(KvRefusal::KV_TOO_LARGE, why));
     }
-    let digest = read::artifact(rows, row.artifact_id)?.map(|artifact| artifact.digest).unwrap_or_default();
+    let digest =
+        read::artifact(rows, row.artifact_id)?.map(|artifact| artifact.digest).unwrap_or_default();
     Ok(match digest == sha256(wanted) {
         true => Ordering::Equal,
         false => Ordering::Less,
@@ -243,19 +251,29 @@ struct Run<'a, 'm, 'r> {
 
 impl Run<'_, '_, '_> {
     /// Runs the chosen branch. `put` is the number of its transaction's first put.
-    fn branch(&mut self, request: &TxnRequest, branch: &Branch, mut put: usize) -> Result<TxnResponse, Fault> {
+    fn branch(
+        &mut self,
+        request: &TxnRequest,
+        branch: &Branch,
+        mut put: usize,
+    ) -> Result<TxnResponse, Fault> {
         if !branch.succeeded {
             put += puts(&request.success);
         }
-        let (mut inner, mut responses) = (branch.inner.iter(), Vec::new());
+        let mut inner = branch.inner.iter();
+        let mut responses = Vec::new();
         for operation in operations(request, branch.succeeded) {
             let response = match &operation.request {
-                Some(Operation::request_range(range)) => Response::response_range(self.range(range)?),
+                Some(Operation::request_range(range)) => {
+                    Response::response_range(self.range(range)?)
+                }
                 Some(Operation::request_put(request)) => {
                     put += 1;
                     Response::response_put(self.put(request, put - 1)?)
                 }
-                Some(Operation::request_delete_range(delete)) => Response::response_delete_range(self.delete(delete)?),
+                Some(Operation::request_delete_range(delete)) => {
+                    Response::response_delete_range(self.delete(delete)?)
+                }
                 Some(Operation::request_txn(request)) => {
                     let branch = inner.next().expect("each transaction in the branch was compared");
                     let response = self.branch(request, branch, put)?;
@@ -281,11 +299,14 @@ impl Run<'_, '_, '_> {
     fn returned(&mut self, row: KvRow) -> Result<KeyValue, Fault> {
         self.bytes += row.key.len() + row.value.len() + row.value_bytes as usize;
         if self.bytes > KV_REPLY_BYTES_MAX {
-            let why = format!("the transaction returns more than {KV_REPLY_BYTES_MAX} bytes; return less");
+            let why = format!(
+                "the transaction returns more than {KV_REPLY_BYTES_MAX} bytes; return less"
+            );
             return Err(refused(KvRefusal::KV_TOO_LARGE, why));
         }
         if row.artifact_id != 0 {
-            let (kv, artifact_id) = (self.next_kv, row.artifact_id);
+            let kv = self.next_kv;
+            let artifact_id = row.artifact_id;
             self.refs.push(KvValueRef { kv, artifact_id, ..KvValueRef::default() });
         }
         self.next_kv += 1;
@@ -298,10 +319,16 @@ impl Run<'_, '_, '_> {
             return Err(KvRangeError::Future(self.revision).into());
         }
         let found = kv_range(&self.machine.rows, request, &mut self.budget)?;
-        let mut response = RangeResponse { more: found.more, count: found.count as i64, ..RangeResponse::default() };
+        let mut response = RangeResponse {
+            more: found.more,
+            count: found.count as i64,
+            ..RangeResponse::default()
+        };
         for mut row in found.rows {
             if request.keys_only {
-                (row.value, row.artifact_id, row.value_bytes) = (Vec::new(), 0, 0);
+                row.value = Vec::new();
+                row.artifact_id = 0;
+                row.value_bytes = 0;
             }
             let kv = self.returned(row)?;
             response.mut_kvs().push(kv);
@@ -314,7 +341,10 @@ impl Run<'_, '_, '_> {
         check_bytes("key", request.key.len(), key_bytes_max(self.machine.meta.cluster_version))?;
         let old = read::kv(&self.machine.rows, &request.key)?;
         if (request.ignore_value || request.ignore_lease) && old.is_none() {
-            return Err(refused(KvRefusal::KV_KEY_NOT_FOUND, "the key doesn't exist, so nothing can be kept of it"));
+            return Err(refused(
+                KvRefusal::KV_KEY_NOT_FOUND,
+                "the key doesn't exist, so nothing can be kept of it",
+            ));
         }
         let mut row = KvRow { key: request.key.clone(), lease: request.lease, ..KvRow::default() };
         row.job_sequence = writes::owning_job(self.machine, old.as_ref(), self.writer)?;
@@ -326,14 +356,20 @@ impl Run<'_, '_, '_> {
         }
         match old.as_ref().filter(|_| request.ignore_value) {
             Some(old) => {
-                (row.value, row.artifact_id, row.value_bytes) = (old.value.clone(), old.artifact_id, old.value_bytes);
+                row.value = old.value.clone();
+                row.artifact_id = old.artifact_id;
+                row.value_bytes = old.value_bytes;
             }
             None => {
                 check_bytes("value", request.value.len(), KV_INLINE_BYTES_MAX)?;
                 row.value.clone_from(&request.value);
-                if let Some(stored) = self.values.iter().find(|value| value.put as usize == number) {
+                if let Some(stored) = self.values.iter().find(|value| value.put as usize == number)
+                {
                     if !request.value.is_empty() {
-                        return Err(invalid("value", "must be empty, because the value is an artifact"));
+                        return Err(invalid(
+                            "value",
+                            "must be empty, because the value is an artifact",
+                        ));
                     }
                     row.value_bytes = writes::commit_value(self.machine, &request.key, stored)?;
                     row.artifact_id = stored.artifact_id;
@@ -351,17 +387,25 @@ impl Run<'_, '_, '_> {
 
     fn delete(&mut self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse, Fault> {
         let mut found = Vec::new();
-        kv_each::<Fault>(&self.machine.rows, (&request.key, &request.range_end), &mut self.budget, |row| {
-            self.deleted_bytes += row.key.len() + row.value.len();
-            if self.deleted_bytes > KV_DELETED_BYTES_MAX {
-                let why =
-                    format!("the request deletes more than {KV_DELETED_BYTES_MAX} bytes; delete the keys in parts");
-                return Err(refused(KvRefusal::KV_TOO_LARGE, why));
-            }
-            found.push(row);
-            Ok(true)
-        })?;
-        let mut response = DeleteRangeResponse { deleted: found.len() as i64, ..DeleteRangeResponse::default() };
+        kv_each::<Fault>(
+            &self.machine.rows,
+            (&request.key, &request.range_end),
+            &mut self.budget,
+            |row| {
+                self.deleted_bytes += row.key.len() + row.value.len();
+                if self.deleted_bytes > KV_DELETED_BYTES_MAX {
+                    let why = format!(
+                        "the request deletes more than {KV_DELETED_BYTES_MAX} bytes; delete the \
+                         keys in parts"
+                    );
+                    return Err(refused(KvRefusal::KV_TOO_LARGE, why));
+                }
+                found.push(row);
+                Ok(true)
+            },
+        )?;
+        let mut response =
+            DeleteRangeResponse { deleted: found.len() as i64, ..DeleteRangeResponse::default() };
         for row in found {
             KvTable::delete(self.machine, &row)?;
             if request.prev_kv {
@@ -376,7 +420,11 @@ impl Run<'_, '_, '_> {
 
 fn check_lease(machine: &Machine<'_>, lease: i64) -> Result<(), Fault> {
     match read::kv_lease(&machine.rows, lease)?.filter(|row| !row.ended) {
-        Some(row) => groups::check_reference(machine, "lease", &format!("{lease:x}"), &row.principal),
-        None => Err(refused(KvRefusal::KV_LEASE_NOT_FOUND, format!("lease {lease:x} doesn't exist"))),
+        Some(row) => {
+            groups::check_reference(machine, "lease", &format!("{lease:x}"), &row.principal)
+        }
+        None => {
+            Err(refused(KvRefusal::KV_LEASE_NOT_FOUND, format!("lease {lease:x} doesn't exist")))
+        }
     }
 }

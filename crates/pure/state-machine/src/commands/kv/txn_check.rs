@@ -37,7 +37,12 @@ pub fn check_kv_txn(request: &TxnRequest) -> Result<(), InvalidTxn> {
 }
 
 /// `most` and `depth` limit this transaction. `all` counts what is in the whole one.
-fn check(request: &TxnRequest, most: usize, depth: usize, all: &mut usize) -> Result<(), InvalidTxn> {
+fn check(
+    request: &TxnRequest,
+    most: usize,
+    depth: usize,
+    all: &mut usize,
+) -> Result<(), InvalidTxn> {
     let operations = request.compare.len().max(request.success.len()).max(request.failure.len());
     let left = most.checked_sub(operations).ok_or(InvalidTxn::TooManyOperations)?;
     *all += request.compare.len() + request.success.len() + request.failure.len();
@@ -51,7 +56,9 @@ fn check(request: &TxnRequest, most: usize, depth: usize, all: &mut usize) -> Re
         let key = match &operation.request {
             Some(Operation::request_range(range)) => &range.key,
             Some(Operation::request_delete_range(delete)) => &delete.key,
-            Some(Operation::request_put(put)) if put.key.is_empty() => return Err(InvalidTxn::EmptyKey),
+            Some(Operation::request_put(put)) if put.key.is_empty() => {
+                return Err(InvalidTxn::EmptyKey);
+            }
             Some(Operation::request_put(put)) => {
                 if put.ignore_value && !put.value.is_empty() {
                     return Err(InvalidTxn::ValueGiven);
@@ -89,8 +96,13 @@ struct Changes<'a> {
 }
 
 impl<'a> Changes<'a> {
-    /// Adds what one operation may change. Fails if an earlier one may change the same key, unless both delete it.
-    fn add(&mut self, puts: impl IntoIterator<Item = &'a [u8]>, deleted: Vec<Range>) -> Result<(), InvalidTxn> {
+    /// Adds what one operation may change. Fails if an earlier one may change the same key, unless
+    /// both delete it.
+    fn add(
+        &mut self,
+        puts: impl IntoIterator<Item = &'a [u8]>,
+        deleted: Vec<Range>,
+    ) -> Result<(), InvalidTxn> {
         if deleted.iter().any(|range| self.puts.iter().any(|key| covers(range, key))) {
             return Err(InvalidTxn::ChangedTwice);
         }
@@ -115,8 +127,12 @@ fn changes(operations: &[RequestOp]) -> Result<Changes<'_>, InvalidTxn> {
             }
             Some(Operation::request_txn(request)) => {
                 // Only one of the branches runs, so both may change the same key.
-                let (one, other) = (changes(&request.success)?, changes(&request.failure)?);
-                all.add(one.puts.union(&other.puts).copied(), [one.deleted, other.deleted].concat())?;
+                let one = changes(&request.success)?;
+                let other = changes(&request.failure)?;
+                all.add(
+                    one.puts.union(&other.puts).copied(),
+                    [one.deleted, other.deleted].concat(),
+                )?;
             }
             Some(Operation::request_range(_)) | None => {}
         }

@@ -19,7 +19,10 @@ use crate::tables::{ArtifactTable, KvTable};
 use crate::usage::key_group;
 
 /// Deletes the keys that belong to a job that has ended.
-pub(crate) fn delete_keys_of_job(machine: &mut Machine<'_>, job_sequence: u64) -> Result<(), Fault> {
+pub(crate) fn delete_keys_of_job(
+    machine: &mut Machine<'_>,
+    job_sequence: u64,
+) -> Result<(), Fault> {
     for key in read::kv_of_job(&machine.rows, job_sequence, KV_JOB_ROWS_MAX)? {
         delete_if_present(machine, &key)?;
     }
@@ -37,7 +40,11 @@ pub(crate) fn delete_if_present(machine: &mut Machine<'_>, key: &[u8]) -> Result
 const VALUE_KIND: &str = "value";
 
 /// Commits the artifact of an out-of-line value. Returns its size.
-pub(super) fn commit_value(machine: &mut Machine<'_>, key: &[u8], value: &KvStoredValue) -> Result<u64, Fault> {
+pub(super) fn commit_value(
+    machine: &mut Machine<'_>,
+    key: &[u8],
+    value: &KvStoredValue,
+) -> Result<u64, Fault> {
     let row = lookup::artifact(machine, value.artifact_id)?;
     let id = row.artifact_id;
     if row.state != ArtifactState::ARTIFACT_BEGUN
@@ -48,7 +55,10 @@ pub(super) fn commit_value(machine: &mut Machine<'_>, key: &[u8], value: &KvStor
         return Err(precondition(format!("artifact {id} was not begun as the value of a key")));
     }
     if row.total_bytes > KV_VALUE_BYTES_MAX as u64 {
-        return Err(invalid("value", format!("must be at most {KV_VALUE_BYTES_MAX} bytes, is {}", row.total_bytes)));
+        return Err(invalid(
+            "value",
+            format!("must be at most {KV_VALUE_BYTES_MAX} bytes, is {}", row.total_bytes),
+        ));
     }
     let mut row = uploads::commit_by_receipts(machine, row, &value.receipts)?;
     row.key = key.to_vec();
@@ -62,7 +72,11 @@ pub(super) fn commit_value(machine: &mut Machine<'_>, key: &[u8], value: &KvStor
 
 /// Checks that the writer's task and job belong to the group of each key, and that the task's lease
 /// is open.
-pub(super) fn check_writer(machine: &Machine<'_>, writer: &KvWriter, keys: &[&[u8]]) -> Result<(), Fault> {
+pub(super) fn check_writer(
+    machine: &Machine<'_>,
+    writer: &KvWriter,
+    keys: &[&[u8]],
+) -> Result<(), Fault> {
     for key in keys {
         groups::check_job(machine, key_group(key), &writer.job_id)?;
         groups::check_task(machine, key_group(key), &writer.task_id)?;
@@ -74,20 +88,31 @@ pub(super) fn check_writer(machine: &Machine<'_>, writer: &KvWriter, keys: &[&[u
 }
 
 /// Returns the job that the key belongs to: the one that the writer names, or the current one.
-pub(super) fn owning_job(machine: &Machine<'_>, old: Option<&KvRow>, writer: &KvWriter) -> Result<u64, Fault> {
+pub(super) fn owning_job(
+    machine: &Machine<'_>,
+    old: Option<&KvRow>,
+    writer: &KvWriter,
+) -> Result<u64, Fault> {
     let before = old.map_or(0, |row| row.job_sequence);
     if writer.job_id.is_empty() {
         return Ok(before);
     }
     let job = lookup::job(machine, &writer.job_id)?;
     if job_phase::is_over(job.get_job().phase) {
-        return Err(precondition(format!("job {} is over, and its keys are deleted", writer.job_id)));
+        return Err(precondition(format!(
+            "job {} is over, and its keys are deleted",
+            writer.job_id
+        )));
     }
-    if job.sequence != before && read::kv_of_job(&machine.rows, job.sequence, KV_JOB_ROWS_MAX)?.len() >= KV_JOB_ROWS_MAX
+    if job.sequence != before
+        && read::kv_of_job(&machine.rows, job.sequence, KV_JOB_ROWS_MAX)?.len() >= KV_JOB_ROWS_MAX
     {
         return Err(refuse(
             Outcome::EXHAUSTED,
-            format!("job {} has {KV_JOB_ROWS_MAX} keys, and no more are allowed; delete some", writer.job_id),
+            format!(
+                "job {} has {KV_JOB_ROWS_MAX} keys, and no more are allowed; delete some",
+                writer.job_id
+            ),
         ));
     }
     Ok(job.sequence)

@@ -14,7 +14,7 @@ use crate::read;
 use crate::reply::invalid;
 use crate::rows::{Rows as _, Table};
 use crate::tables::{TaskTable, is_over};
-use crate::text::check_id;
+use crate::text_limits::check_id;
 
 /// What the end of a task means for a task that depends on it.
 pub(crate) enum Verdict {
@@ -40,7 +40,10 @@ pub(crate) fn pending_reason(unmet: u32) -> String {
 pub(crate) fn check(machine: &Machine<'_>, field: &str, spec: &TaskSpec) -> Result<(), Fault> {
     let dependencies = spec.get_depends_on();
     if dependencies.len() > DEPENDENCIES_MAX {
-        return Err(invalid(field, format!("must be at most {DEPENDENCIES_MAX} tasks, is {}", dependencies.len())));
+        return Err(invalid(
+            field,
+            format!("must be at most {DEPENDENCIES_MAX} tasks, is {}", dependencies.len()),
+        ));
     }
     let mut seen = std::collections::BTreeSet::new();
     for dependency in dependencies {
@@ -65,7 +68,10 @@ pub(crate) fn evaluate(task: &Task, row: &TaskRow, condition: Condition) -> Verd
         Condition::WHEN_COMPLETED if succeeded => Verdict::Met,
         Condition::WHEN_FAILED if !succeeded => Verdict::Met,
         Condition::WHEN_COMPLETED => Verdict::Unsatisfiable(Unsatisfiable {
-            reason: format!("needs the success of task {id}, which failed: {}", task.failure_reason),
+            reason: format!(
+                "needs the success of task {id}, which failed: {}",
+                task.failure_reason
+            ),
             unneeded: row.unneeded,
         }),
         Condition::WHEN_FAILED => Verdict::Unsatisfiable(Unsatisfiable {
@@ -77,7 +83,10 @@ pub(crate) fn evaluate(task: &Task, row: &TaskRow, condition: Condition) -> Verd
 
 /// Blocks a new task until the tasks that it depends on have ended. If it can never run, returns
 /// the reason. The caller must then end it after its row is written.
-pub(crate) fn block(machine: &mut Machine<'_>, row: &mut TaskRow) -> Result<Option<Unsatisfiable>, Fault> {
+pub(crate) fn block(
+    machine: &mut Machine<'_>,
+    row: &mut TaskRow,
+) -> Result<Option<Unsatisfiable>, Fault> {
     let dependencies = row.get_task().get_spec().depends_on.clone();
     let mut unsatisfiable = None;
     for dependency in dependencies.iter() {
@@ -111,11 +120,16 @@ pub(crate) fn block(machine: &mut Machine<'_>, row: &mut TaskRow) -> Result<Opti
 pub(crate) fn waiting_for_failure(machine: &Machine<'_>, sequence: u64) -> Result<Vec<u64>, Fault> {
     let prefix = keys::number(sequence);
     let mut waiting = Vec::new();
-    machine.rows.scan(Table::Dependent, &prefix, &keys::after_prefix(&prefix), &mut |key, value| {
-        if value != [Condition::WHEN_COMPLETED as u8] {
-            waiting.extend(keys::last_number(key));
-        }
-        true
-    })?;
+    machine.rows.scan(
+        Table::Dependent,
+        &prefix,
+        &keys::after_prefix(&prefix),
+        &mut |key, value| {
+            if value != [Condition::WHEN_COMPLETED as u8] {
+                waiting.extend(keys::last_number(key));
+            }
+            true
+        },
+    )?;
     Ok(waiting)
 }

@@ -38,22 +38,32 @@ pub(crate) fn release_waiting(machine: &mut Machine<'_>) -> Result<(), Fault> {
 }
 
 /// Releases the tasks that wait for one task, at most `left` of them. Returns whether that was all.
-fn release_dependents(machine: &mut Machine<'_>, sequence: u64, left: &mut usize) -> Result<bool, Fault> {
+fn release_dependents(
+    machine: &mut Machine<'_>,
+    sequence: u64,
+    left: &mut usize,
+) -> Result<bool, Fault> {
     let prefix = keys::number(sequence);
     let mut dependents = Vec::new();
-    machine.rows.scan(Table::Dependent, &prefix, &keys::after_prefix(&prefix), &mut |key, value| {
-        dependents.push((key.to_vec(), value.to_vec()));
-        dependents.len() <= *left
-    })?;
+    machine.rows.scan(
+        Table::Dependent,
+        &prefix,
+        &keys::after_prefix(&prefix),
+        &mut |key, value| {
+            dependents.push((key.to_vec(), value.to_vec()));
+            dependents.len() <= *left
+        },
+    )?;
     let all = dependents.len() <= *left;
     dependents.truncate(if mutant::on("dependents_not_told") { 1 } else { *left });
     *left -= dependents.len();
     let ended = task(machine, sequence)?;
     for (key, value) in dependents {
-        let waiting =
-            keys::last_number(&key).ok_or_else(|| RowsError("the key of a dependent is too short".to_owned()))?;
+        let waiting = keys::last_number(&key)
+            .ok_or_else(|| RowsError("the key of a dependent is too short".to_owned()))?;
         let condition = value.first().and_then(|code| condition(*code));
-        let condition = condition.ok_or_else(|| RowsError("a dependent has an unknown condition".to_owned()))?;
+        let condition = condition
+            .ok_or_else(|| RowsError("a dependent has an unknown condition".to_owned()))?;
         machine.delete(Table::Dependent, key);
         resolve_one(machine, waiting, evaluate(ended.get_task(), &ended, condition))?;
     }

@@ -12,7 +12,9 @@
 use std::collections::BTreeMap;
 
 use protobuf::SingularPtrField;
-use raftgrid_proto::v1::{Assign, GangFailure, GangPlace, JobRow, Node, Phase, TaskRow, TaskStatus};
+use raftgrid_proto::v1::{
+    Assign, GangFailure, GangPlace, JobRow, Node, Phase, TaskRow, TaskStatus,
+};
 
 use crate::commands::jobs::job_phase::{JobEnd, is_over};
 use crate::commands::lookup;
@@ -21,13 +23,16 @@ use crate::machine::Machine;
 use crate::read;
 use crate::reply::precondition;
 use crate::tables::{self, JobTable};
-use crate::text::cut;
+use crate::text_limits::cut;
 
 /// The places of the gang members that a command assigns, by the sequence of their tasks.
 pub(crate) type GangPlaces = BTreeMap<u64, GangPlace>;
 
 /// Checks that the command places each gang completely, and starts a new generation of each.
-pub(crate) fn place_gangs(machine: &mut Machine<'_>, command: &Assign) -> Result<GangPlaces, Fault> {
+pub(crate) fn place_gangs(
+    machine: &mut Machine<'_>,
+    command: &Assign,
+) -> Result<GangPlaces, Fault> {
     let mut gangs: BTreeMap<u64, Vec<(u32, u64, String)>> = BTreeMap::new();
     for assignment in command.get_assignments() {
         let id = &assignment.task_id;
@@ -47,7 +52,8 @@ pub(crate) fn place_gangs(machine: &mut Machine<'_>, command: &Assign) -> Result
         job.gang_generation += 1;
         let generation = job.gang_generation;
         JobTable::put(machine, job_row);
-        let master_node_id = members.first().map(|(_, _, node_id)| node_id.clone()).unwrap_or_default();
+        let master_node_id =
+            members.first().map(|(_, _, node_id)| node_id.clone()).unwrap_or_default();
         let master = lookup::node(machine, &master_node_id)?;
         let world_size = members.len() as u32;
         for (rank, (_, sequence, _)) in members.into_iter().enumerate() {
@@ -70,7 +76,8 @@ fn host(node: &Node) -> &str {
     let address = node.address.as_str();
     match address.rsplit_once(':') {
         Some((host, port))
-            if (!host.contains(':') || host.ends_with(']')) && port.bytes().all(|byte| byte.is_ascii_digit()) =>
+            if (!host.contains(':') || host.ends_with(']'))
+                && port.bytes().all(|byte| byte.is_ascii_digit()) =>
         {
             host.trim_start_matches('[').trim_end_matches(']')
         }
@@ -83,20 +90,27 @@ fn check_complete(machine: &Machine<'_>, job_row: &JobRow, placed: usize) -> Res
     let min = job.get_spec().get_gang().min_members as usize;
     if placed < min {
         let why = format!(
-            "gang {} must be placed whole: the command has {placed} members, at least {min} are needed",
+            "gang {} must be placed whole: the command has {placed} members, at least {min} are \
+             needed",
             job.job_id
         );
         return Err(precondition(why));
     }
     let open = open_members(machine, job_row.sequence)?.len();
     if open > 0 {
-        return Err(precondition(format!("{open} members of gang {} are still on nodes", job.job_id)));
+        return Err(precondition(format!(
+            "{open} members of gang {} are still on nodes",
+            job.job_id
+        )));
     }
     Ok(())
 }
 
 /// Returns the members with an open lease.
-pub(crate) fn open_members(machine: &Machine<'_>, job_sequence: u64) -> Result<Vec<TaskRow>, Fault> {
+pub(crate) fn open_members(
+    machine: &Machine<'_>,
+    job_sequence: u64,
+) -> Result<Vec<TaskRow>, Fault> {
     let mut rows = read::tasks_of_job(&machine.rows, job_sequence)?;
     rows.retain(|row| row.open_epoch != 0);
     Ok(rows)
@@ -106,7 +120,7 @@ pub(crate) fn open_members(machine: &Machine<'_>, job_sequence: u64) -> Result<V
 #[derive(Clone, Copy)]
 pub(crate) enum FailureCause {
     /// The task failed by itself.
-    User,
+    Reference,
     /// The task lost its node, or was given back.
     Infrastructure,
 }
@@ -124,7 +138,7 @@ pub(crate) fn count_failure(
     let mut job_row = JobTable::get(machine, member.job_sequence)?;
     let job = job_row.mut_job();
     let counter = match cause {
-        FailureCause::User => &mut job.gang_user_failures,
+        FailureCause::Reference => &mut job.gang_user_failures,
         FailureCause::Infrastructure => &mut job.gang_infrastructure_failures,
     };
     *counter = counter.saturating_add(1);
@@ -173,9 +187,12 @@ pub(crate) fn explain_failure(machine: &mut Machine<'_>, member: &TaskRow) -> Re
     Ok(())
 }
 
-/// Takes the kept failure once no member has a lease. No node was lost then, so the member failed by
-/// itself.
-pub(crate) fn take_failure(machine: &mut Machine<'_>, member: &TaskRow) -> Result<Option<GangFailure>, Fault> {
+/// Takes the kept failure once no member has a lease. No node was lost then, so the member failed
+/// by itself.
+pub(crate) fn take_failure(
+    machine: &mut Machine<'_>,
+    member: &TaskRow,
+) -> Result<Option<GangFailure>, Fault> {
     if member.gang.is_none() {
         return Ok(None);
     }
@@ -226,15 +243,18 @@ fn decide_end(machine: &Machine<'_>, job_row: &JobRow) -> Result<Option<JobEnd>,
     }
     let job = job_row.get_job();
     let unfinished = |row: &&TaskRow| !tables::is_over(row.get_task());
-    let interrupted = rows.iter().filter(unfinished).any(|row| was_placed(row, job.gang_generation));
+    let interrupted =
+        rows.iter().filter(unfinished).any(|row| was_placed(row, job.gang_generation));
     if !interrupted {
         return Ok(Some(JobEnd::Done));
     }
     let left = rows.iter().filter(unfinished).count();
     let min = job.get_spec().get_gang().min_members as usize;
     if left < min {
-        let reason =
-            format!("some members had completed when the others were interrupted: {left} are left, {min} are needed");
+        let reason = format!(
+            "some members had completed when the others were interrupted: {left} are left, \
+             {min} are needed"
+        );
         return Ok(Some(JobEnd::Failed(reason)));
     }
     Ok(None)
@@ -242,7 +262,10 @@ fn decide_end(machine: &Machine<'_>, job_row: &JobRow) -> Result<Option<JobEnd>,
 
 /// Decides whether the job ends because a member left its node before it had ended. It can't
 /// continue if other members have completed and too few are left.
-pub(crate) fn member_left(machine: &Machine<'_>, member: &TaskRow) -> Result<Option<JobEnd>, Fault> {
+pub(crate) fn member_left(
+    machine: &Machine<'_>,
+    member: &TaskRow,
+) -> Result<Option<JobEnd>, Fault> {
     let job_row = JobTable::get(machine, member.job_sequence)?;
     if is_over(job_row.get_job().phase) {
         return Ok(None);

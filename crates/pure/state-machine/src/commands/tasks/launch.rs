@@ -5,8 +5,8 @@ use raftgrid_base::mutant;
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::limits::{ID_BYTES_MAX, TASK_DATA_BYTES_MAX};
 use raftgrid_proto::v1::{
-    Assign, Assignment, AttemptRecord, CommandReply, GangMember, GangPlace, Outcome, Phase, Start, SubmitTask, Task,
-    TaskRow, TaskSpec, TaskStatus,
+    Assign, Assignment, AttemptRecord, CommandReply, GangMember, GangPlace, Outcome, Phase, Start,
+    SubmitTask, Task, TaskRow, TaskSpec, TaskStatus,
 };
 
 use super::placement_spec::check_placement;
@@ -28,8 +28,10 @@ use crate::read;
 use crate::reply::{invalid, precondition, refuse};
 use crate::requests;
 use crate::rows::{Rows as _, Table};
-use crate::tables::{TaskTable, User, demand};
-use crate::text::{check_bytes, check_id, check_name, check_spec, cut, encode, hash_parts, short_hex};
+use crate::tables::{Reference, TaskTable, demand};
+use crate::text_limits::{
+    check_bytes, check_id, check_name, check_spec, cut, encode, hash_parts, short_hex,
+};
 
 /// A task to be created.
 pub(crate) struct NewTask {
@@ -94,7 +96,8 @@ pub(crate) fn create_member(
         ..Task::default()
     };
     if let Some(element) = new.element {
-        (task.array_index, task.array_count) = (element.index, element.count);
+        task.array_index = element.index;
+        task.array_count = element.count;
         task.parameters = RepeatedField::from_vec(element.parameters);
     }
     let mut row = TaskRow {
@@ -109,15 +112,18 @@ pub(crate) fn create_member(
         ..TaskRow::default()
     };
     machine.rows.note_absent(Table::Task, &keys::number(row.sequence));
-    machine.rows.note_absent(Table::TaskByStatus, &keys::task_by_status(TaskStatus::PENDING, row.sequence));
+    machine
+        .rows
+        .note_absent(Table::TaskByStatus, &keys::task_by_status(TaskStatus::PENDING, row.sequence));
     machine.meta.next_task_sequence += 1;
     let user = match row.job_sequence {
-        0 => User::Task(row.sequence),
-        job => User::Job(job),
+        0 => Reference::Task(row.sequence),
+        job => Reference::Job(job),
     };
     artifact_use::begin(machine, &row.get_task().get_spec().bundle_artifact, user)?;
     if row.job_sequence == 0 {
-        let inputs = artifact_use::inputs_of_task(&row.get_task().task_type, &row.get_task().task_data);
+        let inputs =
+            artifact_use::inputs_of_task(&row.get_task().task_type, &row.get_task().task_data);
         row.inputs = artifact_use::begin_inputs(machine, &inputs, user)?;
     }
     let unsatisfiable = dependencies::block(machine, &mut row)?;
@@ -167,7 +173,8 @@ pub(crate) fn submit(machine: &mut Machine<'_>, command: &SubmitTask) -> Handled
         command.task_id.clone()
     };
     if let Some(row) = read::task_by_id(&machine.rows, &task_id)? {
-        let same = row.spec_digest == spec_digest(&command.task_type, &command.task_data, command.spec.as_ref());
+        let same = row.spec_digest
+            == spec_digest(&command.task_type, &command.task_data, command.spec.as_ref());
         if !same || row.get_task().principal != machine.principal || row.job_sequence != 0 {
             return Err(refuse(
                 Outcome::ALREADY_EXISTS,
@@ -178,12 +185,19 @@ pub(crate) fn submit(machine: &mut Machine<'_>, command: &SubmitTask) -> Handled
     }
     let group = group_of(machine.principal);
     if !machine.is_trusted() {
-        // An id that derives from the request's id is random, so no existing name has it as a prefix.
+        // An id that derives from the request's id is random, so no existing name has it as a
+        // prefix.
         let is_random = command.task_id.is_empty() && !machine.request_id.is_empty();
         let check = if is_random { groups::check_not_reserved } else { groups::check_new_id };
         check(machine, group, &task_id)?;
     }
-    groups::check_task_spec(machine, group, &command.task_type, &command.task_data, command.get_spec())?;
+    groups::check_task_spec(
+        machine,
+        group,
+        &command.task_type,
+        &command.task_data,
+        command.get_spec(),
+    )?;
     let new = NewTask {
         task_id: task_id.clone(),
         task_type: command.task_type.clone(),
@@ -202,7 +216,8 @@ pub(crate) fn submit(machine: &mut Machine<'_>, command: &SubmitTask) -> Handled
 /// Gives a task without a priority the one of its queue.
 fn default_priority(machine: &Machine<'_>, spec: &mut TaskSpec) -> Result<(), Fault> {
     if spec.priority == 0 && !spec.queue.is_empty() {
-        spec.priority = read::queue(&machine.rows, &spec.queue)?.map_or(0, |row| row.get_queue().default_priority);
+        spec.priority = read::queue(&machine.rows, &spec.queue)?
+            .map_or(0, |row| row.get_queue().default_priority);
     }
     Ok(())
 }
@@ -223,8 +238,13 @@ pub(crate) fn assign(machine: &mut Machine<'_>, command: &Assign) -> Handled {
     Ok(CommandReply { number: machine.position.get(), ..machine.ok() })
 }
 
-fn assign_one(machine: &mut Machine<'_>, assignment: &Assignment, places: &mut gangs::GangPlaces) -> Result<(), Fault> {
-    let (task_id, node_id) = (&assignment.task_id, &assignment.node_id);
+fn assign_one(
+    machine: &mut Machine<'_>,
+    assignment: &Assignment,
+    places: &mut gangs::GangPlaces,
+) -> Result<(), Fault> {
+    let task_id = &assignment.task_id;
+    let node_id = &assignment.node_id;
     let mut row = lookup::task(machine, task_id)?;
     let task = row.get_task();
     let placeable = match task.phase {
@@ -262,7 +282,10 @@ fn assign_one(machine: &mut Machine<'_>, assignment: &Assignment, places: &mut g
     task.attempt += 1;
     task.pending_reason.clear();
     for displaced in attempts::opened(machine, &mut row) {
-        crate::commands::artifacts::artifact_deletion::release_log(machine, &displaced.log_artifact)?;
+        crate::commands::artifacts::artifact_deletion::release_log(
+            machine,
+            &displaced.log_artifact,
+        )?;
         if row.get_task().log_artifact == displaced.log_artifact {
             row.mut_task().log_artifact.clear();
         }

@@ -4,7 +4,9 @@
 //! A task that ends may end its job, and a job that ends stops its tasks. So this module and
 //! `job_end` call each other.
 
-use raftgrid_proto::v1::{AttemptEnd, GangFailure, Phase, RetryWindow, StopFor, TaskRow, TaskStatus};
+use raftgrid_proto::v1::{
+    AttemptEnd, GangFailure, Phase, RetryWindow, StopFor, TaskRow, TaskStatus,
+};
 
 use super::gangs::FailureCause;
 use super::{dependencies, gangs};
@@ -15,7 +17,7 @@ use crate::limits::{BACKOFF_MS_MAX, MAX_RETRIES_DEFAULT, RETRIES_TOTAL_FACTOR, R
 use crate::machine::Machine;
 use crate::read;
 use crate::tables::{JobTable, TaskTable, is_over};
-use crate::text::cut;
+use crate::text_limits::cut;
 
 /// Why a lease ended without a result of the task.
 #[derive(Clone, Copy)]
@@ -30,7 +32,12 @@ pub(crate) enum Interruption {
 
 /// Closes the lease if one is open, records how the attempt ended, and clears the fields that
 /// belong to an attempt.
-fn close_lease(machine: &mut Machine<'_>, row: &mut TaskRow, end: AttemptEnd, reason: &str) -> Result<(), Fault> {
+fn close_lease(
+    machine: &mut Machine<'_>,
+    row: &mut TaskRow,
+    end: AttemptEnd,
+    reason: &str,
+) -> Result<(), Fault> {
     attempts::ended(machine, row, end, reason)?;
     row.open_epoch = 0;
     row.ready = false;
@@ -60,7 +67,11 @@ fn finish(machine: &mut Machine<'_>, row: TaskRow) -> Result<TaskRow, Fault> {
     Ok(row)
 }
 
-pub(crate) fn complete(machine: &mut Machine<'_>, mut row: TaskRow, result_data: &str) -> Result<TaskRow, Fault> {
+pub(crate) fn complete(
+    machine: &mut Machine<'_>,
+    mut row: TaskRow,
+    result_data: &str,
+) -> Result<TaskRow, Fault> {
     close_lease(machine, &mut row, AttemptEnd::ATTEMPT_COMPLETED, "")?;
     let now = machine.now_s();
     let task = row.mut_task();
@@ -92,7 +103,12 @@ fn end_of(phase: Phase) -> AttemptEnd {
     }
 }
 
-pub(crate) fn fail(machine: &mut Machine<'_>, mut row: TaskRow, phase: Phase, reason: &str) -> Result<TaskRow, Fault> {
+pub(crate) fn fail(
+    machine: &mut Machine<'_>,
+    mut row: TaskRow,
+    phase: Phase,
+    reason: &str,
+) -> Result<TaskRow, Fault> {
     close_lease(machine, &mut row, end_of(phase), reason)?;
     let now = machine.now_s();
     let task = row.mut_task();
@@ -136,7 +152,8 @@ fn job_has_ended(machine: &Machine<'_>, row: &TaskRow) -> Result<bool, Fault> {
         return Ok(false);
     }
     let job = JobTable::get(machine, row.job_sequence)?;
-    let is_unneeded = row.get_task().get_spec().auxiliary && !dag::idle_auxiliaries(machine, &job)?.is_empty();
+    let is_unneeded =
+        row.get_task().get_spec().auxiliary && !dag::idle_auxiliaries(machine, &job)?.is_empty();
     Ok(is_unneeded || (job_phase::is_over(job.get_job().phase) && !job.restarts_trainers))
 }
 
@@ -190,7 +207,9 @@ pub(crate) fn user_failure(
         return back_off(machine, row, AttemptEnd::ATTEMPT_FAILED, backoff_ms, reason);
     }
     let exhausted = count_user_failure(machine, &mut row, retryable)?;
-    if row.job_sequence != 0 && job_phase::is_over(JobTable::get(machine, row.job_sequence)?.get_job().phase) {
+    if row.job_sequence != 0
+        && job_phase::is_over(JobTable::get(machine, row.job_sequence)?.get_job().phase)
+    {
         // A trainer runs on after the last round. Its failure is final, and keeps its reason.
         return fail(machine, row, Phase::PHASE_ERROR, reason);
     }
@@ -205,9 +224,13 @@ pub(crate) fn user_failure(
 }
 
 /// Counts a failure of the task itself. Returns the phase in which it ends if it has no retry left.
-fn count_user_failure(machine: &mut Machine<'_>, row: &mut TaskRow, retryable: bool) -> Result<Option<Phase>, Fault> {
+fn count_user_failure(
+    machine: &mut Machine<'_>,
+    row: &mut TaskRow,
+    retryable: bool,
+) -> Result<Option<Phase>, Fault> {
     row.user_failures = row.user_failures.saturating_add(1);
-    let gang_failures = gangs::count_failure(machine, row, FailureCause::User)?;
+    let gang_failures = gangs::count_failure(machine, row, FailureCause::Reference)?;
     let total = gang_failures.unwrap_or(row.user_failures);
     let recent = if gang_failures.is_some() {
         let mut job_row = JobTable::get(machine, row.job_sequence)?;
@@ -235,9 +258,12 @@ fn count_in_window(window: &mut RetryWindow, total: u32, now_ms: u64) -> u32 {
     window.failures
 }
 
-/// Counts the failure of a gang member that failed by itself. The member waits for its next attempt.
+/// Counts the failure of a gang member that failed by itself. The member waits for its next
+/// attempt.
 fn member_failed(machine: &mut Machine<'_>, failure: &GangFailure) -> Result<(), Fault> {
-    let Some(mut row) = read::task(&machine.rows, failure.task_sequence)?.filter(|row| !is_over(row.get_task())) else {
+    let Some(mut row) =
+        read::task(&machine.rows, failure.task_sequence)?.filter(|row| !is_over(row.get_task()))
+    else {
         return Ok(());
     };
     match count_user_failure(machine, &mut row, failure.retryable)? {
@@ -249,7 +275,11 @@ fn member_failed(machine: &mut Machine<'_>, failure: &GangFailure) -> Result<(),
 
 /// Finishes a stop, because the process has ended or never existed. The task becomes what it was
 /// stopped for. An empty `reason` keeps the one that was given with the stop.
-pub(crate) fn stopped(machine: &mut Machine<'_>, row: TaskRow, reason: &str) -> Result<TaskRow, Fault> {
+pub(crate) fn stopped(
+    machine: &mut Machine<'_>,
+    row: TaskRow,
+    reason: &str,
+) -> Result<TaskRow, Fault> {
     let over = past_deadline(&row, machine.now_ms()) || job_has_ended(machine, &row)?;
     match row.stop_for {
         StopFor::STOP_FOR_SUSPEND if !over => suspended(machine, row, reason),
@@ -302,10 +332,14 @@ fn return_to_pending(
 /// Ends a task that must not run any more. An empty `reason` keeps the one that was given with the
 /// stop.
 fn cancelled(machine: &mut Machine<'_>, row: TaskRow, reason: &str) -> Result<TaskRow, Fault> {
-    let is_late = row.overdue || past_deadline(&row, machine.now_ms());
+    let is_late = row.timed_out || past_deadline(&row, machine.now_ms());
     let phase = if is_late { Phase::PHASE_DEADLINE } else { Phase::PHASE_CANCELLED };
     let task = row.get_task();
-    let given = if task.phase == Phase::PHASE_STOPPING { task.failure_reason.clone() } else { String::new() };
+    let given = if task.phase == Phase::PHASE_STOPPING {
+        task.failure_reason.clone()
+    } else {
+        String::new()
+    };
     let reason = match (reason, given.as_str()) {
         ("", "") => "cancelled",
         ("", given) => given,
@@ -316,13 +350,22 @@ fn cancelled(machine: &mut Machine<'_>, row: TaskRow, reason: &str) -> Result<Ta
 
 /// Cancels a task that hasn't ended. If it may have a process, it is STOPPING until the worker
 /// confirms the end, or the time for that has passed.
-pub(crate) fn stop(machine: &mut Machine<'_>, row: TaskRow, reason: &str) -> Result<TaskRow, Fault> {
+pub(crate) fn stop(
+    machine: &mut Machine<'_>,
+    row: TaskRow,
+    reason: &str,
+) -> Result<TaskRow, Fault> {
     stop_for(machine, row, StopFor::STOP_FOR_CANCEL, reason)
 }
 
 /// Stops a task to cancel, suspend or requeue it. A cancel replaces any other purpose, and nothing
 /// replaces a cancel. The other members of its gang are queued again.
-pub(crate) fn stop_for(machine: &mut Machine<'_>, row: TaskRow, end: StopFor, reason: &str) -> Result<TaskRow, Fault> {
+pub(crate) fn stop_for(
+    machine: &mut Machine<'_>,
+    row: TaskRow,
+    end: StopFor,
+    reason: &str,
+) -> Result<TaskRow, Fault> {
     let row = stop_alone(machine, row, end, reason)?;
     if row.open_epoch != 0 && end != StopFor::STOP_FOR_CANCEL {
         take_down_gang(machine, &row)?;
@@ -331,7 +374,12 @@ pub(crate) fn stop_for(machine: &mut Machine<'_>, row: TaskRow, end: StopFor, re
 }
 
 /// Like `stop_for`, but leaves the other members of a gang alone.
-fn stop_alone(machine: &mut Machine<'_>, mut row: TaskRow, end: StopFor, reason: &str) -> Result<TaskRow, Fault> {
+fn stop_alone(
+    machine: &mut Machine<'_>,
+    mut row: TaskRow,
+    end: StopFor,
+    reason: &str,
+) -> Result<TaskRow, Fault> {
     match row.get_task().status {
         TaskStatus::PENDING => {
             row.stop_for = end;

@@ -1,5 +1,5 @@
-//! Pin: decides once for a job what an image or a list of requirements means. A registry can change at
-//! any time, and all tasks of a job must run the same code.
+//! Pin: decides once for a job what an image or a list of requirements means. A registry can change
+//! at any time, and all tasks of a job must run the same code.
 
 use raftgrid_proto::limits::PIN_BYTES_MAX;
 use raftgrid_proto::v1::{CommandReply, Label, Pin};
@@ -9,7 +9,7 @@ use crate::error::{Fault, Handled};
 use crate::limits::{NOTE_BYTES_MAX, PINS_BYTES_MAX};
 use crate::machine::Machine;
 use crate::tables::{JobTable, TaskTable};
-use crate::text::check_bytes;
+use crate::text_limits::check_bytes;
 
 pub(crate) fn pin(machine: &mut Machine<'_>, command: &Pin) -> Handled {
     let mut pin = command.get_pin().clone();
@@ -42,6 +42,10 @@ fn add(pins: &mut protobuf::RepeatedField<Label>, pin: &mut Label) -> Result<boo
         return Ok(false);
     }
     pins.push(pin.clone());
-    check_bytes("the pins of a job", pins.iter().map(|it| it.key.len() + it.value.len()).sum(), PINS_BYTES_MAX)?;
+    check_bytes(
+        "the pins of a job",
+        pins.iter().map(|it| it.key.len() + it.value.len()).sum(),
+        PINS_BYTES_MAX,
+    )?;
     Ok(true)
 }

@@ -9,16 +9,23 @@ use raftgrid_proto::v1::{Affinity, Constraint, JobSpec, Operator, TaskSpec};
 use crate::attributes::number;
 use crate::commands::jobs::job_types::TRAIN;
 use crate::error::Fault;
-use crate::limits::{AFFINITIES_MAX, LABELS_MAX, NOTE_BYTES_MAX, PREFERENCE_WEIGHT_MAX, TRAINERS_MAX};
+use crate::limits::{
+    AFFINITIES_MAX, LABELS_MAX, NOTE_BYTES_MAX, PREFERENCE_WEIGHT_MAX, TRAINERS_MAX,
+};
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::invalid;
-use crate::text::{check_bytes, check_name};
+use crate::text_limits::{check_bytes, check_name};
 
 pub(crate) fn check_placement(machine: &Machine<'_>, spec: &TaskSpec) -> Result<(), Fault> {
-    spec.constraints.iter().try_for_each(|constraint| check_constraint("spec.constraints", constraint))?;
+    spec.constraints
+        .iter()
+        .try_for_each(|constraint| check_constraint("spec.constraints", constraint))?;
     if spec.preferences.len() > LABELS_MAX || spec.labels.len() > LABELS_MAX {
-        return Err(invalid("spec", format!("must have at most {LABELS_MAX} preferences and {LABELS_MAX} labels")));
+        return Err(invalid(
+            "spec",
+            format!("must have at most {LABELS_MAX} preferences and {LABELS_MAX} labels"),
+        ));
     }
     for preference in &spec.preferences {
         check_constraint("spec.preferences", preference.get_wanted())?;
@@ -38,7 +45,10 @@ pub(crate) fn check_placement(machine: &Machine<'_>, spec: &TaskSpec) -> Result<
     if !spec.queue.is_empty() {
         check_name("spec.queue", &spec.queue, JOB_NAME_BYTES_MAX, b"")?;
         if read::queue(&machine.rows, &spec.queue)?.is_none() {
-            return Err(invalid("spec.queue", format!("there is no queue {}; create it first", spec.queue)));
+            return Err(invalid(
+                "spec.queue",
+                format!("there is no queue {}; create it first", spec.queue),
+            ));
         }
     }
     Ok(())
@@ -50,7 +60,11 @@ fn check_constraint(field: &str, constraint: &Constraint) -> Result<(), Fault> {
         return Err(invalid(field, "a key must not be empty"));
     }
     let check_no_list = || {
-        if values.is_empty() { Ok(()) } else { Err(invalid(field, format!("{key}: only IN takes a list of values"))) }
+        if values.is_empty() {
+            Ok(())
+        } else {
+            Err(invalid(field, format!("{key}: only IN takes a list of values")))
+        }
     };
     match constraint.operator {
         Operator::OP_EQUAL | Operator::OP_NOT_EQUAL => check_no_list(),
@@ -61,10 +75,17 @@ fn check_constraint(field: &str, constraint: &Constraint) -> Result<(), Fault> {
             check_no_list()
         }
         Operator::OP_IN if values.is_empty() || values.len() > LABELS_MAX || !value.is_empty() => {
-            Err(invalid(field, format!("{key}: IN needs 1 to {LABELS_MAX} entries in `values`, and an empty `value`")))
+            Err(invalid(
+                field,
+                format!(
+                    "{key}: IN needs 1 to {LABELS_MAX} entries in `values`, and an empty `value`"
+                ),
+            ))
         }
         Operator::OP_IN => Ok(()),
-        Operator::OP_EXISTS | Operator::OP_NOT_EXISTS if !value.is_empty() || !values.is_empty() => {
+        Operator::OP_EXISTS | Operator::OP_NOT_EXISTS
+            if !value.is_empty() || !values.is_empty() =>
+        {
             Err(invalid(field, format!("{key}: EXISTS and NOT_EXISTS take no value")))
         }
         Operator::OP_EXISTS | Operator::OP_NOT_EXISTS => Ok(()),
@@ -95,14 +116,24 @@ fn check_affinity(affinity: &Affinity) -> Result<(), Fault> {
 pub(crate) fn check_gang(spec: &JobSpec) -> Result<(), Fault> {
     let Some(gang) = spec.gang.as_ref() else { return Ok(()) };
     if spec.field_type == TRAIN {
-        return Err(invalid("spec.gang", "is not for a job of type train: trainers need not run together"));
+        return Err(invalid(
+            "spec.gang",
+            "is not for a job of type train: trainers need not run together",
+        ));
     }
-    let (min, max) = (gang.min_members, gang.max_members);
+    let min = gang.min_members;
+    let max = gang.max_members;
     if max == 0 || max > TRAINERS_MAX {
-        return Err(invalid("spec.gang.max_members", format!("must be 1 to {TRAINERS_MAX}, is {max}")));
+        return Err(invalid(
+            "spec.gang.max_members",
+            format!("must be 1 to {TRAINERS_MAX}, is {max}"),
+        ));
     }
     if min == 0 || min > max {
-        return Err(invalid("spec.gang.min_members", format!("must be 1 to {max} (max_members), is {min}")));
+        return Err(invalid(
+            "spec.gang.min_members",
+            format!("must be 1 to {max} (max_members), is {min}"),
+        ));
     }
     Ok(())
 }

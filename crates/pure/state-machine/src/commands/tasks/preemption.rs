@@ -13,7 +13,10 @@ use crate::machine::Machine;
 pub(crate) fn preempt(machine: &mut Machine<'_>, command: &PreemptTask) -> Handled {
     let row = lookup::leased_task(machine, &command.task_id, command.epoch)?;
     if row.get_task().phase == Phase::PHASE_STOPPING {
-        return Ok(CommandReply { id: command.task_id.clone(), ..machine.existing(row.get_task().revision) });
+        return Ok(CommandReply {
+            id: command.task_id.clone(),
+            ..machine.existing(row.get_task().revision)
+        });
     }
     let reason = if command.reason.is_empty() { "preempted" } else { &command.reason };
     stop_for(machine, row, StopFor::STOP_FOR_REQUEUE, reason)?;

@@ -3,7 +3,9 @@
 
 use protobuf::SingularPtrField;
 use raftgrid_proto::limits::{JOB_NAME_BYTES_MAX, PRIORITY_MAX};
-use raftgrid_proto::v1::{CommandReply, DeleteQueue, JobRow, PutQueue, Queue, QueueRow, ScheduleRow};
+use raftgrid_proto::v1::{
+    CommandReply, DeleteQueue, JobRow, PutQueue, Queue, QueueRow, ScheduleRow,
+};
 
 use crate::commands::jobs::arrays::is_array;
 use crate::commands::jobs::job_phase::is_over;
@@ -16,12 +18,15 @@ use crate::read;
 use crate::reply::{invalid, precondition};
 use crate::rows::{Rows, RowsError, Table};
 use crate::tables::QueueTable;
-use crate::text::check_name;
+use crate::text_limits::check_name;
 
 fn check(queue: &Queue) -> Result<(), Fault> {
     check_name("queue.name", &queue.name, JOB_NAME_BYTES_MAX, b"")?;
     if queue.weight == 0 || queue.weight > QUEUE_WEIGHT_MAX {
-        return Err(invalid("queue.weight", format!("must be 1 to {QUEUE_WEIGHT_MAX}, is {}", queue.weight)));
+        return Err(invalid(
+            "queue.weight",
+            format!("must be 1 to {QUEUE_WEIGHT_MAX}, is {}", queue.weight),
+        ));
     }
     if !(0..=PRIORITY_MAX).contains(&queue.default_priority) {
         let why = format!("must be 0 to {PRIORITY_MAX}, is {}", queue.default_priority);
@@ -42,7 +47,9 @@ pub(crate) fn put(machine: &mut Machine<'_>, command: &PutQueue) -> Handled {
             true
         })?;
         if queues >= QUEUES_MAX {
-            return Err(precondition(format!("there are {QUEUES_MAX} queues, and no more are allowed; delete some")));
+            return Err(precondition(format!(
+                "there are {QUEUES_MAX} queues, and no more are allowed; delete some"
+            )));
         }
     }
     let current = current.and_then(|row| row.queue.into_option()).unwrap_or_default();
@@ -62,7 +69,10 @@ pub(crate) fn put(machine: &mut Machine<'_>, command: &PutQueue) -> Handled {
         return Ok(CommandReply { id: queue.name, ..machine.existing(current.revision) });
     }
     let id = queue.name.clone();
-    QueueTable::put(machine, QueueRow { queue: SingularPtrField::some(queue), ..QueueRow::default() });
+    QueueTable::put(
+        machine,
+        QueueRow { queue: SingularPtrField::some(queue), ..QueueRow::default() },
+    );
     Ok(CommandReply { id, ..machine.ok() })
 }
 
@@ -77,19 +87,24 @@ pub(crate) fn delete(machine: &mut Machine<'_>, command: &DeleteQueue) -> Handle
         )));
     }
     if let Some(user) = find_user(&machine.rows, name)? {
-        return Err(precondition(format!("{user} submits tasks to queue {name}; cancel or delete it first")));
+        return Err(precondition(format!(
+            "{user} submits tasks to queue {name}; cancel or delete it first"
+        )));
     }
     machine.delete(Table::Queue, keys::queue(name));
     Ok(CommandReply { id: name.clone(), ..machine.ok() })
 }
 
-/// Returns what will submit tasks to the queue: an array that hasn't ended, or a schedule. Reads all
-/// their rows.
+/// Returns what will submit tasks to the queue: an array that hasn't ended, or a schedule. Reads
+/// all their rows.
 fn find_user(rows: &dyn Rows, queue: &str) -> Result<Option<String>, RowsError> {
     let mut found = None;
     read::each(rows, Table::Job, &[], &[], |row: JobRow| {
         let job = row.get_job();
-        if is_array(job.get_spec()) && !is_over(job.phase) && job.get_spec().get_task().queue == queue {
+        if is_array(job.get_spec())
+            && !is_over(job.phase)
+            && job.get_spec().get_task().queue == queue
+        {
             found = Some(format!("job {}", job.job_id));
         }
         found.is_none()
@@ -98,7 +113,8 @@ fn find_user(rows: &dyn Rows, queue: &str) -> Result<Option<String>, RowsError> 
         return Ok(found);
     }
     read::each(rows, Table::Schedule, &[], &[], |row: ScheduleRow| {
-        let (schedule, job) = (row.get_schedule(), row.get_schedule().get_job());
+        let schedule = row.get_schedule();
+        let job = row.get_schedule().get_job();
         let dag = job.dag.iter().map(|task| task.get_spec());
         let mut specs = dag.chain([job.get_task(), schedule.get_task().get_spec()]);
         if specs.any(|spec| spec.queue == queue) {

@@ -1,7 +1,7 @@
 //! Tasks that stand for train jobs: steps of a pipeline, and elements of a sweep (decision 0074).
 //!
-//! No worker runs such a task. It is BLOCKED by its job as by one more dependency. `jobs::trainings`
-//! starts and ends that job, which has the task's id.
+//! No worker runs such a task. It is BLOCKED by its job as by one more dependency.
+//! `jobs::trainings` starts and ends that job, which has the task's id.
 
 use raftgrid_proto::v1::{JobRow, Phase, TaskRow};
 
@@ -14,7 +14,11 @@ use crate::rows::{RowsError, Table};
 use crate::tables::{self, JobTable, TaskTable};
 
 /// Lets a new task stand for a job with this encoded spec, unless that is empty.
-pub(crate) fn attach(machine: &mut Machine<'_>, mut row: TaskRow, train: Vec<u8>) -> Result<(), Fault> {
+pub(crate) fn attach(
+    machine: &mut Machine<'_>,
+    mut row: TaskRow,
+    train: Vec<u8>,
+) -> Result<(), Fault> {
     if train.is_empty() {
         return Ok(());
     }
@@ -26,7 +30,8 @@ pub(crate) fn attach(machine: &mut Machine<'_>, mut row: TaskRow, train: Vec<u8>
         machine.put(Table::Task, keys::number(row.sequence), &row);
         return Ok(());
     }
-    (row.unmet, row.mut_task().phase) = (row.unmet + 1, Phase::PHASE_BLOCKED);
+    row.unmet += 1;
+    row.mut_task().phase = Phase::PHASE_BLOCKED;
     put(machine, row)
 }
 
@@ -36,7 +41,9 @@ pub(crate) fn put(machine: &mut Machine<'_>, mut row: TaskRow) -> Result<(), Fau
         1 => format!("runs as job {}", row.get_task().task_id),
         unmet => dependencies::pending_reason(unmet - 1),
     };
-    machine.training_events.extend((row.unmet == 1).then_some(TrainingEvent::TaskReady(row.sequence)));
+    machine
+        .training_events
+        .extend((row.unmet == 1).then_some(TrainingEvent::TaskReady(row.sequence)));
     TaskTable::put(machine, row).map(drop)
 }
 
@@ -45,5 +52,6 @@ pub(crate) fn job_of(machine: &Machine<'_>, row: &TaskRow) -> Result<Option<JobR
     if row.get_task().train.is_empty() {
         return Ok(None);
     }
-    Ok(read::job_of_name(&machine.rows, &row.get_task().task_id)?.filter(|job| job.parent_sequence == row.job_sequence))
+    Ok(read::job_of_name(&machine.rows, &row.get_task().task_id)?
+        .filter(|job| job.parent_sequence == row.job_sequence))
 }

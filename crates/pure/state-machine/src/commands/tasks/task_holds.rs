@@ -3,7 +3,8 @@
 
 use raftgrid_proto::limits::PRIORITY_MAX;
 use raftgrid_proto::v1::{
-    CommandReply, Phase, RequeueTask, ResumeTask, SetPriority, StopFor, SuspendTask, TaskRow, TaskStatus,
+    CommandReply, Phase, RequeueTask, ResumeTask, SetPriority, StopFor, SuspendTask, TaskRow,
+    TaskStatus,
 };
 
 use super::lifecycle::{queued, stop_for};
@@ -18,10 +19,15 @@ fn open_task(machine: &Machine<'_>, task_id: &str) -> Result<TaskRow, Fault> {
     let row = lookup::task(machine, task_id)?;
     let task = row.get_task();
     if is_over(task) {
-        return Err(precondition(format!("task {task_id} has ended already: it is {:?}", task.status)));
+        return Err(precondition(format!(
+            "task {task_id} has ended already: it is {:?}",
+            task.status
+        )));
     }
     if !task.train.is_empty() {
-        return Err(precondition(format!("task {task_id} stands for a train job, and no node runs it")));
+        return Err(precondition(format!(
+            "task {task_id} stands for a train job, and no node runs it"
+        )));
     }
     Ok(row)
 }
@@ -99,7 +105,10 @@ pub(crate) fn requeue(machine: &mut Machine<'_>, command: &RequeueTask) -> Handl
 /// Sets the priority for the next placement. A running task keeps its node.
 pub(crate) fn set_priority(machine: &mut Machine<'_>, command: &SetPriority) -> Handled {
     if !(0..=PRIORITY_MAX).contains(&command.priority) {
-        return Err(invalid("priority", format!("must be 0 to {PRIORITY_MAX}, is {}", command.priority)));
+        return Err(invalid(
+            "priority",
+            format!("must be 0 to {PRIORITY_MAX}, is {}", command.priority),
+        ));
     }
     let mut row = open_task(machine, &command.task_id)?;
     if row.get_task().get_spec().priority == command.priority {

@@ -6,7 +6,9 @@ use raftgrid_base::mutant;
 use raftgrid_proto::exit_code;
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::limits::{ID_BYTES_MAX, RESULT_BYTES_MAX};
-use raftgrid_proto::v1::{CommandReply, ExpireLease, LastReport, Outcome, Phase, ReportResult, TaskRow, TaskStatus};
+use raftgrid_proto::v1::{
+    CommandReply, ExpireLease, LastReport, Outcome, Phase, ReportResult, TaskRow, TaskStatus,
+};
 
 use super::lifecycle::{Interruption, complete, interrupt, user_failure};
 use crate::attempts;
@@ -17,7 +19,7 @@ use crate::error::{Fault, Handled};
 use crate::limits::{NODE_FAILURES_FREE, NOTE_BYTES_MAX};
 use crate::machine::Machine;
 use crate::reply::{invalid, stale_lease};
-use crate::text::{check_bytes, hash_parts};
+use crate::text_limits::{check_bytes, hash_parts};
 use crate::views;
 
 /// Returns the digest of a report that was sent without one: a SHA-256 of the final status and the
@@ -32,7 +34,8 @@ fn reported_epoch(row: &TaskRow, command: &ReportResult) -> Option<u64> {
     if command.epoch != 0 {
         return Some(command.epoch);
     }
-    let assigned = !command.node_id.is_empty() && row.get_task().assigned_node_id == command.node_id;
+    let assigned =
+        !command.node_id.is_empty() && row.get_task().assigned_node_id == command.node_id;
     (assigned && row.open_epoch != 0).then_some(row.open_epoch)
 }
 
@@ -40,18 +43,25 @@ fn reported_epoch(row: &TaskRow, command: &ReportResult) -> Option<u64> {
 /// attempt is open.
 fn previous_reply(row: &TaskRow, command: &ReportResult, digest: &[u8]) -> Option<CommandReply> {
     let last = row.last_report.as_ref()?;
-    let same_attempt = if command.epoch != 0 { last.epoch == command.epoch } else { row.open_epoch == 0 };
+    let same_attempt =
+        if command.epoch != 0 { last.epoch == command.epoch } else { row.open_epoch == 0 };
     (same_attempt && last.digest == digest).then(|| last.get_reply().clone())
 }
 
-/// Returns the id of an artifact of the task's group. Returns "" for one that doesn't exist, because
-/// another group could create it later.
-fn reported_artifact(machine: &Machine<'_>, task: &TaskRow, artifact: &str) -> Result<String, Fault> {
+/// Returns the id of an artifact of the task's group. Returns "" for one that doesn't exist,
+/// because another group could create it later.
+fn reported_artifact(
+    machine: &Machine<'_>,
+    task: &TaskRow,
+    artifact: &str,
+) -> Result<String, Fault> {
     if machine.is_trusted() || artifact.is_empty() {
         return Ok(artifact.to_owned());
     }
     groups::check_artifact(machine, group_of(&task.get_task().principal), artifact)?;
-    Ok(views::find_artifact(&machine.rows, artifact)?.map(|row| row.artifact_id.to_string()).unwrap_or_default())
+    Ok(views::find_artifact(&machine.rows, artifact)?
+        .map(|row| row.artifact_id.to_string())
+        .unwrap_or_default())
 }
 
 pub(crate) fn report(machine: &mut Machine<'_>, command: &ReportResult) -> Handled {
@@ -59,7 +69,10 @@ pub(crate) fn report(machine: &mut Machine<'_>, command: &ReportResult) -> Handl
     match command.final_status {
         TaskStatus::COMPLETED | TaskStatus::FAILED => {}
         TaskStatus::PENDING | TaskStatus::ASSIGNED | TaskStatus::RUNNING => {
-            return Err(invalid("final_status", format!("must be COMPLETED or FAILED, is {:?}", command.final_status)));
+            return Err(invalid(
+                "final_status",
+                format!("must be COMPLETED or FAILED, is {:?}", command.final_status),
+            ));
         }
     }
     check_bytes("result_data", command.result_data.len(), RESULT_BYTES_MAX)?;
@@ -95,7 +108,8 @@ pub(crate) fn report(machine: &mut Machine<'_>, command: &ReportResult) -> Handl
     attempts::measured(&mut row, command.measurement.as_ref());
     if command.final_status == TaskStatus::COMPLETED {
         let required = row.get_task().get_spec().outputs.iter();
-        row.missing_outputs = required.filter(|output| command.missing_outputs.contains(output)).cloned().collect();
+        row.missing_outputs =
+            required.filter(|output| command.missing_outputs.contains(output)).cloned().collect();
         suspicion::task_completed(machine, &row)?;
         complete(machine, row, &command.result_data)?;
     } else {
@@ -108,7 +122,9 @@ pub(crate) fn report(machine: &mut Machine<'_>, command: &ReportResult) -> Handl
         let returned = command.exit_code == exit_code::TRY_AGAIN && !command.infrastructure;
         // A program that asks for a retry has run, and `max_retries = 0` allows one start.
         let spec = row.get_task().get_spec();
-        let only_start = command.exit_code == exit_code::TRY_AGAIN && spec.retries_given && spec.max_retries == 0;
+        let only_start = command.exit_code == exit_code::TRY_AGAIN
+            && spec.retries_given
+            && spec.max_retries == 0;
         let free = command.infrastructure && !only_start && row.node_faults < NODE_FAILURES_FREE;
         if free && row.get_task().phase != Phase::PHASE_STOPPING {
             row.node_faults += 1;
@@ -116,7 +132,10 @@ pub(crate) fn report(machine: &mut Machine<'_>, command: &ReportResult) -> Handl
         if returned || free {
             interrupt(machine, row, Interruption::GivenBack, command.backoff_ms, &reason)?;
         } else {
-            let again = !matches!(command.exit_code, exit_code::USAGE | exit_code::DATA | exit_code::NO_INPUT);
+            let again = !matches!(
+                command.exit_code,
+                exit_code::USAGE | exit_code::DATA | exit_code::NO_INPUT
+            );
             user_failure(machine, row, command.backoff_ms, &reason, again)?;
         }
     }

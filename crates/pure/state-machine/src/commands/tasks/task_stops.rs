@@ -2,7 +2,9 @@
 
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::limits::ID_BYTES_MAX;
-use raftgrid_proto::v1::{CancelTask, CommandReply, Outcome, Phase, RetryTask, StopFor, TaskSpec, TaskStatus};
+use raftgrid_proto::v1::{
+    CancelTask, CommandReply, Outcome, Phase, RetryTask, StopFor, TaskSpec, TaskStatus,
+};
 
 use super::launch::{NewTask, create};
 use super::lifecycle::{stop, stopped};
@@ -25,16 +27,20 @@ pub(crate) fn cancel(machine: &mut Machine<'_>, command: &CancelTask) -> Handled
     let mut row = lookup::task(machine, task_id)?;
     let task = row.get_task();
     if is_over(task) {
-        if task.phase == Phase::PHASE_CANCELLED || row.overdue {
+        if task.phase == Phase::PHASE_CANCELLED || row.timed_out {
             return Ok(CommandReply { id: task_id.clone(), ..machine.existing(task.revision) });
         }
-        return Err(precondition(format!("task {task_id} has ended already: it is {:?}", task.status)));
+        return Err(precondition(format!(
+            "task {task_id} has ended already: it is {:?}",
+            task.status
+        )));
     }
-    let cancelling = task.phase == Phase::PHASE_STOPPING && row.stop_for == StopFor::STOP_FOR_CANCEL;
+    let cancelling =
+        task.phase == Phase::PHASE_STOPPING && row.stop_for == StopFor::STOP_FOR_CANCEL;
     if cancelling && !command.confirmed {
         return Ok(CommandReply { id: task_id.clone(), ..machine.existing(task.revision) });
     }
-    row.overdue |= command.overdue;
+    row.timed_out |= command.timed_out;
     if command.confirmed {
         stopped(machine, row, &command.reason)?;
     } else {
@@ -58,13 +64,18 @@ pub(crate) fn retry(machine: &mut Machine<'_>, command: &RetryTask) -> Handled {
                 TaskTable::put(machine, row)?;
                 Ok(CommandReply { id: task_id.clone(), ..machine.ok() })
             }
-            Phase::PHASE_QUEUED => {
-                Ok(CommandReply { id: task_id.clone(), ..machine.existing(row.get_task().revision) })
-            }
-            phase => Err(precondition(format!("task {task_id} is {phase:?}, and only a task in BACKOFF is retried"))),
+            Phase::PHASE_QUEUED => Ok(CommandReply {
+                id: task_id.clone(),
+                ..machine.existing(row.get_task().revision)
+            }),
+            phase => Err(precondition(format!(
+                "task {task_id} is {phase:?}, and only a task in BACKOFF is retried"
+            ))),
         },
         TaskStatus::FAILED => retry_failed(machine, task_id),
-        status => Err(precondition(format!("task {task_id} is {status:?}; only a task that failed can be retried"))),
+        status => Err(precondition(format!(
+            "task {task_id} is {status:?}; only a task that failed can be retried"
+        ))),
     }
 }
 
@@ -72,7 +83,10 @@ fn retry_failed(machine: &mut Machine<'_>, task_id: &str) -> Handled {
     let row = lookup::task(machine, task_id)?;
     let task = row.get_task();
     if row.job_sequence != 0 {
-        let why = format!("task {task_id} belongs to job {}; submit the job again under another name", task.job_id);
+        let why = format!(
+            "task {task_id} belongs to job {}; submit the job again under another name",
+            task.job_id
+        );
         return Err(precondition(why));
     }
     for n in 1..=MANUAL_RETRIES_MAX {
@@ -90,7 +104,13 @@ fn retry_failed(machine: &mut Machine<'_>, task_id: &str) -> Handled {
         }
         let group = group_of(&task.principal);
         let no_spec = TaskSpec::default();
-        groups::check_task_spec(machine, group, &task.task_type, &task.task_data, spec.as_ref().unwrap_or(&no_spec))?;
+        groups::check_task_spec(
+            machine,
+            group,
+            &task.task_type,
+            &task.task_data,
+            spec.as_ref().unwrap_or(&no_spec),
+        )?;
         group_quotas::check(machine, group, Resource::OpenTasks, 1)?;
         let new = NewTask {
             task_id: copy.clone(),
@@ -106,5 +126,8 @@ fn retry_failed(machine: &mut Machine<'_>, task_id: &str) -> Handled {
         create(machine, new)?;
         return Ok(CommandReply { id: copy, ..machine.ok() });
     }
-    Err(refuse(Outcome::EXHAUSTED, format!("task {task_id} was retried {MANUAL_RETRIES_MAX} times; submit a new one")))
+    Err(refuse(
+        Outcome::EXHAUSTED,
+        format!("task {task_id} was retried {MANUAL_RETRIES_MAX} times; submit a new one"),
+    ))
 }

@@ -15,28 +15,40 @@ pub(crate) fn refusal(
     contribution: &ContributionRow,
     attempt: &ShardAssignment,
 ) -> Result<Option<String>, RowsError> {
-    let (number, shard) = (contribution.round, attempt.shard);
+    let number = contribution.round;
+    let shard = attempt.shard;
     if read::assignment(rows, job_row.sequence, number, attempt)?.is_some() {
         return Ok(None);
     }
     if !contribution.digest.is_empty() {
         let same = contribution.task_id == attempt.task_id && contribution.epoch == attempt.epoch;
         let first = &contribution.task_id;
-        let why = format!("round {number} shard {shard} was given by {first}, and was never assigned to you");
+        let why = format!(
+            "round {number} shard {shard} was given by {first}, and was never assigned to you"
+        );
         return Ok((!same && !may_replay(rows, job_row, number, attempt)?).then_some(why));
     }
     let assignments = read::assignments(rows, job_row.sequence, number)?;
-    let holder = assignments.iter().find(|held| is_working_on(held, shard)).map(|held| &held.get_assignment().task_id);
-    Ok(holder.map(|holder| format!("round {number} shard {shard} is assigned to {holder}, not to you")))
+    let holder = assignments
+        .iter()
+        .find(|held| is_working_on(held, shard))
+        .map(|held| &held.get_assignment().task_id);
+    Ok(holder
+        .map(|holder| format!("round {number} shard {shard} is assigned to {holder}, not to you")))
 }
 
 /// Whether the attempt has a later step of the shard, which may need a replay of round `number`.
-fn may_replay(rows: &dyn Rows, job_row: &JobRow, number: u64, attempt: &ShardAssignment) -> Result<bool, RowsError> {
+fn may_replay(
+    rows: &dyn Rows,
+    job_row: &JobRow,
+    number: u64,
+    attempt: &ShardAssignment,
+) -> Result<bool, RowsError> {
     let open = job_row.get_job().rounds_committed;
     for later in (number + 1).max(open.saturating_sub(1))..=open {
         let last = views::previous_contribution(rows, job_row, later, attempt.shard)?;
-        let is_replayed =
-            number <= last.round && last.round < number + u64::from(last.get_description().replayed_rounds);
+        let is_replayed = number <= last.round
+            && last.round < number + u64::from(last.get_description().replayed_rounds);
         if is_replayed && read::assignment(rows, job_row.sequence, later, attempt)?.is_some() {
             return Ok(true);
         }
@@ -46,7 +58,10 @@ fn may_replay(rows: &dyn Rows, job_row: &JobRow, number: u64, attempt: &ShardAss
 
 /// Whether this is an open assignment of the shard, and not a second computation for comparison.
 pub(crate) fn is_working_on(held: &AssignmentRow, shard: u32) -> bool {
-    !held.answered && !held.taken && !held.get_assignment().verify && held.get_assignment().shard == shard
+    !held.answered
+        && !held.taken
+        && !held.get_assignment().verify
+        && held.get_assignment().shard == shard
 }
 
 /// Whether both assignments are of the same shard to the same attempt.

@@ -20,17 +20,29 @@ pub(crate) fn take(
 ) -> Result<Vec<AssignmentRow>, Fault> {
     let list = read::assignments(&machine.rows, job_sequence, round.round)?;
     for held in &list {
-        machine.delete(Table::Assignment, keys::assignment(job_sequence, round.round, held.get_assignment()));
+        machine.delete(
+            Table::Assignment,
+            keys::assignment(job_sequence, round.round, held.get_assignment()),
+        );
     }
     round.assignments = 0;
     Ok(list)
 }
 
 /// Adds an assignment that the round doesn't have, as its newest one.
-pub(crate) fn add(machine: &mut Machine<'_>, job_sequence: u64, round: &mut RoundRow, mut held: AssignmentRow) {
+pub(crate) fn add(
+    machine: &mut Machine<'_>,
+    job_sequence: u64,
+    round: &mut RoundRow,
+    mut held: AssignmentRow,
+) {
     held.place = round.assignments;
     round.assignments += 1;
-    machine.put(Table::Assignment, keys::assignment(job_sequence, round.round, held.get_assignment()), &held);
+    machine.put(
+        Table::Assignment,
+        keys::assignment(job_sequence, round.round, held.get_assignment()),
+        &held,
+    );
 }
 
 /// Records that the attempt has answered for its shard. Returns whether this was its first answer.
@@ -49,7 +61,11 @@ pub(crate) fn record_answer(
     if round.assignments as usize >= ROUND_ASSIGNMENTS_MAX {
         return Ok(false);
     }
-    let held = AssignmentRow { assignment: Some(attempt.clone()).into(), answered: true, ..AssignmentRow::default() };
+    let held = AssignmentRow {
+        assignment: Some(attempt.clone()).into(),
+        answered: true,
+        ..AssignmentRow::default()
+    };
     add(machine, job_sequence, round, held);
     Ok(true)
 }

@@ -14,7 +14,11 @@ use crate::read;
 use crate::rows::{Rows as _, RowsError, Table};
 
 /// Adds a round that was committed. The caller writes the job.
-pub(crate) fn add_round(machine: &mut Machine<'_>, job_row: &mut JobRow, round: &RoundRow) -> Result<(), RowsError> {
+pub(crate) fn add_round(
+    machine: &mut Machine<'_>,
+    job_row: &mut JobRow,
+    round: &RoundRow,
+) -> Result<(), RowsError> {
     let row = CurvePointRow {
         round: round.round,
         contributions: round.accepted,
@@ -24,7 +28,9 @@ pub(crate) fn add_round(machine: &mut Machine<'_>, job_row: &mut JobRow, round: 
     };
     machine.put(Table::CurvePoint, keys::pair(job_row.sequence, round.round), &row);
     job_row.ledger_bytes += u64::from(row.compute_size());
-    if let Some(key) = obsolete_round(round.round).map(|deleted| keys::pair(job_row.sequence, deleted)) {
+    if let Some(key) =
+        obsolete_round(round.round).map(|deleted| keys::pair(job_row.sequence, deleted))
+    {
         let bytes = machine.rows.get(Table::CurvePoint, &key)?.map_or(0, |row| row.len() as u64);
         job_row.ledger_bytes = job_row.ledger_bytes.saturating_sub(bytes);
         machine.delete(Table::CurvePoint, key);
@@ -32,10 +38,18 @@ pub(crate) fn add_round(machine: &mut Machine<'_>, job_row: &mut JobRow, round: 
     Ok(())
 }
 
-/// Gives a job points of another one's curve before `round`, evenly spaced. The caller writes the job.
-pub(super) fn copy(machine: &mut Machine<'_>, from_job: u64, round: u64, to: &mut JobRow) -> Result<(), RowsError> {
-    let (spacing, mut points) = (round.div_ceil(COPIED_POINTS_MAX).next_power_of_two(), Vec::new());
-    let (first, end) = (keys::pair(from_job, 0), keys::pair(from_job, round));
+/// Gives a job points of another one's curve before `round`, evenly spaced. The caller writes the
+/// job.
+pub(super) fn copy(
+    machine: &mut Machine<'_>,
+    from_job: u64,
+    round: u64,
+    to: &mut JobRow,
+) -> Result<(), RowsError> {
+    let spacing = round.div_ceil(COPIED_POINTS_MAX).next_power_of_two();
+    let mut points = Vec::new();
+    let first = keys::pair(from_job, 0);
+    let end = keys::pair(from_job, round);
     read::each(&machine.rows, Table::CurvePoint, &first, &end, |point: CurvePointRow| {
         points.extend(point.round.is_multiple_of(spacing).then_some(point));
         true

@@ -19,7 +19,7 @@ use crate::read;
 use crate::reply::{precondition, refuse};
 use crate::round_policy::{BY_ABSENCE, BY_DEADLINE, RoundPolicy};
 use crate::tables::JobTable;
-use crate::text::cut;
+use crate::text_limits::cut;
 
 /// Seals a round with at least its minimum of contributions. A job without a deadline or sites
 /// needs its quorum.
@@ -33,8 +33,10 @@ pub(crate) fn seal(machine: &mut Machine<'_>, command: &SealRound) -> Handled {
         RoundPhase::ROUND_OPEN => require_running(job_row.get_job().phase, &command.job_id)?,
     }
     let policy = RoundPolicy::from_job(&job_row);
-    let is_absence = command.sites_are_away && !job_row.get_job().get_spec().get_train().sites.is_empty();
-    let needed = if policy.deadline_ms == 0 && !is_absence { policy.quorum } else { policy.minimum };
+    let is_absence =
+        command.sites_are_away && !job_row.get_job().get_spec().get_train().sites.is_empty();
+    let needed =
+        if policy.deadline_ms == 0 && !is_absence { policy.quorum } else { policy.minimum };
     if policy.deadline_ms > 0 && !is_absence {
         check_due(machine, &policy, &round, command.extension)?;
     }
@@ -62,8 +64,10 @@ pub(crate) fn extend(machine: &mut Machine<'_>, command: &ExtendRound) -> Handle
     let policy = RoundPolicy::from_job(&job_row);
     check_due(machine, &policy, &round, command.extension)?;
     if policy.counted(&round) >= policy.minimum {
-        let why =
-            format!("round {} has its minimum of {} contributions, so it must be sealed", round.round, policy.minimum);
+        let why = format!(
+            "round {} has its minimum of {} contributions, so it must be sealed",
+            round.round, policy.minimum
+        );
         return Err(precondition(why));
     }
     let contributed = contributed_shards(machine, &job_row, &round)?;
@@ -80,7 +84,9 @@ pub(crate) fn extend(machine: &mut Machine<'_>, command: &ExtendRound) -> Handle
 /// resumed.
 pub(crate) fn resumed(machine: &mut Machine<'_>, job_row: &JobRow) -> Result<(), Fault> {
     let policy = RoundPolicy::from_job(job_row);
-    let Some(mut round) = read::round(&machine.rows, job_row.sequence, job_row.get_job().rounds_committed)? else {
+    let Some(mut round) =
+        read::round(&machine.rows, job_row.sequence, job_row.get_job().rounds_committed)?
+    else {
         return Ok(());
     };
     if policy.deadline(&round).is_none() {
@@ -103,7 +109,12 @@ fn find_round(machine: &Machine<'_>, job_row: &JobRow, number: u64) -> Result<Ro
     }
 }
 
-fn check_due(machine: &Machine<'_>, policy: &RoundPolicy, round: &RoundRow, extension: u32) -> Result<(), Fault> {
+fn check_due(
+    machine: &Machine<'_>,
+    policy: &RoundPolicy,
+    round: &RoundRow,
+    extension: u32,
+) -> Result<(), Fault> {
     let number = round.round;
     let Some(deadline) = policy.deadline(round) else {
         return Err(precondition(format!("round {number} has no deadline")));
@@ -117,12 +128,19 @@ fn check_due(machine: &Machine<'_>, policy: &RoundPolicy, round: &RoundRow, exte
     }
     let now = machine.now_ms();
     if now < deadline {
-        return Err(precondition(format!("round {number} is open for another {} ms", deadline - now)));
+        return Err(precondition(format!(
+            "round {number} is open for another {} ms",
+            deadline - now
+        )));
     }
     Ok(())
 }
 
-fn contributed_shards(machine: &Machine<'_>, job_row: &JobRow, round: &RoundRow) -> Result<BTreeSet<u32>, Fault> {
+fn contributed_shards(
+    machine: &Machine<'_>,
+    job_row: &JobRow,
+    round: &RoundRow,
+) -> Result<BTreeSet<u32>, Fault> {
     let rows = read::contributions(&machine.rows, job_row.sequence, round.round)?;
     Ok(rows.iter().filter(|row| !row.digest.is_empty()).map(|row| row.shard).collect())
 }
@@ -146,8 +164,10 @@ fn start_extension(
 }
 
 fn shortfall(policy: &RoundPolicy, round: &RoundRow, contributed: &BTreeSet<u32>) -> String {
-    let missing: Vec<u32> = (0..policy.shards).filter(|shard| !contributed.contains(shard)).collect();
-    let named: Vec<String> = missing.iter().take(MISSING_SHARDS_NAMED).map(u32::to_string).collect();
+    let missing: Vec<u32> =
+        (0..policy.shards).filter(|shard| !contributed.contains(shard)).collect();
+    let named: Vec<String> =
+        missing.iter().take(MISSING_SHARDS_NAMED).map(u32::to_string).collect();
     let more = if missing.len() > named.len() { ", …" } else { "" };
     format!(
         "round {} has {} of at least {} gradients after {} extensions; missing: shards {}{more}",

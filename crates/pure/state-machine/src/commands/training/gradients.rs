@@ -4,18 +4,20 @@
 //! the first one and counted. If they differ, the row of the contribution records them.
 
 use raftgrid_proto::limits::{
-    ID_BYTES_MAX, METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX, REPLAYED_ROUNDS_MAX, SKETCH_BYTES_MAX,
+    ID_BYTES_MAX, METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX, REPLAYED_ROUNDS_MAX,
+    SKETCH_BYTES_MAX,
 };
 use raftgrid_proto::platforms;
 use raftgrid_proto::v1::{
-    ArtifactRow, ArtifactState, CommandReply, CommitGradient, ContributionRow, JobPhase, JobRow, Outcome,
-    RefusedResult, RejectGradient, RoundPhase, RoundRow, ShardAssignment, TaskRow,
+    ArtifactRow, ArtifactState, CommandReply, CommitGradient, ContributionRow, JobPhase, JobRow,
+    Outcome, RefusedResult, RejectGradient, RoundPhase, RoundRow, ShardAssignment, TaskRow,
 };
 
 use super::rounds::{record_fingerprint, train_job};
 use super::trainers::trainer_of;
 use super::{
-    assignment_holder, assignments, loop_states, offers, quarantine, rounds, row_cursors, shard_states, sketches,
+    assignment_holder, assignments, loop_states, offers, quarantine, rounds, row_cursors,
+    shard_states, sketches,
 };
 use crate::commands::artifacts::{inline_artifacts, uploads};
 use crate::commands::jobs::job_end::end_job;
@@ -31,7 +33,7 @@ use crate::reply::{invalid, precondition, reply};
 use crate::round_policy::RoundPolicy;
 use crate::rows::Table;
 use crate::tables::{JobTable, TaskTable};
-use crate::text::{check_bytes, check_digest, cut, short_hex};
+use crate::text_limits::{check_bytes, check_digest, cut, short_hex};
 
 /// The rows that a result changes.
 struct Ledger {
@@ -66,11 +68,17 @@ impl Ledger {
 
     /// Returns why the attempt may not contribute to its shard, or `None` if it may.
     fn check_lease_holder(&self, machine: &Machine<'_>) -> Result<Option<String>, Fault> {
-        let (train, shard) = (self.job_row.get_job().get_spec().get_train(), self.attempt.shard);
+        let train = self.job_row.get_job().get_spec().get_train();
+        let shard = self.attempt.shard;
         if !raftgrid_proto::sites::may_compute(train, self.task_row.get_task(), shard) {
             return Ok(Some(format!("shard {shard} belongs to another site")));
         }
-        Ok(assignment_holder::refusal(&machine.rows, &self.job_row, &self.contribution, &self.attempt)?)
+        Ok(assignment_holder::refusal(
+            &machine.rows,
+            &self.job_row,
+            &self.contribution,
+            &self.attempt,
+        )?)
     }
 
     /// Returns whether this is the attempt's first answer for its shard.
@@ -80,7 +88,8 @@ impl Ledger {
 
     /// Whether this result of this attempt was refused and recorded before.
     fn has_recorded(&self, refused: &RefusedResult) -> bool {
-        let key = |r: &RefusedResult| (r.outcome.clone(), r.task_id.clone(), r.attempt, r.digest.clone());
+        let key =
+            |r: &RefusedResult| (r.outcome.clone(), r.task_id.clone(), r.attempt, r.digest.clone());
         self.contribution.refused.iter().any(|known| key(known) == key(refused))
     }
 }
@@ -102,12 +111,19 @@ fn find_place(machine: &Machine<'_>, job_id: &str, round: u64, shard: u32) -> Re
     }
     let Some(row) = read::round(&machine.rows, job_row.sequence, round)? else {
         if round < job.rounds_committed {
-            return Ok(Place::Closed(job_row, format!("round {round} is closed and no longer kept")));
+            return Ok(Place::Closed(
+                job_row,
+                format!("round {round} is closed and no longer kept"),
+            ));
         }
         return Err(precondition(format!("round {round} of job {job_id} is not open yet")));
     };
     let contribution = read::contribution(&machine.rows, job_row.sequence, round, shard)?;
-    let contribution = contribution.unwrap_or_else(|| ContributionRow { shard, round, ..ContributionRow::default() });
+    let contribution = contribution.unwrap_or_else(|| ContributionRow {
+        shard,
+        round,
+        ..ContributionRow::default()
+    });
     Ok(Place::Open(job_row, Box::new(row), Box::new(contribution)))
 }
 
@@ -126,7 +142,11 @@ fn check(command: &CommitGradient) -> Result<(), Fault> {
         return Err(invalid("weight_bits", format!("must be finite and at least 0, is {weight}")));
     }
     check_bytes("metrics_json", description.metrics_json.len(), METRICS_BYTES_MAX)?;
-    check_bytes("platform_fingerprint", description.platform_fingerprint.len(), PLATFORM_FINGERPRINT_BYTES_MAX)?;
+    check_bytes(
+        "platform_fingerprint",
+        description.platform_fingerprint.len(),
+        PLATFORM_FINGERPRINT_BYTES_MAX,
+    )?;
     if description.replayed_rounds > REPLAYED_ROUNDS_MAX {
         return Err(invalid("replayed_rounds", format!("must be at most {REPLAYED_ROUNDS_MAX}")));
     }
@@ -143,10 +163,16 @@ pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitGradient) -> Han
             Place::Closed(job_row, why) => return stale(machine, job_row, why),
         };
     let accepted = !contribution.digest.is_empty();
-    let by_winner = accepted && contribution.task_id == command.task_id && contribution.epoch == command.epoch;
+    let by_winner =
+        accepted && contribution.task_id == command.task_id && contribution.epoch == command.epoch;
     let adds_state = contribution.digest == command.digest
         && trainer_of(machine, &job_row, &command.task_id, command.epoch).is_ok()
-        && shard_states::add_later(machine, &mut job_row, &mut contribution, command.get_description())?;
+        && shard_states::add_later(
+            machine,
+            &mut job_row,
+            &mut contribution,
+            command.get_description(),
+        )?;
     if adds_state {
         job_row = JobTable::put_and_count(machine, job_row)?;
     }
@@ -166,8 +192,10 @@ pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitGradient) -> Han
         return Ok(duplicate(&contribution));
     }
     let task_row = trainer_of(machine, &job_row, &command.task_id, command.epoch)?;
-    let (task_id, epoch) = (command.task_id.clone(), command.epoch);
-    let attempt = ShardAssignment { shard: command.shard, task_id, epoch, ..ShardAssignment::default() };
+    let task_id = command.task_id.clone();
+    let epoch = command.epoch;
+    let attempt =
+        ShardAssignment { shard: command.shard, task_id, epoch, ..ShardAssignment::default() };
     let ledger = Ledger { job_row, round, task_row, contribution, attempt };
     if let Some(why) = ledger.check_lease_holder(machine)? {
         return stale(machine, ledger.job_row, why);
@@ -186,7 +214,11 @@ pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitGradient) -> Han
     }
     // A paused job still accepts contributions, because they may complete its round.
     if !matches!(phase, JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED) {
-        return Err(precondition(format!("job {} is {}", command.job_id, job_phase::phase_name(phase))));
+        return Err(precondition(format!(
+            "job {} is {}",
+            command.job_id,
+            job_phase::phase_name(phase)
+        )));
     }
     if let Some(why) = row_cursors::check(&ledger.job_row, command)? {
         return late(machine, ledger, why);
@@ -206,7 +238,10 @@ fn duplicate(contribution: &ContributionRow) -> CommandReply {
     CommandReply {
         message: "the ledger has this contribution already".to_owned(),
         number: contribution.artifact_id,
-        ..reply(if is_durable { Outcome::DUPLICATE } else { Outcome::OFFERED }, contribution.position.into())
+        ..reply(
+            if is_durable { Outcome::DUPLICATE } else { Outcome::OFFERED },
+            contribution.position.into(),
+        )
     }
 }
 
@@ -220,8 +255,12 @@ fn begun_artifact(machine: &Machine<'_>, command: &CommitGradient) -> Result<Art
             artifact.state
         )));
     }
-    if artifact.digest != command.digest || ![0, artifact.total_bytes].contains(&command.total_bytes) {
-        return Err(precondition(format!("artifact {id} was begun for other bytes than this gradient")));
+    if artifact.digest != command.digest
+        || ![0, artifact.total_bytes].contains(&command.total_bytes)
+    {
+        return Err(precondition(format!(
+            "artifact {id} was begun for other bytes than this gradient"
+        )));
     }
     if !artifact.job_id.is_empty() && artifact.job_id != command.job_id {
         return Err(precondition(format!("artifact {id} belongs to job {}", artifact.job_id)));
@@ -236,21 +275,34 @@ fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledge
     if is_offer {
         offers::check(command, &ledger.job_row, &ledger.task_row, &ledger.contribution)?;
     }
-    let begun = (command.inline.is_empty() && !is_offer).then(|| begun_artifact(machine, command)).transpose()?;
+    let begun = (command.inline.is_empty() && !is_offer)
+        .then(|| begun_artifact(machine, command))
+        .transpose()?;
     if is_other_platform(&ledger.job_row, &description.platform_fingerprint) {
         return refuse_platform(machine, command, ledger);
     }
-    for state in loop_states::artifacts(description).chain([description.get_shard_state_artifact()]) {
+    for state in loop_states::artifacts(description).chain([description.get_shard_state_artifact()])
+    {
         shard_states::keep(machine, &ledger.job_row, state)?;
     }
     let artifact = match begun {
         Some(begun) => uploads::commit_by_receipts(machine, begun, command.get_receipts())?,
         None if is_offer => ArtifactRow::default(),
-        None => inline_artifacts::commit(machine, &ledger.job_row, "gradient", &command.inline, &command.digest)?,
+        None => inline_artifacts::commit(
+            machine,
+            &ledger.job_row,
+            "gradient",
+            &command.inline,
+            &command.digest,
+        )?,
     };
     let id = artifact.artifact_id;
 
-    assert!(ledger.contribution.digest.is_empty(), "shard {} was accepted twice", ledger.attempt.shard);
+    assert!(
+        ledger.contribution.digest.is_empty(),
+        "shard {} was accepted twice",
+        ledger.attempt.shard
+    );
     let task = ledger.task_row.get_task();
     let row = &mut ledger.contribution;
     row.node_id = task.assigned_node_id.clone();
@@ -267,7 +319,8 @@ fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledge
 
     let result = describe(&ledger);
     record_fingerprint(&mut ledger.job_row, &description.platform_fingerprint, &result);
-    ledger.job_row.retained_bytes = ledger.job_row.retained_bytes.saturating_add(artifact.total_bytes);
+    ledger.job_row.retained_bytes =
+        ledger.job_row.retained_bytes.saturating_add(artifact.total_bytes);
     quarantine::count_refusing_nodes(&mut ledger.job_row, &ledger.contribution);
     ledger.job_row.mut_job().accepted += 1;
     ledger.record_answer(machine)?;
@@ -278,30 +331,45 @@ fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledge
     if trainer.user_failures > 0 || trainer.node_faults > 0 || trainer.infrastructure_failures > 0 {
         // The trainer makes progress again, so it gets all its retries back. The leader no longer
         // suspects it of the nodes that it lost before.
-        let cleared = TaskRow { user_failures: 0, node_faults: 0, infrastructure_failures: 0, ..trainer.clone() };
+        let cleared = TaskRow {
+            user_failures: 0,
+            node_faults: 0,
+            infrastructure_failures: 0,
+            ..trainer.clone()
+        };
         TaskTable::put(machine, cleared)?;
     }
     ledger.write(machine);
-    Ok(CommandReply { number: id, ..reply(if is_offer { Outcome::OFFERED } else { Outcome::OK }, machine.position) })
+    Ok(CommandReply {
+        number: id,
+        ..reply(if is_offer { Outcome::OFFERED } else { Outcome::OK }, machine.position)
+    })
 }
 
 /// Whether a job that promises equal bits has had another fingerprint. Legacy clients send none.
 fn is_other_platform(job_row: &JobRow, fingerprint: &[u8]) -> bool {
-    let (train, first) = (job_row.get_job().get_spec().get_train(), &job_row.platform_fingerprint);
-    let is_reproducible = !train.private && RoundPolicy::from_job(job_row).check_deterministic().is_ok();
+    let train = job_row.get_job().get_spec().get_train();
+    let first = &job_row.platform_fingerprint;
+    let is_reproducible =
+        !train.private && RoundPolicy::from_job(job_row).check_deterministic().is_ok();
     // No other machine can compute the shard of a site.
-    let is_pinned =
-        is_reproducible && train.sites.is_empty() && ["", platforms::SAME].contains(&train.platform.as_str());
+    let is_pinned = is_reproducible
+        && train.sites.is_empty()
+        && ["", platforms::SAME].contains(&train.platform.as_str());
     is_pinned && !first.is_empty() && !fingerprint.is_empty() && first != fingerprint
 }
 
 /// Refuses a result from another kind of machine than the job's. Its node gets no more shards while
 /// there are others.
-fn refuse_platform(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledger) -> Handled {
+fn refuse_platform(
+    machine: &mut Machine<'_>,
+    command: &CommitGradient,
+    mut ledger: Ledger,
+) -> Handled {
     let own = &command.get_description().platform_fingerprint;
     let why = format!(
-        "this trainer differs from the job's first one in {}, so its bits may differ; use equal machines, or \
-         --platform any",
+        "this trainer differs from the job's first one in {}, so its bits may differ; use equal \
+         machines, or --platform any",
         rounds::fingerprint_difference(&ledger.job_row.platform_fingerprint, own),
     );
     let refused = ledger.refused(PLATFORM, &why, &command.digest);
@@ -318,7 +386,10 @@ fn refuse_platform(machine: &mut Machine<'_>, command: &CommitGradient, mut ledg
 /// Names the result for people.
 fn describe(ledger: &Ledger) -> String {
     let task = ledger.task_row.get_task();
-    format!("round {} shard {} on node {}", ledger.round.round, ledger.attempt.shard, task.assigned_node_id)
+    format!(
+        "round {} shard {} on node {}",
+        ledger.round.round, ledger.attempt.shard, task.assigned_node_id
+    )
 }
 
 /// Compares the result with the accepted one of its shard. It is another attempt's, or other bytes
@@ -326,7 +397,11 @@ fn describe(ledger: &Ledger) -> String {
 fn compare(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledger) -> Handled {
     let result = describe(&ledger);
     let first = ledger.record_answer(machine)?;
-    record_fingerprint(&mut ledger.job_row, &command.get_description().platform_fingerprint, &result);
+    record_fingerprint(
+        &mut ledger.job_row,
+        &command.get_description().platform_fingerprint,
+        &result,
+    );
     if ledger.contribution.digest == command.digest {
         if first {
             ledger.contribution.compared += 1;
@@ -337,13 +412,18 @@ fn compare(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledg
         ledger.write(machine);
         return Ok(reply);
     }
-    let (row, job) = (&ledger.contribution, ledger.job_row.mut_job());
-    let distance = sketches::relative_distance(&row.get_description().sketch, &command.get_description().sketch);
+    let row = &ledger.contribution;
+    let job = ledger.job_row.mut_job();
+    let distance = sketches::relative_distance(
+        &row.get_description().sketch,
+        &command.get_description().sketch,
+    );
     job.largest_distance = job.largest_distance.max(distance.unwrap_or(0.0));
     let tolerance = job.get_spec().get_train().tolerance;
     if tolerance > 0.0 && distance.is_some_and(|distance| distance <= tolerance) {
         job.within_tolerance += 1;
-        let (message, position) = (format!("{result}: the bytes differ within the tolerance"), row.position);
+        let message = format!("{result}: the bytes differ within the tolerance");
+        let position = row.position;
         ledger.write(machine);
         return Ok(CommandReply { message, ..reply(Outcome::MISMATCH, position.into()) });
     }
@@ -375,13 +455,16 @@ fn compare(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledg
 /// is too large. If a shard is rejected from several nodes, the job stops.
 pub(crate) fn reject(machine: &mut Machine<'_>, command: &RejectGradient) -> Handled {
     check_bytes("digest", command.digest.len(), 32)?;
-    let (job_row, round, contribution) = match find_place(machine, &command.job_id, command.round, command.shard)? {
-        Place::Open(job_row, round, contribution) => (job_row, round, contribution),
-        Place::Closed(job_row, why) => return stale(machine, job_row, why),
-    };
+    let (job_row, round, contribution) =
+        match find_place(machine, &command.job_id, command.round, command.shard)? {
+            Place::Open(job_row, round, contribution) => (job_row, round, contribution),
+            Place::Closed(job_row, why) => return stale(machine, job_row, why),
+        };
     let task_row = trainer_of(machine, &job_row, &command.task_id, command.epoch)?;
-    let (task_id, epoch) = (command.task_id.clone(), command.epoch);
-    let attempt = ShardAssignment { shard: command.shard, task_id, epoch, ..ShardAssignment::default() };
+    let task_id = command.task_id.clone();
+    let epoch = command.epoch;
+    let attempt =
+        ShardAssignment { shard: command.shard, task_id, epoch, ..ShardAssignment::default() };
     let mut ledger = Ledger { job_row, round, task_row, contribution, attempt };
     if let Some(why) = ledger.check_lease_holder(machine)? {
         return stale(machine, ledger.job_row, why);
@@ -398,20 +481,34 @@ pub(crate) fn reject(machine: &mut Machine<'_>, command: &RejectGradient) -> Han
         Some(entry) => *entry = refused,
         None if recorded < REFUSED_MAX => {
             ledger.contribution.refused.push(refused);
-            quarantine::count_if_accepted_elsewhere(&mut ledger.job_row, &ledger.contribution, &node_id);
+            quarantine::count_if_accepted_elsewhere(
+                &mut ledger.job_row,
+                &ledger.contribution,
+                &node_id,
+            );
         }
         None => {}
     }
     ledger.record_answer(machine)?;
     ledger.job_row.mut_job().rejected += 1;
 
-    let waiting = ledger.contribution.digest.is_empty() && ledger.round.phase == RoundPhase::ROUND_OPEN;
+    let waiting =
+        ledger.contribution.digest.is_empty() && ledger.round.phase == RoundPhase::ROUND_OPEN;
     let rejections: Vec<RefusedResult> =
         ledger.contribution.refused.iter().filter(|r| r.outcome == REJECTED).cloned().collect();
     let job_row = ledger.write(machine);
-    if waiting && rejections.len() >= REJECTING_NODES_MAX && !job_phase::is_over(job_row.get_job().phase) {
-        let each: Vec<String> = rejections.iter().map(|r| format!("on node {} ({})", r.node_id, r.reason)).collect();
-        let reason = format!("round {} shard {} was rejected {}", command.round + 1, command.shard, each.join(" and "));
+    if waiting
+        && rejections.len() >= REJECTING_NODES_MAX
+        && !job_phase::is_over(job_row.get_job().phase)
+    {
+        let each: Vec<String> =
+            rejections.iter().map(|r| format!("on node {} ({})", r.node_id, r.reason)).collect();
+        let reason = format!(
+            "round {} shard {} was rejected {}",
+            command.round + 1,
+            command.shard,
+            each.join(" and ")
+        );
         end_job(machine, job_row.sequence, JobPhase::JOB_REJECTED, &reason)?;
     }
     Ok(machine.ok())

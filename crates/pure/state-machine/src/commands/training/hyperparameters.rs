@@ -86,14 +86,20 @@ pub(crate) fn check_optimizer(field: &str, optimizer: &Optimizer) -> Result<(), 
 
 fn check_sgd(field: &str, optimizer: &Optimizer) -> Result<(), Fault> {
     if optimizer.algorithm != "sgd" {
-        return Err(invalid(&format!("{field}.algorithm"), format!("\"sgd\", is \"{}\"", optimizer.algorithm)));
+        return Err(invalid(
+            &format!("{field}.algorithm"),
+            format!("\"sgd\", is \"{}\"", optimizer.algorithm),
+        ));
     }
     if !(optimizer.learning_rate.is_finite() && optimizer.learning_rate > 0.0) {
         let why = format!("finite and above 0, is {}", optimizer.learning_rate);
         return Err(invalid(&format!("{field}.learning_rate"), why));
     }
     if !(0.0..1.0).contains(&optimizer.momentum) {
-        return Err(invalid(&format!("{field}.momentum"), format!("0 up to 1, is {}", optimizer.momentum)));
+        return Err(invalid(
+            &format!("{field}.momentum"),
+            format!("0 up to 1, is {}", optimizer.momentum),
+        ));
     }
     if !(optimizer.weight_decay.is_finite() && optimizer.weight_decay >= 0.0) {
         let why = format!("finite and not below 0, is {}", optimizer.weight_decay);
@@ -103,19 +109,28 @@ fn check_sgd(field: &str, optimizer: &Optimizer) -> Result<(), Fault> {
 }
 
 fn check_other(field: &str, optimizer: &Optimizer) -> Result<(), Fault> {
-    let Some(algorithm) = ALGORITHMS.iter().find(|algorithm| algorithm.name == optimizer.algorithm) else {
+    let Some(algorithm) = ALGORITHMS.iter().find(|algorithm| algorithm.name == optimizer.algorithm)
+    else {
         let names: Vec<&str> = ALGORITHMS.iter().map(|algorithm| algorithm.name).collect();
         let why = format!("sgd, {}, is \"{}\"", names.join(", "), optimizer.algorithm);
         return Err(invalid(&format!("{field}.algorithm"), why));
     };
-    let (rate, momentum, decay) = (optimizer.learning_rate, optimizer.momentum, optimizer.weight_decay);
+    let rate = optimizer.learning_rate;
+    let momentum = optimizer.momentum;
+    let decay = optimizer.weight_decay;
     if algorithm.fixed_rate {
         check(field, "learning_rate", rate, rate == 1.0, "1: the mean of models has no other")?;
     } else {
         check(field, "learning_rate", rate, rate > 0.0, "above 0 and finite")?;
     }
     if algorithm.momentum {
-        check(field, "momentum", momentum, momentum > 0.0 && momentum < 1.0, "above 0 and below 1")?;
+        check(
+            field,
+            "momentum",
+            momentum,
+            momentum > 0.0 && momentum < 1.0,
+            "above 0 and below 1",
+        )?;
     } else {
         check(field, "momentum", momentum, momentum == 0.0, UNUSED)?;
     }
@@ -133,7 +148,9 @@ fn check_other(field: &str, optimizer: &Optimizer) -> Result<(), Fault> {
 const UNUSED: &str = "0: the algorithm does not have it";
 
 fn check_moments(field: &str, optimizer: &Optimizer, taken: bool) -> Result<(), Fault> {
-    let (beta1, beta2, epsilon) = (optimizer.beta1, optimizer.beta2, optimizer.epsilon);
+    let beta1 = optimizer.beta1;
+    let beta2 = optimizer.beta2;
+    let epsilon = optimizer.epsilon;
     if !taken {
         check(field, "beta1", beta1, beta1 == 0.0, UNUSED)?;
         check(field, "beta2", beta2, beta2 == 0.0, UNUSED)?;
@@ -148,34 +165,65 @@ fn check_moments(field: &str, optimizer: &Optimizer, taken: bool) -> Result<(), 
 }
 
 fn check_schedule(field: &str, schedule: &LearningRateSchedule) -> Result<(), Fault> {
-    let (decays, step) = (matches!(schedule.kind.as_str(), "cosine" | "linear"), schedule.kind == "step");
+    let decays = matches!(schedule.kind.as_str(), "cosine" | "linear");
+    let step = schedule.kind == "step";
     if !decays && !step && !matches!(schedule.kind.as_str(), "" | "constant") {
         let why = format!("constant, cosine, linear or step, is \"{}\"", schedule.kind);
         return Err(invalid(&format!("{field}.kind"), why));
     }
-    let (last, factor) = (schedule.final_factor, schedule.step_factor);
+    let last = schedule.final_factor;
+    let factor = schedule.step_factor;
     let unused = "0: its kind does not have it";
     if decays {
-        check(field, "decay_rounds", schedule.decay_rounds as f64, schedule.decay_rounds > 0, "above 0")?;
+        check(
+            field,
+            "decay_rounds",
+            schedule.decay_rounds as f64,
+            schedule.decay_rounds > 0,
+            "above 0",
+        )?;
         check(field, "final_factor", last, (0.0..=1.0).contains(&last), "from 0 to 1")?;
     } else {
-        check(field, "decay_rounds", schedule.decay_rounds as f64, schedule.decay_rounds == 0, unused)?;
+        check(
+            field,
+            "decay_rounds",
+            schedule.decay_rounds as f64,
+            schedule.decay_rounds == 0,
+            unused,
+        )?;
         check(field, "final_factor", last, last == 0.0, unused)?;
     }
     if step {
-        check(field, "step_rounds", schedule.step_rounds as f64, schedule.step_rounds > 0, "above 0")?;
-        return check(field, "step_factor", factor, factor > 0.0 && factor <= 1.0, "above 0 and at most 1");
+        check(
+            field,
+            "step_rounds",
+            schedule.step_rounds as f64,
+            schedule.step_rounds > 0,
+            "above 0",
+        )?;
+        return check(
+            field,
+            "step_factor",
+            factor,
+            factor > 0.0 && factor <= 1.0,
+            "above 0 and at most 1",
+        );
     }
     check(field, "step_rounds", schedule.step_rounds as f64, schedule.step_rounds == 0, unused)?;
     check(field, "step_factor", factor, factor == 0.0, unused)
 }
 
 pub(crate) fn check_combine(field: &str, combine: &Combine) -> Result<(), Fault> {
-    let (fraction, clip) = (combine.trim_fraction, combine.clip_norm);
+    let fraction = combine.trim_fraction;
+    let clip = combine.clip_norm;
     match combine.strategy.as_str() {
-        "trimmed_mean" => {
-            check(field, "trim_fraction", fraction, (0.0..0.5).contains(&fraction), "from 0 to below 0.5")?
-        }
+        "trimmed_mean" => check(
+            field,
+            "trim_fraction",
+            fraction,
+            (0.0..0.5).contains(&fraction),
+            "from 0 to below 0.5",
+        )?,
         "" | "mean" | "median" => {
             check(field, "trim_fraction", fraction, fraction == 0.0, "0: only trimmed_mean trims")?
         }

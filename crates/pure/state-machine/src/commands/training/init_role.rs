@@ -11,6 +11,7 @@ use crate::rows::{Rows, RowsError};
 pub(crate) fn current(rows: &dyn Rows, job_row: &JobRow) -> Result<Option<String>, RowsError> {
     let leased = |row: &&raftgrid_proto::v1::TaskRow| row.open_epoch != 0;
     let trainers = read::tasks_of_job(rows, job_row.sequence)?;
-    let init = trainers.iter().filter(leased).find(|row| row.get_task().task_id == job_row.init_task);
+    let init =
+        trainers.iter().filter(leased).find(|row| row.get_task().task_id == job_row.init_task);
     Ok(init.or_else(|| trainers.iter().find(leased)).map(|row| row.get_task().task_id.clone()))
 }

@@ -1,5 +1,5 @@
-//! The rounds from which a job can begin (decision 0073). Each has a model, the states of the optimizer,
-//! the shards and the loop, and the position in the data.
+//! The rounds from which a job can begin (decision 0073). Each has a model, the states of the
+//! optimizer, the shards and the loop, and the position in the data.
 //!
 //! Each commit adds one. A large state of a shard is stored later or never, so a round may be
 //! incomplete for a while. The older the rounds, the fewer of them are kept.
@@ -11,17 +11,17 @@ use raftgrid_proto::limits::REPLAYED_ROUNDS_MAX;
 use raftgrid_proto::v1::{ArtifactState, ContributionRow, JobRow, KeptRoundRow, KeptShard};
 
 use crate::commands::artifacts::artifact_use;
-use crate::commands::artifacts::derived_artifacts::recipe_inputs;
+use crate::commands::artifacts::derived_artifacts::lineage_inputs;
 use crate::error::Fault;
 use crate::limits::{KEEP_BYTES_DEFAULT, KEPT_ROUNDS_MAX, KEPT_STATES_MAX};
 use crate::machine::Machine;
 use crate::rows::{Rows, RowsError, Table};
-use crate::tables::{ArtifactUsers, User};
-use crate::text::parse_number;
+use crate::tables::{ArtifactReferences, Reference};
+use crate::text_limits::parse_number;
 use crate::{keys, read, views};
 
-/// Keeps the round that follows a commit. `contributions` are those of the committed one. The caller
-/// writes the job.
+/// Keeps the round that follows a commit. `contributions` are those of the committed one. The
+/// caller writes the job.
 pub(super) fn add(
     machine: &mut Machine<'_>,
     job_row: &mut JobRow,
@@ -50,8 +50,14 @@ pub(super) fn add(
             }
         };
         let state = newest_state(last).filter(|(after_round, _)| *after_round == last.round);
-        let (is_missing, state_artifact) = (state.is_none(), state.unwrap_or_default().1.to_owned());
-        row.shards.push(KeptShard { state_artifact, is_missing, after_round: last.round, ..KeptShard::default() });
+        let is_missing = state.is_none();
+        let state_artifact = state.unwrap_or_default().1.to_owned();
+        row.shards.push(KeptShard {
+            state_artifact,
+            is_missing,
+            after_round: last.round,
+            ..KeptShard::default()
+        });
         if shard == 0 {
             row.loop_state = last.get_description().loop_state.clone();
         }
@@ -60,8 +66,8 @@ pub(super) fn add(
     thin_out(machine, job_row)
 }
 
-/// Gives the incomplete rounds the states that these contributions name, and deletes those that will
-/// never get theirs. The caller writes the job.
+/// Gives the incomplete rounds the states that these contributions name, and deletes those that
+/// will never get theirs. The caller writes the job.
 pub(super) fn add_states(
     machine: &mut Machine<'_>,
     job_row: &mut JobRow,
@@ -69,12 +75,14 @@ pub(super) fn add_states(
 ) -> Result<(), Fault> {
     for round in job_row.incomplete_rounds.clone() {
         let old = get(machine, job_row, round)?;
-        let mut is_lost = round + u64::from(REPLAYED_ROUNDS_MAX) < job_row.get_job().rounds_committed;
+        let mut is_lost =
+            round + u64::from(REPLAYED_ROUNDS_MAX) < job_row.get_job().rounds_committed;
         let mut new = old.clone();
         for (shard, kept) in (0..).zip(new.shards.iter_mut()).filter(|(_, kept)| kept.is_missing) {
             match of_shard(contributions, shard).and_then(newest_state) {
                 Some((after_round, state)) if after_round == kept.after_round => {
-                    (kept.state_artifact, kept.is_missing) = (state.to_owned(), false);
+                    kept.state_artifact = state.to_owned();
+                    kept.is_missing = false;
                 }
                 Some((after_round, _)) => is_lost |= after_round > kept.after_round,
                 None => {}
@@ -96,11 +104,15 @@ fn of_shard(contributions: &[ContributionRow], shard: u32) -> Option<&Contributi
     Some(&contributions[at]).filter(|row| !row.digest.is_empty())
 }
 
-/// Returns the newest stored state that a contribution names, and the round of the step that made it.
+/// Returns the newest stored state that a contribution names, and the round of the step that made
+/// it.
 fn newest_state(row: &ContributionRow) -> Option<(u64, &str)> {
     let description = row.get_description();
     match row.later_state_artifact.as_str() {
-        "" => Some((row.round.checked_sub(description.replayed_rounds.into())?, &description.shard_state_artifact)),
+        "" => Some((
+            row.round.checked_sub(description.replayed_rounds.into())?,
+            &description.shard_state_artifact,
+        )),
         later => Some((row.round, later)),
     }
 }
@@ -111,14 +123,17 @@ pub(crate) fn is_complete(row: &KeptRoundRow) -> bool {
 
 fn artifacts(row: &KeptRoundRow) -> impl Iterator<Item = u64> {
     let states = row.shards.iter().map(|shard| shard.state_artifact.as_str());
-    let states = states.chain(row.get_loop_state().artifacts.split_whitespace()).filter_map(parse_number);
+    let states =
+        states.chain(row.get_loop_state().artifacts.split_whitespace()).filter_map(parse_number);
     [row.model_artifact, row.optimizer_state_artifact].into_iter().chain(states)
 }
 
 /// People may delete the artifacts of a job that has ended.
 pub(crate) fn has_artifacts(rows: &dyn Rows, row: &KeptRoundRow) -> Result<bool, RowsError> {
     for id in artifacts(row) {
-        if read::artifact(rows, id)?.is_none_or(|artifact| artifact.state != ArtifactState::ARTIFACT_COMMITTED) {
+        if read::artifact(rows, id)?
+            .is_none_or(|artifact| artifact.state != ArtifactState::ARTIFACT_COMMITTED)
+        {
             return Ok(false);
         }
     }
@@ -126,17 +141,32 @@ pub(crate) fn has_artifacts(rows: &dyn Rows, row: &KeptRoundRow) -> Result<bool,
 }
 
 /// The job must list the round.
-pub(super) fn get(machine: &Machine<'_>, job_row: &JobRow, round: u64) -> Result<KeptRoundRow, RowsError> {
+pub(super) fn get(
+    machine: &Machine<'_>,
+    job_row: &JobRow,
+    round: u64,
+) -> Result<KeptRoundRow, RowsError> {
     let row = read::kept_round(&machine.rows, job_row.sequence, round)?;
-    row.ok_or_else(|| RowsError(format!("job {} lists the kept round {round}, which has no row", job_row.sequence)))
+    row.ok_or_else(|| {
+        RowsError(format!(
+            "job {} lists the kept round {round}, which has no row",
+            job_row.sequence
+        ))
+    })
 }
 
 /// Writes a round that the job doesn't list. The caller writes the job.
 pub(super) fn put(machine: &mut Machine<'_>, job_row: &mut JobRow, row: &KeptRoundRow) {
-    artifacts(row).for_each(|id| ArtifactUsers::add(machine, id, User::KeptRound(job_row.sequence, row.round)));
+    artifacts(row).for_each(|id| {
+        ArtifactReferences::add(machine, id, Reference::KeptRound(job_row.sequence, row.round))
+    });
     machine.put(Table::KeptRound, keys::pair(job_row.sequence, row.round), row);
     job_row.ledger_bytes += u64::from(row.compute_size());
-    let list = if is_complete(row) { &mut job_row.mut_job().kept_rounds } else { &mut job_row.incomplete_rounds };
+    let list = if is_complete(row) {
+        &mut job_row.mut_job().kept_rounds
+    } else {
+        &mut job_row.incomplete_rounds
+    };
     list.insert(list.partition_point(|other| *other < row.round), row.round);
 }
 
@@ -146,16 +176,26 @@ fn forget(job_row: &mut JobRow, row: &KeptRoundRow) {
     job_row.mut_job().kept_rounds.retain(|round| *round != row.round);
 }
 
-fn delete(machine: &mut Machine<'_>, job_row: &mut JobRow, row: &KeptRoundRow) -> Result<(), Fault> {
+fn delete(
+    machine: &mut Machine<'_>,
+    job_row: &mut JobRow,
+    row: &KeptRoundRow,
+) -> Result<(), Fault> {
     forget(job_row, row);
     machine.delete(Table::KeptRound, keys::pair(job_row.sequence, row.round));
-    let user = User::KeptRound(job_row.sequence, row.round);
+    let user = Reference::KeptRound(job_row.sequence, row.round);
     artifacts(row).try_for_each(|id| artifact_use::end(machine, &id.to_string(), user))
 }
 
 /// Deletes rounds of a job until they had `left` artifacts. Returns whether all are gone.
-pub(crate) fn remove(machine: &mut Machine<'_>, job_row: &mut JobRow, left: &mut usize) -> Result<bool, Fault> {
-    while let Some(round) = job_row.get_job().kept_rounds.iter().chain(&job_row.incomplete_rounds).next().copied() {
+pub(crate) fn remove(
+    machine: &mut Machine<'_>,
+    job_row: &mut JobRow,
+    left: &mut usize,
+) -> Result<bool, Fault> {
+    while let Some(round) =
+        job_row.get_job().kept_rounds.iter().chain(&job_row.incomplete_rounds).next().copied()
+    {
         if *left == 0 {
             return Ok(false);
         }
@@ -166,19 +206,24 @@ pub(crate) fn remove(machine: &mut Machine<'_>, job_row: &mut JobRow, left: &mut
     Ok(true)
 }
 
-/// Deletes complete rounds until they fit their number and their budget. The newest one stays, and so
-/// does the job's origin.
+/// Deletes complete rounds until they fit their number and their budget. The newest one stays, and
+/// so does the job's origin.
 fn thin_out(machine: &mut Machine<'_>, job_row: &mut JobRow) -> Result<(), Fault> {
     let train = job_row.get_job().get_spec().get_train();
     let budget = if train.keep_bytes == 0 { KEEP_BYTES_DEFAULT } else { train.keep_bytes };
     let rounds_max = KEPT_ROUNDS_MAX.min(KEPT_STATES_MAX / train.shards.max(1) as usize);
     loop {
         let job = job_row.get_job();
-        let kept: Vec<u64> = job.kept_rounds.iter().copied().filter(|round| *round != job.first_round).collect();
+        let kept: Vec<u64> =
+            job.kept_rounds.iter().copied().filter(|round| *round != job.first_round).collect();
         let Some(round) = least_useful(&kept) else { return Ok(()) };
         let bytes_of = |rounds| stored_bytes(machine, job_row, rounds);
         // Small rounds follow each other fast, so only the newest one is measured.
-        let are_small = || Ok::<_, RowsError>(bytes_of(&kept[kept.len() - 1..])? <= budget / KEPT_ROUNDS_MAX as u64);
+        let are_small = || {
+            Ok::<_, RowsError>(
+                bytes_of(&kept[kept.len() - 1..])? <= budget / KEPT_ROUNDS_MAX as u64,
+            )
+        };
         if kept.len() <= rounds_max && (are_small()? || bytes_of(&kept)? <= budget) {
             return Ok(());
         }
@@ -190,20 +235,25 @@ fn thin_out(machine: &mut Machine<'_>, job_row: &mut JobRow) -> Result<(), Fault
 /// Returns the round whose deletion leaves the smallest gap, relative to its age. Never the newest.
 fn least_useful(kept: &[u64]) -> Option<u64> {
     let newest = *kept.last()?;
-    let gap = |at: usize| u128::from(kept[at + 1] - at.checked_sub(1).map_or(0, |before| kept[before]));
+    let gap =
+        |at: usize| u128::from(kept[at + 1] - at.checked_sub(1).map_or(0, |before| kept[before]));
     let age = |at: usize| u128::from(newest - kept[at]);
-    (0..kept.len() - 1).min_by(|a, b| (gap(*a) * age(*b)).cmp(&(gap(*b) * age(*a)))).map(|at| kept[at])
+    (0..kept.len() - 1)
+        .min_by(|a, b| (gap(*a) * age(*b)).cmp(&(gap(*b) * age(*a))))
+        .map(|at| kept[at])
 }
 
 /// Returns the size of the artifacts that these rounds need. A derived one counts with its inputs.
 fn stored_bytes(machine: &Machine<'_>, job_row: &JobRow, rounds: &[u64]) -> Result<u64, RowsError> {
-    let (mut open, mut seen, mut bytes) = (Vec::new(), BTreeSet::new(), 0_u64);
+    let mut open = Vec::new();
+    let mut seen = BTreeSet::new();
+    let mut bytes = 0_u64;
     for round in rounds {
         open.extend(artifacts(&get(machine, job_row, *round)?));
     }
     while let Some(id) = open.pop() {
         match seen.insert(id).then(|| read::artifact(&machine.rows, id)).transpose()?.flatten() {
-            Some(row) if row.has_recipe() => open.extend(recipe_inputs(row.get_recipe())),
+            Some(row) if row.has_lineage() => open.extend(lineage_inputs(row.get_lineage())),
             Some(row) => bytes = bytes.saturating_add(row.total_bytes),
             None => {}
         }
@@ -217,7 +267,8 @@ mod tests {
 
     #[test]
     fn a_kept_round_is_near_each_round_relative_to_its_age() {
-        let (mut kept, newest) = (Vec::new(), 100_000);
+        let mut kept = Vec::new();
+        let newest = 100_000;
         for round in 1..=newest {
             kept.push(round);
             let deleted = least_useful(&kept).filter(|_| kept.len() > KEPT_ROUNDS_MAX);

@@ -7,14 +7,16 @@
 use protobuf::Message;
 use raftgrid_proto::limits::{METRICS_BYTES_MAX, PLATFORM_FINGERPRINT_BYTES_MAX};
 use raftgrid_proto::v1::{
-    ArtifactRow, CommandReply, CommitArtifact, CommitModel, ContributionRow, JobPhase, JobRow, Outcome, Receipt,
-    Recipe, RoundPhase, RoundRow,
+    ArtifactRow, CommandReply, CommitArtifact, CommitModel, ContributionRow, JobPhase, JobRow,
+    Lineage, Outcome, Receipt, RoundPhase, RoundRow,
 };
 
 use super::hyperparameters::{check_combine, check_optimizer};
 use super::rounds::{record_fingerprint, train_job};
 use super::trainers::trainer_of;
-use super::{curves, kept_rounds, offers, origins, round_retention, round_times, rounds, skipped_steps};
+use super::{
+    curves, kept_rounds, offers, origins, round_retention, round_times, rounds, skipped_steps,
+};
 use crate::commands::access::group_quotas;
 use crate::commands::artifacts::artifact_deletion::{self, UPDATE_KIND};
 use crate::commands::artifacts::{derived_artifacts, inline_artifacts, uploads};
@@ -29,19 +31,27 @@ use crate::read;
 use crate::reply::{invalid, precondition, refuse};
 use crate::round_policy::{BY_ABSENCE, BY_DEADLINE};
 use crate::tables::JobTable;
-use crate::text::{check_bytes, check_digest, short_hex};
+use crate::text_limits::{check_bytes, check_digest, short_hex};
 
 pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitModel) -> Handled {
     check_digest("model_digest", &command.model_digest)?;
     check_bytes("model_blake3", command.model_blake3.len(), 32)?;
     check_bytes("metrics_json", command.metrics_json.len(), METRICS_BYTES_MAX)?;
-    check_bytes("platform_fingerprint", command.platform_fingerprint.len(), PLATFORM_FINGERPRINT_BYTES_MAX)?;
+    check_bytes(
+        "platform_fingerprint",
+        command.platform_fingerprint.len(),
+        PLATFORM_FINGERPRINT_BYTES_MAX,
+    )?;
     let job_row = train_job(machine, &command.job_id)?;
     let job = job_row.get_job();
     if job.has_model && command.version <= job.model_version {
         return compare(machine, command, &job_row);
     }
-    if command.version == 0 { commit_first(machine, command, job_row) } else { commit_next(machine, command, job_row) }
+    if command.version == 0 {
+        commit_first(machine, command, job_row)
+    } else {
+        commit_next(machine, command, job_row)
+    }
 }
 
 /// Handles a version that exists: the same bytes get the same reply, and other bytes are refused.
@@ -58,26 +68,35 @@ fn compare(machine: &Machine<'_>, command: &CommitModel, job_row: &JobRow) -> Ha
                 let message = format!("the job continues with model {}", job.model_version);
                 return Ok(CommandReply { message, ..machine.existing(job.revision) });
             }
-            None => return Err(refuse(Outcome::STALE, format!("model {} is no longer kept", command.version))),
+            None => {
+                return Err(refuse(
+                    Outcome::STALE,
+                    format!("model {} is no longer kept", command.version),
+                ));
+            }
         }
     };
     if digest != command.model_digest {
-        let (theirs, ours) = (short_hex(&command.model_digest), short_hex(&digest));
-        let why = format!("model {} of job {} has digest {ours}, not {theirs}", command.version, command.job_id);
+        let theirs = short_hex(&command.model_digest);
+        let ours = short_hex(&digest);
+        let why = format!(
+            "model {} of job {} has digest {ours}, not {theirs}",
+            command.version, command.job_id
+        );
         return Err(refuse(Outcome::MISMATCH, why));
     }
     Ok(CommandReply { id: job.model_artifact.clone(), ..machine.existing(job.revision) })
 }
 
 /// Commits a model or state after a check that it was begun for these bytes. A derived one needs
-/// a `recipe`, and any other one receipts.
+/// a `lineage`, and any other one receipts.
 fn commit_artifact(
     machine: &mut Machine<'_>,
     command: &CommitModel,
     artifact_id: u64,
     digest: &[u8],
     receipts: &[Receipt],
-    recipe: Option<&Recipe>,
+    lineage: Option<&Lineage>,
 ) -> Result<ArtifactRow, Fault> {
     let row = lookup::artifact(machine, artifact_id)?;
     if row.digest != digest {
@@ -86,8 +105,8 @@ fn commit_artifact(
     if !row.job_id.is_empty() && row.job_id != command.job_id {
         return Err(precondition(format!("artifact {artifact_id} belongs to job {}", row.job_id)));
     }
-    match recipe.filter(|_| row.has_recipe()) {
-        Some(recipe) => derived_artifacts::commit(machine, row, recipe),
+    match lineage.filter(|_| row.has_lineage()) {
+        Some(lineage) => derived_artifacts::commit(machine, row, lineage),
         None => uploads::commit_by_receipts(machine, row, receipts),
     }
 }
@@ -98,7 +117,7 @@ fn commit_update(
     command: &CommitModel,
     job_row: &JobRow,
     round: &RoundRow,
-) -> Result<Option<Recipe>, Fault> {
+) -> Result<Option<Lineage>, Fault> {
     if command.update_parts.is_empty() {
         return Ok(None);
     }
@@ -108,12 +127,18 @@ fn commit_update(
     let mut update_parts = Vec::new();
     for CommitArtifact { artifact_id, receipts, .. } in command.get_update_parts() {
         let part = lookup::artifact(machine, *artifact_id)?;
-        if part.kind != UPDATE_KIND || part.job_sequence != job_row.sequence || update_parts.contains(artifact_id) {
-            return Err(precondition(format!("artifact {artifact_id} is not an update of job {}", command.job_id)));
+        if part.kind != UPDATE_KIND
+            || part.job_sequence != job_row.sequence
+            || update_parts.contains(artifact_id)
+        {
+            return Err(precondition(format!(
+                "artifact {artifact_id} is not an update of job {}",
+                command.job_id
+            )));
         }
         update_parts.push(uploads::commit_by_receipts(machine, part, receipts)?.artifact_id);
     }
-    Ok(Some(Recipe {
+    Ok(Some(Lineage {
         model: round.model_artifact,
         state: round.optimizer_state_artifact,
         update_parts,
@@ -121,7 +146,7 @@ fn commit_update(
         round: round.round,
         next_model: command.model_artifact,
         next_state: command.optimizer_state_artifact,
-        ..Recipe::default()
+        ..Lineage::default()
     }))
 }
 
@@ -136,14 +161,28 @@ fn commit_first(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: J
     }
     trainer_of(machine, &job_row, &command.task_id, command.epoch)?;
     if command.optimizer_state_artifact != 0 {
-        return Err(invalid("optimizer_state_artifact", "must be 0, because model 0 has no optimizer state"));
+        return Err(invalid(
+            "optimizer_state_artifact",
+            "must be 0, because model 0 has no optimizer state",
+        ));
     }
     check_optimizer("optimizer", command.get_optimizer())?;
     check_combine("combine", command.get_combine())?;
     set_combine(&mut job_row, command)?;
     let receipts = command.get_model_receipts();
-    let model = commit_artifact(machine, command, command.model_artifact, &command.model_digest, receipts, None)?;
-    record_fingerprint(&mut job_row, &command.platform_fingerprint, &format!("model 0 of {}", command.task_id));
+    let model = commit_artifact(
+        machine,
+        command,
+        command.model_artifact,
+        &command.model_digest,
+        receipts,
+        None,
+    )?;
+    record_fingerprint(
+        &mut job_row,
+        &command.platform_fingerprint,
+        &format!("model 0 of {}", command.task_id),
+    );
     job_row.mut_job().optimizer = command.optimizer.clone();
     job_row.init_task = command.task_id.clone();
     if let Some(origin) = read::origin(&machine.rows, &job_row)? {
@@ -154,7 +193,11 @@ fn commit_first(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: J
         return Ok(CommandReply { message, ..machine.ok() });
     }
     rounds::begin_training(machine, job_row, &model);
-    Ok(CommandReply { id: model.artifact_id.to_string(), number: model.artifact_id, ..machine.ok() })
+    Ok(CommandReply {
+        id: model.artifact_id.to_string(),
+        number: model.artifact_id,
+        ..machine.ok()
+    })
 }
 
 /// Takes the averaging from the script, unless the job's spec names one.
@@ -162,7 +205,10 @@ fn set_combine(job_row: &mut JobRow, command: &CommitModel) -> Result<(), Fault>
     let job = job_row.mut_job();
     match (job.combine.as_ref(), command.combine.as_ref()) {
         (Some(in_spec), Some(in_script)) if in_spec != in_script => {
-            return Err(invalid("combine", "differs from the job's spec; leave it out of the script"));
+            return Err(invalid(
+                "combine",
+                "differs from the job's spec; leave it out of the script",
+            ));
         }
         (Some(_), _) => {}
         (None, _) => job.set_combine(command.get_combine().clone()),
@@ -183,10 +229,11 @@ fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: Jo
     let mut contributions = read::contributions(&machine.rows, job_row.sequence, round.round)?;
     check_inputs(command, &job_row, &round, &contributions)?;
     check_digest("optimizer_state_digest", &command.optimizer_state_digest)?;
-    if command.model_inline.is_empty() && command.optimizer_state_artifact == command.model_artifact {
+    if command.model_inline.is_empty() && command.optimizer_state_artifact == command.model_artifact
+    {
         return Err(invalid("optimizer_state_artifact", "must not be the artifact of the model"));
     }
-    let recipe = commit_update(machine, command, &job_row, &round)?;
+    let lineage = commit_update(machine, command, &job_row, &round)?;
     let model = match command.get_model_inline() {
         [] => commit_artifact(
             machine,
@@ -194,9 +241,11 @@ fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: Jo
             command.model_artifact,
             &command.model_digest,
             &command.model_receipts,
-            recipe.as_ref(),
+            lineage.as_ref(),
         )?,
-        bytes => inline_artifacts::commit(machine, &job_row, "model", bytes, &command.model_digest)?,
+        bytes => {
+            inline_artifacts::commit(machine, &job_row, "model", bytes, &command.model_digest)?
+        }
     };
     let state = match command.get_optimizer_state_inline() {
         [] => commit_artifact(
@@ -205,32 +254,45 @@ fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: Jo
             command.optimizer_state_artifact,
             &command.optimizer_state_digest,
             &command.optimizer_state_receipts,
-            recipe.as_ref(),
+            lineage.as_ref(),
         )?,
-        bytes => inline_artifacts::commit(machine, &job_row, "state", bytes, &command.optimizer_state_digest)?,
+        bytes => inline_artifacts::commit(
+            machine,
+            &job_row,
+            "state",
+            bytes,
+            &command.optimizer_state_digest,
+        )?,
     };
 
     round.phase = RoundPhase::ROUND_COMMITTED;
     round.inputs_hash = command.inputs_hash.clone();
     round.bundle_digest = job.get_spec().bundle_digest.clone();
-    round.chain_hash = chain_hash(&job.ledger_hash, &command.inputs_hash, &command.model_digest).to_vec();
+    round.chain_hash =
+        chain_hash(&job.ledger_hash, &command.inputs_hash, &command.model_digest).to_vec();
     round.model_digest = command.model_digest.clone();
     round.model_blake3 = command.model_blake3.clone();
-    round.update_parts = recipe.map(|recipe| recipe.update_parts).unwrap_or_default();
+    round.update_parts = lineage.map(|lineage| lineage.update_parts).unwrap_or_default();
     round.metrics_json = command.metrics_json.clone();
     round.committed_at_ms = machine.now_ms();
     round.committed_position = machine.position.get();
-    round.replayed_rounds = contributions.iter().map(|row| row.get_description().replayed_rounds).max().unwrap_or(0);
+    round.replayed_rounds =
+        contributions.iter().map(|row| row.get_description().replayed_rounds).max().unwrap_or(0);
     offers::release_holders(machine, job_row.sequence, &mut contributions);
     round_times::record(job_row.mut_job(), &round, &contributions, command.sum_ms);
-    let contribution_bytes: u64 = contributions.iter().map(|row| u64::from(row.compute_size())).sum();
+    let contribution_bytes: u64 =
+        contributions.iter().map(|row| u64::from(row.compute_size())).sum();
     round.ledger_bytes = contribution_bytes + round.metrics_json.len() as u64;
     job_row.ledger_bytes += round.ledger_bytes;
     rounds::put(machine, job_row.sequence, &round);
     curves::add_round(machine, &mut job_row, &round)?;
     crate::failures::round_committed(machine, &mut job_row, &round, command.term);
     advance(machine, command, job_row, (&round, &contributions), (&model, &state))?;
-    Ok(CommandReply { id: model.artifact_id.to_string(), number: model.artifact_id, ..machine.ok() })
+    Ok(CommandReply {
+        id: model.artifact_id.to_string(),
+        number: model.artifact_id,
+        ..machine.ok()
+    })
 }
 
 fn check_inputs(
@@ -241,8 +303,12 @@ fn check_inputs(
 ) -> Result<(), Fault> {
     let hash = round_inputs_hash(&RoundInputs::from_rows(job_row, round, contributions));
     if command.inputs_hash != hash {
-        let (theirs, ours) = (short_hex(&command.inputs_hash), short_hex(&hash));
-        let why = format!("inputs_hash {theirs} is not that of round {} in the ledger ({ours})", round.round);
+        let theirs = short_hex(&command.inputs_hash);
+        let ours = short_hex(&hash);
+        let why = format!(
+            "inputs_hash {theirs} is not that of round {} in the ledger ({ours})",
+            round.round
+        );
         return Err(refuse(Outcome::MISMATCH, why));
     }
     Ok(())

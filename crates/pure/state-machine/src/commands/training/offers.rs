@@ -8,7 +8,8 @@ use protobuf::Message;
 use raftgrid_proto::aggregators::WORKERS;
 use raftgrid_proto::limits::SLICE_PORT_BYTES_MAX;
 use raftgrid_proto::v1::{
-    CommitGradient, ContributionRow, JobRow, Outcome, RefusedResult, RoundPhase, RoundRow, TaskRow, WithdrawGradient,
+    CommitGradient, ContributionRow, JobRow, Outcome, RefusedResult, RoundPhase, RoundRow, TaskRow,
+    WithdrawGradient,
 };
 
 use super::rounds::{self, train_job};
@@ -22,7 +23,7 @@ use crate::read;
 use crate::reply::{precondition, refuse};
 use crate::rows::Table;
 use crate::tables::JobTable;
-use crate::text::{check_bytes, cut};
+use crate::text_limits::{check_bytes, cut};
 
 /// Returns whether the attempt may keep its gradient for this shard, instead of storing it. After
 /// a withdrawal it may not, so that the round ends even if its worker always fails.
@@ -44,25 +45,42 @@ pub(super) fn check(
     if may_offer(job_row, task_row, shard) {
         return Ok(());
     }
-    Err(precondition(format!("round {} shard {} needs a stored gradient", command.round, command.shard)))
+    Err(precondition(format!(
+        "round {} shard {} needs a stored gradient",
+        command.round, command.shard
+    )))
 }
 
 /// Forgets the holders of a round that is committed.
-pub(super) fn release_holders(machine: &mut Machine<'_>, job_sequence: u64, contributions: &mut [ContributionRow]) {
+pub(super) fn release_holders(
+    machine: &mut Machine<'_>,
+    job_sequence: u64,
+    contributions: &mut [ContributionRow],
+) {
     for row in contributions.iter_mut().filter(|row| row.has_holder()) {
         row.holder = None.into();
-        machine.put(Table::Contribution, keys::contribution(job_sequence, row.round, row.shard), &*row);
+        machine.put(
+            Table::Contribution,
+            keys::contribution(job_sequence, row.round, row.shard),
+            &*row,
+        );
     }
 }
 
 /// Undoes the acceptance of an offered gradient.
 pub(crate) fn withdraw(machine: &mut Machine<'_>, command: &WithdrawGradient) -> Handled {
     let mut job_row = train_job(machine, &command.job_id)?;
-    let (sequence, number, shard) = (job_row.sequence, command.round, command.shard);
+    let sequence = job_row.sequence;
+    let number = command.round;
+    let shard = command.shard;
     let offered = read::contribution(&machine.rows, sequence, number, shard)?
         .filter(|row| row.has_holder() && row.position == command.position);
-    let (Some(offered), Some(mut round)) = (offered, read::round(&machine.rows, sequence, number)?) else {
-        return Err(refuse(Outcome::STALE, format!("round {number} shard {shard} no longer has this offer")));
+    let (Some(offered), Some(mut round)) = (offered, read::round(&machine.rows, sequence, number)?)
+    else {
+        return Err(refuse(
+            Outcome::STALE,
+            format!("round {number} shard {shard} no longer has this offer"),
+        ));
     };
     if !raftgrid_base::mutant::on("withdrawal_keeps_rows") {
         row_cursors::rewind(&mut job_row, &offered);
@@ -71,14 +89,25 @@ pub(crate) fn withdraw(machine: &mut Machine<'_>, command: &WithdrawGradient) ->
     job_row.mut_job().accepted -= 1;
     round.accepted -= 1;
     round.without_data -= u32::from(f64::from_bits(offered.get_description().weight_bits) == 0.0);
-    (round.phase, round.sealed_by, round.sealed_at_ms) = (RoundPhase::ROUND_OPEN, String::new(), 0);
+    round.phase = RoundPhase::ROUND_OPEN;
+    round.sealed_by = String::new();
+    round.sealed_at_ms = 0;
     round.deadline_from_ms = machine.now_ms(); // the shard's next trainer needs time too
     rounds::seal_at_quorum(&job_row, &mut round, machine.now_ms());
 
     let ContributionRow { node_id, task_id, attempt, digest, mut refused, .. } = offered;
     if refused.len() < REFUSED_MAX {
-        let (outcome, reason) = (WITHDRAWN.to_owned(), cut(&command.reason));
-        refused.push(RefusedResult { node_id, task_id, attempt, digest, outcome, reason, ..Default::default() });
+        let outcome = WITHDRAWN.to_owned();
+        let reason = cut(&command.reason);
+        refused.push(RefusedResult {
+            node_id,
+            task_id,
+            attempt,
+            digest,
+            outcome,
+            reason,
+            ..Default::default()
+        });
     }
     let row = ContributionRow { shard, round: number, refused, ..ContributionRow::default() };
     machine.put(Table::Contribution, keys::contribution(sequence, number, shard), &row);
@@ -90,9 +119,18 @@ pub(crate) fn withdraw(machine: &mut Machine<'_>, command: &WithdrawGradient) ->
 
 /// Forgets the answers for shards without a gradient, so that the same trainers can get them again.
 /// Some of them came too late for a round that is now open again.
-fn free_missing_shards(machine: &mut Machine<'_>, job_sequence: u64, round: &mut RoundRow) -> Result<(), Fault> {
+fn free_missing_shards(
+    machine: &mut Machine<'_>,
+    job_sequence: u64,
+    round: &mut RoundRow,
+) -> Result<(), Fault> {
     for held in assignments::take(machine, job_sequence, round)? {
-        let row = read::contribution(&machine.rows, job_sequence, round.round, held.get_assignment().shard)?;
+        let row = read::contribution(
+            &machine.rows,
+            job_sequence,
+            round.round,
+            held.get_assignment().shard,
+        )?;
         if !held.answered || row.is_some_and(|row| !row.digest.is_empty()) {
             assignments::add(machine, job_sequence, round, held);
         }

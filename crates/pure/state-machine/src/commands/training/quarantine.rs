@@ -12,13 +12,20 @@ use crate::limits::{QUARANTINE_REFUSALS, QUARANTINED_NODES_MAX};
 /// A contribution was accepted: counts a refusal for each other node from which it was refused
 /// before.
 pub(crate) fn count_refusing_nodes(job_row: &mut JobRow, passed: &ContributionRow) {
-    let others = passed.refused.iter().filter(|one| one.outcome == REJECTED && one.node_id != passed.node_id);
+    let others = passed
+        .refused
+        .iter()
+        .filter(|one| one.outcome == REJECTED && one.node_id != passed.node_id);
     others.for_each(|one| count(job_row, &one.node_id));
 }
 
 /// A contribution of `node_id` was refused for the first time: counts it if another node's was
 /// accepted before.
-pub(crate) fn count_if_accepted_elsewhere(job_row: &mut JobRow, row: &ContributionRow, node_id: &str) {
+pub(crate) fn count_if_accepted_elsewhere(
+    job_row: &mut JobRow,
+    row: &ContributionRow,
+    node_id: &str,
+) {
     let passed = !row.digest.is_empty() && row.node_id != node_id;
     if passed {
         count(job_row, node_id);
@@ -32,7 +39,9 @@ fn count(job_row: &mut JobRow, node_id: &str) {
         // With so many faulty nodes, the cause is another one.
         None if job_row.refusals.len() >= QUARANTINED_NODES_MAX => return,
         None => {
-            job_row.refusals.push(NodeRefusals { node_id: node_id.to_owned(), ..NodeRefusals::default() });
+            job_row
+                .refusals
+                .push(NodeRefusals { node_id: node_id.to_owned(), ..NodeRefusals::default() });
             job_row.refusals.len() - 1
         }
     };

@@ -1,5 +1,5 @@
-//! What a train job deletes while it runs: gradients, as its `retain` says, older models if they are
-//! large, and rows of the ledger that are older than `LEDGER_ROUNDS`.
+//! What a train job deletes while it runs: gradients, as its `retain` says, older models if they
+//! are large, and rows of the ledger that are older than `LEDGER_ROUNDS`.
 //!
 //! Each committed round deletes a bounded amount, so that no command takes long. See
 //! `artifact_deletion` for how files are deleted.
@@ -12,13 +12,13 @@ use crate::error::Fault;
 use crate::keys;
 use crate::ledger::MISMATCH;
 use crate::limits::{
-    LEDGER_ROUNDS, MODELS_BYTES_MAX, MODELS_KEPT_MIN, RELEASED_ROUNDS_PER_COMMIT, RETAIN_BYTES_DEFAULT,
-    RETAIN_ROUNDS_DEFAULT, RETAIN_ROUNDS_MIN,
+    LEDGER_ROUNDS, MODELS_BYTES_MAX, MODELS_KEPT_MIN, RELEASED_ROUNDS_PER_COMMIT,
+    RETAIN_BYTES_DEFAULT, RETAIN_ROUNDS_DEFAULT, RETAIN_ROUNDS_MIN,
 };
 use crate::machine::Machine;
 use crate::read;
 use crate::rows::{Rows as _, Table};
-use crate::text::parse_number;
+use crate::text_limits::parse_number;
 
 /// Called when model `rounds_committed` of `job_row` was committed, with the sizes of the model and
 /// of the optimizer's state.
@@ -35,12 +35,14 @@ pub(crate) fn after_commit(
         }
         release_round(machine, job_row)?;
     }
-    let models_kept = models_kept(model_bytes, rounds_kept).max(models_of_replays(machine, job_row)?);
+    let models_kept =
+        models_kept(model_bytes, rounds_kept).max(models_of_replays(machine, job_row)?);
     for _ in 0..RELEASED_ROUNDS_PER_COMMIT {
         if job_row.models_from_round + models_kept > version {
             break;
         }
-        if let Some(row) = read::round(&machine.rows, job_row.sequence, job_row.models_from_round)? {
+        if let Some(row) = read::round(&machine.rows, job_row.sequence, job_row.models_from_round)?
+        {
             delete_artifact(machine, job_row, row.model_artifact)?;
         }
         if let Some(before) = job_row.models_from_round.checked_sub(1) {
@@ -55,8 +57,8 @@ pub(crate) fn after_commit(
 }
 
 /// Returns how many rounds keep what is needed to compute them again: as many as the job asks for,
-/// or as many as fit into `RETAIN_BYTES_DEFAULT`. The ledger must still have their rows. `inputs_bytes`
-/// is the size of a model with its state.
+/// or as many as fit into `RETAIN_BYTES_DEFAULT`. The ledger must still have their rows.
+/// `inputs_bytes` is the size of a model with its state.
 fn rounds_kept(job_row: &JobRow, inputs_bytes: u64) -> u64 {
     let job = job_row.get_job();
     let kept = match job.get_spec().get_train().retain_rounds {
@@ -82,14 +84,15 @@ fn models_kept(model_bytes: u64, rounds_kept: u64) -> u64 {
 fn models_of_replays(machine: &Machine<'_>, job_row: &JobRow) -> Result<u64, Fault> {
     let mut needed = 0;
     for age in 1..=job_row.get_job().rounds_committed.min(2) {
-        let round = read::round(&machine.rows, job_row.sequence, job_row.get_job().rounds_committed - age)?;
+        let round =
+            read::round(&machine.rows, job_row.sequence, job_row.get_job().rounds_committed - age)?;
         needed = needed.max(age + u64::from(round.map_or(0, |round| round.replayed_rounds)));
     }
     Ok(needed)
 }
 
 /// Deletes the gradients of the oldest round that is kept, its update, and the optimizer state that
-/// is needed only to compute that round again. The last two stay while a recipe needs them.
+/// is needed only to compute that round again. The last two stay while a lineage needs them.
 fn release_round(machine: &mut Machine<'_>, job_row: &mut JobRow) -> Result<(), Fault> {
     let round = job_row.retained_from_round;
     for contribution in read::contributions(&machine.rows, job_row.sequence, round)? {
@@ -141,7 +144,11 @@ fn release_states(
 }
 
 /// Deletes the artifacts of the loop's state after a round, unless the next state has them too.
-fn release_loop_state(machine: &mut Machine<'_>, job_row: &JobRow, round: u64) -> Result<(), Fault> {
+fn release_loop_state(
+    machine: &mut Machine<'_>,
+    job_row: &JobRow,
+    round: u64,
+) -> Result<(), Fault> {
     let row = read::contribution(&machine.rows, job_row.sequence, round, 0)?.unwrap_or_default();
     if row.get_description().get_loop_state().artifacts.is_empty() {
         return Ok(());
@@ -151,9 +158,15 @@ fn release_loop_state(machine: &mut Machine<'_>, job_row: &JobRow, round: u64) -
 }
 
 /// Only artifacts of the right kind are deleted, because the names come from a trainer.
-fn delete_states(machine: &mut Machine<'_>, job_row: &JobRow, states: &[&str]) -> Result<(), Fault> {
+fn delete_states(
+    machine: &mut Machine<'_>,
+    job_row: &JobRow,
+    states: &[&str],
+) -> Result<(), Fault> {
     for artifact_id in states.iter().copied().filter_map(parse_number) {
-        if read::artifact(&machine.rows, artifact_id)?.is_some_and(|row| row.kind == SHARD_STATE_KIND) {
+        if read::artifact(&machine.rows, artifact_id)?
+            .is_some_and(|row| row.kind == SHARD_STATE_KIND)
+        {
             delete_artifact(machine, job_row, artifact_id)?;
         }
     }
@@ -161,12 +174,20 @@ fn delete_states(machine: &mut Machine<'_>, job_row: &JobRow, states: &[&str]) -
 }
 
 /// Deletes an artifact if the job made it and no longer needs it. Returns its size.
-fn delete_artifact(machine: &mut Machine<'_>, job_row: &JobRow, artifact_id: u64) -> Result<u64, Fault> {
+fn delete_artifact(
+    machine: &mut Machine<'_>,
+    job_row: &JobRow,
+    artifact_id: u64,
+) -> Result<u64, Fault> {
     let Some(row) = read::artifact(&machine.rows, artifact_id)? else { return Ok(0) };
     let job = job_row.get_job();
-    let is_needed = [&job.model_artifact, &job.optimizer_state_artifact].contains(&&artifact_id.to_string());
+    let is_needed =
+        [&job.model_artifact, &job.optimizer_state_artifact].contains(&&artifact_id.to_string());
     let bytes = row.total_bytes;
-    if row.state == ArtifactState::ARTIFACT_COMMITTED && row.job_sequence == job_row.sequence && !is_needed {
+    if row.state == ArtifactState::ARTIFACT_COMMITTED
+        && row.job_sequence == job_row.sequence
+        && !is_needed
+    {
         artifact_deletion::release(machine, row)?;
     }
     Ok(bytes)
@@ -195,7 +216,10 @@ fn prune(machine: &mut Machine<'_>, job_row: &mut JobRow, round: u64) -> Result<
     }
     if let Some(before) = round.checked_sub(1) {
         for held in read::assignments(&machine.rows, sequence, before)? {
-            machine.delete(Table::Assignment, keys::assignment(sequence, before, held.get_assignment()));
+            machine.delete(
+                Table::Assignment,
+                keys::assignment(sequence, before, held.get_assignment()),
+            );
         }
         machine.delete(Table::Round, keys::pair(sequence, before));
     }
@@ -204,7 +228,11 @@ fn prune(machine: &mut Machine<'_>, job_row: &mut JobRow, round: u64) -> Result<
 
 /// Deletes the state of a contribution that leaves the ledger. If its shard has contributed nothing
 /// since, the shard continues from this state, so the job's row keeps it.
-fn prune_state(machine: &mut Machine<'_>, job_row: &mut JobRow, contribution: &ContributionRow) -> Result<(), Fault> {
+fn prune_state(
+    machine: &mut Machine<'_>,
+    job_row: &mut JobRow,
+    contribution: &ContributionRow,
+) -> Result<(), Fault> {
     if contribution.digest.is_empty() {
         return Ok(());
     }
@@ -216,9 +244,16 @@ fn prune_state(machine: &mut Machine<'_>, job_row: &mut JobRow, contribution: &C
     if let Some(next) = next_contribution(machine, job_row, contribution)? {
         return release_states(machine, job_row, contribution, &next);
     }
-    let Some(newest) = shard_states::only_of(contribution, &ContributionRow::default()).pop() else { return Ok(()) };
-    let mut idle =
-        ContributionRow { shard: *shard, round: *round, digest: digest.clone(), ..ContributionRow::default() };
+    let Some(newest) = shard_states::only_of(contribution, &ContributionRow::default()).pop()
+    else {
+        return Ok(());
+    };
+    let mut idle = ContributionRow {
+        shard: *shard,
+        round: *round,
+        digest: digest.clone(),
+        ..ContributionRow::default()
+    };
     newest.clone_into(&mut idle.mut_description().shard_state_artifact);
     release_states(machine, job_row, contribution, &idle)?;
     job_row.idle_shards.push(idle);
@@ -226,7 +261,11 @@ fn prune_state(machine: &mut Machine<'_>, job_row: &mut JobRow, contribution: &C
 }
 
 /// Slow in a long job, because the database must skip all contributions that were deleted lately.
-fn has_contribution_before(machine: &Machine<'_>, job_sequence: u64, key: &[u8]) -> Result<bool, Fault> {
+fn has_contribution_before(
+    machine: &Machine<'_>,
+    job_sequence: u64,
+    key: &[u8],
+) -> Result<bool, Fault> {
     let mut found = false;
     machine.rows.scan(Table::Contribution, &keys::pair(job_sequence, 0), key, &mut |_, _| {
         found = true;

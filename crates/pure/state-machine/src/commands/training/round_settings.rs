@@ -31,7 +31,10 @@ pub(crate) fn check(train: &TrainSpec) -> Result<(), Fault> {
         return Err(invalid("spec.train.platform", why));
     }
     if train.private && train.aggregators == WORKERS {
-        let why = format!("must be {REPLICAS} in a private job, because aggregators see the gradients of all trainers");
+        let why = format!(
+            "must be {REPLICAS} in a private job, because aggregators see the gradients of all \
+             trainers"
+        );
         return Err(invalid("spec.train.aggregators", why));
     }
     if train.processes > PROCESSES_MAX {
@@ -51,7 +54,9 @@ pub(crate) fn check(train: &TrainSpec) -> Result<(), Fault> {
             ("on_shortfall", !train.on_shortfall.is_empty()),
         ];
         return match unused.iter().find(|(_, given)| *given) {
-            Some((field, _)) => Err(invalid(&format!("spec.train.{field}"), "needs spec.train.round_deadline_ms")),
+            Some((field, _)) => {
+                Err(invalid(&format!("spec.train.{field}"), "needs spec.train.round_deadline_ms"))
+            }
             None => Ok(()),
         };
     }

@@ -18,7 +18,7 @@ use crate::reply::precondition;
 use crate::round_policy::{BY_QUORUM, RoundPolicy};
 use crate::rows::Table;
 use crate::tables::JobTable;
-use crate::text::short_hex;
+use crate::text_limits::short_hex;
 
 pub(crate) fn put(machine: &mut Machine<'_>, job_sequence: u64, round: &RoundRow) {
     machine.put(Table::Round, keys::pair(job_sequence, round.round), round);
@@ -66,18 +66,24 @@ pub(crate) fn open(
     put(machine, job_sequence, &row);
 }
 
-/// Prepares the next round of a job that had ended. Its accepted gradients stay. Its assignments and
-/// rejections were those of trainers that are gone.
+/// Prepares the next round of a job that had ended. Its accepted gradients stay. Its assignments
+/// and rejections were those of trainers that are gone.
 pub(crate) fn reopen(machine: &mut Machine<'_>, job_row: &JobRow) -> Result<(), Fault> {
-    let (job, sequence) = (job_row.get_job(), job_row.sequence);
+    let job = job_row.get_job();
+    let sequence = job_row.sequence;
     let Some(mut round) = read::round(&machine.rows, sequence, job.rounds_committed)? else {
         let model = lookup::committed_artifact(machine, "model_artifact", &job.model_artifact)?;
-        let state = lookup::committed_artifact(machine, "optimizer_state_artifact", &job.optimizer_state_artifact)?;
+        let state = lookup::committed_artifact(
+            machine,
+            "optimizer_state_artifact",
+            &job.optimizer_state_artifact,
+        )?;
         open(machine, sequence, job.rounds_committed, &model, Some(&state));
         return Ok(());
     };
     assignments::take(machine, sequence, &mut round)?;
-    (round.opened_at_ms, round.resumed_position) = (machine.now_ms(), machine.position.get());
+    round.opened_at_ms = machine.now_ms();
+    round.resumed_position = machine.position.get();
     for mut row in read::contributions(&machine.rows, sequence, round.round)? {
         row.refused.retain(|refused| refused.outcome == MISMATCH);
         row.resumed_position = round.resumed_position;
@@ -110,18 +116,29 @@ pub(crate) fn record_fingerprint(job_row: &mut JobRow, fingerprint: &[u8], resul
     }
     if job_row.platform_fingerprint.is_empty() {
         job_row.platform_fingerprint = fingerprint.to_vec();
-    } else if job_row.platform_fingerprint != fingerprint && job_row.platform_fingerprint_note.is_empty() {
-        let (first, other) = (readable(&job_row.platform_fingerprint), readable(fingerprint));
-        job_row.platform_fingerprint_note = format!("{result} has platform fingerprint {other}, the first had {first}");
+    } else if job_row.platform_fingerprint != fingerprint
+        && job_row.platform_fingerprint_note.is_empty()
+    {
+        let first = readable(&job_row.platform_fingerprint);
+        let other = readable(fingerprint);
+        job_row.platform_fingerprint_note =
+            format!("{result} has platform fingerprint {other}, the first had {first}");
     }
 }
 
 /// Names the keys in which two fingerprints differ.
 pub(crate) fn fingerprint_difference(one: &[u8], other: &[u8]) -> String {
-    let parse = |bytes| serde_json::from_slice::<BTreeMap<String, serde_json::Value>>(bytes).unwrap_or_default();
-    let (one, other) = (parse(one), parse(other));
-    let keys: BTreeSet<&str> =
-        one.keys().chain(other.keys()).filter(|key| one.get(*key) != other.get(*key)).map(String::as_str).collect();
+    let parse = |bytes| {
+        serde_json::from_slice::<BTreeMap<String, serde_json::Value>>(bytes).unwrap_or_default()
+    };
+    let one = parse(one);
+    let other = parse(other);
+    let keys: BTreeSet<&str> = one
+        .keys()
+        .chain(other.keys())
+        .filter(|key| one.get(*key) != other.get(*key))
+        .map(String::as_str)
+        .collect();
     if keys.is_empty() { "its fingerprint".to_owned() } else { Vec::from_iter(keys).join(", ") }
 }
 

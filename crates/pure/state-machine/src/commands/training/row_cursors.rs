@@ -24,12 +24,17 @@ pub(crate) fn of_shard(counts: &[u64], shard: u32) -> u64 {
 /// the shard was accepted while this one was computed. Refuses impossible rows.
 pub(crate) fn check(job_row: &JobRow, command: &CommitGradient) -> Result<Option<String>, Fault> {
     let Some(span) = command.get_description().rows.as_ref() else { return Ok(None) };
-    let (shard, total) = (command.shard, span.total);
-    if total > DATA_ROWS_MAX || span.count == 0 || span.first.saturating_add(span.count) > DATA_ROWS_MAX {
+    let shard = command.shard;
+    let total = span.total;
+    if total > DATA_ROWS_MAX
+        || span.count == 0
+        || span.first.saturating_add(span.count) > DATA_ROWS_MAX
+    {
         return Err(invalid("rows", format!("must not be empty, or count beyond {DATA_ROWS_MAX}")));
     }
     if ![0, total].contains(&job_row.row_total) {
-        let why = format!("total is {total}, but an epoch of this job has {} rows", job_row.row_total);
+        let why =
+            format!("total is {total}, but an epoch of this job has {} rows", job_row.row_total);
         return Err(invalid("rows", why));
     }
     if part_rows(total, job_row.get_job().get_spec().get_train().shards, shard) == 0 {
@@ -39,13 +44,15 @@ pub(crate) fn check(job_row: &JobRow, command: &CommitGradient) -> Result<Option
         return Err(invalid("rows", "must be unset, because a gradient with weight 0 uses none"));
     }
     let cursor = of_shard(&job_row.row_cursors, shard);
-    Ok((span.first != cursor).then(|| format!("shard {shard} has used {cursor} rows, not {}", span.first)))
+    Ok((span.first != cursor)
+        .then(|| format!("shard {shard} has used {cursor} rows, not {}", span.first)))
 }
 
 /// Counts the rows of a contribution that is accepted.
 pub(crate) fn advance(job_row: &mut JobRow, contribution: &ContributionRow) {
     if let Some(span) = contribution.get_description().rows.as_ref() {
-        (job_row.row_total, job_row.counts_batches) = (span.total, span.counts_batches);
+        job_row.row_total = span.total;
+        job_row.counts_batches = span.counts_batches;
         add(&mut job_row.row_cursors, contribution.shard, span.count);
     }
 }

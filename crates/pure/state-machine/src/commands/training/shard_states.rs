@@ -15,8 +15,8 @@ use crate::error::Fault;
 use crate::machine::Machine;
 use crate::reply::{invalid, precondition};
 use crate::rows::Table;
-use crate::tables::{ArtifactTable, ArtifactUsers, User};
-use crate::text::parse_number;
+use crate::tables::{ArtifactReferences, ArtifactTable, Reference};
+use crate::text_limits::parse_number;
 use crate::{keys, read, views};
 
 /// Returns the states of a contribution that `other`, of the same shard, doesn't name.
@@ -24,7 +24,10 @@ pub(super) fn only_of<'a>(row: &'a ContributionRow, other: &ContributionRow) -> 
     fn named(row: &ContributionRow) -> [&str; 2] {
         [&row.get_description().shard_state_artifact, &row.later_state_artifact]
     }
-    named(row).into_iter().filter(|state| !state.is_empty() && !named(other).contains(state)).collect()
+    named(row)
+        .into_iter()
+        .filter(|state| !state.is_empty() && !named(other).contains(state))
+        .collect()
 }
 
 /// Records the state after the step of a contribution, if that names an older one. A trainer that
@@ -44,18 +47,28 @@ pub(super) fn add_later(
     }
     keep(machine, job_row, &again.shard_state_artifact)?;
     row.later_state_artifact.clone_from(&again.shard_state_artifact);
-    machine.put(Table::Contribution, keys::contribution(job_row.sequence, row.round, row.shard), &*row);
+    machine.put(
+        Table::Contribution,
+        keys::contribution(job_row.sequence, row.round, row.shard),
+        &*row,
+    );
     kept_rounds::add_states(machine, job_row, std::slice::from_ref(row))?;
     Ok(true)
 }
 
 /// Undoes `keep` for a contribution that is withdrawn.
-pub(super) fn let_expire(machine: &mut Machine<'_>, job_row: &JobRow, row: &ContributionRow) -> Result<(), Fault> {
+pub(super) fn let_expire(
+    machine: &mut Machine<'_>,
+    job_row: &JobRow,
+    row: &ContributionRow,
+) -> Result<(), Fault> {
     let previous = views::previous_contribution(&machine.rows, job_row, row.round, row.shard)?;
     let states = only_of(row, &previous).into_iter().chain(loop_states::only_of(row, &previous));
     for artifact_id in states.filter_map(parse_number) {
         if let Some(mut state) = read::artifact(&machine.rows, artifact_id)? {
-            (state.job_id, state.job_sequence, state.expires_ms) = (String::new(), 0, machine.now_ms());
+            state.job_id = String::new();
+            state.job_sequence = 0;
+            state.expires_ms = machine.now_ms();
             ArtifactTable::put(machine, &state)?;
         }
     }
@@ -66,16 +79,25 @@ pub(super) fn let_expire(machine: &mut Machine<'_>, job_row: &JobRow, row: &Cont
 ///
 /// The state must exist, because the next contribution of the shard needs it. It must be of the
 /// right kind, because it is deleted with its round.
-pub(crate) fn keep(machine: &mut Machine<'_>, job_row: &JobRow, shard_state_artifact: &str) -> Result<(), Fault> {
+pub(crate) fn keep(
+    machine: &mut Machine<'_>,
+    job_row: &JobRow,
+    shard_state_artifact: &str,
+) -> Result<(), Fault> {
     if shard_state_artifact.is_empty() {
         return Ok(());
     }
     let job_id = &job_row.get_job().job_id;
     let principal = &job_row.get_job().principal;
     groups::check_artifact(machine, group_of(principal), shard_state_artifact)?;
-    let mut state = lookup::committed_artifact(machine, "shard_state_artifact", shard_state_artifact)?;
+    let mut state =
+        lookup::committed_artifact(machine, "shard_state_artifact", shard_state_artifact)?;
     let id = state.artifact_id;
-    if ArtifactUsers::has(&machine.rows, id, User::KeptRound(job_row.sequence, job_row.get_job().first_round))? {
+    if ArtifactReferences::has(
+        &machine.rows,
+        id,
+        Reference::KeptRound(job_row.sequence, job_row.get_job().first_round),
+    )? {
         // The job has it from its origin.
         return Ok(());
     }

@@ -6,13 +6,15 @@ use raftgrid_proto::v1::{JobSpec, TaskSpec, TrainSpec};
 
 use crate::error::Fault;
 use crate::reply::invalid;
-use crate::text::{check_name, parse_number};
+use crate::text_limits::{check_name, parse_number};
 
 /// Refuses a job in which a site would get no shard or no trainer.
 pub(crate) fn check(train: &TrainSpec) -> Result<(), Fault> {
     let count = train.sites.len();
     if count > train.shards.min(train.trainers) as usize {
-        let why = format!("has {count} entries, so the job needs at least {count} shards and {count} trainers");
+        let why = format!(
+            "has {count} entries, so the job needs at least {count} shards and {count} trainers"
+        );
         return Err(invalid("spec.train.sites", why));
     }
     train.sites.iter().try_for_each(|site| check_name("spec.train.sites", site, ID_BYTES_MAX, b""))

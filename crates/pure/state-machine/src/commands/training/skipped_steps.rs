@@ -17,8 +17,8 @@ pub(super) fn pause_if_many(job_row: &mut JobRow) {
         let job = job_row.mut_job();
         job.phase = JobPhase::JOB_PAUSED;
         job.reason = format!(
-            "{SKIPPED_IN_A_ROW_MAX} rounds in a row had a gradient that wasn't finite; cancel the job, correct the data \
-             or the learning rate, and resume it from an earlier round"
+            "{SKIPPED_IN_A_ROW_MAX} rounds in a row had a gradient that wasn't finite; cancel \
+             the job, correct the data or the learning rate, and resume it from an earlier round"
         );
     }
 }

@@ -3,7 +3,8 @@
 use protobuf::SingularPtrField;
 use raftgrid_proto::sites;
 use raftgrid_proto::v1::{
-    AssignShards, AssignmentRow, ContributionRow, JobRow, RoundPhase, RoundRow, ShardAssignment, TaskRow, TrainerReady,
+    AssignShards, AssignmentRow, ContributionRow, JobRow, RoundPhase, RoundRow, ShardAssignment,
+    TaskRow, TrainerReady,
 };
 
 use super::assignment_holder::{is_same_attempt, is_working_on};
@@ -50,8 +51,10 @@ pub(crate) fn assign_shards(machine: &mut Machine<'_>, command: &AssignShards) -
     if command.assignments.is_empty() {
         return Err(invalid("assignments", "must not be empty"));
     }
-    let mut round = read::round(&machine.rows, job_row.sequence, command.round)?
-        .ok_or_else(|| precondition(format!("round {} of job {} is not open", command.round, command.job_id)))?;
+    let mut round =
+        read::round(&machine.rows, job_row.sequence, command.round)?.ok_or_else(|| {
+            precondition(format!("round {} of job {} is not open", command.round, command.job_id))
+        })?;
     let mut kept = Vec::new();
     for assignment in assignments::take(machine, job_row.sequence, &mut round)? {
         if assignment.answered || is_open(machine, assignment.get_assignment())? {
@@ -72,7 +75,8 @@ pub(crate) fn assign_shards(machine: &mut Machine<'_>, command: &AssignShards) -
 }
 
 fn is_open(machine: &Machine<'_>, assignment: &ShardAssignment) -> Result<bool, Fault> {
-    Ok(read::task_by_id(&machine.rows, &assignment.task_id)?.is_some_and(|row| row.open_epoch == assignment.epoch))
+    Ok(read::task_by_id(&machine.rows, &assignment.task_id)?
+        .is_some_and(|row| row.open_epoch == assignment.epoch))
 }
 
 fn assign_one(
@@ -82,15 +86,20 @@ fn assign_one(
     assignments: &mut Vec<AssignmentRow>,
     assignment: &ShardAssignment,
 ) -> Result<(), Fault> {
-    let (shard, shards) = (assignment.shard, job_row.get_job().get_spec().get_train().shards);
+    let shard = assignment.shard;
+    let shards = job_row.get_job().get_spec().get_train().shards;
     if shard >= shards {
         return Err(invalid("assignments.shard", format!("must be below {shards}, is {shard}")));
     }
     let trainer = trainer_of(machine, job_row, &assignment.task_id, assignment.epoch)?;
     if !sites::may_compute(job_row.get_job().get_spec().get_train(), trainer.get_task(), shard) {
-        return Err(precondition(format!("shard {shard} belongs to another site than {}", assignment.task_id)));
+        return Err(precondition(format!(
+            "shard {shard} belongs to another site than {}",
+            assignment.task_id
+        )));
     }
-    let held = assignments.iter().position(|held| is_same_attempt(held.get_assignment(), assignment));
+    let held =
+        assignments.iter().position(|held| is_same_attempt(held.get_assignment(), assignment));
     if held.is_some_and(|at| !assignments[at].answered && !assignments[at].taken) {
         return Ok(());
     }
@@ -106,17 +115,26 @@ fn assign_one(
     } else if round.phase != RoundPhase::ROUND_OPEN {
         return Err(precondition(format!("round {} is closed", round.round)));
     } else if winner.is_some() {
-        return Err(precondition(format!("round {} shard {shard} is accepted already", round.round)));
+        return Err(precondition(format!(
+            "round {} shard {shard} is accepted already",
+            round.round
+        )));
     } else if let Some(held) = assignments.iter().find(|held| is_working_on(held, shard)) {
-        let why = format!("round {} shard {shard} is assigned to {}", round.round, held.get_assignment().task_id);
+        let why = format!(
+            "round {} shard {shard} is assigned to {}",
+            round.round,
+            held.get_assignment().task_id
+        );
         return Err(precondition(why));
     }
     if let Some(at) = held {
         // The attempt gets the shard again, after a refused answer or an extension of the round.
         assignments.remove(at);
     }
-    assignments
-        .push(AssignmentRow { assignment: SingularPtrField::some(assignment.clone()), ..AssignmentRow::default() });
+    assignments.push(AssignmentRow {
+        assignment: SingularPtrField::some(assignment.clone()),
+        ..AssignmentRow::default()
+    });
     Ok(())
 }
 
@@ -128,22 +146,34 @@ fn check_verify(
     winner: Option<&ContributionRow>,
 ) -> Result<(), Fault> {
     let shard = assignment.shard;
-    let by_winner =
-        winner.is_some_and(|row| (row.task_id.as_str(), row.epoch) != (assignment.task_id.as_str(), assignment.epoch));
-    let by_assignment = assignments
-        .iter()
-        .any(|held| is_working_on(held, shard) && held.get_assignment().task_id != assignment.task_id);
+    let by_winner = winner.is_some_and(|row| {
+        (row.task_id.as_str(), row.epoch) != (assignment.task_id.as_str(), assignment.epoch)
+    });
+    let by_assignment = assignments.iter().any(|held| {
+        is_working_on(held, shard) && held.get_assignment().task_id != assignment.task_id
+    });
     if !by_winner && !by_assignment {
-        return Err(precondition(format!("round {} shard {shard} has no other attempt to compare with", round.round)));
+        return Err(precondition(format!(
+            "round {} shard {shard} has no other attempt to compare with",
+            round.round
+        )));
     }
     Ok(())
 }
 
 /// Returns the task of a trainer that belongs to this job and has an open lease with this epoch.
-pub(crate) fn trainer_of(machine: &Machine<'_>, job_row: &JobRow, task_id: &str, epoch: u64) -> Result<TaskRow, Fault> {
+pub(crate) fn trainer_of(
+    machine: &Machine<'_>,
+    job_row: &JobRow,
+    task_id: &str,
+    epoch: u64,
+) -> Result<TaskRow, Fault> {
     let row = lookup::task(machine, task_id)?;
     if row.job_sequence != job_row.sequence {
-        return Err(precondition(format!("task {task_id} is not a trainer of job {}", job_row.get_job().job_id)));
+        return Err(precondition(format!(
+            "task {task_id} is not a trainer of job {}",
+            job_row.get_job().job_id
+        )));
     }
     if epoch == 0 || row.open_epoch != epoch {
         return Err(stale_lease(task_id, epoch));

@@ -42,11 +42,18 @@ impl World {
 }
 
 /// Returns a command with a token. `lease` is the task id and the epoch of a task token.
-pub fn with_token(principal: &str, token_id: &str, lease: Option<(&str, u64)>, kind: Kind) -> Command {
+pub fn with_token(
+    principal: &str,
+    token_id: &str,
+    lease: Option<(&str, u64)>,
+    kind: Kind,
+) -> Command {
     let mut command = command_for(principal, "", kind);
     let proof = command.mut_proof();
     proof.token_id = token_id.into();
-    proof.lease = lease.map(|(task_id, epoch)| Lease { task_id: task_id.into(), epoch, ..Lease::default() }).into();
+    proof.lease = lease
+        .map(|(task_id, epoch)| Lease { task_id: task_id.into(), epoch, ..Lease::default() })
+        .into();
     command
 }
 
@@ -54,7 +61,9 @@ pub fn with_token(principal: &str, token_id: &str, lease: Option<(&str, u64)>, k
 pub fn create_token(secret: &str, change: impl FnOnce(&mut CreateTokenRequest)) -> Kind {
     let mut create = CreateToken::new();
     let request = create.mut_request();
-    (request.token_sha256, request.principal, request.role) = (sha(secret), ANNA.into(), AccessRole::ROLE_SUBMITTER);
+    request.token_sha256 = sha(secret);
+    request.principal = ANNA.into();
+    request.role = AccessRole::ROLE_SUBMITTER;
     change(request);
     Kind::create_token(create)
 }
@@ -64,7 +73,11 @@ pub fn revoke_token(token_id: &str) -> Kind {
 }
 
 pub fn join_node(node_id: &str, secret: &str) -> Kind {
-    let request = JoinRequest { node_id: node_id.into(), token_sha256: sha(secret), ..JoinRequest::default() };
+    let request = JoinRequest {
+        node_id: node_id.into(),
+        token_sha256: sha(secret),
+        ..JoinRequest::default()
+    };
     Kind::join_node(JoinNode { request: Some(request).into(), ..JoinNode::default() })
 }
 
@@ -83,13 +96,19 @@ pub fn delete_key(key: &str) -> Kind {
 }
 
 pub fn array_job(name: &str, count: u32) -> Kind {
-    let mut spec = JobSpec { name: name.into(), field_type: "command".into(), ..JobSpec::default() };
+    let mut spec =
+        JobSpec { name: name.into(), field_type: "command".into(), ..JobSpec::default() };
     spec.task_data = b"{}".to_vec();
     spec.mut_array().count = count;
     super::submit_job(spec)
 }
 
 pub fn next_elements(job_id: &str, from: u32, count: u32) -> Kind {
-    let next = MaterializeElements { job_id: job_id.into(), from, count, ..MaterializeElements::default() };
+    let next = MaterializeElements {
+        job_id: job_id.into(),
+        from,
+        count,
+        ..MaterializeElements::default()
+    };
     Kind::materialize_elements(next)
 }

@@ -7,7 +7,9 @@ mod access;
 pub use access::*;
 use protobuf::{Message, RepeatedField};
 use raftgrid_proto::v1::{Command_oneof_kind as Kind, *};
-use raftgrid_state_machine::{Change, MemRows, apply, check_invariants, command, command_for, encode_batch, views};
+use raftgrid_state_machine::{
+    Change, MemRows, apply, check_invariants, command, command_for, encode_batch, views,
+};
 use sha2::{Digest, Sha256};
 
 pub const NODES: [&str; 3] = ["node-a", "node-b", "node-c"];
@@ -65,7 +67,10 @@ impl World {
     }
 
     pub fn check(&self) {
-        assert_eq!(check_invariants(&self.rows).expect("memory does not fail"), Vec::<String>::new());
+        assert_eq!(
+            check_invariants(&self.rows).expect("memory does not fail"),
+            Vec::<String>::new()
+        );
     }
 
     pub fn run_command(&mut self, command: Command) -> CommandReply {
@@ -93,32 +98,45 @@ impl World {
     }
 
     pub fn task(&self, id: &str) -> Task {
-        views::get_task(&self.rows, id).expect("memory does not fail").unwrap_or_else(|| panic!("no task {id}"))
+        views::get_task(&self.rows, id)
+            .expect("memory does not fail")
+            .unwrap_or_else(|| panic!("no task {id}"))
     }
 
     pub fn row(&self, id: &str) -> TaskRow {
-        views::task_row(&self.rows, id).expect("memory does not fail").unwrap_or_else(|| panic!("no task {id}"))
+        views::task_row(&self.rows, id)
+            .expect("memory does not fail")
+            .unwrap_or_else(|| panic!("no task {id}"))
     }
 
     pub fn node(&self, id: &str) -> Node {
-        views::get_node(&self.rows, id).expect("memory does not fail").unwrap_or_else(|| panic!("no node {id}"))
+        views::get_node(&self.rows, id)
+            .expect("memory does not fail")
+            .unwrap_or_else(|| panic!("no node {id}"))
     }
 
     pub fn job(&self, id: &str) -> Job {
-        views::get_job(&self.rows, id).expect("memory does not fail").unwrap_or_else(|| panic!("no job {id}"))
+        views::get_job(&self.rows, id)
+            .expect("memory does not fail")
+            .unwrap_or_else(|| panic!("no job {id}"))
     }
 
     pub fn round(&self, job: &str, round: u64) -> RoundRow {
-        views::get_round(&self.rows, job, round).expect("memory does not fail").unwrap_or_else(|| panic!("no round"))
+        views::get_round(&self.rows, job, round)
+            .expect("memory does not fail")
+            .unwrap_or_else(|| panic!("no round"))
     }
 
     pub fn assignments(&self, job: &str, round: u64) -> Vec<AssignmentRow> {
-        let job = views::job_row(&self.rows, job).expect("memory does not fail").expect("the job exists");
+        let job =
+            views::job_row(&self.rows, job).expect("memory does not fail").expect("the job exists");
         views::assignments(&self.rows, job.sequence, round).expect("memory does not fail")
     }
 
     pub fn audit(&self, job: &str) -> AuditJobResponse {
-        views::audit(&self.rows, job, true).expect("memory does not fail").unwrap_or_else(|| panic!("no job {job}"))
+        views::audit(&self.rows, job, true)
+            .expect("memory does not fail")
+            .unwrap_or_else(|| panic!("no job {job}"))
     }
 
     pub fn register(&mut self, node_id: &str, boot_nonce: u64) -> CommandReply {
@@ -164,24 +182,34 @@ impl World {
         let name = &spec.name.clone();
         let workers = spec.get_train().trainers;
         self.ok(submit_job(spec));
-        let epochs: Vec<u64> =
-            (0..workers).map(|i| self.assign(&trainer(name, i), NODES[i as usize % NODES.len()])).collect();
+        let epochs: Vec<u64> = (0..workers)
+            .map(|i| self.assign(&trainer(name, i), NODES[i as usize % NODES.len()]))
+            .collect();
         let model = self.begin(name, "model", "m0");
         self.ok(model_0(name, epochs[0], model, "m0"));
         epochs
     }
 
     /// Commits a gradient with the content `text` for trainer `worker`.
-    pub fn gradient(&mut self, job: &str, round: u64, shard: u32, worker: u32, epoch: u64, text: &str) -> CommandReply {
+    pub fn gradient(
+        &mut self,
+        job: &str,
+        round: u64,
+        shard: u32,
+        worker: u32,
+        epoch: u64,
+        text: &str,
+    ) -> CommandReply {
         let artifact = self.begin(job, "gradient", text);
         self.run(gradient(job, round, shard, &trainer(job, worker), epoch, artifact, text))
     }
 
     /// Returns the command that commits the model after a closed round.
     pub fn next_model(&mut self, job: &str, round: u64) -> CommitModel {
-        let (model, state) = (format!("{job} m{}", round + 1), format!("{job} s{}", round + 1));
-        let (model_artifact, optimizer_state_artifact) =
-            (self.begin(job, "model", &model), self.begin(job, "state", &state));
+        let model = format!("{job} m{}", round + 1);
+        let state = format!("{job} s{}", round + 1);
+        let model_artifact = self.begin(job, "model", &model);
+        let optimizer_state_artifact = self.begin(job, "state", &state);
         CommitModel {
             job_id: job.into(),
             version: round + 1,
@@ -198,14 +226,16 @@ impl World {
     }
 
     pub fn inputs_hash(&self, job: &str, round: u64) -> Vec<u8> {
-        let hash = views::expected_inputs_hash(&self.rows, job, round).expect("memory does not fail");
+        let hash =
+            views::expected_inputs_hash(&self.rows, job, round).expect("memory does not fail");
         hash.expect("the round is kept").to_vec()
     }
 
     /// Commits a round: trainer 0 sends all gradients, then the next model follows.
     pub fn whole_round(&mut self, job: &str, round: u64, epoch: u64) {
         for shard in 0..self.job(job).get_spec().get_train().shards {
-            let reply = self.gradient(job, round, shard, 0, epoch, &format!("{job} g{round}.{shard}"));
+            let reply =
+                self.gradient(job, round, shard, 0, epoch, &format!("{job} g{round}.{shard}"));
             assert_eq!(reply.outcome, Outcome::OK, "{}", reply.message);
         }
         let model = self.next_model(job, round);
@@ -253,8 +283,14 @@ pub fn start(task_id: &str, epoch: u64) -> Kind {
     Kind::start(Start { task_id: task_id.into(), epoch, ..Start::default() })
 }
 
-pub fn report(task_id: &str, epoch: u64, final_status: TaskStatus, change: impl FnOnce(&mut ReportResult)) -> Kind {
-    let mut report = ReportResult { task_id: task_id.into(), epoch, final_status, ..ReportResult::default() };
+pub fn report(
+    task_id: &str,
+    epoch: u64,
+    final_status: TaskStatus,
+    change: impl FnOnce(&mut ReportResult),
+) -> Kind {
+    let mut report =
+        ReportResult { task_id: task_id.into(), epoch, final_status, ..ReportResult::default() };
     change(&mut report);
     Kind::report_result(report)
 }
@@ -310,7 +346,11 @@ pub fn begin(job_id: &str, kind: &str, name: &str, text: &str) -> Kind {
 }
 
 pub fn commit_artifact(artifact_id: u64, text: &str) -> Kind {
-    Kind::commit_artifact(CommitArtifact { artifact_id, receipts: receipts(text), ..CommitArtifact::default() })
+    Kind::commit_artifact(CommitArtifact {
+        artifact_id,
+        receipts: receipts(text),
+        ..CommitArtifact::default()
+    })
 }
 
 pub fn delete_artifact(artifact_id: u64, confirmed: bool) -> Kind {
@@ -329,7 +369,9 @@ pub fn train_spec(name: &str) -> JobSpec {
         ..JobSpec::default()
     };
     let train = spec.mut_train();
-    (train.shards, train.trainers, train.rounds) = (2, 2, 3);
+    train.shards = 2;
+    train.trainers = 2;
+    train.rounds = 3;
     // Older kept rounds would hide what else keeps an artifact.
     train.keep_bytes = 1;
     spec
@@ -354,9 +396,19 @@ pub fn model_0(job: &str, epoch: u64, artifact: u64, text: &str) -> Kind {
     Kind::commit_model(commit)
 }
 
-pub fn gradient(job: &str, round: u64, shard: u32, task_id: &str, epoch: u64, artifact_id: u64, text: &str) -> Kind {
-    let (weight_bits, platform_fingerprint) = (1.0_f64.to_bits(), b"x86_64".to_vec());
-    let description = GradientDescription { weight_bits, platform_fingerprint, ..GradientDescription::default() };
+pub fn gradient(
+    job: &str,
+    round: u64,
+    shard: u32,
+    task_id: &str,
+    epoch: u64,
+    artifact_id: u64,
+    text: &str,
+) -> Kind {
+    let weight_bits = 1.0_f64.to_bits();
+    let platform_fingerprint = b"x86_64".to_vec();
+    let description =
+        GradientDescription { weight_bits, platform_fingerprint, ..GradientDescription::default() };
     Kind::commit_gradient(CommitGradient {
         job_id: job.into(),
         round,

@@ -59,8 +59,17 @@ impl World {
         Arc::new(world)
     }
 
-    pub fn add(&self, artifact_id: u64, name: &str, kind: &str, bytes: usize, mood: Mood) -> [u8; 32] {
-        let bytes: Vec<u8> = (0..bytes as u64).map(|at| (at.wrapping_mul(artifact_id * 7 + 31) >> 3) as u8).collect();
+    pub fn add(
+        &self,
+        artifact_id: u64,
+        name: &str,
+        kind: &str,
+        bytes: usize,
+        mood: Mood,
+    ) -> [u8; 32] {
+        let bytes: Vec<u8> = (0..bytes as u64)
+            .map(|at| (at.wrapping_mul(artifact_id * 7 + 31) >> 3) as u8)
+            .collect();
         let digest: [u8; 32] = Sha256::digest(&bytes).into();
         let artifact = Artifact {
             artifact_id,

@@ -10,7 +10,9 @@ use raftgrid_fragments::limits::BLOCK_BYTES;
 use sha2::{Digest, Sha256};
 
 use super::*;
-use crate::test_fixture::{StoredArtifact, TestFixture, file_of, fragments, holders, random_bytes, random_coding};
+use crate::test_fixture::{
+    StoredArtifact, TestFixture, file_of, fragments, holders, random_bytes, random_coding,
+};
 use raftgrid_base::SplitMix64;
 
 const CASES: u64 = 1_000;
@@ -27,7 +29,11 @@ impl Forged {
     /// The fragment that `node` should have.
     fn good(stored: &StoredArtifact, coding: Coding, node: u64) -> Self {
         let number = file_of(&stored.row, node).unwrap();
-        Self::with_bytes(stored, number, fragments(&stored.bytes, coding).swap_remove(fragment_of(number) as usize))
+        Self::with_bytes(
+            stored,
+            number,
+            fragments(&stored.bytes, coding).swap_remove(fragment_of(number) as usize),
+        )
     }
 
     /// A fragment with the digest of `bytes`.
@@ -38,7 +44,15 @@ impl Forged {
             _ => table_digest(bytes.len() as u64, &blocks),
         });
         let artifact_id = stored.row.artifact_id;
-        Self { announced: AnnouncedFragment { artifact_id, number, total_bytes: bytes.len() as u64, digest }, bytes }
+        Self {
+            announced: AnnouncedFragment {
+                artifact_id,
+                number,
+                total_bytes: bytes.len() as u64,
+                digest,
+            },
+            bytes,
+        }
     }
 }
 
@@ -71,7 +85,12 @@ fn other_bytes(rng: &mut SplitMix64, stored: &StoredArtifact, coding: Coding, no
     forged
 }
 
-fn other_length(rng: &mut SplitMix64, stored: &StoredArtifact, coding: Coding, node: u64) -> Forged {
+fn other_length(
+    rng: &mut SplitMix64,
+    stored: &StoredArtifact,
+    coding: Coding,
+    node: u64,
+) -> Forged {
     let mut forged = Forged::good(stored, coding, node);
     if rng.index(2) == 0 {
         forged.bytes.truncate(rng.index(forged.bytes.len()));
@@ -82,7 +101,12 @@ fn other_length(rng: &mut SplitMix64, stored: &StoredArtifact, coding: Coding, n
     forged
 }
 
-fn matching_digest(rng: &mut SplitMix64, stored: &StoredArtifact, coding: Coding, node: u64) -> Forged {
+fn matching_digest(
+    rng: &mut SplitMix64,
+    stored: &StoredArtifact,
+    coding: Coding,
+    node: u64,
+) -> Forged {
     let Forged { announced, mut bytes } = Forged::good(stored, coding, node);
     let from = rng.index(bytes.len());
     let count = 1 + rng.index(bytes.len() - from);
@@ -99,12 +123,22 @@ fn no_digest(rng: &mut SplitMix64, stored: &StoredArtifact, coding: Coding, node
     forged
 }
 
-fn matching_length(rng: &mut SplitMix64, stored: &StoredArtifact, coding: Coding, node: u64) -> Forged {
+fn matching_length(
+    rng: &mut SplitMix64,
+    stored: &StoredArtifact,
+    coding: Coding,
+    node: u64,
+) -> Forged {
     let forged = other_length(rng, stored, coding, node);
     Forged::with_bytes(stored, forged.announced.number, forged.bytes)
 }
 
-fn other_artifact(rng: &mut SplitMix64, stored: &StoredArtifact, coding: Coding, node: u64) -> Forged {
+fn other_artifact(
+    rng: &mut SplitMix64,
+    stored: &StoredArtifact,
+    coding: Coding,
+    node: u64,
+) -> Forged {
     let number = file_of(&stored.row, node).unwrap();
     let bytes = if rng.index(2) == 0 { rng.bytes(stored.bytes.len()) } else { random_bytes(rng) };
     let fragment = fragment_of(number) as usize;
@@ -125,7 +159,8 @@ fn other_index(rng: &mut SplitMix64, stored: &StoredArtifact, coding: Coding, no
     if coding.is_copies() {
         return Forged::with_bytes(stored, number, [&stored.bytes[..], &stored.bytes].concat());
     }
-    let others: Vec<usize> = (0..coding.fragments()).filter(|other| *other != fragment_of(number) as usize).collect();
+    let others: Vec<usize> =
+        (0..coding.fragments()).filter(|other| *other != fragment_of(number) as usize).collect();
     let good = &fragments(&stored.bytes, coding)[fragment_of(number) as usize];
     let other = fragments(&stored.bytes, coding).swap_remove(*rng.pick(&others));
     Forged::with_bytes(stored, number, unlike(good, other))
@@ -139,14 +174,25 @@ fn other_code(rng: &mut SplitMix64, stored: &StoredArtifact, coding: Coding, nod
     Forged::with_bytes(stored, number, unlike(good, forged))
 }
 
-fn unknown_number(rng: &mut SplitMix64, stored: &StoredArtifact, coding: Coding, node: u64) -> Forged {
+fn unknown_number(
+    rng: &mut SplitMix64,
+    stored: &StoredArtifact,
+    coding: Coding,
+    node: u64,
+) -> Forged {
     let mut forged = Forged::good(stored, coding, node);
     let first = if coding.is_copies() { 1 } else { coding.fragments() };
-    forged.announced.number = file_number(stored.row.generation, (first + rng.index(256 - first)) as u32);
+    forged.announced.number =
+        file_number(stored.row.generation, (first + rng.index(256 - first)) as u32);
     forged
 }
 
-fn older_generation(rng: &mut SplitMix64, stored: &StoredArtifact, coding: Coding, node: u64) -> Forged {
+fn older_generation(
+    rng: &mut SplitMix64,
+    stored: &StoredArtifact,
+    coding: Coding,
+    node: u64,
+) -> Forged {
     let mut forged = Forged::good(stored, coding, node);
     let older = rng.index(stored.row.generation as usize) as u64;
     forged.announced.number = file_number(older, fragment_of(forged.announced.number));
@@ -154,11 +200,16 @@ fn older_generation(rng: &mut SplitMix64, stored: &StoredArtifact, coding: Codin
 }
 
 /// Returns an artifact that was encoded again, so that it has an older generation.
-fn encoded_again(fixture: &TestFixture, rng: &mut SplitMix64, artifact_id: u64) -> (StoredArtifact, Coding) {
+fn encoded_again(
+    fixture: &TestFixture,
+    rng: &mut SplitMix64,
+    artifact_id: u64,
+) -> (StoredArtifact, Coding) {
     let (coding, nodes) = random_coding(rng);
     let mut stored = fixture.store(artifact_id, coding, random_bytes(rng), &nodes);
     stored.row.set_generation((1 << 40) + rng.index(1_000) as u64);
-    let folders: BTreeMap<u64, _> = nodes.iter().map(|node| (*node, fixture.nodes[node].files.clone())).collect();
+    let folders: BTreeMap<u64, _> =
+        nodes.iter().map(|node| (*node, fixture.nodes[node].files.clone())).collect();
     for (node, files) in folders {
         let Forged { announced, bytes } = Forged::good(&stored, coding, node);
         let mut writer = files.create().unwrap().for_fragment(announced.digest.as_ref());
@@ -198,7 +249,10 @@ fn invalid_fragments_are_refused_with_a_reason_and_change_no_disk() {
                 send(&fixture.nodes[&node], &Forged::good(&stored, coding, node))
                     .expect("a valid fragment is accepted");
             }
-            assert!(fixture.files() == before, "{name}, artifact {artifact}: a valid fragment changed the disk");
+            assert!(
+                fixture.files() == before,
+                "{name}, artifact {artifact}: a valid fragment changed the disk"
+            );
             fixture.remove(&stored);
         }
     }
@@ -210,16 +264,22 @@ fn fragments_of_deleted_artifacts_are_refused_and_leave_no_files() {
     for case in 0..CASES {
         let mut rng = SplitMix64::new(case);
         let (coding, nodes) = random_coding(&mut rng);
-        let (size, node) = (1 + rng.index(3_000), nodes[0]);
+        let size = 1 + rng.index(3_000);
+        let node = nodes[0];
         let mut stored = fixture.store(case + 1, coding, rng.bytes(size), &nodes);
         let good = Forged::good(&stored, coding, node);
         let to = &fixture.nodes[&node];
         // The transfer starts before the deletion and ends after it.
-        let mut incoming = Box::new(IncomingFragment::begin(to, good.announced).expect("the artifact still exists"));
+        let mut incoming = Box::new(
+            IncomingFragment::begin(to, good.announced).expect("the artifact still exists"),
+        );
         incoming.write(&good.bytes).expect("the disk has space");
         stored.row.set_state(ArtifactState::ARTIFACT_DELETING);
         fixture.rows.put(&stored.row);
-        fixture.nodes.values().for_each(|node| node.files.remove(stored.row.artifact_id).expect("removed"));
+        fixture
+            .nodes
+            .values()
+            .for_each(|node| node.files.remove(stored.row.artifact_id).expect("removed"));
         let refused = |outcome: Result<(), CallError>, words: &str| match outcome {
             Err(CallError::Precondition(why)) => assert!(why.contains(words), "case {case}: {why}"),
             other => panic!("case {case}: {other:?}"),
@@ -239,13 +299,18 @@ fn fragments_of_unfinished_uploads_are_checked_as_far_as_the_rows_allow() {
     let coding = Coding::new(2, 1).expect("a code");
     let mut rng = SplitMix64::new(3);
     let stored = fixture.store(10, coding, rng.bytes(200_000), &[1, 2, 3]);
-    let (to, mut good) = (&fixture.nodes[&1], Forged::good(&stored, coding, 1));
+    let to = &fixture.nodes[&1];
+    let mut good = Forged::good(&stored, coding, 1);
     for digest in [None, good.announced.digest] {
         let mut forged = other_bytes(&mut rng, &stored, coding, 1);
-        (good.announced.digest, forged.announced.digest) = (digest, digest);
+        good.announced.digest = digest;
+        forged.announced.digest = digest;
         assert_eq!(send(to, &good), Ok(()));
         let before = fixture.files();
-        assert!(matches!(send(to, &forged), Err(CallError::Invalid(_) | CallError::Precondition(_))));
+        assert!(matches!(
+            send(to, &forged),
+            Err(CallError::Invalid(_) | CallError::Precondition(_))
+        ));
         assert!(fixture.files() == before, "a disk changed");
     }
 }

@@ -1,5 +1,5 @@
-//! Delays the next attempt for an artifact that could not be repaired. An attempt may read the whole
-//! artifact from other replicas, and a lost artifact fails each time.
+//! Delays the next attempt for an artifact that could not be repaired. An attempt may read the
+//! whole artifact from other replicas, and a lost artifact fails each time.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,10 @@ impl Retries {
         let earlier = self.0.get(&artifact_id).map_or(0, |retry| retry.failures);
         self.0.insert(
             artifact_id,
-            Retry { due_ms: now_ms + BACKOFF.delay_ms(earlier), failures: earlier.saturating_add(1) },
+            Retry {
+                due_ms: now_ms + BACKOFF.delay_ms(earlier),
+                failures: earlier.saturating_add(1),
+            },
         );
     }
 

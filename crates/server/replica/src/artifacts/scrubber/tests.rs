@@ -6,7 +6,8 @@ use std::path::Path;
 
 use super::*;
 use crate::test_fixture::{
-    StoredArtifact, TestFixture, Unsynced, file_of, fragments, holders, random_bytes, random_coding, read_by, sample,
+    StoredArtifact, TestFixture, Unsynced, file_of, fragments, holders, random_bytes,
+    random_coding, read_by, sample,
 };
 use raftgrid_base::SplitMix64;
 
@@ -23,10 +24,12 @@ impl Scrubbers {
     fn new(fixture: &TestFixture) -> Self {
         let (stop, stopped) = bounded(0);
         let scrubber = |artifacts: &Arc<Artifacts>| {
-            let rereplication = Rereplication { artifacts: artifacts.clone(), logger: artifacts.logger.clone() };
+            let rereplication =
+                Rereplication { artifacts: artifacts.clone(), logger: artifacts.logger.clone() };
             Scrubber::new(rereplication, fixture.clock.clone())
         };
-        let each = fixture.nodes.iter().map(|(node, artifacts)| (*node, scrubber(artifacts))).collect();
+        let each =
+            fixture.nodes.iter().map(|(node, artifacts)| (*node, scrubber(artifacts))).collect();
         Self { each, stopped, _stop: stop }
     }
 
@@ -117,9 +120,12 @@ fn corrupt_holders(
 /// Returns a valid file of this or another artifact that no holder should have.
 fn valid_other_file(rng: &mut SplitMix64, stored: &StoredArtifact) -> Vec<u8> {
     let folder = tempfile::tempdir().unwrap();
-    let store =
-        raftgrid_fragments::FragmentStore::open_on(Arc::new(Unsynced), folder.path(), crate::test_fixture::RECYCLE_ALL)
-            .unwrap();
+    let store = raftgrid_fragments::FragmentStore::open_on(
+        Arc::new(Unsynced),
+        folder.path(),
+        crate::test_fixture::RECYCLE_ALL,
+    )
+    .unwrap();
     let length = stored.row.receipts[0].fragment_bytes.max(1) as usize;
     let length = if rng.index(2) == 0 { length } else { 1 + rng.index(2 * length) };
     let bytes = rng.bytes(length);
@@ -131,10 +137,11 @@ fn valid_other_file(rng: &mut SplitMix64, stored: &StoredArtifact) -> Vec<u8> {
 }
 
 fn check_files(fixture: &TestFixture, stored: &StoredArtifact) -> Result<(), u64> {
-    let same = |(node, file): (&u64, &Vec<u8>)| match std::fs::read(fixture.path(&stored.row, *node)) {
-        Ok(found) if found == *file => Ok(()),
-        _ => Err(*node),
-    };
+    let same =
+        |(node, file): (&u64, &Vec<u8>)| match std::fs::read(fixture.path(&stored.row, *node)) {
+            Ok(found) if found == *file => Ok(()),
+            _ => Err(*node),
+        };
     stored.files.iter().try_for_each(same)
 }
 
@@ -156,13 +163,20 @@ fn up_to_f_corrupt_files_are_read_around_and_repaired() {
         let count = 1 + rng.index(failures_survived(&stored));
         let damage = corrupt_holders(&mut rng, &fixture, &stored, count);
         damage.iter().for_each(|(_, what)| *kinds.entry(*what).or_insert(0) += 1);
-        let context = format!("case {case}, {coding:?} of {} bytes on {nodes:?}, {damage:?}", stored.bytes.len());
+        let context = format!(
+            "case {case}, {coding:?} of {} bytes on {nodes:?}, {damage:?}",
+            stored.bytes.len()
+        );
         assert!(check_files(&fixture, &stored).is_err(), "{context}");
         // A read may repair the files. In half of the cases, only the scrubber can.
         if case % 2 == 0 {
             let reader = *rng.pick(&[1, 2, 3, 4, 5]);
             let read = read_by(&fixture.nodes[&reader], &stored.row);
-            assert!(read.as_ref() == Ok(&stored.bytes), "{context}: replica {reader}: {:?}", read.err());
+            assert!(
+                read.as_ref() == Ok(&stored.bytes),
+                "{context}: replica {reader}: {:?}",
+                read.err()
+            );
         }
         fixture.clock.advance(SCRUB_AGAIN_MS);
         scrubbers.scan();
@@ -180,7 +194,8 @@ fn up_to_f_corrupt_files_are_read_around_and_repaired() {
 #[test]
 fn with_more_than_f_corrupt_files_a_read_is_right_or_fails() {
     let fixture = TestFixture::new(5);
-    let (mut read_count, mut refused) = (0, 0);
+    let mut read_count = 0;
+    let mut refused = 0;
     for case in 0..CASES {
         let mut rng = SplitMix64::new(1 << 32 | case);
         let (coding, nodes) = random_coding(&mut rng);
@@ -191,7 +206,10 @@ fn with_more_than_f_corrupt_files_a_read_is_right_or_fails() {
         for reader in sample(&mut rng, &[1, 2, 3, 4, 5], 2) {
             match read_by(&fixture.nodes[&reader], &stored.row) {
                 Ok(read) => {
-                    assert!(read == stored.bytes, "case {case}, {damage:?}: replica {reader} returned wrong bytes");
+                    assert!(
+                        read == stored.bytes,
+                        "case {case}, {damage:?}: replica {reader} returned wrong bytes"
+                    );
                     read_count += 1;
                 }
                 Err(_) => refused += 1,
@@ -236,10 +254,15 @@ fn wrong_fragments_from_f_peers_are_neither_used_nor_stored() {
         let honest: Vec<u64> = (1..=5).filter(|node| !liars.contains(node)).collect();
         let reader = *rng.pick(&honest);
         let read = read_by(&fixture.nodes[&reader], &stored.row);
-        let context = format!("case {case}, {coding:?} on {nodes:?}, {liars:?} lie: replica {reader}");
+        let context =
+            format!("case {case}, {coding:?} on {nodes:?}, {liars:?} lie: replica {reader}");
         assert!(read.as_ref() == Ok(&stored.bytes), "{context}: {:?}", read.err());
         for (path, file) in fixture.files() {
-            assert!(stored.files.values().any(|good| *good == file), "{context} keeps {}", path.display());
+            assert!(
+                stored.files.values().any(|good| *good == file),
+                "{context} keeps {}",
+                path.display()
+            );
         }
         fixture.serve_wrong_bytes(BTreeMap::new());
         fixture.remove(&stored);
@@ -305,7 +328,8 @@ fn a_file_that_cannot_be_repaired_is_counted_until_it_is_repaired() {
 fn a_lost_artifact_does_not_stop_the_repair_of_others() {
     let fixture = TestFixture::new(5);
     let mut scrubbers = Scrubbers::new(&fixture);
-    let (lost, other) = (store_on_three(&fixture, 1), store_on_three(&fixture, 2));
+    let lost = store_on_three(&fixture, 1);
+    let other = store_on_three(&fixture, 2);
     for node in [1, 2] {
         std::fs::remove_file(fixture.path(&lost.row, node)).unwrap();
     }
@@ -321,7 +345,8 @@ fn a_lost_artifact_does_not_stop_the_repair_of_others() {
 fn a_lost_artifact_is_tried_less_and_less_often_and_delays_no_other_repair() {
     let fixture = TestFixture::new(5);
     let mut scrubbers = Scrubbers::new(&fixture);
-    let (lost, other) = (store_on_three(&fixture, 1), store_on_three(&fixture, 2));
+    let lost = store_on_three(&fixture, 1);
+    let other = store_on_three(&fixture, 2);
     for node in [1, 2] {
         std::fs::remove_file(fixture.path(&lost.row, node)).unwrap();
     }
@@ -344,7 +369,8 @@ fn a_lost_artifact_is_tried_less_and_less_often_and_delays_no_other_repair() {
 fn a_file_that_cannot_be_opened_is_replaced_and_stops_no_scan() {
     let fixture = TestFixture::new(5);
     let mut scrubbers = Scrubbers::new(&fixture);
-    let (unreadable, missing) = (store_on_three(&fixture, 1), store_on_three(&fixture, 2));
+    let unreadable = store_on_three(&fixture, 1);
+    let missing = store_on_three(&fixture, 2);
     for stored in [&unreadable, &missing] {
         std::fs::remove_file(fixture.path(&stored.row, 1)).unwrap();
     }
@@ -362,7 +388,11 @@ fn a_replica_that_restarts_each_hour_still_verifies_its_files() {
     flip_a_bit(&fixture.path(&stored.row, 1));
     let mut scrubbers = Scrubbers::new(&fixture);
     scrubbers.scan();
-    assert_eq!(check_files(&fixture, &stored), Err(1), "a replica that has just started has other work");
+    assert_eq!(
+        check_files(&fixture, &stored),
+        Err(1),
+        "a replica that has just started has other work"
+    );
     fixture.clock.advance(3_600_000);
     scrubbers.scan();
     assert_eq!(check_files(&fixture, &stored), Ok(()));

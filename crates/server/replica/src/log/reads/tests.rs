@@ -46,7 +46,13 @@ impl Views for SteppedGroup {
 }
 
 impl Peers for SteppedGroup {
-    fn put_fragment(&self, _: u64, _: u64, _: u64, _: &mut dyn FragmentSource) -> Result<[u8; 32], CallError> {
+    fn put_fragment(
+        &self,
+        _: u64,
+        _: u64,
+        _: u64,
+        _: &mut dyn FragmentSource,
+    ) -> Result<[u8; 32], CallError> {
         unreachable!("reads move no bytes")
     }
     fn get_fragment(
@@ -61,7 +67,12 @@ impl Peers for SteppedGroup {
     fn propose(&self, _: u64, _: CommandBatch, _: Duration, _: Callback<Vec<CommandReply>>) {
         unreachable!("reads propose nothing")
     }
-    fn forward(&self, _: u64, _: ForwardRequest, _: Duration) -> Result<ForwardResponse, CallError> {
+    fn forward(
+        &self,
+        _: u64,
+        _: ForwardRequest,
+        _: Duration,
+    ) -> Result<ForwardResponse, CallError> {
         unreachable!("reads forward nothing")
     }
     fn read_index(&self, node: u64, _: Duration, done: Callback<u64>) {
@@ -218,9 +229,15 @@ fn an_unresponsive_leader_does_not_delay_requests_to_the_next_one() {
 fn without_an_answer_or_another_leader_the_read_fails() {
     let fixture = fixture(0);
     for (error, answered) in [
-        (CallError::Unknown, CallError::Unavailable("the leader did not answer in time".to_owned())),
+        (
+            CallError::Unknown,
+            CallError::Unavailable("the leader did not answer in time".to_owned()),
+        ),
         (CallError::NotLeader { leader: 3 }, CallError::NotLeader { leader: 2 }),
-        (CallError::Precondition("another store".to_owned()), CallError::Unavailable("another store".to_owned())),
+        (
+            CallError::Precondition("another store".to_owned()),
+            CallError::Unavailable("another store".to_owned()),
+        ),
     ] {
         fixture.read("a", Freshness::Linearizable);
         fixture.answer_request(Err(error));
@@ -228,7 +245,11 @@ fn without_an_answer_or_another_leader_the_read_fails() {
     }
     fixture.led_by(0);
     fixture.read("b", Freshness::Linearizable);
-    assert_eq!(fixture.answered(), [("b", Err(CallError::NotLeader { leader: 0 }))], "there is no leader to ask");
+    assert_eq!(
+        fixture.answered(),
+        [("b", Err(CallError::NotLeader { leader: 0 }))],
+        "there is no leader to ask"
+    );
     fixture.led_by(2);
     fixture.read("c", Freshness::Linearizable);
     fixture.led_by(1);
@@ -299,7 +320,11 @@ fn a_lease_read_needs_a_leader_with_a_valid_lease() {
     assert_eq!(fixture.answered(), [("b", Ok(10))]);
     fixture.group.status.lock().transferred = true;
     fixture.read("c", Freshness::Lease);
-    assert_eq!(fixture.answered(), [], "leadership is being transferred, so a quorum must confirm the read");
+    assert_eq!(
+        fixture.answered(),
+        [],
+        "leadership is being transferred, so a quorum must confirm the read"
+    );
 }
 
 #[test]
@@ -347,6 +372,8 @@ fn a_local_read_returns_its_age() {
     let fixture = fixture(0);
     fixture.advance(700);
     let (sender, answered) = std::sync::mpsc::channel();
-    fixture.reads.read(Freshness::Local, Box::new(move |view| sender.send(view.unwrap().age_ms).unwrap()));
+    fixture
+        .reads
+        .read(Freshness::Local, Box::new(move |view| sender.send(view.unwrap().age_ms).unwrap()));
     assert_eq!(answered.recv().unwrap(), 700);
 }

@@ -3,7 +3,9 @@ use crossbeam::channel::Receiver;
 use raftgrid_base::BoxError;
 use raftgrid_proto::v1::CommandReply;
 use raftgrid_raft_driver::testing::{MemoryDisk, MemoryMachine};
-use raftgrid_raft_driver::{Committed, ConfState, Config, Index, Runner, Snapshot, StateMachine, Term};
+use raftgrid_raft_driver::{
+    Committed, ConfState, Config, Index, Runner, Snapshot, StateMachine, Term,
+};
 
 use super::*;
 use crate::limits::{MEMBER_CHANGE_THREADS, MEMBER_CHANGES_WAITING_MAX};
@@ -20,7 +22,10 @@ impl StateMachine for Accepting {
     fn apply(&mut self, entries: &[Committed]) -> Vec<Vec<Bytes>> {
         let accepted = Bytes::from(encode_replies(&[CommandReply::default()]));
         let replies = self.0.apply(entries);
-        replies.into_iter().map(|replies| replies.into_iter().map(|_| accepted.clone()).collect()).collect()
+        replies
+            .into_iter()
+            .map(|replies| replies.into_iter().map(|_| accepted.clone()).collect())
+            .collect()
     }
     fn apply_membership(&mut self, index: Index, term: Term, conf: &ConfState, context: &Bytes) {
         self.0.apply_membership(index, term, conf, context);
@@ -67,9 +72,11 @@ fn start(
 fn a_dead_replica_is_removed_while_a_replacement_waits_for_its_new_one() {
     let (log, machine) = MemoryDisk::bootstrapped(&[1]).open();
     let mut config = Config::new(1);
-    (config.tick_ms, config.election_timeout_ms) = (10, 100);
+    config.tick_ms = 10;
+    config.election_timeout_ms = 100;
     let (handle, _runner) =
-        Runner::start(config, log, Accepting(machine), NoGroup, NoGroup, logger()).expect("the disk is valid");
+        Runner::start(config, log, Accepting(machine), NoGroup, NoGroup, logger())
+            .expect("the disk is valid");
     let mut rows = FixedRows::default();
     for node in 2..=3 {
         let removed = PutMember { node_id: node, removed: true, ..Default::default() };
@@ -77,7 +84,8 @@ fn a_dead_replica_is_removed_while_a_replacement_waits_for_its_new_one() {
     }
     let fixture = TestFixture::new(1);
     let own = &fixture.nodes[&1];
-    let (files, peers) = (own.files.clone(), own.peers.clone());
+    let files = own.files.clone();
+    let peers = own.peers.clone();
     let artifacts = artifacts(1, files, &handle, Arc::new(rows), peers, fixture.clock.clone());
     let membership = Arc::new(Membership {
         node: 1,
@@ -102,7 +110,10 @@ fn a_dead_replica_is_removed_while_a_replacement_waits_for_its_new_one() {
         std::thread::yield_now();
     }
     let removed = start(&membership, MemberVerb::Remove, 3, 0);
-    removed.recv_timeout(WAIT_TIMEOUT).expect("it does not wait").expect("the replica can be removed");
+    removed
+        .recv_timeout(WAIT_TIMEOUT)
+        .expect("it does not wait")
+        .expect("the replica can be removed");
     assert!(!handle.status().conf.contains(3));
     assert!(replaced.try_recv().is_err(), "the replacement still waits");
 }

@@ -32,7 +32,12 @@ impl Budget {
         }
         self.0.store(-1, Ordering::SeqCst);
         let cause = "the machine has stopped".to_owned();
-        Err(DiskError { kind: DiskErrorKind::Other, action, path: path.display().to_string(), cause })
+        Err(DiskError {
+            kind: DiskErrorKind::Other,
+            action,
+            path: path.display().to_string(),
+            cause,
+        })
     }
 }
 
@@ -57,7 +62,13 @@ impl<L: DbRead> DbRead for FaultLog<L> {
         self.inner.get(key)
     }
 
-    fn scan(&self, from: &[u8], to: &[u8], direction: Direction, visit: Visit<'_>) -> DiskResult<()> {
+    fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        direction: Direction,
+        visit: Visit<'_>,
+    ) -> DiskResult<()> {
         self.inner.scan(from, to, direction, visit)
     }
 }
@@ -79,7 +90,13 @@ impl<S: StateDb> DbRead for FaultState<S> {
         self.inner.get(key)
     }
 
-    fn scan(&self, from: &[u8], to: &[u8], direction: Direction, visit: Visit<'_>) -> DiskResult<()> {
+    fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        direction: Direction,
+        visit: Visit<'_>,
+    ) -> DiskResult<()> {
         self.inner.scan(from, to, direction, visit)
     }
 }
@@ -182,7 +199,10 @@ impl<D: Disk> Disk for FaultDisk<D> {
 
     fn open_state(&self, path: &Path) -> DiskResult<Self::State> {
         self.budget.spend("open", path)?;
-        Ok(FaultState { inner: Arc::new(self.inner.open_state(path)?), budget: self.budget.clone() })
+        Ok(FaultState {
+            inner: Arc::new(self.inner.open_state(path)?),
+            budget: self.budget.clone(),
+        })
     }
 
     fn peek_state(&self, path: &Path, keys: &[&[u8]]) -> DiskResult<Vec<Option<Vec<u8>>>> {

@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use raftgrid_raft_driver::{
-    ConfState, DurableWatermark, Entry, EntryKind, HardState, Index, LogBatch, LogReader, LogStore, NodeId, Snapshot,
-    Syncer, Term,
+    ConfState, DurableWatermark, Entry, EntryKind, HardState, Index, LogBatch, LogReader, LogStore,
+    NodeId, Snapshot, Syncer, Term,
 };
 use raftgrid_state_machine::{Change, Table};
 use raftgrid_store::{BootMode, Booted, Disk, SnapshotStore, StateTables, Store, StoreError};
@@ -149,7 +149,11 @@ impl Machine for RocksMachine {
 }
 
 pub fn bootstrap(node_id: NodeId, bootstrap_members: &[NodeId]) -> BootMode {
-    BootMode::Bootstrap { cluster_id: "grid-1".into(), node_id, bootstrap_members: bootstrap_members.to_vec() }
+    BootMode::Bootstrap {
+        cluster_id: "grid-1".into(),
+        node_id,
+        bootstrap_members: bootstrap_members.to_vec(),
+    }
 }
 
 pub fn join(node_id: NodeId) -> BootMode {
@@ -161,12 +165,20 @@ pub fn voters(nodes: &[NodeId]) -> ConfState {
 }
 
 pub fn entry(index: Index, term: Term, data: impl Into<Vec<u8>>) -> Entry {
-    Entry { index, term, kind: EntryKind::Normal, data: Bytes::from(data.into()), context: Bytes::new() }
+    Entry {
+        index,
+        term,
+        kind: EntryKind::Normal,
+        data: Bytes::from(data.into()),
+        context: Bytes::new(),
+    }
 }
 
 pub fn append(entries: impl IntoIterator<Item = (Index, Term)>, term: Term) -> LogBatch {
-    let entries: Vec<_> =
-        entries.into_iter().map(|(index, term)| entry(index, term, format!("{index}/{term}"))).collect();
+    let entries: Vec<_> = entries
+        .into_iter()
+        .map(|(index, term)| entry(index, term, format!("{index}/{term}")))
+        .collect();
     LogBatch {
         truncate_after: entries.first().map(|entry| entry.index - 1),
         entries,
@@ -176,7 +188,11 @@ pub fn append(entries: impl IntoIterator<Item = (Index, Term)>, term: Term) -> L
 }
 
 /// Returns the watermark that the driver would pass.
-pub fn watermark_of<L: LogStore>(log: &L, ready_number: u64, hard_state: HardState) -> DurableWatermark {
+pub fn watermark_of<L: LogStore>(
+    log: &L,
+    ready_number: u64,
+    hard_state: HardState,
+) -> DurableWatermark {
     let reader = log.reader();
     let last_index = reader.last_index();
     DurableWatermark {
@@ -206,7 +222,9 @@ pub fn advance<D: Disk>(booted: &mut Booted<D>, index: Index, term: Term) {
 }
 
 pub fn apply_to<D: Disk>(tables: &mut StateTables<D>, index: Index, term: Term) {
-    tables.commit(&[put(Table::Task, b"last", index.to_string().as_bytes())], (index, term), None).unwrap();
+    tables
+        .commit(&[put(Table::Task, b"last", index.to_string().as_bytes())], (index, term), None)
+        .unwrap();
 }
 
 /// Sends a snapshot from one replica to another, as the transport does. Returns it with the

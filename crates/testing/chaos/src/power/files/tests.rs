@@ -69,14 +69,40 @@ fn renames_are_atomic_and_links_share_their_content() {
         (7, 7, Call::Sync { fd: 6 }),
         (8, 8, open("/d", false, 8)),
         (9, 9, Call::Sync { fd: 8 }),
-        (10, 10, Call::Rename { at: None, from: "/d/x/new".to_owned(), to_at: None, to: "/d/x/old".to_owned() }),
-        (11, 11, Call::Link { at: None, from: "/d/x/old".to_owned(), to_at: None, to: "/d/link".to_owned() }),
+        (
+            10,
+            10,
+            Call::Rename {
+                at: None,
+                from: "/d/x/new".to_owned(),
+                to_at: None,
+                to: "/d/x/old".to_owned(),
+            },
+        ),
+        (
+            11,
+            11,
+            Call::Link {
+                at: None,
+                from: "/d/x/old".to_owned(),
+                to_at: None,
+                to: "/d/link".to_owned(),
+            },
+        ),
     ];
-    let (before, after) = (files(&calls), files(&calls).visible());
-    let old = Image::from([("x".to_owned(), None), ("x/new".to_owned(), file(b"v2")), ("x/old".to_owned(), file(b""))]);
+    let before = files(&calls);
+    let after = files(&calls).visible();
+    let old = Image::from([
+        ("x".to_owned(), None),
+        ("x/new".to_owned(), file(b"v2")),
+        ("x/old".to_owned(), file(b"")),
+    ]);
     assert_eq!(cut(&before), old);
-    let new =
-        Image::from([("x".to_owned(), None), ("x/old".to_owned(), file(b"v2")), ("link".to_owned(), file(b"v2"))]);
+    let new = Image::from([
+        ("x".to_owned(), None),
+        ("x/old".to_owned(), file(b"v2")),
+        ("link".to_owned(), file(b"v2")),
+    ]);
     assert_eq!(after, new);
     let mut rng = Rng::new(3, 3);
     for _ in 0..50 {
@@ -97,7 +123,9 @@ fn torn_writes_leave_a_prefix_and_random_changes_leave_holes() {
         (5, 5, write(5, b"cccc")),
     ];
     let files = files(&calls);
-    let (mut rng, mut lengths, mut holes) = (Rng::new(5, 5), BTreeSet::new(), 0);
+    let mut rng = Rng::new(5, 5);
+    let mut lengths = BTreeSet::new();
+    let mut holes = 0;
     for _ in 0..400 {
         let prefix = files.after_power_cut(Survival::Torn, &mut rng)["a"].clone().unwrap();
         assert!(b"aaaabbbbcccc".starts_with(&prefix), "{prefix:?}");

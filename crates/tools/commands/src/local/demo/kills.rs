@@ -50,10 +50,17 @@ pub(crate) fn start(
     thread::Builder::new()
         .name("kills".to_owned())
         .spawn(move || run(&directory, &steps, &rounds, &interrupt))
-        .map_err(|error| Failure::new(format!("failed to start a thread: {error}"), "again with more memory"))
+        .map_err(|error| {
+            Failure::new(format!("failed to start a thread: {error}"), "again with more memory")
+        })
 }
 
-fn run(directory: &std::path::Path, steps: &[Step], rounds: &AtomicU64, interrupt: &Interrupt) -> Result<Vec<Kill>> {
+fn run(
+    directory: &std::path::Path,
+    steps: &[Step],
+    rounds: &AtomicU64,
+    interrupt: &Interrupt,
+) -> Result<Vec<Kill>> {
     let mut kills = Vec::new();
     for step in steps {
         while rounds.load(Ordering::SeqCst) < step.after_round {
@@ -65,7 +72,10 @@ fn run(directory: &std::path::Path, steps: &[Step], rounds: &AtomicU64, interrup
         let pid = killed.process.pid;
         match (killed.term, &killed.successor) {
             (Some(term), Some((next, ms))) => {
-                line(format_args!("  ! SIGKILL {} (process {pid}), the leader of term {term}", killed.name));
+                line(format_args!(
+                    "  ! SIGKILL {} (process {pid}), the leader of term {term}",
+                    killed.name
+                ));
                 line(format_args!(
                     "  ! {} leads in term {}: {} ms without a leader",
                     next.name,
@@ -73,7 +83,9 @@ fn run(directory: &std::path::Path, steps: &[Step], rounds: &AtomicU64, interrup
                     thousands(*ms)
                 ));
             }
-            (Some(_), None) | (None, _) => line(format_args!("  ! SIGKILL {} (process {pid})", killed.name)),
+            (Some(_), None) | (None, _) => {
+                line(format_args!("  ! SIGKILL {} (process {pid})", killed.name))
+            }
         }
         kills.push(Kill { leaderless_ms: killed.successor.map(|(_, ms)| ms) });
         while begin.elapsed() < RESTART_PAUSE {

@@ -54,10 +54,14 @@ pub fn run(context: &Context, args: &Demo) -> Result<()> {
     let begin = Instant::now();
     let directory = absolute(context.global.dir.as_deref().unwrap_or(Path::new(DEMO_DIRECTORY)))?;
     let python = launch::python(args.python.as_deref())?;
-    let missing = launch::missing_modules(&python, &["raftgrid", "numpy", "grpc", "safetensors", "sklearn"])?;
+    let missing =
+        launch::missing_modules(&python, &["raftgrid", "numpy", "grpc", "safetensors", "sklearn"])?;
     if !missing.is_empty() {
         let cause = format!("{} does not find {}", python.display(), missing.join(", "));
-        return Err(Failure::new(cause, "pip install scikit-learn beside raftgrid, or --python FILE"));
+        return Err(Failure::new(
+            cause,
+            "pip install scikit-learn beside raftgrid, or --python FILE",
+        ));
     }
     clear(&directory)?;
     let outcome = act(&context.global, args, &directory, &interrupt);
@@ -73,14 +77,21 @@ fn clear(directory: &Path) -> Result<()> {
     if let Some(state) = DevState::load(directory)? {
         if state.nodes.iter().any(Node::alive) {
             let cause = format!("a demo runs in {} already", directory.display());
-            return Err(Failure::new(cause, format!("gridctl dev down --dir {}", directory.display())));
+            return Err(Failure::new(
+                cause,
+                format!("gridctl dev down --dir {}", directory.display()),
+            ));
         }
         // Printed, since it may take a while.
         line(format_args!("removing the last demo in {}", directory.display()));
         fs::remove_dir_all(directory).map_err(|error| {
-            Failure::new(format!("failed to remove the last demo in {}: {error}", directory.display()), "another --dir")
+            Failure::new(
+                format!("failed to remove the last demo in {}: {error}", directory.display()),
+                "another --dir",
+            )
         })?;
-    } else if fs::read_dir(directory).is_ok_and(|mut entries| entries.any(|e| e.is_ok_and(|e| e.file_name() != "lock")))
+    } else if fs::read_dir(directory)
+        .is_ok_and(|mut entries| entries.any(|e| e.is_ok_and(|e| e.file_name() != "lock")))
     {
         let cause = format!("{} is not empty and no demo made it", directory.display());
         return Err(Failure::new(cause, "another --dir"));
@@ -89,9 +100,23 @@ fn clear(directory: &Path) -> Result<()> {
 }
 
 /// Starts the cluster and trains three times.
-fn act(global: &Global, args: &Demo, directory: &Path, interrupt: &Interrupt) -> Result<Vec<Record>> {
-    let up = Up { replicas: Some(3), workers: Some(WORKERS), detach: true, python: args.python.clone(), slots: 2 };
-    line(format_args!("$ gridctl dev up --replicas 3 --workers {WORKERS} --detach --dir {}", directory.display()));
+fn act(
+    global: &Global,
+    args: &Demo,
+    directory: &Path,
+    interrupt: &Interrupt,
+) -> Result<Vec<Record>> {
+    let up = Up {
+        replicas: Some(3),
+        workers: Some(WORKERS),
+        detach: true,
+        python: args.python.clone(),
+        slots: 2,
+    };
+    line(format_args!(
+        "$ gridctl dev up --replicas 3 --workers {WORKERS} --detach --dir {}",
+        directory.display()
+    ));
     let started = dev::start(directory, &up, interrupt)?;
     let ready = dev::ready(&started, interrupt)?;
     dev::show(Output::Table, &started.0, &ready);
@@ -105,7 +130,8 @@ fn act(global: &Global, args: &Demo, directory: &Path, interrupt: &Interrupt) ->
         let train = training(&script, args.rounds, name, workers);
         let steps = if troubled { steps(args.rounds) } else { Vec::new() };
         line(format_args!(
-            "\n$ gridctl train {} --name {name} --shards {SHARDS} --trainers {workers} --rounds {} --watch{}",
+            "\n$ gridctl train {} --name {name} --shards {SHARDS} --trainers {workers} --rounds \
+             {} --watch{}",
             script.display(),
             args.rounds,
             if troubled { "   # the leader is killed twice, a worker once" } else { "" }
@@ -117,13 +143,14 @@ fn act(global: &Global, args: &Demo, directory: &Path, interrupt: &Interrupt) ->
     Ok(records)
 }
 
-/// Writes the script into a folder of its own, because the workers get that folder. Returns its path.
+/// Writes the script into a folder of its own, because the workers get that folder. Returns its
+/// path.
 fn write_script(directory: &Path) -> Result<PathBuf> {
     let folder = directory.join("script");
     let script = folder.join("digits_mlp.py");
-    fs::create_dir_all(folder)
-        .and_then(|()| fs::write(&script, SCRIPT))
-        .map_err(|error| Failure::new(format!("failed to write {}: {error}", script.display()), "another --dir"))?;
+    fs::create_dir_all(folder).and_then(|()| fs::write(&script, SCRIPT)).map_err(|error| {
+        Failure::new(format!("failed to write {}: {error}", script.display()), "another --dir")
+    })?;
     Ok(script)
 }
 
@@ -166,14 +193,18 @@ fn checks(records: &[Record], rounds: u64) -> Vec<Check> {
     let mut checks = Vec::new();
     let mut check = |sentence: String, holds: bool| checks.push(Check { sentence, holds });
     for record in records {
-        let (name, answer) = (record.name.as_str(), &record.report.answer);
+        let name = record.name.as_str();
+        let answer = &record.report.answer;
         let accuracy = record.test_accuracy;
-        let shown = accuracy.map_or("unknown".to_owned(), |accuracy| format!("{:.1} %", accuracy * 100.0));
+        let shown =
+            accuracy.map_or("unknown".to_owned(), |accuracy| format!("{:.1} %", accuracy * 100.0));
         check(
             format!("{name}: test accuracy {shown} (at least {:.0} %)", ACCURACY_MIN * 100.0),
             accuracy.is_some_and(|accuracy| accuracy >= ACCURACY_MIN),
         );
-        let (accepted, lost, twice) = (answer.get_accepted(), answer.get_lost(), answer.get_duplicated());
+        let accepted = answer.get_accepted();
+        let lost = answer.get_lost();
+        let twice = answer.get_duplicated();
         check(
             format!("{name}: {accepted} gradients accepted, {lost} lost, {twice} counted twice"),
             accepted == wanted && answer.get_expected() == wanted && lost == 0 && twice == 0,
@@ -188,7 +219,10 @@ fn checks(records: &[Record], rounds: u64) -> Vec<Check> {
             acks.missing.is_empty() && acks.acknowledged > 0,
         );
         check(
-            format!("{name}: ledger {}", if answer.get_ledger_hash_verified() { "verified" } else { "NOT verified" }),
+            format!(
+                "{name}: ledger {}",
+                if answer.get_ledger_hash_verified() { "verified" } else { "NOT verified" }
+            ),
             answer.get_ledger_hash_verified(),
         );
         let because = answer.get_reproducible_reason();
@@ -202,12 +236,16 @@ fn checks(records: &[Record], rounds: u64) -> Vec<Check> {
             (1..=FIRST_ROUND_MS_MAX).contains(&record.first_round_ms),
         );
         let pause = thousands(record.longest_pause_ms);
-        check(format!("{name}: longest pause between rounds {pause} ms"), record.longest_pause_ms <= PAUSE_MS_MAX);
+        check(
+            format!("{name}: longest pause between rounds {pause} ms"),
+            record.longest_pause_ms <= PAUSE_MS_MAX,
+        );
     }
     let leaders = records.first().map_or(0, |record| record.leaderless_ms().len());
     check(format!("the leader was killed {leaders} times, and another one led"), leaders == 2);
     let digests: Vec<String> = records.iter().map(Record::model_sha256).collect();
-    let equal = records.len() == 3 && digests.iter().all(|digest| digest.len() == 64 && *digest == digests[0]);
+    let equal = records.len() == 3
+        && digests.iter().all(|digest| digest.len() == 64 && *digest == digests[0]);
     let sentence = match equal {
         true => format!("the final model is equal in all runs: SHA-256 {}", digests[0]),
         false => format!("the final models DIFFER: {}", digests.join(", ")),
@@ -219,21 +257,34 @@ fn checks(records: &[Record], rounds: u64) -> Vec<Check> {
 fn conclude(records: &[Record], rounds: u64, begin: Instant) -> Result<()> {
     let rows = records.iter().map(|record| {
         let answer = &record.report.answer;
-        let leaderless: Vec<String> = record.leaderless_ms().iter().map(|ms| thousands(*ms)).collect();
+        let leaderless: Vec<String> =
+            record.leaderless_ms().iter().map(|ms| thousands(*ms)).collect();
         vec![
             record.name.clone(),
             record.workers.to_string(),
             record.kills.len().to_string(),
             leaderless.join(" and "),
             answer.get_rounds_committed().to_string(),
-            record.test_accuracy.map(|accuracy| format!("{:.1} %", accuracy * 100.0)).unwrap_or_default(),
+            record
+                .test_accuracy
+                .map(|accuracy| format!("{:.1} %", accuracy * 100.0))
+                .unwrap_or_default(),
             answer.get_accepted().to_string(),
             thousands(record.all_ms),
             record.model_sha256().chars().take(16).collect(),
         ]
     });
-    let headers =
-        ["job", "workers", "kills", "ms without leader", "rounds", "test accuracy", "gradients", "ms", "model sha-256"];
+    let headers = [
+        "job",
+        "workers",
+        "kills",
+        "ms without leader",
+        "rounds",
+        "test accuracy",
+        "gradients",
+        "ms",
+        "model sha-256",
+    ];
     line("");
     Output::Table.show(&headers, rows.collect(), &serde_json::Value::Null);
     line("");
@@ -241,12 +292,17 @@ fn conclude(records: &[Record], rounds: u64, begin: Instant) -> Result<()> {
     for check in &checks {
         line(format_args!("{} {}", if check.holds { "ok  " } else { "FAIL" }, check.sentence));
     }
-    let failed: Vec<&str> = checks.iter().filter(|check| !check.holds).map(|check| check.sentence.as_str()).collect();
+    let failed: Vec<&str> =
+        checks.iter().filter(|check| !check.holds).map(|check| check.sentence.as_str()).collect();
     line(format_args!("\nall of it took {} ms", thousands(begin.elapsed().as_millis())));
     match failed.first() {
         None => Ok(()),
         Some(first) => Err(Failure::new(
-            format!("{} of {} conditions of the demo do not hold, the first: {first}", failed.len(), checks.len()),
+            format!(
+                "{} of {} conditions of the demo do not hold, the first: {first}",
+                failed.len(),
+                checks.len()
+            ),
             "the logs in its directory",
         )),
     }
@@ -277,7 +333,12 @@ mod tests {
             test_accuracy: Some(0.97),
             report: Report {
                 answer,
-                acks: Some(Acks { offered: 0, acknowledged: 360, in_ledger: 360, missing: Vec::new() }),
+                acks: Some(Acks {
+                    offered: 0,
+                    acknowledged: 360,
+                    in_ledger: 360,
+                    missing: Vec::new(),
+                }),
                 awaits_outputs: false,
             },
         }
@@ -286,7 +347,11 @@ mod tests {
     fn failing(spoil: impl Fn(&mut Vec<Record>)) -> Vec<String> {
         let mut records = vec![good("digits", 2), good("digits-calm", 0), good("digits-two", 0)];
         spoil(&mut records);
-        checks(&records, 60).into_iter().filter(|check| !check.holds).map(|check| check.sentence).collect()
+        checks(&records, 60)
+            .into_iter()
+            .filter(|check| !check.holds)
+            .map(|check| check.sentence)
+            .collect()
     }
 
     #[test]
@@ -302,7 +367,10 @@ mod tests {
         one(|r| r.report.answer.set_accepted(359), "359 gradients accepted");
         one(|r| r.report.answer.set_lost(1), "1 lost");
         one(|r| r.report.answer.set_duplicated(1), "1 counted twice");
-        one(|r| r.report.answer.set_reproducible("unverified".to_owned()), "reproducible: unverified");
+        one(
+            |r| r.report.answer.set_reproducible("unverified".to_owned()),
+            "reproducible: unverified",
+        );
         one(|r| r.report.answer.set_ledger_hash_verified(false), "NOT verified");
         one(|r| r.report.acks = None, "0 of 0 acknowledgements");
         one(|r| r.longest_pause_ms = 8_001, "longest pause");
@@ -313,7 +381,9 @@ mod tests {
     #[test]
     fn a_run_without_its_kills_or_without_a_model_fails() {
         assert!(failing(|records| records[0].kills.truncate(1))[0].contains("killed 1 times"));
-        let failed = failing(|records| records.iter_mut().for_each(|r| r.report.answer.set_model_digest(Vec::new())));
+        let failed = failing(|records| {
+            records.iter_mut().for_each(|r| r.report.answer.set_model_digest(Vec::new()))
+        });
         assert!(failed[0].contains("DIFFER"), "{failed:?}");
     }
 

@@ -59,12 +59,20 @@ impl Record {
 pub(crate) fn run(stage: &Stage<'_>, args: &Train, steps: Vec<Step>) -> Result<Record> {
     let submitted = train::submit(stage.client, args, Output::Table)?;
     if submitted.existing {
-        return Err(Failure::new(format!("job {} exists already", args.name), "gridctl demo in another --dir"));
+        return Err(Failure::new(
+            format!("job {} exists already", args.name),
+            "gridctl demo in another --dir",
+        ));
     }
     let committed = Arc::new(AtomicU64::new(0));
     let killer = match steps.is_empty() {
         true => None,
-        false => Some(kills::start(stage.directory.to_owned(), steps, committed.clone(), stage.interrupt.clone())?),
+        false => Some(kills::start(
+            stage.directory.to_owned(),
+            steps,
+            committed.clone(),
+            stage.interrupt.clone(),
+        )?),
     };
     let changes = watch(stage.client, &submitted.job_id)?;
     let progress = follow(stage, &changes, &committed, submitted.at)?;
@@ -96,7 +104,8 @@ pub(crate) fn run(stage: &Stage<'_>, args: &Train, steps: Vec<Step>) -> Result<R
 /// for that.
 fn watch(client: &Client, job: &str) -> Result<Receiver<Result<WatchJobResponse>>> {
     let (sender, receiver) = mpsc::channel();
-    let (client, job) = (client.clone(), job.to_owned());
+    let client = client.clone();
+    let job = job.to_owned();
     let body = move || {
         for change in client.watch_job(&job, 0) {
             // If the receiver is gone, the demo is over or was interrupted.
@@ -105,11 +114,11 @@ fn watch(client: &Client, job: &str) -> Result<Receiver<Result<WatchJobResponse>
             }
         }
     };
-    thread::Builder::new()
-        .name("watch".to_owned())
-        .spawn(body)
-        .map(|_detached| receiver)
-        .map_err(|error| Failure::new(format!("failed to start a thread: {error}"), "again with more memory"))
+    thread::Builder::new().name("watch".to_owned()).spawn(body).map(|_detached| receiver).map_err(
+        |error| {
+            Failure::new(format!("failed to start a thread: {error}"), "again with more memory")
+        },
+    )
 }
 
 /// What the rounds of a training showed.
@@ -128,7 +137,8 @@ fn follow(
 ) -> Result<Progress> {
     let leader = LeaderView::start(stage.client.clone());
     let mut rounds = Rounds::since(submitted);
-    let mut progress = Progress { job: Job::new(), all_ms: 0, first_round_ms: 0, longest_pause_ms: 0 };
+    let mut progress =
+        Progress { job: Job::new(), all_ms: 0, first_round_ms: 0, longest_pause_ms: 0 };
     loop {
         stage.interrupt.check()?;
         if submitted.elapsed() > TRAINING_TIMEOUT {
@@ -169,7 +179,9 @@ fn acks_files(directory: &Path) -> Vec<PathBuf> {
         .into_iter()
         .flatten()
         .flatten()
-        .filter(|entry| entry.file_name().to_string_lossy().starts_with("worker-") && entry.path().is_dir())
+        .filter(|entry| {
+            entry.file_name().to_string_lossy().starts_with("worker-") && entry.path().is_dir()
+        })
         .map(|entry| (entry.path(), 0))
         .collect();
     while let Some((folder, depth)) = open.pop() {
@@ -199,12 +211,23 @@ mod tests {
     #[test]
     fn acks_of_all_workers_are_found() {
         let folder = tempfile::tempdir().expect("a temporary directory");
-        for path in ["worker-1/acks.jsonl", "worker-2/state/acks.jsonl", "controld-1/acks.jsonl", "acks.jsonl"] {
+        for path in [
+            "worker-1/acks.jsonl",
+            "worker-2/state/acks.jsonl",
+            "controld-1/acks.jsonl",
+            "acks.jsonl",
+        ] {
             let path = folder.path().join(path);
             fs::create_dir_all(path.parent().expect("it has one")).expect("made");
             fs::write(path, "").expect("written");
         }
         let found = acks_files(folder.path());
-        assert_eq!(found, [folder.path().join("worker-1/acks.jsonl"), folder.path().join("worker-2/state/acks.jsonl")]);
+        assert_eq!(
+            found,
+            [
+                folder.path().join("worker-1/acks.jsonl"),
+                folder.path().join("worker-2/state/acks.jsonl")
+            ]
+        );
     }
 }

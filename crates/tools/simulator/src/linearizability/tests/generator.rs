@@ -30,7 +30,8 @@ fn kind(rng: &mut SplitMix64, tag: u64, state: State, seals: bool) -> Kind {
         6 => Kind::Swap { expect: None, tag },
         // The expected value is often right.
         7 | 8 => {
-            let expect = if rng.one_in(3) { Some(rng.below(tag)) } else { state.map(|value| value.tag) };
+            let expect =
+                if rng.one_in(3) { Some(rng.below(tag)) } else { state.map(|value| value.tag) };
             Kind::Swap { expect, tag }
         }
         _ => Kind::Seal,
@@ -40,10 +41,12 @@ fn kind(rng: &mut SplitMix64, tag: u64, state: State, seals: bool) -> Kind {
 /// Generates a history. The effects happen in the order of `ops`, each between its call and its
 /// return.
 pub(super) fn register_history(rng: &mut SplitMix64, shape: Shape) -> History {
-    let mut registers: Vec<Register> = (0..shape.keys).map(|_| Register { state: None, version: None }).collect();
+    let mut registers: Vec<Register> =
+        (0..shape.keys).map(|_| Register { state: None, version: None }).collect();
     let mut ops = Vec::new();
     // Positions have gaps, as if there were other writes.
-    let (mut now, mut position) = (shape.overlap * 2, 10);
+    let mut now = shape.overlap * 2;
+    let mut position = 10;
     for number in 0..shape.ops {
         now += 1 + rng.below(4);
         let key = rng.below(shape.keys) as usize;
@@ -58,7 +61,8 @@ pub(super) fn register_history(rng: &mut SplitMix64, shape: Shape) -> History {
         }
         let before = register.state;
         let found_sealed = before.is_some_and(|value| value.sealed);
-        register.state = step(before, kind, None).expect("without an answer every operation is possible");
+        register.state =
+            step(before, kind, None).expect("without an answer every operation is possible");
         let answer = answer_of(before, kind);
         let changed = answer == Answer::Accepted && !(kind == Kind::Seal && found_sealed);
         position += 1 + rng.below(3);
@@ -66,14 +70,24 @@ pub(super) fn register_history(rng: &mut SplitMix64, shape: Shape) -> History {
             register.version = Some(position);
         }
         // If the key was already sealed, the answer has the position of that seal.
-        let reported = if kind == Kind::Seal && answer == Answer::Accepted { register.version } else { Some(position) };
+        let reported = if kind == Kind::Seal && answer == Answer::Accepted {
+            register.version
+        } else {
+            Some(position)
+        };
         let done = Done {
             at: now + rng.below(shape.overlap.max(1)),
             answer,
             position: reported,
             version: if shape.versions { register.version } else { None },
         };
-        ops.push(op(number, key, kind, invoked, if unknown { Outcome::Unknown } else { Outcome::Done(done) }));
+        ops.push(op(
+            number,
+            key,
+            kind,
+            invoked,
+            if unknown { Outcome::Unknown } else { Outcome::Done(done) },
+        ));
     }
     History { ops }
 }
@@ -95,14 +109,17 @@ pub(super) fn corrupt(rng: &mut SplitMix64, history: &mut History) {
     let tags: Vec<u64> = (1..=count).collect();
     let index = rng.below(count) as usize;
     let op = &mut history.ops[index];
-    let found = if rng.one_in(4) { None } else { Some(Value::new(tags[rng.below(count) as usize])) };
+    let found =
+        if rng.one_in(4) { None } else { Some(Value::new(tags[rng.below(count) as usize])) };
     match (&mut op.outcome, rng.below(5)) {
         (Outcome::Done(done), 0..=2) => match done.answer {
             Answer::Found(_) => {
                 done.answer = Answer::Found(found);
                 done.version = None;
             }
-            Answer::Accepted if !matches!(op.kind, Kind::Write { .. }) => done.answer = Answer::Refused,
+            Answer::Accepted if !matches!(op.kind, Kind::Write { .. }) => {
+                done.answer = Answer::Refused
+            }
             Answer::Accepted => op.invoked = done.at,
             Answer::Refused => done.answer = Answer::Accepted,
         },
@@ -126,8 +143,11 @@ pub(super) fn set_positions(history: &mut History, order: &[usize], versions: bo
             version = Some(position);
         }
         if let Outcome::Done(done) = &mut op.outcome {
-            done.position =
-                if op.kind == Kind::Seal && done.answer == Answer::Accepted { version } else { Some(position) };
+            done.position = if op.kind == Kind::Seal && done.answer == Answer::Accepted {
+                version
+            } else {
+                Some(position)
+            };
             done.version = if versions { version } else { None };
         }
     }

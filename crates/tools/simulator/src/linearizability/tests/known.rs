@@ -47,7 +47,11 @@ fn a_stale_read_is_found() {
 fn a_lost_write_is_found() {
     check("lost", vec![write(1, 0, 5, 10), write(2, 10, 15, 20), read(Some(1), 20, 25, 30)], false);
     check("lost on a new leader", vec![write(1, 0, 5, 10), read(None, 20, 25, 30)], false);
-    check("not lost: the write was never acknowledged", vec![lost_write(1, 0), read(None, 20, 25, 30)], true);
+    check(
+        "not lost: the write was never acknowledged",
+        vec![lost_write(1, 0), read(None, 20, 25, 30)],
+        true,
+    );
 }
 
 #[test]
@@ -69,21 +73,30 @@ fn a_write_that_takes_effect_twice_is_found() {
     };
     check("without an answer: late", unknown(&[(Some(2), 20), (Some(1), 30)]), true);
     check("without an answer: before", unknown(&[(Some(2), 20), (Some(2), 30)]), true);
-    check("without an answer: there, gone, there", unknown(&[(Some(1), 20), (Some(2), 30), (Some(1), 40)]), false);
+    check(
+        "without an answer: there, gone, there",
+        unknown(&[(Some(1), 20), (Some(2), 30), (Some(1), 40)]),
+        false,
+    );
 }
 
 #[test]
 fn a_read_of_a_value_before_its_write_is_found() {
     check("before", vec![read(Some(1), 0, 5, 10), write(1, 10, 15, 12)], false);
     check("before, and never answered", vec![read(Some(1), 0, 5, 10), lost_write(1, 10)], false);
-    check("while the write is in progress", vec![read(Some(1), 0, 12, 12), write(1, 10, 15, 11)], true);
+    check(
+        "while the write is in progress",
+        vec![read(Some(1), 0, 12, 12), write(1, 10, 15, 11)],
+        true,
+    );
     check("never written", vec![read(Some(7), 0, 5, 10)], false);
 }
 
 #[test]
 fn a_race_with_two_winners_or_none_is_found() {
-    let race =
-        |one, other, found| vec![create(1, 0, 20, one, 10), create(2, 0, 20, other, 20), read(found, 30, 35, 40)];
+    let race = |one, other, found| {
+        vec![create(1, 0, 20, one, 10), create(2, 0, 20, other, 20), read(found, 30, 35, 40)]
+    };
     check("two", race(Answer::Accepted, Answer::Accepted, Some(2)), false);
     check("none", race(Answer::Refused, Answer::Refused, None), false);
     check("the loser is there", race(Answer::Accepted, Answer::Refused, Some(2)), false);
@@ -112,7 +125,10 @@ fn contradictory_versions_are_found() {
     let base = || vec![write(1, 0, 5, 10), write(2, 10, 15, 20)];
     let with = |more: Op| History { ops: base().into_iter().chain([more]).collect() };
     assert_eq!(check_positions(&with(seen(2, 20, 20, 25))), vec![]);
-    assert!(!check_positions(&with(seen(2, 19, 20, 25))).is_empty(), "a place where nothing was written");
+    assert!(
+        !check_positions(&with(seen(2, 19, 20, 25))).is_empty(),
+        "a place where nothing was written"
+    );
     assert!(!check_positions(&with(seen(1, 20, 20, 25))).is_empty(), "the place of another write");
 }
 
@@ -131,13 +147,24 @@ fn seals_are_one_way() {
     check("sealed and seen", base(vec![seal(10, 20), sealed(1, 15, 25), seal(30, 20)]), true);
     check("sealed, then not", base(vec![seal(10, 20), read(Some(1), 15, 16, 25)]), false);
     check("sealed without a request", base(vec![sealed(1, 15, 25)]), false);
-    check("sealed by an unanswered request", base(vec![op(Kind::Seal, 12, None), sealed(1, 15, 25)]), true);
-    check("sealed before it was asked", base(vec![sealed(1, 15, 25), op(Kind::Seal, 18, None)]), false);
+    check(
+        "sealed by an unanswered request",
+        base(vec![op(Kind::Seal, 12, None), sealed(1, 15, 25)]),
+        true,
+    );
+    check(
+        "sealed before it was asked",
+        base(vec![sealed(1, 15, 25), op(Kind::Seal, 18, None)]),
+        false,
+    );
 }
 
 #[test]
 fn a_search_that_gives_up_is_undecided() {
-    let ops: Vec<Op> = (1..40).map(|tag| write(tag, 0, 100, tag * 10)).chain([read(None, 200, 201, 1_000)]).collect();
+    let ops: Vec<Op> = (1..40)
+        .map(|tag| write(tag, 0, 100, tag * 10))
+        .chain([read(None, 200, 201, 1_000)])
+        .collect();
     let history = History { ops };
     let indices: Vec<usize> = (0..history.ops.len()).collect();
     let (verdict, steps) = crate::linearizability::search_key(&history, "k", &indices, 1_000);

@@ -7,7 +7,13 @@ fn submitted(at: u64) -> TaskEvent {
 }
 
 fn row(revision: u64, state: TaskState, epoch: u64, result: &str) -> TaskSnapshot {
-    TaskSnapshot { revision, state, epoch, attempt: u32::from(epoch > 0), result: result.to_owned() }
+    TaskSnapshot {
+        revision,
+        state,
+        epoch,
+        attempt: u32::from(epoch > 0),
+        result: result.to_owned(),
+    }
 }
 
 fn read(invoked: u64, snapshot: Option<TaskSnapshot>) -> TaskEvent {
@@ -15,7 +21,14 @@ fn read(invoked: u64, snapshot: Option<TaskSnapshot>) -> TaskEvent {
 }
 
 fn reported(epoch: u64, completed: bool, result: &str, at: u64, answer: ReportAnswer) -> TaskEvent {
-    TaskEvent::Reported { task: "t".to_owned(), epoch, completed, result: result.to_owned(), at, answer }
+    TaskEvent::Reported {
+        task: "t".to_owned(),
+        epoch,
+        completed,
+        result: result.to_owned(),
+        at,
+        answer,
+    }
 }
 
 fn correct_history() -> Vec<TaskEvent> {
@@ -45,14 +58,25 @@ fn each_violated_rule_is_found() {
     };
     with("gone", vec![read(30, None)]);
     with("ended, then changed", vec![read(30, Some(row(40, TaskState::Pending, 20, "")))]);
-    with("ended, then another result", vec![read(30, Some(row(40, TaskState::Completed, 20, "c")))]);
+    with(
+        "ended, then another result",
+        vec![read(30, Some(row(40, TaskState::Completed, 20, "c")))],
+    );
     with("one revision, two rows", vec![read(30, Some(row(30, TaskState::Completed, 20, "c")))]);
     with("an old row", vec![read(30, Some(row(20, TaskState::Assigned, 20, "")))]);
     with("a second result", vec![reported(40, true, "b", 30, ReportAnswer::Accepted)]);
-    with("a second report of one lease", vec![reported(20, false, "x", 30, ReportAnswer::Accepted)]);
-    with("a repetition with another result", vec![reported(20, true, "b", 30, ReportAnswer::Repeated)]);
-    let fell =
-        vec![read(1, Some(row(20, TaskState::Assigned, 20, ""))), read(3, Some(row(30, TaskState::Pending, 10, "")))];
+    with(
+        "a second report of one lease",
+        vec![reported(20, false, "x", 30, ReportAnswer::Accepted)],
+    );
+    with(
+        "a repetition with another result",
+        vec![reported(20, true, "b", 30, ReportAnswer::Repeated)],
+    );
+    let fell = vec![
+        read(1, Some(row(20, TaskState::Assigned, 20, ""))),
+        read(3, Some(row(30, TaskState::Pending, 10, ""))),
+    ];
     assert!(!check_tasks(&fell).is_empty(), "a lease that fell");
     let lost = vec![
         submitted(5),
@@ -66,5 +90,8 @@ fn each_violated_rule_is_found() {
 fn an_unacknowledged_submission_may_be_missing() {
     assert_eq!(check_tasks(&[read(5, None), read(10, None)]), vec![]);
     // A task that was read must still exist later.
-    assert!(!check_tasks(&[read(5, Some(row(10, TaskState::Pending, 0, ""))), read(10, None)]).is_empty());
+    assert!(
+        !check_tasks(&[read(5, Some(row(10, TaskState::Pending, 0, ""))), read(10, None)])
+            .is_empty()
+    );
 }

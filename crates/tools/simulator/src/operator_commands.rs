@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use raftgrid_proto::v1::{
-    Command, Command_oneof_kind as Kind, Eligibility, PutQueue, Queue, RequeueTask, ResumeTask, RetryTask,
-    SetEligibility, SetMaintenance, SetPriority, SuspendTask,
+    Command, Command_oneof_kind as Kind, Eligibility, PutQueue, Queue, RequeueTask, ResumeTask,
+    RetryTask, SetEligibility, SetMaintenance, SetPriority, SuspendTask,
 };
 
 use crate::limits::EPOCH_MS;
@@ -62,27 +62,38 @@ impl Orders {
                 // The leader ends the maintenance by cluster time, so an exact time isn't needed.
                 let until_ms = EPOCH_MS + now_us / 1_000 + rng.between(500, 8_000);
                 let node_id = node(workers, rng);
-                Kind::set_maintenance(SetMaintenance { node_id, until_ms, ..SetMaintenance::default() })
+                Kind::set_maintenance(SetMaintenance {
+                    node_id,
+                    until_ms,
+                    ..SetMaintenance::default()
+                })
             }
         }
     }
 
     /// Drains or cordons a node. If one is blocked already, makes it eligible again instead.
     fn block_node(&mut self, workers: u64, rng: &mut Rng) -> Kind {
-        if let Some(release) = self.blocked_node.take().and_then(|node_id| self.reverts.remove(&node_id)) {
+        if let Some(release) =
+            self.blocked_node.take().and_then(|node_id| self.reverts.remove(&node_id))
+        {
             return release;
         }
         let node_id = node(workers, rng);
         self.blocked_node = Some(node_id.clone());
         self.reverts.insert(node_id.clone(), eligibility(&node_id, Eligibility::ELIGIBLE));
-        eligibility(&node_id, if rng.chance(500) { Eligibility::DRAINING } else { Eligibility::CORDONED })
+        eligibility(
+            &node_id,
+            if rng.chance(500) { Eligibility::DRAINING } else { Eligibility::CORDONED },
+        )
     }
 
     /// Issues no more commands, and prepares to revert those in effect. All nodes become eligible,
     /// even those that other clients blocked.
     pub fn close(&mut self, workers: u64) {
         self.to_revert.extend(std::mem::take(&mut self.reverts).into_values());
-        self.to_revert.extend((0..workers).map(|number| eligibility(&node_of(number), Eligibility::ELIGIBLE)));
+        self.to_revert.extend(
+            (0..workers).map(|number| eligibility(&node_of(number), Eligibility::ELIGIBLE)),
+        );
     }
 
     /// Returns the next command that reverts something.

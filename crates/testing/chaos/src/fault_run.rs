@@ -13,12 +13,12 @@ use crate::cluster::{Cluster, pause_ms, wait_for};
 use crate::disks::Disks;
 use crate::limits::VIOLATIONS_SHOWN;
 use crate::load::{ClientCounts, Load};
+use crate::load_state::Shared;
 use crate::nemesis::{Fault, Nemesis, draw};
 use crate::netns::Net;
 use crate::proxy::{Proxies, has_socket};
 use crate::random::Rng;
 use crate::report::causes;
-use crate::shared::Shared;
 use crate::verdict::{Verdict, audit, check};
 
 /// The parameters of a run.
@@ -79,7 +79,9 @@ pub fn fire(plan: &FireOptions, dir: &Path) -> Result<Outcome> {
     };
     let proxies = match &net {
         Some(_) => None,
-        None => Some(Proxies::start(&instances.iter().map(|instance| instance.raft.clone()).collect::<Vec<_>>())?),
+        None => Some(Proxies::start(
+            &instances.iter().map(|instance| instance.raft.clone()).collect::<Vec<_>>(),
+        )?),
     };
     // Declared before the cluster, so that the disks are unmounted after the last process has
     // ended.
@@ -113,7 +115,12 @@ pub fn fire(plan: &FireOptions, dir: &Path) -> Result<Outcome> {
         plan,
         dir,
         &cluster,
-        FaultTools { proxies: proxies.as_ref(), net: net.as_ref(), disks: disks.as_ref(), clocks: clocks.as_ref() },
+        FaultTools {
+            proxies: proxies.as_ref(),
+            net: net.as_ref(),
+            disks: disks.as_ref(),
+            clocks: clocks.as_ref(),
+        },
     );
     for at in 0..cluster.replicas.len() {
         cluster.kill(at);
@@ -129,13 +136,19 @@ struct FaultTools<'a> {
     clocks: Option<&'a Clocks>,
 }
 
-fn run(plan: &FireOptions, dir: &Path, cluster: &Cluster, tools: FaultTools<'_>) -> Result<Outcome> {
+fn run(
+    plan: &FireOptions,
+    dir: &Path,
+    cluster: &Cluster,
+    tools: FaultTools<'_>,
+) -> Result<Outcome> {
     let FaultTools { proxies, net, disks, clocks } = tools;
     for at in 0..cluster.replicas.len() {
         cluster.start(at)?;
     }
     let may_end = plan.must_end.then_some((0, "failed to sync")).into_iter().collect();
-    let mut nemesis = Nemesis { cluster, proxies, net, disks, clocks, rng: Rng::new(plan.seed, 1), may_end };
+    let mut nemesis =
+        Nemesis { cluster, proxies, net, disks, clocks, rng: Rng::new(plan.seed, 1), may_end };
     nemesis.wait_for_leader().with_context(|| cluster.overview())?;
     let endpoints = cluster.endpoints();
     let load = Load::start(Shared::new(endpoints, plan.seed, plan.slowdown), plan.clients)?;
@@ -170,7 +183,9 @@ impl FinalChecks<'_> {
         if let Some((connections, unidentified)) = self.proxies.map(Proxies::counts) {
             // Rules don't apply to unidentified connections, so the faults may not have worked.
             if unidentified * 4 > connections {
-                verdict.wrong.push(format!("the proxy could not identify {unidentified} of {connections} connections"));
+                verdict.wrong.push(format!(
+                    "the proxy could not identify {unidentified} of {connections} connections"
+                ));
             }
         }
         Ok(verdict)
@@ -224,7 +239,12 @@ impl Outcome {
             for what in wrong.iter().take(VIOLATIONS_SHOWN) {
                 println!("WRONG  {what}");
             }
-            println!("{} violations in {}; history and logs: {}", wrong.len(), self.name, dir.display());
+            println!(
+                "{} violations in {}; history and logs: {}",
+                wrong.len(),
+                self.name,
+                dir.display()
+            );
             self.kept = Some(path);
         }
         Ok(self)
@@ -245,7 +265,9 @@ fn inject_faults(
     if plan.clients.kv > 0 {
         // A history without answers would pass every check.
         let accepted = |op: &Op| op.done().is_some_and(|done| done.answer == Answer::Accepted);
-        wait_for("the first write of a key", || record.kv_history().ops.iter().any(accepted).then_some(()))?;
+        wait_for("the first write of a key", || {
+            record.kv_history().ops.iter().any(accepted).then_some(())
+        })?;
     }
     while outcome.kills < plan.kills && started.elapsed() < plan.time {
         let fault = draw(&mut nemesis.rng, &plan.faults);
@@ -253,7 +275,9 @@ fn inject_faults(
             .wait_for_leader()
             .with_context(|| format!("before fault {}", outcome.faults.values().sum::<u64>()))?;
         let mut killed_at = None;
-        nemesis.inject(fault, leader, || killed_at = Some(record.now())).with_context(|| fault.to_string())?;
+        nemesis
+            .inject(fault, leader, || killed_at = Some(record.now()))
+            .with_context(|| fault.to_string())?;
         outcome.count_fault(fault);
         outcome.kills += fault.kills(cluster.replicas.len());
         // The fault has ended, so writes must succeed again.

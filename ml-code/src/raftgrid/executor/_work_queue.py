@@ -27,7 +27,7 @@ class Claim(NamedTuple):
 
 
 @dataclass
-class Board:
+class WorkQueue:
     submitted: int = 0
     waiting: List[Span] = field(default_factory=list)
     """In ascending order."""
@@ -39,10 +39,12 @@ class Board:
     """No further calls are expected, so idle runners end at once."""
 
     @classmethod
-    def decode(cls, data: bytes) -> Board:
+    def decode(cls, data: bytes) -> WorkQueue:
         fields = json.loads(data)
         fields["waiting"] = [Span(*span) for span in fields["waiting"]]
-        fields["claims"] = {task: Claim(Span(*span), epoch) for task, (span, epoch) in fields["claims"].items()}
+        fields["claims"] = {
+            task: Claim(Span(*span), epoch) for task, (span, epoch) in fields["claims"].items()
+        }
         return cls(**fields)
 
     def encode(self) -> bytes:
@@ -51,7 +53,8 @@ class Board:
     def append(self, start: int, end: int) -> None:
         """Adds a stored batch, unless it has it."""
         if self.submitted == start:
-            self.submitted, self.is_closed = end, False
+            self.submitted = end
+            self.is_closed = False
             self._put_back(Span(start, end, start))
 
     def claim(self, task: str, epoch: int, count: int, batch_end: int) -> None:
@@ -62,8 +65,8 @@ class Board:
         self._put_back(Span(cut, end, cut if cut == batch_end else batch))
 
     def release(self, task: str, first_open: int, keep: int = 0) -> None:
-        """Ends a claim. Its calls before `first_open` are over. The runner keeps the next `keep` calls,
-        and the others wait again."""
+        """Ends a claim. Its calls before `first_open` are over. The runner keeps the next `keep`
+        calls, and the others wait again."""
         (_, end, batch), epoch = self.claims.pop(task)
         cut = min(first_open + keep, end)
         if cut > first_open:
@@ -71,7 +74,8 @@ class Board:
         self._put_back(Span(cut, end, batch))
 
     def withdraw(self, numbers: Iterable[int], batch_of: Dict[int, int]) -> List[int]:
-        """Ends those of the calls that wait, and returns them. `batch_of` has the batch of each open call."""
+        """Ends those of the calls that wait, and returns them. `batch_of` has the batch of each
+        open call."""
         kept: List[Span] = []
         withdrawn: List[int] = []
         left = sorted(numbers, reverse=True)
@@ -81,7 +85,8 @@ class Board:
                 if number >= start:
                     withdrawn.append(number)
                     kept.append(Span(start, number, batch))
-                    start, batch = number + 1, batch_of.get(number + 1, -1)
+                    start = number + 1
+                    batch = batch_of.get(number + 1, -1)
             kept.append(Span(start, end, batch))
         self.waiting = [span for span in kept if span.start < span.end]
         return withdrawn
@@ -95,7 +100,9 @@ class Board:
 
     def open_ranges(self) -> List[Tuple[int, int]]:
         """Returns the calls that aren't over, as ascending pairs of start and end."""
-        return sorted(span[:2] for span in self.waiting + [claim.span for claim in self.claims.values()])
+        return sorted(
+            span[:2] for span in self.waiting + [claim.span for claim in self.claims.values()]
+        )
 
     def open_count(self) -> int:
         return sum(end - start for start, end in self.open_ranges())

@@ -37,7 +37,8 @@ impl Target {
 /// Returns a UUIDv7 with the virtual time.
 pub fn request_id(now_us: u64, rng: &mut Rng) -> String {
     let ms = EPOCH_MS + now_us / 1_000;
-    let (high, low) = (rng.next(), rng.next());
+    let high = rng.next();
+    let low = rng.next();
     format!(
         "{:08x}-{:04x}-7{:03x}-{:04x}-{:012x}",
         ms >> 16,

@@ -5,12 +5,12 @@
 
 use raftgrid_proto::limits::MODEL_BYTES_MAX;
 
-use crate::frame::{Dtype, Frame, FrameError, Layout, f32s, f64s};
 use crate::hyperparameters::HyperparametersError;
 use crate::limits::BLOCK_ELEMENTS;
 use crate::norm::l2_norm;
 use crate::placed::check_size;
 use crate::source::SourceError;
+use crate::tensor_file::{Dtype, Layout, TensorFile, TensorFileError, f32s, f64s};
 
 /// Limits for a contribution.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -31,9 +31,9 @@ impl Default for GuardLimits {
 /// could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum GuardError {
-    /// The file is not a valid frame.
+    /// The file is not a valid tensor file.
     #[error(transparent)]
-    Frame(#[from] FrameError),
+    TensorFile(#[from] TensorFileError),
     /// The file is too large.
     #[error("{bytes} bytes, the limit is {limit}")]
     TooLarge {
@@ -58,7 +58,8 @@ pub enum GuardError {
     },
     /// A contribution cannot use this dtype for this tensor.
     #[error(
-        "tensor `{tensor}` has dtype {found}, the model's has {expected}; F32 tensors may also be sent as F16 or BF16, or as I8 or U8 with scales"
+        "tensor `{tensor}` has dtype {found}, the model's has {expected}; F32 tensors may also \
+         be sent as F16 or BF16, or as I8 or U8 with scales"
     )]
     Encoding {
         /// Tensor name.
@@ -84,7 +85,10 @@ pub enum GuardError {
         /// Shape in the model.
         expected: Vec<usize>,
     },
-    #[error("tensor `{tensor}` has dtype U8 and shape {found:?}, but its values of 4 bits need {expected:?}")]
+    #[error(
+        "tensor `{tensor}` has dtype U8 and shape {found:?}, but its values of 4 bits need \
+         {expected:?}"
+    )]
     PackedShape { tensor: String, found: Vec<usize>, expected: Vec<usize> },
     #[error(transparent)]
     Hyperparameters(#[from] HyperparametersError),
@@ -115,7 +119,7 @@ pub enum GuardError {
 impl GuardError {
     /// Returns the I/O error, if that was the cause. The file was then not checked.
     pub fn source_error(&self) -> Option<&SourceError> {
-        if let Self::Source(error) | Self::Frame(FrameError::Source(error)) = self {
+        if let Self::Source(error) | Self::TensorFile(TensorFileError::Source(error)) = self {
             return Some(error);
         }
         None
@@ -131,31 +135,38 @@ pub fn effective_weight(weight: f64) -> Result<f64, GuardError> {
     Ok(if weight == 0.0 { 1.0 } else { weight })
 }
 
-/// Checks a contribution against the model's layout. Returns the parsed frame, so that it need not
-/// be parsed again.
-pub fn check_contribution<'a>(model: &Layout, bytes: &'a [u8], limits: &GuardLimits) -> Result<Frame<'a>, GuardError> {
+/// Checks a contribution against the model's layout. Returns the parsed tensor file, so that it
+/// need not be parsed again.
+pub fn check_contribution<'a>(
+    model: &Layout,
+    bytes: &'a [u8],
+    limits: &GuardLimits,
+) -> Result<TensorFile<'a>, GuardError> {
     check_size(&bytes, limits.bytes_max)?;
-    let frame = Frame::parse(bytes)?;
-    check_layout(model, frame.layout())?;
-    check_finite(&frame)?;
+    let tensor_file = TensorFile::parse(bytes)?;
+    check_layout(model, tensor_file.layout())?;
+    check_finite(&tensor_file)?;
     if let Some(limit) = limits.norm_max {
-        let norm = l2_norm(frame.tensors());
+        let norm = l2_norm(tensor_file.tensors());
         if norm > limit {
             return Err(GuardError::Norm { norm, limit });
         }
     }
-    Ok(frame)
+    Ok(tensor_file)
 }
 
 /// Checks a model: version 0 from a trainer, or the next version before its commit.
-pub fn check_model<'a>(bytes: &'a [u8], limits: &GuardLimits) -> Result<Frame<'a>, GuardError> {
+pub fn check_model<'a>(
+    bytes: &'a [u8],
+    limits: &GuardLimits,
+) -> Result<TensorFile<'a>, GuardError> {
     check_size(&bytes, limits.bytes_max)?;
-    let frame = Frame::parse(bytes)?;
-    if frame.layout().tensors().is_empty() {
+    let tensor_file = TensorFile::parse(bytes)?;
+    if tensor_file.layout().tensors().is_empty() {
         return Err(GuardError::Empty);
     }
-    check_finite(&frame)?;
-    Ok(frame)
+    check_finite(&tensor_file)?;
+    Ok(tensor_file)
 }
 
 /// Checks that names, dtypes and shapes are equal. Reports the first difference by name.
@@ -164,9 +175,14 @@ pub fn check_layout(model: &Layout, found: &Layout) -> Result<(), GuardError> {
         return Ok(());
     }
     let by_name = |layout: &'_ Layout| -> std::collections::BTreeMap<String, (Dtype, Vec<usize>)> {
-        layout.tensors().iter().map(|spec| (spec.name.clone(), (spec.dtype, spec.shape.clone()))).collect()
+        layout
+            .tensors()
+            .iter()
+            .map(|spec| (spec.name.clone(), (spec.dtype, spec.shape.clone())))
+            .collect()
     };
-    let (expected, given) = (by_name(model), by_name(found));
+    let expected = by_name(model);
+    let given = by_name(found);
     for (name, (dtype, shape)) in &expected {
         let Some((found_dtype, found_shape)) = given.get(name) else {
             return Err(GuardError::Missing(name.clone()));
@@ -179,27 +195,33 @@ pub fn check_layout(model: &Layout, found: &Layout) -> Result<(), GuardError> {
             });
         }
         if found_dtype != dtype {
-            return Err(GuardError::Dtype { tensor: name.clone(), found: found_dtype.name(), expected: dtype.name() });
+            return Err(GuardError::Dtype {
+                tensor: name.clone(),
+                found: found_dtype.name(),
+                expected: dtype.name(),
+            });
         }
     }
     match given.keys().find(|name| !expected.contains_key(*name)) {
         Some(name) => Err(GuardError::Unknown(name.clone())),
-        None => unreachable!("layouts with equal names, dtypes and shapes are equal because their order is canonical"),
+        None => unreachable!(
+            "layouts with equal names, dtypes and shapes are equal because their order is canonical"
+        ),
     }
 }
 
 /// Checks that every element of every tensor is finite.
-pub fn check_finite(frame: &Frame<'_>) -> Result<(), GuardError> {
-    for (spec, data) in frame.tensors() {
+pub fn check_finite(tensor_file: &TensorFile<'_>) -> Result<(), GuardError> {
+    for (spec, data) in tensor_file.tensors() {
         let bad = match spec.dtype {
-            Dtype::F32 => {
-                first_not_finite(data, 4, |block| f32s(block).fold(true, |finite, it| finite & it.is_finite()))
-                    .map(|at| (at, f32s(&data[at * 4..]).next().map_or(f64::NAN, f64::from)))
-            }
-            Dtype::F64 => {
-                first_not_finite(data, 8, |block| f64s(block).fold(true, |finite, it| finite & it.is_finite()))
-                    .map(|at| (at, f64s(&data[at * 8..]).next().unwrap_or(f64::NAN)))
-            }
+            Dtype::F32 => first_not_finite(data, 4, |block| {
+                f32s(block).fold(true, |finite, it| finite & it.is_finite())
+            })
+            .map(|at| (at, f32s(&data[at * 4..]).next().map_or(f64::NAN, f64::from))),
+            Dtype::F64 => first_not_finite(data, 8, |block| {
+                f64s(block).fold(true, |finite, it| finite & it.is_finite())
+            })
+            .map(|at| (at, f64s(&data[at * 8..]).next().unwrap_or(f64::NAN))),
         };
         if let Some((element, value)) = bad {
             return Err(GuardError::NotFinite { tensor: spec.name.clone(), element, value });
@@ -210,7 +232,11 @@ pub fn check_finite(frame: &Frame<'_>) -> Result<(), GuardError> {
 
 /// Returns the index of the first element that is not finite. `width` is the size of an element in
 /// bytes. Almost all blocks are fine, and `are_finite` has no branches within a block.
-fn first_not_finite(data: &[u8], width: usize, are_finite: impl Fn(&[u8]) -> bool) -> Option<usize> {
+fn first_not_finite(
+    data: &[u8],
+    width: usize,
+    are_finite: impl Fn(&[u8]) -> bool,
+) -> Option<usize> {
     let block = data.chunks(BLOCK_ELEMENTS * width).position(|block| !are_finite(block))?;
     let first = block * BLOCK_ELEMENTS;
     let within = data[first * width..].chunks(width).position(|element| !are_finite(element))?;

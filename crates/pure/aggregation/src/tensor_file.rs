@@ -1,7 +1,8 @@
-//! A frame: named tensors in a safetensors file. Models, gradients and optimizer states are frames.
+//! A tensor file: named tensors in a safetensors file. Models, gradients and optimizer states are
+//! tensor files.
 //!
 //! In **canonical order**, F64 tensors come before F32 tensors, and names are sorted by their UTF-8
-//! bytes. The safetensors library writes tensors in this order to keep them aligned. [`Frame`]
+//! bytes. The safetensors library writes tensors in this order to keep them aligned. [`TensorFile`]
 //! lists tensors in canonical order whatever their order in the file, and elements are numbered in
 //! it.
 //!
@@ -24,7 +25,7 @@ use crate::source::{Source, SourceError};
 /// Additional length for the prefix that an optimizer state puts before a name.
 const PREFIX_BYTES_MAX: usize = 64;
 
-/// Element types of models and states. Frames with other types are refused.
+/// Element types of models and states. Tensor files with other types are refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Dtype {
     /// IEEE 754 binary64.
@@ -65,14 +66,14 @@ impl Dtype {
     }
 }
 
-/// Why a file is not a valid frame. Retrying with the same bytes does not help.
+/// Why a file is not a valid tensor file. Retrying with the same bytes does not help.
 #[derive(Debug, thiserror::Error)]
-pub enum FrameError {
-    /// The file exceeds the limit for frames.
-    #[error("failed to read the frame: {bytes} bytes, the limit is {ANY_FILE_BYTES_MAX}")]
+pub enum TensorFileError {
+    /// The file exceeds the limit for tensor files.
+    #[error("failed to read the tensor file: {bytes} bytes, the limit is {ANY_FILE_BYTES_MAX}")]
     TooLarge { bytes: u64 },
     /// The header length in the file is above the limit or longer than the file.
-    #[error("failed to read the frame: a header of {announced} bytes in a file of {bytes}")]
+    #[error("failed to read the tensor file: a header of {announced} bytes in a file of {bytes}")]
     HeaderBounds {
         /// Header length according to the file.
         announced: u64,
@@ -80,21 +81,30 @@ pub enum FrameError {
         bytes: u64,
     },
     /// Not a valid safetensors file.
-    #[error("failed to read the frame: {0}")]
+    #[error("failed to read the tensor file: {0}")]
     Malformed(SafeTensorError),
-    #[error("failed to read the frame: {0} tensors, the limit is {TENSORS_MAX}")]
+    #[error("failed to read the tensor file: {0} tensors, the limit is {TENSORS_MAX}")]
     TooManyTensors(usize),
     /// A tensor name is empty or too long.
-    #[error("failed to read the frame: a tensor name of {0} bytes; names have 1 to {TENSOR_NAME_BYTES_MAX} bytes")]
+    #[error(
+        "failed to read the tensor file: a tensor name of {0} bytes; names have 1 to \
+         {TENSOR_NAME_BYTES_MAX} bytes"
+    )]
     Name(usize),
-    #[error("failed to read the frame: tensor `{tensor}` has {dimensions} dimensions, the limit is {DIMENSIONS_MAX}")]
+    #[error(
+        "failed to read the tensor file: tensor `{tensor}` has {dimensions} dimensions, the \
+         limit is {DIMENSIONS_MAX}"
+    )]
     Dimensions {
         /// Tensor name.
         tensor: String,
         dimensions: usize,
     },
     /// The dtype is not supported.
-    #[error("failed to read the frame: tensor `{tensor}` has dtype {dtype}; this release takes F32 and F64")]
+    #[error(
+        "failed to read the tensor file: tensor `{tensor}` has dtype {dtype}; this release \
+         takes F32 and F64"
+    )]
     Dtype {
         /// Tensor name.
         tensor: String,
@@ -102,10 +112,12 @@ pub enum FrameError {
         dtype: String,
     },
     /// The layout contains a name twice.
-    #[error("failed to lay out the frame: tensor `{0}` occurs twice")]
+    #[error("failed to lay out the tensor file: tensor `{0}` occurs twice")]
     Duplicate(String),
     /// The data does not have the length that the layout requires.
-    #[error("failed to write the frame: tensor `{tensor}` needs {expected} bytes, got {given}")]
+    #[error(
+        "failed to write the tensor file: tensor `{tensor}` needs {expected} bytes, got {given}"
+    )]
     DataLength {
         /// Tensor name.
         tensor: String,
@@ -122,7 +134,7 @@ pub enum FrameError {
 /// Name, dtype and shape of one tensor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TensorSpec {
-    /// Unique within the frame.
+    /// Unique within the tensor file.
     pub name: String,
     pub dtype: Dtype,
     /// Dimensions in row-major order; empty for a scalar.
@@ -145,7 +157,7 @@ impl TensorSpec {
     }
 }
 
-/// Names, dtypes and shapes of a frame in canonical order.
+/// Names, dtypes and shapes of a tensor file in canonical order.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Layout {
     tensors: Vec<TensorSpec>,
@@ -154,9 +166,9 @@ pub struct Layout {
 impl Layout {
     /// Sorts the tensors into canonical order. Fails if a name is empty, too long or not unique, if
     /// there are too many tensors or dimensions, or if the data exceeds [`ANY_FILE_BYTES_MAX`].
-    pub fn new(mut tensors: Vec<TensorSpec>) -> Result<Self, FrameError> {
+    pub fn new(mut tensors: Vec<TensorSpec>) -> Result<Self, TensorFileError> {
         if tensors.len() > TENSORS_MAX {
-            return Err(FrameError::TooManyTensors(tensors.len()));
+            return Err(TensorFileError::TooManyTensors(tensors.len()));
         }
         let mut bytes_total = 0_u64;
         for spec in &tensors {
@@ -164,13 +176,13 @@ impl Layout {
             bytes_total = bytes_total.saturating_add(checked_bytes(spec));
         }
         if bytes_total > ANY_FILE_BYTES_MAX {
-            return Err(FrameError::TooLarge { bytes: bytes_total });
+            return Err(TensorFileError::TooLarge { bytes: bytes_total });
         }
         tensors.sort_by(TensorSpec::canonical_order);
         let mut names: Vec<&str> = tensors.iter().map(|spec| spec.name.as_str()).collect();
         names.sort_unstable();
         if let Some(pair) = names.windows(2).find(|pair| pair[0] == pair[1]) {
-            return Err(FrameError::Duplicate(pair[0].to_owned()));
+            return Err(TensorFileError::Duplicate(pair[0].to_owned()));
         }
         Ok(Self { tensors })
     }
@@ -210,25 +222,32 @@ impl Layout {
 
     /// Returns the canonical file. `parts[i]` is the little-endian, row-major data of tensor i in
     /// canonical order. Fails if a part has the wrong length.
-    pub fn write(&self, parts: &[&[u8]]) -> Result<Vec<u8>, FrameError> {
+    pub fn write(&self, parts: &[&[u8]]) -> Result<Vec<u8>, TensorFileError> {
         assert_eq!(parts.len(), self.tensors.len(), "one part for each tensor");
         for (spec, part) in self.tensors.iter().zip(parts) {
             if spec.bytes() != part.len() {
-                return Err(FrameError::DataLength {
+                return Err(TensorFileError::DataLength {
                     tensor: spec.name.clone(),
                     expected: spec.bytes(),
                     given: part.len(),
                 });
             }
         }
-        let views = self.tensors.iter().zip(parts).map(|(spec, part)| (spec.name.as_str(), Part { spec, data: part }));
-        safetensors::serialize(views, None).map_err(FrameError::Malformed)
+        let views = self
+            .tensors
+            .iter()
+            .zip(parts)
+            .map(|(spec, part)| (spec.name.as_str(), Part { spec, data: part }));
+        safetensors::serialize(views, None).map_err(TensorFileError::Malformed)
     }
 
     /// Returns the canonical file with zeros as data, and the offset of the data. Callers compute
     /// the data in place, so that it is in memory only once. All tensors follow each other in
     /// canonical order.
-    pub(crate) fn blank(&self, metadata: Option<&str>) -> Result<(Vec<u8>, usize), FrameError> {
+    pub(crate) fn blank(
+        &self,
+        metadata: Option<&str>,
+    ) -> Result<(Vec<u8>, usize), TensorFileError> {
         let mut file = self.header(metadata)?;
         let start = file.len();
         file.resize(start + self.data_bytes(), 0);
@@ -236,7 +255,7 @@ impl Layout {
     }
 
     /// Returns the canonical file up to its data.
-    pub(crate) fn header(&self, metadata: Option<&str>) -> Result<Vec<u8>, FrameError> {
+    pub(crate) fn header(&self, metadata: Option<&str>) -> Result<Vec<u8>, TensorFileError> {
         let mut header = HeaderWriter::new(metadata);
         for spec in &self.tensors {
             header.add(&spec.name, spec.dtype.library(), &spec.shape);
@@ -245,7 +264,7 @@ impl Layout {
     }
 
     /// Returns the canonical file. `data` contains all tensors concatenated in canonical order.
-    pub fn write_concatenated(&self, data: &[u8]) -> Result<Vec<u8>, FrameError> {
+    pub fn write_concatenated(&self, data: &[u8]) -> Result<Vec<u8>, TensorFileError> {
         let parts: Vec<&[u8]> = self.split(data).map(|(_, part)| part).collect();
         self.write(&parts)
     }
@@ -273,19 +292,23 @@ impl View for Part<'_> {
 
 /// A parsed file: its layout and the data of each tensor as slices of the file. Nothing is copied.
 #[derive(Debug, Clone)]
-pub struct Frame<'a> {
+pub struct TensorFile<'a> {
     layout: Layout,
     data: Vec<&'a [u8]>,
     pub(crate) metadata: Option<String>,
 }
 
-impl<'a> Frame<'a> {
+impl<'a> TensorFile<'a> {
     /// Parses a file. The header's length is checked before it is decoded, and shapes are checked
     /// against the file's size before anything is allocated.
-    pub fn parse(bytes: &'a [u8]) -> Result<Self, FrameError> {
-        let PlacedFrame { layout, starts, metadata } = PlacedFrame::read(&bytes)?;
-        let data =
-            layout.tensors.iter().zip(starts).map(|(spec, start)| slice_of(bytes, start, spec.bytes())).collect();
+    pub fn parse(bytes: &'a [u8]) -> Result<Self, TensorFileError> {
+        let PlacedTensorFile { layout, starts, metadata } = PlacedTensorFile::read(&bytes)?;
+        let data = layout
+            .tensors
+            .iter()
+            .zip(starts)
+            .map(|(spec, start)| slice_of(bytes, start, spec.bytes()))
+            .collect();
         Ok(Self { layout, data, metadata })
     }
 
@@ -300,31 +323,34 @@ impl<'a> Frame<'a> {
     }
 
     /// Returns the canonical file with these tensors, without metadata.
-    pub fn to_bytes(&self) -> Result<Vec<u8>, FrameError> {
+    pub fn to_bytes(&self) -> Result<Vec<u8>, TensorFileError> {
         self.layout.write(&self.data)
     }
 }
 
-/// A frame whose data is not in memory: the layout and the position of each tensor's data in the
-/// file.
+/// A tensor file whose data is not in memory: the layout and the position of each tensor's data in
+/// the file.
 #[derive(Debug, Clone)]
-pub(crate) struct PlacedFrame {
+pub(crate) struct PlacedTensorFile {
     pub layout: Layout,
     /// Offset of each tensor's data from the beginning of the file, in the layout's order.
     pub starts: Vec<u64>,
     pub metadata: Option<String>,
 }
 
-impl PlacedFrame {
-    /// Reads only the header, with the same checks as [`Frame::parse`].
-    pub(crate) fn read(source: &dyn Source) -> Result<Self, FrameError> {
-        let Header { tensors: file, metadata } = parse_header(&read_header(source)?, source.total_bytes())?;
+impl PlacedTensorFile {
+    /// Reads only the header, with the same checks as [`TensorFile::parse`].
+    pub(crate) fn read(source: &dyn Source) -> Result<Self, TensorFileError> {
+        let Header { tensors: file, metadata } =
+            parse_header(&read_header(source)?, source.total_bytes())?;
         let mut tensors = Vec::with_capacity(file.len());
         for FileTensor { name, dtype, shape, start } in file {
             let dtype = match dtype {
                 safetensors::Dtype::F64 => Dtype::F64,
                 safetensors::Dtype::F32 => Dtype::F32,
-                other => return Err(FrameError::Dtype { tensor: name, dtype: other.to_string() }),
+                other => {
+                    return Err(TensorFileError::Dtype { tensor: name, dtype: other.to_string() });
+                }
             };
             tensors.push((TensorSpec { name, dtype, shape }, start));
         }
@@ -343,39 +369,50 @@ pub(crate) fn slice_of(file: &[u8], start: u64, bytes: usize) -> &[u8] {
 
 /// Returns the tensors that have elements in the range: each tensor's index and the range of its
 /// elements.
-pub(crate) fn slices_of(range: Range<usize>, model: &Layout) -> impl Iterator<Item = (usize, Range<usize>)> + '_ {
+pub(crate) fn slices_of(
+    range: Range<usize>,
+    model: &Layout,
+) -> impl Iterator<Item = (usize, Range<usize>)> + '_ {
     let mut first = 0;
     model.tensors().iter().enumerate().filter_map(move |(tensor, spec)| {
-        let (start, end) = (first, first + spec.elements());
+        let start = first;
+        let end = first + spec.elements();
         first = end;
-        let (from, to) = (range.start.max(start), range.end.min(end));
+        let from = range.start.max(start);
+        let to = range.end.min(end);
         (from < to).then(|| (tensor, from - start..to - start))
     })
 }
 
 /// Returns the elements of F32 data.
 pub fn f32s(data: &[u8]) -> impl ExactSizeIterator<Item = f32> + '_ {
-    data.chunks_exact(4).map(|bytes| f32::from_le_bytes(bytes.try_into().expect("the chunks have four bytes")))
+    data.chunks_exact(4)
+        .map(|bytes| f32::from_le_bytes(bytes.try_into().expect("the chunks have four bytes")))
 }
 
 /// Returns the elements of F64 data.
 pub fn f64s(data: &[u8]) -> impl ExactSizeIterator<Item = f64> + '_ {
-    data.chunks_exact(8).map(|bytes| f64::from_le_bytes(bytes.try_into().expect("the chunks have eight bytes")))
+    data.chunks_exact(8)
+        .map(|bytes| f64::from_le_bytes(bytes.try_into().expect("the chunks have eight bytes")))
 }
 
 /// Checks the limits of names and shapes. Names in optimizer states are longer because of their
 /// prefix.
-pub(crate) fn check_spec(name: &str, shape: &[usize]) -> Result<(), FrameError> {
+pub(crate) fn check_spec(name: &str, shape: &[usize]) -> Result<(), TensorFileError> {
     if name.is_empty() || name.len() > TENSOR_NAME_BYTES_MAX + PREFIX_BYTES_MAX {
-        return Err(FrameError::Name(name.len()));
+        return Err(TensorFileError::Name(name.len()));
     }
     if shape.len() > DIMENSIONS_MAX {
-        return Err(FrameError::Dimensions { tensor: name.to_owned(), dimensions: shape.len() });
+        return Err(TensorFileError::Dimensions {
+            tensor: name.to_owned(),
+            dimensions: shape.len(),
+        });
     }
     Ok(())
 }
 
 fn checked_bytes(spec: &TensorSpec) -> u64 {
-    let elements = spec.shape.iter().try_fold(1_u64, |product, side| product.checked_mul(*side as u64));
+    let elements =
+        spec.shape.iter().try_fold(1_u64, |product, side| product.checked_mul(*side as u64));
     elements.and_then(|count| count.checked_mul(spec.dtype.bytes() as u64)).unwrap_or(u64::MAX)
 }

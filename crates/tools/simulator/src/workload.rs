@@ -2,17 +2,21 @@
 //! without faults can finish them.
 
 use raftgrid_proto::v1::{
-    ArraySpec, CatchUp, Command_oneof_kind as Kind, Condition, DagEdge, DagTask, Dependency, GangSpec, JobSpec,
-    Overlap, PutSchedule, Schedule, ScheduledTask, SubmitJob, SubmitTask, TaskSpec,
+    ArraySpec, CatchUp, Command_oneof_kind as Kind, Condition, DagEdge, DagTask, Dependency,
+    GangSpec, JobSpec, Overlap, PutSchedule, Schedule, ScheduledTask, SubmitJob, SubmitTask,
+    TaskSpec,
 };
 
 use crate::linearizability::Tag;
-use crate::orders::QUEUE;
+use crate::operator_commands::QUEUE;
 use crate::rng::Rng;
 
-const CONDITIONS: [Condition; 3] = [Condition::WHEN_COMPLETED, Condition::WHEN_FAILED, Condition::WHEN_ENDED];
-const OVERLAPS: [Overlap; 3] = [Overlap::OVERLAP_FORBID, Overlap::OVERLAP_ALLOW, Overlap::OVERLAP_REPLACE];
-const CATCH_UPS: [CatchUp; 3] = [CatchUp::CATCH_UP_NONE, CatchUp::CATCH_UP_LAST, CatchUp::CATCH_UP_ALL];
+const CONDITIONS: [Condition; 3] =
+    [Condition::WHEN_COMPLETED, Condition::WHEN_FAILED, Condition::WHEN_ENDED];
+const OVERLAPS: [Overlap; 3] =
+    [Overlap::OVERLAP_FORBID, Overlap::OVERLAP_ALLOW, Overlap::OVERLAP_REPLACE];
+const CATCH_UPS: [CatchUp; 3] =
+    [CatchUp::CATCH_UP_NONE, CatchUp::CATCH_UP_LAST, CatchUp::CATCH_UP_ALL];
 
 fn condition(rng: &mut Rng) -> Condition {
     *rng.pick(&CONDITIONS).unwrap_or(&Condition::WHEN_ENDED)
@@ -37,7 +41,11 @@ pub fn task_after(client: usize, made: u64, other: &str, rng: &mut Rng) -> Kind 
         task_data: b"{}".to_vec(),
         ..SubmitTask::default()
     };
-    let dependency = Dependency { task_id: other.to_owned(), condition: condition(rng), ..Dependency::default() };
+    let dependency = Dependency {
+        task_id: other.to_owned(),
+        condition: condition(rng),
+        ..Dependency::default()
+    };
     submit.mut_spec().depends_on.push(dependency);
     Kind::submit_task(submit)
 }
@@ -52,7 +60,11 @@ pub fn job(client: usize, made: u64, elements_max: u32, rng: &mut Rng) -> Kind {
     match rng.below(3) {
         0 => {
             let count = u32::try_from(rng.between(1, u64::from(elements_max))).unwrap_or(1);
-            spec.set_array(ArraySpec { count, max_parallel: 3 + count / 4, ..ArraySpec::default() });
+            spec.set_array(ArraySpec {
+                count,
+                max_parallel: 3 + count / 4,
+                ..ArraySpec::default()
+            });
         }
         1 => {
             spec.set_gang(GangSpec { min_members: 2, max_members: 3, ..GangSpec::default() });
@@ -68,10 +80,14 @@ pub fn job(client: usize, made: u64, elements_max: u32, rng: &mut Rng) -> Kind {
 fn graph(spec: &mut JobSpec, rng: &mut Rng) {
     spec.field_type = "dag".to_owned();
     for (name, others) in [("a", &[][..]), ("b", &["a"]), ("c", &["a"]), ("d", &["b", "c"])] {
-        let edge =
-            |other: &&str| DagEdge { name: (*other).to_owned(), condition: condition(rng), ..DagEdge::default() };
+        let edge = |other: &&str| DagEdge {
+            name: (*other).to_owned(),
+            condition: condition(rng),
+            ..DagEdge::default()
+        };
         let depends_on = others.iter().map(edge).collect();
-        let (name, field_type) = (name.to_owned(), "command".to_owned());
+        let name = name.to_owned();
+        let field_type = "command".to_owned();
         spec.dag.push(DagTask { name, field_type, depends_on, ..DagTask::default() });
     }
 }

@@ -5,14 +5,17 @@ use std::collections::BTreeMap;
 use protobuf::Message;
 use raftgrid_base::hex;
 use raftgrid_proto::limits::{
-    CPU_MILLI_MAX, GPUS_MAX, ID_BYTES_MAX, PRIORITY_MAX, REASON_BYTES_MAX, REQUIREMENTS_BYTES_MAX, SLOTS_MAX,
+    CPU_MILLI_MAX, GPUS_MAX, ID_BYTES_MAX, PRIORITY_MAX, REASON_BYTES_MAX, REQUIREMENTS_BYTES_MAX,
+    SLOTS_MAX,
 };
 use raftgrid_proto::outputs;
 use raftgrid_proto::v1::{Limits, Resources, TaskSpec};
 use sha2::{Digest as _, Sha256};
 
 use crate::error::Fault;
-use crate::limits::{LABELS_MAX, LIMIT_MAX, MEMORY_BYTES_MAX, NOTE_BYTES_MAX, SPEC_BYTES_MAX, TASK_SECRETS_MAX};
+use crate::limits::{
+    LABELS_MAX, LIMIT_MAX, MEMORY_BYTES_MAX, NOTE_BYTES_MAX, SPEC_BYTES_MAX, TASK_SECRETS_MAX,
+};
 use crate::reply::invalid;
 
 fn plain(byte: u8) -> bool {
@@ -21,7 +24,12 @@ fn plain(byte: u8) -> bool {
 
 /// Checks a name. It begins with a letter or digit, and has only letters, digits, `.`, `_`, `-` and
 /// the characters in `extra`.
-pub(crate) fn check_name(field: &str, name: &str, bytes_max: usize, extra: &[u8]) -> Result<(), Fault> {
+pub(crate) fn check_name(
+    field: &str,
+    name: &str,
+    bytes_max: usize,
+    extra: &[u8],
+) -> Result<(), Fault> {
     if name.is_empty() {
         return Err(invalid(field, "must not be empty"));
     }
@@ -30,7 +38,10 @@ pub(crate) fn check_name(field: &str, name: &str, bytes_max: usize, extra: &[u8]
     }
     let known = name.bytes().all(|byte| plain(byte) || extra.contains(&byte));
     if !known || !name.as_bytes()[0].is_ascii_alphanumeric() {
-        return Err(invalid(field, "letters, digits, '.', '_' and '-' only, beginning with a letter or a digit"));
+        return Err(invalid(
+            field,
+            "letters, digits, '.', '_' and '-' only, beginning with a letter or a digit",
+        ));
     }
     Ok(())
 }
@@ -51,8 +62,14 @@ pub(crate) fn check_id(field: &str, id: &str) -> Result<(), Fault> {
 pub(crate) fn check_variable(field: &str, name: &str) -> Result<(), Fault> {
     check_bytes(field, name.len(), ID_BYTES_MAX)?;
     let is_known = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-    if !is_known || !name.starts_with(|first: char| first.is_ascii_alphabetic()) || name.starts_with("RAFTGRID_") {
-        return Err(invalid(field, "must be a name such as HF_TOKEN, and must not begin with RAFTGRID_"));
+    if !is_known
+        || !name.starts_with(|first: char| first.is_ascii_alphabetic())
+        || name.starts_with("RAFTGRID_")
+    {
+        return Err(invalid(
+            field,
+            "must be a name such as HF_TOKEN, and must not begin with RAFTGRID_",
+        ));
     }
     Ok(())
 }
@@ -108,7 +125,10 @@ pub(crate) fn check_spec(field: &str, spec: &TaskSpec) -> Result<(), Fault> {
     check_bytes(field, spec.compute_size() as usize, SPEC_BYTES_MAX)?;
     check_resources(&format!("{field}.resources"), spec.get_resources())?;
     if !(0..=PRIORITY_MAX).contains(&spec.priority) {
-        return Err(invalid(&format!("{field}.priority"), format!("0..{PRIORITY_MAX}, is {}", spec.priority)));
+        return Err(invalid(
+            &format!("{field}.priority"),
+            format!("0..{PRIORITY_MAX}, is {}", spec.priority),
+        ));
     }
     let lists = [
         ("constraints", spec.constraints.len()),
@@ -117,7 +137,10 @@ pub(crate) fn check_spec(field: &str, spec: &TaskSpec) -> Result<(), Fault> {
     ];
     for (name, len) in lists {
         if len > LABELS_MAX {
-            return Err(invalid(&format!("{field}.{name}"), format!("at most {LABELS_MAX}, is {len}")));
+            return Err(invalid(
+                &format!("{field}.{name}"),
+                format!("at most {LABELS_MAX}, is {len}"),
+            ));
         }
     }
     if spec.constraints.iter().any(|constraint| constraint.key.is_empty()) {
@@ -125,9 +148,16 @@ pub(crate) fn check_spec(field: &str, spec: &TaskSpec) -> Result<(), Fault> {
     }
     check_limits(&format!("{field}.limits"), spec.get_limits())?;
     check_bytes(&format!("{field}.requirements"), spec.requirements.len(), REQUIREMENTS_BYTES_MAX)?;
-    check_bytes(&format!("{field}.requirements_file"), spec.requirements_file.len(), NOTE_BYTES_MAX)?;
+    check_bytes(
+        &format!("{field}.requirements_file"),
+        spec.requirements_file.len(),
+        NOTE_BYTES_MAX,
+    )?;
     if !spec.requirements.is_empty() && !spec.requirements_file.is_empty() {
-        return Err(invalid(&format!("{field}.requirements"), "either their text or a file in the bundle, not both"));
+        return Err(invalid(
+            &format!("{field}.requirements"),
+            "either their text or a file in the bundle, not both",
+        ));
     }
     if !matches!(spec.on_disconnect.as_str(), "" | "stop" | "continue") {
         return Err(invalid(&format!("{field}.on_disconnect"), "\"stop\" or \"continue\""));
@@ -147,7 +177,10 @@ fn check_image(field: &str, spec: &TaskSpec) -> Result<(), Fault> {
     }
     let field = format!("{field}.image");
     if check_name(&field, &spec.image, NOTE_BYTES_MAX, b"/:@").is_err() || !is_image(&spec.image) {
-        return Err(invalid(&field, "must name an image in a registry, such as docker.io/library/python:3.12"));
+        return Err(invalid(
+            &field,
+            "must name an image in a registry, such as docker.io/library/python:3.12",
+        ));
     }
     if !spec.requirements.is_empty() || !spec.requirements_file.is_empty() {
         return Err(invalid(&field, "excludes requirements; install the packages in the image"));
@@ -157,8 +190,11 @@ fn check_image(field: &str, spec: &TaskSpec) -> Result<(), Fault> {
 
 /// Whether the text has the form `[HOST/]path[:TAG][@sha256:DIGEST]`.
 fn is_image(text: &str) -> bool {
-    let (name, digest) = text.split_once('@').map_or((text, None), |(name, digest)| (name, Some(digest)));
-    let is_digest = |hex: &str| hex.len() == 64 && hex.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'));
+    let (name, digest) =
+        text.split_once('@').map_or((text, None), |(name, digest)| (name, Some(digest)));
+    let is_digest = |hex: &str| {
+        hex.len() == 64 && hex.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'))
+    };
     let is_host = |(host, _): &(&str, &str)| host.contains(['.', ':']) && !host.ends_with(':');
     let rest = name.split_once('/').filter(is_host).map_or(name, |(_, rest)| rest);
     let (path, tag) = rest.split_once(':').unwrap_or((rest, "latest"));
@@ -171,9 +207,15 @@ fn is_image(text: &str) -> bool {
 fn check_outputs(field: &str, spec: &TaskSpec) -> Result<(), Fault> {
     let mut paths = BTreeMap::new();
     for path in spec.outputs.iter().chain(&spec.optional_outputs) {
-        let why = match paths.insert(outputs::name_of(path).trim_end_matches(outputs::FOLDER_SUFFIX), path) {
-            _ if outputs::name_of(path).is_empty() => format!("`{path}` must end with the name of a file or folder"),
-            Some(other) if other != path => format!("`{other}` and `{path}` may get the same name; rename one"),
+        let why = match paths
+            .insert(outputs::name_of(path).trim_end_matches(outputs::FOLDER_SUFFIX), path)
+        {
+            _ if outputs::name_of(path).is_empty() => {
+                format!("`{path}` must end with the name of a file or folder")
+            }
+            Some(other) if other != path => {
+                format!("`{other}` and `{path}` may get the same name; rename one")
+            }
             Some(_) | None => continue,
         };
         return Err(invalid(&format!("{field}.outputs"), why));
@@ -226,10 +268,22 @@ mod tests {
     #[test]
     fn only_names_that_an_engine_can_pull_are_images() {
         let digest = format!("sha256:{}", "0f".repeat(32));
-        for text in ["a", "a/b:V1", "Host:5000/a", &format!("a.io/b/c:1@{digest}"), &format!("a@{digest}")] {
+        for text in
+            ["a", "a/b:V1", "Host:5000/a", &format!("a.io/b/c:1@{digest}"), &format!("a@{digest}")]
+        {
             assert!(is_image(text), "{text}");
         }
-        for text in ["UPPER/a", "a.io/B", "a@sha256:abc", "docker://a", "a:", "a:1:2", "a//b", "/a", "a.io/"] {
+        for text in [
+            "UPPER/a",
+            "a.io/B",
+            "a@sha256:abc",
+            "docker://a",
+            "a:",
+            "a:1:2",
+            "a//b",
+            "/a",
+            "a.io/",
+        ] {
             assert!(!is_image(text), "{text}");
         }
     }

@@ -51,7 +51,12 @@ pub fn run_many(many: Many, on_failure: &(dyn Fn(&Report) + Sync)) -> Summary {
                     if seed >= first + count || enough {
                         break;
                     }
-                    let report = run(Options { seed, nodes: nodes.unwrap_or(nodes_of(seed)), tasks, sink: None });
+                    let report = run(Options {
+                        seed,
+                        nodes: nodes.unwrap_or(nodes_of(seed)),
+                        tasks,
+                        sink: None,
+                    });
                     if !report.violations.is_empty() {
                         on_failure(&report);
                     }

@@ -4,7 +4,7 @@ use futures::{FutureExt, TryStreamExt};
 use grpcio::RequestStream;
 use raftgrid_rpc::request::read_single;
 
-use crate::access::{Share, stranger_share};
+use crate::access::{Share, unauthenticated_share};
 use crate::context::{Context, Core};
 use crate::failure::Answer;
 
@@ -35,8 +35,12 @@ impl<T> Single<T> {
     }
 
     /// Like `read`, for a method that needs no identity. The call counts for its IP address.
-    pub(crate) async fn read_from_stranger(&mut self, core: &Core, context: &Context) -> Answer<T> {
-        self._share = Some(stranger_share(core, context)?);
+    pub(crate) async fn read_from_unauthenticated(
+        &mut self,
+        core: &Core,
+        context: &Context,
+    ) -> Answer<T> {
+        self._share = Some(unauthenticated_share(core, context)?);
         self.read().await
     }
 }

@@ -1,7 +1,9 @@
 //! Tests that a round doesn't wait for a trainer that hangs while its worker sends heartbeats.
 
 use raftgrid_controllers::{Action, Input};
-use raftgrid_proto::v1::{AssignmentRow, CommitModel, JobRow, MetaRow, RoundPhase, RoundRow, ShardAssignment};
+use raftgrid_proto::v1::{
+    AssignmentRow, CommitModel, JobRow, MetaRow, RoundPhase, RoundRow, ShardAssignment,
+};
 use raftgrid_state_machine::{Table, keys};
 
 use crate::steps::world::*;
@@ -17,13 +19,27 @@ fn job() -> JobRow {
 }
 
 fn assignment(shard: u64, trainer: u64, verify: bool, answered: bool) -> AssignmentRow {
-    let (task_id, epoch) = (trainer_id(trainer), 1_001 + trainer);
-    leased(&ShardAssignment { shard: shard as u32, task_id, epoch, verify, ..ShardAssignment::default() }, answered)
+    let task_id = trainer_id(trainer);
+    let epoch = 1_001 + trainer;
+    leased(
+        &ShardAssignment {
+            shard: shard as u32,
+            task_id,
+            epoch,
+            verify,
+            ..ShardAssignment::default()
+        },
+        answered,
+    )
 }
 
 /// Writes the round, which opened at the world's start. All shards from `missing` on have answered.
 fn write_round(world: &mut World, phase: RoundPhase, missing: u64, more: Vec<AssignmentRow>) {
-    let row = RoundRow { opened_at_ms: CLUSTER_MS, accepted: (TRAINERS - missing) as u32, ..round_row(ROUND, phase) };
+    let row = RoundRow {
+        opened_at_ms: CLUSTER_MS,
+        accepted: (TRAINERS - missing) as u32,
+        ..round_row(ROUND, phase)
+    };
     let first = (0..TRAINERS).map(|n| assignment(n, n, false, n >= missing));
     world.assigned_round(1, &row, first.chain(more).collect());
     for n in missing..TRAINERS {
@@ -35,18 +51,25 @@ fn write_round(world: &mut World, phase: RoundPhase, missing: u64, more: Vec<Ass
 /// shard.
 fn write_shards(world: &mut World, round: u64, shards: &[(u64, bool)]) {
     let accepted = shards.iter().filter(|(_, answered)| *answered).count() as u32;
-    let row = RoundRow { opened_at_ms: CLUSTER_MS, accepted, ..round_row(round, RoundPhase::ROUND_OPEN) };
-    let rows = (0_u64..).zip(shards).map(|(shard, &(trainer, answered))| assignment(shard, trainer, false, answered));
+    let row =
+        RoundRow { opened_at_ms: CLUSTER_MS, accepted, ..round_row(round, RoundPhase::ROUND_OPEN) };
+    let rows = (0_u64..)
+        .zip(shards)
+        .map(|(shard, &(trainer, answered))| assignment(shard, trainer, false, answered));
     world.assigned_round(1, &row, rows.collect());
     for (shard, &(trainer, answered)) in (0_u32..).zip(shards) {
         if answered {
-            world.contribution(1, &contribution_row(round, shard, trainer, &format!("node-{trainer}")));
+            world.contribution(
+                1,
+                &contribution_row(round, shard, trainer, &format!("node-{trainer}")),
+            );
         }
     }
 }
 
 /// Only trainer 0 hasn't answered.
-const ONE_MISSING: [(u64, bool); 6] = [(0, false), (1, true), (2, true), (3, true), (4, true), (5, true)];
+const ONE_MISSING: [(u64, bool); 6] =
+    [(0, false), (1, true), (2, true), (3, true), (4, true), (5, true)];
 
 /// Returns the world of a leader that has seen the start of round `ROUND + 1`, with these shards.
 /// The round before ended with the assignments `left`.
@@ -65,7 +88,11 @@ fn in_next_round(left: Vec<AssignmentRow>, shards: &[(u64, bool)]) -> World {
 fn elect(world: &World, after_ms: u64) -> World {
     let mut next = World::new();
     next.rows = world.rows.clone();
-    next.put(Table::Meta, vec![0], &MetaRow { cluster_time_ms: CLUSTER_MS + after_ms, ..MetaRow::default() });
+    next.put(
+        Table::Meta,
+        vec![0],
+        &MetaRow { cluster_time_ms: CLUSTER_MS + after_ms, ..MetaRow::default() },
+    );
     next.load();
     next
 }
@@ -80,7 +107,10 @@ fn waiting_for(job: &JobRow, phase: RoundPhase, missing: u64) -> World {
     world.job(job);
     for (round, ms) in (0..ROUND).zip([2_000, 100, 1_900, 30_000, 9_000]) {
         let row = round_row(round, RoundPhase::ROUND_COMMITTED);
-        world.round(1, &RoundRow { opened_at_ms: CLUSTER_MS - ms, committed_at_ms: CLUSTER_MS, ..row });
+        world.round(
+            1,
+            &RoundRow { opened_at_ms: CLUSTER_MS - ms, committed_at_ms: CLUSTER_MS, ..row },
+        );
     }
     write_round(&mut world, phase, missing, Vec::new());
     world.load();
@@ -95,7 +125,8 @@ fn run_until_assigned(world: &mut World, until_ms: u64) -> Vec<Action> {
         world.now += 250;
         let mut inputs = Vec::new();
         for n in 0..TRAINERS {
-            let heartbeat = heartbeat_with_leases(&format!("node-{n}"), &[(&trainer_id(n), 1_001 + n)]);
+            let heartbeat =
+                heartbeat_with_leases(&format!("node-{n}"), &[(&trainer_id(n), 1_001 + n)]);
             let (ticket, heartbeat) = world.heartbeat_input(heartbeat);
             inputs.extend(heartbeat);
             inputs.push(Input::QuorumConfirmed { ticket });
@@ -109,7 +140,10 @@ fn run_until_assigned(world: &mut World, until_ms: u64) -> Vec<Action> {
 
 /// Returns (shard, trainer, whether it is a second computation) for each proposed assignment.
 fn assigned(actions: &[Action]) -> Vec<(u32, u64, bool)> {
-    shard_assignments(actions).iter().map(|(_, it)| (it.shard, it.epoch - 1_001, it.verify)).collect()
+    shard_assignments(actions)
+        .iter()
+        .map(|(_, it)| (it.shard, it.epoch - 1_001, it.verify))
+        .collect()
 }
 
 /// Returns when the leader next assigns shards, in milliseconds since its start, and which ones.
@@ -120,13 +154,15 @@ fn next_assigned(world: &mut World) -> (u64, Vec<(u32, u64, bool)>) {
 
 /// Lets the sealed round be aggregated. Returns the trainers of the next round, by shard.
 fn next_trainers(world: &mut World) -> Vec<u64> {
-    let commit = CommitModel { job_id: "digits".into(), version: ROUND + 1, ..CommitModel::default() };
-    let aggregated = Input::Aggregated { job_id: "digits".into(), round: ROUND, result: Ok(Box::new(commit)) };
+    let commit =
+        CommitModel { job_id: "digits".into(), version: ROUND + 1, ..CommitModel::default() };
+    let aggregated =
+        Input::Aggregated { job_id: "digits".into(), round: ROUND, result: Ok(Box::new(commit)) };
     assigned(&world.step(vec![aggregated])).into_iter().map(|(_, trainer, _)| trainer).collect()
 }
 
 #[test]
-fn an_overdue_shard_gets_a_second_trainer_and_a_third_but_no_fourth() {
+fn a_straggler_gets_a_second_trainer_and_a_third_but_no_fourth() {
     let mut world = waiting_for(&job(), RoundPhase::ROUND_OPEN, 1);
     let mut more = Vec::new();
     for (trainer, at_ms) in [(1, 2_500), (2, 6_000)] {
@@ -165,14 +201,20 @@ fn the_last_quarter_of_the_gradients_does_not_restart_the_wait() {
 }
 
 #[test]
-fn a_first_step_is_overdue_after_twice_the_time_of_the_others() {
+fn a_first_step_straggles_after_twice_the_time_of_the_others() {
     // The first and the last case show the limits: 1.25 and 2 usual rounds.
-    for (others_ms, overdue_ms) in [(500, 2_500), (1_500, 3_000), (1_750, 3_500), (2_750, 4_000)] {
-        let mut world = in_next_round(Vec::new(), &ONE_MISSING.map(|(trainer, _)| (trainer, false)));
+    for (others_ms, straggles_ms) in [(500, 2_500), (1_500, 3_000), (1_750, 3_500), (2_750, 4_000)]
+    {
+        let mut world =
+            in_next_round(Vec::new(), &ONE_MISSING.map(|(trainer, _)| (trainer, false)));
         assert_eq!(assigned(&run_until_assigned(&mut world, others_ms)), vec![]);
         write_shards(&mut world, ROUND + 1, &ONE_MISSING);
         world.step(vec![]);
-        assert_eq!(next_assigned(&mut world), (overdue_ms, vec![(0, 1, true)]), "the others took {others_ms} ms");
+        assert_eq!(
+            next_assigned(&mut world),
+            (straggles_ms, vec![(0, 1, true)]),
+            "the others took {others_ms} ms"
+        );
     }
 }
 
@@ -211,7 +253,11 @@ fn a_trainer_that_still_verifies_the_round_before_gets_two_usual_rounds() {
 #[test]
 fn a_trainer_keeps_its_two_usual_rounds_after_it_has_verified_the_round_before() {
     let mut world = in_next_round(vec![assignment(3, 0, true, false)], &ONE_MISSING);
-    world.assigned_round(1, &round_row(ROUND, RoundPhase::ROUND_COMMITTED), vec![assignment(3, 0, true, true)]);
+    world.assigned_round(
+        1,
+        &round_row(ROUND, RoundPhase::ROUND_COMMITTED),
+        vec![assignment(3, 0, true, true)],
+    );
     assert_eq!(next_assigned(&mut world), (4_000, vec![(0, 1, true)]));
 }
 
@@ -224,7 +270,9 @@ fn a_trainer_is_not_behind_if_its_gradient_came_in_the_entry_with_the_model() {
     world.job(&job);
     world.put(Table::Round, keys::pair(1, ROUND), &round_row(ROUND, RoundPhase::ROUND_COMMITTED));
     world.round(1, &round_row(ROUND + 1, RoundPhase::ROUND_OPEN));
-    (0..TRAINERS).for_each(|n| world.contribution(1, &contribution_row(ROUND, n as u32, n, &format!("node-{n}"))));
+    (0..TRAINERS).for_each(|n| {
+        world.contribution(1, &contribution_row(ROUND, n as u32, n, &format!("node-{n}")))
+    });
     write_shards(&mut world, ROUND + 1, &ONE_MISSING);
     world.step(vec![]);
     assert_eq!(next_assigned(&mut world), (2_500, vec![(0, 1, true)]));
@@ -233,25 +281,40 @@ fn a_trainer_is_not_behind_if_its_gradient_came_in_the_entry_with_the_model() {
 #[test]
 fn the_next_round_is_planned_as_if_the_last_gradients_were_accepted() {
     let mut world = waiting_for(&job(), RoundPhase::ROUND_OPEN, 2);
-    // The round is overdue, so a trainer without an answer would have to skip the next one.
+    // The round is late, so a trainer without an answer would have to skip the next one.
     while world.now < START + 4_000 {
         run_until_assigned(&mut world, 4_000);
     }
     let mut plan = |round: u64| {
         let contributions = (0..2).map(|n| contribution_row(round, n as u32, n, "")).collect();
-        let actions = world.step(vec![Input::PlanNext { ticket: 7, job_id: "digits".into(), round, contributions }]);
-        let Action::Planned { ticket: 7, assignments } = &actions[0] else { panic!("no answer in {actions:?}") };
+        let actions = world.step(vec![Input::PlanNext {
+            ticket: 7,
+            job_id: "digits".into(),
+            round,
+            contributions,
+        }]);
+        let Action::Planned { ticket: 7, assignments } = &actions[0] else {
+            panic!("no answer in {actions:?}")
+        };
         let next = assignments.as_ref()?;
         Some((next.round, next.assignments.iter().map(|it| it.epoch - 1_001).collect::<Vec<_>>()))
     };
-    assert_eq!(plan(ROUND), Some((ROUND + 1, (0..TRAINERS).collect())), "each trainer keeps its shard");
+    assert_eq!(
+        plan(ROUND),
+        Some((ROUND + 1, (0..TRAINERS).collect())),
+        "each trainer keeps its shard"
+    );
     assert_eq!(plan(ROUND - 1), None);
 }
 
 #[test]
-fn a_new_leader_does_not_wait_again_for_an_overdue_shard() {
+fn a_new_leader_does_not_wait_again_for_a_straggler() {
     let world = waiting_for(&job(), RoundPhase::ROUND_OPEN, 1);
-    assert_eq!(next_assigned(&mut elect(&world, 5_000)), (250, vec![(0, 1, true)]), "in its first step");
+    assert_eq!(
+        next_assigned(&mut elect(&world, 5_000)),
+        (250, vec![(0, 1, true)]),
+        "in its first step"
+    );
 }
 
 #[test]
@@ -265,20 +328,25 @@ fn a_trainer_that_skips_the_round_does_not_replace_another_one() {
 fn a_trainer_that_skips_the_round_replaces_another_one_after_it_has_answered() {
     let shards = [(1, false), (2, true), (2, true), (3, true), (4, true), (5, true)];
     let mut world = in_next_round(vec![assignment(0, 0, true, false)], &shards);
-    world.assigned_round(1, &round_row(ROUND, RoundPhase::ROUND_COMMITTED), vec![assignment(0, 0, true, true)]);
+    world.assigned_round(
+        1,
+        &round_row(ROUND, RoundPhase::ROUND_COMMITTED),
+        vec![assignment(0, 0, true, true)],
+    );
     assert_eq!(next_assigned(&mut world), (2_500, vec![(0, 0, true)]));
 }
 
 #[test]
 fn a_restarted_trainer_is_not_blamed_for_its_earlier_attempt() {
     let shards = [(1, false), (2, true), (2, true), (3, true), (4, true), (5, true)];
-    let earlier = ShardAssignment { task_id: trainer_id(0), epoch: 900, ..ShardAssignment::default() };
+    let earlier =
+        ShardAssignment { task_id: trainer_id(0), epoch: 900, ..ShardAssignment::default() };
     let mut world = in_next_round(vec![leased(&earlier, false)], &shards);
     assert_eq!(next_assigned(&mut world), (2_500, vec![(0, 0, true)]));
 }
 
 #[test]
-fn only_idle_trainers_get_overdue_shards() {
+fn only_idle_trainers_get_stragglers() {
     let mut world = waiting_for(&job(), RoundPhase::ROUND_OPEN, 5);
     assert_eq!(assigned(&run_until_assigned(&mut world, 60_000)), vec![(0, 5, true)]);
 }
@@ -286,7 +354,11 @@ fn only_idle_trainers_get_overdue_shards() {
 #[test]
 fn a_shard_that_has_lost_its_first_trainer_gets_a_first_one_again() {
     let mut world = waiting_for(&job(), RoundPhase::ROUND_OPEN, 1);
-    let row = RoundRow { opened_at_ms: CLUSTER_MS, accepted: 5, ..round_row(ROUND, RoundPhase::ROUND_OPEN) };
+    let row = RoundRow {
+        opened_at_ms: CLUSTER_MS,
+        accepted: 5,
+        ..round_row(ROUND, RoundPhase::ROUND_OPEN)
+    };
     world.assigned_round(1, &row, vec![assignment(0, 0, true, false)]);
     assert_eq!(assigned(&run_until_assigned(&mut world, 60_000)), vec![(0, 1, false)]);
 }
@@ -297,7 +369,11 @@ fn a_trainer_that_delayed_a_round_skips_the_next() {
         let mut world = waiting_for(&job(), RoundPhase::ROUND_SEALED, 1);
         run_until_assigned(&mut world, closed_ms);
         let trainers = next_trainers(&mut world);
-        assert_eq!((trainers.len(), trainers.contains(&0)), (6, !skips), "after {closed_ms} ms: {trainers:?}");
+        assert_eq!(
+            (trainers.len(), trainers.contains(&0)),
+            (6, !skips),
+            "after {closed_ms} ms: {trainers:?}"
+        );
     }
 }
 
@@ -308,7 +384,11 @@ fn a_trainer_that_was_overtaken_in_its_late_first_step_skips_the_next_round() {
         world.contribution(1, &contribution_row(ROUND, 0, 1, "node-1"));
         run_until_assigned(&mut world, closed_ms);
         let trainers = next_trainers(&mut world);
-        assert_eq!((trainers.len(), trainers.contains(&0)), (6, !skips), "after {closed_ms} ms: {trainers:?}");
+        assert_eq!(
+            (trainers.len(), trainers.contains(&0)),
+            (6, !skips),
+            "after {closed_ms} ms: {trainers:?}"
+        );
     }
 }
 

@@ -47,11 +47,23 @@ impl Rows for Memo<'_> {
         Ok(value)
     }
 
-    fn scan(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
+    fn scan(
+        &self,
+        table: Table,
+        from: &[u8],
+        to: &[u8],
+        visit: Visit<'_>,
+    ) -> Result<(), RowsError> {
         self.base.scan(table, from, to, visit)
     }
 
-    fn scan_back(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
+    fn scan_back(
+        &self,
+        table: Table,
+        from: &[u8],
+        to: &[u8],
+        visit: Visit<'_>,
+    ) -> Result<(), RowsError> {
         self.base.scan_back(table, from, to, visit)
     }
 
@@ -75,10 +87,22 @@ mod tests {
             self.1.set(self.1.get() + 1);
             self.0.get(table, key)
         }
-        fn scan(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
+        fn scan(
+            &self,
+            table: Table,
+            from: &[u8],
+            to: &[u8],
+            visit: Visit<'_>,
+        ) -> Result<(), RowsError> {
             self.0.scan(table, from, to, visit)
         }
-        fn scan_back(&self, table: Table, from: &[u8], to: &[u8], visit: Visit<'_>) -> Result<(), RowsError> {
+        fn scan_back(
+            &self,
+            table: Table,
+            from: &[u8],
+            to: &[u8],
+            visit: Visit<'_>,
+        ) -> Result<(), RowsError> {
             self.0.scan_back(table, from, to, visit)
         }
     }
@@ -86,19 +110,31 @@ mod tests {
     #[test]
     fn a_row_is_read_once_whether_it_is_there_or_not() {
         let mut rows = MemRows::default();
-        rows.write(&[Change { table: Table::Task, key: b"a".to_vec(), value: Some(b"1".to_vec()) }]);
+        rows.write(&[Change {
+            table: Table::Task,
+            key: b"a".to_vec(),
+            value: Some(b"1".to_vec()),
+        }]);
         let counted = Counted(rows, Cell::new(0));
         let memo = Memo::new(&counted);
         for _ in 0..3 {
             assert_eq!(memo.get(Table::Task, b"a").expect("memory"), Some(b"1".to_vec()));
             assert_eq!(memo.get(Table::Task, b"b").expect("memory"), None);
-            assert_eq!(memo.get(Table::Node, b"a").expect("memory"), None, "another table is another row");
+            assert_eq!(
+                memo.get(Table::Node, b"a").expect("memory"),
+                None,
+                "another table is another row"
+            );
         }
         assert_eq!(counted.1.get(), 3);
         memo.note_absent(Table::Task, b"new");
         memo.note_absent(Table::Task, b"a");
         assert_eq!(memo.get(Table::Task, b"new").expect("memory"), None);
-        assert_eq!(memo.get(Table::Task, b"a").expect("memory"), Some(b"1".to_vec()), "a cached row stays");
+        assert_eq!(
+            memo.get(Table::Task, b"a").expect("memory"),
+            Some(b"1".to_vec()),
+            "a cached row stays"
+        );
         assert_eq!(counted.1.get(), 3);
     }
 

@@ -1,4 +1,5 @@
-//! Checks that acknowledged jobs, schedules, dependent tasks and artifacts exist at the end of a run.
+//! Checks that acknowledged jobs, schedules, dependent tasks and artifacts exist at the end of a
+//! run.
 
 use raftgrid_proto::v1::{Command, Command_oneof_kind as Kind};
 use raftgrid_state_machine::{Rows, RowsError, views};

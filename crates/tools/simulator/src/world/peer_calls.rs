@@ -1,5 +1,5 @@
-//! Calls of replicas: read indexes, forwarded proposals, fragments and slices. Each call gets exactly
-//! one answer, at the latest when it times out.
+//! Calls of replicas: read indexes, forwarded proposals, fragments and slices. Each call gets
+//! exactly one answer, at the latest when it times out.
 
 use raftgrid_aggregation::slices::SliceCall;
 use raftgrid_replica::ports::CallError;
@@ -32,7 +32,16 @@ impl World {
                 PeerRequest::Slice(_) => "slice asked",
             });
             for at in self.network.arrivals(self.now_us, node, to) {
-                self.enqueue(at, Event::PeerCall { to, from: node, generation, number, request: request.clone() });
+                self.enqueue(
+                    at,
+                    Event::PeerCall {
+                        to,
+                        from: node,
+                        generation,
+                        number,
+                        request: request.clone(),
+                    },
+                );
             }
             let late = u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX);
             self.enqueue_after(
@@ -42,42 +51,68 @@ impl World {
         }
         for (to, generation, number, answer) in peer_replies {
             for at in self.network.arrivals(self.now_us, node, to).into_iter().take(1) {
-                self.enqueue(at, Event::PeerReply { to, generation, number, answer: answer.clone() });
+                self.enqueue(
+                    at,
+                    Event::PeerReply { to, generation, number, answer: answer.clone() },
+                );
             }
         }
     }
 
     /// Delivers a call to the replica `to`. `caller` is the calling replica's id, its generation
     /// and the number of the call.
-    pub(super) fn deliver_peer_call(&mut self, to: u64, caller: (u64, u64, u64), request: PeerRequest) {
+    pub(super) fn deliver_peer_call(
+        &mut self,
+        to: u64,
+        caller: (u64, u64, u64),
+        request: PeerRequest,
+    ) {
         let (from, generation, number) = caller;
         self.note("question", [to, from, number, 0]);
         if let PeerRequest::Slice(call) = request {
-            let answer = self.slice_ports.answer(&call.0, call.1, true).map(|it| PeerResponse::Slice(Box::new(it)));
+            let answer = self
+                .slice_ports
+                .answer(&call.0, call.1, true)
+                .map(|it| PeerResponse::Slice(Box::new(it)));
             let answer = answer.map_err(|cause| CallError::Unavailable(cause.to_string()));
             for at in self.network.arrivals(self.now_us, to, from).into_iter().take(1) {
-                self.enqueue(at, Event::PeerReply { to: from, generation, number, answer: answer.clone() });
+                self.enqueue(
+                    at,
+                    Event::PeerReply { to: from, generation, number, answer: answer.clone() },
+                );
             }
             return;
         }
         if self.nodes.get(&to).is_none_or(|machine| machine.live.is_none()) {
             let answer = Err(CallError::Unavailable("connection refused".to_owned()));
-            return self.enqueue_after(REFUSED_US, Event::PeerReply { to: from, generation, number, answer });
+            return self.enqueue_after(
+                REFUSED_US,
+                Event::PeerReply { to: from, generation, number, answer },
+            );
         }
         self.run_on(to, |live| {
             let peer_replies = live.peer_replies.clone();
-            let reply =
-                move |answer: Result<PeerResponse, CallError>| peer_replies.push([(from, generation, number, answer)]);
+            let reply = move |answer: Result<PeerResponse, CallError>| {
+                peer_replies.push([(from, generation, number, answer)])
+            };
             match request {
-                PeerRequest::ReadIndex => {
-                    live.stepped.replica.read_index(Box::new(move |index| reply(index.map(PeerResponse::ReadIndex))))
-                }
+                PeerRequest::ReadIndex => live
+                    .stepped
+                    .replica
+                    .read_index(Box::new(move |index| reply(index.map(PeerResponse::ReadIndex)))),
                 PeerRequest::Propose(batch) => {
-                    let done = Box::new(move |replies: Result<_, _>| reply(replies.map(PeerResponse::Propose)));
+                    let done = Box::new(move |replies: Result<_, _>| {
+                        reply(replies.map(PeerResponse::Propose))
+                    });
                     live.stepped.replica.proposals().propose_forwarded(batch, done);
                 }
                 PeerRequest::PutFragment { artifact_id, fragment, digest, bytes } => {
-                    reply(store_fragment(&live.stepped.replica, (artifact_id, fragment), digest, &bytes));
+                    reply(store_fragment(
+                        &live.stepped.replica,
+                        (artifact_id, fragment),
+                        digest,
+                        &bytes,
+                    ));
                 }
                 PeerRequest::GetFragment { artifact_id, fragment } => {
                     reply(read_fragment(&live.stepped.replica, artifact_id, fragment));
@@ -88,8 +123,15 @@ impl World {
         });
     }
 
-    pub(super) fn deliver_peer_reply(&mut self, to: u64, number: u64, answer: Result<PeerResponse, CallError>) {
-        let Some(live) = self.nodes.get_mut(&to).and_then(|machine| machine.live.as_mut()) else { return };
+    pub(super) fn deliver_peer_reply(
+        &mut self,
+        to: u64,
+        number: u64,
+        answer: Result<PeerResponse, CallError>,
+    ) {
+        let Some(live) = self.nodes.get_mut(&to).and_then(|machine| machine.live.as_mut()) else {
+            return;
+        };
         // Ignore further answers, such as the timeout after a real answer.
         let Some(done) = live.pending_calls.remove(&number) else { return };
         self.note("told", [to, number, u64::from(answer.is_ok()), 0]);

@@ -27,12 +27,14 @@ pub(crate) fn check_runs(client: &Client, name: &str) -> Result<()> {
     if !is_over(job.get_phase()) {
         return Ok(());
     }
-    let hint = format!("gridctl job rerun {name}, or a new name such as {}", next_name(client, name)?);
+    let hint =
+        format!("gridctl job rerun {name}, or a new name such as {}", next_name(client, name)?);
     Err(Failure::new(how_it_ended(&job), hint))
 }
 
 fn how_it_ended(job: &Job) -> String {
-    let (name, how) = (job.get_job_id(), phase_in_words(job.get_phase()));
+    let name = job.get_job_id();
+    let how = phase_in_words(job.get_phase());
     let when = ago(job.get_finished_at_ms() / 1_000);
     let after = match job.get_rounds_committed() {
         0 => String::new(),
@@ -43,8 +45,14 @@ fn how_it_ended(job: &Job) -> String {
 }
 
 /// Returns the error for a spec that differs from that of the job with its name.
-pub(super) fn other_spec(client: &Client, old: &Job, new: &JobSpec, bundle: Option<&Bundle>) -> Result<Failure> {
-    let (name, spec) = (old.get_job_id(), old.get_spec());
+pub(super) fn other_spec(
+    client: &Client,
+    old: &Job,
+    new: &JobSpec,
+    bundle: Option<&Bundle>,
+) -> Result<Failure> {
+    let name = old.get_job_id();
+    let spec = old.get_spec();
     let mut what = Vec::new();
     if spec.bundle_digest != new.bundle_digest {
         what.push(format!("files{}", named(changed_files(client, spec, bundle))));
@@ -88,7 +96,8 @@ fn files(tar: &[u8]) -> io::Result<BTreeMap<String, (u32, Vec<u8>)>> {
     let mut files = BTreeMap::new();
     for entry in tar::Archive::new(tar).entries()? {
         let mut entry = entry?;
-        let (path, mode) = (entry.path()?.display().to_string(), entry.header().mode()?);
+        let path = entry.path()?.display().to_string();
+        let mode = entry.header().mode()?;
         let mut content = Vec::new();
         entry.read_to_end(&mut content)?;
         files.insert(path, (mode, content));
@@ -99,7 +108,8 @@ fn files(tar: &[u8]) -> io::Result<BTreeMap<String, (u32, Vec<u8>)>> {
 /// Returns the settings of a job by their paths, such as `train.rounds`.
 fn settings(spec: &JobSpec) -> BTreeMap<String, String> {
     let mut spec = spec.clone();
-    let data = serde_json::from_slice::<Map<String, Value>>(&spec.take_task_data()).unwrap_or_default();
+    let data =
+        serde_json::from_slice::<Map<String, Value>>(&spec.take_task_data()).unwrap_or_default();
     let mut settings: BTreeMap<String, String> =
         data.into_iter().map(|(key, value)| (key, value.to_string())).collect();
     // The files are compared by themselves, and the job doesn't keep a dag.
@@ -140,8 +150,10 @@ mod tests {
     #[test]
     fn changed_new_and_missing_files_are_named() {
         let folder = tempfile::tempdir().expect("a temporary directory");
-        let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).expect("written");
-        let pack = || files(&bundle::pack(folder.path(), &[], &[]).expect("packed").tar).expect("a tar");
+        let write =
+            |name: &str, text: &str| fs::write(folder.path().join(name), text).expect("written");
+        let pack =
+            || files(&bundle::pack(folder.path(), &[], &[]).expect("packed").tar).expect("a tar");
         write("train.py", "lr = 0.1");
         write("same.py", "");
         write("old.csv", "");
@@ -165,7 +177,10 @@ mod tests {
         new.set_task_data(br#"{"script":"train.py","args":["--lr=1"]}"#.to_vec());
         new.mut_train().set_rounds(60);
         new.mut_task().set_queue("a: {".to_owned());
-        assert_eq!(changed(&settings(&old), &settings(&new)), ["args", "task.queue", "train.rounds"]);
+        assert_eq!(
+            changed(&settings(&old), &settings(&new)),
+            ["args", "task.queue", "train.rounds"]
+        );
     }
 
     #[test]

@@ -10,7 +10,9 @@
 
 use raft::eraftpb::{Message as RaftMessage, MessageType};
 
-use crate::limits::{ENTRY_BYTES_MAX, INDEX_MAX, LOW_DISK_SPACE_APPEND_BYTES_MAX, TERM_LEAP_MAX, TERM_MAX};
+use crate::limits::{
+    ENTRY_BYTES_MAX, INDEX_MAX, LOW_DISK_SPACE_APPEND_BYTES_MAX, TERM_LEAP_MAX, TERM_MAX,
+};
 use crate::types::{NodeId, Snapshot};
 
 use super::conf;
@@ -43,7 +45,7 @@ pub enum Dropped {
     /// raft-rs uses this type only within a replica.
     Local,
     /// A response of a replica that is not a member.
-    Stranger,
+    NonMember,
     /// A term or index that no real group reaches.
     OutOfRange,
     /// An append with a gap, falling terms or an entry that is too large.
@@ -75,7 +77,7 @@ impl Dropped {
         Self::Undecodable,
         Self::Misaddressed,
         Self::Local,
-        Self::Stranger,
+        Self::NonMember,
         Self::OutOfRange,
         Self::MalformedAppend,
         Self::SecondLeader,
@@ -95,7 +97,7 @@ impl Dropped {
             Self::Undecodable => "undecodable",
             Self::Misaddressed => "misaddressed",
             Self::Local => "local",
-            Self::Stranger => "stranger",
+            Self::NonMember => "non_member",
             Self::OutOfRange => "out_of_range",
             Self::MalformedAppend => "malformed_append",
             Self::SecondLeader => "second_leader",
@@ -120,14 +122,18 @@ pub(super) fn check(
     replica: &ReplicaState<'_>,
 ) -> Result<(), Dropped> {
     // Otherwise a replica could vote and acknowledge in the name of another.
-    if message.from == 0 || message.from == replica.node || message.to != replica.node || message.from != sender {
+    if message.from == 0
+        || message.from == replica.node
+        || message.to != replica.node
+        || message.from != sender
+    {
         return Err(Dropped::Misaddressed);
     }
     let out_of_range = |index: u64| index > INDEX_MAX;
     // A member may be far ahead. If a fault raised its term that much, the others must follow, or
     // it could never rejoin.
-    let stranger = replica.bootstrapped && !(replica.is_member)(message.from);
-    let leaps = stranger && message.term > replica.term.saturating_add(TERM_LEAP_MAX);
+    let non_member = replica.bootstrapped && !(replica.is_member)(message.from);
+    let leaps = non_member && message.term > replica.term.saturating_add(TERM_LEAP_MAX);
     if message.term == 0
         || message.term > TERM_MAX
         || leaps
@@ -187,7 +193,7 @@ pub(super) fn check(
 }
 
 fn check_member(message: &RaftMessage, replica: &ReplicaState<'_>) -> Result<(), Dropped> {
-    if (replica.is_member)(message.from) { Ok(()) } else { Err(Dropped::Stranger) }
+    if (replica.is_member)(message.from) { Ok(()) } else { Err(Dropped::NonMember) }
 }
 
 fn check_leader(message: &RaftMessage, replica: &ReplicaState<'_>) -> Result<(), Dropped> {
@@ -220,7 +226,8 @@ fn check_append(message: &RaftMessage, replica: &ReplicaState<'_>) -> Result<(),
         }
         term = entry.term;
     }
-    let bytes: usize = message.get_entries().iter().map(|entry| entry.data.len() + entry.context.len()).sum();
+    let bytes: usize =
+        message.get_entries().iter().map(|entry| entry.data.len() + entry.context.len()).sum();
     if replica.low_disk_space && bytes > LOW_DISK_SPACE_APPEND_BYTES_MAX {
         return Err(Dropped::LowDiskSpace);
     }
@@ -244,7 +251,10 @@ fn check_snapshot(message: &mut RaftMessage, staged: Option<&Snapshot>) -> Resul
     Ok(())
 }
 
-fn check_append_response(message: &mut RaftMessage, replica: &ReplicaState<'_>) -> Result<(), Dropped> {
+fn check_append_response(
+    message: &mut RaftMessage,
+    replica: &ReplicaState<'_>,
+) -> Result<(), Dropped> {
     // No replica requests a snapshot from its leader.
     if message.request_snapshot != 0 {
         return Err(Dropped::MalformedResponse);

@@ -1,8 +1,9 @@
 //! Decides when a round has waited too long for a trainer (decision 0006).
 //!
 //! A worker also sends heartbeats for a trainer that hangs. So the leader compares a round with the
-//! rounds before it. After twice their usual time, `shards` gives the missing shards to idle trainers
-//! too. Only the speed of a job depends on this: a shard that is computed twice counts once.
+//! rounds before it. After twice their usual time, `shards` gives the missing shards to idle
+//! trainers too. Only the speed of a job depends on this: a shard that is computed twice counts
+//! once.
 //!
 //! A round takes several steps if a trainer has several shards. So the usual time is too generous
 //! for a trainer that is still at its first step. The leader also compares such a trainer with the
@@ -24,7 +25,8 @@ fn heartbeat_window(context: &StepContext<'_>) -> Millis {
     context.config.heartbeat_ms * context.config.unknown_after_heartbeats
 }
 
-/// Returns `None` if the job has no committed round yet, or if it has its own rule for slow trainers.
+/// Returns `None` if the job has no committed round yet, or if it has its own rule for slow
+/// trainers.
 fn usual_ms(context: &StepContext<'_>, job: &JobView) -> Option<u64> {
     let applies = RoundPolicy::from_job(&job.row).deadline_ms == 0;
     job.usual_round_ms.filter(|_| applies).map(|ms| ms.max(heartbeat_window(context)))
@@ -35,9 +37,9 @@ fn open_for(context: &StepContext<'_>, round: &RoundView, open_ms: u64) -> Milli
     context.now + open_ms.saturating_sub(context.elapsed_ms(round.row.opened_at_ms))
 }
 
-/// Returns when a shard that `computations` trainers work on is overdue: after two usual rounds for
-/// one trainer, and after three for two. Returns `None` if it never is.
-pub(crate) fn overdue_at(
+/// Returns when a shard that `computations` trainers work on is a straggler: after two usual rounds
+/// for one trainer, and after three for two. Returns `None` if it never is.
+pub(crate) fn straggles_at(
     context: &StepContext<'_>,
     job: &JobView,
     round: &RoundView,
@@ -49,16 +51,24 @@ pub(crate) fn overdue_at(
 
 /// Returns until when a shard waits for its trainer because another one must replay its state. The
 /// first one may be replaying it too. Returns `None` if the state is stored.
-pub(crate) fn replayed_at(context: &StepContext<'_>, job: &JobView, round: &RoundView, shard: u32) -> Option<Millis> {
-    let last = job.before.submitted.get(&shard).filter(|row| row.later_state_artifact.is_empty())?;
+pub(crate) fn replayed_at(
+    context: &StepContext<'_>,
+    job: &JobView,
+    round: &RoundView,
+    shard: u32,
+) -> Option<Millis> {
+    let last =
+        job.before.submitted.get(&shard).filter(|row| row.later_state_artifact.is_empty())?;
     let replayed = u64::from(last.get_description().replayed_rounds);
-    usual_ms(context, job).filter(|_| replayed > 0).map(|usual_ms| open_for(context, round, usual_ms * (2 + replayed)))
+    usual_ms(context, job)
+        .filter(|_| replayed > 0)
+        .map(|usual_ms| open_for(context, round, usual_ms * (2 + replayed)))
 }
 
-/// Returns when the first step of a trainer is overdue: after twice the time in which a quarter of
-/// the gradients arrived. A trainer may always be slower than the others, so it gets at least a
-/// usual round and a quarter. The result is never later than that of `overdue_at`.
-pub(crate) fn first_step_overdue_at(
+/// Returns when the first step of a trainer is a straggler: after twice the time in which a quarter
+/// of the gradients arrived. A trainer may always be slower than the others, so it gets at least a
+/// usual round and a quarter. The result is never later than that of `straggles_at`.
+pub(crate) fn first_step_straggles_at(
     context: &StepContext<'_>,
     job: &JobView,
     round: &RoundView,
@@ -78,20 +88,32 @@ pub(crate) fn with_several_steps<'a>(job: &'a JobView, round: &'a RoundView) -> 
 }
 
 /// Returns whether the trainer has delayed the round. Its running attempt must have an unanswered
-/// shard that it got first. That counts if the round is overdue. It also counts if the shard is the
+/// shard that it got first. That counts if the round is late. It also counts if the shard is the
 /// trainer's first step, is late, and has the gradient of another trainer.
-pub(crate) fn has_delayed(context: &StepContext<'_>, job: &JobView, round: &RoundView, task_id: &str) -> bool {
+pub(crate) fn has_delayed(
+    context: &StepContext<'_>,
+    job: &JobView,
+    round: &RoundView,
+    task_id: &str,
+) -> bool {
     let has_passed = |at: Option<Millis>| at.is_some_and(|at| context.now >= at);
-    let is_overdue = has_passed(overdue_at(context, job, round, 1));
-    let is_overtaken = |shard: u32| round.has_contribution(shard) && !with_several_steps(job, round).contains(task_id);
+    let is_late = has_passed(straggles_at(context, job, round, 1));
+    let is_overtaken = |shard: u32| {
+        round.has_contribution(shard) && !with_several_steps(job, round).contains(task_id)
+    };
     let mut own = unanswered(context, round, task_id).filter(|assignment| !assignment.verify);
-    has_passed(first_step_overdue_at(context, job, round, Some(0)))
-        && own.any(|assignment| is_overdue || is_overtaken(assignment.shard))
+    has_passed(first_step_straggles_at(context, job, round, Some(0)))
+        && own.any(|assignment| is_late || is_overtaken(assignment.shard))
 }
 
 /// Returns whether the trainer still has work from the round before, and has none in this one. It
 /// looks idle, but it may hang.
-pub(crate) fn skips_round(context: &StepContext<'_>, job: &JobView, round: &RoundView, task_id: &str) -> bool {
+pub(crate) fn skips_round(
+    context: &StepContext<'_>,
+    job: &JobView,
+    round: &RoundView,
+    task_id: &str,
+) -> bool {
     job.behind.contains(task_id)
         && usual_ms(context, job).is_some()
         && unanswered(context, &job.before, task_id).next().is_some()
@@ -105,7 +127,8 @@ fn unanswered<'a>(
     round: &'a RoundView,
     task_id: &'a str,
 ) -> impl Iterator<Item = &'a ShardAssignment> {
-    let (view, open) = (context.view, round.assignments.values().filter(|held| !held.answered));
+    let view = context.view;
+    let open = round.assignments.values().filter(|held| !held.answered);
     open.map(|held| held.get_assignment())
         .filter(move |it| it.task_id == task_id && view.lease_is_open(task_id, it.epoch))
 }
@@ -137,9 +160,17 @@ impl Progress {
     }
 
     /// Notes the state of the job's open round, which has `shards` shards.
-    pub(crate) fn observe(&mut self, context: &StepContext<'_>, job: u64, shards: u32, head: &RoundView) -> Arrivals {
-        let (row, most) = (&head.row, shards - shards / 4);
-        let (round, counted) = (row.round, row.accepted.min(most));
+    pub(crate) fn observe(
+        &mut self,
+        context: &StepContext<'_>,
+        job: u64,
+        shards: u32,
+        head: &RoundView,
+    ) -> Arrivals {
+        let row = &head.row;
+        let most = shards - shards / 4;
+        let round = row.round;
+        let counted = row.accepted.min(most);
         let window_end = context.now + heartbeat_window(context);
         let seen = self.seen.entry(job).or_insert(Arrivals {
             round,
@@ -153,7 +184,9 @@ impl Progress {
         } else if seen.counted != counted {
             *seen = Arrivals { counted, stuck_at: window_end, ..*seen };
         }
-        if seen.quarter_ms.is_none() && row.accepted.saturating_sub(row.without_data) >= shards.div_ceil(4) {
+        if seen.quarter_ms.is_none()
+            && row.accepted.saturating_sub(row.without_data) >= shards.div_ceil(4)
+        {
             seen.quarter_ms = Some(context.elapsed_ms(row.opened_at_ms));
         }
         *seen

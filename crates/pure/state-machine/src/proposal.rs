@@ -3,7 +3,7 @@
 use protobuf::RepeatedField;
 use raftgrid_proto::v1::{Command, Command_oneof_kind, CommandBatch};
 
-use crate::text::encode;
+use crate::text_limits::encode;
 
 /// A command of the cluster itself, without a principal and a request id.
 pub fn command(kind: Command_oneof_kind) -> Command {
@@ -23,7 +23,11 @@ pub fn command_for(principal: &str, request_id: &str, kind: Command_oneof_kind) 
 
 /// One proposal. `cluster_time_ms` is the leader's time.
 pub fn batch(cluster_time_ms: u64, commands: Vec<Command>) -> CommandBatch {
-    CommandBatch { cluster_time_ms, commands: RepeatedField::from_vec(commands), ..CommandBatch::default() }
+    CommandBatch {
+        cluster_time_ms,
+        commands: RepeatedField::from_vec(commands),
+        ..CommandBatch::default()
+    }
 }
 
 /// One proposal, encoded as a payload for `apply`.
