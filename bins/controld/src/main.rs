@@ -30,6 +30,7 @@ use slog::{Logger, info, warn};
 const NAME: &str = ControldSettings::NAME;
 
 /// RocksDB and gRPC use it too. docs/explanation/decisions/0029 gives the reasons.
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
