@@ -33,7 +33,8 @@ def install(folder: Path, conda: list[str], pypi: list[str]) -> Path:
     if not marker.is_file() or marker.read_text() != wanted:
         if shutil.which("micromamba") is None:
             sys.exit(
-                f"failed to install {wanted}: micromamba is missing; install it, then run this again"
+                f"failed to install {wanted}: micromamba is missing; "
+                "install it, then run this again"
             )
         print(f"installing {wanted} into {folder}", flush=True)
         shutil.rmtree(folder, ignore_errors=True)

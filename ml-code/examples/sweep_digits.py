@@ -31,7 +31,8 @@ def options(config: dict) -> argparse.Namespace:
     args = parser.parse_args()
     if not (args.learning_rate > 0 and 0 <= args.decay < 1 and 1 <= args.steps <= STEPS_MAX):
         parser.error(
-            f"--learning-rate must be above 0, --decay from 0 to below 1, and --steps from 1 to {STEPS_MAX}"
+            "--learning-rate must be above 0, --decay from 0 to below 1, and "
+            f"--steps from 1 to {STEPS_MAX}"
         )
     return args
 

@@ -19,7 +19,10 @@ def make_certificate(folder, name):
     """Returns the key and the certificate, which is its own authority."""
     key = folder / "key.pem"
     certificate = folder / "certificate.pem"
-    line = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 30 -subj /CN=test".split()
+    line = (
+        "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes "
+        "-days 30 -subj /CN=test"
+    ).split()
     line += ["-addext", f"subjectAltName=DNS:{name}", "-keyout", key, "-out", certificate]
     subprocess.run(line, check=True, capture_output=True)
     return key.read_bytes(), certificate.read_bytes()

@@ -211,7 +211,8 @@ import numpy as np
 import raftgrid
 
 job = raftgrid.init()
-params, start = {"w": np.zeros(4)}, 0
+params = {"w": np.zeros(4)}
+start = 0
 rng = np.random.default_rng(job.seed)
 found = job.checkpoint.load(params)
 if found:

@@ -37,7 +37,8 @@ def test_the_messages_are_up_to_date(tmp_path):
     made_by = re.search(r"grpcio-tools==([\d.]+)", (ROOT / "pyproject.toml").read_text())[1]
     if metadata.version("grpcio-tools") != made_by:
         pytest.skip(
-            f"made by grpcio-tools {made_by}: another version writes other files (pip install 'raftgrid[dev]')"
+            f"made by grpcio-tools {made_by}: "
+            "another version writes other files (pip install 'raftgrid[dev]')"
         )
     subprocess.run(
         ["sh", str(ROOT / "generate.sh"), str(tmp_path)],

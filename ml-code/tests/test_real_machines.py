@@ -52,7 +52,11 @@ def test_a_rerun_reads_its_own_outputs_and_a_folder_travels_by_content(cluster, 
         type = "dag"
         [dag.make]
         type = "command"
-        command.argv = ["sh", "-c", "echo $RAFTGRID_JOB $(find $RAFTGRID_INPUTS/data/ -type f | xargs cat) >table"]
+        command.argv = [
+            "sh",
+            "-c",
+            "echo $RAFTGRID_JOB $(find $RAFTGRID_INPUTS/data/ -type f | xargs cat) >table",
+        ]
         command.inputs.data = "./data"
         task.outputs = ["table"]
         [dag.use]

@@ -23,7 +23,8 @@ BEFORE
 job.init_model(params)
 for step in job.rounds():
     step.load(params)
-    grads, weight = {"w": params["w"] + np.random.rand(300).astype(np.float32), "b": params["b"]}, 1
+    grads = {"w": params["w"] + np.random.rand(300).astype(np.float32), "b": params["b"]}
+    weight = 1
     INSIDE
     step.push(grads, weight)
 """
@@ -59,7 +60,10 @@ class TestScripts:
         )
 
     def test_unseeded_numbers_are_found_at_their_first_step(self, check):
-        inside = "if (step.round, step.shard) >= (2, 1): grads['w'] += np.random.default_rng().random(300)"
+        inside = (
+            "if (step.round, step.shard) >= (2, 1): "
+            "grads['w'] += np.random.default_rng().random(300)"
+        )
         code, out, _ = check(inside, flags=["--shards", 3])
         assert (code, out[0]) == (1, "different bits: the first difference is in round 2, shard 1")
         assert (
@@ -114,7 +118,8 @@ class TestScripts:
         (tmp_path / ".raftgridignore").write_text("*.bin\n!/data/small.bin\n")
         before = (
             "assert open('best').read() == 'mine' and os.listdir('data') == ['small.bin']\n"
-            "for name in 'best', 'link', os.path.dirname(__file__) + '/new': open(name, 'w').close()"
+            "for name in 'best', 'link', os.path.dirname(__file__) + '/new': "
+            "open(name, 'w').close()"
         )
         assert check(before=before)[0] == 0
         assert (tmp_path / "best").read_text() == "mine" and not (tmp_path / "new").exists()
@@ -145,7 +150,7 @@ def test_a_large_folder_is_refused(check, monkeypatch):
 def test_the_settings_are_those_of_a_worker():
     rust = (SOURCES / "../../crates/worker/worker/src/process/environment.rs").read_text()
     reproducible, threads = (
-        re.search(f"const {name}: .*", rust)[0] for name in ("REPRODUCIBLE", "THREADS")
+        re.search(f"const {name}: [^=]*=[^;]*", rust)[0] for name in ("REPRODUCIBLE", "THREADS")
     )
     assert dict(re.findall(r'\("(.*?)", "(.*?)"\)', reproducible)) == selftest.REPRODUCIBLE
     assert tuple(re.findall(r'"(.*?)"', threads)) == selftest.THREADS

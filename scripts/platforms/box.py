@@ -94,7 +94,8 @@ def gridctl(words: str) -> Any:
 
 def train(name: str, more: str) -> None:
     shell(
-        f"gridctl train {HERE}/job/line.py --name {name} --shards 3 --rounds 60 --platform portable {more}"
+        f"gridctl train {HERE}/job/line.py --name {name} --shards 3 --rounds 60 "
+        f"--platform portable {more}"
     )
 
 

@@ -63,13 +63,16 @@ spec:
   capacity: {{storage: 100Gi}}
   accessModes: [ReadWriteOnce]
   local: {{path: {folder}}}
-  nodeAffinity: {{required: {{nodeSelectorTerms: [matchExpressions: [{{key: kubernetes.io/os, operator: Exists}}]]}}}}
+  nodeAffinity:
+    required:
+      nodeSelectorTerms: [matchExpressions: [{{key: kubernetes.io/os, operator: Exists}}]]
 """
 
 
 def start_kubernetes(image: Path) -> None:
     """Imports the OCI archive `image` as IMAGE."""
-    os.environ["KUBECONFIG"] = config = str(Path("kubeconfig").resolve())
+    config = str(Path("kubeconfig").resolve())
+    os.environ["KUBECONFIG"] = config
     token = os.urandom(16).hex()
     Path("/run/cni-networks").mkdir()
     Path("/run/cni-networks/pods.conflist").write_text(json.dumps(NETWORK))
@@ -90,10 +93,11 @@ def start_kubernetes(image: Path) -> None:
     start("etcd", "etcd --data-dir etcd --unsafe-no-fsync")
     start(
         "apiserver",
-        f"kube-apiserver --etcd-servers http://127.0.0.1:2379 --cert-dir api --advertise-address {ADDRESS}"
-        " --token-auth-file tokens --service-cluster-ip-range 203.0.113.0/24 --service-account-issuer https://box"
-        " --service-account-key-file accounts.key --service-account-signing-key-file accounts.key"
-        " --kubelet-preferred-address-types InternalIP",
+        "kube-apiserver --etcd-servers http://127.0.0.1:2379 --cert-dir api "
+        f"--advertise-address {ADDRESS} --token-auth-file tokens "
+        "--service-cluster-ip-range 203.0.113.0/24 --service-account-issuer https://box "
+        "--service-account-key-file accounts.key --service-account-signing-key-file accounts.key "
+        "--kubelet-preferred-address-types InternalIP",
     )
     _import(image)
     wait_for("Kubernetes answers", lambda: shell("kubectl get --raw /readyz"))
@@ -121,7 +125,8 @@ def _import(image: Path) -> None:
         mkdir image; tar -C image -xf {image}
         name=$(umoci list --layout image)
         umoci tag --image image:$name {IMAGE}
-        umoci config --image image:$name --tag localhost/pause:box --config.cmd sleep --config.cmd infinity""")
+        umoci config --image image:$name --tag localhost/pause:box \
+            --config.cmd sleep --config.cmd infinity""")
     wait_for(
         "containerd has the image",
         lambda: shell("tar -C image -c . | ctr -n k8s.io images import -"),
@@ -130,8 +135,12 @@ def _import(image: Path) -> None:
 
 def _serve_names() -> None:
     """Gives the endpoints of services the names that the DNS of a cluster gives them."""
-    name = r'{{$service := index .metadata.labels "kubernetes.io/service-name"}}{{range .endpoints}}{{if .hostname}}'
-    name += r'{{index .addresses 0}} {{.hostname}}.{{$service}}.default.svc.cluster.local{{"\n"}}{{end}}{{end}}'
+    name = (
+        r'{{$service := index .metadata.labels "kubernetes.io/service-name"}}'
+        "{{range .endpoints}}{{if .hostname}}"
+        r'{{index .addresses 0}} {{.hostname}}.{{$service}}.default.svc.cluster.local{{"\n"}}'
+        "{{end}}{{end}}"
+    )
     Path("names").write_text("{{range .items}}" + name + "{{end}}")
     Path("Corefile").write_text(COREFILE)
     write = (

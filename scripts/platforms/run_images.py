@@ -7,10 +7,16 @@ from box import ADDRESS, gridctl, in_box, model_of, shell, start, train
 from steps import check, wait_for
 
 IMAGE = "127.0.0.1:5000/raftgrid:1"
-REGISTRY = "version: 0.1\nstorage: {filesystem: {rootdirectory: /var/lib/blobs}}\nhttp: {addr: '127.0.0.1:5000'}\n"
+REGISTRY = (
+    "version: 0.1\nstorage: {filesystem: {rootdirectory: /var/lib/blobs}}\n"
+    "http: {addr: '127.0.0.1:5000'}\n"
+)
 ENGINE = '[engine]\ncgroup_manager = "cgroupfs"\nevents_logger = "file"\nruntime = "runc"\n'
 # The interface of NVIDIA's toolkit.
-CDI = '{"cdiVersion":"0.3.0","kind":"nvidia.com/gpu","devices":[{"name":"0","containerEdits":{"env":["CARD=0"]}}]}'
+CDI = (
+    '{"cdiVersion":"0.3.0","kind":"nvidia.com/gpu",'
+    '"devices":[{"name":"0","containerEdits":{"env":["CARD=0"]}}]}'
+)
 # The outer shell and `cat` end at once.
 SAVES = "(trap 'sleep 1; touch saved; exit' TERM; echo ready; sleep 600 & wait) | cat; true"
 
@@ -18,7 +24,10 @@ SAVES = "(trap 'sleep 1; touch saved; exit' TERM; echo ready; sleep 600 & wait) 
 def start_cluster() -> None:
     shell("gridctl cluster certs --nodes 1 --dir certs; openssl rand -hex 32 >key")
     ports = f"--client-addr {ADDRESS}:40051 --http-addr off"
-    keys = "--tls-ca certs/ca.pem --tls-cert certs/node-1.pem --tls-key certs/node-1-key.pem --secrets-key-file key"
+    keys = (
+        "--tls-ca certs/ca.pem --tls-cert certs/node-1.pem --tls-key certs/node-1-key.pem "
+        "--secrets-key-file key"
+    )
     start("controld", f"controld --node-id 1 --bootstrap --data-dir data {ports} {keys}")
     wait_for(
         "the replica leads",
@@ -36,7 +45,8 @@ def start_registry(image: Path) -> None:
         '[[registry]]\nlocation = "127.0.0.1:5000"\ninsecure = true\n'
     )
     shell(
-        f"mkdir -p /run/cdi .config/containers; cp registries.conf .config/containers; echo '{CDI}' >/run/cdi/gpu.json"
+        "mkdir -p /run/cdi .config/containers; cp registries.conf .config/containers; "
+        f"echo '{CDI}' >/run/cdi/gpu.json"
     )
     os.environ |= {"CONTAINERS_CONF": os.path.abspath("engine.conf"), "APPTAINER_NO_HTTPS": "1"}
     # Root lacks it in some containers, and apptainer would insist on it.
@@ -51,12 +61,14 @@ def start_registry(image: Path) -> None:
 def check_engine(engine: str, calm: str) -> None:
     start(
         engine,
-        f"workerd --join join.json --dir {engine} --node-id {engine} --engine {engine} --gpus-simulated 1",
+        f"workerd --join join.json --dir {engine} --node-id {engine} --engine {engine} "
+        "--gpus-simulated 1",
     )
     there = f"--require node={engine} --image {IMAGE}"
     run = f"timeout 600 gridctl task run {there}"
     said = shell(
-        f"{run} --secret KEY --input rows=./rows -- sh -c 'which python; echo $KEY; cat $RAFTGRID_INPUTS/rows/a'"
+        f"{run} --secret KEY --input rows=./rows -- sh -c 'which python; echo $KEY; "
+        "cat $RAFTGRID_INPUTS/rows/a'"
     )
     check(
         "/opt/raftgrid/bin/python" in said and said.endswith("7\n"),
@@ -84,7 +96,8 @@ def start_worker_behind_proxy() -> None:
     shell("""
         ip netns add site; ip link add near type veth peer name far netns site
         ip addr add 198.51.100.1/24 dev near; ip link set near up
-        ip -n site addr add 198.51.100.2/24 dev far; ip -n site link set far up; ip -n site link set lo up
+        ip -n site addr add 198.51.100.2/24 dev far
+        ip -n site link set far up; ip -n site link set lo up
         # It has a route, but its gateway forwards nothing.
         ip -n site route add default via 198.51.100.3""")
     start("proxy", "tinyproxy -d -c proxy.conf")
@@ -102,7 +115,8 @@ def images(image: Path) -> None:
     print("ok   a worker trains behind a proxy, and its script reads a key")
     check_engine("podman", calm)
     shell(
-        "gridctl task run --detach --id missing --require node=podman --image 127.0.0.1:5000/none:1 true"
+        "gridctl task run --detach --id missing --require node=podman "
+        "--image 127.0.0.1:5000/none:1 true"
     )
     wait_for(
         "a missing image is the reason for waiting",

@@ -28,7 +28,8 @@ def install_chart() -> None:
         {IN_POD} user add me --role admin >me.json
         {IN_POD} node invite --uses 1000 --ttl 90d >join.json
         kubectl create secret generic raftgrid-join --from-file join.json
-        helm upgrade {CHART} --reuse-values --set workers.count=1 --set 'workers.args={{--label=kind=pod}}'
+        helm upgrade {CHART} --reuse-values --set workers.count=1 \
+            --set 'workers.args={{--label=kind=pod}}'
         gridctl login me.json""")
     allowed = "kubectl get pdb raftgrid -o jsonpath={.status.disruptionsAllowed}"
     wait_for("the budget allows the disruption of one replica", lambda: shell(allowed) == "1")
@@ -47,7 +48,8 @@ def check_values() -> None:
             f"the chart refuses {value}",
         )
     text = shell(
-        f"{template} replicas.count=0,workers.autoscaled=true,workers.dataVolume.emptyDir.sizeLimit=9Gi"
+        f"{template} "
+        "replicas.count=0,workers.autoscaled=true,workers.dataVolume.emptyDir.sizeLimit=9Gi"
     )
     check(
         "replicas:" not in text and "9Gi" in text,

@@ -6,7 +6,10 @@ import tempfile
 from box import CHECKOUT, HERE, arguments, shell
 from steps import check
 
-QEMU = "qemu-system-x86_64 -accel tcg -cpu Nehalem -m 2048 -nodefaults -display none -serial stdio -no-reboot"
+QEMU = (
+    "qemu-system-x86_64 -accel tcg -cpu Nehalem -m 2048 -nodefaults -display none "
+    "-serial stdio -no-reboot"
+)
 BOOT = "root=/dev/vda rw console=ttyS0 quiet panic=-1 systemd.run=/test.sh"
 THEN = "systemd.run_success_action=poweroff-force systemd.run_failure_action=poweroff-force"
 
@@ -22,7 +25,10 @@ def main() -> None:
             install {HERE}/under-systemd.sh $work/root/test.sh
             cp -L $work/root/vmlinuz $work/root/initrd.img {folder}
             mkfs.ext4 -q -d $work/root {folder}/disk 4G""")
-        disk = f"-kernel {folder}/vmlinuz -initrd {folder}/initrd.img -drive file={folder}/disk,format=raw,if=virtio"
+        disk = (
+            f"-kernel {folder}/vmlinuz -initrd {folder}/initrd.img "
+            f"-drive file={folder}/disk,format=raw,if=virtio"
+        )
         command = [*f"timeout -s KILL 1800 {QEMU} {disk}".split(), "-append", f"{BOOT} {THEN}"]
         done = subprocess.run(
             command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False

@@ -55,7 +55,8 @@ def main():
         failed += manager.current_step() == step
         if manager.current_step() % 50 == 0:
             print(
-                f"step {manager.current_step()}: loss {loss.item():.4f}, {manager.num_participants()} groups"
+                f"step {manager.current_step()}: "
+                f"loss {loss.item():.4f}, {manager.num_participants()} groups"
             )
 
     weights = torch.nn.utils.parameters_to_vector(model.parameters()).tolist()

@@ -144,7 +144,8 @@ class Checkpoints:
 def _checked(name: str) -> str:
     if not _NAME.fullmatch(name):
         raise ValueError(
-            f"name is {name!r}, it must be 1 to 64 letters, digits, '.', '_' and '-', starting with a letter or digit"
+            f"name is {name!r}, it must be 1 to 64 letters, digits, '.', '_' and '-', "
+            "starting with a letter or digit"
         )
     return name
 
@@ -265,7 +266,8 @@ class ClusterStore:
                 return version
             # Don't delete the artifact: if another attempt saved equal bytes, it is the same one.
         raise RaftgridError(
-            f"failed to save checkpoint {name!r}: other processes changed it {CHECKPOINT_ATTEMPTS_MAX} times"
+            f"failed to save checkpoint {name!r}: "
+            f"other processes changed it {CHECKPOINT_ATTEMPTS_MAX} times"
         )
 
     def _set_newest(self, name: str, text: bytes, revision: int) -> bool:
@@ -325,6 +327,7 @@ class ClusterStore:
             ) from error
         if data is None:
             raise RaftgridError(
-                f"artifact {newest['artifact']} of checkpoint {name!r}, version {newest['version']}, was deleted"
+                f"artifact {newest['artifact']} of checkpoint {name!r}, "
+                f"version {newest['version']}, was deleted"
             )
         return data

@@ -35,7 +35,8 @@ class Combine:
             self.trim_fraction and self.strategy != "trimmed_mean"
         ):
             raise ValueError(
-                f"trim_fraction is {self.trim_fraction}, it must be from 0 to below 0.5, and only for trimmed_mean"
+                f"trim_fraction is {self.trim_fraction}, it must be from 0 to below 0.5, "
+                "and only for trimmed_mean"
             )
         if not (self.clip_norm >= 0.0 and math.isfinite(self.clip_norm)):
             raise ValueError(f"clip_norm is {self.clip_norm}, it must be at least 0 and finite")

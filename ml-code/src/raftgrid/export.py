@@ -99,7 +99,8 @@ class _Mlflow:
         # The name of a deleted job can be used again.
         identity = f"{job.job_id}@{job.created_at_ms}"
         with self._calls():
-            self._client = client = MlflowClient(uri)
+            client = MlflowClient(uri)
+            self._client = client
             found = client.get_experiment_by_name(experiment)
             experiment_id = found.experiment_id if found else client.create_experiment(experiment)
             runs = client.search_runs(
@@ -277,7 +278,10 @@ def main(argv: Optional[Sequence[str]] = None) -> int:
     parser.add_argument(
         "--endpoints",
         metavar="LIST",
-        help=f"client addresses of the replicas (default: those that gridctl uses, else {DEFAULT_ENDPOINT})",
+        help=(
+            "client addresses of the replicas "
+            f"(default: those that gridctl uses, else {DEFAULT_ENDPOINT})"
+        ),
     )
     parser.add_argument(
         "--access",
@@ -315,7 +319,8 @@ def main(argv: Optional[Sequence[str]] = None) -> int:
     except KeyboardInterrupt:
         return 130
     print(
-        f"wrote {count} round{'' if count == 1 else 's'} of job {job.job_id} to {target.destination}"
+        f"wrote {count} round{'' if count == 1 else 's'} of job {job.job_id} to "
+        f"{target.destination}"
     )
     return 0
 

@@ -146,7 +146,8 @@ class _Loop:
         state.should_save |= control.should_save
         state.should_end_epoch |= control.should_epoch_stop
         state.should_stop |= control.should_training_stop
-        control.should_evaluate = control.should_save = False
+        control.should_evaluate = False
+        control.should_save = False
 
     def _call(self, event: str) -> None:
         trainer = self._trainer
@@ -160,7 +161,8 @@ class _Loop:
         state = self._state
         # `control` may be that of another shard.
         trainer.control.should_training_stop = state.should_stop
-        trainer.control.should_epoch_stop = trainer.control.should_log = False
+        trainer.control.should_epoch_stop = False
+        trainer.control.should_log = False
         self._log_save_evaluate()
         if state.batches and (state.should_end_epoch or state.should_stop):
             self._call("on_epoch_end")
@@ -178,7 +180,8 @@ class _Loop:
         trainer.control.should_save = state.should_save
         if state.should_evaluate:
             state.evaluated_step = trainer.state.global_step
-        state.should_evaluate = state.should_save = False
+        state.should_evaluate = False
+        state.should_save = False
         names = "model", "trial", "ignore_keys_for_eval", "start_time"
         passed = {name: self._arguments[name] for name in names}
         self._own_log_save_evaluate(trainer._tr_loss, None, epoch=state.epoch, **passed)
@@ -252,7 +255,8 @@ class _Callback(TrainerCallback):
         options = {**self._options, "job": self.job}
         if arguments["resume_from_checkpoint"] is not None or self.run is not None:
             raise RaftgridError(
-                "the job resumes by itself: call trainer.train() once, without resume_from_checkpoint"
+                "the job resumes by itself: "
+                "call trainer.train() once, without resume_from_checkpoint"
             )
         optimizer = trainer.optimizer.optimizer  # without the wrapper of Accelerate
         if hasattr(optimizer, "eval") and trainer.args.eval_strategy != IntervalStrategy.NO:

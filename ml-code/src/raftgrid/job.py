@@ -156,8 +156,8 @@ class Job:
         """
         if self.is_private:
             raise RaftgridError(
-                "job.checkpoint stores its values in the cluster, and this job is private: remove it, because "
-                "a train job resumes by itself"
+                "job.checkpoint stores its values in the cluster, and this job is private: "
+                "remove it, because a train job resumes by itself"
             )
         if self._checkpoints is None:
             folder = Path(os.environ.get("RAFTGRID_CHECKPOINTS", "") or "checkpoints")
@@ -364,11 +364,13 @@ def init(
         job = Job(WorkerdBackend(address, os.environ.get("RAFTGRID_TOKEN", "")))
         if job.num_shards and os.environ.get("RAFTGRID_PLATFORM") == "portable":
             job.log(
-                "the job is portable, so it uses one thread and slower kernels: PyTorch may take 3 times as long"
+                "the job is portable, so it uses one thread and slower kernels: "
+                "PyTorch may take 3 times as long"
             )
         if job.num_shards and os.environ.get("CUDA_VISIBLE_DEVICES") == "":
             job.log(
-                "this trainer has asked for no GPU, so it sees none: use --gpus 1, or gpus = 1 in [task]"
+                "this trainer has asked for no GPU, so it sees none: "
+                "use --gpus 1, or gpus = 1 in [task]"
             )
         return job
     info = JobInfo(

@@ -32,7 +32,8 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):
 
     def __init__(self, executor: Optional[Executor] = None, **options: Any) -> None:
         super().__init__(**options)
-        self._given = self._executor = executor
+        self._given = executor
+        self._executor = executor
         self._open: Set[Future[Any]] = set()
         self._callbacks = ThreadPoolExecutor(1, "raftgrid-joblib")
 

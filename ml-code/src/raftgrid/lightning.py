@@ -212,7 +212,8 @@ def _folders_of_best_models(trainer: Any) -> Iterator[str]:
             )
         if not is_own:
             raise RaftgridError(
-                "a new trainer needs the best checkpoint: set dirpath to a folder in the current one"
+                "a new trainer needs the best checkpoint: "
+                "set dirpath to a folder in the current one"
             )
         yield each.dirpath
 
@@ -257,7 +258,8 @@ class _Callback(Callback):
 
     def _loader_of_shard(self, make: Any) -> Any:
         """Lightning computes the length of an epoch from it, and fetches ahead before the run."""
-        loader = self._loader = make()
+        loader = make()
+        self._loader = loader
         parts = (
             loader.values()
             if isinstance(loader, dict)
@@ -294,7 +296,8 @@ class _Callback(Callback):
         fit_loop.setup_data()
         if fit_loop.skip:
             raise RaftgridError(
-                "the Trainer has nothing to train: check max_epochs, max_steps and limit_train_batches"
+                "the Trainer has nothing to train: "
+                "check max_epochs, max_steps and limit_train_batches"
             )
         fit_loop.reset()
         fit_loop.on_run_start()

@@ -103,7 +103,8 @@ def optimize(
     """
     if not isinstance(getattr(getattr(study, "_storage", None), "_backend", None), JournalBackend):
         raise ValueError(
-            "the workers can't reach the study; try: create_study(storage=raftgrid.optuna.storage())"
+            "the workers can't reach the study; "
+            "try: create_study(storage=raftgrid.optuna.storage())"
         )
     running: Dict[Future[Any], optuna.Trial] = {}
 

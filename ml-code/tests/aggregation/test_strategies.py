@@ -203,17 +203,17 @@ def test_combinations_equal_a_reference(case):
         for c in case["contributions"]
     ]
     factors = []
-    for (_, frame), norm in zip(contributions, case["norms"]):
+    for (_, gradient), norm in zip(contributions, case["norms"]):
         exact = math.sqrt(
-            math.fsum(float(x) ** 2 for array in frame.values() for x in array.ravel())
+            math.fsum(float(x) ** 2 for array in gradient.values() for x in array.ravel())
         )
         assert from_bits(norm) == pytest.approx(exact, rel=1e-12)
         factors.append(min(1.0, rule.clip_norm / exact) if rule.clip_norm else 1.0)
     for name, found in tensor_file.from_bytes(bytes.fromhex(case["combined"])).items():
         rows = np.stack(
             [
-                frame[name].astype(np.float64) * factor
-                for (_, frame), factor in zip(contributions, factors)
+                gradient[name].astype(np.float64) * factor
+                for (_, gradient), factor in zip(contributions, factors)
             ]
         )
         if rule.strategy == "mean":
@@ -293,7 +293,7 @@ def test_whole_rounds_give_the_golden_bytes(case):
             gradient_encoding.decode(tensor_file.from_bytes(model), data)
             for _, data in contributions
         ]
-        assert [tensor_file.to_bytes(frame).hex() for frame in decoded] == step["decoded"]
+        assert [tensor_file.to_bytes(gradient).hex() for gradient in decoded] == step["decoded"]
         rule = combine_of(case["combine"])
         number = int(step["round"])
         found = round_rule.next_model(

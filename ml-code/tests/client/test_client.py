@@ -132,7 +132,10 @@ def test_the_dev_cluster_of_the_folder_is_found(programs, monkeypatch):
 
 
 def test_a_local_cluster_ends_with_a_script_that_is_killed(programs, spawn):
-    script = "import raftgrid\nwith raftgrid.local_cluster(replicas=1) as it:\n print(it.folder, flush=True); input()"
+    script = (
+        "import raftgrid\nwith raftgrid.local_cluster(replicas=1) as it:\n"
+        " print(it.folder, flush=True); input()"
+    )
     process = spawn("-c", script, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
     folder = Path(process.stdout.readline().strip())
     assert (folder / "dev.json").exists()

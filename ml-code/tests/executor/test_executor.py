@@ -172,7 +172,8 @@ with raftgrid.Executor("squares") as executor:
     futures = [executor.submit(square, number, {"a", "b", "c"}) for number in [0, *range(20)]]
     executor.flush()
     print("flushed", flush=True)
-    assert [it.result() for it in futures] == [Square(number * number) for number in [0, *range(20)]]
+    squares = [Square(number * number) for number in [0, *range(20)]]
+    assert [it.result() for it in futures] == squares
 """
 
 

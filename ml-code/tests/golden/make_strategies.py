@@ -115,11 +115,11 @@ def combine_case(
     name: str, rule: Combine, layout: dict, shards: int, seed: int, spoil=None
 ) -> dict:
     rng = np.random.default_rng(seed)
-    frames = [tensors(rng, layout, 1.0) for _ in range(shards)]
+    gradients = [tensors(rng, layout, 1.0) for _ in range(shards)]
     if spoil is not None:
-        spoil(frames)
+        spoil(gradients)
     weights = [1.0 + index / 3 for index in range(shards)]
-    files = [tensor_file.to_bytes(frame) for frame in frames]
+    files = [tensor_file.to_bytes(gradient) for gradient in gradients]
     combined = combine(
         rule, [(weight, tensor_file.from_bytes(data)) for weight, data in zip(weights, files)]
     )
@@ -143,11 +143,11 @@ def message(settings) -> dict:
     }
 
 
-def signed_zeros(frames: list) -> None:
+def signed_zeros(gradients: list) -> None:
     column = [-0.0, 0.0, -0.0, 1e-45, -1e-45, 0.0, -0.0, 3e38]
-    for frame, value in zip(frames, column):
-        frame["w1"][0, 0] = value
-        frame["b1"][:] = [value, -0.0, 3e38, -1.0]
+    for gradient, value in zip(gradients, column):
+        gradient["w1"][0, 0] = value
+        gradient["b1"][:] = [value, -0.0, 3e38, -1.0]
 
 
 def combine_cases() -> list:
@@ -275,8 +275,8 @@ def round_case(
     for number in rounds:
         gradients = [tensors(rng, layout, 0.3) for _ in range(shards)]
         if has_changes:
-            gradients = [with_changes(frame, shard) for shard, frame in enumerate(gradients)]
-        files = [rewrite(gradient_encoding.encode(frame, encoding)) for frame in gradients]
+            gradients = [with_changes(gradient, shard) for shard, gradient in enumerate(gradients)]
+        files = [rewrite(gradient_encoding.encode(gradient, encoding)) for gradient in gradients]
         decoded = [gradient_encoding.decode(tensor_file.from_bytes(model), data) for data in files]
         contributions = [(0.5 + index, data) for index, data in enumerate(files)]
         model_next, state_next = round_rule.next_model(
@@ -290,7 +290,7 @@ def round_case(
                 "contributions": [
                     {"weight": bits(weight), "file": data.hex()} for weight, data in contributions
                 ],
-                "decoded": [tensor_file.to_bytes(frame).hex() for frame in decoded],
+                "decoded": [tensor_file.to_bytes(gradient).hex() for gradient in decoded],
                 "model_next": model_next.hex(),
                 "state_next": state_next.hex(),
             }

@@ -148,7 +148,9 @@ import torch, raftgrid
 torch.manual_seed(0)
 x = torch.randn(96, 8)
 model = torch.nn.Sequential(torch.nn.Linear(8, 2000), torch.nn.Tanh(), torch.nn.Linear(2000, 1))
-optimizer = torch.optim.AdamW([{"params": model[0].parameters(), "lr": 0.01}, {"params": model[2].parameters()}])
+optimizer = torch.optim.AdamW(
+    [{"params": model[0].parameters(), "lr": 0.01}, {"params": model[2].parameters()}]
+)
 scheduler = torch.optim.lr_scheduler.LinearLR(optimizer, 0.1)
 with raftgrid.DataParallel(model, optimizer) as run:
     for inputs, in torch.utils.data.DataLoader(torch.utils.data.TensorDataset(x), 4):

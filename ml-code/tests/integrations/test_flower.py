@@ -277,8 +277,9 @@ def test_a_model_that_is_built_at_import_is_seeded(marks, cluster):
     grid = cluster()
     app = make_app(marks, "main")
     (app / "flower_apps.py").write_text(
-        "import torch\nfrom flwr.app import ArrayRecord\nclient, model = None, torch.nn.Linear(3, 2)\n"
-        "def main(grid, context):\n    context.state['parameters'] = ArrayRecord(model.state_dict())\n"
+        "import torch\nfrom flwr.app import ArrayRecord\n"
+        "client = None\nmodel = torch.nn.Linear(3, 2)\ndef main(grid, context):\n"
+        "    context.state['parameters'] = ArrayRecord(model.state_dict())\n"
     )
     for name, seed in (("a", 1), ("b", 1), ("c", 2)):
         grid.run(

@@ -65,17 +65,23 @@ set_seed(0)
 model = GPT2LMHeadModel(GPT2Config(vocab_size=200, n_positions=8, n_embd=32, n_layer=1, n_head=1))
 rows = [{"input_ids": row, "labels": row} for row in torch.randint(200, (56, 8))]
 settings = TrainingArguments(
-    per_device_train_batch_size=4, num_train_epochs=20, learning_rate=0.01, lr_scheduler_type="reduce_lr_on_plateau",
+    per_device_train_batch_size=4, num_train_epochs=20, learning_rate=0.01,
+    lr_scheduler_type="reduce_lr_on_plateau",
     lr_scheduler_kwargs={"patience": 1}, eval_strategy="steps", eval_steps=3, save_steps=3,
     load_best_model_at_end=True, use_cpu=True, disable_tqdm=True, report_to="none",
 )
 callbacks = [EarlyStoppingCallback(4), Die()]
-trainer = Trainer(model, settings, train_dataset=rows[:48], eval_dataset=rows[48:], callbacks=callbacks)
+trainer = Trainer(
+    model, settings, train_dataset=rows[:48], eval_dataset=rows[48:], callbacks=callbacks
+)
 trainer.add_callback(callback := DiLoCoCallback(trainer, every=3))
 trainer.train()
 losses = [each["eval_loss"] for each in trainer.state.log_history if "eval_loss" in each]
-assert trainer.evaluate()["eval_loss"] == min(losses) == losses[-5] and trainer.state.best_global_step < 10
-Path("result.txt").write_text(f"{losses} {trainer.lr_scheduler.get_last_lr()} {callback.job.model_sha256}")
+assert trainer.evaluate()["eval_loss"] == min(losses) == losses[-5]
+assert trainer.state.best_global_step < 10
+Path("result.txt").write_text(
+    f"{losses} {trainer.lr_scheduler.get_last_lr()} {callback.job.model_sha256}"
+)
 """
 
 

@@ -21,14 +21,22 @@ from torch.distributed.fsdp import fully_shard
 from torch.utils.data import DataLoader, DistributedSampler, TensorDataset
 import raftgrid
 
-marks, wrapper, dies = Path(sys.argv[1]), sys.argv[2], "die" in sys.argv
+marks = Path(sys.argv[1])
+wrapper = sys.argv[2]
+dies = "die" in sys.argv
 dist.init_process_group("gloo")
 job = raftgrid.init(rounds={ROUNDS}, num_shards={SHARDS})
 torch.manual_seed(0)
-layers = [torch.nn.Linear(8, 401), torch.nn.Dropout(0.1), torch.nn.Linear(401, 400), torch.nn.Linear(400, 1)]
+layers = [
+    torch.nn.Linear(8, 401),
+    torch.nn.Dropout(0.1),
+    torch.nn.Linear(401, 400),
+    torch.nn.Linear(400, 1),
+]
 layers.append(torch.nn.Linear(1, 1).requires_grad_(False))
 torch.nn.init.ones_(layers[-1].weight)
-model, inputs = torch.nn.Sequential(*layers), torch.randn(1000, 8)
+model = torch.nn.Sequential(*layers)
+inputs = torch.randn(1000, 8)
 if wrapper == "ddp":
     model = torch.nn.parallel.DistributedDataParallel(model)
 elif wrapper != "none":
@@ -47,11 +55,17 @@ with raftgrid.DiLoCo(getattr(model, "module", model), optimizer, every={EVERY}, 
         optimizer.step()
         run.log(loss=loss)
         moments = [state["exp_avg"] for state in optimizer.state.values()]
-        own = sum((each.to_local() if hasattr(each, "to_local") else each).numel() for each in moments)
+        own = sum(
+            (each.to_local() if hasattr(each, "to_local") else each).numel() for each in moments
+        )
         note = dict(rows=rows.tolist(), share=own / sum(each.numel() for each in moments))
-        (marks / f"{{run.global_step}} {{run.step.shard}} {{job.rank}}.json").write_text(json.dumps(note))
+        (marks / f"{{run.global_step}} {{run.step.shard}} {{job.rank}}.json").write_text(
+            json.dumps(note)
+        )
         for place in [(2, 0, 0), (3, 0, 1)] if dies else []:
-            if (run.step.round, run.step.shard, job.rank) == place and not (marks / str(place)).exists():
+            if (run.step.round, run.step.shard, job.rank) != place:
+                continue
+            if not (marks / str(place)).exists():
                 (marks / str(place)).touch()
                 os.kill(os.getpid(), signal.SIGKILL)
         if "write" in sys.argv:

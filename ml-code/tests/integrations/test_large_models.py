@@ -17,7 +17,8 @@ from pathlib import Path
 import numpy as np
 import raftgrid
 
-marks, words = Path(sys.argv[1]), sys.argv[2:]
+marks = Path(sys.argv[1])
+words = sys.argv[2:]
 
 def once(name):
     try:
@@ -45,7 +46,9 @@ for step in job.rounds():
         (marks / "node").write_text(job.node_id)
         while not (marks / "go on").exists():
             time.sleep(0.05)
-    result = step.push_delta(None, {{"w": weights - momentum / 8}}, encoding="i4", error_feedback=True, state=momentum)
+    result = step.push_delta(
+        None, {{"w": weights - momentum / 8}}, encoding="i4", error_feedback=True, state=momentum
+    )
     once(f"replay {{result.outcome.value}}" if step.is_replay else result.outcome.value)
     if (step.round, step.shard) == (8, 2):
         die_once("after its push")

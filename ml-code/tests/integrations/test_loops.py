@@ -113,7 +113,8 @@ def test_the_code_after_an_epoch_decides_the_same_in_all_processes(block):
         loader = data.DataLoader(ROWS, 4, shuffle=True)
         stopper = Stopper()
         history = collections.defaultdict(list)
-        best_weights = best_model = None
+        best_weights = None
+        best_model = None
         with BLOCKS[block](model, optimizer, job=job):
             for epoch in range(1, 40):
                 history["train"] += train_epoch(model, optimizer, loader, epoch)
@@ -572,7 +573,8 @@ def test_data_parallel_follows_one_process_with_larger_batches(rows, batch):
 
     (model, optimizer) = network()
     (expected, reference) = network()
-    model[2].p = expected[2].p = 0.0
+    model[2].p = 0.0
+    expected[2].p = 0.0
     train(expected, reference, 3 * batch)
     loader = data.DataLoader(data.Subset(ROWS, range(rows)), batch)
     with raftgrid.DataParallel(model, optimizer, job=raftgrid.init(num_shards=3)):

@@ -54,7 +54,8 @@ runpy.run_path({script!r}, run_name="__main__")
 """Runs a script, which can't finish its second round before a file exists."""
 PARTLY_FROZEN = """
 import raftgrid, torch
-job, module = raftgrid.init(), torch.nn.Linear(2, 1)
+job = raftgrid.init()
+module = torch.nn.Linear(2, 1)
 for parameter in module.parameters():
     torch.nn.init.constant_(parameter, 3)
 module.weight.requires_grad_(False)

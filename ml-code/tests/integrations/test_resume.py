@@ -42,7 +42,9 @@ def die_once(name):
 
 torch.manual_seed(0)
 x = torch.randn(60, 8)
-model = torch.nn.Sequential(torch.nn.Linear(8, 400), torch.nn.Linear(400, 400), torch.nn.Linear(400, 1))
+model = torch.nn.Sequential(
+    torch.nn.Linear(8, 400), torch.nn.Linear(400, 400), torch.nn.Linear(400, 1)
+)
 loader = DataLoader(TensorDataset(x, x.sum(1, keepdim=True)), 4, shuffle=True)
 optimizer = torch.optim.AdamW(model.parameters(), lr=0.001)
 scheduler = torch.optim.lr_scheduler.StepLR(optimizer, 1, 0.5)
@@ -90,7 +92,10 @@ def test_a_training_that_fails_stops_and_ends_continues_to_the_bits_of_a_whole_o
     grid = cluster(workers=2, slots=2)
     (tmp_path / "targets.txt").write_text("1 2 3 5 8 13 21")
     grid.run("artifact", "push", tmp_path / "targets.txt", "targets")
-    flags = "--shards 2 --trainers 2 --retries 0 --input targets.txt=targets --set train.config.lr=0.1 --outputs last.txt"
+    flags = (
+        "--shards 2 --trainers 2 --retries 0 --input targets.txt=targets --set train.config.lr=0.1 "
+        "--outputs last.txt"
+    )
 
     def code(fail=None, stop=None):
         return write(tmp_path / "code", f"FAIL, STOP = {fail}, {stop}" + ADAM)
@@ -161,7 +166,10 @@ def test_a_loop_with_epochs_keeps_its_variables_and_its_files_when_its_only_trai
     )
 
     grid = cluster(workers=1, slots=1)
-    flags = "--name epochs --shards 2 --trainers 1 --rounds 99 --outputs best.pt --outputs losses.txt --watch"
+    flags = (
+        "--name epochs --shards 2 --trainers 1 --rounds 99 --outputs best.pt "
+        "--outputs losses.txt --watch"
+    )
     grid.run("train", script, *flags.split(), "--", tmp_path)
     assert (tmp_path / "in an epoch").exists() and (tmp_path / "after an epoch").exists()
     assert (
@@ -180,11 +188,14 @@ import sys
 import torch, raftgrid
 torch.manual_seed(0)
 x = torch.randn(120, 8)
-model = torch.nn.Sequential(torch.nn.Linear(8, 400), torch.nn.Linear(400, 400), torch.nn.Linear(400, 1))
+model = torch.nn.Sequential(
+    torch.nn.Linear(8, 400), torch.nn.Linear(400, 400), torch.nn.Linear(400, 1)
+)
 loader = torch.utils.data.DataLoader(torch.utils.data.TensorDataset(x), 4, shuffle=True)
 optimizer = torch.optim.AdamW(model.parameters(), lr=float(sys.argv[1]))
 scheduler = torch.optim.lr_scheduler.StepLR(optimizer, 1, 0.5)
-first, rates = None, []
+first = None
+rates = []
 with raftgrid.DiLoCo(model, optimizer, every=3) as run:
     for epoch in range(9):
         model.train()
@@ -300,7 +311,10 @@ type = "eval"
 depends_on = ["second"]
 [dag.check.eval]
 model = "pipe/second/model"
-code = "import os, raftgrid, safetensors.numpy as s; raftgrid.init().result(s.load_file(os.environ['RAFTGRID_MODEL']))"
+code = '''
+import os, raftgrid, safetensors.numpy as s
+raftgrid.init().result(s.load_file(os.environ['RAFTGRID_MODEL']))
+'''
 """
 SWEEP = f"""
 name = "sweep"
@@ -346,11 +360,13 @@ NOISY = """
 import sys
 import numpy as np, raftgrid
 values = np.random.default_rng(0).standard_normal((1000, 3000), np.float32)
-job, rng = raftgrid.init(), np.random.default_rng()
+job = raftgrid.init()
+rng = np.random.default_rng()
 job.init_model({"w": np.zeros(3000, np.float32)})
 for step in job.rounds():
     step.load()
-    step.push({"w": values[rng.permutation(1000)].sum(axis=0) * np.float32(1 + float(sys.argv[1]) * rng.random())})
+    noise = np.float32(1 + float(sys.argv[1]) * rng.random())
+    step.push({"w": values[rng.permutation(1000)].sum(axis=0) * noise})
 """
 
 
@@ -359,7 +375,10 @@ def test_the_audit_tells_another_order_of_a_sum_from_another_gradient(cluster, t
     script = write(tmp_path / "code", NOISY)
     found = {}
     for name, noise in (("order", 0), ("other", 1)):
-        flags = f"--name {name} --shards 1 --trainers 2 --rounds 1000000 --verify 1 --tolerance 1e-5 -- {noise}"
+        flags = (
+            f"--name {name} --shards 1 --trainers 2 --rounds 1000000 --verify 1 "
+            f"--tolerance 1e-5 -- {noise}"
+        )
         grid.run("train", script, *flags.split())
         while (audit := grid.json("job", "audit", name))["within_tolerance"] + audit[
             "mismatches"

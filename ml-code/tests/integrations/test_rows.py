@@ -13,7 +13,10 @@ from pathlib import Path
 import numpy as np
 import raftgrid
 
-marks, total, gradients, is_storm = Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3]), sys.argv[4] == "storm"
+marks = Path(sys.argv[1])
+total = int(sys.argv[2])
+gradients = int(sys.argv[3])
+is_storm = sys.argv[4] == "storm"
 
 def die_once(name):
     if not (marks / name).exists():

@@ -9,7 +9,9 @@ import sys
 import pytorch_loops as loops
 import raftgrid
 
-getattr(loops, sys.argv[1])(raftgrid.init(rounds=50), sys.argv[2], loops.Network(0.2), loops.Points(0.1), 0.0)
+getattr(loops, sys.argv[1])(
+    raftgrid.init(rounds=50), sys.argv[2], loops.Network(0.2), loops.Points(0.1), 0.0
+)
 """
 
 LONG_ROUNDS = """\

@@ -28,7 +28,11 @@ job.init_model(params, raftgrid.Adam(lr=0.25))
 for step in job.rounds():
     step.load(params)
     # A subtraction gives the same bits on every processor.
-    step.push({"w": params["w"] - np.float32(step.shard)}, weight=1 + step.shard, metrics={"loss": params["w"][9]})
+    step.push(
+        {"w": params["w"] - np.float32(step.shard)},
+        weight=1 + step.shard,
+        metrics={"loss": params["w"][9]},
+    )
 """
 SCHEDULE = """\
 name = "yearly"

@@ -308,8 +308,8 @@ def train_with(loads, rounds=3):
 def test_a_script_that_trains_an_old_model_is_warned_once(caplog):
     train_with(loads=lambda step: False)
     assert [record.getMessage() for record in caplog.records] == [
-        "Step(round=1, shard=0/2): the script trains an old model, because it didn't load that of this step: "
-        "call step.load(params) at the start of each step"
+        "Step(round=1, shard=0/2): the script trains an old model, "
+        "because it didn't load that of this step: call step.load(params) at the start of each step"
     ]
 
 

@@ -48,7 +48,8 @@ def reconnect(page, method):
 def test_each_page_shows_its_content_and_fits_a_phone(page, cluster, work):
     page.set_viewport_size(PHONE)
     # A sweep has as many columns as its user wants, so its table may scroll.
-    overflowing = """[document.documentElement, ...document.querySelectorAll('nav, .table:not(:has(.results))')]
+    overflowing = """[document.documentElement,
+        ...document.querySelectorAll('nav, .table:not(:has(.results))')]
         .filter((it) => it.scrollWidth > it.clientWidth).map((it) => it.textContent)"""
     for route, texts in PAGES.items():
         visit(page, cluster, route, texts)
@@ -100,7 +101,10 @@ def test_the_curve_grows_and_continues_after_a_lost_connection(page, cluster, ex
 def test_a_training_is_not_completed_before_its_outputs_are_stored(page, cluster):
     gate = cluster.folder / "store"
     script = cluster.code_folder("late") / "train.py"
-    ending = f"while not pathlib.Path('{gate}').exists(): time.sleep(0.02)\npathlib.Path('out').touch()\n"
+    ending = (
+        f"while not pathlib.Path('{gate}').exists(): time.sleep(0.02)\n"
+        "pathlib.Path('out').touch()\n"
+    )
     script.write_text(script.read_text() + ending)
     sizes = ["--shards", "1", "--trainers", "1", "--rounds", "1"]
     cluster.run("train", script, "--name", "late", *sizes, "--outputs", "out")
@@ -147,7 +151,8 @@ def test_a_hidden_tab_makes_no_calls(page, cluster):
     page.clock.install()
     visit(page, cluster, "queues")
     page.evaluate(
-        "() => { const real = fetch; window.calls = 0; fetch = (...all) => (calls++, real(...all)); }"
+        "() => { const real = fetch; window.calls = 0; "
+        "fetch = (...all) => (calls++, real(...all)); }"
     )
     set_hidden = """(value) => {
         calls = 0;

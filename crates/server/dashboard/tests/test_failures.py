@@ -83,12 +83,14 @@ def test_an_election_is_marked_at_the_round_that_it_held_up(page, cluster):
 
 # Rounds of 100 ms from time 0 on. Round 5 takes 2 s more, and ends at 2,500 ms.
 DELAYS = """async (failures) => {
-    const [{ withDelays }, { Rounds }] = await Promise.all([import('/failures.js'), import('/rounds.js')]);
+    const { withDelays } = await import('/failures.js');
+    const { Rounds } = await import('/rounds.js');
     const rounds = new Rounds();
     for (let round = 0; round < 40; round++) {
         rounds.add({ round, committedAtMs: 100 * (round + 1) + (round >= 4 ? 2000 : 0) });
     }
-    return withDelays(failures.map(([what, atMs, sinceMs = 0]) => ({ what, atMs, sinceMs })), rounds)
+    const rows = failures.map(([what, atMs, sinceMs = 0]) => ({ what, atMs, sinceMs }));
+    return withDelays(rows, rounds)
         .map(({ round, delay }) => [round, delay?.costMs ?? null]);
 }"""
 

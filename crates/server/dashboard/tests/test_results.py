@@ -36,7 +36,10 @@ def save(page, download_button):
 
 
 def test_a_sweep_sorts_by_a_result_and_keeps_failed_elements_last(page, cluster):
-    program = "import raftgrid; job = raftgrid.init(); job.result({'test': {'score': 100 / job.config['width']}})"
+    program = (
+        "import raftgrid; job = raftgrid.init(); "
+        "job.result({'test': {'score': 100 / job.config['width']}})"
+    )
     job_file = f"""
         type = "python"
         python = {{ code = "{program}" }}

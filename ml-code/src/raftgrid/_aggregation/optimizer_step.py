@@ -43,7 +43,8 @@ def server_step(
     combined: the combined gradients of the round.
     state: tensors with the names of their parameters and a prefix. Empty before the first step.
     changes: names for which `combined` has a change. It is subtracted, and the state stays the
-    same. settings: for each tensor. They replace those of `optimizer`.
+        same.
+    settings: for each tensor. They replace those of `optimizer`.
     """
     names = canonical_names(params)
     own = _settings_of(optimizer)
@@ -134,7 +135,8 @@ def _clipped(
 
 def _sgd(row: TensorSettings, p: np.ndarray, g: np.ndarray, slots: List[np.ndarray]) -> _Result:
     T = p.dtype.type
-    update = d = g + T(row.weight_decay) * p if row.weight_decay else g
+    d = g + T(row.weight_decay) * p if row.weight_decay else g
+    update = d
     if slots:
         slots = [T(row.beta1) * slots[0] + d]
         update = d + T(row.beta1) * slots[0] if row.nesterov else slots[0]

@@ -49,7 +49,8 @@ class RoundRule:
         if not isinstance(self.optimizer, get_args(Optimizer)):
             kind = f"{type(self.optimizer).__module__}.{type(self.optimizer).__qualname__}"
             raise TypeError(
-                f"the cluster updates the model, so it can't use {kind}; use raftgrid.SGD or raftgrid.Adam"
+                f"the cluster updates the model, so it can't use {kind}; "
+                "use raftgrid.SGD or raftgrid.Adam"
             )
         scheduled(self.optimizer, self.schedule, 0)
         if self.update_bits not in (0, 4, 8):
@@ -128,8 +129,8 @@ def next_model(
     step = scheduled(optimizer, schedule, round)
     settings = gradient_encoding.settings(params, contributions[0][1])
     params_next, state_next = server_step(step, params, update, before, without_gradient, settings)
-    for what, frame in (("model", params_next), ("state", state_next)):
-        wrong = tensor_file.not_finite(frame)
+    for what, arrays in (("model", params_next), ("state", state_next)):
+        wrong = tensor_file.not_finite(arrays)
         if wrong is not None:
             raise _diverged(what, wrong)
     return tensor_file.to_bytes(params_next, tensor_file.description(model)), tensor_file.to_bytes(

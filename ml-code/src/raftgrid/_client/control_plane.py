@@ -83,8 +83,9 @@ def check_process() -> None:
     _grpc_process = _grpc_process or os.getpid()
     if _grpc_process != os.getpid():
         raise RaftgridError(
-            "this process was forked after raftgrid.init, so it can't reach the cluster: get artifacts and keys before "
-            "a DataLoader starts its workers, or call raftgrid.init in workers with multiprocessing_context='spawn'"
+            "this process was forked after raftgrid.init, so it can't reach the cluster: "
+            "get artifacts and keys before a DataLoader starts its workers, "
+            "or call raftgrid.init in workers with multiprocessing_context='spawn'"
         )
 
 
@@ -307,7 +308,8 @@ class Client:
     ) -> T:
         """Repeats `attempt`, which gets its timeout in seconds."""
         deadline = math.inf if self._waits else time.monotonic() + timeout_s
-        failures = slept = 0
+        failures = 0
+        slept = 0
         while True:
             left_s = deadline - time.monotonic()
             try:
@@ -326,7 +328,8 @@ class Client:
                 if time.monotonic() + pause_s >= deadline:
                     endpoints = ",".join(self._endpoints)
                     raise Unavailable(
-                        f"no replica at {endpoints} served {method} within {timeout_s:g} s: {error.details()}"
+                        f"no replica at {endpoints} served {method} within {timeout_s:g} s: "
+                        f"{error.details()}"
                     ) from error
                 if self._waits and failures == len(self._endpoints):
                     _log.warning("%s is retried: %s", method, error.details())
@@ -341,7 +344,10 @@ class Client:
             and self._access.token is not None
             and self._access.token_for(self.preferred) is None
         ):
-            why = "the access file has no `ca`, and without TLS its token goes only to loopback addresses"
+            why = (
+                "the access file has no `ca`, "
+                "and without TLS its token goes only to loopback addresses"
+            )
             raise AccessDenied(f"access to {method} is denied: {why}") from error
         call_status.raise_if_refused(method, error)
 

@@ -58,8 +58,9 @@ def write(client: Client, job_id: str, folder: Path) -> List[str]:
             files[_ADAPTER_CONFIG] = [json.dumps(description.adapter_config, indent=2).encode()]
     if not files:
         raise RaftgridError(
-            f"the cluster doesn't have the frozen tensors of job {job_id}, so the model would be incomplete; "
-            f"to get only the others, try: gridctl artifact get {job_id}/model@latest trained.safetensors"
+            f"the cluster doesn't have the frozen tensors of job {job_id}, "
+            "so the model would be incomplete; to get only the others, "
+            f"try: gridctl artifact get {job_id}/model@latest trained.safetensors"
         )
     folder.mkdir(parents=True, exist_ok=True)
     for name, pieces in files.items():

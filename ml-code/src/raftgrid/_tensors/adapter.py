@@ -48,8 +48,8 @@ def describe(
         if is_complete and all(key in saved or key in state for key in renamed):
             return name, _portable(config.to_dict())
     _log.warning(
-        "raftgrid: the export of this PEFT model will be no adapter, and from_pretrained can't load it: "
-        "load it into the same module with safetensors.torch.load_model"
+        "raftgrid: the export of this PEFT model will be no adapter, and from_pretrained can't "
+        "load it: load it into the same module with safetensors.torch.load_model"
     )
     return None, None
 

@@ -12,7 +12,7 @@ from weakref import WeakKeyDictionary
 
 from .._common.limits import FROZEN_COPY_BYTES_MAX, FROZEN_SAMPLES
 from ..errors import RaftgridError, TensorFileError
-from . import adapter, tensor_file, torch_module, transfer
+from . import adapter, gpu_copies, tensor_file, torch_module
 from .nested_values import DTYPES
 
 Tensors = Dict[str, Any]
@@ -57,15 +57,16 @@ class Description(NamedTuple):
         """Raises RaftgridError unless this description of a job's model fits that of the script."""
         if own is None or own.frozen != self.frozen:
             raise RaftgridError(
-                f"the job's model needs frozen tensors with SHA-256 {self.frozen[:16]}, but this process has "
-                f"{own.frozen[:16] if own else 'none'}: freeze the same layers in every process, and load them "
-                "from the same file or make them from job.seed; to freeze other layers than an earlier job, "
-                "load its export in the script"
+                f"the job's model needs frozen tensors with SHA-256 {self.frozen[:16]}, but this "
+                f"process has {own.frozen[:16] if own else 'none'}: freeze the same layers in "
+                "every process, and load them from the same file or make them from job.seed; "
+                "to freeze other layers than an earlier job, load its export in the script"
             )
         setting = adapter.difference(self.adapter_config or {}, own.adapter_config or {})
         if setting is not None:
             raise RaftgridError(
-                f"the adapter's `{setting}` differs from that of the job's model: use the same config"
+                f"the adapter's `{setting}` differs from that of the job's model: "
+                "use the same config"
             )
 
 
@@ -161,7 +162,7 @@ class FrozenFile(tensor_file.File):
                 )
                 flat = whole.contiguous().as_strided((tensor.numel(),), (1,))
                 for part in flat.view(torch.uint8).split(FROZEN_COPY_BYTES_MAX):
-                    with transfer.Batch() as batch:
+                    with gpu_copies.Batch() as batch:
                         on_host = batch.to_host(part)
                     yield memoryview(on_host.numpy())
 
@@ -211,8 +212,9 @@ class Guard:
             if self.sha256(module, tensors) == expected:
                 return tensors
             raise RaftgridError(
-                "the frozen tensors of the module aren't those of the job's model, and loading doesn't replace "
-                "them: use the module that init_model got, or one with the same frozen tensors"
+                "the frozen tensors of the module aren't those of the job's model, "
+                "and loading doesn't replace them: "
+                "use the module that init_model got, or one with the same frozen tensors"
             )
         own = _own_parts(tensors)
         marks = _marks(own)
@@ -243,7 +245,7 @@ def _own_parts(tensors: Tensors) -> Tensors:
 def _marks(tensors: Tensors) -> Dict[str, Any]:
     """Returns something cheap that changes with most writes. The version counter misses those
     through `.data` and NumPy, so it also has some of the values."""
-    with transfer.Batch() as batch:
+    with gpu_copies.Batch() as batch:
         samples = {
             name: batch.to_host(_sample(tensor))
             for name, tensor in tensors.items()

@@ -89,7 +89,8 @@ def encode_with_feedback(
         if array.dtype != np.float32 or name.endswith(CHANGE_SUFFIX):
             raw.update(_encoded(name, array, encoding, params))
             continue
-        errors[name] = error = np.array(array, order="C")
+        error = np.array(array, order="C")
+        errors[name] = error
         if name in residual and residual[name].shape == array.shape:
             with np.errstate(over="ignore"):
                 error += residual[name]
@@ -181,7 +182,8 @@ def decode(model: Mapping[str, np.ndarray], data: bytes) -> Params:
             params[name] = _to_float32(kind, array)
         else:
             raise TensorFileError(
-                f"tensor `{found}` has dtype {kind}, the model's has {tensor_file.dtype_name(like.dtype)}"
+                f"tensor `{found}` has dtype {kind}, "
+                f"the model's has {tensor_file.dtype_name(like.dtype)}"
             )
         wrong = tensor_file.not_finite({name: params[name]})
         if wrong is not None:
@@ -197,7 +199,8 @@ def _raw_tensors(data: bytes) -> _Raw:
     announced = int.from_bytes(data[:8], "little")
     if len(data) < 8 or announced > min(TENSOR_HEADER_BYTES_MAX, len(data) - 8):
         raise TensorFileError(
-            f"failed to read the tensor file: a header of {announced} bytes in a file of {len(data)}"
+            "failed to read the tensor file: "
+            f"a header of {announced} bytes in a file of {len(data)}"
         )
     try:
         header = json.loads(data[8 : 8 + announced])

@@ -54,6 +54,7 @@ def from_array(model: Mapping[str, np.ndarray], table: np.ndarray) -> Dict[str, 
             or max(row.beta1, row.beta2) >= 1.0
         ):
             raise TensorFileError(
-                f"the hyperparameters of tensor `{name}` must be finite and at least 0, and its betas below 1"
+                f"the hyperparameters of tensor `{name}` must be finite and at least 0, "
+                "and its betas below 1"
             )
     return found

@@ -23,8 +23,8 @@ from .._generated.wire_limits import (
     TENSOR_NAME_BYTES_MAX,
 )
 from ..errors import TensorFileError
+from .gpu_copies import Batch
 from .tensor_file import File, Params
-from .transfer import Batch
 
 FORMAT = "raftgrid.values"
 DTYPES = {
@@ -156,7 +156,8 @@ def _to_json(value: Any, arrays: Params, path: Tuple[str, ...], batch: Batch) ->
 
 
 def _add_array(array: np.ndarray, arrays: Params, path: Tuple[str, ...]) -> str:
-    base = name = ".".join(path) or "value"
+    base = ".".join(path) or "value"
+    name = base
     while name in arrays or name == "__metadata__":
         name = f"{base}#{len(arrays)}"
     if len(name.encode()) > TENSOR_NAME_BYTES_MAX:

@@ -37,7 +37,8 @@ def values(params: Any) -> Params:
         return torch_module.values(params)
     if isinstance(params, Iterator):
         raise TensorFileError(
-            "the parameters are an iterator: pass a dict of arrays, or with PyTorch the module itself"
+            "the parameters are an iterator: "
+            "pass a dict of arrays, or with PyTorch the module itself"
         )
     if _is_flat(params):
         return {name: np.asarray(value) for name, value in params.items()}

@@ -1,7 +1,7 @@
 """Count sketches: a few sums of a tensor's values with random signs.
 
-A sketch is linear and keeps lengths, so two of them give the distance of their tensors to about 10
-%. Source: Charikar et al., "Finding Frequent Items in Data Streams", 2002.
+A sketch is linear and keeps lengths, so two of them give the distance of their tensors to about
+10 %. Source: Charikar et al., "Finding Frequent Items in Data Streams", 2002.
 """
 
 from __future__ import annotations

@@ -162,7 +162,8 @@ def _describe(params: Values, description: str = "") -> Tuple[bytes, Tuple[_Tens
     values = {}
     forms = []
     for name, given in params.items():
-        values[name] = value = given if isinstance(given, Delta) else np.asarray(given)
+        value = given if isinstance(given, Delta) else np.asarray(given)
+        values[name] = value
         forms.append((name, value.dtype, value.shape))
     head, tensors = _write_header(tuple(forms), description)
     return head, tensors, values
@@ -221,7 +222,8 @@ def split(data: Buffer) -> Tuple[bytes, memoryview]:
     announced = int.from_bytes(data[:8], "little")
     if len(data) < 8 or announced > min(TENSOR_HEADER_BYTES_MAX, len(data) - 8):
         raise TensorFileError(
-            f"failed to read the tensor file: a header of {announced} bytes in a file of {len(data)}"
+            "failed to read the tensor file: "
+            f"a header of {announced} bytes in a file of {len(data)}"
         )
     return bytes(data[8 : 8 + announced]), memoryview(data).toreadonly()[8 + announced :]
 
@@ -266,7 +268,8 @@ def _read_header(text: bytes, body_bytes: int) -> Tuple[_Tensor, ...]:
         size = math.prod(shape)
         if start != at or end - start != size * _DTYPES[kind].itemsize or end > body_bytes:
             raise TensorFileError(
-                f"failed to read the tensor file: tensor `{name}`, {kind} {shape}, can't have the bytes {start} to {end}"
+                "failed to read the tensor file: "
+                f"tensor `{name}`, {kind} {shape}, can't have the bytes {start} to {end}"
             )
         at = end
         tensors.append(_Tensor(name, _DTYPES[kind], shape, start, size))
@@ -297,9 +300,15 @@ def difference(model: Mapping[str, np.ndarray], other: Mapping[str, np.ndarray])
         found = np.asarray(other[name])
         expected = model[name]
         if found.shape != expected.shape:
-            return f"tensor `{name}` has shape {list(found.shape)}, the model's has {list(expected.shape)}"
+            return (
+                f"tensor `{name}` has shape {list(found.shape)}, "
+                f"the model's has {list(expected.shape)}"
+            )
         if found.dtype != expected.dtype and dtype_name(found.dtype) != dtype_name(expected.dtype):
-            return f"tensor `{name}` has dtype {dtype_name(found.dtype)}, the model's has {dtype_name(expected.dtype)}"
+            return (
+                f"tensor `{name}` has dtype {dtype_name(found.dtype)}, "
+                f"the model's has {dtype_name(expected.dtype)}"
+            )
     if len(other) > len(model):
         return f"tensor `{min(set(other) - set(model))}` is unknown: the model does not have it"
     return None
@@ -323,7 +332,10 @@ def not_finite(params: Mapping[str, np.ndarray]) -> Optional[str]:
     for name in canonical_names(params):
         bad = np.flatnonzero(~np.isfinite(params[name]))
         if bad.size:
-            return f"tensor `{name}` is not finite: element {bad[0]} is {np.ravel(params[name])[bad[0]]}"
+            return (
+                f"tensor `{name}` is not finite: "
+                f"element {bad[0]} is {np.ravel(params[name])[bad[0]]}"
+            )
     return None
 
 

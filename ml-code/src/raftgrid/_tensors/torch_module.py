@@ -21,7 +21,7 @@ from typing import Any, Container, Dict, Mapping, NamedTuple, Optional, Set
 import numpy as np
 
 from ..errors import TensorFileError
-from . import hyperparameters, tensor_file, transfer
+from . import gpu_copies, hyperparameters, tensor_file
 from .gradient_encoding import CHANGE_SUFFIX, change
 from .tensor_file import Params
 
@@ -102,7 +102,8 @@ def gradients(pushed: Any, model: Mapping[str, np.ndarray], frozen: Container[st
     own = parameters(module, frozen)
     if settings is None and all(parameter.grad is None for parameter in own.values()):
         raise TensorFileError(
-            "no parameter of the module has a gradient: call loss.backward() before step.push(module)"
+            "no parameter of the module has a gradient: "
+            "call loss.backward() before step.push(module)"
         )
     found = arrays({name: it.grad for name, it in own.items() if it.grad is not None})
     found.update({name + CHANGE_SUFFIX: change() for name, it in own.items() if it.grad is None})
@@ -134,7 +135,7 @@ def fill(module: Any, model: Mapping[str, np.ndarray], frozen: Container[str] = 
     )
     if wrong is not None:
         raise TensorFileError(f"the parameters of the module don't fit the model: {wrong}")
-    with torch.no_grad(), transfer.Batch() as batch:
+    with torch.no_grad(), gpu_copies.Batch() as batch:
         for name, tensor in tensors.items():
             array = np.asarray(model[name])
             if is_sharded(tensor):
@@ -174,7 +175,7 @@ def set_buffers(module: Any, kept: Mapping[str, np.ndarray]) -> None:
     import torch
 
     own = buffers(module)
-    with torch.no_grad(), transfer.Batch() as batch:
+    with torch.no_grad(), gpu_copies.Batch() as batch:
         for name, array in kept.items():
             if name not in own or tuple(own[name].shape) != array.shape:
                 raise TensorFileError(f"the module has no buffer `{name}` of this shape")
@@ -265,11 +266,11 @@ def _is_exact(array: np.ndarray) -> bool:
 def arrays(tensors: Mapping[str, Any]) -> Params:
     """Returns tensors as dense arrays. float16 and bfloat16 become float32, which has all their
     values."""
-    with transfer.Batch() as batch:
+    with gpu_copies.Batch() as batch:
         return {name: _array(name, tensor, batch) for name, tensor in tensors.items()}
 
 
-def _array(name: str, tensor: Any, batch: transfer.Batch) -> np.ndarray:
+def _array(name: str, tensor: Any, batch: gpu_copies.Batch) -> np.ndarray:
     import torch
 
     tensor = tensor.detach().to_dense() if tensor.is_sparse else tensor.detach()

@@ -54,7 +54,8 @@ class Assignment:
         self.before = before
         self.is_continued = is_continued
         self.is_replay = bool(info.gradient_digest)
-        self.is_answered = self.is_skipped = False
+        self.is_answered = False
+        self.is_skipped = False
         self.keeps_state = False
         """True if the shard keeps its state from before this step, whatever the script has now."""
         self.after: Optional[Held] = None
@@ -95,8 +96,8 @@ class Assignment:
         self.trainer.check_noise_is_secret()
         if self.trainer.is_private and options.state is not None:
             raise RaftgridError(
-                "the state of a shard goes through the cluster, and this job is private: push without state; "
-                "a PyTorch loop needs DataParallel, and no GradScaler"
+                "the state of a shard goes through the cluster, and this job is private: "
+                "push without state; a PyTorch loop needs DataParallel, and no GradScaler"
             )
         # A single rank copies its state after it has sent the gradient, while the round is summed.
         own = Snapshot(
@@ -128,7 +129,8 @@ class Assignment:
         )
         if len(set(spans)) > 1:
             raise RaftgridError(
-                "the ranks of this trainer took different numbers of rows: all must call step.rows alike"
+                "the ranks of this trainer took different numbers of rows: "
+                "all must call step.rows alike"
             )
         mean = mean_metrics([(each or 1.0, report) for each, report in zip(weights, reports)])
         return sum(weights), json.dumps(mean), island.join_states(states)
@@ -145,7 +147,7 @@ class Assignment:
         before = self.before.state
         if weight == 0.0:
             # It doesn't count, but the file must fit the model.
-            frame = tensor_file.to_file(gradient_encoding.unchanged(self.model()))
+            file = tensor_file.to_file(gradient_encoding.unchanged(self.model()))
             state = ShardState(script or before.script, before.residual)
             self.keeps_state = not script
         elif not tensor_file.are_finite(contribution):
@@ -153,15 +155,16 @@ class Assignment:
             settings = {
                 name: array for name, array in contribution.items() if name == hyperparameters.NAME
             }
-            frame = tensor_file.to_file({**gradient_encoding.unchanged(self.model()), **settings})
-            self.is_skipped = self.keeps_state = True
+            file = tensor_file.to_file({**gradient_encoding.unchanged(self.model()), **settings})
+            self.is_skipped = True
+            self.keeps_state = True
             weight = NEGLIGIBLE_WEIGHT
             metrics = "{}"
             state = before
         else:
             self.trainer.check_model_was_loaded(self.info)
             try:
-                frame, residual = self._encode(contribution, options)
+                file, residual = self._encode(contribution, options)
             except TensorFileError as error:
                 raise TensorFileError(f"{self.info}: {error}") from None
             state = ShardState(script, residual)
@@ -169,9 +172,9 @@ class Assignment:
                 sketch.of_contribution(contribution) if self.trainer.has_tolerance else b""
             )
         if self.is_replay:
-            result = self._finish_replay(frame, state)
+            result = self._finish_replay(file, state)
         else:
-            result = self._send(frame, weight, metrics, state, compute_s)
+            result = self._send(file, weight, metrics, state, compute_s)
         if not result.ok and not (
             result.outcome is Outcome.MISMATCH and self.trainer.has_tolerance
         ):
@@ -200,7 +203,7 @@ class Assignment:
 
     def _send(
         self,
-        frame: tensor_file.File,
+        file: tensor_file.File,
         weight: float,
         metrics: str,
         state: ShardState,
@@ -218,7 +221,7 @@ class Assignment:
         )
         result = trainer.backend.push(
             info,
-            frame,
+            file,
             GradientInfo(
                 weight, metrics, stored, rows, compute_s, loop, self._sketch, self.is_skipped
             ),
@@ -232,18 +235,18 @@ class Assignment:
                     info.round,
                     result.digest,
                     is_stored=not stored.replayed_rounds,
-                    gradient_bytes=len(frame),
+                    gradient_bytes=len(file),
                     unstored_s=before.unstored_s + compute_s,
                     upload=before.upload,
                 )
                 trainer.states.keep(info.shard, self.after)
         return result
 
-    def _finish_replay(self, frame: tensor_file.File, state: ShardState) -> PushResult:
+    def _finish_replay(self, file: tensor_file.File, state: ShardState) -> PushResult:
         self.after = Held(
             state.detached(), self.info.round, self.info.gradient_digest, was_restored=True
         )
-        if self.info.gradient_digest != (digest := frame.sha256()):
+        if self.info.gradient_digest != (digest := file.sha256()):
             self.trainer.backend.send_digest(
                 self.info.round, self.info.shard, digest, sketch=self._sketch
             )  # for the audit

@@ -130,7 +130,7 @@ class Backend(Protocol):
 
     info: JobInfo
 
-    def init_model(self, frame: File, rule: RoundRule) -> PushResult:
+    def init_model(self, file: File, rule: RoundRule) -> PushResult:
         """Offers model 0, and the rule that makes the next model from the gradients of a round."""
 
     def needs_frozen(self, name: str) -> bool:
@@ -158,8 +158,8 @@ class Backend(Protocol):
         """Sends the digest of an earlier step's gradient. The ledger records a difference, or else
         `state`, the artifact with the state after that step. Any thread can call it."""
 
-    def push(self, step: StepInfo, frame: File, gradient: GradientInfo) -> PushResult:
-        """Sends a gradient. Doesn't use `frame` after it returns."""
+    def push(self, step: StepInfo, file: File, gradient: GradientInfo) -> PushResult:
+        """Sends a gradient. Doesn't use `file` after it returns."""
 
     def has_ended(self) -> bool:
         """Returns whether the job has ended. Any thread can call it."""

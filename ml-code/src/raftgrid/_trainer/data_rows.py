@@ -75,7 +75,8 @@ class RowReader:
             raise ValueError(f"total is {total}: it must be from 1 to {ROWS_MAX}")
         if self.span.total not in (0, total):
             raise ValueError(
-                f"total is {total}, but an epoch of this job has {self.span.total} rows: start a new job"
+                f"total is {total}, but an epoch of this job has {self.span.total} rows: "
+                "start a new job"
             )
         part = self._part(total)
         if not part:
@@ -127,5 +128,6 @@ def _feistel(values: np.ndarray, keys: np.ndarray, half_bits: int) -> np.ndarray
     for key in keys:
         mixed = (right + key) * np.uint64(0xBF58476D1CE4E5B9)
         mixed = (mixed ^ (mixed >> np.uint64(31))) * np.uint64(0x94D049BB133111EB)
-        left, right = right, left ^ (mixed >> np.uint64(64 - half_bits))
+        left = left ^ (mixed >> np.uint64(64 - half_bits))
+        left, right = right, left
     return np.asarray((left << shift) | right)

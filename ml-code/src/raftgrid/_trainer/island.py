@@ -80,8 +80,8 @@ class Island:
         for name in sorted(set().union(*samples)):
             if len({sample.get(name) for sample in samples}) > 1:
                 raise RaftgridError(
-                    f"the ranks of this trainer have different {what} for `{name}`: wrap the model in "
-                    "DistributedDataParallel, or shard its root with fully_shard"
+                    f"the ranks of this trainer have different {what} for `{name}`: "
+                    "wrap the model in DistributedDataParallel, or shard its root with fully_shard"
                 )
 
     def join_states(self, own: Sequence[Snapshot]) -> Snapshot:

@@ -51,7 +51,8 @@ class LocalBackend:
         self._rejection = ""
         self._skipping_rounds = 0
         self._is_stopped = False
-        self._loop_state = self._next_loop_state = LoopState(b"", ())
+        self._loop_state = LoopState(b"", ())
+        self._next_loop_state = self._loop_state
         self._loop_artifacts: Dict[str, Snapshot] = {}
         self._artifact_ids = map(str, itertools.count(1))
 
@@ -60,8 +61,8 @@ class LocalBackend:
         if self._has_default_rounds:
             self.info = dataclasses.replace(self.info, rounds=ROUNDS_UNLIMITED)
 
-    def init_model(self, frame: tensor_file.File, rule: RoundRule) -> PushResult:
-        data = bytes(frame)
+    def init_model(self, file: tensor_file.File, rule: RoundRule) -> PushResult:
+        data = bytes(file)
         params = tensor_file.from_bytes(data)
         wrong = "the model has no tensors" if not params else tensor_file.not_finite(params)
         if wrong is not None:
@@ -151,7 +152,8 @@ class LocalBackend:
         wanted = newest if version is None else version
         if newest < 0 or wanted != newest:
             raise RaftgridError(
-                f"model {wanted} does not exist: without a cluster, only the newest one, {newest}, is kept"
+                f"model {wanted} does not exist: "
+                f"without a cluster, only the newest one, {newest}, is kept"
             )
         return wanted, self._models[wanted]
 
@@ -185,8 +187,8 @@ class LocalBackend:
     def wait_for_offers(self) -> None:
         return None
 
-    def push(self, step: StepInfo, frame: tensor_file.File, gradient: GradientInfo) -> PushResult:
-        data = bytes(frame)
+    def push(self, step: StepInfo, file: tensor_file.File, gradient: GradientInfo) -> PushResult:
+        data = bytes(file)
         if self._is_stopped or step.round != len(self._models) - 1:
             return PushResult(Outcome.STALE, f"round {step.round} is closed")
         before = self._accepted.get(step.shard)

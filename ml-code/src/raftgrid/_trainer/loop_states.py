@@ -49,8 +49,8 @@ class LoopStates:
         def store(name: str) -> None:
             if len(set(stored.values())) == LOOP_ARTIFACTS_MAX:
                 raise RaftgridError(
-                    f"the loop changes more than {LOOP_ARTIFACTS_MAX} large variables and files, such as {name}: "
-                    "put variables that belong together into one dict"
+                    f"the loop changes more than {LOOP_ARTIFACTS_MAX} large variables and files, "
+                    f"such as {name}: put variables that belong together into one dict"
                 )
             if id(files[name]) not in artifacts:
                 artifacts[id(files[name])] = self._backend.put_state(files[name], 0)

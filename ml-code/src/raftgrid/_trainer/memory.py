@@ -18,9 +18,10 @@ def check(model_bytes: int, root: Path = Path("/")) -> None:
     used = _sizes(root / "proc/self/status").get("RssAnon", 0)
     if limit is not None and used + _COPIES * model_bytes > limit:
         raise RaftgridError(
-            f"the job doesn't fit the memory: this process uses {used / 1e9:.2f} GB, and a step needs at least "
-            f"{_COPIES * model_bytes / 1e9:.2f} GB more for a model of {model_bytes / 1e9:.2f} GB, but the limit is "
-            f"{limit / 1e9:.2f} GB; give the task more memory, or freeze parameters, as LoRA does"
+            f"the job doesn't fit the memory: this process uses {used / 1e9:.2f} GB, "
+            f"and a step needs at least {_COPIES * model_bytes / 1e9:.2f} GB more for a model of "
+            f"{model_bytes / 1e9:.2f} GB, but the limit is {limit / 1e9:.2f} GB; "
+            "give the task more memory, or freeze parameters, as LoRA does"
         )
 
 

@@ -60,7 +60,8 @@ def result_json(values: Mapping[str, Any]) -> str:
         del plain[name]
     if left_out:
         _log.warning(
-            "the result has no `%s`%s: results can have %d bytes of JSON; push an artifact for more",
+            "the result has no `%s`%s: results can have %d bytes of JSON; "
+            "push an artifact for more",
             left_out[0],
             f" and {len(left_out) - 1} others" if len(left_out) > 1 else "",
             RESULT_BYTES_MAX,

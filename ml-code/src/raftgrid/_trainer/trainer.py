@@ -228,8 +228,8 @@ class Trainer:
         if self._script_version != step.model_version and not self._warned_of_old_model:
             self._warned_of_old_model = True
             _log.warning(
-                "%s: the script trains an old model, because it didn't load that of this step: call step.load(params) "
-                "at the start of each step",
+                "%s: the script trains an old model, because it didn't load that of this step: "
+                "call step.load(params) at the start of each step",
                 step,
             )
 
@@ -239,8 +239,8 @@ class Trainer:
         if self._expects_deltas:
             self._expects_deltas = False
             _log.warning(
-                "%s: the optimizer subtracts what step.push sends: to send new parameters after local steps, call "
-                "step.push_delta(None, params)",
+                "%s: the optimizer subtracts what step.push sends: "
+                "to send new parameters after local steps, call step.push_delta(None, params)",
                 step,
             )
 

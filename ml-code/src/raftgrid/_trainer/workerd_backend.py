@@ -146,14 +146,15 @@ class WorkerdBackend:
             outputs=tuple(response.outputs),
         )
 
-    def init_model(self, frame: File, rule: RoundRule) -> PushResult:
+    def init_model(self, file: File, rule: RoundRule) -> PushResult:
         first: Dict[str, Any] = dict(
             optimizer=rule.optimizer_message(), platform_fingerprint=platform_fingerprint()
         )
         if self._optimizer is not None and self._optimizer != first["optimizer"]:
             # The script of a resumed job may have changed.
             _log.warning(
-                "the job keeps its optimizer and schedule (%s), and ignores those of the script (%s)",
+                "the job keeps its optimizer and schedule (%s), "
+                "and ignores those of the script (%s)",
                 *(" ".join(str(each).split()) for each in (self._optimizer, first["optimizer"])),
             )
         combine = rule.combine_message()
@@ -161,9 +162,9 @@ class WorkerdBackend:
             first["combine"] = combine
 
         def send() -> ml_pb2.Ack:
-            chunks = self._chunks(ml_pb2.InitModelChunk, frame, first)
+            chunks = self._chunks(ml_pb2.InitModelChunk, file, first)
             return self._ml.InitModel(
-                chunks, timeout=_stream_timeout(len(frame)), metadata=self._metadata
+                chunks, timeout=_stream_timeout(len(file)), metadata=self._metadata
             )
 
         return _push_result(self._call("InitModel", send))
@@ -230,7 +231,8 @@ class WorkerdBackend:
                 return download.finish()
             except _FileUnavailable as error:
                 _log.debug("models are streamed from now on: %s", error)
-                self._opens_files = self._workerd_opens_files = False
+                self._opens_files = False
+                self._workerd_opens_files = False
                 download = _Download(version, digest)
             except _Corrupt as error:
                 corrupt += 1
@@ -319,7 +321,7 @@ class WorkerdBackend:
                 return
             time.sleep(COMMIT_POLL_S)
 
-    def push(self, step: StepInfo, frame: File, gradient: GradientInfo) -> PushResult:
+    def push(self, step: StepInfo, file: File, gradient: GradientInfo) -> PushResult:
         first: Dict[str, Any] = dict(
             round=step.round,
             shard=step.shard,
@@ -344,7 +346,7 @@ class WorkerdBackend:
             first["loop_state"] = ml_pb2.LoopState(
                 data=loop.data, artifacts=" ".join(loop.artifacts)
             )
-        ack = self._send_gradient(frame, first)
+        ack = self._send_gradient(file, first)
         # The answer may list steps that this process has already.
         self._early_steps = (
             (time.monotonic(), ack.next) if ack.next.steps and not self._steps else None
@@ -353,18 +355,18 @@ class WorkerdBackend:
             self._offered_round = step.round
         return _push_result(ack)
 
-    def _send_gradient(self, frame: File, first: Dict[str, Any]) -> ml_pb2.Ack:
-        is_small = len(frame) <= ONE_CHUNK_BYTES_MAX
+    def _send_gradient(self, file: File, first: Dict[str, Any]) -> ml_pb2.Ack:
+        is_small = len(file) <= ONE_CHUNK_BYTES_MAX
         if not is_small and self._workerd_opens_files and self._offers_files:
             try:
-                return self._send_file(frame, first)
+                return self._send_file(file, first)
             except (_FileUnavailable, OSError) as error:
                 _log.debug("gradients are streamed from now on: %s", error)
                 self._offers_files = False
 
         def send() -> ml_pb2.Ack:
-            chunks = self._chunks(ml_pb2.GradientChunk, frame, first)
-            timeout = _stream_timeout(len(frame))
+            chunks = self._chunks(ml_pb2.GradientChunk, file, first)
+            timeout = _stream_timeout(len(file))
             if is_small:
                 (chunk,) = chunks
                 return self._send_one_chunk(chunk, timeout=timeout, metadata=self._metadata)
@@ -372,21 +374,21 @@ class WorkerdBackend:
 
         return self._call("SendGradients", send)
 
-    def _send_file(self, frame: File, first: Dict[str, Any]) -> ml_pb2.Ack:
+    def _send_file(self, file: File, first: Dict[str, Any]) -> ml_pb2.Ack:
         """Sends a gradient as a sealed file. Raises _FileUnavailable if workerd can't open it, and
         OSError if there isn't enough memory."""
-        with sealed_files.Sealed(frame) as file:
+        with sealed_files.Sealed(file) as sealed:
             chunk = ml_pb2.GradientChunk(
                 job_id=self.info.job_id,
                 task_id=self.info.task_id,
-                total_bytes=file.total_bytes,
+                total_bytes=sealed.total_bytes,
                 **first,
             )
-            metadata = (*self._metadata, (_FILE_KEY, file.location))
+            metadata = (*self._metadata, (_FILE_KEY, sealed.location))
 
             def send() -> ml_pb2.Ack:
                 try:
-                    timeout = _stream_timeout(file.total_bytes)
+                    timeout = _stream_timeout(sealed.total_bytes)
                     return self._ml.SendGradients(
                         iter((chunk,)), timeout=timeout, metadata=metadata
                     )
@@ -397,18 +399,18 @@ class WorkerdBackend:
 
             return self._call("SendGradients", send)
 
-    def _chunks(self, message: Callable[..., T], frame: File, first: Dict[str, Any]) -> Iterator[T]:
+    def _chunks(self, message: Callable[..., T], file: File, first: Dict[str, Any]) -> Iterator[T]:
         """Splits a file into messages. Only the first one has the fields `first`, the size and the
         digest."""
         head = dict(
             first,
             job_id=self.info.job_id,
             task_id=self.info.task_id,
-            total_bytes=len(frame),
-            digest=frame.sha256(),
+            total_bytes=len(file),
+            digest=file.sha256(),
         )
         offset = 0
-        for data in frame.chunks(CHUNK_BYTES_MAX):
+        for data in file.chunks(CHUNK_BYTES_MAX):
             yield message(
                 data=data, offset=offset, crc32c=crc32c(data), **(head if offset == 0 else {})
             )

@@ -10,10 +10,10 @@ contains it.
 """
 
 from ._client import Client
+from ._find_cluster import find_cluster
 from ._job_handle import JobHandle
 from ._job_status import JobStatus, LogLine, Round
 from ._local_cluster import LocalCluster, local_cluster
-from ._lookup import find_cluster
 
 __all__ = [
     "Client",

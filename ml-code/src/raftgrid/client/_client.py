@@ -12,10 +12,10 @@ from .._generated import job_pb2
 from .._generated.wire_limits import PAGE_ROWS_MAX
 from ..errors import NotFound
 from ._connection import JOBS, Connection
+from ._find_cluster import find_cluster
 from ._job_file import to_setting, to_toml
 from ._job_handle import JobHandle
 from ._job_status import JobStatus, status_of
-from ._lookup import find_cluster
 
 StrPath = Union[str, "os.PathLike[str]"]
 
@@ -115,7 +115,8 @@ class Client:
     def upload(self, path: StrPath, name: str) -> str:
         """Stores a file or folder as the next version of a name. Returns `NAME@VERSION`. Raises
         Refused."""
-        return f"{name}@{self.connection.gridctl(['artifact', 'push', '--', os.fspath(path), name])['version']}"
+        pushed = self.connection.gridctl(["artifact", "push", "--", os.fspath(path), name])
+        return f"{name}@{pushed['version']}"
 
     def download(self, artifact: str, path: StrPath) -> Path:
         """Replaces a file with an artifact, after it has checked the SHA-256.

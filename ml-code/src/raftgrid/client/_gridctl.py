@@ -23,7 +23,8 @@ def program() -> str:
     found = shutil.which("gridctl", path=os.path.dirname(sys.executable)) or shutil.which("gridctl")
     if found is None:
         raise RaftgridError(
-            "the program gridctl isn't installed; try: the wheel with the programs, or target/release on PATH"
+            "the program gridctl isn't installed; "
+            "try: the wheel with the programs, or target/release on PATH"
         )
     return found
 

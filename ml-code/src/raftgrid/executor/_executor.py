@@ -73,13 +73,15 @@ class Executor(concurrent.futures.Executor):
             rf"[^\W_][\w.-]{{0,{EXECUTOR_NAME_MAX - 1}}}", name, re.ASCII
         ):
             raise ValueError(
-                f"invalid name {name!r}: use up to {EXECUTOR_NAME_MAX} letters, digits, '.', '_' and '-'"
+                f"invalid name {name!r}: "
+                f"use up to {EXECUTOR_NAME_MAX} letters, digits, '.', '_' and '-'"
             )
         if max_workers is not None and not 1 <= max_workers <= RUNNERS_MAX:
             raise ValueError(f"max_workers is {max_workers}: it must be from 1 to {RUNNERS_MAX}")
         if folder is not None and not os.path.isdir(folder):
             raise ValueError(f"folder {os.fspath(folder)!r} doesn't exist")
-        self._connection = connection = (client or Client()).connection
+        connection = (client or Client()).connection
+        self._connection = (client or Client()).connection
         self.name = name
         self.max_workers = max_workers or min(max(connection.slots(), 1), RUNNERS_MAX)
         self._id = name or f"executor-{secrets.token_hex(6)}"
@@ -233,9 +235,8 @@ class Executor(concurrent.futures.Executor):
                 raise ValueError(f"another call has the key {key!r}; try: a key for each call")
             future = self._earlier_future(key, pool)
         if future is None:
-            future = self._futures[key] = pool.add(
-                Call(key, tuple(map(self._blobs.put_argument, pieces)))
-            )
+            future = pool.add(Call(key, tuple(map(self._blobs.put_argument, pieces))))
+            self._futures[key] = future
         return future
 
     def _earlier_future(self, key: str, wanted: Pool) -> Optional[Future[Any]]:
@@ -247,7 +248,8 @@ class Executor(concurrent.futures.Executor):
         pool, number, state = self._best_earlier(key, wanted)
         if state == "failed":
             return None
-        future = self._futures[key] = pool.adopt(number)
+        future = pool.adopt(number)
+        self._futures[key] = future
         # The script asks for other resources now, and the earlier ones may not exist.
         return None if state == "waiting" and pool is not wanted and future.cancel() else future
 

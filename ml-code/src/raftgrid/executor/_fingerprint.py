@@ -18,7 +18,9 @@ from ._pickling import Pickler
 
 _CODE_FIELDS = [
     f"co_{name}"
-    for name in "code consts names varnames freevars cellvars argcount posonlyargcount kwonlyargcount flags".split()
+    for name in (
+        "code consts names varnames freevars cellvars argcount posonlyargcount kwonlyargcount flags"
+    ).split()
 ] + ["co_exceptiontable"]
 _CODE_FILES = (".py", "pyproject.toml", "uv.lock")
 _CLASS_ID = re.compile("[0-9a-f]{32}")

@@ -83,7 +83,9 @@ class Fleet:
                 return (
                     None
                     if count
-                    else "the code in `folder` or the requirements have changed; try: a new Executor"
+                    else (
+                        "the code in `folder` or the requirements have changed; try: a new Executor"
+                    )
                 )
             try:
                 self._start(missing)
@@ -160,7 +162,10 @@ class Fleet:
         if task.status == types_pb2.FAILED:
             self._seen_failures.add(task_id)
             if number + 1 == claim.span.end:
-                text = f"the call's runner has failed: {task.failure_reason}; try: gridctl task describe {task_id}"
+                text = (
+                    f"the call's runner has failed: {task.failure_reason}; "
+                    f"try: gridctl task describe {task_id}"
+                )
                 self._store.put_outcomes(number, [Outcome(FAILED, b"", text)])
                 number += 1
 

@@ -104,7 +104,8 @@ def dump_call(invocation: Invocation) -> List[memoryview]:
     except Exception as error:
         name = getattr(invocation[0], "__qualname__", type(invocation[0]).__name__)
         raise NotPicklable(
-            f"failed to pickle the call of {name}: {error}; try: make files, locks and connections inside the function"
+            f"failed to pickle the call of {name}: {error}; "
+            "try: make files, locks and connections inside the function"
         ) from error
     return [file.getbuffer(), *buffers]
 
@@ -116,7 +117,10 @@ def run_call(pieces: Sequence[Any]) -> Outcome:
         (function, args, kwargs) = unpickler.load()
         script_classes = unpickler.load()
     except Exception as error:
-        hint = "Executor(folder='.') for your own modules, or Executor(requirements=[...]) for packages"
+        hint = (
+            "Executor(folder='.') for your own modules, "
+            "or Executor(requirements=[...]) for packages"
+        )
         return Outcome(
             FAILED,
             b"",

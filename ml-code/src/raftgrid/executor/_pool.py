@@ -71,7 +71,8 @@ class Pool:
             number: it for start, row in outcomes.items() for number, it in enumerate(row, start)
         }
         for start, keys in sorted(calls.items()):
-            self._next_number = end = start + len(keys)
+            end = start + len(keys)
+            self._next_number = end
             # The last process may have ended between its two writes.
             self._store.update(functools.partial(WorkQueue.append, start=start, end=end))
             self.earlier.update(zip(keys, range(start, end)))
@@ -255,8 +256,8 @@ class Pool:
         count = sum(number not in self._futures for number in self._batch_of)
         if count:
             _log.warning(
-                "%d open calls of an earlier run come first; if they are obsolete, cancel them in executor.futures(), "
-                "and end the running ones with gridctl job cancel",
+                "%d open calls of an earlier run come first; if they are obsolete, cancel them in "
+                "executor.futures(), and end the running ones with gridctl job cancel",
                 count,
             )
 
@@ -343,7 +344,8 @@ class Pool:
     def _fail(self, error: BaseException) -> None:
         if isinstance(error, Unavailable) and self._keeps:
             error = Unavailable(
-                f"{error}; the stored results stay, so run the script again when the cluster is back"
+                f"{error}; "
+                "the stored results stay, so run the script again when the cluster is back"
             )
         with self._changed:
             futures = [future for _, future in self._unstored] + list(self._futures.values())

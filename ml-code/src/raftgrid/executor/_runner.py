@@ -125,7 +125,8 @@ class Runner:
             calls = self._stage(batch[span.start - span.batch : span.end - span.batch])
         except NotFound as error:
             return self._finish(span.start, [Outcome(FAILED, b"", str(error))])
-        process = self._process = self._process or Process()
+        process = self._process or Process()
+        self._process = process
         deadline = time.monotonic() + self._claim_s
         process.start(calls, deadline)
         outcomes: List[Outcome] = []

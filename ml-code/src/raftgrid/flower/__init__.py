@@ -42,6 +42,6 @@ def _check_version() -> None:
     if ".".join(version.split(".")[:2]) not in TESTED_VERSIONS:
         found = f"flwr {version}" if version else "no flwr"
         fail(
-            f"this worker has {found}, and raftgrid is tested with flwr {', '.join(TESTED_VERSIONS)}: "
-            f"install 'flwr=={TESTED_VERSIONS[-1]}.*' on the workers"
+            f"this worker has {found}, and raftgrid is tested with flwr "
+            f"{', '.join(TESTED_VERSIONS)}: install 'flwr=={TESTED_VERSIONS[-1]}.*' on the workers"
         )

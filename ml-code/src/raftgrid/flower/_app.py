@@ -51,7 +51,8 @@ class App:
                 self._node_config = {**partition, **parse_config_args(own)}
         except Exception as error:  # Flower raises several kinds
             fail(
-                f"invalid pyproject.toml, --run-config or --node-config: {' '.join(str(error).split())}"
+                "invalid pyproject.toml, --run-config or --node-config: "
+                f"{' '.join(str(error).split())}"
             )
         TaskIdentity.run_id = self._run_id
         TaskIdentity.node_id = self._node_id
@@ -75,12 +76,13 @@ class App:
             if not reference.replace(":", ".").startswith(f"{error.name}."):
                 raise
             fail(
-                f"the app needs the module {error.name!r}, which is neither in its folder nor installed: {advice}"
+                f"the app needs the module {error.name!r}, "
+                f"which is neither in its folder nor installed: {advice}"
             )
 
 
 def fail_for_missing_module(error: ModuleNotFoundError) -> NoReturn:
     fail(
-        f"the app needs the module {error.name!r}, which this worker lacks: install its package on the workers, or "
-        "add --set 'task.requirements=[\"PACKAGE\"]'"
+        f"the app needs the module {error.name!r}, which this worker lacks: "
+        "install its package on the workers, or add --set 'task.requirements=[\"PACKAGE\"]'"
     )

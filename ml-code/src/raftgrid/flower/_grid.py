@@ -94,7 +94,8 @@ class DurableGrid(Grid):
         for position, message in enumerate(messages):
             if message.metadata.dst_node_id not in self._node_ids:
                 raise ValueError(
-                    f"no SuperNode has the id {message.metadata.dst_node_id}; see grid.get_node_ids()"
+                    f"no SuperNode has the id {message.metadata.dst_node_id}; "
+                    "see grid.get_node_ids()"
                 )
             positions[message.metadata.dst_node_id - FIRST_NODE_ID].append(position)
         ids = [""] * len(messages)
@@ -110,7 +111,8 @@ class DurableGrid(Grid):
                     time.monotonic() + metadata.ttl,
                 )
                 # Flower has no setter for the id.
-                ids[position] = metadata.__dict__["_message_id"] = sent.id
+                ids[position] = sent.id
+                metadata.__dict__["_message_id"] = sent.id
                 self._open[sent.id] = sent
 
         list(self._senders.map(send_to, positions))

@@ -3,9 +3,11 @@
     to/NODE/NUMBER     a message to a SuperNode; each SuperNode has its own numbers, from 0
     from/NODE/NUMBER   the reply; in a reproducible run also the SuperNode's state after it
     released/NODE/last the last reply that a private SuperNode began to send, and the id of its
-    state missed/NODE/NUMBER the ServerApp went on without the reply, because the SuperNode was away
-    secret             the seed of a private ServerApp answer/HASH        an answer of the grid that
-    depended on timing differences        where a restarted ServerApp differed
+                       state
+    missed/NODE/NUMBER the ServerApp went on without the reply, because the SuperNode was away
+    secret             the seed of a private ServerApp
+    answer/HASH        an answer of the grid that depended on timing
+    differences        where a restarted ServerApp differed
 
 The cluster deletes the keys of a job when it ends, but a job may have only 1,024. So answers,
 releases, and all but the first messages and replies, are named like checkpoints of the ServerApp's

@@ -42,7 +42,8 @@ def run_server(job: Job, settings: Settings) -> None:
     in_background(fail_with_a_supernode, mail, settings)
     if job.attempt > 1:
         print(
-            f"attempt {job.attempt}: the ServerApp starts again, and gets the replies that it had before"
+            f"attempt {job.attempt}: "
+            "the ServerApp starts again, and gets the replies that it had before"
         )
     order_legacy_results()
     final = FinalArrays()
@@ -58,8 +59,8 @@ def run_server(job: Job, settings: Settings) -> None:
     if grid.error_replies:
         # Flower's strategies continue even if all clients fail.
         print(
-            f"warning: {grid.error_replies} of {grid.outbox.sent} messages got an error as their reply; "
-            f"see gridctl job logs {job.job_id}"
+            f"warning: {grid.error_replies} of {grid.outbox.sent} messages got an error as their "
+            f"reply; see gridctl job logs {job.job_id}"
         )
     with ending_on_faults():
         grid.finish()

@@ -20,7 +20,10 @@ from ._settings import FIRST_NODE_ID, Settings
 from ._site import Site
 from ._tasks import end_after_the_server, in_background
 
-_STATE_LOST = "the SuperNode restarted on a machine without its context.state, and continues with an empty one"
+_STATE_LOST = (
+    "the SuperNode restarted on a machine without its context.state, "
+    "and continues with an empty one"
+)
 _REPLY_LOST = (
     "the SuperNode stopped while it sent its reply, and a second one would reveal more of its data"
 )
@@ -36,7 +39,8 @@ def run_supernode(settings: Settings, node: int) -> None:
         else:
             site = Site(settings.job, node)
             print(
-                f"the run is private, so the output of the ClientApp stays on this machine, in {site.log}"
+                "the run is private, "
+                f"so the output of the ClientApp stays on this machine, in {site.log}"
             )
             # First, so that `clean_up` knows the state.
             released = mail.get(release_key(node)) or {"number": None, "state": None}

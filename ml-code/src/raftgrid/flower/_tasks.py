@@ -74,6 +74,7 @@ def fail_with_a_supernode(mail: Mail, settings: Settings) -> None:
         waiting = [task.task_id for task in tasks if task.attempt == 0]
         if waiting and time.monotonic() > note_at:
             print(
-                f"{len(waiting)} SuperNodes wait for a worker; to see why: gridctl task describe {waiting[0]}"
+                f"{len(waiting)} SuperNodes wait for a worker; "
+                f"to see why: gridctl task describe {waiting[0]}"
             )
             note_at = float("inf")

@@ -72,7 +72,8 @@ class Batches(Source):
             raise RaftgridError(
                 f"an epoch has {self._total} {unit} for {self._shards} shards: use fewer shards"
             )
-        self.length = self._length = -(-self._total // (self._size * self._shards))
+        self.length = -(-self._total // (self._size * self._shards))
+        self._length = self.length
         self._least = self._ranks
         """What a shard takes for its last batch, even if it repeats some."""
         self._orders: Dict[int, Sequence[Any]] = {}
@@ -170,7 +171,8 @@ class Batches(Source):
             )
             if len(order) < self._total:
                 raise RaftgridError(
-                    f"the sampler gave {len(order)} batches, but its length is {self._total}: fix `__len__`"
+                    f"the sampler gave {len(order)} batches, but its length is {self._total}: "
+                    "fix `__len__`"
                 )
             self._orders = {
                 **{key: it for key, it in self._orders.items() if abs(key - epoch) == 1},

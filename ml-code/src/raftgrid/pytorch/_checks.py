@@ -18,7 +18,10 @@ NO_BATCHES = (
     "the block doesn't know the training data: loop over a DataLoader after model.train(), "
     "over raftgrid.split(data), or over run.steps()"
 )
-NO_UPDATES = "this loop doesn't call optimizer.step() of the block's optimizer: if it validates, call model.eval() before it"
+NO_UPDATES = (
+    "this loop doesn't call optimizer.step() of the block's optimizer: "
+    "if it validates, call model.eval() before it"
+)
 
 
 class Accumulation:
@@ -116,7 +119,8 @@ class OtherOptimizers:
             return
         if other not in self._known:
             raise RaftgridError(
-                "raftgrid can't find the loop's second optimizer: make it before the block, and pass it in keep"
+                "raftgrid can't find the loop's second optimizer: "
+                "make it before the block, and pass it in keep"
             )
         check_parameters(self._model, other)
 
@@ -126,8 +130,8 @@ def check_parameters(model: Any, optimizer: Any) -> None:
     in_model = {id(parameter) for parameter in model.parameters()}
     if not all(id(parameter) in in_model for parameter in parameters(optimizer)):
         raise RaftgridError(
-            "the optimizer has parameters that aren't in the model: pass a module with all of them, "
-            "such as torch.nn.ModuleList([encoder, head])"
+            "the optimizer has parameters that aren't in the model: "
+            "pass a module with all of them, such as torch.nn.ModuleList([encoder, head])"
         )
 
 
@@ -135,7 +139,8 @@ def check_scheduler_is_known(optimizer: Any, schedulers: Sequence[Any]) -> None:
     # Each scheduler of PyTorch leaves this key. It may change the rate only after many rounds.
     if "initial_lr" in optimizer.param_groups[0] and not schedulers:
         raise RaftgridError(
-            "raftgrid can't find the optimizer's scheduler among the loop's variables: pass keep=[scheduler]"
+            "raftgrid can't find the optimizer's scheduler among the loop's variables: "
+            "pass keep=[scheduler]"
         )
 
 

@@ -99,7 +99,8 @@ class ClipHook(ExitStack):
         is_scaled = getattr(self._optimizer, "grad_scale", None) is not None
         if is_scaled or not math.isclose(norm, self._norm, rel_tol=1e-3):
             raise self._refusal(
-                "clips the Euclidean norm of the final gradient: clip after backward, scaling and unscale_"
+                "clips the Euclidean norm of the final gradient: "
+                "clip after backward, scaling and unscale_"
             )
 
     def _refusal(self, why: str) -> RaftgridError:

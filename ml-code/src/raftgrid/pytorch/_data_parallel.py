@@ -43,8 +43,8 @@ class DataParallel(Run):
         )
         self._write_check = _checks.WriteCheck(
             self.model.parameters(),
-            "the loop changes a parameter after optimizer.step(), but DataParallel sends only gradients: "
-            "to keep the change, use DiLoCo",
+            "the loop changes a parameter after optimizer.step(), "
+            "but DataParallel sends only gradients: to keep the change, use DiLoCo",
         )
         return {"optimizer": self._algorithm}
 

@@ -49,7 +49,8 @@ class Driver:
         )
         if has_ended:
             _log.warning(
-                "raftgrid: the job has ended after %d steps, before the Trainer: it needs more rounds",
+                "raftgrid: the job has ended after %d steps, before the Trainer: "
+                "it needs more rounds",
                 steps,
             )
         return has_ended

@@ -73,8 +73,9 @@ class Feed:
         """Raises RaftgridError if this process hasn't made the data of that epoch."""
         if progress.has_new_data and progress.epoch not in self._of_epoch:
             raise RaftgridError(
-                f"{self.place}: the script makes new data for each epoch, and this process lacks those of epoch "
-                f"{progress.epoch}: make them before the block, or loop with `for epoch in range(…)`"
+                f"{self.place}: the script makes new data for each epoch, "
+                f"and this process lacks those of epoch {progress.epoch}: "
+                "make them before the block, or loop with `for epoch in range(…)`"
             )
         return self._of_epoch.get(progress.epoch, self._source)
 

@@ -129,7 +129,8 @@ def waiting_counters(block: FrameType, iterator: Any) -> List[Counter]:
         for each in found:
             if type(each) is not enumerate:
                 raise RaftgridError(
-                    f"{place(of_loop(block)[-1])}: a new process can't continue `{type(each).__name__}`: "
+                    f"{place(of_loop(block)[-1])}: "
+                    f"a new process can't continue `{type(each).__name__}`: "
                     "count with enumerate, and leave the loop with run.end_epoch()"
                 )
         if found:

@@ -83,7 +83,8 @@ class Loop:
                     else "write `for … in run.epochs(…)`"
                 )
                 raise RaftgridError(
-                    f"{_frames.place(frame, loop.line)}: a new process can't continue this loop: {change}"
+                    f"{_frames.place(frame, loop.line)}: "
+                    f"a new process can't continue this loop: {change}"
                 )
 
     def save_entry(self) -> None:

@@ -41,7 +41,8 @@ class Rounds:
 
     def stop(self) -> None:
         """Completes the job, and gives up the step that hasn't been pushed."""
-        self._job._assignment = self._next = None
+        self._job._assignment = None
+        self._next = None
         self._job.stop()
 
     def close(self) -> None:

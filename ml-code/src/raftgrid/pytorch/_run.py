@@ -122,8 +122,12 @@ class Run(ABC):
         self._epoch_loops: List[Epochs] = []
         self._between_epochs: Optional[int] = None
         """The round before which the script has run its code after an epoch."""
-        self._is_loading = self._is_updating = self._batch_has_update = self._ends_epoch = False
-        self._pauses = self._continues_epoch = False
+        self._is_loading = False
+        self._is_updating = False
+        self._batch_has_update = False
+        self._ends_epoch = False
+        self._pauses = False
+        self._continues_epoch = False
         """See `Driver`."""
         self._updates = 0
         self._logged: Dict[str, Tuple[Any, int]] = {}
@@ -228,7 +232,10 @@ class Run(ABC):
         if self._feed.place is None:
             raise RaftgridError(_checks.NO_BATCHES)
         if self.step is not None and (lost := self._updates + self._batch_has_update):
-            why = f"{self._feed.place}: the script has left this loop after {lost} updates of a round, which are lost"
+            why = (
+                f"{self._feed.place}: "
+                f"the script has left this loop after {lost} updates of a round, which are lost"
+            )
             hint = "call run.end_epoch() in the place of `break`"
             if self.step.round == 0:
                 raise RaftgridError(f"{why}, so it has trained nothing: {hint}")
@@ -273,7 +280,8 @@ class Run(ABC):
         if self.step is not None:
             raise RaftgridError(
                 f"{self._feed.place}: this loop was left in the middle, and begins again: "
-                "call run.end_epoch() in the place of `break`, and look at single batches before the block"
+                "call run.end_epoch() in the place of `break`, "
+                "and look at single batches before the block"
             )
         if not is_endless:
             self._rounds.lift_default_limit()
@@ -501,7 +509,8 @@ class Run(ABC):
     def _save(self, step: Step, source: Source, weight: int, is_complete: bool) -> None:
         if len(self.optimizer.param_groups) != self._groups:
             raise RaftgridError(
-                "the loop adds a parameter group: give the optimizer all parameters at the start, also frozen ones"
+                "the loop adds a parameter group: "
+                "give the optimizer all parameters at the start, also frozen ones"
             )
         metrics = {name: float(total) / count for name, (total, count) in self._logged.items()}
         if self._bad_batches.in_step:

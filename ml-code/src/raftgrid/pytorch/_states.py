@@ -6,7 +6,7 @@ from typing import Any
 
 import torch
 
-from .._tensors import transfer
+from .._tensors import gpu_copies
 from .._tensors.torch_module import is_sharded
 from . import _checks
 
@@ -21,13 +21,13 @@ def storable(holder: Any, stays: bool = False) -> Any:
 
     stays: the result is only for `load` in this process.
     """
-    with transfer.Batch() as batch:
+    with gpu_copies.Batch() as batch:
         return _storable(
             holder.state_dict(), batch, widens=not (stays and _casts_to_parameters(holder))
         )
 
 
-def _storable(state: Any, batch: transfer.Batch, widens: bool) -> Any:
+def _storable(state: Any, batch: gpu_copies.Batch, widens: bool) -> Any:
     if isinstance(state, dict):
         return {key: _storable(value, batch, widens) for key, value in state.items()}
     if isinstance(state, list):
@@ -51,7 +51,7 @@ def load(holder: Any, state: Any, model: Any) -> None:
     if _casts_to_parameters(holder):
         numbers = (number for group in state["param_groups"] for number in group["params"])
         parameters = dict(zip(numbers, _checks.parameters(holder)))
-        with transfer.Batch() as batch:
+        with gpu_copies.Batch() as batch:
             moved = {
                 key: _beside(parameters.get(key), own, batch) for key, own in state["state"].items()
             }
@@ -66,7 +66,7 @@ def _casts_to_parameters(holder: Any) -> bool:
     return is_standard and not getattr(holder, "_optimizer_load_state_dict_pre_hooks", True)
 
 
-def _beside(parameter: Any, state: Any, batch: transfer.Batch) -> Any:
+def _beside(parameter: Any, state: Any, batch: gpu_copies.Batch) -> Any:
     """Moves the state of a parameter to its GPU. `load_state_dict` would wait for each tensor."""
     if parameter is None or not parameter.is_floating_point():
         return state

@@ -115,7 +115,8 @@ class Stream(Source):
         if is_behind:
             if number:
                 _log.warning(
-                    "raftgrid: this process reads the stream from its start up to batch %d of its shards",
+                    "raftgrid: "
+                    "this process reads the stream from its start up to batch %d of its shards",
                     number,
                 )
             if self._first_state is not None and (number or epoch <= max(self._epoch, 0)):

@@ -66,8 +66,8 @@ class BadBatches:
         _log.warning("raftgrid: an update is skipped, because its gradient isn't finite")
         if self.in_a_row >= SKIPPED_IN_A_ROW_MAX:
             raise RaftgridError(
-                f"{self.in_a_row} gradients in a row weren't finite: correct the data or the learning rate, "
-                "and continue with `gridctl job resume`"
+                f"{self.in_a_row} gradients in a row weren't finite: "
+                "correct the data or the learning rate, and continue with `gridctl job resume`"
             )
 
 

@@ -13,7 +13,7 @@ import numpy as np
 import torch
 
 from .._common.limits import COMPARED_ITEMS_MAX, SMALL_STATE_BYTES_MAX, VARIABLE_DEPTH_MAX
-from .._tensors import nested_values, transfer
+from .._tensors import gpu_copies, nested_values
 from .._tensors.torch_module import is_sharded
 from .._trainer.snapshot import Snapshot
 
@@ -130,11 +130,11 @@ def unpack(file: Snapshot) -> Any:
 def storable(value: Any) -> Any:
     """Returns a form for `nested_values`, which keeps the devices of tensors and the kinds of
     containers."""
-    with transfer.Batch() as batch:
+    with gpu_copies.Batch() as batch:
         return _storable(value, batch)
 
 
-def _storable(value: Any, batch: transfer.Batch) -> Any:
+def _storable(value: Any, batch: gpu_copies.Batch) -> Any:
     if torch.is_tensor(value):
         wide = batch.to_host(value, torch.float32) if value.dtype == torch.bfloat16 else value
         return "tensor", wide, str(value.dtype).split(".")[1], value.device.type

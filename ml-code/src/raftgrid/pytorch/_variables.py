@@ -445,7 +445,8 @@ def _has_only_meters(value: Any, slots: Slots, path: str) -> bool:
 
 def _lacks(path: str) -> RaftgridError:
     return RaftgridError(
-        f"the loop has created {_name(path)}, which a new process lacks: create it before the block, or in each epoch"
+        f"the loop has created {_name(path)}, which a new process lacks: "
+        "create it before the block, or in each epoch"
     )
 
 

@@ -96,8 +96,8 @@ def _compare(options: argparse.Namespace) -> int:
         first = _run("first", plan, options, folder, Path(temporary))
         if not first.records:
             raise RaftgridError(
-                "the script has made no model with raftgrid: put its loop into `with raftgrid.DiLoCo(...)`, "
-                "or call job.init_model"
+                "the script has made no model with raftgrid: "
+                "put its loop into `with raftgrid.DiLoCo(...)`, or call job.init_model"
             )
         last = max(first.records)
         if last == FIRST_MODEL:

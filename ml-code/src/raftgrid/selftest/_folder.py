@@ -13,7 +13,9 @@ from .._common.limits import SELFTEST_FOLDER_BYTES_MAX, SELFTEST_FOLDER_FILES_MA
 from ..errors import RaftgridError
 
 _IGNORE_FILE = ".raftgridignore"
-_GENERATED = "__pycache__ .git .venv .pytest_cache .mypy_cache .ipynb_checkpoints .raftgrid-dev .demo".split()
+_GENERATED = (
+    "__pycache__ .git .venv .pytest_cache .mypy_cache .ipynb_checkpoints .raftgrid-dev .demo"
+).split()
 
 
 class Folder:
@@ -41,7 +43,8 @@ class Folder:
                 or len(self._paths) > SELFTEST_FOLDER_FILES_MAX
             ):
                 raise RaftgridError(
-                    f"folder {root} is too large to copy: name its data in {ignore}, and read them by absolute paths"
+                    f"folder {root} is too large to copy: "
+                    f"name its data in {ignore}, and read them by absolute paths"
                 )
 
     def copy_to(self, target: Path) -> None:

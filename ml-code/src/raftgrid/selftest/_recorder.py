@@ -53,9 +53,8 @@ class _Recorder:
         round."""
         if place in self._records:
             self.end()  # the script begins a second job, which it can't do on a cluster
-        record = self._records[place] = Record(
-            {name: summary(array) for name, array in arrays.items()}, rest
-        )
+        record = Record({name: summary(array) for name, array in arrays.items()}, rest)
+        self._records[place] = record
         self._size_bytes += sum(each.sketch.nbytes for each in record.tensors.values())
         if place == FIRST_MODEL:
             self._started_s = time.monotonic()
@@ -94,8 +93,8 @@ class _Backend(LocalBackend):
             else position
         )
 
-    def init_model(self, frame: tensor_file.File, rule: RoundRule) -> PushResult:
-        result = super().init_model(frame, rule)
+    def init_model(self, file: tensor_file.File, rule: RoundRule) -> PushResult:
+        result = super().init_model(file, rule)
         if result.outcome is Outcome.ACCEPTED:
             model = self._models[0]
             self._recorder.add(
@@ -103,9 +102,9 @@ class _Backend(LocalBackend):
             )
         return result
 
-    def push(self, step: StepInfo, frame: tensor_file.File, gradient: GradientInfo) -> PushResult:
+    def push(self, step: StepInfo, file: tensor_file.File, gradient: GradientInfo) -> PushResult:
         position = len(self._accepted)
-        result = super().push(step, frame, gradient)
+        result = super().push(step, file, gradient)
         if result.outcome is Outcome.ACCEPTED:
             data = self._accepted[step.shard].data
             arrays = gradient_encoding.decode(tensor_file.from_bytes(self._models[-1]), data)

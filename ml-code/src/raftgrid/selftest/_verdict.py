@@ -25,11 +25,20 @@ def first_difference(first: Records, second: Records) -> Optional[Place]:
 
 def describe_equal(records: Records, reversed_rounds: int) -> List[str]:
     steps = sum(place.update == PUSH for place in records)
-    counts = f"the first model, {_count(len(records) - 1 - steps, 'update')} and {_count(steps, 'complete step')}"
+    counts = (
+        "the first model, "
+        f"{_count(len(records) - 1 - steps, 'update')} and {_count(steps, 'complete step')}"
+    )
     if reversed_rounds:
-        order = f"The second run computed the shards of {_count(reversed_rounds, 'round')} in reverse order."
+        order = (
+            f"The second run computed the shards of {_count(reversed_rounds, 'round')} "
+            "in reverse order."
+        )
     else:
-        order = "State that leaks between shards wasn't tested: that needs 2 shards, and the --seconds for a round."
+        order = (
+            "State that leaks between shards wasn't tested: "
+            "that needs 2 shards, and the --seconds for a round."
+        )
     return [f"equal bits: {counts}, up to {max(records)}", order]
 
 
@@ -57,7 +66,8 @@ def describe_difference(first: Records, second: Records, place: Place) -> List[s
     total = _count(len({*own.tensors, *other.tensors}), "tensor")
     return [
         head,
-        f"It is in {len(distances)} of {total}. The relative L2 distance is about {distance:.1e}. The largest ones:",
+        f"It is in {len(distances)} of {total}. The relative L2 distance is about {distance:.1e}. "
+        "The largest ones:",
         *(f"  {distances[name]:.1e}  {name}" for name in farthest),
         f"hint: {_hint(first, second, place, distance)}",
     ]
@@ -77,10 +87,16 @@ def _hint(first: Records, second: Records, place: Place, distance: float) -> str
     ]
     largest = max((first[each].distance(second[each]) for each in pushes), default=0.0)
     if not largest:
-        return f"{cause}, but no complete step differs: to get a tolerance, raise --seconds or --rounds"
+        return (
+            f"{cause}, but no complete step differs: "
+            "to get a tolerance, raise --seconds or --rounds"
+        )
     grown = f"{cause}, and complete steps differ by up to {largest:.1e}"
     if largest * _TOLERANCE_MARGIN > _TOLERANCE_MAX:
-        return f"{grown}, which is too much for a tolerance: replace the kernel, or use fewer updates in a round"
+        return (
+            f"{grown}, which is too much for a tolerance: "
+            "replace the kernel, or use fewer updates in a round"
+        )
     tolerance = 10.0 ** math.ceil(math.log10(largest * _TOLERANCE_MARGIN))
     return f"{grown}: replace the kernel, or use `gridctl train --tolerance {tolerance:g}`"
 

@@ -85,7 +85,10 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--endpoints",
         metavar="LIST",
-        help=f"client addresses of the replicas (default: RAFTGRID_ENDPOINTS, the invitation, {DEFAULT_ENDPOINT})",
+        help=(
+            "client addresses of the replicas (default: "
+            f"RAFTGRID_ENDPOINTS, the invitation, {DEFAULT_ENDPOINT})"
+        ),
     )
     parser.add_argument(
         "--join", metavar="FILE", help="invitation of `gridctl node invite`; -: standard input"

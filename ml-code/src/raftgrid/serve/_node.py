@@ -65,7 +65,8 @@ def _restrict_to_owner(folder: Path) -> None:
         folder.chmod(mode & ~0o077)
     except OSError as error:
         _log.warning(
-            "failed to make the directory private, so other users may read its files dir=%s cause=%s",
+            "failed to make the directory private, "
+            "so other users may read its files dir=%s cause=%s",
             folder,
             error,
         )

@@ -301,7 +301,8 @@ class Server(Node):
             self._reports.pop(task, None)
             self._starts.pop(task, None)
             self._tasks.pop(task, None)
-            now = self._acknowledged_at[task] = self.now()
+            now = self.now()
+            self._acknowledged_at[task] = now
             while (
                 self._acknowledged_at
                 and now - next(iter(self._acknowledged_at.values())) > ACKNOWLEDGED_KEPT_S

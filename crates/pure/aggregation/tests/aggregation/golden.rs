@@ -1,4 +1,4 @@
-//! Compares the arithmetic with results from NumPy (`ml-code/tests/golden/make.py`). Rust and
+//! Compares the arithmetic with results from NumPy (`ml-code/tests/golden`). Rust and
 //! Python must agree bit for bit.
 
 use raftgrid_aggregation::{

@@ -1,6 +1,6 @@
 """Writes aggregate.json, which has inputs and results of the arithmetic that Python and Rust share.
 
-    python tests/golden/make.py
+    python tests/golden/make_aggregate.py
 
 Run it only if you change the arithmetic on purpose, and change ALGORITHM_ID, too. Bytes are
 hexadecimal, and floats are the 16 digits of their bits. tests/test_golden.py and

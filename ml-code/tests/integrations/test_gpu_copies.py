@@ -7,7 +7,7 @@ import types
 import numpy as np
 import pytest
 
-from raftgrid._tensors import frozen, nested_values, tensor_file, torch_module, transfer
+from raftgrid._tensors import frozen, gpu_copies, nested_values, tensor_file, torch_module
 
 torch = pytest.importorskip("torch")
 
@@ -63,7 +63,7 @@ class Simulated(torch.Tensor):
 @pytest.fixture
 def simulated(monkeypatch):
     monkeypatch.setattr(Simulated, "stream", stream := Stream())
-    monkeypatch.setattr(transfer, "_pinned", stream.pinned)
+    monkeypatch.setattr(gpu_copies, "_pinned", stream.pinned)
     monkeypatch.setattr(torch.cuda, "current_stream", lambda device: stream)
     return types.SimpleNamespace(
         put=lambda tensor: tensor.clone().as_subclass(Simulated),
@@ -74,8 +74,8 @@ def simulated(monkeypatch):
 
 @pytest.fixture(autouse=True)
 def small_buffer(monkeypatch):
-    monkeypatch.setattr(transfer, "STAGING_BYTES", BUFFER_BYTES)
-    monkeypatch.setattr(transfer, "_idle", collections.deque(maxlen=1))
+    monkeypatch.setattr(gpu_copies, "STAGING_BYTES", BUFFER_BYTES)
+    monkeypatch.setattr(gpu_copies, "_idle", collections.deque(maxlen=1))
 
 
 @pytest.fixture(params=["simulated", "cuda"])

@@ -33,5 +33,6 @@ def find_cluster(
         return find_access(default_endpoint=stopped or default_endpoint)
     except ValueError:
         raise Unavailable(
-            "no cluster is known; try: with raftgrid.local_cluster(), gridctl dev up --detach, or gridctl login FILE"
+            "no cluster is known; "
+            "try: with raftgrid.local_cluster(), gridctl dev up --detach, or gridctl login FILE"
         ) from None
