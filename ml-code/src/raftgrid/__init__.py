@@ -22,7 +22,6 @@ NumPy and PyTorch. Seed your own from `step.seed`.
 
 from typing import TYPE_CHECKING, Any
 
-from ._version import __version__
 from .errors import (
     AccessDenied,
     JobFailed,
@@ -51,8 +50,10 @@ if TYPE_CHECKING:
     from .pytorch import split as split
     from .seeds import shard_seed
 
-# Names are imported on first use, because `raftgrid.serve` and `raftgrid.torchrun` also run without
-# NumPy.
+__version__ = "0.1.0"
+
+# Names are imported on first use, because `raftgrid.torchrun` and the processes of an `Executor`
+# start without NumPy.
 _MODULES = {
     "Adam": "optimizer",
     "AdamW": "optimizer",

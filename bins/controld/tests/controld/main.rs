@@ -35,7 +35,6 @@ mod monitoring;
 mod older_attempts;
 mod one_store;
 mod polls;
-mod python_calls;
 mod reads;
 mod replicas;
 mod resumed;

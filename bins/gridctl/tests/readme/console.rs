@@ -59,7 +59,6 @@ const ON_PLATFORMS: &[&str] = &[
 type Scenario = fn(&mut Session);
 
 const SCENARIOS: &[(&str, Scenario)] = &[
-    ("docs/how-to/call-python-functions.md", call_python_functions),
     ("docs/how-to/deploy.md", deploy),
     ("docs/how-to/mirror-artifacts.md", mirror_artifacts),
     ("docs/how-to/train-across-sites.md", sites),
@@ -217,15 +216,6 @@ fn every_console_command_runs_or_has_a_reason_not_to() {
             "add {page} to SCENARIOS, or these to NOT_RUN: {commands:?}"
         );
     }
-}
-
-fn call_python_functions(session: &mut Session) {
-    session.start_cluster(1, 0);
-    session.write_script("docs/how-to/call-python-functions.md", "calls.py");
-    session.replace("python -m", ".venv/bin/python -m");
-    session.start(".venv/bin/python -m raftgrid.serve");
-    session.repeat_until("gridctl node ls", |nodes| nodes.contains("calls-1"));
-    session.run("gridctl task submit");
 }
 
 /// Leaves out the training, which ml-code/tests/integrations/test_torchft.py runs.

@@ -12,7 +12,6 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Dict, List, Optional, Sequence, Union
 
-from .._common.durable_files import replace_durably
 from .._common.limits import ACCESS_FILE_BYTES_MAX
 from ..errors import RaftgridError
 from .tokens import Hidden, Token
@@ -74,22 +73,14 @@ class Access:
         parsed = None if token is None else Token(Hidden(token))
         return cls(endpoints, cluster or "", ca or "", parsed, token_file or "")
 
-    def write(self, path: Path) -> None:
-        """Stores the file with `token`, privately and durably. Raises OSError."""
-        replace_durably(path, self.to_json())
-
-    def to_json(self, with_token_file: bool = False) -> Hidden:
+    def to_json(self) -> Hidden:
         """Returns the content of the file, with the token."""
         token = self.token and self.token.secret
         fields = dict(cluster=self.cluster, endpoints=list(self.endpoints), ca=self.ca, token=token)
-        if with_token_file:
-            fields["token_file"] = self.token_file
+        fields["token_file"] = self.token_file
         return Hidden(
             json.dumps({name: value for name, value in fields.items() if value}, indent=2) + "\n"
         )
-
-    def with_token(self, token: Token) -> Access:
-        return replace(self, token=token, token_file="")
 
     def with_endpoints(self, endpoints: Sequence[str]) -> Access:
         """Replaces the endpoints, unless none are given."""

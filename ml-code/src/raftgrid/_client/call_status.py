@@ -11,7 +11,7 @@ from .._common.limits import RETRY_AFTER_MAX_S
 from .._generated import types_pb2
 from ..errors import AccessDenied, LeaseLost
 
-DENIED = (grpc.StatusCode.UNAUTHENTICATED, grpc.StatusCode.PERMISSION_DENIED)
+_DENIED = (grpc.StatusCode.UNAUTHENTICATED, grpc.StatusCode.PERMISSION_DENIED)
 _DETAILS = "grpc-status-details-bin"
 _ERROR_INFO = "type.googleapis.com/google.rpc.ErrorInfo"
 
@@ -52,7 +52,7 @@ def raise_if_refused(method: str, error: grpc.RpcError) -> None:
     """Raises LeaseLost or AccessDenied if the caller has no right to the call."""
     if reason(error) == types_pb2.REASON_STALE_LEASE:
         raise LeaseLost(f"{method}: {error.details()}") from error
-    if error.code() in DENIED:
+    if error.code() in _DENIED:
         raise AccessDenied(f"access to {method} is denied: {error.details()}") from error
 
 

@@ -165,13 +165,12 @@ class Client:
         with self._lock:
             self._preferred = number % len(self._endpoints)
 
-    def learn(self, endpoints: Sequence[str], leader: str = "") -> None:
-        """Adds replicas that another replica has named, and prefers the leader."""
+    def _learn(self, endpoint: str, is_leader: bool) -> None:
+        """Adds a replica that has answered a probe, and prefers it if it leads."""
         with self._lock:
-            for endpoint in endpoints:
-                self._add(endpoint)
-            if leader in self._endpoints:
-                self._preferred = self._endpoints.index(leader)
+            self._add(endpoint)
+            if is_leader and endpoint in self._endpoints:
+                self._preferred = self._endpoints.index(endpoint)
 
     def _add(self, endpoint: str) -> None:
         if endpoint not in self._endpoints and len(self._endpoints) < ENDPOINTS_MAX:
@@ -354,9 +353,9 @@ class Client:
     def note_failure(self, endpoint: str, error: grpc.RpcError) -> None:
         """Prefers another replica after an error that it may not have."""
         if error.code() in _RETRIED_ELSEWHERE:
-            self.avoid(endpoint, call_status.leader(error))
+            self._avoid(endpoint, call_status.leader(error))
 
-    def avoid(self, endpoint: str, leader: str = "") -> None:
+    def _avoid(self, endpoint: str, leader: str) -> None:
         """Prefers the leader if it is known, or else the next replica."""
         self._remove_reader(endpoint)
         with self._lock:
@@ -416,7 +415,7 @@ class Client:
                 self._remove_reader(address)
                 continue
             replicas.add(state.node_id)
-            self.learn([address], leader=address if state.role == "leader" else "")
+            self._learn(address, is_leader=state.role == "leader")
             self._add_reader(address)
             if len(replicas) == 1:
                 cluster_id = state.cluster_id

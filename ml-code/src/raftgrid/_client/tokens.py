@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import hashlib
 import re
-import secrets
 
 from .._common.limits import TOKEN_BYTES_MAX
 
@@ -24,14 +22,6 @@ class Token:
         self.secret = Hidden(text.strip())
         if len(self.secret) > TOKEN_BYTES_MAX or not re.fullmatch("[!-~]+", self.secret):
             raise ValueError(f"a token has 1 to {TOKEN_BYTES_MAX} ASCII characters and no spaces")
-
-    @classmethod
-    def for_worker(cls) -> Token:
-        """Makes a new token for a worker."""
-        return cls(Hidden("rgn_" + secrets.token_hex(32)))
-
-    def sha256(self) -> bytes:
-        return hashlib.sha256(self.secret.encode()).digest()
 
     def to_header(self) -> Hidden:
         """Returns the value of the metadata `authorization`."""

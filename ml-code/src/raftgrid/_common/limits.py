@@ -69,14 +69,6 @@ LOOP_FILES_MAX = 48
 WORKER_POOLS_MAX = 8
 """Shards for which one process keeps the workers of a DataLoader. It loads further ones itself."""
 
-SESSION_BYTES_MAX = 1024 * 1024
-"""Most bytes in one batch of a session. A batch with one call may be larger."""
-SESSION_FLUSH_S = 0.005
-"""How long the report of a short call waits for other reports before it is sent."""
-SESSION_ANSWER_S = 3.0
-"""How long to wait for the answer to a batch, in addition to the wait of a poll."""
-ACKNOWLEDGED_KEPT_S = 10.0
-"""How long an acknowledged task is remembered. A delayed answer to a poll may contain it again."""
 REJECTED_STEPS_KEPT = 16_384
 """Rejected steps that a trainer remembers."""
 ONE_CHUNK_BYTES_MAX = 64 << 10

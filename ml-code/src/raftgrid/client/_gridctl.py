@@ -43,7 +43,7 @@ def lines(
         )
         command = [program(), "--output", "json"]
         if access is not None:
-            access_file.write(access.to_json(with_token_file=True).encode())
+            access_file.write(access.to_json().encode())
             command += [
                 "--access",
                 f"/dev/fd/{access_file.fileno()}",

@@ -15,7 +15,6 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Iterator, Optional
 
-from .._common.durable_files import sync_folder
 from ..errors import RaftgridError
 from ._limits import SITE_FILES_KEPT_S, SITE_LOG_BYTES_MAX
 
@@ -60,7 +59,7 @@ class Site:
                 file.write(state)
                 file.flush()
                 os.fsync(file.fileno())
-                sync_folder(self._folder)
+                _sync_folder(self._folder)
         old_id = self.state_id
         self.state_id = new_id
         return old_id
@@ -130,3 +129,12 @@ def _is_own(path: Path) -> bool:
 def _flush() -> None:
     sys.stdout.flush()
     sys.stderr.flush()
+
+
+def _sync_folder(path: Path) -> None:
+    """Makes the names of a folder's files durable. Raises OSError."""
+    folder = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(folder)
+    finally:
+        os.close(folder)
