@@ -2,9 +2,9 @@
 
 import hashlib
 
+import google_crc32c
 import grpc
 
-from raftgrid._client.crc32c import crc32c
 from raftgrid._generated import artifact_pb2
 from raftgrid._generated.wire_limits import CHUNK_BYTES_MAX
 
@@ -38,7 +38,7 @@ class Service:
             assert (
                 len(chunk.data) <= CHUNK_BYTES_MAX
                 and chunk.offset == len(data)
-                and chunk.crc32c == crc32c(chunk.data)
+                and chunk.crc32c == google_crc32c.value(chunk.data)
             )
             first = first or chunk
             data += chunk.data
@@ -99,7 +99,9 @@ class Service:
                 store.cuts.pop(0)
                 context.abort(grpc.StatusCode.UNAVAILABLE, "moved")
             part = data[offset : offset + CHUNK_BYTES_MAX]
-            chunk = artifact_pb2.ArtifactChunk(data=part, offset=offset, crc32c=crc32c(part))
+            chunk = artifact_pb2.ArtifactChunk(
+                data=part, offset=offset, crc32c=google_crc32c.value(part)
+            )
             if offset == request.offset:
                 chunk.total_bytes = len(data)
                 chunk.digest = hashlib.sha256(data).digest()

@@ -5,6 +5,7 @@ import hashlib
 import threading
 from concurrent import futures
 
+import google_crc32c
 import grpc
 from messages import rule_of
 from refusals import refuse
@@ -12,7 +13,6 @@ from servicers import add_servicer
 
 import raftgrid
 from raftgrid import shard_seed
-from raftgrid._client import crc32c
 from raftgrid._common.services import Service
 from raftgrid._generated import ml_pb2, types_pb2, workerd_pb2
 from raftgrid._generated.wire_limits import CHUNK_BYTES_MAX
@@ -112,7 +112,7 @@ class FakeWorkerd:
             assert len(chunk.data) <= CHUNK_BYTES_MAX
             assert chunk.offset == len(data)
             self.streamed_bytes += len(chunk.data)
-            assert chunk.crc32c == crc32c.crc32c(chunk.data)
+            assert chunk.crc32c == google_crc32c.value(chunk.data)
             first = first or chunk
             data += chunk.data
         assert first.total_bytes == len(data)
@@ -196,7 +196,7 @@ class FakeWorkerd:
             return
         for offset in range(request.offset, len(data), CHUNK_BYTES_MAX):
             part = data[offset : offset + CHUNK_BYTES_MAX]
-            chunk = ml_pb2.ModelChunk(data=part, offset=offset, crc32c=crc32c.crc32c(part))
+            chunk = ml_pb2.ModelChunk(data=part, offset=offset, crc32c=google_crc32c.value(part))
             if offset == request.offset:
                 chunk.version = version
                 chunk.total_bytes = len(data)

@@ -55,7 +55,7 @@ PATH=$tools:$PATH auditwheel repair --wheel-dir "$work/results" "$work"/wheel/*.
 
 say 'Container image'
 mkdir "$work/install"
-"$tools/pip" download --quiet --only-binary :all: --dest "$work/install" "$library[fast]"
+"$tools/pip" download --quiet --only-binary :all: --dest "$work/install" "$library"
 cp "$work"/results/*.deb "$here/image-setup.sh" "$work/install"
 bootstrap "$work/image.tar" \
   --include=ca-certificates,python3-venv,systemd-standalone-sysusers,tini \

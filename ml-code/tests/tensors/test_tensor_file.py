@@ -1,4 +1,4 @@
-"""Tensor files, checksums and the settings of SGD."""
+"""Tensor files and the settings of SGD."""
 
 import hashlib
 import json
@@ -9,7 +9,6 @@ import pytest
 
 import raftgrid
 from raftgrid import SGD, TensorFileError
-from raftgrid._client import crc32c
 from raftgrid._tensors import tensor_file
 from raftgrid._trainer import sealed_files
 
@@ -271,38 +270,6 @@ def test_a_model_is_loaded_in_place_if_names_and_shapes_fit():
         with pytest.raises(TensorFileError, match=cause):
             tensor_file.fill(wrong, source)
         assert (kept == -1).all()
-
-
-KNOWN = [
-    (b"", 0x00000000),
-    (b"123456789", 0xE3069283),
-    (bytes(32), 0x8A9136AA),  # RFC 3720, appendix B.4, as are the next three
-    (b"\xff" * 32, 0x62A8AB43),
-    (bytes(range(32)), 0x46DD794E),
-    (bytes(range(31, -1, -1)), 0x113FDB5C),
-]
-
-
-@pytest.mark.parametrize("data, expected", KNOWN)
-def test_crc32c_of_known_vectors(data, expected):
-    assert crc32c.crc32c_numpy(data) == crc32c.crc32c(data) == crc32c._scalar(data) == expected
-
-
-def test_crc32c_with_numpy_equals_a_loop_over_the_bytes():
-    rng = random.Random(5)
-    edges = [63, 64, 65, 255, 256, 257, 258, 4095, 4096, 4097, 65_536, 65_537]
-    for size in [*edges, *(rng.randrange(64, 20_000) for _ in range(20))]:
-        data = rng.randbytes(size)
-        expected = crc32c._scalar(data)
-        assert crc32c.crc32c_numpy(data) == expected, size
-        assert crc32c.crc32c_numpy(memoryview(data)) == expected
-        assert crc32c.crc32c(data) == expected
-
-
-def test_crc32c_of_a_whole_chunk_equals_the_extension():
-    extension = pytest.importorskip("google_crc32c")
-    data = random.Random(6).randbytes(1024 * 1024)
-    assert crc32c.crc32c_numpy(data) == extension.value(data)
 
 
 @pytest.mark.parametrize(

@@ -5,6 +5,7 @@ import json
 import os
 import threading
 
+import google_crc32c
 import grpc
 import numpy as np
 import pytest
@@ -354,7 +355,7 @@ def test_a_model_with_a_wrong_digest_or_version_is_never_loaded(workerd):
         # A valid file of another model. Only the digest of the step shows it.
         data = tensor_file.to_bytes(dict(params(), b=np.ones(2)))
         chunk.data = data
-        chunk.crc32c = workerd_backend.crc32c(data)
+        chunk.crc32c = google_crc32c.value(data)
         chunk.digest = hashlib.sha256(data).digest()
 
     workerd.damage_chunk = other_bytes
@@ -364,7 +365,7 @@ def test_a_model_with_a_wrong_digest_or_version_is_never_loaded(workerd):
     def same_digest(chunk, _context):
         # Only the SHA-256 of the whole file shows these wrong bytes.
         chunk.data = bytes(reversed(chunk.data))
-        chunk.crc32c = workerd_backend.crc32c(chunk.data)
+        chunk.crc32c = google_crc32c.value(chunk.data)
 
     workerd.damage_chunk = same_digest
     with pytest.raises(raftgrid.TransferError, match="SHA-256 differs"):

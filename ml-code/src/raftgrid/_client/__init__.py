@@ -1,1 +1,1 @@
-"""Calls the replicas of a cluster. Only `artifacts` and `crc32c` need NumPy."""
+"""Calls the replicas of a cluster."""

@@ -9,6 +9,7 @@ import hashlib
 import io
 from typing import IO, Any, Dict, Iterator, List, Optional, Tuple, Union
 
+import google_crc32c
 import grpc
 
 from .._common.limits import CORRUPT_ATTEMPTS_MAX, STREAM_BYTES_PER_S_MIN, STREAM_TIMEOUT_S
@@ -19,7 +20,6 @@ from .._generated.wire_limits import CHUNK_BYTES, PAGE_ROWS_MAX
 from .._tensors.tensor_file import File
 from ..errors import AccessDenied, RaftgridError, TransferError, Unavailable
 from .control_plane import Client, request_id
-from .crc32c import crc32c
 
 _ARTIFACTS = Service(artifact_pb2, "ArtifactService")
 
@@ -48,7 +48,7 @@ def put(client: Client, name: str, data: Union[bytes, File], kind: str) -> str:
             offset = number * CHUNK_BYTES
             more = {} if number else first
             yield artifact_pb2.PutArtifactChunk(
-                data=part, offset=offset, crc32c=crc32c(part), **more
+                data=part, offset=offset, crc32c=google_crc32c.value(part), **more
             )
             progress.set(offset + len(part), len(file))
 
@@ -190,7 +190,7 @@ class _Download:
             # The next attempt asks for the id, because the name may then belong to another
             # artifact.
             self._artifact = chunk.artifact_id or self._artifact
-        if chunk.offset != self._received or crc32c(chunk.data) != chunk.crc32c:
+        if chunk.offset != self._received or google_crc32c.value(chunk.data) != chunk.crc32c:
             raise _Corrupt(
                 f"the chunk at offset {chunk.offset} is corrupt, or {self._received} was expected"
             )

@@ -19,12 +19,12 @@ from collections import deque
 from functools import partial
 from typing import Any, Callable, Deque, Dict, Iterator, Optional, Tuple, TypeVar
 
+import google_crc32c
 import grpc
 
 from .._aggregation.round_rule import RoundRule
 from .._client import artifacts, call_status
 from .._client.control_plane import Client, check_process, client_from_environment
-from .._client.crc32c import crc32c
 from .._client.tokens import Hidden
 from .._common.backoff import backoff_s
 from .._common.limits import (
@@ -412,7 +412,10 @@ class WorkerdBackend:
         offset = 0
         for data in file.chunks(CHUNK_BYTES_MAX):
             yield message(
-                data=data, offset=offset, crc32c=crc32c(data), **(head if offset == 0 else {})
+                data=data,
+                offset=offset,
+                crc32c=google_crc32c.value(data),
+                **(head if offset == 0 else {}),
             )
             offset += len(data)
 
@@ -502,7 +505,7 @@ class _Download:
             self._begin(chunk)
         if chunk.offset != len(self.data):
             raise _Corrupt(f"chunk at offset {chunk.offset}, expected {len(self.data)}")
-        if crc32c(chunk.data) != chunk.crc32c:
+        if google_crc32c.value(chunk.data) != chunk.crc32c:
             raise _Corrupt(f"crc32c of the chunk at offset {chunk.offset} is wrong")
         if len(self.data) + len(chunk.data) > self._total_bytes:
             self.is_resumable = False

@@ -14,8 +14,8 @@ use crate::limits::INTERPRETER_PROBE_MS;
 use crate::process::output::one_line;
 
 /// Modules that `train` tasks need: the package raftgrid and its dependencies.
-pub(crate) const PACKAGES: [&str; 5] =
-    ["raftgrid", "numpy", "grpc", "google.protobuf", "safetensors"];
+pub(crate) const PACKAGES: [&str; 6] =
+    ["raftgrid", "numpy", "grpc", "google.protobuf", "safetensors", "google_crc32c"];
 
 /// Searches the modules without importing them, because importing takes a second.
 const SCRIPT: &str = "\
