@@ -9,7 +9,7 @@ import pytest
 from dev_cluster import SOURCES
 
 from raftgrid.selftest import __main__ as selftest
-from raftgrid.selftest._record import Record, summary
+from raftgrid.selftest._record import Record, summarize
 
 SCRIPT = """\
 import os, sys
@@ -163,6 +163,6 @@ def test_records_give_the_distance_of_their_tensors(size, changed):
     other = one.copy()
     other[changed] = np.nextafter(other[changed], np.float32(9))
     exact = np.linalg.norm(other - one) / np.linalg.norm(one)
-    assert Record({"w": summary(one)}).distances(Record({"w": summary(other)})) == {
+    assert Record({"w": summarize(one)}).distances(Record({"w": summarize(other)})) == {
         "w": pytest.approx(exact, rel=0.2)
     }

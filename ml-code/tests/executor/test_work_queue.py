@@ -62,3 +62,6 @@ def test_each_call_waits_or_has_one_runner_or_is_over(seed):
             }
             found[span.start : span.end] = [owner] * (span.end - span.start)
         assert found == states
+        middle = len(states) // 2
+        ended = [number for numbers in work_queue.ended_ranges(middle) for number in numbers]
+        assert ended == [it for it in range(middle, len(states)) if states[it] == "over"]

@@ -197,7 +197,7 @@ class Executor(concurrent.futures.Executor):
                     self._blobs.prefix,
                 )
                 pool = Pool(
-                    store, self._blobs, fleet, self.max_workers, keeps=self.name is not None
+                    store, self._blobs, fleet, self.max_workers, is_durable=self.name is not None
                 )
                 pool.attach()
                 self._pools[text] = pool

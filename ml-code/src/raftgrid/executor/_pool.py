@@ -7,15 +7,15 @@ import functools
 import logging
 import threading
 import time
-from collections import deque
 from concurrent.futures import Future, InvalidStateError
-from typing import Any, Deque, Dict, List, Optional, Set, Tuple
+from typing import Any, Dict, List, Optional, Set
 
-from .._common.limits import BATCH_BYTES_MAX, BATCH_CALLS_MAX, RUNNER_CHECK_S, UNSTORED_BYTES_MAX
+from .._common.limits import RUNNER_CHECK_S
 from ..errors import NotFound, RaftgridError, Unavailable
 from ._blobs import Blobs
 from ._fleet import Fleet
 from ._messages import FAILED, Call, Outcome
+from ._pending_calls import Backlog, OpenCalls
 from ._pickling import load_outcome
 from ._store import Store
 from ._work_queue import WorkQueue
@@ -28,59 +28,62 @@ _log = logging.getLogger("raftgrid.executor")
 class Pool:
     """Stores calls and completes their futures. One thread does that while any future is open.
 
-    keeps: whether calls and outcomes stay in the cluster when their futures are complete.
+    is_durable: whether calls and outcomes stay in the cluster when their futures are complete.
     """
 
     def __init__(
-        self, store: Store, blobs: Blobs, fleet: Fleet, max_workers: int, keeps: bool
+        self, store: Store, blobs: Blobs, fleet: Fleet, max_workers: int, is_durable: bool
     ) -> None:
         self._store = store
         self._blobs = blobs
         self._fleet = fleet
         self._max_workers = max_workers
-        self._keeps = keeps
+        self._is_durable = is_durable
         self.earlier: Dict[str, int] = {}
         """The numbers of the calls that earlier processes have stored, by key."""
-        self._changed = threading.Condition()
         self._wake = threading.Event()
+
+        # The callers share these with the thread. `_changed` is their lock.
+        self._changed = threading.Condition()
         self._thread: Optional[threading.Thread] = None
         self._failure: Optional[BaseException] = None
         self._is_detached = False
-        self._unstored: Deque[Tuple[Call, Future[Any]]] = deque()
-        self._unstored_bytes = 0
+        self._is_flushed = True
+        """All calls are stored, and have runners."""
+        self._backlog = Backlog()
         self._futures: Dict[int, Future[Any]] = {}
+        """The futures of stored calls, by number."""
         self._unadopted: Dict[int, Outcome] = {}
         """Outcomes of earlier calls that have no future yet."""
         self._cancelled: Set[int] = set()
-        self._is_settled = True
-        """All calls are stored, and have runners."""
+
+        # After `attach`, only the thread changes these.
         self._work_queue = WorkQueue()
-        # Only the thread uses these.
-        self._batch_of: Dict[int, int] = {}
-        """Has each stored call until its outcome is read, in ascending order."""
-        self._open_in_batch: Dict[int, int] = {}
+        self._open = OpenCalls()
         self._next_number = 0
-        self._check_due = 0.0
+        self._runner_check_due = 0.0
         self._has_stored = False
 
     def attach(self) -> None:
         """Creates the pool in the cluster, or reads what it has."""
         self._store.create()
-        calls, outcomes = self._store.load() if self._keeps else ({}, {})
-        self._unadopted = {
-            number: it for start, row in outcomes.items() for number, it in enumerate(row, start)
-        }
-        for start, keys in sorted(calls.items()):
-            end = start + len(keys)
-            self._next_number = end
-            # The last process may have ended between its two writes.
-            self._store.update(functools.partial(WorkQueue.append, start=start, end=end))
-            self.earlier.update(zip(keys, range(start, end)))
-            self._batch_of.update(
-                (number, start) for number in range(start, end) if number not in self._unadopted
-            )
+        if self._is_durable:
+            self._load_earlier_calls()
         self._work_queue = self._store.work_queue()
-        self._collect()
+        self._collect_outcomes()
+
+    def _load_earlier_calls(self) -> None:
+        keys_by_start, outcomes_by_start = self._store.load()
+        for start, outcomes in outcomes_by_start.items():
+            self._unadopted.update(enumerate(outcomes, start))
+        for start, keys in sorted(keys_by_start.items()):
+            end = start + len(keys)
+            # The last process may have ended before it added this batch to the work queue.
+            self._store.update(functools.partial(WorkQueue.append, start=start, end=end))
+            numbers = range(start, end)
+            self.earlier.update(zip(keys, numbers))
+            self._open.add(start, (it for it in numbers if it not in self._unadopted))
+            self._next_number = end
 
     def state_of(self, number: int) -> str:
         """Returns "finished", "failed", "waiting" or "running" for an earlier call without a
@@ -98,8 +101,7 @@ class Pool:
             outcome = self._unadopted.get(number)
             if outcome is None:
                 self._register(number, future)
-                self._is_settled = False
-                self._start()
+                self._notify_thread()
         if outcome is not None:
             self._complete(future, outcome)
         return future
@@ -109,27 +111,23 @@ class Pool:
         future: Future[Any] = Future()
         with self._changed:
             # The callback of a future runs on the thread that makes room.
-            while (
-                self._unstored_bytes > UNSTORED_BYTES_MAX
-                and threading.current_thread() is not self._thread
-            ):
+            may_wait = threading.current_thread() is not self._thread
+            while may_wait and self._backlog.is_full:
                 self._changed.wait()
             self._raise_if_failed()
-            self._unstored.append((call, future))
-            self._unstored_bytes += _size(call)
-            self._is_settled = False
-            self._start()
+            self._backlog.add(call, future)
+            self._notify_thread()
         return future
 
     def flush(self) -> None:
         """Waits until all calls are stored and have runners."""
         with self._changed:
-            self._changed.wait_for(lambda: self._is_settled or self._failure)
+            self._changed.wait_for(lambda: self._is_flushed or self._failure)
             self._raise_if_failed()
 
     def cancel_all(self) -> None:
         with self._changed:
-            futures = [future for _, future in self._unstored] + list(self._futures.values())
+            futures = self._all_futures()
         for future in futures:
             future.cancel()
 
@@ -160,6 +158,9 @@ class Pool:
         if self._failure is not None:
             raise self._failure
 
+    def _all_futures(self) -> List[Future[Any]]:
+        return self._backlog.futures() + list(self._futures.values())
+
     def _register(self, number: int, future: Future[Any]) -> None:
         def note_cancel(_: Future[Any]) -> None:
             if future.cancelled():
@@ -170,7 +171,9 @@ class Pool:
         self._futures[number] = future
         future.add_done_callback(note_cancel)
 
-    def _start(self) -> None:
+    def _notify_thread(self) -> None:
+        """Starts or wakes the thread for a new future. It needs the lock."""
+        self._is_flushed = False
         if self._thread is None:
             self._thread = threading.Thread(
                 target=self._serve, name="raftgrid-executor", daemon=True
@@ -202,58 +205,62 @@ class Pool:
                 revision = self._store.wait_for_change(revision)
                 self._wake.set()
 
-    def _turn(self) -> bool:
-        """Returns False if the thread has nothing left to do."""
-        self._store_calls()
+    def _synchronize(self) -> None:
+        """Sends new and cancelled calls to the cluster, and updates the futures from it."""
+        self._store_batch()
         self._work_queue = self._store.work_queue()
         self._withdraw_cancelled()
-        self._collect()
-        is_checked = self._check_runners()
+        self._collect_outcomes()
+        self._mark_running()
+
+    def _turn(self) -> bool:
+        """Does one pass of the thread's work. Returns whether the thread must continue."""
+        self._synchronize()
+        has_checked_runners = self._check_runners_if_due()
         with self._changed:
-            if not self._unstored and (is_checked or not self._futures):
-                self._is_settled = True
-                self._changed.notify_all()
-            if self._unstored:
+            if self._backlog:
                 self._wake.set()
-            if self._unstored or (self._futures and not (self._is_detached and self._is_settled)):
                 return True
-            left = self._futures
-            self._futures = {}
-            self._thread = None
-        for future in left.values():
+            if has_checked_runners or not self._futures:
+                self._is_flushed = True
+                self._changed.notify_all()
+            may_abandon_futures = self._is_detached and self._is_flushed
+            if self._futures and not may_abandon_futures:
+                return True
+            abandoned = self._retire_thread()
+        for future in abandoned:
             _cancel(future)
         return False
 
-    def _store_calls(self) -> None:
-        """Stores one batch. Calls that come in the meantime form the next one."""
+    def _retire_thread(self) -> List[Future[Any]]:
+        """Forgets the thread and all futures, and returns the futures. It needs the lock."""
+        futures = self._all_futures()
+        self._backlog = Backlog()
+        self._futures = {}
+        self._thread = None
+        return futures
+
+    def _store_batch(self) -> None:
+        """Calls that come during the write form the next batch."""
+        start = self._next_number
         with self._changed:
-            calls: List[Call] = []
-            dropped = []
-            size = 0
-            while self._unstored and len(calls) < BATCH_CALLS_MAX and size < BATCH_BYTES_MAX:
-                call, future = self._unstored.popleft()
-                size += _size(call)
-                if future.cancelled():
-                    dropped.append(future)
-                else:
-                    self._register(self._next_number + len(calls), future)
-                    calls.append(call)
-            self._unstored_bytes -= size
+            batch, cancelled = self._backlog.take_batch()
+            for number, (_, future) in enumerate(batch, start):
+                self._register(number, future)
             self._changed.notify_all()
-        for future in dropped:
+        for future in cancelled:
             _cancel(future)
-        if calls:
-            if not self._has_stored:
-                self._has_stored = True
-                self._warn_of_earlier_calls()
-            start = self._next_number
-            self._next_number = self._next_number + len(calls)
-            self._store.put_calls(start, calls)
-            self._batch_of.update(dict.fromkeys(range(start, self._next_number), start))
-            self._open_in_batch[start] = len(calls)
+        if not batch:
+            return
+        if not self._has_stored:
+            self._has_stored = True
+            self._warn_of_earlier_calls()
+        self._next_number += len(batch)
+        self._store.put_calls(start, [call for call, _ in batch])
+        self._open.add(start, range(start, self._next_number))
 
     def _warn_of_earlier_calls(self) -> None:
-        count = sum(number not in self._futures for number in self._batch_of)
+        count = sum(number not in self._futures for number in self._open)
         if count:
             _log.warning(
                 "%d open calls of an earlier run come first; if they are obsolete, cancel them in "
@@ -264,62 +271,56 @@ class Pool:
     def _withdraw_cancelled(self) -> None:
         """A call that a runner has claimed stays in the set, because the runner may return it."""
         with self._changed:
-            self._cancelled = {number for number in self._cancelled if number in self._batch_of}
+            self._cancelled = {number for number in self._cancelled if number in self._open}
             numbers = set(self._cancelled)
         self._withdraw(numbers, _WITHDRAWN)
 
     def _withdraw(self, numbers: Set[int], outcome: Outcome) -> None:
-        if numbers:
-            for number in self._store.update(
-                lambda work_queue: work_queue.withdraw(numbers, self._batch_of)
-            ):
-                self._deliver(number, outcome)
-            self._work_queue = self._store.last_work_queue()
-
-    def _collect(self) -> None:
-        """Reads the outcomes of the calls that the work queue shows as over, and marks the running
-        ones."""
-        start = next(iter(self._batch_of), self._work_queue.submitted)
-        for end, next_start in [*self._work_queue.open_ranges(), (self._work_queue.submitted, 0)]:
-            for first in (
-                range(start, end) if end - start < len(self._batch_of) else list(self._batch_of)
-            ):
-                if start <= first < end and first in self._batch_of:
-                    self._collect_from(first)
-            start = max(start, next_start)
-        for span, _ in self._work_queue.claims.values():
-            future = self._futures.get(span.start)
-            if future is not None and not future.running() and not future.done():
-                if not future.set_running_or_notify_cancel():
-                    del self._futures[span.start]
-
-    def _collect_from(self, first: int) -> None:
-        outcomes = self._store.outcomes(first)
-        for number, outcome in enumerate(outcomes or [_WITHDRAWN], first):
+        """Ends those of the calls that still wait, with `outcome`."""
+        if not numbers:
+            return
+        withdrawn = self._store.update(lambda queue: queue.withdraw(numbers, self._open.batch_of))
+        for number in withdrawn:
             self._deliver(number, outcome)
-        if outcomes and not self._keeps:
-            self._store.delete_outcomes(first)
+        self._work_queue = self._store.last_work_queue()
+
+    def _collect_outcomes(self) -> None:
+        for first in self._open.ended_in(self._work_queue):
+            # One key has the outcomes of consecutive calls. A withdrawn call has no key.
+            outcomes = self._store.outcomes(first)
+            for number, outcome in enumerate(outcomes or [_WITHDRAWN], first):
+                self._deliver(number, outcome)
+            if outcomes and not self._is_durable:
+                self._store.delete_outcomes(first)
+
+    def _mark_running(self) -> None:
+        """Only the first call of a claim is certain to run. The runner may return the others."""
+        for claim in self._work_queue.claims.values():
+            future = self._futures.get(claim.span.start)
+            if future is None or future.done():
+                continue
+            if not _set_running(future):
+                del self._futures[claim.span.start]
 
     def _deliver(self, number: int, outcome: Outcome) -> None:
-        batch = self._batch_of.pop(number)
+        """Gives an outcome to its future, or keeps it for `adopt`."""
+        finished_batch = self._open.remove(number)
         with self._changed:
             future = self._futures.get(number)
-            if future is None and self._keeps:
+            if future is None and self._is_durable:
                 self._unadopted[number] = outcome
         if future is not None:
             self._complete(future, outcome)
             del self._futures[number]
-        if self._keeps:
+        if self._is_durable:
             return
         if isinstance(outcome.piece, str):
             self._blobs.delete(outcome.piece)
-        self._open_in_batch[batch] -= 1
-        if not self._open_in_batch[batch]:
-            del self._open_in_batch[batch]
-            self._store.delete_calls(batch)
+        if finished_batch is not None:
+            self._store.delete_calls(finished_batch)
 
     def _complete(self, future: Future[Any], outcome: Outcome) -> None:
-        if not future.running() and not future.set_running_or_notify_cancel():
+        if not _set_running(future):
             return
         try:
             value, error = load_outcome(outcome, self._blobs.get(outcome.piece))
@@ -331,29 +332,25 @@ class Pool:
         else:
             future.set_exception(error)
 
-    def _check_runners(self) -> bool:
-        """Returns False if it wasn't time for that."""
-        if not self._futures or time.monotonic() < self._check_due:
+    def _check_runners_if_due(self) -> bool:
+        """Fails the waiting calls if no runner can run them. Returns whether it has checked."""
+        if not self._futures or time.monotonic() < self._runner_check_due:
             return False
         reason = self._fleet.check(self._max_workers)
-        self._check_due = time.monotonic() + RUNNER_CHECK_S
+        self._runner_check_due = time.monotonic() + RUNNER_CHECK_S
         if reason is not None:
-            self._withdraw(set(self._batch_of), Outcome(FAILED, b"", reason))
+            self._withdraw(set(self._open), Outcome(FAILED, b"", reason))
         return True
 
     def _fail(self, error: BaseException) -> None:
-        if isinstance(error, Unavailable) and self._keeps:
+        if isinstance(error, Unavailable) and self._is_durable:
             error = Unavailable(
                 f"{error}; "
                 "the stored results stay, so run the script again when the cluster is back"
             )
         with self._changed:
-            futures = [future for _, future in self._unstored] + list(self._futures.values())
+            futures = self._retire_thread()
             self._failure = error
-            self._thread = None
-            self._unstored_bytes = 0
-            self._unstored.clear()
-            self._futures.clear()
             self._changed.notify_all()
         for future in futures:
             try:
@@ -372,5 +369,6 @@ def _cancel(future: Future[Any]) -> None:
         )
 
 
-def _size(call: Call) -> int:
-    return len(call.key) + sum(map(len, call.pieces))
+def _set_running(future: Future[Any]) -> bool:
+    """Returns False if the future was cancelled."""
+    return future.running() or future.set_running_or_notify_cancel()

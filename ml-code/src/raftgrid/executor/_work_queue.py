@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass, field
-from typing import Dict, Iterable, List, NamedTuple, Optional, Tuple
+from typing import Dict, Iterable, Iterator, List, NamedTuple, Optional, Tuple
 
 
 class Span(NamedTuple):
@@ -103,6 +103,13 @@ class WorkQueue:
         return sorted(
             span[:2] for span in self.waiting + [claim.span for claim in self.claims.values()]
         )
+
+    def ended_ranges(self, start: int) -> Iterator[range]:
+        """Yields the calls from `start` on that are over. A range may be empty."""
+        for open_start, open_end in self.open_ranges():
+            yield range(start, open_start)
+            start = max(start, open_end)
+        yield range(start, self.submitted)
 
     def open_count(self) -> int:
         return sum(end - start for start, end in self.open_ranges())

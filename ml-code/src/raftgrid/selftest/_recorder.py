@@ -19,7 +19,7 @@ from .._trainer.backend import GradientInfo, Outcome, PushResult, StepInfo
 from .._trainer.fingerprint import platform_fingerprint
 from .._trainer.local_backend import LocalBackend
 from ..job import Job
-from ._record import FIRST_MODEL, PUSH, Place, Record, summary
+from ._record import FIRST_MODEL, PUSH, Place, Record, summarize
 
 
 class Plan(NamedTuple):
@@ -47,13 +47,13 @@ class _Recorder:
         self._started_s = 0.0
 
     def add(
-        self, place: Place, position: int, arrays: tensor_file.Params, rest: object = None
+        self, place: Place, position: int, arrays: tensor_file.Params, metadata: object = None
     ) -> None:
         """Ends the process after the last record. `position` counts the earlier steps of the
         round."""
         if place in self._records:
             self.end()  # the script begins a second job, which it can't do on a cluster
-        record = Record({name: summary(array) for name, array in arrays.items()}, rest)
+        record = Record({name: summarize(array) for name, array in arrays.items()}, metadata)
         self._records[place] = record
         self._size_bytes += sum(each.sketch.nbytes for each in record.tensors.values())
         if place == FIRST_MODEL:
@@ -108,8 +108,8 @@ class _Backend(LocalBackend):
         if result.outcome is Outcome.ACCEPTED:
             data = self._accepted[step.shard].data
             arrays = gradient_encoding.decode(tensor_file.from_bytes(self._models[-1]), data)
-            rest = gradient.weight, hashlib.sha256(data).digest()
-            self._recorder.add(Place(step.round, step.shard, PUSH), position, arrays, rest)
+            metadata = gradient.weight, hashlib.sha256(data).digest()
+            self._recorder.add(Place(step.round, step.shard, PUSH), position, arrays, metadata)
         return result
 
     def record_update(self, names: Dict[int, str], optimizer: Any) -> None:

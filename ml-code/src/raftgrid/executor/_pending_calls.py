@@ -1,0 +1,92 @@
+"""Tracks the calls of a pool. A call is in the backlog until the pool stores it. It is then open
+until the pool reads its outcome. These classes use no cluster and no lock."""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from concurrent.futures import Future
+from typing import Any, Deque, Dict, Iterable, Iterator, List, Optional, Tuple
+
+from .._common.limits import BATCH_BYTES_MAX, BATCH_CALLS_MAX, UNSTORED_BYTES_MAX
+from ._messages import Call
+from ._work_queue import WorkQueue
+
+
+class Backlog:
+    """The calls that aren't stored yet, in the order of their submission."""
+
+    def __init__(self) -> None:
+        self._calls: Deque[Tuple[Call, Future[Any]]] = deque()
+        self._size_bytes = 0
+
+    def __len__(self) -> int:
+        return len(self._calls)
+
+    @property
+    def is_full(self) -> bool:
+        return self._size_bytes > UNSTORED_BYTES_MAX
+
+    def futures(self) -> List[Future[Any]]:
+        return [future for _, future in self._calls]
+
+    def add(self, call: Call, future: Future[Any]) -> None:
+        self._calls.append((call, future))
+        self._size_bytes += _size_bytes(call)
+
+    def take_batch(self) -> Tuple[List[Tuple[Call, Future[Any]]], List[Future[Any]]]:
+        """Removes the oldest calls. Returns one batch, and the cancelled futures that it skips."""
+        batch: List[Tuple[Call, Future[Any]]] = []
+        cancelled = []
+        taken_bytes = 0
+        while self._calls and len(batch) < BATCH_CALLS_MAX and taken_bytes < BATCH_BYTES_MAX:
+            call, future = self._calls.popleft()
+            taken_bytes += _size_bytes(call)
+            if future.cancelled():
+                cancelled.append(future)
+            else:
+                batch.append((call, future))
+        self._size_bytes -= taken_bytes
+        return batch, cancelled
+
+
+class OpenCalls:
+    """The numbers of the stored calls that have an unread outcome, or none yet."""
+
+    def __init__(self) -> None:
+        self.batch_of: Dict[int, int] = {}
+        """The batch of each call, in ascending order. A batch has the number of its first call."""
+        self._count_by_batch: Counter[int] = Counter()
+
+    def __contains__(self, number: int) -> bool:
+        return number in self.batch_of
+
+    def __iter__(self) -> Iterator[int]:
+        return iter(self.batch_of)
+
+    def add(self, batch: int, numbers: Iterable[int]) -> None:
+        for number in numbers:
+            self.batch_of[number] = batch
+            self._count_by_batch[batch] += 1
+
+    def remove(self, number: int) -> Optional[int]:
+        """Returns the call's batch if that has no open call left."""
+        batch = self.batch_of.pop(number)
+        self._count_by_batch[batch] -= 1
+        if self._count_by_batch[batch]:
+            return None
+        del self._count_by_batch[batch]
+        return batch
+
+    def ended_in(self, work_queue: WorkQueue) -> Iterator[int]:
+        """Yields the calls that are over. It skips those that the loop removes on its way."""
+        oldest = next(iter(self), work_queue.submitted)
+        for ended in work_queue.ended_ranges(oldest):
+            # Both can be very long, so search the shorter one.
+            candidates = ended if len(ended) < len(self.batch_of) else list(self)
+            for number in candidates:
+                if number in ended and number in self:
+                    yield number
+
+
+def _size_bytes(call: Call) -> int:
+    return len(call.key) + sum(map(len, call.pieces))
