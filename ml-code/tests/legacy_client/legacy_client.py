@@ -34,33 +34,13 @@ def wait_for(what: str, look):
     raise SystemExit(f"never came: {what}")
 
 
-def main() -> None:
-    options = argparse.ArgumentParser()
-    options.add_argument("--endpoint", required=True)
-    options.add_argument("--job", required=True)
-    options.add_argument("--shards", type=int, default=1)
-    options.add_argument("--rounds", type=int, default=2)
-    given = options.parse_args()
-    channel = grpc.insecure_channel(given.endpoint)
-    tasks = old_rpc.TaskServiceStub(channel)
-    nodes = old_rpc.NodeServiceStub(channel)
-    models = api_rpc.MLWorkerServiceStub(channel)
+def poll(nodes, task_type: str):
+    answer = nodes.PollTask(old.PollTaskRequest(node_id=NODE), timeout=10)
+    return answer.task if answer.has_task and answer.task.task_type == task_type else None
 
-    done = threading.Event()
 
-    def send_heartbeats() -> None:
-        while not done.wait(0.2):
-            nodes.Heartbeat(
-                old.HeartbeatRequest(node_id=NODE, cpu_usage=0.1, memory_usage=0.1), timeout=10
-            )
-
-    threading.Thread(target=send_heartbeats, daemon=True).start()
-
-    def poll(task_type: str):
-        answer = nodes.PollTask(old.PollTaskRequest(node_id=NODE), timeout=10)
-        return answer.task if answer.has_task and answer.task.task_type == task_type else None
-
-    trainer = wait_for("the train task", lambda: poll("train"))
+def run_trainer(nodes, models, given: argparse.Namespace) -> None:
+    trainer = wait_for("the train task", lambda: poll(nodes, "train"))
     print("train task", trainer.task_id, flush=True)
 
     def get_model() -> bytes:
@@ -102,11 +82,13 @@ def main() -> None:
         timeout=30,
     )
 
+
+def run_task(nodes, tasks) -> None:
     submitted = tasks.SubmitTask(
         old.SubmitTaskRequest(task_type="old-work", task_data=b'{"x": 1}'), timeout=30
     )
     assert submitted.success, submitted.error_message
-    task = wait_for("the task", lambda: poll("old-work"))
+    task = wait_for("the task", lambda: poll(nodes, "old-work"))
     assert task.task_id == submitted.task_id and task.task_data == b'{"x": 1}'
     report = old.ReportTaskResultRequest(
         task_id=task.task_id, final_status=old.COMPLETED, result_data='{"y": 2}'
@@ -117,6 +99,32 @@ def main() -> None:
         found.found and found.task.status == old.COMPLETED and found.task.result_data == '{"y": 2}'
     )
     print("task COMPLETED", flush=True)
+
+
+def main() -> None:
+    options = argparse.ArgumentParser()
+    options.add_argument("--endpoint", required=True)
+    options.add_argument("--job", required=True)
+    options.add_argument("--shards", type=int, default=1)
+    options.add_argument("--rounds", type=int, default=2)
+    given = options.parse_args()
+    channel = grpc.insecure_channel(given.endpoint)
+    tasks = old_rpc.TaskServiceStub(channel)
+    nodes = old_rpc.NodeServiceStub(channel)
+    models = api_rpc.MLWorkerServiceStub(channel)
+
+    done = threading.Event()
+
+    def send_heartbeats() -> None:
+        while not done.wait(0.2):
+            nodes.Heartbeat(
+                old.HeartbeatRequest(node_id=NODE, cpu_usage=0.1, memory_usage=0.1), timeout=10
+            )
+
+    threading.Thread(target=send_heartbeats, daemon=True).start()
+
+    run_trainer(nodes, models, given)
+    run_task(nodes, tasks)
     done.set()
 
 

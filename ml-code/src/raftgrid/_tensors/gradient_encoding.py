@@ -158,33 +158,7 @@ def decode(model: Mapping[str, np.ndarray], data: bytes) -> Params:
     raw = _raw_tensors(data)
     params: Params = {}
     for name, like in model.items():
-        found = name if name in raw else name + CHANGE_SUFFIX
-        if found not in raw:
-            raise TensorFileError(f"tensor `{name}` is missing: the model has it")
-        kind, array = raw.pop(found)
-        if found != name and array.shape == (0,):
-            params[name] = np.zeros_like(like)
-            continue
-        shape = (quantization.packed_bytes(like.size),) if kind == "U8" else like.shape
-        if array.shape != shape:
-            expected = "with 4 bits it must be" if kind == "U8" else "the model's has"
-            raise TensorFileError(
-                f"tensor `{found}` has shape {list(array.shape)}, {expected} {list(shape)}"
-            )
-        if kind == "F64" and like.dtype == np.float64:
-            params[name] = array.astype(np.float64)
-        elif kind in ("I8", "U8") and like.dtype == np.float32:
-            scales = _checked_scales(name, raw.pop(found + SCALE_SUFFIX, None), like.size)
-            params[name] = quantization.dequantize(
-                quantization.Quantized(array, scales, like.shape)
-            )
-        elif kind != "F64" and like.dtype == np.float32:
-            params[name] = _to_float32(kind, array)
-        else:
-            raise TensorFileError(
-                f"tensor `{found}` has dtype {kind}, "
-                f"the model's has {tensor_file.dtype_name(like.dtype)}"
-            )
+        params[name] = _take_tensor(raw, name, like)
         wrong = tensor_file.not_finite({name: params[name]})
         if wrong is not None:
             raise TensorFileError(wrong)
@@ -193,6 +167,35 @@ def decode(model: Mapping[str, np.ndarray], data: bytes) -> Params:
     if raw:
         raise TensorFileError(f"tensor `{min(raw)}` is unknown: the model does not have it")
     return params
+
+
+def _take_tensor(raw: _Raw, name: str, like: np.ndarray) -> np.ndarray:
+    """Removes a tensor and its scales from `raw`. Decodes it to the shape and dtype of `like`."""
+    found = name if name in raw else name + CHANGE_SUFFIX
+    if found not in raw:
+        raise TensorFileError(f"tensor `{name}` is missing: the model has it")
+    kind, array = raw.pop(found)
+    is_unchanged = found != name and array.shape == (0,)
+    if is_unchanged:
+        return np.zeros_like(like)
+    shape = (quantization.packed_bytes(like.size),) if kind == "U8" else like.shape
+    if array.shape != shape:
+        expected = "with 4 bits it must be" if kind == "U8" else "the model's has"
+        raise TensorFileError(
+            f"tensor `{found}` has shape {list(array.shape)}, {expected} {list(shape)}"
+        )
+    decoded_dtype = np.float64 if kind == "F64" else np.float32
+    if like.dtype != decoded_dtype:
+        raise TensorFileError(
+            f"tensor `{found}` has dtype {kind}, "
+            f"the model's has {tensor_file.dtype_name(like.dtype)}"
+        )
+    if kind == "F64":
+        return array.astype(np.float64)
+    if kind in ("I8", "U8"):
+        scales = _checked_scales(name, raw.pop(found + SCALE_SUFFIX, None), like.size)
+        return quantization.dequantize(quantization.Quantized(array, scales, like.shape))
+    return _to_float32(kind, array)
 
 
 def _raw_tensors(data: bytes) -> _Raw:

@@ -182,7 +182,11 @@ def _from_json(plain: Any, tensors: Mapping[str, np.ndarray]) -> Any:
         return {_from_json(key, tensors): _from_json(item, tensors) for key, item in plain["items"]}
     if kind == "tuple":
         return tuple(_from_json(item, tensors) for item in plain["items"])
-    array = tensors[plain["tensor"]]
+    return _from_array(tensors[plain["tensor"]], kind)
+
+
+def _from_array(array: np.ndarray, kind: str) -> Any:
+    """Converts a stored array back to the type that the script gave."""
     if kind == "bytes":
         return array.tobytes()
     if kind == "scalar":

@@ -47,50 +47,58 @@ class Fleet:
     def check(self, max_workers: int) -> Optional[str]:
         """Starts the runners that are missing. Returns the reason if no runner can run the waiting
         calls."""
-        jobs = [
-            job for job in map(self._job, self._store.last_work_queue().jobs) if job is not None
-        ]
+        names = self._store.last_work_queue().jobs
+        jobs = [job for job in map(self._job, names) if job is not None]
         own = [it.job for it in jobs if it.job.job_id in self._own_jobs]
         for job in own:
             if job.elements.failed:
                 self._note_failures(job.job_id)
-        placed = {task.task_id for job in jobs for task in job.tasks if task.status in _PLACED}
-        for task_id, claim in self._store.last_work_queue().claims.items():
-            if task_id not in placed:
-                self._recover(task_id, claim)
+        self._recover_claims(jobs)
         live = {it.job.job_id: it for it in jobs if not it.job.finished_at_ms}
         self._own_jobs &= set(live)
         self._store.update(lambda work_queue: setattr(work_queue, "jobs", list(live)))
         if any(job.phase == job_pb2.JOB_CANCELLED for job in own):
             self._unfit.clear()
             return "a user has cancelled the job of the runners"
-        count = sum(job.job.elements.waiting + job.job.elements.running for job in live.values())
-        is_hopeless = len(self._unfit) >= UNFIT_NODES_MAX
-        if count and not any(job.job.elements.running for job in live.values()):
-            is_hopeless = self._fit_nowhere(
-                [job.tasks[0] for job in live.values() if job.tasks]
-            ) and bool(self._unfit)
-            count = 0 if is_hopeless else count
-        if is_hopeless and not count:
-            self.cancel_jobs(list(live))
-            node, reason = self._unfit.popitem()
-            self._unfit.clear()
-            return f"no worker can run the call: on node {node}, {reason}"
+        return self._scale(live, max_workers)
+
+    def _recover_claims(self, jobs: List[job_pb2.GetJobResponse]) -> None:
+        placed = {task.task_id for job in jobs for task in job.tasks if task.status in _PLACED}
+        for task_id, claim in self._store.last_work_queue().claims.items():
+            if task_id not in placed:
+                self._recover(task_id, claim)
+
+    def _scale(self, live: Dict[str, job_pb2.GetJobResponse], max_workers: int) -> Optional[str]:
+        """Adds runners, unless they have failed on too many nodes or on all that fit."""
+        waiting = sum(it.job.elements.waiting for it in live.values())
+        running = sum(it.job.elements.running for it in live.values())
+        if waiting and not running:
+            first_tasks = [it.tasks[0] for it in live.values() if it.tasks]
+            is_hopeless = self._fit_nowhere(first_tasks) and bool(self._unfit)
+        else:
+            is_hopeless = len(self._unfit) >= UNFIT_NODES_MAX
+        if not is_hopeless:
+            return self._start_missing(waiting + running, max_workers)
+        if running:
+            return None
+        self.cancel_jobs(list(live))
+        node, reason = self._unfit.popitem()
+        self._unfit.clear()
+        return f"no worker can run the call: on node {node}, {reason}"
+
+    def _start_missing(self, existing: int, max_workers: int) -> Optional[str]:
         work_queue = self._store.work_queue()
-        missing = min(max_workers, work_queue.open_count()) - count
-        if work_queue.waiting and missing > 0 and not is_hopeless:
-            if self._spec.has_changed_files():
-                return (
-                    None
-                    if count
-                    else (
-                        "the code in `folder` or the requirements have changed; try: a new Executor"
-                    )
-                )
-            try:
-                self._start(missing)
-            except Refused as error:
-                return f"failed to start runners: {error}"
+        missing = min(max_workers, work_queue.open_count()) - existing
+        if not work_queue.waiting or missing <= 0:
+            return None
+        if self._spec.has_changed_files():
+            if existing:
+                return None  # they still have the old files, and take the calls
+            return "the code in `folder` or the requirements have changed; try: a new Executor"
+        try:
+            self._start(missing)
+        except Refused as error:
+            return f"failed to start runners: {error}"
         return None
 
     def close(self) -> None:
