@@ -29,7 +29,6 @@ use raftgrid_commands::job::train::{self, Train};
 use raftgrid_commands::job::{self, Job};
 use raftgrid_commands::local::demo::{self, Demo};
 use raftgrid_commands::local::dev::{self, Dev};
-use raftgrid_commands::local::sim::{self, Sim};
 use raftgrid_commands::task::queue::{self, Queue};
 use raftgrid_commands::task::{self, Task};
 
@@ -113,8 +112,6 @@ pub(crate) enum Command {
     Completions(Completions),
     /// Train a model three times, once while processes are killed, and compare the results
     Demo(Demo),
-    /// Run whole clusters in virtual time, with faults, and check that they lose nothing
-    Sim(Sim),
     /// Print the words that can come next, for the scripts of gridctl completions
     #[structopt(name = "__complete", setting = AppSettings::Hidden)]
     Complete {
@@ -203,7 +200,6 @@ impl Command {
             Self::Debug(command) => debug::run(context, command),
             Self::Completions(args) => completions::run(&args),
             Self::Demo(args) => demo::run(context, &args),
-            Self::Sim(args) => sim::run(&args),
             Self::Complete { words } => completions::print_next_words(&Cli::clap(), &words),
         }
     }

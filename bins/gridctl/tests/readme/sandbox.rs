@@ -7,6 +7,8 @@ use std::process::{Command, Stdio};
 
 use crate::markdown::{Block, checkout};
 
+const PROGRAMS: [&str; 6] =
+    ["gridctl", "controld", "workerd", "raftgrid-chaos", "raftgrid-bench", "raftgrid-sim"];
 /// Marks a command that is entered while the one before it runs.
 const IN_ANOTHER_TERMINAL: &str = "# in another terminal";
 
@@ -142,7 +144,7 @@ pub fn check_usage(page: &str, line: &str) {
         line.strip_prefix("ExecStart=").unwrap_or(line).split(" #").next().unwrap_or_default();
     let (program, arguments) = line.split_once(' ').unwrap_or((line, ""));
     let name = program.rsplit('/').next().unwrap_or_default();
-    if !["gridctl", "controld", "workerd", "raftgrid-chaos", "raftgrid-bench"].contains(&name) {
+    if !PROGRAMS.contains(&name) {
         return;
     }
     // The words after `--` belong to another program.

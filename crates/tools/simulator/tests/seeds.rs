@@ -35,7 +35,7 @@ fn no_seed_loses_acknowledged_data_and_all_clusters_converge() {
         .failed
         .iter()
         .map(|report| {
-            format!("gridctl sim --seed {} --nodes {} --trace", report.seed, nodes_of(report.seed))
+            format!("raftgrid-sim --seed {} --nodes {} --trace", report.seed, nodes_of(report.seed))
         })
         .collect();
     assert!(failed.is_empty(), "replay with:\n{}", failed.join("\n"));
@@ -78,7 +78,7 @@ fn thousands_of_tasks_each_end_once_under_constant_faults() {
         assert_eq!(
             report.violations,
             Vec::<String>::new(),
-            "gridctl sim --seed {seed} --nodes 3 --tasks {TASKS} --trace"
+            "raftgrid-sim --seed {seed} --nodes 3 --tasks {TASKS} --trace"
         );
         println!("{:?}", report.counts);
         assert!(

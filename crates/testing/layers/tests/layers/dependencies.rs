@@ -178,7 +178,6 @@ const ARROWS: &[(&str, &[&str])] = &[
             "proto",
             "recovery",
             "rpc",
-            "simulator",
             "state-machine",
             "store",
             "store-rocks",
