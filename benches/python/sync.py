@@ -30,7 +30,7 @@ JOB = "sync"
 RANDOM_3B = "random-3b"
 RENDEZVOUS_PORT = 29510
 POLL_S = 0.02
-NOT_STORED = ("cache", "incoming", "recycled")
+NOT_STORED = ("cache", "incoming")
 """Folders that a replica empties when it starts."""
 LEGEND = """
 busiest link: bytes of a round in one direction.

@@ -16,7 +16,7 @@ use raftgrid_http::HttpServer;
 use raftgrid_mirror::Mirror;
 use raftgrid_os::clock::SystemClock;
 use raftgrid_peer_rpc::{PeerClients, PeerService};
-use raftgrid_replica::{DiskGauge, RecycleLimits, Replica, ReplicaCluster, ReplicaConfig};
+use raftgrid_replica::{DiskGauge, Replica, ReplicaCluster, ReplicaConfig};
 use raftgrid_replica_settings::{SNAPSHOT_TIMEOUT_MS, StartupConfig};
 use raftgrid_rpc::grpcio::{Environment, Server};
 use raftgrid_rpc::serve::{BUFFER_BYTES_MAX, listen_mutual, listen_with};
@@ -440,7 +440,6 @@ fn run(
         driver: config.driver.clone(),
         control: config.control.clone(),
         artifacts_dir: config.data_dir.join("blobs"),
-        recycle_limits: RecycleLimits::default(),
         members: config.membership.members.clone(),
         client_address: config.membership.advertised_client.clone(),
         disk_gauge,

@@ -62,4 +62,3 @@ pub use server::replica::{Replica, ReplicaConfig, StartError};
 pub use server::stepped::{SteppedGroup, SteppedReplica};
 
 pub use raftgrid_controllers::{Cron, CronError};
-pub use raftgrid_fragments::RecycleLimits;

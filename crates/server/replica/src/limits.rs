@@ -138,9 +138,6 @@ pub const SCRUB_BYTES_PER_LOOK: u64 = 16 * 1024 * 1024;
 pub const SCRUB_FIRST_MS: u64 = 10 * 60_000;
 /// How often each fragment is verified.
 pub const SCRUB_AGAIN_MS: u64 = 24 * 3_600_000;
-/// A recycled file is deleted if it wasn't reused for this long. The deletion may take up to twice
-/// this time.
-pub const RECYCLED_AGE_MS: u64 = 600_000;
 /// Artifacts with corrupt fragments that are remembered until they are repaired.
 pub const CORRUPT_REMEMBERED_MAX: usize = 4_096;
 

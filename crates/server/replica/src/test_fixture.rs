@@ -13,7 +13,7 @@ use raftgrid_aggregation::slices::{SliceCall, SliceCallback, SliceClient};
 use raftgrid_base::SplitMix64;
 use raftgrid_fragments::coding::{Coding, Layout};
 use raftgrid_fragments::medium::{Medium, MediumFile, SystemMedium};
-use raftgrid_fragments::{FragmentReader, FragmentStore, RecycleLimits};
+use raftgrid_fragments::{FragmentReader, FragmentStore};
 use raftgrid_os::clock::ManualClock;
 use raftgrid_proto::v1::{
     ArtifactRow, ArtifactState, Command, Command_oneof_kind, CommandBatch, CommandReply,
@@ -46,10 +46,6 @@ pub(crate) fn sample(rng: &mut SplitMix64, list: &[u64], count: usize) -> Vec<u6
     (0..count).map(|_| rest.swap_remove(rng.index(rest.len()))).collect()
 }
 
-/// Reuses files of any size.
-pub(crate) const RECYCLE_ALL: RecycleLimits =
-    RecycleLimits { file_bytes_min: 1, bytes_max: 1 << 20 };
-
 /// The system's files without fsync, so that thousands of cases run fast.
 #[derive(Debug)]
 pub(crate) struct Unsynced;
@@ -60,9 +56,6 @@ struct UnsyncedFile(Arc<dyn MediumFile>);
 impl Medium for Unsynced {
     fn create_new(&self, path: &Path) -> std::io::Result<Arc<dyn MediumFile>> {
         Ok(Arc::new(UnsyncedFile(SystemMedium.create_new(path)?)))
-    }
-    fn reopen(&self, path: &Path) -> std::io::Result<Arc<dyn MediumFile>> {
-        Ok(Arc::new(UnsyncedFile(SystemMedium.reopen(path)?)))
     }
     fn open(&self, path: &Path) -> std::io::Result<Arc<dyn MediumFile>> {
         SystemMedium.open(path)
@@ -327,12 +320,9 @@ impl TestFixture {
         let network = Arc::<TestNetwork>::default();
         let voters: Vec<u64> = (1..=count).collect();
         let node = |node: u64| {
-            let files = FragmentStore::open_on(
-                Arc::new(Unsynced),
-                &folder.path().join(node.to_string()),
-                RECYCLE_ALL,
-            )
-            .unwrap();
+            let files =
+                FragmentStore::open_on(Arc::new(Unsynced), &folder.path().join(node.to_string()))
+                    .unwrap();
             (
                 node,
                 artifacts(
@@ -412,7 +402,7 @@ impl TestFixture {
         self.folder.path().join(node.to_string()).join(row.artifact_id.to_string()).join(number)
     }
 
-    /// Returns all files of all nodes, without the caches and the recycled files.
+    /// Returns all files of all nodes, without the caches.
     pub(crate) fn files(&self) -> BTreeMap<PathBuf, Vec<u8>> {
         let mut found = BTreeMap::new();
         files_below(self.folder.path(), &mut found);
@@ -431,7 +421,7 @@ fn files_below(folder: &Path, found: &mut BTreeMap<PathBuf, Vec<u8>>) {
         let path = entry.path();
         if entry.file_type().unwrap().is_file() {
             found.insert(path.clone(), std::fs::read(path).unwrap());
-        } else if entry.file_name() != "cache" && entry.file_name() != "recycled" {
+        } else if entry.file_name() != "cache" {
             files_below(&path, found);
         }
     }

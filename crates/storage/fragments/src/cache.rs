@@ -15,7 +15,6 @@ use crate::error::{FragmentError, io};
 use crate::limits::{CACHE_BYTES_MAX, CACHED_DERIVED_MIN};
 use crate::medium::{Medium, clear};
 use crate::reader::{FragmentReader, open_file};
-use crate::recycled_files::RecycledFiles;
 use crate::writer::FragmentWriter;
 
 /// The decoded artifacts of one replica. Clones share the cache.
@@ -24,7 +23,7 @@ pub struct Cache {
     folder: PathBuf,
     entries: Arc<Mutex<Entries>>,
     bytes_max: u64,
-    recycled: RecycledFiles,
+    medium: Arc<dyn Medium>,
 }
 
 #[derive(Debug, Default)]
@@ -48,18 +47,14 @@ impl Entries {
 
 impl Cache {
     /// Creates the folder, or deletes its contents.
-    pub(crate) fn open(
-        medium: &dyn Medium,
-        folder: &Path,
-        recycled: RecycledFiles,
-    ) -> Result<Self, FragmentError> {
-        clear(medium, folder)?;
+    pub(crate) fn open(medium: Arc<dyn Medium>, folder: &Path) -> Result<Self, FragmentError> {
+        clear(medium.as_ref(), folder)?;
         medium.create_dir_all(folder).map_err(io("create", folder))?;
         Ok(Self {
             folder: folder.to_owned(),
             entries: Arc::default(),
             bytes_max: CACHE_BYTES_MAX,
-            recycled,
+            medium,
         })
     }
 
@@ -67,7 +62,7 @@ impl Cache {
     pub fn get(&self, artifact_id: u64) -> Option<FragmentReader> {
         self.entries.lock().touch(artifact_id)?;
         // Without the lock. If the file has been removed in between, it counts as not cached.
-        open_file(&self.recycled, self.path(artifact_id), artifact_id, 0).ok()
+        open_file(self.medium.as_ref(), self.path(artifact_id), artifact_id, 0).ok()
     }
 
     /// Adds a finished file to the cache and removes others if necessary.
@@ -102,17 +97,11 @@ impl Cache {
         self.drop_file(&mut self.entries.lock(), artifact_id);
     }
 
-    /// Removes all files, including the recycled ones, because the disk is almost full.
+    /// Removes all files, because the disk is almost full.
     pub fn clear(&self) {
         let mut entries = self.entries.lock();
         let all: Vec<u64> = entries.files.keys().copied().collect();
         all.into_iter().for_each(|artifact_id| self.drop_file(&mut entries, artifact_id));
-        self.recycled.clear();
-    }
-
-    /// Reduces the recycled files to a quarter of the disk space that would be free without them.
-    pub fn limit_recycled_files(&self, free_bytes: u64) {
-        self.recycled.fit(free_bytes);
     }
 
     /// Bytes of all cached artifacts.
@@ -145,7 +134,7 @@ impl Cache {
         entries.derived.retain(|other| *other != artifact_id);
         if entries.files.remove(&artifact_id).is_some() {
             // The next start deletes what remains, so the directory needs no sync.
-            self.recycled.offer(self.recycled.set_aside(&self.path(artifact_id)).ok().flatten());
+            let _ = self.medium.remove_file(&self.path(artifact_id));
         }
     }
 

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_fragment_has_its_bytes_in_a_new_file_and_in_a_recycled_one() {
+    fn a_large_fragment_has_its_bytes_with_and_without_a_partial_piece() {
         let root = tempfile::tempdir().unwrap();
         let store = FragmentStore::open(root.path()).unwrap();
         for (id, length) in [(1, 3 * DIRECT_PIECE_BYTES), (2, 3 * DIRECT_PIECE_BYTES + 4_097)] {

@@ -2,8 +2,7 @@
 //!
 //! `coding`, `footer` and `placement` are pure: they compute erasure codes, checksum tables and the
 //! choice of replicas. `store` keeps the fragment files on a `medium`, and `stripes` encodes and
-//! decodes them. `cache` has decoded artifacts, and `recycled_files` has deleted files that are
-//! overwritten by new ones.
+//! decodes them. `cache` has decoded artifacts.
 //!
 //! An artifact is stored as plain copies (`code_id` 0, every fragment is the whole artifact) or
 //! erasure-coded. The state machine decides which artifacts exist, and the replica decides who
@@ -19,7 +18,6 @@ pub mod medium;
 mod memory_file;
 pub mod placement;
 mod reader;
-mod recycled_files;
 pub mod store;
 pub mod stripes;
 mod writer;
@@ -27,6 +25,5 @@ mod writer;
 pub use cache::Cache;
 pub use error::FragmentError;
 pub use reader::FragmentReader;
-pub use recycled_files::RecycleLimits;
 pub use store::{FragmentStore, file_number, fragment_of, generation_of};
 pub use writer::FragmentWriter;

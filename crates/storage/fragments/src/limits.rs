@@ -7,13 +7,6 @@ pub const CACHE_BYTES_MAX: u64 = 4 * 1024 * 1024 * 1024;
 /// Derived artifacts that stay in the cache whatever their size: a model and a state for eight
 /// jobs.
 pub const CACHED_DERIVED_MIN: usize = 16;
-/// Deleted files of at least this many bytes are kept, to be overwritten by new ones.
-pub const RECYCLED_FILE_BYTES_MIN: u64 = 1024 * 1024;
-/// Most bytes of deleted files that a replica keeps.
-pub const RECYCLED_BYTES_MAX: u64 = 8 * 1024 * 1024 * 1024;
-/// Divisor of the disk space that would be free without these files. They may use one quarter of
-/// it.
-pub const RECYCLED_SHARE_OF_FREE: u64 = 4;
 /// Bytes that were written out of order are read back for hashing in pieces of this size.
 pub const HASH_PIECE_BYTES: usize = 1024 * 1024;
 /// A fragment is encoded into a file in pieces of this size.

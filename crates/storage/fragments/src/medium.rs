@@ -19,8 +19,6 @@ use crate::error::{FragmentError, io};
 pub trait Medium: Debug + Send + Sync {
     /// Creates an empty file. Fails if the name exists.
     fn create_new(&self, path: &Path) -> Result<Arc<dyn MediumFile>>;
-    /// Opens a file for reading and writing without truncating it.
-    fn reopen(&self, path: &Path) -> Result<Arc<dyn MediumFile>>;
     fn open(&self, path: &Path) -> Result<Arc<dyn MediumFile>>;
     /// Opens a file for writes that bypass the page cache. Their offset, length and address must be
     /// multiples of the disk's block size. Returns `None` if the file system can't do that.
@@ -67,10 +65,6 @@ pub struct SystemMedium;
 impl Medium for SystemMedium {
     fn create_new(&self, path: &Path) -> Result<Arc<dyn MediumFile>> {
         Ok(Arc::new(OpenOptions::new().create_new(true).read(true).write(true).open(path)?))
-    }
-
-    fn reopen(&self, path: &Path) -> Result<Arc<dyn MediumFile>> {
-        Ok(Arc::new(OpenOptions::new().read(true).write(true).open(path)?))
     }
 
     fn open(&self, path: &Path) -> Result<Arc<dyn MediumFile>> {

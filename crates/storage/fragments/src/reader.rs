@@ -8,18 +8,17 @@ use raftgrid_proto::limits::ARTIFACT_BYTES_MAX;
 use crate::error::{FragmentError, io};
 use crate::footer::{FIXED_BYTES, Footer, footer_bytes};
 use crate::limits::BLOCK_BYTES;
-use crate::medium::MediumFile;
-use crate::recycled_files::{OpenToken, RecycledFiles};
+use crate::medium::{Medium, MediumFile};
 
 /// Opens a file as a fragment; see `FragmentStore::open_fragment`.
 pub(crate) fn open_file(
-    recycled: &RecycledFiles,
+    medium: &dyn Medium,
     path: PathBuf,
     artifact_id: u64,
     fragment: u64,
 ) -> Result<FragmentReader, FragmentError> {
-    let (file, open) = match recycled.open_file(&path) {
-        Ok(opened) => opened,
+    let file = match medium.open(&path) {
+        Ok(file) => file,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             return Err(FragmentError::NotFound { artifact_id, fragment });
         }
@@ -40,7 +39,7 @@ pub(crate) fn open_file(
     let mut footer = vec![0; footer_length];
     file.read_exact_at(&mut footer, total_bytes).map_err(io("read", &path))?;
     let footer = Footer::decode(&footer).map_err(|_| rotten())?;
-    Ok(FragmentReader { path, file, artifact_id, fragment, footer, _open: open })
+    Ok(FragmentReader { path, file, artifact_id, fragment, footer })
 }
 
 /// An open fragment.
@@ -51,19 +50,12 @@ pub struct FragmentReader {
     artifact_id: u64,
     fragment: u64,
     footer: Footer,
-    /// While this exists, the file isn't recycled.
-    _open: OpenToken,
 }
 
 impl FragmentReader {
     /// Opens a finished file that belongs to no artifact yet.
-    pub(crate) fn unnamed(
-        path: PathBuf,
-        file: Arc<dyn MediumFile>,
-        footer: Footer,
-        open: OpenToken,
-    ) -> Self {
-        Self { path, file, artifact_id: 0, fragment: 0, footer, _open: open }
+    pub(crate) fn unnamed(path: PathBuf, file: Arc<dyn MediumFile>, footer: Footer) -> Self {
+        Self { path, file, artifact_id: 0, fragment: 0, footer }
     }
 
     pub fn total_bytes(&self) -> u64 {

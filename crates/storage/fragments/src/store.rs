@@ -2,7 +2,7 @@
 //!
 //! - `<root>/<artifact id>/<fragment number>` is a fragment.
 //! - `<root>/incoming/` has fragments that are being written.
-//! - `<root>/cache/` and `<root>/recycled/` belong to `cache` and `recycled_files`.
+//! - `<root>/cache/` belongs to `cache`.
 //!
 //! Invariant: every file in an artifact's folder is complete and fsynced, and so are its directory
 //! entries.
@@ -21,7 +21,6 @@ use crate::limits::DIRECT_FILE_BYTES_MIN;
 use crate::medium::{Medium, SystemMedium, clear};
 use crate::memory_file::MemoryFile;
 use crate::reader::{FragmentReader, open_file};
-use crate::recycled_files::{RecycleLimits, RecycledFiles};
 use crate::writer::FragmentWriter;
 
 /// Low bits of a file number, which have the fragment. The others have the generation.
@@ -51,29 +50,22 @@ pub struct FragmentStore {
     incoming: PathBuf,
     next_incoming: Arc<AtomicU64>,
     cache: Cache,
-    recycled: RecycledFiles,
 }
 
 impl FragmentStore {
     /// Opens the folder, creates it if necessary, and deletes unfinished uploads.
     pub fn open(root: &Path) -> Result<Self, FragmentError> {
-        Self::open_on(Arc::new(SystemMedium), root, RecycleLimits::default())
+        Self::open_on(Arc::new(SystemMedium), root)
     }
 
-    /// Like `open`, with the given medium and limits for recycled files.
-    pub fn open_on(
-        medium: Arc<dyn Medium>,
-        root: &Path,
-        limits: RecycleLimits,
-    ) -> Result<Self, FragmentError> {
+    /// Like `open`, with the given medium.
+    pub fn open_on(medium: Arc<dyn Medium>, root: &Path) -> Result<Self, FragmentError> {
         let incoming = root.join("incoming");
         clear(medium.as_ref(), &incoming)?;
         medium.create_dir_all(&incoming).map_err(io("create", &incoming))?;
-        let recycled = RecycledFiles::open(medium.clone(), &root.join("recycled"), limits)?;
-        let cache = Cache::open(medium.as_ref(), &root.join("cache"), recycled.clone())?;
+        let cache = Cache::open(medium.clone(), &root.join("cache"))?;
         let next_incoming = Arc::new(AtomicU64::new(0));
-        let store =
-            Self { medium, root: root.to_owned(), incoming, next_incoming, cache, recycled };
+        let store = Self { medium, root: root.to_owned(), incoming, next_incoming, cache };
         store.sync_directory(root)?;
         if let Some(parent) = root.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             store.sync_directory(parent)?;
@@ -88,41 +80,26 @@ impl FragmentStore {
     /// Creates a fragment file. It has no permanent name until `FragmentWriter::finish` and
     /// `FragmentStore::keep`.
     pub fn create(&self) -> Result<FragmentWriter, FragmentError> {
-        let path = self.next_path();
+        let number = self.next_incoming.fetch_add(1, Ordering::Relaxed);
+        let path = self.incoming.join(number.to_string());
         let file = self.medium.create_new(&path).map_err(io("create", &path))?;
-        Ok(FragmentWriter::new(self.recycled.clone(), path, file, 0))
+        Ok(FragmentWriter::new(self.medium.clone(), path, file))
     }
 
-    /// Like `create`, for a known number of bytes. Overwrites a recycled file if there is a
-    /// suitable one.
-    pub fn create_for(&self, total_bytes: u64) -> Result<FragmentWriter, FragmentError> {
-        let path = self.next_path();
-        let length = total_bytes.saturating_add(footer_bytes(total_bytes));
-        let Some(recycled_bytes) = self.recycled.take(length, &path) else { return self.create() };
-        match self.medium.reopen(&path) {
-            Ok(file) => Ok(FragmentWriter::new(self.recycled.clone(), path, file, recycled_bytes)),
-            Err(error) => {
-                // The next start deletes what remains.
-                let _ = self.medium.remove_file(&path);
-                Err(io("open", &path)(error))
-            }
-        }
-    }
-
-    /// Like `create_for`, for a file that will be kept. The bytes of a large one go straight to the
+    /// Like `create`, for a file that will be kept. The bytes of a large one go straight to the
     /// disk, so `keep` has little to wait for. Don't use this for a file that is read at once.
     pub fn create_to_keep(&self, total_bytes: u64) -> Result<FragmentWriter, FragmentError> {
-        let mut writer = self.create_for(total_bytes)?;
+        let mut writer = self.create()?;
         if total_bytes >= DIRECT_FILE_BYTES_MIN {
-            writer.bypass_page_cache(self.medium.as_ref());
+            writer.bypass_page_cache();
         }
         Ok(writer)
     }
 
-    /// Like `create_for`, but the file is in memory. Call `on_disk` before it is kept.
+    /// Like `create`, but the file is in memory. Call `on_disk` before it is kept.
     pub fn create_in_memory(&self, total_bytes: u64) -> FragmentWriter {
         let file = MemoryFile::new(total_bytes.saturating_add(footer_bytes(total_bytes)));
-        FragmentWriter::new(self.recycled.clone(), PathBuf::new(), Arc::new(file), 0)
+        FragmentWriter::new(self.medium.clone(), PathBuf::new(), Arc::new(file))
     }
 
     /// Copies a finished file to the disk if it is in memory.
@@ -130,14 +107,10 @@ impl FragmentStore {
         if !written.is_in_memory() {
             return Ok(written);
         }
-        let mut copy = self.create_for(written.total_bytes())?;
+        let mut copy = self.create()?;
         copy.write(&written.reader()?.read_all()?)?;
         copy.finish(None, None)?;
         Ok(copy)
-    }
-
-    fn next_path(&self) -> PathBuf {
-        self.incoming.join(self.next_incoming.fetch_add(1, Ordering::Relaxed).to_string())
     }
 
     /// Moves a finished fragment to its permanent name. It is durable when this returns. Replaces
@@ -177,7 +150,7 @@ impl FragmentStore {
         fragment: u64,
     ) -> Result<FragmentReader, FragmentError> {
         let path = self.folder(artifact_id).join(fragment.to_string());
-        open_file(&self.recycled, path, artifact_id, fragment)
+        open_file(self.medium.as_ref(), path, artifact_id, fragment)
     }
 
     /// Whether this replica has the fragment, with a valid footer.
@@ -189,25 +162,11 @@ impl FragmentStore {
     pub fn remove(&self, artifact_id: u64) -> Result<(), FragmentError> {
         self.cache.forget(artifact_id);
         let folder = self.folder(artifact_id);
-        let mut aside = Vec::new();
-        for fragment in self.fragments(artifact_id)? {
-            let path = folder.join(fragment.to_string());
-            aside.extend(self.recycled.set_aside(&path).map_err(io("remove", &path))?);
-        }
         match self.medium.remove_dir_all(&folder) {
-            Ok(()) => {
-                self.sync_directory(&self.root)?;
-                self.recycled.offer(aside);
-                Ok(())
-            }
+            Ok(()) => self.sync_directory(&self.root),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(io("remove", &folder)(error)),
         }
-    }
-
-    /// Deletes recycled files that haven't been reused since the last call.
-    pub fn age_recycled_files(&self) {
-        self.recycled.age();
     }
 
     /// The cache of decoded artifacts.

@@ -8,22 +8,18 @@ use raftgrid_proto::limits::ARTIFACT_BYTES_MAX;
 
 use crate::direct_writer::DirectWriter;
 use crate::error::{FragmentError, io};
-use crate::footer::{Footer, footer_bytes, is_table_digest, table_digest};
+use crate::footer::{Footer, is_table_digest, table_digest};
 use crate::limits::{BLOCK_BYTES, HASH_PIECE_BYTES};
 use crate::medium::{Medium, MediumFile};
 use crate::reader::FragmentReader;
-use crate::recycled_files::{OpenToken, RecycledFiles};
 
 /// A fragment that is being written. If it is dropped before `keep`, its file is deleted.
 #[derive(Debug)]
 pub struct FragmentWriter {
-    recycled: RecycledFiles,
-    open: OpenToken,
+    medium: Arc<dyn Medium>,
     /// Empty for a file in memory.
     path: PathBuf,
     file: Arc<dyn MediumFile>,
-    /// Length of the recycled file that is overwritten; 0 for a new file.
-    recycled_bytes: u64,
     /// `None`: the file gets a table digest.
     hash: Option<Hasher>,
     /// Bytes that have been written and hashed without a gap from the start.
@@ -42,19 +38,12 @@ pub struct FragmentWriter {
 }
 
 impl FragmentWriter {
-    /// `path` is empty for a file in memory. `recycled_bytes` is the length that the file has.
-    pub(crate) fn new(
-        recycled: RecycledFiles,
-        path: PathBuf,
-        file: Arc<dyn MediumFile>,
-        recycled_bytes: u64,
-    ) -> Self {
+    /// `path` is empty for a file in memory.
+    pub(crate) fn new(medium: Arc<dyn Medium>, path: PathBuf, file: Arc<dyn MediumFile>) -> Self {
         Self {
-            recycled,
-            open: OpenToken::default(),
+            medium,
             path,
             file,
-            recycled_bytes,
             hash: Some(Hasher::sha256()),
             total_bytes: 0,
             unhashed_bytes: 0,
@@ -77,8 +66,8 @@ impl FragmentWriter {
 
     /// Lets the bytes bypass the page cache, if the medium allows it. Call it before the first
     /// write.
-    pub(crate) fn bypass_page_cache(&mut self, medium: &dyn Medium) {
-        self.direct = medium.open_direct(&self.path).and_then(DirectWriter::new);
+    pub(crate) fn bypass_page_cache(&mut self) {
+        self.direct = self.medium.open_direct(&self.path).and_then(DirectWriter::new);
     }
 
     /// Writes the bytes that `direct` still has, and all later ones, through the page cache.
@@ -188,12 +177,6 @@ impl FragmentWriter {
                 "its SHA-256 differs from the one announced".to_owned(),
             ));
         }
-        if self.recycled_bytes > self.total_bytes + footer_bytes(self.total_bytes) {
-            return Err(FragmentError::Refused(format!(
-                "{} bytes, fewer than its file was created for",
-                self.total_bytes
-            )));
-        }
         let footer = Footer {
             total_bytes: self.total_bytes,
             digest: found,
@@ -212,7 +195,7 @@ impl FragmentWriter {
         let footer = self.footer.clone();
         let footer =
             footer.ok_or_else(|| FragmentError::Refused("it is not finished".to_owned()))?;
-        Ok(FragmentReader::unnamed(self.path.clone(), self.file.clone(), footer, self.open.clone()))
+        Ok(FragmentReader::unnamed(self.path.clone(), self.file.clone(), footer))
     }
 
     /// Makes the content durable.
@@ -222,7 +205,7 @@ impl FragmentWriter {
 
     /// Renames the file to `path`, where it remains.
     pub(crate) fn move_to(mut self, path: &Path) -> Result<(), FragmentError> {
-        self.recycled.rename(&self.path, path, &self.open).map_err(io("rename to", path))?;
+        self.medium.rename(&self.path, path).map_err(io("rename to", path))?;
         self.kept = true;
         Ok(())
     }
@@ -245,7 +228,7 @@ impl Drop for FragmentWriter {
     fn drop(&mut self) {
         if !self.kept && !self.is_in_memory() {
             // Best effort. The next start deletes what remains, so the directory needs no sync.
-            self.recycled.offer(self.recycled.set_own_aside(&self.path, &self.open).ok().flatten());
+            let _ = self.medium.remove_file(&self.path);
         }
     }
 }

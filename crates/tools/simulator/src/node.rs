@@ -9,7 +9,7 @@ use raftgrid_base::BoxError;
 use raftgrid_raft_driver::{LogStore, Message};
 use raftgrid_replica::ArtifactSettings;
 use raftgrid_replica::ports::{CallError, Callback};
-use raftgrid_replica::{RecentEvents, RecycleLimits, ReplicaConfig, SteppedReplica};
+use raftgrid_replica::{RecentEvents, ReplicaConfig, SteppedReplica};
 use raftgrid_store::{BootMode, LogReaderImpl, PeerStores, SnapshotStore, Store};
 use slog::Logger;
 
@@ -235,8 +235,6 @@ impl ReplicaMachine {
             driver,
             control,
             artifacts_dir: PathBuf::from(BLOBS),
-            // All artifacts are small here, so the limits are small too.
-            recycle_limits: RecycleLimits { file_bytes_min: 1, bytes_max: 1 << 16 },
             members: Vec::new(),
             client_address: format!("node-{}", self.id),
             disk_gauge: Box::new(move || {

@@ -1,11 +1,11 @@
 //! Tests the fragment store on a disk that loses power. Stored fragments must survive, and no file
-//! may contain another artifact's bytes, although the store reuses files all the time.
+//! may contain another artifact's bytes.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use raftgrid_fragments::{FragmentError, FragmentStore, RecycleLimits};
+use raftgrid_fragments::{FragmentError, FragmentStore};
 use raftgrid_simulator::disk::Crash;
 use raftgrid_simulator::{Rng, SimDisk};
 
@@ -19,8 +19,7 @@ fn bytes_of(artifact_id: u64) -> Vec<u8> {
 }
 
 fn open(disk: &SimDisk) -> Result<FragmentStore, FragmentError> {
-    let recycling = RecycleLimits { file_bytes_min: 1, bytes_max: 10_000 };
-    FragmentStore::open_on(Arc::new(disk.reopened()), Path::new(ROOT), recycling)
+    FragmentStore::open_on(Arc::new(disk.reopened()), Path::new(ROOT))
 }
 
 /// What the test knows of an artifact: storing it has begun, it is stored, or removing it has
@@ -48,7 +47,7 @@ fn store_and_remove(
                 let id = *next;
                 let bytes = bytes_of(*next);
                 known.insert(id, Known::Begun);
-                let mut writer = store.create_for(bytes.len() as u64)?;
+                let mut writer = store.create()?;
                 writer.write(&bytes)?;
                 writer.finish(Some(bytes.len() as u64), None)?;
                 store.keep(writer, id, 0)?;
@@ -91,8 +90,7 @@ fn stored_fragments_survive_power_loss_and_files_are_never_mixed_up() {
                         panic!("run {run}: artifact {id} was kept: {error}")
                     }
                     // Missing is fine, and so is complete. Anything else means that a name became
-                    // durable before its content, or that a removed file was overwritten before its
-                    // name was gone.
+                    // durable before its content.
                     (_, Err(FragmentError::NotFound { .. })) => lost += 1,
                     (_, Err(error)) => panic!("run {run}: artifact {id}, {known:?}: {error}"),
                 }

@@ -156,7 +156,7 @@ impl Artifacts {
         let artifact_id = from.artifact_id;
         let number = from.number(COPY);
         Arc::new(move |holder, steps| {
-            let mut writer = files.create_for(total_bytes)?;
+            let mut writer = files.create()?;
             peers.get_fragment(holder, artifact_id, number, &mut |data| {
                 steps.advance()?;
                 writer.write(data).map_err(CallError::from)

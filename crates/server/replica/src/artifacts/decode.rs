@@ -74,7 +74,7 @@ impl Artifacts {
                 layout,
                 &excluded.iter().copied().chain(suspect).collect(),
             )?;
-            let mut target = self.files.create_for(row.total_bytes)?;
+            let mut target = self.files.create()?;
             match decode(layout, &sources, &mut target) {
                 Ok(()) => {
                     let used: Vec<usize> = sources.iter().map(|(number, _)| *number).collect();
@@ -172,8 +172,7 @@ impl Artifacts {
         whole: &Arc<FragmentReader>,
     ) -> Result<FragmentWriter, CallError> {
         let digest = fragment_digest(row, fragment)?;
-        let mut writer =
-            self.files.create_for(layout.fragment_bytes())?.for_fragment(Some(&digest));
+        let mut writer = self.files.create()?.for_fragment(Some(&digest));
         EncodedFragment::new(whole.clone(), layout, fragment as usize)
             .write_to(&mut writer)
             .map_err(stripes_error)?;
@@ -200,8 +199,7 @@ impl Artifacts {
         let mut excluded = BTreeSet::from([fragment as usize]);
         loop {
             let sources = self.collect_fragments(row, layout, &excluded)?;
-            let mut target =
-                self.files.create_for(layout.fragment_bytes())?.for_fragment(Some(&digest));
+            let mut target = self.files.create()?.for_fragment(Some(&digest));
             match rebuild(layout, &sources, fragment as usize, &mut target) {
                 Ok(()) => {
                     target.finish(Some(layout.fragment_bytes()), Some(&digest))?;
@@ -306,7 +304,7 @@ impl Artifacts {
             let fragment = asked[&node];
             let digest =
                 digests.get(&fragment).ok_or_else(|| unknown_digest(from.artifact_id, fragment))?;
-            let mut writer = files.create_for(bytes)?.for_fragment(Some(digest));
+            let mut writer = files.create()?.for_fragment(Some(digest));
             peers.get_fragment(node, from.artifact_id, from.number(fragment), &mut |data| {
                 steps.advance()?;
                 writer.write(data).map_err(CallError::from)

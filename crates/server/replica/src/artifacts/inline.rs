@@ -19,7 +19,7 @@ pub(crate) fn create_round_file(
     if total_bytes <= INLINE_BYTES_MAX as u64 {
         return Ok(files.create_in_memory(total_bytes));
     }
-    files.create_for(total_bytes)
+    files.create()
 }
 
 impl PlacedArtifact {

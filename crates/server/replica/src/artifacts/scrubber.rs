@@ -24,8 +24,8 @@ use crate::artifacts::decode::fragment_digest;
 use crate::artifacts::rereplicate::{Rereplication, shortage};
 use crate::artifacts::store::{ArtifactFiles, Artifacts, coding_of, digest_of};
 use crate::limits::{
-    RECYCLED_AGE_MS, REPAIR_BYTES_PER_MS, REPAIR_PAUSE_MS_MAX, REPAIR_ROWS_MAX,
-    REPAIR_SCAN_AGAIN_MS, REPAIR_SCAN_MS, SCRUB_AGAIN_MS, SCRUB_BYTES_PER_LOOK, SCRUB_FIRST_MS,
+    REPAIR_BYTES_PER_MS, REPAIR_PAUSE_MS_MAX, REPAIR_ROWS_MAX, REPAIR_SCAN_AGAIN_MS,
+    REPAIR_SCAN_MS, SCRUB_AGAIN_MS, SCRUB_BYTES_PER_LOOK, SCRUB_FIRST_MS,
 };
 use crate::ports::CallError;
 
@@ -57,8 +57,6 @@ pub(crate) struct Scrubber {
     repairs: Retries,
     /// For the redundancy of artifacts.
     restorations: Retries,
-    /// When unused recycled files are deleted next.
-    recycled_next_ms: Option<u64>,
 }
 
 /// Starts the thread. It ends when the sender is dropped.
@@ -105,7 +103,6 @@ impl Scrubber {
             content_next_ms: clock.monotonic_ms() + SCRUB_FIRST_MS,
             repairs: Retries::default(),
             restorations: Retries::default(),
-            recycled_next_ms: None,
             clock,
         }
     }
@@ -117,7 +114,6 @@ impl Scrubber {
     /// Continues each scan by one step. Fails if a scan can't read the rows. A repair that fails is
     /// only logged, and stops nothing.
     fn scan(&mut self, stopped: &Receiver<()>) -> Result<(), CallError> {
-        self.age_recycled_files();
         let reported = self.repair_reported(stopped);
         let missing = self.repair_missing(stopped);
         let verified = self.verify_content(stopped);
@@ -126,14 +122,6 @@ impl Scrubber {
         self.repairs.expire(now);
         self.restorations.expire(now);
         reported.and(missing).and(verified).and(restored)
-    }
-
-    fn age_recycled_files(&mut self) {
-        let now = self.clock.monotonic_ms();
-        if now >= *self.recycled_next_ms.get_or_insert(now + RECYCLED_AGE_MS) {
-            self.recycled_next_ms = Some(now + RECYCLED_AGE_MS);
-            self.artifacts().files.age_recycled_files();
-        }
     }
 
     /// Returns the committed rows for which `wanted` is true among the next `REPAIR_ROWS_MAX` rows,

@@ -74,10 +74,7 @@ impl DiskMonitor {
             outcome = (self.gauge)();
         }
         match outcome {
-            Ok((free_bytes, low)) => {
-                self.cache.limit_recycled_files(free_bytes);
-                self.record(free_bytes, low);
-            }
+            Ok((free_bytes, low)) => self.record(free_bytes, low),
             Err(cause) => {
                 warn!(self.logger, "failed to measure free disk space"; "cause" => %cause)
             }

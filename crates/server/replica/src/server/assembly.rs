@@ -118,7 +118,7 @@ pub(crate) fn assemble<D: Disk, R>(
 ) -> Result<Assembly<R>, StartError> {
     let Environment { peers, workers, clock, medium, logger } = environment;
     let node = config.driver.node;
-    let files = FragmentStore::open_on(medium, &config.artifacts_dir, config.recycle_limits)?;
+    let files = FragmentStore::open_on(medium, &config.artifacts_dir)?;
     let timer = Timer::new(clock.clone());
     let open_snapshot = backup::snapshot_opener(booted.snapshots);
     let tables = booted.tables;

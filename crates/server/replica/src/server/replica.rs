@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use crossbeam::channel::Sender;
 use parking_lot::Mutex;
-use raftgrid_fragments::RecycleLimits;
 use raftgrid_fragments::medium::SystemMedium;
 use raftgrid_os::clock::Clock;
 use raftgrid_proto::v1::{
@@ -66,8 +65,6 @@ pub struct ReplicaConfig {
     pub control: raftgrid_controllers::Config,
     /// Directory of the fragments.
     pub artifacts_dir: PathBuf,
-    /// Limits for deleted fragments that are kept as files to reuse.
-    pub recycle_limits: RecycleLimits,
     /// The bootstrap members with their addresses, including this replica.
     pub members: Vec<MemberRow>,
     /// host:port of the client API, as clients and other replicas reach it.

@@ -68,9 +68,8 @@ impl Uploads {
         }
         let files = &self.artifacts.files;
         let writer = match total_bytes {
-            None => files.create()?,
             Some(total) if tensors => create_round_file(files, total)?,
-            Some(total) => files.create_for(total)?,
+            _ => files.create()?,
         };
         Ok(Box::new(PendingUpload {
             uploads: self.clone(),

@@ -2,6 +2,6 @@
 
 mod coding;
 mod fragments;
-mod recycled_files;
+mod removal;
 mod rotten;
 mod stripes;

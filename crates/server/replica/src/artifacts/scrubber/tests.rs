@@ -120,12 +120,8 @@ fn corrupt_holders(
 /// Returns a valid file of this or another artifact that no holder should have.
 fn valid_other_file(rng: &mut SplitMix64, stored: &StoredArtifact) -> Vec<u8> {
     let folder = tempfile::tempdir().unwrap();
-    let store = raftgrid_fragments::FragmentStore::open_on(
-        Arc::new(Unsynced),
-        folder.path(),
-        crate::test_fixture::RECYCLE_ALL,
-    )
-    .unwrap();
+    let store =
+        raftgrid_fragments::FragmentStore::open_on(Arc::new(Unsynced), folder.path()).unwrap();
     let length = stored.row.receipts[0].fragment_bytes.max(1) as usize;
     let length = if rng.index(2) == 0 { length } else { 1 + rng.index(2 * length) };
     let bytes = rng.bytes(length);
