@@ -180,13 +180,12 @@ pub(crate) fn start(
         tls,
         identity,
         known_stores,
-        (superseded(&config, &replica, peer_stores, shutdown.clone(), logger), replaced),
+        (superseded(&config, &replica, peer_stores, shutdown, logger), replaced),
         peer_book,
         raft_slot,
         snapshots,
         peers,
         &replica,
-        shutdown,
         logger,
     );
     let mirrored = opened.and_then(|(servers, http)| {
@@ -324,7 +323,6 @@ fn open_ports(
     snapshots: Arc<StoredSnapshots<RocksDisk>>,
     peers: Arc<PeerClients>,
     replica: &Arc<Replica>,
-    shutdown: Shutdown,
     logger: &Logger,
 ) -> Result<(Vec<Server>, Option<HttpServer>)> {
     let registry = config.driver.metrics.clone();
@@ -337,10 +335,6 @@ fn open_ports(
         metrics: Box::new(move || {
             http::sample(&registry, &sampled, certificate.as_deref());
             registry.clone()
-        }),
-        shutdown: Box::new(move || {
-            // One request to stop is enough. The channel may be full.
-            let _ = shutdown.try_send(None);
         }),
     });
     let ports = Arc::new(Ports {

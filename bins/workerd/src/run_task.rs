@@ -11,8 +11,7 @@ use raftgrid_worker::process::shim::{RunTask, run_task};
 /// First argument that selects this command.
 pub(crate) const COMMAND: &str = "run-task";
 
-const USAGE: &str =
-    "usage: workerd run-task --parent PID --tag TAG [--cgroup DIR] [--limits C,O,F] [--user U:G] \
+const USAGE: &str = "usage: workerd run-task --parent PID --tag TAG [--cgroup DIR] [--user U:G] \
     (exec -- PROGRAM [ARGUMENTS] | matmul N SEED)
        workerd run-task reaper GENERATION FOLDER";
 
@@ -73,14 +72,14 @@ mod tests {
             Some((4, RunTask::Matmul { n: 64, seed: 7 }))
         );
         let limited = parse(
-            &"--parent 4 --tag 5 --limits 1,3,4 exec -- x --limits 9"
+            &"--parent 4 --tag 5 --user 1:4 exec -- x --user 9"
                 .split(' ')
                 .map(str::to_owned)
                 .collect::<Vec<_>>(),
         );
         let (_, _, confinement, what) = limited.expect("well formed");
-        assert_eq!((confinement.cpu_seconds, confinement.file_bytes), (1, 4));
-        assert_eq!(what, RunTask::Exec(["x", "--limits", "9"].map(str::to_owned).to_vec()));
+        assert_eq!(confinement.user, Some((1, 4)));
+        assert_eq!(what, RunTask::Exec(["x", "--user", "9"].map(str::to_owned).to_vec()));
         assert_eq!(parsed("--parent 4 --tag 5 exec --"), None);
         assert_eq!(parsed("--parent 4 matmul 64 7"), None);
     }

@@ -129,23 +129,6 @@ fn a_secret_reaches_only_the_task_that_names_it_and_not_its_log() {
 }
 
 #[test]
-fn a_task_over_its_processor_time_files_or_file_size_fails_and_says_so() {
-    let mut bench = bench();
-    let mut busy = shell(1, "while :; do :; done");
-    busy.mut_spec().mut_limits().set_cpu_seconds(1);
-    let exit = bench.run(busy);
-    assert!(exit.reason.contains("over its limit of 1 s of processor time"), "{exit:?}");
-    let mut many = python(2, "fs = [open('/dev/null') for _ in range(100)]");
-    many.mut_spec().mut_limits().set_open_files(50);
-    let exit = bench.run(many);
-    assert!(exit.reason.contains("over its limit of 50 open files"), "{exit:?}");
-    let mut large = shell(3, "exec head -c 100000 /dev/zero > large");
-    large.mut_spec().mut_limits().set_file_bytes(1_000);
-    let exit = bench.run(large);
-    assert!(exit.reason.contains("over its limit of 1000 bytes of a file"), "{exit:?}");
-}
-
-#[test]
 fn a_log_is_stored_before_the_exit_is_reported_unless_it_is_empty() {
     let mut bench = bench();
     let exit = bench.run(shell(1, "echo out; echo err >&2; exit 3"));

@@ -219,8 +219,6 @@ methods! {
         (BarrierRequest) -> BarrierResponse;
     CLUSTER_SET_TIME [Admin, audited]: Unary "/raftgrid.v1.ClusterService/SetTime"
         (SetTimeRequest) -> SetTimeResponse;
-    CLUSTER_SHUTDOWN [Admin, audited]: Unary "/raftgrid.v1.ClusterService/Shutdown"
-        (ShutdownRequest) -> ShutdownResponse;
     CLUSTER_BACKUP [Admin, audited]: ServerStreaming "/raftgrid.v1.ClusterService/Backup"
         (BackupRequest) -> BackupChunk;
 

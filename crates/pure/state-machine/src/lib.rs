@@ -24,7 +24,6 @@
 //! written, in `tables`.
 
 mod accounting;
-mod affinity;
 mod apply;
 mod attempts;
 mod attributes;

@@ -35,7 +35,7 @@ pub const REQUESTS_FORGOTTEN_PER_COMMAND: usize = 4;
 pub const SPEC_BYTES_MAX: usize = 32 << 10;
 /// Labels, constraints and environment variables, each.
 pub const LABELS_MAX: usize = 64;
-/// The highest limit for a task's processes, except for memory and cores.
+/// The highest limit for the number of a task's processes.
 pub const LIMIT_MAX: u64 = 1 << 50;
 /// Retries after failures of a task's own, if its spec doesn't say how many.
 pub const MAX_RETRIES_DEFAULT: u32 = 3;
@@ -78,10 +78,8 @@ pub const LOADS_MAX: usize = 4_096;
 pub const QUEUES_MAX: usize = 1_000;
 /// Highest weight of a queue.
 pub const QUEUE_WEIGHT_MAX: u32 = 1_000;
-/// Highest weight of a preference or affinity.
+/// Highest weight of a preference.
 pub const PREFERENCE_WEIGHT_MAX: u32 = 100;
-/// Affinities of a task.
-pub const AFFINITIES_MAX: usize = 8;
 
 // Jobs
 

@@ -107,9 +107,6 @@ pub(crate) fn check_resources(field: &str, resources: &Resources) -> Result<(), 
 fn check_limits(field: &str, limits: &Limits) -> Result<(), Fault> {
     let numbers = [
         ("memory_bytes", limits.memory_bytes, MEMORY_BYTES_MAX),
-        ("cpu_seconds", limits.cpu_seconds, LIMIT_MAX),
-        ("open_files", limits.open_files, LIMIT_MAX),
-        ("file_bytes", limits.file_bytes, LIMIT_MAX),
         ("processes", limits.processes, LIMIT_MAX),
         ("cpu_milli", limits.cpu_milli, CPU_MILLI_MAX),
     ];

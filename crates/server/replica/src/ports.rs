@@ -623,6 +623,4 @@ pub trait Cluster: Send + Sync {
     /// Of the leader: moves cluster time forward to `unix_ms` (0: to its wall clock). Returns the
     /// times before and after, in milliseconds. Fails with `Precondition` if `unix_ms` has passed.
     fn set_time(&self, unix_ms: u64, done: Callback<(u64, u64)>);
-    /// Asks the process to stop, and returns at once.
-    fn shutdown(&self);
 }

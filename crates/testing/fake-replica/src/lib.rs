@@ -513,7 +513,6 @@ impl Cluster for Replica {
     fn set_time(&self, unix_ms: u64, done: Callback<(u64, u64)>) {
         done(self.leads().map(|()| (1, unix_ms)));
     }
-    fn shutdown(&self) {}
 }
 
 /// A server, its replica and a client with its own connection.

@@ -189,14 +189,6 @@ class SetTimeResponse(_message.Message):
     after_ms: int
     def __init__(self, before_ms: _Optional[int] = ..., after_ms: _Optional[int] = ...) -> None: ...
 
-class ShutdownRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
-
-class ShutdownResponse(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
-
 class BackupRequest(_message.Message):
     __slots__ = ("min_index",)
     MIN_INDEX_FIELD_NUMBER: _ClassVar[int]

@@ -399,7 +399,7 @@ class PollTaskResponse(_message.Message):
     def __init__(self, task: _Optional[_Union[_types_pb2.Task, _Mapping]] = ..., has_task: bool = ..., tasks: _Optional[_Iterable[_Union[_types_pb2.Task, _Mapping]]] = ...) -> None: ...
 
 class ReportTaskResultRequest(_message.Message):
-    __slots__ = ("task_id", "final_status", "result_data", "lease_epoch", "exit_code", "reason", "digest", "result_artifact", "infrastructure", "log_artifact", "missing_outputs", "measurement")
+    __slots__ = ("task_id", "final_status", "result_data", "lease_epoch", "exit_code", "reason", "digest", "infrastructure", "log_artifact", "missing_outputs", "measurement")
     TASK_ID_FIELD_NUMBER: _ClassVar[int]
     FINAL_STATUS_FIELD_NUMBER: _ClassVar[int]
     RESULT_DATA_FIELD_NUMBER: _ClassVar[int]
@@ -407,7 +407,6 @@ class ReportTaskResultRequest(_message.Message):
     EXIT_CODE_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
-    RESULT_ARTIFACT_FIELD_NUMBER: _ClassVar[int]
     INFRASTRUCTURE_FIELD_NUMBER: _ClassVar[int]
     LOG_ARTIFACT_FIELD_NUMBER: _ClassVar[int]
     MISSING_OUTPUTS_FIELD_NUMBER: _ClassVar[int]
@@ -419,12 +418,11 @@ class ReportTaskResultRequest(_message.Message):
     exit_code: int
     reason: str
     digest: bytes
-    result_artifact: str
     infrastructure: bool
     log_artifact: str
     missing_outputs: _containers.RepeatedScalarFieldContainer[str]
     measurement: _types_pb2.Measurement
-    def __init__(self, task_id: _Optional[str] = ..., final_status: _Optional[_Union[_types_pb2.TaskStatus, str]] = ..., result_data: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., exit_code: _Optional[int] = ..., reason: _Optional[str] = ..., digest: _Optional[bytes] = ..., result_artifact: _Optional[str] = ..., infrastructure: bool = ..., log_artifact: _Optional[str] = ..., missing_outputs: _Optional[_Iterable[str]] = ..., measurement: _Optional[_Union[_types_pb2.Measurement, _Mapping]] = ...) -> None: ...
+    def __init__(self, task_id: _Optional[str] = ..., final_status: _Optional[_Union[_types_pb2.TaskStatus, str]] = ..., result_data: _Optional[str] = ..., lease_epoch: _Optional[int] = ..., exit_code: _Optional[int] = ..., reason: _Optional[str] = ..., digest: _Optional[bytes] = ..., infrastructure: bool = ..., log_artifact: _Optional[str] = ..., missing_outputs: _Optional[_Iterable[str]] = ..., measurement: _Optional[_Union[_types_pb2.Measurement, _Mapping]] = ...) -> None: ...
 
 class ReportTaskResultResponse(_message.Message):
     __slots__ = ("acknowledged", "outcome")

@@ -177,22 +177,6 @@ class Preference(_message.Message):
     weight: int
     def __init__(self, wanted: _Optional[_Union[Constraint, _Mapping]] = ..., weight: _Optional[int] = ...) -> None: ...
 
-class Affinity(_message.Message):
-    __slots__ = ("job_id", "label", "over", "anti", "hard", "weight")
-    JOB_ID_FIELD_NUMBER: _ClassVar[int]
-    LABEL_FIELD_NUMBER: _ClassVar[int]
-    OVER_FIELD_NUMBER: _ClassVar[int]
-    ANTI_FIELD_NUMBER: _ClassVar[int]
-    HARD_FIELD_NUMBER: _ClassVar[int]
-    WEIGHT_FIELD_NUMBER: _ClassVar[int]
-    job_id: str
-    label: Label
-    over: str
-    anti: bool
-    hard: bool
-    weight: int
-    def __init__(self, job_id: _Optional[str] = ..., label: _Optional[_Union[Label, _Mapping]] = ..., over: _Optional[str] = ..., anti: bool = ..., hard: bool = ..., weight: _Optional[int] = ...) -> None: ...
-
 class GangSpec(_message.Message):
     __slots__ = ("min_members", "max_members")
     MIN_MEMBERS_FIELD_NUMBER: _ClassVar[int]
@@ -224,7 +208,7 @@ class Dependency(_message.Message):
     def __init__(self, task_id: _Optional[str] = ..., condition: _Optional[_Union[Condition, str]] = ...) -> None: ...
 
 class TaskSpec(_message.Message):
-    __slots__ = ("resources", "max_retries", "retries_given", "start_timeout_ms", "run_timeout_ms", "deadline_unix_ms", "queue_ttl_ms", "constraints", "priority", "env", "bundle_artifact", "on_disconnect", "preferred_nodes", "queue", "preferences", "spread_over", "affinities", "preemptible", "labels", "depends_on", "limits", "requirements", "requirements_file", "legacy_agents", "outputs", "optional_outputs", "image", "secrets", "auxiliary")
+    __slots__ = ("resources", "max_retries", "retries_given", "start_timeout_ms", "run_timeout_ms", "deadline_unix_ms", "queue_ttl_ms", "constraints", "priority", "env", "bundle_artifact", "on_disconnect", "preferred_nodes", "queue", "preferences", "spread_over", "preemptible", "labels", "depends_on", "limits", "requirements", "requirements_file", "legacy_agents", "outputs", "optional_outputs", "image", "secrets", "auxiliary")
     RESOURCES_FIELD_NUMBER: _ClassVar[int]
     MAX_RETRIES_FIELD_NUMBER: _ClassVar[int]
     RETRIES_GIVEN_FIELD_NUMBER: _ClassVar[int]
@@ -241,7 +225,6 @@ class TaskSpec(_message.Message):
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     PREFERENCES_FIELD_NUMBER: _ClassVar[int]
     SPREAD_OVER_FIELD_NUMBER: _ClassVar[int]
-    AFFINITIES_FIELD_NUMBER: _ClassVar[int]
     PREEMPTIBLE_FIELD_NUMBER: _ClassVar[int]
     LABELS_FIELD_NUMBER: _ClassVar[int]
     DEPENDS_ON_FIELD_NUMBER: _ClassVar[int]
@@ -270,7 +253,6 @@ class TaskSpec(_message.Message):
     queue: str
     preferences: _containers.RepeatedCompositeFieldContainer[Preference]
     spread_over: str
-    affinities: _containers.RepeatedCompositeFieldContainer[Affinity]
     preemptible: bool
     labels: _containers.RepeatedCompositeFieldContainer[Label]
     depends_on: _containers.RepeatedCompositeFieldContainer[Dependency]
@@ -283,26 +265,20 @@ class TaskSpec(_message.Message):
     image: str
     secrets: _containers.RepeatedScalarFieldContainer[str]
     auxiliary: bool
-    def __init__(self, resources: _Optional[_Union[Resources, _Mapping]] = ..., max_retries: _Optional[int] = ..., retries_given: bool = ..., start_timeout_ms: _Optional[int] = ..., run_timeout_ms: _Optional[int] = ..., deadline_unix_ms: _Optional[int] = ..., queue_ttl_ms: _Optional[int] = ..., constraints: _Optional[_Iterable[_Union[Constraint, _Mapping]]] = ..., priority: _Optional[int] = ..., env: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., bundle_artifact: _Optional[str] = ..., on_disconnect: _Optional[str] = ..., preferred_nodes: _Optional[_Iterable[str]] = ..., queue: _Optional[str] = ..., preferences: _Optional[_Iterable[_Union[Preference, _Mapping]]] = ..., spread_over: _Optional[str] = ..., affinities: _Optional[_Iterable[_Union[Affinity, _Mapping]]] = ..., preemptible: bool = ..., labels: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., depends_on: _Optional[_Iterable[_Union[Dependency, _Mapping]]] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., requirements: _Optional[str] = ..., requirements_file: _Optional[str] = ..., legacy_agents: bool = ..., outputs: _Optional[_Iterable[str]] = ..., optional_outputs: _Optional[_Iterable[str]] = ..., image: _Optional[str] = ..., secrets: _Optional[_Iterable[str]] = ..., auxiliary: bool = ...) -> None: ...
+    def __init__(self, resources: _Optional[_Union[Resources, _Mapping]] = ..., max_retries: _Optional[int] = ..., retries_given: bool = ..., start_timeout_ms: _Optional[int] = ..., run_timeout_ms: _Optional[int] = ..., deadline_unix_ms: _Optional[int] = ..., queue_ttl_ms: _Optional[int] = ..., constraints: _Optional[_Iterable[_Union[Constraint, _Mapping]]] = ..., priority: _Optional[int] = ..., env: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., bundle_artifact: _Optional[str] = ..., on_disconnect: _Optional[str] = ..., preferred_nodes: _Optional[_Iterable[str]] = ..., queue: _Optional[str] = ..., preferences: _Optional[_Iterable[_Union[Preference, _Mapping]]] = ..., spread_over: _Optional[str] = ..., preemptible: bool = ..., labels: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., depends_on: _Optional[_Iterable[_Union[Dependency, _Mapping]]] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., requirements: _Optional[str] = ..., requirements_file: _Optional[str] = ..., legacy_agents: bool = ..., outputs: _Optional[_Iterable[str]] = ..., optional_outputs: _Optional[_Iterable[str]] = ..., image: _Optional[str] = ..., secrets: _Optional[_Iterable[str]] = ..., auxiliary: bool = ...) -> None: ...
 
 class Limits(_message.Message):
-    __slots__ = ("memory_bytes", "cpu_seconds", "open_files", "file_bytes", "processes", "cpu_milli")
+    __slots__ = ("memory_bytes", "processes", "cpu_milli")
     MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
-    CPU_SECONDS_FIELD_NUMBER: _ClassVar[int]
-    OPEN_FILES_FIELD_NUMBER: _ClassVar[int]
-    FILE_BYTES_FIELD_NUMBER: _ClassVar[int]
     PROCESSES_FIELD_NUMBER: _ClassVar[int]
     CPU_MILLI_FIELD_NUMBER: _ClassVar[int]
     memory_bytes: int
-    cpu_seconds: int
-    open_files: int
-    file_bytes: int
     processes: int
     cpu_milli: int
-    def __init__(self, memory_bytes: _Optional[int] = ..., cpu_seconds: _Optional[int] = ..., open_files: _Optional[int] = ..., file_bytes: _Optional[int] = ..., processes: _Optional[int] = ..., cpu_milli: _Optional[int] = ...) -> None: ...
+    def __init__(self, memory_bytes: _Optional[int] = ..., processes: _Optional[int] = ..., cpu_milli: _Optional[int] = ...) -> None: ...
 
 class Task(_message.Message):
-    __slots__ = ("task_id", "task_type", "status", "assigned_node_id", "task_data", "created_at", "started_at", "completed_at", "result_data", "phase", "attempt", "lease_epoch", "failure_reason", "pending_reason", "spec", "job_id", "parent_task_id", "revision", "principal", "queue", "result_artifact", "log_artifact", "gang_place", "array_index", "array_count", "parameters", "train", "pinned_inputs", "gpu_ids", "pins", "measurement")
+    __slots__ = ("task_id", "task_type", "status", "assigned_node_id", "task_data", "created_at", "started_at", "completed_at", "result_data", "phase", "attempt", "lease_epoch", "failure_reason", "pending_reason", "spec", "job_id", "parent_task_id", "revision", "principal", "queue", "log_artifact", "gang_place", "array_index", "array_count", "parameters", "train", "pinned_inputs", "gpu_ids", "pins", "measurement")
     TASK_ID_FIELD_NUMBER: _ClassVar[int]
     TASK_TYPE_FIELD_NUMBER: _ClassVar[int]
     STATUS_FIELD_NUMBER: _ClassVar[int]
@@ -323,7 +299,6 @@ class Task(_message.Message):
     REVISION_FIELD_NUMBER: _ClassVar[int]
     PRINCIPAL_FIELD_NUMBER: _ClassVar[int]
     QUEUE_FIELD_NUMBER: _ClassVar[int]
-    RESULT_ARTIFACT_FIELD_NUMBER: _ClassVar[int]
     LOG_ARTIFACT_FIELD_NUMBER: _ClassVar[int]
     GANG_PLACE_FIELD_NUMBER: _ClassVar[int]
     ARRAY_INDEX_FIELD_NUMBER: _ClassVar[int]
@@ -354,7 +329,6 @@ class Task(_message.Message):
     revision: int
     principal: str
     queue: str
-    result_artifact: str
     log_artifact: str
     gang_place: GangPlace
     array_index: int
@@ -365,7 +339,7 @@ class Task(_message.Message):
     gpu_ids: _containers.RepeatedScalarFieldContainer[str]
     pins: _containers.RepeatedCompositeFieldContainer[Label]
     measurement: Measurement
-    def __init__(self, task_id: _Optional[str] = ..., task_type: _Optional[str] = ..., status: _Optional[_Union[TaskStatus, str]] = ..., assigned_node_id: _Optional[str] = ..., task_data: _Optional[bytes] = ..., created_at: _Optional[int] = ..., started_at: _Optional[int] = ..., completed_at: _Optional[int] = ..., result_data: _Optional[str] = ..., phase: _Optional[_Union[Phase, str]] = ..., attempt: _Optional[int] = ..., lease_epoch: _Optional[int] = ..., failure_reason: _Optional[str] = ..., pending_reason: _Optional[str] = ..., spec: _Optional[_Union[TaskSpec, _Mapping]] = ..., job_id: _Optional[str] = ..., parent_task_id: _Optional[str] = ..., revision: _Optional[int] = ..., principal: _Optional[str] = ..., queue: _Optional[str] = ..., result_artifact: _Optional[str] = ..., log_artifact: _Optional[str] = ..., gang_place: _Optional[_Union[GangPlace, _Mapping]] = ..., array_index: _Optional[int] = ..., array_count: _Optional[int] = ..., parameters: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., train: _Optional[bytes] = ..., pinned_inputs: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., gpu_ids: _Optional[_Iterable[str]] = ..., pins: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., measurement: _Optional[_Union[Measurement, _Mapping]] = ...) -> None: ...
+    def __init__(self, task_id: _Optional[str] = ..., task_type: _Optional[str] = ..., status: _Optional[_Union[TaskStatus, str]] = ..., assigned_node_id: _Optional[str] = ..., task_data: _Optional[bytes] = ..., created_at: _Optional[int] = ..., started_at: _Optional[int] = ..., completed_at: _Optional[int] = ..., result_data: _Optional[str] = ..., phase: _Optional[_Union[Phase, str]] = ..., attempt: _Optional[int] = ..., lease_epoch: _Optional[int] = ..., failure_reason: _Optional[str] = ..., pending_reason: _Optional[str] = ..., spec: _Optional[_Union[TaskSpec, _Mapping]] = ..., job_id: _Optional[str] = ..., parent_task_id: _Optional[str] = ..., revision: _Optional[int] = ..., principal: _Optional[str] = ..., queue: _Optional[str] = ..., log_artifact: _Optional[str] = ..., gang_place: _Optional[_Union[GangPlace, _Mapping]] = ..., array_index: _Optional[int] = ..., array_count: _Optional[int] = ..., parameters: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., train: _Optional[bytes] = ..., pinned_inputs: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., gpu_ids: _Optional[_Iterable[str]] = ..., pins: _Optional[_Iterable[_Union[Label, _Mapping]]] = ..., measurement: _Optional[_Union[Measurement, _Mapping]] = ...) -> None: ...
 
 class Measurement(_message.Message):
     __slots__ = ("task_id", "epoch", "cpu_ms", "memory_bytes", "memory_peak_bytes", "gpu_samples", "gpu_percent", "gpu_mean_percent", "gpu_memory_bytes", "gpu_memory_peak_bytes")

@@ -51,7 +51,7 @@ const ALLOWED: &[(&str, &str, &str)] = &[
         "admin",
         "AddLearner AddVoter DemoteVoter RemoveServer ReplaceServer LeadershipTransfer",
     ),
-    ("ClusterService", "admin", "Snapshot SetTime Shutdown Backup"),
+    ("ClusterService", "admin", "Snapshot SetTime Backup"),
     ("AuthService", KNOWN, "Whoami"),
     ("AuthService", READERS, "ListGroups GetUsage"),
     ("AuthService", OPERATORS, "SetQuota"),
@@ -82,7 +82,7 @@ const ALLOWED: &[(&str, &str, &str)] = &[
 const OF_OTHER_PORTS: [&str; 4] =
     ["WorkerdService", "LighthouseService", "PeerService", "SliceService"];
 /// Even an empty request would disturb the cluster, so only their refusals are tested.
-const DISTURBING: [&str; 3] = ["/Shutdown", "/SetTime", "/LeadershipTransfer"];
+const DISTURBING: [&str; 2] = ["/SetTime", "/LeadershipTransfer"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {

@@ -110,11 +110,11 @@ impl Planner {
         })
     }
 
-    /// Scores all hosts by preferences, spread and affinities. Load decides between equal scores.
+    /// Scores all hosts by preferences and spread. Load decides between equal scores.
     fn best_by_score(&mut self, shape: ShapeId) -> Option<HostId> {
         let entry = self.shapes.get(shape);
         let task = &entry.task;
-        let scorer = self.affinity.scorer(task, &|node_id| {
+        let scorer = self.spread.scorer(task, &|node_id| {
             self.hosts.find(node_id).map(|host| &self.hosts.get(host).node)
         });
         let avoided =
@@ -125,9 +125,7 @@ impl Planner {
         for (host, candidate) in self.hosts.ordered() {
             probes += 1;
             let node = &candidate.node;
-            if !fits(&self.reserved, requester.as_ref(), host, task, node)
-                || scorer.violation(node).is_some()
-            {
+            if !fits(&self.reserved, requester.as_ref(), host, task, node) {
                 continue;
             }
             let preferred =

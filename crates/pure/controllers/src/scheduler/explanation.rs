@@ -5,7 +5,6 @@ use raftgrid_proto::v1::{Node, TaskRow};
 use raftgrid_state_machine::limits::EXPLAINED_NODES_MAX;
 use raftgrid_state_machine::predicates;
 
-use super::affinity::Scorer;
 use super::hosts::HostId;
 use super::planner::Planner;
 use super::reservations::{Requester, free_members};
@@ -32,9 +31,6 @@ impl Planner {
         let min = gang.map_or(1, |(_, min)| min);
         self.explain_quota(shape, min, &mut answer);
         self.explain_share(shape, &mut answer);
-        let scorer = self.affinity.scorer(&shape.task, &|node_id| {
-            self.hosts.find(node_id).map(|host| &self.hosts.get(host).node)
-        });
         let mut nodes = Vec::new();
         let mut count = 0_usize;
         let mut of_type = 0_usize;
@@ -46,7 +42,7 @@ impl Planner {
             let node = &entry.node;
             of_type += usize::from(predicates::supports_type(&shape.task, node).is_ok());
             fit_when_empty += predicates::capacity_for(&shape.task, node);
-            match self.rejection_reason(shape_id, shape, host, node, &scorer, is_reachable) {
+            match self.rejection_reason(shape_id, shape, host, node, is_reachable) {
                 None => {
                     able += 1;
                     fit_now += free_members(&shape.task, node);
@@ -156,7 +152,6 @@ impl Planner {
         shape: &Shape,
         host: HostId,
         node: &Node,
-        scorer: &Scorer,
         is_reachable: &dyn Fn(&str) -> bool,
     ) -> Option<String> {
         let task = &shape.task;
@@ -168,9 +163,6 @@ impl Planner {
         }
         if !is_reachable(&node.node_id) {
             return Some("this leader has not heard from it".to_owned());
-        }
-        if let Some(why) = scorer.violation(node) {
-            return Some(why);
         }
         let requester = Requester::for_task(shape_id, shape);
         let other = self.reserved.iter().find(|hold| hold.excludes(host, &requester))?;

@@ -10,14 +10,13 @@
 //! | `hosts` | nodes ordered by load, and searches in that order |
 //! | `share` | queues: which one is next, and their quotas |
 //! | `gangs` | tasks that must be placed together |
-//! | `affinity` | spread and affinity rules |
+//! | `spread` | spreading tasks over an attribute of nodes |
 //! | `preemption` | which running tasks must make room |
 //! | `explanation` | why a task waits |
 //!
 //! Crate `state-machine` defines whether a node may run a task. The same check guards the Assign
 //! command.
 
-mod affinity;
 mod choice;
 mod explanation;
 mod gangs;
@@ -27,6 +26,7 @@ mod preemption;
 mod reservations;
 mod shapes;
 mod share;
+mod spread;
 
 use std::collections::{BTreeMap, BTreeSet};
 

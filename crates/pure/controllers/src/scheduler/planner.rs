@@ -23,12 +23,12 @@ use std::sync::Arc;
 
 use raftgrid_proto::v1::{Node, Queue, TaskRow};
 
-use super::affinity::{AffinityIndex, Tag, tags};
 use super::gangs::Gangs;
 use super::hosts::{HostId, Hosts, SearchResult, Undo, Usage};
 use super::reservations::Reservation;
 use super::shapes::{Rank, Shape, ShapeId, Shapes, rank};
 use super::share::{Queues, Share};
+use super::spread::{SpreadIndex, Tag, tags};
 use crate::limits::{HOLD_AFTER_MS, HOSTS_REINDEXED_MAX, PASS_PROBES_MAX};
 use crate::types::Millis;
 use crate::view::Avoided;
@@ -88,7 +88,7 @@ pub struct Planner {
     pub(super) shapes: Shapes,
     pub(super) queues: Queues,
     pub(super) gangs: Gangs,
-    pub(super) affinity: AffinityIndex,
+    pub(super) spread: SpreadIndex,
     /// Queued tasks with their position.
     pub(super) waiting: BTreeMap<u64, (Rank, ShapeId)>,
     pub(super) held: BTreeMap<u64, Allocation>,
@@ -238,7 +238,7 @@ impl Planner {
 
     fn keep(&mut self, task: u64, held: Allocation) {
         self.queues.entry(&held.queue).held.add(held.usage);
-        self.affinity.add(&held.tags, &held.node_id);
+        self.spread.add(&held.tags, &held.node_id);
         if held.preemptible {
             self.preemptible.entry(held.node_id.clone()).or_default().insert(task);
         }
@@ -249,7 +249,7 @@ impl Planner {
     pub fn release(&mut self, task: u64) {
         let Some(held) = self.held.remove(&task) else { return };
         self.queues.entry(&held.queue).held.subtract(held.usage);
-        self.affinity.remove(&held.tags, &held.node_id);
+        self.spread.remove(&held.tags, &held.node_id);
         self.stale = true;
         if let Some(preemptible) = self.preemptible.get_mut(&held.node_id) {
             preemptible.remove(&task);

@@ -38,8 +38,7 @@ pub(super) struct Shape {
     pub(super) gang: Option<(u64, u32)>,
     /// Nodes on which attempts of the task failed.
     pub(super) avoided: Vec<Avoided>,
-    /// Whether every node must be scored, because the task has preferences, spread or affinity
-    /// rules.
+    /// Whether every node must be scored, because the task has preferences or a spread rule.
     pub(super) needs_scoring: bool,
     pub(super) waiting: BTreeSet<Rank>,
     pub(super) search: Search,
@@ -118,7 +117,7 @@ impl Shapes {
 }
 
 fn needs_scoring(spec: &TaskSpec) -> bool {
-    !spec.preferences.is_empty() || !spec.spread_over.is_empty() || !spec.affinities.is_empty()
+    !spec.preferences.is_empty() || !spec.spread_over.is_empty()
 }
 
 /// Copies only the fields that placement reads.
@@ -135,7 +134,6 @@ fn placement_task(row: &TaskRow) -> Task {
         legacy_agents: spec.legacy_agents,
         preferences: spec.preferences.clone(),
         spread_over: spec.spread_over.clone(),
-        affinities: spec.affinities.clone(),
         labels: if needs_scoring { spec.labels.clone() } else { Default::default() },
         ..TaskSpec::default()
     };

@@ -84,14 +84,12 @@ fn a_spec_cannot_refer_to_another_group() {
         DagTask { name: "step".into(), field_type: "command".into(), ..DagTask::default() };
     step.mut_spec().bundle_artifact.clone_from(&id);
     dag.dag.push(step);
-    let near = Affinity { job_id: "j".into(), hard: true, ..Affinity::default() };
     let mut key = KvWrite::put("groups/b/k", "");
     key.writer.get_or_insert_default().job_id = "j".into();
     world.must_as(BEN, key.into_kind(), OTHER_GROUP);
     let references = [
         submit_after("after", &[("t", Condition::WHEN_ENDED)]),
         submit("bundled", |spec| spec.bundle_artifact.clone_from(&id)),
-        submit("near", |spec| spec.affinities.push(near)),
         submit_script("data"),
         submit_script(&id),
         submit_script("j/model@latest"),
@@ -186,20 +184,26 @@ fn a_report_names_only_artifacts_of_the_group_of_its_task() {
         [ANNA, ""].map(|principal| world.store_as(principal, "log", "", "text").to_string());
     world.ok_as(ANNA, submit("t", |_| ()));
     let epoch = world.assign("t", "node-a");
-    let reporting = |result: &str, log: &str| {
+    let reporting = |log: &str| {
         let kind = report("t", epoch, TaskStatus::COMPLETED, |it| {
-            it.result_artifact = result.into();
             it.log_artifact = log.into();
         });
         with_token("", &worker, None, kind)
     };
-    world.must_send(reporting(&other, ""), OTHER_GROUP);
-    world.must_send(reporting("", &other), OTHER_GROUP);
-    world.must_send(reporting("not-yet", &own), Outcome::OK);
-    assert_eq!(
-        (world.task("t").result_artifact, world.task("t").log_artifact),
-        (String::new(), own)
-    );
+    world.must_send(reporting(&other), OTHER_GROUP);
+    world.must_send(reporting(&own), Outcome::OK);
+    assert_eq!(world.task("t").log_artifact, own);
+}
+
+#[test]
+fn a_report_cannot_name_a_log_that_does_not_exist_yet() {
+    let mut world = World::with_nodes();
+    let worker = world.ok(join_node("node-a", "w")).id;
+    world.ok_as(ANNA, submit("t", |_| ()));
+    let epoch = world.assign("t", "node-a");
+    let kind = report("t", epoch, TaskStatus::COMPLETED, |it| it.log_artifact = "not-yet".into());
+    world.must_send(with_token("", &worker, None, kind), Outcome::OK);
+    assert_eq!(world.task("t").log_artifact, "");
 }
 
 #[test]

@@ -61,16 +61,6 @@ fn invalid_placement_settings_are_refused_with_the_field() {
             submit("t", |spec| spec.constraints.push(constraint("a", Operator::OP_IN, ""))),
             "IN needs 1",
         ),
-        (
-            submit("t", |spec| spec.affinities.push(Affinity { weight: 1, ..Affinity::default() })),
-            "a job or a label",
-        ),
-        (
-            submit("t", |spec| {
-                spec.affinities.push(Affinity { job_id: "j".into(), ..Affinity::default() })
-            }),
-            "spec.affinities.weight",
-        ),
         (submit_job(gang_spec("g", 0, 2)), "spec.gang.min_members"),
         (submit_job(gang_spec("g", 3, 2)), "spec.gang.min_members"),
         (submit_job(gang_spec("g", 1, 100_000)), "spec.gang.max_members"),
@@ -96,22 +86,6 @@ fn assign_checks_every_operator() {
         "{}",
         reply.message
     );
-    world.assign("t", "node-b");
-}
-
-#[test]
-fn assign_checks_hard_anti_affinities() {
-    let mut world = World::with_nodes();
-    let label = || Label { key: "app".into(), value: "db".into(), ..Label::default() };
-    world.ok(submit("db", |spec| spec.labels.push(label())));
-    world.assign("db", "node-a");
-    world.ok(submit("t", |spec| {
-        let mut away = Affinity { anti: true, hard: true, ..Affinity::default() };
-        away.set_label(label());
-        spec.affinities.push(away);
-    }));
-    let reply = world.must(assign(&[("t", "node-a")]), Outcome::PRECONDITION);
-    assert!(reply.message.contains("keep away from db"), "{}", reply.message);
     world.assign("t", "node-b");
 }
 

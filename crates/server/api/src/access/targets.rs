@@ -96,7 +96,7 @@ targets! {
     ListTasksRequest, ListNodesRequest, ListArtifactsRequest, ListJobsRequest, ListSchedulesRequest => |_| [];
     ListQueuesRequest, ListTokensRequest, ListGroupsRequest, GetUsageRequest, ListRequest, WhoamiRequest, StatRequest => |_| [];
     StateRequest, StatsRequest, MembersRequest, LeaderRequest, SnapshotRequest, VerifyLeaderRequest => |_| [];
-    BarrierRequest, SetTimeRequest, ShutdownRequest, BackupRequest => |_| [];
+    BarrierRequest, SetTimeRequest, BackupRequest => |_| [];
 
     SubmitTaskRequest => |it| [named("task", &it.task_id), named("request", &it.request_id)];
     GetTaskRequest, CancelTaskRequest, RetryTaskRequest, SuspendTaskRequest, ResumeTaskRequest, RequeueTaskRequest,

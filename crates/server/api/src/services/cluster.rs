@@ -1,4 +1,4 @@
-//! ClusterService. State, stats, leader, snapshot and shutdown concern the replica that is called.
+//! ClusterService. State, stats, leader and snapshot concern the replica that is called.
 //! The leader serves the other methods.
 
 use std::sync::Arc;
@@ -7,9 +7,9 @@ use raftgrid_proto::v1::*;
 use raftgrid_replica::ports::{MemberChange, MemberVerb};
 use raftgrid_rpc::methods;
 
-use crate::calls::{ask, read, sleep};
+use crate::calls::{ask, read};
 use crate::context::{Context, Core};
-use crate::failure::{Answer, Failure, busy, invalid};
+use crate::failure::{Answer, Failure, invalid};
 use crate::limits;
 use crate::serving::router::Router;
 use crate::validation::validate;
@@ -43,7 +43,6 @@ pub(crate) fn register(router: Router) -> Router {
         .unary(&methods::CLUSTER_VERIFY_LEADER, verify_leader)
         .unary(&methods::CLUSTER_BARRIER, barrier)
         .unary(&methods::CLUSTER_SET_TIME, set_time)
-        .unary(&methods::CLUSTER_SHUTDOWN, shutdown)
 }
 
 async fn stats(core: Arc<Core>, _: Context, _: StatsRequest) -> Answer<StatsResponse> {
@@ -136,18 +135,4 @@ async fn barrier(core: Arc<Core>, _: Context, _: BarrierRequest) -> Answer<Barri
         index: ask(|done| core.ports.cluster.barrier(done)).await?,
         ..Default::default()
     })
-}
-
-async fn shutdown(core: Arc<Core>, _: Context, _: ShutdownRequest) -> Answer<ShutdownResponse> {
-    let core_to_stop = core.clone();
-    // Shut down after the answer has been sent.
-    let delay = sleep(&core, limits::CATCH_UP_WAIT);
-    std::thread::Builder::new()
-        .name("api-shutdown".to_owned())
-        .spawn(move || {
-            futures::executor::block_on(delay);
-            core_to_stop.ports.cluster.shutdown();
-        })
-        .map_err(|error| busy(format!("failed to start a thread: {error}")))?;
-    Ok(ShutdownResponse::new())
 }

@@ -108,7 +108,6 @@ pub(crate) async fn report_command(
         exit_code: request.get_exit_code(),
         reason: request.take_reason(),
         digest: request.take_digest(),
-        result_artifact: request.take_result_artifact(),
         infrastructure: request.get_infrastructure(),
         log_artifact: request.take_log_artifact(),
         missing_outputs: request.take_missing_outputs(),

@@ -19,8 +19,6 @@ pub struct ReplicaCluster {
     pub version: String,
     /// Updates the gauges of the process, and returns all its metrics. May block.
     pub metrics: Box<dyn Fn() -> Registry + Send + Sync>,
-    /// Asks the process to stop. Must not block.
-    pub shutdown: Box<dyn Fn() + Send + Sync>,
 }
 
 impl ReplicaCluster {
@@ -204,9 +202,5 @@ impl Cluster for ReplicaCluster {
 
     fn set_time(&self, unix_ms: u64, done: Callback<(u64, u64)>) {
         self.replica.proposals().set_time(unix_ms, done);
-    }
-
-    fn shutdown(&self) {
-        (self.shutdown)();
     }
 }

@@ -15,7 +15,7 @@ use raftgrid_proto::task_types::TRAIN;
 use raftgrid_proto::v1::Task;
 use slog::{debug, warn};
 
-use super::confinement::{Confinement, exceeded_limit};
+use super::confinement::Confinement;
 use super::control::Control;
 use super::environment::{Variables, for_shim, inherited};
 use super::helper::{Failed, Helper};
@@ -251,12 +251,8 @@ impl<'a> Attempt<'a> {
             variables.extend(self.shared.variables(home, user).into_iter().chain(secrets.clone()));
         }
         let program = Program::Exec(helper.argv);
-        let mut command = self.command(
-            &program,
-            &Confinement::default().with_user(user),
-            &variables,
-            helper.folder,
-        );
+        let mut command =
+            self.command(&program, &Confinement::new(None, user), &variables, helper.folder);
         command.stdin(Stdio::null());
         let supervisor = Supervisor { logs_stdout: false, ..self.supervisor() };
         let ended = supervisor
@@ -320,8 +316,7 @@ impl<'a> Attempt<'a> {
         let cgroup =
             if staged.is_privileged() { None } else { self.shared.cgroup(self.lease, limits) };
         let user = self.user.as_ref().filter(|_| !staged.is_privileged());
-        let confinement =
-            Confinement::from_limits(limits, cgroup.as_ref().map(Cgroup::folder)).with_user(user);
+        let confinement = Confinement::new(cgroup.as_ref().map(Cgroup::folder), user);
         if let Program::Exec(argv) = &staged.program {
             let path = staged.variables.get("PATH").map_or("/bin:/usr/bin", String::as_str);
             if let Err(error) =
@@ -347,18 +342,13 @@ impl<'a> Attempt<'a> {
         let ended = ended.map_err(os_error("wait for the process"))?;
         self.keep_note = !ended.all_dead;
         let oom_kills = cgroup.as_ref().map_or(0, Cgroup::oom_kills);
-        let limit = match ended.memory_used {
-            Some(used) => Some(format!(
-                "over its memory limit of {} bytes: it used {used}",
-                limits.memory_bytes
-            )),
-            None => exceeded_limit(
-                limits,
-                oom_kills,
-                ended.status.signal(),
-                ended.reason.as_deref().unwrap_or(""),
-            ),
+        let excess = match ended.memory_used {
+            Some(used) => Some(format!("it used {used}")),
+            None if oom_kills > 0 => Some(format!("the kernel ended {oom_kills} of its processes")),
+            None => None,
         };
+        let limit = excess
+            .map(|how| format!("over its memory limit of {} bytes: {how}", limits.memory_bytes));
         Ok(self.exit_of(staged, ended, limit))
     }
 

@@ -179,8 +179,6 @@ impl Container {
 /// podman replaces the cgroup and the limits that a process inherits. The worker measures the
 /// memory itself.
 fn podman_limits(limits: &Limits) -> Vec<String> {
-    let ulimit =
-        |name: &str, value: u64| (value > 0).then(|| format!("--ulimit={name}={value}:{value}"));
     let flags = [
         Some(format!(
             "--pids-limit={}",
@@ -189,9 +187,6 @@ fn podman_limits(limits: &Limits) -> Vec<String> {
         (limits.cpu_milli > 0).then(|| {
             format!("--cpus={}.{:03}", limits.cpu_milli / 1_000, limits.cpu_milli % 1_000)
         }),
-        ulimit("nofile", limits.open_files),
-        ulimit("fsize", limits.file_bytes),
-        ulimit("cpu", limits.cpu_seconds),
     ];
     flags.into_iter().flatten().collect()
 }
@@ -264,11 +259,8 @@ mod tests {
     #[test]
     fn podman_gets_the_limits_of_the_task_instead_of_its_own() {
         assert_eq!(podman_limits(&Limits::new()), ["--pids-limit=-1"]);
-        let limits = Limits { cpu_milli: 1_050, processes: 9, open_files: 64, ..Limits::default() };
-        assert_eq!(
-            podman_limits(&limits),
-            ["--pids-limit=9", "--cpus=1.050", "--ulimit=nofile=64:64"]
-        );
+        let limits = Limits { cpu_milli: 1_050, processes: 9, ..Limits::default() };
+        assert_eq!(podman_limits(&limits), ["--pids-limit=9", "--cpus=1.050"]);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Single tasks and gangs: where they are placed, what they wait for, and reservations.
 
 use raftgrid_controllers::{Placement, Planner};
-use raftgrid_proto::v1::{Affinity, Preference};
+use raftgrid_proto::v1::Preference;
 
 use crate::planner::world::*;
 
@@ -207,29 +207,6 @@ fn tasks_are_spread_over_the_values_of_an_attribute() {
     }
     let in_us = world.placed().iter().filter(|(_, node)| node == "c").count();
     assert_eq!(in_us, 3);
-}
-
-#[test]
-fn affinities_bring_tasks_together_or_keep_them_apart() {
-    let with = |anti: bool| {
-        move |spec: &mut raftgrid_proto::v1::TaskSpec| {
-            spec.labels.push(label("app", "db"));
-            let mut affinity = Affinity { anti, hard: true, ..Affinity::default() };
-            affinity.set_label(label("app", "db"));
-            spec.affinities.push(affinity);
-        }
-    };
-    let mut world = World::with(&[4, 4, 4]);
-    (1..=4).for_each(|task| world.waits(task, with(true)));
-    let placed = world.placed();
-    assert_eq!(placed, [at(1, "a"), at(2, "b"), at(3, "c")], "there is no fourth node");
-    let mut world = World::with(&[2, 2, 2]);
-    (1..=4).for_each(|task| world.waits(task, with(false)));
-    assert_eq!(
-        world.placed(),
-        [at(1, "a"), at(2, "a")],
-        "the others wait for room on the same node"
-    );
 }
 
 #[test]

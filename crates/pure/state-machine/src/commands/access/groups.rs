@@ -105,7 +105,6 @@ pub(crate) fn check_task_spec(
         return Ok(());
     }
     spec.depends_on.iter().try_for_each(|other| check_task(machine, group, &other.task_id))?;
-    spec.affinities.iter().try_for_each(|affinity| check_job(machine, group, &affinity.job_id))?;
     let inputs = artifact_use::inputs_of_task(task_type, task_data);
     inputs.iter().try_for_each(|input| check_artifact(machine, group, input))?;
     check_artifact(machine, group, &spec.bundle_artifact)

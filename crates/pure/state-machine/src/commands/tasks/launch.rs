@@ -11,7 +11,6 @@ use raftgrid_proto::v1::{
 
 use super::placement_spec::check_placement;
 use super::{dependencies, dependents, gangs};
-use crate::affinity;
 use crate::attempts;
 use crate::commands::access::groups;
 use crate::commands::artifacts::{artifact_use, pinned_inputs};
@@ -263,7 +262,6 @@ fn assign_one(
         .and_then(|()| supports_type(task, node.get_node()))
         .and_then(|()| has_room(task, node.get_node()))
         .map_err(|why| precondition(format!("node {node_id} cannot take task {task_id}: {why}")))?;
-    affinity::guard(machine, &row, node_id)?;
     check_quota(machine, task)?;
 
     if !task.get_spec().depends_on.is_empty() {

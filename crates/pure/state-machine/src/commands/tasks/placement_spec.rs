@@ -1,17 +1,15 @@
-//! Checks what a task's spec says about its placement: queue, constraints, preferences, spread,
-//! affinities and labels.
+//! Checks what a task's spec says about its placement: queue, constraints, preferences, spread and
+//! labels.
 //!
 //! Every new task is checked, whichever command makes it.
 
 use raftgrid_proto::limits::JOB_NAME_BYTES_MAX;
-use raftgrid_proto::v1::{Affinity, Constraint, JobSpec, Operator, TaskSpec};
+use raftgrid_proto::v1::{Constraint, JobSpec, Operator, TaskSpec};
 
 use crate::attributes::number;
 use crate::commands::jobs::job_types::TRAIN;
 use crate::error::Fault;
-use crate::limits::{
-    AFFINITIES_MAX, LABELS_MAX, NOTE_BYTES_MAX, PREFERENCE_WEIGHT_MAX, TRAINERS_MAX,
-};
+use crate::limits::{LABELS_MAX, NOTE_BYTES_MAX, PREFERENCE_WEIGHT_MAX, TRAINERS_MAX};
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::invalid;
@@ -35,13 +33,6 @@ pub(crate) fn check_placement(machine: &Machine<'_>, spec: &TaskSpec) -> Result<
         return Err(invalid("spec.labels", "a key must not be empty"));
     }
     check_bytes("spec.spread_over", spec.spread_over.len(), NOTE_BYTES_MAX)?;
-    if spec.affinities.len() > AFFINITIES_MAX {
-        return Err(invalid(
-            "spec.affinities",
-            format!("must be at most {AFFINITIES_MAX}, is {}", spec.affinities.len()),
-        ));
-    }
-    spec.affinities.iter().try_for_each(check_affinity)?;
     if !spec.queue.is_empty() {
         check_name("spec.queue", &spec.queue, JOB_NAME_BYTES_MAX, b"")?;
         if read::queue(&machine.rows, &spec.queue)?.is_none() {
@@ -95,20 +86,6 @@ fn check_constraint(field: &str, constraint: &Constraint) -> Result<(), Fault> {
 fn check_weight(field: &str, weight: u32) -> Result<(), Fault> {
     if weight == 0 || weight > PREFERENCE_WEIGHT_MAX {
         return Err(invalid(field, format!("must be 1 to {PREFERENCE_WEIGHT_MAX}, is {weight}")));
-    }
-    Ok(())
-}
-
-fn check_affinity(affinity: &Affinity) -> Result<(), Fault> {
-    let field = "spec.affinities";
-    let labelled = affinity.label.as_ref().is_some_and(|label| !label.key.is_empty());
-    if labelled != affinity.job_id.is_empty() || affinity.label.is_some() != labelled {
-        return Err(invalid(field, "each must name either a job or a label"));
-    }
-    if !affinity.hard {
-        check_weight("spec.affinities.weight", affinity.weight)?;
-    } else if affinity.weight != 0 {
-        return Err(invalid("spec.affinities.weight", "must be 0 for a hard affinity"));
     }
     Ok(())
 }

@@ -76,7 +76,6 @@ pub(crate) fn report(machine: &mut Machine<'_>, command: &ReportResult) -> Handl
         }
     }
     check_bytes("result_data", command.result_data.len(), RESULT_BYTES_MAX)?;
-    check_bytes("result_artifact", command.result_artifact.len(), ID_BYTES_MAX)?;
     check_bytes("digest", command.digest.len(), NOTE_BYTES_MAX)?;
     check_bytes("log_artifact", command.log_artifact.len(), ID_BYTES_MAX)?;
     let mut row = lookup::task(machine, task_id)?;
@@ -101,9 +100,7 @@ pub(crate) fn report(machine: &mut Machine<'_>, command: &ReportResult) -> Handl
         reply: SingularPtrField::some(reply.clone()),
         ..LastReport::default()
     });
-    let result_artifact = reported_artifact(machine, &row, &command.result_artifact)?;
     let log_artifact = reported_artifact(machine, &row, &command.log_artifact)?;
-    row.mut_task().result_artifact = result_artifact;
     attempts::logged(&mut row, &log_artifact);
     attempts::measured(&mut row, command.measurement.as_ref());
     if command.final_status == TaskStatus::COMPLETED {
