@@ -1,4 +1,4 @@
-"""Prints the size and norm of a model. It is a task of type `eval`."""
+"""Prints the size and norm of a model. eval.toml gives it the model as an input."""
 
 import os
 
@@ -9,7 +9,7 @@ import raftgrid
 
 def main() -> None:
     job = raftgrid.init()
-    model = load_file(os.environ["RAFTGRID_MODEL"])
+    model = load_file(os.path.join(os.environ["RAFTGRID_INPUTS"], "model"))
     parameters = int(sum(tensor.size for tensor in model.values()))
     norm = float(sum((tensor.astype("float64") ** 2).sum() for tensor in model.values()) ** 0.5)
     job.log("look", tensors=len(model), parameters=parameters)

@@ -307,13 +307,13 @@ depends_on = ["first"]
 from = "pipe/first"
 config = {{ lr = 0.25 }}
 [dag.check]
-type = "eval"
+type = "python"
 depends_on = ["second"]
-[dag.check.eval]
-model = "pipe/second/model"
+[dag.check.python]
+inputs.model = "pipe/second/model"
 code = '''
-import os, raftgrid, safetensors.numpy as s
-raftgrid.init().result(s.load_file(os.environ['RAFTGRID_MODEL']))
+import os, raftgrid, safetensors.numpy
+raftgrid.init().result(safetensors.numpy.load_file(os.environ["RAFTGRID_INPUTS"] + "/model"))
 '''
 """
 SWEEP = f"""

@@ -371,12 +371,12 @@ const NEEDS_TABLE: &str =
 #[test]
 fn an_input_must_exist_unless_it_can_appear_later() {
     let dev = Dev::up(1, 0);
-    let eval = "type = 'eval'\neval = { code = '1', model = 'table' }\n";
+    let step = "type = 'python'\npython = { code = '1', inputs = { t = 'table' } }\n";
     let dag = format!(
         "name = 'j'\ntype = 'dag'\n[dag.a]\ntype = 'command'\ncommand.argv = ['true']\n[dag.b]\n\
-         {eval}"
+         {step}"
     );
-    for text in [NEEDS_TABLE, format!("name = 'j'\n{eval}").as_str(), dag.as_str()] {
+    for text in [NEEDS_TABLE, dag.as_str()] {
         dev.write("job.toml", text);
         dev.show(&["job", "submit", "job.toml"]);
     }

@@ -19,7 +19,7 @@ const WORDS: [(&str, &[&str]); 16] = [
         "task_data",
         &[r#"{"argv":["a"]}"#, r#"{"script":"a.py","inputs":{"a":"x"}}"#, r#"{"n":3}"#, "{}"],
     ),
-    ("type", &["command", "train", "python", "matmul", "eval", "torchrun"]),
+    ("type", &["command", "train", "python", "matmul", "torchrun"]),
     ("task", &["x", "new", "x/trainer-0", "array/1"]),
     ("job", &["x", "array", "new"]),
     ("artifact", &["x", "x@1", "x/model@latest", "65536", "065536"]),

@@ -20,12 +20,8 @@ pub fn replace<E>(
     for data in spec.dag.iter_mut().map(|step| &mut step.task_data).chain([&mut spec.task_data]) {
         let Ok(old) = serde_json::from_slice::<Map<String, Value>>(data) else { continue };
         let mut work = old.clone();
-        let inputs = work.iter_mut().flat_map(|(key, value)| match (key.as_str(), value) {
-            ("inputs", Value::Object(inputs)) => inputs.values_mut().collect(),
-            ("model", model) => vec![model],
-            _ => Vec::new(),
-        });
-        for input in inputs {
+        let Some(Value::Object(inputs)) = work.get_mut("inputs") else { continue };
+        for input in inputs.values_mut() {
             if let Some(text) = input.as_str().map(&mut new).transpose()?.flatten() {
                 *input = text.into();
             }

@@ -94,7 +94,6 @@ pub fn parse(text: &str, folder: &Path, settings: &[String]) -> Result<JobFile> 
     let sections = [
         ("command", section(&file.command)),
         ("python", section(&file.python)),
-        ("eval", section(&file.eval)),
         ("torchrun", section(&file.torchrun)),
         ("matmul", section(&file.matmul)),
         ("train", file.train.as_ref().map_or(Json::Null, trainer_data)),
@@ -235,9 +234,7 @@ impl Scripts<'_> {
             }
         }
         work.retain(|_, value| !value.is_null());
-        if matches!(job_type, "python" | "eval")
-            && work.contains_key("script") == work.contains_key("code")
-        {
+        if job_type == "python" && work.contains_key("script") == work.contains_key("code") {
             let cause = format!("{place}{job_type} needs either script or code");
             return Err(Failure::usage(cause, "script = \"a.py\""));
         }
@@ -373,7 +370,6 @@ fn dag_task(name: String, task: keys::DagTask, scripts: &mut Scripts<'_>) -> Res
     let sections = [
         ("command", section(&task.command)),
         ("python", section(&task.python)),
-        ("eval", section(&task.eval)),
         ("matmul", section(&task.matmul)),
         ("train", task.train.as_ref().map_or(Json::Null, trainer_data)),
     ];

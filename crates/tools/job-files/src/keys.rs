@@ -20,7 +20,6 @@ pub(crate) struct File {
     pub(crate) task: Option<Task>,
     pub(crate) command: Option<Command>,
     pub(crate) python: Option<Python>,
-    pub(crate) eval: Option<Eval>,
     pub(crate) torchrun: Option<Torchrun>,
     pub(crate) matmul: Option<Matmul>,
     pub(crate) train: Option<Train>,
@@ -89,18 +88,6 @@ pub(crate) struct Python {
     args: Option<Vec<String>>,
     env: Option<BTreeMap<String, Text>>,
     stdin: Option<String>,
-    config: Option<AnyValue>,
-    inputs: Option<BTreeMap<String, String>>,
-}
-
-#[derive(Debug, Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Eval {
-    model: String,
-    script: Option<String>,
-    code: Option<String>,
-    args: Option<Vec<String>>,
-    env: Option<BTreeMap<String, Text>>,
     config: Option<AnyValue>,
     inputs: Option<BTreeMap<String, String>>,
 }
@@ -185,7 +172,6 @@ pub(crate) struct DagTask {
     pub(crate) task: Option<Task>,
     pub(crate) command: Option<Command>,
     pub(crate) python: Option<Python>,
-    pub(crate) eval: Option<Eval>,
     pub(crate) matmul: Option<Matmul>,
     pub(crate) train: Option<Train>,
 }

@@ -25,7 +25,7 @@ class JobStatus:
     total: int
     """All of these rounds or elements."""
     metrics: Dict[str, Any]
-    """Of the newest round, or of an `eval`."""
+    """Of the newest round."""
     result: Any
     """What the script has passed to `job.result`, or None."""
     model_sha256: str

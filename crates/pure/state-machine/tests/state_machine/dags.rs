@@ -1,4 +1,4 @@
-//! Jobs of type dag, matmul and eval.
+//! Jobs of type dag and matmul.
 
 use crate::common::*;
 use raftgrid_proto::v1::{Condition::*, *};
@@ -181,7 +181,7 @@ fn invalid_dags_are_refused() {
         (vec![task("../a", &[])], "spec.dag.name: letters"),
         (
             vec![typed],
-            "spec.dag.a.type: must be one of command, python, matmul, eval, torchrun, training, \
+            "spec.dag.a.type: must be one of command, python, matmul, torchrun, training, \
              is \"train\"",
         ),
         (vec![tied], "spec.dag.a.spec.depends_on"),
@@ -231,16 +231,6 @@ fn a_matmul_is_one_task() {
     world.ok(submit_job(spec));
     world.end("m", COMPLETED);
     assert_eq!(world.job("m").phase, JobPhase::JOB_COMPLETED);
-}
-
-#[test]
-fn the_result_of_an_eval_job_is_its_metrics() {
-    let mut world = World::with_nodes();
-    let mut spec = JobSpec { name: "e".into(), field_type: "eval".into(), ..JobSpec::default() };
-    spec.task_data = b"{\"script\":\"e.py\",\"model\":\"digits/model@latest\"}".to_vec();
-    world.ok(submit_job(spec));
-    world.end("e", COMPLETED);
-    assert_eq!(world.job("e").metrics_json, "{\"by\":\"e\"}");
 }
 
 #[test]

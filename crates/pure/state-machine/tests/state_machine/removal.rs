@@ -463,13 +463,13 @@ fn a_job_stays_while_others_need_its_models_by_name() {
     world.whole_round(JOB, 0, epochs[0]);
     world.ok(submit_job(job_of_type(
         "score",
-        "eval",
-        r#"{"script":"e.py","model":"digits/model@0"}"#,
+        "python",
+        r#"{"script":"e.py","inputs":{"model":"digits/model@0"}}"#,
     )));
     world.ok(put_schedule(job_of_type(
         "",
-        "eval",
-        r#"{"script":"e.py","model":"digits/model@latest"}"#,
+        "python",
+        r#"{"script":"e.py","inputs":{"model":"digits/model@latest"}}"#,
     )));
     world.whole_round(JOB, 1, epochs[0]);
     world.ok(report(&trainer(JOB, 0), epochs[0], TaskStatus::COMPLETED, |_| ()));

@@ -42,9 +42,7 @@ fn every_example_is_a_job_with_scripts_that_exist() {
             types.extend(file.schedule.map(|_| "schedule".to_owned()));
         }
     }
-    for wanted in
-        ["command", "python", "train", "matmul", "eval", "dag", "array", "sweep", "schedule"]
-    {
+    for wanted in ["command", "python", "train", "matmul", "dag", "array", "sweep", "schedule"] {
         assert!(types.iter().any(|found| found == wanted), "no example of {wanted} in {types:?}");
     }
 }
@@ -239,7 +237,6 @@ fn each_mistake_is_one_line_that_names_its_place() {
             "type = \"python\"\npython.script = \"a\"\npython.code = \"b\"\n".to_owned(),
             "either script or code",
         ),
-        ("type = \"eval\"\neval.script = \"a\"\n".to_owned(), "missing field `model` in `eval`"),
         (
             "type = \"train\"\ntrain.script = \"a\"\ntrain.shards = 3\n".to_owned(),
             "missing field `trainers` in `train`",

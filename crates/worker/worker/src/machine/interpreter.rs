@@ -59,7 +59,7 @@ impl Interpreter {
         let types: &[&str] = match self {
             Self::Ready => &[],
             Self::Lacks(_) => &["train"],
-            Self::Unusable(_) => &["python", "eval", "train"],
+            Self::Unusable(_) => &["python", "train"],
         };
         types.iter().map(|name| (*name).to_owned()).collect()
     }
@@ -96,7 +96,7 @@ pub fn look_at_python(
         (Interpreter::Unusable(cause), None) => {
             warn!(
                 logger,
-                "no usable python; this node accepts no python, eval or train tasks";
+                "no usable python; this node accepts no python or train tasks";
                 "python" => python,
                 "cause" => cause
             );
@@ -192,7 +192,7 @@ mod tests {
                 matches!(&found, Interpreter::Unusable(cause) if cause.contains(why)),
                 "{found:?}"
             );
-            assert_eq!(found.unable(), ["python", "eval", "train"]);
+            assert_eq!(found.unable(), ["python", "train"]);
         }
         let found = Interpreter::probe(&program(&folder, "#!/bin/sh\necho hello\n"), "");
         assert!(

@@ -22,9 +22,7 @@ use super::environment::{
 use super::gang::{self, Place};
 use super::helper::{Pin, Run};
 use super::island;
-use super::task_data::{
-    MODEL_FILE, PythonWorkload, SetupError, Workload, os_error, plan, script_path,
-};
+use super::task_data::{PythonWorkload, SetupError, Workload, os_error, plan, script_path};
 use crate::control_plane::{ControlPlane, control_plane_of};
 use crate::executor::LeaseId;
 use crate::files::home::{self, Home};
@@ -230,9 +228,6 @@ impl Stage<'_> {
         let inputs = self.folder.join(INPUTS_FOLDER);
         if plan.inputs().next().is_some() {
             set("RAFTGRID_INPUTS", &inputs.display());
-        }
-        if plan.python().is_some_and(|python| !python.model.is_empty()) {
-            set("RAFTGRID_MODEL", &inputs.join(MODEL_FILE).display());
         }
         if !config.gpus.is_empty()
             || !task.gpu_ids.is_empty()

@@ -11,9 +11,6 @@ use serde::Deserialize;
 use crate::executor::Exit;
 use crate::limits::INPUTS_MAX;
 
-/// File name of the model that an `eval` task gets.
-pub(crate) const MODEL_FILE: &str = "model";
-
 /// Why a task cannot be started.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
 #[error("{reason}")]
@@ -83,10 +80,6 @@ pub struct PythonWorkload {
     /// RAFTGRID_INPUTS.
     #[serde(default)]
     pub inputs: BTreeMap<String, String>,
-    /// For `eval`: the artifact of the model (an id, a name, or JOB/model@latest). RAFTGRID_MODEL
-    /// names the file.
-    #[serde(default)]
-    pub model: String,
     /// Parameters of an element of a sweep.
     #[serde(default)]
     pub parameters: serde_json::Map<String, serde_json::Value>,
@@ -187,8 +180,7 @@ impl Workload {
 pub fn plan(task_type: &str, task_data: &[u8]) -> Result<Workload, SetupError> {
     let plan = match task_type {
         "command" => Workload::Command(parse(task_data)?),
-        "python" => Workload::Python(python(task_data)?),
-        "eval" => Workload::Python(eval(task_data)?),
+        "python" => Workload::Python(with_parameters(parse(task_data)?)),
         "matmul" => Workload::Matmul(parse(task_data)?),
         "train" => Workload::Train(with_parameters(parse(task_data)?)),
         "torchrun" => Workload::Torchrun(parse(task_data)?),
@@ -200,21 +192,6 @@ pub fn plan(task_type: &str, task_data: &[u8]) -> Result<Workload, SetupError> {
     };
     check(&plan)?;
     Ok(plan)
-}
-
-fn python(task_data: &[u8]) -> Result<PythonWorkload, SetupError> {
-    let mut plan: PythonWorkload = parse(task_data)?;
-    plan.model.clear();
-    Ok(with_parameters(plan))
-}
-
-fn eval(task_data: &[u8]) -> Result<PythonWorkload, SetupError> {
-    let mut plan: PythonWorkload = parse(task_data)?;
-    if plan.model.is_empty() {
-        return Err(invalid("model is missing: the artifact to evaluate"));
-    }
-    plan.inputs.insert(MODEL_FILE.to_owned(), plan.model.clone());
-    Ok(with_parameters(plan))
 }
 
 /// Adds the parameters of a sweep's element to the script's configuration. They override the job's
@@ -403,8 +380,6 @@ mod tests {
             plan("matmul", br#"{"n":4,"seed":2}"#),
             Ok(Workload::Matmul(MatmulWorkload { n: 4, seed: 2 }))
         );
-        let eval = plan("eval", br#"{"script":"e.py","model":"digits/model@7"}"#).expect("valid");
-        assert!(matches!(eval, Workload::Python(eval) if eval.inputs["model"] == "digits/model@7"));
         for task_type in TASK_TYPES {
             let code = plan(task_type, b"{}").expect_err("something is missing").code;
             assert_eq!(code, exit_code::DATA, "{task_type}");
@@ -423,7 +398,7 @@ mod tests {
 
     #[test]
     fn each_mistake_is_one_line_that_names_it() {
-        let cases: [(&str, &[u8], i32, &str); 14] = [
+        let cases: [(&str, &[u8], i32, &str); 13] = [
             (
                 "python",
                 br#"{"code":"1","inputs":{"../x":"7"}}"#,
@@ -442,7 +417,6 @@ mod tests {
                 exit_code::DATA,
                 "its value an artifact",
             ),
-            ("eval", br#"{"code":"1"}"#, exit_code::DATA, "model is missing"),
             ("matmul", b"{}", exit_code::DATA, "missing field"),
             ("rust", b"{}", exit_code::USAGE, "unknown task type `rust`"),
             ("command", b"{", exit_code::DATA, "EOF"),

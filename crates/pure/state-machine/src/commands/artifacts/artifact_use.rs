@@ -12,7 +12,7 @@ use raftgrid_proto::v1::{ArtifactState, JobSpec, Schedule, TaskSpec};
 use serde::Deserialize;
 
 use super::artifact_deletion;
-use crate::commands::jobs::job_types::{COMMAND, EVAL, PYTHON, TORCHRUN, TRAIN, TRAINING};
+use crate::commands::jobs::job_types::{COMMAND, PYTHON, TORCHRUN, TRAIN, TRAINING};
 use crate::error::Fault;
 use crate::machine::Machine;
 use crate::read;
@@ -40,23 +40,21 @@ pub(crate) fn named_by_schedule(schedule: &Schedule) -> Vec<&str> {
         .collect()
 }
 
-/// The fields of a script's `task_data` that name artifacts.
+/// The field of a script's `task_data` that names artifacts.
 #[derive(Deserialize)]
 struct ScriptData {
     #[serde(default)]
     inputs: BTreeMap<String, String>,
-    #[serde(default)]
-    model: String,
 }
 
 /// Returns the ids and names of the artifacts that a worker fetches for a task. Invalid data have
 /// none: the worker refuses them.
 pub(crate) fn inputs_of_task(task_type: &str, task_data: &[u8]) -> Vec<String> {
-    if ![COMMAND, PYTHON, EVAL, TORCHRUN, TRAIN, TRAINING].contains(&task_type) {
+    if ![COMMAND, PYTHON, TORCHRUN, TRAIN, TRAINING].contains(&task_type) {
         return Vec::new();
     }
     let Ok(data) = serde_json::from_slice::<ScriptData>(task_data) else { return Vec::new() };
-    data.inputs.into_values().chain((task_type == EVAL).then_some(data.model)).collect()
+    data.inputs.into_values().collect()
 }
 
 /// Like `inputs_of_task`, for all tasks of a job.

@@ -1,13 +1,12 @@
 //! StopJob, and the other ends of jobs. It also decides whether a job ends with one of its tasks.
 
-use raftgrid_proto::limits::METRICS_BYTES_MAX;
 use raftgrid_proto::sites;
 use raftgrid_proto::v1::{
     CommandReply, JobPhase, JobRow, Phase, RoundPhase, StopJob, TaskRow, TaskStatus,
 };
 
 use super::job_phase::{JobEnd, is_over, phase_name};
-use super::job_types::{EVAL, TRAIN};
+use super::job_types::TRAIN;
 use super::{arrays, dag, outputs};
 use crate::commands::kv::writes;
 use crate::commands::lookup;
@@ -180,11 +179,7 @@ fn single_task_ended(machine: &mut Machine<'_>, task_row: &TaskRow, mut job_row:
     let task = task_row.get_task();
     match (task.status, task.phase) {
         (TaskStatus::COMPLETED, _) => {
-            let job = job_row.mut_job();
-            job.result_json = task.result_data.clone();
-            if job.get_spec().field_type == EVAL && task.result_data.len() <= METRICS_BYTES_MAX {
-                job.metrics_json = task.result_data.clone();
-            }
+            job_row.mut_job().result_json = task.result_data.clone();
             JobTable::put(machine, job_row);
             JobEnd::Done
         }

@@ -13,10 +13,8 @@ pub(crate) const PYTHON: &str = "python";
 pub(crate) const TORCHRUN: &str = "torchrun";
 /// Its tasks are listed one by one, with dependencies.
 pub(crate) const DAG: &str = "dag";
-/// Its result becomes the metrics of the job.
-pub(crate) const EVAL: &str = "eval";
 /// Types of tasks that aren't trainers.
-pub(crate) const TASK_TYPES: [&str; 6] = [COMMAND, PYTHON, "matmul", EVAL, TORCHRUN, TRAINING];
+pub(crate) const TASK_TYPES: [&str; 5] = [COMMAND, PYTHON, "matmul", TORCHRUN, TRAINING];
 
 pub(crate) fn check_task_type(field: &str, task_type: &str) -> Result<(), Fault> {
     if !TASK_TYPES.contains(&task_type) {
