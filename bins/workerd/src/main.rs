@@ -17,16 +17,16 @@ use raftgrid_config::{Program, origin, paths};
 use raftgrid_crashpoint::{Owner, arm_from_environment};
 use raftgrid_gossip::{Gossip, Role};
 use raftgrid_http::{Site, Systemd};
-use raftgrid_worker::settings::chosen_python;
+use raftgrid_worker::settings::WorkerSettings;
 use raftgrid_worker::{Notices, WorkerConfig, WorkerEnd, look_at_gpus, look_at_python};
 use raftgrid_worker_rpc::{Access, AccessOptions, DrainTriggers, Hints, check_worker, run_worker};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use slog::{Logger, info};
 
 use http::WorkerSite;
-use settings::{Settings, WorkerdSettings, access_options, gossip_config, worker_config};
+use settings::{Settings, access_options, gossip_config, worker_config};
 
-const NAME: &str = WorkerdSettings::NAME;
+const NAME: &str = WorkerSettings::NAME;
 /// How often the main thread checks for signals while gossip looks for a replica.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -39,7 +39,7 @@ fn main() -> ExitCode {
         Some(lighthouse::COMMAND) => return lighthouse::run(&arguments[1..]),
         _ => {}
     }
-    let Invocation { settings, only_check, .. } = match open::<WorkerdSettings>(&arguments) {
+    let Invocation { settings, only_check, .. } = match open::<WorkerSettings>(&arguments) {
         Ok(invocation) => invocation,
         Err(status) => return status,
     };
@@ -73,8 +73,8 @@ fn check(settings: &Settings, mut config: WorkerConfig) -> Result<()> {
 }
 
 fn probe_python(settings: &Settings, config: &mut WorkerConfig, logger: &Logger) -> Result<()> {
-    let chosen = chosen_python(&settings.part(&settings.worker));
-    look_at_python(config, chosen.as_deref(), logger).map_err(anyhow::Error::msg)
+    let chosen = origin!(settings.python).is_given().then_some("--python");
+    look_at_python(config, chosen, logger).map_err(anyhow::Error::msg)
 }
 
 /// Returns the client addresses of the replicas that gossip has found.

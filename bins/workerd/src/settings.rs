@@ -1,86 +1,23 @@
-//! Every setting of `workerd`. `raftgrid_config` says how flags, keys, variables and the reference
-//! follow from the fields.
+//! Turns the settings of `workerd` into the configuration of its parts.
 
 use std::path::PathBuf;
 
-use raftgrid_config::shared::{GossipSettings, LogSettings};
-use raftgrid_config::values::{HostPortOrOff, Millis, Preset};
-use raftgrid_config::{Program, SettingsError, origin};
+use raftgrid_config::values::Millis;
+use raftgrid_config::{SettingsError, origin};
 use raftgrid_worker::WorkerConfig;
-use raftgrid_worker::settings::{SimulatedGpus, WorkerSettings};
+use raftgrid_worker::settings::WorkerSettings;
 use raftgrid_worker_rpc::{Access, AccessOptions};
-use structopt::StructOpt;
 
-pub(crate) type Settings = raftgrid_config::Settings<WorkerdSettings>;
-
-impl Program for WorkerdSettings {
-    const NAME: &'static str = "workerd";
-    const ABOUT: &'static str = "A raftgrid worker node: registers with the control plane and runs tasks. For torchft \
-         jobs, see `workerd lighthouse`.";
-    const OMITTED_PREFIX: &'static str = "worker_";
-}
-
-#[derive(Debug, StructOpt)]
-pub(crate) struct WorkerdSettings {
-    /// Directory for its data. Each worker needs its own.
-    #[structopt(long, value_name = "DIR")]
-    pub dir: PathBuf,
-    /// Client addresses of the replicas, separated by commas. Default: those of the join file, else
-    /// the stored ones, else `127.0.0.1:40051`.
-    #[structopt(long, value_name = "LIST", default_value = "127.0.0.1:40051")]
-    endpoints: Vec<String>,
-    /// [Invitation](#joining-a-cluster) from `gridctl node invite`; `-` is standard input. Only the
-    /// first start needs it.
-    #[structopt(long, value_name = "FILE")]
-    join: Option<PathBuf>,
-    /// Name of the worker, unique in the cluster. Default: the stored name, else the host's.
-    #[structopt(long, value_name = "NAME")]
-    node_id: Option<String>,
-    #[structopt(flatten)]
-    gossip: GossipSettings,
-    /// Name of the cluster, for gossip. Default: that of the join file, else `raftgrid`.
-    #[structopt(long, value_name = "NAME")]
-    cluster_name: Option<String>,
-    #[structopt(flatten)]
-    pub worker: WorkerSettings,
-    /// GPUs that don't exist, for tests: `N`, `N:MODEL` or `N:MODEL:MEMORY`, as in `4:H100:80GiB`.
-    /// Default: those that `nvidia-smi` shows.
-    #[structopt(long, value_name = "GPUS")]
-    gpus_simulated: Option<SimulatedGpus>,
-    /// How long running tasks may continue after SIGTERM. Then they return to the queue.
-    #[structopt(long, value_name = "TIME", default_value = "0s")]
-    pub drain_wait: Millis,
-    /// Drain as soon as this file exists, for spot and maintenance notices.
-    #[structopt(long, value_name = "FILE")]
-    pub notice_file: Option<PathBuf>,
-    /// Metadata service of `--cloud-provider`, which announces the end of this machine.
-    #[structopt(long, value_name = "URL", default_value = "http://169.254.169.254")]
-    pub metadata_url: String,
-    /// Exit after so long without a task. Default: never.
-    #[structopt(long, value_name = "TIME")]
-    exit_when_idle: Option<Millis>,
-    /// [Timing](controld.md#timing-presets), the same as the replicas': `local`, `lan` or `wan`.
-    #[structopt(long, value_name = "NAME", default_value = "lan")]
-    preset: Preset,
-    /// Where it serves [metrics and health checks](metrics.md#workers); `off` for none. Default:
-    /// `127.0.0.1:30052`, else a free port.
-    #[structopt(long, value_name = "ADDRESS", default_value = "127.0.0.1:30052")]
-    pub http_addr: HostPortOrOff,
-    #[structopt(flatten)]
-    pub log: LogSettings,
-}
+pub(crate) type Settings = raftgrid_config::Settings<WorkerSettings>;
 
 /// `shim` is the path of this program.
 pub(crate) fn worker_config(
     settings: &Settings,
     shim: PathBuf,
 ) -> Result<WorkerConfig, SettingsError> {
-    let host_name = || rustix::system::uname().nodename().to_string_lossy().into_owned();
-    let mut config =
-        WorkerConfig::new(settings.node_id.clone().unwrap_or_else(host_name), &settings.dir, shim);
-    config.gpus = settings.gpus_simulated.clone().unwrap_or_default().0;
+    let mut config = WorkerConfig::from_settings(settings, shim)?;
     config.idle_exit_ms = settings.exit_when_idle.map(|Millis(ms)| ms);
-    config.with_settings(&settings.part(&settings.worker), settings.preset)
+    Ok(config)
 }
 
 pub(crate) fn access_options(settings: &Settings) -> AccessOptions {
@@ -128,7 +65,7 @@ mod tests {
     #[test]
     fn the_reference_is_current() {
         let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/workerd.md");
-        generated_docs::check(&page, "flags", &reference_table::<WorkerdSettings>(|_| true));
+        generated_docs::check(&page, "flags", &reference_table::<WorkerSettings>(|_| true));
     }
 
     #[test]

@@ -47,6 +47,7 @@ fn settings_that_end_a_start_fail_the_check_with_exit_status_2() {
     let folder = tempfile::tempdir().expect("a folder");
     certs::create(&folder.path().join("certs"), "1,2");
     std::fs::write(folder.path().join("file"), "").expect("writable");
+    std::fs::write(folder.path().join("worker.toml"), "python = '/none/python'").expect("writable");
     std::os::unix::fs::symlink("unmounted/disk", folder.path().join("link")).expect("writable");
     let replica = |more: &str| ("controld", format!("{REPLICA} {more}"));
     let worker = |more: &str| ("workerd", format!("--dir new/worker {more}"));
@@ -58,7 +59,7 @@ fn settings_that_end_a_start_fail_the_check_with_exit_status_2() {
         (replica("--data-dir file/data"), "`data_dir` = `file/data`"),
         (replica("--data-dir link"), "`data_dir` = `link`"),
         (replica("--log none/log"), "`log` = `none/log`"),
-        (replica("--with-worker --worker-python /none/python"), "failed to use the interpreter"),
+        (replica("--worker-config worker.toml"), "failed to use the interpreter"),
         (worker("--slots many"), "`slots` = `many`"),
         (worker("--dir file"), "`dir` = `file`"),
         (worker("--log certs"), "`log` = `certs`"),
@@ -74,10 +75,6 @@ fn settings_that_end_a_start_fail_the_check_with_exit_status_2() {
         );
         assert!(!run(daemon, folder.path(), &line).status.success(), "{daemon} {line} starts");
     }
-    // A start notices this only after it has opened its ports.
-    let (status, text) =
-        check("controld", folder.path(), &format!("{REPLICA} --with-worker --worker-shim none"));
-    assert!(status == Some(2) && text.contains("--worker-shim"), "{text}");
 }
 
 #[test]

@@ -27,7 +27,7 @@ fn each_usage_error_is_one_line_with_exit_status_2() {
         ),
         ("controld", "start", "controld: unknown argument `start`; try: controld --help"),
         ("controld", "--config torn.json", "failed to parse torn.json"),
-        ("controld", "--config none.toml", "check the path given to --config"),
+        ("controld", "--config none.toml", "check the path of the settings file"),
         ("controld", "--config odd.toml", "unknown key `node_idd`; did you mean `node_id`?"),
         (
             "controld",
@@ -41,8 +41,8 @@ fn each_usage_error_is_one_line_with_exit_status_2() {
         ),
         (
             "controld",
-            "--node-id 1 --data-dir d --bootstrap --with-worker --worker-slots many",
-            "`worker_slots` = `many`",
+            "--node-id 1 --data-dir d --bootstrap --worker-config none.toml",
+            "failed to read none.toml",
         ),
         ("controld", "--node-id 1 --data-dir d --bootstrap --client-addr 10.0.0.1:4", "--insecure"),
         (

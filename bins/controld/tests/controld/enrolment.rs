@@ -12,6 +12,7 @@ use raftgrid_proto::v1::{
 use crate::harness::{
     Child, Cluster, Signal, WAIT_TIMEOUT, checkout, program, python, spawn, wait_for,
 };
+use crate::workers::worker_file;
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -225,15 +226,8 @@ fn a_task_has_a_token_of_its_group_until_it_ends() {
 fn the_worker_inside_a_replica_joins_and_trains_for_a_group() {
     let python = python();
     let modules = checkout().join("ml-code/src").display().to_string();
-    let flags = [
-        "--anonymous",
-        "none",
-        "--with-worker",
-        "--worker-python",
-        &python,
-        "--worker-python-path",
-        &modules,
-    ];
+    let file = worker_file(&format!("python = '{python}'\npython_path = '{modules}'"));
+    let flags = ["--anonymous", "none", "--worker-config", file.to_str().expect("UTF-8")];
     let site = Site::start(&flags);
     let mut tar = Command::new("tar");
     tar.args(["-cf", "-", "line.py"]).current_dir(checkout().join("bins/controld/tests/scripts"));

@@ -54,19 +54,19 @@ fn healthy(cluster: &Cluster, name: &str) -> Value {
     })
 }
 
+/// Writes a file for `--worker-config`. Dropping the path deletes the file.
+pub(crate) fn worker_file(text: &str) -> tempfile::TempPath {
+    let path = tempfile::NamedTempFile::new().expect("a file").into_temp_path();
+    std::fs::write(&path, text).expect("writable");
+    path
+}
+
 #[test]
 fn a_training_runs_through_workers_inside_the_replicas() {
     let python = python();
     let modules = modules();
-    let flags = [
-        "--with-worker",
-        "--worker-python",
-        &python,
-        "--worker-python-path",
-        &modules,
-        "--worker-slots",
-        "2",
-    ];
+    let file = worker_file(&format!("python = '{python}'\npython_path = '{modules}'\nslots = 2"));
+    let flags = ["--worker-config", file.to_str().expect("UTF-8")];
     let cluster = Cluster::start_steady(3, &flags);
     let node = healthy(&cluster, "controld-1");
     assert_eq!(node["slots"], 2, "{node}");
@@ -82,12 +82,13 @@ fn a_training_runs_through_workers_inside_the_replicas() {
 
 #[test]
 fn a_worker_or_replica_with_a_missing_python_ends_with_one_line() {
-    let cluster = Cluster::prepare(1, &["--with-worker", "--worker-python", "/nowhere/python"]);
+    let file = worker_file("python = '/nowhere/python'");
+    let cluster = Cluster::prepare(1, &["--worker-config", file.to_str().expect("UTF-8")]);
     let mut replica = cluster.command(0);
     let mut alone = Command::new(program("workerd"));
     let dir = cluster.dir.path().join("w").display().to_string();
     alone.args(["--dir", dir.as_str(), "--python", "/nowhere/python"]);
-    for (command, flag) in [(&mut replica, "--worker-python"), (&mut alone, "--python")] {
+    for (command, flag) in [(&mut replica, "python = FILE"), (&mut alone, "--python")] {
         let output = command.output().expect("it starts");
         let text = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_eq!((output.status.code(), text.lines().count()), (Some(1), 1), "{text}");

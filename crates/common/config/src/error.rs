@@ -7,7 +7,7 @@ use crate::usage::UsageError;
 pub enum SettingsError {
     #[error(transparent)]
     Usage(#[from] UsageError),
-    #[error("failed to read {path}: {cause}; check the path given to --config")]
+    #[error("failed to read {path}: {cause}; check the path of the settings file")]
     Unreadable { path: String, cause: String },
     /// The file is not valid TOML or JSON.
     #[error("failed to parse {path}: {cause}")]

@@ -14,9 +14,6 @@ pub trait Program: StructOpt {
     const NAME: &'static str;
     /// The first lines of its help.
     const ABOUT: &'static str;
-    /// Fields that begin with this text have keys and flags without it. So a struct can serve two
-    /// programs: `worker_slots` of controld is `slots` of workerd.
-    const OMITTED_PREFIX: &'static str = "";
     /// The help for the words after `--`, if the program takes any.
     const COMMAND: Option<&'static str> = None;
 }
@@ -52,14 +49,12 @@ pub(crate) fn keys<P: Program>() -> Vec<Key> {
     let mut args: Vec<_> =
         switches.chain(app.p.opts.iter().map(|opt| (&opt.b, &opt.s, Some(&opt.v)))).collect();
     args.sort_by_key(|(_, switched, _)| switched.unified_ord);
-    let prefix = P::OMITTED_PREFIX.replace('_', "-");
-    let omit = |name: &'static str| name.strip_prefix(prefix.as_str()).unwrap_or(name);
     let keys = args.into_iter().map(|(base, switched, valued)| {
         let validator = valued.and_then(|valued| valued.validator.clone());
         Key {
             arg: base.name,
-            name: omit(base.name).replace('-', "_"),
-            flag: omit(switched.long.expect("each setting has `long`")),
+            name: base.name.replace('-', "_"),
+            flag: switched.long.expect("each setting has `long`"),
             aliases: switched.aliases.iter().flatten().map(|(alias, _)| *alias).collect(),
             doc: base.help.expect("each setting has a doc comment"),
             value_name: valued.map(|it| {

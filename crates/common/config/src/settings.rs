@@ -99,9 +99,9 @@ impl<T> Deref for Settings<T> {
 }
 
 impl<T> Settings<T> {
-    /// Returns a flattened struct within `T`, with its origins.
-    pub fn part<U: Clone>(&self, part: &U) -> Settings<U> {
-        Settings { values: part.clone(), origins: self.origins.clone() }
+    /// Returns the keys that a file, the environment or a flag has set.
+    pub fn given_keys(&self) -> impl Iterator<Item = &str> {
+        self.origins.values().filter(|origin| origin.is_given()).map(|origin| origin.key.as_str())
     }
 
     /// Whether a key in this section of the file is given, by any source, and is not empty.
@@ -131,6 +131,22 @@ impl<P: Program> Settings<P> {
     /// If the program lacks a key of `given`.
     pub fn load(file: Option<&Path>, given: &[(&str, &str)]) -> Result<Self, SettingsError> {
         Merged::new(keys::<P>(), file, [], given.iter().copied())?.parse()
+    }
+
+    /// Loads the settings from a file alone. `defaults` are pairs of key and value, which replace
+    /// the defaults of the program.
+    pub fn load_with_defaults(
+        file: Option<&Path>,
+        defaults: &[(&str, &str)],
+    ) -> Result<Self, SettingsError> {
+        let mut merged = Merged::new(keys::<P>(), file, [], [])?;
+        for (key, origin) in merged.0.iter_mut().filter(|(_, origin)| !origin.is_given()) {
+            if let Some(&(_, text)) = defaults.iter().find(|(name, _)| *name == key.name) {
+                text.clone_into(&mut origin.text);
+                origin.source = Source::Default;
+            }
+        }
+        merged.parse()
     }
 }
 

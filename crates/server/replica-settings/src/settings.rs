@@ -9,7 +9,6 @@ use raftgrid_config::values::{Bytes, HostPort, HostPortOrOff, Millis, Preset};
 use raftgrid_mirror::Address;
 use raftgrid_proto::v1::AccessRole;
 use raftgrid_rpc::rule::user_role;
-use raftgrid_worker::settings::WorkerSettings;
 use structopt::StructOpt;
 
 use crate::values::{
@@ -162,15 +161,15 @@ pub struct ControldSettings {
     /// Also run a worker in this process.
     #[structopt(long)]
     pub with_worker: bool,
-    /// Directory of that worker. With `--worker-task-user`, it must be outside `--data-dir`.
-    /// Default: `worker` in `--data-dir`.
-    #[structopt(long, value_name = "DIR")]
-    pub worker_dir: Option<PathBuf>,
-    /// Program that starts the worker's tasks. Default: `workerd` beside `controld`.
+    /// Settings file of [that worker](#a-worker-in-the-same-process). Implies `--with-worker`.
     #[structopt(long, value_name = "FILE")]
-    pub worker_shim: Option<PathBuf>,
-    #[structopt(flatten)]
-    pub worker: WorkerSettings,
+    pub worker_config: Option<PathBuf>,
+    /// Cloud provider of that worker, unless its file names one.
+    #[structopt(long, value_name = "NAME")]
+    pub cloud_provider: Option<String>,
+    /// Region of that worker, unless its file names one.
+    #[structopt(long, value_name = "NAME")]
+    pub region: Option<String>,
 
     /// Time without the leader before an election. Change it on one replica at a time. Default: the
     /// preset's.

@@ -18,9 +18,7 @@ pub enum RunError {
     #[error("failed to start the task API: {0}")]
     TaskApi(#[from] ListenError),
     /// The program that starts tasks doesn't exist.
-    #[error(
-        "the program {0}, which starts tasks, does not exist; build workerd, or set --worker-shim"
-    )]
+    #[error("the program {0}, which starts tasks, does not exist; install workerd beside controld")]
     Shim(PathBuf),
     #[error("{0} in the worker's mounts does not exist; create it, or remove it from that list")]
     Mount(String),

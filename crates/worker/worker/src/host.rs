@@ -176,7 +176,7 @@ impl ProcessHost {
             warn!(
                 logger,
                 "tasks run as root and can do anything on this machine; \
-                set --task-user, or --worker-task-user for controld"
+                set --task-user, or task_user in the file of --worker-config"
             );
         }
         let shipper = LogShipper::start(control_plane.clone(), logger).map_err(failed)?;

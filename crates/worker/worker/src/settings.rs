@@ -1,11 +1,12 @@
-//! The settings of a worker, in `workerd` and in `controld --with-worker`. `raftgrid_config` says
-//! how flags, keys, variables and the reference follow from the fields.
+//! Every setting of a worker. `workerd --config` and `controld --worker-config` read the same file.
+//! `raftgrid_config` says how flags, keys, variables and the reference follow from the fields.
 
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use raftgrid_config::values::{Bytes, Malformed, Millis, Preset};
-use raftgrid_config::{Settings, SettingsError, origin, size};
+use raftgrid_config::shared::{GossipSettings, LogSettings};
+use raftgrid_config::values::{Bytes, HostPortOrOff, Malformed, Millis, Preset};
+use raftgrid_config::{Program, Settings, SettingsError, origin, size};
 use raftgrid_proto::v1::Label;
 use structopt::StructOpt;
 
@@ -14,79 +15,103 @@ use crate::machine::engine::Engine;
 use crate::machine::gpus::{Gpu, simulated};
 use crate::machine::task_user::TaskUser;
 
-/// `workerd` omits the prefix `worker_` from keys and flags.
-#[derive(Clone, Debug, StructOpt)]
+impl Program for WorkerSettings {
+    const NAME: &'static str = "workerd";
+    const ABOUT: &'static str = "A raftgrid worker node: registers with the control plane and \
+         runs tasks. For torchft jobs, see `workerd lighthouse`.";
+}
+
+#[derive(Debug, StructOpt)]
 pub struct WorkerSettings {
+    /// Directory for its data. Each worker needs its own.
+    #[structopt(long, value_name = "DIR")]
+    pub dir: PathBuf,
+    /// Client addresses of the replicas, separated by commas. Default: those of the join file, else
+    /// the stored ones, else `127.0.0.1:40051`.
+    #[structopt(long, value_name = "LIST", default_value = "127.0.0.1:40051")]
+    pub endpoints: Vec<String>,
+    /// [Invitation](#joining-a-cluster) from `gridctl node invite`; `-` is standard input. Only the
+    /// first start needs it.
+    #[structopt(long, value_name = "FILE")]
+    pub join: Option<PathBuf>,
+    /// Name of the worker, unique in the cluster. Default: the stored name, else the host's.
+    #[structopt(long, value_name = "NAME")]
+    pub node_id: Option<String>,
+    #[structopt(flatten)]
+    pub gossip: GossipSettings,
+    /// Name of the cluster, for gossip. Default: that of the join file, else `raftgrid`.
+    #[structopt(long, value_name = "NAME")]
+    pub cluster_name: Option<String>,
     /// Tasks that the worker runs at once; 0 means one per core.
     #[structopt(long, value_name = "N", default_value = "0")]
-    pub worker_slots: u32,
+    pub slots: u32,
     /// Cores that the worker offers at most. Default:
     /// [what it was given](workerd.md#what-a-worker-offers).
     #[structopt(long, value_name = "CORES")]
-    pub worker_cpus: Option<f64>,
+    pub cpus: Option<f64>,
     /// Memory that the worker offers at most. Default: what it was given.
     #[structopt(long, value_name = "SIZE")]
-    pub worker_memory: Option<Bytes>,
+    pub memory: Option<Bytes>,
     /// GPUs that the worker offers: numbers of `nvidia-smi` or UUIDs, separated by commas, or
     /// `none`. Default: those of `CUDA_VISIBLE_DEVICES`, else all.
     #[structopt(long, value_name = "LIST")]
-    pub worker_gpus: Vec<String>,
+    pub gpus: Vec<String>,
     /// IP address or host name at which the other members of a gang reach this machine. Default:
     /// the IP that leads to the replicas.
     #[structopt(long, value_name = "HOST")]
-    pub worker_advertise_addr: Option<String>,
+    pub advertise_addr: Option<String>,
     /// Size of the cache for inputs that no running task needs.
     #[structopt(long, value_name = "SIZE", default_value = "100GiB")]
-    pub worker_cache_size: Bytes,
+    pub cache_size: Bytes,
     /// Program that runs [images](../how-to/use-images.md): `podman` or `apptainer`. Default: the
     /// first of them in `PATH`.
     #[structopt(long, value_name = "NAME")]
-    pub worker_engine: Option<Engine>,
+    pub engine: Option<Engine>,
     /// Folders of this machine that tasks with an image see, separated by commas.
     #[structopt(long, value_name = "DIRS")]
-    pub worker_mounts: Vec<String>,
+    pub mounts: Vec<String>,
     /// Run only the tasks of these groups, separated by commas. Default: all that its invitation
     /// allows.
     #[structopt(long, value_name = "GROUPS")]
-    pub worker_accept_groups: Vec<String>,
+    pub accept_groups: Vec<String>,
     /// Run only the
     /// [code that this file lists](../how-to/train-across-sites.md#accept-only-known-code).
     /// Default: any code.
     #[structopt(long, value_name = "FILE")]
-    pub worker_accept_code: Option<PathBuf>,
+    pub accept_code: Option<PathBuf>,
     /// Interpreter of Python tasks: a path, or a name that is in `PATH`.
     #[structopt(long, value_name = "FILE", default_value = "python3")]
-    pub worker_python: String,
+    pub python: String,
     /// Folders in which Python tasks find modules, after their bundle. Separated by colons.
     #[structopt(long, value_name = "PATH")]
-    pub worker_python_path: Option<String>,
+    pub python_path: Option<String>,
     /// Where other workers and the replicas fetch slices, in jobs with `aggregators = "workers"`.
     /// It opens with the first such job. IP 0.0.0.0: the one that leads to the replicas. Port 0:
     /// any.
     #[structopt(long, value_name = "IP:PORT", default_value = "0.0.0.0:0")]
-    pub worker_slice_addr: std::net::SocketAddr,
+    pub slice_addr: std::net::SocketAddr,
     /// Folder for the virtual environments of jobs. Workers of one machine can share it. Default:
     /// `venvs` in the worker's directory.
     #[structopt(long, value_name = "DIR")]
-    pub worker_venvs: Option<PathBuf>,
+    pub venvs: Option<PathBuf>,
     /// Name or number of the [user that tasks run as](workerd.md#a-user-for-tasks). Each group gets
     /// another one. Needs root. Default: the worker's user.
     #[structopt(long, value_name = "USER")]
-    pub worker_task_user: Option<String>,
+    pub task_user: Option<String>,
     /// [Credentials](workerd.md#environment-of-a-task) that tasks inherit, separated by commas.
     #[structopt(long, value_name = "NAMES")]
-    pub worker_pass_env: Vec<String>,
+    pub pass_env: Vec<String>,
     /// Time between SIGTERM and SIGKILL of a task. Default: `3s` with preset `local`, else `15s`.
     #[structopt(long, value_name = "TIME")]
-    pub worker_stop_grace: Option<Millis>,
+    pub stop_grace: Option<Millis>,
     /// Label of the worker, for constraints of tasks. Can be repeated.
     #[structopt(
-        long = "worker-label",
+        long = "label",
         value_name = "KEY=VALUE",
         number_of_values = 1,
         parse(try_from_str = label)
     )]
-    pub worker_labels: Vec<Label>,
+    pub labels: Vec<Label>,
     /// Cloud provider of the worker, for constraints of tasks. With `aws`, `gcp` or `azure`,
     /// `workerd` reads its [notices](workerd.md#time-to-save).
     #[structopt(long, value_name = "NAME")]
@@ -94,54 +119,75 @@ pub struct WorkerSettings {
     /// Region of the worker, for constraints of tasks.
     #[structopt(long, value_name = "NAME")]
     pub region: Option<String>,
+    /// GPUs that don't exist, for tests: `N`, `N:MODEL` or `N:MODEL:MEMORY`, as in `4:H100:80GiB`.
+    /// Default: those that `nvidia-smi` shows.
+    #[structopt(long, value_name = "GPUS")]
+    pub gpus_simulated: Option<SimulatedGpus>,
+    /// How long running tasks may continue after SIGTERM. Then they return to the queue.
+    #[structopt(long, value_name = "TIME", default_value = "0s")]
+    pub drain_wait: Millis,
+    /// Drain as soon as this file exists, for spot and maintenance notices.
+    #[structopt(long, value_name = "FILE")]
+    pub notice_file: Option<PathBuf>,
+    /// Metadata service of `--cloud-provider`, which announces the end of this machine.
+    #[structopt(long, value_name = "URL", default_value = "http://169.254.169.254")]
+    pub metadata_url: String,
+    /// Exit after so long without a task. Default: never.
+    #[structopt(long, value_name = "TIME")]
+    pub exit_when_idle: Option<Millis>,
+    /// [Timing](controld.md#timing-presets), the same as the replicas': `local`, `lan` or `wan`.
+    #[structopt(long, value_name = "NAME", default_value = "lan")]
+    pub preset: Preset,
+    /// Where it serves [metrics and health checks](metrics.md#workers); `off` for none. Default:
+    /// `127.0.0.1:30052`, else a free port.
+    #[structopt(long, value_name = "ADDRESS", default_value = "127.0.0.1:30052")]
+    pub http_addr: HostPortOrOff,
+    #[structopt(flatten)]
+    pub log: LogSettings,
 }
 
 impl WorkerConfig {
-    /// Applies the settings and the timeouts of a preset. Fails if tasks can't run as their user.
-    pub fn with_settings(
-        self,
+    /// `shim` is the path of `workerd`. Fails if tasks can't run as their user.
+    pub fn from_settings(
         settings: &Settings<WorkerSettings>,
-        preset: Preset,
+        shim: PathBuf,
     ) -> Result<Self, SettingsError> {
-        let stop_grace_ms = match preset {
+        let host_name = || rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let node_id = settings.node_id.clone().unwrap_or_else(host_name);
+        let defaults = Self::new(node_id, &settings.dir, shim);
+        let stop_grace_ms = match settings.preset {
             Preset::Local => 3_000,
-            Preset::Lan | Preset::Wan => self.stop_grace_ms,
+            Preset::Lan | Preset::Wan => defaults.stop_grace_ms,
         };
-        let task_user = settings.worker_task_user.as_deref().map(TaskUser::find).transpose();
-        if settings.worker_cpus.is_some_and(|cores| !(0.001..1e6).contains(&cores)) {
-            return Err(origin!(settings.worker_cpus).invalid("must be a number of cores above 0"));
+        let task_user = settings.task_user.as_deref().map(TaskUser::find).transpose();
+        if settings.cpus.is_some_and(|cores| !(0.001..1e6).contains(&cores)) {
+            return Err(origin!(settings.cpus).invalid("must be a number of cores above 0"));
         }
         Ok(Self {
-            cpu_milli: settings.worker_cpus.map(|cores| (cores * 1_000.0).round() as u64),
-            memory_bytes: settings.worker_memory.map(|Bytes(bytes)| bytes),
-            allowed_gpus: Some(settings.worker_gpus.clone()).filter(|gpus| !gpus.is_empty()),
-            address: settings.worker_advertise_addr.clone().unwrap_or_default(),
-            cache_bytes: settings.worker_cache_size.0,
-            engine: settings.worker_engine.or_else(Engine::find),
-            mounts: settings.worker_mounts.clone(),
-            accepted_groups: settings.worker_accept_groups.clone(),
-            accepted_code: settings.worker_accept_code.clone(),
-            slots: settings.worker_slots,
-            python: settings.worker_python.clone(),
-            python_path: settings.worker_python_path.clone().unwrap_or_default(),
-            slice_address: settings.worker_slice_addr,
-            venvs: settings.worker_venvs.clone(),
-            task_user: task_user.map_err(|why| origin!(settings.worker_task_user).invalid(why))?,
-            pass_env: settings.worker_pass_env.clone(),
-            stop_grace_ms: settings.worker_stop_grace.map_or(stop_grace_ms, |Millis(ms)| ms),
-            labels: settings.worker_labels.clone(),
+            cpu_milli: settings.cpus.map(|cores| (cores * 1_000.0).round() as u64),
+            memory_bytes: settings.memory.map(|Bytes(bytes)| bytes),
+            allowed_gpus: Some(settings.gpus.clone()).filter(|gpus| !gpus.is_empty()),
+            address: settings.advertise_addr.clone().unwrap_or_default(),
+            cache_bytes: settings.cache_size.0,
+            engine: settings.engine.or_else(Engine::find),
+            mounts: settings.mounts.clone(),
+            accepted_groups: settings.accept_groups.clone(),
+            accepted_code: settings.accept_code.clone(),
+            slots: settings.slots,
+            python: settings.python.clone(),
+            python_path: settings.python_path.clone().unwrap_or_default(),
+            slice_address: settings.slice_addr,
+            venvs: settings.venvs.clone(),
+            task_user: task_user.map_err(|why| origin!(settings.task_user).invalid(why))?,
+            pass_env: settings.pass_env.clone(),
+            stop_grace_ms: settings.stop_grace.map_or(stop_grace_ms, |Millis(ms)| ms),
+            labels: settings.labels.clone(),
             cloud_provider: settings.cloud_provider.clone().unwrap_or_default(),
             region: settings.region.clone().unwrap_or_default(),
-            ..self
+            gpus: settings.gpus_simulated.clone().unwrap_or_default().0,
+            ..defaults
         })
     }
-}
-
-/// Returns the flag of the interpreter if the user chose one, for
-/// [`look_at_python`](crate::look_at_python).
-pub fn chosen_python(settings: &Settings<WorkerSettings>) -> Option<String> {
-    let origin = origin!(settings.worker_python);
-    origin.is_given().then(|| origin.flag())
 }
 
 fn label(text: &str) -> Result<Label, Malformed> {

@@ -20,14 +20,13 @@ struct Example {
     #[structopt(long)]
     join: bool,
     /// Sizes.
-    #[structopt(long = "own-size", value_name = "SIZE", number_of_values = 1)]
-    own_sizes: Vec<Bytes>,
+    #[structopt(long = "size", value_name = "SIZE", number_of_values = 1)]
+    sizes: Vec<Bytes>,
 }
 
 impl Program for Example {
     const NAME: &'static str = "example";
     const ABOUT: &'static str = "An example.";
-    const OMITTED_PREFIX: &'static str = "own_";
     const COMMAND: Option<&'static str> = Some("A command");
 }
 
@@ -110,7 +109,7 @@ fn a_repeated_flag_replaces_the_value_unless_it_is_repeatable() {
     let Invocation { settings, command, .. } = invocation(line, None, &[]);
     assert_eq!((settings.node_id, settings.join), (2, true));
     assert_eq!(settings.peers, ["b", "c"]);
-    assert_eq!(settings.own_sizes, [Bytes(64 << 10), Bytes(1), Bytes(2)]);
+    assert_eq!(settings.sizes, [Bytes(64 << 10), Bytes(1), Bytes(2)]);
     assert_eq!(command, ["run", "--join"]);
 }
 

@@ -71,7 +71,7 @@ impl Interpreter {
 pub struct UnusablePython(String);
 
 /// Checks the configured interpreter and stores which task types it can't run. Fails only if the
-/// user chose the interpreter and it can't be used; `chosen` is the name of that flag. Without a
+/// user chose the interpreter and it can't be used; `chosen` is that flag or key. Without a
 /// usable default interpreter, the worker starts and accepts only tasks that don't need Python.
 pub fn look_at_python(
     config: &mut WorkerConfig,
