@@ -33,8 +33,8 @@ def test_it_reports_results_and_failures_also_after_the_leader_is_killed(cluster
     spawn(EXAMPLE / "agent.py", "mine", running.endpoints())
 
     def run(name, data):
-        submit = ["task", "submit", "--type", "count-words", "--id", name]
-        running.run(*submit, "--data", data, "--wait", check=False)
+        submit = ["task", "run", "--type", "count-words", "--id", name]
+        running.run(*submit, "--data", data, check=False)
         return running.json("task", "get", name)
 
     assert run("first", '{"text": "to be or not to be"}')["result"] == {"words": 6}
@@ -49,7 +49,9 @@ def test_a_long_task_keeps_its_lease_and_that_of_a_killed_agent_moves(cluster, s
     for name in ("stays", "dies"):
         agents[name] = spawn("-c", WITH_LONG_TASK, name, running.endpoints(), cwd=EXAMPLE)
         data = f'{{"started": "{tmp_path / name}", "go": "{tmp_path / "go"}"}}'
-        running.run("task", "submit", "--type", "long", "--id", name, "--data", data)
+        running.run(
+            "task", "run", "-d", "--retries", "3", "--type", "long", "--id", name, "--data", data
+        )
         until((tmp_path / name).exists)
     agents["dies"].kill()
     spawn("-c", WITH_LONG_TASK, "third", running.endpoints(), cwd=EXAMPLE)

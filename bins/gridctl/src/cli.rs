@@ -22,7 +22,6 @@ use raftgrid_commands::context::{Context, Global};
 use raftgrid_commands::data::artifact::{self, Artifact};
 use raftgrid_commands::data::kv::{self, Kv};
 use raftgrid_commands::data::secret::{self, Secret};
-use raftgrid_commands::job::apply::{self, Apply};
 use raftgrid_commands::job::flower::{self, Flower};
 use raftgrid_commands::job::schedule::{self, Schedule};
 use raftgrid_commands::job::train::{self, Train};
@@ -64,15 +63,12 @@ pub(crate) enum Command {
     /// Worker machines: ls, describe, drain, cordon, uncordon, invite
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Node(Node),
-    /// Jobs that start at times of a cron expression: apply, ls, describe, pause, trigger, …
+    /// Jobs that start at times of a cron expression: ls, describe, pause, trigger, …
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Schedule(Schedule),
     /// Queues of tasks, with weights and quotas: put, ls, describe, rm
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Queue(Queue),
-    /// Submit the job of a job file, or set its schedule if it has a section [schedule]
-    #[allow(rustdoc::broken_intra_doc_links, reason = "it is a help text")]
-    Apply(Apply),
     /// Replicated keys and values: put, get, watch, ls, rm
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Kv(Kv),
@@ -140,10 +136,8 @@ impl Command {
             // These create their object. A refusal is about another one, such as a queue.
             Self::Train(_)
             | Self::Flower(_)
-            | Self::Apply(_)
             | Self::Job(Job::Submit { .. })
-            | Self::Schedule(Schedule::Apply { .. })
-            | Self::Task(Task::Submit { .. } | Task::Run { .. }) => {
+            | Self::Task(Task::Run { .. }) => {
                 ("correct that name, or create it first", String::new())
             }
             Self::Job(command) => about("gridctl job ls", "gridctl job describe", command.object()),
@@ -185,7 +179,6 @@ impl Command {
             Self::Schedule(command) => schedule::run(context, command),
             Self::Queue(command) => queue::run(context, command),
             Self::Usage(args) => hours::run(context, &args),
-            Self::Apply(args) => apply::run(context, &args),
             Self::Kv(command) => kv::run(context, command),
             Self::Artifact(command) => artifact::run(context, command),
             Self::Secret(command) => secret::run(context, command),

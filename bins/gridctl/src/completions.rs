@@ -189,7 +189,7 @@ mod tests {
     fn hidden_words_names_and_files_are_not_completed() {
         let nouns = next("");
         assert!(nouns.len() > 10 && !nouns.iter().any(|noun| noun.starts_with('_')), "{nouns:?}");
-        for line in ["artifact push ", "job describe ", "apply -f ", "task run -- "] {
+        for line in ["artifact push ", "job describe ", "job submit ", "task run -- "] {
             assert_eq!(next(line), Vec::<String>::new(), "{line}");
         }
     }

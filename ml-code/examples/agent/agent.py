@@ -2,7 +2,7 @@
 
     pip install grpcio-tools
     python agent.py my-agent 127.0.0.1:40051
-    gridctl task submit --type count-words --data '{"text": "to be or not to be"}' --wait
+    gridctl task run --type count-words --data '{"text": "to be or not to be"}'
 
 It runs one task at a time, on a cluster without TLS and tokens. It doesn't stop a task that is
 cancelled or has lost its lease: the cluster only ignores the result.

@@ -86,7 +86,7 @@ def fill(cluster, work):
     cluster.run("kv", "put", "before-snapshot", "1")
     cluster.run("artifact", "push", work / "notes", "notes")
     cluster.run("queue", "put", "research", "--weight", 3, "--max-running", 5)
-    cluster.run("schedule", "apply", work / "yearly.toml")
+    cluster.run("job", "submit", work / "yearly.toml")
     cluster.run("schedule", "pause", "yearly")
     cluster.run("user", "add", "reader", "--role", "reader")
     train("whole", 6)

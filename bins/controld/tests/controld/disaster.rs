@@ -45,8 +45,19 @@ fn all_readable(cluster: &Cluster, artifacts: &[String]) {
 }
 
 fn submit(cluster: &Cluster, id: &str) {
-    let line =
-        ["task", "submit", "--type", "command", "--data", r#"{"argv":["true"]}"#, "--id", id];
+    let line = [
+        "task",
+        "run",
+        "-d",
+        "--retries",
+        "3",
+        "--type",
+        "command",
+        "--data",
+        r#"{"argv":["true"]}"#,
+        "--id",
+        id,
+    ];
     let (code, _, errors) = cluster.gridctl(&line);
     assert_eq!(code, 0, "{errors}");
 }

@@ -105,7 +105,7 @@ fn a_task_and_a_client_of_etcd_see_the_same_bytes() {
     }
     let data = serde_json::json!({"code": REVERSE, "args": keys}).to_string();
     let (code, _, errors) = cluster
-        .gridctl(&["task", "submit", "--type", "python", "--id", "reverse", "--data", &data]);
+        .gridctl(&["task", "run", "-d", "--type", "python", "--id", "reverse", "--data", &data]);
     assert_eq!(code, 0, "{errors}");
     for (key, value) in keys.into_iter().zip(values) {
         let wanted: Vec<u8> = get(key)

@@ -292,7 +292,8 @@ fn replicas_with_a_full_disk_refuse_new_work_until_there_is_space() {
     wait_for("a refusal that names the disk", || {
         let args = [
             "task",
-            "submit",
+            "run",
+            "-d",
             "--type",
             "command",
             "--data",

@@ -130,7 +130,7 @@ fn abandoned_streams_free_their_permits() {
     // The server process is still the same, and works.
     assert!(cluster.exit_status(0).is_none());
     cluster.start_worker("worker-1");
-    let task = ["task", "submit", "--type", "command", "--data", r#"{"argv":["true"]}"#, "--wait"];
+    let task = ["task", "run", "--type", "command", "--data", r#"{"argv":["true"]}"#];
     let (code, out, errors) = cluster.gridctl(&task);
     assert_eq!(code, 0, "{out}{errors}");
 }

@@ -127,19 +127,8 @@ fn a_torchrun_task_runs_its_processes_on_a_worker() {
     let data =
         serde_json::json!({"script": script, "nproc_per_node": 2, "local_addr": "127.0.0.1"})
             .to_string();
-    let line = [
-        "task",
-        "submit",
-        "--type",
-        "torchrun",
-        "--id",
-        "meets",
-        "--data",
-        &data,
-        "--wait",
-        "--timeout",
-        "60s",
-    ];
+    let line =
+        ["task", "run", "--type", "torchrun", "--id", "meets", "--data", &data, "--timeout", "60s"];
     let (code, out, errors) = cluster.gridctl(&line);
     let (_, log, _) = cluster.gridctl(&["task", "logs", "meets"]);
     assert_eq!(code, 0, "{out}{errors}{log}");

@@ -29,8 +29,19 @@ fn node_with(cluster: &Cluster, name: &str, status: &str) -> Value {
 
 fn submit(cluster: &Cluster, id: &str, line: &str) {
     let data = serde_json::json!({"argv": ["sh", "-c", line]}).to_string();
-    let (code, _, errors) =
-        cluster.gridctl(&["task", "submit", "--type", "command", "--id", id, "--data", &data]);
+    let (code, _, errors) = cluster.gridctl(&[
+        "task",
+        "run",
+        "-d",
+        "--retries",
+        "3",
+        "--type",
+        "command",
+        "--id",
+        id,
+        "--data",
+        &data,
+    ]);
     assert_eq!(code, 0, "{errors}");
 }
 
@@ -152,11 +163,8 @@ fn gpus_are_read_from_nvidia_smi_and_a_missing_one_is_a_problem() {
     });
     assert_eq!(node["gpus"][1], gpu);
     let data = r#"{"argv":["sh","-c","echo $CUDA_VISIBLE_DEVICES"]}"#;
-    let done = json(
-        &cluster,
-        &["task", "submit", "--type", "command", "--gpus", "2", "--data", data, "--wait"],
-    )
-    .to_string();
+    let done = json(&cluster, &["task", "run", "--type", "command", "--gpus", "2", "--data", data])
+        .to_string();
     assert!(done.contains("0,1"), "{done}");
     write(&lines, "0, NVIDIA H100, 81559\n");
     node_with(&cluster, "w1", "unhealthy");

@@ -114,10 +114,8 @@ fn a_worker_without_the_python_package_accepts_all_tasks_except_trainers() {
             .map(|_| answer.to_string())
     });
     assert!(why.contains("node bare: cannot run tasks of type train"), "{why}");
-    let done = json(
-        &cluster,
-        &["task", "submit", "--type", "command", "--data", r#"{"argv":["true"]}"#, "--wait"],
-    );
+    let done =
+        json(&cluster, &["task", "run", "--type", "command", "--data", r#"{"argv":["true"]}"#]);
     assert_eq!(done["status"], "completed", "{done}");
     let _able = worker(&cluster, "able", &python());
     wait_done(&cluster, "waits");
@@ -147,8 +145,18 @@ fn a_missing_program_fails_its_task_after_a_limited_number_of_attempts() {
     let cluster = Cluster::start(1, &[]);
     let _one = worker(&cluster, "one", &python());
     let data = r#"{"argv":["no-such-program"]}"#;
-    let (code, _, errors) = cluster
-        .gridctl(&["task", "submit", "--type", "command", "--data", data, "--wait", "--id", "x"]);
+    let (code, _, errors) = cluster.gridctl(&[
+        "task",
+        "run",
+        "--retries",
+        "3",
+        "--type",
+        "command",
+        "--data",
+        data,
+        "--id",
+        "x",
+    ]);
     assert_eq!(code, 127, "the exit code of the last attempt");
     assert!(errors.contains("program `no-such-program` does not exist"), "{errors}");
     let attempts = json(&cluster, &["task", "get", "x"])["attempt"].as_u64().expect("a number");
@@ -162,19 +170,8 @@ fn the_outputs_of_a_failed_task_can_be_fetched() {
     let cluster = Cluster::start(1, &[]);
     let _one = worker(&cluster, "one", &python());
     let data = r#"{"argv":["sh","-c","echo 0.5 > loss.csv; exit 3"]}"#;
-    let line = [
-        "task",
-        "submit",
-        "--type",
-        "command",
-        "--data",
-        data,
-        "--id",
-        "x",
-        "--outputs",
-        "loss.csv",
-        "--wait",
-    ];
+    let line =
+        ["task", "run", "--type", "command", "--data", data, "--id", "x", "--outputs", "loss.csv"];
     assert_eq!(cluster.gridctl(&line).0, 3);
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("loss.csv");
@@ -189,7 +186,8 @@ fn a_retried_task_runs_again_under_a_new_name() {
     let mut cluster = Cluster::start(1, &[]);
     let submit = [
         "task",
-        "submit",
+        "run",
+        "-d",
         "--type",
         "command",
         "--data",
@@ -219,10 +217,7 @@ fn the_log_of_a_task_is_readable_through_every_replica() {
     cluster.start_worker("worker-1");
     let submit = |id: &str, script: &str| {
         let data = serde_json::json!({"argv": ["sh", "-c", script]}).to_string();
-        json(
-            &cluster,
-            &["task", "submit", "--type", "command", "--data", &data, "--id", id, "--wait"],
-        );
+        json(&cluster, &["task", "run", "--type", "command", "--data", &data, "--id", id]);
     };
     submit("speaks", "echo hello; echo there >&2");
     submit("silent", "true");

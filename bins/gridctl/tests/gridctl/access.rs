@@ -114,7 +114,7 @@ fn two_groups_submit_the_same_folder_and_each_sees_its_own() {
         assert!(output.status.success(), "{output:?}");
         for number in 1..=3 {
             dev.json(&format!(
-                "task submit --type own --data {{}} --id {group}-{number} --access {group}.json"
+                "task run -d --type own --data {{}} --id {group}-{number} --access {group}.json"
             ));
         }
     }

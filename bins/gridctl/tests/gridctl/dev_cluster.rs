@@ -52,7 +52,8 @@ fn a_dev_cluster_survives_the_kill_of_its_leader_and_goes_down_without_a_trace()
     assert_eq!(dev.json("cluster status").as_array().map(Vec::len), Some(3));
 
     // `dev down` must also end the tasks of workers, even if the worker was killed.
-    let sleep = "task submit --type command --data {\"argv\":[\"sleep\",\"1000\"]} --id";
+    let sleep =
+        "task run -d --retries 3 --type command --data {\"argv\":[\"sleep\",\"1000\"]} --id";
     dev.json(&format!("{sleep} first"));
     wait_for("the first task runs", || dev.json("task get first")["status"] == "running");
     dev.json("dev kill worker-1");
@@ -72,7 +73,9 @@ fn a_running_task_is_suspended_and_resumed_and_its_process_ends_in_between() {
     let dev = Dev::new();
     dev.json("dev up --replicas 1 --workers 1 --detach");
     let idle = dev.processes().len();
-    dev.json("task submit --type command --data {\"argv\":[\"sleep\",\"1000\"]} --id long");
+    dev.json(
+        "task run -d --retries 3 --type command --data {\"argv\":[\"sleep\",\"1000\"]} --id long",
+    );
     wait_for("the task runs", || {
         dev.json("task get long")["status"] == "running" && dev.processes().len() > idle
     });
@@ -123,7 +126,7 @@ fn an_interrupt_at_any_moment_of_the_start_leaves_no_process() {
 fn data_outlives_down_and_another_size_is_refused() {
     let dev = Dev::new();
     dev.json("dev up --replicas 1 --workers 0 --detach");
-    let task = dev.json("task submit --type matmul --data {\"n\":8,\"seed\":1} --id kept");
+    let task = dev.json("task run -d --type matmul --data {\"n\":8,\"seed\":1} --id kept");
     assert_eq!(task["task"], "kept");
     dev.json("dev down");
     dev.show("dev up --replicas 3 --detach");
@@ -205,7 +208,7 @@ fn the_debug_archive_has_no_secrets_and_is_made_while_replicas_are_down() {
     dev.json("kv put password hunter2-value");
     // The reason of this failure quotes the command.
     assert!(dev.run("task run --detach --id broken -- /hunter2-program").status.success());
-    dev.json("task submit --type own --data {\"token\":\"hunter2-data\"} --id waiting");
+    dev.json("task run -d --type own --data {\"token\":\"hunter2-data\"} --id waiting");
     wait_for("a reason", || {
         dev.json("task get broken")["failure_reason"].to_string().contains("hunter2")
     });

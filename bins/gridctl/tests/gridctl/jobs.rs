@@ -101,7 +101,7 @@ fn graphs_arrays_and_schedules_run_to_their_ends() {
     assert_eq!((&last["decay"], &last["learning_rate"]), (&0.01.into(), &2.0.into()), "{last}");
     assert!(last["held_out_accuracy"].as_f64().is_some_and(|share| share > 0.8), "{last}");
 
-    dev.ok(&["schedule", "put", &example("schedule.toml")]);
+    dev.ok(&["job", "submit", &example("schedule.toml")]);
     assert!(
         dev.json(&["schedule", "get", "nightly"])["next_tick_ms"].as_u64().is_some_and(|at| at > 0)
     );
@@ -112,8 +112,8 @@ fn graphs_arrays_and_schedules_run_to_their_ends() {
     assert_eq!(dev.json(&["schedule", "resume", "nightly"])["paused"], false);
     // This schedule starts a job every minute.
     dev.ok(&[
-        "schedule",
-        "put",
+        "job",
+        "submit",
         &example("schedule.toml"),
         "--name",
         "minutely",
@@ -173,7 +173,7 @@ fn a_million_elements_are_one_submission_and_bad_input_is_one_line() {
              \"{line}\"\ntime_zone = \"{zone}\"\n"
         );
         dev.write("bad.toml", &text);
-        dev.show(&["schedule", "put", "bad.toml"]);
+        dev.show(&["job", "submit", "bad.toml"]);
     }
     assert_eq!(dev.json(&["schedule", "list"]).as_array().map(Vec::len), Some(0));
     dev.check_transcript("bad_job_files");
@@ -380,8 +380,15 @@ fn an_input_must_exist_unless_it_can_appear_later() {
         dev.write("job.toml", text);
         dev.show(&["job", "submit", "job.toml"]);
     }
-    let task =
-        ["task", "submit", "--type", "python", "--data", r#"{"code":"1","inputs":{"t":"table"}}"#];
+    let task = [
+        "task",
+        "run",
+        "-d",
+        "--type",
+        "python",
+        "--data",
+        r#"{"code":"1","inputs":{"t":"table"}}"#,
+    ];
     dev.show(&task);
 
     dev.write("dag.toml", format!("{dag}depends_on = ['a']\n"));
@@ -389,14 +396,14 @@ fn an_input_must_exist_unless_it_can_appear_later() {
     dev.write("job.toml", format!("{NEEDS_TABLE}task.depends_on = ['graph/a']\n"));
     dev.ok(&["job", "submit", "job.toml", "--name", "later"]);
     dev.write("job.toml", format!("{NEEDS_TABLE}schedule.cron = '0 0 1 1 *'\n"));
-    dev.ok(&["schedule", "apply", "job.toml"]);
+    dev.ok(&["job", "submit", "job.toml"]);
 
     dev.write("job.toml", NEEDS_TABLE);
     dev.ok(&["artifact", "push", "job.toml", "table"]);
     dev.ok(&["job", "submit", "job.toml"]);
     dev.ok(&["job", "cancel", "j"]);
     dev.ok(&["artifact", "rm", "table"]);
-    dev.show("apply -f job.toml");
+    dev.show("job submit job.toml --exist-ok");
     dev.show(&["job", "rerun", "j"]);
     dev.check_transcript("missing_inputs");
 }
@@ -415,11 +422,11 @@ fn a_refused_deletion_names_the_command_that_helps() {
     dev.write("job.toml", NEEDS_TABLE);
     dev.write("schedule.toml", format!("{NEEDS_TABLE}schedule.cron = '0 0 1 1 *'\n"));
     dev.ok(&["artifact", "push", "job.toml", "table"]);
-    let task = r#"task submit --id t --type python --data {"code":"1","inputs":{"t":"table"}}"#;
+    let task = r#"task run -d --id t --type python --data {"code":"1","inputs":{"t":"table"}}"#;
     for (begin, end) in [
         ("job submit job.toml", "job cancel j"),
         (task, "task cancel t"),
-        ("schedule apply schedule.toml --name s", "schedule rm s"),
+        ("job submit schedule.toml --name s", "schedule rm s"),
     ] {
         dev.ok(&begin.split(' ').collect::<Vec<_>>());
         dev.show(&["artifact", "rm", "table"]);

@@ -7,7 +7,9 @@ use crate::harness::{Dev, wait_for};
 impl Dev {
     fn submit(&self, id: &str, seconds: u32, flags: &str) {
         let data = format!("{{\"argv\":[\"sleep\",\"{seconds}\"]}}");
-        self.json(&format!("task submit --type command --data {data} --id {id}{flags}"));
+        self.json(&format!(
+            "task run -d --retries 3 --type command --data {data} --id {id}{flags}"
+        ));
     }
 
     fn phase(&self, id: &str) -> String {
@@ -53,7 +55,7 @@ fn quotas_constraints_preemption_and_maintenance_are_told_and_held() {
     wait_for("the worker", || dev.json("node list").as_array().map(Vec::len) == Some(1));
     // The cluster says that no node can ever run a task: at the submission with --fail-fast, and
     // otherwise in `task describe`.
-    dev.show("task submit --type command --data {\"argv\":[\"true\"]} --slots 9 --fail-fast");
+    dev.show("task run -d --type command --data {\"argv\":[\"true\"]} --slots 9 --fail-fast");
     dev.submit("wide", 0, " --slots 9");
     assert_eq!(dev.json("task describe wide")["never"], Value::Bool(true));
     dev.submit("elsewhere", 0, " --require region=mars|moon");

@@ -1,6 +1,5 @@
 //! `gridctl job`: jobs and their progress.
 
-pub mod apply;
 pub mod audit;
 mod drawing;
 pub mod flower;
@@ -36,7 +35,7 @@ use crate::task::task_table;
 #[derive(Debug, StructOpt)]
 #[allow(clippy::large_enum_variant, reason = "a process has one command")]
 pub enum Job {
-    /// Submit a job: a job file, or a simple job by flags
+    /// Submit the job or schedule of a job file, or a simple job by flags
     Submit(submit::Submit),
     /// List jobs, the newest first
     #[structopt(alias = "list")]

@@ -1,23 +1,18 @@
 //! `gridctl schedule`: jobs that start at the times of a cron expression.
 
 use raftgrid_proto::v1::Schedule as ScheduleMessage;
-use raftgrid_terminal::failure::{Failure, Result};
+use raftgrid_terminal::failure::Result;
 use raftgrid_terminal::interrupt::exit_on_interrupt;
 use raftgrid_terminal::output::{ago, word};
 use serde_json::{Value, json};
 use structopt::StructOpt;
 
-use super::submit::FileArgs;
 use super::upload::upload;
 use crate::context::Context;
 use raftgrid_job_files::JobFile;
 
 #[derive(Debug, StructOpt)]
 pub enum Schedule {
-    /// Create or change a schedule: a job file with a section [schedule]
-    #[allow(rustdoc::broken_intra_doc_links, reason = "it is a help text")]
-    #[structopt(alias = "put")]
-    Apply(FileArgs),
     /// List all schedules
     #[structopt(alias = "list")]
     Ls,
@@ -54,7 +49,7 @@ impl Schedule {
             Self::Describe(it) | Self::Pause(it) | Self::Resume(it) | Self::Trigger(it) => {
                 Some(&it.id)
             }
-            Self::Apply(_) | Self::Ls | Self::Rm { .. } => None,
+            Self::Ls | Self::Rm { .. } => None,
         }
     }
 }
@@ -62,7 +57,6 @@ impl Schedule {
 pub fn run(context: &Context, command: Schedule) -> Result<()> {
     exit_on_interrupt();
     match command {
-        Schedule::Apply(args) => put(context, args.read()?)?,
         Schedule::Ls => {
             let list = context.client()?.list_schedules()?;
             let json = Value::Array(list.iter().map(schedule_json).collect());
@@ -94,13 +88,11 @@ pub fn run(context: &Context, command: Schedule) -> Result<()> {
 }
 
 /// Creates or changes the schedule of a job file. Its id is the name in the file.
-pub(crate) fn put(context: &Context, mut file: JobFile) -> Result<()> {
-    let Some(mut schedule) = file.schedule.take() else {
-        return Err(Failure::usage(
-            "the job file has no section [schedule]",
-            "[schedule] with cron = \"0 3 * * *\", or gridctl job submit",
-        ));
-    };
+pub(crate) fn put(
+    context: &Context,
+    mut schedule: ScheduleMessage,
+    mut file: JobFile,
+) -> Result<()> {
     schedule.schedule_id = std::mem::take(&mut file.spec.name);
     let client = context.client()?;
     upload(&client, &mut file, context.output)?;

@@ -1,4 +1,4 @@
-//! `gridctl job submit`: submits the job of a job file or of flags, and uploads its scripts.
+//! `gridctl job submit`: submits a job or sets a schedule, and uploads its scripts.
 
 use std::path::{Path, PathBuf};
 
@@ -10,65 +10,23 @@ use raftgrid_terminal::output::Output;
 use serde_json::json;
 use structopt::StructOpt;
 
-use super::name_conflict;
 use super::upload::upload;
+use super::{name_conflict, schedule};
 use crate::context::Context;
 use raftgrid_job_files::JobFile;
 use raftgrid_job_files::bundle::Bundle;
 
-// Flattened into job submit, schedule apply and apply; see `context::Global`.
 #[derive(Clone, Debug, StructOpt)]
-pub struct FileArgs {
+pub struct Submit {
     /// Job file (docs/reference/job-files.md), or - for standard input
     #[structopt(parse(from_os_str), value_name = "FILE")]
     pub path: Option<PathBuf>,
-    /// Job file, the same as the argument
-    #[structopt(
-        short = "f",
-        long,
-        parse(from_os_str),
-        value_name = "FILE",
-        conflicts_with = "path"
-    )]
-    pub file: Option<PathBuf>,
     /// Name of the job or schedule, instead of the one in the file
     #[structopt(long, value_name = "NAME")]
     pub name: Option<String>,
     /// Set a key of the file, such as matmul.n=256 or task.env.A=b; repeatable
     #[structopt(long = "set", value_name = "KEY=VALUE", number_of_values = 1)]
     pub settings: Vec<String>,
-}
-
-impl FileArgs {
-    fn path(&self) -> Option<&Path> {
-        self.path.as_deref().or(self.file.as_deref())
-    }
-
-    /// Reads the file. Needs no cluster.
-    pub(crate) fn read(&self) -> Result<JobFile> {
-        let path =
-            self.path().ok_or_else(|| Failure::usage("no job file is given", "-f FILE.toml"))?;
-        self.named(raftgrid_job_files::read(path, &self.settings)?)
-    }
-
-    fn named(&self, mut file: JobFile) -> Result<JobFile> {
-        if let Some(name) = &self.name {
-            file.spec.name.clone_from(name);
-        }
-        if file.spec.name.is_empty() {
-            return Err(Failure::usage(
-                "the job has no name",
-                "--name NAME, or name = \"NAME\" in the file",
-            ));
-        }
-        Ok(file)
-    }
-}
-
-#[derive(Clone, Debug, StructOpt)]
-pub struct Submit {
-    #[structopt(flatten)]
-    pub file: FileArgs,
     /// Without a file: type of the job
     #[structopt(long = "type", possible_values = &["command", "python"], value_name = "TYPE")]
     pub job_type: Option<String>,
@@ -81,6 +39,9 @@ pub struct Submit {
     /// Wait until the job ends; fail if it fails
     #[structopt(long)]
     pub wait: bool,
+    /// Succeed even if the same job has ended or is paused
+    #[structopt(long)]
+    pub exist_ok: bool,
     /// Without a file: program (command) or script (python), and its arguments
     #[structopt(last = true, value_name = "COMMAND")]
     pub words: Vec<String>,
@@ -88,47 +49,35 @@ pub struct Submit {
 
 pub fn run(context: &Context, args: &Submit) -> Result<()> {
     // Check the file before connecting.
-    let file = read(args)?;
-    if file.schedule.is_some() {
-        return Err(Failure::usage(
-            "the file has a section [schedule]",
-            "gridctl schedule apply -f FILE",
-        ));
+    let mut file = read(args)?;
+    match file.schedule.take() {
+        Some(_) if args.wait => Err(Failure::usage(
+            "--wait and a section [schedule] exclude each other",
+            "the same command without --wait",
+        )),
+        Some(times) => schedule::put(context, times, file),
+        None => submit(context, file, args),
     }
-    submit(context, file, args.wait)
 }
 
-/// Submits the job of a file. If `wait`, waits until the job ends.
-pub(crate) fn submit(context: &Context, mut file: JobFile, wait: bool) -> Result<()> {
+fn submit(context: &Context, mut file: JobFile, args: &Submit) -> Result<()> {
     let client = context.client()?;
     let bundle = upload(&client, &mut file, context.output)?;
     let spec = file.spec;
     note_unused_gpus(&client, &spec, context.output);
-    let answer = submit_spec(&client, spec, bundle.as_ref(), false, context.output)?;
+    let answer = submit_or_explain(&client, spec, bundle.as_ref(), false, context.output)?;
+    if answer.get_existing() && !args.exist_ok {
+        name_conflict::check_runs(&client, answer.get_job_id())?;
+    }
     let name = answer.get_job_id().to_owned();
     let known = if answer.get_existing() { " (it exists already)" } else { "" };
-    if wait {
+    if args.wait {
         context.output.note(format_args!("job {name} submitted{known}"));
         return super::wait(context, &client, &name);
     }
     let json =
         json!({"job": name, "existing": answer.get_existing(), "position": answer.get_position()});
     context.output.done(format!("job {name} submitted{known}"), &json);
-    Ok(())
-}
-
-/// Submits the job of a file, unless the same job exists, even if it has ended. So a script can
-/// apply its files again and again.
-pub(crate) fn apply(context: &Context, mut file: JobFile) -> Result<()> {
-    let client = context.client()?;
-    let bundle = upload(&client, &mut file, context.output)?;
-    let spec = file.spec;
-    let answer = submit_or_explain(&client, spec, bundle.as_ref(), false, context.output)?;
-    let name = answer.get_job_id();
-    let existing = answer.get_existing();
-    let what = if existing { "exists already" } else { "submitted" };
-    let json = json!({"job": name, "existing": existing, "position": answer.get_position()});
-    context.output.done(format!("job {name} {what}"), &json);
     Ok(())
 }
 
@@ -218,7 +167,7 @@ pub(crate) fn note_unused_gpus(client: &Client, spec: &JobSpec, output: Output) 
 }
 
 fn read(args: &Submit) -> Result<JobFile> {
-    let mut file = match (args.file.path(), &args.job_type) {
+    let mut file = match (&args.path, &args.job_type) {
         (Some(_), Some(_)) => {
             return Err(Failure::usage(
                 "a job file and --type exclude each other",
@@ -237,18 +186,22 @@ fn read(args: &Submit) -> Result<JobFile> {
                 "folder = \"DIR\" in the file",
             ));
         }
-        (Some(_), None) => args.file.read()?,
-        (None, Some(job_type)) => args.file.named(by_flags(
-            job_type,
-            &args.words,
-            args.folder.as_deref(),
-            &args.file.settings,
-        )?)?,
+        (Some(path), None) => raftgrid_job_files::read(path, &args.settings)?,
+        (None, Some(job_type)) => {
+            by_flags(job_type, &args.words, args.folder.as_deref(), &args.settings)?
+        }
         (None, None) => {
             let hint = "gridctl job submit FILE.toml, or --name N --type command -- PROGRAM";
             return Err(Failure::usage("no job file and no --type is given", hint));
         }
     };
+    if let Some(name) = &args.name {
+        file.spec.name.clone_from(name);
+    }
+    if file.spec.name.is_empty() {
+        let hint = "--name NAME, or name = \"NAME\" in the file";
+        return Err(Failure::usage("the job has no name", hint));
+    }
     if let Some(count) = args.array {
         file.spec.mut_array().count = count;
     }

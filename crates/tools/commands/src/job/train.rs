@@ -20,7 +20,7 @@ use super::rounds;
 use super::submit::{note_unused_gpus, submit_spec};
 use super::upload::upload;
 use crate::context::Context;
-use crate::task::submit::SpecFlags;
+use crate::task::run::SpecFlags;
 use raftgrid_job_files::JobFile;
 use raftgrid_job_files::bundle::{self, Bundle};
 

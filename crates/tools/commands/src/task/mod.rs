@@ -5,7 +5,7 @@ mod measurement;
 pub mod placement;
 pub mod queue;
 pub mod resources;
-pub mod submit;
+pub mod run;
 pub(crate) mod task_table;
 
 use raftgrid_client::Client;
@@ -30,9 +30,7 @@ use crate::task::brief::brief;
 pub enum Task {
     /// Run a program on a node, print its output, and exit with its status
     #[structopt(setting = AppSettings::TrailingVarArg)]
-    Run(submit::Run),
-    /// Submit a task of any type, with its input as JSON
-    Submit(submit::Submit),
+    Run(run::Run),
     /// List tasks
     #[structopt(alias = "list")]
     Ls(Ls),
@@ -111,7 +109,7 @@ impl Task {
             | Self::Resume(task)
             | Self::Requeue(task)
             | Self::Priority { task, .. } => Some(&task.id),
-            Self::Run(_) | Self::Submit(_) | Self::Ls(_) => None,
+            Self::Run(_) | Self::Ls(_) => None,
         }
     }
 }
@@ -124,8 +122,7 @@ pub fn run(context: &Context, command: Task) -> Result<()> {
         Ok(())
     };
     match command {
-        Task::Run(args) => submit::run(context, &args),
-        Task::Submit(args) => submit::submit(context, &args),
+        Task::Run(args) => run::run(context, &args),
         Task::Ls(args) => list(context, args),
         Task::Describe(Id { id }) => describe(context, &id),
         Task::Logs { task, follow, attempt } => logs(context, &task.id, attempt, follow),

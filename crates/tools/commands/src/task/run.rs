@@ -1,4 +1,4 @@
-//! `gridctl task run` and `gridctl task submit`.
+//! `gridctl task run`: runs a program, or a task of any type with its input as JSON.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,15 +7,14 @@ use std::time::Duration;
 
 use raftgrid_client::Client;
 use raftgrid_proto::v1::{
-    GangSpec, JobSpec, SubmitTaskRequest, SubmitTaskResponse, Task, TaskSpec, TaskStatus,
+    JobSpec, SubmitTaskRequest, SubmitTaskResponse, Task, TaskSpec, TaskStatus,
 };
 use raftgrid_terminal::failure::{FAILED, Failure, Result};
-use raftgrid_terminal::output::{Output, ago, json_or_text, line};
+use raftgrid_terminal::output::{Output, ago, json_or_text};
 use serde_json::{Value, json};
 use structopt::StructOpt;
 
 use super::placement::{self, Placement};
-use super::task_table;
 use super::{print_log, show};
 use crate::context::Context;
 use crate::job::upload::upload;
@@ -26,19 +25,6 @@ use raftgrid_proto::limits::TASK_DATA_BYTES_MAX;
 
 /// Time between two requests for the status of a task.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-// Flattened into commands; see `context::Global`.
-#[derive(Clone, Debug, StructOpt)]
-pub struct TaskFlags {
-    /// Id of the task [default: a new one]
-    #[structopt(long, value_name = "ID")]
-    pub id: Option<String>,
-    /// Run N members together or not at all; MIN:MAX allows fewer; needs --id
-    #[structopt(long, value_name = "N")]
-    pub gang: Option<String>,
-    #[structopt(flatten)]
-    pub spec: SpecFlags,
-}
 
 // Flattened into commands; see `context::Global`.
 #[derive(Clone, Debug, Default, StructOpt)]
@@ -64,8 +50,14 @@ pub struct SpecFlags {
 
 #[derive(Clone, Debug, StructOpt)]
 pub struct Run {
+    /// Id of the task [default: a new one]
+    #[structopt(long, value_name = "ID")]
+    pub id: Option<String>,
+    /// Run N members together or not at all; MIN:MAX allows fewer; needs --id
+    #[structopt(long, value_name = "N")]
+    pub gang: Option<String>,
     #[structopt(flatten)]
-    pub flags: TaskFlags,
+    pub spec: SpecFlags,
     /// How often to run the task again if it fails
     #[structopt(long, default_value = "0", value_name = "N")]
     pub retries: u32,
@@ -75,24 +67,15 @@ pub struct Run {
     /// Print the id of the task and do not wait
     #[structopt(short, long)]
     pub detach: bool,
+    /// Instead of a program: type of the task, such as matmul
+    #[structopt(long = "type", value_name = "TYPE", requires = "data")]
+    pub task_type: Option<String>,
+    /// Input of a task with --type; @FILE reads it from a file
+    #[structopt(long, value_name = "JSON", requires = "task-type")]
+    pub data: Option<String>,
     /// Program and its arguments; a script after python is uploaded with its folder
-    #[structopt(required = true, value_name = "COMMAND")]
+    #[structopt(value_name = "COMMAND")]
     pub words: Vec<String>,
-}
-
-#[derive(Clone, Debug, StructOpt)]
-pub struct Submit {
-    /// Type of the task: command, python, matmul, …
-    #[structopt(long = "type", value_name = "TYPE")]
-    pub task_type: String,
-    /// Input of the task; @FILE reads it from a file
-    #[structopt(long, value_name = "JSON")]
-    pub data: String,
-    #[structopt(flatten)]
-    pub flags: TaskFlags,
-    /// Wait until the task ends; fail if it fails
-    #[structopt(long)]
-    pub wait: bool,
 }
 
 /// The answer to a submission.
@@ -102,73 +85,28 @@ enum Submitted {
     Gang(String, Value),
 }
 
-pub(crate) fn submit(context: &Context, args: &Submit) -> Result<()> {
-    // Check the flags before connecting.
-    let data = data(&args.data)?;
-    let spec = args.flags.spec()?;
-    let client = context.client()?;
-    match args.flags.submit(context, &client, &args.task_type, data, spec)? {
-        Submitted::Task(id, _) if args.wait => {
-            let _reasons = WaitingReasons::for_task(client.clone(), id.clone(), context.output);
-            let task = wait(&client, &id)?;
-            show(context, &task, None);
-            verdict(&task)
-        }
-        Submitted::Task(id, json) => {
-            context.output.done(format!("task {id} submitted"), &json);
-            Ok(())
-        }
-        Submitted::Gang(name, _) if args.wait => job::wait(context, &client, &name),
-        Submitted::Gang(name, json) => {
-            context.output.done(
-                format!("job {name} submitted; its tasks are {name}/member-0 and so on"),
-                &json,
-            );
-            Ok(())
-        }
-    }
-}
-
 pub fn run(context: &Context, args: &Run) -> Result<()> {
-    let script = python_script(&args.words);
-    let folder = script.map(bundle::folder_of);
-    let mut task =
-        TaskSpec { max_retries: args.retries, retries_given: true, ..TaskSpec::default() };
-    task.set_requirements_file(folder.and_then(requirements::find).unwrap_or_default().to_owned());
-    let (task_type, mut data) = match script.zip(folder) {
-        Some((script, folder)) => {
-            ("python", json!({"script": bundle::place(script, folder)?, "args": args.words[2..]}))
-        }
-        None => ("command", json!({"argv": args.words})),
-    };
-    if !args.inputs.is_empty() {
-        data["inputs"] = json!(job::train::inputs(&args.inputs)?);
-    }
-    let mut spec = JobSpec { task_data: data.to_string().into_bytes(), ..JobSpec::default() };
-    spec.set_task(args.flags.spec.put(task, folder)?);
-    let scripts = script.map(Path::to_owned).into_iter().collect();
-    let mut file = JobFile { spec, scripts, folder: folder.map(Path::to_owned), schedule: None };
+    // Check the flags before connecting.
+    let mut file = args.job_file()?;
     let client = context.client()?;
-    upload(&client, &mut file, context.output)?;
-    match args.flags.submit(
-        context,
-        &client,
-        task_type,
-        file.spec.take_task_data(),
-        file.spec.take_task(),
-    )? {
+    // The data of other types are opaque: they may name paths of the agent's machine.
+    if args.task_type.is_none() {
+        upload(&client, &mut file, context.output)?;
+    }
+    match args.submit(context, &client, file.spec)? {
         Submitted::Task(id, json) | Submitted::Gang(id, json) if args.detach => {
             context.output.done(id, &json);
             Ok(())
         }
         Submitted::Task(id, _) => {
             let _reasons = WaitingReasons::for_task(client.clone(), id.clone(), context.output);
-            if context.output == Output::Table {
+            let prints_log = args.task_type.is_none() && context.output == Output::Table;
+            if prints_log {
                 print_log(&client, &id, None, true)?;
             }
             let task = wait(&client, &id)?;
-            if context.output == Output::Json {
-                line(format_args!("{:#}", task_table::json(&task)));
+            if !prints_log {
+                show(context, &task, None);
             }
             verdict(&task)
         }
@@ -221,29 +159,61 @@ impl SpecFlags {
     }
 }
 
-impl TaskFlags {
-    fn spec(&self) -> Result<TaskSpec> {
-        self.spec.put(TaskSpec::new(), None)
+impl Run {
+    /// Describes the task as a job without a name. Needs no cluster.
+    fn job_file(&self) -> Result<JobFile> {
+        let script = python_script(&self.words);
+        let folder = script.map(bundle::folder_of);
+        let (task_type, task_data) = self.type_and_data(script)?;
+        let task = TaskSpec {
+            max_retries: self.retries,
+            retries_given: true,
+            requirements_file: folder.and_then(requirements::find).unwrap_or_default().to_owned(),
+            ..TaskSpec::default()
+        };
+        let mut spec =
+            JobSpec { field_type: task_type.to_owned(), task_data, ..JobSpec::default() };
+        spec.set_task(self.spec.put(task, folder)?);
+        let scripts = script.map(Path::to_owned).into_iter().collect();
+        Ok(JobFile { spec, scripts, folder: folder.map(Path::to_owned), schedule: None })
     }
 
-    fn submit(
-        &self,
-        context: &Context,
-        client: &Client,
-        task_type: &str,
-        data: Vec<u8>,
-        spec: TaskSpec,
-    ) -> Result<Submitted> {
-        if let Some(gang) = self.gang.as_deref().map(placement::gang).transpose()? {
-            return self.submit_gang(context, client, task_type, data, spec, gang);
+    fn type_and_data(&self, script: Option<&Path>) -> Result<(&str, Vec<u8>)> {
+        let hint = "gridctl task run PROGRAM, or gridctl task run --type TYPE --data JSON";
+        if let Some((task_type, given)) = self.task_type.as_deref().zip(self.data.as_deref()) {
+            if !self.words.is_empty() || !self.inputs.is_empty() {
+                return Err(Failure::usage("--type excludes a program and --input", hint));
+            }
+            return Ok((task_type, data(given)?));
         }
-        let mut request = SubmitTaskRequest::new();
-        request.set_task_type(task_type.to_owned());
-        request.set_task_data(data);
-        request.set_task_id(self.id.clone().unwrap_or_default());
-        if spec != TaskSpec::new() {
-            request.set_spec(spec);
+        if self.words.is_empty() {
+            return Err(Failure::usage("no program and no --type is given", hint));
         }
+        let (task_type, mut data) = match script {
+            Some(script) => {
+                let script = bundle::place(script, bundle::folder_of(script))?;
+                ("python", json!({"script": script, "args": self.words[2..]}))
+            }
+            None => ("command", json!({"argv": self.words})),
+        };
+        if !self.inputs.is_empty() {
+            data["inputs"] = json!(job::train::inputs(&self.inputs)?);
+        }
+        Ok((task_type, data.to_string().into_bytes()))
+    }
+
+    fn submit(&self, context: &Context, client: &Client, mut spec: JobSpec) -> Result<Submitted> {
+        if let Some(gang) = &self.gang {
+            spec.set_gang(placement::gang(gang)?);
+            return self.submit_gang(context, client, spec);
+        }
+        let request = SubmitTaskRequest {
+            task_id: self.id.clone().unwrap_or_default(),
+            task_type: spec.field_type,
+            task_data: spec.task_data,
+            spec: spec.task,
+            ..SubmitTaskRequest::default()
+        };
         let submit =
             |fail_fast| client.submit_task(SubmitTaskRequest { fail_fast, ..request.clone() });
         let answer = job::submit::warn_if_unplaceable(
@@ -268,19 +238,13 @@ impl TaskFlags {
         &self,
         context: &Context,
         client: &Client,
-        task_type: &str,
-        data: Vec<u8>,
-        task: TaskSpec,
-        gang: GangSpec,
+        mut spec: JobSpec,
     ) -> Result<Submitted> {
         let name = self
             .id
             .clone()
             .ok_or_else(|| Failure::usage("--gang needs --id", "--gang 4 --id NAME"))?;
-        let mut spec = JobSpec { name: name.clone(), task_data: data, ..JobSpec::default() };
-        spec.set_field_type(task_type.to_owned());
-        spec.set_gang(gang);
-        spec.set_task(task);
+        spec.name.clone_from(&name);
         let answer =
             job::submit::send(client, &spec, self.spec.placement.fail_fast, context.output)?;
         if answer.get_existing() {
@@ -367,6 +331,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_task_is_either_a_program_or_a_type_with_data() {
+        let task_type = |line: &str| {
+            let args = Run::from_iter_safe(line.split(' ')).ok()?;
+            Some(args.job_file().ok()?.spec.field_type)
+        };
+        assert_eq!(task_type("run true").as_deref(), Some("command"));
+        assert_eq!(task_type("run --type own --data 1").as_deref(), Some("own"));
+        for wrong in [
+            "run",
+            "run --type own true",
+            "run --data 1 true",
+            "run --type own --data 1 true",
+            "run --type own --data 1 --input a=b",
+        ] {
+            assert_eq!(task_type(wrong), None, "{wrong}");
+        }
+    }
+
+    #[test]
     fn data_must_be_json_and_fit_into_a_command() {
         assert_eq!(data("{\"n\": 2}").expect("JSON"), b"{\"n\": 2}");
         let failure = data("{n: 2}").unwrap_err();
@@ -402,12 +385,12 @@ mod tests {
         let file = folder.path().join("requirements.txt");
         fs::write(&file, "numpy\n").expect("written");
         let line = format!(
-            "submit --type python --data {{}} --gang 2 --id g --memory 1GiB --cpus 1.5 --gpus 1 \
+            "run --type python --data {{}} --gang 2 --id g --memory 1GiB --cpus 1.5 --gpus 1 \
              --requirements {}",
             file.display()
         );
-        let args = Submit::from_iter_safe(line.split(' ')).expect("well formed");
-        let spec = args.flags.spec().expect("complete");
+        let args = Run::from_iter_safe(line.split(' ')).expect("well formed");
+        let spec = args.job_file().expect("complete").spec.take_task();
         let resources = spec.get_resources();
         assert_eq!(
             (resources.memory_bytes, resources.cpu_milli, resources.gpus),
