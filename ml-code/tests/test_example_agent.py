@@ -35,7 +35,7 @@ def test_it_reports_results_and_failures_also_after_the_leader_is_killed(cluster
     def run(name, data):
         submit = ["task", "run", "--type", "count-words", "--id", name]
         running.run(*submit, "--data", data, check=False)
-        return running.json("task", "get", name)
+        return running.json("task", "describe", name)
 
     assert run("first", '{"text": "to be or not to be"}')["result"] == {"words": 6}
     assert run("wrong", "{}")["failure_reason"] == "KeyError('text')"
@@ -56,9 +56,9 @@ def test_a_long_task_keeps_its_lease_and_that_of_a_killed_agent_moves(cluster, s
     agents["dies"].kill()
     spawn("-c", WITH_LONG_TASK, "third", running.endpoints(), cwd=EXAMPLE)
     # The first task is older, so without renewals its lease would have ended by then, too.
-    until(lambda: running.json("task", "get", "dies")["attempt"] == 2)
+    until(lambda: running.json("task", "describe", "dies")["attempt"] == 2)
     (tmp_path / "go").touch()
     for name, attempt, node in [("stays", 1, "stays"), ("dies", 2, "third")]:
-        until(lambda name=name: running.json("task", "get", name)["result"] == "done")
-        task = running.json("task", "get", name)
+        until(lambda name=name: running.json("task", "describe", name)["result"] == "done")
+        task = running.json("task", "describe", name)
         assert (task["attempt"], task["node"]) == (attempt, node)

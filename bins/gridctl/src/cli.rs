@@ -78,7 +78,7 @@ pub(crate) enum Command {
     /// Tokens and passwords that only tasks get: put, ls, rm
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Secret(Secret),
-    /// Replicas of the control plane: list, add, promote, demote, remove, replace
+    /// Replicas of the control plane: ls, add, promote, demote, rm, replace
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Member(Member),
     /// The control plane as a whole: status, doctor, leader, backup, restore, …
@@ -93,10 +93,10 @@ pub(crate) enum Command {
     /// Users of the cluster: add
     #[structopt(setting = AppSettings::SubcommandRequired)]
     User(User),
-    /// Tokens of users and workers, and invitations: list, revoke
+    /// Tokens of users and workers, and invitations: ls, revoke
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Token(Token),
-    /// Groups of users, with their quotas: list, quota
+    /// Groups of users, with their quotas: ls, quota
     #[structopt(setting = AppSettings::SubcommandRequired)]
     Group(Group),
     /// Show the processor and GPU hours of each group
@@ -159,11 +159,9 @@ impl Command {
             }
             Self::Secret(_) => ("gridctl secret ls", String::new()),
             Self::Member(_) | Self::Cluster(_) | Self::Debug(_) => {
-                ("gridctl member list", "gridctl cluster status".to_owned())
+                ("gridctl member ls", "gridctl cluster status".to_owned())
             }
-            Self::User(_) | Self::Token(_) => {
-                ("gridctl token list", "gridctl token list".to_owned())
-            }
+            Self::User(_) | Self::Token(_) => ("gridctl token ls", "gridctl token ls".to_owned()),
             _ => ("", String::new()),
         }
     }

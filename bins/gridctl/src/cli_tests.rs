@@ -54,7 +54,7 @@ fn every_command_has_a_help_text() {
     }
 }
 
-/// Names, flags and their aliases.
+/// Names and flags. None has an alias.
 fn names(app: &App<'_, '_>) -> Vec<String> {
     let options = app.p.opts.iter().map(|option| (&option.b, &option.s));
     let flags = app.p.flags.iter().map(|flag| (&flag.b, &flag.s));
@@ -64,7 +64,7 @@ fn names(app: &App<'_, '_>) -> Vec<String> {
         names.push(base.name.to_owned());
         names.extend(switch.short.map(|short| format!("-{short}")));
         names.extend(switch.long.map(|long| format!("--{long}")));
-        names.extend(switch.aliases.iter().flatten().map(|(alias, _)| format!("--{alias}")));
+        assert!(switch.aliases.is_none(), "{} has a second name", base.name);
     }
     names
 }
@@ -74,10 +74,8 @@ fn check(app: &App<'_, '_>, line: &str, global: &[String]) {
     let mut verbs = BTreeSet::new();
     for command in &app.p.subcommands {
         let line = format!("{line} {}", command.p.meta.name);
-        let aliases = command.p.meta.aliases.iter().flatten().map(|(alias, _)| *alias);
-        for verb in std::iter::once(command.p.meta.name.as_str()).chain(aliases) {
-            assert!(verbs.insert(verb), "{line}: {verb} names two commands");
-        }
+        assert!(command.p.meta.aliases.is_none(), "{line} has a second name");
+        assert!(verbs.insert(&command.p.meta.name), "{line} names two commands");
         let mut own = BTreeSet::new();
         for name in names(command).into_iter().chain(global.iter().cloned()) {
             assert!(own.insert(name.clone()), "{line} has {name} twice");

@@ -87,7 +87,7 @@ fn next_words(app: &App<'_, '_>, words: &[String]) -> Vec<(String, String)> {
                     .p
                     .subcommands
                     .iter()
-                    .find(|verb| is_called(verb, word))
+                    .find(|verb| verb.p.meta.name == *word)
                     .unwrap_or(command)
             }
         }
@@ -114,11 +114,6 @@ fn next_words(app: &App<'_, '_>, words: &[String]) -> Vec<(String, String)> {
     };
     next.retain(|(word, _)| word.starts_with(current));
     next
-}
-
-fn is_called(command: &App<'_, '_>, word: &str) -> bool {
-    let mut aliases = command.p.meta.aliases.iter().flatten();
-    command.p.meta.name == word || aliases.any(|(alias, _)| *alias == word)
 }
 
 struct Flag {
@@ -177,7 +172,7 @@ mod tests {
         assert_eq!(next("jo"), ["job"]);
         assert_eq!(next("job re"), ["retry", "rerun", "resume", "results"]);
         assert_eq!(next("-o json --dir job job wa"), ["watch", "wait"], "values are no verbs");
-        assert_eq!(next("task list --sta"), ["--status"], "an alias has the same flags");
+        assert_eq!(next("task ls --sta"), ["--status"]);
         assert_eq!(next("task ls --status r"), ["running"]);
         assert_eq!(next("task ls --status = r"), ["running"]);
         assert_eq!(next("task ls --status ="), next("task ls --status "));

@@ -47,7 +47,7 @@ QUESTIONS = [
     "artifact ls notes",
     "queue describe research",
     "schedule describe yearly",
-    "token list",
+    "token ls",
     "job describe whole",
     "job describe half",
     "job describe elements",

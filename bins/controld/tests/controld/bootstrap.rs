@@ -139,7 +139,7 @@ fn a_bootstrap_member_that_lost_its_disk_is_refused_by_its_peers_and_nothing_ack
     assert_all_exist(&cluster, &ids);
     // A new replica with a new id takes its place.
     let gone = cluster.replicas[wiped].node.to_string();
-    let (code, _, errors) = cluster.gridctl(&["member", "remove", &gone]);
+    let (code, _, errors) = cluster.gridctl(&["member", "rm", &gone]);
     assert_eq!(code, 0, "{errors}");
     let joiner = cluster.add_joiner();
     cluster.start_replica(joiner);

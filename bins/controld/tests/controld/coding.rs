@@ -254,7 +254,7 @@ fn artifacts_are_re_encoded_when_the_number_of_voters_changes() {
         // All three are needed for a majority, so leadership may be lost for a moment. A second
         // call continues the removal.
         wait_for("the removal", || {
-            (cluster.gridctl(&["member", "remove", &node]).0 == 0).then_some(())
+            (cluster.gridctl(&["member", "rm", &node]).0 == 0).then_some(())
         });
         std::fs::remove_dir_all(cluster.data_dir(at)).expect("its directory can be removed");
     }
@@ -280,7 +280,7 @@ fn an_artifact_can_be_verified_downloaded_and_deleted_by_name() {
     let (code, out, errors) = run(&["artifact", "verify", "data/set"]);
     assert_eq!(code, 0, "{errors}");
     assert_eq!(out.matches("SHA-256").count(), 3, "one line per replica: {out}");
-    let (code, _, errors) = run(&["artifact", "get", "data/set", "-f", &path(&target)]);
+    let (code, _, errors) = run(&["artifact", "get", "data/set", &path(&target)]);
     assert_eq!(code, 0, "{errors}");
     assert!(std::fs::read(&target).expect("it is there") == content());
     let (code, _, errors) = run(&["artifact", "get", "data/set"]);

@@ -81,7 +81,7 @@ fn wait_job(cluster: &Cluster, name: &str) {
 
 /// Returns (id, status) of all completed tasks, sorted.
 fn settled_tasks(cluster: &Cluster) -> Vec<(String, String)> {
-    let list = json(cluster, &["task", "list"]);
+    let list = json(cluster, &["task", "ls"]);
     let text = |task: &Value, key: &str| task[key].as_str().unwrap_or_default().to_owned();
     let rows = list.as_array().cloned().unwrap_or_default();
     let mut all: Vec<_> = rows
@@ -130,14 +130,14 @@ fn a_lost_cluster_is_restored_from_its_backup_and_continues() {
     }
     let artifacts = upload(&old, 5);
     (0..10).for_each(|number| submit(&old, &format!("task-{number}")));
-    train(&old, "whole", "line.py", &["--shards", "4", "--workers", "2", "--rounds", "6"], &[]);
+    train(&old, "whole", "line.py", &["--shards", "4", "--trainers", "2", "--rounds", "6"], &[]);
     wait_job(&old, "whole");
     let has_all = |tasks: &Vec<(String, String)>| {
         tasks.iter().filter(|(id, _)| id.starts_with("task-")).count() == 10
     };
     let tasks = wait_for("the tasks", || Some(settled_tasks(&old)).filter(has_all));
     // A job in the middle of a round: its leases are open while the backup is made.
-    let half = ["--shards", "2", "--workers", "1", "--rounds", "4"];
+    let half = ["--shards", "2", "--trainers", "1", "--rounds", "4"];
     train(&old, "half", "slow.py", &half, &[marks.path().to_str().expect("UTF-8")]);
     wait_for("a shard under way", || marks.path().join("began-1-0").exists().then_some(()));
     let made = json(&old, &["cluster", "backup", backup.to_str().expect("UTF-8")]);
@@ -196,8 +196,8 @@ fn a_backup_made_during_a_busy_job_is_complete_and_the_job_continues_from_it() {
     for worker in ["worker-1", "worker-2"] {
         old.start_worker(worker);
     }
-    train(&old, "swing", "line.py", &["--shards", "4", "--workers", "2", "--rounds", "150"], &[]);
-    let round = |cluster: &Cluster| json(cluster, &["job", "get", "swing"]);
+    train(&old, "swing", "line.py", &["--shards", "4", "--trainers", "2", "--rounds", "150"], &[]);
+    let round = |cluster: &Cluster| json(cluster, &["job", "describe", "swing"]);
     wait_for("some rounds", || {
         let audit = json(&old, &["job", "audit", "swing"]);
         (audit["rounds"].as_u64() >= Some(10)).then_some(())
@@ -300,7 +300,7 @@ fn a_single_remaining_replica_recovers_alone_and_refuses_the_old_ones() {
     cluster.start_replica(left);
     assert_eq!(cluster.leader(), left);
     cluster.wait_for_voters(&[cluster.replicas[left].node]);
-    let tasks = json(&cluster, &["task", "list"]);
+    let tasks = json(&cluster, &["task", "ls"]);
     assert_eq!(tasks.as_array().map(Vec::len), Some(20), "{tasks}");
     submit(&cluster, "alone");
     // The remaining replica refuses one that returns with its old disk.
@@ -334,7 +334,7 @@ fn a_single_remaining_replica_recovers_alone_and_refuses_the_old_ones() {
     cluster.kill(left);
     let leader = cluster.leader();
     assert!(leader >= 3, "a new replica leads");
-    let tasks = json(&cluster, &["task", "list"]);
+    let tasks = json(&cluster, &["task", "ls"]);
     assert_eq!(tasks.as_array().map(Vec::len), Some(21), "{tasks}");
     // The recovered replica restarts with its usual settings.
     cluster.start_replica(left);

@@ -128,7 +128,7 @@ impl Example {
         line.extend_from_slice(&[
             "--shards",
             self.shards,
-            "--workers",
+            "--trainers",
             "2",
             "--endpoints",
             &endpoints,
@@ -154,7 +154,7 @@ impl Example {
         let file = folder.join(self.name);
         let model = format!("{}/model@latest", self.name);
         let to = file.display().to_string();
-        let (code, out, errors) = cluster.gridctl(&["artifact", "get", &model, "-f", &to]);
+        let (code, out, errors) = cluster.gridctl(&["artifact", "get", &model, &to]);
         assert_eq!(code, 0, "{}: {out}{errors}", self.name);
         let bytes = std::fs::read(file).expect("the model is there");
         hex::encode(&Sha256::digest(&bytes))

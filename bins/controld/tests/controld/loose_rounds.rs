@@ -39,7 +39,7 @@ fn json(cluster: &Cluster, args: &[&str]) -> serde_json::Value {
 /// resumed.
 fn wait_and_audit(cluster: &Cluster, name: &str) -> serde_json::Value {
     wait_for("the end of the job", || {
-        let job = json(cluster, &["job", "get", name]);
+        let job = json(cluster, &["job", "describe", name]);
         if job["phase"] == "paused" {
             let _raced = cluster.gridctl(&["job", "resume", name]);
         }
@@ -72,7 +72,7 @@ fn a_missing_shard_is_left_out_at_the_deadline() {
     let cluster = with_workers(2);
     let answer_file = cluster.dir.path().join("never");
     let rules = [
-        "--workers",
+        "--trainers",
         "2",
         "--rounds",
         "3",
@@ -92,7 +92,7 @@ fn a_missing_shard_is_left_out_at_the_deadline() {
     assert_eq!(audit["reproducible"], "no");
     let reason = audit["reproducible_reason"].as_str().unwrap_or_default();
     assert!(reason.contains("deadline with 3 of 4"), "{reason}");
-    let (_, out, _) = cluster.gridctl(&["job", "get", "short"]);
+    let (_, out, _) = cluster.gridctl(&["job", "describe", "short"]);
     assert!(out.contains("0 by quorum, 3 by deadline"), "{out}");
 }
 
@@ -101,10 +101,10 @@ fn a_paused_job_keeps_its_trainers_and_continues_when_resumed() {
     let cluster = with_workers(2);
     let answers = cluster.dir.path().join("answers");
     let rules =
-        ["--workers", "2", "--rounds", "3", "--round-deadline", "500ms", "--extensions", "1"];
+        ["--trainers", "2", "--rounds", "3", "--round-deadline", "500ms", "--extensions", "1"];
     train(&cluster, "paused", "patient.py", &rules, &[text(&answers), "2"]);
     let paused = wait_for("the pause", || {
-        let job = json(&cluster, &["job", "get", "paused"]);
+        let job = json(&cluster, &["job", "describe", "paused"]);
         (job["phase"] == "paused").then_some(job)
     });
     let reason = paused["reason"].as_str().unwrap_or_default();

@@ -74,7 +74,7 @@ fn the_artifacts_of_a_removed_replica_survive_the_next_loss() {
     let leader = cluster.leader();
     let removed = (leader + 1) % 4;
     let node = cluster.replicas[removed].node.to_string();
-    let (code, _, errors) = cluster.gridctl(&["member", "remove", &node]);
+    let (code, _, errors) = cluster.gridctl(&["member", "rm", &node]);
     assert_eq!(code, 0, "{errors}");
     destroy(&mut cluster, removed);
     all_readable(&cluster, &artifacts);
@@ -83,7 +83,7 @@ fn the_artifacts_of_a_removed_replica_survive_the_next_loss() {
     destroy(&mut cluster, (leader + 2) % 4);
     all_readable(&cluster, &artifacts);
     // The removed id cannot be used again. Removing it a second time is no error.
-    let (code, _, errors) = cluster.gridctl(&["member", "remove", &node]);
+    let (code, _, errors) = cluster.gridctl(&["member", "rm", &node]);
     assert_eq!(code, 0, "{errors}");
     let addresses = ["--raft-address", "127.0.0.1:9", "--client-address", "127.0.0.1:10"];
     let (code, _, errors) = cluster.gridctl(&[&["member", "add", &node], &addresses[..]].concat());
@@ -102,10 +102,10 @@ fn a_replica_with_data_that_cannot_be_copied_is_removed_only_by_force() {
     }
     let removed = (cluster.leader() + 1) % 4;
     let node = cluster.replicas[removed].node.to_string();
-    let (code, _, errors) = cluster.gridctl(&["member", "remove", &node]);
+    let (code, _, errors) = cluster.gridctl(&["member", "rm", &node]);
     assert!(code == 1 && errors.contains("--force-losing-data"), "{errors}");
     assert_eq!(cluster.members().len(), 4, "still a member");
-    let (code, _, errors) = cluster.gridctl(&["member", "remove", &node, "--force-losing-data"]);
+    let (code, _, errors) = cluster.gridctl(&["member", "rm", &node, "--force-losing-data"]);
     assert_eq!(code, 0, "{errors}");
     assert_eq!(cluster.members().len(), 3);
 }
@@ -175,7 +175,7 @@ fn a_replacement_that_waits_for_its_new_replica_does_not_hold_up_the_removal_of_
         cluster.members().iter().any(|(node, _)| *node == 9).then_some(())
     });
     cluster.kill(dead);
-    let (code, _, errors) = cluster.gridctl(&["member", "remove", &dead_node]);
+    let (code, _, errors) = cluster.gridctl(&["member", "rm", &dead_node]);
     assert_eq!(code, 0, "{errors}");
 }
 

@@ -48,7 +48,7 @@ fn names_have_versions_that_can_be_read_listed_and_deleted() {
     for (artifact, source) in
         [("net@1", &one), ("net", &two), ("net@latest", &two), ("net@2", &two)]
     {
-        ok(&cluster, &["artifact", "get", artifact, "-f", &target]);
+        ok(&cluster, &["artifact", "get", artifact, &target]);
         assert!(
             std::fs::read(&target).expect("readable") == std::fs::read(source).expect("readable"),
             "{artifact}"
@@ -72,7 +72,7 @@ fn names_have_versions_that_can_be_read_listed_and_deleted() {
         "{errors}"
     );
     ok(&cluster, &["artifact", "rm", "net@1"]);
-    ok(&cluster, &["artifact", "get", "best", "-f", &target]);
+    ok(&cluster, &["artifact", "get", "best", &target]);
     assert!(
         std::fs::read(&target).expect("readable") == bytes(200_000, 1),
         "its other name keeps it"
@@ -183,7 +183,7 @@ fn a_training_that_cannot_fit_fails_before_its_first_step_with_the_numbers() {
     let cluster = with_little_space();
     submit_training(&cluster, 5_000_000, "3", "replicas");
     let job = wait_for("the end", || {
-        Some(json(&cluster, &["job", "get", "full"])).filter(|job| job["phase"] == "failed")
+        Some(json(&cluster, &["job", "describe", "full"])).filter(|job| job["phase"] == "failed")
     });
     let reason = job["reason"].as_str().expect("a reason");
     assert!(
@@ -219,7 +219,7 @@ fn assert_waits_for_space(filler_bytes: usize, aggregators: &str, awaited: &str)
     let rounds = if aggregators == "workers" { "2" } else { "1" }; // the last update has one part
     submit_training(&cluster, 100_000, rounds, aggregators);
     wait_for("the reason", || {
-        let job = json(&cluster, &["job", "get", "full"]);
+        let job = json(&cluster, &["job", "describe", "full"]);
         assert!(
             job["phase"] != "failed" && job["phase"] != "paused" && job["rounds_committed"] == 0,
             "{job}"
@@ -231,7 +231,7 @@ fn assert_waits_for_space(filler_bytes: usize, aggregators: &str, awaited: &str)
     });
     ok(&cluster, &["artifact", "rm", "filler"]);
     wait_for("the end of the job", || {
-        (json(&cluster, &["job", "get", "full"])["phase"] == "completed").then_some(())
+        (json(&cluster, &["job", "describe", "full"])["phase"] == "completed").then_some(())
     });
 }
 
@@ -247,7 +247,7 @@ fn the_parts_of_an_update_that_a_crash_has_left_are_deleted() {
     wait_for("the crash", || cluster.exit_status(0));
     cluster.start_replica(0);
     wait_for("the end of the job", || {
-        (json(&cluster, &["job", "get", "full"])["phase"] == "completed").then_some(())
+        (json(&cluster, &["job", "describe", "full"])["phase"] == "completed").then_some(())
     });
     let list = json(&cluster, &["artifact", "ls"]);
     let updates: Vec<&Value> =

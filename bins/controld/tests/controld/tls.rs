@@ -39,7 +39,7 @@ fn three_replicas_with_certificates_train_and_survive_the_loss_of_their_leader()
     cluster.start_all();
     cluster.start_worker("worker-1");
     let script = checkout().join("bins/controld/tests/scripts/line.py").display().to_string();
-    let more = ["--name", "line", "--shards", "2", "--workers", "1", "--rounds", "3"];
+    let more = ["--name", "line", "--shards", "2", "--trainers", "1", "--rounds", "3"];
     let (code, _, errors) = cluster.gridctl(&[&["train", &script], &more[..]].concat());
     assert_eq!(code, 0, "{errors}");
     let (code, _, errors) = cluster.gridctl(&["job", "wait", "line", "--timeout", "120s"]);

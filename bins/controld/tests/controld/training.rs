@@ -57,7 +57,7 @@ fn one_and_three_workers_produce_exactly_the_same_model() {
             &cluster,
             name,
             "line.py",
-            &["--shards", "4", "--workers", workers, "--rounds", "12", "--verify", "0.1"],
+            &["--shards", "4", "--trainers", workers, "--rounds", "12", "--verify", "0.1"],
             &[],
         );
         wait_done(&cluster, name);
@@ -80,7 +80,7 @@ fn replicas_store_updates_and_checkpoints_and_workers_download_only_updates() {
         &cluster,
         "wide",
         "wide.py",
-        &["--shards", "2", "--workers", "2", "--rounds", "20"],
+        &["--shards", "2", "--trainers", "2", "--rounds", "20"],
         &ARGS,
     );
     wait_done(&cluster, "wide");
@@ -123,7 +123,7 @@ fn one_and_two_workers_produce_exactly_the_same_large_model() {
             &cluster,
             name,
             "wide.py",
-            &["--shards", "2", "--workers", workers, "--rounds", "4"],
+            &["--shards", "2", "--trainers", workers, "--rounds", "4"],
             &["2621440"],
         );
         wait_done(&cluster, name);
@@ -166,7 +166,7 @@ fn the_audit_names_the_shard_of_a_gradient_that_depends_on_the_attempt() {
         &cluster,
         "attempt",
         "attempt.py",
-        &["--shards", "3", "--workers", "2", "--rounds", "4", "--verify", "1.0"],
+        &["--shards", "3", "--trainers", "2", "--rounds", "4", "--verify", "1.0"],
         &[],
     );
     let (code, out, errors) = cluster.gridctl(&["job", "watch", "attempt", "--timeout", "120s"]);
@@ -189,7 +189,7 @@ fn a_script_that_raises_fails_the_job_with_one_line_that_names_the_error() {
         &cluster,
         "raises",
         "raises.py",
-        &["--shards", "2", "--workers", "1", "--rounds", "3"],
+        &["--shards", "2", "--trainers", "1", "--rounds", "3"],
         &[],
     );
     let (code, out, errors) = cluster.gridctl(&["job", "wait", "raises", "--timeout", "120s"]);
@@ -205,7 +205,7 @@ fn a_script_that_raises_after_the_last_round_causes_a_warning() {
         &cluster,
         "late",
         "raises_late.py",
-        &["--shards", "2", "--workers", "1", "--rounds", "2"],
+        &["--shards", "2", "--trainers", "1", "--rounds", "2"],
         &[],
     );
     wait_for("the warning", || {
@@ -248,7 +248,7 @@ fn a_name_that_was_used_before_says_what_became_of_its_job() {
 #[test]
 fn metrics_never_decide_whether_a_gradient_counts() {
     let cluster = with_workers(1);
-    let options = ["--shards", "2", "--workers", "1", "--rounds", "3"];
+    let options = ["--shards", "2", "--trainers", "1", "--rounds", "3"];
     // Up to the limit, and one byte more.
     for (name, extra) in [("longest", "0"), ("too-long", "1")] {
         train(&cluster, name, "long_metrics.py", &options, &[extra]);
@@ -266,7 +266,7 @@ fn the_results_of_a_worker_with_an_expired_lease_are_refused() {
         &cluster,
         "stopped",
         "slow.py",
-        &["--shards", "2", "--workers", "1", "--rounds", "4"],
+        &["--shards", "2", "--trainers", "1", "--rounds", "4"],
         &args,
     );
     wait_for("a shard under way", || marks.path().join("began-1-0").exists().then_some(()));
@@ -275,7 +275,7 @@ fn the_results_of_a_worker_with_an_expired_lease_are_refused() {
     // There is no other worker, so the task waits after its lease has expired.
     wait_for("the end of the lease", || {
         let (_, out, _) =
-            cluster.gridctl(&["task", "get", "stopped/trainer-0", "--output", "json"]);
+            cluster.gridctl(&["task", "describe", "stopped/trainer-0", "--output", "json"]);
         let task: serde_json::Value = serde_json::from_str(&out).ok()?;
         (task["status"] == "pending").then_some(())
     });
@@ -285,7 +285,7 @@ fn the_results_of_a_worker_with_an_expired_lease_are_refused() {
     cluster.worker("worker-1").signal(Signal::CONT).expect("it runs");
     // The worker learns that its lease has expired, and registers again.
     wait_for("the stopped worker among the healthy nodes", || {
-        let (_, out, _) = cluster.gridctl(&["node", "list", "--output", "json"]);
+        let (_, out, _) = cluster.gridctl(&["node", "ls", "--output", "json"]);
         let nodes: serde_json::Value = serde_json::from_str(&out).ok()?;
         let nodes = nodes.as_array().cloned().or_else(|| nodes["nodes"].as_array().cloned())?;
         nodes
@@ -320,7 +320,7 @@ fn every_rule_produces_the_same_model_on_a_cluster_and_in_numpy() {
             &cluster,
             rule,
             "rules.py",
-            &["--shards", "3", "--workers", "2", "--rounds", "6"],
+            &["--shards", "3", "--trainers", "2", "--rounds", "6"],
             &[rule],
         );
         wait_done(&cluster, rule);
@@ -493,7 +493,7 @@ fn decoded_artifacts_of_old_rounds_are_deleted_and_can_be_recomputed() {
             &cluster,
             "wide",
             "wide.py",
-            &["--shards", "2", "--workers", "1", "--rounds", "8"],
+            &["--shards", "2", "--trainers", "1", "--rounds", "8"],
             &[],
         );
         wait_done(&cluster, "wide");

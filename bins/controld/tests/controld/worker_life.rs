@@ -20,7 +20,7 @@ fn worker(cluster: &Cluster, name: &str, flags: &[&str]) -> Child {
 }
 
 fn node(cluster: &Cluster, name: &str) -> Option<Value> {
-    json(cluster, &["node", "list"]).as_array()?.iter().find(|node| node["node"] == name).cloned()
+    json(cluster, &["node", "ls"]).as_array()?.iter().find(|node| node["node"] == name).cloned()
 }
 
 fn node_with(cluster: &Cluster, name: &str, status: &str) -> Value {
@@ -47,7 +47,7 @@ fn submit(cluster: &Cluster, id: &str, line: &str) {
 
 fn task_with(cluster: &Cluster, id: &str, status: &str) -> Value {
     wait_for("the task's status", || {
-        Some(json(cluster, &["task", "get", id])).filter(|task| task["status"] == status)
+        Some(json(cluster, &["task", "describe", id])).filter(|task| task["status"] == status)
     })
 }
 
@@ -195,7 +195,7 @@ fn a_termination_notice_drains_the_worker_and_its_task_moves() {
     let status = wait_for("the end of the first worker", || first.exit_status());
     assert!(status.success(), "{status}");
     let moved = wait_for("the task on the other", || {
-        Some(json(&cluster, &["task", "get", "moves"]))
+        Some(json(&cluster, &["task", "describe", "moves"]))
             .filter(|task| task["node"] == "w2" && task["status"] == "running")
     });
     assert!(node(&cluster, "w1").is_none(), "it has deregistered: {moved}");
@@ -229,7 +229,7 @@ fn keys_are_compared_and_set_although_the_leader_is_killed() {
     cluster.wait_caught_up(leader);
     let got = json(&cluster, &["kv", "get", "a/one"]);
     assert_eq!((&got["value"], &got["revision"]), (&Value::from("mine"), &swapped["revision"]));
-    let (code, ..) = cluster.gridctl(&["kv", "del", "a/one"]);
+    let (code, ..) = cluster.gridctl(&["kv", "rm", "a/one"]);
     let (absent, _, errors) = cluster.gridctl(&["kv", "get", "a/one"]);
     assert!(code == 0 && absent == 1 && errors.contains("does not exist"), "{errors}");
     assert_eq!(json(&cluster, &["kv", "ls", "a/"]), serde_json::json!([]));

@@ -45,7 +45,7 @@ fn worker(cluster: &Cluster, name: &str, python: &str) -> Child {
 
 fn healthy(cluster: &Cluster, name: &str) -> Value {
     wait_for("the worker", || {
-        let nodes = json(cluster, &["node", "list"]);
+        let nodes = json(cluster, &["node", "ls"]);
         let node = nodes
             .as_array()?
             .iter()
@@ -70,7 +70,7 @@ fn a_training_runs_through_workers_inside_the_replicas() {
     let cluster = Cluster::start_steady(3, &flags);
     let node = healthy(&cluster, "controld-1");
     assert_eq!(node["slots"], 2, "{node}");
-    train(&cluster, "inside", &["--shards", "3", "--workers", "3", "--rounds", "5"]);
+    train(&cluster, "inside", &["--shards", "3", "--trainers", "3", "--rounds", "5"]);
     wait_done(&cluster, "inside");
     let audit = json(&cluster, &["job", "audit", "inside"]);
     assert_eq!(
@@ -105,7 +105,7 @@ fn a_worker_without_the_python_package_accepts_all_tasks_except_trainers() {
     let bare = interpreter(cluster.dir.path(), "bare-python", "#!/bin/sh\necho missing raftgrid\n");
     let _worker = worker(&cluster, "bare", &bare.display().to_string());
     assert_eq!(healthy(&cluster, "bare")["unable"], serde_json::json!(["train"]));
-    train(&cluster, "waits", &["--shards", "1", "--workers", "1", "--rounds", "2"]);
+    train(&cluster, "waits", &["--shards", "1", "--trainers", "1", "--rounds", "2"]);
     let why = wait_for("the reason", || {
         let answer = json(&cluster, &["task", "describe", "waits/trainer-0"]);
         answer["reasons"]
@@ -130,7 +130,7 @@ fn a_job_survives_a_worker_with_a_broken_python_if_there_is_another_worker() {
     let broken = interpreter(cluster.dir.path(), "broken-python", script);
     let _broken = worker(&cluster, "broken", &broken.display().to_string());
     healthy(&cluster, "broken");
-    train(&cluster, "moves", &["--shards", "2", "--workers", "2", "--rounds", "4"]);
+    train(&cluster, "moves", &["--shards", "2", "--trainers", "2", "--rounds", "4"]);
     wait_for("a trainer on the broken worker", || {
         broken.with_extension("tried").exists().then_some(())
     });
@@ -159,7 +159,8 @@ fn a_missing_program_fails_its_task_after_a_limited_number_of_attempts() {
     ]);
     assert_eq!(code, 127, "the exit code of the last attempt");
     assert!(errors.contains("program `no-such-program` does not exist"), "{errors}");
-    let attempts = json(&cluster, &["task", "get", "x"])["attempt"].as_u64().expect("a number");
+    let attempts =
+        json(&cluster, &["task", "describe", "x"])["attempt"].as_u64().expect("a number");
     // The first five failures are blamed on the node. Then the task has one attempt and three
     // retries.
     assert_eq!(attempts, 9);
@@ -202,10 +203,10 @@ fn a_retried_task_runs_again_under_a_new_name() {
     assert!(out.contains("runs again as x/retry-1"), "{out}");
     cluster.start_worker("worker-1");
     wait_for("the retried task", || {
-        (json(&cluster, &["task", "get", "x/retry-1"])["status"] == "completed").then_some(())
+        (json(&cluster, &["task", "describe", "x/retry-1"])["status"] == "completed").then_some(())
     });
     assert_eq!(
-        json(&cluster, &["task", "get", "x"])["phase"],
+        json(&cluster, &["task", "describe", "x"])["phase"],
         "cancelled",
         "the cancelled task does not change"
     );

@@ -92,7 +92,7 @@ fn access_files_name_all_members_and_each_kind_has_its_use() {
 
     dev.show("user add bob --role admin --out anna.json");
     dev.json(&format!("token revoke {}", invitation["token_id"].as_str().expect("an id")));
-    let tokens = dev.json("token list");
+    let tokens = dev.json("token ls");
     assert_eq!(
         (tokens.as_array().map(Vec::len), &tokens[0]["principal"]),
         (Some(1), &json!("shared/anna"))
@@ -131,7 +131,7 @@ fn two_groups_submit_the_same_folder_and_each_sees_its_own() {
         "task logs blue-1",
         "job logs blue",
         "queue ls",
-        "group list",
+        "group ls",
         "kv ls",
     ]) {
         let output = dev.run(&format!("{line} --access reader.json"));
@@ -174,7 +174,7 @@ fn two_groups_submit_the_same_folder_and_each_sees_its_own() {
         "leases": 0,
     });
     assert_eq!(dev.json("group quota red --key-bytes 0 --artifact-bytes 2KiB")["quota"], quota);
-    assert_eq!(dev.json("group list --access red.json")[0]["quota"], quota);
+    assert_eq!(dev.json("group ls --access red.json")[0]["quota"], quota);
     dev.check_transcript("groups");
 }
 

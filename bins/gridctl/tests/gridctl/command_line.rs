@@ -14,14 +14,14 @@ fn each_mistake_ends_with_its_status_and_one_line_that_names_cause_and_next_step
         "dev up --replcias 3",
         "jobs list",
         "dev up --replicas 2",
-        "job list --output yaml",
-        "job list --endpoints ,",
-        "job list --endpoints nowhere",
+        "job ls --output yaml",
+        "job ls --endpoints ,",
+        "job ls --endpoints nowhere",
         "task run --type matmul --data {n:2}",
         "task run --type matmul --data @none.json",
-        "train a.py --name n --shards 0 --workers 1 --rounds 1",
-        "train b.py --name n --shards 1 --workers 1 --rounds 1 --endpoints 127.0.0.1:1",
-        "job list",
+        "train a.py --name n --shards 0 --trainers 1 --rounds 1",
+        "train b.py --name n --shards 1 --trainers 1 --rounds 1 --endpoints 127.0.0.1:1",
+        "job ls",
         "dev kill leader",
         "dev down",
         "cluster statsu",
@@ -31,7 +31,7 @@ fn each_mistake_ends_with_its_status_and_one_line_that_names_cause_and_next_step
         "cluster certs --nodes 1 --days 0 --dir c",
         "cluster certs --nodes 1 --hosts a,Node-2.raftgrid --dir c",
         "cluster certs --nodes 1 --hosts *.raftgrid --dir c",
-        "job list --access none.json",
+        "job ls --access none.json",
         "login a.py",
         "user add a/b --role reader",
         "user add a --role reader --ttl 0",
@@ -41,18 +41,18 @@ fn each_mistake_ends_with_its_status_and_one_line_that_names_cause_and_next_step
     }
     for list in ["", "nowhere"] {
         let output =
-            dev.command("job list").env("RAFTGRID_ENDPOINTS", list).output().expect("it starts");
-        dev.record(&format!("job list  # RAFTGRID_ENDPOINTS={list}"), &output);
+            dev.command("job ls").env("RAFTGRID_ENDPOINTS", list).output().expect("it starts");
+        dev.record(&format!("job ls  # RAFTGRID_ENDPOINTS={list}"), &output);
     }
-    dev.show("job list --endpoints 127.0.0.1:1 --timeout 200ms");
+    dev.show("job ls --endpoints 127.0.0.1:1 --timeout 200ms");
     dev.show(
-        "train a.py --name n --shards 1 --workers 1 --rounds 1 --endpoints 127.0.0.1:1 \
+        "train a.py --name n --shards 1 --trainers 1 --rounds 1 --endpoints 127.0.0.1:1 \
               --timeout 200ms",
     );
     assert!(!dev.path(".raftgrid-dev").exists(), "a command that fails leaves nothing behind");
     std::fs::create_dir(dev.path(".raftgrid-dev")).expect("made");
     dev.write(".raftgrid-dev/dev.json", "{\"version\": ");
-    dev.show("job list");
+    dev.show("job ls");
     dev.check_transcript("mistakes");
 }
 
@@ -195,7 +195,7 @@ fn a_dev_cluster_from_a_cloned_repository_runs_no_program() {
 #[test]
 fn host_names_are_resolved_by_the_system() {
     let dev = Dev::new();
-    let line = ["job", "list", "--endpoints", "localhost:1", "--timeout", "200ms"];
+    let line = ["job", "ls", "--endpoints", "localhost:1", "--timeout", "200ms"];
     let output = dev
         .command(&line)
         .envs([("GRPC_VERBOSITY", "debug"), ("GRPC_DNS_RESOLVER", "ares")])

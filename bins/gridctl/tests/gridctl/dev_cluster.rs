@@ -30,7 +30,7 @@ fn a_dev_cluster_survives_the_kill_of_its_leader_and_goes_down_without_a_trace()
     let up = dev.json("dev up --replicas 3 --workers 1 --detach");
     assert_eq!(up["endpoints"].as_array().map(Vec::len), Some(3));
     assert!(dev.processes().len() >= 4);
-    assert_eq!(dev.json("job list"), Value::Array(Vec::new()), "endpoints come from dev.json");
+    assert_eq!(dev.json("job ls"), Value::Array(Vec::new()), "endpoints come from dev.json");
     dev.show("dev up --detach");
     let notes_dashboard =
         |line: &str| String::from_utf8_lossy(&dev.run(line).stderr).contains("dashboard: ");
@@ -55,16 +55,16 @@ fn a_dev_cluster_survives_the_kill_of_its_leader_and_goes_down_without_a_trace()
     let sleep =
         "task run -d --retries 3 --type command --data {\"argv\":[\"sleep\",\"1000\"]} --id";
     dev.json(&format!("{sleep} first"));
-    wait_for("the first task runs", || dev.json("task get first")["status"] == "running");
+    wait_for("the first task runs", || dev.json("task describe first")["status"] == "running");
     dev.json("dev kill worker-1");
     dev.show("dev kill worker-1");
     dev.json("dev restart worker-1");
     dev.json(&format!("{sleep} second"));
-    wait_for("the second task runs", || dev.json("task get second")["status"] == "running");
+    wait_for("the second task runs", || dev.json("task describe second")["status"] == "running");
     assert!(dev.processes().len() >= 5, "three replicas, a worker, a task");
     dev.json("dev down");
     assert_eq!(dev.processes(), Vec::<i32>::new());
-    dev.show("job list --timeout 300ms");
+    dev.show("job ls --timeout 300ms");
     dev.check_transcript("dev_cluster");
 }
 
@@ -77,23 +77,23 @@ fn a_running_task_is_suspended_and_resumed_and_its_process_ends_in_between() {
         "task run -d --retries 3 --type command --data {\"argv\":[\"sleep\",\"1000\"]} --id long",
     );
     wait_for("the task runs", || {
-        dev.json("task get long")["status"] == "running" && dev.processes().len() > idle
+        dev.json("task describe long")["status"] == "running" && dev.processes().len() > idle
     });
     // The cluster may refuse commands right after its start.
     wait_for("the cluster to accept the suspension", || {
         dev.run("task suspend long").status.success()
     });
-    wait_for("it is suspended", || dev.json("task get long")["phase"] == "suspended");
+    wait_for("it is suspended", || dev.json("task describe long")["phase"] == "suspended");
     wait_for("its process has ended", || dev.processes().len() == idle);
     dev.show("task describe long");
     dev.show("task requeue long");
     dev.json("task priority long 70");
     dev.json("task resume long");
-    wait_for("it runs again", || dev.json("task get long")["status"] == "running");
+    wait_for("it runs again", || dev.json("task describe long")["status"] == "running");
     dev.json("task requeue long");
-    wait_for("the third attempt", || dev.json("task get long")["attempt"].as_u64() == Some(3));
+    wait_for("the third attempt", || dev.json("task describe long")["attempt"].as_u64() == Some(3));
     dev.json("task cancel long");
-    wait_for("it is cancelled", || dev.json("task get long")["phase"] == "cancelled");
+    wait_for("it is cancelled", || dev.json("task describe long")["phase"] == "cancelled");
     dev.show("task resume long");
     dev.check_transcript("suspended_task");
 }
@@ -131,7 +131,7 @@ fn data_outlives_down_and_another_size_is_refused() {
     dev.json("dev down");
     dev.show("dev up --replicas 3 --detach");
     dev.json("dev up --detach");
-    assert_eq!(dev.json("task get kept")["status"], "pending");
+    assert_eq!(dev.json("task describe kept")["status"], "pending");
     dev.check_transcript("another_size");
 }
 
@@ -210,7 +210,7 @@ fn the_debug_archive_has_no_secrets_and_is_made_while_replicas_are_down() {
     assert!(dev.run("task run --detach --id broken -- /hunter2-program").status.success());
     dev.json("task run -d --type own --data {\"token\":\"hunter2-data\"} --id waiting");
     wait_for("a reason", || {
-        dev.json("task get broken")["failure_reason"].to_string().contains("hunter2")
+        dev.json("task describe broken")["failure_reason"].to_string().contains("hunter2")
     });
 
     dev.json("user add anna --role operator --out anna.json");

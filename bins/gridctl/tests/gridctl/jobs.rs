@@ -10,7 +10,7 @@ use crate::harness::{Dev, checkout, wait_for};
 
 impl Dev {
     fn job(&self, name: &str) -> Value {
-        self.json(&["job", "get", name])
+        self.json(&["job", "describe", name])
     }
 }
 
@@ -74,7 +74,7 @@ fn graphs_arrays_and_schedules_run_to_their_ends() {
         (&elements["completed"], &elements["failed"], &elements["count"]),
         (&8.into(), &1.into(), &9.into())
     );
-    assert_eq!(dev.json(&["task", "get", "array/8"])["result"]["stdout_tail"], "8/9\n");
+    assert_eq!(dev.json(&["task", "describe", "array/8"])["result"]["stdout_tail"], "8/9\n");
     dev.write("flag", "");
     dev.ok(&["job", "retry", "array"]);
     dev.ok(&["job", "wait", "array"]);
@@ -92,18 +92,20 @@ fn graphs_arrays_and_schedules_run_to_their_ends() {
          os.environ['RAFTGRID_PARAM_LR']})\"\n[sweep]\nlr = [0.5, 0.25]\n",
     );
     dev.ok(&["job", "submit", "sweep.toml", "--wait"]);
-    let second = dev.json(&["task", "get", "sweep/1"]);
+    let second = dev.json(&["task", "describe", "sweep/1"]);
     assert_eq!(second["result"]["c"], serde_json::json!({"base": 1, "lr": 0.25}), "{second}");
     assert_eq!(second["result"]["e"], "0.25");
     dev.ok(&["job", "submit", &example("sweep_digits.toml"), "--wait"]);
     // The last name changes fastest.
-    let last = dev.json(&["task", "get", "sweep-digits/11"])["result"].clone();
+    let last = dev.json(&["task", "describe", "sweep-digits/11"])["result"].clone();
     assert_eq!((&last["decay"], &last["learning_rate"]), (&0.01.into(), &2.0.into()), "{last}");
     assert!(last["held_out_accuracy"].as_f64().is_some_and(|share| share > 0.8), "{last}");
 
     dev.ok(&["job", "submit", &example("schedule.toml")]);
     assert!(
-        dev.json(&["schedule", "get", "nightly"])["next_tick_ms"].as_u64().is_some_and(|at| at > 0)
+        dev.json(&["schedule", "describe", "nightly"])["next_tick_ms"]
+            .as_u64()
+            .is_some_and(|at| at > 0)
     );
     let run =
         dev.json(&["schedule", "trigger", "nightly"])["run"].as_str().expect("a name").to_owned();
@@ -121,10 +123,12 @@ fn graphs_arrays_and_schedules_run_to_their_ends() {
         "schedule.cron='* * * * *'",
     ]);
     wait_for("a tick", || {
-        dev.json(&["schedule", "get", "minutely"])["fired"].as_u64().is_some_and(|fired| fired > 0)
+        dev.json(&["schedule", "describe", "minutely"])["fired"]
+            .as_u64()
+            .is_some_and(|fired| fired > 0)
     });
     dev.ok(&["schedule", "rm", "minutely"]);
-    assert_eq!(dev.json(&["schedule", "list"]).as_array().map(Vec::len), Some(1));
+    assert_eq!(dev.json(&["schedule", "ls"]).as_array().map(Vec::len), Some(1));
     dev.check_transcript("failed_array");
 }
 
@@ -161,7 +165,7 @@ fn a_million_elements_are_one_submission_and_bad_input_is_one_line() {
     ] {
         dev.write("bad.toml", text);
         dev.show("job submit bad.toml");
-        assert!(!dev.run("job get b").status.success(), "the refused job exists: {text}");
+        assert!(!dev.run("job describe b").status.success(), "the refused job exists: {text}");
     }
     let large =
         format!("name = \"b\"\ntype = \"python\"\npython.code = \"{}\"\n", "#".repeat(10 << 20));
@@ -175,7 +179,7 @@ fn a_million_elements_are_one_submission_and_bad_input_is_one_line() {
         dev.write("bad.toml", &text);
         dev.show(&["job", "submit", "bad.toml"]);
     }
-    assert_eq!(dev.json(&["schedule", "list"]).as_array().map(Vec::len), Some(0));
+    assert_eq!(dev.json(&["schedule", "ls"]).as_array().map(Vec::len), Some(0));
     dev.check_transcript("bad_job_files");
 }
 
@@ -231,7 +235,7 @@ fn why_names_the_round_and_the_shard_of_a_trainer() {
     });
     let names_them =
         |text: &str| text.contains("round 1/3") && text.contains("shard 0 from one/trainer-0");
-    wait_for("the reason in job get", || names_them(&dev.ok(&["job", "get", "one"])));
+    wait_for("the reason in job describe", || names_them(&dev.ok(&["job", "describe", "one"])));
     let errors = dev.folder.path().join("errors");
     let mut watch = dev
         .command("job watch one")
@@ -298,7 +302,7 @@ fn a_job_with_a_large_result_runs_again_and_is_removed() {
     }
     dev.ok(&["job", "rerun", "large", "--wait"]);
     dev.ok(&["job", "rm", "large"]);
-    assert!(!dev.run(&["job", "get", "large"]).status.success());
+    assert!(!dev.run(&["job", "describe", "large"]).status.success());
     assert_eq!(dev.job("large-2")["result"]["text"].as_str().map(str::len), Some(102_400));
 }
 
@@ -323,7 +327,7 @@ fn a_paused_job_is_not_submitted_again() {
     let submit = [&submit[..], &["--rounds", "3", "--round-deadline", "500ms"]].concat();
     // A new cluster refuses deadlines until it has raised its cluster version.
     wait_for("the job", || {
-        dev.run(&submit).status.success() || dev.run(&["job", "get", "one"]).status.success()
+        dev.run(&submit).status.success() || dev.run(&["job", "describe", "one"]).status.success()
     });
     wait_for("the pause", || dev.job("one")["phase"] == "paused");
     dev.show(&submit);

@@ -13,14 +13,14 @@ impl Dev {
     }
 
     fn phase(&self, id: &str) -> String {
-        self.json(&format!("task get {id}"))["phase"].as_str().expect("a phase").to_owned()
+        self.json(&format!("task describe {id}"))["phase"].as_str().expect("a phase").to_owned()
     }
 }
 
 #[test]
 fn why_explains_a_pending_gang_which_runs_whole_when_there_is_room() {
     let dev = Dev::up(3, 2);
-    wait_for("both workers", || dev.json("node list").as_array().map(Vec::len) == Some(2));
+    wait_for("both workers", || dev.json("node ls").as_array().map(Vec::len) == Some(2));
     dev.submit("long", 1000, "");
     wait_for("the task runs", || dev.phase("long") == "active");
     dev.submit("gang", 0, " --gang 4");
@@ -37,11 +37,11 @@ fn why_explains_a_pending_gang_which_runs_whole_when_there_is_room() {
     dev.show("task describe small");
     assert_eq!(dev.phase("gang/member-0"), "queued");
     dev.json("task cancel long");
-    wait_for("the gang's job is done", || dev.json("job get gang")["phase"] == "completed");
+    wait_for("the gang's job is done", || dev.json("job describe gang")["phase"] == "completed");
     wait_for("the task behind the gang", || dev.phase("small") == "completed");
     for member in 0..4 {
         assert_eq!(
-            dev.json(&format!("task get gang/member-{member}"))["attempt"].as_u64(),
+            dev.json(&format!("task describe gang/member-{member}"))["attempt"].as_u64(),
             Some(1)
         );
     }
@@ -52,7 +52,7 @@ fn why_explains_a_pending_gang_which_runs_whole_when_there_is_room() {
 fn quotas_constraints_preemption_and_maintenance_are_told_and_held() {
     let dev = Dev::up(1, 1);
     dev.ok("queue put batch --weight 2 --max-running 1");
-    wait_for("the worker", || dev.json("node list").as_array().map(Vec::len) == Some(1));
+    wait_for("the worker", || dev.json("node ls").as_array().map(Vec::len) == Some(1));
     // The cluster says that no node can ever run a task: at the submission with --fail-fast, and
     // otherwise in `task describe`.
     dev.show("task run -d --type command --data {\"argv\":[\"true\"]} --slots 9 --fail-fast");
@@ -65,13 +65,13 @@ fn quotas_constraints_preemption_and_maintenance_are_told_and_held() {
     dev.submit("second", 1000, " --queue batch --preemptible");
     wait_for("one of the queue runs", || dev.phase("first") == "active");
     dev.show("task describe second");
-    let queues = dev.json("queue list");
+    let queues = dev.json("queue ls");
     assert_eq!(
         (queues[0]["running"].as_u64(), queues[0]["tasks"].as_u64()),
         (Some(1), Some(2)),
         "{queues}"
     );
-    assert_eq!(dev.json("task list --queue batch").as_array().map(Vec::len), Some(2));
+    assert_eq!(dev.json("task ls --queue batch").as_array().map(Vec::len), Some(2));
     dev.show("queue rm batch");
 
     // A task with a higher priority preempts a preemptible task of the same queue.
@@ -84,7 +84,7 @@ fn quotas_constraints_preemption_and_maintenance_are_told_and_held() {
         .iter()
         .map(|id| {
             wait_for("the victim runs again", || dev.phase(id) == "active");
-            dev.json(&format!("task get {id}"))["attempt"].as_u64().expect("a number")
+            dev.json(&format!("task describe {id}"))["attempt"].as_u64().expect("a number")
         })
         .sum();
     assert_eq!(attempts, 3, "one of them ran twice");
@@ -94,9 +94,7 @@ fn quotas_constraints_preemption_and_maintenance_are_told_and_held() {
     wait_for("the tasks are queued again", || {
         dev.phase("first") == "queued" && dev.phase("second") == "queued"
     });
-    wait_for("the end of the maintenance", || {
-        dev.json("node list")[0]["eligibility"] == "eligible"
-    });
+    wait_for("the end of the maintenance", || dev.json("node ls")[0]["eligibility"] == "eligible");
     wait_for("they run again", || {
         dev.phase("first") == "active" && dev.phase("second") == "active"
     });

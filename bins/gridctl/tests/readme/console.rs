@@ -401,7 +401,7 @@ fn replace_a_replica(session: &mut Session) {
     let replace = session.take("gridctl member replace");
     // An election can interrupt it.
     session.repeat_until(&replace, |_| true);
-    session.repeat_until("gridctl member list -o json", |printed| {
+    session.repeat_until("gridctl member ls -o json", |printed| {
         let members: Vec<Value> = serde_json::from_str(printed).expect("a list in JSON");
         let is_voter = |id: u64| {
             members.iter().any(|member| member["node_id"] == id && member["role"] == "voter")

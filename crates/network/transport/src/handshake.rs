@@ -61,7 +61,7 @@ impl Identity {
 pub enum StoreRefused {
     #[error(
         "node {0} has a different store than before: it lost its disk and the entries it had \
-         acknowledged; remove it (gridctl member remove {0}) and start it with --join under a \
+         acknowledged; remove it (gridctl member rm {0}) and start it with --join under a \
          new id"
     )]
     OtherStore(NodeId),

@@ -59,7 +59,7 @@ pub fn account(tools: &Tools, cluster: &Cluster, acks: &[PathBuf], dir: &Path) -
         let file = dir.join(format!("model-{}.safetensors", at + 1));
         let name = format!("{JOB}/model@latest");
         let target = file.display().to_string();
-        let words = ["artifact", "get", name.as_str(), "-f", target.as_str()].map(str::to_owned);
+        let words = ["artifact", "get", name.as_str(), target.as_str()].map(str::to_owned);
         run_gridctl(tools, &words, std::slice::from_ref(endpoint))?;
         let bytes =
             std::fs::read(&file).with_context(|| format!("failed to read {}", file.display()))?;

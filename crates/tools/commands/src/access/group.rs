@@ -25,8 +25,7 @@ const HEADERS: &[&str] = &[
 #[derive(Debug, StructOpt)]
 pub enum Group {
     /// List the groups, with what they use and may use
-    #[structopt(alias = "ls")]
-    List,
+    Ls,
     /// Change limits of a group; 0 is the default, and limits that are not given stay
     Quota(Quota),
 }
@@ -64,7 +63,7 @@ pub fn run(context: &Context, command: Group) -> Result<()> {
     let client = context.client()?;
     let groups = client.list_groups()?;
     match command {
-        Group::List => {
+        Group::Ls => {
             let json = Value::Array(groups.iter().map(group_json).collect());
             context.output.show(HEADERS, groups.iter().map(row).collect(), &json);
         }

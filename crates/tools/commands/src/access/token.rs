@@ -18,16 +18,14 @@ use crate::context::Context;
 #[derive(Debug, StructOpt)]
 pub enum Token {
     /// List all tokens, without their secrets
-    #[structopt(alias = "ls")]
-    List,
+    Ls,
     /// Make tokens invalid at once
-    #[structopt(alias = "rm")]
     Revoke(Revoke),
 }
 
 #[derive(Debug, StructOpt)]
 pub struct Revoke {
-    /// Id of the token, as gridctl token list shows it
+    /// Id of the token, as gridctl token ls shows it
     #[structopt(value_name = "ID", required_unless_one = &["user", "node"])]
     pub id: Option<String>,
     /// Revoke all tokens of this user
@@ -42,7 +40,7 @@ pub fn run(context: &Context, command: Token) -> Result<()> {
     exit_on_interrupt();
     let client = context.client()?;
     match command {
-        Token::List => {
+        Token::Ls => {
             let mut tokens = client.list_tokens()?;
             tokens.sort_by_key(|token| token.created_ms);
             let headers =
@@ -74,7 +72,7 @@ fn chosen(client: &Client, args: Revoke) -> Result<Vec<String>> {
         client.list_tokens()?.into_iter().filter(is_chosen).map(|it| it.token_id).collect();
     if ids.is_empty() {
         let holder = user.or(args.node).unwrap_or_default();
-        return Err(Failure::new(format!("{holder} has no token"), "gridctl token list"));
+        return Err(Failure::new(format!("{holder} has no token"), "gridctl token ls"));
     }
     // The caller needs its own token until the end.
     let own = client.config().token.as_ref().map(|token| token.id());

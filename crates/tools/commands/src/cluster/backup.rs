@@ -227,7 +227,7 @@ fn report_restore(
     output.note(format!("replicas that join later also need --cluster-id '{cluster_id}'"));
     output.note(
         "tokens that were revoked after the backup are valid again; before others can reach the \
-         cluster, look at `gridctl token list` and use `gridctl token revoke ID`",
+         cluster, look at `gridctl token ls` and use `gridctl token revoke ID`",
     );
     let json = json!({
         "cluster_id": cluster_id,

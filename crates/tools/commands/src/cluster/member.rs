@@ -1,4 +1,4 @@
-//! `gridctl member`: the replicas of the control plane, with the verbs of etcdctl.
+//! `gridctl member`: the replicas of the control plane.
 
 use raftgrid_client::request_id;
 use raftgrid_proto::v1::{ChangeMemberRequest, Member as MemberMessage};
@@ -13,17 +13,15 @@ use crate::context::Context;
 #[derive(Debug, StructOpt)]
 pub enum Member {
     /// List all replicas with their roles and addresses
-    #[structopt(alias = "ls")]
-    List,
+    Ls,
     /// Add a replica; it votes when it has caught up
-    Add(Add),
+    Add(Replica),
     /// Let a replica vote
     Promote(Replica),
     /// Let a replica no longer vote
     Demote(Replica),
     /// Remove a replica, after its data were copied to the others
-    #[structopt(aliases = &["rm", "del", "delete"])]
-    Remove {
+    Rm {
         /// Id of the replica
         #[structopt(value_name = "ID")]
         id: u64,
@@ -44,15 +42,6 @@ pub enum Member {
     },
 }
 
-#[derive(Clone, Debug, StructOpt)]
-pub struct Add {
-    #[structopt(flatten)]
-    pub replica: Replica,
-    /// For users of etcdctl; every replica begins as a learner
-    #[structopt(long)]
-    pub learner: bool,
-}
-
 // Flattened into commands; see `context::Global`.
 #[derive(Clone, Debug, StructOpt)]
 pub struct Replica {
@@ -71,7 +60,7 @@ pub fn run(context: &Context, command: Member) -> Result<()> {
     exit_on_interrupt();
     let client = context.client()?;
     let (method, request) = match command {
-        Member::List => {
+        Member::Ls => {
             let members = client.members()?;
             let json = Value::Array(members.iter().map(member_json).collect());
             let headers =
@@ -79,12 +68,10 @@ pub fn run(context: &Context, command: Member) -> Result<()> {
             context.output.show(&headers, members.iter().map(row).collect(), &json);
             return Ok(());
         }
-        Member::Add(Add { replica, learner: _learner }) => {
-            (&rpc::CLUSTER_ADD_LEARNER, change(replica))
-        }
+        Member::Add(replica) => (&rpc::CLUSTER_ADD_LEARNER, change(replica)),
         Member::Promote(replica) => (&rpc::CLUSTER_ADD_VOTER, change(replica)),
         Member::Demote(replica) => (&rpc::CLUSTER_DEMOTE_VOTER, change(replica)),
-        Member::Remove { id, force_losing_data } => {
+        Member::Rm { id, force_losing_data } => {
             let mut request = change(Replica { id, raft_address: None, client_address: None });
             request.set_force(force_losing_data);
             (&rpc::CLUSTER_REMOVE_SERVER, request)

@@ -29,7 +29,6 @@ use crate::context::Context;
 #[derive(Debug, StructOpt)]
 pub enum Cluster {
     /// Show role, term and log of every replica
-    #[structopt(alias = "describe")]
     Status,
     /// Check quorum, replicas, clocks, disks, certificates, access, versions, limits and workers
     Doctor,

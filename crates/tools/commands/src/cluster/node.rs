@@ -22,14 +22,12 @@ use crate::task::task_table;
 #[derive(Debug, StructOpt)]
 pub enum Node {
     /// List the nodes
-    #[structopt(alias = "list")]
     Ls {
         /// Also those that are gone; the cluster forgets them after ten minutes
         #[structopt(short, long)]
         all: bool,
     },
     /// Show a node and the tasks that it runs
-    #[structopt(aliases = &["get", "status", "show", "inspect"])]
     Describe(Id),
     /// Give a node no new tasks, and move its running ones to other nodes
     Drain {
@@ -103,7 +101,7 @@ fn list(context: &Context, nodes: &[NodeMessage]) {
     let json = Value::Array(nodes.iter().map(node_json).collect());
     let headers = [
         "node",
-        "status",
+        "describe",
         "eligibility",
         "tasks",
         "slots",

@@ -53,20 +53,10 @@ pub enum Artifact {
         #[structopt(flatten)]
         artifact: Reference,
         /// File to write
-        #[structopt(parse(from_os_str), value_name = "FILE", required_unless = "file")]
-        path: Option<PathBuf>,
-        /// File to write, the same as the argument
-        #[structopt(
-            short = "f",
-            long,
-            parse(from_os_str),
-            value_name = "FILE",
-            conflicts_with = "path"
-        )]
-        file: Option<PathBuf>,
+        #[structopt(parse(from_os_str), value_name = "FILE")]
+        file: PathBuf,
     },
     /// List models, outputs and named artifacts, or the versions of a name
-    #[structopt(alias = "list")]
     Ls {
         /// Name of the versions
         #[structopt(value_name = "NAME")]
@@ -79,10 +69,8 @@ pub enum Artifact {
         usage: bool,
     },
     /// Show an artifact with all its names and the replicas that store it
-    #[structopt(aliases = &["status", "show", "inspect", "stat"])]
     Describe(Reference),
     /// Delete artifacts; the number of a deleted version is not used again
-    #[structopt(aliases = &["del", "delete", "remove"])]
     Rm {
         /// Ids, NAME@7, NAME@latest, or NAME
         #[structopt(required = true, value_name = "ARTIFACT")]
@@ -135,11 +123,7 @@ pub fn run(context: &Context, command: Artifact) -> Result<()> {
         Artifact::Tag { artifact, name, keep } => {
             tag(context, &client, &artifact.artifact, &name, keep.keep)
         }
-        Artifact::Get { artifact, path, file } => {
-            let file =
-                path.or(file).ok_or_else(|| Failure::usage("no file is given", "-f FILE"))?;
-            get(context, &client, &artifact.artifact, &file)
-        }
+        Artifact::Get { artifact, file } => get(context, &client, &artifact.artifact, &file),
         Artifact::Ls { usage: true, .. } => usage(context, &client),
         Artifact::Ls { name, all, usage: false } => ls(context, &client, name.as_deref(), all),
         Artifact::Describe(reference) => describe(context, &client, &reference.artifact),

@@ -24,14 +24,12 @@ pub enum Kv {
     /// Print the value of a key now and after each change
     Watch(Key),
     /// List keys
-    #[structopt(alias = "list")]
     Ls {
         /// First letters of the keys
         #[structopt(default_value = "", hide_default_value = true, value_name = "PREFIX")]
         prefix: String,
     },
     /// Delete keys
-    #[structopt(aliases = &["del", "delete", "remove"])]
     Rm {
         /// Names of keys
         #[structopt(required = true, value_name = "KEY")]

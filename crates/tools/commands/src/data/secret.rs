@@ -18,10 +18,8 @@ pub enum Secret {
     /// Store the value on standard input, or else that of the variable NAME
     Put(Name),
     /// List the secrets of your group, without their values
-    #[structopt(alias = "list")]
     Ls,
     /// Delete a secret
-    #[structopt(aliases = &["del", "delete", "remove"])]
     Rm(Name),
 }
 

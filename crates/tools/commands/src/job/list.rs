@@ -33,7 +33,6 @@ pub struct Ls {
     /// Phase of the jobs, such as waiting, running or failed
     #[structopt(
         long,
-        alias = "status",
         possible_values = PHASES,
         hide_possible_values = true,
         value_name = "PHASE"

@@ -38,10 +38,8 @@ pub enum Job {
     /// Submit the job or schedule of a job file, or a simple job by flags
     Submit(submit::Submit),
     /// List jobs, the newest first
-    #[structopt(alias = "list")]
     Ls(list::Ls),
     /// Show a job and its tasks
-    #[structopt(aliases = &["get", "status", "show", "inspect"])]
     Describe(Name),
     /// Print the output of all tasks, each line with the name of its task
     Logs {
@@ -69,7 +67,6 @@ pub enum Job {
     /// End a job and its tasks
     Cancel(Name),
     /// Delete jobs that have ended, with their tasks, logs and models; named artifacts stay
-    #[structopt(aliases = &["remove", "delete"])]
     Rm {
         /// Names of the jobs
         #[structopt(value_name = "NAME", required = true)]

@@ -14,10 +14,8 @@ use raftgrid_job_files::JobFile;
 #[derive(Debug, StructOpt)]
 pub enum Schedule {
     /// List all schedules
-    #[structopt(alias = "list")]
     Ls,
     /// Show a schedule with its last and next run
-    #[structopt(aliases = &["get", "status", "show", "inspect"])]
     Describe(Id),
     /// Start no jobs until the schedule is resumed
     Pause(Id),
@@ -26,7 +24,6 @@ pub enum Schedule {
     /// Start the job now
     Trigger(Id),
     /// Delete schedules; jobs that they have started continue
-    #[structopt(aliases = &["del", "delete", "remove"])]
     Rm {
         /// Ids of schedules
         #[structopt(required = true, value_name = "ID")]

@@ -39,7 +39,7 @@ pub struct Train {
     #[structopt(long, value_name = "N")]
     pub shards: u32,
     /// Trainers, which are processes on the nodes
-    #[structopt(long, alias = "workers", value_name = "N")]
+    #[structopt(long, value_name = "N")]
     pub trainers: u32,
     /// Rounds to train
     #[structopt(long, value_name = "N")]

@@ -32,10 +32,8 @@ pub enum Task {
     #[structopt(setting = AppSettings::TrailingVarArg)]
     Run(run::Run),
     /// List tasks
-    #[structopt(alias = "list")]
     Ls(Ls),
     /// Show a task, what has happened to it, and why it waits
-    #[structopt(aliases = &["get", "status", "show", "inspect"])]
     Describe(Id),
     /// Print the output of a task
     Logs {
@@ -49,7 +47,6 @@ pub enum Task {
         attempt: Option<u32>,
     },
     /// Stop a task
-    #[structopt(alias = "stop")]
     Cancel(Id),
     /// Run a failed or cancelled task again
     Retry(Id),

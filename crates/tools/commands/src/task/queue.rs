@@ -17,17 +17,14 @@ pub enum Queue {
     /// Create or replace a queue; a limit that is not given is removed
     Put(Put),
     /// List all queues
-    #[structopt(alias = "list")]
     Ls,
     /// Show a queue with its limits and what its tasks use
-    #[structopt(aliases = &["get", "status", "show", "inspect"])]
     Describe {
         /// Name of the queue
         #[structopt(value_name = "NAME")]
         name: String,
     },
     /// Delete queues whose tasks have all ended
-    #[structopt(aliases = &["del", "delete", "remove"])]
     Rm {
         /// Names of queues
         #[structopt(required = true, value_name = "NAME")]
