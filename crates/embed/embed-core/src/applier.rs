@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raftgrid_base::BoxError;
+use raftgrid_base::rows::Change;
 use raftgrid_raft_driver::{self as driver, Committed, ConfState, Index, Snapshot, Term};
-use raftgrid_rows::Change;
 use raftgrid_store::{Disk, StateTables};
 use tokio::sync::watch;
 

@@ -1,6 +1,6 @@
 //! Errors of the embedder's calls.
 
-use raftgrid_rows::RowsError;
+use raftgrid_base::rows::RowsError;
 
 use crate::limits::REPLY_BYTES_MAX;
 

@@ -5,10 +5,10 @@ use std::num::NonZeroU16;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raftgrid_base::rows::RowsError;
 use raftgrid_raft_driver::{
     ChangeError, Index, InvalidMembership, MembershipChange, NodeId, RaftHandle,
 };
-use raftgrid_rows::RowsError;
 use raftgrid_store::{Disk, TablesReader};
 use tokio::sync::oneshot;
 

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
-use raftgrid_rows::{Change, Direction, RowsError, StoredRows};
+use raftgrid_base::rows::{Change, Direction, RowsError, StoredRows};
 
 /// Its reads see its changes. A failed read finds nothing, and `finish` returns the error.
 pub(crate) struct Overlay<'a> {
@@ -78,7 +78,7 @@ impl<'a> Overlay<'a> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use raftgrid_rows::Visit;
+    use raftgrid_base::rows::Visit;
 
     use super::*;
 

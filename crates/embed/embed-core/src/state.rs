@@ -3,8 +3,8 @@
 use std::marker::PhantomData;
 use std::ops::{Bound, RangeBounds};
 
+use raftgrid_base::rows::RowsError;
 use raftgrid_raft_driver::Index;
-use raftgrid_rows::RowsError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

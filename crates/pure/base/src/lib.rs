@@ -7,6 +7,7 @@ pub mod hex;
 mod loopback;
 pub mod mutant;
 pub mod panics;
+pub mod rows;
 mod splitmix;
 mod unknown_fields;
 

@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use raftgrid_rows::{Direction, StoredRows};
-pub use raftgrid_rows::{RowsError, Visit};
+use raftgrid_base::rows::{Direction, StoredRows};
+pub use raftgrid_base::rows::{RowsError, Visit};
 
 use crate::keys;
 
@@ -258,7 +258,7 @@ impl<R: StoredRows> Rows for R {
 }
 
 /// One row's new value, or its deletion.
-pub type Change = raftgrid_rows::Change<Table>;
+pub type Change = raftgrid_base::rows::Change<Table>;
 
 /// Tables in memory, for tests and tools.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -3,8 +3,8 @@
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, RwLock};
+use raftgrid_base::rows::Change;
 use raftgrid_raft_driver::{Index, Term};
-use raftgrid_rows::Change;
 
 use crate::disk::{Disk, StateDb};
 use crate::layout::Layout;

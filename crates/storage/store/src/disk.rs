@@ -10,7 +10,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-pub use raftgrid_rows::{Direction, Visit};
+pub use raftgrid_base::rows::{Direction, Visit};
 
 /// Kinds of storage errors that the store treats differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

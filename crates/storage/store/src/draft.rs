@@ -4,10 +4,10 @@ use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use raftgrid_base::rows::{Change, RowsError, StoredRows};
 use raftgrid_raft_driver::{
     DurableWatermark, HardState, Index, LogBatch, LogStore, Snapshot, SnapshotMeta, Syncer, Term,
 };
-use raftgrid_rows::{Change, RowsError, StoredRows};
 
 use crate::applied_state::{AppliedState, put_applied};
 use crate::boot::Booted;

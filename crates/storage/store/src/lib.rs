@@ -1,7 +1,7 @@
 //! Stores the data of a replica: the raft log, the state tables, snapshots and the identity.
 //!
 //! ```
-//! use raftgrid_rows::{Change, StoredRows};
+//! use raftgrid_base::rows::{Change, StoredRows};
 //! use raftgrid_store::{BootMode, Store};
 //! use raftgrid_store_rocks::RocksDisk;
 //!

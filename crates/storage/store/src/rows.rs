@@ -4,8 +4,8 @@
 use std::borrow::Cow;
 use std::path::Path;
 
+use raftgrid_base::rows::{Change, RowsError, StoredRows};
 use raftgrid_raft_driver::{Index, Term};
-use raftgrid_rows::{Change, RowsError, StoredRows};
 
 use crate::applied_state::AppliedState;
 use crate::disk::Visit;

@@ -16,8 +16,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use raftgrid_base::mutant;
+use raftgrid_base::rows::{Change, RowsError, StoredRows};
 use raftgrid_raft_driver::{ConfState, Index, Snapshot, Term};
-use raftgrid_rows::{Change, RowsError, StoredRows};
 
 use crate::applied_state::{AppliedState, put_applied, read_flushed};
 use crate::checkpoint::Checkpointer;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
-use raftgrid_rows::{Change, RowsError};
+use raftgrid_base::rows::{Change, RowsError};
 
 use crate::disk::{DbRead, Direction, Visit};
 use crate::limits::TAIL_ROW_OVERHEAD_BYTES;

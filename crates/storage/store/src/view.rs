@@ -4,8 +4,8 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use raftgrid_base::rows::{Change, RowsError, StoredRows};
 use raftgrid_raft_driver::{Index, Term};
-use raftgrid_rows::{Change, RowsError, StoredRows};
 
 use crate::applied_state::{read_applied, read_flushed};
 use crate::current_state::{CurrentState, SharedView};

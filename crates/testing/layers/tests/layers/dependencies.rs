@@ -27,13 +27,12 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("digest", &[]),
     ("dashboard", &[]),
     ("backup-format", &[]),
-    ("rows", &[]),
-    ("state-machine", &["proto", "rows"]),
+    ("state-machine", &["proto"]),
     ("aggregation", &["proto"]),
     ("controllers", &["state-machine", "proto"]),
     ("torchft-quorum", &["proto"]),
     ("raft-driver", &[]),
-    ("store", &["raft-driver", "rows", "crashpoint"]),
+    ("store", &["raft-driver", "crashpoint"]),
     ("recovery", &["raft-driver", "state-machine", "store"]),
     ("store-rocks", &["store"]),
     ("fragments", &["proto", "crashpoint", "digest"]),
@@ -60,7 +59,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     // Implements the driver's `Transport`.
     ("transport", &["transport-proto", "grpc", "raft-driver", "store"]),
     // The simulator runs it, so it has neither RocksDB nor gRPC.
-    ("embed-core", &["raft-driver", "rows", "store"]),
+    ("embed-core", &["raft-driver", "store"]),
     (
         "embed",
         &[
@@ -263,7 +262,6 @@ const PURE: &[&str] = &[
     "base",
     "transport-proto",
     "proto",
-    "rows",
     "state-machine",
     "controllers",
     "aggregation",
@@ -449,7 +447,7 @@ fn an_embedder_compiles_nothing_of_tasks_or_training() {
     }
     found.sort();
     let found: Vec<&str> = found.iter().map(|name| short(name)).collect();
-    let expected = "base crashpoint embed embed-core grpc raft-driver rows store store-rocks \
+    let expected = "base crashpoint embed embed-core grpc raft-driver store store-rocks \
                     telemetry transport transport-proto";
     assert_eq!(found.join(" "), expected);
 }

@@ -9,7 +9,6 @@ use crate::source::{code, contains_word, root, rust_files, without_tests};
 const PURE_SOURCES: &[&str] = &[
     "crates/pure/base/src",
     "crates/pure/proto/src",
-    "crates/pure/rows/src",
     "crates/pure/state-machine/src",
     "crates/pure/controllers/src",
     "crates/pure/aggregation/src",
@@ -75,7 +74,6 @@ fn pure_sources_know_no_clock_thread_file_or_random_order() {
 fn every_pure_source_is_where_it_is_looked_for() {
     for folder in [
         "crates/pure/proto/src",
-        "crates/pure/rows/src",
         "crates/pure/state-machine/src",
         "crates/pure/controllers/src",
         "crates/pure/aggregation/src",
