@@ -1,5 +1,6 @@
-//! Services of the operating system, in the form that our crates need.
+//! Clocks, threads and files, in the form that our crates need.
 
 pub mod clock;
+pub mod digest;
 pub mod durable;
 pub mod pool;

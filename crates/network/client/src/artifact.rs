@@ -1,7 +1,7 @@
 //! Uploads and downloads of artifacts. They are verified, and continue on another endpoint if one
 //! fails.
 
-use raftgrid_digest::Hasher;
+use raftgrid_os::digest::Hasher;
 use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, CHUNK_BYTES_MAX};
 use std::cell::Cell;
 use std::io::{SeekFrom, Write};

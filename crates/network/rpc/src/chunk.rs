@@ -1,6 +1,6 @@
 //! Splits bytes into chunks, and verifies received chunks.
 
-use raftgrid_digest::Hasher;
+use raftgrid_os::digest::Hasher;
 use raftgrid_proto::limits::CHUNK_BYTES_MAX;
 
 /// Returns a buffer for the data of a chunk, with at most `CHUNK_BYTES_MAX` bytes that the caller

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use raftgrid_digest::Hasher;
+use raftgrid_os::digest::Hasher;
 use raftgrid_proto::limits::ARTIFACT_BYTES_MAX;
 
 use crate::direct_writer::DirectWriter;

@@ -1,6 +1,6 @@
 //! Digests of simulated files.
 
-use raftgrid_digest::Hasher;
+use raftgrid_os::digest::Hasher;
 
 pub fn sha256(bytes: &[u8]) -> [u8; 32] {
     Hasher::sha256().digest_with(bytes)

@@ -1,7 +1,7 @@
 //! Receives uploads from Python processes. An upload is sent to the control plane only after it is
 //! complete and verified, so the control plane never sees a part of one.
 
-use raftgrid_digest::Hasher;
+use raftgrid_os::digest::Hasher;
 use raftgrid_proto::limits::MODEL_BYTES_MAX;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom, Write};

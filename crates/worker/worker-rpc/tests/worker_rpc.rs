@@ -144,7 +144,9 @@ impl ControlPlane for FakeControlPlane {
                 ..Optimizer::default()
             });
             chunk.set_model_digest(Sha256::digest(&result).to_vec());
-            chunk.set_model_blake3(raftgrid_digest::Hasher::blake3().digest_with(&result).to_vec());
+            chunk.set_model_blake3(
+                raftgrid_os::digest::Hasher::blake3().digest_with(&result).to_vec(),
+            );
             chunk.set_version(request.get_version());
             chunk.set_total_bytes(model.len() as u64);
             chunk.set_digest(Sha256::digest(&model).to_vec());

@@ -1,6 +1,6 @@
 //! Reads several files as one, such as the parts of an update.
 
-use raftgrid_digest::Hasher;
+use raftgrid_os::digest::Hasher;
 
 use crate::ports::{CallError, Download};
 

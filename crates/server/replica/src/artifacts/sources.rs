@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use raftgrid_aggregation::{GuardError, Sink, Source, SourceError};
 use raftgrid_base::panics::contain;
-use raftgrid_digest::Hasher;
 use raftgrid_fragments::{FragmentReader, FragmentStore, FragmentWriter};
+use raftgrid_os::digest::Hasher;
 
 use crate::artifacts::inline::create_round_file;
 use crate::artifacts::joined::Joined;

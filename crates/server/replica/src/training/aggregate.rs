@@ -19,7 +19,7 @@ use raftgrid_aggregation::{
 use raftgrid_base::panics::{Panic, contain};
 use raftgrid_controllers::AggregateError;
 use raftgrid_crashpoint::{Point, reach};
-use raftgrid_digest::Hasher;
+use raftgrid_os::digest::Hasher;
 use raftgrid_os::pool::Pool;
 use raftgrid_proto::aggregators;
 use raftgrid_proto::v1::{

@@ -24,7 +24,6 @@ const ARROWS: &[(&str, &[&str])] = &[
     // A crash point ends the process, so pure crates must not use it.
     ("crashpoint", &[]),
     ("os", &[]),
-    ("digest", &[]),
     ("dashboard", &[]),
     ("backup-format", &[]),
     ("state-machine", &["proto"]),
@@ -35,8 +34,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("store", &["raft-driver", "crashpoint"]),
     ("recovery", &["raft-driver", "state-machine", "store"]),
     ("store-rocks", &["store"]),
-    ("fragments", &["proto", "crashpoint", "digest"]),
-    ("worker", &["proto", "aggregation", "config", "crashpoint", "digest", "os"]),
+    ("fragments", &["proto", "crashpoint", "os"]),
+    ("worker", &["proto", "aggregation", "config", "crashpoint", "os"]),
     (
         "replica",
         &[
@@ -48,12 +47,11 @@ const ARROWS: &[(&str, &[&str])] = &[
             "store",
             "proto",
             "crashpoint",
-            "digest",
             "os",
         ],
     ),
     ("grpc", &[]),
-    ("rpc", &["grpc", "proto", "digest"]),
+    ("rpc", &["grpc", "proto", "os"]),
     // Implements the trait through which `aggregation` fetches slices.
     ("slice-rpc", &["proto", "aggregation", "grpc", "rpc"]),
     // Implements the driver's `Transport`.
@@ -72,7 +70,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "transport-proto",
         ],
     ),
-    ("client", &["proto", "rpc", "digest"]),
+    ("client", &["proto", "rpc", "os"]),
     // Starts and stops compiled programs, and calls them to get their state.
     ("local-cluster", &["client", "os", "proto", "rpc", "terminal"]),
     // Implements the replica's `Peers`.
@@ -94,17 +92,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     // Forwards calls of Python programs, with the retries of `client`.
     (
         "worker-rpc",
-        &[
-            "proto",
-            "aggregation",
-            "rpc",
-            "slice-rpc",
-            "client",
-            "worker",
-            "crashpoint",
-            "digest",
-            "os",
-        ],
+        &["proto", "aggregation", "rpc", "slice-rpc", "client", "worker", "crashpoint", "os"],
     ),
     // Derives the configuration of each part of `controld`, and starts none.
     (
@@ -139,7 +127,6 @@ const ARROWS: &[(&str, &[&str])] = &[
             "worker",
             "fragments",
             "proto",
-            "digest",
             "os",
         ],
     ),
@@ -242,8 +229,8 @@ const ONLY_HERE: &[(&str, &[&str])] = &[
     ("grpcio-sys", &[]),
     ("grpcio-health", &["api"]),
     // One crate checks certificates, one checks JWTs, one checks datagrams, and one hashes files.
-    ("ring", &["grpc", "rpc", "jwt", "gossip", "digest"]),
-    ("blake3", &["digest"]),
+    ("ring", &["grpc", "rpc", "jwt", "gossip", "os"]),
+    ("blake3", &["os"]),
     ("foca", &["gossip"]),
     ("jsonwebtoken", &["jwt"]),
     ("rustls-webpki", &["grpc"]),

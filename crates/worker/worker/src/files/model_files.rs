@@ -11,7 +11,7 @@ use protobuf::Message;
 use raftgrid_aggregation::slices::SliceClient;
 use raftgrid_aggregation::{Outputs, RoundRule, Sink, Source, SourceError, apply_update};
 use raftgrid_base::panics::contain;
-use raftgrid_digest::Hasher;
+use raftgrid_os::digest::Hasher;
 use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, CHUNK_BYTES_MAX};
 use raftgrid_proto::v1::{Combine, ModelChunk, ModelPart, ModelRequest, UpdateSlices};
 
