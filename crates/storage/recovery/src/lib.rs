@@ -6,6 +6,7 @@
 //! cluster assigned (a lease epoch or an artifact id) is assigned again, and old replicas are
 //! ignored.
 
+pub mod backup;
 mod base;
 pub mod limits;
 mod recover;

@@ -7,12 +7,12 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use raftgrid_backup_format::{
-    ARTIFACTS, BackupError, Kept, MANIFEST, Manifest, STATE, StateFile, artifact,
-};
 use raftgrid_base::hex;
 use raftgrid_client::{BackupTarget, Client, ClientError};
 use raftgrid_proto::v1::{ArtifactRow, ArtifactState, BackupHead};
+use raftgrid_recovery::backup::{
+    ARTIFACTS, BackupError, Kept, MANIFEST, Manifest, STATE, StateFile, artifact,
+};
 use raftgrid_state_machine::{Rows, RowsError, views};
 use raftgrid_store::{StateRows, is_plain_name};
 use raftgrid_store_rocks::RocksDisk;

@@ -7,11 +7,11 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use age::Identity;
-use raftgrid_backup_format::{Kept, Manifest, STATE, artifact};
 use raftgrid_base::{BoxError, hex};
 use raftgrid_config::bootstrap;
 use raftgrid_fragments::{FragmentStore, placement};
 use raftgrid_proto::v1::{ArtifactRow, MemberRow};
+use raftgrid_recovery::backup::{Kept, Manifest, STATE, artifact};
 use raftgrid_recovery::{Restoration, RestoreFile, Restored, new_cluster_id, restore};
 use raftgrid_state_machine::{CLUSTER_VERSION, force_new_cluster};
 use raftgrid_store::{Disk, StoreError};
@@ -63,7 +63,7 @@ impl NewCluster<'_> {
         }
         fs::create_dir_all(self.into).map_err(|error| failed(self.into, error))?;
         let opened =
-            raftgrid_backup_format::open(backup, identities, self.into).map_err(failure)?;
+            raftgrid_recovery::backup::open(backup, identities, self.into).map_err(failure)?;
         let manifest = checked_manifest(output, opened.folder())?;
         let shared = BootstrapMembers::new(self.name, self.members, opened.folder(), &manifest);
         let make =

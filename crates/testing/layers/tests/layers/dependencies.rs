@@ -25,7 +25,6 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("crashpoint", &[]),
     ("os", &[]),
     ("dashboard", &[]),
-    ("backup-format", &[]),
     ("state-machine", &["proto"]),
     ("aggregation", &["proto"]),
     ("controllers", &["state-machine", "proto"]),
@@ -176,7 +175,6 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "backup",
         &[
-            "backup-format",
             "client",
             "config",
             "os",
@@ -200,7 +198,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "controllers",
             "aggregation",
             "fragments",
-            "backup-format",
+            "recovery",
             "gossip",
             "http",
             "http-api",

@@ -8,7 +8,7 @@ use raftgrid_base::hex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::error::{BackupError, Result};
+use crate::backup::error::{BackupError, Result};
 
 const FORMAT: u64 = 1;
 pub const MANIFEST: &str = "manifest.json";
