@@ -440,7 +440,7 @@ fn run(
         artifacts: config.artifacts,
         cluster_version_max: config.cluster_version,
     };
-    let workers = Arc::new(raftgrid_slice_rpc::GrpcSliceClient::default());
+    let workers = Arc::new(raftgrid_worker_rpc::slices::GrpcSliceClient::default());
     Ok(Replica::start(
         replica,
         booted,

@@ -19,6 +19,7 @@ mod retry;
 mod run;
 mod service;
 mod slice_port;
+pub mod slices;
 mod spool;
 mod upload;
 

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use grpcio::Environment;
 use raftgrid_rpc::route::{local_ip, local_ip_for_any};
-use raftgrid_slice_rpc::GrpcSliceClient;
 use raftgrid_worker::files::model_cache::Models;
 use raftgrid_worker::{
     ControlPlane, HostError, Monitor, Notices, TaskTable, Worker, WorkerConfig, WorkerDir,
@@ -24,6 +23,7 @@ use crate::error::RunError;
 use crate::limits::DRAIN_POLL_INTERVAL;
 use crate::service::{Parts, TaskApiServer};
 use crate::slice_port::SliceServer;
+use crate::slices::GrpcSliceClient;
 
 /// What drains a worker.
 pub struct DrainTriggers<'a> {

@@ -22,7 +22,6 @@ use raftgrid_rpc::methods::*;
 use raftgrid_rpc::request::{answer_single, read_single};
 use raftgrid_rpc::serve::{Handlers, ListenError, listen};
 use raftgrid_rpc::status::{invalid, status};
-use raftgrid_slice_rpc::TOKEN_KEY;
 use raftgrid_worker::files::model_cache::{CachedModel, Models};
 use raftgrid_worker::{ControlPlane, LeaseId, TaskContext, TaskTable, control_plane_of};
 use slog::{Logger, warn};
@@ -32,6 +31,7 @@ use crate::calls::Calls;
 use crate::limits::{PLACE_BYTES_MAX, SHARD_WAIT_MS_MAX, TOKEN_BYTES_MAX};
 use crate::retry::{Caller, retry_until_fenced, stale};
 use crate::slice_port::SliceServer;
+use crate::slices::TOKEN_KEY;
 use crate::spool::Spools;
 use crate::upload::{Body, Received, SharedBody, UploadChunk, receive_file, receive_stream};
 

@@ -17,9 +17,10 @@ use raftgrid_rpc::request::answer_single;
 use raftgrid_rpc::route::local_ip_for_any;
 use raftgrid_rpc::serve::{Handlers, ListenError};
 use raftgrid_rpc::status::status;
-use raftgrid_slice_rpc::{TOKEN_KEY, listen};
 use raftgrid_worker::TaskTable;
 use raftgrid_worker::holder::Holder;
+
+use crate::slices::{TOKEN_KEY, listen};
 
 #[derive(Clone)]
 struct SliceService {
@@ -117,9 +118,9 @@ impl SliceServer {
 
 #[cfg(test)]
 mod tests {
+    use crate::slices::GrpcSliceClient;
     use raftgrid_aggregation::slices::{SliceError, fetch_request};
     use raftgrid_aggregation::{Dtype, Layout, TensorSpec};
-    use raftgrid_slice_rpc::GrpcSliceClient;
     use raftgrid_worker::{TaskContext, TaskFacts};
 
     use super::*;

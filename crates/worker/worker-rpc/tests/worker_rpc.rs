@@ -224,7 +224,7 @@ fn fixture() -> Fixture {
     table.on_stale(Box::new(move |lease| seen.lock().push(lease)));
     let env = raftgrid_rpc::environment("test");
     let logger = slog::Logger::root(slog::Discard, slog::o!());
-    let others = Arc::new(raftgrid_slice_rpc::GrpcSliceClient::default());
+    let others = Arc::new(raftgrid_worker_rpc::slices::GrpcSliceClient::default());
     let parts = Parts {
         control_plane: control_plane.clone(),
         table: table.clone(),

@@ -51,8 +51,6 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("grpc", &[]),
     ("rpc", &["grpc", "proto", "os"]),
-    // Implements the trait through which `aggregation` fetches slices.
-    ("slice-rpc", &["proto", "aggregation", "grpc", "rpc"]),
     // Implements the driver's `Transport`.
     ("transport", &["transport-proto", "grpc", "raft-driver", "store"]),
     // The simulator runs it, so it has neither RocksDB nor gRPC.
@@ -91,7 +89,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     // Forwards calls of Python programs, with the retries of `client`.
     (
         "worker-rpc",
-        &["proto", "aggregation", "rpc", "slice-rpc", "client", "worker", "crashpoint", "os"],
+        &["proto", "aggregation", "grpc", "rpc", "client", "worker", "crashpoint", "os"],
     ),
     // Derives the configuration of each part of `controld`, and starts none.
     (
@@ -220,10 +218,7 @@ const ONLY_HERE: &[(&str, &[&str])] = &[
     ("raft-proto", &["raft-driver"]),
     ("rocksdb", &["store-rocks"]),
     ("librocksdb-sys", &["store-rocks"]),
-    (
-        "grpcio",
-        &["grpc", "rpc", "client", "slice-rpc", "transport", "peer-rpc", "api", "worker-rpc"],
-    ),
+    ("grpcio", &["grpc", "rpc", "client", "transport", "peer-rpc", "api", "worker-rpc"]),
     ("grpcio-sys", &[]),
     ("grpcio-health", &["api"]),
     // One crate checks certificates, one checks JWTs, one checks datagrams, and one hashes files.
