@@ -149,7 +149,6 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "commands",
         &[
-            "audit",
             "backup",
             "client",
             "config",
@@ -157,7 +156,6 @@ const ARROWS: &[(&str, &[&str])] = &[
             "fragments",
             "job-files",
             "local-cluster",
-            "plots",
             "proto",
             "recovery",
             "rpc",
@@ -168,8 +166,6 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     ("job-files", &["config", "proto", "terminal"]),
-    ("plots", &["terminal"]),
-    ("audit", &["client", "proto", "terminal"]),
     (
         "backup",
         &[

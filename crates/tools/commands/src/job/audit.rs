@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 
-use raftgrid_audit::{FlowerReport, Recomputed, Report};
 use raftgrid_base::hex;
 use raftgrid_client::Client;
 use raftgrid_proto::v1::Contribution;
@@ -11,6 +10,7 @@ use raftgrid_terminal::output::{Output, line};
 use serde_json::{Value, json};
 use structopt::StructOpt;
 
+use crate::audit::{FlowerReport, Recomputed, Report};
 use crate::context::Context;
 
 #[derive(Clone, Debug, StructOpt)]

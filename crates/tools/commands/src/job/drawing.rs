@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal};
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-use raftgrid_plots::{Curve, Curves, sparkline};
+use crate::plots::{Curve, Curves, sparkline};
 
 /// Curves at the same time. More would leave no room for the lines on a small terminal.
 const CURVES_MAX: usize = 4;

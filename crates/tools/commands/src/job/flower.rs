@@ -17,8 +17,8 @@ use super::submit::submit_spec;
 use super::upload::upload;
 use super::waiting::WaitingReasons;
 use super::{job_json, rounds};
+use crate::audit::SERVER_TASK;
 use crate::context::Context;
-use raftgrid_audit::SERVER_TASK;
 use raftgrid_job_files::{JobFile, requirements};
 use raftgrid_proto::v1::{Constraint, Operator, Preference};
 

@@ -262,7 +262,7 @@ fn ended_by(job: &JobMessage) -> String {
     if round_rules::text(job.get_spec().get_train()).is_empty() {
         return String::new();
     }
-    raftgrid_audit::ended_by(
+    crate::audit::ended_by(
         own_rounds(job),
         job.rounds_by_deadline,
         job.rounds_by_absence,

@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
-use raftgrid_plots::{Curve, Curves, Form, PANELS_MAX, draw};
 use raftgrid_terminal::failure::{Failure, Result};
 use serde_json::json;
 use structopt::StructOpt;
 
 use crate::context::Context;
+use crate::plots::{Curve, Curves, Form, PANELS_MAX, draw};
 
 #[derive(Clone, Debug, StructOpt)]
 pub struct Plot {

@@ -19,7 +19,7 @@ use super::drawing::Drawing;
 use super::waiting::WaitingReasons;
 use super::waiting::is_held_up;
 use crate::context::Context;
-use raftgrid_plots::numbers;
+use crate::plots::numbers;
 
 /// Time between two requests for the leader.
 const LEADER_INTERVAL: Duration = Duration::from_millis(150);

@@ -312,7 +312,7 @@ fn conclude(records: &[Record], rounds: u64, begin: Instant) -> Result<()> {
 mod tests {
     use super::kills::Kill;
     use super::*;
-    use raftgrid_audit::{Acks, Report};
+    use crate::audit::{Acks, Report};
     use raftgrid_proto::v1::AuditJobResponse;
 
     fn good(name: &str, kills: usize) -> Record {

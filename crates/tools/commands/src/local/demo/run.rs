@@ -17,9 +17,9 @@ use raftgrid_terminal::output::{Output, line};
 use serde_json::Value;
 
 use super::kills::{self, Kill, Step};
+use crate::audit::Report;
 use crate::job::rounds::{LeaderView, Rounds, round_line, settled, verdict};
 use crate::job::train::{self, Train};
-use raftgrid_audit::Report;
 
 /// A training that takes longer is stuck.
 const TRAINING_TIMEOUT: Duration = Duration::from_secs(180);

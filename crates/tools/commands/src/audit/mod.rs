@@ -3,7 +3,7 @@
 //! ```no_run
 //! # fn audit(client: &raftgrid_client::Client) -> raftgrid_terminal::failure::Result<()> {
 //! let acks = ["worker-1/acks.jsonl".into()];
-//! let report = raftgrid_audit::Report::get(client, "digits", &acks, false)?;
+//! let report = raftgrid_commands::audit::Report::get(client, "digits", &acks, false)?;
 //! assert_eq!(report.broken(), None);
 //! # Ok(()) }
 //! ```

@@ -9,7 +9,7 @@ use plotters::prelude::*;
 use plotters::style::register_font;
 use raftgrid_terminal::failure::{Failure, Result};
 
-use crate::curve::Curve;
+use crate::plots::curve::Curve;
 
 /// Width of the picture and height of a panel, in pixels.
 const PANEL: (u32, u32) = (960, 360);
@@ -134,7 +134,7 @@ fn ranges(points: &[(u64, f64)]) -> (std::ops::Range<u64>, std::ops::Range<f64>)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::curve::Curves;
+    use crate::plots::curve::Curves;
 
     fn curves() -> Curves {
         let mut curves = Curves::default();

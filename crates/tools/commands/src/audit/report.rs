@@ -9,8 +9,8 @@ use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::word;
 use serde_json::{Value, json};
 
-use crate::acks::{Acks, check_files};
-use crate::epochs;
+use crate::audit::acks::{Acks, check_files};
+use crate::audit::epochs;
 
 /// For gradients that differ when they are computed again.
 const REPRODUCIBLE_HINT: &str = "start each DataLoader's iterator in the step that uses it, seed your own random generators \
