@@ -44,10 +44,6 @@ pub(crate) fn open(
             AnonymousRule::SameUser => WithoutToken::SameUser,
             AnonymousRule::Role(role) => WithoutToken::Role(role),
         },
-        files: raftgrid_dashboard::FILES
-            .iter()
-            .map(|file| (file.path, file.content_type, file.content))
-            .collect(),
         site: site.clone(),
     });
     match HttpServer::start_with(&port.address, site, Some(Arc::new(gateway)), registry) {

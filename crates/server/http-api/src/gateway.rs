@@ -16,6 +16,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::body::{JSON, JSON_LINES, Reader, whole};
 use crate::caller::{WithoutToken, credentials};
+use crate::dashboard;
 use crate::error::{Answer, ApiError};
 use crate::etcd::{self, EtcdSite, Lines};
 use crate::events::Events;
@@ -29,9 +30,6 @@ const OPENAPI_PATH: &str = "/v1/openapi.json";
 const CONTENT_SECURITY_POLICY: &str = "default-src 'self'; img-src 'self' data:; base-uri 'none'; form-action 'self'; \
      frame-ancestors 'none'";
 
-/// (path, content type, content).
-pub type StaticFile = (&'static str, &'static str, &'static [u8]);
-
 pub struct GatewayConfig {
     pub env: Arc<Environment>,
     /// host:port of the client port of this process.
@@ -41,8 +39,6 @@ pub struct GatewayConfig {
     /// The certificate of the HTTP port. With it, every call and `/metrics` need a token.
     pub https: Option<Arc<Tls>>,
     pub without_token: WithoutToken,
-    /// Everybody can read them.
-    pub files: Vec<StaticFile>,
     pub site: Arc<dyn EtcdSite>,
 }
 
@@ -50,7 +46,6 @@ pub struct Gateway {
     upstream: Upstream,
     https: Option<PerCertificate<io::Result<TlsAcceptor>>>,
     without_token: WithoutToken,
-    files: Vec<StaticFile>,
     site: Arc<dyn EtcdSite>,
     large_requests: Semaphore,
 }
@@ -65,7 +60,6 @@ impl Gateway {
                 config.without_token
             },
             https: config.https.map(|tls| PerCertificate::new(tls, acceptor)),
-            files: config.files,
             site: config.site,
             large_requests: Semaphore::new(LARGE_REQUESTS_MAX),
         }
@@ -138,12 +132,11 @@ impl Gateway {
         if path == OPENAPI_PATH {
             return Ok(whole(JSON, openapi::description()));
         }
-        let Some(&(_, content_type, content)) = self.files.iter().find(|file| file.0 == path)
-        else {
+        let Some(file) = dashboard::FILES.iter().find(|file| file.path == path) else {
             let why = format!("{path} does not exist; {OPENAPI_PATH} lists the methods");
             return Err(ApiError::new(RpcStatusCode::NOT_FOUND, why));
         };
-        Ok(whole(content_type, content))
+        Ok(whole(file.content_type, file.content))
     }
 
     async fn call(

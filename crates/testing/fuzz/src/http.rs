@@ -68,7 +68,6 @@ fn start(server: &Server) -> HttpServer {
         client_tls: None,
         https: None,
         without_token: WithoutToken::Role(AccessRole::ROLE_ADMIN),
-        files: Vec::new(),
         site: Arc::new(HealthySite),
     });
     HttpServer::start_with(

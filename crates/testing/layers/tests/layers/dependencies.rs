@@ -24,7 +24,6 @@ const ARROWS: &[(&str, &[&str])] = &[
     // A crash point ends the process, so pure crates must not use it.
     ("crashpoint", &[]),
     ("os", &[]),
-    ("dashboard", &[]),
     ("state-machine", &["proto"]),
     ("aggregation", &["proto"]),
     ("controllers", &["state-machine", "proto"]),

@@ -1,4 +1,4 @@
-//! The files of the web dashboard. They are in `site/`, and a browser runs them as they are.
+//! The files of the web dashboard. They are in `dashboard/`, and a browser runs them as they are.
 //!
 //! The pages call the HTTP API of their own origin. They work with the content security policy
 //! `default-src 'self'`. `make test-browser` tests them in Chromium.
@@ -19,7 +19,7 @@ macro_rules! site_file {
         File {
             path: $path,
             content_type: $content_type,
-            content: include_bytes!(concat!("../site", $path)),
+            content: include_bytes!(concat!("../dashboard", $path)),
         }
     };
 }
@@ -29,7 +29,7 @@ pub const FILES: &[File] = &[
     File {
         path: "/",
         content_type: "text/html; charset=utf-8",
-        content: include_bytes!("../site/index.html"),
+        content: include_bytes!("../dashboard/index.html"),
     },
     site_file!("/icon.svg", "image/svg+xml"),
     site_file!("/style.css", "text/css; charset=utf-8"),
@@ -75,9 +75,9 @@ mod tests {
 
     use super::*;
 
-    /// Returns the files in a folder of `site/` and below it.
+    /// Returns the files in a folder of `dashboard/` and below it.
     fn paths_below(folder: &str) -> BTreeSet<String> {
-        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("site{folder}"));
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("dashboard{folder}"));
         let mut paths = BTreeSet::new();
         for entry in std::fs::read_dir(directory).expect("the folder exists").flatten() {
             let path = format!("{folder}/{}", entry.file_name().to_string_lossy());
