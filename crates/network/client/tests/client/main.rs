@@ -1,0 +1,4 @@
+//! Tests of the client with scripted replicas.
+
+mod balance;
+mod endpoints;

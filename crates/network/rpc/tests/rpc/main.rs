@@ -1,0 +1,5 @@
+//! Tests of calls over real connections.
+
+mod answer;
+mod memory;
+mod message_size;
