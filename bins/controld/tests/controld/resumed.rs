@@ -4,7 +4,6 @@
 use std::io::Cursor;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::harness::gradient::{Case, Tensor, tensor_file};
@@ -12,7 +11,7 @@ use crate::harness::trainer::{Heartbeats, Nodes, SHARDS, job, submit};
 use crate::harness::{Cluster, wait_for};
 use raftgrid_client::{Client, ClientConfig, ClientError, Upload};
 use raftgrid_proto::v1::*;
-use raftgrid_tcp_proxy::Proxy;
+use raftgrid_tcp_proxy::CuttingProxy;
 use sha2::{Digest, Sha256};
 
 const MIB: u64 = 1 << 20;
@@ -31,8 +30,8 @@ fn vector(seed: u32) -> Vec<u8> {
     tensor_file(&[Tensor { name: "w".to_owned(), dtype: "F32", shape: vec![ELEMENTS], data }])
 }
 
-fn client_through(proxy: &Proxy) -> Client {
-    Client::new(ClientConfig::new([proxy.address.clone()])).expect("an endpoint")
+fn client_through(proxy: &CuttingProxy) -> Client {
+    Client::new(ClientConfig::new([proxy.address()])).expect("an endpoint")
 }
 
 #[test]
@@ -51,7 +50,7 @@ fn a_transfer_resumes_at_the_last_complete_chunk_after_a_broken_connection() {
     let trainer = nodes.trainer("trainer");
 
     // Download a model over two broken connections.
-    let down = Proxy::back_from(&server, &[9 * MIB, 8 * MIB]);
+    let down = CuttingProxy::back_from(&server, &[9 * MIB, 8 * MIB]);
     let mut request = ModelRequest::new();
     request.set_job_id(trainer.job.clone());
     request.set_task_id(trainer.task.clone());
@@ -70,7 +69,7 @@ fn a_transfer_resumes_at_the_last_complete_chunk_after_a_broken_connection() {
         assert!(matches!(fetched, Ok(()) | Err(ClientError::Unavailable { .. })), "{fetched:?}");
     }
     assert_eq!(Sha256::digest(&got), Sha256::digest(&model));
-    let passed = down.passed[1].load(Ordering::SeqCst);
+    let passed = down.forwarded_bytes();
     assert!(
         attempts > 2 && passed < model.len() as u64 + 2 * AGAIN,
         "{attempts} attempts, {passed} bytes"
@@ -85,7 +84,7 @@ fn a_transfer_resumes_at_the_last_complete_chunk_after_a_broken_connection() {
             .filter(|step| !given.contains(&step.shard))
             .collect::<Vec<_>>()
         {
-            let up = Proxy::to(&server, &[9 * MIB, 8 * MIB], false);
+            let up = CuttingProxy::to(&server, &[9 * MIB, 8 * MIB], false);
             let case = Case::new(vector(10 + step.shard), &trainer, step.shard);
             let ack = client_through(&up).send_gradients_once(
                 &case.head,
@@ -94,8 +93,8 @@ fn a_transfer_resumes_at_the_last_complete_chunk_after_a_broken_connection() {
             );
             let ack = ack.expect("the upload is resumed");
             assert!(ack.success && ack.outcome == AckOutcome::ACK_ACCEPTED, "{ack:?}");
-            let passed = up.passed[0].load(Ordering::SeqCst);
-            let connections = *up.connections.lock();
+            let passed = up.forwarded_bytes();
+            let connections = up.connections();
             assert!(
                 connections >= 3 && passed < case.bytes.len() as u64 + 2 * AGAIN,
                 "{connections}: {passed} bytes"
@@ -124,7 +123,7 @@ fn the_progress_of_an_upload_is_reported_only_for_the_same_gradient() {
     let step = wait_for("a step", || nodes.ask(&trainer).into_iter().next());
     let case = Case::new(vector(2), &trainer, step.shard);
     // The connection breaks for good.
-    let up = Proxy::to(&server, &[9 * MIB, 1_000], true);
+    let up = CuttingProxy::to(&server, &[9 * MIB, 1_000], true);
     let broken = client_through(&up).send_gradients_once(
         &case.head,
         &mut Cursor::new(case.bytes.clone()),

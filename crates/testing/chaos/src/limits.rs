@@ -27,10 +27,6 @@ pub const OPS_PER_KEY: u64 = 14;
 pub const KEYS_AT_ONCE: u64 = 4;
 /// Pause between two operations of a client. It limits the size of the recorded history.
 pub const OP_PAUSE: Duration = Duration::from_millis(4);
-/// Size of the proxy's read buffer.
-pub const PROXY_CHUNK_BYTES: usize = 64 * 1024;
-/// How fast the proxy notices a changed rule.
-pub const PROXY_POLL: Duration = Duration::from_millis(10);
 /// Maximum number of violations that are printed.
 pub const VIOLATIONS_SHOWN: usize = 10;
 /// Number of lines that the failed parts share at the end of the output. CI shows the last 20.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use anyhow::{Result, bail};
+use raftgrid_tcp_proxy::Forwarding;
 use rustix::process::Signal;
 
 use crate::calls::{Caller, Endpoints};
@@ -11,7 +12,7 @@ use crate::clocks::Clocks;
 use crate::cluster::{Cluster, pause_ms, wait_for};
 use crate::disks::{Disks, LOW_WATER_BYTES};
 use crate::netns::Net;
-use crate::proxy::{Forwarding, Proxies, Rule};
+use crate::proxy::{Proxies, Rule};
 use crate::random::Rng;
 
 /// Differences between a wall clock and the real time after a jump.

@@ -11,28 +11,13 @@
 //! when the rule ends, as with a real network.
 
 use std::collections::BTreeMap;
-use std::io::{ErrorKind, Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context, Result};
 use parking_lot::Mutex;
-
-use crate::limits::{PROXY_CHUNK_BYTES, PROXY_POLL};
-
-/// What the proxy does with the data of one direction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub enum Forwarding {
-    /// Forwards it at once.
-    #[default]
-    Pass,
-    /// Holds it until the rule changes.
-    Hold,
-    /// Delays each chunk by this many milliseconds.
-    Slow(u64),
-}
+use raftgrid_tcp_proxy::{Direction, Faults, Forwarding, Proxy};
 
 /// The rule for the connections from one replica to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -50,12 +35,12 @@ type Pair = (Option<usize>, usize);
 /// Returns the index of the replica that owns the socket with this inode.
 type Owner = Box<dyn Fn(u64) -> Option<usize> + Send + Sync>;
 
+#[derive(Default)]
 struct Shared {
     rules: Mutex<BTreeMap<(usize, usize), Rule>>,
     /// Number of requested resets for each pair. A connection ends when its pair's number changes.
     resets: Mutex<BTreeMap<(usize, usize), u64>>,
     owner: Mutex<Option<Owner>>,
-    closing: AtomicBool,
     connections: AtomicU64,
     unidentified: AtomicU64,
 }
@@ -63,39 +48,29 @@ struct Shared {
 /// The proxies of a cluster. Dropping this value stops them.
 pub struct Proxies {
     shared: Arc<Shared>,
-    addresses: Vec<String>,
+    proxies: Vec<Proxy>,
 }
 
 impl Proxies {
     /// Starts a proxy in front of each target address.
     pub fn start(targets: &[String]) -> Result<Self> {
-        let shared = Arc::new(Shared {
-            rules: Mutex::default(),
-            resets: Mutex::default(),
-            owner: Mutex::default(),
-            closing: AtomicBool::new(false),
-            connections: AtomicU64::new(0),
-            unidentified: AtomicU64::new(0),
-        });
+        let shared = Arc::new(Shared::default());
         let ports = crate::cluster::free_ports(targets.len())?;
-        let mut addresses = Vec::new();
+        let mut proxies = Vec::new();
         for (to, (target, port)) in targets.iter().zip(ports).enumerate() {
             let listener =
                 TcpListener::bind(("127.0.0.1", port)).context("failed to open a proxy's port")?;
-            addresses.push(format!("127.0.0.1:{port}"));
             let shared = shared.clone();
-            let target = target.clone();
-            std::thread::Builder::new()
-                .name(format!("proxy-{}", to + 1))
-                .spawn(move || accept(&shared, &listener, to, &target))
-                .context("failed to start a proxy's thread")?;
+            let proxy =
+                Proxy::start(listener, target, move |client| Link::new(&shared, client, to));
+            proxies.push(proxy.context("failed to start a proxy")?);
         }
-        Ok(Self { shared, addresses })
+        Ok(Self { shared, proxies })
     }
 
     /// Returns the addresses of the proxies, in the order of the targets.
-    pub fn addresses(&self) -> &[String] {
-        &self.addresses
+    pub fn addresses(&self) -> Vec<String> {
+        self.proxies.iter().map(Proxy::address).collect()
     }
 
     /// Sets the function that identifies the replica that owns a socket.
@@ -128,16 +103,6 @@ impl Proxies {
     }
 }
 
-impl Drop for Proxies {
-    fn drop(&mut self) {
-        self.shared.closing.store(true, Ordering::Relaxed);
-        // Wake the threads that wait for connections. Each of them ends after the next one.
-        for address in &self.addresses {
-            let _ = TcpStream::connect(address);
-        }
-    }
-}
-
 impl Shared {
     fn rule(&self, (from, to): Pair) -> Rule {
         from.and_then(|from| self.rules.lock().get(&(from, to)).copied()).unwrap_or_default()
@@ -146,86 +111,40 @@ impl Shared {
     fn resets(&self, (from, to): Pair) -> u64 {
         from.and_then(|from| self.resets.lock().get(&(from, to)).copied()).unwrap_or_default()
     }
-
-    fn closing(&self) -> bool {
-        self.closing.load(Ordering::Relaxed)
-    }
 }
 
-fn accept(shared: &Arc<Shared>, listener: &TcpListener, to: usize, target: &str) {
-    for stream in listener.incoming() {
-        if shared.closing() {
-            return;
-        }
-        let Ok(stream) = stream else { continue };
-        let shared = shared.clone();
-        let target = target.to_owned();
-        // If no thread can be started, the connection is refused by dropping it.
-        let _ = std::thread::Builder::new()
-            .name("proxy-link".to_owned())
-            .spawn(move || forward(&shared, stream, to, &target));
-    }
-}
-
-/// Forwards both directions of a connection.
-fn forward(shared: &Arc<Shared>, client: TcpStream, to: usize, target: &str) {
-    shared.connections.fetch_add(1, Ordering::Relaxed);
-    let pair = (identify_client(shared, &client), to);
-    if pair.0.is_none() {
-        shared.unidentified.fetch_add(1, Ordering::Relaxed);
-    }
-    if shared.rule(pair).cut {
-        return;
-    }
-    let Ok(server) = TcpStream::connect(target) else { return };
-    let (Ok(back_from), Ok(back_to)) = (server.try_clone(), client.try_clone()) else { return };
-    let resets = shared.resets(pair);
-    let other = shared.clone();
-    let _ = std::thread::Builder::new().name("proxy-back".to_owned()).spawn(move || {
-        forward_one_way(&other, pair, resets, |rule| rule.down, back_from, back_to);
-    });
-    forward_one_way(shared, pair, resets, |rule| rule.up, client, server);
-}
-
-/// Forwards one direction until the connection ends, is cut or is reset.
-fn forward_one_way(
-    shared: &Shared,
+/// One connection between two replicas.
+struct Link {
+    shared: Arc<Shared>,
     pair: Pair,
-    resets: u64,
-    forwarding: fn(&Rule) -> Forwarding,
-    mut from: TcpStream,
-    mut to: TcpStream,
-) {
-    let _ = from.set_nodelay(true);
-    let _ = to.set_nodelay(true);
-    let _ = from.set_read_timeout(Some(PROXY_POLL));
-    let mut chunk = vec![0; PROXY_CHUNK_BYTES];
-    let alive = || !shared.closing() && !shared.rule(pair).cut && shared.resets(pair) == resets;
-    while alive() {
-        if forwarding(&shared.rule(pair)) == Forwarding::Hold {
-            std::thread::sleep(PROXY_POLL);
-            continue;
+    resets_at_start: u64,
+}
+
+impl Link {
+    fn new(shared: &Arc<Shared>, client: &TcpStream, to: usize) -> Self {
+        shared.connections.fetch_add(1, Ordering::Relaxed);
+        let from = identify_client(shared, client);
+        if from.is_none() {
+            shared.unidentified.fetch_add(1, Ordering::Relaxed);
         }
-        let count = match from.read(&mut chunk) {
-            Ok(0) => break,
-            Ok(count) => count,
-            Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
-                continue;
-            }
-            Err(_) => break,
-        };
-        if let Forwarding::Slow(ms) = forwarding(&shared.rule(pair)) {
-            std::thread::sleep(Duration::from_millis(ms));
-        }
-        while alive() && forwarding(&shared.rule(pair)) == Forwarding::Hold {
-            std::thread::sleep(PROXY_POLL);
-        }
-        if !alive() || to.write_all(&chunk[..count]).is_err() {
-            break;
+        let pair = (from, to);
+        Self { shared: shared.clone(), pair, resets_at_start: shared.resets(pair) }
+    }
+}
+
+impl Faults for Link {
+    fn is_cut(&self) -> bool {
+        let was_reset = self.shared.resets(self.pair) != self.resets_at_start;
+        was_reset || self.shared.rule(self.pair).cut
+    }
+
+    fn forwarding(&self, direction: Direction) -> Forwarding {
+        let rule = self.shared.rule(self.pair);
+        match direction {
+            Direction::Up => rule.up,
+            Direction::Down => rule.down,
         }
     }
-    let _ = from.shutdown(Shutdown::Both);
-    let _ = to.shutdown(Shutdown::Both);
 }
 
 /// Returns the index of the replica that opened the connection.
@@ -263,6 +182,9 @@ pub fn has_socket(pid: u32, inode: u64) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::io::{Read, Write};
+    use std::time::Duration;
+
     use super::*;
 
     fn echo() -> (String, TcpListener) {

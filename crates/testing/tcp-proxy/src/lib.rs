@@ -1,5 +1,7 @@
-//! What the tests of several crates share. Only dev-dependencies name this crate.
+//! A TCP proxy for tests. Its user decides which [`Faults`] each connection has.
 
+mod cuts;
 mod proxy;
 
-pub use proxy::Proxy;
+pub use cuts::CuttingProxy;
+pub use proxy::{Direction, Faults, Forwarding, Proxy};

@@ -13,7 +13,7 @@ use raftgrid_rpc::methods::{PEER_SNAPSHOT, PEER_SNAPSHOT_PROGRESS};
 use raftgrid_transport::AddressBook;
 
 use crate::ground::*;
-use raftgrid_tcp_proxy::Proxy;
+use raftgrid_tcp_proxy::CuttingProxy;
 
 const LARGE: usize = 12_000_000;
 
@@ -58,9 +58,9 @@ fn begun(test_peer: &TestPeer) -> u32 {
 #[test]
 fn a_snapshot_with_a_broken_stream_resumes_at_the_last_verified_byte() {
     let two = plain_peer(2);
-    let proxy = Proxy::to(&two.address, &[5_000_000, 6_000_000], false);
+    let proxy = CuttingProxy::to(&two.address, &[5_000_000, 6_000_000], false);
     let (mut transport, reports) =
-        transport(&two.env, "blue", book(2, &proxy.address), snapshots());
+        transport(&two.env, "blue", book(2, &proxy.address()), snapshots());
     transport.send(vec![snapshot(2)]);
     let RaftCall::Step(message) = two.raft_calls.recv_timeout(WAIT_TIMEOUT).expect("stepped")
     else {
@@ -74,15 +74,15 @@ fn a_snapshot_with_a_broken_stream_resumes_at_the_last_verified_byte() {
     );
     assert!(reports.try_recv().is_err() && two.raft_calls.try_recv().is_err(), "once");
     assert_eq!(begun(&two), 1, "all three streams belong to one transfer");
-    assert!(*proxy.connections.lock() >= 3, "it was cut twice");
+    assert!(proxy.connections() >= 3, "it was cut twice");
 }
 
 #[test]
 fn a_snapshot_without_progress_is_reported_as_failed_once() {
     let two = plain_peer(2);
-    let proxy = Proxy::to(&two.address, &[200_000], true);
+    let proxy = CuttingProxy::to(&two.address, &[200_000], true);
     let (mut transport, reports) =
-        transport(&two.env, "blue", book(2, &proxy.address), snapshots());
+        transport(&two.env, "blue", book(2, &proxy.address()), snapshots());
     transport.send(vec![snapshot(2)]);
     assert_eq!(
         reports.recv_timeout(WAIT_TIMEOUT).expect("reported"),

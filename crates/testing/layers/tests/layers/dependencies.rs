@@ -142,6 +142,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "store-rocks",
             "crashpoint",
             "local-cluster",
+            "tcp-proxy",
         ],
     ),
     ("terminal", &["client", "os"]),
