@@ -112,7 +112,7 @@ pub(crate) fn start(
     if tls.is_some() {
         // Only with TLS: gRPC then formats every line of its log, which costs time.
         let refused = handshakes_failed(metrics);
-        raftgrid_rpc::core_log::watch(logger.clone(), move || refused.inc());
+        raftgrid_rpc::core_log::watch(logger.clone(), move || _ = refused.inc());
     }
     let env = raftgrid_rpc::environment("controld");
     let peer_stores = booted.peer_stores.clone();

@@ -193,8 +193,11 @@ fn the_manual_lists_exactly_the_metrics_that_are_served() {
         // The port counts an answer after sending it, so ask twice.
         cluster.metrics(at);
         let text = cluster.metrics(at).0;
-        let typed = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
-        served.extend(typed.map(str::to_owned));
+        let typed = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
+        served.extend(typed.map(|(name, kind)| match kind {
+            "counter" => format!("{name}_total"),
+            _ => name.to_owned(),
+        }));
     }
     let manual =
         std::fs::read_to_string(crate::harness::checkout().join("docs/reference/metrics.md"))

@@ -46,8 +46,8 @@ fn attempts_are_counted_by_their_outcome() {
         "raftgrid_worker_attempts_started_total 3\n",
         "raftgrid_worker_attempts_ended_total{outcome=\"completed\"} 2\n",
         "raftgrid_worker_attempts_ended_total{outcome=\"failed\"} 1\n",
-        "raftgrid_worker_slots_count 4\n",
-        "raftgrid_worker_ready_state 1\n",
+        "raftgrid_worker_slots_count 4.0\n",
+        "raftgrid_worker_ready_state 1.0\n",
     ] {
         assert!(text.contains(line), "{line} is not in\n{text}");
     }
@@ -73,7 +73,9 @@ fn get(address: &str, path: &str) -> String {
 }
 
 fn worker_metrics(text: &str) -> BTreeSet<&str> {
-    let words = text.split(|c: char| !(c.is_ascii_lowercase() || c == '_'));
+    // The comments of OpenMetrics name a counter without its `_total`.
+    let lines = text.lines().filter(|line| !line.starts_with('#'));
+    let words = lines.flat_map(|line| line.split(|c: char| !(c.is_ascii_lowercase() || c == '_')));
     words.filter(|word| word.starts_with("raftgrid_worker_")).collect()
 }
 

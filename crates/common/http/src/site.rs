@@ -6,13 +6,13 @@ use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE};
 use hyper::{Method, Response, StatusCode};
 use raftgrid_base::Unhealthy;
 
-/// Content type of the Prometheus text format.
-const EXPOSITION: &str = "text/plain; version=0.0.4; charset=utf-8";
+/// Content type of the text format of OpenMetrics.
+const EXPOSITION: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const PLAIN: &str = "text/plain; charset=utf-8";
 
 /// Content of the HTTP port. The methods may block briefly.
 pub trait Site: Send + Sync + 'static {
-    /// Returns all metrics in the Prometheus text format, sampled now.
+    /// Returns all metrics in the text format of OpenMetrics, sampled now. The port adds `# EOF`.
     fn metrics(&self) -> String;
     /// Fails if the process should be restarted. Called on the event loop, so
     /// it must not block.
@@ -65,7 +65,7 @@ pub(crate) fn answer(site: &dyn Site, method: &Method, route: Route) -> Response
         return refused;
     }
     match route {
-        Route::Metrics => text(StatusCode::OK, EXPOSITION, site.metrics()),
+        Route::Metrics => text(StatusCode::OK, EXPOSITION, site.metrics() + "# EOF\n"),
         Route::Health => verdict(site.healthy()),
         Route::Ready => verdict(site.ready()),
         Route::Unknown => unreachable!("answered above"),

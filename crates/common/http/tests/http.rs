@@ -39,7 +39,7 @@ impl Site for Shown {
 
 fn start() -> (HttpServer, Arc<Shown>) {
     let registry = Registry::new();
-    registry.counter("raftgrid_things_total", "things", &[]).add(7);
+    registry.counter("raftgrid_things_total", "things", &[]).inc_by(7);
     let site = Arc::new(Shown { registry: registry.clone(), ready: AtomicBool::new(false) });
     let server = HttpServer::start("127.0.0.1:0", site.clone(), &registry).expect("a free port");
     (server, site)
@@ -72,7 +72,8 @@ fn ask(address: SocketAddr, method: &str, path: &str) -> String {
 fn each_route_returns_its_content() {
     let (server, site) = start();
     let metrics = ask(server.address(), "GET", "/metrics");
-    assert!(metrics.starts_with("HTTP/1.1 200 ") && metrics.contains("version=0.0.4"), "{metrics}");
+    assert!(metrics.starts_with("HTTP/1.1 200 ") && metrics.contains("openmetrics"), "{metrics}");
+    assert!(metrics.ends_with("\n# EOF\n"), "{metrics}");
     assert!(metrics.contains("\nraftgrid_things_total 7\n"), "{metrics}");
     assert!(ask(server.address(), "GET", "/healthz").starts_with("HTTP/1.1 200 "));
     let waiting = ask(server.address(), "GET", "/readyz");

@@ -132,7 +132,7 @@ impl Lane {
     /// Drops all queued messages. They are outdated once there is a connection again, and Raft
     /// sends new ones.
     pub(crate) fn drop_queued(&self) {
-        self.metrics.dropped.add(self.outbox.clear() as u64);
+        self.metrics.dropped.inc_by(self.outbox.clear() as u64);
         self.metrics.waiting.set(0.0);
     }
 
@@ -203,10 +203,10 @@ impl Lane {
                 Poll::Ready(ready) => ready?,
             }
             if !open.in_flight.is_empty() {
-                self.metrics.messages.add(open.in_flight.len() as u64);
+                self.metrics.messages.inc_by(open.in_flight.len() as u64);
                 self.metrics
                     .bytes
-                    .add(open.in_flight.iter().map(|message| message.len() as u64).sum());
+                    .inc_by(open.in_flight.iter().map(|message| message.len() as u64).sum());
                 open.in_flight.clear();
                 first |= !std::mem::replace(&mut open.delivered, true);
             }

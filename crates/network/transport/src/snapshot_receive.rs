@@ -201,7 +201,7 @@ impl Inbound {
     ) -> Result<(), ReceiveError> {
         let mut chunk = first;
         loop {
-            metrics.snapshot_bytes_in.add(chunk.get_data().len() as u64);
+            metrics.snapshot_bytes_in.inc_by(chunk.get_data().len() as u64);
             if self.take(chunk)? {
                 break;
             }

@@ -75,7 +75,7 @@ pub(crate) fn send_snapshot(
     };
     match transfer(dialer, config, book, files, &message, &deposed) {
         Ok(bytes) => {
-            metrics.snapshot_bytes_out.add(bytes);
+            metrics.snapshot_bytes_out.inc_by(bytes);
             report.ok = true;
             let took_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
             info!(

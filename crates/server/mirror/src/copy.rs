@@ -123,7 +123,7 @@ impl Copier<'_> {
     }
 
     fn count_sent(&mut self, bytes: u64) -> Result<(), Failure> {
-        self.metrics.sent_bytes.add(bytes);
+        self.metrics.sent_bytes.inc_by(bytes);
         if !self.pace.sent(bytes, self.io) {
             return Err(Failure::Stopped);
         }

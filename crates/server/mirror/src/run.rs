@@ -227,7 +227,7 @@ impl Worker {
         }
         let store = Store::open(&self.config.address, &self.config.reach, self.io.clone())?;
         let cleared = store.clear_leftovers(&self.keys)?;
-        self.metrics.aborted.add(cleared);
+        self.metrics.aborted.inc_by(cleared);
         if cleared > 0 {
             info!(
                 self.logger,
@@ -283,15 +283,15 @@ impl Worker {
 
     fn copied(&self, artifact: &Artifact, copied: CopyOutcome) {
         match copied {
-            CopyOutcome::Sent => self.metrics.sent.inc(),
-            CopyOutcome::Found => self.metrics.found.inc(),
+            CopyOutcome::Sent => _ = self.metrics.sent.inc(),
+            CopyOutcome::Found => _ = self.metrics.found.inc(),
         }
-        self.metrics.mirrored_bytes.add(artifact.total_bytes);
+        self.metrics.mirrored_bytes.inc_by(artifact.total_bytes);
     }
 
     fn failed(&self, term: &mut Term, artifact_id: u64, failure: Failure) -> Result<(), Failure> {
         self.metrics.failed.inc();
-        self.metrics.failed_bytes.add(term.backlog.failed(artifact_id, self.now_ms()));
+        self.metrics.failed_bytes.inc_by(term.backlog.failed(artifact_id, self.now_ms()));
         Err(failure)
     }
 

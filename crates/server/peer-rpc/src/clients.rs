@@ -122,7 +122,7 @@ impl Peers for PeerClients {
             == (node, artifact_id, fragment);
         match <[u8; 32]>::try_from(receipt.get_digest()) {
             Ok(digest) if is_for_this && data.digest().is_none_or(|known| known == digest) => {
-                self.metrics.fragment_bytes_out.add(data.total_bytes());
+                self.metrics.fragment_bytes_out.inc_by(data.total_bytes());
                 Ok(digest)
             }
             _ => Err(CallError::Internal(format!(
@@ -165,7 +165,7 @@ impl Peers for PeerClients {
                 .chunk(chunk.get_offset(), chunk.get_data(), Some(chunk.get_crc32c()))
                 .map_err(corrupt)?;
             wait = stall_time(*total.get_or_insert(chunk.get_total_bytes()));
-            self.metrics.fragment_bytes_in.add(chunk.get_data().len() as u64);
+            self.metrics.fragment_bytes_in.inc_by(chunk.get_data().len() as u64);
             sink(chunk.get_data())?;
         }
         let total = total.ok_or_else(|| {

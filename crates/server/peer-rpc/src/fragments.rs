@@ -44,7 +44,7 @@ pub(crate) fn put(
         check(&chunk, received, total)?;
         sink.write(chunk.get_data()).map_err(as_status)?;
         received += chunk.get_data().len() as u64;
-        metrics.fragment_bytes_in.add(chunk.get_data().len() as u64);
+        metrics.fragment_bytes_in.inc_by(chunk.get_data().len() as u64);
         next = next_chunk(stream)?;
     }
     if received != total {
@@ -118,7 +118,7 @@ pub(crate) fn get(
         chunk.set_crc32c(crc32c::crc32c(&data));
         chunk.set_data(data);
         at += got as u64;
-        metrics.fragment_bytes_out.add(got as u64);
+        metrics.fragment_bytes_out.inc_by(got as u64);
         let message = std::mem::take(&mut chunk);
         block_on(sink.send((message, WriteFlags::default())))
             .map_err(|error| receive_error("the fragment", &error))?;

@@ -91,7 +91,7 @@ impl Metrics {
         for (reason, count) in now {
             let before = counted.insert(*reason, *count).unwrap_or(0);
             if *count > before {
-                dropped(&self.registry, reason.name()).add(count - before);
+                dropped(&self.registry, reason.name()).inc_by(count - before);
             }
         }
     }

@@ -83,9 +83,9 @@ impl Monitor {
                 state.connected = false;
                 self.heartbeats_failed.inc();
             }
-            Input::Exited { exit, .. } if exit.node_failed => self.node_failed.inc(),
-            Input::Exited { exit, .. } if exit.code == 0 => self.completed.inc(),
-            Input::Exited { .. } => self.failed.inc(),
+            Input::Exited { exit, .. } if exit.node_failed => _ = self.node_failed.inc(),
+            Input::Exited { exit, .. } if exit.code == 0 => _ = self.completed.inc(),
+            Input::Exited { .. } => _ = self.failed.inc(),
             _ => {}
         }
     }
@@ -102,7 +102,7 @@ impl Monitor {
         problem.clone_into(&mut self.state.lock().problem);
     }
 
-    /// Returns the metrics in the Prometheus text format. All names begin with `raftgrid_worker_`.
+    /// Returns the metrics as `Registry::exposition` does. All names begin with `raftgrid_worker_`.
     pub fn metrics(&self, now_ms: u64) -> String {
         let state = self.state.lock().clone();
         let gauge =
@@ -169,7 +169,7 @@ mod tests {
         monitor.set_problem("");
         monitor.on_input(2_000, &answered(false));
         let text = monitor.metrics(3_500);
-        assert!(text.contains("raftgrid_worker_ready_state 0\n"), "{text}");
+        assert!(text.contains("raftgrid_worker_ready_state 0.0\n"), "{text}");
         assert!(text.contains("raftgrid_worker_contact_age_seconds 2.5\n"), "{text}");
     }
 

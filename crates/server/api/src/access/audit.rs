@@ -88,7 +88,9 @@ impl Audit {
 
     fn count(&self, reason: &str, calls: u64) {
         let help = "calls that access control refused, by reason";
-        self.metrics.counter("raftgrid_auth_refused_total", help, &[("reason", reason)]).add(calls);
+        self.metrics
+            .counter("raftgrid_auth_refused_total", help, &[("reason", reason)])
+            .inc_by(calls);
     }
 }
 

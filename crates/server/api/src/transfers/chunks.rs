@@ -105,7 +105,7 @@ pub(crate) async fn receive<C: UploadChunk>(
         if end_is_unknown && !chunk.data.is_empty() {
             return Err(invalid("total_bytes", "the first chunk must have it, or `digest`"));
         }
-        core.metrics.uploaded_bytes.add(chunk.data.len() as u64);
+        core.metrics.uploaded_bytes.inc_by(chunk.data.len() as u64);
         upload = core
             .data_pool
             .run(move || upload.write(chunk.offset, chunk.checksum, &chunk.data))
@@ -204,7 +204,7 @@ pub(crate) async fn send<T: Default + Send + 'static>(
         let length = chunk.data.len() as u64;
         at += length;
         sink.feed(fill(head.take().unwrap_or_default(), chunk)).await?;
-        core.metrics.downloaded_bytes.add(length);
+        core.metrics.downloaded_bytes.inc_by(length);
     }
     Ok(())
 }

@@ -135,9 +135,9 @@ mod tests {
         status.progress = vec![(1, 100, true), (2, 90, true), (3, 40, false)];
         sample_peers(&registry, &status);
         let text = registry.exposition();
-        assert!(text.contains("raftgrid_peer_lag_entries{peer=\"3\"} 60\n"), "{text}");
+        assert!(text.contains("raftgrid_peer_lag_entries{peer=\"3\"} 60.0\n"), "{text}");
         assert!(
-            text.contains("raftgrid_peer_active_state{peer=\"3\"} 0\n")
+            text.contains("raftgrid_peer_active_state{peer=\"3\"} 0.0\n")
                 && !text.contains("peer=\"1\""),
             "{text}"
         );
@@ -145,7 +145,7 @@ mod tests {
         sample_peers(&registry, &status);
         let text = registry.exposition();
         assert!(
-            text.contains("raftgrid_peer_lag_entries{peer=\"2\"} 0\n")
+            text.contains("raftgrid_peer_lag_entries{peer=\"2\"} 0.0\n")
                 && !text.contains("peer=\"3\""),
             "{text}"
         );

@@ -186,12 +186,12 @@ mod tests {
         );
         let registry = Registry::new();
         counts.export(&registry);
-        assert!(registry.exposition().contains("raftgrid_tasks_count{state=\"pending\"} 2\n"));
+        assert!(registry.exposition().contains("raftgrid_tasks_count{state=\"pending\"} 2.0\n"));
         let text = registry.exposition();
         let demand = text
             .lines()
             .find(|line| line.starts_with("raftgrid_demand_tasks_count{"))
             .expect("two wait");
-        assert!(demand.contains("gpus=\"0\"") && demand.ends_with("} 2"), "{demand}");
+        assert!(demand.contains("gpus=\"0\"") && demand.ends_with("} 2.0"), "{demand}");
     }
 }

@@ -208,8 +208,8 @@ mod tests {
             "raftgrid_train_metric_value{job_id=\"job-1\",name=\"loss\"} 0.25\n",
             "raftgrid_train_round_part_seconds{job_id=\"job-1\",part=\"summing\"} 0.25\n",
             "raftgrid_train_round_seconds{job_id=\"job-1\"} 1.5\n",
-            "raftgrid_train_rounds_committed_count{job_id=\"job-1\"} 3\n",
-            "raftgrid_train_rounds_planned_count{job_id=\"job-1\"} 60\n",
+            "raftgrid_train_rounds_committed_count{job_id=\"job-1\"} 3.0\n",
+            "raftgrid_train_rounds_planned_count{job_id=\"job-1\"} 60.0\n",
         ] {
             assert!(text.contains(line), "{line} is not in\n{text}");
         }
@@ -235,7 +235,7 @@ mod tests {
         );
         assert_eq!(text.matches(",name=\"loss\"").count(), TRAIN_METRICS_JOBS_MAX);
         assert!(
-            text.contains("raftgrid_train_jobs_omitted_count 1\n") && !text.contains("\"job-1\"")
+            text.contains("raftgrid_train_jobs_omitted_count 1.0\n") && !text.contains("\"job-1\"")
         );
     }
 }
