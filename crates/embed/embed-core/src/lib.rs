@@ -11,6 +11,8 @@
 //! | `leader` | what the leader does for these calls |
 //! | `applier`, `sessions`, `members` | what a committed entry does |
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
+
 mod applier;
 mod codec;
 mod error;

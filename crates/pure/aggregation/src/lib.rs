@@ -21,6 +21,8 @@
 //! `_tensors/gradient_encoding.py`). The files in `ml-code/tests/golden` keep
 //! both implementations equal, bit for bit.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
+
 pub mod aggregate;
 pub mod combine;
 pub mod contribution;

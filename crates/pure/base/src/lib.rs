@@ -1,5 +1,7 @@
 //! Small pure parts that any crate may use.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
+
 mod backoff;
 mod error;
 pub mod exit_status;

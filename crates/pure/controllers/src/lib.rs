@@ -6,6 +6,8 @@
 //! `state-machine`) checks again before it takes effect. State that is not in the rows, such as the
 //! time of the last heartbeat, is lost when the leader changes.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
+
 mod arrays;
 mod artifact_expiry;
 mod backlog;

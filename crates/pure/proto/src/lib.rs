@@ -1,6 +1,8 @@
 //! Messages of raftgrid: the wire contract, the replicated commands and the rows. `build.rs`
 //! generates them from `proto/`. Their parsers skip unknown fields, so none enters the log.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
+
 pub mod aggregators;
 pub mod erasure_code;
 pub mod exit_code;

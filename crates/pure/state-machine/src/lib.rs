@@ -23,6 +23,8 @@
 //! [`check_invariants`] checks the whole state. Cheap invariants are also asserted where rows are
 //! written, in `tables`.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
+
 mod accounting;
 mod apply;
 mod attempts;

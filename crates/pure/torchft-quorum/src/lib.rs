@@ -4,6 +4,8 @@
 //! they give all members the same quorum, even if answers are lost or the leader changes (decision
 //! 0051). Times are microseconds of a monotonic clock.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
+
 mod lighthouse;
 pub mod limits;
 mod requests;

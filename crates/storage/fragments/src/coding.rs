@@ -11,6 +11,8 @@
 //! Invariant: the same bytes and `code_id` give the same fragments on every machine and in every
 //! version. Golden vectors check this.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
+
 mod combination;
 mod decoder;
 mod encoder;

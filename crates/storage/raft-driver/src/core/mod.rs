@@ -15,6 +15,8 @@
 //!
 //! docs/explanation/raft-driver.md explains the order of the steps in `drain.rs`.
 
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;

@@ -256,8 +256,8 @@ const PURE_LIBRARIES: &[&str] = &[
     "serde_json",
 ];
 
-/// Further libraries of one pure crate. Calendars and time zones are data. `purity.rs` forbids the
-/// clock of `chrono`.
+/// Further libraries of one pure crate. Calendars and time zones are data. `clippy.toml` forbids
+/// the clock of `chrono`.
 const PURE_EXTRA: &[(&str, &[&str])] = &[
     ("controllers", &["chrono", "chrono-tz", "croner"]),
     ("aggregation", &["crc32c"]),

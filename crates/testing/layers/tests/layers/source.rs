@@ -166,10 +166,3 @@ fn item_end(item: &str) -> usize {
     }
     item.len()
 }
-
-pub fn contains_word(line: &str, word: &str) -> bool {
-    let edge = |c: Option<char>| !c.is_some_and(|c| c.is_alphanumeric() || c == '_');
-    line.match_indices(word).any(|(at, _)| {
-        edge(line[..at].chars().next_back()) && edge(line[at + word.len()..].chars().next())
-    })
-}
