@@ -1,4 +1,4 @@
-"""Drives lighthouses with torchft's real client. benches/python/lighthouse.py uses it, too."""
+"""Drives lighthouses with torchft's real client."""
 
 import contextlib
 import functools

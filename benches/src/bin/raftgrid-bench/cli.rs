@@ -8,10 +8,14 @@ use raftgrid_config::{InvalidValue, duration, size};
 use structopt::StructOpt;
 use structopt::clap::AppSettings;
 
-/// Compare raftgrid with etcd, Ray, Flower and nginx on this machine
+/// Compare raftgrid with etcd on this machine
 #[derive(Debug, StructOpt)]
-#[structopt(name = "raftgrid-bench", setting = AppSettings::SubcommandRequired, global_setting = AppSettings::UnifiedHelpMessage,
-            global_setting = AppSettings::VersionlessSubcommands)]
+#[structopt(
+    name = "raftgrid-bench",
+    setting = AppSettings::SubcommandRequired,
+    global_setting = AppSettings::UnifiedHelpMessage,
+    global_setting = AppSettings::VersionlessSubcommands
+)]
 pub(crate) struct Cli {
     /// Form of the results [default: table]
     #[structopt(
@@ -46,164 +50,6 @@ pub(crate) enum Benchmark {
     ManyKeys(ManyKeysArgs),
     /// Time from a SIGKILL of the leader to the next acknowledged write, compared with etcd
     Failover(FailoverArgs),
-    /// Failover after many jobs have run, compared with a new cluster
-    ManyJobs(ManyJobsArgs),
-    /// No-op tasks from submission to report, compared with tasks of Ray
-    Life(LifeArgs),
-    /// Memory, CPU and lists with many tasks and many idle workers
-    Scale(ScaleArgs),
-    /// Training rounds that return the model as its gradient, compared with Flower
-    Model(ModelArgs),
-    /// Downloads of an artifact by several workers at the same time, compared with nginx
-    Fetch(FetchArgs),
-    /// Rounds with large gradients: throughput, and memory of the replicas
-    Sum(SumArgs),
-    /// Large values on five replicas behind slow links, erasure-coded and replicated; needs root
-    Value(ValueArgs),
-    /// The client of value, in the namespace of the leader
-    #[structopt(setting = AppSettings::Hidden)]
-    ValueClient(ValueClientArgs),
-}
-
-#[derive(Clone, Debug, StructOpt)]
-pub(crate) struct ValueArgs {
-    /// Rate of the link of each replica, as tc reads it
-    #[structopt(long, default_value = "10mbit", value_name = "RATE")]
-    pub(crate) links: String,
-    /// Size of a value
-    #[structopt(long, default_value = "1MB", value_name = "SIZE", parse(try_from_str = bytes))]
-    pub(crate) bytes: usize,
-    /// Values of each kind
-    #[structopt(long, default_value = "20", value_name = "N")]
-    pub(crate) values: u64,
-    /// Write the erasure-coded value as an artifact, not as the value of a key
-    #[structopt(long)]
-    pub(crate) artifact: bool,
-    /// Begin each write when the previous one is acknowledged, and not when it is on all replicas
-    #[structopt(long)]
-    pub(crate) at_once: bool,
-}
-
-#[derive(Clone, Debug, StructOpt)]
-pub(crate) struct ValueClientArgs {
-    /// Client address of the leader
-    #[structopt(long, value_name = "ADDRESS")]
-    pub(crate) leader: String,
-    /// Size of a value
-    #[structopt(long, value_name = "SIZE", parse(try_from_str = bytes))]
-    pub(crate) bytes: usize,
-    /// Values of each kind
-    #[structopt(long, value_name = "N")]
-    pub(crate) values: u64,
-    /// Write the erasure-coded value as an artifact
-    #[structopt(long)]
-    pub(crate) artifact: bool,
-    /// Begin each write when the previous one is acknowledged
-    #[structopt(long)]
-    pub(crate) at_once: bool,
-}
-
-#[derive(Clone, Debug, StructOpt)]
-pub(crate) struct ModelArgs {
-    /// Size of the model and of each gradient
-    #[structopt(long, default_value = "64", value_name = "MIB")]
-    pub(crate) mib: u64,
-    /// Rounds of each side
-    #[structopt(long, default_value = "5", value_name = "N")]
-    pub(crate) rounds: u64,
-    /// Trainers, and clients of Flower
-    #[structopt(long, default_value = "2", value_name = "N")]
-    pub(crate) trainers: usize,
-    /// Python interpreter that has Flower; without it, only raftgrid is measured
-    #[structopt(long, parse(from_os_str), value_name = "FILE")]
-    pub(crate) flower: Option<PathBuf>,
-    /// Python interpreter of the trainers [default: that of gridctl dev up]
-    #[structopt(long, parse(from_os_str), value_name = "FILE")]
-    pub(crate) python: Option<PathBuf>,
-    /// Also count the fsyncs of the replicas, with strace, in a separate run
-    #[structopt(long)]
-    pub(crate) fsyncs: bool,
-}
-
-#[derive(Clone, Debug, StructOpt)]
-pub(crate) struct SumArgs {
-    /// Size of each gradient
-    #[structopt(long, default_value = "256", value_name = "MIB")]
-    pub(crate) mib: u64,
-    /// Numbers of gradients in a round, each from another trainer
-    #[structopt(long, default_value = "2,4,8", value_name = "LIST")]
-    pub(crate) gradients: String,
-    /// Rounds for each number
-    #[structopt(long, default_value = "5", value_name = "N")]
-    pub(crate) rounds: u64,
-    /// Python interpreter of the trainers [default: that of gridctl dev up]
-    #[structopt(long, parse(from_os_str), value_name = "FILE")]
-    pub(crate) python: Option<PathBuf>,
-}
-
-#[derive(Clone, Debug, StructOpt)]
-pub(crate) struct FetchArgs {
-    /// Size of the artifact
-    #[structopt(long, default_value = "1024", value_name = "MIB")]
-    pub(crate) mib: u64,
-    /// Numbers of workers that download at the same time
-    #[structopt(long, default_value = "1,2,4", value_name = "LIST")]
-    pub(crate) workers: String,
-    /// Rounds of each side
-    #[structopt(long, default_value = "5", value_name = "N")]
-    pub(crate) rounds: u64,
-    /// Server of nginx; none measures only raftgrid
-    #[structopt(long, default_value = "nginx", value_name = "FILE")]
-    pub(crate) nginx: String,
-    /// Verify the bytes on both sides, but write them to no file
-    #[structopt(long)]
-    pub(crate) discard: bool,
-}
-
-#[derive(Clone, Debug, StructOpt)]
-pub(crate) struct ScaleArgs {
-    /// Waiting tasks
-    #[structopt(long, default_value = "1000000", value_name = "N")]
-    pub(crate) tasks: u64,
-    /// Size of the data of a task
-    #[structopt(long, default_value = "256", value_name = "SIZE", parse(try_from_str = bytes))]
-    pub(crate) bytes: usize,
-    /// Pages of 1,000 tasks to list
-    #[structopt(long, default_value = "1000", value_name = "N")]
-    pub(crate) pages: usize,
-    /// Idle workers, each with its own connection
-    #[structopt(long, default_value = "10000", value_name = "N")]
-    pub(crate) workers: usize,
-}
-
-#[derive(Clone, Debug, StructOpt)]
-pub(crate) struct LifeArgs {
-    /// Rounds of each side
-    #[structopt(long, default_value = "5", value_name = "N")]
-    pub(crate) rounds: u64,
-    /// Length of a round
-    #[structopt(
-        long,
-        default_value = "3s",
-        value_name = "TIME",
-        parse(try_from_str = duration::parse)
-    )]
-    pub(crate) time: Duration,
-    /// Workers of raftgrid
-    #[structopt(long, default_value = "2", value_name = "N")]
-    pub(crate) workers: usize,
-    /// Tasks that are open at once
-    #[structopt(long, default_value = "4096", value_name = "N")]
-    pub(crate) open: u64,
-    /// Submissions in a batch, and tasks in a poll
-    #[structopt(long, default_value = "256", value_name = "N")]
-    pub(crate) batch: u64,
-    /// Python interpreter that has raftgrid: run Python workers in place of simulated ones
-    #[structopt(long, parse(from_os_str), value_name = "FILE")]
-    pub(crate) serve: Option<PathBuf>,
-    /// Python interpreter that has Ray; without it, only raftgrid is measured
-    #[structopt(long, parse(from_os_str), value_name = "FILE")]
-    pub(crate) ray: Option<PathBuf>,
 }
 
 #[derive(Clone, Debug, StructOpt)]
@@ -214,16 +60,6 @@ pub(crate) struct FailoverArgs {
     /// Server of etcd; none measures only raftgrid
     #[structopt(long, default_value = "etcd", value_name = "FILE")]
     pub(crate) etcd: String,
-}
-
-#[derive(Clone, Debug, StructOpt)]
-pub(crate) struct ManyJobsArgs {
-    /// Jobs that run between the two measurements
-    #[structopt(long, default_value = "1000000", value_name = "N")]
-    pub(crate) jobs: u64,
-    /// Kills of the leader in each measurement
-    #[structopt(long, default_value = "20", value_name = "N")]
-    pub(crate) kills: u64,
 }
 
 #[derive(Clone, Debug, StructOpt)]
@@ -247,7 +83,7 @@ pub(crate) struct KeysArgs {
     #[structopt(
         long,
         use_delimiter = true,
-        possible_values = &["put", "get", "empty", "watch", "txn", "stream"],
+        possible_values = &["put", "get", "watch", "txn", "stream"],
         value_name = "LIST"
     )]
     pub(crate) only: Vec<String>,

@@ -71,7 +71,7 @@ fn measure(side: &mut Side, kills: u64, interrupt: &Interrupt) -> Result<Vec<f64
 }
 
 /// Writes at each survivor until one acknowledges. Returns the milliseconds since the kill.
-pub(crate) fn first_write(survivors: &[Probe], killed: Instant) -> Result<f64> {
+fn first_write(survivors: &[Probe], killed: Instant) -> Result<f64> {
     let (sender, times) = std::sync::mpsc::channel();
     let over = AtomicBool::new(false);
     thread::scope(|scope| {
@@ -104,7 +104,7 @@ pub(crate) fn first_write(survivors: &[Probe], killed: Instant) -> Result<f64> {
 
 /// Waits until the restarted server follows a leader again, and a little longer, so that the next
 /// kill happens with three healthy servers.
-pub(crate) fn caught_up(side: &Side, env: &Arc<Environment>) -> Result<()> {
+fn caught_up(side: &Side, env: &Arc<Environment>) -> Result<()> {
     thread::sleep(PROBE_PAUSE * 10);
     side.settled(env)?;
     thread::sleep(SETTLE_PAUSE);

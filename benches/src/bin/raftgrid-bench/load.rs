@@ -6,13 +6,10 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use protobuf::well_known_types::Empty;
 use protobuf::{CodedInputStream, Message};
 use raftgrid_proto::etcd::{RangeRequest, RangeResponse, WatchRequest};
-use raftgrid_proto::v1::SessionAnswers;
-use raftgrid_rpc::methods::{
-    ETCD_PUT, ETCD_RANGE, ETCD_TXN, ETCD_WATCH, HEALTH_CHECK, SESSION, SUBMIT_TASK,
-};
+use raftgrid_proto::v1::{SessionAnswers, SessionBatch};
+use raftgrid_rpc::methods::{ETCD_PUT, ETCD_RANGE, ETCD_TXN, ETCD_WATCH, SESSION, SUBMIT_TASK};
 use raftgrid_terminal::failure::Failure;
 use tokio::task::{LocalSet, spawn_local};
 
@@ -34,8 +31,6 @@ pub(crate) enum Work {
     Fill(u64),
     /// Gets one of so many keys from `Fill`, linearizably.
     Get(u64),
-    /// Calls gRPC's health check, which does next to nothing.
-    Empty,
     /// Watches a key, with a stream of its own. One further client writes the key.
     Watch,
 }
@@ -95,14 +90,7 @@ impl Load {
     async fn measure(self, addresses: &[String], time: Duration) -> Result<Measured> {
         let mut connections = Vec::new();
         for address in addresses.iter().cycle().take(self.clients.min(CONNECTIONS_MAX)) {
-            let connection = Connection::open(address).await?;
-            if matches!(self.work, Work::Empty) {
-                // A connection is slow until it has a call with an identity.
-                let request =
-                    RangeRequest { key: requests::key(0).into_bytes(), ..RangeRequest::default() };
-                connection.call(ETCD_RANGE.method.name, &request).await?;
-            }
-            connections.push(connection);
+            connections.push(Connection::open(address).await?);
         }
         let connections: Vec<Connection> =
             connections.into_iter().cycle().take(self.clients).collect();
@@ -156,7 +144,6 @@ impl Load {
                 Work::Put | Work::Watch => {
                     drop(connection.call(ETCD_PUT.method.name, &requests.put_new()).await?)
                 }
-                Work::Empty => drop(connection.call(HEALTH_CHECK, &Empty::new()).await?),
                 Work::Txn => {
                     drop(connection.call(ETCD_TXN.method.name, &requests.txn_new()).await?)
                 }
@@ -172,23 +159,7 @@ impl Load {
                         "a key is missing"
                     );
                 }
-                Work::Stream => {
-                    match &mut session {
-                        Some(session) => session.send(&requests.batch())?,
-                        None => {
-                            session = Some(
-                                connection.stream(SESSION.method.name, &requests.batch()).await?,
-                            )
-                        }
-                    }
-                    let response =
-                        session.as_mut().context("the session is not open")?.receive().await?;
-                    let answers = SessionAnswers::parse_from_bytes(&response)?.answers;
-                    ensure!(
-                        answers.iter().all(|answer| answer.has_put()),
-                        "a put failed: {answers:?}"
-                    );
-                }
+                Work::Stream => put_batch(&connection, &mut session, &requests.batch()).await?,
             }
             latencies.push(asked.elapsed());
         }
@@ -233,6 +204,22 @@ impl Load {
         }
         Ok(Measured { took: begin.elapsed(), ..measured })
     }
+}
+
+/// Sends a batch of puts, and waits for its answers. The first batch opens the session.
+async fn put_batch(
+    connection: &Connection,
+    session: &mut Option<Stream>,
+    batch: &SessionBatch,
+) -> Result<()> {
+    match session {
+        Some(session) => session.send(batch)?,
+        None => *session = Some(connection.stream(SESSION.method.name, batch).await?),
+    }
+    let response = session.as_mut().context("the session is not open")?.receive().await?;
+    let answers = SessionAnswers::parse_from_bytes(&response)?.answers;
+    ensure!(answers.iter().all(|answer| answer.has_put()), "a put failed: {answers:?}");
+    Ok(())
 }
 
 /// Counts the events in an encoded `WatchResponse`, without decoding them.

@@ -1,34 +1,21 @@
-//! `raftgrid-bench` compares raftgrid with etcd, Ray, Flower and nginx on this machine.
+//! `raftgrid-bench` compares raftgrid with etcd on this machine.
 //! docs/reference/benchmarks.md describes each benchmark.
 //!
-//! It starts controld, workerd and gridctl, which must be built and in the same directory. A
-//! benchmark never decides a test.
+//! It starts controld, which must be built and in the same directory. A benchmark never decides a
+//! test.
 
 mod cli;
 mod failover;
-mod fetch;
-mod flower;
-mod gate;
 mod http2;
 mod key_clients;
-mod life;
 mod limits;
-mod links;
 mod load;
-mod many_jobs;
-mod model;
-mod nginx;
 mod probe;
-mod python_workers;
-mod ray;
 mod requests;
-mod scale;
 mod setup;
 mod side;
 mod spread;
 mod throughput;
-mod training;
-mod value;
 
 use std::process::ExitCode;
 
@@ -62,13 +49,5 @@ fn run(cli: Cli) -> Result<()> {
         Benchmark::Clients(args) => throughput::clients(&context, &args),
         Benchmark::ManyKeys(args) => throughput::many_keys(&context, &args),
         Benchmark::Failover(args) => failover::run(&context, &args),
-        Benchmark::ManyJobs(args) => many_jobs::run(&context, &args),
-        Benchmark::Life(args) => life::run(&context, &args),
-        Benchmark::Scale(args) => scale::run(&context, &args),
-        Benchmark::Model(args) => model::model(&context, &args),
-        Benchmark::Sum(args) => model::sum(&context, &args),
-        Benchmark::Fetch(args) => fetch::fetch(&context, &args),
-        Benchmark::Value(args) => value::value(&context, &args),
-        Benchmark::ValueClient(args) => value::client(&args),
     }
 }

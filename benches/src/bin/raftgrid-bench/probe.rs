@@ -9,7 +9,7 @@ use raftgrid_rpc::methods::Rpc;
 use raftgrid_terminal::failure::{Failure, Result};
 
 /// A connection to one server.
-pub(crate) struct Probe(pub(crate) Client);
+pub(crate) struct Probe(Client);
 
 impl Probe {
     pub(crate) fn new(env: &Arc<Environment>, address: &str) -> Self {

@@ -32,7 +32,7 @@ impl Requests {
     }
 
     /// A JSON string of random letters.
-    pub(crate) fn task_data(&mut self) -> Vec<u8> {
+    fn task_data(&mut self) -> Vec<u8> {
         let letters: Vec<u8> = self.value().iter().skip(2).map(|byte| b'a' + byte % 26).collect();
         [b"\"", &letters[..], b"\""].concat()
     }

@@ -1,5 +1,4 @@
-//! What every benchmark needs: a directory for its data, the program to compare with, and the load
-//! of the machine.
+//! What every benchmark needs: a directory for its data, and the program to compare with.
 
 use std::path::{Path, PathBuf};
 
@@ -55,12 +54,6 @@ pub(crate) fn program(word: &str, hint: &str) -> Result<Option<PathBuf>> {
         Some(program) => Ok(Some(program)),
         None => Err(Failure::new(format!("{} is not installed", given.display()), hint)),
     }
-}
-
-/// The load average of the last minute.
-pub(crate) fn load_average() -> String {
-    let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
-    text.split_whitespace().next().unwrap_or("unknown").to_owned()
 }
 
 #[cfg(test)]

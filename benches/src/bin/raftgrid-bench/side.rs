@@ -71,7 +71,7 @@ impl Side {
     }
 
     /// Starts three members of etcd; `program` is its server.
-    pub(crate) fn etcd(
+    fn etcd(
         directory: &Path,
         program: &Path,
         env: &Arc<Environment>,
@@ -115,7 +115,7 @@ impl Side {
     }
 
     /// The server that leads, if every running one agrees on it.
-    pub(crate) fn leader_now(&self, env: &Arc<Environment>) -> Option<usize> {
+    fn leader_now(&self, env: &Arc<Environment>) -> Option<usize> {
         let running: Vec<usize> =
             (0..self.nodes.len()).filter(|at| self.nodes[*at].alive()).collect();
         let views: Vec<(u64, u64)> =
@@ -174,7 +174,7 @@ impl Side {
             .collect()
     }
 
-    pub(crate) fn processes(&self) -> Vec<Process> {
+    fn processes(&self) -> Vec<Process> {
         process::family(&self.directory, &[])
     }
 
@@ -190,7 +190,12 @@ impl Side {
 
     /// Fsyncs of all servers, if they are traced.
     pub(crate) fn fsyncs(&self) -> u64 {
-        fsyncs(&self.directory, self.nodes.iter())
+        let count = |node: &Node| {
+            let trace = self.directory.join(format!("{}.strace", node.name));
+            let text = fs::read_to_string(trace).unwrap_or_default();
+            text.lines().filter(|line| line.contains("sync(")).count() as u64
+        };
+        self.nodes.iter().map(count).sum()
     }
 }
 
@@ -217,22 +222,12 @@ pub(crate) fn sides(
 }
 
 /// Makes a server that is not started yet run below strace.
-pub(crate) fn trace(directory: &Path, node: &mut Node) {
+fn trace(directory: &Path, node: &mut Node) {
     let trace = directory.join(format!("{}.strace", node.name)).display().to_string();
     let server =
         std::mem::replace(&mut node.program, PathBuf::from("strace")).display().to_string();
     let words = STRACE.iter().map(|word| (*word).to_owned()).chain([trace, server]);
     node.arguments = words.chain(std::mem::take(&mut node.arguments)).collect();
-}
-
-/// Counts the fsyncs of those nodes that run below strace.
-pub(crate) fn fsyncs<'a>(directory: &Path, nodes: impl Iterator<Item = &'a Node>) -> u64 {
-    let count = |node: &Node| {
-        let text =
-            fs::read_to_string(directory.join(format!("{}.strace", node.name))).unwrap_or_default();
-        text.lines().filter(|line| line.contains("sync(")).count() as u64
-    };
-    nodes.map(count).sum()
 }
 
 impl Drop for Side {

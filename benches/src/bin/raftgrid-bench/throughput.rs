@@ -18,9 +18,6 @@ use crate::spread::Spread;
 
 /// Clients at the same time.
 const CLIENTS_MAX: usize = 4_096;
-/// Clients without an identity. A replica admits twice as many calls, but an answered one counts on
-/// for a moment.
-const ANONYMOUS_CALLERS_MAX: usize = 64;
 /// Keys of a small store.
 const FEW_KEYS: u64 = 10_000;
 /// Clients that send batches.
@@ -92,16 +89,10 @@ pub(crate) fn task(context: &Context, args: &TaskArgs) -> Result<()> {
 pub(crate) fn keys(context: &Context, args: &KeysArgs) -> Result<()> {
     let clients = numbers(&args.common.clients, CLIENTS_MAX, "--clients 1,64,256")?;
     let most = clients.iter().copied().max().unwrap_or(1);
-    let anonymous_callers = most.min(ANONYMOUS_CALLERS_MAX);
     let mut jobs: Vec<Job> =
         clients.into_iter().map(|clients| Job::both("put", Work::Put, clients)).collect();
     jobs.extend([
         Job::both("get", Work::Get(FEW_KEYS), most),
-        // Shows which ratio gets can reach with grpcio.
-        Job::each(
-            "empty",
-            [(Work::Empty, anonymous_callers), (Work::Get(FEW_KEYS), anonymous_callers)],
-        ),
         Job::both("watch", Work::Watch, 1_000),
         Job::both("txn", Work::Txn, BATCH_CLIENTS),
         Job::each("stream", [(Work::Stream, BATCH_CLIENTS), (Work::Put, most)]),
