@@ -5,7 +5,7 @@ from the start of a round's last push to the end of the next round's last load. 
 outer optimizer. A round lasts from one last load to the next, so it also includes early pushes.
 
 With --model, the trainers fine-tune a language model, and gloo's side flushes a checkpoint in each
-sync.
+sync. raftgrid has its default settings, unless a flag changes them.
 """
 
 import argparse
@@ -34,7 +34,8 @@ NOT_STORED = ("cache", "incoming")
 """Folders that a replica empties when it starts."""
 LEGEND = """
 busiest link: bytes of a round in one direction.
-RSS: the peak of the largest process. With the synthetic model, raftgrid's trainers don't import PyTorch.
+RSS: the peak of the largest process.
+     With the synthetic model, raftgrid's trainers don't import PyTorch.
 disk: all replicas after each sync. stored: the same without caches and temporary files.
 SHA-256: the model after the last sync.
 *: one trainer computed several shards of this round, so its first push isn't in the sync."""
@@ -77,8 +78,9 @@ def arguments():
         "--bits", type=int, nargs="+", choices=(32, 8, 4), default=[32], help="of raftgrid's values"
     )
     parser.add_argument(
-        "--aggregators", choices=("workers", "replicas"), default="workers", help="of raftgrid"
+        "--aggregators", choices=("workers", "replicas"), help="as for gridctl train"
     )
+    parser.add_argument("--verify", help="as for gridctl train")
     parser.add_argument(
         "--stateless", action="store_true", help="no inner state; otherwise one like Adam's"
     )
@@ -90,6 +92,12 @@ def arguments():
     if args.model:
         args.systems = [system for system in args.systems if system != "torchft"]
     return args
+
+
+def changed_settings(args):
+    """Returns the flags of `gridctl train` that replace its defaults."""
+    settings = {"--aggregators": args.aggregators, "--verify": args.verify}
+    return [f"{flag}={value}" for flag, value in settings.items() if value is not None]
 
 
 def model_folder(name):
@@ -160,33 +168,12 @@ class Run:
         cluster = NetworkCluster(
             self._network, self._args.bin, self._folder, self._trainers, self._args.preset
         )
-        # After a fast round, the leader would take slow shards for stragglers, and assign them
-        # twice.
         self._limit(cluster.replicas + cluster.workers)
-        job = (
-            "--name",
-            JOB,
-            "--shards",
-            self._trainers,
-            "--trainers",
-            self._trainers,
-            "--rounds",
-            self._rounds,
-        )
-        cluster.gridctl(
-            "train",
-            TRAINERS / f"{self._prefix}with_raftgrid.py",
-            *job,
-            *("--set", "task.env.OMP_NUM_THREADS=1"),
-            "--verify",
-            0,
-            "--aggregators",
-            self._args.aggregators,
-            "--",
-            *self._flags,
-            "--bits",
-            bits,
-        )
+        script = TRAINERS / f"{self._prefix}with_raftgrid.py"
+        job = ["--name", JOB, "--rounds", self._rounds, "--set", "task.env.OMP_NUM_THREADS=1"]
+        job += ["--shards", self._trainers, "--trainers", self._trainers]
+        job += changed_settings(self._args)
+        cluster.gridctl("train", script, *job, "--", *self._flags, "--bits", bits)
         # This process fails if the job does.
         self._network.start(CLIENT, cluster.gridctl_command("job", "wait", JOB), name="job")
         disks = []
@@ -224,7 +211,8 @@ class Run:
     def _start_peers(self, script, machines, rendezvous):
         addresses = self._network.addresses
         for shard, machine in enumerate(machines):
-            flags = f"--shard {shard} --shards {len(machines)} --rounds {self._rounds} --address {addresses[machine]}"
+            flags = f"--shard {shard} --shards {len(machines)} --rounds {self._rounds}"
+            flags += f" --address {addresses[machine]}"
             flags += f" --rendezvous {addresses[rendezvous]}:{RENDEZVOUS_PORT}"
             command = [
                 sys.executable,
@@ -256,9 +244,10 @@ class Run:
             for now, then, direction in zip(after, before[machine], ("out", "in"))
         )
         loads_s = [self._last_s("load", round) for round in range(self._rounds)]
+        rounds_s = [end - start for start, end in zip(loads_s, loads_s[1:])]
         cells = {
             "each sync, s": ", ".join(texts),
-            "round, s": f"{statistics.median(end - start for start, end in zip(loads_s, loads_s[1:])):.2f}",
+            "round, s": f"{statistics.median(rounds_s):.2f}",
             "busiest link": f"{megabytes(size_bytes / self._args.syncs)} ({machine} {direction})",
             "trainer RSS": peak_rss(
                 event["pid"] for event in self._events["load", self._args.syncs].values()
@@ -330,9 +319,8 @@ def print_table(results):
 
 def describe(args):
     if args.model:
-        print(
-            f"\n{args.model}, {f'LoRA of rank {args.lora}' if args.lora else 'all parameters'}, rate {args.rate}"
-        )
+        trained = f"LoRA of rank {args.lora}" if args.lora else "all parameters"
+        print(f"\n{args.model}, {trained}, rate {args.rate}")
         return
     state = "no inner state" if args.stateless else "an inner state of Adam's size"
     print(f"\n{args.parameters:,} parameters, {state}, rate {args.rate}")
@@ -350,7 +338,8 @@ def main():
         for bits in (args.bits if system == "raftgrid" else [32])
     }
     describe(args)
-    print()
+    settings = " ".join(changed_settings(args)) or "the defaults"
+    print(f"raftgrid: preset {args.preset}, a job with {settings}\n")
     print_table(results)
     print(LEGEND)
     sys.exit(0 if all(results.values()) else 1)

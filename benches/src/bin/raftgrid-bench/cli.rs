@@ -54,8 +54,8 @@ pub(crate) enum Benchmark {
 
 #[derive(Clone, Debug, StructOpt)]
 pub(crate) struct FailoverArgs {
-    /// Kills of the leader on each side
-    #[structopt(long, default_value = "100", value_name = "N")]
+    /// Kills of the leader on each side, for each election timeout
+    #[structopt(long, default_value = "30", value_name = "N")]
     pub(crate) kills: u64,
     /// Server of etcd; none measures only raftgrid
     #[structopt(long, default_value = "etcd", value_name = "FILE")]

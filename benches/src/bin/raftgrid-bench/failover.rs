@@ -1,5 +1,5 @@
 //! `raftgrid-bench failover`: the time from a SIGKILL of the leader to the next acknowledged write,
-//! compared with etcd.
+//! compared with etcd. Both sides have the same election timeout: first 200 ms, then 1 s.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,31 +18,37 @@ use crate::limits::{CALL_TIMEOUT, SETTLE_PAUSE, WRITE_ATTEMPT_TIMEOUT};
 use crate::probe::Probe;
 use crate::requests::Requests;
 use crate::setup::Context;
-use crate::side::{Side, etcd_program, sides};
+use crate::side::{Side, Timing, etcd_program, sides};
 
 pub(crate) fn run(context: &Context, args: &FailoverArgs) -> Result<()> {
     let interrupt = Interrupt::install()?;
-    let folder = context.folder()?;
     let etcd = etcd_program(&args.etcd)?;
     let mut rows = Vec::new();
     let mut json = Vec::new();
-    for side in &mut sides(folder.path(), etcd.as_deref(), false, &interrupt)? {
-        let times = measure(side, args.kills, &interrupt)?;
-        let at = |share: f64| {
-            times.get(((times.len().max(1) - 1) as f64 * share).round() as usize).copied()
-        };
-        let [p50, p99, max] = [0.5, 0.99, 1.0].map(|share| at(share).unwrap_or(f64::NAN));
-        let shown = [p50, p99, max].map(|ms| format!("{ms:.0}"));
-        rows.push([vec![side.version.clone(), times.len().to_string()], shown.to_vec()].concat());
-        json.push(json!({
-            "side": side.version,
-            "kills": times.len(),
-            "p50_ms": p50,
-            "p99_ms": p99,
-            "max_ms": max,
-        }));
+    for timing in [Timing::LOCAL, Timing::DEFAULT] {
+        let folder = context.folder()?;
+        let timeout_ms = timing.election_timeout_ms;
+        for side in &mut sides(folder.path(), etcd.as_deref(), timing, false, &interrupt)? {
+            let times = measure(side, args.kills, &interrupt)?;
+            let at = |share: f64| {
+                times.get(((times.len().max(1) - 1) as f64 * share).round() as usize).copied()
+            };
+            let [p50, p99, max] = [0.5, 0.99, 1.0].map(|share| at(share).unwrap_or(f64::NAN));
+            let shown = [p50, p99, max].map(|ms| format!("{ms:.0}"));
+            let settings = [side.version.clone(), timeout_ms.to_string(), times.len().to_string()];
+            rows.push([settings, shown].concat());
+            json.push(json!({
+                "side": side.version,
+                "election_timeout_ms": timeout_ms,
+                "kills": times.len(),
+                "p50_ms": p50,
+                "p99_ms": p99,
+                "max_ms": max,
+            }));
+        }
     }
-    let headers = ["side", "kills of the leader", "p50 ms", "p99 ms", "max ms"];
+    let headers =
+        ["side", "election timeout ms", "kills of the leader", "p50 ms", "p99 ms", "max ms"];
     context.output.show(&headers, rows, &Value::Array(json));
     Ok(())
 }

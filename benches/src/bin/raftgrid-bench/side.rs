@@ -37,15 +37,47 @@ pub(crate) struct Side {
 /// separate run.
 const STRACE: [&str; 6] = ["-f", "--seccomp-bpf", "-qq", "-e", "trace=fsync,fdatasync", "-o"];
 
+/// A timing preset of raftgrid. etcd gets the same election timeout.
+#[derive(Clone, Copy)]
+pub(crate) struct Timing {
+    preset: &'static str,
+    pub(crate) election_timeout_ms: u64,
+}
+
+impl Timing {
+    /// The default of both sides.
+    pub(crate) const DEFAULT: Self = Self { preset: "lan", election_timeout_ms: 1_000 };
+    pub(crate) const LOCAL: Self = Self { preset: "local", election_timeout_ms: 200 };
+
+    fn configure_controld(self, arguments: &mut Vec<String>) {
+        let flag = arguments.iter().position(|word| word == "--preset");
+        arguments[flag.expect("a local cluster names its preset") + 1] = self.preset.to_owned();
+        // The sides must stay equal if the preset changes.
+        arguments.push(format!("--raft-election-timeout={}ms", self.election_timeout_ms));
+    }
+
+    fn configure_etcd(self, arguments: &mut Vec<String>) {
+        arguments.push(format!("--election-timeout={}", self.election_timeout_ms));
+        // etcd's defaults have the same ratio.
+        arguments.push(format!("--heartbeat-interval={}", self.election_timeout_ms / 10));
+    }
+}
+
 impl Side {
     /// Starts three replicas of raftgrid, below strace if `traced`.
-    pub(crate) fn raftgrid(directory: &Path, traced: bool, interrupt: &Interrupt) -> Result<Self> {
+    pub(crate) fn raftgrid(
+        directory: &Path,
+        timing: Timing,
+        traced: bool,
+        interrupt: &Interrupt,
+    ) -> Result<Self> {
         let plan = ClusterSpec { replicas: 3, workers: 0, slots: 1, python: PathBuf::new() };
         let mut nodes = launch::lay_out(directory, &plan)?.nodes;
-        // etcd doesn't ask the kernel who calls, either.
-        nodes
-            .iter_mut()
-            .for_each(|node| node.arguments.extend(["--anonymous", "admin"].map(str::to_owned)));
+        for node in &mut nodes {
+            timing.configure_controld(&mut node.arguments);
+            // etcd doesn't ask the kernel who calls, either.
+            node.arguments.extend(["--anonymous", "admin"].map(str::to_owned));
+        }
         let mut side = Self::start(directory, nodes, traced)?;
         let begin = Instant::now();
         launch::wait_replicas(&side.nodes.iter().collect::<Vec<_>>(), begin, interrupt)?;
@@ -75,6 +107,7 @@ impl Side {
         directory: &Path,
         program: &Path,
         env: &Arc<Environment>,
+        timing: Timing,
         traced: bool,
     ) -> Result<Self> {
         let version = Command::new(program).arg("--version").output();
@@ -84,9 +117,11 @@ impl Side {
         let version =
             String::from_utf8_lossy(&version.stdout).lines().next().unwrap_or_default().to_owned();
         let members = ReplicaSpec::many(directory, 3)?;
-        let nodes = members
-            .iter()
-            .map(|member| Node::replica(member, program, member.etcd_arguments(&members)));
+        let nodes = members.iter().map(|member| {
+            let mut arguments = member.etcd_arguments(&members);
+            timing.configure_etcd(&mut arguments);
+            Node::replica(member, program, arguments)
+        });
         let mut side = Self::start(directory, nodes.collect(), traced)?;
         side.version = version;
         let leader = side.settled(env)?;
@@ -208,15 +243,16 @@ pub(crate) fn etcd_program(word: &str) -> Result<Option<PathBuf>> {
 pub(crate) fn sides(
     folder: &Path,
     etcd: Option<&Path>,
+    timing: Timing,
     traced: bool,
     interrupt: &Interrupt,
 ) -> Result<Vec<Side>> {
     let env = raftgrid_rpc::environment("bench-probe");
     let name =
         |what: &str| folder.join(format!("{what}-{}", if traced { "traced" } else { "plain" }));
-    let mut sides = vec![Side::raftgrid(&name("raftgrid"), traced, interrupt)?];
+    let mut sides = vec![Side::raftgrid(&name("raftgrid"), timing, traced, interrupt)?];
     if let Some(program) = etcd {
-        sides.push(Side::etcd(&name("etcd"), program, &env, traced)?);
+        sides.push(Side::etcd(&name("etcd"), program, &env, timing, traced)?);
     }
     Ok(sides)
 }

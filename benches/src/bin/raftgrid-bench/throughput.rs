@@ -13,7 +13,7 @@ use crate::key_clients::{self, KeyLoad, Operation};
 use crate::limits::{FILL_TIMEOUT, IDLE_CPU_SHARE, IDLE_PROBE, ROUND_TIMEOUT};
 use crate::load::{Load, Measured, Work};
 use crate::setup::{Context, numbers};
-use crate::side::{Side, etcd_program, sides};
+use crate::side::{Side, Timing, etcd_program, sides};
 use crate::spread::Spread;
 
 /// Clients at the same time.
@@ -95,7 +95,8 @@ pub(crate) fn keys(context: &Context, args: &KeysArgs) -> Result<()> {
         Job::both("get", Work::Get(FEW_KEYS), most),
         Job::both("watch", Work::Watch, 1_000),
         Job::both("txn", Work::Txn, BATCH_CLIENTS),
-        Job::each("stream", [(Work::Stream, BATCH_CLIENTS), (Work::Put, most)]),
+        // etcd has no sessions. It gets the same batches as transactions.
+        Job::each("stream", [(Work::Stream, BATCH_CLIENTS), (Work::Txn, BATCH_CLIENTS)]),
     ]);
     jobs.retain(|job| args.only.is_empty() || args.only.iter().any(|only| only == job.name));
     beside_etcd(context, &args.common, &jobs)
@@ -125,7 +126,8 @@ pub(crate) fn many_keys(context: &Context, args: &ManyKeysArgs) -> Result<()> {
     let sizes = [args.keys.get(), FEW_KEYS];
     let mut sides = Vec::new();
     for (keys, name) in sizes.into_iter().zip(["large", "small"]) {
-        let mut side = Side::raftgrid(&folder.path().join(name), false, &interrupt)?;
+        let mut side =
+            Side::raftgrid(&folder.path().join(name), Timing::DEFAULT, false, &interrupt)?;
         side.version = format!("{keys} keys");
         let filled = fill(&side, keys, &args.rounds)?;
         context
@@ -149,7 +151,7 @@ fn beside_etcd(context: &Context, args: &TaskArgs, jobs: &[Job]) -> Result<()> {
     let folder = context.folder()?;
     let etcd = etcd_program(&args.etcd)?;
     let run = |traced: bool, rounds: &Rounds| -> Result<(Vec<String>, Vec<Results>)> {
-        let sides = sides(folder.path(), etcd.as_deref(), traced, &interrupt)?;
+        let sides = sides(folder.path(), etcd.as_deref(), Timing::DEFAULT, traced, &interrupt)?;
         let mut results = Vec::new();
         sides.iter().try_for_each(|side| fill(side, FEW_KEYS, rounds).map(drop))?;
         for job in jobs {
