@@ -86,7 +86,8 @@ def main():
         ratios = [turn[column] / turn[0] for turn in turns]
         spread = f"{min(ratios):.2f} to {max(ratios):.2f}"
         print(
-            f"{what}: {statistics.median(rates):,.0f} per second, {statistics.median(ratios):.2f} x Ray ({spread})"
+            f"{what}: {statistics.median(rates):,.0f} per second, "
+            f"{statistics.median(ratios):.2f} x Ray ({spread})"
         )
 
 

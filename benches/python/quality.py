@@ -201,7 +201,7 @@ def run(args, variant, outer, seed, weights):
     torch.set_num_threads(1)
     torch.manual_seed(seed)
     model = Transformer()
-    (rows, held_out) = load_text(args.text)
+    rows, held_out = load_text(args.text)
     if weights:
         model.load_state_dict(weights)
     if variant == SINGLE:
@@ -270,7 +270,8 @@ def main():
     trained = args.rounds * args.inner_steps * args.shards * args.batch
     print(f"Python {sys.version.split()[0]}, torch {torch.__version__}, {parameters:,} parameters")
     print(
-        f"{trained * CONTEXT:,} tokens in {trained / len(rows):.2f} epochs, {len(held_out) * CONTEXT:,} held out"
+        f"{trained * CONTEXT:,} tokens in {trained / len(rows):.2f} epochs, "
+        f"{len(held_out) * CONTEXT:,} held out"
     )
     print(f"{args.shards} shards, {args.rounds} rounds of {args.inner_steps} steps", flush=True)
     weights = pretrained(args) if args.pretrain else None
@@ -285,15 +286,13 @@ def main():
             for case in cases
         }
     losses = {case: [future.result() for future in futures] for case, futures in runs.items()}
-    print(
-        "\n| variant | outer optimizer | held-out loss | ÷ first row | loss of each seed |\n|---|---|---|---|---|"
-    )
+    print("\n| variant | outer optimizer | held-out loss | ÷ first row | loss of each seed |")
+    print("|---|---|---|---|---|")
     for (variant, outer), found in losses.items():
         mean = statistics.mean(found)
+        ratio = mean / statistics.mean(losses[cases[0]])
         each = ", ".join(f"{loss:.4f}" for loss in found)
-        print(
-            f"| {variant} | {outer} | {mean:.4f} | {mean / statistics.mean(losses[cases[0]]):.4f} | {each} |"
-        )
+        print(f"| {variant} | {outer} | {mean:.4f} | {ratio:.4f} | {each} |")
 
 
 if __name__ == "__main__":

@@ -88,7 +88,8 @@ def tune_buffers(args, network, machines, tcp_put):
         least, first, most = network.tcp_setting(DISTANT, name).split()
         if int(most) < needed_bytes:
             print(
-                f"so the maximum of tcp_{name} is raised from {int(most):,} to {needed_bytes:,} on both machines"
+                f"so the maximum of tcp_{name} is raised from {int(most):,} to {needed_bytes:,} "
+                "on both machines"
             )
             for machine in machines:
                 network.set_tcp_setting(machine, name, f"{least} {first} {needed_bytes}")
@@ -123,9 +124,8 @@ def run(args, network, folder):
         return cluster.gridctl_command("artifact", "get", "from-gridctl", folder / "copy")
 
     print(f"{args.megabytes} MB over {args.rate} with a round trip of {args.round_trip_ms:g} ms")
-    print(
-        f"packets of {LARGE_MTU:,} bytes, congestion control {network.tcp_setting(DISTANT, 'congestion_control')}"
-    )
+    algorithm = network.tcp_setting(DISTANT, "congestion_control")
+    print(f"packets of {LARGE_MTU:,} bytes, congestion control {algorithm}")
     tune_buffers(args, network, (DISTANT, server), command("tcp", "put"))
     print("\n| transfer | on the link | whole command | bytes on the link |\n|---|---|---|---|")
     for client in args.clients:
@@ -135,7 +135,8 @@ def run(args, network, folder):
             rate, link_bytes, seconds = measure(network, f"{client}-{verb}", command(client, verb))
             whole = f"{8 * args.megabytes / seconds:.0f} Mbit/s, {seconds:.1f} s"
             print(
-                f"| {client} {verb} | {rate / 1e6:.0f} Mbit/s | {whole} | {link_bytes / 1e6:.0f} MB |",
+                f"| {client} {verb} | {rate / 1e6:.0f} Mbit/s | {whole} | "
+                f"{link_bytes / 1e6:.0f} MB |",
                 flush=True,
             )
 
