@@ -27,8 +27,6 @@ pub struct Program {
 
 /// A cluster of processes. The threads of a run share it.
 pub struct Cluster {
-    /// The replicas run etcd instead of controld.
-    etcd: bool,
     processes: Replicas,
     programs: Vec<Mutex<Program>>,
     state_client: Client,
@@ -65,12 +63,7 @@ impl Cluster {
         let processes = Replicas::new("chaos", replicas);
         let state_client = Client::new(ClientConfig::new(processes.endpoints()))
             .context("failed to make a client")?;
-        Ok(Self { etcd: false, processes, programs, state_client })
-    }
-
-    /// Creates a cluster of etcd members without starting them.
-    pub fn new_etcd(program: &Path, replicas: Vec<ReplicaSpec>) -> Result<Self> {
-        Ok(Self { etcd: true, ..Self::new(program, replicas)? })
+        Ok(Self { processes, programs, state_client })
     }
 
     /// Returns replicas on the loopback interface, with their files in `dir`.
@@ -98,9 +91,6 @@ impl Cluster {
 
     fn command_below(&self, at: usize, wrapper: &[String]) -> Command {
         let program = self.programs[at].lock().clone();
-        if self.etcd {
-            return crate::etcd::command(&program.file, &self.replicas, at);
-        }
         let mut command = self.command_with(at, wrapper, &program.file);
         command.args(&program.flags);
         command
@@ -155,9 +145,6 @@ impl Cluster {
 
     /// Returns a replica's state, or `None` if it doesn't answer.
     pub fn state(&self, at: usize) -> Option<StateResponse> {
-        if self.etcd {
-            return crate::etcd::state(&self.replicas[at]);
-        }
         self.state_client
             .call_on(&self.replicas[at].client, &CLUSTER_STATE, &StateRequest::new(), STATE_TIMEOUT)
             .ok()

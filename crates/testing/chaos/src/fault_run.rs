@@ -48,7 +48,7 @@ pub struct FireOptions {
     /// The program to test.
     pub controld: PathBuf,
     /// Configuration file. It sets low thresholds, so that snapshots happen during the run.
-    pub config: Option<PathBuf>,
+    pub config: PathBuf,
 }
 
 /// The result of a run.
@@ -97,14 +97,9 @@ pub fn fire(plan: &FireOptions, dir: &Path) -> Result<Outcome> {
         if let Some(proxies) = &proxies {
             instance.proxy = Some(proxies.addresses()[at].clone());
         }
-        if let Some(config) = &plan.config {
-            instance.flags.extend(["--config".to_owned(), config.display().to_string()]);
-        }
+        instance.flags.extend(["--config".to_owned(), plan.config.display().to_string()]);
     }
-    let cluster = Arc::new(match plan.clients.etcd {
-        0 => Cluster::new(&plan.controld, instances)?,
-        _ => Cluster::new_etcd(&plan.controld, instances)?,
-    });
+    let cluster = Arc::new(Cluster::new(&plan.controld, instances)?);
     if let Some(proxies) = &proxies {
         let owners = cluster.clone();
         proxies.set_owner_lookup(Box::new(move |inode| {
@@ -156,14 +151,13 @@ fn run(
     let mut outcome = Outcome::new(&plan.name);
     let faults = inject_faults(plan, cluster, &load, &mut nemesis, &mut outcome);
     outcome.time = started.elapsed();
-    let checks = faults.map(|()| FinalChecks { audit_tasks: plan.clients.etcd == 0, proxies });
+    let checks = faults.map(|()| FinalChecks { audit_tasks: true, proxies });
     outcome.conclude(plan.seed, dir, cluster, load, checks)
 }
 
 /// What to check besides the history.
 pub(crate) struct FinalChecks<'a> {
-    /// Compare the tasks with the recorded submissions. Impossible if tasks were deleted, or if the
-    /// replicas run etcd.
+    /// Compare the tasks with the recorded submissions. Impossible if tasks were deleted.
     pub(crate) audit_tasks: bool,
     /// The proxies in front of the Raft ports.
     pub(crate) proxies: Option<&'a Proxies>,
@@ -176,7 +170,6 @@ impl FinalChecks<'_> {
         if self.audit_tasks {
             audit(&shared.record, &shared.caller(2)?, &cluster.running_endpoints(), &mut verdict)?;
         }
-        // Those of etcd are empty.
         if let Err(error) = cluster.equal_digests() {
             verdict.wrong.push(format!("{error:#}"));
         }

@@ -1,7 +1,8 @@
 //! Clients that use raftgrid's keys as registers, through the etcd API.
 //!
-//! The operations are those of `etcd`, but over gRPC. Each call is made only once, because the API
-//! has no request ids. After any error, the outcome is unknown.
+//! A put is a write, a transaction is a compare-and-swap, and a range of one key is a read. Each
+//! call is made only once, because the API has no request ids. After any error, the outcome is
+//! unknown.
 
 use raftgrid_proto::etcd::{
     Compare, Compare_CompareResult, Compare_CompareTarget as Target,

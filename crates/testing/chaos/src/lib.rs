@@ -12,7 +12,6 @@ pub mod calls;
 pub mod clocks;
 pub mod cluster;
 pub mod disks;
-pub mod etcd;
 pub mod fault_run;
 mod kv;
 pub mod limits;

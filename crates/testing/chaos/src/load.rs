@@ -23,7 +23,6 @@ use raftgrid_simulator::linearizability::{
 use crate::calls::{Caller, WriteOutcome, data_with_tag, tag_in, unplaceable_spec};
 use crate::limits::{FREQUENT_RETRY_TIMEOUT, KEYS_AT_ONCE, OPS_PER_KEY};
 use crate::load_state::Shared;
-use crate::random::Rng;
 use crate::record::Submission;
 
 /// The number of clients of each kind.
@@ -37,8 +36,6 @@ pub struct ClientCounts {
     pub workers: u64,
     /// Clients that use raftgrid's keys through the etcd API.
     pub kv: u64,
-    /// Clients of etcd, which replace all the others.
-    pub etcd: u64,
 }
 
 /// The running clients.
@@ -90,14 +87,6 @@ impl Load {
             spawn(
                 format!("kv-{client}"),
                 Box::new(move || crate::kv::client(&shared, caller, client as u32)),
-            )?;
-        }
-        for client in 0..clients.etcd {
-            let rng = Rng::new(shared.seed, 500 + client);
-            let shared = shared.clone();
-            spawn(
-                format!("etcd-{client}"),
-                Box::new(move || crate::etcd::client(&shared, rng, client as u32)),
             )?;
         }
         Ok(Self { shared, threads })

@@ -42,10 +42,6 @@ struct Options {
     /// Maximum duration of a run with faults, in seconds. For soak: the length of a window.
     #[structopt(long)]
     seconds: Option<u64>,
-    /// Test a cluster of three members of this etcd binary instead, with the same faults and
-    /// checkers.
-    #[structopt(long)]
-    etcd: Option<PathBuf>,
     /// Number of simulated power cuts.
     #[structopt(long)]
     points: Option<usize>,
@@ -119,10 +115,7 @@ fn run(options: &Options) -> Result<Vec<PartResult>> {
 }
 
 fn run_parts(options: &Options, suite: &mut Suite<'_>) -> Result<()> {
-    if let Some(etcd) = &options.etcd {
-        suite.etcd(etcd)?;
-    }
-    let all = options.only.is_empty() && options.etcd.is_none();
+    let all = options.only.is_empty();
     let wanted = |part: &str| all || options.only.iter().any(|only| only == part);
     // Fail now if it isn't built, not after the other parts.
     let next = if wanted("upgrade") { Some(suite.copy_program("controld-next")?) } else { None };
@@ -239,10 +232,10 @@ impl<'a> Suite<'a> {
             small_disks: false,
             wrap: Vec::new(),
             must_end: false,
-            clients: ClientCounts { registers: 5, submitters: 2, workers: 2, kv: 3, etcd: 0 },
+            clients: ClientCounts { registers: 5, submitters: 2, workers: 2, kv: 3 },
             slowdown: self.slowdown(),
             controld: self.controld.clone(),
-            config: Some(self.config.clone()),
+            config: self.config.clone(),
         };
         change(&mut plan);
         self.outcomes.push(
@@ -379,16 +372,6 @@ impl<'a> Suite<'a> {
         Ok(copy)
     }
 
-    fn etcd(&mut self, etcd: &Path) -> Result<()> {
-        let options = self.options;
-        self.fire("etcd three", |plan| {
-            plan.controld = etcd.to_owned();
-            plan.config = None;
-            plan.clients = ClientCounts { registers: 0, submitters: 0, workers: 0, kv: 0, etcd: 8 };
-            (plan.kills, plan.time) = suite_bounds(options, (30, 30), (100, 600));
-        })
-    }
-
     fn namespaces(&mut self) -> Result<()> {
         if let Err(error) = raftgrid_chaos::netns::Net::new(3).map(drop) {
             println!("skipped: network namespaces ({error:#})");
@@ -411,7 +394,7 @@ impl<'a> Suite<'a> {
             Ok(()) => self.fire("full disks", |plan| {
                 plan.small_disks = true;
                 plan.faults = Fault::DISKS.to_vec();
-                plan.config = Some(small);
+                plan.config = small;
                 (plan.kills, plan.time) = suite_bounds(options, (u64::MAX, 7), (u64::MAX, 120));
             })?,
         }

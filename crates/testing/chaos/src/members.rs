@@ -67,7 +67,7 @@ struct Change {
 pub fn members(plan: &MembershipOptions, dir: &Path) -> Result<Outcome> {
     // Each change adds at most one new replica.
     let cluster = Cluster::launch(&plan.program, dir, MEMBERS, plan.changes)?;
-    let clients = ClientCounts { registers: 5, submitters: 2, workers: 2, kv: 3, etcd: 0 };
+    let clients = ClientCounts { registers: 5, submitters: 2, workers: 2, kv: 3 };
     let load =
         Load::start(Shared::new(cluster.running_endpoints(), plan.seed, plan.slowdown), clients)?;
     let mut run = Run {

@@ -77,7 +77,7 @@ pub fn soak(plan: &Soak, dir: &Path) -> Result<Outcome> {
     let workers = (1..=WORKERS)
         .map(|number| plan.train.start_worker(number, dir, &cluster.running_endpoints()));
     let mut workers = workers.collect::<Result<Vec<_>>>()?;
-    let none = ClientCounts { registers: 0, submitters: 0, workers: 0, kv: 0, etcd: 0 };
+    let none = ClientCounts { registers: 0, submitters: 0, workers: 0, kv: 0 };
     let mut load = Load::start(Shared::new(cluster.running_endpoints(), plan.seed, 1), none)?;
     load.add("keys", soak_load::write_key)?;
     load.add("jobs", soak_load::run_jobs)?;

@@ -52,7 +52,7 @@ pub fn upgrade(plan: &Upgrade, dir: &Path) -> Result<Outcome> {
     let cluster = Cluster::launch(&plan.older, dir, REPLICAS, 0)?;
     // Simulated workers would take the train job's tasks and report false results.
     let workers = if plan.train.is_some() { 0 } else { 2 };
-    let clients = ClientCounts { registers: 5, submitters: 2, workers, kv: 0, etcd: 0 };
+    let clients = ClientCounts { registers: 5, submitters: 2, workers, kv: 0 };
     let load =
         Load::start(Shared::new(cluster.running_endpoints(), plan.seed, plan.slowdown), clients)?;
     let mut run = Run {
