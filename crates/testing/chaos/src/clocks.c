@@ -37,7 +37,8 @@ int gettimeofday(struct timeval *now, void *zone) {
 
 // The kernel compares deadlines with the real clock. The monotonic clock counts from the boot, so a
 // deadline before the year 2001 belongs to it.
-int pthread_cond_timedwait(pthread_cond_t *cond, pthread_mutex_t *mutex, const struct timespec *at) {
+int pthread_cond_timedwait(pthread_cond_t *cond, pthread_mutex_t *mutex,
+                           const struct timespec *at) {
     if (at->tv_sec < 1000000000) return pthread_cond_clockwait(cond, mutex, CLOCK_MONOTONIC, at);
     struct timespec real = {at->tv_sec - offset(), at->tv_nsec};
     return pthread_cond_clockwait(cond, mutex, CLOCK_REALTIME, &real);

@@ -123,25 +123,7 @@ pub fn audit(
     endpoints: &[String],
     verdict: &mut Verdict,
 ) -> Result<()> {
-    // Leases may still expire, so only the fields that never change are compared.
-    let permanent_fields = |tasks: &[Task]| -> Vec<(String, Vec<u8>, String)> {
-        tasks
-            .iter()
-            .map(|it| (it.task_id.clone(), it.task_data.clone(), it.parent_task_id.clone()))
-            .collect()
-    };
-    let mut first: Option<Vec<Task>> = None;
-    for endpoint in endpoints {
-        let tasks = caller.all_tasks(endpoint)?;
-        match &first {
-            None => first = Some(tasks),
-            Some(other) if permanent_fields(other) != permanent_fields(&tasks) => {
-                verdict.wrong.push(format!("{endpoint} and {} list different tasks", endpoints[0]));
-            }
-            Some(_) => {}
-        }
-    }
-    let tasks = first.context("failed to audit: there is no replica")?;
+    let tasks = agreed_tasks(caller, endpoints, verdict)?;
     let mut by_tag: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
     let mut copies: BTreeMap<&str, u64> = BTreeMap::new();
     let ids: BTreeSet<&str> = tasks.iter().map(|task| task.task_id.as_str()).collect();
@@ -186,4 +168,27 @@ pub fn audit(
         }
     }
     Ok(())
+}
+
+/// Returns the tasks of the first replica. Adds a violation for each replica that lists others.
+fn agreed_tasks(caller: &Caller, endpoints: &[String], verdict: &mut Verdict) -> Result<Vec<Task>> {
+    // Leases may still expire, so only the fields that never change are compared.
+    let permanent_fields = |tasks: &[Task]| -> Vec<(String, Vec<u8>, String)> {
+        tasks
+            .iter()
+            .map(|it| (it.task_id.clone(), it.task_data.clone(), it.parent_task_id.clone()))
+            .collect()
+    };
+    let mut first: Option<Vec<Task>> = None;
+    for endpoint in endpoints {
+        let tasks = caller.all_tasks(endpoint)?;
+        match &first {
+            None => first = Some(tasks),
+            Some(other) if permanent_fields(other) != permanent_fields(&tasks) => {
+                verdict.wrong.push(format!("{endpoint} and {} list different tasks", endpoints[0]));
+            }
+            Some(_) => {}
+        }
+    }
+    first.context("failed to audit: there is no replica")
 }

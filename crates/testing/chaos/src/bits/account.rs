@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
-use super::{JOB, SHARDS, Tools};
+use super::options::{JOB, SHARDS, Tools};
 use crate::cluster::Cluster;
 
 /// The audited result of a run.
@@ -74,7 +74,6 @@ pub fn account(tools: &Tools, cluster: &Cluster, acks: &[PathBuf], dir: &Path) -
 /// Checks the audit: nothing is lost or duplicated, the ledger contains every acknowledged
 /// gradient, and each replica can recompute every round.
 fn check_audit(audit: &Value, rounds: u64, replicas: usize) -> Result<Account> {
-    let has_offers = audit["acks"]["offered"].as_u64().is_some_and(|offered| offered > 0);
     let figure = |name: &str| {
         audit[name].as_u64().with_context(|| format!("the audit has no field {name}: {audit}"))
     };
@@ -106,18 +105,7 @@ fn check_audit(audit: &Value, rounds: u64, replicas: usize) -> Result<Account> {
     if !["yes", "unverified"].contains(&reproducible.as_str()) {
         bail!("the job is not reproducible ({reproducible}): {audit}");
     }
-    let acknowledged = audit["acks"]["acknowledged"].as_u64().unwrap_or(0);
-    let missing = audit["acks"]["missing"].as_array().is_none_or(|missing| !missing.is_empty());
-    // An offered gradient is acknowledged with its round, which the counters above show.
-    if (acknowledged == 0 && !has_offers)
-        || missing
-        || audit["acks"]["in_ledger"].as_u64() != Some(acknowledged)
-    {
-        bail!(
-            "acknowledged gradients are missing in the ledger, or the workers recorded none: \
-             {audit}"
-        );
-    }
+    let acknowledged = check_acks(audit)?;
     let model = text("model_sha256")?;
     let recomputed = audit["recomputed"].as_array().map_or(&[][..], Vec::as_slice);
     let agrees = |one: &Value| {
@@ -138,6 +126,22 @@ fn check_audit(audit: &Value, rounds: u64, replicas: usize) -> Result<Account> {
         acknowledged,
         reproducible,
     })
+}
+
+/// Checks that the ledger has each acknowledged gradient. Returns their number.
+fn check_acks(audit: &Value) -> Result<u64> {
+    let acks = &audit["acks"];
+    let acknowledged = acks["acknowledged"].as_u64().unwrap_or(0);
+    // An offered gradient is acknowledged with its round, which the audit's counters show.
+    let has_offers = acks["offered"].as_u64().is_some_and(|offered| offered > 0);
+    if acknowledged == 0 && !has_offers {
+        bail!("the workers recorded no acknowledgement: {audit}");
+    }
+    let has_missing = acks["missing"].as_array().is_none_or(|missing| !missing.is_empty());
+    if has_missing || acks["in_ledger"].as_u64() != Some(acknowledged) {
+        bail!("acknowledged gradients are missing in the ledger: {audit}");
+    }
+    Ok(acknowledged)
 }
 
 fn run_gridctl(tools: &Tools, words: &[String], endpoints: &[String]) -> Result<String> {

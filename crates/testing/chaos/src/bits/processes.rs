@@ -10,7 +10,7 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 use raftgrid_crashpoint::{Point, VARIABLE, last_words};
 
-use super::Tools;
+use super::options::{Campaign, JOB, SHARDS, Tools};
 use super::python;
 use crate::cluster::Cluster;
 use raftgrid_local_cluster::child::{Child, wrapped};
@@ -292,13 +292,8 @@ impl Drop for Processes<'_> {
 
 /// Writes the job file. Copies the script to a directory of its own, because the job's bundle
 /// contains the script's whole directory.
-pub fn lay_out_job(
-    dir: &Path,
-    script: &Path,
-    rounds: u64,
-    campaign: &super::Campaign,
-) -> Result<PathBuf> {
-    let super::Campaign { seed, processes, .. } = campaign;
+pub fn lay_out_job(dir: &Path, script: &Path, rounds: u64, campaign: &Campaign) -> Result<PathBuf> {
+    let Campaign { seed, processes, .. } = campaign;
     let code = dir.join("code");
     std::fs::create_dir_all(&code).with_context(|| format!("failed to make {}", code.display()))?;
     let name = script.file_name().context("the script has no name")?;
@@ -313,9 +308,9 @@ pub fn lay_out_job(
         "name = \"{}\"\ntype = \"train\"\n\n[task]\nmax_retries = 1000\n\n[train]\nscript = \
          \"code/{}\"\nargs = [\"--batch\", \"64\", \"--hidden\", \"512\"]\nshards = {}\ntrainers \
          = 1\nprocesses = {processes}\nrounds = {rounds}\nseed = {seed}\nverify = 0.05\n",
-        super::JOB,
+        JOB,
         name.to_string_lossy(),
-        super::SHARDS,
+        SHARDS,
     );
     std::fs::write(&file, text).context("failed to write the job file")?;
     Ok(file)

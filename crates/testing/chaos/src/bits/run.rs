@@ -19,14 +19,18 @@ use raftgrid_rpc::methods::GET_JOB;
 use raftgrid_state_machine::CLUSTER_VERSION;
 
 use super::account::{self, Account};
+use super::options::{JOB, Tools};
 use super::plan::{CrashSchedule, Kind, ReachedWhen, reached};
 use super::processes::{ArmedPoint, ExitCause, Processes, Target};
 use super::python::{self, KillOrders, PythonPoint};
-use super::{JOB, SETTINGS, Tools};
 use crate::cluster::{Cluster, Program};
 use crate::limits::{
     CHECK_PAUSE, JOB_STATE_TIMEOUT, REARM_ROUNDS, RESTART_PAUSE_MS_MAX, RUN_TIMEOUT, STOPPED_ROUNDS,
 };
+
+/// The thresholds are low so that snapshots and log compaction happen all the time.
+const SETTINGS: &str =
+    "[raft]\nlog_tail_entries = 20\nsnapshot_threshold = 40\nsnapshot_interval = '200ms'\n";
 
 /// The result of a run.
 pub struct Outcome {

@@ -3,10 +3,10 @@
 use comfy_table::{Table, presets::UTF8_HORIZONTAL_ONLY};
 use raftgrid_crashpoint::POINTS;
 
-use super::Tally;
 use super::plan::{CrashSchedule, Kind};
 use super::python::PythonPoint;
 use super::run::Outcome;
+use super::tally::Tally;
 
 /// Number of characters of a digest in the table.
 const DIGEST_SHOWN: usize = 16;

@@ -47,6 +47,16 @@ enum Node {
     },
 }
 
+impl Node {
+    fn empty_file() -> Self {
+        Self::File { visible: Vec::new(), durable: Vec::new(), pending: Vec::new() }
+    }
+
+    fn empty_dir() -> Self {
+        Self::Dir { visible: BTreeMap::new(), durable: BTreeMap::new(), pending: Vec::new() }
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 struct Descriptor {
     node: usize,
@@ -118,8 +128,7 @@ fn name(names: &mut BTreeMap<String, usize>, change_name: &NameChange) {
 impl Files {
     /// Creates an empty, durable directory with this absolute path.
     pub fn new(root: &Path) -> Self {
-        let dir =
-            Node::Dir { visible: BTreeMap::new(), durable: BTreeMap::new(), pending: Vec::new() };
+        let dir = Node::empty_dir();
         Self { root: root.display().to_string(), nodes: vec![dir], descriptors: BTreeMap::new() }
     }
 
@@ -141,94 +150,85 @@ impl Files {
         match &event.call {
             Call::Open { at, path, create, truncate, append, fd } => {
                 self.descriptors.remove(fd);
-                let Some((dir, leaf)) = self.resolve(*at, path)? else { return Ok(false) };
-                let known =
-                    if leaf.is_empty() { Some(dir) } else { self.names(dir)?.get(&leaf).copied() };
-                let node = match known {
-                    Some(node) => node,
-                    None if *create => {
-                        let file = Node::File {
-                            visible: Vec::new(),
-                            durable: Vec::new(),
-                            pending: Vec::new(),
-                        };
-                        self.add(dir, leaf, file, line)?
-                    }
-                    None => bail!("{path} was opened but does not exist"),
-                };
+                let Some(node) = self.open(*at, path, *create, line)? else { return Ok(false) };
                 if *truncate {
                     self.change(node, line, Change::Length(0))?;
                 }
                 self.descriptors.insert(*fd, Descriptor { node, at: 0, append: *append });
+                Ok(true)
             }
-            Call::Close { fd } => return Ok(self.descriptors.remove(fd).is_some()),
-            Call::Dup { fd, new } => {
-                let copy = self.descriptors.get(fd).copied();
-                self.descriptors.remove(new);
-                return Ok(copy.map(|copy| self.descriptors.insert(*new, copy)).is_some());
-            }
+            Call::Close { fd } => Ok(self.descriptors.remove(fd).is_some()),
+            Call::Dup { fd, new } => Ok(self.duplicate(*fd, *new)),
             Call::Seek { fd, to } => {
                 let Some(descriptor) = self.descriptors.get_mut(fd) else { return Ok(false) };
                 descriptor.at = *to;
+                Ok(true)
             }
-            Call::Write { fd, data } => {
-                let Some(descriptor) = self.descriptors.get(fd).copied() else { return Ok(false) };
-                let at =
-                    if descriptor.append { self.length(descriptor.node) } else { descriptor.at };
-                self.change(descriptor.node, line, Change::Bytes { at, data: data.clone() })?;
-                self.descriptors
-                    .insert(*fd, Descriptor { at: at + data.len() as u64, ..descriptor });
-            }
+            Call::Write { fd, data } => self.write(*fd, data, line),
             Call::WriteAt { fd, at, data } => {
-                return self.change_by_descriptor(
-                    *fd,
-                    line,
-                    Change::Bytes { at: *at, data: data.clone() },
-                );
+                self.change_by_descriptor(*fd, line, Change::Bytes { at: *at, data: data.clone() })
             }
             Call::Truncate { fd, length } => {
-                return self.change_by_descriptor(*fd, line, Change::Length(*length));
+                self.change_by_descriptor(*fd, line, Change::Length(*length))
             }
             Call::Extend { fd, length } => {
-                return self.change_by_descriptor(*fd, line, Change::AtLeast(*length));
+                self.change_by_descriptor(*fd, line, Change::AtLeast(*length))
             }
             Call::Sync { fd } => {
                 let Some(descriptor) = self.descriptors.get(fd).copied() else { return Ok(false) };
                 self.sync(descriptor.node, event.began);
+                Ok(true)
             }
             Call::Rename { at, from, to_at, to } => {
-                let (Some(from), Some(to)) = (self.resolve(*at, from)?, self.resolve(*to_at, to)?)
-                else {
-                    return Ok(false);
-                };
+                let Some(from) = self.resolve(*at, from)? else { return Ok(false) };
+                let Some(to) = self.resolve(*to_at, to)? else { return Ok(false) };
                 self.rename(from, to, line)?;
+                Ok(true)
             }
             Call::Link { at, from, to_at, to } => {
-                let (Some(from), Some(to)) = (self.resolve(*at, from)?, self.resolve(*to_at, to)?)
-                else {
-                    return Ok(false);
-                };
-                let node = self
-                    .names(from.0)?
-                    .get(&from.1)
-                    .copied()
-                    .context("a link to a file that does not exist")?;
-                self.change_name(to.0, line, NameChange::Put(to.1, node))?;
+                let Some(from) = self.resolve(*at, from)? else { return Ok(false) };
+                let Some(to) = self.resolve(*to_at, to)? else { return Ok(false) };
+                self.link(&from, to, line)?;
+                Ok(true)
             }
             Call::Remove { at, path } => {
                 let Some((dir, leaf)) = self.resolve(*at, path)? else { return Ok(false) };
                 self.change_name(dir, line, NameChange::Drop(leaf))?;
+                Ok(true)
             }
             Call::MakeDir { at, path } => {
                 let Some((dir, leaf)) = self.resolve(*at, path)? else { return Ok(false) };
-                let node = Node::Dir {
-                    visible: BTreeMap::new(),
-                    durable: BTreeMap::new(),
-                    pending: Vec::new(),
-                };
-                self.add(dir, leaf, node, line)?;
+                self.add(dir, leaf, Node::empty_dir(), line)?;
+                Ok(true)
             }
         }
+    }
+
+    /// Returns the node of a path, or `None` if the path is outside of the tree.
+    fn open(&mut self, at: At, path: &str, create: bool, line: usize) -> Result<Option<usize>> {
+        let Some((dir, leaf)) = self.resolve(at, path)? else { return Ok(None) };
+        let known = if leaf.is_empty() { Some(dir) } else { self.names(dir)?.get(&leaf).copied() };
+        match known {
+            Some(node) => Ok(Some(node)),
+            None if create => self.add(dir, leaf, Node::empty_file(), line).map(Some),
+            None => bail!("{path} was opened but does not exist"),
+        }
+    }
+
+    fn duplicate(&mut self, fd: i64, new: i64) -> bool {
+        let copy = self.descriptors.get(&fd).copied();
+        match copy {
+            Some(copy) => self.descriptors.insert(new, copy),
+            None => self.descriptors.remove(&new),
+        };
+        copy.is_some()
+    }
+
+    fn write(&mut self, fd: i64, data: &[u8], line: usize) -> Result<bool> {
+        let Some(descriptor) = self.descriptors.get(&fd).copied() else { return Ok(false) };
+        let at = if descriptor.append { self.length(descriptor.node) } else { descriptor.at };
+        self.change(descriptor.node, line, Change::Bytes { at, data: data.to_vec() })?;
+        self.descriptors.insert(fd, Descriptor { at: at + data.len() as u64, ..descriptor });
         Ok(true)
     }
 
@@ -260,13 +260,14 @@ impl Files {
         if from.0 == to.0 {
             return self.change_name(from.0, line, NameChange::Move(from.1, to.1));
         }
-        let node = self
-            .names(from.0)?
-            .get(&from.1)
-            .copied()
-            .context("a rename of a file that does not exist")?;
-        self.change_name(to.0, line, NameChange::Put(to.1, node))?;
+        self.link(&from, to, line)?;
         self.change_name(from.0, line, NameChange::Drop(from.1))
+    }
+
+    fn link(&mut self, from: &(usize, String), to: (usize, String), line: usize) -> Result<()> {
+        let node = self.names(from.0)?.get(&from.1).copied();
+        let node = node.context("a new name for a file that does not exist")?;
+        self.change_name(to.0, line, NameChange::Put(to.1, node))
     }
 
     fn add(&mut self, dir: usize, leaf: String, node: Node, line: usize) -> Result<usize> {

@@ -92,7 +92,10 @@ pub fn self_test(recording: &Recording, points: usize, seed: u64) -> Result<Boot
         for run in &recording.runs {
             for (at, event) in run.iter().enumerate() {
                 number += 1;
-                let ignored = matches!(event.call, Call::Sync { fd } if files.is_directory(fd) == Some(directories));
+                let ignored = match event.call {
+                    Call::Sync { fd } => files.is_directory(fd) == Some(directories),
+                    _ => false,
+                };
                 if !ignored {
                     files.apply(event)?;
                 }

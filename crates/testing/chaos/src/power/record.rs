@@ -80,16 +80,7 @@ pub fn record(
     for run in 0..runs {
         let path = dir.join(format!("trace-{run}"));
         let mut instance = instances[0].clone();
-        // With -D, controld is the direct child and not strace, so that a kill reaches controld.
-        instance.wrapper = ["strace", "-D", "-f", "-ttt", "-xx", "--seccomp-bpf", "-s"]
-            .map(str::to_owned)
-            .to_vec();
-        instance.wrapper.extend([
-            STRING_BYTES_MAX.to_string(),
-            "-e".to_owned(),
-            format!("trace={}", trace::CALLS),
-        ]);
-        instance.wrapper.extend(["-o".to_owned(), path.display().to_string()]);
+        instance.wrapper = strace_command(&path);
         let cluster = Cluster::new(controld, vec![instance])?;
         cluster.start(0)?;
         cluster.wait_for_leader().with_context(|| cluster.last_words())?;
@@ -130,6 +121,17 @@ pub fn record(
     let recording = Recording { runs: read, acks, data_dir, final_image, cluster_id };
     recording.check_model()?;
     Ok(recording)
+}
+
+/// Returns the start of a command line that records a program's calls in the file `output`.
+fn strace_command(output: &Path) -> Vec<String> {
+    // With -D, controld is the direct child and not strace, so that a kill reaches controld.
+    let mut words =
+        ["strace", "-D", "-f", "-ttt", "-xx", "--seccomp-bpf"].map(str::to_owned).to_vec();
+    words.extend(["-s".to_owned(), STRING_BYTES_MAX.to_string()]);
+    words.extend(["-e".to_owned(), format!("trace={}", trace::CALLS)]);
+    words.extend(["-o".to_owned(), output.display().to_string()]);
+    words
 }
 
 /// Stops the replica with SIGSTOP, so that its threads finish their file system calls. If a kill

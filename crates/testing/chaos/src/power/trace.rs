@@ -15,7 +15,10 @@ use anyhow::{Context, Result, bail};
 use raftgrid_base::hex;
 
 /// The calls that strace records.
-pub const CALLS: &str = "openat,open,creat,close,dup,dup2,dup3,fcntl,lseek,write,pwrite64,writev,pwritev,pwritev2,fsync,fdatasync,sync,syncfs,rename,renameat,renameat2,unlink,unlinkat,rmdir,mkdir,mkdirat,link,linkat,symlink,symlinkat,ftruncate,truncate,fallocate,copy_file_range,sendfile";
+pub const CALLS: &str = "openat,open,creat,close,dup,dup2,dup3,fcntl,lseek,write,pwrite64,\
+    writev,pwritev,pwritev2,fsync,fdatasync,sync,syncfs,rename,renameat,renameat2,unlink,\
+    unlinkat,rmdir,mkdir,mkdirat,link,linkat,symlink,symlinkat,ftruncate,truncate,fallocate,\
+    copy_file_range,sendfile";
 
 /// The directory in which a relative path starts: an open descriptor, or `None` for the working
 /// directory.
@@ -125,7 +128,11 @@ fn call(text: &str) -> Result<Option<Call>> {
         // Some results of fcntl are hexadecimal, but those calls don't matter here.
         _ => return Ok(None),
     };
-    let arguments = split(arguments);
+    successful_call(name, &split(arguments), result)
+}
+
+/// Interprets the arguments of a call. Returns `None` if it changes no file.
+fn successful_call(name: &str, arguments: &[String], result: i64) -> Result<Option<Call>> {
     let text = |at: usize| arguments.get(at).map(|word| word.as_str()).unwrap_or_default();
     let number = |at: usize| -> Result<i64> {
         text(at).parse().with_context(|| format!("invalid number: {:.60}", text(at)))

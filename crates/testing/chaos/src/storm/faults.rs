@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use rustix::process::Signal;
 
-use super::Storm;
 use super::ledger::Ack;
+use super::options::Storm;
 use super::schedule::{Fault, Kind, Schedule};
 use crate::bits::processes::{Processes, Target};
 use crate::bits::python;

@@ -198,9 +198,8 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("acks.jsonl");
         let line = |outcome: &str| {
-            format!(
-                r#"{{"round":1,"shard":2,"epoch":3,"digest":"ab","task":"t","outcome":"{outcome}"}}"#
-            ) + "\n"
+            let gradient = r#""round":1,"shard":2,"epoch":3,"digest":"ab","task":"t""#;
+            format!(r#"{{{gradient},"outcome":"{outcome}"}}"#) + "\n"
         };
         let text = ["ACCEPTED", "STALE", "DUPLICATE"].map(line).concat();
         let mut file = AcksFile::new(path.clone());

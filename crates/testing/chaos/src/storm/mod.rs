@@ -6,6 +6,7 @@
 
 mod faults;
 mod ledger;
+mod options;
 mod report;
 mod run;
 mod schedule;
@@ -20,26 +21,12 @@ use crate::bits::Tools;
 use crate::limits::{STORM_TRAINERS_MAX, VIOLATIONS_SHOWN};
 use crate::netns::Net;
 use faults::Faults;
+use options::JOB;
+pub use options::Storm;
 use run::{StormOptions, run};
 
-const JOB: &str = "storm";
 /// The model doesn't depend on the number of trainers, and few of them start faster.
 const CALM_TRAINERS: usize = 2;
-
-/// The size of a storm. `Tools::rounds` decides its length.
-pub struct Storm {
-    pub seed: u64,
-    /// Number of workers, of trainers and of shards.
-    pub trainers: usize,
-    /// Faults of trainers and workers.
-    pub faults_per_hour: u64,
-    /// Stalls and partitions are this many times shorter than the published ones.
-    pub shortening: u64,
-    /// Time between two kills of the leader.
-    pub leader_interval: Duration,
-    /// The script finds it in the variable `STEP_SECONDS`. Ours waits that long in each step.
-    pub step: Duration,
-}
 
 /// Runs the job without faults and then in a storm, with all files in `dir`. Returns what is wrong.
 pub fn storm(tools: &Tools, storm: &Storm, dir: &Path) -> Result<Vec<String>> {

@@ -3,8 +3,8 @@
 use comfy_table::{Table, presets::UTF8_HORIZONTAL_ONLY};
 use raftgrid_proto::v1::RoundSummary;
 
-use super::Storm;
 use super::faults::{Hit, Tally};
+use super::options::Storm;
 use super::run::Outcome;
 use super::schedule::Kind;
 use crate::limits::{STORM_AFTERMATH_MS, STORM_PAUSES_SHOWN};

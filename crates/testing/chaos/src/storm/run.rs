@@ -12,9 +12,9 @@ use raftgrid_client::{Client, ClientConfig};
 use raftgrid_proto::v1::{JobPhase, RoundSummary};
 use raftgrid_state_machine::CLUSTER_VERSION;
 
-use super::JOB;
 use super::faults::Faults;
 use super::ledger::{Ack, AcksFile, Ledger};
+use super::options::JOB;
 use crate::bits::Tools;
 use crate::bits::processes::{Processes, Target};
 use crate::bits::run::submit;
