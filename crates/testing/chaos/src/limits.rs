@@ -53,6 +53,8 @@ pub const RESTART_PAUSE_MS_MAX: u64 = 400;
 pub const STOPPED_ROUNDS: u64 = 10;
 /// Number of rounds after which a crash point that wasn't reached is armed everywhere again.
 pub const REARM_ROUNDS: u64 = 5;
+/// Most runs that `bits` adds for missed crash points. A point that they miss too fails the part.
+pub const EXTRA_RUNS_MAX: u64 = 4;
 /// Maximum number of trainers in a storm. Their namespaces share 253 addresses.
 pub const STORM_TRAINERS_MAX: usize = 250;
 /// Pause between the kill of a worker or leader in a storm and its restart.

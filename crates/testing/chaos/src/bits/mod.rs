@@ -5,7 +5,7 @@
 //! replicas, workers and Python processes are killed: at random, and at named crash points (crate
 //! `crashpoint`). Each run must end with the same model, the same ledger and an audit without
 //! errors. Over all runs, each armed crash point must be reached at least once, and each kind of
-//! kill must happen.
+//! kill must happen. Points that the planned runs miss get extra runs.
 
 mod account;
 mod options;
@@ -18,15 +18,23 @@ mod tally;
 
 use std::path::Path;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
+use crate::limits::EXTRA_RUNS_MAX;
 pub use options::{Campaign, Tools};
+use plan::CrashSchedule;
+pub use plan::RUNS_FOR_ALL_POINTS;
 use python::PythonPoint;
 use tally::Tally;
 
 /// Runs a campaign, with all files in `dir`. Returns a line for each failed run, and for the
 /// crash points and kinds of kills that never occurred. Only the files of failed runs are kept.
 pub fn prove(tools: &Tools, campaign: &Campaign, dir: &Path) -> Result<Vec<String>> {
+    ensure!(
+        campaign.only.is_none_or(|only| (1..=campaign.runs).contains(&only)),
+        "--run must be from 1 to {}; to repeat an extra run, repeat the campaign",
+        campaign.runs
+    );
     let job = processes::lay_out_job(&dir.join("job"), &tools.script, tools.rounds, campaign)?;
     let first = dir.join("undisturbed");
     let undisturbed =
@@ -38,13 +46,8 @@ pub fn prove(tools: &Tools, campaign: &Campaign, dir: &Path) -> Result<Vec<Strin
     );
     let mut tally = Tally::default();
     let mut rows = Vec::new();
-    for mut plan in plan::campaign(campaign.seed, campaign.runs, tools.rounds, campaign.short) {
-        if campaign.only.is_some_and(|only| only != plan.number) {
-            continue;
-        }
-        if campaign.processes > 1 {
-            plan.python.extend(PythonPoint::OF_STATES.map(|point| (1, point)));
-        }
+    let mut planned = plans(campaign, tools.rounds).into_iter();
+    while let Some(plan) = planned.next().or_else(|| extra_run(campaign, &tally, rows.len())) {
         let folder = dir.join(format!("run-{}", plan.number));
         let outcome = run::run(tools, &plan, &folder, &job).and_then(|outcome| {
             tally.add(&outcome);
@@ -75,6 +78,29 @@ pub fn prove(tools: &Tools, campaign: &Campaign, dir: &Path) -> Result<Vec<Strin
     let missing = tally.missing();
     missing.iter().for_each(|missing| println!("WRONG {missing}"));
     Ok([tally.wrong, missing].concat())
+}
+
+fn plans(campaign: &Campaign, rounds: u64) -> Vec<CrashSchedule> {
+    let mut plans = plan::campaign(campaign.seed, campaign.runs, rounds, campaign.short);
+    plans.retain(|plan| campaign.only.is_none_or(|only| only == plan.number));
+    if campaign.processes > 1 {
+        for plan in &mut plans {
+            plan.python.extend(PythonPoint::OF_STATES.map(|point| (1, point)));
+        }
+    }
+    plans
+}
+
+/// Plans one more run, if the `finished` ones have passed but missed a point.
+fn extra_run(campaign: &Campaign, tally: &Tally, finished: usize) -> Option<CrashSchedule> {
+    let number = finished as u64 + 1;
+    let points = tally.missed_points();
+    let python = tally.missed_python_points();
+    let has_missed = !points.is_empty() || !python.is_empty();
+    let may_continue = campaign.only.is_none()
+        && tally.wrong.is_empty()
+        && number <= campaign.runs + EXTRA_RUNS_MAX;
+    (has_missed && may_continue).then(|| plan::extra_run(campaign.seed, number, &points, &python))
 }
 
 fn remove_dir(dir: &Path) -> Result<()> {

@@ -12,6 +12,8 @@ use crate::random::Rng;
 pub const WORKERS: [usize; 4] = [1, 2, 3, 5];
 /// Every run whose number is a multiple of this has five replicas.
 const FIVE_REPLICAS_EVERY: u64 = 8;
+/// So many runs arm every crash point, and one of them has five replicas.
+pub const RUNS_FOR_ALL_POINTS: u64 = 8;
 /// Number of controld's crash points per run. Short runs have fewer rounds, and so fewer points.
 const REPLICA_POINTS: usize = 3;
 const REPLICA_POINTS_SHORT: usize = 2;
@@ -126,14 +128,27 @@ pub struct CrashSchedule {
 impl CrashSchedule {
     /// Returns who sums the gradients. Some crash points need the workers for that.
     pub fn aggregators(&self) -> &'static str {
-        let of_slices =
-            [Point::GradientHeld, Point::SliceRequested, Point::SliceSummed, Point::SumRequested];
-        if self.worker_points.iter().any(|point| of_slices.contains(point)) {
+        if self.worker_points.iter().any(needs_slices) {
             aggregators::WORKERS
         } else {
             aggregators::REPLICAS
         }
     }
+}
+
+/// Returns whether a point is reached only if the workers sum the gradients.
+fn needs_slices(point: &Point) -> bool {
+    matches!(
+        point,
+        Point::GradientHeld | Point::SliceRequested | Point::SliceSummed | Point::SumRequested
+    )
+}
+
+/// Puts the points of model 0 first, in the order in which a job reaches them.
+fn sort_by_time(points: &mut [Point]) {
+    points.sort_by_key(|point| {
+        (reached(*point).0 != ReachedWhen::DuringInit, *point == Point::FirstModelCommitted)
+    });
 }
 
 /// Deals crash points in random order, and starts again when all have been dealt.
@@ -186,9 +201,7 @@ pub fn campaign(seed: u64, runs: u64, rounds: u64, short: bool) -> Vec<CrashSche
     for number in 1..=runs {
         let count = if short { REPLICA_POINTS_SHORT } else { REPLICA_POINTS };
         let mut replica_points = replica_deck.draw(count, &mut rng);
-        replica_points.sort_by_key(|point| {
-            (reached(*point).0 != ReachedWhen::DuringInit, *point == Point::FirstModelCommitted)
-        });
+        sort_by_time(&mut replica_points);
         let worker_points = worker_deck.draw(WORKER_POINTS, &mut rng);
         // Points that haven't been reached by then are armed again in the last rounds.
         let early_round = |rng: &mut Rng| rng.between(1, (rounds * 3 / 5).max(2));
@@ -225,20 +238,53 @@ pub fn campaign(seed: u64, runs: u64, rounds: u64, short: bool) -> Vec<CrashSche
     plans
 }
 
+/// Returns the plan of an extra run for points that the other runs missed.
+///
+/// A random plan can miss a point: a single worker sends no slices, and workers that sum upload no
+/// gradients. So the points of slices wait for a run of their own.
+pub fn extra_run(
+    seed: u64,
+    number: u64,
+    missed: &[Point],
+    python: &[PythonPoint],
+) -> CrashSchedule {
+    let (of_slices, others): (Vec<Point>, Vec<Point>) =
+        missed.iter().copied().partition(needs_slices);
+    let wanted = if others.is_empty() { of_slices } else { others };
+    let points_of = |owner: Owner| {
+        let mut points = Deck::for_owner(owner).all;
+        points.retain(|point| wanted.contains(point));
+        sort_by_time(&mut points);
+        points
+    };
+    CrashSchedule {
+        number,
+        workers: 2,
+        replicas: 3,
+        replica_points: points_of(Owner::Controld),
+        worker_points: points_of(Owner::Workerd),
+        // Some points are reached only after the end of a trainer.
+        kills: vec![(2, Kind::Python), (5, Kind::Worker)],
+        python: python.iter().map(|point| (1, *point)).collect(),
+        rng: Rng::new(seed, 1_000 + number),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn forty_runs_arm_every_point_at_least_twice() {
+    fn the_normal_campaign_arms_every_point() {
         for seed in 1..50 {
-            let plans = campaign(seed, 40, 40, false);
+            let plans = campaign(seed, RUNS_FOR_ALL_POINTS, 30, false);
+            assert!(plans.iter().any(|plan| plan.replicas == 5));
             for place in POINTS {
                 let armed = plans
                     .iter()
                     .flat_map(|plan| plan.replica_points.iter().chain(&plan.worker_points));
                 let count = armed.filter(|point| **point == place.point).count();
-                assert!(count >= 2, "seed {seed}: {} is armed {count} times", place.name);
+                assert!(count > 0, "seed {seed}: {} is never armed", place.name);
             }
         }
     }
@@ -252,6 +298,16 @@ mod tests {
         let workers: Vec<usize> = plans.iter().map(|plan| plan.workers).collect();
         assert_eq!(workers, [1, 2, 3, 5, 1, 2, 3, 5, 1]);
         assert_eq!(plans[7].replicas, 5);
+    }
+
+    #[test]
+    fn extra_runs_separate_slices_from_uploads() {
+        let missed = [Point::SliceSummed, Point::GradientPlaced, Point::GradientAcked];
+        let first = extra_run(1, 9, &missed, &[]);
+        assert_eq!(first.replica_points, [Point::GradientPlaced]);
+        assert_eq!(first.worker_points, [Point::GradientAcked]);
+        assert_eq!(first.aggregators(), aggregators::REPLICAS);
+        assert_eq!(extra_run(1, 10, &missed[..1], &[]).aggregators(), aggregators::WORKERS);
     }
 
     #[test]

@@ -40,7 +40,7 @@ pub struct Outcome {
     pub kills: BTreeMap<Kind, u64>,
     /// Number of crashes at each crash point.
     pub hits: BTreeMap<Point, u64>,
-    /// Crash points with which a process was armed.
+    /// Crash points of the plan, also those whose turn never came.
     pub armed: BTreeSet<Point>,
     /// For each point in Python processes: whether a kill was requested there, and how many
     /// processes killed themselves.
@@ -82,7 +82,6 @@ pub fn run(tools: &Tools, plan: &CrashSchedule, dir: &Path, job: &Path) -> Resul
         stopped_replica: None,
         kills: BTreeMap::new(),
         hits: BTreeMap::new(),
-        armed: BTreeSet::new(),
         ordered: BTreeSet::new(),
     };
     let started = Instant::now();
@@ -93,7 +92,8 @@ pub fn run(tools: &Tools, plan: &CrashSchedule, dir: &Path, job: &Path) -> Resul
         judged.map_err(|error| anyhow!("{error:#}\n{}", run.processes.last_words()))?;
     let python = PythonPoint::ALL
         .map(|point| (point, (run.ordered.contains(&point), run.kill_orders.taken(point))));
-    let Run { kills, hits, armed, .. } = run;
+    let Run { kills, hits, .. } = run;
+    let armed = plan.replica_points.iter().chain(&plan.worker_points).copied().collect();
     Ok(Outcome { seconds, kills, hits, armed, python: python.into_iter().collect(), account })
 }
 
@@ -112,7 +112,6 @@ struct Run<'a> {
     stopped_replica: Option<(usize, u64)>,
     kills: BTreeMap<Kind, u64>,
     hits: BTreeMap<Point, u64>,
-    armed: BTreeSet<Point>,
     ordered: BTreeSet<PythonPoint>,
 }
 
@@ -210,11 +209,6 @@ impl Run<'_> {
 
     fn start(&mut self, target: Target, committed: u64) -> Result<()> {
         let arm = self.next_arm(target, committed);
-        self.start_armed(target, arm)
-    }
-
-    fn start_armed(&mut self, target: Target, arm: Option<ArmedPoint>) -> Result<()> {
-        self.armed.extend(arm.map(|arm| arm.point));
         self.processes.start(target, arm)
     }
 
@@ -360,7 +354,7 @@ impl Run<'_> {
                     continue;
                 }
                 self.kill(target, kind(&target))?;
-                self.start_armed(target, Some(ArmedPoint { point, count: 1 }))?;
+                self.processes.start(target, Some(ArmedPoint { point, count: 1 }))?;
             }
             // These points are only reached when a task's process ends.
             if matches!(point, Point::ResultBeforeReport | Point::ResultReported) {
@@ -381,7 +375,7 @@ impl Run<'_> {
                     .iter()
                     .copied()
                     .find(|point| reached(*point).0 == ReachedWhen::AfterOutage);
-                self.start_armed(
+                self.processes.start(
                     Target::Replica(at),
                     point.map(|point| ArmedPoint { point, count: 1 }),
                 )?;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftgrid_crashpoint::{POINTS, Point};
+use raftgrid_crashpoint::Point;
 
 use super::plan::Kind;
 use super::python::PythonPoint;
@@ -35,17 +35,22 @@ impl Tally {
         }
     }
 
+    pub fn missed_points(&self) -> Vec<Point> {
+        self.armed.iter().copied().filter(|point| !self.hits.contains_key(point)).collect()
+    }
+
+    pub fn missed_python_points(&self) -> Vec<PythonPoint> {
+        let is_missed = |point: &PythonPoint| self.python.get(point) == Some(&(true, 0));
+        PythonPoint::ALL.into_iter().filter(is_missed).collect()
+    }
+
     /// Returns what was planned but never happened. The campaign would prove nothing about it.
     pub fn missing(&self) -> Vec<String> {
-        let hits = |point: &Point| self.hits.get(point).copied().unwrap_or(0);
-        let points = POINTS
-            .iter()
-            .filter(|place| self.armed.contains(&place.point) && hits(&place.point) == 0);
+        let points = self.missed_points().into_iter();
         let mut missing: Vec<String> = points
-            .map(|place| format!("the crash point {} was armed but never reached", place.name))
+            .map(|point| format!("the crash point {} was armed but never reached", point.name()))
             .collect();
-        let python =
-            PythonPoint::ALL.iter().filter(|point| self.python.get(point) == Some(&(true, 0)));
+        let python = self.missed_python_points().into_iter();
         missing.extend(python.map(|point| {
             format!("no Python process reached {point}, although a kill was requested there")
         }));
