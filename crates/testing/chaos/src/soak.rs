@@ -1,8 +1,11 @@
-//! Runs a cluster for hours under a steady load with faults, and checks that it doesn't grow.
+//! Runs a cluster under a steady load with faults, and checks that it doesn't grow.
 //!
 //! The run consists of windows of equal length. Each has the same load and faults: replicas and
 //! workers are killed, and one replica is replaced. The first window is the warm-up. The figures of
 //! the last one are compared with those of the second.
+//!
+//! Memory and disk space have a large fixed part, and vary with compactions. So they show a small
+//! leak only after hours. The numbers of files and artifacts show it within minutes.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
@@ -11,12 +14,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use raftgrid_client::{Client, ClientError, request_id};
-use raftgrid_proto::v1::{ChangeMemberRequest, LeadershipTransferRequest};
-use raftgrid_rpc::methods::{CLUSTER_REPLACE_SERVER, CLUSTER_TRANSFER};
+use raftgrid_proto::limits::PAGE_ROWS_MAX;
+use raftgrid_proto::v1::{ChangeMemberRequest, LeadershipTransferRequest, ListArtifactsRequest};
+use raftgrid_rpc::methods::{CLUSTER_REPLACE_SERVER, CLUSTER_TRANSFER, LIST_ARTIFACTS};
 
 use crate::cluster::{Cluster, Program, pause_ms, wait_for};
 use crate::fault_run::{FinalChecks, Outcome};
-use crate::limits::TRANSFER_TIMEOUT;
+use crate::limits::{TRANSFER_TIMEOUT, WAIT_TIMEOUT};
 use crate::load::{ClientCounts, Load};
 use crate::load_state::Shared;
 use crate::nemesis::Fault;
@@ -35,7 +39,7 @@ pub struct Soak {
     pub window: Duration,
     /// Number of windows, at least 3.
     pub windows: usize,
-    /// By how much a figure may grow.
+    /// By how much memory and disk space may grow.
     pub growth_percent_max: u64,
 }
 
@@ -63,11 +67,19 @@ const WORKER_AWAY_MS_MAX: u64 = 5_000;
 const REPLACE_TIMEOUT: Duration = Duration::from_secs(300);
 const REPLACE_ATTEMPTS_MAX: u32 = 5;
 
-/// What was measured in a window. Memory and disk space are those of the replica that needs most.
+/// By how much the numbers of files and artifacts may grow. If nothing were deleted, they would
+/// more than double from the second window to the fourth.
+const COUNT_GROWTH_PERCENT_MAX: u64 = 50;
+
+/// What was measured in a window. Memory, disk space and files are the maximum of the replicas.
 #[derive(Default)]
 struct Samples {
     memory_bytes: Vec<u64>,
     disk_bytes: Vec<u64>,
+    files: Vec<u64>,
+    /// Includes those that are being deleted.
+    artifacts: Vec<u64>,
+    /// Depends on the load of the machine, so it is only printed.
     failover_ms: Vec<u64>,
 }
 
@@ -156,18 +168,41 @@ impl Run<'_> {
             self.outcome.count_fault(*fault);
             self.check_health()?;
             pause_ms(self.rng.below(FAULT_PAUSE_MS_MAX));
-            let mut memory_bytes = 0;
-            let mut disk_bytes = 0;
-            for (pid, at) in self.cluster.pids() {
-                memory_bytes = memory_bytes.max(resident_bytes(pid)?);
-                let dir = &self.cluster.replicas[at].data_dir;
-                disk_bytes = disk_bytes.max(used_bytes(dir, &mut BTreeSet::new()));
-            }
-            samples.memory_bytes.push(memory_bytes);
-            samples.disk_bytes.push(disk_bytes);
+            self.measure(&mut samples)?;
         }
         self.outcome.failovers_ms.extend(&samples.failover_ms);
         Ok(samples)
+    }
+
+    fn measure(&self, samples: &mut Samples) -> Result<()> {
+        let mut memory_bytes = 0;
+        let mut disk_bytes = 0;
+        let mut files = 0;
+        for (pid, at) in self.cluster.pids() {
+            let dir = &self.cluster.replicas[at].data_dir;
+            let mut inodes = BTreeSet::new();
+            memory_bytes = memory_bytes.max(resident_bytes(pid)?);
+            disk_bytes = disk_bytes.max(used_bytes(dir, &mut inodes));
+            files = files.max(inodes.len() as u64);
+        }
+        samples.memory_bytes.push(memory_bytes);
+        samples.disk_bytes.push(disk_bytes);
+        samples.files.push(files);
+        samples.artifacts.push(self.count_artifacts().context("failed to list the artifacts")?);
+        Ok(())
+    }
+
+    fn count_artifacts(&self) -> Result<u64> {
+        let mut request = ListArtifactsRequest { limit: PAGE_ROWS_MAX, ..Default::default() };
+        let mut count = 0;
+        loop {
+            let page = self.client.call(&LIST_ARTIFACTS, &request, WAIT_TIMEOUT)?;
+            count += page.artifacts.len() as u64;
+            if page.next_page_token.is_empty() {
+                return Ok(count);
+            }
+            request.page_token = page.next_page_token;
+        }
     }
 
     /// Returns the leader. Transfers the leadership first if the leader must not be killed.
@@ -274,34 +309,61 @@ impl Run<'_> {
     }
 }
 
+/// The name and the value of a figure of a window.
+type Figure = (&'static str, u64);
+
+fn median(samples: &[u64]) -> u64 {
+    quantile(samples, 0.5).unwrap_or(0)
+}
+
+fn mean(samples: &[u64]) -> u64 {
+    samples.iter().sum::<u64>() / samples.len().max(1) as u64
+}
+
 impl Samples {
-    /// Returns each figure with its name. Disk space jumps between a few levels, because a snapshot
-    /// can keep an older copy of the state. Its median would jump, too.
-    fn figures(&self) -> [(&'static str, u64); 3] {
-        let median = |samples: &[u64]| quantile(samples, 0.5).unwrap_or(0);
-        let mean = |samples: &[u64]| samples.iter().sum::<u64>() / samples.len().max(1) as u64;
+    /// Disk space jumps between a few levels, because a snapshot can keep an older copy of the
+    /// state. Its median would jump, too.
+    fn sizes(&self) -> [Figure; 2] {
         [
             ("median memory in KiB", median(&self.memory_bytes) >> 10),
             ("mean disk space in KiB", mean(&self.disk_bytes) >> 10),
-            ("median failover time in ms", median(&self.failover_ms)),
+        ]
+    }
+
+    fn counts(&self) -> [Figure; 2] {
+        [
+            ("mean number of files", mean(&self.files)),
+            ("mean number of artifacts", mean(&self.artifacts)),
         ]
     }
 
     fn line(&self) -> String {
-        let figures = self.figures().map(|(what, figure)| format!("{what} {figure}"));
-        format!("{} ({} failovers)", figures.join(", "), self.failover_ms.len())
+        let failover = ("median failover time in ms", median(&self.failover_ms));
+        let figures = self.sizes().into_iter().chain(self.counts()).chain([failover]);
+        let texts: Vec<String> = figures.map(|(what, figure)| format!("{what} {figure}")).collect();
+        format!("{} ({} failovers)", texts.join(", "), self.failover_ms.len())
     }
 }
 
-/// Returns a line for each figure that grew by more than `percent_max`.
-fn growth(first: &Samples, last: &Samples, percent_max: u64) -> Vec<String> {
-    let figures = first.figures().into_iter().zip(last.figures());
-    let grown = figures.filter(|((_, first), (_, last))| last * 100 > first * (100 + percent_max));
-    grown
-        .map(|((what, first), (_, last))| {
-            format!("{what} grew from {first} to {last}, which is more than {percent_max} %")
-        })
-        .collect()
+/// Returns a line for each figure that grew too much.
+fn growth(first: &Samples, last: &Samples, size_percent_max: u64) -> Vec<String> {
+    let sizes = grown_figures(&first.sizes(), &last.sizes(), size_percent_max);
+    // A run that ends during the warm-up allows more growth of all figures.
+    let count_percent_max = COUNT_GROWTH_PERCENT_MAX.max(size_percent_max);
+    let counts = grown_figures(&first.counts(), &last.counts(), count_percent_max);
+    [sizes, counts].concat()
+}
+
+fn grown_figures(first: &[Figure], last: &[Figure], percent_max: u64) -> Vec<String> {
+    let mut lines = Vec::new();
+    for ((what, first), (_, last)) in first.iter().zip(last) {
+        if last * 100 > first * (100 + percent_max) {
+            lines.push(format!(
+                "{what} grew from {first} to {last}, which is more than {percent_max} %"
+            ));
+        }
+    }
+    lines
 }
 
 fn resident_bytes(pid: u32) -> Result<u64> {
@@ -335,22 +397,25 @@ mod tests {
 
     #[test]
     fn only_figures_that_grew_too_much_are_named() {
-        let samples = |memory_mib: u64, disk_mib: u64, failovers: &[u64]| Samples {
+        let samples = |memory_mib: u64, disk_mib: u64, count: u64| Samples {
             memory_bytes: vec![memory_mib << 20],
             disk_bytes: vec![disk_mib << 20],
-            failover_ms: failovers.to_vec(),
+            files: vec![count],
+            artifacts: vec![2 * count],
+            failover_ms: vec![300],
         };
-        let first = samples(200, 100, &[290, 300, 310]);
-        assert_eq!(growth(&first, &samples(220, 50, &[250, 330, 9_000]), 10), Vec::<String>::new());
-        let grown = growth(&first, &samples(221, 100, &[250, 331, 332]), 10);
+        let first = samples(200, 100, 100);
+        let slower = Samples { failover_ms: vec![9_000], ..samples(220, 50, 150) };
+        assert_eq!(growth(&first, &slower, 10), Vec::<String>::new());
         assert_eq!(
-            grown,
+            growth(&first, &samples(221, 100, 151), 10),
             [
                 "median memory in KiB grew from 204800 to 226304, which is more than 10 %",
-                "median failover time in ms grew from 300 to 331, which is more than 10 %"
+                "mean number of files grew from 100 to 151, which is more than 50 %",
+                "mean number of artifacts grew from 200 to 302, which is more than 50 %",
             ]
         );
-        assert_eq!(growth(&first, &samples(200, 111, &[300]), 10).len(), 1);
+        assert_eq!(growth(&first, &samples(200, 111, 100), 10).len(), 1);
     }
 
     #[test]
