@@ -1,4 +1,4 @@
-"""The trainer of `make storm`: DiLoCo in NumPy, with an inner AdamW for each shard.
+"""The trainer of the storm: DiLoCo in NumPy, with an inner AdamW for each shard.
 
 The moments of AdamW travel as the shard's state. A trainer that takes over a shard must get them,
 or the model differs from that of the calm run.

@@ -1,4 +1,4 @@
-"""A trainer with several ranks, for `make prove-bits`. FSDP2 shards the model, and the state of
+"""A trainer with several ranks, for the part `bits`. FSDP2 shards the model, and the state of
 AdamW is so large that a trainer replays it after a crash."""
 
 import argparse

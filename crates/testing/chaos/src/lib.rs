@@ -1,8 +1,7 @@
 //! Tests clusters of real processes. It runs built `controld` binaries on real ports and disks,
 //! injects faults under load, and checks the clients' histories with the simulator's checkers.
 //!
-//! The program `raftgrid-chaos` (`make chaos`) is the only user. No shipped program may depend on
-//! this crate.
+//! The program `raftgrid-chaos` is the only user. No shipped program may depend on this crate.
 //!
 //! Timeouts don't decide whether a run succeeds, with one exception: after the last fault, the
 //! cluster must recover within `limits::WAIT_TIMEOUT`.
@@ -14,6 +13,7 @@ pub mod cluster;
 pub mod disks;
 pub mod fault_run;
 mod kv;
+pub mod length;
 pub mod limits;
 pub mod load;
 pub mod load_state;

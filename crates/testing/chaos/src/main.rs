@@ -8,6 +8,7 @@ use raftgrid_chaos::bits::{self, Campaign, Tools};
 use raftgrid_chaos::cluster::{Program, program};
 use raftgrid_chaos::disks::{self, Disks};
 use raftgrid_chaos::fault_run::{FireOptions, Outcome, fire};
+use raftgrid_chaos::length::Length;
 use raftgrid_chaos::load::ClientCounts;
 use raftgrid_chaos::members::{MembershipOptions, members};
 use raftgrid_chaos::nemesis::Fault;
@@ -28,12 +29,11 @@ struct Options {
     /// Seed for the harness's random choices. The processes' timing still varies.
     #[structopt(long, default_value = "1")]
     seed: u64,
-    /// Run a short version that takes about 90 seconds.
-    #[structopt(long)]
-    short: bool,
+    /// How much of each part runs: short for tests, normal for campaigns, long for a release.
+    #[structopt(long, default_value = "normal")]
+    length: Length,
     /// Run only these parts: kills, five, members, upgrade, netns, disk, clocks, power, soak, bits
     /// or storm. By default, all parts except the last three run. These need --python and --train.
-    /// With --short, clocks also runs only if it is named.
     #[structopt(long)]
     only: Vec<String>,
     /// Number of kills in the run with three replicas.
@@ -121,13 +121,15 @@ fn run_parts(options: &Options, suite: &mut Suite<'_>) -> Result<()> {
     let next = if wanted("upgrade") { Some(suite.copy_program("controld-next")?) } else { None };
     if wanted("kills") {
         suite.fire("three", |plan| {
-            (plan.kills, plan.time) = suite_bounds(options, (30, 14), (200, 1_800))
+            plan.kills = options.length.pick(30, 60, 200);
+            plan.time = Duration::from_secs(options.length.pick(14, 140, 1_800));
         })?;
     }
     if wanted("five") {
         suite.fire("five", |plan| {
             plan.replicas = 5;
-            (plan.kills, plan.time) = suite_bounds(options, (20, 9), (60, 420));
+            plan.kills = options.length.pick(20, 25, 60);
+            plan.time = Duration::from_secs(options.length.pick(9, 60, 420));
         })?;
     }
     if wanted("members") {
@@ -142,22 +144,19 @@ fn run_parts(options: &Options, suite: &mut Suite<'_>) -> Result<()> {
     if wanted("disk") {
         suite.disks()?;
     }
-    let default_short = all && options.short;
-    if wanted("clocks") && !default_short {
+    if wanted("clocks") {
         suite.fire("clocks", |plan| {
             plan.faults = Fault::CLOCKS.to_vec();
-            (plan.kills, plan.time) = suite_bounds(options, (u64::MAX, 20), (u64::MAX, 120));
+            plan.time = Duration::from_secs(options.length.pick(20, 40, 120));
         })?;
     }
-    // This part only runs if it is named, because it takes two hours. It has its own make target.
+    // soak, bits and storm are campaigns of their own, so they run only if they are named.
     if options.only.iter().any(|only| only == "soak") {
         suite.soak()?;
     }
     if !suite.outcomes.is_empty() {
         println!("{}", report::clusters(&suite.outcomes));
     }
-    // These parts only run if they are named, because they need Python. They have their own make
-    // targets.
     if options.only.iter().any(|only| only == "bits") {
         let wrong = suite.bits().context("bits")?;
         suite.results.push(("bits".to_owned(), wrong));
@@ -175,13 +174,6 @@ fn run_parts(options: &Options, suite: &mut Suite<'_>) -> Result<()> {
         }
     }
     Ok(())
-}
-
-/// Returns the number of kills and the duration of a run: the short or the long ones, unless the
-/// command line sets them.
-fn suite_bounds(options: &Options, short: (u64, u64), long: (u64, u64)) -> (u64, Duration) {
-    let (kills, seconds) = if options.short { short } else { long };
-    (options.kills.unwrap_or(kills), Duration::from_secs(options.seconds.unwrap_or(seconds)))
 }
 
 /// The thresholds are low so that snapshots and log compaction happen during a run.
@@ -238,6 +230,8 @@ impl<'a> Suite<'a> {
             config: self.config.clone(),
         };
         change(&mut plan);
+        plan.kills = self.options.kills.unwrap_or(plan.kills);
+        plan.time = self.options.seconds.map_or(plan.time, Duration::from_secs);
         self.outcomes.push(
             fire(&plan, &self.dir.join(name.replace(' ', "-"))).with_context(|| name.to_owned())?,
         );
@@ -250,14 +244,14 @@ impl<'a> Suite<'a> {
     }
 
     fn slowdown(&self) -> u32 {
-        if self.options.short { 1 } else { 5 }
+        self.options.length.pick(1, 5, 5)
     }
 
     fn members(&mut self) -> Result<()> {
         let plan = MembershipOptions {
             name: "members".to_owned(),
             seed: self.options.seed,
-            changes: self.options.changes.unwrap_or(if self.options.short { 6 } else { 100 }),
+            changes: self.options.changes.unwrap_or(self.options.length.pick(6, 25, 100)),
             program: self.program(&self.config),
             slowdown: self.slowdown(),
         };
@@ -299,9 +293,13 @@ impl<'a> Suite<'a> {
 
     /// Checks that a cluster doesn't grow under a steady load.
     fn soak(&mut self) -> Result<()> {
-        // In the short version, memory and disk space still grow in the last window.
-        let (window, windows, history, growth_percent_max) =
-            if self.options.short { (40, 4, 15, 200) } else { (600, 12, 120, 10) };
+        let length = self.options.length;
+        let window = length.pick(40, 210, 600);
+        let windows = length.pick(4, 4, 12);
+        let history = length.pick(15, 60, 120);
+        // Shorter windows have fewer compactions, so their figures vary more. A short run ends
+        // before the buffers are full.
+        let growth_percent_max = length.pick(200, 30, 10);
         let config = self.dir.join("soak.toml");
         std::fs::write(
             &config,
@@ -323,9 +321,18 @@ impl<'a> Suite<'a> {
     /// Checks that a train job's model is the same, bit for bit, under all faults.
     fn bits(&self) -> Result<Vec<String>> {
         let options = self.options;
-        let tools = self.tools(if options.short { 20 } else { 40 })?;
-        let runs = options.runs.unwrap_or(if options.short { 3 } else { 40 });
-        let Options { seed, short, processes, run: only, .. } = *options;
+        let Options { seed, length, processes, run: only, .. } = *options;
+        // Islands start slowly. Their runs add the points of states, and need not arm all others.
+        let has_islands = processes > 1;
+        let short = has_islands || length == Length::Short;
+        let rounds = if has_islands { 20 } else { length.pick(20, 30, 40) };
+        let runs = if has_islands {
+            length.pick(2, 2, 7)
+        } else {
+            length.pick(3, bits::RUNS_FOR_ALL_POINTS, 40)
+        };
+        let runs = options.runs.unwrap_or(runs);
+        let tools = self.tools(rounds)?;
         let campaign = Campaign { seed, runs, short, processes, only };
         bits::prove(&tools, &campaign, &self.dir.join("bits"))
     }
@@ -333,18 +340,16 @@ impl<'a> Suite<'a> {
     /// Checks that every shard counts in every round while trainers, workers and leaders fail.
     fn storm(&self) -> Result<Vec<String>> {
         let options = self.options;
-        let tools = self.tools(options.rounds.unwrap_or(if options.short { 30 } else { 720 }))?;
+        let length = options.length;
+        // A normal storm has more rounds than the ledger keeps.
+        let tools = self.tools(options.rounds.unwrap_or(length.pick(30, 110, 720)))?;
         let plan = Storm {
             seed: options.seed,
-            trainers: options.trainers.unwrap_or(if options.short { 6 } else { 32 }),
-            faults_per_hour: options.faults_per_hour.unwrap_or(if options.short {
-                1_800
-            } else {
-                125
-            }),
-            shortening: if options.short { 5 } else { 1 },
-            leader_interval: Duration::from_secs(if options.short { 10 } else { 60 }),
-            step: Duration::from_millis(if options.short { 500 } else { 1_000 }),
+            trainers: options.trainers.unwrap_or(length.pick(6, 32, 32)),
+            faults_per_hour: options.faults_per_hour.unwrap_or(length.pick(1_800, 375, 125)),
+            shortening: length.pick(5, 1, 1),
+            leader_interval: Duration::from_secs(length.pick(10, 30, 60)),
+            step: Duration::from_millis(length.pick(500, 1_000, 1_000)),
         };
         storm(&tools, &plan, &self.dir.join("storm"))
     }
@@ -381,7 +386,7 @@ impl<'a> Suite<'a> {
         self.fire("namespaces", |plan| {
             plan.routed = true;
             plan.faults = Fault::ROUTED.to_vec();
-            (plan.kills, plan.time) = suite_bounds(options, (u64::MAX, 5), (u64::MAX, 120));
+            plan.time = Duration::from_secs(options.length.pick(5, 30, 120));
         })
     }
 
@@ -395,7 +400,7 @@ impl<'a> Suite<'a> {
                 plan.small_disks = true;
                 plan.faults = Fault::DISKS.to_vec();
                 plan.config = small;
-                (plan.kills, plan.time) = suite_bounds(options, (u64::MAX, 7), (u64::MAX, 120));
+                plan.time = Duration::from_secs(options.length.pick(7, 45, 120));
             })?,
         }
         if let Err(error) = record::strace_works() {
@@ -404,29 +409,32 @@ impl<'a> Suite<'a> {
         }
         self.fire("slow disk", |plan| {
             plan.wrap = disks::slow_fsync(40_000);
-            (plan.kills, plan.time) = suite_bounds(options, (u64::MAX, 4), (u64::MAX, 60));
+            plan.time = Duration::from_secs(options.length.pick(4, 20, 60));
         })?;
         self.fire("failing disk", |plan| {
             plan.wrap = disks::failing_fsync(40);
             plan.must_end = true;
             plan.faults = vec![(Fault::StopFollower, 1)];
-            (plan.kills, plan.time) = suite_bounds(options, (u64::MAX, 4), (u64::MAX, 30));
+            plan.time = Duration::from_secs(options.length.pick(4, 10, 30));
         })
     }
 }
 
 /// Simulates power loss, truncated logs and flipped bits. Returns a result per kind of damage.
 fn power_loss(options: &Options, controld: &Path, dir: &Path) -> Result<Vec<PartResult>> {
-    let long = |short: usize, long: usize| if options.short { short } else { long };
-    let recording =
-        record::record(controld, dir, options.seed, long(2, 3), long(240, 1_200) as u64)?;
+    let length = options.length;
+    let starts = length.pick(2, 3, 3);
+    let tasks = length.pick(240, 1_200, 1_200);
+    let cuts = options.points.unwrap_or(length.pick(60, 250, 1_200));
+    let truncation_step_bytes = length.pick(67, 7, 1);
+    let flips = length.pick(30, 100, 500);
+    let recording = record::record(controld, dir, options.seed, starts, tasks)?;
     let events: usize = recording.runs.iter().map(Vec::len).sum();
     println!("recorded: {events} calls, {} acknowledged submissions", recording.acks.len());
-    let mut boots =
-        rebuild::rebuild(&recording, options.points.unwrap_or(long(60, 1_200)), options.seed, dir)?;
+    let mut boots = rebuild::rebuild(&recording, cuts, options.seed, dir)?;
     boots.push(rebuild::self_test(&recording, 24, options.seed)?);
-    boots.extend(damage::torn_tail(&recording, long(67, 1), dir)?);
-    boots.extend(damage::bit_flips(&recording, long(30, 500), options.seed, dir)?);
+    boots.extend(damage::torn_tail(&recording, truncation_step_bytes, dir)?);
+    boots.extend(damage::bit_flips(&recording, flips, options.seed, dir)?);
     println!("{}", report::boots(&boots));
     Ok(boots.into_iter().map(|boots| (boots.name, boots.wrong)).collect())
 }

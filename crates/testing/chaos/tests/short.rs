@@ -20,7 +20,7 @@ fn in_own_network(program: &str) -> Command {
 /// Runs one part. `script` is the training script that it needs, relative to the checkout.
 fn run(part: &str, script: Option<&str>) {
     let mut chaos = in_own_network(env!("CARGO_BIN_EXE_raftgrid-chaos"));
-    chaos.args(["--short", "--only", part]);
+    chaos.args(["--length", "short", "--only", part]);
     if let Some(script) = script {
         let package = std::env::var("CARGO_MANIFEST_DIR").expect("cargo runs the tests");
         let checkout =
