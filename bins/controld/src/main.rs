@@ -29,7 +29,8 @@ use slog::{Logger, info, warn};
 
 const NAME: &str = ControldSettings::NAME;
 
-/// RocksDB and gRPC use it too. docs/explanation/decisions/0029 gives the reasons.
+/// RocksDB and gRPC use it too. With many small commands, glibc's allocator takes a quarter of the
+/// apply thread's time. mimalloc needs a third more memory.
 #[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;

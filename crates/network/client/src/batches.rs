@@ -1,7 +1,8 @@
 //! Sends concurrent calls as one batch of a session. A call of gRPC costs more than most requests.
 //!
 //! A call that fails in its batch is sent again alone, and so gets the error of its own method.
-//! That is safe, because each write has a request id.
+//! That is safe, because each write has a request id. The wait for a batch can take a call up to
+//! 1.5 s past its deadline.
 
 use std::time::{Duration, Instant};
 

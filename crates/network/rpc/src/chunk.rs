@@ -6,7 +6,7 @@ use raftgrid_proto::limits::CHUNK_BYTES_MAX;
 /// Returns a buffer for the data of a chunk, with at most `CHUNK_BYTES_MAX` bytes that the caller
 /// overwrites. It isn't filled with zeros, because jemalloc (in `controld`) gets zeroed memory of
 /// this size from the kernel each time. The page faults cost more than filling memory that the
-/// process already has (docs/explanation/decisions/0041).
+/// process already has.
 pub fn chunk_buffer(length: usize) -> Vec<u8> {
     vec![u8::MAX; length.min(CHUNK_BYTES_MAX)]
 }

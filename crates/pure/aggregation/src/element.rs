@@ -81,7 +81,7 @@ pub(crate) fn for_blocks(count: usize, mut each: impl FnMut(std::ops::Range<usiz
 }
 
 /// Like `vec![E::ZERO; count]`. That would ask for zeroed memory, which jemalloc gets from the
-/// kernel each time (docs/explanation/decisions/0041-chunk-buffers.md).
+/// kernel each time, with a page fault for each page.
 pub(crate) fn zeros<E: Element>(count: usize) -> Vec<E> {
     std::iter::repeat_n(std::hint::black_box(E::ZERO), count).collect()
 }

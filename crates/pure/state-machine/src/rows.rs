@@ -167,7 +167,7 @@ impl From<Table> for u8 {
 pub const TAIL_BYTES_MAX: usize = 256 << 10;
 
 /// The tables that a round of training reads, and those with one row, with the bytes to keep in
-/// memory. Their keys rise, so commands mostly read their last rows (decision 0060).
+/// memory. Their keys rise, so commands mostly read their last rows.
 pub const TAILS: [(Table, usize); 18] = [
     (Table::Meta, TAIL_BYTES_MAX),
     (Table::Task, TAIL_BYTES_MAX),

@@ -1,8 +1,7 @@
 //! Appends to a file without the page cache (`O_DIRECT`), in pieces of one huge page.
 //!
 //! Most fragments are never read, and filling the page cache costs more processor time than their
-//! checksums. A huge page is contiguous in memory, so a piece is one request to the disk
-//! (docs/explanation/decisions/0059-large-rounds.md).
+//! checksums. A huge page is contiguous in memory, so a piece is one request to the disk.
 
 use std::io::{ErrorKind, Result};
 use std::ops::Range;

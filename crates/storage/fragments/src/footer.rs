@@ -5,8 +5,8 @@
 //! footer is an unfinished upload, not a fragment.
 //!
 //! The digest of a whole artifact is the SHA-256 of its data. That of an erasure-coded fragment is
-//! a
-//! *table digest*, which needs no second pass over the data (decision 0059).
+//! a *table digest*, which needs no second pass over the data. docs/reference/storage-format.md
+//! says what it can miss.
 
 use sha2::{Digest, Sha256};
 

@@ -37,7 +37,7 @@ fn common(cache: &Cache, filter: bool) -> Options {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
     // Indexes and filters stay in memory, outside of the cache. They take about a hundredth of the
-    // state, and a lookup then reads at most one block (decision 0057).
+    // state, and a lookup then reads at most one block.
     if filter {
         blocks.set_bloom_filter(FILTER_BITS_PER_KEY, false);
     }

@@ -1,7 +1,7 @@
-//! The last rows of some tables, in the memory of the apply thread (decision 0060).
+//! The last rows of some tables, in the memory of the apply thread.
 //!
 //! If the keys of a table rise, commands mostly read its end. A tail has all rows above some key.
-//! So it also answers scans, and knows which rows don't exist.
+//! So it also answers scans, and knows which rows don't exist. A cache of recent rows can't.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};

@@ -4,6 +4,9 @@
 //! requests. So while the replica is busy with one call, the next one lets the requests that gRPC
 //! has already received join it. It never waits for an earlier call, and a single client never
 //! waits.
+//!
+//! Of the writes, only submissions and plain puts share a proposal. The replica refuses a proposal
+//! as a whole, and a full disk must not refuse a deletion.
 
 use std::future::Future;
 

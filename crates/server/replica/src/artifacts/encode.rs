@@ -2,8 +2,7 @@
 //!
 //! The whole artifact is a file on this disk. Each stream encodes its own fragment from it, one
 //! stripe at a time. So memory does not grow with the artifact, and a failed stream can start again
-//! at another replica. Only the replica that stores a fragment computes its digest
-//! (docs/explanation/decisions/0059-large-rounds.md).
+//! at another replica. Only the replica that stores a fragment computes its digest.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -3,8 +3,8 @@
 //! An array of a million elements starts as a single row. Its elements become tasks in the order of
 //! their index, and only a window of them is open at a time (see `elements`). Two bitmaps record
 //! the elements that succeeded and failed, `ARRAY_CHUNK` elements to a row. So the cost of a
-//! command doesn't depend on the length of the array. See
-//! docs/explanation/decisions/0024-arrays-in-chunks.md.
+//! command doesn't depend on the length of the array. A single row for all bits would have 250 KB,
+//! and the end of each element would write it again.
 
 use raftgrid_proto::v1::{ArrayChunkRow, JobRow, JobSpec, Label, TaskRow, TaskStatus};
 use serde_json::{Map, Value};
