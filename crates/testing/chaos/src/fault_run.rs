@@ -11,6 +11,7 @@ use raftgrid_simulator::linearizability::{Answer, Op};
 use crate::clocks::Clocks;
 use crate::cluster::{Cluster, pause_ms, wait_for};
 use crate::disks::Disks;
+use crate::failures::causes;
 use crate::limits::VIOLATIONS_SHOWN;
 use crate::load::{ClientCounts, Load};
 use crate::load_state::Shared;
@@ -18,7 +19,6 @@ use crate::nemesis::{Fault, Nemesis, draw};
 use crate::netns::Net;
 use crate::proxy::{Proxies, has_socket};
 use crate::random::Rng;
-use crate::report::causes;
 use crate::verdict::{Verdict, audit, check};
 
 /// The parameters of a run.

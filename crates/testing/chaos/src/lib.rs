@@ -11,6 +11,7 @@ pub mod calls;
 pub mod clocks;
 pub mod cluster;
 pub mod disks;
+pub mod failures;
 pub mod fault_run;
 mod kv;
 pub mod length;

@@ -10,19 +10,16 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use raftgrid_client::request_id;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::{CANCEL_TASK, RETRY_TASK, SUBMIT_TASK};
-use raftgrid_simulator::linearizability::{
-    Answer, Done, Kind, Op, Outcome, TaskEvent, TaskSnapshot, TaskState, Value,
-};
+use raftgrid_simulator::linearizability::{Answer, Done, Kind, Op, Outcome, TaskEvent, Value};
 
 use crate::calls::{Caller, WriteOutcome, data_with_tag, tag_in, unplaceable_spec};
 use crate::limits::{FREQUENT_RETRY_TIMEOUT, KEYS_AT_ONCE, OPS_PER_KEY};
-use crate::load_state::Shared;
+use crate::load_state::{Shared, read_task};
 use crate::record::Submission;
 
 /// The number of clients of each kind.
@@ -278,40 +275,4 @@ fn submit_new_task(shared: &Shared, caller: &mut Caller) -> Option<String> {
     }
     shared.record.submission(Submission { tag, accepted: accepted.clone() });
     accepted
-}
-
-/// Reads a task linearizably and records the result.
-pub fn read_task(shared: &Shared, caller: &mut Caller, task: &str) {
-    let invoked = shared.record.now();
-    let Some(response) = caller.read(task) else { return };
-    let at = shared.record.now();
-    let snapshot = response.found.then(|| snapshot(response.get_task()));
-    shared.record.task_event(TaskEvent::Read { task: task.to_owned(), invoked, at, snapshot });
-}
-
-fn snapshot(task: &Task) -> TaskSnapshot {
-    let state = match task.status {
-        TaskStatus::PENDING => TaskState::Pending,
-        TaskStatus::ASSIGNED => TaskState::Assigned,
-        TaskStatus::RUNNING => TaskState::Running,
-        TaskStatus::COMPLETED => TaskState::Completed,
-        TaskStatus::FAILED => TaskState::Failed,
-    };
-    TaskSnapshot {
-        revision: task.revision,
-        state,
-        epoch: task.lease_epoch,
-        attempt: task.attempt,
-        result: task.result_data.clone(),
-    }
-}
-
-/// Sleeps for `ms` milliseconds, or until the load stops.
-pub fn sleep_until_stop(shared: &Shared, ms: u64) {
-    let mut left = ms;
-    while left > 0 && !shared.stopping() {
-        let step = left.min(50);
-        std::thread::sleep(Duration::from_millis(step));
-        left -= step;
-    }
 }

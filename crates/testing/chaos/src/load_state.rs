@@ -1,8 +1,11 @@
 //! What the threads of a load share.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use anyhow::Result;
+use raftgrid_proto::v1::{Task, TaskStatus};
+use raftgrid_simulator::linearizability::{TaskEvent, TaskSnapshot, TaskState};
 
 use crate::calls::{Caller, Endpoints};
 use crate::limits::OP_PAUSE;
@@ -66,5 +69,41 @@ impl Shared {
     /// Pauses between two operations of a client.
     pub fn pause(&self) {
         std::thread::sleep(OP_PAUSE * self.slowdown);
+    }
+}
+
+/// Reads a task linearizably and records the result.
+pub fn read_task(shared: &Shared, caller: &mut Caller, task: &str) {
+    let invoked = shared.record.now();
+    let Some(response) = caller.read(task) else { return };
+    let at = shared.record.now();
+    let snapshot = response.found.then(|| snapshot(response.get_task()));
+    shared.record.task_event(TaskEvent::Read { task: task.to_owned(), invoked, at, snapshot });
+}
+
+fn snapshot(task: &Task) -> TaskSnapshot {
+    let state = match task.status {
+        TaskStatus::PENDING => TaskState::Pending,
+        TaskStatus::ASSIGNED => TaskState::Assigned,
+        TaskStatus::RUNNING => TaskState::Running,
+        TaskStatus::COMPLETED => TaskState::Completed,
+        TaskStatus::FAILED => TaskState::Failed,
+    };
+    TaskSnapshot {
+        revision: task.revision,
+        state,
+        epoch: task.lease_epoch,
+        attempt: task.attempt,
+        result: task.result_data.clone(),
+    }
+}
+
+/// Sleeps for `ms` milliseconds, or until the load stops.
+pub fn sleep_until_stop(shared: &Shared, ms: u64) {
+    let mut left = ms;
+    while left > 0 && !shared.stopping() {
+        let step = left.min(50);
+        std::thread::sleep(Duration::from_millis(step));
+        left -= step;
     }
 }

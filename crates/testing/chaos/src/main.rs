@@ -7,13 +7,14 @@ use anyhow::{Context, Result};
 use raftgrid_chaos::bits::{self, Campaign, Tools};
 use raftgrid_chaos::cluster::{Program, program};
 use raftgrid_chaos::disks::{self, Disks};
+use raftgrid_chaos::failures::{self, PartResult};
 use raftgrid_chaos::fault_run::{FireOptions, Outcome, fire};
 use raftgrid_chaos::length::Length;
 use raftgrid_chaos::load::ClientCounts;
 use raftgrid_chaos::members::{MembershipOptions, members};
 use raftgrid_chaos::nemesis::Fault;
 use raftgrid_chaos::power::{damage, rebuild, record};
-use raftgrid_chaos::report::{self, PartResult};
+use raftgrid_chaos::report;
 use raftgrid_chaos::soak::{Soak, soak};
 use raftgrid_chaos::storm::{Storm, storm};
 use raftgrid_chaos::train::Train;
@@ -88,7 +89,7 @@ fn main() {
     match run(&Options::from_args()) {
         Ok(failed) if failed.is_empty() => {}
         Ok(failed) => {
-            println!("{}", report::summary(&failed));
+            println!("{}", failures::summary(&failed));
             std::process::exit(1);
         }
         Err(error) => {
@@ -103,7 +104,7 @@ fn run(options: &Options) -> Result<Vec<PartResult>> {
     let mut suite = Suite::prepare(options)?;
     if let Err(error) = run_parts(options, &mut suite) {
         println!("{error:#}");
-        suite.results.push(("the harness".to_owned(), vec![report::causes(&error)]));
+        suite.results.push(("the harness".to_owned(), vec![failures::causes(&error)]));
     }
     let clusters = suite.outcomes.into_iter().map(|outcome| (outcome.name, outcome.verdict.wrong));
     let failed: Vec<PartResult> =

@@ -11,8 +11,7 @@ use raftgrid_rpc::methods::KV_ADD;
 use crate::calls::WriteOutcome;
 use crate::cluster::wait_for;
 use crate::limits::{FREQUENT_RETRY_TIMEOUT, WAIT_TIMEOUT};
-use crate::load::sleep_until_stop;
-use crate::load_state::Shared;
+use crate::load_state::{Shared, sleep_until_stop};
 use crate::train::Train;
 
 const KEY: &str = "soak";

@@ -12,8 +12,7 @@ use raftgrid_simulator::linearizability::{ReportAnswer, TaskEvent};
 
 use crate::calls::{Caller, WriteOutcome};
 use crate::limits::READ_TIMEOUT;
-use crate::load::{read_task, sleep_until_stop};
-use crate::load_state::Shared;
+use crate::load_state::{Shared, read_task, sleep_until_stop};
 
 const SLOTS: u32 = 8;
 /// Longer than a lease of the preset `local`, so that the tasks are assigned to other workers.

@@ -59,7 +59,11 @@ pub fn prove(tools: &Tools, campaign: &Campaign, dir: &Path) -> Result<Vec<Strin
         match &outcome {
             Ok(_) => remove_dir(&folder)?,
             Err(error) => {
-                tally.wrong.push(format!("run {}: {}", plan.number, crate::report::causes(error)));
+                tally.wrong.push(format!(
+                    "run {}: {}",
+                    plan.number,
+                    crate::failures::causes(error)
+                ));
                 println!(
                     "WRONG run {} (files kept in {}): {error:#}\nplan: {plan:?}",
                     plan.number,
