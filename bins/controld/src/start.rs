@@ -197,8 +197,9 @@ pub(crate) fn start(
     });
     match mirrored {
         Ok((servers, http, mirror)) => {
-            info!(logger, "replica ready"; "node" => config.membership.node, "client_addr" => &config.client_addr,
-                "raft_addr" => &config.raft_addr, "cluster" => &cluster_id, "data_dir" => shown(&config.data_dir));
+            info!(logger, "replica ready"; "node" => config.membership.node,
+                "client_addr" => &config.client_addr, "raft_addr" => &config.raft_addr,
+                "cluster" => &cluster_id, "data_dir" => shown(&config.data_dir));
             Ok(Running { http, servers, _gossip: gossip, mirror, replica, logger: logger.clone() })
         }
         Err(error) => {

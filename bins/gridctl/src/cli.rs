@@ -33,8 +33,10 @@ use raftgrid_commands::task::{self, Task};
 
 /// Train models on machines that fail
 #[derive(Debug, StructOpt)]
-#[structopt(name = "gridctl", setting = AppSettings::SubcommandRequired, global_setting = AppSettings::UnifiedHelpMessage,
-            global_setting = AppSettings::VersionlessSubcommands, global_setting = AppSettings::DeriveDisplayOrder)]
+#[structopt(name = "gridctl", setting = AppSettings::SubcommandRequired,
+            global_setting = AppSettings::UnifiedHelpMessage,
+            global_setting = AppSettings::VersionlessSubcommands,
+            global_setting = AppSettings::DeriveDisplayOrder)]
 pub(crate) struct Cli {
     #[structopt(flatten)]
     pub(crate) global: Global,

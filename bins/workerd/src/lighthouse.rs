@@ -24,8 +24,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Program for LighthouseSettings {
     const NAME: &'static str = "workerd lighthouse";
-    const ABOUT: &'static str = "Serves the lighthouse of a torchft job on this machine. Calls continue when the leader \
-         fails.";
+    const ABOUT: &'static str = "Serves the lighthouse of a torchft job on this machine. Calls \
+        continue when the leader fails.";
     const COMMAND: Option<&'static str> =
         Some("Run this command with TORCHFT_LIGHTHOUSE set, and exit with its status");
 }

@@ -284,7 +284,8 @@ fn a_task_with_its_own_user_gets_no_secret_of_the_worker() {
         for secret in ../../identity.json ../../acks.jsonl ../../lock /proc/$PPID/environ; do
             if cat $secret; then exit 64; fi
         done
-        for folder in .. ../.. ../../run ../../bundles ../../models ../../venvs ../../homes ../../users; do
+        for folder in .. ../.. ../../run ../../bundles ../../models \
+            ../../venvs ../../homes ../../users; do
             if ls $folder; then exit 64; fi
         done
         ln -s own near"#;

@@ -76,7 +76,10 @@ fn unread_ranges_delay_only_others_of_their_size() {
     let waits = |request| {
         let answer =
             ask_now(&client, &ETCD_RANGE.method, request, option().timeout(Duration::from_secs(1)));
-        matches!(answer, Err(Error::RpcFailure(status)) if status.code() == RpcStatusCode::DEADLINE_EXCEEDED)
+        matches!(
+            answer,
+            Err(Error::RpcFailure(status)) if status.code() == RpcStatusCode::DEADLINE_EXCEEDED
+        )
     };
 
     // One huge response fits, and eight large ones beside it.

@@ -335,9 +335,10 @@ fn other_sites_are_refused_and_audited_with_their_address() {
         .expect("the key is valid");
     let option = CallOption::default().headers(metadata.build()).timeout(WAIT_TIMEOUT);
     let forged = cluster.stub(0).unary_call(&WHOAMI.method, &Default::default(), option);
-    assert!(
-        matches!(forged, Err(Error::RpcFailure(status)) if status.code() == RpcStatusCode::UNAUTHENTICATED)
-    );
+    assert!(matches!(
+        forged,
+        Err(Error::RpcFailure(status)) if status.code() == RpcStatusCode::UNAUTHENTICATED
+    ));
 }
 
 #[test]

@@ -108,7 +108,10 @@ fn a_replica_starts_and_serves_while_its_provider_is_down() {
         &Default::default(),
         crate::harness::WAIT_TIMEOUT,
     );
-    let tries_another_replica = matches!(&outcome, Err(ClientError::Unavailable { cause, .. }) if cause.contains("has no keys"));
+    let tries_another_replica = matches!(
+        &outcome,
+        Err(ClientError::Unavailable { cause, .. }) if cause.contains("has no keys")
+    );
     assert!(tries_another_replica, "{outcome:?}");
 }
 

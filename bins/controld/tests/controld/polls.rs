@@ -40,8 +40,9 @@ fn a_leader_that_loses_its_quorum_ends_its_polls() {
         let poll = scope.spawn(|| poll(&cluster, leader, 600_000));
         (0..3).filter(|at| *at != leader).for_each(|at| cluster.kill(at));
         let ended = poll.join().expect("no panic");
-        assert!(
-            matches!(ended, Err(grpcio::Error::RpcFailure(it)) if it.code() == RpcStatusCode::UNAVAILABLE)
-        );
+        assert!(matches!(
+            ended,
+            Err(grpcio::Error::RpcFailure(it)) if it.code() == RpcStatusCode::UNAVAILABLE
+        ));
     });
 }

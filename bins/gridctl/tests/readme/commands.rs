@@ -205,7 +205,8 @@ def make_params(seed):
 def gradient(params, data, shard, num_shards, seed):
     rows = data[shard::num_shards]
     error = rows @ params['w'] - rows.sum(axis=1)
-    return {'w': (rows.T @ error / len(rows)).astype(np.float32)}, len(rows), {'loss': float(np.mean(error ** 2))}
+    gradient = (rows.T @ error / len(rows)).astype(np.float32)
+    return {'w': gradient}, len(rows), {'loss': float(np.mean(error ** 2))}
 ";
 
 #[test]

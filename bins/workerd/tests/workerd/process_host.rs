@@ -19,7 +19,8 @@ fn json(text: &str) -> serde_json::Value {
 #[test]
 fn a_command_gives_its_exit_code_and_output_and_reads_its_stdin() {
     let mut bench = bench();
-    let data = r#"{"argv":["sh","-c","read x; echo \"$x $GREETING\"; pwd"],"env":{"GREETING":"there"},"stdin":"hello\n"}"#;
+    let data = r#"{"argv":["sh","-c","read x; echo \"$x $GREETING\"; pwd"],
+        "env":{"GREETING":"there"},"stdin":"hello\n"}"#;
     let exit = bench.run(task(7, "command", data));
     let result = json(&exit.result_data);
     assert_eq!((exit.code, result["exit_code"].as_i64()), (0, Some(0)), "{exit:?}");

@@ -171,7 +171,8 @@ fn package(folder: &Path, name: &str, value: u32) -> String {
          1.0\\n','{name}-1.0.dist-info/WHEEL':'Wheel-Version: 1.0\\nGenerator: test\\n\
          Root-Is-Purelib: true\\nTag: py3-none-any\\n'}}\nrecord=''\nfor n,t in files.items():\n\
          \x20z.writestr(n,t); \
-         record+=n+',sha256='+base64.urlsafe_b64encode(hashlib.sha256(t.encode()).digest()).decode().rstrip('=')+','+str(len(t))+'\\n\
+         record+=n+',sha256='+base64.urlsafe_b64encode(hashlib.sha256(t.encode()).digest())\
+         .decode().rstrip('=')+','+str(len(t))+'\\n\
          '\nz.writestr('{name}-1.0.dist-info/RECORD',record+'{name}-1.0.dist-info/RECORD,,\\n')\n\
          z.close()\n",
         wheel = wheel.display().to_string(),

@@ -9,7 +9,7 @@
 //! | key in a file | the name of the field; for a key in a section, `name = "raft.lease_reads"` |
 //! | environment variable | `RAFTGRID_` and the key in capitals |
 //! | other names of flag and key | `alias` |
-//! | default | `default_value`; a last sentence "Default: …" describes one that the program derives |
+//! | default | `default_value`; a last sentence "Default: …" describes a derived one |
 //! | help, and row in the reference | the doc comment: one paragraph of Markdown |
 //! | form of the value | the type; a `Vec` is a list with commas |
 //!

@@ -248,11 +248,17 @@ mod tests {
         let run = |words: &[&str]| {
             parse::<Flags>("exampled", &words.iter().map(|w| (*w).to_owned()).collect::<Vec<_>>())
         };
-        assert!(
-            matches!(run(&["exampled"]), Ok(Parsed::Run(flags)) if flags.data_dir.is_none() && flags.slots.is_none() && flags.output.is_none() && flags.wait.is_none())
-        );
-        assert!(
-            matches!(run(&["exampled", "--help"]), Ok(Parsed::Text(text)) if text.contains("--data-dir"))
-        );
+        assert!(matches!(
+            run(&["exampled"]),
+            Ok(Parsed::Run(flags))
+                if flags.data_dir.is_none()
+                    && flags.slots.is_none()
+                    && flags.output.is_none()
+                    && flags.wait.is_none()
+        ));
+        assert!(matches!(
+            run(&["exampled", "--help"]),
+            Ok(Parsed::Text(text)) if text.contains("--data-dir")
+        ));
     }
 }

@@ -109,16 +109,25 @@ mod tests {
             (from, to, limit) in (0..13_u8, 0..13_u8, 0..8_usize),
         ) {
             let stored = Stored(stored.into_iter().map(|key| (vec![key], vec![0])).collect());
-            let (mut overlay, mut map) = (Overlay::new(&stored), stored.0.clone());
+            let mut overlay = Overlay::new(&stored);
+            let mut map = stored.0.clone();
             for (key, exists) in changes {
                 overlay.set(1, &[key], exists.then(|| vec![1]));
-                if exists { map.insert(vec![key], vec![1]) } else { map.remove(&vec![key]) };
+                if exists {
+                    map.insert(vec![key], vec![1])
+                } else {
+                    map.remove(&vec![key])
+                };
             }
             prop_assert_eq!(
                 overlay.get(1, &[from]).map(Cow::into_owned),
                 map.get(&vec![from]).cloned()
             );
-            let expected: Vec<_> = map.into_iter().filter(|(key, _)| (from..to).contains(&key[0])).take(limit).collect();
+            let expected: Vec<_> = map
+                .into_iter()
+                .filter(|(key, _)| (from..to).contains(&key[0]))
+                .take(limit)
+                .collect();
             prop_assert_eq!(overlay.range(1, &[from], &[to], limit), expected);
         }
     }

@@ -66,19 +66,19 @@ fn unavailable(cause: impl Into<String>) -> Error {
 const STOPPED: &str = "this replica has stopped";
 
 impl<M: StateMachine, D: Disk> Service<M, D> {
-    /// Starts a replica. `start_driver` starts the Raft driver, with or without threads, and
+    /// Starts a replica. `start` starts the Raft driver, with or without threads, and
     /// without `auto_promote`. Returns also the runner of the driver.
     pub fn start<R>(
         settings: Settings,
         tables: StateTables<D>,
         host: Arc<dyn Host>,
-        start_driver: impl FnOnce(Applier<M, D>, LeaderObserver) -> Result<(RaftHandle, R), StartError>,
+        start: impl FnOnce(Applier<M, D>, LeaderObserver) -> Result<(RaftHandle, R), StartError>,
     ) -> Result<(Self, R), StartError> {
         let id = settings.id;
         let reader = tables.reader();
         let (applier, applied) = Applier::new(tables, host.clone());
         let (observer, leader) = watch::channel((0, 0));
-        let (raft, runner) = start_driver(applier, LeaderObserver(observer))?;
+        let (raft, runner) = start(applier, LeaderObserver(observer))?;
         let local = Leader { id, raft, host: host.clone(), tables: reader, machine: PhantomData };
         Ok((Self { settings, host, local, session: OnceLock::new(), leader, applied }, runner))
     }

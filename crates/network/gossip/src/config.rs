@@ -29,7 +29,7 @@ pub enum GossipError {
     KeyNeeded(String),
     #[error("failed to use --gossip-key-file {}: {cause}", .path.display())]
     KeyFile { path: PathBuf, cause: io::Error },
-    #[error("gossip can't announce {0:?}, because it is longer than {max} bytes", max = TEXT_BYTES_MAX)]
+    #[error("gossip can't announce {0:?}, because it is longer than {TEXT_BYTES_MAX} bytes")]
     TooLong(String),
     #[error(
         "failed to find the address of this machine for gossip; check --gossip-seeds, or set \

@@ -40,16 +40,23 @@ macro_rules! rule {
 }
 
 macro_rules! methods {
-    ($($name:ident [$($rule:tt)+] : $ty:ident $path:literal ($req:ty) -> $resp:ty $(, $alias:literal)*;)*) => {
+    ($(
+        $name:ident [$($rule:tt)+] : $ty:ident $path:literal
+        ($req:ty) -> $resp:ty $(, $alias:literal)*;
+    )*) => {
         $(
             #[doc = concat!("`", $path, "`")]
-            pub static $name: Rpc<$req, $resp> =
-                Rpc { method: at(MethodType::$ty, $path), aliases: &[$($alias),*], rule: rule!($($rule)+) };
+            pub static $name: Rpc<$req, $resp> = Rpc {
+                method: at(MethodType::$ty, $path),
+                aliases: &[$($alias),*],
+                rule: rule!($($rule)+),
+            };
         )*
         /// (path, aliases) of every method in the table.
         pub const PATHS: &[(&str, &[&str])] = &[$(($path, &[$($alias),*])),*];
         /// (path, type, rule) of every method in the table.
-        pub const RULES: &[(&str, MethodType, Rule)] = &[$(($path, MethodType::$ty, rule!($($rule)+))),*];
+        pub const RULES: &[(&str, MethodType, Rule)] =
+            &[$(($path, MethodType::$ty, rule!($($rule)+))),*];
     };
 }
 
@@ -86,7 +93,8 @@ methods! {
     POLL_TASK [Work]: Unary "/raftgrid.v1.NodeService/PollTask"
         (PollTaskRequest) -> PollTaskResponse, "/raftpb.NodeService/PollTask";
     REPORT_TASK_RESULT [Work, audited]: Unary "/raftgrid.v1.NodeService/ReportTaskResult"
-        (ReportTaskResultRequest) -> ReportTaskResultResponse, "/raftpb.NodeService/ReportTaskResult";
+        (ReportTaskResultRequest) -> ReportTaskResultResponse,
+        "/raftpb.NodeService/ReportTaskResult";
     START_TASK [Work, audited]: Unary "/raftgrid.v1.NodeService/StartTask"
         (StartTaskRequest) -> StartTaskResponse;
     APPEND_LOG [Work]: Unary "/raftgrid.v1.NodeService/AppendLog"

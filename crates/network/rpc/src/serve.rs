@@ -28,7 +28,11 @@ pub struct Handlers {
 macro_rules! register {
     ($(#[$doc:meta])* $name:ident, $add:ident, $req:ty, $sink:ident) => {
         $(#[$doc])*
-        pub fn $name<Req: Message, Resp: Message, F>(mut self, rpc: &'static Rpc<Req, Resp>, handler: F) -> Self
+        pub fn $name<Req: Message, Resp: Message, F>(
+            mut self,
+            rpc: &'static Rpc<Req, Resp>,
+            handler: F,
+        ) -> Self
         where
             F: FnMut(RpcContext<'_>, $req, $sink<Resp>) + Send + Clone + 'static,
         {

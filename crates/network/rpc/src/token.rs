@@ -203,7 +203,8 @@ mod tests {
         let worker = Token(format!("rgn_{}", "0123456789abcdef".repeat(4)));
         assert_eq!(
             worker.for_task("job/a.b", 7).expose(),
-            "rgt_cc6e6dc7f28daf11.7.1857a0c6455ee40a5a008a52847d28e49cd9f15dd975abd04895b6888c9d7f8c.job/a.b"
+            "rgt_cc6e6dc7f28daf11.7.\
+             1857a0c6455ee40a5a008a52847d28e49cd9f15dd975abd04895b6888c9d7f8c.job/a.b"
         );
     }
 

@@ -145,7 +145,8 @@ impl BootstrapCheck {
         // The server stops when this function returns, and the replica opens the port again.
         let _server =
             listen_mutual(&self.env, &self.listen, vec![service], self.tls.as_ref(), Vec::new())?;
-        info!(self.logger, "the data directory is empty, asking the other bootstrap members about the cluster";
+        info!(self.logger,
+            "the data directory is empty, asking the other bootstrap members about the cluster";
             "members" => ?missing);
         let (sender, answers) = channel();
         // The threads end after the first answer, or soon after this function returned.
@@ -175,7 +176,8 @@ impl BootstrapCheck {
         let mut cluster_runs = false;
         while !missing.is_empty() {
             let Some((node, answer)) = receive(&answers, deadline, is_wanted)? else {
-                warn!(self.logger, "creating the cluster without having asked all bootstrap members";
+                warn!(self.logger,
+                    "creating the cluster without having asked all bootstrap members";
                     "unresponsive" => ?missing);
                 break;
             };
@@ -192,7 +194,8 @@ impl BootstrapCheck {
                                     is gone for good, start this replica with --join and a new \
                                     --node-id, and run `gridctl member replace {own} NEW_ID`; if \
                                     the others have no majority, recover the cluster first \
-                                    (docs/how-to/recover-from-a-lost-majority.md)"; "missing" => ?missing);
+                                    (docs/how-to/recover-from-a-lost-majority.md)";
+                    "missing" => ?missing);
             }
         }
         Ok(())
@@ -221,7 +224,8 @@ impl BootstrapCheck {
             .build();
         let _server =
             listen_mutual(&self.env, &self.listen, vec![service], self.tls.as_ref(), Vec::new())?;
-        info!(self.logger, "the data directory is empty, listening for replicas of an existing cluster";
+        info!(self.logger,
+            "the data directory is empty, listening for replicas of an existing cluster";
             "wait_s" => self.wait.as_secs());
         match receive(&callers, Instant::now().checked_add(self.wait), is_wanted)? {
             Some(node) => {

@@ -256,12 +256,18 @@ impl CallHandlers {
         sink: ClientStreamingSink<SnapshotDone>,
     ) {
         let handlers = self.clone();
-        self.gate.on_thread(ctx, "peer-snap-in", (&self.snapshots, limits::SNAPSHOTS_RECEIVED_MAX), move |admitted| {
+        let slots = (&self.snapshots, limits::SNAPSHOTS_RECEIVED_MAX);
+        self.gate.on_thread(ctx, "peer-snap-in", slots, move |admitted| {
             let parts = &handlers.parts;
             // Free the slot before the caller gets the answer, because it may try again at once.
             let received = admitted.and_then(|(caller, _slot)| {
-                let (message, index) =
-                    receive(&caller, &*parts.snapshots, &parts.metrics, &handlers.incoming, &mut stream)?;
+                let (message, index) = receive(
+                    &caller,
+                    &*parts.snapshots,
+                    &parts.metrics,
+                    &handlers.incoming,
+                    &mut stream,
+                )?;
                 info!(parts.logger, "snapshot received"; "from" => message.from, "index" => index);
                 // Raft drops such a message only after a stop.
                 match parts.raft_slot.step(message) {

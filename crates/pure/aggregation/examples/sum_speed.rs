@@ -9,9 +9,9 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use raftgrid_aggregation::{
-    Accumulator, Combiner, Contribution, Dtype, GuardLimits, Inputs, Layout, Mean, OrderStatistic,
-    Outputs, RoundRule, ServerOptimizer, Strategy, TensorFile, TensorSpec, WindowSizes, aggregate,
-    sum_streamed,
+    Accumulator, Combiner, Contribution, Dtype, Inputs, Layout, Mean, OrderStatistic, Outputs,
+    RoundRule, ServerOptimizer, Strategy, TensorFile, TensorSpec, ValidationLimits, WindowSizes,
+    aggregate, sum_streamed,
 };
 use raftgrid_proto::v1::{Combine, Optimizer};
 
@@ -100,7 +100,8 @@ fn halves(elements: usize, layout: &Layout) {
     let mut bytes = (header.len() as u64).to_le_bytes().to_vec();
     bytes.extend(header.as_bytes());
     bytes.extend((0..elements).flat_map(|i| ((i % 0x3c00) as u16).to_le_bytes()));
-    let contribution = Contribution::parse(layout, &bytes, &GuardLimits::default()).expect("valid");
+    let contribution =
+        Contribution::parse(layout, &bytes, &ValidationLimits::default()).expect("valid");
     let shards: Vec<u32> = (0..SHARDS as u32).collect();
     let taken = best(|| {
         let mut accumulator = Accumulator::new(layout, &shards).expect("the shards are increasing");
@@ -116,14 +117,14 @@ fn halves(elements: usize, layout: &Layout) {
 
 fn norm_and_guard(elements: usize, layout: &Layout, files: &[Vec<u8>]) {
     let contribution =
-        Contribution::parse(layout, &files[0], &GuardLimits::default()).expect("valid");
+        Contribution::parse(layout, &files[0], &ValidationLimits::default()).expect("valid");
     let taken = best(|| {
         std::hint::black_box(contribution.l2_norm());
     });
     print("norm (clipping's pass)", elements, elements * 4, taken);
     let taken = best(|| {
         std::hint::black_box(
-            Contribution::parse(layout, &files[0], &GuardLimits::default()).expect("valid"),
+            Contribution::parse(layout, &files[0], &ValidationLimits::default()).expect("valid"),
         );
     });
     print("guard: all finite", elements, elements * 4, taken);

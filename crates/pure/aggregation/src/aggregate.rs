@@ -16,8 +16,8 @@ use crate::schedule::ScheduleError;
 use crate::source::SourceError;
 use crate::tensor_file::{TensorFile, TensorFileError};
 use crate::update;
-use crate::validation::GuardError;
-use crate::validation::{GuardLimits, check_model};
+use crate::validation::ValidationError;
+use crate::validation::{ValidationLimits, check_model};
 use crate::window::Window;
 
 /// Why a round has no next model. The same inputs always fail in the same way, except if bytes
@@ -26,13 +26,13 @@ use crate::window::Window;
 pub enum TrainError {
     /// The current model is invalid.
     #[error("failed to aggregate: the model: {0}")]
-    Model(GuardError),
+    Model(ValidationError),
     /// The optimizer state is invalid.
     #[error("failed to aggregate: the optimizer's state: {0}")]
     State(TensorFileError),
     /// A contribution is invalid.
     #[error("failed to aggregate: shard {shard}: {cause}")]
-    Contribution { shard: u32, cause: GuardError },
+    Contribution { shard: u32, cause: ValidationError },
     #[error(transparent)]
     Mean(#[from] MeanError),
     #[error(transparent)]
@@ -54,7 +54,7 @@ pub enum TrainError {
     NotFinite {
         /// "model" or "state".
         what: &'static str,
-        cause: GuardError,
+        cause: ValidationError,
     },
     /// A tensor of the update can't be quantized: training diverged.
     #[error(
@@ -71,7 +71,7 @@ pub enum TrainError {
     UpdateHeader(TensorFileError),
     /// The file is not an update of this model.
     #[error("failed to apply the update: {0}")]
-    Update(GuardError),
+    Update(ValidationError),
     #[error(transparent)]
     Source(#[from] SourceError),
 }
@@ -148,7 +148,7 @@ impl<'a> Aggregator<'a> {
         shards: &[u32],
         rule: RoundRule,
     ) -> Result<Self, TrainError> {
-        let model = check_model(model, &GuardLimits::default()).map_err(TrainError::Model)?;
+        let model = check_model(model, &ValidationLimits::default()).map_err(TrainError::Model)?;
         let state = state.map(TensorFile::parse).transpose().map_err(TrainError::State)?;
         let layout = model.layout();
         let combiner =
@@ -165,7 +165,7 @@ impl<'a> Aggregator<'a> {
     /// nothing.
     pub fn add(&mut self, shard: u32, weight: f64, bytes: &[u8]) -> Result<(), TrainError> {
         let layout = self.model.layout();
-        let limits = GuardLimits::default();
+        let limits = ValidationLimits::default();
         let refused = |cause| TrainError::Contribution { shard, cause };
         let contribution = Contribution::parse(layout, bytes, &limits).map_err(refused)?;
         self.combiner.add(shard, &self.rule.combine.prepare(contribution), weight)?;

@@ -34,7 +34,7 @@ use crate::limits::BLOCK_ELEMENTS;
 use crate::norm::TreeSum;
 use crate::placed::{PlacedContribution, check_norm};
 use crate::tensor_file::{Dtype, Layout, TensorFile, slice_of, slices_of};
-use crate::validation::{GuardError, GuardLimits, check_layout};
+use crate::validation::{ValidationError, ValidationLimits, check_layout};
 
 /// Suffix that turns the name of a quantized tensor into the name of its scales.
 pub const SCALE_SUFFIX: &str = "/scale";
@@ -60,8 +60,8 @@ impl<'a> Contribution<'a> {
     pub fn parse(
         model: &Layout,
         bytes: &'a [u8],
-        limits: &GuardLimits,
-    ) -> Result<Self, GuardError> {
+        limits: &ValidationLimits,
+    ) -> Result<Self, ValidationError> {
         let placed = PlacedContribution::read(model, &bytes, limits.bytes_max)?;
         let values = placed.places().iter().zip(model.tensors()).map(|(place, spec)| {
             let all = 0..spec.elements();
@@ -90,7 +90,7 @@ impl<'a> Contribution<'a> {
     pub fn from_tensor_file(
         model: &Layout,
         tensor_file: &TensorFile<'a>,
-    ) -> Result<Self, GuardError> {
+    ) -> Result<Self, ValidationError> {
         check_layout(model, tensor_file.layout())?;
         let values = tensor_file.tensors().map(|(spec, data)| match spec.dtype {
             Dtype::F32 => Values::F32(data),
@@ -241,7 +241,10 @@ impl<'a> Contribution<'a> {
 
     /// Checks that every element is finite. `before(tensor)` is the number of elements of the whole
     /// tensor that precede those of this window; the error message needs it.
-    pub(crate) fn check_finite(&self, before: impl Fn(usize) -> usize) -> Result<(), GuardError> {
+    pub(crate) fn check_finite(
+        &self,
+        before: impl Fn(usize) -> usize,
+    ) -> Result<(), ValidationError> {
         for (index, spec) in self.layout.tensors().iter().enumerate() {
             // Their scales were checked, and a valid scale makes every integer finite.
             if matches!(self.values[index], Values::Quantized { .. }) {
@@ -268,7 +271,7 @@ impl<'a> Contribution<'a> {
                 }),
             }
             if let Some((element, value)) = bad {
-                return Err(GuardError::NotFinite {
+                return Err(ValidationError::NotFinite {
                     tensor: spec.name.clone(),
                     element: before(index) + element,
                     value,

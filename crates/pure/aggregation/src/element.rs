@@ -10,8 +10,9 @@ use std::ops::{Add, Div, Mul, Sub};
 use crate::limits::BLOCK_ELEMENTS;
 
 /// f32 or f64. Every operation rounds to this type, to nearest, ties to even.
-pub(crate) trait Element:
-    Copy + PartialEq + Add<Output = Self> + Sub<Output = Self> + Mul<Output = Self> + Div<Output = Self>
+pub(crate) trait Element: Copy + PartialEq
+where
+    Self: Add<Output = Self> + Sub<Output = Self> + Mul<Output = Self> + Div<Output = Self>,
 {
     /// Size of one element in bytes.
     const BYTES: usize;

@@ -66,7 +66,9 @@ pub use seed::shard_seed;
 pub use source::{Sink, Source, SourceError};
 pub use streamed::{AggregationStats, Inputs, Outputs, WindowSizes, apply_update, sum_streamed};
 pub use tensor_file::{Dtype, Layout, TensorFile, TensorFileError, TensorSpec};
-pub use validation::{GuardError, GuardLimits, check_contribution, check_model, effective_weight};
+pub use validation::{
+    ValidationError, ValidationLimits, check_contribution, check_model, effective_weight,
+};
 
 /// Identifies the arithmetic of mean and optimizer. It must change with any change that can alter a
 /// bit of a result. Other algorithms, strategies and schedules are identified by their names and

@@ -23,7 +23,7 @@ use crate::contribution::Contribution;
 use crate::element::{self, Element, for_blocks};
 use crate::limits::BLOCK_ELEMENTS;
 use crate::tensor_file::{Dtype, Layout, TensorFile, TensorSpec, slices_of};
-use crate::validation::{GuardError, check_layout, effective_weight};
+use crate::validation::{ValidationError, check_layout, effective_weight};
 
 /// Why a contribution was not added. The accumulator is unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -54,7 +54,7 @@ pub enum MeanError {
     },
     /// The tensors differ from the model's, or the weight is invalid.
     #[error("failed to add shard {shard}: {cause}")]
-    Contribution { shard: u32, cause: GuardError },
+    Contribution { shard: u32, cause: ValidationError },
     /// A sealed shard was not added.
     #[error("failed to finish the mean: shard {0} is missing")]
     Incomplete(u32),

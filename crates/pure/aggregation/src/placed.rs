@@ -19,7 +19,7 @@ use crate::norm::RunningNorm;
 use crate::quantization::{Bits, blocks_of, is_valid_scale};
 use crate::source::{Source, SourceError};
 use crate::tensor_file::{Dtype, Layout, PlacedTensorFile, TensorSpec, f32s};
-use crate::validation::{GuardError, GuardLimits};
+use crate::validation::{ValidationError, ValidationLimits};
 use crate::window::{Piece, Window, Windows, read_ranges};
 
 /// How a tensor's values are stored in the file; see [`crate::encoding`].
@@ -111,7 +111,7 @@ impl PlacedContribution {
         model: &Layout,
         source: &dyn Source,
         bytes_max: u64,
-    ) -> Result<Self, GuardError> {
+    ) -> Result<Self, ValidationError> {
         check_size(source, bytes_max)?;
         Self::from_header(model, &read_header(source)?, source)
     }
@@ -121,7 +121,7 @@ impl PlacedContribution {
         model: &Layout,
         header: &[u8],
         source: &dyn Source,
-    ) -> Result<Self, GuardError> {
+    ) -> Result<Self, ValidationError> {
         let tensors = parse_header(header, source.total_bytes())?.tensors;
         let (places, hyperparameters) = places(model, tensors, source)?;
         let placed = Self { places: Arc::new(places), hyperparameters };
@@ -135,7 +135,7 @@ impl PlacedContribution {
         model: &Layout,
         other: &Self,
         source: &dyn Source,
-    ) -> Result<Self, GuardError> {
+    ) -> Result<Self, ValidationError> {
         for (spec, place) in model.tensors().iter().zip(other.places.iter()) {
             check_scales(spec, place, source)?;
         }
@@ -147,7 +147,7 @@ impl PlacedContribution {
         &self,
         model: &Layout,
         source: &dyn Source,
-    ) -> Result<Hyperparameters, GuardError> {
+    ) -> Result<Hyperparameters, ValidationError> {
         let mut bytes = vec![0; (self.hyperparameters.end - self.hyperparameters.start) as usize];
         if !bytes.is_empty() {
             source.read_at(self.hyperparameters.start, &mut bytes)?;
@@ -204,7 +204,7 @@ impl PlacedContribution {
         model: &Layout,
         source: &dyn Source,
         norm_max: Option<f64>,
-    ) -> Result<f64, GuardError> {
+    ) -> Result<f64, ValidationError> {
         let norm = self.l2_norm(model, source)?;
         // If the norm is not finite, either an element is not finite, or the squares of F64
         // elements exceed the range of f64. A second pass finds out. The norm says nothing about
@@ -246,9 +246,9 @@ impl PlacedContribution {
     }
 }
 
-pub(crate) fn check_norm(norm: f64, norm_max: Option<f64>) -> Result<(), GuardError> {
+pub(crate) fn check_norm(norm: f64, norm_max: Option<f64>) -> Result<(), ValidationError> {
     match norm_max {
-        Some(limit) if norm > limit => Err(GuardError::Norm { norm, limit }),
+        Some(limit) if norm > limit => Err(ValidationError::Norm { norm, limit }),
         Some(_) | None => Ok(()),
     }
 }
@@ -258,7 +258,7 @@ pub(crate) fn check_norm(norm: f64, norm_max: Option<f64>) -> Result<(), GuardEr
 pub(crate) fn check_window_finite(
     window: &Window,
     contribution: &Contribution<'_>,
-) -> Result<(), GuardError> {
+) -> Result<(), ValidationError> {
     contribution.check_finite(|index| window.pieces[index].elements.start)
 }
 
@@ -266,15 +266,18 @@ pub(crate) fn check_window_finite(
 pub fn check_contribution_source(
     model: &Layout,
     source: &dyn Source,
-    limits: &GuardLimits,
-) -> Result<(), GuardError> {
+    limits: &ValidationLimits,
+) -> Result<(), ValidationError> {
     let placed = PlacedContribution::read(model, source, limits.bytes_max)?;
     placed.check_data(model, source, limits.norm_max).map(drop)
 }
 
 /// Checks a model like [`crate::validation::check_model`], but reads the file one window at a time.
 /// Returns the layout.
-pub fn check_model_source(source: &dyn Source, limits: &GuardLimits) -> Result<Layout, GuardError> {
+pub fn check_model_source(
+    source: &dyn Source,
+    limits: &ValidationLimits,
+) -> Result<Layout, ValidationError> {
     let tensor_file = read_model(source, limits)?;
     PlacedContribution::from_tensor_file(&tensor_file).check_data(
         &tensor_file.layout,
@@ -285,28 +288,28 @@ pub fn check_model_source(source: &dyn Source, limits: &GuardLimits) -> Result<L
 }
 
 /// Returns the layout of a model that was checked before. Reads only the header.
-pub fn model_layout(source: &dyn Source) -> Result<Layout, GuardError> {
-    Ok(read_model(source, &GuardLimits::default())?.layout)
+pub fn model_layout(source: &dyn Source) -> Result<Layout, ValidationError> {
+    Ok(read_model(source, &ValidationLimits::default())?.layout)
 }
 
 /// Reads a model's header and checks its limits.
 pub(crate) fn read_model(
     source: &dyn Source,
-    limits: &GuardLimits,
-) -> Result<PlacedTensorFile, GuardError> {
+    limits: &ValidationLimits,
+) -> Result<PlacedTensorFile, ValidationError> {
     check_size(source, limits.bytes_max)?;
     let tensor_file = PlacedTensorFile::read(source)?;
     if tensor_file.layout.tensors().is_empty() {
-        return Err(GuardError::Empty);
+        return Err(ValidationError::Empty);
     }
     Ok(tensor_file)
 }
 
 /// Checks the size of a file before it is read.
-pub(crate) fn check_size(source: &dyn Source, bytes_max: u64) -> Result<(), GuardError> {
+pub(crate) fn check_size(source: &dyn Source, bytes_max: u64) -> Result<(), ValidationError> {
     let bytes = source.total_bytes();
     if bytes > bytes_max {
-        return Err(GuardError::TooLarge { bytes, limit: bytes_max });
+        return Err(ValidationError::TooLarge { bytes, limit: bytes_max });
     }
     Ok(())
 }
@@ -317,7 +320,7 @@ fn places(
     model: &Layout,
     tensors: Vec<FileTensor>,
     source: &dyn Source,
-) -> Result<(Vec<Place>, Range<u64>), GuardError> {
+) -> Result<(Vec<Place>, Range<u64>), ValidationError> {
     let mut file: BTreeMap<String, FileTensor> =
         tensors.into_iter().map(|tensor| (tensor.name.clone(), tensor)).collect();
     let mut by_name: Vec<(usize, &TensorSpec)> = model.tensors().iter().enumerate().collect();
@@ -328,7 +331,7 @@ fn places(
             Some(tensor) => (tensor, false),
             None => {
                 let change = file.remove(&format!("{}{CHANGE_SUFFIX}", spec.name));
-                (change.ok_or_else(|| GuardError::Missing(spec.name.clone()))?, true)
+                (change.ok_or_else(|| ValidationError::Missing(spec.name.clone()))?, true)
             }
         };
         let is_zero = is_change && tensor.shape == [0];
@@ -339,9 +342,9 @@ fn places(
             let found = tensor.shape;
             let tensor = tensor.name;
             return Err(if is_packed {
-                GuardError::PackedShape { tensor, found, expected }
+                ValidationError::PackedShape { tensor, found, expected }
             } else {
-                GuardError::Shape { tensor, found, expected }
+                ValidationError::Shape { tensor, found, expected }
             });
         }
         let mut scales = || file.remove(&format!("{}{SCALE_SUFFIX}", tensor.name));
@@ -356,7 +359,7 @@ fn places(
             (expected, found) => {
                 let tensor = tensor.name;
                 let found = found.to_string();
-                return Err(GuardError::Encoding { tensor, found, expected: expected.name() });
+                return Err(ValidationError::Encoding { tensor, found, expected: expected.name() });
             }
         };
         let place = Place { start: tensor.start, encoding, is_change };
@@ -371,7 +374,7 @@ fn places(
         Some(_) => return Err(HyperparametersError::Shape.into()),
     };
     if let Some(name) = file.into_keys().next() {
-        return Err(GuardError::Unknown(name));
+        return Err(ValidationError::Unknown(name));
     }
     Ok((
         places.into_iter().map(|place| place.expect("every tensor was located")).collect(),
@@ -383,8 +386,8 @@ fn quantized(
     spec: &TensorSpec,
     bits: Bits,
     scale: Option<FileTensor>,
-) -> Result<Encoding, GuardError> {
-    let refused = |cause| GuardError::Scale { tensor: spec.name.clone(), cause };
+) -> Result<Encoding, ValidationError> {
+    let refused = |cause| ValidationError::Scale { tensor: spec.name.clone(), cause };
     let scale = scale.ok_or_else(|| refused("is missing"))?;
     if scale.dtype != FileDtype::F32 {
         return Err(refused("is not F32"));
@@ -396,7 +399,11 @@ fn quantized(
 }
 
 /// Checks a tensor's scales, if it has any.
-fn check_scales(spec: &TensorSpec, place: &Place, source: &dyn Source) -> Result<(), GuardError> {
+fn check_scales(
+    spec: &TensorSpec,
+    place: &Place,
+    source: &dyn Source,
+) -> Result<(), ValidationError> {
     let Some(Range { start: mut at, end }) = place.scales_of(&(0..spec.elements())) else {
         return Ok(());
     };
@@ -407,7 +414,7 @@ fn check_scales(spec: &TensorSpec, place: &Place, source: &dyn Source) -> Result
         source.read_at(at, &mut buffer)?;
         if !f32s(&buffer).all(is_valid_scale) {
             let cause = "is negative or not finite, or 128 times it is not";
-            return Err(GuardError::Scale { tensor: spec.name.clone(), cause });
+            return Err(ValidationError::Scale { tensor: spec.name.clone(), cause });
         }
         at += bytes;
     }

@@ -36,7 +36,7 @@ use crate::rule::RoundRule;
 use crate::source::{Sink, Source, SourceError};
 use crate::tensor_file::{Dtype, Layout, PlacedTensorFile, TensorSpec};
 use crate::update::{self, Agreement, UpdateWriter};
-use crate::validation::{GuardError, GuardLimits};
+use crate::validation::{ValidationError, ValidationLimits};
 use crate::window::{Window, Windows, read_ranges, write_ranges};
 
 /// Opens the contribution with this index in the list.
@@ -90,7 +90,8 @@ pub fn sum_streamed(
     outputs: Outputs<'_>,
     update_file: Option<&mut dyn Sink>,
 ) -> Result<AggregationStats, TrainError> {
-    let model = read_model(inputs.model, &GuardLimits::default()).map_err(TrainError::Model)?;
+    let model =
+        read_model(inputs.model, &ValidationLimits::default()).map_err(TrainError::Model)?;
     let layout = &model.layout;
     let bits = rule.update_bits;
     update::check_names(layout, bits)?;
@@ -172,7 +173,7 @@ pub fn apply_update(
     optimizer: &ServerOptimizer,
     outputs: Outputs<'_>,
 ) -> Result<(), TrainError> {
-    let model = read_model(source, &GuardLimits::default()).map_err(TrainError::Model)?;
+    let model = read_model(source, &ValidationLimits::default()).map_err(TrainError::Model)?;
     let placed = PlacedContribution::read(&model.layout, update, MODEL_BYTES_MAX)
         .map_err(TrainError::Update)?;
     let hyperparameters =
@@ -245,7 +246,7 @@ impl<'a> ContributionCache<'a> {
         &mut self,
         number: usize,
         source: &dyn Source,
-    ) -> Result<(PlacedContribution, Option<f64>), GuardError> {
+    ) -> Result<(PlacedContribution, Option<f64>), ValidationError> {
         if let Some((factor, Some(placed))) = &self.known[number] {
             return Ok((placed.clone(), *factor));
         }
@@ -458,8 +459,8 @@ fn check_next(
     check_window_finite(window, &next).map_err(|cause| TrainError::NotFinite {
         what,
         cause: match cause {
-            GuardError::NotFinite { tensor, element, value } => {
-                GuardError::NotFinite { tensor: format!("{prefix}{tensor}"), element, value }
+            ValidationError::NotFinite { tensor, element, value } => {
+                ValidationError::NotFinite { tensor: format!("{prefix}{tensor}"), element, value }
             }
             other => other,
         },

@@ -1,7 +1,7 @@
 //! Checks contributions before they are accepted and models before they are committed.
 //!
-//! All checks are pure functions of bytes. The caller reports a [`GuardError`] as REJECTED, with
-//! the error's text as the reason.
+//! All checks are pure functions of bytes. The caller reports a [`ValidationError`] as REJECTED,
+//! with the error's text as the reason.
 
 use raftgrid_proto::limits::MODEL_BYTES_MAX;
 
@@ -14,14 +14,14 @@ use crate::tensor_file::{Dtype, Layout, TensorFile, TensorFileError, f32s, f64s}
 
 /// Limits for a contribution.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct GuardLimits {
+pub struct ValidationLimits {
     /// Maximum file size in bytes.
     pub bytes_max: u64,
     /// Maximum Euclidean norm over all elements. `None`: any finite norm is allowed.
     pub norm_max: Option<f64>,
 }
 
-impl Default for GuardLimits {
+impl Default for ValidationLimits {
     fn default() -> Self {
         Self { bytes_max: MODEL_BYTES_MAX, norm_max: None }
     }
@@ -30,7 +30,7 @@ impl Default for GuardLimits {
 /// Why a contribution or a model is refused. The same bytes are always refused, except if they
 /// could not be read.
 #[derive(Debug, thiserror::Error)]
-pub enum GuardError {
+pub enum ValidationError {
     /// The file is not a valid tensor file.
     #[error(transparent)]
     TensorFile(#[from] TensorFileError),
@@ -116,7 +116,7 @@ pub enum GuardError {
     Source(#[from] SourceError),
 }
 
-impl GuardError {
+impl ValidationError {
     /// Returns the I/O error, if that was the cause. The file was then not checked.
     pub fn source_error(&self) -> Option<&SourceError> {
         if let Self::Source(error) | Self::TensorFile(TensorFileError::Source(error)) = self {
@@ -128,9 +128,9 @@ impl GuardError {
 
 /// Returns the weight that counts. Clients that do not use weights send 0, which counts as 1. Fails
 /// if the weight is negative or not finite.
-pub fn effective_weight(weight: f64) -> Result<f64, GuardError> {
+pub fn effective_weight(weight: f64) -> Result<f64, ValidationError> {
     if !weight.is_finite() || weight < 0.0 {
-        return Err(GuardError::Weight(weight));
+        return Err(ValidationError::Weight(weight));
     }
     Ok(if weight == 0.0 { 1.0 } else { weight })
 }
@@ -140,8 +140,8 @@ pub fn effective_weight(weight: f64) -> Result<f64, GuardError> {
 pub fn check_contribution<'a>(
     model: &Layout,
     bytes: &'a [u8],
-    limits: &GuardLimits,
-) -> Result<TensorFile<'a>, GuardError> {
+    limits: &ValidationLimits,
+) -> Result<TensorFile<'a>, ValidationError> {
     check_size(&bytes, limits.bytes_max)?;
     let tensor_file = TensorFile::parse(bytes)?;
     check_layout(model, tensor_file.layout())?;
@@ -149,7 +149,7 @@ pub fn check_contribution<'a>(
     if let Some(limit) = limits.norm_max {
         let norm = l2_norm(tensor_file.tensors());
         if norm > limit {
-            return Err(GuardError::Norm { norm, limit });
+            return Err(ValidationError::Norm { norm, limit });
         }
     }
     Ok(tensor_file)
@@ -158,19 +158,19 @@ pub fn check_contribution<'a>(
 /// Checks a model: version 0 from a trainer, or the next version before its commit.
 pub fn check_model<'a>(
     bytes: &'a [u8],
-    limits: &GuardLimits,
-) -> Result<TensorFile<'a>, GuardError> {
+    limits: &ValidationLimits,
+) -> Result<TensorFile<'a>, ValidationError> {
     check_size(&bytes, limits.bytes_max)?;
     let tensor_file = TensorFile::parse(bytes)?;
     if tensor_file.layout().tensors().is_empty() {
-        return Err(GuardError::Empty);
+        return Err(ValidationError::Empty);
     }
     check_finite(&tensor_file)?;
     Ok(tensor_file)
 }
 
 /// Checks that names, dtypes and shapes are equal. Reports the first difference by name.
-pub fn check_layout(model: &Layout, found: &Layout) -> Result<(), GuardError> {
+pub fn check_layout(model: &Layout, found: &Layout) -> Result<(), ValidationError> {
     if model == found {
         return Ok(());
     }
@@ -185,17 +185,17 @@ pub fn check_layout(model: &Layout, found: &Layout) -> Result<(), GuardError> {
     let given = by_name(found);
     for (name, (dtype, shape)) in &expected {
         let Some((found_dtype, found_shape)) = given.get(name) else {
-            return Err(GuardError::Missing(name.clone()));
+            return Err(ValidationError::Missing(name.clone()));
         };
         if found_shape != shape {
-            return Err(GuardError::Shape {
+            return Err(ValidationError::Shape {
                 tensor: name.clone(),
                 found: found_shape.clone(),
                 expected: shape.clone(),
             });
         }
         if found_dtype != dtype {
-            return Err(GuardError::Dtype {
+            return Err(ValidationError::Dtype {
                 tensor: name.clone(),
                 found: found_dtype.name(),
                 expected: dtype.name(),
@@ -203,7 +203,7 @@ pub fn check_layout(model: &Layout, found: &Layout) -> Result<(), GuardError> {
         }
     }
     match given.keys().find(|name| !expected.contains_key(*name)) {
-        Some(name) => Err(GuardError::Unknown(name.clone())),
+        Some(name) => Err(ValidationError::Unknown(name.clone())),
         None => unreachable!(
             "layouts with equal names, dtypes and shapes are equal because their order is canonical"
         ),
@@ -211,7 +211,7 @@ pub fn check_layout(model: &Layout, found: &Layout) -> Result<(), GuardError> {
 }
 
 /// Checks that every element of every tensor is finite.
-pub fn check_finite(tensor_file: &TensorFile<'_>) -> Result<(), GuardError> {
+pub fn check_finite(tensor_file: &TensorFile<'_>) -> Result<(), ValidationError> {
     for (spec, data) in tensor_file.tensors() {
         let bad = match spec.dtype {
             Dtype::F32 => first_not_finite(data, 4, |block| {
@@ -224,7 +224,7 @@ pub fn check_finite(tensor_file: &TensorFile<'_>) -> Result<(), GuardError> {
             .map(|at| (at, f64s(&data[at * 8..]).next().unwrap_or(f64::NAN))),
         };
         if let Some((element, value)) = bad {
-            return Err(GuardError::NotFinite { tensor: spec.name.clone(), element, value });
+            return Err(ValidationError::NotFinite { tensor: spec.name.clone(), element, value });
         }
     }
     Ok(())

@@ -9,7 +9,7 @@
 //!
 //! If the job has sites, only the trainers at a shard's site can get it.
 //!
-//! A shard gets a further trainer if its node is lost, or if it is `stragglers`. An offered
+//! A shard gets a further trainer if its node is lost, or if it is a straggler. An offered
 //! gradient is withdrawn when the lease of its holder ends. In a sealed round, the sum notices
 //! that.
 

@@ -3,11 +3,17 @@
 //! ```
 //! use raftgrid_api::{Anonymous, ApiConfig, Ports, Services};
 //!
-//! /// Serves the API of a replica until the result is dropped. `anonymous` is for callers without a token.
-//! fn serve(config: ApiConfig, ports: Ports, anonymous: Anonymous) -> Result<impl Sized, Box<dyn std::error::Error>> {
+//! /// Serves the API of a replica until the result is dropped. `anonymous` is for callers
+//! /// without a token.
+//! fn serve(
+//!     config: ApiConfig,
+//!     ports: Ports,
+//!     anonymous: Anonymous,
+//! ) -> Result<impl Sized, Box<dyn std::error::Error>> {
 //!     let services = Services::new(config, ports.into())?;
 //!     let env = raftgrid_rpc::environment("api");
-//!     let (server, _port) = raftgrid_rpc::serve::listen(&env, "127.0.0.1:40051", services.public(anonymous))?;
+//!     let (server, _port) =
+//!         raftgrid_rpc::serve::listen(&env, "127.0.0.1:40051", services.public(anonymous))?;
 //!     Ok((server, services))
 //! }
 //! ```

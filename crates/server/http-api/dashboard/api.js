@@ -115,7 +115,9 @@ export async function list(source, size, pageToken, signal) {
   return { items, next };
 }
 
-/** Like `list`, but returns `{ items, isComplete }`: all items, or the oldest of a very long list. */
+/**
+ * Like `list`, but returns `{ items, isComplete }`: all items, or the oldest of a very long list.
+ */
 export async function listAll({ method, field, request, keep = Boolean }, signal) {
   const items = [];
   let pageToken;

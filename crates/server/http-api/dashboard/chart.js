@@ -23,7 +23,9 @@ function thin(points, x) {
   });
 }
 
-/** An exponential moving average, with the bias correction of Adam. `weight` is that of the past. */
+/**
+ * An exponential moving average, with the bias correction of Adam. `weight` is that of the past.
+ */
 function smooth(points, weight) {
   let [sum, total] = [0, 0];
   return points.map((point) => {

@@ -27,7 +27,10 @@ export class Curves {
     this.element.append(controls, this.#grid);
   }
 
-  /** Each job has a `name` and `rounds`. The marks belong to the first, and have `round`, `atMs` and `text`. */
+  /**
+   * Each job has a `name` and `rounds`. The marks belong to the first, and have `round`, `atMs` and
+   * `text`.
+   */
   show(jobs, marks = []) {
     [this.#jobs, this.#marks] = [jobs, marks];
     this.#draw();

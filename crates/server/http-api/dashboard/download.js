@@ -31,7 +31,9 @@ async function read(artifact, onProgress) {
   return new Blob(parts);
 }
 
-/** `artifact` is an id or a name. A page may redraw the button, so the progress has its own line. */
+/**
+ * `artifact` is an id or a name. A page may redraw the button, so the progress has its own line.
+ */
 export function download(text, artifact, fileName) {
   const name = fileName.replaceAll('/', '-');
   async function onclick() {

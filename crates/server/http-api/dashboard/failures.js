@@ -5,14 +5,17 @@
 import { call } from './api.js';
 import { number } from './format.js';
 
-/** A lost node has been silent for a lease. The API doesn't say how long that is: this is the longest preset. */
+/**
+ * A lost node has been silent for a lease. The API doesn't say how long that is: this is the
+ * longest preset.
+ */
 const LEASE_MS_MAX = 30_000;
 /** Attempts that end on one node within this time are one failure. */
 const SAME_FAILURE_MS = 2000;
 
 /**
- * Returns `{ items, isComplete }`. The items are those of `JobService/Failures`, oldest first, with `taskIds`
- * instead of `taskId`.
+ * Returns `{ items, isComplete }`. The items are those of `JobService/Failures`, oldest first,
+ * with `taskIds` instead of `taskId`.
  */
 export async function readFailures(jobId, signal) {
   const { failures = [], isIncomplete } = await call('JobService/Failures', { jobId }, signal);
@@ -44,7 +47,8 @@ export function withDelays(failures, rounds) {
     const round = open < 0 ? rounds.last + 1 : items[open].round;
     if (open < 1) return { ...failure, round };
 
-    // Other trainers take over before a lease ends. So the slow round may be earlier than the open one.
+    // Other trainers take over before a lease ends. So the slow round may be earlier than the open
+    // one.
     const silenceMs = failure.what === 'lost' ? LEASE_MS_MAX : 0;
     const fromMs = Math.max(
       failure.atMs - silenceMs,

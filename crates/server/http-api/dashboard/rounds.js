@@ -51,7 +51,9 @@ export class Rounds {
     }
   }
 
-  /** Returns the median time of the rounds around an index, or `undefined` before the second round. */
+  /**
+   * Returns the median time of the rounds around an index, or `undefined` before the second round.
+   */
   usualMs(index = this.items.length) {
     const end = Math.min(this.items.length, index + PACE_ROUNDS / 2);
     const near = this.items.slice(Math.max(0, end - PACE_ROUNDS), end);

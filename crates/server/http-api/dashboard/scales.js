@@ -1,4 +1,5 @@
-// The axes of a chart. A scale has `ticks`, their `label`, and the `share` of the axis below a value.
+// The axes of a chart. A scale has `ticks`, their `label`, and the `share` of the axis below a
+// value.
 
 import { count, duration, metric } from './format.js';
 

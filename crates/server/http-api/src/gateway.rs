@@ -27,8 +27,8 @@ use crate::upstream::Upstream;
 use crate::{json, openapi};
 
 const OPENAPI_PATH: &str = "/v1/openapi.json";
-const CONTENT_SECURITY_POLICY: &str = "default-src 'self'; img-src 'self' data:; base-uri 'none'; form-action 'self'; \
-     frame-ancestors 'none'";
+const CONTENT_SECURITY_POLICY: &str = "default-src 'self'; img-src 'self' data:; base-uri 'none'; \
+    form-action 'self'; frame-ancestors 'none'";
 
 pub struct GatewayConfig {
     pub env: Arc<Environment>,

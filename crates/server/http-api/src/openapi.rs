@@ -32,7 +32,10 @@ fn document() -> Value {
         "info": {"title": "raftgrid", "version": env!("CARGO_PKG_VERSION")},
         "security": [{"token": []}, {}],
         "paths": paths,
-        "components": {"schemas": schemas.0, "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}}},
+        "components": {
+            "schemas": schemas.0,
+            "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
+        },
     })
 }
 

@@ -78,7 +78,8 @@ impl Loader {
         match &outcome {
             Err(cause) if !self.is_failing => {
                 let kept = self.current.read().keys.count();
-                warn!(self.logger, "failed to load the keys of the identity provider; check `jwt.keys`";
+                warn!(self.logger,
+                    "failed to load the keys of the identity provider; check `jwt.keys`";
                     "cause" => %cause, "keys_kept" => kept);
             }
             Ok(()) if self.is_failing => {

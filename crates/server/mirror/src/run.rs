@@ -317,8 +317,8 @@ impl Worker {
         }
         if now >= term.remind_at_ms {
             let (artifacts, bytes) = term.backlog.pending();
-            warn!(self.logger, "artifacts are not mirrored, it is tried again"; "waiting" => artifacts,
-                "waiting_bytes" => bytes, "cause" => %failure);
+            warn!(self.logger, "artifacts are not mirrored, it is tried again";
+                "waiting" => artifacts, "waiting_bytes" => bytes, "cause" => %failure);
             term.remind_at_ms = now + REMIND_MS;
         }
     }

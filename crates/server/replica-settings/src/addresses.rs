@@ -9,8 +9,8 @@ use raftgrid_rpc::channel::is_loopback;
 
 use crate::settings::Settings;
 
-const NEEDS_CERTIFICATES: &str = "only loopback addresses are allowed without certificates; set tls.cert, tls.key and tls.ca \
-     (gridctl cluster certs creates them), or give --insecure";
+const NEEDS_CERTIFICATES: &str = "only loopback addresses are allowed without certificates; set \
+    tls.cert, tls.key and tls.ca (gridctl cluster certs creates them), or give --insecure";
 
 /// The addresses of this replica. Each is host:port.
 pub(crate) struct Addresses {

@@ -91,14 +91,16 @@ fn node_id(settings: &Settings, addresses: &Addresses) -> Result<NodeId, Setting
         |peer: &Peer| matches!(peer, Peer::Unnumbered(raft) if own.contains(&&raft.to_string()));
     let position = settings.peers.iter().position(is_own).map(|index| index as NodeId + 1);
     match (settings.node_id.0, position) {
-        (Some(number), Some(position)) if number != position => Err(origin!(settings.node_id).invalid(format!(
-            "its address is number {position} in peers, and peers without a number are numbered \
-             by position"
-        ))),
+        (Some(number), Some(position)) if number != position => Err(origin!(settings.node_id)
+            .invalid(format!(
+                "its address is number {position} in peers, and peers without a number are \
+                 numbered by position"
+            ))),
         (Some(number), _) | (None, Some(number)) => Ok(number),
-        (None, None) => Err(origin!(settings.node_id)
-            .invalid("it has no number; end it with one, or list advertise_address (or \
-                      bind_address) in peers")),
+        (None, None) => Err(origin!(settings.node_id).invalid(
+            "it has no number; end it with one, or list advertise_address (or bind_address) \
+             in peers",
+        )),
     }
 }
 

@@ -21,7 +21,8 @@
 //! let (log, machine) = MemoryDisk::bootstrapped(&[1]).open();
 //! let ((changes, roles), (done, outcome)) = (channel(), channel());
 //! let logger = slog::Logger::root(slog::Discard, slog::o!());
-//! let (raft, _runner) = Runner::start(Config::new(1), log, machine, Alone, Roles(changes), logger)?;
+//! let (raft, _runner) =
+//!     Runner::start(Config::new(1), log, machine, Alone, Roles(changes), logger)?;
 //! while roles.recv()? != Role::Leader {}
 //! raft.propose("hello".into(), Box::new(move |result| drop(done.send(result))));
 //! println!("applied at index {}", outcome.recv()??.index);

@@ -6,7 +6,8 @@
 //! use raftgrid_store_rocks::RocksDisk;
 //!
 //! let dir = tempfile::tempdir()?;
-//! let mode = BootMode::Bootstrap { cluster_id: "blue".into(), node_id: 1, bootstrap_members: vec![1] };
+//! let mode =
+//!     BootMode::Bootstrap { cluster_id: "blue".into(), node_id: 1, bootstrap_members: vec![1] };
 //! let mut store = Store::open(RocksDisk::new(), dir.path(), mode)?;
 //! // The apply thread writes the rows of an entry together with its index and term.
 //! let row = Change { table: 1_u8, key: b"color".to_vec(), value: Some(b"red".to_vec()) };

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use raftgrid_aggregation::{
-    Aggregator, Contribution, GuardLimits, Inputs, Outputs, RoundRule, Source, WindowSizes,
+    Aggregator, Contribution, Inputs, Outputs, RoundRule, Source, ValidationLimits, WindowSizes,
     apply_update, check_contribution_source, mean_metrics, model_layout, sum_streamed,
 };
 use raftgrid_proto::v1::{Combine, Optimizer};
@@ -130,7 +130,7 @@ pub(crate) fn aggregate(choices: &mut Choices<'_>) -> bool {
     let (Ok(layout), Some(rule)) = (model_layout(&model.as_slice()), rule(choices)) else {
         return false;
     };
-    let limits = GuardLimits::default();
+    let limits = ValidationLimits::default();
     // The second round reads the state of the first.
     for _ in 0..2 {
         let files: Vec<_> = (0..=choices.below(4))

@@ -1,7 +1,7 @@
 //! Tensor files. The reader for bytes in memory and the reader for files must agree.
 
 use raftgrid_aggregation::{
-    GuardLimits, TensorFile, check_model, check_model_source, model_layout,
+    TensorFile, ValidationLimits, check_model, check_model_source, model_layout,
 };
 use serde_json::json;
 
@@ -93,7 +93,7 @@ pub(crate) fn read(choices: &mut Choices<'_>) -> bool {
         false => (0..=choices.below(6)).map(|_| any_tensor(choices)).collect(),
     };
     let bytes = file(choices, &tensors);
-    let limits = GuardLimits::default();
+    let limits = ValidationLimits::default();
     let _ = model_layout(&bytes.as_slice());
     let in_memory = check_model(&bytes, &limits).ok();
     assert_eq!(

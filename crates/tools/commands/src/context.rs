@@ -31,8 +31,8 @@ pub struct Global {
     #[structopt(long, global = true, value_name = "LIST", display_order = 1000)]
     pub endpoints: Option<String>,
     /// Form of the output [default: table]
-    #[structopt(short = "o", long, global = true, possible_values = &["json", "table"], value_name = "FORM",
-                display_order = 1001)]
+    #[structopt(short = "o", long, global = true, possible_values = &["json", "table"],
+                value_name = "FORM", display_order = 1001)]
     pub output: Option<String>,
     /// Time limit of a call with its retries, such as 10s [default: 30s]
     #[structopt(long, global = true, parse(try_from_str = duration::parse), value_name = "TIME",

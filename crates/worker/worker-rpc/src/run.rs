@@ -173,8 +173,9 @@ mod tests {
     fn a_worker_with_a_missing_mount_does_not_start() {
         let mounts = ["/", "/no/such/folder"].map(str::to_owned).into();
         let config = WorkerConfig { mounts, ..WorkerConfig::new("a", "a", "/bin/sh") };
-        assert!(
-            matches!(check_worker(&config), Err(RunError::Mount(folder)) if folder == "/no/such/folder")
-        );
+        assert!(matches!(
+            check_worker(&config),
+            Err(RunError::Mount(folder)) if folder == "/no/such/folder"
+        ));
     }
 }

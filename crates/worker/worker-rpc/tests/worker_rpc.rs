@@ -884,7 +884,8 @@ fn calls_without_a_request_do_not_delay_those_of_other_tasks() {
     let _calls: Vec<_> = (0..CALLS).map(|_| begin("secret")).collect();
     hello().expect("it is served");
     let refusal = block_on(begin("wrong").1.try_next());
-    assert!(
-        matches!(refusal, Err(grpcio::Error::RpcFailure(it)) if it.code() == RpcStatusCode::UNAUTHENTICATED)
-    );
+    assert!(matches!(
+        refusal,
+        Err(grpcio::Error::RpcFailure(it)) if it.code() == RpcStatusCode::UNAUTHENTICATED
+    ));
 }

@@ -15,7 +15,7 @@ use raftgrid_aggregation::slices::{
     SliceCall, SliceCallback, SliceClient, SliceError, SlicedGradient, Slicing, fetch_request,
     sum_slice,
 };
-use raftgrid_aggregation::{GuardError, GuardLimits, Layout, Source};
+use raftgrid_aggregation::{Layout, Source, ValidationError, ValidationLimits};
 use raftgrid_base::panics::contain;
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_proto::v1::{
@@ -93,7 +93,7 @@ pub struct Holder {
     pub token: String,
     /// For sums that are too large for the memory.
     folder: PathBuf,
-    limits: GuardLimits,
+    limits: ValidationLimits,
     shards: usize,
     /// By SHA-256 and round.
     gradients: Mutex<BTreeMap<(Vec<u8>, u64), Held>>,
@@ -123,7 +123,7 @@ impl Holder {
         Self {
             token,
             folder,
-            limits: GuardLimits { norm_max, ..GuardLimits::default() },
+            limits: ValidationLimits { norm_max, ..ValidationLimits::default() },
             shards: train.shards as usize,
             gradients: Mutex::default(),
             sums: Mutex::default(),
@@ -146,7 +146,7 @@ impl Holder {
         digest: &[u8],
         model: Layout,
         file: GradientFile,
-    ) -> Result<(), GuardError> {
+    ) -> Result<(), ValidationError> {
         let gradient =
             SlicedGradient::new(Arc::new(Slicing::new(model)), file.as_ref(), &self.limits)?;
         if raftgrid_base::mutant::on("slice_survives_withdrawal")

@@ -183,7 +183,8 @@ impl ProcessHost {
         let reaper = Reaper::start(&config.shim, &notes_folder, dir.generation());
         let reaper = reaper.map_err(|error| {
             warn!(logger, "failed to start the reaper: if this worker is killed, processes that \
-                           its tasks started may continue until it starts again"; "error" => %error);
+                           its tasks started may continue until it starts again";
+                "error" => %error);
         });
         let reaper = reaper.ok();
         let shared = Shared {

@@ -1,11 +1,17 @@
 //! The worker: runs tasks on one machine.
 //!
 //! ```
-//! use raftgrid_worker::{ControlPlane, HostError, TaskTable, Worker, WorkerConfig, WorkerDir, WorkerEnd};
+//! use raftgrid_worker::{
+//!     ControlPlane, HostError, TaskTable, Worker, WorkerConfig, WorkerDir, WorkerEnd,
+//! };
 //! use std::sync::Arc;
 //!
-//! /// Runs commands until the worker is drained. Tasks in Python also need the service of `worker-rpc`.
-//! fn work(replicas: Arc<dyn ControlPlane>, logger: &slog::Logger) -> Result<WorkerEnd, HostError> {
+//! /// Runs commands until the worker is drained. Tasks in Python also need the service of
+//! /// `worker-rpc`.
+//! fn work(
+//!     replicas: Arc<dyn ControlPlane>,
+//!     logger: &slog::Logger,
+//! ) -> Result<WorkerEnd, HostError> {
 //!     let config = WorkerConfig::new("node-1", "/var/lib/my-worker", "python3");
 //!     let dir = WorkerDir::take(&config.dir, logger)?;
 //!     Ok(Worker::start(config, dir, String::new(), replicas, TaskTable::new(), logger)?.join())

@@ -262,8 +262,8 @@ impl MainLoop {
             recv(inputs) -> input => input.unwrap_or(Input::Tick),
             recv(exits) -> exited => match exited {
                 Ok(Input::Exited { lease, exit }) => {
-                    info!(self.logger, "task ended"; "task_id" => &lease.task_id, "epoch" => lease.epoch,
-                        "exit_code" => exit.code, "reason" => &exit.reason);
+                    info!(self.logger, "task ended"; "task_id" => &lease.task_id,
+                        "epoch" => lease.epoch, "exit_code" => exit.code, "reason" => &exit.reason);
                     Input::Exited { lease, exit }
                 }
                 other => other.unwrap_or(Input::Drain),
@@ -297,8 +297,9 @@ impl MainLoop {
                 self.order(CallOrder::Report(lease, Box::new((report, measurement))));
             }
             Output::Launch { lease, task } => {
-                info!(self.logger, "starting task"; "task_id" => &lease.task_id, "epoch" => lease.epoch,
-                    "type" => task.get_task_type(), "attempt" => task.get_attempt());
+                info!(self.logger, "starting task"; "task_id" => &lease.task_id,
+                    "epoch" => lease.epoch, "type" => task.get_task_type(),
+                    "attempt" => task.get_attempt());
                 self.monitor.on_launch();
                 self.host.launch(&lease, *task);
             }
@@ -452,7 +453,8 @@ fn send_heartbeats(
         let input = match control_plane.heartbeat(&request, timeout) {
             Ok(answer) => {
                 if connected != Some(true) {
-                    info!(logger, "connected to the control plane"; "incarnation" => answer.get_incarnation(),
+                    info!(logger, "connected to the control plane";
+                        "incarnation" => answer.get_incarnation(),
                         "leader" => answer.get_leader_address());
                 }
                 connected = Some(true);

@@ -26,7 +26,10 @@ fn servers_and_clients_refuse_a_message_above_the_limit() {
     let address = format!("127.0.0.1:{port}");
     let is_refused = |client: &Client, request: StateRequest| {
         let outcome = ask_now(client, &CLUSTER_STATE.method, &request, CallOption::default());
-        matches!(outcome, Err(Error::RpcFailure(status)) if status.code() == RpcStatusCode::RESOURCE_EXHAUSTED)
+        matches!(
+            outcome,
+            Err(Error::RpcFailure(status)) if status.code() == RpcStatusCode::RESOURCE_EXHAUSTED
+        )
     };
     let without_limit =
         Client::new(ChannelBuilder::new(env.clone()).max_receive_message_len(-1).connect(&address));

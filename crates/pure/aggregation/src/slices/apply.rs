@@ -11,7 +11,7 @@ use crate::rule::RoundRule;
 use crate::source::{Sink, Source, SourceError};
 use crate::streamed::{Outputs, Pass};
 use crate::update::{self, Agreement, UpdateWriter};
-use crate::validation::GuardLimits;
+use crate::validation::ValidationLimits;
 use crate::window::Window;
 
 /// Says whether a slice can be the one that was asked for.
@@ -57,7 +57,7 @@ pub fn apply_slices(
     outputs: Outputs<'_>,
     update_file: Option<UpdateFile<'_>>,
 ) -> Result<(), TrainError> {
-    let model = read_model(source, &GuardLimits::default()).map_err(TrainError::Model)?;
+    let model = read_model(source, &ValidationLimits::default()).map_err(TrainError::Model)?;
     let layout = &model.layout;
     let bits = rule.update_bits;
     assert_eq!(layout, slicing.model(), "all models of a job have the same layout");

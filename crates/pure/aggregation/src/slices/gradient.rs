@@ -9,7 +9,7 @@ use super::pieces::{checksum, empty_piece};
 use super::slicing::Slicing;
 use crate::placed::PlacedContribution;
 use crate::source::{Source, SourceError};
-use crate::validation::{GuardError, GuardLimits};
+use crate::validation::{ValidationError, ValidationLimits};
 
 /// Knows where the slices of a valid gradient are in its file.
 #[derive(Debug)]
@@ -24,8 +24,8 @@ impl SlicedGradient {
     pub fn new(
         slicing: Arc<Slicing>,
         file: &dyn Source,
-        limits: &GuardLimits,
-    ) -> Result<Self, GuardError> {
+        limits: &ValidationLimits,
+    ) -> Result<Self, ValidationError> {
         let placed = PlacedContribution::read(slicing.model(), file, limits.bytes_max)?;
         let manifest = SliceManifest {
             tensors: placed

@@ -78,18 +78,24 @@ proptest! {
         let narrow = mean_of(&round);
         let from = round[0].2.len() * 8;
         for element in 0..round[0].1.len() {
-            let terms: Vec<f64> = round.iter().map(|(weight, a, _)| weight * f64::from(a[element])).collect();
+            let terms: Vec<f64> =
+                round.iter().map(|(weight, a, _)| weight * f64::from(a[element])).collect();
             let exact = terms.iter().sum::<f64>() / weight_sum;
             let size = terms.iter().map(|term| term.abs()).sum::<f64>() / weight_sum;
             // Each product, each sum and the quotient may be off by one rounding of 2^-24. Below
             // that, the smallest subnormal divided by the sum of the weights counts.
             let bound = size * 2.0 * (round.len() as f64 + 1.0) * 2.0_f64.powi(-24)
-                + 2.0 * (round.len() as f64 + 1.0) * f64::from(f32::from_bits(1)) * (1.0 + 1.0 / weight_sum);
-            let found = f64::from(f32s(&narrow.data[from..]).nth(element).expect("the element exists"));
+                + 2.0
+                    * (round.len() as f64 + 1.0)
+                    * f64::from(f32::from_bits(1))
+                    * (1.0 + 1.0 / weight_sum);
+            let found =
+                f64::from(f32s(&narrow.data[from..]).nth(element).expect("the element exists"));
             prop_assert!((found - exact).abs() <= bound, "{found} {exact} {bound}");
         }
         for element in 0..round[0].2.len() {
-            let exact = round.iter().map(|(weight, _, b)| weight * b[element]).sum::<f64>() / weight_sum;
+            let exact =
+                round.iter().map(|(weight, _, b)| weight * b[element]).sum::<f64>() / weight_sum;
             let found = f64s(&narrow.data[..from]).nth(element).expect("the element exists");
             prop_assert!((found - exact).abs() <= 1e-9);
         }
@@ -109,7 +115,8 @@ proptest! {
         // Shard numbers may have gaps, because a round may be sealed without some shards.
         let shards: Vec<u32> = (0..round.len() as u32).map(|shard| shard * 3 + 1).collect();
         let first = TensorFile::parse(&files[0]).expect("a valid tensor file");
-        let mut accumulator = Accumulator::new(first.layout(), &shards).expect("the shards are increasing");
+        let mut accumulator =
+            Accumulator::new(first.layout(), &shards).expect("the shards are increasing");
         let mut spool: BTreeMap<u32, usize> = BTreeMap::new();
         for index in arrivals {
             let tensor_file = TensorFile::parse(&files[index]).expect("a valid tensor file");
@@ -125,7 +132,9 @@ proptest! {
             }
             while let Some(index) = accumulator.next_shard().and_then(|next| spool.remove(&next)) {
                 let tensor_file = TensorFile::parse(&files[index]).expect("a valid tensor file");
-                accumulator.add(shards[index], &tensor_file, round[index].0).expect("the shards come in order");
+                accumulator
+                    .add(shards[index], &tensor_file, round[index].0)
+                    .expect("the shards come in order");
             }
         }
         prop_assert_eq!(
@@ -141,9 +150,13 @@ proptest! {
         cut_b in 0.0_f64..1.0,
     ) {
         let files = files(&round);
-        let tensor_files: Vec<TensorFile<'_>> = files.iter().map(|bytes| TensorFile::parse(bytes).expect("a valid tensor file")).collect();
+        let tensor_files: Vec<TensorFile<'_>> = files
+            .iter()
+            .map(|bytes| TensorFile::parse(bytes).expect("a valid tensor file"))
+            .collect();
         let elements = tensor_files[0].layout().elements();
-        let mut cuts = [0, (cut_a * elements as f64) as usize, (cut_b * elements as f64) as usize, elements];
+        let mut cuts =
+            [0, (cut_a * elements as f64) as usize, (cut_b * elements as f64) as usize, elements];
         cuts.sort_unstable();
         let mut joined = Vec::new();
         for pair in cuts.windows(2) {
@@ -151,7 +164,9 @@ proptest! {
             let part = sum_range(
                 pair[0]..pair[1],
                 tensor_files[0].layout(),
-                contributions.map(|(shard, (tensor_file, (weight, _, _)))| (shard as u32, *weight, tensor_file)),
+                contributions.map(|(shard, (tensor_file, (weight, _, _)))| {
+                    (shard as u32, *weight, tensor_file)
+                }),
             );
             joined.extend(part.expect("valid").data);
         }
@@ -199,19 +214,37 @@ proptest! {
     ) {
         let nesterov = nesterov && momentum > 0.0;
         let message = sgd(rate, momentum, nesterov, decay);
-        let gradients: Vec<f32> = p.iter().enumerate().map(|(i, value)| (value * 0.5 + i as f32 * 0.01) * g_scale).collect();
+        let gradients: Vec<f32> = p
+            .iter()
+            .enumerate()
+            .map(|(i, value)| (value * 0.5 + i as f32 * 0.01) * g_scale)
+            .collect();
         let (mut expected_p, mut expected_v): (Vec<f64>, Vec<f64>) =
             (p.iter().map(|value| f64::from(*value)).collect(), vec![0.0; p.len()]);
-        let (mut model, mut state) = (file(&[("w", &p)], &[]), None);
+        let mut model = file(&[("w", &p)], &[]);
+        let mut state = None;
         for _ in 0..3 {
-            let next = aggregate(&model, state.as_deref(), [(2.0, file(&[("w", &gradients)], &[]))], &message).expect("valid");
+            let next = aggregate(
+                &model,
+                state.as_deref(),
+                [(2.0, file(&[("w", &gradients)], &[]))],
+                &message,
+            )
+            .expect("valid");
             for i in 0..p.len() {
                 let d = f64::from(gradients[i]) + decay * expected_p[i];
                 expected_v[i] = momentum * expected_v[i] + d;
-                let update = if momentum == 0.0 { d } else if nesterov { d + momentum * expected_v[i] } else { expected_v[i] };
+                let update = if momentum == 0.0 {
+                    d
+                } else if nesterov {
+                    d + momentum * expected_v[i]
+                } else {
+                    expected_v[i]
+                };
                 expected_p[i] -= rate * update;
             }
-            (model, state) = (next.model, Some(next.state));
+            model = next.model;
+            state = Some(next.state);
         }
         let tensor_file = TensorFile::parse(&model).expect("a valid tensor file");
         let (_, data) = tensor_file.tensors().next().expect("one tensor");

@@ -9,7 +9,7 @@ use raftgrid_aggregation::slices::{
     hyperparameters_of, sum_slice,
 };
 use raftgrid_aggregation::{
-    Dtype, GuardLimits, Layout, Outputs, RoundRule, Source, SourceError, apply_update,
+    Dtype, Layout, Outputs, RoundRule, Source, SourceError, ValidationLimits, apply_update,
 };
 use raftgrid_proto::v1::{
     Combine, PieceEncoding, Slice, SliceInput, SliceManifest, SumSliceRequest,
@@ -29,7 +29,8 @@ impl Round {
     fn new(layout: &Layout, files: Vec<(u32, f64, Vec<u8>)>) -> Self {
         let slicing = Arc::new(Slicing::new(layout.clone()));
         let slice = |file: &[u8]| {
-            SlicedGradient::new(slicing.clone(), &file, &GuardLimits::default()).expect("valid")
+            SlicedGradient::new(slicing.clone(), &file, &ValidationLimits::default())
+                .expect("valid")
         };
         Self { gradients: files.iter().map(|(.., file)| slice(file)).collect(), slicing, files }
     }
@@ -66,32 +67,53 @@ proptest! {
         shards in 1_u32..6,
     ) {
         let random = &mut Random(seed);
-        let (layout, mut optimizer) = (layout(random), optimizer(algorithm, random));
+        let layout = layout(random);
+        let mut optimizer = optimizer(algorithm, random);
         optimizer.update_bits = update_bits;
         let combine = Combine { strategy: strategy.to_owned(), clip_norm, ..Combine::default() };
         let rule = RoundRule::from_proto(&optimizer, &combine, 0).expect("valid");
-        let (mut model, mut state) = (tensor_file(&layout, random), None::<Vec<u8>>);
+        let mut model = tensor_file(&layout, random);
+        let mut state = None::<Vec<u8>>;
         for _ in 0..2 {
-            let files = (0..shards).map(|shard| (2 * shard, 1.0 + random.below(9) as f64, contribution(&layout, random)));
+            let files = (0..shards).map(|shard| {
+                (2 * shard, 1.0 + random.below(9) as f64, contribution(&layout, random))
+            });
             let round = Round::new(&layout, files.collect());
-            let expected = in_memory(&model, state.as_deref(), &round.files, rule).expect("it is finite");
+            let expected =
+                in_memory(&model, state.as_deref(), &round.files, rule).expect("it is finite");
             let next = &mut |index, check: Check<'_>| {
                 let (mut request, slices) = round.request(index);
-                (request.combine, request.update_bits) = (Some(combine.clone()).into(), update_bits);
+                request.combine = Some(combine.clone()).into();
+                request.update_bits = update_bits;
                 let slice = sum_slice(&request, &slices).map_err(SourceError::new)?;
                 check(&slice).map(|()| slice).map_err(SourceError::new)
             };
-            let manifests: Vec<SliceManifest> = round.gradients.iter().map(|it| it.manifest().clone()).collect();
-            let (mut sliced, mut derived, mut update) = ((Vec::new(), Vec::new()), (Vec::new(), Vec::new()), Vec::new());
+            let manifests: Vec<SliceManifest> =
+                round.gradients.iter().map(|it| it.manifest().clone()).collect();
+            let mut sliced = (Vec::new(), Vec::new());
+            let mut derived = (Vec::new(), Vec::new());
+            let mut update = Vec::new();
             let before = (model.as_slice(), state.as_deref());
             let before = (&before.0 as &dyn Source, before.1.as_ref().map(|it| it as &dyn Source));
-            let (outputs, file) = (Outputs { model: &mut sliced.0, state: &mut sliced.1 }, UpdateFile { manifests: &manifests, sink: &mut update });
-            let hyperparameters = hyperparameters_of(&round.slicing, &manifests[0], next).expect("they are valid");
-            apply_slices(before, (&rule, &hyperparameters), &round.slicing, next, outputs, Some(file)).expect("it is finite");
+            let outputs = Outputs { model: &mut sliced.0, state: &mut sliced.1 };
+            let file = UpdateFile { manifests: &manifests, sink: &mut update };
+            let hyperparameters =
+                hyperparameters_of(&round.slicing, &manifests[0], next).expect("they are valid");
+            apply_slices(
+                before,
+                (&rule, &hyperparameters),
+                &round.slicing,
+                next,
+                outputs,
+                Some(file),
+            )
+            .expect("it is finite");
             let outputs = Outputs { model: &mut derived.0, state: &mut derived.1 };
-            apply_update(before.0, before.1, &update.as_slice(), &rule.optimizer, outputs).expect("it is an update");
+            apply_update(before.0, before.1, &update.as_slice(), &rule.optimizer, outputs)
+                .expect("it is an update");
             prop_assert!(sliced == (expected.model, expected.state) && sliced == derived);
-            (model, state) = (sliced.0, Some(sliced.1));
+            model = sliced.0;
+            state = Some(sliced.1);
         }
     }
 }

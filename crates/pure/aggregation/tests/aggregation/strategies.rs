@@ -4,8 +4,8 @@
 use raftgrid_aggregation::encoding::{bf16_to_f32, f16_to_f32};
 use raftgrid_aggregation::norm::l2_norm;
 use raftgrid_aggregation::{
-    Aggregator, Combine, Combiner, Contribution, GuardLimits, RoundRule, Schedule, TensorFile,
-    TrainError, aggregate,
+    Aggregator, Combine, Combiner, Contribution, RoundRule, Schedule, TensorFile, TrainError,
+    ValidationLimits, aggregate,
 };
 use raftgrid_proto::v1::{Combine as CombineMessage, LearningRateSchedule, Optimizer};
 use serde_json::Value;
@@ -112,7 +112,7 @@ fn combinations_give_the_bytes_that_numpy_gave() {
             contributions.iter().zip(case["norms"].as_array().expect("a list")).enumerate()
         {
             let contribution =
-                Contribution::parse(layout, bytes, &GuardLimits::default()).expect("valid");
+                Contribution::parse(layout, bytes, &ValidationLimits::default()).expect("valid");
             assert_eq!(
                 contribution.l2_norm().to_bits(),
                 bits(norm).to_bits(),
@@ -214,7 +214,7 @@ fn whole_rounds_give_the_bytes_that_numpy_gave() {
                 contributions.iter().zip(round["decoded"].as_array().expect("a list")).enumerate()
             {
                 let contribution =
-                    Contribution::parse(tensor_file.layout(), bytes, &GuardLimits::default())
+                    Contribution::parse(tensor_file.layout(), bytes, &ValidationLimits::default())
                         .expect("valid");
                 let data = contribution.decode(0..tensor_file.layout().elements());
                 assert_eq!(

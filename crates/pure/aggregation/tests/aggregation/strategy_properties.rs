@@ -4,8 +4,8 @@
 use proptest::prelude::*;
 use raftgrid_aggregation::tensor_file::f32s;
 use raftgrid_aggregation::{
-    Combine, Combiner, Contribution, Dtype, GuardLimits, Layout, Mean, RoundRule, Schedule,
-    ServerOptimizer, Strategy as CombineStrategy, TensorFile,
+    Combine, Combiner, Contribution, Dtype, Layout, Mean, RoundRule, Schedule, ServerOptimizer,
+    Strategy as CombineStrategy, TensorFile, ValidationLimits,
 };
 use raftgrid_proto::v1::{Combine as CombineMessage, LearningRateSchedule, Optimizer};
 
@@ -52,7 +52,7 @@ fn combined(files: &[Vec<u8>], combine: &Combine, cuts: &[usize]) -> Vec<u8> {
         for (shard, bytes) in shards.iter().zip(files) {
             assert_eq!(combiner.next_shard(), Some(*shard));
             let contribution =
-                Contribution::parse(layout, bytes, &GuardLimits::default()).expect("valid");
+                Contribution::parse(layout, bytes, &ValidationLimits::default()).expect("valid");
             combiner
                 .add(*shard, &combine.prepare(contribution), 1.0)
                 .expect("the shards come in order");
@@ -133,7 +133,8 @@ proptest! {
     ) {
         let files = files(&values);
         let elements = values[0].0.len() + values[0].1.len();
-        let mut cuts = [0, (cut_a * elements as f64) as usize, (cut_b * elements as f64) as usize, elements];
+        let mut cuts =
+            [0, (cut_a * elements as f64) as usize, (cut_b * elements as f64) as usize, elements];
         cuts.sort_unstable();
         prop_assert_eq!(
             combined(&files, &combine, &cuts),
@@ -144,7 +145,8 @@ proptest! {
     /// Trimmed mean and median depend only on the set of values, so shards can be exchanged.
     #[test]
     fn order_statistics_do_not_depend_on_the_order_of_shards(
-        (values, shuffled) in values().prop_flat_map(|values| (Just(values.clone()), Just(values).prop_shuffle())),
+        (values, shuffled) in values()
+            .prop_flat_map(|values| (Just(values.clone()), Just(values).prop_shuffle())),
         fraction in 0.0_f64..0.5,
     ) {
         let elements = values[0].0.len() + values[0].1.len();
@@ -173,8 +175,13 @@ proptest! {
         for combine in [combine("median", 0.0, 0.0), combine("trimmed_mean", 0.34, 0.0)] {
             let data = combined(&files(&modified), &combine, &[0, elements]);
             for (element, found) in f32s(&data[values[0].1.len() * 8..]).enumerate() {
-                let honest = || (0..values.len()).filter(|shard| *shard != 1).map(|shard| values[shard].0[element]);
-                let (low, high) = (honest().fold(f32::MAX, f32::min), honest().fold(f32::MIN, f32::max));
+                let honest = || {
+                    (0..values.len())
+                        .filter(|shard| *shard != 1)
+                        .map(|shard| values[shard].0[element])
+                };
+                let low = honest().fold(f32::MAX, f32::min);
+                let high = honest().fold(f32::MIN, f32::max);
                 prop_assert!(low <= found && found <= high, "{low} {found} {high}");
             }
         }
@@ -188,7 +195,8 @@ proptest! {
         let bytes = files(&values).remove(0);
         let tensor_file = TensorFile::parse(&bytes).expect("a valid tensor file");
         let whole = 0..tensor_file.layout().elements();
-        let before = Contribution::from_tensor_file(tensor_file.layout(), &tensor_file).expect("the layout matches");
+        let before = Contribution::from_tensor_file(tensor_file.layout(), &tensor_file)
+            .expect("the layout matches");
         let after = before.clone().clipped(limit);
         prop_assert!(after.l2_norm() <= before.l2_norm());
         // Each element is rounded to f32: by half a unit in the last place, or by half of the
@@ -206,29 +214,45 @@ proptest! {
     /// wherever a window begins.
     #[test]
     fn an_encoded_contribution_equals_its_decoded_values(
-        halves in prop::collection::vec(0_u16..0x7c00, 1..1200), is_narrow in any::<bool>(), start in 0.0_f64..1.0, kind in 0..3
+        halves in prop::collection::vec(0_u16..0x7c00, 1..1200),
+        is_narrow in any::<bool>(),
+        start in 0.0_f64..1.0,
+        kind in 0..3,
     ) {
         let rows = if halves.len() % 3 == 0 { 3 } else { 1 };
         let shape = [rows, halves.len() / rows];
         let layout = Layout::new(vec![spec("w", Dtype::F32, &shape)]).expect("a valid layout");
         let bytes = match kind {
-            0 | 1 => encoded(if kind == 0 { "F16" } else { "BF16" }, &shape, halves.iter().flat_map(|half| half.to_le_bytes()).collect(), None),
+            0 | 1 => encoded(
+                if kind == 0 { "F16" } else { "BF16" },
+                &shape,
+                halves.iter().flat_map(|half| half.to_le_bytes()).collect(),
+                None,
+            ),
             _ => {
-                let (dtype, shape) = if is_narrow { ("U8", vec![halves.len().div_ceil(2)]) } else { ("I8", shape.to_vec()) };
-                let data = halves.iter().take(shape.iter().product()).map(|half| *half as u8).collect();
+                let (dtype, shape) = if is_narrow {
+                    ("U8", vec![halves.len().div_ceil(2)])
+                } else {
+                    ("I8", shape.to_vec())
+                };
+                let data =
+                    halves.iter().take(shape.iter().product()).map(|half| *half as u8).collect();
                 encoded(dtype, &shape, data, Some(halves.len().div_ceil(256)))
             }
         };
-        let contribution = Contribution::parse(&layout, &bytes, &GuardLimits::default()).expect("valid");
+        let contribution =
+            Contribution::parse(&layout, &bytes, &ValidationLimits::default()).expect("valid");
         let count = halves.len();
         let decoded = layout.write_concatenated(&contribution.decode(0..count)).expect("writable");
         let tensor_file = TensorFile::parse(&decoded).expect("a valid tensor file");
-        let plain = Contribution::from_tensor_file(&layout, &tensor_file).expect("the tensors match");
+        let plain =
+            Contribution::from_tensor_file(&layout, &tensor_file).expect("the tensors match");
         prop_assert_eq!(plain.l2_norm().to_bits(), contribution.l2_norm().to_bits());
         let from = (start * count as f64) as usize;
         for strategy in [CombineStrategy::Mean, combine("median", 0.0, 0.0).strategy] {
             let sums = [&contribution, &plain].map(|contribution| {
-                let mut combiner = Combiner::with_range(from..count, &layout, &[0], strategy).expect("valid");
+                let mut combiner =
+                    Combiner::with_range(from..count, &layout, &[0], strategy).expect("valid");
                 combiner.add(0, contribution, 1.0 / 3.0).expect("the shards come in order");
                 combiner.finish().expect("every shard was added").data
             });
@@ -245,31 +269,43 @@ proptest! {
         wide in any::<bool>(),
     ) {
         let optimizer = ServerOptimizer::from_proto(&message(algorithm)).expect("valid");
-        let value = |i: usize, salt: usize| ((i * 7919 + salt * 104_729) % 2000) as f64 / 1000.0 - 1.0;
+        let value =
+            |i: usize, salt: usize| ((i * 7919 + salt * 104_729) % 2000) as f64 / 1000.0 - 1.0;
         let step = |first: usize, count: usize| {
             let make = |salt: usize| {
                 let numbers: Vec<f64> = (first..first + count).map(|i| value(i, salt)).collect();
                 let narrow: Vec<f32> = numbers.iter().map(|number| *number as f32).collect();
                 if wide { file(&[], &[("w", &numbers)]) } else { file(&[("w", &narrow)], &[]) }
             };
-            let (mut model, mut state) = (make(0), None::<Vec<u8>>);
+            let mut model = make(0);
+            let mut state = None::<Vec<u8>>;
             for round in 1..4 {
-                let (gradient, before) = (make(round), model.clone());
+                let gradient = make(round);
+                let before = model.clone();
                 let parsed = TensorFile::parse(&before).expect("a valid tensor file");
                 let tensor_file = TensorFile::parse(&gradient).expect("a valid tensor file");
                 let data = tensor_file.tensors().next().expect("one tensor").1.to_vec();
                 let mean = Mean { data, weight_sum: 1.0, changes: vec![false] };
-                let old = state.as_deref().map(|bytes| TensorFile::parse(bytes).expect("a valid tensor file"));
-                let next = optimizer.step(&parsed, (&mean, &Default::default()), old.as_ref()).expect("finite");
-                assert_eq!(TensorFile::parse(&next.state).expect("a tensor file").layout(), &optimizer.state_layout(parsed.layout()).expect("a layout"));
-                (model, state) = (next.model, Some(next.state));
+                let old = state
+                    .as_deref()
+                    .map(|bytes| TensorFile::parse(bytes).expect("a valid tensor file"));
+                let next = optimizer
+                    .step(&parsed, (&mean, &Default::default()), old.as_ref())
+                    .expect("finite");
+                assert_eq!(
+                    TensorFile::parse(&next.state).expect("a tensor file").layout(),
+                    &optimizer.state_layout(parsed.layout()).expect("a layout")
+                );
+                model = next.model;
+                state = Some(next.state);
             }
             let tensor_file = TensorFile::parse(&model).expect("a valid tensor file");
 
             tensor_file.tensors().next().expect("one tensor").1.to_vec()
         };
         let width = if wide { 8 } else { 4 };
-        let (all, one) = (step(0, 1100), step(at, 1));
+        let all = step(0, 1100);
+        let one = step(at, 1);
         prop_assert_eq!(&all[at * width..(at + 1) * width], &one[..]);
     }
 
@@ -291,7 +327,8 @@ proptest! {
             message.set_step_factor(floor.max(0.01));
         }
         let schedule = Schedule::from_proto(&message).expect("valid");
-        let factors: Vec<f64> = (0..warmup + 3 * length).map(|round| schedule.factor(round)).collect();
+        let factors: Vec<f64> =
+            (0..warmup + 3 * length).map(|round| schedule.factor(round)).collect();
         prop_assert!(factors.iter().all(|factor| (0.0..=1.0).contains(factor)));
         let (rising, falling) = factors.split_at(warmup as usize);
         prop_assert!(rising.is_sorted() && falling.iter().rev().is_sorted());
@@ -416,7 +453,7 @@ fn wrong_encodings_are_refused_by_name() {
     let layout = Layout::new(vec![spec("w", Dtype::F32, &[2, 2])]).expect("a valid layout");
     let wide = Layout::new(vec![spec("w", Dtype::F64, &[2, 2])]).expect("a valid layout");
     let parse = |layout: &Layout, bytes: &[u8]| {
-        Contribution::parse(layout, bytes, &GuardLimits::default())
+        Contribution::parse(layout, bytes, &ValidationLimits::default())
             .expect_err("must be refused")
             .to_string()
     };

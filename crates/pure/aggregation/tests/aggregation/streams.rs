@@ -6,8 +6,8 @@ use std::rc::Rc;
 
 use proptest::prelude::*;
 use raftgrid_aggregation::{
-    Aggregated, AggregationStats, Aggregator, Bits, Contribution, Dtype, GuardLimits, Inputs,
-    Layout, Outputs, RoundRule, Source, SourceError, TensorFile, TrainError, WindowSizes,
+    Aggregated, AggregationStats, Aggregator, Bits, Contribution, Dtype, Inputs, Layout, Outputs,
+    RoundRule, Source, SourceError, TensorFile, TrainError, ValidationLimits, WindowSizes,
     apply_update, check_contribution, check_contribution_source, check_model, check_model_source,
     model_layout, sum_streamed,
 };
@@ -272,53 +272,73 @@ proptest! {
     #[test]
     fn windows_of_any_size_give_the_bytes_of_the_sum_in_memory(
         seed in any::<u64>(),
-        algorithm in prop::sample::select(&["sgd", "adam", "adamw", "fedavg", "fedavgm", "fedadam", "diloco"][..]),
+        algorithm in prop::sample::select(
+            &["sgd", "adam", "adamw", "fedavg", "fedavgm", "fedadam", "diloco"][..]
+        ),
         strategy in prop::sample::select(&["mean", "trimmed_mean", "median"][..]),
         shards in 1_u32..9,
         window in prop_oneof![1_usize..64, 64_usize..40_000, Just(1 << 20)],
     ) {
         let random = &mut Random(seed);
         let layout = layout(random);
-        let (mut model, mut state) = (tensor_file(&layout, random), None::<Vec<u8>>);
-        let rule = RoundRule { update_bits: [None, None, Some(Bits::Four), Some(Bits::Eight)][random.below(4)], ..rule(random, algorithm, strategy) };
+        let mut model = tensor_file(&layout, random);
+        let mut state = None::<Vec<u8>>;
+        let rule = RoundRule {
+            update_bits: [None, None, Some(Bits::Four), Some(Bits::Eight)][random.below(4)],
+            ..rule(random, algorithm, strategy)
+        };
         // Windows of one element are slow, so the window grows with the layout.
         let window = window.max(layout.elements() / 100);
         for _ in 0..2 {
-            let contributions: Vec<(u32, f64, Vec<u8>)> =
-                (0..shards).map(|shard| (shard * 2 + 1, random.value().abs() + 0.1, contribution(&layout, random))).collect();
-            let expected = in_memory(&model, state.as_deref(), &contributions, rule).expect("finite");
-            let sizes = WindowSizes { sum_bytes: window * 8, sorted_bytes: window * 8 * shards as usize };
+            let contributions: Vec<(u32, f64, Vec<u8>)> = (0..shards)
+                .map(|shard| {
+                    (shard * 2 + 1, random.value().abs() + 0.1, contribution(&layout, random))
+                })
+                .collect();
+            let expected =
+                in_memory(&model, state.as_deref(), &contributions, rule).expect("finite");
+            let sizes =
+                WindowSizes { sum_bytes: window * 8, sorted_bytes: window * 8 * shards as usize };
             let (next_model, next_state, stats) =
-                streamed(&model, state.as_deref(), &contributions, rule, sizes, usize::MAX).expect("finite");
+                streamed(&model, state.as_deref(), &contributions, rule, sizes, usize::MAX)
+                    .expect("finite");
             prop_assert_eq!(&next_model, &expected.model);
             prop_assert_eq!(&next_state, &expected.state);
             prop_assert_eq!(stats.weight_sum.to_bits(), expected.weight_sum.to_bits());
             prop_assert_eq!(stats.gradient_norm.to_bits(), expected.gradient_norm.to_bits());
-            (model, state) = (next_model, Some(next_state));
+            model = next_model;
+            state = Some(next_state);
         }
     }
 
     /// Both implementations must report the same error for any modified file.
     #[test]
     fn windowed_checks_equal_checks_in_memory(
-        seed in any::<u64>(), flips in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..3), limit in prop_oneof![Just(None), (0.1_f64..50.0).prop_map(Some)]
+        seed in any::<u64>(),
+        flips in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..3),
+        limit in prop_oneof![Just(None), (0.1_f64..50.0).prop_map(Some)],
     ) {
         let random = &mut Random(seed);
         let layout = layout(random);
-        let (mut plain, mut encoded) = (tensor_file(&layout, random), contribution(&layout, random));
+        let mut plain = tensor_file(&layout, random);
+        let mut encoded = contribution(&layout, random);
         for (at, value) in flips {
-            let (a, b) = (at.index(plain.len()), at.index(encoded.len()));
+            let a = at.index(plain.len());
+            let b = at.index(encoded.len());
             plain[a] = value;
             encoded[b] = value;
         }
-        let limits = GuardLimits { norm_max: limit, ..GuardLimits::default() };
-        let text = |outcome: Result<(), raftgrid_aggregation::GuardError>| outcome.map_err(|error| error.to_string());
+        let limits = ValidationLimits { norm_max: limit, ..ValidationLimits::default() };
+        let text = |outcome: Result<(), raftgrid_aggregation::ValidationError>| {
+            outcome.map_err(|error| error.to_string())
+        };
         for bytes in [plain.as_slice(), encoded.as_slice()] {
             prop_assert_eq!(
                 text(check_contribution_source(&layout, &bytes, &limits)),
                 text(Contribution::parse(&layout, bytes, &limits).map(drop))
             );
-            let whole = check_model(bytes, &limits).map(|tensor_file: TensorFile<'_>| tensor_file.layout().clone());
+            let whole = check_model(bytes, &limits)
+                .map(|tensor_file: TensorFile<'_>| tensor_file.layout().clone());
             let windowed = check_model_source(&bytes, &limits);
             prop_assert_eq!(
                 windowed.map_err(|error| error.to_string()),
@@ -333,7 +353,8 @@ proptest! {
         let random = &mut Random(seed);
         let layout = layout(random);
         let model = tensor_file(&layout, random);
-        let contributions: Vec<(u32, f64, Vec<u8>)> = (0..3).map(|shard| (shard, 1.0, contribution(&layout, random))).collect();
+        let contributions: Vec<(u32, f64, Vec<u8>)> =
+            (0..3).map(|shard| (shard, 1.0, contribution(&layout, random))).collect();
         let rule = rule(random, "adam", "mean");
         let sizes = WindowSizes { sum_bytes: 8 * 1024, sorted_bytes: 8 * 1024 };
         match streamed(&model, None, &contributions, rule, sizes, reads) {
@@ -341,12 +362,16 @@ proptest! {
                 let cause = error.source_error().and_then(|error| error.cause::<std::io::Error>());
                 prop_assert!(cause.is_some(), "{error}");
             }
-            Ok((next_model, _, _)) => prop_assert_eq!(next_model, in_memory(&model, None, &contributions, rule).expect("finite").model),
+            Ok((next_model, _, _)) => prop_assert_eq!(
+                next_model,
+                in_memory(&model, None, &contributions, rule).expect("finite").model
+            ),
         }
         let left = Cell::new(0);
         let source = Failing { bytes: &model, left: &left };
         prop_assert!(model_layout(&source).expect_err("the disk failed").source_error().is_some());
-        let refused = check_contribution_source(&layout, &source, &GuardLimits::default()).expect_err("the disk failed");
+        let refused = check_contribution_source(&layout, &source, &ValidationLimits::default())
+            .expect_err("the disk failed");
         prop_assert!(refused.source_error().is_some());
     }
 }
@@ -422,7 +447,7 @@ fn an_infinite_norm_is_not_reported_as_an_infinite_element() {
         layout.write_concatenated(&data).expect("a valid file")
     };
     let check = |bytes: &[u8], norm_max: Option<f64>| {
-        let limits = GuardLimits { norm_max, ..GuardLimits::default() };
+        let limits = ValidationLimits { norm_max, ..ValidationLimits::default() };
         let found =
             check_contribution_source(&layout, &bytes, &limits).map_err(|error| error.to_string());
         let parsed = Contribution::parse(&layout, bytes, &limits)

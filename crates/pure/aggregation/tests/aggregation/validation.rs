@@ -2,7 +2,7 @@
 
 use crate::common::{file, sgd, spec};
 use raftgrid_aggregation::{
-    Dtype, GuardLimits, Layout, ServerOptimizer, TensorFile, aggregate, check_contribution,
+    Dtype, Layout, ServerOptimizer, TensorFile, ValidationLimits, aggregate, check_contribution,
     check_model, effective_weight, mean_metrics,
 };
 use raftgrid_proto::limits::METRICS_BYTES_MAX;
@@ -79,7 +79,8 @@ fn a_tensor_file_is_refused_with_its_cause() {
         (
             "the same bytes twice",
             raw(
-                r#"{"a":{"dtype":"F32","shape":[1],"data_offsets":[0,4]},"b":{"dtype":"F32","shape":[1],"data_offsets":[0,4]}}"#,
+                r#"{"a":{"dtype":"F32","shape":[1],"data_offsets":[0,4]},
+                    "b":{"dtype":"F32","shape":[1],"data_offsets":[0,4]}}"#,
                 4,
             ),
             "invalid offset",
@@ -112,7 +113,7 @@ fn too_many_dimensions_and_long_names_are_refused() {
 fn a_contribution_is_refused_with_tensor_and_cause() {
     let model = file(&[("b", &[0.0, 0.0]), ("w", &[0.0, 0.0, 0.0])], &[]);
     let model = TensorFile::parse(&model).expect("a valid tensor file");
-    let limits = GuardLimits { bytes_max: 400, norm_max: Some(10.0) };
+    let limits = ValidationLimits { bytes_max: 400, norm_max: Some(10.0) };
     let f64_w: &[f64] = &[1.0, 2.0, 3.0];
     let cases: Vec<(&str, Vec<u8>, &str)> = vec![
         ("missing", file(&[("w", &[1.0, 2.0, 3.0])], &[]), "tensor `b` is missing"),
@@ -158,7 +159,8 @@ fn a_contribution_is_refused_with_tensor_and_cause() {
 
 #[test]
 fn the_order_of_tensors_in_the_file_does_not_matter() {
-    let header = r#"{"w":{"dtype":"F32","shape":[1],"data_offsets":[0,4]},"b":{"dtype":"F32","shape":[1],"data_offsets":[4,8]}}"#;
+    let header = r#"{"w":{"dtype":"F32","shape":[1],"data_offsets":[0,4]},
+                     "b":{"dtype":"F32","shape":[1],"data_offsets":[4,8]}}"#;
     let mut bytes = raw(header, 8);
     let start = bytes.len() - 8;
     bytes[start..start + 4].copy_from_slice(&2.0_f32.to_le_bytes());
@@ -170,14 +172,14 @@ fn the_order_of_tensors_in_the_file_does_not_matter() {
 #[test]
 fn models_weights_and_optimizers_are_checked() {
     assert!(
-        check_model(&raw("{}", 0), &GuardLimits::default())
+        check_model(&raw("{}", 0), &ValidationLimits::default())
             .expect_err("empty")
             .to_string()
             .contains("no tensors")
     );
     let bad = file(&[("w", &[f32::INFINITY])], &[]);
     assert!(
-        check_model(&bad, &GuardLimits::default())
+        check_model(&bad, &ValidationLimits::default())
             .expect_err("infinite")
             .to_string()
             .contains("tensor `w`")

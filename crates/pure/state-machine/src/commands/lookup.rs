@@ -52,7 +52,8 @@ pub(crate) fn committed_artifact(
     id: &str,
 ) -> Result<ArtifactRow, Fault> {
     let number = parse_number(id).ok_or_else(|| {
-        invalid(field, format!("must be the id of an artifact, which is a number without leading zeros, is \"{id}\""))
+        let rule = "must be the id of an artifact, which is a number without leading zeros";
+        invalid(field, format!("{rule}, is \"{id}\""))
     })?;
     let row = read::artifact(&machine.rows, number)?;
     row.filter(|row| row.state == ArtifactState::ARTIFACT_COMMITTED)

@@ -221,11 +221,15 @@ proptest! {
     ) {
         let mut world = newest(7);
         if whole {
-            receipts.splice(0..0, (1..=5).zip(0..).map(|(node, number)| fragment(node, number, THIRD)));
+            receipts
+                .splice(0..0, (1..=5).zip(0..).map(|(node, number)| fragment(node, number, THIRD)));
         }
         let gone: Vec<u64> = vec![leaving];
         if leaving <= 7 {
-            world.ok(Kind::put_member(PutMember { leaving: MemberLeaving::LEAVING_YES, ..member(leaving) }));
+            world.ok(Kind::put_member(PutMember {
+                leaving: MemberLeaving::LEAVING_YES,
+                ..member(leaving)
+            }));
         }
         let id = world.ok(begun(THREE_TWO, &[1, 2, 3, 4, 5])).number;
         world.run(commit(id, receipts));
@@ -243,7 +247,11 @@ proptest! {
             let added = row(&world, id);
             prop_assert!((1..=7).all(|one| left(&added, &gone, &[one, 1]) >= 3), "{added:?}");
             prop_assert!(
-                added.receipts.iter().all(|it| it.fragment_bytes == THIRD && it.digest != sha("forged") || left(&added, &[], &[]) == 5)
+                added
+                    .receipts
+                    .iter()
+                    .all(|it| it.fragment_bytes == THIRD && it.digest != sha("forged")
+                        || left(&added, &[], &[]) == 5)
             );
         }
         prop_assert_eq!(check_invariants(&world.rows).expect("memory"), Vec::<String>::new());

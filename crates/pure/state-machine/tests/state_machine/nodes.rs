@@ -250,7 +250,9 @@ fn a_node_is_avoided_if_the_tasks_that_fail_there_complete_elsewhere() {
         }
         world.node("node-a").eligibility
     };
-    assert!((0..9).all(|n| run_twice(&format!("broken-{n}"), TaskStatus::FAILED) == Eligibility::ELIGIBLE));
+    for n in 0..9 {
+        assert_eq!(run_twice(&format!("broken-{n}"), TaskStatus::FAILED), Eligibility::ELIGIBLE);
+    }
     let seen: Vec<_> =
         (0..5).map(|n| run_twice(&format!("good-{n}"), TaskStatus::COMPLETED)).collect();
     assert_eq!(seen[3..], [Eligibility::ELIGIBLE, Eligibility::CORDONED]);

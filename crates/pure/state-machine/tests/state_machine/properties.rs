@@ -85,7 +85,8 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (n(), n()).prop_map(|(t, how)| Step::Hold(t, how)),
         4 => (n(), n(), n()).prop_map(|(k, how, who)| Step::Kv(k, how, who)),
         1 => (n(), n()).prop_map(|(q, most)| Step::Queue(q, most)),
-        4 => (n(), prop::collection::vec((n(), n()), 1..4)).prop_map(|(g, pairs)| Step::Gang(g, pairs)),
+        4 => (n(), prop::collection::vec((n(), n()), 1..4))
+            .prop_map(|(g, pairs)| Step::Gang(g, pairs)),
         1 => (n(), n()).prop_map(|(t, e)| Step::Preempt(t, e)),
         2 => (n(), n()).prop_map(|(a, b)| Step::Register(a, b)),
         1 => (n(), n()).prop_map(|(a, s)| Step::Status(a, s)),
@@ -669,7 +670,11 @@ fn run(steps: &[Step]) -> Runner {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 160, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 160,
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
 
     /// `World::entry` checks the invariants after each entry.
     #[test]
@@ -686,14 +691,19 @@ proptest! {
         packed in 1..6_usize,
     ) {
         use raftgrid_state_machine::Table::{Digest, Request, RequestByAge};
-        let (mut tables, mut reader) = (MemRows::default(), MemRows::default());
+        let mut tables = MemRows::default();
+        let mut reader = MemRows::default();
         for (index, entries) in (2..).zip(run(&steps).world.log.chunks(packed)) {
-            let applied = raftgrid_state_machine::apply(&tables, index, &entries.concat()).expect("the entry applies");
+            let applied = raftgrid_state_machine::apply(&tables, index, &entries.concat())
+                .expect("the entry applies");
             tables.write(&applied.changes);
             reader.write(&applied.feed);
         }
         prop_assert!(
-            tables.iter().filter(|(table, ..)| ![Digest, Request, RequestByAge].contains(table)).eq(reader.iter())
+            tables
+                .iter()
+                .filter(|(table, ..)| ![Digest, Request, RequestByAge].contains(table))
+                .eq(reader.iter())
         );
     }
 
@@ -718,7 +728,11 @@ proptest! {
         let mut restored = MemRows::default();
         let snapshot: Vec<_> = before
             .iter()
-            .map(|(table, key, value)| raftgrid_state_machine::Change { table, key: key.to_vec(), value: Some(value.to_vec()) })
+            .map(|(table, key, value)| raftgrid_state_machine::Change {
+                table,
+                key: key.to_vec(),
+                value: Some(value.to_vec()),
+            })
             .collect();
         restored.write(&snapshot);
         replay(&mut restored, 1 + at as u64, &world.log[at..]);

@@ -80,7 +80,8 @@ impl Audit {
             self.count(reason, 1);
             if self.recorded_refusals.take(&context.ip_address()).is_ok() {
                 info!(describe(&self.refusals, context, method, targets), "refused";
-                    "result" => code_name(status.code()), "reason" => reason, "why" => shortened(status.message()));
+                    "result" => code_name(status.code()), "reason" => reason,
+                    "why" => shortened(status.message()));
             }
         }
         for_etcd.unwrap_or(failure)

@@ -93,19 +93,25 @@ macro_rules! targets {
 }
 
 targets! {
-    ListTasksRequest, ListNodesRequest, ListArtifactsRequest, ListJobsRequest, ListSchedulesRequest => |_| [];
-    ListQueuesRequest, ListTokensRequest, ListGroupsRequest, GetUsageRequest, ListRequest, WhoamiRequest, StatRequest => |_| [];
-    StateRequest, StatsRequest, MembersRequest, LeaderRequest, SnapshotRequest, VerifyLeaderRequest => |_| [];
+    ListTasksRequest, ListNodesRequest, ListArtifactsRequest, ListJobsRequest, ListSchedulesRequest
+        => |_| [];
+    ListQueuesRequest, ListTokensRequest, ListGroupsRequest, GetUsageRequest, ListRequest,
+    WhoamiRequest, StatRequest => |_| [];
+    StateRequest, StatsRequest, MembersRequest, LeaderRequest, SnapshotRequest, VerifyLeaderRequest
+        => |_| [];
     BarrierRequest, SetTimeRequest, BackupRequest => |_| [];
 
     SubmitTaskRequest => |it| [named("task", &it.task_id), named("request", &it.request_id)];
-    GetTaskRequest, CancelTaskRequest, RetryTaskRequest, SuspendTaskRequest, ResumeTaskRequest, RequeueTaskRequest,
+    GetTaskRequest, CancelTaskRequest, RetryTaskRequest, SuspendTaskRequest, ResumeTaskRequest,
+    RequeueTaskRequest,
     SetTaskPriorityRequest, WatchTaskRequest, ExplainTaskRequest, StreamLogsRequest
         => |it| [Target::Task(it.task_id.clone())];
 
-    HeartbeatRequest => |it| [Target::Node(it.node_id.clone()), given(&it.get_node().node_id).map(Target::Node)];
+    HeartbeatRequest
+        => |it| [Target::Node(it.node_id.clone()), given(&it.get_node().node_id).map(Target::Node)];
     PollTaskRequest, DeregisterRequest => |it| [Target::Node(it.node_id.clone())];
-    StartTaskRequest, ReportTaskResultRequest, AppendLogRequest, NextShardsRequest, PinRequest, GetSecretsRequest
+    StartTaskRequest, ReportTaskResultRequest, AppendLogRequest, NextShardsRequest, PinRequest,
+    GetSecretsRequest
         => |it| [attempt(&it.task_id, it.lease_epoch)];
     DrainNodeRequest, SetMaintenanceRequest, JoinRequest => |it| [named("node", &it.node_id)];
 
@@ -114,15 +120,19 @@ targets! {
         given(&it.task_id).map(Target::Task),
         (it.part == ModelPart::PART_UPDATE_SLICES).then(|| attempt(&it.task_id, it.lease_epoch))
     ];
-    GradientChunk, InitModelChunk => |it| [attempt(&it.task_id, it.lease_epoch), given(&it.job_id).map(Target::Job)];
+    GradientChunk, InitModelChunk
+        => |it| [attempt(&it.task_id, it.lease_epoch), given(&it.job_id).map(Target::Job)];
 
     PutArtifactChunk => |it| [named("artifact", &it.name)];
-    GetArtifactRequest, StatArtifactRequest, DeleteArtifactRequest => |it| [Target::Artifact(it.artifact.clone())];
+    GetArtifactRequest, StatArtifactRequest, DeleteArtifactRequest
+        => |it| [Target::Artifact(it.artifact.clone())];
     NameArtifactRequest => |it| [Target::Artifact(it.artifact.clone()), named("name", &it.name)];
 
     SubmitJobRequest => |it| [named("job", &it.get_spec().name)];
-    GetJobRequest, CancelJobRequest, ResumeJobRequest, RemoveJobRequest, WatchJobRequest, RetryElementsRequest,
-    StopJobRequest, RecomputeRoundRequest, JobCurvesRequest, JobFailuresRequest, AuditJobRequest => |it| [Target::Job(it.job_id.clone())];
+    GetJobRequest, CancelJobRequest, ResumeJobRequest, RemoveJobRequest, WatchJobRequest,
+    RetryElementsRequest,
+    StopJobRequest, RecomputeRoundRequest, JobCurvesRequest, JobFailuresRequest, AuditJobRequest
+        => |it| [Target::Job(it.job_id.clone())];
 
     PutScheduleRequest => |it| [named("schedule", &it.get_schedule().schedule_id)];
     GetScheduleRequest, PauseScheduleRequest, DeleteScheduleRequest, TriggerScheduleRequest
@@ -139,21 +149,27 @@ targets! {
     PollQuorumRequest => |it| [named("lighthouse", &it.lighthouse)];
     SetQuotaRequest => |it| [named("group", &it.group)];
 
-    AddRequest, CompareAndSetRequest => |it| [key(it.key.as_bytes()), given(&it.job_id).map(Target::Job)];
+    AddRequest, CompareAndSetRequest
+        => |it| [key(it.key.as_bytes()), given(&it.job_id).map(Target::Job)];
     GetRequest, WatchRequest, DeleteRequest => |it| [key(it.key.as_bytes())];
     RenewLeaseRequest => |it| [Target::KeyLease(it.lease)];
 
-    etcd::RangeRequest, etcd::DeleteRangeRequest, etcd::WatchCreateRequest => |it| [range(&it.key, &it.range_end)];
+    etcd::RangeRequest, etcd::DeleteRangeRequest, etcd::WatchCreateRequest
+        => |it| [range(&it.key, &it.range_end)];
     etcd::PutRequest, etcd::UnlockRequest => |it| [key(&it.key)];
     etcd::LockRequest, etcd::CampaignRequest, etcd::LeaderRequest => |it| [children(&it.name)];
     etcd::ProclaimRequest, etcd::ResignRequest => |it| [key(&it.get_leader().key)];
     etcd::LeaseRevokeRequest, etcd::LeaseTimeToLiveRequest => |it| [Target::KeyLease(it.ID)];
     etcd::MemberRemoveRequest, etcd::MemberUpdateRequest, etcd::MemberPromoteRequest
         => |it| [named("replica", &it.ID.to_string())];
-    etcd::CompactionRequest, etcd::LeaseGrantRequest, etcd::LeaseLeasesRequest, etcd::MemberListRequest => |_| [];
-    etcd::MemberAddRequest, etcd::AlarmRequest, etcd::StatusRequest, etcd::DefragmentRequest => |_| [];
-    etcd::HashRequest, etcd::HashKVRequest, etcd::SnapshotRequest, etcd::MoveLeaderRequest => |_| [];
-    etcd::AuthStatusRequest, etcd::AuthenticateRequest, etcd::AuthUserListRequest, etcd::AuthRoleListRequest => |_| [];
+    etcd::CompactionRequest, etcd::LeaseGrantRequest, etcd::LeaseLeasesRequest,
+    etcd::MemberListRequest => |_| [];
+    etcd::MemberAddRequest, etcd::AlarmRequest, etcd::StatusRequest, etcd::DefragmentRequest
+        => |_| [];
+    etcd::HashRequest, etcd::HashKVRequest, etcd::SnapshotRequest, etcd::MoveLeaderRequest
+        => |_| [];
+    etcd::AuthStatusRequest, etcd::AuthenticateRequest, etcd::AuthUserListRequest,
+    etcd::AuthRoleListRequest => |_| [];
 }
 
 impl Targeted for etcd::TxnRequest {

@@ -117,9 +117,10 @@ mod tests {
         let slot = pool.pool.slot().expect("one job may wait");
         slot.run(Box::new(move || queued_in.send(2).expect("the test waits for it")));
         let refused = block_on(pool.run(|| 3)).expect_err("the queue is full");
-        assert!(
-            matches!(&refused, Failure::Status(status) if status.code() == RpcStatusCode::RESOURCE_EXHAUSTED)
-        );
+        assert!(matches!(
+            &refused,
+            Failure::Status(status) if status.code() == RpcStatusCode::RESOURCE_EXHAUSTED
+        ));
         go.send(()).expect("the first job waits");
         assert_eq!(first.join().expect("no panic").expect("it ran"), 1);
         assert_eq!(queued_done.recv().expect("it ran"), 2);

@@ -109,7 +109,10 @@ mod tests {
         }
 
         fn is_refused(&mut self) -> bool {
-            matches!(self.answer(), Err(Failure::Status(status)) if status.code() == RpcStatusCode::RESOURCE_EXHAUSTED)
+            matches!(
+                self.answer(),
+                Err(Failure::Status(status)) if status.code() == RpcStatusCode::RESOURCE_EXHAUSTED
+            )
         }
     }
 

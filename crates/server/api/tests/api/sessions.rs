@@ -236,6 +236,9 @@ fn a_session_that_reads_no_answers_is_ended() {
     // reading.
     while block_on(sink.send((empty_calls(SESSION_CALLS_MAX), WriteFlags::default()))).is_ok() {}
     let ended = block_on(stream.try_collect::<Vec<_>>()).map(drop).expect_err("ended");
-    let timed_out = matches!(&ended, grpcio::Error::RpcFailure(status) if status.code() == RpcStatusCode::DEADLINE_EXCEEDED);
+    let timed_out = matches!(
+        &ended,
+        grpcio::Error::RpcFailure(status) if status.code() == RpcStatusCode::DEADLINE_EXCEEDED
+    );
     assert!(!timed_out, "the replica kept the session until the client's deadline");
 }

@@ -17,7 +17,9 @@ import { card, empty, excerpt, facts, link } from '../widgets.js';
 
 const RESULTS_SHOWN = 24;
 
-/** Prefers the versions that the job's first attempt has resolved to those that the user asked for. */
+/**
+ * Prefers the versions that the job's first attempt has resolved to those that the user asked for.
+ */
 function packages({ pins = [], spec: { task = {} } }) {
   const pinned = pins.find(({ key }) => key.startsWith('packages '))?.value;
   if (pinned?.startsWith('sha256:')) return excerpt(`uv.lock ${pinned}`);

@@ -49,7 +49,8 @@ export function failureList(failures, isComplete, job) {
     delay &&
     (delay.isShared
       ? `counted with an earlier failure in round ${count(delay.round)}`
-      : `round ${count(delay.round)} took ${duration(delay.tookMs)}, usually ${duration(delay.usualMs)}`);
+      : `round ${count(delay.round)} took ${duration(delay.tookMs)}, ` +
+        `usually ${duration(delay.usualMs)}`);
   const columns = [
     ['Failure', what, 'name'],
     ['Trainer', trainers, 'wide'],

@@ -125,7 +125,8 @@ function problem(job, round) {
       ? `${taskId} computes shard ${shard} on ${nodeId}.`
       : `No trainer computes shard ${shard}.`;
   const gradients = `${count(round.accepted)} of ${plural(round.quorum, 'gradient')}`;
-  const title = `Round ${count(number(round.round) + 1)} has ${gradients} after ${duration(openMs)}`;
+  const ordinal = count(number(round.round) + 1);
+  const title = `Round ${ordinal} has ${gradients} after ${duration(openMs)}`;
   return notice('warn', title, round.missing.slice(0, MISSING_SHARDS_SHOWN).map(shard));
 }
 

@@ -11,7 +11,10 @@ function findToken(text) {
   throw new Error('this is neither a token nor an access file with a token');
 }
 
-/** Calls `onToken` with a token that the replica has accepted. `reason` says why the last one failed. */
+/**
+ * Calls `onToken` with a token that the replica has accepted. `reason` says why the last one
+ * failed.
+ */
 export function signInPage(onToken, reason) {
   const problem = h('p', { class: 'problem', role: 'alert' }, reason);
 

@@ -23,7 +23,9 @@ import { TASKS, taskReason } from './tasks.js';
 
 const RESULT_COLUMNS_MAX = 12;
 const CELL_CHARACTERS_MAX = 40;
-/** A larger sweep of trainings shows only their results, because the metrics of each cost a call. */
+/**
+ * A larger sweep of trainings shows only their results, because the metrics of each cost a call.
+ */
 const TRAININGS_READ_MAX = 256;
 /** The worker reports these for a program that has set no result. */
 const EXIT_FIELDS = ['exit_code', 'stdout_tail'];
@@ -107,7 +109,8 @@ export function sweep(live, query, newestJob) {
     }
     elements = tasks.map((task) => element(task, trainings.get(task.taskId)?.job));
     finalRevision = hasJobEnded(job) && tasks.every(hasTaskEnded) ? job.revision : undefined;
-    const part = `The table has only the first ${count(tasks.length)} of ${plural(job.elements.count, 'element')}`;
+    const total = plural(job.elements.count, 'element');
+    const part = `The table has only the first ${count(tasks.length)} of ${total}`;
     update(warning, !isComplete && notice('warn', part, ['So the best result may be missing.']));
     draw();
   });

@@ -19,7 +19,8 @@ const NODES_PER_ROUND_SHOWN = 4;
 
 /**
  * Returns the elements `progress` and `ledger`.
- * `onProgress` gets the `job`, the usual `roundMs`, and the tile of the `failures` once they are known.
+ * `onProgress` gets the `job`, the usual `roundMs`, and the tile of the `failures` once they are
+ * known.
  */
 export function training(live, query, job, onProgress) {
   const { jobId } = job;

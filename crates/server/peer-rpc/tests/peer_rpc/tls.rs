@@ -74,9 +74,10 @@ fn every_kind_of_call_works_with_mutual_tls() {
     let meta = SnapshotMeta { index: 70, term: 3, ..SnapshotMeta::default() };
     let snapshot = Some(Snapshot { meta, name: "at-70".to_owned() });
     transport.send(vec![raftgrid_raft_driver::Message { snapshot, ..message(2, b"MsgSnapshot") }]);
-    assert!(
-        matches!(two.raft_calls.recv_timeout(WAIT_TIMEOUT), Ok(RaftCall::Step(message)) if message.snapshot.is_some())
-    );
+    assert!(matches!(
+        two.raft_calls.recv_timeout(WAIT_TIMEOUT),
+        Ok(RaftCall::Step(message)) if message.snapshot.is_some()
+    ));
     assert_eq!(reports.recv_timeout(WAIT_TIMEOUT), Ok(RaftCall::SnapshotSent(2, true)));
     assert_eq!(two.refused(), 0);
 }
@@ -300,7 +301,8 @@ fn unusable_files_do_not_replace_loaded_ones() {
     let tls = load(folder.path(), &good, &authority.pem, 1);
     let fresh = authority.member(1);
     for (certificate, key, authorities) in [
-        (fresh.certificate.as_str(), good.key.as_str(), authority.pem.as_str()), // half of an exchange
+        // Half of an exchange.
+        (fresh.certificate.as_str(), good.key.as_str(), authority.pem.as_str()),
         ("", &fresh.key, &authority.pem),
         (&fresh.certificate, "-----BEGIN PRIVATE KEY-----\n", &authority.pem),
         (&fresh.certificate, &fresh.key, "\0"),

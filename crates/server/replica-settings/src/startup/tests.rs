@@ -185,10 +185,11 @@ fn from_file(text: &str) -> Result<StartupConfig, String> {
     load(Some(&path), &[("insecure", "true"), ("data_dir", "/d")])
 }
 
-const NODE: &str = r#""bind_address": "0.0.0.0", "bootstrap_expect": 3, "cloud_provider": "aws", "region": "eu-1",
+const NODE: &str = r#""bind_address": "0.0.0.0", "bootstrap_expect": 3,
+    "cloud_provider": "aws", "region": "eu-1",
     "peers": ["10.0.0.1:50051", "10.0.0.2:50051", "10.0.0.3"],
-    "raft": {"heartbeat_timeout": "1s", "election_timeout": "2s", "commit_timeout": "50ms", "snapshot_interval": "2m",
-             "snapshot_threshold": 100},
+    "raft": {"heartbeat_timeout": "1s", "election_timeout": "2s", "commit_timeout": "50ms",
+             "snapshot_interval": "2m", "snapshot_threshold": 100},
     "grpc": {"port": 40099, "max_concurrent_streams": 250}"#;
 
 #[test]
@@ -263,9 +264,10 @@ fn only_a_joining_replica_accepts_a_cluster_id() {
         ("cluster_id", "prod-0011223344556677"),
     ];
     let config = configured(&[&joiner[..], &[("join", "true")]].concat()).unwrap();
-    assert!(
-        matches!(config.membership.boot, BootMode::Join { cluster_id, node_id: 4 } if cluster_id == "prod-0011223344556677")
-    );
+    assert!(matches!(
+        config.membership.boot,
+        BootMode::Join { cluster_id, node_id: 4 } if cluster_id == "prod-0011223344556677"
+    ));
     assert!(configured(&joiner).unwrap_err().contains("replica 4 itself is not on the list"));
     let bootstrap_member =
         [("node_id", "1"), ("data_dir", "/d"), ("peers", PEERS), ("cluster_id", "x")];

@@ -4,7 +4,7 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use raftgrid_aggregation::{GuardError, Sink, Source, SourceError};
+use raftgrid_aggregation::{Sink, Source, SourceError, ValidationError};
 use raftgrid_base::panics::contain;
 use raftgrid_fragments::{FragmentReader, FragmentStore, FragmentWriter};
 use raftgrid_os::digest::Hasher;
@@ -27,7 +27,7 @@ pub(crate) struct InvalidTensors(pub String);
 /// Runs a reader of a user's tensors. The inner error says why they are invalid; a panic counts as
 /// that. The outer error means that they could not be read.
 pub(crate) fn read_tensors<T>(
-    read: impl FnOnce() -> Result<T, GuardError>,
+    read: impl FnOnce() -> Result<T, ValidationError>,
 ) -> Result<Result<T, InvalidTensors>, CallError> {
     match contain(read) {
         Ok(Ok(found)) => Ok(Ok(found)),
@@ -342,7 +342,7 @@ mod tests {
 
     #[test]
     fn a_panic_of_a_reader_makes_the_tensors_invalid() {
-        let read = read_tensors(|| -> Result<(), GuardError> {
+        let read = read_tensors(|| -> Result<(), ValidationError> {
             panic!("contained: {}", raftgrid_base::panics::is_contained())
         });
         assert!(

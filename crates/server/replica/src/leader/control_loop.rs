@@ -502,7 +502,8 @@ impl ControlLoop {
         let current = self.context.versions.current();
         let status = self.context.handle.status();
         if let Some(version) = upgrade.next_proposal(now, current, status.node, &status.conf) {
-            info!(self.context.logger, "every replica supports a newer cluster version, proposing it";
+            info!(self.context.logger,
+                "every replica supports a newer cluster version, proposing it";
                 "version" => version, "from" => current);
             let set = SetClusterVersion { version, ..Default::default() };
             let mut command = Command::new();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftgrid_aggregation::limits::NORM_LIMIT_DEFAULT;
-use raftgrid_aggregation::{GuardLimits, Layout, check_contribution_source, effective_weight};
+use raftgrid_aggregation::{Layout, ValidationLimits, check_contribution_source, effective_weight};
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_os::clock::receive;
 use raftgrid_proto::v1::{
@@ -268,10 +268,10 @@ fn reject(
 
 /// Returns the limits of the job. The default norm limit keeps a diverged gradient out of the
 /// model.
-fn guard_limits(job: &JobRow) -> GuardLimits {
+fn guard_limits(job: &JobRow) -> ValidationLimits {
     let norm_limit = job.get_job().get_spec().get_train().norm_limit;
     let norm_max = Some(if norm_limit > 0.0 { norm_limit } else { NORM_LIMIT_DEFAULT });
-    GuardLimits { norm_max, ..GuardLimits::default() }
+    ValidationLimits { norm_max, ..ValidationLimits::default() }
 }
 
 /// Returns why the gradient is invalid, or `None` if it is valid.
@@ -279,7 +279,7 @@ fn check_gradient(
     model: &Layout,
     gradient: &SpooledFile,
     weight: f64,
-    limits: &GuardLimits,
+    limits: &ValidationLimits,
 ) -> Result<Option<String>, CallError> {
     let check = || {
         check_contribution_source(model, gradient, limits).and_then(|()| effective_weight(weight))

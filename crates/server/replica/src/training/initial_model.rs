@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use raftgrid_aggregation::{GuardLimits, check_model_source};
+use raftgrid_aggregation::{ValidationLimits, check_model_source};
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_proto::v1::{
     Ack, AckOutcome, Command_oneof_kind, CommitModel, JobPhase, JobRow, Outcome,
@@ -119,7 +119,8 @@ fn commit(
         return Ok(needs_bytes("the job needs the model itself".to_owned()));
     }
     let spooled = SpooledFile(Arc::new(writer.reader()?));
-    let layout = match read_tensors(|| check_model_source(&spooled, &GuardLimits::default()))? {
+    let layout = match read_tensors(|| check_model_source(&spooled, &ValidationLimits::default()))?
+    {
         Ok(layout) => layout,
         Err(reason) => return Ok(refusal(AckOutcome::ACK_REJECTED, reason.0)),
     };

@@ -13,7 +13,7 @@ use raftgrid_aggregation::slices::{
     Check, SliceCall, SliceClient, SliceError, SlicedGradient, Slicing, SumError, checksum,
     fetch_request, hyperparameters_of, requests_ahead, sum_slice,
 };
-use raftgrid_aggregation::{GuardLimits, Hyperparameters, SourceError, TrainError};
+use raftgrid_aggregation::{Hyperparameters, SourceError, TrainError, ValidationLimits};
 use raftgrid_base::SplitMix64;
 use raftgrid_os::clock::receive;
 use raftgrid_proto::limits::SLICE_MESSAGE_BYTES_MAX;
@@ -149,7 +149,7 @@ impl<'a> SlicedSum<'a> {
     fn open_stored(&mut self, at: usize) -> Result<SliceManifest, CallError> {
         let file = ArtifactSource::open(self.artifacts, self.round.ledger[at].artifact_id)?;
         let gradient = read_tensors(|| {
-            SlicedGradient::new(self.slicing.clone(), &file, &GuardLimits::default())
+            SlicedGradient::new(self.slicing.clone(), &file, &ValidationLimits::default())
         })?;
         let gradient = gradient.map_err(|why| CallError::Invalid(why.0))?;
         let manifest = gradient.manifest().clone();
@@ -310,10 +310,11 @@ impl<'a> SlicedSum<'a> {
                 match slice.and_then(|slice| check(&slice).map(|()| slice)) {
                     Ok(slice) => return Ok((slice, Some(at))),
                     Err(cause) => {
-                        warn!(self.artifacts.logger, "an aggregator has failed; others get its slices";
-                        "job" => &self.round.job.get_job().job_id,
-                        "node" => &self.round.ledger[at].node_id,
-                        "slice" => index, "cause" => %cause)
+                        warn!(self.artifacts.logger,
+                            "an aggregator has failed; others get its slices";
+                            "job" => &self.round.job.get_job().job_id,
+                            "node" => &self.round.ledger[at].node_id, "slice" => index,
+                            "cause" => %cause)
                     }
                 }
                 self.aggregators.remove(place);

@@ -127,7 +127,8 @@ proptest! {
         order in any::<u64>(),
     ) {
         let artifact = bytes(size, seed);
-        let mut cuts: Vec<usize> = cuts.iter().map(|cut| cut.index(size + 1)).chain([0, size]).collect();
+        let mut cuts: Vec<usize> =
+            cuts.iter().map(|cut| cut.index(size + 1)).chain([0, size]).collect();
         cuts.sort_unstable();
         let pieces: Vec<&[u8]> = cuts.windows(2).map(|pair| &artifact[pair[0]..pair[1]]).collect();
         let fragments = encoded(coding, &pieces);

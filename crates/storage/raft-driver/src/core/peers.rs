@@ -26,7 +26,8 @@ impl<L: LogStore> Core<L> {
             *self.dropped.entry(reason).or_default() += 1;
             if reason == Dropped::LostLog && !self.distrusted {
                 self.distrusted = true;
-                slog::error!(self.logger, "log lacks entries that the leader assumes, not voting until restart";
+                slog::error!(self.logger,
+                    "log lacks entries that the leader assumes, not voting until restart";
                     "leader" => message.from, "last" => self.node.raft.raft_log.last_index());
             }
             slog::debug!(

@@ -116,7 +116,9 @@ impl<L: LogStore, T: Transport, O: Observer> RaftThread<L, T, O> {
                 Err(_) => return true,
             },
             recv(turn.inbox.peers) -> message => if let Ok(input) = message { turn.peer(input) },
-            recv(turn.inbox.clients) -> message => if let Ok(input) = message { turn.client(input) },
+            recv(turn.inbox.clients) -> message => {
+                if let Ok(input) = message { turn.client(input) }
+            }
             recv(reads) -> message => if let Ok(input) = message { turn.client(input) },
             default(timeout) => {}
         }

@@ -23,8 +23,10 @@ proptest! {
         prop_oneof![0usize..64, 0usize..4096, Just(PAYLOAD_BYTES_MAX)], 0..40)) {
         let payloads: Vec<Bytes> =
             sizes.iter().enumerate().map(|(i, size)| Bytes::from(vec![i as u8; *size])).collect();
-        let unpacked: Vec<Bytes> =
-            pack_all(&payloads).iter().flat_map(|data| unpack(data).expect("own framing")).collect();
+        let unpacked: Vec<Bytes> = pack_all(&payloads)
+            .iter()
+            .flat_map(|data| unpack(data).expect("own framing"))
+            .collect();
         prop_assert_eq!(unpacked, payloads);
     }
 

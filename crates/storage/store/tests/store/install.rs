@@ -183,7 +183,10 @@ fn stop_after_each_change_of_a_first_start<M: Machine>(mode: BootMode) {
                 expected
             );
             // Once the replica was open, others may know it. So it must keep its identity.
-            assert!(uuid.is_none_or(|uuid| uuid == booted.identity.store_uuid && !booted.report.created));
+            if let Some(uuid) = uuid {
+                assert_eq!(uuid, booted.identity.store_uuid);
+                assert!(!booted.report.created);
+            }
             assert_eq!(leftovers(&next, &booted), Vec::<String>::new());
         }
         if done {

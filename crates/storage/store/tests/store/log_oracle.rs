@@ -261,7 +261,11 @@ fn run<M: Machine>(steps: &[Step]) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 300,
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
     #[test]
     fn the_log_answers_like_mem_storage_on_the_simulated_disk(steps in steps()) {
         run::<SimMachine>(&steps);

@@ -35,8 +35,8 @@ pub struct Add {
     #[structopt(value_name = "NAME")]
     pub name: String,
     /// What the user may do
-    #[structopt(long, possible_values = &["reader", "submitter", "operator", "admin"], value_name = "ROLE",
-                parse(try_from_str = user_role))]
+    #[structopt(long, possible_values = &["reader", "submitter", "operator", "admin"],
+                value_name = "ROLE", parse(try_from_str = user_role))]
     pub role: AccessRole,
     /// Group of the user
     #[structopt(long, default_value = "shared", value_name = "GROUP")]

@@ -13,9 +13,9 @@ use crate::audit::acks::{Acks, check_files};
 use crate::audit::epochs;
 
 /// For gradients that differ when they are computed again.
-const REPRODUCIBLE_HINT: &str = "start each DataLoader's iterator in the step that uses it, seed your own random generators \
-     with step.seed, and keep nothing else from step to step; if only the kernels of a GPU \
-     differ, set --tolerance";
+const REPRODUCIBLE_HINT: &str = "start each DataLoader's iterator in the step that uses it, seed \
+    your own random generators with step.seed, and keep nothing else from step to step; if only \
+    the kernels of a GPU differ, set --tolerance";
 
 /// What the cluster says about a ledger, and how the files of workers compare with it.
 #[derive(Clone, Debug)]

@@ -266,7 +266,8 @@ fn node_json(node: &NodeMessage) -> Value {
         "memory_bytes": node.get_capacity().memory_bytes,
         "engine": node.container_engine,
         "suspicious_failures": node.suspicious_failures,
-        "labels": node.get_labels().iter().map(|it| (it.get_key().to_owned(), json!(it.get_value()))).collect::<serde_json::Map<_,
-        _>>(),
+        "labels": node.get_labels().iter()
+            .map(|it| (it.get_key().to_owned(), json!(it.get_value())))
+            .collect::<serde_json::Map<_, _>>(),
     })
 }

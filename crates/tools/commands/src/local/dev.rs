@@ -358,8 +358,8 @@ fn status(context: &Context, directory: &Path) -> Result<()> {
             page,
             log.clone(),
         ]);
-        items.push(json!({"name": node.name, "state": role, "endpoint": address, "pid": pid, "metrics": metrics,
-            "log": log}));
+        items.push(json!({"name": node.name, "state": role, "endpoint": address, "pid": pid,
+            "metrics": metrics, "log": log}));
     }
     let leads = leads.map(|leader| json!({"name": leader.name, "term": leader.term}));
     let json = json!({

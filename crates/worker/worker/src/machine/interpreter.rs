@@ -103,7 +103,8 @@ pub fn look_at_python(
         }
         (Interpreter::Lacks(missing), _) => {
             warn!(logger, "python packages are missing; this node accepts no train tasks";
-                "python" => python, "missing" => missing.join(", "), "try" => "pip install ./ml-code");
+                "python" => python, "missing" => missing.join(", "),
+                "try" => "pip install ./ml-code");
         }
     }
     Ok(())

@@ -29,7 +29,11 @@ pub(crate) const PACKAGE: &str = "/raftgrid/python/raftgrid";
 pub(crate) const HOME: &str = "/raftgrid/home";
 /// Reads the variables, and runs the program. The engine ends the container with this shell. So
 /// after SIGTERM, it stops itself until `termination` sees that the other processes have ended.
-pub(super) const FIRST_PROCESS: &str = r#". "$0" || exit; is_ending=; trap is_ending=1 TERM; (exec "$@"); code=$?; [ -z "$is_ending" ] || kill -STOP $$; exit $code"#;
+pub(super) const FIRST_PROCESS: &str = concat!(
+    r#". "$0" || exit; is_ending=; trap is_ending=1 TERM; "#,
+    r#"(exec "$@"); code=$?; "#,
+    r#"[ -z "$is_ending" ] || kill -STOP $$; exit $code"#,
+);
 
 /// Downloads the image, and returns its name with the digest that it has for this job. If it is
 /// missing, the task waits without using up a retry.

@@ -368,9 +368,11 @@ mod tests {
     fn each_type_is_read() {
         let command = plan("command", br#"{"argv":["echo","hi"],"env":{"A":"1"},"stdin":"x"}"#)
             .expect("valid");
-        assert!(
-            matches!(command, Workload::Command(command) if command.argv == ["echo", "hi"] && command.env["A"] == "1")
-        );
+        assert!(matches!(
+            command,
+            Workload::Command(command)
+                if command.argv == ["echo", "hi"] && command.env["A"] == "1"
+        ));
         assert!(matches!(plan("python", br#"{"code":"print(1)"}"#), Ok(Workload::Python(_))));
         assert!(matches!(
             plan("train", br#"{"script":"a.py","args":["--x"],"other":1}"#),
