@@ -75,33 +75,9 @@ pub(crate) fn start(
     logger: &Logger,
     shutdown: Shutdown,
 ) -> Result<Running> {
-    for member in &config.membership.members {
-        if !member.raft_address.is_empty() && !resolves(&member.raft_address) {
-            // Its name may return, and the cluster may know a newer address.
-            warn!(logger, "the address of a replica in --peers can't be resolved";
-                "replica" => member.node_id, "address" => &member.raft_address);
-        }
-    }
+    warn_of_unresolved_peers(&config, logger);
     let tls = tls::load(&config, logger)?;
-    // Models, keys and the environments of tasks are for this user only.
-    DirBuilder::new().recursive(true).mode(0o700).create(&config.data_dir).with_context(|| {
-        format!(
-            "failed to create {}; set --data-dir to a writable directory",
-            config.data_dir.display()
-        )
-    })?;
-    raftgrid_os::durable::restrict_to_owner(&config.data_dir, logger);
-    let disk = RocksDisk::with_cache_bytes(config.cache_bytes as usize);
-    let disk_space = DiskSpaceMonitor::with_limits(
-        disk.clone(),
-        &config.data_dir,
-        config.low_water_bytes,
-        BALLAST_BYTES,
-    );
-    // On a full disk, this makes space for the start.
-    if let Err(error) = disk_space.check() {
-        warn!(logger, "failed to measure free disk space"; "cause" => %error);
-    }
+    let (disk, disk_space) = prepare_data_dir(&config, logger)?;
     // Raft has its own I/O thread, so that client calls and bulk data do not delay it.
     let raft_env = raftgrid_rpc::environment_of("raft-io", 1);
     let gossip = gossip::start(&mut config, logger)?;
@@ -114,80 +90,14 @@ pub(crate) fn start(
         let refused = handshakes_failed(metrics);
         raftgrid_rpc::core_log::watch(logger.clone(), move || _ = refused.inc());
     }
-    let env = raftgrid_rpc::environment("controld");
     let peer_stores = booted.peer_stores.clone();
-    let replaced = ReplacedPeers::default();
-    let known_stores: Arc<dyn KnownStores> = Arc::new(DurableStores::new(peer_stores.clone()));
-    let raft_dialer = Dialer::new(raft_env.clone(), tls.clone()).with_stores(known_stores.clone());
-    let dialer = Dialer::new(env.clone(), tls.clone()).with_stores(known_stores.clone());
-    let identity = identity(
-        &config,
-        booted.identity.cluster_id.clone(),
-        booted.identity.store_uuid.as_bytes().to_vec(),
-    );
-    let addresses =
-        config.membership.members.iter().map(|row| (row.node_id, row.raft_address.clone()));
-    let book = Arc::new(AddressBook::new(addresses).with_hints(hints));
-    let raft_slot = RaftSlot::new();
-    let snapshots = Arc::new(StoredSnapshots::new(booted.snapshots.clone()));
-    let transport = TransportConfig {
-        identity: identity.clone(),
-        snapshot_bytes_per_second: config.snapshot_bytes_per_second,
-        snapshot_timeout: Duration::from_millis(SNAPSHOT_TIMEOUT_MS),
-        logger: logger.clone(),
-    };
-    let transport = PeerTransport::new(
-        raft_dialer,
-        transport,
-        book.clone(),
-        raft_slot.clone(),
-        snapshots.clone(),
-    );
-    let transport = transport.with_metrics(metrics);
-    let peers =
-        Arc::new(PeerClients::new(dialer, identity.clone(), book.clone()).with_metrics(metrics));
-    let replica =
-        run(&config, booted, transport, peers.clone(), disk_gauge(disk_space, logger), logger)?;
-    let peer_book = book.clone();
-    let this = Arc::downgrade(&replica);
-    let stores = known_stores.clone();
-    let mut own = config.membership.own_addresses.clone();
-    own.set_store_uuid(identity.store_uuid.clone());
-    // Another program may have the default port.
-    own.set_http_url(
-        config
-            .http
-            .as_ref()
-            .filter(|port| port.required)
-            .and_then(|port| port.url.clone())
-            .unwrap_or_default(),
-    );
-    replica.watch_members(Arc::new(move |members| {
-        for row in members {
-            book.set(row.node_id, row.raft_address.clone());
-            stores.learn(row.node_id, &row.store_uuid);
-        }
-        if let Some(replica) = this.upgrade() {
-            replica.record_self(members, &own);
-        }
-    }));
-    raft_slot.set_versions(replica.versions().clone());
-    raft_slot.fill(Arc::new(replica.handle().clone()));
-    let cluster_id = identity.cluster_id.clone();
-    let opened = open_ports(
-        &config,
-        (&raft_env, &env),
-        tls,
-        identity,
-        known_stores,
-        (superseded(&config, &replica, peer_stores, shutdown, logger), replaced),
-        peer_book,
-        raft_slot,
-        snapshots,
-        peers,
-        &replica,
-        logger,
-    );
+    let (network, transport) = Network::new(&config, &booted, raft_env, tls, hints, logger);
+    let peers = network.peers.clone();
+    let replica = run(&config, booted, transport, peers, disk_gauge(disk_space, logger), logger)?;
+    network.attach(&config, &replica);
+    let cluster_id = network.identity.cluster_id.clone();
+    let superseded = superseded(&config, &replica, peer_stores, shutdown, logger);
+    let opened = open_ports(&config, network, superseded, &replica, logger);
     let mirrored = opened.and_then(|(servers, http)| {
         let mirror = config
             .mirror
@@ -207,6 +117,134 @@ pub(crate) fn start(
             replica.stop();
             Err(error)
         }
+    }
+}
+
+fn warn_of_unresolved_peers(config: &StartupConfig, logger: &Logger) {
+    for member in &config.membership.members {
+        if !member.raft_address.is_empty() && !resolves(&member.raft_address) {
+            // Its name may return, and the cluster may know a newer address.
+            warn!(logger, "the address of a replica in --peers can't be resolved";
+                "replica" => member.node_id, "address" => &member.raft_address);
+        }
+    }
+}
+
+fn prepare_data_dir(
+    config: &StartupConfig,
+    logger: &Logger,
+) -> Result<(RocksDisk, DiskSpaceMonitor<RocksDisk>)> {
+    // Models, keys and the environments of tasks are for this user only.
+    DirBuilder::new().recursive(true).mode(0o700).create(&config.data_dir).with_context(|| {
+        format!(
+            "failed to create {}; set --data-dir to a writable directory",
+            config.data_dir.display()
+        )
+    })?;
+    raftgrid_os::durable::restrict_to_owner(&config.data_dir, logger);
+    let disk = RocksDisk::with_cache_bytes(config.cache_bytes as usize);
+    let disk_space = DiskSpaceMonitor::with_limits(
+        disk.clone(),
+        &config.data_dir,
+        config.low_water_bytes,
+        BALLAST_BYTES,
+    );
+    // On a full disk, this makes space for the start.
+    if let Err(error) = disk_space.check() {
+        warn!(logger, "failed to measure free disk space"; "cause" => %error);
+    }
+    Ok((disk, disk_space))
+}
+
+/// What connects a replica to the others. The Raft transport and the ports share it.
+struct Network {
+    raft_env: Arc<Environment>,
+    /// For client calls and bulk data.
+    env: Arc<Environment>,
+    tls: Option<Arc<Tls>>,
+    identity: Identity,
+    known_stores: Arc<dyn KnownStores>,
+    book: Arc<AddressBook>,
+    raft_slot: RaftSlot,
+    snapshots: Arc<StoredSnapshots<RocksDisk>>,
+    peers: Arc<PeerClients>,
+}
+
+impl Network {
+    fn new(
+        config: &StartupConfig,
+        booted: &Booted<RocksDisk>,
+        raft_env: Arc<Environment>,
+        tls: Option<Arc<Tls>>,
+        hints: Option<Hints>,
+        logger: &Logger,
+    ) -> (Self, PeerTransport) {
+        let metrics = &config.driver.metrics;
+        let env = raftgrid_rpc::environment("controld");
+        let known_stores: Arc<dyn KnownStores> =
+            Arc::new(DurableStores::new(booted.peer_stores.clone()));
+        let raft_dialer =
+            Dialer::new(raft_env.clone(), tls.clone()).with_stores(known_stores.clone());
+        let dialer = Dialer::new(env.clone(), tls.clone()).with_stores(known_stores.clone());
+        let identity = identity(
+            config,
+            booted.identity.cluster_id.clone(),
+            booted.identity.store_uuid.as_bytes().to_vec(),
+        );
+        let addresses =
+            config.membership.members.iter().map(|row| (row.node_id, row.raft_address.clone()));
+        let book = Arc::new(AddressBook::new(addresses).with_hints(hints));
+        let raft_slot = RaftSlot::new();
+        let snapshots = Arc::new(StoredSnapshots::new(booted.snapshots.clone()));
+        let transport = TransportConfig {
+            identity: identity.clone(),
+            snapshot_bytes_per_second: config.snapshot_bytes_per_second,
+            snapshot_timeout: Duration::from_millis(SNAPSHOT_TIMEOUT_MS),
+            logger: logger.clone(),
+        };
+        let transport = PeerTransport::new(
+            raft_dialer,
+            transport,
+            book.clone(),
+            raft_slot.clone(),
+            snapshots.clone(),
+        );
+        let transport = transport.with_metrics(metrics);
+        let peers = Arc::new(
+            PeerClients::new(dialer, identity.clone(), book.clone()).with_metrics(metrics),
+        );
+        let network =
+            Self { raft_env, env, tls, identity, known_stores, book, raft_slot, snapshots, peers };
+        (network, transport)
+    }
+
+    /// Delivers Raft messages to the replica, and follows its list of members.
+    fn attach(&self, config: &StartupConfig, replica: &Arc<Replica>) {
+        let book = self.book.clone();
+        let this = Arc::downgrade(replica);
+        let stores = self.known_stores.clone();
+        let mut own = config.membership.own_addresses.clone();
+        own.set_store_uuid(self.identity.store_uuid.clone());
+        // Another program may have the default port.
+        own.set_http_url(
+            config
+                .http
+                .as_ref()
+                .filter(|port| port.required)
+                .and_then(|port| port.url.clone())
+                .unwrap_or_default(),
+        );
+        replica.watch_members(Arc::new(move |members| {
+            for row in members {
+                book.set(row.node_id, row.raft_address.clone());
+                stores.learn(row.node_id, &row.store_uuid);
+            }
+            if let Some(replica) = this.upgrade() {
+                replica.record_self(members, &own);
+            }
+        }));
+        self.raft_slot.set_versions(replica.versions().clone());
+        self.raft_slot.fill(Arc::new(replica.handle().clone()));
     }
 }
 
@@ -310,22 +348,14 @@ fn superseded(
     })
 }
 
-/// Opens the ports with the services of the replica.
-#[allow(clippy::too_many_arguments, reason = "builds the service from parts that are used once")]
-fn open_ports(
+/// Builds the services of the client API.
+fn api_services(
     config: &StartupConfig,
-    (raft_env, env): (&Arc<Environment>, &Arc<Environment>),
-    tls: Option<Arc<Tls>>,
-    identity: Identity,
-    known_stores: Arc<dyn KnownStores>,
-    (superseded, replaced): (Superseded, ReplacedPeers),
-    book: Arc<AddressBook>,
-    raft_slot: RaftSlot,
-    snapshots: Arc<StoredSnapshots<RocksDisk>>,
-    peers: Arc<PeerClients>,
+    network: &Network,
     replica: &Arc<Replica>,
     logger: &Logger,
-) -> Result<(Vec<Server>, Option<HttpServer>)> {
+) -> Result<Services> {
+    let Network { tls, identity, peers, .. } = network;
     let registry = config.driver.metrics.clone();
     let sampled = replica.clone();
     let certificate = tls.clone();
@@ -343,7 +373,7 @@ fn open_ports(
         reads: replica.clone(),
         leader: replica.clone(),
         bytes: replica.clone(),
-        peers,
+        peers: peers.clone(),
         cluster,
     });
     let log_dir = config.data_dir.join("task-logs");
@@ -363,6 +393,21 @@ fn open_ports(
         },
         ports,
     )?;
+    Ok(services)
+}
+
+/// Opens the ports with the services of the replica.
+fn open_ports(
+    config: &StartupConfig,
+    network: Network,
+    superseded: Superseded,
+    replica: &Arc<Replica>,
+    logger: &Logger,
+) -> Result<(Vec<Server>, Option<HttpServer>)> {
+    let services = api_services(config, &network, replica, logger)?;
+    let Network { raft_env, env, tls, identity, known_stores, book, raft_slot, snapshots, .. } =
+        network;
+    let replaced = ReplacedPeers::default();
     let forwarding = ForwardingTarget {
         api: services.forwarded(),
         proposals: replica.proposals().clone(),
@@ -384,10 +429,11 @@ fn open_ports(
     let peer_service =
         PeerService::new(gate, replica.clone(), forwarding, &config.driver.metrics, logger.clone());
     raft_services.extend([service, peer_service.build()]);
-    let (raft_server, _) = listen_mutual(raft_env, &config.raft_addr, raft_services, tls.as_ref())?;
+    let (raft_server, _) =
+        listen_mutual(&raft_env, &config.raft_addr, raft_services, tls.as_ref())?;
     let listen = |address: &str, rule, tls| -> Result<Server> {
         let public = services.public(anonymous(rule, address)?);
-        Ok(listen_with(env, address, public, config.streams_max, BUFFER_BYTES_MAX, tls)?.0)
+        Ok(listen_with(&env, address, public, config.streams_max, BUFFER_BYTES_MAX, tls)?.0)
     };
     let client_tls = tls.as_ref().filter(|_| config.access.client_tls);
     let mut servers = vec![listen(&config.client_addr, config.access.client_rule(), client_tls)?];
@@ -395,7 +441,7 @@ fn open_ports(
         servers.push(listen(address, config.access.anonymous, None)?);
     }
     servers.push(raft_server);
-    let http = http::open(config, env, replica.clone(), services, (tls, replaced), logger)?;
+    let http = http::open(config, &env, replica.clone(), services, (tls, replaced), logger)?;
     Ok((servers, http))
 }
 

@@ -14,59 +14,62 @@ pub fn run(daemon: &str, folder: &std::path::Path, line: &str) -> Output {
     command.output().expect("it starts")
 }
 
+/// The program, its arguments, and a part of its error.
+const USAGE_ERRORS: &[(&str, &str, &str)] = &[
+    (
+        "controld",
+        "--data-dri d",
+        "controld: unknown flag `--data-dri`; try: --data-dir (see controld --help)",
+    ),
+    ("controld", "start", "controld: unknown argument `start`; try: controld --help"),
+    ("controld", "--config torn.json", "failed to parse torn.json"),
+    ("controld", "--config none.toml", "check the path of the settings file"),
+    ("controld", "--config odd.toml", "unknown key `node_idd`; did you mean `node_id`?"),
+    (
+        "controld",
+        "--node-id 1 --data-dir d --bootstrap --preset fast",
+        "presets are local, lan and wan",
+    ),
+    (
+        "controld",
+        "--node-id 1 --data-dir d --bootstrap --log-level loud",
+        "levels are trace, debug",
+    ),
+    (
+        "controld",
+        "--node-id 1 --data-dir d --bootstrap --worker-config none.toml",
+        "failed to read none.toml",
+    ),
+    ("controld", "--node-id 1 --data-dir d --bootstrap --client-addr 10.0.0.1:4", "--insecure"),
+    (
+        "controld",
+        "--node-id 1 --data-dir d --bootstrap --raft-addr 10.0.0.1:4",
+        "set tls.cert, tls.key and tls.ca",
+    ),
+    (
+        "controld",
+        "--node-id 1 --data-dir d --bootstrap --tls-key k.pem",
+        "`tls.key` = `k.pem` (flag): it needs `tls.cert`, too",
+    ),
+    ("workerd", "--dri d", "workerd: unknown flag `--dri`; try: --dir (see workerd --help)"),
+    ("workerd", "--slots 1", "give --dir"),
+    ("workerd", "--dir d --slots many", "`slots` = `many`"),
+    ("workerd", "--dir d --log-level loud", "levels are trace, debug"),
+    ("workerd", "--dir d --log-format xml", "one of full, compact, json"),
+    ("workerd", "--dir d --log-keep 256", "expected 0 to 255"),
+    (
+        "controld",
+        "--node-id 1 --data-dir d --bootstrap --log-max-size big",
+        "`log_max_size` = `big`",
+    ),
+];
+
 #[test]
 fn each_usage_error_is_one_line_with_exit_status_2() {
     let folder = tempfile::tempdir().expect("a folder");
     std::fs::write(folder.path().join("torn.json"), "{\"node_id\": ").expect("writable");
     std::fs::write(folder.path().join("odd.toml"), "node_idd = 1\n").expect("writable");
-    for (daemon, line, words) in [
-        (
-            "controld",
-            "--data-dri d",
-            "controld: unknown flag `--data-dri`; try: --data-dir (see controld --help)",
-        ),
-        ("controld", "start", "controld: unknown argument `start`; try: controld --help"),
-        ("controld", "--config torn.json", "failed to parse torn.json"),
-        ("controld", "--config none.toml", "check the path of the settings file"),
-        ("controld", "--config odd.toml", "unknown key `node_idd`; did you mean `node_id`?"),
-        (
-            "controld",
-            "--node-id 1 --data-dir d --bootstrap --preset fast",
-            "presets are local, lan and wan",
-        ),
-        (
-            "controld",
-            "--node-id 1 --data-dir d --bootstrap --log-level loud",
-            "levels are trace, debug",
-        ),
-        (
-            "controld",
-            "--node-id 1 --data-dir d --bootstrap --worker-config none.toml",
-            "failed to read none.toml",
-        ),
-        ("controld", "--node-id 1 --data-dir d --bootstrap --client-addr 10.0.0.1:4", "--insecure"),
-        (
-            "controld",
-            "--node-id 1 --data-dir d --bootstrap --raft-addr 10.0.0.1:4",
-            "set tls.cert, tls.key and tls.ca",
-        ),
-        (
-            "controld",
-            "--node-id 1 --data-dir d --bootstrap --tls-key k.pem",
-            "`tls.key` = `k.pem` (flag): it needs `tls.cert`, too",
-        ),
-        ("workerd", "--dri d", "workerd: unknown flag `--dri`; try: --dir (see workerd --help)"),
-        ("workerd", "--slots 1", "give --dir"),
-        ("workerd", "--dir d --slots many", "`slots` = `many`"),
-        ("workerd", "--dir d --log-level loud", "levels are trace, debug"),
-        ("workerd", "--dir d --log-format xml", "one of full, compact, json"),
-        ("workerd", "--dir d --log-keep 256", "expected 0 to 255"),
-        (
-            "controld",
-            "--node-id 1 --data-dir d --bootstrap --log-max-size big",
-            "`log_max_size` = `big`",
-        ),
-    ] {
+    for &(daemon, line, words) in USAGE_ERRORS {
         let output = run(daemon, folder.path(), line);
         let text = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_eq!(

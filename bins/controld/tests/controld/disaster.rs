@@ -318,16 +318,7 @@ fn a_single_remaining_replica_recovers_alone_and_refuses_the_old_ones() {
     let addresses = ["--raft-address", "127.0.0.1:9", "--client-address", "127.0.0.1:10"];
     let (code, _, errors) = cluster.gridctl(&[&["member", "add", &old], &addresses[..]].concat());
     assert!(code == 1 && errors.contains("never used again"), "{errors}");
-    // Two new replicas join, so the cluster has three again.
-    let mut voters = vec![cluster.replicas[left].node];
-    for _ in 0..2 {
-        let joiner = cluster.add_joiner();
-        cluster.replicas[joiner].flags.extend(["--cluster-id".to_owned(), cluster_id.clone()]);
-        cluster.start_replica(joiner);
-        cluster.add_learner(joiner);
-        voters.push(cluster.replicas[joiner].node);
-        cluster.wait_for_voters(&voters);
-    }
+    join_two_replicas(&mut cluster, left, &cluster_id);
     assert_readable_except_lost(&cluster, &artifacts, &done);
     cluster.wait_caught_up(3);
     cluster.wait_caught_up(4);
@@ -339,6 +330,19 @@ fn a_single_remaining_replica_recovers_alone_and_refuses_the_old_ones() {
     // The recovered replica restarts with its usual settings.
     cluster.start_replica(left);
     cluster.wait_caught_up(left);
+}
+
+/// Adds two new voters to the replica that is `left`.
+fn join_two_replicas(cluster: &mut Cluster, left: usize, cluster_id: &str) {
+    let mut voters = vec![cluster.replicas[left].node];
+    for _ in 0..2 {
+        let joiner = cluster.add_joiner();
+        cluster.replicas[joiner].flags.extend(["--cluster-id", cluster_id].map(str::to_owned));
+        cluster.start_replica(joiner);
+        cluster.add_learner(joiner);
+        voters.push(cluster.replicas[joiner].node);
+        cluster.wait_for_voters(&voters);
+    }
 }
 
 /// Checks that every artifact that `recover` did not report as lost can be read.

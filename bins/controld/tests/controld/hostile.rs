@@ -128,25 +128,13 @@ impl ForgedMessage {
 /// Generates a Raft message for `to`. Also returns whether the driver must refuse it in any state.
 fn raft_message(rng: &mut SplitMix64, to: u64) -> (Vec<u8>, bool) {
     let kind = rng.below(TYPES);
-    let any = |rng: &mut SplitMix64, forged: ForgedMessage| {
-        let fields = [
-            ForgedMessage::LOG_TERM,
-            ForgedMessage::INDEX,
-            ForgedMessage::COMMIT,
-            ForgedMessage::REJECT_HINT,
-            ForgedMessage::REQUEST_SNAPSHOT,
-        ];
-        fields.into_iter().fold(forged.with(ForgedMessage::TERM, rng.number()), |forged, field| {
-            forged.with(field, rng.number())
-        })
-    };
     let forged = ForgedMessage::new(kind, to);
     let forged = match rng.below(12) {
         0 => return (rng.short_bytes(300), true),
         1 => {
             // A valid message that loses one bit or its end. It claims to be from another node, so
             // that it is refused even if the change does no harm.
-            let mut bytes = any(rng, forged)
+            let mut bytes = randomized(rng, forged)
                 .with(ForgedMessage::FROM, 9)
                 .with(ForgedMessage::REJECT_HINT, 0)
                 .encode();
@@ -162,12 +150,12 @@ fn raft_message(rng: &mut SplitMix64, to: u64) -> (Vec<u8>, bool) {
         // The message claims to be from another node than the stream's sender.
         2 | 3 => {
             let from = [0, 1, 2, 4, 9, u64::MAX][rng.below(6) as usize];
-            any(rng, forged.with(ForgedMessage::FROM, from))
+            randomized(rng, forged.with(ForgedMessage::FROM, from))
         }
         4 => {
             let other = if to == 1 { 2 } else { 1 };
             let receiver = [0, other, HOSTILE, 9][rng.below(4) as usize];
-            any(rng, forged.with(ForgedMessage::TO, receiver))
+            randomized(rng, forged.with(ForgedMessage::TO, receiver))
         }
         5 => forged.with(
             ForgedMessage::TERM,
@@ -181,27 +169,7 @@ fn raft_message(rng: &mut SplitMix64, to: u64) -> (Vec<u8>, bool) {
         }
         7 => ForgedMessage::new(LOCAL[rng.below(9) as usize], to)
             .with(ForgedMessage::INDEX, rng.below(99)),
-        8 => {
-            // Invalid appends: without an anchor, with a gap, with falling or future terms, or too
-            // large.
-            let anchored = ForgedMessage::new(APPEND, to)
-                .with(ForgedMessage::INDEX, 5)
-                .with(ForgedMessage::LOG_TERM, 1);
-            let entry = |index, term| (index, term, b"x".to_vec());
-            let kinds = if rng.below(200) == 0 { 5 } else { 4 };
-            let (mut forged, entries) = match rng.below(kinds) {
-                0 => (
-                    ForgedMessage::new(APPEND, to).with(ForgedMessage::INDEX, 1 + rng.below(99)),
-                    vec![entry(6, 1)],
-                ),
-                1 => (anchored, vec![entry(7 + rng.below(9), 1)]),
-                2 => (anchored, vec![entry(6, 1), entry(6, 1)]),
-                3 => (anchored, vec![entry(6, 2 + rng.below(9))]),
-                _ => (anchored, vec![(6, 1, vec![1; ENTRY_BYTES_MAX + 1])]),
-            };
-            forged.entries = entries;
-            forged
-        }
+        8 => invalid_append(rng, to),
         9 => match rng.below(3) {
             0 => ForgedMessage::new(TIMEOUT_NOW, to),
             1 => ForgedMessage::new(APPEND_RESPONSE, to)
@@ -220,9 +188,44 @@ fn raft_message(rng: &mut SplitMix64, to: u64) -> (Vec<u8>, bool) {
                 .with(ForgedMessage::REJECT, rng.below(2));
             return (forged.encode(), false);
         }
-        _ => any(rng, forged).with(ForgedMessage::TERM, 0),
+        _ => randomized(rng, forged).with(ForgedMessage::TERM, 0),
     };
     (forged.encode(), true)
+}
+
+/// Sets the term and all indexes to random numbers.
+fn randomized(rng: &mut SplitMix64, forged: ForgedMessage) -> ForgedMessage {
+    let fields = [
+        ForgedMessage::LOG_TERM,
+        ForgedMessage::INDEX,
+        ForgedMessage::COMMIT,
+        ForgedMessage::REJECT_HINT,
+        ForgedMessage::REQUEST_SNAPSHOT,
+    ];
+    fields.into_iter().fold(forged.with(ForgedMessage::TERM, rng.number()), |forged, field| {
+        forged.with(field, rng.number())
+    })
+}
+
+/// Returns an append without an anchor, with a gap, with falling or future terms, or too large.
+fn invalid_append(rng: &mut SplitMix64, to: u64) -> ForgedMessage {
+    let anchored = ForgedMessage::new(APPEND, to)
+        .with(ForgedMessage::INDEX, 5)
+        .with(ForgedMessage::LOG_TERM, 1);
+    let entry = |index, term| (index, term, b"x".to_vec());
+    let kinds = if rng.below(200) == 0 { 5 } else { 4 };
+    let (mut forged, entries) = match rng.below(kinds) {
+        0 => (
+            ForgedMessage::new(APPEND, to).with(ForgedMessage::INDEX, 1 + rng.below(99)),
+            vec![entry(6, 1)],
+        ),
+        1 => (anchored, vec![entry(7 + rng.below(9), 1)]),
+        2 => (anchored, vec![entry(6, 1), entry(6, 1)]),
+        3 => (anchored, vec![entry(6, 2 + rng.below(9))]),
+        _ => (anchored, vec![(6, 1, vec![1; ENTRY_BYTES_MAX + 1])]),
+    };
+    forged.entries = entries;
+    forged
 }
 
 struct Attacker {
@@ -346,21 +349,7 @@ impl Attacker {
         let rng = &mut self.rng;
         let code = match rng.below(6) {
             0 => {
-                let mut chunk = SnapshotChunk {
-                    hello: hello.into(),
-                    message: rng.short_bytes(99),
-                    ..Default::default()
-                };
-                chunk.index = rng.number();
-                chunk.term = rng.number();
-                chunk.offset = 1 + rng.number() / 2;
-                chunk.set_file(
-                    ["../../escape", "/etc/passwd", "", "a", "\u{0}"][rng.below(5) as usize]
-                        .to_owned(),
-                );
-                chunk.set_data(rng.short_bytes(999));
-                chunk.set_snapshot("n".repeat(rng.below(5_000) as usize));
-                chunk.set_resumed(rng.below(2) == 0);
+                let chunk = random_snapshot_chunk(rng, hello);
                 Self::stream(&self.victims[&to], &methods::PEER_SNAPSHOT, chunk, tally)
             }
             1 => {
@@ -372,13 +361,7 @@ impl Attacker {
                 self.unary(to, &methods::PEER_SNAPSHOT_PROGRESS, &request, tally)
             }
             2 => {
-                let mut chunk = FragmentChunk { hello: hello.into(), ..Default::default() };
-                chunk.artifact_id = rng.number();
-                chunk.offset = rng.number();
-                chunk.total_bytes = rng.number();
-                chunk.set_fragment(rng.next_u64());
-                chunk.set_digest(rng.short_bytes(40));
-                chunk.set_data(rng.short_bytes(999));
+                let chunk = random_fragment_chunk(rng, hello);
                 Self::stream(&self.victims[&to], &methods::PEER_PUT_FRAGMENT, chunk, tally)
             }
             3 => {
@@ -398,17 +381,7 @@ impl Attacker {
                 )
             }
             4 => {
-                let mut request = ForwardRequest { hello: hello.into(), ..Default::default() };
-                let methods = [
-                    "/raftgrid/Propose",
-                    "/raftgrid.v1.PeerService/Propose",
-                    "/raftgrid.v1.TaskService/SubmitTask",
-                    "",
-                    "/",
-                ];
-                request.set_method(methods[rng.below(5) as usize].to_owned());
-                request.set_request(rng.short_bytes(400));
-                request.mut_identity().set_principal("root".to_owned());
+                let request = random_forwarded_call(rng, hello);
                 self.unary(to, &methods::PEER_FORWARD, &request, tally)
             }
             _ => {
@@ -438,6 +411,47 @@ impl Attacker {
         let option = CallOption::default().timeout(WAIT_TIMEOUT);
         count_status(self.victims[&to].unary_call(&rpc.method, request, option).map(|_| ()), tally)
     }
+}
+
+fn random_snapshot_chunk(rng: &mut SplitMix64, hello: Option<PeerHello>) -> SnapshotChunk {
+    let mut chunk =
+        SnapshotChunk { hello: hello.into(), message: rng.short_bytes(99), ..Default::default() };
+    chunk.index = rng.number();
+    chunk.term = rng.number();
+    chunk.offset = 1 + rng.number() / 2;
+    chunk.set_file(
+        ["../../escape", "/etc/passwd", "", "a", "\u{0}"][rng.below(5) as usize].to_owned(),
+    );
+    chunk.set_data(rng.short_bytes(999));
+    chunk.set_snapshot("n".repeat(rng.below(5_000) as usize));
+    chunk.set_resumed(rng.below(2) == 0);
+    chunk
+}
+
+fn random_fragment_chunk(rng: &mut SplitMix64, hello: Option<PeerHello>) -> FragmentChunk {
+    let mut chunk = FragmentChunk { hello: hello.into(), ..Default::default() };
+    chunk.artifact_id = rng.number();
+    chunk.offset = rng.number();
+    chunk.total_bytes = rng.number();
+    chunk.set_fragment(rng.next_u64());
+    chunk.set_digest(rng.short_bytes(40));
+    chunk.set_data(rng.short_bytes(999));
+    chunk
+}
+
+fn random_forwarded_call(rng: &mut SplitMix64, hello: Option<PeerHello>) -> ForwardRequest {
+    let mut request = ForwardRequest { hello: hello.into(), ..Default::default() };
+    let methods = [
+        "/raftgrid/Propose",
+        "/raftgrid.v1.PeerService/Propose",
+        "/raftgrid.v1.TaskService/SubmitTask",
+        "",
+        "/",
+    ];
+    request.set_method(methods[rng.below(5) as usize].to_owned());
+    request.set_request(rng.short_bytes(400));
+    request.mut_identity().set_principal("root".to_owned());
+    request
 }
 
 fn count_status(ended: Result<(), Error>, tally: &mut Tally) -> RpcStatusCode {

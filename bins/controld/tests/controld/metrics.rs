@@ -79,10 +79,14 @@ fn the_metrics_of_three_replicas_are_correct() {
     assert!(!seen.0.contains("raftgrid_peer_lag_entries{"), "a follower knows no lag");
     assert!(cluster.http(follower, "/healthz").starts_with("HTTP/1.1 200 "));
 
-    // The lag of a stopped follower grows with every entry that it misses.
+    check_lag_of_stopped_follower(&cluster, follower);
+}
+
+/// The lag of a stopped follower grows with every entry that it misses.
+fn check_lag_of_stopped_follower(cluster: &Cluster, follower: usize) {
     let node = cluster.replicas[follower].node;
     cluster.kill(follower);
-    submit(&cluster, 40);
+    submit(cluster, 40);
     let lag = format!("raftgrid_peer_lag_entries{{peer=\"{node}\"}}");
     wait_for("the lag of the stopped follower", || {
         (cluster.metrics(cluster.leader()).value(&lag) >= 1.0).then_some(())

@@ -49,31 +49,11 @@ fn a_transfer_resumes_at_the_last_complete_chunk_after_a_broken_connection() {
     let _heartbeats = Heartbeats::start(&nodes);
     let trainer = nodes.trainer("trainer");
 
-    // Download a model over two broken connections.
-    let down = CuttingProxy::back_from(&server, &[9 * MIB, 8 * MIB]);
     let mut request = ModelRequest::new();
     request.set_job_id(trainer.job.clone());
     request.set_task_id(trainer.task.clone());
     request.set_lease_epoch(trainer.epoch);
-    let mut got = Vec::new();
-    let mut attempts = 0;
-    while got.len() < model.len() {
-        attempts += 1;
-        assert!(attempts < 10, "{} bytes of {} after {attempts} attempts", got.len(), model.len());
-        request.set_offset(got.len() as u64);
-        let fetched = client_through(&down).get_model_once(&request, CALL, &mut |chunk| {
-            assert_eq!(chunk.offset, got.len() as u64);
-            got.extend_from_slice(&chunk.data);
-            Ok(ControlFlow::Continue(()))
-        });
-        assert!(matches!(fetched, Ok(()) | Err(ClientError::Unavailable { .. })), "{fetched:?}");
-    }
-    assert_eq!(Sha256::digest(&got), Sha256::digest(&model));
-    let passed = down.forwarded_bytes();
-    assert!(
-        attempts > 2 && passed < model.len() as u64 + 2 * AGAIN,
-        "{attempts} attempts, {passed} bytes"
-    );
+    download_over_two_broken_connections(&server, request, &model);
 
     // Upload gradients over two broken connections each, with the call that workerd uses.
     let mut given = std::collections::BTreeSet::new();
@@ -106,6 +86,29 @@ fn a_transfer_resumes_at_the_last_complete_chunk_after_a_broken_connection() {
     wait_for("the end of the job", || {
         Some(job(&client, "broken")).filter(|job| job.phase == JobPhase::JOB_COMPLETED).map(drop)
     });
+}
+
+fn download_over_two_broken_connections(server: &str, mut request: ModelRequest, model: &[u8]) {
+    let down = CuttingProxy::back_from(server, &[9 * MIB, 8 * MIB]);
+    let mut got = Vec::new();
+    let mut attempts = 0;
+    while got.len() < model.len() {
+        attempts += 1;
+        assert!(attempts < 10, "{} bytes of {} after {attempts} attempts", got.len(), model.len());
+        request.set_offset(got.len() as u64);
+        let fetched = client_through(&down).get_model_once(&request, CALL, &mut |chunk| {
+            assert_eq!(chunk.offset, got.len() as u64);
+            got.extend_from_slice(&chunk.data);
+            Ok(ControlFlow::Continue(()))
+        });
+        assert!(matches!(fetched, Ok(()) | Err(ClientError::Unavailable { .. })), "{fetched:?}");
+    }
+    assert_eq!(Sha256::digest(&got), Sha256::digest(model));
+    let passed = down.forwarded_bytes();
+    assert!(
+        attempts > 2 && passed < model.len() as u64 + 2 * AGAIN,
+        "{attempts} attempts, {passed} bytes"
+    );
 }
 
 #[test]

@@ -163,6 +163,12 @@ fn two_groups_submit_the_same_folder_and_each_sees_its_own() {
     // The name in the hint skips that of another group.
     dev.record("job submit --name x", &submit("red", "x", "false"));
 
+    check_quotas(&dev);
+    dev.check_transcript("groups");
+}
+
+/// A change of a quota keeps the limits that it doesn't name.
+fn check_quotas(dev: &Dev) {
     dev.json("group quota red --open-tasks 9 --key-bytes 1KiB --schedules 3");
     let quota = json!({
         "open_tasks": 9,
@@ -175,7 +181,6 @@ fn two_groups_submit_the_same_folder_and_each_sees_its_own() {
     });
     assert_eq!(dev.json("group quota red --key-bytes 0 --artifact-bytes 2KiB")["quota"], quota);
     assert_eq!(dev.json("group ls --access red.json")[0]["quota"], quota);
-    dev.check_transcript("groups");
 }
 
 #[test]

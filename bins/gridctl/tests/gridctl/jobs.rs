@@ -42,7 +42,18 @@ fn a_product_by_blocks_is_numpys_although_a_worker_and_the_leader_are_killed() {
 #[test]
 fn graphs_arrays_and_schedules_run_to_their_ends() {
     let dev = Dev::up(1, 1);
-    let example = |name: &str| checkout().join("ml-code/examples").join(name).display().to_string();
+    run_graph(&dev);
+    run_array(&dev);
+    run_sweeps(&dev);
+    run_schedules(&dev);
+    dev.check_transcript("failed_array");
+}
+
+fn example(name: &str) -> String {
+    checkout().join("ml-code/examples").join(name).display().to_string()
+}
+
+fn run_graph(dev: &Dev) {
     dev.ok(&["job", "submit", &example("dag.toml"), "--wait"]);
     let release = dev.job("release");
     let phase = |job: &Value, id: &str| {
@@ -56,7 +67,9 @@ fn graphs_arrays_and_schedules_run_to_their_ends() {
     assert_eq!(release["phase"], "completed", "{release}");
     assert_eq!(phase(&release, "release/undo"), "dependency_failed");
     assert_eq!(phase(&release, "release/clean"), "completed");
+}
 
+fn run_array(dev: &Dev) {
     // Each element prints its index. Element 3 fails until the file `flag` exists.
     dev.write(
         "array.toml",
@@ -83,7 +96,9 @@ fn graphs_arrays_and_schedules_run_to_their_ends() {
         dev.ok(&["job", "logs", "array"]).contains("array/8 | 8/9\n"),
         "the logs of a finished array"
     );
+}
 
+fn run_sweeps(dev: &Dev) {
     // A sweep's values are in the environment and in a script's configuration.
     dev.write(
         "sweep.toml",
@@ -100,7 +115,9 @@ fn graphs_arrays_and_schedules_run_to_their_ends() {
     let last = dev.json(&["task", "describe", "sweep-digits/11"])["result"].clone();
     assert_eq!((&last["decay"], &last["learning_rate"]), (&0.01.into(), &2.0.into()), "{last}");
     assert!(last["held_out_accuracy"].as_f64().is_some_and(|share| share > 0.8), "{last}");
+}
 
+fn run_schedules(dev: &Dev) {
     dev.ok(&["job", "submit", &example("schedule.toml")]);
     assert!(
         dev.json(&["schedule", "describe", "nightly"])["next_tick_ms"]
@@ -129,7 +146,6 @@ fn graphs_arrays_and_schedules_run_to_their_ends() {
     });
     dev.ok(&["schedule", "rm", "minutely"]);
     assert_eq!(dev.json(&["schedule", "ls"]).as_array().map(Vec::len), Some(1));
-    dev.check_transcript("failed_array");
 }
 
 #[test]
@@ -498,6 +514,10 @@ fn lists_show_the_newest_jobs_why_they_wait_and_the_results_of_a_sweep() {
     let tails = dev.ok("job logs sizes --tail 1");
     assert!(tails.lines().count() == 4 && tails.contains("sizes/2 | three"), "{tails}");
 
+    check_why_a_sweep_of_trainings_waits(&dev);
+}
+
+fn check_why_a_sweep_of_trainings_waits(dev: &Dev) {
     dev.write(
         "trainings.toml",
         "name = 'trainings'\ntype = 'train'\ntask.gpus = 1\nsweep.size = [1, 2]\n\

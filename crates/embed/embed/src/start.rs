@@ -94,12 +94,7 @@ pub(crate) fn start<M: StateMachine>(
     let book = Arc::new(AddressBook::new(config.founders.clone()));
     let slot = RaftSlot::new();
 
-    let transport = TransportConfig {
-        identity: identity.clone(),
-        snapshot_bytes_per_second: 0,
-        snapshot_timeout: SNAPSHOT_TIMEOUT,
-        logger: logger.clone(),
-    };
+    let transport = transport_config(config, identity.clone());
     let transport = PeerTransport::new(
         dialer.clone(),
         transport,
@@ -113,13 +108,8 @@ pub(crate) fn start<M: StateMachine>(
         book: book.clone(),
         stores: booted.peer_stores.clone(),
     };
-    let settings = Settings {
-        id: config.id,
-        attempt_timeout: config.election_timeout,
-        call_timeout: config.call_timeout,
-    };
     let (service, runner) =
-        Service::start(settings, booted.tables, Arc::new(host), |applier, observer| {
+        Service::start(settings(config), booted.tables, Arc::new(host), |applier, observer| {
             Runner::start(
                 driver_config(config),
                 booted.log,
@@ -151,6 +141,23 @@ pub(crate) fn start<M: StateMachine>(
         Vec::new(),
     )?;
     Ok(Running { _runner: runner, _port: Port(Mutex::new(Some(server))), service, superseded })
+}
+
+fn transport_config(config: &Config, identity: Identity) -> TransportConfig {
+    TransportConfig {
+        identity,
+        snapshot_bytes_per_second: 0,
+        snapshot_timeout: SNAPSHOT_TIMEOUT,
+        logger: config.logger.clone(),
+    }
+}
+
+fn settings(config: &Config) -> Settings {
+    Settings {
+        id: config.id,
+        attempt_timeout: config.election_timeout,
+        call_timeout: config.call_timeout,
+    }
 }
 
 fn identity(config: &Config, store_uuid: Vec<u8>) -> Identity {

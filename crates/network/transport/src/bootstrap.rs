@@ -9,7 +9,7 @@
 //!
 //! A bootstrap member that has no others to ask listens for replicas that joined it earlier.
 
-use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -151,20 +151,7 @@ impl BootstrapCheck {
         let (sender, answers) = channel();
         // The threads end after the first answer, or soon after this function returned.
         let wanted = Arc::new(());
-        for (node, address) in self.members.iter().filter(|(node, _)| *node != own) {
-            let question = Question::new(self, *node, address);
-            let sender = sender.clone();
-            let wanted = Arc::downgrade(&wanted);
-            let asked =
-                std::thread::Builder::new().name(format!("bootstrap-{node}")).spawn(move || {
-                    drop(
-                        question.answer(&wanted).map(|answer| sender.send((question.node, answer))),
-                    )
-                });
-            if let Err(error) = asked {
-                warn!(self.logger, "failed to start a thread"; "error" => %error);
-            }
-        }
+        self.ask_others(&sender, &wanted);
         let mut deadline = Instant::now().checked_add(self.wait);
         if deadline.is_none() {
             info!(
@@ -199,6 +186,25 @@ impl BootstrapCheck {
             }
         }
         Ok(())
+    }
+
+    /// Asks each other member on a thread of its own, as long as `wanted` exists.
+    fn ask_others(&self, sender: &Sender<(NodeId, CheckBootstrapResponse)>, wanted: &Arc<()>) {
+        let own = self.identity.node_id;
+        for (node, address) in self.members.iter().filter(|(node, _)| *node != own) {
+            let question = Question::new(self, *node, address);
+            let sender = sender.clone();
+            let wanted = Arc::downgrade(wanted);
+            let asked =
+                std::thread::Builder::new().name(format!("bootstrap-{node}")).spawn(move || {
+                    if let Some(answer) = question.answer(&wanted) {
+                        let _ = sender.send((question.node, answer));
+                    }
+                });
+            if let Err(error) = asked {
+                warn!(self.logger, "failed to start a thread"; "error" => %error);
+            }
+        }
     }
 
     /// Fails if a replica calls that knows an earlier data directory of this one. The members of a

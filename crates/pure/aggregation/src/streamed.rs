@@ -84,7 +84,7 @@ pub struct AggregationStats {
 /// Aggregates a round. `update_file` receives its update. After an error, all outputs are
 /// incomplete and must be discarded.
 pub fn sum_streamed(
-    inputs: Inputs<'_>,
+    mut inputs: Inputs<'_>,
     rule: RoundRule,
     sizes: WindowSizes,
     outputs: Outputs<'_>,
@@ -97,21 +97,9 @@ pub fn sum_streamed(
     update::check_names(layout, bits)?;
     let shards: Vec<u32> = inputs.contributions.iter().map(|(shard, _)| *shard).collect();
     let mut cache = ContributionCache::new(layout, shards.len(), rule.combine.clip_norm);
-    let mut agreements = Agreement::for_model(layout);
-    let mut hyperparameters = Hyperparameters::default();
-    for (number, shard) in
-        shards.iter().copied().enumerate().take(if update_file.is_some() { usize::MAX } else { 1 })
-    {
-        let file = (inputs.open)(number)?;
-        let refused = |cause| TrainError::Contribution { shard, cause };
-        let (placed, _) = cache.placed(number, file.as_ref()).map_err(refused)?;
-        for (agreement, place) in agreements.iter_mut().zip(placed.places()) {
-            agreement.add(place.is_change, place.encoding == Encoding::Zeros);
-        }
-        if number == 0 {
-            hyperparameters = placed.hyperparameters(layout, file.as_ref()).map_err(refused)?;
-        }
-    }
+    // Only an update file needs to know on what all contributions agree.
+    let count = if update_file.is_some() { shards.len() } else { 1 };
+    let (agreements, hyperparameters) = read_headers(&mut inputs, &mut cache, count)?;
     let mut buffer = Vec::new();
     let mut combine = |window: &Window| {
         let elements = window.layout.elements();
@@ -162,6 +150,29 @@ pub fn sum_streamed(
         outputs,
     })?;
     Ok(AggregationStats { weight_sum, gradient_norm: norm.norm() })
+}
+
+/// Returns on what the first `count` contributions agree, and the hyperparameters of the first.
+fn read_headers(
+    inputs: &mut Inputs<'_>,
+    cache: &mut ContributionCache<'_>,
+    count: usize,
+) -> Result<(Vec<Agreement>, Hyperparameters), TrainError> {
+    let layout = cache.model;
+    let mut agreements = Agreement::for_model(layout);
+    let mut hyperparameters = Hyperparameters::default();
+    for (number, &(shard, _)) in inputs.contributions.iter().enumerate().take(count) {
+        let file = (inputs.open)(number)?;
+        let refused = |cause| TrainError::Contribution { shard, cause };
+        let (placed, _) = cache.placed(number, file.as_ref()).map_err(refused)?;
+        for (agreement, place) in agreements.iter_mut().zip(placed.places()) {
+            agreement.add(place.is_change, place.encoding == Encoding::Zeros);
+        }
+        if number == 0 {
+            hyperparameters = placed.hyperparameters(layout, file.as_ref()).map_err(refused)?;
+        }
+    }
+    Ok((agreements, hyperparameters))
 }
 
 /// Computes the same model and state as [`sum_streamed`], from the update that it wrote. `state` is
@@ -410,6 +421,11 @@ impl<'m, 'a, 'o, A: Elementwise<N>, const N: usize> Step<'m, 'a, 'o, A, N> {
                 ),
             }
         }
+        self.check_and_write(window)
+    }
+
+    /// Writes the window of the next model and state, if all their values are finite.
+    fn check_and_write(&mut self, window: &Window) -> Result<(), TrainError> {
         check_next("model", "", window, &self.after)?;
         for (slot, data) in self.algorithm.slots().iter().zip(&self.slots_after) {
             check_next("state", slot.prefix, window, data)?;

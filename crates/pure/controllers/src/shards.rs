@@ -94,12 +94,7 @@ impl Shards {
     ) -> Option<Millis> {
         let now = context.now;
         let view = context.view;
-        self.waiting_since.retain(|job, _| view.jobs.contains_key(job));
-        self.progress.forget_ended_jobs(view);
-        // A job that is resumed waits again for other trainers.
-        self.refused_since.retain(|job, _| {
-            view.jobs.get(job).is_some_and(|job| job.row.get_job().phase == JobPhase::JOB_RUNNING)
-        });
+        self.forget_ended_jobs(view);
         let mut wake: Option<Millis> = None;
         for (sequence, job) in view.driven_jobs() {
             let Some(head) = job.head() else { continue };
@@ -154,6 +149,15 @@ impl Shards {
             }
         }
         wake
+    }
+
+    fn forget_ended_jobs(&mut self, view: &View) {
+        self.waiting_since.retain(|job, _| view.jobs.contains_key(job));
+        self.progress.forget_ended_jobs(view);
+        // A job that is resumed waits again for other trainers.
+        self.refused_since.retain(|job, _| {
+            view.jobs.get(job).is_some_and(|job| job.row.get_job().phase == JobPhase::JOB_RUNNING)
+        });
     }
 
     fn give_up_at(

@@ -350,6 +350,10 @@ fn check_job(
     rounds::check_assignments(rows, row, &list, violations)?;
     rounds::check_rules(row, &list, violations);
     rounds::check_kept(rows, row, violations)?;
+    check_audit(rows, id, violations)
+}
+
+fn check_audit(rows: &dyn Rows, id: &str, violations: &mut Vec<String>) -> Result<(), RowsError> {
     if let Some(audit) = views::audit(rows, id, false)? {
         if audit.lost != 0 || audit.duplicated != 0 {
             violations.push(format!(

@@ -10,7 +10,7 @@
 use std::path::Path;
 
 use raftgrid_raft_driver::{
-    EntryKind, Index, LogReader, LogStore, NodeId, SnapshotMeta, Term, pack::unpack,
+    ConfState, EntryKind, Index, LogReader, LogStore, NodeId, SnapshotMeta, Term, pack::unpack,
 };
 use raftgrid_state_machine::{Rows, force_new_cluster::close_members, views};
 use raftgrid_store::{BootMode, Booted, Disk, Draft, Identity, Store, StoreError};
@@ -70,11 +70,7 @@ pub struct CommittedArtifact {
 /// Makes the replica in `dir` the only member of a new cluster. No process may have the directory
 /// open.
 pub fn recover<D: Disk>(disk: D, dir: &Path, recovery: Recovery) -> Result<Recovered, StoreError> {
-    let refused = |cause: &str| StoreError::NewCluster {
-        action: "recover",
-        dir: dir.display().to_string(),
-        cause: cause.to_owned(),
-    };
+    let refused = |cause: &str| refusal(dir, cause);
     let Some(identity) = Store::identity(&disk, dir)? else {
         return Err(refused("there is no replica's data in it; check --data-dir"));
     };
@@ -110,14 +106,10 @@ pub fn recover<D: Disk>(disk: D, dir: &Path, recovery: Recovery) -> Result<Recov
     let index = next_base_index(last, recovery.unix_s)
         .ok_or_else(|| refused("no positions are left for a new cluster"))?;
     let base = (index, hard_state.term.max(last_term) + 1);
-    let mut voters: Vec<NodeId> =
-        conf.voters.iter().chain(&conf.voters_outgoing).copied().collect();
-    voters.sort_unstable();
-    voters.dedup();
     let mut done = Recovered {
         old_cluster_id: identity.cluster_id.clone(),
         cluster_id: identity.cluster_id.clone(),
-        voters,
+        voters: all_voters(&conf),
         closed: other_members,
         committed,
         last: (last, last_term),
@@ -133,14 +125,7 @@ pub fn recover<D: Disk>(disk: D, dir: &Path, recovery: Recovery) -> Result<Recov
     }
     // Write the new id before the base. If the process stops in between, the replica is a member of
     // the old cluster that no other replica answers, and the recovery can be repeated.
-    let bootstrap_id = identity.bootstrap_id.clone().unwrap_or_else(|| identity.cluster_id.clone());
-    done.cluster_id = new_cluster_id(&bootstrap_id, disk.nonce());
-    let renamed = Identity {
-        cluster_id: done.cluster_id.clone(),
-        bootstrap_id: Some(bootstrap_id),
-        ..identity
-    };
-    Store::set_identity(&disk, dir, &renamed)?;
+    done.cluster_id = rename_cluster(&disk, dir, identity)?;
     draft.install(
         &mut booted,
         SnapshotMeta { index: base.0, term: base.1, conf: conf_with_voters(&[recovery.node_id]) },
@@ -150,6 +135,32 @@ pub fn recover<D: Disk>(disk: D, dir: &Path, recovery: Recovery) -> Result<Recov
         booted.peer_stores.set(recovery.node_id, store_uuid)?;
     }
     Ok(done)
+}
+
+fn refusal(dir: &Path, cause: &str) -> StoreError {
+    StoreError::NewCluster {
+        action: "recover",
+        dir: dir.display().to_string(),
+        cause: cause.to_owned(),
+    }
+}
+
+/// Returns the voters of both halves of a joint configuration, sorted.
+fn all_voters(conf: &ConfState) -> Vec<NodeId> {
+    let mut voters: Vec<NodeId> =
+        conf.voters.iter().chain(&conf.voters_outgoing).copied().collect();
+    voters.sort_unstable();
+    voters.dedup();
+    voters
+}
+
+/// Gives the data directory a new cluster id, and returns it.
+fn rename_cluster<D: Disk>(disk: &D, dir: &Path, identity: Identity) -> Result<String, StoreError> {
+    let bootstrap_id = identity.bootstrap_id.clone().unwrap_or_else(|| identity.cluster_id.clone());
+    let cluster_id = new_cluster_id(&bootstrap_id, disk.nonce());
+    let renamed = Identity { cluster_id, bootstrap_id: Some(bootstrap_id), ..identity };
+    Store::set_identity(disk, dir, &renamed)?;
+    Ok(renamed.cluster_id)
 }
 
 struct Tail {

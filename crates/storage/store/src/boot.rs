@@ -247,41 +247,9 @@ impl<D: Disk> Boot<D> {
         let base = log::read_base(&db)
             .map_err(|error| self.log_error(error))?
             .map_err(|corrupt| self.lost(corrupt.0))?;
-        let found = identity::read(disk, layout)?;
-        if base.is_none() && matches!(self.mode, BootMode::Bootstrap { .. }) {
-            // Ask before the identity is written: after a refusal, the directory can be used to
-            // join.
-            may_create(found.as_ref().map(|identity| identity.store_uuid)).map_err(|cause| {
-                StoreError::ClusterExists { dir: layout.show(), cause: cause.to_string() }
-            })?;
-        }
-        let identity = match found {
-            Some(identity) => {
-                identity::check(&identity, layout, cluster_id, node_id)?;
-                identity
-            }
-            None if base.is_some() => {
-                return Err(self.corrupt("it contains a log, but no identity"));
-            }
-            None => identity::create(disk, layout, cluster_id, node_id)?,
-        };
-        let (created, base, watermark) = match (base, durable_watermark::read(disk, layout)?) {
-            (_, WatermarkFile::Corrupt) => {
-                return Err(self.lost("the checksum of the mark is wrong"));
-            }
-            (Some(_), WatermarkFile::Missing) => {
-                return Err(self.lost("the file synced is missing"));
-            }
-            (Some(base), WatermarkFile::Valid(watermark)) => (false, base, watermark),
-            (None, WatermarkFile::Valid(watermark)) if watermark != DurableWatermark::default() => {
-                return Err(
-                    self.lost(format!("the log is empty, but it reached {}", watermark.last_index))
-                );
-            }
-            (None, WatermarkFile::Missing | WatermarkFile::Valid(_)) => {
-                (true, self.create(&db, initial_conf.as_ref())?, DurableWatermark::default())
-            }
-        };
+        let identity = self.open_identity(base.as_ref(), may_create)?;
+        let created = base.is_none();
+        let (base, watermark) = self.open_base(&db, base, initial_conf.as_ref())?;
         let mut removed = self.remove_leftovers(&base.state_dir)?;
         let snapshot_store = SnapshotStore::new(disk.clone(), layout.clone());
         removed.extend(snapshot_store.load()?);
@@ -320,6 +288,57 @@ impl<D: Disk> Boot<D> {
             peer_stores,
             report: BootReport { created, removed },
         })
+    }
+
+    /// Checks the identity of the directory, or writes one if the directory is new.
+    fn open_identity(
+        &self,
+        base: Option<&Base>,
+        may_create: impl FnOnce(Option<Uuid>) -> Result<(), BoxError>,
+    ) -> Result<Identity, StoreError> {
+        let disk = &self.disk;
+        let layout = &self.layout;
+        let cluster_id = self.mode.cluster_id();
+        let node_id = self.mode.node_id();
+        let found = identity::read(disk, layout)?;
+        if base.is_none() && matches!(self.mode, BootMode::Bootstrap { .. }) {
+            // Ask before the identity is written: after a refusal, the directory can be used to
+            // join.
+            may_create(found.as_ref().map(|identity| identity.store_uuid)).map_err(|cause| {
+                StoreError::ClusterExists { dir: layout.show(), cause: cause.to_string() }
+            })?;
+        }
+        let identity = match found {
+            Some(identity) => {
+                identity::check(&identity, layout, cluster_id, node_id)?;
+                identity
+            }
+            None if base.is_some() => {
+                return Err(self.corrupt("it contains a log, but no identity"));
+            }
+            None => identity::create(disk, layout, cluster_id, node_id)?,
+        };
+        Ok(identity)
+    }
+
+    /// Returns the base of the log and its watermark. Creates the log if it never existed.
+    fn open_base(
+        &self,
+        db: &D::Log,
+        base: Option<Base>,
+        initial_conf: Option<&ConfState>,
+    ) -> Result<(Base, DurableWatermark), StoreError> {
+        match (base, durable_watermark::read(&self.disk, &self.layout)?) {
+            (_, WatermarkFile::Corrupt) => Err(self.lost("the checksum of the mark is wrong")),
+            (Some(_), WatermarkFile::Missing) => Err(self.lost("the file synced is missing")),
+            (Some(base), WatermarkFile::Valid(watermark)) => Ok((base, watermark)),
+            (None, WatermarkFile::Valid(watermark)) if watermark != DurableWatermark::default() => {
+                Err(self.lost(format!("the log is empty, but it reached {}", watermark.last_index)))
+            }
+            (None, WatermarkFile::Missing | WatermarkFile::Valid(_)) => {
+                Ok((self.create(db, initial_conf)?, DurableWatermark::default()))
+            }
+        }
     }
 
     /// Creates the tables, the watermark and the base of a new replica.

@@ -13,7 +13,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use ignore::gitignore::Gitignore;
-use ignore::{DirEntry, WalkBuilder};
+use ignore::{DirEntry, Walk, WalkBuilder};
 use raftgrid_terminal::failure::{Failure, Result};
 use sha2::{Digest, Sha256};
 
@@ -118,24 +118,9 @@ struct FolderContent {
 
 impl FolderContent {
     fn read(folder: &Path, inputs: &[PathBuf]) -> Result<Self> {
-        let mut walk = WalkBuilder::new(folder);
-        walk.hidden(false).ignore(false).add_custom_ignore_filename(IGNORE_FILE).follow_links(true);
-        let inputs: Vec<PathBuf> =
-            inputs.iter().filter_map(|input| input.canonicalize().ok()).collect();
-        let (rules, _no_such_file) = Gitignore::new(folder.join(IGNORE_FILE));
-        walk.filter_entry(move |entry| {
-            let path = entry.path();
-            let is_input =
-                !inputs.is_empty() && path.canonicalize().is_ok_and(|path| inputs.contains(&path));
-            let is_wanted = rules.matched(path, path.is_dir()).is_whitelist();
-            entry.depth() == 0
-                || !(is_generated(entry)
-                    || is_input
-                    || (!is_wanted && credentials::look_like(path)))
-        });
         let mut content = Self::default();
         let mut bytes = 0_u64;
-        for entry in walk.build() {
+        for entry in walk(folder, inputs) {
             let entry = match entry.map_err(|error| (bad_link(&error), error)) {
                 Ok(entry) => entry,
                 Err((Some(path), _)) => {
@@ -217,6 +202,24 @@ impl FolderContent {
             |(part, bytes): &(PathBuf, u64)| format!("{} ({} MiB)", part.display(), bytes >> 20);
         parts.iter().take(LARGEST_NAMED).map(name).collect::<Vec<_>>().join(", ")
     }
+}
+
+/// Walks the files that belong into a bundle: no inputs, generated files or credentials.
+fn walk(folder: &Path, inputs: &[PathBuf]) -> Walk {
+    let mut walk = WalkBuilder::new(folder);
+    walk.hidden(false).ignore(false).add_custom_ignore_filename(IGNORE_FILE).follow_links(true);
+    let inputs: Vec<PathBuf> =
+        inputs.iter().filter_map(|input| input.canonicalize().ok()).collect();
+    let (rules, _no_such_file) = Gitignore::new(folder.join(IGNORE_FILE));
+    walk.filter_entry(move |entry| {
+        let path = entry.path();
+        let is_input =
+            !inputs.is_empty() && path.canonicalize().is_ok_and(|path| inputs.contains(&path));
+        let is_wanted = rules.matched(path, path.is_dir()).is_whitelist();
+        entry.depth() == 0
+            || !(is_generated(entry) || is_input || (!is_wanted && credentials::look_like(path)))
+    });
+    walk.build()
 }
 
 /// Returns the link that caused the error: it is broken, or leads to a folder above it.

@@ -69,18 +69,7 @@ fn read_limited(source: impl Read) -> std::io::Result<Vec<u8>> {
 
 /// `folder` is where the scripts are.
 pub fn parse(text: &str, folder: &Path, settings: &[String]) -> Result<JobFile> {
-    let mut table: Table = toml::from_str(text).map_err(|error| {
-        let line = error
-            .span()
-            .map_or(0, |span| text[..span.start.min(text.len())].lines().count().max(1));
-        Failure::usage(format!("line {line}: {}", error.message()), HINT)
-    })?;
-    for setting in settings {
-        set(&mut table, setting)?;
-    }
-    let file: keys::File = table.try_into().map_err(|error: toml::de::Error| {
-        Failure::usage(error.to_string().split_whitespace().collect::<Vec<_>>().join(" "), HINT)
-    })?;
+    let file = read_keys(text, settings)?;
     let root = file.folder.map(|root| folder.join(root));
     let mut scripts = Scripts { folder, root, paths: Vec::new() };
     let mut spec = JobSpec {
@@ -130,6 +119,22 @@ pub fn parse(text: &str, folder: &Path, settings: &[String]) -> Result<JobFile> 
         folder: scripts.travelling().map(Path::to_owned),
         scripts: scripts.paths,
         schedule,
+    })
+}
+
+/// Parses the text, and overrides its keys with `settings`.
+fn read_keys(text: &str, settings: &[String]) -> Result<keys::File> {
+    let mut table: Table = toml::from_str(text).map_err(|error| {
+        let line = error
+            .span()
+            .map_or(0, |span| text[..span.start.min(text.len())].lines().count().max(1));
+        Failure::usage(format!("line {line}: {}", error.message()), HINT)
+    })?;
+    for setting in settings {
+        set(&mut table, setting)?;
+    }
+    table.try_into().map_err(|error: toml::de::Error| {
+        Failure::usage(error.to_string().split_whitespace().collect::<Vec<_>>().join(" "), HINT)
     })
 }
 

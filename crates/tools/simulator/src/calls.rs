@@ -166,12 +166,7 @@ pub fn serve(live: &LiveProcess, caller: Caller, number: u64, request: Request) 
         Request::Command(command) => replica.propose(
             vec![*command],
             Box::new(move |replies| {
-                let reply = replies.and_then(|mut replies| {
-                    replies
-                        .pop()
-                        .map(Box::new)
-                        .ok_or_else(|| CallError::Internal("no reply".to_owned()))
-                });
+                let reply = replies.and_then(only_reply);
                 push_answer(&answers, caller, number, Response::Command(reply));
             }),
         ),
@@ -218,18 +213,26 @@ pub fn serve(live: &LiveProcess, caller: Caller, number: u64, request: Request) 
         Request::Upload(upload) => {
             let (purpose, bytes) = *upload;
             let done = move |uploaded: Result<Uploaded, CallError>| {
-                let ack = uploaded.and_then(|uploaded| match uploaded {
-                    Uploaded::Ack(ack) => Ok(Box::new(ack)),
-                    Uploaded::Artifact { .. } | Uploaded::Value { .. } => {
-                        Err(CallError::Internal("not a tensor".to_owned()))
-                    }
-                });
+                let ack = uploaded.and_then(ack_of);
                 push_answer(&answers, caller, number, Response::Upload(ack));
             };
             upload_in_chunks(replica, purpose, &bytes, Box::new(done));
         }
     }
     None
+}
+
+fn only_reply(mut replies: Vec<CommandReply>) -> Result<Box<CommandReply>, CallError> {
+    replies.pop().map(Box::new).ok_or_else(|| CallError::Internal("no reply".to_owned()))
+}
+
+fn ack_of(uploaded: Uploaded) -> Result<Box<Ack>, CallError> {
+    match uploaded {
+        Uploaded::Ack(ack) => Ok(Box::new(ack)),
+        Uploaded::Artifact { .. } | Uploaded::Value { .. } => {
+            Err(CallError::Internal("not a tensor".to_owned()))
+        }
+    }
 }
 
 /// Uploads in chunks, as the `api` crate does. The part after the last chunk runs in a thread pool.

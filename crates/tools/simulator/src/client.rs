@@ -270,6 +270,16 @@ impl Client {
                 return Operation::Work(self.command(now, scenario.submit()));
             }
         }
+        self.draw_task_or_job(old, context)
+    }
+
+    /// Draws a new task or job, or a command for the `old` task.
+    fn draw_task_or_job(
+        &mut self,
+        old: Option<String>,
+        context: &mut ClientContext<'_>,
+    ) -> Operation {
+        let now = context.now_us;
         match (old, self.rng.below(60)) {
             (Some(task), 0..=5) => {
                 let kind = self.orders.draw(&task, self.settings.workers, now, &mut self.rng);

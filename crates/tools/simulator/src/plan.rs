@@ -250,6 +250,7 @@ impl RunSpec {
     }
 
     /// Returns a plan without faults.
+    #[expect(clippy::too_many_lines, reason = "one line for each field")]
     pub fn without_faults(rng: &mut Rng) -> Self {
         Self {
             faults_ms: rng.between(FAULTS_MS.0, FAULTS_MS.1),
@@ -354,139 +355,155 @@ impl RunSpec {
     /// Adds the faults of `focus`. Keeps the other settings of the plan.
     pub fn focus_on(&mut self, focus: Focus, rng: &mut Rng) {
         match focus {
-            Focus::Elections => {
-                self.crash = rng.between(500, 3_000);
-                self.partition = rng.between(500, 3_000);
-                self.cut_ms = rng.between(200, 2_000);
-                self.transfer = rng.between(500, 4_000);
-                self.power = 900;
-                self.crash_voters = rng.between(20, 200);
-                self.fsync_us = rng.between(2_000, 30_000);
-                self.election_ticks = rng.between(5, 12);
-            }
-            Focus::Snapshots => {
-                self.partition = rng.between(1_000, 2_500);
-                self.cut_ms = rng.between(800, 2_000);
-                self.stall = rng.between(1_000, 5_000);
-                self.stall_threads = 1;
-                self.stall_ms = rng.between(2_000, 8_000);
-                self.change = rng.between(500, 1_500);
-                self.snapshot = rng.between(500, 3_000);
-                self.log_tail_entries = rng.between(1, 4);
-                self.flush_after_entries = rng.between(1, 8);
-                self.think_us = rng.between(30_000, 100_000);
-                self.faults_ms = self.faults_ms.min(40_000);
-                self.election_ticks = rng.between(5, 12);
-            }
-            Focus::Reads => {
-                self.think_us = rng.between(5_000, 20_000);
-                self.delay_us = (50, rng.between(200, 5_000));
-                self.fsync_us = rng.between(200, 2_000);
-                self.clients = u32::try_from(rng.between(4, 8)).unwrap_or(4);
-                self.attempt_ms = rng.between(150, 600);
-                self.reads = rng.between(400, 800);
-                self.scattered_reads = rng.between(300, 1_000);
-                self.partition = rng.between(1_000, 8_000);
-                self.cut_ms = rng.between(200, 1_000);
-                self.transfer = rng.between(1_000, 8_000);
-                self.loss = rng.between(30, 150);
-                self.stall = rng.between(300, 2_000);
-                self.stall_threads = 1;
-                self.stall_ms = rng.between(200, 1_000);
-                self.election_ticks = rng.between(5, 12);
-                self.faults_ms = FAULTS_MS.0;
-            }
-            Focus::Leases => {
-                self.workers = 3;
-                self.late_reports = rng.between(100, 400);
-                self.worker_pause = rng.between(2_000, 8_000);
-                self.worker_death = rng.between(2_000, 8_000);
-                self.think_us = rng.between(50_000, 200_000);
-                self.raise_ms = rng.below(15_000);
-            }
-            Focus::Starts => {
-                self.start_timeout_ms = rng.between(200, 500);
-                self.stall = rng.between(300, 700);
-                self.stall_threads = 1;
-                self.stall_ms = 1_000;
-                // With many short tasks and a slow network, a stall often begins during a start.
-                self.workers = 3;
-                self.slots = 8;
-                self.process_ms = 200;
-                self.clients = 4;
-                self.think_us = 50_000;
-                self.reads = 200;
-                self.delay_us = (5_000, 10_000);
-                self.faults_ms = 20_000;
-            }
-            Focus::Races => {
-                self.late_decisions = rng.between(200, 500);
-                self.uploads = 100;
-                // About as long as a worker needs to learn of a stop and to report it.
-                self.cancel_grace_ms = rng.between(50, 400);
-                self.workers = 3;
-                self.slots = 8;
-                self.process_ms = 1_000;
-                self.clients = 2;
-                self.think_us = 60_000;
-                self.reads = 100;
-                self.faults_ms = 15_000;
-            }
-            Focus::Training => {
-                self.change = 0;
-                self.lost_disk = 0;
-                self.train_jobs = rng.between(50, 150);
-                self.unruly = 300;
-                self.workers = 3;
-                self.slots = 4;
-                self.clients = 2;
-                self.reads = 500;
-                self.elements_max = 4;
-                self.process_ms = 300;
-                self.crash = rng.between(2_500, 10_000);
-                self.crash_all = rng.between(15_000, 50_000);
-                self.crash_inside = rng.between(0, 500);
-                self.power = 800;
-                self.partition = rng.between(3_000, 12_000);
-                self.cut_ms = rng.between(300, 2_000);
-                self.transfer = rng.between(3_000, 12_000);
-                self.late_reports = rng.between(10, 100);
-                self.worker_death = rng.between(3_000, 12_000);
-                self.worker_pause = rng.between(4_000, 15_000);
-                self.worker_leave = rng.between(6_000, 20_000);
-                self.loss = self.loss.max(rng.below(60));
-                self.faults_ms = rng.between(30_000, 50_000);
-                self.think_us = rng.between(150_000, 400_000);
-                self.election_ticks = rng.between(5, 12);
-            }
-            Focus::Tasks => {
-                self.crash = rng.between(8_000, 20_000);
-                self.crash_all = 120_000;
-                self.partition = rng.between(8_000, 20_000);
-                self.transfer = rng.between(8_000, 20_000);
-                self.clock_jump = 60_000;
-                self.loss = 20;
-                self.late_reports = rng.between(10, 50);
-                self.worker_pause = rng.between(2_000, 8_000);
-                self.worker_death = rng.between(2_000, 8_000);
-                self.worker_leave = rng.between(2_000, 8_000);
-                self.workers = 5;
-                self.slots = 4;
-                self.clients = 4;
-                self.think_us = 50_000;
-                self.reads = 80;
-                self.elements_max = 40;
-                self.process_ms = 200;
-                self.faults_ms = FAULTS_MS.0;
-                self.delay_us = (50, rng.between(200, 2_000));
-                self.fsync_us = rng.between(100, 2_000);
-                self.election_ticks = 10;
-                // A snapshot copies all state tables, which is slow with this many tasks.
-                self.snapshot_interval_ms = 0;
-                self.log_tail_entries = 5_000;
-                self.flush_after_entries = 2_000;
-                self.inbox_max = 4_096;
-            }
+            Focus::Elections => self.focus_on_elections(rng),
+            Focus::Snapshots => self.focus_on_snapshots(rng),
+            Focus::Reads => self.focus_on_reads(rng),
+            Focus::Leases => self.focus_on_leases(rng),
+            Focus::Starts => self.focus_on_starts(rng),
+            Focus::Races => self.focus_on_races(rng),
+            Focus::Training => self.focus_on_training(rng),
+            Focus::Tasks => self.focus_on_tasks(rng),
         }
+    }
+
+    fn focus_on_elections(&mut self, rng: &mut Rng) {
+        self.crash = rng.between(500, 3_000);
+        self.partition = rng.between(500, 3_000);
+        self.cut_ms = rng.between(200, 2_000);
+        self.transfer = rng.between(500, 4_000);
+        self.power = 900;
+        self.crash_voters = rng.between(20, 200);
+        self.fsync_us = rng.between(2_000, 30_000);
+        self.election_ticks = rng.between(5, 12);
+    }
+
+    fn focus_on_snapshots(&mut self, rng: &mut Rng) {
+        self.partition = rng.between(1_000, 2_500);
+        self.cut_ms = rng.between(800, 2_000);
+        self.stall = rng.between(1_000, 5_000);
+        self.stall_threads = 1;
+        self.stall_ms = rng.between(2_000, 8_000);
+        self.change = rng.between(500, 1_500);
+        self.snapshot = rng.between(500, 3_000);
+        self.log_tail_entries = rng.between(1, 4);
+        self.flush_after_entries = rng.between(1, 8);
+        self.think_us = rng.between(30_000, 100_000);
+        self.faults_ms = self.faults_ms.min(40_000);
+        self.election_ticks = rng.between(5, 12);
+    }
+
+    fn focus_on_reads(&mut self, rng: &mut Rng) {
+        self.think_us = rng.between(5_000, 20_000);
+        self.delay_us = (50, rng.between(200, 5_000));
+        self.fsync_us = rng.between(200, 2_000);
+        self.clients = u32::try_from(rng.between(4, 8)).unwrap_or(4);
+        self.attempt_ms = rng.between(150, 600);
+        self.reads = rng.between(400, 800);
+        self.scattered_reads = rng.between(300, 1_000);
+        self.partition = rng.between(1_000, 8_000);
+        self.cut_ms = rng.between(200, 1_000);
+        self.transfer = rng.between(1_000, 8_000);
+        self.loss = rng.between(30, 150);
+        self.stall = rng.between(300, 2_000);
+        self.stall_threads = 1;
+        self.stall_ms = rng.between(200, 1_000);
+        self.election_ticks = rng.between(5, 12);
+        self.faults_ms = FAULTS_MS.0;
+    }
+
+    fn focus_on_leases(&mut self, rng: &mut Rng) {
+        self.workers = 3;
+        self.late_reports = rng.between(100, 400);
+        self.worker_pause = rng.between(2_000, 8_000);
+        self.worker_death = rng.between(2_000, 8_000);
+        self.think_us = rng.between(50_000, 200_000);
+        self.raise_ms = rng.below(15_000);
+    }
+
+    fn focus_on_starts(&mut self, rng: &mut Rng) {
+        self.start_timeout_ms = rng.between(200, 500);
+        self.stall = rng.between(300, 700);
+        self.stall_threads = 1;
+        self.stall_ms = 1_000;
+        // With many short tasks and a slow network, a stall often begins during a start.
+        self.workers = 3;
+        self.slots = 8;
+        self.process_ms = 200;
+        self.clients = 4;
+        self.think_us = 50_000;
+        self.reads = 200;
+        self.delay_us = (5_000, 10_000);
+        self.faults_ms = 20_000;
+    }
+
+    fn focus_on_races(&mut self, rng: &mut Rng) {
+        self.late_decisions = rng.between(200, 500);
+        self.uploads = 100;
+        // About as long as a worker needs to learn of a stop and to report it.
+        self.cancel_grace_ms = rng.between(50, 400);
+        self.workers = 3;
+        self.slots = 8;
+        self.process_ms = 1_000;
+        self.clients = 2;
+        self.think_us = 60_000;
+        self.reads = 100;
+        self.faults_ms = 15_000;
+    }
+
+    fn focus_on_training(&mut self, rng: &mut Rng) {
+        self.change = 0;
+        self.lost_disk = 0;
+        self.train_jobs = rng.between(50, 150);
+        self.unruly = 300;
+        self.workers = 3;
+        self.slots = 4;
+        self.clients = 2;
+        self.reads = 500;
+        self.elements_max = 4;
+        self.process_ms = 300;
+        self.crash = rng.between(2_500, 10_000);
+        self.crash_all = rng.between(15_000, 50_000);
+        self.crash_inside = rng.between(0, 500);
+        self.power = 800;
+        self.partition = rng.between(3_000, 12_000);
+        self.cut_ms = rng.between(300, 2_000);
+        self.transfer = rng.between(3_000, 12_000);
+        self.late_reports = rng.between(10, 100);
+        self.worker_death = rng.between(3_000, 12_000);
+        self.worker_pause = rng.between(4_000, 15_000);
+        self.worker_leave = rng.between(6_000, 20_000);
+        self.loss = self.loss.max(rng.below(60));
+        self.faults_ms = rng.between(30_000, 50_000);
+        self.think_us = rng.between(150_000, 400_000);
+        self.election_ticks = rng.between(5, 12);
+    }
+
+    fn focus_on_tasks(&mut self, rng: &mut Rng) {
+        self.crash = rng.between(8_000, 20_000);
+        self.crash_all = 120_000;
+        self.partition = rng.between(8_000, 20_000);
+        self.transfer = rng.between(8_000, 20_000);
+        self.clock_jump = 60_000;
+        self.loss = 20;
+        self.late_reports = rng.between(10, 50);
+        self.worker_pause = rng.between(2_000, 8_000);
+        self.worker_death = rng.between(2_000, 8_000);
+        self.worker_leave = rng.between(2_000, 8_000);
+        self.workers = 5;
+        self.slots = 4;
+        self.clients = 4;
+        self.think_us = 50_000;
+        self.reads = 80;
+        self.elements_max = 40;
+        self.process_ms = 200;
+        self.faults_ms = FAULTS_MS.0;
+        self.delay_us = (50, rng.between(200, 2_000));
+        self.fsync_us = rng.between(100, 2_000);
+        self.election_ticks = 10;
+        // A snapshot copies all state tables, which is slow with this many tasks.
+        self.snapshot_interval_ms = 0;
+        self.log_tail_entries = 5_000;
+        self.flush_after_entries = 2_000;
+        self.inbox_max = 4_096;
     }
 }

@@ -315,13 +315,8 @@ impl Worker {
         match output {
             Output::Heartbeat { number, held, incarnation, describe, timeout_ms } => {
                 let request = self.heartbeat_request(&held, incarnation, describe);
-                self.ask(
-                    now + timeout_ms,
-                    Pending::Heartbeat(number),
-                    Request::Heartbeat(Box::new(request)),
-                    nodes,
-                    calls,
-                );
+                let request = Request::Heartbeat(Box::new(request));
+                self.ask(now + timeout_ms, Pending::Heartbeat(number), request, nodes, calls);
             }
             Output::Poll { max_tasks, incarnation, wait_ms } => {
                 let request = PollTaskRequest {
@@ -345,13 +340,8 @@ impl Worker {
             Output::Report { lease, report } => {
                 let request =
                     Request::Command(Box::new(report_command(&self.id(), &lease, &report)));
-                self.ask(
-                    now + CALL_MS,
-                    Pending::Report(lease, Box::new(report)),
-                    request,
-                    nodes,
-                    calls,
-                );
+                let pending = Pending::Report(lease, Box::new(report));
+                self.ask(now + CALL_MS, pending, request, nodes, calls);
             }
             Output::Launch { lease, task } => {
                 match TrainScenario::new(&task.job_id).filter(|_| task.task_type == "train") {

@@ -87,6 +87,7 @@ impl fmt::Display for Failure {
 }
 
 impl From<ClientError> for Failure {
+    #[expect(clippy::too_many_lines, reason = "a table with a message and a hint for each error")]
     fn from(error: ClientError) -> Self {
         use ClientError as E;
         let again = "the same command again";

@@ -162,14 +162,7 @@ impl ProcessHost {
             let entrances =
                 [&dir.path, &tasks_folder, &homes_folder, &venvs, &inputs_folder, &caches_folder];
             let entrances = Vec::from(entrances.map(PathBuf::clone));
-            // A worker that was killed has left the folders of its attempts open.
-            for entry in fs::read_dir(&tasks_folder).map_err(failed)?.flatten() {
-                task_user::close(&entry.path()).map_err(failed)?;
-            }
-            entrances
-                .iter()
-                .try_for_each(|folder| task_user::let_all_through(folder))
-                .map_err(failed)?;
+            reset_permissions(&tasks_folder, &entrances).map_err(failed)?;
             users =
                 Some(GroupUsers::new(user.clone(), dir.join("users"), entrances).map_err(failed)?);
         } else if rustix::process::geteuid().is_root() {
@@ -180,13 +173,7 @@ impl ProcessHost {
             );
         }
         let shipper = LogShipper::start(control_plane.clone(), logger).map_err(failed)?;
-        let reaper = Reaper::start(&config.shim, &notes_folder, dir.generation());
-        let reaper = reaper.map_err(|error| {
-            warn!(logger, "failed to start the reaper: if this worker is killed, processes that \
-                           its tasks started may continue until it starts again";
-                "error" => %error);
-        });
-        let reaper = reaper.ok();
+        let reaper = start_reaper(&config, &notes_folder, dir.generation(), logger);
         let shared = Shared {
             gpus: GpuPool::default(),
             inputs,
@@ -215,6 +202,29 @@ impl ProcessHost {
             .map_err(|cause| HostError::Io { dir: dir.path.clone(), cause })?;
         Ok(Self { shared, running: BTreeMap::new(), logger, _reaper: reaper, _dir: dir })
     }
+}
+
+/// Lets the users of tasks pass through the `entrances`, but not into the folders of old attempts.
+fn reset_permissions(tasks_folder: &Path, entrances: &[PathBuf]) -> std::io::Result<()> {
+    // A worker that was killed has left the folders of its attempts open.
+    for entry in fs::read_dir(tasks_folder)?.flatten() {
+        task_user::close(&entry.path())?;
+    }
+    entrances.iter().try_for_each(|folder| task_user::let_all_through(folder))
+}
+
+fn start_reaper(
+    config: &WorkerConfig,
+    notes: &Path,
+    generation: u64,
+    logger: &Logger,
+) -> Option<Reaper> {
+    let reaper = Reaper::start(&config.shim, notes, generation);
+    if let Err(error) = &reaper {
+        warn!(logger, "failed to start the reaper: if this worker is killed, processes that \
+                       its tasks started may continue until it starts again"; "error" => %error);
+    }
+    reaper.ok()
 }
 
 impl Host for ProcessHost {

@@ -12,9 +12,12 @@ use std::time::Instant;
 
 use raftgrid_base::SplitMix64;
 
-/// Size of a block: rows of A, columns of A and columns of B. Two blocks of B fit into the
-/// second-level cache.
-const BLOCK: (usize, usize, usize) = (64, 64, 512);
+/// Rows of A in a block.
+const BLOCK_ROWS: usize = 64;
+/// Columns of A, and rows of B, in a block.
+const BLOCK_INNER: usize = 64;
+/// Columns of B in a block. Two blocks of B fit into the second-level cache.
+const BLOCK_COLUMNS: usize = 512;
 
 /// Returns the next value in −½ .. ½.
 fn next_value(random: &mut SplitMix64) -> f64 {
@@ -45,25 +48,29 @@ pub fn matrices(n: usize, seed: u64) -> (Vec<f64>, Vec<f64>) {
 /// Returns C = A·B, n × n, row by row.
 pub fn product(a: &[f64], b: &[f64], n: usize) -> Vec<f64> {
     let mut c = vec![0.0; n * n];
-    for column in (0..n).step_by(BLOCK.2) {
-        let column_end = (column + BLOCK.2).min(n);
-        for inner in (0..n).step_by(BLOCK.1) {
-            let inner_end = (inner + BLOCK.1).min(n);
-            for row in (0..n).step_by(BLOCK.0) {
-                for i in row..(row + BLOCK.0).min(n) {
+    for column in (0..n).step_by(BLOCK_COLUMNS) {
+        let column_end = (column + BLOCK_COLUMNS).min(n);
+        for inner in (0..n).step_by(BLOCK_INNER) {
+            let inner_end = (inner + BLOCK_INNER).min(n);
+            for row in (0..n).step_by(BLOCK_ROWS) {
+                for i in row..(row + BLOCK_ROWS).min(n) {
                     let target = &mut c[i * n + column..i * n + column_end];
                     for k in inner..inner_end {
                         let factor = a[i * n + k];
                         let source = &b[k * n + column..k * n + column_end];
-                        for (sum, value) in target.iter_mut().zip(source) {
-                            *sum += factor * value;
-                        }
+                        add_scaled(target, source, factor);
                     }
                 }
             }
         }
     }
     c
+}
+
+fn add_scaled(target: &mut [f64], source: &[f64], factor: f64) {
+    for (sum, value) in target.iter_mut().zip(source) {
+        *sum += factor * value;
+    }
 }
 
 /// Runs the whole task.

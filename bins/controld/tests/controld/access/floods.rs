@@ -293,15 +293,7 @@ fn a_flood_of_unauthenticated_clients_costs_little_memory_and_no_lease() {
         let mut growth = 0;
         std::thread::scope(|scope| {
             let _stop = StopOnDrop(&stop);
-            for at in 0..CONNECTIONS {
-                let secured = &secured;
-                let state = (&stop, &connections);
-                scope
-                    .spawn(move || attack(secured, Ipv4Addr::new(127, 0, 1, at + 1), flood, state));
-            }
-            wait_for("the unauthenticated clients", || {
-                (connections.load(Ordering::Relaxed) >= CONNECTIONS.into()).then_some(())
-            });
+            start_attacks(scope, &secured, flood, &stop, &connections);
             let end = Instant::now() + Duration::from_secs(seconds);
             while latencies.is_empty() || Instant::now() < end {
                 let asked = Instant::now();
@@ -336,6 +328,23 @@ fn a_flood_of_unauthenticated_clients_costs_little_memory_and_no_lease() {
             flood.name
         );
     }
+}
+
+/// Returns when all attackers have connected.
+fn start_attacks<'scope>(
+    scope: &'scope std::thread::Scope<'scope, '_>,
+    secured: &'scope Secured,
+    flood: Flood,
+    stop: &'scope AtomicBool,
+    connections: &'scope AtomicUsize,
+) {
+    for at in 0..CONNECTIONS {
+        let address = Ipv4Addr::new(127, 0, 1, at + 1);
+        scope.spawn(move || attack(secured, address, flood, (stop, connections)));
+    }
+    wait_for("the unauthenticated clients", || {
+        (connections.load(Ordering::Relaxed) >= CONNECTIONS.into()).then_some(())
+    });
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::executor::block_on;
 use futures::{SinkExt, StreamExt, TryStreamExt};
-use grpcio::{Environment, RpcStatusCode, Server, WriteFlags};
+use grpcio::{Environment, RpcStatusCode, Server, ServerStreamingSink, WriteFlags};
 use parking_lot::Mutex;
 use raftgrid_client::{Client, ClientConfig, ClientError, Upload};
 use raftgrid_proto::v1::*;
@@ -63,32 +63,9 @@ fn handlers(server: usize, received: &Received, reached: &Progress) -> grpcio::S
             let answer = if fails { sink.fail(lost()) } else { sink.success(response) };
             ctx.spawn(async move { drop(answer.await) });
         })
-        .server_streaming(&GET_ARTIFACT, move |_, request, mut sink| {
+        .server_streaming(&GET_ARTIFACT, move |_, request, sink| {
             note(&gets, server, format!("{} {}", request.get_artifact(), request.get_offset()));
-            let reached = get_reached.clone();
-            let answer = async move {
-                let content = content();
-                for (number, (offset, data, crc32c)) in
-                    chunks(&content, request.get_offset()).enumerate()
-                {
-                    if fails && number == 2 {
-                        wait_for(&reached, offset);
-                        let _ = sink.fail(status(RpcStatusCode::UNAVAILABLE, "stopping")).await;
-                        return;
-                    }
-                    let mut chunk = ArtifactChunk::new();
-                    chunk.set_artifact_id("77".to_owned());
-                    chunk.set_total_bytes(content.len() as u64);
-                    chunk.set_digest(Sha256::digest(&content).to_vec());
-                    chunk.set_offset(offset);
-                    chunk.set_data(data.to_vec());
-                    chunk.set_crc32c(crc32c);
-                    if sink.send((chunk, WriteFlags::default())).await.is_err() {
-                        return;
-                    }
-                }
-                let _ = sink.close().await;
-            };
+            let answer = send_artifact(request, sink, fails, get_reached.clone());
             std::thread::spawn(move || block_on(answer));
         })
         .client_streaming(&PUT_ARTIFACT, move |ctx, mut stream, sink| {
@@ -116,34 +93,66 @@ fn handlers(server: usize, received: &Received, reached: &Progress) -> grpcio::S
             let answer = sink.success(GetJobResponse { found: true, ..GetJobResponse::default() });
             ctx.spawn(async move { drop(answer.await) });
         })
-        .server_streaming(&WATCH_JOB, move |_, request, mut sink| {
+        .server_streaming(&WATCH_JOB, move |_, request, sink| {
             note(&watches, server, request.get_from_position().to_string());
-            let reached = watch_reached.clone();
-            let answer = async move {
-                // Server 1 repeats the change from which the client resumes.
-                let positions = if fails { vec![10, 20] } else { vec![20, 30, 40] };
-                for position in positions {
-                    let mut response = WatchJobResponse { position, ..Default::default() };
-                    let over = position == 40;
-                    response.mut_job().set_phase(if over {
-                        JobPhase::JOB_COMPLETED
-                    } else {
-                        JobPhase::JOB_RUNNING
-                    });
-                    if sink.send((response, WriteFlags::default())).await.is_err() {
-                        return;
-                    }
-                }
-                if fails {
-                    wait_for(&reached, 20);
-                    let _ = sink.fail(status(RpcStatusCode::UNAVAILABLE, "stopping")).await;
-                } else {
-                    let _ = sink.close().await;
-                }
-            };
+            let answer = send_job_changes(sink, fails, watch_reached.clone());
             std::thread::spawn(move || block_on(answer));
         })
         .build()
+}
+
+async fn send_artifact(
+    request: GetArtifactRequest,
+    mut sink: ServerStreamingSink<ArtifactChunk>,
+    fails: bool,
+    reached: Progress,
+) {
+    let content = content();
+    for (number, (offset, data, crc32c)) in chunks(&content, request.get_offset()).enumerate() {
+        if fails && number == 2 {
+            wait_for(&reached, offset);
+            let _ = sink.fail(status(RpcStatusCode::UNAVAILABLE, "stopping")).await;
+            return;
+        }
+        let mut chunk = ArtifactChunk::new();
+        chunk.set_artifact_id("77".to_owned());
+        chunk.set_total_bytes(content.len() as u64);
+        chunk.set_digest(Sha256::digest(&content).to_vec());
+        chunk.set_offset(offset);
+        chunk.set_data(data.to_vec());
+        chunk.set_crc32c(crc32c);
+        if sink.send((chunk, WriteFlags::default())).await.is_err() {
+            return;
+        }
+    }
+    let _ = sink.close().await;
+}
+
+async fn send_job_changes(
+    mut sink: ServerStreamingSink<WatchJobResponse>,
+    fails: bool,
+    reached: Progress,
+) {
+    // Server 1 repeats the change from which the client resumes.
+    let positions = if fails { vec![10, 20] } else { vec![20, 30, 40] };
+    for position in positions {
+        let mut response = WatchJobResponse { position, ..Default::default() };
+        let over = position == 40;
+        response.mut_job().set_phase(if over {
+            JobPhase::JOB_COMPLETED
+        } else {
+            JobPhase::JOB_RUNNING
+        });
+        if sink.send((response, WriteFlags::default())).await.is_err() {
+            return;
+        }
+    }
+    if fails {
+        wait_for(&reached, 20);
+        let _ = sink.fail(status(RpcStatusCode::UNAVAILABLE, "stopping")).await;
+    } else {
+        let _ = sink.close().await;
+    }
 }
 
 fn pair() -> Pair {

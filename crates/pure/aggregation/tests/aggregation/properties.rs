@@ -219,8 +219,8 @@ proptest! {
             .enumerate()
             .map(|(i, value)| (value * 0.5 + i as f32 * 0.01) * g_scale)
             .collect();
-        let (mut expected_p, mut expected_v): (Vec<f64>, Vec<f64>) =
-            (p.iter().map(|value| f64::from(*value)).collect(), vec![0.0; p.len()]);
+        let mut expected_p: Vec<f64> = p.iter().map(|value| f64::from(*value)).collect();
+        let mut expected_v = vec![0.0_f64; p.len()];
         let mut model = file(&[("w", &p)], &[]);
         let mut state = None;
         for _ in 0..3 {

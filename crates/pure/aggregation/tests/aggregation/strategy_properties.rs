@@ -377,7 +377,7 @@ fn fedavg_over_deltas_gives_the_mean_of_the_trainers_models() {
 }
 
 #[test]
-fn wrong_settings_are_refused_by_name() {
+fn wrong_settings_of_an_optimizer_are_refused_by_name() {
     let change = |algorithm: &str, change: &dyn Fn(&mut Optimizer)| {
         let mut message = message(algorithm);
         change(&mut message);
@@ -403,6 +403,10 @@ fn wrong_settings_are_refused_by_name() {
     ] {
         assert!(error.contains(expected), "{error}");
     }
+}
+
+#[test]
+fn wrong_settings_of_a_schedule_are_refused_by_name() {
     let mut scheduled = message("fedavg");
     scheduled.mut_schedule().set_warmup_rounds(3);
     let error = RoundRule::from_proto(&scheduled, &CombineMessage::new(), 0)
@@ -423,6 +427,10 @@ fn wrong_settings_are_refused_by_name() {
             .to_string()
             .contains("`steep` is unknown")
     );
+}
+
+#[test]
+fn wrong_settings_of_a_strategy_are_refused_by_name() {
     let mut message = CombineMessage::new();
     message.set_trim_fraction(0.1);
     assert!(

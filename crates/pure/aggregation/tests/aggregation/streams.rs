@@ -139,21 +139,18 @@ pub(crate) fn contribution(layout: &Layout, random: &mut Random) -> Vec<u8> {
         }
     }
     if random.below(2) == 0 {
-        let mut row =
-            |_| [random.value().abs(), 0.1, 0.5, 0.9, 1e-3, 1.0, random.below(2) as f64, 1.0];
-        let data =
-            (0..layout.tensors().len()).flat_map(&mut row).flat_map(f64::to_le_bytes).collect();
-        tensors.push((
-            "raftgrid/hyperparameters".to_owned(),
-            "F64",
-            vec![layout.tensors().len(), 8],
-            data,
-        ));
+        tensors.push(hyperparameters(layout, random));
     }
     for at in (1..tensors.len()).rev() {
         tensors.swap(at, random.below(at + 1));
     }
     write_file(&tensors)
+}
+
+fn hyperparameters(layout: &Layout, random: &mut Random) -> Tensor {
+    let mut row = |_| [random.value().abs(), 0.1, 0.5, 0.9, 1e-3, 1.0, random.below(2) as f64, 1.0];
+    let data = (0..layout.tensors().len()).flat_map(&mut row).flat_map(f64::to_le_bytes).collect();
+    ("raftgrid/hyperparameters".to_owned(), "F64", vec![layout.tensors().len(), 8], data)
 }
 
 pub(crate) fn optimizer(algorithm: &str, random: &mut Random) -> Optimizer {

@@ -21,7 +21,7 @@ fn tensor_file_error(bytes: &[u8]) -> String {
 
 #[test]
 fn a_tensor_file_is_refused_with_its_cause() {
-    let cases: Vec<(&str, Vec<u8>, &str)> = vec![
+    assert_refused(vec![
         ("empty", vec![], "header of 0 bytes in a file of 0"),
         ("cut in the length", vec![1, 0, 0], "in a file of 3"),
         (
@@ -56,6 +56,12 @@ fn a_tensor_file_is_refused_with_its_cause() {
             raw(r#"{"w":{"dtype":"F33","shape":[1],"data_offsets":[0,4]}}"#, 4),
             "invalid JSON in header",
         ),
+    ]);
+}
+
+#[test]
+fn a_tensor_file_with_wrong_shapes_offsets_or_names_is_refused() {
+    assert_refused(vec![
         (
             "shape and bytes differ",
             raw(r#"{"w":{"dtype":"F32","shape":[2],"data_offsets":[0,4]}}"#, 4),
@@ -90,7 +96,11 @@ fn a_tensor_file_is_refused_with_its_cause() {
             raw(r#"{"":{"dtype":"F32","shape":[1],"data_offsets":[0,4]}}"#, 4),
             "a tensor name of 0 bytes",
         ),
-    ];
+    ]);
+}
+
+/// Each case has a name, a file, and a part of its error.
+fn assert_refused(cases: Vec<(&str, Vec<u8>, &str)>) {
     for (name, bytes, expected) in cases {
         let error = tensor_file_error(&bytes);
         assert!(error.contains(expected), "{name}: {error}");

@@ -65,15 +65,7 @@ impl Planner {
             }
         }
         self.explain_reservations(shape_id, &mut answer);
-        for node in avoided {
-            let times = node.times;
-            let how =
-                if times > 1 { "waits up to 30 s for another node" } else { "prefers other nodes" };
-            answer.reasons.push(format!(
-                "avoids node {}: {times} attempts failed there; it {how}",
-                node.node_id
-            ));
-        }
+        answer.reasons.extend(avoided.iter().map(why_avoided));
         answer.reasons.extend(nodes);
         answer.summary = if count > 0 && of_type == 0 {
             predicates::no_node_runs(&shape.task.task_type)
@@ -173,6 +165,12 @@ impl Planner {
             .map_or("another task", |_| "a gang");
         Some(format!("held for {holder} that waits longer"))
     }
+}
+
+fn why_avoided(node: &Avoided) -> String {
+    let times = node.times;
+    let how = if times > 1 { "waits up to 30 s for another node" } else { "prefers other nodes" };
+    format!("avoids node {}: {times} attempts failed there; it {how}", node.node_id)
 }
 
 fn display_name(queue: &str) -> &str {

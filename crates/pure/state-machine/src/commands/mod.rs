@@ -45,6 +45,7 @@ pub const CLUSTER_VERSION: u64 = if cfg!(feature = "next-version") { 2 } else { 
 ///
 /// Apply must not call this. An older leader can propose what only a newer binary recognizes as
 /// new, and all replicas must then save the same reply.
+#[expect(clippy::too_many_lines, reason = "one line for each command")]
 pub fn minimum_version(kind: &Kind) -> u64 {
     match kind {
         #[cfg(feature = "next-version")]
@@ -139,6 +140,7 @@ pub(crate) fn dispatch(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
     Ok(reply)
 }
 
+#[expect(clippy::too_many_lines, reason = "one line for each command")]
 fn handle(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
     match kind {
         Kind::submit_task(command) => tasks::launch::submit(machine, command),

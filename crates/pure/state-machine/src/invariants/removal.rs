@@ -65,6 +65,15 @@ pub(super) fn check(
     if by_job != keys_of(rows, Table::ArtifactByJob)? {
         violations.push("21: ArtifactByJob doesn't match the artifacts".to_owned());
     }
+    check_references(rows, &jobs, tasks, violations)
+}
+
+fn check_references(
+    rows: &dyn Rows,
+    jobs: &BTreeSet<u64>,
+    tasks: &[TaskRow],
+    violations: &mut Vec<String>,
+) -> Result<(), RowsError> {
     for key in keys_of(rows, Table::ArtifactReference)? {
         let kind = key.get(8).copied().unwrap_or_default();
         let id = key.get(9..).unwrap_or_default();

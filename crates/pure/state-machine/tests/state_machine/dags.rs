@@ -194,6 +194,11 @@ fn invalid_dags_are_refused() {
         assert!(reply.message.contains(part), "{} is not about {part}", reply.message);
     }
     assert!(views::get_job(&world.rows, "d").expect("memory").is_none());
+}
+
+#[test]
+fn a_dag_is_refused_with_a_gang_another_type_or_a_taken_task_id() {
+    let mut world = World::with_nodes();
     let mut gang = diamond();
     gang.mut_gang().set_min_members(2);
     gang.mut_gang().set_max_members(2);

@@ -125,6 +125,10 @@ struct Runner {
     names: u64,
 }
 
+fn node(n: u8) -> String {
+    NODES[usize::from(n) % NODES.len()].to_owned()
+}
+
 fn job(n: u8) -> &'static str {
     ["one", "two"][usize::from(n % 2)]
 }
@@ -221,30 +225,19 @@ impl Runner {
         }
     }
 
+    fn incarnation(&self, node_id: &str) -> u64 {
+        views::get_node(&self.world.rows, node_id)
+            .expect("memory")
+            .map_or(0, |node| node.incarnation)
+    }
+
+    #[expect(clippy::too_many_lines, reason = "one arm for each kind of step")]
     fn kinds(&mut self, step: &Step) -> Vec<Kind> {
-        let node = |n: u8| NODES[usize::from(n) % NODES.len()].to_owned();
-        let incarnation = |id: &str| {
-            views::get_node(&self.world.rows, id)
-                .expect("memory")
-                .map_or(0, |node| node.incarnation)
-        };
         match step {
             Step::Submit(t, priority, _) => {
-                vec![submit(&format!("t{}", t % 3), |spec| {
-                    spec.priority = i32::from(priority / 7);
-                    spec.mut_resources().gpus = u32::from(priority % 4 / 2);
-                    if t % 3 > 0 {
-                        spec.queue = "q".to_owned();
-                    }
-                })]
+                vec![submit_task(*t, *priority)]
             }
-            Step::Assign(pairs) => {
-                let pairs: Vec<(String, String)> =
-                    pairs.iter().map(|(t, n)| (task(*t), node(*n))).collect();
-                let pairs: Vec<(&str, &str)> =
-                    pairs.iter().map(|(t, n)| (t.as_str(), n.as_str())).collect();
-                vec![assign(&pairs)]
-            }
+            Step::Assign(pairs) => assign_all(pairs, task),
             Step::Start(t, e) => vec![start(&task(*t), self.epoch(&task(*t), *e))],
             Step::Report(t, e, s) => {
                 let status = if *s < 4 { TaskStatus::COMPLETED } else { TaskStatus::FAILED };
@@ -271,34 +264,17 @@ impl Runner {
                 spec.mut_task().queue = "q".to_owned();
                 vec![put_queue("q", |_| ()), submit_job(spec)]
             }
-            Step::Gang(_, pairs) => {
-                let pairs: Vec<(String, String)> = pairs
-                    .iter()
-                    .map(|(i, n)| (member("gang", u32::from(i % 3)), node(*n)))
-                    .collect();
-                let pairs: Vec<(&str, &str)> =
-                    pairs.iter().map(|(t, n)| (t.as_str(), n.as_str())).collect();
-                vec![assign(&pairs)]
-            }
+            Step::Gang(_, pairs) => assign_all(pairs, |i| member("gang", u32::from(i % 3))),
             Step::Preempt(t, e) => vec![preempt(&task(*t), self.epoch(&task(*t), *e))],
-            Step::Register(n, boot) => {
-                let mut named = Node { node_id: node(*n), ..Node::default() };
-                named.mut_capacity().slots = 1 + u32::from(boot % 4);
-                named.mut_capacity().gpus = 2;
-                named.gpus = vec![Gpu::new(); 2].into();
-                let mut register =
-                    RegisterNode { boot_nonce: u64::from(boot / 4), ..RegisterNode::default() };
-                register.set_node(named);
-                vec![Kind::register_node(register)]
-            }
+            Step::Register(n, boot) => register_node(*n, *boot),
             Step::Status(n, s) => vec![Kind::node_status_change(NodeStatusChange {
-                incarnation: incarnation(&node(*n)),
+                incarnation: self.incarnation(&node(*n)),
                 node_id: node(*n),
                 status: if *s == 0 { NodeStatus::UNKNOWN } else { NodeStatus::HEALTHY },
                 ..NodeStatusChange::default()
             })],
             Step::Deregister(n) => vec![Kind::deregister(Deregister {
-                incarnation: incarnation(&node(*n)),
+                incarnation: self.incarnation(&node(*n)),
                 node_id: node(*n),
                 ..Deregister::default()
             })],
@@ -317,47 +293,17 @@ impl Runner {
                 })]
             }
             Step::Fail(..) => Vec::new(),
-            Step::Ready(t, e) => {
-                let task_id = task(*t);
-                let epoch = self.epoch(&task(*t), *e);
-                vec![Kind::trainer_ready(TrainerReady {
-                    task_id,
-                    epoch,
-                    ..TrainerReady::default()
-                })]
-            }
+            Step::Ready(t, e) => self.ready(*t, *e),
             Step::Lease(t, s, e, verify) => {
                 let leases =
                     vec![lease(u32::from(s % 2), &task(*t), self.epoch(&task(*t), *e), *verify)];
                 vec![assign_shards(job(*t), self.round(job(*t)) + u64::from(s / 6), leases)]
             }
             Step::Gradient(t, s, e, bytes) => self.gradient(*t, *s, *e, *bytes),
-            Step::Reject(t, s, e) => {
-                let round = self.round(job(*t));
-                let epoch = self.epoch(&task(*t), *e);
-                let Kind::reject_gradient(mut reject) =
-                    reject(job(*t), round, u32::from(s % 2), 0, epoch, "n")
-                else {
-                    unreachable!()
-                };
-                reject.task_id = task(*t);
-                vec![Kind::reject_gradient(reject)]
-            }
+            Step::Reject(t, s, e) => self.reject(*t, *s, *e),
             Step::Model(n, wrong) => self.model(job(*n), *wrong && *n == 0),
             Step::Deadline(j, how) => self.deadline(job(*j), *how),
-            Step::ResumeJob(j) => {
-                // Some get more rounds than a job has at first.
-                let changes = Some(JobChanges {
-                    rounds: 9 * u64::from(*j % 3 == 0),
-                    ..JobChanges::default()
-                })
-                .into();
-                vec![Kind::resume_job(ResumeJob {
-                    job_id: job(*j).into(),
-                    changes,
-                    ..ResumeJob::default()
-                })]
-            }
+            Step::ResumeJob(j) => resume_with_rounds(*j),
             Step::StopJob(j) => {
                 vec![Kind::stop_job(StopJob { job_id: job(*j).into(), ..StopJob::default() })]
             }
@@ -365,41 +311,12 @@ impl Runner {
                 let begun = self.world.begin("", "file", &format!("file {}", self.names));
                 vec![delete_artifact(begun, false), delete_artifact(begun, *confirmed)]
             }
-            Step::After(t, a, b) => {
-                let condition =
-                    [Condition::WHEN_COMPLETED, Condition::WHEN_FAILED, Condition::WHEN_ENDED];
-                let other = |n: &u8| format!("t{}", n % 4);
-                let list = [
-                    (other(a), condition[usize::from(*b) % 3]),
-                    (other(b), condition[usize::from(*a) % 3]),
-                ];
-                let list: Vec<(&str, Condition)> =
-                    list.iter().map(|(id, when)| (id.as_str(), *when)).collect();
-                vec![submit_after(&format!("t{}", 3 + t % 3), &list[..1 + usize::from(*t) % 2])]
-            }
+            Step::After(t, a, b) => submit_dependent(*t, *a, *b),
             Step::Graph(n) => vec![submit_job(graph(*n))],
             Step::Array(n) => self.array(*n),
             Step::Element(t, how) => self.element(*t, *how),
             Step::Schedule(how, at) => self.schedule(*how, *at),
-            Step::Resolve => {
-                let mut left = 0;
-                let from = raftgrid_state_machine::keys::number(0);
-                let to = raftgrid_state_machine::keys::number(1);
-                let mut first = |key: &[u8], _: &[u8]| {
-                    left = raftgrid_state_machine::keys::last_number(key).unwrap_or(0);
-                    false
-                };
-                let looked = self.world.rows.scan(
-                    raftgrid_state_machine::Table::Dependent,
-                    &from,
-                    &to,
-                    &mut first,
-                );
-                looked.expect("memory");
-                let resolve =
-                    ResolveDependents { task_sequence: left, ..ResolveDependents::default() };
-                vec![Kind::resolve_dependents(resolve)]
-            }
+            Step::Resolve => self.resolve(),
             Step::Push(name, text) => self.push(*name, *text),
             Step::Remove(name, how) => vec![remove(*name, *how)],
             Step::Name(from, name) => vec![name_it(*from, *name)],
@@ -407,21 +324,13 @@ impl Runner {
                 let job_id = ["one", "two", "gang", "g", "a"][usize::from(n % 5)].into();
                 vec![Kind::remove_job(RemoveJob { job_id, ..RemoveJob::default() })]
             }
-            Step::DeleteEnded(n) => {
-                let sequences: Vec<u64> = (1..12).map(|at| at * u64::from(n + 1)).collect();
-                let job_sequences = sequences[..2].to_vec();
-                let task_sequences = sequences;
-                vec![Kind::delete_ended(DeleteEnded {
-                    job_sequences,
-                    task_sequences,
-                    ..DeleteEnded::default()
-                })]
-            }
+            Step::DeleteEnded(n) => delete_some_ended(*n),
             Step::Token(secret, how) => vec![self.token(*secret, *how)],
             Step::Quota(n, size) => vec![set_quota(group(*n), |quota| {
                 let size = u64::from(*size);
-                (quota.open_tasks, quota.key_bytes, quota.artifact_bytes) =
-                    (size, 5 * size, 20 * size);
+                quota.open_tasks = size;
+                quota.key_bytes = 5 * size;
+                quota.artifact_bytes = 20 * size;
             })],
             Step::GroupKey(n, 0) => vec![delete_key(&format!("groups/{}/{}", group(*n), n / 4))],
             Step::GroupKey(n, size) => {
@@ -436,6 +345,39 @@ impl Runner {
                 Vec::new()
             }
         }
+    }
+
+    fn ready(&self, t: u8, e: u8) -> Vec<Kind> {
+        let task_id = task(t);
+        let epoch = self.epoch(&task(t), e);
+        vec![Kind::trainer_ready(TrainerReady { task_id, epoch, ..TrainerReady::default() })]
+    }
+
+    fn reject(&self, t: u8, s: u8, e: u8) -> Vec<Kind> {
+        let round = self.round(job(t));
+        let epoch = self.epoch(&task(t), e);
+        let Kind::reject_gradient(mut reject) =
+            reject(job(t), round, u32::from(s % 2), 0, epoch, "n")
+        else {
+            unreachable!()
+        };
+        reject.task_id = task(t);
+        vec![Kind::reject_gradient(reject)]
+    }
+
+    fn resolve(&self) -> Vec<Kind> {
+        let mut left = 0;
+        let from = raftgrid_state_machine::keys::number(0);
+        let to = raftgrid_state_machine::keys::number(1);
+        let mut first = |key: &[u8], _: &[u8]| {
+            left = raftgrid_state_machine::keys::last_number(key).unwrap_or(0);
+            false
+        };
+        let looked =
+            self.world.rows.scan(raftgrid_state_machine::Table::Dependent, &from, &to, &mut first);
+        looked.expect("memory");
+        let resolve = ResolveDependents { task_sequence: left, ..ResolveDependents::default() };
+        vec![Kind::resolve_dependents(resolve)]
     }
 
     /// Creates or revokes a token, or lets a node join.
@@ -663,6 +605,61 @@ impl Runner {
     }
 }
 
+fn submit_task(t: u8, priority: u8) -> Kind {
+    submit(&format!("t{}", t % 3), |spec| {
+        spec.priority = i32::from(priority / 7);
+        spec.mut_resources().gpus = u32::from(priority % 4 / 2);
+        if t % 3 > 0 {
+            spec.queue = "q".to_owned();
+        }
+    })
+}
+
+/// Assigns each task to its node. `task` gives the id for the number of a task.
+fn assign_all(pairs: &[(u8, u8)], task: fn(u8) -> String) -> Vec<Kind> {
+    let pairs: Vec<(String, String)> = pairs.iter().map(|(t, n)| (task(*t), node(*n))).collect();
+    let pairs: Vec<(&str, &str)> = pairs.iter().map(|(t, n)| (t.as_str(), n.as_str())).collect();
+    vec![assign(&pairs)]
+}
+
+fn register_node(n: u8, boot: u8) -> Vec<Kind> {
+    let mut named = Node { node_id: node(n), ..Node::default() };
+    named.mut_capacity().slots = 1 + u32::from(boot % 4);
+    named.mut_capacity().gpus = 2;
+    named.gpus = vec![Gpu::new(); 2].into();
+    let mut register = RegisterNode { boot_nonce: u64::from(boot / 4), ..RegisterNode::default() };
+    register.set_node(named);
+    vec![Kind::register_node(register)]
+}
+
+fn resume_with_rounds(j: u8) -> Vec<Kind> {
+    // Some get more rounds than a job has at first.
+    let changes =
+        Some(JobChanges { rounds: 9 * u64::from(j.is_multiple_of(3)), ..JobChanges::default() })
+            .into();
+    vec![Kind::resume_job(ResumeJob { job_id: job(j).into(), changes, ..ResumeJob::default() })]
+}
+
+fn submit_dependent(t: u8, a: u8, b: u8) -> Vec<Kind> {
+    let condition = [Condition::WHEN_COMPLETED, Condition::WHEN_FAILED, Condition::WHEN_ENDED];
+    let other = |n: u8| format!("t{}", n % 4);
+    let list =
+        [(other(a), condition[usize::from(b) % 3]), (other(b), condition[usize::from(a) % 3])];
+    let list: Vec<(&str, Condition)> = list.iter().map(|(id, when)| (id.as_str(), *when)).collect();
+    vec![submit_after(&format!("t{}", 3 + t % 3), &list[..1 + usize::from(t) % 2])]
+}
+
+fn delete_some_ended(n: u8) -> Vec<Kind> {
+    let sequences: Vec<u64> = (1..12).map(|at| at * u64::from(n + 1)).collect();
+    let job_sequences = sequences[..2].to_vec();
+    let task_sequences = sequences;
+    vec![Kind::delete_ended(DeleteEnded {
+        job_sequences,
+        task_sequences,
+        ..DeleteEnded::default()
+    })]
+}
+
 fn run(steps: &[Step]) -> Runner {
     let mut runner = Runner { world: World::with_nodes(), names: 0 };
     steps.iter().for_each(|step| runner.run(step));
@@ -746,103 +743,67 @@ proptest! {
 
 /// Checks that the random steps reach the interesting cases.
 #[test]
-fn random_commands_reach_committed_rounds_mismatches_and_rejections() {
+fn random_commands_reach_committed_rounds_mismatches_and_other_rare_cases() {
     use proptest::strategy::ValueTree;
     use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
     let rng = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
     let mut runner = TestRunner::new_with_rng(Config::default(), rng);
     let steps = prop::collection::vec(step(), 200);
-    let mut rounds = 0;
-    let mut done = 0;
-    let mut mismatches = 0;
-    let mut compared = 0;
-    let mut stale = 0;
-    let mut rejected = 0;
-    let mut suspended = 0;
-    let mut blocked = 0;
-    let mut unmet = 0;
-    let mut elements = 0;
-    let mut graphs = 0;
-    let mut ticks = 0;
-    let mut scoped = 0;
-    let mut named = 0;
-    let mut models = 0;
-    let mut gangs = 0;
-    let mut taken_down = 0;
-    let mut removed = 0;
-    let mut by_deadline = 0;
-    let mut extended = 0;
-    let mut paused = 0;
+    let mut reached = std::collections::BTreeMap::new();
     for _ in 0..120 {
         let world =
             run(&steps.new_tree(&mut runner).expect("a strategy without filters").current()).world;
-        for n in 0..8 {
-            let task = views::get_task(&world.rows, &task(n)).expect("memory");
-            suspended += u64::from(task.is_some_and(|task| task.phase == Phase::PHASE_SUSPENDED));
-        }
-        for name in ["net", "best"] {
-            let versions = views::artifact_versions(&world.rows, name).expect("memory");
-            named += versions.iter().filter(|info| info.versions[0].version > 2).count();
-            models += versions.iter().filter(|info| info.kind == "model").count();
-        }
-        let keys = views::list_kv(&world.rows, None, "", &[], 0, true).expect("memory").keys;
-        scoped += keys.iter().filter(|key| !key.job_id.is_empty()).count() as u64;
-        for n in 0..6 {
-            let task =
-                views::get_task(&world.rows, &format!("t{n}")).expect("memory").unwrap_or_default();
-            blocked += u64::from(task.phase == Phase::PHASE_BLOCKED);
-            unmet += u64::from(task.phase == Phase::PHASE_DEPENDENCY_FAILED);
-        }
-        let array = views::job_row(&world.rows, "a").expect("memory").unwrap_or_default();
-        elements += array.elements_completed.min(array.elements_failed);
-        let graph = views::get_job(&world.rows, "g").expect("memory").unwrap_or_default();
-        graphs += u64::from(graph.phase == JobPhase::JOB_COMPLETED);
-        let schedule = views::schedule_row(&world.rows, "s").expect("memory").unwrap_or_default();
-        ticks += schedule.get_schedule().fired;
-        let gang = views::get_job(&world.rows, "gang").expect("memory").unwrap_or_default();
-        gangs += gang.gang_generation;
-        taken_down += u64::from(gang.gang_user_failures + gang.gang_infrastructure_failures);
-        let jobs = views::list_jobs(&world.rows, None, &[], 0, Default::default())
-            .expect("memory")
-            .jobs
-            .len() as u64;
-        removed += views::meta(&world.rows).expect("memory").next_job_sequence - 1 - jobs;
-        for name in ["one", "two"] {
-            let Some(job) = views::get_job(&world.rows, name).expect("memory") else { continue };
-            rounds += job.rounds_committed;
-            by_deadline += job.rounds_by_deadline;
-            extended += job.extensions;
-            paused += u64::from(job.phase == JobPhase::JOB_PAUSED);
-            done += u64::from(job.phase == JobPhase::JOB_COMPLETED);
-            mismatches += job.mismatches;
-            compared += job.compared;
-            stale += job.stale;
-            rejected += u64::from(job.phase == JobPhase::JOB_REJECTED);
-        }
+        count_cases(&world, |case, count| *reached.entry(case).or_insert(0) += count);
     }
-    let reached = [
-        ("rounds", rounds),
-        ("done", done),
-        ("mismatches", mismatches),
-        ("compared", compared),
-        ("stale", stale),
-        ("suspended", suspended),
-        ("keys of jobs", scoped),
-        ("third versions", named as u64),
-        ("models by a name", models as u64),
-        ("blocked", blocked),
-        ("dependency failed", unmet),
-        ("elements", elements),
-        ("graphs", graphs),
-        ("ticks", ticks),
-        ("gangs", gangs),
-        ("taken_down", taken_down),
-        ("rounds by deadline", by_deadline),
-        ("extended rounds", extended),
-        ("paused", paused),
-        ("removed jobs", removed),
-    ];
-    for (what, count) in reached {
-        assert!(count > 0, "no {what} in {reached:?}, rejected {rejected}");
+    for (case, count) in &reached {
+        assert!(*count > 0, "no {case} in {reached:?}");
+    }
+}
+
+/// Tells `add` how often each interesting case occurs, also if it doesn't.
+fn count_cases(world: &World, mut add: impl FnMut(&'static str, u64)) {
+    for n in 0..8 {
+        let task = views::get_task(&world.rows, &task(n)).expect("memory");
+        add("suspended", u64::from(task.is_some_and(|task| task.phase == Phase::PHASE_SUSPENDED)));
+    }
+    for name in ["net", "best"] {
+        let versions = views::artifact_versions(&world.rows, name).expect("memory");
+        add(
+            "third versions",
+            versions.iter().filter(|info| info.versions[0].version > 2).count() as u64,
+        );
+        add("models by a name", versions.iter().filter(|info| info.kind == "model").count() as u64);
+    }
+    let keys = views::list_kv(&world.rows, None, "", &[], 0, true).expect("memory").keys;
+    add("keys of jobs", keys.iter().filter(|key| !key.job_id.is_empty()).count() as u64);
+    for n in 0..6 {
+        let task =
+            views::get_task(&world.rows, &format!("t{n}")).expect("memory").unwrap_or_default();
+        add("blocked", u64::from(task.phase == Phase::PHASE_BLOCKED));
+        add("dependency failed", u64::from(task.phase == Phase::PHASE_DEPENDENCY_FAILED));
+    }
+    let array = views::job_row(&world.rows, "a").expect("memory").unwrap_or_default();
+    add("elements", array.elements_completed.min(array.elements_failed));
+    let graph = views::get_job(&world.rows, "g").expect("memory").unwrap_or_default();
+    add("graphs", u64::from(graph.phase == JobPhase::JOB_COMPLETED));
+    let schedule = views::schedule_row(&world.rows, "s").expect("memory").unwrap_or_default();
+    add("ticks", schedule.get_schedule().fired);
+    let gang = views::get_job(&world.rows, "gang").expect("memory").unwrap_or_default();
+    add("gangs", gang.gang_generation);
+    add("taken_down", u64::from(gang.gang_user_failures + gang.gang_infrastructure_failures));
+    let jobs =
+        views::list_jobs(&world.rows, None, &[], 0, Default::default()).expect("memory").jobs.len()
+            as u64;
+    add("removed jobs", views::meta(&world.rows).expect("memory").next_job_sequence - 1 - jobs);
+    for name in ["one", "two"] {
+        let job = views::get_job(&world.rows, name).expect("memory").unwrap_or_default();
+        add("rounds", job.rounds_committed);
+        add("rounds by deadline", job.rounds_by_deadline);
+        add("extended rounds", job.extensions);
+        add("paused", u64::from(job.phase == JobPhase::JOB_PAUSED));
+        add("done", u64::from(job.phase == JobPhase::JOB_COMPLETED));
+        add("mismatches", job.mismatches);
+        add("compared", job.compared);
+        add("stale", job.stale);
     }
 }

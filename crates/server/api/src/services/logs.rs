@@ -170,6 +170,7 @@ async fn follow(
         cursor.epoch = row.get_task().get_lease_epoch();
     }
     let first_epoch = cursor.epoch;
+    let follows = request.get_follow();
     let mut ended = false;
     loop {
         let from = cursor.offset;
@@ -180,9 +181,7 @@ async fn follow(
             if from == 0 && found.get_offset() > 0 {
                 // No replica has the beginning any more, but the worker may have saved the log.
                 cursor.epoch = found.get_lease_epoch();
-                if let Some(saved) =
-                    saved_log(core, context, task_id, &cursor, request.get_follow()).await?
-                {
+                if let Some(saved) = saved_log(core, context, task_id, &cursor, follows).await? {
                     return saved.send(core, &cursor, sink).await;
                 }
             }
@@ -196,15 +195,13 @@ async fn follow(
         if ended {
             return Ok(());
         }
-        if let Some(saved) =
-            saved_log(core, context, task_id, &cursor, request.get_follow()).await?
-        {
+        if let Some(saved) = saved_log(core, context, task_id, &cursor, follows).await? {
             // No reachable replica has more, and the log that the worker saved stays as long as its
             // artifact.
             return saved.send(core, &cursor, sink).await;
         }
         let row = visible_task(core, context, task_id).await?;
-        if !request.get_follow() && cursor.epoch != 0 {
+        if !follows && cursor.epoch != 0 {
             return Ok(());
         }
         match row {
@@ -213,7 +210,7 @@ async fn follow(
             Some(row) if !views::is_task_finished(row.get_task().get_status()) => {}
             None | Some(_) => ended = true,
         }
-        if !request.get_follow() {
+        if !follows {
             return Ok(());
         }
         sleep(core, limits::LOG_FOLLOW_PAUSE).await;

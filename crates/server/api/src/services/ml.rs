@@ -96,23 +96,7 @@ async fn get_model(
 
 impl UploadChunk for GradientChunk {
     fn head(&mut self, context: &Context) -> Answer<UploadHead> {
-        validate::optional_name("job_id", self.get_job_id())?;
-        validate::optional_name("worker_id", self.get_worker_id())?;
-        validate::optional_name("task_id", self.get_task_id())?;
-        validate::json("metrics_json", self.get_metrics_json(), METRICS_BYTES_MAX)?;
-        validate::size(
-            "platform_fingerprint",
-            self.get_platform_fingerprint().len(),
-            PLATFORM_FINGERPRINT_BYTES_MAX,
-        )?;
-        validate::size("holder", self.get_holder().compute_size() as usize, SLICE_PORT_BYTES_MAX)?;
-        validate::size("loop_state.data", self.get_loop_state().data.len(), LOOP_STATE_BYTES_MAX)?;
-        validate::size(
-            "loop_state",
-            self.get_loop_state().compute_size() as usize,
-            2 * LOOP_STATE_BYTES_MAX,
-        )?;
-        validate::size("sketch", self.get_sketch().len(), SKETCH_BYTES_MAX)?;
+        check_gradient_head(self)?;
         let weight = self.get_weight();
         if !weight.is_finite() || weight < 0.0 {
             return Err(invalid("weight", "must be a finite number and not negative"));
@@ -181,6 +165,28 @@ impl UploadChunk for GradientChunk {
     fn take(&mut self) -> Vec<u8> {
         self.take_data()
     }
+}
+
+/// Checks the names and sizes in the first chunk of a gradient.
+fn check_gradient_head(chunk: &GradientChunk) -> Answer<()> {
+    validate::optional_name("job_id", chunk.get_job_id())?;
+    validate::optional_name("worker_id", chunk.get_worker_id())?;
+    validate::optional_name("task_id", chunk.get_task_id())?;
+    validate::json("metrics_json", chunk.get_metrics_json(), METRICS_BYTES_MAX)?;
+    validate::size(
+        "platform_fingerprint",
+        chunk.get_platform_fingerprint().len(),
+        PLATFORM_FINGERPRINT_BYTES_MAX,
+    )?;
+    validate::size("holder", chunk.get_holder().compute_size() as usize, SLICE_PORT_BYTES_MAX)?;
+    validate::size("loop_state.data", chunk.get_loop_state().data.len(), LOOP_STATE_BYTES_MAX)?;
+    validate::size(
+        "loop_state",
+        chunk.get_loop_state().compute_size() as usize,
+        2 * LOOP_STATE_BYTES_MAX,
+    )?;
+    validate::size("sketch", chunk.get_sketch().len(), SKETCH_BYTES_MAX)?;
+    Ok(())
 }
 
 impl UploadChunk for InitModelChunk {

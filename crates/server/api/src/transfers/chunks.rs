@@ -73,12 +73,7 @@ pub(crate) async fn receive<C: UploadChunk>(
     let mut chunk = Part::take_from(&mut first);
     let key = key_of(&context.caller, &first);
     let head = first.head(context)?;
-    if head.total_bytes.is_some_and(|total| total > ARTIFACT_BYTES_MAX) {
-        return Err(ChunkError::TooLong(ARTIFACT_BYTES_MAX).into());
-    }
-    if !matches!(head.digest.len(), 0 | 32) {
-        return Err(invalid("digest", "a SHA-256 has 32 bytes"));
-    }
+    check_head(&head)?;
     // Without size and digest, two different uploads could have the same key.
     let key = key.filter(|_| head.checked && head.total_bytes.is_some() && head.digest.len() == 32);
     if let Some(key) = key.filter(|_| chunk.data.is_empty()) {
@@ -130,6 +125,20 @@ pub(crate) async fn receive<C: UploadChunk>(
         return Err(ChunkError::Short { got, expected }.into());
     }
     drop(open_stream);
+    finish(core, upload).await
+}
+
+fn check_head(head: &UploadHead) -> Answer<()> {
+    if head.total_bytes.is_some_and(|total| total > ARTIFACT_BYTES_MAX) {
+        return Err(ChunkError::TooLong(ARTIFACT_BYTES_MAX).into());
+    }
+    if !matches!(head.digest.len(), 0 | 32) {
+        return Err(invalid("digest", "a SHA-256 has 32 bytes"));
+    }
+    Ok(())
+}
+
+async fn finish(core: &Core, upload: PartialUpload) -> Answer<Received> {
     // `finish` blocks, because it hashes and fsyncs, and then answers through its callback.
     let (sender, stored) = futures::channel::oneshot::channel();
     core.data_pool

@@ -111,6 +111,8 @@ fn the_limits_of_retention_reach_the_controllers() {
 
 #[test]
 fn each_wrong_setting_is_named_with_its_value() {
+    let valid_with =
+        |setting| vec![("node_id", "1"), ("data_dir", "/d"), ("peers", PEERS), setting];
     for (flags, expected) in [
         (vec![("data_dir", "/d"), ("peers", PEERS)], "`node_id` is not set"),
         (
@@ -123,23 +125,9 @@ fn each_wrong_setting_is_named_with_its_value() {
             vec![("node_id", "1"), ("data_dir", "/d"), ("peers", "1=a")],
             "ID=RAFT_HOST:PORT/CLIENT_HOST:PORT",
         ),
-        (
-            vec![("node_id", "1"), ("data_dir", "/d"), ("peers", PEERS), ("preset", "fast")],
-            "presets are",
-        ),
-        (
-            vec![
-                ("node_id", "1"),
-                ("data_dir", "/d"),
-                ("peers", PEERS),
-                ("client_addr", "0.0.0.0:1"),
-            ],
-            "--insecure",
-        ),
-        (
-            vec![("node_id", "1"), ("data_dir", "/d"), ("peers", PEERS), ("raft_addr", "here")],
-            "HOST:PORT",
-        ),
+        (valid_with(("preset", "fast")), "presets are"),
+        (valid_with(("client_addr", "0.0.0.0:1")), "--insecure"),
+        (valid_with(("raft_addr", "here")), "HOST:PORT"),
         (
             vec![("node_id", "1"), ("data_dir", "/d"), ("join", "true")],
             "peers must name the bootstrap members",
@@ -153,24 +141,8 @@ fn each_wrong_setting_is_named_with_its_value() {
             vec![("node_id", "1"), ("data_dir", "/d"), ("peers", "1=a:1/a:2,1=b:1/b:2")],
             "its own number",
         ),
-        (
-            vec![
-                ("node_id", "1"),
-                ("data_dir", "/d"),
-                ("peers", PEERS),
-                ("mirror.bytes_per_second", "10"),
-            ],
-            "the slowest rate is",
-        ),
-        (
-            vec![
-                ("node_id", "1"),
-                ("data_dir", "/d"),
-                ("peers", PEERS),
-                ("raft.snapshot_bytes_per_second", "10"),
-            ],
-            "the slowest rate is",
-        ),
+        (valid_with(("mirror.bytes_per_second", "10")), "the slowest rate is"),
+        (valid_with(("raft.snapshot_bytes_per_second", "10")), "the slowest rate is"),
     ] {
         let error = configured(&flags).unwrap_err();
         assert!(error.contains(expected), "{flags:?}: {error}");

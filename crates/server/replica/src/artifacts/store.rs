@@ -148,19 +148,14 @@ impl Artifacts {
         let total_bytes = written.total_bytes();
         let conf = self.handle.status().conf.clone();
         let failures = placement::failures_survived(conf.voters.len());
+        let copy_count = placement::copies(conf.voters.len());
         let staying = self.without_leaving(&conf.voters)?;
         let nodes = placement::candidates(self.node, &staying, placement_salt(&digest));
         let budgets = self.check_budget(description, total_bytes, &nodes)?;
         let mut failed: BTreeSet<u64> = BTreeSet::new();
         let mut full: BTreeSet<u64> = BTreeSet::new();
         loop {
-            let mut avoided = self.unresponsive.list(self.clock.monotonic_ms());
-            avoided.extend(&failed);
-            let mut candidates: Vec<u64> =
-                nodes.iter().copied().filter(|node| !full.contains(node)).collect();
-            candidates.sort_by_key(|node| avoided.contains(node));
-            let live =
-                candidates.iter().filter(|node| !avoided.contains(node)).count().min(PLACEMENT_MAX);
+            let (candidates, live) = self.rank_candidates(&nodes, &full, &failed);
             let coding = Coding::choose(live, failures, total_bytes);
             let copies = coding.is_copies() || !self.settings.coded;
             let bytes_each = if copies {
@@ -169,30 +164,18 @@ impl Artifacts {
                 Layout::new(coding, total_bytes).fragment_bytes()
             };
             let before = full.len();
-            full.extend(
-                candidates
-                    .iter()
-                    .filter(|node| budgets.get(*node).is_some_and(|budget| *budget < bytes_each)),
-            );
+            let lacks_space =
+                |node: &&u64| budgets.get(*node).is_some_and(|budget| *budget < bytes_each);
+            full.extend(candidates.iter().filter(lacks_space));
             if full.len() > before {
                 let others = nodes.len() - full.len();
-                if others < placement::copies(conf.voters.len()) {
-                    let why = format!(
-                        "replicas {full:?} have no space for {bytes_each} bytes, and {others} \
-                         others are too few; delete some artifacts, or raise artifacts.bytes_max"
-                    );
-                    return Err(CallError::Full(why));
+                if others < copy_count {
+                    return Err(too_few_with_space(&full, others, bytes_each));
                 }
                 continue;
             }
             if copies {
-                return self.place_copies(
-                    description,
-                    written,
-                    digest,
-                    &candidates,
-                    placement::copies(conf.voters.len()),
-                );
+                return self.place_copies(description, written, digest, &candidates, copy_count);
             }
             let layout = Layout::new(coding, total_bytes);
             let placement = &candidates[..coding.fragments()];
@@ -201,12 +184,8 @@ impl Artifacts {
                 return Ok(begun.placed(digest, total_bytes));
             };
             let whole = Arc::new(written.reader()?);
-            match self.encode(
-                &whole,
-                layout,
-                ArtifactFiles { artifact_id, generation: 0 },
-                &candidates[..live],
-            )? {
+            let files = ArtifactFiles { artifact_id, generation: 0 };
+            match self.encode(&whole, layout, files, &candidates[..live])? {
                 EncodeOutcome::Complete(receipts) => {
                     // A reader on this replica then needs no fragments of other replicas. The state
                     // of a shard is read only if its trainer is lost.
@@ -229,6 +208,23 @@ impl Artifacts {
                 }
             }
         }
+    }
+
+    /// Returns the replicas that have space, live ones first, and how many of these to use.
+    fn rank_candidates(
+        &self,
+        nodes: &[u64],
+        full: &BTreeSet<u64>,
+        failed: &BTreeSet<u64>,
+    ) -> (Vec<u64>, usize) {
+        let mut avoided = self.unresponsive.list(self.clock.monotonic_ms());
+        avoided.extend(failed);
+        let mut candidates: Vec<u64> =
+            nodes.iter().copied().filter(|node| !full.contains(node)).collect();
+        candidates.sort_by_key(|node| avoided.contains(node));
+        let live =
+            candidates.iter().filter(|node| !avoided.contains(node)).count().min(PLACEMENT_MAX);
+        (candidates, live)
     }
 
     /// Checks the principal's limit. Returns how many more bytes each of `nodes` accepts.
@@ -403,6 +399,13 @@ impl Artifacts {
             _ => Err(CallError::NotFound(format!("artifact {artifact_id} does not exist"))),
         }
     }
+}
+
+fn too_few_with_space(full: &BTreeSet<u64>, others: usize, bytes_each: u64) -> CallError {
+    CallError::Full(format!(
+        "replicas {full:?} have no space for {bytes_each} bytes, and {others} others are too few; \
+         delete some artifacts, or raise artifacts.bytes_max"
+    ))
 }
 
 pub(crate) fn digest_of(row: &ArtifactRow) -> Result<[u8; 32], CallError> {

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crossbeam::channel::Receiver;
 use parking_lot::Mutex;
 use raftgrid_fragments::FragmentStore;
 use raftgrid_fragments::medium::Medium;
@@ -11,7 +12,7 @@ use raftgrid_os::clock::Clock;
 use raftgrid_raft_driver::{Observer, PeerVersions, RaftHandle, Role, Status};
 use raftgrid_state_machine::limits::{REQUEST_AGE_MS_MAX, REQUEST_AGE_MS_MIN};
 use raftgrid_state_machine::views;
-use raftgrid_store::{Booted, Disk, RaftLog};
+use raftgrid_store::{Booted, Disk, RaftLog, StateTables};
 use slog::Logger;
 
 use crate::artifacts::checkpoints::Checkpoints;
@@ -24,7 +25,7 @@ use crate::artifacts::store::Artifacts;
 use crate::artifacts::unresponsive::UnresponsivePeers;
 use crate::leader::backoff::TaskBackoffs;
 use crate::leader::control_loop::{ControlLoop, LeaderContext};
-use crate::leader::inbox::{LeaderInbox, inbox};
+use crate::leader::inbox::{Event, LeaderInbox, inbox};
 use crate::leader::shard_polls::ShardPolls;
 use crate::leader::task_polls::TaskPolls;
 use crate::limits::{
@@ -33,7 +34,7 @@ use crate::limits::{
 };
 use crate::log::change_feed::ChangeFeed;
 use crate::log::cluster_time::ClusterTime;
-use crate::log::disk_monitor::{BudgetReporter, DiskMonitor};
+use crate::log::disk_monitor::{BudgetReporter, DiskGauge, DiskMonitor};
 use crate::log::disk_space::DiskSpace;
 use crate::log::proposals::Proposals;
 use crate::log::reads::{FollowerReads, Reads};
@@ -104,6 +105,8 @@ impl Observer for StatusObserver {
 type StartedGroup<R> = Result<(RaftHandle, R), raftgrid_raft_driver::StartError>;
 
 /// Assembles a replica. `start` starts the Raft group, and `executor` creates the pools.
+///
+/// The simulator depends on the order in which the pools are created.
 pub(crate) fn assemble<D: Disk, R>(
     config: ReplicaConfig,
     booted: Booted<D>,
@@ -116,226 +119,350 @@ pub(crate) fn assemble<D: Disk, R>(
         StatusObserver,
     ) -> StartedGroup<R>,
 ) -> Result<Assembly<R>, StartError> {
-    let Environment { peers, workers, clock, medium, logger } = environment;
-    let node = config.driver.node;
+    let medium = environment.medium.clone();
     let files = FragmentStore::open_on(medium, &config.artifacts_dir)?;
-    let timer = Timer::new(clock.clone());
     let open_snapshot = backup::snapshot_opener(booted.snapshots);
-    let tables = booted.tables;
-    let change_feed = ChangeFeed::new(end_of_entry(tables.applied().0), timer.clone());
-    let disk_space = DiskSpace::default();
-    // The state machine starts before `Proposals`, which needs the running group.
-    let late_proposals = Arc::new(Mutex::new(None));
-    let reader = tables.reader();
-    // Read the time before anything is proposed. A cluster that has a time must not take it from
-    // the wall clock.
-    let (cluster_time_ms, cluster_version) = views::meta(&reader.view())
-        .map_or((0, 1), |meta| (meta.cluster_time_ms, meta.cluster_version));
-    if cluster_version > config.cluster_version_max {
-        return Err(StartError::TooNew {
-            found: cluster_version,
-            newest: config.cluster_version_max,
-        });
-    }
-    let snapshots = executor.pool("snapshot", 1, SNAPSHOTS_WAITING_MAX);
-    let (leader, queue) = inbox(timer.clone());
-    let inbox = leader.clone();
-    let versions = PeerVersions::new(move || inbox.wake());
-    versions.set_current(cluster_version);
-    let machine = TableStateMachine::new(
-        tables,
-        change_feed.clone(),
-        clock.clone(),
-        snapshots,
-        late_proposals.clone(),
-        versions.clone(),
-        logger.clone(),
-    );
-    let metrics = Metrics::new(&config.driver.metrics);
-    let lease_ms = config.driver.lease_ms;
-    let offline_ms =
-        if cluster_time_ms == 0 { 0 } else { clock.wall_ms().saturating_sub(cluster_time_ms) };
-    let staleness = Staleness::new(clock.boottime_ms(), offline_ms);
-    let leads = Arc::new(AtomicBool::new(false));
-    let observer = StatusObserver {
-        leader: leader.clone(),
-        change_feed: change_feed.clone(),
-        staleness: staleness.clone(),
-        clock: clock.clone(),
-        leads: leads.clone(),
-    };
-    let (handle, runner) = start(config.driver, booted.log, machine, observer)?;
-    let raft = handle.clone();
-    change_feed.on_demand(Box::new(move |has_readers| raft.set_has_readers(has_readers)));
-    let proposals = Arc::new(Proposals {
-        versions: versions.clone(),
-        handle: handle.clone(),
-        peers: peers.clone(),
-        clock: clock.clone(),
-        cluster_time: Mutex::new(ClusterTime::new(cluster_time_ms, clock.monotonic_ms())),
-        request_age_ms: config.control.retention_ms.clamp(REQUEST_AGE_MS_MIN, REQUEST_AGE_MS_MAX),
-        disk_space: disk_space.clone(),
-        metrics: Arc::new(metrics.clone()),
-        pool: executor.pool("forward", FORWARD_THREADS, POOL_WAITING_MAX),
-    });
-    *late_proposals.lock() = Some(proposals.clone());
-    let views: Arc<dyn Views> =
-        Arc::new(TableViews { tables: reader.clone(), logger: logger.clone() });
-    let artifacts = Arc::new(Artifacts {
-        node,
-        files: files.clone(),
-        peers: peers.clone(),
-        handle: handle.clone(),
-        views: views.clone(),
-        proposals: proposals.clone(),
-        clock: clock.clone(),
-        unresponsive: UnresponsivePeers::default(),
-        corrupt: CorruptFiles::default(),
-        decode_locks: DecodeLocks::default(),
-        rereplication_lock: Mutex::default(),
-        settings: config.artifacts,
-        logger: logger.clone(),
-    });
+    let reader = booted.tables.reader();
+    let (parts, queue) = Parts::new(&config, &booted.tables, environment)?;
+    let (proposals, runner) =
+        parts.start_group(&config, booted.tables, executor, |machine, observer| {
+            start(config.driver.clone(), booted.log, machine, observer)
+        })?;
+    let artifacts = parts.artifacts(&config, files, &proposals);
     let models = Arc::new(Models::new(artifacts.clone()));
-    let mut pool = |name| executor.blocking_pool(name, AGGREGATE_THREADS, POOL_WAITING_MAX);
-    let aggregate_pools = (pool("aggregate"), pool("updates"));
-    let aggregator = Arc::new(RoundAggregator::new(
-        artifacts.clone(),
-        models.clone(),
-        workers.clone(),
-        aggregate_pools,
-        timer.clone(),
-        logger.clone(),
-    ));
-    let backoff = TaskBackoffs::new(config.control.clone(), views.clone());
-    // A new leader is woken by `StatusObserver`.
-    change_feed.subscribe(leader.clone().subscriber(leads));
-    let control_loop = ControlLoop::new(
-        LeaderContext {
-            config: config.control,
-            members: config.members.clone(),
-            handle: handle.clone(),
-            views: views.clone(),
-            change_feed: change_feed.clone(),
-            proposals: proposals.clone(),
-            aggregator: aggregator.clone(),
-            checkpoints: Checkpoints {
-                artifacts: artifacts.clone(),
-                pool: executor.blocking_pool("checkpoint", 1, POOL_WAITING_MAX),
-            },
-            clock: clock.clone(),
-            versions: versions.clone(),
-            cluster_version_max: config.cluster_version_max,
-            logger: logger.clone(),
-        },
-        leader.clone(),
-        queue,
-    );
-    leader.wake();
-    let cache = files.cache().clone();
-    let gc = GcLoop::new(ArtifactGc {
-        files,
-        change_feed: change_feed.clone(),
-        views: views.clone(),
-        logger: logger.clone(),
-    });
-    let task_polls =
-        Arc::new(TaskPolls::new(views.clone(), change_feed.clone(), handle.clone(), clock.clone()));
-    let shard_polls = Arc::new(ShardPolls {
-        views: views.clone(),
-        change_feed: change_feed.clone(),
-        proposals: proposals.clone(),
-        clock: clock.clone(),
-        models: models.clone(),
-    });
-    let upload_pool = executor.blocking_pool("uploads", UPLOAD_THREADS, POOL_WAITING_MAX);
-    let small_rounds = SmallRounds::new(
-        views.clone(),
-        proposals.clone(),
-        aggregator.clone(),
-        Box::new(leader.clone()),
-        timer.clone(),
-        upload_pool.clone(),
-    );
-    let uploads = Uploads {
-        space_refusals: Arc::default(),
-        artifacts: artifacts.clone(),
-        models: models.clone(),
-        proposals: proposals.clone(),
-        small_rounds: Arc::new(small_rounds),
-        large_rounds: Arc::new(LargeRounds::new(views.clone(), aggregator.clone())),
-        workers,
-        waits: Waits { change_feed: change_feed.clone(), pool: upload_pool, clock: clock.clone() },
-    };
-    let membership = Arc::new(Membership {
-        node,
-        handle: handle.clone(),
-        rereplication: Rereplication { artifacts: artifacts.clone(), logger: logger.clone() },
-        pool: executor.blocking_pool("members", MEMBER_CHANGE_THREADS, MEMBER_CHANGES_WAITING_MAX),
-        removal_lock: Mutex::default(),
-        running: Mutex::default(),
-        logger: logger.clone(),
-    });
-    let scrubber = Scrubber::new(
-        Rereplication { artifacts: artifacts.clone(), logger: logger.clone() },
-        clock.clone(),
-    );
-    let budget_reporter = BudgetReporter {
-        node,
-        bytes_max: config.artifacts.bytes_max,
-        views: views.clone(),
-        proposals: proposals.clone(),
-        checks_until_retry: 0,
-    };
-    let disk_monitor = DiskMonitor {
-        disk_space,
-        gauge: config.disk_gauge,
-        handle: handle.clone(),
-        cache,
-        checks_until_transfer: 0,
-        budget_reporter,
-        logger,
-    };
-    let reads = Arc::new(Reads {
-        node,
-        handle: Arc::new(handle.clone()),
-        peers,
-        views: views.clone(),
-        change_feed: change_feed.clone(),
-        clock,
-        staleness,
-        lease_ms,
-        lease: Mutex::new(None),
-        is_renewing: AtomicBool::new(false),
-        follower_reads: Mutex::new(FollowerReads::default()),
-        metrics,
-    });
+    let aggregator = parts.aggregator(&artifacts, &models, executor);
+    let leader = parts.control_loop(&config, &artifacts, &aggregator, queue, executor);
+    let gc = parts.gc(&artifacts);
+    let uploads = parts.uploads(&artifacts, &models, &aggregator, executor);
+    let membership = membership(&artifacts, executor);
+    let scrubber = Scrubber::new(rereplication(&artifacts), parts.clock.clone());
+    let disk_monitor = disk_monitor(&artifacts, config.disk_gauge);
     let replica = Arc::new(Replica {
-        node,
+        node: config.driver.node,
         client_address: config.client_address,
-        handle,
+        handle: proposals.handle.clone(),
+        backoff: TaskBackoffs::new(config.control, parts.views.clone()),
+        task_polls: parts.task_polls(&proposals.handle),
+        shard_polls: parts.shard_polls(&proposals, &models),
+        reads: parts.reads(&config.driver, &proposals.handle),
         proposals,
-        backoff,
-        views,
-        change_feed,
-        task_polls,
-        shard_polls,
+        views: parts.views,
+        change_feed: parts.change_feed,
         artifacts,
         models,
         aggregator,
         membership,
         bootstrap_members: config.members,
         uploads,
-        leader,
-        reads,
+        leader: parts.leader,
         row_counts: RowCounts::default(),
         last_turn: Mutex::default(),
-        timer,
-        versions,
+        timer: parts.timer,
+        versions: parts.versions,
         cluster_version_max: config.cluster_version_max,
         flushed: Box::new(move || reader.flushed().unwrap_or(0)),
         open_snapshot,
         running: Mutex::new(None),
     });
-    Ok(Assembly { replica, runner, leader: control_loop, gc, scrubber, disk_monitor })
+    Ok(Assembly { replica, runner, leader, gc, scrubber, disk_monitor })
+}
+
+/// The parts that exist before the Raft group runs. Each method builds a further part from them.
+struct Parts {
+    peers: Arc<dyn Peers>,
+    workers: Arc<dyn SliceClient>,
+    clock: Arc<dyn Clock>,
+    logger: Logger,
+    timer: Timer,
+    views: Arc<dyn Views>,
+    change_feed: ChangeFeed,
+    leader: LeaderInbox,
+    leads: Arc<AtomicBool>,
+    versions: PeerVersions,
+    staleness: Staleness,
+    metrics: Metrics,
+    /// The time in the tables at the start; 0 in a new cluster.
+    cluster_time_ms: u64,
+}
+
+impl Parts {
+    /// Also returns the events for the control loop.
+    fn new<D: Disk>(
+        config: &ReplicaConfig,
+        tables: &StateTables<D>,
+        environment: Environment,
+    ) -> Result<(Self, Receiver<Event>), StartError> {
+        let Environment { peers, workers, clock, logger, .. } = environment;
+        let timer = Timer::new(clock.clone());
+        let change_feed = ChangeFeed::new(end_of_entry(tables.applied().0), timer.clone());
+        let reader = tables.reader();
+        // Read the time before anything is proposed. A cluster that has a time must not take it
+        // from the wall clock.
+        let (cluster_time_ms, cluster_version) = views::meta(&reader.view())
+            .map_or((0, 1), |meta| (meta.cluster_time_ms, meta.cluster_version));
+        if cluster_version > config.cluster_version_max {
+            return Err(StartError::TooNew {
+                found: cluster_version,
+                newest: config.cluster_version_max,
+            });
+        }
+        let (leader, queue) = inbox(timer.clone());
+        let inbox = leader.clone();
+        let versions = PeerVersions::new(move || inbox.wake());
+        versions.set_current(cluster_version);
+        let offline_ms =
+            if cluster_time_ms == 0 { 0 } else { clock.wall_ms().saturating_sub(cluster_time_ms) };
+        let staleness = Staleness::new(clock.boottime_ms(), offline_ms);
+        let parts = Self {
+            views: Arc::new(TableViews { tables: reader, logger: logger.clone() }),
+            leads: Arc::new(AtomicBool::new(false)),
+            metrics: Metrics::new(&config.driver.metrics),
+            peers,
+            workers,
+            clock,
+            logger,
+            timer,
+            change_feed,
+            leader,
+            versions,
+            staleness,
+            cluster_time_ms,
+        };
+        Ok((parts, queue))
+    }
+
+    fn start_group<D: Disk, R>(
+        &self,
+        config: &ReplicaConfig,
+        tables: StateTables<D>,
+        executor: &mut Executor,
+        start: impl FnOnce(TableStateMachine<D>, StatusObserver) -> StartedGroup<R>,
+    ) -> Result<(Arc<Proposals>, R), StartError> {
+        // The state machine starts before `Proposals`, which needs the running group.
+        let late_proposals = Arc::new(Mutex::new(None));
+        let snapshots = executor.pool("snapshot", 1, SNAPSHOTS_WAITING_MAX);
+        let machine = TableStateMachine::new(
+            tables,
+            self.change_feed.clone(),
+            self.clock.clone(),
+            snapshots,
+            late_proposals.clone(),
+            self.versions.clone(),
+            self.logger.clone(),
+        );
+        let observer = StatusObserver {
+            leader: self.leader.clone(),
+            change_feed: self.change_feed.clone(),
+            staleness: self.staleness.clone(),
+            clock: self.clock.clone(),
+            leads: self.leads.clone(),
+        };
+        let (handle, runner) = start(machine, observer)?;
+        let raft = handle.clone();
+        self.change_feed.on_demand(Box::new(move |has_readers| raft.set_has_readers(has_readers)));
+        let proposals = Arc::new(Proposals {
+            versions: self.versions.clone(),
+            handle,
+            peers: self.peers.clone(),
+            clock: self.clock.clone(),
+            cluster_time: Mutex::new(ClusterTime::new(
+                self.cluster_time_ms,
+                self.clock.monotonic_ms(),
+            )),
+            request_age_ms: config
+                .control
+                .retention_ms
+                .clamp(REQUEST_AGE_MS_MIN, REQUEST_AGE_MS_MAX),
+            disk_space: DiskSpace::default(),
+            metrics: Arc::new(self.metrics.clone()),
+            pool: executor.pool("forward", FORWARD_THREADS, POOL_WAITING_MAX),
+        });
+        *late_proposals.lock() = Some(proposals.clone());
+        Ok((proposals, runner))
+    }
+
+    fn artifacts(
+        &self,
+        config: &ReplicaConfig,
+        files: FragmentStore,
+        proposals: &Arc<Proposals>,
+    ) -> Arc<Artifacts> {
+        Arc::new(Artifacts {
+            node: config.driver.node,
+            files,
+            peers: self.peers.clone(),
+            handle: proposals.handle.clone(),
+            views: self.views.clone(),
+            proposals: proposals.clone(),
+            clock: self.clock.clone(),
+            unresponsive: UnresponsivePeers::default(),
+            corrupt: CorruptFiles::default(),
+            decode_locks: DecodeLocks::default(),
+            rereplication_lock: Mutex::default(),
+            settings: config.artifacts,
+            logger: self.logger.clone(),
+        })
+    }
+
+    fn aggregator(
+        &self,
+        artifacts: &Arc<Artifacts>,
+        models: &Arc<Models>,
+        executor: &mut Executor,
+    ) -> Arc<RoundAggregator> {
+        let mut pool = |name| executor.blocking_pool(name, AGGREGATE_THREADS, POOL_WAITING_MAX);
+        let aggregate_pools = (pool("aggregate"), pool("updates"));
+        Arc::new(RoundAggregator::new(
+            artifacts.clone(),
+            models.clone(),
+            self.workers.clone(),
+            aggregate_pools,
+            self.timer.clone(),
+            self.logger.clone(),
+        ))
+    }
+
+    fn control_loop(
+        &self,
+        config: &ReplicaConfig,
+        artifacts: &Arc<Artifacts>,
+        aggregator: &Arc<RoundAggregator>,
+        queue: Receiver<Event>,
+        executor: &mut Executor,
+    ) -> ControlLoop {
+        // A new leader is woken by `StatusObserver`.
+        self.change_feed.subscribe(self.leader.clone().subscriber(self.leads.clone()));
+        let context = LeaderContext {
+            config: config.control.clone(),
+            members: config.members.clone(),
+            handle: artifacts.handle.clone(),
+            views: self.views.clone(),
+            change_feed: self.change_feed.clone(),
+            proposals: artifacts.proposals.clone(),
+            aggregator: aggregator.clone(),
+            checkpoints: Checkpoints {
+                artifacts: artifacts.clone(),
+                pool: executor.blocking_pool("checkpoint", 1, POOL_WAITING_MAX),
+            },
+            clock: self.clock.clone(),
+            versions: self.versions.clone(),
+            cluster_version_max: config.cluster_version_max,
+            logger: self.logger.clone(),
+        };
+        self.leader.wake();
+        ControlLoop::new(context, self.leader.clone(), queue)
+    }
+
+    fn gc(&self, artifacts: &Artifacts) -> GcLoop {
+        GcLoop::new(ArtifactGc {
+            files: artifacts.files.clone(),
+            change_feed: self.change_feed.clone(),
+            views: self.views.clone(),
+            logger: self.logger.clone(),
+        })
+    }
+
+    fn task_polls(&self, handle: &RaftHandle) -> Arc<TaskPolls> {
+        Arc::new(TaskPolls::new(
+            self.views.clone(),
+            self.change_feed.clone(),
+            handle.clone(),
+            self.clock.clone(),
+        ))
+    }
+
+    fn shard_polls(&self, proposals: &Arc<Proposals>, models: &Arc<Models>) -> Arc<ShardPolls> {
+        Arc::new(ShardPolls {
+            views: self.views.clone(),
+            change_feed: self.change_feed.clone(),
+            proposals: proposals.clone(),
+            clock: self.clock.clone(),
+            models: models.clone(),
+        })
+    }
+
+    fn uploads(
+        &self,
+        artifacts: &Arc<Artifacts>,
+        models: &Arc<Models>,
+        aggregator: &Arc<RoundAggregator>,
+        executor: &mut Executor,
+    ) -> Uploads {
+        let proposals = &artifacts.proposals;
+        let upload_pool = executor.blocking_pool("uploads", UPLOAD_THREADS, POOL_WAITING_MAX);
+        let small_rounds = SmallRounds::new(
+            self.views.clone(),
+            proposals.clone(),
+            aggregator.clone(),
+            Box::new(self.leader.clone()),
+            self.timer.clone(),
+            upload_pool.clone(),
+        );
+        Uploads {
+            space_refusals: Arc::default(),
+            artifacts: artifacts.clone(),
+            models: models.clone(),
+            proposals: proposals.clone(),
+            small_rounds: Arc::new(small_rounds),
+            large_rounds: Arc::new(LargeRounds::new(self.views.clone(), aggregator.clone())),
+            workers: self.workers.clone(),
+            waits: Waits {
+                change_feed: self.change_feed.clone(),
+                pool: upload_pool,
+                clock: self.clock.clone(),
+            },
+        }
+    }
+
+    fn reads(&self, config: &raftgrid_raft_driver::Config, handle: &RaftHandle) -> Arc<Reads> {
+        Arc::new(Reads {
+            node: config.node,
+            handle: Arc::new(handle.clone()),
+            peers: self.peers.clone(),
+            views: self.views.clone(),
+            change_feed: self.change_feed.clone(),
+            clock: self.clock.clone(),
+            staleness: self.staleness.clone(),
+            lease_ms: config.lease_ms,
+            lease: Mutex::new(None),
+            is_renewing: AtomicBool::new(false),
+            follower_reads: Mutex::new(FollowerReads::default()),
+            metrics: self.metrics.clone(),
+        })
+    }
+}
+
+fn rereplication(artifacts: &Arc<Artifacts>) -> Rereplication {
+    Rereplication { artifacts: artifacts.clone(), logger: artifacts.logger.clone() }
+}
+
+fn membership(artifacts: &Arc<Artifacts>, executor: &mut Executor) -> Arc<Membership> {
+    Arc::new(Membership {
+        node: artifacts.node,
+        handle: artifacts.handle.clone(),
+        rereplication: rereplication(artifacts),
+        pool: executor.blocking_pool("members", MEMBER_CHANGE_THREADS, MEMBER_CHANGES_WAITING_MAX),
+        removal_lock: Mutex::default(),
+        running: Mutex::default(),
+        logger: artifacts.logger.clone(),
+    })
+}
+
+fn disk_monitor(artifacts: &Artifacts, gauge: DiskGauge) -> DiskMonitor {
+    let budget_reporter = BudgetReporter {
+        node: artifacts.node,
+        bytes_max: artifacts.settings.bytes_max,
+        views: artifacts.views.clone(),
+        proposals: artifacts.proposals.clone(),
+        checks_until_retry: 0,
+    };
+    DiskMonitor {
+        disk_space: artifacts.proposals.disk_space.clone(),
+        gauge,
+        handle: artifacts.handle.clone(),
+        cache: artifacts.files.cache().clone(),
+        checks_until_transfer: 0,
+        budget_reporter,
+        logger: artifacts.logger.clone(),
+    }
 }

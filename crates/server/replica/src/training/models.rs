@@ -126,6 +126,7 @@ impl Models {
     }
 
     /// Opens a model, its update or its optimizer state for streaming. Blocks.
+    #[expect(clippy::too_many_lines, reason = "the path of a round is about to be replaced")]
     pub(crate) fn open(&self, query: &ModelQuery) -> Result<OpenedModel, CallError> {
         let (rows, position) = self.artifacts.views.view();
         let behind = || {

@@ -20,7 +20,6 @@ use crate::artifacts::store::{Artifacts, Description, PlacedArtifact};
 use crate::limits::{SLICE_CHECK_EVERY_MS, UPDATE_PART_BYTES_MIN};
 use crate::ports::CallError;
 
-#[expect(clippy::large_enum_variant, reason = "an update has few parts")]
 enum Part {
     Writing { file: OutputFile, missing_bytes: u64 },
     Finished(FinishedFile),

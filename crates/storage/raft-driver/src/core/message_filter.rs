@@ -129,19 +129,7 @@ pub(super) fn check(
     {
         return Err(Dropped::Misaddressed);
     }
-    let out_of_range = |index: u64| index > INDEX_MAX;
-    // A member may be far ahead. If a fault raised its term that much, the others must follow, or
-    // it could never rejoin.
-    let non_member = replica.bootstrapped && !(replica.is_member)(message.from);
-    let leaps = non_member && message.term > replica.term.saturating_add(TERM_LEAP_MAX);
-    if message.term == 0
-        || message.term > TERM_MAX
-        || leaps
-        || message.log_term > TERM_MAX
-        || [message.index, message.commit, message.reject_hint].into_iter().any(out_of_range)
-    {
-        return Err(Dropped::OutOfRange);
-    }
+    check_ranges(message, replica)?;
     match message.get_msg_type() {
         MessageType::MsgAppend => {
             check_leader(message, replica)?;
@@ -190,6 +178,24 @@ pub(super) fn check(
         | MessageType::MsgReadIndex
         | MessageType::MsgReadIndexResp => Err(Dropped::Local),
     }
+}
+
+/// Drops a message with a term or an index that no correct replica sends.
+fn check_ranges(message: &RaftMessage, replica: &ReplicaState<'_>) -> Result<(), Dropped> {
+    let out_of_range = |index: u64| index > INDEX_MAX;
+    // A member may be far ahead. If a fault raised its term that much, the others must follow, or
+    // it could never rejoin.
+    let non_member = replica.bootstrapped && !(replica.is_member)(message.from);
+    let leaps = non_member && message.term > replica.term.saturating_add(TERM_LEAP_MAX);
+    if message.term == 0
+        || message.term > TERM_MAX
+        || leaps
+        || message.log_term > TERM_MAX
+        || [message.index, message.commit, message.reject_hint].into_iter().any(out_of_range)
+    {
+        return Err(Dropped::OutOfRange);
+    }
+    Ok(())
 }
 
 fn check_member(message: &RaftMessage, replica: &ReplicaState<'_>) -> Result<(), Dropped> {

@@ -144,29 +144,7 @@ impl<L: LogStore> Core<L> {
         let initial = log.initial_state();
         let reader = log.reader();
         check_start(&config, &initial, &reader)?;
-        let raft_config = raft::Config {
-            id: config.node,
-            election_tick: to_ticks(config.election_ticks),
-            heartbeat_tick: to_ticks(config.heartbeat_ticks),
-            applied: initial.applied,
-            // 0 would mean one entry per message.
-            max_size_per_msg: limits::MESSAGE_BYTES_MAX,
-            max_inflight_msgs: limits::MESSAGES_INFLIGHT_MAX,
-            max_uncommitted_size: limits::UNCOMMITTED_BYTES_MAX,
-            max_committed_size_per_ready: limits::COMMITTED_BYTES_PER_READY_MAX,
-            // An isolated leader steps down. An isolated follower does not depose the leader when
-            // it returns.
-            check_quorum: true,
-            pre_vote: true,
-            // raft-rs would add entries to a waiting message without any limit. The outbox packs
-            // messages into frames.
-            batch_append: false,
-            skip_bcast_commit: config.lazy_commit,
-            // raft-rs' lease reads count ticks, and a suspended process does not notice that time
-            // passes.
-            read_only_option: raft::ReadOnlyOption::Safe,
-            ..raft::Config::default()
-        };
+        let raft_config = raft_config(&config, initial.applied);
         let view = LogView::new(reader.clone(), &initial);
         let node = RawNode::new(&raft_config, view, &logger)
             .map_err(|e| StartError::Config(e.to_string()))?;
@@ -356,6 +334,32 @@ impl<L: LogStore> Core<L> {
             self.announced = (now.0, now.1, now.2, self.conf.clone());
             self.effects.changed = true;
         }
+    }
+}
+
+fn raft_config(config: &CoreConfig, applied: Index) -> raft::Config {
+    raft::Config {
+        id: config.node,
+        election_tick: to_ticks(config.election_ticks),
+        heartbeat_tick: to_ticks(config.heartbeat_ticks),
+        applied,
+        // 0 would mean one entry per message.
+        max_size_per_msg: limits::MESSAGE_BYTES_MAX,
+        max_inflight_msgs: limits::MESSAGES_INFLIGHT_MAX,
+        max_uncommitted_size: limits::UNCOMMITTED_BYTES_MAX,
+        max_committed_size_per_ready: limits::COMMITTED_BYTES_PER_READY_MAX,
+        // An isolated leader steps down. An isolated follower does not depose the leader when
+        // it returns.
+        check_quorum: true,
+        pre_vote: true,
+        // raft-rs would add entries to a waiting message without any limit. The outbox packs
+        // messages into frames.
+        batch_append: false,
+        skip_bcast_commit: config.lazy_commit,
+        // raft-rs' lease reads count ticks, and a suspended process does not notice that time
+        // passes.
+        read_only_option: raft::ReadOnlyOption::Safe,
+        ..raft::Config::default()
     }
 }
 

@@ -28,7 +28,7 @@ use crate::error::StartError;
 use crate::limits;
 use crate::metrics::Metrics;
 use crate::traits::{LogStore, Observer, StateMachine, Transport};
-use crate::types::NodeId;
+use crate::types::{Index, NodeId};
 use crate::waiters::Waiters;
 
 mod apply_report;
@@ -50,7 +50,7 @@ pub use handle::{
 };
 
 use apply_report::ApplyReports;
-use apply_turn::ApplyTurn;
+use apply_turn::{ApplyTurn, Job};
 use handle::{Completion, Shared};
 use raft_turn::RaftTurn;
 use sync_thread::SyncTurn;
@@ -214,18 +214,11 @@ impl<L: LogStore, M: StateMachine, T: Transport, O: Observer> Parts<L, M, T, O> 
         let reader = log.reader();
         let syncer = log.syncer();
         let core = Core::new(core_config, log, logger.clone())?;
-        let applier = core.applier();
-        let tables = machine.applied().0;
-        let opened = applier.applied();
-        if tables != opened {
-            return Err(StartError::Inconsistent(format!(
-                "the tables are at index {tables}, but the log was opened at {opened}"
-            )));
-        }
+        check_same_index(machine.applied().0, core.applier().applied())?;
+        let (completions, completions_inbox) = channel::unbounded();
         let (clients, clients_inbox) = channel::bounded(config.client_inbox_max);
         let (reads, reads_inbox) = channel::bounded(config.client_inbox_max);
         let (peers, peers_inbox) = channel::bounded(config.peer_inbox_max);
-        let (completions, completions_inbox) = channel::unbounded();
         let (watermarks, watermarks_inbox) = channel::unbounded();
         let (jobs, jobs_inbox) = channel::unbounded();
         let metrics = Metrics::new(&config.metrics);
@@ -234,10 +227,6 @@ impl<L: LogStore, M: StateMachine, T: Transport, O: Observer> Parts<L, M, T, O> 
             [clients_inbox.clone(), reads_inbox.clone()],
             metrics.clone(),
         ));
-        let waiters = Arc::new(Mutex::new(Waiters::default()));
-        let queued_bytes = Arc::new(AtomicUsize::new(0));
-        let stop = Arc::new(AtomicBool::new(false));
-        let reports = Arc::new(ApplyReports::default());
         let handle =
             RaftHandle::new(Arc::clone(&shared), clients, reads, peers, completions.clone());
         let raft = RaftTurn {
@@ -257,37 +246,57 @@ impl<L: LogStore, M: StateMachine, T: Transport, O: Observer> Parts<L, M, T, O> 
             handed_off: 0,
             synced: 0,
             jobs,
-            waiters: Arc::clone(&waiters),
-            queued_bytes: Arc::clone(&queued_bytes),
-            stop: Arc::clone(&stop),
-            reports: Arc::clone(&reports),
+            waiters: Arc::new(Mutex::new(Waiters::default())),
+            queued_bytes: Arc::new(AtomicUsize::new(0)),
+            stop: Arc::new(AtomicBool::new(false)),
+            reports: Arc::new(ApplyReports::default()),
             pending: raft_turn::Pending::default(),
             config: config.clone(),
             ticks: 0,
-            metrics: metrics.clone(),
+            metrics,
             dropped: BTreeMap::new(),
         };
-        let apply = ApplyTurn {
-            machine,
-            reader,
-            applier,
-            jobs: jobs_inbox,
-            completions: completions.clone(),
-            reports,
-            waiters,
-            queued_bytes,
-            stop,
-            flush_after_entries: config.flush_after_entries,
-            flush_requested_at: 0,
-            flushed_reported: 0,
-            deferred: VecDeque::new(),
-            metrics,
-        };
+        let apply = Self::apply_side(&raft, machine, reader, jobs_inbox, completions.clone());
         let syncer = Arc::new(Mutex::new(syncer));
         let sync =
             SyncTurn { syncer, watermarks: watermarks_inbox, completions: completions.clone() };
         Ok(Self { handle, raft, sync, apply, shared, completions })
     }
+
+    /// Returns the side that applies the `jobs` of `raft`.
+    fn apply_side(
+        raft: &RaftTurn<L, T, O>,
+        machine: M,
+        reader: L::Reader,
+        jobs: channel::Receiver<Job>,
+        completions: channel::Sender<Completion>,
+    ) -> ApplyTurn<M, L::Reader> {
+        ApplyTurn {
+            machine,
+            reader,
+            applier: raft.core.applier(),
+            jobs,
+            completions,
+            reports: Arc::clone(&raft.reports),
+            waiters: Arc::clone(&raft.waiters),
+            queued_bytes: Arc::clone(&raft.queued_bytes),
+            stop: Arc::clone(&raft.stop),
+            flush_after_entries: raft.config.flush_after_entries,
+            flush_requested_at: 0,
+            flushed_reported: 0,
+            deferred: VecDeque::new(),
+            metrics: raft.metrics.clone(),
+        }
+    }
+}
+
+fn check_same_index(tables: Index, opened: Index) -> Result<(), StartError> {
+    if tables != opened {
+        return Err(StartError::Inconsistent(format!(
+            "the tables are at index {tables}, but the log was opened at {opened}"
+        )));
+    }
+    Ok(())
 }
 
 /// The threads of a running replica. Dropping it stops them.

@@ -115,24 +115,9 @@ impl Window {
         let mut last = self.last;
         if let Some(snapshot) = &batch.snapshot {
             let meta = &snapshot.meta;
-            if meta.index <= self.truncated.0 {
-                return Err(broken(
-                    "write",
-                    format!(
-                        "snapshot at {} is before the start of the log at {}",
-                        meta.index,
-                        self.first()
-                    ),
-                ));
-            }
+            self.plan_reset(&snapshot.name, meta, &mut plan)?;
             truncated = (meta.index, meta.term);
             last = meta.index;
-            let base = Base { state_dir: snapshot.name.clone(), snapshot: meta.clone() };
-            plan.ops.put(BASE, encode_base(&base));
-            plan.ops.put(TRUNCATED, encode_position(meta.index, meta.term));
-            plan.ops.delete_range(entry_key(0), ENTRY_END);
-            plan.ops.delete_range(run_key(0), RUN_END);
-            plan.reset = Some(base);
         }
         let append_after = match batch.entries.first() {
             Some(entry) if entry.index == 0 => return Err(broken("write", "an entry has index 0")),
@@ -171,6 +156,32 @@ impl Window {
             plan.ops.put(HARD_STATE, encode_hard_state(state));
         }
         Ok(plan)
+    }
+
+    /// Plans to delete the whole log, and to start it after the snapshot in `state_dir`.
+    fn plan_reset(
+        &self,
+        state_dir: &str,
+        meta: &SnapshotMeta,
+        plan: &mut CheckedBatch,
+    ) -> Result<(), LogError> {
+        if meta.index <= self.truncated.0 {
+            return Err(broken(
+                "write",
+                format!(
+                    "snapshot at {} is before the start of the log at {}",
+                    meta.index,
+                    self.first()
+                ),
+            ));
+        }
+        let base = Base { state_dir: state_dir.to_owned(), snapshot: meta.clone() };
+        plan.ops.put(BASE, encode_base(&base));
+        plan.ops.put(TRUNCATED, encode_position(meta.index, meta.term));
+        plan.ops.delete_range(entry_key(0), ENTRY_END);
+        plan.ops.delete_range(run_key(0), RUN_END);
+        plan.reset = Some(base);
+        Ok(())
     }
 
     fn plan_entries(

@@ -88,19 +88,8 @@ fn the_tables_answer_like_rows_in_memory() {
                 );
                 // `MemRows`, like any sorted map, requires `from <= to`.
                 for to in keys.into_iter().filter(|to| to.is_empty() || from <= *to) {
-                    let all = |rows: &dyn Rows, back: bool, limit: usize| {
-                        let mut out = Vec::new();
-                        let mut visit = |key: &[u8], value: &[u8]| {
-                            out.push((key.to_vec(), value.to_vec()));
-                            out.len() < limit
-                        };
-                        if back {
-                            rows.scan_back(table, from, to, &mut visit).unwrap();
-                        } else {
-                            rows.scan(table, from, to, &mut visit).unwrap();
-                        }
-                        out
-                    };
+                    let all =
+                        |rows: &dyn Rows, back, limit| scanned(rows, table, from..to, back, limit);
                     for (back, limit) in [(false, 99), (true, 99), (false, 2), (true, 2)] {
                         let want = all(&oracle, back, limit);
                         assert_eq!(
@@ -116,6 +105,27 @@ fn the_tables_answer_like_rows_in_memory() {
     }
     check::<SimMachine>();
     check::<RocksMachine>();
+}
+
+/// Returns the first `limit` rows of a scan.
+fn scanned(
+    rows: &dyn Rows,
+    table: Table,
+    keys: std::ops::Range<&[u8]>,
+    back: bool,
+    limit: usize,
+) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let mut out = Vec::new();
+    let mut visit = |key: &[u8], value: &[u8]| {
+        out.push((key.to_vec(), value.to_vec()));
+        out.len() < limit
+    };
+    if back {
+        rows.scan_back(table, keys.start, keys.end, &mut visit).unwrap();
+    } else {
+        rows.scan(table, keys.start, keys.end, &mut visit).unwrap();
+    }
+    out
 }
 
 #[test]

@@ -336,23 +336,25 @@ fn crates_depend_on_each_other_as_the_table_says() {
     assert!(breaches.is_empty(), "\n{}\n", breaches.join("\n"));
 }
 
+/// Returns the breaches of a workspace whose only dependency is this one.
+fn breach(name: &str, dependency: &str, kind: Value) -> Vec<String> {
+    let mut packages: Vec<Value> = ARROWS
+        .iter()
+        .map(|(krate, _)| {
+            serde_json::json!({
+                "name": format!("raftgrid-{krate}"),
+                "dependencies": [],
+            })
+        })
+        .collect();
+    packages.retain(|package| package["name"] != name);
+    let dependencies = serde_json::json!([{"name": dependency, "kind": kind}]);
+    packages.push(serde_json::json!({"name": name, "dependencies": dependencies}));
+    breaches_of_table(&serde_json::json!({ "packages": packages }))
+}
+
 #[test]
 fn each_kind_of_breach_of_the_table_is_seen() {
-    let breach = |name: &str, dependency: &str, kind: Value| {
-        let mut packages: Vec<Value> = ARROWS
-            .iter()
-            .map(|(krate, _)| {
-                serde_json::json!({
-                    "name": format!("raftgrid-{krate}"),
-                    "dependencies": [],
-                })
-            })
-            .collect();
-        packages.retain(|package| package["name"] != name);
-        let dependencies = serde_json::json!([{"name": dependency, "kind": kind}]);
-        packages.push(serde_json::json!({"name": name, "dependencies": dependencies}));
-        breaches_of_table(&serde_json::json!({ "packages": packages }))
-    };
     let normal = || Value::Null;
     for (name, dependency) in [
         ("raftgrid-state-machine", "raftgrid-controllers"),

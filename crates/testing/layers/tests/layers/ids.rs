@@ -4,8 +4,8 @@ use std::fs;
 
 use crate::source::{code, root, rust_files, without_tests};
 
-/// `text.rs` has `parse_number`. `attributes.rs` compares the values of labels, which are no ids.
-const MAY_PARSE: [&str; 2] = ["text.rs", "attributes.rs"];
+/// `text_limits.rs` has `parse_number`. `attributes.rs` compares the values of labels, not ids.
+const MAY_PARSE: [&str; 2] = ["text_limits.rs", "attributes.rs"];
 
 #[test]
 fn the_state_machine_reads_ids_only_with_parse_number() {

@@ -126,19 +126,11 @@ impl Report {
     /// Returns the lines for people, as names and values. Lines that don't apply have an empty
     /// value.
     pub fn pairs(&self) -> Vec<(&'static str, String)> {
+        [self.pairs_of_job(), self.pairs_of_gradients(), self.pairs_of_result()].concat()
+    }
+
+    fn pairs_of_job(&self) -> Vec<(&'static str, String)> {
         let answer = &self.answer;
-        let reason = answer.get_reproducible_reason();
-        let because = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
-        let verified = if answer.get_ledger_hash_verified() {
-            format!("verified from round {}", answer.get_verified_from_round())
-        } else {
-            "NOT verified".to_owned()
-        };
-        let acks = self.acks.as_ref();
-        let has_ended = !matches!(
-            answer.get_phase(),
-            JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED
-        );
         vec![
             ("job", answer.get_job_id().to_owned()),
             ("phase", self.phase()),
@@ -155,6 +147,17 @@ impl Report {
             ("lineage", answer.get_lineage().join("; ")),
             ("environment", answer.get_environments().join("; ")),
             ("shards", shares(answer)),
+        ]
+    }
+
+    fn pairs_of_gradients(&self) -> Vec<(&'static str, String)> {
+        let answer = &self.answer;
+        let acks = self.acks.as_ref();
+        let has_ended = !matches!(
+            answer.get_phase(),
+            JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED
+        );
+        vec![
             ("expected", format!("{} gradients", answer.get_expected())),
             ("accepted", answer.get_accepted().to_string()),
             ("lost", answer.get_lost().to_string()),
@@ -185,6 +188,19 @@ impl Report {
                     format!("{} of {} in the ledger", acks.in_ledger, acks.acknowledged)
                 }),
             ),
+        ]
+    }
+
+    fn pairs_of_result(&self) -> Vec<(&'static str, String)> {
+        let answer = &self.answer;
+        let reason = answer.get_reproducible_reason();
+        let because = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
+        let verified = if answer.get_ledger_hash_verified() {
+            format!("verified from round {}", answer.get_verified_from_round())
+        } else {
+            "NOT verified".to_owned()
+        };
+        vec![
             ("reproducible", format!("{}{because}", answer.get_reproducible())),
             (
                 "try",

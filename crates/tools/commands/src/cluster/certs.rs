@@ -51,18 +51,8 @@ pub struct Certs {
 }
 
 pub fn run(context: &Context, command: &Certs) -> Result<()> {
+    check_name_and_days(command)?;
     let name = &command.cluster_name;
-    if !can_be_certified(name) {
-        let cause = format!("a certificate can't contain the cluster name {name:?}");
-        return Err(Failure::usage(
-            cause,
-            "at most 63 letters, digits, `-` and `_`, with a letter or digit at both ends",
-        ));
-    }
-    if command.days == 0 || command.days > DAYS_MAX {
-        let cause = format!("a certificate can't be valid for {} days", command.days);
-        return Err(Failure::usage(cause, format!("--days 1 to {DAYS_MAX}")));
-    }
     let nodes = nodes(&command.nodes)?;
     let hosts = command.hosts.as_deref().map_or(Ok(Vec::new()), |list| hosts(list, name))?;
     let dir = context.global.dir.clone();
@@ -114,6 +104,22 @@ pub fn run(context: &Context, command: &Certs) -> Result<()> {
         "hosts": hosts,
     });
     context.output.done(sentence, &json);
+    Ok(())
+}
+
+fn check_name_and_days(command: &Certs) -> Result<()> {
+    let name = &command.cluster_name;
+    if !can_be_certified(name) {
+        let cause = format!("a certificate can't contain the cluster name {name:?}");
+        return Err(Failure::usage(
+            cause,
+            "at most 63 letters, digits, `-` and `_`, with a letter or digit at both ends",
+        ));
+    }
+    if command.days == 0 || command.days > DAYS_MAX {
+        let cause = format!("a certificate can't be valid for {} days", command.days);
+        return Err(Failure::usage(cause, format!("--days 1 to {DAYS_MAX}")));
+    }
     Ok(())
 }
 

@@ -128,6 +128,19 @@ fn describe(context: &Context, client: &Client, id: &str) -> Result<()> {
     tasks.retain(|task| task.get_assigned_node_id() == id);
     let mut json = node_json(node);
     json["tasks"] = Value::Array(tasks.iter().map(task_table::json).collect());
+    context.output.show_one(node_pairs(node), &json);
+    if context.output == Output::Table && !tasks.is_empty() {
+        line("");
+        context.output.show(
+            task_table::HEADERS,
+            tasks.iter().map(task_table::row).collect(),
+            &Value::Null,
+        );
+    }
+    Ok(())
+}
+
+fn node_pairs(node: &NodeMessage) -> Vec<(&'static str, String)> {
     let labels: Vec<String> = node
         .get_labels()
         .iter()
@@ -135,8 +148,8 @@ fn describe(context: &Context, client: &Client, id: &str) -> Result<()> {
         .collect();
     let capacity = node.get_capacity();
     let allocated = node.get_allocated();
-    let pairs = vec![
-        ("node", id.to_owned()),
+    vec![
+        ("node", node.get_node_id().to_owned()),
         ("status", status(node)),
         ("problem", problem(node)),
         ("eligibility", word(node.get_eligibility(), "")),
@@ -168,17 +181,7 @@ fn describe(context: &Context, client: &Client, id: &str) -> Result<()> {
         ("task types", node.get_task_types().join(", ")),
         ("cannot run", node.get_unable().join(", ")),
         ("labels", labels.join(", ")),
-    ];
-    context.output.show_one(pairs, &json);
-    if context.output == Output::Table && !tasks.is_empty() {
-        line("");
-        context.output.show(
-            task_table::HEADERS,
-            tasks.iter().map(task_table::row).collect(),
-            &Value::Null,
-        );
-    }
-    Ok(())
+    ]
 }
 
 fn row(node: &NodeMessage) -> Vec<String> {

@@ -121,59 +121,8 @@ pub fn run(context: &Context, command: Flower) -> Result<()> {
 
 /// Turns the flags into a job file, so that `--set` works as for other jobs.
 fn job_file(args: &Run) -> Result<JobFile> {
-    if !(1..=SUPERNODES_MAX).contains(&args.nodes) {
-        return Err(Failure::usage(format!("--nodes must be 1 to {SUPERNODES_MAX}"), "--nodes 2"));
-    }
-    if args.sites.len() > args.nodes as usize {
-        return Err(Failure::usage(
-            "each site needs a SuperNode",
-            format!("--nodes {}", args.sites.len()),
-        ));
-    }
-    if args.min_nodes.is_some_and(|count| !(1..=args.nodes).contains(&count)) {
-        return Err(Failure::usage(
-            format!("--min-nodes must be 1 to {}", args.nodes),
-            "--min-nodes 1",
-        ));
-    }
-    if args.seed.is_some() && !args.reproducible {
-        let cause =
-            "--seed needs --reproducible, because a private run has only secret random numbers";
-        return Err(Failure::usage(
-            cause,
-            "without --seed, or with --reproducible if the data need no privacy",
-        ));
-    }
-    // A run without a seed is private.
-    let seed = if args.reproducible {
-        format!("seed = {}, ", args.seed.unwrap_or(0))
-    } else {
-        String::new()
-    };
-    let min_nodes =
-        args.min_nodes.map(|count| format!("min_nodes = {count}, ")).unwrap_or_default();
-    let config = format!(
-        "nodes = {}, {seed}{min_nodes}run_config = {}, node_config = {}",
-        args.nodes,
-        toml::Value::from(args.run_config.clone()),
-        toml::Value::from(args.node_config.clone()),
-    );
-    let section = |name: &str, more: &str| {
-        format!(
-            "[dag.{name}]\ntype = 'python'\npython.code = '{CODE}'\npython.config = {{ \
-             {config}{more} }}\n"
-        )
-    };
-    // Without PYTHONHASHSEED, sets of texts have another order in each process.
-    let mut text =
-        format!("type = 'dag'\n[task]\nmax_retries = {RETRIES}\nenv.PYTHONHASHSEED = '0'\n");
-    // Only a task that is spread returns to a worker where it died twice while the others are full.
-    // They may be full of this job's tasks, which wait for it.
-    text.push_str("spread_over = 'node'\n");
-    text.push_str(&section(SERVER_TASK, ""));
-    for node in 0..args.nodes {
-        text.push_str(&section(&format!("supernode-{node}"), &format!(", node = {node}")));
-    }
+    check_flags(args)?;
+    let text = job_text(args);
     let mut file = raftgrid_job_files::parse(&text, Path::new("."), &args.settings)?;
     file.spec.name = args
         .name
@@ -226,6 +175,68 @@ fn job_file(args: &Run) -> Result<JobFile> {
         task.set_spec(spec);
     }
     Ok(file)
+}
+
+fn check_flags(args: &Run) -> Result<()> {
+    if !(1..=SUPERNODES_MAX).contains(&args.nodes) {
+        return Err(Failure::usage(format!("--nodes must be 1 to {SUPERNODES_MAX}"), "--nodes 2"));
+    }
+    if args.sites.len() > args.nodes as usize {
+        return Err(Failure::usage(
+            "each site needs a SuperNode",
+            format!("--nodes {}", args.sites.len()),
+        ));
+    }
+    if args.min_nodes.is_some_and(|count| !(1..=args.nodes).contains(&count)) {
+        return Err(Failure::usage(
+            format!("--min-nodes must be 1 to {}", args.nodes),
+            "--min-nodes 1",
+        ));
+    }
+    if args.seed.is_some() && !args.reproducible {
+        let cause =
+            "--seed needs --reproducible, because a private run has only secret random numbers";
+        return Err(Failure::usage(
+            cause,
+            "without --seed, or with --reproducible if the data need no privacy",
+        ));
+    }
+    Ok(())
+}
+
+/// Returns a job file with a step for the ServerApp and one for each SuperNode.
+fn job_text(args: &Run) -> String {
+    // A run without a seed is private.
+    let seed = if args.reproducible {
+        format!("seed = {}, ", args.seed.unwrap_or(0))
+    } else {
+        String::new()
+    };
+    let min_nodes =
+        args.min_nodes.map(|count| format!("min_nodes = {count}, ")).unwrap_or_default();
+    let config = format!(
+        "nodes = {}, {seed}{min_nodes}run_config = {}, node_config = {}",
+        args.nodes,
+        toml::Value::from(args.run_config.clone()),
+        toml::Value::from(args.node_config.clone()),
+    );
+    let section = |name: &str, more: &str| {
+        format!(
+            "[dag.{name}]\ntype = 'python'\npython.code = '{CODE}'\npython.config = {{ \
+             {config}{more} }}\n"
+        )
+    };
+    // Without PYTHONHASHSEED, sets of texts have another order in each process.
+    let mut text =
+        format!("type = 'dag'\n[task]\nmax_retries = {RETRIES}\nenv.PYTHONHASHSEED = '0'\n");
+    // Only a task that is spread returns to a worker where it died twice while the others are full.
+    // They may be full of this job's tasks, which wait for it.
+    text.push_str("spread_over = 'node'\n");
+    text.push_str(&section(SERVER_TASK, ""));
+    for node in 0..args.nodes {
+        text.push_str(&section(&format!("supernode-{node}"), &format!(", node = {node}")));
+    }
+    text
 }
 
 /// Prints the log of each attempt until the task ends. The run continues if that fails.

@@ -153,25 +153,23 @@ pub fn run(context: &Context, command: Job) -> Result<()> {
             changed(&client.stop_job(&name)?)
         }
         Job::Cancel(Name { name }) => changed(&context.client()?.cancel_job(&name)?),
-        Job::Rm { names } => {
-            let client = context.client()?;
-            for name in names {
-                let runs = || {
-                    client
-                        .get_job(&name)
-                        .is_ok_and(|job| !rounds::is_over(job.get_job().get_phase()))
-                };
-                client.remove_job(&name).map_err(|error| not_removed(&name, error, runs))?;
-                context.output.done(
-                    format!("job {name} is deleted"),
-                    &json!({ "job": name, "deleted": true }),
-                );
-            }
-            Ok(())
-        }
+        Job::Rm { names } => remove(context, names),
         Job::Plot(args) => plot::run(context, &args),
         Job::Audit(args) => audit::run(context, &context.client()?, &args),
     }
+}
+
+fn remove(context: &Context, names: Vec<String>) -> Result<()> {
+    let client = context.client()?;
+    for name in names {
+        let runs =
+            || client.get_job(&name).is_ok_and(|job| !rounds::is_over(job.get_job().get_phase()));
+        client.remove_job(&name).map_err(|error| not_removed(&name, error, runs))?;
+        context
+            .output
+            .done(format!("job {name} is deleted"), &json!({ "job": name, "deleted": true }));
+    }
+    Ok(())
 }
 
 /// The failure of `job rm`. A job that still runs must be cancelled first.

@@ -108,15 +108,7 @@ pub(super) fn run(context: &Context, args: &Results) -> Result<()> {
             format!("gridctl job describe {name}"),
         ));
     }
-    let request = ListTasksRequest { job_id: name.clone(), ..ListTasksRequest::default() };
-    // A retried element has several tasks. The newest one counts.
-    let tasks: BTreeMap<u32, Task> = task_table::list(&client, request, usize::MAX)?
-        .0
-        .into_iter()
-        .map(|task| (task.array_index, task))
-        .collect();
-    let mut elements =
-        tasks.values().map(|task| Element::read(&client, task)).collect::<Result<Vec<_>>>()?;
+    let mut elements = read_elements(&client, name)?;
     let parameters: Vec<&str> =
         job.get_spec().sweep.iter().map(|parameter| parameter.name.as_str()).collect();
     let is_single = |(_, value): &(&String, &Value)| !value.is_array() && !value.is_object();
@@ -152,19 +144,11 @@ pub(super) fn run(context: &Context, args: &Results) -> Result<()> {
             .chain(results.iter().map(|name| it.results.get(*name)));
         [it.id.clone(), it.status.clone()].into_iter().chain(values.map(cell)).collect()
     };
-    let object = |it: &Element| {
-        json!({
-            "element": it.id,
-            "status": it.status,
-            "parameters": it.parameters,
-            "results": it.results,
-        })
-    };
     let headers = [&["element", "status"], &parameters[..], &results].concat();
     context.output.show(
         &headers,
         elements.iter().map(row).collect(),
-        &Value::Array(elements.iter().map(object).collect()),
+        &Value::Array(elements.iter().map(element_json).collect()),
     );
     if (elements.len() as u64) < job.get_elements().count {
         context.output.note(format_args!(
@@ -174,4 +158,22 @@ pub(super) fn run(context: &Context, args: &Results) -> Result<()> {
         ));
     }
     Ok(())
+}
+
+fn read_elements(client: &Client, job: &str) -> Result<Vec<Element>> {
+    let request = ListTasksRequest { job_id: job.to_owned(), ..ListTasksRequest::default() };
+    let (tasks, _) = task_table::list(client, request, usize::MAX)?;
+    // A retried element has several tasks. The newest one counts.
+    let tasks: BTreeMap<u32, Task> =
+        tasks.into_iter().map(|task| (task.array_index, task)).collect();
+    tasks.values().map(|task| Element::read(client, task)).collect()
+}
+
+fn element_json(element: &Element) -> Value {
+    json!({
+        "element": element.id,
+        "status": element.status,
+        "parameters": element.parameters,
+        "results": element.results,
+    })
 }

@@ -182,7 +182,7 @@ fn a_dag_and_a_sweep_keep_their_shape() {
 #[test]
 fn each_mistake_is_one_line_that_names_its_place() {
     let command = "type = \"command\"\ncommand.argv = [\"a\"]\n";
-    let cases = [
+    assert_errors(&[
         ("name = \"a\"\n".to_owned(), "missing field `type`"),
         ("type = \"comand\"\n".to_owned(), "type is `comand`; try: one of command, python"),
         ("type = ".to_owned(), "line 1"),
@@ -231,6 +231,12 @@ fn each_mistake_is_one_line_that_names_its_place() {
             format!("{command}[schedule]\ncron = \"* * * * *\"\noverlap = \"never\"\n"),
             "unknown variant `never`",
         ),
+    ]);
+}
+
+#[test]
+fn each_type_names_the_keys_that_it_lacks() {
+    assert_errors(&[
         ("type = \"command\"\n".to_owned(), "command is missing; try: a section [command]"),
         ("type = \"command\"\ncommand.argv = []\n".to_owned(), "command.argv is empty"),
         (
@@ -251,9 +257,13 @@ fn each_mistake_is_one_line_that_names_its_place() {
             "type = \"dag\"\n[dag.a]\ntype=\"command\"\ncommand.argvv = [\"a\"]\n".to_owned(),
             "unknown field `argvv`, expected one of `argv`",
         ),
-    ];
+    ]);
+}
+
+/// Each case has a job file and a part of its error.
+fn assert_errors(cases: &[(String, &str)]) {
     for (text, part) in cases {
-        let line = wrong(&text);
+        let line = wrong(text);
         assert!(line.contains(part), "{line}\nis not about\n{part}");
     }
 }

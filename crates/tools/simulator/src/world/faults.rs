@@ -47,28 +47,8 @@ impl World {
                     self.crash_randomly(node);
                 }
             }
-            Fault::CrashAll => {
-                let power = self.rng.chance(500);
-                if power {
-                    self.count("outage");
-                    self.skip_outage();
-                }
-                for node in self.running_replicas() {
-                    if power {
-                        self.crash(node, Crash::Power);
-                    } else {
-                        self.crash_randomly(node);
-                    }
-                }
-            }
-            Fault::Pause => {
-                if let Some(node) = self.random_replica() {
-                    let pause = 50_000 + self.rng.around(2_000_000);
-                    if let Some(machine) = self.nodes.get_mut(&node) {
-                        machine.paused_until_us = self.now_us + pause;
-                    }
-                }
-            }
+            Fault::CrashAll => self.crash_all(),
+            Fault::Pause => self.pause_replica(),
             Fault::Stall => self.stall(),
             Fault::ClockJump => {
                 let by = i64::try_from(self.rng.below(7_200_000)).unwrap_or(0) - 3_600_000;
@@ -109,6 +89,30 @@ impl World {
             }
             Fault::WorkerLeave => self.shut_down_worker(),
             Fault::Interruption => self.interrupt_trainings(),
+        }
+    }
+
+    fn crash_all(&mut self) {
+        let power = self.rng.chance(500);
+        if power {
+            self.count("outage");
+            self.skip_outage();
+        }
+        for node in self.running_replicas() {
+            if power {
+                self.crash(node, Crash::Power);
+            } else {
+                self.crash_randomly(node);
+            }
+        }
+    }
+
+    fn pause_replica(&mut self) {
+        if let Some(node) = self.random_replica() {
+            let pause = 50_000 + self.rng.around(2_000_000);
+            if let Some(machine) = self.nodes.get_mut(&node) {
+                machine.paused_until_us = self.now_us + pause;
+            }
         }
     }
 

@@ -89,23 +89,7 @@ impl World {
                 live.tables_changed = true;
                 live.stepped.group.apply()
             }),
-            Turn::SyncBegin => {
-                let takes = self.fsync_duration();
-                let Some(machine) = self.nodes.get_mut(&node) else { return };
-                let Some(live) = machine.live.as_mut() else { return };
-                if live.stepped.group.begin_sync() {
-                    machine.disk.begin_log_sync();
-                    let doomed = std::mem::take(&mut live.doomed);
-                    self.enqueue_turn(node, takes, Turn::SyncEnd);
-                    if doomed {
-                        // The power fails shortly before or after the end of the fsync.
-                        let delay = self.rng.below(2 * takes);
-                        self.enqueue_turn(node, delay, Turn::PowerLoss);
-                    }
-                } else {
-                    live.pending.sync = false;
-                }
-            }
+            Turn::SyncBegin => self.begin_sync(node),
             Turn::PowerLoss => self.crash(node, crate::disk::Crash::Power),
             Turn::SyncEnd => self.run_on(node, |live| {
                 live.pending.sync = false;
@@ -121,18 +105,7 @@ impl World {
                 });
             }
             Turn::Timer(at) => self.timer(node, at),
-            Turn::Pool => {
-                let first = usize::try_from(self.rng.below(8)).unwrap_or(0);
-                self.run_on(node, |live| {
-                    live.pending.pool = false;
-                    match live.stepped.take_pool_job(first) {
-                        Some(job) if job.blocks => live.jobs.begin_job(job.work),
-                        Some(job) => (job.work)(),
-                        None => {}
-                    }
-                    Ok(())
-                });
-            }
+            Turn::Pool => self.run_pool_job(node),
             Turn::Job(number, waits) => self.run_on(node, |live| {
                 live.jobs.step(number, waits);
                 Ok(())
@@ -142,19 +115,7 @@ impl World {
                 live.stepped.run_gc();
                 Ok(())
             }),
-            Turn::Flushed => {
-                self.enqueue_turn(node, FLUSH_POLL_MS * 1_000, Turn::Flushed);
-                if let Some(machine) = self.nodes.get(&node) {
-                    machine.disk.continue_flush();
-                }
-                self.run_on(node, |live| {
-                    // A busy apply thread doesn't check, either.
-                    if !live.stepped.group.has_job() {
-                        live.stepped.group.report_flushed();
-                    }
-                    Ok(())
-                });
-            }
+            Turn::Flushed => self.poll_flush(node),
             Turn::DiskSpace => {
                 self.enqueue_turn(node, DISK_SPACE_CHECK_MS * 1_000, Turn::DiskSpace);
                 self.run_on(node, |live| {
@@ -163,6 +124,51 @@ impl World {
                 });
             }
         }
+    }
+
+    fn begin_sync(&mut self, node: u64) {
+        let takes = self.fsync_duration();
+        let Some(machine) = self.nodes.get_mut(&node) else { return };
+        let Some(live) = machine.live.as_mut() else { return };
+        if live.stepped.group.begin_sync() {
+            machine.disk.begin_log_sync();
+            let doomed = std::mem::take(&mut live.doomed);
+            self.enqueue_turn(node, takes, Turn::SyncEnd);
+            if doomed {
+                // The power fails shortly before or after the end of the fsync.
+                let delay = self.rng.below(2 * takes);
+                self.enqueue_turn(node, delay, Turn::PowerLoss);
+            }
+        } else {
+            live.pending.sync = false;
+        }
+    }
+
+    fn run_pool_job(&mut self, node: u64) {
+        let first = usize::try_from(self.rng.below(8)).unwrap_or(0);
+        self.run_on(node, |live| {
+            live.pending.pool = false;
+            match live.stepped.take_pool_job(first) {
+                Some(job) if job.blocks => live.jobs.begin_job(job.work),
+                Some(job) => (job.work)(),
+                None => {}
+            }
+            Ok(())
+        });
+    }
+
+    fn poll_flush(&mut self, node: u64) {
+        self.enqueue_turn(node, FLUSH_POLL_MS * 1_000, Turn::Flushed);
+        if let Some(machine) = self.nodes.get(&node) {
+            machine.disk.continue_flush();
+        }
+        self.run_on(node, |live| {
+            // A busy apply thread doesn't check, either.
+            if !live.stepped.group.has_job() {
+                live.stepped.group.report_flushed();
+            }
+            Ok(())
+        });
     }
 
     fn timer(&mut self, node: u64, at: u64) {

@@ -159,16 +159,7 @@ pub(crate) fn prepare(
     };
     let mut pinned = pin(&key, &known)?;
     if pinned.is_empty() {
-        let plain = ["--universal", "--no-header", "--no-annotate", "--no-strip-extras", "--quiet"];
-        let words = [
-            &["pip", "compile", "--python", venvs.python(), &excludes_flag],
-            &plain[..],
-            &["--", &source.path],
-        ];
-        pinned = pin(
-            &key,
-            &versions_in(&uv.run(run, "resolve them", &words.concat(), Variables::new())?)?,
-        )?;
+        pinned = pin(&key, &resolve(&uv, venvs.python(), &source, &excludes_flag, run)?)?;
     }
     // As a constraint, the commit of a repository would conflict with its branch.
     let lines =
@@ -194,13 +185,7 @@ pub(crate) fn prepare(
         words.extend(["--no-editable", "--python", &python]);
         let target = ["UV_PROJECT_ENVIRONMENT", "VIRTUAL_ENV"]
             .map(|key| (key.to_owned(), venv.display().to_string()));
-        // The versions exist, so a failure is probably this machine's: its disk, its network or its
-        // Python.
-        let of_node = |error: SetupError| SetupError {
-            code: if error.code == 1 { exit_code::OS } else { error.code },
-            ..error
-        };
-        uv.run(run, "install them", &words, target.into()).map(drop).map_err(of_node)
+        uv.run(run, "install them", &words, target.into()).map(drop).map_err(blame_node)
     };
     let packages = format!("{key}\n{pinned}");
     let group = group_of(task.get_principal());
@@ -213,6 +198,26 @@ pub(crate) fn prepare(
         user,
     };
     venvs.get(&wanted, stopped, run).map(Some)
+}
+
+/// Returns the versions that uv chooses for all platforms.
+fn resolve(
+    uv: &Uv<'_>,
+    python: &str,
+    source: &Source,
+    excludes_flag: &str,
+    run: Run<'_>,
+) -> Result<String, SetupError> {
+    let plain = ["--universal", "--no-header", "--no-annotate", "--no-strip-extras", "--quiet"];
+    let words =
+        [&["pip", "compile", "--python", python, excludes_flag], &plain[..], &["--", &source.path]];
+    versions_in(&uv.run(run, "resolve them", &words.concat(), Variables::new())?)
+}
+
+/// The versions exist, so a failure to install them is probably this machine's: its disk, its
+/// network or its Python.
+fn blame_node(error: SetupError) -> SetupError {
+    SetupError { code: if error.code == 1 { exit_code::OS } else { error.code }, ..error }
 }
 
 /// Keeps the lines of a resolution that are the same on all machines.

@@ -105,17 +105,7 @@ impl Stage<'_> {
         let bundle = (!digest.is_empty()).then_some(code.as_path());
         let pin =
             |key: &str, value: &str| control.retry(|| shared.control_plane.pin(lease, key, value));
-        let user = self.user;
-        let trusts_pins = shared.config.accepted_code.is_none();
-        let project = Project {
-            task,
-            attempt_folder: folder,
-            bundle,
-            bundle_digest: &digest,
-            user,
-            trusts_pins,
-        };
-        let venv = packages::prepare(&shared.venvs, &project, &|| control.stopped(), &pin, run)?;
+        let venv = self.venv(bundle, &digest, &pin, run)?;
         let inputs = self.fetch_inputs(&plan, control_plane.as_ref())?;
         let container = self.container(&plan, &inputs, &pin, run)?;
 
@@ -156,6 +146,25 @@ impl Stage<'_> {
             container,
             _venv: venv,
         })
+    }
+
+    /// Returns `None` if the task uses the machine's Python.
+    fn venv(
+        &self,
+        bundle: Option<&Path>,
+        bundle_digest: &str,
+        pin: Pin<'_>,
+        run: Run<'_>,
+    ) -> Result<Option<Venv>, SetupError> {
+        let project = Project {
+            task: self.task,
+            attempt_folder: self.folder,
+            bundle,
+            bundle_digest,
+            user: self.user,
+            trusts_pins: self.shared.config.accepted_code.is_none(),
+        };
+        packages::prepare(&self.shared.venvs, &project, &|| self.control.stopped(), pin, run)
     }
 
     /// Returns the program and its standard input. Adds the variables that the task has chosen.

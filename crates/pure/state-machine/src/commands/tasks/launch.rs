@@ -115,16 +115,7 @@ pub(crate) fn create_member(
         .rows
         .note_absent(Table::TaskByStatus, &keys::task_by_status(TaskStatus::PENDING, row.sequence));
     machine.meta.next_task_sequence += 1;
-    let user = match row.job_sequence {
-        0 => Reference::Task(row.sequence),
-        job => Reference::Job(job),
-    };
-    artifact_use::begin(machine, &row.get_task().get_spec().bundle_artifact, user)?;
-    if row.job_sequence == 0 {
-        let inputs =
-            artifact_use::inputs_of_task(&row.get_task().task_type, &row.get_task().task_data);
-        row.inputs = artifact_use::begin_inputs(machine, &inputs, user)?;
-    }
+    reference_artifacts(machine, &mut row)?;
     let unsatisfiable = dependencies::block(machine, &mut row)?;
     if row.unmet == 0 && unsatisfiable.is_none() {
         pinned_inputs::pin(machine, &mut row)?;
@@ -134,6 +125,21 @@ pub(crate) fn create_member(
         Some(unsatisfiable) => dependents::fail_unsatisfiable(machine, row, &unsatisfiable),
         None => Ok(row),
     }
+}
+
+/// Keeps the bundle and the inputs of a new task from deletion.
+fn reference_artifacts(machine: &mut Machine<'_>, row: &mut TaskRow) -> Result<(), Fault> {
+    let reference = match row.job_sequence {
+        0 => Reference::Task(row.sequence),
+        job => Reference::Job(job),
+    };
+    artifact_use::begin(machine, &row.get_task().get_spec().bundle_artifact, reference)?;
+    if row.job_sequence == 0 {
+        let inputs =
+            artifact_use::inputs_of_task(&row.get_task().task_type, &row.get_task().task_data);
+        row.inputs = artifact_use::begin_inputs(machine, &inputs, reference)?;
+    }
+    Ok(())
 }
 
 fn spec_digest(task_type: &str, task_data: &[u8], spec: Option<&TaskSpec>) -> Vec<u8> {

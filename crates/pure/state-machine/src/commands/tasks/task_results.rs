@@ -110,33 +110,40 @@ pub(crate) fn report(machine: &mut Machine<'_>, command: &ReportResult) -> Handl
         suspicion::task_completed(machine, &row)?;
         complete(machine, row, &command.result_data)?;
     } else {
-        row.mut_task().result_data = command.result_data.clone();
-        let reason = match command.reason.as_str() {
-            "" => format!("exit code {}", command.exit_code),
-            reason => reason.to_owned(),
-        };
-        // A worker that stops an attempt, for example to drain, returns the task with this code.
-        let returned = command.exit_code == exit_code::TRY_AGAIN && !command.infrastructure;
-        // A program that asks for a retry has run, and `max_retries = 0` allows one start.
-        let spec = row.get_task().get_spec();
-        let only_start = command.exit_code == exit_code::TRY_AGAIN
-            && spec.retries_given
-            && spec.max_retries == 0;
-        let free = command.infrastructure && !only_start && row.node_faults < NODE_FAILURES_FREE;
-        if free && row.get_task().phase != Phase::PHASE_STOPPING {
-            row.node_faults += 1;
-        }
-        if returned || free {
-            interrupt(machine, row, Interruption::GivenBack, command.backoff_ms, &reason)?;
-        } else {
-            let again = !matches!(
-                command.exit_code,
-                exit_code::USAGE | exit_code::DATA | exit_code::NO_INPUT
-            );
-            user_failure(machine, row, command.backoff_ms, &reason, again)?;
-        }
+        record_failure(machine, row, command)?;
     }
     Ok(reply)
+}
+
+/// Ends a failed attempt. It costs a retry, unless the worker returned the task or was at fault.
+fn record_failure(
+    machine: &mut Machine<'_>,
+    mut row: TaskRow,
+    command: &ReportResult,
+) -> Result<(), Fault> {
+    row.mut_task().result_data = command.result_data.clone();
+    let reason = match command.reason.as_str() {
+        "" => format!("exit code {}", command.exit_code),
+        reason => reason.to_owned(),
+    };
+    // A worker that stops an attempt, for example to drain, returns the task with this code.
+    let returned = command.exit_code == exit_code::TRY_AGAIN && !command.infrastructure;
+    // A program that asks for a retry has run, and `max_retries = 0` allows one start.
+    let spec = row.get_task().get_spec();
+    let only_start =
+        command.exit_code == exit_code::TRY_AGAIN && spec.retries_given && spec.max_retries == 0;
+    let free = command.infrastructure && !only_start && row.node_faults < NODE_FAILURES_FREE;
+    if free && row.get_task().phase != Phase::PHASE_STOPPING {
+        row.node_faults += 1;
+    }
+    if returned || free {
+        interrupt(machine, row, Interruption::GivenBack, command.backoff_ms, &reason)?;
+    } else {
+        let again =
+            !matches!(command.exit_code, exit_code::USAGE | exit_code::DATA | exit_code::NO_INPUT);
+        user_failure(machine, row, command.backoff_ms, &reason, again)?;
+    }
+    Ok(())
 }
 
 pub(crate) fn expire(machine: &mut Machine<'_>, command: &ExpireLease) -> Handled {

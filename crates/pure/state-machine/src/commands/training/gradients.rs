@@ -207,6 +207,11 @@ pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitGradient) -> Han
     } else if accepted {
         return compare(machine, command, ledger);
     }
+    accept_if_open(machine, command, ledger)
+}
+
+/// Accepts the first gradient of a shard, unless it is too late for its round.
+fn accept_if_open(machine: &mut Machine<'_>, command: &CommitGradient, ledger: Ledger) -> Handled {
     let phase = ledger.job_row.get_job().phase;
     if ledger.round.phase != RoundPhase::ROUND_OPEN || job_phase::is_over(phase) {
         let why = format!("round {} is closed without this shard", command.round);
@@ -327,10 +332,16 @@ fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledge
     ledger.round.accepted += 1;
     ledger.round.without_data += u32::from(f64::from_bits(description.weight_bits) == 0.0);
     rounds::seal_at_quorum(&ledger.job_row, &mut ledger.round, machine.now_ms());
-    let trainer = &ledger.task_row;
+    clear_failures(machine, &ledger.task_row)?;
+    ledger.write(machine);
+    let outcome = if is_offer { Outcome::OFFERED } else { Outcome::OK };
+    Ok(CommandReply { number: id, ..reply(outcome, machine.position) })
+}
+
+/// Gives all retries back to a trainer that makes progress again. The leader no longer suspects it
+/// of the nodes that it lost before.
+fn clear_failures(machine: &mut Machine<'_>, trainer: &TaskRow) -> Result<(), Fault> {
     if trainer.user_failures > 0 || trainer.node_faults > 0 || trainer.infrastructure_failures > 0 {
-        // The trainer makes progress again, so it gets all its retries back. The leader no longer
-        // suspects it of the nodes that it lost before.
         let cleared = TaskRow {
             user_failures: 0,
             node_faults: 0,
@@ -339,11 +350,7 @@ fn accept(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledge
         };
         TaskTable::put(machine, cleared)?;
     }
-    ledger.write(machine);
-    Ok(CommandReply {
-        number: id,
-        ..reply(if is_offer { Outcome::OFFERED } else { Outcome::OK }, machine.position)
-    })
+    Ok(())
 }
 
 /// Whether a job that promises equal bits has had another fingerprint. Legacy clients send none.

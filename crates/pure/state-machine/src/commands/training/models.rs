@@ -234,36 +234,7 @@ fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: Jo
         return Err(invalid("optimizer_state_artifact", "must not be the artifact of the model"));
     }
     let lineage = commit_update(machine, command, &job_row, &round)?;
-    let model = match command.get_model_inline() {
-        [] => commit_artifact(
-            machine,
-            command,
-            command.model_artifact,
-            &command.model_digest,
-            &command.model_receipts,
-            lineage.as_ref(),
-        )?,
-        bytes => {
-            inline_artifacts::commit(machine, &job_row, "model", bytes, &command.model_digest)?
-        }
-    };
-    let state = match command.get_optimizer_state_inline() {
-        [] => commit_artifact(
-            machine,
-            command,
-            command.optimizer_state_artifact,
-            &command.optimizer_state_digest,
-            &command.optimizer_state_receipts,
-            lineage.as_ref(),
-        )?,
-        bytes => inline_artifacts::commit(
-            machine,
-            &job_row,
-            "state",
-            bytes,
-            &command.optimizer_state_digest,
-        )?,
-    };
+    let (model, state) = commit_model_and_state(machine, command, &job_row, lineage.as_ref())?;
 
     round.phase = RoundPhase::ROUND_COMMITTED;
     round.inputs_hash = command.inputs_hash.clone();
@@ -293,6 +264,43 @@ fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: Jo
         number: model.artifact_id,
         ..machine.ok()
     })
+}
+
+fn commit_model_and_state(
+    machine: &mut Machine<'_>,
+    command: &CommitModel,
+    job_row: &JobRow,
+    lineage: Option<&Lineage>,
+) -> Result<(ArtifactRow, ArtifactRow), Fault> {
+    let model = match command.get_model_inline() {
+        [] => commit_artifact(
+            machine,
+            command,
+            command.model_artifact,
+            &command.model_digest,
+            &command.model_receipts,
+            lineage,
+        )?,
+        bytes => inline_artifacts::commit(machine, job_row, "model", bytes, &command.model_digest)?,
+    };
+    let state = match command.get_optimizer_state_inline() {
+        [] => commit_artifact(
+            machine,
+            command,
+            command.optimizer_state_artifact,
+            &command.optimizer_state_digest,
+            &command.optimizer_state_receipts,
+            lineage,
+        )?,
+        bytes => inline_artifacts::commit(
+            machine,
+            job_row,
+            "state",
+            bytes,
+            &command.optimizer_state_digest,
+        )?,
+    };
+    Ok((model, state))
 }
 
 fn check_inputs(

@@ -189,58 +189,9 @@ struct Check {
 }
 
 fn checks(records: &[Record], rounds: u64) -> Vec<Check> {
-    let wanted = rounds * u64::from(SHARDS);
-    let mut checks = Vec::new();
+    let mut checks: Vec<Check> =
+        records.iter().flat_map(|record| checks_of_run(record, rounds)).collect();
     let mut check = |sentence: String, holds: bool| checks.push(Check { sentence, holds });
-    for record in records {
-        let name = record.name.as_str();
-        let answer = &record.report.answer;
-        let accuracy = record.test_accuracy;
-        let shown =
-            accuracy.map_or("unknown".to_owned(), |accuracy| format!("{:.1} %", accuracy * 100.0));
-        check(
-            format!("{name}: test accuracy {shown} (at least {:.0} %)", ACCURACY_MIN * 100.0),
-            accuracy.is_some_and(|accuracy| accuracy >= ACCURACY_MIN),
-        );
-        let accepted = answer.get_accepted();
-        let lost = answer.get_lost();
-        let twice = answer.get_duplicated();
-        check(
-            format!("{name}: {accepted} gradients accepted, {lost} lost, {twice} counted twice"),
-            accepted == wanted && answer.get_expected() == wanted && lost == 0 && twice == 0,
-        );
-        let acks = record.report.acks.clone().unwrap_or_default();
-        check(
-            format!(
-                "{name}: {} of {} acknowledgements of the workers are in the ledger",
-                acks.in_ledger, acks.acknowledged
-            ),
-            // A trainer that was killed may not have written down its last acknowledgement.
-            acks.missing.is_empty() && acks.acknowledged > 0,
-        );
-        check(
-            format!(
-                "{name}: ledger {}",
-                if answer.get_ledger_hash_verified() { "verified" } else { "NOT verified" }
-            ),
-            answer.get_ledger_hash_verified(),
-        );
-        let because = answer.get_reproducible_reason();
-        let because = if because.is_empty() { String::new() } else { format!(" ({because})") };
-        check(
-            format!("{name}: reproducible: {}{because}", answer.get_reproducible()),
-            answer.get_reproducible() == "yes",
-        );
-        check(
-            format!("{name}: first round after {} ms", thousands(record.first_round_ms)),
-            (1..=FIRST_ROUND_MS_MAX).contains(&record.first_round_ms),
-        );
-        let pause = thousands(record.longest_pause_ms);
-        check(
-            format!("{name}: longest pause between rounds {pause} ms"),
-            record.longest_pause_ms <= PAUSE_MS_MAX,
-        );
-    }
     let leaders = records.first().map_or(0, |record| record.leaderless_ms().len());
     check(format!("the leader was killed {leaders} times, and another one led"), leaders == 2);
     let digests: Vec<String> = records.iter().map(Record::model_sha256).collect();
@@ -251,6 +202,60 @@ fn checks(records: &[Record], rounds: u64) -> Vec<Check> {
         false => format!("the final models DIFFER: {}", digests.join(", ")),
     };
     check(sentence, equal);
+    checks
+}
+
+fn checks_of_run(record: &Record, rounds: u64) -> Vec<Check> {
+    let wanted = rounds * u64::from(SHARDS);
+    let mut checks = Vec::new();
+    let mut check = |sentence: String, holds: bool| checks.push(Check { sentence, holds });
+    let name = record.name.as_str();
+    let answer = &record.report.answer;
+    let accuracy = record.test_accuracy;
+    let shown =
+        accuracy.map_or("unknown".to_owned(), |accuracy| format!("{:.1} %", accuracy * 100.0));
+    check(
+        format!("{name}: test accuracy {shown} (at least {:.0} %)", ACCURACY_MIN * 100.0),
+        accuracy.is_some_and(|accuracy| accuracy >= ACCURACY_MIN),
+    );
+    let accepted = answer.get_accepted();
+    let lost = answer.get_lost();
+    let twice = answer.get_duplicated();
+    check(
+        format!("{name}: {accepted} gradients accepted, {lost} lost, {twice} counted twice"),
+        accepted == wanted && answer.get_expected() == wanted && lost == 0 && twice == 0,
+    );
+    let acks = record.report.acks.clone().unwrap_or_default();
+    check(
+        format!(
+            "{name}: {} of {} acknowledgements of the workers are in the ledger",
+            acks.in_ledger, acks.acknowledged
+        ),
+        // A trainer that was killed may not have written down its last acknowledgement.
+        acks.missing.is_empty() && acks.acknowledged > 0,
+    );
+    check(
+        format!(
+            "{name}: ledger {}",
+            if answer.get_ledger_hash_verified() { "verified" } else { "NOT verified" }
+        ),
+        answer.get_ledger_hash_verified(),
+    );
+    let because = answer.get_reproducible_reason();
+    let because = if because.is_empty() { String::new() } else { format!(" ({because})") };
+    check(
+        format!("{name}: reproducible: {}{because}", answer.get_reproducible()),
+        answer.get_reproducible() == "yes",
+    );
+    check(
+        format!("{name}: first round after {} ms", thousands(record.first_round_ms)),
+        (1..=FIRST_ROUND_MS_MAX).contains(&record.first_round_ms),
+    );
+    let pause = thousands(record.longest_pause_ms);
+    check(
+        format!("{name}: longest pause between rounds {pause} ms"),
+        record.longest_pause_ms <= PAUSE_MS_MAX,
+    );
     checks
 }
 
