@@ -1,0 +1,167 @@
+//! The worker computes the next model from an update, instead of fetching all of it.
+
+use super::*;
+
+/// Returns the canonical file of a tensor with one value.
+fn tensor(name: &str, value: f32) -> Vec<u8> {
+    let json = format!(r#"{{"{name}":{{"dtype":"F32","shape":[1],"data_offsets":[0,4]}}}}"#);
+    let header = format!("{json:width$}", width = json.len().next_multiple_of(8));
+    [&(header.len() as u64).to_le_bytes(), header.as_bytes(), &value.to_le_bytes()].concat()
+}
+
+/// Returns a model of a job that starts with 0, if each update is 1. The velocity is 1, 1.5, 1.75,
+/// …
+fn model_after(updates: u64) -> Vec<u8> {
+    tensor(
+        "w",
+        (1..=updates as i32).fold(0.0, |model, update| model - (2.0 - 0.5_f32.powi(update - 1))),
+    )
+}
+
+/// Lets the process of the task API offer the model `first`.
+fn offer_first(fixture: Fixture, first: &[u8]) -> Fixture {
+    let (mut sender, receiver) =
+        fixture.client.client_streaming(&INIT_MODEL.method, with_token("secret")).expect("open");
+    for (offset, data, crc32c) in chunks(first, 0) {
+        let chunk =
+            InitModelChunk { offset, data: data.to_vec(), crc32c, ..InitModelChunk::default() };
+        block_on(sender.send((chunk, WriteFlags::default()))).expect("open");
+    }
+    block_on(sender.close()).expect("open");
+    assert!(block_on(receiver).expect("acknowledged").get_success());
+    let updates = (1..=12).map(|version| (version, (tensor("w", 1.0), model_after(version))));
+    fixture.control_plane.change(|script| script.updates = updates.collect());
+    fixture
+}
+
+/// Gets a version that must have the bytes of `model`. Returns the requests that this caused.
+fn requests_for(fixture: &Fixture, version: u64, model: &[u8]) -> Vec<(ModelPart, u64)> {
+    let got: Vec<u8> =
+        fixture.model(version, 0).expect("streamed").into_iter().flat_map(|it| it.data).collect();
+    assert!(got == model, "version {version} has other bytes");
+    fixture.control_plane.change(|script| std::mem::take(&mut script.model_requests))
+}
+
+#[test]
+fn a_worker_computes_models_from_updates_unless_it_is_far_behind() {
+    let fixture = offer_first(fixture(), &model_after(0));
+    assert_eq!(
+        requests_for(&fixture, 0, &model_after(0)),
+        [],
+        "the worker has kept the first model"
+    );
+    assert_eq!(requests_for(&fixture, 1, &model_after(1)), [(UPDATE, 1)]);
+    assert_eq!(requests_for(&fixture, 4, &model_after(4)), [(UPDATE, 2), (UPDATE, 3), (UPDATE, 4)]);
+    fixture.control_plane.change(|script| {
+        script.model = model_after(8);
+        script.state = tensor("momentum/w", 2.0 - 0.5_f32.powi(7));
+    });
+    assert_eq!(requests_for(&fixture, 8, &model_after(8)), [(MODEL, 8)]);
+    assert_eq!(requests_for(&fixture, 9, &model_after(9)), [(UPDATE, 9), (STATE, 8)]);
+    assert_eq!(requests_for(&fixture, 10, &model_after(10)), [(UPDATE, 10)]);
+}
+
+#[test]
+fn a_first_model_that_was_not_compared_is_not_kept() {
+    let fixture = fixture();
+    let of_job = vec![1; 4_000];
+    let answer = Ack { reason: "not compared".to_owned(), ..ack(AckOutcome::ACK_DUPLICATE, true) };
+    fixture.control_plane.change(|script| {
+        script.answers.push_back(Ok(answer));
+        script.model = of_job.clone();
+    });
+    let fixture = offer_first(fixture, &bytes(4_000));
+    assert_eq!(requests_for(&fixture, 0, &of_job), [(MODEL, 0)]);
+}
+
+#[test]
+fn the_whole_model_is_fetched_if_an_update_is_missing_or_gives_other_bytes() {
+    for update in [None, Some(tensor("w", 2.0)), Some(tensor("other", 1.0))] {
+        let fixture = offer_first(fixture(), &model_after(0));
+        fixture.control_plane.change(|script| {
+            script.model = model_after(1);
+            script.updates =
+                update.map(|update| (1, (update, model_after(1)))).into_iter().collect();
+        });
+        assert_eq!(requests_for(&fixture, 1, &model_after(1)), [(UPDATE, 1), (MODEL, 1)]);
+    }
+}
+
+fn next_shards(fixture: &Fixture) -> NextShardsResponse {
+    fixture
+        .client
+        .unary_call(&NEXT_SHARDS.method, &NextShardsRequest::new(), with_token("secret"))
+        .expect("answered")
+}
+
+/// Returns an answer with one step, which names this model.
+fn step_with(round: u64, model: &[u8]) -> NextShardsResponse {
+    let step =
+        ShardStep { round, model_digest: Sha256::digest(model).to_vec(), ..ShardStep::default() };
+    NextShardsResponse { steps: vec![step].into(), ..NextShardsResponse::default() }
+}
+
+fn wanted_models(fixture: &Fixture) -> Vec<u64> {
+    fixture
+        .control_plane
+        .change(|script| script.asked_shards.iter().map(|asked| asked.wanted_model).collect())
+}
+
+/// Starts a task API. Its worker has model 0, and has begun to fetch the update for model 1. After
+/// the offer, the plane answers with `then`.
+fn with_offered_update(then: &NextShardsResponse) -> Fixture {
+    let fixture = offer_first(fixture(), &model_after(0));
+    let offer = NextShardsResponse { has_wanted_model: true, ..NextShardsResponse::default() };
+    fixture.control_plane.change(|script| script.shards.extend([Ok(offer), Ok(then.clone())]));
+    assert_eq!(next_shards(&fixture), *then);
+    let has_begun = (0..60_000).any(|_| {
+        std::thread::sleep(Duration::from_millis(1));
+        fixture.control_plane.change(|script| !script.model_requests.is_empty())
+    });
+    assert!(has_begun, "the worker fetches the model before the process asks for it");
+    fixture
+}
+
+#[test]
+fn an_offered_update_is_fetched_once_while_the_process_waits_for_its_step() {
+    let fixture = with_offered_update(&step_with(1, &model_after(1)));
+    assert_eq!(wanted_models(&fixture), [1, 0]);
+    assert_eq!(requests_for(&fixture, 1, &model_after(1)), [(UPDATE, 1)]);
+}
+
+#[test]
+fn the_result_of_an_offered_update_is_dropped_if_the_step_names_another_digest() {
+    let fixture = with_offered_update(&NextShardsResponse::new());
+    let committed = tensor("w", 7.0);
+    // This waits until the cache has the result.
+    assert_eq!(requests_for(&fixture, 1, &model_after(1)), [(UPDATE, 1)]);
+    fixture.control_plane.change(|script| {
+        script.model = committed.clone();
+        script.shards.push_back(Ok(step_with(1, &committed)));
+    });
+    next_shards(&fixture);
+    assert_eq!(requests_for(&fixture, 1, &committed), [(UPDATE, 1), (MODEL, 1)]);
+}
+
+#[test]
+fn a_task_that_loads_no_models_wants_no_model_early() {
+    let fixture = fixture();
+    fixture.control_plane.change(|script| script.shards.push_back(Ok(step_with(1, b"next"))));
+    next_shards(&fixture);
+    next_shards(&fixture);
+    assert_eq!(wanted_models(&fixture), [0, 0]);
+}
+
+#[test]
+fn steps_in_an_ack_tell_the_worker_the_digest_of_their_model() {
+    let fixture = fixture();
+    let answer =
+        Ack { next: Some(step_with(5, b"next")).into(), ..ack(AckOutcome::ACK_ACCEPTED, true) };
+    fixture.control_plane.change(|script| script.answers.push_back(Ok(answer.clone())));
+    let digest = Sha256::digest(bytes(1000)).to_vec();
+    assert_eq!(
+        fixture.send(gradient(&bytes(1000))).expect("acknowledged"),
+        Ack { digest, ..answer }
+    );
+    assert_eq!(fixture.task.model_digest(5), Some(Sha256::digest(b"next").to_vec()));
+}
