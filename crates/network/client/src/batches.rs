@@ -14,16 +14,9 @@ use raftgrid_proto::v1::{
 use raftgrid_rpc::methods::{KV_ADD, KV_GET, Rpc, SESSION, SUBMIT_TASK};
 
 use crate::batcher::{Batcher, Turn};
-use crate::call::Client;
+use crate::call::{Batchers, Client};
 use crate::error::ClientError;
 use crate::limits::BATCHED_BYTES_MAX;
-
-/// Reads have batches of their own, because they go to other replicas and wait for no disk.
-#[derive(Default)]
-pub(crate) struct Batchers {
-    reads: Batcher<SessionCall, SessionAnswer>,
-    writes: Batcher<SessionCall, SessionAnswer>,
-}
 
 /// A method that sessions have, too.
 pub(crate) struct Batched<Req: 'static, Resp: 'static> {

@@ -9,6 +9,7 @@ use futures::executor::block_on;
 use futures::future::{Either, select};
 use parking_lot::{Mutex, MutexGuard};
 use protobuf::Message;
+use raftgrid_proto::v1::{SessionAnswer, SessionCall};
 use raftgrid_rpc::answer::{ask, ask_now};
 use raftgrid_rpc::channel::{api_channel, bulk_api_channel, is_loopback, quiet_api_channel};
 use raftgrid_rpc::grpcio::{CallOption, Client as Stub, Environment, MetadataBuilder};
@@ -17,12 +18,19 @@ use raftgrid_rpc::tls::Trust;
 use raftgrid_rpc::token::{METADATA_KEY, Token};
 use uuid::Uuid;
 
-use crate::batches::Batchers;
+use crate::batcher::Batcher;
 use crate::config::ClientConfig;
 use crate::endpoints::Endpoints;
 use crate::error::ClientError;
 use crate::handshake::HandshakeProblem;
 use crate::limits::{BACKOFF, HANDSHAKE_TIMEOUT};
+
+/// Reads have batches of their own, because they go to other replicas and wait for no disk.
+#[derive(Default)]
+pub(crate) struct Batchers {
+    pub(crate) reads: Batcher<SessionCall, SessionAnswer>,
+    pub(crate) writes: Batcher<SessionCall, SessionAnswer>,
+}
 
 /// Returns a new request id. It is a UUIDv7, because the servers read its creation time.
 pub fn request_id() -> String {

@@ -7,7 +7,17 @@ use rustls_pki_types::pem::{Error as PemError, PemObject};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, TrustAnchor, UnixTime};
 use webpki::{EndEntityCert, Error, KeyUsage};
 
-use crate::tls::TlsFile;
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TlsFile {
+    /// The certificate, followed by the intermediate certificates.
+    Certificate,
+    /// The certificate's private key.
+    Key,
+    /// The trusted authorities.
+    Authorities,
+    /// The authorities of clients.
+    ClientAuthorities,
+}
 
 /// Later than the end of any certificate. RFC 5280 uses 9999-12-31 for certificates that never
 /// expire.

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use slog::{Logger, info, warn};
 
-pub use crate::certificate::CertificateError;
+pub use crate::certificate::{CertificateError, TlsFile};
 use crate::certificate::{CertificateInfo, certificates, check, check_authorities};
 
 /// Shortest interval between checks of the files. They are checked when a connection is made.
@@ -105,18 +105,6 @@ pub fn can_be_certified(cluster_name: &str) -> bool {
     bytes.len() <= 63
         && bytes.iter().all(plain)
         && ends.iter().all(|end| end.is_some_and(u8::is_ascii_alphanumeric))
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TlsFile {
-    /// The certificate, followed by the intermediate certificates.
-    Certificate,
-    /// The certificate's private key.
-    Key,
-    /// The trusted authorities.
-    Authorities,
-    /// The authorities of clients.
-    ClientAuthorities,
 }
 
 /// Paths of a replica's certificate, key and authorities, all in PEM format.

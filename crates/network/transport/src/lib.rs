@@ -7,6 +7,7 @@
 
 mod address_book;
 mod bootstrap;
+mod config;
 mod connections;
 mod dialer;
 mod gate;
@@ -28,6 +29,7 @@ mod transport;
 
 pub use address_book::{AddressBook, Hints};
 pub use bootstrap::{BootstrapCheck, BootstrapError};
+pub use config::TransportConfig;
 pub use connections::{ChannelKind, ConnectError, Connections};
 pub use dialer::Dialer;
 pub use gate::{Call, Gate, Slot};
@@ -38,4 +40,4 @@ pub use raft::{Raft, RaftSlot};
 pub use service::RaftService;
 pub use snapshot_store::StoredSnapshots;
 pub use snapshots::{SnapshotFile, SnapshotFiles, SnapshotSink, SnapshotSource};
-pub use transport::{PeerTransport, TransportConfig};
+pub use transport::PeerTransport;

@@ -20,13 +20,13 @@ use raftgrid_transport_proto::{SnapshotChunk, SnapshotProgressRequest, SnapshotP
 use slog::{Logger, info, warn};
 
 use crate::address_book::AddressBook;
+use crate::config::TransportConfig;
 use crate::dialer::Dialer;
 use crate::limits;
 use crate::methods::{PEER_SNAPSHOT, PEER_SNAPSHOT_PROGRESS};
 use crate::metrics::Metrics;
 use crate::raft::RaftSlot;
 use crate::snapshots::{SnapshotFile, SnapshotFiles, SnapshotSource};
-use crate::transport::TransportConfig;
 
 /// Reports the outcome of a snapshot to Raft when it is dropped: a failure, unless `ok` was set.
 pub(crate) struct SnapshotReport {

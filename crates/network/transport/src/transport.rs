@@ -4,15 +4,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use raftgrid_raft_driver::{Message, NodeId, Transport};
 use raftgrid_telemetry::Registry;
-use slog::{Logger, warn};
+use slog::warn;
 
 use crate::address_book::AddressBook;
+use crate::config::TransportConfig;
 use crate::dialer::Dialer;
-use crate::handshake::Identity;
 use crate::lane::Lane;
 use crate::limits;
 use crate::link::Link;
@@ -20,16 +20,6 @@ use crate::metrics::{LinkMetrics, Metrics};
 use crate::raft::RaftSlot;
 use crate::snapshot_send::{SnapshotReport, send_snapshot};
 use crate::snapshots::SnapshotFiles;
-
-#[derive(Clone)]
-pub struct TransportConfig {
-    pub identity: Identity,
-    /// Rate limit of each outgoing snapshot in bytes per second; 0 means no limit.
-    pub snapshot_bytes_per_second: u64,
-    /// Time after which a snapshot that is still being sent is reported as failed.
-    pub snapshot_timeout: Duration,
-    pub logger: Logger,
-}
 
 struct Peer {
     lane: Arc<Lane>,

@@ -28,13 +28,13 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::dtype::Dtype;
 use crate::element::{Element, for_blocks};
 use crate::encoding::Values;
 use crate::limits::BLOCK_ELEMENTS;
 use crate::norm::TreeSum;
-use crate::placed::{PlacedContribution, check_norm};
-use crate::tensor_file::{Dtype, Layout, TensorFile, slice_of, slices_of};
-use crate::validation::{ValidationError, ValidationLimits, check_layout};
+use crate::tensor_file::{Layout, TensorFile, slices_of};
+use crate::validation::{ValidationError, check_layout};
 
 /// Suffix that turns the name of a quantized tensor into the name of its scales.
 pub const SCALE_SUFFIX: &str = "/scale";
@@ -53,38 +53,6 @@ pub struct Contribution<'a> {
 }
 
 impl<'a> Contribution<'a> {
-    /// Parses a file and checks it against the model's layout. Names and shapes must match. Each
-    /// tensor has the model's dtype; for F32 tensors, F16, BF16 and quantized values are also
-    /// allowed (see [`crate::encoding`]). All decoded values must be finite, and size and norm
-    /// within the limits.
-    pub fn parse(
-        model: &Layout,
-        bytes: &'a [u8],
-        limits: &ValidationLimits,
-    ) -> Result<Self, ValidationError> {
-        let placed = PlacedContribution::read(model, &bytes, limits.bytes_max)?;
-        let values = placed.places().iter().zip(model.tensors()).map(|(place, spec)| {
-            let all = 0..spec.elements();
-            let data = |at: Range<u64>| slice_of(bytes, at.start, (at.end - at.start) as usize);
-            place.values(
-                0,
-                data(place.values_of(&all)),
-                place.scales_of(&all).map(data).unwrap_or_default(),
-            )
-        });
-        let values = values.collect();
-        let changes = placed.places().iter().map(|place| place.is_change).collect();
-        let contribution = Self::from_window(Arc::new(model.clone()), values, changes);
-        let norm = contribution.l2_norm();
-        if !norm.is_finite() || contribution.changes.contains(&true) {
-            // Either an element is not finite, or the squares of F64 elements exceed the range of
-            // f64. The norm says nothing about changes.
-            contribution.check_finite(|_| 0)?;
-        }
-        check_norm(norm, limits.norm_max)?;
-        Ok(contribution)
-    }
-
     /// Wraps a tensor file that is not encoded and was already checked. Fails if its tensors differ
     /// from the model's.
     pub fn from_tensor_file(

@@ -6,7 +6,7 @@ use safetensors::tensor::{Metadata, SafeTensorError, SafeTensors};
 
 use crate::limits::ANY_FILE_BYTES_MAX;
 use crate::source::Source;
-use crate::tensor_file::{TensorFileError, check_spec};
+use crate::tensor_file_error::{TensorFileError, check_spec};
 
 const LENGTH_BYTES: usize = 8;
 /// The only entry of `__metadata__` that a model passes on to the next one.

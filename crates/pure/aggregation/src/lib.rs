@@ -26,6 +26,7 @@
 pub mod aggregate;
 pub mod combine;
 pub mod contribution;
+pub mod dtype;
 mod element;
 pub mod encoding;
 mod header;
@@ -46,13 +47,16 @@ mod sorting_network;
 pub mod source;
 pub mod streamed;
 pub mod tensor_file;
+pub mod tensor_file_error;
+pub mod train_error;
 mod update;
 pub mod validation;
 mod window;
 
-pub use aggregate::{Aggregated, Aggregator, TrainError, aggregate};
+pub use aggregate::{Aggregated, Aggregator, aggregate};
 pub use combine::{Combine, CombineError, Combiner, Strategy};
 pub use contribution::Contribution;
+pub use dtype::Dtype;
 pub use hyperparameters::Hyperparameters;
 pub use mean::{Accumulator, Mean, MeanError};
 pub use metrics::mean_metrics;
@@ -65,7 +69,9 @@ pub use schedule::{Schedule, ScheduleError};
 pub use seed::shard_seed;
 pub use source::{Sink, Source, SourceError};
 pub use streamed::{AggregationStats, Inputs, Outputs, WindowSizes, apply_update, sum_streamed};
-pub use tensor_file::{Dtype, Layout, TensorFile, TensorFileError, TensorSpec};
+pub use tensor_file::{Layout, TensorFile, TensorSpec};
+pub use tensor_file_error::TensorFileError;
+pub use train_error::TrainError;
 pub use validation::{
     ValidationError, ValidationLimits, check_contribution, check_model, effective_weight,
 };

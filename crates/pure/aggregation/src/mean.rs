@@ -20,9 +20,10 @@
 use std::ops::Range;
 
 use crate::contribution::Contribution;
+use crate::dtype::Dtype;
 use crate::element::{self, Element, for_blocks};
 use crate::limits::BLOCK_ELEMENTS;
-use crate::tensor_file::{Dtype, Layout, TensorFile, TensorSpec, slices_of};
+use crate::tensor_file::{Layout, TensorFile, TensorSpec, slices_of};
 use crate::validation::{ValidationError, check_layout, effective_weight};
 
 /// Why a contribution was not added. The accumulator is unchanged.

@@ -5,9 +5,10 @@
 //! mod 16, in increasing order of i, in f64. Then the lanes are folded in halves: lane j += lane j
 //! + 8, then + 4, + 2, + 1. Blocks are added in order, and tensors in canonical order.
 
+use crate::dtype::Dtype;
 use crate::element::{Element, for_blocks};
 use crate::limits::{BLOCK_ELEMENTS, NORM_BLOCK_ELEMENTS, NORM_LANES};
-use crate::tensor_file::{Dtype, TensorSpec};
+use crate::tensor_file::TensorSpec;
 
 /// The summation tree of one tensor. The elements must arrive in order.
 #[derive(Debug, Clone, Copy)]

@@ -24,11 +24,12 @@
 use std::ops::Range;
 
 use crate::contribution::Contribution;
+use crate::dtype::Dtype;
 use crate::element::{self, Element};
 use crate::limits::SORT_BLOCK_ELEMENTS;
 use crate::mean::{Mean, MeanError, add_changes, check_range, check_shards};
 use crate::sorting_network::comparators;
-use crate::tensor_file::{Dtype, Layout, slices_of};
+use crate::tensor_file::{Layout, slices_of};
 use crate::validation::{check_layout, effective_weight};
 
 /// The statistic to compute from the sorted values.

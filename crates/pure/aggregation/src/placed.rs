@@ -9,6 +9,7 @@ use raftgrid_proto::limits::SCALE_BLOCK_ELEMENTS;
 use safetensors::Dtype as FileDtype;
 
 use crate::contribution::{CHANGE_SUFFIX, Contribution, SCALE_SUFFIX};
+use crate::dtype::Dtype;
 use crate::encoding::Values;
 use crate::header::{FileTensor, parse_header, read_header};
 use crate::hyperparameters::{
@@ -18,8 +19,8 @@ use crate::limits::CHECK_WINDOW_BYTES;
 use crate::norm::RunningNorm;
 use crate::quantization::{Bits, blocks_of, is_valid_scale};
 use crate::source::{Source, SourceError};
-use crate::tensor_file::{Dtype, Layout, PlacedTensorFile, TensorSpec, f32s};
-use crate::validation::{ValidationError, ValidationLimits};
+use crate::tensor_file::{Layout, PlacedTensorFile, TensorSpec, f32s, slice_of};
+use crate::validation::{ValidationError, ValidationLimits, check_norm, check_size};
 use crate::window::{Piece, Window, Windows, read_ranges};
 
 /// How a tensor's values are stored in the file; see [`crate::encoding`].
@@ -246,13 +247,6 @@ impl PlacedContribution {
     }
 }
 
-pub(crate) fn check_norm(norm: f64, norm_max: Option<f64>) -> Result<(), ValidationError> {
-    match norm_max {
-        Some(limit) if norm > limit => Err(ValidationError::Norm { norm, limit }),
-        Some(_) | None => Ok(()),
-    }
-}
-
 /// Checks that every element of a window is finite. The error message has the element's index in
 /// the whole tensor.
 pub(crate) fn check_window_finite(
@@ -303,15 +297,6 @@ pub(crate) fn read_model(
         return Err(ValidationError::Empty);
     }
     Ok(tensor_file)
-}
-
-/// Checks the size of a file before it is read.
-pub(crate) fn check_size(source: &dyn Source, bytes_max: u64) -> Result<(), ValidationError> {
-    let bytes = source.total_bytes();
-    if bytes > bytes_max {
-        return Err(ValidationError::TooLarge { bytes, limit: bytes_max });
-    }
-    Ok(())
 }
 
 /// Locates each tensor of the model in the file, in canonical order, and the hyperparameters.
@@ -419,4 +404,38 @@ fn check_scales(
         at += bytes;
     }
     Ok(())
+}
+
+impl<'a> Contribution<'a> {
+    /// Parses a file and checks it against the model's layout. Names and shapes must match. Each
+    /// tensor has the model's dtype; for F32 tensors, F16, BF16 and quantized values are also
+    /// allowed (see [`crate::encoding`]). All decoded values must be finite, and size and norm
+    /// within the limits.
+    pub fn parse(
+        model: &Layout,
+        bytes: &'a [u8],
+        limits: &ValidationLimits,
+    ) -> Result<Self, ValidationError> {
+        let placed = PlacedContribution::read(model, &bytes, limits.bytes_max)?;
+        let values = placed.places().iter().zip(model.tensors()).map(|(place, spec)| {
+            let all = 0..spec.elements();
+            let data = |at: Range<u64>| slice_of(bytes, at.start, (at.end - at.start) as usize);
+            place.values(
+                0,
+                data(place.values_of(&all)),
+                place.scales_of(&all).map(data).unwrap_or_default(),
+            )
+        });
+        let values = values.collect();
+        let changes = placed.places().iter().map(|place| place.is_change).collect();
+        let contribution = Self::from_window(Arc::new(model.clone()), values, changes);
+        let norm = contribution.l2_norm();
+        if !norm.is_finite() || contribution.changes().contains(&true) {
+            // Either an element is not finite, or the squares of F64 elements exceed the range of
+            // f64. The norm says nothing about changes.
+            contribution.check_finite(|_| 0)?;
+        }
+        check_norm(norm, limits.norm_max)?;
+        Ok(contribution)
+    }
 }

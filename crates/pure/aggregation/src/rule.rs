@@ -3,11 +3,11 @@
 
 use raftgrid_proto::v1::{Combine as CombineMessage, Optimizer};
 
-use crate::aggregate::TrainError;
 use crate::combine::Combine;
 use crate::optimizer::{FEDAVG, OptimizerError, ServerOptimizer};
 use crate::quantization::Bits;
 use crate::schedule::Schedule;
+use crate::train_error::TrainError;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct RoundRule {

@@ -20,9 +20,9 @@ use std::rc::Rc;
 
 use raftgrid_proto::limits::{MODEL_BYTES_MAX, SCALE_BLOCK_ELEMENTS};
 
-use crate::aggregate::TrainError;
 use crate::combine::{Combiner, Strategy};
 use crate::contribution::{Contribution, clipping_factor};
+use crate::dtype::Dtype;
 use crate::encoding::Values;
 use crate::header::read_header;
 use crate::hyperparameters::Hyperparameters;
@@ -31,12 +31,13 @@ use crate::mean::Mean;
 use crate::norm::RunningNorm;
 use crate::optimizer::elementwise::{Elementwise, Steps, state_layout, step_tensor};
 use crate::optimizer::{OptimizerError, STEP_NAME, ServerOptimizer, Visitor};
-use crate::placed::{Encoding, PlacedContribution, check_size, check_window_finite, read_model};
+use crate::placed::{Encoding, PlacedContribution, check_window_finite, read_model};
 use crate::rule::RoundRule;
 use crate::source::{Sink, Source, SourceError};
-use crate::tensor_file::{Dtype, Layout, PlacedTensorFile, TensorSpec};
+use crate::tensor_file::{Layout, PlacedTensorFile, TensorSpec};
+use crate::train_error::TrainError;
 use crate::update::{self, Agreement, UpdateWriter};
-use crate::validation::{ValidationError, ValidationLimits};
+use crate::validation::{ValidationError, ValidationLimits, check_size};
 use crate::window::{Window, Windows, read_ranges, write_ranges};
 
 /// Opens the contribution with this index in the list.

@@ -15,121 +15,14 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use raftgrid_proto::limits::{TENSOR_NAME_BYTES_MAX, TENSORS_MAX};
-use safetensors::tensor::{SafeTensorError, View};
+use raftgrid_proto::limits::TENSORS_MAX;
+use safetensors::tensor::View;
 
+use crate::dtype::Dtype;
 use crate::header::{FileTensor, Header, HeaderWriter, parse_header, read_header};
-use crate::limits::{ANY_FILE_BYTES_MAX, DIMENSIONS_MAX};
-use crate::source::{Source, SourceError};
-
-/// Additional length for the prefix that an optimizer state puts before a name.
-const PREFIX_BYTES_MAX: usize = 64;
-
-/// Element types of models and states. Tensor files with other types are refused.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Dtype {
-    /// IEEE 754 binary64.
-    F64,
-    /// IEEE 754 binary32.
-    F32,
-}
-
-impl Dtype {
-    /// Returns the size of one element in bytes.
-    pub fn bytes(self) -> usize {
-        match self {
-            Dtype::F64 => 8,
-            Dtype::F32 => 4,
-        }
-    }
-
-    /// Returns the name used in safetensors headers.
-    pub fn name(self) -> &'static str {
-        match self {
-            Dtype::F64 => "F64",
-            Dtype::F32 => "F32",
-        }
-    }
-
-    fn rank(self) -> u8 {
-        match self {
-            Dtype::F64 => 0,
-            Dtype::F32 => 1,
-        }
-    }
-
-    pub(crate) fn library(self) -> safetensors::Dtype {
-        match self {
-            Dtype::F64 => safetensors::Dtype::F64,
-            Dtype::F32 => safetensors::Dtype::F32,
-        }
-    }
-}
-
-/// Why a file is not a valid tensor file. Retrying with the same bytes does not help.
-#[derive(Debug, thiserror::Error)]
-pub enum TensorFileError {
-    /// The file exceeds the limit for tensor files.
-    #[error("failed to read the tensor file: {bytes} bytes, the limit is {ANY_FILE_BYTES_MAX}")]
-    TooLarge { bytes: u64 },
-    /// The header length in the file is above the limit or longer than the file.
-    #[error("failed to read the tensor file: a header of {announced} bytes in a file of {bytes}")]
-    HeaderBounds {
-        /// Header length according to the file.
-        announced: u64,
-        /// Size of the file.
-        bytes: u64,
-    },
-    /// Not a valid safetensors file.
-    #[error("failed to read the tensor file: {0}")]
-    Malformed(SafeTensorError),
-    #[error("failed to read the tensor file: {0} tensors, the limit is {TENSORS_MAX}")]
-    TooManyTensors(usize),
-    /// A tensor name is empty or too long.
-    #[error(
-        "failed to read the tensor file: a tensor name of {0} bytes; names have 1 to \
-         {TENSOR_NAME_BYTES_MAX} bytes"
-    )]
-    Name(usize),
-    #[error(
-        "failed to read the tensor file: tensor `{tensor}` has {dimensions} dimensions, the \
-         limit is {DIMENSIONS_MAX}"
-    )]
-    Dimensions {
-        /// Tensor name.
-        tensor: String,
-        dimensions: usize,
-    },
-    /// The dtype is not supported.
-    #[error(
-        "failed to read the tensor file: tensor `{tensor}` has dtype {dtype}; this release \
-         takes F32 and F64"
-    )]
-    Dtype {
-        /// Tensor name.
-        tensor: String,
-        /// The dtype's name in the file.
-        dtype: String,
-    },
-    /// The layout contains a name twice.
-    #[error("failed to lay out the tensor file: tensor `{0}` occurs twice")]
-    Duplicate(String),
-    /// The data does not have the length that the layout requires.
-    #[error(
-        "failed to write the tensor file: tensor `{tensor}` needs {expected} bytes, got {given}"
-    )]
-    DataLength {
-        /// Tensor name.
-        tensor: String,
-        /// Length according to shape and dtype.
-        expected: usize,
-        /// Length of the data.
-        given: usize,
-    },
-    /// The bytes could not be read, so nothing is known about the file.
-    #[error(transparent)]
-    Source(#[from] SourceError),
-}
+use crate::limits::ANY_FILE_BYTES_MAX;
+use crate::source::Source;
+use crate::tensor_file_error::{TensorFileError, check_spec};
 
 /// Name, dtype and shape of one tensor.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -394,21 +287,6 @@ pub fn f32s(data: &[u8]) -> impl ExactSizeIterator<Item = f32> + '_ {
 pub fn f64s(data: &[u8]) -> impl ExactSizeIterator<Item = f64> + '_ {
     data.chunks_exact(8)
         .map(|bytes| f64::from_le_bytes(bytes.try_into().expect("the chunks have eight bytes")))
-}
-
-/// Checks the limits of names and shapes. Names in optimizer states are longer because of their
-/// prefix.
-pub(crate) fn check_spec(name: &str, shape: &[usize]) -> Result<(), TensorFileError> {
-    if name.is_empty() || name.len() > TENSOR_NAME_BYTES_MAX + PREFIX_BYTES_MAX {
-        return Err(TensorFileError::Name(name.len()));
-    }
-    if shape.len() > DIMENSIONS_MAX {
-        return Err(TensorFileError::Dimensions {
-            tensor: name.to_owned(),
-            dimensions: shape.len(),
-        });
-    }
-    Ok(())
 }
 
 fn checked_bytes(spec: &TensorSpec) -> u64 {

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 
 use safetensors::Dtype as FileDtype;
 
-use crate::aggregate::TrainError;
 use crate::contribution::{CHANGE_SUFFIX, Contribution, SCALE_SUFFIX};
+use crate::dtype::Dtype;
 use crate::header::{HeaderWriter, parse_header};
 use crate::hyperparameters::{COLUMNS, HYPERPARAMETERS_NAME, Hyperparameters};
 use crate::mean::Mean;
@@ -17,7 +17,8 @@ use crate::norm::RunningNorm;
 use crate::placed::{Encoding, Place};
 use crate::quantization::{Bits, Quantized, blocks_of, quantize};
 use crate::source::Sink;
-use crate::tensor_file::{Dtype, Layout, TensorSpec};
+use crate::tensor_file::{Layout, TensorSpec};
+use crate::train_error::TrainError;
 use crate::window::Window;
 
 /// Fails if a tensor has the name of another one's scale.

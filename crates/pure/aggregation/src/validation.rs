@@ -5,12 +5,13 @@
 
 use raftgrid_proto::limits::MODEL_BYTES_MAX;
 
+use crate::dtype::Dtype;
 use crate::hyperparameters::HyperparametersError;
 use crate::limits::BLOCK_ELEMENTS;
 use crate::norm::l2_norm;
-use crate::placed::check_size;
-use crate::source::SourceError;
-use crate::tensor_file::{Dtype, Layout, TensorFile, TensorFileError, f32s, f64s};
+use crate::source::{Source, SourceError};
+use crate::tensor_file::{Layout, TensorFile, f32s, f64s};
+use crate::tensor_file_error::TensorFileError;
 
 /// Limits for a contribution.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -241,4 +242,20 @@ fn first_not_finite(
     let first = block * BLOCK_ELEMENTS;
     let within = data[first * width..].chunks(width).position(|element| !are_finite(element))?;
     Some(first + within)
+}
+
+pub(crate) fn check_norm(norm: f64, norm_max: Option<f64>) -> Result<(), ValidationError> {
+    match norm_max {
+        Some(limit) if norm > limit => Err(ValidationError::Norm { norm, limit }),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Checks the size of a file before it is read.
+pub(crate) fn check_size(source: &dyn Source, bytes_max: u64) -> Result<(), ValidationError> {
+    let bytes = source.total_bytes();
+    if bytes > bytes_max {
+        return Err(ValidationError::TooLarge { bytes, limit: bytes_max });
+    }
+    Ok(())
 }

@@ -179,7 +179,7 @@ pub(crate) fn write_ranges(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tensor_file::Dtype;
+    use crate::dtype::Dtype;
 
     fn model(sizes: &[usize]) -> Layout {
         let tensors = sizes.iter().enumerate();

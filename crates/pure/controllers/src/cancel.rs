@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raftgrid_proto::limits::STORING_MS_MAX;
 use raftgrid_proto::v1::{CancelTask, Command_oneof_kind, ExpireLease, Phase, TaskRow, TaskStatus};
 
+use crate::config::Config;
 use crate::jitter::Jitter;
 use crate::limits::{DEADLINE_CHECK_MS, RETRY_PAUSE_MS, STOP_EXTRA_MS, STOP_GRACE_MS_MAX};
 use crate::liveness::Liveness;
@@ -21,7 +22,7 @@ use crate::outbox::{Outbox, Subject};
 use crate::step_context::StepContext;
 use crate::stop_commands::cancel;
 use crate::timers::Timers;
-use crate::types::{Config, Millis};
+use crate::types::Millis;
 use crate::view::View;
 
 /// The reason in the record of an attempt that didn't start within its `start_timeout`.

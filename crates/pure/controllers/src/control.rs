@@ -23,6 +23,7 @@ use crate::artifact_expiry::ArtifactExpiry;
 use crate::backlog::Backlog;
 use crate::cancel::Cancel;
 use crate::clock::ClusterClock;
+use crate::config::Config;
 use crate::deadlines;
 use crate::dependents;
 use crate::drains;
@@ -39,7 +40,7 @@ use crate::schedules::Schedules;
 use crate::shards::{self, Shards};
 use crate::site_deadlocks::SiteDeadlocks;
 use crate::step_context::StepContext;
-use crate::types::{Action, Config, Input, Millis, Outage};
+use crate::types::{Action, Input, Millis, Outage};
 use crate::view::{Touched, View, number};
 use crate::{arrays, jobs};
 

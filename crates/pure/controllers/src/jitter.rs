@@ -3,7 +3,8 @@
 
 use raftgrid_base::{Backoff, SplitMix64};
 
-use crate::types::{Config, Millis};
+use crate::config::Config;
+use crate::types::Millis;
 
 /// Computes retry delays. The seed comes from the configuration and differs between replicas.
 #[derive(Debug)]

@@ -8,11 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_proto::v1::{Command_oneof_kind, DeleteEnded, RetentionClass};
 
+use crate::config::Config;
 use crate::limits::{DELETED_PER_STEP_MAX, RETENTION_MS_MIN};
 use crate::outbox::{Outbox, Subject};
 use crate::step_context::StepContext;
 use crate::timers::Timers;
-use crate::types::{Config, Millis};
+use crate::types::Millis;
 use crate::view::Ended;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

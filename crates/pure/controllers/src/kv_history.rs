@@ -52,7 +52,8 @@ mod tests {
 
     use super::*;
     use crate::clock::ClusterClock;
-    use crate::types::{Action, Config};
+    use crate::config::Config;
+    use crate::types::Action;
     use crate::view::View;
 
     /// Runs the first step of a leader and returns what it proposes.

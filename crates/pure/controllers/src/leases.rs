@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_proto::v1::{Command_oneof_kind, ExpireLease, JobPhase, Phase, TaskRow, TaskStatus};
 
+use crate::config::Config;
 use crate::jitter::Jitter;
 use crate::limits::RETRY_PAUSE_MS;
 use crate::outbox::{Outbox, Subject};
@@ -20,7 +21,7 @@ use crate::step_context::StepContext;
 use crate::stop_commands::fail;
 use crate::suspects;
 use crate::timers::Timers;
-use crate::types::{Config, Heartbeat, HeartbeatAnswer, Millis};
+use crate::types::{Heartbeat, HeartbeatAnswer, Millis};
 use crate::view::View;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,6 +13,7 @@ mod artifact_expiry;
 mod backlog;
 mod cancel;
 mod clock;
+mod config;
 mod control;
 mod cron;
 mod deadlines;
@@ -42,6 +43,7 @@ mod verify;
 mod view;
 
 pub use cancel::START_TIMEOUT_PASSED;
+pub use config::Config;
 pub use control::Control;
 pub use cron::{Cron, CronError};
 pub use jitter::Jitter;

@@ -16,6 +16,7 @@ use raftgrid_proto::v1::{
 };
 use raftgrid_state_machine::predicates::{is_unresponsive, overtaken};
 
+use crate::config::Config;
 use crate::leases::Leases;
 use crate::limits::{
     BURSTING_INTERVAL_MS_MIN, GONE_AFTER_MS, HEARTBEAT_BURST_MS, IDLE_HEARTBEAT_MS_PER_NODE,
@@ -25,7 +26,7 @@ use crate::limits::{
 use crate::outbox::{Outbox, Subject};
 use crate::step_context::StepContext;
 use crate::timers::Timers;
-use crate::types::{Action, Config, Heartbeat, HeartbeatAnswer, Millis, Refusal};
+use crate::types::{Action, Heartbeat, HeartbeatAnswer, Millis, Refusal};
 use crate::view::View;
 
 /// What this leader learned from a node's heartbeats.

@@ -1,7 +1,8 @@
 //! The inputs that all controllers share in one step: time, settings and rows.
 
 use crate::clock::ClusterClock;
-use crate::types::{Config, Millis};
+use crate::config::Config;
+use crate::types::Millis;
 use crate::view::View;
 
 /// Does not change during a step.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use crate::access::Anonymous;
 use crate::config::ApiConfig;
-use crate::context::Core;
 use crate::etcd;
 use crate::ports::Ports;
 use crate::resources::log_files::LogStore;
@@ -16,6 +15,7 @@ use crate::services::{
 };
 use crate::serving::forward::Forwarded;
 use crate::serving::router::Router;
+use crate::shared::Core;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {

@@ -12,9 +12,10 @@ use raftgrid_replica::ports::{CallError, Callback, CancelWait, Freshness, ReadVi
 use raftgrid_state_machine::minimum_version;
 use raftgrid_state_machine::watched::Watched;
 
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::{Answer, Failure, accepted, invalid};
 use crate::limits;
+use crate::shared::Core;
 
 /// Starts a call that takes a callback, and returns its outcome. The outcome is unknown if the
 /// callback is dropped.

@@ -35,6 +35,7 @@ mod ports;
 mod resources;
 mod services;
 mod serving;
+mod shared;
 mod transfers;
 mod validation;
 mod views;

@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_rustls::TlsAcceptor;
 
-use crate::body::{JSON, JSON_LINES, Reader, whole};
+use crate::body::{JSON, JSON_LINES, whole};
 use crate::caller::{WithoutToken, credentials};
 use crate::dashboard;
 use crate::error::{Answer, ApiError};
@@ -22,6 +22,7 @@ use crate::etcd::{self, EtcdSite, Lines};
 use crate::events::Events;
 use crate::limits::{CALL_TIMEOUT, LARGE_REQUESTS_MAX, MESSAGE_TIMEOUT, SMALL_BYTES_MAX};
 use crate::methods::{ETCD_METHODS, METHODS, Method};
+use crate::request_body::Reader;
 use crate::tls::{PerCertificate, acceptor};
 use crate::upstream::Upstream;
 use crate::{json, openapi};

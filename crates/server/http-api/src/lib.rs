@@ -16,6 +16,7 @@ mod json;
 pub mod limits;
 mod methods;
 mod openapi;
+mod request_body;
 mod tls;
 mod upstream;
 

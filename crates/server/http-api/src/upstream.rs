@@ -14,11 +14,11 @@ use raftgrid_rpc::grpcio::{
 use raftgrid_rpc::methods::WHOAMI;
 use raftgrid_rpc::tls::Tls;
 
-use crate::body::Reader;
 use crate::error::Answer;
 use crate::json;
 use crate::limits::{CALL_TIMEOUT, COMMIT_TIMEOUT, MESSAGE_TIMEOUT};
 use crate::methods::Method;
+use crate::request_body::Reader;
 use crate::tls::PerCertificate;
 
 type Encoded = Vec<u8>;

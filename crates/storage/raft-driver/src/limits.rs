@@ -61,7 +61,6 @@ pub const APPLY_PAUSE_MS: u64 = 10;
 /// Shortest election timeout, in ticks. A shorter one leaves no range for the random part.
 pub const ELECTION_TICKS_MIN: u64 = 3;
 
-const _: () = assert!(PAYLOAD_BYTES_MAX + crate::pack::FRAME_BYTES < ENTRY_BYTES_MAX);
 const _: () = assert!(ENTRY_BYTES_MAX <= PROPOSALS_WAITING_BYTES_MAX);
 const _: () = assert!(PROPOSALS_WAITING_BYTES_MAX as u64 <= UNCOMMITTED_BYTES_MAX);
 const _: () = assert!((LOW_DISK_SPACE_APPEND_BYTES_MAX as u64) < MESSAGE_BYTES_MAX);

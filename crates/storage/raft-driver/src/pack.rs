@@ -15,6 +15,8 @@ const FRAMING_V1: u8 = 1;
 pub const FRAME_BYTES: usize = 1 + LENGTH_BYTES;
 const LENGTH_BYTES: usize = 4;
 
+const _: () = assert!(PAYLOAD_BYTES_MAX + FRAME_BYTES < ENTRY_BYTES_MAX);
+
 /// Why an entry cannot be unpacked. The replica must stop.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UnpackError {

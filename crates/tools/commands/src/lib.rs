@@ -9,6 +9,7 @@ pub mod audit;
 pub mod cluster;
 pub mod context;
 pub mod data;
+pub mod global_options;
 pub mod job;
 mod limits;
 pub mod local;

@@ -40,6 +40,7 @@ mod plan;
 mod ports;
 mod rng;
 mod seed_runner;
+mod serving;
 mod slice_ports;
 mod tasks;
 mod token_client;

@@ -16,6 +16,7 @@ use raftgrid_worker::{ControlPlane, ControlPlaneError, Fetch, LeaseId, ReadSeek}
 
 use crate::discovery::Discovery;
 use crate::enrolment::Enrolment;
+use crate::errors::{admission_error, client_error, control_plane_error};
 use crate::leader_link::LeaderLink;
 use crate::limits::ATTEMPT_EXTRA;
 
@@ -95,46 +96,6 @@ impl GrpcControlPlane {
             client.switch_to(&found);
         }
     }
-}
-
-/// Like `plane_error`, for a call without which the worker can't work.
-pub(crate) fn admission_error(error: ClientError) -> ControlPlaneError {
-    match error {
-        ClientError::Denied(why) => ControlPlaneError::Denied(format!(
-            "{why}; a worker needs --join with a file from `gridctl node invite`"
-        )),
-        other => control_plane_error(other),
-    }
-}
-
-fn control_plane_error(error: ClientError) -> ControlPlaneError {
-    let text = error.to_string();
-    match error {
-        ClientError::Unavailable { cause, .. } => ControlPlaneError::Unavailable(cause),
-        ClientError::Deadline(_)
-        | ClientError::Busy(_)
-        | ClientError::Full(_)
-        | ClientError::RateLimited { .. }
-        | ClientError::Bytes(_) => ControlPlaneError::Unavailable(text),
-        ClientError::StaleLease(message) => ControlPlaneError::StaleLease(message),
-        ClientError::Precondition(message)
-        | ClientError::InUse { cause: message, .. }
-        | ClientError::Ambiguous(message)
-        | ClientError::AlreadyExists(message)
-        | ClientError::OutcomeUnknown(message) => ControlPlaneError::Precondition(message),
-        ClientError::NotFound(message) => ControlPlaneError::NotFound(message),
-        ClientError::Denied(message) => ControlPlaneError::Denied(message),
-        ClientError::Invalid(message) => ControlPlaneError::Invalid(message),
-        ClientError::Unimplemented(message) => ControlPlaneError::Unimplemented(message),
-        ClientError::Endpoints(_)
-        | ClientError::Internal(_)
-        | ClientError::Io(_)
-        | ClientError::Compacted => ControlPlaneError::Internal(text),
-    }
-}
-
-fn client_error(error: ControlPlaneError) -> ClientError {
-    ClientError::Internal(error.to_string())
 }
 
 impl ControlPlane for GrpcControlPlane {

@@ -15,7 +15,7 @@ use raftgrid_worker::{ControlPlaneError, LeaseId};
 use slog::{Logger, info, warn};
 
 use crate::access::{Access, Invitation};
-use crate::control_plane::admission_error;
+use crate::errors::admission_error;
 
 pub(crate) struct Enrolment {
     access: Access,

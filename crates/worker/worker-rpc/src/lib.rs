@@ -13,6 +13,7 @@ mod control_plane;
 mod discovery;
 mod enrolment;
 mod error;
+mod errors;
 mod leader_link;
 pub mod limits;
 mod retry;

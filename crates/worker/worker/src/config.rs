@@ -9,7 +9,7 @@ use raftgrid_proto::limits::SLOTS_MAX;
 use raftgrid_proto::v1::Label;
 
 use crate::machine::engine::Engine;
-use crate::machine::gpus::Gpu;
+use crate::machine::gpu_device::Gpu;
 use crate::machine::offer;
 use crate::machine::task_user::TaskUser;
 

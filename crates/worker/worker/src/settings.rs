@@ -12,7 +12,8 @@ use structopt::StructOpt;
 
 use crate::config::WorkerConfig;
 use crate::machine::engine::Engine;
-use crate::machine::gpus::{Gpu, simulated};
+use crate::machine::gpu_device::Gpu;
+use crate::machine::gpus::simulated;
 use crate::machine::task_user::TaskUser;
 
 impl Program for WorkerSettings {

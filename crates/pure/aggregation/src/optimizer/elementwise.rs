@@ -7,11 +7,13 @@
 
 use std::collections::BTreeMap;
 
+use crate::dtype::Dtype;
 use crate::element::{Element, for_blocks};
 use crate::hyperparameters::{Hyperparameters, TensorSettings};
 use crate::limits::BLOCK_ELEMENTS;
 use crate::mean::Mean;
-use crate::tensor_file::{Dtype, Layout, TensorFile, TensorFileError, TensorSpec, f64s};
+use crate::tensor_file::{Layout, TensorFile, TensorSpec, f64s};
+use crate::tensor_file_error::TensorFileError;
 
 use super::{OptimizerError, STEP_NAME, StepOutput};
 

@@ -32,8 +32,10 @@ use raftgrid_proto::v1::Optimizer;
 
 use crate::hyperparameters::Hyperparameters;
 use crate::mean::Mean;
-use crate::tensor_file::{Layout, TensorFile, TensorFileError};
+use crate::tensor_file::{Layout, TensorFile};
 use elementwise::Elementwise;
+
+use crate::tensor_file_error::TensorFileError;
 
 pub use adam::{ADAM, ADAMW, Adam};
 pub use fedadam::{FEDADAM, FedAdam};

@@ -4,12 +4,12 @@ use raftgrid_proto::v1::{PieceEncoding, Slice, SliceManifest};
 
 use super::pieces::{SliceError, check, empty_piece, parse};
 use super::slicing::Slicing;
-use crate::aggregate::TrainError;
 use crate::hyperparameters::Hyperparameters;
 use crate::placed::read_model;
 use crate::rule::RoundRule;
 use crate::source::{Sink, Source, SourceError};
 use crate::streamed::{Outputs, Pass};
+use crate::train_error::TrainError;
 use crate::update::{self, Agreement, UpdateWriter};
 use crate::validation::ValidationLimits;
 use crate::window::Window;

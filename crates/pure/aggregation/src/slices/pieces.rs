@@ -5,9 +5,10 @@ use std::sync::Arc;
 use raftgrid_proto::v1::{PieceEncoding, Slice, SlicePiece};
 
 use crate::contribution::Contribution;
+use crate::dtype::Dtype;
 use crate::placed::{Encoding, Place};
 use crate::quantization::{Bits, is_valid_scale};
-use crate::tensor_file::{Dtype, Layout, TensorSpec, f32s};
+use crate::tensor_file::{Layout, TensorSpec, f32s};
 
 /// Why a slice is missing or can't be used. The caller knows its sender.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

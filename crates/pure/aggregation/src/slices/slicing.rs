@@ -4,9 +4,10 @@ use raftgrid_proto::limits::SCALE_BLOCK_ELEMENTS;
 use raftgrid_proto::v1::{Slice, SliceManifest, SumSliceRequest};
 
 use super::pieces::{SliceError, parse};
+use crate::dtype::Dtype;
 use crate::hyperparameters::Hyperparameters;
 use crate::limits::{SLICE_ELEMENTS_MAX, SLICES_MIN};
-use crate::tensor_file::{Dtype, Layout};
+use crate::tensor_file::Layout;
 use crate::window::{Window, Windows, first_elements};
 
 #[derive(Debug)]

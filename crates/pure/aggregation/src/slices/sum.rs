@@ -6,12 +6,13 @@ use raftgrid_proto::limits::SCALE_BLOCK_ELEMENTS;
 use raftgrid_proto::v1::{PieceEncoding, Slice, SlicePiece, SumSliceRequest};
 
 use super::pieces::{SliceError, check, checksum, empty_piece};
-use crate::aggregate::TrainError;
 use crate::combine::{Combine, Combiner};
 use crate::contribution::clipping_factor;
+use crate::dtype::Dtype;
 use crate::limits::SLICE_ELEMENTS_MAX;
 use crate::rule::update_bits;
-use crate::tensor_file::{Dtype, Layout, TensorSpec};
+use crate::tensor_file::{Layout, TensorSpec};
+use crate::train_error::TrainError;
 use crate::update::{self, Agreement};
 
 /// Why a slice has no sum.

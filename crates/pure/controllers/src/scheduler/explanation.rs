@@ -7,7 +7,8 @@ use raftgrid_state_machine::predicates;
 
 use super::hosts::HostId;
 use super::planner::Planner;
-use super::reservations::{Requester, free_members};
+use super::reservations::free_members;
+use super::reserved_nodes::Requester;
 use super::shapes::{Shape, rank};
 use crate::limits::{EXPLAINED_POSITION_MAX, HOSTS_REINDEXED_MAX};
 use crate::types::Explanation;

@@ -24,6 +24,7 @@ mod hosts;
 mod planner;
 mod preemption;
 mod reservations;
+mod reserved_nodes;
 mod shapes;
 mod share;
 mod spread;

@@ -25,7 +25,7 @@ use raftgrid_proto::v1::{Node, Queue, TaskRow};
 
 use super::gangs::Gangs;
 use super::hosts::{HostId, Hosts, SearchResult, Undo, Usage};
-use super::reservations::Reservation;
+use super::reserved_nodes::Reservation;
 use super::shapes::{Rank, Shape, ShapeId, Shapes, rank};
 use super::share::{Queues, Share};
 use super::spread::{SpreadIndex, Tag, tags};

@@ -17,7 +17,8 @@ use raftgrid_state_machine::predicates;
 
 use super::hosts::{HostId, Undo, Usage};
 use super::planner::{Gate, Plan, Planner};
-use super::reservations::{Requester, Reservation, fits};
+use super::reservations::fits;
+use super::reserved_nodes::{Requester, Reservation};
 use super::shapes::ShapeId;
 use crate::limits::{PREEMPTION_HOLD_MS, VICTIMS_PER_PLAN_MAX};
 use crate::types::Millis;

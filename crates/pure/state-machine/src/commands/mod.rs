@@ -20,8 +20,8 @@ use crate::error::Handled;
 use crate::machine::Machine;
 
 pub(crate) use access::tokens::check_proof;
-pub use artifacts::artifact_deletion::{LOG_KIND, SHARD_STATE_KIND, UPDATE_KIND};
-pub use artifacts::artifact_use::{BUNDLE_KIND, required_inputs_of_job, required_inputs_of_task};
+pub use artifacts::artifact_deletion::{BUNDLE_KIND, LOG_KIND, SHARD_STATE_KIND, UPDATE_KIND};
+pub use artifacts::artifact_use::{required_inputs_of_job, required_inputs_of_task};
 pub use artifacts::derived_artifacts::{has_files, lineage_inputs};
 pub use jobs::arrays::tasks_of_element;
 pub use kv::txn::has_puts;

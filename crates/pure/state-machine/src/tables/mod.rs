@@ -1,5 +1,7 @@
 //! Writes rows together with the indexes and counters that depend on them.
 
+use raftgrid_proto::v1::{Task, TaskStatus};
+
 mod artifact;
 mod artifact_reference;
 mod group;
@@ -16,4 +18,12 @@ pub(crate) use job::JobTable;
 pub(crate) use kv::{KvTable, kv_bytes};
 pub(crate) use node::{NodeTable, demand};
 pub(crate) use queue::QueueTable;
-pub(crate) use task::{TaskTable, is_over};
+pub(crate) use task::TaskTable;
+
+/// Returns whether the task has ended.
+pub(crate) fn is_over(task: &Task) -> bool {
+    match task.status {
+        TaskStatus::COMPLETED | TaskStatus::FAILED => true,
+        TaskStatus::PENDING | TaskStatus::ASSIGNED | TaskStatus::RUNNING => false,
+    }
+}

@@ -4,22 +4,14 @@
 //! Asserts that a task has at most one open lease (invariant 1), that an ended task never changes
 //! (3), and that the lease epochs of a task rise (4).
 
-use raftgrid_proto::v1::{RetentionClass, Task, TaskRow, TaskStatus};
+use raftgrid_proto::v1::{RetentionClass, TaskRow, TaskStatus};
 
 use crate::error::Fault;
 use crate::keys;
 use crate::machine::Machine;
 use crate::read;
 use crate::rows::{RowsError, Table};
-use crate::tables::{GroupTable, JobTable, NodeTable, QueueTable};
-
-/// Returns whether the task has ended.
-pub(crate) fn is_over(task: &Task) -> bool {
-    match task.status {
-        TaskStatus::COMPLETED | TaskStatus::FAILED => true,
-        TaskStatus::PENDING | TaskStatus::ASSIGNED | TaskStatus::RUNNING => false,
-    }
-}
+use crate::tables::{GroupTable, JobTable, NodeTable, QueueTable, is_over};
 
 /// The node with the open lease.
 fn lease_holder(row: &TaskRow) -> Option<&str> {

@@ -16,7 +16,8 @@ use super::config::Anonymous;
 use super::lag::on_fresh_rows;
 use super::refusal::Refusal;
 use crate::calls::read;
-use crate::context::{Context, Core};
+use crate::context::Context;
+use crate::shared::Core;
 
 /// The metadata key in which clients of etcd send their token.
 const ETCD_METADATA_KEY: &str = "token";

@@ -5,7 +5,7 @@ use raftgrid_state_machine::Rows;
 
 use super::refusal::Refusal;
 use crate::calls::read;
-use crate::context::Core;
+use crate::shared::Core;
 
 /// Runs `check` on this replica's rows. If their lag could cause its refusal, runs it again on rows
 /// that a quorum has confirmed.

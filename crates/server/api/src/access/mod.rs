@@ -45,13 +45,15 @@ pub(crate) use shares::Share;
 pub(crate) use targets::Targeted;
 
 use crate::calls::{read, sleep};
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::Answer;
 use crate::limits;
 use crate::resources::budget::Charge;
 use permissions::Missing;
 use refusal::Refusal;
 use targets::Target;
+
+use crate::shared::Core;
 
 /// What access control knows about a method.
 #[derive(Clone, Copy)]

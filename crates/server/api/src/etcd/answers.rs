@@ -8,8 +8,8 @@ use raftgrid_state_machine::views::KvRangeError;
 use sha2::{Digest, Sha256};
 
 use crate::access::etcd::{INVALID_AUTH_TOKEN, PERMISSION_DENIED};
-use crate::context::Core;
 use crate::failure::{Answer, Failure, accepted};
+use crate::shared::Core;
 
 /// Errors of etcd: status code and message.
 pub(super) type EtcdError = (Code, &'static str);

@@ -15,9 +15,10 @@ use raftgrid_state_machine::{Rows, RowsError, views};
 use super::answers::{AUTH_NOT_ENABLED, EtcdError, as_etcd, header, refuse};
 use crate::access::{Anonymous, Method, check_password};
 use crate::calls::read;
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::Answer;
 use crate::serving::router::Router;
+use crate::shared::Core;
 
 /// Begins each JWT: `{"` in Base64.
 const JWT_PREFIX: &str = "eyJ";

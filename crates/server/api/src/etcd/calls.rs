@@ -18,11 +18,12 @@ use raftgrid_state_machine::views;
 use super::answers::{NO_LEADER, as_etcd, is_busy, lacks_leader, refuse, try_again};
 use crate::access::Targeted;
 use crate::calls::{propose_unchecked, read, read_at, sleep};
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::{Answer, Failure};
 use crate::limits;
 use crate::serving::forward;
 use crate::serving::router::Router;
+use crate::shared::Core;
 
 impl Router {
     /// Like `unary`, but the call waits for a leader, and fails as in etcd.

@@ -14,9 +14,10 @@ use super::answers::{
     refuse,
 };
 use crate::calls::{ask, propose, read, read_at};
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::{Answer, Failure};
 use crate::serving::router::Router;
+use crate::shared::Core;
 
 pub(super) fn register(router: Router) -> Router {
     router

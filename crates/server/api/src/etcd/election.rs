@@ -16,11 +16,12 @@ use super::kv::complete;
 use super::range::find_first;
 use super::waiting::{deletion, members, run_if, wait_for_turn};
 use crate::calls::{read, wait_for_change};
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::Answer;
 use crate::limits;
 use crate::serving::router::Router;
 use crate::serving::streams::Outgoing;
+use crate::shared::Core;
 
 const NO_LEADER: EtcdError = (RpcStatusCode::UNKNOWN, "election: no leader");
 const NOT_LEADER: EtcdError = (RpcStatusCode::UNKNOWN, "election: not leader");

@@ -17,10 +17,11 @@ use raftgrid_state_machine::{InvalidTxn, check_kv_txn, views};
 use super::answers::*;
 use super::calls::{Waiting, local_revision, propose, view, when_free};
 use crate::calls::read_at;
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::{Answer, Failure};
 use crate::limits;
 use crate::serving::router::Router;
+use crate::shared::Core;
 use crate::transfers::values;
 
 pub(super) fn register(router: Router) -> Router {

@@ -18,10 +18,11 @@ use super::answers::*;
 use super::calls::{local_revision, propose, serve, serve_stream};
 use crate::access::{Method, authorize};
 use crate::calls::{ask, read};
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::{Answer, Failure};
 use crate::serving::router::Router;
 use crate::serving::streams::Outgoing;
+use crate::shared::Core;
 
 pub(super) fn register(router: Router) -> Router {
     router

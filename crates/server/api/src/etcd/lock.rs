@@ -8,10 +8,11 @@ use raftgrid_rpc::methods;
 use super::answers::header;
 use super::kv::delete_range;
 use super::waiting::wait_for_turn;
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::Answer;
 use crate::serving::router::Router;
 use crate::serving::streams::Outgoing;
+use crate::shared::Core;
 
 pub(super) fn register(router: Router) -> Router {
     router.etcd(&methods::ETCD_UNLOCK, unlock).server_streaming(

@@ -13,9 +13,10 @@ use super::answers::{BAD_TRANSFEREE, NO_LEADER, header, range_failure, refuse};
 use super::calls::{local_revision, read_local};
 use super::cluster::is_voter;
 use crate::calls::{ask, read};
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::{Answer, invalid};
 use crate::serving::router::Router;
+use crate::shared::Core;
 
 pub(super) fn register(router: Router) -> Router {
     router

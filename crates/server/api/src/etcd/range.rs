@@ -14,11 +14,12 @@ use raftgrid_state_machine::views::{self, KvBudget, KvRange, KvRangeError};
 
 use super::answers::{EMPTY_KEY, TIMED_OUT, header, range_failure, refuse};
 use super::calls::{Waiting, check_leader, view, when_free, with_leader};
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::Answer;
 use crate::limits;
 use crate::resources::budget::Charge;
 use crate::serving::router::Router;
+use crate::shared::Core;
 use crate::transfers::values;
 
 /// A range is never forwarded, because a message between replicas is too small for its response.

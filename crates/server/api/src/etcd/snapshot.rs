@@ -13,10 +13,10 @@ use sha2::{Digest, Sha256};
 use super::answers::{as_etcd, header};
 use super::calls::read_local;
 use super::kv::complete;
-use crate::context::Core;
 use crate::failure::Answer;
 use crate::serving::router::Router;
 use crate::serving::streams::Outgoing;
+use crate::shared::Core;
 
 /// Clients accept only a size that a database of etcd could have: a multiple of this, then the
 /// hash.

@@ -14,10 +14,11 @@ use super::calls::{Waiting, check_leader, propose, when_free, with_leader};
 use super::kv::{put, transact};
 use super::range::find_first;
 use crate::calls::{read, wait_for_change};
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::Answer;
 use crate::limits;
 use crate::serving::streams::Outgoing;
+use crate::shared::Core;
 
 /// The lease of a member that brings none, in seconds.
 const LEASE_S: u64 = 60;

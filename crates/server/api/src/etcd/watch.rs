@@ -26,13 +26,14 @@ use super::calls::{read_local, serve_stream};
 use super::kv::complete;
 use crate::access::{Method, authorize};
 use crate::calls::{read, sleep, wait_for_change};
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::{Answer, invalid};
 use crate::limits;
 use crate::resources::budget::Charge;
 use crate::serving::encoded;
 use crate::serving::router::Router;
 use crate::serving::streams::Outgoing;
+use crate::shared::Core;
 
 pub(super) fn register(router: Router) -> Router {
     router.conversation(&methods::ETCD_WATCH, watch)

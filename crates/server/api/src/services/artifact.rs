@@ -7,10 +7,11 @@ use raftgrid_replica::ports::{ArtifactMeta, Purpose, Uploaded};
 use raftgrid_rpc::methods;
 
 use crate::calls::{find, propose, read};
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::{Answer, Failure, invalid, not_found};
 use crate::serving::router::Router;
 use crate::serving::streams::{Incoming, Outgoing};
+use crate::shared::Core;
 use crate::transfers::chunks::{DownloadChunk, Received, UploadChunk, UploadHead, receive, send};
 use crate::validation::validate;
 use crate::views;

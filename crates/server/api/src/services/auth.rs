@@ -8,9 +8,10 @@ use raftgrid_rpc::methods;
 use raftgrid_state_machine::views;
 
 use crate::calls::{propose, read, read_at};
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::{Answer, invalid, not_found};
 use crate::serving::router::Router;
+use crate::shared::Core;
 use crate::validation::validate;
 
 const USAGE_DAYS_DEFAULT: u32 = 30;

@@ -9,10 +9,11 @@ use raftgrid_replica::ports::{CallError, SnapshotDownload};
 use raftgrid_rpc::methods;
 
 use crate::calls::{ask, read_at};
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::{Answer, Failure};
 use crate::serving::router::Router;
 use crate::serving::streams::Outgoing;
+use crate::shared::Core;
 
 pub(crate) fn register(router: Router) -> Router {
     router.server_streaming(&methods::CLUSTER_BACKUP, backup)

@@ -8,10 +8,11 @@ use raftgrid_replica::ports::{MemberChange, MemberVerb};
 use raftgrid_rpc::methods;
 
 use crate::calls::{ask, read};
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::{Answer, Failure, invalid};
 use crate::limits;
 use crate::serving::router::Router;
+use crate::shared::Core;
 use crate::validation::validate;
 
 pub(crate) fn register(router: Router) -> Router {

@@ -13,9 +13,10 @@ use raftgrid_rpc::methods::{HEALTH_CHECK, HEALTH_WATCH, PATHS, at};
 use raftgrid_rpc::status::status;
 
 use crate::calls::sleep;
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::limits;
 use crate::serving::single_request::Single;
+use crate::shared::Core;
 
 type Requests = RequestStream<HealthCheckRequest>;
 
@@ -61,7 +62,7 @@ impl ReplicaHealth {
         sink: ClientStreamingSink<HealthCheckResponse>,
     ) {
         let health = self.clone();
-        let context = Context::from_rpc(&self.core, ctx);
+        let context = Context::from_rpc(&self.core.connections, ctx);
         ctx.spawn(async move {
             let mut single = Single::new(stream);
             let request = single.read_from_unauthenticated(&health.core, &context).await;
@@ -83,7 +84,7 @@ impl ReplicaHealth {
         mut sink: DuplexSink<HealthCheckResponse>,
     ) {
         let health = self.clone();
-        let context = Context::from_rpc(&self.core, ctx);
+        let context = Context::from_rpc(&self.core.connections, ctx);
         ctx.spawn(async move {
             let mut single = Single::new(stream);
             let request = single.read_from_unauthenticated(&health.core, &context).await;

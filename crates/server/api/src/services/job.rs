@@ -7,9 +7,10 @@ use raftgrid_rpc::methods;
 
 use super::watch;
 use crate::calls::{propose, read, read_at};
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::{Answer, not_found};
 use crate::serving::router::Router;
+use crate::shared::Core;
 use crate::validation::{fail_fast, inputs, validate};
 use crate::views;
 

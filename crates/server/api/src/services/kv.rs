@@ -19,11 +19,12 @@ use raftgrid_state_machine::{
 use serde_json::json;
 
 use crate::calls::{propose_unchecked, read, read_at, wait_for_change};
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::{Answer, accepted, invalid};
 use crate::limits;
 use crate::serving::router::Router;
 use crate::serving::streams::Outgoing;
+use crate::shared::Core;
 use crate::transfers::values;
 use crate::validation::validate;
 

@@ -13,13 +13,14 @@ use raftgrid_replica::ports::ReadView;
 use raftgrid_rpc::status::{failure, status};
 
 use crate::calls::{find, read, sleep};
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::{Answer, Failure, not_found};
 use crate::resources::log_files::{LogPart, LogStoreError};
 use crate::serving::forward;
 use crate::serving::forward::Dispatch;
 use crate::serving::router::Router;
 use crate::serving::streams::Outgoing;
+use crate::shared::Core;
 use crate::validation::validate;
 use crate::{limits, views};
 

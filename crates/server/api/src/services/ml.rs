@@ -14,12 +14,13 @@ use raftgrid_replica::ports::{
 use raftgrid_rpc::methods;
 
 use crate::calls::{ask, propose, read_at};
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::{Answer, Failure, invalid};
 use crate::limits;
 use crate::resources::resumable_uploads::Progress;
 use crate::serving::router::Router;
 use crate::serving::streams::{Incoming, Outgoing};
+use crate::shared::Core;
 use crate::transfers::chunks::{DownloadChunk, Received, UploadChunk, UploadHead, receive, send};
 use crate::validation::validate;
 

@@ -10,9 +10,10 @@ use raftgrid_state_machine::report_digest;
 
 use super::logs;
 use crate::calls::{ask, propose, read, read_at};
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::{Answer, not_found};
 use crate::serving::router::Router;
+use crate::shared::Core;
 use crate::validation::validate;
 use crate::{limits, views};
 

@@ -17,7 +17,8 @@ use raftgrid_proto::v1::{
 use raftgrid_rpc::methods::{REFLECTION, at};
 
 use crate::access::{unauthenticated_share, wait_for_reflection};
-use crate::context::{Context, Core};
+use crate::context::Context;
+use crate::shared::Core;
 
 /// A file of `proto/`.
 struct File {
@@ -43,7 +44,7 @@ pub(crate) fn service(core: Arc<Core>) -> grpcio::Service {
                         mut sink: DuplexSink<ServerReflectionResponse>| {
         let core = core.clone();
         let files = files.clone();
-        let share = unauthenticated_share(&core, &Context::from_rpc(&core, &ctx));
+        let share = unauthenticated_share(&core, &Context::from_rpc(&core.connections, &ctx));
         let admitted = share.and_then(|share| Ok((share, core.reflections.admit()?)));
         ctx.spawn(async move {
             let _admitted = match admitted {

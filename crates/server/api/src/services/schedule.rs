@@ -12,9 +12,10 @@ use raftgrid_replica::ports::CallError;
 use raftgrid_rpc::methods;
 
 use crate::calls::{propose, read, read_at};
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::{Answer, not_found};
 use crate::serving::router::Router;
+use crate::shared::Core;
 use crate::validation::validate;
 use crate::views;
 

@@ -12,9 +12,10 @@ use raftgrid_rpc::status::{failure, status};
 use raftgrid_state_machine::views;
 
 use crate::calls::{propose, read};
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::{Answer, Failure, busy, invalid, not_found};
 use crate::serving::router::Router;
+use crate::shared::Core;
 use crate::validation::validate;
 
 pub(crate) fn register(router: Router) -> Router {

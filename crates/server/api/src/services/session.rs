@@ -18,13 +18,14 @@ use raftgrid_rpc::methods;
 use super::{kv, node, task};
 use crate::access::{Grant, Method, Targeted, authorize};
 use crate::calls::{ask, read};
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::{Answer, Failure, accepted, invalid};
 use crate::limits;
 use crate::serving::forward;
 use crate::serving::pipeline::Pipeline;
 use crate::serving::router::Router;
 use crate::serving::streams::Outgoing;
+use crate::shared::Core;
 
 pub(crate) fn register(router: Router) -> Router {
     router.conversation(&methods::SESSION, session)

@@ -8,10 +8,11 @@ use raftgrid_rpc::methods;
 
 use super::{logs, watch};
 use crate::calls::{ask, propose, read, read_at};
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::{Answer, invalid, not_found};
 use crate::serving::encoded::{self, LIST_TASKS_RESPONSE_TASKS};
 use crate::serving::router::Router;
+use crate::shared::Core;
 use crate::validation::{fail_fast, inputs, validate};
 use crate::views;
 

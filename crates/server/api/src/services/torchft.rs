@@ -21,12 +21,13 @@ use raftgrid_torchft_quorum::{Draft, Full, Membership, check_poll};
 
 use crate::access::{Method, authorize};
 use crate::calls::{ask, propose, read, read_at, sleep};
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::{Answer, Failure, busy};
 use crate::limits::QUORUM_WAIT_MAX;
 use crate::resources::lighthouses::{DraftGuard, LighthouseId, leader_changed};
 use crate::serving::router::Router;
 use crate::serving::streams::Outgoing;
+use crate::shared::Core;
 
 /// Polls are not forwarded, because each would occupy a thread of the follower while it waits.
 pub(crate) fn register(router: Router) -> Router {

@@ -14,10 +14,11 @@ use raftgrid_replica::ports::ReadView;
 use raftgrid_state_machine::watched::{self, Watched};
 
 use crate::calls::{find, sleep, wait_for_change};
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::{Answer, not_found};
 use crate::serving::encoded::{self, WATCH_TASK_RESPONSE_TASK};
 use crate::serving::streams::Outgoing;
+use crate::shared::Core;
 use crate::validation::validate;
 use crate::views::{is_job_finished, is_task_finished};
 use crate::{limits, views};

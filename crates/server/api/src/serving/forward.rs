@@ -16,9 +16,10 @@ use raftgrid_rpc::methods;
 use raftgrid_rpc::status::status;
 
 use crate::access::forwarded_poll_share;
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::{Answer, Failure};
 use crate::limits;
+use crate::shared::Core;
 
 pub(crate) type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 /// A handler of encoded messages.

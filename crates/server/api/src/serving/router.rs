@@ -27,10 +27,11 @@ use super::streams::{Incoming, Outgoing};
 use crate::access::{
     Anonymous, Credentials, Grant, Method, Targeted, authorize, check_still_valid, identify,
 };
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::{Answer, Failure};
 use crate::limits::{RECHECK_INTERVAL, RESPONSE_BYTES_PER_TIMEOUT};
 use crate::resources::budget::Charge;
+use crate::shared::Core;
 
 /// Sends a response that counts against a budget. Gives up on a client that doesn't read, because
 /// others wait for the bytes.
@@ -132,7 +133,7 @@ impl Router {
         let core = self.core.clone();
         let anonymous = self.anonymous.clone();
         move |ctx: &RpcContext<'_>| {
-            let context = Context::from_rpc(&core, ctx);
+            let context = Context::from_rpc(&core.connections, ctx);
             let credentials = Credentials::from_rpc(ctx, &context.connection, &anonymous);
             Arrival { core: core.clone(), method, context, credentials }
         }

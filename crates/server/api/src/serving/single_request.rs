@@ -5,8 +5,9 @@ use grpcio::RequestStream;
 use raftgrid_rpc::request::read_single;
 
 use crate::access::{Share, unauthenticated_share};
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::Answer;
+use crate::shared::Core;
 
 /// Keep it until the answer is sent, because dropping it cancels the call.
 pub(crate) struct Single<T> {

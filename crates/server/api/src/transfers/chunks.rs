@@ -11,10 +11,11 @@ use raftgrid_replica::ports::{CallError, Caller, Download, Purpose, Uploaded};
 use raftgrid_rpc::chunk::{ChunkError, chunk_buffer};
 use sha2::{Digest, Sha256};
 
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::{Answer, Failure, invalid};
 use crate::resources::resumable_uploads::{Key, PartialUpload, Progress};
 use crate::serving::streams::{Incoming, Outgoing};
+use crate::shared::Core;
 
 /// What the first chunk says about an upload.
 pub(crate) struct UploadHead {

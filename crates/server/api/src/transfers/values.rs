@@ -13,9 +13,10 @@ use raftgrid_replica::ports::{CallError, Purpose, ReadView, Uploaded};
 use raftgrid_state_machine::{KvWrite, views as rows};
 
 use crate::calls::read;
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::{Answer, Failure};
 use crate::limits;
+use crate::shared::Core;
 use crate::validation::validate;
 
 /// Moves the value of a write out of line if it is too large for the log. `field` names it in

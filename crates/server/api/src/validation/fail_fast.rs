@@ -10,8 +10,9 @@ use raftgrid_rpc::status::status;
 use raftgrid_state_machine::views;
 
 use crate::calls::read;
-use crate::context::{Context, Core};
+use crate::context::Context;
 use crate::failure::{Answer, Failure};
+use crate::shared::Core;
 
 /// Nodes that the message names.
 const NAMED_MAX: usize = 3;

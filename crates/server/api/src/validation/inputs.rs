@@ -13,8 +13,8 @@ use raftgrid_state_machine::{
 };
 
 use crate::calls::read;
-use crate::context::Core;
 use crate::failure::{Answer, not_found};
+use crate::shared::Core;
 
 pub(crate) async fn check_job(core: &Arc<Core>, spec: &JobSpec) -> Answer<()> {
     check(core, required_inputs_of_job(spec), |rows| {

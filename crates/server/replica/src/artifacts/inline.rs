@@ -1,7 +1,7 @@
 //! Inline artifacts: the files of a small round travel in its commands, and stay in their rows.
 //! That saves a command and several fsyncs for each.
 
-use raftgrid_fragments::{FragmentError, FragmentReader, FragmentStore, FragmentWriter};
+use raftgrid_fragments::{FragmentReader, FragmentWriter};
 use raftgrid_proto::limits::INLINE_BYTES_MAX;
 use raftgrid_proto::v1::ArtifactRow;
 use raftgrid_state_machine::views;
@@ -10,17 +10,6 @@ use crate::artifacts::sources::FinishedFile;
 use crate::artifacts::store::{Artifacts, Description, PlacedArtifact};
 use crate::limits::{INLINE_ROUND_BYTES_MAX, INLINE_TOTAL_BYTES_MAX};
 use crate::ports::CallError;
-
-/// Creates the file of a gradient, model or state. It is in memory if it may become inline.
-pub(crate) fn create_round_file(
-    files: &FragmentStore,
-    total_bytes: u64,
-) -> Result<FragmentWriter, FragmentError> {
-    if total_bytes <= INLINE_BYTES_MAX as u64 {
-        return Ok(files.create_in_memory(total_bytes));
-    }
-    files.create()
-}
 
 impl PlacedArtifact {
     /// Stores nothing, and returns the bytes for the command.

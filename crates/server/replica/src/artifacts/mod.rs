@@ -11,6 +11,7 @@ pub(crate) mod gc;
 pub(crate) mod incoming;
 pub(crate) mod inline;
 pub(crate) mod joined;
+pub(crate) mod place;
 pub(crate) mod repairing_reader;
 pub(crate) mod rereplicate;
 pub(crate) mod scrubber;

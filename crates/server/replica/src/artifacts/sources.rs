@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use raftgrid_aggregation::{Sink, Source, SourceError, ValidationError};
 use raftgrid_base::panics::contain;
-use raftgrid_fragments::{FragmentReader, FragmentStore, FragmentWriter};
+use raftgrid_fragments::{FragmentError, FragmentReader, FragmentStore, FragmentWriter};
 use raftgrid_os::digest::Hasher;
+use raftgrid_proto::limits::INLINE_BYTES_MAX;
 
-use crate::artifacts::inline::create_round_file;
 use crate::artifacts::joined::Joined;
 use crate::artifacts::repairing_reader::RepairingReader;
 use crate::artifacts::store::Artifacts;
@@ -183,6 +183,17 @@ impl Sink for HashedSink<'_> {
         self.hasher.update(data);
         self.sink.write_at(offset, data)
     }
+}
+
+/// Creates the file of a gradient, model or state. It is in memory if it may become inline.
+pub(crate) fn create_round_file(
+    files: &FragmentStore,
+    total_bytes: u64,
+) -> Result<FragmentWriter, FragmentError> {
+    if total_bytes <= INLINE_BYTES_MAX as u64 {
+        return Ok(files.create_in_memory(total_bytes));
+    }
+    files.create()
 }
 
 #[cfg(test)]

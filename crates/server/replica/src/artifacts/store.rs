@@ -3,26 +3,24 @@
 //! A large artifact is erasure-coded (`encode`, `decode`). A small one is stored as plain copies
 //! (`copies`). This module chooses between them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raftgrid_fragments::coding::{CODE_PLAIN_COPIES, Coding, Layout};
-use raftgrid_fragments::{FragmentReader, FragmentStore, FragmentWriter, file_number, placement};
+use raftgrid_fragments::coding::{CODE_PLAIN_COPIES, Coding};
+use raftgrid_fragments::{FragmentReader, FragmentStore, file_number};
 use raftgrid_os::clock::Clock;
 use raftgrid_proto::v1::{
     ArtifactRow, ArtifactState, BeginArtifact, Command, Command_oneof_kind, CommandProof,
     DeleteArtifact, Outcome, Receipt,
 };
 use raftgrid_raft_driver::RaftHandle;
-use raftgrid_state_machine::limits::PLACEMENT_MAX;
-use raftgrid_state_machine::{Code, SHARD_STATE_KIND, precondition, views};
+use raftgrid_state_machine::{Code, precondition, views};
 use slog::{Logger, warn};
 
 use crate::artifacts::corrupt::CorruptFiles;
 use crate::artifacts::decode_locks::DecodeLocks;
-use crate::artifacts::encode::EncodeOutcome;
 use crate::artifacts::unresponsive::UnresponsivePeers;
 use crate::limits::{
     HEDGE_AFTER_MS, HEDGE_BYTES_PER_MS, PREPARATION_WAIT_MS, UPLOAD_BYTES_PER_MS, UPLOAD_EXPIRES_MS,
@@ -135,100 +133,8 @@ pub(crate) struct PlacedArtifact {
 }
 
 impl Artifacts {
-    /// Begins an artifact and makes it durable on as many replicas as the cluster needs to survive
-    /// its number of failures. Encodes it over the live voters, or stores plain copies if the
-    /// artifact is small or too few voters are live. `written` must be finished. Blocks.
-    pub(crate) fn place(
-        &self,
-        description: &Description,
-        written: FragmentWriter,
-        digest: [u8; 32],
-    ) -> Result<PlacedArtifact, CallError> {
-        let written = self.files.on_disk(written)?;
-        let total_bytes = written.total_bytes();
-        let conf = self.handle.status().conf.clone();
-        let failures = placement::failures_survived(conf.voters.len());
-        let copy_count = placement::copies(conf.voters.len());
-        let staying = self.without_leaving(&conf.voters)?;
-        let nodes = placement::candidates(self.node, &staying, placement_salt(&digest));
-        let budgets = self.check_budget(description, total_bytes, &nodes)?;
-        let mut failed: BTreeSet<u64> = BTreeSet::new();
-        let mut full: BTreeSet<u64> = BTreeSet::new();
-        loop {
-            let (candidates, live) = self.rank_candidates(&nodes, &full, &failed);
-            let coding = Coding::choose(live, failures, total_bytes);
-            let copies = coding.is_copies() || !self.settings.coded;
-            let bytes_each = if copies {
-                total_bytes
-            } else {
-                Layout::new(coding, total_bytes).fragment_bytes()
-            };
-            let before = full.len();
-            let lacks_space =
-                |node: &&u64| budgets.get(*node).is_some_and(|budget| *budget < bytes_each);
-            full.extend(candidates.iter().filter(lacks_space));
-            if full.len() > before {
-                let others = nodes.len() - full.len();
-                if others < copy_count {
-                    return Err(too_few_with_space(&full, others, bytes_each));
-                }
-                continue;
-            }
-            if copies {
-                return self.place_copies(description, written, digest, &candidates, copy_count);
-            }
-            let layout = Layout::new(coding, total_bytes);
-            let placement = &candidates[..coding.fragments()];
-            let begun = self.begin(description, total_bytes, digest, placement, coding)?;
-            let BeginOutcome::New(artifact_id) = begun else {
-                return Ok(begun.placed(digest, total_bytes));
-            };
-            let whole = Arc::new(written.reader()?);
-            let files = ArtifactFiles { artifact_id, generation: 0 };
-            match self.encode(&whole, layout, files, &candidates[..live])? {
-                EncodeOutcome::Complete(receipts) => {
-                    // A reader on this replica then needs no fragments of other replicas. The state
-                    // of a shard is read only if its trainer is lost.
-                    if description.kind != SHARD_STATE_KIND {
-                        self.files.cache().keep(written, artifact_id)?;
-                    }
-                    return Ok(PlacedArtifact {
-                        artifact_id,
-                        digest,
-                        total_bytes,
-                        receipts,
-                        inline: Vec::new(),
-                    });
-                }
-                EncodeOutcome::Incomplete(refused) => {
-                    // The next attempt uses fewer replicas, and plain copies in the end. If the
-                    // deletion is lost, the artifact expires.
-                    failed.extend(refused);
-                    self.abandon(artifact_id);
-                }
-            }
-        }
-    }
-
-    /// Returns the replicas that have space, live ones first, and how many of these to use.
-    fn rank_candidates(
-        &self,
-        nodes: &[u64],
-        full: &BTreeSet<u64>,
-        failed: &BTreeSet<u64>,
-    ) -> (Vec<u64>, usize) {
-        let mut avoided = self.unresponsive.list(self.clock.monotonic_ms());
-        avoided.extend(failed);
-        let mut candidates: Vec<u64> =
-            nodes.iter().copied().filter(|node| !full.contains(node)).collect();
-        candidates.sort_by_key(|node| avoided.contains(node));
-        let live =
-            candidates.iter().filter(|node| !avoided.contains(node)).count().min(PLACEMENT_MAX);
-        (candidates, live)
-    }
-
     /// Checks the principal's limit. Returns how many more bytes each of `nodes` accepts.
-    fn check_budget(
+    pub(super) fn check_budget(
         &self,
         description: &Description,
         total_bytes: u64,
@@ -242,7 +148,7 @@ impl Artifacts {
     }
 
     /// Returns the voters that are not about to leave. Copies on leaving voters would not count.
-    fn without_leaving(&self, voters: &[u64]) -> Result<Vec<u64>, CallError> {
+    pub(super) fn without_leaving(&self, voters: &[u64]) -> Result<Vec<u64>, CallError> {
         let (rows, _) = self.views.view();
         let members = views::members(rows.as_ref())?;
         let is_leaving =
@@ -401,13 +307,6 @@ impl Artifacts {
     }
 }
 
-fn too_few_with_space(full: &BTreeSet<u64>, others: usize, bytes_each: u64) -> CallError {
-    CallError::Full(format!(
-        "replicas {full:?} have no space for {bytes_each} bytes, and {others} others are too few; \
-         delete some artifacts, or raise artifacts.bytes_max"
-    ))
-}
-
 pub(crate) fn digest_of(row: &ArtifactRow) -> Result<[u8; 32], CallError> {
     let digest = row.digest.as_slice().try_into();
     digest.map_err(|_| {
@@ -425,11 +324,6 @@ pub(crate) fn coding_of(row: &ArtifactRow) -> Result<Option<Coding>, CallError> 
     coding
         .map(Some)
         .map_err(|error| CallError::Internal(format!("artifact {}: {error}", row.artifact_id)))
-}
-
-/// Returns a number that differs between artifacts, so that they are spread over the replicas.
-fn placement_salt(digest: &[u8; 32]) -> u64 {
-    u64::from_le_bytes([digest[0], digest[1], digest[2], digest[3], 0, 0, 0, 0])
 }
 
 /// Returns when an unfinished upload expires, in cluster time. Uses the wall clock if it is ahead:

@@ -10,5 +10,6 @@ pub(crate) mod membership;
 pub(crate) mod ready;
 pub(crate) mod replica;
 pub(crate) mod row_counts;
+pub(crate) mod start;
 pub(crate) mod stepped;
 pub(crate) mod train_metrics;

@@ -7,44 +7,37 @@ use std::time::Duration;
 
 use crossbeam::channel::Sender;
 use parking_lot::Mutex;
-use raftgrid_fragments::medium::SystemMedium;
-use raftgrid_os::clock::Clock;
 use raftgrid_proto::v1::{
     Command, Command_oneof_kind, CommandReply, ExplainTaskResponse, HeartbeatRequest,
     HeartbeatResponse, MemberRow, NextShardsRequest, NextShardsResponse, PollTaskRequest,
     PollTaskResponse, PutMember,
 };
-use raftgrid_raft_driver::{PeerVersions, RaftHandle, Runner, Transport};
+use raftgrid_raft_driver::{PeerVersions, RaftHandle, Runner};
 use raftgrid_state_machine::watched::Watched;
 use raftgrid_state_machine::{Table, views};
-use raftgrid_store::{Booted, Disk};
-use slog::{Logger, warn};
+use slog::warn;
 
 use crate::artifacts::copies::ServedFragment;
-use crate::artifacts::gc::{self, GcStop};
+use crate::artifacts::gc::GcStop;
 use crate::artifacts::incoming::{AnnouncedFragment, IncomingFragment};
 use crate::artifacts::repairing_reader::RepairingReader;
-use crate::artifacts::scrubber;
 use crate::artifacts::store::Artifacts;
 use crate::leader::backoff::TaskBackoffs;
-use crate::leader::control_loop;
 use crate::leader::inbox::LeaderInbox;
 use crate::leader::questions::Question;
 use crate::leader::shard_polls::ShardPolls;
 use crate::leader::task_polls::TaskPolls;
 use crate::log::change_feed::ChangeFeed;
-use crate::log::disk_monitor::{self, DiskGauge};
+use crate::log::disk_monitor::DiskGauge;
 use crate::log::proposals::Proposals;
 use crate::log::quota::ArtifactSettings;
 use crate::log::reads;
 use crate::log::views::Views;
-use crate::pool::Executor;
 use crate::ports::{
     CallError, Callback, Caller, CancelWait, Commands, DataPlane, Download, FragmentSink,
-    Freshness, KvLeaseTime, Leader, ModelQuery, OpenedModel, Peers, Purpose, ReadView, Reads,
-    Recomputed, SliceClient, SnapshotDownload, Upload, WakeCallback,
+    Freshness, KvLeaseTime, Leader, ModelQuery, OpenedModel, Purpose, ReadView, Reads, Recomputed,
+    SnapshotDownload, Upload, WakeCallback,
 };
-use crate::server::assembly::{Assembly, Environment, assemble};
 use crate::server::backup::OpenSnapshot;
 use crate::server::membership::Membership;
 use crate::server::row_counts::RowCounts;
@@ -128,51 +121,14 @@ pub struct Replica {
 }
 
 pub(crate) struct Running {
-    runner: Runner,
-    gc: GcStop,
-    scrubber: Sender<()>,
-    disk_monitor: Sender<()>,
-    threads: Vec<JoinHandle<()>>,
+    pub(super) runner: Runner,
+    pub(super) gc: GcStop,
+    pub(super) scrubber: Sender<()>,
+    pub(super) disk_monitor: Sender<()>,
+    pub(super) threads: Vec<JoinHandle<()>>,
 }
 
 impl Replica {
-    /// Starts a replica on its threads.
-    pub fn start<D: Disk>(
-        config: ReplicaConfig,
-        booted: Booted<D>,
-        transport: impl Transport,
-        (peers, workers): (Arc<dyn Peers>, Arc<dyn SliceClient>),
-        clock: Arc<dyn Clock>,
-        logger: &Logger,
-    ) -> Result<Arc<Self>, StartError> {
-        let mut executor = Executor::Threads;
-        let environment = Environment {
-            peers,
-            workers,
-            clock,
-            medium: Arc::new(SystemMedium),
-            logger: logger.clone(),
-        };
-        let Assembly { replica, runner, leader, gc, scrubber, disk_monitor } = assemble(
-            config,
-            booted,
-            environment,
-            &mut executor,
-            |config, log, machine, observer| {
-                Runner::start(config, log, machine, transport, observer, logger.clone())
-            },
-        )?;
-        let timer_thread = replica.timer.start();
-        let leader_thread = control_loop::start(leader);
-        let (gc, gc_thread) = gc::start(gc);
-        let (scrubber, scrubber_thread) = scrubber::start(scrubber);
-        let (disk_monitor, disk_thread) = disk_monitor::start(disk_monitor);
-        let threads = vec![timer_thread, leader_thread, gc_thread, scrubber_thread, disk_thread];
-        let running = Running { runner, gc, scrubber, disk_monitor, threads };
-        *replica.running.lock() = Some(running);
-        Ok(replica)
-    }
-
     pub fn node(&self) -> u64 {
         self.node
     }

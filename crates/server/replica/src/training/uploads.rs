@@ -15,8 +15,7 @@ use raftgrid_proto::v1::{
 };
 use raftgrid_state_machine::precondition;
 
-use crate::artifacts::inline::create_round_file;
-use crate::artifacts::sources::FinishedFile;
+use crate::artifacts::sources::{FinishedFile, create_round_file};
 use crate::artifacts::store::{Artifacts, Description};
 use crate::log::proposals::Proposals;
 use crate::log::waits::Waits;

@@ -4,7 +4,6 @@ use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb;
 
-use super::hints::Hints;
 use crate::types::{ConfState, Entry, EntryKind, HardState, Message, Snapshot, SnapshotMeta};
 
 pub(super) fn entry_from(raft: &eraftpb::Entry) -> Entry {
@@ -104,16 +103,6 @@ pub(super) fn snapshot_to(ours: &Snapshot) -> eraftpb::Snapshot {
     meta.term = ours.meta.term;
     meta.set_conf_state(conf_to(&ours.meta.conf));
     raft
-}
-
-pub(super) fn message_from(raft: &eraftpb::Message, hints: Hints) -> Message {
-    let snapshot = (raft.get_msg_type() == eraftpb::MessageType::MsgSnapshot)
-        .then(|| snapshot_from(raft.get_snapshot()));
-    let mut data = raft
-        .write_to_bytes()
-        .expect("a message of raft-rs has no required fields and is far below 2 GiB");
-    hints.append_to(&mut data);
-    Message { to: raft.to, from: raft.from, data: Bytes::from(data), snapshot }
 }
 
 /// Decodes a message from a peer without copying its entries. Returns `None` if it is not a raft

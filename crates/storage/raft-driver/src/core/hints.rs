@@ -7,15 +7,16 @@
 //! too few voters have disk space, the leader refuses new data, and followers must accept what the
 //! log already contains. Otherwise nothing would be committed any more, not even deletions.
 
+use bytes::Bytes;
 use protobuf::{CodedOutputStream, Message as _};
 use raft::eraftpb::{Message as RaftMessage, MessageType};
 
 use super::Core;
 use super::compaction::position;
-use super::convert::message_from;
+use super::convert::snapshot_from;
 use crate::limits::LOW_DISK_SPACE_BACKLOG_BYTES_MAX;
 use crate::traits::LogStore;
-use crate::types::NodeId;
+use crate::types::{Message, NodeId};
 
 /// Number of the field with the hints about disk space and leases. raft-rs uses numbers below 100.
 const FIELD: u32 = 1_000;
@@ -145,6 +146,16 @@ impl<L: LogStore> Core<L> {
         let known = voters.filter_map(|node| self.lease_limits.get(node).copied());
         known.fold(self.config.lease_max_ms, u64::min)
     }
+}
+
+pub(super) fn message_from(raft: &RaftMessage, hints: Hints) -> Message {
+    let snapshot = (raft.get_msg_type() == MessageType::MsgSnapshot)
+        .then(|| snapshot_from(raft.get_snapshot()));
+    let mut data = raft
+        .write_to_bytes()
+        .expect("a message of raft-rs has no required fields and is far below 2 GiB");
+    hints.append_to(&mut data);
+    Message { to: raft.to, from: raft.from, data: Bytes::from(data), snapshot }
 }
 
 #[cfg(test)]

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::machine::{MemoryMachine, Tables};
 use crate::traits::{
     DurableWatermark, LogError, LogReadError, LogReader, LogStore, SnapshotAnswer, Syncer,
 };
@@ -13,6 +13,19 @@ use crate::types::{
     ConfState, Entry, HardState, Index, InitialState, LogBatch, NodeId, Snapshot, SnapshotMeta,
     Term,
 };
+
+/// The state of a `MemoryMachine`.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Tables {
+    /// Last applied index.
+    pub applied: Index,
+    pub term: Term,
+    pub conf: ConfState,
+    /// All payloads, with the indexes of their entries.
+    pub payloads: Vec<(Index, Bytes)>,
+    /// Contexts of all membership changes, with the indexes of their entries.
+    pub contexts: Vec<(Index, Bytes)>,
+}
 
 /// A replica's disk. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -134,8 +147,8 @@ impl MemoryDisk {
         self.inner.lock()
     }
 
-    /// Opens the durable log and tables.
-    pub fn open(&self) -> (MemoryLog, MemoryMachine) {
+    /// Returns the durable log and tables.
+    pub(super) fn recover(&self) -> (MemoryLog, Tables) {
         let mut inner = self.lock();
         assert!(inner.unsynced.is_empty(), "a disk is opened after a crash or a sync");
         if let Some(installed) = inner.durable.installed.clone()
@@ -149,7 +162,7 @@ impl MemoryDisk {
         }
         let tables = inner.flushed.clone();
         drop(inner);
-        (MemoryLog { disk: self.clone() }, MemoryMachine::new(self.clone(), tables))
+        (MemoryLog { disk: self.clone() }, tables)
     }
 
     /// Simulates a crash. The oldest `kept` of the writes that were not synced are durable

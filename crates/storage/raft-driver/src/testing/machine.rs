@@ -6,27 +6,22 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use raftgrid_base::BoxError;
 
-use super::disk::MemoryDisk;
+use super::disk::{MemoryDisk, MemoryLog, Tables};
 use crate::traits::{Committed, StateMachine};
 use crate::types::{ConfState, Index, Snapshot, SnapshotMeta, Term};
-
-/// The state of a [`MemoryMachine`].
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Tables {
-    /// Last applied index.
-    pub applied: Index,
-    pub term: Term,
-    pub conf: ConfState,
-    /// All payloads, with the indexes of their entries.
-    pub payloads: Vec<(Index, Bytes)>,
-    /// Contexts of all membership changes, with the indexes of their entries.
-    pub contexts: Vec<(Index, Bytes)>,
-}
 
 /// A state machine that replies to a payload with the payload itself.
 pub struct MemoryMachine {
     disk: MemoryDisk,
     tables: Arc<Mutex<Tables>>,
+}
+
+impl MemoryDisk {
+    /// Opens the durable log and tables.
+    pub fn open(&self) -> (MemoryLog, MemoryMachine) {
+        let (log, tables) = self.recover();
+        (log, MemoryMachine::new(self.clone(), tables))
+    }
 }
 
 impl MemoryMachine {

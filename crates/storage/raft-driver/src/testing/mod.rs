@@ -4,5 +4,5 @@
 mod disk;
 mod machine;
 
-pub use disk::{MemoryDisk, MemoryLog, MemoryReader, MemorySyncer};
-pub use machine::{MemoryMachine, Tables};
+pub use disk::{MemoryDisk, MemoryLog, MemoryReader, MemorySyncer, Tables};
+pub use machine::MemoryMachine;

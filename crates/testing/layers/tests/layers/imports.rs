@@ -1,5 +1,5 @@
-//! Checks the imports between the files of a crate. A folder imports only lower folders, and import
-//! cycles are small.
+//! Checks the imports between the files of a crate. A folder imports only lower folders, and no files
+//! import each other in a ring.
 //!
 //! The checks search the text for paths that begin with `crate::`, `super::` or `self::`. They
 //! ignore comments, strings and tests.
@@ -15,8 +15,13 @@ use crate::source::{code, crates, root, rust_files, without_tests};
 const FOLDERS: &[(&str, &[&str])] =
     &[("crates/server/replica", &["log", "artifacts", "training", "leader", "server"])];
 
-/// Maximum number of files in an import cycle.
-const RING_FILES_MAX: usize = 3;
+/// The only rings, each with its crate and its sorted files.
+const ALLOWED_RINGS: &[(&str, &str)] = &[
+    // The rules are recursive: the end of a task can end its job, which stops its other tasks.
+    ("state-machine", "commands/jobs/dag commands/jobs/job_end commands/tasks/lifecycle"),
+    // The path of a round is about to be replaced.
+    ("replica", "training/gradients training/initial_model training/uploads"),
+];
 
 /// A module by its path within the crate.
 type Module = Vec<String>;
@@ -198,15 +203,17 @@ fn folders_have_one_direction() {
 }
 
 #[test]
-fn no_large_ring_of_imports() {
+fn no_ring_of_imports() {
     let mut found = Vec::new();
     for krate in crates() {
-        for ring in rings(&imports_of(&sources_of(&krate)))
-            .into_iter()
-            .filter(|ring| ring.len() > RING_FILES_MAX)
-        {
+        for ring in rings(&imports_of(&sources_of(&krate))) {
             let names: Vec<String> = ring.iter().map(|module| module.join("/")).collect();
-            found.push(format!("{}: {} files: {}", krate.display(), ring.len(), names.join(" ")));
+            let names = names.join(" ");
+            let is_allowed =
+                ALLOWED_RINGS.iter().any(|(name, files)| krate.ends_with(name) && *files == names);
+            if !is_allowed {
+                found.push(format!("{}: {names}", krate.display()));
+            }
         }
     }
     assert!(

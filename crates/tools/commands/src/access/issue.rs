@@ -71,7 +71,7 @@ pub struct Invite {
     pub destination: Destination,
 }
 
-// Flattened into commands; see `context::Global`.
+// Flattened into commands; see `Global`.
 #[derive(Debug, StructOpt)]
 pub struct Destination {
     /// New file to write, which only you can read [default: standard output]

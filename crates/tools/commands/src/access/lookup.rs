@@ -6,7 +6,7 @@ use raftgrid_client::AccessFile;
 use raftgrid_local_cluster::state::{DevState, Node};
 use raftgrid_terminal::failure::{Failure, Result};
 
-use crate::context::Global;
+use crate::global_options::Global;
 
 /// Returns the access of a command. docs/reference/gridctl.md has the order of the sources.
 pub(crate) fn find(global: &Global) -> Result<AccessFile> {

@@ -9,7 +9,7 @@ use crate::context::Context;
 
 const HOUR_MS: f64 = 3_600_000.0;
 
-// No doc comment; see `context::Global`.
+// No doc comment; see `Global`.
 #[derive(Debug, StructOpt)]
 pub struct Usage {
     /// Days in UTC to add up, with today; at most 400

@@ -42,7 +42,7 @@ pub enum Member {
     },
 }
 
-// Flattened into commands; see `context::Global`.
+// Flattened into commands; see `Global`.
 #[derive(Clone, Debug, StructOpt)]
 pub struct Replica {
     /// Id of the replica

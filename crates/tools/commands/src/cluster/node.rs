@@ -45,7 +45,7 @@ pub enum Node {
     Invite(Invite),
 }
 
-// Flattened into commands; see `context::Global`.
+// Flattened into commands; see `Global`.
 #[derive(Clone, Debug, StructOpt)]
 pub struct Id {
     /// Id of the node

@@ -87,7 +87,7 @@ pub enum Artifact {
     },
 }
 
-// These are flattened into commands; see `context::Global`.
+// These are flattened into commands; see `Global`.
 #[derive(Clone, Debug, StructOpt)]
 pub struct Reference {
     /// Id, NAME (its newest version), NAME@7, JOB/model (the newest) or JOB/model@7

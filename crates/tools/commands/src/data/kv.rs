@@ -43,7 +43,7 @@ pub enum Kv {
     },
 }
 
-// Flattened into commands; see `context::Global`.
+// Flattened into commands; see `Global`.
 #[derive(Clone, Debug, StructOpt)]
 pub struct Key {
     /// Name of the key

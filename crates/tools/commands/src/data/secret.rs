@@ -23,7 +23,7 @@ pub enum Secret {
     Rm(Name),
 }
 
-// Flattened into commands; see `context::Global`.
+// Flattened into commands; see `Global`.
 #[derive(Clone, Debug, StructOpt)]
 pub struct Name {
     /// Name of the secret, and of its variable in tasks

@@ -80,7 +80,7 @@ pub enum Job {
     Audit(audit::Audit),
 }
 
-// Flattened into commands; see `context::Global`.
+// Flattened into commands; see `Global`.
 #[derive(Clone, Debug, StructOpt)]
 pub struct Name {
     /// Name of the job

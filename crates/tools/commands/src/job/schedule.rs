@@ -31,7 +31,7 @@ pub enum Schedule {
     },
 }
 
-// Flattened into commands; see `context::Global`.
+// Flattened into commands; see `Global`.
 #[derive(Clone, Debug, StructOpt)]
 pub struct Id {
     /// Id of the schedule

@@ -66,7 +66,7 @@ pub enum Task {
     },
 }
 
-// Flattened into commands; see `context::Global`.
+// Flattened into commands; see `Global`.
 #[derive(Clone, Debug, StructOpt)]
 pub struct Id {
     /// Id of the task

@@ -7,7 +7,7 @@ use structopt::StructOpt;
 
 use super::resources::Resources;
 
-// Flattened into commands; see `context::Global`.
+// Flattened into commands; see `Global`.
 #[derive(Clone, Debug, Default, StructOpt)]
 pub struct Placement {
     #[structopt(flatten)]

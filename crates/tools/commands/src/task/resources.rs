@@ -7,7 +7,7 @@ use structopt::StructOpt;
 /// The most cores that a task or queue can have.
 const CORES_MAX: f64 = 1e6;
 
-// Flattened into commands; see `context::Global`.
+// Flattened into commands; see `Global`.
 #[derive(Clone, Debug, Default, StructOpt)]
 pub struct Resources {
     /// Cores, such as 0.5

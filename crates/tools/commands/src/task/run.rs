@@ -26,7 +26,7 @@ use raftgrid_proto::limits::TASK_DATA_BYTES_MAX;
 /// Time between two requests for the status of a task.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-// Flattened into commands; see `context::Global`.
+// Flattened into commands; see `Global`.
 #[derive(Clone, Debug, Default, StructOpt)]
 pub struct SpecFlags {
     /// Python packages [default: the folder's uv.lock or pyproject.toml]

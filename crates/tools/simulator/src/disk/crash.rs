@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::medium::{Medium, ROOT, SimDisk, read_rows};
+use super::medium::{Medium, ROOT, SimDisk};
 use super::node::{Db, Dir, File, Ino, Inode, SECTOR_BYTES, apply_name, overwrite};
+use super::operations::read_rows;
 use crate::rng::Rng;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

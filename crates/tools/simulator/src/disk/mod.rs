@@ -17,6 +17,7 @@ mod image;
 mod log_db;
 mod medium;
 mod node;
+mod operations;
 mod state_db;
 mod tree;
 

@@ -13,7 +13,8 @@ use raftgrid_proto::v1::{
 };
 use raftgrid_state_machine::command_for;
 
-use super::queries::{KvAnswer, KvQuery};
+use super::answer::KvAnswer;
+use super::queries::KvQuery;
 use super::{FIRST_REVISION, Key, KeyRange, Txn};
 use crate::calls::{Request, Response};
 use crate::check::kv::KvChecks;

@@ -3,6 +3,7 @@
 //! `client` chooses the operations, `queries` and `watches` serve those that aren't single
 //! commands, and `check::kv` checks the answers.
 
+pub mod answer;
 pub mod client;
 pub mod queries;
 pub mod watches;

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use raftgrid_proto::etcd::KeyValue;
-use raftgrid_proto::v1::{Command, CommandReply};
+use raftgrid_proto::v1::Command;
 use raftgrid_replica::ports::{
     CallError, Callback, Commands, Freshness, KvLeaseTime, Leader, ReadView, Reads,
 };
 use raftgrid_replica::{RecentEvents, Replica};
 use raftgrid_state_machine::views::{self, KvBudget, KvRangeError};
 
-use super::{Change, KeyRange, all_keys, watches};
+use super::{KeyRange, all_keys, watches};
+use crate::kv::answer::KvAnswer;
 
 #[derive(Clone, Debug)]
 pub enum KvQuery {
@@ -29,22 +29,6 @@ pub enum KvQuery {
     },
     /// Commands that share a log entry, as those of concurrent clients do.
     Packed(Vec<Command>),
-}
-
-#[derive(Clone, Debug)]
-pub enum KvAnswer {
-    /// `revision` is the newest one, also if the keys are older.
-    Range { revision: u64, keys: Vec<KeyValue> },
-    /// `None`: the lease has ended.
-    Renewed { left_ms: Option<u64> },
-    /// The watch continues at the revision `next`.
-    Changes { changes: Vec<Change>, next: u64 },
-    /// The history before this revision is gone.
-    Compacted(u64),
-    /// The range is newer than this revision, which is the newest.
-    Future(u64),
-    /// The reply to each packed command.
-    Replies(Vec<CommandReply>),
 }
 
 pub fn serve(

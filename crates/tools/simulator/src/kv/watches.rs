@@ -7,7 +7,7 @@ use raftgrid_replica::ports::{CallError, Callback, ReadView, Reads};
 use raftgrid_replica::{Delivery, EventLimits, Pass, RecentEvents, Replica, Watch, WatchSet};
 use raftgrid_state_machine::views;
 
-use super::queries::KvAnswer;
+use super::answer::KvAnswer;
 use super::{Change, KeyRange};
 
 /// They are small, so that reads leave changes out, and watches fall behind the shared ones.

@@ -8,13 +8,14 @@ use raftgrid_store::PeerStoreStatus;
 
 use super::World;
 use super::event::{Event, Transfer, Turn};
-use crate::calls::{Caller, Request, Response, serve};
+use crate::calls::{Caller, Request, Response};
 use crate::check::wire::{self, Kind};
 use crate::client::ClientContext;
 use crate::network::OUTSIDE;
 use crate::outgoing_calls::OutgoingCall;
 use crate::ports::receive_snapshot;
 use crate::rng::hash_bytes;
+use crate::serving::serve;
 
 /// Mean time to send a snapshot, in microseconds.
 const SNAPSHOT_US: u64 = 200_000;

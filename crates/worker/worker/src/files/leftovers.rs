@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Component, Path, PathBuf};
 use std::time::SystemTime;
 
-use super::output_files::TaskFiles;
+use super::task_files::TaskFiles;
 use crate::limits::{LEFTOVERS_NAMED_MAX, LEFTOVERS_SEEN_MAX};
 
 /// The worker's own files, in the folder of an attempt without a bundle.

@@ -15,4 +15,5 @@ pub(crate) mod packages;
 mod packed_folder;
 pub(crate) mod pinned;
 pub mod sealed;
+pub(crate) mod task_files;
 pub(crate) mod venvs;

@@ -1,35 +1,13 @@
 //! Opens the files and folders that a task has written, without following its links anywhere.
 
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use raftgrid_proto::outputs::FOLDER_SUFFIX;
 
 use super::packed_folder::PackedFolder;
-use super::pinned::Pinned;
+use super::task_files::TaskFiles;
 use crate::control_plane::ReadSeek;
-
-/// The files of an attempt.
-pub(crate) struct TaskFiles<'a> {
-    /// The attempt's folder.
-    pub(crate) folder: &'a Path,
-    /// The user of the task, if that isn't the worker's.
-    pub(crate) uid: Option<u32>,
-}
-
-impl TaskFiles<'_> {
-    /// A task with its own user must not get more from the worker than it can read itself.
-    pub(super) fn pin(&self, path: &Path) -> io::Result<Pinned> {
-        let Some(uid) = self.uid else { return Pinned::new(path) };
-        let pinned = Pinned::inside(self.folder, path)?;
-        // It could be a hard link.
-        if pinned.metadata()?.uid() != uid {
-            return Err(io::Error::other("it belongs to another user"));
-        }
-        Ok(pinned)
-    }
-}
 
 /// Opens a file, or a folder as a tar file. Returns what its name gets at the end.
 pub(super) fn open<'a>(

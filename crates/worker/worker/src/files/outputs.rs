@@ -16,7 +16,8 @@ use raftgrid_proto::v1::{StartTaskRequest, TaskSpec};
 
 use super::leftovers::Leftovers;
 use super::logs::AttemptLog;
-use super::output_files::{self, TaskFiles};
+use super::output_files;
+use super::task_files::TaskFiles;
 use crate::control_plane::{ControlPlane, ControlPlaneError, ReadSeek, control_plane_of};
 use crate::executor::LeaseId;
 use crate::limits::{CALL_TIMEOUT_MS, FAILED_OUTPUT_MS, OUTPUT_BACKOFF, STORING_NOTICE_MS};

@@ -5,7 +5,7 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::{Component, Path, PathBuf};
 
-use super::output_files::TaskFiles;
+use super::task_files::TaskFiles;
 use crate::limits::OUTPUT_DEPTH_MAX;
 
 const BLOCK_BYTES: u64 = 512;

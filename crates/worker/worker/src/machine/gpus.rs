@@ -8,19 +8,8 @@ use slog::{Logger, info, warn};
 use super::probe::{self, ProbeError};
 use crate::config::WorkerConfig;
 use crate::limits::GPU_PROBE_MS;
+use crate::machine::gpu_device::Gpu;
 use crate::meter::GpuSample;
-
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Gpu {
-    /// Its number in nvidia-smi, which counts in the order of the bus.
-    pub index: u32,
-    /// Its UUID, or the index if it has none. CUDA_VISIBLE_DEVICES accepts both.
-    pub id: String,
-    /// Name that the driver reports.
-    pub model: String,
-    /// The GPU's own memory.
-    pub memory_bytes: u64,
-}
 
 /// Arguments of nvidia-smi. `parse_nvidia_smi` reads the output.
 const QUERY: [&str; 2] =

@@ -13,7 +13,8 @@ use raftgrid_base::Unhealthy;
 use rustix::fs::statvfs;
 use slog::{Logger, info, warn};
 
-use super::gpus::{self, Gpu};
+use super::gpu_device::Gpu;
+use super::gpus;
 use crate::config::WorkerConfig;
 use crate::limits::{CHECK_EVERY_MS, CLOCK_SKEW_MS_MAX, DISK_FREE_BYTES_MIN};
 use crate::process::output::one_line;

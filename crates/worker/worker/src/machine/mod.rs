@@ -2,6 +2,7 @@
 
 pub(crate) mod cgroup;
 pub mod engine;
+pub mod gpu_device;
 pub(crate) mod gpu_pool;
 pub mod gpus;
 pub(crate) mod group_users;

@@ -8,7 +8,7 @@ use super::offer;
 use crate::config::WorkerConfig;
 
 /// Returns the description that the worker registers with.
-pub(crate) fn describe(config: &WorkerConfig, gpus: &[super::gpus::Gpu]) -> Node {
+pub(crate) fn describe(config: &WorkerConfig, gpus: &[super::gpu_device::Gpu]) -> Node {
     let mut capacity = Resources::new();
     capacity.set_cpu_milli(offer::cpu_milli(config.cpu_milli));
     capacity.set_memory_bytes(
@@ -33,7 +33,7 @@ pub(crate) fn describe(config: &WorkerConfig, gpus: &[super::gpus::Gpu]) -> Node
     node
 }
 
-fn gpu(gpu: &super::gpus::Gpu) -> Gpu {
+fn gpu(gpu: &super::gpu_device::Gpu) -> Gpu {
     Gpu {
         id: gpu.id.clone(),
         model: gpu.model.clone(),

@@ -9,7 +9,7 @@
 //! with a name is deleted with its last name.
 
 use raftgrid_proto::v1::{
-    ArtifactName, ArtifactRow, ArtifactState, CommandReply, DeleteArtifact, RemoveArtifact,
+    ArtifactName, ArtifactRow, ArtifactState, CommandReply, DeleteArtifact, Lineage, RemoveArtifact,
 };
 
 use super::{derived_artifacts, names};
@@ -21,12 +21,15 @@ use crate::machine::Machine;
 use crate::read;
 use crate::reply::{ambiguous, in_use, not_found, precondition};
 use crate::rows::{Rows, RowsError};
-use crate::tables::{ArtifactReferences, ArtifactTable};
+use crate::tables::{ArtifactReferences, ArtifactTable, Reference};
 use crate::text_limits::{check_bytes, parse_number};
 use crate::views;
 
 /// The kind of artifacts that are logs of tasks.
 pub const LOG_KIND: &str = "log";
+/// The kind of artifacts that contain the folder of a job. An uploaded bundle expires if no spec
+/// names it.
+pub const BUNDLE_KIND: &str = "bundle";
 /// The kind of artifacts that are states of shards.
 pub const SHARD_STATE_KIND: &str = "shard-state";
 /// The kind of artifacts that are parts of the update of a round.
@@ -52,7 +55,7 @@ pub(crate) fn delete(machine: &mut Machine<'_>, command: &DeleteArtifact) -> Han
         }
         (ArtifactState::ARTIFACT_BEGUN | ArtifactState::ARTIFACT_COMMITTED, false) => {
             check_unused(machine, &row)?;
-            check_not_needed(find_user(&machine.rows, number)?, &number.to_string())?;
+            check_not_needed(find_reference(&machine.rows, number)?, &number.to_string())?;
             check_no_lineage_needs(machine, number)?;
             start_deleting(machine, row)?;
             Ok(machine.ok())
@@ -109,7 +112,7 @@ pub(crate) fn start_deleting(machine: &mut Machine<'_>, mut row: ArtifactRow) ->
     row.state = ArtifactState::ARTIFACT_DELETING;
     row.expires_ms = machine.now_ms();
     ArtifactTable::put(machine, &row)?;
-    derived_artifacts::free_inputs(machine, row.artifact_id, row.get_lineage())
+    free_inputs(machine, row.artifact_id, row.get_lineage())
 }
 
 /// Deletes an artifact that its job, key or task doesn't need any more. If people gave it a name,
@@ -153,7 +156,7 @@ pub(crate) fn remove(machine: &mut Machine<'_>, command: &RemoveArtifact) -> Han
                     list.join(", ")
                 )));
             }
-            check_not_needed(find_user(&machine.rows, id)?, text)?;
+            check_not_needed(find_reference(&machine.rows, id)?, text)?;
             check_unused(machine, &row)?;
             check_no_lineage_needs(machine, id)?;
             start_deleting(machine, row)?;
@@ -264,11 +267,11 @@ pub(crate) fn needed_by(
     if !ends_with_last_name(rows, &row)? || row.names.len() > 1 {
         return Ok(None);
     }
-    find_user(rows, row.artifact_id)
+    find_reference(rows, row.artifact_id)
 }
 
 /// Returns who still needs this artifact: a schedule, or a job or task that hasn't ended.
-fn find_user(rows: &dyn Rows, artifact_id: u64) -> Result<Option<String>, RowsError> {
+fn find_reference(rows: &dyn Rows, artifact_id: u64) -> Result<Option<String>, RowsError> {
     if let Some(reference) = ArtifactReferences::find_live(rows, artifact_id)? {
         return Ok(Some(reference));
     }
@@ -294,5 +297,39 @@ fn check_not_needed(reference: Option<String>, text: &str) -> Result<(), Fault> 
             Err(in_use(reference.clone(), format!("{reference} needs artifact {text}")))
         }
         None => Ok(()),
+    }
+}
+
+/// Deletes the inputs that only this lineage has kept.
+pub(crate) fn free_inputs(
+    machine: &mut Machine<'_>,
+    artifact_id: u64,
+    lineage: &Lineage,
+) -> Result<(), Fault> {
+    derived_artifacts::lineage_inputs(lineage).try_for_each(|input| {
+        end_reference(machine, &input.to_string(), Reference::Lineage(artifact_id))
+    })
+}
+
+/// Deletes the artifact if this was its last reference and nothing else keeps it.
+pub(crate) fn end_reference(
+    machine: &mut Machine<'_>,
+    artifact: &str,
+    reference: Reference<'_>,
+) -> Result<(), Fault> {
+    let Some(artifact_id) = parse_number(artifact) else { return Ok(()) };
+    if !ArtifactReferences::remove(machine, artifact_id, reference)?
+        || ArtifactReferences::exist(&machine.rows, artifact_id)?
+    {
+        return Ok(());
+    }
+    match read::artifact(&machine.rows, artifact_id)? {
+        Some(row)
+            if row.state == ArtifactState::ARTIFACT_COMMITTED
+                && (row.released || row.kind == BUNDLE_KIND) =>
+        {
+            release(machine, row)
+        }
+        Some(_) | None => Ok(()),
     }
 }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raftgrid_proto::v1::{ArtifactState, JobSpec, Schedule, TaskSpec};
 use serde::Deserialize;
 
-use super::artifact_deletion;
+use crate::commands::artifacts::artifact_deletion::{BUNDLE_KIND, end_reference};
 use crate::commands::jobs::job_types::{COMMAND, PYTHON, TORCHRUN, TRAIN, TRAINING};
 use crate::error::Fault;
 use crate::machine::Machine;
@@ -19,10 +19,6 @@ use crate::read;
 use crate::tables::{ArtifactReferences, ArtifactTable, Reference};
 use crate::text_limits::parse_number;
 use crate::views;
-
-/// The kind of artifacts that contain the folder of a job. An uploaded bundle expires if no spec
-/// names it.
-pub const BUNDLE_KIND: &str = "bundle";
 
 /// The artifacts that the spec of a job names.
 pub(crate) fn named_by_job(spec: &JobSpec) -> [&str; 2] {
@@ -132,7 +128,7 @@ pub(crate) fn end_inputs(
     ids: &[u64],
     reference: Reference<'_>,
 ) -> Result<(), Fault> {
-    ids.iter().try_for_each(|id| end(machine, &id.to_string(), reference))
+    ids.iter().try_for_each(|id| end_reference(machine, &id.to_string(), reference))
 }
 
 /// Keeps an artifact for this reference. `artifact` is its id, or "".
@@ -152,27 +148,4 @@ pub(crate) fn begin(
     }
     ArtifactReferences::add(machine, artifact_id, reference);
     Ok(())
-}
-
-/// Deletes the artifact if this was its last reference and nothing else keeps it.
-pub(crate) fn end(
-    machine: &mut Machine<'_>,
-    artifact: &str,
-    reference: Reference<'_>,
-) -> Result<(), Fault> {
-    let Some(artifact_id) = parse_number(artifact) else { return Ok(()) };
-    if !ArtifactReferences::remove(machine, artifact_id, reference)?
-        || ArtifactReferences::exist(&machine.rows, artifact_id)?
-    {
-        return Ok(());
-    }
-    match read::artifact(&machine.rows, artifact_id)? {
-        Some(row)
-            if row.state == ArtifactState::ARTIFACT_COMMITTED
-                && (row.released || row.kind == BUNDLE_KIND) =>
-        {
-            artifact_deletion::release(machine, row)
-        }
-        Some(_) | None => Ok(()),
-    }
 }

@@ -6,7 +6,6 @@
 
 use raftgrid_proto::v1::{ArtifactRow, ArtifactState, Lineage};
 
-use super::artifact_use;
 use crate::error::Fault;
 use crate::machine::Machine;
 use crate::reply::precondition;
@@ -45,17 +44,6 @@ pub(crate) fn commit(
     row.set_lineage(lineage.clone());
     ArtifactTable::put(machine, &row)?;
     Ok(row)
-}
-
-/// Deletes the inputs that only this lineage has kept.
-pub(crate) fn free_inputs(
-    machine: &mut Machine<'_>,
-    artifact_id: u64,
-    lineage: &Lineage,
-) -> Result<(), Fault> {
-    lineage_inputs(lineage).try_for_each(|input| {
-        artifact_use::end(machine, &input.to_string(), Reference::Lineage(artifact_id))
-    })
 }
 
 /// Refuses receipts for an artifact that has no files.

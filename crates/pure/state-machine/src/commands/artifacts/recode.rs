@@ -8,9 +8,9 @@
 use raftgrid_proto::erasure_code::CODE_PLAIN_COPIES;
 use raftgrid_proto::v1::{ArtifactState, MemberRow, RecodeArtifact};
 
-use super::derived_artifacts;
 use super::uploads::{count_receipts, set_holders};
 use crate::coding::{self, Code};
+use crate::commands::artifacts::artifact_deletion::free_inputs;
 use crate::commands::lookup;
 use crate::error::Handled;
 use crate::limits::GENERATION_MAX;
@@ -61,7 +61,7 @@ pub(crate) fn recode(machine: &mut Machine<'_>, command: &RecodeArtifact) -> Han
     }
     set_holders(&mut row, holders);
     ArtifactTable::put(machine, &row)?;
-    derived_artifacts::free_inputs(machine, id, &lineage.unwrap_or_default())?;
+    free_inputs(machine, id, &lineage.unwrap_or_default())?;
     Ok(machine.ok())
 }
 

@@ -9,7 +9,7 @@ use raftgrid_proto::groups::{group_of, key_prefix};
 use raftgrid_proto::v1::{CommandReply, DeleteEnded, JobRow, RemoveJob, TaskRow};
 
 use super::job_phase::{is_over, phase_name};
-use crate::commands::artifacts::artifact_deletion::{CHECKPOINT_KIND, OUTPUT_KIND};
+use crate::commands::artifacts::artifact_deletion::{CHECKPOINT_KIND, OUTPUT_KIND, end_reference};
 use crate::commands::artifacts::artifact_use;
 use crate::commands::artifacts::{artifact_deletion, names};
 use crate::commands::kv::writes;
@@ -119,7 +119,7 @@ fn remove_task(
         return Ok(false);
     }
     dependents::stop_waiting(machine, row)?;
-    artifact_use::end(machine, &row.get_task().get_spec().bundle_artifact, user)?;
+    end_reference(machine, &row.get_task().get_spec().bundle_artifact, user)?;
     artifact_use::end_inputs(machine, &row.inputs, user)?;
     for attempt in row.get_attempts() {
         artifact_deletion::release_log(machine, &attempt.log_artifact)?;
@@ -152,7 +152,7 @@ fn remove_part(
         return Ok(false);
     }
     for artifact in artifact_use::named_by_job(row.get_job().get_spec()) {
-        artifact_use::end(machine, artifact, Reference::Job(sequence))?;
+        end_reference(machine, artifact, Reference::Job(sequence))?;
     }
     artifact_use::end_inputs(machine, &row.inputs, Reference::Job(sequence))?;
     JobTable::delete(machine, &row)?;

@@ -14,6 +14,7 @@ use super::job_spec::{fill_bundle_digest, trainer_data};
 use super::job_types::TRAIN;
 use super::{dag, job_end, job_spec, lineage, submission};
 use crate::commands::access::groups;
+use crate::commands::artifacts::artifact_deletion::end_reference;
 use crate::commands::artifacts::{artifact_use, pinned_inputs};
 use crate::commands::lookup;
 use crate::commands::tasks::dependents;
@@ -218,7 +219,7 @@ fn rewind(machine: &mut Machine<'_>, old: &JobRow, changes: &JobChanges) -> Hand
         TaskTable::delete(machine, &task)?;
         restart(machine, &spec, "", TaskRow { job_sequence: new.sequence, ..task })?;
     }
-    artifact_use::end(
+    end_reference(
         machine,
         &job.get_spec().get_task().bundle_artifact,
         Reference::Job(old.sequence),
@@ -266,7 +267,7 @@ fn restart_tasks(
     }
     let is_used = kept.iter().any(|row| row.get_task().get_spec().bundle_artifact == old_bundle);
     if old_bundle != spec.get_task().bundle_artifact && !is_used {
-        artifact_use::end(machine, old_bundle, Reference::Job(job_row.sequence))?;
+        end_reference(machine, old_bundle, Reference::Job(job_row.sequence))?;
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use protobuf::Message;
 use raftgrid_proto::limits::REPLAYED_ROUNDS_MAX;
 use raftgrid_proto::v1::{ArtifactState, ContributionRow, JobRow, KeptRoundRow, KeptShard};
 
-use crate::commands::artifacts::artifact_use;
+use crate::commands::artifacts::artifact_deletion::end_reference;
 use crate::commands::artifacts::derived_artifacts::lineage_inputs;
 use crate::error::Fault;
 use crate::limits::{KEEP_BYTES_DEFAULT, KEPT_ROUNDS_MAX, KEPT_STATES_MAX};
@@ -184,7 +184,7 @@ fn delete(
     forget(job_row, row);
     machine.delete(Table::KeptRound, keys::pair(job_row.sequence, row.round));
     let user = Reference::KeptRound(job_row.sequence, row.round);
-    artifacts(row).try_for_each(|id| artifact_use::end(machine, &id.to_string(), user))
+    artifacts(row).try_for_each(|id| end_reference(machine, &id.to_string(), user))
 }
 
 /// Deletes rounds of a job until they had `left` artifacts. Returns whether all are gone.

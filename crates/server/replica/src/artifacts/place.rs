@@ -1,0 +1,121 @@
+//! Chooses the replicas and the code of a new artifact, and stores it there.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use raftgrid_fragments::coding::{Coding, Layout};
+use raftgrid_fragments::{FragmentWriter, placement};
+use raftgrid_state_machine::SHARD_STATE_KIND;
+use raftgrid_state_machine::limits::PLACEMENT_MAX;
+
+use crate::artifacts::encode::EncodeOutcome;
+use crate::artifacts::store::{
+    ArtifactFiles, Artifacts, BeginOutcome, Description, PlacedArtifact,
+};
+use crate::ports::CallError;
+
+impl Artifacts {
+    /// Begins an artifact and makes it durable on as many replicas as the cluster needs to survive
+    /// its number of failures. Encodes it over the live voters, or stores plain copies if the
+    /// artifact is small or too few voters are live. `written` must be finished. Blocks.
+    pub(crate) fn place(
+        &self,
+        description: &Description,
+        written: FragmentWriter,
+        digest: [u8; 32],
+    ) -> Result<PlacedArtifact, CallError> {
+        let written = self.files.on_disk(written)?;
+        let total_bytes = written.total_bytes();
+        let conf = self.handle.status().conf.clone();
+        let failures = placement::failures_survived(conf.voters.len());
+        let copy_count = placement::copies(conf.voters.len());
+        let staying = self.without_leaving(&conf.voters)?;
+        let nodes = placement::candidates(self.node, &staying, placement_salt(&digest));
+        let budgets = self.check_budget(description, total_bytes, &nodes)?;
+        let mut failed: BTreeSet<u64> = BTreeSet::new();
+        let mut full: BTreeSet<u64> = BTreeSet::new();
+        loop {
+            let (candidates, live) = self.rank_candidates(&nodes, &full, &failed);
+            let coding = Coding::choose(live, failures, total_bytes);
+            let copies = coding.is_copies() || !self.settings.coded;
+            let bytes_each = if copies {
+                total_bytes
+            } else {
+                Layout::new(coding, total_bytes).fragment_bytes()
+            };
+            let before = full.len();
+            let lacks_space =
+                |node: &&u64| budgets.get(*node).is_some_and(|budget| *budget < bytes_each);
+            full.extend(candidates.iter().filter(lacks_space));
+            if full.len() > before {
+                let others = nodes.len() - full.len();
+                if others < copy_count {
+                    return Err(too_few_with_space(&full, others, bytes_each));
+                }
+                continue;
+            }
+            if copies {
+                return self.place_copies(description, written, digest, &candidates, copy_count);
+            }
+            let layout = Layout::new(coding, total_bytes);
+            let placement = &candidates[..coding.fragments()];
+            let begun = self.begin(description, total_bytes, digest, placement, coding)?;
+            let BeginOutcome::New(artifact_id) = begun else {
+                return Ok(begun.placed(digest, total_bytes));
+            };
+            let whole = Arc::new(written.reader()?);
+            let files = ArtifactFiles { artifact_id, generation: 0 };
+            match self.encode(&whole, layout, files, &candidates[..live])? {
+                EncodeOutcome::Complete(receipts) => {
+                    // A reader on this replica then needs no fragments of other replicas. The state
+                    // of a shard is read only if its trainer is lost.
+                    if description.kind != SHARD_STATE_KIND {
+                        self.files.cache().keep(written, artifact_id)?;
+                    }
+                    return Ok(PlacedArtifact {
+                        artifact_id,
+                        digest,
+                        total_bytes,
+                        receipts,
+                        inline: Vec::new(),
+                    });
+                }
+                EncodeOutcome::Incomplete(refused) => {
+                    // The next attempt uses fewer replicas, and plain copies in the end. If the
+                    // deletion is lost, the artifact expires.
+                    failed.extend(refused);
+                    self.abandon(artifact_id);
+                }
+            }
+        }
+    }
+
+    /// Returns the replicas that have space, live ones first, and how many of these to use.
+    fn rank_candidates(
+        &self,
+        nodes: &[u64],
+        full: &BTreeSet<u64>,
+        failed: &BTreeSet<u64>,
+    ) -> (Vec<u64>, usize) {
+        let mut avoided = self.unresponsive.list(self.clock.monotonic_ms());
+        avoided.extend(failed);
+        let mut candidates: Vec<u64> =
+            nodes.iter().copied().filter(|node| !full.contains(node)).collect();
+        candidates.sort_by_key(|node| avoided.contains(node));
+        let live =
+            candidates.iter().filter(|node| !avoided.contains(node)).count().min(PLACEMENT_MAX);
+        (candidates, live)
+    }
+}
+
+fn too_few_with_space(full: &BTreeSet<u64>, others: usize, bytes_each: u64) -> CallError {
+    CallError::Full(format!(
+        "replicas {full:?} have no space for {bytes_each} bytes, and {others} others are too few; \
+         delete some artifacts, or raise artifacts.bytes_max"
+    ))
+}
+
+/// Returns a number that differs between artifacts, so that they are spread over the replicas.
+fn placement_salt(digest: &[u8; 32]) -> u64 {
+    u64::from_le_bytes([digest[0], digest[1], digest[2], digest[3], 0, 0, 0, 0])
+}
