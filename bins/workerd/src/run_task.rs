@@ -19,7 +19,8 @@ const USAGE: &str = "usage: workerd run-task --parent PID --tag TAG [--cgroup DI
 /// became another program.
 pub(crate) fn run(words: &[String]) -> i32 {
     if let [reaper, generation, folder] = words
-        && let (true, Ok(generation)) = (reaper == "reaper", generation.parse())
+        && reaper == "reaper"
+        && let Ok(generation) = generation.parse()
     {
         return run_reaper(Path::new(folder), generation);
     }

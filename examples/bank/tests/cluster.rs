@@ -185,7 +185,9 @@ fn the_tutorial_shows_this_code_and_what_it_prints() {
             [command] if command.starts_with("cargo run --release -- 4 ") => {
                 up.extend([(4, cluster.start(4))])
             }
-            ["", id, "Ctrl-C", "", ""] => drop(up.remove(&id.parse().unwrap())),
+            ["", id, "Ctrl-C", "", ""] => {
+                up.remove(&id.parse().unwrap());
+            }
             ["", id @ ("1" | "2" | "3" | "4"), input, output, ""] => {
                 let process = up.get_mut(&id.parse().unwrap()).unwrap();
                 // A payment can't be repeated, so it waits for a leader first.

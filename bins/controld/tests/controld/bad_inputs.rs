@@ -146,7 +146,9 @@ fn other_names(rng: &mut SplitMix64, bad: &Bad) -> Case {
     changed(rng, bad, |rng, list| {
         let at = rng.index(list.len());
         match rng.index(3) {
-            0 => drop(list.remove(at)),
+            0 => {
+                list.remove(at);
+            }
             1 => list[at].name = format!("{}{}", rng.pick(&NAMES), rng.index(100)),
             _ => {
                 let name = format!("{}{}", rng.pick(&NAMES), rng.index(100));
@@ -201,7 +203,9 @@ fn out_of_order(rng: &mut SplitMix64, bad: &Bad) -> Case {
     match rng.index(3) {
         0 => case.cuts.swap(at, at + 1),
         1 => case.cuts.insert(at + 1, case.cuts[at]),
-        _ => drop(case.cuts.remove(at)),
+        _ => {
+            case.cuts.remove(at);
+        }
     }
     case
 }

@@ -299,7 +299,7 @@ fn the_task_user_builds_an_environment_and_cannot_change_it_afterwards() {
         .args(["-m", "pip", "-V"])
         .output()
         .is_ok_and(|it| it.status.success());
-    let (Ok(user), true) = (TaskUser::find("nobody"), has_pip) else {
+    let Some(user) = TaskUser::find("nobody").ok().filter(|_| has_pip) else {
         eprintln!("skipped: it needs root, and {python} with pip");
         return;
     };

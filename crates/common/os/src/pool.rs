@@ -163,7 +163,9 @@ impl OnDemand {
     fn work(&self) {
         loop {
             match self.queue.recv_timeout(self.idle_timeout) {
-                Ok(job) => drop(raftgrid_base::panics::contain(job)),
+                Ok(job) => {
+                    let _ = raftgrid_base::panics::contain(job);
+                }
                 Err(RecvTimeoutError::Disconnected) => return,
                 Err(RecvTimeoutError::Timeout) => {
                     let mut counts = self.counts.lock();

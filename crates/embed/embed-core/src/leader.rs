@@ -35,7 +35,9 @@ type Step<T> = Result<T, Answer>;
 /// Starts a call of the driver, and waits for its callback.
 async fn outcome<T: Send + 'static>(start: impl FnOnce(Box<dyn FnOnce(T) + Send>)) -> T {
     let (sender, receiver) = oneshot::channel();
-    start(Box::new(move |outcome| drop(sender.send(outcome))));
+    start(Box::new(move |outcome| {
+        let _ = sender.send(outcome);
+    }));
     receiver.await.expect("the driver calls each callback")
 }
 

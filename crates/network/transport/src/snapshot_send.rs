@@ -228,7 +228,7 @@ impl Attempt<'_> {
             }
             // If the peer ended the call, the call's status says why.
             Ok(()) | Err(SendError::EndedByPeer) => {
-                drop(within(limits::SNAPSHOT_STALL, sender.close()))
+                within(limits::SNAPSHOT_STALL, sender.close());
             }
         }
         // The peer's answer may arrive before the last send completes, so only the answer counts.

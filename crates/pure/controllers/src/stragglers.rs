@@ -1,4 +1,4 @@
-//! Decides when a round has waited too long for a trainer (decision 0006).
+//! Detects stragglers: shards for which a round has waited too long (decision 0006).
 //!
 //! A worker also sends heartbeats for a trainer that hangs. So the leader compares a round with the
 //! rounds before it. After twice their usual time, `shards` gives the missing shards to idle
@@ -25,11 +25,14 @@ fn heartbeat_window(context: &StepContext<'_>) -> Millis {
     context.config.heartbeat_ms * context.config.unknown_after_heartbeats
 }
 
-/// Returns `None` if the job has no committed round yet, or if it has its own rule for slow
-/// trainers.
+/// Returns how long a round of the job usually takes. Returns `None` if the job has no committed
+/// round yet, or if it handles slow trainers with a deadline.
 fn usual_ms(context: &StepContext<'_>, job: &JobView) -> Option<u64> {
-    let applies = RoundPolicy::from_job(&job.row).deadline_ms == 0;
-    job.usual_round_ms.filter(|_| applies).map(|ms| ms.max(heartbeat_window(context)))
+    let has_deadline = RoundPolicy::from_job(&job.row).deadline_ms != 0;
+    if has_deadline {
+        return None;
+    }
+    Some(job.usual_round_ms?.max(heartbeat_window(context)))
 }
 
 /// Returns when the round has been open for `open_ms`, or now if that time has passed.
@@ -45,24 +48,28 @@ pub(crate) fn straggles_at(
     round: &RoundView,
     computations: usize,
 ) -> Option<Millis> {
-    let usual_ms = usual_ms(context, job).filter(|_| computations < COMPUTATIONS_MAX)?;
+    if computations >= COMPUTATIONS_MAX {
+        return None;
+    }
+    let usual_ms = usual_ms(context, job)?;
     Some(open_for(context, round, usual_ms * (computations as u64 + 1)))
 }
 
-/// Returns until when a shard waits for its trainer because another one must replay its state. The
-/// first one may be replaying it too. Returns `None` if the state is stored.
+/// Returns when a shard becomes a straggler if its state must be replayed. Its trainer may be
+/// replaying too, so each replayed round adds a usual round. Returns `None` if the state is stored.
 pub(crate) fn replayed_at(
     context: &StepContext<'_>,
     job: &JobView,
     round: &RoundView,
     shard: u32,
 ) -> Option<Millis> {
-    let last =
-        job.before.submitted.get(&shard).filter(|row| row.later_state_artifact.is_empty())?;
-    let replayed = u64::from(last.get_description().replayed_rounds);
-    usual_ms(context, job)
-        .filter(|_| replayed > 0)
-        .map(|usual_ms| open_for(context, round, usual_ms * (2 + replayed)))
+    let last = job.before.submitted.get(&shard)?;
+    let replayed_rounds = u64::from(last.get_description().replayed_rounds);
+    let is_stored = replayed_rounds == 0 || !last.later_state_artifact.is_empty();
+    if is_stored {
+        return None;
+    }
+    Some(open_for(context, round, usual_ms(context, job)? * (2 + replayed_rounds)))
 }
 
 /// Returns when the first step of a trainer is a straggler: after twice the time in which a quarter
@@ -75,8 +82,10 @@ pub(crate) fn first_step_straggles_at(
     quarter_ms: Option<u64>,
 ) -> Option<Millis> {
     let usual_ms = usual_ms(context, job)?;
+    let shortest_ms = usual_ms + usual_ms / 4;
+    let longest_ms = 2 * usual_ms;
     let allowed_ms = 2 * quarter_ms.unwrap_or(usual_ms);
-    Some(open_for(context, round, allowed_ms.clamp(usual_ms + usual_ms / 4, 2 * usual_ms)))
+    Some(open_for(context, round, allowed_ms.clamp(shortest_ms, longest_ms)))
 }
 
 /// Returns the trainers that need more than one step in the round: they have answered already, or
@@ -97,13 +106,16 @@ pub(crate) fn has_delayed(
     task_id: &str,
 ) -> bool {
     let has_passed = |at: Option<Millis>| at.is_some_and(|at| context.now >= at);
-    let is_late = has_passed(straggles_at(context, job, round, 1));
+    let is_first_step_late = has_passed(first_step_straggles_at(context, job, round, Some(0)));
+    if !is_first_step_late {
+        return false;
+    }
+    let is_round_late = has_passed(straggles_at(context, job, round, 1));
     let is_overtaken = |shard: u32| {
         round.has_contribution(shard) && !with_several_steps(job, round).contains(task_id)
     };
     let mut own = unanswered(context, round, task_id).filter(|assignment| !assignment.verify);
-    has_passed(first_step_straggles_at(context, job, round, Some(0)))
-        && own.any(|assignment| is_late || is_overtaken(assignment.shard))
+    own.any(|assignment| is_round_late || is_overtaken(assignment.shard))
 }
 
 /// Returns whether the trainer still has work from the round before, and has none in this one. It
@@ -114,10 +126,13 @@ pub(crate) fn skips_round(
     round: &RoundView,
     task_id: &str,
 ) -> bool {
-    job.behind.contains(task_id)
-        && usual_ms(context, job).is_some()
-        && unanswered(context, &job.before, task_id).next().is_some()
-        && round.assignments.values().all(|held| held.get_assignment().task_id != task_id)
+    if !job.behind.contains(task_id) || usual_ms(context, job).is_none() {
+        return false;
+    }
+    let has_old_work = unanswered(context, &job.before, task_id).next().is_some();
+    let has_new_work =
+        round.assignments.values().any(|held| held.get_assignment().task_id == task_id);
+    has_old_work && !has_new_work
 }
 
 /// Returns the unanswered assignments of the trainer's running attempt. Those of an earlier attempt
@@ -168,15 +183,15 @@ impl Progress {
         head: &RoundView,
     ) -> Arrivals {
         let row = &head.row;
-        let most = shards - shards / 4;
+        let three_quarters = shards - shards / 4;
         let round = row.round;
-        let counted = row.accepted.min(most);
+        let counted = row.accepted.min(three_quarters);
         let window_end = context.now + heartbeat_window(context);
         let seen = self.seen.entry(job).or_insert(Arrivals {
             round,
             counted,
             // An election doesn't restart the wait for the last quarter.
-            stuck_at: if counted == most { context.now } else { window_end },
+            stuck_at: if counted == three_quarters { context.now } else { window_end },
             quarter_ms: Some(0),
         });
         if seen.round != round {
@@ -184,9 +199,8 @@ impl Progress {
         } else if seen.counted != counted {
             *seen = Arrivals { counted, stuck_at: window_end, ..*seen };
         }
-        if seen.quarter_ms.is_none()
-            && row.accepted.saturating_sub(row.without_data) >= shards.div_ceil(4)
-        {
+        let with_data = row.accepted.saturating_sub(row.without_data);
+        if seen.quarter_ms.is_none() && with_data >= shards.div_ceil(4) {
             seen.quarter_ms = Some(context.elapsed_ms(row.opened_at_ms));
         }
         *seen

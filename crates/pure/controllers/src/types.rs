@@ -94,7 +94,7 @@ pub struct Explanation {
 pub struct KvLeaseTime {
     /// Until it ends.
     pub left_ms: Millis,
-    /// Of the whole lease, from a renewal on.
+    /// How long the lease lasts after a renewal.
     pub lasts_ms: Millis,
 }
 

@@ -160,8 +160,8 @@ pub struct ReadView {
     pub rows: Arc<dyn Rows + Send + Sync>,
     /// The rows contain at least every change up to this position.
     pub position: u64,
-    /// Of local reads: milliseconds since this replica heard from the leader, or as the leader from
-    /// a quorum. Otherwise 0.
+    /// For local reads: milliseconds since this replica heard from the leader, or as the leader
+    /// from a quorum. Otherwise 0.
     pub age_ms: u64,
 }
 
@@ -283,7 +283,7 @@ pub struct InitModelMeta {
 /// The result of a finished upload.
 #[derive(Clone, Debug)]
 pub enum Uploaded {
-    /// Of a gradient or model 0. A refused one is not an error: the acknowledgement says so.
+    /// The answer to a gradient or model 0. A refusal is an acknowledgement, not an error.
     Ack(Ack),
     Artifact {
         artifact_id: u64,
@@ -294,7 +294,7 @@ pub enum Uploaded {
         /// Whether the name had these bytes already.
         existing: bool,
     },
-    /// Of an out-of-line value. The command that sets the key needs all fields.
+    /// An out-of-line value was stored. The command that sets the key needs all fields.
     Value {
         artifact_id: u64,
         /// The receipt of each fragment.
@@ -607,20 +607,20 @@ pub trait Cluster: Send + Sync {
             "this replica has no snapshot at index {min_index} or above"
         )))
     }
-    /// Of the leader: changes the membership and returns the index at which the change was applied.
+    /// Leader only: changes the membership and returns the index at which the change was applied.
     /// Removing a replica can take long, because its artifacts are copied first.
     fn change_member(&self, change: MemberChange, done: Callback<u64>);
-    /// Of the leader: transfers leadership to `to`. 0: to the voter that is most up to date.
+    /// Leader only: transfers leadership to `to`. 0: to the voter that is most up to date.
     fn transfer(&self, to: u64, done: Callback<()>);
-    /// Of the leader: confirms leadership with a quorum and returns the read index.
+    /// Leader only: confirms leadership with a quorum and returns the read index.
     fn verify_leader(&self, done: Callback<u64>);
     /// Returns whether this replica leads in `term` with a valid read lease, even if lease reads
     /// are off. If less than half of the lease is left, starts to renew it and doesn't wait.
     fn keep_read_lease(&self, term: u64) -> bool;
-    /// Of the leader: waits until everything acknowledged before this call is applied here, and
+    /// Leader only: waits until everything acknowledged before this call is applied here, and
     /// returns the index.
     fn barrier(&self, done: Callback<u64>);
-    /// Of the leader: moves cluster time forward to `unix_ms` (0: to its wall clock). Returns the
+    /// Leader only: moves cluster time forward to `unix_ms` (0: to its wall clock). Returns the
     /// times before and after, in milliseconds. Fails with `Precondition` if `unix_ms` has passed.
     fn set_time(&self, unix_ms: u64, done: Callback<(u64, u64)>);
 }

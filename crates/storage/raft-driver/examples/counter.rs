@@ -73,7 +73,12 @@ fn add(network: &Network, step: i64) -> Result<(NodeId, i64), ProposeError> {
         for (node, handle) in all {
             let (sender, outcome) = mpsc::channel();
             let payload = Bytes::copy_from_slice(&step.to_be_bytes());
-            handle.propose(payload, Box::new(move |outcome| drop(sender.send(outcome))));
+            handle.propose(
+                payload,
+                Box::new(move |outcome| {
+                    let _ = sender.send(outcome);
+                }),
+            );
             match outcome.recv().unwrap_or(Err(ProposeError::Stopped)) {
                 Ok(done) => {
                     return Ok((

@@ -155,7 +155,9 @@ impl Commands for Handle {
                 std::thread::sleep(Duration::from_millis(1));
                 replica.write(&[]);
             }
-            commands.into_iter().for_each(|command| drop(replica.apply(command)));
+            for command in commands {
+                replica.apply(command);
+            }
         });
         done(Ok(vec![CommandReply { position, ..CommandReply::default() }]));
     }

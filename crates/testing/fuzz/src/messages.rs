@@ -82,8 +82,9 @@ pub(crate) fn encode(choices: &mut Choices<'_>, type_name: &str, depth: usize) -
     let number_of = |name| {
         fields.iter().find(|field| field.get_name() == name).map(|field| field.get_number() as u32)
     };
-    if let (Some(data), Some(crc), false) =
-        (number_of("data"), number_of("crc32c"), choices.one_in(4))
+    if !choices.one_in(4)
+        && let Some(data) = number_of("data")
+        && let Some(crc) = number_of("crc32c")
     {
         let content = choices.short_bytes();
         out.write_bytes(data, &content).expect("in memory");

@@ -28,7 +28,7 @@ pub(crate) struct Server {
     pub(crate) node: TestServer,
     /// The rows with which each input begins, and their index.
     start: (MemRows, u64),
-    /// Of a submitter and of a worker.
+    /// The first belongs to a submitter, and the second to a worker.
     pub(crate) tokens: [Token; 2],
     /// The path of each method, the type of its request, and whether it takes several.
     pub(crate) methods: Vec<(&'static str, &'static str, bool)>,
@@ -124,7 +124,9 @@ fn lead(node: &TestServer) {
     while control.load_more(&rows).expect("a leader can load each state") {}
     for action in control.step(1, Vec::new()) {
         if let Action::Propose { commands, .. } = action {
-            commands.into_iter().for_each(|command| drop(node.replica.apply(command)));
+            for command in commands {
+                node.replica.apply(command);
+            }
         }
     }
 }

@@ -148,7 +148,9 @@ fn fetch_all(
     for row in rows.iter().rev() {
         if let Entry::Vacant(place) = have.entry(row.artifact_id) {
             match fetch(client, folder, row)? {
-                Some(kept) => drop(place.insert(kept)),
+                Some(kept) => {
+                    place.insert(kept);
+                }
                 None => missing += 1,
             }
         }

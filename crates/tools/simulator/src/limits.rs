@@ -1,7 +1,9 @@
 //! Limits of the simulator. All times are virtual.
 
-/// Shortest and longest time during which faults are injected, in milliseconds.
-pub const FAULTS_MS: (u64, u64) = (15_000, 60_000);
+/// Shortest time during which faults are injected, in milliseconds.
+pub const FAULTS_MS_MIN: u64 = 15_000;
+/// Longest time during which faults are injected, in milliseconds.
+pub const FAULTS_MS_MAX: u64 = 60_000;
 /// How long the cluster may take to converge after the last fault, in milliseconds.
 pub const HEAL_MS: u64 = 120_000;
 /// Extension of `HEAL_MS`, in milliseconds. It is granted repeatedly while tasks still end.

@@ -3,7 +3,7 @@
 //! Most runs have a few kinds of faults. Some have all and some have none, because a fault that is
 //! always present hides the behavior without it.
 
-use crate::limits::FAULTS_MS;
+use crate::limits::{FAULTS_MS_MAX, FAULTS_MS_MIN};
 use crate::rng::Rng;
 
 /// Mean interval between two events, in virtual milliseconds. 0: never.
@@ -253,7 +253,7 @@ impl RunSpec {
     #[expect(clippy::too_many_lines, reason = "one line for each field")]
     pub fn without_faults(rng: &mut Rng) -> Self {
         Self {
-            faults_ms: rng.between(FAULTS_MS.0, FAULTS_MS.1),
+            faults_ms: rng.between(FAULTS_MS_MIN, FAULTS_MS_MAX),
             delay_us: (rng.between(50, 2_000), rng.between(50, 20_000)),
             loss: 0,
             duplicates: 0,
@@ -408,7 +408,7 @@ impl RunSpec {
         self.stall_threads = 1;
         self.stall_ms = rng.between(200, 1_000);
         self.election_ticks = rng.between(5, 12);
-        self.faults_ms = FAULTS_MS.0;
+        self.faults_ms = FAULTS_MS_MIN;
     }
 
     fn focus_on_leases(&mut self, rng: &mut Rng) {
@@ -496,7 +496,7 @@ impl RunSpec {
         self.reads = 80;
         self.elements_max = 40;
         self.process_ms = 200;
-        self.faults_ms = FAULTS_MS.0;
+        self.faults_ms = FAULTS_MS_MIN;
         self.delay_us = (50, rng.between(200, 2_000));
         self.fsync_us = rng.between(100, 2_000);
         self.election_ticks = 10;

@@ -94,7 +94,13 @@ impl SlicePorts {
                 PortFault::WrongSums
             };
         let (sender, answer) = std::sync::mpsc::channel();
-        holder.serve(call, self, Box::new(move |response| drop(sender.send(response))));
+        holder.serve(
+            call,
+            self,
+            Box::new(move |response| {
+                let _ = sender.send(response);
+            }),
+        );
         let mut response = answer.try_recv().expect("calls between workers take no time")?;
         let mut values = response
             .slice

@@ -350,7 +350,9 @@ impl Worker {
                 }
             }
             Output::Stop { lease, signal, .. } => self.stop(now, &lease, signal),
-            Output::Freeze { lease, is_frozen: true } => drop(self.frozen.insert(lease)),
+            Output::Freeze { lease, is_frozen: true } => {
+                self.frozen.insert(lease);
+            }
             Output::Freeze { lease, is_frozen: false } => {
                 self.frozen.remove(&lease);
                 self.thawed.push(lease);
@@ -393,7 +395,7 @@ impl Worker {
             self.processes.insert(lease.clone(), (now, Exit::default()));
         }
         let heeds = signal == StopSignal::Kill || self.rng.chance(700);
-        if let (true, Some((at, exit))) = (heeds, self.processes.get_mut(lease)) {
+        if heeds && let Some((at, exit)) = self.processes.get_mut(lease) {
             *at = (*at).min(now + self.rng.below(KILL_TAKES_MS));
             let code = if signal == StopSignal::Kill { 137 } else { 143 };
             *exit = Exit { code, reason: "killed".to_owned(), ..Exit::default() };

@@ -92,7 +92,9 @@ mod tests {
 
     fn reply<T>(ctx: &RpcContext<'_>, sink: UnarySink<T>, response: T) {
         let sent = sink.success(response);
-        ctx.spawn(async move { drop(sent.await) });
+        ctx.spawn(async move {
+            let _ = sent.await;
+        });
     }
 
     #[test]

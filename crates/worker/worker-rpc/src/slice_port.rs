@@ -47,7 +47,9 @@ impl SliceService {
             holder.serve(
                 to_call(request),
                 others.as_ref(),
-                Box::new(move |response| drop(sender.send(response))),
+                Box::new(move |response| {
+                    let _ = sender.send(response);
+                }),
             );
             answer.map(|answer| match answer {
                 Ok(response) => {
@@ -63,7 +65,7 @@ impl SliceService {
 pub struct SliceServer {
     service: SliceService,
     address: SocketAddr,
-    /// Of the replicas.
+    /// The addresses of the replicas.
     endpoints: Vec<String>,
     /// The server, and its port without a token.
     open: Mutex<Option<(Server, SlicePort)>>,
@@ -172,7 +174,9 @@ mod tests {
             client.call(
                 &port,
                 fetch_request(b"digest", 0),
-                Box::new(move |response| drop(sender.send(response))),
+                Box::new(move |response| {
+                    let _ = sender.send(response);
+                }),
             );
             Ok(answer.recv().expect("each call ends")?.get_slice().pieces[0].values.clone())
         };

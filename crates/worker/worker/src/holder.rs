@@ -135,7 +135,11 @@ impl Holder {
     /// Returns whether to offer the next gradient. Otherwise it is stored.
     pub fn takes_next(&self) -> bool {
         let mut refusals = self.refusals.lock();
-        refusals.left.checked_sub(1).map(|left| refusals.left = left).is_none()
+        if refusals.left == 0 {
+            return true;
+        }
+        refusals.left -= 1;
+        false
     }
 
     /// Checks a gradient, and serves it from now on. An invalid one must go to the replicas, which

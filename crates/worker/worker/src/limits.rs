@@ -1,5 +1,7 @@
 //! Limits of the worker. `raftgrid_proto::limits` has those that other processes rely on.
 
+use std::ops::RangeInclusive;
+
 use raftgrid_base::Backoff;
 use raftgrid_proto::limits::{HEARTBEAT_DEFAULT_MS, RESULT_BYTES_MAX};
 
@@ -9,8 +11,10 @@ pub const HEARTBEAT_RETRY_MAX_MS: u64 = 10_000;
 pub const HEARTBEAT_AFTER_POLL_MS: u64 = 1_000;
 /// First pause after a failed heartbeat, in milliseconds. It doubles up to the heartbeat interval.
 pub const HEARTBEAT_RETRY_FIRST_MS: u64 = 25;
-/// Shortest and longest timeout of a heartbeat, in milliseconds. Between them it is TTL / 6.
-pub const HEARTBEAT_TIMEOUT_MS: (u64, u64) = (250, 2_000);
+/// Shortest timeout of a heartbeat, in milliseconds. The usual one is TTL / 6.
+pub const HEARTBEAT_TIMEOUT_MS_MIN: u64 = 250;
+/// Longest timeout of a heartbeat, in milliseconds.
+pub const HEARTBEAT_TIMEOUT_MS_MAX: u64 = 2_000;
 /// Time without a step after which the `worker` thread counts as stuck, in milliseconds. It makes a
 /// step at least once per second.
 pub const STUCK_AFTER_MS: u64 = 30_000;
@@ -99,9 +103,9 @@ pub const CLOCK_SKEW_MS_MAX: u64 = 10_000;
 pub const CHECK_EVERY_MS: u64 = 10_000;
 /// Free space for which the folders of ended attempts are deleted: a quarter of the disk, within
 /// these bytes.
-pub const DISK_SPARE_BYTES: (u64, u64) = (128 << 20, 16 << 30);
+pub const DISK_SPARE_BYTES: RangeInclusive<u64> = (128 << 20)..=(16 << 30);
 /// Free space for which caches are deleted, too: a fiftieth of the disk, within these bytes.
-pub const DISK_SHORT_BYTES: (u64, u64) = (128 << 20, 2 << 30);
+pub const DISK_SHORT_BYTES: RangeInclusive<u64> = (128 << 20)..=(2 << 30);
 /// How often the free space is checked, in milliseconds.
 pub const CLEANUP_EVERY_MS: u64 = 1_000;
 /// How long a frozen task keeps its memory and its GPUs, in milliseconds.
@@ -132,13 +136,15 @@ pub const LEFTOVERS_NAMED_MAX: usize = 5;
 pub const TMPDIR_BYTES_MAX: usize = 60;
 /// Largest uv.lock or pyproject.toml, in bytes.
 pub const LOCK_FILE_BYTES_MAX: u64 = 16 << 20;
-/// How often a cloud is asked for a notice, and how long it may take to answer, in milliseconds.
-pub const NOTICE_POLL_MS: (u64, u64) = (1_000, 5_000);
+/// How often the worker asks a cloud for a notice, in milliseconds.
+pub const NOTICE_POLL_MS: u64 = 1_000;
+/// How long the cloud may take to answer, in milliseconds.
+pub const NOTICE_TIMEOUT_MS: u64 = 5_000;
 
 const _: () = assert!(STDOUT_TAIL_BYTES_MAX < RESULT_BYTES_MAX);
 const _: () = assert!(
     HEARTBEAT_RETRY_FIRST_MS < HEARTBEAT_DEFAULT_MS
         && HEARTBEAT_DEFAULT_MS < HEARTBEAT_RETRY_MAX_MS
 );
-const _: () = assert!(HEARTBEAT_TIMEOUT_MS.0 < HEARTBEAT_TIMEOUT_MS.1);
+const _: () = assert!(HEARTBEAT_TIMEOUT_MS_MIN < HEARTBEAT_TIMEOUT_MS_MAX);
 const _: () = assert!(POLL_PROMPT_MS < POLL_PAUSE_MS);

@@ -224,7 +224,9 @@ impl Raw {
                     let _ = self.0.sock.read(&mut [0; 1 << 16]);
                     std::thread::sleep(PAUSE);
                 }
-                written => drop(written?),
+                written => {
+                    written?;
+                }
             }
         }
         Ok(())

@@ -148,7 +148,9 @@ impl Heartbeats {
         std::thread::spawn(move || {
             while let Some(nodes) = nodes.upgrade().filter(|_| !stop.load(Ordering::Relaxed)) {
                 let names: Vec<String> = nodes.boots.lock().keys().cloned().collect();
-                names.iter().for_each(|node| drop(nodes.heartbeat(node)));
+                for node in names.iter() {
+                    nodes.heartbeat(node);
+                }
                 drop(nodes);
                 std::thread::sleep(HEARTBEAT_PAUSE);
             }

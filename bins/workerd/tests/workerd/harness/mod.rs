@@ -216,7 +216,12 @@ impl ControlPlane for FakeControlPlane {
         name: &str,
         body: &mut dyn ReadSeek,
     ) -> Result<String, ControlPlaneError> {
-        if self.change(|script| script.failed_uploads.as_mut().map(|count| *count += 1)).is_some() {
+        let fails = self.change(|script| {
+            let Some(count) = &mut script.failed_uploads else { return false };
+            *count += 1;
+            true
+        });
+        if fails {
             return Err(ControlPlaneError::Unavailable("there is no leader".to_owned()));
         }
         let mut bytes = Vec::new();

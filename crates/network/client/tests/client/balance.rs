@@ -29,7 +29,9 @@ struct Script {
 
 fn reply<T>(ctx: &RpcContext<'_>, sink: UnarySink<T>, response: T) {
     let sent = sink.success(response);
-    ctx.spawn(async move { drop(sent.await) });
+    ctx.spawn(async move {
+        let _ = sent.await;
+    });
 }
 
 fn handlers(id: u64, script: &Arc<Mutex<Script>>) -> grpcio::Service {

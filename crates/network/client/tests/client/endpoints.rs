@@ -61,7 +61,9 @@ fn handlers(server: usize, received: &Received, reached: &Progress) -> grpcio::S
             note(&tasks, server, request.get_request_id().to_owned());
             let response = SubmitTaskResponse { success: true, ..Default::default() };
             let answer = if fails { sink.fail(lost()) } else { sink.success(response) };
-            ctx.spawn(async move { drop(answer.await) });
+            ctx.spawn(async move {
+                let _ = answer.await;
+            });
         })
         .server_streaming(&GET_ARTIFACT, move |_, request, sink| {
             note(&gets, server, format!("{} {}", request.get_artifact(), request.get_offset()));
@@ -91,7 +93,9 @@ fn handlers(server: usize, received: &Received, reached: &Progress) -> grpcio::S
         })
         .unary(&GET_JOB, move |ctx, _, sink| {
             let answer = sink.success(GetJobResponse { found: true, ..GetJobResponse::default() });
-            ctx.spawn(async move { drop(answer.await) });
+            ctx.spawn(async move {
+                let _ = answer.await;
+            });
         })
         .server_streaming(&WATCH_JOB, move |_, request, sink| {
             note(&watches, server, request.get_from_position().to_string());
@@ -278,7 +282,9 @@ fn a_replica_that_never_answers_does_not_hide_the_states_of_the_others() {
     let env = raftgrid_rpc::environment("test");
     let answer = |_| {
         let state = Handlers::new().unary(&CLUSTER_STATE, |ctx, _, sink| {
-            ctx.spawn(async move { drop(sink.success(StateResponse::new()).await) });
+            ctx.spawn(async move {
+                let _ = sink.success(StateResponse::new()).await;
+            });
         });
         listen(&env, "127.0.0.1:0", vec![state.build()]).expect("a free port")
     };
@@ -331,7 +337,9 @@ fn a_transfer_waits_for_a_replica_that_answers_and_leaves_one_that_does_not() {
     let service = Handlers::new()
         .unary(&WHOAMI, move |ctx, _, sink| {
             asked.send(()).expect("the server runs");
-            ctx.spawn(async move { drop(sink.success(WhoamiResponse::new()).await) });
+            ctx.spawn(async move {
+                let _ = sink.success(WhoamiResponse::new()).await;
+            });
         })
         .client_streaming(&PUT_ARTIFACT, move |_, mut stream, sink| {
             let questions = questions.clone();
@@ -364,7 +372,9 @@ fn a_download_waits_while_the_replica_prepares_a_large_artifact() {
             asked.send(()).expect("the server runs");
             let mut response = StatArtifactResponse { found: true, ..Default::default() };
             response.mut_artifact().total_bytes = 1 << 40;
-            ctx.spawn(async move { drop(sink.success(response).await) });
+            ctx.spawn(async move {
+                let _ = sink.success(response).await;
+            });
         })
         .server_streaming(&GET_ARTIFACT, move |_, _, mut sink| {
             let questions = questions.clone();
@@ -397,9 +407,8 @@ fn a_download_outlasts_its_timeout_while_the_replica_is_busy() {
         let is_busy = calls.fetch_add(1, Ordering::SeqCst) < 9;
         ctx.spawn(async move {
             if is_busy {
-                return drop(
-                    sink.fail(raftgrid_rpc::status::busy("another reader is first")).await,
-                );
+                let _ = sink.fail(raftgrid_rpc::status::busy("another reader is first")).await;
+                return;
             }
             let _ = sink.send((ArtifactChunk::new(), WriteFlags::default())).await;
             let _ = sink.close().await;

@@ -24,7 +24,9 @@ fn a_successful_call_without_a_response_is_an_error_not_a_panic() {
             &CLUSTER_STATE,
             |ctx: RpcContext<'_>, _: StateRequest, sink: UnarySink<StateResponse>| {
                 let state = StateResponse { node_id: 7, ..Default::default() };
-                ctx.spawn(async move { drop(sink.success(state).await) });
+                ctx.spawn(async move {
+                    let _ = sink.success(state).await;
+                });
             },
         )
         .unary(
@@ -32,7 +34,9 @@ fn a_successful_call_without_a_response_is_an_error_not_a_panic() {
             |ctx: RpcContext<'_>, _: StatsRequest, sink: UnarySink<StatsResponse>| {
                 let status =
                     RpcStatus::with_message(RpcStatusCode::FAILED_PRECONDITION, "no".to_owned());
-                ctx.spawn(async move { drop(sink.fail(status).await) });
+                ctx.spawn(async move {
+                    let _ = sink.fail(status).await;
+                });
             },
         )
         // A server that is killed while it responds can cause this.
@@ -41,7 +45,9 @@ fn a_successful_call_without_a_response_is_an_error_not_a_panic() {
             |ctx: RpcContext<'_>,
              _: LeaderRequest,
              mut sink: ServerStreamingSink<LeaderResponse>| {
-                ctx.spawn(async move { drop(futures::SinkExt::close(&mut sink).await) });
+                ctx.spawn(async move {
+                    let _ = futures::SinkExt::close(&mut sink).await;
+                });
             },
         )
         .build();

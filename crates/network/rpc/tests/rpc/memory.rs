@@ -139,7 +139,9 @@ fn service() -> Service {
         .unary(
             &CLUSTER_STATE,
             |ctx: RpcContext<'_>, _: StateRequest, sink: UnarySink<StateResponse>| {
-                ctx.spawn(async move { drop(sink.success(StateResponse::new()).await) });
+                ctx.spawn(async move {
+                    let _ = sink.success(StateResponse::new()).await;
+                });
             },
         )
         .build()

@@ -19,7 +19,9 @@ fn too_large<M: Message>() -> M {
 fn servers_and_clients_refuse_a_message_above_the_limit() {
     let env = environment("size");
     let answer = |ctx: RpcContext<'_>, _: StateRequest, sink: UnarySink<StateResponse>| {
-        ctx.spawn(async move { drop(sink.success(too_large()).await) });
+        ctx.spawn(async move {
+            let _ = sink.success(too_large()).await;
+        });
     };
     let service = Handlers::new().unary(&CLUSTER_STATE, answer).build();
     let (_server, port) = listen(&env, "127.0.0.1:0", vec![service]).expect("a port is free");

@@ -257,7 +257,9 @@ impl Planner {
                 self.preemptible.remove(&held.node_id);
             }
         }
-        if let (Some(host), false) = (self.hosts.find(&held.node_id), held.is_leased) {
+        if !held.is_leased
+            && let Some(host) = self.hosts.find(&held.node_id)
+        {
             self.hosts.release(host, held.usage);
         }
     }

@@ -1,5 +1,9 @@
-//! Which jobs, tasks and schedules name an artifact in their spec, and which derived artifacts name
-//! it in their lineage. It is kept until the last of these rows is deleted.
+//! Records the references to each artifact. Jobs, tasks and schedules name artifacts in their
+//! specs, and derived artifacts name them in their lineage. An artifact stays until its last
+//! reference is gone.
+//!
+//! A key has three parts: the artifact's id, a byte for the kind of reference, and the id of the
+//! job, task, schedule or derived artifact. The rows have no value.
 
 use crate::commands::jobs::job_phase;
 use crate::keys;
@@ -77,13 +81,7 @@ impl ArtifactReferences {
     }
 
     pub(crate) fn exist(rows: &dyn Rows, artifact_id: u64) -> Result<bool, RowsError> {
-        let prefix = keys::number(artifact_id);
-        let mut found = false;
-        rows.scan(Table::ArtifactReference, &prefix, &keys::after_prefix(&prefix), &mut |_, _| {
-            found = true;
-            false
-        })?;
-        Ok(found)
+        Ok(first_key(rows, &keys::number(artifact_id))?.is_some())
     }
 
     /// Returns a derived artifact that is computed from this one.
@@ -100,17 +98,7 @@ impl ArtifactReferences {
 
     fn find(rows: &dyn Rows, artifact_id: u64, kind: u8) -> Result<Option<u64>, RowsError> {
         let prefix = [&keys::number(artifact_id)[..], &[kind]].concat();
-        let mut found = None;
-        rows.scan(
-            Table::ArtifactReference,
-            &prefix,
-            &keys::after_prefix(&prefix),
-            &mut |key, _| {
-                found = keys::last_number(key);
-                false
-            },
-        )?;
-        Ok(found)
+        Ok(first_key(rows, &prefix)?.and_then(|key| keys::last_number(&key)))
     }
 
     /// Describes a reference that still needs the artifact: a schedule, or a job or task that
@@ -138,28 +126,8 @@ impl ArtifactReferences {
             let live = match kind[0] {
                 SCHEDULE => Some(format!("schedule {}", String::from_utf8_lossy(id))),
                 LINEAGE => None,
-                JOB | KEPT_ROUND => {
-                    match keys::first_number(id)
-                        .map(|sequence| read::job(rows, sequence))
-                        .transpose()?
-                        .flatten()
-                    {
-                        Some(row) if !job_phase::is_over(row.get_job().phase) => {
-                            Some(format!("job {}", row.get_job().job_id))
-                        }
-                        Some(_) | None => None,
-                    }
-                }
-                _ => match keys::last_number(id)
-                    .map(|sequence| read::task(rows, sequence))
-                    .transpose()?
-                    .flatten()
-                {
-                    Some(row) if !is_over(row.get_task()) => {
-                        Some(format!("task {}", row.get_task().task_id))
-                    }
-                    Some(_) | None => None,
-                },
+                JOB | KEPT_ROUND => describe_live_job(rows, id)?,
+                _ => describe_live_task(rows, id)?,
             };
             if live.is_some() {
                 return Ok(live);
@@ -167,4 +135,31 @@ impl ArtifactReferences {
         }
         Ok(None)
     }
+}
+
+fn first_key(rows: &dyn Rows, prefix: &[u8]) -> Result<Option<Vec<u8>>, RowsError> {
+    let mut found = None;
+    rows.scan(Table::ArtifactReference, prefix, &keys::after_prefix(prefix), &mut |key, _| {
+        found = Some(key.to_vec());
+        false
+    })?;
+    Ok(found)
+}
+
+/// Returns `None` if the job has ended or is gone.
+fn describe_live_job(rows: &dyn Rows, id: &[u8]) -> Result<Option<String>, RowsError> {
+    let Some(sequence) = keys::first_number(id) else { return Ok(None) };
+    let Some(row) = read::job(rows, sequence)? else { return Ok(None) };
+    let job = row.get_job();
+    let is_live = !job_phase::is_over(job.phase);
+    Ok(is_live.then(|| format!("job {}", job.job_id)))
+}
+
+/// Returns `None` if the task has ended or is gone.
+fn describe_live_task(rows: &dyn Rows, id: &[u8]) -> Result<Option<String>, RowsError> {
+    let Some(sequence) = keys::last_number(id) else { return Ok(None) };
+    let Some(row) = read::task(rows, sequence)? else { return Ok(None) };
+    let task = row.get_task();
+    let is_live = !is_over(task);
+    Ok(is_live.then(|| format!("task {}", task.task_id)))
 }

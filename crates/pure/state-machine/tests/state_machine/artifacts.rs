@@ -90,7 +90,9 @@ fn receipts_count_once_per_replica_and_must_match_the_digest() {
     ];
     for (members, placement, holders, outcome) in cases {
         let mut world = World::new();
-        (1..=members).for_each(|id| drop(world.ok(member(id, false))));
+        for id in 1..=members {
+            world.ok(member(id, false));
+        }
         let Kind::begin_artifact(mut begin) = begin("", "file", "", "x") else { unreachable!() };
         begin.placement = placement.to_vec();
         let id = world.ok(Kind::begin_artifact(begin)).number;

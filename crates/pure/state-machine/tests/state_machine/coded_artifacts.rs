@@ -67,7 +67,9 @@ fn member(node_id: u64) -> PutMember {
 
 fn newest(members: u64) -> World {
     let mut world = World::with_nodes();
-    (1..=members).for_each(|id| drop(world.ok(Kind::put_member(member(id)))));
+    for id in 1..=members {
+        world.ok(Kind::put_member(member(id)));
+    }
     world
 }
 

@@ -41,7 +41,7 @@ fn written(world: &mut World, kind: Kind) -> u64 {
 
 /// Runs a write that must change no key.
 #[track_caller]
-fn passed(world: &mut World, kind: Kind) -> CommandReply {
+fn assert_no_effect(world: &mut World, kind: Kind) -> CommandReply {
     let before = views::kv_state(&world.rows).expect("memory");
     let reply = world.ok(kind);
     assert!(!KvWrite::took_effect(&reply));
@@ -57,14 +57,14 @@ fn value(world: &World, key: &str) -> Option<Vec<u8>> {
 fn compare_and_set_fails_after_another_write() {
     let mut world = world();
     let first = written(&mut world, cas("k", 0, b"one"));
-    passed(&mut world, cas("k", 0, b"two"));
+    assert_no_effect(&mut world, cas("k", 0, b"two"));
     let row = views::kv(&world.rows, "k").expect("memory").expect("the key exists");
     assert_eq!((row.revision, row.value), (first, b"one".to_vec()));
     let second = written(&mut world, cas("k", first, b"two"));
     assert!(second > first);
-    passed(&mut world, cas("k", first, b"three"));
+    assert_no_effect(&mut world, cas("k", first, b"three"));
     world.ok(put("k", b"four"));
-    passed(&mut world, cas("k", second, b"five"));
+    assert_no_effect(&mut world, cas("k", second, b"five"));
     assert_eq!(value(&world, "k"), Some(b"four".to_vec()));
 }
 
@@ -73,20 +73,20 @@ fn writing_the_same_value_gives_a_new_revision() {
     let mut world = world();
     let first = world.ok(put("k", b"same")).number;
     world.ok(put("k", b"same"));
-    passed(&mut world, cas("k", first, b"new"));
+    assert_no_effect(&mut world, cas("k", first, b"new"));
 }
 
 #[test]
 fn a_recreated_key_has_a_new_revision() {
     let mut world = world();
     let first = world.ok(put("k", b"one")).number;
-    passed(&mut world, delete("k", Some(first + 1)));
+    assert_no_effect(&mut world, delete("k", Some(first + 1)));
     written(&mut world, delete("k", Some(first)));
-    passed(&mut world, delete("k", None));
-    passed(&mut world, delete("k", Some(first)));
-    passed(&mut world, cas("k", first, b"two"));
+    assert_no_effect(&mut world, delete("k", None));
+    assert_no_effect(&mut world, delete("k", Some(first)));
+    assert_no_effect(&mut world, cas("k", first, b"two"));
     written(&mut world, cas("k", 0, b"two"));
-    passed(&mut world, delete("k", Some(first)));
+    assert_no_effect(&mut world, delete("k", Some(first)));
     assert_eq!(value(&world, "k"), Some(b"two".to_vec()));
 }
 
@@ -200,6 +200,6 @@ fn a_key_may_have_4_kib_but_a_reply_stays_small() {
     let mut world = world();
     let key = "k".repeat(4 << 10);
     world.ok(put(&key, b"v"));
-    let reply = passed(&mut world, cas(&key, 0, b""));
+    let reply = assert_no_effect(&mut world, cas(&key, 0, b""));
     assert!(reply.message.len() + reply.data.len() < 1 << 10, "{reply:?}");
 }

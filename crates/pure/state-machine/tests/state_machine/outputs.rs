@@ -22,7 +22,9 @@ fn state(world: &World) -> (JobPhase, bool) {
 #[test]
 fn trainers_that_are_lost_after_the_last_round_start_again_for_the_outputs() {
     let (mut world, epochs) = trained();
-    (0..2).for_each(|at| drop(world.ok(expire(&trainer("job", at), epochs[at as usize]))));
+    for at in 0..2 {
+        world.ok(expire(&trainer("job", at), epochs[at as usize]));
+    }
     world.now_ms += 600_000;
     let epoch = world.assign(&trainer("job", 0), NODES[0]);
     world.ok(report(&trainer("job", 0), epoch, TaskStatus::COMPLETED, |_| ()));
@@ -43,7 +45,9 @@ fn the_output_of_a_trainer_that_failed_does_not_count() {
 #[test]
 fn a_cancel_ends_the_wait_for_outputs() {
     let (mut world, epochs) = trained();
-    (0..2).for_each(|at| drop(world.ok(expire(&trainer("job", at), epochs[at as usize]))));
+    for at in 0..2 {
+        world.ok(expire(&trainer("job", at), epochs[at as usize]));
+    }
     world.ok(Kind::cancel_job(CancelJob { job_id: "job".into(), ..CancelJob::default() }));
     assert_eq!(state(&world), (JobPhase::JOB_FAILED, false));
 }

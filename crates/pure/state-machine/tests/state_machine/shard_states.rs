@@ -10,7 +10,7 @@ const JOB: &str = "digits";
 struct Training {
     world: World,
     epoch: u64,
-    /// Of a second trainer.
+    /// The lease epoch of a second trainer.
     other_epoch: u64,
 }
 

@@ -165,7 +165,9 @@ fn assign_refuses_tasks_and_nodes_that_do_not_fit() {
 fn assign_is_all_or_nothing_when_the_last_slot_is_missing() {
     let mut world = World::with_nodes();
     let ids: Vec<String> = (0..5).map(|i| format!("t{i}")).collect();
-    ids.iter().for_each(|id| drop(world.submit(id)));
+    for id in ids.iter() {
+        world.submit(id);
+    }
     let all: Vec<(&str, &str)> = ids.iter().map(|id| (id.as_str(), "node-a")).collect();
     let reply = world.must(assign(&all), Outcome::PRECONDITION);
     assert!(reply.message.contains("slots: 0 free, wanted 1"), "{}", reply.message);

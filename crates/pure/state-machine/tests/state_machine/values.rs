@@ -63,8 +63,12 @@ fn setting_a_key_commits_its_value_and_the_last_one_is_deleted_with_the_history(
     let mut world = World::with_nodes();
     type End = fn(&mut World);
     let ends: [End; 4] = [
-        |world| drop(world.ok(small("k"))),
-        |world| drop(world.ok(delete("k"))),
+        |world| {
+            world.ok(small("k"));
+        },
+        |world| {
+            world.ok(delete("k"));
+        },
         |world| {
             let other = begun(world, "other");
             world.ok(put("k", other, "other"));

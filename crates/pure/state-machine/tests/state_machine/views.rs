@@ -22,7 +22,9 @@ fn ids(world: &World, filter: &views::TaskFilter, limit: usize) -> Vec<Vec<Strin
 #[test]
 fn pages_have_every_task_once_with_any_filter() {
     let mut world = World::with_nodes();
-    (0..5).for_each(|i| drop(world.submit(&format!("t{i}"))));
+    for i in 0..5 {
+        world.submit(&format!("t{i}"));
+    }
     world.training("digits", |train| train.trainers = 3);
     for id in ["t1", "t3"] {
         world.assign(id, "node-a");
@@ -129,7 +131,9 @@ fn scans_and_single_reads_give_the_same_page() {
     use protobuf::Message;
     let mut world = World::with_nodes();
     let total = 60;
-    (0..total).for_each(|i| drop(world.submit(&format!("t{i}"))));
+    for i in 0..total {
+        world.submit(&format!("t{i}"));
+    }
     // Tasks that are far apart, tasks that are close together, and the last one.
     for i in [0, 7, 30, 31, 32, 33, total - 1] {
         world.ok(cancel(&format!("t{i}"), false));

@@ -67,7 +67,9 @@ impl Drop for Share {
         let mut open = self.shares.open.lock();
         match open.get_mut(&self.key) {
             Some(count) if *count > 1 => *count -= 1,
-            _ => drop(open.remove(&self.key)),
+            _ => {
+                open.remove(&self.key);
+            }
         }
     }
 }

@@ -59,6 +59,10 @@ pub(super) const BAD_TRANSFEREE: EtcdError =
 pub(super) const AUTH_NOT_ENABLED: EtcdError =
     (Code::FAILED_PRECONDITION, "etcdserver: authentication is not enabled");
 
+pub(super) const fn message_of((_, message): EtcdError) -> &'static str {
+    message
+}
+
 pub(super) fn refuse((code, message): EtcdError) -> Failure {
     Failure::Status(status(code, message))
 }
@@ -188,7 +192,7 @@ mod tests {
                 panic!("it has no status")
             };
             assert!(
-                status.code() == Code::UNAVAILABLE && status.message() != NO_LEADER.1,
+                status.code() == Code::UNAVAILABLE && status.message() != message_of(NO_LEADER),
                 "{status:?}"
             );
         }

@@ -9,7 +9,7 @@ use raftgrid_rpc::methods;
 use raftgrid_state_machine::limits::KV_BYTES_MAX;
 use raftgrid_state_machine::views;
 
-use super::answers::{BAD_TRANSFEREE, NO_LEADER, header, range_failure, refuse};
+use super::answers::{BAD_TRANSFEREE, NO_LEADER, header, message_of, range_failure, refuse};
 use super::calls::{local_revision, read_local};
 use super::cluster::is_voter;
 use crate::calls::{ask, read};
@@ -46,7 +46,7 @@ async fn status(core: Arc<Core>, _: Context, _: StatusRequest) -> Answer<StatusR
         ..StatusResponse::default()
     };
     if state.leader_id == 0 {
-        response.mut_errors().push(NO_LEADER.1.to_owned());
+        response.mut_errors().push(message_of(NO_LEADER).to_owned());
     }
     response.set_header(header(&core, keys.revision));
     Ok(response)

@@ -21,7 +21,7 @@ use raftgrid_replica::{Delivery, Pass, SharedEvent, Watch, WatchSet};
 use raftgrid_rpc::methods;
 use raftgrid_state_machine::views::{self, KvEvent};
 
-use super::answers::{COMPACTED, header, try_again};
+use super::answers::{COMPACTED, TOO_MANY_REQUESTS, header, message_of, try_again};
 use super::calls::{read_local, serve_stream};
 use super::kv::complete;
 use crate::access::{Method, authorize};
@@ -49,7 +49,7 @@ struct CancelReason(&'static str);
 
 const DENIED: CancelReason =
     CancelReason("rpc error: code = PermissionDenied desc = etcdserver: permission denied");
-const TOO_MANY: CancelReason = CancelReason(super::answers::TOO_MANY_REQUESTS.1);
+const TOO_MANY: CancelReason = CancelReason(message_of(TOO_MANY_REQUESTS));
 
 /// How the changes of a watch are sent.
 struct Format {
@@ -252,7 +252,7 @@ impl Stream {
         let next = match u64::try_from(create.start_revision) {
             Ok(0) => revision + 1,
             Ok(start) => start,
-            Err(_) => return Err(CancelReason(COMPACTED.1)),
+            Err(_) => return Err(CancelReason(message_of(COMPACTED))),
         };
         let watch = Watch {
             from,

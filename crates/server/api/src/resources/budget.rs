@@ -79,7 +79,9 @@ impl Budget {
         let Some(group) = &self.group else { return };
         match used.by_group.get_mut(group) {
             Some(own) if *own > amount => *own -= amount,
-            _ => drop(used.by_group.remove(group)),
+            _ => {
+                used.by_group.remove(group);
+            }
         }
     }
 

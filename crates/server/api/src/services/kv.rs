@@ -382,7 +382,14 @@ async fn watch_key(
 mod tests {
     use raftgrid_state_machine::{MemRows, apply, command, encode_batch};
 
+    use self::KeyChange::{Delete, Put};
     use super::*;
+
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    enum KeyChange {
+        Put(u8),
+        Delete,
+    }
 
     #[derive(Clone, Default)]
     struct Store {
@@ -398,22 +405,24 @@ mod tests {
             self.rows.write(&applied.changes);
         }
 
-        /// Applies one entry. Each letter is a new value of the key, and `-` is its deletion.
-        fn entry(&mut self, changes: &str) {
-            self.run(changes.bytes().map(|change| match change {
-                b'-' => KvWrite::delete("k").into_kind(),
-                _ => KvWrite::put("k", [change]).into_kind(),
+        /// Applies the changes to the key in one entry.
+        fn entry(&mut self, changes: &[KeyChange]) {
+            self.run(changes.iter().map(|change| match change {
+                Put(value) => KvWrite::put("k", [*value]).into_kind(),
+                Delete => KvWrite::delete("k").into_kind(),
             }));
         }
 
-        /// Returns what a watch sends, in the notation of `entry`.
-        fn changes(&self, known: &mut Known) -> String {
+        /// Returns what a watch sends.
+        fn changes(&self, known: &mut Known) -> Vec<KeyChange> {
             let next = || {
                 known
                     .advance(&self.rows, Position::new(self.index, 0xffff).get(), b"k")
                     .expect("memory")
             };
-            std::iter::from_fn(next).map(|row| row.map_or('-', |row| row.value[0].into())).collect()
+            std::iter::from_fn(next)
+                .map(|row| row.map_or(Delete, |row| Put(row.value[0])))
+                .collect()
         }
     }
 
@@ -421,54 +430,51 @@ mod tests {
     fn a_watch_sends_the_value_and_then_each_change_once() {
         let mut store = Store::default();
         let mut first = Known::default();
-        assert_eq!(store.changes(&mut first), "", "it never existed");
-        store.entry("a-");
-        store.entry("bc");
+        assert_eq!(store.changes(&mut first), [], "it never existed");
+        store.entry(&[Put(1), Delete]);
+        store.entry(&[Put(2), Put(3)]);
         let mut second = Known::default();
-        assert_eq!(
-            (store.changes(&mut first), store.changes(&mut second)),
-            ("a-bc".into(), "c".into())
-        );
-        store.entry("-d-");
-        assert_eq!(
-            (store.changes(&mut first), store.changes(&mut second)),
-            ("-d-".into(), "-d-".into())
-        );
-        assert_eq!(store.changes(&mut first), "");
+        assert_eq!(store.changes(&mut first), [Put(1), Delete, Put(2), Put(3)]);
+        assert_eq!(store.changes(&mut second), [Put(3)], "a new watch begins with the value");
+        let later = [Delete, Put(4), Delete];
+        store.entry(&later);
+        assert_eq!(store.changes(&mut first), later);
+        assert_eq!(store.changes(&mut second), later);
+        assert_eq!(store.changes(&mut first), []);
     }
 
     #[test]
     fn a_resumed_watch_gets_newer_changes_and_ignores_a_replica_that_is_behind() {
         let behind = Store::default();
         let mut store = Store::default();
-        store.entry("a");
+        store.entry(&[Put(1)]);
         for request in [
             WatchRequest { min_index: 1, ..WatchRequest::default() },
             WatchRequest { from_revision: 2, ..WatchRequest::default() },
         ] {
             let mut known = Known::from_request(&request);
             let mut store = store.clone();
-            assert_eq!(behind.changes(&mut known), "", "this replica has not applied the key yet");
-            assert_eq!(store.changes(&mut known), "", "the client has it");
-            store.entry("b-");
-            assert_eq!(store.changes(&mut known), "b-");
+            assert_eq!(behind.changes(&mut known), [], "this replica has not applied the key yet");
+            assert_eq!(store.changes(&mut known), [], "the client has it");
+            store.entry(&[Put(2), Delete]);
+            assert_eq!(store.changes(&mut known), [Put(2), Delete]);
         }
     }
 
     #[test]
     fn a_watch_that_needs_deleted_history_gets_the_newest_state() {
-        for (later, newest) in [("bc", "c"), ("b-", "-")] {
+        for newest in [Put(3), Delete] {
             let mut store = Store::default();
             let mut known = Known::default();
-            store.entry("a");
-            assert_eq!(store.changes(&mut known), "a");
-            store.entry(later);
+            store.entry(&[Put(1)]);
+            assert_eq!(store.changes(&mut known), [Put(1)]);
+            store.entry(&[Put(2), newest]);
             let compact = KvCompact { revision: 4, ..KvCompact::default() };
             store.run([
                 Command_oneof_kind::kv_compact(compact),
                 Command_oneof_kind::kv_sweep(KvSweep::new()),
             ]);
-            assert_eq!(store.changes(&mut known), newest);
+            assert_eq!(store.changes(&mut known), [newest]);
         }
     }
 }

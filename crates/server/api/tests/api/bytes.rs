@@ -66,9 +66,13 @@ fn a_corrupt_missing_or_surplus_chunk_ends_the_upload() {
     let corrupt = refused(|all| all[1].mut_data()[77] ^= 1);
     assert_eq!(corrupt.code(), RpcStatusCode::DATA_LOSS);
     assert!(corrupt.message().contains("1048576"), "{}", corrupt.message());
-    let missing = refused(|all| drop(all.remove(1)));
+    let missing = refused(|all| {
+        all.remove(1);
+    });
     assert_eq!(missing.code(), RpcStatusCode::INVALID_ARGUMENT);
-    let short = refused(|all| drop(all.pop()));
+    let short = refused(|all| {
+        all.pop();
+    });
     assert_eq!(short.code(), RpcStatusCode::DATA_LOSS);
     let long = refused(|all| all[0].set_total_bytes(1_048_577));
     assert_eq!(long.code(), RpcStatusCode::RESOURCE_EXHAUSTED);

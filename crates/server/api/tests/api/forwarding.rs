@@ -114,7 +114,9 @@ fn a_forwarded_heartbeat_does_not_wait_for_forwarded_polls() {
     let answer = follower.call(&methods::HEARTBEAT, &heartbeat).expect("its lease must be renewed");
     assert!(answer.get_acknowledged());
     follower.replica.release_polls();
-    polls.into_iter().for_each(|poll| drop(futures::executor::block_on(poll).expect("served")));
+    for poll in polls {
+        futures::executor::block_on(poll).expect("served");
+    }
 }
 
 /// Asserts that a follower refuses one of `max + 1` calls of the worker `w` while the others wait.

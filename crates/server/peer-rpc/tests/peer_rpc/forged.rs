@@ -58,7 +58,9 @@ const KINDS: [(&str, &[&str], Forge); 10] = [
         match rng.index(3) {
             0 => chunks.swap(at, at + 1),
             1 => chunks.insert(at + 1, chunks[at].clone()),
-            _ => drop(chunks.remove(at)),
+            _ => {
+                chunks.remove(at);
+            }
         }
     }),
     ("streams that end too early", &["bytes instead of"], |rng, chunks| {
@@ -93,7 +95,9 @@ const KINDS: [(&str, &[&str], Forge); 10] = [
             _ => hello.set_store_uuid(vec![2 + rng.index(200) as u8; 16]),
         }
     }),
-    ("no hello", &["hello"], |_, chunks| drop(chunks[0].take_hello())),
+    ("no hello", &["hello"], |_, chunks| {
+        chunks[0].take_hello();
+    }),
 ];
 
 fn put(client: &Client, chunks: Vec<FragmentChunk>) -> Result<(), RpcStatus> {

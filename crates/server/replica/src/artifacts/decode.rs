@@ -327,7 +327,9 @@ impl Artifacts {
                         "cause" => %error
                     );
                 }
-                outcome => drop(self.note_outcome(node, row.artifact_id, outcome)),
+                outcome => {
+                    let _ = self.note_outcome(node, row.artifact_id, outcome);
+                }
             }
         }
         let mut got = got.lock();

@@ -72,8 +72,15 @@ impl TaskPolls {
         handle: RaftHandle,
         clock: Arc<dyn Clock>,
     ) -> Self {
-        let (in_flight, next_number, newest) = Default::default();
-        Self { views, change_feed, handle, clock, in_flight, next_number, newest }
+        Self {
+            views,
+            change_feed,
+            handle,
+            clock,
+            in_flight: Default::default(),
+            next_number: Default::default(),
+            newest: Default::default(),
+        }
     }
 
     /// Call it when the replica no longer leads. A deposed leader without connections sees no
@@ -152,7 +159,9 @@ impl TaskPolls {
         let Some(worker) = worker else { return true };
         let mut newest = self.newest.lock();
         let newest = newest.get_mut(worker).filter(|newest| newest.number == number);
-        newest.map(|newest| newest.wait = newest.wait.max(wait)).is_some()
+        let Some(newest) = newest else { return false };
+        newest.wait = newest.wait.max(wait);
+        true
     }
 
     fn answer(&self, poll: Poll, tasks: Result<Vec<Task>, CallError>) {

@@ -152,7 +152,12 @@ impl Proposals {
     /// `PROPOSE_WAIT_MS`.
     pub fn propose_and_wait(&self, commands: Vec<Command>) -> Result<Vec<CommandReply>, CallError> {
         let (sender, outcome) = bounded(1);
-        self.propose(commands, Box::new(move |it| drop(sender.send(it))));
+        self.propose(
+            commands,
+            Box::new(move |it| {
+                let _ = sender.send(it);
+            }),
+        );
         receive(&*self.clock, &outcome, Duration::from_millis(PROPOSE_WAIT_MS))
             .unwrap_or(Err(CallError::Unknown))
     }

@@ -20,7 +20,12 @@ impl Replica {
             return;
         }
         let (sender, outcome) = bounded(1);
-        self.handle().transfer_leadership(None, Box::new(move |result| drop(sender.send(result))));
+        self.handle().transfer_leadership(
+            None,
+            Box::new(move |result| {
+                let _ = sender.send(result);
+            }),
+        );
         match outcome.recv_timeout(TRANSFER_TIMEOUT) {
             Ok(Ok(to)) => info!(logger, "leadership handed over"; "to" => to),
             Ok(Err(error)) => warn!(logger, "failed to hand over leadership"; "cause" => %error),

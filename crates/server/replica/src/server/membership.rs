@@ -282,7 +282,9 @@ impl Membership {
         self.handle.change_membership(
             step,
             context.into(),
-            Box::new(move |it| drop(sender.send(it))),
+            Box::new(move |it| {
+                let _ = sender.send(it);
+            }),
         );
         match outcome.recv_timeout(Duration::from_millis(PROPOSE_WAIT_MS)) {
             Ok(changed) => changed.map_err(change_failed),

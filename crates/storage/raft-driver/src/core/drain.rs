@@ -124,7 +124,9 @@ impl<L: LogStore> Core<L> {
         if mutant::on("hard_state_skipped") {
             batch.hard_state = None;
         }
-        if let (true, Some(state)) = (mutant::on("vote_not_kept"), &mut batch.hard_state) {
+        if mutant::on("vote_not_kept")
+            && let Some(state) = &mut batch.hard_state
+        {
             state.vote = 0;
         }
         batch.entries = ready.take_entries().iter().map(entry_from).collect();

@@ -142,7 +142,7 @@ impl<L: LogStore> Core<L> {
             .prs()
             .get(to)
             .filter(|progress| progress.state == ProgressState::Snapshot);
-        if let (false, Some(index)) = (ok, pending.map(|progress| progress.pending_snapshot)) {
+        if !ok && let Some(index) = pending.map(|progress| progress.pending_snapshot) {
             // The next attempt may continue with the same snapshot.
             self.keep_log_after(index);
         }

@@ -125,8 +125,8 @@ impl<L: LogStore> Core<L> {
             let waiting = std::mem::take(&mut self.reads.waiting);
             self.reads.confirmed.entry(self.applied).or_default().extend(waiting);
         }
-        if let (true, Some(mut round)) =
-            (mutant::on("read_context_reused"), self.reads.rounds.last_entry())
+        if mutant::on("read_context_reused")
+            && let Some(mut round) = self.reads.rounds.last_entry()
         {
             round.get_mut().1.append(&mut self.reads.waiting);
         }

@@ -83,7 +83,9 @@ impl<M: StateMachine, R: LogReader> ApplyTurn<M, R> {
             Job::BuildSnapshot => {
                 let completions = self.completions.clone();
                 // After a stop, the result is not needed.
-                let done = move |built| drop(completions.send(Completion::SnapshotBuilt(built)));
+                let done = move |built| {
+                    let _ = completions.send(Completion::SnapshotBuilt(built));
+                };
                 self.machine.build_snapshot(Box::new(done));
                 Ok(())
             }

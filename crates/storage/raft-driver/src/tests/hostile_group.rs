@@ -252,7 +252,9 @@ fn forged(sim: &mut Sim, copy: &SteppedCore) -> Message {
     match rng.below(3) {
         0 => data.truncate(at),
         1 => data.iter_mut().skip(at).take(1).for_each(|byte| *byte ^= 1 << rng.below(8)),
-        _ => drop(data.splice(at..at, some_bytes(rng, 40))),
+        _ => {
+            data.splice(at..at, some_bytes(rng, 40));
+        }
     }
     wrapped.data = Bytes::from(data);
     wrapped

@@ -133,13 +133,20 @@ fn wait<T>(mut look: impl FnMut() -> Option<T>) -> T {
 
 fn propose(handle: &RaftHandle, payload: &Bytes) -> Result<ProposeDone, ProposeError> {
     let (sender, outcome) = mpsc::channel();
-    handle.propose(payload.clone(), Box::new(move |result| drop(sender.send(result))));
+    handle.propose(
+        payload.clone(),
+        Box::new(move |result| {
+            let _ = sender.send(result);
+        }),
+    );
     outcome.recv().expect("a callback is called")
 }
 
 fn read(handle: &RaftHandle) -> Result<u64, ReadError> {
     let (sender, outcome) = mpsc::channel();
-    handle.read(Box::new(move |result| drop(sender.send(result))));
+    handle.read(Box::new(move |result| {
+        let _ = sender.send(result);
+    }));
     outcome.recv().expect("a callback is called")
 }
 
@@ -148,27 +155,7 @@ fn three_replicas_continue_when_their_leader_is_killed() {
     let mut group = Group::bootstrap(&[1, 2, 3]);
     let leader = group.leader();
     let handle = group.handle(leader);
-    let (sender, outcomes) = mpsc::channel();
-    let sent = 2_000u32;
-    for number in 0..sent {
-        let sender = sender.clone();
-        let payload = Bytes::copy_from_slice(&number.to_be_bytes());
-        handle.propose(payload, Box::new(move |result| drop(sender.send((number, result)))));
-    }
-    let mut acked: BTreeMap<u32, u64> = BTreeMap::new();
-    let mut positions = std::collections::BTreeSet::new();
-    for (number, outcome) in outcomes.iter().take(sent as usize) {
-        match outcome {
-            Ok(done) => {
-                assert_eq!(done.reply[..], number.to_be_bytes(), "a reply reaches its caller");
-                assert!(positions.insert((done.index, done.ordinal)), "positions are unique");
-                acked.insert(number, done.index);
-            }
-            Err(ProposeError::Busy | ProposeError::NotLeader { .. } | ProposeError::Superseded) => {
-            }
-            Err(error) => panic!("{error}"),
-        }
-    }
+    let acked = propose_numbers(&handle, 2_000);
     assert!(acked.len() > 100, "only {} were taken", acked.len());
     let newest = acked.values().copied().max().expect("not empty");
     let seen = wait(|| read(&group.handle(group.leader())).ok());
@@ -204,6 +191,36 @@ fn three_replicas_continue_when_their_leader_is_killed() {
     assert!(led.contains(&leader) && led.contains(&second), "observers see each leader");
 }
 
+/// Proposes all numbers below `sent` at once. Returns the index of each acknowledged one.
+fn propose_numbers(handle: &RaftHandle, sent: u32) -> BTreeMap<u32, u64> {
+    let (sender, outcomes) = mpsc::channel();
+    for number in 0..sent {
+        let sender = sender.clone();
+        let payload = Bytes::copy_from_slice(&number.to_be_bytes());
+        handle.propose(
+            payload,
+            Box::new(move |result| {
+                let _ = sender.send((number, result));
+            }),
+        );
+    }
+    let mut acked: BTreeMap<u32, u64> = BTreeMap::new();
+    let mut positions = std::collections::BTreeSet::new();
+    for (number, outcome) in outcomes.iter().take(sent as usize) {
+        match outcome {
+            Ok(done) => {
+                assert_eq!(done.reply[..], number.to_be_bytes(), "a reply reaches its caller");
+                assert!(positions.insert((done.index, done.ordinal)), "positions are unique");
+                acked.insert(number, done.index);
+            }
+            Err(ProposeError::Busy | ProposeError::NotLeader { .. } | ProposeError::Superseded) => {
+            }
+            Err(error) => panic!("{error}"),
+        }
+    }
+    acked
+}
+
 #[test]
 fn a_single_replica_serves_grows_and_transfers_leadership() {
     let mut group = Group::bootstrap(&[1]);
@@ -216,14 +233,21 @@ fn a_single_replica_serves_grows_and_transfers_leadership() {
     group.handle(1).change_membership(
         change,
         Bytes::from_static(b"two"),
-        Box::new(move |r| drop(sender.send(r))),
+        Box::new(move |r| {
+            let _ = sender.send(r);
+        }),
     );
     assert!(joined.recv().expect("a callback is called").is_ok());
     wait(|| (group.handle(2).status().conf.voters == [1, 2]).then_some(()));
     let (sender, moved) = mpsc::channel();
     wait(|| {
         let sender = sender.clone();
-        group.handle(1).transfer_leadership(None, Box::new(move |r| drop(sender.send(r))));
+        group.handle(1).transfer_leadership(
+            None,
+            Box::new(move |r| {
+                let _ = sender.send(r);
+            }),
+        );
         moved.recv().expect("a callback is called").ok()
     });
     assert_eq!(group.leader(), 2);
@@ -233,7 +257,9 @@ fn a_single_replica_serves_grows_and_transfers_leadership() {
     }
     assert!(group.handle(1).status().first > 2, "the log is compacted");
     let (sender, made) = mpsc::channel();
-    group.handle(2).snapshot_now(Box::new(move |r| drop(sender.send(r))));
+    group.handle(2).snapshot_now(Box::new(move |r| {
+        let _ = sender.send(r);
+    }));
     let meta =
         made.recv().expect("a callback is called").expect("a snapshot in memory does not fail");
     assert!(meta.index >= done.index && meta.conf.voters == [1, 2]);
@@ -245,12 +271,19 @@ fn every_callback_is_called_when_the_runner_stops() {
     let leader = group.leader();
     let handle = group.handle(leader);
     let others: Vec<NodeId> = [1, 2, 3].into_iter().filter(|node| *node != leader).collect();
-    others.iter().for_each(|node| drop(group.kill(*node)));
+    for node in others.iter() {
+        group.kill(*node);
+    }
     let (sender, outcomes) = mpsc::channel();
     let sent = 500;
     for _ in 0..sent {
         let sender = sender.clone();
-        handle.propose(Bytes::from_static(b"no quorum"), Box::new(move |r| drop(sender.send(r))));
+        handle.propose(
+            Bytes::from_static(b"no quorum"),
+            Box::new(move |r| {
+                let _ = sender.send(r);
+            }),
+        );
     }
     drop(sender);
     group.kill(leader);
@@ -286,7 +319,9 @@ fn reads_that_arrive_during_a_round_are_answered_also_after_a_stop() {
     for stops in [false, true] {
         for _ in 0..500 {
             let sender = sender.clone();
-            handle.read(Box::new(move |result| drop(sender.send(result))));
+            handle.read(Box::new(move |result| {
+                let _ = sender.send(result);
+            }));
         }
         if stops {
             group.kill(leader);

@@ -1,5 +1,5 @@
-//! Checks the imports between the files of a crate. A folder imports only lower folders, and no files
-//! import each other in a ring.
+//! Checks the imports between the files of a crate. A folder imports only lower folders, and no
+//! files import each other in a ring.
 //!
 //! The checks search the text for paths that begin with `crate::`, `super::` or `self::`. They
 //! ignore comments, strings and tests.

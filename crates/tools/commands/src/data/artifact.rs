@@ -138,7 +138,9 @@ pub fn run(context: &Context, command: Artifact) -> Result<()> {
 
 fn ls(context: &Context, client: &Client, name: Option<&str>, all: bool) -> Result<()> {
     let mut artifacts = list(context, client, name)?;
-    if let (Some(name), true) = (name, artifacts.is_empty()) {
+    if let Some(name) = name
+        && artifacts.is_empty()
+    {
         return Err(Failure::new(
             format!("no artifact has the name {name}"),
             "gridctl artifact ls",

@@ -11,8 +11,8 @@ use raftgrid_terminal::failure::{Failure, Result};
 
 use crate::plots::curve::Curve;
 
-/// Width of the picture and height of a panel, in pixels.
-const PANEL: (u32, u32) = (960, 360);
+const WIDTH_PIXELS: u32 = 960;
+const PANEL_HEIGHT_PIXELS: u32 = 360;
 /// Panels of one picture; more are not readable.
 pub const PANELS_MAX: usize = 6;
 const RGB_BYTES: usize = 3;
@@ -44,7 +44,8 @@ pub fn draw(path: &Path, form: Form, title: &str, curves: &[Curve]) -> Result<()
     if register_font(FONT, FontStyle::Normal, dejavu::sans::regular()).is_err() {
         return Err(Failure::new("failed to read the font of this program", "-f loss.svg"));
     }
-    let size = (PANEL.0, PANEL.1 * u32::try_from(curves.len()).expect("a few panels"));
+    let size =
+        (WIDTH_PIXELS, PANEL_HEIGHT_PIXELS * u32::try_from(curves.len()).expect("a few panels"));
     let drawn = match form {
         Form::Png => write_png(path, size, title, curves).map_err(|e| e.to_string()),
         Form::Svg => panels(&SVGBackend::new(path, size).into_drawing_area(), title, curves)

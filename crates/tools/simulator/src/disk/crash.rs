@@ -93,7 +93,9 @@ impl SimDisk {
         let mut pieces: Vec<&mut File> = Vec::new();
         let is_piece: BTreeSet<Ino> = medium.snapshot_pieces();
         for (ino, body) in &mut medium.inodes {
-            if let (true, Inode::File(file)) = (is_piece.contains(ino), body) {
+            if is_piece.contains(ino)
+                && let Inode::File(file) = body
+            {
                 pieces.push(file);
             }
         }

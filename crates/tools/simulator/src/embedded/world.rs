@@ -203,7 +203,9 @@ impl<'a, M: Simulated> World<'a, M> {
             3 if self.machine(victim).process.is_some() => {
                 self.machine(victim).disk.set_crash_countdown(Some(changes))
             }
-            4 | 5 => drop(self.network.cut(&ids)),
+            4 | 5 => {
+                self.network.cut(&ids);
+            }
             6 | 7 if self.change.is_none() => self.begin_change(victim),
             _ => self.network.reconnect(),
         }
@@ -365,9 +367,9 @@ impl<'a, M: Simulated> World<'a, M> {
                 self.report.reads += 1;
                 return self.history.check_read(before, seen);
             }
-            Ended::Served { from, caller, response } => {
-                self.send(id, from, move |_| drop(caller.unbounded_send(response)))
-            }
+            Ended::Served { from, caller, response } => self.send(id, from, move |_| {
+                let _ = caller.unbounded_send(response);
+            }),
             Ended::Changed(change, _) if self.change != Some(change) => {}
             Ended::Changed(change, Ok(())) => {
                 match change {

@@ -199,7 +199,9 @@ impl<'h> KeyChecker<'_, 'h> {
             if let Some(position) = done.position {
                 seen_values.push((value.tag, (position, SET_BY_THEN), index));
             }
-            if let (true, Some(version)) = (value.sealed, done.version) {
+            if value.sealed
+                && let Some(version) = done.version
+            {
                 seen_values.push((value.tag, (version, EXACT - 1), index));
             }
         }
@@ -225,8 +227,8 @@ impl<'h> KeyChecker<'_, 'h> {
         let mut sealed: Vec<(u64, usize, Tag)> = Vec::new();
         for index in self.indices.iter().copied() {
             let Some(done) = self.op(index).done() else { continue };
-            if let (Answer::Found(Some(Value { tag, sealed: true })), Some(position)) =
-                (done.answer, done.position)
+            if let Answer::Found(Some(Value { tag, sealed: true })) = done.answer
+                && let Some(position) = done.position
             {
                 sealed.push((position, index, tag));
             }

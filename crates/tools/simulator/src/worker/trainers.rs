@@ -77,8 +77,11 @@ impl Worker {
         calls: &mut Vec<OutgoingCall>,
     ) {
         self.ask(deadline, pending, request, nodes, calls);
-        if let (true, Some(ask), Some(node)) =
-            (self.rng.chance(500), calls.last_mut(), self.rng.pick(nodes))
+        let is_redirected = self.rng.chance(500);
+        let node = self.rng.pick(nodes);
+        if is_redirected
+            && let Some(ask) = calls.last_mut()
+            && let Some(node) = node
         {
             ask.node = *node;
         }

@@ -9,7 +9,8 @@ use raftgrid_proto::v1::HeartbeatResponse;
 use super::task::HeldTask;
 use super::{LeaseId, Millis, Output};
 use crate::limits::{
-    HEARTBEAT_AFTER_POLL_MS, HEARTBEAT_RETRY_FIRST_MS, HEARTBEAT_RETRY_MAX_MS, HEARTBEAT_TIMEOUT_MS,
+    HEARTBEAT_AFTER_POLL_MS, HEARTBEAT_RETRY_FIRST_MS, HEARTBEAT_RETRY_MAX_MS,
+    HEARTBEAT_TIMEOUT_MS_MAX, HEARTBEAT_TIMEOUT_MS_MIN,
 };
 
 /// The heartbeat in flight.
@@ -97,7 +98,7 @@ impl HeartbeatTimer {
             incarnation: self.incarnation,
             describe: !self.registered,
             timeout_ms: (self.lease_ttl_ms / 6)
-                .clamp(HEARTBEAT_TIMEOUT_MS.0, HEARTBEAT_TIMEOUT_MS.1),
+                .clamp(HEARTBEAT_TIMEOUT_MS_MIN, HEARTBEAT_TIMEOUT_MS_MAX),
         });
         self.last_sent_at = Some(now);
         self.due_at = None;

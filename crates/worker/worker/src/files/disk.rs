@@ -1,6 +1,7 @@
 //! The free space of the worker's disk, and the folders of ended attempts.
 
 use std::fs;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::statvfs;
@@ -10,10 +11,10 @@ use crate::limits::{DISK_SHORT_BYTES, DISK_SPARE_BYTES, TASK_DIRS_KEPT};
 
 /// Whether the disk has less than `needed` bytes free beside a reserve: its size divided by
 /// `parts`, within `bounds`.
-fn lacks(folder: &Path, needed: u64, parts: u64, bounds: (u64, u64)) -> bool {
+fn lacks(folder: &Path, needed: u64, parts: u64, bounds: RangeInclusive<u64>) -> bool {
     statvfs(folder).is_ok_and(|disk| {
-        let reserve =
-            (disk.f_blocks.saturating_mul(disk.f_frsize) / parts).clamp(bounds.0, bounds.1);
+        let reserve = (disk.f_blocks.saturating_mul(disk.f_frsize) / parts)
+            .clamp(*bounds.start(), *bounds.end());
         disk.f_bavail.saturating_mul(disk.f_frsize) < needed.saturating_add(reserve)
     })
 }
@@ -25,7 +26,7 @@ pub(crate) fn is_short_of(folder: &Path, needed: u64) -> bool {
 
 /// Whether so many bytes can be written at all.
 pub(crate) fn fits(folder: &Path, bytes: u64) -> bool {
-    !lacks(folder, bytes, 1, (0, 0))
+    !lacks(folder, bytes, 1, 0..=0)
 }
 
 pub(crate) fn is_short(folder: &Path) -> bool {

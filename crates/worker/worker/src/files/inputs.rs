@@ -139,7 +139,7 @@ struct Marker {
 
 /// An entry of the cache. It isn't deleted while an attempt has it.
 pub(crate) struct Input {
-    /// Of the file or folder.
+    /// The input's file or folder.
     pub(crate) path: PathBuf,
     entry: PathBuf,
     marker: Marker,
@@ -208,11 +208,15 @@ impl Inputs {
                 .ok()
                 .and_then(|it| serde_json::from_slice::<Marker>(&it).ok());
             match marker.filter(|marker| !slots.contains_key(&marker.key)) {
-                Some(marker) => drop(slots.insert(
-                    marker.key.clone(),
-                    Arc::new(Some(Input::new(entry, marker).into()).into()),
-                )),
-                None => drop(folders::remove(&entry)),
+                Some(marker) => {
+                    slots.insert(
+                        marker.key.clone(),
+                        Arc::new(Some(Input::new(entry, marker).into()).into()),
+                    );
+                }
+                None => {
+                    let _ = folders::remove(&entry);
+                }
             }
         }
         Ok(Self { folder, bytes_max, slots: Mutex::new(slots) })
@@ -274,8 +278,9 @@ impl Inputs {
             return Err(SetupError::new(exit_code::TRY_AGAIN, why));
         }
         let entry = self.folder.join(crate::random::random_token());
-        let input =
-            download(request, &info, &entry, key).inspect_err(|_| drop(folders::remove(&entry)))?;
+        let input = download(request, &info, &entry, key).inspect_err(|_| {
+            let _ = folders::remove(&entry);
+        })?;
         Ok(slot.insert(Arc::new(input)).clone())
     }
 

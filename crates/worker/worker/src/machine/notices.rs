@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde_json::Value;
 use slog::{Logger, info, warn};
 
-use crate::limits::NOTICE_POLL_MS;
+use crate::limits::{NOTICE_POLL_MS, NOTICE_TIMEOUT_MS};
 
 /// Asks a cloud whether it will take the machine away.
 type Question = fn(&Metadata) -> Result<bool, ureq::Error>;
@@ -46,7 +46,7 @@ impl Notices {
                     Ok(false) | Err(_) => {}
                 }
                 has_failed = answer.is_err();
-                std::thread::sleep(Duration::from_millis(NOTICE_POLL_MS.0));
+                std::thread::sleep(Duration::from_millis(NOTICE_POLL_MS));
             }
         })?;
         Ok(notices)
@@ -77,7 +77,7 @@ impl Metadata {
     fn new(url: &str) -> Self {
         // A proxy would answer for its own machine.
         let config = ureq::Agent::config_builder().proxy(None);
-        let config = config.timeout_global(Some(Duration::from_millis(NOTICE_POLL_MS.1))).build();
+        let config = config.timeout_global(Some(Duration::from_millis(NOTICE_TIMEOUT_MS))).build();
         Self { agent: config.into(), url: url.trim_end_matches('/').to_owned() }
     }
 

@@ -226,8 +226,14 @@ impl<'a> Attempt<'a> {
                 format!("a task has changed the input {}; copy it to change it", input.name()),
             )
         });
-        if let Some(error) = stored.map(|missing| exit.missing_outputs = missing).err().or(changed)
-        {
+        let error = match stored {
+            Ok(missing) => {
+                exit.missing_outputs = missing;
+                changed
+            }
+            Err(error) => Some(error),
+        };
+        if let Some(error) = error {
             *exit = Exit { complete: exit.complete && !self.control.stopped(), ..error.exit() };
         } else if let Some(line) =
             leftovers.describe(files, &staged.folder, &staged.context.outputs)

@@ -77,17 +77,12 @@ pub(crate) fn pull(
     let source = format!("docker://{pinned}");
     match engine {
         Engine::Podman if ask(&["podman", "image", "exists", &pinned]).is_ok() => {}
-        Engine::Podman => drop(ask(&["podman", "pull", "--quiet", &source])?),
-        Engine::Apptainer => drop(ask(&[
-            "apptainer",
-            "--silent",
-            "exec",
-            "--contain",
-            &source,
-            "/bin/sh",
-            "-c",
-            ":",
-        ])?),
+        Engine::Podman => {
+            ask(&["podman", "pull", "--quiet", &source])?;
+        }
+        Engine::Apptainer => {
+            ask(&["apptainer", "--silent", "exec", "--contain", &source, "/bin/sh", "-c", ":"])?;
+        }
     }
     Ok(pinned)
 }

@@ -104,7 +104,9 @@ fn a_task_that_is_held_back_may_risk_another_node_later_but_not_the_last_one() {
 fn losses_with_another_cause_never_hold_a_task_back() {
     type Change = fn(&mut TaskRow);
     let cases: [(&str, Change); 6] = [
-        ("one node", |row| drop(row.attempts.remove(0))),
+        ("one node", |row| {
+            row.attempts.remove(0);
+        }),
         ("the same node twice", |row| row.attempts[0].node_id = "node-b".into()),
         ("a node that is back", |row| row.attempts[0].node_id = "node-d".into()),
         ("a task that ran for a while", |row| {

@@ -76,9 +76,9 @@ fn find<'a>(pinned: &'a [Label], name: &str) -> Option<&'a Label> {
     pinned.iter().find(|it| it.key == name)
 }
 
-fn keep(machine: &mut Machine<'_>, kept: &mut Vec<u64>, id: u64, user: Reference<'_>) {
+fn keep(machine: &mut Machine<'_>, kept: &mut Vec<u64>, id: u64, reference: Reference<'_>) {
     if !kept.contains(&id) {
-        ArtifactReferences::add(machine, id, user);
+        ArtifactReferences::add(machine, id, reference);
         kept.push(id);
     }
 }

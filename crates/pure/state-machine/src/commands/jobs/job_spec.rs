@@ -33,7 +33,7 @@ struct TrainData {
     config: Option<Value>,
     #[serde(default)]
     inputs: BTreeMap<String, String>,
-    /// Of an element of a sweep.
+    /// Only an element of a sweep has parameters.
     parameters: Option<Value>,
 }
 

@@ -41,9 +41,10 @@ pub(crate) fn remove_job(machine: &mut Machine<'_>, command: &RemoveJob) -> Hand
         );
         return Err(precondition(why));
     }
-    if let Some(user) = find_model_user(machine, &row)? {
-        let why = format!("{user} needs a model of job {}; cancel or delete it first", job.job_id);
-        return Err(in_use(user, why));
+    if let Some(reference) = find_model_reference(machine, &row)? {
+        let why =
+            format!("{reference} needs a model of job {}; cancel or delete it first", job.job_id);
+        return Err(in_use(reference, why));
     }
     let mut left = ROWS_REMOVED_PER_COMMAND;
     remove_part(machine, row, &mut left)?;
@@ -51,7 +52,7 @@ pub(crate) fn remove_job(machine: &mut Machine<'_>, command: &RemoveJob) -> Hand
 }
 
 /// Returns who still needs a model of this job under the name `JOB/model`.
-fn find_model_user(machine: &Machine<'_>, row: &JobRow) -> Result<Option<String>, RowsError> {
+fn find_model_reference(machine: &Machine<'_>, row: &JobRow) -> Result<Option<String>, RowsError> {
     if row.deleting {
         return Ok(None);
     }
@@ -77,7 +78,7 @@ pub(crate) fn delete_ended(machine: &mut Machine<'_>, command: &DeleteEnded) -> 
             && command.ended_by_ms != 0
             && row.retained_since_ms > command.ended_by_ms;
         if left > 0 && is_over(row.get_job().phase) && row.open_tasks == 0 && !ran_again {
-            if find_model_user(machine, &row)?.is_some() {
+            if find_model_reference(machine, &row)?.is_some() {
                 // Otherwise the leader would propose it again at once.
                 JobTable::restart_retention(machine, row);
                 left -= 1;
@@ -104,13 +105,13 @@ pub(crate) fn delete_ended(machine: &mut Machine<'_>, command: &DeleteEnded) -> 
 fn remove_task(
     machine: &mut Machine<'_>,
     row: &TaskRow,
-    user: Reference<'_>,
+    reference: Reference<'_>,
     left: &mut usize,
 ) -> Result<bool, Fault> {
     // The job that it stands for stays only if it runs again, or if its model is needed.
     if let Some(job) = stand_ins::job_of(machine, row)?
         && is_over(job.get_job().phase)
-        && find_model_user(machine, &job)?.is_none()
+        && find_model_reference(machine, &job)?.is_none()
         && (job.open_tasks > 0 || !remove_part(machine, job, left)?)
     {
         return Ok(false);
@@ -119,8 +120,8 @@ fn remove_task(
         return Ok(false);
     }
     dependents::stop_waiting(machine, row)?;
-    end_reference(machine, &row.get_task().get_spec().bundle_artifact, user)?;
-    artifact_use::end_inputs(machine, &row.inputs, user)?;
+    end_reference(machine, &row.get_task().get_spec().bundle_artifact, reference)?;
+    artifact_use::end_inputs(machine, &row.inputs, reference)?;
     for attempt in row.get_attempts() {
         artifact_deletion::release_log(machine, &attempt.log_artifact)?;
     }
@@ -164,7 +165,7 @@ fn remove_part(
 /// `checkpoint/TASK/NAME` among the keys of its group.
 ///
 /// Other tasks and people may choose names that begin in the same way. Their artifacts stay, and so
-/// does one that has another name or user. Any number of them may come before the task's own rows.
+/// does one that has another name or reference. Any number may come before the task's own rows.
 /// So a command that stops early stores a cursor, and the next one continues there.
 ///
 /// Subtracts the rows that it reads from `left`. Returns false if another command may find more.

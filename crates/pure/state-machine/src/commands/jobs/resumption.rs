@@ -148,15 +148,15 @@ fn change_spec(
         return Err(invalid("changes", "a pipeline can get only new code"));
     }
     let group = group_of(&row.get_job().principal);
-    let user = Reference::Job(row.sequence);
+    let reference = Reference::Job(row.sequence);
     groups::check_task_spec(machine, group, &spec.field_type, &spec.task_data, spec.get_task())?;
-    artifact_use::begin(machine, &spec.get_task().bundle_artifact, user)?;
+    artifact_use::begin(machine, &spec.get_task().bundle_artifact, reference)?;
     if spec.task_data != old.task_data
         || spec.get_task() != old.get_task()
         || !changes.platform.is_empty()
     {
         let inputs =
-            artifact_use::begin_inputs(machine, &artifact_use::inputs_of_job(&spec), user)?;
+            artifact_use::begin_inputs(machine, &artifact_use::inputs_of_job(&spec), reference)?;
         row.inputs.extend(inputs);
         row.inputs.sort_unstable();
         row.inputs.dedup();
@@ -178,12 +178,12 @@ fn rewind(machine: &mut Machine<'_>, old: &JobRow, changes: &JobChanges) -> Hand
     change_spec(machine, &mut changed, changes)?;
     let mut origin = Origin::of_own_past(machine, &changed, changes.from_round)?;
     origin.job_row.mut_job().set_spec(job.get_spec().clone());
-    if let Some(user) =
+    if let Some(reference) =
         ArtifactReferences::find_live(&machine.rows, ArtifactReferences::models_of(old.sequence))?
     {
         return Err(in_use(
-            user.clone(),
-            format!("{user} needs a model of job {}; cancel it first", job.job_id),
+            reference.clone(),
+            format!("{reference} needs a model of job {}; cancel it first", job.job_id),
         ));
     }
     let spec = changed.get_job().get_spec().clone();

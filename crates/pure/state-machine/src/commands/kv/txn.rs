@@ -139,7 +139,7 @@ fn puts(operations: &[RequestOp]) -> usize {
 /// The outcome of a transaction's comparisons.
 struct Branch {
     succeeded: bool,
-    /// Of the transactions in the branch, in order.
+    /// The branches of the nested transactions, in order.
     inner: Vec<Branch>,
 }
 

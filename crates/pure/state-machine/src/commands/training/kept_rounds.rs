@@ -183,8 +183,8 @@ fn delete(
 ) -> Result<(), Fault> {
     forget(job_row, row);
     machine.delete(Table::KeptRound, keys::pair(job_row.sequence, row.round));
-    let user = Reference::KeptRound(job_row.sequence, row.round);
-    artifacts(row).try_for_each(|id| end_reference(machine, &id.to_string(), user))
+    let reference = Reference::KeptRound(job_row.sequence, row.round);
+    artifacts(row).try_for_each(|id| end_reference(machine, &id.to_string(), reference))
 }
 
 /// Deletes rounds of a job until they had `left` artifacts. Returns whether all are gone.

@@ -64,7 +64,12 @@ fn start(
         replaces,
         force: false,
     };
-    membership.change(change, Box::new(move |it| drop(sender.send(it))));
+    membership.change(
+        change,
+        Box::new(move |it| {
+            let _ = sender.send(it);
+        }),
+    );
     outcome
 }
 

@@ -90,7 +90,9 @@ fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
         } else {
             match fs::copy(entry.path(), &target) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                other => drop(other?),
+                other => {
+                    other?;
+                }
             }
         }
     }
@@ -105,7 +107,9 @@ fn listing(folder: &Path) -> io::Result<BTreeMap<PathBuf, u64>> {
         for entry in fs::read_dir(at)?.flatten() {
             match entry.metadata() {
                 Ok(meta) if meta.is_dir() => folders.push(entry.path()),
-                Ok(meta) => drop(found.insert(entry.path(), meta.len())),
+                Ok(meta) => {
+                    found.insert(entry.path(), meta.len());
+                }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }
