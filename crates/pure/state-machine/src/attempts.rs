@@ -3,7 +3,7 @@
 
 use raftgrid_proto::v1::{AttemptEnd, AttemptRecord, Measurement, TaskRow};
 
-use crate::accounting::{self, Stay};
+use crate::compute_hours::{self, Stay};
 use crate::limits::{ATTEMPT_REASON_BYTES_MAX, ATTEMPTS_KEPT_MAX};
 use crate::machine::Machine;
 use crate::rows::{Rows, RowsError};
@@ -88,7 +88,7 @@ pub(crate) fn ended(
     let task = row.get_task();
     let from_ms = record.assigned_ms;
     let to_ms = record.ended_ms;
-    accounting::record(
+    compute_hours::record(
         machine,
         &Stay { task, from_ms, to_ms, cpu_ms: task.get_measurement().cpu_ms },
     )

@@ -25,12 +25,12 @@
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
-mod accounting;
 mod apply;
 mod attempts;
 mod attributes;
 mod coding;
 mod commands;
+mod compute_hours;
 mod digest;
 mod disk_space;
 mod error;
@@ -52,6 +52,7 @@ pub mod predicates;
 mod prefetch;
 mod proposal;
 mod quota;
+mod quota_usage;
 mod read;
 mod reply;
 mod requests;
@@ -60,7 +61,6 @@ mod row_cache;
 pub mod rows;
 mod tables;
 mod text_limits;
-mod usage;
 pub mod views;
 pub mod watched;
 

@@ -8,10 +8,10 @@ use raftgrid_proto::v1::{
     AccessRole, ArtifactRow, GroupRow, JobRow, KvLeaseRow, KvRow, ScheduleRow, TaskRow, TokenRow,
 };
 
+use crate::quota_usage::{Counted, Resource};
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
 use crate::tables::GroupTable;
-use crate::usage::{Counted, Resource};
 
 type Sums = BTreeMap<(String, Resource), u64>;
 

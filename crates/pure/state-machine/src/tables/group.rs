@@ -6,10 +6,10 @@ use raftgrid_proto::groups::SHARED;
 use raftgrid_proto::v1::{GroupInfo, GroupResources, GroupRow};
 
 use crate::overlay::Layer;
+use crate::quota_usage::{Counted, Resource};
 use crate::read;
 use crate::rows::{RowsError, Table};
 use crate::text_limits::encode;
-use crate::usage::{Counted, Resource};
 
 pub(crate) struct GroupTable;
 

@@ -8,10 +8,10 @@ use crate::error::Fault;
 use crate::keys;
 use crate::limits::KV_VERSION_BYTES;
 use crate::machine::Machine;
+use crate::quota_usage::{Counted as _, Resource};
 use crate::read;
 use crate::rows::{Rows as _, RowsError, Table};
 use crate::tables::GroupTable;
-use crate::usage::{Counted as _, Resource};
 
 const COUNTED: &str = "every version was counted";
 

@@ -9,9 +9,9 @@ use crate::limits::{
     GROUP_RECORD_BYTES_DEFAULT, GROUP_SCHEDULES_DEFAULT, GROUP_SPEC_BYTES_DEFAULT,
     GROUPS_LISTED_MAX,
 };
+use crate::quota_usage::Resource;
 use crate::read;
 use crate::rows::{Rows, RowsError, Table};
-use crate::usage::Resource;
 
 /// The quota, limits and usage of a group. All are zero for the shared one.
 pub fn get_group(rows: &dyn Rows, group: &str) -> Result<GroupInfo, RowsError> {

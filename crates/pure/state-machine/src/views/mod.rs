@@ -5,6 +5,7 @@
 mod artifacts;
 mod audit;
 mod cluster;
+mod compute_hours;
 mod curves;
 mod data_rows;
 mod demand;
@@ -25,7 +26,6 @@ mod tasks;
 mod timeline;
 mod tokens;
 mod unrunnable;
-mod usage;
 
 pub(crate) use artifacts::find_model;
 pub use artifacts::{
@@ -35,6 +35,7 @@ pub use artifacts::{
 };
 pub use audit::audit;
 pub use cluster::{digest, members, members_with_removed, meta};
+pub use compute_hours::group_usage;
 pub use curves::job_curves;
 pub use data_rows::row_cursor;
 pub use demand::{Shape, demand};
@@ -68,7 +69,6 @@ pub use tasks::{
 };
 pub use tokens::{has_expired, list_tokens, token_row};
 pub use unrunnable::why_unrunnable;
-pub use usage::group_usage;
 
 use crate::keys;
 use crate::limits::PAGE_BYTES_MAX;

@@ -1,6 +1,5 @@
 //! Tests of the state machine: commands and queries over rows in memory.
 
-mod accounting;
 mod arrays;
 mod artifact_versions;
 mod artifacts;
@@ -8,6 +7,7 @@ mod bound_nodes;
 mod budgets;
 mod coded_artifacts;
 mod common;
+mod compute_hours;
 mod curves;
 mod dags;
 mod data_rows;

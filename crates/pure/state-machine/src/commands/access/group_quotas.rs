@@ -17,10 +17,10 @@ use crate::commands::jobs::job_types::TRAIN;
 use crate::error::{Fault, Handled};
 use crate::limits::TRAINER_QUOTA_FACTOR;
 use crate::machine::Machine;
+use crate::quota_usage::Resource;
 use crate::read;
 use crate::reply::{invalid, precondition, refuse};
 use crate::tables::GroupTable;
-use crate::usage::Resource;
 use crate::views;
 
 /// The quota may be below what the group uses. Then the group gets nothing more.

@@ -24,12 +24,12 @@ use crate::commands::training::{rounds, sites};
 use crate::error::{Fault, Handled};
 use crate::keys;
 use crate::machine::Machine;
+use crate::quota_usage::{Resource, row_bytes};
 use crate::read;
 use crate::reply::{invalid, precondition, refuse};
 use crate::rows::Table;
 use crate::tables::{JobTable, Reference};
 use crate::text_limits::{check_name, cut, encode, hash_parts};
-use crate::usage::{Resource, row_bytes};
 
 pub(crate) fn submit(machine: &mut Machine<'_>, command: &SubmitJob) -> Handled {
     let asked = command.get_spec();

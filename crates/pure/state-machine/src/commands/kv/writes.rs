@@ -13,10 +13,10 @@ use crate::commands::lookup;
 use crate::error::Fault;
 use crate::limits::KV_JOB_ROWS_MAX;
 use crate::machine::Machine;
+use crate::quota_usage::key_group;
 use crate::read;
 use crate::reply::{invalid, precondition, refuse};
 use crate::tables::{ArtifactTable, KvTable};
-use crate::usage::key_group;
 
 /// Deletes the keys that belong to a job that has ended.
 pub(crate) fn delete_keys_of_job(

@@ -13,10 +13,10 @@ use crate::commands::lookup;
 use crate::error::Handled;
 use crate::limits::MANUAL_RETRIES_MAX;
 use crate::machine::Machine;
+use crate::quota_usage::Resource;
 use crate::read;
 use crate::reply::{precondition, refuse};
 use crate::tables::{TaskTable, is_over};
-use crate::usage::Resource;
 
 /// Cancels a task. If it may have a process, it is STOPPING until a second command with `confirmed`
 /// says that the process has ended.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use raftgrid_proto::v1::{GetUsageResponse, GroupUsage, TaskRow};
 
 use super::{is_in_group, node_rows};
-use crate::accounting::{DAY_MS, Stay, add, first_day};
+use crate::compute_hours::{DAY_MS, Stay, add, first_day};
 use crate::rows::{Rows, RowsError, Table};
 use crate::{keys, read};
 
