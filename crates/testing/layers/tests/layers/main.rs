@@ -1,5 +1,5 @@
 //! Checks the rules of docs/explanation/architecture.md: dependencies between crates, imports
-//! between files, purity, the types of errors, and the size of files.
+//! between files, purity, the types of errors, the size of files, and the style of lines.
 
 mod dependencies;
 mod errors;
@@ -9,3 +9,4 @@ mod imports;
 mod purity;
 mod size;
 mod source;
+mod style;
