@@ -25,6 +25,7 @@ mod digest;
 pub mod disk;
 pub mod embedded;
 mod executor;
+mod gradient_push;
 mod jobs;
 mod kv;
 pub mod limits;

@@ -25,6 +25,7 @@ use raftgrid_worker::update_slices;
 use crate::calls::{Request, Response};
 use crate::check::Checks;
 use crate::digest::sha256;
+use crate::gradient_push::Push;
 use crate::rng::Rng;
 use crate::slice_ports::{Bytes, PortFault, SlicePorts};
 use crate::train_scenario::{Payload, TrainScenario};
@@ -49,23 +50,6 @@ const DATA_ROWS: u64 = 101;
 fn rows_of(round: u64, shard: u32) -> RowSpan {
     let count = 7 + u64::from(shard);
     RowSpan { total: DATA_ROWS, first: round * count, count, ..RowSpan::default() }
-}
-
-/// The upload of a gradient.
-#[derive(Clone, Debug)]
-pub struct Push {
-    pub job: String,
-    pub round: u64,
-    pub shard: u32,
-    /// SHA-256 of the gradient.
-    pub digest: [u8; 32],
-    payload: Payload,
-    /// An earlier push for this shard was acknowledged.
-    is_repeat: bool,
-    /// The trainer holds the bytes, and sends only the digest.
-    is_offer: bool,
-    bytes: Vec<u8>,
-    weight: f64,
 }
 
 enum Stage {

@@ -18,6 +18,7 @@ use raftgrid_worker::executor::{
 
 use crate::calls::{Request, Response};
 use crate::check::Checks;
+use crate::gradient_push::Push;
 use crate::linearizability::{ReportAnswer, TaskEvent};
 use crate::operator_commands::node_of;
 use crate::outgoing_calls::{OutgoingCall, Target};
@@ -26,7 +27,7 @@ use crate::rng::Rng;
 use crate::slice_ports::SlicePorts;
 use crate::train_scenario::SITES;
 use crate::train_scenario::TrainScenario;
-use crate::trainer::{Push, Trainer};
+use crate::trainer::Trainer;
 
 /// How long the replica may hold a poll.
 const POLL_WAIT_MS: u32 = 1_000;

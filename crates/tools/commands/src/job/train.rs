@@ -20,9 +20,10 @@ use super::rounds;
 use super::submit::{note_unused_gpus, submit_spec};
 use super::upload::upload;
 use crate::context::Context;
-use crate::task::run::SpecFlags;
 use raftgrid_job_files::JobFile;
 use raftgrid_job_files::bundle::{self, Bundle};
+
+use crate::task::spec_flags::SpecFlags;
 
 #[derive(Clone, Debug, StructOpt)]
 pub struct Train {

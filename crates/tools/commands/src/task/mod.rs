@@ -6,6 +6,7 @@ pub mod placement;
 pub mod queue;
 pub mod resources;
 pub mod run;
+pub mod spec_flags;
 pub(crate) mod task_table;
 
 use raftgrid_client::Client;

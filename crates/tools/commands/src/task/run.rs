@@ -1,7 +1,7 @@
 //! `gridctl task run`: runs a program, or a task of any type with its input as JSON.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use raftgrid_terminal::output::{Output, ago, json_or_text};
 use serde_json::{Value, json};
 use structopt::StructOpt;
 
-use super::placement::{self, Placement};
+use super::placement;
 use super::{print_log, show};
 use crate::context::Context;
 use crate::job::upload::upload;
@@ -23,30 +23,10 @@ use crate::job::{self, logs};
 use raftgrid_job_files::{JobFile, bundle, requirements};
 use raftgrid_proto::limits::TASK_DATA_BYTES_MAX;
 
+use super::spec_flags::SpecFlags;
+
 /// Time between two requests for the status of a task.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-// Flattened into commands; see `Global`.
-#[derive(Clone, Debug, Default, StructOpt)]
-pub struct SpecFlags {
-    /// Python packages [default: the folder's uv.lock or pyproject.toml]
-    #[structopt(long, parse(from_os_str), value_name = "FILE")]
-    pub requirements: Option<PathBuf>,
-    /// Run in this container image, with the node's podman or apptainer
-    #[structopt(long, value_name = "IMAGE", conflicts_with = "requirements")]
-    pub image: Option<String>,
-    /// Give the task this secret as a variable; repeatable
-    #[structopt(long = "secret", value_name = "NAME", number_of_values = 1)]
-    pub secrets: Vec<String>,
-    /// Store this file or folder of the task when it ends; repeatable
-    #[structopt(long, value_name = "PATH", number_of_values = 1)]
-    pub outputs: Vec<String>,
-    /// Like --outputs, but the task succeeds without it; repeatable
-    #[structopt(long, value_name = "PATH", number_of_values = 1)]
-    pub optional_outputs: Vec<String>,
-    #[structopt(flatten)]
-    pub placement: Placement,
-}
 
 #[derive(Clone, Debug, StructOpt)]
 pub struct Run {
@@ -126,37 +106,6 @@ fn python_script(words: &[String]) -> Option<&Path> {
     let script = words.get(1)?;
     let is_python = matches!(program.as_str(), "python" | "python3");
     Some(Path::new(script)).filter(|script| is_python && script.is_file())
-}
-
-impl SpecFlags {
-    /// Adds the flags that were given to a spec. The task gets `folder`.
-    pub(crate) fn put(&self, spec: TaskSpec, folder: Option<&Path>) -> Result<TaskSpec> {
-        let mut spec = self.placement.put(spec)?;
-        if self.image.is_some() || self.requirements.is_some() {
-            spec.clear_requirements_file();
-        }
-        spec.image = self.image.clone().unwrap_or(spec.image);
-        match &self.requirements {
-            Some(path) if requirements::is_project_file(path) => {
-                let no_folder = || {
-                    Failure::usage(
-                        format!("{} needs a folder", path.display()),
-                        "python SCRIPT, or a job file",
-                    )
-                };
-                spec.set_requirements_file(bundle::place(path, folder.ok_or_else(no_folder)?)?);
-            }
-            Some(path) => spec.set_requirements(fs::read_to_string(path).map_err(|error| {
-                let cause = format!("failed to read {}: {error}", path.display());
-                Failure::usage(cause, "--requirements FILE, as pip takes it")
-            })?),
-            None => {}
-        }
-        spec.secrets.extend(self.secrets.iter().cloned());
-        spec.outputs.extend(self.outputs.iter().cloned());
-        spec.optional_outputs.extend(self.optional_outputs.iter().cloned());
-        Ok(spec)
-    }
 }
 
 impl Run {

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use raftgrid_proto::v1::{Ack, AuditJobResponse, Job, JobPhase, JobRow};
 use raftgrid_state_machine::{Rows, RowsError, views};
 
+use crate::gradient_push::Push;
 use crate::train_scenario::{Expected, SITES, TrainScenario};
-use crate::trainer::Push;
 
 /// Job, round and shard.
 pub type Pair = (String, u64, u32);

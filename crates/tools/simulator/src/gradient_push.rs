@@ -1,0 +1,20 @@
+//! A gradient on its way from a simulated trainer to a replica. The checks read it, too.
+
+use crate::train_scenario::Payload;
+
+/// The upload of a gradient.
+#[derive(Clone, Debug)]
+pub struct Push {
+    pub job: String,
+    pub round: u64,
+    pub shard: u32,
+    /// SHA-256 of the gradient.
+    pub digest: [u8; 32],
+    pub payload: Payload,
+    /// An earlier push for this shard was acknowledged.
+    pub is_repeat: bool,
+    /// The trainer holds the bytes, and sends only the digest.
+    pub is_offer: bool,
+    pub bytes: Vec<u8>,
+    pub weight: f64,
+}
