@@ -6,6 +6,7 @@ function(_grpc_compression)
   _edit_source(grpc src/core/ext/filters/http/http_filters_plugin.cc
     "if (!is_building_http_like_transport(builder)) return true;"
     "if (!is_building_http_like_transport(builder) ||
-         !builder->channel_args().GetBool(\"grpc.per_message_decompression\").value_or(true)) return true;")
+         !builder->channel_args().GetBool(\"grpc.per_message_decompression\").value_or(true))
+       return true;")
 endfunction()
 cmake_language(DEFER CALL _grpc_compression)

@@ -64,7 +64,8 @@ void Guard::Configure(const grpc_core::ChannelArgs& args) {
   if (t_->is_client) return;
   is_unauthenticated_ = true;
   open_paths_ = absl::StrCat(" ", args.GetString(kOpenPathsOption).value_or(""), " ");
-  const int limit = args.GetInt(GRPC_ARG_MAX_RECEIVE_MESSAGE_LENGTH).value_or(GRPC_DEFAULT_MAX_RECV_MESSAGE_LENGTH);
+  const int limit = args.GetInt(GRPC_ARG_MAX_RECEIVE_MESSAGE_LENGTH)
+                        .value_or(GRPC_DEFAULT_MAX_RECV_MESSAGE_LENGTH);
   if (limit >= 0) message_bytes_max_ = limit;
   // Otherwise a client that never acknowledges the settings may send 16 MiB of headers for each
   // call.
@@ -74,7 +75,9 @@ void Guard::Configure(const grpc_core::ChannelArgs& args) {
 
 void Guard::SelectPiece() {
   grpc_slice_buffer *read = &t_->read_buffer, *backlog = backlog_.c_slice_buffer();
-  if (t_->is_client || (!is_unauthenticated_ && backlog->length == 0 && read->length <= kPieceBytes)) return;
+  if (t_->is_client ||
+      (!is_unauthenticated_ && backlog->length == 0 && read->length <= kPieceBytes))
+    return;
   grpc_slice_buffer_move_into(read, backlog);
   if (backlog->length == 0) return;
   if (!is_unauthenticated_) {
@@ -102,7 +105,8 @@ bool Guard::Defers(grpc_iomgr_cb_func parse, ContinueReading continue_reading) {
     pause_ = t_->event_engine->RunAfter(std::min<Clock::duration>(pause, kPauseMax), [this] {
       grpc_core::ApplicationCallbackExecCtx callback_context;
       grpc_core::ExecCtx context;
-      t_->combiner->Run(grpc_core::NewClosure([this](absl::Status) { Resume(); }), absl::OkStatus());
+      t_->combiner->Run(grpc_core::NewClosure([this](absl::Status) { Resume(); }),
+                        absl::OkStatus());
     });
     return true;
   }
@@ -116,7 +120,8 @@ Guard::Clock::duration Guard::NeededPause() const {
   if (streams_ >= kStreamsMax) return kPauseMax;
   if (!is_unauthenticated_) return Clock::duration::zero();
   const bool is_crowded = all_unauthenticated_held_bytes >= kAllUnauthenticatedHeldBytesMax;
-  if (held_bytes_ >= (is_crowded ? kFirstCallsBytes : kUnauthenticatedHeldBytesMax)) return kPauseMax;
+  if (held_bytes_ >= (is_crowded ? kFirstCallsBytes : kUnauthenticatedHeldBytesMax))
+    return kPauseMax;
   return paid_at_ - Clock::now() - kBurst;
 }
 
@@ -150,10 +155,12 @@ absl::Status Guard::OnFrame() {
   if (is_abandoned_) return GRPC_ERROR_CREATE("The client has hung up without an identity");
   Charge(kFrameCost);
   if (t_->incoming_frame_type != GRPC_CHTTP2_FRAME_CONTINUATION) header_block_bytes_ = 0;
-  if (t_->incoming_frame_type == GRPC_CHTTP2_FRAME_HEADER || t_->incoming_frame_type == GRPC_CHTTP2_FRAME_CONTINUATION) {
+  if (t_->incoming_frame_type == GRPC_CHTTP2_FRAME_HEADER ||
+      t_->incoming_frame_type == GRPC_CHTTP2_FRAME_CONTINUATION) {
     header_block_bytes_ += kFrameHeadBytes + t_->incoming_frame_size;
   }
-  if (header_block_bytes_ > kHeaderBlockBytesMax) return GRPC_ERROR_CREATE("The headers of a call are too long");
+  if (header_block_bytes_ > kHeaderBlockBytesMax)
+    return GRPC_ERROR_CREATE("The headers of a call are too long");
   if (is_unauthenticated_ && backlog_.Length() > kUnauthenticatedBacklogBytesMax) {
     return GRPC_ERROR_CREATE("The client sends too much without an identity");
   }
@@ -169,12 +176,14 @@ void Guard::OnStream(grpc_chttp2_stream* s) {
 void Guard::OnHeaders(grpc_chttp2_stream* s) {
   if (t_->is_client) return;
   const bool is_first = s->header_frames_received == 0;
-  grpc_metadata_batch& headers = is_first ? s->initial_metadata_buffer : s->trailing_metadata_buffer;
+  grpc_metadata_batch& headers =
+      is_first ? s->initial_metadata_buffer : s->trailing_metadata_buffer;
   // The server copies the headers for the handler.
   if (is_unauthenticated_) Hold(s, 3 * headers.TransportSize());
   const grpc_core::Slice* path = headers.get_pointer(grpc_core::HttpPathMetadata());
   if (is_first && path != nullptr) {
-    s->guarded.needs_identity = !absl::StrContains(open_paths_, absl::StrCat(" ", path->as_string_view(), " "));
+    s->guarded.needs_identity =
+        !absl::StrContains(open_paths_, absl::StrCat(" ", path->as_string_view(), " "));
   }
 }
 
@@ -183,8 +192,9 @@ absl::Status Guard::StoreData(grpc_chttp2_stream* s, const grpc_slice& slice) {
   if (!t_->is_client && s->seen_error) return absl::OkStatus();
   const size_t bytes = GRPC_SLICE_LENGTH(slice);
   // The buffer joins short copies. Otherwise each frame of one byte would take a slice.
-  grpc_slice_buffer_add(&s->frame_storage,
-                        bytes <= GRPC_SLICE_INLINED_SIZE ? grpc_slice_dup(slice) : grpc_core::CSliceRef(slice));
+  grpc_slice_buffer_add(&s->frame_storage, bytes <= GRPC_SLICE_INLINED_SIZE
+                                               ? grpc_slice_dup(slice)
+                                               : grpc_core::CSliceRef(slice));
   if (t_->is_client) return absl::OkStatus();
   if (is_unauthenticated_) Hold(s, bytes + kUnauthenticatedPieceBytes);
 
@@ -198,9 +208,11 @@ absl::Status Guard::StoreData(grpc_chttp2_stream* s, const grpc_slice& slice) {
   if (length <= limit) return absl::OkStatus();
 
   grpc_slice_buffer_reset_and_unref(&s->frame_storage);
-  absl::Status error = GRPC_ERROR_CREATE(absl::StrCat("Received message larger than max (", length, " vs. ", limit, ")"));
+  absl::Status error = GRPC_ERROR_CREATE(
+      absl::StrCat("Received message larger than max (", length, " vs. ", limit, ")"));
   grpc_core::StatusSetInt(&error, grpc_core::StatusIntProperty::kStreamId, s->id);
-  grpc_core::StatusSetInt(&error, grpc_core::StatusIntProperty::kRpcStatus, GRPC_STATUS_RESOURCE_EXHAUSTED);
+  grpc_core::StatusSetInt(&error, grpc_core::StatusIntProperty::kRpcStatus,
+                          GRPC_STATUS_RESOURCE_EXHAUSTED);
   return error;
 }
 

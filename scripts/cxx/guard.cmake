@@ -21,7 +21,8 @@ function(_grpc_guard)
     "grpc_chttp2_stream::~grpc_chttp2_stream() {"
     "grpc_chttp2_stream::~grpc_chttp2_stream() { t->guard.OnStreamFreed(this);"
     "  if (op->recv_message) {\n    GPR_ASSERT(s->recv_message_ready == nullptr);"
-    "  if (op->recv_message) { t->guard.OnHandlerReads(s);\n    GPR_ASSERT(s->recv_message_ready == nullptr);"
+    "  if (op->recv_message) { t->guard.OnHandlerReads(s);
+    GPR_ASSERT(s->recv_message_ready == nullptr);"
     "static void read_action_locked(void* tp, grpc_error_handle error) {"
     "static void read_action_locked(void* tp, grpc_error_handle error) {
      static_cast<grpc_chttp2_transport*>(tp)->guard.SelectPiece();"

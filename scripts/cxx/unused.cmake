@@ -2,14 +2,19 @@
 function(_grpc_without_unused_parts)
   set(unused
     # xDS and RLS, with which a service mesh configures gRPC.
-    "ext/xds/" "ext/upbdefs-generated/" "ext/upb-generated/(envoy|opencensus|udpa|google/api|xds/(annotations|core|type))/"
-    "ext/filters/(fault_injection|rbac|server_config_selector|stateful_session)/" "resolver/(google_c2p|xds)/"
-    "lib/matchers/" "authorization/(audit_logging|grpc_authorization_engine|matchers|rbac_policy|stdout_logger)"
+    "ext/xds/" "ext/upbdefs-generated/"
+    "ext/upb-generated/(envoy|opencensus|udpa|google/api|xds/(annotations|core|type))/"
+    "ext/filters/(fault_injection|rbac|server_config_selector|stateful_session)/"
+    "resolver/(google_c2p|xds)/"
+    "lib/matchers/"
+    "authorization/(audit_logging|grpc_authorization_engine|matchers|rbac_policy|stdout_logger)"
     # Load balancers. Each of our channels has one address.
     "lb_policy/(priority|ring_hash|rls|weighted_round_robin|weighted_target|xds)/"
-    "lb_policy/oob_backend_metric" "grpclb/(client_load|grpclb\\.|grpclb_client|load_balancer)" "resolver/fake/"
+    "lb_policy/oob_backend_metric" "grpclb/(client_load|grpclb\\.|grpclb_client|load_balancer)"
+    "resolver/fake/"
     # Credentials of clouds.
-    "credentials/(external|google_default|iam|jwt|oauth2|xds)/" "alts/" "ext/gcp/" "channel_creds_registry_init"
+    "credentials/(external|google_default|iam|jwt|oauth2|xds)/" "alts/" "ext/gcp/"
+    "channel_creds_registry_init"
     "transport/inproc/")
   get_target_property(sources grpc SOURCES)
   foreach(pattern IN LISTS unused)
