@@ -1,106 +1,182 @@
-"""Runs long tests one after another, and records each result in a Markdown table.
+"""Runs the campaigns of scripts/campaigns.toml, and records each result in a Markdown table.
 
-Usage: campaigns.py RECORD LOGS PART...
-
-Each part is a make target. A part that has passed on the same code is not run again, so an
-interrupted run continues where it stopped. Documents don't count as code.
+A campaign that has passed runs again only after a change of the files that it depends on. So an
+interrupted run continues where it stopped. Run this script with `make campaigns`.
 """
 
+from __future__ import annotations
+
+import argparse
+import hashlib
 import os
+import random
 import re
 import subprocess
 import sys
 import time
+from dataclasses import astuple, dataclass
 from pathlib import Path
 
-HEAD = """\
+import tomllib
+
+DEFINITIONS = Path("scripts/campaigns.toml")
+RECORD = Path("docs/reference/campaigns.md")
+LOGS = Path("target/campaigns")
+RECORD_HEAD = """\
 # Campaigns
 
 The last run of each [campaign](../how-to/run-the-campaigns.md). `make campaigns` writes this page.
+The digest covers the campaign's commands and the files that it depends on.
 
-| part | commit | date | minutes | result |
-|---|---|---|---|---|
+| part | commit | digest | date | first seed | minutes | result |
+|---|---|---|---|---|---|---|
 """
-CODE = ["--", ".", ":!*.md"]
 PASSED = "passed"
-SKIPS = "passed with skips"
+PASSED_WITH_SKIPS = "passed with skips"
 FAILED = "failed"
-SKIP_LINE = re.compile(r"^(skipped: |SKIPPED )", re.MULTILINE)
-"""How raftgrid-chaos and pytest report what the machine doesn't allow."""
+SKIP_LINE = re.compile(r"^\s*(skipped: |SKIPPED )", re.MULTILINE)
+"""How our Rust tests and pytest report what the machine doesn't allow."""
 LOG_LINES_SHOWN = 30
+SEED_MAX = 10**9
 
 
-def git(*arguments):
-    return subprocess.run(
-        ["git", *arguments], capture_output=True, text=True, check=True
-    ).stdout.strip()
+@dataclass(frozen=True)
+class Campaign:
+    name: str
+    paths: list[str]
+    """What it depends on, as pathspecs of git."""
+    script: str
+
+    def digest(self) -> str:
+        """Returns a hash of the script and of the files in the work tree, committed or not."""
+        listed = git("ls-files", "-z", "--cached", "--others", "--exclude-standard", *self.paths)
+        digest = hashlib.sha256(self.script.encode())
+        for name in sorted(listed.split("\0")):
+            path = Path(name)
+            if path.is_file() and path != RECORD:
+                digest.update(name.encode())
+                digest.update(hashlib.sha256(path.read_bytes()).digest())
+        return digest.hexdigest()[:12]
 
 
-def is_current(commit):
-    """Returns whether the checkout has the code of this commit."""
-    same = subprocess.run(
-        ["git", "diff", "--quiet", commit, *CODE], stderr=subprocess.DEVNULL, check=False
-    )
-    return same.returncode == 0 and not git("ls-files", "--others", "--exclude-standard", *CODE)
+@dataclass(frozen=True)
+class Run:
+    """A row of the record."""
+
+    commit: str = ""
+    digest: str = ""
+    date: str = ""
+    seed: str = ""
+    minutes: str = ""
+    result: str = "not run"
 
 
-def read_record(path):
-    """Returns (commit, date, minutes, result) by part."""
-    lines = path.read_text(encoding="utf-8").splitlines() if path.exists() else []
-    rows = (
-        [cell.strip(" `") for cell in line.split("|")[1:-1]]
-        for line in lines
-        if line.startswith("| `")
-    )
-    return {part: tuple(cells) for part, *cells in rows}
+def git(*arguments: str) -> str:
+    return subprocess.check_output(["git", *arguments], text=True).strip()
 
 
-def write_record(path, record):
-    rows = (f"| `{part}` | {' | '.join(cells)} |\n" for part, cells in record.items())
-    path.write_text(HEAD + "".join(rows), encoding="utf-8")
+def read_campaigns() -> dict[str, Campaign]:
+    definitions = tomllib.loads(DEFINITIONS.read_text(encoding="utf-8"))
+    groups = definitions["groups"]
+    campaigns = {}
+    for name, definition in definitions["campaigns"].items():
+        paths = [path for entry in definition["depends"] for path in groups.get(entry, [entry])]
+        for path in paths:
+            if not git("ls-files", path):
+                sys.exit(f"{name} depends on {path}, which has no files; correct {DEFINITIONS}")
+        campaigns[name] = Campaign(name, paths, definitions["prelude"] + definition["run"])
+    return campaigns
 
 
-def run_part(part, log):
-    """Runs a make target, and returns its result."""
+def read_record() -> dict[str, Run]:
+    record = {}
+    text = RECORD.read_text(encoding="utf-8") if RECORD.exists() else ""
+    for line in text.splitlines():
+        if line.startswith("| `"):
+            name, *cells = (cell.strip(" `") for cell in line.split("|")[1:-1])
+            record[name] = Run(*cells)
+    return record
+
+
+def write_record(names: list[str], new_runs: dict[str, Run]) -> None:
+    # Another process may have recorded other campaigns since this one began.
+    record = read_record() | new_runs
+    rows = [f"| `{name}` | {' | '.join(astuple(record.get(name, Run())))} |\n" for name in names]
+    RECORD.write_text(RECORD_HEAD + "".join(rows), encoding="utf-8")
+
+
+def next_seed(last: Run) -> int:
+    """A campaign that failed repeats its seed, because a new one could hide the bug."""
+    return int(last.seed) if last.result == FAILED else random.randrange(1, SEED_MAX)
+
+
+def execute(campaign: Campaign, seed: int, is_long: bool) -> str:
+    """Runs the campaign's script, and returns its result."""
+    LOGS.mkdir(parents=True, exist_ok=True)
+    log = LOGS / f"{campaign.name}.log"
+    print(f"== {campaign.name}: begins at seed {seed}, see {log}", flush=True)
+    variables = {**os.environ, "SEED": str(seed), "LENGTH": "long" if is_long else "normal"}
     with log.open("w") as output:
-        command = [os.environ.get("MAKE", "make"), part]
-        done = subprocess.run(
-            command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, check=False
+        exit_code = subprocess.call(
+            ["sh", "-euxc", campaign.script],
+            env=variables,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
         )
     printed = log.read_text(encoding="utf-8", errors="replace")
-    if done.returncode != 0:
+    if exit_code != 0:
         print(*printed.splitlines()[-LOG_LINES_SHOWN:], sep="\n")
         return FAILED
-    return SKIPS if SKIP_LINE.search(printed) else PASSED
+    return PASSED_WITH_SKIPS if SKIP_LINE.search(printed) else PASSED
 
 
-def main(path, logs, parts):
+def run_campaign(campaign: Campaign, seed: int, is_long: bool) -> Run:
     commit = git("rev-parse", "--short=8", "HEAD")
-    not_run = dict.fromkeys(parts, ("", "", "", "not run"))
-    record = not_run | read_record(path)
-    logs.mkdir(parents=True, exist_ok=True)
-    for part in parts:
-        if not is_current(commit):
-            return f"failed to run {part}: the code differs from commit {commit}; commit or stash it, then try again"
-        last_commit, _, _, result = record[part]
-        if result in (PASSED, SKIPS) and is_current(last_commit):
-            print(f"== {part}: {result} at {last_commit}, which has the same code")
+    digest = campaign.digest()
+    started = time.monotonic()
+    result = execute(campaign, seed, is_long)
+    minutes = f"{(time.monotonic() - started) / 60:.0f}"
+    print(f"== {campaign.name}: {result} after {minutes} minutes")
+    if campaign.digest() != digest:
+        sys.exit(
+            f"failed to record {campaign.name}: its files changed while it ran; "
+            "run campaigns in a clone of their own"
+        )
+    return Run(commit, digest, time.strftime("%Y-%m-%d", time.gmtime()), str(seed), minutes, result)
+
+
+def parse_arguments(names: list[str]) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("parts", nargs="*", default=names, help="campaigns to run; default: all")
+    parser.add_argument("--seed", type=int, help="begin at this seed, also without a change")
+    parser.add_argument("--long", action="store_true", help="use the lengths for a release")
+    arguments = parser.parse_args()
+    for name in arguments.parts:
+        if name not in names:
+            parser.error(f"unknown campaign {name}; try: {', '.join(names)}")
+    return arguments
+
+
+def main() -> None:
+    campaigns = read_campaigns()
+    arguments = parse_arguments(list(campaigns))
+    is_forced = arguments.seed is not None or arguments.long
+    failed = []
+    for name in arguments.parts:
+        last = read_record().get(name, Run())
+        is_current = last.result != FAILED and last.digest == campaigns[name].digest()
+        if is_current and not is_forced:
+            print(f"== {name}: {last.result} on {last.date}, and its files haven't changed")
             continue
-        log = logs / f"{part}.log"
-        started = time.monotonic()
-        print(f"== {part}: runs, see {log}", flush=True)
-        result = run_part(part, log)
-        if not is_current(commit):
-            return f"failed to record {part}: the code changed while it ran; run campaigns in a clone of their own"
-        minutes = f"{(time.monotonic() - started) / 60:.0f}"
-        # Another run may have recorded other parts since.
-        record |= read_record(path)
-        record[part] = (commit, time.strftime("%Y-%m-%d", time.gmtime()), minutes, result)
-        write_record(path, record)
-        print(f"== {part}: {result} after {minutes} minutes")
-    failed = [part for part in parts if record[part][-1] == FAILED]
-    return f"failed: {', '.join(failed)}; their logs are in {logs}" if failed else 0
+        seed = next_seed(last) if arguments.seed is None else arguments.seed
+        run = run_campaign(campaigns[name], seed, arguments.long)
+        write_record(list(campaigns), {name: run})
+        if run.result == FAILED:
+            failed.append(name)
+    if failed:
+        sys.exit(f"failed: {', '.join(failed)}; their logs are in {LOGS}")
 
 
 if __name__ == "__main__":
-    sys.exit(main(Path(sys.argv[1]), Path(sys.argv[2]), sys.argv[3:]))
+    main()
