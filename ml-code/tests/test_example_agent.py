@@ -28,6 +28,7 @@ def until(condition):
         time.sleep(0.05)
 
 
+@pytest.mark.main
 def test_it_reports_results_and_failures_also_after_the_leader_is_killed(cluster, spawn):
     running = cluster(workers=0)
     spawn(EXAMPLE / "agent.py", "mine", running.endpoints())

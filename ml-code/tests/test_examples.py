@@ -14,8 +14,6 @@ import raftgrid
 EXAMPLES = Path(__file__).parent.parent / "examples"
 SOURCE = Path(raftgrid.__file__).parent.parent
 
-pytestmark = pytest.mark.processes
-
 
 def run(name, *args, needs=(), **environment):
     """Returns the output, the result, and the SHA-256 of the model or None."""
@@ -44,6 +42,7 @@ def run(name, *args, needs=(), **environment):
     return lines, json.loads(found["result"]), found.get("model")
 
 
+@pytest.mark.campaign
 def test_the_regression_reaches_the_least_squares():
     needs = ["sklearn"]
     _, result, model = run("linear_diabetes.py", needs=needs)
@@ -55,11 +54,13 @@ def test_the_regression_reaches_the_least_squares():
     assert run("linear_diabetes.py", needs=needs)[2] == model
 
 
+@pytest.mark.campaign
 def test_a_regression_learns_the_digits_in_epochs():
     lines, result, _ = run("every_row_once.py", needs=["sklearn"])
     assert "epoch=12.0000" in lines[119] and result["train_accuracy"] > 0.95
 
 
+@pytest.mark.campaign
 def test_the_convolutional_network_learns_the_digits():
     needs = ["jax", "sklearn"]
     lines, result, model = run("digits_cnn.py", needs=needs)
@@ -69,6 +70,7 @@ def test_the_convolutional_network_learns_the_digits():
     assert short[0] == short[1] != model
 
 
+@pytest.mark.campaign
 def test_a_torch_module_with_batch_norms_learns_the_digits():
     needs = ["torch", "sklearn"]
     lines, result, model = run("digits_torch.py", needs=needs, OMP_NUM_THREADS="1")
@@ -78,6 +80,7 @@ def test_a_torch_module_with_batch_norms_learns_the_digits():
 
 
 @pytest.mark.parametrize("strategy", ["fedavg", "fedavgm", "fedadam"])
+@pytest.mark.campaign
 def test_federated_averaging_learns_from_uneven_shards(strategy):
     _, result, model = run("fedavg_uneven.py", "--strategy", strategy)
     assert result["rows"] == [20, 40, 80, 160, 320, 640, 1280, 2560]
@@ -90,6 +93,7 @@ def test_federated_averaging_learns_from_uneven_shards(strategy):
 
 
 @pytest.mark.parametrize("outer", ["diloco", "mean"])
+@pytest.mark.campaign
 def test_more_local_steps_learn_the_spirals_better(outer):
     models = set()
     for encoding in ((), ("--encoding", "bf16"), ("--encoding", "i8")):
@@ -101,6 +105,7 @@ def test_more_local_steps_learn_the_spirals_better(outer):
     assert run("local_sgd.py", "--outer", outer, "--steps", "1")[1]["test_accuracy"] < 0.97
 
 
+@pytest.mark.campaign
 def test_the_settings_of_a_sweep_matter():
     def held_out(*args):
         return run("sweep_digits.py", *args, needs=["sklearn"])[1]["held_out_accuracy"]
@@ -122,6 +127,6 @@ def test_every_example_has_a_test():
     }
     tested |= {"digits_torch.py", "every_row_once.py"}
     elsewhere = {"digits_mlp.py", "matmul.py"}  # trainer/test_local_backend.py
-    # bins/gridctl/tests/gridctl/jobs.rs, crates/testing/chaos, `make test-torch`
+    # bins/gridctl/tests/gridctl/jobs.rs, crates/testing/chaos, the campaign `frameworks`
     with_a_cluster = {"block_product.py", "model_sizes.py", "torchrun_sum.py"}
     assert {path.name for path in EXAMPLES.glob("*.py")} == tested | elsewhere | with_a_cluster

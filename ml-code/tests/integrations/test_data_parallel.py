@@ -163,6 +163,7 @@ print(run.job.model_sha256)
 """
 
 
+@pytest.mark.campaign
 def test_replicas_and_workers_clip_and_schedule_with_the_bits_of_one_process(cluster, tmp_path):
     (tmp_path / "code").mkdir()
     (script := tmp_path / "code" / "train.py").write_text(SCRIPT)

@@ -21,6 +21,7 @@ ErrorCode = pytest.importorskip("flwr.common.constant").ErrorCode
 
 EXAMPLES = Path(__file__).parents[2] / "examples" / "flower"
 KILLS = int(os.environ.get("RAFTGRID_FLOWER_KILLS", "4"))
+SEED = int(os.environ.get("RAFTGRID_TEST_SEED", "7"))
 E2E = os.environ.get("RAFTGRID_FLOWER_E2E", "")
 CALLS_PER_KILL = 8
 HANG_S = 600
@@ -91,6 +92,7 @@ def prepare_kill(grid, number):
     return lambda: [grid.run("dev", verb, name) for verb in ("kill", "restart")]
 
 
+@pytest.mark.campaign
 @pytest.mark.parametrize("example, config", [("digits", ""), ("legacy", "features=10000")])
 def test_kills_do_not_change_the_final_arrays(marks, cluster, example, config):
     grid = cluster()
@@ -110,7 +112,7 @@ def test_kills_do_not_change_the_final_arrays(marks, cluster, example, config):
 
     allow(CALLS_PER_KILL)
     grid.run("flower", "run", app, "--name", "killed", "--detach", *flags)
-    pauses = random.Random(7)
+    pauses = random.Random(SEED)
     for number in range(KILLS):
         call = (number + 1) * CALLS_PER_KILL
         until((marks / f"at {call}").exists)
@@ -172,6 +174,7 @@ def test_a_restarted_server_gets_the_same_answers(marks, cluster):
     assert not [line for line in stored if "committed" in line]
 
 
+@pytest.mark.campaign
 def test_a_server_that_is_not_deterministic_finishes_and_the_audit_says_where(marks, cluster):
     grid = cluster()
     grid.run("flower", "run", make_app(marks, "erratic"), "--name", "erratic", "--nodes", 1)
@@ -183,6 +186,7 @@ def test_a_server_that_is_not_deterministic_finishes_and_the_audit_says_where(ma
     assert content in grid.run("job", "audit", "erratic").stdout
 
 
+@pytest.mark.campaign
 def test_failures_end_the_run_with_their_reason(marks, cluster):
     grid = cluster()
 
@@ -219,6 +223,7 @@ def test_failures_end_the_run_with_their_reason(marks, cluster):
     )
 
 
+@pytest.mark.campaign
 def test_a_run_may_have_more_messages_than_a_job_has_keys(marks, cluster):
     grid = cluster()
     grid.run("flower", "run", make_app(marks, "many"), "--name", "many", "--nodes", 2)
@@ -226,6 +231,7 @@ def test_a_run_may_have_more_messages_than_a_job_has_keys(marks, cluster):
     assert "many/" not in grid.run("kv", "ls").stdout
 
 
+@pytest.mark.campaign
 def test_a_cancelled_run_leaves_no_keys_when_its_job_is_deleted(marks, cluster):
     grid = cluster()
     grid.run("flower", "run", make_app(marks, "stuck"), "--name", "stuck", "--nodes", 2, "--detach")
@@ -250,6 +256,7 @@ def test_a_cancelled_run_leaves_no_keys_when_its_job_is_deleted(marks, cluster):
     ]
 
 
+@pytest.mark.campaign
 def test_a_run_goes_on_without_sites_that_are_away(marks, cluster, worker):
     grid = cluster(workers=1)
     worker(grid, "north", "--label", "site=north", "--slots", "1")
@@ -272,6 +279,7 @@ def test_a_run_goes_on_without_sites_that_are_away(marks, cluster, worker):
     assert json.loads((marks / "seen").read_text()) == [{"count": 1}, away, away, {"count": 1}]
 
 
+@pytest.mark.campaign
 def test_a_model_that_is_built_at_import_is_seeded(marks, cluster):
     pytest.importorskip("torch")
     grid = cluster()
@@ -288,6 +296,7 @@ def test_a_model_that_is_built_at_import_is_seeded(marks, cluster):
     assert final_arrays(grid, "a") == final_arrays(grid, "b") != final_arrays(grid, "c")
 
 
+@pytest.mark.campaign
 @pytest.mark.skipif(
     not E2E, reason="RAFTGRID_FLOWER_E2E must name the folder framework/e2e of Flower"
 )

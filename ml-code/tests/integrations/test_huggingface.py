@@ -314,6 +314,7 @@ def test_a_private_job_keeps_its_metrics_out_of_the_rounds(monkeypatch):
         train(gradients(job), **BY_STEPS, **BEST)
 
 
+@pytest.mark.campaign
 def test_a_new_trainer_has_the_best_model_and_the_patience_of_a_killed_one(cluster, tmp_path):
     script = write(tmp_path / "code", KILLED)
     environ = {**os.environ, "RAFTGRID_NUM_SHARDS": "2", "PYTHONPATH": str(SOURCES)}

@@ -106,6 +106,7 @@ def torchrun(marks, *words):
     return subprocess.run(command, env=environ, capture_output=True, text=True)
 
 
+@pytest.mark.campaign
 @pytest.mark.parametrize("wrapper, ranks", [("ddp", 3), ("fsdp", 2)])
 def test_each_rank_gets_its_own_rows_and_kills_of_ranks_change_no_bit(
     cluster, tmp_path, wrapper, ranks
@@ -148,12 +149,14 @@ def test_each_rank_gets_its_own_rows_and_kills_of_ranks_change_no_bit(
     assert wrapper == "ddp" or max(note["share"] for note in notes) < 0.51
 
 
+@pytest.mark.campaign
 @pytest.mark.parametrize("wrapper", ["none", "one-layer"])
 def test_ranks_that_do_not_share_their_gradients_are_refused(tmp_path, wrapper):
     done = torchrun(tmp_path / "marks", wrapper)
     assert done.returncode != 0 and "wrap the model in DistributedDataParallel" in done.stderr
 
 
+@pytest.mark.campaign
 def test_without_a_cluster_fsdp_trains_the_model_that_ddp_trains(tmp_path):
     def losses(wrapper):
         done = torchrun(tmp_path / wrapper, wrapper)
@@ -169,6 +172,7 @@ def test_without_a_cluster_fsdp_trains_the_model_that_ddp_trains(tmp_path):
     assert sharded == pytest.approx(losses("ddp"), rel=1e-3)
 
 
+@pytest.mark.campaign
 def test_a_rank_notices_alone_that_its_part_of_a_frozen_tensor_has_changed(tmp_path):
     done = torchrun(tmp_path / "marks", "fsdp", "write")
     assert done.returncode != 0 and "frozen tensor `4.weight` has changed" in done.stderr

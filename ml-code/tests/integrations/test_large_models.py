@@ -118,6 +118,7 @@ def training(cluster, tmp_path):
     return Training(cluster(workers=3, slots=1), tmp_path)
 
 
+@pytest.mark.campaign
 @pytest.mark.parametrize("aggregators, outcome", [("replicas", "ACCEPTED"), ("workers", "OFFERED")])
 def test_replays_and_kills_of_trainers_change_no_bit(training, aggregators, outcome):
     training.submit(aggregators, 0.3, "die")
@@ -137,6 +138,7 @@ def test_replays_and_kills_of_trainers_change_no_bit(training, aggregators, outc
     )
 
 
+@pytest.mark.campaign
 def test_a_gradient_whose_worker_is_killed_is_withdrawn_and_computed_again(training):
     training.submit("workers", 0, "wait")
     waiting = training.waiting_node()
@@ -164,6 +166,7 @@ def test_a_gradient_whose_worker_is_killed_is_withdrawn_and_computed_again(train
     assert (offers[0]["round"], offers[0]["shard"]) in withdrawn
 
 
+@pytest.mark.campaign
 def test_a_trainer_that_is_drained_stores_its_state_first(training):
     training.submit("workers", 0, "wait")
     training.grid.run("node", "drain", training.waiting_node())

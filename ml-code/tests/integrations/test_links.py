@@ -79,6 +79,7 @@ def check(audit, sha256):
     assert audit["model_sha256"] == sha256
 
 
+@pytest.mark.campaign
 def test_a_sync_takes_about_4_bits_for_each_parameter(cluster, local_sha256):
     grid = cluster(workers=SHARDS, slots=1)
     grid.run("train", TRAINER, *JOB, "--watch", "--", *SCRIPT)
@@ -92,6 +93,7 @@ def test_a_sync_takes_about_4_bits_for_each_parameter(cluster, local_sha256):
     assert 0.4 * four_bits < counted_bytes(grid, "download") < 1.5 * four_bits
 
 
+@pytest.mark.campaign
 def test_the_bits_are_the_same_after_a_worker_and_the_leader_are_killed(
     cluster, local_sha256, tmp_path
 ):
@@ -107,6 +109,7 @@ def test_the_bits_are_the_same_after_a_worker_and_the_leader_are_killed(
     check(grid.json("job", "audit", "links"), local_sha256)
 
 
+@pytest.mark.campaign
 def test_nothing_is_lost_on_links_that_drop_half_of_their_packets(
     local_sha256, tmp_path, monkeypatch
 ):

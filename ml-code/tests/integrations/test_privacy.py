@@ -27,6 +27,7 @@ def run_app(grid, folder, server, client, *flags):
     return grid.run("flower", "run", app, "--name", "run", *flags)
 
 
+@pytest.mark.campaign
 @both_modes
 def test_the_server_cannot_subtract_the_noise(marks, cluster, mode):
     done = run_app(cluster(workers=1), marks, "subtract_noise", "noisy", "--nodes", 1, *mode)
@@ -48,6 +49,7 @@ def spellings(key):
     ]
 
 
+@pytest.mark.campaign
 @both_modes
 def test_no_reader_finds_a_key_of_secure_aggregation(marks, cluster, mode):
     grid = cluster()
@@ -84,6 +86,7 @@ def test_no_reader_finds_a_key_of_secure_aggregation(marks, cluster, mode):
         assert not list((marks / "site").glob("*.state"))
 
 
+@pytest.mark.campaign
 def test_a_private_supernode_keeps_its_state_or_says_that_it_is_lost(marks, cluster):
     grid = cluster()
     log = run_app(grid, marks, "count_through_kills", "counting", "--nodes", 1).stdout
@@ -113,6 +116,7 @@ def opacus_job():
     del sys.modules["opacus"]
 
 
+@pytest.mark.campaign
 @pytest.mark.filterwarnings("ignore")
 def test_the_seed_of_a_private_job_predicts_nothing_of_opacus(cluster, opacus_job, tmp_path):
     def predict():

@@ -168,6 +168,7 @@ def stopped(*processes):
                 os.kill(process, signal.SIGCONT)
 
 
+@pytest.mark.campaign
 @pytest.mark.parametrize("integration, mode", ON_CLUSTER)
 def test_an_example_has_the_same_bits_alone_on_one_worker_and_on_four_that_fail(
     cluster, integration, mode
@@ -197,11 +198,13 @@ def test_an_example_has_the_same_bits_alone_on_one_worker_and_on_four_that_fail(
     assert final_sha256(running, "faults") == alone
 
 
+@pytest.mark.campaign
 @pytest.mark.parametrize("integration", ["trainer", "lightning_module"])
 def test_the_example_of_a_framework_learns(integration):
     run_alone(integration, "diloco")
 
 
+@pytest.mark.campaign
 @pytest.mark.parametrize("lora", [True, False] if os.environ.get("PYTORCH_MATRIX") else [True])
 def test_a_pretrained_model_has_the_same_bits_after_kills_and_from_pretrained_loads_it(
     cluster, tmp_path, lora

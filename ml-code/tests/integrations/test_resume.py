@@ -86,6 +86,7 @@ def output(grid, name, tmp_path):
     return target.read_text()
 
 
+@pytest.mark.campaign
 def test_a_training_that_fails_stops_and_ends_continues_to_the_bits_of_a_whole_one(
     cluster, tmp_path
 ):
@@ -155,6 +156,7 @@ def test_a_training_that_fails_stops_and_ends_continues_to_the_bits_of_a_whole_o
     )
 
 
+@pytest.mark.campaign
 def test_a_loop_with_epochs_keeps_its_variables_and_its_files_when_its_only_trainer_dies(
     cluster, tmp_path
 ):
@@ -221,6 +223,7 @@ def ended(grid, name):
     return grid.json("job", "describe", name)
 
 
+@pytest.mark.campaign
 def test_a_job_branches_and_returns_with_its_states_its_variables_and_its_rows(cluster, tmp_path):
     pytest.importorskip("torch")
     grid = cluster(workers=1, slots=1)
@@ -327,6 +330,7 @@ lr = [0.5, 2.0]
 """
 
 
+@pytest.mark.campaign
 def test_trainings_are_steps_of_a_pipeline_and_elements_of_a_sweep(cluster, tmp_path):
     grid = cluster(workers=2, slots=2)
     code = write(tmp_path / "code", "FAIL = 6" + SMALL).parent
@@ -370,6 +374,7 @@ for step in job.rounds():
 """
 
 
+@pytest.mark.campaign
 def test_the_audit_tells_another_order_of_a_sum_from_another_gradient(cluster, tmp_path):
     grid = cluster(workers=2, slots=1)
     script = write(tmp_path / "code", NOISY)

@@ -68,6 +68,7 @@ def finish(grid):
     pytest.fail("no trainer has reported a result")
 
 
+@pytest.mark.campaign
 def test_each_row_is_used_once_in_each_epoch_whoever_dies_or_joins(cluster, tmp_path):
     grid = cluster(workers=3, slots=2)
     grid.run("dev", "kill", "worker-3")
@@ -95,6 +96,7 @@ def test_each_row_is_used_once_in_each_epoch_whoever_dies_or_joins(cluster, tmp_
     assert "epochs 0-32: each of 40 rows used once" in grid.run("job", "audit", "count").stdout
 
 
+@pytest.mark.campaign
 def test_a_shard_that_misses_rounds_misses_no_row(cluster, tmp_path):
     grid = cluster(workers=3, slots=1)
     submit(grid, tmp_path, "--shards 3 --trainers 3 --rounds 30 --quorum 2", 10, 2, "calm")

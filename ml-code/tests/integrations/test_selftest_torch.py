@@ -33,6 +33,7 @@ with raftgrid.DiLoCo(model, optimizer, every=int(sys.argv[1])) as run:
 """
 
 
+@pytest.mark.campaign
 @pytest.mark.parametrize(
     "loop, mode, counts",
     [
@@ -50,6 +51,7 @@ def test_a_loop_gives_equal_bits_in_both_orders(run_selftest, tmp_path, loop, mo
     assert code == 0 and counts in out[0] and '"torch":' in out[2], (out, errors)
 
 
+@pytest.mark.campaign
 def test_the_first_different_update_is_named(run_selftest, tmp_path):
     (tmp_path / "train.py").write_text(LONG_ROUNDS)
     code, out, errors = run_selftest(tmp_path / "train.py", "--rounds", 3, "--", 5)
@@ -61,6 +63,7 @@ def test_the_first_different_update_is_named(run_selftest, tmp_path):
     )
 
 
+@pytest.mark.campaign
 def test_a_round_may_be_longer_than_the_time(run_selftest, tmp_path):
     (tmp_path / "train.py").write_text(LONG_ROUNDS)
     code, out, errors = run_selftest(tmp_path / "train.py", "--seconds", 0, "--", 10**9)

@@ -36,6 +36,7 @@ def in_parallel(function, items):
         return list(pool.map(function, items))
 
 
+@pytest.mark.main
 def test_no_call_fails_while_leaders_are_killed(grid):
     urls = [grid.endpoint("job", "--min-replicas", 8) for _ in range(8)]
     with Job(urls, allreduce=True) as job:
@@ -212,6 +213,7 @@ def test_the_endpoint_stays_on_loopback_and_returns_the_status_of_its_command(gr
     assert re.search(r"tested_torchft\W+0\.2\.0", done.stderr.splitlines()[0]), done.stderr
 
 
+@pytest.mark.campaign
 def test_the_example_trains_through_a_kill_of_the_leader(grid):
     if subprocess.run([sys.executable, "-c", "import torchft"], capture_output=True).returncode:
         pytest.skip(

@@ -1,4 +1,4 @@
-//! A trainer that sends invalid gradients: a thousand generated cases of each kind, to real
+//! A trainer that sends invalid gradients: many generated cases of each kind, to real
 //! replicas, with a valid lease. Each is refused with a message that says why. The model stays
 //! unchanged, nothing is written outside the store, and the job then trains as usual.
 
@@ -10,13 +10,16 @@ use crate::harness::gradient::{Case, Tensor, send, tensor_file, tensors};
 use crate::harness::trainer::{
     Heartbeats, Nodes, SHARDS, Trainer, first_model, job, submit, train_correctly,
 };
-use crate::harness::{Cluster, wait_for};
+use crate::harness::{Cluster, number_from_env, test_seed, wait_for};
 use raftgrid_base::SplitMix64;
 use raftgrid_client::{Client, Upload};
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::grpcio::Client as Stub;
 
-const CASES: u64 = 1_000;
+fn cases() -> u64 {
+    number_from_env("RAFTGRID_INVALID_CALLS", 120)
+}
+
 /// Concurrent senders.
 const SENDERS: u64 = 8;
 /// Part of every name that must not become a file.
@@ -249,7 +252,7 @@ fn foreign_shard(rng: &mut SplitMix64, bad: &Bad) -> Case {
 fn run_kind(stubs: &[Stub], bad: &Bad, kind: usize) -> Vec<String> {
     let (name, words, make) = KINDS[kind];
     let one = move |number: u64| {
-        let mut rng = SplitMix64::new((kind as u64) << 32 | number);
+        let mut rng = SplitMix64::new((kind as u64) << 32 | (test_seed() + number));
         let case = make(&mut rng, bad);
         match send(&stubs[number as usize % stubs.len()], case.chunks()) {
             Ok(ack) => Some(format!("{name}, case {number}: acknowledged: {ack:?}")),
@@ -261,7 +264,7 @@ fn run_kind(stubs: &[Stub], bad: &Bad, kind: usize) -> Vec<String> {
         }
     };
     let share = |sender: u64| -> Vec<String> {
-        (0..CASES).filter(|n| n % SENDERS == sender).filter_map(one).collect()
+        (0..cases()).filter(|n| n % SENDERS == sender).filter_map(one).collect()
     };
     thread::scope(|scope| {
         let senders: Vec<_> =
@@ -291,7 +294,7 @@ fn files_with_the_mark(folder: &std::path::Path, deep: bool, found: &mut Vec<Str
 }
 
 #[test]
-fn a_thousand_invalid_gradients_of_each_kind_are_refused_and_change_nothing() {
+fn invalid_gradients_of_each_kind_are_refused_and_change_nothing() {
     let mut cluster = Cluster::prepare(3, &[]);
     // With `local`, a late heartbeat of the good node gives its shard to the bad one too.
     cluster.preset = "wan";
@@ -345,7 +348,7 @@ fn a_thousand_invalid_gradients_of_each_kind_are_refused_and_change_nothing() {
 
 fn path_like_names_are_refused(cluster: &Cluster, client: &Client) {
     let mut rng = SplitMix64::new(99);
-    for number in 0..CASES {
+    for number in 0..cases() {
         let name = evil_name(&mut rng);
         let upload = Upload { name: name.clone(), kind: "file".to_owned(), ..Upload::default() };
         let refused = client.put_artifact(&upload, &mut Cursor::new(b"x".to_vec()), &mut |_, _| ());

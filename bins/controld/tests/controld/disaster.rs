@@ -120,6 +120,7 @@ fn restored(backup: &Path, flags: &[&str]) -> (Cluster, Value) {
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn a_lost_cluster_is_restored_from_its_backup_and_continues() {
     let marks = tempfile::tempdir().expect("a directory");
     let backups = tempfile::tempdir().expect("a directory");
@@ -189,6 +190,7 @@ fn upload_more(cluster: &Cluster, have: &[String]) -> Vec<String> {
 /// Retention keeps deleting the gradients of old rounds. So an artifact in the snapshot may be
 /// deleted before the backup fetches it.
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn a_backup_made_during_a_busy_job_is_complete_and_the_job_continues_from_it() {
     let backups = tempfile::tempdir().expect("a directory");
     let backup = backups.path().join("b");

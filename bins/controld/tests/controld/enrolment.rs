@@ -223,6 +223,7 @@ fn a_task_has_a_token_of_its_group_until_it_ends() {
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn the_worker_inside_a_replica_joins_and_trains_for_a_group() {
     let python = python();
     let modules = checkout().join("ml-code/src").display().to_string();

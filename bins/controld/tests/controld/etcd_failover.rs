@@ -122,6 +122,7 @@ fn kill_each_leader(cluster: &mut Cluster, mut while_down: impl FnMut(&Cluster, 
 }
 
 #[test]
+#[ignore = "needs etcd, which `make test` installs"]
 fn etcdctl_keeps_a_lease_a_lock_and_an_election_while_leaders_are_killed() {
     let mut cluster = Cluster::start(3, &[]);
     let queues =
@@ -143,6 +144,7 @@ fn etcdctl_keeps_a_lease_a_lock_and_an_election_while_leaders_are_killed() {
 }
 
 #[test]
+#[ignore = "needs etcd, which `make test` installs"]
 fn etcdctl_watches_each_change_once_while_leaders_are_killed() {
     let mut cluster = Cluster::start(3, &[]);
     let start = |cluster: &Cluster| {

@@ -41,6 +41,7 @@ fn all_keys(cluster: &Cluster) -> Vec<(Vec<u8>, Vec<u8>)> {
 }
 
 #[test]
+#[ignore = "needs etcd, which `make test` installs"]
 fn a_snapshot_brings_the_keys_into_another_cluster() {
     let old = Cluster::start_steady(3, &[]);
     let new = Cluster::start(1, &["--bootstrap"]);
@@ -109,6 +110,7 @@ fn all_replicas_have_one_hash_for_a_revision() {
 }
 
 #[test]
+#[ignore = "needs etcd, which `make test` installs"]
 fn etcdctl_adds_updates_and_removes_members() {
     let mut cluster = Cluster::start_steady(3, &[]);
     let joiner = cluster.add_joiner();

@@ -49,6 +49,7 @@ fn output(command: &mut Command) -> String {
 }
 
 #[test]
+#[ignore = "needs etcd, which `make test` installs"]
 fn etcdctl_prints_the_same_for_etcd_and_for_raftgrid() {
     let script = checkout().join("bins/controld/tests/scripts/etcdctl.sh");
     compare(230, |endpoint| {
@@ -57,15 +58,14 @@ fn etcdctl_prints_the_same_for_etcd_and_for_raftgrid() {
 }
 
 #[test]
+#[ignore = "needs etcd and the Python packages of `make test`"]
 fn a_python_client_gets_the_same_from_etcd_and_from_raftgrid() {
     let script = checkout().join("bins/controld/tests/scripts/etcd_python.py");
     compare(250, |endpoint| output(Command::new(python()).arg(&script).arg(endpoint)));
 }
 
-/// `make etcd` builds the client.
 #[test]
+#[ignore = "needs etcd and its Rust client, which `make ci` builds"]
 fn a_rust_client_gets_the_same_from_etcd_and_from_raftgrid() {
-    compare(100, |endpoint| {
-        output(Command::new(program("../debug/etcd-transcript")).arg(endpoint))
-    });
+    compare(100, |endpoint| output(Command::new(program("etcd-transcript")).arg(endpoint)));
 }

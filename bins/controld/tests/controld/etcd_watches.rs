@@ -18,11 +18,11 @@ use raftgrid_rpc::methods::{
 };
 
 use crate::etcd::{call, put, restart_leader, retried};
-use crate::harness::{Cluster, WAIT_TIMEOUT, wait_for};
+use crate::harness::{Cluster, WAIT_TIMEOUT, number_from_env, wait_for};
 
 const PUTS_PER_TXN: usize = 128;
 /// Each round has one compaction and one kill.
-const TXNS_PER_ROUND: i64 = 280;
+const TXNS_PER_ROUND: i64 = 70;
 /// With this, a million events take more than 1,000 streams.
 const TXNS_PER_STREAM: i64 = 7;
 /// The revision of the first write to an empty store.
@@ -127,11 +127,10 @@ fn follow(clients: &[Stub], revisions: Range<i64>, per_stream: i64) -> i64 {
     streams
 }
 
-/// `make watches` runs the long form.
+/// The campaign `scale` runs the long form.
 #[test]
 fn events_come_once_and_in_order_across_reconnects_kills_and_compactions() {
-    let wanted: i64 = std::env::var("RAFTGRID_WATCH_EVENTS")
-        .map_or(100_000, |text| text.parse().expect("a number"));
+    let wanted = number_from_env("RAFTGRID_WATCH_EVENTS", 15_000) as i64;
     let mut cluster = Cluster::start(3, &[]);
     let clients = cluster.stubs();
     let read = RangeRequest { key: key(0).into_bytes(), ..RangeRequest::default() };

@@ -162,7 +162,8 @@ impl Example {
 }
 
 #[test]
-fn each_example_produces_the_same_model_on_a_cluster_and_alone() {
+#[ignore = "is slow; the campaign `frameworks` runs it"]
+fn campaign_each_example_produces_the_same_model_on_a_cluster_and_alone() {
     let mut cluster = Cluster::start_steady(3, &[]);
     for number in 1..=2 {
         cluster.start_worker(&format!("worker-{number}"));

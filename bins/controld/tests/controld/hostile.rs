@@ -6,13 +6,13 @@
 //! leader. Raft does not protect against a member that lies consistently. The tests of
 //! `raft-driver` send such messages to copies of a replica.
 //!
-//! `RAFTGRID_HOSTILE_MESSAGES` sets the number of messages (`make hostile` sends 1,000,000); the
-//! default is 50,000.
+//! `RAFTGRID_HOSTILE_MESSAGES` sets the number of messages (the campaign `floods` sends more);
+//! the default is 50,000.
 
 use std::collections::BTreeMap;
 
 use crate::harness::certs::{cluster_id, files, hello, pair, prepare, with_identity};
-use crate::harness::{Cluster, WAIT_TIMEOUT};
+use crate::harness::{Cluster, WAIT_TIMEOUT, number_from_env, test_seed};
 use futures::executor::block_on;
 use futures::{SinkExt, TryStreamExt};
 use protobuf::CodedOutputStream;
@@ -270,7 +270,7 @@ impl Attacker {
             cluster_id: cluster_id(cluster),
             victims,
             unbounded: unbounded.collect(),
-            rng: SplitMix64::new(7),
+            rng: SplitMix64::new(test_seed()),
         }
     }
 
@@ -480,9 +480,7 @@ fn refusals(cluster: &Cluster, at: usize) -> (f64, f64) {
 
 #[test]
 fn a_hostile_member_with_a_certificate_harms_no_replica() {
-    let messages = std::env::var("RAFTGRID_HOSTILE_MESSAGES").ok();
-    let messages: u64 =
-        messages.map_or(MESSAGES_DEFAULT, |number| number.parse().expect("a number of messages"));
+    let messages = number_from_env("RAFTGRID_HOSTILE_MESSAGES", MESSAGES_DEFAULT);
     let (cluster, dir) = prepare(3);
     for at in 0..2 {
         cluster.start_replica(at);

@@ -68,6 +68,7 @@ fn text(path: &Path) -> &str {
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn a_missing_shard_is_left_out_at_the_deadline() {
     let cluster = with_workers(2);
     let answer_file = cluster.dir.path().join("never");
@@ -97,6 +98,7 @@ fn a_missing_shard_is_left_out_at_the_deadline() {
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn a_paused_job_keeps_its_trainers_and_continues_when_resumed() {
     let cluster = with_workers(2);
     let answers = cluster.dir.path().join("answers");

@@ -32,6 +32,7 @@ mod membership;
 mod metrics;
 mod mirror;
 mod monitoring;
+mod node_files;
 mod older_attempts;
 mod one_store;
 mod polls;

@@ -27,8 +27,8 @@ fn wait_until_running(client: &Client, id: &str) {
 }
 
 #[test]
-#[ignore = "takes minutes and depends on the machine's speed; `make many-tasks` runs it"]
-fn a_running_task_outlives_failovers_with_many_waiting_tasks() {
+#[ignore = "takes minutes; the campaign `scale` runs it"]
+fn campaign_a_running_task_outlives_failovers_with_many_waiting_tasks() {
     let count: usize = std::env::var("RAFTGRID_WAITING_TASKS")
         .map_or(1_000_000, |text| text.parse().expect("a number"));
     let mut cluster = Cluster::start(3, &[]);

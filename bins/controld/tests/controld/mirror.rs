@@ -314,6 +314,7 @@ fn a_directory_has_every_artifact_although_a_leader_was_killed_during_an_upload(
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn a_bucket_has_every_artifact_although_a_leader_was_killed_during_an_upload() {
     let folder = tempfile::tempdir().expect("a directory can be made");
     let s3 = S3::start(folder.path());
@@ -334,6 +335,7 @@ fn a_bucket_has_every_artifact_although_a_leader_was_killed_during_an_upload() {
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn an_unavailable_store_delays_no_commit_and_receives_everything_later() {
     let folder = tempfile::tempdir().expect("a directory can be made");
     let s3 = S3::start(folder.path());
@@ -375,6 +377,7 @@ fn an_unavailable_store_delays_no_commit_and_receives_everything_later() {
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn wrong_credentials_only_cause_a_warning_and_a_metric() {
     let folder = tempfile::tempdir().expect("a directory can be made");
     let s3 = S3::start(folder.path());

@@ -1,4 +1,4 @@
-//! A trainer that continues after its lease was given to another attempt: a thousand generated
+//! A trainer that continues after its lease was given to another attempt: many generated
 //! calls of each kind by older attempts. Each is refused as a stale lease and changes nothing, and
 //! the job then trains as usual.
 
@@ -10,7 +10,7 @@ use crate::harness::gradient::{Case, Refusal, send, tensor_file, tensors};
 use crate::harness::trainer::{
     Heartbeats, Nodes, SHARDS, Trainer, first_model, job, submit, train_correctly,
 };
-use crate::harness::{Cluster, wait_for};
+use crate::harness::{Cluster, number_from_env, test_seed, wait_for};
 use futures::SinkExt;
 use futures::executor::block_on;
 use raftgrid_base::SplitMix64;
@@ -18,7 +18,10 @@ use raftgrid_proto::v1::*;
 use raftgrid_rpc::grpcio::{CallOption, Client as Stub, Error, WriteFlags};
 use raftgrid_rpc::methods::*;
 
-const CASES: u64 = 1_000;
+fn cases() -> u64 {
+    number_from_env("RAFTGRID_INVALID_CALLS", 120)
+}
+
 /// Concurrent senders.
 const SENDERS: u64 = 8;
 const CALL: Duration = Duration::from_secs(20);
@@ -149,7 +152,7 @@ fn log(rng: &mut SplitMix64, stub: &Stub, older: &Trainer) -> Outcome {
 fn run_kind(stubs: &[Stub], older: &[Trainer], kind: usize) -> Vec<String> {
     let (name, call) = KINDS[kind];
     let one = move |number: u64| {
-        let mut rng = SplitMix64::new((kind as u64) << 32 | number);
+        let mut rng = SplitMix64::new((kind as u64) << 32 | (test_seed() + number));
         let older = rng.pick(older);
         match call(&mut rng, &stubs[number as usize % stubs.len()], older) {
             Ok(answer) => Some(format!("{name}, case {number}: answered: {answer}")),
@@ -158,7 +161,7 @@ fn run_kind(stubs: &[Stub], older: &[Trainer], kind: usize) -> Vec<String> {
         }
     };
     let share = |sender: u64| -> Vec<String> {
-        (0..CASES).filter(|n| n % SENDERS == sender).filter_map(one).collect()
+        (0..cases()).filter(|n| n % SENDERS == sender).filter_map(one).collect()
     };
     thread::scope(|scope| {
         let senders: Vec<_> =
@@ -212,7 +215,7 @@ fn state(cluster: &Cluster, name: &str, task: &str) -> String {
 }
 
 #[test]
-fn a_thousand_calls_of_each_kind_by_older_attempts_are_refused_and_change_nothing() {
+fn calls_of_each_kind_by_older_attempts_are_refused_and_change_nothing() {
     let cluster = Cluster::start_steady(3, &[]);
     let client = cluster.client();
     let model = first_model(&cluster);

@@ -89,6 +89,7 @@ job.kv.wait('end', 60)
 ";
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn a_task_and_a_client_of_etcd_see_the_same_bytes() {
     let mut cluster = Cluster::start(1, &["--bootstrap"]);
     cluster.start_worker("worker");

@@ -179,6 +179,7 @@ for step in job.rounds():
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn a_training_that_cannot_fit_fails_before_its_first_step_with_the_numbers() {
     let cluster = with_little_space();
     submit_training(&cluster, 5_000_000, "3", "replicas");
@@ -195,16 +196,19 @@ fn a_training_that_cannot_fit_fails_before_its_first_step_with_the_numbers() {
 // The first model and the gradient have 400 kB each.
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn a_training_waits_for_space_for_its_gradient() {
     assert_waits_for_space(3_400_000, "replicas", "space for");
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn a_training_waits_for_space_for_its_next_model() {
     assert_waits_for_space(3_000_000, "replicas", "the leader");
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn a_training_waits_for_space_for_the_parts_of_its_update() {
     assert_waits_for_space(3_500_000, "workers", "the leader");
 }
@@ -236,6 +240,7 @@ fn assert_waits_for_space(filler_bytes: usize, aggregators: &str, awaited: &str)
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn the_parts_of_an_update_that_a_crash_has_left_are_deleted() {
     let mut cluster = Cluster::prepare(1, &[]);
     cluster

@@ -34,6 +34,7 @@ fn assert_replicates(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn three_replicas_with_certificates_train_and_survive_the_loss_of_their_leader() {
     let (mut cluster, dir) = prepare(3);
     cluster.start_all();

@@ -28,6 +28,7 @@ fn peer(cluster: &Cluster, name: &str) -> Child {
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn a_rendezvous_loses_no_change_when_two_leaders_are_killed() {
     let cluster = Cluster::start(3, &[]);
     wait_for("a leader", || (cluster.gridctl(&["kv", "put", "ready", "yes"]).0 == 0).then_some(()));
@@ -62,10 +63,9 @@ fn a_rendezvous_loses_no_change_when_two_leaders_are_killed() {
     assert_eq!(found.len(), names.len() * ENTRIES);
 }
 
-/// Needs torch. Run it with `make test-torch`.
 #[test]
-#[ignore = "needs an interpreter with torch, named by RAFTGRID_TORCH_PYTHON"]
-fn torchrun_completes_although_the_leader_is_killed() {
+#[ignore = "needs PyTorch; the campaign `frameworks` runs it"]
+fn campaign_torchrun_completes_although_the_leader_is_killed() {
     let torch = std::env::var("RAFTGRID_TORCH_PYTHON")
         .expect("RAFTGRID_TORCH_PYTHON names an interpreter with torch");
     let cluster = Cluster::start(3, &[]);
@@ -112,8 +112,8 @@ fn torchrun_completes_although_the_leader_is_killed() {
 
 /// Needs torch, like the test above.
 #[test]
-#[ignore = "needs an interpreter with torch, named by RAFTGRID_TORCH_PYTHON"]
-fn a_torchrun_task_runs_its_processes_on_a_worker() {
+#[ignore = "needs PyTorch; the campaign `frameworks` runs it"]
+fn campaign_a_torchrun_task_runs_its_processes_on_a_worker() {
     let torch = std::env::var("RAFTGRID_TORCH_PYTHON")
         .expect("RAFTGRID_TORCH_PYTHON names an interpreter with torch");
     let cluster = Cluster::start(1, &[]);

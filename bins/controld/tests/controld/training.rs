@@ -50,6 +50,7 @@ fn with_workers(count: usize) -> Cluster {
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn one_and_three_workers_produce_exactly_the_same_model() {
     let cluster = with_workers(3);
     for (name, workers) in [("three", "3"), ("one", "1")] {
@@ -73,6 +74,7 @@ fn one_and_three_workers_produce_exactly_the_same_model() {
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn replicas_store_updates_and_checkpoints_and_workers_download_only_updates() {
     const ARGS: [&str; 2] = ["100000", "4"];
     let cluster = with_workers(2);
@@ -116,7 +118,8 @@ fn replicas_store_updates_and_checkpoints_and_workers_download_only_updates() {
 
 /// With 10 MiB, fragments bypass the page cache, and workers fetch updates before their commit.
 #[test]
-fn one_and_two_workers_produce_exactly_the_same_large_model() {
+#[ignore = "is slow; the campaign `frameworks` runs it"]
+fn campaign_one_and_two_workers_produce_exactly_the_same_large_model() {
     let cluster = with_workers(2);
     let [two, one] = [("two", "2"), ("one", "1")].map(|(name, workers)| {
         train(
@@ -160,6 +163,7 @@ fn assert_plot_of_the_loss(cluster: &Cluster, name: &str) {
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn the_audit_names_the_shard_of_a_gradient_that_depends_on_the_attempt() {
     let cluster = with_workers(2);
     train(
@@ -183,6 +187,7 @@ fn the_audit_names_the_shard_of_a_gradient_that_depends_on_the_attempt() {
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn a_script_that_raises_fails_the_job_with_one_line_that_names_the_error() {
     let cluster = with_workers(1);
     train(
@@ -199,6 +204,7 @@ fn a_script_that_raises_fails_the_job_with_one_line_that_names_the_error() {
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn a_script_that_raises_after_the_last_round_causes_a_warning() {
     let cluster = with_workers(1);
     train(
@@ -218,6 +224,7 @@ fn a_script_that_raises_after_the_last_round_causes_a_warning() {
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn a_name_that_was_used_before_says_what_became_of_its_job() {
     let cluster = with_workers(1);
     let folder = tempfile::tempdir().unwrap();
@@ -246,6 +253,7 @@ fn a_name_that_was_used_before_says_what_became_of_its_job() {
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn metrics_never_decide_whether_a_gradient_counts() {
     let cluster = with_workers(1);
     let options = ["--shards", "2", "--trainers", "1", "--rounds", "3"];
@@ -258,6 +266,7 @@ fn metrics_never_decide_whether_a_gradient_counts() {
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn the_results_of_a_worker_with_an_expired_lease_are_refused() {
     let marks = tempfile::tempdir().unwrap();
     let mut cluster = with_workers(1);
@@ -313,7 +322,8 @@ fn model_alone(file: &str, args: &[&str]) -> String {
 }
 
 #[test]
-fn every_rule_produces_the_same_model_on_a_cluster_and_in_numpy() {
+#[ignore = "is slow; the campaign `frameworks` runs it"]
+fn campaign_every_rule_produces_the_same_model_on_a_cluster_and_in_numpy() {
     let cluster = with_workers(2);
     for rule in ["adam", "adamw", "fedadam", "fedavgm", "diloco", "fedavg"] {
         train(
@@ -410,6 +420,7 @@ fn final_model(client: &Client, name: &str) -> [f32; 2] {
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn a_client_with_the_old_protocol_completes_a_task_and_a_round() {
     let cluster = Cluster::start_steady(3, &[]);
     let client = cluster.client();
@@ -426,6 +437,7 @@ fn a_client_with_the_old_protocol_completes_a_task_and_a_round() {
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn a_shard_that_a_legacy_client_sends_again_does_not_count_as_the_next_one() {
     let cluster = Cluster::start_steady(3, &[]);
     let client = cluster.client();
@@ -442,6 +454,7 @@ fn a_shard_that_a_legacy_client_sends_again_does_not_count_as_the_next_one() {
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn clipping_and_median_give_the_same_result_on_every_replica() {
     let cluster = Cluster::start_steady(3, &[]);
     let client = cluster.client();
@@ -481,6 +494,7 @@ fn clipping_and_median_give_the_same_result_on_every_replica() {
 /// Each of the 8 rounds has two gradients, a model and a state, and the leader has decoded all of
 /// them once.
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn decoded_artifacts_of_old_rounds_are_deleted_and_can_be_recomputed() {
     // One leader must serve all rounds. Otherwise its cache has only some of them.
     let (cluster, leader) = wait_for("a job under one leader", || {

@@ -62,6 +62,7 @@ pub(crate) fn worker_file(text: &str) -> tempfile::TempPath {
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn a_training_runs_through_workers_inside_the_replicas() {
     let python = python();
     let modules = modules();
@@ -100,6 +101,7 @@ fn a_worker_or_replica_with_a_missing_python_ends_with_one_line() {
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn a_worker_without_the_python_package_accepts_all_tasks_except_trainers() {
     let cluster = Cluster::start(1, &[]);
     let bare = interpreter(cluster.dir.path(), "bare-python", "#!/bin/sh\necho missing raftgrid\n");
@@ -122,6 +124,7 @@ fn a_worker_without_the_python_package_accepts_all_tasks_except_trainers() {
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn a_job_survives_a_worker_with_a_broken_python_if_there_is_another_worker() {
     let cluster = Cluster::start(1, &[]);
     // The interpreter passes the check at the start, but fails when a task runs.

@@ -32,6 +32,16 @@ pub fn checkout() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().expect("the checkout")
 }
 
+/// Returns the Python that RAFTGRID_PYTHON names, or that of `.venv`, or that of the machine.
+pub fn python() -> PathBuf {
+    let of_checkout = checkout().join(".venv/bin/python");
+    match std::env::var_os("RAFTGRID_PYTHON") {
+        Some(named) => named.into(),
+        None if of_checkout.is_file() => of_checkout,
+        None => "python3".into(),
+    }
+}
+
 /// The arguments of a command: a line that is split at spaces, or a list.
 pub trait Words {
     fn words(&self) -> Vec<&str>;
@@ -71,20 +81,17 @@ impl Dev {
     /// Starts no cluster.
     pub fn new() -> Self {
         let controld = Path::new(GRIDCTL).with_file_name("controld");
-        assert!(controld.is_file(), "controld is not built; run `make test-programs` first");
+        assert!(controld.is_file(), "controld is not built; try: cargo build");
         Self {
             folder: tempfile::tempdir().expect("a temporary directory"),
             transcript: RefCell::default(),
         }
     }
 
-    /// Workers get the project's virtual environment, or the Python that RAFTGRID_PYTHON names.
     pub fn up(replicas: u32, workers: u32) -> Self {
         let dev = Self::new();
-        let python = std::env::var_os("RAFTGRID_PYTHON")
-            .unwrap_or_else(|| checkout().join(".venv/bin/python").into());
         let line = format!("dev up --detach --replicas {replicas} --workers {workers} --python");
-        let up = dev.command(&line).arg(python).output().expect("it starts");
+        let up = dev.command(&line).arg(python()).output().expect("it starts");
         assert!(up.status.success(), "{up:?}");
         // The cluster may refuse commands right after its start.
         wait_for("the cluster to accept a command", || dev.run("queue put first").status.success());

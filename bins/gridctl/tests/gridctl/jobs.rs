@@ -24,6 +24,7 @@ fn ended(job: &Value, prefix: &str) -> usize {
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn a_product_by_blocks_is_numpys_although_a_worker_and_the_leader_are_killed() {
     let dev = Dev::up(3, 3);
     let example = checkout().join("ml-code/examples/block_product.toml").display().to_string();
@@ -40,6 +41,7 @@ fn a_product_by_blocks_is_numpys_although_a_worker_and_the_leader_are_killed() {
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn graphs_arrays_and_schedules_run_to_their_ends() {
     let dev = Dev::up(1, 1);
     run_graph(&dev);
@@ -110,6 +112,12 @@ fn run_sweeps(dev: &Dev) {
     let second = dev.json(&["task", "describe", "sweep/1"]);
     assert_eq!(second["result"]["c"], serde_json::json!({"base": 1, "lr": 0.25}), "{second}");
     assert_eq!(second["result"]["e"], "0.25");
+}
+
+#[test]
+#[ignore = "is slow; the campaign `frameworks` runs it"]
+fn campaign_the_example_of_a_sweep_learns() {
+    let dev = Dev::up(1, 1);
     dev.ok(&["job", "submit", &example("sweep_digits.toml"), "--wait"]);
     // The last name changes fastest.
     let last = dev.json(&["task", "describe", "sweep-digits/11"])["result"].clone();
@@ -240,6 +248,7 @@ fn commands_that_wait_say_why() {
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn why_names_the_round_and_the_shard_of_a_trainer() {
     let dev = Dev::up(1, 1);
     write_train_job(&dev, "time.sleep(600)");
@@ -280,6 +289,7 @@ fn write_train_job(dev: &Dev, step: &str) {
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn a_shard_that_skips_adds_nothing_to_the_model() {
     let dev = Dev::up(1, 1);
     write_train_job(&dev, "step.skip() if step.shard else step.push(params, weight=4)");
@@ -299,6 +309,7 @@ fn a_shard_that_skips_adds_nothing_to_the_model() {
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn a_job_with_a_large_result_runs_again_and_is_removed() {
     let dev = Dev::up(1, 1);
     let code = "import raftgrid; raftgrid.init().result(dict(text='x' * 102400))";
@@ -336,6 +347,7 @@ fn a_failed_job_is_not_submitted_again_but_can_be_rerun() {
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn a_paused_job_is_not_submitted_again() {
     let dev = Dev::up(1, 1);
     write_train_job(&dev, "time.sleep(600)");
@@ -459,6 +471,7 @@ fn a_refused_deletion_names_the_command_that_helps() {
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn lists_show_the_newest_jobs_why_they_wait_and_the_results_of_a_sweep() {
     let dev = Dev::up(1, 1);
     dev.write(

@@ -17,61 +17,87 @@ struct Page {
     check: fn(&Sandbox, &str),
 }
 
-const PAGES: &[Page] = &[
-    Page {
-        path: "README.md",
-        needs_cluster: false,
-        check: |sandbox, printed| {
-            // The job has lost nothing, although its leader was killed.
-            assert_eq!((row(printed, "accepted"), row(printed, "lost")), ("360", "0"), "{printed}");
-            assert!(sandbox.path("model.safetensors").is_file());
-        },
+const README: Page = Page {
+    path: "README.md",
+    needs_cluster: false,
+    check: |sandbox, printed| {
+        // The job has lost nothing, although its leader was killed.
+        assert_eq!((row(printed, "accepted"), row(printed, "lost")), ("360", "0"), "{printed}");
+        assert!(sandbox.path("model.safetensors").is_file());
     },
-    Page {
-        path: "docs/tutorial/train-your-own-model.md",
-        needs_cluster: false,
-        check: |_, printed| {
-            assert_eq!(
-                (row(printed, "accepted"), row(printed, "lost")),
-                ("1200", "0"),
-                "{printed}"
-            );
-            assert!(row(printed, "reproducible").starts_with("yes"), "{printed}");
-            let alone = printed
-                .split_once("sha256=")
-                .expect("the script prints it")
-                .1
-                .split_whitespace()
-                .next();
-            assert!(row(printed, "model").ends_with(alone.expect("a hash")), "{printed}");
-        },
+};
+
+const TUTORIAL: Page = Page {
+    path: "docs/tutorial/train-your-own-model.md",
+    needs_cluster: false,
+    check: |_, printed| {
+        assert_eq!((row(printed, "accepted"), row(printed, "lost")), ("1200", "0"), "{printed}");
+        assert!(row(printed, "reproducible").starts_with("yes"), "{printed}");
+        let alone = printed
+            .split_once("sha256=")
+            .expect("the script prints it")
+            .1
+            .split_whitespace()
+            .next();
+        assert!(row(printed, "model").ends_with(alone.expect("a hash")), "{printed}");
     },
-    Page {
-        path: "docs/how-to/deploy.md",
-        needs_cluster: false,
-        check: |sandbox, _| {
-            for file in ["ca.pem", "ca-key.pem", "node-1.pem", "node-2-key.pem", "node-3.pem"] {
-                assert!(sandbox.path("certs").join(file).is_file(), "{file}");
+};
+
+const DEPLOY: Page = Page {
+    path: "docs/how-to/deploy.md",
+    needs_cluster: false,
+    check: |sandbox, _| {
+        for file in ["ca.pem", "ca-key.pem", "node-1.pem", "node-2-key.pem", "node-3.pem"] {
+            assert!(sandbox.path("certs").join(file).is_file(), "{file}");
+        }
+    },
+};
+
+const BACKUPS: Page = Page {
+    path: "docs/how-to/back-up-and-restore.md",
+    needs_cluster: true,
+    check: |sandbox, _| {
+        for replica in ["controld-1", "controld-2", "controld-3"] {
+            assert!(sandbox.path("restored").join(replica).is_dir(), "{replica}");
+        }
+    },
+};
+
+const DIAGNOSE: Page = Page {
+    path: "docs/how-to/diagnose.md",
+    needs_cluster: true,
+    check: |_, printed| assert!(printed.contains("raftgrid-debug/doctor.json"), "{printed}"),
+};
+
+const SECURE_REPLICAS: Page =
+    Page { path: "docs/how-to/secure-replicas.md", needs_cluster: false, check: |_, _| () };
+
+const CAMPAIGNS: Page =
+    Page { path: "docs/how-to/run-the-campaigns.md", needs_cluster: false, check: |_, _| () };
+
+/// Defines `PAGES`, and a test for each page.
+macro_rules! pages {
+    ($($test:ident: $page:ident,)*) => {
+        const PAGES: &[Page] = &[$($page),*];
+        $(
+            #[test]
+            #[ignore = "needs the Python packages of `make test`"]
+            fn $test() {
+                run(&$page, Sandbox::new(&python()));
             }
-        },
-    },
-    Page {
-        path: "docs/how-to/back-up-and-restore.md",
-        needs_cluster: true,
-        check: |sandbox, _| {
-            for replica in ["controld-1", "controld-2", "controld-3"] {
-                assert!(sandbox.path("restored").join(replica).is_dir(), "{replica}");
-            }
-        },
-    },
-    Page {
-        path: "docs/how-to/diagnose.md",
-        needs_cluster: true,
-        check: |_, printed| assert!(printed.contains("raftgrid-debug/doctor.json"), "{printed}"),
-    },
-    Page { path: "docs/how-to/secure-replicas.md", needs_cluster: false, check: |_, _| () },
-    Page { path: "docs/how-to/run-the-campaigns.md", needs_cluster: false, check: |_, _| () },
-];
+        )*
+    };
+}
+
+pages! {
+    page_readme: README,
+    page_tutorial: TUTORIAL,
+    page_deploy: DEPLOY,
+    page_backups: BACKUPS,
+    page_diagnose: DIAGNOSE,
+    page_secure_replicas: SECURE_REPLICAS,
+    page_campaigns: CAMPAIGNS,
+}
 
 /// Runs only where torch is installed.
 const PYTORCH: Page = Page {
@@ -142,24 +168,16 @@ fn run(page: &Page, mut sandbox: Sandbox) {
 }
 
 #[test]
-fn the_commands_of_all_pages_run() {
-    for page in PAGES {
-        println!("{}", page.path);
-        run(page, Sandbox::new(&python()));
-    }
-}
-
-#[test]
-#[ignore = "needs torch; `make test-torch` runs it"]
-fn the_commands_of_the_pytorch_tutorial_run() {
+#[ignore = "needs PyTorch; the campaign `frameworks` runs it"]
+fn campaign_the_commands_of_the_pytorch_tutorial_run() {
     let python = std::env::var_os("RAFTGRID_TORCH_PYTHON")
         .expect("RAFTGRID_TORCH_PYTHON names a Python with torch");
     run(&PYTORCH, Sandbox::new(python.as_ref()));
 }
 
 #[test]
-#[ignore = "needs flwr and takes a minute; `make frameworks` runs it"]
-fn the_commands_of_the_flower_tutorial_run() {
+#[ignore = "needs Flower; the campaign `frameworks` runs it"]
+fn campaign_the_commands_of_the_flower_tutorial_run() {
     let python = std::env::var_os("RAFTGRID_FLOWER_PYTHON")
         .expect("RAFTGRID_FLOWER_PYTHON names a Python with flwr");
     run(&FLOWER, Sandbox::new(python.as_ref()));
@@ -210,6 +228,7 @@ def gradient(params, data, shard, num_shards, seed):
 ";
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn the_script_of_the_readme_runs_alone_and_unchanged_on_a_cluster() {
     let sandbox = Sandbox::new(&python());
     let script = blocks("README.md")

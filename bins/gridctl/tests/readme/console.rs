@@ -47,7 +47,7 @@ const NOT_RUN: &[&str] = &[
     "target/release/raftgrid-chaos ",
 ];
 
-/// Pages that need a cloud, or what the campaigns `schedulers` and `images` start.
+/// Pages that need a cloud, or what the campaign `platforms` starts.
 const ON_PLATFORMS: &[&str] = &[
     "docs/how-to/run-on-kubernetes.md",
     "docs/how-to/run-on-skypilot.md",
@@ -58,19 +58,35 @@ const ON_PLATFORMS: &[&str] = &[
 /// Prepares what a page takes for granted, and runs all of its commands.
 type Scenario = fn(&mut Session);
 
-const SCENARIOS: &[(&str, Scenario)] = &[
-    ("docs/how-to/deploy.md", deploy),
-    ("docs/how-to/mirror-artifacts.md", mirror_artifacts),
-    ("docs/how-to/train-across-sites.md", sites),
-    ("docs/how-to/upgrade.md", upgrade),
-    ("docs/how-to/use-secrets.md", secrets),
-    ("docs/reference/etcd-api.md", etcd_api),
-    ("docs/reference/job-files.md", job_files),
-    ("docs/how-to/recover-from-a-lost-majority.md", recover),
-    ("docs/how-to/replace-a-replica.md", replace_a_replica),
-    ("docs/tutorial/add-a-second-machine.md", add_a_second_machine),
-    ("docs/tutorial/bring-your-own-code/torchft.md", torchft),
-];
+/// Defines `PAGES_WITH_SCENARIOS`, and a test for each scenario.
+macro_rules! scenarios {
+    ($($scenario:ident: $page:literal,)*) => {
+        const PAGES_WITH_SCENARIOS: &[&str] = &[$($page),*];
+        mod page {
+            $(
+                #[test]
+                #[ignore = "needs the Python packages of `make test`"]
+                fn $scenario() {
+                    super::run_scenario($page, super::$scenario);
+                }
+            )*
+        }
+    };
+}
+
+scenarios! {
+    deploy: "docs/how-to/deploy.md",
+    mirror_artifacts: "docs/how-to/mirror-artifacts.md",
+    sites: "docs/how-to/train-across-sites.md",
+    upgrade: "docs/how-to/upgrade.md",
+    secrets: "docs/how-to/use-secrets.md",
+    etcd_api: "docs/reference/etcd-api.md",
+    job_files: "docs/reference/job-files.md",
+    recover: "docs/how-to/recover-from-a-lost-majority.md",
+    replace_a_replica: "docs/how-to/replace-a-replica.md",
+    add_a_second_machine: "docs/tutorial/add-a-second-machine.md",
+    torchft: "docs/tutorial/bring-your-own-code/torchft.md",
+}
 
 fn runnable_commands(page: &str) -> VecDeque<String> {
     let console = blocks(page).into_iter().filter(|block| block.language == "console");
@@ -187,33 +203,28 @@ impl Drop for Session {
     }
 }
 
-#[test]
-fn the_commands_for_other_machines_run_on_this_one() {
-    for (page, scenario) in SCENARIOS {
-        let begin = Instant::now();
-        let mut session = Session {
-            sandbox: Sandbox::new(&python()),
-            commands: runnable_commands(page),
-            background: Vec::new(),
-        };
-        scenario(&mut session);
-        assert!(
-            session.commands.is_empty(),
-            "the scenario of {page} doesn't run {:?}",
-            session.commands
-        );
-        println!("{page}: {:?}", begin.elapsed());
-    }
+fn run_scenario(page: &str, scenario: Scenario) {
+    let mut session = Session {
+        sandbox: Sandbox::new(&python()),
+        commands: runnable_commands(page),
+        background: Vec::new(),
+    };
+    scenario(&mut session);
+    assert!(
+        session.commands.is_empty(),
+        "the scenario of {page} doesn't run {:?}",
+        session.commands
+    );
 }
 
 #[test]
 fn every_console_command_runs_or_has_a_reason_not_to() {
     for page in pages().into_iter().filter(|page| !ON_PLATFORMS.contains(&page.as_str())) {
         let commands = runnable_commands(&page);
-        let has_scenario = SCENARIOS.iter().any(|(path, _)| *path == page);
+        let has_scenario = PAGES_WITH_SCENARIOS.contains(&page.as_str());
         assert!(
             has_scenario || commands.is_empty(),
-            "add {page} to SCENARIOS, or these to NOT_RUN: {commands:?}"
+            "add {page} to scenarios!, or these to NOT_RUN: {commands:?}"
         );
     }
 }

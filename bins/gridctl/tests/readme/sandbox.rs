@@ -12,7 +12,7 @@ const PROGRAMS: [&str; 6] =
 /// Marks a command that is entered while the one before it runs.
 const IN_ANOTHER_TERMINAL: &str = "# in another terminal";
 
-/// A folder that looks like a checkout after `make build venv`. Dropping it stops the dev cluster
+/// A folder that looks like a checkout after `make build`. Dropping it stops the dev cluster
 /// that was started in it.
 pub struct Sandbox {
     folder: tempfile::TempDir,
@@ -34,10 +34,7 @@ pub fn python() -> PathBuf {
 impl Sandbox {
     pub fn new(python: &Path) -> Self {
         let controld = programs().join("controld");
-        assert!(
-            controld.is_file(),
-            "controld is not built; run `cargo build --release --bins` first"
-        );
+        assert!(controld.is_file(), "controld is not built; try: cargo build");
         let folder = tempfile::tempdir().expect("a temporary directory");
         let ml_code = checkout().join("ml-code").canonicalize().expect("the checkout has ml-code");
         symlink(ml_code, folder.path().join("ml-code")).expect("writable");

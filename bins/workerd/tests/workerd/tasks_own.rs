@@ -184,6 +184,7 @@ fn package(folder: &Path, name: &str, value: u32) -> String {
 }
 
 #[test]
+#[ignore = "needs uv, which `make test` installs"]
 fn requirements_are_installed_once_and_imported() {
     let wheels = tempfile::tempdir().expect("a folder");
     let requirements = package(wheels.path(), "raftgrid_test_extra", 41);
@@ -225,6 +226,7 @@ fn requirements_are_installed_once_and_imported() {
 }
 
 #[test]
+#[ignore = "needs uv, which `make test` installs"]
 fn requirements_that_cannot_be_met_fail_the_task_with_one_line_and_the_words_of_uv_in_its_log() {
     let mut bench = bench();
     let mut task = python(1, "print('never')");
@@ -239,6 +241,7 @@ fn requirements_that_cannot_be_met_fail_the_task_with_one_line_and_the_words_of_
 }
 
 #[test]
+#[ignore = "needs uv, which `make test` installs"]
 fn modules_of_a_bundle_do_not_replace_those_that_build_its_environment() {
     let wheels = tempfile::tempdir().expect("a folder");
     let requirements = package(wheels.path(), "raftgrid_test_pure", 5);
@@ -257,6 +260,7 @@ fn modules_of_a_bundle_do_not_replace_those_that_build_its_environment() {
 }
 
 #[test]
+#[ignore = "needs uv, which `make test` installs"]
 fn requirements_may_be_a_file_of_the_bundle() {
     let wheels = tempfile::tempdir().expect("a folder");
     let requirements = package(wheels.path(), "raftgrid_test_file", 7);
@@ -293,6 +297,7 @@ fn a_cached_bundle_serves_only_the_group_that_fetched_it() {
 }
 
 #[test]
+#[ignore = "needs uv, which `make test` installs"]
 fn the_task_user_builds_an_environment_and_cannot_change_it_afterwards() {
     let python = "/usr/bin/python3";
     let has_pip = std::process::Command::new(python)

@@ -6,9 +6,9 @@
 //! for the N-th time. `main` reads the variable once. If no point is armed, each one costs a
 //! relaxed load.
 //!
-//! `make prove-bits` arms all points (docs/reference/crash-points.md). Decision 0035 explains why
-//! every build has them. The pure crates (proto, state-machine, controllers, aggregation and the
-//! driver's core) have none, because a simulator replays them.
+//! The campaign `prove-bits` arms all points (docs/reference/crash-points.md). Decision 0035
+//! explains why every build has them. The pure crates (proto, state-machine, controllers,
+//! aggregation and the driver's core) have none, because a simulator replays them.
 
 mod points;
 

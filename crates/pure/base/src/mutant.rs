@@ -1,5 +1,5 @@
-//! Deliberate bugs (mutants), planted to test whether the simulator detects them (`make
-//! sim-mutants`).
+//! Deliberate bugs (mutants), planted to test whether the simulator detects them (the campaign
+//! `mutants`).
 //!
 //! The feature `mutants` compiles them in; no released program has it. Without the feature, `on` is
 //! constant and the planted code is removed. docs/explanation/simulation.md lists the mutants.

@@ -1,7 +1,7 @@
 //! The files of the web dashboard. They are in `dashboard/`, and a browser runs them as they are.
 //!
 //! The pages call the HTTP API of their own origin. They work with the content security policy
-//! `default-src 'self'`. `make test-browser` tests them in Chromium.
+//! `default-src 'self'`. `make ci` tests them in Chromium.
 
 /// A file that the HTTP port serves to anyone. It has no data of the cluster.
 #[derive(Clone, Copy, Debug)]

@@ -1,10 +1,11 @@
-"""A dev cluster and Debian's Chromium. `make test-browser` sets the variables."""
+"""A dev cluster and Debian's Chromium. RAFTGRID_BIN names the folder with the programs."""
 
 import json
 import os
 import shutil
 import socket
 import subprocess
+import sys
 import textwrap
 import time
 import urllib.error
@@ -15,7 +16,7 @@ import pytest
 from playwright.sync_api import expect, sync_playwright
 
 BIN = Path(os.environ["RAFTGRID_BIN"])
-PYTHON = os.environ["RAFTGRID_PYTHON"]
+PYTHON = sys.executable
 SCRIPT = Path(__file__).parent / "train.py"
 # Only a failing test waits this long.
 TIMEOUT_S = 60
@@ -215,7 +216,7 @@ def is_listening(address):
 @pytest.fixture(scope="session")
 def browser():
     chromium = shutil.which("chromium")
-    assert chromium, "chromium is missing; try: make test-browser"
+    assert chromium, "chromium is missing; try: make ci"
     with sync_playwright() as playwright:
         yield playwright.chromium.launch(executable_path=chromium)
 

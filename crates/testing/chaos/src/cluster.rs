@@ -44,7 +44,7 @@ pub fn program(name: &str) -> Result<PathBuf> {
     let folder = own.ancestors().skip(1).find(|folder| folder.join(name).is_file());
     folder
         .map(|folder| folder.join(name))
-        .with_context(|| format!("{name} is not built; run `make build next` first"))
+        .with_context(|| format!("{name} is not built; `make campaigns` builds it"))
 }
 
 impl std::ops::Deref for Cluster {

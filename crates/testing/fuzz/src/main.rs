@@ -1,5 +1,5 @@
-//! Runs the target that `RAFTGRID_FUZZ_TARGET` names under libFuzzer. `make fuzz` builds and starts
-//! it.
+//! Runs the target that `RAFTGRID_FUZZ_TARGET` names under libFuzzer. The campaign `fuzz` builds
+//! and starts it.
 
 #![no_main]
 

@@ -60,7 +60,7 @@ pub fn python(given: Option<&Path>) -> Result<PathBuf> {
             } else {
                 Err(Failure::new(
                     format!("python {} does not exist", path.display()),
-                    "--python FILE, or make deps",
+                    "--python FILE, or make build",
                 ))
             };
         }
@@ -80,7 +80,7 @@ pub fn python(given: Option<&Path>) -> Result<PathBuf> {
         Some(path) => absolute(&path),
         None => Err(Failure::new(
             format!("{} is not in PATH", name.display()),
-            "--python FILE, or make deps",
+            "--python FILE, or make build",
         )),
     }
 }
@@ -99,7 +99,7 @@ pub fn missing_modules(python: &Path, modules: &[&str]) -> Result<Vec<String>> {
     let failed = |cause: String| {
         Failure::new(
             format!("python {} does not run: {cause}", python.display()),
-            "--python FILE, or make deps",
+            "--python FILE, or make build",
         )
     };
     let output = Command::new(python)

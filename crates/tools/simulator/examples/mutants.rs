@@ -1,5 +1,5 @@
-//! `make sim-mutants`: plants known bugs, one at a time, and runs seeds until a checker detects the
-//! bug. Prints a table. The descriptions in docs/explanation/simulation.md are the same.
+//! The campaign `mutants`: plants known bugs, one at a time, and runs seeds until a checker detects
+//! the bug. Prints a table. The descriptions in docs/explanation/simulation.md are the same.
 //!
 //! Arguments:
 //!

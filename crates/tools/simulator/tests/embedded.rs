@@ -1,6 +1,8 @@
 //! The simulation of embedders finds nothing in a correct state machine, and finds the usual
 //! mistakes.
 
+mod common;
+
 use std::cell::Cell;
 
 use raftgrid_embed_core::{State, StateMachine};
@@ -44,14 +46,11 @@ fn simulation<const MISTAKE: u8>() -> Simulation<Counters<MISTAKE>> {
     Simulation::new(|rng| (rng.below(8), rng.below(30)))
 }
 
-fn seeds() -> u64 {
-    std::env::var("RAFTGRID_EMBED_SEEDS").map_or(30, |seeds| seeds.parse().expect("a number"))
-}
-
 #[test]
 fn a_correct_state_machine_survives_every_kind_of_fault() {
     let simulation = simulation::<CORRECT>();
-    let reports: Vec<Report> = (1..=seeds()).map(|seed| simulation.run(seed).unwrap()).collect();
+    let reports: Vec<Report> =
+        common::seeds(30).map(|seed| simulation.run(seed).unwrap()).collect();
     let mean = |count: fn(&Report) -> u64| {
         reports.iter().map(count).sum::<u64>() as f64 / reports.len() as f64
     };
@@ -93,7 +92,7 @@ fn the_mistakes_of_an_embedder_are_found() {
     );
 }
 
-/// `make sim-mutants` runs it.
+/// The campaign `mutants` runs it.
 #[cfg(feature = "mutants")]
 #[test]
 fn bugs_planted_in_the_embedding_are_found() {

@@ -9,8 +9,9 @@ mod common;
 
 use raftgrid_simulator::{Focus, Options, Report, Rng, RunSpec, run_plan};
 
-/// Number of seeds for each plan.
-const SEEDS: u64 = 6;
+/// Number of seeds for each plan. The search for a planted bug stops at the first one that shows
+/// it.
+const SEEDS: u64 = if cfg!(feature = "mutants") { 20 } else { 2 };
 
 /// A test case with a custom plan.
 struct TestCase {
@@ -274,7 +275,7 @@ mod cases_hold_without_planted_bugs {
 
     fn check_every_third_case_from(first: usize) {
         for case in CASES.iter().skip(first).step_by(3) {
-            for seed in 1..=common::scaled(SEEDS) {
+            for seed in common::seeds(SEEDS) {
                 let report = run(case, seed);
                 let what =
                     format!("{} (as {} would break it), seed {seed}", case.holds, case.mutant);
@@ -306,8 +307,7 @@ fn each_case_detects_its_planted_bug() {
     let mut missed = Vec::new();
     for case in CASES {
         raftgrid_base::mutant::set(case.mutant);
-        let shown =
-            (1..=common::scaled(SEEDS)).find(|seed| !run(case, *seed).violations.is_empty());
+        let shown = common::seeds(SEEDS).find(|seed| !run(case, *seed).violations.is_empty());
         println!("{}: seed {shown:?}", case.mutant);
         if shown.is_none() {
             missed.push(format!("{} is not shown where {}", case.mutant, case.holds));

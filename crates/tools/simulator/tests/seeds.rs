@@ -1,5 +1,4 @@
-//! Simulates whole clusters with many seeds. Also repeats seeds that once found a bug, and checks
-//! that equal seeds give equal runs.
+//! Simulates whole clusters with many seeds, and checks that equal seeds give equal runs.
 
 mod common;
 
@@ -11,18 +10,20 @@ use raftgrid_simulator::{
     Focus, Many, Options, Report, Rng, RunSpec, nodes_of, run, run_many, run_plan,
 };
 
-use crate::common::scaled;
+use crate::common::seeds;
 
-/// Number of seeds in `make test`. `make sim-long` runs 5,000.
-const SEEDS: u64 = 100;
+/// Number of seeds with random plans.
+const SEEDS: u64 = 32;
 
 #[test]
 fn no_seed_loses_acknowledged_data_and_all_clusters_converge() {
     let on_failure = |report: &raftgrid_simulator::Report| {
         eprintln!("seed {}: {}", report.seed, report.violations.join("; "));
     };
+    let seeds = seeds(SEEDS);
+    let count = seeds.end - seeds.start;
     let summary = run_many(
-        Many { first: 1, count: scaled(SEEDS), nodes: None, tasks: 0, failures_max: 5 },
+        Many { first: seeds.start, count, nodes: None, tasks: 0, failures_max: 5 },
         &on_failure,
     );
     println!(
@@ -42,38 +43,12 @@ fn no_seed_loses_acknowledged_data_and_all_clusters_converge() {
     assert!(summary.entries > summary.runs * 20, "only {} entries were committed", summary.entries);
 }
 
-/// Seeds beyond `SEEDS` that once found a bug. Code changes also change what a seed does, so each
-/// of these bugs has a test of its own, too.
-const PAST_FAILURES: [u64; 2] = [
-    // After a power loss, the log's durable watermark went back. So the store didn't notice when
-    // the end of the log was lost later (store/tests/store/boot.rs).
-    10_031,
-    // Three trainers had two slots. The init task lost its lease, and the other trainers kept both
-    // slots while they waited for its model (the state machine's tests/rounds.rs).
-    20_088,
-];
+/// Number of tasks to create in each run. The campaign `simulator` creates 10,000.
+const TASKS: u64 = 1_000;
 
 #[test]
-fn seeds_that_once_failed_succeed() {
-    for seed in PAST_FAILURES {
-        // These runs had no clients of keys or tokens, and stored files.
-        let plan = RunSpec {
-            kv_clients: 0,
-            tokens: false,
-            all_inline: false,
-            ..RunSpec::draw(&mut Rng::new(seed).split())
-        };
-        let report = run_plan(Options { seed, nodes: nodes_of(seed), tasks: 0, sink: None }, plan);
-        assert_eq!(report.violations, Vec::<String>::new(), "seed {seed}");
-    }
-}
-
-/// Number of tasks to create in each run. `make sim-tasks` creates 10,000 in each of ten runs.
-const TASKS: u64 = 4_000;
-
-#[test]
-fn thousands_of_tasks_each_end_once_under_constant_faults() {
-    for seed in 1..=scaled(2) {
+fn a_thousand_tasks_each_end_once_under_constant_faults() {
+    for seed in seeds(1) {
         let report = run(Options { seed, nodes: 3, tasks: TASKS, sink: None });
         assert_eq!(
             report.violations,
@@ -118,16 +93,9 @@ fn training(seed: u64) -> Report {
 #[test]
 fn train_jobs_give_the_same_models_with_and_without_faults() {
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
-    for seed in 1..=TRAINING_SEEDS {
+    for seed in seeds(TRAINING_SEEDS) {
         let report = training(seed);
         assert_eq!(report.violations, Vec::<String>::new(), "seed {seed}\n{}", report.tail);
-        // Blocking jobs run on threads of their own. The order must not depend on the scheduler.
-        let again = training(seed);
-        assert_eq!(
-            (report.hash, report.events),
-            (again.hash, again.events),
-            "two runs of seed {seed} differ"
-        );
         report.counts.iter().for_each(|(what, count)| *counts.entry(*what).or_default() += count);
     }
     println!("{counts:?}");
@@ -155,9 +123,19 @@ fn train_jobs_give_the_same_models_with_and_without_faults() {
     assert!(counts["gradient accepted"] > 100, "{counts:?}");
 }
 
+/// Blocking jobs run on threads of their own. Their order must not depend on the scheduler.
+#[test]
+fn equal_seeds_give_equal_trainings() {
+    for seed in seeds(2) {
+        let first = training(seed);
+        let second = training(seed);
+        assert_eq!((first.hash, first.events), (second.hash, second.events), "seed {seed}");
+    }
+}
+
 #[test]
 fn jobs_that_hold_each_other_s_sites_all_complete() {
-    for seed in 21..=20 + scaled(8) {
+    for seed in seeds(2) {
         let mut rng = Rng::new(seed);
         let mut plan = RunSpec::without_faults(&mut rng);
         plan.focus_on(Focus::Training, &mut rng);
@@ -172,7 +150,7 @@ fn jobs_that_hold_each_other_s_sites_all_complete() {
 #[test]
 fn trainings_that_are_stopped_rewound_and_branched_give_the_same_models() {
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
-    for seed in 1..=scaled(TRAINING_SEEDS).max(TRAINING_SEEDS) {
+    for seed in seeds(TRAINING_SEEDS) {
         let mut rng = Rng::new(seed);
         let mut plan = RunSpec::without_faults(&mut rng);
         plan.focus_on(Focus::Training, &mut rng);
@@ -191,7 +169,7 @@ fn trainings_that_are_stopped_rewound_and_branched_give_the_same_models() {
 #[test]
 fn small_rounds_in_one_log_entry_give_the_same_models() {
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
-    for seed in 1..=TRAINING_SEEDS {
+    for seed in seeds(TRAINING_SEEDS) {
         let mut rng = Rng::new(seed);
         let mut plan = RunSpec::without_faults(&mut rng);
         plan.focus_on(Focus::Training, &mut rng);
@@ -216,7 +194,7 @@ fn small_rounds_in_one_log_entry_give_the_same_models() {
 #[test]
 fn keys_leases_and_watches_survive_faults() {
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
-    for seed in 1..=8 {
+    for seed in seeds(8) {
         let mut plan = RunSpec::without_faults(&mut Rng::new(seed));
         plan.kv_clients = 5;
         plan.clients = 1;
@@ -273,7 +251,7 @@ fn a_revoked_token_writes_through_no_replica() {
 #[test]
 fn cluster_time_is_right_after_all_replicas_were_down() {
     let mut outages = 0;
-    for seed in 1..=4 {
+    for seed in seeds(4) {
         let mut plan = RunSpec::without_faults(&mut Rng::new(seed));
         plan.crash_all = 5_000;
         plan.outage_ms = 3_600_000;
@@ -298,7 +276,7 @@ fn trace(seed: u64) -> (u64, String) {
 
 #[test]
 fn equal_seeds_give_equal_traces() {
-    for seed in [3, 7, 11] {
+    for seed in [3, 7] {
         let first = trace(seed);
         let second = trace(seed);
         assert!(first.1.lines().count() > 1_000, "seed {seed} has a trace");

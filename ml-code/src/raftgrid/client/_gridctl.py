@@ -24,7 +24,7 @@ def program() -> str:
     if found is None:
         raise RaftgridError(
             "the program gridctl isn't installed; "
-            "try: the wheel with the programs, or target/release on PATH"
+            "try: the wheel with the programs, or target/debug on PATH"
         )
     return found
 

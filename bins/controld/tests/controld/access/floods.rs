@@ -2,7 +2,7 @@
 //! stays small, serves its users and renews leases.
 //!
 //! `RAFTGRID_FLOOD_SECONDS` sets the time of each flood. The test prints the latency of a user's
-//! reads; `make floods` measures it with optimized programs and the shortest leases.
+//! reads; the campaign `floods` measures it with optimized programs and the shortest leases.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -272,7 +272,7 @@ fn a_flood_of_unauthenticated_clients_costs_little_memory_and_no_lease() {
     // `local`.
     cluster.preset = if campaign.is_some() { "local" } else { "wan" };
     let secured = Secured::start(cluster);
-    let seconds = campaign.unwrap_or(2);
+    let seconds = campaign.unwrap_or(1);
     let anna = secured.submitter("a/anna");
     let running = secured.run_task(&anna);
     let read = |caller: &Caller| {

@@ -24,11 +24,24 @@ use raftgrid_rpc::grpcio::Client as Stub;
 /// Longest wait for an expected event. It only ends a test that hangs; no result depends on it.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Finds a built program of the workspace.
+/// Finds a built program of the workspace. Campaigns name optimized ones with RAFTGRID_BIN.
 pub fn program(name: &str) -> PathBuf {
-    let program = Path::new(env!("CARGO_BIN_EXE_controld")).with_file_name(name);
-    assert!(program.is_file(), "{name} is not built; try: make test-rust");
+    let program = match std::env::var_os("RAFTGRID_BIN") {
+        Some(folder) => Path::new(&folder).join(name),
+        None => Path::new(env!("CARGO_BIN_EXE_controld")).with_file_name(name),
+    };
+    assert!(program.is_file(), "{name} is not built; try: cargo build");
     program
+}
+
+/// Returns the number in a variable. Campaigns make tests longer with such variables.
+pub fn number_from_env(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
+}
+
+/// Returns the seed of random inputs. Each run of a campaign has a new one.
+pub fn test_seed() -> u64 {
+    number_from_env("RAFTGRID_TEST_SEED", 1)
 }
 
 /// Returns the root of the checkout.

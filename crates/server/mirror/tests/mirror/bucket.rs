@@ -135,6 +135,7 @@ fn start_mirror(world: &Arc<World>, server: &Server, secret: &str) -> (Mirror, R
 }
 
 #[test]
+#[ignore = "needs the Python packages of `make test`"]
 fn a_bucket_checks_credentials_hides_unfinished_uploads_and_gets_everything_once() {
     let server = Server::start();
     let world = World::leading();

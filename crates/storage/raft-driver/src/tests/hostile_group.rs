@@ -9,8 +9,8 @@
 //! * Copies of its replicas get what a member could forge. Raft does not protect against that, so
 //!   the copies are discarded. They must not panic.
 //!
-//! `RAFTGRID_HOSTILE_MESSAGES` sets the number of messages. The default is 50,000; `make hostile`
-//! sends a million.
+//! `RAFTGRID_HOSTILE_MESSAGES` sets the number of messages. The default is 50,000; the campaign
+//! `floods` sends a million.
 
 use raftgrid_base::SplitMix64;
 use std::collections::BTreeMap;
@@ -336,7 +336,8 @@ fn a_group_works_and_agrees_after_hostile_messages() {
         messages.map_or(MESSAGES_DEFAULT, |number| number.parse().expect("a number of messages"));
     let mut tally = Tally::default();
     let mut acked = 0;
-    for seed in 1..=messages.div_ceil(MESSAGES_PER_WORLD) {
+    let first = std::env::var("RAFTGRID_TEST_SEED").map_or(1, |seed| seed.parse().expect("a seed"));
+    for seed in first..first + messages.div_ceil(MESSAGES_PER_WORLD) {
         acked += run(seed, &mut tally);
     }
     let refused: u64 = tally.refused.values().sum();

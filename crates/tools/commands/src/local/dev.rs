@@ -146,7 +146,7 @@ fn up(context: &Context, directory: &Path, args: &Up) -> Result<()> {
             .map_or(true, |missing| !missing.is_empty())
         {
             let python = python.display();
-            let hint = "make deps, or --python FILE";
+            let hint = "make build, or --python FILE";
             context.output.note(format_args!(
                 "{python} has no package raftgrid: train tasks will fail; try: {hint}"
             ));

@@ -1,8 +1,14 @@
-//! How many seeds the tests run.
+//! The seeds of the simulator's tests.
 
-/// Scales a number of seeds by `RAFTGRID_SEEDS_PERCENT`. `make quick` runs fewer.
-pub fn scaled(seeds: u64) -> u64 {
-    let percent =
-        std::env::var("RAFTGRID_SEEDS_PERCENT").map_or(100, |text| text.parse().expect("a number"));
-    (seeds * percent).div_ceil(100)
+use std::ops::Range;
+
+/// Returns `count` seeds from 1 on. Campaigns ask for more, and for new ones.
+pub fn seeds(count: u64) -> Range<u64> {
+    let first = number_from_env("RAFTGRID_TEST_SEED", 1);
+    let percent = number_from_env("RAFTGRID_SEEDS_PERCENT", 100);
+    first..first + (count * percent).div_ceil(100)
+}
+
+fn number_from_env(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
 }
