@@ -11,5 +11,5 @@ if command -v micromamba >/dev/null 2>&1 &&
   exit 0
 fi
 # An optimized build would take longer than it ever saves.
-env -u CARGO_TARGET_DIR -u CXX CARGO_PROFILE_DEV_DEBUG=0 \
+env -u CARGO_TARGET_DIR -u CARGO_BUILD_BUILD_DIR -u CXX CARGO_PROFILE_DEV_DEBUG=0 \
   cargo install --locked --debug --root "$1" --version "$version" cargo-nextest
