@@ -41,41 +41,22 @@ fn no_seed_loses_acknowledged_data_and_all_clusters_converge() {
         .collect();
     assert!(failed.is_empty(), "replay with:\n{}", failed.join("\n"));
     assert!(summary.entries > summary.runs * 20, "only {} entries were committed", summary.entries);
+    assert!(summary.counts["tick fired"] > 0, "no run was long enough for a schedule");
 }
 
-/// Number of tasks to create in each run. The campaign `simulator` creates 10,000.
+/// Number of tasks to create. The campaign `simulator` creates 10,000.
 const TASKS: u64 = 1_000;
 
 #[test]
 fn a_thousand_tasks_each_end_once_under_constant_faults() {
-    for seed in seeds(1) {
-        let report = run(Options { seed, nodes: 3, tasks: TASKS, sink: None });
-        assert_eq!(
-            report.violations,
-            Vec::<String>::new(),
-            "raftgrid-sim --seed {seed} --nodes 3 --tasks {TASKS} --trace"
-        );
-        println!("{:?}", report.counts);
-        assert!(
-            report.counts.get("task").is_some_and(|made| *made >= TASKS),
-            "{:?}",
-            report.counts
-        );
-        for what in [
-            "attempt",
-            "crash",
-            "gang placed",
-            "task cancelled",
-            "task failed",
-            "tick fired",
-            "worker-leave",
-        ] {
-            assert!(
-                report.counts.get(what).is_some_and(|count| *count > 0),
-                "no {what}: {:?}",
-                report.counts
-            );
-        }
+    let report = run(Options { seed: 1, nodes: 3, tasks: TASKS, sink: None });
+    let replay = format!("raftgrid-sim --seed 1 --nodes 3 --tasks {TASKS} --trace");
+    assert_eq!(report.violations, Vec::<String>::new(), "{replay}");
+    let counts = &report.counts;
+    assert!(counts["task"] >= TASKS, "{counts:?}");
+    for what in ["attempt", "crash", "gang placed", "task cancelled", "task failed", "worker-leave"]
+    {
+        assert!(counts.get(what).is_some_and(|count| *count > 0), "no {what}: {counts:?}");
     }
 }
 
