@@ -224,7 +224,7 @@ fn commands_that_wait_say_why() {
     let dev = Dev::up(1, 1);
     let commands = [
         ("task", "a", "run --id a --gpus 64 -- true"),
-        ("task", "b", r#"submit --id b --gpus 64 --wait --type command --data {"argv":["true"]}"#),
+        ("task", "b", r#"run --id b --gpus 64 --type command --data {"argv":["true"]}"#),
         ("job", "c", "submit --name c --wait --type command --set task.gpus=64 -- true"),
     ];
     let children = commands.map(|(noun, id, words)| {
