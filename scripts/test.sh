@@ -72,12 +72,15 @@ others() {
   step 'The Rust client of etcd' build_etcd_client
   step 'Other Rust tests' plain_rust_tests others "$@"
   step 'Other Rust tests, with Python and etcd' rust_tests others-tools "$@" --run-ignored only
+  # The browser mostly waits, so it runs beside the next steps. Its tests share one cluster.
+  python_tests dashboard "$frameworks_python" crates/server/http-api/tests --numprocesses 0 \
+    >"$reports/dashboard.log" 2>&1 &
+  dashboard=$!
   step 'Other Python tests' package_tests python-others 'processes and not main'
   step 'Frameworks' python_tests frameworks "$frameworks_python" ml-code/tests/integrations \
-    -m 'not campaign and not main'
-  # Its tests share one cluster and one browser.
-  step 'The dashboard' python_tests dashboard "$frameworks_python" crates/server/http-api/tests \
-    --numprocesses 0
+    ml-code/tests/tensors/test_modules.py -m 'not campaign and not main'
+  step 'The dashboard' wait "$dashboard"
+  cat "$reports/dashboard.log"
   step 'Scripts' python_tests scripts "$python" scripts --quiet
   step 'The compiler wrapper' sh scripts/cxx/test.sh
   step 'Examples in doc comments' cargo test --workspace --quiet --doc
