@@ -92,6 +92,7 @@ def test_unknown_campaigns_and_moved_folders_are_refused():
     run("both", error="depends on worker, which has no files")
 
 
+@pytest.mark.skipif(not (CHECKOUT / ".git").exists(), reason="campaigns need a clone of git")
 @pytest.mark.parametrize(
     ("campaign", "package"),
     [
