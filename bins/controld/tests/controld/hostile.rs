@@ -320,8 +320,9 @@ impl Attacker {
     ) -> RpcStatusCode {
         let option = CallOption::default().timeout(WAIT_TIMEOUT);
         let (mut sender, receiver) = client.client_streaming(&rpc.method, option).expect("started");
-        let _ = block_on(sender.send((message, WriteFlags::default())));
-        let _ = block_on(sender.close());
+        if block_on(sender.send((message, WriteFlags::default()))).is_ok() {
+            let _ = block_on(sender.close());
+        }
         count_status(block_on(receiver).map(|_| ()), tally)
     }
 

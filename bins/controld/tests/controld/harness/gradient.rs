@@ -132,13 +132,13 @@ pub fn send(stub: &Stub, chunks: Vec<GradientChunk>) -> Result<Ack, Refusal> {
     let option = CallOption::default().timeout(CALL);
     let (mut sink, answer) =
         stub.client_streaming(&SEND_GRADIENTS.method, option).expect("a call can be made");
-    for chunk in chunks {
-        // The server stops reading when it refuses a chunk.
-        if block_on(sink.send((chunk, WriteFlags::default()))).is_err() {
-            break;
+    // The server stops reading when it refuses a chunk. grpcio can panic in a close after that.
+    let _refused_midway = block_on(async {
+        for chunk in chunks {
+            sink.send((chunk, WriteFlags::default())).await?;
         }
-    }
-    let _refused_midway = block_on(sink.close());
+        sink.close().await
+    });
     match block_on(answer) {
         Ok(ack) if ack.success => Ok(ack),
         Ok(ack) => Err(Refusal { reason: ack.failure, message: ack.reason }),
