@@ -23,7 +23,7 @@ VENV := $(CURDIR)/.venv
 PYTHON := $(VENV)/bin/python
 # PyTorch, Flower and the browser's driver have an environment of their own.
 FRAMEWORKS_PYTHON := $(CURDIR)/.venv-integrations/bin/python
-OUTSIDE_WORKSPACE := $(wildcard examples/bank/*/*.rs bins/controld/tests/etcd-client/src/*.rs)
+WORKSPACES := . examples/bank bins/controld/tests/etcd-client
 
 # pip uses one core, so it runs beside the compiler.
 together = @$(MAKE) --no-print-directory --jobs $(1)
@@ -69,8 +69,7 @@ campaigns: test-tools ## Run the long tests of what has changed; takes PARTS, SE
 
 lint: toolchain .venv/.made ## Check formatting, clippy, ruff, mypy and the Python layers
 	$(call say,Lints)
-	cargo fmt --all -- --check
-	rustfmt --edition 2024 --check $(OUTSIDE_WORKSPACE)
+	for folder in $(WORKSPACES); do (cd $$folder && cargo fmt --check) || exit; done
 	cargo clippy $(LOCKED) --quiet --workspace --all-targets -- --deny warnings
 	'$(VENV)/bin/ruff' format --check
 	'$(VENV)/bin/ruff' check
@@ -80,8 +79,7 @@ lint: toolchain .venv/.made ## Check formatting, clippy, ruff, mypy and the Pyth
 # Sources
 
 fmt: toolchain .venv/.made ## Format the Rust and Python code
-	cargo fmt --all
-	rustfmt --edition 2024 $(OUTSIDE_WORKSPACE)
+	for folder in $(WORKSPACES); do (cd $$folder && cargo fmt) || exit; done
 	'$(VENV)/bin/ruff' format
 
 proto: toolchain .venv/.made ## Generate the Python code for proto/; cargo generates the Rust code
