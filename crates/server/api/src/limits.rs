@@ -80,8 +80,8 @@ pub const SESSION_BATCHES_MAX: usize = 64;
 pub const SESSIONS_BYTES_MAX: usize = 256 << 20;
 /// Bytes of the unanswered batches of one session. Further batches wait in the client.
 pub const SESSION_BYTES_MAX: usize = 16 << 20;
-/// Bytes that each session may hold even above `SESSIONS_BYTES_MAX`. So workers can always poll and
-/// report.
+/// Bytes that each session may hold even above `SESSIONS_BYTES_MAX`. So small batches always
+/// get through.
 pub const SESSION_RESERVED_BYTES: usize = 64 << 10;
 /// Bytes that a call counts in addition to its encoding, for its decoded form and its answer.
 pub const SESSION_CALL_OVERHEAD_BYTES: usize = 512;

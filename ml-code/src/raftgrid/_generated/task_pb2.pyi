@@ -191,20 +191,14 @@ class SessionBatch(_message.Message):
     def __init__(self, batch_id: _Optional[int] = ..., calls: _Optional[_Iterable[_Union[SessionCall, _Mapping]]] = ...) -> None: ...
 
 class SessionCall(_message.Message):
-    __slots__ = ("submit", "start", "report", "poll", "put", "get")
+    __slots__ = ("submit", "put", "get")
     SUBMIT_FIELD_NUMBER: _ClassVar[int]
-    START_FIELD_NUMBER: _ClassVar[int]
-    REPORT_FIELD_NUMBER: _ClassVar[int]
-    POLL_FIELD_NUMBER: _ClassVar[int]
     PUT_FIELD_NUMBER: _ClassVar[int]
     GET_FIELD_NUMBER: _ClassVar[int]
     submit: SubmitTaskRequest
-    start: StartTaskRequest
-    report: ReportTaskResultRequest
-    poll: PollTaskRequest
     put: _kv_pb2.AddRequest
     get: _kv_pb2.GetRequest
-    def __init__(self, submit: _Optional[_Union[SubmitTaskRequest, _Mapping]] = ..., start: _Optional[_Union[StartTaskRequest, _Mapping]] = ..., report: _Optional[_Union[ReportTaskResultRequest, _Mapping]] = ..., poll: _Optional[_Union[PollTaskRequest, _Mapping]] = ..., put: _Optional[_Union[_kv_pb2.AddRequest, _Mapping]] = ..., get: _Optional[_Union[_kv_pb2.GetRequest, _Mapping]] = ...) -> None: ...
+    def __init__(self, submit: _Optional[_Union[SubmitTaskRequest, _Mapping]] = ..., put: _Optional[_Union[_kv_pb2.AddRequest, _Mapping]] = ..., get: _Optional[_Union[_kv_pb2.GetRequest, _Mapping]] = ...) -> None: ...
 
 class SessionAnswers(_message.Message):
     __slots__ = ("batch_id", "answers")
@@ -215,16 +209,13 @@ class SessionAnswers(_message.Message):
     def __init__(self, batch_id: _Optional[int] = ..., answers: _Optional[_Iterable[_Union[SessionAnswer, _Mapping]]] = ...) -> None: ...
 
 class SessionAnswer(_message.Message):
-    __slots__ = ("status", "message", "reason", "leader", "retry_after_ms", "submit", "start", "report", "poll", "put", "get")
+    __slots__ = ("status", "message", "reason", "leader", "retry_after_ms", "submit", "put", "get")
     STATUS_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     LEADER_FIELD_NUMBER: _ClassVar[int]
     RETRY_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
     SUBMIT_FIELD_NUMBER: _ClassVar[int]
-    START_FIELD_NUMBER: _ClassVar[int]
-    REPORT_FIELD_NUMBER: _ClassVar[int]
-    POLL_FIELD_NUMBER: _ClassVar[int]
     PUT_FIELD_NUMBER: _ClassVar[int]
     GET_FIELD_NUMBER: _ClassVar[int]
     status: int
@@ -233,12 +224,9 @@ class SessionAnswer(_message.Message):
     leader: str
     retry_after_ms: int
     submit: SubmitTaskResponse
-    start: StartTaskResponse
-    report: ReportTaskResultResponse
-    poll: PollTaskResponse
     put: _kv_pb2.AddResponse
     get: _kv_pb2.GetResponse
-    def __init__(self, status: _Optional[int] = ..., message: _Optional[str] = ..., reason: _Optional[_Union[_types_pb2.FailureReason, str]] = ..., leader: _Optional[str] = ..., retry_after_ms: _Optional[int] = ..., submit: _Optional[_Union[SubmitTaskResponse, _Mapping]] = ..., start: _Optional[_Union[StartTaskResponse, _Mapping]] = ..., report: _Optional[_Union[ReportTaskResultResponse, _Mapping]] = ..., poll: _Optional[_Union[PollTaskResponse, _Mapping]] = ..., put: _Optional[_Union[_kv_pb2.AddResponse, _Mapping]] = ..., get: _Optional[_Union[_kv_pb2.GetResponse, _Mapping]] = ...) -> None: ...
+    def __init__(self, status: _Optional[int] = ..., message: _Optional[str] = ..., reason: _Optional[_Union[_types_pb2.FailureReason, str]] = ..., leader: _Optional[str] = ..., retry_after_ms: _Optional[int] = ..., submit: _Optional[_Union[SubmitTaskResponse, _Mapping]] = ..., put: _Optional[_Union[_kv_pb2.AddResponse, _Mapping]] = ..., get: _Optional[_Union[_kv_pb2.GetResponse, _Mapping]] = ...) -> None: ...
 
 class WatchTaskRequest(_message.Message):
     __slots__ = ("task_id", "from_position")

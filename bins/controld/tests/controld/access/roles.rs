@@ -149,9 +149,6 @@ fn try_session(caller: &Caller, role: &str) {
     use SessionCall_oneof_call as Kind;
     let (calls, paths): (Vec<_>, Vec<_>) = [
         (Kind::submit(SubmitTaskRequest::new()), "TaskService/SubmitTask"),
-        (Kind::start(StartTaskRequest::new()), "NodeService/StartTask"),
-        (Kind::report(ReportTaskResultRequest::new()), "NodeService/ReportTaskResult"),
-        (Kind::poll(PollTaskRequest::new()), "NodeService/PollTask"),
         (Kind::put(AddRequest::new()), "KvService/Add"),
     ]
     .into_iter()

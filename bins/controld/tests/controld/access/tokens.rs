@@ -123,7 +123,7 @@ fn act_as_node_a(secured: &Secured, running: &Running, worker: &Token) {
     let codes = [
         caller.code(&HEARTBEAT, beat("a")),
         caller.code(&HEARTBEAT, HeartbeatRequest { node_id: "b".to_owned(), ..beat("a") }),
-        caller.code(&POLL_TASK, poll.clone()),
+        caller.code(&POLL_TASK, poll),
         caller.code(&DEREGISTER, message!(DeregisterRequest { node_id: "a" })),
         caller.code(&START_TASK, message!(StartTaskRequest { task_id: id, lease_epoch: epoch })),
         caller.code(
@@ -138,13 +138,6 @@ fn act_as_node_a(secured: &Secured, running: &Running, worker: &Token) {
         PRECONDITION,
         "older agents send no epoch"
     );
-    let calls =
-        batch([SessionCall_oneof_call::poll(poll), SessionCall_oneof_call::report(report(epoch))]);
-    let answered =
-        caller.call(&SESSION.method, calls).expect("a worker has sessions").expect("an answer");
-    let codes: Vec<_> =
-        answered.answers.iter().map(|answer| RpcStatusCode::from(answer.status)).collect();
-    assert_eq!(codes, [DENIED; 2]);
     assert_eq!(secured.admin.get_task(id).expect("it exists").status, TaskStatus::RUNNING);
 }
 

@@ -63,7 +63,7 @@ async fn heartbeat(
     Ok(response)
 }
 
-pub(crate) async fn poll(
+async fn poll(
     core: Arc<Core>,
     context: Context,
     request: PollTaskRequest,
@@ -85,7 +85,7 @@ async fn report(
 }
 
 /// Builds the command for a report.
-pub(crate) async fn report_command(
+async fn report_command(
     core: &Arc<Core>,
     context: &Context,
     mut request: ReportTaskResultRequest,
@@ -117,7 +117,7 @@ pub(crate) async fn report_command(
     }))
 }
 
-pub(crate) fn report_response(reply: &CommandReply) -> ReportTaskResultResponse {
+fn report_response(reply: &CommandReply) -> ReportTaskResultResponse {
     let mut response = ReportTaskResultResponse::new();
     response.set_acknowledged(true);
     response.set_outcome(match reply.get_outcome() {
@@ -151,11 +151,11 @@ async fn start(
     request: StartTaskRequest,
 ) -> Answer<StartTaskResponse> {
     propose(&core, &context, "", start_command(request)?).await?;
-    Ok(start_response())
+    Ok(StartTaskResponse { acknowledged: true, ..StartTaskResponse::default() })
 }
 
 /// Builds the command that marks a task as running.
-pub(crate) fn start_command(mut request: StartTaskRequest) -> Answer<Command_oneof_kind> {
+fn start_command(mut request: StartTaskRequest) -> Answer<Command_oneof_kind> {
     validate::name("task_id", request.get_task_id())?;
     validate::size("pending_reason", request.pending_reason.len(), REASON_BYTES_MAX)?;
     let task_id = request.take_task_id();
@@ -177,10 +177,6 @@ async fn pin(core: Arc<Core>, context: Context, request: PinRequest) -> Answer<P
         value: String::from_utf8_lossy(&reply.data).into_owned(),
         ..PinResponse::default()
     })
-}
-
-pub(crate) fn start_response() -> StartTaskResponse {
-    StartTaskResponse { acknowledged: true, ..Default::default() }
 }
 
 async fn list(

@@ -2,8 +2,7 @@
 //!
 //! The commands of a batch are proposed together, so its calls share a message, a log entry and an
 //! fsync. The gets run after the commands, and share one view. Each call has its own answer. A
-//! follower forwards the whole proposal to the leader, and each poll separately, so no call is made
-//! twice.
+//! follower forwards the whole proposal to the leader, so no call is made twice.
 
 use raftgrid_proto::limits::{COMMAND_BYTES_MAX, SESSION_CALLS_MAX, SESSION_VALUE_BYTES_MAX};
 use std::sync::Arc;
@@ -15,13 +14,12 @@ use protobuf::Message;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods;
 
-use super::{kv, node, task};
+use super::{kv, task};
 use crate::access::{Grant, Method, Targeted, authorize};
 use crate::calls::{ask, read};
 use crate::context::Context;
 use crate::failure::{Answer, Failure, accepted, invalid};
 use crate::limits;
-use crate::serving::forward;
 use crate::serving::pipeline::Pipeline;
 use crate::serving::router::Router;
 use crate::serving::streams::Outgoing;
@@ -91,7 +89,6 @@ async fn serve(core: Arc<Core>, context: Context, mut batch: SessionBatch) -> Se
     let mut answers: Vec<Answer<Response>> = Vec::with_capacity(calls.len());
     let mut pending = Vec::new();
     let mut gets = Vec::new();
-    let mut polls = Vec::new();
     let mut grants = Vec::new();
     let too_many = calls.len() > SESSION_CALLS_MAX;
     for (index, call) in calls.into_iter().enumerate() {
@@ -111,15 +108,11 @@ async fn serve(core: Arc<Core>, context: Context, mut batch: SessionBatch) -> Se
                 pending.push(Pending { index, command, to_response })
             }
             Ok(Prepared::Get(request)) => gets.push((index, request)),
-            Ok(Prepared::Poll(request)) => polls.push((index, request)),
             Err(failure) => answers[index] = Err(failure),
         }
     }
     write(&core, pending, &mut answers).await;
     get(&core, gets, &mut answers).await;
-    for (index, request) in polls {
-        answers[index] = poll(&core, &context, request).await.map(Response::poll);
-    }
     for (index, grant) in grants {
         let outcome = answers[index].as_ref().map(drop).map_err(Failure::clone);
         if let Err(failure) = grant.finish(&core, &context, outcome).await {
@@ -136,13 +129,8 @@ async fn serve(core: Arc<Core>, context: Context, mut batch: SessionBatch) -> Se
 async fn authorize_call(core: &Core, context: &Context, call: &SessionCall) -> Answer<Grant> {
     let (method, request): (Method, &dyn Targeted) = match &call.call {
         Some(SessionCall_oneof_call::submit(request)) => ((&methods::SUBMIT_TASK).into(), request),
-        Some(SessionCall_oneof_call::start(request)) => ((&methods::START_TASK).into(), request),
-        Some(SessionCall_oneof_call::report(request)) => {
-            ((&methods::REPORT_TASK_RESULT).into(), request)
-        }
         Some(SessionCall_oneof_call::put(request)) => ((&methods::KV_ADD).into(), request),
         Some(SessionCall_oneof_call::get(request)) => ((&methods::KV_GET).into(), request),
-        Some(SessionCall_oneof_call::poll(request)) => ((&methods::POLL_TASK).into(), request),
         None => return Err(unknown_call()),
     };
     authorize(core, context, method, request).await
@@ -156,7 +144,6 @@ fn unknown_call() -> Failure {
 enum Prepared {
     Write(Command, ToResponse),
     Get(GetRequest),
-    Poll(PollTaskRequest),
 }
 
 async fn prepare(core: &Arc<Core>, context: &Context, call: SessionCall) -> Answer<Prepared> {
@@ -166,15 +153,6 @@ async fn prepare(core: &Arc<Core>, context: &Context, call: SessionCall) -> Answ
             let (request_id, kind) = task::submit_command(core, context, request).await?;
             (request_id, kind, |reply| Response::submit(task::submit_response(reply)))
         }
-        Some(SessionCall_oneof_call::start(request)) => {
-            (String::new(), node::start_command(request)?, |_| {
-                Response::start(node::start_response())
-            })
-        }
-        Some(SessionCall_oneof_call::report(request)) => {
-            let kind = node::report_command(core, context, request).await?;
-            (String::new(), kind, |reply| Response::report(node::report_response(reply)))
-        }
         Some(SessionCall_oneof_call::put(request)) => {
             let (request_id, put) = kv::put_command(request)?;
             (request_id, put.into_kind(), |reply| Response::put(kv::put_response(reply)))
@@ -182,7 +160,6 @@ async fn prepare(core: &Arc<Core>, context: &Context, call: SessionCall) -> Answ
         Some(SessionCall_oneof_call::get(request)) => {
             return kv::check_key(request.get_key()).map(|()| Prepared::Get(request));
         }
-        Some(SessionCall_oneof_call::poll(request)) => return Ok(Prepared::Poll(request)),
         None => return Err(unknown_call()),
     };
     let command = context.caller.command(&request_id, kind);
@@ -236,21 +213,6 @@ async fn get(core: &Arc<Core>, gets: Vec<(usize, GetRequest)>, answers: &mut [An
     for (index, request) in gets {
         let view = view.as_ref().map_err(Failure::clone);
         answers[index] = view.and_then(|view| kv::get_small(view, &request)).map(Response::get);
-    }
-}
-
-async fn poll(
-    core: &Arc<Core>,
-    context: &Context,
-    mut request: PollTaskRequest,
-) -> Answer<PollTaskResponse> {
-    match node::poll(core.clone(), context.clone(), request.clone()).await {
-        Err(Failure::NotLeader { leader }) => {
-            request.wait_ms = request.wait_ms.min(limits::FORWARDED_POLL_WAIT_MS_MAX);
-            forward::to_leader(core, context, leader, methods::POLL_TASK.method.name, &request)
-                .await
-        }
-        other => other,
     }
 }
 

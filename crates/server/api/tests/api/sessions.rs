@@ -63,56 +63,6 @@ fn the_answers_of_a_batch_have_the_order_of_its_calls() {
 }
 
 #[test]
-fn a_task_can_be_submitted_started_and_reported_in_sessions() {
-    let node = start(1, 1);
-    let described = Node { node_id: "w".to_owned(), ..Default::default() };
-    let register =
-        RegisterNode { node: Some(described).into(), boot_nonce: 1, ..RegisterNode::default() };
-    node.replica
-        .apply(raftgrid_state_machine::command(Command_oneof_kind::register_node(register)));
-    converse(&node, vec![batch(1, vec![named("t")])]);
-    let assignment =
-        Assignment { task_id: "t".to_owned(), node_id: "w".to_owned(), ..Assignment::default() };
-    let assign = Assign { assignments: vec![assignment].into(), ..Assign::default() };
-    let epoch = node
-        .replica
-        .apply(raftgrid_state_machine::command(Command_oneof_kind::assign(assign)))
-        .get_number();
-
-    let poll = PollTaskRequest { node_id: "w".to_owned(), ..PollTaskRequest::default() };
-    let polled = converse(&node, vec![batch(2, vec![Call::poll(poll)])]);
-    let task = polled[0].get_answers()[0].get_poll().get_task().clone();
-    assert_eq!((task.get_task_id(), task.get_lease_epoch()), ("t", epoch));
-
-    let started = StartTaskRequest {
-        task_id: "t".to_owned(),
-        lease_epoch: epoch,
-        ..StartTaskRequest::default()
-    };
-    let report = |lease_epoch| {
-        Call::report(ReportTaskResultRequest {
-            task_id: "t".to_owned(),
-            final_status: TaskStatus::COMPLETED,
-            lease_epoch,
-            ..ReportTaskResultRequest::default()
-        })
-    };
-    // The calls of a batch run in order. Otherwise the start would be refused.
-    let calls = vec![Call::start(started), report(epoch - 1), report(epoch), report(epoch)];
-    let answers = converse(&node, vec![batch(3, calls)]).remove(0).take_answers();
-    assert!(answers[0].get_start().get_acknowledged());
-    assert_eq!(answers[1].get_status(), i32::from(RpcStatusCode::FAILED_PRECONDITION));
-    assert_eq!(
-        answers[1].get_reason(),
-        FailureReason::REASON_STALE_LEASE,
-        "{}",
-        answers[1].get_message()
-    );
-    assert_eq!(answers[2].get_report().get_outcome(), ReportOutcome::REPORT_ACCEPTED);
-    assert_eq!(answers[3].get_report().get_outcome(), ReportOutcome::REPORT_DUPLICATE);
-}
-
-#[test]
 fn every_batch_is_answered() {
     let node = start(1, 1);
     let batches =
@@ -130,8 +80,7 @@ fn every_batch_is_answered() {
 #[test]
 fn a_session_survives_calls_that_fail_without_a_leader() {
     let node = start(1, 2);
-    let poll = PollTaskRequest { node_id: "w".to_owned(), ..PollTaskRequest::default() };
-    let calls = vec![named("t"), Call::poll(poll)];
+    let calls = vec![named("a"), named("b")];
     let answers = converse(&node, vec![batch(1, calls.clone()), batch(2, calls)]);
     assert_eq!(answers.len(), 2);
     for answer in answers.iter().flat_map(|answers| answers.get_answers()) {
