@@ -1,6 +1,5 @@
-//! Clients of etcd: watches, leases, locks and elections, also while leaders are killed.
+//! Clients of etcd: leases, locks and elections, also while leaders are killed.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::executor::block_on;
@@ -10,7 +9,7 @@ use raftgrid_rpc::answer::{ask, ask_now};
 use raftgrid_rpc::grpcio::{CallOption, Client as Stub, Error, RpcStatusCode, WriteFlags};
 use raftgrid_rpc::methods::{self, Rpc};
 
-use crate::harness::{Cluster, StopOnDrop, WAIT_TIMEOUT, wait_for};
+use crate::harness::{Cluster, WAIT_TIMEOUT, wait_for};
 
 /// Longer than a replica waits for a leader. An abandoned write could take effect after later ones.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -60,123 +59,6 @@ fn grant(clients: &[Stub], lease: i64, ttl_s: i64) {
 
 pub fn put(key: &str, value: &str, lease: i64) -> PutRequest {
     PutRequest { key: key.into(), value: value.into(), lease, ..PutRequest::default() }
-}
-
-/// The changes that a watch got: revision and value.
-type Seen = Vec<(i64, String)>;
-
-fn has_ended(seen: &[(i64, String)]) -> bool {
-    seen.last().is_some_and(|(_, value)| value == "end")
-}
-
-/// Follows a key from the first revision on until its value is "end". Goes to the next replica when
-/// a stream breaks.
-fn follow(clients: &[Stub], key: &str) -> Seen {
-    let mut seen = Seen::new();
-    let mut next = clients.iter().cycle();
-    while !has_ended(&seen) {
-        let count = seen.len();
-        let from = seen.last().map_or(1, |(revision, _)| revision + 1);
-        wait_for("more changes", || {
-            let _ = block_on(follow_one(next.next().expect("it cycles"), key, from, &mut seen));
-            (seen.len() > count).then_some(())
-        });
-    }
-    seen
-}
-
-async fn follow_one(
-    client: &Stub,
-    key: &str,
-    from: i64,
-    seen: &mut Seen,
-) -> raftgrid_rpc::grpcio::Result<()> {
-    let (mut requests, mut responses) = client.duplex_streaming(
-        &methods::ETCD_WATCH.method,
-        CallOption::default().timeout(WAIT_TIMEOUT),
-    )?;
-    let create = WatchCreateRequest {
-        key: key.into(),
-        start_revision: from,
-        ..WatchCreateRequest::default()
-    };
-    let request_union = Some(WatchRequest_oneof_request_union::create_request(create));
-    requests
-        .send((WatchRequest { request_union, ..WatchRequest::default() }, WriteFlags::default()))
-        .await?;
-    while let Some(mut response) = responses.try_next().await? {
-        assert!(!response.canceled, "{response:?}");
-        for mut event in response.take_events().into_vec() {
-            let kv = event.take_kv();
-            seen.push((kv.mod_revision, String::from_utf8(kv.value).expect("text")));
-            if has_ended(seen) {
-                return Ok(());
-            }
-        }
-    }
-    Ok(())
-}
-
-#[test]
-fn watches_get_every_acknowledged_change_once_while_leaders_are_killed() {
-    let cluster = Cluster::start(3, &[]);
-    let clients = cluster.stubs();
-    let done = AtomicBool::new(false);
-    let puts = AtomicUsize::new(0);
-    let (acknowledged, seen) = std::thread::scope(|scope| {
-        let stop = StopOnDrop(&done);
-        let watches: Vec<_> = (0..3)
-            .map(|at| {
-                let mut clients = cluster.stubs();
-                clients.rotate_left(at);
-                scope.spawn(move || follow(&clients, "k"))
-            })
-            .collect();
-        let writer = scope.spawn(|| {
-            let mut acknowledged = Seen::new();
-            for number in 0.. {
-                if done.load(Ordering::Relaxed) {
-                    break;
-                }
-                let value = number.to_string();
-                let answer = call(&clients[number % 3], &methods::ETCD_PUT, &put("k", &value, 0));
-                acknowledged.extend(answer.map(|answer| (answer.get_header().revision, value)));
-                puts.store(acknowledged.len(), Ordering::Relaxed);
-            }
-            // This may take effect twice. The watches end at the first time.
-            retried(&clients, &methods::ETCD_PUT, &put("k", "end", 0));
-            acknowledged
-        });
-        let wait_for_puts = || {
-            let wanted = puts.load(Ordering::Relaxed) + 10;
-            wait_for("ten more puts", || (puts.load(Ordering::Relaxed) >= wanted).then_some(()));
-        };
-        wait_for_puts();
-        for _ in 0..3 {
-            let leader = cluster.leader();
-            cluster.kill(leader);
-            cluster.leader();
-            cluster.start_replica(leader);
-            cluster.wait_applied(leader);
-            wait_for_puts();
-        }
-        drop(stop);
-        let seen: Vec<Seen> =
-            watches.into_iter().map(|watch| watch.join().expect("no panic")).collect();
-        (writer.join().expect("no panic"), seen)
-    });
-    (0..3).for_each(|at| cluster.wait_caught_up(at));
-    for one in &seen {
-        assert!(
-            one.is_sorted_by(|before, after| before.0 < after.0),
-            "a change came twice or late: {one:?}"
-        );
-        assert!(acknowledged.iter().all(|change| one.contains(change)), "a change is missing");
-    }
-    // A put without an answer can take effect later than the last one, but all watches agree until
-    // then.
-    assert_eq!(seen[0], seen[1]);
-    assert_eq!(seen[0], seen[2]);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use raftgrid_proto::v1::{
 };
 use raftgrid_state_machine::views;
 
-use crate::steps::closed_loop::{Cluster, ROUNDS, SHARDS};
+use crate::steps::cluster::{Cluster, ROUNDS, SHARDS};
 
 fn cluster(paces_ms: &[u64], verify: f64, change: impl FnOnce(&mut TrainSpec)) -> Cluster {
     let mut cluster = Cluster::new(paces_ms.len());

@@ -1,6 +1,6 @@
 //! Tests `Control` with scripted inputs and rows, and checks its actions.
 
-mod closed_loop;
+mod cluster;
 mod deadlines;
 mod endings;
 mod job_retention;

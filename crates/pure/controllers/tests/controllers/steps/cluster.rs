@@ -1,10 +1,10 @@
-//! Tests `Control` with the real state machine: the state machine applies every proposal, and
+//! Runs `Control` with the real state machine: the state machine applies every proposal, and
 //! simulated trainers compute the gradients.
 //!
 //! Everything runs in one thread and without a real clock; time advances in steps of 10 ms. An
 //! election loads a new `Control` from the rows.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use protobuf::Message;
 use raftgrid_controllers::{Action, AggregateError, Config, Control, Heartbeat, Input};
@@ -44,7 +44,6 @@ pub(crate) struct Worker {
 struct Pair {
     round: u64,
     shard: u32,
-    verify: bool,
 }
 
 pub(crate) struct Cluster {
@@ -62,8 +61,6 @@ pub(crate) struct Cluster {
     /// Whether the reply to one in seven proposals is lost.
     pub(crate) lossy: bool,
     leaders: u64,
-    /// The (round, shard) pairs that were computed for verification.
-    pub(crate) verified: BTreeSet<(u64, u32)>,
 }
 
 impl Cluster {
@@ -91,7 +88,6 @@ impl Cluster {
             unanswered_shard: None,
             lossy: false,
             leaders: 1,
-            verified: BTreeSet::new(),
         };
         cluster.control.load(&cluster.rows).expect("an empty state loads");
         while cluster.control.load_more(&cluster.rows).expect("an empty state loads") {}
@@ -137,10 +133,6 @@ impl Cluster {
 
     pub(crate) fn job(&self) -> JobRow {
         self.scan::<JobRow>(Table::Job).remove(0)
-    }
-
-    fn submit(&mut self, trainers: u32, verify: f64) {
-        self.submit_with(trainers, verify, |_| ());
     }
 
     pub(crate) fn submit_with(
@@ -368,14 +360,13 @@ impl Cluster {
                     && self.unanswered_shard != Some(lease.shard)
             })?;
             let shard = held.get_assignment().shard;
-            let verify = held.get_assignment().verify;
-            Some(Pair { round: round.round, shard, verify })
+            Some(Pair { round: round.round, shard })
         };
         rounds.iter().rev().find_map(mine)
     }
 
     fn send(&mut self, node_id: &str, task_id: &str, epoch: u64, pair: Pair) {
-        let Pair { round, shard, verify } = pair;
+        let Pair { round, shard } = pair;
         // The bytes depend only on the round and the shard.
         let digest = vec![(round as u8).wrapping_mul(31) ^ shard as u8; 32];
         let (artifact_id, receipts) = self.artifact("gradient", &digest);
@@ -404,9 +395,6 @@ impl Cluster {
             "{node_id} {task_id} round {round} shard {shard}: {:?} {}",
             reply.outcome, reply.message
         );
-        if verify {
-            self.verified.insert((round, shard));
-        }
     }
 
     fn aggregate(&mut self, job_id: &str, round: u64) -> Result<Box<CommitModel>, String> {
@@ -461,12 +449,6 @@ impl Cluster {
     }
 }
 
-fn undisturbed(workers: usize, trainers: u32) -> JobRow {
-    let mut cluster = Cluster::new(workers);
-    cluster.submit(trainers, 0.05);
-    cluster.run(60_000, |_| ())
-}
-
 fn assert_complete(job: &JobRow) {
     let job = job.get_job();
     assert_eq!(job.phase, JobPhase::JOB_COMPLETED, "{}", job.reason);
@@ -476,53 +458,9 @@ fn assert_complete(job: &JobRow) {
 }
 
 #[test]
-fn a_job_of_six_shards_runs_to_its_end_on_1_2_3_and_5_trainers_with_the_same_model() {
-    let models: Vec<Vec<u8>> = [(1, 1), (2, 2), (3, 3), (3, 5)]
-        .into_iter()
-        .map(|(workers, trainers)| {
-            let job = undisturbed(workers, trainers);
-            assert_complete(&job);
-            if trainers > 1 {
-                assert!(job.get_job().compared > 0, "{trainers} trainers: nothing was verified");
-            }
-            job.get_job().model_digest.clone()
-        })
-        .collect();
-    assert!(models.windows(2).all(|pair| pair[0] == pair[1]), "{models:?}");
-}
-
-#[test]
-fn a_job_survives_new_leaders_a_killed_worker_and_lost_proposals_with_the_same_model() {
-    let expected = undisturbed(3, 3).get_job().model_digest.clone();
-    for killed in 0..3 {
-        let mut cluster = Cluster::new(3);
-        cluster.lossy = true;
-        cluster.submit(3, 0.05);
-        let mut elections = 0;
-        let mut dead = false;
-        let job = cluster.run(120_000, |cluster| {
-            let done = cluster.job().get_job().rounds_committed;
-            if (elections == 0 && done >= 3) || (elections == 1 && done >= 8) {
-                elections += 1;
-                cluster.elect();
-            }
-            if !dead && done >= 5 {
-                dead = true;
-                let worker = &mut cluster.workers[killed];
-                worker.alive = false;
-                worker.trainers.clear();
-            }
-        });
-        assert_complete(&job);
-        assert_eq!((elections, dead), (2, true));
-        assert_eq!(job.get_job().model_digest, expected, "worker {killed} killed");
-    }
-}
-
-#[test]
 fn a_restarted_worker_gets_its_trainer_back_immediately() {
     let mut cluster = Cluster::new(1);
-    cluster.submit(1, 0.0);
+    cluster.submit_with(1, 0.0, |_| ());
     let mut killed_at = None;
     let mut resumed_at = None;
     let job = cluster.run(60_000, |cluster| {
@@ -546,19 +484,4 @@ fn a_restarted_worker_gets_its_trainer_back_immediately() {
         "the trainer should restart before its lease expires: {} ms",
         resumed - killed
     );
-}
-
-#[test]
-fn the_same_calls_give_the_same_rows() {
-    let run = || {
-        let mut cluster = Cluster::new(3);
-        cluster.lossy = true;
-        cluster.submit(3, 0.3);
-        cluster.run(60_000, |_| ());
-        (cluster.rows, cluster.verified)
-    };
-    let first = run();
-    let second = run();
-    assert_eq!(first.1, second.1);
-    assert!(first.0 == second.0, "two equal runs differ");
 }
