@@ -24,7 +24,9 @@ else
   python3 -m venv "$venv"
   install --editable "$code" --requirement "$tests/requirements.txt"
   # torchft's compiled client works without PyTorch.
-  install --no-deps --only-binary :all: torchft==0.2.0 || echo "the tests of torchft will be skipped" >&2
+  install --no-deps --only-binary :all: torchft==0.2.0 ||
+    echo "the tests of torchft will be skipped" >&2
   exit
 fi
-install --editable "$code" --requirement "$tests/requirements.txt" --requirement "$tests/requirements-torch.txt"
+install --editable "$code" \
+  --requirement "$tests/requirements.txt" --requirement "$tests/requirements-torch.txt"

@@ -23,12 +23,14 @@ cp -R "$checkout/ml-code/pyproject.toml" "$checkout/ml-code/README.md" "$checkou
   "$checkout/LICENSE" "$work/python"
 "$tools/pip" wheel --quiet --no-deps --wheel-dir "$work/wheels" "$work/python"
 library=$work/wheels/raftgrid-$version-py3-none-any.whl
-[ -f "$library" ] || fail "the programs have version $version, but ml-code/pyproject.toml has another"
+[ -f "$library" ] ||
+  fail "the programs have version $version, but ml-code/pyproject.toml has another"
 
 say 'Debian packages'
 source=$work/debs/source
 mkdir -p "$source"
-cp -R "$here/debian" "$library" "$programs/controld" "$programs/workerd" "$programs/gridctl" "$source"
+cp -R "$here/debian" "$library" \
+  "$programs/controld" "$programs/workerd" "$programs/gridctl" "$source"
 cat >"$source/debian/changelog" <<END
 raftgrid ($version) $suite; urgency=medium
 
@@ -47,7 +49,8 @@ say 'Wheel with the programs'
 tree=$work/wheel/raftgrid-$version
 # pip puts these files beside the interpreter. The Debian build has stripped them.
 install -D -t "$tree/raftgrid-$version.data/scripts" "$source"/debian/raftgrid-*/usr/bin/*
-sed -i -e 's/^Root-Is-Purelib: .*/Root-Is-Purelib: false/' -e "s/^Tag: .*/Tag: py3-none-linux_$(uname -m)/" \
+sed -i -e 's/^Root-Is-Purelib: .*/Root-Is-Purelib: false/' \
+  -e "s/^Tag: .*/Tag: py3-none-linux_$(uname -m)/" \
   "$tree/raftgrid-$version.dist-info/WHEEL"
 "$tools/wheel" pack --dest-dir "$work/wheel" "$tree" >/dev/null
 # Names the oldest glibc that runs the programs, so that pip refuses older systems.
@@ -69,13 +72,15 @@ umoci new --image "$image"
 umoci raw add-layer --image "$image" "$work/image.tar"
 # tini collects the orphans of tasks.
 umoci config --image "$image" \
-  --config.user 10001:10001 --config.workingdir /var/lib/raftgrid --config.volume /var/lib/raftgrid \
+  --config.user 10001:10001 --config.workingdir /var/lib/raftgrid \
+  --config.volume /var/lib/raftgrid \
   --config.env PATH=/opt/raftgrid/bin:/usr/local/bin:/usr/bin --config.env HOME=/var/lib/raftgrid \
   --config.entrypoint tini --config.entrypoint -- --config.cmd gridctl --config.cmd --help \
   --config.label "org.opencontainers.image.version=$version" \
   --config.label org.opencontainers.image.licenses=Apache-2.0
 umoci gc --layout "$work/image"
-tar -C "$work/image" -cf "$work/results/raftgrid_${version}_$architecture.oci.tar" blobs index.json oci-layout
+tar -C "$work/image" -cf "$work/results/raftgrid_${version}_$architecture.oci.tar" \
+  blobs index.json oci-layout
 
 (cd "$work/results" && sha256sum raftgrid* >SHA256SUMS)
 rm -f "$output"/raftgrid-*.deb "$output"/raftgrid-*.whl "$output"/raftgrid_*.oci.tar

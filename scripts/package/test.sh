@@ -28,7 +28,8 @@ inside() {
 
 say 'Checksums and lintian'
 (cd "$packages" && sha256sum --check --quiet SHA256SUMS)
-lintian --allow-root --fail-on error,warning --suppress-tags-from-file "$here/lintian-ignored" "$packages"/*.deb
+lintian --allow-root --fail-on error,warning --suppress-tags-from-file "$here/lintian-ignored" \
+  "$packages"/*.deb
 
 say 'A clean Debian system'
 mkdir -p "$work/test/script"
@@ -36,7 +37,8 @@ cp "$packages"/*.deb "$packages"/*.whl "$here/test-inside.sh" "$work/test"
 # It needs only NumPy.
 cp "$checkout/ml-code/examples/fedavg_uneven.py" "$work/test/script"
 make_tools
-"$tools/pip" download --quiet --only-binary :all: --dest "$work/test/wheels" "$(echo "$packages"/*.whl)[demo]"
+"$tools/pip" download --quiet --only-binary :all: --dest "$work/test/wheels" \
+  "$(echo "$packages"/*.whl)[demo]"
 rm "$work"/test/wheels/raftgrid-*.whl
 bootstrap "$work/wheel" --include=python3-venv
 cp -a "$work/wheel" "$work/debs"

@@ -18,11 +18,19 @@ if [ "$1" = --inside ]; then
   mount --mkdir -t cgroup2 cgroup2 /sys/fs/cgroup/unified
   # kubelet writes these settings, which have no namespace. It gets plain files.
   for part in kernel vm fs; do mount --bind -o ro /proc/sys/$part /proc/sys/$part; done
-  cover() { file=$(mktemp -p /run); echo "$2" >"$file"; chmod 644 "$file"; mount --bind "$file" "$1"; }
+  cover() {
+    file=$(mktemp -p /run)
+    echo "$2" >"$file"
+    chmod 644 "$file"
+    mount --bind "$file" "$1"
+  }
   for key in kernel/panic kernel/panic_on_oops vm/overcommit_memory; do cover /proc/sys/$key 0; done
   cover /etc/hosts '127.0.0.1 localhost box'
   cover /etc/resolv.conf 'nameserver 192.0.2.1'
-  for folder in /var/lib /var/log; do mkdir -p "$BOX_DIR$folder"; mount --bind "$BOX_DIR$folder" $folder; done
+  for folder in /var/lib /var/log; do
+    mkdir -p "$BOX_DIR$folder"
+    mount --bind "$BOX_DIR$folder" $folder
+  done
   mount --make-rshared /
   # This shell is process 1, and collects orphans.
   "$@"
@@ -35,7 +43,10 @@ chmod 755 "$BOX_DIR"
 groups=()
 clean() {
   rm -rf --one-file-system "$BOX_DIR"
-  for _ in 1 2 3 4 5; do find "${groups[@]}" -depth -type d -delete 2>/dev/null && return; sleep 1; done
+  for _ in 1 2 3 4 5; do
+    find "${groups[@]}" -depth -type d -delete 2>/dev/null && return
+    sleep 1
+  done
 }
 trap clean EXIT
 while IFS=: read -r _ name path; do
@@ -49,6 +60,7 @@ while IFS=: read -r _ name path; do
 done </proc/self/cgroup
 (
   for group in "${groups[@]}"; do echo $BASHPID >"$group/cgroup.procs"; done
-  exec timeout -s KILL 3600 unshare --mount --net --pid --uts --ipc --cgroup --fork --kill-child --mount-proc \
+  exec timeout -s KILL 3600 \
+    unshare --mount --net --pid --uts --ipc --cgroup --fork --kill-child --mount-proc \
     bash "$0" --inside "$@"
 )

@@ -5,8 +5,10 @@ trap 'journalctl --no-pager -n 15 -u controld -u workerd; sleep 1' ERR
 ok() { echo "ok   $1"; }
 
 # The kernel is slow, so the timeouts are long.
-printf 'node_id = 1\nbootstrap = true\ndata_dir = "/var/lib/raftgrid"\npreset = "wan"\n' >/etc/raftgrid/controld.toml
-printf 'dir = "/var/lib/raftgrid-worker"\npreset = "wan"\njoin = "/etc/raftgrid/join.json"\n' >/etc/raftgrid/workerd.toml
+printf 'node_id = 1\nbootstrap = true\ndata_dir = "/var/lib/raftgrid"\npreset = "wan"\n' \
+  >/etc/raftgrid/controld.toml
+printf 'dir = "/var/lib/raftgrid-worker"\npreset = "wan"\njoin = "/etc/raftgrid/join.json"\n' \
+  >/etc/raftgrid/workerd.toml
 mkdir /etc/systemd/system/workerd.service.d
 printf '[Service]\nMemoryMax=1G\n' >/etc/systemd/system/workerd.service.d/share.conf
 systemctl daemon-reload
@@ -22,7 +24,8 @@ ok 'a task has its own user'
 gridctl -o json node ls | grep -q '"memory_bytes": 1073741824'
 ok 'the worker offers the memory of its unit'
 gridctl task run --memory 100MiB cat /proc/self/cgroup | grep -q 'workerd.service/.'
-gridctl task run --memory 100MiB -- python3 -c 'b"x" * (300 << 20)' 2>&1 | grep -q 'over its memory limit'
+gridctl task run --memory 100MiB -- python3 -c 'b"x" * (300 << 20)' 2>&1 |
+  grep -q 'over its memory limit'
 ok 'a cgroup limits its memory'
 
 gridctl task run --detach --id saves --outputs saved -- \

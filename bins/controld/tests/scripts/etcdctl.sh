@@ -44,10 +44,41 @@ step put --ignore-lease nothing x
 step put '' x
 step put dash -- -1
 
-printf 'value("fruit/apple") = "brown"\n\nput fruit/apple rotten\nget fruit/apple\n\nput never x\n\n' | step txn
-printf 'value("fruit/apple") = "brown"\n\nput never x\n\nget fruit/apple\nget nothing\ndel vegetable/leek\n\n' | step txn
-printf 'version("fruit/apple") > "2"\nmod("fruit/apple") > "1"\ncreate("nothing") = "0"\n\nget fruit/apple\n\n\n' | step txn
-printf '\nput twice 1\nput twice 2\n\n\n' | step txn
+step txn <<'END'
+value("fruit/apple") = "brown"
+
+put fruit/apple rotten
+get fruit/apple
+
+put never x
+
+END
+step txn <<'END'
+value("fruit/apple") = "brown"
+
+put never x
+
+get fruit/apple
+get nothing
+del vegetable/leek
+
+END
+step txn <<'END'
+version("fruit/apple") > "2"
+mod("fruit/apple") > "1"
+create("nothing") = "0"
+
+get fruit/apple
+
+
+END
+step txn <<'END'
+
+put twice 1
+put twice 2
+
+
+END
 
 step del fruit/banana --prev-kv
 step del nothing
@@ -97,14 +128,18 @@ lease=$(sed -n 's/^lease \([0-9a-f]*\) granted.*/\1/p' "$work/granted")
 } | sed "s/$lease/ID/; s/remaining([1-9][0-9]*s)/remaining(T)/"
 
 echo "== lock"
-etcdctl lock mutex -- sh -c 'echo "the lock is $(etcdctl get mutex/ --prefix --keys-only | grep -c mutex/)"' 2>&1
+etcdctl lock mutex -- \
+  sh -c 'echo "the lock is $(etcdctl get mutex/ --prefix --keys-only | grep -c mutex/)"' 2>&1
 step get mutex --prefix
 echo "== elect"
 until_line one elect post one | sed 's/post\/.*/post\/ID/'
 step get post --prefix
 
-step member list | sed -E 's/^[0-9a-f]+, ([a-z]+), [^,]+,/ID, \1, NAME,/; s/127.0.0.1:[0-9]+/ADDRESS/g'
-step endpoint status | sed -E 's/^[^,]+, [0-9a-f]+, 3[0-9.]+, [0-9.]+ .?B,/ENDPOINT, ID, VERSION, SIZE,/; s/[1-9][0-9]*/N/g'
+step member list |
+  sed -E 's/^[0-9a-f]+, ([a-z]+), [^,]+,/ID, \1, NAME,/; s/127.0.0.1:[0-9]+/ADDRESS/g'
+step endpoint status |
+  sed -E 's/^[^,]+, [0-9a-f]+, 3[0-9.]+, [0-9.]+ .?B,/ENDPOINT, ID, VERSION, SIZE,/' |
+  sed -E 's/[1-9][0-9]*/N/g'
 step endpoint status -w fields | grep -e '^==' -e '"Revision"'
 (cd "$work" && step snapshot save snapshot && test -s snapshot && echo 'the snapshot has bytes')
 step alarm list

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use crate::source::{code, root};
 
 const COLUMNS_MAX: usize = 100;
-const FOLDERS: [&str; 5] = ["benches", "bins", "crates", "examples", "proto"];
+const FOLDERS: [&str; 7] = ["benches", "bins", "crates", "examples", "ml-code", "proto", "scripts"];
 
 /// Returns the files below `folder`, without those that cargo has built.
 fn files_below(folder: &Path) -> Vec<PathBuf> {
@@ -83,8 +83,9 @@ fn lines_with_several_bindings(text: &str) -> Vec<usize> {
 
 #[test]
 fn no_line_has_more_than_100_columns() {
-    check_files("rs", long_lines, "wrap these lines");
-    check_files("proto", long_lines, "wrap these lines");
+    for extension in ["rs", "proto", "sh", "toml"] {
+        check_files(extension, long_lines, "wrap these lines");
+    }
 }
 
 #[test]
