@@ -22,9 +22,11 @@ TMPDIR=$(mktemp -d)
 export TMPDIR
 trap 'rm -rf "$TMPDIR"' EXIT
 
+# nproc would obey OMP_NUM_THREADS, which the campaigns set for trainers.
+jobs=${FUZZ_JOBS:-$(OMP_NUM_THREADS='' nproc)}
 cd "$folder"
 # shellcheck disable=SC2016
-printf '%s\n' "$@" | xargs -P "${FUZZ_JOBS:-$(nproc)}" -n 1 sh -c '
+printf '%s\n' "$@" | xargs -P "$jobs" -n 1 sh -c '
   mkdir -p "$1"
   if RAFTGRID_FUZZ_TARGET=$1 ./raftgrid-fuzz -max_total_time="$0" -max_len=2048 -seed="$SEED" \
     -len_control=0 -timeout=60 -artifact_prefix="$1-" "$1" >"$1.log" 2>&1; then
