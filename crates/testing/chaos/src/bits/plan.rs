@@ -210,7 +210,7 @@ pub fn campaign(seed: u64, runs: u64, rounds: u64, short: bool) -> Vec<CrashSche
                 .into_iter()
                 .map(|kind| (early_round(&mut rng), kind))
                 .collect();
-        if rng.one_in(3) {
+        if number % 3 == 1 {
             kills.push((early_round(&mut rng), Kind::All));
         }
         if number % 2 == 0 {
