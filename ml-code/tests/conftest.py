@@ -9,13 +9,22 @@ import pytest
 from dev_cluster import BIN, SOURCES, DevCluster, wait_until
 
 
-@pytest.fixture(autouse=True)
-def no_environment(monkeypatch, tmp_path):
+def require_programs():
+    if not BIN:
+        pytest.skip("RAFTGRID_BIN must name the folder with gridctl, controld and workerd")
+
+
+def hide_environment(monkeypatch, folder):
     """Removes the variables of raftgrid from the environment, and hides the user's login."""
-    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(folder / "config"))
     for name in list(os.environ):
         if name.startswith("RAFTGRID_"):
             monkeypatch.delenv(name)
+
+
+@pytest.fixture(autouse=True)
+def no_environment(monkeypatch, tmp_path):
+    hide_environment(monkeypatch, tmp_path)
 
 
 @pytest.fixture
@@ -33,25 +42,27 @@ def secure(tmp_path_factory):
 @pytest.fixture
 def cluster(tmp_path):
     """Returns a function that starts a cluster. It is stopped after the test."""
-    if not BIN:
-        pytest.skip("RAFTGRID_BIN must name the folder with gridctl, controld and workerd")
+    require_programs()
     made = DevCluster(tmp_path / "cluster")
 
     def start(workers=3, slots=2):
-        made.run(
-            "dev",
-            "up",
-            "--detach",
-            "--workers",
-            workers,
-            "--slots",
-            slots,
-            "--python",
-            sys.executable,
-        )
+        made.up(workers, slots)
         return made
 
     yield start
+    made.run("dev", "down", check=False)
+
+
+@pytest.fixture(scope="module")
+def shared_cluster(tmp_path_factory):
+    """A cluster with one worker, for the tests of a file that add or kill no process."""
+    require_programs()
+    folder = tmp_path_factory.mktemp("shared")
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        hide_environment(monkeypatch, folder)
+        made = DevCluster(folder / "cluster")
+    made.up(workers=1, slots=2)
+    yield made
     made.run("dev", "down", check=False)
 
 
@@ -119,8 +130,7 @@ def worker(tmp_path):
 @pytest.fixture
 def programs(monkeypatch, tmp_path):
     """Lets `raftgrid.Client` find gridctl, and makes an empty folder the current one."""
-    if not BIN:
-        pytest.skip("RAFTGRID_BIN must name the folder with gridctl, controld and workerd")
+    require_programs()
     monkeypatch.setenv("PATH", f"{BIN}:{os.environ['PATH']}")
     monkeypatch.setenv("PYTHONPATH", str(SOURCES))
     (tmp_path / "work").mkdir()

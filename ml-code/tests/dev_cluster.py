@@ -3,6 +3,7 @@
 import json
 import os
 import subprocess
+import sys
 import time
 from pathlib import Path
 
@@ -38,6 +39,11 @@ class DevCluster:
         )
         assert not check or done.returncode == 0, f"{args}: {done.stdout}{done.stderr}"
         return done
+
+    def up(self, workers, slots):
+        """Starts the processes."""
+        size = ["--workers", workers, "--slots", slots]
+        self.run("dev", "up", "--detach", *size, "--python", sys.executable)
 
     def json(self, *args):
         """Runs gridctl, and returns its output as JSON."""

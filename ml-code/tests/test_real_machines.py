@@ -28,8 +28,8 @@ def write(path, text):
     return path
 
 
-def test_a_secret_reaches_its_task_and_no_file_of_the_cluster(cluster, tmp_path):
-    grid = cluster(workers=1)
+def test_a_secret_reaches_its_task_and_no_file_of_the_cluster(shared_cluster, tmp_path):
+    grid = shared_cluster
     value = os.urandom(12).hex()
     task = ["task", "run", "--secret", "KEY", "--", "sh", "-c", "echo $KEY; echo $KEY | tr a-f A-F"]
     assert 'secret "KEY" does not exist' in grid.run(*task, check=False).stderr
@@ -38,7 +38,7 @@ def test_a_secret_reaches_its_task_and_no_file_of_the_cluster(cluster, tmp_path)
     assert value.upper() in printed and value not in printed
     assert [it["secret"] for it in grid.json("secret", "ls")] == ["KEY"]
     found = subprocess.run(
-        ["grep", "-rl", value, tmp_path], capture_output=True, text=True, check=False
+        ["grep", "-rl", value, grid.folder], capture_output=True, text=True, check=False
     )
     assert found.stdout == ""
 
@@ -105,8 +105,8 @@ def test_all_tasks_of_a_job_get_the_packages_that_the_first_has_resolved(cluster
         ] == [version] * 2
 
 
-def test_a_folder_with_a_lock_file_gets_its_own_environment(cluster, tmp_path):
-    grid = cluster(workers=1)
+def test_a_folder_with_a_lock_file_gets_its_own_environment(shared_cluster, tmp_path):
+    grid = shared_cluster
     folder = tmp_path / "job"
     write(
         folder / "pyproject.toml",
@@ -162,8 +162,8 @@ def test_a_job_with_a_mistyped_site_is_warned_and_gives_way(cluster, worker, tmp
     assert "suoth" in grid.json("job", "describe", "typo")["waits"]
 
 
-def test_a_file_that_came_with_the_folder_is_no_output(cluster, tmp_path):
-    grid = cluster(workers=1)
+def test_a_file_that_came_with_the_folder_is_no_output(shared_cluster, tmp_path):
+    grid = shared_cluster
     write(tmp_path / "job/model.pt", "old")
     for name, is_written in (("model.pt", True), ("modle.pt", False)):
         script = write(tmp_path / "job/a.py", f"open('{name}', 'w').write('old')")
@@ -223,8 +223,8 @@ def test_should_stop_lets_a_script_save_at_a_notice(cluster, worker, tmp_path):
     assert grid.json("task", "describe", "a")["status"] == "pending"
 
 
-def test_a_job_has_failed_after_its_time_limit_or_without_its_output(cluster, tmp_path):
-    grid = cluster(workers=1)
+def test_a_job_has_failed_after_its_time_limit_or_without_its_output(shared_cluster, tmp_path):
+    grid = shared_cluster
     limit = ["--set", "task.run_timeout=1s", "--set", "task.max_retries=0"]
     grid.run(
         "job",
