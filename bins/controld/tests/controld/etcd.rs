@@ -8,6 +8,7 @@ use raftgrid_proto::etcd::*;
 use raftgrid_rpc::answer::{ask, ask_now};
 use raftgrid_rpc::grpcio::{CallOption, Client as Stub, Error, RpcStatusCode, WriteFlags};
 use raftgrid_rpc::methods::{self, Rpc};
+use raftgrid_rpc::sink::OpenStream;
 
 use crate::harness::{Cluster, WAIT_TIMEOUT, wait_for};
 
@@ -101,7 +102,7 @@ fn a_lease_outlives_its_leader_and_ends_without_renewals() {
 async fn renew(client: &Stub, lease: i64) -> raftgrid_rpc::grpcio::Result<LeaseKeepAliveResponse> {
     let option = CallOption::default().timeout(WAIT_TIMEOUT);
     let (mut requests, mut responses) =
-        client.duplex_streaming(&methods::ETCD_LEASE_KEEP_ALIVE.method, option)?;
+        client.open_duplex(&methods::ETCD_LEASE_KEEP_ALIVE.method, option)?;
     let request = LeaseKeepAliveRequest { ID: lease, ..LeaseKeepAliveRequest::default() };
     requests.send((request, WriteFlags::default())).await?;
     Ok(responses.try_next().await?.expect("an answer"))

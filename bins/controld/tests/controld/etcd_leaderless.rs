@@ -9,6 +9,7 @@ use raftgrid_rpc::grpcio::{
     WriteFlags,
 };
 use raftgrid_rpc::methods::{ETCD_LEASE_KEEP_ALIVE, ETCD_PUT, ETCD_RANGE, ETCD_WATCH, Rpc};
+use raftgrid_rpc::sink::{OpenStream, RequestSink};
 
 use crate::etcd::{put, retried};
 use crate::harness::{Cluster, WAIT_TIMEOUT};
@@ -25,14 +26,14 @@ fn option(requires_leader: bool) -> CallOption {
 
 /// A stream with one request. Dropping `_requests` would cancel it.
 struct Stream<Req, Resp> {
-    _requests: grpcio::ClientDuplexSender<Req>,
+    _requests: RequestSink<Req>,
     responses: ClientDuplexReceiver<Resp>,
 }
 
 impl<Req, Resp> Stream<Req, Resp> {
     fn open(client: &Stub, rpc: &Rpc<Req, Resp>, request: Req, requires_leader: bool) -> Self {
         let (mut requests, responses) =
-            client.duplex_streaming(&rpc.method, option(requires_leader)).expect("open");
+            client.open_duplex(&rpc.method, option(requires_leader)).expect("open");
         // If the call has ended, the responses say why.
         let _ = block_on(requests.send((request, WriteFlags::default())));
         Self { _requests: requests, responses }

@@ -11,6 +11,7 @@ use raftgrid_rpc::grpcio::{
     CallOption, ChannelBuilder, Client as Stub, Error, RpcStatusCode, WriteFlags,
 };
 use raftgrid_rpc::methods::{ETCD_DELETE_RANGE, ETCD_PUT, ETCD_RANGE, ETCD_TXN, ETCD_WATCH, Rpc};
+use raftgrid_rpc::sink::OpenStream;
 
 use crate::etcd::{call, put, retried};
 use crate::harness::{Cluster, WAIT_TIMEOUT, wait_for};
@@ -127,7 +128,7 @@ fn bursts_wait_and_large_values_are_read_and_deleted_together() {
     assert!(all.kvs.into_iter().map(|kv| kv.value).eq((0..200).map(|at| value(at).into_bytes())));
     let RangeRequest { key, range_end, .. } = prefix("large");
     let (mut requests, mut responses) =
-        client.duplex_streaming(&ETCD_WATCH.method, option()).expect("it opens");
+        client.open_duplex(&ETCD_WATCH.method, option()).expect("it opens");
     let mut watch = WatchRequest::new();
     let mut next = || block_on(responses.try_next()).expect("open").expect("open");
     let create = watch.mut_create_request();

@@ -10,12 +10,12 @@ use raftgrid_controllers::limits::KV_SWEEP_DELAY_MS;
 use raftgrid_proto::etcd::*;
 use raftgrid_rpc::answer::ask;
 use raftgrid_rpc::grpcio::{
-    self, CallOption, Client as Stub, ClientDuplexReceiver, ClientDuplexSender, RpcStatusCode,
-    WriteFlags,
+    self, CallOption, Client as Stub, ClientDuplexReceiver, RpcStatusCode, WriteFlags,
 };
 use raftgrid_rpc::methods::{
     ETCD_COMPACT, ETCD_DELETE_RANGE, ETCD_PUT, ETCD_RANGE, ETCD_TXN, ETCD_WATCH,
 };
+use raftgrid_rpc::sink::{OpenStream, RequestSink};
 
 use crate::etcd::{call, put, restart_leader, retried};
 use crate::harness::{Cluster, WAIT_TIMEOUT, number_from_env, wait_for};
@@ -65,14 +65,14 @@ fn compact(clients: &[Stub], revision: i64) {
 
 struct Watch {
     /// Dropping it cancels the call.
-    requests: ClientDuplexSender<WatchRequest>,
+    requests: RequestSink<WatchRequest>,
     responses: ClientDuplexReceiver<WatchResponse>,
 }
 
 impl Watch {
     fn open(client: &Stub, start_revision: i64) -> grpcio::Result<Self> {
         let option = CallOption::default().timeout(WAIT_TIMEOUT * 5);
-        let (mut requests, responses) = client.duplex_streaming(&ETCD_WATCH.method, option)?;
+        let (mut requests, responses) = client.open_duplex(&ETCD_WATCH.method, option)?;
         let key = b"events/".to_vec();
         let range_end = b"events0".to_vec();
         let mut request = WatchRequest::new();

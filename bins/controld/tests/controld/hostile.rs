@@ -22,6 +22,7 @@ use raftgrid_proto::v1::*;
 use raftgrid_rpc::channel::{Proof, channel_to};
 use raftgrid_rpc::grpcio::{CallOption, ChannelBuilder, Client, Error, RpcStatusCode, WriteFlags};
 use raftgrid_rpc::methods::{self, Rpc};
+use raftgrid_rpc::sink::OpenStream;
 use raftgrid_rpc::tls::Tls;
 
 const MESSAGES_DEFAULT: u64 = 50_000;
@@ -284,7 +285,7 @@ impl Attacker {
         let client = self.victims[&to].clone();
         let option = CallOption::default();
         let (mut sender, receiver) =
-            client.client_streaming(&methods::PEER_RAFT.method, option).expect("started");
+            client.open_upload(&methods::PEER_RAFT.method, option).expect("started");
         let mut left = count;
         let mut first = Some(self.hello(to));
         while left > 0 {
@@ -319,7 +320,7 @@ impl Attacker {
         tally: &mut Tally,
     ) -> RpcStatusCode {
         let option = CallOption::default().timeout(WAIT_TIMEOUT);
-        let (mut sender, receiver) = client.client_streaming(&rpc.method, option).expect("started");
+        let (mut sender, receiver) = client.open_upload(&rpc.method, option).expect("started");
         if block_on(sender.send((message, WriteFlags::default()))).is_ok() {
             let _ = block_on(sender.close());
         }

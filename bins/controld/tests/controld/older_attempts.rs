@@ -17,6 +17,7 @@ use raftgrid_base::SplitMix64;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::grpcio::{CallOption, Client as Stub, Error, WriteFlags};
 use raftgrid_rpc::methods::*;
+use raftgrid_rpc::sink::OpenStream;
 
 fn cases() -> u64 {
     number_from_env("RAFTGRID_INVALID_CALLS", 120)
@@ -177,7 +178,7 @@ fn send_across<T>(stub: &Stub, trainer: &Trainer, action: impl FnOnce() -> T) ->
     let chunks =
         Case::new(tensor_file(&tensors(&mut rng)), trainer, 0).in_pieces(&mut rng).chunks();
     let (mut sink, answer) =
-        stub.client_streaming(&SEND_GRADIENTS.method, option()).expect("a call can be made");
+        stub.open_upload(&SEND_GRADIENTS.method, option()).expect("a call can be made");
     let mut send = |chunk: &GradientChunk| {
         block_on(sink.send((chunk.clone(), WriteFlags::default()))).expect("the stream stays open");
     };

@@ -7,8 +7,9 @@ use futures::future::{Either, select};
 use futures::{SinkExt, TryStreamExt};
 use parking_lot::Mutex;
 use protobuf::Message;
-use raftgrid_rpc::grpcio::{Client as Stub, ClientDuplexReceiver, ClientDuplexSender, WriteFlags};
+use raftgrid_rpc::grpcio::{Client as Stub, ClientDuplexReceiver, WriteFlags};
 use raftgrid_rpc::methods::Rpc;
+use raftgrid_rpc::sink::{OpenStream, RequestSink};
 
 use crate::call::Client;
 use crate::error::ClientError;
@@ -29,7 +30,7 @@ pub struct CallStreams<Req: 'static, Resp: 'static> {
 
 struct Stream<Req, Resp> {
     endpoint: String,
-    requests: ClientDuplexSender<Req>,
+    requests: RequestSink<Req>,
     responses: ClientDuplexReceiver<Resp>,
     ended: oneshot::Receiver<()>,
     /// Keeps the connection, even if `replace_trust` drops the client's.
@@ -73,7 +74,7 @@ impl<Req: Message, Resp: Message> CallStreams<Req, Resp> {
     fn open_stream(&self, endpoint: &str) -> Result<Stream<Req, Resp>, ClientError> {
         let stub = self.client.stub(endpoint);
         let (requests, responses) = stub
-            .duplex_streaming(&self.rpc.method, self.client.option_without_deadline(endpoint))
+            .open_duplex(&self.rpc.method, self.client.option_without_deadline(endpoint))
             .map_err(|error| ClientError::from_rpc(endpoint, error))?;
         let (end, ended) = oneshot::channel();
         let mut open = self.open.lock();

@@ -11,6 +11,7 @@ use raftgrid_proto::v1::StatArtifactRequest;
 use raftgrid_rpc::answer::ask_now;
 use raftgrid_rpc::grpcio::{self, ClientSStreamReceiver, ConnectivityState, WriteFlags};
 use raftgrid_rpc::methods::{Rpc, STAT_ARTIFACT};
+use raftgrid_rpc::sink::OpenStream;
 
 use crate::call::Client;
 use crate::error::ClientError;
@@ -60,7 +61,7 @@ impl Client {
             return Ok(response);
         }
         let (mut sender, receiver) = stub
-            .client_streaming(&rpc.method, self.call_option(endpoint, timeout))
+            .open_upload(&rpc.method, self.call_option(endpoint, timeout))
             .map_err(|error| ClientError::from_rpc(endpoint, error))?;
         let mut chunk = head;
         let mut offset = from;

@@ -11,6 +11,7 @@ pub mod port;
 mod proxy;
 pub mod request;
 pub mod route;
+pub mod sink;
 pub mod tls;
 pub mod wait;
 

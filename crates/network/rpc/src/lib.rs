@@ -16,4 +16,4 @@ pub mod token;
 
 pub use grpcio;
 pub use raftgrid_grpc::channel::{bulk_channel, channel, environment, environment_of};
-pub use raftgrid_grpc::{answer, channel, core_log, local_user, route, tls, wait};
+pub use raftgrid_grpc::{answer, channel, core_log, local_user, route, sink, tls, wait};

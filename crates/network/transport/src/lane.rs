@@ -13,8 +13,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::Sink;
-use grpcio::{ClientCStreamSender, WriteFlags};
+use grpcio::WriteFlags;
 use parking_lot::{Condvar, Mutex};
+use raftgrid_grpc::sink::RequestSink;
 use raftgrid_raft_driver::NodeId;
 use raftgrid_transport_proto::{PeerHello, RaftFrame};
 
@@ -38,7 +39,7 @@ pub(crate) enum LaneEvent {
 }
 
 struct OpenStream {
-    sender: ClientCStreamSender<RaftFrame>,
+    sender: RequestSink<RaftFrame>,
     /// Sent with the first frame.
     hello: Option<PeerHello>,
     /// The frame that is being sent.
@@ -92,11 +93,7 @@ impl Lane {
     }
 
     /// Sends on this stream from now on.
-    pub(crate) fn install(
-        self: &Arc<Self>,
-        sender: ClientCStreamSender<RaftFrame>,
-        hello: PeerHello,
-    ) {
+    pub(crate) fn install(self: &Arc<Self>, sender: RequestSink<RaftFrame>, hello: PeerHello) {
         let open =
             OpenStream { sender, hello: Some(hello), in_flight: Vec::new(), delivered: false };
         let mut state = self.state.lock();

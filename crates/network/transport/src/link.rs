@@ -10,8 +10,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures::executor::block_on;
-use grpcio::{CallOption, Client, ClientCStreamReceiver, ClientCStreamSender, RpcStatusCode};
+use grpcio::{CallOption, Client, ClientCStreamReceiver, RpcStatusCode};
 use raftgrid_grpc::core_log::explained;
+use raftgrid_grpc::sink::{OpenStream, RequestSink};
 use raftgrid_raft_driver::NodeId;
 use raftgrid_transport_proto::{RaftDone, RaftFrame};
 use slog::{Logger, info, warn};
@@ -128,7 +129,7 @@ impl Link {
     fn open(
         &self,
         connecting: &mut Option<Connection>,
-    ) -> Result<(ClientCStreamSender<RaftFrame>, Stream), LinkState> {
+    ) -> Result<(RequestSink<RaftFrame>, Stream), LinkState> {
         let address = self
             .book
             .get(self.to)
@@ -142,7 +143,7 @@ impl Link {
             Connection { client, address, generation, since: Instant::now() }
         });
         if block_on(connection.client.channel().wait_for_connected(limits::CONNECT_TIMEOUT)) {
-            let opened = connection.client.client_streaming(&PEER_RAFT, CallOption::default());
+            let opened = connection.client.open_upload(&PEER_RAFT, CallOption::default());
             let (sender, receiver) =
                 opened.map_err(|error| LinkState::Broken(error.to_string()))?;
             return Ok((sender, Stream { receiver, connection }));
@@ -161,7 +162,7 @@ impl Link {
 /// Returns "" if the reason is unknown.
 fn connect_failure(client: &Client) -> String {
     let option = CallOption::default().timeout(limits::REASON_TIMEOUT);
-    let Ok((mut sender, receiver)) = client.client_streaming(&PEER_RAFT, option) else {
+    let Ok((mut sender, receiver)) = client.open_upload(&PEER_RAFT, option) else {
         return String::new();
     };
     let ended = block_on(receiver);

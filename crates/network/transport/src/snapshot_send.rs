@@ -11,9 +11,10 @@ use std::time::{Duration, Instant};
 
 use futures::SinkExt;
 use futures::executor::block_on;
-use grpcio::{CallOption, Client, ClientCStreamSender, RpcStatusCode, WriteFlags};
+use grpcio::{CallOption, Client, RpcStatusCode, WriteFlags};
 use raftgrid_base::BoxError;
 use raftgrid_grpc::answer::ask_now;
+use raftgrid_grpc::sink::{OpenStream, RequestSink};
 use raftgrid_grpc::wait::within;
 use raftgrid_raft_driver::{Message, NodeId, Snapshot};
 use raftgrid_transport_proto::{SnapshotChunk, SnapshotProgressRequest, SnapshotProgressResponse};
@@ -198,9 +199,8 @@ impl Attempt<'_> {
         start: Option<Position>,
     ) -> Result<(), AttemptError> {
         let option = CallOption::default().timeout(self.left);
-        let (mut sender, receiver) = client
-            .client_streaming(&PEER_SNAPSHOT, option)
-            .map_err(|error| attempt_error(&error))?;
+        let (mut sender, receiver) =
+            client.open_upload(&PEER_SNAPSHOT, option).map_err(|error| attempt_error(&error))?;
         let mut first = SnapshotChunk::new();
         first.set_hello(self.dialer.hello(&self.config.identity, self.message.to));
         first.set_message(self.message.data.to_vec());
@@ -291,7 +291,7 @@ enum SendError {
 }
 
 fn send_files(
-    sender: &mut ClientCStreamSender<SnapshotChunk>,
+    sender: &mut RequestSink<SnapshotChunk>,
     source: &mut dyn SnapshotSource,
     files: &[SnapshotFile],
     first: SnapshotChunk,

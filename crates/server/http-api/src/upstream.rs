@@ -8,10 +8,11 @@ use raftgrid_http::Connection;
 use raftgrid_proto::v1::{AccessRole, WhoamiRequest};
 use raftgrid_rpc::channel::api_channel;
 use raftgrid_rpc::grpcio::{
-    self, CallOption, Client, ClientCStreamSender, ClientDuplexReceiver, ClientSStreamReceiver,
-    Environment, GrpcSlice, Marshaller, MessageReader, WriteFlags,
+    self, CallOption, Client, ClientDuplexReceiver, ClientSStreamReceiver, Environment, GrpcSlice,
+    Marshaller, MessageReader, WriteFlags,
 };
 use raftgrid_rpc::methods::WHOAMI;
+use raftgrid_rpc::sink::{OpenStream, RequestSink};
 use raftgrid_rpc::tls::Tls;
 
 use crate::error::Answer;
@@ -84,7 +85,7 @@ impl Upstream {
         caller: CallOption,
         requests: Vec<Encoded>,
     ) -> Answer<ClientDuplexReceiver<Encoded>> {
-        let (mut sink, responses) = self.client().duplex_streaming(&raw(method), caller)?;
+        let (mut sink, responses) = self.client().open_duplex(&raw(method), caller)?;
         // If the call ends, its responses have the reason.
         tokio::spawn(async move {
             for request in requests {
@@ -105,7 +106,7 @@ impl Upstream {
         lines: Reader,
         connection: &Connection,
     ) -> Answer<Encoded> {
-        let (mut sink, mut response) = self.client().client_streaming(&raw(method), caller)?;
+        let (mut sink, mut response) = self.client().open_upload(&raw(method), caller)?;
         tokio::select! {
             early = &mut response => return Ok(early?),
             sent = send_lines(method, lines, &mut sink, connection) => sent?,
@@ -119,7 +120,7 @@ impl Upstream {
 async fn send_lines(
     method: &Method,
     mut lines: Reader,
-    sink: &mut ClientCStreamSender<Encoded>,
+    sink: &mut RequestSink<Encoded>,
     connection: &Connection,
 ) -> Answer<()> {
     while let Some(line) = lines.line().await? {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::executor::block_on;
 use futures::{SinkExt, TryStreamExt};
-use grpcio::{CallOption, Client, ClientCStreamSender, WriteFlags};
+use grpcio::{CallOption, Client, WriteFlags};
 use raftgrid_proto::limits::{ARTIFACT_BYTES_MAX, CHUNK_BYTES};
 use raftgrid_proto::v1::{
     CommandBatch, CommandReply, ForwardRequest, ForwardResponse, FragmentChunk, GetFragmentRequest,
@@ -21,6 +21,7 @@ use raftgrid_rpc::chunk::{Sequence, chunk_buffer};
 use raftgrid_rpc::methods::{
     PEER_FORWARD, PEER_GET_FRAGMENT, PEER_PROPOSE, PEER_PUT_FRAGMENT, PEER_READ_INDEX,
 };
+use raftgrid_rpc::sink::{OpenStream, RequestSink};
 use raftgrid_rpc::wait::within;
 use raftgrid_telemetry::Registry;
 use raftgrid_transport::{AddressBook, ChannelKind, ConnectError, Connections, Dialer, Identity};
@@ -99,7 +100,7 @@ impl Peers for PeerClients {
         let client =
             self.connected(node, if is_large { ChannelKind::Patient } else { ChannelKind::Bulk })?;
         let (mut sender, receiver) = client
-            .client_streaming(&PEER_PUT_FRAGMENT.method, CallOption::default())
+            .open_upload(&PEER_PUT_FRAGMENT.method, CallOption::default())
             .map_err(|error| from_grpc(error, false))?;
         let mut first = FragmentChunk::new();
         first.set_hello(self.connections.hello(node));
@@ -257,7 +258,7 @@ impl Peers for PeerClients {
 /// Sends the fragment in chunks. Returns `Ok` early if the peer ends the call; the receipt or the
 /// status then says why.
 fn send_fragment(
-    sender: &mut ClientCStreamSender<FragmentChunk>,
+    sender: &mut RequestSink<FragmentChunk>,
     data: &mut dyn FragmentSource,
     first: FragmentChunk,
     stalled: &dyn Fn(Duration) -> CallError,

@@ -14,6 +14,7 @@ use raftgrid_rpc::grpcio::{
     GrpcSlice, Marshaller, MetadataBuilder, Method, MethodType, WriteFlags,
 };
 use raftgrid_rpc::methods::PATHS;
+use raftgrid_rpc::sink::OpenStream;
 use raftgrid_rpc::token::{METADATA_KEY, Token, TokenKind};
 use raftgrid_state_machine::{MemRows, Rows, Table, check_invariants, command_for};
 
@@ -152,7 +153,7 @@ fn call(choices: &mut Choices<'_>, server: &Server) -> bool {
     let method = Method { ty: MethodType::Duplex, name, req_mar, resp_mar };
     let option = option().timeout(TIMEOUT).headers(headers.build());
     let (mut requests, mut responses) =
-        server.node.client.duplex_streaming(&method, option).expect("the channel is open");
+        server.node.client.open_duplex(&method, option).expect("the channel is open");
     block_on(async {
         for _ in 0..=if takes_several { choices.below(3) } else { 0 } {
             let mut request = messages::encode(choices, request_type, 0);

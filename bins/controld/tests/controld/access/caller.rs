@@ -9,9 +9,10 @@ use raftgrid_proto::v1::WhoamiRequest;
 use raftgrid_rpc::channel::bulk_api_channel;
 use raftgrid_rpc::grpcio::{
     CallOption, ChannelBuilder, ChannelCredentialsBuilder, Client as Stub, ClientDuplexReceiver,
-    ClientDuplexSender, Error, MetadataBuilder, Method, RpcStatus, RpcStatusCode, WriteFlags,
+    Error, MetadataBuilder, Method, RpcStatus, RpcStatusCode, WriteFlags,
 };
 use raftgrid_rpc::methods::{Rpc, WHOAMI};
+use raftgrid_rpc::sink::{OpenStream, RequestSink};
 use raftgrid_rpc::tls::{TlsFiles, Trust, api_name};
 use raftgrid_rpc::token::{METADATA_KEY, Token};
 
@@ -73,7 +74,7 @@ impl Caller {
         }
         let option = CallOption::default().timeout(self.timeout).headers(headers.build());
         let (requests, responses) =
-            self.stub.duplex_streaming(method, option).expect("the channel is open");
+            self.stub.open_duplex(method, option).expect("the channel is open");
         Call { requests, responses }
     }
 
@@ -103,7 +104,7 @@ impl Caller {
 
 /// Dropping it cancels the call.
 pub struct Call<Req, Resp> {
-    requests: ClientDuplexSender<Req>,
+    requests: RequestSink<Req>,
     responses: ClientDuplexReceiver<Resp>,
 }
 

@@ -7,6 +7,7 @@ use futures::executor::block_on;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::grpcio::{CallOption, Client as Stub, Error, WriteFlags};
 use raftgrid_rpc::methods::SEND_GRADIENTS;
+use raftgrid_rpc::sink::OpenStream;
 use raftgrid_rpc::status::reason;
 use sha2::{Digest, Sha256};
 
@@ -131,8 +132,8 @@ impl From<Error> for Refusal {
 pub fn send(stub: &Stub, chunks: Vec<GradientChunk>) -> Result<Ack, Refusal> {
     let option = CallOption::default().timeout(CALL);
     let (mut sink, answer) =
-        stub.client_streaming(&SEND_GRADIENTS.method, option).expect("a call can be made");
-    // The server stops reading when it refuses a chunk. grpcio can panic in a close after that.
+        stub.open_upload(&SEND_GRADIENTS.method, option).expect("a call can be made");
+    // The server stops reading when it refuses a chunk.
     let _refused_midway = block_on(async {
         for chunk in chunks {
             sink.send((chunk, WriteFlags::default())).await?;

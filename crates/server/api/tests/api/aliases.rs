@@ -3,6 +3,7 @@ use futures::{SinkExt, TryStreamExt};
 use grpcio::{MethodType, RpcStatusCode, WriteFlags};
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::{self, at};
+use raftgrid_rpc::sink::OpenStream;
 
 use raftgrid_fake_replica::*;
 
@@ -111,7 +112,7 @@ fn a_legacy_trainer_gets_a_model_and_sends_a_gradient() {
 
     let send =
         at::<GradientChunk, Ack>(MethodType::ClientStreaming, "/api.MLWorkerService/SendGradients");
-    let (mut sender, receiver) = node.client.client_streaming(&send, option()).expect("started");
+    let (mut sender, receiver) = node.client.open_upload(&send, option()).expect("started");
     for data in [b"grad".to_vec(), b"ient".to_vec()] {
         let chunk = GradientChunk { worker_id: "w1".to_owned(), data, ..Default::default() };
         block_on(sender.send((chunk, WriteFlags::default()))).expect("sent");

@@ -7,6 +7,7 @@ use raftgrid_api::limits;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::chunk::chunks;
 use raftgrid_rpc::methods;
+use raftgrid_rpc::sink::OpenStream;
 use sha2::{Digest, Sha256};
 
 use raftgrid_fake_replica::*;
@@ -17,7 +18,7 @@ fn content(length: usize) -> Vec<u8> {
 
 fn gradient(node: &TestServer, chunks: Vec<GradientChunk>) -> Result<Ack, RpcStatus> {
     let (mut sender, receiver) =
-        node.client.client_streaming(&methods::SEND_GRADIENTS.method, option()).expect("started");
+        node.client.open_upload(&methods::SEND_GRADIENTS.method, option()).expect("started");
     for chunk in chunks {
         if block_on(sender.send((chunk, WriteFlags::default()))).is_err() {
             break;
@@ -122,7 +123,7 @@ fn an_artifact_is_stored_and_an_unknown_one_is_not_found() {
     let node = start(1, 1);
     let data = content(100);
     let (mut sender, receiver) =
-        node.client.client_streaming(&methods::PUT_ARTIFACT.method, option()).expect("started");
+        node.client.open_upload(&methods::PUT_ARTIFACT.method, option()).expect("started");
     let mut chunk = PutArtifactChunk::new();
     chunk.set_name("bundle-1".to_owned());
     chunk.set_kind("bundle".to_owned());
@@ -168,7 +169,7 @@ fn uploads_that_send_nothing_more_free_their_permits() {
         .map(|shard| {
             let (mut sender, receiver) = node
                 .client
-                .client_streaming(&methods::SEND_GRADIENTS.method, option())
+                .open_upload(&methods::SEND_GRADIENTS.method, option())
                 .expect("started");
             let mut first = gradient_chunks(&data).remove(0);
             first.set_shard(shard as u32);

@@ -6,6 +6,7 @@ use grpcio::{Client, RpcStatus, RpcStatusCode as Code, WriteFlags};
 use raftgrid_proto::etcd::*;
 use raftgrid_proto::v1::{RenewLeaseRequest, RevokeTokenRequest};
 use raftgrid_rpc::methods;
+use raftgrid_rpc::sink::OpenStream;
 
 use crate::users::User;
 use raftgrid_fake_replica::{call, start, status_of};
@@ -90,7 +91,7 @@ fn a_watch_of_other_keys_is_canceled_and_its_stream_continues() {
     let node = start(1, 1);
     let anna = User::submitter(&node, "a/anna");
     let (mut sink, mut stream) =
-        anna.client.duplex_streaming(&methods::ETCD_WATCH.method, anna.option()).expect("open");
+        anna.client.open_duplex(&methods::ETCD_WATCH.method, anna.option()).expect("open");
     let mut create = |key: &str, range_end: &str| {
         let mut request = WatchRequest::new();
         let watch = request.mut_create_request();
@@ -116,8 +117,7 @@ fn a_lease_serves_only_its_group() {
     anna.call(&methods::ETCD_LEASE_GRANT, &grant).expect("granted");
     let keep_alive = |user: &User| {
         let method = &methods::ETCD_LEASE_KEEP_ALIVE.method;
-        let (mut sink, mut stream) =
-            user.client.duplex_streaming(method, user.option()).expect("open");
+        let (mut sink, mut stream) = user.client.open_duplex(method, user.option()).expect("open");
         let request = LeaseKeepAliveRequest { ID: 7, ..LeaseKeepAliveRequest::default() };
         // A refusal can arrive before the send has ended.
         match block_on(sink.send((request, WriteFlags::default()))) {

@@ -5,6 +5,7 @@ use futures::{SinkExt, TryStreamExt};
 use grpcio::WriteFlags;
 use raftgrid_proto::etcd::{PutRequest, WatchRequest};
 use raftgrid_rpc::methods::{ETCD_PUT, ETCD_WATCH};
+use raftgrid_rpc::sink::OpenStream;
 
 use raftgrid_fake_replica::{option, start};
 
@@ -12,7 +13,7 @@ use raftgrid_fake_replica::{option, start};
 fn only_a_watch_that_asks_for_it_reports_its_progress_again_and_again() {
     let node = start(1, 1);
     let (mut sink, mut stream) =
-        node.client.duplex_streaming(&ETCD_WATCH.method, option()).expect("open");
+        node.client.open_duplex(&ETCD_WATCH.method, option()).expect("open");
     let mut receive = || block_on(stream.try_next()).expect("answered").expect("a response");
     for (watch_id, progress_notify) in [(1, false), (2, true)] {
         let mut request = WatchRequest::new();

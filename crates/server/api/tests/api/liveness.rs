@@ -5,6 +5,7 @@ use grpcio_health::ServingStatus;
 use grpcio_health::proto::{HealthCheckRequest, HealthCheckResponse};
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::{self, at};
+use raftgrid_rpc::sink::OpenStream;
 
 use raftgrid_fake_replica::*;
 
@@ -48,8 +49,7 @@ fn reflection_lists_the_services_over_the_wire() {
     let node = start(1, 1);
     let path = "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo";
     let method = at::<ServerReflectionRequest, ServerReflectionResponse>(MethodType::Duplex, path);
-    let (mut sender, mut receiver) =
-        node.client.duplex_streaming(&method, option()).expect("started");
+    let (mut sender, mut receiver) = node.client.open_duplex(&method, option()).expect("started");
     let mut request = ServerReflectionRequest::new();
     request.set_list_services(String::new());
     block_on(sender.send((request, WriteFlags::default()))).expect("sent");

@@ -4,6 +4,7 @@ use grpcio::{RpcStatusCode, WriteFlags};
 use raftgrid_client::{CallStreams, ClientConfig, ClientError};
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods::{QUORUM_POLL, QUORUM_POLL_STREAM};
+use raftgrid_rpc::sink::OpenStream;
 
 use raftgrid_fake_replica::*;
 use raftgrid_state_machine::KvWrite;
@@ -80,7 +81,7 @@ fn heartbeats_keep_the_read_lease() {
 fn each_poll_of_a_stream_gets_one_response_even_without_a_quorum() {
     let node = start(1, 1);
     let (mut sink, mut stream) =
-        node.client.duplex_streaming(&QUORUM_POLL_STREAM.method, option()).expect("started");
+        node.client.open_duplex(&QUORUM_POLL_STREAM.method, option()).expect("started");
     let mut ask = |sequence, min_members| {
         let mut poll = request(sequence);
         poll.mut_settings().set_min_members(min_members);

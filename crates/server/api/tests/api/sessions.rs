@@ -7,6 +7,7 @@ use raftgrid_api::limits::{SESSION_CALL_OVERHEAD_BYTES, SESSIONS_BYTES_MAX};
 use raftgrid_proto::limits::{SESSION_CALLS_MAX, SESSION_VALUE_BYTES_MAX};
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::methods;
+use raftgrid_rpc::sink::OpenStream;
 
 use raftgrid_fake_replica::*;
 
@@ -21,7 +22,7 @@ fn batch(batch_id: u64, calls: Vec<Call>) -> SessionBatch {
 /// Sends the batches in one session. Returns all answers in the order of their arrival.
 fn converse(node: &TestServer, batches: Vec<SessionBatch>) -> Vec<SessionAnswers> {
     let (mut sink, stream) =
-        node.client.duplex_streaming(&methods::SESSION.method, option()).expect("started");
+        node.client.open_duplex(&methods::SESSION.method, option()).expect("started");
     block_on(async move {
         let send = async {
             for batch in batches {
@@ -107,7 +108,7 @@ fn abandoned_sessions_free_their_permits() {
     let node = start(1, 1);
     for round in 0..50 {
         let (mut sink, mut stream) =
-            node.client.duplex_streaming(&methods::SESSION.method, option()).expect("started");
+            node.client.open_duplex(&methods::SESSION.method, option()).expect("started");
         block_on(async {
             sink.send((batch(1, vec![named(&format!("left-{round}"))]), WriteFlags::default()))
                 .await
@@ -166,7 +167,7 @@ fn empty_calls(count: usize) -> SessionBatch {
 fn a_batch_that_would_fill_the_memory_ends_its_session() {
     let node = start(1, 1);
     let (mut sink, mut stream) =
-        node.client.duplex_streaming(&methods::SESSION.method, option()).expect("started");
+        node.client.open_duplex(&methods::SESSION.method, option()).expect("started");
     // The message has only 1 MiB, but each call takes memory.
     let huge = empty_calls(SESSIONS_BYTES_MAX / SESSION_CALL_OVERHEAD_BYTES);
     // The call may end before the client learns that it was sent.
@@ -180,7 +181,7 @@ fn a_batch_that_would_fill_the_memory_ends_its_session() {
 fn a_session_that_reads_no_answers_is_ended() {
     let node = start_with(1, 1, Duration::from_millis(200));
     let (mut sink, stream) =
-        node.client.duplex_streaming(&methods::SESSION.method, option()).expect("started");
+        node.client.open_duplex(&methods::SESSION.method, option()).expect("started");
     // The answers are much larger than the calls. A send waits when the replica has stopped
     // reading.
     while block_on(sink.send((empty_calls(SESSION_CALLS_MAX), WriteFlags::default()))).is_ok() {}

@@ -3,18 +3,16 @@
 use futures::TryStreamExt;
 use futures::executor::block_on;
 use futures::future::select_all;
-use grpcio::{
-    Client, ClientDuplexReceiver, ClientDuplexSender, Method, MethodType, RpcStatusCode as Code,
-    Server,
-};
+use grpcio::{Client, ClientDuplexReceiver, Method, MethodType, RpcStatusCode as Code, Server};
 use raftgrid_api::Anonymous;
 use raftgrid_api::limits::UNAUTHENTICATED_CALLS_MAX;
 use raftgrid_proto::v1::{AccessRole, WhoamiRequest, WhoamiResponse};
 use raftgrid_rpc::methods::{self, at};
+use raftgrid_rpc::sink::{OpenStream, RequestSink};
 
 use raftgrid_fake_replica::{TestServer, call, option, start, status_of};
 
-type Call = (ClientDuplexSender<WhoamiRequest>, ClientDuplexReceiver<WhoamiResponse>);
+type Call = (RequestSink<WhoamiRequest>, ClientDuplexReceiver<WhoamiResponse>);
 
 /// Opens another port, with one thread.
 fn port(node: &TestServer, anonymous: Anonymous) -> (Server, Client) {
@@ -28,7 +26,7 @@ fn port(node: &TestServer, anonymous: Anonymous) -> (Server, Client) {
 /// No message is sent, so the types don't matter.
 fn begin(client: &Client, path: &'static str) -> Call {
     let method: Method<WhoamiRequest, WhoamiResponse> = at(MethodType::Duplex, path);
-    client.duplex_streaming(&method, option()).expect("started")
+    client.open_duplex(&method, option()).expect("started")
 }
 
 /// Returns the status of the call that ends first.

@@ -8,6 +8,7 @@ use raftgrid_base::SplitMix64;
 use raftgrid_proto::limits::ARTIFACT_BYTES_MAX;
 use raftgrid_proto::v1::{FragmentChunk, PeerHello};
 use raftgrid_rpc::methods::PEER_PUT_FRAGMENT;
+use raftgrid_rpc::sink::OpenStream;
 use sha2::{Digest, Sha256};
 
 use crate::ground::*;
@@ -103,7 +104,7 @@ const KINDS: [(&str, &[&str], Forge); 10] = [
 fn put(client: &Client, chunks: Vec<FragmentChunk>) -> Result<(), RpcStatus> {
     let option = CallOption::default().timeout(WAIT_TIMEOUT);
     let (mut sender, receiver) =
-        client.client_streaming(&PEER_PUT_FRAGMENT.method, option).expect("started");
+        client.open_upload(&PEER_PUT_FRAGMENT.method, option).expect("started");
     for chunk in chunks {
         // The receiver stops reading when it refuses a chunk.
         if block_on(sender.send((chunk, WriteFlags::default()))).is_err() {

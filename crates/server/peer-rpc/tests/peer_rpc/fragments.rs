@@ -5,6 +5,7 @@ use raftgrid_peer_rpc::PeerClients;
 use raftgrid_proto::v1::{FragmentChunk, PeerHello};
 use raftgrid_replica::ports::{CallError, Download, Peers};
 use raftgrid_rpc::methods::PEER_PUT_FRAGMENT;
+use raftgrid_rpc::sink::OpenStream;
 
 use crate::ground::*;
 
@@ -63,7 +64,7 @@ fn a_fragment_with_a_wrong_digest_or_a_corrupt_chunk_is_not_stored() {
     chunk.set_crc32c(1);
     let client = Client::new(raftgrid_rpc::channel(&two.env, &two.address));
     let (mut sender, receiver) = client
-        .client_streaming(&PEER_PUT_FRAGMENT.method, CallOption::default().timeout(WAIT_TIMEOUT))
+        .open_upload(&PEER_PUT_FRAGMENT.method, CallOption::default().timeout(WAIT_TIMEOUT))
         .expect("started");
     let _ = block_on(sender.send((chunk, WriteFlags::default())));
     let _ = block_on(sender.close());

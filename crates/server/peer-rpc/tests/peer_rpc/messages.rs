@@ -7,6 +7,7 @@ use grpcio::{CallOption, Client, RpcStatusCode, WriteFlags};
 use raftgrid_proto::v1::{PeerHello, RaftFrame};
 use raftgrid_raft_driver::{PeerVersions, Transport};
 use raftgrid_rpc::methods::PEER_RAFT;
+use raftgrid_rpc::sink::OpenStream;
 
 use crate::ground::*;
 
@@ -37,7 +38,7 @@ fn a_stream_of_another_cluster_or_for_another_node_is_refused() {
     let refuse = |hello: Option<PeerHello>| {
         let client = Client::new(raftgrid_rpc::channel(&two.env, &two.address));
         let (mut sender, receiver) = client
-            .client_streaming(&PEER_RAFT.method, CallOption::default().timeout(WAIT_TIMEOUT))
+            .open_upload(&PEER_RAFT.method, CallOption::default().timeout(WAIT_TIMEOUT))
             .expect("started");
         let mut frame = RaftFrame::new();
         frame.hello = hello.into();

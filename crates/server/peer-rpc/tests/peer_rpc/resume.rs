@@ -10,6 +10,7 @@ use grpcio::{CallOption, Client, RpcStatusCode, WriteFlags};
 use raftgrid_proto::v1::{PeerHello, SnapshotChunk, SnapshotProgressRequest};
 use raftgrid_raft_driver::{Message, Snapshot, SnapshotMeta, Transport};
 use raftgrid_rpc::methods::{PEER_SNAPSHOT, PEER_SNAPSHOT_PROGRESS};
+use raftgrid_rpc::sink::OpenStream;
 use raftgrid_transport::AddressBook;
 
 use crate::ground::*;
@@ -145,7 +146,7 @@ fn send_part(
 ) -> RpcStatusCode {
     let client = Client::new(raftgrid_rpc::channel(&test_peer.env, &test_peer.address));
     let (mut sender, receiver) = client
-        .client_streaming(&PEER_SNAPSHOT.method, CallOption::default().timeout(WAIT_TIMEOUT))
+        .open_upload(&PEER_SNAPSHOT.method, CallOption::default().timeout(WAIT_TIMEOUT))
         .expect("started");
     let _ = block_on(sender.send((first_chunk(from, name, resumed, bytes), WriteFlags::default())));
     let _ = block_on(sender.close());
@@ -186,7 +187,7 @@ fn progress_is_unavailable_until_the_previous_stream_has_ended() {
     let client = Client::new(raftgrid_rpc::channel(&two.env, &two.address));
     let option = CallOption::default().timeout(WAIT_TIMEOUT);
     let (mut sender, receiver) =
-        client.client_streaming(&PEER_SNAPSHOT.method, option).expect("started");
+        client.open_upload(&PEER_SNAPSHOT.method, option).expect("started");
     let chunk = first_chunk(1, "checkpoint-7", false, 700_000);
     block_on(sender.send((chunk, WriteFlags::default()))).expect("sent");
     let deadline = Instant::now() + WAIT_TIMEOUT;

@@ -7,6 +7,7 @@ use grpcio::{CallOption, Client, RpcStatusCode, WriteFlags};
 use raftgrid_proto::v1::{PeerHello, SnapshotChunk};
 use raftgrid_raft_driver::{Message, Snapshot, SnapshotMeta, Transport};
 use raftgrid_rpc::methods::PEER_SNAPSHOT;
+use raftgrid_rpc::sink::OpenStream;
 
 use crate::ground::*;
 
@@ -159,7 +160,7 @@ fn a_corrupt_or_broken_snapshot_stream_is_refused() {
     let send = |chunk: SnapshotChunk| {
         let client = Client::new(raftgrid_rpc::channel(&two.env, &two.address));
         let (mut sender, receiver) = client
-            .client_streaming(&PEER_SNAPSHOT.method, CallOption::default().timeout(WAIT_TIMEOUT))
+            .open_upload(&PEER_SNAPSHOT.method, CallOption::default().timeout(WAIT_TIMEOUT))
             .expect("started");
         let _ = block_on(sender.send((chunk, WriteFlags::default())));
         let _ = block_on(sender.close());

@@ -16,6 +16,7 @@ use raftgrid_raft_driver::{NodeId, Snapshot, SnapshotMeta, Transport};
 use raftgrid_replica::ports::{CallError, Peers};
 use raftgrid_rpc::channel::{Proof, channel_to};
 use raftgrid_rpc::methods::{self, Rpc};
+use raftgrid_rpc::sink::OpenStream;
 use raftgrid_rpc::tls::{LOOK_EVERY, Tls, TlsFile, node_name};
 use raftgrid_transport::Dialer;
 
@@ -98,7 +99,7 @@ fn streamed<Req: protobuf::Message, Resp: protobuf::Message + Unpin>(
     message: Req,
 ) -> Result<(), grpcio::Error> {
     let option = CallOption::default().timeout(WAIT_TIMEOUT);
-    let (mut sender, receiver) = client.client_streaming(&rpc.method, option).expect("started");
+    let (mut sender, receiver) = client.open_upload(&rpc.method, option).expect("started");
     // The call may have ended already. Its status says why.
     let _ = block_on(sender.send((message, WriteFlags::default())));
     let _ = block_on(sender.close());

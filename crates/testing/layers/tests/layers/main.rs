@@ -4,6 +4,7 @@
 mod dependencies;
 mod errors;
 mod folders;
+mod grpc_calls;
 mod ids;
 mod imports;
 mod purity;

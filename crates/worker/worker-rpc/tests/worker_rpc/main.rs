@@ -18,6 +18,7 @@ use raftgrid_proto::limits::RESULT_BYTES_MAX;
 use raftgrid_proto::v1::*;
 use raftgrid_rpc::chunk::chunks;
 use raftgrid_rpc::methods::*;
+use raftgrid_rpc::sink::OpenStream;
 use raftgrid_rpc::status::reason;
 use raftgrid_worker::control_plane::ModelSink;
 use raftgrid_worker::files::model_cache::Models;
@@ -286,7 +287,7 @@ fn gradient(bytes: &[u8]) -> Vec<GradientChunk> {
 }
 
 fn send(client: &Client, chunks: Vec<GradientChunk>, option: CallOption) -> grpcio::Result<Ack> {
-    let (mut sender, receiver) = client.client_streaming(&SEND_GRADIENTS.method, option)?;
+    let (mut sender, receiver) = client.open_upload(&SEND_GRADIENTS.method, option)?;
     for chunk in chunks {
         // The stream ends early if it is refused, and the answer says why.
         if block_on(sender.send((chunk, WriteFlags::default()))).is_err() {
@@ -673,7 +674,7 @@ fn the_initial_model_is_sent_with_its_optimizer() {
     chunk.set_crc32c(crc32c::crc32c(&body));
     chunk.mut_optimizer().set_algorithm("sgd".to_owned());
     let (mut sender, receiver) =
-        fixture.client.client_streaming(&INIT_MODEL.method, with_token("secret")).expect("open");
+        fixture.client.open_upload(&INIT_MODEL.method, with_token("secret")).expect("open");
     block_on(sender.send((chunk, WriteFlags::default()))).expect("open");
     block_on(sender.close()).expect("open");
     assert!(block_on(receiver).expect("acknowledged").get_success());
@@ -718,7 +719,7 @@ fn calls_without_a_request_do_not_delay_those_of_other_tasks() {
     // On an open connection, calls arrive in their order.
     hello().expect("it connects");
     let begin =
-        |token| fixture.client.duplex_streaming(&HELLO.method, with_token(token)).expect("a call");
+        |token| fixture.client.open_duplex(&HELLO.method, with_token(token)).expect("a call");
     let _calls: Vec<_> = (0..CALLS).map(|_| begin("secret")).collect();
     hello().expect("it is served");
     let refusal = block_on(begin("wrong").1.try_next());

@@ -1,6 +1,7 @@
 //! The worker computes the next model from an update, instead of fetching all of it.
 
 use super::*;
+use raftgrid_rpc::sink::OpenStream;
 
 /// Returns the canonical file of a tensor with one value.
 fn tensor(name: &str, value: f32) -> Vec<u8> {
@@ -21,7 +22,7 @@ fn model_after(updates: u64) -> Vec<u8> {
 /// Lets the process of the task API offer the model `first`.
 fn offer_first(fixture: Fixture, first: &[u8]) -> Fixture {
     let (mut sender, receiver) =
-        fixture.client.client_streaming(&INIT_MODEL.method, with_token("secret")).expect("open");
+        fixture.client.open_upload(&INIT_MODEL.method, with_token("secret")).expect("open");
     for (offset, data, crc32c) in chunks(first, 0) {
         let chunk =
             InitModelChunk { offset, data: data.to_vec(), crc32c, ..InitModelChunk::default() };
