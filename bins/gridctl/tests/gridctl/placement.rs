@@ -21,6 +21,8 @@ impl Dev {
 fn why_explains_a_pending_gang_which_runs_whole_when_there_is_room() {
     let dev = Dev::up(3, 2);
     wait_for("both workers", || dev.json("node ls").as_array().map(Vec::len) == Some(2));
+    let nodes = dev.ok("node ls").to_lowercase();
+    assert_eq!(nodes.split_whitespace().take(2).collect::<Vec<_>>(), ["node", "status"]);
     dev.submit("long", 1000, "");
     wait_for("the task runs", || dev.phase("long") == "active");
     dev.submit("gang", 0, " --gang 4");

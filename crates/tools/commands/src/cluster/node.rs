@@ -101,7 +101,7 @@ fn list(context: &Context, nodes: &[NodeMessage]) {
     let json = Value::Array(nodes.iter().map(node_json).collect());
     let headers = [
         "node",
-        "describe",
+        "status",
         "eligibility",
         "tasks",
         "slots",
