@@ -59,7 +59,7 @@ impl Origin {
     }
 
     /// Returns the flag, with `--`.
-    pub fn flag(&self) -> String {
+    fn flag(&self) -> String {
         format!("--{}", self.flag)
     }
 

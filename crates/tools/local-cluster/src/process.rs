@@ -49,13 +49,6 @@ fn parse_stat(text: &str) -> Option<Stat> {
     })
 }
 
-/// Reads the peak of resident memory, in bytes, from /proc/PID/status.
-fn peak_of(status: &str) -> u64 {
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
-    let kib: Option<u64> = line.and_then(|line| line.split_whitespace().next()?.parse().ok());
-    kib.unwrap_or(0) << 10
-}
-
 fn stat(pid: i32) -> Option<Stat> {
     parse_stat(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
 }
@@ -93,17 +86,6 @@ impl Process {
         let pages: Option<u64> =
             text.split_whitespace().nth(1).and_then(|pages| pages.parse().ok());
         pages.unwrap_or(0) * rustix::param::page_size() as u64
-    }
-
-    /// Peak of resident memory since the start, or since the last [`Process::forget_peak`]; 0 if
-    /// the process has ended.
-    pub fn peak_bytes(&self) -> u64 {
-        peak_of(&fs::read_to_string(format!("/proc/{}/status", self.pid)).unwrap_or_default())
-    }
-
-    /// Starts a new measurement of the peak. Does nothing if the kernel doesn't allow it.
-    pub fn forget_peak(&self) {
-        let _not_allowed = fs::write(format!("/proc/{}/clear_refs", self.pid), "5");
     }
 
     /// Collects the exit status if this process is the parent; otherwise the child would stay a
@@ -205,14 +187,6 @@ mod tests {
                 .zombie
         );
         assert!(parse_stat("42 (a").is_none());
-    }
-
-    #[test]
-    fn the_peak_of_memory_is_read_in_bytes_and_is_at_least_what_is_there_now() {
-        assert_eq!(peak_of("VmPeak:\t  99 kB\nVmHWM:\t     512 kB\nVmRSS:\t 3 kB\n"), 512 << 10);
-        assert_eq!(peak_of("Name:\tx\n"), 0);
-        let own = Process::from_pid(std::process::id().cast_signed()).expect("it runs");
-        assert!(own.peak_bytes() >= 1 << 20, "{}", own.peak_bytes());
     }
 
     #[test]
