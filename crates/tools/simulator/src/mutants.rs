@@ -1,9 +1,5 @@
-//! Tests the checkers: plants one known bug at a time in the real code (feature `mutants`) and runs
-//! seeds until a checker detects it.
-
-use std::time::{Duration, Instant};
-
-use crate::seed_runner::{Many, run_many};
+//! The known bugs that the feature `mutants` can plant in the real code. `tests/regressions.rs`
+//! checks that the simulator finds each.
 
 #[derive(Clone, Copy, Debug)]
 pub struct Mutant {
@@ -11,19 +7,6 @@ pub struct Mutant {
     pub name: &'static str,
     /// Description of the bug, for the table in docs/explanation/simulation.md.
     pub what: &'static str,
-}
-
-/// The result of the search for a seed that shows a mutant.
-#[derive(Clone, Debug)]
-pub struct HuntResult {
-    /// The first seed that shows the bug. `None`: none of the seeds does.
-    pub seed: Option<u64>,
-    /// The violation that the seed reported.
-    pub how: String,
-    /// Number of seeds that were run.
-    pub seeds: u64,
-    /// Real time that the search took.
-    pub took: Duration,
 }
 
 const fn mutant(name: &'static str, what: &'static str) -> Mutant {
@@ -123,19 +106,3 @@ pub const MUTANTS: &[Mutant] = &[
     mutant("lease_timer_sees_last_row", "a lease keeps the timer of an old lease with the same id"),
     mutant("revoked_tokens_write", "the state machine accepts a command with a revoked token"),
 ];
-
-/// Runs seeds from `first` on until one shows the bug, at most `seeds_max`.
-pub fn hunt(mutant: &Mutant, first: u64, seeds_max: u64) -> HuntResult {
-    raftgrid_base::mutant::set(mutant.name);
-    let started = Instant::now();
-    let summary =
-        run_many(Many { first, count: seeds_max, nodes: None, tasks: 0, failures_max: 1 }, &|_| ());
-    raftgrid_base::mutant::set("");
-    let found = summary.failed.first();
-    HuntResult {
-        seed: found.map(|report| report.seed),
-        how: found.and_then(|report| report.violations.first()).cloned().unwrap_or_default(),
-        seeds: summary.runs,
-        took: started.elapsed(),
-    }
-}

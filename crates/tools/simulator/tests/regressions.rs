@@ -301,17 +301,55 @@ mod cases_hold_without_planted_bugs {
     }
 }
 
+/// Plants one known bug after another. With `RAFTGRID_MUTANT=NAME`, it plants only that one.
 #[cfg(feature = "mutants")]
-#[test]
-fn each_case_detects_its_planted_bug() {
-    let mut missed = Vec::new();
-    for case in CASES {
-        raftgrid_base::mutant::set(case.mutant);
-        let shown = common::seeds(SEEDS).find(|seed| !run(case, *seed).violations.is_empty());
-        println!("{}: seed {shown:?}", case.mutant);
-        if shown.is_none() {
-            missed.push(format!("{} is not shown where {}", case.mutant, case.holds));
+mod planted_bugs {
+    use std::time::Instant;
+
+    use raftgrid_simulator::mutants::MUTANTS;
+    use raftgrid_simulator::{Many, Report, run_many};
+
+    use super::{CASES, SEEDS, common, run};
+
+    /// Random plans that may run for a bug without a case. Give a case to one that needs hundreds.
+    const RANDOM_PLANS_MAX: u64 = 3_000;
+
+    /// Returns the first run that shows the bug.
+    fn hunt(mutant: &'static str) -> Option<Report> {
+        raftgrid_base::mutant::set(mutant);
+        let seeds = common::seeds(SEEDS);
+        if let Some(case) = CASES.iter().find(|case| case.mutant == mutant) {
+            return seeds.map(|seed| run(case, seed)).find(|report| !report.violations.is_empty());
+        }
+        let first = seeds.start;
+        let many = Many { first, count: RANDOM_PLANS_MAX, nodes: None, tasks: 0, failures_max: 1 };
+        run_many(many, &|_| ()).failed.into_iter().next()
+    }
+
+    #[test]
+    fn each_is_found() {
+        let only = std::env::var("RAFTGRID_MUTANT").ok();
+        let mut mutants = MUTANTS.to_vec();
+        mutants.retain(|mutant| only.as_ref().is_none_or(|name| name == mutant.name));
+        assert!(!mutants.is_empty(), "no mutant has the name {only:?}");
+        let mut missed = Vec::new();
+        for mutant in mutants {
+            let started = Instant::now();
+            let Some(report) = hunt(mutant.name) else {
+                missed.push(format!("{}: {}", mutant.name, mutant.what));
+                continue;
+            };
+            let seeds = report.seed + 1 - common::seeds(1).start;
+            let violation = &report.violations[0];
+            println!("{}: {seeds} seeds, {:.0?}: {violation:.100}", mutant.name, started.elapsed());
+        }
+        assert_eq!(missed, Vec::<String>::new(), "no checker has noticed these bugs");
+    }
+
+    #[test]
+    fn each_case_names_one() {
+        for case in CASES {
+            assert!(MUTANTS.iter().any(|mutant| mutant.name == case.mutant), "{}", case.holds);
         }
     }
-    assert_eq!(missed, Vec::<String>::new());
 }
