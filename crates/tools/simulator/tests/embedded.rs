@@ -69,7 +69,7 @@ fn a_correct_state_machine_survives_every_kind_of_fault() {
         means.iter().zip([100.0, 60.0, 4.0, 1.0]).all(|(mean, least)| *mean >= least)
             && changes >= 1.0
     );
-    assert_eq!(simulation.run(1).unwrap(), reports[0], "a seed repeats");
+    assert_eq!(simulation.run(common::seeds(1).start).unwrap(), reports[0], "a seed repeats");
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn bugs_planted_in_the_embedding_are_found() {
         "embed_read_too_early",
     ] {
         raftgrid_base::mutant::set(name);
-        let failure = (1..=2_000).find_map(|seed| simulation::<CORRECT>().run(seed).err());
+        let failure = common::seeds(2_000).find_map(|seed| simulation::<CORRECT>().run(seed).err());
         println!("{name}: {}", failure.unwrap_or_else(|| panic!("no seed shows {name}")));
     }
 }
