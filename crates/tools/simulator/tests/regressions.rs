@@ -304,6 +304,7 @@ mod cases_hold_without_planted_bugs {
 /// Plants one known bug after another. With `RAFTGRID_MUTANT=NAME`, it plants only that one.
 #[cfg(feature = "mutants")]
 mod planted_bugs {
+    use std::ops::Range;
     use std::time::Instant;
 
     use raftgrid_simulator::mutants::MUTANTS;
@@ -314,16 +315,26 @@ mod planted_bugs {
     /// Random plans that may run for a bug without a case. Give a case to one that needs hundreds.
     const RANDOM_PLANS_MAX: u64 = 3_000;
 
-    /// Returns the first run that shows the bug.
+    /// Runs the plans for this bug, and returns the first run that fails.
+    fn first_failure(mutant: &str, seeds: Range<u64>) -> Option<Report> {
+        if let Some(case) = CASES.iter().find(|case| case.mutant == mutant) {
+            let mut reports = seeds.take(SEEDS as usize).map(|seed| run(case, seed));
+            return reports.find(|report| !report.violations.is_empty());
+        }
+        let count = seeds.end - seeds.start;
+        let many = Many { first: seeds.start, count, nodes: None, tasks: 0, failures_max: 1 };
+        run_many(many, &|_| ()).failed.into_iter().next()
+    }
+
+    /// Returns a run that fails with the bug, and passes without it.
     fn hunt(mutant: &'static str) -> Option<Report> {
         raftgrid_base::mutant::set(mutant);
-        let seeds = common::seeds(SEEDS);
-        if let Some(case) = CASES.iter().find(|case| case.mutant == mutant) {
-            return seeds.map(|seed| run(case, seed)).find(|report| !report.violations.is_empty());
-        }
-        let first = seeds.start;
-        let many = Many { first, count: RANDOM_PLANS_MAX, nodes: None, tasks: 0, failures_max: 1 };
-        run_many(many, &|_| ()).failed.into_iter().next()
+        let report = first_failure(mutant, common::seeds(RANDOM_PLANS_MAX))?;
+        raftgrid_base::mutant::set("");
+        let seed = report.seed;
+        let control = first_failure(mutant, seed..seed + 1).map(|report| report.violations);
+        assert_eq!(control, None, "seed {seed} also fails without {mutant}");
+        Some(report)
     }
 
     #[test]
