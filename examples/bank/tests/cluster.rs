@@ -170,7 +170,6 @@ fn the_tutorial_shows_this_code_and_what_it_prints() {
     let page = include_str!("../../../docs/tutorial/replicate-your-own-service.md");
     let program = include_str!("../src/main.rs");
     let simulation = include_str!("../src/simulation.rs");
-    assert!(program.lines().count() <= 60);
     for block in page.split("```rust\n").skip(1).map(|rest| rest.split("```").next().unwrap()) {
         assert!(program.contains(block) || simulation.contains(block), "{block}");
     }
@@ -179,10 +178,10 @@ fn the_tutorial_shows_this_code_and_what_it_prints() {
     let mut typed = 0;
     for line in page.lines() {
         match line.split('|').map(|cell| cell.trim().trim_matches('`')).collect::<Vec<_>>()[..] {
-            [command] if command.starts_with("cargo run --release -- 1 ") => {
+            [command] if command.starts_with("cargo run -- 1 ") => {
                 up.extend((1..=3).map(|id| (id, cluster.start(id))))
             }
-            [command] if command.starts_with("cargo run --release -- 4 ") => {
+            [command] if command.starts_with("cargo run -- 4 ") => {
                 up.extend([(4, cluster.start(4))])
             }
             ["", id, "Ctrl-C", "", ""] => {

@@ -42,6 +42,7 @@ const NOT_RUN: &[&str] = &[
     "venv/bin/pip ",
     // Builds, benchmarks and campaigns take minutes.
     "cargo ",
+    "cp ../../Cargo.lock ",
     "make ",
     "raftgrid-bench ",
     "target/release/raftgrid-chaos ",
