@@ -2,8 +2,8 @@
 //!
 //! Unlike a seed, a custom plan keeps its meaning when the random choices in the code change. With
 //! the feature `mutants`, each plan must detect its planted bug: `cargo test --features mutants
-//! --test regressions`. A plan should do so with at least half of all seeds. Otherwise an unrelated
-//! change can make all `SEEDS` miss the bug.
+//! --test regressions`. A plan should do so with at least a tenth of all seeds. Otherwise an
+//! unrelated change can make all `SEEDS` miss the bug.
 
 mod common;
 
@@ -11,7 +11,7 @@ use raftgrid_simulator::{Focus, Options, Report, Rng, RunSpec, run_plan};
 
 /// Number of seeds for each plan. The search for a planted bug stops at the first one that shows
 /// it.
-const SEEDS: u64 = if cfg!(feature = "mutants") { 20 } else { 2 };
+const SEEDS: u64 = if cfg!(feature = "mutants") { 100 } else { 2 };
 
 /// A test case with a custom plan.
 struct TestCase {
@@ -171,6 +171,22 @@ const CASES: &[TestCase] = &[
         mutant: "bytes_not_synced",
         nodes: 3,
         add_faults: training,
+    },
+    TestCase {
+        holds: "a replica that did not answer does not count as a holder of a copy",
+        mutant: "receipt_of_silence",
+        nodes: 3,
+        add_faults: |plan, rng| {
+            training(plan, rng);
+            // An upload must outlive the timeout of a copy that the network has lost.
+            plan.loss = 150;
+            plan.crash = 0;
+            plan.crash_all = 0;
+            plan.worker_death = 0;
+            plan.worker_pause = 0;
+            plan.worker_leave = 0;
+            plan.faults_ms = 90_000;
+        },
     },
     TestCase {
         holds: "a round has the same sum in whatever order its contributions came",
