@@ -12,7 +12,8 @@ folder=${XDG_CACHE_HOME:-$HOME/.cache}/raftgrid/fuzz
 
 # The wrapper applies only to our own crates. So gRPC and RocksDB aren't compiled again.
 RUSTC_WORKSPACE_WRAPPER=$here/rustc-with-coverage.sh CARGO_INCREMENTAL=0 \
-  cargo build --workspace --bin raftgrid-fuzz --features raftgrid-fuzz/libfuzzer
+  cargo build --workspace --bin raftgrid-fuzz --features raftgrid-fuzz/libfuzzer \
+  --config profile.dev.package.libfuzzer-sys.opt-level=3
 mkdir -p "$folder"
 cp "${CARGO_TARGET_DIR:-target}/debug/raftgrid-fuzz" "$folder/"
 
