@@ -139,7 +139,7 @@ class Cluster:
         return certificate, key
 
     def peak_memory_mib(self) -> int:
-        """Of the running replica that has used the most."""
+        """Returns the peak of the running replica that has used the most."""
         texts = [
             Path(f"/proc/{self.processes[node].pid}/status").read_text() for node in self.client
         ]

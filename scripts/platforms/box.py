@@ -15,7 +15,7 @@ from steps import install, run
 HERE = Path(__file__).resolve().parent
 CHECKOUT = HERE.parents[1]
 ADDRESS = "192.0.2.1"
-"""Of the box. It is no loopback address, so replicas need TLS."""
+"""The box's address. It is no loopback address, so replicas need TLS."""
 LOG_LINES_SHOWN = 12
 
 

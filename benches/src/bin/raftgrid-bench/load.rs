@@ -49,7 +49,7 @@ pub(crate) struct Measured {
     /// Keys that were written or read, tasks, or delivered events.
     pub(crate) operations: u64,
     pub(crate) took: Duration,
-    /// Of the calls, ascending.
+    /// The duration of each call, in ascending order.
     latencies: Vec<Duration>,
 }
 

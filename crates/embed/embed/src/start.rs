@@ -235,7 +235,8 @@ fn on_superseded(
     let id = config.id;
     let logger = config.logger.clone();
     Arc::new(move |from, store_uuid| {
-        let (status, Ok(store)) = (raft.status(), <[u8; 16]>::try_from(store_uuid)) else { return };
+        let Ok(store) = <[u8; 16]>::try_from(store_uuid) else { return };
+        let status = raft.status();
         if (status.conf.voters.len() > 1 && status.commit > BASE_INDEX)
             || flag.swap(true, Ordering::SeqCst)
         {

@@ -17,7 +17,8 @@ pub(crate) fn step(context: &StepContext<'_>, outbox: &mut Outbox) -> Option<Mil
         if job.row.get_job().phase != JobPhase::JOB_RUNNING {
             continue;
         }
-        let (policy, Some(head)) = (RoundPolicy::from_job(&job.row), job.head()) else { continue };
+        let Some(head) = job.head() else { continue };
+        let policy = RoundPolicy::from_job(&job.row);
         let Some(deadline) = policy.deadline(&head.row) else { continue };
         let elapsed_ms = context.elapsed_ms(deadline.saturating_sub(policy.deadline_ms));
         if elapsed_ms < policy.deadline_ms {

@@ -4,7 +4,8 @@
 //! use raftgrid_proto::v1::{Command_oneof_kind, SubmitTask};
 //! use raftgrid_state_machine::{MemRows, apply, command, encode_batch, views};
 //!
-//! let (task_id, task_type) = ("first".into(), "command".into());
+//! let task_id = "first".into();
+//! let task_type = "command".into();
 //! let task = SubmitTask { task_id, task_type, task_data: b"{}".to_vec(), ..Default::default() };
 //! let payload = encode_batch(1_000, vec![command(Command_oneof_kind::submit_task(task))]);
 //! let mut rows = MemRows::default();

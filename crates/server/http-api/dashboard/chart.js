@@ -27,7 +27,8 @@ function thin(points, x) {
  * An exponential moving average, with the bias correction of Adam. `weight` is that of the past.
  */
 function smooth(points, weight) {
-  let [sum, total] = [0, 0];
+  let sum = 0;
+  let total = 0;
   return points.map((point) => {
     [sum, total] = [sum * weight + point.value, total * weight + 1];
     return { ...point, value: sum / total };

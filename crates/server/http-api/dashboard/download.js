@@ -11,7 +11,8 @@ const URL_LIFE_MS = 60_000;
 
 async function read(artifact, onProgress) {
   const parts = [];
-  let [received, total] = [0, 0];
+  let received = 0;
+  let total = 0;
   for await (const chunk of stream(
     'ArtifactService/Get',
     { artifact },

@@ -19,7 +19,8 @@
 //! }
 //!
 //! let (log, machine) = MemoryDisk::bootstrapped(&[1]).open();
-//! let ((changes, roles), (done, outcome)) = (channel(), channel());
+//! let (changes, roles) = channel();
+//! let (done, outcome) = channel();
 //! let logger = slog::Logger::root(slog::Discard, slog::o!());
 //! let (raft, _runner) =
 //!     Runner::start(Config::new(1), log, machine, Alone, Roles(changes), logger)?;

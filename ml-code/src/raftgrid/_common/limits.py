@@ -55,8 +55,8 @@ replica."""
 BATCHES_PER_UPDATE_MAX = 4096
 """Batches that a PyTorch loop may take without a call of `optimizer.step()`."""
 NEGLIGIBLE_WEIGHT = 1e-30
-"""Of a step without a gradient. It doesn't count beside another one. A round in which all weights
-are 0 fails."""
+"""The weight of a step without a gradient. It doesn't count beside another one. A round in which
+all weights are 0 fails."""
 VARIABLE_DEPTH_MAX = 8
 """Levels of containers and objects below a variable of a loop."""
 COMPARED_ITEMS_MAX = 4096

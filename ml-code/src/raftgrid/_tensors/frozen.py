@@ -170,7 +170,7 @@ class FrozenFile(tensor_file.File):
 class _Hashed(NamedTuple):
     sha256: str
     own_sha256: bytes
-    """Of this rank's parts, so that a rank can check them alone."""
+    """The hash of this rank's parts, so that a rank can check them alone."""
     marks: Dict[str, Any]
 
 

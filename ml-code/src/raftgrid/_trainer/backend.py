@@ -82,7 +82,7 @@ class StepInfo(NamedTuple):
     previous_digest: bytes = b""
     """SHA-256 of the shard's last gradient. Empty without a cluster."""
     previous_round: Optional[int] = None
-    """Of that gradient. None: the shard has had none."""
+    """The round of that gradient. None: the shard has had none."""
     replay: Tuple["StepInfo", ...] = ()
     """The shard's steps since its state was stored, the oldest first."""
     gradient_digest: bytes = b""

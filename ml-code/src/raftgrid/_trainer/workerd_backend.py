@@ -112,7 +112,7 @@ class WorkerdBackend:
         self._early_steps: Optional[Tuple[float, ml_pb2.NextShardsResponse]] = None
         """The steps that came with the last acknowledgement, and when they came."""
         self._offered_round: Optional[int] = None
-        """Of the last gradient, if the worker holds it."""
+        """The round of the last gradient, if the worker holds it."""
         self._final_version: Optional[int] = None
         self._final_loop_state: Optional[bytes] = None
         self._optimizer: Optional[ml_pb2.Optimizer] = None

@@ -25,11 +25,11 @@ class JobStatus:
     total: int
     """All of these rounds or elements."""
     metrics: Dict[str, Any]
-    """Of the newest round."""
+    """The metrics of the newest round."""
     result: Any
     """What the script has passed to `job.result`, or None."""
     model_sha256: str
-    """Of the newest model, in hexadecimal digits, or ""."""
+    """The hash of the newest model, in hexadecimal digits, or ""."""
     kept_rounds: Tuple[int, ...]
     """The rounds at which `branch` and `resume` can begin."""
     created_at: datetime

@@ -225,7 +225,8 @@ impl<'a, M: Simulated> World<'a, M> {
 
     fn ask_for_change(&mut self) -> Checked {
         self.around(OUTAGE_US, Self::ask_for_change);
-        let (Some(change), id) = (self.change, self.any_machine()) else { return Ok(()) };
+        let id = self.any_machine();
+        let Some(change) = self.change else { return Ok(()) };
         self.touch(id, |process| {
             let service = process.service.clone();
             let task = async move {

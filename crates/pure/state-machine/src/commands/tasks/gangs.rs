@@ -120,7 +120,7 @@ pub(crate) fn open_members(
 #[derive(Clone, Copy)]
 pub(crate) enum FailureCause {
     /// The task failed by itself.
-    Reference,
+    User,
     /// The task lost its node, or was given back.
     Infrastructure,
 }
@@ -138,7 +138,7 @@ pub(crate) fn count_failure(
     let mut job_row = JobTable::get(machine, member.job_sequence)?;
     let job = job_row.mut_job();
     let counter = match cause {
-        FailureCause::Reference => &mut job.gang_user_failures,
+        FailureCause::User => &mut job.gang_user_failures,
         FailureCause::Infrastructure => &mut job.gang_infrastructure_failures,
     };
     *counter = counter.saturating_add(1);

@@ -230,7 +230,7 @@ fn count_user_failure(
     retryable: bool,
 ) -> Result<Option<Phase>, Fault> {
     row.user_failures = row.user_failures.saturating_add(1);
-    let gang_failures = gangs::count_failure(machine, row, FailureCause::Reference)?;
+    let gang_failures = gangs::count_failure(machine, row, FailureCause::User)?;
     let total = gang_failures.unwrap_or(row.user_failures);
     let recent = if gang_failures.is_some() {
         let mut job_row = JobTable::get(machine, row.job_sequence)?;
