@@ -49,8 +49,9 @@ const TASKS: u64 = 1_000;
 
 #[test]
 fn a_thousand_tasks_each_end_once_under_constant_faults() {
-    let report = run(Options { seed: 1, nodes: 3, tasks: TASKS, sink: None });
-    let replay = format!("raftgrid-sim --seed 1 --nodes 3 --tasks {TASKS} --trace");
+    let seed = seeds(1).start;
+    let report = run(Options { seed, nodes: 3, tasks: TASKS, sink: None });
+    let replay = format!("raftgrid-sim --seed {seed} --nodes 3 --tasks {TASKS} --trace");
     assert_eq!(report.violations, Vec::<String>::new(), "{replay}");
     let counts = &report.counts;
     assert!(counts["task"] >= TASKS, "{counts:?}");
