@@ -32,6 +32,11 @@ pub enum Forwarding {
 
 /// The faults of one connection. By default, it has none.
 pub trait Faults: Sync {
+    /// Opens the connection to the server.
+    fn connect(&self, server: &str) -> io::Result<TcpStream> {
+        TcpStream::connect(server)
+    }
+
     /// True ends the connection.
     fn is_cut(&self) -> bool {
         false
@@ -106,7 +111,7 @@ impl Connection<'_> {
         if !self.is_open() {
             return;
         }
-        let Ok(server) = TcpStream::connect(server) else { return };
+        let Ok(server) = self.faults.connect(server) else { return };
         thread::scope(|scope| {
             scope.spawn(|| self.forward(Direction::Down, &server, client));
             self.forward(Direction::Up, client, &server);

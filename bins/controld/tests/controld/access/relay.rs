@@ -1,4 +1,7 @@
 //! A TCP proxy that can hold bytes back. The test makes its outgoing connections.
+//!
+//! Unlike `raftgrid_tcp_proxy`, it never shuts a socket down for writing. So a test can reset a
+//! connection, and use its source port again at once.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
