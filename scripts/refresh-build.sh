@@ -28,7 +28,7 @@ clean_if_edited() {
 
 mkdir -p "$build/cxx"
 cmp -s scripts/cxx/c++ "$build/cxx/c++" || cp scripts/cxx/c++ "$build/cxx/c++"
-clean_if_edited grpcio-sys scripts/cxx/*.cmake scripts/cxx/guard.h scripts/cxx/guard.cc
+clean_if_edited grpcio-sys scripts/cxx/*.cmake scripts/cxx/*.h scripts/cxx/*.cc
 clean_if_edited librocksdb-sys scripts/cxx/c++
 
 # Cargo compares only the times of files. So it would take the crates of another clone for ours.

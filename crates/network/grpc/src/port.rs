@@ -79,7 +79,7 @@ pub fn open(
     let options = options
         .max_concurrent_stream(streams_max)
         // A connection is slow until a handler of another method reads from it
-        // (scripts/cxx/guard.h).
+        // (scripts/cxx/flood_guard.h).
         .raw_cfg_string(option_name("raftgrid.open_paths"), open_paths)
         // The client decides what it accepts. Those of etcd accept any size.
         .max_send_message_len(-1)

@@ -1,14 +1,16 @@
-# Adds guard.cc to gRPC's HTTP/2 transport, and calls it from there.
-configure_file("${CMAKE_CURRENT_LIST_DIR}/guard.h" "${CMAKE_BINARY_DIR}/edited/guard.h" COPYONLY)
-configure_file("${CMAKE_CURRENT_LIST_DIR}/guard.cc" "${CMAKE_BINARY_DIR}/edited/guard.cc" COPYONLY)
+# Adds flood_guard.cc to gRPC's HTTP/2 transport, and calls it from there.
+configure_file("${CMAKE_CURRENT_LIST_DIR}/flood_guard.h"
+  "${CMAKE_BINARY_DIR}/edited/flood_guard.h" COPYONLY)
+configure_file("${CMAKE_CURRENT_LIST_DIR}/flood_guard.cc"
+  "${CMAKE_BINARY_DIR}/edited/flood_guard.cc" COPYONLY)
 
 function(_grpc_guard)
-  target_sources(grpc PRIVATE "${CMAKE_BINARY_DIR}/edited/guard.cc")
+  target_sources(grpc PRIVATE "${CMAKE_BINARY_DIR}/edited/flood_guard.cc")
 
   set(http2 src/core/ext/transport/chttp2/transport)
   _edit_source(grpc ${http2}/internal.h
     "#include <grpc/event_engine/event_engine.h>"
-    "#include <grpc/event_engine/event_engine.h>\n#include \"guard.h\""
+    "#include <grpc/event_engine/event_engine.h>\n#include \"flood_guard.h\""
     "  grpc_slice_buffer read_buffer;"
     "  grpc_slice_buffer read_buffer; raftgrid::Guard guard{this};"
     "  grpc_slice_buffer frame_storage; "

@@ -6,7 +6,7 @@
 // an unauthenticated client's bytes slowly, and stops while the unauthenticated client's streams
 // hold too much memory. TCP then slows the sender.
 //
-// The transport calls all methods under its lock. guard.cmake inserts the calls.
+// The transport calls all methods under its lock. flood_guard.cmake inserts the calls.
 
 #ifndef RAFTGRID_GUARD_H
 #define RAFTGRID_GUARD_H

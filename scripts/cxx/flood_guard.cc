@@ -1,4 +1,4 @@
-#include "guard.h"
+#include "flood_guard.h"
 
 #include <poll.h>
 
