@@ -3,8 +3,8 @@
 Run it once for each release, and never change the files of a published one::
 
     cd ml-code
-    RAFTGRID_BIN=../target/release PYTHONPATH=src:tests ../.venv/bin/python
-    tests/releases/make_fixtures.py 0.1.0
+    RAFTGRID_BIN=../target/release PYTHONPATH=src:tests ../.venv/bin/python \\
+        tests/releases/make_fixtures.py 0.1.0
 """
 
 import json
