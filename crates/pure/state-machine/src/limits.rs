@@ -201,7 +201,7 @@ pub const PAGE_BYTES_MAX: usize = 1 << 20;
 
 /// Bytes of a name with a version, such as `NAME@7` or `JOB/model@7`.
 pub const NAMED_BYTES_MAX: usize = ID_BYTES_MAX + 32;
-/// References to an artifact that one command reads to find out whether one of them still needs it.
+/// One command reads at most this many references to learn whether an artifact is still needed.
 pub const REFERENCES_READ_MAX: usize = 4_096;
 /// Versions of one name.
 pub const NAME_VERSIONS_MAX: usize = 1_000;

@@ -77,7 +77,8 @@ pub enum Table {
     Retention = 31,
     /// (job sequence, artifact id) → nothing. Artifacts that are deleted with their job.
     ArtifactByJob = 32,
-    /// (artifact id, reference) → nothing. Jobs, tasks and schedules whose spec names the artifact.
+    /// (artifact id, reference) → nothing. Lists the jobs, tasks and schedules that name an
+    /// artifact in their spec.
     ArtifactReference = 33,
     /// (key, revision): `KvRow`, older versions.
     KvOld = 34,

@@ -13,6 +13,7 @@ use crate::ground::*;
 /// Longer than one wait of a link for its connection.
 const HANDSHAKE_DELAY: Duration = Duration::from_secs(1);
 
+/// Delays each new connection, as a long distance does.
 struct SlowHandshake;
 
 impl Faults for SlowHandshake {
