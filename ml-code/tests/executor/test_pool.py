@@ -2,6 +2,7 @@
 
 import pickle
 import threading
+from concurrent.futures import wait
 from types import SimpleNamespace
 
 import pytest
@@ -76,8 +77,7 @@ def test_futures_get_their_results_and_no_calls_or_outcomes_stay():
     pool = attach(keys)
     futures = submit(pool, "abcde")
     assert futures.pop(1).cancel()
-    with keys.changed:
-        assert keys.changed.wait_for(lambda: not Store(keys).work_queue().is_waiting(1), TIMEOUT_S)
+    assert not Store(keys).work_queue().is_waiting(1)
     while Store(keys).work_queue().waiting:
         run_one_claim(keys, count=2)
     assert [future.result(TIMEOUT_S) for future in futures] == list("acde")
@@ -90,7 +90,7 @@ def test_a_later_pool_adopts_the_calls_of_a_detached_one():
     first = attach(keys, is_durable=True)
     abandoned = submit(first, "ab")
     first.close(detach=True)
-    assert all(future.cancelled() for future in abandoned)
+    assert all("the call continues" in str(future.exception()) for future in abandoned)
     run_one_claim(keys, count=1)
 
     second = attach(keys, is_durable=True)
@@ -118,3 +118,24 @@ def test_a_lost_cluster_fails_open_and_later_calls():
         pool.add(Call("a", ())).result(TIMEOUT_S)
     with pytest.raises(Unavailable, match="has lost its cluster"):
         pool.add(Call("b", ()))
+
+
+@pytest.mark.parametrize("runner_dies", [False, True])
+def test_only_calls_that_no_runner_has_had_can_be_cancelled(runner_dies):
+    keys = MemoryKeys()
+    pool = attach(keys)
+    with pool._changed:  # so that they form one batch
+        futures = [pool.add(Call(name, ())) for name in "abcde"]
+    pool.flush()
+    store = Store(keys)
+    store.work_queue()
+    store.update(lambda queue: queue.claim("task", 1, count=3, batch_end=5))
+    if runner_dies:
+        store.update(lambda queue: queue.note_death("task"))
+        store.update(lambda queue: queue.release("task", first_open=0))
+    assert [future.cancel() for future in futures[:4]] == [False, False, False, True]
+    pool.cancel_all()
+    assert [future.cancelled() for future in futures] == [False, False, False, True, True]
+    assert not wait(futures[3:], TIMEOUT_S).not_done
+    assert store.work_queue().open_ranges() == [(0, 3)]
+    pool.close(detach=True)

@@ -179,6 +179,7 @@ class Fleet:
 
         def release(work_queue: WorkQueue) -> None:
             if work_queue.claims.get(task_id) == claim:
+                work_queue.note_death(task_id)
                 work_queue.release(task_id, number)
 
         self._store.update(release)

@@ -4,10 +4,10 @@ until the pool reads its outcome. These classes use no cluster and no lock."""
 from __future__ import annotations
 
 from collections import Counter, deque
-from concurrent.futures import Future
-from typing import Any, Deque, Dict, Iterable, Iterator, List, Optional, Tuple
+from typing import Deque, Dict, Iterable, Iterator, List, Optional, Tuple
 
 from .._common.limits import BATCH_BYTES_MAX, BATCH_CALLS_MAX, UNSTORED_BYTES_MAX
+from ._future import CallFuture
 from ._messages import Call
 from ._work_queue import WorkQueue
 
@@ -16,7 +16,7 @@ class Backlog:
     """The calls that aren't stored yet, in the order of their submission."""
 
     def __init__(self) -> None:
-        self._calls: Deque[Tuple[Call, Future[Any]]] = deque()
+        self._calls: Deque[Tuple[Call, CallFuture]] = deque()
         self._size_bytes = 0
 
     def __len__(self) -> int:
@@ -26,22 +26,22 @@ class Backlog:
     def is_full(self) -> bool:
         return self._size_bytes > UNSTORED_BYTES_MAX
 
-    def futures(self) -> List[Future[Any]]:
+    def futures(self) -> List[CallFuture]:
         return [future for _, future in self._calls]
 
-    def add(self, call: Call, future: Future[Any]) -> None:
+    def add(self, call: Call, future: CallFuture) -> None:
         self._calls.append((call, future))
         self._size_bytes += _size_bytes(call)
 
-    def take_batch(self) -> Tuple[List[Tuple[Call, Future[Any]]], List[Future[Any]]]:
+    def take_batch(self) -> Tuple[List[Tuple[Call, CallFuture]], List[CallFuture]]:
         """Removes the oldest calls. Returns one batch, and the cancelled futures that it skips."""
-        batch: List[Tuple[Call, Future[Any]]] = []
+        batch: List[Tuple[Call, CallFuture]] = []
         cancelled = []
         taken_bytes = 0
         while self._calls and len(batch) < BATCH_CALLS_MAX and taken_bytes < BATCH_BYTES_MAX:
             call, future = self._calls.popleft()
             taken_bytes += _size_bytes(call)
-            if future.cancelled():
+            if future.is_withdrawn:
                 cancelled.append(future)
             else:
                 batch.append((call, future))

@@ -7,13 +7,14 @@ import functools
 import logging
 import threading
 import time
-from concurrent.futures import Future, InvalidStateError
-from typing import Any, Dict, List, Optional, Set
+from concurrent.futures import InvalidStateError
+from typing import Dict, List, Optional
 
 from .._common.limits import RUNNER_CHECK_S
 from ..errors import NotFound, RaftgridError, Unavailable
 from ._blobs import Blobs
 from ._fleet import Fleet
+from ._future import CallFuture
 from ._messages import FAILED, Call, Outcome
 from ._pending_calls import Backlog, OpenCalls
 from ._pickling import load_outcome
@@ -21,6 +22,7 @@ from ._store import Store
 from ._work_queue import WorkQueue
 
 _WITHDRAWN = Outcome(FAILED, b"", "the call was cancelled before it ran; try: submit it again")
+_DETACHED = "the executor was shut down before the call ended; with a name, the call continues"
 
 _log = logging.getLogger("raftgrid.executor")
 
@@ -51,11 +53,13 @@ class Pool:
         self._is_flushed = True
         """All calls are stored, and have runners."""
         self._backlog = Backlog()
-        self._futures: Dict[int, Future[Any]] = {}
+        self._futures: Dict[int, CallFuture] = {}
         """The futures of stored calls, by number."""
         self._unadopted: Dict[int, Outcome] = {}
         """Outcomes of earlier calls that have no future yet."""
-        self._cancelled: Set[int] = set()
+
+        self._cancelling = threading.Lock()
+        """Held while a caller withdraws calls. Take it before `_changed`."""
 
         # After `attach`, only the thread changes these.
         self._work_queue = WorkQueue()
@@ -93,9 +97,9 @@ class Pool:
                 return "failed" if self._unadopted[number].kind == FAILED else "finished"
             return "waiting" if self._work_queue.is_waiting(number) else "running"
 
-    def adopt(self, number: int) -> Future[Any]:
+    def adopt(self, number: int) -> CallFuture:
         """Returns the future of an earlier call. Call it once for each."""
-        future: Future[Any] = Future()
+        future = CallFuture(self._withdraw_for_cancel)
         with self._changed:
             self._raise_if_failed()
             outcome = self._unadopted.get(number)
@@ -106,9 +110,9 @@ class Pool:
             self._complete(future, outcome)
         return future
 
-    def add(self, call: Call) -> Future[Any]:
+    def add(self, call: Call) -> CallFuture:
         """Queues a call. It waits while many bytes aren't stored yet."""
-        future: Future[Any] = Future()
+        future = CallFuture(self._withdraw_for_cancel)
         with self._changed:
             # The callback of a future runs on the thread that makes room.
             may_wait = threading.current_thread() is not self._thread
@@ -128,12 +132,13 @@ class Pool:
     def cancel_all(self) -> None:
         with self._changed:
             futures = self._all_futures()
+        self._withdraw_for_cancel(futures)
         for future in futures:
-            future.cancel()
+            if future.is_withdrawn:
+                future.cancel()
 
     def close(self, detach: bool = False) -> None:
-        """Waits for all futures. With `detach`, it cancels them instead, and their calls
-        continue."""
+        """Waits for all futures. With `detach`, they fail instead, and their calls continue."""
         with self._changed:
             self._is_detached |= detach
             thread = self._thread
@@ -158,18 +163,32 @@ class Pool:
         if self._failure is not None:
             raise self._failure
 
-    def _all_futures(self) -> List[Future[Any]]:
+    def _all_futures(self) -> List[CallFuture]:
         return self._backlog.futures() + list(self._futures.values())
 
-    def _register(self, number: int, future: Future[Any]) -> None:
-        def note_cancel(_: Future[Any]) -> None:
-            if future.cancelled():
-                with self._changed:
-                    self._cancelled.add(number)
-                self._wake.set()
-
+    def _register(self, number: int, future: CallFuture) -> None:
+        future.number = number
         self._futures[number] = future
-        future.add_done_callback(note_cancel)
+
+    def _withdraw_for_cancel(self, futures: List[CallFuture]) -> None:
+        """Withdraws the calls that no runner has taken, with one write, and marks their futures."""
+        with self._cancelling:
+            if self._thread is None:
+                return  # it is ending all futures
+            stored = {}
+            for future in filter(CallFuture.may_wait, futures):
+                if future.number is None:
+                    future.is_withdrawn = True
+                else:
+                    stored[future.number] = future
+            if not stored:
+                return
+            # Without an answer, the calls may still run. So their cancel fails.
+            with contextlib.suppress(RaftgridError):
+                store = self._store.copy()
+                store.work_queue()
+                for number in store.update(lambda queue: queue.cancel(stored, self._open.batch_of)):
+                    stored[number].is_withdrawn = True
 
     def _notify_thread(self) -> None:
         """Starts or wakes the thread for a new future. It needs the lock."""
@@ -206,18 +225,19 @@ class Pool:
                 self._wake.set()
 
     def _synchronize(self) -> None:
-        """Sends new and cancelled calls to the cluster, and updates the futures from it."""
+        """Sends new calls to the cluster, and updates the futures from it."""
         self._store_batch()
-        self._work_queue = self._store.work_queue()
-        self._withdraw_cancelled()
+        # So the future of each call that is missing after a cancel has its mark.
+        with self._cancelling:
+            self._work_queue = self._store.work_queue()
+            self._mark_running()
         self._collect_outcomes()
-        self._mark_running()
 
     def _turn(self) -> bool:
         """Does one pass of the thread's work. Returns whether the thread must continue."""
         self._synchronize()
         has_checked_runners = self._check_runners_if_due()
-        with self._changed:
+        with self._cancelling, self._changed:
             if self._backlog:
                 self._wake.set()
                 return True
@@ -229,10 +249,10 @@ class Pool:
                 return True
             abandoned = self._retire_thread()
         for future in abandoned:
-            _cancel(future)
+            future.complete(error=RaftgridError(_DETACHED))
         return False
 
-    def _retire_thread(self) -> List[Future[Any]]:
+    def _retire_thread(self) -> List[CallFuture]:
         """Forgets the thread and all futures, and returns the futures. It needs the lock."""
         futures = self._all_futures()
         self._backlog = Backlog()
@@ -242,21 +262,27 @@ class Pool:
 
     def _store_batch(self) -> None:
         """Calls that come during the write form the next batch."""
-        start = self._next_number
-        with self._changed:
-            batch, cancelled = self._backlog.take_batch()
-            for number, (_, future) in enumerate(batch, start):
-                self._register(number, future)
-            self._changed.notify_all()
-        for future in cancelled:
-            _cancel(future)
-        if not batch:
-            return
+        cancelled: List[CallFuture] = []
+        try:
+            with self._cancelling:
+                with self._changed:
+                    batch, cancelled = self._backlog.take_batch()
+                    for number, (_, future) in enumerate(batch, self._next_number):
+                        self._register(number, future)
+                    self._changed.notify_all()
+                if batch:
+                    self._put_calls([call for call, _ in batch])
+        finally:
+            for future in cancelled:
+                future.complete()
+
+    def _put_calls(self, calls: List[Call]) -> None:
         if not self._has_stored:
             self._has_stored = True
             self._warn_of_earlier_calls()
-        self._next_number += len(batch)
-        self._store.put_calls(start, [call for call, _ in batch])
+        start = self._next_number
+        self._next_number += len(calls)
+        self._store.put_calls(start, calls)
         self._open.add(start, range(start, self._next_number))
 
     def _warn_of_earlier_calls(self) -> None:
@@ -267,22 +293,6 @@ class Pool:
                 "executor.futures(), and end the running ones with gridctl job cancel",
                 count,
             )
-
-    def _withdraw_cancelled(self) -> None:
-        """A call that a runner has claimed stays in the set, because the runner may return it."""
-        with self._changed:
-            self._cancelled = {number for number in self._cancelled if number in self._open}
-            numbers = set(self._cancelled)
-        self._withdraw(numbers, _WITHDRAWN)
-
-    def _withdraw(self, numbers: Set[int], outcome: Outcome) -> None:
-        """Ends those of the calls that still wait, with `outcome`."""
-        if not numbers:
-            return
-        withdrawn = self._store.update(lambda queue: queue.withdraw(numbers, self._open.batch_of))
-        for number in withdrawn:
-            self._deliver(number, outcome)
-        self._work_queue = self._store.last_work_queue()
 
     def _collect_outcomes(self) -> None:
         for first in self._open.ended_in(self._work_queue):
@@ -297,10 +307,8 @@ class Pool:
         """Only the first call of a claim is certain to run. The runner may return the others."""
         for claim in self._work_queue.claims.values():
             future = self._futures.get(claim.span.start)
-            if future is None or future.done():
-                continue
-            if not _set_running(future):
-                del self._futures[claim.span.start]
+            if future is not None and future.may_wait():
+                future.set_running_or_notify_cancel()
 
     def _deliver(self, number: int, outcome: Outcome) -> None:
         """Gives an outcome to its future, or keeps it for `adopt`."""
@@ -319,18 +327,13 @@ class Pool:
         if finished_batch is not None:
             self._store.delete_calls(finished_batch)
 
-    def _complete(self, future: Future[Any], outcome: Outcome) -> None:
-        if not _set_running(future):
-            return
+    def _complete(self, future: CallFuture, outcome: Outcome) -> None:
         try:
             value, error = load_outcome(outcome, self._blobs.get(outcome.piece))
         except NotFound as missing:
             value = None
             error = missing
-        if error is None:
-            future.set_result(value)
-        else:
-            future.set_exception(error)
+        future.complete(value, error)
 
     def _check_runners_if_due(self) -> bool:
         """Fails the waiting calls if no runner can run them. Returns whether it has checked."""
@@ -339,7 +342,9 @@ class Pool:
         reason = self._fleet.check(self._max_workers)
         self._runner_check_due = time.monotonic() + RUNNER_CHECK_S
         if reason is not None:
-            self._withdraw(set(self._open), Outcome(FAILED, b"", reason))
+            batch_of = self._open.batch_of
+            for number in self._store.update(lambda queue: queue.withdraw(batch_of, batch_of)):
+                self._deliver(number, Outcome(FAILED, b"", reason))
         return True
 
     def _fail(self, error: BaseException) -> None:
@@ -348,27 +353,11 @@ class Pool:
                 f"{error}; "
                 "the stored results stay, so run the script again when the cluster is back"
             )
-        with self._changed:
+        with self._cancelling, self._changed:
             futures = self._retire_thread()
             self._failure = error
             self._changed.notify_all()
         for future in futures:
-            try:
-                future.set_exception(error)
-            except InvalidStateError:
-                _cancel(future)
-
-
-def _cancel(future: Future[Any]) -> None:
-    """Also wakes `concurrent.futures.wait`, which a cancel alone doesn't."""
-    if future.cancel():
-        future.set_running_or_notify_cancel()
-    elif not future.done():
-        future.set_exception(
-            RaftgridError("the executor was shut down; the call continues in the cluster")
-        )
-
-
-def _set_running(future: Future[Any]) -> bool:
-    """Returns False if the future was cancelled."""
-    return future.running() or future.set_running_or_notify_cancel()
+            # The error may come from a callback of this future.
+            with contextlib.suppress(InvalidStateError, RuntimeError):
+                future.complete(error=error)

@@ -94,6 +94,7 @@ class Runner:
         blame."""
         claim = work_queue.claims.get(self._task)
         if claim is not None and claim.epoch < self._epoch:
+            work_queue.note_death(self._task)
             work_queue.claims[self._task] = Claim(claim.span, self._epoch)
             work_queue.release(self._task, self._store.first_open(claim), keep=1)
 
@@ -162,6 +163,7 @@ class Runner:
         return process.has_message(deadline - time.monotonic()) or process.has_message(0.0)
 
     def _after_crash(self, number: int, crash: Crashed) -> List[Outcome]:
+        self._store.update(lambda work_queue: self._own(work_queue).note_death(self._task))
         self._crashes[number] += 1
         if self._crashes[number] < CRASHES_MAX:
             return []
@@ -185,10 +187,7 @@ class Runner:
                 size = 0
 
         def release(work_queue: WorkQueue) -> None:
-            claim = work_queue.claims.get(self._task)
-            if claim is None or claim.epoch != self._epoch:
-                raise LeaseLost("the calls of this runner belong to another one")
-            work_queue.release(self._task, start + len(outcomes), keep)
+            self._own(work_queue).release(self._task, start + len(outcomes), keep)
             self._claim(work_queue)
 
         # Other runners have changed it, and a read costs less than a write that fails.
@@ -196,6 +195,13 @@ class Runner:
         self._store.update(release)
         wanted_s = max((time.monotonic() - began) / CLAIM_OVERHEAD, self._claim_s / 2)
         self._claim_s = min(max(wanted_s, CLAIM_MIN_S), CLAIM_MAX_S)
+
+    def _own(self, work_queue: WorkQueue) -> WorkQueue:
+        """Returns the work queue if this attempt still has its claim. Raises LeaseLost."""
+        claim = work_queue.claims.get(self._task)
+        if claim is None or claim.epoch != self._epoch:
+            raise LeaseLost("the calls of this runner belong to another one")
+        return work_queue
 
     def _without_large_piece(self, outcome: Outcome) -> Outcome:
         assert isinstance(outcome.piece, bytes)

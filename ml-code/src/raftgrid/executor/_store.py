@@ -45,6 +45,10 @@ class Store:
         self.prefix = keys.prefix
         self._newest: Optional[Value] = None
 
+    def copy(self) -> Store:
+        """Returns a store of the same keys, for another thread."""
+        return Store(self._keys)
+
     def create(self) -> None:
         self._newest = self._keys.compare_and_set(_WORK_QUEUE, WorkQueue().encode(), 0)[1]
 

@@ -37,6 +37,8 @@ class WorkQueue:
     """The jobs of the runners."""
     is_closed: bool = False
     """No further calls are expected, so idle runners end at once."""
+    first_unstarted: int = 0
+    """Waiting calls below this number may have started in a process that has died."""
 
     @classmethod
     def decode(cls, data: bytes) -> WorkQueue:
@@ -72,6 +74,14 @@ class WorkQueue:
         if cut > first_open:
             self.claims[task] = Claim(Span(first_open, cut, batch), epoch)
         self._put_back(Span(cut, end, batch))
+
+    def note_death(self, task: str) -> None:
+        """Records that any call of this runner's claim may have started."""
+        self.first_unstarted = max(self.first_unstarted, self.claims[task].span.end)
+
+    def cancel(self, numbers: Iterable[int], batch_of: Dict[int, int]) -> List[int]:
+        """Like `withdraw`, but only for calls that have never started."""
+        return self.withdraw((it for it in numbers if it >= self.first_unstarted), batch_of)
 
     def withdraw(self, numbers: Iterable[int], batch_of: Dict[int, int]) -> List[int]:
         """Ends those of the calls that wait, and returns them. `batch_of` has the batch of each

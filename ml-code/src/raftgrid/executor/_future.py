@@ -1,0 +1,36 @@
+"""The future of a call."""
+
+from __future__ import annotations
+
+from concurrent.futures import Future
+from typing import Any, Callable, List, Optional
+
+
+class CallFuture(Future[Any]):
+    """`cancel` succeeds only after `withdraw` has ensured that no runner gets the call."""
+
+    def __init__(self, withdraw: Callable[[List[CallFuture]], None]) -> None:
+        super().__init__()
+        self._withdraw = withdraw
+        self.number: Optional[int] = None
+        """None until the call is stored."""
+        self.is_withdrawn = False
+
+    def cancel(self) -> bool:
+        if self.may_wait():
+            self._withdraw([self])
+        return self.is_withdrawn and super().cancel()
+
+    def may_wait(self) -> bool:
+        """Returns False if the call is known to run or to be over."""
+        return not (self.is_withdrawn or self.running() or self.done())
+
+    def complete(self, value: Any = None, error: Optional[BaseException] = None) -> None:
+        """Ends the future. Call it once, also for a withdrawn call: only this wakes `wait`."""
+        if self.is_withdrawn:
+            super().cancel()
+            self.set_running_or_notify_cancel()
+        elif error is None:
+            self.set_result(value)
+        else:
+            self.set_exception(error)
