@@ -8,6 +8,7 @@ with joblib.parallel_config(backend="raftgrid"):
 
 from __future__ import annotations
 
+import copy
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Callable, Optional, Set
 
@@ -59,11 +60,14 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):
         return 1 if self._given is not None and self._given.name else super().compute_batch_size()
 
     def submit(
-        self, func: Callable[[], Any], callback: Optional[Callable[[Future[Any]], None]] = None
+        self, func: Any, callback: Optional[Callable[[Future[Any]], None]] = None
     ) -> Future[Any]:
         assert self._executor is not None
+        # As arguments, the large values of these calls are stored once for all batches.
+        empty_batch = copy.copy(func)
+        empty_batch.items = []
         try:
-            future = self._executor.submit(func)
+            future = self._executor.submit(_run_batch, empty_batch, *func.items)
         except Exception as error:
             # joblib also submits from callbacks, where an exception would be lost.
             future = Future()
@@ -94,6 +98,11 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):
                 executor.delete()
             else:
                 executor.shutdown()
+
+
+def _run_batch(batch: Any, *calls: Any) -> Any:
+    batch.items = list(calls)
+    return batch()
 
 
 joblib.register_parallel_backend("raftgrid", Backend)

@@ -67,7 +67,7 @@ def test_closures_large_arguments_and_exceptions(local):
         assert len(set(executor.map(lambda _: os.getpid(), range(200)))) < 20
         for doubled in executor.map(double_in_place, [large] * 6):
             assert np.array_equal(doubled, 2 * large)
-        assert len(executor._blobs.known) == 1
+        wait_until(lambda: not executor._blobs.names())
         assert sum(map(len, executor.map(bytes, [50_000] * 100))) == 5_000_000
         error = executor.submit(divide, 0).exception()
         assert isinstance(error, ZeroDivisionError) and "in divide" in str(error.__cause__)

@@ -1,7 +1,10 @@
 """A call does on a worker what it does in the script."""
 
 import functools
+import pickle
 import random
+from concurrent.futures import Future
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -33,3 +36,64 @@ def test_a_cached_function_of_the_script_keeps_caching():
     exec("@cache\ndef fib(n): return n if n < 2 else fib(n - 1) + fib(n - 2)", script)
     fib = script["fib"]
     assert run(dump_call((lambda: (fib(20), fib.cache_info().misses), (), {}))) == (6765, 21)
+
+
+TEXTS = [f"{number:0100}" for number in range(3000)]
+LARGE = {
+    "list": TEXTS,
+    "bytes": bytes(300_000),
+    "slice": np.zeros((400, 100))[:, :-1],
+    "objects": np.array(TEXTS, object),
+    "records": [{"text": text} for text in TEXTS],
+    "short list": [bytes([number]) * 30_000 for number in range(10)],
+    "instance": SimpleNamespace(texts=TEXTS),
+}
+CALLS = {
+    "argument": lambda large, small: (print, (small, large), {}),
+    "keyword": lambda large, small: (print, (small,), {"data": large}),
+    "nested": lambda large, small: (print, ({"small": small, "pair": (small, large)},), {}),
+    "partial": lambda large, small: (functools.partial(print, small, large), (), {}),
+}
+
+
+def stored_bytes(invocations):
+    return sum(map(len, {bytes(piece) for it in invocations for piece in dump_call(it)}))
+
+
+@pytest.mark.parametrize("call", CALLS)
+@pytest.mark.parametrize("kind", LARGE)
+def test_calls_share_the_piece_of_a_large_value(kind, call):
+    invocations = [CALLS[call](LARGE[kind], list("abcde"[:count])) for count in range(5)]
+    assert stored_bytes(invocations) < 1.1 * len(pickle.dumps(LARGE[kind]))
+
+
+def test_batches_of_joblib_share_the_piece_of_a_large_value():
+    import joblib
+
+    from raftgrid.joblib import Backend
+
+    invocations = []
+
+    def submit(function, *args):
+        invocations.append((function, args, {}))
+        future = Future()
+        future.set_result(run(dump_call(invocations[-1])))
+        return future
+
+    with joblib.parallel_config(Backend(SimpleNamespace(submit=submit, max_workers=2))):
+        calls = (joblib.delayed(list.__getitem__)(TEXTS, index) for index in range(200))
+        assert joblib.Parallel(batch_size=20)(calls) == TEXTS[:200]
+    assert len(invocations) > 5
+    assert stored_bytes(invocations) < 1.1 * len(pickle.dumps(TEXTS))
+
+
+def test_values_in_different_pieces_still_share_their_objects():
+    model = [[text] for text in TEXTS]
+    optimizer = {"parameter": model[7], "state": np.ones(100_000), "more": bytes(100_000)}
+    other = {"model": model}
+    model.append(other)
+
+    def check(model, optimizer, other):
+        return model[7] is optimizer["parameter"], model[-1] is other, optimizer["state"].sum()
+
+    assert run(dump_call((check, (model, optimizer, other), {}))) == (True, True, 100_000)

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from raftgrid.errors import Unavailable, WorkerFailed
+from raftgrid.executor._arguments import Arguments
 from raftgrid.executor._blobs import Blobs
 from raftgrid.executor._messages import RETURNED, Call, Outcome
 from raftgrid.executor._pool import Pool
@@ -47,9 +48,9 @@ class MemoryKeys:
             return self.get(key)
 
 
-def attach(keys, is_durable=False, check_runners=lambda _: None):
+def attach(keys, is_durable=False, check_runners=lambda _: None, arguments=None):
     fleet = SimpleNamespace(check=check_runners, close=lambda: None)
-    pool = Pool(Store(keys), Blobs(None, ""), fleet, 1, is_durable)
+    pool = Pool(Store(keys), Blobs(None, ""), arguments or Arguments(None), fleet, 1, is_durable)
     pool.attach()
     return pool
 
@@ -139,3 +140,35 @@ def test_only_calls_that_no_runner_has_had_can_be_cancelled(runner_dies):
     assert not wait(futures[3:], TIMEOUT_S).not_done
     assert store.work_queue().open_ranges() == [(0, 3)]
     pool.close(detach=True)
+
+
+class MemoryBlobs(dict):
+    put = dict.__setitem__
+    delete = dict.pop
+    names = dict.keys
+
+
+def test_an_argument_stays_until_its_last_call_ends_also_in_a_later_run():
+    keys = MemoryKeys()
+    blobs = MemoryBlobs()
+    arguments = Arguments(blobs)
+    first = attach(keys, is_durable=True, arguments=arguments)
+    for letters in "ab", "bc":
+        pieces = arguments.put([memoryview(it.encode() * 100_000) for it in letters])
+        first.add(Call(letters, pieces))
+    first.close(detach=True)
+    run_one_claim(keys, count=1)
+
+    arguments = Arguments(blobs)
+    second = attach(keys, is_durable=True, arguments=arguments)
+
+    def stored():
+        arguments.delete_unused()
+        return bytes(data[0] for data in blobs.values())
+
+    assert stored() == b"abc", "a process that only looks deletes nothing"
+    arguments.take_over()
+    assert stored() == b"bc"
+    assert second.adopt(1).cancel()
+    second.close()
+    assert stored() == b""

@@ -64,7 +64,7 @@ def test_the_next_attempt_runs_exactly_the_calls_without_a_stored_outcome(tmp_pa
         store = Store(keys)
         store.create()
         store.put_calls(
-            0, [Call("", (bytes(dump_call((note, (it,), {}))[0]),)) for it in range(CALLS)]
+            0, [Call("", tuple(map(bytes, dump_call((note, (it,), {}))))) for it in range(CALLS)]
         )
         store.update(lambda work_queue: setattr(work_queue, "is_closed", True))
         keys.writes_left = writes

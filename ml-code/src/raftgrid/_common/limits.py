@@ -134,6 +134,8 @@ BLOB_BYTES_MIN = 64 << 10
 """A pickle or an array of this size is stored as an artifact."""
 BLOB_CACHE_BYTES_MAX = 4 << 30
 """Bytes of arguments that a runner keeps for later calls."""
+ARGUMENT_UNUSED_S = 5.0
+"""A large argument is deleted this long after its last call, which is often followed by another."""
 UNSTORED_BYTES_MAX = 64 << 20
 """Bytes of calls that a pool hasn't stored yet. Above them, `submit` waits."""
 CLAIM_MIN_S = 0.1

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import hashlib
 import secrets
-from typing import IO, Set
+from typing import IO, List
 
 from .._client import artifacts
 from .._client.control_plane import Client
@@ -20,22 +19,15 @@ class Blobs:
     def __init__(self, client: Client, prefix: str) -> None:
         self._client = client
         self.prefix = prefix
-        self.known: Set[str] = set()
-        """The arguments that this process has stored."""
 
-    def put_argument(self, data: Buffer) -> Piece:
-        """Returns small data as they are. It stores large ones once, however many calls have
-        them."""
-        if len(data) < BLOB_BYTES_MIN:
-            return bytes(data)
-        name = hashlib.sha256(data).hexdigest()[:40]
-        if name not in self.known and not artifacts.digest_of(self._client, self.prefix + name):
+    def put(self, name: str, data: Buffer) -> None:
+        """Does nothing if the name exists."""
+        if not artifacts.digest_of(self._client, self.prefix + name):
             artifacts.put(self._client, self.prefix + name, File([data]), "value")
-        self.known.add(name)
-        return name
 
     def put_result(self, data: bytes) -> Piece:
-        """Like `put_argument`, but the blob belongs to one call. So its reader can delete it."""
+        """Returns small data as they are. A blob belongs to one call, so its reader can delete
+        it."""
         if len(data) < BLOB_BYTES_MIN:
             return data
         name = secrets.token_hex(16)
@@ -59,6 +51,9 @@ class Blobs:
     def delete(self, name: str) -> None:
         artifacts.delete(self._client, self.prefix + name)
 
+    def names(self) -> List[str]:
+        return [it.removeprefix(self.prefix) for it in artifacts.names(self._client, self.prefix)]
+
     def delete_all(self) -> None:
-        for name in artifacts.names(self._client, self.prefix):
-            artifacts.delete(self._client, name)
+        for name in self.names():
+            self.delete(name)

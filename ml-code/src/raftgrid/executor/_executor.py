@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Callable, Dict, Optional, Tuple, TypeVar
 from .._common.limits import EXECUTOR_NAME_MAX, RUNNERS_MAX
 from ..client._client import Client, StrPath
 from ..errors import NotPicklable, Unavailable, WorkerFailed
+from ._arguments import Arguments
 from ._blobs import Blobs
 from ._fingerprint import code_fingerprint, fingerprint
 from ._fleet import Fleet
@@ -81,12 +82,13 @@ class Executor(concurrent.futures.Executor):
         if folder is not None and not os.path.isdir(folder):
             raise ValueError(f"folder {os.fspath(folder)!r} doesn't exist")
         connection = (client or Client()).connection
-        self._connection = (client or Client()).connection
+        self._connection = connection
         self.name = name
         self.max_workers = max_workers or min(max(connection.slots(), 1), RUNNERS_MAX)
         self._id = name or f"executor-{secrets.token_hex(6)}"
         self._keys = connection.keys(f"{connection.key_prefix()}executors/{self._id}/")
         self._blobs = Blobs(connection.replicas, f"executors/{connection.group()}/{self._id}/")
+        self._arguments = Arguments(self._blobs)
         path = "" if folder is None else os.path.abspath(folder)
         code = code_fingerprint(path) if path and name else ""
         self._view = View(
@@ -174,13 +176,14 @@ class Executor(concurrent.futures.Executor):
                 pool.close(detach)
                 if deletes:
                     pool.cancel_runners()
-            if deletes or (
-                self.name is None and not any(pool.is_unavailable for pool in self._pools.values())
-            ):
+            if not deletes and any(pool.is_unavailable for pool in self._pools.values()):
+                return
+            if deletes or self.name is None:
                 for key, _ in list(self._keys.items("", with_data=False)):
                     self._keys.delete(key)
-                if deletes or self._blobs.known:
-                    self._blobs.delete_all()
+            self._arguments.delete_unused()
+            if deletes:
+                self._blobs.delete_all()
 
     def _pool(self, text: str) -> Pool:
         """`text` is a PoolSpec as JSON."""
@@ -197,7 +200,12 @@ class Executor(concurrent.futures.Executor):
                     self._blobs.prefix,
                 )
                 pool = Pool(
-                    store, self._blobs, fleet, self.max_workers, is_durable=self.name is not None
+                    store,
+                    self._blobs,
+                    self._arguments,
+                    fleet,
+                    self.max_workers,
+                    is_durable=self.name is not None,
                 )
                 pool.attach()
                 self._pools[text] = pool
@@ -218,7 +226,7 @@ class Executor(concurrent.futures.Executor):
         pieces = dump_call(invocation)
         pool = self._pool(view.spec_text)
         if self.name is None:
-            return pool.add(Call("", tuple(map(self._blobs.put_argument, pieces))))
+            return pool.add(Call("", self._arguments.put(pieces)))
         try:
             key = view.key or fingerprint((view.spec.code, view.spec.environment, invocation))
         except RecursionError:
@@ -226,6 +234,8 @@ class Executor(concurrent.futures.Executor):
                 "the call has a set that contains itself; try: executor.options(key=...)"
             ) from None
         with self._lock:
+            if not self._counts:
+                self._arguments.take_over()
             count = self._counts[key]
             self._counts[key] += 1
             if count and view.key is None:
@@ -235,7 +245,7 @@ class Executor(concurrent.futures.Executor):
                 raise ValueError(f"another call has the key {key!r}; try: a key for each call")
             future = self._earlier_future(key, pool)
         if future is None:
-            future = pool.add(Call(key, tuple(map(self._blobs.put_argument, pieces))))
+            future = pool.add(Call(key, self._arguments.put(pieces)))
             self._futures[key] = future
         return future
 

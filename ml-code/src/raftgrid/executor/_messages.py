@@ -21,7 +21,7 @@ class Call(NamedTuple):
     key: str
     """Identifies it when the script runs again. Empty if the executor has no name."""
     pieces: Tuple[Piece, ...]
-    """The pickle, and its large buffers."""
+    """Those of `dump_call`."""
 
 
 class Outcome(NamedTuple):

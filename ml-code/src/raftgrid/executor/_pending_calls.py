@@ -11,12 +11,14 @@ from ._future import CallFuture
 from ._messages import Call
 from ._work_queue import WorkQueue
 
+Submitted = Tuple[Call, CallFuture]
+
 
 class Backlog:
     """The calls that aren't stored yet, in the order of their submission."""
 
     def __init__(self) -> None:
-        self._calls: Deque[Tuple[Call, CallFuture]] = deque()
+        self._calls: Deque[Submitted] = deque()
         self._size_bytes = 0
 
     def __len__(self) -> int:
@@ -33,16 +35,16 @@ class Backlog:
         self._calls.append((call, future))
         self._size_bytes += _size_bytes(call)
 
-    def take_batch(self) -> Tuple[List[Tuple[Call, CallFuture]], List[CallFuture]]:
-        """Removes the oldest calls. Returns one batch, and the cancelled futures that it skips."""
-        batch: List[Tuple[Call, CallFuture]] = []
+    def take_batch(self) -> Tuple[List[Submitted], List[Submitted]]:
+        """Removes the oldest calls. Returns one batch, and the cancelled calls that it skips."""
+        batch: List[Submitted] = []
         cancelled = []
         taken_bytes = 0
         while self._calls and len(batch) < BATCH_CALLS_MAX and taken_bytes < BATCH_BYTES_MAX:
             call, future = self._calls.popleft()
             taken_bytes += _size_bytes(call)
             if future.is_withdrawn:
-                cancelled.append(future)
+                cancelled.append((call, future))
             else:
                 batch.append((call, future))
         self._size_bytes -= taken_bytes

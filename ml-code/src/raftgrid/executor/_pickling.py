@@ -8,7 +8,7 @@ import io
 import pickle
 import sys
 import traceback
-from typing import Any, Callable, Dict, List, Sequence, Tuple
+from typing import Any, Callable, Dict, List, Sequence, Set, Tuple
 
 import cloudpickle
 
@@ -20,6 +20,9 @@ Invocation = Tuple[Callable[..., Any], Tuple[Any, ...], Dict[str, Any]]
 
 _TEXT_MAX = 16_000
 """Characters of a traceback. The end of a longer one is kept."""
+_SEARCH_DEPTH_MAX = 4
+_SEARCH_ITEMS_MAX = 16
+"""The search for large values enters containers up to this length. Longer ones stay whole."""
 _GLOBAL_GENERATORS = {
     "Random": ("random", "_inst"),
     "RandomState": ("numpy.random.mtrand", "_rand"),
@@ -86,8 +89,9 @@ def _is_script_class(kind: type) -> bool:
     )
 
 
-def dump_call(invocation: Invocation) -> List[memoryview]:
-    """Returns the pickle, and the large arrays without a copy. Raises NotPicklable."""
+def _dump_in_turn(values: Sequence[Any]) -> Tuple[List[memoryview], List[memoryview]]:
+    """Returns a pickle for each value, and the large arrays without a copy. The last pickle ends
+    with the classes of the script. A pickle refers to the objects of those before it."""
     file = io.BytesIO()
     buffers = []
 
@@ -97,25 +101,89 @@ def dump_call(invocation: Invocation) -> List[memoryview]:
         buffers.append(buffer.raw())
         return False
 
+    pickler = _CallPickler(file, is_inline)
+    starts = []
+    for value in values:
+        starts.append(file.tell())
+        pickler.dump(value)
+    pickler.dump(list(pickler.script_classes))
+    data = file.getbuffer()
+    return [data[start:end] for start, end in zip(starts, [*starts[1:], len(data)])], buffers
+
+
+def _parts(value: Any) -> Sequence[Any]:
+    """Returns the items of a short container, which a script may make again for each call."""
+    if type(value) is functools.partial:
+        return value.func, value.args, value.keywords
+    if type(value) in (tuple, list, dict) and len(value) <= _SEARCH_ITEMS_MAX:
+        return list(value.values() if type(value) is dict else value)
+    return ()
+
+
+def _large_values(invocation: Invocation) -> List[Any]:
+    """Returns the parts of a call that have large pickles. The bytes of a pickle can depend on
+    those before it, so the largest comes first. Containers follow their items."""
+    seen: Set[int] = set()
+    items: List[Tuple[int, Any]] = []
+    containers: List[Any] = []
+
+    def search(value: Any, depth: int) -> int:
+        """Returns the bytes that the value adds to the pickle of its container."""
+        if id(value) in seen:
+            return 0
+        seen.add(id(value))
+        parts = _parts(value) if depth < _SEARCH_DEPTH_MAX else ()
+        if parts:
+            size = sum(search(part, depth + 1) for part in parts)
+        else:
+            pickles, _ = _dump_in_turn([value])
+            size = len(pickles[0])
+        if size < BLOB_BYTES_MIN:
+            return size
+        if parts:
+            containers.append(value)
+        else:
+            items.append((size, value))
+        return 0
+
+    function, args, kwargs = invocation
+    for value in (function, *args, *kwargs.values()):
+        search(value, 0)
+    items.sort(key=lambda item: -item[0])
+    return [value for _, value in items] + containers
+
+
+def dump_call(invocation: Invocation) -> List[memoryview]:
+    """Returns pickles, an empty piece, and the large arrays. Raises NotPicklable.
+
+    Each large value has a pickle of its own, so calls with the same value have an equal piece.
+    """
     try:
-        pickler = _CallPickler(file, is_inline)
-        pickler.dump(invocation)
-        pickler.dump(list(pickler.script_classes))
+        pickles, buffers = _dump_in_turn([invocation])
+        if len(pickles[0]) >= BLOB_BYTES_MIN:
+            pickles.clear()  # frees their memory
+            pickles, buffers = _dump_in_turn([*_large_values(invocation), invocation])
     except Exception as error:
         name = getattr(invocation[0], "__qualname__", type(invocation[0]).__name__)
         raise NotPicklable(
             f"failed to pickle the call of {name}: {error}; "
             "try: make files, locks and connections inside the function"
         ) from error
-    return [file.getbuffer(), *buffers]
+    return [*pickles, memoryview(b""), *buffers]
+
+
+def _load_call(pieces: Sequence[Any]) -> Tuple[Invocation, List[type]]:
+    count = [len(piece) for piece in pieces].index(0)
+    file = io.BytesIO(b"".join(pieces[:count]))
+    unpickler = pickle.Unpickler(file, buffers=pieces[count + 1 :])
+    *_, invocation = (unpickler.load() for _ in range(count))
+    return invocation, unpickler.load()
 
 
 def run_call(pieces: Sequence[Any]) -> Outcome:
     """Calls the function of `dump_call`."""
     try:
-        unpickler = pickle.Unpickler(io.BytesIO(pieces[0]), buffers=pieces[1:])
-        (function, args, kwargs) = unpickler.load()
-        script_classes = unpickler.load()
+        (function, args, kwargs), script_classes = _load_call(pieces)
     except Exception as error:
         hint = (
             "Executor(folder='.') for your own modules, "

@@ -12,11 +12,12 @@ from typing import Dict, List, Optional
 
 from .._common.limits import RUNNER_CHECK_S
 from ..errors import NotFound, RaftgridError, Unavailable
+from ._arguments import Arguments, blob_names
 from ._blobs import Blobs
 from ._fleet import Fleet
 from ._future import CallFuture
 from ._messages import FAILED, Call, Outcome
-from ._pending_calls import Backlog, OpenCalls
+from ._pending_calls import Backlog, OpenCalls, Submitted
 from ._pickling import load_outcome
 from ._store import Store
 from ._work_queue import WorkQueue
@@ -34,10 +35,17 @@ class Pool:
     """
 
     def __init__(
-        self, store: Store, blobs: Blobs, fleet: Fleet, max_workers: int, is_durable: bool
+        self,
+        store: Store,
+        blobs: Blobs,
+        arguments: Arguments,
+        fleet: Fleet,
+        max_workers: int,
+        is_durable: bool,
     ) -> None:
         self._store = store
         self._blobs = blobs
+        self._arguments = arguments
         self._fleet = fleet
         self._max_workers = max_workers
         self._is_durable = is_durable
@@ -64,6 +72,8 @@ class Pool:
         # After `attach`, only the thread changes these.
         self._work_queue = WorkQueue()
         self._open = OpenCalls()
+        self._held: Dict[int, List[str]] = {}
+        """The large arguments of open calls, by number."""
         self._next_number = 0
         self._runner_check_due = 0.0
         self._has_stored = False
@@ -77,9 +87,14 @@ class Pool:
         self._collect_outcomes()
 
     def _load_earlier_calls(self) -> None:
-        keys_by_start, outcomes_by_start = self._store.load()
-        for start, outcomes in outcomes_by_start.items():
-            self._unadopted.update(enumerate(outcomes, start))
+        self._unadopted.update(self._store.all_outcomes())
+        keys_by_start = {}
+        for start, calls in self._store.all_calls():
+            keys_by_start[start] = [call.key for call in calls]
+            for number, call in enumerate(calls, start):
+                if number not in self._unadopted:
+                    self._held[number] = blob_names(call.pieces)
+                    self._arguments.hold(self._held[number])
         for start, keys in sorted(keys_by_start.items()):
             end = start + len(keys)
             # The last process may have ended before it added this batch to the work queue.
@@ -111,7 +126,7 @@ class Pool:
         return future
 
     def add(self, call: Call) -> CallFuture:
-        """Queues a call. It waits while many bytes aren't stored yet."""
+        """Queues a call that holds its arguments. It waits while many bytes aren't stored yet."""
         future = CallFuture(self._withdraw_for_cancel)
         with self._changed:
             # The callback of a future runs on the thread that makes room.
@@ -262,7 +277,7 @@ class Pool:
 
     def _store_batch(self) -> None:
         """Calls that come during the write form the next batch."""
-        cancelled: List[CallFuture] = []
+        cancelled: List[Submitted] = []
         try:
             with self._cancelling:
                 with self._changed:
@@ -273,7 +288,8 @@ class Pool:
                 if batch:
                     self._put_calls([call for call, _ in batch])
         finally:
-            for future in cancelled:
+            for call, future in cancelled:
+                self._arguments.release(blob_names(call.pieces))
                 future.complete()
 
     def _put_calls(self, calls: List[Call]) -> None:
@@ -282,6 +298,8 @@ class Pool:
             self._warn_of_earlier_calls()
         start = self._next_number
         self._next_number += len(calls)
+        for number, call in enumerate(calls, start):
+            self._held[number] = blob_names(call.pieces)
         self._store.put_calls(start, calls)
         self._open.add(start, range(start, self._next_number))
 
@@ -313,6 +331,7 @@ class Pool:
     def _deliver(self, number: int, outcome: Outcome) -> None:
         """Gives an outcome to its future, or keeps it for `adopt`."""
         finished_batch = self._open.remove(number)
+        self._arguments.release(self._held.pop(number))
         with self._changed:
             future = self._futures.get(number)
             if future is None and self._is_durable:

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import random
 import time
-from typing import Callable, Dict, List, Optional, Sequence, Tuple, TypeVar
+from typing import Callable, Iterator, List, Optional, Sequence, Tuple, TypeVar
 
 from .._common.backoff import backoff_s
 from .._common.limits import CLAIM_MIN_S
@@ -118,17 +118,15 @@ class Store:
             number += len(outcomes)
         return number
 
-    def load(self) -> Tuple[Dict[int, List[str]], Dict[int, List[Outcome]]]:
-        """Returns the keys of all calls, and all outcomes. Both are by the number of their first
-        call."""
-        calls = {
-            _number(key): [it.key for it in unpack_calls(value.data)]
-            for key, value in self._keys.items("calls/")
-        }
-        return calls, {
-            _number(key): unpack_outcomes(value.data)
-            for key, value in self._keys.items("outcomes/")
-        }
+    def all_calls(self) -> Iterator[Tuple[int, List[Call]]]:
+        """Yields each batch with the number of its first call, in any order."""
+        for key, value in self._keys.items("calls/"):
+            yield _number(key), unpack_calls(value.data)
+
+    def all_outcomes(self) -> Iterator[Tuple[int, Outcome]]:
+        """Yields each outcome with the number of its call."""
+        for key, value in self._keys.items("outcomes/"):
+            yield from enumerate(unpack_outcomes(value.data), _number(key))
 
     def delete_calls(self, start: int) -> None:
         self._keys.delete(f"calls/{start}")
