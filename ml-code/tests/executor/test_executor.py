@@ -271,3 +271,19 @@ def test_a_member_of_a_group_uses_its_own_keys(local, tmp_path):
     assert gridctl("kv", "ls", "groups/lab/executors/mine/") and not gridctl(
         "kv", "ls", "executors/"
     )
+
+
+def test_a_new_run_repeats_failed_calls_and_counts_the_stored_results(local, tmp_path, caplog):
+    file = tmp_path / "late"
+
+    def run_script():
+        with raftgrid.Executor("again") as executor:
+            return executor.submit(time.time_ns), executor.submit(file.read_text)
+
+    first_time, failed = run_script()
+    assert isinstance(failed.exception(), FileNotFoundError)
+    assert caplog.messages == []
+    file.write_text("here")
+    assert [future.result() for future in run_script()] == [first_time.result(), "here"]
+    [line] = caplog.messages
+    assert line.startswith("1 result comes from the store of executor 'again'")

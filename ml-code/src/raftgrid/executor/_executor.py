@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Callable, Dict, Optional, Tuple, TypeVar
 
 from .._common.limits import EXECUTOR_NAME_MAX, RUNNERS_MAX
 from ..client._client import Client, StrPath
-from ..errors import NotPicklable, Unavailable, WorkerFailed
+from ..errors import NotPicklable, Unavailable
 from ._arguments import Arguments
 from ._blobs import Blobs
 from ._fingerprint import code_fingerprint, fingerprint
@@ -24,6 +24,7 @@ from ._fleet import Fleet
 from ._messages import Call
 from ._pickling import Invocation, dump_call
 from ._pool import Pool
+from ._reuse import ReuseNotice
 from ._runner import python_version
 from ._spec import PoolSpec
 from ._store import Deleted, Store
@@ -46,7 +47,8 @@ class Executor(concurrent.futures.Executor):
 
     Args:
         name: with a name, calls and results stay in the cluster until `delete`. If the script runs
-            again, each equal call gets its earlier future. Without a name, `shutdown` deletes them.
+            again, each equal call gets its earlier future, unless that has failed. Without a name,
+            `shutdown` deletes them.
         client: the cluster. The default is `Client()`.
         max_workers: calls with equal options that run at once, at most 256. The default is the
             number of slots in the cluster.
@@ -89,6 +91,7 @@ class Executor(concurrent.futures.Executor):
         self._keys = connection.keys(f"{connection.key_prefix()}executors/{self._id}/")
         self._blobs = Blobs(connection.replicas, f"executors/{connection.group()}/{self._id}/")
         self._arguments = Arguments(self._blobs)
+        self._reused = ReuseNotice(self._id)
         path = "" if folder is None else os.path.abspath(folder)
         code = code_fingerprint(path) if path and name else ""
         self._view = View(
@@ -170,6 +173,7 @@ class Executor(concurrent.futures.Executor):
 
     def _close(self, detach: bool, deletes: bool = False) -> None:
         atexit.unregister(self._at_exit)
+        self._reused.show()
         # The futures have their outcomes, and idle runners end by themselves.
         with contextlib.suppress(Deleted, *([] if deletes else [Unavailable])):
             for pool in self._pools.values():
@@ -247,6 +251,8 @@ class Executor(concurrent.futures.Executor):
         if future is None:
             future = pool.add(Call(key, self._arguments.put(pieces)))
             self._futures[key] = future
+        else:
+            self._reused.add()
         return future
 
     def _earlier_future(self, key: str, wanted: Pool) -> Optional[Future[Any]]:
@@ -261,11 +267,13 @@ class Executor(concurrent.futures.Executor):
         future = pool.adopt(number)
         self._futures[key] = future
         # The script asks for other resources now, and the earlier ones may not exist.
-        return None if state == "waiting" and pool is not wanted and future.cancel() else future
+        if state == "waiting" and pool is not wanted:
+            future.cancel()
+        return None if _must_run_again(future) else future
 
 
 def _must_run_again(future: Future[Any]) -> bool:
-    return future.done() and (future.cancelled() or isinstance(future.exception(), WorkerFailed))
+    return future.done() and (future.cancelled() or future.exception() is not None)
 
 
 class View(concurrent.futures.Executor):

@@ -16,7 +16,7 @@ from ._arguments import Arguments, blob_names
 from ._blobs import Blobs
 from ._fleet import Fleet
 from ._future import CallFuture
-from ._messages import FAILED, Call, Outcome
+from ._messages import FAILED, RETURNED, Call, Outcome
 from ._pending_calls import Backlog, OpenCalls, Submitted
 from ._pickling import load_outcome
 from ._store import Store
@@ -109,7 +109,7 @@ class Pool:
         future."""
         with self._changed:
             if number in self._unadopted:
-                return "failed" if self._unadopted[number].kind == FAILED else "finished"
+                return "finished" if self._unadopted[number].kind == RETURNED else "failed"
             return "waiting" if self._work_queue.is_waiting(number) else "running"
 
     def adopt(self, number: int) -> CallFuture:
