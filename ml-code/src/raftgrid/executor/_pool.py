@@ -315,7 +315,9 @@ class Pool:
     def _collect_outcomes(self) -> None:
         for first in self._open.ended_in(self._work_queue):
             # One key has the outcomes of consecutive calls. A withdrawn call has no key.
-            outcomes = self._store.outcomes(first)
+            future = self._futures.get(first)
+            is_withdrawn = future is not None and future.is_withdrawn
+            outcomes = [] if is_withdrawn else self._store.outcomes(first)
             for number, outcome in enumerate(outcomes or [_WITHDRAWN], first):
                 self._deliver(number, outcome)
             if outcomes and not self._is_durable:
