@@ -1,6 +1,7 @@
 """A call does on a worker what it does in the script."""
 
 import functools
+import os
 import pickle
 import random
 from concurrent.futures import Future
@@ -9,11 +10,13 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
+from raftgrid._common.redaction import Redaction
+from raftgrid.errors import NotPicklable, RemoteError
 from raftgrid.executor._pickling import dump_call, load_outcome, run_call
 
 
 def run(pieces):
-    outcome = run_call(pieces)
+    outcome = run_call(pieces, Redaction([]))
     value, error = load_outcome(outcome, outcome.piece)
     assert error is None
     return value
@@ -97,3 +100,28 @@ def test_values_in_different_pieces_still_share_their_objects():
         return model[7] is optimizer["parameter"], model[-1] is other, optimizer["state"].sum()
 
     assert run(dump_call((check, (model, optimizer, other), {}))) == (True, True, 100_000)
+
+
+def throw():
+    raise KeyError(os.environ["KEY"])
+
+
+class ThrowsInPickle:
+    def __reduce__(self):
+        throw()
+
+
+@pytest.mark.parametrize(
+    "secret, function, expected",
+    [
+        ("a\nlong marker", throw, KeyError),
+        ("marker", throw, RemoteError),
+        ("a\nlong marker", ThrowsInPickle, NotPicklable),
+        ("a\nlong marker", lambda: dict(os.environ), NotPicklable),
+    ],
+)
+def test_no_outcome_contains_a_secret(monkeypatch, secret, function, expected):
+    monkeypatch.setenv("KEY", secret)
+    outcome = run_call(dump_call((function, (), {})), Redaction(["KEY"]))
+    assert "marker" not in repr(outcome)
+    assert isinstance(load_outcome(outcome, outcome.piece)[1], expected)

@@ -132,6 +132,7 @@ class Fleet:
         task = dict(self._spec.task)
         task["require"] = [*task.get("require", []), *(f"node!={node}" for node in self._unfit)]
         arguments = [self._store.prefix, self._blob_prefix, self._spec.python]
+        arguments += task.get("secrets", [])
         job = dict(
             name=name,
             type="python",

@@ -13,6 +13,7 @@ from typing import Any, Callable, Dict, List, Sequence, Set, Tuple
 import cloudpickle
 
 from .._common.limits import BLOB_BYTES_MIN
+from .._common.redaction import Redaction
 from ..errors import NotPicklable, RemoteError, WorkerFailed
 from ._messages import FAILED, NOT_PICKLABLE, RAISED, RETURNED, Outcome
 
@@ -180,8 +181,20 @@ def _load_call(pieces: Sequence[Any]) -> Tuple[Invocation, List[type]]:
     return invocation, unpickler.load()
 
 
-def run_call(pieces: Sequence[Any]) -> Outcome:
-    """Calls the function of `dump_call`."""
+def run_call(pieces: Sequence[Any], redaction: Redaction) -> Outcome:
+    """Calls the function of `dump_call`. The outcome has no secret, because readers can see it."""
+    kind, data, text = _call(pieces)
+    assert isinstance(data, bytes)
+    if kind != RETURNED:
+        return Outcome(kind, redaction.pickle(data) or b"", redaction.text(text)[-_TEXT_MAX:])
+    secret = redaction.find(data)
+    if secret is None:
+        return Outcome(RETURNED, data)
+    cause = f"failed to store the result: it contains the secret {secret}"
+    return Outcome(NOT_PICKLABLE, b"", f"{cause}; try: return it without that value")
+
+
+def _call(pieces: Sequence[Any]) -> Outcome:
     try:
         (function, args, kwargs), script_classes = _load_call(pieces)
     except Exception as error:
@@ -192,14 +205,14 @@ def run_call(pieces: Sequence[Any]) -> Outcome:
         return Outcome(
             FAILED,
             b"",
-            f"the worker failed to unpickle the call: {error!r}"[:_TEXT_MAX] + f"; try: {hint}",
+            f"the worker failed to unpickle the call: {error!r}; try: {hint}",
         )
     dump = functools.partial(_dump_outcome, script_classes)
     try:
         value = function(*args, **kwargs)
     except BaseException as error:  # also SystemExit, as in ProcessPoolExecutor
         frames = error.__traceback__ and error.__traceback__.tb_next
-        text = "".join(traceback.format_exception(type(error), error, frames))[-_TEXT_MAX:]
+        text = "".join(traceback.format_exception(type(error), error, frames))
         try:
             return Outcome(RAISED, dump(error), text)
         except Exception:
@@ -210,7 +223,7 @@ def run_call(pieces: Sequence[Any]) -> Outcome:
         return Outcome(
             NOT_PICKLABLE,
             b"",
-            f"failed to pickle the result: {error}"[:_TEXT_MAX] + "; try: return plain data",
+            f"failed to pickle the result: {error}; try: return plain data",
         )
 
 

@@ -33,8 +33,9 @@ class PoolSpec(NamedTuple):
             if key in options:
                 raise ValueError(f"an executor has no `{key}`: {hint}")
         task = {**self.task, **plain(options)}
-        if isinstance(task.get("require"), str):
-            task["require"] = [task["require"]]
+        for key in "require", "secrets":
+            if isinstance(task.get(key), str):
+                task[key] = [task[key]]
         return self._replace(task=task, environment=_environment_fingerprint(task))
 
     def has_changed_files(self) -> bool:

@@ -1,0 +1,45 @@
+"""Keeps the values of secrets out of what a task stores without its worker's help."""
+
+from __future__ import annotations
+
+import json
+import os
+from typing import Iterable, Optional
+
+_MASK = "***"
+_DISTINCT_BYTES_MIN = 8
+"""Binary data can contain a shorter value by chance."""
+
+
+class Redaction:
+    """Finds the values of the variables with these names, also as JSON and Python print them."""
+
+    def __init__(self, names: Iterable[str]) -> None:
+        found = {}
+        for name in names:
+            value = os.environ.get(name, "").strip()
+            for form in (value, json.dumps(value)[1:-1], repr(value)[1:-1]) if value else ():
+                found[form] = name
+        # The longest comes first, because one may contain another.
+        self._name_of = {form: found[form] for form in sorted(found, key=len, reverse=True)}
+
+    def text(self, text: str) -> str:
+        for form in self._name_of:
+            text = text.replace(form, _MASK)
+        return text
+
+    def pickle(self, data: bytes) -> Optional[bytes]:
+        """Overwrites the values, and keeps their lengths. Returns None if it finds one that is too
+        short to tell it from the pickle's other bytes."""
+        for form in map(str.encode, self._name_of):
+            if len(form) < _DISTINCT_BYTES_MIN and form in data:
+                return None
+            data = data.replace(form, b"*" * len(form))
+        return data
+
+    def find(self, data: bytes) -> Optional[str]:
+        """Returns the name of a secret of at least 8 bytes that the data contain."""
+        for form, name in self._name_of.items():
+            if len(form.encode()) >= _DISTINCT_BYTES_MIN and form.encode() in data:
+                return name
+        return None
