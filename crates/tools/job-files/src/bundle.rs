@@ -45,7 +45,10 @@ pub struct Bundle {
     pub tar: Vec<u8>,
     /// SHA-256 of `tar`.
     pub digest: [u8; 32],
-    pub files: usize,
+    /// Relative to the folder, in ascending order.
+    pub files: Vec<PathBuf>,
+    /// Relative to the folder, which is among them as an empty path.
+    pub folders: Vec<PathBuf>,
     /// Broken links, links in a circle, pipes and sockets, relative to the folder.
     pub left_out: Vec<PathBuf>,
     /// Names of the files and folders that are generated, ignored or credentials, each once.
@@ -103,7 +106,8 @@ pub fn pack(folder: &Path, needed: &[PathBuf], inputs: &[PathBuf]) -> Result<Bun
     })?;
     let digest = Sha256::digest(&tar).into();
     let ignored = content.ignored(folder);
-    Ok(Bundle { tar, digest, files: content.files.len(), left_out: content.left_out, ignored })
+    let FolderContent { files, folders, left_out } = content;
+    Ok(Bundle { tar, digest, files: files.into_keys().collect(), folders, left_out, ignored })
 }
 
 #[derive(Default)]
@@ -317,7 +321,7 @@ mod tests {
         assert_eq!(one.digest, two.digest);
         assert_eq!(one.tar, two.tar);
         assert_eq!(names(&one.tar), ["lib/a.py", "lib/b.py", "train.py"]);
-        assert_eq!(one.files, 3);
+        assert_eq!(one.files.len(), 3);
     }
 
     #[test]
@@ -350,7 +354,7 @@ mod tests {
         let folder = folder(&["train.py", ".git/HEAD", "a/.git/HEAD", "a/old.pyc", "a/huge.bin"]);
         fs::write(folder.path().join(".raftgridignore"), "*.bin\n").expect("written");
         let bundle = pack(&folder.path().join("train.py")).unwrap();
-        assert_eq!(bundle.files, 2);
+        assert_eq!(bundle.files.len(), 2);
         assert_eq!(bundle.ignored, [".git", "huge.bin", "old.pyc"]);
     }
 
@@ -393,7 +397,7 @@ mod tests {
         fs::create_dir_all(folder.path().join("out/plots")).expect("made");
         let bundle = pack(&folder.path().join("train.py")).unwrap();
         assert_eq!(names(&bundle.tar), ["out/plots", "helpers/words.py", "train.py"]);
-        assert_eq!((bundle.files, bundle.ignored.len()), (2, 0));
+        assert_eq!((bundle.files.len(), bundle.ignored.len()), (2, 0));
         let mut left_out = bundle.left_out;
         left_out.sort();
         assert_eq!(left_out, [Path::new("broken"), Path::new("circle")]);

@@ -10,7 +10,7 @@ use raftgrid_terminal::output::Output;
 use serde_json::json;
 use structopt::StructOpt;
 
-use super::upload::upload;
+use super::upload::{show_files, upload};
 use super::{name_conflict, schedule};
 use crate::context::Context;
 use raftgrid_job_files::JobFile;
@@ -42,6 +42,9 @@ pub struct Submit {
     /// Succeed even if the same job has ended or is paused
     #[structopt(long)]
     pub exist_ok: bool,
+    /// Only list the files of its folder that the tasks would get
+    #[structopt(long)]
+    pub dry_run: bool,
     /// Without a file: program (command) or script (python), and its arguments
     #[structopt(last = true, value_name = "COMMAND")]
     pub words: Vec<String>,
@@ -50,6 +53,9 @@ pub struct Submit {
 pub fn run(context: &Context, args: &Submit) -> Result<()> {
     // Check the file before connecting.
     let mut file = read(args)?;
+    if args.dry_run {
+        return show_files(&file, context.output);
+    }
     match file.schedule.take() {
         Some(_) if args.wait => Err(Failure::usage(
             "--wait and a section [schedule] exclude each other",

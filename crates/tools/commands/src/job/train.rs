@@ -120,7 +120,7 @@ pub fn run(context: &Context, args: &Train) -> Result<()> {
     let known = if submitted.existing { " (it exists already)" } else { "" };
     let sentence = format!(
         "job {name} submitted{known}: {} files, {} bytes, bundle {}",
-        submitted.bundle.files,
+        submitted.bundle.files.len(),
         submitted.bundle.tar.len(),
         &hex::encode(&submitted.bundle.digest)[..16],
     );
@@ -128,7 +128,8 @@ pub fn run(context: &Context, args: &Train) -> Result<()> {
         "job": name,
         "existing": submitted.existing,
         "bundle_sha256": hex::encode(&submitted.bundle.digest),
-        "bundle_bytes": submitted.bundle.tar.len(), "bundle_files": submitted.bundle.files,
+        "bundle_bytes": submitted.bundle.tar.len(),
+        "bundle_files": submitted.bundle.files.len(),
     });
     context.output.done(sentence, &json);
     if !args.watch {

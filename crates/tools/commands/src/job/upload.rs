@@ -10,6 +10,7 @@ use raftgrid_job_files::{JobFile, inputs, requirements};
 use raftgrid_proto::v1::{JobSpec, TaskSpec};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::{Output, Progress};
+use serde_json::json;
 
 use super::name_conflict::named;
 use crate::data::local_file;
@@ -24,20 +25,9 @@ pub(crate) fn upload(
     file: &mut JobFile,
     output: Output,
 ) -> Result<Option<Bundle>> {
+    let bundle = pack(file)?;
     let spec = &mut file.spec;
     warn_of_credentials(spec, output);
-    for lock in file.folder.iter().flat_map(|folder| needed(spec, &[], folder)) {
-        if let Some(package) = requirements::unlocked(&lock) {
-            return Err(Failure::new(
-                format!("{} lacks {package} of its pyproject.toml", lock.display()),
-                "uv lock",
-            ));
-        }
-    }
-    let pack = |folder: &Path| {
-        bundle::pack(folder, &needed(spec, &file.scripts, folder), &inputs::local_paths(spec))
-    };
-    let bundle = file.folder.as_deref().map(pack).transpose()?;
     upload_inputs(client, spec, output)?;
     if let Some((bundle, folder)) = bundle.as_ref().zip(file.folder.as_deref()) {
         let upload = Upload { kind: "bundle".to_owned(), ..Upload::default() };
@@ -52,6 +42,31 @@ pub(crate) fn upload(
         describe(bundle, folder, spec.get_task(), output);
     }
     Ok(bundle)
+}
+
+fn pack(file: &JobFile) -> Result<Option<Bundle>> {
+    let Some(folder) = &file.folder else { return Ok(None) };
+    let spec = &file.spec;
+    for lock in needed(spec, &[], folder) {
+        if let Some(package) = requirements::unlocked(&lock) {
+            return Err(Failure::new(
+                format!("{} lacks {package} of its pyproject.toml", lock.display()),
+                "uv lock",
+            ));
+        }
+    }
+    bundle::pack(folder, &needed(spec, &file.scripts, folder), &inputs::local_paths(spec)).map(Some)
+}
+
+/// Prints the files of the job's folder that `upload` would send.
+pub(super) fn show_files(file: &JobFile, output: Output) -> Result<()> {
+    let (files, folders) = pack(file)?.map(|it| (it.files, it.folders)).unwrap_or_default();
+    let names = |paths: &[PathBuf]| -> Vec<String> {
+        paths.iter().map(|path| path.display().to_string()).collect()
+    };
+    let rows = names(&files).into_iter().map(|name| vec![name]).collect();
+    output.show(&["file"], rows, &json!({"files": names(&files), "folders": names(&folders)}));
+    Ok(())
 }
 
 /// Replaces the inputs that are paths with artifacts.
@@ -87,7 +102,7 @@ fn describe(bundle: &Bundle, folder: &Path, task: &TaskSpec, output: Output) {
     let ignored = named(bundle.ignored.clone());
     output.note(format_args!(
         "the tasks get the folder {folder} ({} files){without}{ignored}",
-        bundle.files
+        bundle.files.len()
     ));
     if !task.requirements_file.is_empty() {
         output.note(format_args!("they get the packages of its {}", task.requirements_file));
