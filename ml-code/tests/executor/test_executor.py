@@ -196,7 +196,7 @@ def test_a_killed_script_attaches_again(local, spawn, tmp_path):
     assert gridctl("kv", "ls", "executors/") == []
 
 
-def test_a_call_never_gets_the_stored_result_of_another_one(local):
+def test_a_call_never_gets_the_stored_result_of_another_one(local, caplog):
     for rate in "12":
         with raftgrid.Executor("rates") as executor:
             assert executor.options(env={"RATE": rate}).submit(os.getenv, "RATE").result() == rate
@@ -205,11 +205,14 @@ def test_a_call_never_gets_the_stored_result_of_another_one(local):
         pytest.raises(ValueError, match="a key for each call"),
     ):
         executor.options(key="all").options(cpu=0).map(abs, [1, 2])
-    Path("model.py").write_text("a = 1")
+    settings = Path("settings.yaml")
+    settings.write_text("old")
     with raftgrid.Executor("rates", folder=".") as executor:
-        Path("model.py").write_text("a = 2")
-        with pytest.raises(raftgrid.WorkerFailed, match="have changed"):
-            executor.submit(Path("model.py").read_text).result()
+        settings.write_text("newer")
+        assert executor.submit(settings.read_text).result() == "old"
+    assert "settings.yaml has changed" in caplog.text
+    with raftgrid.Executor("rates", folder=".") as executor:
+        assert executor.submit(settings.read_text).result() == "newer"
 
 
 def test_it_warns_of_open_calls_that_the_script_no_longer_makes(local, tmp_path, caplog):

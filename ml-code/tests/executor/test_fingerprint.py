@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 from dev_cluster import SOURCES
 
-from raftgrid.executor._fingerprint import code_fingerprint, fingerprint
+from raftgrid.executor._fingerprint import fingerprint
 
 SCRIPT = """
 import dataclasses, enum, functools, os, typing, numpy as np
@@ -67,12 +67,3 @@ def test_different_values_have_different_fingerprints():
     ]
     values += [zeros, zeros + 1, zeros.reshape(2, -1), zeros.view(np.int64)]
     assert len(set(map(fingerprint, values))) == len(values)
-
-
-def test_only_the_code_of_a_folder_counts(tmp_path):
-    (tmp_path / "model.py").write_text("a = 1")
-    before = code_fingerprint(str(tmp_path))
-    (tmp_path / "log.txt").write_text("a line")
-    assert code_fingerprint(str(tmp_path)) == before
-    (tmp_path / "model.py").write_text("a = 2")
-    assert code_fingerprint(str(tmp_path)) != before

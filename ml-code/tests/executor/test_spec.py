@@ -1,12 +1,15 @@
 """Options that can change a result belong to the identity of a call."""
 
+from pathlib import Path
+
 import pytest
 
+from raftgrid.executor._folder import Folders
 from raftgrid.executor._spec import PoolSpec
 
 
 def spec(**options):
-    return PoolSpec({}, "", "", "").with_options(options)
+    return PoolSpec({}, "", "", "").with_options(options, Folders())
 
 
 def test_variables_and_packages_count_and_resources_do_not():
@@ -25,13 +28,15 @@ def test_variables_and_packages_count_and_resources_do_not():
     )
 
 
-def test_the_content_of_a_requirements_file_counts(tmp_path):
-    file = tmp_path / "requirements.txt"
-    file.write_text("toolz==1")
-    before = spec(requirements=file)
-    assert not before.has_changed_files()
-    file.write_text("toolz==2")
-    assert before.has_changed_files() and spec(requirements=file).environment != before.environment
+@pytest.mark.processes
+def test_each_uploaded_file_counts_and_no_other(programs):
+    Path(".raftgridignore").write_text("*.log\nrequirements.txt")
+    digests = []
+    for name in "requirements.txt", "settings.yaml", ".hidden", "requirements.txt", "out.log":
+        Path(name).write_text(f"toolz=={len(digests)}")
+        digests.append(spec(requirements="requirements.txt").files)
+    assert len(set(digests)) == 4
+    assert digests[-1] == digests[-2]
 
 
 def test_a_timeout_of_the_runner_is_refused():

@@ -10,6 +10,7 @@ import os
 import re
 import secrets
 import threading
+import time
 from collections import Counter
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, Callable, Dict, Optional, Tuple, TypeVar
@@ -19,8 +20,9 @@ from ..client._client import Client, StrPath
 from ..errors import NotPicklable, Unavailable
 from ._arguments import Arguments
 from ._blobs import Blobs
-from ._fingerprint import code_fingerprint, fingerprint
+from ._fingerprint import fingerprint
 from ._fleet import Fleet
+from ._folder import Folders
 from ._messages import Call
 from ._pickling import Invocation, dump_call
 from ._pool import Pool
@@ -36,6 +38,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _STATES = ("failed", "waiting", "running", "finished")
+_EDIT_CHECK_S = 1.0
 
 
 class Executor(concurrent.futures.Executor):
@@ -52,12 +55,13 @@ class Executor(concurrent.futures.Executor):
         client: the cluster. The default is `Client()`.
         max_workers: calls with equal options that run at once, at most 256. The default is the
             number of slots in the cluster.
-        folder: has your own modules. The workers get it, and run the calls in it.
+        folder: has your own modules. The workers get it as it is now, and run the calls in it.
         task: keys of the section [task] of a job file, such as `gpus=1` or
             `requirements=["scipy"]`.
 
     Raises:
         ValueError: the name, `max_workers`, `folder` or an option is invalid.
+        Refused: the folder is too large or can't be read.
         Unavailable: no replica answered in time. Open futures raise it too.
     """
 
@@ -93,10 +97,10 @@ class Executor(concurrent.futures.Executor):
         self._arguments = Arguments(self._blobs)
         self._reused = ReuseNotice(self._id)
         path = "" if folder is None else os.path.abspath(folder)
-        code = code_fingerprint(path) if path and name else ""
-        self._view = View(
-            self._submit, PoolSpec({}, path, code, python_version()).with_options(task), None
-        )
+        self._folders = Folders()
+        spec = PoolSpec({}, path, "", python_version()).with_options(task, self._folders)
+        self._view = View(self._submit, self._folders, spec, None)
+        self._edit_check_due = 0.0
         self._lock = threading.RLock()
         self._is_shut_down = False
         self._pools: Dict[str, Pool] = {}
@@ -201,6 +205,7 @@ class Executor(concurrent.futures.Executor):
                     store,
                     self._id,
                     PoolSpec(*json.loads(text)),
+                    self._folders,
                     self._blobs.prefix,
                 )
                 pool = Pool(
@@ -229,10 +234,14 @@ class Executor(concurrent.futures.Executor):
             raise RuntimeError("cannot schedule new futures after shutdown")
         pieces = dump_call(invocation)
         pool = self._pool(view.spec_text)
+        # A check for each call of a long burst would cost more than the calls.
+        if pool.is_idle or time.monotonic() >= self._edit_check_due:
+            self._folders.warn_of_edits()
+            self._edit_check_due = time.monotonic() + _EDIT_CHECK_S
         if self.name is None:
             return pool.add(Call("", self._arguments.put(pieces)))
         try:
-            key = view.key or fingerprint((view.spec.code, view.spec.environment, invocation))
+            key = view.key or fingerprint((view.spec.files, view.spec.environment, invocation))
         except RecursionError:
             raise NotPicklable(
                 "the call has a set that contains itself; try: executor.options(key=...)"
@@ -280,11 +289,16 @@ class View(concurrent.futures.Executor):
     """An executor with other options."""
 
     def __init__(
-        self, submit: Callable[[View, Invocation], Future[Any]], spec: PoolSpec, key: Optional[str]
+        self,
+        submit: Callable[[View, Invocation], Future[Any]],
+        folders: Folders,
+        spec: PoolSpec,
+        key: Optional[str],
     ) -> None:
         if key is not None and ("#" in key or not key):
             raise ValueError(f"invalid key {key!r}: it must not be empty or contain '#'")
         self._submit = submit
+        self._folders = folders
         self.spec = spec
         self.key = key
         self.spec_text = json.dumps(spec, sort_keys=True)
@@ -295,4 +309,5 @@ class View(concurrent.futures.Executor):
 
     def options(self, *, key: Optional[str] = None, **task: Any) -> View:
         """Like `Executor.options`. It keeps the other options of this view."""
-        return View(self._submit, self.spec.with_options(task), self.key if key is None else key)
+        spec = self.spec.with_options(task, self._folders)
+        return View(self._submit, self._folders, spec, self.key if key is None else key)

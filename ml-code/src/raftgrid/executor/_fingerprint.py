@@ -7,7 +7,6 @@ and the line numbers of code.
 from __future__ import annotations
 
 import hashlib
-import os
 import pickle
 import re
 import sys
@@ -22,7 +21,6 @@ _CODE_FIELDS = [
         "code consts names varnames freevars cellvars argcount posonlyargcount kwonlyargcount flags"
     ).split()
 ] + ["co_exceptiontable"]
-_CODE_FILES = (".py", "pyproject.toml", "uv.lock")
 _CLASS_ID = re.compile("[0-9a-f]{32}")
 
 
@@ -79,20 +77,3 @@ def fingerprint(value: Any) -> str:
     hasher = _Hasher()
     hasher.dump(value)
     return hasher.hash.hexdigest()[:32]
-
-
-def code_fingerprint(folder: str) -> str:
-    """Like `fingerprint`, for the Python files of a folder and those that name its packages. It
-    skips hidden folders and virtual environments."""
-    digests = []
-    for parent, folders, files in os.walk(folder):
-        folders[:] = [
-            it for it in folders if it[0] != "." and not os.path.exists(f"{parent}/{it}/pyvenv.cfg")
-        ]
-        for path in (os.path.join(parent, name) for name in files if name.endswith(_CODE_FILES)):
-            if os.path.isfile(path):
-                with open(path, "rb") as file:
-                    digests.append(
-                        (os.path.relpath(path, folder), hashlib.sha256(file.read()).digest())
-                    )
-    return fingerprint(sorted(digests))

@@ -15,6 +15,7 @@ from ..client._connection import JOBS, Connection
 from ..client._job_file import to_toml
 from ..errors import NotFound, Refused
 from . import _runner
+from ._folder import Folders
 from ._messages import FAILED, Outcome
 from ._spec import PoolSpec
 from ._store import Store
@@ -31,12 +32,19 @@ class Fleet:
     """The runners of one pool. They are the elements of arrays."""
 
     def __init__(
-        self, connection: Connection, store: Store, name: str, spec: PoolSpec, blob_prefix: str
+        self,
+        connection: Connection,
+        store: Store,
+        name: str,
+        spec: PoolSpec,
+        folders: Folders,
+        blob_prefix: str,
     ) -> None:
         self._connection = connection
         self._store = store
         self._name = name
         self._spec = spec
+        self._folders = folders
         self._blob_prefix = blob_prefix
         self._own_jobs: Set[str] = set()
         self._seen_failures: Set[str] = set()
@@ -91,14 +99,11 @@ class Fleet:
         missing = min(max_workers, work_queue.open_count()) - existing
         if not work_queue.waiting or missing <= 0:
             return None
-        if self._spec.has_changed_files():
-            if existing:
-                return None  # they still have the old files, and take the calls
-            return "the code in `folder` or the requirements have changed; try: a new Executor"
         try:
             self._start(missing)
         except Refused as error:
-            return f"failed to start runners: {error}"
+            # Runners of an earlier run still have its files, and take the calls.
+            return None if existing else f"failed to start runners: {error}"
         return None
 
     def close(self) -> None:
@@ -129,19 +134,17 @@ class Fleet:
 
     def _start(self, count: int) -> None:
         name = f"{self._name}.{secrets.token_hex(4)}"
-        task = dict(self._spec.task)
+        job = self._spec.job_keys(self._folders)
+        task = job["task"]
         task["require"] = [*task.get("require", []), *(f"node!={node}" for node in self._unfit)]
         arguments = [self._store.prefix, self._blob_prefix, self._spec.python]
         arguments += task.get("secrets", [])
-        job = dict(
+        job.update(
             name=name,
             type="python",
             python=dict(code=_CODE, args=arguments),
-            task=task,
             array={"count": count},
         )
-        if self._spec.folder:
-            job["folder"] = self._spec.folder
         self._store.update(lambda work_queue: work_queue.jobs.append(name))
         self._connection.gridctl(["job", "submit", "-"], to_toml(job), shows_notes=False)
         self._own_jobs.add(name)

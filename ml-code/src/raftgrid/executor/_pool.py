@@ -167,6 +167,11 @@ class Pool:
         self._fleet.cancel_jobs(self._store.work_queue().jobs)
 
     @property
+    def is_idle(self) -> bool:
+        with self._changed:
+            return not self._backlog and all(it.done() for it in reversed(self._futures.values()))
+
+    @property
     def is_unavailable(self) -> bool:
         return isinstance(self._failure, Unavailable)
 
@@ -340,7 +345,8 @@ class Pool:
                 self._unadopted[number] = outcome
         if future is not None:
             self._complete(future, outcome)
-            del self._futures[number]
+            with self._changed:
+                del self._futures[number]
         if self._is_durable:
             return
         if isinstance(outcome.piece, str):
