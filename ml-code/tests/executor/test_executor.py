@@ -125,7 +125,9 @@ def test_no_call_waits_behind_a_long_one_and_a_cancelled_one_never_runs(local, t
         wait(short)
         second, *rest = (executor.submit(hold, gate, number) for number in range(1, 6))
         wait_until(lambda: first.running() and second.running() and len(starts(gate)) == 2)
-        assert not first.cancel() and rest[0].cancel() and rest[2].cancel()
+        assert not first.cancel()
+        # A runner has them for a moment, and returns them because its call is long.
+        wait_until(lambda: rest[0].cancel() and rest[2].cancel())
         wait([rest[0], rest[2]])
         gate.touch()
     assert starts(gate) == Counter("0135")

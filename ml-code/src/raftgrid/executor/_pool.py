@@ -68,9 +68,10 @@ class Pool:
 
         self._cancelling = threading.Lock()
         """Held while a caller withdraws calls. Take it before `_changed`."""
+        self._work_queue = WorkQueue()
+        """The last one that was read. It is replaced only with `_cancelling`."""
 
         # After `attach`, only the thread changes these.
-        self._work_queue = WorkQueue()
         self._open = OpenCalls()
         self._held: Dict[int, List[str]] = {}
         """The large arguments of open calls, by number."""
@@ -199,7 +200,7 @@ class Pool:
             for future in filter(CallFuture.may_wait, futures):
                 if future.number is None:
                     future.is_withdrawn = True
-                else:
+                elif self._work_queue.may_wait(future.number):
                     stored[future.number] = future
             if not stored:
                 return
@@ -209,6 +210,7 @@ class Pool:
                 store.work_queue()
                 for number in store.update(lambda queue: queue.cancel(stored, self._open.batch_of)):
                     stored[number].is_withdrawn = True
+                self._work_queue = store.last_work_queue()
 
     def _notify_thread(self) -> None:
         """Starts or wakes the thread for a new future. It needs the lock."""

@@ -104,6 +104,10 @@ class WorkQueue:
     def is_waiting(self, number: int) -> bool:
         return any(span.start <= number < span.end for span in self.waiting)
 
+    def may_wait(self, number: int) -> bool:
+        """Like `is_waiting`, but also true for a call that is newer than this work queue."""
+        return number >= self.submitted or self.is_waiting(number)
+
     def first_batch(self) -> Optional[int]:
         """Returns the batch of the first waiting call."""
         return self.waiting[0].batch if self.waiting else None
