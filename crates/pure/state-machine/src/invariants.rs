@@ -18,7 +18,7 @@ use raftgrid_proto::v1::{
 };
 
 use crate::apply::full_digest;
-use crate::commands::jobs::arrays;
+use crate::commands::jobs::{arrays, dag};
 use crate::keys;
 use crate::predicates::over_capacity;
 use crate::read;
@@ -315,6 +315,9 @@ fn check_job(
         .count();
     if row.open_tasks != open as u64 {
         violations.push(format!("0: job {id} counts {} open tasks and has {open}", row.open_tasks));
+    }
+    if dag::is_graph(job.get_spec()) && job.phase == JobPhase::JOB_COMPLETED && open > 0 {
+        violations.push(format!("16: pipeline {id} is completed, and has {open} open steps"));
     }
     if job.has_model && job.rounds_committed != job.model_version {
         violations.push(format!(

@@ -325,3 +325,28 @@ fn a_dag_does_not_wait_for_an_auxiliary_step_without_a_node() {
         assert_eq!(world.job("d").phase, JobPhase::JOB_COMPLETED);
     }
 }
+
+#[test]
+fn an_unneeded_step_does_not_complete_a_resumed_pipeline() {
+    let mut world = World::with_nodes();
+    let steps = vec![
+        task("prepare", &[]),
+        task("alarm", &[("prepare", WHEN_FAILED)]),
+        task("train", &[("prepare", WHEN_COMPLETED)]),
+    ];
+    world.ok(submit_job(dag("d", steps)));
+    world.ok(cancel("d/alarm", false));
+    world.end("d/prepare", COMPLETED);
+    world.end("d/train", FAILED);
+    let resume = ResumeJob { job_id: "d".into(), ..ResumeJob::default() };
+
+    world.ok(Command_oneof_kind::resume_job(resume.clone()));
+    assert_eq!(world.job("d").phase, JobPhase::JOB_RUNNING);
+    world.end("d/train", FAILED);
+    assert_eq!(world.job("d").phase, JobPhase::JOB_FAILED);
+
+    world.ok(Command_oneof_kind::resume_job(resume));
+    world.end("d/train", COMPLETED);
+    assert_eq!(world.job("d").phase, JobPhase::JOB_COMPLETED);
+    world.check();
+}

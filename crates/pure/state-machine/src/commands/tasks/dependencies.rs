@@ -81,30 +81,31 @@ pub(crate) fn evaluate(task: &Task, row: &TaskRow, condition: Condition) -> Verd
     }
 }
 
-/// Blocks a new task until the tasks that it depends on have ended. If it can never run, returns
-/// the reason. The caller must then end it after its row is written.
-pub(crate) fn block(
-    machine: &mut Machine<'_>,
-    row: &mut TaskRow,
-) -> Result<Option<Unsatisfiable>, Fault> {
+/// Blocks a new task until the tasks that it depends on have ended.
+///
+/// A task that can never run is blocked, too, and fails at the end of the command. So its failure
+/// can't end a job while the command still creates the job's other tasks.
+pub(crate) fn block(machine: &mut Machine<'_>, row: &mut TaskRow) -> Result<(), Fault> {
     let dependencies = row.get_task().get_spec().depends_on.clone();
-    let mut unsatisfiable = None;
     for dependency in dependencies.iter() {
         let id = &dependency.task_id;
         let mut other = read::task_by_id(&machine.rows, id)?
             .ok_or_else(|| invalid("spec.depends_on", format!("task {id} does not exist")))?;
-        if is_over(other.get_task()) {
-            match evaluate(other.get_task(), &other, dependency.condition) {
-                Verdict::Met => {}
-                Verdict::Unsatisfiable(why) => unsatisfiable = unsatisfiable.or(Some(why)),
-            }
+        let has_ended = is_over(other.get_task());
+        let is_met = has_ended
+            && matches!(evaluate(other.get_task(), &other, dependency.condition), Verdict::Met);
+        if is_met {
             continue;
         }
         let edge = keys::pair(other.sequence, row.sequence);
         machine.put_bytes(Table::Dependent, edge, vec![dependency.condition as u8]);
         row.unmet += 1;
-        other.dependents = other.dependents.saturating_add(1);
-        TaskTable::put(machine, other)?;
+        if !has_ended {
+            other.dependents = other.dependents.saturating_add(1);
+            TaskTable::put(machine, other)?;
+        } else if !machine.ended.contains(&other.sequence) {
+            machine.ended.push(other.sequence);
+        }
     }
     if row.unmet > 0 {
         let reason = pending_reason(row.unmet);
@@ -112,7 +113,7 @@ pub(crate) fn block(
         task.phase = Phase::PHASE_BLOCKED;
         task.pending_reason = reason;
     }
-    Ok(unsatisfiable)
+    Ok(())
 }
 
 /// Returns the sequences of the tasks that wait for this one and run if it fails. Must be called

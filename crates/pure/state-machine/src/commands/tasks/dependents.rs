@@ -102,7 +102,7 @@ fn resolve_one(machine: &mut Machine<'_>, sequence: u64, verdict: Verdict) -> Re
 }
 
 /// Ends a task that can never run.
-pub(crate) fn fail_unsatisfiable(
+fn fail_unsatisfiable(
     machine: &mut Machine<'_>,
     mut row: TaskRow,
     unsatisfiable: &Unsatisfiable,

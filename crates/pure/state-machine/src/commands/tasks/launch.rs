@@ -10,7 +10,7 @@ use raftgrid_proto::v1::{
 };
 
 use super::placement_spec::check_placement;
-use super::{dependencies, dependents, gangs};
+use super::{dependencies, gangs};
 use crate::attempts;
 use crate::commands::access::groups;
 use crate::commands::artifacts::{artifact_use, pinned_inputs};
@@ -116,15 +116,11 @@ pub(crate) fn create_member(
         .note_absent(Table::TaskByStatus, &keys::task_by_status(TaskStatus::PENDING, row.sequence));
     machine.meta.next_task_sequence += 1;
     reference_artifacts(machine, &mut row)?;
-    let unsatisfiable = dependencies::block(machine, &mut row)?;
-    if row.unmet == 0 && unsatisfiable.is_none() {
+    dependencies::block(machine, &mut row)?;
+    if row.unmet == 0 {
         pinned_inputs::pin(machine, &mut row)?;
     }
-    let row = TaskTable::put(machine, row)?;
-    match unsatisfiable {
-        Some(unsatisfiable) => dependents::fail_unsatisfiable(machine, row, &unsatisfiable),
-        None => Ok(row),
-    }
+    TaskTable::put(machine, row)
 }
 
 /// Keeps the bundle and the inputs of a new task from deletion.

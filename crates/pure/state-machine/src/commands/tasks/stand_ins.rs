@@ -7,11 +7,10 @@ use raftgrid_proto::v1::{JobRow, Phase, TaskRow};
 
 use super::dependencies;
 use crate::error::Fault;
-use crate::keys;
 use crate::machine::{Machine, TrainingEvent};
 use crate::read;
-use crate::rows::{RowsError, Table};
-use crate::tables::{self, JobTable, TaskTable};
+use crate::rows::RowsError;
+use crate::tables::{JobTable, TaskTable};
 
 /// Lets a new task stand for a job with this encoded spec, unless that is empty.
 pub(crate) fn attach(
@@ -25,11 +24,6 @@ pub(crate) fn attach(
     let parent = JobRow { has_trainings: true, ..JobTable::get(machine, row.job_sequence)? };
     JobTable::put(machine, parent);
     row.mut_task().train = train;
-    if tables::is_over(row.get_task()) {
-        // A resumed pipeline needs the spec. No index or counter depends on it.
-        machine.put(Table::Task, keys::number(row.sequence), &row);
-        return Ok(());
-    }
     row.unmet += 1;
     row.mut_task().phase = Phase::PHASE_BLOCKED;
     put(machine, row)
