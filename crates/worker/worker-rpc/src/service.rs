@@ -22,7 +22,7 @@ use raftgrid_rpc::methods::*;
 use raftgrid_rpc::request::{answer_single, read_single};
 use raftgrid_rpc::serve::{Handlers, ListenError, listen};
 use raftgrid_rpc::status::{invalid, status};
-use raftgrid_worker::files::model_cache::{CachedModel, Models};
+use raftgrid_worker::files::model_cache::{CachedModel, ModelId, Models};
 use raftgrid_worker::{ControlPlane, LeaseId, TaskContext, TaskTable, control_plane_of};
 use slog::{Logger, warn};
 
@@ -238,14 +238,12 @@ impl TaskApi {
         request.set_wanted_model(version.unwrap_or(0));
         let response =
             retry_until_fenced(caller, &self.parts.table, || control_plane.next_shards(&request))?;
-        if !response.has_wanted_model || !response.steps.is_empty() {
-            return Ok(response);
-        }
+        let is_offered = response.has_wanted_model && response.steps.is_empty();
+        let Some(version) = version.filter(|_| is_offered) else { return Ok(response) };
         let api = self.clone();
         let task = caller.task.clone();
         self.calls.spawn(Some(task.lease()), move || {
-            // If this fails, the process fetches the model when it needs it.
-            let _ = api.parts.models.get(&task, version, api.control_plane(&task).as_ref());
+            api.parts.models.prefetch(&task, version, api.control_plane(&task).as_ref());
         });
         request.clear_wanted_model();
         request.wait_ms -= started.elapsed().as_millis().min(request.wait_ms.into()) as u32;
@@ -268,7 +266,8 @@ impl TaskApi {
                 let parts = &api.parts;
                 let control_plane = api.control_plane(&caller.task);
                 retry_until_fenced(&caller, &parts.table, || {
-                    parts.models.get(&caller.task, version, control_plane.as_ref())
+                    let id = ModelId::resolve(&caller.task, version, control_plane.as_ref())?;
+                    parts.models.get(&caller.task, &id, control_plane.as_ref())
                 })
                 .map(|model| (model, request.get_offset()))
             });

@@ -313,6 +313,11 @@ impl Fixture {
         get_model(&self.client, version, offset)
     }
 
+    /// Tells the worker the digest of a version, as a step does.
+    fn announce(&self, version: u64, model: &[u8]) {
+        self.task.remember_model(version, &Sha256::digest(model));
+    }
+
     fn acks(&self) -> Vec<serde_json::Value> {
         let text = std::fs::read_to_string(self.folder.path().join("acks.jsonl"))
             .expect("made at the start");
@@ -453,6 +458,7 @@ fn a_fenced_task_does_not_wait_for_an_unavailable_control_plane() {
 fn a_model_is_fetched_once_and_can_be_read_from_any_offset() {
     let fixture = fixture();
     let model = bytes(2_300_000);
+    fixture.announce(3, &model);
     fixture.control_plane.change(|script| script.model = model.clone());
     let first: Vec<u8> = fixture
         .model(3, 0)
@@ -478,6 +484,8 @@ fn a_broken_download_of_a_model_continues_at_the_last_byte() {
     const MIB: u64 = 1 << 20;
     let fixture = fixture();
     let model = bytes(6 << 20);
+    fixture.announce(4, &model);
+    fixture.announce(9, &model);
     fixture.control_plane.change(|script| {
         script.model = model.clone();
         script.break_model_at = VecDeque::from([3 << 20, 5 << 20]);
@@ -513,6 +521,7 @@ fn a_broken_download_of_a_model_continues_at_the_last_byte() {
 fn a_process_that_can_open_files_gets_the_place_of_the_model() {
     let fixture = fixture();
     let model = bytes(2_300_000);
+    fixture.announce(3, &model);
     fixture.control_plane.change(|script| script.model = model.clone());
     let request = ModelRequest { version: 3, version_given: true, ..Default::default() };
     let option = with_file("secret", "1");
@@ -609,6 +618,7 @@ fn a_gradient_can_be_sent_in_a_sealed_file() {
 fn an_incomplete_model_is_fetched_again_and_a_wrong_one_is_never_served() {
     let fixture = fixture();
     let model = bytes(1_200_000);
+    fixture.announce(3, &model);
     fixture.control_plane.change(|script| {
         script.model = model.clone();
         script.cut_model_at = Some(1_100_000);

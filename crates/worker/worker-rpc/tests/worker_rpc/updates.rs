@@ -37,6 +37,7 @@ fn offer_first(fixture: Fixture, first: &[u8]) -> Fixture {
 
 /// Gets a version that must have the bytes of `model`. Returns the requests that this caused.
 fn requests_for(fixture: &Fixture, version: u64, model: &[u8]) -> Vec<(ModelPart, u64)> {
+    fixture.announce(version, model);
     let got: Vec<u8> =
         fixture.model(version, 0).expect("streamed").into_iter().flat_map(|it| it.data).collect();
     assert!(got == model, "version {version} has other bytes");
@@ -141,6 +142,7 @@ fn the_result_of_an_offered_update_is_dropped_if_the_step_names_another_digest()
         script.shards.push_back(Ok(step_with(1, &committed)));
     });
     next_shards(&fixture);
+    assert_eq!(fixture.task.model_digest(1), Some(Sha256::digest(&committed).to_vec()));
     assert_eq!(requests_for(&fixture, 1, &committed), [(UPDATE, 1), (MODEL, 1)]);
 }
 
@@ -165,4 +167,14 @@ fn steps_in_an_ack_tell_the_worker_the_digest_of_their_model() {
         Ack { digest, ..answer }
     );
     assert_eq!(fixture.task.model_digest(5), Some(Sha256::digest(b"next").to_vec()));
+}
+
+#[test]
+fn a_final_model_of_a_lost_history_is_not_served() {
+    let fixture = fixture();
+    // No step announces the final model. After a restore, the job computes another one.
+    for model in [tensor("w", 1.0), tensor("w", 2.0)] {
+        fixture.control_plane.change(|script| script.model = model.clone());
+        assert_eq!(fixture.model(5, 0).expect("streamed")[0].data, model);
+    }
 }

@@ -18,12 +18,39 @@ use raftgrid_crashpoint::{Point, reach};
 use raftgrid_proto::v1::ModelPart;
 use slog::{Logger, warn};
 
-use super::model_files::{Download, ModelFiles, TensorFile, newest_head};
+use super::model_files::{Download, ModelFiles, TensorFile, head_of};
 use super::sealed;
 use crate::control_plane::{ControlPlane, ControlPlaneError};
 use crate::holder::CachedSums;
 use crate::limits::{JOBS_WITH_MODELS_MAX, MODELS_KEPT, UPDATES_CHAINED_MAX};
 use crate::table::TaskContext;
+
+/// Identifies a model of a job. The version alone doesn't, because a restored cluster can compute
+/// it again with other bytes.
+#[derive(Clone, Debug)]
+pub struct ModelId {
+    version: u64,
+    /// SHA-256.
+    digest: Vec<u8>,
+}
+
+impl ModelId {
+    /// Identifies a version, or the newest one if `version` is `None`. Asks the cluster, unless a
+    /// step of this attempt has announced the digest.
+    pub fn resolve(
+        task: &TaskContext,
+        version: Option<u64>,
+        control_plane: &dyn ControlPlane,
+    ) -> Result<Self, ControlPlaneError> {
+        if let Some(version) = version
+            && let Some(digest) = task.model_digest(version)
+        {
+            return Ok(Self { version, digest });
+        }
+        let head = head_of(task, version, control_plane)?;
+        Ok(Self { version: head.version, digest: head.digest })
+    }
+}
 
 /// A model whose content was verified.
 #[derive(Clone, Debug)]
@@ -110,21 +137,30 @@ impl Models {
         })
     }
 
-    /// Returns a version of the task's job, or the newest one if `version` is `None`. Blocks.
+    /// Returns the model of the task's job that has this version and digest. Blocks.
     pub fn get(
         &self,
         task: &TaskContext,
-        version: Option<u64>,
+        id: &ModelId,
         control_plane: &dyn ControlPlane,
     ) -> Result<CachedModel, ControlPlaneError> {
-        let (version, wanted) = match version {
-            Some(version) => (version, task.model_digest(version)),
-            None => {
-                newest_head(task, control_plane).map(|head| (head.version, Some(head.digest)))?
-            }
-        };
-        let is_right =
-            |entry: &Entry| wanted.as_ref().is_none_or(|digest| *digest == entry.model.digest);
+        self.fill(task, id.version, &|entry| entry.model.digest == id.digest, control_plane)
+    }
+
+    /// Makes a version before its digest is known, so that `get` may find it. Blocks.
+    pub fn prefetch(&self, task: &TaskContext, version: u64, control_plane: &dyn ControlPlane) {
+        // After a failure, `get` fetches the model.
+        let _ = self.fill(task, version, &|_| true, control_plane);
+    }
+
+    /// Computes or downloads a version, unless its slot has an entry that `is_right`.
+    fn fill(
+        &self,
+        task: &TaskContext,
+        version: u64,
+        is_right: &dyn Fn(&Entry) -> bool,
+        control_plane: &dyn ControlPlane,
+    ) -> Result<CachedModel, ControlPlaneError> {
         let recent =
             (key_of(task), version.saturating_sub(UPDATES_CHAINED_MAX))..(key_of(task), version);
         let recent: Vec<Slot> =

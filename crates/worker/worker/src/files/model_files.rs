@@ -235,14 +235,15 @@ impl ModelFiles {
     }
 }
 
-/// Returns the first chunk of the job's newest model.
-pub(super) fn newest_head(
+/// Returns the first chunk of a version of the job's model, or of the newest one.
+pub(super) fn head_of(
     task: &TaskContext,
+    version: Option<u64>,
     control_plane: &dyn ControlPlane,
 ) -> Result<ModelChunk, ControlPlaneError> {
     let mut head = None;
     control_plane.fetch_model(
-        &request_of(task, ModelPart::PART_MODEL, None),
+        &request_of(task, ModelPart::PART_MODEL, version),
         &mut |chunk: &ModelChunk| {
             head = Some(chunk.clone());
             Ok(Fetch::Enough)
