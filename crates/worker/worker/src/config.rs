@@ -72,6 +72,8 @@ pub struct WorkerConfig {
     pub accepted_groups: Vec<String>,
     /// File with the digests of the code that it runs. `None`: it runs any code.
     pub accepted_code: Option<PathBuf>,
+    /// It refuses a task if the submitter knows the task's seed.
+    pub requires_privacy: bool,
     /// Credentials in this worker's environment that tasks inherit, although others don't.
     pub pass_env: Vec<String>,
     /// Folder of the jobs' virtual environments, which all workers of a machine may share. `None`
@@ -117,6 +119,7 @@ impl WorkerConfig {
             package_folder: None,
             accepted_groups: Vec::new(),
             accepted_code: None,
+            requires_privacy: false,
             pass_env: Vec::new(),
             venvs: None,
             task_user: None,

@@ -80,6 +80,9 @@ pub struct WorkerSettings {
     /// Default: any code.
     #[structopt(long, value_name = "FILE")]
     pub accept_code: Option<PathBuf>,
+    /// Refuse trainings and Flower runs that are not [private](privacy.md).
+    #[structopt(long)]
+    pub require_privacy: bool,
     /// Interpreter of Python tasks: a path, or a name that is in `PATH`.
     #[structopt(long, value_name = "FILE", default_value = "python3")]
     pub python: String,
@@ -174,6 +177,7 @@ impl WorkerConfig {
             mounts: settings.mounts.clone(),
             accepted_groups: settings.accept_groups.clone(),
             accepted_code: settings.accept_code.clone(),
+            requires_privacy: settings.require_privacy,
             slots: settings.slots,
             python: settings.python.clone(),
             python_path: settings.python_path.clone().unwrap_or_default(),

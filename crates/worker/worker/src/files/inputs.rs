@@ -49,6 +49,17 @@ pub(crate) struct InputRequest<'a> {
 }
 
 impl InputRequest<'_> {
+    /// Asks the cluster which artifact this input is.
+    pub(crate) fn resolve(&self) -> Result<ArtifactInfo, SetupError> {
+        let stat = |name: &str| self.control_plane.stat_artifact(name);
+        self.ask(|| match stat(self.artifact) {
+            Err(error @ ControlPlaneError::NotFound(_)) if self.artifact.contains("/outputs/") => {
+                stat(&format!("{}{FOLDER_SUFFIX}", self.artifact)).or(Err(error))
+            }
+            answer => answer,
+        })
+    }
+
     /// Repeats a call while the cluster is unavailable.
     fn ask<T>(
         &self,
@@ -77,7 +88,7 @@ impl InputRequest<'_> {
     }
 
     /// A folder is a tar file. It stays one if the task names it so.
-    fn is_folder(&self, info: &ArtifactInfo) -> bool {
+    pub(crate) fn is_folder(&self, info: &ArtifactInfo) -> bool {
         let is_output = info.kind == "output" && info.name.ends_with(FOLDER_SUFFIX);
         (info.kind == FOLDER_KIND || is_output) && !self.name.ends_with(FOLDER_SUFFIX)
     }
@@ -222,24 +233,16 @@ impl Inputs {
         Ok(Self { folder, bytes_max, slots: Mutex::new(slots) })
     }
 
-    /// Returns an input, and downloads it first if necessary. Calls `make_room` with the bytes for
-    /// that.
+    /// Returns the input with the digest of `info`, and downloads it first if necessary. Calls
+    /// `make_room` with the bytes for that.
     pub(crate) fn get(
         &self,
         request: &InputRequest<'_>,
+        info: &ArtifactInfo,
         make_room: &dyn Fn(u64),
     ) -> Result<Arc<Input>, SetupError> {
-        let stat = |name: &str| request.control_plane.stat_artifact(name);
-        let info = request.ask(|| match stat(request.artifact) {
-            Err(error @ ControlPlaneError::NotFound(_))
-                if request.artifact.contains("/outputs/") =>
-            {
-                stat(&format!("{}{FOLDER_SUFFIX}", request.artifact)).or(Err(error))
-            }
-            answer => answer,
-        })?;
         let readers = request.user.map(|user| user.gid);
-        let is_folder = request.is_folder(&info);
+        let is_folder = request.is_folder(info);
         let key = format!(
             "{} {readers:?} {is_folder} {} {}",
             request.group,
@@ -278,7 +281,7 @@ impl Inputs {
             return Err(SetupError::new(exit_code::TRY_AGAIN, why));
         }
         let entry = self.folder.join(crate::random::random_token());
-        let input = download(request, &info, &entry, key).inspect_err(|_| {
+        let input = download(request, info, &entry, key).inspect_err(|_| {
             let _ = folders::remove(&entry);
         })?;
         Ok(slot.insert(Arc::new(input)).clone())
@@ -335,7 +338,7 @@ fn download(
     let received = entry.join("received");
     folders::make_private(entry).map_err(&failed)?;
     let mut file = File::create_new(&received).map_err(&failed)?;
-    request.ask(|| {
+    let digest = request.ask(|| {
         file.set_len(0)
             .and_then(|()| file.rewind())
             .map_err(|error| ControlPlaneError::Internal(error.to_string()))?;
@@ -343,6 +346,10 @@ fn download(
             .control_plane
             .get_artifact(&info.artifact_id, &mut Download(&mut file, request.control))
     })?;
+    if digest != info.digest {
+        let why = format!("input `{}`: the cluster sent other bytes than it named", request.name);
+        return Err(SetupError::new(exit_code::TRY_AGAIN, why));
+    }
     let content = match request.is_folder(info) {
         false => received,
         true => unpack(&received).map_err(|error| match error.kind() {

@@ -4,7 +4,6 @@
 //! Each attempt gets a folder and a copy of the bundle of its own, so that it never sees files that
 //! another attempt wrote.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,7 +11,7 @@ use std::sync::Arc;
 use raftgrid_proto::aggregators;
 use raftgrid_proto::exit_code;
 use raftgrid_proto::groups::{group_of, key_prefix};
-use raftgrid_proto::v1::{GangPlace, Job, Task};
+use raftgrid_proto::v1::{ArtifactInfo, GangPlace, Job, Task};
 
 use super::container::{self, Container, Mount};
 use super::control::Control;
@@ -41,6 +40,9 @@ pub(crate) const CODE_FOLDER: &str = "code";
 
 /// Folder in the attempt's folder with links to its inputs.
 pub(crate) const INPUTS_FOLDER: &str = "inputs";
+
+/// An input, and the artifact that its name meant when the attempt began.
+type ResolvedInput<'a> = (InputRequest<'a>, ArtifactInfo);
 
 /// What the shim runs.
 pub(crate) enum Program {
@@ -101,12 +103,13 @@ impl Stage<'_> {
             "" => String::new(),
             artifact => shared.bundles.copy_to(group, artifact, control_plane.as_ref(), &code)?,
         };
-        policy::check(&shared.config, task, job.as_ref(), &digest)?;
+        let inputs = self.resolve_inputs(&plan, control_plane.as_ref())?;
+        self.check_policy(&plan, job.as_ref(), &digest, &inputs)?;
         let bundle = (!digest.is_empty()).then_some(code.as_path());
         let pin =
             |key: &str, value: &str| control.retry(|| shared.control_plane.pin(lease, key, value));
         let venv = self.venv(bundle, &digest, &pin, run)?;
-        let inputs = self.fetch_inputs(&plan, control_plane.as_ref())?;
+        let inputs = self.fetch_inputs(&inputs)?;
         let container = self.container(&plan, &inputs, &pin, run)?;
 
         let of_worker = shared.variables(self.home, self.user);
@@ -256,35 +259,63 @@ impl Stage<'_> {
         }
     }
 
-    /// Puts a link to each input into the attempt's folder.
-    fn fetch_inputs(
-        &self,
-        plan: &Workload,
-        control_plane: &dyn ControlPlane,
-    ) -> Result<Vec<Arc<Input>>, SetupError> {
-        let pinned: BTreeMap<&String, &String> =
-            self.task.pinned_inputs.iter().map(|it| (&it.key, &it.value)).collect();
-        let folder = self.folder.join(INPUTS_FOLDER);
-        let group = group_of(self.task.get_principal());
-        let fetch = |(name, artifact): (&String, &String)| {
-            let artifact = pinned.get(artifact).unwrap_or(&artifact);
+    fn resolve_inputs<'a>(
+        &'a self,
+        plan: &'a Workload,
+        control_plane: &'a dyn ControlPlane,
+    ) -> Result<Vec<ResolvedInput<'a>>, SetupError> {
+        let mut inputs = Vec::new();
+        for (name, artifact) in plan.inputs() {
+            let pinned = self.task.pinned_inputs.iter().find(|pinned| pinned.key == *artifact);
             let request = InputRequest {
                 name,
-                artifact,
-                group,
+                artifact: pinned.map_or(artifact, |pinned| &pinned.value).as_str(),
+                group: group_of(self.task.get_principal()),
                 user: self.user,
                 control_plane,
                 control: self.control,
             };
-            let input = self
-                .shared
-                .inputs
-                .get(&request, &|bytes| self.shared.free_space(bytes, Some(self.lease)))?;
+            let info = request.resolve()?;
+            inputs.push((request, info));
+        }
+        Ok(inputs)
+    }
+
+    /// Call it before any code of the task runs. An installation of packages is such code.
+    fn check_policy(
+        &self,
+        workload: &Workload,
+        job: Option<&Job>,
+        bundle_digest: &str,
+        inputs: &[ResolvedInput<'_>],
+    ) -> Result<(), SetupError> {
+        let content = |(request, info): &ResolvedInput<'_>| policy::InputContent {
+            name: request.name.to_owned(),
+            digest: info.digest.clone(),
+            is_folder: request.is_folder(info),
+        };
+        let candidate = policy::Candidate {
+            group: group_of(self.task.get_principal()),
+            workload,
+            spec: self.task.get_spec(),
+            bundle_digest,
+            inputs: inputs.iter().map(content).collect(),
+            is_private_training: job.is_some_and(|job| job.get_spec().get_train().private),
+        };
+        policy::check(&self.shared.config, &candidate)
+    }
+
+    /// Puts a link to each input into the attempt's folder.
+    fn fetch_inputs(&self, inputs: &[ResolvedInput<'_>]) -> Result<Vec<Arc<Input>>, SetupError> {
+        let folder = self.folder.join(INPUTS_FOLDER);
+        let make_room = |bytes| self.shared.free_space(bytes, Some(self.lease));
+        let fetch = |(request, info): &ResolvedInput<'_>| {
+            let input = self.shared.inputs.get(request, info, &make_room)?;
             let linked = fs::create_dir_all(&folder)
-                .and_then(|()| std::os::unix::fs::symlink(&input.path, folder.join(name)));
+                .and_then(|()| std::os::unix::fs::symlink(&input.path, folder.join(request.name)));
             linked.map(|()| input).map_err(os_error("link an input"))
         };
-        plan.inputs().map(fetch).collect()
+        inputs.iter().map(fetch).collect()
     }
 
     /// Returns `None` if the task has no image.
