@@ -13,6 +13,7 @@ from typing import Dict, Iterator, Optional, Sequence, Set, Tuple
 from .._common.limits import LOOP_FILES_MAX, SMALL_STATE_BYTES_MAX
 from .._trainer.loop_states import Files
 from .._trainer.snapshot import Snapshot
+from ..errors import RaftgridError
 
 _PREFIX = "file "
 
@@ -53,7 +54,7 @@ class OutputFiles:
         }
         marks = dict(self._marks()) if wanted else {}
         for name, file in wanted.items():
-            path = self._folder / name
+            path = self._checked_path(name)
             known = self._unchanged(name, marks.get(name))
             is_small = known is not None and len(known) == len(file) <= SMALL_STATE_BYTES_MAX
             if known is not file and not (is_small and known and bytes(known) == bytes(file)):
@@ -62,6 +63,20 @@ class OutputFiles:
                 with path.open("wb") as target:
                     target.writelines(file.views())
             self._known[name] = _mark(path), file
+
+    def _checked_path(self, name: str) -> Path:
+        """Returns the path for a name from another process. Raises RaftgridError unless it is below
+        an output, with no link on the way."""
+        folder = self._folder.resolve()
+        path = folder / name
+        is_output = any(path.is_relative_to(folder / output) for output in self._outputs)
+        is_direct = path.name != ".." and path.parent == path.parent.resolve()
+        if not (is_output and is_direct):
+            raise RaftgridError(
+                f"another trainer sent the file {name!r}, which is not an output of this job: "
+                "check the worker of shard 0"
+            )
+        return path
 
     def _unchanged(self, name: str, mark: Optional[_Mark]) -> Optional[Snapshot]:
         return (

@@ -6,6 +6,7 @@ import copy
 import dataclasses
 import inspect
 import logging
+import os
 import sys
 from abc import ABC, abstractmethod
 from contextlib import ExitStack, contextmanager
@@ -197,14 +198,16 @@ class Run(ABC):
         own = inspect.currentframe()
         assert own is not None and own.f_back is not None
         block = own.f_back
-        # A framework's callback has no variables to save. Those of a private job must stay secret.
+        # A framework's callback has no variables to save.
         is_script = not _frames.is_own(block)
+        # Variables and files can contain raw data.
+        may_share = not self.job.is_private and "RAFTGRID_SITES" not in os.environ
         self._loop = Loop(
             block,
             self.model,
             self._kept,
-            is_script and not self.job.is_private,
-            self._rounds.outputs,
+            is_script and may_share,
+            self._rounds.outputs if may_share else (),
         )
         self._hooks.callback(self._feed.close)
         if is_script:

@@ -201,6 +201,9 @@ pub(crate) fn add_training(variables: &mut Variables, train: &TrainSpec) {
     if train.private {
         variables.insert("RAFTGRID_PRIVATE".to_owned(), "1".to_owned());
     }
+    if !train.sites.is_empty() {
+        variables.insert("RAFTGRID_SITES".to_owned(), train.sites.join(","));
+    }
     if train.tolerance > 0.0 {
         variables.insert("RAFTGRID_TOLERANCE".to_owned(), train.tolerance.to_string());
     }
