@@ -66,16 +66,6 @@ impl JobWatch {
     }
 }
 
-fn is_finished(phase: JobPhase) -> bool {
-    match phase {
-        JobPhase::JOB_COMPLETED
-        | JobPhase::JOB_FAILED
-        | JobPhase::JOB_CANCELLED
-        | JobPhase::JOB_REJECTED => true,
-        JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED => false,
-    }
-}
-
 impl Iterator for JobWatch {
     type Item = Result<WatchJobResponse, ClientError>;
 
@@ -94,11 +84,11 @@ impl Iterator for JobWatch {
                 Ok(Some(message))
                     if self.position != 0 && message.get_position() <= self.position =>
                 {
-                    self.finished = is_finished(message.get_job().get_phase());
+                    self.finished = message.get_job().get_phase().is_over();
                 }
                 Ok(Some(message)) => {
                     self.position = message.get_position();
-                    self.finished = is_finished(message.get_job().get_phase());
+                    self.finished = message.get_job().get_phase().is_over();
                     return Some(Ok(message));
                 }
                 // The stream ended before the job, because the server shuts down or the stream's

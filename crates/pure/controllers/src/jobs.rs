@@ -18,8 +18,9 @@ pub(crate) fn wants_tasks(view: &View, row: &TaskRow) -> bool {
     let Some(job) = view.jobs.get(&row.job_sequence) else { return true };
     match job.row.get_job().phase {
         JobPhase::JOB_INIT | JobPhase::JOB_RUNNING => true,
-        JobPhase::JOB_COMPLETED => job.row.restarts_trainers,
-        JobPhase::JOB_FAILED
+        JobPhase::JOB_STORING => job.row.restarts_trainers,
+        JobPhase::JOB_COMPLETED
+        | JobPhase::JOB_FAILED
         | JobPhase::JOB_CANCELLED
         | JobPhase::JOB_PAUSED
         | JobPhase::JOB_REJECTED => false,
@@ -30,8 +31,8 @@ pub(crate) fn step(context: &StepContext<'_>, outbox: &mut Outbox) {
     let view = context.view;
     for (sequence, job) in view.driven_jobs() {
         match job.row.get_job().phase {
-            JobPhase::JOB_COMPLETED if job.row.restarts_trainers => {}
-            JobPhase::JOB_COMPLETED => cancel_tasks(
+            JobPhase::JOB_STORING if job.row.restarts_trainers => {}
+            JobPhase::JOB_STORING | JobPhase::JOB_COMPLETED => cancel_tasks(
                 view,
                 sequence,
                 "the job has completed",

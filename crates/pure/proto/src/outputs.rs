@@ -1,6 +1,6 @@
 //! The names of the artifacts with a task's outputs.
 
-use crate::v1::DagTask;
+use crate::v1::{DagTask, TaskSpec};
 
 /// Ends the name of an output that is a folder.
 pub const FOLDER_SUFFIX: &str = ".tar";
@@ -15,6 +15,23 @@ pub fn name_of(path: &str) -> &str {
 /// Returns the name of the artifact for an output that is a file.
 pub fn artifact_of(task_id: &str, path: &str) -> String {
     format!("{task_id}/outputs/{}", name_of(path))
+}
+
+/// Returns the paths of a task's outputs, the required ones first.
+pub fn declared(spec: &TaskSpec) -> impl Iterator<Item = &String> {
+    spec.outputs.iter().chain(&spec.optional_outputs)
+}
+
+/// Returns the names that an output may have: that of a file, and that of a folder.
+pub fn artifacts_of(task_id: &str, path: &str) -> [String; 2] {
+    let file = artifact_of(task_id, path);
+    let folder = format!("{file}{FOLDER_SUFFIX}");
+    [file, folder]
+}
+
+/// Splits the name of an output into the id of its task or job, and the name of its file.
+pub fn split(artifact: &str) -> Option<(&str, &str)> {
+    artifact.rsplit_once("/outputs/")
 }
 
 /// Returns whether a name without its pipeline means a result of this step: `STEP/outputs/FILE`, or

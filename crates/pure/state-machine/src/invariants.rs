@@ -327,12 +327,14 @@ fn check_job(
     }
     let rounds = job.get_spec().get_train().rounds;
     let is_done = job.rounds_committed == rounds || job.stopped;
-    let lacks_outputs = is_done
-        && job.phase == JobPhase::JOB_FAILED
-        && !job.get_spec().get_task().outputs.is_empty();
-    if job.get_spec().train.is_some()
-        && (job.phase == JobPhase::JOB_COMPLETED || lacks_outputs) != is_done
-    {
+    let has_outputs = raftgrid_proto::outputs::declared(job.get_spec().get_task()).next().is_some();
+    let fits_phase = match job.phase {
+        JobPhase::JOB_COMPLETED => is_done,
+        JobPhase::JOB_STORING => is_done && has_outputs && open > 0,
+        JobPhase::JOB_FAILED | JobPhase::JOB_CANCELLED => !is_done || has_outputs,
+        _ => !is_done,
+    };
+    if job.get_spec().has_train() && !fits_phase {
         violations.push(format!(
             "6: job {id} is {:?} after {} of {rounds} rounds",
             job.phase, job.rounds_committed

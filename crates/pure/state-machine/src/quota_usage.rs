@@ -8,7 +8,6 @@ use raftgrid_proto::v1::{
     TaskStatus,
 };
 
-use crate::commands::jobs::job_phase;
 use crate::limits::{LIST_ENTRY_BYTES, ROW_BYTES};
 
 /// A field of `GroupResources`.
@@ -124,7 +123,7 @@ impl Counted for JobRow {
 
     fn usage(&self) -> GroupResources {
         let job = self.get_job();
-        let mut usage = of_row(row_bytes(job.get_spec()), !job_phase::is_over(job.phase));
+        let mut usage = of_row(row_bytes(job.get_spec()), !job.phase.is_over());
         usage.record_bytes += self.ledger_bytes;
         usage
     }

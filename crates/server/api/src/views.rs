@@ -44,17 +44,6 @@ pub(crate) fn is_task_finished(status: TaskStatus) -> bool {
     }
 }
 
-/// Whether the phase is the last one of a job.
-pub(crate) fn is_job_finished(phase: JobPhase) -> bool {
-    match phase {
-        JobPhase::JOB_COMPLETED
-        | JobPhase::JOB_FAILED
-        | JobPhase::JOB_CANCELLED
-        | JobPhase::JOB_REJECTED => true,
-        JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED => false,
-    }
-}
-
 pub(crate) fn tasks(rows: &dyn Rows, page: TaskPage<'_>) -> Answer<(Vec<EncodedTask>, Vec<u8>)> {
     let job_id = (!page.job_id.is_empty()).then(|| page.job_id.to_owned());
     let queue = (!page.queue.is_empty()).then(|| page.queue.to_owned());
@@ -84,9 +73,7 @@ pub(crate) fn jobs(
     let order = order(request.newest_first);
     let mut found =
         views::list_jobs(rows, group, &request.page_token, limit, order).map_err(list_failure)?;
-    for job in
-        found.jobs.iter_mut().filter(|job| request.with_waiting && !is_job_finished(job.phase))
-    {
+    for job in found.jobs.iter_mut().filter(|job| request.with_waiting && !job.phase.is_over()) {
         if let Some(row) = job_row(rows, &job.job_id)? {
             job.waiting_task = waiting_task(rows, &row)?.unwrap_or_default();
         }

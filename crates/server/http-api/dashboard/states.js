@@ -36,7 +36,6 @@ export const hasTaskEnded = (task) => ['COMPLETED', 'FAILED'].includes(task.stat
 const isJobActive = (job) => !job.phase || job.phase === 'JOB_RUNNING';
 
 export function jobState(job) {
-  if (job.awaitsOutputs) return 'storing';
   if (job.waitingTask && isJobActive(job)) return 'waiting';
   if (job.phase === 'JOB_REJECTED') return 'failed';
   return job.phase ? enumWords(job.phase) : 'starting';

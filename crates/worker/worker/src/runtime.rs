@@ -512,7 +512,7 @@ fn call(order: CallOrder, control_plane: &dyn ControlPlane, logger: &Logger) -> 
             request.set_result_data(report.result_data);
             request.set_infrastructure(report.node_failed);
             request.set_log_artifact(report.log_artifact);
-            request.set_missing_outputs(report.missing_outputs.into());
+            request.set_output_artifacts(report.output_artifacts.into());
             reach(Point::ResultBeforeReport);
             let answer = control_plane.report(&request, timeout).map(|_| ());
             if answer.is_ok() {

@@ -108,16 +108,11 @@ class JobHandle:
             yield response.job
             status = status_of(response.job)
             is_idle = all(task.status in _ENDED for task in response.tasks)
-            is_storing = any(
-                task.status == types_pb2.RUNNING and task.pending_reason for task in response.tasks
-            )
-            if status.phase == "completed" and not is_storing:
+            if status.phase == "completed":
                 result_due = min(result_due, time.monotonic() + RESULT_TIMEOUT_S)
                 if is_idle or time.monotonic() > result_due:
                     return
-            elif status.phase != "completed" and (
-                status.has_ended or (status.phase == "paused" and is_idle)
-            ):
+            elif status.has_ended or (status.phase == "paused" and is_idle):
                 return
             time.sleep(JOB_POLL_S)
 

@@ -64,9 +64,7 @@ def status_of(job: job_pb2.Job) -> JobStatus:
     return JobStatus(
         name=job.job_id,
         type=job.spec.type,
-        phase="storing"
-        if job.awaits_outputs
-        else job_pb2.JobPhase.Name(job.phase).removeprefix("JOB_").lower(),
+        phase=job_pb2.JobPhase.Name(job.phase).removeprefix("JOB_").lower(),
         reason=job.reason,
         done=job.rounds_committed or job.elements.completed + job.elements.failed,
         total=job.spec.train.rounds or job.elements.count,

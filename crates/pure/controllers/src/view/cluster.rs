@@ -336,7 +336,7 @@ impl View {
 
     fn apply_job(&mut self, sequence: u64, value: Option<&[u8]>) -> Result<Touched, RowsError> {
         match decode::<JobRow>(value)? {
-            Some(row) if is_live(row.get_job().phase) || row.open_tasks > 0 => {
+            Some(row) if row.get_job().phase.has_work_left() || row.open_tasks > 0 => {
                 self.observe(row.get_job().revision);
                 self.job_ids.insert(row.get_job().job_id.clone(), sequence);
                 if is_driven(&row) {
@@ -454,20 +454,9 @@ fn is_over(row: &TaskRow) -> bool {
     }
 }
 
-/// Returns whether the job can still change phase.
-fn is_live(phase: JobPhase) -> bool {
-    match phase {
-        JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED => true,
-        JobPhase::JOB_COMPLETED
-        | JobPhase::JOB_FAILED
-        | JobPhase::JOB_CANCELLED
-        | JobPhase::JOB_REJECTED => false,
-    }
-}
-
 fn is_driven(row: &JobRow) -> bool {
     let job = row.get_job();
-    !is_live(job.phase)
+    !job.phase.has_work_left()
         || job.get_spec().has_train()
         || job.get_spec().min_at_sites > 0
         || views::next_elements(row).is_some()

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raftgrid_proto::v1::{KvEventRow, KvRow};
 
-use crate::commands::jobs::job_phase;
 use crate::invariants::keys_of;
 use crate::keys;
 use crate::read;
@@ -56,7 +55,7 @@ pub(super) fn check(rows: &dyn Rows, violations: &mut Vec<String>) -> Result<(),
         let key = String::from_utf8_lossy(&row.key);
         if row.job_sequence != 0 {
             let job = read::job(rows, row.job_sequence)?;
-            if job.is_none_or(|job| job_phase::is_over(job.get_job().phase)) {
+            if job.is_none_or(|job| job.get_job().phase.is_over()) {
                 violations.push(format!("0: key {key} outlives its job"));
             }
         }

@@ -2,7 +2,6 @@
 
 use raftgrid_proto::v1::{JobRow, KeptRoundRow, RoundPhase, RoundRow};
 
-use crate::commands::jobs::job_phase::is_over;
 use crate::commands::training::kept_rounds;
 use crate::keys;
 use crate::read;
@@ -75,7 +74,7 @@ pub(super) fn check_kept(
     {
         violations.push(format!("21: job {} lists other kept rounds than it has", job.job_id));
     }
-    for row in kept.iter().filter(|_| !is_over(job.phase) && job.lineage.is_empty()) {
+    for row in kept.iter().filter(|_| !job.phase.is_over() && job.lineage.is_empty()) {
         if !kept_rounds::has_artifacts(rows, row)? {
             violations.push(format!(
                 "7: job {} keeps round {} without its artifacts",

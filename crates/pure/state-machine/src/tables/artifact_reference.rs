@@ -5,7 +5,6 @@
 //! A key has three parts: the artifact's id, a byte for the kind of reference, and the id of the
 //! job, task, schedule or derived artifact. The rows have no value.
 
-use crate::commands::jobs::job_phase;
 use crate::keys;
 use crate::limits::REFERENCES_READ_MAX;
 use crate::machine::Machine;
@@ -151,7 +150,7 @@ fn describe_live_job(rows: &dyn Rows, id: &[u8]) -> Result<Option<String>, RowsE
     let Some(sequence) = keys::first_number(id) else { return Ok(None) };
     let Some(row) = read::job(rows, sequence)? else { return Ok(None) };
     let job = row.get_job();
-    let is_live = !job_phase::is_over(job.phase);
+    let is_live = !job.phase.is_over();
     Ok(is_live.then(|| format!("job {}", job.job_id)))
 }
 

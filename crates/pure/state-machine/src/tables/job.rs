@@ -2,7 +2,6 @@
 
 use raftgrid_proto::v1::{Job, JobRow, RetentionClass};
 
-use crate::commands::jobs::job_phase;
 use crate::error::Fault;
 use crate::keys;
 use crate::machine::Machine;
@@ -90,7 +89,7 @@ impl JobTable {
 
 /// The class of the job in the table `Retention`.
 fn retention_class(row: &JobRow) -> RetentionClass {
-    if !job_phase::is_over(row.get_job().phase) || row.open_tasks > 0 {
+    if !row.get_job().phase.is_over() || row.open_tasks > 0 {
         RetentionClass::RETENTION_LIVE
     } else if row.deleting {
         RetentionClass::RETENTION_DELETING

@@ -1,8 +1,9 @@
 //! Artifacts.
 
 use protobuf::Message;
+use raftgrid_proto::outputs;
 use raftgrid_proto::v1::{
-    ArtifactInfo, ArtifactRow, ArtifactState, ArtifactUsage, ArtifactVersion, UsageRow,
+    ArtifactInfo, ArtifactRow, ArtifactState, ArtifactUsage, ArtifactVersion, JobPhase, UsageRow,
 };
 
 use crate::keys;
@@ -50,8 +51,7 @@ pub fn find_artifact(rows: &dyn Rows, artifact: &str) -> Result<Option<ArtifactR
         Some(id) => Some(id),
         None => match find_model(rows, artifact)? {
             Some(id) => Some(id),
-            None => named(rows, artifact)?
-                .map_or_else(|| job_output(rows, artifact), |id| Ok(Some(id)))?,
+            None => named(rows, artifact)?,
         },
     };
     let Some(id) = id else { return Ok(None) };
@@ -61,6 +61,9 @@ pub fn find_artifact(rows: &dyn Rows, artifact: &str) -> Result<Option<ArtifactR
 /// Returns the error message for an artifact that `find_artifact` doesn't find.
 pub fn explain_missing_artifact(rows: &dyn Rows, artifact: &str) -> Result<String, RowsError> {
     let missing = format!("artifact {artifact} does not exist");
+    if let Some(hint) = explain_missing_output(rows, artifact)? {
+        return Ok(format!("{missing}: {hint}"));
+    }
     let Some((job_id, version)) = artifact.split_once("/model@") else { return Ok(missing) };
     let (Some(job_row), Some(version)) = (read::job_by_id(rows, job_id)?, parse_number(version))
     else {
@@ -77,6 +80,19 @@ pub fn explain_missing_artifact(rows: &dyn Rows, artifact: &str) -> Result<Strin
     ))
 }
 
+fn explain_missing_output(rows: &dyn Rows, artifact: &str) -> Result<Option<String>, RowsError> {
+    let Some((job_id, file)) = outputs::split(artifact) else { return Ok(None) };
+    let Some(row) = read::job_by_id(rows, job_id)? else { return Ok(None) };
+    let job = row.get_job();
+    let is_unfinished = job.get_spec().has_train() && job.phase != JobPhase::JOB_COMPLETED;
+    Ok(is_unfinished.then(|| {
+        format!(
+            "job {job_id} has not completed; for the file of a trainer, which may be incomplete, \
+             try {job_id}/trainer-0/outputs/{file}"
+        )
+    }))
+}
+
 /// The artifact id of `NAME`, `NAME@latest` or `NAME@7`.
 fn named(rows: &dyn Rows, artifact: &str) -> Result<Option<u64>, RowsError> {
     let (name, version) = artifact.rsplit_once('@').unwrap_or((artifact, "latest"));
@@ -87,22 +103,6 @@ fn named(rows: &dyn Rows, artifact: &str) -> Result<Option<u64>, RowsError> {
         (_, None) => None,
     };
     Ok(found.map(|it| it.artifact_id))
-}
-
-/// The artifact id of `JOB/outputs/NAME`: the newest output with this name of any trainer of the
-/// job.
-fn job_output(rows: &dyn Rows, artifact: &str) -> Result<Option<u64>, RowsError> {
-    let Some((job_id, output)) = artifact.split_once("/outputs/") else { return Ok(None) };
-    let Some(row) =
-        read::job_by_id(rows, job_id)?.filter(|row| row.get_job().get_spec().has_train())
-    else {
-        return Ok(None);
-    };
-    let mut newest = None;
-    for task_id in row.get_job().get_task_ids() {
-        newest = newest.max(named(rows, &format!("{task_id}/outputs/{output}"))?);
-    }
-    Ok(newest)
 }
 
 /// The artifact id of `JOB/model`, `JOB/model@latest` or `JOB/model@7`.

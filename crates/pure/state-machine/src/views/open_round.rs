@@ -22,6 +22,7 @@ pub fn open_round(rows: &dyn Rows, job_row: &JobRow) -> Result<Option<OpenRound>
             round.map(|round| missing_gradients(rows, job_row, &round)).transpose()
         }
         JobPhase::JOB_RUNNING
+        | JobPhase::JOB_STORING
         | JobPhase::JOB_COMPLETED
         | JobPhase::JOB_FAILED
         | JobPhase::JOB_CANCELLED

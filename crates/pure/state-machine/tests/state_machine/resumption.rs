@@ -149,18 +149,3 @@ fn corrected_code_replaces_the_old_bundle() {
     assert!(world.audit(JOB).lineage[0].contains("with the code"));
     world.check();
 }
-
-#[test]
-fn the_newest_output_of_any_trainer_is_that_of_the_job() {
-    let mut world = World::with_nodes();
-    world.training(JOB, |it| it.trainers = 3);
-    let mut store = |worker: u32, text: &str| {
-        let name = format!("{}/outputs/best.pt", trainer(JOB, worker));
-        let artifact = world.ok(begin("", "output", &name, text)).number;
-        world.ok(commit_artifact(artifact, text));
-    };
-    store(2, "older");
-    store(1, "newer");
-    let found = views::find_artifact(&world.rows, "digits/outputs/best.pt").expect("memory");
-    assert_eq!(found.map(|row| row.digest), Some(sha("newer")));
-}

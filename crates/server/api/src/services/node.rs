@@ -111,7 +111,7 @@ async fn report_command(
         digest: request.take_digest(),
         infrastructure: request.get_infrastructure(),
         log_artifact: request.take_log_artifact(),
-        missing_outputs: request.take_missing_outputs(),
+        output_artifacts: request.take_output_artifacts(),
         measurement: request.measurement.take().into(),
         ..ReportResult::default()
     }))

@@ -20,7 +20,7 @@ use crate::serving::encoded::{self, WATCH_TASK_RESPONSE_TASK};
 use crate::serving::streams::Outgoing;
 use crate::shared::Core;
 use crate::validation::validate;
-use crate::views::{is_job_finished, is_task_finished};
+use crate::views::is_task_finished;
 use crate::{limits, views};
 
 /// TaskService/WatchTask.
@@ -127,7 +127,7 @@ async fn watch_job(
         if more {
             continue;
         }
-        if is_job_finished(row.get_job().get_phase()) {
+        if row.get_job().get_phase().is_over() {
             return Ok(());
         }
         sleep(core, limits::WATCH_JOB_PAUSE).await;
@@ -167,7 +167,7 @@ fn messages(job: &Job, rounds: &[RoundRow], sent: u64, more: bool) -> Vec<WatchJ
     let last = messages.len().wrapping_sub(1);
     for (number, message) in messages.iter_mut().enumerate() {
         let mut state = job.clone();
-        if is_job_finished(state.get_phase()) && (number != last || more) {
+        if state.get_phase().is_over() && (number != last || more) {
             state.set_phase(JobPhase::JOB_RUNNING);
         }
         message.set_job(state);

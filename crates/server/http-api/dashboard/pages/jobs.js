@@ -23,7 +23,7 @@ const FILTERS = {
 };
 
 function hasStatus(job, status) {
-  if (status === 'open') return !hasJobEnded(job) || job.awaitsOutputs;
+  if (status === 'open') return !hasJobEnded(job);
   return !status || jobState(job) === status;
 }
 

@@ -140,6 +140,7 @@ fn job_phase(phase: JobPhase) -> &'static str {
         JobPhase::JOB_INIT => "init",
         JobPhase::JOB_RUNNING => "running",
         JobPhase::JOB_PAUSED => "paused",
+        JobPhase::JOB_STORING => "storing",
         JobPhase::JOB_COMPLETED => "completed",
         JobPhase::JOB_FAILED => "failed",
         JobPhase::JOB_CANCELLED => "cancelled",

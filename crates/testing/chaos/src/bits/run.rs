@@ -445,7 +445,7 @@ fn run_client(
                 update(progress, |progress| progress.finished = true)
             }
             JobPhase::JOB_COMPLETED => doing("waiting for the tasks to end"),
-            JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED => {}
+            phase if !phase.is_over() => {}
             other => bail!("the job ended in phase {other:?}: {}", answer.get_job().get_reason()),
         }
         let committed = answer.get_job().get_rounds_committed();

@@ -22,8 +22,6 @@ const REPRODUCIBLE_HINT: &str = "start each DataLoader's iterator in the step th
 pub struct Report {
     pub answer: AuditJobResponse,
     pub acks: Option<Acks>,
-    /// Whether the rounds are complete, but the outputs are not yet stored.
-    pub awaits_outputs: bool,
 }
 
 impl Report {
@@ -45,15 +43,11 @@ impl Report {
         let since_ms = if job.first_round > 0 { job.created_at_ms } else { 0 };
         let acks =
             (!files.is_empty()).then(|| check_files(files, name, since_ms, &answer)).transpose()?;
-        Ok(Self { answer, acks, awaits_outputs: job.awaits_outputs })
+        Ok(Self { answer, acks })
     }
 
     fn phase(&self) -> String {
-        if self.awaits_outputs {
-            "storing".to_owned()
-        } else {
-            word(self.answer.get_phase(), "JOB_")
-        }
+        word(self.answer.get_phase(), "JOB_")
     }
 
     /// Returns the first fault: a gradient or a row that is lost or counted twice, or a ledger with
@@ -304,7 +298,7 @@ mod tests {
             answer.set_phase(phase);
             answer.mut_rows().set_total(9);
             answer.mut_rows().mut_epochs().push(EpochRows { used: 4, ..EpochRows::default() });
-            let pairs = Report { answer, acks: None, awaits_outputs: false }.pairs();
+            let pairs = Report { answer, acks: None }.pairs();
             pairs.into_iter().find(|(name, _)| *name == "rows").expect("it has the line").1
         };
         assert_eq!(rows(JobPhase::JOB_PAUSED), "epoch 0: 4 of 9 so far");
@@ -320,7 +314,7 @@ mod tests {
         answer.set_reproducible("yes".to_owned());
         answer.set_model_digest(vec![0xab; 32]);
         answer.set_ledger_hash_verified(true);
-        let mut report = Report { answer, acks: None, awaits_outputs: false };
+        let mut report = Report { answer, acks: None };
         assert_eq!(report.broken(), None);
         let json = report.json();
         assert_eq!(

@@ -12,7 +12,7 @@ use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::{Output, line};
 use serde_json::json;
 
-use super::rounds::{is_idle, is_over};
+use super::rounds::is_idle;
 use crate::context::Context;
 use crate::task::task_table;
 
@@ -42,7 +42,7 @@ pub(crate) fn run(
             }
             readers.insert(id.clone(), start(client.clone(), context.output, id, follow, tail)?);
         }
-        if !follow || is_over(answer.get_job().get_phase()) || is_idle(&answer) {
+        if !follow || answer.get_job().get_phase().is_over() || is_idle(&answer) {
             break;
         }
         thread::sleep(POLL_INTERVAL);

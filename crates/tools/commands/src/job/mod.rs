@@ -162,8 +162,7 @@ pub fn run(context: &Context, command: Job) -> Result<()> {
 fn remove(context: &Context, names: Vec<String>) -> Result<()> {
     let client = context.client()?;
     for name in names {
-        let runs =
-            || client.get_job(&name).is_ok_and(|job| !rounds::is_over(job.get_job().get_phase()));
+        let runs = || client.get_job(&name).is_ok_and(|job| !job.get_job().get_phase().is_over());
         client.remove_job(&name).map_err(|error| not_removed(&name, error, runs))?;
         context
             .output

@@ -11,7 +11,7 @@ use raftgrid_terminal::output::ago;
 use serde_json::{Map, Value};
 
 use super::rerun::next_name;
-use super::rounds::{is_over, phase_in_words};
+use super::rounds::phase_in_words;
 use raftgrid_job_files::bundle::Bundle;
 
 /// Differences that an error names.
@@ -24,7 +24,7 @@ pub(crate) fn check_runs(client: &Client, name: &str) -> Result<()> {
         let cause = format!("job {name} exists already and is paused: {}", job.get_reason());
         return Err(Failure::new(cause, format!("gridctl job resume {name}")));
     }
-    if !is_over(job.get_phase()) {
+    if !job.get_phase().is_over() {
         return Ok(());
     }
     let hint =
@@ -63,7 +63,7 @@ pub(super) fn other_spec(
         what.push(format!("settings{}", named(settings)));
     }
     let mut hint = format!("--name {}", next_name(client, name)?);
-    if is_over(old.get_phase()) {
+    if old.get_phase().is_over() {
         hint += &format!("; gridctl job rerun {name} runs the old one again");
     }
     Ok(Failure::new(format!("job {name} exists with other {}", what.join(" and other ")), hint))

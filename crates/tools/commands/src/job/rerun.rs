@@ -7,7 +7,6 @@ use raftgrid_terminal::failure::{Failure, Result};
 use serde_json::json;
 use structopt::StructOpt;
 
-use super::rounds::is_over;
 use crate::context::Context;
 
 /// Names that are tried if none is given.
@@ -29,7 +28,7 @@ pub struct Rerun {
 pub fn run(context: &Context, args: &Rerun) -> Result<()> {
     let client = context.client()?;
     let old = client.get_job(&args.job)?;
-    if !is_over(old.get_job().get_phase()) {
+    if !old.get_job().get_phase().is_over() {
         let cause = format!("job {} has not ended", args.job);
         return Err(Failure::new(cause, format!("gridctl job cancel {} first", args.job)));
     }

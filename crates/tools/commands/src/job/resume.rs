@@ -88,7 +88,7 @@ fn ended_tasks(context: &Context, client: &Client, name: &str) -> Result<GetJobR
     let mut has_noted = false;
     loop {
         let answer = client.get_job(name)?;
-        if !rounds::is_over(answer.get_job().get_phase())
+        if !answer.get_job().get_phase().is_over()
             || answer.get_tasks().iter().all(rounds::has_ended)
         {
             return Ok(answer);

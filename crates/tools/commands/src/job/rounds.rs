@@ -180,18 +180,14 @@ pub(crate) fn phase_in_words(phase: JobPhase) -> &'static str {
         JobPhase::JOB_CANCELLED => "was cancelled",
         JobPhase::JOB_REJECTED => "was stopped because its gradients were rejected",
         JobPhase::JOB_PAUSED => "is paused",
-        JobPhase::JOB_INIT | JobPhase::JOB_RUNNING => "is not over",
+        JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_STORING => "is not over",
     }
 }
 
-/// Returns the phase of a job for tables and JSON. It isn't `completed` before the outputs are
-/// stored.
+/// Returns the phase of a job for tables and JSON.
 pub(crate) fn phase_word(job: &Job) -> String {
-    match (job.awaits_outputs, job.waiting_task.is_empty()) {
-        (true, _) => "storing".to_owned(),
-        (false, false) => "waiting".to_owned(),
-        (false, true) => word(job.get_phase(), "JOB_"),
-    }
+    let is_waiting = !job.waiting_task.is_empty() && job.phase.has_work_left();
+    if is_waiting { "waiting".to_owned() } else { word(job.phase, "JOB_") }
 }
 
 /// Fails unless the job has succeeded.
@@ -208,21 +204,10 @@ pub(crate) fn verdict(job: &Job) -> Result<()> {
         (1..job.get_spec().get_train().rounds).contains(&job.rounds_committed.max(job.first_round));
     if has_more || job.get_spec().get_field_type() == "dag" {
         hint += &format!("; to continue it: gridctl job resume {name}");
-    } else if is_over(job.get_phase()) {
+    } else if job.get_phase().is_over() {
         hint += &format!("; to run it again: gridctl job rerun {name}");
     }
     Err(Failure::new(format!("job {name} {how}: {reason}"), hint))
-}
-
-/// Whether the phase is final.
-pub(crate) fn is_over(phase: JobPhase) -> bool {
-    match phase {
-        JobPhase::JOB_COMPLETED
-        | JobPhase::JOB_FAILED
-        | JobPhase::JOB_CANCELLED
-        | JobPhase::JOB_REJECTED => true,
-        JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED => false,
-    }
 }
 
 /// Whether a job is paused and has no tasks left. It does nothing until a user resumes it.
@@ -314,12 +299,11 @@ fn round_json(round: &Round, leader: &str) -> Value {
 }
 
 /// Waits for the results of a finished job, which its trainers report shortly after the last round.
-/// Its outputs may take any time.
 pub(crate) fn settled(client: &Client, job: &Job) -> Result<Job> {
     let mut begin = Instant::now();
     loop {
         let mut answer = client.get_job(job.get_job_id())?;
-        if answer.get_job().awaits_outputs || answer.get_tasks().iter().any(is_held_up) {
+        if answer.get_tasks().iter().any(is_held_up) {
             begin = Instant::now();
         }
         let all_over = answer.get_tasks().iter().all(has_ended);

@@ -312,10 +312,10 @@ fn report_of_finished(exit: Exit) -> Report {
         result_data,
         node_failed,
         log_artifact,
-        missing_outputs,
+        output_artifacts,
         complete: _,
     } = exit;
-    Report { status, exit_code, reason, result_data, node_failed, log_artifact, missing_outputs }
+    Report { status, exit_code, reason, result_data, node_failed, log_artifact, output_artifacts }
 }
 
 /// Report of a process that the worker stopped. It is a failure even if the exit code is 0, because

@@ -64,8 +64,8 @@ pub struct Exit {
     pub node_failed: bool,
     /// Artifact id of the attempt's log; empty if none was stored.
     pub log_artifact: String,
-    /// Required outputs that the task left to other trainers or members.
-    pub missing_outputs: Vec<String>,
+    /// Ids of the outputs that this attempt has stored.
+    pub output_artifacts: Vec<String>,
     /// The process ended by itself. A later stop makes the result incomplete only if it prevents an
     /// output from being stored.
     pub complete: bool,
@@ -89,7 +89,7 @@ pub struct Report {
     /// Artifact id of the attempt's log; empty if none was stored.
     pub log_artifact: String,
     /// See `Exit`.
-    pub missing_outputs: Vec<String>,
+    pub output_artifacts: Vec<String>,
 }
 
 /// Why a process is stopped.

@@ -37,9 +37,14 @@ pub(crate) struct Outputs<'a> {
     pub(crate) folder: &'a Path,
 }
 
+struct Stored {
+    name: String,
+    artifact_id: String,
+}
+
 impl Outputs<'_> {
-    /// Stores as many outputs as it can. Returns the first failure, or the required outputs that
-    /// don't exist. Those are a failure if the task `must_write` them.
+    /// Stores as many outputs as it can. Returns their artifact ids, or the first failure. A
+    /// required output that doesn't exist is a failure if the task `must_write` it.
     pub(crate) fn store(
         &self,
         spec: &TaskSpec,
@@ -62,18 +67,16 @@ impl Outputs<'_> {
     ) -> Result<Vec<String>, SetupError> {
         let required = spec.outputs.iter().map(|output| (output, must_write));
         let mut first_failure = None;
-        let mut missing = Vec::new();
+        let mut artifact_ids = Vec::new();
         for (output, is_required) in
             required.chain(spec.optional_outputs.iter().map(|output| (output, false)))
         {
             let line = match self.store_one(output, has_succeeded, reasons) {
-                Ok(name) => {
+                Ok(Stored { name, artifact_id }) => {
+                    artifact_ids.push(artifact_id);
                     format!("{output} is stored; get it with: gridctl artifact get {name} FILE")
                 }
-                Err(error) if error.kind() == io::ErrorKind::NotFound && !is_required => {
-                    missing.extend(spec.outputs.contains(output).then(|| output.clone()));
-                    continue;
-                }
+                Err(error) if error.kind() == io::ErrorKind::NotFound && !is_required => continue,
                 Err(error) => {
                     let (code, hint) = match error.kind() {
                         io::ErrorKind::NotFound => {
@@ -88,16 +91,15 @@ impl Outputs<'_> {
             };
             self.log.append(format!("\nraftgrid: {line}\n").as_bytes());
         }
-        first_failure.map_or(Ok(missing), Err)
+        first_failure.map_or(Ok(artifact_ids), Err)
     }
 
-    /// Returns the name of the artifact.
     fn store_one(
         &self,
         output: &str,
         has_succeeded: bool,
         reasons: &Sender<String>,
-    ) -> io::Result<String> {
+    ) -> io::Result<Stored> {
         let (mut file, suffix) = output_files::open(self.files, &self.folder.join(output))?;
         if self.leftovers.is_untouched(self.files, self.folder, output) {
             return Err(io::Error::new(
@@ -111,7 +113,10 @@ impl Outputs<'_> {
         let mut source = LeasedFile { file: &mut *file, control: self.control };
         let mut failures = 0;
         loop {
-            let Err(error) = own_plane.put_artifact(&name, &mut source) else { return Ok(name) };
+            let error = match own_plane.put_artifact(&name, &mut source) {
+                Ok(artifact_id) => return Ok(Stored { name, artifact_id }),
+                Err(error) => error,
+            };
             let may_pass = match error {
                 ControlPlaneError::Unavailable(_) => {
                     has_succeeded || boottime_ms() - begun_ms < FAILED_OUTPUT_MS

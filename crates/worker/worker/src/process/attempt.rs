@@ -227,8 +227,8 @@ impl<'a> Attempt<'a> {
             )
         });
         let error = match stored {
-            Ok(missing) => {
-                exit.missing_outputs = missing;
+            Ok(artifact_ids) => {
+                exit.output_artifacts = artifact_ids;
                 changed
             }
             Err(error) => Some(error),

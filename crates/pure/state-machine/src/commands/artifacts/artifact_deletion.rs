@@ -13,7 +13,6 @@ use raftgrid_proto::v1::{
 };
 
 use super::{derived_artifacts, names};
-use crate::commands::jobs::job_phase;
 use crate::commands::lookup;
 use crate::error::{Fault, Handled};
 use crate::limits::NAMED_BYTES_MAX;
@@ -79,8 +78,7 @@ pub(crate) fn check_unused(machine: &Machine<'_>, row: &ArtifactRow) -> Result<(
         row.kind.as_str(),
         "gradient" | "model" | "state" | UPDATE_KIND | SHARD_STATE_KIND
     );
-    if in_ledger && row.state == ArtifactState::ARTIFACT_COMMITTED && !job_phase::is_over(job.phase)
-    {
+    if in_ledger && row.state == ArtifactState::ARTIFACT_COMMITTED && !job.phase.is_over() {
         let why = format!(
             "artifact {} belongs to the ledger of job {}; cancel the job or wait for its end",
             row.artifact_id, job.job_id
@@ -279,9 +277,7 @@ fn find_reference(rows: &dyn Rows, artifact_id: u64) -> Result<Option<String>, R
     let id = artifact_id.to_string();
     let Some(owner) = read::job(rows, artifact.job_sequence)? else { return Ok(None) };
     let job = owner.get_job();
-    if !job_phase::is_over(job.phase)
-        && (job.model_artifact == id || job.optimizer_state_artifact == id)
-    {
+    if !job.phase.is_over() && (job.model_artifact == id || job.optimizer_state_artifact == id) {
         return Ok(Some(format!("job {}", job.job_id)));
     }
     if job.model_artifact != id {

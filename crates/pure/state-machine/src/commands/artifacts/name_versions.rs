@@ -48,12 +48,12 @@ pub(crate) fn name(machine: &mut Machine<'_>, command: &NameArtifact) -> Handled
 pub(crate) fn add_version(
     machine: &mut Machine<'_>,
     name: &str,
-    mut row: ArtifactRow,
+    row: ArtifactRow,
     numbered: bool,
     keep: u32,
 ) -> Result<u64, Fault> {
-    let mut entry = read::name(&machine.rows, name)?.unwrap_or_default();
-    entry.name = name.to_owned();
+    names::check_not_fixed(&machine.rows, name)?;
+    let entry = read::name(&machine.rows, name)?.unwrap_or_default();
     if keep == 0 && entry.versions.len() >= NAME_VERSIONS_MAX {
         let why = format!(
             "{name} has {NAME_VERSIONS_MAX} versions, and no more are allowed; remove some, or \
@@ -68,6 +68,44 @@ pub(crate) fn add_version(
         );
         return Err(refuse(Outcome::EXHAUSTED, why));
     }
+    push_version(machine, name, row, numbered, keep)
+}
+
+/// Makes the artifact of `row` the only version of a name that the cluster has chosen. Writes
+/// `row`. No limit refuses it, because that would keep a task from ending.
+pub(crate) fn replace(
+    machine: &mut Machine<'_>,
+    name: &str,
+    row: ArtifactRow,
+) -> Result<(), Fault> {
+    push_version(machine, name, row, true, 1)?;
+    Ok(())
+}
+
+/// Deletes a name with all its versions. An artifact stays if it has another name or a reference.
+pub(crate) fn delete(machine: &mut Machine<'_>, name: &str) -> Result<(), Fault> {
+    while let Some((version, mut row)) = names::newest(&machine.rows, name)? {
+        names::drop_version(machine, name, version, false)?;
+        row.names.retain(|it| it.name != name || it.version != version);
+        // A model that a user has tagged still belongs to its job.
+        if row.name.is_empty() && !row.released {
+            ArtifactTable::put(machine, &row)?;
+        } else {
+            artifact_deletion::release(machine, row)?;
+        }
+    }
+    names::forget(machine, name)
+}
+
+fn push_version(
+    machine: &mut Machine<'_>,
+    name: &str,
+    mut row: ArtifactRow,
+    numbered: bool,
+    keep: u32,
+) -> Result<u64, Fault> {
+    let mut entry = read::name(&machine.rows, name)?.unwrap_or_default();
+    entry.name = name.to_owned();
     entry.numbered |= numbered;
     entry.newest += 1;
     let version = entry.newest;

@@ -5,13 +5,14 @@
 //! last version is removed.
 
 use raftgrid_proto::limits::ID_BYTES_MAX;
-use raftgrid_proto::v1::{ArtifactRow, NameRow, NameVersion};
+use raftgrid_proto::outputs;
+use raftgrid_proto::v1::{ArtifactRow, NameRow, NameVersion, TaskStatus};
 
 use crate::error::Fault;
 use crate::keys;
 use crate::machine::Machine;
 use crate::read;
-use crate::reply::invalid;
+use crate::reply::{invalid, precondition};
 use crate::rows::{Rows, RowsError, Table};
 use crate::text_limits::check_name;
 
@@ -20,6 +21,24 @@ pub(crate) fn check(name: &str) -> Result<(), Fault> {
     check_name("name", name, ID_BYTES_MAX, b"/")?;
     if name.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(invalid("name", "must not be a number: numbers are artifact ids"));
+    }
+    Ok(())
+}
+
+/// Refuses a new version of an output that is final, or that only the end of its job may set.
+pub(crate) fn check_not_fixed(rows: &dyn Rows, name: &str) -> Result<(), Fault> {
+    let Some((owner, _)) = outputs::split(name) else { return Ok(()) };
+    let task = read::task_by_id(rows, owner)?;
+    let has_completed = task.is_some_and(|row| row.get_task().status == TaskStatus::COMPLETED);
+    let is_set_by_job = read::job_by_id(rows, owner)?.is_some_and(|row| {
+        let spec = row.get_job().get_spec();
+        spec.has_train() || spec.has_gang()
+    });
+    if has_completed || is_set_by_job {
+        return Err(precondition(format!(
+            "{name} can't be stored, because the outputs of {owner} are fixed when it completes; \
+             choose another name"
+        )));
     }
     Ok(())
 }

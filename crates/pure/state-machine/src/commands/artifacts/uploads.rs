@@ -56,6 +56,7 @@ pub(crate) fn begin(machine: &mut Machine<'_>, command: &BeginArtifact) -> Handl
             return Err(name_taken(&command.name));
         }
     }
+    names::check_not_fixed(&machine.rows, &command.name)?;
     let artifact_id = machine.position.get();
     let row = ArtifactRow {
         artifact_id,

@@ -1,13 +1,14 @@
 //! StopJob, and the other ends of jobs. It also decides whether a job ends with one of its tasks.
 
-use raftgrid_proto::sites;
 use raftgrid_proto::v1::{
     CommandReply, JobPhase, JobRow, Phase, RoundPhase, StopJob, TaskRow, TaskStatus,
 };
+use raftgrid_proto::{outputs, sites};
 
-use super::job_phase::{JobEnd, is_over, phase_name};
+use super::job_phase::{JobEnd, phase_name};
 use super::job_types::TRAIN;
-use super::{arrays, dag, outputs};
+use super::outputs::Outputs;
+use super::{arrays, dag};
 use crate::commands::kv::writes;
 use crate::commands::lookup;
 use crate::commands::tasks::{gangs, lifecycle};
@@ -29,7 +30,7 @@ pub(crate) fn end_job(
     reason: &str,
 ) -> Result<(), Fault> {
     let mut row = JobTable::get(machine, job_sequence)?;
-    assert!(!is_over(row.get_job().phase), "a job that has ended does not end again");
+    assert!(!row.get_job().phase.is_over(), "a job that has ended does not end again");
     let now = machine.now_ms() as i64;
     let job = row.mut_job();
     job.phase = phase;
@@ -41,32 +42,47 @@ pub(crate) fn end_job(
     stop_tasks(machine, job_sequence, &why, true)
 }
 
-/// Ends a job successfully. Running trainers may finish by themselves. Tasks that wait for a node
-/// are cancelled, unless they must store the outputs of a training.
+/// Ends a job that has done its work. A training first waits for its outputs.
 pub(crate) fn done(machine: &mut Machine<'_>, mut row: JobRow) -> Result<(), Fault> {
-    let sequence = row.sequence;
-    let has_trainers = row.open_tasks > 0;
-    let job = row.mut_job();
-    job.phase = JobPhase::JOB_COMPLETED;
-    job.finished_at_ms = machine.now_ms() as i64;
+    let spec = row.get_job().get_spec();
+    let trains = spec.field_type == TRAIN;
     let has_outputs =
-        job.get_spec().field_type == TRAIN && !job.get_spec().get_task().outputs.is_empty();
-    if has_outputs && job.stopped && !has_trainers {
-        job.reason =
-            "no trainer was left at the stop, so the outputs may be missing, or those of an \
-             earlier round"
-                .into();
-    } else if has_outputs {
-        job.awaits_outputs = true;
-        row.restarts_trainers = true;
-        outputs::settle(machine, &mut row, None)?;
+        (trains || spec.has_gang()) && outputs::declared(spec.get_task()).next().is_some();
+    if !has_outputs {
+        return complete(machine, row, Outputs::default());
     }
-    let row = JobTable::put_and_count(machine, row)?;
-    writes::delete_keys_of_job(machine, sequence)?;
-    if row.restarts_trainers {
+    if trains && row.open_tasks > 0 {
+        row.mut_job().phase = JobPhase::JOB_STORING;
+        row.restarts_trainers = true;
+        JobTable::put_and_count(machine, row)?;
         return Ok(());
     }
-    stop_tasks(machine, sequence, "the job completed before this trainer was placed", false)
+    let outputs = Outputs::of_job(&machine.rows, &row)?;
+    complete_or_fail(machine, row, outputs)
+}
+
+/// Completes the job if it has its required outputs.
+fn complete_or_fail(machine: &mut Machine<'_>, row: JobRow, outputs: Outputs) -> Result<(), Fault> {
+    let Some(missing) = outputs.missing(row.get_job()) else {
+        return complete(machine, row, outputs);
+    };
+    let reason = match row.get_job().get_reason() {
+        "" => missing,
+        cause => format!("{missing}; {cause}"),
+    };
+    let row = JobTable::put_and_count(machine, row)?;
+    end_job(machine, row.sequence, JobPhase::JOB_FAILED, &reason)
+}
+
+/// Running trainers may finish by themselves. Tasks that wait for a node are cancelled.
+fn complete(machine: &mut Machine<'_>, mut row: JobRow, outputs: Outputs) -> Result<(), Fault> {
+    let job = row.mut_job();
+    outputs.fix(machine, job)?;
+    job.phase = JobPhase::JOB_COMPLETED;
+    job.finished_at_ms = machine.now_ms() as i64;
+    let row = JobTable::put_and_count(machine, row)?;
+    writes::delete_keys_of_job(machine, row.sequence)?;
+    stop_tasks(machine, row.sequence, "the job completed before this trainer was placed", false)
 }
 
 /// Completes a train job with its newest model. The gradients of its open round stay in the ledger,
@@ -79,10 +95,10 @@ pub(crate) fn stop(machine: &mut Machine<'_>, command: &StopJob) -> Handled {
     let mut row = rounds::train_job(machine, &job_id)?;
     let job = row.mut_job();
     // A trainer learns from its next steps how the job has ended.
-    if job.phase == JobPhase::JOB_COMPLETED || (is_over(job.phase) && !command.task_id.is_empty()) {
+    if has_final_model(job.phase) || (job.phase.is_over() && !command.task_id.is_empty()) {
         return Ok(CommandReply { id: job_id, ..machine.existing(job.revision) });
     }
-    if is_over(job.phase) {
+    if job.phase.is_over() {
         return Err(precondition(format!(
             "job {job_id} has ended already: it is {}",
             phase_name(job.phase)
@@ -97,7 +113,11 @@ pub(crate) fn stop(machine: &mut Machine<'_>, command: &StopJob) -> Handled {
     Ok(CommandReply { id: job_id, ..machine.ok() })
 }
 
-pub(super) fn stop_tasks(
+fn has_final_model(phase: JobPhase) -> bool {
+    matches!(phase, JobPhase::JOB_STORING | JobPhase::JOB_COMPLETED)
+}
+
+fn stop_tasks(
     machine: &mut Machine<'_>,
     job_sequence: u64,
     reason: &str,
@@ -135,11 +155,7 @@ pub(crate) fn end_by_task(
         None => Ok(()),
         Some(JobEnd::Done) => {
             let row = JobTable::get(machine, job_sequence)?;
-            let is_gang = row.get_job().get_spec().has_gang();
-            match is_gang.then(|| outputs::missing(machine, &row)).transpose()?.flatten() {
-                Some(reason) => end_job(machine, job_sequence, JobPhase::JOB_FAILED, &reason),
-                None => done(machine, row),
-            }
+            done(machine, row)
         }
         Some(JobEnd::Failed(reason)) => {
             end_job(machine, job_sequence, JobPhase::JOB_FAILED, &reason)
@@ -160,7 +176,7 @@ pub(crate) fn task_ended(machine: &mut Machine<'_>, task_row: &TaskRow) -> Resul
     let spec = job_row.get_job().get_spec();
     let end = if spec.field_type == TRAIN {
         trainer_ended(machine, task_row, job_row)?
-    } else if is_over(job_row.get_job().phase) {
+    } else if job_row.get_job().phase.is_over() {
         None
     } else if task_row.gang.is_some() {
         gangs::member_ended(machine, task_row, job_row)?
@@ -238,10 +254,32 @@ fn trainer_ended_late(
         job.reason =
             cut(&format!("{} failed after the last round: {}", task.task_id, task.failure_reason));
     }
-    outputs::settle(machine, &mut job_row, Some(task_row))?;
+    if job.phase == JobPhase::JOB_STORING {
+        return collect_outputs(machine, task_row, job_row);
+    }
     if job_row != old {
         JobTable::put_and_count(machine, job_row)?;
     }
+    Ok(())
+}
+
+/// Ends a training if this trainer has all its outputs, or was its last one.
+fn collect_outputs(
+    machine: &mut Machine<'_>,
+    trainer: &TaskRow,
+    mut job_row: JobRow,
+) -> Result<(), Fault> {
+    let own = Outputs::of_task(&machine.rows, trainer)?;
+    if own.are_all(job_row.get_job()) {
+        return complete(machine, job_row, own);
+    }
+    if job_row.open_tasks == 0 {
+        let outputs = Outputs::of_job(&machine.rows, &job_row)?;
+        return complete_or_fail(machine, job_row, outputs);
+    }
+    // All trainers run one script. So after one has completed, no other is started for the outputs.
+    job_row.restarts_trainers &= trainer.get_task().status != TaskStatus::COMPLETED;
+    JobTable::put_and_count(machine, job_row)?;
     Ok(())
 }
 
@@ -257,10 +295,10 @@ fn trainer_ended(
     let task = task_row.get_task();
     let job = job_row.get_job();
     let completed = task.status == TaskStatus::COMPLETED;
-    if job.phase == JobPhase::JOB_COMPLETED {
+    if has_final_model(job.phase) {
         return trainer_ended_late(machine, task_row, job_row).map(|()| None);
     }
-    if is_over(job.phase) {
+    if job.phase.is_over() {
         return Ok(None);
     }
     let id = &task.task_id;

@@ -12,21 +12,11 @@ pub(crate) enum JobEnd {
     Cancelled(String),
 }
 
-/// Whether the phase is final.
-pub(crate) fn is_over(phase: JobPhase) -> bool {
-    match phase {
-        JobPhase::JOB_COMPLETED
-        | JobPhase::JOB_FAILED
-        | JobPhase::JOB_CANCELLED
-        | JobPhase::JOB_REJECTED => true,
-        JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED => false,
-    }
-}
-
 pub(crate) fn phase_name(phase: JobPhase) -> &'static str {
     match phase {
         JobPhase::JOB_INIT => "INIT",
         JobPhase::JOB_RUNNING => "RUNNING",
+        JobPhase::JOB_STORING => "STORING",
         JobPhase::JOB_COMPLETED => "COMPLETED",
         JobPhase::JOB_FAILED => "FAILED",
         JobPhase::JOB_CANCELLED => "CANCELLED",
@@ -39,6 +29,7 @@ pub(crate) fn require_running(phase: JobPhase, job_id: &str) -> Result<(), Fault
     match phase {
         JobPhase::JOB_RUNNING => Ok(()),
         JobPhase::JOB_INIT
+        | JobPhase::JOB_STORING
         | JobPhase::JOB_COMPLETED
         | JobPhase::JOB_FAILED
         | JobPhase::JOB_CANCELLED

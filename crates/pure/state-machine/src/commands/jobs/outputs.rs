@@ -1,53 +1,92 @@
 //! The outputs of trainings and gangs. Any of their tasks may write one, so only the job can miss
-//! it.
+//! it. They get the names `JOB/outputs/NAME` when the job completes.
 //!
 //! Only attempts that completed count. The file of another one may be a part, or from an earlier
 //! round.
 
-use raftgrid_proto::v1::{JobPhase, JobRow, TaskRow, TaskStatus};
+use std::collections::BTreeMap;
 
+use raftgrid_proto::outputs::{artifact_of, artifacts_of, declared};
+use raftgrid_proto::v1::{Job, JobRow, TaskRow, TaskStatus};
+
+use crate::commands::artifacts::name_versions;
+use crate::commands::lookup;
+use crate::commands::tasks::task_outputs;
 use crate::error::Fault;
 use crate::machine::Machine;
 use crate::read;
+use crate::rows::{Rows, RowsError};
 
-/// Returns a reason that names the first required output that no task of the job has stored.
-pub(super) fn missing(machine: &Machine<'_>, job: &JobRow) -> Result<Option<String>, Fault> {
-    let outputs = &job.get_job().get_spec().get_task().outputs;
-    if outputs.is_empty() {
-        return Ok(None);
-    }
-    let mut tasks = read::tasks_of_job(&machine.rows, job.sequence)?;
-    tasks.retain(|row| row.get_task().status == TaskStatus::COMPLETED);
-    let missing =
-        outputs.iter().find(|output| tasks.iter().all(|row| row.missing_outputs.contains(output)));
-    let hint = if tasks.is_empty() { "" } else { "; write it, or list it in optional_outputs" };
-    Ok(missing.map(|output| format!("no task has stored the output {output}{hint}")))
+/// Files that may become the outputs of a job.
+#[derive(Default)]
+pub(super) struct Outputs {
+    /// By the names that they would get.
+    artifact_ids: BTreeMap<String, u64>,
+    has_completed_task: bool,
 }
 
-/// Updates a training that awaits its outputs, because a trainer has ended. The caller writes the
-/// row.
-pub(super) fn settle(
-    machine: &Machine<'_>,
-    row: &mut JobRow,
-    trainer: Option<&TaskRow>,
-) -> Result<(), Fault> {
-    if !row.get_job().awaits_outputs {
-        return Ok(());
+impl Outputs {
+    /// Empty unless the task has completed.
+    pub(super) fn of_task(rows: &dyn Rows, task: &TaskRow) -> Result<Self, RowsError> {
+        let mut outputs = Self::default();
+        outputs.add(rows, task)?;
+        Ok(outputs)
     }
-    // All trainers run one script. So after one has completed, no other is started for the outputs.
-    row.restarts_trainers &= trainer.is_none_or(|it| it.get_task().status != TaskStatus::COMPLETED);
-    let missing = missing(machine, row)?;
-    let is_last = row.open_tasks == 0;
-    let job = row.mut_job();
-    job.awaits_outputs = missing.is_some() && !is_last;
-    if let Some(missing) = missing.filter(|_| is_last) {
-        job.phase = JobPhase::JOB_FAILED;
-        job.reason = if job.reason.is_empty() {
-            missing
-        } else {
-            crate::text_limits::cut(&format!("{missing}; {}", job.reason))
-        };
+
+    /// Takes each file from the last task that has completed with it.
+    pub(super) fn of_job(rows: &dyn Rows, job: &JobRow) -> Result<Self, RowsError> {
+        let mut tasks = read::tasks_of_job(rows, job.sequence)?;
+        tasks.sort_by_key(|row| row.get_task().revision);
+        let mut outputs = Self::default();
+        for task in &tasks {
+            outputs.add(rows, task)?;
+        }
+        Ok(outputs)
     }
-    row.restarts_trainers &= row.get_job().awaits_outputs;
-    Ok(())
+
+    fn add(&mut self, rows: &dyn Rows, task: &TaskRow) -> Result<(), RowsError> {
+        let task = task.get_task();
+        if task.status != TaskStatus::COMPLETED {
+            return Ok(());
+        }
+        self.has_completed_task = true;
+        for (name, row) in task_outputs::stored(rows, task)? {
+            self.artifact_ids.insert(artifact_of(&task.job_id, &name), row.artifact_id);
+        }
+        Ok(())
+    }
+
+    fn has(&self, job: &Job, path: &str) -> bool {
+        artifacts_of(&job.job_id, path).iter().any(|name| self.artifact_ids.contains_key(name))
+    }
+
+    /// Whether no other task could add a file.
+    pub(super) fn are_all(&self, job: &Job) -> bool {
+        declared(job.get_spec().get_task()).all(|path| self.has(job, path))
+    }
+
+    /// Returns a reason that names the first required output that is missing.
+    pub(super) fn missing(&self, job: &Job) -> Option<String> {
+        let path = job.get_spec().get_task().outputs.iter().find(|path| !self.has(job, path))?;
+        let hint =
+            if self.has_completed_task { "; write it, or list it in optional_outputs" } else { "" };
+        Some(format!("no task has stored the output {path}{hint}"))
+    }
+
+    /// Makes these files the job's outputs, in place of any earlier ones. The caller writes the job.
+    pub(super) fn fix(self, machine: &mut Machine<'_>, job: &mut Job) -> Result<(), Fault> {
+        job.outputs.retain(|name| !self.artifact_ids.contains_key(name));
+        delete(machine, job)?;
+        for (name, artifact_id) in self.artifact_ids {
+            let row = lookup::artifact(machine, artifact_id)?;
+            name_versions::replace(machine, &name, row)?;
+            job.outputs.push(name);
+        }
+        Ok(())
+    }
+}
+
+/// Deletes the names of a job's outputs. The caller writes the job.
+pub(super) fn delete(machine: &mut Machine<'_>, job: &mut Job) -> Result<(), Fault> {
+    job.take_outputs().iter().try_for_each(|name| name_versions::delete(machine, name))
 }

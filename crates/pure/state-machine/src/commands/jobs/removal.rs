@@ -8,7 +8,8 @@
 use raftgrid_proto::groups::{group_of, key_prefix};
 use raftgrid_proto::v1::{CommandReply, DeleteEnded, JobRow, RemoveJob, TaskRow};
 
-use super::job_phase::{is_over, phase_name};
+use super::job_phase::phase_name;
+use super::outputs;
 use crate::commands::artifacts::artifact_deletion::{CHECKPOINT_KIND, OUTPUT_KIND, end_reference};
 use crate::commands::artifacts::artifact_use;
 use crate::commands::artifacts::{artifact_deletion, names};
@@ -30,7 +31,7 @@ use crate::tables::{self, ArtifactReferences, JobTable, Reference, TaskTable};
 pub(crate) fn remove_job(machine: &mut Machine<'_>, command: &RemoveJob) -> Handled {
     let row = lookup::job(machine, &command.job_id)?;
     let job = row.get_job();
-    if !is_over(job.phase) {
+    if !job.phase.is_over() {
         let why = format!("job {} is {}; cancel it first", job.job_id, phase_name(job.phase));
         return Err(precondition(why));
     }
@@ -77,7 +78,7 @@ pub(crate) fn delete_ended(machine: &mut Machine<'_>, command: &DeleteEnded) -> 
         let ran_again = !row.deleting
             && command.ended_by_ms != 0
             && row.retained_since_ms > command.ended_by_ms;
-        if left > 0 && is_over(row.get_job().phase) && row.open_tasks == 0 && !ran_again {
+        if left > 0 && row.get_job().phase.is_over() && row.open_tasks == 0 && !ran_again {
             if find_model_reference(machine, &row)?.is_some() {
                 // Otherwise the leader would propose it again at once.
                 JobTable::restart_retention(machine, row);
@@ -110,7 +111,7 @@ fn remove_task(
 ) -> Result<bool, Fault> {
     // The job that it stands for stays only if it runs again, or if its model is needed.
     if let Some(job) = stand_ins::job_of(machine, row)?
-        && is_over(job.get_job().phase)
+        && job.get_job().phase.is_over()
         && find_model_reference(machine, &job)?.is_none()
         && (job.open_tasks > 0 || !remove_part(machine, job, left)?)
     {
@@ -137,6 +138,7 @@ fn remove_part(
 ) -> Result<bool, Fault> {
     let sequence = row.sequence;
     row.deleting = true;
+    outputs::delete(machine, row.mut_job())?;
     let has_no_rounds = kept_rounds::remove(machine, &mut row, left)?;
     let mut row = JobTable::put_and_count(machine, row)?;
     let emptied = has_no_rounds

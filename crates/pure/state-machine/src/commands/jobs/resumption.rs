@@ -9,7 +9,7 @@ use raftgrid_proto::v1::{
     CommandReply, JobChanges, JobPhase, JobRow, JobSpec, ResumeJob, TaskRow, TaskStatus,
 };
 
-use super::job_phase::{is_over, phase_name};
+use super::job_phase::phase_name;
 use super::job_spec::{fill_bundle_digest, trainer_data};
 use super::job_types::TRAIN;
 use super::{dag, job_end, job_spec, lineage, submission};
@@ -39,11 +39,12 @@ pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled 
         return rewind(machine, &row, changes);
     }
     let has_changes = *changes != JobChanges::default();
-    if matches!(old.phase, JobPhase::JOB_INIT | JobPhase::JOB_RUNNING) && !has_changes {
+    let is_under_way = !old.phase.is_over() && old.phase != JobPhase::JOB_PAUSED;
+    if is_under_way && !has_changes {
         return Ok(CommandReply { id: old.job_id, ..machine.existing(old.revision) });
     }
     let trains = old.get_spec().field_type == TRAIN;
-    let has_ended = is_over(old.phase);
+    let has_ended = old.phase.is_over();
     if has_ended || has_changes {
         check_may_restart(&row)?;
         change_spec(machine, &mut row, changes)?;
@@ -105,7 +106,7 @@ fn check_may_restart(row: &JobRow) -> Result<(), Fault> {
         )
     } else if dag::is_graph(spec) && job.phase == JobPhase::JOB_COMPLETED {
         format!("job {id} is {phase}, so it has no failed step")
-    } else if !is_over(job.phase) && (row.open_tasks > 0 || dag::is_graph(spec)) {
+    } else if !job.phase.is_over() && (row.open_tasks > 0 || dag::is_graph(spec)) {
         format!("job {id} is {phase}; to change it, cancel it first")
     } else if row.open_tasks > 0 {
         format!("{} tasks of job {id} are still stopping; try again in a moment", row.open_tasks)
@@ -188,13 +189,14 @@ fn rewind(machine: &mut Machine<'_>, old: &JobRow, changes: &JobChanges) -> Hand
     }
     let spec = changed.get_job().get_spec().clone();
     JobTable::put_and_count(machine, changed)?;
-    if !is_over(job.phase) {
+    if !job.phase.is_over() {
         job_end::end_job(machine, old.sequence, JobPhase::JOB_CANCELLED, "")?;
     }
     let mut replaced = JobTable::get(machine, old.sequence)?;
     // No user can choose this name.
     replaced.mut_job().job_id = format!("{}#{}", job.job_id, old.sequence);
     replaced.deleting = true;
+    let outputs = replaced.mut_job().take_outputs();
     machine.put_bytes(
         Table::JobById,
         replaced.get_job().job_id.clone().into_bytes(),
@@ -207,6 +209,7 @@ fn rewind(machine: &mut Machine<'_>, old: &JobRow, changes: &JobChanges) -> Hand
         .iter()
         .for_each(|pinned| pinned_inputs::add(machine, &mut new, pinned.clone()));
     new.mut_job().pins = job.pins.clone();
+    new.mut_job().outputs = outputs;
     let new = JobTable::put(machine, new);
     if !spec.get_train().initial_model.is_empty() {
         // Its spec names the optimizer, and its script may offer no model.
@@ -228,7 +231,7 @@ fn rewind(machine: &mut Machine<'_>, old: &JobRow, changes: &JobChanges) -> Hand
 }
 
 fn check_is_resolved(machine: &Machine<'_>, row: &TaskRow) -> Result<(), Fault> {
-    let is_stopping = |job: JobRow| is_over(job.get_job().phase) && job.open_tasks > 0;
+    let is_stopping = |job: JobRow| job.get_job().phase.is_over() && job.open_tasks > 0;
     if dependents::are_unresolved(machine, row.sequence)?
         || stand_ins::job_of(machine, row)?.is_some_and(is_stopping)
     {

@@ -17,7 +17,7 @@ use raftgrid_proto::v1::{
     PutSchedule, Schedule, ScheduleRow, SubmitJob, SubmitTask,
 };
 
-use super::{job_end, job_phase, job_spec, submission};
+use super::{job_end, job_spec, submission};
 use crate::commands::access::{group_quotas, groups};
 use crate::commands::artifacts::artifact_use;
 use crate::commands::tasks::{launch, lifecycle};
@@ -302,8 +302,7 @@ fn open_runs(machine: &Machine<'_>, row: &ScheduleRow) -> Result<Vec<String>, Fa
         let is_open = if run.contains('/') {
             read::task_by_id(&machine.rows, run)?.is_some_and(|row| !is_over(row.get_task()))
         } else {
-            read::job_by_id(&machine.rows, run)?
-                .is_some_and(|row| !job_phase::is_over(row.get_job().phase))
+            read::job_by_id(&machine.rows, run)?.is_some_and(|row| !row.get_job().phase.is_over())
         };
         if is_open {
             open.push(run.clone());

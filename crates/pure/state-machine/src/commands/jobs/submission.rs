@@ -10,7 +10,7 @@ use raftgrid_proto::v1::{
 };
 
 use super::job_end::end_job;
-use super::job_phase::{is_over, phase_name};
+use super::job_phase::phase_name;
 use super::job_spec::{check_ids_unused, checked, trainer_data};
 use super::job_types::TRAIN;
 use super::{arrays, dag, job_end, lineage, step_inputs};
@@ -318,17 +318,14 @@ pub(crate) fn cancel(machine: &mut Machine<'_>, command: &CancelJob) -> Handled 
         return Ok(CommandReply { id: job.job_id.clone(), ..machine.existing(job.revision) });
     }
     let reason = if command.reason.is_empty() { "cancelled" } else { &command.reason };
-    if job.awaits_outputs {
-        job_end::stop_tasks(machine, row.sequence, reason, true)?;
-    } else if is_over(job.phase) {
+    if job.phase.is_over() {
         return Err(precondition(format!(
             "job {} has ended already: it is {}",
             job.job_id,
             phase_name(job.phase)
         )));
-    } else {
-        end_job(machine, row.sequence, JobPhase::JOB_CANCELLED, reason)?;
     }
+    end_job(machine, row.sequence, JobPhase::JOB_CANCELLED, reason)?;
     Ok(CommandReply { id: command.job_id.clone(), ..machine.ok() })
 }
 
@@ -337,13 +334,14 @@ pub(crate) fn cancel(machine: &mut Machine<'_>, command: &CancelJob) -> Handled 
 pub(crate) fn fail(machine: &mut Machine<'_>, command: &FailJob) -> Handled {
     let mut row = lookup::job(machine, &command.job_id)?;
     // A pipeline or sweep would wait for a paused job without a word.
-    let must_end = command.phase == JobPhase::JOB_PAUSED && row.parent_sequence != 0;
+    let can_pause = row.parent_sequence == 0 && row.get_job().phase.has_work_left();
+    let must_end = command.phase == JobPhase::JOB_PAUSED && !can_pause;
     let phase = if must_end { JobPhase::JOB_FAILED } else { command.phase };
     let job = row.get_job();
     if phase == job.phase {
         return Ok(CommandReply { id: job.job_id.clone(), ..machine.existing(job.revision) });
     }
-    if is_over(job.phase) {
+    if job.phase.is_over() {
         return Err(precondition(format!(
             "job {} has ended already: it is {}",
             job.job_id,
@@ -361,6 +359,7 @@ pub(crate) fn fail(machine: &mut Machine<'_>, command: &FailJob) -> Handled {
         }
         JobPhase::JOB_INIT
         | JobPhase::JOB_RUNNING
+        | JobPhase::JOB_STORING
         | JobPhase::JOB_COMPLETED
         | JobPhase::JOB_CANCELLED => {
             return Err(invalid(

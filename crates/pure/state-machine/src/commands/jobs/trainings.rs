@@ -3,7 +3,6 @@
 use protobuf::Message;
 use raftgrid_proto::v1::{JobChanges, JobPhase, JobSpec, Phase, ResumeJob, TaskRow, TrainSpec};
 
-use super::job_phase::is_over;
 use super::job_types::TRAIN;
 use super::{job_end, resumption, submission};
 use crate::commands::access::group_quotas;
@@ -89,7 +88,7 @@ fn start(machine: &mut Machine<'_>, row: &TaskRow) -> Handled {
 
 /// Cancels the job of a task that has ended before it.
 fn cancel_job(machine: &mut Machine<'_>, row: &TaskRow) -> Result<(), Fault> {
-    match stand_ins::job_of(machine, row)?.filter(|job| !is_over(job.get_job().phase)) {
+    match stand_ins::job_of(machine, row)?.filter(|job| !job.get_job().phase.is_over()) {
         Some(job) => job_end::end_job(
             machine,
             job.sequence,
@@ -105,7 +104,7 @@ fn cancel_job(machine: &mut Machine<'_>, row: &TaskRow) -> Result<(), Fault> {
 fn pass_on_end(machine: &mut Machine<'_>, job_sequence: u64) -> Result<(), Fault> {
     let job_row = JobTable::get(machine, job_sequence)?;
     let job = job_row.get_job();
-    if !is_over(job.phase) || job_row.open_tasks > 0 {
+    if !job.phase.is_over() || job_row.open_tasks > 0 {
         return Ok(());
     }
     let waits = |row: &TaskRow| {

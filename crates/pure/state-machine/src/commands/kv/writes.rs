@@ -8,7 +8,6 @@ use raftgrid_proto::v1::{ArtifactState, KvRow, KvStoredValue, KvWriter, Outcome}
 
 use crate::commands::access::groups;
 use crate::commands::artifacts::uploads;
-use crate::commands::jobs::job_phase;
 use crate::commands::lookup;
 use crate::error::Fault;
 use crate::limits::KV_JOB_ROWS_MAX;
@@ -98,7 +97,7 @@ pub(super) fn owning_job(
         return Ok(before);
     }
     let job = lookup::job(machine, &writer.job_id)?;
-    if job_phase::is_over(job.get_job().phase) {
+    if job.get_job().phase.is_over() {
         return Err(precondition(format!(
             "job {} is over, and its keys are deleted",
             writer.job_id

@@ -16,7 +16,7 @@ use raftgrid_proto::v1::{
     Assign, GangFailure, GangPlace, JobRow, Node, Phase, TaskRow, TaskStatus,
 };
 
-use crate::commands::jobs::job_phase::{JobEnd, is_over};
+use crate::commands::jobs::job_phase::JobEnd;
 use crate::commands::lookup;
 use crate::error::Fault;
 use crate::machine::Machine;
@@ -160,7 +160,8 @@ pub(crate) fn keep_failure(
     }
     let mut job_row = JobTable::get(machine, member.job_sequence)?;
     let open = open_members(machine, member.job_sequence)?;
-    if is_over(job_row.get_job().phase) || !open.iter().any(|row| row.sequence != member.sequence) {
+    if job_row.get_job().phase.is_over() || !open.iter().any(|row| row.sequence != member.sequence)
+    {
         return Ok(false);
     }
     job_row.gang_failure = SingularPtrField::some(GangFailure {
@@ -197,7 +198,7 @@ pub(crate) fn take_failure(
         return Ok(None);
     }
     let mut job_row = JobTable::get(machine, member.job_sequence)?;
-    let waits = job_row.gang_failure.is_some() && !is_over(job_row.get_job().phase);
+    let waits = job_row.gang_failure.is_some() && !job_row.get_job().phase.is_over();
     if !waits || !open_members(machine, member.job_sequence)?.is_empty() {
         return Ok(None);
     }
@@ -267,7 +268,7 @@ pub(crate) fn member_left(
     member: &TaskRow,
 ) -> Result<Option<JobEnd>, Fault> {
     let job_row = JobTable::get(machine, member.job_sequence)?;
-    if is_over(job_row.get_job().phase) {
+    if job_row.get_job().phase.is_over() {
         return Ok(None);
     }
     let rows = read::tasks_of_job(&machine.rows, job_row.sequence)?;

@@ -5,13 +5,13 @@
 //! `job_end` call each other.
 
 use raftgrid_proto::v1::{
-    AttemptEnd, GangFailure, Phase, RetryWindow, StopFor, TaskRow, TaskStatus,
+    AttemptEnd, GangFailure, JobPhase, Phase, RetryWindow, StopFor, TaskRow, TaskStatus,
 };
 
 use super::gangs::FailureCause;
 use super::{dependencies, gangs};
 use crate::attempts;
-use crate::commands::jobs::{dag, job_end, job_phase};
+use crate::commands::jobs::{dag, job_end};
 use crate::error::Fault;
 use crate::limits::{BACKOFF_MS_MAX, MAX_RETRIES_DEFAULT, RETRIES_TOTAL_FACTOR, RETRY_WINDOW_MS};
 use crate::machine::Machine;
@@ -154,7 +154,11 @@ fn job_has_ended(machine: &Machine<'_>, row: &TaskRow) -> Result<bool, Fault> {
     let job = JobTable::get(machine, row.job_sequence)?;
     let is_unneeded =
         row.get_task().get_spec().auxiliary && !dag::idle_auxiliaries(machine, &job)?.is_empty();
-    Ok(is_unneeded || (job_phase::is_over(job.get_job().phase) && !job.restarts_trainers))
+    let starts_tasks = match job.get_job().phase {
+        JobPhase::JOB_STORING => job.restarts_trainers,
+        phase => !phase.is_over(),
+    };
+    Ok(is_unneeded || !starts_tasks)
 }
 
 /// Ends a lease for a reason that isn't the task's own failure. The task is tried again until its
@@ -208,7 +212,7 @@ pub(crate) fn user_failure(
     }
     let exhausted = count_user_failure(machine, &mut row, retryable)?;
     if row.job_sequence != 0
-        && job_phase::is_over(JobTable::get(machine, row.job_sequence)?.get_job().phase)
+        && !JobTable::get(machine, row.job_sequence)?.get_job().phase.has_work_left()
     {
         // A trainer runs on after the last round. Its failure is final, and keeps its reason.
         return fail(machine, row, Phase::PHASE_ERROR, reason);

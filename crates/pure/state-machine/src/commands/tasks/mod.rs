@@ -11,5 +11,6 @@ pub(crate) mod preemption;
 pub(crate) mod queues;
 pub(crate) mod stand_ins;
 pub(crate) mod task_holds;
+pub(crate) mod task_outputs;
 pub(crate) mod task_results;
 pub(crate) mod task_stops;

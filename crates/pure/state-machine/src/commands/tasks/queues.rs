@@ -8,7 +8,6 @@ use raftgrid_proto::v1::{
 };
 
 use crate::commands::jobs::arrays::is_array;
-use crate::commands::jobs::job_phase::is_over;
 use crate::commands::lookup;
 use crate::error::{Fault, Handled};
 use crate::keys;
@@ -102,7 +101,7 @@ fn find_user(rows: &dyn Rows, queue: &str) -> Result<Option<String>, RowsError> 
     read::each(rows, Table::Job, &[], &[], |row: JobRow| {
         let job = row.get_job();
         if is_array(job.get_spec())
-            && !is_over(job.phase)
+            && !job.phase.is_over()
             && job.get_spec().get_task().queue == queue
         {
             found = Some(format!("job {}", job.job_id));

@@ -11,6 +11,7 @@ use raftgrid_proto::v1::{
 };
 
 use super::lifecycle::{Interruption, complete, interrupt, user_failure};
+use super::task_outputs;
 use crate::attempts;
 use crate::commands::access::groups;
 use crate::commands::cluster::suspicion;
@@ -104,15 +105,28 @@ pub(crate) fn report(machine: &mut Machine<'_>, command: &ReportResult) -> Handl
     attempts::logged(&mut row, &log_artifact);
     attempts::measured(&mut row, command.measurement.as_ref());
     if command.final_status == TaskStatus::COMPLETED {
-        let required = row.get_task().get_spec().outputs.iter();
-        row.missing_outputs =
-            required.filter(|output| command.missing_outputs.contains(output)).cloned().collect();
-        suspicion::task_completed(machine, &row)?;
-        complete(machine, row, &command.result_data)?;
+        record_success(machine, row, command)?;
     } else {
         record_failure(machine, row, command)?;
     }
     Ok(reply)
+}
+
+/// Completes the task with the outputs of this attempt, or runs it again if one of them is gone.
+fn record_success(
+    machine: &mut Machine<'_>,
+    row: TaskRow,
+    command: &ReportResult,
+) -> Result<(), Fault> {
+    if !task_outputs::are_intact(&machine.rows, row.get_task(), &command.output_artifacts)? {
+        let reason = "an output was replaced or deleted before the attempt completed";
+        interrupt(machine, row, Interruption::GivenBack, command.backoff_ms, reason)?;
+        return Ok(());
+    }
+    task_outputs::set_others_aside(machine, row.get_task(), &command.output_artifacts)?;
+    suspicion::task_completed(machine, &row)?;
+    complete(machine, row, &command.result_data)?;
+    Ok(())
 }
 
 /// Ends a failed attempt. It costs a retry, unless the worker returned the task or was at fault.

@@ -213,7 +213,7 @@ pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitGradient) -> Han
 /// Accepts the first gradient of a shard, unless it is too late for its round.
 fn accept_if_open(machine: &mut Machine<'_>, command: &CommitGradient, ledger: Ledger) -> Handled {
     let phase = ledger.job_row.get_job().phase;
-    if ledger.round.phase != RoundPhase::ROUND_OPEN || job_phase::is_over(phase) {
+    if ledger.round.phase != RoundPhase::ROUND_OPEN || !phase.has_work_left() {
         let why = format!("round {} is closed without this shard", command.round);
         return late(machine, ledger, why);
     }
@@ -504,9 +504,7 @@ pub(crate) fn reject(machine: &mut Machine<'_>, command: &RejectGradient) -> Han
     let rejections: Vec<RefusedResult> =
         ledger.contribution.refused.iter().filter(|r| r.outcome == REJECTED).cloned().collect();
     let job_row = ledger.write(machine);
-    if waiting
-        && rejections.len() >= REJECTING_NODES_MAX
-        && !job_phase::is_over(job_row.get_job().phase)
+    if waiting && rejections.len() >= REJECTING_NODES_MAX && job_row.get_job().phase.has_work_left()
     {
         let each: Vec<String> =
             rejections.iter().map(|r| format!("on node {} ({})", r.node_id, r.reason)).collect();

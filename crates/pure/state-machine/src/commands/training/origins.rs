@@ -8,7 +8,6 @@ use raftgrid_proto::v1::{JobPhase, JobRow, KeptRoundRow, Optimizer, TrainSpec};
 
 use super::{curves, kept_rounds, rounds};
 use crate::commands::access::groups;
-use crate::commands::jobs::job_phase::is_over;
 use crate::commands::lookup;
 use crate::error::Fault;
 use crate::machine::Machine;
@@ -50,7 +49,7 @@ impl Origin {
         let (job_id, round) = train.origin.split_once('@').unwrap_or((&train.origin, "latest"));
         let Some(source) = read::job_by_id(&machine.rows, job_id)? else { return Ok(()) };
         Self::of_spec(machine, train)?;
-        if round == "latest" && !is_over(source.get_job().phase) {
+        if round == "latest" && !source.get_job().phase.is_over() {
             return Err(invalid(
                 "spec.train.origin",
                 format!("must name a round, because job {job_id} hasn't ended"),

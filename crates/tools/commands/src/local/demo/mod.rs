@@ -345,7 +345,6 @@ mod tests {
                     in_ledger: 360,
                     missing: Vec::new(),
                 }),
-                awaits_outputs: false,
             },
         }
     }
