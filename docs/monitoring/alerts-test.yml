@@ -455,6 +455,19 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: 'raftgrid_train_faulty_node_state{job="controld", job_id="digits", node="gpu-3"}'
+        values: _ _ 1x5
+    alert_rule_test:
+      - {alertname: RaftgridNodeFaulty, eval_time: 1m}
+      - alertname: RaftgridNodeFaulty
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: "critical", job_id: "digits", node: "gpu-3"}
+            exp_annotations:
+              summary: "A node has computed a wrong gradient, and the job's model may contain it."
+
+  - interval: 1m
+    input_series:
       - series: 'raftgrid_backup_last_success_seconds{instance="a:1", folder="/b"}'
         values: 0x90
       - series: 'raftgrid_backup_interval_seconds{instance="a:1", folder="/b"}'

@@ -175,6 +175,13 @@ groups:
         annotations:
           summary: "More than half of the healthy workers of the last hour are gone."
 
+      - alert: RaftgridNodeFaulty
+        expr: max by (cluster, job_id, node) (raftgrid_train_faulty_node_state{job="controld"}) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "A node has computed a wrong gradient, and the job's model may contain it."
+
       - alert: RaftgridJobPaused
         expr: max by (cluster) (raftgrid_jobs_count{job="controld", state="paused"} and on (cluster, instance) raftgrid_role_state{job="controld", role="leader"} == 1) > 0
         for: 30m

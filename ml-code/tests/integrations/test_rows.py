@@ -84,7 +84,7 @@ def test_each_row_is_used_once_in_each_epoch_whoever_dies_or_joins(cluster, tmp_
     uses, audit = finish(grid)
     assert (tmp_path / "before its push").exists() and (tmp_path / "after its push").exists()
     assert uses.tolist() == [33] * 40 and not (tmp_path / "uneven").exists()
-    assert audit["verified_from_round"] > 0 and audit["compared"] > 0 and audit["mismatches"] == 0
+    assert audit["verified_from_round"] == 0 and audit["compared"] > 0 and audit["mismatches"] == 0
     epochs = [{"first": 0, "last": 32, "used": 40}]
     assert audit["rows"] == {
         "total": 40,

@@ -20,6 +20,7 @@
 //! Don't call it on a gRPC completion thread: it would block. Only [`CallStreams`] doesn't.
 
 mod access_file;
+mod ack_record;
 mod artifact;
 mod auth;
 mod backup;
@@ -35,6 +36,7 @@ mod error;
 mod handshake;
 mod job;
 mod kv;
+mod ledger;
 pub mod limits;
 mod logs;
 mod ml;
@@ -47,6 +49,7 @@ mod watch;
 mod watchdog;
 
 pub use access_file::{AccessFile, AccessFileError, AccessProblem};
+pub use ack_record::{AckRecord, RecordedOutcome};
 pub use artifact::{ArtifactHead, Upload};
 pub use backup::BackupTarget;
 pub use call::{Client, request_id};

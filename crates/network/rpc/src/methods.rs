@@ -169,6 +169,8 @@ methods! {
         (RecomputeRoundRequest) -> RecomputeRoundResponse;
     JOB_CURVES [Read]: Unary "/raftgrid.v1.JobService/Curves"
         (JobCurvesRequest) -> JobCurvesResponse;
+    JOB_LEDGER [Read]: Unary "/raftgrid.v1.JobService/Ledger"
+        (JobLedgerRequest) -> JobLedgerResponse;
     JOB_FAILURES [Read]: Unary "/raftgrid.v1.JobService/Failures"
         (JobFailuresRequest) -> JobFailuresResponse;
     AUDIT_JOB [Read]: Unary "/raftgrid.v1.JobService/Audit"

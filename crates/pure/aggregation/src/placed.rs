@@ -257,13 +257,14 @@ pub(crate) fn check_window_finite(
 }
 
 /// Checks a contribution like [`Contribution::parse`], but reads the file one window at a time.
+/// Returns its Euclidean norm.
 pub fn check_contribution_source(
     model: &Layout,
     source: &dyn Source,
     limits: &ValidationLimits,
-) -> Result<(), ValidationError> {
+) -> Result<f64, ValidationError> {
     let placed = PlacedContribution::read(model, source, limits.bytes_max)?;
-    placed.check_data(model, source, limits.norm_max).map(drop)
+    placed.check_data(model, source, limits.norm_max)
 }
 
 /// Checks a model like [`crate::validation::check_model`], but reads the file one window at a time.

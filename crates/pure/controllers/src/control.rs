@@ -19,6 +19,7 @@
 use raftgrid_proto::v1::TaskStatus;
 use raftgrid_state_machine::{Change, Rows, RowsError, Table};
 
+use crate::archives::Archives;
 use crate::artifact_expiry::ArtifactExpiry;
 use crate::backlog::Backlog;
 use crate::cancel::Cancel;
@@ -68,6 +69,7 @@ struct Controllers {
     scheduler: Scheduler,
     cancel: Cancel,
     shards: Shards,
+    archives: Archives,
     site_deadlocks: SiteDeadlocks,
     rounds: Rounds,
     artifact_expiry: ArtifactExpiry,
@@ -87,6 +89,7 @@ impl Control {
                 scheduler: Scheduler::default(),
                 cancel: Cancel::default(),
                 shards: Shards::default(),
+                archives: Archives::default(),
                 site_deadlocks: SiteDeadlocks::default(),
                 rounds: Rounds::default(),
                 artifact_expiry: ArtifactExpiry::default(),
@@ -354,6 +357,7 @@ impl Controllers {
         // Deadlines run before `shards`, which might always have something to propose for the job.
         let deadlines_wake = deadlines::step(context, outbox);
         self.rounds.step(context, &self.liveness, outbox, actions);
+        self.archives.step(context.view, actions);
         let shards_wake = self.shards.step(context, &self.liveness, outbox);
         // With only a part of the queue, it would pass over tasks with a higher priority.
         if loaded {

@@ -129,7 +129,8 @@ impl Shards {
                 plan.next_check =
                     [plan.next_check, stragglers.next_check].into_iter().flatten().min();
             }
-            if let Some(command) = assign_shards(job, head.row.round, plan.assignments) {
+            let command = assign_shards(job, head.row.round, plan.assignments);
+            if let Some(command) = command.or_else(|| plan_third(view, job, &mut trainers)) {
                 outbox.put(subject, Command_oneof_kind::assign_shards(command));
                 continue;
             }
@@ -235,6 +236,21 @@ pub(crate) fn plan_next(
         assignments.extend(assign_elsewhere(&empty, &mut trainers, shard, &owner));
     }
     assign_shards(job, round, assignments)
+}
+
+/// Assigns the third computation of a disputed step: on a third node if there is one, and otherwise
+/// to any trainer except the one with the accepted result.
+fn plan_third(view: &View, job: &JobView, trainers: &mut [Trainer<'_>]) -> Option<AssignShards> {
+    let dispute = job.row.dispute.as_ref()?;
+    if dispute.third.as_ref().is_some_and(|it| view.lease_is_open(&it.task_id, it.epoch)) {
+        return None;
+    }
+    let parties = [dispute.get_accepted(), dispute.get_second()];
+    let is_other = |trainer: &Trainer<'_>| trainer.task_id != dispute.get_accepted().task_id;
+    let is_neutral = |trainer: &Trainer<'_>| parties.iter().all(|it| it.node_id != trainer.node_id);
+    let third = assign(trainers, dispute.shard, true, is_neutral)
+        .or_else(|| assign(trainers, dispute.shard, true, is_other))?;
+    assign_shards(job, dispute.round, vec![third])
 }
 
 /// Returns whether the round has its minimum, and no trainer can compute one of its missing shards.

@@ -184,6 +184,9 @@ pub enum Action {
     /// A round with an update has ended. If this model is derived from many updates, store it in
     /// the background. There is no answer: after a failure, the next model is stored.
     Checkpoint { model_artifact: u64 },
+    /// Move the new rounds of this job's archive into an artifact, in the background. There is no
+    /// answer: after a failure, they go with the next ones.
+    Archive { job_sequence: u64 },
     AnswerHeartbeat {
         /// The ticket of the heartbeat.
         ticket: u64,

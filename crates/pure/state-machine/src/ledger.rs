@@ -1,12 +1,17 @@
 //! The hashes and outcomes of the gradient ledger. The leader, the commands and the audit use them.
 
-use raftgrid_proto::v1::{Combine, ContributionRow, JobRow, Optimizer, RoundPhase, RoundRow};
+use raftgrid_proto::v1::{
+    Combine, ContributionRow, JobRow, LedgerRound, Optimizer, RoundPhase, RoundRow,
+};
 use sha2::{Digest as _, Sha256};
 
 /// Identifies the arithmetic: a weighted mean in shard order with an f32 accumulator and f64
 /// weights, then the optimizer. It is part of every inputs hash. A change of the arithmetic needs a
 /// new id and a new cluster version.
 pub const ALGORITHM_ID: &str = "raftgrid/weighted-mean-f32-shard-order/2";
+
+/// The kind of artifacts that are segments of an archive.
+pub const LEDGER_KIND: &str = "ledger";
 
 /// Outcome of a refused result that differs from the accepted one.
 pub(crate) const MISMATCH: &str = "MISMATCH";
@@ -52,6 +57,26 @@ pub struct RoundInputs<'a> {
 }
 
 impl<'a> RoundInputs<'a> {
+    /// Collects the inputs of a round of the archive.
+    pub fn from_archive(round: &'a LedgerRound) -> Self {
+        let contributions = round.entries.iter().map(|entry| InputContribution {
+            shard: entry.shard,
+            digest: &entry.digest,
+            weight_bits: entry.weight_bits,
+            rows: entry.rows.as_ref().map(|span| [span.total, span.first, span.count]),
+        });
+        Self {
+            model_digest: &round.input_model_digest,
+            optimizer_state_digest: &round.input_optimizer_state_digest,
+            contributions: contributions.collect(),
+            optimizer: round.get_optimizer(),
+            combine: round.get_combine(),
+            round: round.round,
+            bundle_digest: &round.bundle_digest,
+            algorithm_id: ALGORITHM_ID,
+        }
+    }
+
     /// Collects the inputs of a round. `contributions` are all its rows, in shard order. Rows
     /// without an accepted contribution are ignored.
     pub fn from_rows(

@@ -43,6 +43,7 @@ mod invariants;
 pub mod keys;
 mod kv_write;
 mod ledger;
+mod ledger_check;
 pub mod limits;
 mod machine;
 mod next_version;
@@ -78,9 +79,10 @@ pub use error::ApplyError;
 pub use invariants::check_invariants;
 pub use kv_write::KvWrite;
 pub use ledger::{
-    ALGORITHM_ID, InputContribution, PLATFORM, RoundInputs, WITHDRAWN, chain_hash,
+    ALGORITHM_ID, InputContribution, LEDGER_KIND, PLATFORM, RoundInputs, WITHDRAWN, chain_hash,
     round_inputs_hash,
 };
+pub use ledger_check::{LedgerCheck, LedgerFault};
 pub use next_version::NEWEST_KEY_BYTES_MAX;
 pub use position::Position;
 pub use proposal::{batch, command, command_for, encode_batch};

@@ -207,6 +207,17 @@ pub const REFERENCES_READ_MAX: usize = 4_096;
 pub const NAME_VERSIONS_MAX: usize = 1_000;
 /// Names of one artifact.
 pub const ARTIFACT_NAMES_MAX: usize = 64;
+/// After so many rounds, the leader moves the new rows of an archive into an artifact.
+pub const ARCHIVE_EVERY_ROUNDS: u64 = 64;
+/// Rounds that one command moves into an artifact.
+pub const ARCHIVED_PER_COMMAND_MAX: u64 = 4 * ARCHIVE_EVERY_ROUNDS;
+/// Segments of an archive are merged up to this size. A reader holds one in memory.
+pub const SEGMENT_BYTES_MAX: u64 = 32 << 20;
+/// Rounds for which a job keeps the inputs of a step that waits for its third computation.
+pub const DISPUTE_ROUNDS: u64 = 16;
+/// A job blames one node for each so many trainers, or at least one. Beyond that, the script is the
+/// likelier cause.
+pub const TRAINERS_PER_FAULTY_NODE: u32 = 4;
 /// Replicas in one placement.
 pub const PLACEMENT_MAX: usize = 16;
 /// Receipts in one command.

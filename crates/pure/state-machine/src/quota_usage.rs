@@ -152,7 +152,7 @@ impl Counted for ArtifactRow {
 
     /// An artifact counts until its deletion starts.
     fn usage(&self) -> GroupResources {
-        if self.state == ArtifactState::ARTIFACT_DELETING {
+        if self.state == ArtifactState::ARTIFACT_DELETING || self.is_archive {
             return GroupResources::default();
         }
         GroupResources {

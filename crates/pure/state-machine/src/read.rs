@@ -2,10 +2,10 @@
 
 use protobuf::Message;
 use raftgrid_proto::v1::{
-    ArrayChunkRow, ArtifactRow, AssignmentRow, ContributionRow, GroupInfo, GroupRow, JobRow,
-    KeptRoundRow, KvLeaseRow, KvRow, KvStateRow, MemberRow, MetaRow, NameRow, NodeRow, QueueRow,
-    RequestRow, RoundRow, ScheduleRow, SecretRow, ShardAssignment, TaskRow, TaskStatus, TokenRow,
-    UsageRow,
+    ArchiveRow, ArrayChunkRow, ArtifactRow, AssignmentRow, ContributionRow, GroupInfo, GroupRow,
+    JobRow, KeptRoundRow, KvLeaseRow, KvRow, KvStateRow, MemberRow, MetaRow, NameRow, NodeRow,
+    QueueRow, RequestRow, RoundRow, ScheduleRow, SecretRow, ShardAssignment, TaskRow, TaskStatus,
+    TokenRow, UsageRow,
 };
 
 use crate::keys;
@@ -138,6 +138,10 @@ pub(crate) fn kept_round(
     round: u64,
 ) -> Result<Option<KeptRoundRow>, RowsError> {
     row(rows, Table::KeptRound, &keys::pair(job_sequence, round))
+}
+
+pub(crate) fn archive(rows: &dyn Rows, job_sequence: u64) -> Result<Option<ArchiveRow>, RowsError> {
+    row(rows, Table::Archive, &keys::number(job_sequence))
 }
 
 /// The kept round at which a job begins, unless that is round 0.

@@ -107,10 +107,14 @@ pub enum Table {
     Accounting = 45,
     /// (job sequence, task sequence or 0 for elections, place in a ring): `JobFailure`.
     Failure = 46,
+    /// By job sequence: `ArchiveRow`.
+    Archive = 47,
+    /// (job sequence, round): `LedgerRound`, until an artifact has it.
+    ArchivedRound = 48,
 }
 
 /// All tables, by number.
-pub const TABLES: [Table; 45] = [
+pub const TABLES: [Table; 47] = [
     Table::Meta,
     Table::Task,
     Table::TaskById,
@@ -156,6 +160,8 @@ pub const TABLES: [Table; 45] = [
     Table::Secret,
     Table::Accounting,
     Table::Failure,
+    Table::Archive,
+    Table::ArchivedRound,
 ];
 
 impl From<Table> for u8 {
@@ -169,7 +175,7 @@ pub const TAIL_BYTES_MAX: usize = 256 << 10;
 
 /// The tables that a round of training reads, and those with one row, with the bytes to keep in
 /// memory. Their keys rise, so commands mostly read their last rows.
-pub const TAILS: [(Table, usize); 18] = [
+pub const TAILS: [(Table, usize); 20] = [
     (Table::Meta, TAIL_BYTES_MAX),
     (Table::Task, TAIL_BYTES_MAX),
     (Table::TaskById, TAIL_BYTES_MAX),
@@ -189,6 +195,8 @@ pub const TAILS: [(Table, usize); 18] = [
     (Table::Group, TAIL_BYTES_MAX),
     (Table::KeptRound, TAIL_BYTES_MAX),
     (Table::Accounting, TAIL_BYTES_MAX),
+    (Table::Archive, TAIL_BYTES_MAX),
+    (Table::ArchivedRound, TAIL_BYTES_MAX),
 ];
 
 /// Reads the rows of one applied position.

@@ -1,5 +1,5 @@
 //! Writes every acknowledged gradient to a file, one line of JSON each, before the Python process
-//! gets the acknowledgement. Tests compare the file with the ledger.
+//! gets the acknowledgement. The audit compares the file with the ledger.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
@@ -7,9 +7,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
-use raftgrid_base::hex;
-use raftgrid_proto::v1::{Ack, AckOutcome, GradientChunk};
-use serde_json::json;
+use raftgrid_client::AckRecord;
+use raftgrid_proto::v1::{Ack, GradientChunk};
 
 use crate::limits::ACKS_BYTES_MAX;
 
@@ -33,15 +32,7 @@ impl Acks {
     }
 
     pub(crate) fn append(&self, head: &GradientChunk, ack: &Ack) -> std::io::Result<()> {
-        let line = json!({
-            "job": head.get_job_id(), "round": head.get_round(), "shard": head.get_shard(),
-            "digest": hex::encode(head.get_digest()),
-            "task": head.get_task_id(),
-            "epoch": head.get_lease_epoch(),
-            "outcome": outcome_name(ack.get_outcome()),
-            "success": ack.get_success(),
-            "position": ack.get_position(),
-        });
+        let line = serde_json::to_string(&AckRecord::new(head, ack))?;
         // A single write, so that a killed worker leaves complete lines.
         let line = format!("{line}\n");
         let mut file = self.file.lock();
@@ -55,17 +46,6 @@ impl Acks {
 
 fn open(path: &Path) -> std::io::Result<File> {
     OpenOptions::new().create(true).append(true).mode(0o600).open(path)
-}
-
-fn outcome_name(outcome: AckOutcome) -> &'static str {
-    match outcome {
-        AckOutcome::ACK_ACCEPTED => "ACCEPTED",
-        AckOutcome::ACK_DUPLICATE => "DUPLICATE",
-        AckOutcome::ACK_STALE => "STALE",
-        AckOutcome::ACK_REJECTED => "REJECTED",
-        AckOutcome::ACK_MISMATCH => "MISMATCH",
-        AckOutcome::ACK_OFFERED => "OFFERED",
-    }
 }
 
 #[cfg(test)]

@@ -331,7 +331,7 @@ proptest! {
         };
         for bytes in [plain.as_slice(), encoded.as_slice()] {
             prop_assert_eq!(
-                text(check_contribution_source(&layout, &bytes, &limits)),
+                text(check_contribution_source(&layout, &bytes, &limits).map(drop)),
                 text(Contribution::parse(&layout, bytes, &limits).map(drop))
             );
             let whole = check_model(bytes, &limits)
@@ -445,8 +445,9 @@ fn an_infinite_norm_is_not_reported_as_an_infinite_element() {
     };
     let check = |bytes: &[u8], norm_max: Option<f64>| {
         let limits = ValidationLimits { norm_max, ..ValidationLimits::default() };
-        let found =
-            check_contribution_source(&layout, &bytes, &limits).map_err(|error| error.to_string());
+        let found = check_contribution_source(&layout, &bytes, &limits)
+            .map(drop)
+            .map_err(|error| error.to_string());
         let parsed = Contribution::parse(&layout, bytes, &limits)
             .map(drop)
             .map_err(|error| error.to_string());

@@ -159,6 +159,8 @@ impl View {
             | Table::Accounting
             | Table::Failure
             | Table::KeptRound
+            | Table::Archive
+            | Table::ArchivedRound
             | Table::ArtifactByJob
             | Table::ArtifactReference
             | Table::RemovalCursor

@@ -92,6 +92,7 @@ pub fn minimum_version(kind: &Kind) -> u64 {
         | Kind::withdraw_gradient(_)
         | Kind::commit_model(_)
         | Kind::seal_round(_)
+        | Kind::archive_rounds(_)
         | Kind::extend_round(_)
         | Kind::begin_artifact(_)
         | Kind::commit_artifact(_)
@@ -179,6 +180,7 @@ fn handle(machine: &mut Machine<'_>, kind: &Kind) -> Handled {
         Kind::commit_artifact(command) => artifacts::uploads::commit(machine, command),
         Kind::delete_artifact(command) => artifacts::artifact_deletion::delete(machine, command),
         Kind::add_receipts(command) => artifacts::uploads::add_receipts(machine, command),
+        Kind::archive_rounds(command) => training::archive::add_segment(machine, command),
         Kind::recode_artifact(command) => artifacts::recode::recode(machine, command),
         Kind::remove_artifact(command) => artifacts::artifact_deletion::remove(machine, command),
         Kind::name_artifact(command) => artifacts::name_versions::name(machine, command),

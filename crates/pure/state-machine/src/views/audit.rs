@@ -1,11 +1,9 @@
 //! The audit of a train job: whether its ledger is complete, and whether its model is reproducible.
 //!
-//! The newest rounds are checked row by row. For older rounds, only the hash chain and the counters
-//! of the job remain.
+//! The newest rounds are checked here, row by row. The client checks all rounds in the archive.
 
 use std::collections::BTreeSet;
 
-use protobuf::RepeatedField;
 use raftgrid_base::hex;
 use raftgrid_proto::pins;
 use raftgrid_proto::v1::{
@@ -14,12 +12,11 @@ use raftgrid_proto::v1::{
 };
 
 use crate::keys;
-use crate::ledger::{MISMATCH, RoundInputs, chain_hash, round_inputs_hash};
+use crate::ledger::{RoundInputs, chain_hash, round_inputs_hash};
 use crate::read;
 use crate::round_policy::RoundPolicy;
 use crate::rows::{Rows, RowsError, Table};
-use crate::text_limits::short_hex;
-use crate::views::data_rows;
+use crate::views::{archive, data_rows, verdict};
 
 /// The rounds that the ledger still has.
 #[derive(Default)]
@@ -33,14 +30,11 @@ struct LedgerScan {
     /// Accepted contributions whose bytes were deleted too early.
     gone: u64,
     duplicated: u64,
-    /// Describes the first mismatch.
-    mismatch: Option<String>,
     /// Whether the hash chain matches the rows.
     verified: bool,
     verified_from_round: u64,
     /// Rounds with a gradient of each shard. Empty if each round waits for all shards.
     shard_rounds: Vec<u64>,
-    contributions: Vec<Contribution>,
 }
 
 /// Audits a job. Returns `None` if it doesn't exist. Jobs of other types have an empty ledger.
@@ -51,12 +45,16 @@ pub fn audit(
 ) -> Result<Option<AuditJobResponse>, RowsError> {
     let Some(job_row) = read::job_by_id(rows, job_id)? else { return Ok(None) };
     let job = job_row.get_job();
-    let scan = scan_ledger(rows, &job_row, with_contributions)?;
+    let scan = scan_ledger(rows, &job_row)?;
+    let contributions =
+        if with_contributions { contributions(rows, &job_row)? } else { Vec::new() };
     // Contributions to older committed rounds.
     let pruned = job_row.sealed_contributions.saturating_sub(scan.sealed);
     let expected = scan.expected + pruned;
     let accepted = scan.accepted + pruned;
-    let (reproducible, reason) = reproducible(&job_row, &scan);
+    let findings = archive::findings(rows, &job_row)?;
+    let comparisons = verdict::comparisons(rows, &job_row)?;
+    let (reproducible, reason) = verdict::reproducible(&job_row, &comparisons, &findings);
     // A private job draws its rows at random, so the cursors don't say which rows it used.
     let is_private = job.get_spec().get_train().private;
     let used_rows =
@@ -72,8 +70,8 @@ pub fn audit(
         refused_duplicates: job.duplicates,
         stale: job.stale,
         rejected: job.rejected,
-        mismatches: job.mismatches,
-        compared: job.compared,
+        mismatches: comparisons.different,
+        compared: comparisons.equal,
         reproducible: reproducible.to_owned(),
         reproducible_reason: reason,
         model_digest: job.model_digest.clone(),
@@ -81,7 +79,7 @@ pub fn audit(
         ledger_hash: job.ledger_hash.clone(),
         ledger_hash_verified: scan.verified,
         verified_from_round: scan.verified_from_round,
-        contributions: RepeatedField::from_vec(scan.contributions),
+        contributions: contributions.into(),
         retained_from_round: job_row.retained_from_round,
         is_train_job: job.get_spec().has_train(),
         rounds_by_deadline: job.rounds_by_deadline,
@@ -91,7 +89,10 @@ pub fn audit(
         rows: used_rows.into(),
         lineage: job.lineage.clone(),
         environments: job.pins.iter().map(environment).collect(),
-        within_tolerance: job.within_tolerance,
+        within_tolerance: comparisons.within_tolerance,
+        created_at_ms: job.created_at_ms,
+        kept_rounds: job.kept_rounds.clone(),
+        findings: findings.into(),
         skipped: job.skipped,
         ..AuditJobResponse::default()
     }))
@@ -104,11 +105,7 @@ fn expected_contributions(job_row: &JobRow, round: Option<&RoundRow>) -> u64 {
     u64::from(round.map_or(0, |round| round.accepted).max(least))
 }
 
-fn scan_ledger(
-    rows: &dyn Rows,
-    job_row: &JobRow,
-    with_contributions: bool,
-) -> Result<LedgerScan, RowsError> {
+fn scan_ledger(rows: &dyn Rows, job_row: &JobRow) -> Result<LedgerScan, RowsError> {
     let job = job_row.get_job();
     let policy = RoundPolicy::from_job(job_row);
     let counted_shards = if policy.closes_early() { policy.shards as usize } else { 0 };
@@ -158,7 +155,6 @@ fn scan_ledger(
         }
     }
     scan.verified &= chain == job.ledger_hash;
-    scan_contributions(rows, job_row, with_contributions, &mut scan)?;
     Ok(scan)
 }
 
@@ -195,112 +191,19 @@ fn link(
     next
 }
 
-/// Finds the first mismatch and, if asked, collects the contributions. Includes rounds that aren't
-/// committed yet.
-fn scan_contributions(
-    rows: &dyn Rows,
-    job_row: &JobRow,
-    with_contributions: bool,
-    scan: &mut LedgerScan,
-) -> Result<(), RowsError> {
+/// Returns the results of the newest rounds, also of those that aren't committed yet.
+fn contributions(rows: &dyn Rows, job_row: &JobRow) -> Result<Vec<Contribution>, RowsError> {
     let prefix = keys::number(job_row.sequence);
-    read::each(
-        rows,
-        Table::Contribution,
-        &prefix,
-        &keys::after_prefix(&prefix),
-        |row: ContributionRow| {
-            if scan.mismatch.is_none() {
-                scan.mismatch = describe_mismatch(&row);
-            }
-            if with_contributions {
-                if !row.digest.is_empty() {
-                    scan.contributions.push(accepted(&row));
-                }
-                scan.contributions.extend(row.refused.iter().map(|result| refused(&row, result)));
-            }
-            true
-        },
-    )
-}
-
-fn describe_mismatch(row: &ContributionRow) -> Option<String> {
-    let differing: Vec<String> = row
-        .refused
-        .iter()
-        .filter(|refused| refused.outcome == MISMATCH)
-        .map(|r| {
-            format!(
-                "attempt {} of {} on node {} gave {}",
-                r.attempt,
-                r.task_id,
-                r.node_id,
-                short_hex(&r.digest)
-            )
-        })
-        .collect();
-    if differing.is_empty() {
-        return None;
-    }
-    Some(format!(
-        "round {} shard {}: attempt {} of {} on node {} gave {}, {}",
-        row.round,
-        row.shard,
-        row.attempt,
-        row.task_id,
-        row.node_id,
-        short_hex(&row.digest),
-        differing.join(", "),
-    ))
-}
-
-/// Returns yes, within tolerance, no or unverified, and the reason.
-fn reproducible(job_row: &JobRow, scan: &LedgerScan) -> (&'static str, String) {
-    let job = job_row.get_job();
-    if job.get_spec().train.is_none() {
-        return ("unverified", "not a train job".to_owned());
-    }
-    if job.get_spec().get_train().private {
-        return ("no", "the job is private, so its random numbers are secret".to_owned());
-    }
-    let tolerance = job.get_spec().get_train().tolerance;
-    let largest = job.largest_distance;
-    if let Some(mismatch) = &scan.mismatch {
-        let beyond = format!(
-            "; the largest relative distance is {largest:.1e}, and the tolerance {tolerance:e}"
-        );
-        return ("no", mismatch.clone() + if largest > tolerance { &beyond } else { "" });
-    }
-    if job.mismatches > 0 {
-        return (
-            "no",
-            format!("{} results differed; their rows are no longer kept", job.mismatches),
-        );
-    }
-    if job.within_tolerance > 0 {
-        let why = format!("{} results differed in their bits", job.within_tolerance);
-        return (
-            "within tolerance",
-            format!("{why}, by at most {largest:.1e}; the tolerance is {tolerance:e}"),
-        );
-    }
-    if !job_row.platform_fingerprint_note.is_empty() {
-        return (
-            "no",
-            format!("platform fingerprints differ: {}", job_row.platform_fingerprint_note),
-        );
-    }
-    if let Err(why) = RoundPolicy::from_job(job_row).check_deterministic() {
-        return ("no", why.0);
-    }
-    if job.compared == 0 {
-        return (
-            "unverified",
-            "no (round, shard) was computed twice; see the job's `verify`".to_owned(),
-        );
-    }
-    let results = if job.compared == 1 { "result was" } else { "results were" };
-    ("yes", format!("{} {results} computed twice, with equal bytes; none differed", job.compared))
+    let end = keys::after_prefix(&prefix);
+    let mut found = Vec::new();
+    read::each(rows, Table::Contribution, &prefix, &end, |row: ContributionRow| {
+        if !row.digest.is_empty() {
+            found.push(accepted(&row));
+        }
+        found.extend(row.refused.iter().map(|result| refused(&row, result)));
+        true
+    })?;
+    Ok(found)
 }
 
 fn accepted(row: &ContributionRow) -> Contribution {

@@ -2,6 +2,7 @@
 //!
 //! A list with a `group` has only the rows of that group. `None` stands for all groups.
 
+mod archive;
 mod artifacts;
 mod audit;
 mod cluster;
@@ -26,7 +27,10 @@ mod tasks;
 mod timeline;
 mod tokens;
 mod unrunnable;
+mod verdict;
 
+pub use archive::{NextSegment, job_ledger, next_segment};
+pub(crate) use archive::{archived_rows, first_archived_row};
 pub(crate) use artifacts::find_model;
 pub use artifacts::{
     ArtifactPage, artifact_info, artifact_row, artifact_rows, artifact_rows_from, artifact_usage,
@@ -69,6 +73,7 @@ pub use tasks::{
 };
 pub use tokens::{has_expired, list_tokens, token_row};
 pub use unrunnable::why_unrunnable;
+pub(crate) use verdict::{comparisons, why_irreproducible};
 
 use crate::keys;
 use crate::limits::PAGE_BYTES_MAX;

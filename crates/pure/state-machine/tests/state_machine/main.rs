@@ -3,6 +3,7 @@
 mod arrays;
 mod artifact_versions;
 mod artifacts;
+mod audits;
 mod bound_nodes;
 mod budgets;
 mod coded_artifacts;
@@ -13,6 +14,7 @@ mod dags;
 mod data_rows;
 mod dependencies;
 mod derived_artifacts;
+mod disputes;
 mod failures;
 mod feed;
 mod gpus;

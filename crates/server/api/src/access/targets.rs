@@ -131,7 +131,8 @@ targets! {
     SubmitJobRequest => |it| [named("job", &it.get_spec().name)];
     GetJobRequest, CancelJobRequest, ResumeJobRequest, RemoveJobRequest, WatchJobRequest,
     RetryElementsRequest,
-    StopJobRequest, RecomputeRoundRequest, JobCurvesRequest, JobFailuresRequest, AuditJobRequest
+    StopJobRequest, RecomputeRoundRequest, JobCurvesRequest, JobFailuresRequest, AuditJobRequest,
+    JobLedgerRequest
         => |it| [Target::Job(it.job_id.clone())];
 
     PutScheduleRequest => |it| [named("schedule", &it.get_schedule().schedule_id)];

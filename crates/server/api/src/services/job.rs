@@ -22,6 +22,7 @@ pub(crate) fn register(router: Router) -> Router {
         .unary(&methods::CANCEL_JOB, cancel)
         .unary(&methods::RETRY_ELEMENTS, retry_elements)
         .unary(&methods::JOB_CURVES, curves)
+        .unary(&methods::JOB_LEDGER, ledger)
         .unary(&methods::JOB_FAILURES, failures)
         .unary(&methods::RESUME_JOB, resume)
         .unary(&methods::STOP_JOB, stop)
@@ -216,6 +217,19 @@ async fn failures(
     let job_id = request.job_id.clone();
     let found = core.data_pool.run(move || views::job_failures(&*rows, &job_id)).await??;
     found.ok_or_else(|| not_found("job", &request.job_id))
+}
+
+async fn ledger(
+    core: Arc<Core>,
+    _: Context,
+    request: JobLedgerRequest,
+) -> Answer<JobLedgerResponse> {
+    validate::name("job_id", &request.job_id)?;
+    let rows = read(&core, Consistency::LINEARIZABLE).await?.rows;
+    let job_id = request.job_id.clone();
+    let round = request.from_round;
+    let found = core.data_pool.run(move || views::job_ledger(&*rows, &job_id, round)).await??;
+    found.ok_or_else(|| not_found("round", &format!("{round} of job {}", request.job_id)))
 }
 
 async fn audit(core: Arc<Core>, _: Context, request: AuditJobRequest) -> Answer<AuditJobResponse> {

@@ -125,6 +125,15 @@ pub(crate) struct FinishedFile {
 }
 
 impl FinishedFile {
+    pub(crate) fn of(files: FragmentStore, data: &[u8]) -> Result<Self, CallError> {
+        let mut output = OutputFile::new(files);
+        output
+            .begin(data.len() as u64)
+            .and_then(|()| output.write_at(0, data))
+            .map_err(|error| call_error(&error))?;
+        output.finish()
+    }
+
     pub(crate) fn spooled(&self) -> Result<SpooledFile, CallError> {
         Ok(SpooledFile(Arc::new(self.writer.reader()?)))
     }

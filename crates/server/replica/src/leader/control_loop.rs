@@ -43,6 +43,7 @@ use crate::log::views::{Views, end_of_entry};
 use crate::metrics::seconds;
 use crate::ports::{CallError, Callback, Commands};
 use crate::training::aggregate::RoundAggregator;
+use crate::training::archiver::Archiver;
 
 /// Delay until a quorum is asked again, if it did not answer, in milliseconds.
 const CONFIRM_RETRY_MS: u64 = 1_000;
@@ -63,6 +64,7 @@ pub(crate) struct LeaderContext {
     pub proposals: Arc<Proposals>,
     pub aggregator: Arc<RoundAggregator>,
     pub checkpoints: Checkpoints,
+    pub archiver: Archiver,
     pub clock: Arc<dyn Clock>,
     pub versions: PeerVersions,
     /// Newest cluster version that this replica may run.
@@ -571,6 +573,7 @@ impl ControlLoop {
                     self.inbox.try_input(Input::Aggregated { job_id, round, result });
                 }
             }
+            Action::Archive { job_sequence } => self.context.archiver.start(job_sequence),
             Action::Checkpoint { model_artifact } => {
                 self.context.checkpoints.start_if_due(model_artifact)
             }

@@ -20,6 +20,7 @@ use crate::pool::Executor;
 use crate::test_fixture::{FixedRows, NoGroup, TestFixture, logger, proposals};
 use crate::timer::Timer;
 use crate::training::aggregate::RoundAggregator;
+use crate::training::archiver::Archiver;
 use crate::training::models::Models;
 
 const CLIENT_INBOX: usize = 8;
@@ -91,6 +92,7 @@ fn control_loop(handle: &RaftHandle, rows: FixedRows) -> (LeaderInbox, ControlLo
         change_feed: ChangeFeed::new(0, Timer::new(clock.clone())),
         versions: proposals.versions.clone(),
         proposals,
+        archiver: Archiver { artifacts: artifacts.clone(), pool: pool.clone() },
         checkpoints: Checkpoints { artifacts: artifacts.clone(), pool: pool.clone() },
         aggregator: Arc::new(RoundAggregator::new(
             artifacts,

@@ -51,6 +51,7 @@ use crate::server::replica::{Replica, ReplicaConfig, StartError};
 use crate::server::row_counts::RowCounts;
 use crate::timer::Timer;
 use crate::training::aggregate::RoundAggregator;
+use crate::training::archiver::Archiver;
 use crate::training::large_rounds::LargeRounds;
 use crate::training::models::Models;
 use crate::training::small_rounds::SmallRounds;
@@ -340,6 +341,10 @@ impl Parts {
             change_feed: self.change_feed.clone(),
             proposals: artifacts.proposals.clone(),
             aggregator: aggregator.clone(),
+            archiver: Archiver {
+                artifacts: artifacts.clone(),
+                pool: executor.blocking_pool("archive", 1, POOL_WAITING_MAX),
+            },
             checkpoints: Checkpoints {
                 artifacts: artifacts.clone(),
                 pool: executor.blocking_pool("checkpoint", 1, POOL_WAITING_MAX),

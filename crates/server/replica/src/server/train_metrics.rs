@@ -25,6 +25,7 @@ struct TrainJob {
     sequence: u64,
     rounds_committed: u64,
     rounds_planned: u64,
+    faulty_nodes: Vec<String>,
     metrics_json: String,
     /// Duration of the newest committed round.
     round_ms: Option<u64>,
@@ -52,6 +53,7 @@ impl TrainMetrics {
             rounds_committed: job.rounds_committed,
             rounds_planned: job.get_spec().get_train().rounds,
             metrics_json: job.metrics_json.clone(),
+            faulty_nodes: job.faulty_nodes.to_vec(),
             round_ms: None,
             times: job.last_round_times.clone().into_option(),
         });
@@ -68,7 +70,19 @@ impl TrainMetrics {
         Ok(())
     }
 
+    fn export_faulty_nodes(&self, registry: &Registry) {
+        let mut series = Vec::new();
+        for job in &self.jobs {
+            for node in &job.faulty_nodes {
+                series.push(([("job_id", job.id.as_str()), ("node", node.as_str())], 1.0));
+            }
+        }
+        let help = "1 for a node that has computed a wrong gradient for a train job";
+        replace(registry, "raftgrid_train_faulty_node_state", help, &series);
+    }
+
     pub(super) fn export(&self, registry: &Registry) {
+        self.export_faulty_nodes(registry);
         let help = "train jobs without metrics, because too many are running";
         registry.gauge("raftgrid_train_jobs_omitted_count", help, &[]).set(self.omitted as f64);
         let help = "committed rounds of a train job";

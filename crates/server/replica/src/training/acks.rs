@@ -43,6 +43,7 @@ pub(crate) fn ack_of(reply: CommandReply) -> Result<Ack, CallError> {
     if reply.outcome == Outcome::STALE_LEASE {
         ack.set_failure(FailureReason::REASON_STALE_LEASE);
     }
+    ack.ledger_head = reply.ledger_head;
     ack.set_reason(reply.message);
     Ok(ack)
 }

@@ -412,12 +412,7 @@ impl RoundAggregator {
     }
 
     fn file_of(&self, data: &[u8]) -> Result<FinishedFile, CallError> {
-        let mut output = self.output_file();
-        output
-            .begin(data.len() as u64)
-            .and_then(|()| output.write_at(0, data))
-            .map_err(|error| call_error(&error))?;
-        output.finish()
+        FinishedFile::of(self.artifacts.files.clone(), data)
     }
 
     fn output_file(&self) -> OutputFile {

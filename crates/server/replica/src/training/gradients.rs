@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftgrid_aggregation::limits::NORM_LIMIT_DEFAULT;
-use raftgrid_aggregation::{Layout, ValidationLimits, check_contribution_source, effective_weight};
+use raftgrid_aggregation::{ValidationLimits, check_contribution_source, effective_weight};
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_os::clock::receive;
 use raftgrid_proto::v1::{
@@ -131,14 +131,10 @@ fn commit(
         return propose(uploads, caller, command).map(Next::Answer);
     }
     let spooled = SpooledFile(Arc::new(writer.reader()?));
-    if let Some(refused) = check(
-        uploads,
-        rows.as_ref(),
-        &target,
-        &spooled,
-        f64::from_bits(meta.description.weight_bits),
-    )? {
-        return Ok(Next::Answer(refused));
+    let weight = f64::from_bits(meta.description.weight_bits);
+    match check(uploads, rows.as_ref(), &target, &spooled, weight)? {
+        Ok(norm) => command.mut_description().norm = norm,
+        Err(refused) => return Ok(Next::Answer(refused)),
     }
     let artifacts = &uploads.artifacts;
     let shards = RoundPolicy::from_job(&target.job).shards;
@@ -191,33 +187,40 @@ fn refusal_of_offer(
     Ok(Some(format!("replica {} can't reach {}: {cause}", uploads.artifacts.node, holder.address)))
 }
 
-/// Returns a refusal if the gradient is invalid, or if its model is gone. Blocks.
+/// Returns the norm of the gradient, or a refusal if it is invalid or its model is gone. Blocks.
 fn check(
     uploads: &Uploads,
     rows: &dyn Rows,
     target: &GradientTarget,
     gradient: &SpooledFile,
     weight: f64,
-) -> Result<Option<Ack>, CallError> {
+) -> Result<Result<f64, Ack>, CallError> {
     let gone =
         || refusal(AckOutcome::ACK_STALE, format!("model {} is no longer kept", target.round));
     let Some(model) = views::round_of(rows, target.job.sequence, target.round)? else {
-        return Ok(Some(gone()));
+        return Ok(Err(gone()));
     };
     let layout = match uploads.models.layout(&target.job, model.model_artifact) {
-        Err(CallError::NotFound(_)) => return Ok(Some(gone())),
+        Err(CallError::NotFound(_)) => return Ok(Err(gone())),
         Err(CallError::Invalid(why)) => {
             // No gradient can ever fit the model with which the job was submitted.
             let id = model.model_artifact;
             let reason = format!(
                 "artifact {id} is not a valid model: {why}; submit the job with a safetensors file"
             );
-            return uploads.fail_job(&target.job, reason).map(Some);
+            return uploads.fail_job(&target.job, reason).map(Err);
         }
         layout => layout?,
     };
-    let reason = check_gradient(&layout, gradient, weight, &guard_limits(&target.job))?;
-    reason.map(|reason| reject(uploads, target, &reason, gradient.0.digest())).transpose()
+    let limits = guard_limits(&target.job);
+    let checked = read_tensors(|| {
+        let norm = check_contribution_source(&layout, gradient, &limits)?;
+        effective_weight(weight).map(|_| norm)
+    })?;
+    match checked {
+        Ok(norm) => Ok(Ok(norm)),
+        Err(why) => reject(uploads, target, &why.0, gradient.0.digest()).map(Err),
+    }
 }
 
 /// Blocks.
@@ -272,19 +275,6 @@ fn guard_limits(job: &JobRow) -> ValidationLimits {
     let norm_limit = job.get_job().get_spec().get_train().norm_limit;
     let norm_max = Some(if norm_limit > 0.0 { norm_limit } else { NORM_LIMIT_DEFAULT });
     ValidationLimits { norm_max, ..ValidationLimits::default() }
-}
-
-/// Returns why the gradient is invalid, or `None` if it is valid.
-fn check_gradient(
-    model: &Layout,
-    gradient: &SpooledFile,
-    weight: f64,
-    limits: &ValidationLimits,
-) -> Result<Option<String>, CallError> {
-    let check = || {
-        check_contribution_source(model, gradient, limits).and_then(|()| effective_weight(weight))
-    };
-    Ok(read_tensors(check)?.err().map(|why| why.0))
 }
 
 fn commit_gradient(

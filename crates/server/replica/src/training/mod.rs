@@ -2,6 +2,7 @@
 
 pub(crate) mod acks;
 pub(crate) mod aggregate;
+pub(crate) mod archiver;
 mod disk_need;
 pub(crate) mod early_sums;
 pub(crate) mod expected_round;

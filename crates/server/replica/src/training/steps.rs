@@ -2,7 +2,7 @@
 //! model to compute over, a seed, and the state and cursor of the shard.
 
 use raftgrid_proto::v1::{
-    AssignmentRow, ContributionRow, JobPhase, JobRow, NextShardsResponse, RoundPhase, RoundRow,
+    AssignmentRow, ContributionRow, JobRow, NextShardsResponse, RoundPhase, RoundRow,
     ShardAssignment, ShardStep, TaskRow,
 };
 use raftgrid_state_machine::{Rows, RowsError, views};
@@ -22,10 +22,7 @@ pub(crate) fn next_steps(
     response.set_rounds_committed(job.rounds_committed.max(job.first_round));
     response.set_model_version(job.model_version);
     response.set_has_model(job.has_model);
-    response.set_finished(!matches!(
-        job.phase,
-        JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED
-    ));
+    response.set_finished(!job.phase.has_work_left());
     response.set_steps(steps_of(rows, task, row, epoch)?.into());
     if response.finished {
         response.set_loop_state(loop_state(rows, row, job.rounds_committed)?);
@@ -48,7 +45,9 @@ fn steps_of(
     if job.get_job().stopped {
         return Ok(steps);
     }
-    for number in newest.saturating_sub(1)..=newest {
+    let recent = newest.saturating_sub(1)..=newest;
+    let disputed = job.dispute.as_ref().map(|it| it.round).filter(|round| !recent.contains(round));
+    for number in disputed.into_iter().chain(recent) {
         let Some(round) = views::round_of(rows, job.sequence, number)? else { continue };
         // A trainer that missed a closed round gets newer work instead.
         let closed = round.phase != RoundPhase::ROUND_OPEN;

@@ -1,13 +1,16 @@
-//! Compares what workers got an acknowledgement for with the ledger.
+//! Compares what workers have witnessed with the ledger.
+//!
+//! A record has two claims: the ledger has its gradient, and the job had certain rounds by then.
+//! If workers sum, only a round acknowledges a gradient, so only the second claim can fail.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use raftgrid_base::hex;
-use raftgrid_proto::v1::{AuditJobResponse, Contribution};
+use raftgrid_client::{AckRecord, RecordedOutcome};
+use raftgrid_proto::v1::{AuditJobResponse, LedgerRound};
 use raftgrid_terminal::failure::{Failure, Result};
-use serde::Deserialize;
 
 /// Bytes of a worker's acks.jsonl.
 const ACKS_BYTES_MAX: u64 = 256 * 1024 * 1024;
@@ -15,190 +18,217 @@ const ACKS_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// The acknowledgements of workers, compared with the ledger.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Acks {
-    /// Acknowledgements for gradients of this job.
+    /// Acknowledgements for gradients that the job's model comes from.
     pub acknowledged: u64,
     /// Acknowledgements that the ledger has, with the same digest.
     pub in_ledger: u64,
-    /// `round 7 shard 3: …` for each of the others.
+    /// `round 7 shard 3: …` for each of the others, and `round 7: …` for each lost round.
     pub missing: Vec<String>,
     /// Gradients that a worker has kept. They are acknowledged only by the commit of their round.
     pub offered: u64,
 }
 
-/// A line of a worker's acks.jsonl. Other keys are ignored.
-#[derive(Debug, Deserialize)]
-struct AckLine {
-    job: String,
-    round: u64,
-    shard: u32,
-    digest: String,
-    outcome: String,
-    #[serde(default)]
-    at_ms: i64,
+/// A job's name, the time of its creation, and one of its rounds.
+type RoundId = (String, i64, u64);
+
+/// Takes the committed rounds of a job, and settles the claims about each.
+#[derive(Default)]
+pub(crate) struct AckCheck {
+    gradients: BTreeMap<RoundId, Vec<AckRecord>>,
+    chain_hashes: BTreeMap<RoundId, BTreeSet<String>>,
+    acks: Acks,
 }
 
-impl AckLine {
-    /// Whether the gradient must be in the ledger.
-    fn acknowledged(&self) -> bool {
-        matches!(self.outcome.as_str(), "ACCEPTED" | "DUPLICATE")
-    }
-}
-
-#[derive(Debug)]
-struct InvalidLine {
-    number: usize,
-    error: serde_json::Error,
-}
-
-/// Compares the lines of all files with the ledger in `answer`. Those before `since_ms` are left
-/// out.
-pub(crate) fn check_files(
-    files: &[PathBuf],
-    job: &str,
-    since_ms: i64,
-    answer: &AuditJobResponse,
-) -> Result<Acks> {
-    let ledger = answer.get_contributions();
-    let mut total = Acks::default();
-    for file in files {
-        let failed = |cause: String| {
-            Failure::new(
-                format!("acks file {}: {cause}", file.display()),
-                "the acks.jsonl of a worker",
-            )
-        };
-        let length = fs::metadata(file).map_err(|error| failed(error.to_string()))?.len();
-        if length > ACKS_BYTES_MAX {
-            return Err(failed(format!("longer than {} MiB", ACKS_BYTES_MAX >> 20)));
+impl AckCheck {
+    /// Read the files before the ledger. Otherwise they may have gradients that came after it.
+    pub(crate) fn read(files: &[PathBuf]) -> Result<Self> {
+        let mut check = Self::default();
+        for file in files {
+            let records = read_file(file)
+                .map_err(|failure| failure.about(format_args!("acks file {}", file.display())))?;
+            records.into_iter().for_each(|record| check.add_record(record));
         }
-        let text = fs::read_to_string(file).map_err(|error| failed(error.to_string()))?;
-        let found = check_acks(&text, job, ledger, (answer.get_verified_from_round(), since_ms))
-            .map_err(|line| failed(format!("line {}: {}", line.number, line.error)))?;
-        total.acknowledged += found.acknowledged;
-        total.offered += found.offered;
-        total.in_ledger += found.in_ledger;
-        total.missing.extend(found.missing);
+        Ok(check)
     }
-    Ok(total)
+
+    fn add_record(&mut self, record: AckRecord) {
+        let id = |round| (record.job.clone(), record.job_created_at_ms, round);
+        if let Some(last) = record.ledger_rounds.checked_sub(1) {
+            self.chain_hashes.entry(id(last)).or_default().insert(record.ledger_hash.clone());
+        }
+        self.gradients.entry(id(record.round)).or_default().push(record);
+    }
+
+    pub(crate) fn add(&mut self, job: &AuditJobResponse, round: &LedgerRound) {
+        let id = (round.job_id.clone(), round.job_created_at_ms, round.round);
+        for record in self.gradients.remove(&id).unwrap_or_default() {
+            let entry = round.entries.iter().find(|entry| entry.shard == record.shard);
+            self.compare(&record, entry.map(|entry| entry.get_digest()));
+        }
+        // The workers of a branch have also seen the last round of its origin.
+        let own_id = (job.job_id.clone(), job.created_at_ms, round.round);
+        let seen = [id, own_id].map(|id| self.chain_hashes.remove(&id).unwrap_or_default());
+        if seen.iter().flatten().any(|hash| *hash != hex::encode(&round.chain_hash)) {
+            let why = format!("round {}: it was committed with another result", round.round);
+            self.acks.missing.push(why);
+        }
+    }
+
+    /// Settles the claims about rounds that aren't committed. `job` must have its contributions.
+    pub(crate) fn finish(mut self, job: &AuditJobResponse) -> Acks {
+        // An older job with this name was removed, or went back. A newer one was lost.
+        let is_own = |(name, created_at_ms, _): &RoundId| {
+            *name == job.job_id && *created_at_ms >= job.created_at_ms
+        };
+        let own = std::mem::take(&mut self.gradients).into_iter().filter(|(id, _)| is_own(id));
+        for record in own.flat_map(|(_, records)| records) {
+            let accepted = job.contributions.iter().find(|it| {
+                (it.round, it.shard) == (record.round, record.shard) && it.outcome == "ACCEPTED"
+            });
+            let accepted = accepted.filter(|_| record.job_created_at_ms == job.created_at_ms);
+            self.compare(&record, accepted.map(|it| it.get_digest()));
+        }
+        for (_, _, round) in self.chain_hashes.into_keys().filter(is_own) {
+            self.acks.missing.push(format!("round {round}: it was committed, and is gone"));
+        }
+        self.acks
+    }
+
+    fn compare(&mut self, record: &AckRecord, in_ledger: Option<&[u8]>) {
+        let in_ledger = in_ledger.map_or("none".to_owned(), hex::encode);
+        let is_equal = in_ledger == record.digest;
+        let is_offer = record.outcome == RecordedOutcome::Offered;
+        self.acks.offered += u64::from(is_offer);
+        let counts = record.is_acknowledged() || (is_offer && is_equal);
+        if !counts {
+            return;
+        }
+        self.acks.acknowledged += 1;
+        if is_equal {
+            self.acks.in_ledger += 1;
+        } else {
+            let AckRecord { round, shard, .. } = record;
+            let why = format!("round {round} shard {shard}: the ledger has {in_ledger}");
+            self.acks.missing.push(why);
+        }
+    }
 }
 
-/// Compares the lines of a file with the ledger of `job`. Lines of rounds before `first_round` are
-/// left out: the ledger has deleted them.
-fn check_acks(
-    text: &str,
-    job: &str,
-    ledger: &[Contribution],
-    (first_round, since_ms): (u64, i64),
-) -> std::result::Result<Acks, InvalidLine> {
-    let accepted: BTreeMap<(u64, u32), String> = ledger
-        .iter()
-        .filter(|one| one.get_outcome().eq_ignore_ascii_case("ACCEPTED"))
-        .map(|one| ((one.get_round(), one.get_shard()), hex::encode(one.get_digest())))
-        .collect();
-    let mut acks = Acks::default();
-    let whole = text.ends_with('\n') || text.is_empty();
-    let count = text.lines().count();
-    for (number, text) in text.lines().enumerate().filter(|(_, text)| !text.trim().is_empty()) {
-        let ack: AckLine = match serde_json::from_str(text) {
-            Ok(ack) => ack,
+fn invalid(cause: impl ToString) -> Failure {
+    Failure::new(cause.to_string(), "the acks.jsonl of a worker")
+}
+
+fn read_file(file: &Path) -> Result<Vec<AckRecord>> {
+    if fs::metadata(file).map_err(invalid)?.len() > ACKS_BYTES_MAX {
+        return Err(invalid(format!("longer than {} MiB", ACKS_BYTES_MAX >> 20)));
+    }
+    parse(&fs::read_to_string(file).map_err(invalid)?)
+}
+
+fn parse(text: &str) -> Result<Vec<AckRecord>> {
+    let mut records = Vec::new();
+    for (number, line) in (1..).zip(text.split_inclusive('\n')) {
+        match serde_json::from_str(line) {
+            Ok(record) => records.push(record),
             // A worker that was killed while it wrote leaves an incomplete last line.
-            Err(_) if !whole && number + 1 == count => continue,
-            Err(error) => return Err(InvalidLine { number: number + 1, error }),
-        };
-        acks.offered += u64::from(ack.job == job && ack.outcome == "OFFERED");
-        if ack.job != job || !ack.acknowledged() || ack.round < first_round || ack.at_ms < since_ms
-        {
-            continue;
-        }
-        acks.acknowledged += 1;
-        match accepted.get(&(ack.round, ack.shard)) {
-            Some(digest) if *digest == ack.digest.to_ascii_lowercase() => acks.in_ledger += 1,
-            Some(other) => acks
-                .missing
-                .push(format!("round {} shard {}: the ledger has {other}", ack.round, ack.shard)),
-            None => acks
-                .missing
-                .push(format!("round {} shard {}: the ledger has none", ack.round, ack.shard)),
+            Err(_) if !line.ends_with('\n') || line.trim().is_empty() => {}
+            Err(error) => return Err(invalid(format!("line {number}: {error}"))),
         }
     }
-    Ok(acks)
+    Ok(records)
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use raftgrid_proto::v1::{Ack, AckOutcome, GradientChunk, LedgerEntry};
 
     use super::*;
 
-    fn contribution(round: u64, shard: u32, digest: u8, outcome: &str) -> Contribution {
-        Contribution {
-            round,
-            shard,
-            digest: vec![digest; 2],
-            outcome: outcome.to_owned(),
-            ..Default::default()
+    const JOB: (&str, i64) = ("digits", 20);
+    /// The job that has trained rounds 0 and 1, and the answer to each gradient: for a plain job,
+    /// a branch, a job that went back, and a job in which workers sum.
+    const KINDS: [((&str, i64), AckOutcome); 4] = [
+        (JOB, AckOutcome::ACK_ACCEPTED),
+        (("origin", 10), AckOutcome::ACK_ACCEPTED),
+        (("digits", 10), AckOutcome::ACK_ACCEPTED),
+        (JOB, AckOutcome::ACK_OFFERED),
+    ];
+
+    fn ledger(first_job: (&str, i64), later_job: (&str, i64)) -> Vec<LedgerRound> {
+        let round = |number: u8| {
+            let (name, job_created_at_ms) = if number < 2 { first_job } else { later_job };
+            let entry = LedgerEntry { digest: vec![number], ..LedgerEntry::default() };
+            LedgerRound {
+                round: number.into(),
+                job_id: name.to_owned(),
+                job_created_at_ms,
+                entries: vec![entry].into(),
+                chain_hash: vec![number + 1],
+                ..LedgerRound::default()
+            }
+        };
+        (0..6).map(round).collect()
+    }
+
+    /// Returns the file of a worker that has computed these rounds.
+    fn file(ledger: &[LedgerRound], outcome: AckOutcome) -> String {
+        let line = |round: &LedgerRound| {
+            let head = GradientChunk {
+                job_id: round.job_id.clone(),
+                round: round.round,
+                digest: round.entries[0].digest.clone(),
+                ..GradientChunk::default()
+            };
+            let mut ack = Ack { outcome, ..Ack::default() };
+            ack.mut_ledger_head().job_created_at_ms = round.job_created_at_ms;
+            ack.mut_ledger_head().rounds = round.round;
+            ack.mut_ledger_head().hash = vec![round.round as u8];
+            serde_json::to_string(&AckRecord::new(&head, &ack)).expect("it encodes") + "\n"
+        };
+        ledger.iter().map(line).collect()
+    }
+
+    fn check(file: &str, ledger: &[LedgerRound]) -> Acks {
+        let job =
+            AuditJobResponse { job_id: JOB.0.into(), created_at_ms: JOB.1, ..Default::default() };
+        let mut check = AckCheck::default();
+        parse(file).expect("it parses").into_iter().for_each(|record| check.add_record(record));
+        ledger.iter().for_each(|round| check.add(&job, round));
+        check.finish(&job)
+    }
+
+    #[test]
+    fn lost_and_replaced_rounds_are_found_in_each_kind_of_job() {
+        for (first_job, outcome) in KINDS {
+            let ledger = ledger(first_job, JOB);
+            let file = file(&ledger, outcome);
+            let whole = check(&file, &ledger);
+            assert_eq!((whole.acknowledged, whole.in_ledger, whole.missing.len()), (6, 6, 0));
+            assert!(check(&file, &ledger[..3]).missing[0].starts_with("round 3"));
+            for round in [0, 4] {
+                let mut other = ledger.clone();
+                other[round].entries[0].digest = vec![99];
+                other[round].chain_hash = vec![99];
+                assert!(check(&file, &other).missing[0].starts_with(&format!("round {round}")));
+            }
         }
     }
 
-    fn ack(job: &str, round: u64, shard: u32, digest: &str, outcome: &str) -> String {
-        json!({
-            "job": job,
-            "round": round,
-            "shard": shard,
-            "digest": digest,
-            "outcome": outcome,
-            "at_ms": 5,
-        })
-        .to_string()
-            + "\n"
-    }
-
     #[test]
-    fn acknowledged_lines_must_be_in_the_ledger_with_their_digest() {
-        let ledger = [
-            contribution(0, 0, 0xaa, "ACCEPTED"),
-            contribution(0, 1, 0xbb, "ACCEPTED"),
-            contribution(1, 0, 0xcc, "MISMATCH"),
-        ];
-        let text = [
-            ack("digits", 0, 0, "aaaa", "ACCEPTED"),
-            ack("digits", 0, 0, "aaaa", "DUPLICATE"),
-            ack("digits", 0, 1, "cccc", "ACCEPTED"),
-            ack("digits", 1, 0, "cccc", "ACCEPTED"),
-            ack("digits", 1, 1, "dddd", "STALE"),
-            ack("other", 9, 9, "dddd", "ACCEPTED"),
-        ]
-        .concat();
-        let acks = check_acks(&text, "digits", &ledger, (0, 0)).expect("it parses");
-        assert_eq!((acks.acknowledged, acks.in_ledger), (4, 2));
-        assert_eq!(acks.missing.len(), 2);
-        assert!(
-            acks.missing[0].contains("round 0 shard 1")
-                && acks.missing[1].contains("round 1 shard 0: the ledger has none")
-        );
-    }
-
-    #[test]
-    fn rounds_that_the_ledger_has_deleted_are_not_missing() {
-        let text =
-            [ack("digits", 4, 0, "aaaa", "ACCEPTED"), ack("digits", 5, 0, "aaaa", "ACCEPTED")]
-                .concat();
-        let acks = check_acks(&text, "digits", &[], (5, 0)).expect("it parses");
-        assert_eq!(acks.missing, ["round 5 shard 0: the ledger has none"]);
+    fn an_older_job_with_the_same_name_does_not_count_but_a_newer_one_was_lost() {
+        let of_job = |created_at_ms| {
+            let other = (JOB.0, created_at_ms);
+            check(&file(&ledger(other, other), AckOutcome::ACK_ACCEPTED), &ledger(JOB, JOB))
+        };
+        assert_eq!(of_job(JOB.1 - 1), Acks::default());
+        assert_eq!(of_job(JOB.1 + 1).missing[0], "round 0 shard 0: the ledger has none");
     }
 
     #[test]
     fn half_a_line_is_forgiven_at_the_end_only() {
-        let ledger = [contribution(0, 0, 0xaa, "ACCEPTED")];
-        let good = ack("digits", 0, 0, "aaaa", "ACCEPTED");
-        assert_eq!(
-            check_acks(&format!("{good}{{\"job\":\"dig"), "digits", &ledger, (0, 0))
-                .expect("forgiven")
-                .acknowledged,
-            1
-        );
-        let error =
-            check_acks(&format!("{{\"job\":\"dig\n{good}"), "digits", &ledger, (0, 0)).unwrap_err();
-        assert_eq!(error.number, 1);
+        let good = file(&ledger(JOB, JOB), AckOutcome::ACK_ACCEPTED);
+        assert_eq!(parse(&format!("{good}{{\"job\":\"dig")).expect("forgiven").len(), 6);
+        let failure = parse(&format!("{{\"job\":\"dig\n{good}")).expect_err("it is damaged");
+        assert!(failure.to_string().starts_with("line 1:"));
     }
 }

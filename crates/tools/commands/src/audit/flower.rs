@@ -1,5 +1,6 @@
 //! The audit of a Flower run, which the ServerApp's task has put into its result.
 
+use raftgrid_base::exit_status::MISMATCH;
 use raftgrid_client::Client;
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::json_or_text;
@@ -31,6 +32,13 @@ impl FlowerReport {
         audit["reproducible"] = reproducible.into();
         audit["reproducible_reason"] = reason.into();
         Ok(Some(Self(audit)))
+    }
+
+    /// Fails with the status `MISMATCH` if a message has differed after a restart.
+    pub fn check_mismatches(&self, name: &str) -> Result<()> {
+        let Some(first) = self.0["differences"].get(0) else { return Ok(()) };
+        let cause = format!("job {name} is not reproducible: {first}");
+        Err(Failure::new(cause, "seed the ServerApp's random generators").with_status(MISMATCH))
     }
 
     pub fn json(&self) -> &Value {

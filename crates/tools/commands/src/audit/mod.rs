@@ -9,12 +9,14 @@
 //! ```
 
 mod acks;
+mod causes;
 mod epochs;
 mod flower;
 mod recompute;
 mod report;
 
 pub use acks::Acks;
+pub use causes::Causes;
 pub use flower::{FlowerReport, SERVER_TASK};
 pub use recompute::Recomputed;
 pub use report::{Report, ended_by};

@@ -40,6 +40,9 @@ impl Recomputed {
             .compute(kept, |round| replica.recompute_round(job, round))
             .err()
             .map(|it| it.to_string());
+        if found.error.is_none() && found.range.0 == found.range.1 {
+            found.error = Some("not checked, because the job keeps no round".to_owned());
+        }
         found
     }
 

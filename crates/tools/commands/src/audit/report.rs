@@ -2,48 +2,89 @@
 
 use std::path::PathBuf;
 
+use raftgrid_base::exit_status::MISMATCH;
 use raftgrid_base::hex;
 use raftgrid_client::Client;
-use raftgrid_proto::v1::{AuditJobResponse, JobPhase};
+use raftgrid_proto::v1::{AuditJobResponse, FindingKind};
+use raftgrid_state_machine::{LedgerCheck, LedgerFault};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::word;
 use serde_json::{Value, json};
 
-use crate::audit::acks::{Acks, check_files};
+use crate::audit::acks::{AckCheck, Acks};
+use crate::audit::causes::Causes;
 use crate::audit::epochs;
 
-/// For gradients that differ when they are computed again.
-const REPRODUCIBLE_HINT: &str = "start each DataLoader's iterator in the step that uses it, seed \
-    your own random generators with step.seed, and keep nothing else from step to step; if only \
-    the kernels of a GPU differ, set --tolerance";
+/// Begins the value of each check that had nothing to compare.
+const NOT_CHECKED: &str = "not checked";
 
-/// What the cluster says about a ledger, and how the files of workers compare with it.
-#[derive(Clone, Debug)]
+/// What the cluster says about a ledger, and what this program has found in all its rounds.
+#[derive(Clone, Debug, Default)]
 pub struct Report {
     pub answer: AuditJobResponse,
+    pub ledger_fault: Option<LedgerFault>,
+    /// `None` if no files were given.
     pub acks: Option<Acks>,
+    pub causes: Causes,
 }
 
 impl Report {
-    /// Asks the cluster, and compares the lines of `files` with the ledger.
+    /// Verifies the ledger from round 0 on, and compares the lines of `files` with it.
     pub fn get(
         client: &Client,
         name: &str,
         files: &[PathBuf],
         contributions: bool,
     ) -> Result<Self> {
+        let mut acks = AckCheck::read(files)?;
         let answer = client.audit_job(name, contributions || !files.is_empty())?;
         if !answer.get_is_train_job() {
             let cause =
                 format!("job {name} has no audit: only training jobs and Flower runs have one");
             return Err(Failure::new(cause, format!("gridctl job describe {name}")));
         }
-        let job = client.get_job(name)?.take_job();
-        // A job that has returned to a round has discarded the later ones.
-        let since_ms = if job.first_round > 0 { job.created_at_ms } else { 0 };
-        let acks =
-            (!files.is_empty()).then(|| check_files(files, name, since_ms, &answer)).transpose()?;
-        Ok(Self { answer, acks })
+        let mut ledger = LedgerCheck::default();
+        let mut causes = Causes::default();
+        client.job_ledger(name, 0..answer.rounds_committed, |round| {
+            ledger.add(&round);
+            acks.add(&answer, &round);
+            causes.add(&answer, &round);
+        })?;
+        let ledger_fault = ledger.finish(&answer).err();
+        let acks = (!files.is_empty()).then(|| acks.finish(&answer));
+        Ok(Self { answer, ledger_fault, acks, causes })
+    }
+
+    /// Whether the ledger has rounds, and their hash chain is right.
+    pub fn is_verified(&self) -> bool {
+        let answer = &self.answer;
+        answer.rounds_committed > 0 && answer.ledger_hash_verified && self.ledger_fault.is_none()
+    }
+
+    /// Fails if the ledger is broken, or if the files of the workers had nothing to compare.
+    pub fn check_ledger(&self) -> Result<()> {
+        let name = &self.answer.job_id;
+        if let Some(broken) = self.broken() {
+            let hint =
+                format!("gridctl job audit {name} --contributions, and keep the data directories");
+            return Err(Failure::new(format!("job {name}: {broken}"), hint));
+        }
+        if self.acks.as_ref().is_some_and(|acks| acks.acknowledged == 0) {
+            return Err(Failure::new(
+                format!("job {name}: the acks are {NOT_CHECKED}: the files have none of this job"),
+                "--acks with acks.jsonl and acks.old.jsonl of the workers that have trained it",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Fails with the status `MISMATCH` if two computations of a step have differed.
+    pub fn check_mismatches(&self) -> Result<()> {
+        let answer = &self.answer;
+        let first = answer.findings.iter().find(|it| it.kind == FindingKind::FINDING_MISMATCH);
+        let Some(first) = first else { return Ok(()) };
+        let cause = format!("job {} is not reproducible: {}", answer.job_id, first.text);
+        Err(Failure::new(cause, self.causes.hint(answer)).with_status(MISMATCH))
     }
 
     fn phase(&self) -> String {
@@ -61,6 +102,8 @@ impl Report {
             Some(format!("{} gradients were counted twice", answer.get_duplicated()))
         } else if !answer.get_rows().get_fault().is_empty() {
             Some(format!("its rows were not each used once: {}", answer.get_rows().get_fault()))
+        } else if let Some(fault) = &self.ledger_fault {
+            Some(format!("the ledger does not verify: {fault}"))
         } else if !answer.get_ledger_hash_verified() && answer.get_rounds_committed() > 0 {
             Some("the hash chain of the ledger does not verify".to_owned())
         } else {
@@ -96,8 +139,10 @@ impl Report {
             "model_version": answer.get_model_version(),
             "model_sha256": hex::encode(answer.get_model_digest()),
             "ledger_sha256": hex::encode(answer.get_ledger_hash()),
-            "ledger_verified": answer.get_ledger_hash_verified(),
-            "verified_from_round": answer.get_verified_from_round(),
+            "ledger_verified": self.is_verified(),
+            "verified_from_round": self.is_verified().then_some(0),
+            "mismatch_cause": Causes::text(answer),
+            "faulty_nodes": self.causes.json(answer),
             "rounds_by_deadline": answer.get_rounds_by_deadline(),
             "extensions": answer.get_extensions(),
             "shard_rounds": answer.get_shard_rounds(),
@@ -147,15 +192,13 @@ impl Report {
     fn pairs_of_gradients(&self) -> Vec<(&'static str, String)> {
         let answer = &self.answer;
         let acks = self.acks.as_ref();
-        let has_ended = !matches!(
-            answer.get_phase(),
-            JobPhase::JOB_INIT | JobPhase::JOB_RUNNING | JobPhase::JOB_PAUSED
-        );
+        let has_ended = !answer.phase.has_work_left();
+        let if_any = |text| if answer.expected == 0 { NOT_CHECKED.to_owned() } else { text };
         vec![
             ("expected", format!("{} gradients", answer.get_expected())),
             ("accepted", answer.get_accepted().to_string()),
-            ("lost", answer.get_lost().to_string()),
-            ("duplicated", format!("{} counted twice", answer.get_duplicated())),
+            ("lost", if_any(answer.get_lost().to_string())),
+            ("duplicated", if_any(format!("{} counted twice", answer.get_duplicated()))),
             ("rows", epochs::text(answer.get_rows(), has_ended)),
             ("sent again", format!("{} times, not counted", answer.get_refused_duplicates())),
             ("stale", answer.get_stale().to_string()),
@@ -176,12 +219,7 @@ impl Report {
                     answer.get_mismatches(),
                 ),
             ),
-            (
-                "acks",
-                acks.map_or(String::new(), |acks| {
-                    format!("{} of {} in the ledger", acks.in_ledger, acks.acknowledged)
-                }),
-            ),
+            ("acks", acks.map(acks_text).unwrap_or_default()),
         ]
     }
 
@@ -189,21 +227,15 @@ impl Report {
         let answer = &self.answer;
         let reason = answer.get_reproducible_reason();
         let because = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
-        let verified = if answer.get_ledger_hash_verified() {
-            format!("verified from round {}", answer.get_verified_from_round())
-        } else {
-            "NOT verified".to_owned()
+        let verified = match answer.rounds_committed {
+            0 => NOT_CHECKED,
+            _ if self.is_verified() => "verified from round 0",
+            _ => "NOT verified",
         };
         vec![
             ("reproducible", format!("{}{because}", answer.get_reproducible())),
-            (
-                "try",
-                if answer.get_mismatches() > 0 {
-                    REPRODUCIBLE_HINT.to_owned()
-                } else {
-                    String::new()
-                },
-            ),
+            ("cause", Causes::text(answer)),
+            ("try", self.causes.hint(answer)),
             (
                 "model",
                 format!(
@@ -214,6 +246,15 @@ impl Report {
             ),
             ("ledger", format!("{}, {verified}", hex::encode(answer.get_ledger_hash()))),
         ]
+    }
+}
+
+fn acks_text(acks: &Acks) -> String {
+    let counts = format!("{} of {} in the ledger", acks.in_ledger, acks.acknowledged);
+    match acks.missing.first() {
+        Some(first) => format!("{counts}; LOST: {first}"),
+        None if acks.acknowledged == 0 => format!("{NOT_CHECKED}: the files have none of this job"),
+        None => counts,
     }
 }
 
@@ -228,7 +269,7 @@ pub fn ended_by(rounds: u64, by_deadline: u64, by_absence: u64, extensions: u64)
 /// Says how many gradients were computed twice, and with what outcome.
 fn compared(equal: u64, close: u64, different: u64) -> String {
     match equal + close + different {
-        0 => "no gradient was computed twice".to_owned(),
+        0 => format!("{NOT_CHECKED}: no gradient was computed twice"),
         all if close > 0 => format!(
             "{all} computed twice: {equal} with equal bytes, {close} within the tolerance, \
              {different} beyond it"
@@ -268,7 +309,7 @@ fn shares(answer: &AuditJobResponse) -> String {
 
 #[cfg(test)]
 mod tests {
-    use raftgrid_proto::v1::EpochRows;
+    use raftgrid_proto::v1::{EpochRows, Finding, JobPhase};
 
     use super::*;
 
@@ -278,7 +319,7 @@ mod tests {
             compared(0, 0, 62),
             "62 computed twice: 0 with equal bytes, 62 with different ones"
         );
-        assert_eq!(compared(0, 0, 0), "no gradient was computed twice");
+        assert_eq!(compared(0, 0, 0), "not checked: no gradient was computed twice");
     }
 
     #[test]
@@ -298,12 +339,25 @@ mod tests {
             answer.set_phase(phase);
             answer.mut_rows().set_total(9);
             answer.mut_rows().mut_epochs().push(EpochRows { used: 4, ..EpochRows::default() });
-            let pairs = Report { answer, acks: None }.pairs();
+            let pairs = Report { answer, ..Report::default() }.pairs();
             pairs.into_iter().find(|(name, _)| *name == "rows").expect("it has the line").1
         };
         assert_eq!(rows(JobPhase::JOB_PAUSED), "epoch 0: 4 of 9 so far");
         assert_eq!(rows(JobPhase::JOB_COMPLETED), "epoch 0: 4 of 9 rows used");
         assert_eq!(rows(JobPhase::JOB_CANCELLED), "epoch 0: 4 of 9 rows used");
+    }
+
+    #[test]
+    fn files_without_an_acknowledgement_fail_and_a_mismatch_has_its_own_status() {
+        let mut report = Report::default();
+        assert!(report.check_ledger().is_ok() && report.check_mismatches().is_ok());
+        report.acks = Some(Acks::default());
+        report.answer.findings.push(Finding::default());
+        assert_eq!(report.check_ledger().expect_err("nothing was compared").status(), 1);
+        assert_eq!(report.check_mismatches().expect_err("it has one").status(), MISMATCH);
+        let unchecked = report.pairs().into_iter().filter(|(_, value)| value.contains(NOT_CHECKED));
+        let names: Vec<&str> = unchecked.map(|(name, _)| name).collect();
+        assert_eq!(names, ["lost", "duplicated", "compared", "acks", "ledger"]);
     }
 
     #[test]
@@ -314,7 +368,7 @@ mod tests {
         answer.set_reproducible("yes".to_owned());
         answer.set_model_digest(vec![0xab; 32]);
         answer.set_ledger_hash_verified(true);
-        let mut report = Report { answer, acks: None };
+        let mut report = Report { answer, ..Report::default() };
         assert_eq!(report.broken(), None);
         let json = report.json();
         assert_eq!(

@@ -22,8 +22,8 @@ use crate::context::Context;
 /// Artifacts of one call.
 const PAGE: i32 = 1_000;
 /// Kinds of artifacts that the cluster stores for itself.
-const OF_THE_CLUSTER: [&str; 8] =
-    ["bundle", "gradient", "log", "model", "shard-state", "state", "update", "value"];
+const OF_THE_CLUSTER: [&str; 9] =
+    ["bundle", "gradient", "ledger", "log", "model", "shard-state", "state", "update", "value"];
 
 #[derive(Debug, StructOpt)]
 pub enum Artifact {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use raftgrid_base::hex;
 use raftgrid_client::Client;
-use raftgrid_proto::v1::Contribution;
+use raftgrid_proto::v1::{Contribution, LedgerEntry, LedgerRound};
 use raftgrid_terminal::failure::{Failure, Result};
 use raftgrid_terminal::output::{Output, line};
 use serde_json::{Value, json};
@@ -18,7 +18,11 @@ pub struct Audit {
     /// Name of the job
     #[structopt(value_name = "NAME")]
     pub name: String,
-    /// Also list every contribution
+    /// Show only the gradients of this round; rounds count from 0
+    #[structopt(long, value_name = "ROUND")]
+    #[structopt(conflicts_with_all = &["contributions", "recompute", "acks"])]
+    pub round: Option<u64>,
+    /// Also list the contributions to the newest 100 rounds
     #[structopt(long)]
     pub contributions: bool,
     /// Also let each replica compute the kept rounds again, and compare the SHA-256
@@ -31,8 +35,11 @@ pub struct Audit {
 
 pub fn run(context: &Context, client: &Client, args: &Audit) -> Result<()> {
     if let Some(report) = FlowerReport::get(client, &args.name)? {
-        context.output.show_one(report.pairs(), report.json());
-        return Ok(());
+        return show_flower(context, args, &report);
+    }
+    if let Some(round) = args.round {
+        let rounds = round.min(u64::MAX - 1)..round.saturating_add(1);
+        return Ok(client.job_ledger(&args.name, rounds, |round| show_round(context, &round))?);
     }
     let report = Report::get(client, &args.name, &args.acks, args.contributions)?;
     let contributions = report.answer.get_contributions();
@@ -78,16 +85,54 @@ pub fn run(context: &Context, client: &Client, args: &Audit) -> Result<()> {
         };
         context.output.show(&headers, contributions.iter().map(row).collect(), &Value::Null);
     }
-    match report.broken() {
-        None => Recomputed::check(&args.name, &recomputed),
-        Some(broken) => Err(Failure::new(
-            format!("job {}: {broken}", args.name),
-            format!(
-                "gridctl job audit {} --contributions, and keep the data directories",
-                args.name
-            ),
-        )),
+    report.check_ledger()?;
+    Recomputed::check(&args.name, &recomputed)?;
+    report.check_mismatches()
+}
+
+fn show_flower(context: &Context, args: &Audit, report: &FlowerReport) -> Result<()> {
+    let name = &args.name;
+    if args.round.is_some() || args.recompute || args.contributions || !args.acks.is_empty() {
+        let cause = format!("job {name} is not checked: a Flower run has no ledger of gradients");
+        return Err(Failure::new(cause, format!("gridctl job audit {name}")));
     }
+    context.output.show_one(report.pairs(), report.json());
+    report.check_mismatches(name)
+}
+
+fn show_round(context: &Context, round: &LedgerRound) {
+    let row = |entry: &LedgerEntry| {
+        let rows = entry.rows.as_ref().map(|span| format!("{} from {}", span.count, span.first));
+        vec![
+            entry.shard.to_string(),
+            entry.node_id.clone(),
+            rows.unwrap_or_default(),
+            entry.loss.clone(),
+            format!("{:.4e}", entry.norm),
+            hex::encode(&entry.digest),
+        ]
+    };
+    let json = json!({
+        "round": round.round,
+        "job": round.job_id,
+        "model_sha256": hex::encode(&round.model_digest),
+        "ledger_sha256": hex::encode(&round.chain_hash),
+        "shards": round.entries.iter().map(entry_json).collect::<Value>(),
+    });
+    let headers = ["shard", "node", "rows", "loss", "norm", "digest"];
+    context.output.show(&headers, round.entries.iter().map(row).collect(), &json);
+}
+
+fn entry_json(entry: &LedgerEntry) -> Value {
+    json!({
+        "shard": entry.shard,
+        "node": entry.node_id,
+        "rows": entry.rows.as_ref().map(|span| json!({"first": span.first, "count": span.count})),
+        "loss": entry.loss.parse::<f64>().ok(),
+        "norm": entry.norm,
+        "weight": f64::from_bits(entry.weight_bits),
+        "sha256": hex::encode(&entry.digest),
+    })
 }
 
 /// Asks every replica, one after another, since each of them needs all of its cores.

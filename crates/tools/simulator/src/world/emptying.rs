@@ -14,7 +14,7 @@ use crate::check::state::States;
 const EMPTYING_US: u64 = 120_000_000;
 
 /// Tables that have rows only for jobs, tasks and schedules.
-const TABLES: [Table; 19] = [
+const TABLES: [Table; 21] = [
     Table::Task,
     Table::TaskById,
     Table::TaskByStatus,
@@ -31,6 +31,8 @@ const TABLES: [Table; 19] = [
     Table::Contribution,
     Table::CurvePoint,
     Table::KeptRound,
+    Table::Archive,
+    Table::ArchivedRound,
     Table::Retention,
     Table::ArtifactByJob,
     Table::ArtifactReference,

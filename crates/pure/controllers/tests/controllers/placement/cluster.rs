@@ -164,7 +164,10 @@ impl Cluster {
                 Action::Explained { explanation, .. } => {
                     self.explained = Some(explanation.map(|explanation| *explanation));
                 }
-                Action::Aggregate { .. } | Action::Checkpoint { .. } | Action::Planned { .. } => {
+                Action::Aggregate { .. }
+                | Action::Checkpoint { .. }
+                | Action::Archive { .. }
+                | Action::Planned { .. } => {
                     unreachable!("there are no train jobs")
                 }
                 Action::KvLeaseTime { .. } => unreachable!("there are no keys"),

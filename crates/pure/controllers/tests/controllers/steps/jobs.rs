@@ -72,6 +72,7 @@ impl Group {
             Action::Propose { tag, commands } => Some((is_old, tag, commands)),
             Action::Aggregate { .. }
             | Action::Checkpoint { .. }
+            | Action::Archive { .. }
             | Action::AnswerHeartbeat { .. }
             | Action::Explained { .. }
             | Action::KvLeaseTime { .. }

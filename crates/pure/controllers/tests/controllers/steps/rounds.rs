@@ -25,6 +25,7 @@ fn requested_aggregations(actions: &[Action]) -> Vec<(String, u64)> {
         | Action::KvLeaseTime { .. }
         | Action::Planned { .. }
         | Action::Checkpoint { .. }
+        | Action::Archive { .. }
         | Action::WakeAt(_) => None,
     };
     actions.iter().filter_map(request).collect()

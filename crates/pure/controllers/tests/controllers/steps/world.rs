@@ -313,6 +313,7 @@ pub(crate) fn tags(actions: &[Action]) -> Vec<u64> {
         Action::Propose { .. }
         | Action::Aggregate { .. }
         | Action::Checkpoint { .. }
+        | Action::Archive { .. }
         | Action::AnswerHeartbeat { .. }
         | Action::Explained { .. }
         | Action::KvLeaseTime { .. }
@@ -336,6 +337,7 @@ pub(crate) fn answer(actions: &[Action], ticket: u64) -> Option<Option<Heartbeat
         | Action::Propose { .. }
         | Action::Aggregate { .. }
         | Action::Checkpoint { .. }
+        | Action::Archive { .. }
         | Action::Explained { .. }
         | Action::KvLeaseTime { .. }
         | Action::Planned { .. }
@@ -350,6 +352,7 @@ pub(crate) fn wake(actions: &[Action]) -> Option<Millis> {
         | Action::Propose { .. }
         | Action::Aggregate { .. }
         | Action::Checkpoint { .. }
+        | Action::Archive { .. }
         | Action::Explained { .. }
         | Action::KvLeaseTime { .. }
         | Action::Planned { .. } => None,

@@ -65,6 +65,12 @@ pub(crate) fn delete(machine: &mut Machine<'_>, command: &DeleteArtifact) -> Han
 /// Refuses to delete the value of a key, and what belongs to the ledger of a job that hasn't ended.
 /// Such artifacts are deleted with the key, and by the job's retention.
 pub(crate) fn check_unused(machine: &Machine<'_>, row: &ArtifactRow) -> Result<(), Fault> {
+    if row.is_archive {
+        return Err(precondition(format!(
+            "artifact {} has the ledger of a job; it is deleted with that job and its branches",
+            row.artifact_id
+        )));
+    }
     if !row.key.is_empty() {
         return Err(precondition(format!(
             "artifact {} is the value of key {}, or was; it is deleted with the key's history",

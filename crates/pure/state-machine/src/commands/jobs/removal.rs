@@ -17,7 +17,7 @@ use crate::commands::kv::writes;
 use crate::commands::lookup;
 use crate::commands::tasks::dependents;
 use crate::commands::tasks::stand_ins;
-use crate::commands::training::kept_rounds;
+use crate::commands::training::{archive, kept_rounds};
 use crate::error::{Fault, Handled};
 use crate::keys;
 use crate::limits::{ENDED_PER_COMMAND_MAX, OUTPUTS_READ_MAX, ROWS_REMOVED_PER_COMMAND};
@@ -143,6 +143,7 @@ fn remove_part(
     let mut row = JobTable::put_and_count(machine, row)?;
     let emptied = has_no_rounds
         && remove_artifacts(machine, sequence, left)?
+        && archive::release(machine, &mut row, left)?
         && remove_tasks(machine, &mut row, left)?
         && remove_rows(machine, Table::Contribution, sequence, left)?
         && remove_rows(machine, Table::Assignment, sequence, left)?

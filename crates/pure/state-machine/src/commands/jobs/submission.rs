@@ -20,7 +20,7 @@ use crate::commands::lookup;
 use crate::commands::tasks::launch::{self, NewTask, create_member};
 use crate::commands::tasks::stand_ins;
 use crate::commands::training::origins::Origin;
-use crate::commands::training::{rounds, sites};
+use crate::commands::training::{archive, rounds, sites};
 use crate::error::{Fault, Handled};
 use crate::keys;
 use crate::machine::Machine;
@@ -223,6 +223,9 @@ pub(super) fn make_job(
     if let Some(origin) = origin {
         let start = origin.hand_over(machine, &mut row)?;
         lineage::add(row.mut_job(), start, origin.job_row.get_job().get_spec());
+    }
+    if train {
+        archive::create(machine, &mut row, origin.map(|origin| &origin.job_row))?;
     }
     machine.put_bytes(Table::JobById, spec.name.clone().into_bytes(), keys::number(sequence));
     Ok(JobTable::put_and_count(machine, row)?)

@@ -9,15 +9,16 @@ use raftgrid_proto::limits::{
 };
 use raftgrid_proto::platforms;
 use raftgrid_proto::v1::{
-    ArtifactRow, ArtifactState, CommandReply, CommitGradient, ContributionRow, JobPhase, JobRow,
-    Outcome, RefusedResult, RejectGradient, RoundPhase, RoundRow, ShardAssignment, TaskRow,
+    ArtifactRow, ArtifactState, CommandReply, CommitGradient, Comparisons, ContributionRow,
+    Finding, FindingKind, JobPhase, JobRow, LedgerHead, Outcome, RefusedResult, RejectGradient,
+    RoundPhase, RoundRow, ShardAssignment, StepResult, TaskRow,
 };
 
 use super::rounds::{record_fingerprint, train_job};
 use super::trainers::trainer_of;
 use super::{
-    assignment_holder, assignments, loop_states, offers, quarantine, rounds, row_cursors,
-    shard_states, sketches,
+    archive, assignment_holder, assignments, disputes, kept_rounds, loop_states, offers,
+    quarantine, rounds, row_cursors, shard_states, sketches,
 };
 use crate::commands::artifacts::{inline_artifacts, uploads};
 use crate::commands::jobs::job_end::end_job;
@@ -84,6 +85,17 @@ impl Ledger {
     /// Returns whether this is the attempt's first answer for its shard.
     fn record_answer(&mut self, machine: &mut Machine<'_>) -> Result<bool, Fault> {
         assignments::record_answer(machine, self.job_row.sequence, &mut self.round, &self.attempt)
+    }
+
+    /// Counts a comparison also for the jobs that will begin at a later round.
+    fn count_in_kept_rounds(
+        &mut self,
+        machine: &mut Machine<'_>,
+        count: fn(&mut Comparisons),
+    ) -> Result<(), Fault> {
+        kept_rounds::count_comparison(machine, &mut self.job_row, self.round.round, count)?;
+        JobTable::put_and_count(machine, self.job_row.clone())?;
+        Ok(())
     }
 
     /// Whether this result of this attempt was refused and recorded before.
@@ -155,13 +167,26 @@ fn check(command: &CommitGradient) -> Result<(), Fault> {
     check_bytes("shard_state_artifact", description.shard_state_artifact.len(), ID_BYTES_MAX)
 }
 
+/// The reply has the head of the ledger. A worker keeps it as a witness of the committed rounds.
 pub(crate) fn commit(machine: &mut Machine<'_>, command: &CommitGradient) -> Handled {
     check(command)?;
-    let (mut job_row, round, mut contribution) =
-        match find_place(machine, &command.job_id, command.round, command.shard)? {
-            Place::Open(job_row, round, contribution) => (job_row, round, contribution),
-            Place::Closed(job_row, why) => return stale(machine, job_row, why),
-        };
+    let place = find_place(machine, &command.job_id, command.round, command.shard)?;
+    let (Place::Open(job_row, ..) | Place::Closed(job_row, _)) = &place;
+    let job = job_row.get_job();
+    let head = LedgerHead {
+        job_created_at_ms: job.created_at_ms,
+        rounds: job.rounds_committed,
+        hash: job.ledger_hash.clone(),
+        ..LedgerHead::default()
+    };
+    Ok(CommandReply { ledger_head: Some(head).into(), ..commit_at(machine, command, place)? })
+}
+
+fn commit_at(machine: &mut Machine<'_>, command: &CommitGradient, place: Place) -> Handled {
+    let (mut job_row, round, mut contribution) = match place {
+        Place::Open(job_row, round, contribution) => (job_row, round, contribution),
+        Place::Closed(job_row, why) => return stale(machine, job_row, why),
+    };
     let accepted = !contribution.digest.is_empty();
     let by_winner =
         accepted && contribution.task_id == command.task_id && contribution.epoch == command.epoch;
@@ -403,59 +428,113 @@ fn describe(ledger: &Ledger) -> String {
 /// of the same attempt. The round may be sealed.
 fn compare(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledger) -> Handled {
     let result = describe(&ledger);
-    let first = ledger.record_answer(machine)?;
-    record_fingerprint(
-        &mut ledger.job_row,
-        &command.get_description().platform_fingerprint,
-        &result,
-    );
-    if ledger.contribution.digest == command.digest {
-        if first {
-            ledger.contribution.compared += 1;
-            ledger.job_row.mut_job().compared += 1;
-        }
-        ledger.job_row.mut_job().duplicates += 1;
-        let reply = duplicate(&ledger.contribution);
-        ledger.write(machine);
-        return Ok(reply);
+    let is_first = ledger.record_answer(machine)?;
+    let description = command.get_description();
+    record_fingerprint(&mut ledger.job_row, &description.platform_fingerprint, &result);
+    let accepted = ledger.contribution.get_description();
+    let distance = sketches::relative_distance(&accepted.sketch, &description.sketch);
+    let tolerance = ledger.job_row.get_job().get_spec().get_train().tolerance;
+    let is_equal = ledger.contribution.digest == command.digest;
+    let agrees = is_equal || sketches::is_tolerated(distance, tolerance);
+    if is_first && accepted.platform_fingerprint == description.platform_fingerprint {
+        vote(machine, command, &mut ledger, agrees)?;
     }
-    let row = &ledger.contribution;
+    if is_equal {
+        return confirm(machine, ledger, is_first);
+    }
     let job = ledger.job_row.mut_job();
-    let distance = sketches::relative_distance(
-        &row.get_description().sketch,
-        &command.get_description().sketch,
-    );
     job.largest_distance = job.largest_distance.max(distance.unwrap_or(0.0));
-    let tolerance = job.get_spec().get_train().tolerance;
-    if tolerance > 0.0 && distance.is_some_and(|distance| distance <= tolerance) {
+    let message = if agrees {
         job.within_tolerance += 1;
-        let message = format!("{result}: the bytes differ within the tolerance");
-        let position = row.position;
-        ledger.write(machine);
-        return Ok(CommandReply { message, ..reply(Outcome::MISMATCH, position.into()) });
-    }
-    let by = distance.map_or(String::new(), |distance| format!(" by {distance:.1e}"));
-    let why = format!(
-        "{result}: bytes {} differ{by} from {}, accepted from attempt {} of {} on node {}",
-        short_hex(&command.digest),
-        short_hex(&row.digest),
-        row.attempt,
-        row.task_id,
-        row.node_id,
-    );
-    let refused = ledger.refused(MISMATCH, "", &command.digest);
-    if !ledger.has_recorded(&refused) {
-        let has_space = ledger.contribution.refused.len() < REFUSED_MAX;
-        if has_space {
-            ledger.contribution.refused.push(refused);
-        }
-        if has_space || first {
-            ledger.job_row.mut_job().mismatches += 1;
-        }
-    }
+        ledger.count_in_kept_rounds(machine, |all| all.within_tolerance += 1)?;
+        format!("{result}: the bytes differ within the tolerance")
+    } else {
+        record_mismatch(machine, command, &mut ledger, is_first)?;
+        let row = &ledger.contribution;
+        let by = distance.map_or(String::new(), |distance| format!(" by {distance:.1e}"));
+        format!(
+            "{result}: bytes {} differ{by} from {}, accepted from attempt {} of {} on node {}",
+            short_hex(&command.digest),
+            short_hex(&row.digest),
+            row.attempt,
+            row.task_id,
+            row.node_id,
+        )
+    };
     let position = ledger.contribution.position;
     ledger.write(machine);
-    Ok(CommandReply { message: why, ..reply(Outcome::MISMATCH, position.into()) })
+    Ok(CommandReply { message, ..reply(Outcome::MISMATCH, position.into()) })
+}
+
+/// Lets the result decide the dispute about its step, or open one.
+fn vote(
+    machine: &mut Machine<'_>,
+    command: &CommitGradient,
+    ledger: &mut Ledger,
+    agrees: bool,
+) -> Result<(), Fault> {
+    let result = StepResult {
+        node_id: ledger.task_row.get_task().assigned_node_id.clone(),
+        task_id: command.task_id.clone(),
+        digest: command.digest.clone(),
+        sketch: command.get_description().sketch.clone(),
+        ..StepResult::default()
+    };
+    if disputes::is_disputed(&ledger.job_row, command.round, command.shard) {
+        disputes::decide(machine, &mut ledger.job_row, &result)?;
+    } else if !agrees {
+        disputes::open(&mut ledger.job_row, &ledger.contribution, result);
+    }
+    Ok(())
+}
+
+/// Counts a result with the accepted bytes. A retry is no further computation.
+fn confirm(machine: &mut Machine<'_>, mut ledger: Ledger, is_first: bool) -> Handled {
+    if is_first {
+        ledger.contribution.compared += 1;
+        ledger.job_row.mut_job().compared += 1;
+        ledger.count_in_kept_rounds(machine, |all| all.equal += 1)?;
+    }
+    ledger.job_row.mut_job().duplicates += 1;
+    let reply = duplicate(&ledger.contribution);
+    ledger.write(machine);
+    Ok(reply)
+}
+
+fn record_mismatch(
+    machine: &mut Machine<'_>,
+    command: &CommitGradient,
+    ledger: &mut Ledger,
+    is_first: bool,
+) -> Result<(), Fault> {
+    let refused = ledger.refused(MISMATCH, "", &command.digest);
+    if ledger.has_recorded(&refused) {
+        return Ok(());
+    }
+    archive::add_finding(machine, &ledger.job_row, mismatch(&ledger.contribution, &refused))?;
+    let has_space = ledger.contribution.refused.len() < REFUSED_MAX;
+    if has_space {
+        ledger.contribution.refused.push(refused);
+    }
+    if has_space || is_first {
+        ledger.job_row.mut_job().mismatches += 1;
+        ledger.count_in_kept_rounds(machine, |all| all.different += 1)?;
+    }
+    Ok(())
+}
+
+fn mismatch(row: &ContributionRow, other: &RefusedResult) -> Finding {
+    let gave = |attempt: u32, task_id: &str, node_id: &str, digest: &[u8]| {
+        format!("attempt {attempt} of {task_id} on node {node_id} gave {}", short_hex(digest))
+    };
+    let first = gave(row.attempt, &row.task_id, &row.node_id, &row.digest);
+    let second = gave(other.attempt, &other.task_id, &other.node_id, &other.digest);
+    Finding {
+        kind: FindingKind::FINDING_MISMATCH,
+        round: row.round,
+        text: format!("round {} shard {}: {first}, {second}", row.round, row.shard),
+        ..Finding::default()
+    }
 }
 
 /// Records that the leader refused the bytes: a value isn't finite, the shape is wrong, or the norm

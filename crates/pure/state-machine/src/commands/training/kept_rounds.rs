@@ -8,7 +8,9 @@ use std::collections::BTreeSet;
 
 use protobuf::Message;
 use raftgrid_proto::limits::REPLAYED_ROUNDS_MAX;
-use raftgrid_proto::v1::{ArtifactState, ContributionRow, JobRow, KeptRoundRow, KeptShard};
+use raftgrid_proto::v1::{
+    ArtifactState, Comparisons, ContributionRow, JobRow, KeptRoundRow, KeptShard,
+};
 
 use crate::commands::artifacts::artifact_deletion::end_reference;
 use crate::commands::artifacts::derived_artifacts::lineage_inputs;
@@ -38,6 +40,7 @@ pub(super) fn add(
         row_total: job_row.row_total,
         counts_batches: job_row.counts_batches,
         row_cursors: job_row.row_cursors.clone(),
+        comparisons: Some(views::comparisons(&machine.rows, job_row)?).into(),
         ..KeptRoundRow::default()
     };
     for shard in 0..job.get_spec().get_train().shards {
@@ -115,6 +118,25 @@ fn newest_state(row: &ContributionRow) -> Option<(u64, &str)> {
         )),
         later => Some((row.round, later)),
     }
+}
+
+/// Counts a second computation for a committed round in the kept rounds after it. The caller
+/// writes the job, and counts its size.
+pub(super) fn count_comparison(
+    machine: &mut Machine<'_>,
+    job_row: &mut JobRow,
+    round: u64,
+    count: fn(&mut Comparisons),
+) -> Result<(), Fault> {
+    let kept = job_row.get_job().kept_rounds.iter().chain(&job_row.incomplete_rounds);
+    let later: Vec<u64> = kept.copied().filter(|kept| *kept > round).collect();
+    for kept in later {
+        let mut row = get(machine, job_row, kept)?;
+        forget(job_row, &row);
+        count(row.mut_comparisons());
+        put(machine, job_row, &row);
+    }
+    Ok(())
 }
 
 pub(crate) fn is_complete(row: &KeptRoundRow) -> bool {

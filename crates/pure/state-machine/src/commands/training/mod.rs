@@ -1,9 +1,11 @@
 //! Commands for the rounds, gradients and models of train jobs.
 
+pub(crate) mod archive;
 pub(crate) mod assignment_holder;
 pub(crate) mod assignments;
 pub(crate) mod curves;
 pub(crate) mod deadlines;
+pub(crate) mod disputes;
 pub(crate) mod gradients;
 pub(crate) mod hyperparameters;
 pub(crate) mod init_role;

@@ -15,7 +15,8 @@ use super::hyperparameters::{check_combine, check_optimizer};
 use super::rounds::{record_fingerprint, train_job};
 use super::trainers::trainer_of;
 use super::{
-    curves, kept_rounds, offers, origins, round_retention, round_times, rounds, skipped_steps,
+    archive, curves, disputes, kept_rounds, offers, origins, round_retention, round_times, rounds,
+    skipped_steps,
 };
 use crate::commands::access::group_quotas;
 use crate::commands::artifacts::artifact_deletion::{self, UPDATE_KIND};
@@ -256,6 +257,7 @@ fn commit_next(machine: &mut Machine<'_>, command: &CommitModel, mut job_row: Jo
     round.ledger_bytes = contribution_bytes + round.metrics_json.len() as u64;
     job_row.ledger_bytes += round.ledger_bytes;
     rounds::put(machine, job_row.sequence, &round);
+    archive::add_round(machine, &job_row, &round, &contributions)?;
     curves::add_round(machine, &mut job_row, &round)?;
     crate::failures::round_committed(machine, &mut job_row, &round, command.term);
     advance(machine, command, job_row, (&round, &contributions), (&model, &state))?;
@@ -342,6 +344,7 @@ fn advance(
     job.ledger_hash = round.chain_hash.clone();
     job.metrics_json = command.metrics_json.clone();
     let is_last = command.version == job.get_spec().get_train().rounds;
+    disputes::end_if_old(&mut job_row);
     kept_rounds::add(machine, &mut job_row, contributions)?;
     round_retention::after_commit(machine, &mut job_row, (model.total_bytes, state.total_bytes))?;
     if is_last {

@@ -13,7 +13,7 @@ use raftgrid_proto::v1::{
 };
 
 use super::rounds::{self, train_job};
-use super::{assignments, row_cursors, shard_states};
+use super::{assignments, disputes, row_cursors, shard_states};
 use crate::error::{Fault, Handled};
 use crate::keys;
 use crate::ledger::WITHDRAWN;
@@ -86,6 +86,9 @@ pub(crate) fn withdraw(machine: &mut Machine<'_>, command: &WithdrawGradient) ->
         row_cursors::rewind(&mut job_row, &offered);
     }
     shard_states::let_expire(machine, &job_row, &offered)?;
+    if disputes::is_disputed(&job_row, number, shard) {
+        job_row.dispute = None.into();
+    }
     job_row.mut_job().accepted -= 1;
     round.accepted -= 1;
     round.without_data -= u32::from(f64::from_bits(offered.get_description().weight_bits) == 0.0);

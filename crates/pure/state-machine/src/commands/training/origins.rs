@@ -6,7 +6,7 @@
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::v1::{JobPhase, JobRow, KeptRoundRow, Optimizer, TrainSpec};
 
-use super::{curves, kept_rounds, rounds};
+use super::{curves, kept_rounds, quarantine, rounds};
 use crate::commands::access::groups;
 use crate::commands::lookup;
 use crate::error::Fault;
@@ -136,6 +136,9 @@ impl Origin {
         // One command may start many trainings of a pipeline or sweep.
         if new.parent_sequence == 0 || self.is_own_past {
             curves::copy(machine, self.job_row.sequence, round, new)?;
+        }
+        if self.is_own_past {
+            old.faulty_nodes.iter().for_each(|node_id| quarantine::blame(new, node_id));
         }
         new.mut_job().first_round = round;
         new.mut_job().lineage = old.lineage.clone();

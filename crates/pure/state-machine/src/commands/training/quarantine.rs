@@ -60,8 +60,24 @@ pub(crate) fn exclude(job_row: &mut JobRow, node_id: &str) {
     }
 }
 
+/// Quarantines a node that two other computations have outvoted.
+pub(crate) fn blame(job_row: &mut JobRow, node_id: &str) {
+    job_row.mut_job().faulty_nodes.push(node_id.to_owned());
+    exclude(job_row, node_id);
+}
+
+/// Undoes `blame` for all nodes.
+pub(crate) fn acquit(job_row: &mut JobRow) {
+    let job = job_row.mut_job();
+    let acquitted = job.take_faulty_nodes();
+    job.quarantined_nodes.retain(|node| !acquitted.contains(node));
+}
+
 /// Trusts all nodes again, because the job has changed.
 pub(crate) fn clear(job_row: &mut JobRow) {
     job_row.refusals.clear();
+    job_row.dispute = None.into();
+    job_row.is_nondeterministic = false;
+    job_row.mut_job().faulty_nodes.clear();
     job_row.mut_job().quarantined_nodes.clear();
 }

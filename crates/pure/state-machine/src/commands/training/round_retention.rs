@@ -10,14 +10,13 @@ use super::{loop_states, row_cursors, shard_states};
 use crate::commands::artifacts::artifact_deletion::{self, SHARD_STATE_KIND};
 use crate::error::Fault;
 use crate::keys;
-use crate::ledger::MISMATCH;
 use crate::limits::{
     LEDGER_ROUNDS, MODELS_BYTES_MAX, MODELS_KEPT_MIN, RELEASED_ROUNDS_PER_COMMIT,
     RETAIN_BYTES_DEFAULT, RETAIN_ROUNDS_DEFAULT, RETAIN_ROUNDS_MIN,
 };
 use crate::machine::Machine;
 use crate::read;
-use crate::rows::{Rows as _, Table};
+use crate::rows::Table;
 use crate::text_limits::parse_number;
 
 /// Called when model `rounds_committed` of `job_row` was committed, with the sizes of the model and
@@ -193,22 +192,18 @@ fn delete_artifact(
     Ok(bytes)
 }
 
-/// Deletes a round from the ledger.
+/// Deletes the rows of a round. Only the archive has it then.
 ///
 /// Its row stays until the next commit, because the chain hash of the oldest complete round is
-/// verified with it. The first contribution with a mismatch stays forever, so that the audit can
-/// name it.
+/// verified with it.
 fn prune(machine: &mut Machine<'_>, job_row: &mut JobRow, round: u64) -> Result<(), Fault> {
     let sequence = job_row.sequence;
     release_loop_state(machine, job_row, round)?;
     for contribution in read::contributions(&machine.rows, sequence, round)? {
         prune_state(machine, job_row, &contribution)?;
         row_cursors::count_pruned(job_row, &contribution);
-        let key = keys::contribution(sequence, round, contribution.shard);
-        let has_mismatch = contribution.refused.iter().any(|refused| refused.outcome == MISMATCH);
-        if !has_mismatch || has_contribution_before(machine, sequence, &key)? {
-            machine.delete(Table::Contribution, key);
-        }
+        machine
+            .delete(Table::Contribution, keys::contribution(sequence, round, contribution.shard));
     }
     if let Some(row) = read::round(&machine.rows, sequence, round)? {
         delete_artifact(machine, job_row, row.model_artifact)?;
@@ -258,18 +253,4 @@ fn prune_state(
     release_states(machine, job_row, contribution, &idle)?;
     job_row.idle_shards.push(idle);
     Ok(())
-}
-
-/// Slow in a long job, because the database must skip all contributions that were deleted lately.
-fn has_contribution_before(
-    machine: &Machine<'_>,
-    job_sequence: u64,
-    key: &[u8],
-) -> Result<bool, Fault> {
-    let mut found = false;
-    machine.rows.scan(Table::Contribution, &keys::pair(job_sequence, 0), key, &mut |_, _| {
-        found = true;
-        false
-    })?;
-    Ok(found)
 }

@@ -17,3 +17,8 @@ fn values(sketch: &[u8]) -> impl Iterator<Item = f64> {
 fn norm(values: impl Iterator<Item = f64>) -> f64 {
     values.map(|value| value * value).sum::<f64>().sqrt()
 }
+
+/// Whether two gradients with this distance agree. A tolerance of 0 asks for equal bytes.
+pub(super) fn is_tolerated(distance: Option<f64>, tolerance: f64) -> bool {
+    tolerance > 0.0 && distance.is_some_and(|distance| distance <= tolerance)
+}

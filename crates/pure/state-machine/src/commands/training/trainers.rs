@@ -8,7 +8,7 @@ use raftgrid_proto::v1::{
 };
 
 use super::assignment_holder::{is_same_attempt, is_working_on};
-use super::{assignments, rounds};
+use super::{assignments, disputes, rounds};
 use crate::commands::jobs::job_phase::require_running;
 use crate::commands::jobs::job_types::TRAIN;
 use crate::commands::lookup;
@@ -17,7 +17,7 @@ use crate::limits::ROUND_ASSIGNMENTS_MAX;
 use crate::machine::Machine;
 use crate::read;
 use crate::reply::{invalid, precondition, stale_lease};
-use crate::tables::TaskTable;
+use crate::tables::{JobTable, TaskTable};
 
 /// Records that a trainer asked for work. A legacy client also got a model, and computes its next
 /// gradient from it.
@@ -46,7 +46,7 @@ pub(crate) fn ready(machine: &mut Machine<'_>, command: &TrainerReady) -> Handle
 /// A shard is free until a result is accepted, while no trainer with an open lease works on it. An
 /// assignment with `verify` is a second computation, which is compared with another attempt's.
 pub(crate) fn assign_shards(machine: &mut Machine<'_>, command: &AssignShards) -> Handled {
-    let job_row = lookup::job(machine, &command.job_id)?;
+    let mut job_row = lookup::job(machine, &command.job_id)?;
     require_running(job_row.get_job().phase, &command.job_id)?;
     if command.assignments.is_empty() {
         return Err(invalid("assignments", "must not be empty"));
@@ -71,6 +71,11 @@ pub(crate) fn assign_shards(machine: &mut Machine<'_>, command: &AssignShards) -
         assignments::add(machine, job_row.sequence, &mut round, held);
     }
     rounds::put(machine, job_row.sequence, &round);
+    let decides = |it: &&ShardAssignment| disputes::is_disputed(&job_row, round.round, it.shard);
+    if let Some(third) = command.assignments.iter().find(decides) {
+        job_row.mut_dispute().set_third(third.clone());
+        JobTable::put(machine, job_row);
+    }
     Ok(machine.ok())
 }
 
@@ -105,7 +110,7 @@ fn assign_one(
     }
     let contribution = read::contribution(&machine.rows, job_row.sequence, round.round, shard)?;
     let winner = contribution.filter(|row| !row.digest.is_empty());
-    if assignment.verify && held.is_some() {
+    if assignment.verify && held.is_some() && !disputes::is_disputed(job_row, round.round, shard) {
         return Err(precondition(format!(
             "{} has answered for round {} shard {shard} already",
             assignment.task_id, round.round

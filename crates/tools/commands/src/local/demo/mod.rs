@@ -238,9 +238,9 @@ fn checks_of_run(record: &Record, rounds: u64) -> Vec<Check> {
     check(
         format!(
             "{name}: ledger {}",
-            if answer.get_ledger_hash_verified() { "verified" } else { "NOT verified" }
+            if record.report.is_verified() { "verified" } else { "NOT verified" }
         ),
-        answer.get_ledger_hash_verified(),
+        record.report.is_verified(),
     );
     let because = answer.get_reproducible_reason();
     let because = if because.is_empty() { String::new() } else { format!(" ({because})") };
@@ -345,6 +345,7 @@ mod tests {
                     in_ledger: 360,
                     missing: Vec::new(),
                 }),
+                ..Report::default()
             },
         }
     }

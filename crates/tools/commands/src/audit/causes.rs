@@ -1,0 +1,83 @@
+//! Why computations have differed, and the round to go back to.
+
+use std::collections::BTreeMap;
+
+use raftgrid_proto::v1::{AuditJobResponse, Finding, FindingKind, LedgerRound};
+use serde_json::{Value, json};
+
+const SCRIPT_HINT: &str = "start each DataLoader's iterator in the step that uses it, seed your \
+    own random generators with step.seed, and keep nothing else from step to step; if only the \
+    kernels of a GPU differ, set --tolerance";
+
+/// Takes the committed rounds of a job in order.
+#[derive(Clone, Debug, Default)]
+pub struct Causes {
+    /// By faulty node: the first round with one of its gradients. Few steps are computed twice, so
+    /// any of them may be wrong.
+    first_rounds: BTreeMap<String, u64>,
+}
+
+fn faulty(job: &AuditJobResponse) -> impl Iterator<Item = &Finding> {
+    job.findings.iter().filter(|finding| finding.kind == FindingKind::FINDING_FAULTY_NODE)
+}
+
+/// Returns the newest kept round without the gradients of `round`. 0 means a new start.
+fn kept_before(job: &AuditJobResponse, round: u64) -> u64 {
+    job.kept_rounds.iter().copied().rfind(|kept| *kept <= round).unwrap_or(0)
+}
+
+fn way_back(job: &AuditJobResponse, round: u64) -> String {
+    match kept_before(job, round) {
+        0 => format!("gridctl job rerun {}", job.job_id),
+        kept => format!("gridctl job resume {} --from-round {kept}", job.job_id),
+    }
+}
+
+impl Causes {
+    pub(super) fn add(&mut self, job: &AuditJobResponse, round: &LedgerRound) {
+        for finding in faulty(job) {
+            if round.entries.iter().any(|entry| entry.node_id == finding.node_id) {
+                self.first_rounds.entry(finding.node_id.clone()).or_insert(round.round);
+            }
+        }
+    }
+
+    /// Says what third computations have shown. Empty without any.
+    pub(super) fn text(job: &AuditJobResponse) -> String {
+        let symptoms = [FindingKind::FINDING_MISMATCH, FindingKind::FINDING_IRREPRODUCIBLE];
+        let causes = job.findings.iter().filter(|finding| !symptoms.contains(&finding.kind));
+        causes.map(Finding::get_text).collect::<Vec<_>>().join("; ")
+    }
+
+    /// Says what to do about the mismatches. Empty without any.
+    pub(super) fn hint(&self, job: &AuditJobResponse) -> String {
+        if faulty(job).next().is_none() {
+            return if job.mismatches > 0 { SCRIPT_HINT.to_owned() } else { String::new() };
+        }
+        let Some(first) = self.first_rounds.values().min() else {
+            return "repair the node; the model has none of its gradients".to_owned();
+        };
+        let without_node =
+            format!("{} discards all its gradients, from round {first} on", way_back(job, *first));
+        match faulty(job).find(|finding| finding.is_in_model && finding.round > *first) {
+            Some(wrong) => format!(
+                "drain the node; {} discards the wrong gradient; {without_node}",
+                way_back(job, wrong.round)
+            ),
+            None => format!("drain the node; {without_node}"),
+        }
+    }
+
+    pub(super) fn json(&self, job: &AuditJobResponse) -> Value {
+        let node = |finding: &Finding| {
+            let first = self.first_rounds.get(&finding.node_id);
+            json!({
+                "node": finding.node_id,
+                "round": finding.round,
+                "go_back_to": finding.is_in_model.then(|| kept_before(job, finding.round)),
+                "without_node": first.map(|first| kept_before(job, *first)),
+            })
+        };
+        faulty(job).map(node).collect()
+    }
+}
