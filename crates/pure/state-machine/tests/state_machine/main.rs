@@ -37,6 +37,7 @@ mod pinned_inputs;
 mod pins;
 mod placement;
 mod preconditions;
+mod program_changes;
 mod properties;
 mod quarantine;
 mod random_steps;

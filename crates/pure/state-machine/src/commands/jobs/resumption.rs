@@ -21,7 +21,9 @@ use crate::commands::tasks::dependents;
 use crate::commands::tasks::launch::{NewTask, Predecessor, create};
 use crate::commands::tasks::stand_ins;
 use crate::commands::training::origins::{self, Origin};
-use crate::commands::training::{deadlines, quarantine, round_settings, rounds, sites};
+use crate::commands::training::{
+    deadlines, program_changes, quarantine, round_settings, rounds, sites,
+};
 use crate::error::{Fault, Handled};
 use crate::keys;
 use crate::machine::Machine;
@@ -48,6 +50,7 @@ pub(crate) fn resume(machine: &mut Machine<'_>, command: &ResumeJob) -> Handled 
     if has_ended || has_changes {
         check_may_restart(&row)?;
         change_spec(machine, &mut row, changes)?;
+        program_changes::apply(machine, &mut row, old.get_spec())?;
     }
     let job = row.mut_job();
     let rounds = job.get_spec().get_train().rounds;

@@ -87,6 +87,13 @@ impl Ledger {
         assignments::record_answer(machine, self.job_row.sequence, &mut self.round, &self.attempt)
     }
 
+    /// Whether another computation must give the accepted bytes. It needn't with secret random
+    /// numbers, or with another program.
+    fn is_comparable(&self) -> bool {
+        let is_private = self.job_row.get_job().get_spec().get_train().private;
+        !is_private && self.contribution.position > self.job_row.program_position
+    }
+
     /// Counts a comparison also for the jobs that will begin at a later round.
     fn count_in_kept_rounds(
         &mut self,
@@ -225,8 +232,7 @@ fn commit_at(machine: &mut Machine<'_>, command: &CommitGradient, place: Place) 
     if let Some(why) = ledger.check_lease_holder(machine)? {
         return stale(machine, ledger.job_row, why);
     }
-    if accepted && ledger.job_row.get_job().get_spec().get_train().private {
-        // Each computation has its own secret random numbers, so a difference is no fault.
+    if accepted && !ledger.is_comparable() {
         let why = format!("round {} has this shard already", ledger.round.round);
         return late(machine, ledger, why);
     } else if accepted {

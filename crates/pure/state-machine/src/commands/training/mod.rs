@@ -14,6 +14,7 @@ mod loop_states;
 pub(crate) mod models;
 pub(crate) mod offers;
 pub(crate) mod origins;
+pub(crate) mod program_changes;
 pub(crate) mod quarantine;
 pub(crate) mod round_retention;
 pub(crate) mod round_settings;

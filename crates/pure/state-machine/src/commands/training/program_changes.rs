@@ -1,0 +1,78 @@
+//! A change of a training's code or arguments applies only to new steps. So no step from before it
+//! may be computed again.
+
+use raftgrid_proto::v1::{JobRow, JobSpec, TaskSpec};
+
+use crate::error::Fault;
+use crate::machine::Machine;
+use crate::reply::precondition;
+use crate::views;
+
+/// Records a change since the spec `old`, or refuses it if a trainer would have to replay steps.
+/// The caller writes the job.
+pub(crate) fn apply(
+    machine: &Machine<'_>,
+    job_row: &mut JobRow,
+    old: &JobSpec,
+) -> Result<(), Fault> {
+    let job = job_row.get_job();
+    if program(job.get_spec()) == program(old) {
+        return Ok(());
+    }
+    for shard in 0..old.get_train().shards {
+        let last =
+            views::previous_contribution(&machine.rows, job_row, job.rounds_committed + 1, shard)?;
+        if last.get_description().replayed_rounds > 0 && last.later_state_artifact.is_empty() {
+            let id = &job.job_id;
+            let way_out = match job.kept_rounds.last() {
+                Some(round) => format!("add --from-round {round}"),
+                None => "submit a new job".to_owned(),
+            };
+            return Err(precondition(format!(
+                "job {id} can't continue with other code or arguments, because shard {shard} must \
+                 repeat old steps to get its state back; resume it unchanged, or {way_out}"
+            )));
+        }
+    }
+    job_row.program_position = machine.position.get();
+    Ok(())
+}
+
+/// Returns the parts of a spec that can change the result of a step.
+fn program(spec: &JobSpec) -> impl PartialEq + '_ {
+    // The pattern is exhaustive, so that a new field needs a decision here.
+    let TaskSpec {
+        env,
+        requirements,
+        requirements_file,
+        image,
+        secrets,
+        // Its digest stands for it.
+        bundle_artifact: _,
+        resources: _,
+        max_retries: _,
+        retries_given: _,
+        start_timeout_ms: _,
+        run_timeout_ms: _,
+        deadline_unix_ms: _,
+        queue_ttl_ms: _,
+        constraints: _,
+        priority: _,
+        on_disconnect: _,
+        preferred_nodes: _,
+        queue: _,
+        preferences: _,
+        spread_over: _,
+        preemptible: _,
+        labels: _,
+        depends_on: _,
+        limits: _,
+        legacy_agents: _,
+        outputs: _,
+        optional_outputs: _,
+        auxiliary: _,
+        unknown_fields: _,
+        cached_size: _,
+    } = spec.get_task();
+    (&spec.task_data, &spec.bundle_digest, env, requirements, requirements_file, image, secrets)
+}
