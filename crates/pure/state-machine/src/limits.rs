@@ -170,23 +170,26 @@ pub const LEDGER_ROUNDS: u64 = 100;
 /// Rounds whose gradients are always kept. Those of round r are needed until model r + 2 is
 /// committed.
 pub const RETAIN_ROUNDS_MIN: u64 = 2;
-/// Rounds whose gradients are kept if they take more than `RETAIN_BYTES_DEFAULT`.
+/// Rounds whose gradients are kept if they take more than their share of the budget.
 pub const RETAIN_ROUNDS_DEFAULT: u64 = 3;
-/// Gradients of one job that are kept regardless of their age, in bytes, if the job doesn't set a
-/// number of rounds.
-pub const RETAIN_BYTES_DEFAULT: u64 = 1 << 30;
 /// Artifacts that make up the update of one round.
 pub const UPDATE_PARTS_MAX: usize = 16;
 /// Models of one job that are kept in any case.
 pub const MODELS_KEPT_MIN: u64 = 3;
-/// Bytes of older models that a job keeps.
-pub const MODELS_BYTES_MAX: u64 = 1 << 30;
 /// Rounds of a job from which another one can begin.
 pub const KEPT_ROUNDS_MAX: usize = 64;
 /// A job with many shards keeps fewer rounds, so that they have at most this many states.
 pub(crate) const KEPT_STATES_MAX: usize = 4_096;
-/// Bytes of these rounds, if the job doesn't set a budget.
-pub(crate) const KEEP_BYTES_DEFAULT: u64 = 8 << 30;
+/// Bytes of a job's optional history, if it doesn't set a budget.
+pub(crate) const KEEP_BYTES_DEFAULT: u64 = 10 << 30;
+/// The newest gradients and the newest models each get one in so many bytes of that budget.
+pub(crate) const RECENT_SHARE_OF_HISTORY: u64 = 10;
+/// History leaves one in so many bytes of a quota free, beside the room for a round.
+pub(crate) const FREE_SHARE_OF_QUOTA: u64 = 4;
+/// Rounds and models that one commit deletes because of a quota.
+pub(crate) const HISTORY_RELEASES_PER_COMMIT: u64 = 16;
+/// Among so many of the newest trainings, a job looks for history that can make room for it.
+pub(crate) const SHRUNK_JOBS_MAX: usize = 1_024;
 /// Points of its curve that a job takes over from its origin.
 pub(crate) const COPIED_POINTS_MAX: u64 = 1_024;
 /// Rounds whose gradients one commit deletes.

@@ -20,6 +20,7 @@ mod feed;
 mod gpus;
 mod group_quotas;
 mod groups;
+mod history;
 mod holds;
 mod hyperparameters;
 mod inline_artifacts;

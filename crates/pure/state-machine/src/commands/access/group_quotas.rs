@@ -140,6 +140,15 @@ fn check_room(
     Ok(())
 }
 
+/// Returns how many bytes of artifacts the group has and may have, or `None` if it has no limit.
+pub(crate) fn artifact_bytes(
+    machine: &Machine<'_>,
+    group: &str,
+) -> Result<Option<(u64, u64)>, Fault> {
+    let Some(info) = counted(machine, group)? else { return Ok(None) };
+    usage_and_quota(machine, &info, Resource::ArtifactBytes)
+}
+
 /// Returns how many more tasks the group may have.
 pub(crate) fn tasks_left(machine: &Machine<'_>, group: &str) -> Result<u32, Fault> {
     let left = counted(machine, group)?.map_or(u64::MAX, |info| views::tasks_left(&info));

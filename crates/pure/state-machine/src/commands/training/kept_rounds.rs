@@ -15,7 +15,7 @@ use raftgrid_proto::v1::{
 use crate::commands::artifacts::artifact_deletion::end_reference;
 use crate::commands::artifacts::derived_artifacts::lineage_inputs;
 use crate::error::Fault;
-use crate::limits::{KEEP_BYTES_DEFAULT, KEPT_ROUNDS_MAX, KEPT_STATES_MAX};
+use crate::limits::{KEPT_ROUNDS_MAX, KEPT_STATES_MAX};
 use crate::machine::Machine;
 use crate::rows::{Rows, RowsError, Table};
 use crate::tables::{ArtifactReferences, Reference};
@@ -66,7 +66,7 @@ pub(super) fn add(
         }
     }
     put(machine, job_row, &row);
-    thin_out(machine, job_row)
+    Ok(())
 }
 
 /// Gives the incomplete rounds the states that these contributions name, and deletes those that
@@ -230,14 +230,15 @@ pub(crate) fn remove(
 
 /// Deletes complete rounds until they fit their number and their budget. The newest one stays, and
 /// so does the job's origin.
-fn thin_out(machine: &mut Machine<'_>, job_row: &mut JobRow) -> Result<(), Fault> {
-    let train = job_row.get_job().get_spec().get_train();
-    let budget = if train.keep_bytes == 0 { KEEP_BYTES_DEFAULT } else { train.keep_bytes };
-    let rounds_max = KEPT_ROUNDS_MAX.min(KEPT_STATES_MAX / train.shards.max(1) as usize);
+pub(super) fn thin_out(
+    machine: &mut Machine<'_>,
+    job_row: &mut JobRow,
+    budget: u64,
+) -> Result<(), Fault> {
+    let shards = job_row.get_job().get_spec().get_train().shards;
+    let rounds_max = KEPT_ROUNDS_MAX.min(KEPT_STATES_MAX / shards.max(1) as usize);
     loop {
-        let job = job_row.get_job();
-        let kept: Vec<u64> =
-            job.kept_rounds.iter().copied().filter(|round| *round != job.first_round).collect();
+        let kept = without_origin(job_row);
         let Some(round) = least_useful(&kept) else { return Ok(()) };
         let bytes_of = |rounds| stored_bytes(machine, job_row, rounds);
         // Small rounds follow each other fast, so only the newest one is measured.
@@ -252,6 +253,22 @@ fn thin_out(machine: &mut Machine<'_>, job_row: &mut JobRow) -> Result<(), Fault
         let row = get(machine, job_row, round)?;
         delete(machine, job_row, &row)?;
     }
+}
+
+/// Returns false if only the newest complete round and the job's origin are left.
+pub(super) fn delete_least_useful(
+    machine: &mut Machine<'_>,
+    job_row: &mut JobRow,
+) -> Result<bool, Fault> {
+    let Some(round) = least_useful(&without_origin(job_row)) else { return Ok(false) };
+    let row = get(machine, job_row, round)?;
+    delete(machine, job_row, &row)?;
+    Ok(true)
+}
+
+fn without_origin(job_row: &JobRow) -> Vec<u64> {
+    let job = job_row.get_job();
+    job.kept_rounds.iter().copied().filter(|round| *round != job.first_round).collect()
 }
 
 /// Returns the round whose deletion leaves the smallest gap, relative to its age. Never the newest.

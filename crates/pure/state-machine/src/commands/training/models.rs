@@ -11,12 +11,12 @@ use raftgrid_proto::v1::{
     Lineage, Outcome, Receipt, RoundPhase, RoundRow,
 };
 
+use super::history::{self, Trimming};
 use super::hyperparameters::{check_combine, check_optimizer};
 use super::rounds::{record_fingerprint, train_job};
 use super::trainers::trainer_of;
 use super::{
-    archive, curves, disputes, kept_rounds, offers, origins, round_retention, round_times, rounds,
-    skipped_steps,
+    archive, curves, disputes, kept_rounds, offers, origins, round_times, rounds, skipped_steps,
 };
 use crate::commands::access::group_quotas;
 use crate::commands::artifacts::artifact_deletion::{self, UPDATE_KIND};
@@ -346,13 +346,15 @@ fn advance(
     let is_last = command.version == job.get_spec().get_train().rounds;
     disputes::end_if_old(&mut job_row);
     kept_rounds::add(machine, &mut job_row, contributions)?;
-    round_retention::after_commit(machine, &mut job_row, (model.total_bytes, state.total_bytes))?;
+    let trimming = history::trim(machine, &mut job_row, model.total_bytes, state.total_bytes)?;
     if is_last {
         return job_end::done(machine, job_row);
     }
     rounds::open(machine, job_row.sequence, command.version, model, Some(state));
     skipped_steps::pause_if_many(&mut job_row);
-    group_quotas::pause_if_exceeded(machine, job_row.mut_job())?;
+    if trimming == Trimming::Finished {
+        group_quotas::pause_if_exceeded(machine, job_row.mut_job())?;
+    }
     JobTable::put_and_count(machine, job_row)?;
     Ok(())
 }

@@ -11,71 +11,87 @@ use crate::commands::artifacts::artifact_deletion::{self, SHARD_STATE_KIND};
 use crate::error::Fault;
 use crate::keys;
 use crate::limits::{
-    LEDGER_ROUNDS, MODELS_BYTES_MAX, MODELS_KEPT_MIN, RELEASED_ROUNDS_PER_COMMIT,
-    RETAIN_BYTES_DEFAULT, RETAIN_ROUNDS_DEFAULT, RETAIN_ROUNDS_MIN,
+    LEDGER_ROUNDS, MODELS_KEPT_MIN, RELEASED_ROUNDS_PER_COMMIT, RETAIN_ROUNDS_DEFAULT,
+    RETAIN_ROUNDS_MIN,
 };
 use crate::machine::Machine;
 use crate::read;
 use crate::rows::Table;
 use crate::text_limits::parse_number;
 
-/// Called when model `rounds_committed` of `job_row` was committed, with the sizes of the model and
-/// of the optimizer's state.
-pub(crate) fn after_commit(
+/// Called after a commit, with the numbers of rounds and of models that fit the job's budget.
+pub(super) fn after_commit(
     machine: &mut Machine<'_>,
     job_row: &mut JobRow,
-    (model_bytes, state_bytes): (u64, u64),
+    rounds_in_budget: u64,
+    models_in_budget: u64,
 ) -> Result<(), Fault> {
-    let version = job_row.get_job().rounds_committed;
-    let rounds_kept = rounds_kept(job_row, model_bytes + state_bytes);
-    for _ in 0..RELEASED_ROUNDS_PER_COMMIT {
-        if job_row.retained_from_round >= version.saturating_sub(rounds_kept) {
-            break;
-        }
+    let rounds = match job_row.get_job().get_spec().get_train().retain_rounds {
+        // A third computation needs the inputs of its round.
+        _ if job_row.has_dispute() => LEDGER_ROUNDS,
+        0 => rounds_in_budget.clamp(RETAIN_ROUNDS_DEFAULT, LEDGER_ROUNDS),
+        rounds => rounds.clamp(RETAIN_ROUNDS_MIN, LEDGER_ROUNDS),
+    };
+    for _ in 0..retained_rounds(job_row).saturating_sub(rounds).min(RELEASED_ROUNDS_PER_COMMIT) {
         release_round(machine, job_row)?;
     }
-    let models_kept =
-        models_kept(model_bytes, rounds_kept).max(models_of_replays(machine, job_row)?);
-    for _ in 0..RELEASED_ROUNDS_PER_COMMIT {
-        if job_row.models_from_round + models_kept > version {
-            break;
-        }
-        if let Some(row) = read::round(&machine.rows, job_row.sequence, job_row.models_from_round)?
-        {
-            delete_artifact(machine, job_row, row.model_artifact)?;
-        }
-        if let Some(before) = job_row.models_from_round.checked_sub(1) {
-            release_loop_state(machine, job_row, before)?;
-        }
-        job_row.models_from_round += 1;
+    let models = models_in_budget.max(rounds + 1).max(needed_models(machine, job_row)?);
+    for _ in 0..retained_models(job_row).saturating_sub(models).min(RELEASED_ROUNDS_PER_COMMIT) {
+        release_model(machine, job_row)?;
     }
-    if let Some(round) = version.checked_sub(LEDGER_ROUNDS + 1) {
+    if let Some(round) = job_row.get_job().rounds_committed.checked_sub(LEDGER_ROUNDS + 1) {
         prune(machine, job_row, round)?;
     }
     Ok(())
 }
 
-/// Returns how many rounds keep what is needed to compute them again: as many as the job asks for,
-/// or as many as fit into `RETAIN_BYTES_DEFAULT`. The ledger must still have their rows.
-/// `inputs_bytes` is the size of a model with its state.
-fn rounds_kept(job_row: &JobRow, inputs_bytes: u64) -> u64 {
-    let job = job_row.get_job();
-    let kept = match job.get_spec().get_train().retain_rounds {
-        0 => {
-            let rounds = job.rounds_committed.saturating_sub(job_row.retained_from_round).max(1);
-            let round_bytes = job_row.retained_bytes / rounds + inputs_bytes;
-            (RETAIN_BYTES_DEFAULT / round_bytes.max(1)).max(RETAIN_ROUNDS_DEFAULT)
-        }
-        rounds => rounds.max(RETAIN_ROUNDS_MIN),
-    };
-    kept.min(LEDGER_ROUNDS)
+/// Deletes the oldest model or the oldest gradients. Returns false if the job needs all that it has.
+pub(super) fn release_oldest(
+    machine: &mut Machine<'_>,
+    job_row: &mut JobRow,
+) -> Result<bool, Fault> {
+    if retained_models(job_row) > needed_models(machine, job_row)? {
+        release_model(machine, job_row)?;
+    } else if retained_rounds(job_row) > RETAIN_ROUNDS_MIN {
+        release_round(machine, job_row)?;
+    } else {
+        return Ok(false);
+    }
+    // Its inputs may be gone now.
+    job_row.dispute = None.into();
+    Ok(true)
 }
 
-/// Returns how many of the newest models are kept: as many as `MODELS_BYTES_MAX` allows, and at
-/// least those that trainers may still ask for, or that belong to rounds with gradients.
-fn models_kept(model_bytes: u64, rounds_kept: u64) -> u64 {
-    let by_size = MODELS_BYTES_MAX / model_bytes.max(1);
-    by_size.max(MODELS_KEPT_MIN).max(rounds_kept + 1)
+/// Returns the usual size of all gradients of a round.
+pub(super) fn gradient_bytes(job_row: &JobRow) -> u64 {
+    job_row.retained_bytes / retained_rounds(job_row).max(1)
+}
+
+fn retained_rounds(job_row: &JobRow) -> u64 {
+    job_row.get_job().rounds_committed.saturating_sub(job_row.retained_from_round)
+}
+
+fn retained_models(job_row: &JobRow) -> u64 {
+    (job_row.get_job().rounds_committed + 1).saturating_sub(job_row.models_from_round)
+}
+
+/// Returns how many of the newest models trainers may still ask for, or belong to rounds with
+/// gradients.
+fn needed_models(machine: &Machine<'_>, job_row: &JobRow) -> Result<u64, Fault> {
+    Ok(MODELS_KEPT_MIN.max(retained_rounds(job_row) + 1).max(models_of_replays(machine, job_row)?))
+}
+
+/// Deletes the oldest model, and the state of the loop that belongs to it.
+fn release_model(machine: &mut Machine<'_>, job_row: &mut JobRow) -> Result<(), Fault> {
+    let version = job_row.models_from_round;
+    if let Some(row) = read::round(&machine.rows, job_row.sequence, version)? {
+        delete_artifact(machine, job_row, row.model_artifact)?;
+    }
+    if let Some(before) = version.checked_sub(1) {
+        release_loop_state(machine, job_row, before)?;
+    }
+    job_row.models_from_round += 1;
+    Ok(())
 }
 
 /// Returns how many of the newest models a trainer needs to replay a shard's steps. Its next step
@@ -209,6 +225,7 @@ fn prune(machine: &mut Machine<'_>, job_row: &mut JobRow, round: u64) -> Result<
         delete_artifact(machine, job_row, row.model_artifact)?;
         job_row.ledger_bytes = job_row.ledger_bytes.saturating_sub(row.ledger_bytes);
     }
+    job_row.models_from_round = job_row.models_from_round.max(round + 1);
     if let Some(before) = round.checked_sub(1) {
         for held in read::assignments(&machine.rows, sequence, before)? {
             machine.delete(

@@ -1,0 +1,112 @@
+//! The optional history of train jobs: gradients to compute rounds again, older models, and kept
+//! rounds.
+//!
+//! It has one budget, the job's `keep_bytes`. It also gives way when a quota is nearly full, so a
+//! job pauses only if its next round needs the space.
+
+use raftgrid_proto::groups::group_of;
+use raftgrid_proto::v1::{JobRow, UsageRow};
+
+use super::{kept_rounds, round_retention};
+use crate::commands::access::group_quotas;
+use crate::error::Fault;
+use crate::limits::{
+    FREE_SHARE_OF_QUOTA, HISTORY_RELEASES_PER_COMMIT, KEEP_BYTES_DEFAULT, RECENT_SHARE_OF_HISTORY,
+    SHRUNK_JOBS_MAX,
+};
+use crate::machine::Machine;
+use crate::rows::{Rows as _, Table};
+use crate::tables::JobTable;
+use crate::{keys, read};
+
+/// Whether more history must go than one command may delete.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Trimming {
+    Finished,
+    Unfinished,
+}
+
+/// Deletes what exceeds the budget or the quotas after a commit. The sizes are those of the new
+/// model and of the optimizer's state. The caller writes the job.
+pub(super) fn trim(
+    machine: &mut Machine<'_>,
+    job_row: &mut JobRow,
+    model_bytes: u64,
+    state_bytes: u64,
+) -> Result<Trimming, Fault> {
+    let budget = match job_row.get_job().get_spec().get_train().keep_bytes {
+        0 => KEEP_BYTES_DEFAULT,
+        bytes => bytes,
+    };
+    // The newest gradients get one share, and the newest models another.
+    let share = budget / RECENT_SHARE_OF_HISTORY;
+    let round_bytes = round_retention::gradient_bytes(job_row) + model_bytes + state_bytes;
+    kept_rounds::thin_out(machine, job_row, budget - 2 * share)?;
+    round_retention::after_commit(
+        machine,
+        job_row,
+        share / round_bytes.max(1),
+        share / model_bytes.max(1),
+    )?;
+    make_room(machine, job_row, round_bytes)
+}
+
+/// A job's own history leaves room for other uploads too. That of other jobs in its group goes only
+/// if its next round doesn't fit.
+fn make_room(
+    machine: &mut Machine<'_>,
+    job_row: &mut JobRow,
+    round_bytes: u64,
+) -> Result<Trimming, Fault> {
+    for _ in 0..HISTORY_RELEASES_PER_COMMIT {
+        let quotas = quotas(machine, job_row)?;
+        let free = |(used, quota): &(u64, u64)| quota.saturating_sub(*used);
+        let is_full = quotas.iter().any(|it| free(it) < round_bytes);
+        let is_tight = quotas.iter().any(|it| free(it) < round_bytes + it.1 / FREE_SHARE_OF_QUOTA);
+        let has_shrunk = (is_tight && shrink(machine, job_row)?)
+            || (is_full && shrink_another(machine, job_row)?);
+        if !has_shrunk {
+            return Ok(Trimming::Finished);
+        }
+    }
+    Ok(Trimming::Unfinished)
+}
+
+/// Returns the used and the allowed bytes of the job's group and of each replica, if limited.
+fn quotas(machine: &Machine<'_>, job_row: &JobRow) -> Result<Vec<(u64, u64)>, Fault> {
+    let group = group_of(&job_row.get_job().principal);
+    let mut found = Vec::from_iter(group_quotas::artifact_bytes(machine, group)?);
+    let from = keys::usage_of_node(0);
+    let to = keys::usage_of_node(u64::MAX);
+    read::each(&machine.rows, Table::Usage, &from, &to, |replica: UsageRow| {
+        found.extend((replica.bytes_max > 0).then_some((replica.bytes, replica.bytes_max)));
+        true
+    })?;
+    Ok(found)
+}
+
+/// Deletes the least useful piece of a job's history. Returns false if it has none.
+fn shrink(machine: &mut Machine<'_>, job_row: &mut JobRow) -> Result<bool, Fault> {
+    Ok(round_retention::release_oldest(machine, job_row)?
+        || kept_rounds::delete_least_useful(machine, job_row)?)
+}
+
+/// Shrinks another training of the same group, the oldest first.
+fn shrink_another(machine: &mut Machine<'_>, own: &JobRow) -> Result<bool, Fault> {
+    let mut newest = Vec::new();
+    machine.rows.scan_back(Table::Archive, &[], &[], &mut |key, _| {
+        newest.extend(keys::first_number(key));
+        newest.len() < SHRUNK_JOBS_MAX
+    })?;
+    let group = group_of(&own.get_job().principal);
+    for sequence in newest.into_iter().rev().filter(|sequence| *sequence != own.sequence) {
+        let Some(mut other) = read::job(&machine.rows, sequence)? else { continue };
+        let job = other.get_job();
+        let may_shrink = group_of(&job.principal) == group && job.has_model && !other.deleting;
+        if may_shrink && shrink(machine, &mut other)? {
+            JobTable::put_and_count(machine, other)?;
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
