@@ -230,6 +230,8 @@ pub enum Purpose {
 
 #[derive(Clone, Debug, Default)]
 pub struct ArtifactMeta {
+    /// The job with which it is deleted. May be empty.
+    pub job_id: String,
     /// "": the artifact has no name.
     pub name: String,
     /// bundle, model, checkpoint or file.

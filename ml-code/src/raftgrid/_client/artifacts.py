@@ -32,14 +32,20 @@ class _Corrupt(Exception):
     """A chunk or a whole artifact isn't what was announced."""
 
 
-def put(client: Client, name: str, data: Union[bytes, File], kind: str) -> str:
+def put(client: Client, name: str, data: Union[bytes, File], kind: str, job_id: str = "") -> str:
     """Stores an artifact, and returns its id when it is durable. The name can be empty.
+    The state of a shard names the job with which it is deleted.
 
     Raises NameTaken, Unavailable, and RaftgridError if a replica refuses it.
     """
     file = data if isinstance(data, File) else File([data])
     first: Dict[str, Any] = dict(
-        name=name, kind=kind, total_bytes=len(file), digest=file.sha256(), request_id=request_id()
+        name=name,
+        kind=kind,
+        job_id=job_id,
+        total_bytes=len(file),
+        digest=file.sha256(),
+        request_id=request_id(),
     )
 
     def chunks() -> Iterator[Any]:

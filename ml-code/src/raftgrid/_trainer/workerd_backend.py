@@ -282,7 +282,7 @@ class WorkerdBackend:
         )
 
     def put_state(self, file: File, shard: int) -> str:
-        return artifacts.put(self._client(shard), "", file, "shard-state")
+        return artifacts.put(self._client(shard), "", file, "shard-state", self.info.job_id)
 
     def send_digest(
         self, round: int, shard: int, digest: bytes, state: str = "", sketch: bytes = b""

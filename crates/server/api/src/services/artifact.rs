@@ -31,6 +31,12 @@ impl UploadChunk for PutArtifactChunk {
         validate::artifact_name("name", self.get_name())?;
         validate::optional_name("kind", self.get_kind())?;
         validate::optional_name("request_id", self.get_request_id())?;
+        if !self.job_id.is_empty() {
+            validate::name("job_id", &self.job_id)?;
+            if self.kind != raftgrid_state_machine::SHARD_STATE_KIND {
+                return Err(invalid("job_id", "is only for the state of a shard"));
+            }
+        }
         if self.get_keep() != 0 && !self.get_versioned() {
             return Err(invalid("keep", "requires `versioned`"));
         }
@@ -38,6 +44,7 @@ impl UploadChunk for PutArtifactChunk {
             purpose: Purpose::Artifact(ArtifactMeta {
                 name: self.take_name(),
                 kind: self.take_kind(),
+                job_id: self.job_id.clone(),
                 versioned: self.get_versioned(),
                 keep: self.get_keep(),
                 request_id: self.take_request_id(),

@@ -126,6 +126,7 @@ impl Uploads {
         let description = Description {
             name: meta.name,
             kind: meta.kind,
+            job_id: meta.job_id,
             principal: caller.principal.clone(),
             proof: caller.proof.clone(),
             versioned: meta.versioned,

@@ -13,6 +13,7 @@ use raftgrid_proto::v1::{
     Command_oneof_kind as Kind, CommandReply, GroupInfo, Job, JobPhase, Outcome, SetGroupQuota,
 };
 
+use crate::commands::artifacts::artifact_deletion::SHARD_STATE_KIND;
 use crate::commands::jobs::job_types::TRAIN;
 use crate::error::{Fault, Handled};
 use crate::limits::TRAINER_QUOTA_FACTOR;
@@ -71,7 +72,8 @@ fn words(resource: Resource) -> (&'static str, &'static str) {
 pub(crate) fn finishes_work(kind: &Kind) -> bool {
     match kind {
         Kind::report_result(_) | Kind::commit_gradient(_) | Kind::commit_model(_) => true,
-        Kind::begin_artifact(begin) => !begin.job_id.is_empty(),
+        // A trainer may upload any number of states.
+        Kind::begin_artifact(begin) => !begin.job_id.is_empty() && begin.kind != SHARD_STATE_KIND,
         _ => false,
     }
 }

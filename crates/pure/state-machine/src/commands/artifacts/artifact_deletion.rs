@@ -80,10 +80,12 @@ pub(crate) fn check_unused(machine: &Machine<'_>, row: &ArtifactRow) -> Result<(
     }
     let Some(job_row) = read::job_by_id(&machine.rows, &row.job_id)? else { return Ok(()) };
     let job = job_row.get_job();
-    let in_ledger = matches!(
-        row.kind.as_str(),
-        "gradient" | "model" | "state" | UPDATE_KIND | SHARD_STATE_KIND
-    );
+    let in_ledger = match row.kind.as_str() {
+        "gradient" | "model" | "state" | UPDATE_KIND => true,
+        // It expires as long as no contribution names it.
+        SHARD_STATE_KIND => row.expires_ms == 0,
+        _ => false,
+    };
     if in_ledger && row.state == ArtifactState::ARTIFACT_COMMITTED && !job.phase.is_over() {
         let why = format!(
             "artifact {} belongs to the ledger of job {}; cancel the job or wait for its end",

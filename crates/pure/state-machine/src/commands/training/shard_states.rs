@@ -2,7 +2,7 @@
 //! as an artifact, and then names it in one or several contributions.
 //!
 //! If no accepted contribution names a state, for example because the trainer died, the artifact
-//! expires.
+//! expires, or is deleted with its job.
 
 use raftgrid_proto::groups::group_of;
 use raftgrid_proto::v1::{ContributionRow, GradientDescription, JobRow};
@@ -66,8 +66,6 @@ pub(super) fn let_expire(
     let states = only_of(row, &previous).into_iter().chain(loop_states::only_of(row, &previous));
     for artifact_id in states.filter_map(parse_number) {
         if let Some(mut state) = read::artifact(&machine.rows, artifact_id)? {
-            state.job_id = String::new();
-            state.job_sequence = 0;
             state.expires_ms = machine.now_ms();
             ArtifactTable::put(machine, &state)?;
         }
