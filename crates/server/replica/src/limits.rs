@@ -173,6 +173,14 @@ pub const DISK_NEED_BYTES_MIN: u64 = 64 << 20;
 /// How long a worker that offers a gradient may take to answer at its slice port. Otherwise the
 /// replicas store the gradient.
 pub const HOLDER_PROBE_MS: u64 = 5_000;
+/// Jobs that may wait for the slices of their workers at once. Each has a thread of its own.
+pub const SLICED_SUMS_MAX: usize = 1_024;
+/// After so long without a job, a thread of a blocking pool ends.
+pub const POOL_IDLE_MS: u64 = 60_000;
+/// How long a worker may take for an answer, beside the time for the slices in transit.
+pub const HOLDER_SILENCE_MS: u64 = 30_000;
+/// The slowest link for which that time is enough: 1 Mbit/s.
+pub const SLICE_BYTES_PER_MS_MIN: u64 = 125;
 /// Failed calls in a row after which the gradient of a worker is withdrawn.
 pub const HOLDER_ATTEMPTS_MAX: u32 = 4;
 /// Pause between these calls.

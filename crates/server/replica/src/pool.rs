@@ -1,7 +1,11 @@
 //! Creates the thread pools of a replica. A stepped replica runs their jobs itself.
 
+use std::time::Duration;
+
 use crossbeam::channel::Receiver;
 use raftgrid_os::pool::{Job, Pool};
+
+use crate::limits::POOL_IDLE_MS;
 
 /// The queue of a pool without threads.
 pub(crate) struct PoolQueue {
@@ -41,13 +45,17 @@ impl Executor {
         self.make(name, threads, waiting_max, false)
     }
 
-    /// Creates a pool whose jobs may wait for commands and peers.
+    /// Creates a pool whose jobs may wait for commands and peers. They work for one call or one
+    /// train job, and change the state only through commands. So a panic ends only its job.
     pub(crate) fn blocking_pool(&mut self, name: &str, threads: usize, waiting_max: usize) -> Pool {
         self.make(name, threads, waiting_max, true)
     }
 
     fn make(&mut self, name: &str, threads: usize, waiting_max: usize, blocks: bool) -> Pool {
         match self {
+            Self::Threads if blocks => {
+                Pool::on_demand(name, threads, waiting_max, Duration::from_millis(POOL_IDLE_MS))
+            }
             Self::Threads => Pool::start(name, threads, waiting_max),
             Self::Stepped(queues) => {
                 let (pool, queue) = Pool::stepped(waiting_max);

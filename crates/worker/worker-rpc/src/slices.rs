@@ -13,6 +13,7 @@ use grpcio::{
 };
 use parking_lot::Mutex;
 use raftgrid_aggregation::slices::{SliceCall, SliceCallback, SliceClient, SliceError};
+use raftgrid_base::panics::contained;
 use raftgrid_grpc::port::open;
 use raftgrid_proto::limits::SLICE_MESSAGE_BYTES_MAX;
 use raftgrid_proto::v1::SlicePort;
@@ -107,7 +108,13 @@ impl SliceClient for GrpcSliceClient {
         });
         match started {
             Ok((answer, client)) => {
-                client.spawn(async move { done(answer.await.map_err(cause)) });
+                client.spawn(async move {
+                    // grpcio panics if a call succeeds without a message.
+                    done(match contained(answer).await {
+                        Some(answer) => answer.map_err(cause),
+                        None => Err(unavailable("the answer has no message")),
+                    });
+                });
             }
             Err(error) => done(Err(error)),
         }

@@ -21,7 +21,7 @@ pub type NextSlice<'a> = &'a mut dyn FnMut(usize, Check<'_>) -> Result<Slice, So
 
 /// Receives the same file as the update of [`crate::sum_streamed`].
 pub struct UpdateFile<'a> {
-    /// One for each summed gradient. They must have passed [`Slicing::check_manifest`].
+    /// One for each summed gradient. They must have passed [`super::CheckedManifest::new`].
     pub manifests: &'a [SliceManifest],
     pub sink: &'a mut dyn Sink,
 }

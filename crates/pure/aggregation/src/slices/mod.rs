@@ -10,6 +10,7 @@
 mod apply;
 mod client;
 mod gradient;
+mod manifest;
 mod pieces;
 mod slicing;
 mod sum;
@@ -17,6 +18,7 @@ mod sum;
 pub use apply::{Check, NextSlice, UpdateFile, apply_slices, hyperparameters_of};
 pub use client::{SliceCall, SliceCallback, SliceClient, fetch_request, requests_ahead};
 pub use gradient::SlicedGradient;
+pub use manifest::CheckedManifest;
 pub use pieces::{SliceError, checksum};
 pub use slicing::Slicing;
 pub use sum::{SumError, sum_slice};

@@ -16,7 +16,9 @@ pub enum SliceError {
     /// The sender can't be reached, or has refused the call.
     #[error("{0}")]
     Unavailable(String),
-    #[error("the manifest belongs to another model")]
+    #[error("the worker has not answered in time")]
+    Silent,
+    #[error("the manifest belongs to another model, or exceeds a limit")]
     Manifest,
     #[error("the slice has another checksum than its manifest")]
     Checksum,

@@ -1,11 +1,10 @@
 //! The borders of a model's slices. They depend only on its layout.
 
 use raftgrid_proto::limits::SCALE_BLOCK_ELEMENTS;
-use raftgrid_proto::v1::{Slice, SliceManifest, SumSliceRequest};
+use raftgrid_proto::v1::{Slice, SumSliceRequest};
 
-use super::pieces::{SliceError, parse};
+use super::pieces::parse;
 use crate::dtype::Dtype;
-use crate::hyperparameters::Hyperparameters;
 use crate::limits::{SLICE_ELEMENTS_MAX, SLICES_MIN};
 use crate::tensor_file::Layout;
 use crate::window::{Window, Windows, first_elements};
@@ -67,14 +66,5 @@ impl Slicing {
     /// Returns whether `slice` has the shape of the slice with this index.
     pub fn fits(&self, index: usize, slice: &Slice) -> bool {
         index < self.count() && parse(&self.window(index).layout, slice).is_ok()
-    }
-
-    /// Fails unless the manifest can belong to a gradient of this model.
-    pub fn check_manifest(&self, manifest: &SliceManifest) -> Result<(), SliceError> {
-        let fits = manifest.tensors.len() == self.model.tensors().len()
-            && manifest.checksums.len() == self.count();
-        let is_valid = manifest.norm >= 0.0
-            && Hyperparameters::from_bytes(&self.model, &manifest.hyperparameters).is_ok();
-        if fits && is_valid { Ok(()) } else { Err(SliceError::Manifest) }
     }
 }

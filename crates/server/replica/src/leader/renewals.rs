@@ -19,7 +19,7 @@ use crate::log::change_feed::ChangeFeed;
 use crate::pool::Executor;
 use crate::test_fixture::{FixedRows, NoGroup, TestFixture, logger, proposals};
 use crate::timer::Timer;
-use crate::training::aggregate::RoundAggregator;
+use crate::training::aggregate::{RoundAggregator, SumPools};
 use crate::training::archiver::Archiver;
 use crate::training::models::Models;
 
@@ -98,7 +98,7 @@ fn control_loop(handle: &RaftHandle, rows: FixedRows) -> (LeaderInbox, ControlLo
             artifacts,
             models,
             Arc::new(crate::test_fixture::NoWorkers),
-            (pool.clone(), pool),
+            SumPools { stored: pool.clone(), updates: pool.clone(), sliced: pool },
             Timer::new(clock.clone()),
             logger(),
         )),

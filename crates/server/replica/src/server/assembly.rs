@@ -30,7 +30,7 @@ use crate::leader::shard_polls::ShardPolls;
 use crate::leader::task_polls::TaskPolls;
 use crate::limits::{
     AGGREGATE_THREADS, FORWARD_THREADS, MEMBER_CHANGE_THREADS, MEMBER_CHANGES_WAITING_MAX,
-    POOL_WAITING_MAX, SNAPSHOTS_WAITING_MAX, UPLOAD_THREADS,
+    POOL_WAITING_MAX, SLICED_SUMS_MAX, SNAPSHOTS_WAITING_MAX, UPLOAD_THREADS,
 };
 use crate::log::change_feed::ChangeFeed;
 use crate::log::cluster_time::ClusterTime;
@@ -50,7 +50,7 @@ use crate::server::membership::Membership;
 use crate::server::replica::{Replica, ReplicaConfig, StartError};
 use crate::server::row_counts::RowCounts;
 use crate::timer::Timer;
-use crate::training::aggregate::RoundAggregator;
+use crate::training::aggregate::{RoundAggregator, SumPools};
 use crate::training::archiver::Archiver;
 use crate::training::large_rounds::LargeRounds;
 use crate::training::models::Models;
@@ -311,8 +311,12 @@ impl Parts {
         models: &Arc<Models>,
         executor: &mut Executor,
     ) -> Arc<RoundAggregator> {
-        let mut pool = |name| executor.blocking_pool(name, AGGREGATE_THREADS, POOL_WAITING_MAX);
-        let aggregate_pools = (pool("aggregate"), pool("updates"));
+        let mut pool = |name, threads| executor.blocking_pool(name, threads, POOL_WAITING_MAX);
+        let aggregate_pools = SumPools {
+            stored: pool("aggregate", AGGREGATE_THREADS),
+            updates: pool("updates", AGGREGATE_THREADS),
+            sliced: pool("sliced", SLICED_SUMS_MAX),
+        };
         Arc::new(RoundAggregator::new(
             artifacts.clone(),
             models.clone(),
@@ -404,6 +408,7 @@ impl Parts {
             upload_pool.clone(),
         );
         Uploads {
+            timer: self.timer.clone(),
             space_refusals: Arc::default(),
             artifacts: artifacts.clone(),
             models: models.clone(),

@@ -16,7 +16,7 @@ use raftgrid_aggregation::slices::{Check, SliceClient, Slicing, UpdateFile, appl
 use raftgrid_aggregation::{
     Inputs, Outputs, RoundRule, Sink, Source, SourceError, TrainError, WindowSizes, sum_streamed,
 };
-use raftgrid_base::panics::{Panic, contain};
+use raftgrid_base::panics::contain;
 use raftgrid_controllers::AggregateError;
 use raftgrid_crashpoint::{Point, reach};
 use raftgrid_os::digest::Hasher;
@@ -49,6 +49,15 @@ use crate::training::update_parts::UpdateParts;
 /// Called once with the result of a sum.
 pub(crate) type SumCallback = Box<dyn FnOnce(Result<Box<CommitModel>, AggregateError>) + Send>;
 
+pub(crate) struct SumPools {
+    /// Sums gradients that the replicas have stored.
+    pub stored: Pool,
+    /// Stores the parts of updates.
+    pub updates: Pool,
+    /// Has a thread for each job that waits for its workers, so that none waits for another.
+    pub sliced: Pool,
+}
+
 pub(crate) struct RoundAggregator {
     artifacts: Arc<Artifacts>,
     models: Arc<Models>,
@@ -56,9 +65,7 @@ pub(crate) struct RoundAggregator {
     /// Rounds that are being summed or wait for a thread, as (job, round).
     running: Mutex<BTreeSet<(String, u64)>>,
     early: EarlySums<RoundOutput>,
-    pub pool: Pool,
-    /// Stores the parts of updates.
-    storing_pool: Pool,
+    pub pools: SumPools,
     logger: Logger,
 }
 
@@ -118,7 +125,7 @@ impl RoundAggregator {
         artifacts: Arc<Artifacts>,
         models: Arc<Models>,
         workers: Arc<dyn SliceClient>,
-        (pool, storing_pool): (Pool, Pool),
+        pools: SumPools,
         timer: Timer,
         logger: Logger,
     ) -> Self {
@@ -128,8 +135,7 @@ impl RoundAggregator {
             workers,
             running: Mutex::default(),
             early: EarlySums::new(timer),
-            pool,
-            storing_pool,
+            pools,
             logger,
         }
     }
@@ -138,14 +144,15 @@ impl RoundAggregator {
     /// with the cause of the failure. Returns false, and never calls `done`, if too many rounds are
     /// waiting. A sum that is running already is not started again.
     pub(crate) fn start(self: &Arc<Self>, job_id: String, round: u64, done: SumCallback) -> bool {
-        let Ok(slot) = self.pool.slot() else { return false };
+        let Ok(slot) = self.pool_of(&job_id).slot() else { return false };
         if !self.running.lock().insert((job_id.clone(), round)) {
             return true;
         }
         let this = self.clone();
         let job = job_id.clone();
         let sum = Box::new(move || {
-            let result = this.sum(&job_id, round).map(Box::new).map_err(aggregate_error);
+            let result =
+                panic_as_error(|| this.sum(&job_id, round)).map(Box::new).map_err(aggregate_error);
             this.running.lock().remove(&(job_id.clone(), round));
             if let Err(cause) = &result {
                 warn!(
@@ -163,11 +170,19 @@ impl RoundAggregator {
         true
     }
 
+    fn pool_of(&self, job_id: &str) -> &Pool {
+        // If the row can't be read, the sum reports that.
+        let job = views::get_job(self.artifacts.views.view().0.as_ref(), job_id).ok().flatten();
+        let has_holders =
+            job.is_some_and(|job| job.get_spec().get_train().aggregators == aggregators::WORKERS);
+        if has_holders { &self.pools.sliced } else { &self.pools.stored }
+    }
+
     /// Starts summing a round that isn't sealed yet. `start` then uses the result, if the round has
     /// the expected inputs.
     pub(crate) fn start_early(self: &Arc<Self>, expected: ExpectedRound) {
-        let Ok(slot) = self.pool.slot() else { return };
         let ExpectedRound { job, round, ledger, files } = expected;
+        let Ok(slot) = self.pool_of(&job.get_job().job_id).slot() else { return };
         let inputs = round_inputs_hash(&RoundInputs::from_rows(&job, &round, &ledger));
         if !self.early.begin(&job.get_job().job_id, &inputs) {
             return;
@@ -176,7 +191,7 @@ impl RoundAggregator {
         slot.run(Box::new(move || {
             this.drop_decoded_inputs_before(&job, round.round);
             // After a failure, `start` sums again and reports the cause.
-            let output = this.compute(&job, &round, &ledger, &files).ok();
+            let output = panic_as_error(|| this.compute(&job, &round, &ledger, &files)).ok();
             drop(files);
             this.early.finish(&job.get_job().job_id, inputs, output);
         }));
@@ -186,9 +201,11 @@ impl RoundAggregator {
     pub(crate) fn sum_expected(&self, expected: &ExpectedRound) -> Result<CommitModel, CallError> {
         let ExpectedRound { job, round, ledger, files } = expected;
         reach(Point::RoundBeforeSum);
-        let output = self.compute(job, round, ledger, files)?;
-        reach(Point::RoundSummed);
-        self.commit(job, round, ledger, output)
+        panic_as_error(|| {
+            let output = self.compute(job, round, ledger, files)?;
+            reach(Point::RoundSummed);
+            self.commit(job, round, ledger, output)
+        })
     }
 
     fn sum(&self, job_id: &str, round: u64) -> Result<CommitModel, CallError> {
@@ -333,7 +350,7 @@ impl RoundAggregator {
         let is_stored_early = is_sliced
             && sealed.phase == RoundPhase::ROUND_SEALED
             && self.may_derive(job, sealed)?;
-        let pool = is_stored_early.then(|| self.storing_pool.clone());
+        let pool = is_stored_early.then(|| self.pools.updates.clone());
         // At worst, the leader fetches all gradients before the last part is stored.
         let waits_for_bytes =
             if is_stored_early { (weighed.len() as u64 + 1) * model.total_bytes() } else { 0 };
@@ -384,10 +401,7 @@ impl RoundAggregator {
             contributions: &list,
             open: &mut |number| contributions.open(number),
         };
-        contain(|| sum_streamed(inputs, rule, sizes, outputs, update_file))
-            .map_err(panicked)?
-            .map(drop)
-            .map_err(failed)
+        sum_streamed(inputs, rule, sizes, outputs, update_file).map(drop).map_err(failed)
     }
 
     fn sum_in_slices<'a>(
@@ -402,7 +416,7 @@ impl RoundAggregator {
         let slicing = Arc::new(Slicing::new(layout.as_ref().clone()));
         let mut sum =
             SlicedSum::begin(&self.artifacts, self.workers.as_ref(), round, slicing.clone())?;
-        let manifests = sum.manifests().to_vec();
+        let manifests = sum.manifests();
         let hyperparameters = sum.find_hyperparameters().map_err(failed)?;
         let update_file = update_file.map(|sink| UpdateFile { manifests: &manifests, sink });
         let next = &mut |index, check: Check<'_>| sum.next(index, check).map_err(SourceError::new);
@@ -480,9 +494,7 @@ impl RoundAggregator {
         let weighed = ledger.iter().filter(|row| weight(row) > 0.0);
         let metrics: Vec<(f64, &str)> =
             weighed.map(|row| (weight(row), row.get_description().metrics_json.as_str())).collect();
-        commit.set_metrics_json(
-            contain(|| raftgrid_aggregation::mean_metrics(&metrics)).map_err(panicked)?,
-        );
+        commit.set_metrics_json(raftgrid_aggregation::mean_metrics(&metrics));
         commit.set_sum_ms(output.sum_ms);
         commit.set_inputs_hash(output.inputs_hash.to_vec());
         Ok(commit)
@@ -510,8 +522,10 @@ fn failed(error: TrainError) -> CallError {
 }
 
 /// The same data would panic on every replica, so the round fails as with invalid data.
-fn panicked(message: Panic) -> CallError {
-    CallError::Invalid(format!("the sum panicked: {message}; please report this bug"))
+fn panic_as_error<T>(sum: impl FnOnce() -> Result<T, CallError>) -> Result<T, CallError> {
+    contain(sum).map_err(|message| {
+        CallError::Invalid(format!("the sum panicked: {message}; please report this bug"))
+    })?
 }
 
 fn aggregate_error(error: CallError) -> AggregateError {

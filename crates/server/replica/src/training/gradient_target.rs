@@ -5,6 +5,8 @@
 //! its node and the bytes. Its target follows from the node's trainer task, the model that the task
 //! got last, and the gradients that it has sent since.
 
+use raftgrid_aggregation::ValidationLimits;
+use raftgrid_aggregation::limits::NORM_LIMIT_DEFAULT;
 use raftgrid_proto::v1::{Ack, AckOutcome, ContributionRow, JobRow, RoundPhase, TaskRow};
 use raftgrid_state_machine::{Rows, views};
 
@@ -139,4 +141,12 @@ fn awaits_assignment(rows: &dyn Rows, meta: &GradientMeta) -> Result<bool, CallE
         }
     }
     Ok(false)
+}
+
+/// Returns the limits of the job. The default norm limit keeps a diverged gradient out of the
+/// model.
+pub(super) fn guard_limits(job: &JobRow) -> ValidationLimits {
+    let norm_limit = job.get_job().get_spec().get_train().norm_limit;
+    let norm_max = Some(if norm_limit > 0.0 { norm_limit } else { NORM_LIMIT_DEFAULT });
+    ValidationLimits { norm_max, ..ValidationLimits::default() }
 }

@@ -1,12 +1,9 @@
 //! Checks an uploaded gradient, makes it durable and commits it into the ledger.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use raftgrid_aggregation::limits::NORM_LIMIT_DEFAULT;
-use raftgrid_aggregation::{ValidationLimits, check_contribution_source, effective_weight};
+use raftgrid_aggregation::{check_contribution_source, effective_weight};
 use raftgrid_crashpoint::{Point, reach};
-use raftgrid_os::clock::receive;
 use raftgrid_proto::v1::{
     Ack, AckOutcome, Command, Command_oneof_kind, CommitGradient, JobRow, Outcome, RejectGradient,
 };
@@ -15,12 +12,12 @@ use raftgrid_state_machine::{RoundPolicy, Rows, RowsError, Table, may_offer, vie
 
 use crate::artifacts::sources::{FinishedFile, SpooledFile, read_tensors};
 use crate::artifacts::store::{Description, PlacedArtifact};
-use crate::limits::{CATCH_UP_MS, HOLDER_PROBE_MS, UPLOAD_THREADS};
+use crate::limits::{CATCH_UP_MS, UPLOAD_THREADS};
 use crate::ports::{CallError, Callback, Caller, Commands, GradientMeta, Uploaded};
 use crate::training::acks::{ack_of, needs_bytes, refusal};
 use crate::training::expected_round::Arrival;
-use crate::training::gradient_target::{GradientTarget, is_ahead, stale_lease};
-use crate::training::sliced_sum::{call, manifest_request};
+use crate::training::gradient_target::{GradientTarget, guard_limits, is_ahead, stale_lease};
+use crate::training::holder_probe::probe;
 use crate::training::small_rounds::InlineGradient;
 use crate::training::uploads::Uploads;
 
@@ -40,6 +37,8 @@ enum Next {
     Answer(Ack),
     /// The leader commits an inline gradient together with the others of its round.
     SmallRound(JobRow, CommitGradient, Arrival),
+    /// A worker keeps the gradient, if this replica can reach it.
+    Offer(CommitGradient),
 }
 
 type SharedRows = Arc<dyn Rows + Send + Sync>;
@@ -85,6 +84,7 @@ impl Gradient {
         uploads.space_refusals.note(&meta.task_id, uploads.waits.now_ms(), next.as_ref().err());
         match next {
             Ok(Next::Answer(ack)) => done(Ok(Uploaded::Ack(ack))),
+            Ok(Next::Offer(commit)) => commit_offer(&uploads, caller, commit, done),
             Ok(Next::SmallRound(job, commit, arrival)) => {
                 let command = caller.command("", Command_oneof_kind::commit_gradient(commit));
                 uploads.small_rounds.commit(
@@ -124,11 +124,17 @@ fn commit(
         return propose(uploads, caller, command).map(Next::Answer);
     }
     if meta.offered_digest.is_some() {
-        if let Some(why) = refusal_of_offer(uploads, rows.as_ref(), &target, meta, &digest)? {
-            return Ok(Next::Answer(needs_bytes(why)));
+        let shard =
+            views::contribution_of(rows.as_ref(), target.job.sequence, target.round, target.shard)?;
+        if meta.holder.is_none()
+            || !may_offer(&target.job, &target.task, &shard.unwrap_or_default())
+        {
+            return Ok(Next::Answer(needs_bytes(
+                "the job needs the bytes of this gradient".to_owned(),
+            )));
         }
         command.holder = meta.holder.clone().into();
-        return propose(uploads, caller, command).map(Next::Answer);
+        return Ok(Next::Offer(command));
     }
     let spooled = SpooledFile(Arc::new(writer.reader()?));
     let weight = f64::from_bits(meta.description.weight_bits);
@@ -162,29 +168,29 @@ fn commit(
     propose(uploads, caller, command).map(Next::Answer)
 }
 
-/// Returns why the replicas must store a gradient that its worker wants to keep. Blocks.
-fn refusal_of_offer(
+/// Commits an offer once its holder has answered.
+fn commit_offer(
     uploads: &Uploads,
-    rows: &dyn Rows,
-    target: &GradientTarget,
-    meta: &GradientMeta,
-    digest: &[u8],
-) -> Result<Option<String>, CallError> {
-    let shard = views::contribution_of(rows, target.job.sequence, target.round, target.shard)?
-        .unwrap_or_default();
-    let Some(holder) =
-        meta.holder.as_ref().filter(|_| may_offer(&target.job, &target.task, &shard))
-    else {
-        return Ok(Some("the job needs the bytes of this gradient".to_owned()));
-    };
-    let answer = call(uploads.workers.as_ref(), holder, manifest_request(digest));
-    let cause =
-        match receive(&*uploads.artifacts.clock, &answer, Duration::from_millis(HOLDER_PROBE_MS)) {
-            Some(Ok(_)) => return Ok(None),
-            Some(Err(cause)) => cause.to_string(),
-            None => format!("no answer within {HOLDER_PROBE_MS} ms"),
+    caller: Caller,
+    mut command: CommitGradient,
+    done: Callback<Uploaded>,
+) {
+    let holder = command.get_holder().clone();
+    let digest = command.digest.clone();
+    let unreachable = format!("replica {} can't reach {}", uploads.artifacts.node, holder.address);
+    let this = uploads.clone();
+    probe(uploads.workers.as_ref(), &uploads.timer, &holder, &digest, move |manifest| {
+        let Some(manifest) = manifest else {
+            return done(Ok(Uploaded::Ack(needs_bytes(unreachable))));
         };
-    Ok(Some(format!("replica {} can't reach {}: {cause}", uploads.artifacts.node, holder.address)))
+        // The sum withdraws the gradient if this norm is invalid.
+        command.mut_description().norm = manifest.norm;
+        match this.waits.slot() {
+            Ok(slot) => slot
+                .run(Box::new(move || done(propose(&this, &caller, command).map(Uploaded::Ack)))),
+            Err(busy) => done(Err(busy)),
+        }
+    });
 }
 
 /// Returns the norm of the gradient, or a refusal if it is invalid or its model is gone. Blocks.
@@ -267,14 +273,6 @@ fn reject(
         _ => {}
     }
     Ok(refusal(AckOutcome::ACK_REJECTED, reason.to_owned()))
-}
-
-/// Returns the limits of the job. The default norm limit keeps a diverged gradient out of the
-/// model.
-fn guard_limits(job: &JobRow) -> ValidationLimits {
-    let norm_limit = job.get_job().get_spec().get_train().norm_limit;
-    let norm_max = Some(if norm_limit > 0.0 { norm_limit } else { NORM_LIMIT_DEFAULT });
-    ValidationLimits { norm_max, ..ValidationLimits::default() }
 }
 
 fn commit_gradient(

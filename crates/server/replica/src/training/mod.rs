@@ -8,6 +8,7 @@ pub(crate) mod early_sums;
 pub(crate) mod expected_round;
 pub(crate) mod gradient_target;
 pub(crate) mod gradients;
+mod holder_probe;
 pub(crate) mod initial_model;
 pub(crate) mod large_rounds;
 pub(crate) mod models;

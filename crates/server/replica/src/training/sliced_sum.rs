@@ -10,17 +10,17 @@ use std::time::Duration;
 
 use crossbeam::channel::{Receiver, bounded, never};
 use raftgrid_aggregation::slices::{
-    Check, SliceCall, SliceClient, SliceError, SlicedGradient, Slicing, SumError, checksum,
-    fetch_request, hyperparameters_of, requests_ahead, sum_slice,
+    Check, CheckedManifest, SliceCall, SliceClient, SliceError, SlicedGradient, Slicing, SumError,
+    checksum, fetch_request, hyperparameters_of, requests_ahead, sum_slice,
 };
 use raftgrid_aggregation::{Hyperparameters, SourceError, TrainError, ValidationLimits};
 use raftgrid_base::SplitMix64;
 use raftgrid_os::clock::receive;
 use raftgrid_proto::limits::SLICE_MESSAGE_BYTES_MAX;
 use raftgrid_proto::v1::{
-    Command_oneof_kind, ContributionRow, GetSliceRequest, JobPhase, JobRow, RoundRow, Slice,
-    SliceInput, SliceManifest, SlicePort, SliceResponse, SumSliceRequest, SummedSlice,
-    UpdateSlices, WithdrawGradient,
+    Command_oneof_kind, ContributionRow, JobPhase, JobRow, RoundRow, Slice, SliceInput,
+    SliceManifest, SlicePort, SliceResponse, SumSliceRequest, SummedSlice, UpdateSlices,
+    WithdrawGradient,
 };
 use raftgrid_raft_driver::Role;
 use raftgrid_state_machine::views;
@@ -29,25 +29,20 @@ use slog::warn;
 use crate::artifacts::sources::{ArtifactSource, call_error, read_tensors};
 use crate::artifacts::store::Artifacts;
 use crate::limits::{
-    HOLDER_ATTEMPTS_MAX, HOLDER_PAUSE_MS, SLICE_CHECK_EVERY_MS, UNANNOUNCED_TURNS_EVERY,
+    HOLDER_ATTEMPTS_MAX, HOLDER_PAUSE_MS, HOLDER_SILENCE_MS, SLICE_BYTES_PER_MS_MIN,
+    SLICE_CHECK_EVERY_MS, UNANNOUNCED_TURNS_EVERY,
 };
 use crate::ports::{CallError, Caller};
+use crate::training::gradient_target::guard_limits;
+use crate::training::holder_probe::manifest_request;
 
 /// The answer of a worker, once it has arrived.
 type Answer = Receiver<Result<SliceResponse, SliceError>>;
 
-pub(super) fn call(workers: &dyn SliceClient, port: &SlicePort, call: SliceCall) -> Answer {
+fn call(workers: &dyn SliceClient, port: &SlicePort, call: SliceCall) -> Answer {
     let (sender, answer) = bounded(1);
     workers.call(port, call, Box::new(move |response| drop(sender.send(response))));
     answer
-}
-
-pub(super) fn manifest_request(digest: &[u8]) -> SliceCall {
-    SliceCall::Get(GetSliceRequest {
-        digest: digest.to_vec(),
-        manifest: true,
-        ..GetSliceRequest::default()
-    })
 }
 
 /// A sealed round.
@@ -74,7 +69,7 @@ pub(super) struct SlicedSum<'a> {
     round: SealedRound<'a>,
     slicing: Arc<Slicing>,
     /// One for each gradient.
-    manifests: Vec<SliceManifest>,
+    manifests: Vec<CheckedManifest>,
     /// The gradients that the replicas have stored, by their position in the ledger.
     stored: BTreeMap<usize, (SlicedGradient, ArtifactSource)>,
     /// Positions in the ledger, one for each worker that hasn't failed.
@@ -122,14 +117,15 @@ impl<'a> SlicedSum<'a> {
         Ok(sum)
     }
 
-    pub(super) fn manifests(&self) -> &[SliceManifest] {
-        &self.manifests
+    pub(super) fn manifests(&self) -> Vec<SliceManifest> {
+        self.manifests.iter().map(|checked| SliceManifest::clone(checked)).collect()
     }
 
     /// Returns those of the update. If they clip, it sums all slices once for their norm. Blocks.
     pub(super) fn find_hyperparameters(&mut self) -> Result<Hyperparameters, TrainError> {
         let slicing = self.slicing.clone();
-        let first = self.manifests.first().cloned().unwrap_or_default();
+        let first =
+            self.manifests.first().map(|checked| SliceManifest::clone(checked)).unwrap_or_default();
         let next = &mut |index, check: Check<'_>| self.next(index, check).map_err(SourceError::new);
         self.hyperparameters = hyperparameters_of(&slicing, &first, next)?;
         self.finished.clear();
@@ -137,16 +133,20 @@ impl<'a> SlicedSum<'a> {
         Ok(self.hyperparameters.clone())
     }
 
-    fn held_manifest(&self, at: usize, answer: Answer) -> Result<SliceManifest, CallError> {
+    fn held_manifest(&self, at: usize, answer: Answer) -> Result<CheckedManifest, CallError> {
         let response =
             self.wait_for_holder(at, answer, manifest_request(&self.round.ledger[at].digest))?;
         let manifest = response.map(|mut response| response.take_manifest());
-        let checked =
-            manifest.and_then(|manifest| self.slicing.check_manifest(&manifest).map(|()| manifest));
-        checked.map_err(|cause| self.withdraw(at, &cause.to_string()))
+        let limits = guard_limits(self.round.job);
+        let checked = manifest.and_then(|it| CheckedManifest::new(it, &self.slicing, &limits));
+        let checked = checked.map_err(|cause| self.withdraw(at, &cause.to_string()))?;
+        if checked.norm.to_bits() != self.round.ledger[at].get_description().norm.to_bits() {
+            return Err(self.withdraw(at, "it was offered with another norm"));
+        }
+        Ok(checked)
     }
 
-    fn open_stored(&mut self, at: usize) -> Result<SliceManifest, CallError> {
+    fn open_stored(&mut self, at: usize) -> Result<CheckedManifest, CallError> {
         let file = ArtifactSource::open(self.artifacts, self.round.ledger[at].artifact_id)?;
         let gradient = read_tensors(|| {
             SlicedGradient::new(self.slicing.clone(), &file, &ValidationLimits::default())
@@ -154,7 +154,8 @@ impl<'a> SlicedSum<'a> {
         let gradient = gradient.map_err(|why| CallError::Invalid(why.0))?;
         let manifest = gradient.manifest().clone();
         self.stored.insert(at, (gradient, file));
-        Ok(manifest)
+        CheckedManifest::new(manifest, &self.slicing, &ValidationLimits::default())
+            .map_err(|cause| CallError::Invalid(cause.to_string()))
     }
 
     /// The leader must send each stored gradient to the aggregators, and fetch the update. If that
@@ -391,7 +392,7 @@ impl<'a> SlicedSum<'a> {
     ) -> Result<Result<SliceResponse, SliceError>, CallError> {
         let mut response = self.wait(&answer)?;
         for _ in 1..HOLDER_ATTEMPTS_MAX {
-            if response.is_ok() {
+            if matches!(response, Ok(_) | Err(SliceError::Silent)) {
                 break;
             }
             self.check_wanted()?;
@@ -405,18 +406,24 @@ impl<'a> SlicedSum<'a> {
         Ok(response)
     }
 
-    /// Blocks as long as the sum is wanted. The client ends the call if the worker is silent.
+    /// Blocks as long as the sum is wanted, and the answer may still be on its way.
     fn wait(&self, answer: &Answer) -> Result<Result<SliceResponse, SliceError>, CallError> {
-        loop {
-            match receive(
-                &*self.artifacts.clock,
-                answer,
-                Duration::from_millis(SLICE_CHECK_EVERY_MS),
-            ) {
+        let pause = Duration::from_millis(SLICE_CHECK_EVERY_MS);
+        for _ in 0..self.timeout_ms() / SLICE_CHECK_EVERY_MS {
+            match receive(&*self.artifacts.clock, answer, pause) {
                 Some(response) => return Ok(response),
                 None => self.check_wanted()?,
             }
         }
+        Ok(Err(SliceError::Silent))
+    }
+
+    /// Returns the time in which the slowest link carries all slices that may precede an answer.
+    fn timeout_ms(&self) -> u64 {
+        let slice_bytes = size_of::<f32>() * self.slicing.model().elements() / self.slicing.count();
+        let sums_ahead = (self.started.len() + 1).div_ceil(self.aggregators.len().max(1));
+        let in_transit = slice_bytes * self.round.ledger.len() * sums_ahead;
+        HOLDER_SILENCE_MS + in_transit as u64 / SLICE_BYTES_PER_MS_MIN
     }
 
     /// Fails if this sum can no longer be committed, or if the lease of a holder has ended.

@@ -19,7 +19,7 @@ use crate::pool::Executor;
 use crate::ports::{CallError, ModelDigests, ModelQuery};
 use crate::test_fixture::{TestFixture, logger};
 use crate::timer::Timer;
-use crate::training::aggregate::{RoundAggregator, SumCallback};
+use crate::training::aggregate::{RoundAggregator, SumCallback, SumPools};
 use crate::training::expected_round::{Arrival, ExpectedRound};
 use crate::training::models::{Models, OfferedUpdate};
 use crate::training::small_rounds::missing_shards;
@@ -239,7 +239,11 @@ fn an_early_sum_is_used_and_equals_the_sum_of_the_stored_gradients() {
         artifacts,
         models,
         Arc::new(crate::test_fixture::NoWorkers),
-        (executor.pool("sum", 1, 2), executor.pool("updates", 1, 2)),
+        SumPools {
+            stored: executor.pool("sum", 1, 2),
+            updates: executor.pool("updates", 1, 2),
+            sliced: executor.pool("sliced", 1, 2),
+        },
         timer,
         logger(),
     ));

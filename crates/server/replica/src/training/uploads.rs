@@ -22,6 +22,7 @@ use crate::log::waits::Waits;
 use crate::ports::{
     ArtifactMeta, CallError, Callback, Caller, Purpose, SliceClient, Upload, Uploaded,
 };
+use crate::timer::Timer;
 use crate::training::acks::refusal;
 use crate::training::gradients::Gradient;
 use crate::training::initial_model::InitialModel;
@@ -41,6 +42,7 @@ pub(crate) struct Uploads {
     pub space_refusals: Arc<SpaceRefusals>,
     pub workers: Arc<dyn SliceClient>,
     pub waits: Waits,
+    pub timer: Timer,
 }
 
 impl Uploads {
