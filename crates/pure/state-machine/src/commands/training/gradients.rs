@@ -436,7 +436,6 @@ fn compare(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledg
     let result = describe(&ledger);
     let is_first = ledger.record_answer(machine)?;
     let description = command.get_description();
-    record_fingerprint(&mut ledger.job_row, &description.platform_fingerprint, &result);
     let accepted = ledger.contribution.get_description();
     let distance = sketches::relative_distance(&accepted.sketch, &description.sketch);
     let tolerance = ledger.job_row.get_job().get_spec().get_train().tolerance;
@@ -448,6 +447,7 @@ fn compare(machine: &mut Machine<'_>, command: &CommitGradient, mut ledger: Ledg
     if is_equal {
         return confirm(machine, ledger, is_first);
     }
+    record_fingerprint(&mut ledger.job_row, &description.platform_fingerprint, &result);
     let job = ledger.job_row.mut_job();
     job.largest_distance = job.largest_distance.max(distance.unwrap_or(0.0));
     let message = if agrees {

@@ -18,7 +18,7 @@ use crate::reply::precondition;
 use crate::round_policy::{BY_QUORUM, RoundPolicy};
 use crate::rows::Table;
 use crate::tables::JobTable;
-use crate::text_limits::short_hex;
+use crate::text_limits::cut;
 
 pub(crate) fn put(machine: &mut Machine<'_>, job_sequence: u64, round: &RoundRow) {
     machine.put(Table::Round, keys::pair(job_sequence, round.round), round);
@@ -119,10 +119,9 @@ pub(crate) fn record_fingerprint(job_row: &mut JobRow, fingerprint: &[u8], resul
     } else if job_row.platform_fingerprint != fingerprint
         && job_row.platform_fingerprint_note.is_empty()
     {
-        let first = readable(&job_row.platform_fingerprint);
-        let other = readable(fingerprint);
+        let keys = fingerprint_difference(&job_row.platform_fingerprint, fingerprint);
         job_row.platform_fingerprint_note =
-            format!("{result} has platform fingerprint {other}, the first had {first}");
+            cut(&format!("{result} differs from the job's first result in {keys}"));
     }
 }
 
@@ -140,11 +139,4 @@ pub(crate) fn fingerprint_difference(one: &[u8], other: &[u8]) -> String {
         .map(String::as_str)
         .collect();
     if keys.is_empty() { "its fingerprint".to_owned() } else { Vec::from_iter(keys).join(", ") }
-}
-
-fn readable(fingerprint: &[u8]) -> String {
-    match std::str::from_utf8(fingerprint) {
-        Ok(text) if text.len() <= 200 && !text.chars().any(char::is_control) => text.to_owned(),
-        Ok(_) | Err(_) => short_hex(fingerprint),
-    }
 }
