@@ -162,10 +162,8 @@ pub(crate) fn prepare(
         pinned = pin(&key, &resolve(&uv, venvs.python(), &source, &excludes_flag, run)?)?;
     }
     // As a constraint, the commit of a repository would conflict with its branch.
-    let lines =
-        pinned.lines().filter(|line| line.starts_with(|it: char| it.is_ascii_alphanumeric()));
     let (with_url, plain): (Vec<&str>, Vec<&str>) =
-        lines.partition(|line| line.contains(['@', '/']));
+        requirements_of(&pinned).partition(|line| line.contains(['@', '/']));
     write_readable(&versions, &plain.join("\n"))?;
     write_readable(&urls, &if project.trusts_pins { with_url.join("\n") } else { String::new() })?;
     let urls_flag = format!("--overrides={}", urls.display());
@@ -307,6 +305,13 @@ fn write_readable(path: &Path, text: &str) -> Result<(), SetupError> {
     written.map_err(os_error("write the requirements"))
 }
 
+/// Returns the lines of a pin that name a package. Another worker may have written it, so no option
+/// may pass. uv also ends a line at a carriage return.
+fn requirements_of(pin: &str) -> impl Iterator<Item = &str> {
+    pin.split(char::is_control)
+        .filter(|line| line.starts_with(|it: char| it.is_ascii_alphanumeric()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -354,5 +359,11 @@ mod tests {
                 Some(exit_code::NO_INPUT)
             );
         }
+    }
+
+    #[test]
+    fn a_carriage_return_hides_no_option_in_a_pin() {
+        let pin = "six==1.17.0\r--no-binary :all:\r\n-e .\nidna==3.10\n";
+        assert_eq!(Vec::from_iter(requirements_of(pin)), ["six==1.17.0", "idna==3.10"]);
     }
 }
