@@ -44,6 +44,14 @@ pub(crate) fn is_task_finished(status: TaskStatus) -> bool {
     }
 }
 
+/// Shows the job as waiting if it has a task that it waits for.
+pub(crate) fn set_waiting(job: &mut Job, task_id: Option<String>) {
+    if task_id.is_some() && job.phase.has_work_left() {
+        "waiting".clone_into(&mut job.status);
+    }
+    job.waiting_task = task_id.unwrap_or_default();
+}
+
 pub(crate) fn tasks(rows: &dyn Rows, page: TaskPage<'_>) -> Answer<(Vec<EncodedTask>, Vec<u8>)> {
     let job_id = (!page.job_id.is_empty()).then(|| page.job_id.to_owned());
     let queue = (!page.queue.is_empty()).then(|| page.queue.to_owned());
@@ -75,7 +83,7 @@ pub(crate) fn jobs(
         views::list_jobs(rows, group, &request.page_token, limit, order).map_err(list_failure)?;
     for job in found.jobs.iter_mut().filter(|job| request.with_waiting && !job.phase.is_over()) {
         if let Some(row) = job_row(rows, &job.job_id)? {
-            job.waiting_task = waiting_task(rows, &row)?.unwrap_or_default();
+            set_waiting(job, waiting_task(rows, &row)?);
         }
     }
     Ok((found.jobs, found.next_page_token))

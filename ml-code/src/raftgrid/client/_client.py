@@ -104,7 +104,7 @@ class Client:
     def jobs(self) -> List[JobStatus]:
         """Lists the jobs, oldest first. It doesn't count the elements of arrays."""
         found: List[JobStatus] = []
-        request = job_pb2.ListJobsRequest(limit=PAGE_ROWS_MAX)
+        request = job_pb2.ListJobsRequest(limit=PAGE_ROWS_MAX, with_waiting=True)
         while True:
             page = self.connection.call(JOBS, "List", request)
             found += map(status_of, page.jobs)

@@ -17,7 +17,7 @@ class JobStatus:
     name: str
     type: str
     phase: str
-    """init, running, paused, storing, completed, failed, cancelled or rejected."""
+    """waiting, init, running, paused, storing, completed, failed, cancelled or rejected."""
     reason: str
     """Why it has failed or is paused."""
     done: int
@@ -64,7 +64,7 @@ def status_of(job: job_pb2.Job) -> JobStatus:
     return JobStatus(
         name=job.job_id,
         type=job.spec.type,
-        phase=job_pb2.JobPhase.Name(job.phase).removeprefix("JOB_").lower(),
+        phase=job.status,
         reason=job.reason,
         done=job.rounds_committed or job.elements.completed + job.elements.failed,
         total=job.spec.train.rounds or job.elements.count,

@@ -2,6 +2,7 @@
 
 use raftgrid_proto::v1::{Job, JobRow, RetentionClass};
 
+use crate::commands::jobs::job_phase::phase_name;
 use crate::error::Fault;
 use crate::keys;
 use crate::machine::Machine;
@@ -15,6 +16,7 @@ impl JobTable {
     /// Writes the row with this command's position as its revision, and returns it.
     pub(crate) fn put(machine: &mut Machine<'_>, mut row: JobRow) -> JobRow {
         row.mut_job().revision = machine.position.get();
+        row.mut_job().status = phase_name(row.get_job().phase).to_lowercase();
         update_retention(machine, &mut row);
         machine.put(Table::Job, keys::number(row.sequence), &row);
         row

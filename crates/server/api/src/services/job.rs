@@ -74,7 +74,7 @@ async fn get(core: Arc<Core>, _: Context, request: GetJobRequest) -> Answer<GetJ
         response.round = views::open_round(&*view.rows, &row)?.into();
         let waiting_task = views::waiting_task(&*view.rows, &row)?;
         response.job = row.job;
-        response.mut_job().waiting_task = waiting_task.unwrap_or_default();
+        views::set_waiting(response.mut_job(), waiting_task);
         response.mut_job().elements = elements.into();
         response.set_found(true);
     }

@@ -175,7 +175,7 @@ fn node_json(node: &Node) -> Value {
 
 fn job_json(job: &Job) -> Value {
     json!({
-        "job": job.get_job_id(), "phase": crate::job::rounds::phase_word(job),
+        "job": job.get_job_id(), "phase": job.status,
         "created_at_ms": job.get_created_at_ms(), "finished_at_ms": job.get_finished_at_ms(),
         "rounds_committed": job.get_rounds_committed(), "accepted": job.get_accepted(),
         "stale": job.get_stale(),

@@ -10,7 +10,6 @@ use serde_json::Value;
 use structopt::StructOpt;
 
 use super::job_json;
-use super::rounds::phase_word;
 use crate::context::Context;
 
 const PHASES: &[&str] = &[
@@ -55,7 +54,7 @@ impl Ls {
         self.text
             .as_ref()
             .is_none_or(|text| job.job_id.to_lowercase().contains(&text.to_lowercase()))
-            && self.phase.as_ref().is_none_or(|phase| *phase == phase_word(job))
+            && self.phase.as_ref().is_none_or(|phase| *phase == job.status)
             && self.owner.as_ref().is_none_or(is_owner)
     }
 }
@@ -114,7 +113,7 @@ fn row(job: &Job) -> Vec<String> {
     vec![
         job.get_job_id().to_owned(),
         job.get_spec().get_field_type().to_owned(),
-        phase_word(job),
+        job.status.clone(),
         rounds,
         job.principal.clone(),
         ago(job.get_created_at_ms() / 1_000),

@@ -112,7 +112,7 @@ impl Job {
 pub fn run(context: &Context, command: Job) -> Result<()> {
     exit_on_interrupt();
     let changed = |job: &JobMessage| {
-        let text = format!("job {} is {}", job.get_job_id(), rounds::phase_word(job));
+        let text = format!("job {} is {}", job.get_job_id(), job.status);
         context.output.done(text, &job_json(job));
         Ok(())
     };
@@ -187,9 +187,7 @@ pub(crate) fn wait(context: &Context, client: &Client, name: &str) -> Result<()>
     let job = rounds::follow(context, client, name, false)?;
     let result = brief(job.get_result_json());
     let result = if result.is_empty() { result } else { format!(": {result}") };
-    context
-        .output
-        .done(format!("job {name} is {}{result}", rounds::phase_word(&job)), &job_json(&job));
+    context.output.done(format!("job {name} is {}{result}", job.status), &job_json(&job));
     rounds::verdict(&job)
 }
 
@@ -198,7 +196,7 @@ pub(crate) fn job_json(job: &JobMessage) -> Value {
     json!({
         "job": job.get_job_id(),
         "type": job.get_spec().get_field_type(),
-        "phase": rounds::phase_word(job),
+        "phase": job.status,
         "reason": job.get_reason(),
         "owner": job.get_principal(),
         "stopped": job.get_stopped(),
@@ -276,7 +274,7 @@ fn show(context: &Context, response: &GetJobResponse, waits: String) {
     let mut pairs = vec![
         ("job", job.get_job_id().to_owned()),
         ("type", job.get_spec().get_field_type().to_owned()),
-        ("phase", rounds::phase_word(job)),
+        ("phase", job.status.clone()),
         ("reason", job.get_reason().to_owned()),
         ("waits", waits),
         ("created", ago(job.get_created_at_ms() / 1_000)),

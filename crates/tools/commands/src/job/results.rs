@@ -11,7 +11,6 @@ use raftgrid_terminal::output::{json_or_text, word};
 use serde_json::{Map, Value, json};
 use structopt::StructOpt;
 
-use super::rounds::phase_word;
 use crate::context::Context;
 use crate::task::brief::brief;
 use crate::task::task_table;
@@ -60,7 +59,7 @@ impl Element {
         match (!task.train.is_empty()).then(|| client.get_job(&task.task_id)) {
             Some(Ok(answer)) => {
                 let job = answer.get_job();
-                status = phase_word(job);
+                status = job.status.clone();
                 results = fields(&job.metrics_json);
                 results.extend(fields(&job.result_json));
             }

@@ -75,7 +75,7 @@ pub fn run(context: &Context, args: &Resume) -> Result<()> {
     }
     let changes = changes(&client, args, old.take_spec(), context.output)?;
     let job = client.resume_job(name, changes)?;
-    context.output.done(format!("job {name} is {}", rounds::phase_word(&job)), &job_json(&job));
+    context.output.done(format!("job {name} is {}", job.status), &job_json(&job));
     if args.watch {
         rounds::verdict(&rounds::follow(context, &client, name, true)?)
     } else {

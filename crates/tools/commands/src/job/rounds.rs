@@ -184,12 +184,6 @@ pub(crate) fn phase_in_words(phase: JobPhase) -> &'static str {
     }
 }
 
-/// Returns the phase of a job for tables and JSON.
-pub(crate) fn phase_word(job: &Job) -> String {
-    let is_waiting = !job.waiting_task.is_empty() && job.phase.has_work_left();
-    if is_waiting { "waiting".to_owned() } else { word(job.phase, "JOB_") }
-}
-
 /// Fails unless the job has succeeded.
 pub(crate) fn verdict(job: &Job) -> Result<()> {
     let name = job.get_job_id();
@@ -263,7 +257,7 @@ pub(crate) fn follow(context: &Context, client: &Client, name: &str, lines: bool
     }
     let job = settled(client, &job)?;
     if lines && !context.output.is_json() {
-        drawing.end(|| line(format_args!("job {name} is {}", phase_word(&job))));
+        drawing.end(|| line(format_args!("job {name} is {}", job.status)));
     }
     // A second computation may arrive after the last round.
     if job.get_mismatches() > 0 && !has_warned {
