@@ -105,7 +105,7 @@ impl Planner {
             let entry = self.hosts.get(host);
             let may = entry.reachable
                 && fits(host, &entry.node)
-                && (avoided.times < 2 || has_waited || !other_could());
+                && (avoided.times < 2 || (has_waited && !avoided.is_barred) || !other_could());
             may.then_some(host)
         })
     }

@@ -170,7 +170,13 @@ impl Planner {
 
 fn why_avoided(node: &Avoided) -> String {
     let times = node.times;
-    let how = if times > 1 { "waits up to 30 s for another node" } else { "prefers other nodes" };
+    let how = if node.is_barred {
+        "waits for a node on which tasks of its job keep running"
+    } else if times > 1 {
+        "waits up to 30 s for another node"
+    } else {
+        "prefers other nodes"
+    };
     format!("avoids node {}: {times} attempts failed there; it {how}", node.node_id)
 }
 

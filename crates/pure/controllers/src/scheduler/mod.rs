@@ -67,6 +67,10 @@ pub(crate) struct Scheduler {
     more: bool,
     /// Nodes whose row, load or reachability changed since the last step.
     touched: BTreeSet<String>,
+    /// By job: the barred nodes with which its waiting tasks were queued.
+    barred: BTreeMap<u64, BTreeSet<String>>,
+    /// Cluster time of the last step.
+    cluster_ms: u64,
 }
 
 /// Answers the planner's questions from the leader's state.
@@ -142,7 +146,7 @@ impl Scheduler {
     }
 
     fn enqueue(&mut self, view: &View, row: &TaskRow) {
-        self.planner.add(row, view.avoided_nodes(row.sequence));
+        self.planner.add(row, &view.avoided_nodes(row, self.cluster_ms));
     }
 
     pub(crate) fn on_node(&mut self, node_id: &str) {
@@ -162,6 +166,21 @@ impl Scheduler {
     pub(crate) fn on_job(&mut self, view: &View, job: u64) {
         let tasks = self.unwanted.remove(&job).unwrap_or_default();
         self.requeue(view, tasks);
+        self.update_barred(view, job);
+    }
+
+    /// Queues the waiting tasks of a job again if it bars other nodes now.
+    fn update_barred(&mut self, view: &View, job: u64) {
+        let nodes: BTreeSet<String> =
+            view.barred_nodes(job, self.cluster_ms).map(|hole| hole.node_id.clone()).collect();
+        if self.barred.remove(&job).unwrap_or_default() != nodes {
+            for (task, _) in view.tasks_of_job(job).filter(|(_, row)| is_waiting(row)) {
+                self.on_task(view, task);
+            }
+        }
+        if !nodes.is_empty() {
+            self.barred.insert(job, nodes);
+        }
     }
 
     /// A subject or a site became free.
@@ -200,6 +219,10 @@ impl Scheduler {
     ) {
         let view = context.view;
         let is_reachable = |node_id: &str| liveness.is_reachable(context, node_id);
+        self.cluster_ms = context.cluster_ms();
+        for job in Vec::from_iter(self.barred.keys().copied()) {
+            self.update_barred(view, job);
+        }
         for task in self.backoffs.pop_due(context.cluster_ms()) {
             let Some(row) = view.tasks.get(&task) else { continue };
             if suspects::hold_reason(context, &is_reachable, row).is_some() {
@@ -332,7 +355,7 @@ impl Scheduler {
         if row.get_task().status != TaskStatus::PENDING || !is_waiting {
             return None;
         }
-        let avoided = context.view.avoided_nodes(task);
+        let avoided = &context.view.avoided_nodes(row, context.cluster_ms());
         let is_reachable = |node_id: &str| liveness.is_reachable(context, node_id);
         let mut answer = self.planner.explain(row, avoided, &is_reachable);
         if !jobs::wants_tasks(context.view, row) {

@@ -158,6 +158,7 @@ fn key_of(row: &TaskRow, avoided: &[Avoided]) -> Vec<u8> {
     for node in avoided {
         key.push(0xff);
         key.push(node.times.min(2) as u8);
+        key.push(node.is_barred.into());
         key.extend_from_slice(node.node_id.as_bytes());
     }
     key

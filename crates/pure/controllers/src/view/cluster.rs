@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protobuf::ProtobufEnum as _;
 use raftgrid_proto::v1::{
-    ArtifactRow, ArtifactState, ContributionRow, Eligibility, GroupRow, JobPhase, JobRow,
-    KvLeaseRow, KvStateRow, MetaRow, NodeRow, Phase, Queue, QueueRow, RetentionClass, RoundRow,
-    ScheduleRow, TaskRow, TaskStatus,
+    ArtifactRow, ArtifactState, BlackHole, ContributionRow, Eligibility, GroupRow, JobPhase,
+    JobRow, KvLeaseRow, KvStateRow, MetaRow, NodeRow, Phase, Queue, QueueRow, RetentionClass,
+    RoundRow, ScheduleRow, TaskRow, TaskStatus,
 };
 use raftgrid_state_machine::{
     BUNDLE_KIND, Change, LOG_KIND, RowsError, SHARD_STATE_KIND, Table, views,
@@ -35,6 +35,8 @@ pub(crate) struct Avoided {
     pub(crate) node_id: String,
     /// Number of failed attempts.
     pub(crate) times: u32,
+    /// It is a black hole for the job, so the task waits for another node however long that takes.
+    pub(crate) is_barred: bool,
 }
 
 fn has_failures(row: &TaskRow) -> bool {
@@ -277,14 +279,33 @@ impl View {
         let nodes = self.avoided.entry(sequence).or_default();
         let known = nodes.iter().position(|known| known.node_id == node_id);
         let times = known.map_or(0, |at| nodes.remove(at).times) + 1;
-        nodes.push(Avoided { node_id, times });
+        nodes.push(Avoided { node_id, times, is_barred: false });
         let excess = nodes.len().saturating_sub(AVOIDED_NODES_MAX);
         nodes.drain(..excess);
     }
 
-    /// Returns the nodes on which attempts of the task failed, the newest last.
-    pub(crate) fn avoided_nodes(&self, sequence: u64) -> &[Avoided] {
-        self.avoided.get(&sequence).map_or(&[], Vec::as_slice)
+    /// Returns the nodes on which attempts of the task failed, the newest last, and then those that
+    /// its job bars at this cluster time.
+    pub(crate) fn avoided_nodes(&self, task: &TaskRow, cluster_ms: u64) -> Vec<Avoided> {
+        let mut nodes = self.avoided.get(&task.sequence).cloned().unwrap_or_default();
+        for hole in self.barred_nodes(task.job_sequence, cluster_ms) {
+            nodes.retain(|node| node.node_id != hole.node_id);
+            nodes.push(Avoided {
+                node_id: hole.node_id.clone(),
+                times: hole.failures,
+                is_barred: true,
+            });
+        }
+        nodes
+    }
+
+    pub(crate) fn barred_nodes(
+        &self,
+        job: u64,
+        cluster_ms: u64,
+    ) -> impl Iterator<Item = &BlackHole> {
+        let holes = self.jobs.get(&job).into_iter().flat_map(|job| &job.row.black_holes);
+        holes.filter(move |hole| cluster_ms < hole.barred_until_ms)
     }
 
     fn forget_task(&mut self, sequence: u64) {

@@ -324,3 +324,33 @@ fn a_queue_stays_while_an_array_or_a_schedule_needs_it() {
     world.ok(put_queue("q", |_| ()));
     world.ok(retry());
 }
+
+/// Starts element 0 on a node, and then lets five others fail at once on node-c.
+fn after_quick_failures(first_node: &str, max_retries: u32) -> World {
+    let mut world = World::with_nodes();
+    let mut spec = array(9, 9);
+    spec.mut_task().max_retries = max_retries;
+    world.ok(submit_job(spec));
+    while next(&mut world) {}
+    let epoch = world.assign("a/0", first_node);
+    world.ok(start("a/0", epoch));
+    for task_id in (1..=5).map(|element| format!("a/{element}")) {
+        let epoch = world.assign(&task_id, "node-c");
+        world.ok(start(&task_id, epoch));
+        world.now_ms += 10;
+        world.ok(report(&task_id, epoch, FAILED, |it| it.exit_code = 1));
+    }
+    world
+}
+
+#[test]
+fn a_black_hole_is_barred_and_its_retries_are_given_back() {
+    let is_barred = |world: &World| row(world).black_holes[0].barred_until_ms > world.now_ms;
+    let failures = |world: &World| ["a/1", "a/5"].map(|task_id| world.row(task_id).user_failures);
+    let broken_node = after_quick_failures("node-a", 3);
+    assert_eq!((is_barred(&broken_node), failures(&broken_node)), (true, [0, 0]));
+    let broken_data = after_quick_failures("node-c", 3);
+    assert_eq!((is_barred(&broken_data), failures(&broken_data)), (false, [1, 1]));
+    let one_start = after_quick_failures("node-a", 0);
+    assert_eq!((is_barred(&one_start), one_start.task("a/5").status), (true, FAILED));
+}

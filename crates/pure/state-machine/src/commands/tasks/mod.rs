@@ -1,5 +1,6 @@
 //! Commands for tasks, and for the queues in which they wait.
 
+mod black_holes;
 pub(crate) mod dependencies;
 pub(crate) mod dependents;
 pub(crate) mod gangs;

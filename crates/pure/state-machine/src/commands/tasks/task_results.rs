@@ -11,7 +11,7 @@ use raftgrid_proto::v1::{
 };
 
 use super::lifecycle::{Interruption, complete, interrupt, user_failure};
-use super::task_outputs;
+use super::{black_holes, task_outputs};
 use crate::attempts;
 use crate::commands::access::groups;
 use crate::commands::cluster::suspicion;
@@ -124,6 +124,7 @@ fn record_success(
         return Ok(());
     }
     task_outputs::set_others_aside(machine, row.get_task(), &command.output_artifacts)?;
+    black_holes::clear(machine, &row)?;
     suspicion::task_completed(machine, &row)?;
     complete(machine, row, &command.result_data)?;
     Ok(())
@@ -142,19 +143,22 @@ fn record_failure(
     };
     // A worker that stops an attempt, for example to drain, returns the task with this code.
     let returned = command.exit_code == exit_code::TRY_AGAIN && !command.infrastructure;
-    // A program that asks for a retry has run, and `max_retries = 0` allows one start.
+    let is_stopping = row.get_task().phase == Phase::PHASE_STOPPING;
+    let is_black_hole = !returned && !is_stopping && black_holes::count_failure(machine, &row)?;
+    let again =
+        !matches!(command.exit_code, exit_code::USAGE | exit_code::DATA | exit_code::NO_INPUT);
     let spec = row.get_task().get_spec();
-    let only_start =
-        command.exit_code == exit_code::TRY_AGAIN && spec.retries_given && spec.max_retries == 0;
-    let free = command.infrastructure && !only_start && row.node_faults < NODE_FAILURES_FREE;
-    if free && row.get_task().phase != Phase::PHASE_STOPPING {
+    let may_run_twice = !spec.retries_given || spec.max_retries > 0;
+    // A program that asks for a retry has run.
+    let has_run = !command.infrastructure || command.exit_code == exit_code::TRY_AGAIN;
+    let is_node_fault = command.infrastructure || (is_black_hole && again);
+    let free = is_node_fault && (may_run_twice || !has_run) && row.node_faults < NODE_FAILURES_FREE;
+    if free && !is_stopping {
         row.node_faults += 1;
     }
     if returned || free {
         interrupt(machine, row, Interruption::GivenBack, command.backoff_ms, &reason)?;
     } else {
-        let again =
-            !matches!(command.exit_code, exit_code::USAGE | exit_code::DATA | exit_code::NO_INPUT);
         user_failure(machine, row, command.backoff_ms, &reason, again)?;
     }
     Ok(())
