@@ -1,12 +1,13 @@
 //! Judges a survey. This code is pure: it asks no replica and reads no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use indicatif::HumanBytes;
 use raftgrid_proto::v1::{Eligibility, Node, NodeStatus, StateResponse};
 use serde::Serialize;
 
-use super::survey::{Metrics, Replica, Survey};
+use super::survey::{Metrics, Replica, Survey, Training};
 
 /// Committed entries that a replica may have left to apply.
 const LAG_ENTRIES_MAX: u64 = 10_000;
@@ -19,6 +20,11 @@ const DISK_FREE_BYTES_MIN: f64 = 1024.0 * 1024.0 * 1024.0;
 const FSYNC_SECONDS_MAX: f64 = 5.0;
 const CERTIFICATE_DAYS_MIN: f64 = 30.0;
 const OPEN_FILES_SHARE_MAX: f64 = 0.8;
+/// A round is stalled after so many times the duration of the one before, but not before
+/// `STALL_MIN`.
+const STALL_FACTOR: u32 = 10;
+const STALL_MIN: Duration = Duration::from_secs(30);
+const FIRST_ROUND_MAX: Duration = Duration::from_secs(30 * 60);
 /// Findings that one line names.
 const FINDINGS_MAX: usize = 5;
 
@@ -76,7 +82,26 @@ pub(super) fn judge(survey: &Survey) -> Vec<Check> {
         summarize("access", from_metrics(survey, access)),
         summarize("limits", from_metrics(survey, open_files)),
         summarize("workers", workers(survey)),
+        summarize("jobs", jobs(survey)),
     ]
+}
+
+fn jobs(survey: &Survey) -> Vec<Finding> {
+    let trainings = match &survey.trainings {
+        Ok(trainings) => trainings,
+        Err(cause) => return vec![unknown(format!("no list of jobs ({cause})"), REPAIR_REPLICAS)],
+    };
+    let mut findings = vec![ok("no training is stalled")];
+    for Training { job_id, open_for, last_round } in trainings {
+        let limit = last_round.map_or(FIRST_ROUND_MAX, |last| STALL_MIN.max(last * STALL_FACTOR));
+        if *open_for > limit {
+            findings.push(problem(
+                format!("job {job_id} has committed no round for {} s", open_for.as_secs()),
+                &format!("gridctl job describe {job_id}"),
+            ));
+        }
+    }
+    findings
 }
 
 /// Keeps the findings with the worst status. A check without findings had no replica to look at.

@@ -1,9 +1,11 @@
 use std::collections::BTreeMap;
 
+use std::time::Duration;
+
 use raftgrid_proto::v1::{Eligibility, Member, Node, NodeStatus, StateResponse};
 
 use super::{Status, judge};
-use crate::cluster::survey::{List, Metrics, NoAnswer, Replica, Survey};
+use crate::cluster::survey::{List, Metrics, NoAnswer, Replica, Survey, Training};
 
 const METRICS: [(&str, f64); 6] = [
     ("corrupt_artifacts_count", 0.0),
@@ -39,6 +41,7 @@ fn healthy() -> Survey {
         members: Ok((1..=3).map(|node_id| Member { node_id, ..Member::default() }).collect()),
         quorum: Ok(()),
         nodes: Ok(List { rows: vec![node], truncated: false }),
+        trainings: Ok(Vec::new()),
         has_host_token: false,
     }
 }
@@ -174,6 +177,7 @@ fn no_check_passes_if_no_replica_answers() {
         members: Err(NoAnswer(cause())),
         quorum: Err(NoAnswer(cause())),
         nodes: Err(NoAnswer(cause())),
+        trainings: Err(NoAnswer(cause())),
         has_host_token: false,
     };
     assert_eq!(with_status(&survey, Status::Problem), ["quorum", "replicas"]);
@@ -186,4 +190,16 @@ fn a_replica_that_refuses_the_admin_file_of_another_is_no_problem() {
     survey.replicas[2].state = Err(NoAnswer("refused".to_owned()));
     assert_eq!(with_status(&survey, Status::Unknown), ["replicas"]);
     assert!(with_status(&survey, Status::Problem).is_empty());
+}
+
+#[test]
+fn a_training_is_stalled_if_its_round_takes_far_longer_than_the_last() {
+    let training = |last_round_s| Training {
+        job_id: "digits".to_owned(),
+        open_for: Duration::from_secs(100),
+        last_round: Some(Duration::from_secs(last_round_s)),
+    };
+    finds("jobs", "digits has committed no round", |it| it.trainings = Ok(vec![training(1)]));
+    let slow = Survey { trainings: Ok(vec![training(60)]), ..healthy() };
+    assert!(with_status(&slow, Status::Problem).is_empty());
 }

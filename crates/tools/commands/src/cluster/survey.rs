@@ -8,8 +8,9 @@ use std::time::Duration;
 use protobuf::Message;
 use raftgrid_client::{Client, ClientError};
 use raftgrid_proto::v1::{
-    Consistency, ListNodesRequest, Member, MembersRequest, Node, ProofKind, StateResponse,
-    StatsRequest, StatsResponse, VerifyLeaderRequest, WhoamiRequest,
+    Consistency, GetJobRequest, JobPhase, ListJobsRequest, ListNodesRequest, Member,
+    MembersRequest, Node, ProofKind, StateResponse, StatsRequest, StatsResponse,
+    VerifyLeaderRequest, WhoamiRequest,
 };
 use raftgrid_rpc::methods::{self as rpc, Rpc};
 use raftgrid_rpc::rule::{Need, role_name};
@@ -32,8 +33,18 @@ pub(super) struct Survey {
     /// Whether the leader has proved that a majority follows it.
     pub(super) quorum: Answer<()>,
     pub(super) nodes: Answer<List<Node>>,
+    pub(super) trainings: Answer<Vec<Training>>,
     /// The caller uses admin.json, which only one replica accepts.
     pub(super) has_host_token: bool,
+}
+
+/// A train job that runs and has nodes.
+pub(super) struct Training {
+    pub(super) job_id: String,
+    /// For how long its newest round has been open.
+    pub(super) open_for: Duration,
+    /// `None` before the first commit.
+    pub(super) last_round: Option<Duration>,
 }
 
 pub(super) struct Replica {
@@ -150,6 +161,34 @@ pub(super) fn ask_states(client: &Client) -> Result<States, Failure> {
     }
 }
 
+fn read_trainings(reader: &Reader) -> Answer<Vec<Training>> {
+    let consistency = Consistency::LOCAL;
+    let jobs = read_pages(|page_token| {
+        let request =
+            ListJobsRequest { consistency, page_token, newest_first: true, ..Default::default() };
+        let mut page = reader.call(&rpc::LIST_JOBS, &request)?;
+        page.jobs.retain(|job| job.phase == JobPhase::JOB_RUNNING && job.get_spec().has_train());
+        Ok((page.take_jobs().into_vec(), page.take_next_page_token()))
+    })?;
+    let mut trainings = Vec::new();
+    for job_id in jobs.rows.into_iter().map(|job| job.job_id) {
+        let request = GetJobRequest { job_id: job_id.clone(), consistency, ..Default::default() };
+        let answer = reader.call(&rpc::GET_JOB, &request)?;
+        let job = answer.get_job();
+        if answer.has_round() && job.waiting_task.is_empty() {
+            let since = Duration::from_millis(answer.get_round().since_ms);
+            let parts = job.last_round_times.as_ref().map(raftgrid_proto::round_times::parts);
+            trainings.push(Training {
+                job_id,
+                open_for: raftgrid_os::clock::unix_time().saturating_sub(since),
+                last_round: parts
+                    .map(|parts| parts.iter().map(|(_, ms)| Duration::from_millis(*ms)).sum()),
+            });
+        }
+    }
+    Ok(trainings)
+}
+
 /// Surveys the cluster. The reader serves further questions. Fails only if the caller isn't allowed
 /// to.
 pub(super) fn collect(context: &Context, client: Client) -> Result<(Survey, Reader), Failure> {
@@ -212,7 +251,8 @@ pub(super) fn collect(context: &Context, client: Client) -> Result<(Survey, Read
         replicas.push(Replica { id, endpoint, state, metrics });
     }
     replicas.sort_by_key(|replica| replica.id);
-    Ok((Survey { replicas, members, quorum, nodes, has_host_token }, reader))
+    let trainings = read_trainings(&reader);
+    Ok((Survey { replicas, members, quorum, nodes, trainings, has_host_token }, reader))
 }
 
 #[cfg(test)]
