@@ -24,8 +24,9 @@ from ._exit import ending_on_faults
 from ._limits import LOSSES_MAX, SENDERS_MAX, TASK_CHECK_S
 from ._mail import Mail, missed_key, reply_key
 from ._outbox import Outbox
+from ._presence import Presence
 from ._settings import FIRST_NODE_ID, Settings
-from ._tasks import may_go_on_without
+from ._tasks import absent_nodes, may_go_on_without
 
 _EXPIRED = {
     "error": [ErrorCode.MESSAGE_UNAVAILABLE, "the TTL of the message ended before its reply came"]
@@ -59,6 +60,7 @@ class DurableGrid(Grid):
         self._senders = ThreadPoolExecutor(SENDERS_MAX, "raftgrid-send")
         self._open: Dict[str, _Open] = {}
         self._empty_answers: Counter[str] = Counter()
+        self._presence = Presence(mail, lambda: absent_nodes(mail, settings))
         self.outbox = Outbox(mail, settings.nodes, attempt)
         self.depends_on_timing = False
         """Whether an answer lacked a reply that wasn't there yet."""
@@ -84,9 +86,13 @@ class DurableGrid(Grid):
     ) -> Message:
         return Message(content, dst_node_id, message_type, ttl=ttl, group_id=group_id)
 
+    @ending_on_faults()
     def get_node_ids(self) -> List[int]:
-        """Returns all SuperNodes. The messages of one that is down wait for it, or fail."""
-        return list(self._node_ids)
+        """Returns the SuperNodes, without those of sites that have left. The messages of any other
+        one that is down wait for it, or fail."""
+        absent = self._presence.absent(self.outbox.sent) if self._settings.hides_absent else []
+        self.depends_on_timing |= bool(absent)
+        return [node_id for node_id in self._node_ids if node_id - FIRST_NODE_ID not in absent]
 
     def push_messages(self, messages: Iterable[Message]) -> List[str]:
         messages = list(messages)
@@ -190,7 +196,7 @@ class DurableGrid(Grid):
     def _wait(self, sent: _Open, deadline: float) -> Any:
         """Returns None if there is no reply at the deadline."""
         key = reply_key(sent.node, sent.number)
-        if self._settings.min_nodes is None:
+        if self._settings.waits_for_all:
             return self._mail.wait(key, deadline)
         reply = self._mail.get(key)
         while reply is None:

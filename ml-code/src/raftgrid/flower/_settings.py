@@ -23,8 +23,14 @@ class Settings:
     """None if the run is private."""
     min_nodes: Optional[int] = None
     """While so many SuperNodes run, the messages to the others fail. None: they wait."""
+    hides_absent: bool = False
+    """A SuperNode that has left is not in the grid, so the strategy decides whether to go on."""
     node: Optional[int] = None
     """Number of this SuperNode, from 0. None for the ServerApp."""
+
+    @property
+    def waits_for_all(self) -> bool:
+        return self.min_nodes is None and not self.hides_absent
 
     @property
     def run_id(self) -> int:

@@ -84,7 +84,7 @@ def _answer_privately(
     send."""
     for number in itertools.count(_count_replies(mail, node)):
         sent = mail.wait(message_key(node, number))
-        if client.settings.min_nodes is not None and mail.get(missed_key(node, number)):
+        if not client.settings.waits_for_all and mail.get(missed_key(node, number)):
             mail.put(
                 reply_key(node, number),
                 _error(ErrorCode.NODE_UNAVAILABLE, "the SuperNode was away"),

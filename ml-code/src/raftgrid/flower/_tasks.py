@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import threading
 import time
-from typing import Any, Callable
+from typing import Any, Callable, List
 
 from .._common.services import Service
 from .._generated import job_pb2, task_pb2, types_pb2
@@ -49,15 +49,20 @@ def end_after_the_server(
     exit_now(0)
 
 
+def absent_nodes(mail: Mail, settings: Settings) -> List[int]:
+    """Returns the SuperNodes without a worker. Unless the run has `min_nodes`, it waits for their
+    first start."""
+    request = job_pb2.GetJobRequest(job_id=settings.job)
+    tasks = mail.client.call(Service(job_pb2, "JobService"), "Get", request).tasks
+    waiting = [task for task in tasks if task.status == types_pb2.PENDING]
+    absent = {task.task_id for task in waiting if task.attempt > 0 or settings.min_nodes}
+    return [node for node in range(settings.nodes) if settings.node_task(node) in absent]
+
+
 def may_go_on_without(mail: Mail, settings: Settings, node: int) -> bool:
-    """Returns whether this SuperNode has no worker, and `min_nodes` others have one."""
-    tasks = mail.client.call(
-        Service(job_pb2, "JobService"), "Get", job_pb2.GetJobRequest(job_id=settings.job)
-    ).tasks
-    away = {task.task_id for task in tasks if task.status == types_pb2.PENDING}
-    return settings.node_task(node) in away and settings.nodes - len(away) >= (
-        settings.min_nodes or settings.nodes
-    )
+    """Returns whether this SuperNode is absent, and enough others are not."""
+    absent = absent_nodes(mail, settings)
+    return node in absent and settings.nodes - len(absent) >= (settings.min_nodes or 1)
 
 
 def fail_with_a_supernode(mail: Mail, settings: Settings) -> None:

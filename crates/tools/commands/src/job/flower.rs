@@ -130,7 +130,7 @@ fn job_file(args: &Run) -> Result<JobFile> {
         .unwrap_or_else(|| format!("flower-{}", raftgrid_os::clock::unix_time().as_secs()));
     file.folder = Some(args.app.clone());
     let shared = file.spec.mut_task();
-    shared.auxiliary = args.min_nodes.is_some();
+    shared.auxiliary = args.min_nodes.is_some() || hides_absent(args);
     // Each app has a pyproject.toml, so that alone doesn't ask for an environment.
     let has_packages =
         args.settings.iter().any(|it| it.contains("requirements")) || !shared.image.is_empty();
@@ -204,6 +204,11 @@ fn check_flags(args: &Run) -> Result<()> {
     Ok(())
 }
 
+/// Whether the strategy decides about absent SuperNodes. Without sites, another worker takes over.
+fn hides_absent(args: &Run) -> bool {
+    !args.sites.is_empty() && !args.reproducible && args.min_nodes.is_none()
+}
+
 /// Returns a job file with a step for the ServerApp and one for each SuperNode.
 fn job_text(args: &Run) -> String {
     // A run without a seed is private.
@@ -212,10 +217,13 @@ fn job_text(args: &Run) -> String {
     } else {
         String::new()
     };
-    let min_nodes =
-        args.min_nodes.map(|count| format!("min_nodes = {count}, ")).unwrap_or_default();
+    let absence = match args.min_nodes {
+        Some(count) => format!("min_nodes = {count}, "),
+        None if hides_absent(args) => "hides_absent = true, ".to_owned(),
+        None => String::new(),
+    };
     let config = format!(
-        "nodes = {}, {seed}{min_nodes}run_config = {}, node_config = {}",
+        "nodes = {}, {seed}{absence}run_config = {}, node_config = {}",
         args.nodes,
         toml::Value::from(args.run_config.clone()),
         toml::Value::from(args.node_config.clone()),
